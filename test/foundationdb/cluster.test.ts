@@ -17,17 +17,17 @@ import { startCluster } from "./throwawayCluster.ts"
 
 const folder = temporaryFolder()
 
-interface Ended {
+interface ChildResult {
   readonly code: number | null
   readonly out: string
 }
 
 /** Far more than the callbacks that the client library's thread can hand over while nobody takes them. */
-const MANY = 300
+const MANY_TRANSACTIONS = 300
 
 /** Runs a process on a cluster file to its own end. */
-const child = (clusterFile: string, args: ReadonlyArray<string> = [], env: NodeJS.ProcessEnv = process.env) =>
-  Effect.callback<Ended>((resume) => {
+const runChild = (clusterFile: string, args: ReadonlyArray<string> = [], env: NodeJS.ProcessEnv = process.env) =>
+  Effect.callback<ChildResult>((resume) => {
     const script = path.join(import.meta.dirname, "child.ts")
     const running = spawn(process.execPath, [script, clusterFile, ...args], {
       stdio: ["ignore", "pipe", "ignore"],
@@ -47,20 +47,20 @@ onFoundationDb(
 
       it.live("a process ends by itself when its layer is closed, with a watch that was armed", () =>
         Effect.gen(function*() {
-          assert.deepStrictEqual(yield* child(clusterFile), { code: 0, out: "ready\nclosed\n" })
+          assert.deepStrictEqual(yield* runChild(clusterFile), { code: 0, out: "ready\nclosed\n" })
         }))
 
       it.live("a process that dies of an error in the middle of some transactions ends as other processes do", () =>
         Effect.gen(function*() {
           for (let i = 0; i < 10; i++) {
-            assert.deepStrictEqual(yield* child(clusterFile, ["10 seconds", "5"]), { code: 1, out: "ready\n" })
+            assert.deepStrictEqual(yield* runChild(clusterFile, ["10 seconds", "5"]), { code: 1, out: "ready\n" })
           }
         }))
 
       it.live("a process that dies of an error in the middle of many transactions is gone at once", () =>
         Effect.gen(function*() {
           for (let i = 0; i < 4; i++) {
-            const { code, out } = yield* child(clusterFile, ["10 seconds", String(MANY)])
+            const { code, out } = yield* runChild(clusterFile, ["10 seconds", String(MANY_TRANSACTIONS)])
             assert.strictEqual(out, "ready\n")
             // a signal gives no code
             assert.include([1, null], code)
@@ -71,23 +71,23 @@ onFoundationDb(
         Effect.gen(function*() {
           const dead = path.join(folder, "dead.cluster")
           fs.writeFileSync(dead, "test:test@127.0.0.1:1")
-          const { code, out } = yield* child(dead, ["500 millis"])
+          const { code, out } = yield* runChild(dead, ["500 millis"])
           assert.match(out, /^Unavailable: .*no cluster responded within 500 ms.*dead\.cluster/)
           assert.strictEqual(code, 0)
         }))
 
       it.live("a cluster file that is none is refused", () =>
         Effect.gen(function*() {
-          const none = path.join(folder, "none.cluster")
-          fs.writeFileSync(none, "this is no cluster file\n")
-          assert.match((yield* child(none)).out, /^InvalidArgument: .*description:id@/)
+          const invalid = path.join(folder, "none.cluster")
+          fs.writeFileSync(invalid, "this is no cluster file\n")
+          assert.match((yield* runChild(invalid)).out, /^InvalidArgument: .*description:id@/)
         }))
 
       if (findFoundationDb().library !== undefined) {
         it.live("without the client library the layer says what to install", () =>
           Effect.gen(function*() {
             const env = { ...process.env, LD_LIBRARY_PATH: "", DYLD_LIBRARY_PATH: "" }
-            assert.match((yield* child(clusterFile, [], env)).out, /^ClientMissing: .*libfdb_c/)
+            assert.match((yield* runChild(clusterFile, [], env)).out, /^ClientMissing: .*libfdb_c/)
           }))
       }
 
@@ -182,10 +182,10 @@ onFoundationDb(
             )
           )
           const options = { restart: false as const, progress: () => Effect.void }
-          const place = (backend: Backend.Backend["Service"], name: string) => ({ backend, path: [name], name })
-          const into = yield* copy(place(memory, "source"), place(cluster, "copied"), options)
+          const endpoint = (backend: Backend.Backend["Service"], name: string) => ({ backend, path: [name], name })
+          const into = yield* copy(endpoint(memory, "source"), endpoint(cluster, "copied"), options)
           assert.strictEqual(into.rows, 1_000)
-          assert.deepStrictEqual(yield* copy(place(cluster, "copied"), place(memory, "back"), options), into)
+          assert.deepStrictEqual(yield* copy(endpoint(cluster, "copied"), endpoint(memory, "back"), options), into)
         }).pipe(Effect.scoped))
 
       it.live("reads many rows of a range, in both directions", () =>
@@ -234,8 +234,8 @@ onFoundationDb(
                 cluster.start()
               }
               yield* Fiber.join(sending)
-              const kept = yield* server.call("Items", undefined, { timeout: "2 minutes" })
-              assert.deepStrictEqual([...kept].sort(), [...items].sort())
+              const recorded = yield* server.call("Items", undefined, { timeout: "2 minutes" })
+              assert.deepStrictEqual([...recorded].sort(), [...items].sort())
             }).pipe(
               Effect.scoped,
               Effect.provide(

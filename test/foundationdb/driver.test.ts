@@ -16,7 +16,7 @@ const settings = {
   maxWatches: 100
 }
 
-const layerOf = (fake: Fake) => Layer.effect(Backend.Backend, make(settings, () => Promise.resolve(fake.fdb)))
+const fakeLayer = (fake: Fake) => Layer.effect(Backend.Backend, make(settings, () => Promise.resolve(fake.fdb)))
 
 const withFake = <A, E>(use: (backend: Backend.Backend["Service"], fake: Fake) => Effect.Effect<A, E, Scope.Scope>) =>
   Effect.suspend(() => {
@@ -30,7 +30,7 @@ const withFake = <A, E>(use: (backend: Backend.Backend["Service"], fake: Fake) =
   })
 
 /** A promise that a test settles. */
-const gate = () => {
+const makeLatch = () => {
   let open: () => void = () => {}
   const promise = new Promise<void>((resolve) => {
     open = resolve
@@ -85,16 +85,16 @@ describe("FoundationDbBackend's driver", () => {
         for (const listener of added) listener(0)
         return stops
       }
-      const reads = gate()
+      const reads = makeLatch()
       fake.onRead = (read) => reads.promise.then(read)
-      const under = (count: number) =>
+      const startReads = (count: number) =>
         Effect.forEach(
           Array.from({ length: count }),
           () => Effect.forkChild(within(backend, (driver) => get(driver, "k")), { startImmediately: true })
         )
-      const few = yield* under(7)
+      const few = yield* startReads(7)
       assert.strictEqual(exit(), 1)
-      const many = yield* under(1)
+      const many = yield* startReads(1)
       assert.strictEqual(exit(), 1)
       reads.open()
       yield* Effect.forEach([...few, ...many], Fiber.join)
@@ -107,7 +107,7 @@ describe("FoundationDbBackend's driver", () => {
       }))
       yield* within(backend, (driver) => commit(driver, [], { watches }))
       assert.strictEqual(exit(), 2)
-      const opening = gate()
+      const opening = makeLatch()
       fake.onRead = (read) => opening.promise.then(read)
       for (const watch of watches) watch.onCancel?.()
       yield* idle
@@ -146,7 +146,7 @@ describe("FoundationDbBackend's driver", () => {
             (driver) => Effect.map(range(driver, "k", "l", limit, reverse), (rows) => rows.map(([k]) => k))
           )
         for (const part of [1, 3, 100]) {
-          fake.partRows = part
+          fake.rowsPerBatch = part
           assert.deepStrictEqual(yield* read(Infinity, false), keys)
           assert.deepStrictEqual(yield* read(Infinity, true), [...keys].reverse())
           assert.deepStrictEqual(yield* read(7, false), keys.slice(0, 7))
@@ -156,36 +156,36 @@ describe("FoundationDbBackend's driver", () => {
     ))
 
   describe("watches", () => {
-    const watchOf = (told: Array<string>, key = "w"): Backend.WatchRequest => ({
+    const recordingWatch = (events: Array<string>, key = "w"): Backend.WatchRequest => ({
       key: bytes(key),
-      fire: () => void told.push("fired"),
-      fail: (error) => void told.push(error.reason._tag),
+      fire: () => void events.push("fired"),
+      fail: (error) => void events.push(error.reason._tag),
       onCancel: undefined
     })
 
     it.live("fire after their commit, once", () =>
       withFake((backend) =>
         Effect.gen(function*() {
-          const told: Array<string> = []
-          yield* within(backend, (driver) => commit(driver, [], { watches: [watchOf(told)] }))
+          const events: Array<string> = []
+          yield* within(backend, (driver) => commit(driver, [], { watches: [recordingWatch(events)] }))
           yield* idle
-          assert.deepStrictEqual(told, [])
+          assert.deepStrictEqual(events, [])
           yield* write(backend, put("w", "1"))
           yield* write(backend, put("w", "2"))
           yield* idle
-          assert.deepStrictEqual(told, ["fired"])
+          assert.deepStrictEqual(events, ["fired"])
         })
       ))
 
     it.live("of a commit that fails are told nothing, and are cancelled", () =>
       withFake((backend, fake) =>
         Effect.gen(function*() {
-          const told: Array<string> = []
+          const events: Array<string> = []
           fake.onCommit = () => Promise.reject(fdbError(1020))
-          const run = within(backend, (driver) => commit(driver, [put("a", "1")], { watches: [watchOf(told)] }))
+          const run = within(backend, (driver) => commit(driver, [put("a", "1")], { watches: [recordingWatch(events)] }))
           assert.strictEqual(yield* outcome(run), "Conflict")
           yield* idle
-          assert.deepStrictEqual(told, [])
+          assert.deepStrictEqual(events, [])
           assert.include(fake.calls, "cancelWatch")
         })
       ))
@@ -193,35 +193,35 @@ describe("FoundationDbBackend's driver", () => {
     it.live("that change before their commit is answered are told after it", () =>
       withFake((backend, fake) =>
         Effect.gen(function*() {
-          const told: Array<string> = []
-          const answer = gate()
-          fake.onCommit = (run) => run().then(() => answer.promise)
+          const events: Array<string> = []
+          const response = makeLatch()
+          fake.onCommit = (run) => run().then(() => response.promise)
           const fiber = yield* Effect.forkChild(
-            within(backend, (driver) => commit(driver, [put("a", "1")], { watches: [watchOf(told)] })),
+            within(backend, (driver) => commit(driver, [put("a", "1")], { watches: [recordingWatch(events)] })),
             { startImmediately: true }
           )
           yield* idle
           fake.onCommit = (run) => run()
           yield* write(backend, put("w", "1"))
           yield* idle
-          assert.deepStrictEqual(told, [])
-          answer.open()
+          assert.deepStrictEqual(events, [])
+          response.open()
           yield* Fiber.join(fiber)
-          assert.deepStrictEqual(told, ["fired"])
+          assert.deepStrictEqual(events, ["fired"])
         })
       ))
 
     it.live("are freed when nobody waits any more", () =>
       withFake((backend, fake) =>
         Effect.gen(function*() {
-          const told: Array<string> = []
-          const watch = watchOf(told)
+          const events: Array<string> = []
+          const watch = recordingWatch(events)
           yield* within(backend, (driver) => commit(driver, [], { watches: [watch] }))
           watch.onCancel?.()
           assert.include(fake.calls, "cancelWatch")
           yield* write(backend, put("w", "1"))
           yield* idle
-          assert.deepStrictEqual(told, [])
+          assert.deepStrictEqual(events, [])
         })
       ))
   })
@@ -251,16 +251,16 @@ describe("FoundationDbBackend's driver", () => {
           Scope.Scope,
           scope
         )
-        const told: Array<string> = []
+        const events: Array<string> = []
         const watch: Backend.WatchRequest = {
           key: bytes("w"),
-          fire: () => void told.push("fired"),
-          fail: (error) => void told.push(error.reason._tag),
+          fire: () => void events.push("fired"),
+          fail: (error) => void events.push(error.reason._tag),
           onCancel: undefined
         }
         yield* within(backend, (driver) => commit(driver, [], { watches: [watch] }))
-        const answer = gate()
-        fake.onCommit = (run) => answer.promise.then(run)
+        const response = makeLatch()
+        fake.onCommit = (run) => response.promise.then(run)
         fake.onRead = () => new Promise(() => {})
         const writing = yield* Effect.forkChild(write(backend, put("a", "1")), { startImmediately: true })
         const reading = yield* Effect.forkChild(outcome(within(backend, (driver) => get(driver, "a"))), {
@@ -268,9 +268,9 @@ describe("FoundationDbBackend's driver", () => {
         })
         const closing = yield* Effect.forkChild(Scope.close(scope, Exit.void), { startImmediately: true })
         assert.strictEqual(yield* Fiber.join(reading), "Closed")
-        assert.deepStrictEqual(told, ["Closed"])
+        assert.deepStrictEqual(events, ["Closed"])
         assert.strictEqual(fake.closed, 0)
-        answer.open()
+        response.open()
         yield* Fiber.join(writing)
         yield* Fiber.join(closing)
         assert.strictEqual(fake.closed, 1)
@@ -311,7 +311,7 @@ describe("FoundationDbBackend's driver", () => {
           if (readError !== undefined) fake.onRead = () => Promise.reject(readError)
           yield* test(provide(add), provide(value))
         }).pipe(
-          Effect.provide(Tenant.layer(["unknown"]).pipe(Layer.provide(layerOf(fake))))
+          Effect.provide(Tenant.layer(["unknown"]).pipe(Layer.provide(fakeLayer(fake))))
         )
       })
 
@@ -342,8 +342,8 @@ describe("FoundationDbBackend's driver", () => {
           })))
     }
 
-    for (const fate of ["applied", "lost"] as const) {
-      it.live(`of an inline call (${fate}) is answered once, and not queued too`, () =>
+    for (const commitStatus of ["applied", "lost"] as const) {
+      it.live(`of an inline call (${commitStatus}) is answered once, and not queued too`, () =>
         Effect.gen(function*() {
           const fake = makeFake()
           yield* Effect.gen(function*() {
@@ -352,12 +352,12 @@ describe("FoundationDbBackend's driver", () => {
             let left = 1
             fake.onCommit = (run) =>
               left-- === 1
-                ? (fate === "applied" ? run() : Promise.resolve()).then(() => Promise.reject(fdbError(1021)))
+                ? (commitStatus === "applied" ? run() : Promise.resolve()).then(() => Promise.reject(fdbError(1021)))
                 : run()
             assert.strictEqual(yield* server.call("Append", { item: "b" }), 2)
             assert.deepStrictEqual(yield* server.call("Items"), ["a", "b"])
             assert.strictEqual(yield* server.queueLength, 0)
-          }).pipe(Effect.scoped, Effect.provide(Tenant.layer(["inline"]).pipe(Layer.provide(layerOf(fake)))))
+          }).pipe(Effect.scoped, Effect.provide(Tenant.layer(["inline"]).pipe(Layer.provide(fakeLayer(fake)))))
         }))
     }
 
@@ -387,9 +387,9 @@ describe("FoundationDbBackend's driver", () => {
             i % 3 === 0
               ? server.cast("Record", { item })
               : server.call("Append", { item }, { timeout: "60 seconds" }), { concurrency: 8, discard: true })
-          const kept = yield* server.call("Items", undefined, { timeout: "60 seconds" })
-          assert.deepStrictEqual([...kept].sort(), [...items].sort(), `seed ${seed}`)
-        }).pipe(Effect.scoped, Effect.provide(Tenant.layer(["random"]).pipe(Layer.provide(layerOf(fake)))))
+          const recorded = yield* server.call("Items", undefined, { timeout: "60 seconds" })
+          assert.deepStrictEqual([...recorded].sort(), [...items].sort(), `seed ${seed}`)
+        }).pipe(Effect.scoped, Effect.provide(Tenant.layer(["random"]).pipe(Layer.provide(fakeLayer(fake)))))
       }).pipe(Effect.provide(Logger.layer([]))), 120_000)
   })
 })

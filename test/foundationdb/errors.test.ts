@@ -18,10 +18,10 @@ const settings = {
   maxWatches: 100
 }
 
-const reasonWith = (from: () => Promise<FdbModule>): Effect.Effect<BackendError.Reason> =>
-  Effect.map(Effect.flip(Effect.scoped(make(settings, from))), (error) => error.reason) as never
+const failureWithModule = (load: () => Promise<FdbModule>): Effect.Effect<BackendError.Reason> =>
+  Effect.map(Effect.flip(Effect.scoped(make(settings, load))), (error) => error.reason) as never
 
-const refusal = (options: object): Effect.Effect<BackendError.Reason> =>
+const failureWithOptions = (options: object): Effect.Effect<BackendError.Reason> =>
   Effect.map(
     Effect.flip(Effect.scoped(Layer.build(FoundationDbBackend.layer(options)))),
     (error) => error.reason
@@ -31,14 +31,14 @@ describe("FoundationDbBackend.layer", () => {
   it.live("without the package says what to install", () =>
     Effect.gen(function*() {
       const nowhere: string = path.join(folder, "foundationdb", "index.mjs")
-      const reason = yield* reasonWith(() => import(nowhere))
+      const reason = yield* failureWithModule(() => import(nowhere))
       assert.strictEqual(reason._tag, "ClientMissing")
       assert.match(reason.message, /npm install foundationdb/)
     }))
 
   it.live("without the client library says what to install", () =>
     Effect.gen(function*() {
-      const reason = yield* reasonWith(() =>
+      const reason = yield* failureWithModule(() =>
         new Promise(() => process.dlopen({ exports: {} }, path.join(folder, "libfdb_c.so")))
       )
       assert.strictEqual(reason._tag, "ClientMissing")
@@ -48,7 +48,7 @@ describe("FoundationDbBackend.layer", () => {
 
   it.live("without a binary for the machine says how to build it", () =>
     Effect.gen(function*() {
-      const reason = yield* reasonWith(() =>
+      const reason = yield* failureWithModule(() =>
         Promise.reject(new Error("No native build was found for platform=plan9 arch=arm64\nloaded from: here"))
       )
       assert.strictEqual(reason._tag, "ClientMissing")
@@ -58,7 +58,7 @@ describe("FoundationDbBackend.layer", () => {
   it.live("with a client library that is too old says which one it needs", () =>
     Effect.gen(function*() {
       const { fdb } = makeFake()
-      const reason = yield* reasonWith(() =>
+      const reason = yield* failureWithModule(() =>
         Promise.resolve({
           ...fdb,
           setAPIVersion: () => {
@@ -92,7 +92,7 @@ describe("FoundationDbBackend.layer", () => {
         transaction_retry_limit: 0
       })
       const begin = vi.spyOn(database, "rawCreateTransaction")
-      const reason = yield* reasonWith(() => Promise.resolve({ ...fake.fdb, open: () => database }))
+      const reason = yield* failureWithModule(() => Promise.resolve({ ...fake.fdb, open: () => database }))
       // the client enforces the time limit, and the layer does not try again
       assert.deepStrictEqual(begin.mock.calls, [[{ timeout: 50 }]])
       assert.strictEqual(reason._tag, "Unavailable")
@@ -104,7 +104,7 @@ describe("FoundationDbBackend.layer", () => {
     Effect.gen(function*() {
       const fake = makeFake()
       fake.onRead = () => new Promise(() => {})
-      const reason = yield* reasonWith(() => Promise.resolve(fake.fdb))
+      const reason = yield* failureWithModule(() => Promise.resolve(fake.fdb))
       assert.strictEqual(reason._tag, "Unavailable")
       assert.strictEqual(fake.closed, 1)
     }))
@@ -113,7 +113,7 @@ describe("FoundationDbBackend.layer", () => {
     Effect.gen(function*() {
       for (const [code, text] of [[1515, "No cluster file found"], [2104, "Connection string invalid"]] as const) {
         const { fdb } = makeFake()
-        const reason = yield* reasonWith(() =>
+        const reason = yield* failureWithModule(() =>
           Promise.resolve({
             ...fdb,
             open: () => {
@@ -129,7 +129,7 @@ describe("FoundationDbBackend.layer", () => {
   it.live("checks its options before it loads anything", () =>
     Effect.gen(function*() {
       const nowhere = path.join(folder, "no.cluster")
-      const missing = yield* refusal({ clusterFile: nowhere })
+      const missing = yield* failureWithOptions({ clusterFile: nowhere })
       assert.strictEqual(missing._tag, "InvalidArgument")
       assert.include(missing.message, nowhere)
       const clusterFile = path.join(folder, "fdb.cluster")
@@ -147,7 +147,7 @@ describe("FoundationDbBackend.layer", () => {
           ["maxWatches", 1_000_001]
         ] as const
       ) {
-        const reason = yield* refusal({ clusterFile, [name]: value })
+        const reason = yield* failureWithOptions({ clusterFile, [name]: value })
         assert.strictEqual(reason._tag, "InvalidArgument", `${name} ${String(value)}`)
         assert.include(reason.message, name)
       }
@@ -183,9 +183,9 @@ describe("FoundationDB's error codes", () => {
     [2103, "commit", "ValueTooLarge"],
     [4100, "commit", "Unavailable"]
   ]
-  for (const [code, doing, tag] of cases) {
-    it(`${code} of a ${doing} is ${tag}`, () => {
-      const { reason } = toBackendError(fdbError(code), doing)
+  for (const [code, operation, tag] of cases) {
+    it(`${code} of a ${operation} is ${tag}`, () => {
+      const { reason } = toBackendError(fdbError(code), operation)
       assert.strictEqual(reason._tag, tag)
       assert.strictEqual((reason as { readonly code?: unknown }).code, code)
     })

@@ -18,7 +18,7 @@ const codes: Partial<Record<BackendError.Reason["_tag"], number>> = {
   Closed: 1025
 }
 
-const ofStore = <A>(effect: Effect.Effect<A, BackendError.BackendError>): Promise<A> =>
+const runOnStore = <A>(effect: Effect.Effect<A, BackendError.BackendError>): Promise<A> =>
   Effect.runPromise(
     Effect.mapError(effect, (error) => fdbError(codes[error.reason._tag] ?? 4100, error.reason.message))
   )
@@ -32,7 +32,7 @@ export interface Fake {
   /** Stands between a read and its answer. */
   onRead: <A>(read: () => Promise<A>) => Promise<A>
   /** How many rows a part of a range has. */
-  partRows: number
+  rowsPerBatch: number
   closed: number
 }
 
@@ -47,17 +47,17 @@ export const makeFake = (): Fake => {
     const mutations: Array<Backend.Mutation> = []
     const reads: Array<Backend.KeyRange> = []
     const watches: Array<Backend.WatchRequest> = []
-    let isPast = false
+    let hasStaleReadVersion = false
     let cancel: () => void = () => {}
     const cancelled = new Promise<never>((_, reject) => {
       cancel = () => reject(fdbError(1025))
     })
     cancelled.catch(() => {})
     let stamp: (bytes: Uint8Array) => void = () => {}
-    let noStamp: (cause: unknown) => void = () => {}
+    let rejectStamp: (cause: unknown) => void = () => {}
     const read = <A>(name: string, effect: Effect.Effect<A, BackendError.BackendError>) => {
       fake.calls.push(name)
-      return Promise.race([cancelled, fake.onRead(() => ofStore(effect))])
+      return Promise.race([cancelled, fake.onRead(() => runOnStore(effect))])
     }
     const position = (bytes: Uint8Array) =>
       new DataView(bytes.buffer, bytes.byteOffset).getUint32(bytes.length - 4, true)
@@ -65,15 +65,15 @@ export const makeFake = (): Fake => {
       fake.calls.push(mutation.op)
       mutations.push(mutation)
     }
-    const conflictOf = (mutation: Backend.Mutation): ReadonlyArray<Backend.KeyRange> =>
+    const writeConflictRanges = (mutation: Backend.Mutation): ReadonlyArray<Backend.KeyRange> =>
       mutation.op === "clearRange"
         ? [{ begin: mutation.begin, end: mutation.end }]
         : mutation.op === "versionstampedKey"
         ? []
         : [Bytes.singleKeyRange(mutation.key)]
     const commit = () =>
-      isPast && reads.length > 0 ? Promise.reject(fdbError(1007)) : ofStore(driver.commit(
-        { mutations, readConflicts: reads, writeConflicts: mutations.flatMap(conflictOf), watches },
+      hasStaleReadVersion && reads.length > 0 ? Promise.reject(fdbError(1007)) : runOnStore(driver.commit(
+        { mutations, readConflicts: reads, writeConflicts: mutations.flatMap(writeConflictRanges), watches },
         () => {}
       )).then(stamp)
     const self: FdbTransaction = {
@@ -84,7 +84,7 @@ export const makeFake = (): Fake => {
         ...self,
         get: (key) => read("get", driver.get(key)).then((value) => value && Buffer.from(value)),
         getRangeNative: (from, to, limit, _bytes, _mode, _part, reverse) => {
-          const wanted = Math.min(fake.partRows, limit === 0 ? Infinity : limit)
+          const wanted = Math.min(fake.rowsPerBatch, limit === 0 ? Infinity : limit)
           return read("getRange", driver.getRange(from.key, to.key, { limit: wanted, reverse })).then((rows) => ({
             results: rows.map((row) => [Buffer.from(row.key), Buffer.from(row.value)] as const),
             more: rows.length === wanted
@@ -100,12 +100,12 @@ export const makeFake = (): Fake => {
       // the store in memory begins no snapshot in the past: such a one is too old, as it may be on a cluster
       setReadVersion: (version) => {
         fake.calls.push("setReadVersion")
-        isPast = Buffer.from(version).readBigUInt64BE() < Effect.runSync(driver.readVersion)
+        hasStaleReadVersion = Buffer.from(version).readBigUInt64BE() < Effect.runSync(driver.readVersion)
       },
       getVersionstamp: () => {
         const promise = new Promise<Uint8Array>((resolve, reject) => {
           stamp = resolve
-          noStamp = reject
+          rejectStamp = reject
         })
         promise.catch(() => {})
         return { promise }
@@ -151,7 +151,7 @@ export const makeFake = (): Fake => {
       rawCommit: () => {
         fake.calls.push("commit")
         return fake.onCommit(commit).catch((cause) => {
-          noStamp(fdbError(2020, "Transaction does not have a valid commit version"))
+          rejectStamp(fdbError(2020, "Transaction does not have a valid commit version"))
           throw cause
         })
       },
@@ -168,17 +168,17 @@ export const makeFake = (): Fake => {
     calls: [],
     onCommit: (commit) => commit(),
     onRead: (read) => read(),
-    partRows: 3,
+    rowsPerBatch: 3,
     closed: 0,
     fdb: {
       setAPIVersion: () => {},
       open: () => ({ rawCreateTransaction: transaction, close: () => void fake.closed++ }),
       directory: {
         createOrOpen: (_, path) =>
-          ofStore(directories.open(path)).then((prefix) => ({ getSubspace: () => ({ prefix }) })),
-        removeIfExists: (_, path) => ofStore(directories.remove(path)),
-        exists: (_, path) => ofStore(directories.exists!(path)),
-        listAll: (_, path) => ofStore(directories.list!(path)).then((names) => names.map((name) => Buffer.from(name)))
+          runOnStore(directories.open(path)).then((prefix) => ({ getSubspace: () => ({ prefix }) })),
+        removeIfExists: (_, path) => runOnStore(directories.remove(path)),
+        exists: (_, path) => runOnStore(directories.exists!(path)),
+        listAll: (_, path) => runOnStore(directories.list!(path)).then((names) => names.map((name) => Buffer.from(name)))
       },
       keySelector: {
         firstGreaterOrEqual: (key) => ({ key, orEqual: false, offset: 1, _isKeySelector: true })

@@ -25,8 +25,8 @@ describe("the format marker on FoundationDB", () => {
     "a damaged marker": [Uint8Array.of(0xff), "data of an unknown format"],
     "keys and no marker": [undefined, "data of an unknown format"]
   }
-  for (const [what, [value, says]] of Object.entries(markers)) {
-    it.live(`a FoundationDB tenant with ${what} is rejected and not modified`, () =>
+  for (const [description, [value, expectedText]] of Object.entries(markers)) {
+    it.live(`a FoundationDB tenant with ${description} is rejected and not modified`, () =>
       Effect.gen(function*() {
         yield* write
         const key = yield* (yield* Backend.Backend).directory.open(["app"])
@@ -34,7 +34,7 @@ describe("the format marker on FoundationDB", () => {
         const before = yield* rowsUnder(key)
         const error = yield* Effect.flip(read)
         assert.deepStrictEqual([error.reason._tag, error.isRetryable], ["FormatMismatch", false])
-        assert.include(error.message, `The tenant ["app"] has ${says}`)
+        assert.include(error.message, `The tenant ["app"] has ${expectedText}`)
         assert.deepStrictEqual(yield* rowsUnder(key), before)
         yield* Tenant.remove(["app"])
         assert.isUndefined(yield* read)

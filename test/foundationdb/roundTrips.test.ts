@@ -9,28 +9,28 @@ import { TestClock } from "effect/testing"
 import { until } from "../support/until.ts"
 
 /** The waits of each transaction that wrote something, in the order of their commits. */
-interface Told {
-  readonly waits: Array<number>
+interface RoundTripLog {
+  readonly roundTrips: Array<number>
 }
 
 /** The memory's store as if it were far away: a read is answered a turn of the scheduler later. */
-const far = (backend: Backend.Backend["Service"], told: Told): Backend.Backend["Service"] => ({
+const remoteBackend = (backend: Backend.Backend["Service"], log: RoundTripLog): Backend.Backend["Service"] => ({
   ...backend,
   commitCanBeUnknown: true,
   begin: Effect.map(backend.begin, (driver): Backend.DriverTransaction => {
-    let waits = 0
-    let asked = 0
+    let roundTrips = 0
+    let pendingReads = 0
     const read = <A, E>(effect: Effect.Effect<A, E>): Effect.Effect<A, E> =>
       Effect.suspend(() => {
-        if (asked++ === 0) waits++
-        return Effect.ensuring(Effect.andThen(Effect.yieldNow, effect), Effect.sync(() => asked--))
+        if (pendingReads++ === 0) roundTrips++
+        return Effect.ensuring(Effect.andThen(Effect.yieldNow, effect), Effect.sync(() => pendingReads--))
       })
     return {
       readVersion: driver.readVersion,
       get: (key) => read(driver.get(key)),
       getRange: (begin, end, options) => read(driver.getRange(begin, end, options)),
       commit: (request, accepted) => {
-        if (request.mutations.length > 0) told.waits.push(waits)
+        if (request.mutations.length > 0) log.roundTrips.push(roundTrips)
         return driver.commit(request, accepted)
       },
       close: () => driver.close()
@@ -38,26 +38,26 @@ const far = (backend: Backend.Backend["Service"], told: Told): Backend.Backend["
   })
 })
 
-const farTenant = (told: Told) =>
+const remoteTenant = (log: RoundTripLog) =>
   Tenant.layer(["round trips"]).pipe(
     Layer.provide(Layer.effect(
       Backend.Backend,
-      Effect.map(Layer.build(MemoryBackend.layer), (context) => far(Context.get(context, Backend.Backend), told))
+      Effect.map(Layer.build(MemoryBackend.layer), (context) => remoteBackend(Context.get(context, Backend.Backend), log))
     ))
   )
 
 /** Runs a program, and gives the waits of the transactions in its part that is `watched`. */
-const waitsOf = <A, E, R>(
+const countRoundTrips = <A, E, R>(
   program: (
-    watched: <B, E2, R2>(part: Effect.Effect<B, E2, R2>) => Effect.Effect<ReadonlyArray<number>, E2, R2>
+    measure: <B, E2, R2>(part: Effect.Effect<B, E2, R2>) => Effect.Effect<ReadonlyArray<number>, E2, R2>
   ) => Effect.Effect<A, E, R>
 ) => {
-  const told: Told = { waits: [] }
+  const log: RoundTripLog = { roundTrips: [] }
   return Effect.provide(
     program((part) =>
-      Effect.map(Effect.andThen(Effect.sync(() => (told.waits.length = 0)), part), () => [...told.waits])
+      Effect.map(Effect.andThen(Effect.sync(() => (log.roundTrips.length = 0)), part), () => [...log.roundTrips])
     ),
-    farTenant(told)
+    remoteTenant(log)
   )
 }
 
@@ -73,10 +73,10 @@ const counting = Counter.behaviour({
 
 describe("round trips", () => {
   it.effect("a batch of fifty calls waits for the store as often as a batch of two", () =>
-    waitsOf((watched) =>
+    countRoundTrips((measure) =>
       Effect.gen(function*() {
         const options = { tuid: ["Counter"], consumeK: 50 }
-        const batchOf = (calls: number) =>
+        const measureBatch = (calls: number) =>
           Effect.gen(function*() {
             const caller = yield* Counter.start(counting, { ...options, consume: false })
             const fibers = yield* Effect.forEach(
@@ -84,14 +84,14 @@ describe("round trips", () => {
               (by) => Effect.forkChild(caller.call("Add", by))
             )
             yield* until(caller.queueLength, (length) => length === calls)
-            const waits = yield* watched(Effect.scoped(Effect.gen(function*() {
+            const roundTrips = yield* measure(Effect.scoped(Effect.gen(function*() {
               yield* Counter.start(counting, options)
               for (const fiber of fibers) assert.isTrue(Exit.isSuccess(yield* Fiber.await(fiber)))
             })))
-            return Math.max(...waits)
+            return Math.max(...roundTrips)
           })
-        const few = yield* batchOf(2)
-        assert.strictEqual(yield* batchOf(50), few)
+        const few = yield* measureBatch(2)
+        assert.strictEqual(yield* measureBatch(50), few)
       })
     ).pipe(Effect.scoped))
 
@@ -106,40 +106,40 @@ describe("round trips", () => {
 
   it.effect("fifty jobs are taken, renewed and settled with as many waits as two", () =>
     Effect.gen(function*() {
-      const lifeOf = (count: number) =>
-        waitsOf((watched) =>
+      const measureLifecycle = (count: number) =>
+        countRoundTrips((measure) =>
           Effect.gen(function*() {
             const gate = yield* Latch.make(false)
             const worker = Layer.build(Work.layerWorker(() => gate.await, { concurrency: count }))
             yield* addAll(count)
-            const taking = yield* watched(Effect.andThen(worker, untilAll(count, "running")))
-            const renewing = yield* watched(TestClock.adjust(leaseTimeout / 2))
-            const settling = yield* watched(Effect.andThen(gate.open, untilAll(count, "finished")))
-            return [taking, renewing, settling].map((waits) => Math.max(...waits))
+            const claiming = yield* measure(Effect.andThen(worker, untilAll(count, "running")))
+            const renewing = yield* measure(TestClock.adjust(leaseTimeout / 2))
+            const completing = yield* measure(Effect.andThen(gate.open, untilAll(count, "finished")))
+            return [claiming, renewing, completing].map((roundTrips) => Math.max(...roundTrips))
           })
         ).pipe(Effect.scoped)
-      const few = yield* lifeOf(2)
-      assert.isTrue(few.every((waits) => waits > 0), String(few))
-      assert.deepStrictEqual(yield* lifeOf(50), few)
+      const few = yield* measureLifecycle(2)
+      assert.isTrue(few.every((roundTrips) => roundTrips > 0), String(few))
+      assert.deepStrictEqual(yield* measureLifecycle(50), few)
     }))
 
   it.effect("fifty jobs of dead workers become pending with as many waits as two", () =>
     Effect.gen(function*() {
-      const expiring = (count: number) =>
-        waitsOf((watched) =>
+      const measureExpiry = (count: number) =>
+        countRoundTrips((measure) =>
           Effect.gen(function*() {
             yield* addAll(count)
             yield* Effect.repeat(Work.accept(), { times: count - 1 })
             // the time goes on until the monitor has seen who is silent, however late it looked first
-            const waits = yield* watched(Effect.repeat(
+            const roundTrips = yield* measure(Effect.repeat(
               Effect.andThen(TestClock.adjust(leaseTimeout / 2), Tenant.transact(Work.counts)),
               { until: (counts) => counts.pending === count }
             ))
-            return Math.max(...waits)
+            return Math.max(...roundTrips)
           })
         )
-      const few = yield* expiring(2)
+      const few = yield* measureExpiry(2)
       assert.isAbove(few, 0)
-      assert.strictEqual(yield* expiring(50), few)
+      assert.strictEqual(yield* measureExpiry(50), few)
     }))
 })

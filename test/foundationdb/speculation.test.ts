@@ -12,8 +12,8 @@ import { live, standingTime } from "../support/frozenTime.ts"
 import { fdbError, makeFake } from "./fake.ts"
 import { startCluster } from "./throwawayCluster.ts"
 
-const backend = (from: () => Promise<FdbModule>, clusterFile?: string) =>
-  make({ clusterFile, connectTimeoutMillis: 10_000, transactionTimeoutMillis: 10_000, maxWatches: 100 }, from)
+const backend = (load: () => Promise<FdbModule>, clusterFile?: string) =>
+  make({ clusterFile, connectTimeoutMillis: 10_000, transactionTimeoutMillis: 10_000, maxWatches: 100 }, load)
 
 describe("a transaction that guesses, on a client in memory,", () => {
   const { fdb } = makeFake()
@@ -22,21 +22,21 @@ describe("a transaction that guesses, on a client in memory,", () => {
 
 it.live("a version is borrowed by who has read nothing, soon after the cluster gave one, and not after a failure", () =>
   Effect.gen(function*() {
-    const pass = yield* standingTime
+    const advance = yield* standingTime
     const fake = makeFake()
     const one = yield* backend(() => Promise.resolve(fake.fdb))
-    const borrows = (effect = write(one, put("a", ""))) =>
+    const usesCachedVersion = (effect = write(one, put("a", ""))) =>
       Effect.map(outcome(effect), () => fake.calls.splice(0).includes("setReadVersion"))
-    assert.deepStrictEqual([yield* borrows(), yield* borrows()], [false, true])
+    assert.deepStrictEqual([yield* usesCachedVersion(), yield* usesCachedVersion()], [false, true])
     assert.isFalse(
-      yield* borrows(within(one, (driver) => Effect.andThen(get(driver, "a"), commit(driver, [put("a", "")]))))
+      yield* usesCachedVersion(within(one, (driver) => Effect.andThen(get(driver, "a"), commit(driver, [put("a", "")]))))
     )
-    pass(0.6 * READ_VERSION_TTL_MILLIS)
-    assert.isTrue(yield* borrows())
-    pass(0.6 * READ_VERSION_TTL_MILLIS)
-    assert.isFalse(yield* borrows())
+    advance(0.6 * READ_VERSION_TTL_MILLIS)
+    assert.isTrue(yield* usesCachedVersion())
+    advance(0.6 * READ_VERSION_TTL_MILLIS)
+    assert.isFalse(yield* usesCachedVersion())
     fake.onCommit = () => Promise.reject(fdbError(1020))
-    assert.deepStrictEqual([yield* borrows(), yield* borrows()], [true, false])
+    assert.deepStrictEqual([yield* usesCachedVersion(), yield* usesCachedVersion()], [true, false])
   }))
 
 const found = findFoundationDb()

@@ -10,12 +10,12 @@ import { backends, layer, server } from "./support.ts"
 
 const store = ["--store", server.url, "--tenant", "shop/1"]
 
-const said = (...args: ReadonlyArray<string>) => run([...args, ...store], { write: () => true })
+const cli = (...args: ReadonlyArray<string>) => run([...args, ...store], { write: () => true })
 
-const rows = (...args: ReadonlyArray<string>) =>
-  Effect.map(said(...args, "--json"), (text) => text.trim().split("\n").map((line): any => JSON.parse(line)))
+const cliJson = (...args: ReadonlyArray<string>) =>
+  Effect.map(cli(...args, "--json"), (text) => text.trim().split("\n").map((line): any => JSON.parse(line)))
 
-const rowOf = (n: number) =>
+const cartRow = (n: number) =>
   Effect.map(Tenant.transact(Admin.servers.list({ prefix: ["cart", n] })), ({ items }) => items[0])
 
 describe("the program on PostgreSQL", () => {
@@ -58,37 +58,37 @@ describe("the program on PostgreSQL", () => {
     Effect.gen(function*() {
       yield* trouble()
       yield* letters()
-      yield* until(rowOf(1), (row) => row?.deadLetters === 1)
-      yield* until(rowOf(2), (row) => row?.lock !== undefined && row.queueLength === 2)
-      const stuck = yield* rows("servers", "--stuck")
+      yield* until(cartRow(1), (row) => row?.deadLetters === 1)
+      yield* until(cartRow(2), (row) => row?.lock !== undefined && row.queueLength === 2)
+      const stuck = yield* cliJson("servers", "--stuck")
       assert.deepStrictEqual(stuck.map(({ tuid }) => tuid?.text), ["[\"cart\",1]", undefined])
-      assert.deepInclude((yield* rows("server", "Cart", "[\"cart\",2]"))[0].lock, { tag: "Check", kind: "cast" })
-      assert.strictEqual((yield* rows("queue", "Cart", "[\"cart\",2]")).length, 2)
-      assert.include(yield* said("dead", "Cart", "[\"cart\",1]"), "the gateway refused first")
-      assert.include(yield* said("stats"), "1 process hosts servers")
-      assert.include(yield* said("jobs"), "letters")
-      assert.include(yield* said("check"), "nothing is wrong")
+      assert.deepInclude((yield* cliJson("server", "Cart", "[\"cart\",2]"))[0].lock, { tag: "Check", kind: "cast" })
+      assert.strictEqual((yield* cliJson("queue", "Cart", "[\"cart\",2]")).length, 2)
+      assert.include(yield* cli("dead", "Cart", "[\"cart\",1]"), "the gateway refused first")
+      assert.include(yield* cli("stats"), "1 process hosts servers")
+      assert.include(yield* cli("jobs"), "letters")
+      assert.include(yield* cli("check"), "nothing is wrong")
       mended.is = true
-      yield* said("requeue", "Cart", "[\"cart\",1]", "--all")
-      yield* said("cast", "Cart", "[\"cart\",1]", "Add", "{\"note\":\"by hand\"}")
+      yield* cli("requeue", "Cart", "[\"cart\",1]", "--all")
+      yield* cli("cast", "Cart", "[\"cart\",1]", "Add", "{\"note\":\"by hand\"}")
       yield* until(
         Effect.flatMap(Cart.client({ tuid: ["cart", 1] }), (cart) => cart.state),
         (state) => state?.notes.join() === "first,by hand"
       )
-      yield* said("unlock", "Cart", "[\"cart\",2]")
-      yield* said("kill", "Cart", "[\"cart\",2]", "--yes")
-      const gone = yield* Effect.flip(said("server", "Cart", "[\"cart\",2]"))
-      assert.strictEqual(gone._tag, "ServerNotFound")
-      yield* said("requeue-job", "letters", "--all")
-      yield* said("remove-job", "letters", "--state", "finished", "--yes")
-      assert.deepStrictEqual((yield* rows("jobs", "letters")).map(({ state }) => state), [
+      yield* cli("unlock", "Cart", "[\"cart\",2]")
+      yield* cli("kill", "Cart", "[\"cart\",2]", "--yes")
+      const notFound = yield* Effect.flip(cli("server", "Cart", "[\"cart\",2]"))
+      assert.strictEqual(notFound._tag, "ServerNotFound")
+      yield* cli("requeue-job", "letters", "--all")
+      yield* cli("remove-job", "letters", "--state", "finished", "--yes")
+      assert.deepStrictEqual((yield* cliJson("jobs", "letters")).map(({ state }) => state), [
         "pending",
         "pending",
         undefined
       ])
       assert.include(yield* run(["tenants", "--store", server.url], { write: () => true }), "shop/1")
       assert.include(yield* run(["vacuum", "--store", server.url], { write: () => true }), "vacuumed")
-      assert.include(yield* said("check"), "nothing is wrong")
+      assert.include(yield* cli("check"), "nothing is wrong")
     }),
     layer
   )

@@ -6,10 +6,10 @@ import { type Backend, PostgresBackend, Tenant, Transaction } from "effect-dgen"
 import { bytes, commit, get, point, put, within, write } from "../support/driver.ts"
 import { backends, freshSchema, run, server, session, untilRows } from "./support.ts"
 
-const age = (schema: string) => run(`UPDATE ${schema}.conflict_log SET committed_at = committed_at - interval '1 minute'`)
+const ageConflictLog = (schema: string) => run(`UPDATE ${schema}.conflict_log SET committed_at = committed_at - interval '1 minute'`)
 
 /** How many rows the log of the lane with the last commit has. */
-const rowsOf = (schema: string) =>
+const countLogRows = (schema: string) =>
   Effect.map(
     run(`SELECT FROM ${schema}.conflict_log WHERE partition = (SELECT partition FROM ${schema}.conflict_log ORDER BY version DESC LIMIT 1)`),
     (rows) => rows.length
@@ -25,18 +25,18 @@ describe("the log", () => {
   it.live("is shortened by layers that commit once and end, down to the newest row that is old", () =>
     Effect.gen(function*() {
       const schema = freshSchema()
-      const once = Effect.scoped(Effect.flatMap(backends(1, schema), ([one]) => write(one!, put("a", "1"))))
-      yield* Effect.replicateEffect(Effect.andThen(once, age(schema)), 4)
-      assert.strictEqual(yield* rowsOf(schema), 2)
+      const once = Effect.scoped(Effect.flatMap(backends(1, schema), ([backend]) => write(backend!, put("a", "1"))))
+      yield* Effect.replicateEffect(Effect.andThen(once, ageConflictLog(schema)), 4)
+      assert.strictEqual(yield* countLogRows(schema), 2)
     }))
 
   it.live("is shortened by transactions of the user's own", () => {
     const schema = freshSchema()
     return Effect.gen(function*() {
-      const mine = yield* session
-      const set = PostgresBackend.transactWith(mine.client, Transaction.set(["a"], bytes("1")))
-      yield* Effect.replicateEffect(Effect.all([age(schema), mine("BEGIN"), set, mine("COMMIT")]), 4)
-      assert.strictEqual(yield* rowsOf(schema), 2)
+      const userSession = yield* session
+      const set = PostgresBackend.transactWith(userSession.client, Transaction.set(["a"], bytes("1")))
+      yield* Effect.replicateEffect(Effect.all([ageConflictLog(schema), userSession("BEGIN"), set, userSession("COMMIT")]), 4)
+      assert.strictEqual(yield* countLogRows(schema), 2)
     }).pipe(Effect.provide(Layer.provide(Tenant.layer(["log"]), PostgresBackend.layer({ url: server.url, schema }))))
   })
 
@@ -45,20 +45,20 @@ describe("the log", () => {
       const schema = freshSchema()
       const rows = 5_000
       yield* Effect.scoped(Effect.gen(function*() {
-        const [one] = yield* backends(1, schema)
-        const missing = within(one!, (driver) =>
+        const [backend] = yield* backends(1, schema)
+        const interleavedCommit = within(backend!, (driver) =>
           Effect.all([
             get(driver, "a"),
-            write(one!, put("b", "1")),
+            write(backend!, put("b", "1")),
             commit(driver, [put("a", "1")], { reads: [point("a")] })
           ]))
         // its plans are made while it is short
-        yield* Effect.replicateEffect(missing, 5)
+        yield* Effect.replicateEffect(interleavedCommit, 5)
         yield* run(
           `INSERT INTO ${schema}.conflict_log (partition, version, writer_id, committed_at, keys, begins, ends) ` +
             `SELECT '', n, 0, now() + interval '1 hour', '{}', '{}', '{}' FROM generate_series(100, ${rows}) n`
         )
-        yield* Effect.replicateEffect(missing, 5)
+        yield* Effect.replicateEffect(interleavedCommit, 5)
       }))
       // sessions tell their counts when they end
       yield* untilRows("SELECT FROM pg_stat_activity WHERE application_name = 'effect-dgen' HAVING count(*) = 0")
@@ -82,9 +82,9 @@ describe("requests that go together", () => {
   for (const [title, requests, expected] of cases) {
     it.live(`leave what they would one by one: ${title}`, () =>
       Effect.gen(function*() {
-        const [one] = yield* backends(1)
-        yield* Effect.forEach(requests, (mutations) => write(one!, ...mutations), { concurrency: "unbounded" })
-        assert.strictEqual(yield* within(one!, (driver) => get(driver, "n")), expected)
+        const [backend] = yield* backends(1)
+        yield* Effect.forEach(requests, (mutations) => write(backend!, ...mutations), { concurrency: "unbounded" })
+        assert.strictEqual(yield* within(backend!, (driver) => get(driver, "n")), expected)
       }))
   }
 })
@@ -94,13 +94,13 @@ describe("a commit", () => {
     Effect.gen(function*() {
       const schema = freshSchema()
       yield* run("CREATE ROLE hasty SUPERUSER LOGIN; ALTER ROLE hasty SET synchronous_commit = off")
-      const [one] = yield* backends(1, schema, server.url.replace("postgres@", "hasty@"))
+      const [backend] = yield* backends(1, schema, server.url.replace("postgres@", "hasty@"))
       yield* run(
         "CREATE TABLE seen (setting text); CREATE FUNCTION see() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN " +
           "INSERT INTO seen VALUES (current_setting('synchronous_commit')); RETURN NULL; END $$; " +
           `CREATE CONSTRAINT TRIGGER see AFTER INSERT ON ${schema}.data INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION see()`
       )
-      yield* write(one!, put("a", "1"))
+      yield* write(backend!, put("a", "1"))
       assert.deepStrictEqual(yield* run("SELECT * FROM seen"), [{ setting: "on" }])
     }))
 })

@@ -6,23 +6,23 @@ import { PostgresBackend, Tenant, Transaction } from "effect-dgen"
 import { partitionLockId } from "../../src/internal/backend/postgres/partitions.ts"
 import { withoutFallbackTimers } from "../support/fallbackTimers.ts"
 import { freshSchema, run, server, session, untilRows } from "./support.ts"
-import { survives } from "./survives.ts"
+import { assertSurvivesFaults } from "./survives.ts"
 
-const OURS = "application_name = 'effect-dgen'"
+const LIBRARY_SESSIONS = "application_name = 'effect-dgen'"
 
-const terminate = (which: string) =>
-  run(`SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE ${OURS} AND ${which}`)
+const terminate = (condition: string) =>
+  run(`SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE ${LIBRARY_SESSIONS} AND ${condition}`)
 
 describe("PostgresBackend", () => {
   it.live("survives sessions that are terminated again and again", () =>
-    survives(
+    assertSurvivesFaults(
       { url: server.url, schema: freshSchema() },
       400,
       Array.from({ length: 16 }, () => terminate("true"))
     ), 120_000)
 
   it.live("survives a server that is killed and started again", () =>
-    survives(
+    assertSurvivesFaults(
       { url: server.url, schema: freshSchema() },
       400,
       Array.from({ length: 2 }, () => Effect.andThen(Effect.promise(server.kill), Effect.promise(server.start)))
@@ -36,34 +36,34 @@ describe("a layer whose sessions the server ends when they rest", () => {
       yield* run("CREATE ROLE resting SUPERUSER LOGIN; ALTER ROLE resting SET idle_session_timeout = '100ms'")
       const url = server.url.replace("postgres@", "resting@")
       const store = Layer.provide(Tenant.layer(["resting"]), PostgresBackend.layer({ url, schema: freshSchema() }))
-      const [here, there] = [yield* Layer.build(Layer.fresh(store)), yield* Layer.build(Layer.fresh(store))]
+      const [local, remote] = [yield* Layer.build(Layer.fresh(store)), yield* Layer.build(Layer.fresh(store))]
       for (let round = 1; round <= 3; round++) {
-        const { changed } = yield* Tenant.transact(Transaction.watch(["n"])).pipe(Effect.provide(here))
-        const rested =
+        const { changed } = yield* Tenant.transact(Transaction.watch(["n"])).pipe(Effect.provide(local))
+        const idleSessionsClosed =
           "SELECT WHERE NOT EXISTS (SELECT FROM pg_stat_activity WHERE usename = 'resting' AND query NOT LIKE 'LISTEN%')"
-        yield* untilRows(rested)
-        yield* Tenant.transact(Transaction.set(["n"], Uint8Array.of(round))).pipe(Effect.provide(there))
+        yield* untilRows(idleSessionsClosed)
+        yield* Tenant.transact(Transaction.set(["n"], Uint8Array.of(round))).pipe(Effect.provide(remote))
         yield* changed
       }
     }).pipe(Effect.scoped))
 })
 
 /** Where a session is terminated: what holds it up there, and lets it go on. */
-const GATE = 4_711
+const BLOCKING_LOCK_ID = 4_711
 
-const blocking = (schema: string, trigger: string) =>
-  `CREATE FUNCTION ${schema}.gate() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN PERFORM pg_advisory_xact_lock_shared(${GATE}); ` +
+const blockingTrigger = (schema: string, trigger: string) =>
+  `CREATE FUNCTION ${schema}.gate() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN PERFORM pg_advisory_xact_lock_shared(${BLOCKING_LOCK_ID}); ` +
   `RETURN NULL; END $$; ${trigger}`
 
-const steps: ReadonlyArray<readonly [title: string, prepare: (schema: string, partition: bigint) => string]> = [
+const commitPhases: ReadonlyArray<readonly [title: string, prepare: (schema: string, partition: bigint) => string]> = [
   ["waits for its turn", (_, partition) => `SELECT ${partition} AS gate`],
   [
     "has checked and is writing",
     (schema) =>
-      blocking(schema, `CREATE TRIGGER gate AFTER INSERT OR UPDATE ON ${schema}.data EXECUTE FUNCTION ${schema}.gate()`)
+      blockingTrigger(schema, `CREATE TRIGGER gate AFTER INSERT OR UPDATE ON ${schema}.data EXECUTE FUNCTION ${schema}.gate()`)
   ],
   ["has written and is committing", (schema) =>
-    blocking(
+    blockingTrigger(
       schema,
       `CREATE CONSTRAINT TRIGGER gate AFTER INSERT ON ${schema}.conflict_log DEFERRABLE INITIALLY DEFERRED FOR EACH ROW ` +
         `EXECUTE FUNCTION ${schema}.gate()`
@@ -71,7 +71,7 @@ const steps: ReadonlyArray<readonly [title: string, prepare: (schema: string, pa
 ]
 
 describe("a transaction whose session is terminated is applied once", () => {
-  const bump = (between: Effect.Effect<unknown, never, Transaction.Transaction> = Effect.void) =>
+  const increment = (between: Effect.Effect<unknown, never, Transaction.Transaction> = Effect.void) =>
     Tenant.transact(Effect.gen(function*() {
       const n = (yield* Transaction.get(["n"]))?.[0] ?? 0
       yield* between
@@ -92,7 +92,7 @@ describe("a transaction whose session is terminated is applied once", () => {
     it.live(title, () => {
       const schema = freshSchema()
       return Effect.gen(function*() {
-        yield* bump()
+        yield* increment()
         yield* test(schema)
         assert.deepStrictEqual(yield* values, [2, 2])
       }).pipe(
@@ -100,34 +100,34 @@ describe("a transaction whose session is terminated is applied once", () => {
       )
     })
 
-  live("before it begins", () => Effect.andThen(terminate("true"), bump()))
+  live("before it begins", () => Effect.andThen(terminate("true"), increment()))
 
   live("between its reads", () => {
-    let tries = 0
+    let attempts = 0
     return Effect.andThen(
-      bump(Effect.suspend(() => ++tries === 1 ? terminate("state = 'idle in transaction'") : Effect.void)),
-      Effect.sync(() => assert.isAbove(tries, 1))
+      increment(Effect.suspend(() => ++attempts === 1 ? terminate("state = 'idle in transaction'") : Effect.void)),
+      Effect.sync(() => assert.isAbove(attempts, 1))
     )
   })
 
-  for (const [title, prepare] of steps) {
+  for (const [title, prepare] of commitPhases) {
     live(`while its commit ${title}`, (schema) =>
       Effect.gen(function*() {
         const [{ store }] = yield* run(`SELECT store::text FROM ${schema}.meta`)
         const [{ partition }] = yield* run(`SELECT partition FROM ${schema}.conflict_log ORDER BY version DESC LIMIT 1`)
         const lock = partitionLockId(store, (partition as Buffer).toString("latin1"))
-        const [asked] = yield* run(prepare(schema, lock))
-        const gate: bigint | string | number = asked?.gate ?? GATE
-        const stopper = yield* session
-        yield* stopper(`BEGIN; SELECT pg_advisory_xact_lock(${gate})`)
-        const bumping = yield* Effect.forkChild(bump())
-        yield* untilRows(`SELECT 1 FROM pg_stat_activity WHERE ${OURS} AND wait_event = 'advisory'`)
+        const [row] = yield* run(prepare(schema, lock))
+        const gate: bigint | string | number = row?.gate ?? BLOCKING_LOCK_ID
+        const blocker = yield* session
+        yield* blocker(`BEGIN; SELECT pg_advisory_xact_lock(${gate})`)
+        const incrementing = yield* Effect.forkChild(increment())
+        yield* untilRows(`SELECT 1 FROM pg_stat_activity WHERE ${LIBRARY_SESSIONS} AND wait_event = 'advisory'`)
         yield* terminate("wait_event = 'advisory'")
         yield* run(`DROP TRIGGER IF EXISTS gate ON ${schema}.data; DROP TRIGGER IF EXISTS gate ON ${schema}.conflict_log`).pipe(
           Effect.forkChild
         )
-        yield* stopper("COMMIT")
-        yield* Fiber.join(bumping)
+        yield* blocker("COMMIT")
+        yield* Fiber.join(incrementing)
       }).pipe(Effect.scoped))
   }
 })

@@ -24,16 +24,16 @@ describe("effect-dgen on PostgreSQL", () => {
           Effect.provide(Layer.provide(tenant, SqliteBackend.layer({ filename: first })))
         )
       const url = server.url.replace("postgres@", "postgres:secret@")
-      const there = yield* run(
+      const importOutput = yield* run(
         ["copy", "--from", `sqlite:${first}`, "--to", `${url}?schema=copied`, "--tenant", "app", "--quiet"],
         silent
       )
-      const back = yield* run(
+      const exportOutput = yield* run(
         ["copy", "--from", `${url}?schema=copied`, "--to", `sqlite:${last}`, "--tenant", "app", "--quiet"],
         silent
       )
-      assert.strictEqual(back, there)
-      const kept = yield* Effect.gen(function*() {
+      assert.strictEqual(exportOutput, importOutput)
+      const recorded = yield* Effect.gen(function*() {
         const running = yield* Ledger.start(ledger(), { tuid: ["Ledger"] }).pipe(Effect.provide(ledgerActions()))
         yield* running.cast("Record", { item: "new" })
         return yield* running.call("Items")
@@ -41,7 +41,7 @@ describe("effect-dgen on PostgreSQL", () => {
         Effect.scoped,
         Effect.provide(Layer.provide(tenant, PostgresBackend.layer({ url, schema: "copied" })))
       )
-      assert.deepStrictEqual(kept, [...items, "new"])
+      assert.deepStrictEqual(recorded, [...items, "new"])
     }))
 
   it.live(

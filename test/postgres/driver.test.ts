@@ -37,8 +37,8 @@ describe("PostgresBackend's driver", () => {
     Effect.gen(function*() {
       const [one, two] = yield* backends(2)
       for (const reads of [[point("x"), point("y")], [between("w", "z")]]) {
-        const skew = (mine: Service, key: string, other: Effect.Effect<unknown, unknown>) =>
-          within(mine, (driver) =>
+        const skew = (backend: Service, key: string, other: Effect.Effect<unknown, unknown>) =>
+          within(backend, (driver) =>
             Effect.gen(function*() {
               yield* range(driver, "w", "z")
               yield* other
@@ -65,7 +65,7 @@ describe("PostgresBackend's driver", () => {
       yield* write(one!, put("n", "0"))
       const ready = yield* Deferred.make<void>()
       let read = 0
-      const tries = yield* Effect.forEach(Array.from({ length: 6 }, (_, i) => i), (i) =>
+      const attempts = yield* Effect.forEach(Array.from({ length: 6 }, (_, i) => i), (i) =>
         Effect.forkChild(
           within(one!, (driver) =>
             Effect.gen(function*() {
@@ -78,7 +78,7 @@ describe("PostgresBackend's driver", () => {
         ))
       yield* untilTrue(() => read === 6)
       yield* Deferred.succeed(ready, undefined)
-      const outcomes = yield* Effect.forEach(tries, Fiber.join)
+      const outcomes = yield* Effect.forEach(attempts, Fiber.join)
       assert.strictEqual(outcomes.filter((tag) => tag === "success").length, 1)
     })
   )
@@ -106,12 +106,12 @@ describe("PostgresBackend's driver", () => {
         position: 2,
         value: bytes("m")
       }
-      const end = { isThere: false }
+      const end = { isDone: false }
       const readers = yield* Effect.forEach(all, (backend) =>
         Effect.forkChild(
           Effect.gen(function*() {
             let seen: ReadonlyArray<string> = []
-            while (!end.isThere) {
+            while (!end.isDone) {
               const rows = yield* within(backend, (driver) => range(driver, "q/", "q0"))
               const now = rows.map(([key]) => key)
               assert.deepStrictEqual(now.slice(0, seen.length), seen)
@@ -128,7 +128,7 @@ describe("PostgresBackend's driver", () => {
           }),
         { concurrency: 16, discard: true }
       )
-      end.isThere = true
+      end.isDone = true
       yield* Effect.forEach(readers, Fiber.join)
       const rows = yield* within(all[0]!, (driver) => range(driver, "q/", "q0"))
       assert.strictEqual(rows.length, 400)
@@ -220,7 +220,7 @@ describe("PostgresBackend's driver", () => {
   )
 
   describe("watches", () => {
-    const watching = (backend: Service, key: string) =>
+    const armWatch = (backend: Service, key: string) =>
       Effect.gen(function*() {
         const fired = yield* Deferred.make<void>()
         const request: Backend.WatchRequest = {
@@ -238,7 +238,7 @@ describe("PostgresBackend's driver", () => {
         const schema = freshSchema()
         const [one, two] = yield* backends(2, schema)
         for (const round of [1, 2, 3]) {
-          const fired = yield* watching(one!, "w")
+          const fired = yield* armWatch(one!, "w")
           yield* write(two!, put("other", String(round)))
           assert.isFalse(yield* Deferred.isDone(fired))
           yield* write(two!, put("w", String(round)))
@@ -258,7 +258,7 @@ describe("PostgresBackend's driver", () => {
         const schema = freshSchema()
         const [one] = yield* backends(1, schema)
         for (let round = 0; round < 5; round++) {
-          const fired = yield* watching(one!, "w")
+          const fired = yield* armWatch(one!, "w")
           yield* Effect.scoped(Effect.gen(function*() {
             const [two] = yield* backends(1, schema)
             // the first is told of at once, the others are not
@@ -273,7 +273,7 @@ describe("PostgresBackend's driver", () => {
       Effect.gen(function*() {
         const [one, two] = yield* backends(2)
         yield* write(one!, put("w1", "1"))
-        const fired = yield* watching(one!, "w1")
+        const fired = yield* armWatch(one!, "w1")
         yield* write(two!, { op: "clearRange", begin: bytes("w"), end: bytes("x") })
         yield* Deferred.await(fired)
         for (const writer of [one!, two!]) {

@@ -4,7 +4,7 @@ import { describe, it } from "@effect/vitest"
 import { Effect } from "effect"
 import { startProxy } from "./proxy.ts"
 import { server } from "./support.ts"
-import { survives } from "./survives.ts"
+import { assertSurvivesFaults } from "./survives.ts"
 import { startStandby } from "./throwawayServer.ts"
 
 describe("PostgresBackend", () => {
@@ -19,13 +19,13 @@ describe("PostgresBackend", () => {
         ({ stop }) => Effect.sync(stop)
       )
       const url = server.url.replace(String(server.port), String(proxy.port))
-      yield* survives(
+      yield* assertSurvivesFaults(
         { url },
         400,
         [Effect.gen(function*() {
           yield* Effect.promise(server.kill)
           yield* Effect.promise(() => standby.run("SELECT pg_promote()"))
-          proxy.lead(standby.port)
+          proxy.redirect(standby.port)
         })]
       )
     }).pipe(Effect.scoped), 120_000)

@@ -6,15 +6,15 @@ import { PostgresBackend, Tenant, Transaction } from "effect-dgen"
 import * as net from "node:net"
 import { guessAbsent } from "../suites/backend/speculation.ts"
 import { standingTime } from "../support/frozenTime.ts"
-import { COMMITS, freshSchema, server } from "./support.ts"
+import { COMMIT_QUERY, freshSchema, server } from "./support.ts"
 
 /** A way to the server that holds back the next commit: its client sees the connection end, the server nothing of it yet. */
 const startProxy = () =>
   new Promise<
-    { readonly port: number; readonly holdNext: () => void; readonly deliver: () => Promise<void>; stop(): void }
+    { readonly port: number; readonly delayNextCommit: () => void; readonly deliver: () => Promise<void>; stop(): void }
   >(
     (resolve) => {
-      let isHolding = false
+      let shouldDelay = false
       let deliver: () => Promise<void> = () => Promise.resolve()
       const sockets = new Set<net.Socket>()
       const proxy = net.createServer((client) => {
@@ -23,11 +23,11 @@ const startProxy = () =>
           sockets.add(socket)
           socket.on("error", () => {})
         }
-        let isCut = false
+        let isDisconnected = false
         client.on("data", (chunk) => {
-          if (!isHolding || !COMMITS.test(String(chunk))) return void toServer.write(chunk)
-          isHolding = false
-          isCut = true
+          if (!shouldDelay || !COMMIT_QUERY.test(String(chunk))) return void toServer.write(chunk)
+          shouldDelay = false
+          isDisconnected = true
           deliver = () =>
             new Promise((delivered) => {
               toServer.once("data", () => delivered())
@@ -36,18 +36,18 @@ const startProxy = () =>
           client.destroy()
         })
         client.on("close", () => {
-          if (!isCut) toServer.destroy()
+          if (!isDisconnected) toServer.destroy()
         })
         toServer.on("data", (chunk) => {
-          if (!isCut) client.write(chunk)
+          if (!isDisconnected) client.write(chunk)
         })
         toServer.on("close", () => client.destroy())
       })
       proxy.listen(0, "127.0.0.1", () =>
         resolve({
           port: (proxy.address() as net.AddressInfo).port,
-          holdNext: () => {
-            isHolding = true
+          delayNextCommit: () => {
+            shouldDelay = true
           },
           deliver: () => deliver(),
           stop: () => {
@@ -71,7 +71,7 @@ describe("a commit whose message comes late", () => {
         )
         yield* Effect.gen(function*() {
           yield* add
-          proxy.holdNext()
+          proxy.delayNextCommit()
           yield* add
           yield* Effect.promise(proxy.deliver)
           const value = yield* read
@@ -88,7 +88,7 @@ describe("a commit whose message comes late", () => {
       const store = PostgresBackend.layer({ url, schema: freshSchema() })
       yield* Effect.gen(function*() {
         for (let n = 1; n <= 3; n++) {
-          if (n === 2) proxy.holdNext()
+          if (n === 2) proxy.delayNextCommit()
           yield* Tenant.transact(Transaction.set(["n"], Uint8Array.of(n)))
         }
         yield* Effect.promise(proxy.deliver)
@@ -103,7 +103,7 @@ describe("a commit whose message comes late", () => {
       const url = server.url.replace(String(server.port), String(proxy.port))
       yield* Effect.gen(function*() {
         yield* Tenant.transact(Transaction.set(["other"], Uint8Array.of(1)))
-        proxy.holdNext()
+        proxy.delayNextCommit()
         yield* Tenant.transact(Effect.andThen(guessAbsent(["n"]), Transaction.set(["n"], Uint8Array.of(1))))
         yield* Tenant.transact(Transaction.clear(["n"]))
         yield* Effect.promise(proxy.deliver)

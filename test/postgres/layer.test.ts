@@ -8,7 +8,7 @@ import { make } from "../../src/internal/backend/postgres/layer.ts"
 import { FORMAT_VERSION } from "../../src/internal/backend/shared/format.ts"
 import { freshSchema, server } from "./support.ts"
 
-const failure = (options: PostgresBackend.Options) =>
+const buildFailure = (options: PostgresBackend.Options) =>
   Effect.map(
     Effect.flip(Effect.scoped(Layer.build(PostgresBackend.layer(options)))),
     ({ reason }) => [reason._tag, reason.message] as const
@@ -16,50 +16,50 @@ const failure = (options: PostgresBackend.Options) =>
 
 const run = (text: string) => Effect.promise(() => server.run(text))
 
-const refuses = (
+const testBuildFailure = (
   title: string,
   tag: string,
-  says: string,
+  expectedText: string,
   options: () => PostgresBackend.Options,
   before: (schema: string) => Effect.Effect<unknown> = () => Effect.void
 ) =>
   it.live(title, () =>
     Effect.gen(function*() {
-      const given = options()
-      yield* before(given.schema ?? "")
-      const [found, message] = yield* failure(given)
+      const resolved = options()
+      yield* before(resolved.schema ?? "")
+      const [found, message] = yield* buildFailure(resolved)
       assert.strictEqual(found, tag, message)
-      assert.include(message, says)
+      assert.include(message, expectedText)
     }))
 
 describe("PostgresBackend.layer", () => {
   const { url } = server
-  refuses("without a server", "Unavailable", "ECONNREFUSED", () => ({
+  testBuildFailure("without a server", "Unavailable", "ECONNREFUSED", () => ({
     url: "postgres://127.0.0.1:1/x",
     connectTimeout: "300 millis"
   }))
-  refuses(
+  testBuildFailure(
     "without the database",
     "InvalidArgument",
     "does not exist",
     () => ({ url: url.replace(/postgres$/, "nowhere") })
   )
-  refuses("with a url that is none", "InvalidArgument", "postgres://", () => ({ url: "localhost" }))
-  refuses("with a schema that is none", "InvalidArgument", "schema", () => ({ url, schema: "pg_mine" }))
-  refuses(
+  testBuildFailure("with a url that is none", "InvalidArgument", "postgres://", () => ({ url: "localhost" }))
+  testBuildFailure("with a schema that is none", "InvalidArgument", "schema", () => ({ url, schema: "pg_mine" }))
+  testBuildFailure(
     "with a schema that would end the text of a function",
     "InvalidArgument",
     "schema must",
     () => ({ url, schema: "a$$b" })
   )
-  refuses("with too few connections", "InvalidArgument", "maxConnections", () => ({ url, maxConnections: 1 }))
-  refuses(
+  testBuildFailure("with too few connections", "InvalidArgument", "maxConnections", () => ({ url, maxConnections: 1 }))
+  testBuildFailure(
     "with a timeout that is none",
     "InvalidArgument",
     "connectTimeout",
     () => ({ url, connectTimeout: "0 millis" })
   )
-  refuses("that must not make tables", "InvalidArgument", "migrate is false", () => ({
+  testBuildFailure("that must not make tables", "InvalidArgument", "migrate is false", () => ({
     url,
     schema: freshSchema(),
     migrate: false
@@ -77,7 +77,7 @@ describe("PostgresBackend.layer", () => {
         const before = yield* contents
         yield* run(PostgresBackend.sql(schema))
         for (const migrate of [true, false]) {
-          const [tag, message] = yield* failure({ url, schema, migrate })
+          const [tag, message] = yield* buildFailure({ url, schema, migrate })
           assert.strictEqual(tag, "FormatMismatch")
           assert.include(message, `schema ${schema} has format version ${format}`)
         }
@@ -88,26 +88,26 @@ describe("PostgresBackend.layer", () => {
     Effect.gen(function*() {
       const schema = freshSchema()
       yield* run(`CREATE SCHEMA ${schema}; CREATE TABLE ${schema}.data (key bytea PRIMARY KEY, value bytea)`)
-      const [, message] = yield* failure({ url, schema })
+      const [, message] = yield* buildFailure({ url, schema })
       assert.include(message, "already exists")
       assert.deepStrictEqual(yield* run(`SELECT tablename FROM pg_tables WHERE schemaname = '${schema}'`), [
         { tablename: "data" }
       ])
     }))
-  refuses(
+  testBuildFailure(
     "with a schema that would end the creation script",
     "InvalidArgument",
     "schema must",
     () => ({ url, schema: "a$create$b" })
   )
-  refuses(
+  testBuildFailure(
     "as a role that may not make a schema",
     "InvalidArgument",
     "42501",
     () => ({ url: url.replace("postgres@", "nobody@"), schema: freshSchema() }),
     () => run("CREATE ROLE nobody LOGIN; REVOKE CREATE ON SCHEMA public FROM PUBLIC")
   )
-  refuses(
+  testBuildFailure(
     "where transactions only read",
     "ReadOnly",
     "primary",
@@ -178,15 +178,15 @@ describe("PostgresBackend.layer", () => {
   it.live("leaves nothing of its own behind", () =>
     Effect.gen(function*() {
       const schema = freshSchema()
-      const marks = Effect.map(
+      const commitMarkers = Effect.map(
         run(`SELECT count(*)::int AS count FROM ${schema}.data WHERE position('commit'::bytea IN key) > 0`),
         ([{ count }]) => count as number
       )
       yield* Effect.gen(function*() {
         yield* Tenant.transact(Transaction.set(["a"], Uint8Array.of(1)))
-        assert.isAbove(yield* marks, 0)
+        assert.isAbove(yield* commitMarkers, 0)
       }).pipe(Effect.provide(Layer.provide(Tenant.layer(["t"]), PostgresBackend.layer({ url, schema }))))
-      assert.strictEqual(yield* marks, 0)
+      assert.strictEqual(yield* commitMarkers, 0)
     }))
   it.live("works in a database of any encoding", () =>
     Effect.gen(function*() {
@@ -206,7 +206,7 @@ describe("PostgresBackend.layer", () => {
       }
     }))
   for (
-    const [tag, code, says] of [
+    const [tag, code, expectedText] of [
       ["DiskFull", "53100", "Free some space"],
       ["ReadOnly", "25006", "primary"],
       ["InvalidArgument", "42501", "ALL on its tables"]
@@ -225,7 +225,7 @@ describe("PostgresBackend.layer", () => {
           )
           const error = yield* Effect.flip(write)
           assert.strictEqual(error.reason._tag, tag)
-          assert.include(error.message, says)
+          assert.include(error.message, expectedText)
           yield* run(`DROP TRIGGER fail ON ${schema}.data`)
           yield* write
         }).pipe(Effect.provide(Layer.provide(Tenant.layer(["t"]), PostgresBackend.layer({ url, schema }))))

@@ -10,14 +10,14 @@ import { Client } from "pg"
 import { withoutFallbackTimers } from "../support/fallbackTimers.ts"
 import { temporaryFolder } from "../support/temporary.ts"
 import { freshSchema, server } from "./support.ts"
-import { survives } from "./survives.ts"
+import { assertSurvivesFaults } from "./survives.ts"
 import { asUser, freePort } from "./throwawayServer.ts"
 
-const isThere = spawnSync("pgbouncer", ["--version"]).status === 0
-const why = isThere ? "" : " (pgbouncer is not installed)"
+const isInstalled = spawnSync("pgbouncer", ["--version"]).status === 0
+const skipNote = isInstalled ? "" : " (pgbouncer is not installed)"
 
 /** Fewer than a layer opens. */
-const SESSIONS = 4
+const POOL_SIZE = 4
 
 const startPooler = async () => {
   const folder = temporaryFolder()
@@ -35,7 +35,7 @@ const startPooler = async () => {
       "unix_socket_dir =",
       "auth_type = any",
       "pool_mode = transaction",
-      `default_pool_size = ${SESSIONS}`,
+      `default_pool_size = ${POOL_SIZE}`,
       ""
     ].join("\n")
   )
@@ -45,9 +45,9 @@ const startPooler = async () => {
     for (;;) {
       const client = new Client({ connectionString: url })
       client.on("error", () => {})
-      const answers = await client.connect().then(() => client.query("SELECT 1")).then(() => true, () => false)
+      const isReady = await client.connect().then(() => client.query("SELECT 1")).then(() => true, () => false)
       await client.end().catch(() => {})
-      if (answers) return child
+      if (isReady) return child
       await new Promise((resolve) => setTimeout(resolve, 20))
     }
   }
@@ -69,13 +69,13 @@ const startPooler = async () => {
 
 const pooler = Effect.acquireRelease(Effect.promise(startPooler), ({ kill }) => Effect.promise(kill))
 
-describe(`PostgresBackend through a pooler in transaction mode${why}`, () => {
-  const live = isThere ? it.live : it.live.skip
+describe(`PostgresBackend through a pooler in transaction mode${skipNote}`, () => {
+  const live = isInstalled ? it.live : it.live.skip
   live(
     "loses and doubles nothing, also when the pooler is killed and started again",
     () =>
       Effect.scoped(Effect.flatMap(pooler, ({ restart, url }) =>
-        survives(
+        assertSurvivesFaults(
           { url, schema: freshSchema() },
           400,
           [Effect.promise(restart), Effect.promise(restart)]
@@ -87,13 +87,13 @@ describe(`PostgresBackend through a pooler in transaction mode${why}`, () => {
   const wake = (options: PostgresBackend.Options) =>
     Effect.gen(function*() {
       const layer = Layer.provide(Tenant.layer(["wake"]), Layer.fresh(PostgresBackend.layer(options)))
-      const [here, there] = [yield* Layer.build(layer), yield* Layer.build(Layer.fresh(layer))]
+      const [local, remote] = [yield* Layer.build(layer), yield* Layer.build(Layer.fresh(layer))]
       for (let round = 0; round < 5; round++) {
-        const { changed } = yield* Effect.provide(Tenant.transact(Transaction.watch(["key"])), here)
+        const { changed } = yield* Effect.provide(Tenant.transact(Transaction.watch(["key"])), local)
         const waiting = yield* Effect.forkChild(changed, { startImmediately: true })
-        yield* Effect.provide(Tenant.transact(Transaction.get(["key"])), there)
+        yield* Effect.provide(Tenant.transact(Transaction.get(["key"])), remote)
         assert.isUndefined(waiting.pollUnsafe())
-        yield* Effect.provide(Tenant.transact(Transaction.set(["key"], Uint8Array.of(round))), there)
+        yield* Effect.provide(Tenant.transact(Transaction.set(["key"], Uint8Array.of(round))), remote)
         yield* Fiber.join(waiting)
       }
     }).pipe(Effect.scoped)

@@ -4,7 +4,7 @@ import * as net from "node:net"
 export interface Proxy {
   readonly port: number
   /** From now on it leads to another port, and who is connected is cut off. */
-  readonly lead: (port: number) => void
+  readonly redirect: (port: number) => void
   readonly stop: () => void
 }
 
@@ -12,7 +12,7 @@ export const startProxy = (to: number): Promise<Proxy> =>
   new Promise((resolve) => {
     let target = to
     const sockets = new Set<net.Socket>()
-    const cut = () => {
+    const disconnectAll = () => {
       for (const socket of sockets) socket.destroy()
       sockets.clear()
     }
@@ -28,12 +28,12 @@ export const startProxy = (to: number): Promise<Proxy> =>
     proxy.listen(0, "127.0.0.1", () =>
       resolve({
         port: (proxy.address() as net.AddressInfo).port,
-        lead: (port) => {
+        redirect: (port) => {
           target = port
-          cut()
+          disconnectAll()
         },
         stop: () => {
-          cut()
+          disconnectAll()
           proxy.close()
         }
       }))

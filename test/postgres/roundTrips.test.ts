@@ -8,7 +8,7 @@ import { DgenServer, Jobs, PostgresBackend, Tenant } from "effect-dgen"
 import { Client } from "pg"
 import { afterAll } from "vitest"
 import { standingTime } from "../support/frozenTime.ts"
-import { COMMITS, freshSchema, server } from "./support.ts"
+import { COMMIT_QUERY, freshSchema, server } from "./support.ts"
 
 const sent = { reads: 0, commits: 0 }
 
@@ -17,7 +17,7 @@ const counted = function(this: Client, ...args: ReadonlyArray<unknown>): unknown
   const [first] = args
   const text = typeof first === "string" ? first : (first as { readonly text: string }).text
   if (text.includes(".read(")) sent.reads++
-  if (COMMITS.test(text)) sent.commits++
+  if (COMMIT_QUERY.test(text)) sent.commits++
   return Reflect.apply(query, this, args)
 }
 Client.prototype.query = counted as typeof query
@@ -41,7 +41,7 @@ const CALLERS = 64
 const tenant = () =>
   Layer.provide(Tenant.layer(["round trips"]), PostgresBackend.layer({ url: server.url, schema: freshSchema() }))
 
-const calls = (count: number, concurrency: number) =>
+const measureCalls = (count: number, concurrency: number) =>
   Effect.gen(function*() {
     yield* standingTime
     const counter = yield* Counter.start(counting, { tuid: ["counter"] })
@@ -50,20 +50,20 @@ const calls = (count: number, concurrency: number) =>
     yield* Effect.forEach([1, 2, 3], () => add, { concurrency: 3 })
     sent.reads = 0
     sent.commits = 0
-    const answers = yield* Effect.forEach(Array.from({ length: count }), () => add, { concurrency })
-    return { answers: answers.sort((a, b) => a - b), reads: sent.reads, commits: sent.commits }
+    const replies = yield* Effect.forEach(Array.from({ length: count }), () => add, { concurrency })
+    return { replies: replies.sort((a, b) => a - b), reads: sent.reads, commits: sent.commits }
   }).pipe(
     Effect.scoped,
     Effect.provide(tenant())
   )
 
-const numbers = (count: number) => Array.from({ length: count }, (_, index) => index + 4)
+const expectedReplies = (count: number) => Array.from({ length: count }, (_, index) => index + 4)
 
 describe("messages to the server", () => {
   it.live("one call after another is one that commits, after the first few", () =>
     Effect.gen(function*() {
-      const { answers, commits, reads } = yield* calls(50, 1)
-      assert.deepStrictEqual(answers, numbers(50))
+      const { replies, commits, reads } = yield* measureCalls(50, 1)
+      assert.deepStrictEqual(replies, expectedReplies(50))
       assert.strictEqual(commits, 50)
       // the consumer may look for timers meanwhile
       assert.isAtMost(reads, 20)
@@ -76,7 +76,7 @@ describe("messages to the server", () => {
       yield* Tenant.transact(Work.add(0, 0))
       sent.reads = 0
       sent.commits = 0
-      for (const id of numbers(100)) yield* Tenant.transact(Work.add(id, id))
+      for (const id of expectedReplies(100)) yield* Tenant.transact(Work.add(id, id))
       assert.strictEqual(sent.commits, 100)
       // The tenant's background fibers read too.
       assert.isAtMost(sent.reads, 110)
@@ -84,8 +84,8 @@ describe("messages to the server", () => {
 
   it.live("calls of many callers share them", () =>
     Effect.gen(function*() {
-      const { answers, commits, reads } = yield* calls(CALLS, CALLERS)
-      assert.deepStrictEqual(answers, numbers(CALLS))
+      const { replies, commits, reads } = yield* measureCalls(CALLS, CALLERS)
+      assert.deepStrictEqual(replies, expectedReplies(CALLS))
       assert.isAtMost(commits, CALLS / 8)
       assert.isAtMost(reads, CALLS / 8)
     }))

@@ -8,7 +8,7 @@ import { standingTime } from "../support/frozenTime.ts"
 import { backends, freshSchema, run, session, untilRows } from "./support.ts"
 
 /** So many transactions that have read "a" together. */
-const readers = (backend: Backend.Backend["Service"], count: number) =>
+const beginReaders = (backend: Backend.Backend["Service"], count: number) =>
   Effect.acquireRelease(backend.begin, (driver) => Effect.sync(() => driver.close())).pipe(
     Effect.replicateEffect(count),
     Effect.tap((all) => Effect.forEach(all, (driver) => get(driver, "a"), { concurrency: "unbounded" }))
@@ -17,11 +17,11 @@ const readers = (backend: Backend.Backend["Service"], count: number) =>
 describe("a shared snapshot", () => {
   it.live("serves more transactions than there are connections, and stays for the last of them", () =>
     Effect.gen(function*() {
-      const [one] = yield* backends(1)
-      const [last, first, ...others] = yield* readers(one!, 20)
+      const [backend] = yield* backends(1)
+      const [last, first, ...others] = yield* beginReaders(backend!, 20)
       yield* commit(first!, [put("a", "1")], { reads: [point("a")] })
       for (const driver of [first!, ...others]) driver.close()
-      assert.strictEqual(yield* within(one!, (driver) => get(driver, "a")), "1")
+      assert.strictEqual(yield* within(backend!, (driver) => get(driver, "a")), "1")
       assert.isUndefined(yield* get(last!, "a"))
       assert.strictEqual(yield* outcome(commit(last!, [put("a", "2")], { reads: [point("a")] })), "Conflict")
       yield* untilRows("SELECT FROM pg_stat_activity WHERE state = 'idle in transaction' HAVING count(*) = 0")
@@ -30,24 +30,24 @@ describe("a shared snapshot", () => {
   it.live("that is taken and has not answered yet is not joined by who begins after a commit", () =>
     Effect.gen(function*() {
       const schema = freshSchema()
-      const [one] = yield* backends(1, schema)
-      const read = Effect.forkChild(within(one!, (driver) => get(driver, "a")), { startImmediately: true })
-      const mine = yield* session
+      const [backend] = yield* backends(1, schema)
+      const read = Effect.forkChild(within(backend!, (driver) => get(driver, "a")), { startImmediately: true })
+      const blocker = yield* session
       // every read looks at it, and a commit of short keys does not
-      yield* mine(`BEGIN; LOCK ${schema}.long_keys`)
+      yield* blocker(`BEGIN; LOCK ${schema}.long_keys`)
       const early = yield* read
       yield* untilRows("SELECT FROM pg_locks WHERE NOT granted")
-      yield* write(one!, put("a", "1"))
+      yield* write(backend!, put("a", "1"))
       const late = yield* read
-      yield* mine("COMMIT")
+      yield* blocker("COMMIT")
       assert.deepStrictEqual([yield* Fiber.join(early), yield* Fiber.join(late)], [undefined, "1"])
     }))
 
   for (const limit of [1.5, Number.MAX_VALUE]) {
     it.live(`fails nobody for another's limit of ${limit}`, () =>
       Effect.gen(function*() {
-        const [one] = yield* backends(1)
-        const [odd, other] = yield* readers(one!, 2)
+        const [backend] = yield* backends(1)
+        const [odd, other] = yield* beginReaders(backend!, 2)
         const reads = [outcome(range(odd!, "a", "b", limit)), outcome(get(other!, "b"))]
         assert.deepStrictEqual(yield* Effect.all(reads), ["success", "success"])
       }))
@@ -55,12 +55,12 @@ describe("a shared snapshot", () => {
 
   it.live("whose time was too short is followed by one for each", () =>
     Effect.gen(function*() {
-      const pass = yield* standingTime
-      const [one] = yield* backends(1)
-      const all = yield* readers(one!, 3)
-      pass(Backend.TRANSACTION_LIMIT_MILLIS + 1)
+      const advance = yield* standingTime
+      const [backend] = yield* backends(1)
+      const all = yield* beginReaders(backend!, 3)
+      advance(Backend.TRANSACTION_LIMIT_MILLIS + 1)
       for (const driver of all) assert.strictEqual(yield* outcome(get(driver, "b")), "TransactionTooOld")
-      yield* readers(one!, 3)
+      yield* beginReaders(backend!, 3)
       assert.lengthOf(yield* run("SELECT FROM pg_stat_activity WHERE state = 'idle in transaction'"), 3)
     }))
 })

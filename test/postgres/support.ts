@@ -11,7 +11,7 @@ export const server = await startServer()
 afterAll(() => server.stop())
 
 /** What the text of a message that commits has. */
-export const COMMITS = /\.commit\(/
+export const COMMIT_QUERY = /\.commit\(/
 
 let schemas = 0
 
@@ -41,11 +41,11 @@ export const session = Effect.gen(function*() {
 })
 
 /** Takes the lock of the lane with the last commit, and succeeds with what gives it up. */
-export const turnOf = Effect.fnUntraced(function*(schema: string) {
+export const holdPartitionLock = Effect.fnUntraced(function*(schema: string) {
   const [{ partition, store }] = yield* run(
     `SELECT partition, store FROM ${schema}.conflict_log, ${schema}.meta ORDER BY version DESC LIMIT 1`
   )
-  const mine = yield* session
-  yield* mine(`BEGIN; SELECT pg_advisory_xact_lock(${partitionLockId(store, partition.toString("latin1"))})`)
-  return mine("COMMIT")
+  const blocker = yield* session
+  yield* blocker(`BEGIN; SELECT pg_advisory_xact_lock(${partitionLockId(store, partition.toString("latin1"))})`)
+  return blocker("COMMIT")
 })

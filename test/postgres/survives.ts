@@ -10,29 +10,29 @@ const TIMEOUT = { timeout: "10 minutes" } as const
  * Sends `count` calls and casts through two layers with these options. The faults are spread evenly over the load: each
  * begins when its share of the messages has been acknowledged and the fault before it has ended.
  */
-export const survives = (
+export const assertSurvivesFaults = (
   options: PostgresBackend.Options,
   count: number,
   faults: ReadonlyArray<Effect.Effect<unknown>>
 ) => {
   const tenant = Layer.provide(Tenant.layer(["losses"]), Layer.fresh(PostgresBackend.layer(options)))
-  const starting = { tuid: ["Ledger"], restart: Schedule.spaced("20 millis") } as const
+  const startOptions = { tuid: ["Ledger"], restart: Schedule.spaced("20 millis") } as const
   return Effect.gen(function*() {
     const items = Array.from({ length: count }, (_, i) => `item ${i}`)
-    const one = yield* Ledger.start(ledger(), starting).pipe(Effect.provide(ledgerActions()))
-    const elsewhere = yield* Layer.build(Layer.fresh(tenant))
-    yield* Ledger.start(ledger(), starting).pipe(Effect.provide(ledgerActions()), Effect.provide(elsewhere))
-    const share = Math.floor(count / (faults.length + 1))
+    const handle = yield* Ledger.start(ledger(), startOptions).pipe(Effect.provide(ledgerActions()))
+    const secondLayer = yield* Layer.build(Layer.fresh(tenant))
+    yield* Ledger.start(ledger(), startOptions).pipe(Effect.provide(ledgerActions()), Effect.provide(secondLayer))
+    const faultInterval = Math.floor(count / (faults.length + 1))
     let acknowledged = 0
     const oneAtATime = Semaphore.makeUnsafe(1)
     const send = Effect.fnUntraced(function*(item: string, i: number) {
-      yield* i % 3 === 0 ? one.cast("Record", { item }) : one.call("Append", { item }, TIMEOUT)
-      const fault = faults[++acknowledged / share - 1]
+      yield* i % 3 === 0 ? handle.cast("Record", { item }) : handle.call("Append", { item }, TIMEOUT)
+      const fault = faults[++acknowledged / faultInterval - 1]
       // the other senders go on meanwhile
       if (fault !== undefined) yield* oneAtATime.withPermits(1)(fault)
     })
     yield* Effect.forEach(items, send, { concurrency: 6, discard: true })
-    const kept = yield* one.call("Items", undefined, TIMEOUT)
-    assert.deepStrictEqual([...kept].sort(), [...items].sort())
+    const recorded = yield* handle.call("Items", undefined, TIMEOUT)
+    assert.deepStrictEqual([...recorded].sort(), [...items].sort())
   }).pipe(Effect.scoped, Effect.provide(tenant), Effect.provide(Logger.layer([])))
 }

@@ -41,13 +41,13 @@ const client = Effect.map(
   }
 )
 
-const on = (schema: string, path = "app") =>
+const tenantLayer = (schema: string, path = "app") =>
   Layer.provide(Tenant.layer([path]), Layer.fresh(PostgresBackend.layer({ url: server.url, schema })))
 
 const live = (title: string, test: (schema: string) => Effect.Effect<void, unknown, Services>) =>
   it.live(title, () => {
     const schema = freshSchema()
-    return test(schema).pipe(Effect.scoped, Effect.provide(on(schema)))
+    return test(schema).pipe(Effect.scoped, Effect.provide(tenantLayer(schema)))
   })
 
 const set = (name: string, byte: number) => Transaction.set([name], Uint8Array.of(byte))
@@ -95,8 +95,8 @@ describe("PostgresBackend.transactWith", () => {
         }
       })
       const actions = Waiter.layerActions({ Done: () => Effect.asVoid(Deferred.succeed(done, undefined)) })
-      const there = yield* Layer.build(on(schema))
-      yield* Waiter.start(behaviour, { tuid: ["there"] }).pipe(Effect.provide(actions), Effect.provide(there))
+      const remote = yield* Layer.build(tenantLayer(schema))
+      yield* Waiter.start(behaviour, { tuid: ["there"] }).pipe(Effect.provide(actions), Effect.provide(remote))
       yield* run("BEGIN")
       yield* transactWith(pg, Waiter.castTx("Come", undefined, { tuid: ["there"] }))
       assert.isFalse(yield* Deferred.isDone(done))
@@ -222,12 +222,12 @@ describe("PostgresBackend.transactWith", () => {
   live("answers a call that waits, with the commit and not before", () =>
     Effect.gen(function*() {
       const { pg, run } = yield* client
-      class Desk extends DgenServer.Service<Desk>()("Desk", {
+      class Deferrer extends DgenServer.Service<Deferrer>()("Desk", {
         state: Schema.Struct({ from: Schema.NullOr(DgenServer.From) }),
         messages: { Wait: DgenServer.call({ success: Schema.Int }), Who: DgenServer.call({ success: DgenServer.From }) }
       }) {}
-      const desk = yield* Desk.start(
-        Desk.behaviour({
+      const deferrer = yield* Deferrer.start(
+        Deferrer.behaviour({
           init: Effect.succeed({ from: null }),
           handlers: {
             Wait: (_, _state, { from }) => DgenServer.noReply({ from: from! }),
@@ -236,11 +236,11 @@ describe("PostgresBackend.transactWith", () => {
         }),
         { tuid: ["Desk"] }
       )
-      const waiting = yield* Effect.forkChild(desk.call("Wait", undefined, { timeout: "10 minutes" }))
-      yield* until(desk.state, (state) => state?.from !== null)
-      const from = yield* desk.call("Who")
+      const waiting = yield* Effect.forkChild(deferrer.call("Wait", undefined, { timeout: "10 minutes" }))
+      yield* until(deferrer.state, (state) => state?.from !== null)
+      const from = yield* deferrer.call("Who")
       yield* run("BEGIN")
-      yield* transactWith(pg, Desk.replyTo(from, Exit.succeed(7)))
+      yield* transactWith(pg, Deferrer.replyTo(from, Exit.succeed(7)))
       assert.isUndefined(waiting.pollUnsafe())
       yield* run("COMMIT")
       assert.strictEqual(yield* Fiber.join(waiting), 7)
@@ -251,15 +251,15 @@ describe("PostgresBackend.transactWith", () => {
     (schema) =>
       Effect.gen(function*() {
         const [one, two] = [yield* client, yield* client]
-        const second = yield* Layer.build(on(schema, "second"))
-        const here = (pg: Client) => transactWith(pg, Transaction.add(["n"], 1))
-        const there = (pg: Client) => Effect.provide(here(pg), second)
+        const second = yield* Layer.build(tenantLayer(schema, "second"))
+        const local = (pg: Client) => transactWith(pg, Transaction.add(["n"], 1))
+        const remote = (pg: Client) => Effect.provide(local(pg), second)
         for (let round = 0; round < 20; round++) {
           for (const { run } of [one, two]) yield* run("BEGIN")
-          yield* here(one.pg)
-          yield* there(two.pg)
-          yield* there(one.pg)
-          yield* here(two.pg)
+          yield* local(one.pg)
+          yield* remote(two.pg)
+          yield* remote(one.pg)
+          yield* local(two.pg)
           const codes = yield* Effect.all([one.code("COMMIT"), two.code("COMMIT")], { concurrency: "unbounded" })
           assert.deepStrictEqual(codes, ["none", "none"])
         }
@@ -269,7 +269,7 @@ describe("PostgresBackend.transactWith", () => {
 
   live("its versions grow in the order of commits, among those of the library", (schema) =>
     Effect.gen(function*() {
-      const elsewhere = yield* Layer.build(on(schema))
+      const secondLayer = yield* Layer.build(tenantLayer(schema))
       const push = Transaction.setVersionstampedKey(["q", Tuple.Versionstamp.incomplete()], Uint8Array.of(1))
       const keys = Tenant.transact(
         Effect.map(
@@ -277,25 +277,25 @@ describe("PostgresBackend.transactWith", () => {
           (rows) => rows.map(({ key }) => JSON.stringify(key))
         )
       )
-      const own = Effect.scoped(Effect.flatMap(client, ({ pg, run }) =>
+      const userTransactions = Effect.scoped(Effect.flatMap(client, ({ pg, run }) =>
         Effect.repeat(
           Effect.andThen(run("BEGIN"), Effect.andThen(transactWith(pg, push), run("COMMIT"))),
           { times: 29 }
         )))
-      const end = { isThere: false }
+      const end = { isDone: false }
       const reader = yield* Effect.forkChild(Effect.gen(function*() {
         let seen: ReadonlyArray<string> = []
-        while (!end.isThere) {
+        while (!end.isDone) {
           const now = yield* keys
           assert.deepStrictEqual(now.slice(0, seen.length), seen)
           seen = now
         }
       }))
-      const others = Effect.provide(Effect.repeat(Tenant.transact(push), { times: 29 }), elsewhere)
-      yield* Effect.all([own, own, others, Effect.repeat(Tenant.transact(push), { times: 29 })], {
+      const others = Effect.provide(Effect.repeat(Tenant.transact(push), { times: 29 }), secondLayer)
+      yield* Effect.all([userTransactions, userTransactions, others, Effect.repeat(Tenant.transact(push), { times: 29 })], {
         concurrency: "unbounded"
       })
-      end.isThere = true
+      end.isDone = true
       yield* Fiber.join(reader)
       assert.strictEqual((yield* keys).length, 120)
     }))
@@ -323,9 +323,9 @@ describe("PostgresBackend.transactWith", () => {
   )
 
   describe("refuses", () => {
-    const refused = (
+    const testRejection = (
       title: string,
-      says: string,
+      expectedText: string,
       begin: string,
       use: (pg: Client) => Effect.Effect<unknown, unknown, Tenant.Tenant>
     ) =>
@@ -335,36 +335,36 @@ describe("PostgresBackend.transactWith", () => {
           yield* run(begin)
           const error = yield* Effect.flip(use(pg)) as Effect.Effect<any, unknown, Tenant.Tenant>
           assert.strictEqual(error.reason?._tag, "InvalidArgument", String(error))
-          assert.include(error.message, says)
+          assert.include(error.message, expectedText)
           yield* run("ROLLBACK")
           assert.isUndefined(yield* stored("n"))
         }))
     const write = (pg: Client) => transactWith(pg, set("n", 1))
-    refused("without a transaction", "begin a transaction", "SELECT 1", write)
-    refused("under REPEATABLE READ", "READ COMMITTED", "BEGIN ISOLATION LEVEL REPEATABLE READ", write)
-    refused("under SERIALIZABLE", "READ COMMITTED", "BEGIN ISOLATION LEVEL SERIALIZABLE", write)
-    refused("where nothing can be written", "READ ONLY", "BEGIN READ ONLY", write)
-    refused("a watch", "watches are not supported", "BEGIN", (pg) => transactWith(pg, Transaction.watch(["n"])))
-    refused("what is no client", "expected a pg client", "BEGIN", () => transactWith({} as any, set("n", 1)))
-    refused("what is no effect", "must be an Effect", "BEGIN", (pg) => transactWith(pg, 1 as any))
-    refused(
+    testRejection("without a transaction", "begin a transaction", "SELECT 1", write)
+    testRejection("under REPEATABLE READ", "READ COMMITTED", "BEGIN ISOLATION LEVEL REPEATABLE READ", write)
+    testRejection("under SERIALIZABLE", "READ COMMITTED", "BEGIN ISOLATION LEVEL SERIALIZABLE", write)
+    testRejection("where nothing can be written", "READ ONLY", "BEGIN READ ONLY", write)
+    testRejection("a watch", "watches are not supported", "BEGIN", (pg) => transactWith(pg, Transaction.watch(["n"])))
+    testRejection("what is no client", "expected a pg client", "BEGIN", () => transactWith({} as any, set("n", 1)))
+    testRejection("what is no effect", "must be an Effect", "BEGIN", (pg) => transactWith(pg, 1 as any))
+    testRejection(
       "two calls at a time",
       "before starting the next",
       "BEGIN",
       (pg) => Effect.all([write(pg), write(pg)], { concurrency: "unbounded" })
     )
-    refused("a call after its part is final", "SET CONSTRAINTS", "BEGIN", (pg) =>
+    testRejection("a call after its part is final", "SET CONSTRAINTS", "BEGIN", (pg) =>
       write(pg).pipe(
         Effect.andThen(Effect.promise(() => pg.query("SET CONSTRAINTS ALL IMMEDIATE"))),
         Effect.andThen(write(pg))
       ))
-    refused(
+    testRejection(
       "a transaction that has failed",
       "Roll it back",
       "BEGIN",
       (pg) => Effect.andThen(Effect.promise(() => pg.query("SELECT 1 / 0").catch(() => {})), write(pg))
     )
-    refused(
+    testRejection(
       "a tenant of another store",
       "not PostgreSQL",
       "BEGIN",

@@ -9,8 +9,8 @@ import { promisify } from "node:util"
 import { freshSchema, server } from "./support.ts"
 
 const PROCESSES = 8
-const EACH = 40
-const ALL = PROCESSES * EACH
+const MESSAGES_PER_PROCESS = 40
+const TOTAL_MESSAGES = PROCESSES * MESSAGES_PER_PROCESS
 
 describe("eight processes on PostgreSQL", () => {
   it.live("push in the order in which readers see it, and take each message once", () => {
@@ -18,7 +18,7 @@ describe("eight processes on PostgreSQL", () => {
     return Effect.gen(function*() {
       yield* Tenant.transact(
         Effect.forEach(
-          Array.from({ length: ALL }, (_, i) => i),
+          Array.from({ length: TOTAL_MESSAGES }, (_, i) => i),
           (i) => Transaction.set(["waiting", i], Uint8Array.of(1))
         )
       )
@@ -28,14 +28,14 @@ describe("eight processes on PostgreSQL", () => {
           (rows) => rows.map(({ key }) => JSON.stringify(key))
         )
       )
-      const end = { isThere: false }
-      let looks = 0
+      const end = { isDone: false }
+      let readsWithNewKeys = 0
       const reader = yield* Effect.forkChild(Effect.gen(function*() {
         let seen: ReadonlyArray<string> = []
-        while (!end.isThere) {
+        while (!end.isDone) {
           const now = yield* keys
           assert.deepStrictEqual(now.slice(0, seen.length), seen)
-          if (now.length > seen.length) looks++
+          if (now.length > seen.length) readsWithNewKeys++
           seen = now
         }
       }))
@@ -43,15 +43,15 @@ describe("eight processes on PostgreSQL", () => {
       yield* Effect.promise(() =>
         Promise.all(
           Array.from({ length: PROCESSES }, () =>
-            promisify(execFile)(process.execPath, [child, server.url, schema, String(EACH)]))
+            promisify(execFile)(process.execPath, [child, server.url, schema, String(MESSAGES_PER_PROCESS)]))
         )
       )
-      end.isThere = true
+      end.isDone = true
       yield* Fiber.join(reader)
-      assert.isAbove(looks, 10)
-      assert.strictEqual((yield* keys).length, ALL)
+      assert.isAbove(readsWithNewKeys, 10)
+      assert.strictEqual((yield* keys).length, TOTAL_MESSAGES)
       const taken = yield* Tenant.transact(Transaction.getRange(["taken"]))
-      assert.deepStrictEqual(taken.map(({ value }) => value[0]), Array.from({ length: ALL }, () => 1))
+      assert.deepStrictEqual(taken.map(({ value }) => value[0]), Array.from({ length: TOTAL_MESSAGES }, () => 1))
     }).pipe(
       Effect.provide(Layer.provide(Tenant.layer(["versions"]), PostgresBackend.layer({ url: server.url, schema })))
     )

@@ -9,7 +9,7 @@ import * as path from "node:path"
 import { vi } from "vitest"
 import { bytes, commit, within } from "../support/driver.ts"
 import { temporaryFolder } from "../support/temporary.ts"
-import { nameOf, withBackend } from "./support.ts"
+import { keyAt, withBackend } from "./support.ts"
 
 type Service = Backend.Backend["Service"]
 
@@ -18,7 +18,7 @@ const folder = temporaryFolder()
 const COMMITS = 20
 
 /** Another process that writes the next key whenever it is told to. */
-const writer = (filename: string) =>
+const startWriter = (filename: string) =>
   Effect.acquireRelease(
     Effect.callback<ChildProcess>((resume) => {
       const child = fork(path.join(import.meta.dirname, "changeDetectorChild.ts"), [filename])
@@ -29,9 +29,9 @@ const writer = (filename: string) =>
   )
 
 /** Ends when the key was written by the other process, which is told once the watch is armed. */
-const woken = (backend: Service, child: ChildProcess, i: number) =>
+const awaitExternalWrite = (backend: Service, child: ChildProcess, i: number) =>
   Effect.callback<void>((resume) => {
-    const watch = { key: bytes(nameOf(i)), fire: () => resume(Effect.void), fail: () => {}, onCancel: undefined }
+    const watch = { key: bytes(keyAt(i)), fire: () => resume(Effect.void), fail: () => {}, onCancel: undefined }
     Effect.runFork(Effect.andThen(
       within(backend, (driver) => commit(driver, [], { watches: [watch] })),
       Effect.sync(() => child.send(i))
@@ -46,23 +46,23 @@ const withoutTimer = <A, E, R>(effect: Effect.Effect<A, E, R>) =>
     () => Effect.sync(() => vi.useRealTimers())
   )
 
-const places: Record<string, (filename: string) => void> = {
+const setups: Record<string, (filename: string) => void> = {
   "as a rule": () => {},
   "where no file can lie beside the database for it": (filename) => fs.mkdirSync(`${filename}-version`)
 }
 
 describe.skipIf(process.platform !== "linux")("SqliteBackend's wake-ups between processes", () => {
-  for (const [name, prepare] of Object.entries(places)) {
+  for (const [name, prepare] of Object.entries(setups)) {
     it.live(`come by the file system alone ${name}`, () =>
       Effect.gen(function*() {
         const filename = path.join(folder, `${name}.db`)
         prepare(filename)
         yield* withBackend(filename, (backend) =>
           Effect.gen(function*() {
-            const child = yield* writer(filename)
+            const child = yield* startWriter(filename)
             yield* withoutTimer(Effect.forEach(
               Array.from({ length: COMMITS }, (_, i) => i),
-              (i) => woken(backend, child, i),
+              (i) => awaitExternalWrite(backend, child, i),
               { discard: true }
             ))
           }).pipe(Effect.scoped))
@@ -74,13 +74,13 @@ describe.skipIf(process.platform !== "linux")("SqliteBackend's wake-ups between 
       const filename = path.join(folder, "deleted.db")
       yield* withBackend(filename, (backend) =>
         Effect.gen(function*() {
-          const child = yield* writer(filename)
-          yield* woken(backend, child, 0)
+          const child = yield* startWriter(filename)
+          yield* awaitExternalWrite(backend, child, 0)
           fs.rmSync(`${filename}-version`)
-          for (let i = 1; i < 4; i++) yield* woken(backend, child, i)
+          for (let i = 1; i < 4; i++) yield* awaitExternalWrite(backend, child, i)
           assert.isTrue(fs.existsSync(`${filename}-version`))
           // the other one watches too, and so has found out by now
-          yield* withoutTimer(Effect.forEach([4, 5, 6], (i) => woken(backend, child, i), { discard: true }))
+          yield* withoutTimer(Effect.forEach([4, 5, 6], (i) => awaitExternalWrite(backend, child, i), { discard: true }))
         }).pipe(Effect.scoped))
     }))
 
@@ -89,11 +89,11 @@ describe.skipIf(process.platform !== "linux")("SqliteBackend's wake-ups between 
       const filename = path.join(folder, "silent.db")
       yield* withBackend(filename, (backend) =>
         Effect.gen(function*() {
-          const child = yield* writer(filename)
+          const child = yield* startWriter(filename)
           // the other process has its file open, and writes into what nobody watches
           fs.renameSync(`${filename}-version`, `${filename}-version.away`)
           fs.writeFileSync(`${filename}-version`, "")
-          yield* woken(backend, child, 0)
+          yield* awaitExternalWrite(backend, child, 0)
         }).pipe(Effect.scoped))
     }))
 })

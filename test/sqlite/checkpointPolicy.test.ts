@@ -19,13 +19,13 @@ const folder = temporaryFolder()
 const MEGABYTE = 1_048_576
 
 /** What docs/OPERATING.md promises of a log that nobody holds, and of one that readers hold in turns. */
-const SHORT_BYTES = 8 * MEGABYTE
-const HELD_BYTES = 64 * MEGABYTE
+const IDLE_WAL_BYTES = 8 * MEGABYTE
+const PINNED_WAL_BYTES = 64 * MEGABYTE
 
 let round = 0
 
 /** A commit of about eight megabytes, of the same keys each time. */
-const large = (backend: Service) => {
+const commitLarge = (backend: Service) => {
   round++
   return write(
     backend,
@@ -33,10 +33,10 @@ const large = (backend: Service) => {
   )
 }
 
-const logBytes = (filename: string) => fs.statSync(`${filename}-wal`).size
+const walBytes = (filename: string) => fs.statSync(`${filename}-wal`).size
 
 /** A tool that holds a snapshot. */
-const reader = (filename: string) => {
+const openSnapshot = (filename: string) => {
   const db = new DatabaseSync(filename, { readOnly: true })
   db.exec("BEGIN")
   db.prepare("SELECT count(*) FROM kv").get()
@@ -44,13 +44,13 @@ const reader = (filename: string) => {
 }
 
 /** A file whose log has grown over a snapshot that is held no more. */
-const grown = (filename: string, backend: Service) =>
+const growWal = (filename: string, backend: Service) =>
   Effect.gen(function*() {
     yield* write(backend, put("a", "1"))
-    const held = reader(filename)
-    for (let i = 0; i < 4; i++) yield* large(backend)
-    assert.isAbove(logBytes(filename), 3 * SHORT_BYTES)
-    held.close()
+    const snapshot = openSnapshot(filename)
+    for (let i = 0; i < 4; i++) yield* commitLarge(backend)
+    assert.isAbove(walBytes(filename), 3 * IDLE_WAL_BYTES)
+    snapshot.close()
   })
 
 describe("SqliteBackend's log, once a snapshot is held no more", () => {
@@ -59,8 +59,8 @@ describe("SqliteBackend's log, once a snapshot is held no more", () => {
       const filename = path.join(folder, "commits.db")
       yield* withBackend(filename, (backend) =>
         Effect.gen(function*() {
-          yield* grown(filename, backend)
-          yield* Effect.repeat(write(backend, put("a", "2")), { until: () => logBytes(filename) <= SHORT_BYTES })
+          yield* growWal(filename, backend)
+          yield* Effect.repeat(write(backend, put("a", "2")), { until: () => walBytes(filename) <= IDLE_WAL_BYTES })
         }))
     }))
 
@@ -69,8 +69,8 @@ describe("SqliteBackend's log, once a snapshot is held no more", () => {
       const filename = path.join(folder, "quiet.db")
       yield* withBackend(filename, (backend) =>
         Effect.gen(function*() {
-          yield* grown(filename, backend)
-          yield* untilTrue(() => logBytes(filename) <= SHORT_BYTES)
+          yield* growWal(filename, backend)
+          yield* untilTrue(() => walBytes(filename) <= IDLE_WAL_BYTES)
         }))
     }))
 
@@ -79,10 +79,10 @@ describe("SqliteBackend's log, once a snapshot is held no more", () => {
       const filename = path.join(folder, "opened.db")
       yield* withBackend(filename, (backend) =>
         Effect.gen(function*() {
-          yield* grown(filename, backend)
+          yield* growWal(filename, backend)
           const copy = path.join(folder, "crashed.db")
           for (const suffix of ["", "-wal", "-version"]) fs.copyFileSync(filename + suffix, copy + suffix)
-          yield* withBackend(copy, () => untilTrue(() => logBytes(copy) <= SHORT_BYTES))
+          yield* withBackend(copy, () => untilTrue(() => walBytes(copy) <= IDLE_WAL_BYTES))
         }))
     }))
 
@@ -100,8 +100,8 @@ describe("SqliteBackend's log, once a snapshot is held no more", () => {
             (child) => Effect.sync(() => child.kill("SIGKILL"))
           )
           for (let i = 0; i < 25; i++) {
-            yield* large(backend)
-            assert.isBelow(logBytes(filename), HELD_BYTES + 3 * SHORT_BYTES)
+            yield* commitLarge(backend)
+            assert.isBelow(walBytes(filename), PINNED_WAL_BYTES + 3 * IDLE_WAL_BYTES)
           }
         }).pipe(Effect.scoped))
     }), SLOW)
@@ -124,7 +124,7 @@ describe("SqliteBackend's file, after most of it was deleted", () => {
       const filename = path.join(folder, "vacuum.db")
       yield* withBackend(filename, (backend) =>
         Effect.gen(function*() {
-          yield* large(backend)
+          yield* commitLarge(backend)
           yield* clearAll(backend)
           vacuum(filename, "PRAGMA wal_checkpoint(PASSIVE)")
           assert.isAbove(fs.statSync(filename).size, 7 * MEGABYTE)

@@ -9,11 +9,11 @@ import { commit, get, point, put, within } from "../support/driver.ts"
 
 type Service = Backend.Backend["Service"]
 
-export const retried = <A, E extends { readonly isRetryable: boolean }>(effect: Effect.Effect<A, E>) =>
+export const withRetry = <A, E extends { readonly isRetryable: boolean }>(effect: Effect.Effect<A, E>) =>
   Effect.retry(effect, { while: (error) => error.isRetryable })
 
 export const increment = (backend: Service, key: string) =>
-  retried(within(backend, (driver) =>
+  withRetry(within(backend, (driver) =>
     Effect.gen(function*() {
       const value = Number((yield* get(driver, key)) ?? "0")
       yield* Effect.yieldNow
@@ -21,7 +21,7 @@ export const increment = (backend: Service, key: string) =>
     })))
 
 export const transfer = (backend: Service, amount: number) =>
-  retried(within(backend, (driver) =>
+  withRetry(within(backend, (driver) =>
     Effect.gen(function*() {
       const left = Number(yield* get(driver, "left"))
       const right = Number(yield* get(driver, "right"))

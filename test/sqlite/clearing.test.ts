@@ -12,7 +12,7 @@ import { SeededRandom } from "../../src/internal/simulation/random.ts"
 import { bytes, commit, put, range, within, write } from "../support/driver.ts"
 import { temporaryFolder } from "../support/temporary.ts"
 import { untilTrue } from "../support/until.ts"
-import { nameOf, withBackend } from "./support.ts"
+import { keyAt, withBackend } from "./support.ts"
 
 const folder = temporaryFolder()
 
@@ -29,10 +29,10 @@ const inTransaction = (file: SqliteFile, run: () => void) => {
 
 const fill = (file: SqliteFile) =>
   inTransaction(file, () => {
-    for (let i = 0; i < ROWS; i++) file.write(nameOf(i), bytes("old"))
+    for (let i = 0; i < ROWS; i++) file.write(keyAt(i), bytes("old"))
   })
 
-const all = (file: SqliteFile) =>
+const allRows = (file: SqliteFile) =>
   file.range("", "z", Infinity, false).map(([key, value]) => [key, Buffer.from(value).toString()])
 
 describe("cleared ranges of a file", () => {
@@ -41,23 +41,23 @@ describe("cleared ranges of a file", () => {
       const random = new SeededRandom(seed)
       const file = SqliteFile.open(path.join(folder, `model${seed}.db`))
       const model = new Map<string, string>()
-      const some = () => nameOf(random.between(0, ROWS - 1))
+      const randomKey = () => keyAt(random.between(0, ROWS - 1))
       for (let step = 0; step < 60; step++) {
         inTransaction(file, () => {
-          const what = random.between(0, 5)
-          if (what === 0) {
+          const kind = random.between(0, 5)
+          if (kind === 0) {
             for (let i = 0; i < ROWS; i++) {
-              file.write(nameOf(i), bytes(`${step}`))
-              model.set(nameOf(i), `${step}`)
+              file.write(keyAt(i), bytes(`${step}`))
+              model.set(keyAt(i), `${step}`)
             }
-          } else if (what <= 2) {
-            const [begin, end] = [some(), some()].sort() as [string, string]
+          } else if (kind <= 2) {
+            const [begin, end] = [randomKey(), randomKey()].sort() as [string, string]
             file.clear({ begin, end })
             for (const key of model.keys()) if (begin <= key && key < end) model.delete(key)
-          } else if (what === 3) file.deleteDeadRows(random.between(1, 100))
+          } else if (kind === 3) file.deleteDeadRows(random.between(1, 100))
           else {
             for (let i = 0; i < 20; i++) {
-              const key = some()
+              const key = randomKey()
               if (random.chance(0.5)) {
                 file.write(key, bytes(`${step}`))
                 model.set(key, `${step}`)
@@ -69,15 +69,15 @@ describe("cleared ranges of a file", () => {
           }
         })
         const expected = [...model].sort(([a], [b]) => (a < b ? -1 : 1))
-        assert.deepStrictEqual(all(file), expected)
-        const [begin, end] = [some(), some()].sort() as [string, string]
+        assert.deepStrictEqual(allRows(file), expected)
+        const [begin, end] = [randomKey(), randomKey()].sort() as [string, string]
         const part = expected.filter(([key]) => begin <= key! && key! < end).reverse().slice(0, 7)
         assert.deepStrictEqual(file.range(begin, end, 7, true).map(([key]) => key), part.map(([key]) => key))
-        const key = some()
+        const key = randomKey()
         assert.strictEqual(file.get(key) === undefined, !model.has(key))
       }
       while (file.hasTombstones) inTransaction(file, () => file.deleteDeadRows(50))
-      assert.deepStrictEqual(all(file), [...model].sort(([a], [b]) => (a < b ? -1 : 1)))
+      assert.deepStrictEqual(allRows(file), [...model].sort(([a], [b]) => (a < b ? -1 : 1)))
       file.close()
     }
   })
@@ -87,9 +87,9 @@ describe("cleared ranges of a file", () => {
     fill(file)
     file.execute("BEGIN IMMEDIATE")
     file.clear({ begin: "k", end: "l" })
-    assert.deepStrictEqual(all(file), [])
+    assert.deepStrictEqual(allRows(file), [])
     file.execute("ROLLBACK")
-    assert.strictEqual(all(file).length, ROWS)
+    assert.strictEqual(allRows(file).length, ROWS)
     file.close()
   })
 
@@ -99,22 +99,22 @@ describe("cleared ranges of a file", () => {
       const first = SqliteFile.open(filename)
       fill(first)
       inTransaction(first, () => first.clear({ begin: "k", end: "l" }))
-      inTransaction(first, () => first.write(nameOf(3), bytes("new")))
+      inTransaction(first, () => first.write(keyAt(3), bytes("new")))
       first.close()
-      const look = new DatabaseSync(filename, { readOnly: true })
-      const count = () => Number(look.prepare("SELECT count(*) AS n FROM kv").get()!.n)
+      const inspector = new DatabaseSync(filename, { readOnly: true })
+      const count = () => Number(inspector.prepare("SELECT count(*) AS n FROM kv").get()!.n)
       assert.strictEqual(count(), ROWS)
-      assert.isBelow(Number(look.prepare("SELECT value FROM meta WHERE name = 'version'").get()!.value), 0)
+      assert.isBelow(Number(inspector.prepare("SELECT value FROM meta WHERE name = 'version'").get()!.value), 0)
       yield* withBackend(filename, (backend) =>
         Effect.gen(function*() {
           const rows = within(backend, (driver) => range(driver, "k", "l"))
-          assert.deepStrictEqual(yield* rows, [[nameOf(3), "new"]])
+          assert.deepStrictEqual(yield* rows, [[keyAt(3), "new"]])
           yield* untilTrue(() => count() === 1)
-          yield* write(backend, put(nameOf(4), "newer"))
-          assert.deepStrictEqual(yield* rows, [[nameOf(3), "new"], [nameOf(4), "newer"]])
+          yield* write(backend, put(keyAt(4), "newer"))
+          assert.deepStrictEqual(yield* rows, [[keyAt(3), "new"], [keyAt(4), "newer"]])
         }))
-      assert.isAbove(Number(look.prepare("SELECT value FROM meta WHERE name = 'version'").get()!.value), 0)
-      look.close()
+      assert.isAbove(Number(inspector.prepare("SELECT value FROM meta WHERE name = 'version'").get()!.value), 0)
+      inspector.close()
     }))
 })
 
@@ -122,11 +122,11 @@ describe("commits of others", () => {
   const WATCHES = 500
 
   /** Arms watches on many keys; each tells its number. */
-  const watching = (backend: Backend.Backend["Service"], fired: (i: number) => void) =>
+  const armWatches = (backend: Backend.Backend["Service"], fired: (i: number) => void) =>
     within(backend, (driver) =>
       commit(driver, [], {
         watches: Array.from({ length: WATCHES }, (_, i) => ({
-          key: bytes(nameOf(i)),
+          key: bytes(keyAt(i)),
           fire: () => fired(i),
           fail: () => {},
           onCancel: undefined
@@ -134,7 +134,7 @@ describe("commits of others", () => {
       }))
 
   /** A commit as another process makes it; without a log as one that knows none. */
-  const foreign = (file: SqliteFile, writes: ReadonlyMap<string, Uint8Array>, isLogged: boolean) => {
+  const commitExternally = (file: SqliteFile, writes: ReadonlyMap<string, Uint8Array>, isLogged: boolean) => {
     file.execute("BEGIN IMMEDIATE")
     const version = file.version()
     for (const [key, value] of writes) file.write(key, value)
@@ -145,39 +145,39 @@ describe("commits of others", () => {
   }
 
   const cases = [
-    ["of one key", new Map([[nameOf(7), bytes("x")]]), true, 30],
+    ["of one key", new Map([[keyAt(7), bytes("x")]]), true, 30],
     [
       "of very many other keys",
       new Map([
-        ...Array.from({ length: 2_000 }, (_, i) => [`other${nameOf(i)}`, bytes("x")] as const),
-        [nameOf(7), bytes("x")] as const
+        ...Array.from({ length: 2_000 }, (_, i) => [`other${keyAt(i)}`, bytes("x")] as const),
+        [keyAt(7), bytes("x")] as const
       ]),
       true,
       30
     ],
-    ["that nobody noted", new Map([[nameOf(7), bytes("x")]]), false, 2 * WATCHES]
+    ["that nobody noted", new Map([[keyAt(7), bytes("x")]]), false, 2 * WATCHES]
   ] as const
-  for (const [what, writes, isLogged, most] of cases) {
-    it.live(`a commit ${what} wakes who watches, and ${WATCHES} watches cost at most ${most} reads`, () =>
+  for (const [kind, writes, isLogged, maxReads] of cases) {
+    it.live(`a commit ${kind} wakes who watches, and ${WATCHES} watches cost at most ${maxReads} reads`, () =>
       Effect.gen(function*() {
-        const filename = path.join(folder, `foreign ${what}.db`)
+        const filename = path.join(folder, `foreign ${kind}.db`)
         yield* withBackend(filename, (backend) =>
           Effect.gen(function*() {
             yield* write(backend, put("first", "1"))
             const other = SqliteFile.open(filename)
             const woken: Array<number> = []
             const done = Deferred.makeUnsafe<void>()
-            yield* watching(backend, (i) => {
+            yield* armWatches(backend, (i) => {
               woken.push(i)
               Deferred.doneUnsafe(done, Effect.void)
             })
             const spy = vi.spyOn(SqliteFile.prototype, "get")
-            foreign(other, writes, isLogged)
+            commitExternally(other, writes, isLogged)
             yield* Deferred.await(done)
             const reads = spy.mock.calls.length
             spy.mockRestore()
             assert.deepStrictEqual(woken, [7])
-            assert.isAtMost(reads, most)
+            assert.isAtMost(reads, maxReads)
             other.close()
           }))
       }))
@@ -187,7 +187,7 @@ describe("commits of others", () => {
     let log: ChangeLog.Segments = { older: Buffer.alloc(0), newer: Buffer.alloc(0) }
     const entries = 400
     for (let version = 1; version <= entries; version++) {
-      log = ChangeLog.append(log, version, version + 1, summarizeChanges(new Map([[nameOf(version), undefined]]), []))
+      log = ChangeLog.append(log, version, version + 1, summarizeChanges(new Map([[keyAt(version), undefined]]), []))
       // also just after the newer value was begun anew
       assert.isDefined(ChangeLog.changesBetween(log, Math.max(1, version - 20), version + 1))
     }
@@ -198,8 +198,8 @@ describe("commits of others", () => {
     const gap = ChangeLog.append(log, entries + 2, entries + 3, summarizeChanges(new Map(), []))
     assert.isUndefined(ChangeLog.changesBetween(gap, entries + 1, entries + 3))
     assert.isDefined(ChangeLog.changesBetween(gap, entries + 2, entries + 3))
-    for (let cut = 0; cut < log.older.length; cut += 7) {
-      ChangeLog.changesBetween({ ...log, older: log.older.subarray(cut) }, 1, entries + 1)
+    for (let offset = 0; offset < log.older.length; offset += 7) {
+      ChangeLog.changesBetween({ ...log, older: log.older.subarray(offset) }, 1, entries + 1)
     }
   })
 })

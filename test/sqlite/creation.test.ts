@@ -9,7 +9,7 @@ import { temporaryFolder } from "../support/temporary.ts"
 import { withBackend } from "./support.ts"
 
 /** Copies a file and what lies beside it after each statement of those who use it. */
-const copiesWhile = async (filename: string, use: () => Promise<unknown>): Promise<ReadonlyArray<string>> => {
+const copyAfterEachStatement = async (filename: string, use: () => Promise<unknown>): Promise<ReadonlyArray<string>> => {
   const copies: Array<string> = []
   const { exec } = DatabaseSync.prototype
   DatabaseSync.prototype.exec = function(sql) {
@@ -38,7 +38,7 @@ describe("SqliteBackend, a file that is being made", () => {
           write(backend, put("a", "1")),
           within(backend, (driver) => get(driver, "a"))
         )))
-    const copies = await copiesWhile(filename, () => open(filename))
+    const copies = await copyAfterEachStatement(filename, () => open(filename))
     assert.isAtLeast(copies.length, 5)
     for (const copy of copies) assert.strictEqual(await open(copy), "1")
   })

@@ -8,11 +8,11 @@ import * as path from "node:path"
 import { afterAll } from "vitest"
 import { get, outcome, put, range, within, write } from "../support/driver.ts"
 import { temporaryFolder } from "../support/temporary.ts"
-import { nameOf, prefixOf, valueOf, withBackend } from "./support.ts"
+import { keyAt, countKeyPrefix, valueAt, withBackend } from "./support.ts"
 
 const folder = temporaryFolder()
 
-const place = (name: string): string => {
+const makeDatabasePath = (name: string): string => {
   const dir = path.join(folder, name)
   fs.mkdirSync(dir)
   return path.join(dir, "app.db")
@@ -23,7 +23,7 @@ const place = (name: string): string => {
 const MEGABYTE = 1_048_576
 
 /** A file system of two megabytes; `undefined` where none may be made. */
-const smallDisk = (): string | undefined => {
+const mountSmallDisk = (): string | undefined => {
   const dir = path.join(folder, "small")
   fs.mkdirSync(dir)
   try {
@@ -35,11 +35,11 @@ const smallDisk = (): string | undefined => {
   return dir
 }
 
-const disk = smallDisk()
-const why = disk === undefined ? " (skipped: no file system of a given size can be mounted here)" : ""
+const disk = mountSmallDisk()
+const skipNote = disk === undefined ? " (skipped: no file system of a given size can be mounted here)" : ""
 
 /** Fills what is left of the small disk. The function it returns frees it again. */
-const fill = (): () => void => {
+const fillDisk = (): () => void => {
   const file = path.join(disk!, "filler")
   const fd = fs.openSync(file, "w")
   try {
@@ -67,33 +67,33 @@ const notes = Notes.behaviour({
 
 describe("SqliteBackend on a full disk", () => {
   it.live.skipIf(disk === undefined)(
-    `refuses commits, keeps what it had, and goes on when there is room${why}`,
+    `refuses commits, keeps what it had, and goes on when there is room${skipNote}`,
     () =>
       withBackend(path.join(disk!, "app.db"), (backend) =>
         Effect.gen(function*() {
           yield* write(backend, put("a", "0"))
-          const free = fill()
+          const free = fillDisk()
           const outcomes: Array<string> = []
-          let kept = "0"
+          let expected = "0"
           for (let i = 0; i < 20; i++) {
             const result = yield* outcome(write(backend, put("a", `${i} ${"x".repeat(90_000)}`)))
             outcomes.push(result)
-            if (result === "success") kept = `${i} ${"x".repeat(90_000)}`
-            assert.strictEqual(yield* within(backend, (driver) => get(driver, "a")), kept)
+            if (result === "success") expected = `${i} ${"x".repeat(90_000)}`
+            assert.strictEqual(yield* within(backend, (driver) => get(driver, "a")), expected)
           }
           assert.includeMembers(["success", "DiskFull"], outcomes)
           assert.include(outcomes, "DiskFull")
           free()
           yield* write(backend, put("b", "1"))
-          assert.strictEqual(yield* within(backend, (driver) => get(driver, "a")), kept)
+          assert.strictEqual(yield* within(backend, (driver) => get(driver, "a")), expected)
         }))
   )
 
   it.live.skipIf(disk === undefined)(
-    `a file cannot be made, and the error says why${why}`,
+    `a file cannot be made, and the error says why${skipNote}`,
     () =>
       Effect.gen(function*() {
-        const free = fill()
+        const free = fillDisk()
         const error = yield* Effect.flip(withBackend(path.join(disk!, "new.db"), () => Effect.void))
         assert.strictEqual(error.reason._tag, "DiskFull")
         free()
@@ -101,24 +101,24 @@ describe("SqliteBackend on a full disk", () => {
   )
 
   it.live.skipIf(disk === undefined)(
-    `a server applies what was acknowledged, once, and nothing else${why}`,
+    `a server applies what was acknowledged, once, and nothing else${skipNote}`,
     () =>
       Effect.gen(function*() {
         const tenant = Tenant.layer(["notes"]).pipe(
           Layer.provide(SqliteBackend.layer({ filename: path.join(disk!, "notes.db") }))
         )
         const acknowledged: Array<string> = []
-        const refused: Array<string> = []
+        const rejected: Array<string> = []
         const ids = yield* Effect.gen(function*() {
           const server = yield* Notes.start(notes, { tuid: ["Notes"], consumeK: 5 })
           const filler = path.join(disk!, "reserve")
           fs.writeFileSync(filler, new Uint8Array(MEGABYTE))
-          for (let i = 0; refused.length < 5 && i < 1_000; i++) {
+          for (let i = 0; rejected.length < 5 && i < 1_000; i++) {
             const result = yield* Effect.result(server.cast("Add", `${i}`))
             if (result._tag === "Success") acknowledged.push(`${i}`)
             else {
               assert.isTrue(BackendError.isBackendError(result.failure) && result.failure.reason._tag === "DiskFull")
-              refused.push(`${i}`)
+              rejected.push(`${i}`)
             }
           }
           fs.rmSync(filler)
@@ -126,7 +126,7 @@ describe("SqliteBackend on a full disk", () => {
           yield* server.call("Count", undefined, { timeout: "20 seconds" })
           return (yield* server.state)!.map(({ id }) => id)
         }).pipe(Effect.scoped, Effect.provide(tenant), Effect.provide(Logger.layer([])))
-        assert.strictEqual(refused.length, 5)
+        assert.strictEqual(rejected.length, 5)
         assert.deepStrictEqual(ids, acknowledged)
       }),
     60_000
@@ -136,7 +136,7 @@ describe("SqliteBackend on a full disk", () => {
 describe.skipIf(process.platform === "win32")("SqliteBackend at a limit for the size of files", () => {
   it.live("refuses commits, and the next process finds those that were not refused", () =>
     Effect.gen(function*() {
-      const filename = place("limited")
+      const filename = makeDatabasePath("limited")
       // in blocks of 512 bytes or 1 kB, as the shell has it
       const script = `ulimit -f 1000 && exec "$0" "$1" "$2"`
       const child = path.join(import.meta.dirname, "fullChild.ts")
@@ -149,7 +149,7 @@ describe.skipIf(process.platform === "win32")("SqliteBackend at a limit for the 
           const rows = yield* within(backend, (driver) => range(driver, "k", "l"))
           assert.deepStrictEqual(
             rows.map(([key]) => key),
-            outcomes.flatMap((result, i) => result === "success" ? [nameOf(i)] : [])
+            outcomes.flatMap((result, i) => result === "success" ? [keyAt(i)] : [])
           )
           for (const [, value] of rows) assert.strictEqual(value, "x".repeat(20_000))
           yield* write(backend, put("after", "1"))
@@ -162,11 +162,11 @@ describe.skipIf(process.platform === "win32")("SqliteBackend at a limit for the 
 const KEYS = 200
 
 /** A closed file. */
-const closedFile = (name: string) =>
+const makeClosedDatabase = (name: string) =>
   Effect.gen(function*() {
-    const filename = place(name)
+    const filename = makeDatabasePath(name)
     yield* withBackend(filename, (backend) =>
-      write(backend, ...Array.from({ length: KEYS }, (_, i) => put(nameOf(i), valueOf(i)))))
+      write(backend, ...Array.from({ length: KEYS }, (_, i) => put(keyAt(i), valueAt(i)))))
     return filename
   })
 
@@ -175,21 +175,21 @@ describe("SqliteBackend with a damaged file", () => {
     "a file that was cut gives what it has, or a typed error, and never another value",
     () =>
       Effect.gen(function*() {
-        const filename = yield* closedFile("cut")
-        const whole = fs.readFileSync(filename)
-        const pages = Array.from({ length: whole.length / 4_096 }, (_, i) => i * 4_096)
+        const filename = yield* makeClosedDatabase("cut")
+        const original = fs.readFileSync(filename)
+        const pages = Array.from({ length: original.length / 4_096 }, (_, i) => i * 4_096)
         assert.isAbove(pages.length, 5)
-        const cuts = [1, 16, 50, 99, 100, 101, 512, ...pages.slice(1).flatMap((at) => [at - 1, at, at + 1, at + 2_048])]
-        for (const cut of [...cuts, whole.length - 1, whole.length - 100].filter((at) => at < whole.length)) {
-          fs.writeFileSync(filename, whole.subarray(0, cut))
+        const lengths = [1, 16, 50, 99, 100, 101, 512, ...pages.slice(1).flatMap((at) => [at - 1, at, at + 1, at + 2_048])]
+        for (const length of [...lengths, original.length - 1, original.length - 100].filter((at) => at < original.length)) {
+          fs.writeFileSync(filename, original.subarray(0, length))
           for (const suffix of ["-wal", "-shm"]) fs.rmSync(filename + suffix, { force: true })
-          const seen = yield* outcome(
+          const result = yield* outcome(
             withBackend(filename, (backend) =>
               Effect.gen(function*() {
-                assert.strictEqual(yield* prefixOf(backend, KEYS), KEYS, `cut at ${cut}`)
+                assert.strictEqual(yield* countKeyPrefix(backend, KEYS), KEYS, `cut at ${length}`)
               })) as never
           )
-          assert.include(["Corrupt", "ForeignDatabase"], seen, `cut at ${cut}`)
+          assert.include(["Corrupt", "ForeignDatabase"], result, `cut at ${length}`)
         }
       }),
     60_000
@@ -197,17 +197,17 @@ describe("SqliteBackend with a damaged file", () => {
 
   it.live("bytes changed anywhere give what was written, or a typed error", () =>
     Effect.gen(function*() {
-      const filename = yield* closedFile("flipped")
-      const whole = fs.readFileSync(filename)
+      const filename = yield* makeClosedDatabase("flipped")
+      const original = fs.readFileSync(filename)
       // structure, not content: the file has no checksums, so a value's own bytes are the disk's to keep
-      for (let page = 0; page < whole.length; page += 4_096) {
-        const damaged = Buffer.from(whole)
+      for (let page = 0; page < original.length; page += 4_096) {
+        const damaged = Buffer.from(original)
         damaged.fill(0xa5, page, page + 100)
         fs.writeFileSync(filename, damaged)
-        const seen = yield* outcome(
-          withBackend(filename, (backend) => Effect.asVoid(prefixOf(backend, KEYS))) as never
+        const result = yield* outcome(
+          withBackend(filename, (backend) => Effect.asVoid(countKeyPrefix(backend, KEYS))) as never
         )
-        assert.include(["Corrupt", "ForeignDatabase", "FormatMismatch", "success"], seen, `page at ${page}`)
+        assert.include(["Corrupt", "ForeignDatabase", "FormatMismatch", "success"], result, `page at ${page}`)
       }
     }))
 })

@@ -23,7 +23,7 @@ const withBackend = <A, E>(filename: string, use: (backend: Backend.Backend["Ser
     )
   )
 
-const refusal = (filename: any): Effect.Effect<BackendError.BackendError> =>
+const openError = (filename: any): Effect.Effect<BackendError.BackendError> =>
   Effect.flip(Effect.scoped(Layer.build(SqliteBackend.layer({ filename })))) as never
 
 /** Everything in a folder, byte for byte. */
@@ -31,19 +31,19 @@ const snapshot = (dir: string) =>
   Object.fromEntries(fs.readdirSync(dir).map((name) => [name, fs.readFileSync(path.join(dir, name)).toString("hex")]))
 
 /** A folder of its own, and a path in it. */
-const place = (name: string) => {
+const makeDatabasePath = (name: string) => {
   const dir = path.join(folder, name)
   fs.mkdirSync(dir)
   return { dir, filename: path.join(dir, "app.db") }
 }
 
 /** What is refused is not changed. */
-const refuses = (filename: string, tag: string, says: RegExp) =>
+const assertOpenFails = (filename: string, tag: string, pattern: RegExp) =>
   Effect.gen(function*() {
     const before = snapshot(path.dirname(filename))
-    const { reason } = yield* refusal(filename)
+    const { reason } = yield* openError(filename)
     assert.strictEqual(reason._tag, tag)
-    assert.match(reason.message, says)
+    assert.match(reason.message, pattern)
     assert.deepStrictEqual(snapshot(path.dirname(filename)), before)
   })
 
@@ -54,7 +54,7 @@ describe("SqliteBackend errors", () => {
   for (const [name, filename] of Object.entries(filenames)) {
     it.effect(`refuses a filename that is none: ${name}`, () =>
       Effect.gen(function*() {
-        const { reason } = yield* refusal(filename)
+        const { reason } = yield* openError(filename)
         assert.strictEqual(reason._tag, "InvalidArgument")
         assert.match(reason.message, /MemoryBackend/)
       }))
@@ -69,21 +69,21 @@ describe("SqliteBackend errors", () => {
 
   it.effect("refuses names that no file can have", () =>
     Effect.gen(function*() {
-      const { dir } = place("names")
+      const { dir } = makeDatabasePath("names")
       const loop = path.join(dir, "loop.db")
       fs.symlinkSync(loop, loop)
       for (const filename of [path.join(dir, "x".repeat(300)), loop]) {
-        assert.strictEqual((yield* refusal(filename)).reason._tag, "InvalidArgument")
+        assert.strictEqual((yield* openError(filename)).reason._tag, "InvalidArgument")
       }
     }))
 
   it.effect("refuses a device, and a pipe, without waiting for who writes to it", () =>
     Effect.gen(function*() {
-      const { dir } = place("pipe")
+      const { dir } = makeDatabasePath("pipe")
       const pipe = path.join(dir, "pipe.db")
       execFileSync("mkfifo", [pipe])
       for (const filename of [pipe, "/dev/null"]) {
-        const { reason } = yield* refusal(filename)
+        const { reason } = yield* openError(filename)
         assert.strictEqual(reason._tag, "InvalidArgument")
         assert.match(reason.message, /device or a pipe/)
       }
@@ -91,46 +91,46 @@ describe("SqliteBackend errors", () => {
 
   it.effect("says that the folder does not exist", () =>
     Effect.gen(function*() {
-      const { reason } = yield* refusal(path.join(folder, "nowhere", "app.db"))
+      const { reason } = yield* openError(path.join(folder, "nowhere", "app.db"))
       assert.strictEqual(reason._tag, "InvalidArgument")
       assert.match(reason.message, /nowhere does not exist/)
     }))
 
   it.effect("refuses a folder", () =>
     Effect.gen(function*() {
-      const { dir } = place("folder")
-      assert.strictEqual((yield* refusal(dir)).reason._tag, "InvalidArgument")
+      const { dir } = makeDatabasePath("folder")
+      assert.strictEqual((yield* openError(dir)).reason._tag, "InvalidArgument")
     }))
 
   it.effect("refuses the database of another program", () =>
     Effect.gen(function*() {
-      const { filename } = place("foreign")
+      const { filename } = makeDatabasePath("foreign")
       const db = new DatabaseSync(filename)
       db.exec("CREATE TABLE kv (k BLOB PRIMARY KEY, v BLOB)")
       db.close()
-      yield* refuses(filename, "ForeignDatabase", /another program/)
+      yield* assertOpenFails(filename, "ForeignDatabase", /another program/)
     }))
 
   it.effect("refuses a file that is no database", () =>
     Effect.gen(function*() {
-      const { filename } = place("text")
+      const { filename } = makeDatabasePath("text")
       fs.writeFileSync(filename, "dear diary, ".repeat(100))
-      yield* refuses(filename, "ForeignDatabase", /no SQLite database/)
+      yield* assertOpenFails(filename, "ForeignDatabase", /no SQLite database/)
       fs.writeFileSync(filename, "x")
-      yield* refuses(filename, "ForeignDatabase", /no SQLite database/)
+      yield* assertOpenFails(filename, "ForeignDatabase", /no SQLite database/)
     }))
 
   for (const format of [1, FORMAT_VERSION - 1, FORMAT_VERSION + 1, 1_001]) {
     it.effect(`a SQLite file of format version ${format} is rejected and not modified`, () =>
       Effect.gen(function*() {
-        const { dir, filename } = place(`format-${format}`)
+        const { dir, filename } = makeDatabasePath(`format-${format}`)
         yield* withBackend(filename, (backend) => write(backend, put("a", "1")))
         const db = new DatabaseSync(filename)
         db.exec(`PRAGMA user_version = ${format}`)
         // The new header is only in the WAL until the connection closes.
-        assert.strictEqual((yield* refusal(filename)).reason._tag, "FormatMismatch")
+        assert.strictEqual((yield* openError(filename)).reason._tag, "FormatMismatch")
         db.close()
-        yield* refuses(filename, "FormatMismatch", new RegExp(`has format version ${format}, but`))
+        yield* assertOpenFails(filename, "FormatMismatch", new RegExp(`has format version ${format}, but`))
         const before = snapshot(dir)
         const error = yield* Effect.flip(run(["vacuum", "--store", `sqlite:${filename}`], { write: () => true }))
         assert.include(error.message, `has format version ${format}`)
@@ -150,19 +150,19 @@ describe("SqliteBackend errors", () => {
   ) {
     it.effect(`refuses a file of its own that somebody changed: ${sql}`, () =>
       Effect.gen(function*() {
-        const { filename } = place(sql)
+        const { filename } = makeDatabasePath(sql)
         yield* withBackend(filename, (backend) => write(backend, put("a", "1")))
         const db = new DatabaseSync(filename)
         db.exec(sql)
         db.close()
-        yield* refuses(filename, "Corrupt", /backup/)
+        yield* assertOpenFails(filename, "Corrupt", /backup/)
       }))
   }
 
   for (const value of ["'text'", "5"]) {
     it.live(`reports a value that is not bytes where it reads it: ${value}`, () =>
       Effect.gen(function*() {
-        const { filename } = place(`value ${value}`)
+        const { filename } = makeDatabasePath(`value ${value}`)
         yield* withBackend(filename, (backend) => write(backend, put("a", "1"), put("b", "1")))
         const db = new DatabaseSync(filename)
         db.exec(`UPDATE kv SET v = ${value} WHERE k = CAST('a' AS BLOB)`)
@@ -182,7 +182,7 @@ describe("SqliteBackend errors", () => {
 
   it.effect("refuses a file that was cut off", () =>
     Effect.gen(function*() {
-      const { dir, filename } = place("cut")
+      const { dir, filename } = makeDatabasePath("cut")
       yield* withBackend(filename, (backend) => write(backend, put("a", "1".repeat(50_000))))
       const file = fs.readFileSync(filename)
       for (
@@ -192,13 +192,13 @@ describe("SqliteBackend errors", () => {
         ]] as const
       ) {
         fs.writeFileSync(path.join(dir, "app.db"), file.subarray(0, bytes))
-        yield* refuses(filename, tag, /backup|no SQLite database/)
+        yield* assertOpenFails(filename, tag, /backup|no SQLite database/)
       }
     }))
 
   it.effect("refuses a file that it may not write", () =>
     Effect.gen(function*() {
-      const { dir, filename } = place("readonly")
+      const { dir, filename } = makeDatabasePath("readonly")
       yield* withBackend(filename, (backend) => write(backend, put("a", "1")))
       fs.chmodSync(folder, 0o755)
       fs.chmodSync(filename, 0o444)
@@ -208,7 +208,7 @@ describe("SqliteBackend errors", () => {
       // permissions do not bind the superuser
       if (user === 0) process.seteuid!(65_534)
       const { reason } = yield* Effect.ensuring(
-        refusal(filename),
+        openError(filename),
         Effect.sync(() => user === 0 && process.seteuid!(0))
       )
       assert.strictEqual(reason._tag, "ReadOnly")
@@ -219,14 +219,14 @@ describe("SqliteBackend errors", () => {
 
   it.effect("refuses to make a file in a folder that it may not write", () =>
     Effect.gen(function*() {
-      const { dir, filename } = place("readonly folder")
+      const { dir, filename } = makeDatabasePath("readonly folder")
       fs.chmodSync(folder, 0o755)
       fs.chmodSync(dir, 0o555)
       const user = process.getuid!()
       // permissions do not bind the superuser
       if (user === 0) process.seteuid!(65_534)
       const { reason } = yield* Effect.ensuring(
-        refusal(filename),
+        openError(filename),
         Effect.sync(() => user === 0 && process.seteuid!(0))
       )
       assert.strictEqual(reason._tag, "ReadOnly")
@@ -236,7 +236,7 @@ describe("SqliteBackend errors", () => {
 
   it.live("reports damage where it reads it, and does not make it worse", () =>
     Effect.gen(function*() {
-      const { filename } = place("damaged")
+      const { filename } = makeDatabasePath("damaged")
       yield* withBackend(filename, (backend) =>
         write(
           backend,
@@ -253,7 +253,7 @@ describe("SqliteBackend errors", () => {
     }))
 
   it.live("a flush that finds the disk full applies nothing of its group, and the next one works", () =>
-    withBackend(place("full").filename, (backend) =>
+    withBackend(makeDatabasePath("full").filename, (backend) =>
       Effect.gen(function*() {
         yield* write(backend, put("a", "0"))
         const full = Object.assign(new Error("database or disk is full"), { code: "ERR_SQLITE_ERROR", errcode: 13 })
@@ -287,7 +287,7 @@ describe("SqliteBackend errors", () => {
       })))
 
   it.live("a transaction that read what was dropped cannot commit", () =>
-    withBackend(place("dropped").filename, (backend) =>
+    withBackend(makeDatabasePath("dropped").filename, (backend) =>
       Effect.gen(function*() {
         vi.spyOn(SqliteFile.prototype, "setVersion").mockImplementationOnce(() => {
           throw Object.assign(new Error("full"), { code: "ERR_SQLITE_ERROR", errcode: 13 })
@@ -314,7 +314,7 @@ describe("SqliteBackend errors", () => {
 
   it.live("waits for a lock that another process holds without blocking", () =>
     Effect.gen(function*() {
-      const { filename } = place("locked")
+      const { filename } = makeDatabasePath("locked")
       yield* withBackend(filename, (backend) =>
         Effect.gen(function*() {
           const other = new DatabaseSync(filename)

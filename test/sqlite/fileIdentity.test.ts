@@ -12,138 +12,138 @@ import { SqliteFile } from "../../src/internal/backend/sqlite/database.ts"
 import { DirectoryStat, SETTLE_MILLIS } from "../../src/internal/backend/sqlite/directoryStat.ts"
 import { bytes, commit, get, outcome, put, within, write } from "../support/driver.ts"
 import { temporaryFolder } from "../support/temporary.ts"
-import type { Told } from "./fileIdentityChild.ts"
-import { prefixOf, withBackend, writeKeys } from "./support.ts"
+import type { CommitReport } from "./fileIdentityChild.ts"
+import { countKeyPrefix, withBackend, writeKeys } from "./support.ts"
 
 const folder = temporaryFolder()
 
-const place = (name: string): string => {
+const makeDatabasePath = (name: string): string => {
   const dir = path.join(folder, name)
   fs.mkdirSync(dir)
   return path.join(dir, "app.db")
 }
 
-const said = <A>(child: ChildProcess) =>
+const nextMessage = <A>(child: ChildProcess) =>
   Effect.callback<A>((resume) => {
     child.once("message", (message) => resume(Effect.succeed(message as A)))
     child.once("close", () => resume(Effect.die(new Error("the process ended too early"))))
   })
 
-const killed = (child: ChildProcess) =>
+const killChild = (child: ChildProcess) =>
   Effect.callback<void>((resume) => {
     child.once("close", () => resume(Effect.void))
     child.kill("SIGKILL")
   })
 
-interface Taking {
-  readonly take: (filename: string) => void
-  readonly says: RegExp
+interface Tampering {
+  readonly tamper: (filename: string) => void
+  readonly pattern: RegExp
   /** Whether what was answered before is at the path all the same. */
-  readonly keeps: boolean
+  readonly preservesCommits: boolean
 }
 
 const remove = (...suffixes: ReadonlyArray<string>) => (filename: string) => {
   for (const suffix of suffixes) fs.rmSync(filename + suffix)
 }
 
-const takings: Record<string, Taking> = {
-  "the database is removed": { take: remove(""), says: /app\.db was removed/, keeps: false },
-  "all is removed": { take: remove("", "-wal", "-shm", "-version"), says: /app\.db was removed/, keeps: false },
+const tamperings: Record<string, Tampering> = {
+  "the database is removed": { tamper: remove(""), pattern: /app\.db was removed/, preservesCommits: false },
+  "all is removed": { tamper: remove("", "-wal", "-shm", "-version"), pattern: /app\.db was removed/, preservesCommits: false },
   "its folder is moved": {
-    take: (filename) => fs.renameSync(path.dirname(filename), `${path.dirname(filename)} moved`),
-    says: /app\.db was removed/,
-    keeps: false
+    tamper: (filename) => fs.renameSync(path.dirname(filename), `${path.dirname(filename)} moved`),
+    pattern: /app\.db was removed/,
+    preservesCommits: false
   },
   "the database is replaced by a copy": {
-    take: (filename) => {
+    tamper: (filename) => {
       fs.copyFileSync(filename, `${filename}.copy`)
       fs.renameSync(`${filename}.copy`, filename)
     },
-    says: /app\.db was replaced/,
-    keeps: false
+    pattern: /app\.db was replaced/,
+    preservesCommits: false
   },
   "an empty file is put in its place": {
-    take: (filename) => {
+    tamper: (filename) => {
       fs.rmSync(filename)
       fs.writeFileSync(filename, "")
     },
-    says: /app\.db was replaced/,
-    keeps: false
+    pattern: /app\.db was replaced/,
+    preservesCommits: false
   },
   "the database is emptied": {
-    take: (filename) => fs.truncateSync(filename, 0),
-    says: /app\.db was cut off/,
-    keeps: false
+    tamper: (filename) => fs.truncateSync(filename, 0),
+    pattern: /app\.db was cut off/,
+    preservesCommits: false
   },
   "the database is cut": {
-    take: (filename) => fs.truncateSync(filename, fs.statSync(filename).size - 1),
-    says: /app\.db was cut off/,
-    keeps: false
+    tamper: (filename) => fs.truncateSync(filename, fs.statSync(filename).size - 1),
+    pattern: /app\.db was cut off/,
+    preservesCommits: false
   },
-  "the log is removed": { take: remove("-wal"), says: /app\.db-wal was removed/, keeps: true },
-  "log and -shm are removed": { take: remove("-wal", "-shm"), says: /app\.db-wal was removed/, keeps: true },
-  "-shm is removed": { take: remove("-shm"), says: /app\.db-shm was removed/, keeps: true },
+  "the log is removed": { tamper: remove("-wal"), pattern: /app\.db-wal was removed/, preservesCommits: true },
+  "log and -shm are removed": { tamper: remove("-wal", "-shm"), pattern: /app\.db-wal was removed/, preservesCommits: true },
+  "-shm is removed": { tamper: remove("-shm"), pattern: /app\.db-shm was removed/, preservesCommits: true },
   "an empty log is put in its place": {
-    take: (filename) => {
+    tamper: (filename) => {
       fs.rmSync(`${filename}-wal`)
       fs.writeFileSync(`${filename}-wal`, "")
     },
-    says: /app\.db-wal was replaced/,
-    keeps: true
+    pattern: /app\.db-wal was replaced/,
+    preservesCommits: true
   },
   "the log is emptied": {
-    take: (filename) => fs.truncateSync(`${filename}-wal`, 0),
-    says: /app\.db-wal was cut off/,
-    keeps: false
+    tamper: (filename) => fs.truncateSync(`${filename}-wal`, 0),
+    pattern: /app\.db-wal was cut off/,
+    preservesCommits: false
   },
   "the log is cut": {
-    take: (filename) => fs.truncateSync(`${filename}-wal`, fs.statSync(`${filename}-wal`).size / 2),
-    says: /app\.db-wal was cut off/,
-    keeps: false
+    tamper: (filename) => fs.truncateSync(`${filename}-wal`, fs.statSync(`${filename}-wal`).size / 2),
+    pattern: /app\.db-wal was cut off/,
+    preservesCommits: false
   }
 }
 
-class Tally extends DgenServer.Service<Tally>()("Tally", {
+class Counter extends DgenServer.Service<Counter>()("Tally", {
   state: Schema.Int,
   messages: { Add: DgenServer.call({ success: Schema.Int }) }
 }) {}
 
-const tally = Tally.behaviour({
+const counter = Counter.behaviour({
   init: Effect.succeed(0),
   handlers: { Add: (_, count) => DgenServer.reply(count + 1, count + 1) }
 })
 
 describe.skipIf(process.platform === "win32")("SqliteBackend while a process has its file open", () => {
-  for (const [name, { keeps, says, take }] of Object.entries(takings)) {
+  for (const [name, { preservesCommits, pattern, tamper }] of Object.entries(tamperings)) {
     it.live(`${name}: no commit after it is answered, and no read for long`, () =>
       Effect.gen(function*() {
-        const filename = place(name)
+        const filename = makeDatabasePath(name)
         const child = fork(path.join(import.meta.dirname, "fileIdentityChild.ts"), [filename])
         yield* Effect.addFinalizer(() => Effect.sync(() => child.kill("SIGKILL")))
-        yield* said(child)
-        take(filename)
-        const told = yield* Effect.forkChild(said<Told>(child), { startImmediately: true })
+        yield* nextMessage(child)
+        tamper(filename)
+        const report = yield* Effect.forkChild(nextMessage<CommitReport>(child), { startImmediately: true })
         child.send("go")
-        const { answered, refusals } = yield* Fiber.join(told)
-        for (const { message, tag } of refusals) {
+        const { acknowledged, errors } = yield* Fiber.join(report)
+        for (const { message, tag } of errors) {
           assert.strictEqual(tag, "Corrupt")
-          assert.match(message, says)
+          assert.match(message, pattern)
           assert.match(message, /start again/)
         }
-        assert.strictEqual(answered, 20)
-        assert.lengthOf(refusals, 6)
-        yield* killed(child)
-        if (!keeps) return
+        assert.strictEqual(acknowledged, 20)
+        assert.lengthOf(errors, 6)
+        yield* killChild(child)
+        if (!preservesCommits) return
         yield* withBackend(filename, (backend) =>
           Effect.gen(function*() {
-            assert.strictEqual(yield* prefixOf(backend, answered), answered)
+            assert.strictEqual(yield* countKeyPrefix(backend, acknowledged), acknowledged)
           }))
       }).pipe(Effect.scoped))
   }
 
   it.live("an older state is written over it: no commit after it is answered", () =>
     Effect.gen(function*() {
-      const filename = place("overwritten")
+      const filename = makeDatabasePath("overwritten")
       yield* withBackend(filename, (backend) =>
         Effect.gen(function*() {
           yield* writeKeys(backend, 0, 3)
@@ -162,7 +162,7 @@ describe.skipIf(process.platform === "win32")("SqliteBackend while a process has
 
   it.live("what is wanted of it ends: a watch is told", () =>
     Effect.gen(function*() {
-      const filename = place("watched")
+      const filename = makeDatabasePath("watched")
       yield* withBackend(filename, (backend) =>
         Effect.gen(function*() {
           yield* write(backend, put("a", "1"))
@@ -177,14 +177,14 @@ describe.skipIf(process.platform === "win32")("SqliteBackend while a process has
         }))
     }))
 
-  for (const how of ["inline", "through the queue"]) {
-    it.live(`calls ${how} are refused at once, and the scope of their server closes`, () =>
+  for (const mode of ["inline", "through the queue"]) {
+    it.live(`calls ${mode} are refused at once, and the scope of their server closes`, () =>
       Effect.gen(function*() {
-        const filename = place(how)
+        const filename = makeDatabasePath(mode)
         const store = Tenant.layer(["tally"]).pipe(Layer.provide(SqliteBackend.layer({ filename })))
         yield* Effect.gen(function*() {
-          const server = yield* Tally.start(tally, { tuid: ["tally"] })
-          const client = how === "inline" ? server : yield* Tally.client({ tuid: ["tally"] })
+          const server = yield* Counter.start(counter, { tuid: ["tally"] })
+          const client = mode === "inline" ? server : yield* Counter.client({ tuid: ["tally"] })
           assert.strictEqual(yield* client.call("Add"), 1)
           fs.rmSync(filename)
           for (let i = 0; i < 5; i++) {
@@ -197,7 +197,7 @@ describe.skipIf(process.platform === "win32")("SqliteBackend while a process has
 
   it.live("whoever gave up the right to look goes on", () =>
     Effect.gen(function*() {
-      const filename = place("rights")
+      const filename = makeDatabasePath("rights")
       yield* withBackend(filename, (backend) =>
         Effect.gen(function*() {
           yield* writeKeys(backend, 0, 1)
@@ -212,13 +212,13 @@ describe.skipIf(process.platform === "win32")("SqliteBackend while a process has
               fs.chmodSync(path.dirname(filename), 0o755)
             })
           )
-          assert.strictEqual(yield* prefixOf(backend, 2), 2)
+          assert.strictEqual(yield* countKeyPrefix(backend, 2), 2)
         }))
     }))
 
   it.live("opened again, after the files are right again, it goes on", () =>
     Effect.gen(function*() {
-      const filename = place("again")
+      const filename = makeDatabasePath("again")
       yield* withBackend(filename, (backend) =>
         Effect.gen(function*() {
           yield* writeKeys(backend, 0, 3)
@@ -230,14 +230,14 @@ describe.skipIf(process.platform === "win32")("SqliteBackend while a process has
       yield* withBackend(filename, (backend) =>
         Effect.gen(function*() {
           // a commit that failed because its files were away may be in them
-          assert.isAtLeast(yield* prefixOf(backend, 4), 3)
+          assert.isAtLeast(yield* countKeyPrefix(backend, 4), 3)
           yield* writeKeys(backend, 3, 3)
         }))
     }))
 
   it.live("nothing is wrong while processes and tools come, copy the log, cut it, give pages back, and go", () =>
     Effect.gen(function*() {
-      const filename = place("tools")
+      const filename = makeDatabasePath("tools")
       yield* withBackend(filename, (backend) =>
         Effect.gen(function*() {
           for (let i = 0; i < 10; i++) {
@@ -250,14 +250,14 @@ describe.skipIf(process.platform === "win32")("SqliteBackend while a process has
             db.exec("PRAGMA wal_checkpoint(TRUNCATE)")
             db.close()
           }
-          assert.strictEqual(yield* prefixOf(backend, 100), 100)
+          assert.strictEqual(yield* countKeyPrefix(backend, 100), 100)
         }))
     }))
 })
 
 describe.skipIf(process.platform === "win32")("a file in a folder that has not changed for a while", () => {
   /** Looks until the folder answers for its files; gives whether it came to that. */
-  const settle = (file: SqliteFile): boolean => {
+  const settleDirectory = (file: SqliteFile): boolean => {
     const spy = vi.spyOn(DirectoryStat.prototype, "isUnchanged")
     const isSettled = () => spy.mock.results.at(-1)?.value === true
     // The kernel's clock must tick between checks. Counting checks instead of time keeps a stall from ending the loop early.
@@ -270,20 +270,20 @@ describe.skipIf(process.platform === "win32")("a file in a folder that has not c
     return settled
   }
 
-  for (const [name, { keeps, says, take }] of Object.entries(takings)) {
+  for (const [name, { preservesCommits, pattern, tamper }] of Object.entries(tamperings)) {
     it(`${name}: the very next look finds it`, ({ onTestFinished, skip }) => {
-      const file = SqliteFile.open(place(`still, ${name}`))
+      const file = SqliteFile.open(makeDatabasePath(`still, ${name}`))
       onTestFinished(() => file.close())
       for (let version = 2; version < 20; version++) file.setVersion(version)
-      skip(!settle(file), "the folders of this file system are not relied on")
-      take(file.filename)
-      assert.throws(() => file.checkIdentity(0), says)
-      if (!keeps) assert.throws(() => file.recordDurableVersion(19), says)
+      skip(!settleDirectory(file), "the folders of this file system are not relied on")
+      tamper(file.filename)
+      assert.throws(() => file.checkIdentity(0), pattern)
+      if (!preservesCommits) assert.throws(() => file.recordDurableVersion(19), pattern)
     })
   }
 
   it("the database is overwritten with an older one of its length: the very next look finds it", ({ onTestFinished }) => {
-    const filename = place("still, overwritten")
+    const filename = makeDatabasePath("still, overwritten")
     SqliteFile.open(filename).close()
     const older = fs.readFileSync(filename)
     const before = SqliteFile.open(filename)
@@ -292,7 +292,7 @@ describe.skipIf(process.platform === "win32")("a file in a folder that has not c
     const file = SqliteFile.open(filename)
     onTestFinished(() => file.close())
     file.setVersion(3)
-    settle(file)
+    settleDirectory(file)
     assert.strictEqual(fs.statSync(filename).size, older.length)
     fs.writeFileSync(filename, older)
     assert.throws(() => file.checkIdentity(0), /overwritten with an older one/)
@@ -301,10 +301,10 @@ describe.skipIf(process.platform === "win32")("a file in a folder that has not c
   it("a folder's time is not relied on while another change could leave the same one", ({ onTestFinished }) => {
     const now = vi.spyOn(performance, "now").mockReturnValue(0)
     onTestFinished(() => now.mockRestore())
-    const still = new DirectoryStat(path.dirname(place("young")))
+    const directory = new DirectoryStat(path.dirname(makeDatabasePath("young")))
     for (const millis of [0, 0, 1, SETTLE_MILLIS - 1, SETTLE_MILLIS - 1, SETTLE_MILLIS]) {
       now.mockReturnValue(millis)
-      assert.isFalse(still.isUnchanged())
+      assert.isFalse(directory.isUnchanged())
     }
   })
 })

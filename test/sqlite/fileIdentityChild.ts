@@ -5,39 +5,39 @@
 import { Effect } from "effect"
 import type { BackendError } from "../../src/BackendError.ts"
 import { put, range, within, write } from "../support/driver.ts"
-import { nameOf, valueOf, withBackend, writeKeys } from "./support.ts"
+import { keyAt, valueAt, withBackend, writeKeys } from "./support.ts"
 
-const BEFORE = 20
-const AFTER = 5
+const COMMITS_BEFORE = 20
+const COMMITS_AFTER = 5
 
-const word = Effect.callback<void>((resume) => void process.once("message", () => resume(Effect.void)))
+const parentSignal = Effect.callback<void>((resume) => void process.once("message", () => resume(Effect.void)))
 
-const reasonOf = (error: BackendError) => ({ tag: error.reason._tag, message: error.reason.message })
+const describeError = (error: BackendError) => ({ tag: error.reason._tag, message: error.reason.message })
 
 /** What a child tells at its end. */
-export interface Told {
-  readonly answered: number
-  readonly refusals: ReadonlyArray<{ readonly tag: string; readonly message: string }>
+export interface CommitReport {
+  readonly acknowledged: number
+  readonly errors: ReadonlyArray<{ readonly tag: string; readonly message: string }>
 }
 
 if (process.argv[1]?.endsWith("fileIdentityChild.ts")) {
   await Effect.runPromise(withBackend(process.argv[2]!, (backend) =>
     Effect.gen(function*() {
-      yield* writeKeys(backend, 0, BEFORE)
+      yield* writeKeys(backend, 0, COMMITS_BEFORE)
       process.send!("begun")
-      yield* word
-      const told = { answered: BEFORE, refusals: [] as Array<unknown> }
-      for (let i = BEFORE; i < BEFORE + AFTER; i++) {
-        const result = yield* Effect.result(write(backend, put(nameOf(i), valueOf(i))))
-        if (result._tag === "Success") told.answered++
-        else told.refusals.push(reasonOf(result.failure))
+      yield* parentSignal
+      const report = { answered: COMMITS_BEFORE, refusals: [] as Array<unknown> }
+      for (let i = COMMITS_BEFORE; i < COMMITS_BEFORE + COMMITS_AFTER; i++) {
+        const result = yield* Effect.result(write(backend, put(keyAt(i), valueAt(i))))
+        if (result._tag === "Success") report.answered++
+        else report.refusals.push(describeError(result.failure))
       }
       // reads may be answered for a moment, and then no more
       const read = Effect.flip(Effect.forever(
         Effect.andThen(within(backend, (driver) => range(driver, "k", "l")), Effect.sleep(20))
       ))
-      told.refusals.push(reasonOf(yield* read as Effect.Effect<BackendError>))
-      process.send!(told)
+      report.refusals.push(describeError(yield* read as Effect.Effect<BackendError>))
+      process.send!(report)
       process.on("message", () => {})
       return yield* Effect.never
     })))

@@ -7,33 +7,33 @@ import * as SqliteBackend from "../../src/SqliteBackend.ts"
 import { makeTold, serve } from "../soak/journal.ts"
 
 /** What a child tells. */
-export interface Section {
+export interface LockEvent {
   readonly id: string
   readonly begins: boolean
   readonly nanos: string
 }
 
-class Sections extends Set<string> {
+class ReportingSet extends Set<string> {
   override add(id: string): this {
-    this.#tell(id, true)
+    this.#report(id, true)
     return super.add(id)
   }
 
   override delete(id: string): boolean {
-    this.#tell(id, false)
+    this.#report(id, false)
     return super.delete(id)
   }
 
-  #tell(id: string, begins: boolean): void {
-    const section: Section = { id, begins, nanos: String(process.hrtime.bigint()) }
-    process.send!(section)
+  #report(id: string, begins: boolean): void {
+    const event: LockEvent = { id, begins, nanos: String(process.hrtime.bigint()) }
+    process.send!(event)
   }
 }
 
 const [filename, consumeK] = process.argv.slice(2)
 if (process.argv[1]?.endsWith("journalChild.ts")) {
   await Effect.runPromise(
-    serve({ ...makeTold(), inside: new Sections() }, { consumeK: Number(consumeK), lockTimeout: "2 seconds" }).pipe(
+    serve({ ...makeTold(), inside: new ReportingSet() }, { consumeK: Number(consumeK), lockTimeout: "2 seconds" }).pipe(
       Effect.provide(SqliteBackend.layer({ filename: filename! })),
       Effect.provide(Logger.layer([])),
       Effect.scoped

@@ -8,7 +8,7 @@ import * as path from "node:path"
 import { check, Journal, makeTold, send } from "../soak/journal.ts"
 import { temporaryFolder } from "../support/temporary.ts"
 import { until, untilTrue } from "../support/until.ts"
-import type { Section } from "./journalChild.ts"
+import type { LockEvent } from "./journalChild.ts"
 
 const KILLS = 16
 const SENDERS = ["a", "b", "c"]
@@ -23,21 +23,21 @@ interface Interval {
 }
 
 /** Processes that come back as often as they are killed. */
-const processes = (filename: string) => {
+const makeProcessPool = (filename: string) => {
   const sections: Array<Interval> = []
-  const living = new Map<number, ChildProcess>()
+  const children = new Map<number, ChildProcess>()
   const start = (slot: number) => {
     const child = fork(path.join(import.meta.dirname, "journalChild.ts"), [filename, String(slot === 0 ? 1 : 7)])
     const pid = child.pid!
-    living.set(slot, child)
-    child.on("message", ({ begins, id, nanos }: Section) => {
+    children.set(slot, child)
+    child.on("message", ({ begins, id, nanos }: LockEvent) => {
       if (begins) sections.push({ pid, id, begin: BigInt(nanos), end: undefined })
       else sections.findLast((section) => section.pid === pid && section.id === id)!.end = BigInt(nanos)
     })
   }
   const kill = (slot: number) =>
     Effect.callback<void>((resume) => {
-      const child = living.get(slot)!
+      const child = children.get(slot)!
       child.once("close", () => {
         const now = process.hrtime.bigint()
         for (const section of sections) if (section.pid === child.pid) section.end ??= now
@@ -62,22 +62,22 @@ describe("SqliteBackend with processes that are killed", () => {
   it.live(`${KILLS} kills lose no message, double none, and let no two into the lock`, () =>
     Effect.gen(function*() {
       const filename = path.join(temporaryFolder(), "kills.db")
-      const { kill, sections, start } = processes(filename)
+      const { kill, sections, start } = makeProcessPool(filename)
       yield* Effect.addFinalizer(() => Effect.forEach([0, 1], kill, { discard: true }))
-      const told = makeTold()
+      const observed = makeTold()
       return yield* Effect.gen(function*() {
         for (const slot of [0, 1]) start(slot)
         const sending = yield* Effect.forkChild(
-          Effect.forEach(SENDERS, (sender) => send(told, sender, MESSAGES), { concurrency: "unbounded" })
+          Effect.forEach(SENDERS, (sender) => send(observed, sender, MESSAGES), { concurrency: "unbounded" })
         )
         let killed = 0
         // each kill waits for progress since the last one, and every second one for a locked handler
         for (; killed < KILLS && sending.pollUnsafe() === undefined; killed++) {
-          const inside = () => sections.find((section) => section.end === undefined)
-          const before = told.acknowledged.size
+          const runningSection = () => sections.find((section) => section.end === undefined)
+          const before = observed.acknowledged.size
           yield* untilTrue(() =>
             sending.pollUnsafe() !== undefined ||
-            (killed % 2 === 0 ? inside() !== undefined : told.acknowledged.size > before + 3)
+            (killed % 2 === 0 ? runningSection() !== undefined : observed.acknowledged.size > before + 3)
           )
           const slot = killed % 2
           yield* kill(slot)
@@ -94,7 +94,7 @@ describe("SqliteBackend with processes that are killed", () => {
           state: (yield* journal.state)!,
           applied: applied === undefined ? 0 : new DataView(applied.buffer).getInt32(0, true)
         }
-        assert.deepStrictEqual(check(told, result, true), [])
+        assert.deepStrictEqual(check(observed, result, true), [])
         assert.lengthOf(result.state.entries, SENDERS.length * MESSAGES)
         assert.deepStrictEqual(overlaps(sections), [])
         assert.isAtLeast(killed, 5)

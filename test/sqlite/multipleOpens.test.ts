@@ -10,11 +10,11 @@ import { fileURLToPath } from "node:url"
 import { Worker } from "node:worker_threads"
 import { get, put, within, write } from "../support/driver.ts"
 import { temporaryFolder } from "../support/temporary.ts"
-import { prefixOf, withBackend, writeKeys } from "./support.ts"
+import { countKeyPrefix, withBackend, writeKeys } from "./support.ts"
 
 const folder = temporaryFolder()
 
-const WAYS = [
+const OPEN_METHODS = [
   "a worker thread that stays",
   "a worker thread that ends",
   "another copy of the library",
@@ -24,7 +24,7 @@ const WAYS = [
 ]
 
 /** The library's files once more, in a folder where they find what they need. */
-const copyOfLibrary = (): string => {
+const copyLibrary = (): string => {
   const root = fileURLToPath(new URL("../..", import.meta.url))
   const copy = path.join(folder, "copy")
   fs.cpSync(path.join(root, "src"), path.join(copy, "src"), { recursive: true })
@@ -33,40 +33,40 @@ const copyOfLibrary = (): string => {
   return copy
 }
 
-const told = (child: ChildProcess, message: string) =>
+const awaitMessage = (child: ChildProcess, message: string) =>
   Effect.callback<void>((resume) => {
-    child.on("message", (said) => said === message && resume(Effect.void))
+    child.on("message", (received) => received === message && resume(Effect.void))
     child.once("close", () => resume(Effect.die(new Error(`the process ended before it was "${message}"`))))
   })
 
-const killed = (child: ChildProcess) =>
+const killChild = (child: ChildProcess) =>
   Effect.callback<void>((resume) => {
     child.once("close", () => resume(Effect.void))
     child.kill("SIGKILL")
   })
 
-const refusal = (filename: string): Effect.Effect<BackendError.BackendError> =>
+const openError = (filename: string): Effect.Effect<BackendError.BackendError> =>
   Effect.flip(withBackend(filename, () => Effect.void)) as never
 
 describe("SqliteBackend with a file that is open twice in a process", () => {
-  const copy = copyOfLibrary()
-  for (const way of WAYS) {
-    it.live(`by ${way}: others come and go, it acknowledges, is killed, and all is there`, () =>
+  const copy = copyLibrary()
+  for (const method of OPEN_METHODS) {
+    it.live(`by ${method}: others come and go, it acknowledges, is killed, and all is there`, () =>
       Effect.gen(function*() {
-        const filename = path.join(folder, `${way}.db`)
-        const child = fork(path.join(import.meta.dirname, "multipleOpensChild.ts"), [filename, way, copy])
-        yield* told(child, "open")
+        const filename = path.join(folder, `${method}.db`)
+        const child = fork(path.join(import.meta.dirname, "multipleOpensChild.ts"), [filename, method, copy])
+        yield* awaitMessage(child, "open")
         // whoever closes a file last deletes its log: this process must see that it is not the last
         for (let i = 0; i < 3; i++) yield* withBackend(filename, (backend) => within(backend, (d) => get(d, "first")))
         assert.isTrue(fs.existsSync(`${filename}-wal`))
-        const written = yield* Effect.forkChild(told(child, "written"), { startImmediately: true })
+        const written = yield* Effect.forkChild(awaitMessage(child, "written"), { startImmediately: true })
         child.send("go")
         yield* Fiber.join(written)
-        yield* killed(child)
+        yield* killChild(child)
         fs.rmSync(`${filename}.hard`, { force: true })
         yield* withBackend(filename, (backend) =>
           Effect.gen(function*() {
-            assert.strictEqual(yield* prefixOf(backend, 20), 20)
+            assert.strictEqual(yield* countKeyPrefix(backend, 20), 20)
           }))
       }))
   }
@@ -102,7 +102,7 @@ describe("SqliteBackend with a file that is open twice in a process", () => {
       const filename = path.join(folder, "linked.db")
       yield* withBackend(filename, (backend) => writeKeys(backend, 0, 3))
       fs.linkSync(filename, `${filename}.hard`)
-      const { reason } = yield* refusal(`${filename}.hard`)
+      const { reason } = yield* openError(`${filename}.hard`)
       assert.strictEqual(reason._tag, "InvalidArgument")
       assert.match(reason.message, /second name/)
       yield* withBackend(filename, (backend) => writeKeys(backend, 3, 3))

@@ -14,9 +14,9 @@ import { withBackend, writeKeys } from "./support.ts"
 
 type Service = Backends.Backend["Service"]
 
-const [filename, how, copy] = process.argv.slice(2) as [string, string, string | undefined]
+const [filename, method, copy] = process.argv.slice(2) as [string, string, string | undefined]
 
-const worker = (stays: boolean) =>
+const openInWorker = (stays: boolean) =>
   Effect.callback<void>((resume) => {
     const running = new Worker(new URL("./multipleOpensWorker.ts", import.meta.url), {
       workerData: { filename, stays }
@@ -25,14 +25,14 @@ const worker = (stays: boolean) =>
     running.once("error", (error) => resume(Effect.die(error)))
   })
 
-const linked = (name: string, make: (target: string, name: string) => void) =>
+const openThroughLink = (name: string, make: (target: string, name: string) => void) =>
   Effect.suspend(() => {
     make(filename, name)
     return withBackend(name, (backend) => write(backend, put("linked", "1")))
   })
 
 /** Opened by another copy of the library, and left open. */
-const copied = Effect.gen(function*() {
+const openWithLibraryCopy = Effect.gen(function*() {
   const module = (name: string) => Effect.promise(() => import(pathToFileURL(path.join(copy!, "src", name)).href))
   const SqliteBackend = yield* module("SqliteBackend.ts")
   const { Backend } = yield* module("Backend.ts")
@@ -41,12 +41,12 @@ const copied = Effect.gen(function*() {
   yield* write(Context.get(context as Context.Context<never>, Backend as never) as Service, put("copy", "1"))
 })
 
-const ways: Record<string, Effect.Effect<unknown, unknown>> = {
-  "a worker thread that stays": worker(true),
-  "a worker thread that ends": worker(false),
-  "another copy of the library": copied,
-  "a hard link": linked(`${filename}.hard`, fs.linkSync),
-  "a symbolic link": linked(`${filename}.soft`, fs.symlinkSync),
+const openMethods: Record<string, Effect.Effect<unknown, unknown>> = {
+  "a worker thread that stays": openInWorker(true),
+  "a worker thread that ends": openInWorker(false),
+  "another copy of the library": openWithLibraryCopy,
+  "a hard link": openThroughLink(`${filename}.hard`, fs.linkSync),
+  "a symbolic link": openThroughLink(`${filename}.soft`, fs.symlinkSync),
   "another spelling": Effect.suspend(() =>
     withBackend(path.relative(".", filename), (backend) => write(backend, put("spelt", "1")))
   )
@@ -55,7 +55,7 @@ const ways: Record<string, Effect.Effect<unknown, unknown>> = {
 await Effect.runPromise(withBackend(filename, (backend) =>
   Effect.gen(function*() {
     yield* write(backend, put("first", "1"))
-    yield* ways[how]!
+    yield* openMethods[method]!
     process.send!("open")
     yield* Effect.callback<void>((resume) => void process.once("message", () => resume(Effect.void)))
     yield* writeKeys(backend, 0, 20)

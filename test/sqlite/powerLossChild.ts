@@ -8,18 +8,18 @@ import { fork } from "node:child_process"
 import * as fs from "node:fs"
 import { commit, get, put, range, within, write } from "../support/driver.ts"
 import { untilTrue } from "../support/until.ts"
-import { nameOf } from "./support.ts"
+import { keyAt } from "./support.ts"
 
 /** Commits that are under way at one time. */
-const AT_ONCE = 6
+const CONCURRENCY = 6
 
 /** Long enough for some to come while others are synced. */
-const PAUSE_MILLIS = 10
+const MAX_DELAY_MILLIS = 10
 
 const [filename, commits, bytes, role] = process.argv.slice(2)
 
-const told = fs.openSync(`${filename}-told`, "a")
-const tell = (count: number) => fs.writeSync(told, `${count}\n`)
+const ackFile = fs.openSync(`${filename}-told`, "a")
+const acknowledge = (count: number) => fs.writeSync(ackFile, `${count}\n`)
 
 /** The salt in the header of the write-ahead log, which changes when the log is restarted. */
 const walSalt = (): string => {
@@ -34,38 +34,38 @@ const walSalt = (): string => {
 const awaitingRestart = (firstSalt: string) => (started: number) =>
   started < Number(commits) * 0.9 ? Effect.void : untilTrue(() => walSalt() !== firstSalt)
 
-const writing = (backend: Backend.Backend["Service"]) =>
+const writeConcurrently = (backend: Backend.Backend["Service"]) =>
   Effect.gen(function*() {
     let next = 0
     let done = 0
     const awaitRestart = awaitingRestart(walSalt())
-    const one = Effect.suspend(() => {
+    const commitNext = Effect.suspend(() => {
       const i = next++
-      return Effect.map(write(backend, put(nameOf(i), valueOf(i))), () => tell(done = Math.max(done, i + 1)))
+      return Effect.map(write(backend, put(keyAt(i), valueAt(i))), () => acknowledge(done = Math.max(done, i + 1)))
     })
-    const later = Effect.suspend(() =>
-      Effect.andThen(awaitRestart(next), Effect.delay(one, Math.random() * PAUSE_MILLIS))
+    const delayedCommit = Effect.suspend(() =>
+      Effect.andThen(awaitRestart(next), Effect.delay(commitNext, Math.random() * MAX_DELAY_MILLIS))
     )
-    yield* Effect.all(Array.from({ length: Number(commits) }, () => later), { concurrency: AT_ONCE, discard: true })
+    yield* Effect.all(Array.from({ length: Number(commits) }, () => delayedCommit), { concurrency: CONCURRENCY, discard: true })
   })
 
 /** By its clock syncs take no time, and five commits a millisecond: most are flushed in the transaction that they read in. */
-const writingAlone = (backend: Backend.Backend["Service"]) =>
+const writeSequentially = (backend: Backend.Backend["Service"]) =>
   Effect.gen(function*() {
     let now = performance.now()
     performance.now = () => now
     const awaitRestart = awaitingRestart(walSalt())
     for (let i = 0; i < Number(commits); i++, now += 0.2) {
       yield* awaitRestart(i)
-      yield* within(backend, (driver) => Effect.andThen(get(driver, "a"), commit(driver, [put(nameOf(i), valueOf(i))])))
-      tell(i + 1)
+      yield* within(backend, (driver) => Effect.andThen(get(driver, "a"), commit(driver, [put(keyAt(i), valueAt(i))])))
+      acknowledge(i + 1)
     }
   })
 
-const valueOf = (i: number) => String(i % 10).repeat(Number(bytes))
+const valueAt = (i: number) => String(i % 10).repeat(Number(bytes))
 
 /** A read that writes nothing, and is told. */
-const reading = (backend: Backend.Backend["Service"]) =>
+const readUntilComplete = (backend: Backend.Backend["Service"]) =>
   Effect.gen(function*() {
     for (let count = 0; count < Number(commits); yield* Effect.sleep(3)) {
       count = yield* within(backend, (driver) =>
@@ -74,7 +74,7 @@ const reading = (backend: Backend.Backend["Service"]) =>
           yield* driver.commit({ mutations: [], readConflicts: [], writeConflicts: [], watches: [] }, () => {})
           return rows.length
         })).pipe(Effect.retry({ while: (error) => error.isRetryable }))
-      tell(count)
+      acknowledge(count)
     }
   })
 
@@ -82,10 +82,10 @@ await Effect.runPromise(Effect.scoped(Effect.gen(function*() {
   const backend = Context.get(yield* Layer.build(SqliteBackend.layer({ filename: filename! })), Backend.Backend)
   if (role === "reader") {
     process.send!("ready")
-    return yield* reading(backend)
+    return yield* readUntilComplete(backend)
   }
   const reader = fork(process.argv[1]!, [filename!, commits!, bytes!, "reader"])
   yield* Effect.callback<void>((resume) => void reader.once("message", () => resume(Effect.void)))
-  yield* role === "alone" ? writingAlone(backend) : writing(backend)
+  yield* role === "alone" ? writeSequentially(backend) : writeConcurrently(backend)
   yield* Effect.callback<void>((resume) => void reader.once("close", () => resume(Effect.void)))
 })))

@@ -9,7 +9,7 @@ import { SqliteFile } from "../../src/internal/backend/sqlite/database.ts"
 import { between, bytes, commit, get, outcome, point, put, range, within, write } from "../support/driver.ts"
 import { temporaryFolder } from "../support/temporary.ts"
 import { SLOW } from "../support/tier.ts"
-import { increment, retried } from "./child.ts"
+import { increment, withRetry } from "./child.ts"
 
 const folder = temporaryFolder()
 
@@ -22,20 +22,20 @@ const withBackend = <A, E>(filename: string, use: (backend: Backend.Backend["Ser
   )
 
 /** Runs another process on the file; succeeds when it ended well. */
-const child = (filename: string, transfers: number, increments: number): Effect.Effect<void> =>
+const runChild = (filename: string, transfers: number, increments: number): Effect.Effect<void> =>
   Effect.callback((resume) => {
     const script = path.join(import.meta.dirname, "child.ts")
     const running = spawn(process.execPath, [script, filename, String(transfers), String(increments)], {
       stdio: ["ignore", "ignore", "pipe"]
     })
-    let said = ""
-    running.stderr.on("data", (chunk) => said += chunk)
-    running.on("close", (code) => resume(code === 0 ? Effect.void : Effect.die(new Error(`child ${code}: ${said}`))))
+    let stderr = ""
+    running.stderr.on("data", (chunk) => stderr += chunk)
+    running.on("close", (code) => resume(code === 0 ? Effect.void : Effect.die(new Error(`child ${code}: ${stderr}`))))
     return Effect.sync(() => running.kill())
   })
 
 /** A commit of another process, by SQL. */
-const foreign = (filename: string, ...rows: ReadonlyArray<readonly [string, string]>): void => {
+const commitExternally = (filename: string, ...rows: ReadonlyArray<readonly [string, string]>): void => {
   const db = new DatabaseSync(filename, { timeout: 1_000 })
   db.exec("BEGIN IMMEDIATE")
   for (const [key, value] of rows) db.prepare("REPLACE INTO kv VALUES (?, ?)").run(bytes(key), bytes(value))
@@ -106,11 +106,11 @@ describe("SqliteBackend with other processes", () => {
         Effect.gen(function*() {
           yield* write(backend, put("left", "10"), put("right", "10"))
           for (const own of [false, true]) {
-            foreign(filename, ["left", "10"], ["right", "10"])
+            commitExternally(filename, ["left", "10"], ["right", "10"])
             const reader = yield* backend.begin
             assert.strictEqual(yield* get(reader, "left"), "10")
             yield* own ? write(backend, put("other", "1")) : Effect.yieldNow
-            foreign(filename, ["left", "0"], ["right", "20"])
+            commitExternally(filename, ["left", "0"], ["right", "20"])
             if (own) yield* write(backend, put("other", "2"))
             assert.strictEqual(yield* outcome(get(reader, "right")), "TransactionTooOld")
             assert.strictEqual(yield* outcome(range(reader, "l", "z")), "TransactionTooOld")
@@ -124,10 +124,10 @@ describe("SqliteBackend with other processes", () => {
       const filename = path.join(folder, "held.db")
       yield* withBackend(filename, (backend) =>
         Effect.gen(function*() {
-          foreign(filename, ["left", "10"], ["right", "10"])
+          commitExternally(filename, ["left", "10"], ["right", "10"])
           const reader = yield* backend.begin
           assert.strictEqual(yield* get(reader, "left"), "10")
-          foreign(filename, ["left", "0"], ["right", "20"])
+          commitExternally(filename, ["left", "0"], ["right", "20"])
           assert.strictEqual(yield* get(reader, "right"), "10")
           assert.strictEqual(yield* within(backend, (driver) => get(driver, "right")), "20")
           assert.strictEqual(yield* outcome(get(reader, "right")), "TransactionTooOld")
@@ -151,7 +151,7 @@ describe("SqliteBackend with other processes", () => {
                   { reads, ...(accepted === undefined ? {} : { accepted }) }
                 )
               }))
-          const late = () => foreign(filename, ["a", "theirs"], ["n", "\x05"])
+          const late = () => commitExternally(filename, ["a", "theirs"], ["n", "\x05"])
           const seen = yield* Effect.all([
             outcome(accept("x", [point("a")])),
             outcome(accept("y", [point("b")])),
@@ -197,7 +197,7 @@ describe("SqliteBackend with other processes", () => {
             const watch = { key: bytes("a"), fire: () => resume(Effect.void), fail: () => {}, onCancel: undefined }
             Effect.runFork(Effect.andThen(
               within(backend, (driver) => commit(driver, [], { watches: [watch] })),
-              Effect.sync(() => foreign(filename, ["a", "2"]))
+              Effect.sync(() => commitExternally(filename, ["a", "2"]))
             ))
           })
         }))
@@ -214,7 +214,7 @@ describe("SqliteBackend with other processes", () => {
             while: () => !ended,
             step: () => {},
             body: () =>
-              retried(within(backend, (driver) =>
+              withRetry(within(backend, (driver) =>
                 Effect.gen(function*() {
                   const left = Number(yield* get(driver, "left"))
                   yield* Effect.sleep(1)
@@ -224,7 +224,7 @@ describe("SqliteBackend with other processes", () => {
                 })))
           })
           const children = Effect.ensuring(
-            Effect.all([child(filename, 200, 100), child(filename, 200, 100)], { concurrency: "unbounded" }),
+            Effect.all([runChild(filename, 200, 100), runChild(filename, 200, 100)], { concurrency: "unbounded" }),
             Effect.sync(() => (ended = true))
           )
           const own = Effect.all(Array.from({ length: 100 }, () => increment(backend, "sum")), { concurrency: 5 })

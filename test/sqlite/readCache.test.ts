@@ -27,7 +27,7 @@ const withFile = <A, E>(
   }))
 
 /** A commit of another process, by SQL. */
-const foreign = (other: DatabaseSync, key: string, value: string | undefined): void => {
+const commitExternally = (other: DatabaseSync, key: string, value: string | undefined): void => {
   other.exec("BEGIN IMMEDIATE")
   if (value === undefined) other.prepare("DELETE FROM kv WHERE k = ?").run(bytes(key))
   else other.prepare("REPLACE INTO kv VALUES (?, ?)").run(bytes(key), bytes(value))
@@ -91,9 +91,9 @@ describe("ReadCache", () => {
       assert.isTrue(cache.has("hot"))
       cache.get("hot")
     }
-    let kept = 0
-    for (let i = 0; i < 10_000; i++) kept += Number(cache.has(`k${i}`)) + Number(cache.isEmpty(`r${i}`, `r${i}\0`))
-    assert.isBelow(kept, 4_000)
+    let cached = 0
+    for (let i = 0; i < 10_000; i++) cached += Number(cache.has(`k${i}`)) + Number(cache.isEmpty(`r${i}`, `r${i}\0`))
+    assert.isBelow(cached, 4_000)
     const whole = Uint8Array.from({ length: 100_000 }, (_, at) => at)
     cache.recordRead("piece", whole.subarray(10, 200))
     cache.confirm()
@@ -113,23 +113,23 @@ describe("SqliteBackend's reads", () => {
         yield* write(backend, put("a", "1"))
         const reads = vi.spyOn(SqliteFile.prototype, "get")
         const ranges = vi.spyOn(SqliteFile.prototype, "range")
-        const look = within(backend, (driver) => Effect.all([get(driver, "a"), range(driver, "m", "p", 1)]))
+        const read = within(backend, (driver) => Effect.all([get(driver, "a"), range(driver, "m", "p", 1)]))
         const queries = () => {
           const counts = [reads.mock.calls.length, ranges.mock.calls.length]
           reads.mockClear()
           ranges.mockClear()
           return counts
         }
-        assert.deepStrictEqual(yield* look, ["1", []])
+        assert.deepStrictEqual(yield* read, ["1", []])
         // what this process wrote it knows
         assert.deepStrictEqual(queries(), [0, 1])
-        assert.deepStrictEqual(yield* look, ["1", []])
+        assert.deepStrictEqual(yield* read, ["1", []])
         assert.deepStrictEqual(queries(), [0, 0])
         yield* write(backend, put("a", "2"))
-        assert.deepStrictEqual(yield* look, ["2", []])
+        assert.deepStrictEqual(yield* read, ["2", []])
         assert.deepStrictEqual(queries(), [0, 0])
-        foreign(other, "n", "1")
-        assert.deepStrictEqual(yield* look, ["2", [["n", "1"]]])
+        commitExternally(other, "n", "1")
+        assert.deepStrictEqual(yield* read, ["2", [["n", "1"]]])
         assert.deepStrictEqual(queries().map((count) => count > 0), [true, true])
         vi.restoreAllMocks()
       })))
@@ -143,26 +143,26 @@ describe("SqliteBackend's reads", () => {
           return (state >>> 8) % limit
         }
         const key = () => String.fromCharCode(97 + random(8))
-        const now = new Map<string, string>()
+        const model = new Map<string, string>()
         for (let step = 0; step < 600; step++) {
-          const one = key()
-          const what = random(8)
-          if (what < 2) {
+          const target = key()
+          const kind = random(8)
+          if (kind < 2) {
             const text = random(2) === 0 ? undefined : String(step)
-            if (what === 0) yield* write(backend, text === undefined ? clear(one) : put(one, text))
-            else foreign(other, one, text)
-            if (text === undefined) now.delete(one)
-            else now.set(one, text)
+            if (kind === 0) yield* write(backend, text === undefined ? clear(target) : put(target, text))
+            else commitExternally(other, target, text)
+            if (text === undefined) model.delete(target)
+            else model.set(target, text)
             continue
           }
           const end = key()
-          const expected = [...now].filter(([k]) => one <= k && k < end).sort(([a], [b]) => a < b ? -1 : 1)
+          const expected = [...model].filter(([k]) => target <= k && k < end).sort(([a], [b]) => a < b ? -1 : 1)
           const limit = 1 + random(3)
           const seen = yield* within(backend, (driver) =>
             Effect.gen(function*() {
-              return [yield* range(driver, one, end, limit), yield* get(driver, one), yield* get(driver, end)]
+              return [yield* range(driver, target, end, limit), yield* get(driver, target), yield* get(driver, end)]
             }))
-          assert.deepStrictEqual(seen, [expected.slice(0, limit), now.get(one), now.get(end)])
+          assert.deepStrictEqual(seen, [expected.slice(0, limit), model.get(target), model.get(end)])
         }
       })))
 
@@ -170,13 +170,13 @@ describe("SqliteBackend's reads", () => {
     withFile("failed.db", (backend) =>
       Effect.gen(function*() {
         yield* write(backend, put("a", "1"))
-        const look = within(backend, (driver) => Effect.all([get(driver, "a"), range(driver, "m", "p")]))
-        yield* look
+        const read = within(backend, (driver) => Effect.all([get(driver, "a"), range(driver, "m", "p")]))
+        yield* read
         vi.spyOn(SqliteFile.prototype, "setVersion").mockImplementationOnce(() => {
           throw Object.assign(new Error("full"), { code: "ERR_SQLITE_ERROR", errcode: 13 })
         })
         assert.strictEqual(yield* outcome(write(backend, put("a", "2"), put("n", "1"))), "DiskFull")
         vi.restoreAllMocks()
-        assert.deepStrictEqual(yield* look, ["1", []])
+        assert.deepStrictEqual(yield* read, ["1", []])
       })))
 })

@@ -10,9 +10,9 @@ const readers = [0, 1].map(() => {
 
 let turn = 0
 const next = () => {
-  const now = readers[turn++ % 2]!
-  now.begin.run()
-  now.read.get()
+  const reader = readers[turn++ % 2]!
+  reader.begin.run()
+  reader.read.get()
   if (turn > 1) readers[turn % 2]!.end.run()
 }
 next()

@@ -9,8 +9,8 @@
 const SECTOR_BYTES = 512
 
 /** What happened to a file, in the order in which it happened. */
-export type Event =
-  | { readonly _tag: "Write"; readonly file: string; readonly at: number; readonly bytes: Buffer }
+export type DiskEvent =
+  | { readonly _tag: "Write"; readonly file: string; readonly offset: number; readonly bytes: Buffer }
   | { readonly _tag: "Truncate"; readonly file: string; readonly size: number }
   | { readonly _tag: "SyncBegins" | "SyncEnds"; readonly file: string; readonly id: string }
   | { readonly _tag: "Told"; readonly text: string }
@@ -29,8 +29,8 @@ const RESUMED = /^(\d+) +<\.\.\. (\w+) resumed>.*\) += (-?\d+)/
 const WRITE = /^"(.*)", (\d+), (\d+)$/s
 
 /** The events of a record, those of the given files, and what was told through another one. */
-export const eventsOf = (trace: string, files: ReadonlyArray<string>, told: string): ReadonlyArray<Event> => {
-  const events: Array<Event> = []
+export const parseTrace = (trace: string, files: ReadonlyArray<string>, ackFile: string): ReadonlyArray<DiskEvent> => {
+  const events: Array<DiskEvent> = []
   const unfinished = new Map<string, { readonly file: string; readonly id: string }>()
   trace.split("\n").forEach((line, id) => {
     const resumed = RESUMED.exec(line)
@@ -44,13 +44,13 @@ export const eventsOf = (trace: string, files: ReadonlyArray<string>, told: stri
     const call = CALL.exec(line)
     if (call === null) return
     const [, thread, name, file, rest, result] = call as unknown as [string, string, string, string, string?, string?]
-    if (file === told && name === "write") events.push({ _tag: "Told", text: /"(.*?)\\n"/.exec(rest!)![1]! })
+    if (file === ackFile && name === "write") events.push({ _tag: "Told", text: /"(.*?)\\n"/.exec(rest!)![1]! })
     if (!files.includes(file)) return
     if (name === "pwrite64") {
       const [, bytes, length, at] = WRITE.exec(rest!)!
       const written = unescape(bytes!)
       if (written.length !== Number(length)) throw new Error(`a write was not recorded whole: ${line.slice(0, 100)}`)
-      events.push({ _tag: "Write", file, at: Number(at), bytes: written })
+      events.push({ _tag: "Write", file, offset: Number(at), bytes: written })
     } else if (name === "ftruncate") events.push({ _tag: "Truncate", file, size: Number(rest) })
     else if (name.endsWith("sync")) {
       events.push({ _tag: "SyncBegins", file, id: `${id}` })
@@ -61,10 +61,10 @@ export const eventsOf = (trace: string, files: ReadonlyArray<string>, told: stri
   return events
 }
 
-type Change = Extract<Event, { readonly _tag: "Write" | "Truncate" }>
+type Change = Extract<DiskEvent, { readonly _tag: "Write" | "Truncate" }>
 
 /** Bytes that grow and are cut. */
-class Content {
+class FileContent {
   #bytes: Buffer
   #length: number
 
@@ -79,16 +79,16 @@ class Content {
   }
 
   /** Makes a change, as far as it is kept: sector by sector. */
-  change(change: Change, isKept: () => boolean): void {
+  change(change: Change, survives: () => boolean): void {
     if (change._tag === "Truncate") {
-      if (isKept()) this.#truncate(change.size)
+      if (survives()) this.#truncate(change.size)
       return
     }
     for (let from = 0; from < change.bytes.length;) {
-      const at = change.at + from
+      const at = change.offset + from
       const to = Math.min(change.bytes.length, from + SECTOR_BYTES - at % SECTOR_BYTES)
-      if (isKept()) {
-        if (change.at + to > this.#length) this.#truncate(change.at + to)
+      if (survives()) {
+        if (change.offset + to > this.#length) this.#truncate(change.offset + to)
         change.bytes.copy(this.#bytes, at, from, to)
       }
       from = to
@@ -106,8 +106,8 @@ class Content {
   }
 }
 
-interface Recorded {
-  readonly kept: Content
+interface RecordedFile {
+  readonly durable: FileContent
   /** What was changed since, oldest first. */
   changes: Array<Change>
   /** What each running sync covers. */
@@ -116,12 +116,12 @@ interface Recorded {
 
 /** Files as the events leave them. */
 export class RecordedDisk {
-  readonly #files = new Map<string, Recorded>()
+  readonly #files = new Map<string, RecordedFile>()
 
-  #file(name: string): Recorded {
+  #file(name: string): RecordedFile {
     let file = this.#files.get(name)
     if (file === undefined) {
-      this.#files.set(name, file = { kept: new Content(Buffer.alloc(0)), changes: [], syncs: new Map() })
+      this.#files.set(name, file = { durable: new FileContent(Buffer.alloc(0)), changes: [], syncs: new Map() })
     }
     return file
   }
@@ -131,24 +131,24 @@ export class RecordedDisk {
     return [...this.#files.values()].reduce((sum, { changes }) => sum + changes.length, 0)
   }
 
-  apply(event: Event): void {
+  apply(event: DiskEvent): void {
     if (event._tag === "Told") return
     const file = this.#file(event.file)
     if (event._tag === "SyncBegins") file.syncs.set(event.id, new Set(file.changes))
     else if (event._tag === "SyncEnds") {
       const covered = file.syncs.get(event.id)!
       file.syncs.delete(event.id)
-      for (const change of file.changes) if (covered.has(change)) file.kept.change(change, () => true)
+      for (const change of file.changes) if (covered.has(change)) file.durable.change(change, () => true)
       file.changes = file.changes.filter((change) => !covered.has(change))
     } else file.changes.push(event as Change)
   }
 
   /** What may be there if the power goes now: `isKept` says of each sector that was not synced whether it is. */
-  afterLoss(name: string, isKept: (change: number, changes: number, isCut: boolean) => boolean): Buffer {
-    const { changes, kept } = this.#file(name)
-    const ends = changes.map((change) => change._tag === "Write" ? change.at + change.bytes.length : change.size)
-    const content = new Content(kept.bytes, Math.max(0, ...ends))
-    changes.forEach((change, i) => content.change(change, () => isKept(i, changes.length, change._tag === "Truncate")))
+  afterPowerLoss(name: string, survives: (change: number, changes: number, isTruncate: boolean) => boolean): Buffer {
+    const { changes, durable } = this.#file(name)
+    const ends = changes.map((change) => change._tag === "Write" ? change.offset + change.bytes.length : change.size)
+    const content = new FileContent(durable.bytes, Math.max(0, ...ends))
+    changes.forEach((change, i) => content.change(change, () => survives(i, changes.length, change._tag === "Truncate")))
     return content.bytes
   }
 }

@@ -12,55 +12,55 @@ import { MAX_EAGER_FLUSHES, SINGLE_WRITER_STREAK, EAGER_WINDOW_MILLIS, GroupComm
 import { between, bytes, commit, get, outcome, point, put, within, write } from "../support/driver.ts"
 import { standingTime } from "../support/frozenTime.ts"
 import { temporaryFolder } from "../support/temporary.ts"
-import { inFile, nameOf, unsynced, withBackend, writeKeys } from "./support.ts"
+import { readFromFile, keyAt, commitUnsynced, withBackend, writeKeys } from "./support.ts"
 
 const folder = temporaryFolder()
 let files = 0
 
 /** After so many a disk is known to be fast. */
-const FIRST_COMMITS = 40
+const WARM_UP_COMMITS = 40
 
-const loopRound = Effect.callback<void>((resume) => void setImmediate(() => resume(Effect.void)))
+const nextLoopIteration = Effect.callback<void>((resume) => void setImmediate(() => resume(Effect.void)))
 
 /** Whether the event loop went round during an effect. */
-const waits = <E>(effect: Effect.Effect<unknown, E>) =>
+const yieldsToEventLoop = <E>(effect: Effect.Effect<unknown, E>) =>
   Effect.suspend(() => {
-    let wentRound = false
-    setImmediate(() => wentRound = true)
-    return Effect.map(effect, () => wentRound)
+    let hasYielded = false
+    setImmediate(() => hasYielded = true)
+    return Effect.map(effect, () => hasYielded)
   })
 
-interface Alone {
+interface SingleWriterFixture {
   readonly backend: Backend.Backend["Service"]
   readonly filename: string
-  readonly pass: (millis: number) => void
+  readonly advance: (millis: number) => void
   /** Reads the key "a", and writes it when something else has happened. */
-  readonly change: (value: string, meanwhile?: () => void) => Effect.Effect<string>
+  readonly change: (value: string, afterRead?: () => void) => Effect.Effect<string>
 }
 
-const alone = (title: string, test: (given: Alone) => Effect.gen.Return<void, unknown, Scope.Scope>) =>
+const singleWriterTest = (title: string, test: (fixture: SingleWriterFixture) => Effect.gen.Return<void, unknown, Scope.Scope>) =>
   it.live(title, () =>
-    Effect.flatMap(standingTime, (pass) => {
+    Effect.flatMap(standingTime, (advance) => {
       const filename = path.join(folder, `${files++}.db`)
       return withBackend(filename, (backend) =>
         Effect.scoped(Effect.gen(function*() {
-          const change: Alone["change"] = (value, meanwhile) =>
+          const change: SingleWriterFixture["change"] = (value, afterRead) =>
             outcome(within(backend, (driver) =>
               Effect.flatMap(get(driver, "a"), () => {
-                meanwhile?.()
+                afterRead?.()
                 return commit(driver, [put("a", value)], { reads: [point("a")] })
               })))
-          yield* writeKeys(backend, 0, FIRST_COMMITS)
-          assert.isFalse(yield* waits(change("1")))
-          yield* test({ backend, change, filename, pass })
+          yield* writeKeys(backend, 0, WARM_UP_COMMITS)
+          assert.isFalse(yield* yieldsToEventLoop(change("1")))
+          yield* test({ backend, change, filename, advance })
         })))
     }))
 
 /** Puts something in the place of the syncs of this thread. */
-const onSync = (instead: () => void) =>
+const mockSync = (replacement: () => void) =>
   Effect.acquireRelease(
     Effect.sync(() => {
-      const spy = vi.spyOn(nodeFs, "fdatasyncSync").mockImplementation(instead)
+      const spy = vi.spyOn(nodeFs, "fdatasyncSync").mockImplementation(replacement)
       syncBuiltinESMExports()
       return spy
     }),
@@ -74,108 +74,108 @@ const onSync = (instead: () => void) =>
 const connection = (filename: string) =>
   Effect.acquireRelease(Effect.sync(() => new DatabaseSync(filename)), (db) => Effect.sync(() => db.close()))
 
-const fileOf = (filename: string) =>
+const openFile = (filename: string) =>
   Effect.acquireRelease(Effect.sync(() => SqliteFile.open(filename)), (file) => Effect.sync(() => file.close()))
 
 /** Leaves rows to be swept. */
-const clearLong = (backend: Alone["backend"]) =>
+const clearLargeRange = (backend: SingleWriterFixture["backend"]) =>
   Effect.andThen(
-    write(backend, ...Array.from({ length: 2_000 }, (_, i) => put(nameOf(i), "1"))),
+    write(backend, ...Array.from({ length: 2_000 }, (_, i) => put(keyAt(i), "1"))),
     write(backend, { op: "clearRange", ...between("k", "l") })
   )
 
 describe.skipIf(process.platform !== "linux")("who commits alone to SQLite", () => {
-  alone("is answered after a sync of what he wrote", function*({ change, filename }) {
+  singleWriterTest("is answered after a sync of what he wrote", function*({ change, filename }) {
     const synced: Array<string | undefined> = []
-    yield* onSync(() => synced.push(inFile(filename, "a")))
+    yield* mockSync(() => synced.push(readFromFile(filename, "a")))
     yield* change("2")
     yield* change("3")
     assert.deepStrictEqual(synced, ["2", "3"])
   })
 
-  alone("lets the event loop go round after a millisecond", function*({ change, pass }) {
-    pass(2 * EAGER_WINDOW_MILLIS)
-    assert.deepStrictEqual([yield* waits(change("2")), yield* waits(change("3"))], [true, false])
+  singleWriterTest("lets the event loop go round after a millisecond", function*({ change, advance }) {
+    advance(2 * EAGER_WINDOW_MILLIS)
+    assert.deepStrictEqual([yield* yieldsToEventLoop(change("2")), yield* yieldsToEventLoop(change("3"))], [true, false])
   })
 
-  alone("lets it go round under a clock that stands, too", function*({ backend }) {
-    assert.isTrue(yield* waits(writeKeys(backend, 0, MAX_EAGER_FLUSHES + 1)))
+  singleWriterTest("lets it go round under a clock that stands, too", function*({ backend }) {
+    assert.isTrue(yield* yieldsToEventLoop(writeKeys(backend, 0, MAX_EAGER_FLUSHES + 1)))
   })
 
-  alone("writes in the transaction that he read in", function*({ change }) {
+  singleWriterTest("writes in the transaction that he read in", function*({ change }) {
     const execute = vi.spyOn(SqliteFile.prototype, "execute")
     yield* Effect.addFinalizer(() => Effect.sync(() => execute.mockRestore()))
     yield* change("2")
     assert.deepStrictEqual(execute.mock.calls, [["COMMIT"]])
   })
 
-  alone("waits for others again once he has met some", function*({ backend, change, pass }) {
-    pass(2 * EAGER_WINDOW_MILLIS)
+  singleWriterTest("waits for others again once he has met some", function*({ backend, change, advance }) {
+    advance(2 * EAGER_WINDOW_MILLIS)
     yield* Effect.all([change("2"), write(backend, put("b", "1"))], { concurrency: 2 })
-    for (let i = 0; i < SINGLE_WRITER_STREAK; i++) assert.isTrue(yield* waits(change("3")))
-    assert.isFalse(yield* waits(change("4")))
+    for (let i = 0; i < SINGLE_WRITER_STREAK; i++) assert.isTrue(yield* yieldsToEventLoop(change("3")))
+    assert.isFalse(yield* yieldsToEventLoop(change("4")))
   })
 
-  alone("conflicts with another process that wrote what he read, and with no other", function*({ change, filename }) {
-    assert.strictEqual(yield* change("2", () => unsynced(filename, "a", "theirs")), "Conflict")
-    assert.strictEqual(inFile(filename, "a"), "theirs")
-    assert.strictEqual(yield* change("3", () => unsynced(filename, "b", "theirs")), "success")
-    assert.deepStrictEqual([inFile(filename, "a"), inFile(filename, "b")], ["3", "theirs"])
+  singleWriterTest("conflicts with another process that wrote what he read, and with no other", function*({ change, filename }) {
+    assert.strictEqual(yield* change("2", () => commitUnsynced(filename, "a", "theirs")), "Conflict")
+    assert.strictEqual(readFromFile(filename, "a"), "theirs")
+    assert.strictEqual(yield* change("3", () => commitUnsynced(filename, "b", "theirs")), "success")
+    assert.deepStrictEqual([readFromFile(filename, "a"), readFromFile(filename, "b")], ["3", "theirs"])
   })
 
-  alone("conflicts with it also when a later read has seen its commit", function*({ backend, change, filename }) {
+  singleWriterTest("conflicts with it also when a later read has seen its commit", function*({ backend, change, filename }) {
     const changing = yield* Effect.forkChild(change("2"), { startImmediately: true })
-    unsynced(filename, "a", "theirs")
+    commitUnsynced(filename, "a", "theirs")
     yield* within(backend, (driver) => get(driver, "b"))
     assert.strictEqual(yield* Fiber.join(changing), "Conflict")
-    assert.strictEqual(inFile(filename, "a"), "theirs")
+    assert.strictEqual(readFromFile(filename, "a"), "theirs")
   })
 
-  alone("waits for a process that has the lock", function*({ change, filename }) {
+  singleWriterTest("waits for a process that has the lock", function*({ change, filename }) {
     const other = yield* connection(filename)
     other.exec("BEGIN IMMEDIATE")
     const changing = yield* Effect.forkChild(change("2"), { startImmediately: true })
-    yield* loopRound
+    yield* nextLoopIteration
     other.exec("ROLLBACK")
     assert.strictEqual(yield* Fiber.join(changing), "success")
-    assert.strictEqual(inFile(filename, "a"), "2")
+    assert.strictEqual(readFromFile(filename, "a"), "2")
   })
 
-  alone("holds no snapshot when the event loop goes on", function*({ backend, filename }) {
+  singleWriterTest("holds no snapshot when the event loop goes on", function*({ backend, filename }) {
     yield* within(backend, (driver) => get(driver, "b"))
-    yield* loopRound
+    yield* nextLoopIteration
     assert.strictEqual((yield* connection(filename)).prepare("PRAGMA wal_checkpoint(RESTART)").get()!.busy, 0)
   })
 
-  alone("holds none after a flush that was put off", function*({ filename }) {
-    const file = yield* fileOf(filename)
+  singleWriterTest("holds none after a flush that was put off", function*({ filename }) {
+    const file = yield* openFile(filename)
     file.acquireSnapshot()
     file.runInMicrotask(() => {})
-    yield* loopRound
+    yield* nextLoopIteration
     assert.isFalse(file.inTransaction)
   })
 
-  alone("does not find again what he has cleared of a long range", function*({ backend, change }) {
-    yield* clearLong(backend)
+  singleWriterTest("does not find again what he has cleared of a long range", function*({ backend, change }) {
+    yield* clearLargeRange(backend)
     yield* change("2")
-    assert.isUndefined(yield* within(backend, (driver) => driver.get(bytes(nameOf(1_999)))))
+    assert.isUndefined(yield* within(backend, (driver) => driver.get(bytes(keyAt(1_999)))))
   })
 
-  alone("keeps what he writes into a range that another process has just swept", function*({ backend, filename }) {
-    yield* clearLong(backend)
-    const other = yield* fileOf(filename)
+  singleWriterTest("keeps what he writes into a range that another process has just swept", function*({ backend, filename }) {
+    yield* clearLargeRange(backend)
+    const other = yield* openFile(filename)
     other.execute("BEGIN IMMEDIATE")
     other.deleteDeadRows(10_000)
     other.setVersion(other.version())
     other.execute("COMMIT")
-    yield* write(backend, put(nameOf(1), "2"))
-    assert.strictEqual(inFile(filename, nameOf(1)), "2")
+    yield* write(backend, put(keyAt(1), "2"))
+    assert.strictEqual(readFromFile(filename, keyAt(1)), "2")
   })
 
-  alone("leaves no mark of a cleared range once it is swept", function*({ backend, filename }) {
-    yield* clearLong(backend)
+  singleWriterTest("leaves no mark of a cleared range once it is swept", function*({ backend, filename }) {
+    yield* clearLargeRange(backend)
     const db = yield* connection(filename)
-    while (db.prepare("SELECT 1 FROM range_tombstones").get() !== undefined) yield* loopRound
+    while (db.prepare("SELECT 1 FROM range_tombstones").get() !== undefined) yield* nextLoopIteration
     assert.isAbove(Number(db.prepare("SELECT value FROM meta WHERE name = 'version'").get()!.value), 0)
   })
 
@@ -183,14 +183,14 @@ describe.skipIf(process.platform !== "linux")("who commits alone to SQLite", () 
     Effect.scoped(Effect.gen(function*() {
       yield* standingTime
       const owner = { pending: () => 1, flush: () => {}, flushInMicrotask: () => assert.fail("flushed early") }
-      const gathering = new GroupCommitWindow({ isFast: false, shouldDelay: () => false }, owner)
+      const commitWindow = new GroupCommitWindow({ isFast: false, shouldDelay: () => false }, owner)
       for (let i = 0; i <= SINGLE_WRITER_STREAK; i++) {
-        gathering.start()
-        yield* loopRound
+        commitWindow.start()
+        yield* nextLoopIteration
       }
     })))
 
-  alone("is refused when the file was taken away after his read", function*({ change, filename }) {
+  singleWriterTest("is refused when the file was taken away after his read", function*({ change, filename }) {
     assert.strictEqual(yield* change("2", () => nodeFs.rmSync(filename)), "Corrupt")
   })
 })

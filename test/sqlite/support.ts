@@ -16,28 +16,28 @@ export const withBackend = <A, E>(filename: string, use: (backend: Service) => E
     )
   )
 
-export const nameOf = (i: number): string => `k${String(i).padStart(4, "0")}`
-export const valueOf = (i: number): string => `${i} `.repeat(60)
+export const keyAt = (i: number): string => `k${String(i).padStart(4, "0")}`
+export const valueAt = (i: number): string => `${i} `.repeat(60)
 
 /** Writes keys, each in a commit of its own. */
 export const writeKeys = (backend: Service, from: number, count: number) =>
   Effect.forEach(
     Array.from({ length: count }, (_, i) => from + i),
-    (i) => write(backend, put(nameOf(i), valueOf(i))),
+    (i) => write(backend, put(keyAt(i), valueAt(i))),
     { discard: true }
   )
 
 /** How many of the first keys are there, in one look; no key may be there behind one that is missing. */
-export const prefixOf = (backend: Service, keys: number) =>
+export const countKeyPrefix = (backend: Service, keys: number) =>
   Effect.map(within(backend, (driver) => range(driver, "k", "l")), (rows) => {
     assert.isAtMost(rows.length, keys)
-    const other = rows.findIndex(([name, value], i) => name !== nameOf(i) || value !== valueOf(i))
-    if (other !== -1) assert.deepStrictEqual(rows[other], [nameOf(other), valueOf(other)])
+    const mismatch = rows.findIndex(([name, value], i) => name !== keyAt(i) || value !== valueAt(i))
+    if (mismatch !== -1) assert.deepStrictEqual(rows[mismatch], [keyAt(mismatch), valueAt(mismatch)])
     return rows.length
   })
 
 /** What another process sees. */
-export const inFile = (filename: string, key: string): string | undefined => {
+export const readFromFile = (filename: string, key: string): string | undefined => {
   const db = new DatabaseSync(filename, { readOnly: true })
   const row = db.prepare("SELECT v FROM kv WHERE k = ?").get(bytes(key))
   db.close()
@@ -45,7 +45,7 @@ export const inFile = (filename: string, key: string): string | undefined => {
 }
 
 /** A commit of another process that is not on the disk, and nobody says that it is. */
-export const unsynced = (filename: string, key: string, value: string): number => {
+export const commitUnsynced = (filename: string, key: string, value: string): number => {
   const db = new DatabaseSync(filename, { timeout: 1_000 })
   db.exec("PRAGMA synchronous = OFF; PRAGMA wal_autocheckpoint = 0; BEGIN IMMEDIATE")
   db.prepare("REPLACE INTO kv VALUES (?, ?)").run(bytes(key), bytes(value))

@@ -11,23 +11,23 @@ import { Checkpointer } from "../../src/internal/backend/sqlite/checkpointer.ts"
 import { commit, get, outcome, put, within, write } from "../support/driver.ts"
 import { temporaryFolder } from "../support/temporary.ts"
 import { until, untilTrue } from "../support/until.ts"
-import { inFile, unsynced, withBackend, writeKeys } from "./support.ts"
+import { readFromFile, commitUnsynced, withBackend, writeKeys } from "./support.ts"
 
 type Service = Backend.Backend["Service"]
 
 const folder = temporaryFolder()
-const place = (name: string) => path.join(folder, `${name}.db`)
+const databasePath = (name: string) => path.join(folder, `${name}.db`)
 
 type Done = (failure: Error | null) => void
 
 /** Syncs of the log that wait until they are let go, for the length of an effect. */
-const withHeldSyncs = <A, E>(use: (syncs: Syncs) => Effect.Effect<A, E>): Effect.Effect<A, E> =>
+const withPausedSyncs = <A, E>(use: (syncs: PausedSyncs) => Effect.Effect<A, E>): Effect.Effect<A, E> =>
   Effect.acquireUseRelease(
     Effect.sync(() => {
       const { fdatasync } = nodeFs
-      const syncs = new Syncs((fd, done) => fdatasync(fd, done))
-      const held = (fd: number, done: Done) => syncs.add(fd, done)
-      vi.spyOn(nodeFs, "fdatasync").mockImplementation(held as typeof fdatasync)
+      const syncs = new PausedSyncs((fd, done) => fdatasync(fd, done))
+      const intercept = (fd: number, done: Done) => syncs.add(fd, done)
+      vi.spyOn(nodeFs, "fdatasync").mockImplementation(intercept as typeof fdatasync)
       syncBuiltinESMExports()
       return syncs
     }),
@@ -36,46 +36,46 @@ const withHeldSyncs = <A, E>(use: (syncs: Syncs) => Effect.Effect<A, E>): Effect
       Effect.sync(() => {
         vi.restoreAllMocks()
         syncBuiltinESMExports()
-        syncs.goOn()
+        syncs.resumeAll()
       })
   )
 
-class Syncs {
-  begun = 0
+class PausedSyncs {
+  started = 0
   readonly #sync: (fd: number, done: Done) => void
-  readonly #held: Array<() => void> = []
-  #onBegun: () => void = () => {}
-  #isHeld = true
+  readonly #paused: Array<() => void> = []
+  #onStarted: () => void = () => {}
+  #isPaused = true
 
   constructor(sync: (fd: number, done: Done) => void) {
     this.#sync = sync
   }
 
   add(fd: number, done: Done): void {
-    this.begun++
+    this.started++
     const start = () => this.#sync(fd, done)
-    if (this.#isHeld) this.#held.push(start)
+    if (this.#isPaused) this.#paused.push(start)
     else start()
-    this.#onBegun()
+    this.#onStarted()
   }
 
   /** Ends when so many have begun in all. */
-  reached(count: number): Effect.Effect<void> {
+  awaitStarted(count: number): Effect.Effect<void> {
     return Effect.callback((resume) => {
-      this.#onBegun = () => {
-        if (this.begun >= count) resume(Effect.void)
+      this.#onStarted = () => {
+        if (this.started >= count) resume(Effect.void)
       }
-      this.#onBegun()
+      this.#onStarted()
     })
   }
 
   /** Lets the oldest one go. */
-  readonly next = Effect.sync(() => this.#held.shift()!())
+  readonly releaseNext = Effect.sync(() => this.#paused.shift()!())
 
   /** From now on none is held. */
-  goOn(): void {
-    this.#isHeld = false
-    for (const start of this.#held.splice(0)) start()
+  resumeAll(): void {
+    this.#isPaused = false
+    for (const start of this.#paused.splice(0)) start()
   }
 }
 
@@ -85,24 +85,24 @@ const read = (backend: Service, key: string) =>
 describe.skipIf(process.platform !== "linux")("SqliteBackend's syncs", () => {
   it.live("are waited for by those whose commits they cover, while others are written", () =>
     Effect.gen(function*() {
-      const filename = place("covered")
+      const filename = databasePath("covered")
       yield* withBackend(filename, (backend) =>
         Effect.gen(function*() {
           yield* write(backend, put("before", "1"))
-          yield* withHeldSyncs((syncs) =>
+          yield* withPausedSyncs((syncs) =>
             Effect.gen(function*() {
               const first = yield* Effect.forkChild(write(backend, put("a", "1")), { startImmediately: true })
-              yield* syncs.reached(1)
+              yield* syncs.awaitStarted(1)
               const second = yield* Effect.forkChild(write(backend, put("b", "1")), { startImmediately: true })
-              yield* untilTrue(() => inFile(filename, "b") === "1")
-              assert.strictEqual(inFile(filename, "a"), "1")
+              yield* untilTrue(() => readFromFile(filename, "b") === "1")
+              assert.strictEqual(readFromFile(filename, "a"), "1")
               assert.strictEqual(yield* within(backend, (driver) => get(driver, "b")), "1")
-              assert.deepStrictEqual([first.pollUnsafe(), second.pollUnsafe(), syncs.begun], [undefined, undefined, 1])
-              yield* syncs.next
+              assert.deepStrictEqual([first.pollUnsafe(), second.pollUnsafe(), syncs.started], [undefined, undefined, 1])
+              yield* syncs.releaseNext
               yield* Fiber.join(first)
-              yield* syncs.reached(2)
+              yield* syncs.awaitStarted(2)
               assert.strictEqual(second.pollUnsafe(), undefined)
-              yield* syncs.next
+              yield* syncs.releaseNext
               yield* Fiber.join(second)
             })
           )
@@ -110,51 +110,51 @@ describe.skipIf(process.platform !== "linux")("SqliteBackend's syncs", () => {
     }))
 
   it.live("are waited for by whoever read what they cover, and by no other reader", () =>
-    withBackend(place("readers"), (backend) =>
+    withBackend(databasePath("readers"), (backend) =>
       Effect.gen(function*() {
         yield* write(backend, put("a", "1"))
-        yield* withHeldSyncs((syncs) =>
+        yield* withPausedSyncs((syncs) =>
           Effect.gen(function*() {
             const early = yield* backend.begin
             assert.strictEqual(yield* get(early, "a"), "1")
             const writer = yield* Effect.forkChild(write(backend, put("a", "2")), { startImmediately: true })
-            yield* syncs.reached(1)
+            yield* syncs.awaitStarted(1)
             const reader = yield* Effect.forkChild(read(backend, "a"), { startImmediately: true })
             yield* commit(early, [])
             early.close()
             assert.strictEqual(reader.pollUnsafe(), undefined)
-            yield* syncs.next
+            yield* syncs.releaseNext
             assert.strictEqual(yield* Fiber.join(reader), "2")
             yield* Fiber.join(writer)
-            assert.strictEqual(syncs.begun, 1)
+            assert.strictEqual(syncs.started, 1)
           })
         )
       })))
 
   it.live("are made for what another process wrote, before anybody is told of it, unless it says that it is on the disk", () =>
     Effect.gen(function*() {
-      const filename = place("foreign")
+      const filename = databasePath("foreign")
       yield* withBackend(filename, (backend) =>
         Effect.gen(function*() {
           yield* write(backend, put("a", "1"))
-          yield* withHeldSyncs((syncs) =>
+          yield* withPausedSyncs((syncs) =>
             Effect.gen(function*() {
-              unsynced(filename, "a", "2")
+              commitUnsynced(filename, "a", "2")
               const reader = yield* Effect.forkChild(read(backend, "a"), { startImmediately: true })
-              yield* syncs.reached(1)
+              yield* syncs.awaitStarted(1)
               assert.strictEqual(reader.pollUnsafe(), undefined)
-              yield* syncs.next
+              yield* syncs.releaseNext
               assert.strictEqual(yield* Fiber.join(reader), "2")
               assert.strictEqual(yield* read(backend, "a"), "2")
-              assert.strictEqual(syncs.begun, 1)
+              assert.strictEqual(syncs.started, 1)
             })
           )
-          yield* withHeldSyncs((syncs) =>
+          yield* withPausedSyncs((syncs) =>
             Effect.gen(function*() {
-              const version = unsynced(filename, "a", "3")
-              noteVersion(filename, version)
+              const version = commitUnsynced(filename, "a", "3")
+              recordDurableVersion(filename, version)
               assert.strictEqual(yield* read(backend, "a"), "3")
-              assert.strictEqual(syncs.begun, 0)
+              assert.strictEqual(syncs.started, 0)
             })
           )
         }))
@@ -163,16 +163,16 @@ describe.skipIf(process.platform !== "linux")("SqliteBackend's syncs", () => {
   it.live("are waited for by a scope that closes", () =>
     Effect.gen(function*() {
       const scope = yield* Scope.fork(yield* Effect.scope)
-      const layer = SqliteBackend.layer({ filename: place("closing") })
+      const layer = SqliteBackend.layer({ filename: databasePath("closing") })
       const backend = Context.get(yield* Scope.provide(Layer.build(layer), scope), Backend.Backend)
       yield* write(backend, put("before", "1"))
-      yield* withHeldSyncs((syncs) =>
+      yield* withPausedSyncs((syncs) =>
         Effect.gen(function*() {
           const writer = yield* Effect.forkChild(write(backend, put("a", "1")), { startImmediately: true })
-          yield* syncs.reached(1)
+          yield* syncs.awaitStarted(1)
           const closing = yield* Effect.forkChild(Scope.close(scope, Exit.void), { startImmediately: true })
           assert.deepStrictEqual([writer.pollUnsafe(), closing.pollUnsafe()], [undefined, undefined])
-          yield* syncs.next
+          yield* syncs.releaseNext
           yield* Fiber.join(writer)
           yield* Fiber.join(closing)
         })
@@ -181,7 +181,7 @@ describe.skipIf(process.platform !== "linux")("SqliteBackend's syncs", () => {
 
   it.live("that fail leave what waited unknown, and nothing is told any more until the file is opened again", () =>
     Effect.gen(function*() {
-      const filename = place("failed")
+      const filename = databasePath("failed")
       yield* withBackend(filename, (backend) =>
         Effect.gen(function*() {
           yield* write(backend, put("a", "1"))
@@ -210,7 +210,7 @@ describe.skipIf(process.platform !== "linux")("SqliteBackend's syncs", () => {
 })
 
 /** What a process notes once a commit is on the disk: the same record, with another number. */
-const noteVersion = (filename: string, version: number): void => {
+const recordDurableVersion = (filename: string, version: number): void => {
   const record = fs.readFileSync(`${filename}-version`)
   record.writeBigUInt64LE(BigInt(version), 8)
   record.writeUInt32LE(crc32(record.subarray(0, 16)), 16)
@@ -222,8 +222,8 @@ const noteVersion = (filename: string, version: number): void => {
 describe("SqliteBackend whose log cannot be copied by another thread", () => {
   it.live("copies it in commits, and keeps it short", () =>
     Effect.gen(function*() {
-      const filename = place("alone")
-      const spy = vi.spyOn(Checkpointer.prototype, "run").mockImplementation((_, told) => told(undefined))
+      const filename = databasePath("alone")
+      const spy = vi.spyOn(Checkpointer.prototype, "run").mockImplementation((_, onDone) => onDone(undefined))
       yield* withBackend(filename, (backend) =>
         Effect.gen(function*() {
           for (let i = 0; i < 200; i++) yield* write(backend, put("large", String(i % 10).repeat(90_000)))
@@ -235,29 +235,29 @@ describe("SqliteBackend whose log cannot be copied by another thread", () => {
 })
 
 describe.skipIf(process.platform !== "linux")("a commit whose log is cut while it is synced", () => {
-  const cutting = (name: string, commitsBefore: number, meanwhile: (backend: Service) => Effect.Effect<unknown>) =>
+  const truncateDuringSync = (name: string, commitsBefore: number, afterTruncate: (backend: Service) => Effect.Effect<unknown>) =>
     withBackend(
-      place(name),
+      databasePath(name),
       (backend) =>
         Effect.andThen(
           writeKeys(backend, 0, commitsBefore),
-          withHeldSyncs((syncs) =>
+          withPausedSyncs((syncs) =>
             Effect.gen(function*() {
-              const cut = yield* Effect.forkChild(outcome(write(backend, put("cut", "1"))))
-              yield* syncs.reached(1)
-              fs.truncateSync(`${place(name)}-wal`, 0)
-              yield* meanwhile(backend)
-              syncs.goOn()
-              assert.strictEqual(yield* Fiber.join(cut), "Corrupt")
+              const writer = yield* Effect.forkChild(outcome(write(backend, put("cut", "1"))))
+              yield* syncs.awaitStarted(1)
+              fs.truncateSync(`${databasePath(name)}-wal`, 0)
+              yield* afterTruncate(backend)
+              syncs.resumeAll()
+              assert.strictEqual(yield* Fiber.join(writer), "Corrupt")
             })
           )
         )
     )
 
-  it.live("is refused where the log was no longer before it", () => cutting("cut back", 0, () => Effect.void))
+  it.live("is refused where the log was no longer before it", () => truncateDuringSync("cut back", 0, () => Effect.void))
 
   it.live("is refused where a reader has found that first", () =>
-    cutting(
+    truncateDuringSync(
       "cut and found",
       3,
       (backend) => until(outcome(within(backend, (driver) => get(driver, "cut"))), (read) => read === "Corrupt")
