@@ -8,7 +8,7 @@ import { copy, type Place, type Progress } from "../../src/internal/tools/cli/co
 import * as Bars from "../../src/internal/tools/cli/progress.ts"
 import { forEachPart } from "../../src/internal/tools/cli/tenantScan.ts"
 import { Ledger, ledger, ledgerActions } from "../suites/server/ledger.ts"
-import { within } from "../support/driver.ts"
+import { withDriver } from "../support/driver.ts"
 import { temporaryFolder } from "../support/temporary.ts"
 import { SLOW } from "../support/tier.ts"
 
@@ -80,7 +80,7 @@ describe("copy", () => {
       assert.deepStrictEqual(yield* rowsOf(file), yield* rowsOf(memory))
       assert.strictEqual(sum.rows, 2_500)
       const prefix = yield* file.backend.directory.open(file.path)
-      assert.strictEqual(yield* within(file.backend, (driver) => driver.get(copyKey(prefix))), undefined)
+      assert.strictEqual(yield* withDriver(file.backend, (driver) => driver.get(copyKey(prefix))), undefined)
       // and back
       const back = place(memory.backend, "back", "d")
       assert.deepStrictEqual(yield* copy(file, back, quiet), sum)

@@ -1,7 +1,7 @@
 import { assert, it } from "@effect/vitest"
 import { Effect } from "effect"
 import { Backend, MemoryBackend } from "effect-dgen"
-import { bytes, point, within } from "../support/driver.ts"
+import { bytes, point, withDriver } from "../support/driver.ts"
 
 it.effect("MemoryBackend keeps of a value that is a piece of something longer that piece alone", () =>
   Effect.gen(function*() {
@@ -13,10 +13,10 @@ it.effect("MemoryBackend keeps of a value that is a piece of something longer th
       writeConflicts: [point("k")],
       watches: []
     }
-    yield* within(backend, (driver) => driver.commit(request, () => {}))
-    const kept = yield* within(backend, (driver) => driver.get(bytes("k")))
+    yield* withDriver(backend, (driver) => driver.commit(request, () => {}))
+    const kept = yield* withDriver(backend, (driver) => driver.get(bytes("k")))
     const written = piece.slice()
     piece.fill(0)
     assert.deepStrictEqual(kept, written)
-    assert.deepStrictEqual(yield* within(backend, (driver) => driver.get(bytes("k"))), written)
+    assert.deepStrictEqual(yield* withDriver(backend, (driver) => driver.get(bytes("k"))), written)
   }).pipe(Effect.provide(MemoryBackend.layer)))

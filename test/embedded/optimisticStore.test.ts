@@ -14,7 +14,7 @@ import {
   put,
   range,
   text,
-  within,
+  withDriver,
   write
 } from "../support/driver.ts"
 
@@ -43,11 +43,11 @@ describe("OptimisticStore", () => {
       const store = makeStore()
       const backend = yield* make(store)
       yield* write(backend, put("a", "1"), put("b", "1"), put("c", "1"))
-      yield* within(backend, (old) =>
+      yield* withDriver(backend, (old) =>
         Effect.gen(function*() {
           assert.strictEqual(yield* get(old, "a"), "1")
           yield* write(backend, put("b", "2"), clear("c"), put("d", "2"))
-          yield* within(backend, (middle) =>
+          yield* withDriver(backend, (middle) =>
             Effect.gen(function*() {
               assert.strictEqual(yield* get(middle, "b"), "2")
               yield* write(backend, put("b", "3"), put("c", "3"))
@@ -134,7 +134,7 @@ describe("OptimisticStore", () => {
       Effect.scoped(Effect.gen(function*() {
         const backend = yield* make(makeStore())
         yield* write(backend, put("a", "1"))
-        const seen = yield* within(backend, (driver) =>
+        const seen = yield* withDriver(backend, (driver) =>
           Effect.gen(function*() {
             yield* get(driver, "a")
             yield* write(backend, ...writes)
@@ -150,7 +150,7 @@ describe("OptimisticStore", () => {
       const holder = yield* backend.begin
       yield* holder.readVersion
       yield* write(backend, put("a", "1"))
-      const seen = yield* within(
+      const seen = yield* withDriver(
         backend,
         (driver) => Effect.andThen(get(driver, "a"), outcome(commit(driver, [put("b", "1")], { reads: [point("a")] })))
       )
@@ -163,7 +163,7 @@ describe("OptimisticStore", () => {
     Effect.scoped(Effect.gen(function*() {
       const backend = yield* make(makeStore())
       const key = Buffer.from("q/0123456789")
-      const seen = yield* within(backend, (driver) =>
+      const seen = yield* withDriver(backend, (driver) =>
         Effect.gen(function*() {
           yield* range(driver, "q/", "q0")
           yield* write(backend, { op: "versionstampedKey", key, position: 2, value: key })
@@ -216,14 +216,14 @@ describe("OptimisticStore", () => {
       yield* write(backend, put("a", "1"))
       let fired = 0
       const watch = { key: Buffer.from("a"), fire: () => void fired++, fail: () => {}, onCancel: undefined }
-      yield* within(backend, (driver) => commit(driver, [], { watches: [watch] }))
+      yield* withDriver(backend, (driver) => commit(driver, [], { watches: [watch] }))
       yield* write(backend, put("a", "1"), put("b", "1"))
       assert.strictEqual(fired, 0)
       yield* write(backend, put("a", "2"))
       yield* write(backend, put("a", "3"))
       assert.strictEqual(fired, 1)
       const late = { key: Buffer.from("a"), fire: () => void fired++, fail: () => {}, onCancel: undefined }
-      yield* within(backend, (driver) =>
+      yield* withDriver(backend, (driver) =>
         Effect.gen(function*() {
           assert.strictEqual(text(yield* driver.get(late.key)), "3")
           yield* write(backend, put("a", "4"))
@@ -243,7 +243,7 @@ describe("OptimisticStore", () => {
           fail: (error: { readonly reason: { readonly _tag: string } }) => void (failure = error.reason._tag),
           onCancel: undefined
         }
-        yield* within(made, (driver) => commit(driver, [], { watches: [watch] }))
+        yield* withDriver(made, (driver) => commit(driver, [], { watches: [watch] }))
         return made
       }))
       assert.strictEqual(failure, "Closed")

@@ -6,7 +6,7 @@ import { getMask } from "../../src/internal/encoding/redaction.ts"
 import { type Mask, redact, union } from "../../src/internal/encoding/redactionMask.ts"
 import { decodeMask, encodeMask } from "../../src/internal/encoding/storedMask.ts"
 import { toDisplayValue } from "../../src/internal/tools/admin/values.ts"
-import { type Sample, sampleOf, SECRET } from "../support/secretSchemas.ts"
+import { type Sample, generateSample, SECRET } from "../support/secretSchemas.ts"
 
 const seed = Arbitrary.schema(Schema.Int.check(Schema.isBetween({ minimum: 0, maximum: 2 ** 31 })))
 const options = { arbitrary: { runs: 100 } }
@@ -19,7 +19,7 @@ const Password = Schema.Redacted(Schema.String)
 
 describe("redaction masks", () => {
   it.prop("a mask hides every secret of a generated schema and shows its other fields", { seed }, ({ seed }) => {
-    const sample = sampleOf(seed)
+    const sample = generateSample(seed)
     const [mask, data] = [getMask(sample.schema), dataOf(sample)]
     for (const text of [shown(mask, data), JSON.stringify(redact(mask, data))]) {
       assert.notInclude(text, SECRET)
@@ -28,7 +28,7 @@ describe("redaction masks", () => {
   }, options)
 
   it.prop("merged masks of two application versions hide the secrets of both, and converge", { seed }, ({ seed }) => {
-    const samples = [sampleOf(seed, 2), sampleOf(seed + 1, 2)]
+    const samples = [generateSample(seed, 2), generateSample(seed + 1, 2)]
     const merged = samples.reduce((before: Mask, { schema }) => stored(union(before, getMask(schema))), [])
     for (const sample of samples) {
       assert.notInclude(shown(merged, dataOf(sample)), SECRET)

@@ -9,7 +9,7 @@ import { findFoundationDb } from "../../scripts/foundationDb.mjs"
 import { importFoundationDb } from "../../src/internal/backend/foundationdb/fdbModule.ts"
 import { copy } from "../../src/internal/tools/cli/copy.ts"
 import { Ledger, ledger, ledgerActions } from "../suites/server/ledger.ts"
-import { bytes, commit, get, outcome, put, within, write } from "../support/driver.ts"
+import { bytes, commit, get, outcome, put, withDriver, write } from "../support/driver.ts"
 import { temporaryFolder } from "../support/temporary.ts"
 import { untilTrue } from "../support/until.ts"
 import { onFoundationDb } from "./support.ts"
@@ -128,7 +128,7 @@ onFoundationDb(
                 onCancel: undefined
               }
               Effect.runFork(Effect.andThen(
-                within(one, (driver) => commit(driver, [], { watches: [watch] })),
+                withDriver(one, (driver) => commit(driver, [], { watches: [watch] })),
                 write(two, put(`${prefix}w`, "1"))
               ))
             })
@@ -140,20 +140,20 @@ onFoundationDb(
         Effect.gen(function*() {
           const backend = yield* build
           const prefix = yield* backend.directory.open(["stamps"])
-          const before = yield* within(backend, (driver) => driver.readVersion)
+          const before = yield* withDriver(backend, (driver) => driver.readVersion)
           const at = (name: string) => Buffer.concat([prefix, Buffer.from(name)])
           const stampedKey = Buffer.concat([at("k"), Buffer.alloc(10, 0xff), Buffer.from("end")])
-          const stamp = yield* within(backend, (driver) =>
+          const stamp = yield* withDriver(backend, (driver) =>
             commit(driver, [
               { op: "versionstampedKey", key: stampedKey, position: prefix.length + 1, value: bytes("v") },
               { op: "versionstampedValue", key: at("value"), value: new Uint8Array(14), position: 2 }
             ]))
-          const [row] = yield* within(
+          const [row] = yield* withDriver(
             backend,
             (driver) => driver.getRange(at("k"), at("l"), { limit: 2, reverse: false })
           )
           assert.deepStrictEqual(row!.key.subarray(prefix.length + 1, prefix.length + 11), stamp)
-          const value = yield* within(backend, (driver) => driver.get(at("value")))
+          const value = yield* withDriver(backend, (driver) => driver.get(at("value")))
           assert.deepStrictEqual(value, new Uint8Array(Buffer.concat([Buffer.alloc(2), stamp, Buffer.alloc(2)])))
           assert.isAbove(Number(Buffer.from(stamp).readBigUInt64BE() - before), 0)
         }).pipe(Effect.scoped))
@@ -195,7 +195,7 @@ onFoundationDb(
           const keys = Array.from({ length: 5_000 }, (_, i) => `${prefix}k${String(i).padStart(5, "0")}`)
           yield* write(backend, ...keys.map((key) => put(key, "v".repeat(300))))
           const read = (limit: number, reverse: boolean) =>
-            within(backend, (driver) =>
+            withDriver(backend, (driver) =>
               Effect.map(
                 driver.getRange(bytes(`${prefix}k`), bytes(`${prefix}l`), { limit, reverse }),
                 (rows) => rows.map((row) => Buffer.from(row.key).toString("latin1"))
@@ -203,7 +203,7 @@ onFoundationDb(
           assert.deepStrictEqual(yield* read(Infinity, false), keys)
           assert.deepStrictEqual(yield* read(Infinity, true), [...keys].reverse())
           assert.deepStrictEqual(yield* read(3_333, true), [...keys].reverse().slice(0, 3_333))
-          assert.strictEqual(yield* within(backend, (driver) => get(driver, keys[17]!)), "v".repeat(300))
+          assert.strictEqual(yield* withDriver(backend, (driver) => get(driver, keys[17]!)), "v".repeat(300))
         }).pipe(Effect.scoped))
 
       if (findFoundationDb().fdbserver !== undefined) {

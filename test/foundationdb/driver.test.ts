@@ -5,7 +5,7 @@ import { vi } from "vitest"
 import { make } from "../../src/internal/backend/foundationdb/layer.ts"
 import { CurrentTenant } from "../../src/internal/tenant/service.ts"
 import { Ledger, ledger, ledgerActions } from "../suites/server/ledger.ts"
-import { bytes, commit, get, outcome, point, put, range, within, write } from "../support/driver.ts"
+import { bytes, commit, get, outcome, point, put, range, withDriver, write } from "../support/driver.ts"
 import { idle } from "../support/idle.ts"
 import { type Fake, fdbError, makeFake } from "./fake.ts"
 
@@ -90,7 +90,7 @@ describe("FoundationDbBackend's driver", () => {
       const startReads = (count: number) =>
         Effect.forEach(
           Array.from({ length: count }),
-          () => Effect.forkChild(within(backend, (driver) => get(driver, "k")), { startImmediately: true })
+          () => Effect.forkChild(withDriver(backend, (driver) => get(driver, "k")), { startImmediately: true })
         )
       const few = yield* startReads(7)
       assert.strictEqual(exit(), 1)
@@ -105,7 +105,7 @@ describe("FoundationDbBackend's driver", () => {
         fail: () => {},
         onCancel: undefined
       }))
-      yield* within(backend, (driver) => commit(driver, [], { watches }))
+      yield* withDriver(backend, (driver) => commit(driver, [], { watches }))
       assert.strictEqual(exit(), 2)
       const opening = makeLatch()
       fake.onRead = (read) => opening.promise.then(read)
@@ -127,7 +127,7 @@ describe("FoundationDbBackend's driver", () => {
 
   it.live("asks nothing of the cluster to end a transaction that only read", () =>
     withFake((backend, fake) =>
-      within(backend, (driver) =>
+      withDriver(backend, (driver) =>
         Effect.gen(function*() {
           yield* get(driver, "k")
           yield* commit(driver, [], { reads: [point("k")] })
@@ -141,7 +141,7 @@ describe("FoundationDbBackend's driver", () => {
         const keys = Array.from({ length: 10 }, (_, i) => `k${i}`)
         yield* write(backend, ...keys.map((key) => put(key, "v")))
         const read = (limit: number, reverse: boolean) =>
-          within(
+          withDriver(
             backend,
             (driver) => Effect.map(range(driver, "k", "l", limit, reverse), (rows) => rows.map(([k]) => k))
           )
@@ -167,7 +167,7 @@ describe("FoundationDbBackend's driver", () => {
       withFake((backend) =>
         Effect.gen(function*() {
           const events: Array<string> = []
-          yield* within(backend, (driver) => commit(driver, [], { watches: [recordingWatch(events)] }))
+          yield* withDriver(backend, (driver) => commit(driver, [], { watches: [recordingWatch(events)] }))
           yield* idle
           assert.deepStrictEqual(events, [])
           yield* write(backend, put("w", "1"))
@@ -182,7 +182,7 @@ describe("FoundationDbBackend's driver", () => {
         Effect.gen(function*() {
           const events: Array<string> = []
           fake.onCommit = () => Promise.reject(fdbError(1020))
-          const run = within(backend, (driver) => commit(driver, [put("a", "1")], { watches: [recordingWatch(events)] }))
+          const run = withDriver(backend, (driver) => commit(driver, [put("a", "1")], { watches: [recordingWatch(events)] }))
           assert.strictEqual(yield* outcome(run), "Conflict")
           yield* idle
           assert.deepStrictEqual(events, [])
@@ -197,7 +197,7 @@ describe("FoundationDbBackend's driver", () => {
           const response = makeLatch()
           fake.onCommit = (run) => run().then(() => response.promise)
           const fiber = yield* Effect.forkChild(
-            within(backend, (driver) => commit(driver, [put("a", "1")], { watches: [recordingWatch(events)] })),
+            withDriver(backend, (driver) => commit(driver, [put("a", "1")], { watches: [recordingWatch(events)] })),
             { startImmediately: true }
           )
           yield* idle
@@ -216,7 +216,7 @@ describe("FoundationDbBackend's driver", () => {
         Effect.gen(function*() {
           const events: Array<string> = []
           const watch = recordingWatch(events)
-          yield* within(backend, (driver) => commit(driver, [], { watches: [watch] }))
+          yield* withDriver(backend, (driver) => commit(driver, [], { watches: [watch] }))
           watch.onCancel?.()
           assert.include(fake.calls, "cancelWatch")
           yield* write(backend, put("w", "1"))
@@ -235,7 +235,7 @@ describe("FoundationDbBackend's driver", () => {
             Effect.runSync(Deferred.succeed(reading, undefined))
             return new Promise(() => {})
           }
-          const fiber = yield* Effect.forkChild(within(backend, (driver) => get(driver, "k")))
+          const fiber = yield* Effect.forkChild(withDriver(backend, (driver) => get(driver, "k")))
           yield* Deferred.await(reading)
           yield* Fiber.interrupt(fiber)
           assert.deepStrictEqual(fake.calls, ["get", "cancel"])
@@ -258,12 +258,12 @@ describe("FoundationDbBackend's driver", () => {
           fail: (error) => void events.push(error.reason._tag),
           onCancel: undefined
         }
-        yield* within(backend, (driver) => commit(driver, [], { watches: [watch] }))
+        yield* withDriver(backend, (driver) => commit(driver, [], { watches: [watch] }))
         const response = makeLatch()
         fake.onCommit = (run) => response.promise.then(run)
         fake.onRead = () => new Promise(() => {})
         const writing = yield* Effect.forkChild(write(backend, put("a", "1")), { startImmediately: true })
-        const reading = yield* Effect.forkChild(outcome(within(backend, (driver) => get(driver, "a"))), {
+        const reading = yield* Effect.forkChild(outcome(withDriver(backend, (driver) => get(driver, "a"))), {
           startImmediately: true
         })
         const closing = yield* Effect.forkChild(Scope.close(scope, Exit.void), { startImmediately: true })

@@ -7,8 +7,8 @@ import { type FdbModule, importFoundationDb } from "../../src/internal/backend/f
 import { make } from "../../src/internal/backend/foundationdb/layer.ts"
 import { READ_VERSION_TTL_MILLIS } from "../../src/internal/backend/foundationdb/readVersionCache.ts"
 import { guessing, writing, wrongGuesses } from "../suites/backend/speculation.ts"
-import { clear, commit, get, outcome, put, within, write } from "../support/driver.ts"
-import { live, standingTime } from "../support/frozenTime.ts"
+import { clear, commit, get, outcome, put, withDriver, write } from "../support/driver.ts"
+import { itFrozen, freezeTime } from "../support/frozenTime.ts"
 import { fdbError, makeFake } from "./fake.ts"
 import { startCluster } from "./throwawayCluster.ts"
 
@@ -17,19 +17,19 @@ const backend = (load: () => Promise<FdbModule>, clusterFile?: string) =>
 
 describe("a transaction that guesses, on a client in memory,", () => {
   const { fdb } = makeFake()
-  wrongGuesses(live, Effect.replicateEffect(backend(() => Promise.resolve(fdb)), 2))
+  wrongGuesses(itFrozen, Effect.replicateEffect(backend(() => Promise.resolve(fdb)), 2))
 })
 
 it.live("a version is borrowed by who has read nothing, soon after the cluster gave one, and not after a failure", () =>
   Effect.gen(function*() {
-    const advance = yield* standingTime
+    const advance = yield* freezeTime
     const fake = makeFake()
     const one = yield* backend(() => Promise.resolve(fake.fdb))
     const usesCachedVersion = (effect = write(one, put("a", ""))) =>
       Effect.map(outcome(effect), () => fake.calls.splice(0).includes("setReadVersion"))
     assert.deepStrictEqual([yield* usesCachedVersion(), yield* usesCachedVersion()], [false, true])
     assert.isFalse(
-      yield* usesCachedVersion(within(one, (driver) => Effect.andThen(get(driver, "a"), commit(driver, [put("a", "")]))))
+      yield* usesCachedVersion(withDriver(one, (driver) => Effect.andThen(get(driver, "a"), commit(driver, [put("a", "")]))))
     )
     advance(0.6 * READ_VERSION_TTL_MILLIS)
     assert.isTrue(yield* usesCachedVersion())
@@ -49,16 +49,16 @@ else {
   afterAll(() => cluster.stop())
   const two = Effect.replicateEffect(backend(importFoundationDb, cluster.clusterFile), 2)
   describe("a transaction that guesses, on FoundationDB,", () => {
-    wrongGuesses(live, two)
+    wrongGuesses(itFrozen, two)
     for (const [key, expected] of [["a", "Conflict"], ["q1", "Conflict"], ["z", "success"]] as const) {
-      live(`what was right at the borrowed version ends with ${expected} when "${key}" was written since`, function*() {
+      itFrozen(`what was right at the borrowed version ends with ${expected} when "${key}" was written since`, function*() {
         const [one, other] = yield* two
         yield* write(one!, put("a", "1"), clear("q1"))
         yield* write(other!, put(key, "2"))
         assert.strictEqual(yield* guessing(one!, writing), expected)
       })
     }
-    live("and writes nothing is not answered from the past", function*() {
+    itFrozen("and writes nothing is not answered from the past", function*() {
       const [one, other] = yield* two
       yield* write(one!, put("a", "1"), clear("q1"))
       yield* write(other!, put("a", "2"))

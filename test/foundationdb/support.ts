@@ -8,7 +8,7 @@ import { Context, Effect, Layer } from "effect"
 import { Backend, type BackendError, FoundationDbBackend, Tenant } from "effect-dgen"
 import { afterAll, it } from "vitest"
 import { findFoundationDb, whySkipped } from "../../scripts/foundationDb.mjs"
-import { under } from "../support/under.ts"
+import { withRootDirectory } from "../support/rootDirectory.ts"
 import { startCluster } from "./throwawayCluster.ts"
 
 const found = findFoundationDb()
@@ -32,7 +32,7 @@ const layer: Layer.Layer<Backend.Backend, BackendError.BackendError> = Layer.eff
   Backend.Backend,
   Effect.map(
     Layer.build(FoundationDbBackend.layer({ clusterFile })),
-    (context) => under([root], Context.get(context, Backend.Backend))
+    (context) => withRootDirectory([root], Context.get(context, Backend.Backend))
   )
 )
 

@@ -4,7 +4,7 @@ import { Effect, Fiber, Scheduler } from "effect"
 import type { Job } from "../../src/internal/jobs/storage/job.ts"
 import { JobBatcher } from "../../src/internal/jobs/worker/batchWorker.ts"
 import { idle } from "../support/idle.ts"
-import { interruptedEverywhere } from "../support/interrupting.ts"
+import { interruptAtEveryStep } from "../support/interrupting.ts"
 
 const job = (id: string) => ({ id }) as Job<void>
 
@@ -16,7 +16,7 @@ describe("a run that is interrupted anywhere", () => {
         let last: ReadonlyArray<Job<void>> = []
         const handler = (jobs: typeof last) => Effect.sync(() => void (last = jobs))
         const batches = new JobBatcher(handler, { maxJobs, maxWaitMillis: 1_000, maxBatches: 1 }, Effect.void)
-        yield* interruptedEverywhere(
+        yield* interruptAtEveryStep(
           batches.run(job("gone")),
           Effect.fnUntraced(function*(operations) {
             const next = yield* Effect.forkChild(batches.run(job("next")))

@@ -3,7 +3,7 @@ import { assert, describe, it } from "@effect/vitest"
 import { Clock, Deferred, Duration, Effect, Fiber, Latch, Layer, Logger, Option, Schema, type Scope } from "effect"
 import { Backend, Jobs, MemoryBackend, Tenant } from "effect-dgen"
 import { acceptNow, elsewhere, opened, pass, setClock } from "../suites/jobs/support.ts"
-import { committing } from "../support/driver.ts"
+import { memoryWithCommitHook } from "../support/driver.ts"
 import { idle } from "../support/idle.ts"
 
 const { transact } = Tenant
@@ -41,7 +41,7 @@ const longWork = (type: Jobs.JobType<{ readonly n: number }>) => {
 
 /** Commits that write take as long as `slowness` says. */
 const slow = (slowness: { millis: number }) =>
-  committing((_, commit) => Effect.andThen(Effect.sleep(slowness.millis), commit))
+  memoryWithCommitHook((_, commit) => Effect.andThen(Effect.sleep(slowness.millis), commit))
 
 /** One commit answers late when `silence` says so, and the store says nothing any more until it is opened. */
 const silent = (silence: { answerMillis: number; readonly store: Latch.Latch }) =>

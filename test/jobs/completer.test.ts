@@ -3,7 +3,7 @@ import { assert, describe, it } from "@effect/vitest"
 import { Effect, Latch, Layer, Logger, Schema, type Scope } from "effect"
 import { type Backend, BackendError, Jobs, MemoryBackend, Tenant } from "effect-dgen"
 import { opened, pass as step } from "../suites/jobs/support.ts"
-import { committing } from "../support/driver.ts"
+import { memoryWithCommitHook } from "../support/driver.ts"
 import { itVirtual } from "../support/itVirtual.ts"
 import { until } from "../support/until.ts"
 
@@ -12,7 +12,7 @@ const message = "on purpose"
 
 /** A backend in memory; commits that write `mark` fail as long as there is a reason for it. */
 const marked = (mark: string, fault: { reason: BackendError.Reason | undefined }) =>
-  committing(({ mutations }, commit) =>
+  memoryWithCommitHook(({ mutations }, commit) =>
     fault.reason !== undefined &&
       mutations.some((mutation) => mutation.op === "set" && Buffer.from(mutation.value).includes(mark))
       ? Effect.fail(new BackendError.BackendError({ reason: fault.reason }))
@@ -106,7 +106,7 @@ describe("settling", () => {
   it.effect("a handler whose own finish was seen and then dropped still hears that its job is taken away", () => {
     const Work = Jobs.make("work", { data: Schema.String, leaseTimeout: "30 seconds" })
     const error = new BackendError.BackendError({ reason: new BackendError.DiskFull({ message }) })
-    const dropping = committing(({ mutations }, commit, accepted) =>
+    const dropping = memoryWithCommitHook(({ mutations }, commit, accepted) =>
       mutations.some((mutation) => mutation.op === "set" && Buffer.from(mutation.value).includes("result"))
         ? Effect.andThen(Effect.sync(accepted), Effect.fail(error))
         : commit

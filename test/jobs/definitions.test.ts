@@ -3,7 +3,7 @@ import { assert, describe, it } from "@effect/vitest"
 import { Effect, Layer, Logger, Option, Schema, type Scope } from "effect"
 import { type Backend, DgenServer, Jobs, MemoryBackend, Tenant } from "effect-dgen"
 import { opened, pass } from "../suites/jobs/support.ts"
-import { committing } from "../support/driver.ts"
+import { memoryWithCommitHook } from "../support/driver.ts"
 import { idle } from "../support/idle.ts"
 
 const { transact } = Tenant
@@ -24,7 +24,7 @@ const timed = (
 /** A backend with something that happens before the next commit that writes. */
 const interrupting = () => {
   const next: { happens: Effect.Effect<void> | undefined } = { happens: undefined }
-  const backend = committing((_, commit) => {
+  const backend = memoryWithCommitHook((_, commit) => {
     const { happens = Effect.void } = next
     next.happens = undefined
     return Effect.andThen(happens, commit)

@@ -6,7 +6,7 @@ import { describe } from "vitest"
 import * as Model from "../../src/internal/jobs/definition/model.ts"
 import { getTypeRuntime } from "../../src/internal/jobs/maintenance/typeRuntime.ts"
 import { transactClaim, claimJobs } from "../../src/internal/jobs/worker/claim.ts"
-import { committing } from "../support/driver.ts"
+import { memoryWithCommitHook } from "../support/driver.ts"
 import { itVirtual } from "../support/itVirtual.ts"
 import { byTier } from "../support/tier.ts"
 
@@ -21,7 +21,7 @@ interface Faults {
 
 /** A backend in memory whose commits fail when `faults` says so; nothing of such a commit is applied. */
 const failing = (faults: Faults) =>
-  committing(({ mutations }, commit) => {
+  memoryWithCommitHook(({ mutations }, commit) => {
     const reason = faults.next(mutations.length)
     return reason === undefined ? commit : Effect.fail(new BackendError.BackendError({ reason }))
   })

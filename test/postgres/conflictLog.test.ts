@@ -3,7 +3,7 @@
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Layer } from "effect"
 import { type Backend, PostgresBackend, Tenant, Transaction } from "effect-dgen"
-import { bytes, commit, get, point, put, within, write } from "../support/driver.ts"
+import { bytes, commit, get, point, put, withDriver, write } from "../support/driver.ts"
 import { backends, freshSchema, run, server, session, untilRows } from "./support.ts"
 
 const ageConflictLog = (schema: string) => run(`UPDATE ${schema}.conflict_log SET committed_at = committed_at - interval '1 minute'`)
@@ -46,7 +46,7 @@ describe("the log", () => {
       const rows = 5_000
       yield* Effect.scoped(Effect.gen(function*() {
         const [backend] = yield* backends(1, schema)
-        const interleavedCommit = within(backend!, (driver) =>
+        const interleavedCommit = withDriver(backend!, (driver) =>
           Effect.all([
             get(driver, "a"),
             write(backend!, put("b", "1")),
@@ -84,7 +84,7 @@ describe("requests that go together", () => {
       Effect.gen(function*() {
         const [backend] = yield* backends(1)
         yield* Effect.forEach(requests, (mutations) => write(backend!, ...mutations), { concurrency: "unbounded" })
-        assert.strictEqual(yield* within(backend!, (driver) => get(driver, "n")), expected)
+        assert.strictEqual(yield* withDriver(backend!, (driver) => get(driver, "n")), expected)
       }))
   }
 })

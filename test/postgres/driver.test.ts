@@ -5,7 +5,7 @@ import { Deferred, Effect, Fiber, type Scope } from "effect"
 import type { Backend } from "effect-dgen"
 import { channelName } from "../../src/internal/backend/postgres/listener.ts"
 import { partitionLockId } from "../../src/internal/backend/postgres/partitions.ts"
-import { between, bytes, clear, commit, get, outcome, point, put, range, within, write } from "../support/driver.ts"
+import { between, bytes, clear, commit, get, outcome, point, put, range, withDriver, write } from "../support/driver.ts"
 import { withoutFallbackTimers } from "../support/fallbackTimers.ts"
 import { untilTrue } from "../support/until.ts"
 import { backends, freshSchema, run, session, untilRows } from "./support.ts"
@@ -21,14 +21,14 @@ describe("PostgresBackend's driver", () => {
     Effect.gen(function*() {
       const [one, two] = yield* backends(2)
       yield* write(one!, put("a", "1"), put("b", "1"))
-      yield* within(one!, (reader) =>
+      yield* withDriver(one!, (reader) =>
         Effect.gen(function*() {
           assert.strictEqual(yield* get(reader, "a"), "1")
           yield* write(two!, put("a", "2"), put("b", "2"))
           assert.strictEqual(yield* get(reader, "b"), "1")
           assert.strictEqual(yield* outcome(commit(reader, [put("c", "1")], { reads: [point("a")] })), "Conflict")
         }))
-      yield* within(one!, (reader) => Effect.map(get(reader, "c"), (found) => assert.isUndefined(found)))
+      yield* withDriver(one!, (reader) => Effect.map(get(reader, "c"), (found) => assert.isUndefined(found)))
     })
   )
 
@@ -38,7 +38,7 @@ describe("PostgresBackend's driver", () => {
       const [one, two] = yield* backends(2)
       for (const reads of [[point("x"), point("y")], [between("w", "z")]]) {
         const skew = (backend: Service, key: string, other: Effect.Effect<unknown, unknown>) =>
-          within(backend, (driver) =>
+          withDriver(backend, (driver) =>
             Effect.gen(function*() {
               yield* range(driver, "w", "z")
               yield* other
@@ -67,7 +67,7 @@ describe("PostgresBackend's driver", () => {
       let read = 0
       const attempts = yield* Effect.forEach(Array.from({ length: 6 }, (_, i) => i), (i) =>
         Effect.forkChild(
-          within(one!, (driver) =>
+          withDriver(one!, (driver) =>
             Effect.gen(function*() {
               yield* get(driver, "n")
               read++
@@ -91,7 +91,7 @@ describe("PostgresBackend's driver", () => {
       yield* Effect.forEach(Array.from({ length: 300 }, (_, i) => i), (i) => write(i % 2 === 0 ? one! : two!, add), {
         concurrency: "unbounded"
       })
-      const value = yield* within(one!, (driver) => driver.get(bytes("n")))
+      const value = yield* withDriver(one!, (driver) => driver.get(bytes("n")))
       assert.deepStrictEqual([...value!], [300 & 0xff, 300 >> 8])
     })
   )
@@ -112,7 +112,7 @@ describe("PostgresBackend's driver", () => {
           Effect.gen(function*() {
             let seen: ReadonlyArray<string> = []
             while (!end.isDone) {
-              const rows = yield* within(backend, (driver) => range(driver, "q/", "q0"))
+              const rows = yield* withDriver(backend, (driver) => range(driver, "q/", "q0"))
               const now = rows.map(([key]) => key)
               assert.deepStrictEqual(now.slice(0, seen.length), seen)
               seen = now
@@ -130,7 +130,7 @@ describe("PostgresBackend's driver", () => {
       )
       end.isDone = true
       yield* Effect.forEach(readers, Fiber.join)
-      const rows = yield* within(all[0]!, (driver) => range(driver, "q/", "q0"))
+      const rows = yield* withDriver(all[0]!, (driver) => range(driver, "q/", "q0"))
       assert.strictEqual(rows.length, 400)
       assert.deepStrictEqual(
         rows.map(([key]) => Buffer.from(key.slice(2), "latin1").toString("hex")),
@@ -150,7 +150,7 @@ describe("PostgresBackend's driver", () => {
       yield* write(one!, ...keys.map((key) => put(key, key.slice(0, 5))))
       yield* write(one!, { op: "add", key: bytes(`k${noise(1, 2_500)}b`), operand: Uint8Array.of(7) })
       const found = (limit = Infinity, reverse = false) =>
-        within(
+        withDriver(
           one!,
           (driver) => Effect.map(range(driver, "k", "l", limit, reverse), (rows) => rows.map(([key]) => key))
         )
@@ -158,7 +158,7 @@ describe("PostgresBackend's driver", () => {
       assert.deepStrictEqual(yield* found(), all)
       assert.deepStrictEqual(yield* found(3, true), [...all].reverse().slice(0, 3))
       for (const key of keys) {
-        assert.strictEqual(yield* within(one!, (driver) => get(driver, key)), key.slice(0, 5))
+        assert.strictEqual(yield* withDriver(one!, (driver) => get(driver, key)), key.slice(0, 5))
       }
       yield* write(one!, { op: "clearRange", begin: bytes(keys[1]!), end: bytes(`${keys[3]!}\0`) })
       assert.deepStrictEqual(yield* found(), all.filter((key) => key < keys[1]! || key > keys[3]!))
@@ -171,7 +171,7 @@ describe("PostgresBackend's driver", () => {
       const schema = freshSchema()
       const [one] = yield* backends(1, schema)
       yield* write(one!, put("a", "1"))
-      yield* within(one!, (driver) =>
+      yield* withDriver(one!, (driver) =>
         Effect.gen(function*() {
           yield* get(driver, "a")
           yield* write(one!, put("b", "1"))
@@ -198,7 +198,7 @@ describe("PostgresBackend's driver", () => {
       assert.strictEqual(yield* Fiber.join(lost), "CommitUnknown")
       yield* holder("COMMIT")
       yield* write(one!, put("b", "1"))
-      yield* within(one!, (driver) => Effect.map(get(driver, "a"), (found) => assert.isUndefined(found)))
+      yield* withDriver(one!, (driver) => Effect.map(get(driver, "a"), (found) => assert.isUndefined(found)))
     })
   )
 
@@ -229,7 +229,7 @@ describe("PostgresBackend's driver", () => {
           fail: () => {},
           onCancel: undefined
         }
-        yield* within(backend, (driver) => Effect.andThen(get(driver, key), commit(driver, [], { watches: [request] })))
+        yield* withDriver(backend, (driver) => Effect.andThen(get(driver, key), commit(driver, [], { watches: [request] })))
         return fired
       })
     live(
@@ -278,7 +278,7 @@ describe("PostgresBackend's driver", () => {
         yield* Deferred.await(fired)
         for (const writer of [one!, two!]) {
           const late = yield* Deferred.make<void>()
-          yield* within(one!, (driver) =>
+          yield* withDriver(one!, (driver) =>
             Effect.gen(function*() {
               yield* get(driver, "late")
               yield* write(writer, put("late", "1"))

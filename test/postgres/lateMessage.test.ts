@@ -5,7 +5,7 @@ import { Effect, Layer } from "effect"
 import { PostgresBackend, Tenant, Transaction } from "effect-dgen"
 import * as net from "node:net"
 import { guessAbsent } from "../suites/backend/speculation.ts"
-import { standingTime } from "../support/frozenTime.ts"
+import { freezeTime } from "../support/frozenTime.ts"
 import { COMMIT_QUERY, freshSchema, server } from "./support.ts"
 
 /** A way to the server that holds back the next commit: its client sees the connection end, the server nothing of it yet. */
@@ -82,7 +82,7 @@ describe("a commit whose message comes late", () => {
 
   it.live("does not overwrite a later commit of the same key", () =>
     Effect.gen(function*() {
-      yield* standingTime
+      yield* freezeTime
       const proxy = yield* Effect.acquireRelease(Effect.promise(startProxy), ({ stop }) => Effect.sync(stop))
       const url = server.url.replace(String(server.port), String(proxy.port))
       const store = PostgresBackend.layer({ url, schema: freshSchema() })
@@ -98,7 +98,7 @@ describe("a commit whose message comes late", () => {
 
   it.live("is not applied a second time when what it guessed is right again", () =>
     Effect.gen(function*() {
-      yield* standingTime
+      yield* freezeTime
       const proxy = yield* Effect.acquireRelease(Effect.promise(startProxy), ({ stop }) => Effect.sync(stop))
       const url = server.url.replace(String(server.port), String(proxy.port))
       yield* Effect.gen(function*() {

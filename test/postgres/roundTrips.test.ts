@@ -7,7 +7,7 @@ import { Effect, Layer, Schema } from "effect"
 import { DgenServer, Jobs, PostgresBackend, Tenant } from "effect-dgen"
 import { Client } from "pg"
 import { afterAll } from "vitest"
-import { standingTime } from "../support/frozenTime.ts"
+import { freezeTime } from "../support/frozenTime.ts"
 import { COMMIT_QUERY, freshSchema, server } from "./support.ts"
 
 const sent = { reads: 0, commits: 0 }
@@ -43,7 +43,7 @@ const tenant = () =>
 
 const measureCalls = (count: number, concurrency: number) =>
   Effect.gen(function*() {
-    yield* standingTime
+    yield* freezeTime
     const counter = yield* Counter.start(counting, { tuid: ["counter"] })
     const add = counter.call("Add", 1, { timeout: "60 seconds" })
     // what is made once is there, and the consumer has nothing more to look for
@@ -71,7 +71,7 @@ describe("messages to the server", () => {
 
   it.live("an add of a job is one read and one commit", () =>
     Effect.gen(function*() {
-      yield* standingTime
+      yield* freezeTime
       const Work = Jobs.make("work", { data: Schema.Int })
       yield* Tenant.transact(Work.add(0, 0))
       sent.reads = 0

@@ -3,7 +3,7 @@
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Random } from "effect"
 import type { Backend } from "effect-dgen"
-import { bytes, clear, get, put, range, within, write } from "../support/driver.ts"
+import { bytes, clear, get, put, range, withDriver, write } from "../support/driver.ts"
 import { backends, freshSchema, run, session, untilRows } from "./support.ts"
 
 /** No machine walks through so many in the time that counts as quick. */
@@ -20,7 +20,7 @@ const withDeadRows = Effect.fnUntraced(function*(schema = freshSchema()) {
     `INSERT INTO ${schema}.data SELECT 'qa' || int4send(n), '' FROM generate_series(1, ${DEAD_ROWS}) n; DELETE FROM ${schema}.data`
   )
   yield* write(two!, put("qz", ""))
-  const firstKeys = within(one!, (driver) => Effect.map(range(driver, "q", "r", 2), (rows) => rows.map(([key]) => key)))
+  const firstKeys = withDriver(one!, (driver) => Effect.map(range(driver, "q", "r", 2), (rows) => rows.map(([key]) => key)))
   for (let n = 0; n < WARM_UP_READS; n++) assert.deepStrictEqual(yield* firstKeys, ["qz"])
   return { one: one!, two: two!, first: firstKeys, schema }
 })
@@ -68,7 +68,7 @@ describe("a range that begins with dead rows", () => {
     Effect.gen(function*() {
       const { first: firstKeys, one, two } = yield* withDeadRows()
       yield* write(two, put("b", ""))
-      assert.isEmpty(yield* within(one, (driver) => range(driver, "q", "a", 1)))
+      assert.isEmpty(yield* withDriver(one, (driver) => range(driver, "q", "a", 1)))
       assert.deepStrictEqual(yield* firstKeys, ["qz"])
     }))
 
@@ -76,7 +76,7 @@ describe("a range that begins with dead rows", () => {
     Effect.gen(function*() {
       const { first: firstKeys, one, two } = yield* withDeadRows()
       yield* write(two, { op: "versionstampedKey", key: bytes("qb0123456789"), value: bytes(""), position: 2 })
-      const backwards = within(one, (driver) => driver.getRange(bytes("q"), bytes("r"), { limit: 3, reverse: true }))
+      const backwards = withDriver(one, (driver) => driver.getRange(bytes("q"), bytes("r"), { limit: 3, reverse: true }))
       assert.lengthOf(yield* backwards, 2)
       assert.lengthOf(yield* firstKeys, 2)
     }))
@@ -84,7 +84,7 @@ describe("a range that begins with dead rows", () => {
   it.live("shows an older snapshot what a newer one has found gone", () =>
     Effect.gen(function*() {
       const { first: firstKeys, one, two } = yield* withDeadRows()
-      const rows = yield* within(one, (older) =>
+      const rows = yield* withDriver(one, (older) =>
         Effect.andThen(Effect.all([get(older, "a"), write(two, clear("qz")), firstKeys]), range(older, "q", "r", 1)))
       assert.deepStrictEqual(rows, [["qz", ""]])
     }))

@@ -3,8 +3,8 @@
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Fiber } from "effect"
 import { Backend } from "effect-dgen"
-import { commit, get, outcome, point, put, range, within, write } from "../support/driver.ts"
-import { standingTime } from "../support/frozenTime.ts"
+import { commit, get, outcome, point, put, range, withDriver, write } from "../support/driver.ts"
+import { freezeTime } from "../support/frozenTime.ts"
 import { backends, freshSchema, run, session, untilRows } from "./support.ts"
 
 /** So many transactions that have read "a" together. */
@@ -21,7 +21,7 @@ describe("a shared snapshot", () => {
       const [last, first, ...others] = yield* beginReaders(backend!, 20)
       yield* commit(first!, [put("a", "1")], { reads: [point("a")] })
       for (const driver of [first!, ...others]) driver.close()
-      assert.strictEqual(yield* within(backend!, (driver) => get(driver, "a")), "1")
+      assert.strictEqual(yield* withDriver(backend!, (driver) => get(driver, "a")), "1")
       assert.isUndefined(yield* get(last!, "a"))
       assert.strictEqual(yield* outcome(commit(last!, [put("a", "2")], { reads: [point("a")] })), "Conflict")
       yield* untilRows("SELECT FROM pg_stat_activity WHERE state = 'idle in transaction' HAVING count(*) = 0")
@@ -31,7 +31,7 @@ describe("a shared snapshot", () => {
     Effect.gen(function*() {
       const schema = freshSchema()
       const [backend] = yield* backends(1, schema)
-      const read = Effect.forkChild(within(backend!, (driver) => get(driver, "a")), { startImmediately: true })
+      const read = Effect.forkChild(withDriver(backend!, (driver) => get(driver, "a")), { startImmediately: true })
       const blocker = yield* session
       // every read looks at it, and a commit of short keys does not
       yield* blocker(`BEGIN; LOCK ${schema}.long_keys`)
@@ -55,7 +55,7 @@ describe("a shared snapshot", () => {
 
   it.live("whose time was too short is followed by one for each", () =>
     Effect.gen(function*() {
-      const advance = yield* standingTime
+      const advance = yield* freezeTime
       const [backend] = yield* backends(1)
       const all = yield* beginReaders(backend!, 3)
       advance(Backend.TRANSACTION_LIMIT_MILLIS + 1)

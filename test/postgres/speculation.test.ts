@@ -6,7 +6,7 @@ import { type Backend, DgenServer, PostgresBackend, Tenant, Transaction } from "
 import { MIN_HIT_STREAK } from "../../src/internal/transaction/speculation.ts"
 import { guessAbsent, guessing, stored, writing, wrongGuesses } from "../suites/backend/speculation.ts"
 import { bytes, commit, outcome, point, put, write } from "../support/driver.ts"
-import { live } from "../support/frozenTime.ts"
+import { itFrozen } from "../support/frozenTime.ts"
 import { backends, freshSchema, run, server, session, holdPartitionLock, untilRows } from "./support.ts"
 
 /** Repeats a call until the next one guesses its reads. */
@@ -14,10 +14,10 @@ const warmUp = <E, R>(effect: (index: number) => Effect.Effect<unknown, E, R>) =
   Effect.forEach(Array.from({ length: 4 * MIN_HIT_STREAK }), (_, index) => effect(index), { discard: true })
 
 describe("a transaction that guesses", () => {
-  wrongGuesses(live, Effect.suspend(() => backends(2)))
+  wrongGuesses(itFrozen, Effect.suspend(() => backends(2)))
 
   for (const [key, expected] of [["a", "Conflict"], ["q1", "success"]] as const) {
-    live(`right, and waits for its turn while "${key}" is written, ends with ${expected}`, function*() {
+    itFrozen(`right, and waits for its turn while "${key}" is written, ends with ${expected}`, function*() {
       const schema = freshSchema()
       const [one, two] = yield* backends(2, schema)
       yield* write(one!, put("a", "1"))
@@ -30,7 +30,7 @@ describe("a transaction that guesses", () => {
     })
   }
 
-  live("is one of many in a message, of which one is right, and the additions of the others are not made", function*() {
+  itFrozen("is one of many in a message, of which one is right, and the additions of the others are not made", function*() {
     const [one] = yield* backends(1)
     yield* write(one!, put("a", "1"))
     const add: Backend.Mutation = { op: "add", key: bytes("n"), operand: Uint8Array.of(1) }
@@ -88,7 +88,7 @@ const LONG_TIMEOUT = { timeout: "60 seconds" } as const
 
 describe("a call that guesses", () => {
   for (const mode of ["answers", "writes", "fails", "dies", "interrupts itself", "stops", "writes too much"]) {
-    live(`a state that is gone, on which its handler ${mode}, is answered from the state that is`, function*() {
+    itFrozen(`a state that is gone, on which its handler ${mode}, is answered from the state that is`, function*() {
       const { local, remote } = yield* twoLayers
       const seen: Array<number> = []
       const localHandle = yield* local(Counter.start(counter(seen), { tuid: ["Cell"], deadLetterThreshold: 1 }))
@@ -101,7 +101,7 @@ describe("a call that guesses", () => {
     })
   }
 
-  live("does not overtake a cast that was sent before it, alone or with others", function*() {
+  itFrozen("does not overtake a cast that was sent before it, alone or with others", function*() {
     const { local, remote } = yield* twoLayers
     const localHandle = yield* local(Counter.start(counter(), { tuid: ["Cell"] }))
     const call = localHandle.call("Add", 0, LONG_TIMEOUT)
@@ -113,7 +113,7 @@ describe("a call that guesses", () => {
     }
   })
 
-  live("is handled once when its session ends within the commit", function*() {
+  itFrozen("is handled once when its session ends within the commit", function*() {
     const { local, schema } = yield* twoLayers
     const localHandle = yield* local(Counter.start(counter(), { tuid: ["Cell"] }))
     yield* warmUp(() => localHandle.call("Add", 0, LONG_TIMEOUT))
@@ -129,7 +129,7 @@ describe("Tenant.transact with a guess", () => {
   /** The key "taken" exists, so a guess that it is absent is wrong. */
   const withKey = Effect.tap(twoLayers, ({ local }) => local(Tenant.transact(Transaction.set(["taken"], bytes("1")))))
 
-  live("runs the body again without the guess when the guess was wrong", function*() {
+  itFrozen("runs the body again without the guess when the guess was wrong", function*() {
     const { local } = yield* withKey
     const seen: Array<boolean> = []
     const body = Effect.tap(guessAbsent(["taken"]), (isAbsent) => Effect.sync(() => seen.push(isAbsent)))
@@ -142,14 +142,14 @@ describe("Tenant.transact with a guess", () => {
     "fails beside an interruption": Effect.failCause(Cause.combine(Cause.fail("new"), Cause.interrupt()))
   }
   for (const [mode, end] of Object.entries(endings)) {
-    live(`runs the body again when it ${mode} because of a wrong guess`, function*() {
+    itFrozen(`runs the body again when it ${mode} because of a wrong guess`, function*() {
       const { local } = yield* withKey
       const body = Effect.tap(guessAbsent(["taken"]), (isAbsent) => isAbsent ? end : Effect.void)
       assert.deepStrictEqual(yield* Effect.exit(local(Tenant.transact(body))), Exit.succeed(false))
     })
   }
 
-  live("does not wait for the store when it is interrupted from outside", function*() {
+  itFrozen("does not wait for the store when it is interrupted from outside", function*() {
     const { local, schema } = yield* withKey
     yield* (yield* session)(`BEGIN; LOCK ${schema}.long_keys`)
     const speculated = yield* Deferred.make<void>()

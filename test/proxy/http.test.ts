@@ -2,14 +2,14 @@
 import { assert, describe, layer } from "@effect/vitest"
 import { Effect, Fiber } from "effect"
 import { BackendError } from "effect-dgen"
-import { committing } from "../support/driver.ts"
+import { memoryWithCommitHook } from "../support/driver.ts"
 import { post } from "./requests.ts"
 import { Desk, Lines, Seen, served, untilWaiting } from "./support.ts"
 
 const failing = { is: false }
 
 /** A store that is away when the test says so. */
-const store = committing((_, commit) =>
+const store = memoryWithCommitHook((_, commit) =>
   failing.is
     ? Effect.fail(
       new BackendError.BackendError({ reason: new BackendError.CommitUnknown({ message: "a secret of the store" }) })

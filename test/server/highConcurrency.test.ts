@@ -3,7 +3,7 @@ import { assert, describe, it } from "@effect/vitest"
 import { Deferred, Effect, Fiber, Latch, Layer, Schema } from "effect"
 import { Backend, DgenServer, MemoryBackend, Tenant } from "effect-dgen"
 import { TestClock } from "effect/testing"
-import { committing } from "../support/driver.ts"
+import { memoryWithCommitHook } from "../support/driver.ts"
 import { SLOW } from "../support/tier.ts"
 
 const numbers = (length: number) => Array.from({ length }, (_, i) => i + 1)
@@ -63,7 +63,7 @@ describe("inline calls", () => {
       assert.lengthOf(read.filter((key) => key.includes("state")), 0)
     }).pipe(
       Effect.scoped,
-      Effect.provide(tenantOn(committing((_, commit) => gate.whenOpen(commit)), (key) => read.push(key)))
+      Effect.provide(tenantOn(memoryWithCommitHook((_, commit) => gate.whenOpen(commit)), (key) => read.push(key)))
     )
   })
 
@@ -81,7 +81,7 @@ describe("inline calls", () => {
       const others = yield* Effect.replicateEffect(Effect.forkChild(again, { startImmediately: true }), 2)
       yield* gate.open
       assert.isBelow(Math.max(...yield* Fiber.joinAll(others)), 2_000)
-    }).pipe(Effect.scoped, Effect.provide(tenantOn(committing((_, commit) => gate.whenOpen(commit)))))
+    }).pipe(Effect.scoped, Effect.provide(tenantOn(memoryWithCommitHook((_, commit) => gate.whenOpen(commit)))))
   })
 
   it.effect("of one caller begin their actions in their order, also where he had to wait for the first", () => {
@@ -95,7 +95,7 @@ describe("inline calls", () => {
       yield* Fiber.join(caller)
       yield* server.stop()
       assert.deepStrictEqual(told, [1, 2, 3])
-    }).pipe(Effect.scoped, Effect.provide(tenantOn(committing((_, commit) => gate.whenOpen(commit)))))
+    }).pipe(Effect.scoped, Effect.provide(tenantOn(memoryWithCommitHook((_, commit) => gate.whenOpen(commit)))))
   })
 })
 

@@ -4,8 +4,8 @@ import { Effect, Fiber, Latch, Layer, Schema } from "effect"
 import { Backend, DgenServer, MemoryBackend, Tenant } from "effect-dgen"
 import { afterEach, beforeEach, vi } from "vitest"
 import { InFlightEnqueues } from "../../src/internal/server/client/inFlightEnqueues.ts"
-import { live } from "../support/frozenTime.ts"
-import { interruptedEverywhere } from "../support/interrupting.ts"
+import { itFrozen } from "../support/frozenTime.ts"
+import { interruptAtEveryStep } from "../support/interrupting.ts"
 
 beforeEach(() => void vi.useFakeTimers({ toFake: ["setTimeout", "clearTimeout", "Date"] }))
 afterEach(() => void vi.useRealTimers())
@@ -50,7 +50,7 @@ const distant = (memory: Backend.Backend["Service"], sent: { reads: number; watc
   })
 })
 
-live("one queued call after another costs one read each, and no watch", function*() {
+itFrozen("one queued call after another costs one read each, and no watch", function*() {
   const sent = { reads: 0, watches: 0 }
   const store = Layer.effect(Backend.Backend, Effect.map(Backend.Backend, (memory) => distant(memory, sent)))
   const tenant = yield* Layer.build(
@@ -84,7 +84,7 @@ describe("the wait for a call", () => {
 
   it.live("does not begin for a push that was interrupted", () => {
     const arriving = new InFlightEnqueues()
-    return interruptedEverywhere(arriving.track(caller, Effect.void), () => {
+    return interruptAtEveryStep(arriving.track(caller, Effect.void), () => {
       arriving.takeCompleted()
       return Effect.map(begin(arriving.awaitNext), (waiting) => assert.isDefined(waiting.pollUnsafe()))
     })

@@ -10,7 +10,7 @@ import { PendingReplies } from "../../src/internal/tenant/pendingReplies.ts"
 import { CurrentAttempt } from "../../src/internal/transaction/service.ts"
 import { CurrentTenant } from "../../src/internal/tenant/service.ts"
 import { awaitWatch, watchKey } from "../../src/internal/transaction/watch.ts"
-import { interruptedEverywhere } from "../support/interrupting.ts"
+import { interruptAtEveryStep } from "../support/interrupting.ts"
 
 const Ids = Schema.Array(Schema.Int)
 
@@ -76,7 +76,7 @@ describe("wherever it is interrupted", () => {
           let sent = 0
           const cast = Effect.suspend(() => server.cast("Tell", ++sent))
           const call = Effect.suspend(() => server.call("Ask", ++sent, { timeout: "1 hour" }))
-          yield* interruptedEverywhere(what === "cast" ? cast : call, (operations) =>
+          yield* interruptAtEveryStep(what === "cast" ? cast : call, (operations) =>
             Effect.gen(function*() {
               assert.deepStrictEqual([calls.size, holds.size], [0, 0], `after ${operations}`)
               yield* cast
@@ -98,7 +98,7 @@ describe("wherever it is interrupted", () => {
         Effect.map(CurrentAttempt, (tx) => watchKey(tx, tenant.prefix))
       )
       watch.wake()
-      yield* interruptedEverywhere(
+      yield* interruptAtEveryStep(
         awaitWatch(tenant, watch),
         () => Effect.sync(() => assert.strictEqual((tenant.backend.notifier as LocalNotifier).count(watch.keyString), 0))
       )

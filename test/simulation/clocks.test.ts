@@ -2,7 +2,7 @@
 import { assert, describe } from "@effect/vitest"
 import { Clock, Effect, Schema } from "effect"
 import { DgenServer } from "effect-dgen"
-import { by } from "../support/setClock.ts"
+import { withClockOffset } from "../support/setClock.ts"
 import { Bee, host, swarm, tenant, test } from "./counters.ts"
 
 const HOUR_MILLIS = 3_600_000
@@ -38,7 +38,7 @@ for (const [kind, { client, runs }] of Object.entries({ started, hosted })) {
         yield* one.castLater("Fly", { delay: "5 hours" })
         yield* one.castLater("Fly", { every: "1 hour" })
         yield* one.castLater("Fly", { every: "1 hour", missed: "skip" })
-        yield* world.spawn("server", by(clock, runs))
+        yield* world.spawn("server", withClockOffset(clock, runs))
         yield* Effect.sleep("1 second")
         clock.aheadMillis = 10.5 * HOUR_MILLIS
         yield* Effect.sleep("1 minute")
@@ -50,7 +50,7 @@ for (const [kind, { client, runs }] of Object.entries({ started, hosted })) {
         const clock = { aheadMillis: 0 }
         const one = yield* client
         yield* one.castLater("Fly", { delay: "10 seconds" })
-        yield* world.spawn("server", by(clock, runs))
+        yield* world.spawn("server", withClockOffset(clock, runs))
         yield* Effect.sleep("9 seconds")
         clock.aheadMillis = -300_000
         yield* Effect.sleep("300 seconds")
@@ -66,7 +66,7 @@ for (const [kind, { client, runs }] of Object.entries({ started, hosted })) {
         for (let i = 0; i < 100; i++) {
           yield* one.castLater("Fly", i % 2 === 0 ? { every: "1 hour" } : { cron: "@hourly" })
         }
-        yield* world.spawn("server", by(clock, runs))
+        yield* world.spawn("server", withClockOffset(clock, runs))
         yield* Effect.sleep("5 minutes")
         clock.aheadMillis = 0
         yield* Effect.sleep(LOOK)
@@ -77,7 +77,7 @@ for (const [kind, { client, runs }] of Object.entries({ started, hosted })) {
     test("come although the clock of who set them was years ahead, unless their first time was given", (world) =>
       Effect.gen(function*() {
         const one = yield* client
-        yield* by({ aheadMillis: TWO_YEARS_MILLIS }, one.castLater("Fly", { every: "2 minutes" }))
+        yield* withClockOffset({ aheadMillis: TWO_YEARS_MILLIS }, one.castLater("Fly", { every: "2 minutes" }))
         yield* one.castLater("Fly", { every: "1 second", first: (yield* Clock.currentTimeMillis) + HOUR_MILLIS })
         yield* world.spawn("server", runs)
         yield* Effect.sleep("5 minutes")
@@ -89,7 +89,7 @@ for (const [kind, { client, runs }] of Object.entries({ started, hosted })) {
         const one = yield* client
         yield* one.castLater("Fly", { every: "1 minute" })
         yield* world.spawn("right", runs)
-        yield* world.spawn("wrong", by({ aheadMillis: TWO_YEARS_MILLIS }, runs))
+        yield* world.spawn("wrong", withClockOffset({ aheadMillis: TWO_YEARS_MILLIS }, runs))
         yield* Effect.sleep("10 minutes")
         // each of the two has its ticks
         assert.isAtMost(yield* flights(one), 25)
@@ -116,7 +116,7 @@ describe("timers of many hosted servers", () => {
         for (const bee of bees) yield* bee.castLater("Fly", { every: "1 hour" })
         const distant = yield* swarm(mended === "is set right" ? 50 : 5, bees.length)
         for (const bee of distant) yield* bee.castLater("Fly", { delay: "3650 days" })
-        const wrong = yield* world.spawn("host", by(clock, host))
+        const wrong = yield* world.spawn("host", withClockOffset(clock, host))
         yield* Effect.sleep("2 minutes")
         clock.aheadMillis = 0
         if (mended === "is replaced") yield* Effect.andThen(wrong.kill, world.spawn("next host", host))
@@ -133,7 +133,7 @@ describe("timers of many hosted servers", () => {
       const at = (yield* Clock.currentTimeMillis) + 20_000
       for (const bee of bees) yield* Effect.repeat(bee.castLater("Fly", { at }), { times: COUNT - 1 })
       yield* world.spawn("host", host)
-      for (const name of ["slow", "slow too"]) yield* world.spawn(name, by({ aheadMillis: -2_000 }, host))
+      for (const name of ["slow", "slow too"]) yield* world.spawn(name, withClockOffset({ aheadMillis: -2_000 }, host))
       yield* Effect.sleep("25 seconds")
       assert.deepStrictEqual(yield* Effect.forEach(bees, flights), bees.map(() => COUNT))
     }))

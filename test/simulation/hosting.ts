@@ -13,7 +13,7 @@ import { decodeAlarm } from "../../src/internal/server/storage/alarmIndex.ts"
 import { IndexKeys } from "../../src/internal/server/storage/readyIndex.ts"
 import { CurrentAttempt } from "../../src/internal/transaction/service.ts"
 import type { World } from "../../src/testing/Simulation.ts"
-import { by } from "../support/setClock.ts"
+import { withClockOffset } from "../support/setClock.ts"
 import { again } from "./retry.ts"
 
 const NAME = "Ward"
@@ -129,7 +129,7 @@ export const hostBySetClock = (told: Told, options: DgenServer.HostOptions) =>
       yield* Effect.sleep((yield* Random.next) * 3_000)
       clock.aheadMillis = clock.aheadMillis < 0 ? 0 : -(yield* Random.nextIntBetween(1, SET_BACK_MILLIS))
     })))
-    return yield* by(clock, host(told, options))
+    return yield* withClockOffset(clock, host(told, options))
   })
 
 /** Hosts that come and leave in good order, in one process. */

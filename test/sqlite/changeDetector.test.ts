@@ -7,7 +7,7 @@ import { type ChildProcess, fork } from "node:child_process"
 import * as fs from "node:fs"
 import * as path from "node:path"
 import { vi } from "vitest"
-import { bytes, commit, within } from "../support/driver.ts"
+import { bytes, commit, withDriver } from "../support/driver.ts"
 import { temporaryFolder } from "../support/temporary.ts"
 import { keyAt, withBackend } from "./support.ts"
 
@@ -33,7 +33,7 @@ const awaitExternalWrite = (backend: Service, child: ChildProcess, i: number) =>
   Effect.callback<void>((resume) => {
     const watch = { key: bytes(keyAt(i)), fire: () => resume(Effect.void), fail: () => {}, onCancel: undefined }
     Effect.runFork(Effect.andThen(
-      within(backend, (driver) => commit(driver, [], { watches: [watch] })),
+      withDriver(backend, (driver) => commit(driver, [], { watches: [watch] })),
       Effect.sync(() => child.send(i))
     ))
   })

@@ -5,7 +5,7 @@
 import { Context, Effect, Layer } from "effect"
 import * as Backend from "../../src/Backend.ts"
 import * as SqliteBackend from "../../src/SqliteBackend.ts"
-import { commit, get, point, put, within } from "../support/driver.ts"
+import { commit, get, point, put, withDriver } from "../support/driver.ts"
 
 type Service = Backend.Backend["Service"]
 
@@ -13,7 +13,7 @@ export const withRetry = <A, E extends { readonly isRetryable: boolean }>(effect
   Effect.retry(effect, { while: (error) => error.isRetryable })
 
 export const increment = (backend: Service, key: string) =>
-  withRetry(within(backend, (driver) =>
+  withRetry(withDriver(backend, (driver) =>
     Effect.gen(function*() {
       const value = Number((yield* get(driver, key)) ?? "0")
       yield* Effect.yieldNow
@@ -21,7 +21,7 @@ export const increment = (backend: Service, key: string) =>
     })))
 
 export const transfer = (backend: Service, amount: number) =>
-  withRetry(within(backend, (driver) =>
+  withRetry(withDriver(backend, (driver) =>
     Effect.gen(function*() {
       const left = Number(yield* get(driver, "left"))
       const right = Number(yield* get(driver, "right"))

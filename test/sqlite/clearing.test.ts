@@ -9,7 +9,7 @@ import { summarizeChanges } from "../../src/internal/backend/embedded/changeSumm
 import * as ChangeLog from "../../src/internal/backend/sqlite/changeLog.ts"
 import { SqliteFile } from "../../src/internal/backend/sqlite/database.ts"
 import { SeededRandom } from "../../src/internal/simulation/random.ts"
-import { bytes, commit, put, range, within, write } from "../support/driver.ts"
+import { bytes, commit, put, range, withDriver, write } from "../support/driver.ts"
 import { temporaryFolder } from "../support/temporary.ts"
 import { untilTrue } from "../support/until.ts"
 import { keyAt, withBackend } from "./support.ts"
@@ -107,7 +107,7 @@ describe("cleared ranges of a file", () => {
       assert.isBelow(Number(inspector.prepare("SELECT value FROM meta WHERE name = 'version'").get()!.value), 0)
       yield* withBackend(filename, (backend) =>
         Effect.gen(function*() {
-          const rows = within(backend, (driver) => range(driver, "k", "l"))
+          const rows = withDriver(backend, (driver) => range(driver, "k", "l"))
           assert.deepStrictEqual(yield* rows, [[keyAt(3), "new"]])
           yield* untilTrue(() => count() === 1)
           yield* write(backend, put(keyAt(4), "newer"))
@@ -123,7 +123,7 @@ describe("commits of others", () => {
 
   /** Arms watches on many keys; each tells its number. */
   const armWatches = (backend: Backend.Backend["Service"], fired: (i: number) => void) =>
-    within(backend, (driver) =>
+    withDriver(backend, (driver) =>
       commit(driver, [], {
         watches: Array.from({ length: WATCHES }, (_, i) => ({
           key: bytes(keyAt(i)),

@@ -4,7 +4,7 @@ import { Effect } from "effect"
 import * as fs from "node:fs"
 import * as path from "node:path"
 import { DatabaseSync } from "node:sqlite"
-import { get, put, within, write } from "../support/driver.ts"
+import { get, put, withDriver, write } from "../support/driver.ts"
 import { temporaryFolder } from "../support/temporary.ts"
 import { withBackend } from "./support.ts"
 
@@ -36,7 +36,7 @@ describe("SqliteBackend, a file that is being made", () => {
       Effect.runPromise(withBackend(name, (backend) =>
         Effect.andThen(
           write(backend, put("a", "1")),
-          within(backend, (driver) => get(driver, "a"))
+          withDriver(backend, (driver) => get(driver, "a"))
         )))
     const copies = await copyAfterEachStatement(filename, () => open(filename))
     assert.isAtLeast(copies.length, 5)

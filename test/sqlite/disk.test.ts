@@ -6,7 +6,7 @@ import { execFileSync } from "node:child_process"
 import * as fs from "node:fs"
 import * as path from "node:path"
 import { afterAll } from "vitest"
-import { get, outcome, put, range, within, write } from "../support/driver.ts"
+import { get, outcome, put, range, withDriver, write } from "../support/driver.ts"
 import { temporaryFolder } from "../support/temporary.ts"
 import { keyAt, countKeyPrefix, valueAt, withBackend } from "./support.ts"
 
@@ -79,13 +79,13 @@ describe("SqliteBackend on a full disk", () => {
             const result = yield* outcome(write(backend, put("a", `${i} ${"x".repeat(90_000)}`)))
             outcomes.push(result)
             if (result === "success") expected = `${i} ${"x".repeat(90_000)}`
-            assert.strictEqual(yield* within(backend, (driver) => get(driver, "a")), expected)
+            assert.strictEqual(yield* withDriver(backend, (driver) => get(driver, "a")), expected)
           }
           assert.includeMembers(["success", "DiskFull"], outcomes)
           assert.include(outcomes, "DiskFull")
           free()
           yield* write(backend, put("b", "1"))
-          assert.strictEqual(yield* within(backend, (driver) => get(driver, "a")), expected)
+          assert.strictEqual(yield* withDriver(backend, (driver) => get(driver, "a")), expected)
         }))
   )
 
@@ -146,7 +146,7 @@ describe.skipIf(process.platform === "win32")("SqliteBackend at a limit for the 
       assert.strictEqual(outcomes[0], "success")
       yield* withBackend(filename, (backend) =>
         Effect.gen(function*() {
-          const rows = yield* within(backend, (driver) => range(driver, "k", "l"))
+          const rows = yield* withDriver(backend, (driver) => range(driver, "k", "l"))
           assert.deepStrictEqual(
             rows.map(([key]) => key),
             outcomes.flatMap((result, i) => result === "success" ? [keyAt(i)] : [])

@@ -9,7 +9,7 @@ import { vi } from "vitest"
 import { FORMAT_VERSION } from "../../src/internal/backend/shared/format.ts"
 import { SqliteFile } from "../../src/internal/backend/sqlite/database.ts"
 import { run } from "../../src/internal/tools/cli/command.ts"
-import { commit, get, outcome, point, put, within, write } from "../support/driver.ts"
+import { commit, get, outcome, point, put, withDriver, write } from "../support/driver.ts"
 import { temporaryFolder } from "../support/temporary.ts"
 import { until } from "../support/until.ts"
 
@@ -169,13 +169,13 @@ describe("SqliteBackend errors", () => {
         db.close()
         yield* withBackend(filename, (backend) =>
           Effect.gen(function*() {
-            assert.strictEqual(yield* outcome(within(backend, (driver) => get(driver, "a"))), "Corrupt")
-            const range = within(
+            assert.strictEqual(yield* outcome(withDriver(backend, (driver) => get(driver, "a"))), "Corrupt")
+            const range = withDriver(
               backend,
               (driver) => driver.getRange(Buffer.from("a"), Buffer.from("c"), { limit: Infinity, reverse: false })
             )
             assert.strictEqual(yield* outcome(range), "Corrupt")
-            assert.strictEqual(yield* within(backend, (driver) => get(driver, "b")), "1")
+            assert.strictEqual(yield* withDriver(backend, (driver) => get(driver, "b")), "1")
           }))
       }))
   }
@@ -247,7 +247,7 @@ describe("SqliteBackend errors", () => {
       file.fill(0xa5, 4096)
       fs.writeFileSync(filename, file)
       const seen = yield* outcome(
-        withBackend(filename, (backend) => within(backend, (driver) => get(driver, "k0100"))) as never
+        withBackend(filename, (backend) => withDriver(backend, (driver) => get(driver, "k0100"))) as never
       )
       assert.strictEqual(seen, "Corrupt")
     }))
@@ -265,7 +265,7 @@ describe("SqliteBackend errors", () => {
         // the reader of what was accepted fails with it
         const reader = yield* backend.begin
         const outcomes = yield* Effect.all([
-          outcome(within(backend, (driver) => commit(driver, [put("a", "1")], { watches: [watch] }))),
+          outcome(withDriver(backend, (driver) => commit(driver, [put("a", "1")], { watches: [watch] }))),
           outcome(write(backend, put("b", "1"))),
           outcome(Effect.andThen(get(reader, "a"), commit(reader, [])))
         ], { concurrency: "unbounded" })
@@ -273,14 +273,14 @@ describe("SqliteBackend errors", () => {
         reader.close()
         assert.strictEqual(spy.mock.calls.length, 1)
         spy.mockRestore()
-        yield* within(backend, (driver) =>
+        yield* withDriver(backend, (driver) =>
           Effect.gen(function*() {
             assert.strictEqual(yield* get(driver, "a"), "0")
             assert.strictEqual(yield* get(driver, "b"), undefined)
           }))
         yield* write(backend, put("a", "2"), put("w", "1"))
         assert.strictEqual(fired, 0)
-        yield* within(backend, (driver) =>
+        yield* withDriver(backend, (driver) =>
           Effect.gen(function*() {
             assert.strictEqual(yield* get(driver, "a"), "2")
           }))
@@ -295,7 +295,7 @@ describe("SqliteBackend errors", () => {
         const reader = yield* backend.begin
         let seen: string | undefined
         assert.strictEqual(
-          yield* outcome(within(backend, (driver) =>
+          yield* outcome(withDriver(backend, (driver) =>
             commit(driver, [put("a", "1")], {
               accepted: () => {
                 seen = Effect.runSync(get(reader, "a"))
@@ -323,13 +323,13 @@ describe("SqliteBackend errors", () => {
           const rejected = () => execute.mock.results.filter(({ type }) => type === "throw").length
           const waiting = yield* Effect.forkChild(write(backend, put("a", "1")))
           // Reads succeed while the writer retries.
-          yield* until(Effect.map(within(backend, (driver) => get(driver, "b")), rejected), (count) => count >= 5).pipe(
+          yield* until(Effect.map(withDriver(backend, (driver) => get(driver, "b")), rejected), (count) => count >= 5).pipe(
             Effect.ensuring(Effect.sync(() => execute.mockRestore()))
           )
           assert.strictEqual(waiting.pollUnsafe(), undefined)
           other.exec("COMMIT")
           yield* Fiber.join(waiting)
-          assert.strictEqual(yield* within(backend, (driver) => get(driver, "a")), "1")
+          assert.strictEqual(yield* withDriver(backend, (driver) => get(driver, "a")), "1")
           other.close()
         }))
     }))

@@ -10,7 +10,7 @@ import { DatabaseSync } from "node:sqlite"
 import { vi } from "vitest"
 import { SqliteFile } from "../../src/internal/backend/sqlite/database.ts"
 import { DirectoryStat, SETTLE_MILLIS } from "../../src/internal/backend/sqlite/directoryStat.ts"
-import { bytes, commit, get, outcome, put, within, write } from "../support/driver.ts"
+import { bytes, commit, get, outcome, put, withDriver, write } from "../support/driver.ts"
 import { temporaryFolder } from "../support/temporary.ts"
 import type { CommitReport } from "./fileIdentityChild.ts"
 import { countKeyPrefix, withBackend, writeKeys } from "./support.ts"
@@ -156,7 +156,7 @@ describe.skipIf(process.platform === "win32")("SqliteBackend while a process has
           fs.writeSync(file, older)
           fs.closeSync(file)
           assert.strictEqual(yield* outcome(writeKeys(backend, 6, 1)), "Corrupt")
-          assert.strictEqual(yield* outcome(within(backend, (driver) => get(driver, "k0000"))), "Corrupt")
+          assert.strictEqual(yield* outcome(withDriver(backend, (driver) => get(driver, "k0000"))), "Corrupt")
         }))
     }))
 
@@ -169,11 +169,11 @@ describe.skipIf(process.platform === "win32")("SqliteBackend while a process has
           yield* Effect.callback<void>((resume) => {
             const watch = { key: bytes("a"), fire: () => resume(Effect.void), fail: () => {}, onCancel: undefined }
             Effect.runFork(Effect.andThen(
-              within(backend, (driver) => commit(driver, [], { watches: [watch] })),
+              withDriver(backend, (driver) => commit(driver, [], { watches: [watch] })),
               Effect.sync(() => fs.rmSync(filename))
             ))
           })
-          assert.strictEqual(yield* outcome(within(backend, (driver) => get(driver, "a"))), "Corrupt")
+          assert.strictEqual(yield* outcome(withDriver(backend, (driver) => get(driver, "a"))), "Corrupt")
         }))
     }))
 

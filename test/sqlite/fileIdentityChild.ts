@@ -4,7 +4,7 @@
  */
 import { Effect } from "effect"
 import type { BackendError } from "../../src/BackendError.ts"
-import { put, range, within, write } from "../support/driver.ts"
+import { put, range, withDriver, write } from "../support/driver.ts"
 import { keyAt, valueAt, withBackend, writeKeys } from "./support.ts"
 
 const COMMITS_BEFORE = 20
@@ -34,7 +34,7 @@ if (process.argv[1]?.endsWith("fileIdentityChild.ts")) {
       }
       // reads may be answered for a moment, and then no more
       const read = Effect.flip(Effect.forever(
-        Effect.andThen(within(backend, (driver) => range(driver, "k", "l")), Effect.sleep(20))
+        Effect.andThen(withDriver(backend, (driver) => range(driver, "k", "l")), Effect.sleep(20))
       ))
       report.refusals.push(describeError(yield* read as Effect.Effect<BackendError>))
       process.send!(report)

@@ -8,7 +8,7 @@ import * as fs from "node:fs"
 import * as path from "node:path"
 import { fileURLToPath } from "node:url"
 import { Worker } from "node:worker_threads"
-import { get, put, within, write } from "../support/driver.ts"
+import { get, put, withDriver, write } from "../support/driver.ts"
 import { temporaryFolder } from "../support/temporary.ts"
 import { countKeyPrefix, withBackend, writeKeys } from "./support.ts"
 
@@ -57,7 +57,7 @@ describe("SqliteBackend with a file that is open twice in a process", () => {
         const child = fork(path.join(import.meta.dirname, "multipleOpensChild.ts"), [filename, method, copy])
         yield* awaitMessage(child, "open")
         // whoever closes a file last deletes its log: this process must see that it is not the last
-        for (let i = 0; i < 3; i++) yield* withBackend(filename, (backend) => within(backend, (d) => get(d, "first")))
+        for (let i = 0; i < 3; i++) yield* withBackend(filename, (backend) => withDriver(backend, (d) => get(d, "first")))
         assert.isTrue(fs.existsSync(`${filename}-wal`))
         const written = yield* Effect.forkChild(awaitMessage(child, "written"), { startImmediately: true })
         child.send("go")
@@ -91,7 +91,7 @@ describe("SqliteBackend with a file that is open twice in a process", () => {
             yield* withBackend(name, (backend) =>
               Effect.gen(function*() {
                 yield* write(backend, put("b", name))
-                assert.strictEqual(yield* within(first, (driver) => get(driver, "b")), name)
+                assert.strictEqual(yield* withDriver(first, (driver) => get(driver, "b")), name)
               }))
           }
         }))
@@ -118,7 +118,7 @@ describe("SqliteBackend with a file that is open twice in a process", () => {
           })
           yield* Effect.callback<void>((resume) => void running.once("message", () => resume(Effect.void)))
           yield* Effect.promise(() => running.terminate())
-          assert.strictEqual(yield* within(backend, (driver) => get(driver, "worker")), "1")
+          assert.strictEqual(yield* withDriver(backend, (driver) => get(driver, "worker")), "1")
           yield* writeKeys(backend, 0, 5)
         }))
     }))

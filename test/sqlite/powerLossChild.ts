@@ -6,7 +6,7 @@ import { Context, Effect, Layer } from "effect"
 import { Backend, SqliteBackend } from "effect-dgen"
 import { fork } from "node:child_process"
 import * as fs from "node:fs"
-import { commit, get, put, range, within, write } from "../support/driver.ts"
+import { commit, get, put, range, withDriver, write } from "../support/driver.ts"
 import { untilTrue } from "../support/until.ts"
 import { keyAt } from "./support.ts"
 
@@ -57,7 +57,7 @@ const writeSequentially = (backend: Backend.Backend["Service"]) =>
     const awaitRestart = awaitingRestart(walSalt())
     for (let i = 0; i < Number(commits); i++, now += 0.2) {
       yield* awaitRestart(i)
-      yield* within(backend, (driver) => Effect.andThen(get(driver, "a"), commit(driver, [put(keyAt(i), valueAt(i))])))
+      yield* withDriver(backend, (driver) => Effect.andThen(get(driver, "a"), commit(driver, [put(keyAt(i), valueAt(i))])))
       acknowledge(i + 1)
     }
   })
@@ -68,7 +68,7 @@ const valueAt = (i: number) => String(i % 10).repeat(Number(bytes))
 const readUntilComplete = (backend: Backend.Backend["Service"]) =>
   Effect.gen(function*() {
     for (let count = 0; count < Number(commits); yield* Effect.sleep(3)) {
-      count = yield* within(backend, (driver) =>
+      count = yield* withDriver(backend, (driver) =>
         Effect.gen(function*() {
           const rows = yield* range(driver, "k", "l")
           yield* driver.commit({ mutations: [], readConflicts: [], writeConflicts: [], watches: [] }, () => {})

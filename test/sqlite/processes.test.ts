@@ -6,7 +6,7 @@ import * as path from "node:path"
 import { DatabaseSync } from "node:sqlite"
 import { vi } from "vitest"
 import { SqliteFile } from "../../src/internal/backend/sqlite/database.ts"
-import { between, bytes, commit, get, outcome, point, put, range, within, write } from "../support/driver.ts"
+import { between, bytes, commit, get, outcome, point, put, range, withDriver, write } from "../support/driver.ts"
 import { temporaryFolder } from "../support/temporary.ts"
 import { SLOW } from "../support/tier.ts"
 import { increment, withRetry } from "./child.ts"
@@ -70,10 +70,10 @@ describe("SqliteBackend group commit", () => {
         yield* Effect.yieldNow
         fiber.interruptUnsafe()
         yield* write(backend, put("barrier", ""))
-        const value = Number(yield* within(backend, (driver) => get(driver, "n")))
+        const value = Number(yield* withDriver(backend, (driver) => get(driver, "n")))
         assert.include([100, 101], value)
         yield* increment(backend, "n")
-        assert.strictEqual(Number(yield* within(backend, (driver) => get(driver, "n"))), value + 1)
+        assert.strictEqual(Number(yield* withDriver(backend, (driver) => get(driver, "n"))), value + 1)
       })))
 
   it.live("what is reported is in the file", () =>
@@ -93,7 +93,7 @@ describe("SqliteBackend group commit", () => {
       // and under the next layer
       yield* withBackend(filename, (backend) =>
         Effect.gen(function*() {
-          assert.strictEqual(yield* within(backend, (driver) => get(driver, "empty")), "")
+          assert.strictEqual(yield* withDriver(backend, (driver) => get(driver, "empty")), "")
         }))
     }))
 })
@@ -129,7 +129,7 @@ describe("SqliteBackend with other processes", () => {
           assert.strictEqual(yield* get(reader, "left"), "10")
           commitExternally(filename, ["left", "0"], ["right", "20"])
           assert.strictEqual(yield* get(reader, "right"), "10")
-          assert.strictEqual(yield* within(backend, (driver) => get(driver, "right")), "20")
+          assert.strictEqual(yield* withDriver(backend, (driver) => get(driver, "right")), "20")
           assert.strictEqual(yield* outcome(get(reader, "right")), "TransactionTooOld")
           reader.close()
         }))
@@ -142,7 +142,7 @@ describe("SqliteBackend with other processes", () => {
         Effect.gen(function*() {
           yield* write(backend, put("a", "1"), put("b", "1"))
           const accept = (key: string, reads: ReadonlyArray<Backend.KeyRange>, accepted?: () => void) =>
-            within(backend, (driver) =>
+            withDriver(backend, (driver) =>
               Effect.gen(function*() {
                 yield* range(driver, "a", "b\0")
                 return yield* commit(
@@ -161,7 +161,7 @@ describe("SqliteBackend with other processes", () => {
             outcome(accept("w", [], late))
           ], { concurrency: "unbounded" })
           assert.deepStrictEqual(seen, ["Conflict", "success", "Conflict", "Conflict", "success"])
-          const rows = yield* within(backend, (driver) => range(driver, "a", "zz"))
+          const rows = yield* withDriver(backend, (driver) => range(driver, "a", "zz"))
           assert.deepStrictEqual(rows, [["a", "theirs"], ["b", "1"], ["n", "\x07"], ["w", "mine"], ["y", "mine"]])
         }))
     }))
@@ -182,7 +182,7 @@ describe("SqliteBackend with other processes", () => {
             position: 0
           })
           assert.strictEqual(Buffer.from(stamp).readBigUInt64BE(), 1001n)
-          const stored = yield* within(backend, (driver) => driver.get(bytes("s")))
+          const stored = yield* withDriver(backend, (driver) => driver.get(bytes("s")))
           assert.deepStrictEqual(stored, stamp)
         }))
     }))
@@ -196,7 +196,7 @@ describe("SqliteBackend with other processes", () => {
           yield* Effect.callback<void>((resume) => {
             const watch = { key: bytes("a"), fire: () => resume(Effect.void), fail: () => {}, onCancel: undefined }
             Effect.runFork(Effect.andThen(
-              within(backend, (driver) => commit(driver, [], { watches: [watch] })),
+              withDriver(backend, (driver) => commit(driver, [], { watches: [watch] })),
               Effect.sync(() => commitExternally(filename, ["a", "2"]))
             ))
           })
@@ -214,7 +214,7 @@ describe("SqliteBackend with other processes", () => {
             while: () => !ended,
             step: () => {},
             body: () =>
-              withRetry(within(backend, (driver) =>
+              withRetry(withDriver(backend, (driver) =>
                 Effect.gen(function*() {
                   const left = Number(yield* get(driver, "left"))
                   yield* Effect.sleep(1)
@@ -229,7 +229,7 @@ describe("SqliteBackend with other processes", () => {
           )
           const own = Effect.all(Array.from({ length: 100 }, () => increment(backend, "sum")), { concurrency: 5 })
           yield* Effect.all([children, own, readers], { concurrency: "unbounded" })
-          assert.strictEqual(yield* within(backend, (driver) => get(driver, "sum")), "300")
+          assert.strictEqual(yield* withDriver(backend, (driver) => get(driver, "sum")), "300")
         }))
     }), SLOW)
 })

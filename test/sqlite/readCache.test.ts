@@ -6,7 +6,7 @@ import { DatabaseSync } from "node:sqlite"
 import { vi } from "vitest"
 import { SqliteFile } from "../../src/internal/backend/sqlite/database.ts"
 import { ReadCache } from "../../src/internal/backend/sqlite/readCache.ts"
-import { bytes, clear, get, outcome, put, range, within, write } from "../support/driver.ts"
+import { bytes, clear, get, outcome, put, range, withDriver, write } from "../support/driver.ts"
 import { temporaryFolder } from "../support/temporary.ts"
 
 const folder = temporaryFolder()
@@ -113,7 +113,7 @@ describe("SqliteBackend's reads", () => {
         yield* write(backend, put("a", "1"))
         const reads = vi.spyOn(SqliteFile.prototype, "get")
         const ranges = vi.spyOn(SqliteFile.prototype, "range")
-        const read = within(backend, (driver) => Effect.all([get(driver, "a"), range(driver, "m", "p", 1)]))
+        const read = withDriver(backend, (driver) => Effect.all([get(driver, "a"), range(driver, "m", "p", 1)]))
         const queries = () => {
           const counts = [reads.mock.calls.length, ranges.mock.calls.length]
           reads.mockClear()
@@ -158,7 +158,7 @@ describe("SqliteBackend's reads", () => {
           const end = key()
           const expected = [...model].filter(([k]) => target <= k && k < end).sort(([a], [b]) => a < b ? -1 : 1)
           const limit = 1 + random(3)
-          const seen = yield* within(backend, (driver) =>
+          const seen = yield* withDriver(backend, (driver) =>
             Effect.gen(function*() {
               return [yield* range(driver, target, end, limit), yield* get(driver, target), yield* get(driver, end)]
             }))
@@ -170,7 +170,7 @@ describe("SqliteBackend's reads", () => {
     withFile("failed.db", (backend) =>
       Effect.gen(function*() {
         yield* write(backend, put("a", "1"))
-        const read = within(backend, (driver) => Effect.all([get(driver, "a"), range(driver, "m", "p")]))
+        const read = withDriver(backend, (driver) => Effect.all([get(driver, "a"), range(driver, "m", "p")]))
         yield* read
         vi.spyOn(SqliteFile.prototype, "setVersion").mockImplementationOnce(() => {
           throw Object.assign(new Error("full"), { code: "ERR_SQLITE_ERROR", errcode: 13 })

@@ -9,8 +9,8 @@ import { DatabaseSync } from "node:sqlite"
 import { vi } from "vitest"
 import { SqliteFile } from "../../src/internal/backend/sqlite/database.ts"
 import { MAX_EAGER_FLUSHES, SINGLE_WRITER_STREAK, EAGER_WINDOW_MILLIS, GroupCommitWindow } from "../../src/internal/backend/sqlite/groupCommit.ts"
-import { between, bytes, commit, get, outcome, point, put, within, write } from "../support/driver.ts"
-import { standingTime } from "../support/frozenTime.ts"
+import { between, bytes, commit, get, outcome, point, put, withDriver, write } from "../support/driver.ts"
+import { freezeTime } from "../support/frozenTime.ts"
 import { temporaryFolder } from "../support/temporary.ts"
 import { readFromFile, keyAt, commitUnsynced, withBackend, writeKeys } from "./support.ts"
 
@@ -40,12 +40,12 @@ interface SingleWriterFixture {
 
 const singleWriterTest = (title: string, test: (fixture: SingleWriterFixture) => Effect.gen.Return<void, unknown, Scope.Scope>) =>
   it.live(title, () =>
-    Effect.flatMap(standingTime, (advance) => {
+    Effect.flatMap(freezeTime, (advance) => {
       const filename = path.join(folder, `${files++}.db`)
       return withBackend(filename, (backend) =>
         Effect.scoped(Effect.gen(function*() {
           const change: SingleWriterFixture["change"] = (value, afterRead) =>
-            outcome(within(backend, (driver) =>
+            outcome(withDriver(backend, (driver) =>
               Effect.flatMap(get(driver, "a"), () => {
                 afterRead?.()
                 return commit(driver, [put("a", value)], { reads: [point("a")] })
@@ -126,7 +126,7 @@ describe.skipIf(process.platform !== "linux")("who commits alone to SQLite", () 
   singleWriterTest("conflicts with it also when a later read has seen its commit", function*({ backend, change, filename }) {
     const changing = yield* Effect.forkChild(change("2"), { startImmediately: true })
     commitUnsynced(filename, "a", "theirs")
-    yield* within(backend, (driver) => get(driver, "b"))
+    yield* withDriver(backend, (driver) => get(driver, "b"))
     assert.strictEqual(yield* Fiber.join(changing), "Conflict")
     assert.strictEqual(readFromFile(filename, "a"), "theirs")
   })
@@ -142,7 +142,7 @@ describe.skipIf(process.platform !== "linux")("who commits alone to SQLite", () 
   })
 
   singleWriterTest("holds no snapshot when the event loop goes on", function*({ backend, filename }) {
-    yield* within(backend, (driver) => get(driver, "b"))
+    yield* withDriver(backend, (driver) => get(driver, "b"))
     yield* nextLoopIteration
     assert.strictEqual((yield* connection(filename)).prepare("PRAGMA wal_checkpoint(RESTART)").get()!.busy, 0)
   })
@@ -158,7 +158,7 @@ describe.skipIf(process.platform !== "linux")("who commits alone to SQLite", () 
   singleWriterTest("does not find again what he has cleared of a long range", function*({ backend, change }) {
     yield* clearLargeRange(backend)
     yield* change("2")
-    assert.isUndefined(yield* within(backend, (driver) => driver.get(bytes(keyAt(1_999)))))
+    assert.isUndefined(yield* withDriver(backend, (driver) => driver.get(bytes(keyAt(1_999)))))
   })
 
   singleWriterTest("keeps what he writes into a range that another process has just swept", function*({ backend, filename }) {
@@ -181,7 +181,7 @@ describe.skipIf(process.platform !== "linux")("who commits alone to SQLite", () 
 
   it.live("is not flushed early where syncs are long", () =>
     Effect.scoped(Effect.gen(function*() {
-      yield* standingTime
+      yield* freezeTime
       const owner = { pending: () => 1, flush: () => {}, flushInMicrotask: () => assert.fail("flushed early") }
       const commitWindow = new GroupCommitWindow({ isFast: false, shouldDelay: () => false }, owner)
       for (let i = 0; i <= SINGLE_WRITER_STREAK; i++) {

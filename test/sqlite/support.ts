@@ -4,7 +4,7 @@ import { Context, Effect, Layer } from "effect"
 import { DatabaseSync } from "node:sqlite"
 import * as Backend from "../../src/Backend.ts"
 import * as SqliteBackend from "../../src/SqliteBackend.ts"
-import { bytes, put, range, within, write } from "../support/driver.ts"
+import { bytes, put, range, withDriver, write } from "../support/driver.ts"
 
 type Service = Backend.Backend["Service"]
 
@@ -29,7 +29,7 @@ export const writeKeys = (backend: Service, from: number, count: number) =>
 
 /** How many of the first keys are there, in one look; no key may be there behind one that is missing. */
 export const countKeyPrefix = (backend: Service, keys: number) =>
-  Effect.map(within(backend, (driver) => range(driver, "k", "l")), (rows) => {
+  Effect.map(withDriver(backend, (driver) => range(driver, "k", "l")), (rows) => {
     assert.isAtMost(rows.length, keys)
     const mismatch = rows.findIndex(([name, value], i) => name !== keyAt(i) || value !== valueAt(i))
     if (mismatch !== -1) assert.deepStrictEqual(rows[mismatch], [keyAt(mismatch), valueAt(mismatch)])

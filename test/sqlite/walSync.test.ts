@@ -8,7 +8,7 @@ import * as path from "node:path"
 import { crc32 } from "node:zlib"
 import { vi } from "vitest"
 import { Checkpointer } from "../../src/internal/backend/sqlite/checkpointer.ts"
-import { commit, get, outcome, put, within, write } from "../support/driver.ts"
+import { commit, get, outcome, put, withDriver, write } from "../support/driver.ts"
 import { temporaryFolder } from "../support/temporary.ts"
 import { until, untilTrue } from "../support/until.ts"
 import { readFromFile, commitUnsynced, withBackend, writeKeys } from "./support.ts"
@@ -80,7 +80,7 @@ class PausedSyncs {
 }
 
 const read = (backend: Service, key: string) =>
-  within(backend, (driver) => Effect.tap(get(driver, key), () => commit(driver, [])))
+  withDriver(backend, (driver) => Effect.tap(get(driver, key), () => commit(driver, [])))
 
 describe.skipIf(process.platform !== "linux")("SqliteBackend's syncs", () => {
   it.live("are waited for by those whose commits they cover, while others are written", () =>
@@ -96,7 +96,7 @@ describe.skipIf(process.platform !== "linux")("SqliteBackend's syncs", () => {
               const second = yield* Effect.forkChild(write(backend, put("b", "1")), { startImmediately: true })
               yield* untilTrue(() => readFromFile(filename, "b") === "1")
               assert.strictEqual(readFromFile(filename, "a"), "1")
-              assert.strictEqual(yield* within(backend, (driver) => get(driver, "b")), "1")
+              assert.strictEqual(yield* withDriver(backend, (driver) => get(driver, "b")), "1")
               assert.deepStrictEqual([first.pollUnsafe(), second.pollUnsafe(), syncs.started], [undefined, undefined, 1])
               yield* syncs.releaseNext
               yield* Fiber.join(first)
@@ -260,6 +260,6 @@ describe.skipIf(process.platform !== "linux")("a commit whose log is cut while i
     truncateDuringSync(
       "cut and found",
       3,
-      (backend) => until(outcome(within(backend, (driver) => get(driver, "cut"))), (read) => read === "Corrupt")
+      (backend) => until(outcome(withDriver(backend, (driver) => get(driver, "cut"))), (read) => read === "Corrupt")
     ))
 })

@@ -8,7 +8,7 @@ import * as path from "node:path"
 import { type Browser, chromium } from "playwright-core"
 import { afterAll } from "vitest"
 
-const PROGRAMS = ["chromium", "chromium-browser", "google-chrome", "google-chrome-stable"]
+const EXECUTABLE_NAMES = ["chromium", "chromium-browser", "google-chrome", "google-chrome-stable"]
 
 const FLAGS = [
   "--headless",
@@ -21,25 +21,25 @@ const FLAGS = [
   "--disable-sync"
 ]
 
-const found = process.env["CHROMIUM"] ??
-  PROGRAMS.flatMap((name) => (process.env["PATH"] ?? "").split(path.delimiter).map((folder) => path.join(folder, name)))
+const executablePath = process.env["CHROMIUM"] ??
+  EXECUTABLE_NAMES.flatMap((name) => (process.env["PATH"] ?? "").split(path.delimiter).map((folder) => path.join(folder, name)))
     .find((file) => fs.existsSync(file))
 
 /** Why there is no browser, or `undefined`. */
-export const skipped = found === undefined
+export const skipReason = executablePath === undefined
   ? `no Chromium was found: install one (apt-get install chromium), or name it in CHROMIUM`
   : undefined
 
 /** A browser for the tests of this file. Playwright gives it a new profile, and removes it. */
 export const startBrowser = async (): Promise<Browser> => {
-  const browser = await chromium.launch({ executablePath: found!, args: FLAGS })
+  const browser = await chromium.launch({ executablePath: executablePath!, args: FLAGS })
   afterAll(() => browser.close())
   return browser
 }
 
 /** Defines tests with a browser, or one skipped test that says why there are none. */
 export const inChromium = (title: string, define: () => void): void => {
-  if (skipped === undefined) return define()
-  process.stdout.write(`${title}: skipped: ${skipped}\n`)
-  it.skip(`${title}: ${skipped}`, () => {})
+  if (skipReason === undefined) return define()
+  process.stdout.write(`${title}: skipped: ${skipReason}\n`)
+  it.skip(`${title}: ${skipReason}`, () => {})
 }

@@ -51,22 +51,22 @@ export const commit = (
   )
 
 /** A transaction for the length of a function. */
-export const within = <A, E>(
+export const withDriver = <A, E>(
   backend: Backend.Backend["Service"],
   use: (driver: Driver) => Effect.Effect<A, E>
 ) => Effect.acquireUseRelease(backend.begin, use, (driver) => Effect.sync(() => driver.close()))
 
 /** Writes without reading. */
 export const write = (backend: Backend.Backend["Service"], ...mutations: ReadonlyArray<Backend.Mutation>) =>
-  within(backend, (driver) => commit(driver, mutations))
+  withDriver(backend, (driver) => commit(driver, mutations))
 
 /** The tag of what an effect fails with, or `"success"`. */
 export const outcome = <A>(effect: Effect.Effect<A, { readonly reason: { readonly _tag: string } }>) =>
   Effect.match(effect, { onFailure: (error) => error.reason._tag, onSuccess: () => "success" })
 
 /** The store in memory, with what a test puts around each commit that writes. */
-export const committing = (
-  around: (
+export const memoryWithCommitHook = (
+  hook: (
     request: Backend.CommitRequest,
     commit: Effect.Effect<Uint8Array, BackendError.BackendError>,
     accepted: () => void
@@ -82,7 +82,7 @@ export const committing = (
           commit: (request, accepted) =>
             request.mutations.length === 0
               ? driver.commit(request, accepted)
-              : around(request, Effect.suspend(() => driver.commit(request, accepted)), accepted)
+              : hook(request, Effect.suspend(() => driver.commit(request, accepted)), accepted)
         }))
       }))
   ).pipe(Layer.provide(MemoryBackend.layer))

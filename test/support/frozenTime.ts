@@ -3,7 +3,7 @@ import { Effect, type Scope } from "effect"
 import { vi } from "vitest"
 
 /** The driver's clock stands until the scope ends, so that it forgets no version on a slow machine. Succeeds with what moves it. */
-export const standingTime = Effect.gen(function*() {
+export const freezeTime = Effect.gen(function*() {
   let now = performance.now()
   yield* Effect.acquireRelease(
     Effect.sync(() => vi.spyOn(performance, "now").mockImplementation(() => now)),
@@ -13,5 +13,5 @@ export const standingTime = Effect.gen(function*() {
 })
 
 /** A test under that clock. */
-export const live = (title: string, test: () => Effect.gen.Return<void, unknown, Scope.Scope>) =>
-  it.live(title, () => Effect.scoped(Effect.andThen(standingTime, Effect.gen(test))))
+export const itFrozen = (title: string, test: () => Effect.gen.Return<void, unknown, Scope.Scope>) =>
+  it.live(title, () => Effect.scoped(Effect.andThen(freezeTime, Effect.gen(test))))

@@ -1,7 +1,7 @@
 /** What programs can throw, and a test should: each is made anew, since reading one can change it. */
 import { Cause, Schema } from "effect"
 
-const throws = (key: string, value: unknown = new Error("plain")): unknown =>
+const withThrowingGetter = (key: string, value: unknown = new Error("plain")): unknown =>
   Object.defineProperty(value, key, {
     enumerable: true,
     configurable: true,
@@ -10,14 +10,14 @@ const throws = (key: string, value: unknown = new Error("plain")): unknown =>
     }
   })
 
-const revoked = () => {
+const revokedProxy = () => {
   const { proxy, revoke } = Proxy.revocable({}, {})
   revoke()
   return proxy
 }
 
 /** A proxy whose every trap throws. */
-const thorny = () =>
+const throwingProxy = () =>
   new Proxy(
     {},
     new Proxy({}, {
@@ -27,21 +27,21 @@ const thorny = () =>
     })
   )
 
-const cycle = () => {
+const cyclicError = () => {
   const error = new Error("round")
   return Object.assign(error, { cause: error, self: { error } })
 }
 
 /** A cause behind each cause, for ever. */
-class Endless extends Error {
+class EndlessCauseError extends Error {
   override get cause(): unknown {
-    return new Endless("again")
+    return new EndlessCauseError("again")
   }
 }
 
 const schemaError = () => {
   try {
-    Schema.decodeUnknownSync(Schema.Struct({ a: Schema.Int }))(throws("a", {}))
+    Schema.decodeUnknownSync(Schema.Struct({ a: Schema.Int }))(withThrowingGetter("a", {}))
   } catch (error) {
     return error
   }
@@ -49,29 +49,29 @@ const schemaError = () => {
 }
 
 /** A getter that throws something that throws. */
-const twice = () =>
+const nestedThrowingGetter = () =>
   Object.defineProperty(new Error("plain"), "message", {
     get() {
-      throw throws("message")
+      throw withThrowingGetter("message")
     }
   })
 
 export const hostileValues: Readonly<Record<string, () => unknown>> = {
-  "an error whose message throws": () => throws("message"),
-  "an error whose stack throws": () => throws("stack"),
-  "an error whose name throws": () => throws("name"),
-  "an error whose cause throws": () => throws("cause"),
-  "an error whose toString throws": () => throws("toString"),
-  "an error whose toJSON throws": () => throws("toJSON"),
-  "an error with a field that throws": () => throws("detail"),
-  "an object without text": () => throws(Symbol.toPrimitive as never, throws("toString", {})),
-  "a message whose reading throws what throws": twice,
+  "an error whose message throws": () => withThrowingGetter("message"),
+  "an error whose stack throws": () => withThrowingGetter("stack"),
+  "an error whose name throws": () => withThrowingGetter("name"),
+  "an error whose cause throws": () => withThrowingGetter("cause"),
+  "an error whose toString throws": () => withThrowingGetter("toString"),
+  "an error whose toJSON throws": () => withThrowingGetter("toJSON"),
+  "an error with a field that throws": () => withThrowingGetter("detail"),
+  "an object without text": () => withThrowingGetter(Symbol.toPrimitive as never, withThrowingGetter("toString", {})),
+  "a message whose reading throws what throws": nestedThrowingGetter,
   "a message, stack and name that are no text": () =>
     Object.assign(new Error("plain"), { message: { a: 1n }, stack: 7, name: Symbol("name") }),
-  "a revoked proxy": revoked,
-  "a proxy that throws at all": thorny,
-  "an error that is its own cause": cycle,
-  "causes without end": () => new Endless("first"),
+  "a revoked proxy": revokedProxy,
+  "a proxy that throws at all": throwingProxy,
+  "an error that is its own cause": cyclicError,
+  "causes without end": () => new EndlessCauseError("first"),
   "a bigint": () => 7n,
   "a symbol": () => Symbol("thrown"),
   "undefined": () => undefined,
@@ -89,9 +89,9 @@ export const hostileValues: Readonly<Record<string, () => unknown>> = {
     }
   }),
   "an object without a prototype": () => Object.create(null),
-  "a cause of what throws": () => Cause.fail(throws("message")),
-  "errors that throw": () => new AggregateError([throws("message"), revoked(), "half \ud800"], "several"),
-  "errors that are no list": () => throws("errors", new AggregateError([], "several")),
+  "a cause of what throws": () => Cause.fail(withThrowingGetter("message")),
+  "errors that throw": () => new AggregateError([withThrowingGetter("message"), revokedProxy(), "half \ud800"], "several"),
+  "errors that are no list": () => withThrowingGetter("errors", new AggregateError([], "several")),
   "an error of a schema": schemaError
 }
 

@@ -33,8 +33,8 @@ const pair = (
 ) =>
 (source: Source): Sample => {
   const [a, b] = [source.next(), source.next()]
-  const made = schema(a.schema, b.schema, source)
-  return { schema: made, value: value(a.value, b.value, made), visible: [...a.visible, ...b.visible] }
+  const combined = schema(a.schema, b.schema, source)
+  return { schema: combined, value: value(a.value, b.value, combined), visible: [...a.visible, ...b.visible] }
 }
 
 /** A schema that may move a secret to any position, so nothing in it has to stay visible. */
@@ -110,13 +110,13 @@ const BRANCHES: ReadonlyArray<(source: Source) => Sample> = [
 ]
 
 /** The sample of a seed. */
-export const sampleOf = (seed: number, depth = 3): Sample => {
+export const generateSample = (seed: number, depth = 3): Sample => {
   const random = new SeededRandom(seed)
   let count = 0
   const unique = (prefix: string) => `${prefix}-${count++}-`
-  const generate = (left: number): Sample => {
-    const makers = left === 0 || random.chance(0.15) ? LEAVES : BRANCHES
-    return makers[random.between(0, makers.length - 1)]!({ next: () => generate(left - 1), unique })
+  const generate = (remainingDepth: number): Sample => {
+    const makers = remainingDepth === 0 || random.chance(0.15) ? LEAVES : BRANCHES
+    return makers[random.between(0, makers.length - 1)]!({ next: () => generate(remainingDepth - 1), unique })
   }
   return generate(depth)
 }

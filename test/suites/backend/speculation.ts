@@ -5,16 +5,16 @@ import { type Backend, Tuple } from "effect-dgen"
 import * as Bytes from "../../../src/internal/encoding/bytes.ts"
 import { CurrentAttempt } from "../../../src/internal/transaction/service.ts"
 import { speculate } from "../../../src/internal/transaction/speculation.ts"
-import { between, bytes, commit, get, outcome, point, put, range, within, write } from "../../support/driver.ts"
+import { between, bytes, commit, get, outcome, point, put, range, withDriver, write } from "../../support/driver.ts"
 
 type Service = Backend.Backend["Service"]
 type Driver = Backend.DriverTransaction
 
-export const stored = (backend: Service, key: string) => within(backend, (driver) => get(driver, key))
+export const stored = (backend: Service, key: string) => withDriver(backend, (driver) => get(driver, key))
 
 /** A transaction that guesses, and reads, that "a" is 1 and that nothing begins with "q". */
 export const guessing = <A, E>(backend: Service, end: (driver: Driver) => Effect.Effect<A, E>) =>
-  within(backend, (driver) =>
+  withDriver(backend, (driver) =>
     Effect.gen(function*() {
       assert.isTrue(driver.speculativeReads!.assume(point("a"), bytes("1")))
       assert.isTrue(driver.speculativeReads!.assume(between("q", "r"), undefined))

@@ -2,14 +2,14 @@
 import { Effect, Layer, Schema } from "effect"
 import { Backend, DgenServer, FoundationDbBackend } from "effect-dgen"
 import * as Stores from "../../soak/store.ts"
-import { under } from "../../support/under.ts"
+import { withRootDirectory } from "../../support/rootDirectory.ts"
 
 const CLUSTER = "foundationdb:"
 
 /** A SQLite file, the URL of a PostgreSQL server, or `foundationdb:` and a cluster file; its tenants lie under `root`. */
 export const backendOf = (store: string, root: string) =>
   Layer.provide(
-    Layer.effect(Backend.Backend, Effect.map(Backend.Backend, (backend) => under(root.split("/"), backend))),
+    Layer.effect(Backend.Backend, Effect.map(Backend.Backend, (backend) => withRootDirectory(root.split("/"), backend))),
     store.startsWith(CLUSTER)
       ? FoundationDbBackend.layer({ clusterFile: store.slice(CLUSTER.length) })
       : Stores.backendOf(store)

@@ -4,7 +4,7 @@ import { Clock, Context, DateTime, Deferred, Effect, Fiber, Layer, Option, Rando
 import { Tenant, Transaction, type Tuple } from "effect-dgen"
 import { CurrentAttempt } from "../../../src/internal/transaction/service.ts"
 import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
-import { by } from "../../support/setClock.ts"
+import { withClockOffset } from "../../support/setClock.ts"
 import { storeSuite } from "../store.ts"
 import * as DgenServer from "./hostable.ts"
 import { conflict, fastRestart, inTenant, captureLogs, serverKeys, interceptedTenant, makeTests, touches, until } from "./support.ts"
@@ -198,13 +198,13 @@ storeSuite((name, backend) => {
           assert.strictEqual(yield* Transaction.currentTimeMillis, start)
           attempts.push([yield* Random.next, yield* Random.nextInt, yield* Random.nextIntBetween(0, 1_000_000)])
         })
-        const server = yield* inTenant(tenant)(by(outer, start({ look }, { consumeK: 4 })))
+        const server = yield* inTenant(tenant)(withClockOffset(outer, start({ look }, { consumeK: 4 })))
         conflicts = 3
-        const before = yield* by(outer, Clock.currentTimeMillis)
-        yield* by(outer, server.call("Do", { what: "look" }))
+        const before = yield* withClockOffset(outer, Clock.currentTimeMillis)
+        yield* withClockOffset(outer, server.call("Do", { what: "look" }))
         assert.strictEqual(attempts.length, 4)
         for (const numbers of attempts) assert.deepStrictEqual(numbers, attempts[0])
-        assert.isAtLeast((yield* by(outer, Clock.currentTimeMillis)) - before, 12)
+        assert.isAtLeast((yield* withClockOffset(outer, Clock.currentTimeMillis)) - before, 12)
         conflicts = 1
         yield* server.priorityCall("Do", { what: "look" })
         assert.deepStrictEqual(attempts[4], attempts[5])

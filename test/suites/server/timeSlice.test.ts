@@ -2,7 +2,7 @@
 import { assert, describe } from "@effect/vitest"
 import { Effect, Exit, Fiber, identity, Schema } from "effect"
 import { Tenant, Transaction } from "effect-dgen"
-import { standingTime } from "../../support/frozenTime.ts"
+import { freezeTime } from "../../support/frozenTime.ts"
 import { idle } from "../../support/idle.ts"
 import { until } from "../../support/until.ts"
 import { storeSuite } from "../store.ts"
@@ -26,7 +26,7 @@ const WORK_MILLIS = 10
 const countHandlers = Effect.gen(function*() {
   // ends the time slice of the previous test
   yield* idle
-  const advance = yield* standingTime
+  const advance = yield* freezeTime
   let since = 0
   let max = 0
   const reset = () => {

@@ -1,7 +1,7 @@
 import type { Backend } from "effect-dgen"
 
 /** A backend whose directories lie under a root. */
-export const under = (
+export const withRootDirectory = (
   root: ReadonlyArray<string>,
   backend: Backend.Backend["Service"]
 ): Backend.Backend["Service"] => ({
