@@ -1,13 +1,13 @@
-/** A counter: its state is one number, and it says what it counted after each commit. */
+/** A counter server. Its state is one number, and an action announces the new total after each `Increment`. */
 import { Effect, Schema } from "effect"
 import { DgenServer } from "effect-dgen"
 
-/** The most that the counter counts by `Increment`. */
-export const MAX = 1_000_000
+/** Maximum count that `Increment` can reach. */
+export const MAX_COUNT = 1_000_000
 
 export class Overflow extends Schema.TaggedError<Overflow>()("Overflow", { max: Schema.Int }) {}
 
-// what the counter is: its state, its messages, its actions
+// The definition declares the schemas of the state, the messages and the actions.
 export class Counter extends DgenServer.Service<Counter>()("Counter", {
   state: Schema.Struct({ count: Schema.Int }),
   messages: {
@@ -19,13 +19,13 @@ export class Counter extends DgenServer.Service<Counter>()("Counter", {
   actions: { Announce: { total: Schema.Int } }
 }) {}
 
-// what it does: pure, each message in one transaction
+// Handlers are pure. Each message is handled in one transaction.
 export const behaviour = Counter.behaviour({
   init: Effect.succeed({ count: 0 }),
   handlers: {
     Increment: Effect.fnUntraced(function*({ by }, state) {
       const count = state.count + by
-      if (count > MAX) return yield* new Overflow({ max: MAX })
+      if (count > MAX_COUNT) return yield* new Overflow({ max: MAX_COUNT })
       return DgenServer.reply(count, { count }, [Counter.action("Announce", { total: count })])
     }),
     Value: (_, state) => DgenServer.reply(state.count, state),

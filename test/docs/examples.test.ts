@@ -25,12 +25,12 @@ const shown = (info: string): ReadonlyArray<string> =>
 /** What one run of the counter prints that finds a count in its file. */
 const counterRun = (count: number, filename: string): ReadonlyArray<string> => [
   `started: the count is ${count}`,
-  "a call for 1000001 more is refused: Overflow",
+  "a call to add 1000001 fails with Overflow",
   "a cast adds 40, then a call adds 2",
   `  after the commit: the total is ${count + 42}`,
-  `stopped: the call was answered ${count + 42}, and the file is closed`,
-  `started again: the count is ${count + 42}`,
-  `stopped: the next run goes on from ${filename}`
+  `stopped: the call returned ${count + 42}, and the database is closed`,
+  `restarted: the count is ${count + 42}`,
+  `stopped: the next run resumes from ${filename}`
 ]
 
 describe("examples/counter.ts", () => {
