@@ -1,7 +1,9 @@
 /**
- * A process that uses a cluster and then has nothing to do: `node child.ts <cluster file>`. It says `ready`
- * with a watch armed and a call open, closes its layer, says `closed`, and has to end by itself. With a number as the third
- * argument it dies of an error instead, in the middle of so many transactions.
+ * A process that uses a cluster and must then exit without help. Usage: `node child.ts <cluster file> [<connect
+ * timeout>] [<transactions>]`.
+ *
+ * It prints `ready` while a watch is armed and awaited, closes its layer, and prints `closed`. If `<transactions>` is
+ * given, it instead crashes with an uncaught error while that many transactions are running.
  */
 import { Effect, Layer } from "effect"
 import * as FoundationDbBackend from "../../src/FoundationDbBackend.ts"

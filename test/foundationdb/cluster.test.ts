@@ -22,10 +22,10 @@ interface ChildResult {
   readonly out: string
 }
 
-/** Far more than the callbacks that the client library's thread can hand over while nobody takes them. */
+/** Number of transactions that far exceeds the callbacks that the client library's network thread can queue. */
 const MANY_TRANSACTIONS = 300
 
-/** Runs a process on a cluster file to its own end. */
+/** Runs `child.ts` with a cluster file and waits for it to exit. */
 const runChild = (clusterFile: string, args: ReadonlyArray<string> = [], env: NodeJS.ProcessEnv = process.env) =>
   Effect.callback<ChildResult>((resume) => {
     const script = path.join(import.meta.dirname, "child.ts")
@@ -45,29 +45,29 @@ onFoundationDb(
     describe("FoundationDbBackend on a cluster", () => {
       const build = Effect.map(Layer.build(Layer.fresh(layer)), (context) => Context.get(context, Backend.Backend))
 
-      it.live("a process ends by itself when its layer is closed, with a watch that was armed", () =>
+      it.live("a process with an armed watch exits once its FoundationDB layer is closed", () =>
         Effect.gen(function*() {
           assert.deepStrictEqual(yield* runChild(clusterFile), { code: 0, out: "ready\nclosed\n" })
         }))
 
-      it.live("a process that dies of an error in the middle of some transactions ends as other processes do", () =>
+      it.live("a process that crashes during a few FoundationDB transactions exits with code 1", () =>
         Effect.gen(function*() {
           for (let i = 0; i < 10; i++) {
             assert.deepStrictEqual(yield* runChild(clusterFile, ["10 seconds", "5"]), { code: 1, out: "ready\n" })
           }
         }))
 
-      it.live("a process that dies of an error in the middle of many transactions is gone at once", () =>
+      it.live("a process that crashes during many FoundationDB transactions exits without hanging", () =>
         Effect.gen(function*() {
           for (let i = 0; i < 4; i++) {
             const { code, out } = yield* runChild(clusterFile, ["10 seconds", String(MANY_TRANSACTIONS)])
             assert.strictEqual(out, "ready\n")
-            // a signal gives no code
+            // A process that is ended by a signal has no exit code.
             assert.include([1, null], code)
           }
         }))
 
-      it.live("where no cluster answers, the layer fails within its time, and the process ends", () =>
+      it.live("the layer fails within connectTimeout when no cluster responds, and the process exits", () =>
         Effect.gen(function*() {
           const dead = path.join(folder, "dead.cluster")
           fs.writeFileSync(dead, "test:test@127.0.0.1:1")
@@ -76,22 +76,22 @@ onFoundationDb(
           assert.strictEqual(code, 0)
         }))
 
-      it.live("a cluster file that is none is refused", () =>
+      it.live("the layer rejects an invalid cluster file", () =>
         Effect.gen(function*() {
           const invalid = path.join(folder, "none.cluster")
-          fs.writeFileSync(invalid, "this is no cluster file\n")
+          fs.writeFileSync(invalid, "this is not a cluster file\n")
           assert.match((yield* runChild(invalid)).out, /^InvalidArgument: .*description:id@/)
         }))
 
       if (findFoundationDb().library !== undefined) {
-        it.live("without the client library the layer says what to install", () =>
+        it.live("the layer says what to install when libfdb_c is not on the library path", () =>
           Effect.gen(function*() {
             const env = { ...process.env, LD_LIBRARY_PATH: "", DYLD_LIBRARY_PATH: "" }
             assert.match((yield* runChild(clusterFile, [], env)).out, /^ClientMissing: .*libfdb_c/)
           }))
       }
 
-      it.live("a tenant is a directory that other bindings find, and a partition is refused", () =>
+      it.live("a tenant is a directory that other FoundationDB bindings can open, and a directory partition is rejected", () =>
         Effect.gen(function*() {
           const backend = yield* build
           const fdb: any = yield* Effect.promise(importFoundationDb)
@@ -115,7 +115,7 @@ onFoundationDb(
           db.close()
         }).pipe(Effect.scoped))
 
-      it.live("a watch fires for a commit through another connection", () =>
+      it.live("a watch fires for a commit on another FoundationDB connection", () =>
         Effect.gen(function*() {
           const [one, two] = [yield* build, yield* build]
           const prefix = Buffer.from(yield* one.directory.open(["watch"])).toString("latin1")
@@ -136,7 +136,7 @@ onFoundationDb(
           yield* Fiber.join(fired)
         }).pipe(Effect.scoped))
 
-      it.live("a versionstamp is the same in the answer, in a key and in a value, and greater than every read version", () =>
+      it.live("a versionstamp is identical in the commit result, a key and a value, and exceeds an earlier read version", () =>
         Effect.gen(function*() {
           const backend = yield* build
           const prefix = yield* backend.directory.open(["stamps"])
@@ -158,7 +158,7 @@ onFoundationDb(
           assert.isAbove(Number(Buffer.from(stamp).readBigUInt64BE() - before), 0)
         }).pipe(Effect.scoped))
 
-      it.live("takes the largest values, keys and versionstamped values that the limits let through", () =>
+      it.live("FoundationDB accepts the largest values, keys and versionstamped values that the library allows", () =>
         Effect.gen(function*() {
           yield* Tenant.transact(Effect.all([
             Transaction.set(["v"], new Uint8Array(100_000)),
@@ -170,7 +170,7 @@ onFoundationDb(
           ]))
         }).pipe(Effect.provide(Tenant.layer(["limits"]).pipe(Layer.provide(layer)))))
 
-      it.live("a tenant is copied into the cluster and out of it again, byte for byte", () =>
+      it.live("copy moves a tenant into and out of FoundationDB byte for byte", () =>
         Effect.gen(function*() {
           const cluster = yield* build
           const memory = Context.get(yield* Layer.build(Layer.fresh(MemoryBackend.layer)), Backend.Backend)
@@ -188,7 +188,7 @@ onFoundationDb(
           assert.deepStrictEqual(yield* copy(endpoint(cluster, "copied"), endpoint(memory, "back"), options), into)
         }).pipe(Effect.scoped))
 
-      it.live("reads many rows of a range, in both directions", () =>
+      it.live("a large range read on FoundationDB returns all rows in both directions", () =>
         Effect.gen(function*() {
           const backend = yield* build
           const prefix = Buffer.from(yield* backend.directory.open(["rows"])).toString("latin1")
@@ -207,7 +207,7 @@ onFoundationDb(
         }).pipe(Effect.scoped))
 
       if (findFoundationDb().fdbserver !== undefined) {
-        it.live("a cluster that is killed under its servers, again and again, loses and doubles nothing", () =>
+        it.live("no message is lost or duplicated when the FoundationDB cluster is repeatedly killed", () =>
           Effect.gen(function*() {
             const cluster = yield* Effect.acquireRelease(
               Effect.promise(() =>

@@ -7,7 +7,7 @@ import { temporaryFolder } from "../support/temporary.ts"
 const folder = temporaryFolder()
 const library = process.platform === "darwin" ? "libfdb_c.dylib" : "libfdb_c.so"
 
-/** An installation with some of its files. */
+/** Creates a fake installation directory that contains the given files. */
 const makeInstallation = (name: string, ...files: ReadonlyArray<string>): string => {
   const root = path.join(folder, name)
   for (const file of files) {
@@ -17,8 +17,8 @@ const makeInstallation = (name: string, ...files: ReadonlyArray<string>): string
   return root
 }
 
-describe("the search for FoundationDB", () => {
-  it("finds a server and a library under FDB_HOME, and tells the loader of the library, once", () => {
+describe("FoundationDB discovery", () => {
+  it("discovery finds the server and library under FDB_HOME, and adds the library to the loader path once", () => {
     const root = makeInstallation("whole", "bin/fdbserver", "bin/fdbcli", `lib/${library}`)
     const env = { FDB_HOME: root, PATH: "", LD_LIBRARY_PATH: "/elsewhere", DYLD_LIBRARY_PATH: "/elsewhere" }
     const found = findFoundationDb(env)
@@ -30,14 +30,14 @@ describe("the search for FoundationDB", () => {
     assert.deepStrictEqual(withLibrary(loaderEnv, found), loaderEnv)
   })
 
-  it("takes the cluster that FDB_CLUSTER_FILE names, and starts none", () => {
+  it("discovery uses the cluster in FDB_CLUSTER_FILE instead of starting a server", () => {
     const env = { FDB_HOME: makeInstallation("client", `lib/${library}`), FDB_CLUSTER_FILE: "/some/fdb.cluster", PATH: "" }
     const found = findFoundationDb(env)
     assert.strictEqual(found.clusterFile, "/some/fdb.cluster")
     assert.strictEqual(found.fdbserver, undefined)
   })
 
-  it("says what is missing", () => {
+  it("discovery reports which part of an installation is missing", () => {
     const found = findFoundationDb({ FDB_HOME: makeInstallation("empty", "bin/fdbserver"), PATH: "" })
     assert.match(found.missing!, /libfdb_c|fdbcli/)
   })

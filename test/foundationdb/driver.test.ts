@@ -29,7 +29,7 @@ const withFake = <A, E>(use: (backend: Backend.Backend["Service"], fake: Fake) =
     )
   })
 
-/** A promise that a test settles. */
+/** Returns a promise that resolves when the test calls `open`. */
 const makeLatch = () => {
   let open: () => void = () => {}
   const promise = new Promise<void>((resolve) => {
@@ -38,8 +38,8 @@ const makeLatch = () => {
   return { open, promise }
 }
 
-describe("FoundationDbBackend's driver", () => {
-  it.live("takes a read that nobody answers for a cluster that is away, and not for a transaction that is too long", () =>
+describe("the FoundationDB driver", () => {
+  it.live("a read that times out without a response fails with Unavailable, not with TransactionTooOld", () =>
     withFake((backend, fake) =>
       Effect.gen(function*() {
         const now = yield* Effect.acquireRelease(Effect.sync(() => vi.spyOn(performance, "now")), (spy) =>
@@ -54,7 +54,7 @@ describe("FoundationDbBackend's driver", () => {
       })
     ))
 
-  it.live("adds the read conflicts before the mutations, which would hide them", () =>
+  it.live("the driver adds read conflict ranges before the mutations, which would otherwise hide them", () =>
     withFake((backend, fake) =>
       Effect.gen(function*() {
         const reader = yield* backend.begin
@@ -66,7 +66,7 @@ describe("FoundationDbBackend's driver", () => {
       })
     ))
 
-  it.live("stops the client when the process exits, but not while more operations are under way than it could end", () =>
+  it.live("the driver stops the client at process exit, unless too many operations are in flight", () =>
     Effect.gen(function*() {
       const fake = makeFake()
       const before = process.listeners("exit")
@@ -125,7 +125,7 @@ describe("FoundationDbBackend's driver", () => {
       for (const listener of added) process.off("exit", listener)
     }).pipe(Effect.scoped))
 
-  it.live("asks nothing of the cluster to end a transaction that only read", () =>
+  it.live("committing a read-only transaction sends no request to the cluster", () =>
     withFake((backend, fake) =>
       withDriver(backend, (driver) =>
         Effect.gen(function*() {
@@ -135,7 +135,7 @@ describe("FoundationDbBackend's driver", () => {
         }))
     ))
 
-  it.live("reads a range in parts, in both directions, up to its limit", () =>
+  it.live("a range read fetches batches in either direction up to its limit", () =>
     withFake((backend, fake) =>
       Effect.gen(function*() {
         const keys = Array.from({ length: 10 }, (_, i) => `k${i}`)
@@ -163,7 +163,7 @@ describe("FoundationDbBackend's driver", () => {
       onCancel: undefined
     })
 
-    it.live("fire after their commit, once", () =>
+    it.live("a watch fires once when its key changes after its commit", () =>
       withFake((backend) =>
         Effect.gen(function*() {
           const events: Array<string> = []
@@ -177,7 +177,7 @@ describe("FoundationDbBackend's driver", () => {
         })
       ))
 
-    it.live("of a commit that fails are told nothing, and are cancelled", () =>
+    it.live("the watches of a failed commit are cancelled and neither fire nor fail", () =>
       withFake((backend, fake) =>
         Effect.gen(function*() {
           const events: Array<string> = []
@@ -190,7 +190,7 @@ describe("FoundationDbBackend's driver", () => {
         })
       ))
 
-    it.live("that change before their commit is answered are told after it", () =>
+    it.live("a watch whose key changes before its commit is acknowledged fires after the acknowledgement", () =>
       withFake((backend, fake) =>
         Effect.gen(function*() {
           const events: Array<string> = []
@@ -211,7 +211,7 @@ describe("FoundationDbBackend's driver", () => {
         })
       ))
 
-    it.live("are freed when nobody waits any more", () =>
+    it.live("a cancelled watch is released in the FoundationDB client and does not fire", () =>
       withFake((backend, fake) =>
         Effect.gen(function*() {
           const events: Array<string> = []
@@ -226,8 +226,8 @@ describe("FoundationDbBackend's driver", () => {
       ))
   })
 
-  describe("ends", () => {
-    it.live("an interrupted transaction: it is cancelled", () =>
+  describe("interruption and shutdown", () => {
+    it.live("interrupting a transaction cancels it in the FoundationDB client", () =>
       withFake((backend, fake) =>
         Effect.gen(function*() {
           const reading = yield* Deferred.make<void>()
@@ -242,7 +242,7 @@ describe("FoundationDbBackend's driver", () => {
         })
       ))
 
-    it.live("with its scope: reads fail as closed, watches too, a commit is waited for, then the connection closes", () =>
+    it.live("closing the scope fails reads and watches with Closed, waits for a commit, and then closes the connection", () =>
       Effect.gen(function*() {
         const fake = makeFake()
         const scope = yield* Scope.fork(yield* Effect.scope)
@@ -278,13 +278,13 @@ describe("FoundationDbBackend's driver", () => {
       }))
   })
 
-  describe("a commit without an answer", () => {
+  describe("a commit with an unknown result", () => {
     const add = Tenant.transact(Transaction.add(["n"], 1))
     const value = Effect.map(
       Tenant.transact(Transaction.get(["n"])),
       (found) => found === undefined ? 0 : Number(new DataView(found.buffer, found.byteOffset).getBigInt64(0, true))
     )
-    /** Runs the addition with commits and reads that go as a script says. */
+    /** Runs `test` with commits that follow `script`. If `readError` is given, every read fails with it. */
     const scripted = (
       script: ReadonlyArray<"lost" | "applied" | number>,
       test: (
@@ -298,7 +298,7 @@ describe("FoundationDbBackend's driver", () => {
         return Effect.gen(function*() {
           const tenant = yield* CurrentTenant
           const provide = Effect.provideService(CurrentTenant, tenant)
-          // the slot exists from now on
+          // This commit creates the commit marker.
           yield* Tenant.transact(Transaction.set(["other"], bytes("1")))
           const steps = [...script]
           const scriptedCommit: Fake["onCommit"] = (run) => {
@@ -315,7 +315,7 @@ describe("FoundationDbBackend's driver", () => {
         )
       })
 
-    it.live("that can never be found out is not reported as one that failed", () =>
+    it.live("a commit whose status cannot be determined fails with CommitUnknown", () =>
       scripted(["applied"], (added) =>
         Effect.gen(function*() {
           const error = yield* Effect.flip(added)
@@ -334,7 +334,7 @@ describe("FoundationDbBackend's driver", () => {
         [1031, "applied"]
       ] as const
     ) {
-      it.live(`is applied once: ${script.join(", ")}`, () =>
+      it.live(`a transaction is applied once when its commit attempts end with ${script.join(", ")}`, () =>
         scripted(script, (added, found) =>
           Effect.gen(function*() {
             yield* added
@@ -343,7 +343,7 @@ describe("FoundationDbBackend's driver", () => {
     }
 
     for (const commitStatus of ["applied", "lost"] as const) {
-      it.live(`of an inline call (${commitStatus}) is answered once, and not queued too`, () =>
+      it.live(`an inline call whose commit result is unknown (${commitStatus}) is handled once and is not also enqueued`, () =>
         Effect.gen(function*() {
           const fake = makeFake()
           yield* Effect.gen(function*() {
@@ -361,7 +361,7 @@ describe("FoundationDbBackend's driver", () => {
         }))
     }
 
-    it.live("at random, between conflicts and other faults, loses and doubles nothing", () =>
+    it.live("no message is lost or duplicated under random unknown commit results, conflicts and other faults", () =>
       Effect.gen(function*() {
         const seed = Math.floor(Math.random() * 2 ** 31)
         let at = seed

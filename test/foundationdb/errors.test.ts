@@ -28,7 +28,7 @@ const failureWithOptions = (options: object): Effect.Effect<BackendError.Reason>
   ) as never
 
 describe("FoundationDbBackend.layer", () => {
-  it.live("without the package says what to install", () =>
+  it.live("the FoundationDB layer says what to install when the npm package is missing", () =>
     Effect.gen(function*() {
       const nowhere: string = path.join(folder, "foundationdb", "index.mjs")
       const reason = yield* failureWithModule(() => import(nowhere))
@@ -36,7 +36,7 @@ describe("FoundationDbBackend.layer", () => {
       assert.match(reason.message, /npm install foundationdb/)
     }))
 
-  it.live("without the client library says what to install", () =>
+  it.live("the FoundationDB layer says what to install when the client library is missing", () =>
     Effect.gen(function*() {
       const reason = yield* failureWithModule(() =>
         new Promise(() => process.dlopen({ exports: {} }, path.join(folder, "libfdb_c.so")))
@@ -46,7 +46,7 @@ describe("FoundationDbBackend.layer", () => {
       assert.match(reason.message, /foundationdb-clients.*LD_LIBRARY_PATH/)
     }))
 
-  it.live("without a binary for the machine says how to build it", () =>
+  it.live("the FoundationDB layer says how to build the binding when the platform has no binary", () =>
     Effect.gen(function*() {
       const reason = yield* failureWithModule(() =>
         Promise.reject(new Error("No native build was found for platform=plan9 arch=arm64\nloaded from: here"))
@@ -55,7 +55,7 @@ describe("FoundationDbBackend.layer", () => {
       assert.match(reason.message, /plan9.*npm rebuild foundationdb/)
     }))
 
-  it.live("with a client library that is too old says which one it needs", () =>
+  it.live("the FoundationDB layer names the required version when the client library is too old", () =>
     Effect.gen(function*() {
       const { fdb } = makeFake()
       const reason = yield* failureWithModule(() =>
@@ -70,7 +70,7 @@ describe("FoundationDbBackend.layer", () => {
       assert.match(reason.message, /API version 710.*7\.1 or newer/)
     }))
 
-  it.live("in a program that has chosen an API version itself keeps that", () =>
+  it.live("the FoundationDB layer keeps an API version that the application has already selected", () =>
     Effect.gen(function*() {
       const { fdb } = makeFake()
       const chosen = {
@@ -82,7 +82,7 @@ describe("FoundationDbBackend.layer", () => {
       yield* Effect.scoped(make(settings, () => Promise.resolve(chosen)))
     }))
 
-  it.live("when no cluster answers fails within its time limit, and closes its connection", () =>
+  it.live("the FoundationDB layer fails within connectTimeout and closes its connection when no cluster responds", () =>
     Effect.gen(function*() {
       const fake = makeFake()
       fake.onRead = () => Promise.reject(fdbError(1031, "Operation aborted because the transaction timed out"))
@@ -93,14 +93,14 @@ describe("FoundationDbBackend.layer", () => {
       })
       const begin = vi.spyOn(database, "rawCreateTransaction")
       const reason = yield* failureWithModule(() => Promise.resolve({ ...fake.fdb, open: () => database }))
-      // the client enforces the time limit, and the layer does not try again
+      // The client enforces the timeout, and the layer does not retry.
       assert.deepStrictEqual(begin.mock.calls, [[{ timeout: 50 }]])
       assert.strictEqual(reason._tag, "Unavailable")
       assert.match(reason.message, /no cluster responded within 50 ms.*FDB_CLUSTER_FILE.*fdbcli --exec status/)
       assert.strictEqual(fake.closed, 1)
     }))
 
-  it.live("with a client that says nothing at all does not hang", () =>
+  it.live("the FoundationDB layer does not hang when the client never responds", () =>
     Effect.gen(function*() {
       const fake = makeFake()
       fake.onRead = () => new Promise(() => {})
@@ -109,7 +109,7 @@ describe("FoundationDbBackend.layer", () => {
       assert.strictEqual(fake.closed, 1)
     }))
 
-  it.live("with a cluster file that cannot be used says what one looks like", () =>
+  it.live("the FoundationDB layer shows the expected format when the cluster file is unusable", () =>
     Effect.gen(function*() {
       for (const [code, text] of [[1515, "No cluster file found"], [2104, "Connection string invalid"]] as const) {
         const { fdb } = makeFake()
@@ -126,7 +126,7 @@ describe("FoundationDbBackend.layer", () => {
       }
     }))
 
-  it.live("checks its options before it loads anything", () =>
+  it.live("the FoundationDB layer validates its options before it loads the client", () =>
     Effect.gen(function*() {
       const nowhere = path.join(folder, "no.cluster")
       const missing = yield* failureWithOptions({ clusterFile: nowhere })
@@ -154,7 +154,7 @@ describe("FoundationDbBackend.layer", () => {
     }))
 })
 
-describe("FoundationDB's error codes", () => {
+describe("FoundationDB error codes", () => {
   const cases: ReadonlyArray<readonly [number, "read" | "commit", BackendError.Reason["_tag"]]> = [
     [1007, "read", "TransactionTooOld"],
     [1007, "commit", "TransactionTooOld"],
@@ -184,16 +184,16 @@ describe("FoundationDB's error codes", () => {
     [4100, "commit", "Unavailable"]
   ]
   for (const [code, operation, tag] of cases) {
-    it(`${code} of a ${operation} is ${tag}`, () => {
+    it(`FoundationDB error ${code} during a ${operation} maps to ${tag}`, () => {
       const { reason } = toBackendError(fdbError(code), operation)
       assert.strictEqual(reason._tag, tag)
       assert.strictEqual((reason as { readonly code?: unknown }).code, code)
     })
   }
-  it("of a time limit that a long transaction met is TransactionTooOld", () => {
+  it("a FoundationDB timeout in a transaction older than 5 seconds maps to TransactionTooOld", () => {
     assert.strictEqual(toBackendError(fdbError(1031), "read", 5_001).reason._tag, "TransactionTooOld")
   })
-  it("that the cluster calls retryable are retryable, and those it calls maybe committed are so", () => {
+  it("the retryable and maybe-committed error codes of FoundationDB keep their classification", () => {
     for (const code of [1007, 1009, 1020, 1037, 1038, 1042, 1051, 1078, 1213, 1223]) {
       assert.isTrue(toBackendError(fdbError(code), "commit").isRetryable, String(code))
       assert.isFalse(toBackendError(fdbError(code), "commit").isMaybeCommitted, String(code))

@@ -1,6 +1,6 @@
 /**
- * The npm package `foundationdb` as far as the driver uses it, on a store in memory. It answers with FoundationDB's
- * error codes, asynchronously, and a test can stand between an operation and its answer.
+ * A fake of the parts of the npm package `foundationdb` that the driver uses, backed by an in-memory store. It responds
+ * asynchronously with FoundationDB's error codes, and tests can intercept reads and commits.
  */
 import { Effect } from "effect"
 import type { Backend, BackendError } from "effect-dgen"
@@ -9,7 +9,7 @@ import type { FdbModule, FdbTransaction, FdbWatch } from "../../src/internal/bac
 import * as Directory from "../../src/internal/backend/shared/directory.ts"
 import * as Bytes from "../../src/internal/encoding/bytes.ts"
 
-export const fdbError = (code: number, message = "an error of the cluster") =>
+export const fdbError = (code: number, message = "cluster error") =>
   Object.assign(new Error(message), { code })
 
 const codes: Partial<Record<BackendError.Reason["_tag"], number>> = {
@@ -25,18 +25,18 @@ const runOnStore = <A>(effect: Effect.Effect<A, BackendError.BackendError>): Pro
 
 export interface Fake {
   readonly fdb: FdbModule
-  /** The names of the calls of all transactions, in order. */
+  /** The names of the client calls of all transactions, in order. */
   readonly calls: Array<string>
-  /** Stands between a commit and its answer. */
+  /** Intercepts each commit. */
   onCommit: (commit: () => Promise<void>) => Promise<void>
-  /** Stands between a read and its answer. */
+  /** Intercepts each read. */
   onRead: <A>(read: () => Promise<A>) => Promise<A>
-  /** How many rows a part of a range has. */
+  /** Maximum number of rows in one batch of a range read. */
   rowsPerBatch: number
   closed: number
 }
 
-/** A cluster of its own. */
+/** Creates an empty fake cluster. */
 export const makeFake = (): Fake => {
   const store = makeStore()
   const { begin } = store.open()
@@ -77,9 +77,9 @@ export const makeFake = (): Fake => {
         () => {}
       )).then(stamp)
     const self: FdbTransaction = {
-      // its own reads would be conflicts: the driver must not use them
-      get: () => Promise.reject(fdbError(4100, "a read that is no snapshot read")),
-      getRangeNative: () => Promise.reject(fdbError(4100, "a read that is no snapshot read")),
+      // Non-snapshot reads would add conflict ranges, so the driver must not use them.
+      get: () => Promise.reject(fdbError(4100, "unexpected non-snapshot read")),
+      getRangeNative: () => Promise.reject(fdbError(4100, "unexpected non-snapshot read")),
       snapshot: () => ({
         ...self,
         get: (key) => read("get", driver.get(key)).then((value) => value && Buffer.from(value)),
@@ -97,7 +97,7 @@ export const makeFake = (): Fake => {
           bytes.writeBigUInt64BE(version)
           return bytes
         }),
-      // the store in memory begins no snapshot in the past: such a one is too old, as it may be on a cluster
+      // The in-memory store cannot read at a past version. The fake treats such a version as too old, as a cluster may.
       setReadVersion: (version) => {
         fake.calls.push("setReadVersion")
         hasStaleReadVersion = Buffer.from(version).readBigUInt64BE() < Effect.runSync(driver.readVersion)
@@ -123,7 +123,7 @@ export const makeFake = (): Fake => {
       },
       addReadConflictRange: (from, to) => {
         fake.calls.push("readConflict")
-        // the client would forget those that lie under what was written before
+        // The real client drops conflict ranges that earlier writes cover.
         if (mutations.length === 0) reads.push({ begin: from, end: to })
       },
       watch: (key): FdbWatch => {

@@ -41,13 +41,13 @@ describe("the format marker on FoundationDB", () => {
       }).pipe(Effect.provide(cluster())))
   }
 
-  it.live("processes that open a new FoundationDB tenant together all accept it", () =>
+  it.live("processes that open a new FoundationDB tenant concurrently all accept it", () =>
     Effect.gen(function*() {
       yield* Effect.replicateEffect(write, 5, { concurrency: "unbounded" })
       assert.deepStrictEqual(yield* read, Uint8Array.of(1))
     }).pipe(Effect.provide(cluster())))
 
-  it.live("copy treats a FoundationDB format marker as no content of its source or target", () =>
+  it.live("copy does not count a FoundationDB format marker as content of its source or target", () =>
     Effect.gen(function*() {
       const source = Context.get(yield* Layer.build(cluster()), Backend.Backend)
       yield* Effect.provideService(write, Backend.Backend, source)

@@ -1,4 +1,7 @@
-/** Gives all suite files of a project the cluster that `FDB_CLUSTER_FILE` names, or a throwaway one. */
+/**
+ * Provides one cluster to all suite files of a Vitest project: the cluster in `FDB_CLUSTER_FILE`, or a temporary
+ * cluster.
+ */
 import type { TestProject } from "vitest/node"
 import { findFoundationDb } from "../../scripts/foundationDb.mjs"
 import { startCluster } from "./throwawayCluster.ts"

@@ -1,6 +1,6 @@
 /**
- * How often a transaction waits for a store at the end of a connection: reads that do not depend on each other travel
- * together, so that the count does not grow with what one transaction handles.
+ * The number of round trips that a transaction makes to a remote store. Independent reads run concurrently, so the
+ * number does not grow with the batch size.
  */
 import { assert, describe, it } from "@effect/vitest"
 import { Context, Effect, Exit, Fiber, Latch, Layer, Schema } from "effect"
@@ -8,12 +8,12 @@ import { Backend, DgenServer, Jobs, MemoryBackend, Tenant } from "effect-dgen"
 import { TestClock } from "effect/testing"
 import { until } from "../support/until.ts"
 
-/** The waits of each transaction that wrote something, in the order of their commits. */
+/** The number of round trips of each writing transaction, in commit order. */
 interface RoundTripLog {
   readonly roundTrips: Array<number>
 }
 
-/** The memory's store as if it were far away: a read is answered a turn of the scheduler later. */
+/** Makes the memory backend behave like a remote store, in which a read completes one scheduler tick later. */
 const remoteBackend = (backend: Backend.Backend["Service"], log: RoundTripLog): Backend.Backend["Service"] => ({
   ...backend,
   commitCanBeUnknown: true,
@@ -46,7 +46,10 @@ const remoteTenant = (log: RoundTripLog) =>
     ))
   )
 
-/** Runs a program, and gives the waits of the transactions in its part that is `watched`. */
+/**
+ * Runs a program on the simulated remote store. `measure` runs an effect and returns the round trips of its
+ * transactions.
+ */
 const countRoundTrips = <A, E, R>(
   program: (
     measure: <B, E2, R2>(part: Effect.Effect<B, E2, R2>) => Effect.Effect<ReadonlyArray<number>, E2, R2>
@@ -72,7 +75,7 @@ const counting = Counter.behaviour({
 })
 
 describe("round trips", () => {
-  it.effect("a batch of fifty calls waits for the store as often as a batch of two", () =>
+  it.effect("a batch of fifty calls takes as many round trips as a batch of two", () =>
     countRoundTrips((measure) =>
       Effect.gen(function*() {
         const options = { tuid: ["Counter"], consumeK: 50 }
@@ -104,7 +107,7 @@ describe("round trips", () => {
   const untilAll = (count: number, state: "running" | "pending" | "finished") =>
     until(Tenant.transact(Work.counts), (counts) => counts[state] === count)
 
-  it.effect("fifty jobs are taken, renewed and settled with as many waits as two", () =>
+  it.effect("claiming, renewing and completing fifty jobs takes as many round trips as for two", () =>
     Effect.gen(function*() {
       const measureLifecycle = (count: number) =>
         countRoundTrips((measure) =>
@@ -123,14 +126,14 @@ describe("round trips", () => {
       assert.deepStrictEqual(yield* measureLifecycle(50), few)
     }))
 
-  it.effect("fifty jobs of dead workers become pending with as many waits as two", () =>
+  it.effect("rescuing fifty jobs with expired leases takes as many round trips as rescuing two", () =>
     Effect.gen(function*() {
       const measureExpiry = (count: number) =>
         countRoundTrips((measure) =>
           Effect.gen(function*() {
             yield* addAll(count)
             yield* Effect.repeat(Work.accept(), { times: count - 1 })
-            // the time goes on until the monitor has seen who is silent, however late it looked first
+            // Advances the clock until the rescuer has seen the leases expire, regardless of when it first polled.
             const roundTrips = yield* measure(Effect.repeat(
               Effect.andThen(TestClock.adjust(leaseTimeout / 2), Tenant.transact(Work.counts)),
               { until: (counts) => counts.pending === count }

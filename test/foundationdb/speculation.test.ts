@@ -1,4 +1,7 @@
-/** Guesses, and versions that are borrowed. Their keys lie in no directory, so the cluster is one of their own. */
+/**
+ * Speculative reads and cached read versions. The keys are outside any directory, so these tests need their own
+ * cluster.
+ */
 import { assert, describe, it } from "@effect/vitest"
 import { Effect } from "effect"
 import { afterAll } from "vitest"
@@ -15,12 +18,12 @@ import { startCluster } from "./throwawayCluster.ts"
 const backend = (load: () => Promise<FdbModule>, clusterFile?: string) =>
   make({ clusterFile, connectTimeoutMillis: 10_000, transactionTimeoutMillis: 10_000, maxWatches: 100 }, load)
 
-describe("a transaction that guesses, on a client in memory,", () => {
+describe("speculative reads on the fake FoundationDB client", () => {
   const { fdb } = makeFake()
   wrongGuesses(itFrozen, Effect.replicateEffect(backend(() => Promise.resolve(fdb)), 2))
 })
 
-it.live("a version is borrowed by who has read nothing, soon after the cluster gave one, and not after a failure", () =>
+it.live("a transaction without reads uses a cached read version until it expires or a commit fails", () =>
   Effect.gen(function*() {
     const advance = yield* freezeTime
     const fake = makeFake()
@@ -41,24 +44,24 @@ it.live("a version is borrowed by who has read nothing, soon after the cluster g
 
 const found = findFoundationDb()
 const skipped = whySkipped(found) ??
-  (found.clusterFile === undefined ? undefined : "the cluster is not a throwaway one")
+  (found.clusterFile === undefined ? undefined : "FDB_CLUSTER_FILE names a cluster that is not temporary")
 
-if (skipped !== undefined) it.skip(`guesses on FoundationDB: ${skipped}`, () => {})
+if (skipped !== undefined) it.skip(`speculative reads on FoundationDB: ${skipped}`, () => {})
 else {
   const cluster = await startCluster(found)
   afterAll(() => cluster.stop())
   const two = Effect.replicateEffect(backend(importFoundationDb, cluster.clusterFile), 2)
-  describe("a transaction that guesses, on FoundationDB,", () => {
+  describe("speculative reads on FoundationDB", () => {
     wrongGuesses(itFrozen, two)
     for (const [key, expected] of [["a", "Conflict"], ["q1", "Conflict"], ["z", "success"]] as const) {
-      itFrozen(`what was right at the borrowed version ends with ${expected} when "${key}" was written since`, function*() {
+      itFrozen(`a speculative commit at a cached read version ends with ${expected} when key ${key} was written since`, function*() {
         const [one, other] = yield* two
         yield* write(one!, put("a", "1"), clear("q1"))
         yield* write(other!, put(key, "2"))
         assert.strictEqual(yield* guessing(one!, writing), expected)
       })
     }
-    itFrozen("and writes nothing is not answered from the past", function*() {
+    itFrozen("a read-only transaction does not validate its speculative reads against a stale cached read version", function*() {
       const [one, other] = yield* two
       yield* write(one!, put("a", "1"), clear("q1"))
       yield* write(other!, put("a", "2"))

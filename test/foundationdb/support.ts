@@ -1,8 +1,9 @@
 /**
- * A cluster for tests: the one that `FDB_CLUSTER_FILE` names, or a throwaway one of a single process, in a folder of its
- * own and on a free port, that ends with the tests of its file.
+ * Provides a cluster for tests: the cluster in `FDB_CLUSTER_FILE`, or a temporary single-process cluster that stops
+ * after the test file.
  *
- * Tests on it see a root directory of their own, which is removed at the end: a cluster keeps what earlier runs left.
+ * The tests run in their own root directory, which is removed at the end, because an existing cluster retains data
+ * between runs.
  */
 import { Context, Effect, Layer } from "effect"
 import { Backend, type BackendError, FoundationDbBackend, Tenant } from "effect-dgen"
@@ -13,7 +14,7 @@ import { startCluster } from "./throwawayCluster.ts"
 
 const found = findFoundationDb()
 
-/** Why there is no cluster, or `undefined`. */
+/** The reason why no cluster is available, or `undefined` if there is one. */
 export const skipped = whySkipped(found)
 
 const cluster = skipped !== undefined
@@ -22,10 +23,10 @@ const cluster = skipped !== undefined
   ? { clusterFile: found.clusterFile, stop: () => {} }
   : await startCluster(found)
 
-/** The cluster's file, where there is a cluster. */
+/** Path of the cluster file, if a cluster is available. */
 export const clusterFile = cluster?.clusterFile
 
-/** The directory of this run. */
+/** Name of this run's root directory. */
 const root = `test-${Buffer.from(globalThis.crypto.getRandomValues(new Uint8Array(6))).toString("hex")}`
 
 const layer: Layer.Layer<Backend.Backend, BackendError.BackendError> = Layer.effect(
@@ -45,7 +46,7 @@ if (cluster !== undefined) {
   })
 }
 
-/** Defines tests on the cluster, or one skipped test that says why there are none. */
+/** Defines tests on the cluster. Without a cluster, defines one skipped test whose title gives the reason. */
 export const onFoundationDb = (
   title: string,
   define: (layer: Layer.Layer<Backend.Backend, BackendError.BackendError>, clusterFile: string) => void

@@ -1,4 +1,4 @@
-/** A cluster of one process, in a folder of its own and on a free port, for tests and benchmarks. */
+/** A temporary single-process FoundationDB cluster for tests and benchmarks, with its own directory and a free port. */
 import { execFileSync, spawn } from "node:child_process"
 import * as fs from "node:fs"
 import * as net from "node:net"
@@ -6,7 +6,7 @@ import * as os from "node:os"
 import * as path from "node:path"
 import { findFoundationDb, type Found } from "../../scripts/foundationDb.mjs"
 
-/** Long enough for a busy machine to make a database. */
+/** Timeout for creating the database, in seconds. It allows for a busy machine. */
 const CONFIGURE_SECONDS = 60
 
 const freePort = (): Promise<number> =>
@@ -19,15 +19,15 @@ const freePort = (): Promise<number> =>
 
 export interface Cluster {
   readonly clusterFile: string
-  /** Ends it for good. */
+  /** Kills the cluster and deletes its directory. */
   readonly stop: () => void
-  /** Kills its process, as a loss of power would; what it has promised is on its disk. */
+  /** Kills the server process with SIGKILL. Acknowledged commits remain on disk. */
   readonly kill: () => Promise<void>
-  /** Starts its process again. */
+  /** Restarts the server process. */
   readonly start: () => void
 }
 
-/** Starts a cluster of one process; it ends with this one, if not before. */
+/** Starts a single-process cluster. It stops when this process exits, at the latest. */
 export const startCluster = async (found: Found = findFoundationDb()): Promise<Cluster> => {
   const folder = fs.mkdtempSync(path.join(os.tmpdir(), "effect-dgen-fdb-"))
   const address = `127.0.0.1:${await freePort()}`

@@ -1,5 +1,5 @@
 // @module-tag slow
-/** The command line on a store of PostgreSQL that a program uses. */
+/** The CLI on a PostgreSQL store that an application is using. */
 import { assert, describe, it } from "@effect/vitest"
 import { Effect } from "effect"
 import { Admin, PostgresBackend, Tenant } from "effect-dgen"
@@ -18,14 +18,14 @@ const cliJson = (...args: ReadonlyArray<string>) =>
 const cartRow = (n: number) =>
   Effect.map(Tenant.transact(Admin.servers.list({ prefix: ["cart", n] })), ({ items }) => items[0])
 
-describe("the program on PostgreSQL", () => {
-  it.live("prints no statements for a schema whose name would end the text of a function", () =>
+describe("the CLI on PostgreSQL", () => {
+  it.live("the sql command rejects a schema name that contains a dollar quote", () =>
     Effect.map(
       Effect.flip(run(["sql", "--schema", "a$$b"], { write: () => true })),
       (error) => assert.include(error.message, "schema must")
     ))
 
-  it.live("a misspelt PostgreSQL schema does not become a store, and the closest one is named", () =>
+  it.live("a command with a misspelt PostgreSQL schema creates no store and suggests the closest name", () =>
     Effect.gen(function*() {
       yield* Effect.scoped(backends(1, "billing"))
       const misspelt = `${server.url}?schema=biling`
@@ -42,7 +42,7 @@ describe("the program on PostgreSQL", () => {
       assert.isEmpty(yield* Effect.promise(() => server.run("SELECT 1 FROM pg_namespace WHERE nspname LIKE 'biling%'")))
     }))
 
-  it.live("a command with an unknown name leaves every row of a PostgreSQL store as it was", () =>
+  it.live("a command with an unknown name changes no row of a PostgreSQL store", () =>
     Effect.gen(function*() {
       yield* populate(["shop"])
       const before = yield* allRows
@@ -54,7 +54,7 @@ describe("the program on PostgreSQL", () => {
     }).pipe(Effect.provide(PostgresBackend.layer({ url: server.url, schema: "names" }))))
 
   test(
-    "shows what is there, and puts it in order",
+    "the CLI inspects and repairs servers and jobs on PostgreSQL",
     Effect.gen(function*() {
       yield* trouble()
       yield* letters()

@@ -1,5 +1,5 @@
 // @module-tag slow
-/** What a commit does besides its writes: the log that it shortens and looks at, its steps, and its flush. */
+/** The work of a commit besides its writes: pruning and reading the conflict log, sub-batches, and the WAL flush. */
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Layer } from "effect"
 import { type Backend, PostgresBackend, Tenant, Transaction } from "effect-dgen"
@@ -8,7 +8,7 @@ import { backends, freshSchema, run, server, session, untilRows } from "./suppor
 
 const ageConflictLog = (schema: string) => run(`UPDATE ${schema}.conflict_log SET committed_at = committed_at - interval '1 minute'`)
 
-/** How many rows the log of the lane with the last commit has. */
+/** Counts the conflict log rows of the partition with the latest commit. */
 const countLogRows = (schema: string) =>
   Effect.map(
     run(`SELECT FROM ${schema}.conflict_log WHERE partition = (SELECT partition FROM ${schema}.conflict_log ORDER BY version DESC LIMIT 1)`),
@@ -21,8 +21,8 @@ const add = (key: string, ...operand: Array<number>): Backend.Mutation => ({
   operand: Uint8Array.from(operand)
 })
 
-describe("the log", () => {
-  it.live("is shortened by layers that commit once and end, down to the newest row that is old", () =>
+describe("the PostgreSQL conflict log", () => {
+  it.live("short-lived layers prune the conflict log up to its newest expired row", () =>
     Effect.gen(function*() {
       const schema = freshSchema()
       const once = Effect.scoped(Effect.flatMap(backends(1, schema), ([backend]) => write(backend!, put("a", "1"))))
@@ -30,7 +30,7 @@ describe("the log", () => {
       assert.strictEqual(yield* countLogRows(schema), 2)
     }))
 
-  it.live("is shortened by transactions of the user's own", () => {
+  it.live("caller-managed transactions prune the conflict log", () => {
     const schema = freshSchema()
     return Effect.gen(function*() {
       const userSession = yield* session
@@ -40,7 +40,7 @@ describe("the log", () => {
     }).pipe(Effect.provide(Layer.provide(Tenant.layer(["log"]), PostgresBackend.layer({ url: server.url, schema }))))
   })
 
-  it.live("is not read whole by a commit that has missed another one", () =>
+  it.live("a commit that follows a concurrent commit does not scan the whole conflict log", () =>
     Effect.gen(function*() {
       const schema = freshSchema()
       const rows = 5_000
@@ -52,7 +52,7 @@ describe("the log", () => {
             write(backend!, put("b", "1")),
             commit(driver, [put("a", "1")], { reads: [point("a")] })
           ]))
-        // its plans are made while it is short
+        // PostgreSQL caches the query plans while the log is still short.
         yield* Effect.replicateEffect(interleavedCommit, 5)
         yield* run(
           `INSERT INTO ${schema}.conflict_log (partition, version, writer_id, committed_at, keys, begins, ends) ` +
@@ -60,7 +60,7 @@ describe("the log", () => {
         )
         yield* Effect.replicateEffect(interleavedCommit, 5)
       }))
-      // sessions tell their counts when they end
+      // A session reports its statistics when it ends.
       yield* untilRows("SELECT FROM pg_stat_activity WHERE application_name = 'effect-dgen' HAVING count(*) = 0")
       const [{ read }] = yield* untilRows(
         `SELECT idx_tup_read::int AS read FROM pg_stat_user_indexes WHERE relid = '${schema}.conflict_log'::regclass AND idx_scan > 0`
@@ -69,18 +69,18 @@ describe("the log", () => {
     }))
 })
 
-describe("requests that go together", () => {
+describe("group commit on PostgreSQL", () => {
   const cases: ReadonlyArray<readonly [string, ReadonlyArray<ReadonlyArray<Backend.Mutation>>, string]> = [
-    ["additions that carry", [[add("n", 255, 0)], [add("n", 255, 0)], [add("n", 255, 255)]], "\xfd\x01"],
-    ["additions of several lengths", [[add("n", 255, 1)], [add("n", 2)], [add("n", 1, 1)]], "\x02\x01"],
+    ["atomic additions with a carry", [[add("n", 255, 0)], [add("n", 255, 0)], [add("n", 255, 255)]], "\xfd\x01"],
+    ["atomic additions of different lengths", [[add("n", 255, 1)], [add("n", 2)], [add("n", 1, 1)]], "\x02\x01"],
     [
-      "a write behind additions of several steps",
+      "a write after atomic additions in several sub-batches",
       [[put("a", "1")], [put("a", "2"), add("n", 1)], [add("n", 1)], [put("n", "x")]],
       "x"
     ]
   ]
   for (const [title, requests, expected] of cases) {
-    it.live(`leave what they would one by one: ${title}`, () =>
+    it.live(`a group commit of ${title} has the same result as separate commits`, () =>
       Effect.gen(function*() {
         const [backend] = yield* backends(1)
         yield* Effect.forEach(requests, (mutations) => write(backend!, ...mutations), { concurrency: "unbounded" })
@@ -89,12 +89,12 @@ describe("requests that go together", () => {
   }
 })
 
-describe("a commit", () => {
-  it.live("waits for the flush where the role's commits do not", () =>
+describe("commit durability on PostgreSQL", () => {
+  it.live("a commit waits for the WAL flush even if the role has synchronous_commit off", () =>
     Effect.gen(function*() {
       const schema = freshSchema()
-      yield* run("CREATE ROLE hasty SUPERUSER LOGIN; ALTER ROLE hasty SET synchronous_commit = off")
-      const [backend] = yield* backends(1, schema, server.url.replace("postgres@", "hasty@"))
+      yield* run("CREATE ROLE async_role SUPERUSER LOGIN; ALTER ROLE async_role SET synchronous_commit = off")
+      const [backend] = yield* backends(1, schema, server.url.replace("postgres@", "async_role@"))
       yield* run(
         "CREATE TABLE seen (setting text); CREATE FUNCTION see() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN " +
           "INSERT INTO seen VALUES (current_setting('synchronous_commit')); RETURN NULL; END $$; " +

@@ -1,5 +1,5 @@
 // @module-tag slow
-/** Connections that are terminated, and a server that is killed, under load: nothing is lost, doubled, or hangs. */
+/** Terminating connections or killing PostgreSQL under load loses nothing, duplicates nothing, and causes no hang. */
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Fiber, Layer } from "effect"
 import { PostgresBackend, Tenant, Transaction } from "effect-dgen"
@@ -13,15 +13,15 @@ const LIBRARY_SESSIONS = "application_name = 'effect-dgen'"
 const terminate = (condition: string) =>
   run(`SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE ${LIBRARY_SESSIONS} AND ${condition}`)
 
-describe("PostgresBackend", () => {
-  it.live("survives sessions that are terminated again and again", () =>
+describe("PostgresBackend under connection loss", () => {
+  it.live("no message is lost or duplicated when sessions are repeatedly terminated", () =>
     assertSurvivesFaults(
       { url: server.url, schema: freshSchema() },
       400,
       Array.from({ length: 16 }, () => terminate("true"))
     ), 120_000)
 
-  it.live("survives a server that is killed and started again", () =>
+  it.live("no message is lost or duplicated when PostgreSQL is killed and restarted", () =>
     assertSurvivesFaults(
       { url: server.url, schema: freshSchema() },
       400,
@@ -29,18 +29,18 @@ describe("PostgresBackend", () => {
     ), 120_000)
 })
 
-describe("a layer whose sessions the server ends when they rest", () => {
-  it.live("opens others, to commit, to read and to hear", () =>
+describe("PostgresBackend with idle_session_timeout", () => {
+  it.live("a layer reconnects to commit, read and listen after PostgreSQL closes its idle sessions", () =>
     Effect.gen(function*() {
       yield* withoutFallbackTimers
-      yield* run("CREATE ROLE resting SUPERUSER LOGIN; ALTER ROLE resting SET idle_session_timeout = '100ms'")
-      const url = server.url.replace("postgres@", "resting@")
-      const store = Layer.provide(Tenant.layer(["resting"]), PostgresBackend.layer({ url, schema: freshSchema() }))
+      yield* run("CREATE ROLE idle_role SUPERUSER LOGIN; ALTER ROLE idle_role SET idle_session_timeout = '100ms'")
+      const url = server.url.replace("postgres@", "idle_role@")
+      const store = Layer.provide(Tenant.layer(["idle"]), PostgresBackend.layer({ url, schema: freshSchema() }))
       const [local, remote] = [yield* Layer.build(Layer.fresh(store)), yield* Layer.build(Layer.fresh(store))]
       for (let round = 1; round <= 3; round++) {
         const { changed } = yield* Tenant.transact(Transaction.watch(["n"])).pipe(Effect.provide(local))
         const idleSessionsClosed =
-          "SELECT WHERE NOT EXISTS (SELECT FROM pg_stat_activity WHERE usename = 'resting' AND query NOT LIKE 'LISTEN%')"
+          "SELECT WHERE NOT EXISTS (SELECT FROM pg_stat_activity WHERE usename = 'idle_role' AND query NOT LIKE 'LISTEN%')"
         yield* untilRows(idleSessionsClosed)
         yield* Tenant.transact(Transaction.set(["n"], Uint8Array.of(round))).pipe(Effect.provide(remote))
         yield* changed
@@ -48,7 +48,7 @@ describe("a layer whose sessions the server ends when they rest", () => {
     }).pipe(Effect.scoped))
 })
 
-/** Where a session is terminated: what holds it up there, and lets it go on. */
+/** Id of the advisory lock that blocks a session at the point where the test terminates it. */
 const BLOCKING_LOCK_ID = 4_711
 
 const blockingTrigger = (schema: string, trigger: string) =>
@@ -56,13 +56,13 @@ const blockingTrigger = (schema: string, trigger: string) =>
   `RETURN NULL; END $$; ${trigger}`
 
 const commitPhases: ReadonlyArray<readonly [title: string, prepare: (schema: string, partition: bigint) => string]> = [
-  ["waits for its turn", (_, partition) => `SELECT ${partition} AS gate`],
+  ["waits for the partition lock", (_, partition) => `SELECT ${partition} AS gate`],
   [
-    "has checked and is writing",
+    "is writing after the conflict check",
     (schema) =>
       blockingTrigger(schema, `CREATE TRIGGER gate AFTER INSERT OR UPDATE ON ${schema}.data EXECUTE FUNCTION ${schema}.gate()`)
   ],
-  ["has written and is committing", (schema) =>
+  ["is finishing after its writes", (schema) =>
     blockingTrigger(
       schema,
       `CREATE CONSTRAINT TRIGGER gate AFTER INSERT ON ${schema}.conflict_log DEFERRABLE INITIALLY DEFERRED FOR EACH ROW ` +
@@ -70,7 +70,7 @@ const commitPhases: ReadonlyArray<readonly [title: string, prepare: (schema: str
     )]
 ]
 
-describe("a transaction whose session is terminated is applied once", () => {
+describe("a transaction whose session is terminated", () => {
   const increment = (between: Effect.Effect<unknown, never, Transaction.Transaction> = Effect.void) =>
     Tenant.transact(Effect.gen(function*() {
       const n = (yield* Transaction.get(["n"]))?.[0] ?? 0
@@ -100,9 +100,9 @@ describe("a transaction whose session is terminated is applied once", () => {
       )
     })
 
-  live("before it begins", () => Effect.andThen(terminate("true"), increment()))
+  live("a transaction is applied once when its session is terminated before it begins", () => Effect.andThen(terminate("true"), increment()))
 
-  live("between its reads", () => {
+  live("a transaction is applied once when its session is terminated between its reads", () => {
     let attempts = 0
     return Effect.andThen(
       increment(Effect.suspend(() => ++attempts === 1 ? terminate("state = 'idle in transaction'") : Effect.void)),
@@ -111,7 +111,7 @@ describe("a transaction whose session is terminated is applied once", () => {
   })
 
   for (const [title, prepare] of commitPhases) {
-    live(`while its commit ${title}`, (schema) =>
+    live(`a transaction is applied once when its session is terminated while its commit ${title}`, (schema) =>
       Effect.gen(function*() {
         const [{ store }] = yield* run(`SELECT store::text FROM ${schema}.meta`)
         const [{ partition }] = yield* run(`SELECT partition FROM ${schema}.conflict_log ORDER BY version DESC LIMIT 1`)

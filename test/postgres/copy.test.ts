@@ -1,5 +1,5 @@
 // @module-tag slow
-/** A tenant goes into PostgreSQL and out of it again, by the command line. */
+/** Copying a tenant into and out of PostgreSQL with the CLI. */
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Layer } from "effect"
 import { PostgresBackend, SqliteBackend, Tenant, Transaction } from "effect-dgen"
@@ -11,8 +11,8 @@ import { server } from "./support.ts"
 
 const silent = { write: () => {} }
 
-describe("effect-dgen on PostgreSQL", () => {
-  it.live("copies a tenant in and out, and its server goes on with what waits", () =>
+describe("the copy and sql commands on PostgreSQL", () => {
+  it.live("copy moves a tenant into and out of PostgreSQL, and its server then handles the queued messages", () =>
     Effect.gen(function*() {
       const folder = temporaryFolder()
       const [first, last] = [path.join(folder, "first.db"), path.join(folder, "last.db")]
@@ -45,7 +45,7 @@ describe("effect-dgen on PostgreSQL", () => {
     }))
 
   it.live(
-    "copy recognises one PostgreSQL schema under another URL, and tells two schemas apart",
+    "copy recognises one PostgreSQL schema under another URL, and distinguishes two schemas",
     () =>
       Effect.gen(function*() {
         const inSchema = (schema: string) =>
@@ -85,13 +85,13 @@ describe("effect-dgen on PostgreSQL", () => {
     60_000
   )
 
-  it.effect("prints the statements that make a store", () =>
+  it.effect("the sql command prints the schema creation script", () =>
     Effect.gen(function*() {
       assert.strictEqual(yield* run(["sql", "--schema", "mine"], silent), PostgresBackend.sql("mine"))
       assert.include(PostgresBackend.sql("mine"), "CREATE SCHEMA IF NOT EXISTS \"mine\"")
     }))
 
-  it.effect("never shows a password", () =>
+  it.effect("a copy error does not show the password of a PostgreSQL URL", () =>
     Effect.gen(function*() {
       const url = "postgres://me:secret@127.0.0.1:1/app"
       const error = yield* Effect.flip(

@@ -1,5 +1,7 @@
 // @module-tag slow
-/** The protocol of the driver, on the seam: what transactions of several layers see of each other. */
+/**
+ * The PostgreSQL driver through the `Backend` interface: isolation and ordering between transactions of several layers.
+ */
 import { assert, describe, it } from "@effect/vitest"
 import { Deferred, Effect, Fiber, type Scope } from "effect"
 import type { Backend } from "effect-dgen"
@@ -15,9 +17,9 @@ type Service = Backend.Backend["Service"]
 const live = (title: string, test: Effect.Effect<void, unknown, Scope.Scope>) =>
   it.live(title, () => Effect.scoped(test))
 
-describe("PostgresBackend's driver", () => {
+describe("the PostgreSQL driver", () => {
   live(
-    "a reader sees one state, and a commit that relies on what others changed meanwhile is refused",
+    "a transaction reads one snapshot, and conflicts when another layer changed a key that it read",
     Effect.gen(function*() {
       const [one, two] = yield* backends(2)
       yield* write(one!, put("a", "1"), put("b", "1"))
@@ -33,7 +35,7 @@ describe("PostgresBackend's driver", () => {
   )
 
   live(
-    "write skew and phantoms are refused across layers",
+    "write skew and phantoms between layers cause a conflict",
     Effect.gen(function*() {
       const [one, two] = yield* backends(2)
       for (const reads of [[point("x"), point("y")], [between("w", "z")]]) {
@@ -59,7 +61,7 @@ describe("PostgresBackend's driver", () => {
   )
 
   live(
-    "of requests that go together each one sees those before it",
+    "each commit in a group is checked for conflicts with the commits before it",
     Effect.gen(function*() {
       const [one] = yield* backends(1)
       yield* write(one!, put("n", "0"))
@@ -84,7 +86,7 @@ describe("PostgresBackend's driver", () => {
   )
 
   live(
-    "additions of many at once add up, and conflict with nobody",
+    "concurrent atomic additions are all applied and never conflict",
     Effect.gen(function*() {
       const [one, two] = yield* backends(2)
       const add: Backend.Mutation = { op: "add", key: bytes("n"), operand: Uint8Array.of(1, 0) }
@@ -97,7 +99,7 @@ describe("PostgresBackend's driver", () => {
   )
 
   live(
-    "versions are seen in their order: a later look never finds one below what an earlier look saw",
+    "commits become visible in version order, so a later read never finds a new key below an earlier one",
     Effect.gen(function*() {
       const all = yield* backends(4)
       const push: Backend.Mutation = {
@@ -140,7 +142,7 @@ describe("PostgresBackend's driver", () => {
   )
 
   live(
-    "keys that no index takes are read, ranged, added to and cleared like others",
+    "keys that are too long for an index support reads, range reads, atomic additions and clears",
     Effect.gen(function*() {
       const [one] = yield* backends(1)
       const noise = (seed: number, length: number) =>
@@ -166,7 +168,7 @@ describe("PostgresBackend's driver", () => {
   )
 
   live(
-    "a snapshot that the log no longer reaches back to is too old",
+    "a snapshot that is older than the conflict log fails with TransactionTooOld",
     Effect.gen(function*() {
       const schema = freshSchema()
       const [one] = yield* backends(1, schema)
@@ -185,7 +187,7 @@ describe("PostgresBackend's driver", () => {
   )
 
   live(
-    "a commit whose connection is terminated is unknown, and does nothing when it had not its turn",
+    "a commit that is terminated while waiting for the partition lock fails with CommitUnknown and is not applied",
     Effect.gen(function*() {
       const schema = freshSchema()
       const [one] = yield* backends(1, schema)
@@ -203,7 +205,7 @@ describe("PostgresBackend's driver", () => {
   )
 
   live(
-    "an error of one request is not another's",
+    "an error in one commit does not fail the other commits of its group",
     Effect.gen(function*() {
       const schema = freshSchema()
       const [one] = yield* backends(1, schema)
@@ -233,7 +235,7 @@ describe("PostgresBackend's driver", () => {
         return fired
       })
     live(
-      "hear of another layer's commit, also after their connection was lost",
+      "a watch fires for another layer's commit, even after the listener's connection was lost",
       Effect.gen(function*() {
         const schema = freshSchema()
         const [one, two] = yield* backends(2, schema)
@@ -252,7 +254,7 @@ describe("PostgresBackend's driver", () => {
       })
     )
     live(
-      "hear of all commits of a layer that closes right after them",
+      "a watch fires for the last commit of a layer that closes immediately afterwards",
       Effect.gen(function*() {
         yield* withoutFallbackTimers
         const schema = freshSchema()
@@ -261,7 +263,7 @@ describe("PostgresBackend's driver", () => {
           const fired = yield* armWatch(one!, "w")
           yield* Effect.scoped(Effect.gen(function*() {
             const [two] = yield* backends(1, schema)
-            // the first is told of at once, the others are not
+            // The first commit is notified immediately. The later ones are debounced.
             for (const key of ["a", "b", "w"]) yield* write(two!, put(key, String(round)))
           }))
           yield* Deferred.await(fired)
@@ -269,7 +271,7 @@ describe("PostgresBackend's driver", () => {
       })
     )
     live(
-      "fire for a range that is cleared over them, and for a commit that came before they were armed",
+      "a watch fires for a range clear that covers its key, and for a commit between the read and the arming",
       Effect.gen(function*() {
         const [one, two] = yield* backends(2)
         yield* write(one!, put("w1", "1"))

@@ -1,5 +1,7 @@
 // @module-tag slow
-/** A standby that is promoted under load: with synchronous replication nothing is lost, doubled, or hangs. */
+/**
+ * With synchronous replication, promoting a standby under load loses nothing, duplicates nothing, and causes no hang.
+ */
 import { describe, it } from "@effect/vitest"
 import { Effect } from "effect"
 import { startProxy } from "./proxy.ts"
@@ -7,8 +9,8 @@ import { server } from "./support.ts"
 import { assertSurvivesFaults } from "./survives.ts"
 import { startStandby } from "./throwawayServer.ts"
 
-describe("PostgresBackend", () => {
-  it.live("survives a primary that dies and a standby that takes its place", () =>
+describe("PostgresBackend under failover", () => {
+  it.live("no message is lost or duplicated when the primary dies and a synchronous standby is promoted", () =>
     Effect.gen(function*() {
       const standby = yield* Effect.acquireRelease(
         Effect.promise(() => startStandby(server)),

@@ -1,4 +1,4 @@
-/** Starts one PostgreSQL server for all suite files of a project. */
+/** Starts one PostgreSQL server that all suite files of a Vitest project share. */
 import type { TestProject } from "vitest/node"
 import { startServer } from "./throwawayServer.ts"
 

@@ -1,5 +1,5 @@
 // @module-tag slow
-/** A commit's message that arrives after its connection was given up, and after its transaction was run again. */
+/** A commit request that reaches PostgreSQL after the client has lost the connection and retried the transaction. */
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Layer } from "effect"
 import { PostgresBackend, Tenant, Transaction } from "effect-dgen"
@@ -8,7 +8,10 @@ import { guessAbsent } from "../suites/backend/speculation.ts"
 import { freezeTime } from "../support/frozenTime.ts"
 import { COMMIT_QUERY, freshSchema, server } from "./support.ts"
 
-/** A way to the server that holds back the next commit: its client sees the connection end, the server nothing of it yet. */
+/**
+ * Starts a TCP proxy that can delay the next commit request. The client sees its connection close, and PostgreSQL
+ * receives the request only when `deliver` is called.
+ */
 const startProxy = () =>
   new Promise<
     { readonly port: number; readonly delayNextCommit: () => void; readonly deliver: () => Promise<void>; stop(): void }
@@ -58,9 +61,9 @@ const startProxy = () =>
     }
   )
 
-describe("a commit whose message comes late", () => {
+describe("a delayed commit request", () => {
   for (const reads of [false, true]) {
-    it.live(`is not applied a second time by a transaction that ${reads ? "reads" : "reads nothing"}`, () =>
+    it.live(`a delayed commit request is not applied twice for a transaction that ${reads ? "reads" : "reads nothing"}`, () =>
       Effect.gen(function*() {
         const proxy = yield* Effect.acquireRelease(Effect.promise(startProxy), ({ stop }) => Effect.sync(stop))
         const schema = freshSchema()
@@ -80,7 +83,7 @@ describe("a commit whose message comes late", () => {
       }).pipe(Effect.scoped))
   }
 
-  it.live("does not overwrite a later commit of the same key", () =>
+  it.live("a delayed commit request does not overwrite a later commit to the same key", () =>
     Effect.gen(function*() {
       yield* freezeTime
       const proxy = yield* Effect.acquireRelease(Effect.promise(startProxy), ({ stop }) => Effect.sync(stop))
@@ -96,7 +99,7 @@ describe("a commit whose message comes late", () => {
       }).pipe(Effect.provide(Layer.provide(Tenant.layer(["late"]), store)))
     }))
 
-  it.live("is not applied a second time when what it guessed is right again", () =>
+  it.live("a delayed commit request is not applied twice when its speculative read is valid again", () =>
     Effect.gen(function*() {
       yield* freezeTime
       const proxy = yield* Effect.acquireRelease(Effect.promise(startProxy), ({ stop }) => Effect.sync(stop))

@@ -1,5 +1,5 @@
 // @module-tag slow
-/** What keeps a layer from being built, and what is said of it. */
+/** Building a PostgreSQL layer: the conditions that prevent it, and their error messages. */
 import { assert, describe, it } from "@effect/vitest"
 import { Config, ConfigProvider, Effect, Layer } from "effect"
 import { PostgresBackend, Tenant, Transaction } from "effect-dgen"
@@ -34,32 +34,32 @@ const testBuildFailure = (
 
 describe("PostgresBackend.layer", () => {
   const { url } = server
-  testBuildFailure("without a server", "Unavailable", "ECONNREFUSED", () => ({
+  testBuildFailure("the PostgreSQL layer fails with Unavailable when no server is listening", "Unavailable", "ECONNREFUSED", () => ({
     url: "postgres://127.0.0.1:1/x",
     connectTimeout: "300 millis"
   }))
   testBuildFailure(
-    "without the database",
+    "the PostgreSQL layer fails when the database does not exist",
     "InvalidArgument",
     "does not exist",
     () => ({ url: url.replace(/postgres$/, "nowhere") })
   )
-  testBuildFailure("with a url that is none", "InvalidArgument", "postgres://", () => ({ url: "localhost" }))
-  testBuildFailure("with a schema that is none", "InvalidArgument", "schema", () => ({ url, schema: "pg_mine" }))
+  testBuildFailure("the PostgreSQL layer rejects an invalid url", "InvalidArgument", "postgres://", () => ({ url: "localhost" }))
+  testBuildFailure("the PostgreSQL layer rejects a reserved schema name", "InvalidArgument", "schema", () => ({ url, schema: "pg_mine" }))
   testBuildFailure(
-    "with a schema that would end the text of a function",
+    "the PostgreSQL layer rejects a schema name that contains a dollar quote",
     "InvalidArgument",
     "schema must",
     () => ({ url, schema: "a$$b" })
   )
-  testBuildFailure("with too few connections", "InvalidArgument", "maxConnections", () => ({ url, maxConnections: 1 }))
+  testBuildFailure("the PostgreSQL layer rejects a maxConnections that is too low", "InvalidArgument", "maxConnections", () => ({ url, maxConnections: 1 }))
   testBuildFailure(
-    "with a timeout that is none",
+    "the PostgreSQL layer rejects a connectTimeout of zero",
     "InvalidArgument",
     "connectTimeout",
     () => ({ url, connectTimeout: "0 millis" })
   )
-  testBuildFailure("that must not make tables", "InvalidArgument", "migrate is false", () => ({
+  testBuildFailure("the PostgreSQL layer fails when there is no store and migrate is false", "InvalidArgument", "migrate is false", () => ({
     url,
     schema: freshSchema(),
     migrate: false
@@ -84,7 +84,7 @@ describe("PostgresBackend.layer", () => {
         assert.deepStrictEqual(yield* contents, before)
       }))
   }
-  it.live("a table of the user's that has the name of one of the store's is not taken over", () =>
+  it.live("the PostgreSQL layer does not take over an application's table that has a name it needs", () =>
     Effect.gen(function*() {
       const schema = freshSchema()
       yield* run(`CREATE SCHEMA ${schema}; CREATE TABLE ${schema}.data (key bytea PRIMARY KEY, value bytea)`)
@@ -95,26 +95,26 @@ describe("PostgresBackend.layer", () => {
       ])
     }))
   testBuildFailure(
-    "with a schema that would end the creation script",
+    "the PostgreSQL layer rejects a schema name that contains the creation script's quote tag",
     "InvalidArgument",
     "schema must",
     () => ({ url, schema: "a$create$b" })
   )
   testBuildFailure(
-    "as a role that may not make a schema",
+    "the PostgreSQL layer fails when the role cannot create the schema",
     "InvalidArgument",
     "42501",
-    () => ({ url: url.replace("postgres@", "nobody@"), schema: freshSchema() }),
-    () => run("CREATE ROLE nobody LOGIN; REVOKE CREATE ON SCHEMA public FROM PUBLIC")
+    () => ({ url: url.replace("postgres@", "unprivileged@"), schema: freshSchema() }),
+    () => run("CREATE ROLE unprivileged LOGIN; REVOKE CREATE ON SCHEMA public FROM PUBLIC")
   )
   testBuildFailure(
-    "where transactions only read",
+    "the PostgreSQL layer fails with ReadOnly when the role's transactions are read-only",
     "ReadOnly",
     "primary",
     () => ({ url: url.replace("postgres@", "reader@"), schema: freshSchema() }),
     () => run("CREATE ROLE reader SUPERUSER LOGIN; ALTER ROLE reader SET default_transaction_read_only = on")
   )
-  it.live("without the package: says what to install", () =>
+  it.live("the PostgreSQL layer says what to install when the pg package is missing", () =>
     Effect.gen(function*() {
       const missing = Object.assign(new Error("Cannot find package 'pg' imported from here"), {
         code: "ERR_MODULE_NOT_FOUND"
@@ -131,7 +131,7 @@ describe("PostgresBackend.layer", () => {
       assert.strictEqual(reason._tag, "ClientMissing")
       assert.include(reason.message, "npm install pg")
     }))
-  it.live("makes a store once, whoever comes first, with a name that needs quotes", () =>
+  it.live("concurrent layers create one store, even if the schema name needs quoting", () =>
     Effect.gen(function*() {
       const schema = "My \"own\" store; it's"
       const store = Layer.fresh(PostgresBackend.layer({ url, schema }))
@@ -141,7 +141,7 @@ describe("PostgresBackend.layer", () => {
       const set = Tenant.transact(Transaction.set(["a"], Uint8Array.of(1)))
       yield* Effect.provide(set, Layer.provide(Tenant.layer(["t"]), store))
     }))
-  it.live("uses a store that somebody else made, as a role that may only use it, under any defaults", () =>
+  it.live("a role with only usage privileges and unusual session defaults can use an existing store", () =>
     Effect.gen(function*() {
       const schema = freshSchema()
       yield* run(PostgresBackend.sql(schema))
@@ -161,9 +161,9 @@ describe("PostgresBackend.layer", () => {
       const found = yield* Effect.provide(read, Layer.provide(Tenant.layer(["t"]), store))
       assert.deepStrictEqual(found, written)
     }))
-  it.live("commits once in a program that has pg make numbers of large integers", () =>
+  it.live("a transaction commits once when the application configures pg to parse bigint as number", () =>
     Effect.gen(function*() {
-      // bigint and its arrays like int and its arrays, as parseInt8 does
+      // Parse bigint and bigint[] like int and int[], as pg's `parseInt8` option does.
       for (const [type, like] of [[20, 23], [1016, 1007]] as ReadonlyArray<readonly [number, number]>) {
         const before = types.getTypeParser(type)
         types.setTypeParser(type, types.getTypeParser(like))
@@ -175,7 +175,7 @@ describe("PostgresBackend.layer", () => {
       )
       assert.strictEqual(found?.[0], 1)
     }))
-  it.live("leaves nothing of its own behind", () =>
+  it.live("a PostgreSQL layer deletes its commit markers when it closes", () =>
     Effect.gen(function*() {
       const schema = freshSchema()
       const commitMarkers = Effect.map(
@@ -188,7 +188,7 @@ describe("PostgresBackend.layer", () => {
       }).pipe(Effect.provide(Layer.provide(Tenant.layer(["t"]), PostgresBackend.layer({ url, schema }))))
       assert.strictEqual(yield* commitMarkers, 0)
     }))
-  it.live("works in a database of any encoding", () =>
+  it.live("the PostgreSQL backend works in LATIN1 and SQL_ASCII databases", () =>
     Effect.gen(function*() {
       for (const encoding of ["LATIN1", "SQL_ASCII"]) {
         const name = `in_${encoding.toLowerCase()}`
@@ -212,7 +212,7 @@ describe("PostgresBackend.layer", () => {
       ["InvalidArgument", "42501", "ALL on its tables"]
     ] as const
   ) {
-    it.live(`tells what to do when a commit meets the server's error ${code}`, () =>
+    it.live(`a commit that fails with SQLSTATE ${code} says what to do`, () =>
       Effect.gen(function*() {
         const schema = freshSchema()
         const write = Tenant.transact(Transaction.set(["a"], Uint8Array.of(1)))

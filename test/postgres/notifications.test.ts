@@ -1,5 +1,5 @@
 // @module-tag slow
-/** How often a layer looks for commits of others, and tells of its own, on a clock that the test moves. */
+/** How often a layer polls for external commits and sends notifications of its own, under fake timers. */
 import { afterEach, assert, beforeEach, describe, it, vi } from "vitest"
 import { CommitNotifier } from "../../src/internal/backend/postgres/notifier.ts"
 import type { Pool } from "../../src/internal/backend/postgres/pool.ts"
@@ -9,9 +9,9 @@ import { bytes } from "../support/driver.ts"
 beforeEach(() => void vi.useFakeTimers())
 afterEach(() => void vi.useRealTimers())
 
-describe("a layer", () => {
+describe("PostgreSQL polling and notifications", () => {
   for (const [isListening, polls] of [[true, 3], [false, 240]] as const) {
-    it(`that waits and ${isListening ? "hears" : "is deaf"} looks ${polls} times in its first minute`, async () => {
+    it(`a layer that has a watch and ${isListening ? "is listening" : "is not listening"} polls ${polls} times in its first minute`, async () => {
       const readChanges = vi.fn<ConstructorParameters<typeof WatchRegistry>[0]["readChanges"]>(() =>
         Promise.resolve({ newestVersion: 0n, isComplete: true, events: [] })
       )
@@ -22,7 +22,7 @@ describe("a layer", () => {
     })
   }
 
-  it("notifies of its first commit at once, and of the commits that follow within 3 ms together", async () => {
+  it("a layer notifies of its first commit immediately, and coalesces the commits within the next 3 ms", async () => {
     let notifications = 0
     const connection = { queryColumn: () => Promise.resolve(notifications++) }
     const pool = { acquire: () => Promise.resolve({ connection, preamble: "" }), release: () => {} }

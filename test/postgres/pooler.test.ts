@@ -1,5 +1,5 @@
 // @module-tag slow
-/** PgBouncer in transaction mode between the program and the server, where it is installed. */
+/** PostgresBackend behind PgBouncer in transaction mode. The tests are skipped if PgBouncer is not installed. */
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Fiber, Layer } from "effect"
 import { PostgresBackend, Tenant, Transaction } from "effect-dgen"
@@ -16,7 +16,7 @@ import { asUser, freePort } from "./throwawayServer.ts"
 const isInstalled = spawnSync("pgbouncer", ["--version"]).status === 0
 const skipNote = isInstalled ? "" : " (pgbouncer is not installed)"
 
-/** Fewer than a layer opens. */
+/** Number of PgBouncer's server connections. It is lower than the number of connections that a layer opens. */
 const POOL_SIZE = 4
 
 const startPooler = async () => {
@@ -72,7 +72,7 @@ const pooler = Effect.acquireRelease(Effect.promise(startPooler), ({ kill }) => 
 describe(`PostgresBackend through a pooler in transaction mode${skipNote}`, () => {
   const live = isInstalled ? it.live : it.live.skip
   live(
-    "loses and doubles nothing, also when the pooler is killed and started again",
+    "no message is lost or duplicated when the pooler is killed and restarted",
     () =>
       Effect.scoped(Effect.flatMap(pooler, ({ restart, url }) =>
         assertSurvivesFaults(
@@ -83,7 +83,10 @@ describe(`PostgresBackend through a pooler in transaction mode${skipNote}`, () =
     120_000
   )
 
-  /** A watch in one layer is woken by a write in another. Repeated, since a layer also polls once when it connects. */
+  /**
+   * Checks that a write in one layer fires a watch in another. It repeats because a layer also polls once when it
+   * connects.
+   */
   const wake = (options: PostgresBackend.Options) =>
     Effect.gen(function*() {
       const layer = Layer.provide(Tenant.layer(["wake"]), Layer.fresh(PostgresBackend.layer(options)))
@@ -99,7 +102,7 @@ describe(`PostgresBackend through a pooler in transaction mode${skipNote}`, () =
     }).pipe(Effect.scoped)
 
   live(
-    "hears of other processes by looking four times a second, or by notifications around the pooler",
+    "a layer behind a pooler detects external commits by polling, or by notifications on a direct connection",
     () =>
       Effect.gen(function*() {
         const { url } = yield* pooler

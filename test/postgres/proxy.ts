@@ -1,9 +1,9 @@
-/** A way to a server that can lead elsewhere, as a name does that follows the primary. */
+/** A TCP proxy whose target can change, like a DNS name that follows the primary. */
 import * as net from "node:net"
 
 export interface Proxy {
   readonly port: number
-  /** From now on it leads to another port, and who is connected is cut off. */
+  /** Changes the target port and closes all open connections. */
   readonly redirect: (port: number) => void
   readonly stop: () => void
 }

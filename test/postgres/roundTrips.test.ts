@@ -1,7 +1,5 @@
 // @module-tag slow
-/**
- * How many messages a call is to the server, counted where they are sent.
- */
+/** The number of queries that an operation sends to PostgreSQL, counted in the `pg` client. */
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Layer, Schema } from "effect"
 import { DgenServer, Jobs, PostgresBackend, Tenant } from "effect-dgen"
@@ -46,7 +44,7 @@ const measureCalls = (count: number, concurrency: number) =>
     yield* freezeTime
     const counter = yield* Counter.start(counting, { tuid: ["counter"] })
     const add = counter.call("Add", 1, { timeout: "60 seconds" })
-    // what is made once is there, and the consumer has nothing more to look for
+    // Warm up, so that one-time initialization is done and the consumer is idle.
     yield* Effect.forEach([1, 2, 3], () => add, { concurrency: 3 })
     sent.reads = 0
     sent.commits = 0
@@ -59,17 +57,17 @@ const measureCalls = (count: number, concurrency: number) =>
 
 const expectedReplies = (count: number) => Array.from({ length: count }, (_, index) => index + 4)
 
-describe("messages to the server", () => {
-  it.live("one call after another is one that commits, after the first few", () =>
+describe("round trips to PostgreSQL", () => {
+  it.live("after a warm-up, each sequential call takes one round trip, which is its commit", () =>
     Effect.gen(function*() {
       const { replies, commits, reads } = yield* measureCalls(50, 1)
       assert.deepStrictEqual(replies, expectedReplies(50))
       assert.strictEqual(commits, 50)
-      // the consumer may look for timers meanwhile
+      // The consumer may poll for timers in the meantime.
       assert.isAtMost(reads, 20)
     }))
 
-  it.live("an add of a job is one read and one commit", () =>
+  it.live("adding a job takes one read and one commit", () =>
     Effect.gen(function*() {
       yield* freezeTime
       const Work = Jobs.make("work", { data: Schema.Int })
@@ -82,7 +80,7 @@ describe("messages to the server", () => {
       assert.isAtMost(sent.reads, 110)
     }).pipe(Effect.provide(tenant())))
 
-  it.live("calls of many callers share them", () =>
+  it.live("concurrent calls share their round trips to PostgreSQL", () =>
     Effect.gen(function*() {
       const { replies, commits, reads } = yield* measureCalls(CALLS, CALLERS)
       assert.deepStrictEqual(replies, expectedReplies(CALLS))

@@ -1,18 +1,21 @@
 // @module-tag slow
-/** Ranges whose front is dead rows, beside a transaction that keeps vacuum from them. */
+/** Range reads that start with dead rows, while a long-running transaction prevents vacuum from removing them. */
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Random } from "effect"
 import type { Backend } from "effect-dgen"
 import { bytes, clear, get, put, range, withDriver, write } from "../support/driver.ts"
 import { backends, freshSchema, run, session, untilRows } from "./support.ts"
 
-/** No machine walks through so many in the time that counts as quick. */
+/** Number of dead rows. Scanning them counts as a slow read on any machine. */
 const DEAD_ROWS = 100_000
 
-/** Four of so many are slow, and the next 64 begin at the floor. */
+/** Number of reads before a test starts. Four of them are slow, and the next 64 reads start at the scan hint. */
 const WARM_UP_READS = 25
 
-/** Two layers on a store whose range from "q" to "r" begins with dead rows and has "qz"; the first has a floor for it. */
+/**
+ * Creates two layers on a store in which the range from "q" to "r" contains dead rows followed by "qz". The first layer
+ * has a scan hint for that range.
+ */
 const withDeadRows = Effect.fnUntraced(function*(schema = freshSchema()) {
   const [one, two] = yield* backends(2, schema)
   yield* (yield* session)("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1")
@@ -25,8 +28,8 @@ const withDeadRows = Effect.fnUntraced(function*(schema = freshSchema()) {
   return { one: one!, two: two!, first: firstKeys, schema }
 })
 
-describe("a range that begins with dead rows", () => {
-  it.live("is walked through a few times, and not for each message", () =>
+describe("a range that starts with dead rows", () => {
+  it.live("dead rows at the start of a range are scanned a few times, not once per message", () =>
     Effect.gen(function*() {
       const schema = freshSchema()
       yield* Effect.scoped(Effect.gen(function*() {
@@ -37,7 +40,7 @@ describe("a range that begins with dead rows", () => {
           assert.deepStrictEqual(yield* Effect.andThen(write(two, clear(`qz${n}`)), firstKeys), [])
         }
       }))
-      // sessions tell their counts when they end
+      // A session reports its statistics when it ends.
       yield* untilRows("SELECT FROM pg_stat_activity WHERE application_name = 'effect-dgen' HAVING count(*) = 0")
       const [{ read }] = yield* untilRows(
         `SELECT idx_tup_read::int AS read FROM pg_stat_user_indexes WHERE relid = '${schema}.data'::regclass AND idx_tup_read >= ${DEAD_ROWS}`
@@ -45,7 +48,7 @@ describe("a range that begins with dead rows", () => {
       assert.isBelow(read, 5 * DEAD_ROWS)
     }))
 
-  it.live("shows whatever anybody writes anywhere in it", () =>
+  it.live("a range read with a scan hint sees every write of any layer anywhere in the range", () =>
     Effect.gen(function*() {
       const { first: firstKeys, one, two } = yield* withDeadRows()
       const keys = ["q", "qb", "qc", `qd${"long".repeat(600)}`, "qe", "qz"]
@@ -64,7 +67,7 @@ describe("a range that begins with dead rows", () => {
       }
     }).pipe(Random.withSeed("floors")))
 
-  it.live("shows nothing from before it after a read that ends before it begins", () =>
+  it.live("reading an inverted range does not move the scan hint before the start of the range", () =>
     Effect.gen(function*() {
       const { first: firstKeys, one, two } = yield* withDeadRows()
       yield* write(two, put("b", ""))
@@ -72,7 +75,7 @@ describe("a range that begins with dead rows", () => {
       assert.deepStrictEqual(yield* firstKeys, ["qz"])
     }))
 
-  it.live("shows a key with a versionstamp below its floor, from either end", () =>
+  it.live("a range read in either direction sees a versionstamped key below the scan hint", () =>
     Effect.gen(function*() {
       const { first: firstKeys, one, two } = yield* withDeadRows()
       yield* write(two, { op: "versionstampedKey", key: bytes("qb0123456789"), value: bytes(""), position: 2 })
@@ -81,7 +84,7 @@ describe("a range that begins with dead rows", () => {
       assert.lengthOf(yield* firstKeys, 2)
     }))
 
-  it.live("shows an older snapshot what a newer one has found gone", () =>
+  it.live("an older snapshot still sees a key that a newer snapshot found deleted", () =>
     Effect.gen(function*() {
       const { first: firstKeys, one, two } = yield* withDeadRows()
       const rows = yield* withDriver(one, (older) =>
@@ -89,7 +92,7 @@ describe("a range that begins with dead rows", () => {
       assert.deepStrictEqual(rows, [["qz", ""]])
     }))
 
-  it.live("shows what the log has forgotten, and what another history has under the same version", () =>
+  it.live("a scan hint hides no key when the conflict log was pruned or has a different commit at the same version", () =>
     Effect.gen(function*() {
       const { first: firstKeys, schema, two } = yield* withDeadRows()
       yield* Effect.andThen(write(two, put("qc", "")), write(two, put("other", "")))

@@ -1,5 +1,5 @@
 // @module-tag slow
-/** Transactions that begin to read together share a snapshot, and none is the worse for it. */
+/** Transactions that start reading together share a snapshot, without affecting each other. */
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Fiber } from "effect"
 import { Backend } from "effect-dgen"
@@ -7,7 +7,7 @@ import { commit, get, outcome, point, put, range, withDriver, write } from "../s
 import { freezeTime } from "../support/frozenTime.ts"
 import { backends, freshSchema, run, session, untilRows } from "./support.ts"
 
-/** So many transactions that have read "a" together. */
+/** Begins `count` transactions that read "a" concurrently. */
 const beginReaders = (backend: Backend.Backend["Service"], count: number) =>
   Effect.acquireRelease(backend.begin, (driver) => Effect.sync(() => driver.close())).pipe(
     Effect.replicateEffect(count),
@@ -15,7 +15,7 @@ const beginReaders = (backend: Backend.Backend["Service"], count: number) =>
   )
 
 describe("a shared snapshot", () => {
-  it.live("serves more transactions than there are connections, and stays for the last of them", () =>
+  it.live("a shared snapshot serves more transactions than there are connections, and stays open until the last one ends", () =>
     Effect.gen(function*() {
       const [backend] = yield* backends(1)
       const [last, first, ...others] = yield* beginReaders(backend!, 20)
@@ -27,13 +27,13 @@ describe("a shared snapshot", () => {
       yield* untilRows("SELECT FROM pg_stat_activity WHERE state = 'idle in transaction' HAVING count(*) = 0")
     }))
 
-  it.live("that is taken and has not answered yet is not joined by who begins after a commit", () =>
+  it.live("a transaction that begins after a commit does not join an earlier snapshot whose first read is still pending", () =>
     Effect.gen(function*() {
       const schema = freshSchema()
       const [backend] = yield* backends(1, schema)
       const read = Effect.forkChild(withDriver(backend!, (driver) => get(driver, "a")), { startImmediately: true })
       const blocker = yield* session
-      // every read looks at it, and a commit of short keys does not
+      // Every read queries this table, but a commit of short keys does not.
       yield* blocker(`BEGIN; LOCK ${schema}.long_keys`)
       const early = yield* read
       yield* untilRows("SELECT FROM pg_locks WHERE NOT granted")
@@ -44,7 +44,7 @@ describe("a shared snapshot", () => {
     }))
 
   for (const limit of [1.5, Number.MAX_VALUE]) {
-    it.live(`fails nobody for another's limit of ${limit}`, () =>
+    it.live(`a range read with a limit of ${limit} does not fail other transactions on the same snapshot`, () =>
       Effect.gen(function*() {
         const [backend] = yield* backends(1)
         const [odd, other] = yield* beginReaders(backend!, 2)
@@ -53,7 +53,7 @@ describe("a shared snapshot", () => {
       }))
   }
 
-  it.live("whose time was too short is followed by one for each", () =>
+  it.live("after a shared snapshot exceeds the time limit, the next transactions get separate snapshots", () =>
     Effect.gen(function*() {
       const advance = yield* freezeTime
       const [backend] = yield* backends(1)

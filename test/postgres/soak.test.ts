@@ -1,5 +1,5 @@
 // @module-tag slow
-/** Processes on one server that are killed again and again, with the workload and the checks of the soak. */
+/** Runs the soak workload and its checks on one PostgreSQL server while the processes are repeatedly killed. */
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Logger } from "effect"
 import { soak } from "../soak/soak.ts"
@@ -11,7 +11,7 @@ const MILLIS = 5_000
 const seed = Date.now() % 1_000_000
 
 describe("PostgresBackend under SIGKILL", () => {
-  it.live(`nothing is lost and nothing happens twice (seed ${seed})`, () =>
+  it.live(`killing processes on PostgreSQL loses nothing and duplicates nothing (seed ${seed})`, () =>
     Effect.gen(function*() {
       const report = yield* soak({ store: server.url, folder: temporaryFolder(), millis: MILLIS, seed })
       assert.deepStrictEqual(report.problems, [])

@@ -1,5 +1,5 @@
 // @module-tag slow
-/** Guesses that are wrong: nothing of them is committed, answered, or seen beside what the store holds. */
+/** The result of a wrong speculative read is never committed, returned, or seen together with stored data. */
 import { assert, describe } from "@effect/vitest"
 import { Cause, Deferred, Effect, Exit, Fiber, Layer, Schema } from "effect"
 import { type Backend, DgenServer, PostgresBackend, Tenant, Transaction } from "effect-dgen"
@@ -9,15 +9,15 @@ import { bytes, commit, outcome, point, put, write } from "../support/driver.ts"
 import { itFrozen } from "../support/frozenTime.ts"
 import { backends, freshSchema, run, server, session, holdPartitionLock, untilRows } from "./support.ts"
 
-/** Repeats a call until the next one guesses its reads. */
+/** Repeats a call often enough that the next one reads speculatively. */
 const warmUp = <E, R>(effect: (index: number) => Effect.Effect<unknown, E, R>) =>
   Effect.forEach(Array.from({ length: 4 * MIN_HIT_STREAK }), (_, index) => effect(index), { discard: true })
 
-describe("a transaction that guesses", () => {
+describe("speculative reads on PostgreSQL", () => {
   wrongGuesses(itFrozen, Effect.suspend(() => backends(2)))
 
   for (const [key, expected] of [["a", "Conflict"], ["q1", "success"]] as const) {
-    itFrozen(`right, and waits for its turn while "${key}" is written, ends with ${expected}`, function*() {
+    itFrozen(`a speculative commit that waits for the partition lock while key ${key} is written ends with ${expected}`, function*() {
       const schema = freshSchema()
       const [one, two] = yield* backends(2, schema)
       yield* write(one!, put("a", "1"))
@@ -30,7 +30,7 @@ describe("a transaction that guesses", () => {
     })
   }
 
-  itFrozen("is one of many in a message, of which one is right, and the additions of the others are not made", function*() {
+  itFrozen("a group commit applies only the valid speculative commits, and no atomic addition of the others", function*() {
     const [one] = yield* backends(1)
     yield* write(one!, put("a", "1"))
     const add: Backend.Mutation = { op: "add", key: bytes("n"), operand: Uint8Array.of(1) }
@@ -42,11 +42,11 @@ describe("a transaction that guesses", () => {
   })
 })
 
-/** Runs effects in two layers of one tenant. */
+/** Builds two layers on one tenant, and returns a function for each that runs an effect in it. */
 const twoLayers = Effect.gen(function*() {
   const schema = freshSchema()
   const layer = Layer.fresh(
-    Layer.provide(Tenant.layer(["guesses"]), PostgresBackend.layer({ url: server.url, schema }))
+    Layer.provide(Tenant.layer(["speculation"]), PostgresBackend.layer({ url: server.url, schema }))
   )
   return {
     schema,
@@ -55,12 +55,12 @@ const twoLayers = Effect.gen(function*() {
   }
 })
 
-class Counter extends DgenServer.Service<Counter>()("Cell", {
+class Counter extends DgenServer.Service<Counter>()("Counter", {
   state: Schema.Struct({ n: Schema.Int }),
   messages: {
     Add: DgenServer.call({ payload: Schema.Int, success: Schema.Int }),
-    /** Does something bad while the number is below 100. */
-    Need: DgenServer.call({ payload: Schema.String, success: Schema.Int, error: Schema.String }),
+    /** Replies with the count, or misbehaves as the payload says if the count is below 100. */
+    Check: DgenServer.call({ payload: Schema.String, success: Schema.Int, error: Schema.String }),
     Bump: DgenServer.cast({ payload: Schema.Int })
   }
 }) {}
@@ -71,13 +71,13 @@ const counter = (seen: Array<number> = []) =>
     handlers: {
       Add: (by, { n }) => DgenServer.reply(n + by, { n: n + by }),
       Bump: (by, { n }) => DgenServer.noReply({ n: n + by }),
-      Need: Effect.fnUntraced(function*(mode, state) {
+      Check: Effect.fnUntraced(function*(mode, state) {
         seen.push(state.n)
-        if (state.n >= 100 || mode === "answers") return DgenServer.reply(state.n, state)
-        if (mode === "fails") return yield* Effect.fail("too few")
-        if (mode === "dies") return yield* Effect.die("too few")
+        if (state.n >= 100 || mode === "replies") return DgenServer.reply(state.n, state)
+        if (mode === "fails") return yield* Effect.fail("count too low")
+        if (mode === "dies") return yield* Effect.die("count too low")
         if (mode === "interrupts itself") return yield* Effect.interrupt
-        if (mode === "stops") return DgenServer.stop("too few", state)
+        if (mode === "stops") return DgenServer.stop("count too low", state)
         if (mode === "writes too much") yield* Transaction.set(["large"], new Uint8Array(200_000))
         return DgenServer.reply(-1, { n: -1 })
       })
@@ -86,24 +86,24 @@ const counter = (seen: Array<number> = []) =>
 
 const LONG_TIMEOUT = { timeout: "60 seconds" } as const
 
-describe("a call that guesses", () => {
-  for (const mode of ["answers", "writes", "fails", "dies", "interrupts itself", "stops", "writes too much"]) {
-    itFrozen(`a state that is gone, on which its handler ${mode}, is answered from the state that is`, function*() {
+describe("a call with speculative reads", () => {
+  for (const mode of ["replies", "writes", "fails", "dies", "interrupts itself", "stops", "writes too much"]) {
+    itFrozen(`a call whose handler ${mode} on a stale speculative state gets its reply from the current state`, function*() {
       const { local, remote } = yield* twoLayers
       const seen: Array<number> = []
-      const localHandle = yield* local(Counter.start(counter(seen), { tuid: ["Cell"], deadLetterThreshold: 1 }))
-      const remoteHandle = yield* remote(Counter.start(counter(), { tuid: ["Cell"] }))
+      const localHandle = yield* local(Counter.start(counter(seen), { tuid: ["Counter"], deadLetterThreshold: 1 }))
+      const remoteHandle = yield* remote(Counter.start(counter(), { tuid: ["Counter"] }))
       yield* warmUp(() => localHandle.call("Add", 0, LONG_TIMEOUT))
       yield* remoteHandle.call("Add", 100, LONG_TIMEOUT)
-      assert.strictEqual(yield* localHandle.call("Need", mode, LONG_TIMEOUT), 100)
+      assert.strictEqual(yield* localHandle.call("Check", mode, LONG_TIMEOUT), 100)
       assert.deepStrictEqual(seen, [0, 100])
       assert.strictEqual(yield* localHandle.call("Add", 1, LONG_TIMEOUT), 101)
     })
   }
 
-  itFrozen("does not overtake a cast that was sent before it, alone or with others", function*() {
+  itFrozen("a speculative call does not overtake an earlier cast, whether or not it is batched", function*() {
     const { local, remote } = yield* twoLayers
-    const localHandle = yield* local(Counter.start(counter(), { tuid: ["Cell"] }))
+    const localHandle = yield* local(Counter.start(counter(), { tuid: ["Counter"] }))
     const call = localHandle.call("Add", 0, LONG_TIMEOUT)
     for (let round = 1; round <= 6; round++) {
       yield* warmUp(() => call)
@@ -113,9 +113,9 @@ describe("a call that guesses", () => {
     }
   })
 
-  itFrozen("is handled once when its session ends within the commit", function*() {
+  itFrozen("a speculative call is handled once when its session is terminated during the commit", function*() {
     const { local, schema } = yield* twoLayers
-    const localHandle = yield* local(Counter.start(counter(), { tuid: ["Cell"] }))
+    const localHandle = yield* local(Counter.start(counter(), { tuid: ["Counter"] }))
     yield* warmUp(() => localHandle.call("Add", 0, LONG_TIMEOUT))
     const releaseLock = yield* holdPartitionLock(schema)
     const calling = yield* Effect.forkChild(localHandle.call("Add", 1, LONG_TIMEOUT))
@@ -125,11 +125,11 @@ describe("a call that guesses", () => {
   })
 })
 
-describe("Tenant.transact with a guess", () => {
-  /** The key "taken" exists, so a guess that it is absent is wrong. */
+describe("Tenant.transact with a speculative read", () => {
+  /** The key "taken" exists, so a speculative read that assumes it is absent is wrong. */
   const withKey = Effect.tap(twoLayers, ({ local }) => local(Tenant.transact(Transaction.set(["taken"], bytes("1")))))
 
-  itFrozen("runs the body again without the guess when the guess was wrong", function*() {
+  itFrozen("a transaction is retried without speculation after a wrong speculative read", function*() {
     const { local } = yield* withKey
     const seen: Array<boolean> = []
     const body = Effect.tap(guessAbsent(["taken"]), (isAbsent) => Effect.sync(() => seen.push(isAbsent)))
@@ -139,17 +139,17 @@ describe("Tenant.transact with a guess", () => {
 
   const endings: Record<string, Effect.Effect<unknown, string>> = {
     "interrupts itself": Effect.interrupt,
-    "fails beside an interruption": Effect.failCause(Cause.combine(Cause.fail("new"), Cause.interrupt()))
+    "fails and is interrupted": Effect.failCause(Cause.combine(Cause.fail("new"), Cause.interrupt()))
   }
   for (const [mode, end] of Object.entries(endings)) {
-    itFrozen(`runs the body again when it ${mode} because of a wrong guess`, function*() {
+    itFrozen(`a transaction is retried when its body ${mode} because of a wrong speculative read`, function*() {
       const { local } = yield* withKey
       const body = Effect.tap(guessAbsent(["taken"]), (isAbsent) => isAbsent ? end : Effect.void)
       assert.deepStrictEqual(yield* Effect.exit(local(Tenant.transact(body))), Exit.succeed(false))
     })
   }
 
-  itFrozen("does not wait for the store when it is interrupted from outside", function*() {
+  itFrozen("interrupting a transaction with a speculative read does not wait for the store", function*() {
     const { local, schema } = yield* withKey
     yield* (yield* session)(`BEGIN; LOCK ${schema}.long_keys`)
     const speculated = yield* Deferred.make<void>()

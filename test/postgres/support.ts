@@ -1,4 +1,4 @@
-/** One server a test file, that ends with it; each layer of a suite has its own schema. */
+/** Starts one PostgreSQL server per test file and stops it afterwards. Tests isolate their stores by schema. */
 import { Context, Effect, Layer } from "effect"
 import { Backend, PostgresBackend } from "effect-dgen"
 import { Client } from "pg"
@@ -10,18 +10,18 @@ import { startServer } from "./throwawayServer.ts"
 export const server = await startServer()
 afterAll(() => server.stop())
 
-/** What the text of a message that commits has. */
+/** Matches the SQL text of a commit request. */
 export const COMMIT_QUERY = /\.commit\(/
 
 let schemas = 0
 
-/** A store of its own. */
+/** Returns an unused schema name, and so a separate store. */
 export const freshSchema = (): string => `store_${++schemas}`
 
-/** The layer of a store of its own. */
+/** A backend layer on the default schema. */
 export const layer = PostgresBackend.layer({ url: server.url })
 
-/** Backends of as many layers on one store of their own. */
+/** Builds `count` layers on one store and returns their backends. */
 export const backends = (count: number, schema = freshSchema(), url = server.url) =>
   Effect.replicateEffect(
     Effect.map(Layer.build(Layer.fresh(PostgresBackend.layer({ url, schema }))), Context.get(Backend.Backend)),
@@ -30,17 +30,17 @@ export const backends = (count: number, schema = freshSchema(), url = server.url
 
 export const run = (text: string) => Effect.promise(() => server.run(text))
 
-/** Waits until a statement selects something. */
+/** Waits until a query returns at least one row. */
 export const untilRows = (text: string) => until(run(text), (rows) => rows.length > 0)
 
-/** Runs statements in one session, which ends with the scope. */
+/** Opens a session that closes with the scope, and returns a function that runs statements in it. */
 export const session = Effect.gen(function*() {
   const client = new Client({ connectionString: server.url })
   yield* Effect.acquireRelease(Effect.promise(() => client.connect()), () => Effect.promise(() => client.end()))
   return Object.assign((text: string) => Effect.promise(() => client.query(text)), { client })
 })
 
-/** Takes the lock of the lane with the last commit, and succeeds with what gives it up. */
+/** Locks the partition with the latest commit, and returns an effect that releases the lock. */
 export const holdPartitionLock = Effect.fnUntraced(function*(schema: string) {
   const [{ partition, store }] = yield* run(
     `SELECT partition, store FROM ${schema}.conflict_log, ${schema}.meta ORDER BY version DESC LIMIT 1`

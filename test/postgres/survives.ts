@@ -1,4 +1,4 @@
-/** Load through two layers while something breaks: all items are there once at the end. */
+/** Sends load through two layers while injecting faults, and checks that every item is recorded exactly once. */
 import { assert } from "@effect/vitest"
 import { Effect, Layer, Logger, Schedule, Semaphore } from "effect"
 import { PostgresBackend, Tenant } from "effect-dgen"
@@ -7,8 +7,8 @@ import { Ledger, ledger, ledgerActions } from "../suites/server/ledger.ts"
 const TIMEOUT = { timeout: "10 minutes" } as const
 
 /**
- * Sends `count` calls and casts through two layers with these options. The faults are spread evenly over the load: each
- * begins when its share of the messages has been acknowledged and the fault before it has ended.
+ * Sends `count` calls and casts through two layers with the given options. The faults are spread evenly over the load.
+ * Each fault starts when its share of the messages has been acknowledged and the previous fault has ended.
  */
 export const assertSurvivesFaults = (
   options: PostgresBackend.Options,
@@ -28,7 +28,7 @@ export const assertSurvivesFaults = (
     const send = Effect.fnUntraced(function*(item: string, i: number) {
       yield* i % 3 === 0 ? handle.cast("Record", { item }) : handle.call("Append", { item }, TIMEOUT)
       const fault = faults[++acknowledged / faultInterval - 1]
-      // the other senders go on meanwhile
+      // The other senders continue in the meantime.
       if (fault !== undefined) yield* oneAtATime.withPermits(1)(fault)
     })
     yield* Effect.forEach(items, send, { concurrency: 6, discard: true })

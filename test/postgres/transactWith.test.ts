@@ -1,4 +1,4 @@
-/** Transaction effects within transactions of the user's own: they commit with the user's tables, or not at all. */
+/** Library operations in a caller-managed transaction commit together with the application's tables, or not at all. */
 import { PgClient } from "@effect/sql-pg"
 import { assert, describe, it } from "@effect/vitest"
 import { Deferred, Effect, Exit, Fiber, Layer, Redacted, Schema, type Scope } from "effect"
@@ -14,7 +14,10 @@ type Services = Tenant.Tenant | Scope.Scope
 
 let tables = 0
 
-/** A client of the user's, with a table of its own; `code` is what a statement fails with. */
+/**
+ * An application's `pg` client with its own table. `code` runs a statement and returns its SQLSTATE, or "none" on
+ * success.
+ */
 const client = Effect.map(
   Effect.acquireRelease(
     Effect.promise(async () => {
@@ -55,12 +58,12 @@ const get = (name: string) => Effect.map(Transaction.get([name]), (value) => val
 const stored = (name: string) => Tenant.transact(get(name))
 const start = Ledger.start(ledger(), { tuid: ["Ledger"] }).pipe(Effect.provide(ledgerActions()))
 const record = (item: string) => Ledger.castTx("Record", { item }, { tuid: ["Ledger"] })
-/** Waits for what wakes the server, and for nothing else: its items come in as a call finds them. */
+/** Calls the server until it has at least `count` items. */
 const untilItems = (running: Effect.Success<typeof start>, count: number) =>
   until(running.call("Items"), (items) => items.length >= count)
 
 describe("PostgresBackend.transactWith", () => {
-  live("commits with the user's tables, and is rolled back with them", () =>
+  live("transactWith commits and rolls back together with the application's tables", () =>
     Effect.gen(function*() {
       const { create, insert, orders, pg, run } = yield* client
       yield* create
@@ -78,34 +81,34 @@ describe("PostgresBackend.transactWith", () => {
       assert.deepStrictEqual(yield* Effect.all([stored("a"), stored("b"), stored("c")]), [1, undefined, 1])
     }))
 
-  live("wakes a server of this process and of another one that wait", (schema) =>
+  live("a cast in a caller-managed transaction wakes an idle server in another layer when it commits", (schema) =>
     Effect.gen(function*() {
       yield* withoutFallbackTimers
       const { pg, run } = yield* client
       const done = yield* Deferred.make<void>()
       class Waiter extends DgenServer.Service<Waiter>()("Waiter", {
         state: Schema.Struct({ count: Schema.Int }),
-        messages: { Come: DgenServer.cast() },
+        messages: { Ping: DgenServer.cast() },
         actions: { Done: Schema.Struct({}) }
       }) {}
       const behaviour = Waiter.behaviour({
         init: Effect.succeed({ count: 0 }),
         handlers: {
-          Come: (_, { count }) => DgenServer.noReply({ count: count + 1 }, [Waiter.action("Done", {})])
+          Ping: (_, { count }) => DgenServer.noReply({ count: count + 1 }, [Waiter.action("Done", {})])
         }
       })
       const actions = Waiter.layerActions({ Done: () => Effect.asVoid(Deferred.succeed(done, undefined)) })
       const remote = yield* Layer.build(tenantLayer(schema))
-      yield* Waiter.start(behaviour, { tuid: ["there"] }).pipe(Effect.provide(actions), Effect.provide(remote))
+      yield* Waiter.start(behaviour, { tuid: ["remote"] }).pipe(Effect.provide(actions), Effect.provide(remote))
       yield* run("BEGIN")
-      yield* transactWith(pg, Waiter.castTx("Come", undefined, { tuid: ["there"] }))
+      yield* transactWith(pg, Waiter.castTx("Ping", undefined, { tuid: ["remote"] }))
       assert.isFalse(yield* Deferred.isDone(done))
       yield* run("COMMIT")
       yield* Deferred.await(done)
     }))
 
   live(
-    "fails the user's commit with a serialization failure when others wrote what it read, and works again",
+    "a caller-managed transaction fails with a serialization failure after a conflict, and succeeds when retried",
     () =>
       Effect.gen(function*() {
         const { code, create, insert, orders, pg, run } = yield* client
@@ -128,7 +131,7 @@ describe("PostgresBackend.transactWith", () => {
       })
   )
 
-  live("two such transactions that read what the other writes do not both commit", () =>
+  live("two caller-managed transactions that each read what the other writes do not both commit", () =>
     Effect.gen(function*() {
       const [one, two] = [yield* client, yield* client]
       for (const { run } of [one, two]) yield* run("BEGIN")
@@ -140,7 +143,7 @@ describe("PostgresBackend.transactWith", () => {
     }))
 
   live(
-    "calls of one transaction see what those before wrote, in their order, and not what a savepoint took back",
+    "transactWith calls see the writes of earlier calls in order, except those rolled back to a savepoint",
     () =>
       Effect.gen(function*() {
         const { pg, run } = yield* client
@@ -177,7 +180,7 @@ describe("PostgresBackend.transactWith", () => {
       })
   )
 
-  live("an effect that fails leaves the user's transaction as it was", () =>
+  live("a failed transactWith effect leaves the caller-managed transaction unchanged", () =>
     Effect.gen(function*() {
       const { create, insert, orders, pg, run } = yield* client
       yield* create
@@ -193,7 +196,7 @@ describe("PostgresBackend.transactWith", () => {
       assert.deepStrictEqual([yield* stored("kept"), yield* orders], [1, ["a"]])
     }))
 
-  live("jobs are added, changed and taken back with it, and run after the commit", () =>
+  live("jobs are added, changed and rolled back in a caller-managed transaction, and run after it commits", () =>
     Effect.gen(function*() {
       yield* withoutFallbackTimers
       const { pg, run } = yield* client
@@ -210,7 +213,7 @@ describe("PostgresBackend.transactWith", () => {
       assert.deepStrictEqual(yield* transactWith(pg, Mails.getData(1)), { to: "a" })
       yield* transactWith(pg, Mails.resubmit(1, { data: { to: "b" } }))
       yield* run("SAVEPOINT here")
-      yield* transactWith(pg, Mails.add(3, { to: "nobody" }))
+      yield* transactWith(pg, Mails.add(3, { to: "rolled back" }))
       yield* run("ROLLBACK TO SAVEPOINT here")
       yield* transactWith(pg, Mails.add(2, { to: "c" }))
       assert.strictEqual(yield* Tenant.transact(Effect.map(Mails.counts, ({ pending }) => pending)), 0)
@@ -219,26 +222,26 @@ describe("PostgresBackend.transactWith", () => {
       assert.deepStrictEqual(ran, ["b", "c"])
     }))
 
-  live("answers a call that waits, with the commit and not before", () =>
+  live("a deferred reply in a caller-managed transaction is delivered only when it commits", () =>
     Effect.gen(function*() {
       const { pg, run } = yield* client
-      class Deferrer extends DgenServer.Service<Deferrer>()("Desk", {
+      class Deferrer extends DgenServer.Service<Deferrer>()("Deferrer", {
         state: Schema.Struct({ from: Schema.NullOr(DgenServer.From) }),
-        messages: { Wait: DgenServer.call({ success: Schema.Int }), Who: DgenServer.call({ success: DgenServer.From }) }
+        messages: { Wait: DgenServer.call({ success: Schema.Int }), GetCaller: DgenServer.call({ success: DgenServer.From }) }
       }) {}
       const deferrer = yield* Deferrer.start(
         Deferrer.behaviour({
           init: Effect.succeed({ from: null }),
           handlers: {
             Wait: (_, _state, { from }) => DgenServer.noReply({ from: from! }),
-            Who: (_, state) => DgenServer.reply(state.from!, state)
+            GetCaller: (_, state) => DgenServer.reply(state.from!, state)
           }
         }),
-        { tuid: ["Desk"] }
+        { tuid: ["Deferrer"] }
       )
       const waiting = yield* Effect.forkChild(deferrer.call("Wait", undefined, { timeout: "10 minutes" }))
       yield* until(deferrer.state, (state) => state?.from !== null)
-      const from = yield* deferrer.call("Who")
+      const from = yield* deferrer.call("GetCaller")
       yield* run("BEGIN")
       yield* transactWith(pg, Deferrer.replyTo(from, Exit.succeed(7)))
       assert.isUndefined(waiting.pollUnsafe())
@@ -247,7 +250,7 @@ describe("PostgresBackend.transactWith", () => {
     }))
 
   live(
-    "one transaction has parts in several tenants, and two that have them crosswise both end",
+    "two caller-managed transactions that write to two tenants in opposite order both commit",
     (schema) =>
       Effect.gen(function*() {
         const [one, two] = [yield* client, yield* client]
@@ -267,7 +270,7 @@ describe("PostgresBackend.transactWith", () => {
       })
   )
 
-  live("its versions grow in the order of commits, among those of the library", (schema) =>
+  live("versionstamps increase in commit order across caller-managed and library transactions", (schema) =>
     Effect.gen(function*() {
       const secondLayer = yield* Layer.build(tenantLayer(schema))
       const push = Transaction.setVersionstampedKey(["q", Tuple.Versionstamp.incomplete()], Uint8Array.of(1))
@@ -301,14 +304,14 @@ describe("PostgresBackend.transactWith", () => {
     }))
 
   live(
-    "stays open for long: what reads nothing commits, what has read is to be run again",
+    "a caller-managed transaction that outlives the conflict log commits only if it has read nothing",
     (schema) =>
       Effect.gen(function*() {
         const { code, pg, run } = yield* client
         for (const [effect, expected] of [[record("late"), "none"], [Effect.asVoid(get("n")), "40001"]] as const) {
           yield* run("BEGIN")
           yield* transactWith<void, unknown>(pg, effect)
-          // what the log loses in minutes
+          // Simulates the pruning of the conflict log, which normally takes minutes.
           yield* Tenant.transact(set("other", 1))
           yield* Tenant.transact(set("other", 2))
           yield* Effect.promise(() =>
@@ -322,7 +325,7 @@ describe("PostgresBackend.transactWith", () => {
       })
   )
 
-  describe("refuses", () => {
+  describe("invalid uses", () => {
     const testRejection = (
       title: string,
       expectedText: string,
@@ -340,44 +343,44 @@ describe("PostgresBackend.transactWith", () => {
           assert.isUndefined(yield* stored("n"))
         }))
     const write = (pg: Client) => transactWith(pg, set("n", 1))
-    testRejection("without a transaction", "begin a transaction", "SELECT 1", write)
-    testRejection("under REPEATABLE READ", "READ COMMITTED", "BEGIN ISOLATION LEVEL REPEATABLE READ", write)
-    testRejection("under SERIALIZABLE", "READ COMMITTED", "BEGIN ISOLATION LEVEL SERIALIZABLE", write)
-    testRejection("where nothing can be written", "READ ONLY", "BEGIN READ ONLY", write)
-    testRejection("a watch", "watches are not supported", "BEGIN", (pg) => transactWith(pg, Transaction.watch(["n"])))
-    testRejection("what is no client", "expected a pg client", "BEGIN", () => transactWith({} as any, set("n", 1)))
-    testRejection("what is no effect", "must be an Effect", "BEGIN", (pg) => transactWith(pg, 1 as any))
+    testRejection("transactWith rejects a client that has no open transaction", "begin a transaction", "SELECT 1", write)
+    testRejection("transactWith rejects a REPEATABLE READ transaction", "READ COMMITTED", "BEGIN ISOLATION LEVEL REPEATABLE READ", write)
+    testRejection("transactWith rejects a SERIALIZABLE transaction", "READ COMMITTED", "BEGIN ISOLATION LEVEL SERIALIZABLE", write)
+    testRejection("transactWith rejects a READ ONLY transaction", "READ ONLY", "BEGIN READ ONLY", write)
+    testRejection("transactWith rejects a watch", "watches are not supported", "BEGIN", (pg) => transactWith(pg, Transaction.watch(["n"])))
+    testRejection("transactWith rejects an argument that is not a client", "expected a pg client", "BEGIN", () => transactWith({} as any, set("n", 1)))
+    testRejection("transactWith rejects an argument that is not an Effect", "must be an Effect", "BEGIN", (pg) => transactWith(pg, 1 as any))
     testRejection(
-      "two calls at a time",
+      "transactWith rejects concurrent calls on one client",
       "before starting the next",
       "BEGIN",
       (pg) => Effect.all([write(pg), write(pg)], { concurrency: "unbounded" })
     )
-    testRejection("a call after its part is final", "SET CONSTRAINTS", "BEGIN", (pg) =>
+    testRejection("transactWith rejects a call after SET CONSTRAINTS has applied the staged writes", "SET CONSTRAINTS", "BEGIN", (pg) =>
       write(pg).pipe(
         Effect.andThen(Effect.promise(() => pg.query("SET CONSTRAINTS ALL IMMEDIATE"))),
         Effect.andThen(write(pg))
       ))
     testRejection(
-      "a transaction that has failed",
+      "transactWith rejects a transaction that has already failed",
       "Roll it back",
       "BEGIN",
       (pg) => Effect.andThen(Effect.promise(() => pg.query("SELECT 1 / 0").catch(() => {})), write(pg))
     )
     testRejection(
-      "a tenant of another store",
+      "transactWith rejects a tenant whose store is not PostgreSQL",
       "not PostgreSQL",
       "BEGIN",
       (pg) => Effect.provide(write(pg), Layer.provide(Tenant.layer(["app"]), MemoryBackend.layer))
     )
-    live("a pool, whose statements go to any client", () =>
+    live("transactWith rejects a pool, because its statements can go to any client", () =>
       Effect.gen(function*() {
         const pool = yield* Effect.acquireRelease(
           Effect.sync(() => new Pool({ connectionString: server.url })),
-          (it) => Effect.promise(() => it.end())
+          (resource) => Effect.promise(() => resource.end())
         )
         yield* Effect.promise(() => pool.query("BEGIN"))
-        // keeps the client that has begun busy, so that the pool hands out another
+        // Keeps the client with the open transaction busy, so that the pool uses another one.
         const holder = yield* session
         yield* holder("BEGIN; SELECT pg_advisory_xact_lock(1)")
         const other = pool.query("SELECT pg_advisory_xact_lock(1)")
@@ -386,7 +389,7 @@ describe("PostgresBackend.transactWith", () => {
         yield* Effect.promise(() => other)
         assert.include(error.message, "not a pool")
       }))
-    live("to be prepared for two-phase commit, and nothing is left", () =>
+    live("PREPARE TRANSACTION fails after transactWith and stores nothing", () =>
       Effect.gen(function*() {
         const { code, pg, run } = yield* client
         yield* run("BEGIN")
@@ -397,7 +400,7 @@ describe("PostgresBackend.transactWith", () => {
       }))
   })
 
-  live("works where constraints are immediate", () =>
+  live("transactWith works in a transaction whose constraints are already immediate", () =>
     Effect.gen(function*() {
       const { pg, run } = yield* client
       yield* run("BEGIN")
@@ -408,7 +411,7 @@ describe("PostgresBackend.transactWith", () => {
       assert.strictEqual(yield* stored("a"), 1)
     }))
 
-  live("commits and rolls back with Effect's SqlClient", () =>
+  live("transactWith commits and rolls back with Effect's SqlClient", () =>
     Effect.gen(function*() {
       const sql = yield* PgClient.PgClient
       yield* sql`CREATE TABLE effect_orders (id text PRIMARY KEY)`

@@ -1,5 +1,8 @@
 // @module-tag slow
-/** Eight processes at one tenant: the order of their commits is the order of what is seen, and none takes what another has. */
+/**
+ * With eight processes on one tenant, commits become visible in version order and no two processes take the same
+ * message.
+ */
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Fiber, Layer } from "effect"
 import { PostgresBackend, Tenant, Transaction } from "effect-dgen"
@@ -13,7 +16,7 @@ const MESSAGES_PER_PROCESS = 40
 const TOTAL_MESSAGES = PROCESSES * MESSAGES_PER_PROCESS
 
 describe("eight processes on PostgreSQL", () => {
-  it.live("push in the order in which readers see it, and take each message once", () => {
+  it.live("eight processes enqueue in the order that readers observe, and take each message once", () => {
     const schema = freshSchema()
     return Effect.gen(function*() {
       yield* Tenant.transact(

@@ -1,4 +1,6 @@
-/** A process that pushes: `node versionsChild.ts URL SCHEMA COUNT`. It takes the next of a queue, too, after each push. */
+/**
+ * Alternates between pushing a message and taking one from a queue. Usage: `node versionsChild.ts URL SCHEMA COUNT`.
+ */
 import { Effect, Layer } from "effect"
 import * as PostgresBackend from "../../src/PostgresBackend.ts"
 import * as Tenant from "../../src/Tenant.ts"
@@ -12,7 +14,9 @@ const push = Tenant.transact(Effect.gen(function*() {
   yield* Transaction.add(["pushes"], 1)
 }))
 
-/** Takes the first of what waits, as a consumer does: by snapshot, with a conflict on what it takes alone. */
+/**
+ * Takes the first waiting message as a consumer does: with a snapshot read, and a read conflict on that message only.
+ */
 const take = Tenant.transact(Effect.gen(function*() {
   const [first] = yield* Transaction.getRange(["waiting"], { limit: 1, snapshot: true })
   if (first === undefined) return undefined

@@ -1,5 +1,5 @@
 // @module-tag slow
-/** Who waits for a commit of another process is told by the file system once it can be seen, and needs no timer for it. */
+/** File system events wake a watch as soon as an external commit is visible, without the fallback timer. */
 import { assert, describe, it } from "@effect/vitest"
 import { Effect } from "effect"
 import type { Backend } from "effect-dgen"
@@ -17,18 +17,18 @@ const folder = temporaryFolder()
 
 const COMMITS = 20
 
-/** Another process that writes the next key whenever it is told to. */
+/** Starts a child process that writes one key for each index that it receives. */
 const startWriter = (filename: string) =>
   Effect.acquireRelease(
     Effect.callback<ChildProcess>((resume) => {
       const child = fork(path.join(import.meta.dirname, "changeDetectorChild.ts"), [filename])
       child.once("message", () => resume(Effect.succeed(child)))
-      child.once("close", () => resume(Effect.die(new Error("the process ended too early"))))
+      child.once("close", () => resume(Effect.die(new Error("the child process exited too early"))))
     }),
     (child) => Effect.sync(() => child.kill("SIGKILL"))
   )
 
-/** Ends when the key was written by the other process, which is told once the watch is armed. */
+/** Arms a watch on key `i`, asks the child process to write that key, and waits for the watch to fire. */
 const awaitExternalWrite = (backend: Service, child: ChildProcess, i: number) =>
   Effect.callback<void>((resume) => {
     const watch = { key: bytes(keyAt(i)), fire: () => resume(Effect.void), fail: () => {}, onCancel: undefined }
@@ -38,7 +38,7 @@ const awaitExternalWrite = (backend: Service, child: ChildProcess, i: number) =>
     ))
   })
 
-/** The timer behind the file system is an interval: without it nothing helps but the file system. */
+/** Disables the fallback timer (a `setInterval`), so that only file system events can fire a watch. */
 const withoutTimer = <A, E, R>(effect: Effect.Effect<A, E, R>) =>
   Effect.acquireUseRelease(
     Effect.sync(() => vi.useFakeTimers({ toFake: ["setInterval"] })),
@@ -47,13 +47,13 @@ const withoutTimer = <A, E, R>(effect: Effect.Effect<A, E, R>) =>
   )
 
 const setups: Record<string, (filename: string) => void> = {
-  "as a rule": () => {},
-  "where no file can lie beside the database for it": (filename) => fs.mkdirSync(`${filename}-version`)
+  "in the default setup": () => {},
+  "when the version file cannot be created": (filename) => fs.mkdirSync(`${filename}-version`)
 }
 
-describe.skipIf(process.platform !== "linux")("SqliteBackend's wake-ups between processes", () => {
+describe.skipIf(process.platform !== "linux")("SqliteBackend change detection between processes", () => {
   for (const [name, prepare] of Object.entries(setups)) {
-    it.live(`come by the file system alone ${name}`, () =>
+    it.live(`file system events alone report an external commit ${name}`, () =>
       Effect.gen(function*() {
         const filename = path.join(folder, `${name}.db`)
         prepare(filename)
@@ -69,7 +69,7 @@ describe.skipIf(process.platform !== "linux")("SqliteBackend's wake-ups between 
       }))
   }
 
-  it.live("come by the file system alone after somebody deleted the file for it", () =>
+  it.live("file system events alone report an external commit after the version file was deleted", () =>
     Effect.gen(function*() {
       const filename = path.join(folder, "deleted.db")
       yield* withBackend(filename, (backend) =>
@@ -79,18 +79,18 @@ describe.skipIf(process.platform !== "linux")("SqliteBackend's wake-ups between 
           fs.rmSync(`${filename}-version`)
           for (let i = 1; i < 4; i++) yield* awaitExternalWrite(backend, child, i)
           assert.isTrue(fs.existsSync(`${filename}-version`))
-          // the other one watches too, and so has found out by now
+          // The child also has a watch, so it has detected the deletion by now.
           yield* withoutTimer(Effect.forEach([4, 5, 6], (i) => awaitExternalWrite(backend, child, i), { discard: true }))
         }).pipe(Effect.scoped))
     }))
 
-  it.live("come by the timer when a process died between its commit and the word of it", () =>
+  it.live("the fallback timer reports a commit whose process crashed before it updated the version file", () =>
     Effect.gen(function*() {
       const filename = path.join(folder, "silent.db")
       yield* withBackend(filename, (backend) =>
         Effect.gen(function*() {
           const child = yield* startWriter(filename)
-          // the other process has its file open, and writes into what nobody watches
+          // The child keeps writing to the renamed file, which no process watches.
           fs.renameSync(`${filename}-version`, `${filename}-version.away`)
           fs.writeFileSync(`${filename}-version`, "")
           yield* awaitExternalWrite(backend, child, 0)

@@ -1,4 +1,7 @@
-/** A process that writes a key whenever it is told its number, and waits for one itself: `node changeDetectorChild.ts <filename>`. */
+/**
+ * Arms one watch, then writes a key for each index that its parent sends. Usage: `node changeDetectorChild.ts
+ * <filename>`.
+ */
 import { Effect } from "effect"
 import { bytes, commit, put, withDriver, write } from "../support/driver.ts"
 import { keyAt, withBackend } from "./support.ts"

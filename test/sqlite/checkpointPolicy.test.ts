@@ -1,4 +1,4 @@
-/** The log of a file does not stay as long as somebody's snapshot once made it. */
+/** A WAL that grew while a snapshot blocked checkpoints shrinks again afterwards. */
 import { assert, describe, it } from "@effect/vitest"
 import { Effect } from "effect"
 import type { Backend } from "effect-dgen"
@@ -18,13 +18,13 @@ const folder = temporaryFolder()
 
 const MEGABYTE = 1_048_576
 
-/** What docs/OPERATING.md promises of a log that nobody holds, and of one that readers hold in turns. */
+/** WAL size limits from docs/OPERATING.md, in bytes: without readers, and with overlapping readers. */
 const IDLE_WAL_BYTES = 8 * MEGABYTE
 const PINNED_WAL_BYTES = 64 * MEGABYTE
 
 let round = 0
 
-/** A commit of about eight megabytes, of the same keys each time. */
+/** Commits about 8 MB, always to the same keys. */
 const commitLarge = (backend: Service) => {
   round++
   return write(
@@ -35,7 +35,7 @@ const commitLarge = (backend: Service) => {
 
 const walBytes = (filename: string) => fs.statSync(`${filename}-wal`).size
 
-/** A tool that holds a snapshot. */
+/** Opens a connection that holds a snapshot, as an external tool would. */
 const openSnapshot = (filename: string) => {
   const db = new DatabaseSync(filename, { readOnly: true })
   db.exec("BEGIN")
@@ -43,7 +43,7 @@ const openSnapshot = (filename: string) => {
   return db
 }
 
-/** A file whose log has grown over a snapshot that is held no more. */
+/** Grows the WAL by committing while a snapshot is open, then releases the snapshot. */
 const growWal = (filename: string, backend: Service) =>
   Effect.gen(function*() {
     yield* write(backend, put("a", "1"))
@@ -53,8 +53,8 @@ const growWal = (filename: string, backend: Service) =>
     snapshot.close()
   })
 
-describe("SqliteBackend's log, once a snapshot is held no more", () => {
-  it.live("is cut by the next commits", () =>
+describe("SqliteBackend WAL size", () => {
+  it.live("the next commits truncate an oversized WAL after a snapshot is released", () =>
     Effect.gen(function*() {
       const filename = path.join(folder, "commits.db")
       yield* withBackend(filename, (backend) =>
@@ -64,7 +64,7 @@ describe("SqliteBackend's log, once a snapshot is held no more", () => {
         }))
     }))
 
-  it.live("is cut though no commit comes", () =>
+  it.live("an oversized WAL is truncated after a snapshot is released, even without further commits", () =>
     Effect.gen(function*() {
       const filename = path.join(folder, "quiet.db")
       yield* withBackend(filename, (backend) =>
@@ -74,7 +74,7 @@ describe("SqliteBackend's log, once a snapshot is held no more", () => {
         }))
     }))
 
-  it.live("is cut by whoever opens it after a crash", () =>
+  it.live("an oversized WAL is truncated when the database is opened after a crash", () =>
     Effect.gen(function*() {
       const filename = path.join(folder, "opened.db")
       yield* withBackend(filename, (backend) =>
@@ -86,7 +86,7 @@ describe("SqliteBackend's log, once a snapshot is held no more", () => {
         }))
     }))
 
-  it.live("stays bounded while readers of another process take turns", () =>
+  it.live("the WAL stays bounded while another process holds overlapping snapshots", () =>
     Effect.gen(function*() {
       const filename = path.join(folder, "turns.db")
       yield* withBackend(filename, (backend) =>
@@ -107,7 +107,7 @@ describe("SqliteBackend's log, once a snapshot is held no more", () => {
     }), SLOW)
 })
 
-/** What docs/OPERATING.md tells operators to run, by the same SQLite. */
+/** Runs the maintenance statements from docs/OPERATING.md on a separate connection. */
 const vacuum = (filename: string, sql: string) => {
   const db = new DatabaseSync(filename, { timeout: 1_000 })
   db.exec(sql)
@@ -116,10 +116,10 @@ const vacuum = (filename: string, sql: string) => {
 
 const clearAll = (backend: Service) => write(backend, { op: "clearRange", begin: bytes("large"), end: bytes("largf") })
 
-describe("SqliteBackend's file, after most of it was deleted", () => {
+describe("SqliteBackend file size after a large deletion", () => {
   const STEP = "PRAGMA incremental_vacuum(2000); PRAGMA wal_checkpoint(PASSIVE)"
 
-  it.live("gives room back in steps while a process has it open", () =>
+  it.live("incremental vacuum shrinks the file while a process has it open", () =>
     Effect.gen(function*() {
       const filename = path.join(folder, "vacuum.db")
       yield* withBackend(filename, (backend) =>

@@ -1,6 +1,8 @@
 /**
- * Another process on a SQLite file: `node child.ts <filename> <transfers> <increments>` moves one from `left` to
- * `right` and back, and adds to `sum`, each in a transaction of its own that is run again on a conflict.
+ * A second process on a SQLite file. Usage: `node child.ts <filename> <transfers> <increments>`.
+ *
+ * It transfers 1 between `left` and `right` in alternating directions, then increments `sum`. Each operation is one
+ * transaction, which is retried after a conflict.
  */
 import { Context, Effect, Layer } from "effect"
 import * as Backend from "../../src/Backend.ts"

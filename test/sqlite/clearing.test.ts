@@ -1,4 +1,4 @@
-/** Ranges that are cleared in a file at once and deleted later, and what a process learns of the commits of others. */
+/** Range clears, which take effect immediately but delete their rows later, and the change log of external commits. */
 import { assert, describe, it } from "@effect/vitest"
 import { Deferred, Effect } from "effect"
 import type { Backend } from "effect-dgen"
@@ -16,7 +16,7 @@ import { keyAt, withBackend } from "./support.ts"
 
 const folder = temporaryFolder()
 
-/** More than are deleted with the commit that clears them. */
+/** Number of rows in a range. It exceeds the number that the clearing commit deletes itself. */
 const ROWS = 800
 
 const inTransaction = (file: SqliteFile, run: () => void) => {
@@ -35,8 +35,8 @@ const fill = (file: SqliteFile) =>
 const allRows = (file: SqliteFile) =>
   file.range("", "z", Infinity, false).map(([key, value]) => [key, Buffer.from(value).toString()])
 
-describe("cleared ranges of a file", () => {
-  it("reads are those of a map, whatever was cleared, written and swept in between", () => {
+describe("range clears in a SQLite file", () => {
+  it("reads match an in-memory model after any sequence of clears, writes and dead row deletions", () => {
     for (let seed = 1; seed <= 6; seed++) {
       const random = new SeededRandom(seed)
       const file = SqliteFile.open(path.join(folder, `model${seed}.db`))
@@ -82,7 +82,7 @@ describe("cleared ranges of a file", () => {
     }
   })
 
-  it("a clear that is taken back cleared nothing", () => {
+  it("a range clear that is rolled back has no effect", () => {
     const file = SqliteFile.open(path.join(folder, "back.db"))
     fill(file)
     file.execute("BEGIN IMMEDIATE")
@@ -93,7 +93,7 @@ describe("cleared ranges of a file", () => {
     file.close()
   })
 
-  it.live("what one process cleared, another one deletes, and nobody sees it meanwhile", () =>
+  it.live("a second process deletes the rows that the first one cleared, and reads never return them", () =>
     Effect.gen(function*() {
       const filename = path.join(folder, "left.db")
       const first = SqliteFile.open(filename)
@@ -118,10 +118,10 @@ describe("cleared ranges of a file", () => {
     }))
 })
 
-describe("commits of others", () => {
+describe("external commits", () => {
   const WATCHES = 500
 
-  /** Arms watches on many keys; each tells its number. */
+  /** Arms `WATCHES` watches. Each one passes its index to `fired`. */
   const armWatches = (backend: Backend.Backend["Service"], fired: (i: number) => void) =>
     withDriver(backend, (driver) =>
       commit(driver, [], {
@@ -133,7 +133,7 @@ describe("commits of others", () => {
         }))
       }))
 
-  /** A commit as another process makes it; without a log as one that knows none. */
+  /** Commits as another process would. If `isLogged` is false, the commit is left out of the change log. */
   const commitExternally = (file: SqliteFile, writes: ReadonlyMap<string, Uint8Array>, isLogged: boolean) => {
     file.execute("BEGIN IMMEDIATE")
     const version = file.version()
@@ -147,7 +147,7 @@ describe("commits of others", () => {
   const cases = [
     ["of one key", new Map([[keyAt(7), bytes("x")]]), true, 30],
     [
-      "of very many other keys",
+      "of thousands of unwatched keys",
       new Map([
         ...Array.from({ length: 2_000 }, (_, i) => [`other${keyAt(i)}`, bytes("x")] as const),
         [keyAt(7), bytes("x")] as const
@@ -155,12 +155,12 @@ describe("commits of others", () => {
       true,
       30
     ],
-    ["that nobody noted", new Map([[keyAt(7), bytes("x")]]), false, 2 * WATCHES]
+    ["without a change log entry", new Map([[keyAt(7), bytes("x")]]), false, 2 * WATCHES]
   ] as const
   for (const [kind, writes, isLogged, maxReads] of cases) {
-    it.live(`a commit ${kind} wakes who watches, and ${WATCHES} watches cost at most ${maxReads} reads`, () =>
+    it.live(`an external commit ${kind} fires the matching watch, and ${WATCHES} watches cost at most ${maxReads} reads`, () =>
       Effect.gen(function*() {
-        const filename = path.join(folder, `foreign ${kind}.db`)
+        const filename = path.join(folder, `external ${kind}.db`)
         yield* withBackend(filename, (backend) =>
           Effect.gen(function*() {
             yield* write(backend, put("first", "1"))
@@ -183,12 +183,12 @@ describe("commits of others", () => {
       }))
   }
 
-  it("a log leads from every version in it to the last one, and from no other", () => {
+  it("the change log returns the changes up to its latest version only from versions that it covers", () => {
     let log: ChangeLog.Segments = { older: Buffer.alloc(0), newer: Buffer.alloc(0) }
     const entries = 400
     for (let version = 1; version <= entries; version++) {
       log = ChangeLog.append(log, version, version + 1, summarizeChanges(new Map([[keyAt(version), undefined]]), []))
-      // also just after the newer value was begun anew
+      // This also holds directly after a new segment was started.
       assert.isDefined(ChangeLog.changesBetween(log, Math.max(1, version - 20), version + 1))
     }
     const changes = ChangeLog.changesBetween(log, entries - 2, entries + 1)

@@ -1,6 +1,7 @@
 /**
- * A process with commits that are only in the log: `node commitsChild.ts <filename> <from> <count>` writes one key after
- * another, tells its parent, and keeps the file open until it is killed.
+ * A process whose commits are only in the WAL. Usage: `node commitsChild.ts <filename> <from> <count>`.
+ *
+ * It writes the keys one by one, notifies its parent, and keeps the file open until it is killed.
  */
 import { Effect } from "effect"
 import { withBackend, writeKeys } from "./support.ts"
@@ -10,7 +11,7 @@ await Effect.runPromise(withBackend(filename!, (backend) =>
   Effect.gen(function*() {
     yield* writeKeys(backend, Number(from), Number(count))
     process.send!("written")
-    // the channel to the parent keeps the process alive
+    // The listener keeps the IPC channel open, and with it the process.
     process.on("message", () => {})
     return yield* Effect.never
   })))

@@ -1,4 +1,4 @@
-/** A file that is just being made, as other processes find it, and as one finds it after its maker died. */
+/** Opening a database that another process is still creating, or was creating when it crashed. */
 import { assert, describe, it } from "@effect/vitest"
 import { Effect } from "effect"
 import * as fs from "node:fs"
@@ -8,7 +8,7 @@ import { get, put, withDriver, write } from "../support/driver.ts"
 import { temporaryFolder } from "../support/temporary.ts"
 import { withBackend } from "./support.ts"
 
-/** Copies a file and what lies beside it after each statement of those who use it. */
+/** Runs `use` and copies the database directory after each SQL statement. Returns the paths of the copied databases. */
 const copyAfterEachStatement = async (filename: string, use: () => Promise<unknown>): Promise<ReadonlyArray<string>> => {
   const copies: Array<string> = []
   const { exec } = DatabaseSync.prototype
@@ -16,7 +16,7 @@ const copyAfterEachStatement = async (filename: string, use: () => Promise<unkno
     exec.call(this, sql)
     const folder = temporaryFolder()
     for (const name of fs.readdirSync(path.dirname(filename))) {
-      // what processes share dies with them
+      // Shared memory does not survive a crash.
       if (!name.endsWith("-shm")) fs.copyFileSync(path.join(path.dirname(filename), name), path.join(folder, name))
     }
     copies.push(path.join(folder, path.basename(filename)))
@@ -29,8 +29,8 @@ const copyAfterEachStatement = async (filename: string, use: () => Promise<unkno
   return copies
 }
 
-describe("SqliteBackend, a file that is being made", () => {
-  it("is a new one or ours after each statement of its maker, who may die there", async () => {
+describe("SqliteBackend database creation", () => {
+  it("a database opens and accepts commits after a crash at any statement of its creation", async () => {
     const filename = path.join(temporaryFolder(), "made.db")
     const open = (name: string) =>
       Effect.runPromise(withBackend(name, (backend) =>

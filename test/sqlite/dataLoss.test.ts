@@ -1,5 +1,5 @@
 // @module-tag slow
-/** A SQLite file that lost its newest commits is refused, and one that lost nothing never is. */
+/** A SQLite file that lost its latest commits is rejected. A file that lost nothing is never rejected. */
 import { assert, describe, it } from "@effect/vitest"
 import { Effect } from "effect"
 import type { BackendError } from "effect-dgen"
@@ -18,7 +18,7 @@ import { countKeyPrefix, withBackend, writeKeys } from "./support.ts"
 
 const folder = temporaryFolder()
 
-/** Enough for a log of several hundred pages, and few enough that SQLite does not empty it. */
+/** Number of commits that produces a WAL of several hundred pages without triggering a checkpoint. */
 const COMMITS = 50
 
 const makeDatabasePath = (name: string): string => {
@@ -33,15 +33,15 @@ const awaitExit = (child: ChildProcess, kill = false) =>
     if (kill) child.kill("SIGKILL")
   })
 
-/** A process that has written keys, and has the file open. */
+/** Starts a child process and waits until it has written its keys. The child keeps the file open. */
 const startWriter = (filename: string, from: number, count: number) =>
   Effect.callback<ChildProcess>((resume) => {
     const child = fork(path.join(import.meta.dirname, "commitsChild.ts"), [filename, `${from}`, `${count}`])
     child.once("message", () => resume(Effect.succeed(child)))
-    child.once("close", () => resume(Effect.die(new Error("the process ended before it had written"))))
+    child.once("close", () => resume(Effect.die(new Error("the child process exited before it wrote its keys"))))
   })
 
-/** A file whose process was killed after its commits, with a log. */
+/** Creates a database with a non-empty WAL by killing a process after its commits. */
 const makeCrashedDatabase = (name: string) =>
   Effect.gen(function*() {
     const filename = makeDatabasePath(name)
@@ -59,13 +59,13 @@ const assertKeyCount = (filename: string, keys: number) =>
 const openError = (filename: string): Effect.Effect<BackendError.BackendError> =>
   Effect.flip(withBackend(filename, () => Effect.void)) as never
 
-/** The files that hold data, byte for byte; SQLite's `-shm` holds none. */
+/** Returns the exact contents of the data files. SQLite's `-shm` file contains no data. */
 const snapshot = (filename: string) =>
   ["", "-wal", "-version"].map((suffix) =>
     fs.existsSync(filename + suffix) ? fs.readFileSync(filename + suffix).toString("hex") : undefined
   )
 
-/** Refused as often as it is opened, and each time left as it was. */
+/** Asserts that repeated attempts to open the database fail and leave its files unchanged. */
 const assertOpenFails = (filename: string, pattern: RegExp) =>
   Effect.gen(function*() {
     const before = snapshot(filename)
@@ -78,18 +78,18 @@ const assertOpenFails = (filename: string, pattern: RegExp) =>
     }
   })
 
-const ALL_COMMITS_LOST = new RegExp(`about ${COMMITS} of them: it ends with version 1, and version ${COMMITS + 1} was in it`)
+const ALL_COMMITS_LOST = new RegExp(`about ${COMMITS} of its latest commits: it is at version 1 but had reached version ${COMMITS + 1}\\.`)
 
 const damages: Record<string, { readonly damage: (wal: string, size: number) => void; readonly pattern: RegExp }> = {
   removed: { damage: (wal) => fs.rmSync(wal), pattern: ALL_COMMITS_LOST },
   emptied: { damage: (wal) => fs.truncateSync(wal), pattern: ALL_COMMITS_LOST },
-  cut: { damage: (wal, size) => fs.truncateSync(wal, size / 2), pattern: /about \d+ of them: it ends with version \d\d,/ },
+  truncated: { damage: (wal, size) => fs.truncateSync(wal, size / 2), pattern: /about \d+ of its latest commits: it is at version \d\d but/ },
   "filled with garbage": { damage: (wal, size) => fs.writeFileSync(wal, new Uint8Array(size).fill(0xa5)), pattern: ALL_COMMITS_LOST }
 }
 
-describe("SqliteBackend after a crash, its log taken away", () => {
+describe("SqliteBackend with a damaged WAL", () => {
   for (const [name, { damage, pattern }] of Object.entries(damages)) {
-    it.live(`${name}: refused and not changed; with its log put back, everything is there`, () =>
+    it.live(`a database whose WAL was ${name} after a crash is rejected unchanged, and is complete once the WAL is restored`, () =>
       Effect.gen(function*() {
         const filename = yield* makeCrashedDatabase(name)
         const wal = fs.readFileSync(`${filename}-wal`)
@@ -100,9 +100,9 @@ describe("SqliteBackend after a crash, its log taken away", () => {
       }))
   }
 
-  it.live("somebody who means it deletes the version, and goes on from the older state", () =>
+  it.live("deleting the version file accepts the data loss, and the database continues from the older state", () =>
     Effect.gen(function*() {
-      const filename = yield* makeCrashedDatabase("meant")
+      const filename = yield* makeCrashedDatabase("accepted")
       fs.truncateSync(`${filename}-wal`, fs.statSync(`${filename}-wal`).size / 2)
       assert.strictEqual((yield* openError(filename)).reason._tag, "Corrupt")
       fs.rmSync(`${filename}-version`)
@@ -117,7 +117,7 @@ describe("SqliteBackend after a crash, its log taken away", () => {
       yield* assertKeyCount(filename, count + 1)
     }))
 
-  it.live("while a process has it open: others are refused, it notices, and what it answered is in the file", () =>
+  it.live("deleting the WAL of an open database fails further opens and commits, but loses no acknowledged commit", () =>
     Effect.gen(function*() {
       const filename = makeDatabasePath("open")
       yield* withBackend(filename, (backend) =>
@@ -134,40 +134,40 @@ describe("SqliteBackend after a crash, its log taken away", () => {
     }))
 })
 
-describe("SqliteBackend with an older file in its place", () => {
-  it.live("is refused, until somebody says that it is meant", () =>
+describe("SqliteBackend with a database replaced by an older copy", () => {
+  it.live("an older copy of the database is rejected until the version file is deleted", () =>
     Effect.gen(function*() {
       const filename = makeDatabasePath("older")
       yield* withBackend(filename, (backend) => writeKeys(backend, 0, 3))
       fs.copyFileSync(filename, `${filename}.backup`)
       yield* withBackend(filename, (backend) => writeKeys(backend, 3, 4))
       fs.copyFileSync(`${filename}.backup`, filename)
-      yield* assertOpenFails(filename, /about 4 of them: it ends with version 4, and version 8 was in it/)
+      yield* assertOpenFails(filename, /about 4 of its latest commits: it is at version 4 but had reached version 8\./)
       fs.rmSync(`${filename}-version`)
       yield* assertKeyCount(filename, 3)
     }))
 
-  it.live("is refused when the last commit was one on top of another process's", () =>
+  it.live("a lost database is rejected with the right version when its last commit followed an external commit", () =>
     Effect.gen(function*() {
-      const filename = makeDatabasePath("on top")
+      const filename = makeDatabasePath("after external")
       yield* withBackend(filename, (backend) =>
         Effect.gen(function*() {
           yield* awaitExit(yield* startWriter(filename, 0, 3), true)
-          // as far as this process knows, the database is still new
+          // This process has not seen the child's commits, so it still considers the database new.
           yield* writeKeys(backend, 3, 1)
         }))
       fs.rmSync(filename)
-      yield* assertOpenFails(filename, /up to version 5 were in it/)
+      yield* assertOpenFails(filename, /contained commits up to version 5\./)
     }))
 
-  it.live("is refused where there is none, or an empty one; without its version it is a new one", () =>
+  it.live("a missing or empty database is rejected, and is treated as new once the version file is deleted", () =>
     Effect.gen(function*() {
       const filename = makeDatabasePath("none")
       yield* withBackend(filename, (backend) => writeKeys(backend, 0, 3))
       fs.truncateSync(filename)
-      yield* assertOpenFails(filename, /does not exist or is empty, and commits up to version 4 were in it/)
+      yield* assertOpenFails(filename, /is missing or empty, but it contained commits up to version 4\./)
       fs.rmSync(filename)
-      yield* assertOpenFails(filename, /does not exist or is empty, and commits up to version 4 were in it/)
+      yield* assertOpenFails(filename, /is missing or empty, but it contained commits up to version 4\./)
       assert.isFalse(fs.existsSync(filename))
       fs.rmSync(`${filename}-version`)
       yield* assertKeyCount(filename, 0)
@@ -175,8 +175,8 @@ describe("SqliteBackend with an older file in its place", () => {
     }))
 })
 
-describe("SqliteBackend with a file that lost nothing", () => {
-  it.live("opens after a crash whose log SQLite's own tool has taken up", () =>
+describe("SqliteBackend with an intact database", () => {
+  it.live("a database opens after a crash when another SQLite client has checkpointed its WAL", () =>
     Effect.gen(function*() {
       const filename = yield* makeCrashedDatabase("tool")
       const tool = new DatabaseSync(filename)
@@ -186,7 +186,7 @@ describe("SqliteBackend with a file that lost nothing", () => {
       yield* assertKeyCount(filename, COMMITS)
     }))
 
-  it.live("opens in turns of two processes, one of them killed each time", () =>
+  it.live("a database opens after two processes wrote to it in turns and one of them was killed each time", () =>
     Effect.gen(function*() {
       const filename = makeDatabasePath("turns")
       let keys = 0
@@ -195,7 +195,7 @@ describe("SqliteBackend with a file that lost nothing", () => {
           Effect.gen(function*() {
             yield* writeKeys(backend, keys, 5)
             const child = yield* startWriter(filename, keys + 5, 5)
-            // this process writes on top of the other one's
+            // This commit follows the child's commits.
             yield* writeKeys(backend, keys + 10, 5)
             yield* awaitExit(child, true)
           }))
@@ -206,7 +206,7 @@ describe("SqliteBackend with a file that lost nothing", () => {
       }
     }), 120_000)
 
-  it.live("opens when the version is older than the commits, as after a loss of power", () =>
+  it.live("a database opens when its version file is behind its commits, as after a power loss", () =>
     Effect.gen(function*() {
       const filename = makeDatabasePath("power")
       yield* withBackend(filename, (backend) => writeKeys(backend, 0, 2))
@@ -217,44 +217,44 @@ describe("SqliteBackend with a file that lost nothing", () => {
     }))
 
   const recordCorruptions: Record<string, (record: Buffer) => Buffer> = {
-    "other bytes": (record) => Buffer.alloc(record.length, 0xa5),
-    "one bit changed": (record) => Buffer.from(record.map((byte, i) => i === 10 ? byte ^ 1 : byte)),
-    "a number beyond all versions": (record) => {
+    "is overwritten with garbage": (record) => Buffer.alloc(record.length, 0xa5),
+    "has one flipped bit": (record) => Buffer.from(record.map((byte, i) => i === 10 ? byte ^ 1 : byte)),
+    "contains an out-of-range version": (record) => {
       const changed = Buffer.from(record)
       changed.writeBigUInt64LE(2n ** 60n, 8)
       changed.writeUInt32LE(crc32(changed.subarray(0, 16)), 16)
       return changed
     },
-    "cut": (record) => record.subarray(0, 10),
-    "empty": () => Buffer.alloc(0),
-    "longer": (record) => Buffer.concat([record, record])
+    "is truncated": (record) => record.subarray(0, 10),
+    "is empty": () => Buffer.alloc(0),
+    "is too long": (record) => Buffer.concat([record, record])
   }
   for (const [name, change] of Object.entries(recordCorruptions)) {
-    it.live(`opens, and is guarded again, when its version is damaged: ${name}`, () =>
+    it.live(`a database whose version file ${name} opens, and detects data loss again`, () =>
       Effect.gen(function*() {
         const filename = makeDatabasePath(`record ${name}`)
         yield* withBackend(filename, (backend) => writeKeys(backend, 0, 3))
         fs.writeFileSync(`${filename}-version`, change(fs.readFileSync(`${filename}-version`)))
         yield* awaitExit(yield* startWriter(filename, 3, 2), true)
         fs.rmSync(`${filename}-wal`)
-        yield* assertOpenFails(filename, /about 2 of them/)
+        yield* assertOpenFails(filename, /about 2 of its latest commits/)
       }))
   }
 
   const irregularFiles: Record<string, (file: string) => void> = {
-    "a folder": (file) => fs.mkdirSync(file),
+    "a directory": (file) => fs.mkdirSync(file),
     "a pipe": (file) => execFileSync("mkfifo", [file]),
-    "a link to another file": (file) => {
+    "a symbolic link": (file) => {
       fs.writeFileSync(`${file}.other`, "")
       fs.symlinkSync(`${file}.other`, file)
     }
   }
   for (const [name, make] of Object.entries(irregularFiles)) {
     it.live.skipIf(process.platform === "win32")(
-      `opens, commits and writes nothing elsewhere beside ${name}`,
+      `a database whose version file is ${name} opens and commits without writing to another file`,
       () =>
         Effect.gen(function*() {
-          const filename = makeDatabasePath(`beside ${name}`)
+          const filename = makeDatabasePath(`version is ${name}`)
           make(`${filename}-version`)
           yield* withBackend(filename, (backend) => writeKeys(backend, 0, 3))
           yield* assertKeyCount(filename, 3)
@@ -265,7 +265,7 @@ describe("SqliteBackend with a file that lost nothing", () => {
     )
   }
 
-  it.live("commits when its version was deleted meanwhile, and is guarded again when it is opened again", () =>
+  it.live("commits succeed after the version file is deleted, and data loss is detected again after reopening", () =>
     Effect.gen(function*() {
       const filename = makeDatabasePath("deleted")
       yield* withBackend(filename, (backend) =>
@@ -277,12 +277,12 @@ describe("SqliteBackend with a file that lost nothing", () => {
       yield* assertKeyCount(filename, 6)
       yield* awaitExit(yield* startWriter(filename, 6, 2), true)
       fs.rmSync(`${filename}-wal`)
-      yield* assertOpenFails(filename, /about 2 of them/)
+      yield* assertOpenFails(filename, /about 2 of its latest commits/)
     }))
 })
 
-describe("SqliteBackend whose version cannot be written", () => {
-  it.live("commits all the same, and notes the version of the first commit after", () =>
+describe("SqliteBackend with an unwritable version file", () => {
+  it.live("commits succeed while the version file cannot be written, and the next commit updates it", () =>
     Effect.gen(function*() {
       const filename = makeDatabasePath("unwritable")
       yield* withBackend(filename, (backend) =>
@@ -307,24 +307,24 @@ describe("SqliteBackend whose version cannot be written", () => {
     }))
 })
 
-describe.skipIf(process.platform !== "linux")("SqliteBackend's files", () => {
+describe.skipIf(process.platform !== "linux")("SqliteBackend file descriptors and permissions", () => {
   const descriptorTarget = (fd: string): string | undefined => {
     try {
       return fs.readlinkSync(`/proc/self/fd/${fd}`, "utf8")
     } catch {
-      // that of the listing itself
+      // The descriptor that listed the directory is already closed.
       return undefined
     }
   }
 
-  /** The files in the folder of a database that this process has open. */
+  /** Returns the files in the database's directory that this process has open. */
   const openFiles = (filename: string) =>
     fs.readdirSync("/proc/self/fd").flatMap((fd) => {
       const target = descriptorTarget(fd)
       return target?.startsWith(path.dirname(filename)) === true ? [path.basename(target)] : []
     })
 
-  it.live("are closed with the layer, and after a refusal", () =>
+  it.live("all files are closed when the layer closes and when opening fails", () =>
     Effect.gen(function*() {
       const filename = makeDatabasePath("descriptors")
       yield* withBackend(filename, (backend) =>
@@ -335,13 +335,13 @@ describe.skipIf(process.platform !== "linux")("SqliteBackend's files", () => {
       assert.deepStrictEqual(openFiles(filename), [])
       yield* awaitExit(yield* startWriter(filename, 3, 2), true)
       fs.truncateSync(`${filename}-wal`, 100)
-      yield* assertOpenFails(filename, /about 2 of them/)
+      yield* assertOpenFails(filename, /about 2 of its latest commits/)
       fs.rmSync(`${filename}-wal`)
-      yield* assertOpenFails(filename, /about 2 of them/)
+      yield* assertOpenFails(filename, /about 2 of its latest commits/)
       assert.deepStrictEqual(openFiles(filename), [])
     }))
 
-  it.live("may all be written by whoever may write the database", () =>
+  it.live("the version file has the same owner, group and mode as the database", () =>
     Effect.gen(function*() {
       const filename = makeDatabasePath("modes")
       yield* withBackend(filename, (backend) => writeKeys(backend, 0, 1))
@@ -356,8 +356,8 @@ describe.skipIf(process.platform !== "linux")("SqliteBackend's files", () => {
     }))
 })
 
-it("the version's file holds versions beyond 32 bits, as a store has that was copied from a cluster", () => {
-  const filename = makeDatabasePath("far")
+it("the version file stores versions above 32 bits, as in a store copied from FoundationDB", () => {
+  const filename = makeDatabasePath("large version")
   SqliteFile.open(filename).close()
   const versions = new VersionFile(filename)
   versions.open()

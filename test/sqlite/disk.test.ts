@@ -1,4 +1,4 @@
-/** What happens to a file that its disk, or somebody at it, takes something from: typed errors, and no wrong value. */
+/** A full disk or a damaged file causes typed errors and never a wrong value. */
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Layer, Logger, Schema } from "effect"
 import { BackendError, DgenServer, SqliteBackend, Tenant } from "effect-dgen"
@@ -18,11 +18,11 @@ const makeDatabasePath = (name: string): string => {
   return path.join(dir, "app.db")
 }
 
-// --- a full disk ---
+// --- Full disk ---
 
 const MEGABYTE = 1_048_576
 
-/** A file system of two megabytes; `undefined` where none may be made. */
+/** Mounts a 2 MB file system and returns its path, or `undefined` if mounting is not permitted. */
 const mountSmallDisk = (): string | undefined => {
   const dir = path.join(folder, "small")
   fs.mkdirSync(dir)
@@ -36,9 +36,9 @@ const mountSmallDisk = (): string | undefined => {
 }
 
 const disk = mountSmallDisk()
-const skipNote = disk === undefined ? " (skipped: no file system of a given size can be mounted here)" : ""
+const skipNote = disk === undefined ? " (skipped: cannot mount a size-limited file system)" : ""
 
-/** Fills what is left of the small disk. The function it returns frees it again. */
+/** Fills the small disk and returns a function that frees the space again. */
 const fillDisk = (): () => void => {
   const file = path.join(disk!, "filler")
   const fd = fs.openSync(file, "w")
@@ -67,7 +67,7 @@ const notes = Notes.behaviour({
 
 describe("SqliteBackend on a full disk", () => {
   it.live.skipIf(disk === undefined)(
-    `refuses commits, keeps what it had, and goes on when there is room${skipNote}`,
+    `commits fail on a full disk without losing data, and succeed again once there is free space${skipNote}`,
     () =>
       withBackend(path.join(disk!, "app.db"), (backend) =>
         Effect.gen(function*() {
@@ -90,7 +90,7 @@ describe("SqliteBackend on a full disk", () => {
   )
 
   it.live.skipIf(disk === undefined)(
-    `a file cannot be made, and the error says why${skipNote}`,
+    `creating a database on a full disk fails with DiskFull${skipNote}`,
     () =>
       Effect.gen(function*() {
         const free = fillDisk()
@@ -101,7 +101,7 @@ describe("SqliteBackend on a full disk", () => {
   )
 
   it.live.skipIf(disk === undefined)(
-    `a server applies what was acknowledged, once, and nothing else${skipNote}`,
+    `a server on a full disk applies exactly the acknowledged casts, each once${skipNote}`,
     () =>
       Effect.gen(function*() {
         const tenant = Tenant.layer(["notes"]).pipe(
@@ -122,7 +122,7 @@ describe("SqliteBackend on a full disk", () => {
             }
           }
           fs.rmSync(filler)
-          // the consumer comes back by itself
+          // The consumer recovers automatically.
           yield* server.call("Count", undefined, { timeout: "20 seconds" })
           return (yield* server.state)!.map(({ id }) => id)
         }).pipe(Effect.scoped, Effect.provide(tenant), Effect.provide(Logger.layer([])))
@@ -133,11 +133,11 @@ describe("SqliteBackend on a full disk", () => {
   )
 })
 
-describe.skipIf(process.platform === "win32")("SqliteBackend at a limit for the size of files", () => {
-  it.live("refuses commits, and the next process finds those that were not refused", () =>
+describe.skipIf(process.platform === "win32")("SqliteBackend with a file size limit", () => {
+  it.live("commits fail at the file size limit, and the next process finds exactly the successful commits", () =>
     Effect.gen(function*() {
       const filename = makeDatabasePath("limited")
-      // in blocks of 512 bytes or 1 kB, as the shell has it
+      // The unit is 512 bytes or 1 kB, depending on the shell.
       const script = `ulimit -f 1000 && exec "$0" "$1" "$2"`
       const child = path.join(import.meta.dirname, "fullChild.ts")
       const printed = execFileSync("sh", ["-c", script, process.execPath, child, filename], { encoding: "utf8" })
@@ -157,11 +157,11 @@ describe.skipIf(process.platform === "win32")("SqliteBackend at a limit for the 
     }))
 })
 
-// --- files that were changed while nobody had them open ---
+// --- Files that were modified while closed ---
 
 const KEYS = 200
 
-/** A closed file. */
+/** Creates a database with `KEYS` keys, closes it, and returns its path. */
 const makeClosedDatabase = (name: string) =>
   Effect.gen(function*() {
     const filename = makeDatabasePath(name)
@@ -172,7 +172,7 @@ const makeClosedDatabase = (name: string) =>
 
 describe("SqliteBackend with a damaged file", () => {
   it.live(
-    "a file that was cut gives what it has, or a typed error, and never another value",
+    "a truncated database fails with a typed error and never returns a wrong value",
     () =>
       Effect.gen(function*() {
         const filename = yield* makeClosedDatabase("cut")
@@ -186,20 +186,20 @@ describe("SqliteBackend with a damaged file", () => {
           const result = yield* outcome(
             withBackend(filename, (backend) =>
               Effect.gen(function*() {
-                assert.strictEqual(yield* countKeyPrefix(backend, KEYS), KEYS, `cut at ${length}`)
+                assert.strictEqual(yield* countKeyPrefix(backend, KEYS), KEYS, `truncated to ${length} bytes`)
               })) as never
           )
-          assert.include(["Corrupt", "ForeignDatabase"], result, `cut at ${length}`)
+          assert.include(["Corrupt", "ForeignDatabase"], result, `truncated to ${length} bytes`)
         }
       }),
     60_000
   )
 
-  it.live("bytes changed anywhere give what was written, or a typed error", () =>
+  it.live("a database with a corrupt page header returns the written values or fails with a typed error", () =>
     Effect.gen(function*() {
       const filename = yield* makeClosedDatabase("flipped")
       const original = fs.readFileSync(filename)
-      // structure, not content: the file has no checksums, so a value's own bytes are the disk's to keep
+      // Only the page structure is corrupted. The file has no checksums, so corruption inside a value is undetectable.
       for (let page = 0; page < original.length; page += 4_096) {
         const damaged = Buffer.from(original)
         damaged.fill(0xa5, page, page + 100)

@@ -26,18 +26,18 @@ const withBackend = <A, E>(filename: string, use: (backend: Backend.Backend["Ser
 const openError = (filename: any): Effect.Effect<BackendError.BackendError> =>
   Effect.flip(Effect.scoped(Layer.build(SqliteBackend.layer({ filename })))) as never
 
-/** Everything in a folder, byte for byte. */
+/** Returns the exact contents of all files in a directory. */
 const snapshot = (dir: string) =>
   Object.fromEntries(fs.readdirSync(dir).map((name) => [name, fs.readFileSync(path.join(dir, name)).toString("hex")]))
 
-/** A folder of its own, and a path in it. */
+/** Creates an empty directory and returns it with a database path inside it. */
 const makeDatabasePath = (name: string) => {
   const dir = path.join(folder, name)
   fs.mkdirSync(dir)
   return { dir, filename: path.join(dir, "app.db") }
 }
 
-/** What is refused is not changed. */
+/** Asserts that opening fails with the given error and changes no file. */
 const assertOpenFails = (filename: string, tag: string, pattern: RegExp) =>
   Effect.gen(function*() {
     const before = snapshot(path.dirname(filename))
@@ -52,7 +52,7 @@ describe("SqliteBackend errors", () => {
   cycle.push(cycle)
   const filenames = { empty: "", memory: ":memory:", null: "a\0b", none: undefined, number: 5, bigint: 5n, cycle }
   for (const [name, filename] of Object.entries(filenames)) {
-    it.effect(`refuses a filename that is none: ${name}`, () =>
+    it.effect(`SqliteBackend rejects an invalid filename (${name})`, () =>
       Effect.gen(function*() {
         const { reason } = yield* openError(filename)
         assert.strictEqual(reason._tag, "InvalidArgument")
@@ -60,14 +60,14 @@ describe("SqliteBackend errors", () => {
       }))
   }
 
-  it.effect("refuses options that are none", () =>
+  it.effect("SqliteBackend rejects options that are not an object", () =>
     Effect.forEach([undefined, null, "app.db"], (options: any) =>
       Effect.map(
         Effect.flip(Effect.scoped(Layer.build(SqliteBackend.layer(options)))),
         ({ reason }) => assert.strictEqual(reason._tag, "InvalidArgument")
       )))
 
-  it.effect("refuses names that no file can have", () =>
+  it.effect("SqliteBackend rejects a filename that is too long or is a symbolic link loop", () =>
     Effect.gen(function*() {
       const { dir } = makeDatabasePath("names")
       const loop = path.join(dir, "loop.db")
@@ -77,7 +77,7 @@ describe("SqliteBackend errors", () => {
       }
     }))
 
-  it.effect("refuses a device, and a pipe, without waiting for who writes to it", () =>
+  it.effect("SqliteBackend rejects a device or a pipe without blocking on it", () =>
     Effect.gen(function*() {
       const { dir } = makeDatabasePath("pipe")
       const pipe = path.join(dir, "pipe.db")
@@ -89,35 +89,35 @@ describe("SqliteBackend errors", () => {
       }
     }))
 
-  it.effect("says that the folder does not exist", () =>
+  it.effect("SqliteBackend reports that the database's directory does not exist", () =>
     Effect.gen(function*() {
       const { reason } = yield* openError(path.join(folder, "nowhere", "app.db"))
       assert.strictEqual(reason._tag, "InvalidArgument")
       assert.match(reason.message, /nowhere does not exist/)
     }))
 
-  it.effect("refuses a folder", () =>
+  it.effect("SqliteBackend rejects a filename that is a directory", () =>
     Effect.gen(function*() {
       const { dir } = makeDatabasePath("folder")
       assert.strictEqual((yield* openError(dir)).reason._tag, "InvalidArgument")
     }))
 
-  it.effect("refuses the database of another program", () =>
+  it.effect("SqliteBackend rejects a database of another application", () =>
     Effect.gen(function*() {
       const { filename } = makeDatabasePath("foreign")
       const db = new DatabaseSync(filename)
       db.exec("CREATE TABLE kv (k BLOB PRIMARY KEY, v BLOB)")
       db.close()
-      yield* assertOpenFails(filename, "ForeignDatabase", /another program/)
+      yield* assertOpenFails(filename, "ForeignDatabase", /another application/)
     }))
 
-  it.effect("refuses a file that is no database", () =>
+  it.effect("SqliteBackend rejects a file that is not a SQLite database", () =>
     Effect.gen(function*() {
       const { filename } = makeDatabasePath("text")
-      fs.writeFileSync(filename, "dear diary, ".repeat(100))
-      yield* assertOpenFails(filename, "ForeignDatabase", /no SQLite database/)
+      fs.writeFileSync(filename, "plain text. ".repeat(100))
+      yield* assertOpenFails(filename, "ForeignDatabase", /not a SQLite database/)
       fs.writeFileSync(filename, "x")
-      yield* assertOpenFails(filename, "ForeignDatabase", /no SQLite database/)
+      yield* assertOpenFails(filename, "ForeignDatabase", /not a SQLite database/)
     }))
 
   for (const format of [1, FORMAT_VERSION - 1, FORMAT_VERSION + 1, 1_001]) {
@@ -148,7 +148,7 @@ describe("SqliteBackend errors", () => {
       "UPDATE meta SET value = 9223372036854775807"
     ]
   ) {
-    it.effect(`refuses a file of its own that somebody changed: ${sql}`, () =>
+    it.effect(`SqliteBackend rejects a database that was modified with ${sql}`, () =>
       Effect.gen(function*() {
         const { filename } = makeDatabasePath(sql)
         yield* withBackend(filename, (backend) => write(backend, put("a", "1")))
@@ -160,7 +160,7 @@ describe("SqliteBackend errors", () => {
   }
 
   for (const value of ["'text'", "5"]) {
-    it.live(`reports a value that is not bytes where it reads it: ${value}`, () =>
+    it.live(`reading the non-BLOB value ${value} fails with Corrupt, and other keys stay readable`, () =>
       Effect.gen(function*() {
         const { filename } = makeDatabasePath(`value ${value}`)
         yield* withBackend(filename, (backend) => write(backend, put("a", "1"), put("b", "1")))
@@ -180,7 +180,7 @@ describe("SqliteBackend errors", () => {
       }))
   }
 
-  it.effect("refuses a file that was cut off", () =>
+  it.effect("SqliteBackend rejects a truncated database", () =>
     Effect.gen(function*() {
       const { dir, filename } = makeDatabasePath("cut")
       yield* withBackend(filename, (backend) => write(backend, put("a", "1".repeat(50_000))))
@@ -192,11 +192,11 @@ describe("SqliteBackend errors", () => {
         ]] as const
       ) {
         fs.writeFileSync(path.join(dir, "app.db"), file.subarray(0, bytes))
-        yield* assertOpenFails(filename, tag, /backup|no SQLite database/)
+        yield* assertOpenFails(filename, tag, /backup|not a SQLite database/)
       }
     }))
 
-  it.effect("refuses a file that it may not write", () =>
+  it.effect("SqliteBackend rejects a database without write permission", () =>
     Effect.gen(function*() {
       const { dir, filename } = makeDatabasePath("readonly")
       yield* withBackend(filename, (backend) => write(backend, put("a", "1")))
@@ -205,7 +205,7 @@ describe("SqliteBackend errors", () => {
       fs.chmodSync(dir, 0o555)
       const before = snapshot(dir)
       const user = process.getuid!()
-      // permissions do not bind the superuser
+      // Root ignores file permissions.
       if (user === 0) process.seteuid!(65_534)
       const { reason } = yield* Effect.ensuring(
         openError(filename),
@@ -217,13 +217,13 @@ describe("SqliteBackend errors", () => {
       fs.chmodSync(dir, 0o755)
     }))
 
-  it.effect("refuses to make a file in a folder that it may not write", () =>
+  it.effect("SqliteBackend fails to create a database in a directory without write permission", () =>
     Effect.gen(function*() {
       const { dir, filename } = makeDatabasePath("readonly folder")
       fs.chmodSync(folder, 0o755)
       fs.chmodSync(dir, 0o555)
       const user = process.getuid!()
-      // permissions do not bind the superuser
+      // Root ignores file permissions.
       if (user === 0) process.seteuid!(65_534)
       const { reason } = yield* Effect.ensuring(
         openError(filename),
@@ -234,7 +234,7 @@ describe("SqliteBackend errors", () => {
       fs.chmodSync(dir, 0o755)
     }))
 
-  it.live("reports damage where it reads it, and does not make it worse", () =>
+  it.live("reading a corrupt page fails with Corrupt", () =>
     Effect.gen(function*() {
       const { filename } = makeDatabasePath("damaged")
       yield* withBackend(filename, (backend) =>
@@ -243,7 +243,7 @@ describe("SqliteBackend errors", () => {
           ...Array.from({ length: 500 }, (_, i) => put(`k${String(i).padStart(4, "0")}`, "v".repeat(200)))
         ))
       const file = fs.readFileSync(filename)
-      // all pages but the first, which holds the header and the schema
+      // Overwrites every page except the first, which contains the header and the schema.
       file.fill(0xa5, 4096)
       fs.writeFileSync(filename, file)
       const seen = yield* outcome(
@@ -252,7 +252,7 @@ describe("SqliteBackend errors", () => {
       assert.strictEqual(seen, "Corrupt")
     }))
 
-  it.live("a flush that finds the disk full applies nothing of its group, and the next one works", () =>
+  it.live("a flush on a full disk applies no commit of its group, and the next flush succeeds", () =>
     withBackend(makeDatabasePath("full").filename, (backend) =>
       Effect.gen(function*() {
         yield* write(backend, put("a", "0"))
@@ -262,7 +262,7 @@ describe("SqliteBackend errors", () => {
         })
         let fired = 0
         const watch = { key: Buffer.from("w"), fire: () => void fired++, fail: () => {}, onCancel: undefined }
-        // the reader of what was accepted fails with it
+        // A transaction that read a pre-committed value fails together with the group.
         const reader = yield* backend.begin
         const outcomes = yield* Effect.all([
           outcome(withDriver(backend, (driver) => commit(driver, [put("a", "1")], { watches: [watch] }))),
@@ -286,7 +286,7 @@ describe("SqliteBackend errors", () => {
           }))
       })))
 
-  it.live("a transaction that read what was dropped cannot commit", () =>
+  it.live("a transaction that read a pre-committed value cannot commit after the flush failed", () =>
     withBackend(makeDatabasePath("dropped").filename, (backend) =>
       Effect.gen(function*() {
         vi.spyOn(SqliteFile.prototype, "setVersion").mockImplementationOnce(() => {
@@ -312,7 +312,7 @@ describe("SqliteBackend errors", () => {
         reader.close()
       })))
 
-  it.live("waits for a lock that another process holds without blocking", () =>
+  it.live("a commit waits for another process's write lock without blocking reads", () =>
     Effect.gen(function*() {
       const { filename } = makeDatabasePath("locked")
       yield* withBackend(filename, (backend) =>

@@ -1,5 +1,8 @@
 // @module-tag slow
-/** Files that somebody takes away while a process has them open: what is answered after that is nowhere, so nothing is. */
+/**
+ * Database files that are deleted, replaced or truncated while a process has them open. Later commits would be lost, so
+ * the process must not acknowledge any.
+ */
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Fiber, Layer, Logger, Schema } from "effect"
 import { BackendError, DgenServer, SqliteBackend, Tenant } from "effect-dgen"
@@ -26,7 +29,7 @@ const makeDatabasePath = (name: string): string => {
 const nextMessage = <A>(child: ChildProcess) =>
   Effect.callback<A>((resume) => {
     child.once("message", (message) => resume(Effect.succeed(message as A)))
-    child.once("close", () => resume(Effect.die(new Error("the process ended too early"))))
+    child.once("close", () => resume(Effect.die(new Error("the child process exited too early"))))
   })
 
 const killChild = (child: ChildProcess) =>
@@ -38,7 +41,7 @@ const killChild = (child: ChildProcess) =>
 interface Tampering {
   readonly tamper: (filename: string) => void
   readonly pattern: RegExp
-  /** Whether what was answered before is at the path all the same. */
+  /** Whether the commits acknowledged earlier can still be read from the original path. */
   readonly preservesCommits: boolean
 }
 
@@ -47,9 +50,9 @@ const remove = (...suffixes: ReadonlyArray<string>) => (filename: string) => {
 }
 
 const tamperings: Record<string, Tampering> = {
-  "the database is removed": { tamper: remove(""), pattern: /app\.db was removed/, preservesCommits: false },
-  "all is removed": { tamper: remove("", "-wal", "-shm", "-version"), pattern: /app\.db was removed/, preservesCommits: false },
-  "its folder is moved": {
+  "the database is deleted": { tamper: remove(""), pattern: /app\.db was removed/, preservesCommits: false },
+  "all files are deleted": { tamper: remove("", "-wal", "-shm", "-version"), pattern: /app\.db was removed/, preservesCommits: false },
+  "the directory is moved": {
     tamper: (filename) => fs.renameSync(path.dirname(filename), `${path.dirname(filename)} moved`),
     pattern: /app\.db was removed/,
     preservesCommits: false
@@ -62,7 +65,7 @@ const tamperings: Record<string, Tampering> = {
     pattern: /app\.db was replaced/,
     preservesCommits: false
   },
-  "an empty file is put in its place": {
+  "the database is replaced by an empty file": {
     tamper: (filename) => {
       fs.rmSync(filename)
       fs.writeFileSync(filename, "")
@@ -72,18 +75,18 @@ const tamperings: Record<string, Tampering> = {
   },
   "the database is emptied": {
     tamper: (filename) => fs.truncateSync(filename, 0),
-    pattern: /app\.db was cut off/,
+    pattern: /app\.db was truncated/,
     preservesCommits: false
   },
-  "the database is cut": {
+  "the database is truncated": {
     tamper: (filename) => fs.truncateSync(filename, fs.statSync(filename).size - 1),
-    pattern: /app\.db was cut off/,
+    pattern: /app\.db was truncated/,
     preservesCommits: false
   },
-  "the log is removed": { tamper: remove("-wal"), pattern: /app\.db-wal was removed/, preservesCommits: true },
-  "log and -shm are removed": { tamper: remove("-wal", "-shm"), pattern: /app\.db-wal was removed/, preservesCommits: true },
-  "-shm is removed": { tamper: remove("-shm"), pattern: /app\.db-shm was removed/, preservesCommits: true },
-  "an empty log is put in its place": {
+  "the WAL is deleted": { tamper: remove("-wal"), pattern: /app\.db-wal was removed/, preservesCommits: true },
+  "the WAL and the -shm file are deleted": { tamper: remove("-wal", "-shm"), pattern: /app\.db-wal was removed/, preservesCommits: true },
+  "the -shm file is deleted": { tamper: remove("-shm"), pattern: /app\.db-shm was removed/, preservesCommits: true },
+  "the WAL is replaced by an empty file": {
     tamper: (filename) => {
       fs.rmSync(`${filename}-wal`)
       fs.writeFileSync(`${filename}-wal`, "")
@@ -91,19 +94,19 @@ const tamperings: Record<string, Tampering> = {
     pattern: /app\.db-wal was replaced/,
     preservesCommits: true
   },
-  "the log is emptied": {
+  "the WAL is emptied": {
     tamper: (filename) => fs.truncateSync(`${filename}-wal`, 0),
-    pattern: /app\.db-wal was cut off/,
+    pattern: /app\.db-wal was truncated/,
     preservesCommits: false
   },
-  "the log is cut": {
+  "the WAL is truncated": {
     tamper: (filename) => fs.truncateSync(`${filename}-wal`, fs.statSync(`${filename}-wal`).size / 2),
-    pattern: /app\.db-wal was cut off/,
+    pattern: /app\.db-wal was truncated/,
     preservesCommits: false
   }
 }
 
-class Counter extends DgenServer.Service<Counter>()("Tally", {
+class Counter extends DgenServer.Service<Counter>()("Counter", {
   state: Schema.Int,
   messages: { Add: DgenServer.call({ success: Schema.Int }) }
 }) {}
@@ -113,9 +116,9 @@ const counter = Counter.behaviour({
   handlers: { Add: (_, count) => DgenServer.reply(count + 1, count + 1) }
 })
 
-describe.skipIf(process.platform === "win32")("SqliteBackend while a process has its file open", () => {
+describe.skipIf(process.platform === "win32")("SqliteBackend with files that change while they are open", () => {
   for (const [name, { preservesCommits, pattern, tamper }] of Object.entries(tamperings)) {
-    it.live(`${name}: no commit after it is answered, and no read for long`, () =>
+    it.live(`after ${name}, every commit fails immediately and reads fail soon`, () =>
       Effect.gen(function*() {
         const filename = makeDatabasePath(name)
         const child = fork(path.join(import.meta.dirname, "fileIdentityChild.ts"), [filename])
@@ -128,7 +131,7 @@ describe.skipIf(process.platform === "win32")("SqliteBackend while a process has
         for (const { message, tag } of errors) {
           assert.strictEqual(tag, "Corrupt")
           assert.match(message, pattern)
-          assert.match(message, /start again/)
+          assert.match(message, /and restart/)
         }
         assert.strictEqual(acknowledged, 20)
         assert.lengthOf(errors, 6)
@@ -141,7 +144,7 @@ describe.skipIf(process.platform === "win32")("SqliteBackend while a process has
       }).pipe(Effect.scoped))
   }
 
-  it.live("an older state is written over it: no commit after it is answered", () =>
+  it.live("commits and reads fail after the open database is overwritten with an older copy", () =>
     Effect.gen(function*() {
       const filename = makeDatabasePath("overwritten")
       yield* withBackend(filename, (backend) =>
@@ -160,7 +163,7 @@ describe.skipIf(process.platform === "win32")("SqliteBackend while a process has
         }))
     }))
 
-  it.live("what is wanted of it ends: a watch is told", () =>
+  it.live("a watch fires when the open database is deleted, and the next read fails", () =>
     Effect.gen(function*() {
       const filename = makeDatabasePath("watched")
       yield* withBackend(filename, (backend) =>
@@ -177,14 +180,14 @@ describe.skipIf(process.platform === "win32")("SqliteBackend while a process has
         }))
     }))
 
-  for (const mode of ["inline", "through the queue"]) {
-    it.live(`calls ${mode} are refused at once, and the scope of their server closes`, () =>
+  for (const mode of ["inline", "queued"]) {
+    it.live(`${mode} calls fail immediately after the database is deleted, and the server's scope still closes`, () =>
       Effect.gen(function*() {
         const filename = makeDatabasePath(mode)
-        const store = Tenant.layer(["tally"]).pipe(Layer.provide(SqliteBackend.layer({ filename })))
+        const store = Tenant.layer(["counter"]).pipe(Layer.provide(SqliteBackend.layer({ filename })))
         yield* Effect.gen(function*() {
-          const server = yield* Counter.start(counter, { tuid: ["tally"] })
-          const client = mode === "inline" ? server : yield* Counter.client({ tuid: ["tally"] })
+          const server = yield* Counter.start(counter, { tuid: ["counter"] })
+          const client = mode === "inline" ? server : yield* Counter.client({ tuid: ["counter"] })
           assert.strictEqual(yield* client.call("Add"), 1)
           fs.rmSync(filename)
           for (let i = 0; i < 5; i++) {
@@ -195,15 +198,15 @@ describe.skipIf(process.platform === "win32")("SqliteBackend while a process has
       }))
   }
 
-  it.live("whoever gave up the right to look goes on", () =>
+  it.live("a process keeps committing after it loses permission to access the database's directory", () =>
     Effect.gen(function*() {
-      const filename = makeDatabasePath("rights")
+      const filename = makeDatabasePath("permissions")
       yield* withBackend(filename, (backend) =>
         Effect.gen(function*() {
           yield* writeKeys(backend, 0, 1)
           const user = process.getuid!()
           fs.chmodSync(path.dirname(filename), 0o000)
-          // permissions do not bind the superuser
+          // Root ignores file permissions.
           if (user === 0) process.seteuid!(65_534)
           yield* Effect.ensuring(
             writeKeys(backend, 1, 1),
@@ -216,7 +219,7 @@ describe.skipIf(process.platform === "win32")("SqliteBackend while a process has
         }))
     }))
 
-  it.live("opened again, after the files are right again, it goes on", () =>
+  it.live("a database that was moved away and back accepts commits again only after it is reopened", () =>
     Effect.gen(function*() {
       const filename = makeDatabasePath("again")
       yield* withBackend(filename, (backend) =>
@@ -229,13 +232,13 @@ describe.skipIf(process.platform === "win32")("SqliteBackend while a process has
         }))
       yield* withBackend(filename, (backend) =>
         Effect.gen(function*() {
-          // a commit that failed because its files were away may be in them
+          // A commit that failed because the file was moved may still have been written to it.
           assert.isAtLeast(yield* countKeyPrefix(backend, 4), 3)
           yield* writeKeys(backend, 3, 3)
         }))
     }))
 
-  it.live("nothing is wrong while processes and tools come, copy the log, cut it, give pages back, and go", () =>
+  it.live("checkpoints and vacuums by other connections are not mistaken for tampering", () =>
     Effect.gen(function*() {
       const filename = makeDatabasePath("tools")
       yield* withBackend(filename, (backend) =>
@@ -255,8 +258,8 @@ describe.skipIf(process.platform === "win32")("SqliteBackend while a process has
     }))
 })
 
-describe.skipIf(process.platform === "win32")("a file in a folder that has not changed for a while", () => {
-  /** Looks until the folder answers for its files; gives whether it came to that. */
+describe.skipIf(process.platform === "win32")("file identity checks in a directory that has not changed recently", () => {
+  /** Repeats the identity check until it relies on the directory's timestamp. Returns whether that happened. */
   const settleDirectory = (file: SqliteFile): boolean => {
     const spy = vi.spyOn(DirectoryStat.prototype, "isUnchanged")
     const isSettled = () => spy.mock.results.at(-1)?.value === true
@@ -271,19 +274,19 @@ describe.skipIf(process.platform === "win32")("a file in a folder that has not c
   }
 
   for (const [name, { preservesCommits, pattern, tamper }] of Object.entries(tamperings)) {
-    it(`${name}: the very next look finds it`, ({ onTestFinished, skip }) => {
-      const file = SqliteFile.open(makeDatabasePath(`still, ${name}`))
+    it(`the next identity check in a settled directory detects that ${name}`, ({ onTestFinished, skip }) => {
+      const file = SqliteFile.open(makeDatabasePath(`settled, ${name}`))
       onTestFinished(() => file.close())
       for (let version = 2; version < 20; version++) file.setVersion(version)
-      skip(!settleDirectory(file), "the folders of this file system are not relied on")
+      skip(!settleDirectory(file), "directory timestamps are not trusted on this file system")
       tamper(file.filename)
       assert.throws(() => file.checkIdentity(0), pattern)
       if (!preservesCommits) assert.throws(() => file.recordDurableVersion(19), pattern)
     })
   }
 
-  it("the database is overwritten with an older one of its length: the very next look finds it", ({ onTestFinished }) => {
-    const filename = makeDatabasePath("still, overwritten")
+  it("the next identity check detects that the database was overwritten with an older copy of the same size", ({ onTestFinished }) => {
+    const filename = makeDatabasePath("settled, overwritten")
     SqliteFile.open(filename).close()
     const older = fs.readFileSync(filename)
     const before = SqliteFile.open(filename)
@@ -295,13 +298,13 @@ describe.skipIf(process.platform === "win32")("a file in a folder that has not c
     settleDirectory(file)
     assert.strictEqual(fs.statSync(filename).size, older.length)
     fs.writeFileSync(filename, older)
-    assert.throws(() => file.checkIdentity(0), /overwritten with an older one/)
+    assert.throws(() => file.checkIdentity(0), /overwritten with an older copy/)
   })
 
-  it("a folder's time is not relied on while another change could leave the same one", ({ onTestFinished }) => {
+  it("a directory's timestamp is not trusted while another change could produce the same timestamp", ({ onTestFinished }) => {
     const now = vi.spyOn(performance, "now").mockReturnValue(0)
     onTestFinished(() => now.mockRestore())
-    const directory = new DirectoryStat(path.dirname(makeDatabasePath("young")))
+    const directory = new DirectoryStat(path.dirname(makeDatabasePath("recent")))
     for (const millis of [0, 0, 1, SETTLE_MILLIS - 1, SETTLE_MILLIS - 1, SETTLE_MILLIS]) {
       now.mockReturnValue(millis)
       assert.isFalse(directory.isUnchanged())

@@ -1,6 +1,9 @@
 /**
- * A process that commits until it is refused: `node fileIdentityChild.ts <filename>` tells its parent when it has begun, waits for
- * a word, writes keys, tells which of them were answered and what the refusal said, and waits to be killed.
+ * A process that commits before and after its parent tampers with the files. Usage: `node fileIdentityChild.ts
+ * <filename>`.
+ *
+ * It writes some keys, notifies its parent, and waits for a signal. Then it writes more keys, sends a `CommitReport`,
+ * and waits to be killed.
  */
 import { Effect } from "effect"
 import type { BackendError } from "../../src/BackendError.ts"
@@ -14,7 +17,7 @@ const parentSignal = Effect.callback<void>((resume) => void process.once("messag
 
 const describeError = (error: BackendError) => ({ tag: error.reason._tag, message: error.reason.message })
 
-/** What a child tells at its end. */
+/** The number of acknowledged commits, and the errors of the failed commits and of the first failed read. */
 export interface CommitReport {
   readonly acknowledged: number
   readonly errors: ReadonlyArray<{ readonly tag: string; readonly message: string }>
@@ -26,17 +29,17 @@ if (process.argv[1]?.endsWith("fileIdentityChild.ts")) {
       yield* writeKeys(backend, 0, COMMITS_BEFORE)
       process.send!("begun")
       yield* parentSignal
-      const report = { answered: COMMITS_BEFORE, refusals: [] as Array<unknown> }
+      const report = { acknowledged: COMMITS_BEFORE, errors: [] as Array<unknown> }
       for (let i = COMMITS_BEFORE; i < COMMITS_BEFORE + COMMITS_AFTER; i++) {
         const result = yield* Effect.result(write(backend, put(keyAt(i), valueAt(i))))
-        if (result._tag === "Success") report.answered++
-        else report.refusals.push(describeError(result.failure))
+        if (result._tag === "Success") report.acknowledged++
+        else report.errors.push(describeError(result.failure))
       }
-      // reads may be answered for a moment, and then no more
+      // Reads may still succeed for a short time.
       const read = Effect.flip(Effect.forever(
         Effect.andThen(withDriver(backend, (driver) => range(driver, "k", "l")), Effect.sleep(20))
       ))
-      report.refusals.push(describeError(yield* read as Effect.Effect<BackendError>))
+      report.errors.push(describeError(yield* read as Effect.Effect<BackendError>))
       process.send!(report)
       process.on("message", () => {})
       return yield* Effect.never

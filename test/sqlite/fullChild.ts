@@ -1,6 +1,7 @@
 /**
- * A process whose files may not grow beyond a limit: `node fullChild.ts <filename>` writes one key after another until it
- * was refused three times, and prints the outcomes.
+ * A process that runs under a file size limit. Usage: `node fullChild.ts <filename>`.
+ *
+ * It writes keys one by one until three commits have failed, then prints the outcomes.
  */
 import { Context, Effect, Layer } from "effect"
 import { Backend, SqliteBackend } from "effect-dgen"

@@ -1,12 +1,14 @@
 /**
- * A process that serves the journal from a SQLite file until it is killed: `node journalChild.ts <filename> <consumeK>`.
- * It tells its parent when a locked handler begins and ends, by the clock that all processes of a machine share.
+ * Runs the journal server on a SQLite file until it is killed. Usage: `node journalChild.ts <filename> <consumeK>`.
+ *
+ * It reports the start and end of each locked handler to its parent, using the monotonic clock that all processes
+ * share.
  */
 import { Effect, Logger } from "effect"
 import * as SqliteBackend from "../../src/SqliteBackend.ts"
 import { makeTold, serve } from "../soak/journal.ts"
 
-/** What a child tells. */
+/** The start or end of a locked handler, as sent to the parent. */
 export interface LockEvent {
   readonly id: string
   readonly begins: boolean

@@ -1,5 +1,8 @@
 // @module-tag slow
-/** Servers in processes that are killed with SIGKILL, again and again, also under the lock: nothing is lost or doubled. */
+/**
+ * No message is lost or duplicated when server processes are repeatedly killed with SIGKILL, including in a locked
+ * handler.
+ */
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Layer, Logger } from "effect"
 import { SqliteBackend, Tenant, Transaction } from "effect-dgen"
@@ -14,7 +17,7 @@ const KILLS = 16
 const SENDERS = ["a", "b", "c"]
 const MESSAGES = 60
 
-/** A locked handler of a process, from begin to end, or to the process's death. */
+/** One run of a locked handler. It ends when the handler returns or its process dies. */
 interface Interval {
   readonly pid: number
   readonly id: string
@@ -22,7 +25,7 @@ interface Interval {
   end: bigint | undefined
 }
 
-/** Processes that come back as often as they are killed. */
+/** Returns functions that start and kill child processes, and the locked handler runs that the children report. */
 const makeProcessPool = (filename: string) => {
   const sections: Array<Interval> = []
   const children = new Map<number, ChildProcess>()
@@ -48,7 +51,7 @@ const makeProcessPool = (filename: string) => {
   return { sections, start, kill }
 }
 
-/** Two locked handlers at the same time, though the first one was not slower than the time limit of its lock. */
+/** Returns the locked handler runs that started while an earlier run was active and within its lock timeout. */
 const overlaps = (sections: ReadonlyArray<Interval>) => {
   const sorted = sections.toSorted((a, b) => a.begin < b.begin ? -1 : 1)
   return sorted.filter((section, i) =>
@@ -58,8 +61,8 @@ const overlaps = (sections: ReadonlyArray<Interval>) => {
   )
 }
 
-describe("SqliteBackend with processes that are killed", () => {
-  it.live(`${KILLS} kills lose no message, double none, and let no two into the lock`, () =>
+describe("SqliteBackend under SIGKILL", () => {
+  it.live(`${KILLS} process kills lose no message, duplicate none, and never let two locked handlers overlap`, () =>
     Effect.gen(function*() {
       const filename = path.join(temporaryFolder(), "kills.db")
       const { kill, sections, start } = makeProcessPool(filename)
@@ -71,7 +74,7 @@ describe("SqliteBackend with processes that are killed", () => {
           Effect.forEach(SENDERS, (sender) => send(observed, sender, MESSAGES), { concurrency: "unbounded" })
         )
         let killed = 0
-        // each kill waits for progress since the last one, and every second one for a locked handler
+        // Kills alternate between waiting for a running locked handler and waiting for new acknowledgements.
         for (; killed < KILLS && sending.pollUnsafe() === undefined; killed++) {
           const runningSection = () => sections.find((section) => section.end === undefined)
           const before = observed.acknowledged.size
@@ -85,7 +88,7 @@ describe("SqliteBackend with processes that are killed", () => {
         }
         yield* untilTrue(() => sending.pollUnsafe() !== undefined)
         const journal = yield* Journal.client()
-        // a duplicate would be in the queue or under the lock, from where a broken lock returns it to the queue
+        // A duplicate would be in the queue, or in a locked handler and requeued when the lock is broken.
         const progress = Effect.all([journal.state, journal.queueLength, journal.locked, journal.queueLength])
         yield* until(progress, ([state, before, locked, after]) =>
           (state?.entries.length ?? 0) >= SENDERS.length * MESSAGES && before + after === 0 && !locked)

@@ -1,5 +1,8 @@
 // @module-tag slow
-/** A file that one process has open twice: nothing that it acknowledged is lost when others come and go and it is killed. */
+/**
+ * A process that opens one database twice loses no acknowledged commit when other processes open and close the database
+ * and the process is then killed.
+ */
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Fiber } from "effect"
 import type { BackendError } from "effect-dgen"
@@ -15,15 +18,15 @@ import { countKeyPrefix, withBackend, writeKeys } from "./support.ts"
 const folder = temporaryFolder()
 
 const OPEN_METHODS = [
-  "a worker thread that stays",
-  "a worker thread that ends",
+  "a running worker thread",
+  "a worker thread that exits",
   "another copy of the library",
   "a hard link",
   "a symbolic link",
-  "another spelling"
+  "a relative path"
 ]
 
-/** The library's files once more, in a folder where they find what they need. */
+/** Copies the library's sources to a directory in which their imports resolve. */
 const copyLibrary = (): string => {
   const root = fileURLToPath(new URL("../..", import.meta.url))
   const copy = path.join(folder, "copy")
@@ -36,7 +39,7 @@ const copyLibrary = (): string => {
 const awaitMessage = (child: ChildProcess, message: string) =>
   Effect.callback<void>((resume) => {
     child.on("message", (received) => received === message && resume(Effect.void))
-    child.once("close", () => resume(Effect.die(new Error(`the process ended before it was "${message}"`))))
+    child.once("close", () => resume(Effect.die(new Error(`the child process exited before it sent "${message}"`))))
   })
 
 const killChild = (child: ChildProcess) =>
@@ -48,15 +51,15 @@ const killChild = (child: ChildProcess) =>
 const openError = (filename: string): Effect.Effect<BackendError.BackendError> =>
   Effect.flip(withBackend(filename, () => Effect.void)) as never
 
-describe("SqliteBackend with a file that is open twice in a process", () => {
+describe("SqliteBackend with a database that is open twice in one process", () => {
   const copy = copyLibrary()
   for (const method of OPEN_METHODS) {
-    it.live(`by ${method}: others come and go, it acknowledges, is killed, and all is there`, () =>
+    it.live(`a killed process loses no acknowledged commit after it opened its database a second time through ${method}`, () =>
       Effect.gen(function*() {
         const filename = path.join(folder, `${method}.db`)
         const child = fork(path.join(import.meta.dirname, "multipleOpensChild.ts"), [filename, method, copy])
         yield* awaitMessage(child, "open")
-        // whoever closes a file last deletes its log: this process must see that it is not the last
+        // The last connection to close deletes the WAL, so this process must detect that the child still has it open.
         for (let i = 0; i < 3; i++) yield* withBackend(filename, (backend) => withDriver(backend, (d) => get(d, "first")))
         assert.isTrue(fs.existsSync(`${filename}-wal`))
         const written = yield* Effect.forkChild(awaitMessage(child, "written"), { startImmediately: true })
@@ -71,7 +74,7 @@ describe("SqliteBackend with a file that is open twice in a process", () => {
       }))
   }
 
-  it.live("layers of all its names see what the others wrote, at once", () =>
+  it.live("layers that open one database under different names see each other's writes immediately", () =>
     Effect.gen(function*() {
       const filename = path.join(folder, "names.db")
       const [soft, early, hard] = ["soft", "early", "hard"].map((name) => `${filename}.${name}`) as [
@@ -79,7 +82,7 @@ describe("SqliteBackend with a file that is open twice in a process", () => {
         string,
         string
       ]
-      // a link to a file that is still to be made
+      // The target of this link does not exist yet.
       fs.symlinkSync(filename, early)
       yield* withBackend(early, (first) =>
         Effect.gen(function*() {
@@ -97,18 +100,18 @@ describe("SqliteBackend with a file that is open twice in a process", () => {
         }))
     }))
 
-  it.live("a hard link that is opened by itself is refused, and the name that was used is not", () =>
+  it.live("a database is rejected under a hard link that was never used, and opens under its original name", () =>
     Effect.gen(function*() {
       const filename = path.join(folder, "linked.db")
       yield* withBackend(filename, (backend) => writeKeys(backend, 0, 3))
       fs.linkSync(filename, `${filename}.hard`)
       const { reason } = yield* openError(`${filename}.hard`)
       assert.strictEqual(reason._tag, "InvalidArgument")
-      assert.match(reason.message, /second name/)
+      assert.match(reason.message, /another hard link/)
       yield* withBackend(filename, (backend) => writeKeys(backend, 3, 3))
     }))
 
-  it.live("a worker thread that is ended in the midst of its commits leaves nothing locked", () =>
+  it.live("terminating a worker thread that has the database open leaves no lock behind", () =>
     Effect.gen(function*() {
       const filename = path.join(folder, "ended.db")
       yield* withBackend(filename, (backend) =>

@@ -1,7 +1,8 @@
 /**
- * A process that has a file open, and opens it once more: `node multipleOpensChild.ts <filename> <how> [<copy>]`, by a worker thread that
- * stays or ends, by another name, or by the copy of this library in a folder. Then it tells its parent, writes keys when it is
- * told to, and waits to be killed.
+ * A process that opens one database twice. Usage: `node multipleOpensChild.ts <filename> <method> [<copy>]`.
+ *
+ * The second open uses a worker thread, another name, or the copy of the library in the directory `<copy>`. The process
+ * then notifies its parent, writes keys on request, and waits to be killed.
  */
 import { Context, Effect, Layer, Scope } from "effect"
 import * as fs from "node:fs"
@@ -31,7 +32,7 @@ const openThroughLink = (name: string, make: (target: string, name: string) => v
     return withBackend(name, (backend) => write(backend, put("linked", "1")))
   })
 
-/** Opened by another copy of the library, and left open. */
+/** Opens the database with another copy of the library and leaves it open. */
 const openWithLibraryCopy = Effect.gen(function*() {
   const module = (name: string) => Effect.promise(() => import(pathToFileURL(path.join(copy!, "src", name)).href))
   const SqliteBackend = yield* module("SqliteBackend.ts")
@@ -42,13 +43,13 @@ const openWithLibraryCopy = Effect.gen(function*() {
 })
 
 const openMethods: Record<string, Effect.Effect<unknown, unknown>> = {
-  "a worker thread that stays": openInWorker(true),
-  "a worker thread that ends": openInWorker(false),
+  "a running worker thread": openInWorker(true),
+  "a worker thread that exits": openInWorker(false),
   "another copy of the library": openWithLibraryCopy,
   "a hard link": openThroughLink(`${filename}.hard`, fs.linkSync),
   "a symbolic link": openThroughLink(`${filename}.soft`, fs.symlinkSync),
-  "another spelling": Effect.suspend(() =>
-    withBackend(path.relative(".", filename), (backend) => write(backend, put("spelt", "1")))
+  "a relative path": Effect.suspend(() =>
+    withBackend(path.relative(".", filename), (backend) => write(backend, put("relative", "1")))
   )
 }
 
@@ -60,7 +61,7 @@ await Effect.runPromise(withBackend(filename, (backend) =>
     yield* Effect.callback<void>((resume) => void process.once("message", () => resume(Effect.void)))
     yield* writeKeys(backend, 0, 20)
     process.send!("written")
-    // the channel to the parent keeps the process alive
+    // The listener keeps the IPC channel open, and with it the process.
     process.on("message", () => {})
     return yield* Effect.never
   })))

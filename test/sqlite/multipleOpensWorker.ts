@@ -1,4 +1,7 @@
-/** A worker thread that opens a file, writes a key, and tells: `{ filename, stays }`. */
+/**
+ * A worker thread that opens `filename`, writes a key, and notifies its parent. If `stays` is true, it keeps the file
+ * open.
+ */
 import { Effect } from "effect"
 import { parentPort, workerData } from "node:worker_threads"
 import { put, write } from "../support/driver.ts"

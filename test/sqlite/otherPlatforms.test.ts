@@ -1,4 +1,4 @@
-/** Where a log may not be synced beside SQLite, it syncs each commit itself: all else is the same. */
+/** On platforms where the backend cannot sync the WAL itself, SQLite syncs each commit. */
 import { assert, describe, it } from "@effect/vitest"
 import { Effect } from "effect"
 import * as path from "node:path"
@@ -13,8 +13,8 @@ const folder = temporaryFolder()
 
 pretendPlatform("darwin")
 
-describe("SqliteBackend where SQLite syncs", () => {
-  it.live("needs no sync of its own", () => {
+describe("SqliteBackend on platforms where SQLite syncs commits", () => {
+  it.live("the backend does not sync the WAL itself on macOS", () => {
     const spies = [vi.spyOn(SqliteFile.prototype, "sync"), vi.spyOn(SqliteFile.prototype, "syncBlocking")]
     return Effect.map(
       withBackend(path.join(folder, "own.db"), (backend) => write(backend, put("a", "1"))),

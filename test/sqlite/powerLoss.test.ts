@@ -1,7 +1,9 @@
 // @module-tag slow
 /**
- * What was told is on the disk, whenever the power goes: two processes run under a record of their writes and syncs, and what
- * a disk may hold then is opened, at many moments of the record and in many ways (see `recordedDisk.ts`).
+ * Every acknowledged commit survives a power loss at any time.
+ *
+ * The test traces the writes and syncs of two processes. It then reconstructs possible disk states at many points of
+ * the trace, under several loss models, and opens each state (see `recordedDisk.ts`).
  */
 import { assert, describe, it } from "@effect/vitest"
 import { execFileSync } from "node:child_process"
@@ -15,11 +17,14 @@ import { keyAt } from "./support.ts"
 
 const folder = temporaryFolder()
 
-/** Twice as many pages as a log has before it is copied, and so several logs. */
+/**
+ * Number of commits. They write twice as many pages as trigger a checkpoint, so the trace contains several WAL
+ * restarts.
+ */
 const COMMITS = 160
 const VALUE_BYTES = 60_000
 
-/** By the last digit of their numbers. */
+/** Expected values, indexed by the last digit of the key's number. */
 const VALUES = Array.from({ length: 10 }, (_, digit) => Buffer.alloc(VALUE_BYTES, `${digit}`))
 
 const CALLS = "write,pwrite64,pwritev,fdatasync,fsync,ftruncate,unlink"
@@ -33,9 +38,9 @@ const hasStrace = (() => {
   }
 })()
 
-const skipNote = hasStrace ? "" : " (skipped: there is no strace that works here)"
+const skipNote = hasStrace ? "" : " (skipped: strace is not available)"
 
-/** Runs the processes, each of whose syncs takes some milliseconds longer, and gives what they did. */
+/** Runs the processes under strace, which delays each sync by a few milliseconds, and returns the traced events. */
 const record = (filename: string, role: string): ReadonlyArray<DiskEvent> => {
   const trace = `${filename}.trace`
   const slow = "inject=fdatasync,fsync:delay_enter=4000:delay_exit=4000"
@@ -44,10 +49,10 @@ const record = (filename: string, role: string): ReadonlyArray<DiskEvent> => {
   const childArgs = ["--conditions=effect-dgen-source", child, filename, `${COMMITS}`, `${VALUE_BYTES}`, role]
   execFileSync("strace", straceArgs.concat(process.execPath, childArgs))
   const files = ["", "-wal", "-version"].map((suffix) => filename + suffix)
-  return parseTrace(fs.readFileSync(trace, "latin1"), files, `${filename}-told`)
+  return parseTrace(fs.readFileSync(trace, "latin1"), files, `${filename}-acked`)
 }
 
-/** Numbers from 0 to 1, the same for the same seed. */
+/** Returns a deterministic generator of numbers from 0 to 1. */
 const seededRandom = (seed: number) => () => {
   seed = (seed + 0x6d2b79f5) | 0
   let t = Math.imul(seed ^ (seed >>> 15), 1 | seed)
@@ -58,15 +63,17 @@ const seededRandom = (seed: number) => () => {
 const seed = Number(process.env.SEED ?? Date.now() % 2 ** 31)
 const random = seededRandom(seed)
 
-/** Which of what was not synced is there, by how many changes there are. */
+/**
+ * Loss models. Each one decides from the position and kind of an unsynced change whether it survives the power loss.
+ */
 const survivalModels: Record<string, () => (change: number, changes: number, isTruncate: boolean) => boolean> = {
   "nothing": () => () => false,
   "everything": () => () => true,
-  "what was cut off or deleted": () => (_, __, isTruncate) => isTruncate,
+  "only truncations and deletions": () => (_, __, isTruncate) => isTruncate,
   "half of the sectors": () => () => random() < 0.5,
   "nearly all sectors": () => () => random() < 0.97,
   "the latest changes": () => (change, changes) => change > changes * 0.7,
-  "all but some changes": () => {
+  "most changes": () => {
     const seen = new Map<number, boolean>()
     return (change) => {
       if (!seen.has(change)) seen.set(change, random() < 0.8)
@@ -77,7 +84,9 @@ const survivalModels: Record<string, () => (change: number, changes: number, isT
 
 const recoveredPath = path.join(folder, "after.db")
 
-/** What is there of all files if the power goes now, and of it all but this is lost; gives how many keys. */
+/**
+ * Reconstructs the files after a power loss under a loss model, verifies the database, and returns its number of keys.
+ */
 const recoverKeyCount = (disk: RecordedDisk, filename: string, model: keyof typeof survivalModels): number => {
   const survives = survivalModels[model]!()
   fs.rmSync(`${recoveredPath}-shm`, { force: true })
@@ -98,9 +107,9 @@ const recoverKeyCount = (disk: RecordedDisk, filename: string, model: keyof type
   return rows.length
 }
 
-/** Moments at which something interesting may be half done. */
+/** Picks random positions in the trace at which to simulate a power loss, favouring truncations and syncs. */
 const pickCrashPoints = (events: ReadonlyArray<DiskEvent>): ReadonlySet<number> => {
-  const first = events.findIndex(({ _tag }) => _tag === "Told")
+  const first = events.findIndex(({ _tag }) => _tag === "Acknowledged")
   const crashPoints = new Set<number>()
   events.forEach((event, i) => {
     if (i >= first && random() < (event._tag === "Truncate" ? 1 : event._tag === "Write" ? 0.005 : 0.25)) crashPoints.add(i)
@@ -108,9 +117,9 @@ const pickCrashPoints = (events: ReadonlyArray<DiskEvent>): ReadonlySet<number> 
   return crashPoints
 }
 
-describe("SqliteBackend when the power goes", () => {
-  it.skipIf(!hasStrace).each(["together", "alone"])(
-    `has all that somebody was told of, and is whole, of commits made %s (seed ${seed})${skipNote}`,
+describe("SqliteBackend after a power loss", () => {
+  it.skipIf(!hasStrace).each(["concurrently", "sequentially"])(
+    `a power loss leaves the database intact with every acknowledged commit when commits run %s (seed ${seed})${skipNote}`,
     (role) => {
       const filename = path.join(folder, `${role}.db`)
       const events = record(filename, role)
@@ -121,23 +130,23 @@ describe("SqliteBackend when the power goes", () => {
       let withLoss = 0
       events.forEach((event, i) => {
         disk.apply(event)
-        if (event._tag === "Told") acknowledged = Math.max(acknowledged, Number(event.text))
+        if (event._tag === "Acknowledged") acknowledged = Math.max(acknowledged, Number(event.text))
         if (!crashPoints.has(i)) return
         const names = Object.keys(survivalModels)
         const models = event._tag === "Truncate" ? names : ["nothing", names[Math.floor(random() * names.length)]!]
         for (const model of models) {
           const found = recoverKeyCount(disk, filename, model)
-          assert.isAtLeast(found, acknowledged, `event ${i}, kept: ${model}`)
+          assert.isAtLeast(found, acknowledged, `event ${i}, surviving changes: ${model}`)
           opened++
           if (found < COMMITS && disk.pending > 0) withLoss++
         }
       })
       assert.strictEqual(acknowledged, COMMITS)
-      // the log was begun anew, by the thread and not at the end alone
+      // The checkpointer thread restarted the WAL during the run, and not only at its end.
       const walRestarts = events.filter((event) => event._tag === "Write" && event.file.endsWith("-wal") && event.offset === 0)
       assert.isAbove(walRestarts.length, 1)
       assert.isAbove(withLoss, 50)
-      console.log(`${opened} states of a disk, at ${crashPoints.size} moments, were opened`)
+      console.log(`opened ${opened} disk states at ${crashPoints.size} crash points`)
     },
     300_000
   )

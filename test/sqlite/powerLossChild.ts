@@ -1,6 +1,9 @@
 /**
- * Processes whose writes and syncs are recorded: `node powerLossChild.ts <filename> <commits> <values' bytes> <role>` commits keys in
- * their order, `together` or `alone`, and its own child reads them. Both note in `<filename>-told` how many they told somebody of.
+ * The processes that `powerLoss.test.ts` traces. Usage: `node powerLossChild.ts <filename> <commits> <value bytes>
+ * <role>`.
+ *
+ * The writer commits keys in order, `concurrently` or `sequentially`, and forks a reader. Both append the number of
+ * keys that they have acknowledged to `<filename>-acked`.
  */
 import { Context, Effect, Layer } from "effect"
 import { Backend, SqliteBackend } from "effect-dgen"
@@ -10,15 +13,15 @@ import { commit, get, put, range, withDriver, write } from "../support/driver.ts
 import { untilTrue } from "../support/until.ts"
 import { keyAt } from "./support.ts"
 
-/** Commits that are under way at one time. */
+/** Number of commits in flight at a time. */
 const CONCURRENCY = 6
 
-/** Long enough for some to come while others are synced. */
+/** Maximum delay before a commit. It lets some commits arrive while others are being synced. */
 const MAX_DELAY_MILLIS = 10
 
 const [filename, commits, bytes, role] = process.argv.slice(2)
 
-const ackFile = fs.openSync(`${filename}-told`, "a")
+const ackFile = fs.openSync(`${filename}-acked`, "a")
 const acknowledge = (count: number) => fs.writeSync(ackFile, `${count}\n`)
 
 /** The salt in the header of the write-ahead log, which changes when the log is restarted. */
@@ -30,7 +33,7 @@ const walSalt = (): string => {
   return salt.toString("hex")
 }
 
-/** The record must contain a restart of the log. The last commits wait for one, however slow the checkpointer thread is. */
+/** The trace must contain a WAL restart. The last commits wait for one, however slow the checkpointer thread is. */
 const awaitingRestart = (firstSalt: string) => (started: number) =>
   started < Number(commits) * 0.9 ? Effect.void : untilTrue(() => walSalt() !== firstSalt)
 
@@ -49,7 +52,10 @@ const writeConcurrently = (backend: Backend.Backend["Service"]) =>
     yield* Effect.all(Array.from({ length: Number(commits) }, () => delayedCommit), { concurrency: CONCURRENCY, discard: true })
   })
 
-/** By its clock syncs take no time, and five commits a millisecond: most are flushed in the transaction that they read in. */
+/**
+ * Commits under a fake clock on which a sync takes no time and a commit takes 0.2 ms. Most commits are therefore
+ * flushed in the SQLite transaction in which they read.
+ */
 const writeSequentially = (backend: Backend.Backend["Service"]) =>
   Effect.gen(function*() {
     let now = performance.now()
@@ -64,7 +70,7 @@ const writeSequentially = (backend: Backend.Backend["Service"]) =>
 
 const valueAt = (i: number) => String(i % 10).repeat(Number(bytes))
 
-/** A read that writes nothing, and is told. */
+/** Repeats a read-only transaction and acknowledges the number of keys that it saw. */
 const readUntilComplete = (backend: Backend.Backend["Service"]) =>
   Effect.gen(function*() {
     for (let count = 0; count < Number(commits); yield* Effect.sleep(3)) {
@@ -86,6 +92,6 @@ await Effect.runPromise(Effect.scoped(Effect.gen(function*() {
   }
   const reader = fork(process.argv[1]!, [filename!, commits!, bytes!, "reader"])
   yield* Effect.callback<void>((resume) => void reader.once("message", () => resume(Effect.void)))
-  yield* role === "alone" ? writeSequentially(backend) : writeConcurrently(backend)
+  yield* role === "sequentially" ? writeSequentially(backend) : writeConcurrently(backend)
   yield* Effect.callback<void>((resume) => void reader.once("close", () => resume(Effect.void)))
 })))

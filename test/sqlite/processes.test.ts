@@ -21,7 +21,7 @@ const withBackend = <A, E>(filename: string, use: (backend: Backend.Backend["Ser
     )
   )
 
-/** Runs another process on the file; succeeds when it ended well. */
+/** Runs a child process on the database, and succeeds if it exits with code 0. */
 const runChild = (filename: string, transfers: number, increments: number): Effect.Effect<void> =>
   Effect.callback((resume) => {
     const script = path.join(import.meta.dirname, "child.ts")
@@ -34,7 +34,7 @@ const runChild = (filename: string, transfers: number, increments: number): Effe
     return Effect.sync(() => running.kill())
   })
 
-/** A commit of another process, by SQL. */
+/** Simulates an external commit with plain SQL. */
 const commitExternally = (filename: string, ...rows: ReadonlyArray<readonly [string, string]>): void => {
   const db = new DatabaseSync(filename, { timeout: 1_000 })
   db.exec("BEGIN IMMEDIATE")
@@ -45,7 +45,7 @@ const commitExternally = (filename: string, ...rows: ReadonlyArray<readonly [str
 }
 
 describe("SqliteBackend group commit", () => {
-  it.live("concurrent commits share one flush, in the order in which they were accepted", () =>
+  it.live("concurrent commits share one flush and get versionstamps in pre-commit order", () =>
     withBackend(path.join(folder, "group.db"), (backend) =>
       Effect.gen(function*() {
         yield* write(backend, put("a", "0"))
@@ -61,7 +61,7 @@ describe("SqliteBackend group commit", () => {
         assert.deepStrictEqual(hex, [...new Set(hex)].sort())
       })))
 
-  it.live("a body reads what was accepted before it, and the group is not lost when its fiber is", () =>
+  it.live("a transaction reads pre-committed writes, and interrupting a fiber does not lose its commit group", () =>
     withBackend(path.join(folder, "accepted.db"), (backend) =>
       Effect.gen(function*() {
         yield* Effect.all(Array.from({ length: 100 }, () => increment(backend, "n")), { concurrency: 10 })
@@ -76,7 +76,7 @@ describe("SqliteBackend group commit", () => {
         assert.strictEqual(Number(yield* withDriver(backend, (driver) => get(driver, "n"))), value + 1)
       })))
 
-  it.live("what is reported is in the file", () =>
+  it.live("an acknowledged commit is in the SQLite file", () =>
     Effect.gen(function*() {
       const filename = path.join(folder, "file.db")
       yield* withBackend(filename, (backend) =>
@@ -90,7 +90,7 @@ describe("SqliteBackend group commit", () => {
             [["a", "1"], ["empty", ""]]
           )
         }))
-      // and under the next layer
+      // A new layer sees the commit too.
       yield* withBackend(filename, (backend) =>
         Effect.gen(function*() {
           assert.strictEqual(yield* withDriver(backend, (driver) => get(driver, "empty")), "")
@@ -99,7 +99,7 @@ describe("SqliteBackend group commit", () => {
 })
 
 describe("SqliteBackend with other processes", () => {
-  it.live("never shows two states of the file to one transaction", () =>
+  it.live("a transaction never sees two different states of a SQLite file", () =>
     Effect.gen(function*() {
       const filename = path.join(folder, "torn.db")
       yield* withBackend(filename, (backend) =>
@@ -119,7 +119,7 @@ describe("SqliteBackend with other processes", () => {
         }))
     }))
 
-  it.live("shows reads that follow each other at once the state of the first, and the next transaction the newest", () =>
+  it.live("back-to-back reads share the first read's snapshot, and the next transaction sees the latest state", () =>
     Effect.gen(function*() {
       const filename = path.join(folder, "held.db")
       yield* withBackend(filename, (backend) =>
@@ -135,7 +135,7 @@ describe("SqliteBackend with other processes", () => {
         }))
     }))
 
-  it.live("refuses what read something that another process changed, and only that", () =>
+  it.live("a commit conflicts only if another process may have changed what the transaction read", () =>
     Effect.gen(function*() {
       const filename = path.join(folder, "validate.db")
       yield* withBackend(filename, (backend) =>
@@ -156,7 +156,7 @@ describe("SqliteBackend with other processes", () => {
             outcome(accept("x", [point("a")])),
             outcome(accept("y", [point("b")])),
             outcome(accept("z", [between("a", "c")])),
-            // not everything of it was read
+            // The transaction read only part of this range.
             outcome(accept("u", [between("b", "d")])),
             outcome(accept("w", [], late))
           ], { concurrency: "unbounded" })
@@ -166,7 +166,7 @@ describe("SqliteBackend with other processes", () => {
         }))
     }))
 
-  it.live("gives greater versionstamps than every commit of another process before", () =>
+  it.live("a versionstamp is greater than the versions of all earlier external commits", () =>
     Effect.gen(function*() {
       const filename = path.join(folder, "stamps.db")
       yield* withBackend(filename, (backend) =>
@@ -187,7 +187,7 @@ describe("SqliteBackend with other processes", () => {
         }))
     }))
 
-  it.live("fires a watch for a commit of another process", () =>
+  it.live("an external commit to a SQLite file fires a watch", () =>
     Effect.gen(function*() {
       const filename = path.join(folder, "watch.db")
       yield* withBackend(filename, (backend) =>
@@ -203,7 +203,7 @@ describe("SqliteBackend with other processes", () => {
         }))
     }))
 
-  it.live("two processes and many fibers lose no update and see no half transfer", () =>
+  it.live("concurrent processes and fibers lose no update and never see a partial transfer", () =>
     Effect.gen(function*() {
       const filename = path.join(folder, "contended.db")
       yield* withBackend(filename, (backend) =>

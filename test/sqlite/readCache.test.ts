@@ -26,7 +26,7 @@ const withFile = <A, E>(
     return yield* use(Context.get(context, Backend.Backend), other)
   }))
 
-/** A commit of another process, by SQL. */
+/** Simulates an external commit with plain SQL. */
 const commitExternally = (other: DatabaseSync, key: string, value: string | undefined): void => {
   other.exec("BEGIN IMMEDIATE")
   if (value === undefined) other.prepare("DELETE FROM kv WHERE k = ?").run(bytes(key))
@@ -38,7 +38,7 @@ const commitExternally = (other: DatabaseSync, key: string, value: string | unde
 const value = (text: string): Uint8Array => bytes(text)
 
 describe("ReadCache", () => {
-  it("knows what was read once a look has confirmed it", () => {
+  it("ReadCache serves a read only after the read is confirmed", () => {
     const cache = new ReadCache()
     cache.recordRead("a", value("1"))
     cache.recordRead("b", undefined)
@@ -55,7 +55,7 @@ describe("ReadCache", () => {
     assert.isFalse(cache.isEmpty("l", "n") || cache.isEmpty("o", "p\0") || cache.isEmpty("q", "s"))
   })
 
-  it("takes over what this process writes, and drops older reads that are not confirmed", () => {
+  it("ReadCache applies this process's commits and drops older unconfirmed reads", () => {
     const cache = new ReadCache()
     cache.recordRead("a", value("1"))
     cache.recordRangeRead("m", "p", 0)
@@ -80,7 +80,7 @@ describe("ReadCache", () => {
     assert.isFalse(cache.has("a"))
   })
 
-  it("keeps a bounded number of short values, those in use before all others", () => {
+  it("ReadCache stores a bounded number of small values and retains those in use", () => {
     const cache = new ReadCache()
     cache.recordRead("hot", value("1"))
     cache.confirm()
@@ -95,10 +95,10 @@ describe("ReadCache", () => {
     for (let i = 0; i < 10_000; i++) cached += Number(cache.has(`k${i}`)) + Number(cache.isEmpty(`r${i}`, `r${i}\0`))
     assert.isBelow(cached, 4_000)
     const whole = Uint8Array.from({ length: 100_000 }, (_, at) => at)
-    cache.recordRead("piece", whole.subarray(10, 200))
+    cache.recordRead("slice", whole.subarray(10, 200))
     cache.confirm()
-    assert.deepStrictEqual(cache.get("piece"), whole.slice(10, 200))
-    assert.notStrictEqual(cache.get("piece")!.buffer, whole.buffer)
+    assert.deepStrictEqual(cache.get("slice"), whole.slice(10, 200))
+    assert.notStrictEqual(cache.get("slice")!.buffer, whole.buffer)
     cache.recordRead("long", new Uint8Array(100_000))
     assert.isTrue(cache.hasUnconfirmedReads)
     cache.confirm()
@@ -106,8 +106,8 @@ describe("ReadCache", () => {
   })
 })
 
-describe("SqliteBackend's reads", () => {
-  it.live("ask the file again only for what may have changed", () =>
+describe("SqliteBackend reads", () => {
+  it.live("a read queries the SQLite file again only if the data may have changed", () =>
     withFile("again.db", (backend, other) =>
       Effect.gen(function*() {
         yield* write(backend, put("a", "1"))
@@ -121,7 +121,7 @@ describe("SqliteBackend's reads", () => {
           return counts
         }
         assert.deepStrictEqual(yield* read, ["1", []])
-        // what this process wrote it knows
+        // The value that this process wrote is already cached.
         assert.deepStrictEqual(queries(), [0, 1])
         assert.deepStrictEqual(yield* read, ["1", []])
         assert.deepStrictEqual(queries(), [0, 0])
@@ -134,7 +134,7 @@ describe("SqliteBackend's reads", () => {
         vi.restoreAllMocks()
       })))
 
-  it.live(`agree with the file, whoever writes it (seed ${seed})`, () =>
+  it.live(`cached reads match the file after random local and external commits (seed ${seed})`, () =>
     withFile("random.db", (backend, other) =>
       Effect.gen(function*() {
         let state = seed
@@ -166,7 +166,7 @@ describe("SqliteBackend's reads", () => {
         }
       })))
 
-  it.live("a flush that failed leaves nothing behind", () =>
+  it.live("a failed flush leaves none of its writes in the read cache", () =>
     withFile("failed.db", (backend) =>
       Effect.gen(function*() {
         yield* write(backend, put("a", "1"))

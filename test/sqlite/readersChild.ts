@@ -1,4 +1,4 @@
-/** A process with a snapshot at every moment, none of them for long: `node readersChild.ts <filename>`. */
+/** Holds short, overlapping snapshots, so that one is always open. Usage: `node readersChild.ts <filename>`. */
 import { DatabaseSync } from "node:sqlite"
 
 const HOLD_MILLIS = 60

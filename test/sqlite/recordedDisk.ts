@@ -1,19 +1,20 @@
 /**
- * What a disk may hold after a loss of power, from a record of the writes and syncs of some processes (`strace`).
+ * Reconstructs the possible contents of a disk after a power loss from an `strace` trace of writes and syncs.
  *
- * 1. What was written before a sync began is on the disk once the sync has ended. Of everything else each sector may be there
- *    or not, whatever came before or after it.
- * 2. Names of files count as kept: a file that was deleted is one that was emptied, or was not.
+ * 1. Data that was written before a sync started is durable once that sync has ended. Any other sector may or may not
+ *    survive, independently of earlier and later writes.
+ * 2. File names always survive. Deleting a file is modelled as truncating it to zero bytes, which may or may not
+ *    survive.
  */
 
 const SECTOR_BYTES = 512
 
-/** What happened to a file, in the order in which it happened. */
+/** A traced file operation, or an acknowledgement by one of the processes. */
 export type DiskEvent =
   | { readonly _tag: "Write"; readonly file: string; readonly offset: number; readonly bytes: Buffer }
   | { readonly _tag: "Truncate"; readonly file: string; readonly size: number }
   | { readonly _tag: "SyncBegins" | "SyncEnds"; readonly file: string; readonly id: string }
-  | { readonly _tag: "Told"; readonly text: string }
+  | { readonly _tag: "Acknowledged"; readonly text: string }
 
 const ESCAPES: Record<string, string> = { n: "\n", t: "\t", r: "\r", v: "\v", f: "\f", "\"": "\"", "\\": "\\" }
 
@@ -28,7 +29,7 @@ const UNLINK = /^\d+ +unlink\("([^"]*)"\) += 0/
 const RESUMED = /^(\d+) +<\.\.\. (\w+) resumed>.*\) += (-?\d+)/
 const WRITE = /^"(.*)", (\d+), (\d+)$/s
 
-/** The events of a record, those of the given files, and what was told through another one. */
+/** Parses a trace into the events of `files`, in order. Writes to `ackFile` become acknowledgements. */
 export const parseTrace = (trace: string, files: ReadonlyArray<string>, ackFile: string): ReadonlyArray<DiskEvent> => {
   const events: Array<DiskEvent> = []
   const unfinished = new Map<string, { readonly file: string; readonly id: string }>()
@@ -44,26 +45,26 @@ export const parseTrace = (trace: string, files: ReadonlyArray<string>, ackFile:
     const call = CALL.exec(line)
     if (call === null) return
     const [, thread, name, file, rest, result] = call as unknown as [string, string, string, string, string?, string?]
-    if (file === ackFile && name === "write") events.push({ _tag: "Told", text: /"(.*?)\\n"/.exec(rest!)![1]! })
+    if (file === ackFile && name === "write") events.push({ _tag: "Acknowledged", text: /"(.*?)\\n"/.exec(rest!)![1]! })
     if (!files.includes(file)) return
     if (name === "pwrite64") {
       const [, bytes, length, at] = WRITE.exec(rest!)!
       const written = unescape(bytes!)
-      if (written.length !== Number(length)) throw new Error(`a write was not recorded whole: ${line.slice(0, 100)}`)
+      if (written.length !== Number(length)) throw new Error(`the trace contains a truncated write: ${line.slice(0, 100)}`)
       events.push({ _tag: "Write", file, offset: Number(at), bytes: written })
     } else if (name === "ftruncate") events.push({ _tag: "Truncate", file, size: Number(rest) })
     else if (name.endsWith("sync")) {
       events.push({ _tag: "SyncBegins", file, id: `${id}` })
       if (result === undefined) unfinished.set(thread, { file, id: `${id}` })
       else if (result === "0") events.push({ _tag: "SyncEnds", file, id: `${id}` })
-    } else throw new Error(`an unknown call: ${line.slice(0, 100)}`)
+    } else throw new Error(`unknown system call in the trace: ${line.slice(0, 100)}`)
   })
   return events
 }
 
 type Change = Extract<DiskEvent, { readonly _tag: "Write" | "Truncate" }>
 
-/** Bytes that grow and are cut. */
+/** A resizable buffer with the contents of one file. */
 class FileContent {
   #bytes: Buffer
   #length: number
@@ -78,7 +79,7 @@ class FileContent {
     return this.#bytes.subarray(0, this.#length)
   }
 
-  /** Makes a change, as far as it is kept: sector by sector. */
+  /** Applies a change sector by sector, skipping the sectors that do not survive. */
   change(change: Change, survives: () => boolean): void {
     if (change._tag === "Truncate") {
       if (survives()) this.#truncate(change.size)
@@ -108,13 +109,13 @@ class FileContent {
 
 interface RecordedFile {
   readonly durable: FileContent
-  /** What was changed since, oldest first. */
+  /** Changes that are not durable yet, oldest first. */
   changes: Array<Change>
-  /** What each running sync covers. */
+  /** The changes that each running sync covers, by sync id. */
   readonly syncs: Map<string, ReadonlySet<Change>>
 }
 
-/** Files as the events leave them. */
+/** The state of the files after the events applied so far. */
 export class RecordedDisk {
   readonly #files = new Map<string, RecordedFile>()
 
@@ -126,13 +127,13 @@ export class RecordedDisk {
     return file
   }
 
-  /** How much is not known to be on the disk. */
+  /** Number of changes that are not known to be durable. */
   get pending(): number {
     return [...this.#files.values()].reduce((sum, { changes }) => sum + changes.length, 0)
   }
 
   apply(event: DiskEvent): void {
-    if (event._tag === "Told") return
+    if (event._tag === "Acknowledged") return
     const file = this.#file(event.file)
     if (event._tag === "SyncBegins") file.syncs.set(event.id, new Set(file.changes))
     else if (event._tag === "SyncEnds") {
@@ -143,7 +144,7 @@ export class RecordedDisk {
     } else file.changes.push(event as Change)
   }
 
-  /** What may be there if the power goes now: `isKept` says of each sector that was not synced whether it is. */
+  /** Returns a possible content of the file after a power loss now. `survives` decides for each unsynced sector. */
   afterPowerLoss(name: string, survives: (change: number, changes: number, isTruncate: boolean) => boolean): Buffer {
     const { changes, durable } = this.#file(name)
     const ends = changes.map((change) => change._tag === "Write" ? change.offset + change.bytes.length : change.size)

@@ -1,4 +1,7 @@
-/** Who commits alone on a fast disk does not wait for the event loop each time, and has the guarantees of everybody else. */
+/**
+ * A single writer on a fast disk does not yield to the event loop for each commit, and has the same guarantees as other
+ * writers.
+ */
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Fiber, type Scope } from "effect"
 import type { Backend } from "effect-dgen"
@@ -17,12 +20,12 @@ import { readFromFile, keyAt, commitUnsynced, withBackend, writeKeys } from "./s
 const folder = temporaryFolder()
 let files = 0
 
-/** After so many a disk is known to be fast. */
+/** Number of commits after which the backend considers the disk fast. */
 const WARM_UP_COMMITS = 40
 
 const nextLoopIteration = Effect.callback<void>((resume) => void setImmediate(() => resume(Effect.void)))
 
-/** Whether the event loop went round during an effect. */
+/** Runs an effect and returns whether the event loop advanced in the meantime. */
 const yieldsToEventLoop = <E>(effect: Effect.Effect<unknown, E>) =>
   Effect.suspend(() => {
     let hasYielded = false
@@ -34,7 +37,7 @@ interface SingleWriterFixture {
   readonly backend: Backend.Backend["Service"]
   readonly filename: string
   readonly advance: (millis: number) => void
-  /** Reads the key "a", and writes it when something else has happened. */
+  /** Reads the key "a", calls `afterRead`, and then writes the key. */
   readonly change: (value: string, afterRead?: () => void) => Effect.Effect<string>
 }
 
@@ -56,7 +59,7 @@ const singleWriterTest = (title: string, test: (fixture: SingleWriterFixture) =>
         })))
     }))
 
-/** Puts something in the place of the syncs of this thread. */
+/** Replaces this thread's blocking `fdatasync` until the scope closes. */
 const mockSync = (replacement: () => void) =>
   Effect.acquireRelease(
     Effect.sync(() => {
@@ -77,15 +80,15 @@ const connection = (filename: string) =>
 const openFile = (filename: string) =>
   Effect.acquireRelease(Effect.sync(() => SqliteFile.open(filename)), (file) => Effect.sync(() => file.close()))
 
-/** Leaves rows to be swept. */
+/** Clears a range that is large enough to leave dead rows behind. */
 const clearLargeRange = (backend: SingleWriterFixture["backend"]) =>
   Effect.andThen(
     write(backend, ...Array.from({ length: 2_000 }, (_, i) => put(keyAt(i), "1"))),
     write(backend, { op: "clearRange", ...between("k", "l") })
   )
 
-describe.skipIf(process.platform !== "linux")("who commits alone to SQLite", () => {
-  singleWriterTest("is answered after a sync of what he wrote", function*({ change, filename }) {
+describe.skipIf(process.platform !== "linux")("SqliteBackend with a single writer", () => {
+  singleWriterTest("a single writer's commit is acknowledged only after its writes are synced", function*({ change, filename }) {
     const synced: Array<string | undefined> = []
     yield* mockSync(() => synced.push(readFromFile(filename, "a")))
     yield* change("2")
@@ -93,37 +96,37 @@ describe.skipIf(process.platform !== "linux")("who commits alone to SQLite", () 
     assert.deepStrictEqual(synced, ["2", "3"])
   })
 
-  singleWriterTest("lets the event loop go round after a millisecond", function*({ change, advance }) {
+  singleWriterTest("a single writer yields to the event loop after one millisecond", function*({ change, advance }) {
     advance(2 * EAGER_WINDOW_MILLIS)
     assert.deepStrictEqual([yield* yieldsToEventLoop(change("2")), yield* yieldsToEventLoop(change("3"))], [true, false])
   })
 
-  singleWriterTest("lets it go round under a clock that stands, too", function*({ backend }) {
+  singleWriterTest("a single writer yields to the event loop even when the clock is frozen", function*({ backend }) {
     assert.isTrue(yield* yieldsToEventLoop(writeKeys(backend, 0, MAX_EAGER_FLUSHES + 1)))
   })
 
-  singleWriterTest("writes in the transaction that he read in", function*({ change }) {
+  singleWriterTest("a single writer reads and writes in one SQLite transaction", function*({ change }) {
     const execute = vi.spyOn(SqliteFile.prototype, "execute")
     yield* Effect.addFinalizer(() => Effect.sync(() => execute.mockRestore()))
     yield* change("2")
     assert.deepStrictEqual(execute.mock.calls, [["COMMIT"]])
   })
 
-  singleWriterTest("waits for others again once he has met some", function*({ backend, change, advance }) {
+  singleWriterTest("a single writer waits for group commits again after a concurrent commit", function*({ backend, change, advance }) {
     advance(2 * EAGER_WINDOW_MILLIS)
     yield* Effect.all([change("2"), write(backend, put("b", "1"))], { concurrency: 2 })
     for (let i = 0; i < SINGLE_WRITER_STREAK; i++) assert.isTrue(yield* yieldsToEventLoop(change("3")))
     assert.isFalse(yield* yieldsToEventLoop(change("4")))
   })
 
-  singleWriterTest("conflicts with another process that wrote what he read, and with no other", function*({ change, filename }) {
+  singleWriterTest("a single writer conflicts with an external commit only if that commit changed a key that it read", function*({ change, filename }) {
     assert.strictEqual(yield* change("2", () => commitUnsynced(filename, "a", "theirs")), "Conflict")
     assert.strictEqual(readFromFile(filename, "a"), "theirs")
     assert.strictEqual(yield* change("3", () => commitUnsynced(filename, "b", "theirs")), "success")
     assert.deepStrictEqual([readFromFile(filename, "a"), readFromFile(filename, "b")], ["3", "theirs"])
   })
 
-  singleWriterTest("conflicts with it also when a later read has seen its commit", function*({ backend, change, filename }) {
+  singleWriterTest("a single writer conflicts with an external commit that a later read has already seen", function*({ backend, change, filename }) {
     const changing = yield* Effect.forkChild(change("2"), { startImmediately: true })
     commitUnsynced(filename, "a", "theirs")
     yield* withDriver(backend, (driver) => get(driver, "b"))
@@ -131,7 +134,7 @@ describe.skipIf(process.platform !== "linux")("who commits alone to SQLite", () 
     assert.strictEqual(readFromFile(filename, "a"), "theirs")
   })
 
-  singleWriterTest("waits for a process that has the lock", function*({ change, filename }) {
+  singleWriterTest("a single writer waits for another process's write lock", function*({ change, filename }) {
     const other = yield* connection(filename)
     other.exec("BEGIN IMMEDIATE")
     const changing = yield* Effect.forkChild(change("2"), { startImmediately: true })
@@ -141,13 +144,13 @@ describe.skipIf(process.platform !== "linux")("who commits alone to SQLite", () 
     assert.strictEqual(readFromFile(filename, "a"), "2")
   })
 
-  singleWriterTest("holds no snapshot when the event loop goes on", function*({ backend, filename }) {
+  singleWriterTest("a single writer holds no snapshot after the event loop advances", function*({ backend, filename }) {
     yield* withDriver(backend, (driver) => get(driver, "b"))
     yield* nextLoopIteration
     assert.strictEqual((yield* connection(filename)).prepare("PRAGMA wal_checkpoint(RESTART)").get()!.busy, 0)
   })
 
-  singleWriterTest("holds none after a flush that was put off", function*({ filename }) {
+  singleWriterTest("no snapshot stays open after a deferred flush", function*({ filename }) {
     const file = yield* openFile(filename)
     file.acquireSnapshot()
     file.runInMicrotask(() => {})
@@ -155,13 +158,13 @@ describe.skipIf(process.platform !== "linux")("who commits alone to SQLite", () 
     assert.isFalse(file.inTransaction)
   })
 
-  singleWriterTest("does not find again what he has cleared of a long range", function*({ backend, change }) {
+  singleWriterTest("a single writer does not see the rows of a large range that it has cleared", function*({ backend, change }) {
     yield* clearLargeRange(backend)
     yield* change("2")
     assert.isUndefined(yield* withDriver(backend, (driver) => driver.get(bytes(keyAt(1_999)))))
   })
 
-  singleWriterTest("keeps what he writes into a range that another process has just swept", function*({ backend, filename }) {
+  singleWriterTest("a single writer's write survives in a cleared range whose dead rows another process has just deleted", function*({ backend, filename }) {
     yield* clearLargeRange(backend)
     const other = yield* openFile(filename)
     other.execute("BEGIN IMMEDIATE")
@@ -172,17 +175,17 @@ describe.skipIf(process.platform !== "linux")("who commits alone to SQLite", () 
     assert.strictEqual(readFromFile(filename, keyAt(1)), "2")
   })
 
-  singleWriterTest("leaves no mark of a cleared range once it is swept", function*({ backend, filename }) {
+  singleWriterTest("a range tombstone is removed once its dead rows are deleted", function*({ backend, filename }) {
     yield* clearLargeRange(backend)
     const db = yield* connection(filename)
     while (db.prepare("SELECT 1 FROM range_tombstones").get() !== undefined) yield* nextLoopIteration
     assert.isAbove(Number(db.prepare("SELECT value FROM meta WHERE name = 'version'").get()!.value), 0)
   })
 
-  it.live("is not flushed early where syncs are long", () =>
+  it.live("a single writer's commits are not flushed eagerly when syncs are slow", () =>
     Effect.scoped(Effect.gen(function*() {
       yield* freezeTime
-      const owner = { pending: () => 1, flush: () => {}, flushInMicrotask: () => assert.fail("flushed early") }
+      const owner = { pending: () => 1, flush: () => {}, flushInMicrotask: () => assert.fail("flushed eagerly") }
       const commitWindow = new GroupCommitWindow({ isFast: false, shouldDelay: () => false }, owner)
       for (let i = 0; i <= SINGLE_WRITER_STREAK; i++) {
         commitWindow.start()
@@ -190,7 +193,7 @@ describe.skipIf(process.platform !== "linux")("who commits alone to SQLite", () 
       }
     })))
 
-  singleWriterTest("is refused when the file was taken away after his read", function*({ change, filename }) {
+  singleWriterTest("a single writer's commit fails when the database is deleted after its read", function*({ change, filename }) {
     assert.strictEqual(yield* change("2", () => nodeFs.rmSync(filename)), "Corrupt")
   })
 })

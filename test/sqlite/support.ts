@@ -1,4 +1,4 @@
-/** A SQLite file for the length of a function, and keys in an order that shows whether one is missing. */
+/** Helpers that open a SQLite backend, and write and check sequentially numbered keys. */
 import { assert } from "@effect/vitest"
 import { Context, Effect, Layer } from "effect"
 import { DatabaseSync } from "node:sqlite"
@@ -19,7 +19,7 @@ export const withBackend = <A, E>(filename: string, use: (backend: Service) => E
 export const keyAt = (i: number): string => `k${String(i).padStart(4, "0")}`
 export const valueAt = (i: number): string => `${i} `.repeat(60)
 
-/** Writes keys, each in a commit of its own. */
+/** Writes sequentially numbered keys, one per commit. */
 export const writeKeys = (backend: Service, from: number, count: number) =>
   Effect.forEach(
     Array.from({ length: count }, (_, i) => from + i),
@@ -27,7 +27,9 @@ export const writeKeys = (backend: Service, from: number, count: number) =>
     { discard: true }
   )
 
-/** How many of the first keys are there, in one look; no key may be there behind one that is missing. */
+/**
+ * Reads all numbered keys in one transaction and returns their count. Asserts that there are no gaps or wrong values.
+ */
 export const countKeyPrefix = (backend: Service, keys: number) =>
   Effect.map(withDriver(backend, (driver) => range(driver, "k", "l")), (rows) => {
     assert.isAtMost(rows.length, keys)
@@ -36,7 +38,7 @@ export const countKeyPrefix = (backend: Service, keys: number) =>
     return rows.length
   })
 
-/** What another process sees. */
+/** Reads a key on a separate connection, as another process would. */
 export const readFromFile = (filename: string, key: string): string | undefined => {
   const db = new DatabaseSync(filename, { readOnly: true })
   const row = db.prepare("SELECT v FROM kv WHERE k = ?").get(bytes(key))
@@ -44,7 +46,7 @@ export const readFromFile = (filename: string, key: string): string | undefined 
   return row === undefined ? undefined : Buffer.from(row.v as Uint8Array).toString("latin1")
 }
 
-/** A commit of another process that is not on the disk, and nobody says that it is. */
+/** Simulates an external commit that is neither synced nor recorded in the version file. Returns its version. */
 export const commitUnsynced = (filename: string, key: string, value: string): number => {
   const db = new DatabaseSync(filename, { timeout: 1_000 })
   db.exec("PRAGMA synchronous = OFF; PRAGMA wal_autocheckpoint = 0; BEGIN IMMEDIATE")

@@ -1,4 +1,4 @@
-/** Commits are answered after the sync of the log, which runs on another thread, and never without it. */
+/** A commit is acknowledged only after the WAL is synced. The sync runs on another thread. */
 import { assert, describe, it } from "@effect/vitest"
 import { Context, Effect, Exit, Fiber, Layer, Scope } from "effect"
 import { Backend, SqliteBackend } from "effect-dgen"
@@ -20,7 +20,7 @@ const databasePath = (name: string) => path.join(folder, `${name}.db`)
 
 type Done = (failure: Error | null) => void
 
-/** Syncs of the log that wait until they are let go, for the length of an effect. */
+/** Runs `use` while every WAL sync is paused until the test releases it. */
 const withPausedSyncs = <A, E>(use: (syncs: PausedSyncs) => Effect.Effect<A, E>): Effect.Effect<A, E> =>
   Effect.acquireUseRelease(
     Effect.sync(() => {
@@ -59,7 +59,7 @@ class PausedSyncs {
     this.#onStarted()
   }
 
-  /** Ends when so many have begun in all. */
+  /** Waits until a total of `count` syncs have started. */
   awaitStarted(count: number): Effect.Effect<void> {
     return Effect.callback((resume) => {
       this.#onStarted = () => {
@@ -69,10 +69,10 @@ class PausedSyncs {
     })
   }
 
-  /** Lets the oldest one go. */
+  /** Releases the oldest paused sync. */
   readonly releaseNext = Effect.sync(() => this.#paused.shift()!())
 
-  /** From now on none is held. */
+  /** Releases all paused syncs and stops pausing new ones. */
   resumeAll(): void {
     this.#isPaused = false
     for (const start of this.#paused.splice(0)) start()
@@ -82,8 +82,8 @@ class PausedSyncs {
 const read = (backend: Service, key: string) =>
   withDriver(backend, (driver) => Effect.tap(get(driver, key), () => commit(driver, [])))
 
-describe.skipIf(process.platform !== "linux")("SqliteBackend's syncs", () => {
-  it.live("are waited for by those whose commits they cover, while others are written", () =>
+describe.skipIf(process.platform !== "linux")("SqliteBackend WAL syncs", () => {
+  it.live("a commit waits for the sync that covers it, while later commits are written", () =>
     Effect.gen(function*() {
       const filename = databasePath("covered")
       yield* withBackend(filename, (backend) =>
@@ -109,7 +109,7 @@ describe.skipIf(process.platform !== "linux")("SqliteBackend's syncs", () => {
         }))
     }))
 
-  it.live("are waited for by whoever read what they cover, and by no other reader", () =>
+  it.live("a reader waits for a sync only if it read data that the sync covers", () =>
     withBackend(databasePath("readers"), (backend) =>
       Effect.gen(function*() {
         yield* write(backend, put("a", "1"))
@@ -131,7 +131,7 @@ describe.skipIf(process.platform !== "linux")("SqliteBackend's syncs", () => {
         )
       })))
 
-  it.live("are made for what another process wrote, before anybody is told of it, unless it says that it is on the disk", () =>
+  it.live("a reader of an external commit waits for a sync, unless the version file records the commit as durable", () =>
     Effect.gen(function*() {
       const filename = databasePath("foreign")
       yield* withBackend(filename, (backend) =>
@@ -160,7 +160,7 @@ describe.skipIf(process.platform !== "linux")("SqliteBackend's syncs", () => {
         }))
     }))
 
-  it.live("are waited for by a scope that closes", () =>
+  it.live("closing the layer waits for a running sync", () =>
     Effect.gen(function*() {
       const scope = yield* Scope.fork(yield* Effect.scope)
       const layer = SqliteBackend.layer({ filename: databasePath("closing") })
@@ -179,7 +179,7 @@ describe.skipIf(process.platform !== "linux")("SqliteBackend's syncs", () => {
       )
     }))
 
-  it.live("that fail leave what waited unknown, and nothing is told any more until the file is opened again", () =>
+  it.live("a failed sync fails its commits with CommitUnknown, and all later operations until the file is reopened", () =>
     Effect.gen(function*() {
       const filename = databasePath("failed")
       yield* withBackend(filename, (backend) =>
@@ -198,7 +198,7 @@ describe.skipIf(process.platform !== "linux")("SqliteBackend's syncs", () => {
           assert.deepStrictEqual(outcomes, ["CommitUnknown", "Corrupt"])
           const error = yield* Effect.flip(write(backend, put("a", "3")))
           assert.strictEqual(error.reason._tag, "Corrupt")
-          assert.match(error.message, /syncing it failed .*EIO.*nobody knows.*start again/)
+          assert.match(error.message, /sync failed .*EIO.*may not be on disk.*restart the process/)
           assert.strictEqual(yield* outcome(read(backend, "a")), "Corrupt")
         }))
       yield* withBackend(filename, (backend) =>
@@ -209,7 +209,7 @@ describe.skipIf(process.platform !== "linux")("SqliteBackend's syncs", () => {
     }))
 })
 
-/** What a process notes once a commit is on the disk: the same record, with another number. */
+/** Updates the version file, as a process does once its commit is durable. */
 const recordDurableVersion = (filename: string, version: number): void => {
   const record = fs.readFileSync(`${filename}-version`)
   record.writeBigUInt64LE(BigInt(version), 8)
@@ -219,10 +219,10 @@ const recordDurableVersion = (filename: string, version: number): void => {
   fs.closeSync(fd)
 }
 
-describe("SqliteBackend whose log cannot be copied by another thread", () => {
-  it.live("copies it in commits, and keeps it short", () =>
+describe("SqliteBackend without a checkpointer thread", () => {
+  it.live("commits checkpoint the WAL and keep it small when the checkpointer thread is unavailable", () =>
     Effect.gen(function*() {
-      const filename = databasePath("alone")
+      const filename = databasePath("no checkpointer")
       const spy = vi.spyOn(Checkpointer.prototype, "run").mockImplementation((_, onDone) => onDone(undefined))
       yield* withBackend(filename, (backend) =>
         Effect.gen(function*() {
@@ -234,7 +234,7 @@ describe("SqliteBackend whose log cannot be copied by another thread", () => {
     }))
 })
 
-describe.skipIf(process.platform !== "linux")("a commit whose log is cut while it is synced", () => {
+describe.skipIf(process.platform !== "linux")("a WAL that is truncated during a sync", () => {
   const truncateDuringSync = (name: string, commitsBefore: number, afterTruncate: (backend: Service) => Effect.Effect<unknown>) =>
     withBackend(
       databasePath(name),
@@ -254,11 +254,11 @@ describe.skipIf(process.platform !== "linux")("a commit whose log is cut while i
         )
     )
 
-  it.live("is refused where the log was no longer before it", () => truncateDuringSync("cut back", 0, () => Effect.void))
+  it.live("a commit fails when the WAL is truncated to its previous size during the sync", () => truncateDuringSync("truncated to previous size", 0, () => Effect.void))
 
-  it.live("is refused where a reader has found that first", () =>
+  it.live("a commit fails when the WAL is truncated during the sync and a reader detects it first", () =>
     truncateDuringSync(
-      "cut and found",
+      "truncated and detected",
       3,
       (backend) => until(outcome(withDriver(backend, (driver) => get(driver, "cut"))), (read) => read === "Corrupt")
     ))
