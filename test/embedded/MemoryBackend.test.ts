@@ -6,17 +6,17 @@ import { bytes, point, withDriver } from "../support/driver.ts"
 it.effect("MemoryBackend keeps of a value that is a piece of something longer that piece alone", () =>
   Effect.gen(function*() {
     const backend = yield* Backend.Backend
-    const piece = Uint8Array.from({ length: 100_000 }, (_, at) => at).subarray(10, 200)
+    const view = Uint8Array.from({ length: 100_000 }, (_, index) => index).subarray(10, 200)
     const request: Backend.CommitRequest = {
-      mutations: [{ op: "set", key: bytes("k"), value: piece }],
+      mutations: [{ op: "set", key: bytes("k"), value: view }],
       readConflicts: [],
       writeConflicts: [point("k")],
       watches: []
     }
     yield* withDriver(backend, (driver) => driver.commit(request, () => {}))
-    const kept = yield* withDriver(backend, (driver) => driver.get(bytes("k")))
-    const written = piece.slice()
-    piece.fill(0)
-    assert.deepStrictEqual(kept, written)
+    const stored = yield* withDriver(backend, (driver) => driver.get(bytes("k")))
+    const written = view.slice()
+    view.fill(0)
+    assert.deepStrictEqual(stored, written)
     assert.deepStrictEqual(yield* withDriver(backend, (driver) => driver.get(bytes("k"))), written)
   }).pipe(Effect.provide(MemoryBackend.layer)))

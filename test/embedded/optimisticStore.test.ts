@@ -21,7 +21,7 @@ import {
 const seed = Number(process.env.SEED ?? Date.now() % 1_000_000)
 
 /** Numbers below a limit, the same for the same seed (mulberry32). */
-const numbers = (from: number) => {
+const seededRandom = (from: number) => {
   let state = from
   return (limit: number): number => {
     state = (state + 0x6d2b79f5) | 0
@@ -32,9 +32,9 @@ const numbers = (from: number) => {
 }
 
 it("a history shows each of the commits that were accepted with no read between them", () => {
-  const history = new VersionStore({ get: () => undefined, range: () => [] }, 0)
-  for (const version of [1, 2]) history.addPending(version, { writes: new Map([["a", bytes(`${version}`)]]), clears: [] })
-  assert.deepStrictEqual([0, 1, 2].map((version) => text(history.get("a", version))), [undefined, "1", "2"])
+  const versions = new VersionStore({ get: () => undefined, range: () => [] }, 0)
+  for (const version of [1, 2]) versions.addPending(version, { writes: new Map([["a", bytes(`${version}`)]]), clears: [] })
+  assert.deepStrictEqual([0, 1, 2].map((version) => text(versions.get("a", version))), [undefined, "1", "2"])
 })
 
 describe("OptimisticStore", () => {
@@ -61,7 +61,7 @@ describe("OptimisticStore", () => {
 
   it.effect(`agrees with copies of every version (seed ${seed})`, () =>
     Effect.scoped(Effect.gen(function*() {
-      const random = numbers(seed)
+      const random = seededRandom(seed)
       const store = makeStore()
       const backend = yield* make(store)
       const key = () => String.fromCharCode(97 + random(12))
@@ -71,31 +71,31 @@ describe("OptimisticStore", () => {
         readonly copy: ReadonlyMap<string, string>
       }> = []
       for (let step = 0; step < 3_000; step++) {
-        const what = random(10)
-        if (what < 2 && open.length < 8) {
+        const choice = random(10)
+        if (choice < 2 && open.length < 8) {
           const driver = yield* backend.begin
           yield* driver.readVersion
           open.push({ driver, copy: new Map(now) })
-        } else if (what === 2 && open.length > 0) {
+        } else if (choice === 2 && open.length > 0) {
           open.splice(random(open.length), 1)[0]!.driver.close()
-        } else if (what < 6) {
+        } else if (choice < 6) {
           const next = new Map(now)
           const mutations = Array.from({ length: 1 + random(3) }, () => {
-            const one = key()
+            const chosenKey = key()
             const kind = random(5)
             if (kind === 0) {
               const end = key()
               for (const k of next.keys()) {
-                if (one <= k && k < end) next.delete(k)
+                if (chosenKey <= k && k < end) next.delete(k)
               }
-              return { op: "clearRange" as const, ...between(one, end) }
+              return { op: "clearRange" as const, ...between(chosenKey, end) }
             }
             if (kind === 1) {
-              next.delete(one)
-              return clear(one)
+              next.delete(chosenKey)
+              return clear(chosenKey)
             }
-            next.set(one, String(step))
-            return put(one, String(step))
+            next.set(chosenKey, String(step))
+            return put(chosenKey, String(step))
           })
           yield* write(backend, ...mutations)
           now = next
@@ -147,16 +147,16 @@ describe("OptimisticStore", () => {
   it.effect("never refuses what only reads, nor what was committed before the snapshot", () =>
     Effect.scoped(Effect.gen(function*() {
       const backend = yield* make(makeStore())
-      const holder = yield* backend.begin
-      yield* holder.readVersion
+      const reader = yield* backend.begin
+      yield* reader.readVersion
       yield* write(backend, put("a", "1"))
       const seen = yield* withDriver(
         backend,
         (driver) => Effect.andThen(get(driver, "a"), outcome(commit(driver, [put("b", "1")], { reads: [point("a")] })))
       )
       assert.strictEqual(seen, "success")
-      assert.strictEqual(yield* outcome(commit(holder, [], { reads: [point("a")] })), "success")
-      holder.close()
+      assert.strictEqual(yield* outcome(commit(reader, [], { reads: [point("a")] })), "success")
+      reader.close()
     })))
 
   it.effect("finds conflicts with keys that only the commit names", () =>
@@ -197,16 +197,16 @@ describe("OptimisticStore", () => {
       const backend = yield* make(store)
       let previous = yield* backend.begin
       yield* previous.readVersion
-      let most = 0
+      let maxRetained = 0
       for (let i = 0; i < 500; i++) {
         yield* write(backend, put(`k${i}`, "v"), put("same", String(i)))
         const next = yield* backend.begin
         yield* next.readVersion
         previous.close()
         previous = next
-        most = Math.max(most, store.retainedCount)
+        maxRetained = Math.max(maxRetained, store.retainedCount)
       }
-      assert.isBelow(most, 20)
+      assert.isBelow(maxRetained, 20)
       previous.close()
     })))
 
@@ -236,15 +236,15 @@ describe("OptimisticStore", () => {
     Effect.gen(function*() {
       let failure: string | undefined
       const backend = yield* Effect.scoped(Effect.gen(function*() {
-        const made = yield* make(makeStore())
+        const openBackend = yield* make(makeStore())
         const watch = {
           key: Buffer.from("a"),
           fire: () => {},
           fail: (error: { readonly reason: { readonly _tag: string } }) => void (failure = error.reason._tag),
           onCancel: undefined
         }
-        yield* withDriver(made, (driver) => commit(driver, [], { watches: [watch] }))
-        return made
+        yield* withDriver(openBackend, (driver) => commit(driver, [], { watches: [watch] }))
+        return openBackend
       }))
       assert.strictEqual(failure, "Closed")
       assert.strictEqual(yield* outcome(backend.begin), "Closed")

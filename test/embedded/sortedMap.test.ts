@@ -10,7 +10,7 @@ const KEYS = 1_000
 /** Three of one length, and one of another. */
 const PREFIXES = ["a", "b", "bb", "c"]
 
-const below = (limit: number) => Random.nextIntBetween(0, limit, { halfOpen: true })
+const randomBelow = (limit: number) => Random.nextIntBetween(0, limit, { halfOpen: true })
 
 for (const [order, stride] of Object.entries({ rising: 1, falling: KEYS - 1, scattered: 389 })) {
   it.effect(`a sorted map has what was put into it in ${order} order (seed ${stride})`, () =>
@@ -18,19 +18,19 @@ for (const [order, stride] of Object.entries({ rising: 1, falling: KEYS - 1, sca
       const map = new SortedMap<number>()
       let rows: Array<readonly [string, number]> = []
       for (let step = 0; step < STEPS; step++) {
-        const prefix = PREFIXES[yield* below(PREFIXES.length)]!
-        const keyOf = (n: number) => prefix + String(n).padStart(4, "0")
-        const n = ((step >> 3) + (yield* below(3))) * stride % KEYS
-        const [key, end] = [keyOf(n), keyOf(n + (yield* below(KEYS / 2)))]
+        const prefix = PREFIXES[yield* randomBelow(PREFIXES.length)]!
+        const toKey = (n: number) => prefix + String(n).padStart(4, "0")
+        const n = ((step >> 3) + (yield* randomBelow(3))) * stride % KEYS
+        const [key, end] = [toKey(n), toKey(n + (yield* randomBelow(KEYS / 2)))]
         const isBetween = ([other]: readonly [string, number]) => key <= other && other < end
-        const choice = yield* below(1_000)
+        const choice = yield* randomBelow(1_000)
         if (choice < 600) {
           map.set(key, step)
           rows = [...rows.filter(([other]) => other < key), [key, step], ...rows.filter(([other]) => other > key)]
         } else if (choice < 800) {
-          const gone = choice < 700 ? key : rows[0]?.[0] ?? key
-          map.delete(gone)
-          rows = rows.filter(([other]) => other !== gone)
+          const deletedKey = choice < 700 ? key : rows[0]?.[0] ?? key
+          map.delete(deletedKey)
+          rows = rows.filter(([other]) => other !== deletedKey)
         } else if (choice === 800) {
           map.deleteRange(key, end)
           rows = rows.filter((row) => !isBetween(row))

@@ -9,7 +9,7 @@ import { findFoundationDb, whySkipped } from "../../scripts/foundationDb.mjs"
 import { type FdbModule, importFoundationDb } from "../../src/internal/backend/foundationdb/fdbModule.ts"
 import { make } from "../../src/internal/backend/foundationdb/layer.ts"
 import { READ_VERSION_TTL_MILLIS } from "../../src/internal/backend/foundationdb/readVersionCache.ts"
-import { guessing, writing, wrongGuesses } from "../suites/backend/speculation.ts"
+import { withSpeculativeReads, commitWrite, misspeculationTests } from "../suites/backend/speculation.ts"
 import { clear, commit, get, outcome, put, withDriver, write } from "../support/driver.ts"
 import { itFrozen, freezeTime } from "../support/frozenTime.ts"
 import { fdbError, makeFake } from "./fake.ts"
@@ -20,7 +20,7 @@ const backend = (load: () => Promise<FdbModule>, clusterFile?: string) =>
 
 describe("speculative reads on the fake FoundationDB client", () => {
   const { fdb } = makeFake()
-  wrongGuesses(itFrozen, Effect.replicateEffect(backend(() => Promise.resolve(fdb)), 2))
+  misspeculationTests(itFrozen, Effect.replicateEffect(backend(() => Promise.resolve(fdb)), 2))
 })
 
 it.live("a transaction without reads uses a cached read version until it expires or a commit fails", () =>
@@ -52,20 +52,20 @@ else {
   afterAll(() => cluster.stop())
   const two = Effect.replicateEffect(backend(importFoundationDb, cluster.clusterFile), 2)
   describe("speculative reads on FoundationDB", () => {
-    wrongGuesses(itFrozen, two)
+    misspeculationTests(itFrozen, two)
     for (const [key, expected] of [["a", "Conflict"], ["q1", "Conflict"], ["z", "success"]] as const) {
       itFrozen(`a speculative commit at a cached read version ends with ${expected} when key ${key} was written since`, function*() {
         const [one, other] = yield* two
         yield* write(one!, put("a", "1"), clear("q1"))
         yield* write(other!, put(key, "2"))
-        assert.strictEqual(yield* guessing(one!, writing), expected)
+        assert.strictEqual(yield* withSpeculativeReads(one!, commitWrite), expected)
       })
     }
     itFrozen("a read-only transaction does not validate its speculative reads against a stale cached read version", function*() {
       const [one, other] = yield* two
       yield* write(one!, put("a", "1"), clear("q1"))
       yield* write(other!, put("a", "2"))
-      assert.strictEqual(yield* guessing(one!, (driver) => outcome(commit(driver, []))), "Conflict")
+      assert.strictEqual(yield* withSpeculativeReads(one!, (driver) => outcome(commit(driver, []))), "Conflict")
     })
   })
 }

@@ -9,22 +9,22 @@ const Data = Schema.Struct({ n: Schema.Number, held: Schema.Boolean })
 export const Work = Jobs.make("work", { data: Data, leaseTimeout: "500 millis", maxAttempts: 1_000 })
 
 /** How often a job was finished. */
-export const finishes = (n: number) => ["finishes", n]
+export const finishCountKey = (n: number) => ["finishes", n]
 
-export const storeAt = (filename: string) =>
+export const layerStore = (filename: string) =>
   Tenant.layer(["jobs"]).pipe(Layer.provide(SqliteBackend.layer({ filename })))
 
 /** Finishes each job in the commit that counts it. */
 export const Worker = Work.layerWorker((job) =>
   Effect.andThen(
     job.data.held && job.attempt === 1 ? Effect.never : Effect.sleep(job.data.n % 20),
-    Tenant.transact(Effect.andThen(Work.finish(job), Transaction.add(finishes(job.data.n), 1)))
+    Tenant.transact(Effect.andThen(Work.finish(job), Transaction.add(finishCountKey(job.data.n), 1)))
   ), { concurrency: 5 })
 
 if (process.argv[2] !== undefined && import.meta.main) {
-  const untilEnd = Effect.callback<void>((resume) => {
+  const untilStdinEnds = Effect.callback<void>((resume) => {
     process.stdin.once("end", () => resume(Effect.void)).resume()
     process.stdout.write("ready\n")
   })
-  await Effect.runPromise(untilEnd.pipe(Effect.provide(Worker), Effect.provide(storeAt(process.argv[2]))))
+  await Effect.runPromise(untilStdinEnds.pipe(Effect.provide(Worker), Effect.provide(layerStore(process.argv[2]))))
 }

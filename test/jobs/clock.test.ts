@@ -2,7 +2,7 @@
 import { assert, describe, it } from "@effect/vitest"
 import { Clock, Deferred, Duration, Effect, Fiber, Latch, Layer, Logger, Option, Schema, type Scope } from "effect"
 import { Backend, Jobs, MemoryBackend, Tenant } from "effect-dgen"
-import { acceptNow, elsewhere, opened, pass, setClock } from "../suites/jobs/support.ts"
+import { acceptNow, inOtherProcess, openLayer, pass, setClock } from "../suites/jobs/support.ts"
 import { memoryWithCommitHook } from "../support/driver.ts"
 import { idle } from "../support/idle.ts"
 
@@ -29,36 +29,36 @@ const timed = (
     }).pipe(Effect.provide(Logger.layer([]))))
 
 /** A worker whose handlers go on until they are told to end: what became of them. */
-const longWork = (type: Jobs.JobType<{ readonly n: number }>) => {
-  const go = Deferred.makeUnsafe<void>()
-  const life = { runs: 0, interrupted: 0, end: Deferred.succeed(go, undefined) }
+const blockingWorker = (type: Jobs.JobType<{ readonly n: number }>) => {
+  const gate = Deferred.makeUnsafe<void>()
+  const handlers = { runs: 0, interrupted: 0, end: Deferred.succeed(gate, undefined) }
   const worker = type.layerWorker(() => {
-    life.runs++
-    return Effect.onInterrupt(Deferred.await(go), () => Effect.sync(() => void life.interrupted++))
+    handlers.runs++
+    return Effect.onInterrupt(Deferred.await(gate), () => Effect.sync(() => void handlers.interrupted++))
   })
-  return { life, worker }
+  return { life: handlers, worker }
 }
 
 /** Commits that write take as long as `slowness` says. */
-const slow = (slowness: { millis: number }) =>
-  memoryWithCommitHook((_, commit) => Effect.andThen(Effect.sleep(slowness.millis), commit))
+const slowBackend = (latency: { millis: number }) =>
+  memoryWithCommitHook((_, commit) => Effect.andThen(Effect.sleep(latency.millis), commit))
 
 /** One commit answers late when `silence` says so, and the store says nothing any more until it is opened. */
-const silent = (silence: { answerMillis: number; readonly store: Latch.Latch }) =>
+const stallingBackend = (stall: { replyDelayMillis: number; readonly store: Latch.Latch }) =>
   Layer.effect(
     Backend.Backend,
     Effect.map(Backend.Backend, (backend) =>
       Backend.Backend.of({
         ...backend,
-        begin: Effect.map(Effect.andThen(silence.store.await, backend.begin), (driver) => ({
+        begin: Effect.map(Effect.andThen(stall.store.await, backend.begin), (driver) => ({
           ...driver,
           commit: (request, accepted) => {
-            const { answerMillis } = silence
-            if (request.mutations.length === 0 || answerMillis === 0) return driver.commit(request, accepted)
-            silence.answerMillis = 0
+            const { replyDelayMillis } = stall
+            if (request.mutations.length === 0 || replyDelayMillis === 0) return driver.commit(request, accepted)
+            stall.replyDelayMillis = 0
             return Effect.tap(
               driver.commit(request, accepted),
-              () => Effect.andThen(Effect.sleep(answerMillis), silence.store.close)
+              () => Effect.andThen(Effect.sleep(replyDelayMillis), stall.store.close)
             )
           }
         }))
@@ -117,15 +117,15 @@ describe("due times", () => {
     "a finished job is removed soon after its retention, though the machine slept until then",
     (clock) =>
       Effect.gen(function*() {
-        const Kept = Jobs.make("kept", { data: Data, retention: "1 day" })
-        yield* transact(Kept.add("one", { n: 1 }))
-        yield* transact(Kept.finish(Option.getOrThrow(yield* Kept.accept())))
+        const Retained = Jobs.make("kept", { data: Data, retention: "1 day" })
+        yield* transact(Retained.add("one", { n: 1 }))
+        yield* transact(Retained.finish(Option.getOrThrow(yield* Retained.accept())))
         yield* pass("1 minute")
         clock.aheadMillis += 24 * HOUR
         yield* pass("1 minute")
         // and the monitor rests for a while between two looks
         yield* pass("1 minute")
-        assert.strictEqual((yield* Effect.flip(transact(Kept.getState("one"))))._tag, "JobNotFound")
+        assert.strictEqual((yield* Effect.flip(transact(Retained.getState("one"))))._tag, "JobNotFound")
       })
   )
 })
@@ -139,7 +139,7 @@ describe("rates under a clock that was two years ahead", () => {
       Effect.gen(function*() {
         const Rated = Jobs.make("rated", { data: Data, rateLimit: rate })
         const runs: Array<unknown> = []
-        yield* opened(Rated.layerWorker(({ id }) => Effect.sync(() => void runs.push(id))))
+        yield* openLayer(Rated.layerWorker(({ id }) => Effect.sync(() => void runs.push(id))))
         clock.aheadMillis += YEARS
         yield* transact(Effect.forEach([1, 2, 3], (n) => Rated.add(n, { n })))
         yield* pass("1 second")
@@ -155,7 +155,7 @@ describe("rates under a clock that was two years ahead", () => {
       Effect.gen(function*() {
         const Rated = Jobs.make("rated", { data: Data, rateLimitPerConcurrencyKey: rate })
         const runs: Array<unknown> = []
-        yield* opened(Rated.layerWorker(({ id }) => Effect.sync(() => void runs.push(id))))
+        yield* openLayer(Rated.layerWorker(({ id }) => Effect.sync(() => void runs.push(id))))
         clock.aheadMillis += YEARS
         yield* transact(Effect.forEach([1, 2], (n) => Rated.add(n, { n }, { concurrencyKey: "k" })))
         yield* pass("1 second")
@@ -176,14 +176,14 @@ describe("several definitions of a type", () => {
     "the retention of the worker that is open holds, also where the monitor waits by another definition",
     () =>
       Effect.gen(function*() {
-        const Onlooker = Jobs.make("kept", { data: Data })
-        const Kept = Jobs.make("kept", { data: Data, retention: "1 second" })
-        yield* transact(Onlooker.add("one", { n: 1 }))
-        yield* transact(Onlooker.finish(Option.getOrThrow(yield* Onlooker.accept())))
+        const Observer = Jobs.make("kept", { data: Data })
+        const Retained = Jobs.make("kept", { data: Data, retention: "1 second" })
+        yield* transact(Observer.add("one", { n: 1 }))
+        yield* transact(Observer.finish(Option.getOrThrow(yield* Observer.accept())))
         yield* pass("1 minute")
-        const close = yield* opened(Kept.layerWorker(() => Effect.void))
+        const close = yield* openLayer(Retained.layerWorker(() => Effect.void))
         yield* pass("1 minute")
-        assert.strictEqual((yield* Effect.flip(transact(Onlooker.getState("one"))))._tag, "JobNotFound")
+        assert.strictEqual((yield* Effect.flip(transact(Observer.getState("one"))))._tag, "JobNotFound")
         yield* close
       })
   )
@@ -196,67 +196,67 @@ describe("leases", () => {
       (clock) =>
         Effect.gen(function*() {
           const Long = Jobs.make("long", { data: Data, leaseTimeout: "10 minutes" })
-          const { life, worker } = longWork(Long)
+          const { life: handlers, worker } = blockingWorker(Long)
           yield* transact(Long.add("one", { n: 1 }))
-          yield* opened(worker)
+          yield* openLayer(worker)
           yield* idle
           // another process watches over it, and has seen it
-          yield* elsewhere(Effect.gen(function*() {
+          yield* inOtherProcess(Effect.gen(function*() {
             yield* Effect.scoped(Long.subscribe("one"))
             yield* pass("1 second")
             clock.aheadMillis += ahead
             for (let minute = 0; minute < 30; minute++) yield* pass("1 minute")
           }))
-          assert.deepStrictEqual([life.runs, life.interrupted], [1, 0])
+          assert.deepStrictEqual([handlers.runs, handlers.interrupted], [1, 0])
           const [job] = (yield* transact(Long.list())).items
           assert.deepStrictEqual([job!.state, job!.attempts], ["running", 1])
-          yield* life.end
+          yield* handlers.end
         })
     )
   }
 
   // a transaction lives for five seconds
   const TIMEOUT = 10_000
-  const slowness = { millis: 0 }
+  const latency = { millis: 0 }
   timed(
     "a worker keeps its job for many leases on a store whose commits take nearly half of one",
     () =>
       Effect.gen(function*() {
         const Long = Jobs.make("long", { data: Data, leaseTimeout: TIMEOUT })
-        const { life, worker } = longWork(Long)
+        const { life: handlers, worker } = blockingWorker(Long)
         yield* transact(Long.add("one", { n: 1 }))
-        slowness.millis = 0.45 * TIMEOUT
-        yield* opened(worker)
+        latency.millis = 0.45 * TIMEOUT
+        yield* openLayer(worker)
         for (let step = 0; step < 50; step++) yield* pass(TIMEOUT / 5)
-        const kept = [life.runs, life.interrupted]
+        const observed = [handlers.runs, handlers.interrupted]
         // the end is not what is tested, and must not be waited for
-        slowness.millis = 0
-        yield* life.end
+        latency.millis = 0
+        yield* handlers.end
         for (let step = 0; step < 5; step++) yield* pass(TIMEOUT / 5)
-        assert.deepStrictEqual(kept, [1, 0])
+        assert.deepStrictEqual(observed, [1, 0])
         const [job] = (yield* transact(Long.list())).items
         assert.deepStrictEqual([job!.state, job!.attempts], ["finished", 1])
       }),
-    slow(slowness)
+    slowBackend(latency)
   )
 
-  const silence = { answerMillis: 0, store: Latch.makeUnsafe(true) }
+  const stall = { answerMillis: 0, store: Latch.makeUnsafe(true) }
   timed(
     "a lease is as old as the commit that took the job, whatever was renewed before its answer came",
     () =>
       Effect.gen(function*() {
         const Long = Jobs.make("long", { data: Data, leaseTimeout: TIMEOUT })
-        const begun = new Map<unknown, number>()
+        const started = new Map<unknown, number>()
         const interrupted = new Map<unknown, number>()
         // of the first runs: lost jobs run again
-        const note = (times: Map<unknown, number>, id: unknown) =>
+        const recordTime = (times: Map<unknown, number>, id: unknown) =>
           Effect.map(
             Clock.currentTimeMillis,
             (now) => void (times.has(id) || times.set(id, Math.round(now / 100) * 100))
           )
-        yield* opened(Long.layerWorker((job) =>
-          Effect.andThen(note(begun, job.id), Effect.never).pipe(
-            Effect.onInterrupt(() => note(interrupted, job.id))
+        yield* openLayer(Long.layerWorker((job) =>
+          Effect.andThen(recordTime(started, job.id), Effect.never).pipe(
+            Effect.onInterrupt(() => recordTime(interrupted, job.id))
           ), { concurrency: 2, shutdownGrace: 0 }))
         yield* transact(Long.add("one", { n: 1 }))
         yield* idle
@@ -266,27 +266,27 @@ describe("leases", () => {
         yield* idle
         yield* transact(Long.resume)
         // the next commit takes the second job: from its late answer on the store is silent
-        silence.answerMillis = 0.45 * TIMEOUT
+        stall.answerMillis = 0.45 * TIMEOUT
         for (let step = 0; step < 170; step++) yield* pass(TIMEOUT / 100)
-        yield* silence.store.open
+        yield* stall.store.open
         yield* idle
-        assert.deepStrictEqual(Object.fromEntries(begun), { one: 0, two: 1.1 * TIMEOUT })
+        assert.deepStrictEqual(Object.fromEntries(started), { one: 0, two: 1.1 * TIMEOUT })
         assert.deepStrictEqual(Object.fromEntries(interrupted), { one: 2 * TIMEOUT, two: 1.65 * TIMEOUT })
       }),
-    silent(silence)
+    stallingBackend(stall)
   )
 
   timed(
     "who is told of dead jobs and cannot be interrupted does not hold up the end of its scope",
     () =>
       Effect.gen(function*() {
-        const Dies = Jobs.make("dies", { data: Data, maxAttempts: 1 })
-        const begun = yield* Deferred.make<void>()
-        const stays = Effect.uninterruptible(Effect.never)
-        const close = yield* opened(Dies.layerDeadJob(() => Effect.andThen(Deferred.succeed(begun, undefined), stays)))
-        yield* transact(Dies.add("one", { n: 1 }))
-        yield* transact(Dies.fail((yield* acceptNow(Dies))!, "no"))
-        yield* Deferred.await(begun)
+        const Failing = Jobs.make("dies", { data: Data, maxAttempts: 1 })
+        const started = yield* Deferred.make<void>()
+        const uninterruptible = Effect.uninterruptible(Effect.never)
+        const close = yield* openLayer(Failing.layerDeadJob(() => Effect.andThen(Deferred.succeed(started, undefined), uninterruptible)))
+        yield* transact(Failing.add("one", { n: 1 }))
+        yield* transact(Failing.fail((yield* acceptNow(Failing))!, "no"))
+        yield* Deferred.await(started)
         const closing = yield* Effect.forkChild(close)
         for (let seconds = 0; seconds < 12; seconds++) yield* pass(1_000)
         yield* Fiber.join(closing)

@@ -2,7 +2,7 @@
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Latch, Layer, Logger, Schema, type Scope } from "effect"
 import { type Backend, BackendError, Jobs, MemoryBackend, Tenant } from "effect-dgen"
-import { opened, pass as step } from "../suites/jobs/support.ts"
+import { openLayer, pass as step } from "../suites/jobs/support.ts"
 import { memoryWithCommitHook } from "../support/driver.ts"
 import { itVirtual } from "../support/itVirtual.ts"
 import { until } from "../support/until.ts"
@@ -11,10 +11,10 @@ const { transact } = Tenant
 const message = "on purpose"
 
 /** A backend in memory; commits that write `mark` fail as long as there is a reason for it. */
-const marked = (mark: string, fault: { reason: BackendError.Reason | undefined }) =>
+const failingOnMarker = (marker: string, fault: { reason: BackendError.Reason | undefined }) =>
   memoryWithCommitHook(({ mutations }, commit) =>
     fault.reason !== undefined &&
-      mutations.some((mutation) => mutation.op === "set" && Buffer.from(mutation.value).includes(mark))
+      mutations.some((mutation) => mutation.op === "set" && Buffer.from(mutation.value).includes(marker))
       ? Effect.fail(new BackendError.BackendError({ reason: fault.reason }))
       : commit
   )
@@ -38,15 +38,15 @@ const add = <A>(type: Jobs.JobType<A>, ids: ReadonlyArray<number>, data: A) =>
   transact(Effect.forEach(ids, (id) => type.add(id, data), { discard: true }))
 
 /** A worker that runs all jobs together until they may end: how often each ran. */
-const together = (type: Jobs.JobType<string>, count: number, result: (id: unknown) => string | undefined) => {
+const gatedWorker = (type: Jobs.JobType<string>, count: number, result: (id: unknown) => string | undefined) => {
   const runs = Array.from({ length: count }, () => 0)
   const all = Latch.makeUnsafe(false)
   const end = Latch.makeUnsafe(false)
-  let begun = 0
+  let started = 0
   const worker = type.layerWorker((job) =>
     Effect.suspend(() => {
       runs[job.id as number]!++
-      if (++begun === count) all.openUnsafe()
+      if (++started === count) all.openUnsafe()
       return Effect.as(end.await, result(job.id))
     }), { concurrency: count })
   return { all: all.await, end: end.open, runs, worker }
@@ -61,13 +61,13 @@ describe("settling", () => {
   itVirtual("many jobs that end together with more data than a transaction holds: each has run once", () => {
     const COUNT = 200
     const Work = Jobs.make("work", { data: Schema.String, leaseTimeout: "3 seconds" })
-    const { all, end, runs, worker } = together(Work, COUNT, () => undefined)
+    const { all, end, runs, worker } = gatedWorker(Work, COUNT, () => undefined)
     return Effect.map(
       run(
         MemoryBackend.layer,
         Effect.gen(function*() {
           for (let id = 0; id < COUNT; id += 50) yield* add(Work, range(id, id + 50), "x".repeat(55_000))
-          yield* opened(worker)
+          yield* openLayer(worker)
           yield* all
           yield* end
           yield* until(transact(Work.counts), ({ finished }) => finished === COUNT)
@@ -83,12 +83,12 @@ describe("settling", () => {
   it.effect("a job that has ended keeps its lease while the store does not take its result", () => {
     const Work = Jobs.make("work", { data: Schema.String, leaseTimeout: "10 seconds" })
     const fault = { reason: undefined as BackendError.Reason | undefined }
-    const { all, end, runs, worker } = together(Work, 1, () => "result")
+    const { all, end, runs, worker } = gatedWorker(Work, 1, () => "result")
     return run(
-      marked("result", fault),
+      failingOnMarker("result", fault),
       Effect.gen(function*() {
         yield* add(Work, [0], "data")
-        yield* opened(worker)
+        yield* openLayer(worker)
         yield* all
         fault.reason = new BackendError.Unavailable({ message })
         yield* end
@@ -116,7 +116,7 @@ describe("settling", () => {
       Effect.gen(function*() {
         const signals: Array<AbortSignal> = []
         yield* add(Work, [0], "data")
-        yield* opened(Work.layerWorker((job, { signal }) => {
+        yield* openLayer(Work.layerWorker((job, { signal }) => {
           signals.push(signal)
           return Effect.andThen(Effect.ignore(transact(Work.finish(job, "result"))), Effect.never)
         }, { shutdownGrace: 0 }))
@@ -132,12 +132,12 @@ describe("settling", () => {
     const COUNT = 40
     const Work = Jobs.make("work", { data: Schema.String, leaseTimeout: "30 seconds", maxAttempts: 1 })
     const fault = { reason: new BackendError.TransactionTooLarge({ message }) }
-    const { all, end, runs, worker } = together(Work, COUNT, (id) => id === 17 ? "poison" : "result")
+    const { all, end, runs, worker } = gatedWorker(Work, COUNT, (id) => id === 17 ? "poison" : "result")
     return run(
-      marked("poison", fault),
+      failingOnMarker("poison", fault),
       Effect.gen(function*() {
         yield* add(Work, range(0, COUNT), "data")
-        yield* opened(worker)
+        yield* openLayer(worker)
         yield* all
         yield* end
         yield* pass(5)

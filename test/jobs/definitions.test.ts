@@ -2,7 +2,7 @@
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Layer, Logger, Option, Schema, type Scope } from "effect"
 import { type Backend, DgenServer, Jobs, MemoryBackend, Tenant } from "effect-dgen"
-import { opened, pass } from "../suites/jobs/support.ts"
+import { openLayer, pass } from "../suites/jobs/support.ts"
 import { memoryWithCommitHook } from "../support/driver.ts"
 import { idle } from "../support/idle.ts"
 
@@ -22,38 +22,38 @@ const timed = (
     ))
 
 /** A backend with something that happens before the next commit that writes. */
-const interrupting = () => {
-  const next: { happens: Effect.Effect<void> | undefined } = { happens: undefined }
+const backendWithHook = () => {
+  const next: { hook: Effect.Effect<void> | undefined } = { hook: undefined }
   const backend = memoryWithCommitHook((_, commit) => {
-    const { happens = Effect.void } = next
-    next.happens = undefined
-    return Effect.andThen(happens, commit)
+    const { hook = Effect.void } = next
+    next.hook = undefined
+    return Effect.andThen(hook, commit)
   })
   return { backend, next }
 }
 
 describe("several definitions of one type", () => {
-  const { backend, next } = interrupting()
+  const { backend, next } = backendWithHook()
   timed(
     "a worker without a retention that opens in the middle of a sweep does not make it take all finished jobs",
     Effect.gen(function*() {
-      const Kept = Jobs.make("kept", { data: Data, retention: "1 hour" })
+      const Retained = Jobs.make("kept", { data: Data, retention: "1 hour" })
       const Forever = Jobs.make("kept", { data: Data })
-      yield* opened(Kept.layerWorker(() => Effect.void))
-      yield* transact(Kept.add("old", { n: 0 }))
+      yield* openLayer(Retained.layerWorker(() => Effect.void))
+      yield* transact(Retained.add("old", { n: 0 }))
       yield* pass("59 minutes")
-      yield* transact(Effect.forEach([1, 2, 3], (n) => Kept.add(`young ${n}`, { n })))
+      yield* transact(Effect.forEach([1, 2, 3], (n) => Retained.add(`young ${n}`, { n })))
       yield* idle
-      assert.strictEqual((yield* transact(Kept.counts)).finished, 4)
+      assert.strictEqual((yield* transact(Retained.counts)).finished, 4)
       const context = yield* Effect.context<Tenant.Tenant | Scope.Scope>()
       let hasOpened = false
-      next.happens = Effect.suspend(() => {
+      next.hook = Effect.suspend(() => {
         hasOpened = true
-        return Effect.asVoid(Effect.orDie(Effect.provide(opened(Forever.layerWorker(() => Effect.void)), context)))
+        return Effect.asVoid(Effect.orDie(Effect.provide(openLayer(Forever.layerWorker(() => Effect.void)), context)))
       })
       for (let i = 0; i < 8; i++) yield* pass("20 seconds")
       assert.isTrue(hasOpened)
-      assert.strictEqual((yield* transact(Kept.counts)).finished, 3)
+      assert.strictEqual((yield* transact(Retained.counts)).finished, 3)
     }),
     backend
   )
@@ -67,7 +67,7 @@ describe("several definitions of one type", () => {
       // whoever took it is never heard of again
       yield* Slow.accept()
       yield* pass("2 seconds")
-      yield* opened(Quick.layerWorker(() => Effect.never, { shutdownGrace: 0 }))
+      yield* openLayer(Quick.layerWorker(() => Effect.never, { shutdownGrace: 0 }))
       for (let i = 0; i < 4; i++) yield* pass("5 seconds")
       assert.strictEqual((yield* transact(Quick.list())).items[0]!.attempts, 2)
     })
@@ -80,9 +80,9 @@ describe("several definitions of one type", () => {
       yield* transact(Work.add("x", { n: 1 }))
       yield* Work.accept()
       const plain = Work.layerWorker(() => Effect.never, { shutdownGrace: 0 })
-      const closeFirst = yield* opened(plain)
-      yield* opened(Work.layerWorker(() => Effect.never, { shutdownGrace: 0, maxAttempts: 1 }))
-      yield* opened(plain)
+      const closeFirst = yield* openLayer(plain)
+      yield* openLayer(Work.layerWorker(() => Effect.never, { shutdownGrace: 0, maxAttempts: 1 }))
+      yield* openLayer(plain)
       yield* closeFirst
       for (let i = 0; i < 6; i++) yield* pass("5 seconds")
       // its first holder was silent: by the second worker's options it would be dead
@@ -92,7 +92,7 @@ describe("several definitions of one type", () => {
   )
 })
 
-class Desk extends DgenServer.Service<Desk>()("Desk", {
+class JobRemover extends DgenServer.Service<JobRemover>()("Desk", {
   state: Schema.Struct({}),
   messages: { Drop: DgenServer.call({ error: Schema.String }) }
 }) {}
@@ -102,13 +102,13 @@ describe("a handler that fails after it touched a running job", () => {
     "leaves the job's lease as it was: it is found when its holder is silent",
     Effect.gen(function*() {
       const Work = Jobs.make("work", { data: Data, leaseTimeout: "10 seconds" })
-      const desk = Desk.behaviour({
+      const behaviour = JobRemover.behaviour({
         init: Effect.succeed({}),
         handlers: {
           Drop: () => Effect.andThen(Effect.orDie(Work.remove("one")), Effect.fail("refused"))
         }
       })
-      const server = yield* Desk.start(desk, { tuid: ["Desk"] })
+      const server = yield* JobRemover.start(behaviour, { tuid: ["Desk"] })
       yield* transact(Work.add("one", { n: 1 }))
       assert.isTrue(Option.isSome(yield* Work.accept()))
       assert.strictEqual(yield* Effect.flip(server.call("Drop")), "refused")

@@ -77,13 +77,13 @@ describe("a store that fails", () => {
   itVirtual("the monitor's passes grow again after failures made them small", () => {
     const COUNT = 2_000
     const options = { data: Data, leaseTimeout: "300 millis" } as const
-    const Hasty = Jobs.make("hasty", options)
+    const ShortLease = Jobs.make("hasty", options)
     // some failures, then none: how much each commit writes after them
-    let left = 0
+    let failuresLeft = 0
     let afterwards: Array<number> | undefined
     const faults: Faults = {
       next: (writes) => {
-        if (left-- > 0) return new BackendError.TransactionTooLarge({ message })
+        if (failuresLeft-- > 0) return new BackendError.TransactionTooLarge({ message })
         afterwards?.push(writes)
         return undefined
       }
@@ -92,20 +92,20 @@ describe("a store that fails", () => {
       faults,
       Effect.scoped(Effect.gen(function*() {
         for (let first = 0; first < COUNT; first += 500) {
-          yield* transact(Effect.forEach(Array.from({ length: 500 }, (_, i) => first + i), (n) => Hasty.add(n, { n })))
+          yield* transact(Effect.forEach(Array.from({ length: 500 }, (_, i) => first + i), (n) => ShortLease.add(n, { n })))
         }
         const model = Model.make("hasty", options)
-        const hub = yield* getTypeRuntime(model)
-        const wanted = { limit: 500, maxScheduledTime: undefined }
-        const taken = yield* Effect.replicateEffect(
-          transactClaim(hub, (tx, claimed) => claimJobs(hub, model, tx, wanted, claimed), () => {}),
+        const runtime = yield* getTypeRuntime(model)
+        const request = { limit: 500, maxScheduledTime: undefined }
+        const claims = yield* Effect.replicateEffect(
+          transactClaim(runtime, (tx, claimed) => claimJobs(runtime, model, tx, request, claimed), () => {}),
           COUNT / 500
         )
-        const last = taken.at(-1)!.jobs.at(-1)!.id
-        left = HALVINGS
+        const last = claims.at(-1)!.jobs.at(-1)!.id
+        failuresLeft = HALVINGS
         afterwards = []
         // starts the monitor
-        const subscription = yield* Hasty.subscribe(last)
+        const subscription = yield* ShortLease.subscribe(last)
         yield* Jobs.wait(subscription, { state: "pending" })
         const [first] = afterwards
         assert.isAbove(Math.max(...afterwards), 20 * first!)
@@ -118,22 +118,22 @@ describe("a store that fails", () => {
   for (const reason of reasons) {
     itVirtual(`the monitor goes on after ${reason._tag}, and gives back all that is stale`, () => {
       const COUNT = byTier({ quick: 150, full: 700 })
-      let left = 0
-      const faults: Faults = { next: (writes) => writes > 20 && left-- > 0 ? reason : undefined }
-      const Hasty = Jobs.make("hasty", { data: Data, leaseTimeout: "200 millis" })
+      let failuresLeft = 0
+      const faults: Faults = { next: (writes) => writes > 20 && failuresLeft-- > 0 ? reason : undefined }
+      const ShortLease = Jobs.make("hasty", { data: Data, leaseTimeout: "200 millis" })
       return run(
         faults,
         Effect.scoped(Effect.gen(function*() {
-          yield* transact(Effect.forEach(Array.from({ length: COUNT }, (_, i) => i), (n) => Hasty.add(n, { n })))
-          left = 4
-          yield* Effect.replicateEffect(Hasty.accept(), COUNT, { concurrency: 10, discard: true })
+          yield* transact(Effect.forEach(Array.from({ length: COUNT }, (_, i) => i), (n) => ShortLease.add(n, { n })))
+          failuresLeft = 4
+          yield* Effect.replicateEffect(ShortLease.accept(), COUNT, { concurrency: 10, discard: true })
           // taken once more: only what was given back can be, some more than once where that takes long
-          const again = new Set<unknown>()
-          while (again.size < COUNT) {
-            const jobs = yield* Effect.replicateEffect(Hasty.accept(), 10, { concurrency: 10 })
-            for (const job of jobs.map(Option.getOrThrow)) if (job.attempt >= 2) again.add(job.id)
+          const reclaimed = new Set<unknown>()
+          while (reclaimed.size < COUNT) {
+            const jobs = yield* Effect.replicateEffect(ShortLease.accept(), 10, { concurrency: 10 })
+            for (const job of jobs.map(Option.getOrThrow)) if (job.attempt >= 2) reclaimed.add(job.id)
           }
-          assert.isBelow(left, 4)
+          assert.isBelow(failuresLeft, 4)
         }))
       )
     })

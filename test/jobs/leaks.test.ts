@@ -25,14 +25,14 @@ const TYPE_LIMIT_BYTES = 4_000
 const Work = Jobs.make("work", { data: Data })
 
 /** A worker's layer is built, handles a job of the type, follows it, and is closed. */
-const life = Effect.fnUntraced(function*(layerOf: (run: () => Effect.Effect<void>) => Layer.Layer<never, any, any>) {
+const runWorkerOnce = Effect.fnUntraced(function*(makeLayer: (run: () => Effect.Effect<void>) => Layer.Layer<never, any, any>) {
   const done = yield* Deferred.make<void>()
   yield* Effect.gen(function*() {
     yield* transact(Work.add("one", { n: 1 }, { ifExists: "resubmit" }))
     yield* Deferred.await(done)
     const subscription = yield* Work.subscribe("one")
     yield* Jobs.wait(subscription, { state: "finished" })
-  }).pipe(Effect.scoped, Effect.provide(layerOf(() => Effect.asVoid(Deferred.succeed(done, undefined)))))
+  }).pipe(Effect.scoped, Effect.provide(makeLayer(() => Effect.asVoid(Deferred.succeed(done, undefined)))))
 })
 
 const layers: { readonly [name: string]: (run: () => Effect.Effect<void>) => Layer.Layer<never, any, any> } = {
@@ -43,7 +43,7 @@ const layers: { readonly [name: string]: (run: () => Effect.Effect<void>) => Lay
 }
 
 describe("workers that were built and closed", () => {
-  for (const [name, layerOf] of Object.entries(layers)) {
+  for (const [name, makeLayer] of Object.entries(layers)) {
     itVirtual(`${BUILDS} ${name} leave as many fibers, watches and listeners behind as one`, () => {
       const open: Open = { fibers: 0, watches: 0, listeners: 0 }
       const backend = Layer.effect(
@@ -54,10 +54,10 @@ describe("workers that were built and closed", () => {
         )
       )
       return Effect.gen(function*() {
-        yield* life(layerOf)
+        yield* runWorkerOnce(makeLayer)
         yield* idle
         const before = { ...open }
-        yield* Effect.replicateEffect(life(layerOf), BUILDS, { discard: true })
+        yield* Effect.replicateEffect(runWorkerOnce(makeLayer), BUILDS, { discard: true })
         yield* idle
         assert.isAtMost(open.fibers - before.fibers, 3)
         assert.isAtMost(open.watches - before.watches, 3)
@@ -95,27 +95,27 @@ describe("types that are used once", () => {
           (context) => countedBackend(open, Context.get(context, Backend.Backend))
         )
       )
-      const once = (n: number) =>
+      const useType = (n: number) =>
         Effect.gen(function*() {
           const type = Jobs.make(`type ${n}`, { data: Data })
           yield* transact(type.add("one", { n }))
           yield* use(type)
           yield* transact(type.remove("one"))
         })
-      const many = (from: number, to: number) =>
-        Effect.forEach(Array.from({ length: to - from }, (_, i) => from + i), once, { discard: true })
+      const useTypes = (from: number, to: number) =>
+        Effect.forEach(Array.from({ length: to - from }, (_, i) => from + i), useType, { discard: true })
       // monitors look again after a while
-      const rested = (limit: number) => until(Effect.sync(() => open.fibers), (fibers) => fibers <= limit)
+      const untilFibersAtMost = (limit: number) => until(Effect.sync(() => open.fibers), (fibers) => fibers <= limit)
       return Effect.gen(function*() {
-        yield* many(0, TYPES_WARM)
-        yield* rested(9)
+        yield* useTypes(0, TYPES_WARM)
+        yield* untilFibersAtMost(9)
         const before = { ...open }
         const bytes: Array<number> = []
         for (let round = 0; round < ROUNDS && (bytes.at(-1) ?? Infinity) >= TYPE_LIMIT_BYTES; round++) {
           const bytesBefore = yield* heldBytes
           const from = TYPES_WARM + round * TYPES
-          yield* many(from, from + TYPES)
-          yield* rested(before.fibers + 1)
+          yield* useTypes(from, from + TYPES)
+          yield* untilFibersAtMost(before.fibers + 1)
           yield* until(
             Effect.succeed(open),
             (now) => now.watches <= before.watches + 1 && now.listeners <= before.listeners + 1

@@ -2,29 +2,29 @@
 import { assert, describe } from "@effect/vitest"
 import { Effect, Option, Schema } from "effect"
 import { Jobs, MemoryBackend, Tenant } from "effect-dgen"
-import { acceptNow, harness, opened, pass } from "../suites/jobs/support.ts"
+import { acceptNow, harness, openLayer, pass } from "../suites/jobs/support.ts"
 
 const { transact } = Tenant
 const { timed } = harness(MemoryBackend.layer)
 
 const Work = Jobs.make("work", { data: Schema.Int, leaseTimeout: "10 seconds", maxAttempts: 2 })
 
-const seconds = (count: number) => Effect.repeat(pass("500 millis"), { times: 2 * count - 1 })
+const passSeconds = (count: number) => Effect.repeat(pass("500 millis"), { times: 2 * count - 1 })
 
 const add = (...ids: ReadonlyArray<number>) =>
-  Effect.andThen(transact(Effect.forEach(ids, (id) => Work.add(id, id))), seconds(1))
+  Effect.andThen(transact(Effect.forEach(ids, (id) => Work.add(id, id))), passSeconds(1))
 
-const remove = (id: number) => Effect.andThen(transact(Work.remove(id)), seconds(1))
+const remove = (id: number) => Effect.andThen(transact(Work.remove(id)), passSeconds(1))
 
 /** A worker of batches of three, and the batches that it has begun. */
-const batching = (work: Effect.Effect<void>, options: Jobs.BatchWorkerOptions) =>
+const startBatchWorker = (work: Effect.Effect<void>, options: Jobs.BatchWorkerOptions) =>
   Effect.gen(function*() {
-    const begun: Array<ReadonlyArray<number>> = []
-    const close = yield* opened(Work.layerBatchWorker((jobs) => {
-      begun.push(jobs.map(({ data }) => data))
+    const started: Array<ReadonlyArray<number>> = []
+    const close = yield* openLayer(Work.layerBatchWorker((jobs) => {
+      started.push(jobs.map(({ data }) => data))
       return work
     }, { maxJobs: 3, shutdownGrace: 0, ...options }))
-    return { begun, close }
+    return { begun: started, close }
   })
 
 describe("a worker of batches", () => {
@@ -32,9 +32,9 @@ describe("a worker of batches", () => {
     "goes on after a batch that lost its jobs and took its time to end",
     0,
     Effect.gen(function*() {
-      const { begun } = yield* batching(Effect.uninterruptible(Effect.sleep("5 seconds")), {})
-      yield* Effect.all([add(1), remove(1), add(2), seconds(12)])
-      assert.deepStrictEqual(begun, [[1], [2]])
+      const { begun: started } = yield* startBatchWorker(Effect.uninterruptible(Effect.sleep("5 seconds")), {})
+      yield* Effect.all([add(1), remove(1), add(2), passSeconds(12)])
+      assert.deepStrictEqual(started, [[1], [2]])
     })
   )
 
@@ -42,9 +42,9 @@ describe("a worker of batches", () => {
     "fills the place of a job that left, and runs no batch too many",
     0,
     Effect.gen(function*() {
-      const { begun } = yield* batching(Effect.never, { maxWait: "5 seconds" })
-      yield* Effect.all([add(1, 2), remove(1), add(3, 4), seconds(8)])
-      assert.deepStrictEqual(begun, [[2, 3, 4]])
+      const { begun: started } = yield* startBatchWorker(Effect.never, { maxWait: "5 seconds" })
+      yield* Effect.all([add(1, 2), remove(1), add(3, 4), passSeconds(8)])
+      assert.deepStrictEqual(started, [[2, 3, 4]])
     })
   )
 
@@ -52,9 +52,9 @@ describe("a worker of batches", () => {
     "that stops does not wait for a batch to fill",
     0,
     Effect.gen(function*() {
-      const { begun, close } = yield* batching(Effect.void, { maxWait: "1 minute", shutdownGrace: "10 seconds" })
-      yield* Effect.all([add(1), Effect.forkChild(close), seconds(12)])
-      assert.deepStrictEqual(begun, [[1]])
+      const { begun: started, close } = yield* startBatchWorker(Effect.void, { maxWait: "1 minute", shutdownGrace: "10 seconds" })
+      yield* Effect.all([add(1), Effect.forkChild(close), passSeconds(12)])
+      assert.deepStrictEqual(started, [[1]])
     })
   )
 })
@@ -64,14 +64,14 @@ timed(
   0,
   Effect.gen(function*() {
     yield* Effect.all([add(1), acceptNow(Work)])
-    const begun: Array<number> = []
-    const run = ({ data }: Jobs.Job<number>) => Effect.andThen(Effect.sync(() => begun.push(data)), Effect.never)
-    yield* opened(Work.layerWorker(run, { concurrency: 2, shutdownGrace: 0 }))
-    yield* Effect.repeat(seconds(1), { until: () => begun.length > 0 })
+    const started: Array<number> = []
+    const run = ({ data }: Jobs.Job<number>) => Effect.andThen(Effect.sync(() => started.push(data)), Effect.never)
+    yield* openLayer(Work.layerWorker(run, { concurrency: 2, shutdownGrace: 0 }))
+    yield* Effect.repeat(passSeconds(1), { until: () => started.length > 0 })
     yield* add(2)
-    assert.deepStrictEqual(begun, [1])
-    yield* seconds(45)
-    assert.deepStrictEqual(begun, [1, 2])
+    assert.deepStrictEqual(started, [1])
+    yield* passSeconds(45)
+    assert.deepStrictEqual(started, [1, 2])
   })
 )
 
@@ -83,7 +83,7 @@ timed(
     yield* transact(Once.add(1, 1))
     const subscription = yield* Once.subscribe(1)
     yield* transact(Once.fail((yield* acceptNow(Once))!, "broken"))
-    yield* seconds(1)
+    yield* passSeconds(1)
     for (const state of [undefined, "finished"] as const) {
       const change = yield* Jobs.wait(subscription, { state, timeout: 0 })
       assert.strictEqual(Option.getOrUndefined(change)?.state, "dead")

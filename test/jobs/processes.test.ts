@@ -7,8 +7,8 @@ import { type ChildProcess, spawn } from "node:child_process"
 import * as path from "node:path"
 import { temporaryFolder } from "../support/temporary.ts"
 import { until } from "../support/until.ts"
-import { finishes, storeAt, Work, Worker } from "./child.ts"
-import { Deadly, POISON } from "./poisonChild.ts"
+import { finishCountKey, layerStore, Work, Worker } from "./child.ts"
+import { Crashing, POISON } from "./poisonChild.ts"
 
 const { transact } = Tenant
 const COUNT = 300
@@ -48,7 +48,7 @@ it.live(
       yield* Effect.provide(
         Effect.gen(function*() {
           for (let n = 0; n < added; n++) {
-            yield* Effect.scoped(Effect.flatMap(Work.subscribe(n), (one) => Jobs.wait(one, { state: "finished" })))
+            yield* Effect.scoped(Effect.flatMap(Work.subscribe(n), (subscription) => Jobs.wait(subscription, { state: "finished" })))
           }
         }),
         Worker
@@ -59,9 +59,9 @@ it.live(
       const { items } = yield* transact(Work.list({ limit: 1_000 }))
       assert.isTrue(items.some(({ attempts }) => attempts > 1))
       for (let n = 0; n < added; n++) {
-        assert.strictEqual((yield* transact(Transaction.get(finishes(n))))?.[0], 1, `job ${n}`)
+        assert.strictEqual((yield* transact(Transaction.get(finishCountKey(n))))?.[0], 1, `job ${n}`)
       }
-    }).pipe(Effect.provide(storeAt(filename)))
+    }).pipe(Effect.provide(layerStore(filename)))
   },
   120_000
 )
@@ -72,24 +72,24 @@ it.live(
     const filename = path.join(temporaryFolder(), "poison.db")
     const COUNT = 9
     return Effect.gen(function*() {
-      yield* transact(Effect.forEach(Array.from({ length: COUNT }, (_, n) => n), (n) => Deadly.add(n, { n })))
-      let deaths = 0
+      yield* transact(Effect.forEach(Array.from({ length: COUNT }, (_, n) => n), (n) => Crashing.add(n, { n })))
+      let crashes = 0
       for (;;) {
         const worker = start(filename, "poisonChild.ts")
         yield* ended(worker)
-        if (worker.signalCode === "SIGKILL") deaths++
+        if (worker.signalCode === "SIGKILL") crashes++
         else {
           assert.strictEqual(worker.exitCode, 0)
           break
         }
       }
-      assert.strictEqual(deaths, 3)
+      assert.strictEqual(crashes, 3)
       assert.deepStrictEqual(
-        yield* transact(Deadly.counts),
+        yield* transact(Crashing.counts),
         { pending: 0, running: 0, finished: COUNT - 1, dead: 1 }
       )
-      assert.strictEqual(yield* transact(Deadly.getState(POISON)), "dead")
-    }).pipe(Effect.provide(storeAt(filename)))
+      assert.strictEqual(yield* transact(Crashing.getState(POISON)), "dead")
+    }).pipe(Effect.provide(layerStore(filename)))
   },
   120_000
 )

@@ -4,7 +4,7 @@ import { assert, describe, it } from "@effect/vitest"
 import { Effect, Layer } from "effect"
 import { PostgresBackend, Tenant, Transaction } from "effect-dgen"
 import * as net from "node:net"
-import { guessAbsent } from "../suites/backend/speculation.ts"
+import { speculateAbsent } from "../suites/backend/speculation.ts"
 import { freezeTime } from "../support/frozenTime.ts"
 import { COMMIT_QUERY, freshSchema, server } from "./support.ts"
 
@@ -107,7 +107,7 @@ describe("a delayed commit request", () => {
       yield* Effect.gen(function*() {
         yield* Tenant.transact(Transaction.set(["other"], Uint8Array.of(1)))
         proxy.delayNextCommit()
-        yield* Tenant.transact(Effect.andThen(guessAbsent(["n"]), Transaction.set(["n"], Uint8Array.of(1))))
+        yield* Tenant.transact(Effect.andThen(speculateAbsent(["n"]), Transaction.set(["n"], Uint8Array.of(1))))
         yield* Tenant.transact(Transaction.clear(["n"]))
         yield* Effect.promise(proxy.deliver)
         assert.isUndefined(yield* Tenant.transact(Transaction.get(["n"])))

@@ -4,7 +4,7 @@ import { assert, describe } from "@effect/vitest"
 import { Cause, Deferred, Effect, Exit, Fiber, Layer, Schema } from "effect"
 import { type Backend, DgenServer, PostgresBackend, Tenant, Transaction } from "effect-dgen"
 import { MIN_HIT_STREAK } from "../../src/internal/transaction/speculation.ts"
-import { guessAbsent, guessing, stored, writing, wrongGuesses } from "../suites/backend/speculation.ts"
+import { speculateAbsent, withSpeculativeReads, stored, commitWrite, misspeculationTests } from "../suites/backend/speculation.ts"
 import { bytes, commit, outcome, point, put, write } from "../support/driver.ts"
 import { itFrozen } from "../support/frozenTime.ts"
 import { backends, freshSchema, run, server, session, holdPartitionLock, untilRows } from "./support.ts"
@@ -14,7 +14,7 @@ const warmUp = <E, R>(effect: (index: number) => Effect.Effect<unknown, E, R>) =
   Effect.forEach(Array.from({ length: 4 * MIN_HIT_STREAK }), (_, index) => effect(index), { discard: true })
 
 describe("speculative reads on PostgreSQL", () => {
-  wrongGuesses(itFrozen, Effect.suspend(() => backends(2)))
+  misspeculationTests(itFrozen, Effect.suspend(() => backends(2)))
 
   for (const [key, expected] of [["a", "Conflict"], ["q1", "success"]] as const) {
     itFrozen(`a speculative commit that waits for the partition lock while key ${key} is written ends with ${expected}`, function*() {
@@ -24,7 +24,7 @@ describe("speculative reads on PostgreSQL", () => {
       const releaseLock = yield* holdPartitionLock(schema)
       const waiting = (count: number) => untilRows(`SELECT FROM pg_locks WHERE NOT granted HAVING count(*) = ${count}`)
       yield* Effect.andThen(Effect.forkChild(write(two!, put(key, "2"))), waiting(1))
-      const speculated = yield* Effect.forkChild(guessing(one!, writing))
+      const speculated = yield* Effect.forkChild(withSpeculativeReads(one!, commitWrite))
       yield* Effect.andThen(waiting(2), releaseLock)
       assert.strictEqual(yield* Fiber.join(speculated), expected)
     })
@@ -34,7 +34,7 @@ describe("speculative reads on PostgreSQL", () => {
     const [one] = yield* backends(1)
     yield* write(one!, put("a", "1"))
     const add: Backend.Mutation = { op: "add", key: bytes("n"), operand: Uint8Array.of(1) }
-    const take = guessing(one!, (driver) => outcome(commit(driver, [put("a", "2"), add], { reads: [point("a")] })))
+    const take = withSpeculativeReads(one!, (driver) => outcome(commit(driver, [put("a", "2"), add], { reads: [point("a")] })))
     const all = Effect.all([take, take, outcome(write(one!, add))], { concurrency: "unbounded" })
     assert.deepStrictEqual(yield* all, ["success", "Conflict", "success"])
     assert.deepStrictEqual(yield* all, ["Conflict", "Conflict", "success"])
@@ -132,7 +132,7 @@ describe("Tenant.transact with a speculative read", () => {
   itFrozen("a transaction is retried without speculation after a wrong speculative read", function*() {
     const { local } = yield* withKey
     const seen: Array<boolean> = []
-    const body = Effect.tap(guessAbsent(["taken"]), (isAbsent) => Effect.sync(() => seen.push(isAbsent)))
+    const body = Effect.tap(speculateAbsent(["taken"]), (isAbsent) => Effect.sync(() => seen.push(isAbsent)))
     assert.isFalse(yield* local(Tenant.transact(Effect.tap(body, () => Transaction.set(["out"], bytes(""))))))
     assert.deepStrictEqual(seen, [true, false])
   })
@@ -144,7 +144,7 @@ describe("Tenant.transact with a speculative read", () => {
   for (const [mode, end] of Object.entries(endings)) {
     itFrozen(`a transaction is retried when its body ${mode} because of a wrong speculative read`, function*() {
       const { local } = yield* withKey
-      const body = Effect.tap(guessAbsent(["taken"]), (isAbsent) => isAbsent ? end : Effect.void)
+      const body = Effect.tap(speculateAbsent(["taken"]), (isAbsent) => isAbsent ? end : Effect.void)
       assert.deepStrictEqual(yield* Effect.exit(local(Tenant.transact(body))), Exit.succeed(false))
     })
   }
@@ -153,7 +153,7 @@ describe("Tenant.transact with a speculative read", () => {
     const { local, schema } = yield* withKey
     yield* (yield* session)(`BEGIN; LOCK ${schema}.long_keys`)
     const speculated = yield* Deferred.make<void>()
-    const body = Effect.all([guessAbsent(["new"]), Deferred.succeed(speculated, undefined), Effect.never])
+    const body = Effect.all([speculateAbsent(["new"]), Deferred.succeed(speculated, undefined), Effect.never])
     const running = yield* Effect.forkChild(local(Tenant.transact(body)))
     yield* Effect.andThen(Deferred.await(speculated), Fiber.interrupt(running))
     assert.isEmpty(yield* run("SELECT FROM pg_locks WHERE NOT granted"))

@@ -25,7 +25,7 @@ const log = Log.behaviour({
 })
 
 /** A backend that counts its commits with writes, and answers them a turn later, as one with a disk does. */
-const counted = (commits: { count: number }) =>
+const countingBackend = (commits: { count: number }) =>
   Layer.effect(
     Backend.Backend,
     Effect.map(Backend.Backend, (backend) => ({
@@ -56,13 +56,13 @@ describe("pushes", () => {
       const server = yield* Log.start(log, { tuid: ["Log"] })
       assert.strictEqual(yield* server.call("Ask"), 200)
       assert.deepStrictEqual(yield* server.state, items)
-    }).pipe(Effect.scoped, inTenant(counted(commits)))
+    }).pipe(Effect.scoped, inTenant(countingBackend(commits)))
   })
 
   itVirtual("that the store refuses fail alone", () =>
     Effect.gen(function*() {
       const { backend, prefix } = yield* CurrentTenant
-      const pushes = yield* EnqueueBatcher.make({
+      const batcher = yield* EnqueueBatcher.make({
         backend,
         prefix,
         userPrefix: prefix,
@@ -71,7 +71,7 @@ describe("pushes", () => {
       })
       const key = (name: string) => Tuple.pack(["pushed", name], prefix)
       const write = (name: string) =>
-        pushes.enqueue(1, (tx) => tx.set(key(name), new Uint8Array(name === "long" ? 100_001 : 1)))
+        batcher.enqueue(1, (tx) => tx.set(key(name), new Uint8Array(name === "long" ? 100_001 : 1)))
       const exits = yield* Effect.forEach(
         ["first", "second", "long", "third"],
         (name) => Effect.exit(write(name)),
@@ -83,13 +83,13 @@ describe("pushes", () => {
       const driver = yield* backend.begin
       for (const name of ["first", "second", "third"]) assert.isDefined(yield* driver.get(key(name)))
       driver.close()
-    }).pipe(Effect.scoped, inTenant(counted({ count: 0 }))))
+    }).pipe(Effect.scoped, inTenant(countingBackend({ count: 0 }))))
 
   itVirtual("that wait fail when the layer's scope closes, and leave nothing", () =>
     Effect.gen(function*() {
       const { backend, prefix } = yield* CurrentTenant
       const scope = yield* Scope.fork(yield* Effect.scope)
-      const pushes = yield* EnqueueBatcher.make({
+      const batcher = yield* EnqueueBatcher.make({
         backend,
         prefix,
         userPrefix: prefix,
@@ -97,18 +97,18 @@ describe("pushes", () => {
         commitMarkers: undefined
       }).pipe(Scope.provide(scope))
       const key = Tuple.pack(["late"], prefix)
-      const first = yield* Effect.forkChild(pushes.enqueue(1, () => {}), { startImmediately: true })
-      const late = yield* Effect.forkChild(Effect.flip(pushes.enqueue(1, (tx) => tx.set(key, new Uint8Array(1)))), {
+      const first = yield* Effect.forkChild(batcher.enqueue(1, () => {}), { startImmediately: true })
+      const late = yield* Effect.forkChild(Effect.flip(batcher.enqueue(1, (tx) => tx.set(key, new Uint8Array(1)))), {
         startImmediately: true
       })
       yield* Scope.close(scope, Exit.void)
       yield* Fiber.join(first)
       assert.strictEqual((yield* Fiber.join(late)).reason._tag, "Closed")
-      assert.strictEqual((yield* Effect.flip(pushes.enqueue(1, () => {}))).reason._tag, "Closed")
+      assert.strictEqual((yield* Effect.flip(batcher.enqueue(1, () => {}))).reason._tag, "Closed")
       const driver = yield* backend.begin
       assert.isUndefined(yield* driver.get(key))
       driver.close()
-    }).pipe(Effect.scoped, inTenant(counted({ count: 0 }))))
+    }).pipe(Effect.scoped, inTenant(countingBackend({ count: 0 }))))
 })
 
 const DAY_MILLIS = 24 * 60 * 60_000
@@ -124,17 +124,17 @@ const processRows = Effect.gen(function*() {
 })
 
 /** The name of a layer of another process. */
-const instanceOf = (...bytes: ReadonlyArray<number>) => Uint8Array.from({ length: 20 }, (_, i) => bytes[i] ?? 0)
+const instanceId = (...bytes: ReadonlyArray<number>) => Uint8Array.from({ length: 20 }, (_, i) => bytes[i] ?? 0)
 
 /** What a process that died left: its sign of life, and answers that nobody took. */
-const leave = (instance: Uint8Array, beatMillis: number) =>
+const writeCrashedProcess = (instance: Uint8Array, heartbeatMillis: number) =>
   Effect.gen(function*() {
     const { backend, prefix } = yield* CurrentTenant
     const driver = yield* backend.begin
-    const beat = new Uint8Array(8)
-    new DataView(beat.buffer).setFloat64(0, beatMillis)
+    const heartbeat = new Uint8Array(8)
+    new DataView(heartbeat.buffer).setFloat64(0, heartbeatMillis)
     const rows = [
-      { key: heartbeatKey(prefix, instance), value: beat },
+      { key: heartbeatKey(prefix, instance), value: heartbeat },
       ...[1, 2, 3].map((n) => ({
         key: Tuple.pack(["reply", n, 0, 1], processPrefix(prefix, instance)),
         value: new Uint8Array(1)
@@ -153,8 +153,8 @@ describe("a tenant's layer", () => {
   it.effect("takes away what processes left that have been silent for longer than any call may wait", () =>
     Effect.gen(function*() {
       yield* TestClock.setTime(100 * DAY_MILLIS)
-      for (let i = 0; i < 250; i++) yield* leave(instanceOf(1, i), 98 * DAY_MILLIS)
-      yield* leave(instanceOf(2), 100 * DAY_MILLIS - 60_000)
+      for (let i = 0; i < 250; i++) yield* writeCrashedProcess(instanceId(1, i), 98 * DAY_MILLIS)
+      yield* writeCrashedProcess(instanceId(2), 100 * DAY_MILLIS - 60_000)
       assert.lengthOf(yield* processRows, 251 * 4)
       // each sign of life of a living layer is followed by a look at a hundred others
       const live = Effect.gen(function*() {
@@ -169,7 +169,7 @@ describe("a tenant's layer", () => {
       const left = (yield* processRows).map((row) => Buffer.from(row[0] as Uint8Array).toString("hex"))
       assert.deepStrictEqual(
         [...new Set(left)].sort(),
-        [instanceOf(2), instance].map((bytes) => Buffer.from(bytes).toString("hex")).sort()
+        [instanceId(2), instance].map((bytes) => Buffer.from(bytes).toString("hex")).sort()
       )
       yield* TestClock.adjust("26 hours")
       yield* live

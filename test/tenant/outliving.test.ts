@@ -6,9 +6,9 @@ import { hosting } from "../simulation/counters.ts"
 import { pass } from "../suites/jobs/support.ts"
 import { captureLogs } from "../suites/server/support.ts"
 
-class Lone extends DgenServer.Service<Lone>()("Lone", { state: Schema.Int, messages: { Ping: DgenServer.call() } }) {}
+class Pinger extends DgenServer.Service<Pinger>()("Lone", { state: Schema.Int, messages: { Ping: DgenServer.call() } }) {}
 
-const behaviour = Lone.behaviour({
+const behaviour = Pinger.behaviour({
   init: Effect.succeed(0),
   handlers: { Ping: (_, state) => DgenServer.reply(undefined, state) }
 })
@@ -17,7 +17,7 @@ const Mail = Jobs.make("mail", { data: Schema.String })
 
 const tenant = Tenant.layer(["outliving"])
 
-const minutes = Effect.repeat(pass("10 seconds"), { times: 20 })
+const passMinutes = Effect.repeat(pass("10 seconds"), { times: 20 })
 
 const layers: Record<string, Layer.Layer<never, unknown, Tenant.Tenant>> = {
   "a host": hosting(),
@@ -27,13 +27,13 @@ const layers: Record<string, Layer.Layer<never, unknown, Tenant.Tenant>> = {
 }
 
 describe("what outlives its store", () => {
-  for (const [what, layer] of Object.entries(layers)) {
-    it.effect(`${what} ends with its tenant's layer`, () => {
+  for (const [description, layer] of Object.entries(layers)) {
+    it.effect(`${description} ends with its tenant's layer`, () => {
       const logs = captureLogs()
       return Effect.gen(function*() {
         const used = Effect.all([Layer.build(layer), Tenant.transact(Mail.add(1, "hello")), pass("1 second")])
         yield* Effect.provide(used, Layer.provide(tenant, MemoryBackend.layer))
-        yield* minutes
+        yield* passMinutes
         assert.deepStrictEqual(logs.lines.slice(0, 1), [])
       }).pipe(Effect.provide(logs.layer))
     })
@@ -42,9 +42,9 @@ describe("what outlives its store", () => {
   it.effect("a server that was given its store for the start alone stops, and says why", () =>
     Effect.gen(function*() {
       const store = Layer.provide(tenant, MemoryBackend.layer)
-      const lone = yield* Effect.provide(Lone.start(behaviour, { tuid: ["Lone"] }), store)
-      yield* minutes
-      assert.include((yield* Effect.flip(lone.call("Ping"))).message, "the store was closed")
+      const server = yield* Effect.provide(Pinger.start(behaviour, { tuid: ["Lone"] }), store)
+      yield* passMinutes
+      assert.include((yield* Effect.flip(server.call("Ping"))).message, "the store was closed")
     }).pipe(Effect.provide(captureLogs().layer)))
 
   it.effect("a server whose store is closed under its tenant's layer stops, and says why", () =>
@@ -52,10 +52,10 @@ describe("what outlives its store", () => {
       const scope = yield* Scope.fork(yield* Effect.scope)
       const store = yield* Layer.buildWithScope(MemoryBackend.layer, scope)
       const context = yield* Effect.provideContext(Layer.build(tenant), store)
-      const lone = yield* Effect.provideContext(Lone.start(behaviour, { tuid: ["Lone"] }), context)
+      const server = yield* Effect.provideContext(Pinger.start(behaviour, { tuid: ["Lone"] }), context)
       yield* Scope.close(scope, Exit.void)
-      yield* minutes
-      const error = yield* Effect.flip(lone.call("Ping"))
+      yield* passMinutes
+      const error = yield* Effect.flip(server.call("Ping"))
       assert.deepInclude({ ...error }, { _tag: "ServerStopped", reason: "the store was closed" })
     }).pipe(Effect.provide(captureLogs().layer)))
 })

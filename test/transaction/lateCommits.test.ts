@@ -15,12 +15,12 @@ type Service = Backend.Backend["Service"]
  * What becomes of a commit: it is answered; it is applied, those that are late arrive after it, and no answer comes; or no
  * answer comes and it is late.
  */
-type Fate = "answered" | "unanswered" | "late"
+type Delivery = "answered" | "unanswered" | "late"
 
-interface Late {
+interface LateBackend {
   readonly backend: Service
   /** Decides each commit that writes, from now on. */
-  fate: (request: Backend.CommitRequest) => Fate
+  delivery: (request: Backend.CommitRequest) => Delivery
   /** Lets the late ones arrive. */
   readonly arrive: Effect.Effect<void>
 }
@@ -28,7 +28,7 @@ interface Late {
 const unknown = () =>
   new BackendError.BackendError({ reason: new BackendError.CommitUnknown({ message: "the answer was lost" }) })
 
-const makeLate = Effect.gen(function*() {
+const makeLateBackend = Effect.gen(function*() {
   const memory = Context.get(yield* Layer.build(Layer.fresh(MemoryBackend.layer)), Backend.Backend)
   const waiting: Array<Effect.Effect<void>> = []
   const begin = Effect.map(memory.begin, (driver): Backend.DriverTransaction => {
@@ -38,9 +38,9 @@ const makeLate = Effect.gen(function*() {
       get: (key) => driver.get(key),
       getRange: (from, to, options) => driver.getRange(from, to, options),
       commit: (request, accepted) => {
-        const fate = request.mutations.length === 0 ? "answered" : late.fate(request)
-        if (fate === "answered") return driver.commit(request, accepted)
-        if (fate === "unanswered") {
+        const delivery = request.mutations.length === 0 ? "answered" : late.delivery(request)
+        if (delivery === "answered") return driver.commit(request, accepted)
+        if (delivery === "unanswered") {
           return driver.commit(request, () => {}).pipe(
             Effect.andThen(late.arrive),
             Effect.andThen(Effect.fail(unknown()))
@@ -59,16 +59,16 @@ const makeLate = Effect.gen(function*() {
       }
     }
   })
-  const late: Late = {
+  const late: LateBackend = {
     backend: { ...memory, commitCanBeUnknown: true, begin },
-    fate: () => "answered",
+    delivery: () => "answered",
     arrive: Effect.suspend(() => Effect.all(waiting.splice(0), { discard: true }))
   }
   return late
 })
 
 /** Decides the first commits by a list, and lets the others be answered. */
-const inOrder = (fates: Array<Fate>) => (): Fate => fates.shift() ?? "answered"
+const inOrder = (deliveries: Array<Delivery>) => (): Delivery => deliveries.shift() ?? "answered"
 
 const onTenant = (backend: Service, path: string) =>
   Effect.provide(Layer.fresh(Tenant.layer([path])).pipe(Layer.provide(Layer.succeed(Backend.Backend, backend))))
@@ -76,38 +76,38 @@ const onTenant = (backend: Service, path: string) =>
 describe("a commit that arrives late", () => {
   itVirtual("does not make a transaction forget that an earlier try of it was applied", () =>
     Effect.gen(function*() {
-      const late = yield* makeLate
+      const late = yield* makeLateBackend
       yield* Effect.gen(function*() {
         // the first transaction of a layer makes what its later tries look at, then commits
-        const fates: Array<Fate> = ["late", "answered", "unanswered"]
+        const deliveries: Array<Delivery> = ["late", "answered", "unanswered"]
         yield* CurrentTenant
-        late.fate = inOrder(fates)
+        late.delivery = inOrder(deliveries)
         yield* Tenant.transact(Transaction.add(["count"], 1))
-        assert.deepStrictEqual(fates, [])
+        assert.deepStrictEqual(deliveries, [])
         const count = yield* Tenant.transact(Transaction.get(["count"]))
         assert.strictEqual(count![0], 1)
       }).pipe(onTenant(late.backend, "late"))
     }).pipe(Effect.scoped))
 
   for (
-    const [what, end] of [
+    const [description, end] of [
       ["failed", Effect.fail("declined")],
       ["only read", Transaction.get(["balance"])]
     ] as const
   ) {
-    itVirtual(`is not applied when a later try of its transaction has ${what}`, () =>
+    itVirtual(`is not applied when a later try of its transaction has ${description}`, () =>
       Effect.gen(function*() {
-        const late = yield* makeLate
+        const late = yield* makeLateBackend
         yield* Effect.gen(function*() {
           yield* Tenant.transact(Transaction.set(["balance"], Uint8Array.of(0)))
-          late.fate = inOrder(["late"])
-          let tries = 0
-          const pay = Effect.suspend(() => ++tries === 1 ? Transaction.set(["paid"], Uint8Array.of(1)) : end)
+          late.delivery = inOrder(["late"])
+          let attempts = 0
+          const pay = Effect.suspend(() => ++attempts === 1 ? Transaction.set(["paid"], Uint8Array.of(1)) : end)
           assert.strictEqual(
             Exit.isFailure(yield* Effect.exit(Tenant.transact<unknown, string>(pay))),
-            what === "failed"
+            description === "failed"
           )
-          assert.strictEqual(tries, 2)
+          assert.strictEqual(attempts, 2)
           yield* late.arrive
           assert.isUndefined(yield* Tenant.transact(Transaction.get(["paid"])))
           // the next one is a transaction like any other
@@ -119,13 +119,13 @@ describe("a commit that arrives late", () => {
 
   itVirtual("of a copy does not write over what the target did since", () =>
     Effect.gen(function*() {
-      const from = { backend: (yield* makeLate).backend, path: ["from"], name: "from" }
+      const from = { backend: (yield* makeLateBackend).backend, path: ["from"], name: "from" }
       yield* onTenant(from.backend, "from")(Tenant.transact(Transaction.set(["row"], new Uint8Array([1]))))
-      const late = yield* makeLate
+      const late = yield* makeLateBackend
       const to = { backend: late.backend, path: ["to"], name: "to" }
       let parts = 0
       const row = Buffer.from("row")
-      late.fate = ({ mutations }) =>
+      late.delivery = ({ mutations }) =>
         mutations.some(({ op, ...rest }) => op === "set" && Buffer.from((rest as any).key).includes(row)) &&
           parts++ === 0
           ? "late"

@@ -10,24 +10,24 @@ it.effect("an overlay is its model, among many cleared ranges and whatever is ta
     const overlay = new Overlay()
     let model = { written: new Set<string>(), cleared: new Set<string>() }
     for (let round = 0; round < 30; round++) {
-      const [mark, before] = [overlay.savepoint(), structuredClone(model)]
+      const [savepoint, before] = [overlay.savepoint(), structuredClone(model)]
       for (let step = 0; step < 40; step++) {
         const from = yield* Random.nextIntBetween(0, 290)
-        const some = keys.slice(from, from + (yield* Random.nextIntBetween(1, 8)))
-        const [begin, end] = [keys[from]!, keys[from + some.length]!]
+        const rangeKeys = keys.slice(from, from + (yield* Random.nextIntBetween(1, 8)))
+        const [begin, end] = [keys[from]!, keys[from + rangeKeys.length]!]
         const { cleared, written } = model
-        assert.strictEqual(overlay.touches(begin, end), some.some((key) => written.has(key) || cleared.has(key)))
+        assert.strictEqual(overlay.touches(begin, end), rangeKeys.some((key) => written.has(key) || cleared.has(key)))
         if (step % 5 === 0) {
           overlay.clearRange(begin, end)
-          for (const key of some) written.delete(key)
-          for (const key of some) cleared.add(key)
+          for (const key of rangeKeys) written.delete(key)
+          for (const key of rangeKeys) cleared.add(key)
         } else {
           overlay.set({ op: "clear", key: fromLatin1(begin), text: begin })
           written.add(begin)
         }
       }
       if (round % 2 === 0) {
-        overlay.rollbackTo(mark)
+        overlay.rollbackTo(savepoint)
         model = before
       }
       assert.deepStrictEqual(overlay.keysBetween("0", "9"), [...model.written].sort())
@@ -39,9 +39,9 @@ it("a write is there again when it is taken back that its range was cleared and 
   const overlay = new Overlay()
   const entry = (value: string) => ({ op: "set", key: fromLatin1("k"), value: fromLatin1(value), text: "k" }) as const
   overlay.set(entry("kept"))
-  const mark = overlay.savepoint()
+  const savepoint = overlay.savepoint()
   overlay.clearRange("a", "z")
   overlay.set(entry("taken back"))
-  overlay.rollbackTo(mark)
+  overlay.rollbackTo(savepoint)
   assert.deepStrictEqual(overlay.mutations(), [entry("kept")])
 })

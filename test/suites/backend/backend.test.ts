@@ -9,17 +9,17 @@ const num = (value: Uint8Array | undefined) =>
   value === undefined ? undefined : Number(new DataView(value.buffer, value.byteOffset).getBigInt64(0, true))
 
 /** Read, write one more. */
-const bump = (key: Tuple.Tuple) =>
+const increment = (key: Tuple.Tuple) =>
   Effect.gen(function*() {
     const value = (yield* Transaction.get(key))?.[0] ?? 0
     yield* Transaction.set(key, bytes(value + 1))
     return value + 1
   })
 
-const reasonOf = <A, E, R>(effect: Effect.Effect<A, E | BackendError.BackendError, R>) =>
+const failureReason = <A, E, R>(effect: Effect.Effect<A, E | BackendError.BackendError, R>) =>
   Effect.map(Effect.flip(effect), (error) => (error as BackendError.BackendError).reason._tag)
 
-const keysOf = (rows: ReadonlyArray<Transaction.KeyValue>) => rows.map((row) => row.key)
+const rowKeys = (rows: ReadonlyArray<Transaction.KeyValue>) => rows.map((row) => row.key)
 
 storeSuite((name, backend) => {
   let paths = 0
@@ -48,8 +48,8 @@ storeSuite((name, backend) => {
           yield* Tenant.transact(Effect.gen(function*() {
             yield* Transaction.set(["a"], written)
             written[0] = 0
-            const own = yield* Transaction.get(["a"])
-            own![0] = 1
+            const readBack = yield* Transaction.get(["a"])
+            readBack![0] = 1
           }))
           for (let i = 0; i < 3; i++) {
             const value = yield* Tenant.transact(Transaction.get(["a"]))
@@ -78,13 +78,13 @@ storeSuite((name, backend) => {
               written: yield* Transaction.get([3])
             }
           }))
-          assert.deepStrictEqual(keysOf(rows.all), [[1], [3], [4], [6]])
-          assert.deepStrictEqual(keysOf(rows.two), [[1], [3]])
-          assert.deepStrictEqual(keysOf(rows.last), [[6], [4]])
-          assert.deepStrictEqual(keysOf(rows.middle), [[3], [4]])
+          assert.deepStrictEqual(rowKeys(rows.all), [[1], [3], [4], [6]])
+          assert.deepStrictEqual(rowKeys(rows.two), [[1], [3]])
+          assert.deepStrictEqual(rowKeys(rows.last), [[6], [4]])
+          assert.deepStrictEqual(rowKeys(rows.middle), [[3], [4]])
           assert.strictEqual(rows.cleared, undefined)
           assert.deepStrictEqual(rows.written, bytes(33))
-          assert.deepStrictEqual(keysOf(yield* Tenant.transact(Transaction.getRange([]))), [[1], [3], [4], [6]])
+          assert.deepStrictEqual(rowKeys(yield* Tenant.transact(Transaction.getRange([]))), [[1], [3], [4], [6]])
         })
       )
       live(
@@ -170,7 +170,7 @@ storeSuite((name, backend) => {
             yield* Effect.exit(Transaction.set(["big"], new Uint8Array(100_001)))
             return "went on"
           })
-          assert.strictEqual(yield* reasonOf(Tenant.transact(swallow)), "ValueTooLarge")
+          assert.strictEqual(yield* failureReason(Tenant.transact(swallow)), "ValueTooLarge")
           assert.deepStrictEqual(yield* Tenant.transact(Transaction.getRange([])), [])
         })
       )
@@ -206,7 +206,7 @@ storeSuite((name, backend) => {
 
     describe("conflicts", () => {
       /** How often a body runs that reads, is overtaken by another commit, and then writes elsewhere. */
-      const tries = (
+      const countAttempts = (
         read: Effect.Effect<unknown, never, Transaction.Transaction>,
         other: Effect.Effect<unknown, never, Transaction.Transaction>
       ) =>
@@ -266,7 +266,7 @@ storeSuite((name, backend) => {
           `${title}: ${expected === 1 ? "no conflict" : "conflict"}`,
           Effect.gen(function*() {
             yield* Tenant.transact(Effect.forEach([1, 2], (n) => Transaction.set(["k", n], bytes(n))))
-            assert.strictEqual(yield* tries(read, other), expected)
+            assert.strictEqual(yield* countAttempts(read, other), expected)
           })
         )
       }
@@ -328,12 +328,12 @@ storeSuite((name, backend) => {
         "what a transaction stamps it cannot read",
         Effect.gen(function*() {
           assert.strictEqual(
-            yield* reasonOf(Tenant.transact(Effect.andThen(stamped(0), Transaction.getRange(["log"])))),
+            yield* failureReason(Tenant.transact(Effect.andThen(stamped(0), Transaction.getRange(["log"])))),
             "AccessedUnreadable"
           )
           const value = Transaction.setVersionstampedValue(["v"], [Tuple.Versionstamp.incomplete(0)])
           assert.strictEqual(
-            yield* reasonOf(Tenant.transact(Effect.andThen(value, Transaction.get(["v"])))),
+            yield* failureReason(Tenant.transact(Effect.andThen(value, Transaction.get(["v"])))),
             "AccessedUnreadable"
           )
           assert.deepStrictEqual(yield* Tenant.transact(Transaction.getRange([])), [])
@@ -400,7 +400,7 @@ storeSuite((name, backend) => {
           // the user's part of a tenant takes one byte, a string two more
           const key = (length: number) => ["k".repeat(length - 3)]
           yield* Tenant.transact(Transaction.set(key(9_936), bytes(1)))
-          assert.strictEqual(yield* reasonOf(Tenant.transact(Transaction.set(key(9_937), bytes(1)))), "KeyTooLarge")
+          assert.strictEqual(yield* failureReason(Tenant.transact(Transaction.set(key(9_937), bytes(1)))), "KeyTooLarge")
         })
       )
       live(
@@ -408,7 +408,7 @@ storeSuite((name, backend) => {
         Effect.gen(function*() {
           yield* Tenant.transact(Transaction.set(["v"], new Uint8Array(100_000)))
           assert.strictEqual(
-            yield* reasonOf(Tenant.transact(Transaction.set(["v"], new Uint8Array(100_001)))),
+            yield* failureReason(Tenant.transact(Transaction.set(["v"], new Uint8Array(100_001)))),
             "ValueTooLarge"
           )
           assert.strictEqual((yield* Tenant.transact(Transaction.get(["v"])))?.length, 100_000)
@@ -419,22 +419,22 @@ storeSuite((name, backend) => {
         Effect.gen(function*() {
           const value = new Uint8Array(100_000)
           const many = Effect.forEach(Array.from({ length: 100 }, (_, i) => i), (i) => Transaction.set([i], value))
-          assert.strictEqual(yield* reasonOf(Tenant.transact(many)), "TransactionTooLarge")
+          assert.strictEqual(yield* failureReason(Tenant.transact(many)), "TransactionTooLarge")
           assert.deepStrictEqual(yield* Tenant.transact(Transaction.getRange([])), [])
         })
       )
       for (
-        const [what, key] of [
+        const [description, key] of [
           ["a lone surrogate", ["\ud800"]],
           ["an object", [{}]],
           ["no array", "key"]
         ] as const
       ) {
         live(
-          `a key with ${what} is refused`,
+          `a key with ${description} is refused`,
           Effect.gen(function*() {
             assert.strictEqual(
-              yield* reasonOf(Tenant.transact(Transaction.set(key as any, bytes(1)))),
+              yield* failureReason(Tenant.transact(Transaction.set(key as any, bytes(1)))),
               "InvalidArgument"
             )
           })
@@ -443,7 +443,7 @@ storeSuite((name, backend) => {
       live(
         "a value that is not bytes is refused",
         Effect.gen(function*() {
-          assert.strictEqual(yield* reasonOf(Tenant.transact(Transaction.set(["k"], "text" as any))), "InvalidArgument")
+          assert.strictEqual(yield* failureReason(Tenant.transact(Transaction.set(["k"], "text" as any))), "InvalidArgument")
         })
       )
       live(
@@ -468,7 +468,7 @@ storeSuite((name, backend) => {
         Effect.gen(function*() {
           const root = `t${paths}`
           for (const path of [[root], [root, "a"], [root, "b"]]) {
-            yield* inTenant(path, Tenant.transact(bump(["n"])))
+            yield* inTenant(path, Tenant.transact(increment(["n"])))
           }
           assert.deepStrictEqual(yield* inTenant([root, "a"], Tenant.transact(Transaction.get(["n"]))), bytes(1))
           assert.isTrue(yield* Tenant.remove([root, "a"]))
@@ -483,7 +483,7 @@ storeSuite((name, backend) => {
         "an empty path, or an empty name, is refused",
         Effect.gen(function*() {
           for (const path of [[], [""], ["a", ""]]) {
-            assert.strictEqual(yield* reasonOf(inTenant(path, Effect.void)), "InvalidArgument")
+            assert.strictEqual(yield* failureReason(inTenant(path, Effect.void)), "InvalidArgument")
           }
         })
       )
@@ -491,9 +491,9 @@ storeSuite((name, backend) => {
 
     it.live("what was committed under one build of the layer is one store for all tenants of it", () =>
       Effect.gen(function*() {
-        const one = Tenant.transact(bump(["shared"])).pipe(Effect.provide(Layer.fresh(Tenant.layer(["shared", name]))))
-        assert.strictEqual(yield* one, 1)
-        assert.strictEqual(yield* one, 2)
+        const incrementShared = Tenant.transact(increment(["shared"])).pipe(Effect.provide(Layer.fresh(Tenant.layer(["shared", name]))))
+        assert.strictEqual(yield* incrementShared, 1)
+        assert.strictEqual(yield* incrementShared, 2)
       }).pipe(Effect.provide(backend)))
   })
 })

@@ -5,27 +5,27 @@ import { type Backend, Tenant, Transaction, Tuple } from "effect-dgen"
 import { storeSuite } from "../store.ts"
 
 const ROWS = 1_500
-const PART = 500
+const ROWS_PER_COMMIT = 500
 
 const value = (n: number) => Uint8Array.of(n & 0xff, n >> 8)
-const rowOf = (i: number) => ["row", i] as const
+const rowKey = (i: number) => ["row", i] as const
 
 const fill = (from = 0) =>
   Effect.forEach(
-    Array.from({ length: ROWS / PART }, (_, part) => from + part * PART),
+    Array.from({ length: ROWS / ROWS_PER_COMMIT }, (_, part) => from + part * ROWS_PER_COMMIT),
     (first) =>
       Tenant.transact(Effect.forEach(
-        Array.from({ length: PART }, (_, i) => first + i),
-        (i) => Transaction.set(rowOf(i), value(i)),
+        Array.from({ length: ROWS_PER_COMMIT }, (_, i) => first + i),
+        (i) => Transaction.set(rowKey(i), value(i)),
         { discard: true }
       )),
     { discard: true }
   )
 
-const numbers = (options?: { readonly limit?: number; readonly reverse?: boolean }) =>
+const readRowNumbers = (options?: { readonly limit?: number; readonly reverse?: boolean }) =>
   Effect.map(Transaction.getRange(["row"], options), (rows) => rows.map(({ key }) => key[1]))
 
-const seen = (options?: { readonly limit?: number; readonly reverse?: boolean }) => Tenant.transact(numbers(options))
+const storedRowNumbers = (options?: { readonly limit?: number; readonly reverse?: boolean }) => Tenant.transact(readRowNumbers(options))
 
 storeSuite((name, backend) => {
   let paths = 0
@@ -42,9 +42,9 @@ storeSuite((name, backend) => {
         yield* fill()
         yield* Tenant.transact(Transaction.set(["s"], value(1)))
         yield* Tenant.transact(Transaction.clearRange(["row"]))
-        assert.deepStrictEqual(yield* seen(), [])
-        assert.deepStrictEqual(yield* seen({ reverse: true, limit: 1 }), [])
-        assert.strictEqual(yield* Tenant.transact(Transaction.get(rowOf(7))), undefined)
+        assert.deepStrictEqual(yield* storedRowNumbers(), [])
+        assert.deepStrictEqual(yield* storedRowNumbers({ reverse: true, limit: 1 }), [])
+        assert.strictEqual(yield* Tenant.transact(Transaction.get(rowKey(7))), undefined)
         assert.deepStrictEqual(yield* Tenant.transact(Transaction.get(["s"])), value(1))
       })
     )
@@ -53,19 +53,19 @@ storeSuite((name, backend) => {
       Effect.gen(function*() {
         yield* fill()
         yield* Tenant.transact(Effect.gen(function*() {
-          yield* Transaction.set(rowOf(3), value(1))
+          yield* Transaction.set(rowKey(3), value(1))
           yield* Transaction.clearRange(["row"])
-          yield* Transaction.set(rowOf(5), value(2))
-          yield* Transaction.add(rowOf(6), 3n)
-          assert.deepStrictEqual(yield* numbers(), [5, 6])
+          yield* Transaction.set(rowKey(5), value(2))
+          yield* Transaction.add(rowKey(6), 3n)
+          assert.deepStrictEqual(yield* readRowNumbers(), [5, 6])
         }))
-        assert.deepStrictEqual(yield* seen(), [5, 6])
-        yield* Tenant.transact(Transaction.add(rowOf(8), 4n))
-        yield* Tenant.transact(Transaction.set(rowOf(1_000), value(9)))
-        yield* Tenant.transact(Transaction.clear(rowOf(5)))
-        assert.deepStrictEqual(yield* seen(), [6, 8, 1_000])
-        assert.deepStrictEqual(yield* seen({ limit: 2, reverse: true }), [1_000, 8])
-        assert.deepStrictEqual(yield* Tenant.transact(Transaction.get(rowOf(1_000))), value(9))
+        assert.deepStrictEqual(yield* storedRowNumbers(), [5, 6])
+        yield* Tenant.transact(Transaction.add(rowKey(8), 4n))
+        yield* Tenant.transact(Transaction.set(rowKey(1_000), value(9)))
+        yield* Tenant.transact(Transaction.clear(rowKey(5)))
+        assert.deepStrictEqual(yield* storedRowNumbers(), [6, 8, 1_000])
+        assert.deepStrictEqual(yield* storedRowNumbers({ limit: 2, reverse: true }), [1_000, 8])
+        assert.deepStrictEqual(yield* Tenant.transact(Transaction.get(rowKey(1_000))), value(9))
         const [added] = yield* Tenant.transact(Transaction.getRange(["row"], { limit: 1 }))
         assert.deepStrictEqual([...added!.value], [3, 0, 0, 0, 0, 0, 0, 0])
       })
@@ -75,20 +75,20 @@ storeSuite((name, backend) => {
       Effect.gen(function*() {
         for (let round = 0; round < 3; round++) {
           yield* fill()
-          assert.strictEqual((yield* seen()).length, ROWS)
+          assert.strictEqual((yield* storedRowNumbers()).length, ROWS)
           yield* Tenant.transact(Transaction.clearRange(["row"]))
-          assert.deepStrictEqual(yield* seen(), [])
+          assert.deepStrictEqual(yield* storedRowNumbers(), [])
         }
         yield* fill()
         const part = (begin: number, end: number) =>
-          Tenant.transact(Transaction.clearRange({ begin: rowOf(begin), end: rowOf(end) }))
+          Tenant.transact(Transaction.clearRange({ begin: rowKey(begin), end: rowKey(end) }))
         yield* part(200, 1_100)
-        yield* Tenant.transact(Transaction.set(rowOf(600), value(1)))
+        yield* Tenant.transact(Transaction.set(rowKey(600), value(1)))
         yield* part(300, 1_300)
-        yield* Tenant.transact(Transaction.set(rowOf(700), value(1)))
+        yield* Tenant.transact(Transaction.set(rowKey(700), value(1)))
         const expected = Array.from({ length: ROWS }, (_, i) => i).filter((i) => i < 200 || i === 700 || i >= 1_300)
-        assert.deepStrictEqual(yield* seen(), expected)
-        assert.deepStrictEqual(yield* seen({ reverse: true }), expected.toReversed())
+        assert.deepStrictEqual(yield* storedRowNumbers(), expected)
+        assert.deepStrictEqual(yield* storedRowNumbers({ reverse: true }), expected.toReversed())
       })
     )
     live(
@@ -101,10 +101,10 @@ storeSuite((name, backend) => {
             Effect.andThen(body, Transaction.setVersionstampedValue(["order", step], [Tuple.Versionstamp.incomplete()]))
           )
         const steps = [
-          Transaction.set(rowOf(1), value(1)),
+          Transaction.set(rowKey(1), value(1)),
           Transaction.clearRange(["row"]),
-          Transaction.set(rowOf(2), value(2)),
-          Effect.flatMap(numbers(), (rows) => Transaction.set(["count"], value(rows.length)))
+          Transaction.set(rowKey(2), value(2)),
+          Effect.flatMap(readRowNumbers(), (rows) => Transaction.set(["count"], value(rows.length)))
         ]
         yield* Effect.forEach(steps, (body, step) => stamped(step, body), { concurrency: "unbounded" })
         const stamps = yield* Tenant.transact(Transaction.getRange(["order"]))
@@ -113,7 +113,7 @@ storeSuite((name, backend) => {
         let count = 0
         const model = [() => rows.add(1), () => rows.clear(), () => rows.add(2), () => count = rows.size]
         for (const { key } of stamps.toSorted((a, b) => Buffer.compare(a.value, b.value))) model[key[1] as number]!()
-        assert.deepStrictEqual(yield* seen(), [...rows].toSorted((a, b) => a - b))
+        assert.deepStrictEqual(yield* storedRowNumbers(), [...rows].toSorted((a, b) => a - b))
         assert.deepStrictEqual(yield* Tenant.transact(Transaction.get(["count"])), value(count))
       })
     )
@@ -123,23 +123,23 @@ storeSuite((name, backend) => {
         yield* fill()
         const context = yield* Effect.context<Tenant.Tenant>()
         const clearAll = () => Effect.runPromiseWith(context)(Tenant.transact(Transaction.clearRange(["row"])))
-        let tries = 0
+        let attempts = 0
         const found = yield* Tenant.transact(Effect.gen(function*() {
-          const row = yield* Transaction.get(rowOf(1))
-          if (tries++ === 0) yield* Effect.promise(clearAll)
-          const rest = yield* numbers()
+          const row = yield* Transaction.get(rowKey(1))
+          if (attempts++ === 0) yield* Effect.promise(clearAll)
+          const rest = yield* readRowNumbers()
           assert.strictEqual(rest.length, row === undefined ? 0 : ROWS)
           yield* Transaction.set(["seen"], value(rest.length))
           return rest.length
         }))
-        assert.deepStrictEqual([found, tries], [0, 2])
+        assert.deepStrictEqual([found, attempts], [0, 2])
       })
     )
     live(
       "who watches a key of it is woken",
       Effect.gen(function*() {
         yield* fill()
-        const watch = yield* Tenant.transact(Transaction.watch(rowOf(9)))
+        const watch = yield* Tenant.transact(Transaction.watch(rowKey(9)))
         yield* Tenant.transact(Transaction.clearRange(["row"]))
         yield* watch.changed
       })
@@ -151,8 +151,8 @@ storeSuite((name, backend) => {
         const inside = <A, E>(effect: Effect.Effect<A, E, Tenant.Tenant>) => Effect.provide(effect, Tenant.layer(path))
         yield* inside(fill())
         assert.isTrue(yield* Tenant.remove(path))
-        yield* inside(Tenant.transact(Transaction.set(rowOf(4), value(1))))
-        assert.deepStrictEqual(yield* inside(seen()), [4])
+        yield* inside(Tenant.transact(Transaction.set(rowKey(4), value(1))))
+        assert.deepStrictEqual(yield* inside(storedRowNumbers()), [4])
       })
     )
   })

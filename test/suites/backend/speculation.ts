@@ -13,7 +13,7 @@ type Driver = Backend.DriverTransaction
 export const stored = (backend: Service, key: string) => withDriver(backend, (driver) => get(driver, key))
 
 /** A transaction that guesses, and reads, that "a" is 1 and that nothing begins with "q". */
-export const guessing = <A, E>(backend: Service, end: (driver: Driver) => Effect.Effect<A, E>) =>
+export const withSpeculativeReads = <A, E>(backend: Service, end: (driver: Driver) => Effect.Effect<A, E>) =>
   withDriver(backend, (driver) =>
     Effect.gen(function*() {
       assert.isTrue(driver.speculativeReads!.assume(point("a"), bytes("1")))
@@ -23,7 +23,7 @@ export const guessing = <A, E>(backend: Service, end: (driver: Driver) => Effect
     }))
 
 /** Guesses that a user's key is absent, as an inline call guesses an empty queue, and tells whether the read agrees. */
-export const guessAbsent = (key: Tuple.Tuple) =>
+export const speculateAbsent = (key: Tuple.Tuple) =>
   Effect.flatMap(CurrentAttempt, (tx) => {
     const packed = Tuple.pack(key, tx.keyspace.userPrefix)
     speculate(tx, Bytes.singleKeyRange(packed), undefined)
@@ -31,35 +31,35 @@ export const guessAbsent = (key: Tuple.Tuple) =>
     return Effect.map(tx.get(packed), (value) => value === undefined)
   })
 
-export const writing = (driver: Driver) => outcome(commit(driver, [put("out", "1")], { reads: [point("a")] }))
+export const commitWrite = (driver: Driver) => outcome(commit(driver, [put("out", "1")], { reads: [point("a")] }))
 
 /** Defines the tests, on two layers of one store. */
-export const wrongGuesses = (
+export const misspeculationTests = (
   live: (title: string, test: () => Effect.gen.Return<void, unknown, Scope.Scope>) => void,
   twoBackends: Effect.Effect<ReadonlyArray<Service>, unknown, Scope.Scope>
 ) => {
   const watch = () => ({ key: bytes("a"), fire: () => {}, fail: () => {}, onCancel: undefined })
   const ends: Record<string, (driver: Driver) => Effect.Effect<string>> = {
-    "writes": writing,
+    "writes": commitWrite,
     "writes nothing": (driver) => outcome(commit(driver, [])),
     "arms a watch": (driver) => outcome(commit(driver, [put("out", "1")], { watches: [watch()] })),
     "reads on": (driver) => outcome(get(driver, "b")),
     "gives a read up, and writes": (driver) =>
       Effect.forkChild(get(driver, "b"), { startImmediately: true }).pipe(
         Effect.flatMap(Fiber.interrupt),
-        Effect.andThen(writing(driver))
+        Effect.andThen(commitWrite(driver))
       )
   }
   const empty: Backend.Mutation = { op: "clearRange", begin: bytes("a"), end: bytes("z") }
   for (const [title, end] of Object.entries(ends)) {
     live(`and ${title} is refused unless it was right`, function*() {
-      const [one, two] = yield* twoBackends
+      const [first, second] = yield* twoBackends
       for (const change of [put("a", "2"), empty, put("q1", ""), put("q".repeat(3_000), ""), undefined]) {
-        yield* write(two!, empty, put("a", "1"), change ?? put("r", ""))
+        yield* write(second!, empty, put("a", "1"), change ?? put("r", ""))
         // it knows a version after the change: no conflict gives it away
-        yield* write(one!, put("b", ""))
-        assert.strictEqual(yield* guessing(one!, end), change === undefined ? "success" : "Conflict")
-        if (change !== undefined) assert.isUndefined(yield* stored(two!, "out"))
+        yield* write(first!, put("b", ""))
+        assert.strictEqual(yield* withSpeculativeReads(first!, end), change === undefined ? "success" : "Conflict")
+        if (change !== undefined) assert.isUndefined(yield* stored(second!, "out"))
       }
     })
   }

@@ -19,14 +19,14 @@ import { storeSuite } from "../store.ts"
 
 const bytes = (...values: ReadonlyArray<number>) => Uint8Array.from(values)
 
-const loose: any = Transaction
+const untypedTransaction: any = Transaction
 
 class Log extends DgenServer.Service<Log>()("Log", { state: Schema.Int, messages: { Add: DgenServer.cast() } }) {}
 
 const Work = Jobs.make("work", { data: Schema.String })
 
 /** The reason that a transaction is refused for, after a write that must not be there then. */
-const refusal = (transaction: Effect.Effect<unknown, never, Transaction.Transaction>) =>
+const rejectionReason = (transaction: Effect.Effect<unknown, never, Transaction.Transaction>) =>
   Effect.gen(function*() {
     const body = Effect.andThen(Transaction.set(["never"], bytes(1)), Effect.exit(transaction))
     const { reason } = yield* Effect.flip(Tenant.transact(body))
@@ -102,13 +102,13 @@ storeSuite((name, backend) => {
             watch: [tuple]
           }
           for (const [operation, args] of Object.entries(operations)) {
-            const reason = yield* refusal(loose[operation](...args))
+            const reason = yield* rejectionReason(untypedTransaction[operation](...args))
             assert.deepStrictEqual([reason._tag, reason.message.split(":")[0]], [
               "InvalidArgument",
               `Transaction.${operation}`
             ])
           }
-          const inside = yield* refusal(loose.getRange({ begin: ["a"], end: tuple }))
+          const inside = yield* rejectionReason(untypedTransaction.getRange({ begin: ["a"], end: tuple }))
           assert.strictEqual(inside._tag, "InvalidArgument")
         })
       )
@@ -117,15 +117,15 @@ storeSuite((name, backend) => {
       "options of reads that are none",
       Effect.gen(function*() {
         for (const options of [null, 5, "snapshot", { limit: NaN }, { limit: "5" }, { limit: -1 }, { limit: 1.5 }]) {
-          const reason = yield* refusal(loose.getRange(["a"], options))
+          const reason = yield* rejectionReason(untypedTransaction.getRange(["a"], options))
           assert.strictEqual(reason._tag, "InvalidArgument", JSON.stringify(options))
         }
         for (const options of [null, { snapshot: "yes" }]) {
           for (const operation of ["get", "getRange"]) {
-            assert.strictEqual((yield* refusal(loose[operation](["a"], options)))._tag, "InvalidArgument")
+            assert.strictEqual((yield* rejectionReason(untypedTransaction[operation](["a"], options)))._tag, "InvalidArgument")
           }
         }
-        assert.strictEqual((yield* refusal(loose.getRange(["a"], { reverse: 1 })))._tag, "InvalidArgument")
+        assert.strictEqual((yield* rejectionReason(untypedTransaction.getRange(["a"], { reverse: 1 })))._tag, "InvalidArgument")
       })
     )
     live(
@@ -157,19 +157,19 @@ storeSuite((name, backend) => {
   })
 
   describe(`${name}: keeps`, () => {
-    for (const own of [Buffer.from([7]), bytes(7)]) {
+    for (const buffer of [Buffer.from([7]), bytes(7)]) {
       live(
-        `a value as it was written, whatever becomes of the ${own.constructor.name} that it came in`,
+        `a value as it was written, whatever becomes of the ${buffer.constructor.name} that it came in`,
         Effect.gen(function*() {
           yield* Tenant.transact(Effect.gen(function*() {
-            yield* Transaction.set(["set"], own)
-            yield* Transaction.setVersionstampedKey(["stamped", Tuple.Versionstamp.incomplete()], own)
-            own[0] = 0
+            yield* Transaction.set(["set"], buffer)
+            yield* Transaction.setVersionstampedKey(["stamped", Tuple.Versionstamp.incomplete()], buffer)
+            buffer[0] = 0
           }))
           const values = () =>
             Effect.map(Tenant.transact(Transaction.getRange([])), (rows) => rows.map((row) => row.value))
           assert.deepStrictEqual(yield* values(), [bytes(7), bytes(7)])
-          own[0] = 1
+          buffer[0] = 1
           assert.deepStrictEqual(yield* values(), [bytes(7), bytes(7)])
         })
       )

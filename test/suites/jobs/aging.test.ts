@@ -4,13 +4,13 @@ import { Effect } from "effect"
 import { Jobs, Tenant } from "effect-dgen"
 import { until } from "../../support/until.ts"
 import { jobsSuite } from "./suite.ts"
-import { acceptNow, Data, data, opened } from "./support.ts"
+import { acceptNow, Data, data, openLayer } from "./support.ts"
 
 const { transact } = Tenant
 const HOUR = 3_600_000
 
 /** In the order in which they are taken. */
-const takeAll = <A>(type: Jobs.JobType<A>, count: number) =>
+const claimIds = <A>(type: Jobs.JobType<A>, count: number) =>
   Effect.map(
     Effect.replicateEffect(acceptNow(type), count),
     (jobs) => jobs.map((job) => job?.id)
@@ -38,7 +38,7 @@ jobsSuite("aging", ({ live, timed }) => {
         )
         yield* transact(type.add("later", data(0), { scheduledAt: 11 * HOUR, priority: 100 }))
         assert.deepStrictEqual(
-          yield* takeAll(type, 6),
+          yield* claimIds(type, 6),
           order === "aged"
             // by the time that they were due, an hour earlier for each priority: 1, 2, 2, 3, 7
             ? ["middle", "higher", "low", "high", "late", undefined]
@@ -57,7 +57,7 @@ jobsSuite("aging", ({ live, timed }) => {
       yield* transact(Effect.replicateEffect(next, 50))
       yield* transact(Busy.add("low", data(0), { priority: 0 }))
       // each one that is done brings another one along
-      yield* opened(Busy.layerWorker((job) => Effect.asVoid(transact(Effect.andThen(Busy.finish(job), next)))))
+      yield* openLayer(Busy.layerWorker((job) => Effect.asVoid(transact(Effect.andThen(Busy.finish(job), next)))))
       yield* until(transact(Busy.getState("low")), (state) => state === "finished")
     })
   )

@@ -5,7 +5,7 @@ import { Jobs, Tenant } from "effect-dgen"
 import { idle } from "../../support/idle.ts"
 import { until } from "../../support/until.ts"
 import { jobsSuite } from "./suite.ts"
-import { Data, data, opened } from "./support.ts"
+import { Data, data, openLayer } from "./support.ts"
 
 const { transact } = Tenant
 
@@ -14,7 +14,7 @@ const addAll = <A>(type: Jobs.JobType<A>, count: number, data: (n: number) => A)
     Effect.forEach(Array.from({ length: count }, (_, i) => i), (i) => type.add(i, data(i), { scheduledAt: 1 + i }))
   )
 
-const untilCounts = <A>(type: Jobs.JobType<A>, is: (counts: Jobs.Counts) => boolean) => until(transact(type.counts), is)
+const untilCounts = <A>(type: Jobs.JobType<A>, predicate: (counts: Jobs.Counts) => boolean) => until(transact(type.counts), predicate)
 
 jobsSuite("batches and stops", ({ live }) => {
   live(
@@ -23,7 +23,7 @@ jobsSuite("batches and stops", ({ live }) => {
       const Many = Jobs.make("many", { data: Data, retry: Schedule.spaced("1 milli"), maxAttempts: 2 })
       const batches: Array<ReadonlyArray<string>> = []
       yield* addAll(Many, 7, data)
-      yield* opened(Many.layerBatchWorker(
+      yield* openLayer(Many.layerBatchWorker(
         (jobs) =>
           Effect.sync(() => {
             batches.push(jobs.map(({ attempt, id }) => `${id}/${attempt}`))
@@ -53,14 +53,14 @@ jobsSuite("batches and stops", ({ live }) => {
   live(
     "the log lines of a batch name its jobs",
     Effect.gen(function*() {
-      const Spoken = Jobs.make("spoken", { data: Data })
+      const Logging = Jobs.make("spoken", { data: Data })
       const lines: Array<string> = []
       const logger = Logger.map(Logger.formatLogFmt, (line) => void lines.push(line))
-      yield* addAll(Spoken, 3, data)
-      yield* opened(Spoken.layerBatchWorker(() => Effect.log("at work"), { maxJobs: 2, maxWait: 1 })).pipe(
+      yield* addAll(Logging, 3, data)
+      yield* openLayer(Logging.layerBatchWorker(() => Effect.log("at work"), { maxJobs: 2, maxWait: 1 })).pipe(
         Effect.provide(Logger.layer([logger]))
       )
-      yield* untilCounts(Spoken, ({ finished }) => finished === 3)
+      yield* untilCounts(Logging, ({ finished }) => finished === 3)
       const jobs = lines.filter((line) => line.includes("at work")).map((line) =>
         / job="?([^"]*)"? /.exec(`${line} `)?.[1]
       )
@@ -72,7 +72,7 @@ jobsSuite("batches and stops", ({ live }) => {
     "a batch that fails, dies or answers nonsense is a failed attempt of each of its jobs; nothing finishes all",
     Effect.gen(function*() {
       const Bad = Jobs.make("bad", { data: Data, maxAttempts: 1 })
-      const answers: ReadonlyArray<() => Effect.Effect<any, unknown>> = [
+      const outcomes: ReadonlyArray<() => Effect.Effect<any, unknown>> = [
         () => Effect.fail("failed"),
         () => Effect.die("died"),
         () => Effect.succeed([Result.succeed(undefined)]),
@@ -80,11 +80,11 @@ jobsSuite("batches and stops", ({ live }) => {
         () => Effect.interrupt,
         () => Effect.void
       ]
-      let turn = 0
-      yield* opened(Bad.layerBatchWorker(() => answers[turn++]!(), { maxJobs: 2, maxWait: "1 minute" }))
-      for (const answer of answers.keys()) {
-        yield* transact(Effect.forEach([0, 1], (i) => Bad.add([answer, i], data(0))))
-        yield* untilCounts(Bad, ({ dead, finished }) => dead + finished === 2 * (answer + 1))
+      let batchIndex = 0
+      yield* openLayer(Bad.layerBatchWorker(() => outcomes[batchIndex++]!(), { maxJobs: 2, maxWait: "1 minute" }))
+      for (const outcome of outcomes.keys()) {
+        yield* transact(Effect.forEach([0, 1], (i) => Bad.add([outcome, i], data(0))))
+        yield* untilCounts(Bad, ({ dead, finished }) => dead + finished === 2 * (outcome + 1))
       }
       const { items } = yield* transact(Bad.list({ state: "finished" }))
       assert.sameDeepMembers(items.map(({ id }) => id), [[5, 0], [5, 1]])
@@ -95,18 +95,18 @@ jobsSuite("batches and stops", ({ live }) => {
     "a batch does not take jobs that it would keep waiting",
     Effect.gen(function*() {
       const Slow = Jobs.make("slow batch", { data: Data })
-      const begun = yield* Deferred.make<void>()
-      const go = yield* Deferred.make<void>()
+      const started = yield* Deferred.make<void>()
+      const gate = yield* Deferred.make<void>()
       yield* addAll(Slow, 2, data)
-      yield* opened(Slow.layerBatchWorker(
-        () => Effect.andThen(Deferred.succeed(begun, undefined), Deferred.await(go)),
+      yield* openLayer(Slow.layerBatchWorker(
+        () => Effect.andThen(Deferred.succeed(started, undefined), Deferred.await(gate)),
         { maxJobs: 5, maxWait: 0 }
       ))
-      yield* Deferred.await(begun)
+      yield* Deferred.await(started)
       yield* transact(Effect.forEach([10, 11, 12], (i) => Slow.add(i, data(i))))
       yield* idle
       assert.deepStrictEqual(yield* transact(Slow.counts), { pending: 3, running: 2, finished: 0, dead: 0 })
-      yield* Deferred.succeed(go, undefined)
+      yield* Deferred.succeed(gate, undefined)
       yield* untilCounts(Slow, ({ finished }) => finished === 5)
     })
   )
@@ -114,22 +114,22 @@ jobsSuite("batches and stops", ({ live }) => {
   live(
     "a job that is removed leaves its batch, and the others go on; with the last one the batch is interrupted",
     Effect.gen(function*() {
-      const Left = Jobs.make("left", { data: Data, leaseTimeout: "3 days" })
-      const begun = yield* Deferred.make<void>()
+      const Removed = Jobs.make("left", { data: Data, leaseTimeout: "3 days" })
+      const started = yield* Deferred.make<void>()
       const interrupted = yield* Deferred.make<void>()
-      yield* addAll(Left, 2, data)
-      yield* opened(Left.layerBatchWorker(
+      yield* addAll(Removed, 2, data)
+      yield* openLayer(Removed.layerBatchWorker(
         () =>
-          Effect.andThen(Deferred.succeed(begun, undefined), Effect.never).pipe(
+          Effect.andThen(Deferred.succeed(started, undefined), Effect.never).pipe(
             Effect.onInterrupt(() => Deferred.succeed(interrupted, undefined))
           ),
         { maxJobs: 2 }
       ))
-      yield* Deferred.await(begun)
-      yield* transact(Left.remove(0))
+      yield* Deferred.await(started)
+      yield* transact(Removed.remove(0))
       yield* idle
       assert.isFalse(yield* Deferred.isDone(interrupted))
-      yield* transact(Left.remove(1))
+      yield* transact(Removed.remove(1))
       yield* Deferred.await(interrupted)
     })
   )
@@ -137,19 +137,19 @@ jobsSuite("batches and stops", ({ live }) => {
   live(
     "a stop lets batches end, and hands back what does not",
     Effect.gen(function*() {
-      const Ends = Jobs.make("ends", { data: Data })
-      const ways = { stops: undefined, waits: Effect.never, stays: Effect.uninterruptible(Effect.never) }
-      for (const [how, work] of Object.entries(ways)) {
-        const begun = yield* Deferred.make<void>()
-        yield* transact(Effect.forEach([0, 1], (i) => Ends.add([how, i], data(i))))
-        const close = yield* opened(Ends.layerBatchWorker(
-          (_, { stopping }) => Effect.andThen(Deferred.succeed(begun, undefined), work ?? stopping),
+      const Shutdown = Jobs.make("ends", { data: Data })
+      const handlerBodies = { stops: undefined, waits: Effect.never, stays: Effect.uninterruptible(Effect.never) }
+      for (const [how, work] of Object.entries(handlerBodies)) {
+        const started = yield* Deferred.make<void>()
+        yield* transact(Effect.forEach([0, 1], (i) => Shutdown.add([how, i], data(i))))
+        const close = yield* openLayer(Shutdown.layerBatchWorker(
+          (_, { stopping }) => Effect.andThen(Deferred.succeed(started, undefined), work ?? stopping),
           { maxJobs: 2, shutdownGrace: work === undefined ? "1 minute" : 0 }
         ))
-        yield* Deferred.await(begun)
+        yield* Deferred.await(started)
         yield* close
       }
-      assert.deepStrictEqual(yield* transact(Ends.counts), { pending: 4, running: 0, finished: 2, dead: 0 })
+      assert.deepStrictEqual(yield* transact(Shutdown.counts), { pending: 4, running: 0, finished: 2, dead: 0 })
     })
   )
 
@@ -157,7 +157,7 @@ jobsSuite("batches and stops", ({ live }) => {
     "options of batches that cannot be used are refused",
     Effect.gen(function*() {
       const Many = Jobs.make("refused", { data: Data })
-      const refusing = Many.layerBatchWorker as unknown as (
+      const untypedLayer = Many.layerBatchWorker as unknown as (
         ...args: ReadonlyArray<unknown>
       ) => Layer.Layer<never, Jobs.InvalidOption, Tenant.Tenant>
       for (
@@ -165,10 +165,10 @@ jobsSuite("batches and stops", ({ live }) => {
           maxWait: Infinity
         }]
       ) {
-        const error = yield* Effect.flip(opened(refusing(() => Effect.void, options)))
+        const error = yield* Effect.flip(openLayer(untypedLayer(() => Effect.void, options)))
         assert.strictEqual(error.option, Object.keys(options)[0])
       }
-      const error = yield* Effect.flip(opened(refusing(5)))
+      const error = yield* Effect.flip(openLayer(untypedLayer(5)))
       assert.strictEqual(error.option, "handler")
     })
   )
@@ -181,7 +181,7 @@ jobsSuite("batches and stops", ({ live }) => {
           throw new Error("not to be read")
         }
       }
-      const given: ReadonlyArray<() => unknown> = [
+      const handlers: ReadonlyArray<() => unknown> = [
         () => undefined,
         () => [],
         () => 5,
@@ -194,12 +194,12 @@ jobsSuite("batches and stops", ({ live }) => {
           throw new Proxy({}, hostile)
         }
       ]
-      for (const [index, give] of given.entries()) {
-        const Odd = Jobs.make(["odd", index], { data: Data, maxAttempts: 1 })
-        yield* addAll(Odd, 2, data)
-        const close = yield* opened(Odd.layerBatchWorker(give as () => Effect.Effect<void>, { maxJobs: 2, maxWait: 0 }))
-        const { dead } = yield* untilCounts(Odd, ({ dead, finished }) => dead + finished === 2)
-        assert.isAbove(dead, 0, String(give))
+      for (const [index, handler] of handlers.entries()) {
+        const Malformed = Jobs.make(["odd", index], { data: Data, maxAttempts: 1 })
+        yield* addAll(Malformed, 2, data)
+        const close = yield* openLayer(Malformed.layerBatchWorker(handler as () => Effect.Effect<void>, { maxJobs: 2, maxWait: 0 }))
+        const { dead } = yield* untilCounts(Malformed, ({ dead, finished }) => dead + finished === 2)
+        assert.isAbove(dead, 0, String(handler))
         yield* close
       }
     })
@@ -208,26 +208,26 @@ jobsSuite("batches and stops", ({ live }) => {
   live(
     "a handler hears of a stop before its grace is over, by an effect and by a signal, and is not interrupted",
     Effect.gen(function*() {
-      const Told = Jobs.make("told", { data: Data })
-      const begun = yield* Deferred.make<void>()
+      const Stopping = Jobs.make("told", { data: Data })
+      const started = yield* Deferred.make<void>()
       const events: Array<string> = []
-      const close = yield* opened(Told.layerWorker((_, context) =>
+      const close = yield* openLayer(Stopping.layerWorker((_, context) =>
         Effect.gen(function*() {
           const { signal, stopSignal } = context
           assert.isFalse(stopSignal.aborted)
           const aborted = new Promise<void>((resolve) => stopSignal.addEventListener("abort", () => resolve()))
-          yield* Deferred.succeed(begun, undefined)
+          yield* Deferred.succeed(started, undefined)
           yield* context.stopping
           yield* Effect.promise(() => aborted)
           events.push(`${stopSignal.aborted} ${signal.aborted} ${context.stopSignal === stopSignal}`)
           yield* context.update(data(5))
         }), { shutdownGrace: "1 minute" }))
-      yield* transact(Told.add("one", data(1)))
-      yield* Deferred.await(begun)
+      yield* transact(Stopping.add("one", data(1)))
+      yield* Deferred.await(started)
       const closing = yield* Effect.forkChild(close)
       yield* Fiber.join(closing)
       assert.deepStrictEqual(events, ["true false true"])
-      assert.deepStrictEqual(yield* transact(Effect.all([Told.getState("one"), Told.getData("one")])), [
+      assert.deepStrictEqual(yield* transact(Effect.all([Stopping.getState("one"), Stopping.getData("one")])), [
         "finished",
         data(5)
       ])

@@ -5,19 +5,19 @@ import { Backend, Jobs, Tenant } from "effect-dgen"
 import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
 import { until } from "../../support/until.ts"
 import { jobsSuite } from "./suite.ts"
-import { acceptNow, Data, data, opened } from "./support.ts"
+import { acceptNow, Data, data, openLayer } from "./support.ts"
 
 const { transact } = Tenant
 
 /** A backend that counts its transactions, and the reads of the one that has the most. */
-const readsCounted = (backend: Backend.Backend["Service"], passes: { count: number; most: number }) =>
+const countingBackend = (backend: Backend.Backend["Service"], passes: { count: number; maxReads: number }) =>
   Backend.Backend.of({
     ...backend,
     begin: Effect.map(backend.begin, (driver) => {
       let reads = 0
       passes.count++
       const counted = <A, E>(read: Effect.Effect<A, E>) =>
-        Effect.tap(read, () => Effect.sync(() => void (passes.most = Math.max(passes.most, ++reads))))
+        Effect.tap(read, () => Effect.sync(() => void (passes.maxReads = Math.max(passes.maxReads, ++reads))))
       return {
         readVersion: driver.readVersion,
         get: (...args) => counted(driver.get(...args)),
@@ -51,7 +51,7 @@ jobsSuite("many at once", ({ live }) => {
       const runs = new Map<unknown, number>()
       const untilDead = until(transact(Once.counts), ({ dead }) => dead === all.length)
       yield* transact(Effect.forEach(all, (i) => Once.add(i, data(i))))
-      yield* opened(Once.layerWorker(({ id }) =>
+      yield* openLayer(Once.layerWorker(({ id }) =>
         Effect.suspend(() => {
           runs.set(id, 1 + (runs.get(id) ?? 0))
           return Effect.fail("always")
@@ -66,28 +66,28 @@ jobsSuite("many at once", ({ live }) => {
   live(
     "many that each wait for many are run again and removed, in transactions that end in time",
     Effect.gen(function*() {
-      const Parts = Jobs.make("parts", { data: Data, maxAttempts: 1 })
-      const Sums = Jobs.make("sums", { data: Data })
-      const PARTS = 500
-      const SUMS = 25
+      const Parents = Jobs.make("parts", { data: Data, maxAttempts: 1 })
+      const Children = Jobs.make("sums", { data: Data })
+      const PARENTS = 500
+      const CHILDREN = 25
       const ids = (count: number) => Array.from({ length: count }, (_, i) => i)
-      const dependsOn = ids(PARTS).map((id) => ({ job: Parts, id }))
-      yield* transact(Effect.forEach(ids(PARTS), (id) => Parts.add(id, data(id))))
-      yield* Effect.forEach(ids(SUMS), (id) => transact(Sums.add(id, data(id), { dependsOn })))
-      yield* transact(Parts.remove(0))
-      yield* until(transact(Sums.counts), ({ dead }) => dead === SUMS)
+      const dependsOn = ids(PARENTS).map((id) => ({ job: Parents, id }))
+      yield* transact(Effect.forEach(ids(PARENTS), (id) => Parents.add(id, data(id))))
+      yield* Effect.forEach(ids(CHILDREN), (id) => transact(Children.add(id, data(id), { dependsOn })))
+      yield* transact(Parents.remove(0))
+      yield* until(transact(Children.counts), ({ dead }) => dead === CHILDREN)
       const { path } = yield* CurrentTenant
       const passes = { count: 0, most: 0 }
       const counting = yield* Layer.build(Layer.provide(
         Layer.fresh(Tenant.layer(path)),
-        Layer.effect(Backend.Backend, Effect.map(Backend.Backend, (backend) => readsCounted(backend, passes)))
+        Layer.effect(Backend.Backend, Effect.map(Backend.Backend, (backend) => countingBackend(backend, passes)))
       ))
-      assert.strictEqual(yield* Effect.provideContext(Sums.requeueAll(), counting), SUMS)
-      assert.strictEqual(yield* Effect.provideContext(Sums.removeAll(), counting), SUMS)
-      assert.deepStrictEqual(yield* transact(Sums.counts), { pending: 0, running: 0, finished: 0, dead: 0 })
+      assert.strictEqual(yield* Effect.provideContext(Children.requeueAll(), counting), CHILDREN)
+      assert.strictEqual(yield* Effect.provideContext(Children.removeAll(), counting), CHILDREN)
+      assert.deepStrictEqual(yield* transact(Children.counts), { pending: 0, running: 0, finished: 0, dead: 0 })
       // a job and its parents, each twice, and a page of jobs
       assert.isBelow(passes.most, 3 * 2_000)
-      assert.isAbove(passes.count, (2 * SUMS * PARTS) / 2_500)
+      assert.isAbove(passes.count, (2 * CHILDREN * PARENTS) / 2_500)
     })
   )
 

@@ -5,7 +5,7 @@ import { Jobs, Tenant } from "effect-dgen"
 import { TestClock } from "effect/testing"
 import { idle } from "../../support/idle.ts"
 import { jobsSuite } from "./suite.ts"
-import { acceptNow, Data, data, elsewhere, opened, SHORT } from "./support.ts"
+import { acceptNow, Data, data, inOtherProcess, openLayer, SHORT_LEASE } from "./support.ts"
 
 const { transact } = Tenant
 const Work = Jobs.make("work", { data: Data })
@@ -84,7 +84,7 @@ jobsSuite("order, limits and time", ({ live, timed }) => {
   live(
     "a waiting worker is woken by a push of its own process and of another one",
     Effect.gen(function*() {
-      for (const push of [transact(Work.add("here", data(1))), elsewhere(transact(Work.add("there", data(1))))]) {
+      for (const push of [transact(Work.add("here", data(1))), inOtherProcess(transact(Work.add("there", data(1))))]) {
         const fiber = yield* Effect.forkChild(Work.accept())
         yield* idle
         yield* push
@@ -106,14 +106,14 @@ jobsSuite("order, limits and time", ({ live, timed }) => {
     "a job that was taken for a caller who was interrupted is pending again",
     Effect.gen(function*() {
       yield* transact(Effect.forEach(Array.from({ length: 20 }, (_, i) => i), (i) => Work.add(i, data(i))))
-      let kept = 0
+      let claimed = 0
       for (let i = 0; i < 30; i++) {
         const fiber = yield* Effect.forkChild(Work.accept())
         for (let step = 0; step < i % 10; step++) yield* Effect.yieldNow
         yield* Fiber.interrupt(fiber)
-        if (fiber.pollUnsafe()?._tag === "Success") kept++
+        if (fiber.pollUnsafe()?._tag === "Success") claimed++
       }
-      assert.deepStrictEqual(yield* transact(Work.counts), { pending: 20 - kept, running: kept, finished: 0, dead: 0 })
+      assert.deepStrictEqual(yield* transact(Work.counts), { pending: 20 - claimed, running: claimed, finished: 0, dead: 0 })
     })
   )
 
@@ -122,7 +122,7 @@ jobsSuite("order, limits and time", ({ live, timed }) => {
     Effect.gen(function*() {
       const COUNT = 200
       yield* transact(Effect.forEach(Array.from({ length: COUNT }, (_, i) => i), (i) => Work.add(i, data(i))))
-      const process = elsewhere(
+      const process = inOtherProcess(
         Effect.map(
           Effect.all(Array.from({ length: 8 }, () => drain(Work)), { concurrency: "unbounded" }),
           (parts) => parts.flat()
@@ -141,11 +141,11 @@ jobsSuite("order, limits and time", ({ live, timed }) => {
       const job = (yield* acceptNow(Work))!
       yield* transact(Work.pause)
       assert.isTrue(yield* transact(Work.isPaused))
-      assert.isUndefined(yield* elsewhere(acceptNow(Work)))
+      assert.isUndefined(yield* inOtherProcess(acceptNow(Work)))
       yield* transact(Work.finish(job))
       const fiber = yield* Effect.forkChild(Work.accept())
       yield* idle
-      yield* elsewhere(transact(Work.resume))
+      yield* inOtherProcess(transact(Work.resume))
       assert.strictEqual(Option.getOrThrow(yield* Fiber.join(fiber)).id, "two")
     })
   )
@@ -156,7 +156,7 @@ jobsSuite("order, limits and time", ({ live, timed }) => {
       const get = Effect.map(transact(Work.getLeaseTimeout), Duration.toMillis)
       assert.strictEqual(yield* get, 30_000)
       yield* transact(Work.setLeaseTimeout("250 millis"))
-      assert.strictEqual(yield* elsewhere(get), 250)
+      assert.strictEqual(yield* inOtherProcess(get), 250)
       yield* transact(Work.add("one", data(1)))
       yield* Work.accept()
       // nobody shows a sign of life: after the stored timeout the job is there again
@@ -168,7 +168,7 @@ jobsSuite("order, limits and time", ({ live, timed }) => {
 
   const ahead = Date.UTC(2030, 0, 1, 0, 0, 5)
   const behind = Date.UTC(2030, 0, 1)
-  const dueAtOnce: Record<string, (id: string) => Effect.Effect<unknown, unknown, Tenant.Tenant>> = {
+  const dueImmediately: Record<string, (id: string) => Effect.Effect<unknown, unknown, Tenant.Tenant>> = {
     "that is added": (id) => transact(Work.add(id, data(1))),
     "that is added without a delay": (id) => transact(Work.add(id, data(1), { delay: 0 })),
     "that is asked for again": (id) =>
@@ -198,12 +198,12 @@ jobsSuite("order, limits and time", ({ live, timed }) => {
         yield* transact(Eager.fail((yield* acceptNow(Eager))!, "no"))
       })
   }
-  for (const [what, bring] of Object.entries(dueAtOnce)) {
+  for (const [description, makeDue] of Object.entries(dueImmediately)) {
     timed(
-      `a job ${what} by a process whose clock is ahead is taken at once, in the order of commits`,
+      `a job ${description} by a process whose clock is ahead is taken at once, in the order of commits`,
       ahead,
       Effect.gen(function*() {
-        yield* bring("z, ahead")
+        yield* makeDue("z, ahead")
         yield* TestClock.setTime(behind)
         yield* transact(Work.add("y, behind", data(1)))
         yield* transact(Work.add("urgent", data(1), { priority: 1 }))
@@ -281,14 +281,14 @@ jobsSuite("order, limits and time", ({ live, timed }) => {
   live(
     "a shortened timeout holds for a holder that was silent before, in processes that wait for long",
     Effect.gen(function*() {
-      const Patient = Jobs.make("patient", { data: Data, leaseTimeout: "5 minutes" })
-      yield* transact(Patient.add("one", data(1)))
-      yield* Patient.accept()
-      yield* elsewhere(Effect.gen(function*() {
+      const LongLease = Jobs.make("patient", { data: Data, leaseTimeout: "5 minutes" })
+      yield* transact(LongLease.add("one", data(1)))
+      yield* LongLease.accept()
+      yield* inOtherProcess(Effect.gen(function*() {
         // this process has seen the holder, and waits for a part of five minutes
-        assert.isTrue(Option.isNone(yield* Patient.accept({ timeout: "300 millis" })))
-        yield* elsewhere(transact(Patient.setLeaseTimeout("200 millis")))
-        assert.strictEqual(Option.getOrThrow(yield* Patient.accept({ timeout: "20 seconds" })).attempt, 2)
+        assert.isTrue(Option.isNone(yield* LongLease.accept({ timeout: "300 millis" })))
+        yield* inOtherProcess(transact(LongLease.setLeaseTimeout("200 millis")))
+        assert.strictEqual(Option.getOrThrow(yield* LongLease.accept({ timeout: "20 seconds" })).attempt, 2)
       }))
     })
   )
@@ -296,16 +296,16 @@ jobsSuite("order, limits and time", ({ live, timed }) => {
   live(
     "a shortened timeout takes no job from a living worker",
     Effect.gen(function*() {
-      const Patient = Jobs.make("patient", { data: Data, leaseTimeout: "5 minutes" })
-      yield* transact(Patient.add("one", data(1)))
-      const begun = yield* Deferred.make<void>()
-      const worker = Patient.layerWorker(() => Effect.andThen(Deferred.succeed(begun, undefined), Effect.never))
-      yield* elsewhere(Effect.gen(function*() {
-        yield* opened(worker)
-        yield* Deferred.await(begun)
-        yield* transact(Patient.setLeaseTimeout("500 millis"))
-        assert.isTrue(Option.isNone(yield* elsewhere(Patient.accept({ timeout: "5 seconds" }))))
-        const { items } = yield* transact(Patient.list())
+      const LongLease = Jobs.make("patient", { data: Data, leaseTimeout: "5 minutes" })
+      yield* transact(LongLease.add("one", data(1)))
+      const started = yield* Deferred.make<void>()
+      const worker = LongLease.layerWorker(() => Effect.andThen(Deferred.succeed(started, undefined), Effect.never))
+      yield* inOtherProcess(Effect.gen(function*() {
+        yield* openLayer(worker)
+        yield* Deferred.await(started)
+        yield* transact(LongLease.setLeaseTimeout("500 millis"))
+        assert.isTrue(Option.isNone(yield* inOtherProcess(LongLease.accept({ timeout: "5 seconds" }))))
+        const { items } = yield* transact(LongLease.list())
         assert.deepStrictEqual(items.map(({ attempts, state }) => [state, attempts]), [["running", 1]])
       }))
     })
@@ -318,7 +318,7 @@ jobsSuite("order, limits and time", ({ live, timed }) => {
       yield* transact(Effect.forEach([1, 2, 3, 4], (id) => Two.add(id, data(id))))
       const [first, second] = yield* drain(Two)
       assert.deepStrictEqual(yield* transact(Two.counts), { pending: 2, running: 2, finished: 0, dead: 0 })
-      const fiber = yield* Effect.forkChild(elsewhere(Two.accept()))
+      const fiber = yield* Effect.forkChild(inOtherProcess(Two.accept()))
       yield* idle
       yield* transact(Two.finish(first!))
       assert.strictEqual(Option.getOrThrow(yield* Fiber.join(fiber)).id, 3)
@@ -342,7 +342,7 @@ jobsSuite("order, limits and time", ({ live, timed }) => {
         "a2",
         "a3"
       ])
-      const fiber = yield* Effect.forkChild(elsewhere(Keyed.accept()))
+      const fiber = yield* Effect.forkChild(inOtherProcess(Keyed.accept()))
       yield* idle
       yield* transact(Keyed.finish(a1!))
       const a2 = Option.getOrThrow(yield* Fiber.join(fiber))
@@ -357,7 +357,7 @@ jobsSuite("order, limits and time", ({ live, timed }) => {
   live(
     "a parked job is not forgotten when the one before it leaves the queue",
     Effect.gen(function*() {
-      const Keyed = Jobs.make("keyed", { data: Data, maxRunningPerConcurrencyKey: 1, leaseTimeout: SHORT })
+      const Keyed = Jobs.make("keyed", { data: Data, maxRunningPerConcurrencyKey: 1, leaseTimeout: SHORT_LEASE })
       yield* transact(Effect.forEach(["a", "b", "c", "d"], (id) => Keyed.add(id, data(1), { concurrencyKey: 5, scheduledAt: 1 })))
       const [a] = yield* drain(Keyed)
       yield* transact(Keyed.finish(a!))

@@ -5,9 +5,9 @@ import { Admin, Jobs, Tenant } from "effect-dgen"
 import { TestClock } from "effect/testing"
 import { hostileValues } from "../../support/hostileValues.ts"
 import { until, untilTrue } from "../../support/until.ts"
-import { type ListedSchedule, schedulesOf } from "./schedules.ts"
+import { type ListedSchedule, listSchedules } from "./schedules.ts"
 import { jobsSuite } from "./suite.ts"
-import { acceptNow, allKeys, Data, data, elsewhere, opened, pass } from "./support.ts"
+import { acceptNow, allKeys, Data, data, inOtherProcess, openLayer, pass } from "./support.ts"
 
 const { transact } = Tenant
 const Work = Jobs.make("work", { data: Data })
@@ -16,31 +16,31 @@ const MINUTE = 60_000
 const HOUR = 60 * MINUTE
 const START = Date.UTC(2030, 0, 15, 12, 0, 30)
 
-const everyHour = { cron: "0 * * * *", data: (tick: number) => data(tick) }
+const everyHour = { cron: "0 * * * *", data: (occurrence: number) => data(occurrence) }
 
 /** Builds a schedule, and waits until the store knows it. */
 const started = (options: Jobs.CronOptions<typeof Data.Type>) =>
   Effect.gen(function*() {
-    const close = yield* opened(Work.layerCron("c", options))
+    const close = yield* openLayer(Work.layerCron("c", options))
     yield* until(allKeys, (rows) => rows.some(({ key }) => Buffer.from(key).includes("cron")))
     return close
   })
 
 /** The ticks that have a job now, and its id. */
-const ticksNow = Effect.map(
+const occurrencesWithJobs = Effect.map(
   transact(Work.list({ limit: 1_000 })),
   ({ items }) => items.map(({ id }) => (id as readonly [string, number])[1]).sort((a, b) => a - b)
 )
 
 /** The schedule as it is listed. */
-const listed = Effect.map(schedulesOf("work"), (all) => {
+const listedSchedule = Effect.map(listSchedules("work"), (all) => {
   assert.isAtMost(all.length, 1)
   return all[0]
 })
 
 /** Waits until the schedule is listed so. */
-const untilSchedule = (holds: (schedule: ListedSchedule | undefined) => boolean) =>
-  until(listed, (schedule) => holds(schedule))
+const untilSchedule = (predicate: (schedule: ListedSchedule | undefined) => boolean) =>
+  until(listedSchedule, (schedule) => predicate(schedule))
 
 /** Runs with a logger whose lines, causes included, can be looked at. */
 const withLog = <A, E, R>(use: (lines: ReadonlyArray<string>) => Effect.Effect<A, E, R>) =>
@@ -51,16 +51,16 @@ const withLog = <A, E, R>(use: (lines: ReadonlyArray<string>) => Effect.Effect<A
   })
 
 /** The tick of the next job; waits for it. */
-const nextTick = Effect.gen(function*() {
+const runNextOccurrence = Effect.gen(function*() {
   const job = Option.getOrThrow(yield* Work.accept())
-  const [name, tick] = job.id as readonly [string, number]
+  const [name, occurrence] = job.id as readonly [string, number]
   assert.strictEqual(name, "c")
-  assert.deepStrictEqual(job.data, data(tick))
+  assert.deepStrictEqual(job.data, data(occurrence))
   yield* transact(Work.finish(job))
-  return tick
+  return occurrence
 })
 
-const hour = (of: number) => Date.UTC(2030, 0, 15, of)
+const hour = (hourOfDay: number) => Date.UTC(2030, 0, 15, hourOfDay)
 
 jobsSuite("schedules", ({ timed }) => {
   timed(
@@ -71,9 +71,9 @@ jobsSuite("schedules", ({ timed }) => {
       yield* TestClock.adjust(59 * MINUTE)
       assert.isUndefined(yield* acceptNow(Work))
       yield* TestClock.adjust(MINUTE)
-      assert.strictEqual(yield* nextTick, hour(13))
+      assert.strictEqual(yield* runNextOccurrence, hour(13))
       yield* TestClock.adjust(HOUR)
-      assert.strictEqual(yield* nextTick, hour(14))
+      assert.strictEqual(yield* runNextOccurrence, hour(14))
       assert.isUndefined(yield* acceptNow(Work))
     })
   )
@@ -84,12 +84,12 @@ jobsSuite("schedules", ({ timed }) => {
     Effect.gen(function*() {
       const all = [started(everyHour), started(everyHour), started(everyHour)]
       yield* all[0]!
-      yield* elsewhere(Effect.andThen(
+      yield* inOtherProcess(Effect.andThen(
         Effect.all(all.slice(1)),
         Effect.gen(function*() {
-          for (let of = 13; of < 20; of++) {
+          for (let hourOfDay = 13; hourOfDay < 20; hourOfDay++) {
             yield* TestClock.adjust(HOUR)
-            assert.strictEqual(yield* nextTick, hour(of))
+            assert.strictEqual(yield* runNextOccurrence, hour(hourOfDay))
           }
         })
       ))
@@ -106,9 +106,9 @@ jobsSuite("schedules", ({ timed }) => {
         let isBroken = true
         const close = yield* started({
           cron: "* * * * *",
-          data: (tick) => {
+          data: (occurrence) => {
             if (isBroken) throw hostileValues[kind]!()
-            return data(tick)
+            return data(occurrence)
           }
         }).pipe(Effect.provide(Logger.layer([
           Logger.make(({ cause, message }) => void lines.push(`${message} ${Cause.pretty(cause)}`))
@@ -118,7 +118,7 @@ jobsSuite("schedules", ({ timed }) => {
         assert.isUndefined(yield* acceptNow(Work), kind)
         isBroken = false
         yield* TestClock.adjust(MINUTE)
-        assert.strictEqual((yield* nextTick) % MINUTE, 0, kind)
+        assert.strictEqual((yield* runNextOccurrence) % MINUTE, 0, kind)
         yield* close
       }
     })
@@ -142,10 +142,10 @@ jobsSuite("schedules", ({ timed }) => {
         // the next tick comes on time: all that was missed has been seen to by then
         yield* started({ ...everyHour, missed })
         const found: Array<number> = []
-        for (let i = 0; i < expected.length; i++) found.push(yield* nextTick)
+        for (let i = 0; i < expected.length; i++) found.push(yield* runNextOccurrence)
         assert.deepStrictEqual(found, [...expected])
         yield* TestClock.setTime(hour(18))
-        assert.strictEqual(yield* nextTick, hour(18))
+        assert.strictEqual(yield* runNextOccurrence, hour(18))
         assert.isUndefined(yield* acceptNow(Work))
       })
     )
@@ -157,12 +157,12 @@ jobsSuite("schedules", ({ timed }) => {
     Effect.gen(function*() {
       const close = yield* started(everyHour)
       yield* TestClock.setTime(hour(13))
-      assert.strictEqual(yield* nextTick, hour(13))
+      assert.strictEqual(yield* runNextOccurrence, hour(13))
       yield* transact(Work.remove(["c", hour(13)]))
       yield* close
       yield* started({ ...everyHour, missed: "all" })
       yield* TestClock.setTime(hour(14))
-      assert.strictEqual(yield* nextTick, hour(14))
+      assert.strictEqual(yield* runNextOccurrence, hour(14))
       assert.deepStrictEqual(yield* transact(Work.counts), { pending: 0, running: 0, finished: 1, dead: 0 })
     })
   )
@@ -176,7 +176,7 @@ jobsSuite("schedules", ({ timed }) => {
       // summer time begins on the 31st
       for (const [day, utcHour] of [[30, 8], [31, 7], [32, 7]] as const) {
         yield* TestClock.setTime(Date.UTC(2030, 2, day, utcHour))
-        assert.strictEqual(yield* nextTick, Date.UTC(2030, 2, day, utcHour))
+        assert.strictEqual(yield* runNextOccurrence, Date.UTC(2030, 2, day, utcHour))
       }
     })
   )
@@ -187,7 +187,7 @@ jobsSuite("schedules", ({ timed }) => {
     Effect.gen(function*() {
       yield* started({ ...everyHour, cron: Cron.parseUnsafe("15 * * * * *", "UTC") })
       yield* TestClock.setTime(START + 45_000)
-      assert.strictEqual(yield* nextTick, START + 45_000)
+      assert.strictEqual(yield* runNextOccurrence, START + 45_000)
     })
   )
 
@@ -197,18 +197,18 @@ jobsSuite("schedules", ({ timed }) => {
     ["another choice for a skipped hour", { cron: "0 9 * * *", onDstGap: "skip" }, Date.UTC(2030, 0, 16, 9)]
   ] as const
   for (const missed of ["latest", "all", "skip"] as const) {
-    for (const [what, options, expected] of changed) {
+    for (const [description, options, expected] of changed) {
       timed(
-        `${what} of a name begins now: ${missed}`,
+        `${description} of a name begins now: ${missed}`,
         START,
         Effect.gen(function*() {
           const close = yield* started({ cron: "0 9 * * *", missed, data: everyHour.data })
           yield* close
           yield* TestClock.setTime(Date.UTC(2030, 0, 15, 15))
-          yield* opened(Work.layerCron("c", { ...options, missed, data: everyHour.data }))
-          yield* untilSchedule((schedule) => schedule?.nextTick === expected)
+          yield* openLayer(Work.layerCron("c", { ...options, missed, data: everyHour.data }))
+          yield* untilSchedule((schedule) => schedule?.nextMillis === expected)
           yield* TestClock.setTime(expected)
-          assert.strictEqual(yield* nextTick, expected)
+          assert.strictEqual(yield* runNextOccurrence, expected)
           assert.isUndefined(yield* acceptNow(Work))
         })
       )
@@ -221,9 +221,9 @@ jobsSuite("schedules", ({ timed }) => {
         yield* close
         yield* TestClock.setTime(Date.UTC(2030, 3, 15, 12, 10))
         yield* started({ ...everyHour, missed })
-        yield* untilSchedule((schedule) => schedule?.nextTick === Date.UTC(2030, 3, 15, 13))
+        yield* untilSchedule((schedule) => schedule?.nextMillis === Date.UTC(2030, 3, 15, 13))
         yield* TestClock.setTime(Date.UTC(2030, 3, 15, 13))
-        assert.strictEqual(yield* nextTick, Date.UTC(2030, 3, 15, 13))
+        assert.strictEqual(yield* runNextOccurrence, Date.UTC(2030, 3, 15, 13))
         assert.isUndefined(yield* acceptNow(Work))
       })
     )
@@ -236,18 +236,18 @@ jobsSuite("schedules", ({ timed }) => {
           yield* yield* started(options)
           yield* TestClock.setTime(Date.UTC(2032, 0, 15, 12, 57))
           const close = yield* started(options)
-          yield* untilSchedule((schedule) => schedule?.nextTick === Date.UTC(2032, 0, 15, 13))
+          yield* untilSchedule((schedule) => schedule?.nextMillis === Date.UTC(2032, 0, 15, 13))
           yield* TestClock.setTime(Date.UTC(2032, 0, 15, 13, 2))
-          assert.strictEqual(yield* nextTick, Date.UTC(2032, 0, 15, 13))
-          yield* untilSchedule((schedule) => schedule?.nextTick === Date.UTC(2032, 0, 15, 14))
+          assert.strictEqual(yield* runNextOccurrence, Date.UTC(2032, 0, 15, 13))
+          yield* untilSchedule((schedule) => schedule?.nextMillis === Date.UTC(2032, 0, 15, 14))
           yield* close
           yield* TestClock.setTime(START + 5 * MINUTE)
           yield* started(options)
-          yield* untilSchedule((schedule) => schedule?.nextTick === hour(13))
+          yield* untilSchedule((schedule) => schedule?.nextMillis === hour(13))
           assert.isTrue(lines.some((line) => line.includes("a clock was wrong") && line.includes("2032-01-15T14:00")))
           yield* TestClock.setTime(hour(13))
-          assert.strictEqual(yield* nextTick, hour(13))
-          assert.deepStrictEqual(yield* ticksNow, [hour(13), Date.UTC(2032, 0, 15, 13)])
+          assert.strictEqual(yield* runNextOccurrence, hour(13))
+          assert.deepStrictEqual(yield* occurrencesWithJobs, [hour(13), Date.UTC(2032, 0, 15, 13)])
         })
       )
     )
@@ -259,13 +259,13 @@ jobsSuite("schedules", ({ timed }) => {
     Effect.gen(function*() {
       yield* started(everyHour)
       yield* TestClock.setTime(Date.UTC(2030, 0, 16, 12, 57))
-      yield* untilSchedule((schedule) => schedule?.nextTick === Date.UTC(2030, 0, 16, 13))
+      yield* untilSchedule((schedule) => schedule?.nextMillis === Date.UTC(2030, 0, 16, 13))
       yield* TestClock.setTime(START)
       // sleeps of this clock are for a time of day, those of a machine pass
       yield* transact(Admin.schedules.run("work", "c"))
-      yield* untilSchedule((schedule) => schedule?.nextTick === hour(13))
+      yield* untilSchedule((schedule) => schedule?.nextMillis === hour(13))
       yield* TestClock.setTime(hour(13))
-      yield* untilSchedule((schedule) => schedule?.lastTick === hour(13))
+      yield* untilSchedule((schedule) => schedule?.lastMillis === hour(13))
     })
   )
 
@@ -275,12 +275,12 @@ jobsSuite("schedules", ({ timed }) => {
     Effect.gen(function*() {
       yield* started({ ...everyHour, cron: "0 * * * *" })
       const Later = Work.layerCron("c", { ...everyHour, cron: "30 * * * *" })
-      yield* elsewhere(Effect.gen(function*() {
-        yield* opened(Later)
+      yield* inOtherProcess(Effect.gen(function*() {
+        yield* openLayer(Later)
         yield* untilSchedule((schedule) => schedule?.cron === "30 * * * *")
-        for (const  of of[12.5, 13, 13.5, 14, 14.5, 15]) {
-          yield* TestClock.setTime(START + (of - 12) * HOUR)
-          assert.strictEqual(yield* nextTick, Date.UTC(2030, 0, 15) + of * HOUR)
+        for (const  hourOfDay of[12.5, 13, 13.5, 14, 14.5, 15]) {
+          yield* TestClock.setTime(START + (hourOfDay - 12) * HOUR)
+          assert.strictEqual(yield* runNextOccurrence, Date.UTC(2030, 0, 15) + hourOfDay * HOUR)
         }
       }))
       assert.isUndefined(yield* acceptNow(Work))
@@ -294,24 +294,24 @@ jobsSuite("schedules", ({ timed }) => {
     "gives what does not fit": () => 5 as any
   }
   for (const missed of ["latest", "all"] as const) {
-    for (const [what, badData] of Object.entries(bad)) {
+    for (const [description, badData] of Object.entries(bad)) {
       timed(
-        `data that ${what} for one tick: it is told of, and the others come: ${missed}`,
+        `data that ${description} for one tick: it is told of, and the others come: ${missed}`,
         START,
         withLog((lines) =>
           Effect.gen(function*() {
-            const dataOf = (tick: number) => tick === hour(14) ? badData() : data(tick)
-            const close = yield* started({ cron: "0 * * * *", missed, data: dataOf })
+            const makeData = (occurrence: number) => occurrence === hour(14) ? badData() : data(occurrence)
+            const close = yield* started({ cron: "0 * * * *", missed, data: makeData })
             if (missed === "all") yield* close
             yield* TestClock.setTime(hour(13))
-            if (missed === "latest") assert.strictEqual(yield* nextTick, hour(13))
+            if (missed === "latest") assert.strictEqual(yield* runNextOccurrence, hour(13))
             yield* TestClock.setTime(hour(14))
             yield* pass("1 minute")
-            if (missed === "latest") yield* untilSchedule((schedule) => schedule?.lastTick === hour(14))
+            if (missed === "latest") yield* untilSchedule((schedule) => schedule?.lastMillis === hour(14))
             yield* TestClock.setTime(hour(15))
-            if (missed === "all") yield* started({ cron: "0 * * * *", missed, data: dataOf })
-            yield* untilSchedule((schedule) => schedule?.lastTick === hour(15))
-            assert.deepStrictEqual(yield* ticksNow, [hour(13), hour(15)])
+            if (missed === "all") yield* started({ cron: "0 * * * *", missed, data: makeData })
+            yield* untilSchedule((schedule) => schedule?.lastMillis === hour(15))
+            assert.deepStrictEqual(yield* occurrencesWithJobs, [hour(13), hour(15)])
             assert.strictEqual(
               lines.filter((line) => line.includes("level=ERROR") && line.includes("2030-01-15T14:00:00.000Z")).length,
               1,
@@ -334,9 +334,9 @@ jobsSuite("schedules", ({ timed }) => {
           const now = START + 7 * 24 * HOUR
           yield* TestClock.setTime(now)
           yield* started(everySecond)
-          yield* untilSchedule((schedule) => schedule?.lastTick === now)
+          yield* untilSchedule((schedule) => schedule?.lastMillis === now)
           const expected = Array.from({ length: count }, (_, i) => now - (count - 1 - i) * 1_000)
-          assert.deepStrictEqual(yield* ticksNow, expected)
+          assert.deepStrictEqual(yield* occurrencesWithJobs, expected)
           assert.isTrue(lines.some((line) => line.includes(`latest ${count}`)))
         })
       )
@@ -352,9 +352,9 @@ jobsSuite("schedules", ({ timed }) => {
         yield* yield* started(options)
         yield* TestClock.setTime(Date.UTC(2027, 2, 28, 1, 0, 20))
         yield* started(options)
-        assert.strictEqual(yield* nextTick, Date.UTC(2027, 2, 28, 1))
+        assert.strictEqual(yield* runNextOccurrence, Date.UTC(2027, 2, 28, 1))
         assert.isUndefined(yield* acceptNow(Work))
-        assert.strictEqual((yield* listed)!.nextTick, Date.UTC(2027, 2, 28, 22))
+        assert.strictEqual((yield* listedSchedule)!.nextMillis, Date.UTC(2027, 2, 28, 22))
       })
     )
   }
@@ -363,13 +363,13 @@ jobsSuite("schedules", ({ timed }) => {
     "schedules are listed with their last and their next tick",
     START,
     Effect.gen(function*() {
-      assert.deepStrictEqual(yield* schedulesOf("work"), [])
+      assert.deepStrictEqual(yield* listSchedules("work"), [])
       yield* started({ ...everyHour, cron: "@hourly", timeZone: "Europe/Rome" })
       const schedule = { name: "c", cron: "@hourly", timeZone: "Europe/Rome", isPaused: false }
-      assert.deepStrictEqual(yield* listed, { ...schedule, lastTick: undefined, nextTick: hour(13) })
+      assert.deepStrictEqual(yield* listedSchedule, { ...schedule, lastMillis: undefined, nextMillis: hour(13) })
       yield* TestClock.setTime(hour(13))
-      assert.strictEqual(yield* nextTick, hour(13))
-      assert.deepStrictEqual(yield* listed, { ...schedule, lastTick: hour(13), nextTick: hour(14) })
+      assert.strictEqual(yield* runNextOccurrence, hour(13))
+      assert.deepStrictEqual(yield* listedSchedule, { ...schedule, lastMillis: hour(13), nextMillis: hour(14) })
     })
   )
 
@@ -383,14 +383,14 @@ jobsSuite("schedules", ({ timed }) => {
       yield* close
       yield* started({ ...everyHour, missed: "all" })
       yield* pass("1 minute")
-      const paused = yield* listed
-      assert.deepStrictEqual([paused?.isPaused, paused?.nextTick], [true, undefined])
+      const paused = yield* listedSchedule
+      assert.deepStrictEqual([paused?.isPaused, paused?.nextMillis], [true, undefined])
       yield* TestClock.setTime(hour(15) + MINUTE)
       yield* transact(Admin.schedules.resume("work", "c"))
-      yield* untilSchedule((schedule) => schedule?.nextTick === hour(16))
-      assert.deepStrictEqual(yield* ticksNow, [])
+      yield* untilSchedule((schedule) => schedule?.nextMillis === hour(16))
+      assert.deepStrictEqual(yield* occurrencesWithJobs, [])
       yield* TestClock.setTime(hour(16))
-      assert.strictEqual(yield* nextTick, hour(16))
+      assert.strictEqual(yield* runNextOccurrence, hour(16))
     })
   )
 
@@ -403,14 +403,14 @@ jobsSuite("schedules", ({ timed }) => {
         if (isPaused) yield* transact(Admin.schedules.pause("work", "c"))
         const [first, second] = yield* transact(Effect.all([Admin.schedules.run("work", "c"), Admin.schedules.run("work", "c")]))
         assert.notDeepEqual(first, second)
-        assert.strictEqual(yield* nextTick, first[1])
-        assert.strictEqual(yield* nextTick, second[1])
+        assert.strictEqual(yield* runNextOccurrence, first[1])
+        assert.strictEqual(yield* runNextOccurrence, second[1])
         yield* TestClock.setTime(START + MINUTE)
       }
       yield* transact(Admin.schedules.resume("work", "c"))
-      yield* untilSchedule((schedule) => schedule?.nextTick === hour(13))
+      yield* untilSchedule((schedule) => schedule?.nextMillis === hour(13))
       yield* TestClock.setTime(hour(13))
-      assert.strictEqual(yield* nextTick, hour(13))
+      assert.strictEqual(yield* runNextOccurrence, hour(13))
     })
   )
 
@@ -419,10 +419,10 @@ jobsSuite("schedules", ({ timed }) => {
     START,
     Effect.gen(function*() {
       yield* yield* started(everyHour)
-      const [, asked] = yield* transact(Admin.schedules.run("work", "c"))
+      const [, requested] = yield* transact(Admin.schedules.run("work", "c"))
       yield* TestClock.setTime(START + MINUTE)
-      yield* opened(Work.layerCron("c", everyHour))
-      assert.strictEqual(yield* nextTick, asked)
+      yield* openLayer(Work.layerCron("c", everyHour))
+      assert.strictEqual(yield* runNextOccurrence, requested)
     })
   )
 
@@ -433,9 +433,9 @@ jobsSuite("schedules", ({ timed }) => {
       yield* yield* started({ ...everyHour, missed: "all" })
       yield* TestClock.setTime(hour(15) + MINUTE)
       yield* transact(Admin.schedules.reset("work", "c"))
-      yield* opened(Work.layerCron("c", { ...everyHour, missed: "all" }))
-      yield* untilSchedule((schedule) => schedule?.nextTick === hour(16))
-      assert.deepStrictEqual(yield* ticksNow, [])
+      yield* openLayer(Work.layerCron("c", { ...everyHour, missed: "all" }))
+      yield* untilSchedule((schedule) => schedule?.nextMillis === hour(16))
+      assert.deepStrictEqual(yield* occurrencesWithJobs, [])
     })
   )
 
@@ -445,16 +445,16 @@ jobsSuite("schedules", ({ timed }) => {
     Effect.gen(function*() {
       yield* started(everyHour)
       yield* transact(Admin.schedules.remove("work", "c"))
-      assert.isUndefined(yield* listed)
+      assert.isUndefined(yield* listedSchedule)
       yield* TestClock.setTime(hour(14))
       yield* pass("2 minutes")
-      assert.deepStrictEqual(yield* ticksNow, [])
-      assert.isUndefined(yield* listed)
-      yield* elsewhere(Effect.gen(function*() {
+      assert.deepStrictEqual(yield* occurrencesWithJobs, [])
+      assert.isUndefined(yield* listedSchedule)
+      yield* inOtherProcess(Effect.gen(function*() {
         yield* started(everyHour)
-        yield* untilSchedule((schedule) => schedule?.nextTick === hour(15))
+        yield* untilSchedule((schedule) => schedule?.nextMillis === hour(15))
         yield* TestClock.setTime(hour(15))
-        assert.strictEqual(yield* nextTick, hour(15))
+        assert.strictEqual(yield* runNextOccurrence, hour(15))
       }))
     })
   )
@@ -463,8 +463,8 @@ jobsSuite("schedules", ({ timed }) => {
     "Admin.schedules.list pages through the schedules in name order",
     START,
     Effect.gen(function*() {
-      for (const name of ["c", "a", "b"]) yield* opened(Work.layerCron(name, everyHour))
-      yield* until(schedulesOf("work"), (all) => all.length === 3)
+      for (const name of ["c", "a", "b"]) yield* openLayer(Work.layerCron(name, everyHour))
+      yield* until(listSchedules("work"), (all) => all.length === 3)
       const first = yield* transact(Admin.schedules.list("work", { limit: 2 }))
       const second = yield* transact(Admin.schedules.list("work", { limit: 2, cursor: first.cursor }))
       assert.deepStrictEqual([first, second].map(({ items }) => items.map(({ name }) => name)), [["a", "b"], ["c"]])

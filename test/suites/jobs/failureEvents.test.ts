@@ -5,7 +5,7 @@ import { Jobs, Tenant } from "effect-dgen"
 import { getJobMetrics } from "../../../src/internal/jobs/storage/metrics.ts"
 import { until, untilTrue } from "../../support/until.ts"
 import { jobsSuite } from "./suite.ts"
-import { acceptNow, Data, data, elsewhere, opened, SHORT } from "./support.ts"
+import { acceptNow, Data, data, inOtherProcess, openLayer, SHORT_LEASE } from "./support.ts"
 
 const { transact } = Tenant
 
@@ -15,7 +15,7 @@ interface Line {
 }
 
 /** Keeps what is logged. */
-const logging = <A, E, R>(effect: (lines: Array<Line>) => Effect.Effect<A, E, R>) =>
+const withLog = <A, E, R>(effect: (lines: Array<Line>) => Effect.Effect<A, E, R>) =>
   Effect.suspend(() => {
     const lines: Array<Line> = []
     const logger = Logger.make<unknown, void>(({ logLevel, message }) => {
@@ -24,14 +24,14 @@ const logging = <A, E, R>(effect: (lines: Array<Line>) => Effect.Effect<A, E, R>
     return Effect.provide(effect(lines), Logger.layer([logger]))
   })
 
-const has = (lines: ReadonlyArray<Line>, level: string, ...parts: ReadonlyArray<string>) =>
+const assertLogged = (lines: ReadonlyArray<Line>, level: string, ...parts: ReadonlyArray<string>) =>
   assert.isTrue(
     lines.some((line) => line.level === level && parts.every((part) => line.text.includes(part))),
     `${level}: ${parts.join(", ")} in ${JSON.stringify(lines)}`
   )
 
 /** What the metrics of jobs of a type show. */
-const measured = (type: string) =>
+const readMetrics = (type: string) =>
   Effect.map(Metric.snapshot, (snapshot) =>
     Object.fromEntries(
       snapshot
@@ -44,18 +44,18 @@ let suites = 0
 jobsSuite("reports", ({ live }) => {
   live(
     "each failure of a handler is logged with job, attempt and cause, and its death louder",
-    logging((lines) =>
+    withLog((lines) =>
       Effect.gen(function*() {
-        const Loud = Jobs.make("loud", { data: Data, retry: Schedule.spaced("1 milli"), maxAttempts: 2 })
-        const told = yield* Deferred.make<Jobs.DeadJob<unknown>>()
-        yield* opened(Loud.layerDeadJob((dead) => Deferred.succeed(told, dead)))
-        yield* opened(
-          Loud.layerWorker((job) =>
+        const Failing = Jobs.make("loud", { data: Data, retry: Schedule.spaced("1 milli"), maxAttempts: 2 })
+        const notified = yield* Deferred.make<Jobs.DeadJob<unknown>>()
+        yield* openLayer(Failing.layerDeadJob((dead) => Deferred.succeed(notified, dead)))
+        yield* openLayer(
+          Failing.layerWorker((job) =>
             job.attempt === 1 ? Effect.fail("out of paper") : Effect.die(new Error("out of ink"))
           )
         )
-        yield* transact(Loud.add("letter", data(7)))
-        const dead = yield* Deferred.await(told)
+        yield* transact(Failing.add("letter", data(7)))
+        const dead = yield* Deferred.await(notified)
         assert.deepStrictEqual({ ...dead, error: "", endedAt: 0 }, {
           type: "loud",
           id: "letter",
@@ -66,8 +66,8 @@ jobsSuite("reports", ({ live }) => {
         })
         assert.include(dead.error, "out of ink")
         assert.isAbove(dead.endedAt.epochMilliseconds, 0)
-        has(lines, "Warn", "\"loud\"", "\"letter\"", "attempt 1", "out of paper")
-        has(lines, "Error", "\"loud\"", "\"letter\"", "attempt 2", "out of ink")
+        assertLogged(lines, "Warn", "\"loud\"", "\"letter\"", "attempt 1", "out of paper")
+        assertLogged(lines, "Error", "\"loud\"", "\"letter\"", "attempt 2", "out of ink")
         assert.strictEqual(lines.length, 2)
       })
     )
@@ -75,28 +75,28 @@ jobsSuite("reports", ({ live }) => {
 
   live(
     "a holder's silence and a failure by hand are logged and told, whatever a listener does",
-    logging((lines) =>
+    withLog((lines) =>
       Effect.gen(function*() {
-        const Once = Jobs.make("once", { data: Data, leaseTimeout: SHORT, maxAttempts: 1 })
-        const told: Array<unknown> = []
+        const Once = Jobs.make("once", { data: Data, leaseTimeout: SHORT_LEASE, maxAttempts: 1 })
+        const notified: Array<unknown> = []
         const all = yield* Deferred.make<void>()
-        yield* opened(Once.layerDeadJob((dead) =>
+        yield* openLayer(Once.layerDeadJob((dead) =>
           Effect.suspend(() => {
-            told.push([dead.id, dead.data])
-            return told.length === 2 ? Deferred.succeed(all, undefined) : Effect.die("a handler that dies")
+            notified.push([dead.id, dead.data])
+            return notified.length === 2 ? Deferred.succeed(all, undefined) : Effect.die("a handler that dies")
           })
         ))
         yield* transact(Once.add("by hand", data(1)))
-        const byHand = (yield* acceptNow(Once))!
-        assert.strictEqual(byHand.id, "by hand")
-        yield* transact(Once.fail(byHand, new Error("no more")))
+        const manualJob = (yield* acceptNow(Once))!
+        assert.strictEqual(manualJob.id, "by hand")
+        yield* transact(Once.fail(manualJob, new Error("no more")))
         yield* transact(Once.add("silent", data(2)))
         Option.getOrThrow(yield* Once.accept())
         yield* Deferred.await(all)
-        assert.deepStrictEqual(told, [["by hand", data(1)], ["silent", data(2)]])
-        has(lines, "Error", "\"by hand\"", "attempt 1", "no more")
-        has(lines, "Error", "\"silent\"", "attempt 1", "the lease expired")
-        has(lines, "Error", "the dead job handler", "\"by hand\"")
+        assert.deepStrictEqual(notified, [["by hand", data(1)], ["silent", data(2)]])
+        assertLogged(lines, "Error", "\"by hand\"", "attempt 1", "no more")
+        assertLogged(lines, "Error", "\"silent\"", "attempt 1", "the lease expired")
+        assertLogged(lines, "Error", "the dead job handler", "\"by hand\"")
       })
     )
   )
@@ -105,53 +105,53 @@ jobsSuite("reports", ({ live }) => {
     "a listener that gives no effect is told of the next dead job all the same",
     Effect.gen(function*() {
       const Once = Jobs.make("odd listener", { data: Data, maxAttempts: 1 })
-      const told: Array<unknown> = []
+      const notified: Array<unknown> = []
       const all = yield* Deferred.make<void>()
       const listen = (dead: Jobs.DeadJob<unknown>) => {
-        told.push(dead.id)
-        return told.length === 3 ? Deferred.succeed(all, undefined) : told.length === 1 ? undefined : Promise.resolve()
+        notified.push(dead.id)
+        return notified.length === 3 ? Deferred.succeed(all, undefined) : notified.length === 1 ? undefined : Promise.resolve()
       }
-      yield* opened(Once.layerDeadJob(listen as (dead: Jobs.DeadJob<unknown>) => Effect.Effect<unknown>))
+      yield* openLayer(Once.layerDeadJob(listen as (dead: Jobs.DeadJob<unknown>) => Effect.Effect<unknown>))
       for (const id of [1, 2, 3]) {
         yield* transact(Once.add(id, data(1)))
         yield* transact(Once.fail((yield* acceptNow(Once))!, "no"))
       }
       yield* Deferred.await(all)
-      assert.deepStrictEqual(told, [1, 2, 3])
+      assert.deepStrictEqual(notified, [1, 2, 3])
     })
   )
 
   live(
     "a transaction that does not commit tells nothing of its jobs, and another process none of ours",
-    logging((lines) =>
+    withLog((lines) =>
       Effect.gen(function*() {
         const Once = Jobs.make("undone", { data: Data, maxAttempts: 1 })
-        const told: Array<unknown> = []
-        yield* elsewhere(opened(Once.layerDeadJob(({ id }) => Effect.sync(() => told.push(id)))))
+        const notified: Array<unknown> = []
+        yield* inOtherProcess(openLayer(Once.layerDeadJob(({ id }) => Effect.sync(() => notified.push(id)))))
         yield* transact(Once.add("one", data(1)))
         const job = (yield* acceptNow(Once))!
         yield* Effect.exit(transact(Effect.andThen(Once.fail(job, "no"), Effect.fail("undo"))))
         assert.deepStrictEqual(lines, [])
         yield* transact(Once.fail(job, "yes"))
-        has(lines, "Error", "\"one\"", "yes")
-        assert.deepStrictEqual(told, [])
+        assertLogged(lines, "Error", "\"one\"", "yes")
+        assert.deepStrictEqual(notified, [])
       })
     )
   )
 
   live(
     "an error that cannot be shown costs its own attempt alone",
-    logging((lines) =>
+    withLog((lines) =>
       Effect.gen(function*() {
         const Once = Jobs.make("hostile", { data: Data, maxAttempts: 1 })
-        const told = yield* Deferred.make<Jobs.DeadJob<unknown>>()
-        yield* opened(Once.layerDeadJob((dead) => Deferred.succeed(told, dead)))
+        const notified = yield* Deferred.make<Jobs.DeadJob<unknown>>()
+        yield* openLayer(Once.layerDeadJob((dead) => Deferred.succeed(notified, dead)))
         const { proxy, revoke } = Proxy.revocable({}, {})
         revoke()
-        yield* opened(Once.layerWorker(() => Effect.die(proxy)))
+        yield* openLayer(Once.layerWorker(() => Effect.die(proxy)))
         yield* transact(Once.add("one", data(1)))
-        yield* Deferred.await(told)
-        has(lines, "Error", "\"one\"")
+        yield* Deferred.await(notified)
+        assertLogged(lines, "Error", "\"one\"")
       })
     )
   )
@@ -160,30 +160,30 @@ jobsSuite("reports", ({ live }) => {
     "who is told of dead jobs is told of all that are known when its scope ends",
     Effect.gen(function*() {
       const Once = Jobs.make("late", { data: Data, maxAttempts: 1 })
-      const told: Array<unknown> = []
-      const go = yield* Deferred.make<void>()
-      const close = yield* opened(
-        Once.layerDeadJob(({ id }) => Effect.andThen(Deferred.await(go), Effect.sync(() => told.push(id))))
+      const notified: Array<unknown> = []
+      const gate = yield* Deferred.make<void>()
+      const close = yield* openLayer(
+        Once.layerDeadJob(({ id }) => Effect.andThen(Deferred.await(gate), Effect.sync(() => notified.push(id))))
       )
       for (const id of [1, 2, 3]) {
         yield* transact(Once.add(id, data(id)))
         yield* transact(Once.fail((yield* acceptNow(Once))!, "no"))
       }
-      yield* Effect.all([close, Deferred.succeed(go, undefined)], { concurrency: "unbounded" })
-      assert.deepStrictEqual(told, [1, 2, 3])
+      yield* Effect.all([close, Deferred.succeed(gate, undefined)], { concurrency: "unbounded" })
+      assert.deepStrictEqual(notified, [1, 2, 3])
     })
   )
 
   live.slow(
     "who is told of dead jobs more slowly than they die is not told of all, and the log says so",
-    logging((lines) =>
+    withLog((lines) =>
       Effect.gen(function*() {
         const Large = Jobs.make("large", { data: Schema.String, maxAttempts: 1 })
-        const told: Array<unknown> = []
-        const go = yield* Deferred.make<void>()
-        yield* opened(
+        const notified: Array<unknown> = []
+        const gate = yield* Deferred.make<void>()
+        yield* openLayer(
           Large.layerDeadJob(({ data, id }) =>
-            Effect.andThen(Deferred.await(go), Effect.sync(() => told.push([id, data?.length])))
+            Effect.andThen(Deferred.await(gate), Effect.sync(() => notified.push([id, data?.length])))
           )
         )
         const kill = (id: number) =>
@@ -192,11 +192,11 @@ jobsSuite("reports", ({ live }) => {
             yield* transact(Large.fail((yield* acceptNow(Large))!, "no"))
           })
         for (let id = 0; id < 10; id++) yield* kill(id)
-        yield* Deferred.succeed(go, undefined)
+        yield* Deferred.succeed(gate, undefined)
         yield* untilTrue(() => lines.some(({ level, text }) => level === "Error" && text.includes("notifications dropped: 2")))
-        assert.deepStrictEqual(told, Array.from({ length: 8 }, (_, id) => [id, 3_900_000]))
+        assert.deepStrictEqual(notified, Array.from({ length: 8 }, (_, id) => [id, 3_900_000]))
         yield* kill(10)
-        yield* untilTrue(() => told.length === 9)
+        yield* untilTrue(() => notified.length === 9)
       })
     ),
     30_000
@@ -209,14 +209,14 @@ jobsSuite("reports", ({ live }) => {
   live(
     "metrics count what a type's jobs do, how long they waited and ran, and what waits",
     Effect.gen(function*() {
-      const Known = Jobs.make(name, { data: Data, retry: Schedule.recurs(1) })
+      const Measured = Jobs.make(name, { data: Data, retry: Schedule.recurs(1) })
       yield* transact(Effect.andThen(
-        Effect.forEach(["fails", 1, 2, 3], (id) => Known.add(id, data(1))),
-        Known.add("later", data(1), { delay: "1 day" })
+        Effect.forEach(["fails", 1, 2, 3], (id) => Measured.add(id, data(1))),
+        Measured.add("later", data(1), { delay: "1 day" })
       ))
-      yield* opened(Known.layerWorker((job) => job.id === "fails" ? Effect.fail("no") : Effect.void))
-      yield* until(transact(Known.counts), ({ dead, finished }) => dead === 1 && finished === 3)
-      const seen = yield* until(measured(name), (seen) => seen.dead?.count === 1 && seen.pending?.value === 1)
+      yield* openLayer(Measured.layerWorker((job) => job.id === "fails" ? Effect.fail("no") : Effect.void))
+      yield* until(transact(Measured.counts), ({ dead, finished }) => dead === 1 && finished === 3)
+      const seen = yield* until(readMetrics(name), (seen) => seen.dead?.count === 1 && seen.pending?.value === 1)
       assert.deepStrictEqual(
         [seen.claimed.count, seen.finished.count, seen.failed.count, seen.dead.count],
         [5, 3, 2, 1]
@@ -234,10 +234,10 @@ jobsSuite("reports", ({ live }) => {
   live(
     "metrics count a job that is taken and finished by hand",
     Effect.gen(function*() {
-      const Known = Jobs.make(`${name} by hand`, { data: Data })
-      yield* transact(Known.add(1, data(1)))
-      yield* transact(Known.finish((yield* acceptNow(Known))!))
-      const { finished, claimed } = yield* measured(`${name} by hand`)
+      const Measured = Jobs.make(`${name} by hand`, { data: Data })
+      yield* transact(Measured.add(1, data(1)))
+      yield* transact(Measured.finish((yield* acceptNow(Measured))!))
+      const { finished, claimed } = yield* readMetrics(`${name} by hand`)
       assert.deepStrictEqual([claimed.count, finished.count], [1, 1])
     })
   )

@@ -5,7 +5,7 @@ import { Jobs, Tenant } from "effect-dgen"
 import { hostileValues, isPresentable } from "../../support/hostileValues.ts"
 import { until, untilTrue } from "../../support/until.ts"
 import { jobsSuite } from "./suite.ts"
-import { acceptNow, allKeys, Data, data, opened, SHORT } from "./support.ts"
+import { acceptNow, allKeys, Data, data, openLayer, SHORT_LEASE } from "./support.ts"
 
 const { transact } = Tenant
 const Work = Jobs.make("work", { data: Data, maxAttempts: 1 })
@@ -41,7 +41,7 @@ jobsSuite("failures", ({ live }) => {
         yield* transact(Work.add("held", data(1)))
         const job = (yield* acceptNow(Work))!
         assert.strictEqual(yield* transact(Work.fail(job, error)), "dead")
-        yield* opened(Work.layerWorker(() => Effect.fail(error)))
+        yield* openLayer(Work.layerWorker(() => Effect.fail(error)))
         yield* transact(Work.add("worked", data(1)))
         const subscription = yield* Work.subscribe("worked")
         yield* Jobs.wait(subscription, { state: "dead" })
@@ -55,27 +55,27 @@ jobsSuite("failures", ({ live }) => {
   live(
     "handlers that give no effect fail their jobs, whatever they give, and hold nobody up",
     Effect.gen(function*() {
-      const given: ReadonlyArray<() => unknown> = [
+      const results: ReadonlyArray<() => unknown> = [
         ...Object.values(hostileValues),
         () => 5,
         () => undefined,
         () => Promise.resolve()
       ]
       let next = 0
-      const handler = (): Effect.Effect<any> => given[next++ % given.length]!() as any
-      let told = 0
-      yield* opened(Work.layerDeadJob(() => {
-        told++
+      const handler = (): Effect.Effect<any> => results[next++ % results.length]!() as any
+      let notified = 0
+      yield* openLayer(Work.layerDeadJob(() => {
+        notified++
         return handler()
       }))
       for (const worker of [Work.layerWorker(handler), Work.layerBatchWorker(handler, { maxJobs: 1 })]) {
-        const close = yield* opened(worker)
-        yield* transact(Effect.forEach(given, (_, i) => Work.add(i, data(i))))
-        yield* until(transact(Work.counts), ({ dead }) => dead === given.length)
+        const close = yield* openLayer(worker)
+        yield* transact(Effect.forEach(results, (_, i) => Work.add(i, data(i))))
+        yield* until(transact(Work.counts), ({ dead }) => dead === results.length)
         yield* close
-        assert.strictEqual(yield* Work.removeAll(), given.length)
+        assert.strictEqual(yield* Work.removeAll(), results.length)
       }
-      yield* untilTrue(() => told === 2 * given.length)
+      yield* untilTrue(() => notified === 2 * results.length)
     })
   )
 
@@ -87,7 +87,7 @@ jobsSuite("failures", ({ live }) => {
         yield* transact(Retried.add("one", data(1)))
         yield* transact(Retried.add("two", data(2)))
         const done = yield* Deferred.make<void>()
-        yield* opened(
+        yield* openLayer(
           Retried.layerWorker((job) =>
             job.id === "one" ? Effect.fail("no") : Deferred.succeed(done, undefined).pipe(Effect.asVoid)
           )
@@ -104,11 +104,11 @@ jobsSuite("failures", ({ live }) => {
   live(
     "looking at a running job is no sign of life of its holder",
     Effect.gen(function*() {
-      const Hasty = Jobs.make("hasty", { data: Data, leaseTimeout: SHORT })
-      yield* transact(Hasty.add("one", data(1)))
-      const job = Option.getOrThrow(yield* Hasty.accept())
-      const looks = Effect.all([Hasty.getState("one"), Hasty.getData("one"), Hasty.isResubmitted(job)])
-      yield* until(transact(looks), ([state]) => state === "pending")
+      const ShortLease = Jobs.make("hasty", { data: Data, leaseTimeout: SHORT_LEASE })
+      yield* transact(ShortLease.add("one", data(1)))
+      const job = Option.getOrThrow(yield* ShortLease.accept())
+      const reads = Effect.all([ShortLease.getState("one"), ShortLease.getData("one"), ShortLease.isResubmitted(job)])
+      yield* until(transact(reads), ([state]) => state === "pending")
     })
   )
 

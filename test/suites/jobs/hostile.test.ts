@@ -8,10 +8,10 @@ import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
 import { until } from "../../support/until.ts"
 import { overwrite } from "../server/support.ts"
 import { jobsSuite } from "./suite.ts"
-import { acceptNow, allKeys, Data, data, opened, removeOldestDead, SHORT } from "./support.ts"
+import { acceptNow, allKeys, Data, data, openLayer, removeOldestDead, SHORT_LEASE } from "./support.ts"
 
 const { transact } = Tenant
-const Work = Jobs.make("work", { data: Data, leaseTimeout: SHORT, maxRunningPerConcurrencyKey: 1, retention: "1 milli" })
+const Work = Jobs.make("work", { data: Data, leaseTimeout: SHORT_LEASE, maxRunningPerConcurrencyKey: 1, retention: "1 milli" })
 
 const keys = Effect.map(CurrentTenant, ({ prefix }) => new JobKeys(prefix, "work"))
 const EMPTY = new Uint8Array(0)
@@ -29,7 +29,7 @@ const row = (fields: { readonly [index: number]: unknown } = {}): Uint8Array =>
   )
 
 /** A row with something that few rows have. */
-const extended = (extras: unknown): Uint8Array => row({ 16: extras })
+const rowWithExtras = (extras: unknown): Uint8Array => row({ 16: extras })
 
 const rows: { readonly [name: string]: Uint8Array } = {
   "nothing": EMPTY,
@@ -47,9 +47,9 @@ const rows: { readonly [name: string]: Uint8Array } = {
   "a key that no key of the store holds": row({ 8: Tuple.pack(["x".repeat(20_000)]) }),
   "an error that is none": row({ 12: 5 }),
   "data shorter than it says": row({ 13: 100 }),
-  "silent ends that are none": extended(["expiredLeases", "x"]),
-  "an unknown extra": extended(["unknown", 1]),
-  "an extra without a value": extended(["expiredLeases"])
+  "silent ends that are none": rowWithExtras(["expiredLeases", "x"]),
+  "an unknown extra": rowWithExtras(["unknown", 1]),
+  "an extra without a value": rowWithExtras(["expiredLeases"])
 }
 
 const pendingEntries: ReadonlyArray<(keys: JobKeys) => Uint8Array> = [
@@ -58,7 +58,7 @@ const pendingEntries: ReadonlyArray<(keys: JobKeys) => Uint8Array> = [
   (keys) => new Uint8Array(Buffer.concat([keys.pending, Uint8Array.of(0x14, 0xff, 0xff)]))
 ]
 
-const spoilAll = Effect.fnUntraced(function*(at: (keys: JobKeys, id: string) => Uint8Array) {
+const writeCorruptJobs = Effect.fnUntraced(function*(at: (keys: JobKeys, id: string) => Uint8Array) {
   for (const [name, value] of Object.entries(rows)) {
     yield* put((keys) => keys.job(name), value)
     yield* put((keys) => at(keys, name), EMPTY)
@@ -66,44 +66,44 @@ const spoilAll = Effect.fnUntraced(function*(at: (keys: JobKeys, id: string) => 
 })
 
 /** The rows of a tenant that say who waits for whom, by what they are. */
-const families = ["parent", "dependents-id", "dependents", "outcome"] as const
+const dependencyKeyKinds = ["parent", "dependents-id", "dependents", "outcome"] as const
 
-const familyRows = (of: (typeof families)[number]) =>
-  Effect.map(allKeys, (all) => all.filter(({ key }) => Buffer.from(key).toString("latin1").includes(`\x02${of}\x00`)))
+const dependencyRows = (kind: (typeof dependencyKeyKinds)[number]) =>
+  Effect.map(allKeys, (all) => all.filter(({ key }) => Buffer.from(key).toString("latin1").includes(`\x02${kind}\x00`)))
 
 const garbage = [EMPTY, Uint8Array.of(0xc1), packValue("x"), packValue([1, 2]), packValue([EMPTY, 5, "waiting", 1])]
 
 jobsSuite("bytes that nobody here wrote", ({ live }) => {
-  for (const of of families) {
+  for (const kind of dependencyKeyKinds) {
     live(
-      `what cannot be read of those who wait for others keeps nobody from ending or going: ${of}`,
+      `what cannot be read of those who wait for others keeps nobody from ending or going: ${kind}`,
       Effect.forEach(garbage, (value, round) =>
         Effect.gen(function*() {
-          const Parts = Jobs.make(["parts", round], { data: Data, maxAttempts: 1 })
-          const Sums = Jobs.make(["sums", round], { data: Data, maxAttempts: 1 })
-          const dependsOn = [{ job: Parts, id: 1 }, { job: Parts, id: 2 }]
+          const Parents = Jobs.make(["parts", round], { data: Data, maxAttempts: 1 })
+          const Children = Jobs.make(["sums", round], { data: Data, maxAttempts: 1 })
+          const dependsOn = [{ job: Parents, id: 1 }, { job: Parents, id: 2 }]
           yield* transact(Effect.gen(function*() {
-            for (const id of [1, 2]) yield* Parts.add(id, data(id))
-            yield* Sums.add("dies", data(1), { dependsOn })
-            yield* Sums.add("runs", data(1), { dependsOn, onParentFailure: "run" })
-            yield* Sums.add("last", data(1), { dependsOn: { job: Sums, id: "dies" } })
+            for (const id of [1, 2]) yield* Parents.add(id, data(id))
+            yield* Children.add("dies", data(1), { dependsOn })
+            yield* Children.add("runs", data(1), { dependsOn, onParentFailure: "run" })
+            yield* Children.add("last", data(1), { dependsOn: { job: Children, id: "dies" } })
           }))
           // an end that is still to be told
           const { prefix } = yield* CurrentTenant
-          if (of === "outcome") yield* put(() => new JobKeys(prefix, ["parts", round]).outcome([1, 1]), value)
-          for (const { key } of yield* familyRows(of)) yield* overwrite([{ op: "set", key, value }])
-          const one = (yield* acceptNow(Parts))!
-          assert.isTrue(Exit.isSuccess(yield* Effect.exit(transact(Parts.finish(one)))))
-          assert.isTrue(Exit.isSuccess(yield* Effect.exit(transact(Sums.parents("runs")))))
-          assert.isTrue(Exit.isSuccess(yield* Effect.exit(transact(Sums.results("runs", Parts)))))
-          yield* transact(Parts.remove(2))
+          if (kind === "outcome") yield* put(() => new JobKeys(prefix, ["parts", round]).outcome([1, 1]), value)
+          for (const { key } of yield* dependencyRows(kind)) yield* overwrite([{ op: "set", key, value }])
+          const parent = (yield* acceptNow(Parents))!
+          assert.isTrue(Exit.isSuccess(yield* Effect.exit(transact(Parents.finish(parent)))))
+          assert.isTrue(Exit.isSuccess(yield* Effect.exit(transact(Children.parents("runs")))))
+          assert.isTrue(Exit.isSuccess(yield* Effect.exit(transact(Children.results("runs", Parents)))))
+          yield* transact(Parents.remove(2))
           // whatever is damaged, both ends were told
-          const counts = yield* transact(Sums.counts)
+          const counts = yield* transact(Children.counts)
           assert.deepStrictEqual(counts, { pending: 1, running: 0, finished: 0, dead: 2 })
-          assert.strictEqual((yield* acceptNow(Sums))!.id, "runs")
-          yield* Sums.requeueAll()
-          assert.strictEqual(yield* Sums.removeAll(), 3)
-          assert.strictEqual(yield* Parts.removeAll(), 1)
+          assert.strictEqual((yield* acceptNow(Children))!.id, "runs")
+          yield* Children.requeueAll()
+          assert.strictEqual(yield* Children.removeAll(), 3)
+          assert.strictEqual(yield* Parents.removeAll(), 1)
         }), { discard: true })
     )
   }
@@ -111,20 +111,20 @@ jobsSuite("bytes that nobody here wrote", ({ live }) => {
   live(
     "an entry that names nobody who waits is cleared",
     Effect.gen(function*() {
-      const Parts = Jobs.make("parts", { data: Data })
-      const Sums = Jobs.make("sums", { data: Data })
+      const Parents = Jobs.make("parts", { data: Data })
+      const Children = Jobs.make("sums", { data: Data })
       yield* transact(Effect.gen(function*() {
-        yield* Parts.add(1, data(1))
-        yield* Sums.add("s", data(1), { dependsOn: { job: Parts, id: 1 } })
+        yield* Parents.add(1, data(1))
+        yield* Children.add("s", data(1), { dependsOn: { job: Parents, id: 1 } })
       }))
-      const [entry] = yield* familyRows("dependents")
+      const [entry] = yield* dependencyRows("dependents")
       for (const end of [[0xff], [0x02, 0xff, 0x00], [0x15]]) {
         const key = new Uint8Array(Buffer.concat([entry!.key.subarray(0, -3), Uint8Array.from(end)]))
         yield* overwrite([{ op: "set", key, value: entry!.value }])
       }
-      yield* transact(Parts.finish((yield* acceptNow(Parts))!))
-      assert.strictEqual((yield* familyRows("dependents")).length, 0)
-      assert.strictEqual((yield* acceptNow(Sums))!.id, "s")
+      yield* transact(Parents.finish((yield* acceptNow(Parents))!))
+      assert.strictEqual((yield* dependencyRows("dependents")).length, 0)
+      assert.strictEqual((yield* acceptNow(Children))!.id, "s")
     })
   )
 
@@ -142,14 +142,14 @@ jobsSuite("bytes that nobody here wrote", ({ live }) => {
   live(
     "what cannot be read in the queue holds no worker and no accept up, and stays",
     Effect.gen(function*() {
-      yield* spoilAll((keys, id) => keys.pendingJob({ priority: 5, scheduledAt: 1, id }))
+      yield* writeCorruptJobs((keys, id) => keys.pendingJob({ priority: 5, scheduledAt: 1, id }))
       for (const entry of pendingEntries) yield* put(entry, EMPTY)
       yield* transact(Work.add("good", data(1)))
       const job = (yield* acceptNow(Work))!
       assert.strictEqual(job.id, "good")
       yield* transact(Work.finish(job))
       const done = yield* Deferred.make<void>()
-      yield* opened(Work.layerWorker(() => Deferred.succeed(done, undefined).pipe(Effect.asVoid)))
+      yield* openLayer(Work.layerWorker(() => Deferred.succeed(done, undefined).pipe(Effect.asVoid)))
       yield* transact(Work.add("next", data(1)))
       yield* Deferred.await(done)
       const failure = yield* Effect.exit(transact(Work.getState("another format")))
@@ -180,7 +180,7 @@ jobsSuite("bytes that nobody here wrote", ({ live }) => {
   live(
     "what cannot be read among finished and dead jobs holds up neither retention nor purge nor a page",
     Effect.gen(function*() {
-      yield* spoilAll((keys, id) => keys.endedJob("finished", 1, id))
+      yield* writeCorruptJobs((keys, id) => keys.endedJob("finished", 1, id))
       yield* put((keys) => Tuple.pack(["finished"], keys.ended), EMPTY)
       yield* put((keys) => Tuple.pack(["finished", "x"], keys.ended), EMPTY)
       yield* put((keys) => Tuple.pack(["finished", 1, "none"], keys.ended), EMPTY)
@@ -198,10 +198,10 @@ jobsSuite("bytes that nobody here wrote", ({ live }) => {
       const job = (yield* acceptNow(Work))!
       const Once = Jobs.make("work", { data: Data, maxAttempts: 1 })
       assert.strictEqual(yield* transact(Once.fail(job, "no")), "dead")
-      let purged = 0
-      for (let count = -1; count !== 0; purged += count) count = yield* transact(removeOldestDead(Work))
+      let removed = 0
+      for (let count = -1; count !== 0; removed += count) count = yield* transact(removeOldestDead(Work))
       assert.strictEqual((yield* Effect.flip(transact(Work.getState("two"))))._tag, "JobNotFound")
-      assert.isAtMost(purged, 2)
+      assert.isAtMost(removed, 2)
     })
   )
 
@@ -219,14 +219,14 @@ jobsSuite("bytes that nobody here wrote", ({ live }) => {
     })
   )
 
-  for (const [name, spoilt] of Object.entries(rows)) {
+  for (const [name, corruptRow] of Object.entries(rows)) {
     live(
       `a job whose row is ${name} can be removed, and leaves nothing behind`,
       Effect.gen(function*() {
         // one in each state, with long data
         const long = { url: "x".repeat(200_000), done: 1 }
         const Once = Jobs.make("work", { data: Data, leaseTimeout: "1 second", maxAttempts: 1 })
-        const nobody = { pending: 0, running: 0, finished: 0, dead: 0 }
+        const zeroCounts = { pending: 0, running: 0, finished: 0, dead: 0 }
         for (const id of ["running", "dead", "finished", "pending"]) {
           yield* transact(Once.add(id, long))
           if (id === "pending") continue
@@ -234,8 +234,8 @@ jobsSuite("bytes that nobody here wrote", ({ live }) => {
           if (id === "dead") yield* transact(Once.fail(job, "no"))
           if (id === "finished") yield* transact(Once.finish(job))
         }
-        for (const id of Object.keys(nobody)) {
-          yield* put((keys) => keys.job(id), spoilt)
+        for (const id of Object.keys(zeroCounts)) {
+          yield* put((keys) => keys.job(id), corruptRow)
           yield* transact(Once.remove(id))
           assert.strictEqual((yield* Effect.flip(transact(Once.getState(id))))._tag, "JobNotFound")
         }
@@ -244,7 +244,7 @@ jobsSuite("bytes that nobody here wrote", ({ live }) => {
         assert.isUndefined(yield* acceptNow(Work))
         yield* transact(removeOldestDead(Work))
         yield* until(transact(Work.counts), (counts) => counts.finished === 0)
-        assert.deepStrictEqual(yield* transact(Work.counts), nobody)
+        assert.deepStrictEqual(yield* transact(Work.counts), zeroCounts)
         const at = yield* keys
         const entries = [at.jobs, at.chunks, at.pending, at.parked, at.leases, at.heartbeats, at.ended]
         const left = (yield* allKeys).filter(({ key }) =>
@@ -320,28 +320,28 @@ jobsSuite("bytes that nobody here wrote", ({ live }) => {
   live(
     "a held job whose row cannot be read is lost to its holder, and other leases and subscribers live on",
     Effect.gen(function*() {
-      const begun = yield* Deferred.make<void>()
+      const started = yield* Deferred.make<void>()
       const lost = yield* Deferred.make<void>()
-      const go = yield* Deferred.make<void>()
+      const gate = yield* Deferred.make<void>()
       let runs = 0
-      yield* opened(Work.layerWorker((job) => {
+      yield* openLayer(Work.layerWorker((job) => {
         if (job.id === "spoilt") {
-          return Deferred.succeed(begun, undefined).pipe(
+          return Deferred.succeed(started, undefined).pipe(
             Effect.andThen(Effect.never),
             Effect.onInterrupt(() => Deferred.succeed(lost, undefined))
           )
         }
         runs++
-        return Effect.andThen(Deferred.await(go), Effect.void)
+        return Effect.andThen(Deferred.await(gate), Effect.void)
       }, { concurrency: 2 }))
       yield* transact(Work.add("spoilt", data(1)))
       yield* transact(Work.add("good", data(1)))
-      yield* Deferred.await(begun)
+      yield* Deferred.await(started)
       const subscription = yield* Work.subscribe("good")
       yield* Work.subscribe("spoilt")
       yield* put((keys) => keys.job("spoilt"), Uint8Array.of(0xff))
       yield* Deferred.await(lost)
-      yield* Deferred.succeed(go, undefined)
+      yield* Deferred.succeed(gate, undefined)
       assert.isTrue(Option.isSome(yield* Jobs.wait(subscription, { state: "removed" })))
       assert.strictEqual(runs, 1)
     })

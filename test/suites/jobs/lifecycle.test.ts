@@ -5,17 +5,17 @@ import { DgenServer, Jobs, Tenant, Transaction } from "effect-dgen"
 import { TestClock } from "effect/testing"
 import { idle } from "../../support/idle.ts"
 import { jobsSuite } from "./suite.ts"
-import { acceptNow, allKeys, Data, data, elsewhere, pass, removeOldestDead, SHORT } from "./support.ts"
+import { acceptNow, allKeys, Data, data, inOtherProcess, pass, removeOldestDead, SHORT_LEASE } from "./support.ts"
 
 const { transact } = Tenant
 const Work = Jobs.make("work", { data: Data })
-const Hasty = Jobs.make("hasty", { data: Data, leaseTimeout: SHORT })
+const ShortLease = Jobs.make("hasty", { data: Data, leaseTimeout: SHORT_LEASE })
 
 const accepted = <A>(type: Jobs.JobType<A>) => Effect.map(type.accept(), Option.getOrThrow)
-const look = <A>(type: Jobs.JobType<A>, id: string) => transact(Effect.all([type.getState(id), type.getData(id)]))
+const stateAndData = <A>(type: Jobs.JobType<A>, id: string) => transact(Effect.all([type.getState(id), type.getData(id)]))
 
 /** Brings a job of this id into a state, with `data(1)`. Succeeds with the holder's job where there is one. */
-const brought = Effect.fnUntraced(function*(id: string, state: Jobs.JobState) {
+const addInState = Effect.fnUntraced(function*(id: string, state: Jobs.JobState) {
   const Once = Jobs.make("work", { data: Data, maxAttempts: 1 })
   yield* transact(Once.add(id, data(1)))
   if (state === "pending") return undefined
@@ -31,15 +31,15 @@ jobsSuite("life cycle", ({ live, timed }) => {
     "from its creation to its end",
     Effect.gen(function*() {
       assert.strictEqual(yield* transact(Work.add("one", data(0))), "added")
-      assert.deepStrictEqual(yield* look(Work, "one"), ["pending", data(0)])
+      assert.deepStrictEqual(yield* stateAndData(Work, "one"), ["pending", data(0)])
       const job = yield* accepted(Work)
       assert.deepStrictEqual([job.type, job.id, job.data, job.attempt], ["work", "one", data(0), 1])
-      assert.deepStrictEqual(yield* look(Work, "one"), ["running", data(0)])
+      assert.deepStrictEqual(yield* stateAndData(Work, "one"), ["running", data(0)])
       const updated = yield* transact(Work.update(job, data(1)))
       assert.deepStrictEqual(updated.data, data(1))
-      assert.deepStrictEqual(yield* look(Work, "one"), ["running", data(1)])
+      assert.deepStrictEqual(yield* stateAndData(Work, "one"), ["running", data(1)])
       yield* transact(Work.finish(updated, data(2)))
-      assert.deepStrictEqual(yield* look(Work, "one"), ["finished", data(2)])
+      assert.deepStrictEqual(yield* stateAndData(Work, "one"), ["finished", data(2)])
       assert.deepStrictEqual(yield* transact(Work.counts), { pending: 0, running: 0, finished: 1, dead: 0 })
     })
   )
@@ -49,13 +49,13 @@ jobsSuite("life cycle", ({ live, timed }) => {
     Effect.gen(function*() {
       const more = (done: number) => ({ ...data(done), more: true })
       yield* transact(Work.add("one", more(1)))
-      assert.deepStrictEqual(yield* look(Work, "one"), ["pending", data(1)])
+      assert.deepStrictEqual(yield* stateAndData(Work, "one"), ["pending", data(1)])
       const job = yield* transact(Work.update(yield* accepted(Work), more(2)))
       assert.deepStrictEqual(job.data, data(2))
       assert.deepStrictEqual((yield* transact(Work.updateProgress(job, () => more(2)))).data, data(2))
-      assert.deepStrictEqual(yield* look(Work, "one"), ["running", data(2)])
+      assert.deepStrictEqual(yield* stateAndData(Work, "one"), ["running", data(2)])
       yield* transact(Work.finish(job, more(3)))
-      assert.deepStrictEqual(yield* look(Work, "one"), ["finished", data(3)])
+      assert.deepStrictEqual(yield* stateAndData(Work, "one"), ["finished", data(3)])
     })
   )
 
@@ -67,7 +67,7 @@ jobsSuite("life cycle", ({ live, timed }) => {
       const further = yield* transact(Work.updateProgress(job, (now) => ({ ...now, done: now.done + 1 })))
       assert.deepStrictEqual(further.data, data(6))
       yield* transact(Work.finish(job))
-      assert.deepStrictEqual(yield* look(Work, "one"), ["finished", data(6)])
+      assert.deepStrictEqual(yield* stateAndData(Work, "one"), ["finished", data(6)])
     })
   )
 
@@ -78,7 +78,7 @@ jobsSuite("life cycle", ({ live, timed }) => {
       assert.deepStrictEqual(read, data(1))
       const job = yield* accepted(Work)
       yield* transact(Effect.flatMap(Work.update(job, data(2)), (updated) => Work.finish(updated)))
-      assert.deepStrictEqual(yield* look(Work, "one"), ["finished", data(2)])
+      assert.deepStrictEqual(yield* stateAndData(Work, "one"), ["finished", data(2)])
       assert.deepStrictEqual(
         yield* transact(Effect.gen(function*() {
           yield* Work.resubmit("one", { data: data(3) })
@@ -150,34 +150,34 @@ jobsSuite("life cycle", ({ live, timed }) => {
     live(
       `re-adding a ${state} job: an error, nothing, or another run with the new data`,
       Effect.gen(function*() {
-        const job = yield* brought("one", state)
+        const job = yield* addInState("one", state)
         const error = yield* Effect.flip(transact(Work.add("one", data(2))))
         assert.deepStrictEqual([error._tag, (error as Jobs.JobExists).id], ["JobExists", "one"])
         assert.include(error.message, "\"one\"")
         assert.strictEqual(yield* transact(Work.add("one", data(2), { ifExists: "ignore" })), "ignored")
-        assert.deepStrictEqual(yield* look(Work, "one"), [state, data(1)])
+        assert.deepStrictEqual(yield* stateAndData(Work, "one"), [state, data(1)])
         assert.strictEqual(yield* transact(Work.add("one", data(3), { ifExists: "resubmit" })), "resubmitted")
         if (job !== undefined && state === "running") {
           // the holder's data is its own until it ends
-          assert.deepStrictEqual(yield* look(Work, "one"), ["running", data(1)])
+          assert.deepStrictEqual(yield* stateAndData(Work, "one"), ["running", data(1)])
           assert.isTrue(yield* transact(Work.isResubmitted(job)))
           yield* transact(Work.finish(job, data(9)))
         }
-        assert.deepStrictEqual(yield* look(Work, "one"), ["pending", data(3)])
+        assert.deepStrictEqual(yield* stateAndData(Work, "one"), ["pending", data(3)])
         const again = yield* accepted(Work)
         assert.deepStrictEqual([again.data, again.attempt, again.isResubmitted], [data(3), 1, false])
         yield* transact(Work.finish(again))
-        assert.deepStrictEqual(yield* look(Work, "one"), ["finished", data(3)])
+        assert.deepStrictEqual(yield* stateAndData(Work, "one"), ["finished", data(3)])
       })
     )
     live(
       `resubmitting a ${state} job without data keeps the data`,
       Effect.gen(function*() {
-        const job = yield* brought("one", state)
+        const job = yield* addInState("one", state)
         const now = yield* transact(Work.resubmit("one"))
         assert.strictEqual(now, state === "running" ? "running" : "pending")
         if (job !== undefined && state === "running") yield* transact(Work.finish(job, data(9)))
-        assert.deepStrictEqual(yield* look(Work, "one"), ["pending", state === "running" ? data(9) : data(1)])
+        assert.deepStrictEqual(yield* stateAndData(Work, "one"), ["pending", state === "running" ? data(9) : data(1)])
       })
     )
   }
@@ -186,16 +186,16 @@ jobsSuite("life cycle", ({ live, timed }) => {
     live(
       `asking a ${state} job again for what it was asked for already changes nothing`,
       Effect.gen(function*() {
-        yield* brought("one", state)
-        const asked = { scheduledAt: Date.UTC(2200, 0), data: data(2) }
-        yield* transact(Work.resubmit("one", asked))
+        yield* addInState("one", state)
+        const request = { scheduledAt: Date.UTC(2200, 0), data: data(2) }
+        yield* transact(Work.resubmit("one", request))
         const before = yield* allKeys
-        yield* transact(Work.resubmit("one", asked))
-        yield* transact(Work.resubmit("one", { scheduledAt: asked.scheduledAt }))
-        yield* transact(Work.add("one", asked.data, { scheduledAt: asked.scheduledAt, ifExists: "resubmit" }))
+        yield* transact(Work.resubmit("one", request))
+        yield* transact(Work.resubmit("one", { scheduledAt: request.scheduledAt }))
+        yield* transact(Work.add("one", request.data, { scheduledAt: request.scheduledAt, ifExists: "resubmit" }))
         // in whatever order the properties were written
         const Loose = Jobs.make("work", { data: Schema.Record(Schema.String, Schema.Unknown) })
-        const { done, url } = asked.data
+        const { done, url } = request.data
         yield* transact(Loose.resubmit("one", { data: { done, url } }))
         yield* transact(Loose.resubmit("one", { data: { url, done } }))
         assert.deepStrictEqual(yield* allKeys, before)
@@ -208,7 +208,7 @@ jobsSuite("life cycle", ({ live, timed }) => {
   live(
     "resubmitted while it ran, a job waits for its new time",
     Effect.gen(function*() {
-      const job = (yield* brought("one", "running"))!
+      const job = (yield* addInState("one", "running"))!
       const far = Date.UTC(2200, 0)
       yield* transact(Work.resubmit("one", { scheduledAt: far }))
       const updated = yield* transact(Work.update(job))
@@ -223,7 +223,7 @@ jobsSuite("life cycle", ({ live, timed }) => {
   live(
     "a holder resubmits its own job",
     Effect.gen(function*() {
-      const job = (yield* brought("one", "running"))!
+      const job = (yield* addInState("one", "running"))!
       assert.isFalse(yield* transact(Work.isResubmitted(job)))
       const resubmitted = yield* transact(Work.resubmitJob(job))
       assert.isTrue(resubmitted.isResubmitted)
@@ -236,12 +236,12 @@ jobsSuite("life cycle", ({ live, timed }) => {
   live(
     "a holder that lost its job gets Halt, and nothing of its transactions is written",
     Effect.gen(function*() {
-      yield* transact(Hasty.add("one", data(1)))
-      const late = yield* accepted(Hasty)
+      yield* transact(ShortLease.add("one", data(1)))
+      const late = yield* accepted(ShortLease)
       // silent for the timeout: the job is pending again, and the next one takes it
-      const holder = yield* elsewhere(accepted(Hasty))
-      assert.deepStrictEqual([holder.id, holder.attempt], ["one", 2])
-      const writes = [Hasty.update(late, data(8)), Hasty.finish(late, data(9)), Hasty.resubmitJob(late)] as const
+      const owner = yield* inOtherProcess(accepted(ShortLease))
+      assert.deepStrictEqual([owner.id, owner.attempt], ["one", 2])
+      const writes = [ShortLease.update(late, data(8)), ShortLease.finish(late, data(9)), ShortLease.resubmitJob(late)] as const
       for (const write of writes) {
         const error = yield* Effect.flip(
           transact(Effect.andThen(Transaction.set(["mine"], Uint8Array.of(1)), Effect.asVoid(write)))
@@ -249,17 +249,17 @@ jobsSuite("life cycle", ({ live, timed }) => {
         assert.deepStrictEqual([error._tag, (error as Jobs.Halt).id], ["Halt", "one"])
       }
       assert.isUndefined(yield* transact(Transaction.get(["mine"])))
-      assert.isFalse(yield* transact(Hasty.isResubmitted(late)))
-      yield* transact(Hasty.finish(holder, data(3)))
-      assert.deepStrictEqual(yield* look(Hasty, "one"), ["finished", data(3)])
-      assert.strictEqual((yield* Effect.flip(transact(Hasty.finish(holder))))._tag, "Halt")
+      assert.isFalse(yield* transact(ShortLease.isResubmitted(late)))
+      yield* transact(ShortLease.finish(owner, data(3)))
+      assert.deepStrictEqual(yield* stateAndData(ShortLease, "one"), ["finished", data(3)])
+      assert.strictEqual((yield* Effect.flip(transact(ShortLease.finish(owner))))._tag, "Halt")
     })
   )
 
   live(
     "the holder of a removed job gets Halt, also when the id was added again",
     Effect.gen(function*() {
-      const job = (yield* brought("one", "running"))!
+      const job = (yield* addInState("one", "running"))!
       yield* transact(Work.remove("one"))
       assert.strictEqual((yield* Effect.flip(transact(Work.update(job))))._tag, "Halt")
       assert.strictEqual((yield* Effect.flip(transact(Work.getState("one"))))._tag, "JobNotFound")
@@ -273,7 +273,7 @@ jobsSuite("life cycle", ({ live, timed }) => {
   live(
     "a removed pending job is never taken, and leaves nothing",
     Effect.gen(function*() {
-      yield* brought("one", "pending")
+      yield* addInState("one", "pending")
       yield* transact(Work.remove("one"))
       assert.isUndefined(yield* acceptNow(Work))
       assert.strictEqual((yield* Effect.flip(transact(Work.remove("one"))))._tag, "JobNotFound")
@@ -322,7 +322,7 @@ jobsSuite("life cycle", ({ live, timed }) => {
   live(
     "a job whose holders die is dead after its last attempt",
     Effect.gen(function*() {
-      const Once = Jobs.make("once", { data: Data, leaseTimeout: SHORT, maxAttempts: 1 })
+      const Once = Jobs.make("once", { data: Data, leaseTimeout: SHORT_LEASE, maxAttempts: 1 })
       yield* transact(Once.add("one", data(1)))
       const job = yield* accepted(Once)
       const subscription = yield* Once.subscribe("one")
@@ -339,8 +339,8 @@ jobsSuite("life cycle", ({ live, timed }) => {
       const all = Array.from({ length: 450 }, (_, i) => i)
       yield* transact(Effect.forEach(all, (i) => Once.add(i, data(i))))
       yield* transact(Effect.forEach(yield* Effect.replicateEffect(accepted(Once), 420), (job) => Once.fail(job, "no")))
-      const kept = (job: Jobs.ListedJob<typeof Data.Type>) => Result.isSuccess(job.data) && job.data.success.done >= 10
-      assert.strictEqual(yield* Once.requeueAll({ where: kept }), 410)
+      const isSelected = (job: Jobs.ListedJob<typeof Data.Type>) => Result.isSuccess(job.data) && job.data.success.done >= 10
+      assert.strictEqual(yield* Once.requeueAll({ where: isSelected }), 410)
       assert.deepStrictEqual(yield* transact(Once.counts), { pending: 440, running: 0, finished: 0, dead: 10 })
       assert.strictEqual(yield* Once.removeAll({ state: "pending", where: ({ id }) => id !== 440 }), 439)
       assert.strictEqual(yield* Once.removeAll({ state: "dead" }), 10)
@@ -395,7 +395,7 @@ jobsSuite("life cycle", ({ live, timed }) => {
   live(
     "a job that is handed back is pending at once, and the attempt does not count",
     Effect.gen(function*() {
-      const job = (yield* brought("one", "running"))!
+      const job = (yield* addInState("one", "running"))!
       yield* transact(Work.release(job))
       assert.strictEqual((yield* accepted(Work)).attempt, 1)
     })
@@ -428,10 +428,10 @@ jobsSuite("life cycle", ({ live, timed }) => {
       yield* transact(Brief.finish(yield* accepted(Brief)))
       assert.isTrue(Option.isSome(yield* Jobs.wait(subscription, { state: "removed" })))
       assert.deepStrictEqual(yield* transact(Brief.counts), { pending: 0, running: 0, finished: 0, dead: 0 })
-      const Gone = Jobs.make("gone", { data: Data, retention: 0 })
-      yield* transact(Gone.add("one", data(1)))
-      yield* transact(Gone.finish(yield* accepted(Gone)))
-      assert.strictEqual((yield* Effect.flip(transact(Gone.getState("one"))))._tag, "JobNotFound")
+      const Unretained = Jobs.make("gone", { data: Data, retention: 0 })
+      yield* transact(Unretained.add("one", data(1)))
+      yield* transact(Unretained.finish(yield* accepted(Unretained)))
+      assert.strictEqual((yield* Effect.flip(transact(Unretained.getState("one"))))._tag, "JobNotFound")
     })
   )
 
@@ -449,7 +449,7 @@ jobsSuite("life cycle", ({ live, timed }) => {
       Effect.gen(function*() {
         const Once = Jobs.make("once", { data: Data, maxAttempts: 1, retention })
         const start = Date.UTC(2030, 0, 1)
-        yield* elsewhere(Effect.gen(function*() {
+        yield* inOtherProcess(Effect.gen(function*() {
           yield* transact(Effect.andThen(Once.add("a", data(1)), Once.add("b", data(1))))
           yield* transact(Once.finish(yield* accepted(Once)))
           yield* transact(Once.fail(yield* accepted(Once), "no"))
@@ -458,10 +458,10 @@ jobsSuite("life cycle", ({ live, timed }) => {
         for (const [id, millis] of ends.toSorted(([, x], [, y]) => x - y)) {
           // a process that begins a minute before removes nothing, and the next one does
           yield* TestClock.setTime(start + millis - 60_000)
-          yield* elsewhere(Effect.andThen(acceptNow(Once), idle))
+          yield* inOtherProcess(Effect.andThen(acceptNow(Once), idle))
           assert.include(["finished", "dead"], yield* transact(Once.getState(id)))
           yield* TestClock.setTime(start + millis + 1)
-          yield* elsewhere(Effect.gen(function*() {
+          yield* inOtherProcess(Effect.gen(function*() {
             const isThere = Effect.map(transact(Once.list()), ({ items }) => items.some((job) => job.id === id))
             yield* Effect.forkChild(Once.accept())
             // what a store makes its transactions wait for is a time of the clock, too

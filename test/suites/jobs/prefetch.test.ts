@@ -4,7 +4,7 @@ import { Deferred, Effect, Option } from "effect"
 import { Jobs, Tenant } from "effect-dgen"
 import { until } from "../../support/until.ts"
 import { jobsSuite } from "./suite.ts"
-import { Data, data, elsewhere, opened, pass, SHORT } from "./support.ts"
+import { Data, data, inOtherProcess, openLayer, pass, SHORT_LEASE } from "./support.ts"
 
 const { transact } = Tenant
 
@@ -13,31 +13,31 @@ const running = <A>(type: Jobs.JobType<A>, count: number) =>
   until(transact(type.counts), (counts) => counts.running === count)
 
 /** Waits for counts of jobs while time goes on: a worker may wait a moment for what else its commit can tell. */
-const inTime = <A>(type: Jobs.JobType<A>, state: "finished" | "running", count: number) =>
+const advanceUntilCount = <A>(type: Jobs.JobType<A>, state: "finished" | "running", count: number) =>
   Effect.repeat(Effect.andThen(pass(1), transact(type.counts)), { until: (counts) => counts[state] === count })
 
 const QUICK = 400
 const SLOW = 40
 
 /** Longer than anything waits in hand for its turn. */
-const PATIENCE = "10 millis"
+const PREFETCH_EXPIRY = "10 millis"
 
 /** Where time passed within a handler a worker takes nothing ahead for a while: then it is tried again. */
-const TRIES = 20
+const MAX_SETUP_ATTEMPTS = 20
 
 /** Quick jobs, then slow ones, of which the first does not end before it is told to. */
-const begin = Effect.fnUntraced(function*(name: string) {
+const startMixedLoad = Effect.fnUntraced(function*(name: string) {
   const Mixed = Jobs.make(name, { data: Data })
   const reached = yield* Deferred.make<void>()
-  const go = yield* Deferred.make<void>()
-  const begun: Array<unknown> = []
+  const gate = yield* Deferred.make<void>()
+  const started: Array<unknown> = []
   const isSlow = (id: unknown) => typeof id === "number" && id >= QUICK
   const worker = Mixed.layerWorker((job) =>
     Effect.gen(function*() {
       if (job.id === QUICK) {
         yield* Deferred.succeed(reached, undefined)
-        yield* Deferred.await(go)
-      } else if (isSlow(job.id) || job.id === "urgent") begun.push(job.id)
+        yield* Deferred.await(gate)
+      } else if (isSlow(job.id) || job.id === "urgent") started.push(job.id)
     })
   )
   yield* transact(
@@ -46,19 +46,19 @@ const begin = Effect.fnUntraced(function*(name: string) {
       (i) => Mixed.add(i, data(i), { scheduledAt: 1_000 + i })
     )
   )
-  const close = yield* opened(worker)
+  const close = yield* openLayer(worker)
   yield* Deferred.await(reached)
-  const { running } = yield* inTime(Mixed, "finished", QUICK)
-  return { Mixed, begun, close, worker, running, go: Deferred.succeed(go, undefined) }
+  const { running } = yield* advanceUntilCount(Mixed, "finished", QUICK)
+  return { Mixed, begun: started, close, worker, running, go: Deferred.succeed(gate, undefined) }
 })
 
 /** A worker that is at the first slow job, has taken others ahead, and finds out that it was wrong when time passes. */
-const stuck = Effect.fnUntraced(function*(name: string) {
-  for (let attempt = 0; attempt < TRIES; attempt++) {
-    const begun = yield* begin(`${name} ${attempt}`)
-    if (begun.running > 1) return begun
-    yield* begun.go
-    yield* begun.close
+const startBlockedWorker = Effect.fnUntraced(function*(name: string) {
+  for (let attempt = 0; attempt < MAX_SETUP_ATTEMPTS; attempt++) {
+    const started = yield* startMixedLoad(`${name} ${attempt}`)
+    if (started.running > 1) return started
+    yield* started.go
+    yield* started.close
   }
   return assert.fail("no worker took jobs ahead")
 })
@@ -68,15 +68,15 @@ jobsSuite("sharing", ({ live, timed }) => {
     "jobs that a busy worker had taken ahead are done by another one",
     1_000_000,
     Effect.gen(function*() {
-      const { Mixed, begun, go, worker } = yield* stuck("shared")
-      yield* pass(PATIENCE)
-      yield* elsewhere(Effect.andThen(
-        opened(worker),
-        inTime(Mixed, "finished", QUICK + SLOW - 1)
+      const { Mixed, begun: started, go: gate, worker } = yield* startBlockedWorker("shared")
+      yield* pass(PREFETCH_EXPIRY)
+      yield* inOtherProcess(Effect.andThen(
+        openLayer(worker),
+        advanceUntilCount(Mixed, "finished", QUICK + SLOW - 1)
       ))
-      assert.strictEqual(begun.length, SLOW - 1)
-      yield* go
-      yield* inTime(Mixed, "finished", QUICK + SLOW)
+      assert.strictEqual(started.length, SLOW - 1)
+      yield* gate
+      yield* advanceUntilCount(Mixed, "finished", QUICK + SLOW)
       const { items } = yield* transact(Mixed.list({ limit: 1_000 }))
       // what was handed back has not used up an attempt
       assert.deepStrictEqual([...new Set(items.map(({ attempts }) => attempts))], [1])
@@ -87,13 +87,13 @@ jobsSuite("sharing", ({ live, timed }) => {
     "a job of a higher priority is next, however many were taken ahead",
     1_000_000,
     Effect.gen(function*() {
-      const { Mixed, begun, go } = yield* stuck("urgency")
+      const { Mixed, begun: started, go: gate } = yield* startBlockedWorker("urgency")
       yield* transact(Mixed.add("urgent", data(0), { priority: 100 }))
-      yield* pass(PATIENCE)
-      yield* inTime(Mixed, "running", 1)
-      yield* go
-      yield* inTime(Mixed, "finished", QUICK + SLOW + 1)
-      assert.deepStrictEqual(begun.slice(0, 2), ["urgent", QUICK + 1])
+      yield* pass(PREFETCH_EXPIRY)
+      yield* advanceUntilCount(Mixed, "running", 1)
+      yield* gate
+      yield* advanceUntilCount(Mixed, "finished", QUICK + SLOW + 1)
+      assert.deepStrictEqual(started.slice(0, 2), ["urgent", QUICK + 1])
     })
   )
 
@@ -101,14 +101,14 @@ jobsSuite("sharing", ({ live, timed }) => {
     "a pause stops what was taken ahead and has not begun",
     1_000_000,
     Effect.gen(function*() {
-      const { Mixed, begun, close, go } = yield* stuck("paused")
+      const { Mixed, begun: started, close, go: gate } = yield* startBlockedWorker("paused")
       yield* transact(Mixed.pause)
-      yield* pass(PATIENCE)
-      yield* inTime(Mixed, "running", 1)
-      yield* go
-      yield* inTime(Mixed, "running", 0)
+      yield* pass(PREFETCH_EXPIRY)
+      yield* advanceUntilCount(Mixed, "running", 1)
+      yield* gate
+      yield* advanceUntilCount(Mixed, "running", 0)
       yield* close
-      assert.deepStrictEqual(begun, [])
+      assert.deepStrictEqual(started, [])
       assert.deepStrictEqual(
         yield* transact(Mixed.counts),
         { pending: SLOW - 1, running: 0, finished: QUICK + 1, dead: 0 }
@@ -120,29 +120,29 @@ jobsSuite("sharing", ({ live, timed }) => {
     live(
       `jobs whose holders died again and again run alone, and end well, of ${maxAttempts} attempts`,
       Effect.gen(function*() {
-        const Poison = Jobs.make(`poison ${maxAttempts}`, { data: Data, leaseTimeout: SHORT, maxAttempts })
-        const silences = maxAttempts === 2 ? 1 : 2
+        const Poison = Jobs.make(`poison ${maxAttempts}`, { data: Data, leaseTimeout: SHORT_LEASE, maxAttempts })
+        const expirations = maxAttempts === 2 ? 1 : 2
         const ids = [0, 1, 2, 3, 4]
         yield* transact(Effect.forEach(ids, (i) => Poison.add(i, data(i))))
-        for (let silence = 0; silence < silences; silence++) {
+        for (let expiration = 0; expiration < expirations; expiration++) {
           // their process takes them, and is no more
           for (const _ of ids) Option.getOrThrow(yield* Poison.accept())
           yield* running(Poison, 0)
         }
         yield* transact(Effect.forEach([10, 11, 12, 13], (i) => Poison.add(i, data(i))))
         const now = new Set<number>()
-        const beside: Array<ReadonlyArray<number>> = []
-        yield* opened(Poison.layerWorker((job) =>
+        const concurrentSets: Array<ReadonlyArray<number>> = []
+        yield* openLayer(Poison.layerWorker((job) =>
           Effect.gen(function*() {
             now.add(job.id as number)
-            beside.push([...now])
+            concurrentSets.push([...now])
             yield* Effect.sleep(1)
             now.delete(job.id as number)
           }), { concurrency: 5 }))
         yield* until(transact(Poison.counts), ({ finished }) => finished === 9)
         // whatever ran beside another one was not there when the holders died
-        const companies = beside.filter((company) => company.length > 1)
-        assert.isTrue(companies.every((company) => company.every((id) => id >= 10)), JSON.stringify(companies))
+        const overlaps = concurrentSets.filter((overlap) => overlap.length > 1)
+        assert.isTrue(overlaps.every((overlap) => overlap.every((id) => id >= 10)), JSON.stringify(overlaps))
       })
     )
   }
@@ -150,21 +150,21 @@ jobsSuite("sharing", ({ live, timed }) => {
   live(
     "a suspect does not wait for ever for jobs that run long, and does not hold others up for ever",
     Effect.gen(function*() {
-      const Poison = Jobs.make("patient", { data: Data, leaseTimeout: SHORT, maxAttempts: 2 })
+      const Poison = Jobs.make("patient", { data: Data, leaseTimeout: SHORT_LEASE, maxAttempts: 2 })
       yield* transact(Poison.add("suspect", data(0)))
       Option.getOrThrow(yield* Poison.accept())
       yield* running(Poison, 0)
-      const go = yield* Deferred.make<void>()
-      const begun = yield* Deferred.make<void>()
+      const gate = yield* Deferred.make<void>()
+      const started = yield* Deferred.make<void>()
       // the other one is done while a long job still runs
       yield* transact(Poison.add("long", data(0), { priority: 1 }))
-      yield* opened(Poison.layerWorker((job) =>
+      yield* openLayer(Poison.layerWorker((job) =>
         job.id === "long"
-          ? Effect.andThen(Deferred.succeed(begun, undefined), Deferred.await(go))
+          ? Effect.andThen(Deferred.succeed(started, undefined), Deferred.await(gate))
           : job.id === "other"
-          ? Effect.asVoid(Deferred.succeed(go, undefined))
+          ? Effect.asVoid(Deferred.succeed(gate, undefined))
           : Effect.void, { concurrency: 2 }))
-      yield* Deferred.await(begun)
+      yield* Deferred.await(started)
       yield* transact(Poison.add("other", data(0)))
       yield* until(transact(Poison.counts), ({ finished }) => finished === 3)
     })

@@ -7,7 +7,7 @@ import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
 import { idle } from "../../support/idle.ts"
 import { hasRemoteWatches } from "../time.ts"
 import { jobsSuite } from "./suite.ts"
-import { acceptNow, allKeys, Data, data, elsewhere, opened, pass } from "./support.ts"
+import { acceptNow, allKeys, Data, data, inOtherProcess, openLayer, pass } from "./support.ts"
 
 const { transact } = Tenant
 const WINDOW = 10_000
@@ -19,14 +19,14 @@ interface Start {
 }
 
 /** A worker that writes down when its handlers begin. */
-const noting = (type: Jobs.JobType<any>, starts: Array<Start>) =>
+const recordingWorker = (type: Jobs.JobType<any>, starts: Array<Start>) =>
   type.layerWorker((job) =>
     Effect.map(Clock.currentTimeMillis, (at) => {
       starts.push({ id: job.id, at })
     }), { concurrency: 2 })
 
 /** No window has more starts than the limit. */
-const within = (starts: ReadonlyArray<Start>) => {
+const assertWithinLimit = (starts: ReadonlyArray<Start>) => {
   const times = starts.map(({ at }) => at).toSorted((a, b) => a - b)
   for (let i = LIMIT; i < times.length; i++) {
     assert.isAtLeast(times[i]! - times[i - LIMIT]!, WINDOW, JSON.stringify(times))
@@ -36,7 +36,7 @@ const within = (starts: ReadonlyArray<Start>) => {
 const add = (type: Jobs.JobType<{ url: string; done: number }>, ids: ReadonlyArray<number>, concurrencyKey?: string) =>
   transact(Effect.forEach(ids, (id) => type.add(id, data(id), { concurrencyKey, scheduledAt: 1 + id })))
 
-const some = (count: number, from = 0) => Array.from({ length: count }, (_, i) => from + i)
+const range = (count: number, from = 0) => Array.from({ length: count }, (_, i) => from + i)
 
 /** Time passes until so many jobs are finished. */
 const untilFinished = (type: Jobs.JobType<any>, count: number) =>
@@ -53,15 +53,15 @@ jobsSuite("rates", ({ live, timed: byClock }) => {
     Effect.gen(function*() {
       const Rated = Jobs.make("rated", { data: Data, rateLimit: { limit: LIMIT, window: WINDOW } })
       const starts: Array<Start> = []
-      yield* opened(noting(Rated, starts))
+      yield* openLayer(recordingWorker(Rated, starts))
       const { path } = yield* CurrentTenant
-      yield* opened(Layer.provide(noting(Rated, starts), Layer.fresh(Tenant.layer(path))))
-      yield* add(Rated, some(4))
+      yield* openLayer(Layer.provide(recordingWorker(Rated, starts), Layer.fresh(Tenant.layer(path))))
+      yield* add(Rated, range(4))
       yield* pass(WINDOW / 2)
       assert.strictEqual(starts.length, LIMIT)
-      yield* add(Rated, some(6, 4))
+      yield* add(Rated, range(6, 4))
       yield* untilFinished(Rated, 10)
-      within(starts)
+      assertWithinLimit(starts)
       // and no fewer: the last one begins in the fourth window
       assert.isBelow(starts.at(-1)!.at - starts[0]!.at, 4 * WINDOW)
     })
@@ -73,10 +73,10 @@ jobsSuite("rates", ({ live, timed: byClock }) => {
     Effect.gen(function*() {
       const Rated = Jobs.make("rated keys", { data: Data, rateLimitPerConcurrencyKey: { limit: LIMIT, window: WINDOW } })
       const starts: Array<Start> = []
-      yield* add(Rated, some(8), "busy")
+      yield* add(Rated, range(8), "busy")
       yield* add(Rated, [100, 101], "calm")
       yield* add(Rated, [200, 201, 202, 203])
-      yield* opened(noting(Rated, starts))
+      yield* openLayer(recordingWorker(Rated, starts))
       // what may begin at once does, before the clock goes on
       yield* idle
       yield* pass(1_000)
@@ -85,8 +85,8 @@ jobsSuite("rates", ({ live, timed: byClock }) => {
       yield* add(Rated, [8], "busy")
       yield* untilFinished(Rated, 15)
       const busy = starts.filter(({ id }) => (id as number) < 100)
-      assert.deepStrictEqual(busy.map(({ id }) => id), some(9))
-      within(busy)
+      assert.deepStrictEqual(busy.map(({ id }) => id), range(9))
+      assertWithinLimit(busy)
       assert.isBelow(busy.at(-1)!.at - busy[0]!.at, 3 * WINDOW)
       // what was written of keys goes with them
       yield* pass(3 * WINDOW)
@@ -101,9 +101,9 @@ jobsSuite("rates", ({ live, timed: byClock }) => {
     "a rate holds for accept in another process, too",
     Effect.gen(function*() {
       const Rated = Jobs.make("accepted", { data: Data, rateLimit: { limit: 1, window: "1 day" } })
-      yield* add(Rated, some(2))
+      yield* add(Rated, range(2))
       assert.isDefined(yield* acceptNow(Rated))
-      assert.isUndefined(yield* elsewhere(acceptNow(Rated)))
+      assert.isUndefined(yield* inOtherProcess(acceptNow(Rated)))
       assert.deepStrictEqual(yield* transact(Rated.counts), { pending: 1, running: 1, finished: 0, dead: 0 })
     })
   )
@@ -114,8 +114,8 @@ jobsSuite("rates", ({ live, timed: byClock }) => {
       const Rated = Jobs.make("at once", { data: Data, rateLimitPerConcurrencyKey: { limit: 1, window: "1 day" } })
       yield* transact(Effect.forEach(["a", "b"], (id) => Rated.add(id, data(1), { concurrencyKey: "k" })))
       yield* transact(Rated.add("free", data(1)))
-      const taken = [yield* acceptNow(Rated), yield* elsewhere(acceptNow(Rated)), yield* acceptNow(Rated)]
-      assert.sameMembers(taken.map((job) => job?.id), ["a", "free", undefined])
+      const claimed = [yield* acceptNow(Rated), yield* inOtherProcess(acceptNow(Rated)), yield* acceptNow(Rated)]
+      assert.sameMembers(claimed.map((job) => job?.id), ["a", "free", undefined])
       const [waiting] = (yield* transact(Rated.list({ state: "pending" }))).items
       assert.strictEqual(waiting!.id, "b")
       assert.isAbove(waiting!.scheduledAt.epochMilliseconds, waiting!.addedAt.epochMilliseconds + 86_000_000)
@@ -133,7 +133,7 @@ jobsSuite("rates", ({ live, timed: byClock }) => {
       })
       const runs: Array<unknown> = []
       yield* transact(Effect.forEach(["a", "b"], (id) => Rated.add(id, data(1), { concurrencyKey: "k" })))
-      yield* opened(Rated.layerWorker((job) =>
+      yield* openLayer(Rated.layerWorker((job) =>
         Effect.suspend(() => {
           runs.push(job.id)
           return job.id === "a" ? Effect.fail("never") : Effect.void
@@ -171,10 +171,10 @@ jobsSuite("rates", ({ live, timed: byClock }) => {
         retention: 0,
         rateLimitPerConcurrencyKey: { limit: LIMIT, window: WINDOW }
       })
-      yield* opened(Rated.layerWorker(() => Effect.void, { concurrency: 200 }))
+      yield* openLayer(Rated.layerWorker(() => Effect.void, { concurrency: 200 }))
       const logs: Array<number> = []
-      for (const round of some(6)) {
-        yield* transact(Effect.forEach(some(150), (i) => Rated.add(i, data(i), { concurrencyKey: `of round ${round}/${i}` })))
+      for (const round of range(6)) {
+        yield* transact(Effect.forEach(range(150), (i) => Rated.add(i, data(i), { concurrencyKey: `of round ${round}/${i}` })))
         yield* Effect.repeat(Effect.andThen(pass(1), transact(Rated.counts)), {
           until: ({ pending, running }) => pending + running === 0
         })
@@ -190,7 +190,7 @@ jobsSuite("rates", ({ live, timed: byClock }) => {
     100_000,
     Effect.gen(function*() {
       const Rated = Jobs.make("before its time", { data: Data, rateLimitPerConcurrencyKey: { limit: 1, window: "1 hour" } })
-      yield* add(Rated, some(300), "k")
+      yield* add(Rated, range(300), "k")
       assert.strictEqual((yield* acceptNow(Rated))!.id, 0)
       const fiber = yield* Effect.forkChild(Rated.accept({ maxScheduledTime: 1e12 }))
       const version = Effect.andThen(

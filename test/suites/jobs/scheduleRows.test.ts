@@ -8,9 +8,9 @@ import { JobKeys } from "../../../src/internal/jobs/definition/layout.ts"
 import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
 import { until } from "../../support/until.ts"
 import { overwrite } from "../server/support.ts"
-import { schedulesOf } from "./schedules.ts"
+import { listSchedules } from "./schedules.ts"
 import { jobsSuite } from "./suite.ts"
-import { allKeys, Data, data, elsewhere, opened, pass } from "./support.ts"
+import { allKeys, Data, data, inOtherProcess, openLayer, pass } from "./support.ts"
 
 const { transact } = Tenant
 const Work = Jobs.make("work", { data: Data, retention: 0 })
@@ -19,12 +19,12 @@ const MINUTE = 60_000
 const HOUR = 60 * MINUTE
 const DAY = 24 * HOUR
 const START = Date.UTC(2030, 0, 15, 12, 0, 30)
-const hour = (of: number) => Date.UTC(2030, 0, 15, of)
+const hour = (hourOfDay: number) => Date.UTC(2030, 0, 15, hourOfDay)
 
 const everyHour = (missed: "latest" | "all" | "skip" = "latest") => ({
   cron: "0 * * * *",
   missed,
-  data: (tick: number) => data(tick)
+  data: (occurrence: number) => data(occurrence)
 })
 
 const rowKey = Effect.map(CurrentTenant, ({ prefix }) => new JobKeys(prefix, "work").schedule("c"))
@@ -38,25 +38,25 @@ const stored = Effect.gen(function*() {
 
 const write = (value: Uint8Array) => Effect.flatMap(rowKey, (key) => overwrite([{ op: "set", key, value }]))
 
-const next = Effect.map(schedulesOf("work"), ([schedule]) => schedule?.nextTick)
+const next = Effect.map(listSchedules("work"), ([schedule]) => schedule?.nextMillis)
 
-const untilNext = (tick: number) => Effect.repeat(Effect.andThen(pass(1), next), { until: (found) => found === tick })
+const untilNext = (occurrence: number) => Effect.repeat(Effect.andThen(pass(1), next), { until: (found) => found === occurrence })
 
 /** The ticks whose jobs were run: they are gone at once. */
-const worked = Effect.map(
+const processed = Effect.map(
   Effect.suspend(() => {
-    const ticks: Array<number> = []
+    const occurrences: Array<number> = []
     return Effect.as(
-      opened(Work.layerWorker(({ id }) => Effect.sync(() => void ticks.push((id as readonly [string, number])[1])))),
-      ticks
+      openLayer(Work.layerWorker(({ id }) => Effect.sync(() => void occurrences.push((id as readonly [string, number])[1])))),
+      occurrences
     )
   }),
-  (ticks) => ticks
+  (occurrences) => occurrences
 )
 
 /** A job that was added a moment ago is taken and run in its time. */
-const untilWorked = (ticks: ReadonlyArray<number>, count: number) =>
-  Effect.repeat(Effect.andThen(pass(1), Effect.sync(() => ticks.length)), { until: (worked) => worked >= count })
+const untilProcessed = (occurrences: ReadonlyArray<number>, count: number) =>
+  Effect.repeat(Effect.andThen(pass(1), Effect.sync(() => occurrences.length)), { until: (processed) => processed >= count })
 
 const withLog = <A, E, R>(use: (lines: ReadonlyArray<string>) => Effect.Effect<A, E, R>) =>
   Effect.suspend(() => {
@@ -73,8 +73,8 @@ jobsSuite("rows of schedules", ({ dated, timed }) => {
       (clock) =>
         withLog((lines) =>
           Effect.gen(function*() {
-            const ticks = yield* worked
-            yield* opened(Work.layerCron("c", everyHour(missed)))
+            const occurrences = yield* processed
+            yield* openLayer(Work.layerCron("c", everyHour(missed)))
             yield* untilNext(hour(13))
             clock.aheadMillis += 730 * DAY
             yield* pass("1 minute")
@@ -84,8 +84,8 @@ jobsSuite("rows of schedules", ({ dated, timed }) => {
             yield* pass("1 minute")
             yield* untilNext(hour(13))
             yield* TestClock.setTime(hour(13))
-            yield* untilWorked(ticks, 1)
-            assert.deepStrictEqual(ticks, [hour(13)])
+            yield* untilProcessed(occurrences, 1)
+            assert.deepStrictEqual(occurrences, [hour(13)])
           })
         )
     )
@@ -95,21 +95,21 @@ jobsSuite("rows of schedules", ({ dated, timed }) => {
     "a process whose clock is wrong takes no tick from the others, and adds none",
     START,
     Effect.gen(function*() {
-      const ticks = yield* worked
-      yield* opened(Work.layerCron("c", everyHour()))
+      const occurrences = yield* processed
+      yield* openLayer(Work.layerCron("c", everyHour()))
       yield* untilNext(hour(13))
-      for (const  of of[13, 14]) {
+      for (const  hourOfDay of[13, 14]) {
         // what the other one writes before each tick
         const fields = [...(yield* stored) as Array<unknown>]
-        fields[4] = hour(of) + 730 * DAY
-        fields[6] = hour(of + 1) + 730 * DAY
-        fields[7] = hour(of) + 730 * DAY
+        fields[4] = hour(hourOfDay) + 730 * DAY
+        fields[6] = hour(hourOfDay + 1) + 730 * DAY
+        fields[7] = hour(hourOfDay) + 730 * DAY
         yield* write(packValue(fields))
-        yield* TestClock.setTime(hour(of))
-        yield* untilNext(hour(of + 1))
-        yield* untilWorked(ticks, of - 12)
+        yield* TestClock.setTime(hour(hourOfDay))
+        yield* untilNext(hour(hourOfDay + 1))
+        yield* untilProcessed(occurrences, hourOfDay - 12)
       }
-      assert.deepStrictEqual(ticks, [hour(13), hour(14)])
+      assert.deepStrictEqual(occurrences, [hour(13), hour(14)])
     })
   )
 
@@ -117,47 +117,47 @@ jobsSuite("rows of schedules", ({ dated, timed }) => {
     "a tick that an old and a new expression share while a deploy goes on has one job, though it is done at once",
     START,
     Effect.gen(function*() {
-      const ticks = yield* worked
-      yield* opened(Work.layerCron("c", everyHour()))
+      const occurrences = yield* processed
+      yield* openLayer(Work.layerCron("c", everyHour()))
       yield* untilNext(hour(13))
       const { path } = yield* CurrentTenant
-      const there = yield* Layer.buildWithScope(Layer.fresh(Tenant.layer(path)), yield* Effect.scope)
+      const otherProcess = yield* Layer.buildWithScope(Layer.fresh(Tenant.layer(path)), yield* Effect.scope)
       yield* Effect.provideContext(
-        opened(Work.layerCron("c", { ...everyHour(), cron: "*/30 * * * *" })),
-        there
+        openLayer(Work.layerCron("c", { ...everyHour(), cron: "*/30 * * * *" })),
+        otherProcess
       ).pipe(Effect.provideService(Scope.Scope, yield* Effect.scope))
       yield* untilNext(hour(12) + 30 * MINUTE)
       for (const half of [25, 26, 27, 28]) {
         yield* TestClock.setTime(hour(0) + half * 30 * MINUTE)
-        yield* untilWorked(ticks, half - 24)
+        yield* untilProcessed(occurrences, half - 24)
         yield* Effect.repeat(pass(1), { times: 5 })
       }
-      assert.deepStrictEqual(ticks, [25, 26, 27, 28].map((half) => hour(0) + half * 30 * MINUTE))
+      assert.deepStrictEqual(occurrences, [25, 26, 27, 28].map((half) => hour(0) + half * 30 * MINUTE))
     })
   )
 
-  const damaged: { readonly [what: string]: Uint8Array } = {
+  const damaged: { readonly [description: string]: Uint8Array } = {
     "nothing": new Uint8Array(0),
     "garbage": Uint8Array.of(0xc1, 1),
     "a list that is none": packValue("row"),
     "an empty list": packValue([]),
     "times beyond all times": packValue([1, "x", "0 * * * *", "UTC", 1e300, null, 1e300, 0, false, []])
   }
-  for (const [what, value] of Object.entries(damaged)) {
+  for (const [description, value] of Object.entries(damaged)) {
     timed(
-      `a schedule goes on where its row is damaged: ${what}`,
+      `a schedule goes on where its row is damaged: ${description}`,
       START,
       withLog((lines) =>
         Effect.gen(function*() {
-          const ticks = yield* worked
-          yield* opened(Work.layerCron("c", everyHour()))
+          const occurrences = yield* processed
+          yield* openLayer(Work.layerCron("c", everyHour()))
           yield* untilNext(hour(13))
           yield* write(value)
-          assert.deepStrictEqual(yield* schedulesOf("work"), [])
+          assert.deepStrictEqual(yield* listSchedules("work"), [])
           yield* TestClock.setTime(hour(13))
           yield* untilNext(hour(14))
-          yield* untilWorked(ticks, 1)
-          assert.deepStrictEqual(ticks, [hour(13)])
+          yield* untilProcessed(occurrences, 1)
+          assert.deepStrictEqual(occurrences, [hour(13)])
           assert.isTrue(lines.some((line) => line.includes("cannot be read")))
         })
       )
@@ -169,20 +169,20 @@ jobsSuite("rows of schedules", ({ dated, timed }) => {
       `a schedule that is reset by who has a clock of another day begins now: ${daysAhead}`,
       START,
       Effect.gen(function*() {
-        const ticks = yield* worked
-        yield* opened(Work.layerCron("c", everyHour("all")))
+        const occurrences = yield* processed
+        yield* openLayer(Work.layerCron("c", everyHour("all")))
         yield* untilNext(hour(13))
         const identity = ((yield* stored) as Array<unknown>)[1]
         const then = START + daysAhead * DAY
         // what `Admin.schedules.reset` writes there
         yield* write(packValue([1, identity, "0 * * * *", "UTC", then, null, null, then, false, []]))
-        yield* elsewhere(transact(Admin.schedules.run("work", "c")))
+        yield* inOtherProcess(transact(Admin.schedules.run("work", "c")))
         yield* untilNext(hour(13))
-        yield* untilWorked(ticks, 1)
+        yield* untilProcessed(occurrences, 1)
         yield* TestClock.setTime(hour(13))
         yield* untilNext(hour(14))
-        yield* untilWorked(ticks, 2)
-        assert.deepStrictEqual(ticks.slice(1), [hour(13)])
+        yield* untilProcessed(occurrences, 2)
+        assert.deepStrictEqual(occurrences.slice(1), [hour(13)])
       })
     )
   }
@@ -191,15 +191,15 @@ jobsSuite("rows of schedules", ({ dated, timed }) => {
     "a schedule is run as often as it is asked for, also when the clock stands",
     START,
     Effect.gen(function*() {
-      const Kept = Jobs.make("work", { data: Data })
-      yield* opened(Kept.layerCron("c", everyHour()))
+      const Retained = Jobs.make("work", { data: Data })
+      yield* openLayer(Retained.layerCron("c", everyHour()))
       yield* untilNext(hour(13))
-      const asked: Array<number> = []
+      const requested: Array<number> = []
       for (let i = 0; i < 3; i++) {
-        asked.push((yield* transact(Admin.schedules.run("work", "c")))[1])
-        yield* until(transact(Kept.counts), ({ pending }) => pending === i + 1)
+        requested.push((yield* transact(Admin.schedules.run("work", "c")))[1])
+        yield* until(transact(Retained.counts), ({ pending }) => pending === i + 1)
       }
-      assert.strictEqual(new Set(asked).size, 3)
+      assert.strictEqual(new Set(requested).size, 3)
     })
   )
 })

@@ -7,14 +7,14 @@ const toListedSchedule = ({ cron, isPaused, lastOccurrence, name, nextOccurrence
   cron,
   timeZone,
   isPaused,
-  lastTick: lastOccurrence?.epochMilliseconds,
-  nextTick: nextOccurrence?.epochMilliseconds
+  lastMillis: lastOccurrence?.epochMilliseconds,
+  nextMillis: nextOccurrence?.epochMilliseconds
 })
 
 export type ListedSchedule = ReturnType<typeof toListedSchedule>
 
 /** Returns the schedules of a job type. A type that is not stored yet has none. */
-export const schedulesOf = (type: Tuple.Element) =>
+export const listSchedules = (type: Tuple.Element) =>
   Tenant.transact(Admin.schedules.list(type)).pipe(
     Effect.map(({ items }) => items.map(toListedSchedule)),
     Effect.catchTag("NameNotFound", () => Effect.succeed<Array<ListedSchedule>>([]))

@@ -4,7 +4,7 @@ import { Effect, Exit, Fiber, Option, Scope, Stream } from "effect"
 import { Jobs, Tenant } from "effect-dgen"
 import { idle } from "../../support/idle.ts"
 import { jobsSuite } from "./suite.ts"
-import { Data, data, elsewhere } from "./support.ts"
+import { Data, data, inOtherProcess } from "./support.ts"
 
 const { transact } = Tenant
 const Work = Jobs.make("work", { data: Data, maxAttempts: 1 })
@@ -22,7 +22,7 @@ const next = (
 
 jobsSuite("subscriptions", ({ live }) => {
   for (const where of ["the same process", "another process"] as const) {
-    const there = where === "the same process" ? <A, E, R>(effect: Effect.Effect<A, E, R>) => effect : elsewhere
+    const inProcess = where === "the same process" ? <A, E, R>(effect: Effect.Effect<A, E, R>) => effect : inOtherProcess
     live(
       `a subscriber sees each state and each change of the data that it waits for, made by ${where}`,
       Effect.gen(function*() {
@@ -30,20 +30,20 @@ jobsSuite("subscriptions", ({ live }) => {
         const subscription = yield* Work.subscribe("one")
         assert.deepStrictEqual([subscription.type, subscription.id], ["work", "one"])
         assert.deepStrictEqual([subscription.state, subscription.data], ["pending", data(0)])
-        const job = yield* there(accepted)
+        const job = yield* inProcess(accepted)
         assert.deepStrictEqual(yield* next(subscription), ["running", 0])
-        yield* there(transact(Work.update(job, data(1))))
+        yield* inProcess(transact(Work.update(job, data(1))))
         assert.deepStrictEqual(yield* next(subscription), ["running", 1])
-        yield* there(transact(Work.finish(job, data(2))))
+        yield* inProcess(transact(Work.finish(job, data(2))))
         assert.deepStrictEqual(yield* next(subscription), ["finished", 2])
-        yield* there(transact(Work.resubmit("one", { data: data(3) })))
+        yield* inProcess(transact(Work.resubmit("one", { data: data(3) })))
         assert.deepStrictEqual(yield* next(subscription), ["pending", 3])
-        yield* there(Effect.flatMap(accepted, (again) => transact(Work.fail(again, "no"))))
+        yield* inProcess(Effect.flatMap(accepted, (again) => transact(Work.fail(again, "no"))))
         assert.deepStrictEqual(yield* next(subscription, { state: "dead" }), ["dead", 3])
-        yield* there(transact(Work.remove("one")))
+        yield* inProcess(transact(Work.remove("one")))
         assert.deepStrictEqual(yield* next(subscription), ["removed", undefined])
         // nothing follows a removal
-        yield* there(transact(Work.add("one", data(9))))
+        yield* inProcess(transact(Work.add("one", data(9))))
         assert.isTrue(Option.isNone(yield* Jobs.wait(subscription)))
       })
     )
@@ -58,11 +58,11 @@ jobsSuite("subscriptions", ({ live }) => {
           if (wanted === "running") assert.deepStrictEqual(yield* next(subscription, { state: wanted }), ["running", 0])
           const fiber = yield* Effect.forkChild(next(subscription, { state: wanted }))
           yield* idle
-          yield* there(Effect.asVoid(transact(end === "dead" ? Work.fail(job, "no") : Work.finish(job))))
+          yield* inProcess(Effect.asVoid(transact(end === "dead" ? Work.fail(job, "no") : Work.finish(job))))
           assert.deepStrictEqual(yield* Fiber.join(fiber), [end, 0])
           // it was told of that, and waits for what comes now
           const again = yield* Effect.forkChild(next(subscription, { state: "pending" }))
-          yield* there(transact(Work.resubmit("one")))
+          yield* inProcess(transact(Work.resubmit("one")))
           assert.deepStrictEqual(yield* Fiber.join(again), ["pending", 0])
         })
       )
@@ -76,9 +76,9 @@ jobsSuite("subscriptions", ({ live }) => {
         const subscription = yield* Work.subscribe("one")
         assert.deepStrictEqual(yield* next(subscription, { state: "finished" }), ["dead", 0])
         const another = yield* Work.subscribe("one")
-        yield* there(transact(Work.requeue("one")))
+        yield* inProcess(transact(Work.requeue("one")))
         const fiber = yield* Effect.forkChild(next(another, { state: "finished" }))
-        yield* there(Effect.flatMap(accepted, (job) => transact(Work.finish(job, data(1)))))
+        yield* inProcess(Effect.flatMap(accepted, (job) => transact(Work.finish(job, data(1)))))
         assert.deepStrictEqual(yield* Fiber.join(fiber), ["finished", 1])
       })
     )
@@ -96,7 +96,7 @@ jobsSuite("subscriptions", ({ live }) => {
           const fiber = yield* Effect.forkChild(next(subscription))
           yield* idle
           assert.isUndefined(fiber.pollUnsafe())
-          yield* there(changes[i]!)
+          yield* inProcess(changes[i]!)
           assert.strictEqual((yield* Fiber.join(fiber))[0], state)
         }
       })
@@ -148,13 +148,13 @@ jobsSuite("subscriptions", ({ live }) => {
     Effect.gen(function*() {
       yield* transact(Effect.all([Work.add("one", data(0)), Work.add("two", data(0), { delay: "1 day" })]))
       const [a, b, other] = yield* Effect.all([Work.subscribe("one"), Work.subscribe("one"), Work.subscribe("two")])
-      const far = yield* elsewhere(Effect.gen(function*() {
+      const remoteChange = yield* inOtherProcess(Effect.gen(function*() {
         const c = yield* Work.subscribe("one")
         const job = yield* accepted
         yield* transact(Work.finish(job, data(7)))
         return yield* next(c, { state: "finished" })
       }))
-      assert.deepStrictEqual(far, ["finished", 7])
+      assert.deepStrictEqual(remoteChange, ["finished", 7])
       const both = yield* Effect.all([next(a, { state: "finished" }), next(b, { state: "finished" })], {
         concurrency: "unbounded"
       })
@@ -201,7 +201,7 @@ jobsSuite("subscriptions", ({ live }) => {
     Effect.gen(function*() {
       yield* transact(Work.add("one", data(1)))
       const scope = yield* Effect.scope
-      const subscription = yield* elsewhere(Scope.provide(Work.subscribe("one"), scope))
+      const subscription = yield* inOtherProcess(Scope.provide(Work.subscribe("one"), scope))
       const error = yield* Effect.flip(Jobs.wait(subscription))
       assert.strictEqual(error._tag, "BackendError")
     })
@@ -233,8 +233,8 @@ jobsSuite("subscriptions", ({ live }) => {
       const ids = Array.from({ length: 1_200 }, (_, i) => i)
       yield* transact(Effect.forEach(ids, (id) => Work.add(id, data(0), { delay: "1 day" })))
       const subscriptions = yield* Effect.forEach(ids, (id) => Work.subscribe(id), { concurrency: 50 })
-      yield* elsewhere(transact(Effect.forEach(ids, (id) => Work.remove(id))))
-      const changes = yield* Effect.forEach(subscriptions, (one) => next(one), { concurrency: "unbounded" })
+      yield* inOtherProcess(transact(Effect.forEach(ids, (id) => Work.remove(id))))
+      const changes = yield* Effect.forEach(subscriptions, (subscription) => next(subscription), { concurrency: "unbounded" })
       assert.isTrue(changes.every(([state]) => state === "removed"))
     })
   )

@@ -20,7 +20,7 @@ export const Data = Schema.Struct({ url: Schema.String, done: Schema.Number })
 export const data = (done: number) => ({ url: "a.png", done })
 
 /** A lease timeout for tests in virtual time, where it expires only if its heartbeats stop. */
-export const SHORT = "300 millis"
+export const SHORT_LEASE = "300 millis"
 
 export { setClock }
 
@@ -63,16 +63,16 @@ export type Harness = ReturnType<typeof harness>
 export { pass } from "../../support/virtualTime.ts"
 
 /** Runs an effect as another process would: in a tenant layer of its own on the same path. */
-export const elsewhere = <A, E, R>(effect: Effect.Effect<A, E, R>) =>
+export const inOtherProcess = <A, E, R>(effect: Effect.Effect<A, E, R>) =>
   Effect.flatMap(CurrentTenant, ({ path }) => Effect.provide(effect, Layer.fresh(Tenant.layer(path))))
 
 /** Builds a layer in a scope of its own: succeeds with what closes it. */
-export const opened = <E, R>(layer: Layer.Layer<never, E, R>) =>
+export const openLayer = <E, R>(layer: Layer.Layer<never, E, R>) =>
   Effect.gen(function*() {
     const scope = yield* Effect.scope
-    const own = yield* Scope.fork(scope)
-    yield* Layer.buildWithScope(layer, own)
-    return Scope.close(own, Exit.void)
+    const layerScope = yield* Scope.fork(scope)
+    yield* Layer.buildWithScope(layer, layerScope)
+    return Scope.close(layerScope, Exit.void)
   })
 
 /** Every row of the tenant but what processes keep for themselves, such as the slots of their transactions. */

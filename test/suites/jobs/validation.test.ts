@@ -125,20 +125,20 @@ jobsSuite("refusals", ({ live, timed }) => {
     Effect.gen(function*() {
       yield* transact(Work.add("one", data(1)))
       const subscription = yield* Work.subscribe("one")
-      const refused = (...args: ReadonlyArray<unknown>) => Effect.flip(untyped(Jobs).wait!(...args))
-      for (const none of [null, undefined, 5, "one", {}, { "~effect-dgen/Jobs/Subscription": 5 }]) {
-        for (const subscriptions of [none, [none], [subscription, none]]) {
-          const error = yield* refused(subscriptions)
+      const waitError = (...args: ReadonlyArray<unknown>) => Effect.flip(untyped(Jobs).wait!(...args))
+      for (const invalid of [null, undefined, 5, "one", {}, { "~effect-dgen/Jobs/Subscription": 5 }]) {
+        for (const subscriptions of [invalid, [invalid], [subscription, invalid]]) {
+          const error = yield* waitError(subscriptions)
           assert.deepStrictEqual([error._tag, error.option], ["InvalidOption", "subscriptions"])
           assert.include(error.message, "subscribe")
           assert.notInclude(error.message, "undefined")
         }
-        const exit = yield* Effect.exit(Jobs.unsubscribe(none as any))
+        const exit = yield* Effect.exit(Jobs.unsubscribe(invalid as any))
         const defect = Exit.isFailure(exit) ? Cause.squash(exit.cause) : undefined
         assert.instanceOf(defect, Jobs.InvalidOption)
       }
       for (const options of [null, 5]) {
-        assert.strictEqual((yield* refused(subscription, options)).option, "options")
+        assert.strictEqual((yield* waitError(subscription, options)).option, "options")
       }
       yield* Jobs.unsubscribe(subscription)
     })

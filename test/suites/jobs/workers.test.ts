@@ -12,7 +12,7 @@ import { CurrentAttempt } from "../../../src/internal/transaction/service.ts"
 import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
 import { ID_LIMIT_BYTES } from "../../../src/internal/jobs/definition/model.ts"
 import { jobsSuite } from "./suite.ts"
-import { acceptNow, Data, data, elsewhere, opened, SHORT } from "./support.ts"
+import { acceptNow, Data, data, inOtherProcess, openLayer, SHORT_LEASE } from "./support.ts"
 
 const { transact } = Tenant
 const Work = Jobs.make("work", { data: Data })
@@ -20,11 +20,11 @@ const Work = Jobs.make("work", { data: Data })
 /** Waits until a job is in a state. */
 const untilState = <A>(type: Jobs.JobType<A>, id: string | number, state: Jobs.JobState) =>
   Effect.scoped(Effect.flatMap(type.subscribe(id), (subscription) => Jobs.wait(subscription, { state })))
-const look = <A>(type: Jobs.JobType<A>, id: string | number) =>
+const stateAndData = <A>(type: Jobs.JobType<A>, id: string | number) =>
   transact(Effect.all([type.getState(id), type.getData(id)]))
 
 /** The oldest sign of life of a type's holders: it moves once all leases have been renewed. */
-const oldestSign = (type: string) =>
+const oldestHeartbeat = (type: string) =>
   Effect.flatMap(
     CurrentTenant,
     ({ prefix }) =>
@@ -52,11 +52,11 @@ jobsSuite("workers", ({ live, timed }) => {
           return { url: greet(job.data.url), done: job.data.done + 10 }
         })
       )
-      yield* opened(Layer.provide(worker, Layer.succeed(Greeter, { greet: (name) => `hello ${name}` })))
+      yield* openLayer(Layer.provide(worker, Layer.succeed(Greeter, { greet: (name) => `hello ${name}` })))
       yield* untilState(Work, "one", "finished")
       yield* untilState(Work, "two", "finished")
-      assert.deepStrictEqual(yield* look(Work, "one"), ["finished", { url: "hello a.png", done: 11 }])
-      assert.deepStrictEqual(yield* look(Work, "two"), ["finished", data(2)])
+      assert.deepStrictEqual(yield* stateAndData(Work, "one"), ["finished", { url: "hello a.png", done: 11 }])
+      assert.deepStrictEqual(yield* stateAndData(Work, "two"), ["finished", data(2)])
     })
   )
 
@@ -64,7 +64,7 @@ jobsSuite("workers", ({ live, timed }) => {
     "a handler shows its progress, and finishes in the commit of its result",
     Effect.gen(function*() {
       const seen: Array<number> = []
-      yield* opened(Work.layerWorker((job, context) =>
+      yield* openLayer(Work.layerWorker((job, context) =>
         Effect.gen(function*() {
           yield* context.update(data(5))
           seen.push((yield* transact(Work.getData("one"))).done)
@@ -76,7 +76,7 @@ jobsSuite("workers", ({ live, timed }) => {
       yield* transact(Work.add("one", data(0)))
       yield* untilState(Work, "one", "finished")
       assert.deepStrictEqual(seen, [5, 6])
-      assert.deepStrictEqual(yield* look(Work, "one"), ["finished", data(9)])
+      assert.deepStrictEqual(yield* stateAndData(Work, "one"), ["finished", data(9)])
       assert.deepStrictEqual(yield* transact(Transaction.get(["result"])), Uint8Array.of(1))
     })
   )
@@ -86,22 +86,22 @@ jobsSuite("workers", ({ live, timed }) => {
     Effect.gen(function*() {
       const runs = new Map<unknown, number>()
       let now = 0
-      let most = 0
+      let maxConcurrent = 0
       const worker = Work.layerWorker((job) =>
         Effect.gen(function*() {
           runs.set(job.id, (runs.get(job.id) ?? 0) + 1)
-          most = Math.max(most, ++now)
+          maxConcurrent = Math.max(maxConcurrent, ++now)
           yield* Effect.yieldNow
           now--
         }), { concurrency: 4 })
       yield* transact(
         Effect.forEach(Array.from({ length: 100 }, (_, i) => i), (i) => Work.add(i, data(i), { delay: i }))
       )
-      yield* opened(worker)
+      yield* openLayer(worker)
       for (let i = 0; i < 100; i++) yield* untilState(Work, i, "finished")
       assert.deepStrictEqual([...new Set(runs.values())], [1])
       assert.strictEqual(runs.size, 100)
-      assert.isAtMost(most, 4)
+      assert.isAtMost(maxConcurrent, 4)
       assert.deepStrictEqual(yield* transact(Work.counts), { pending: 0, running: 0, finished: 100, dead: 0 })
     })
   )
@@ -119,7 +119,7 @@ jobsSuite("workers", ({ live, timed }) => {
       const adding = Effect.forEach(Array.from({ length: COUNT }, (_, i) => i), (i) => transact(Work.add(i, data(i))), {
         concurrency: 20
       })
-      const process = elsewhere(Effect.andThen(opened(worker), done))
+      const process = inOtherProcess(Effect.andThen(openLayer(worker), done))
       yield* Effect.andThen(adding, Effect.all([process, process], { concurrency: "unbounded" }))
       assert.deepStrictEqual([...new Set(runs.values())], [1])
       assert.strictEqual(runs.size, COUNT)
@@ -131,7 +131,7 @@ jobsSuite("workers", ({ live, timed }) => {
     Effect.gen(function*() {
       const attempts: Array<number> = []
       const Flaky = Jobs.make("flaky", { data: Data, retry: Schedule.spaced("1 milli"), maxAttempts: 3 })
-      yield* opened(Flaky.layerWorker((job) => {
+      yield* openLayer(Flaky.layerWorker((job) => {
         if (job.id === "passes" && job.attempt === 3) return Effect.void
         if (job.id === "dies") attempts.push(job.attempt)
         return job.attempt === 1 ? Effect.fail("failed") : Effect.die(new Error("died"))
@@ -150,7 +150,7 @@ jobsSuite("workers", ({ live, timed }) => {
     Effect.gen(function*() {
       const Once = Jobs.make("once", { data: Data, maxAttempts: 1 })
       yield* transact(Once.add("one", data(1)))
-      yield* opened(Once.layerWorker(() => Effect.succeed({ wrong: true } as any)))
+      yield* openLayer(Once.layerWorker(() => Effect.succeed({ wrong: true } as any)))
       yield* untilState(Once, "one", "dead")
       assert.include((yield* transact(Once.list({ state: "dead" }))).items[0]!.error, "does not match")
     })
@@ -160,7 +160,7 @@ jobsSuite("workers", ({ live, timed }) => {
     "what a handler gets can be copied and wrapped, and has one signal",
     Effect.gen(function*() {
       const seen = yield* Deferred.make<ReadonlyArray<AbortSignal>>()
-      yield* opened(Work.layerWorker((_, context) => {
+      yield* openLayer(Work.layerWorker((_, context) => {
         const wrapped = [context, { ...context }, new Proxy(context, {}), Object.create(context) as typeof context]
         return Effect.asVoid(Deferred.succeed(seen, wrapped.map(({ signal }) => signal)))
       }))
@@ -175,35 +175,35 @@ jobsSuite("workers", ({ live, timed }) => {
     "a handler whose job is removed is interrupted at once, and its signal aborted",
     Effect.gen(function*() {
       // no heartbeat comes for a day
-      const Calm = Jobs.make("calm", { data: Data, leaseTimeout: "3 days" })
+      const LongLease = Jobs.make("calm", { data: Data, leaseTimeout: "3 days" })
       const started = yield* Deferred.make<AbortSignal>()
       const interrupted = yield* Deferred.make<void>()
-      yield* opened(Calm.layerWorker((job, { signal }) =>
+      yield* openLayer(LongLease.layerWorker((job, { signal }) =>
         job.id === "next"
           ? Effect.void
           : Effect.andThen(Deferred.succeed(started, signal), Effect.never).pipe(
             Effect.onInterrupt(() => Deferred.succeed(interrupted, undefined))
           )
       ))
-      yield* transact(Calm.add("one", data(1)))
+      yield* transact(LongLease.add("one", data(1)))
       const signal = yield* Deferred.await(started)
-      yield* elsewhere(transact(Calm.remove("one")))
+      yield* inOtherProcess(transact(LongLease.remove("one")))
       yield* Deferred.await(interrupted)
       assert.isTrue(signal.aborted)
-      yield* transact(Calm.add("next", data(1)))
-      yield* untilState(Calm, "next", "finished")
-      assert.strictEqual((yield* Effect.flip(transact(Calm.getState("one"))))._tag, "JobNotFound")
+      yield* transact(LongLease.add("next", data(1)))
+      yield* untilState(LongLease, "next", "finished")
+      assert.strictEqual((yield* Effect.flip(transact(LongLease.getState("one"))))._tag, "JobNotFound")
     })
   )
 
   live(
     "a handler whose job is removed and added again in one commit is interrupted before the new one runs",
     Effect.gen(function*() {
-      const Calm = Jobs.make("calm", { data: Data, leaseTimeout: "3 days" })
+      const LongLease = Jobs.make("calm", { data: Data, leaseTimeout: "3 days" })
       const started = yield* Deferred.make<void>()
       const interrupted = yield* Deferred.make<void>()
       const events: Array<string> = []
-      yield* opened(Calm.layerWorker(
+      yield* openLayer(LongLease.layerWorker(
         (job) =>
           job.data.done === 2
             ? Effect.sync(() => void events.push("new"))
@@ -215,10 +215,10 @@ jobsSuite("workers", ({ live, timed }) => {
             ),
         { concurrency: 2 }
       ))
-      yield* transact(Calm.add("one", data(1)))
+      yield* transact(LongLease.add("one", data(1)))
       yield* Deferred.await(started)
-      yield* transact(Effect.andThen(Calm.remove("one"), Calm.add("one", data(2))))
-      yield* untilState(Calm, "one", "finished")
+      yield* transact(Effect.andThen(LongLease.remove("one"), LongLease.add("one", data(2))))
+      yield* untilState(LongLease, "one", "finished")
       yield* Deferred.await(interrupted)
       assert.deepStrictEqual(events, ["old ended", "new"])
     })
@@ -232,31 +232,31 @@ jobsSuite("workers", ({ live, timed }) => {
       const COUNT = 250
       const TIMEOUT = 30_000
       const Long = Jobs.make("long", { data: Data, leaseTimeout: TIMEOUT })
-      const idOf = (n: number) => `${"x".repeat(ID_LIMIT_BYTES - 20)}${n}`
+      const longId = (n: number) => `${"x".repeat(ID_LIMIT_BYTES - 20)}${n}`
       const concurrencyKey = "k".repeat(ID_LIMIT_BYTES - 20)
       for (let first = 0; first < COUNT; first += 50) {
         yield* transact(
-          Effect.forEach(Array.from({ length: 50 }, (_, i) => first + i), (n) => Long.add(idOf(n), data(n), { concurrencyKey }))
+          Effect.forEach(Array.from({ length: 50 }, (_, i) => first + i), (n) => Long.add(longId(n), data(n), { concurrencyKey }))
         )
       }
       let running = 0
       const all = yield* Deferred.make<void>()
-      const beaten = yield* Deferred.make<void>()
-      yield* opened(Long.layerWorker(
+      const renewed = yield* Deferred.make<void>()
+      yield* openLayer(Long.layerWorker(
         () => {
           if (++running === COUNT) Deferred.doneUnsafe(all, Effect.void)
-          return Deferred.await(beaten)
+          return Deferred.await(renewed)
         },
         { concurrency: COUNT }
       ))
       yield* Deferred.await(all)
-      const stamps = oldestSign("long")
+      const stamps = oldestHeartbeat("long")
       // every lease is renewed once the oldest sign of life has moved
       const before = yield* stamps
       yield* TestClock.adjust(TIMEOUT / 3)
       yield* Effect.repeat(Effect.andThen(TestClock.adjust(1), stamps), { while: (now) => now === before })
-      yield* Deferred.succeed(beaten, undefined)
-      for (let n = 0; n < COUNT; n++) yield* Effect.scoped(untilState(Long, idOf(n), "finished"))
+      yield* Deferred.succeed(renewed, undefined)
+      for (let n = 0; n < COUNT; n++) yield* Effect.scoped(untilState(Long, longId(n), "finished"))
       assert.strictEqual(running, COUNT)
     })
   )
@@ -268,28 +268,28 @@ jobsSuite("workers", ({ live, timed }) => {
       const TIMEOUT = 30_000
       const Long = Jobs.make("long", { data: Data, leaseTimeout: TIMEOUT })
       let runs = 0
-      const begun = yield* Deferred.make<void>()
-      const go = yield* Deferred.make<void>()
+      const started = yield* Deferred.make<void>()
+      const gate = yield* Deferred.make<void>()
       const worker = Long.layerWorker(() => {
         runs++
-        return Effect.andThen(Deferred.succeed(begun, undefined), Effect.as(Deferred.await(go), data(2)))
+        return Effect.andThen(Deferred.succeed(started, undefined), Effect.as(Deferred.await(gate), data(2)))
       })
       yield* transact(Long.add("one", data(1)))
-      yield* opened(worker)
-      yield* Deferred.await(begun)
+      yield* openLayer(worker)
+      yield* Deferred.await(started)
       const other = yield* Effect.forkChild(
-        elsewhere(Effect.scoped(Effect.andThen(opened(worker), untilState(Long, "one", "finished"))))
+        inOtherProcess(Effect.scoped(Effect.andThen(openLayer(worker), untilState(Long, "one", "finished"))))
       )
-      const lifeSign = oldestSign("long")
+      const heartbeat = oldestHeartbeat("long")
       for (const end = 10 * TIMEOUT; (yield* Clock.currentTimeMillis) < end;) {
-        const before = yield* lifeSign
+        const before = yield* heartbeat
         yield* TestClock.adjust(TIMEOUT / 3)
         // whoever pauses between two tries of a transaction needs some time, too
-        yield* Effect.repeat(Effect.andThen(TestClock.adjust(1), lifeSign), { while: (now) => now === before })
+        yield* Effect.repeat(Effect.andThen(TestClock.adjust(1), heartbeat), { while: (now) => now === before })
       }
-      yield* Deferred.succeed(go, undefined)
+      yield* Deferred.succeed(gate, undefined)
       yield* Fiber.join(other)
-      assert.deepStrictEqual(yield* look(Long, "one"), ["finished", data(2)])
+      assert.deepStrictEqual(yield* stateAndData(Long, "one"), ["finished", data(2)])
       assert.strictEqual(runs, 1)
       assert.strictEqual((yield* transact(Long.list())).items[0]!.attempts, 1)
     })
@@ -299,15 +299,15 @@ jobsSuite("workers", ({ live, timed }) => {
     "a graceful stop lets handlers end, and takes nothing more",
     Effect.gen(function*() {
       const started = yield* Deferred.make<void>()
-      const go = yield* Deferred.make<void>()
-      const close = yield* opened(
+      const gate = yield* Deferred.make<void>()
+      const close = yield* openLayer(
         Work.layerWorker(() =>
-          Effect.andThen(Deferred.succeed(started, undefined), Effect.as(Deferred.await(go), data(5)))
+          Effect.andThen(Deferred.succeed(started, undefined), Effect.as(Deferred.await(gate), data(5)))
         )
       )
       yield* transact(Effect.andThen(Work.add("one", data(1)), Work.add("two", data(2))))
       yield* Deferred.await(started)
-      yield* Effect.all([close, Effect.andThen(Effect.yieldNow, Deferred.succeed(go, undefined))], {
+      yield* Effect.all([close, Effect.andThen(Effect.yieldNow, Deferred.succeed(gate, undefined))], {
         concurrency: "unbounded"
       })
       const states = yield* transact(Effect.all([Work.getState("one"), Work.getState("two")]))
@@ -320,7 +320,7 @@ jobsSuite("workers", ({ live, timed }) => {
     Effect.gen(function*() {
       const started = yield* Deferred.make<void>()
       const stuck = yield* Deferred.make<AbortSignal>()
-      const close = yield* opened(Work.layerWorker((job, { signal }) =>
+      const close = yield* openLayer(Work.layerWorker((job, { signal }) =>
         job.id === "stuck"
           ? Effect.uninterruptible(Effect.andThen(Deferred.succeed(stuck, signal), Effect.never))
           : Effect.andThen(Deferred.succeed(started, undefined), Effect.never), { concurrency: 2, shutdownGrace: 0 }))
@@ -340,19 +340,19 @@ jobsSuite("workers", ({ live, timed }) => {
     "a job that was resubmitted while its handler ran is run again with the new data",
     Effect.gen(function*() {
       const started = yield* Deferred.make<void>()
-      const go = yield* Deferred.make<void>()
+      const gate = yield* Deferred.make<void>()
       const seen: Array<number> = []
-      yield* opened(Work.layerWorker((job) =>
+      yield* openLayer(Work.layerWorker((job) =>
         Effect.gen(function*() {
           seen.push(job.data.done)
           yield* Deferred.succeed(started, undefined)
-          yield* Deferred.await(go)
+          yield* Deferred.await(gate)
         })
       ))
       yield* transact(Work.add("one", data(1)))
       yield* Deferred.await(started)
       yield* transact(Work.resubmit("one", { data: data(2) }))
-      yield* Deferred.succeed(go, undefined)
+      yield* Deferred.succeed(gate, undefined)
       yield* untilState(Work, "one", "finished")
       assert.deepStrictEqual(seen, [1, 2])
     })
@@ -380,15 +380,15 @@ jobsSuite("workers", ({ live, timed }) => {
       const handler = Effect.suspend(() =>
         Effect.andThen(++running === 1_000 ? Deferred.succeed(allRun, undefined) : Effect.void, Effect.never)
       )
-      const close = yield* opened(Mass.layerWorker(() => handler, { concurrency: 1_000, shutdownGrace: 0 }))
+      const close = yield* openLayer(Mass.layerWorker(() => handler, { concurrency: 1_000, shutdownGrace: 0 }))
       yield* Deferred.await(allRun)
       // the dead: taken, and then nobody shows a sign of life
       yield* add(1_000, 20_000)
       const model = Model.make("mass", options)
-      const hub = yield* getTypeRuntime(model)
-      const wanted = { limit: 500, maxScheduledTime: undefined }
+      const runtime = yield* getTypeRuntime(model)
+      const request = { limit: 500, maxScheduledTime: undefined }
       const dead = yield* Effect.replicateEffect(
-        transactClaim(hub, (tx, claimed) => claimJobs(hub, model, tx, wanted, claimed), () => {}),
+        transactClaim(runtime, (tx, claimed) => claimJobs(runtime, model, tx, request, claimed), () => {}),
         40
       )
       assert.strictEqual(dead.flatMap(({ jobs }) => jobs).length, 20_000)
@@ -408,40 +408,40 @@ jobsSuite("workers", ({ live, timed }) => {
   live(
     "an expired job goes to the next worker, and the late writer's handler is interrupted",
     Effect.gen(function*() {
-      const Hasty = Jobs.make("hasty", { data: Data, leaseTimeout: SHORT })
-      yield* transact(Hasty.add("one", data(1)))
-      const late = Option.getOrThrow(yield* Hasty.accept())
-      yield* elsewhere(
+      const ShortLease = Jobs.make("hasty", { data: Data, leaseTimeout: SHORT_LEASE })
+      yield* transact(ShortLease.add("one", data(1)))
+      const late = Option.getOrThrow(yield* ShortLease.accept())
+      yield* inOtherProcess(
         Effect.andThen(
-          opened(Hasty.layerWorker((job) => Effect.succeed(data(job.attempt)))),
-          untilState(Hasty, "one", "finished")
+          openLayer(ShortLease.layerWorker((job) => Effect.succeed(data(job.attempt)))),
+          untilState(ShortLease, "one", "finished")
         )
       )
-      assert.strictEqual((yield* Effect.flip(transact(Hasty.finish(late, data(99)))))._tag, "Halt")
-      assert.deepStrictEqual(yield* look(Hasty, "one"), ["finished", data(2)])
+      assert.strictEqual((yield* Effect.flip(transact(ShortLease.finish(late, data(99)))))._tag, "Halt")
+      assert.deepStrictEqual(yield* stateAndData(ShortLease, "one"), ["finished", data(2)])
     })
   )
 
   live(
     "a job whose holder went silent is dead by the attempts of the worker that is open, else by the definition's",
     Effect.gen(function*() {
-      const Hasty = Jobs.make("hasty", { data: Data, leaseTimeout: "1 second" })
+      const ShortLease = Jobs.make("hasty", { data: Data, leaseTimeout: "1 second" })
       const busy = yield* Deferred.make<void>()
-      const close = yield* opened(
-        Hasty.layerWorker(() => Effect.andThen(Deferred.succeed(busy, undefined), Effect.never), {
+      const close = yield* openLayer(
+        ShortLease.layerWorker(() => Effect.andThen(Deferred.succeed(busy, undefined), Effect.never), {
           maxAttempts: 1,
           shutdownGrace: 0
         })
       )
-      yield* transact(Hasty.add("busy", data(1)))
+      yield* transact(ShortLease.add("busy", data(1)))
       yield* Deferred.await(busy)
-      yield* transact(Hasty.add("silent", data(1)))
-      assert.strictEqual((yield* acceptNow(Hasty))!.id, "silent")
-      yield* untilState(Hasty, "silent", "dead")
+      yield* transact(ShortLease.add("silent", data(1)))
+      assert.strictEqual((yield* acceptNow(ShortLease))!.id, "silent")
+      yield* untilState(ShortLease, "silent", "dead")
       yield* close
-      yield* transact(Effect.andThen(Hasty.remove("busy"), Hasty.resubmit("silent")))
-      assert.strictEqual((yield* acceptNow(Hasty))!.attempt, 1)
-      yield* untilState(Hasty, "silent", "pending")
+      yield* transact(Effect.andThen(ShortLease.remove("busy"), ShortLease.resubmit("silent")))
+      assert.strictEqual((yield* acceptNow(ShortLease))!.attempt, 1)
+      yield* untilState(ShortLease, "silent", "pending")
     })
   )
 })

@@ -6,7 +6,7 @@ import { SeededRandom } from "../../../src/internal/simulation/random.ts"
 import { libraryPrefix } from "../../../src/internal/tenant/layout.ts"
 import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
 import * as Neighbours from "../../support/similarNames.ts"
-import { schedulesOf } from "../jobs/schedules.ts"
+import { listSchedules } from "../jobs/schedules.ts"
 import { overwrite, makeTests, until } from "../server/support.ts"
 import { storeSuite } from "../store.ts"
 
@@ -261,7 +261,7 @@ const dependencies = Effect.gen(function*() {
 
 const scheduleNames = forEachSeed(Effect.fnUntraced(function*(random) {
   const left = Neighbours.strings(random)
-  const listed = schedulesOf("work")
+  const listed = listSchedules("work")
   for (const name of left) yield* Layer.build(Work.layerCron(name, { cron: "0 0 29 2 *", data: () => name }))
   yield* until(listed, (all) => all.length === left.length)
   while (left.length > 0) {
