@@ -5,8 +5,8 @@ import { type Backend, MemoryBackend, Tenant, Tuple } from "effect-dgen"
 import { TestClock } from "effect/testing"
 import * as Header from "../../src/internal/server/storage/header.ts"
 import { MAX_CALL_TIMEOUT_MILLIS } from "../../src/internal/tenant/limits.ts"
-import { submitMessages, Mill, failureBehaviour, type Run, startFailureServer } from "../suites/server/failureServer.ts"
-import { Desk, finishWork, makeBlockingHandler, type LockedHandler, startLockServer } from "../suites/server/lockServer.ts"
+import { submitMessages, FailureServer, failureBehaviour, type Run, startFailureServer } from "../suites/server/failureServer.ts"
+import { LockServer, finishWork, makeBlockingHandler, type LockedHandler, startLockServer } from "../suites/server/lockServer.ts"
 import {
   otherTenantLayer,
   failureOf,
@@ -62,7 +62,7 @@ describe("time and locks", () => {
     Effect.gen(function*() {
       const { begun, locked, runs } = yield* hangsOnce
       yield* startElsewhere(locked)
-      const client = yield* Desk.client()
+      const client = yield* LockServer.client()
       const call = yield* Effect.forkChild(client.call("Work", { item: "a" }, { timeout: "1 hour" }))
       yield* begun
       yield* startLockServer(locked, { lockTimeout: "10 minutes" })
@@ -82,7 +82,7 @@ describe("time and locks", () => {
     Effect.gen(function*() {
       const { begun, locked } = yield* hangsOnce
       yield* startElsewhere(locked)
-      const client = yield* Desk.client()
+      const client = yield* LockServer.client()
       const call = yield* Effect.forkChild(client.call("Work", { item: "a" }, { timeout: "2 hours" }))
       yield* begun
       yield* pass("1 hour")
@@ -96,10 +96,10 @@ describe("time and locks", () => {
     Effect.gen(function*() {
       const { begun, locked } = yield* hangsOnce
       yield* startElsewhere(locked)
-      const client = yield* Desk.client()
+      const client = yield* LockServer.client()
       const call = yield* Effect.forkChild(client.call("Work", { item: "a" }, { timeout: "24 hours" }))
       yield* begun
-      const { header } = yield* serverKeys(["Desk"])
+      const { header } = yield* serverKeys(["LockServer"])
       const [row] = yield* rowsUnder(header)
       const stored: any = Header.decode(row!.value)
       const lock = { ...stored.success.lock, millis: 365 * 24 * 60 * 60 * 1_000 }
@@ -115,7 +115,7 @@ describe("time and locks", () => {
     "a scope closes although time stands still",
     Effect.gen(function*() {
       const { begun, locked } = yield* hangsOnce
-      const client = yield* Desk.client()
+      const client = yield* LockServer.client()
       yield* Effect.scoped(Effect.gen(function*() {
         yield* startLockServer(locked, { shutdownGrace: "20 millis" })
         yield* client.cast("WorkCast", { item: "a" })
@@ -143,7 +143,7 @@ describe("time and calls", () => {
   timed(
     "keys of callers that died are swept when no call can wait so long, and none that can",
     Effect.gen(function*() {
-      const keys = yield* serverKeys(["Mill"])
+      const keys = yield* serverKeys(["FailureServer"])
       const leave = (millis: number, id: number) =>
         overwrite([{ op: "set", key: keys.waitingKey(millis, new Uint8Array(20), id), value: Uint8Array.of(1) }])
       const hour = 60 * 60 * 1_000
@@ -160,7 +160,7 @@ describe("time and calls", () => {
         yield* server.castAll(submitMessages(`${i}`))
         yield* idle
       }
-      const left = (yield* waitingCalls(["Mill"])).map((row) => Tuple.unpack(row.key, keys.waiting.length)[2])
+      const left = (yield* waitingCalls(["FailureServer"])).map((row) => Tuple.unpack(row.key, keys.waiting.length)[2])
       assert.deepStrictEqual(left, [1_000, 1_001])
     })
   )
@@ -171,7 +171,7 @@ describe("time and crashes", () => {
     "a consumer comes back quickly at first, and every thirty seconds in the end",
     Effect.gen(function*() {
       const runs: Array<Run> = []
-      const server = yield* Mill.start(failureBehaviour(runs), { tuid: ["Mill"] })
+      const server = yield* FailureServer.start(failureBehaviour(runs), { tuid: ["FailureServer"] })
       yield* server.castAll(submitMessages(["a", "crash"]))
       yield* idle
       assert.strictEqual(runs.length, 1)
@@ -197,7 +197,7 @@ describe("time and waiting", () => {
       let looks = 0
       const many = yield* interceptedTenant({ watched: () => Effect.sync(() => void looks++) })
       const count = 200
-      for (let i = 0; i < count; i++) yield* inTenant(many)(Mill.start(failureBehaviour(), { tuid: ["idle", i] }))
+      for (let i = 0; i < count; i++) yield* inTenant(many)(FailureServer.start(failureBehaviour(), { tuid: ["idle", i] }))
       yield* idle
       looks = 0
       const each: Array<number> = []

@@ -26,7 +26,7 @@ describe("metrics count", () => {
     counted(
       `transactions that run again, and those that do for a conflict (consumeK ${consumeK})`,
       Effect.gen(function*() {
-        const { header } = yield* serverKeys(["Mill"])
+        const { header } = yield* serverKeys(["FailureServer"])
         let refuse = 0
         const tenant = yield* interceptedTenant({
           before: ({ mutations }) =>
@@ -36,28 +36,28 @@ describe("metrics count", () => {
         })
         const server = yield* inTenant(tenant)(startFailureServer({ consumeK }))
         const before = [
-          yield* count("effect_dgen_retries", "Mill"),
-          yield* count("effect_dgen_conflicts", "Mill")
+          yield* count("effect_dgen_retries", "FailureServer"),
+          yield* count("effect_dgen_conflicts", "FailureServer")
         ] as const
         refuse = 2
         // an inline call that conflicts goes to the queue, where its batch conflicts again
         yield* server.call("Ask", { item: "a", does: "" })
-        assert.strictEqual((yield* count("effect_dgen_retries", "Mill")) - before[0], 2)
-        assert.strictEqual((yield* count("effect_dgen_conflicts", "Mill")) - before[1], 2)
+        assert.strictEqual((yield* count("effect_dgen_retries", "FailureServer")) - before[0], 2)
+        assert.strictEqual((yield* count("effect_dgen_conflicts", "FailureServer")) - before[1], 2)
       })
     )
   }
   counted(
     "consumers whose restart schedule ended",
     Effect.gen(function*() {
-      const before = yield* count("effect_dgen_consumers_ended", "Mill")
+      const before = yield* count("effect_dgen_consumers_ended", "FailureServer")
       const server = yield* startFailureServer({ restart: Schedule.recurs(0) })
       yield* server.castAll(submitMessages(["a", "crash"]))
       yield* until(
-        Effect.exit(server.priorityCast("Grind", { item: "b", does: "" })),
+        Effect.exit(server.priorityCast("Submit", { item: "b", does: "" })),
         (exit) => exit._tag === "Failure"
       )
-      assert.strictEqual((yield* count("effect_dgen_consumers_ended", "Mill")) - before, 1)
+      assert.strictEqual((yield* count("effect_dgen_consumers_ended", "FailureServer")) - before, 1)
     })
   )
   counted(

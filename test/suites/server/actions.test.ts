@@ -20,7 +20,7 @@ import {
 
 class Refused extends Schema.TaggedError<Refused>()("Refused", {}) {}
 
-class Clerk extends DgenServer.Service<Clerk>()("Clerk", {
+class ActionServer extends DgenServer.Service<ActionServer>()("ActionServer", {
   state: Schema.Struct({ items: Schema.Array(Schema.String) }),
   messages: {
     Do: DgenServer.call({ payload: { item: Schema.String }, success: Schema.Int, error: Refused }),
@@ -43,13 +43,13 @@ class Post extends Context.Service<Post, { readonly send: (line: string) => Effe
 class File extends Context.Service<File, { readonly add: (line: string) => Effect.Effect<void> }>()("File") {}
 
 const actionsFor = (item: string) => {
-  const post = (end: string) => Clerk.action("Post", { item: `${item}${end}` })
-  if (item.startsWith("halt")) return [post(" 1"), Clerk.action("Halt", {}), post(" 2")]
-  if (item.startsWith("crash")) return [post(" 1"), Clerk.action("Crash", {}), post(" 2")]
-  return [post(""), Clerk.action("File", { item })]
+  const post = (end: string) => ActionServer.action("Post", { item: `${item}${end}` })
+  if (item.startsWith("halt")) return [post(" 1"), ActionServer.action("Halt", {}), post(" 2")]
+  if (item.startsWith("crash")) return [post(" 1"), ActionServer.action("Crash", {}), post(" 2")]
+  return [post(""), ActionServer.action("File", { item })]
 }
 
-const behaviour = Clerk.behaviour({
+const behaviour = ActionServer.behaviour({
   init: Effect.succeed({ items: [] }),
   handlers: {
     Do: Effect.fnUntraced(function*({ item }, { items }) {
@@ -70,7 +70,7 @@ const behaviour = Clerk.behaviour({
 interface Fixture {
   readonly lines: Array<string>
   readonly start: (options?: DgenServer.Options) => Effect.Effect<
-    Clerk["Service"],
+    ActionServer["Service"],
     unknown,
     Tenant.Tenant | Scope.Scope
   >
@@ -81,20 +81,20 @@ const makeFixture = (beforeWrite: (line: string) => Effect.Effect<void> = () => 
   const lines: Array<string> = []
   const write = (line: string) => Effect.andThen(beforeWrite(line), Effect.sync(() => void lines.push(line)))
   const services = Layer.mergeAll(Layer.succeed(Post, { send: write }), Layer.succeed(File, { add: write }))
-  const actions = Clerk.layerActions({
+  const actions = ActionServer.layerActions({
     Post: ({ item }, { items }) => Effect.flatMap(Post, (post) => post.send(`post ${item} ${items.length}`)),
     File: ({ item }, { items }) => Effect.flatMap(File, (file) => file.add(`file ${item} ${items.length}`)),
     Halt: () => Effect.succeed(DgenServer.halt),
     Crash: () => Effect.die(new Error("the post office burned down"))
   }).pipe(Layer.provide(services))
-  const locked = Clerk.layerLocked({
+  const locked = ActionServer.layerLocked({
     Work: ({ item }, { items }) =>
       Effect.succeed(DgenServer.reply(items.length + 1, { items: [...items, item] }, actionsFor(item)))
   })
   return {
     lines,
     start: (options) =>
-      Clerk.start(behaviour, { ...fastRestart, tuid: ["Clerk"], ...options }).pipe(Effect.provide(Layer.merge(actions, locked)))
+      ActionServer.start(behaviour, { ...fastRestart, tuid: ["ActionServer"], ...options }).pipe(Effect.provide(Layer.merge(actions, locked)))
   }
 }
 
@@ -169,7 +169,7 @@ storeSuite((name, backend) => {
         yield* expect("file inline lock 5")
         assert.strictEqual(yield* server.priorityCall("Work", { item: "priority lock" }), 6)
         yield* expect("file priority lock 6")
-        const client = yield* Clerk.client()
+        const client = yield* ActionServer.client()
         assert.strictEqual(yield* client.call("Work", { item: "queued lock" }), 7)
         yield* expect("file queued lock 7")
         yield* Effect.flip(server.call("Stop", { item: "stop" }))
@@ -205,7 +205,7 @@ storeSuite((name, backend) => {
     live(
       "never run before their commit, and once when it had to be tried again",
       Effect.gen(function*() {
-        const { header } = yield* serverKeys(["Clerk"])
+        const { header } = yield* serverKeys(["ActionServer"])
         const order: Array<string> = []
         const conflicts = { left: 0 }
         const tenant = yield* interceptedTenant({
@@ -238,7 +238,7 @@ storeSuite((name, backend) => {
       live(
         `of a ${operation} run although its caller times out or goes`,
         Effect.gen(function*() {
-          const { header } = yield* serverKeys(["Clerk"])
+          const { header } = yield* serverKeys(["ActionServer"])
           const begun = yield* Ref.make(yield* Deferred.make<void>())
           const go = yield* Ref.make(yield* Deferred.make<void>())
           const tenant = yield* interceptedTenant({
@@ -302,7 +302,7 @@ storeSuite((name, backend) => {
         `may ${end} their own server`,
         Effect.gen(function*() {
           for (const mode of ["inline", "queued"] as const) {
-            const handle = yield* Deferred.make<Clerk["Service"]>()
+            const handle = yield* Deferred.make<ActionServer["Service"]>()
             const { lines, start } = makeFixture(() =>
               Effect.orDie(Effect.flatMap(Deferred.await(handle), (server) => (end === "stop" ? server.stop() : server.kill)))
             )

@@ -11,14 +11,14 @@ const OneWay = Schema.String.pipe(
   Schema.decodeTo(Schema.Int, { decode: SchemaGetter.transform(() => 0.5), encode: SchemaGetter.transform(String) })
 )
 
-class Till extends DgenServer.Service<Till>()("Till", {
+class Account extends DgenServer.Service<Account>()("Account", {
   state: Schema.Struct({ total: Schema.Int }),
   messages: {
     Pay: DgenServer.call({ payload: { amount: Schema.Int }, success: Schema.Int }),
     Total: DgenServer.call({ success: Schema.Int }),
     Note: DgenServer.cast({ payload: { text: Schema.String } }),
     Keep: DgenServer.cast({ payload: Schema.Any }),
-    Odd: DgenServer.call({ payload: OneWay }),
+    Asymmetric: DgenServer.call({ payload: OneWay }),
     Tick: DgenServer.info()
   },
   actions: { Print: { text: Schema.String } }
@@ -31,17 +31,17 @@ const handlers: any = {
   Total: (_: any, state: any) => DgenServer.reply(state.total, state),
   Note: (_: any, state: any) => DgenServer.noReply(state),
   Keep: (_: any, state: any) => DgenServer.noReply(state),
-  Odd: (_: any, state: any) => DgenServer.reply(undefined, state),
+  Asymmetric: (_: any, state: any) => DgenServer.reply(undefined, state),
   Tick: (_: any, state: any) => DgenServer.noReply(state)
 }
 
-const behaviour = Till.behaviour({ init: Effect.succeed({ total: 0 }), handlers })
+const behaviour = Account.behaviour({ init: Effect.succeed({ total: 0 }), handlers })
 
-const actions = Till.layerActions({ Print: () => Effect.void })
+const actions = Account.layerActions({ Print: () => Effect.void })
 
-const tuid = ["Till"]
+const tuid = ["Account"]
 
-const untyped: any = Till
+const untyped: any = Account
 
 const startWith = (behaviour: any, options: any): Effect.Effect<any, any, any> =>
   Effect.provide(Effect.suspend(() => untyped.start(behaviour, options) as Effect.Effect<any, any, any>), actions)
@@ -74,7 +74,7 @@ storeSuite((name, backend) => {
       title,
       Effect.gen(function*() {
         const server = yield* start({ tuid, consume: false })
-        const client = yield* Till.client({ tuid })
+        const client = yield* Account.client({ tuid })
         const before = yield* scan(tuid)
         yield* test(server, client)
         assert.deepStrictEqual(yield* scan(tuid), before)
@@ -98,7 +98,7 @@ storeSuite((name, backend) => {
         `a payload that does not fit (${label}) is refused with server, message and field`,
         (server, client) =>
           Effect.gen(function*() {
-            const expected = ["InvalidPayload", "Till", "Pay", field]
+            const expected = ["InvalidPayload", "Account", "Pay", field]
             for (const call of [server.call, server.priorityCall, client.call]) {
               assert.deepStrictEqual(summarize(yield* Effect.flip(call("Pay", payload)), "tag", "field"), expected)
             }
@@ -109,7 +109,7 @@ storeSuite((name, backend) => {
                 client.cast("Note", payload),
                 Tenant.transact(untyped.castTx("Note", payload, { tuid }))
               ]
-            ) assert.deepStrictEqual(summarize(yield* Effect.flip(cast), "tag"), ["InvalidPayload", "Till", "Note"])
+            ) assert.deepStrictEqual(summarize(yield* Effect.flip(cast), "tag"), ["InvalidPayload", "Account", "Note"])
             assert.strictEqual((yield* Effect.flip<any, any, any>(server.info("Tick", 5)))._tag, "InvalidPayload")
           })
       )
@@ -119,7 +119,7 @@ storeSuite((name, backend) => {
         const deep = Array.from({ length: 1_000 }).reduce<unknown>((inside) => [inside], 1)
         for (const payload of [cycle, deep, { a: NaN }, { a: "\ud800" }, { a: new Map() }, 5n, () => 1, throwing]) {
           const error: any = yield* Effect.flip(server.cast("Keep", payload))
-          assert.deepStrictEqual(summarize(error, "tag"), ["InvalidPayload", "Till", "Keep"])
+          assert.deepStrictEqual(summarize(error, "tag"), ["InvalidPayload", "Account", "Keep"])
         }
       }))
     live(
@@ -127,7 +127,7 @@ storeSuite((name, backend) => {
       Effect.gen(function*() {
         const server = yield* start({ tuid })
         for (const call of [server.call, server.priorityCall]) {
-          assert.deepStrictEqual(summarize(yield* Effect.flip(call("Odd", 5)), "tag"), ["InvalidPayload", "Till", "Odd"])
+          assert.deepStrictEqual(summarize(yield* Effect.flip(call("Asymmetric", 5)), "tag"), ["InvalidPayload", "Account", "Asymmetric"])
         }
       })
     )
@@ -136,7 +136,7 @@ storeSuite((name, backend) => {
         for (const tag of [undefined, null, 5, bare, Symbol("x"), "__proto__", "constructor", ["Note"]]) {
           for (const operation of ["call", "cast", "priorityCall", "priorityCast", "info"]) {
             const error: any = yield* Effect.flip(server[operation](tag, {}))
-            assert.deepStrictEqual(summarize(error), ["UnknownMessage", "Till"])
+            assert.deepStrictEqual(summarize(error), ["UnknownMessage", "Account"])
             assert.include(error.message, operation)
           }
         }
@@ -145,7 +145,7 @@ storeSuite((name, backend) => {
       Effect.gen(function*() {
         for (const messages of [undefined, null, "Note", 5, { length: 1 }, [null], [5], ["Note"], [[]]]) {
           for (const cast of [server.castAll(messages), Tenant.transact(untyped.castAllTx(messages, { tuid }))]) {
-            assert.deepStrictEqual(summarize(yield* Effect.flip(cast)), ["UnknownMessage", "Till"])
+            assert.deepStrictEqual(summarize(yield* Effect.flip(cast)), ["UnknownMessage", "Account"])
           }
         }
       }))
@@ -154,7 +154,7 @@ storeSuite((name, backend) => {
         for (const options of [null, 5, "1 second", { timeout: null }, { timeout: bare }, { timeout: Symbol("x") }]) {
           for (const call of [server.call, server.priorityCall, client.call]) {
             const error = yield* Effect.flip(call("Total", undefined, options))
-            assert.deepStrictEqual(summarize(error, "option"), ["InvalidOption", "Till", "timeout"])
+            assert.deepStrictEqual(summarize(error, "option"), ["InvalidOption", "Account", "timeout"])
           }
         }
       }))
@@ -165,12 +165,12 @@ storeSuite((name, backend) => {
         const wrong = [
           null,
           5,
-          "Till",
-          ["Till"],
-          ...[null, "Till", [], [{}], [undefined], long].map((t) => ({ tuid: t }))
+          "Account",
+          ["Account"],
+          ...[null, "Account", [], [{}], [undefined], long].map((t) => ({ tuid: t }))
         ]
         for (const address of wrong) {
-          const expected = ["InvalidTuid", "Till"]
+          const expected = ["InvalidTuid", "Account"]
           assert.deepStrictEqual(summarize(yield* Effect.flip(untyped.client(address))), expected)
           for (
             const transaction of [
@@ -181,10 +181,10 @@ storeSuite((name, backend) => {
           const error: any = yield* Effect.flip(Tenant.transact(DgenQueue.length(untyped.queue(address))))
           assert.strictEqual(error.reason._tag, "InvalidArgument")
         }
-        for (const bad of [undefined, null, "Till", [], [{}], long]) {
-          assert.deepStrictEqual(summarize(yield* Effect.flip(start({ tuid: bad }))), ["InvalidTuid", "Till"])
+        for (const bad of [undefined, null, "Account", [], [{}], long]) {
+          assert.deepStrictEqual(summarize(yield* Effect.flip(start({ tuid: bad }))), ["InvalidTuid", "Account"])
           for (const operation of [Admin.servers.lock, Admin.servers.unlock]) {
-            const error = yield* Effect.flip(Tenant.transact<unknown, unknown>(operation("Till", bad as never)))
+            const error = yield* Effect.flip(Tenant.transact<unknown, unknown>(operation("Account", bad as never)))
             assert.deepInclude(error, { _tag: "InvalidOption", option: "tuid" })
           }
         }
@@ -194,23 +194,23 @@ storeSuite((name, backend) => {
     live.startedOnly("only start takes these options")(
       "what starts no server is refused",
       Effect.gen(function*() {
-        for (const options of [undefined, null, 5, "Till"]) {
+        for (const options of [undefined, null, 5, "Account"]) {
           const error = yield* Effect.flip(start(options))
-          assert.deepStrictEqual(summarize(error, "option"), ["InvalidOption", "Till", "options"])
+          assert.deepStrictEqual(summarize(error, "option"), ["InvalidOption", "Account", "options"])
         }
         for (const option of ["consumeK", "deadLetterThreshold", "lockTimeout", "consume", "cache", "restart"]) {
           for (const value of [null, bare, Symbol("x")]) {
             const error = yield* Effect.flip(start({ tuid, [option]: value }))
-            assert.deepStrictEqual(summarize(error, "option"), ["InvalidOption", "Till", option])
+            assert.deepStrictEqual(summarize(error, "option"), ["InvalidOption", "Account", option])
           }
         }
         const other = Other.behaviour({ init: Effect.succeed(0), handlers: {} })
         for (const wrong of [undefined, null, 5, {}, other, { init: Effect.succeed({ total: 0 }), handlers }]) {
           const error = yield* Effect.flip(startWith(wrong, { tuid }))
-          assert.deepStrictEqual(summarize(error, "option"), ["InvalidOption", "Till", "behaviour"])
+          assert.deepStrictEqual(summarize(error, "option"), ["InvalidOption", "Account", "behaviour"])
           const layer = untyped.layer(wrong).pipe(Layer.provide(actions))
           const built: any = yield* Effect.flip(Effect.scoped(Layer.build(layer as Layer.Layer<any, any, any>)))
-          assert.deepStrictEqual(summarize(built, "option"), ["InvalidOption", "Till", "behaviour"])
+          assert.deepStrictEqual(summarize(built, "option"), ["InvalidOption", "Account", "behaviour"])
         }
         assert.deepStrictEqual(yield* scan(tuid), [])
       })
@@ -220,8 +220,8 @@ storeSuite((name, backend) => {
       Effect.gen(function*() {
         const wrong = untyped.behaviour({ init: Effect.succeed({ total: "0" }), handlers })
         const error = yield* Effect.flip(startWith(wrong, { tuid }))
-        assert.deepStrictEqual(summarize(error, "operation", "field"), ["StateError", "Till", "encode", "total"])
-        assert.include(error.message, "Till")
+        assert.deepStrictEqual(summarize(error, "operation", "field"), ["StateError", "Account", "encode", "total"])
+        assert.include(error.message, "Account")
         assert.deepStrictEqual(yield* scan(tuid), [])
       })
     )
@@ -238,14 +238,14 @@ storeSuite((name, backend) => {
     live(
       "an answer, or a caller, that is none is a defect that says so",
       Effect.gen(function*() {
-        const from = { server: "Till", tag: "Total", tuid, process: new Uint8Array(20), id: 1, sentAtMillis: 1 }
+        const from = { server: "Account", tag: "Total", tuid, process: new Uint8Array(20), id: 1, sentAtMillis: 1 }
         const replies = [
           ...[undefined, null, "x", {}, { ...from, tuid: "x" }, { ...from, process: "x" }, { ...from, id: {} }]
             .map((caller) => untyped.replyTo(caller, Exit.succeed(1))),
           ...[undefined, 5, {}].map((exit) => untyped.replyTo(from, exit))
         ]
         for (const reply of replies) {
-          assert.include(defectOf(yield* Effect.exit(Tenant.transact(reply))), "Till.replyTo")
+          assert.include(defectOf(yield* Effect.exit(Tenant.transact(reply))), "Account.replyTo")
         }
         assert.deepStrictEqual(yield* scan(tuid), [])
       })
@@ -253,7 +253,7 @@ storeSuite((name, backend) => {
     live(
       "what no queue can do is refused",
       Effect.gen(function*() {
-        const queue = Till.queue({ tuid })
+        const queue = Account.queue({ tuid })
         const operations: any = DgenQueue
         const items = [undefined, "abc", ["abc"], [5], [null], [new Uint16Array(2)], {}]
         const invalid = [
@@ -300,11 +300,11 @@ const badDefinitions = () => {
     "an answer that is no schema": [() => parts.call({ success: 5 }), /DgenServer.call: success/],
     "an error that is no schema": [() => parts.call({ error: "x" }), /DgenServer.call: error/],
     "a lock that is neither": [() => parts.call({ locks: "yes" }), /DgenServer.call: locks/],
-    "no behaviour": [() => untyped.behaviour(undefined), /Till: a behaviour/],
-    "no handlers": [() => untyped.behaviour({ init: Effect.succeed({ total: 0 }) }), /Till: missing handler/],
-    "no init": [() => untyped.behaviour({ handlers }), /Till: init/],
-    "no actions": [() => untyped.layerActions(undefined), /Till: missing action handler for Print/],
-    "no handler of dead letters": [() => untyped.layerDeadLetter(5), /Till: the dead-letter handler/]
+    "no behaviour": [() => untyped.behaviour(undefined), /Account: a behaviour/],
+    "no handlers": [() => untyped.behaviour({ init: Effect.succeed({ total: 0 }) }), /Account: missing handler/],
+    "no init": [() => untyped.behaviour({ handlers }), /Account: init/],
+    "no actions": [() => untyped.layerActions(undefined), /Account: missing action handler for Print/],
+    "no handler of dead letters": [() => untyped.layerDeadLetter(5), /Account: the dead-letter handler/]
   }
   describe("definitions that are none", () => {
     for (const [label, [make, pattern]] of Object.entries(cases)) {

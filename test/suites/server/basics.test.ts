@@ -127,7 +127,7 @@ storeSuite((name, backend) => {
           "a handler that stops ends the handle after its commit; the durable server stays",
           Effect.gen(function*() {
             const server = yield* start({ consumeK })
-            const error = yield* Effect.flip(server.call("Leave"))
+            const error = yield* Effect.flip(server.call("Stop"))
             assert.strictEqual(error._tag, "ServerStopped")
             assert.strictEqual((yield* Effect.flip(server.call("Items")))._tag, "ServerStopped")
             const again = yield* start({ consumeK })

@@ -77,7 +77,7 @@ const startMeasured = (list: Items, options: DgenServer.Options) =>
         scope = yield* Scope.fork(yield* Effect.scope)
         server = yield* open
       }),
-      /** How many keys of the state, heads, and other keys of the server a call sets and clears. */
+      /** How many keys of the state, headers, and other keys of the server a call sets and clears. */
       cost: <A, E>(call: Effect.Effect<A, E>) =>
         Effect.gen(function*() {
           requested.length = 0
@@ -86,7 +86,7 @@ const startMeasured = (list: Items, options: DgenServer.Options) =>
           const headers = requested.filter(isUnder(header)).length
           const others = requested.filter(isUnder(prefix)).length - stateMutations.length - headers
           const clears = stateMutations.filter((mutation) => mutation.op.startsWith("clear")).length
-          return { sets: stateMutations.length - clears, clears, heads: headers, others }
+          return { sets: stateMutations.length - clears, clears, headers, others }
         })
     }
   })

@@ -6,34 +6,34 @@ import { fastRestart } from "./support.ts"
 
 const namePayload = { payload: Schema.String }
 
-export class Bomb extends DgenServer.Service<Bomb>()("Bomb", {
+export class CrashServer extends DgenServer.Service<CrashServer>()("CrashServer", {
   state: Schema.Struct({ handled: Schema.Int }),
   messages: {
-    Boom: DgenServer.call(namePayload),
-    Drop: DgenServer.cast(namePayload),
-    Hint: DgenServer.info(namePayload),
-    Hold: DgenServer.call({ ...namePayload, locks: true }),
-    Act: DgenServer.call(namePayload),
-    Leave: DgenServer.call(namePayload),
+    CrashCall: DgenServer.call(namePayload),
+    CrashCast: DgenServer.cast(namePayload),
+    CrashInfo: DgenServer.info(namePayload),
+    CrashLocked: DgenServer.call({ ...namePayload, locks: true }),
+    CrashAction: DgenServer.call(namePayload),
+    Stop: DgenServer.call(namePayload),
     Ping: DgenServer.call({ success: Schema.Int })
   },
-  actions: { Burst: Schema.String, Done: Schema.String }
+  actions: { Throw: Schema.String, Done: Schema.String }
 }) {}
 
 const throwHostileValue = (name: string): never => {
   throw hostileValues[name]!()
 }
 
-export const crashBehaviour = Bomb.behaviour({
+export const crashBehaviour = CrashServer.behaviour({
   init: Effect.succeed({ handled: 0 }),
   handlers: {
-    Boom: throwHostileValue,
-    Drop: throwHostileValue,
-    Hint: throwHostileValue,
-    Hold: (_, state) => DgenServer.lock(state),
-    Act: (name, { handled }) =>
-      DgenServer.reply(undefined, { handled: handled + 1 }, [Bomb.action("Done", name), Bomb.action("Burst", name)]),
-    Leave: (name, state) => DgenServer.stop(hostileValues[name]!(), state),
+    CrashCall: throwHostileValue,
+    CrashCast: throwHostileValue,
+    CrashInfo: throwHostileValue,
+    CrashLocked: (_, state) => DgenServer.lock(state),
+    CrashAction: (name, { handled }) =>
+      DgenServer.reply(undefined, { handled: handled + 1 }, [CrashServer.action("Done", name), CrashServer.action("Throw", name)]),
+    Stop: (name, state) => DgenServer.stop(hostileValues[name]!(), state),
     Ping: (_, { handled }) => DgenServer.reply(handled + 1, { handled: handled + 1 })
   }
 })
@@ -46,14 +46,14 @@ export const startCrashServer = (
     readonly onDeadLetter?: (letter: DgenServer.DeadLetter) => void
   } = {}
 ) =>
-  Bomb.start(crashBehaviour, { ...fastRestart, tuid: ["Bomb"], ...options }).pipe(
+  CrashServer.start(crashBehaviour, { ...fastRestart, tuid: ["CrashServer"], ...options }).pipe(
     Effect.provide([
-      Bomb.layerActions({
-        Burst: (name) => Effect.sync(() => throwHostileValue(name)),
+      CrashServer.layerActions({
+        Throw: (name) => Effect.sync(() => throwHostileValue(name)),
         Done: (name) => Effect.sync(() => onAction(name))
       }),
-      Bomb.layerLocked({ Hold: (name) => Effect.sync(() => throwHostileValue(name)) }),
-      Bomb.layerDeadLetter((letter) =>
+      CrashServer.layerLocked({ CrashLocked: (name) => Effect.sync(() => throwHostileValue(name)) }),
+      CrashServer.layerDeadLetter((letter) =>
         Effect.sync(() => {
           onDeadLetter(letter)
           throwHostileValue(String(letter.payload))

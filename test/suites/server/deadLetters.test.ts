@@ -3,16 +3,16 @@ import { assert, describe } from "@effect/vitest"
 import { Context, DateTime, Effect, Layer } from "effect"
 import { type DgenServer, DgenQueue, Tenant } from "effect-dgen"
 import { storeSuite } from "../store.ts"
-import { submitMessages, Mill, type Run, startFailureServer } from "./failureServer.ts"
+import { submitMessages, FailureServer, type Run, startFailureServer } from "./failureServer.ts"
 import { otherTenantLayer, failureOf, inTenant, captureLogs, scan, makeTests, until, waitingCalls } from "./support.ts"
 
-const queue = Mill.queue()
+const queue = FailureServer.queue()
 const peek = (options?: Parameters<typeof DgenQueue.peekDeadLetters>[1]) =>
   Effect.map(Tenant.transact(DgenQueue.peekDeadLetters(queue, options)), (page) => page.items)
 const count = Tenant.transact(DgenQueue.deadLetterCount(queue))
 const requeue = (id: string) => Tenant.transact(DgenQueue.requeue(queue, id))
 const remove = (id: string) => Tenant.transact(DgenQueue.remove(queue, id))
-const readLog = Effect.map(Effect.flatMap(Mill.client(), (client) => client.state), (state) => state?.log ?? [])
+const readLog = Effect.map(Effect.flatMap(FailureServer.client(), (client) => client.state), (state) => state?.log ?? [])
 
 const names = (letters: ReadonlyArray<DgenQueue.DeadLetter>) =>
   letters.map(({ payload }) => (payload as { readonly item: string }).item)
@@ -27,7 +27,7 @@ const makeDeadLetters = (items: ReadonlyArray<string>, does = "broken") =>
 
 /** Where the handler of dead letters writes: a service that only it has. */
 class Sink extends Context.Service<Sink, { readonly put: (letter: DgenServer.DeadLetter) => Effect.Effect<void> }>()(
-  "Desk"
+  "Sink"
 ) {}
 
 const assertNotFound = (error: { readonly _tag: string }) => assert.strictEqual(error._tag, "DeadLetterNotFound")
@@ -43,8 +43,8 @@ storeSuite((name, backend) => {
           const runs: Array<Run> = []
           const logs = captureLogs()
           const server = yield* startFailureServer({ deadLetterThreshold: threshold }, runs).pipe(Effect.provide(logs.layer))
-          const local = yield* Mill.client()
-          const remote = yield* Effect.flatMap(otherTenantLayer, (context) => inTenant(context)(Mill.client()))
+          const local = yield* FailureServer.client()
+          const remote = yield* Effect.flatMap(otherTenantLayer, (context) => inTenant(context)(FailureServer.client()))
           for (const [item, caller] of [["inline", server], ["queued", local], ["elsewhere", remote]] as const) {
             const error: any = yield* Effect.flip(caller.call("Ask", { item, does: "crash" })).pipe(
               Effect.provide(logs.layer)
@@ -62,7 +62,7 @@ storeSuite((name, backend) => {
           assert.deepStrictEqual(names(letters), ["inline", "queued", "elsewhere"])
           assert.isTrue(letters.every((letter) => letter.attempts === threshold && letter.tag === "Ask"))
           assert.strictEqual(yield* server.queueLength, 0)
-          assert.deepStrictEqual(yield* waitingCalls(["Mill"]), [])
+          assert.deepStrictEqual(yield* waitingCalls(["FailureServer"]), [])
           assert.deepStrictEqual(yield* server.call("Log"), [])
         })
       )
@@ -75,7 +75,7 @@ storeSuite((name, backend) => {
         const after = yield* DateTime.now
         yield* Effect.scoped(Effect.flatMap(startFailureServer(), (server) => server.call("Log")))
         const [letter] = yield* peek()
-        assert.strictEqual(letter!.tag, "Grind")
+        assert.strictEqual(letter!.tag, "Submit")
         assert.deepStrictEqual(letter!.payload, { item: "a", does: "broken" })
         assert.strictEqual(letter!.attempts, 1)
         assert.include(letter!.cause, "the mill is broken")
@@ -86,7 +86,7 @@ storeSuite((name, backend) => {
 
     describe("and their handler", () => {
       const layerRecording = (letters: Array<DgenServer.DeadLetter>, crash = false) =>
-        Mill.layerDeadLetter((letter) =>
+        FailureServer.layerDeadLetter((letter) =>
           Effect.flatMap(Sink, (sink) =>
             crash && letters.length === 0
               ? Effect.andThen(sink.put(letter), Effect.die(new Error("the desk is full")))
@@ -114,10 +114,10 @@ storeSuite((name, backend) => {
               tuid
             })) as ReadonlyArray<object>,
             [
-              ["a", "Grind", "cast", undefined],
-              ["b", "Grind", "cast", undefined],
+              ["a", "Submit", "cast", undefined],
+              ["b", "Submit", "cast", undefined],
               ["c", "Ask", "call", "Ask"]
-            ].map(([item, tag, kind, from]) => ({ attempt: 2, attempts: 2, from, item, kind, tag, tuid: ["Mill"] }))
+            ].map(([item, tag, kind, from]) => ({ attempt: 2, attempts: 2, from, item, kind, tag, tuid: ["FailureServer"] }))
           )
           assert.include(letters[0]!.cause, "a is poison")
           assert.strictEqual(new Set(letters.map(({ id }) => id)).size, 3)
@@ -257,7 +257,7 @@ storeSuite((name, backend) => {
           assert.strictEqual(yield* count, 2)
           yield* Tenant.transact(both)
           assert.deepStrictEqual(yield* peek(), [])
-          const client = yield* Mill.client()
+          const client = yield* FailureServer.client()
           assert.strictEqual(yield* client.queueLength, 1)
         })
       )
@@ -285,7 +285,7 @@ storeSuite((name, backend) => {
           assert.strictEqual(yield* Tenant.transact(DgenQueue.removeAll(queue)), 2)
           assert.deepStrictEqual(yield* peek(), [])
           assert.strictEqual(yield* count, 0)
-          assert.isFalse((yield* scan(["Mill"])).some(([kind]) => kind === "dead" || kind === "deadCount"))
+          assert.isFalse((yield* scan(["FailureServer"])).some(([kind]) => kind === "dead" || kind === "deadCount"))
           yield* makeDeadLetters(["d"])
           assert.strictEqual(yield* count, 1)
         })
@@ -304,7 +304,7 @@ storeSuite((name, backend) => {
           }
           assertNotFound(
             yield* Effect.flip(
-              Tenant.transact(DgenQueue.requeue(Mill.queue({ tuid: ["other"] }), a!.id))
+              Tenant.transact(DgenQueue.requeue(FailureServer.queue({ tuid: ["other"] }), a!.id))
             )
           )
           assert.deepStrictEqual(yield* scan(["other"]), [])

@@ -11,15 +11,15 @@ class Refused extends Schema.TaggedError<Refused>()("Refused", { at: Schema.Stru
 const Variant = Schema.Union([Schema.Struct({ a: Schema.Int }), Schema.Struct({ a: Schema.Int, b: Schema.Int })])
 const payload = { by: Schema.Int, deep: Schema.Struct({ n: Schema.Int }) }
 
-class Sieve extends DgenServer.Service<Sieve>()("Sieve", {
+class Recorder extends DgenServer.Service<Recorder>()("Recorder", {
   state: Schema.Struct({ seen: Schema.Array(Schema.String) }),
   messages: {
     Ask: DgenServer.call({ payload, success: Schema.Struct({ by: Schema.Int }) }),
     Refuse: DgenServer.call({ error: Refused }),
     Put: DgenServer.cast({ payload }),
-    Tell: DgenServer.info({ payload }),
+    Inform: DgenServer.info({ payload }),
     Either: DgenServer.call({ payload: Variant, success: Variant }),
-    Misfit: DgenServer.call()
+    ExcessState: DgenServer.call()
   }
 }) {}
 
@@ -27,15 +27,15 @@ const seen = (state: { readonly seen: ReadonlyArray<string> }, value: unknown) =
   seen: [...state.seen, JSON.stringify(value)]
 })
 
-const behaviour = Sieve.behaviour({
+const behaviour = Recorder.behaviour({
   init: Effect.succeed({ seen: [] }),
   handlers: {
     Ask: (payload, state) => DgenServer.reply({ ...payload, more: true }, seen(state, payload)),
     Refuse: () => Effect.fail(new Refused({ at: withExcess({ x: 1 }) })),
     Put: (payload, state) => DgenServer.noReply(seen(state, payload)),
-    Tell: (payload, state) => DgenServer.noReply(seen(state, payload)),
+    Inform: (payload, state) => DgenServer.noReply(seen(state, payload)),
     Either: (payload, state) => DgenServer.reply(payload, seen(state, payload)),
-    Misfit: (_, state) => DgenServer.reply(undefined, withExcess(state))
+    ExcessState: (_, state) => DgenServer.reply(undefined, withExcess(state))
   }
 })
 
@@ -53,16 +53,16 @@ storeSuite((name, backend) => {
       live(
         `are left out of payloads and answers, on every way (consumeK ${consumeK})`,
         Effect.gen(function*() {
-          const server = yield* Sieve.start(behaviour, { ...fastRestart, tuid: ["Sieve"], consumeK })
-          const client = yield* Sieve.client()
+          const server = yield* Recorder.start(behaviour, { ...fastRestart, tuid: ["Recorder"], consumeK })
+          const client = yield* Recorder.client()
           assert.deepStrictEqual(yield* server.call("Ask", sent), { by: 1 })
           assert.deepStrictEqual(yield* client.call("Ask", sent), { by: 1 })
           assert.deepStrictEqual(yield* server.priorityCall("Ask", sent), { by: 1 })
           yield* server.cast("Put", sent)
           yield* server.castAll([["Put", sent], ["Put", sent]])
-          yield* Tenant.transact(Sieve.castTx("Put", sent))
+          yield* Tenant.transact(Recorder.castTx("Put", sent))
           yield* server.priorityCast("Put", sent)
-          yield* server.info("Tell", sent)
+          yield* server.info("Inform", sent)
           yield* until(server.queueLength, (length) => length === 0)
           assert.deepStrictEqual(
             (yield* server.state)?.seen.map((text) => JSON.parse(text)),
@@ -76,7 +76,7 @@ storeSuite((name, backend) => {
     live(
       "tell the members of a union apart where they belong to one",
       Effect.gen(function*() {
-        const server = yield* Sieve.start(behaviour, { ...fastRestart, tuid: ["Sieve"] })
+        const server = yield* Recorder.start(behaviour, { ...fastRestart, tuid: ["Recorder"] })
         yield* server.call("Either", { a: 1 })
         yield* server.call("Either", withExcess({ a: 1 }))
         assert.deepStrictEqual((yield* server.state)?.seen, ["{\"a\":1}", "{\"a\":1}"])
@@ -85,8 +85,8 @@ storeSuite((name, backend) => {
     live(
       "are refused in a state, where they would be lost without a word",
       Effect.gen(function*() {
-        const server = yield* Sieve.start(behaviour, { ...fastRestart, tuid: ["Sieve"], deadLetterThreshold: 1 })
-        const error = yield* Effect.flip(server.call("Misfit"))
+        const server = yield* Recorder.start(behaviour, { ...fastRestart, tuid: ["Recorder"], deadLetterThreshold: 1 })
+        const error = yield* Effect.flip(server.call("ExcessState"))
         assert.strictEqual(error._tag, "DeadLettered")
         assert.include(error.message, "more")
         assert.deepStrictEqual(yield* server.state, { seen: [] })

@@ -8,10 +8,10 @@ export class Refused extends Schema.TaggedError<Refused>()("Refused", { item: Sc
 
 const payloadFields = { item: Schema.String, does: Schema.String }
 
-export class Mill extends DgenServer.Service<Mill>()("Mill", {
+export class FailureServer extends DgenServer.Service<FailureServer>()("FailureServer", {
   state: Schema.Struct({ log: Schema.Array(Schema.String) }),
   messages: {
-    Grind: DgenServer.cast({ payload: payloadFields }),
+    Submit: DgenServer.cast({ payload: payloadFields }),
     Ask: DgenServer.call({ payload: payloadFields, success: Schema.Int, error: Refused }),
     Log: DgenServer.call({ success: Schema.Array(Schema.String) })
   }
@@ -26,7 +26,7 @@ export interface Run {
 const write = (item: string, count: number) =>
   Effect.forEach(
     Array.from({ length: count }, (_, i) => i),
-    (i) => Transaction.set(["flour", item.slice(0, 20), i], new Uint8Array(100_000)),
+    (i) => Transaction.set(["bulk", item.slice(0, 20), i], new Uint8Array(100_000)),
     { discard: true }
   )
 
@@ -51,10 +51,10 @@ export const failureBehaviour = (runs: Array<Run> = [], isBroken: () => boolean 
     const log = [...state.log, item.slice(0, 20)]
     return mode === "state" && attempt <= count ? { log: [7] as unknown as Array<string>, attempt } : { log, attempt }
   })
-  return Mill.behaviour({
+  return FailureServer.behaviour({
     init: Effect.succeed({ log: [] }),
     handlers: {
-      Grind: (payload, state, context) =>
+      Submit: (payload, state, context) =>
         Effect.map(Effect.orDie(handle(payload, state, context)), ({ log }) => DgenServer.noReply({ log })),
       Ask: (payload, state, context) =>
         Effect.map(handle(payload, state, context), ({ attempt, log }) => DgenServer.reply(attempt, { log })),
@@ -68,11 +68,11 @@ export const startFailureServer = (
   options: DgenServer.Options = {},
   runs: Array<Run> = [],
   isBroken?: () => boolean
-) => Mill.start(failureBehaviour(runs, isBroken), { ...fastRestart, tuid: ["Mill"], ...options })
+) => FailureServer.start(failureBehaviour(runs, isBroken), { ...fastRestart, tuid: ["FailureServer"], ...options })
 
 /** A message. */
 export const submitMessages = (...items: ReadonlyArray<string | readonly [item: string, does: string]>) =>
   items.map((entry) => {
     const [item, does] = typeof entry === "string" ? [entry, ""] : entry
-    return ["Grind", { item, does }] as const
+    return ["Submit", { item, does }] as const
   })

@@ -3,14 +3,14 @@ import { assert, describe } from "@effect/vitest"
 import { Deferred, Effect, Fiber, Redacted, Schedule, Schema } from "effect"
 import { DgenQueue, Tenant } from "effect-dgen"
 import { storeSuite } from "../store.ts"
-import { submitMessages, Mill, type Run, startFailureServer } from "./failureServer.ts"
+import { submitMessages, FailureServer, type Run, startFailureServer } from "./failureServer.ts"
 import * as DgenServer from "./hostable.ts"
 import { otherTenantLayer, failureOf, fastRestart, inTenant, captureLogs, serverKeys, interceptedTenant, makeTests, touches, until } from "./support.ts"
 
-const deadLetters = Effect.map(Tenant.transact(DgenQueue.peekDeadLetters(Mill.queue())), (page) => page.items)
+const deadLetters = Effect.map(Tenant.transact(DgenQueue.peekDeadLetters(FailureServer.queue())), (page) => page.items)
 
 /** The log of the state in the store. */
-const readLog = Effect.map(Effect.flatMap(Mill.client(), (client) => client.state), (state) => state?.log ?? [])
+const readLog = Effect.map(Effect.flatMap(FailureServer.client(), (client) => client.state), (state) => state?.log ?? [])
 
 storeSuite((name, backend) => {
   const live = makeTests(backend, "failures")
@@ -43,7 +43,7 @@ storeSuite((name, backend) => {
         const first = yield* startFailureServer({ restart: Schedule.recurs(1) }, runs)
         const call = yield* Effect.forkChild(
           Effect.flatMap(
-            Mill.client(),
+            FailureServer.client(),
             (client) => client.call("Ask", { item: "a", does: "crash 2" }, { timeout: "20 seconds" })
           )
         )
@@ -59,7 +59,7 @@ storeSuite((name, backend) => {
       "of two consumers on one message count once",
       Effect.gen(function*() {
         const runs: Array<Run> = []
-        const { items } = yield* serverKeys(["Mill"])
+        const { items } = yield* serverKeys(["FailureServer"])
         const both = yield* Deferred.make<void>()
         let recordingAttempts = 0
         // each counts the attempt that it saw; both commits are let go when both are there
@@ -86,7 +86,7 @@ storeSuite((name, backend) => {
       "that are counted late, when others have counted more, take nothing back",
       Effect.gen(function*() {
         const runs: Array<Run> = []
-        const { items } = yield* serverKeys(["Mill"])
+        const { items } = yield* serverKeys(["FailureServer"])
         const begun = yield* Deferred.make<void>()
         const go = yield* Deferred.make<void>()
         const slowTenant = yield* interceptedTenant({
@@ -179,7 +179,7 @@ storeSuite((name, backend) => {
         for (
           const run of [
             server.priorityCall("Ask", { item: "a", does: "crash" }),
-            server.priorityCast("Grind", { item: "a", does: "crash" })
+            server.priorityCast("Submit", { item: "a", does: "crash" })
           ]
         ) {
           const error = yield* Effect.flip(run as Effect.Effect<unknown, DgenServer.CallError>)
@@ -226,19 +226,19 @@ storeSuite((name, backend) => {
             throw new Error("thrown")
           }
         }
-        const behaviour = Mill.behaviour({
+        const behaviour = FailureServer.behaviour({
           init: Effect.succeed({ log: [] }),
           handlers: {
-            Grind: ({ does }) => outcomes[does]!() as any,
+            Submit: ({ does }) => outcomes[does]!() as any,
             Ask: (_, state) => DgenServer.reply(0, state),
             Log: (_, state) => DgenServer.reply(state.log, state)
           }
         })
-        const server = yield* Mill.start(behaviour, { ...fastRestart, tuid: ["Mill"], deadLetterThreshold: 1, consumeK: 10 })
+        const server = yield* FailureServer.start(behaviour, { ...fastRestart, tuid: ["FailureServer"], deadLetterThreshold: 1, consumeK: 10 })
         for (const does of Object.keys(outcomes)) {
-          const error = yield* Effect.flip(server.priorityCast("Grind", { item: "a", does }))
+          const error = yield* Effect.flip(server.priorityCast("Submit", { item: "a", does }))
           assert.strictEqual(error._tag, "HandlerCrashed")
-          if (does !== "throws") assert.include(error.message, "the handler of \"Grind\" in Mill")
+          if (does !== "throws") assert.include(error.message, "the handler of \"Submit\" in FailureServer")
         }
         yield* server.castAll(submitMessages(...Object.keys(outcomes).map((does) => ["a", does] as const)))
         const letters = yield* until(deadLetters, (letters) => letters.length === Object.keys(outcomes).length)
@@ -300,11 +300,11 @@ storeSuite((name, backend) => {
 
     describe("of messages that cannot be handled at all", () => {
       /** The mill of a later version of the application: one message is new, and one has another payload. */
-      class Later extends DgenServer.Service<Later>()("Mill", {
+      class Later extends DgenServer.Service<Later>()("FailureServer", {
         state: Schema.Struct({ log: Schema.Array(Schema.String) }),
         messages: {
           New: DgenServer.call(),
-          Grind: DgenServer.cast({ payload: { kilos: Schema.Int } })
+          Submit: DgenServer.cast({ payload: { weight: Schema.Int } })
         }
       }) {}
 
@@ -314,7 +314,7 @@ storeSuite((name, backend) => {
           const logs = captureLogs()
           const server = yield* startFailureServer({ consumeK: 3, deadLetterThreshold: 2 }).pipe(Effect.provide(logs.layer))
           const garbage = [new Uint8Array(0), Uint8Array.of(1, 2, 3), Uint8Array.of(0xc1), new Uint8Array(300_000)]
-          yield* Tenant.transact(DgenQueue.pushAll(Mill.queue(), garbage))
+          yield* Tenant.transact(DgenQueue.pushAll(FailureServer.queue(), garbage))
           yield* server.castAll(submitMessages("a"))
           yield* until(readLog, (log) => log.length === 1)
           const letters = yield* deadLetters
@@ -330,7 +330,7 @@ storeSuite((name, backend) => {
         "because the handler or the payload is of another version of the application: their caller is told, the others are handled",
         Effect.gen(function*() {
           const later = yield* Effect.flatMap(otherTenantLayer, (context) => inTenant(context)(Later.client()))
-          yield* later.cast("Grind", { kilos: 7 })
+          yield* later.cast("Submit", { weight: 7 })
           const call = yield* Effect.forkChild(later.call("New", undefined, { timeout: "20 seconds" }))
           yield* until(later.queueLength, (length) => length === 2)
           const server = yield* startFailureServer({ consumeK: 3, deadLetterThreshold: 3, undecodableGrace: 0 })
@@ -340,16 +340,16 @@ storeSuite((name, backend) => {
           assert.include(error.cause, "New")
           yield* until(readLog, (log) => log.length === 1)
           const letters = yield* deadLetters
-          assert.deepStrictEqual(letters.map(({ tag }) => tag), ["Grind", "New"])
+          assert.deepStrictEqual(letters.map(({ tag }) => tag), ["Submit", "New"])
           // redaction fails closed for a field that the handling version does not know
-          const { kilos } = letters[0]!.payload as { readonly kilos: Redacted.Redacted<number> }
-          assert.strictEqual(Redacted.value(kilos), 7)
+          const { weight } = letters[0]!.payload as { readonly weight: Redacted.Redacted<number> }
+          assert.strictEqual(Redacted.value(weight), 7)
           assert.isNull(letters[1]!.payload)
           assert.include(letters[0]!.cause, "item")
           // a later version can handle them
           yield* server.stop()
           for (const { id } of letters) {
-            yield* Tenant.transact(DgenQueue.requeue(Mill.queue(), id))
+            yield* Tenant.transact(DgenQueue.requeue(FailureServer.queue(), id))
           }
           assert.strictEqual(yield* later.queueLength, 2)
         })

@@ -19,27 +19,27 @@ const ThrowingInt = (encode: number, decode: number) => {
   )
 }
 
-class Blunt extends DgenServer.Service<Blunt>()("Blunt", {
+class ThrowingSchemas extends DgenServer.Service<ThrowingSchemas>()("ThrowingSchemas", {
   state: Schema.Struct({ log: Schema.Array(Schema.Int) }),
   messages: {
     Put: DgenServer.cast({ payload: ThrowingInt(1, 2) }),
     Ask: DgenServer.call({ payload: ThrowingInt(1, 2), success: ThrowingInt(3, 4) }),
-    Leave: DgenServer.call(),
+    Stop: DgenServer.call(),
     Log: DgenServer.call({ success: Schema.Array(Schema.Int) })
   }
 }) {}
 
-const behaviour = Blunt.behaviour({
+const behaviour = ThrowingSchemas.behaviour({
   init: Effect.succeed({ log: [] }),
   handlers: {
     Put: (n, { log }) => DgenServer.noReply({ log: [...log, n] }),
     Ask: (n, { log }) => DgenServer.reply(n, { log: [...log, n] }),
-    Leave: (_, state) => DgenServer.stop(Object.create(null), state),
+    Stop: (_, state) => DgenServer.stop(Object.create(null), state),
     Log: (_, state) => DgenServer.reply(state.log, state)
   }
 })
 
-const startServer = (options: DgenServer.Options = {}) => Blunt.start(behaviour, { ...fastRestart, tuid: ["Blunt"], ...options })
+const startServer = (options: DgenServer.Options = {}) => ThrowingSchemas.start(behaviour, { ...fastRestart, tuid: ["ThrowingSchemas"], ...options })
 
 storeSuite((name, backend) => {
   const live = makeTests(backend, "hostile")
@@ -51,7 +51,7 @@ storeSuite((name, backend) => {
           const server = yield* startServer({ consumeK, deadLetterThreshold: 2 })
           yield* server.castAll([["Put", 7], ["Put", 2], ["Put", 8]])
           assert.deepStrictEqual(yield* server.call("Log"), [7, 8])
-          const [letter] = (yield* Tenant.transact(DgenQueue.peekDeadLetters(Blunt.queue()))).items
+          const [letter] = (yield* Tenant.transact(DgenQueue.peekDeadLetters(ThrowingSchemas.queue()))).items
           assert.include(letter!.cause, "no 2 here")
           assert.strictEqual(letter!.attempts, 2)
           const error = yield* Effect.flip(server.call("Ask", 2))
@@ -88,7 +88,7 @@ storeSuite((name, backend) => {
         `a stop with a reason that is no text stops (consumeK ${consumeK})`,
         Effect.gen(function*() {
           const server = yield* startServer({ consumeK })
-          assert.strictEqual((yield* Effect.flip(server.call("Leave")))._tag, "ServerStopped")
+          assert.strictEqual((yield* Effect.flip(server.call("Stop")))._tag, "ServerStopped")
         })
       )
     }
@@ -111,7 +111,7 @@ storeSuite((name, backend) => {
       Effect.gen(function*() {
         const server = yield* startServer()
         const [before, leave, ...after] = yield* Effect.forEach(
-          [server.call("Ask", 11), server.call("Leave"), server.call("Ask", 12), server.call("Ask", 13)],
+          [server.call("Ask", 11), server.call("Stop"), server.call("Ask", 12), server.call("Ask", 13)],
           (call) => Effect.forkChild(call as Effect.Effect<unknown, DgenServer.CallError>, { startImmediately: true })
         )
         assert.strictEqual(yield* Fiber.join(before!), 11)

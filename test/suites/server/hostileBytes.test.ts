@@ -76,7 +76,7 @@ const startCall = Effect.gen(function*() {
     Effect.map(scan(tuid), (rows) => rows.find((row) => row[0] === "wait")),
     (row) => row !== undefined
   )
-  return { answers: replyPrefix, bell: watchKey, call, id: waiting![3] as number }
+  return { replyPrefix, watchKey, call, id: waiting![3] as number }
 })
 
 storeSuite((name, backend) => {
@@ -138,7 +138,7 @@ storeSuite((name, backend) => {
       live(
         `in an answer (${label}): its call fails with what is wrong`,
         Effect.gen(function*() {
-          const { answers: replyPrefix, bell: watchKey, call, id } = yield* startCall
+          const { replyPrefix, watchKey, call, id } = yield* startCall
           yield* overwrite([
             { op: "set", key: Tuple.pack([id, 0, 1], replyPrefix), value: bytes },
             { op: "set", key: watchKey, value: garbage }
@@ -152,7 +152,7 @@ storeSuite((name, backend) => {
     live(
       "in an answer of which pieces are missing: its call fails with what is wrong",
       Effect.gen(function*() {
-        const { answers: replyPrefix, bell: watchKey, call, id } = yield* startCall
+        const { replyPrefix, watchKey, call, id } = yield* startCall
         yield* overwrite([
           { op: "set", key: Tuple.pack([id, 0, 3], replyPrefix), value: packValue([0, 5]).subarray(0, 2) },
           { op: "set", key: watchKey, value: garbage }

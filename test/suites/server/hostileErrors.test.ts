@@ -6,26 +6,26 @@ import { CurrentAttempt } from "../../../src/internal/transaction/service.ts"
 import { hostileNames, hostileValues, isPresentable } from "../../support/hostileValues.ts"
 import { byTier } from "../../support/tier.ts"
 import { storeSuite } from "../store.ts"
-import { Bomb, startCrashServer } from "./crashServer.ts"
+import { CrashServer, startCrashServer } from "./crashServer.ts"
 import * as DgenServer from "./hostable.ts"
 import { fastRestart, makeTests, until, waitingCalls } from "./support.ts"
 
-class Odd extends DgenServer.Service<Odd>()("Odd", {
+class Counter extends DgenServer.Service<Counter>()("Counter", {
   state: Schema.Int,
-  messages: { Fine: DgenServer.cast(), BadState: DgenServer.cast(), Log: DgenServer.call({ success: Schema.Int }) }
+  messages: { Increment: DgenServer.cast(), BadState: DgenServer.cast(), Log: DgenServer.call({ success: Schema.Int }) }
 }) {}
 
 const counterHandlers = {
-  Fine: (_: void, n: number) => DgenServer.noReply(n + 1),
+  Increment: (_: void, n: number) => DgenServer.noReply(n + 1),
   BadState: () => DgenServer.noReply("none" as unknown as number),
   Log: (_: void, n: number) => DgenServer.reply(n, n)
 }
 
 type CrashHandle = Effect.Success<ReturnType<typeof startCrashServer>>
 
-const counterBehaviour = Odd.behaviour({ init: Effect.succeed(0), handlers: counterHandlers })
+const counterBehaviour = Counter.behaviour({ init: Effect.succeed(0), handlers: counterHandlers })
 
-const letters = Effect.map(Tenant.transact(DgenQueue.peekDeadLetters(Bomb.queue())), (page) => page.items)
+const letters = Effect.map(Tenant.transact(DgenQueue.peekDeadLetters(CrashServer.queue())), (page) => page.items)
 
 const kinds = byTier({ quick: hostileNames.filter((_, index) => index % 4 === 0), full: hostileNames })
 
@@ -61,7 +61,7 @@ storeSuite((name, backend) => {
           assert.strictEqual(yield* server.call("Ping"), index + 1, kind)
           assert.strictEqual(yield* server.queueLength, 0)
         }
-        assert.deepStrictEqual(yield* waitingCalls(["Bomb"]), [])
+        assert.deepStrictEqual(yield* waitingCalls(["CrashServer"]), [])
       }) as Effect.Effect<void, any, any>
     )
 
@@ -71,14 +71,14 @@ storeSuite((name, backend) => {
         `is counted, buried and told to its caller (consumeK ${consumeK})`,
         { consumeK, deadLetterThreshold: 2 },
         Effect.fnUntraced(function*(kind, server, count) {
-          const before = { crash: count("handling \\\"Boom\\\""), dead: count("times and was dead-lettered") }
-          const error: any = yield* Effect.flip(server.call("Boom", kind))
+          const before = { crash: count("handling \\\"CrashCall\\\""), dead: count("times and was dead-lettered") }
+          const error: any = yield* Effect.flip(server.call("CrashCall", kind))
           assert.deepStrictEqual([error._tag, error.attempts], ["DeadLettered", 2], kind)
           assert.isTrue(isPresentable(error.cause), kind)
           const letter = (yield* letters).at(-1)!
           assert.strictEqual(letter.payload, kind)
           assert.isTrue(isPresentable(letter.cause), kind)
-          assert.strictEqual(count("handling \\\"Boom\\\"") - before.crash, 2, kind)
+          assert.strictEqual(count("handling \\\"CrashCall\\\"") - before.crash, 2, kind)
           yield* until(Effect.sync(() => count("times and was dead-lettered")), (total) => total === before.dead + 1)
         })
       )
@@ -87,7 +87,7 @@ storeSuite((name, backend) => {
       "inline, at a threshold of one, is buried at once",
       { deadLetterThreshold: 1 },
       Effect.fnUntraced(function*(kind, server) {
-        assert.strictEqual((yield* Effect.flip(server.call("Boom", kind)))._tag, "DeadLettered", kind)
+        assert.strictEqual((yield* Effect.flip(server.call("CrashCall", kind)))._tag, "DeadLettered", kind)
       })
     )
     each(
@@ -96,18 +96,18 @@ storeSuite((name, backend) => {
       Effect.fnUntraced(function*(kind, server, count) {
         const before = count("the dead-letter handler crashed")
         const lettersBefore = (yield* letters).length
-        yield* server.cast("Drop", kind)
+        yield* server.cast("CrashCast", kind)
         yield* until(letters, (all) => all.length === lettersBefore + 1)
         yield* until(Effect.sync(() => count("the dead-letter handler crashed")), (total) => total === before + 1)
       })
     )
     for (
       const [mode, send] of [
-        ["priority", (server: CrashHandle, kind: string) => server.priorityCall("Boom", kind)],
-        ["priority cast", (server: CrashHandle, kind: string) => server.priorityCast("Drop", kind)],
-        ["info", (server: CrashHandle, kind: string) => server.info("Hint", kind)],
-        ["locked", (server: CrashHandle, kind: string) => server.call("Hold", kind)],
-        ["queued locked", (server: CrashHandle, kind: string) => server.call("Hold", kind)]
+        ["priority", (server: CrashHandle, kind: string) => server.priorityCall("CrashCall", kind)],
+        ["priority cast", (server: CrashHandle, kind: string) => server.priorityCast("CrashCast", kind)],
+        ["info", (server: CrashHandle, kind: string) => server.info("CrashInfo", kind)],
+        ["locked", (server: CrashHandle, kind: string) => server.call("CrashLocked", kind)],
+        ["queued locked", (server: CrashHandle, kind: string) => server.call("CrashLocked", kind)]
       ] as const
     ) {
       each(
@@ -131,8 +131,8 @@ storeSuite((name, backend) => {
         const server = yield* startCrashServer({ consumeK: 2 }, { onAction: (kind) => void acted.push(kind) }).pipe(
           Effect.provide(log.layer)
         )
-        for (const kind of hostileNames) yield* server.call("Act", kind)
-        yield* until(Effect.sync(() => log.count("\\\"Burst\\\" crashed")), (total) => total === hostileNames.length)
+        for (const kind of hostileNames) yield* server.call("CrashAction", kind)
+        yield* until(Effect.sync(() => log.count("\\\"Throw\\\" crashed")), (total) => total === hostileNames.length)
         assert.deepStrictEqual(acted, hostileNames)
       })
     )
@@ -140,15 +140,15 @@ storeSuite((name, backend) => {
       "of init fails its start alone",
       Effect.gen(function*() {
         for (const kind of hostileNames) {
-          const crashing = Odd.behaviour({
+          const crashing = Counter.behaviour({
             init: Effect.suspend((): never => {
               throw hostileValues[kind]!()
             }),
             handlers: counterHandlers
           })
-          assert.isTrue(Exit.isFailure(yield* Effect.exit(Effect.scoped(Odd.start(crashing, { tuid: ["Odd"] })))), kind)
+          assert.isTrue(Exit.isFailure(yield* Effect.exit(Effect.scoped(Counter.start(crashing, { tuid: ["Counter"] })))), kind)
         }
-        const server = yield* Odd.start(counterBehaviour, { tuid: ["Odd"] })
+        const server = yield* Counter.start(counterBehaviour, { tuid: ["Counter"] })
         assert.strictEqual(yield* server.call("Log"), 0)
       })
     )
@@ -157,7 +157,7 @@ storeSuite((name, backend) => {
       Effect.gen(function*() {
         for (const kind of hostileNames) {
           const server = yield* startCrashServer()
-          const error: any = yield* Effect.flip(server.call("Leave", kind))
+          const error: any = yield* Effect.flip(server.call("Stop", kind))
           assert.strictEqual(error._tag, "ServerStopped", kind)
           assert.isTrue(isPresentable(error.reason), kind)
         }
@@ -183,7 +183,7 @@ storeSuite((name, backend) => {
         const error: any = yield* Effect.flip(server.call("Ping"))
         assert.strictEqual(error._tag, "ServerStopped")
         assert.include(error.reason, "no schedule")
-        assert.strictEqual(log.count("Bomb [\\\"Bomb\\\"]: the consumer ended unexpectedly"), 1)
+        assert.strictEqual(log.count("CrashServer [\\\"CrashServer\\\"]: the consumer ended unexpectedly"), 1)
         assert.strictEqual((yield* internalErrors) - before, 1)
       })
     )
@@ -275,14 +275,14 @@ storeSuite((name, backend) => {
         `when the state that a message leaves cannot be kept (consumeK ${consumeK})`,
         Effect.gen(function*() {
           const log = inspectingLogger()
-          const sender = yield* Odd.start(counterBehaviour, { tuid: ["Odd", 7], consume: false })
-          yield* sender.castAll([["Fine"], ["BadState"], ["Fine"]])
-          const server = yield* Odd.start(counterBehaviour, { tuid: ["Odd", 7], consumeK, deadLetterThreshold: 2, ...fastRestart })
+          const sender = yield* Counter.start(counterBehaviour, { tuid: ["Counter", 7], consume: false })
+          yield* sender.castAll([["Increment"], ["BadState"], ["Increment"]])
+          const server = yield* Counter.start(counterBehaviour, { tuid: ["Counter", 7], consumeK, deadLetterThreshold: 2, ...fastRestart })
             .pipe(Effect.provide(log.layer))
           assert.strictEqual(yield* server.call("Log"), 2)
           assert.strictEqual(log.count("handling \\\"BadState\\\" crashed"), 2)
           assert.strictEqual(log.count("handling \\\"state\\\""), 0)
-          assert.isAtLeast(log.count("Odd [\\\"Odd\\\",7]: "), 3)
+          assert.isAtLeast(log.count("Counter [\\\"Counter\\\",7]: "), 3)
         })
       )
     }
@@ -290,8 +290,8 @@ storeSuite((name, backend) => {
       "when a message cannot be read",
       Effect.gen(function*() {
         const log = inspectingLogger()
-        yield* Odd.start(counterBehaviour, { tuid: ["Odd"], deadLetterThreshold: 1, ...fastRestart }).pipe(Effect.provide(log.layer))
-        yield* Tenant.transact(DgenQueue.pushAll(Odd.queue(), [Uint8Array.of(0xc1)]))
+        yield* Counter.start(counterBehaviour, { tuid: ["Counter"], deadLetterThreshold: 1, ...fastRestart }).pipe(Effect.provide(log.layer))
+        yield* Tenant.transact(DgenQueue.pushAll(Counter.queue(), [Uint8Array.of(0xc1)]))
         yield* until(
           Effect.sync(() => log.count("handling a message that cannot be read crashed")),
           (total) => total === 1

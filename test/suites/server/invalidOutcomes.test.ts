@@ -6,11 +6,11 @@ import { storeSuite } from "../store.ts"
 import * as DgenServer from "./hostable.ts"
 import { fastRestart, makeTests, until } from "./support.ts"
 
-class Press extends DgenServer.Service<Press>()("Press", {
+class Printer extends DgenServer.Service<Printer>()("Printer", {
   state: Schema.Struct({ printed: Schema.Int }),
   messages: {
     Print: DgenServer.cast(),
-    Bind: DgenServer.cast({ locks: true }),
+    PrintLocked: DgenServer.cast({ locks: true }),
     Count: DgenServer.call({ success: Schema.Int })
   },
   actions: { Ship: { copies: Schema.Int } }
@@ -21,25 +21,25 @@ type ValidOutcome = DgenServer.NoReply<{ readonly printed: number }>
 
 type UntypedHandler = (state: { readonly printed: number }) => any
 
-const startPress = (print: UntypedHandler, bind: UntypedHandler = print) =>
-  Press.start(
-    Press.behaviour({
+const startPrinter = (print: UntypedHandler, bind: UntypedHandler = print) =>
+  Printer.start(
+    Printer.behaviour({
       init: Effect.succeed({ printed: 0 }),
       handlers: {
         Print: (_, state) => print(state),
-        Bind: (_, state) => DgenServer.lock(state),
+        PrintLocked: (_, state) => DgenServer.lock(state),
         Count: (_, state) => DgenServer.reply(state.printed, state)
       }
     }),
-    { tuid: ["Press"], deadLetterThreshold: 2, ...fastRestart }
+    { tuid: ["Printer"], deadLetterThreshold: 2, ...fastRestart }
   ).pipe(
     Effect.provide(Layer.mergeAll(
-      Press.layerActions({ Ship: () => Effect.void }),
-      Press.layerLocked({ Bind: (_, state) => bind(state) as ValidOutcome })
+      Printer.layerActions({ Ship: () => Effect.void }),
+      Printer.layerLocked({ PrintLocked: (_, state) => bind(state) as ValidOutcome })
     ))
   )
 
-const action = (tag: any, ...payload: ReadonlyArray<any>) => (Press.action as any)(tag, ...payload)
+const action = (tag: any, ...payload: ReadonlyArray<any>) => (Printer.action as any)(tag, ...payload)
 
 const throwing = () => {
   throw new Error("it does not want to be seen")
@@ -52,7 +52,7 @@ const outcomes: { readonly [name: string]: readonly [UntypedHandler, string] } =
   "no actions": [(state) => ({ _tag: "NoReply", state }), "actions as an array"],
   "actions that are no list": [(state) => DgenServer.noReply(state, "Ship" as any), "actions as an array"],
   "an action that is none": [(state) => DgenServer.noReply(state, [null as any]), "is not its own"],
-  "an unknown action": [(state) => DgenServer.noReply(state, [action("Burn")]), "\"Burn\""],
+  "an unknown action": [(state) => DgenServer.noReply(state, [action("Unknown")]), "\"Unknown\""],
   "an action's wrong payload": [
     (state) => DgenServer.noReply(state, [action("Ship", { copies: "2" })]),
     "at \"copies\""
@@ -62,7 +62,7 @@ const outcomes: { readonly [name: string]: readonly [UntypedHandler, string] } =
   "an undeclared failure": [() => Effect.fail("torn"), "torn"]
 }
 
-const letters = Effect.map(Tenant.transact(DgenQueue.peekDeadLetters(Press.queue({ tuid: ["Press"] }))), (page) => page.items)
+const letters = Effect.map(Tenant.transact(DgenQueue.peekDeadLetters(Printer.queue({ tuid: ["Printer"] }))), (page) => page.items)
 
 storeSuite((name, backend) => {
   const live = makeTests(backend, "outcomes")
@@ -72,26 +72,26 @@ storeSuite((name, backend) => {
       live(
         `${label}: the message dies at its threshold, and the queue goes on`,
         Effect.gen(function*() {
-          const server = yield* startPress(returns)
+          const server = yield* startPrinter(returns)
           yield* server.cast("Print")
           assert.strictEqual(yield* server.call("Count", undefined, { timeout: "20 seconds" }), 0)
           const [letter, ...others] = yield* letters
           assert.deepStrictEqual([letter?.tag, letter?.attempts, others], ["Print", 2, []])
           assert.include(letter!.cause, expected)
           const error: any = yield* Effect.flip(server.priorityCast("Print"))
-          assert.deepStrictEqual([error._tag, error.server, error.tag], ["HandlerCrashed", "Press", "Print"])
+          assert.deepStrictEqual([error._tag, error.server, error.tag], ["HandlerCrashed", "Printer", "Print"])
           assert.include(error.message, expected)
         })
       )
       live(
         `${label}, of a locked handler: the lock ends`,
         Effect.gen(function*() {
-          const server = yield* startPress(returns)
-          yield* server.cast("Bind")
+          const server = yield* startPrinter(returns)
+          yield* server.cast("PrintLocked")
           yield* until(server.queueLength, (length) => length === 0)
           assert.strictEqual(yield* server.call("Count", undefined, { timeout: "20 seconds" }), 0)
           assert.isFalse(yield* server.locked)
-          const error: any = yield* Effect.flip(server.priorityCast("Bind"))
+          const error: any = yield* Effect.flip(server.priorityCast("PrintLocked"))
           assert.strictEqual(error._tag, "HandlerCrashed")
           assert.include(error.message, expected)
         })
@@ -101,12 +101,12 @@ storeSuite((name, backend) => {
       live.startedOnly("a hosted server is evicted instead of ending")(
         `a reason to stop that is no text (${typeof reason}): the handle stops all the same`,
         Effect.gen(function*() {
-          const server = yield* startPress((state) => DgenServer.stop(reason, state))
+          const server = yield* startPrinter((state) => DgenServer.stop(reason, state))
           yield* server.cast("Print")
           yield* until(Effect.exit(server.priorityCast("Print")), (exit) => exit._tag === "Failure")
           const error: any = yield* Effect.flip(server.call("Count"))
           assert.deepStrictEqual([error._tag, typeof error.reason], ["ServerStopped", "string"])
-          const again = yield* startPress((state) => DgenServer.noReply(state))
+          const again = yield* startPrinter((state) => DgenServer.noReply(state))
           yield* again.stop(reason)
           assert.strictEqual((yield* Effect.flip(again.call("Count")))._tag, "ServerStopped")
         })

@@ -15,11 +15,11 @@ export class Ledger extends DgenServer.Service<Ledger>()("Ledger", {
     Impure: DgenServer.call(),
     WrongReply: DgenServer.call({ success: Schema.Int }),
     Silent: DgenServer.call({ success: Schema.Int }),
-    Leave: DgenServer.call(),
+    Stop: DgenServer.call(),
     Forward: DgenServer.call({ payload: { item: Schema.String }, success: Schema.Void }),
     Note: DgenServer.info({ payload: { item: Schema.String } })
   },
-  actions: { Told: { item: Schema.String }, Crash: Schema.Struct({}), Halt: Schema.Struct({}) }
+  actions: { Notify: { item: Schema.String }, Crash: Schema.Struct({}), Halt: Schema.Struct({}) }
 }) {}
 
 /** Handlers; `runs` is called at every run of `Append` and `Poison`, also of those that do not count. */
@@ -34,13 +34,13 @@ export const ledger = (onRun: (item: string) => void = () => {}) =>
         if (item === "crash action") {
           return DgenServer.reply(items.length, { items }, [
             Ledger.action("Crash", {}),
-            Ledger.action("Told", { item })
+            Ledger.action("Notify", { item })
           ])
         }
         if (item === "halt") {
-          return DgenServer.reply(items.length, { items }, [Ledger.action("Halt", {}), Ledger.action("Told", { item })])
+          return DgenServer.reply(items.length, { items }, [Ledger.action("Halt", {}), Ledger.action("Notify", { item })])
         }
-        return DgenServer.reply(items.length, { items }, [Ledger.action("Told", { item })])
+        return DgenServer.reply(items.length, { items }, [Ledger.action("Notify", { item })])
       }),
       Items: (_, state) => DgenServer.reply(state.items, state),
       Record: ({ item }, state) => DgenServer.noReply({ items: [...state.items, item] }),
@@ -53,7 +53,7 @@ export const ledger = (onRun: (item: string) => void = () => {}) =>
       Impure: (_, state) => Effect.as(Effect.promise(() => new Promise(() => {})), DgenServer.reply(undefined, state)),
       WrongReply: (_, state) => DgenServer.reply("text" as unknown as number, { items: [...state.items, "wrong"] }),
       Silent: (_, state) => DgenServer.noReply(state),
-      Leave: (_, state) => DgenServer.stop("it was time", { items: [...state.items, "left"] }),
+      Stop: (_, state) => DgenServer.stop("it was time", { items: [...state.items, "left"] }),
       Forward: Effect.fnUntraced(function*({ item }, state) {
         yield* Effect.orDie(Ledger.castTx("Record", { item }))
         yield* Transaction.set(["forwarded"], new Uint8Array(1))
@@ -67,7 +67,7 @@ export const ledgerActions = (
   onAction: (item: string, state: { readonly items: ReadonlyArray<string> }) => void = () => {}
 ) =>
   Ledger.layerActions({
-    Told: ({ item }, state) => Effect.sync(() => onAction(item, state)),
+    Notify: ({ item }, state) => Effect.sync(() => onAction(item, state)),
     Crash: () => Effect.die(new Error("the action crashed")),
     Halt: () => Effect.succeed(DgenServer.halt)
   })

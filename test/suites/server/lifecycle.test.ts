@@ -5,9 +5,9 @@ import { Admin, DgenQueue, Tenant, Transaction, Tuple } from "effect-dgen"
 import { libraryPrefix } from "../../../src/internal/tenant/layout.ts"
 import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
 import { storeSuite } from "../store.ts"
-import { submitMessages, Mill, type Run, startFailureServer } from "./failureServer.ts"
+import { submitMessages, FailureServer, type Run, startFailureServer } from "./failureServer.ts"
 import * as DgenServer from "./hostable.ts"
-import { Desk, makeBlockingHandler, startLockServer } from "./lockServer.ts"
+import { LockServer, makeBlockingHandler, startLockServer } from "./lockServer.ts"
 import {
   defectOf,
   otherTenantLayer,
@@ -115,16 +115,16 @@ storeSuite((name, backend) => {
       Effect.gen(function*() {
         const { begun, go, locked } = yield* makeBlockingHandler
         const owner = yield* startLockServer(locked)
-        const client = yield* Desk.client()
+        const client = yield* LockServer.client()
         const call = yield* Effect.forkChild(client.call("Work", { item: "a" }))
         yield* begun
         yield* owner.priorityCall("Count", { by: 7 })
         yield* client.cast("Note", { item: "queued" })
-        const lock = yield* Tenant.transact(Admin.servers.lock("Desk", ["Desk"]))
+        const lock = yield* Tenant.transact(Admin.servers.lock("LockServer", ["LockServer"]))
         const reset = yield* Effect.flatMap(otherTenantLayer, (context) => inTenant(context)(startLockServer(locked, { reset: true })))
         assert.deepStrictEqual(yield* reset.state, { log: [], count: 0 })
         assert.isTrue(yield* reset.locked)
-        assert.deepStrictEqual(yield* Tenant.transact(Admin.servers.lock("Desk", ["Desk"])), lock)
+        assert.deepStrictEqual(yield* Tenant.transact(Admin.servers.lock("LockServer", ["LockServer"])), lock)
         assert.isTrue(Option.isSome(lock))
         assert.strictEqual(yield* reset.queueLength, 2)
         yield* go
@@ -141,7 +141,7 @@ storeSuite((name, backend) => {
       Effect.gen(function*() {
         const begun = yield* Deferred.make<void>()
         const go = yield* Deferred.make<void>()
-        const { pop } = yield* serverKeys(["Mill"])
+        const { pop } = yield* serverKeys(["FailureServer"])
         const tenant = yield* interceptedTenant({
           before: ({ mutations }) =>
             mutations.some(touches(pop))
@@ -166,7 +166,7 @@ storeSuite((name, backend) => {
       Effect.gen(function*() {
         const begun = yield* Deferred.make<void>()
         const go = yield* Deferred.make<void>()
-        const { state } = yield* serverKeys(["Mill"])
+        const { state } = yield* serverKeys(["FailureServer"])
         let hold = false
         const tenant = yield* interceptedTenant({
           before: ({ mutations }) =>
@@ -191,7 +191,7 @@ storeSuite((name, backend) => {
       Effect.gen(function*() {
         yield* startFailureServer({ consume: false })
         const scope = yield* Scope.fork(yield* Effect.scope)
-        const client = yield* Effect.flatMap(otherTenantLayer, (context) => inTenant(context)(Mill.client())).pipe(
+        const client = yield* Effect.flatMap(otherTenantLayer, (context) => inTenant(context)(FailureServer.client())).pipe(
           Effect.provideService(Scope.Scope, scope)
         )
         const call = yield* Effect.forkChild(client.call("Log"))
@@ -210,7 +210,7 @@ storeSuite((name, backend) => {
           const error: any = yield* Effect.flip(run)
           assert.deepStrictEqual([error._tag, error.reason], ["ServerStopped", "lunch"])
         }
-        const cast = yield* Effect.flip(server.priorityCast("Grind", { item: "a", does: "" }))
+        const cast = yield* Effect.flip(server.priorityCast("Submit", { item: "a", does: "" }))
         assert.strictEqual(cast._tag, "ServerStopped")
         yield* server.castAll(submitMessages("a"))
         const again = yield* startFailureServer()
@@ -223,17 +223,17 @@ storeSuite((name, backend) => {
         const { begun, go, locked } = yield* makeBlockingHandler
         // a dead letter first
         const deadLettering = yield* startLockServer(locked, { deadLetterThreshold: 1 })
-        yield* Tenant.transact(DgenQueue.pushAll(Desk.queue(), [Uint8Array.of(0xc1)]))
-        yield* until(Tenant.transact(DgenQueue.deadLetterCount(Desk.queue())), (count) => count === 1)
+        yield* Tenant.transact(DgenQueue.pushAll(LockServer.queue(), [Uint8Array.of(0xc1)]))
+        yield* until(Tenant.transact(DgenQueue.deadLetterCount(LockServer.queue())), (count) => count === 1)
         yield* deadLettering.stop()
         // a lock that is held elsewhere
         const owner = yield* Effect.flatMap(otherTenantLayer, (context) => inTenant(context)(startLockServer(locked)))
-        const remote = yield* Effect.flatMap(otherTenantLayer, (context) => inTenant(context)(Desk.client()))
-        const local = yield* Desk.client()
+        const remote = yield* Effect.flatMap(otherTenantLayer, (context) => inTenant(context)(LockServer.client()))
+        const local = yield* LockServer.client()
         const working = yield* Effect.forkChild(local.call("Work", { item: "x".repeat(300_000) }))
         yield* begun
         // transactions in flight
-        const { header } = yield* serverKeys(["Desk"])
+        const { header } = yield* serverKeys(["LockServer"])
         const committing = yield* Deferred.make<void>()
         const commit = yield* Deferred.make<void>()
         let hold = false
@@ -258,7 +258,7 @@ storeSuite((name, backend) => {
         yield* until(server.queueLength, (length) => length === 7)
 
         yield* server.kill
-        assert.deepStrictEqual(yield* scan(["Desk"]), [])
+        assert.deepStrictEqual(yield* scan(["LockServer"]), [])
         assert.strictEqual((yield* failureOf(working))._tag, "ServerKilled")
         for (const call of waiting) assert.strictEqual((yield* failureOf(call))._tag, "ServerKilled")
         for (const run of [server.call("Log"), server.priorityCall("Log")]) {
@@ -271,7 +271,7 @@ storeSuite((name, backend) => {
         yield* go
         yield* owner.stop()
         yield* slow.stop()
-        assert.deepStrictEqual(yield* scan(["Desk"]), [])
+        assert.deepStrictEqual(yield* scan(["LockServer"]), [])
         // a consumer in another layer stops by itself: its handle knows
         yield* until(
           Effect.exit(idle.call("Log", undefined, { timeout: "50 millis" })),
@@ -282,7 +282,7 @@ storeSuite((name, backend) => {
         const again = yield* startLockServer(locked)
         assert.deepStrictEqual(yield* again.state, { log: [], count: 0 })
         assert.strictEqual(yield* again.call("Count", { by: 5 }), 5)
-        assert.deepStrictEqual((yield* Tenant.transact(DgenQueue.peekDeadLetters(Desk.queue()))).items, [])
+        assert.deepStrictEqual((yield* Tenant.transact(DgenQueue.peekDeadLetters(LockServer.queue()))).items, [])
         assert.isFalse(yield* again.locked)
       })
     )
@@ -291,7 +291,7 @@ storeSuite((name, backend) => {
       Effect.gen(function*() {
         const begun = yield* Deferred.make<void>()
         const go = yield* Deferred.make<void>()
-        const { pop } = yield* serverKeys(["Mill"])
+        const { pop } = yield* serverKeys(["FailureServer"])
         const tenant = yield* interceptedTenant({
           before: ({ mutations }) =>
             mutations.some(touches(pop))
@@ -306,13 +306,13 @@ storeSuite((name, backend) => {
         yield* server.kill
         yield* Deferred.succeed(go, undefined)
         yield* Scope.close(scope, Exit.void)
-        assert.deepStrictEqual(yield* scan(["Mill"]), [])
+        assert.deepStrictEqual(yield* scan(["FailureServer"]), [])
       })
     )
     live.startedOnly("a hosted server is evicted instead of ending")(
       "by stop takes nothing more, also in a batch that has begun",
       Effect.gen(function*() {
-        const { header } = yield* serverKeys(["Mill"])
+        const { header } = yield* serverKeys(["FailureServer"])
         let ending: Effect.Effect<void> = Effect.void
         const reading = yield* Deferred.make<void>()
         const tenant = yield* interceptedTenant({
@@ -320,7 +320,7 @@ storeSuite((name, backend) => {
         })
         const runs: Array<Run> = []
         const server = yield* inTenant(tenant)(startFailureServer({}, runs))
-        const client = yield* Mill.client()
+        const client = yield* FailureServer.client()
         ending = Effect.andThen(Deferred.succeed(reading, undefined), server.stop())
         yield* client.castAll(submitMessages("late"))
         // it is stopped while it reads
@@ -340,7 +340,7 @@ storeSuite((name, backend) => {
         assert.strictEqual((yield* Effect.flip(other.priorityCall("Log")))._tag, "ServerKilled")
         // it knows now: nothing more is sent
         assert.strictEqual((yield* Effect.flip(other.call("Log")))._tag, "ServerKilled")
-        assert.deepStrictEqual(yield* scan(["Mill"]), [])
+        assert.deepStrictEqual(yield* scan(["FailureServer"]), [])
       })
     )
     live(
@@ -365,7 +365,7 @@ storeSuite((name, backend) => {
         yield* until(server.queueLength, (length) => length === 2_500)
         yield* server.kill
         for (const call of calls) assert.strictEqual((yield* Fiber.join(call))._tag, "ServerKilled")
-        assert.deepStrictEqual(yield* scan(["Mill"]), [])
+        assert.deepStrictEqual(yield* scan(["FailureServer"]), [])
       })
     )
     live(
@@ -379,7 +379,7 @@ storeSuite((name, backend) => {
         const count = 1_500
         const callsByLayer = yield* Effect.forEach([otherTenantLayer, otherTenantLayer], (other) =>
           Effect.gen(function*() {
-            const client = yield* inTenant(yield* other)(Mill.client())
+            const client = yield* inTenant(yield* other)(FailureServer.client())
             return yield* Effect.forEach(
               Array.from({ length: count }, (_, i) => i),
               () => Effect.forkChild(Effect.flip(client.call("Log", undefined, { timeout: "1 minute" })))
@@ -390,7 +390,7 @@ storeSuite((name, backend) => {
         commits = 0
         yield* Effect.forkChild(killer.kill)
         for (const call of callsByLayer.flat()) assert.strictEqual((yield* Fiber.join(call))._tag, "ServerKilled")
-        assert.deepStrictEqual(yield* scan(["Mill"]), [])
+        assert.deepStrictEqual(yield* scan(["FailureServer"]), [])
       })
     )
   })

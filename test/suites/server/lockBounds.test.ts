@@ -3,7 +3,7 @@ import { assert, describe } from "@effect/vitest"
 import { Effect, Fiber, Option } from "effect"
 import { Admin, DgenServer, Tenant, Transaction } from "effect-dgen"
 import { storeSuite } from "../store.ts"
-import { Desk, finishWork, makeBlockingHandler, type LockedHandler, appendLog, startLockServer } from "./lockServer.ts"
+import { LockServer, finishWork, makeBlockingHandler, type LockedHandler, appendLog, startLockServer } from "./lockServer.ts"
 import { otherTenantLayer, failureOf, inTenant, makeTests, until, waitingCalls } from "./support.ts"
 
 storeSuite((name, backend) => {
@@ -31,7 +31,7 @@ storeSuite((name, backend) => {
           }
         }
         assert.isUndefined(yield* Tenant.transact(Transaction.get(["locked by", "b"])))
-        const lock = Option.getOrThrow(yield* Tenant.transact(Admin.servers.lock("Desk", ["Desk"])))
+        const lock = Option.getOrThrow(yield* Tenant.transact(Admin.servers.lock("LockServer", ["LockServer"])))
         assert.strictEqual(lock.tag, "Work")
         yield* go
         assert.strictEqual(yield* Fiber.join(call), "a 1")
@@ -112,7 +112,7 @@ storeSuite((name, backend) => {
             active--
             return finishWork(item, state, context)
           })
-        const client = yield* Desk.client()
+        const client = yield* LockServer.client()
         const readLog = Effect.map(client.state, (state) => state!.log)
         const handles = [yield* startLockServer(locked), yield* startLockServer(locked, { consumeK: 5 })]
         for (const options of [{}, { consumeK: 3 }]) {
@@ -150,7 +150,7 @@ storeSuite((name, backend) => {
           yield* Fiber.interrupt(call)
           yield* go
           yield* until(server.locked, (locked) => !locked)
-          yield* until(waitingCalls(["Desk"]), (rows) => rows.length === 0)
+          yield* until(waitingCalls(["LockServer"]), (rows) => rows.length === 0)
           assert.deepStrictEqual(yield* server.call("Log"), ["lock a", "later"])
         })
       )

@@ -3,7 +3,7 @@ import { assert, describe } from "@effect/vitest"
 import { Deferred, Effect, Fiber, Schedule } from "effect"
 import { Admin, DgenServer, DgenQueue, Tenant } from "effect-dgen"
 import { storeSuite } from "../store.ts"
-import { Desk, finishWork, type LockedHandler, startLockServer } from "./lockServer.ts"
+import { LockServer, finishWork, type LockedHandler, startLockServer } from "./lockServer.ts"
 import { captureLogs, scan, makeTests, until } from "./support.ts"
 
 /** A locked handler that dies in as many attempts as it is told. */
@@ -19,11 +19,11 @@ const crashingHandler = (times: number, die: Effect.Effect<never> = Effect.die(n
   return { attempts, ids, locked }
 }
 
-const letters = Effect.map(Tenant.transact(DgenQueue.peekDeadLetters(Desk.queue())), (page) => page.items)
+const letters = Effect.map(Tenant.transact(DgenQueue.peekDeadLetters(LockServer.queue())), (page) => page.items)
 
 /** The message is nowhere but where it is looked for. */
 const assertNoMessageStored = Effect.gen(function*() {
-  assert.isFalse((yield* scan(["Desk"])).some(([kind]) => kind === "lock" || kind === "item"))
+  assert.isFalse((yield* scan(["LockServer"])).some(([kind]) => kind === "lock" || kind === "item"))
 })
 
 const crashes: { readonly [how: string]: Effect.Effect<never> } = {
@@ -71,7 +71,7 @@ storeSuite((name, backend) => {
           const notifications: Array<string> = []
           const server = yield* startLockServer(locked, { deadLetterThreshold: 2, consumeK }).pipe(
             Effect.provide(
-              Desk.layerDeadLetter(({ attempts, cause, tag }) =>
+              LockServer.layerDeadLetter(({ attempts, cause, tag }) =>
                 Effect.sync(() => void notifications.push(`${tag} ${attempts} ${cause.includes("connection reset")}`))
               )
             )
@@ -121,7 +121,7 @@ storeSuite((name, backend) => {
         const { locked } = crashingHandler(Infinity)
         const counts: Array<number> = []
         const countMessages = Effect.gen(function*() {
-          const queue = Desk.queue()
+          const queue = LockServer.queue()
           return (yield* DgenQueue.length(queue)) + (yield* DgenQueue.deadLetterCount(queue))
         })
         const sender = yield* startLockServer(locked, { consume: false })
@@ -184,7 +184,7 @@ storeSuite((name, backend) => {
         const server = yield* startLockServer(locked, { deadLetterThreshold: 3 })
         yield* server.cast("WorkCast", { item: "a" })
         yield* Deferred.await(begun)
-        yield* Tenant.transact(Admin.servers.unlock("Desk", ["Desk"]))
+        yield* Tenant.transact(Admin.servers.unlock("LockServer", ["LockServer"]))
         yield* until(server.queueLength, (length) => length === 0)
         assert.deepStrictEqual(attempts, [1, 2])
         assert.deepStrictEqual(yield* server.call("Log"), ["lock a", "lock a", "done a"])

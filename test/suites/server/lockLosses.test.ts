@@ -7,7 +7,7 @@ import { Clock, Deferred, Effect, Exit, Fiber, Option, Scope } from "effect"
 import { Admin, type DgenServer, DgenQueue, Tenant } from "effect-dgen"
 import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
 import { storeSuite } from "../store.ts"
-import { Desk, finishWork, makeBlockingHandler, type LockedHandler, startLockServer } from "./lockServer.ts"
+import { LockServer, finishWork, makeBlockingHandler, type LockedHandler, startLockServer } from "./lockServer.ts"
 import { otherTenantLayer, failureOf, inTenant, captureLogs, serverKeys, scan, interceptedTenant, makeTests, touches, until } from "./support.ts"
 
 /**
@@ -31,12 +31,12 @@ const immediateHandler = () => {
   return { runs, locked }
 }
 
-const readLock = Tenant.transact(Admin.servers.lock("Desk", ["Desk"]))
+const readLock = Tenant.transact(Admin.servers.lock("LockServer", ["LockServer"]))
 
 /** Nothing of a lock, or of its message, is left. */
 const assertNoLockStored = Effect.gen(function*() {
   assert.isTrue(Option.isNone(yield* readLock))
-  assert.isFalse((yield* scan(["Desk"])).some(([kind]) => kind === "lock"))
+  assert.isFalse((yield* scan(["LockServer"])).some(([kind]) => kind === "lock"))
 })
 
 storeSuite((name, backend) => {
@@ -50,7 +50,7 @@ storeSuite((name, backend) => {
         Effect.gen(function*() {
           const { begun, locked } = yield* makeBlockingHandler
           const stalled = yield* startInOtherLayer(locked)
-          const client = yield* Desk.client()
+          const client = yield* LockServer.client()
           const call = yield* Effect.forkChild(client.call("Work", { item }, { timeout: "20 seconds" }))
           yield* begun
           assert.isTrue(yield* client.locked)
@@ -74,7 +74,7 @@ storeSuite((name, backend) => {
         yield* startInOtherLayer(locked)
         const { locked: other } = immediateHandler()
         const server = yield* startLockServer(other, { lockTimeout, consumeK: 3 })
-        yield* Effect.forkChild(Desk.client().pipe(Effect.flatMap((client) => client.cast("WorkCast", { item: "a" }))))
+        yield* Effect.forkChild(LockServer.client().pipe(Effect.flatMap((client) => client.cast("WorkCast", { item: "a" }))))
         yield* Effect.raceFirst(begun, until(server.priorityCall("Log"), (log) => log.includes("done a")))
         yield* server.castAll([["Note", { item: "1" }], ["Note", { item: "2" }]])
         const log = yield* until(server.priorityCall("Log"), (log) => log.includes("done a") && log.includes("2"))
@@ -86,7 +86,7 @@ storeSuite((name, backend) => {
       "put their message back in the same commit, wherever it came from; the holder is interrupted and writes nothing",
       Effect.gen(function*() {
         const { begun, locked } = yield* makeBlockingHandler
-        const client = yield* Desk.client()
+        const client = yield* LockServer.client()
         const logs = captureLogs()
         const interrupted = yield* Deferred.make<void>()
         const slow = yield* startInOtherLayer((item, state, context) =>
@@ -95,7 +95,7 @@ storeSuite((name, backend) => {
         const call = yield* Effect.forkChild(client.call("Work", { item: "a" }, { timeout: "20 seconds" }))
         assert.strictEqual((yield* begun).attempt, 1)
         const { locked: other, runs } = immediateHandler()
-        const { header } = yield* serverKeys(["Desk"])
+        const { header } = yield* serverKeys(["LockServer"])
         const lengths: Array<number> = []
         const context = yield* Effect.context<Tenant.Tenant>()
         const tenant = yield* interceptedTenant({
@@ -176,7 +176,7 @@ storeSuite((name, backend) => {
         const error: any = yield* Effect.flip(one.call("Work", { item: "a" }, { timeout: "20 seconds" }))
         assert.deepStrictEqual([error._tag, error.attempts], ["DeadLettered", 2])
         assert.deepStrictEqual(attempts, [1, 2])
-        const letters = (yield* Tenant.transact(DgenQueue.peekDeadLetters(Desk.queue()))).items
+        const letters = (yield* Tenant.transact(DgenQueue.peekDeadLetters(LockServer.queue()))).items
         assert.deepStrictEqual(letters.map(({ attempts, payload, tag }) => [tag, payload, attempts]), [
           ["Work", { item: "a" }, 2]
         ])
@@ -199,7 +199,7 @@ storeSuite((name, backend) => {
           const server = yield* startLockServer(locked, { deadLetterThreshold: 1, shutdownGrace: 0 }).pipe(
             Effect.provideService(Scope.Scope, scope)
           )
-          const client = yield* Desk.client()
+          const client = yield* LockServer.client()
           const call = yield* Effect.forkChild(client.call("Work", { item: "a" }, { timeout: "20 seconds" }))
           yield* begun
           yield* server.cast("Note", { item: "queued" })
@@ -226,7 +226,7 @@ storeSuite((name, backend) => {
           yield* server.cast("Note", { item: "queued" })
           yield* end(server as any, scope)
           assert.strictEqual((yield* failureOf(call))._tag, "ServerStopped")
-          const client = yield* Desk.client()
+          const client = yield* LockServer.client()
           assert.isFalse(yield* client.locked)
           yield* Scope.close(scope, Exit.void)
           assert.deepStrictEqual(yield* client.state, { log: ["lock a"], count: 0 })
@@ -259,13 +259,13 @@ storeSuite((name, backend) => {
               return yield* Effect.never
             })
           )
-          const client = yield* Desk.client()
+          const client = yield* LockServer.client()
           const call = yield* Effect.forkChild((inline ? server : client).call("Work", { item: "a" }))
           yield* Deferred.await(begun)
-          assert.isTrue(yield* Tenant.transact(Admin.servers.unlock("Desk", ["Desk"])))
+          assert.isTrue(yield* Tenant.transact(Admin.servers.unlock("LockServer", ["LockServer"])))
           assert.strictEqual(yield* Fiber.join(call), "a 2")
           assert.deepStrictEqual(runs, ["a 1", "a 2"])
-          assert.isFalse(yield* Tenant.transact(Admin.servers.unlock("Desk", ["Desk"])))
+          assert.isFalse(yield* Tenant.transact(Admin.servers.unlock("LockServer", ["LockServer"])))
           assert.deepStrictEqual(yield* server.call("Log"), ["lock a", "lock a", "done a"])
           yield* assertNoLockStored
         })
@@ -276,11 +276,11 @@ storeSuite((name, backend) => {
       Effect.gen(function*() {
         yield* startLockServer(() => Effect.never)
         for (const operation of [Admin.servers.lock, Admin.servers.unlock]) {
-          const error = yield* Effect.flip(Tenant.transact<unknown, { readonly _tag: string }>(operation("Desk", ["nobody"])))
+          const error = yield* Effect.flip(Tenant.transact<unknown, { readonly _tag: string }>(operation("LockServer", ["nobody"])))
           assert.strictEqual(error._tag, "ServerNotFound")
         }
         assert.deepStrictEqual(yield* scan(["nobody"]), [])
-        const error = yield* Effect.flip(Tenant.transact(Admin.servers.lock("Desk", [])))
+        const error = yield* Effect.flip(Tenant.transact(Admin.servers.lock("LockServer", [])))
         assert.deepInclude(error, { _tag: "InvalidOption", option: "tuid" })
       })
     )

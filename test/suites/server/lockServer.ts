@@ -11,7 +11,7 @@ export class Refused extends Schema.TaggedError<Refused>()("Refused", { item: Sc
 
 const work = { item: Schema.String }
 
-export class Desk extends DgenServer.Service<Desk>()("Desk", {
+export class LockServer extends DgenServer.Service<LockServer>()("LockServer", {
   state: Schema.Struct({ log: Schema.Array(Schema.String), count: Schema.Int }),
   messages: {
     /** Locks. */
@@ -25,7 +25,7 @@ export class Desk extends DgenServer.Service<Desk>()("Desk", {
     Count: DgenServer.call({ payload: { by: Schema.Int }, success: Schema.Int }),
     Log: DgenServer.call({ success: Schema.Array(Schema.String) })
   },
-  actions: { Told: { item: Schema.String } }
+  actions: { Notify: { item: Schema.String } }
 }) {}
 
 export type State = { readonly log: ReadonlyArray<string>; readonly count: number }
@@ -43,11 +43,11 @@ const acquireLock = Effect.fnUntraced(function*(
 ) {
   // what a refused lock must not leave behind
   yield* Transaction.set(["locked by", item.slice(0, 9)], new Uint8Array(1))
-  if (item === "answered") yield* Desk.replyTo(from!, Exit.succeed("at once"))
+  if (item === "answered") yield* LockServer.replyTo(from!, Exit.succeed("at once"))
   return DgenServer.lock(appendLog(state, "lock", item))
 })
 
-export const lockBehaviour = Desk.behaviour({
+export const lockBehaviour = LockServer.behaviour({
   init: Effect.succeed({ log: [], count: 0 }),
   handlers: {
     Work: acquireLock,
@@ -62,9 +62,9 @@ export const lockBehaviour = Desk.behaviour({
 
 type Context = DgenServer.LockedContext
 type FinalOutcome =
-  | DgenServer.NoReply<State, "Desk">
-  | DgenServer.Reply<string, State, "Desk">
-  | DgenServer.Stop<State, "Desk">
+  | DgenServer.NoReply<State, "LockServer">
+  | DgenServer.Reply<string, State, "LockServer">
+  | DgenServer.Stop<State, "LockServer">
 export type Outcome = FinalOutcome | DgenServer.Update<State, FinalOutcome, Refused>
 
 /** What a test does under the lock. */
@@ -84,14 +84,14 @@ export const lockServerHandlers = (
   const run = ({ item }: { readonly item: string }, state: State, context: Context) =>
     locked(item, state, context) as Effect.Effect<any, never>
   return Layer.merge(
-    Desk.layerLocked({ Work: run, WorkCast: run, WorkInfo: run }),
-    Desk.layerActions({ Told: ({ item }, state) => onAction(item, state) })
+    LockServer.layerLocked({ Work: run, WorkCast: run, WorkInfo: run }),
+    LockServer.layerActions({ Notify: ({ item }, state) => onAction(item, state) })
   )
 }
 
 /** Starts a desk. */
 export const startLockServer = (locked: LockedHandler, options: DgenServer.Options = {}) =>
-  Desk.start(lockBehaviour, { ...fastRestart, tuid: ["Desk"], ...options }).pipe(Effect.provide(lockServerHandlers(locked)))
+  LockServer.start(lockBehaviour, { ...fastRestart, tuid: ["LockServer"], ...options }).pipe(Effect.provide(lockServerHandlers(locked)))
 
 /** A locked handler that says when it has begun, and waits to be let go. */
 export const makeBlockingHandler = Effect.gen(function*() {

@@ -4,7 +4,7 @@ import { Clock, Effect, Exit, Fiber, Option } from "effect"
 import { Admin, DgenServer, DgenQueue, Tenant, Transaction } from "effect-dgen"
 import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
 import { storeSuite } from "../store.ts"
-import { Desk, finishWork, makeBlockingHandler, appendLog, Refused, startLockServer } from "./lockServer.ts"
+import { LockServer, finishWork, makeBlockingHandler, appendLog, Refused, startLockServer } from "./lockServer.ts"
 import { scan, makeTests, until, waitingCalls } from "./support.ts"
 
 /** The ways in which a call gets the lock. */
@@ -33,7 +33,7 @@ storeSuite((name, backend) => {
             // what is under the lock counts, unless it came past the queue
             const length = mode === "priority" ? 2 : 3
             yield* until(server.queueLength, (now) => now === length)
-            assert.strictEqual(yield* Tenant.transact(DgenQueue.length(Desk.queue())), length)
+            assert.strictEqual(yield* Tenant.transact(DgenQueue.length(LockServer.queue())), length)
             yield* server.priorityCast("Note", { item: "priority" })
             yield* server.info("NoteInfo", { item: "info" })
             assert.strictEqual(yield* server.priorityCall("Count", { by: 1 }), 1)
@@ -52,11 +52,11 @@ storeSuite((name, backend) => {
           Effect.gen(function*() {
             const { begun, go, locked } = yield* makeBlockingHandler
             const server = yield* startLockServer(locked, options)
-            assert.isTrue(Option.isNone(yield* Tenant.transact(Admin.servers.lock("Desk", ["Desk"]))))
+            assert.isTrue(Option.isNone(yield* Tenant.transact(Admin.servers.lock("LockServer", ["LockServer"]))))
             const before = yield* Clock.currentTimeMillis
             const call = yield* Effect.forkChild(server[operation]("Work", { item: "a" }))
             yield* begun
-            const lock = Option.getOrThrow(yield* Tenant.transact(Admin.servers.lock("Desk", ["Desk"])))
+            const lock = Option.getOrThrow(yield* Tenant.transact(Admin.servers.lock("LockServer", ["LockServer"])))
             assert.strictEqual(lock.tag, "Work")
             assert.strictEqual(lock.kind, "call")
             assert.strictEqual(lock.attempts, mode === "priority" ? undefined : 0)
@@ -65,7 +65,7 @@ storeSuite((name, backend) => {
             assert.match(lock.token, /^[0-9a-f]+$/)
             yield* go
             yield* Fiber.join(call)
-            assert.isTrue(Option.isNone(yield* Tenant.transact(Admin.servers.lock("Desk", ["Desk"]))))
+            assert.isTrue(Option.isNone(yield* Tenant.transact(Admin.servers.lock("LockServer", ["LockServer"]))))
           })
         )
         live(
@@ -92,7 +92,7 @@ storeSuite((name, backend) => {
             assert.isFalse(yield* server.locked)
             assert.deepStrictEqual(yield* server.call("Log"), ["lock a"])
             assert.strictEqual(runs, 1)
-            assert.isFalse((yield* scan(["Desk"])).some(([kind]) => kind === "lock"))
+            assert.isFalse((yield* scan(["LockServer"])).some(([kind]) => kind === "lock"))
           })
         )
         live(
@@ -165,7 +165,7 @@ storeSuite((name, backend) => {
             const server = yield* startLockServer((item, state, { from }) =>
               Effect.as(
                 Effect.orDie(Effect.provideService(
-                  Tenant.transact(Desk.replyTo(from!, Exit.succeed(`early ${item}`))),
+                  Tenant.transact(LockServer.replyTo(from!, Exit.succeed(`early ${item}`))),
                   CurrentTenant,
                   tenant
                 )),
@@ -176,7 +176,7 @@ storeSuite((name, backend) => {
               assert.strictEqual(yield* server[operation]("Work", { item }), reply)
               yield* until(server.locked, (locked) => !locked)
             }
-            assert.deepStrictEqual(yield* waitingCalls(["Desk"]), [])
+            assert.deepStrictEqual(yield* waitingCalls(["LockServer"]), [])
           })
         )
         live.startedOnly("a hosted server is evicted instead of ending")(
@@ -214,7 +214,7 @@ storeSuite((name, backend) => {
             let runs = 0
             const times: Array<number> = []
             const tenant = yield* CurrentTenant
-            const since = Tenant.transact(Admin.servers.lock("Desk", ["Desk"])).pipe(
+            const since = Tenant.transact(Admin.servers.lock("LockServer", ["LockServer"])).pipe(
               Effect.map((lock) => Option.getOrThrow(lock).since.epochMilliseconds),
               Effect.provideService(CurrentTenant, tenant)
             )

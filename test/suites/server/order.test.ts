@@ -17,7 +17,7 @@ class Book extends DgenServer.Service<Book>()("Book", {
     Read: DgenServer.call({ success: Schema.Array(Schema.String) }),
     Add: DgenServer.call({ payload: { by: Schema.Int }, success: Schema.Int }),
     AddCast: DgenServer.cast({ payload: { by: Schema.Int } }),
-    Look: DgenServer.cast(),
+    Touch: DgenServer.cast(),
     Refuse: DgenServer.call({ payload: { line: Schema.String }, error: Refused })
   }
 }) {}
@@ -37,7 +37,7 @@ const start = (options: DgenServer.Options = {}, runs: Array<string> = []) =>
           return DgenServer.reply(state.sum + by, { ...state, sum: state.sum + by })
         },
         AddCast: ({ by }, state) => DgenServer.noReply({ ...state, sum: state.sum + by }),
-        Look: (_, state) => Effect.as(Transaction.add(["looks"], 1), DgenServer.noReply(state)),
+        Touch: (_, state) => Effect.as(Transaction.add(["touches"], 1), DgenServer.noReply(state)),
         Refuse: Effect.fnUntraced(function*({ line }) {
           yield* Transaction.set(["refused", line], Uint8Array.of(1))
           yield* Transaction.set(["kept"], Uint8Array.of(2))
@@ -155,14 +155,14 @@ storeSuite((name, backend) => {
             })
         }
         const sender = yield* Book.client()
-        yield* sender.cast("Look")
+        yield* sender.cast("Touch")
         const consumers = yield* Effect.forEach(
           [1, 2],
           () => Effect.flatMap(interceptedTenant(hooks), (tenant) => inTenant(tenant)(start({ consumeK: 2 })))
         )
         yield* Deferred.await(both)
         for (const consumer of consumers) yield* consumer.stop()
-        assert.deepStrictEqual(yield* Tenant.transact(Transaction.get(["looks"])), ONE)
+        assert.deepStrictEqual(yield* Tenant.transact(Transaction.get(["touches"])), ONE)
         assert.strictEqual(yield* sender.queueLength, 0)
       })
     )

@@ -12,21 +12,21 @@ import { conflict, fastRestart, inTenant, captureLogs, serverKeys, interceptedTe
 type Body = Effect.Effect<unknown, never, Transaction.Transaction>
 
 /** A server whose messages name what their handlers do. */
-class Monk extends DgenServer.Service<Monk>()("Monk", {
+class PurityServer extends DgenServer.Service<PurityServer>()("PurityServer", {
   state: Schema.Struct({ done: Schema.Array(Schema.String) }),
   messages: {
-    Do: DgenServer.call({ payload: { what: Schema.String } }),
-    DoCast: DgenServer.cast({ payload: { what: Schema.String } }),
-    Work: DgenServer.call({ payload: { what: Schema.String }, locks: true })
+    Do: DgenServer.call({ payload: { label: Schema.String } }),
+    DoCast: DgenServer.cast({ payload: { label: Schema.String } }),
+    Work: DgenServer.call({ payload: { label: Schema.String }, locks: true })
   }
 }) {}
 
 type Options = DgenServer.Options & { readonly tuid?: Tuple.Tuple }
 
-const start = (bodies: { readonly [what: string]: Body }, options: Options = {}, init?: Body) => {
-  const run = ({ what }: { readonly what: string }, { done }: { readonly done: ReadonlyArray<string> }) =>
-    Effect.as(bodies[what]!, { done: [...done, what] })
-  const behaviour = Monk.behaviour({
+const start = (bodies: { readonly [label: string]: Body }, options: Options = {}, init?: Body) => {
+  const run = ({ label }: { readonly label: string }, { done }: { readonly done: ReadonlyArray<string> }) =>
+    Effect.as(bodies[label]!, { done: [...done, label] })
+  const behaviour = PurityServer.behaviour({
     init: Effect.as(init ?? Effect.void, { done: [] }),
     handlers: {
       Do: (payload, state) => Effect.map(run(payload, state), (after) => DgenServer.reply(undefined, after)),
@@ -34,7 +34,7 @@ const start = (bodies: { readonly [what: string]: Body }, options: Options = {},
       Work: (_, state) => DgenServer.lock(state)
     }
   })
-  const locked = Monk.layerLocked({
+  const locked = PurityServer.layerLocked({
     Work: (payload) =>
       Effect.succeed(
         DgenServer.update((fresh: { readonly done: ReadonlyArray<string> }) =>
@@ -42,15 +42,15 @@ const start = (bodies: { readonly [what: string]: Body }, options: Options = {},
         )
       )
   })
-  return Monk.start(behaviour, { ...fastRestart, tuid: ["Monk"], deadLetterThreshold: 2, ...options }).pipe(
+  return PurityServer.start(behaviour, { ...fastRestart, tuid: ["PurityServer"], deadLetterThreshold: 2, ...options }).pipe(
     Effect.provide(locked)
   )
 }
 
-class Outside extends Context.Service<Outside, { readonly value: number }>()("Outside") {}
+class ExternalService extends Context.Service<ExternalService, { readonly value: number }>()("ExternalService") {}
 
 /** What no handler may wait for. */
-const impure: { readonly [what: string]: Body } = {
+const impure: { readonly [label: string]: Body } = {
   never: Effect.never,
   promise: Effect.promise(() => new Promise(() => {})),
   resolved: Effect.promise(() => Promise.resolve(1)),
@@ -67,7 +67,7 @@ const impure: { readonly [what: string]: Body } = {
 }
 
 /** What every handler may do. */
-const pure: { readonly [what: string]: Body } = {
+const pure: { readonly [label: string]: Body } = {
   nothing: Effect.void,
   reads: Effect.forEach(["a", "b", "c"], (key) => Transaction.get([key]), { concurrency: "unbounded" }),
   ranges: Effect.all([Transaction.getRange(["a"]), Transaction.get(["b"])], { concurrency: "unbounded" }),
@@ -87,21 +87,21 @@ storeSuite((name, backend) => {
   const live = makeTests(backend, "purity")
 
   describe(`${name}: handlers`, () => {
-    for (const [what, body] of Object.entries(impure)) {
+    for (const [label, body] of Object.entries(impure)) {
       live(
-        `die with ImpureHandler when they wait for the world: ${what}`,
+        `die with ImpureHandler when they wait for the world: ${label}`,
         Effect.gen(function*() {
-          const server = yield* start({ [what]: body })
+          const server = yield* start({ [label]: body })
           const assertImpure = (error: { readonly _tag: string; readonly message: string }, tag: string, expected: string) => {
             assert.strictEqual(error._tag, tag)
-            assert.include(error.message, "Monk")
+            assert.include(error.message, "PurityServer")
             assert.include(error.message, `"${expected}" waited for something outside its transaction`)
           }
-          assertImpure(yield* Effect.flip(server.call("Do", { what })), "DeadLettered", "Do")
-          assertImpure(yield* Effect.flip(server.priorityCall("Do", { what })), "HandlerCrashed", "Do")
-          assertImpure(yield* Effect.flip(server.priorityCast("DoCast", { what })), "HandlerCrashed", "DoCast")
-          assertImpure(yield* Effect.flip(server.call("Work", { what })), "DeadLettered", "Work")
-          assertImpure(yield* Effect.flip(server.priorityCall("Work", { what })), "HandlerCrashed", "Work")
+          assertImpure(yield* Effect.flip(server.call("Do", { label })), "DeadLettered", "Do")
+          assertImpure(yield* Effect.flip(server.priorityCall("Do", { label })), "HandlerCrashed", "Do")
+          assertImpure(yield* Effect.flip(server.priorityCast("DoCast", { label })), "HandlerCrashed", "DoCast")
+          assertImpure(yield* Effect.flip(server.call("Work", { label })), "DeadLettered", "Work")
+          assertImpure(yield* Effect.flip(server.priorityCall("Work", { label })), "HandlerCrashed", "Work")
           assert.deepStrictEqual(yield* server.state, { done: [] })
         })
       )
@@ -114,12 +114,12 @@ storeSuite((name, backend) => {
         Effect.gen(function*() {
           const context = yield* Effect.context<Tenant.Tenant>()
           const other = yield* start({ x: Effect.void }, { tuid: ["Other"] })
-          const client = yield* Monk.client({ tuid: ["Other"] })
-          const uses: { readonly [what: string]: Effect.Effect<unknown, unknown> } = {
-            cast: other.cast("DoCast", { what: "x" }),
-            castAll: other.castAll([["DoCast", { what: "x" }]]),
-            call: other.call("Do", { what: "x" }),
-            "client.call": client.call("Do", { what: "x" }),
+          const client = yield* PurityServer.client({ tuid: ["Other"] })
+          const uses: { readonly [label: string]: Effect.Effect<unknown, unknown> } = {
+            cast: other.cast("DoCast", { label: "x" }),
+            castAll: other.castAll([["DoCast", { label: "x" }]]),
+            call: other.call("Do", { label: "x" }),
+            "client.call": client.call("Do", { label: "x" }),
             state: other.state,
             queueLength: other.queueLength,
             "Tenant.transact": Effect.provideContext(
@@ -131,7 +131,7 @@ storeSuite((name, backend) => {
           const sentence = named === "state" || named === "queueLength" ? "a separate transaction" : named
           const server = yield* start({ [operation]: Effect.orDie(uses[operation]!) })
           for (const call of [server.call, server.priorityCall]) {
-            const error = yield* Effect.flip(call("Do", { what: operation }))
+            const error = yield* Effect.flip(call("Do", { label: operation }))
             assert.include(error.message, `used ${sentence}, which is not transactional`)
           }
           assert.deepStrictEqual(yield* other.state, { done: [] })
@@ -145,7 +145,7 @@ storeSuite((name, backend) => {
         const exit: any = yield* Effect.exit(start({}, {}, impure["promise"]!))
         assert.strictEqual(exit.cause.reasons[0].defect._tag, "ImpureHandler")
         assert.strictEqual(exit.cause.reasons[0].defect.tag, "init")
-        const client = yield* Monk.client()
+        const client = yield* PurityServer.client()
         assert.isUndefined(yield* client.state)
       })
     )
@@ -154,11 +154,11 @@ storeSuite((name, backend) => {
         `may wait for their transaction and each other (consumeK ${consumeK})`,
         Effect.gen(function*() {
           const server = yield* start(pure, { consumeK })
-          for (const what of Object.keys(pure)) {
-            yield* server.call("Do", { what })
-            yield* server.priorityCall("Do", { what })
+          for (const label of Object.keys(pure)) {
+            yield* server.call("Do", { label })
+            yield* server.priorityCall("Do", { label })
           }
-          yield* server.castAll(Object.keys(pure).map((what) => ["DoCast", { what }] as const))
+          yield* server.castAll(Object.keys(pure).map((label) => ["DoCast", { label }] as const))
           yield* until(server.state, (state) => state!.done.length === 3 * Object.keys(pure).length)
         })
       )
@@ -167,21 +167,21 @@ storeSuite((name, backend) => {
       "see their transaction and no service",
       Effect.gen(function*() {
         const seen: Array<unknown> = []
-        const look = Effect.gen(function*() {
-          seen.push(Option.isSome(yield* Effect.serviceOption(Outside)))
+        const probe = Effect.gen(function*() {
+          seen.push(Option.isSome(yield* Effect.serviceOption(ExternalService)))
           seen.push(Option.isSome(yield* Effect.serviceOption(CurrentTenant)))
           seen.push(Option.isSome(yield* Effect.serviceOption(CurrentAttempt)))
         })
-        const outside = Effect.provideService(Outside, { value: 1 })
-        const server = yield* start({ look }).pipe(outside)
-        yield* server.call("Do", { what: "look" }).pipe(outside)
+        const outside = Effect.provideService(ExternalService, { value: 1 })
+        const server = yield* start({ probe }).pipe(outside)
+        yield* server.call("Do", { label: "probe" }).pipe(outside)
         assert.deepStrictEqual(seen, [false, false, true])
       })
     )
     live(
       "see a clock that stands and numbers that are equal on every try, and other ones for other messages",
       Effect.gen(function*() {
-        const { header } = yield* serverKeys(["Monk"])
+        const { header } = yield* serverKeys(["PurityServer"])
         let conflicts = 0
         const tenant = yield* interceptedTenant({
           before: ({ mutations }) =>
@@ -190,7 +190,7 @@ storeSuite((name, backend) => {
         const attempts: Array<ReadonlyArray<number>> = []
         // the clock outside the handler moves while the handler runs
         const outer = { aheadMillis: 0 }
-        const look = Effect.gen(function*() {
+        const probe = Effect.gen(function*() {
           const start = yield* Clock.currentTimeMillis
           outer.aheadMillis += 3
           assert.strictEqual(yield* Clock.currentTimeMillis, start)
@@ -198,18 +198,18 @@ storeSuite((name, backend) => {
           assert.strictEqual(yield* Transaction.currentTimeMillis, start)
           attempts.push([yield* Random.next, yield* Random.nextInt, yield* Random.nextIntBetween(0, 1_000_000)])
         })
-        const server = yield* inTenant(tenant)(withClockOffset(outer, start({ look }, { consumeK: 4 })))
+        const server = yield* inTenant(tenant)(withClockOffset(outer, start({ probe }, { consumeK: 4 })))
         conflicts = 3
         const before = yield* withClockOffset(outer, Clock.currentTimeMillis)
-        yield* withClockOffset(outer, server.call("Do", { what: "look" }))
+        yield* withClockOffset(outer, server.call("Do", { label: "probe" }))
         assert.strictEqual(attempts.length, 4)
         for (const numbers of attempts) assert.deepStrictEqual(numbers, attempts[0])
         assert.isAtLeast((yield* withClockOffset(outer, Clock.currentTimeMillis)) - before, 12)
         conflicts = 1
-        yield* server.priorityCall("Do", { what: "look" })
+        yield* server.priorityCall("Do", { label: "probe" })
         assert.deepStrictEqual(attempts[4], attempts[5])
-        const sender = yield* start({ look }, { consume: false })
-        yield* sender.castAll([["DoCast", { what: "look" }], ["DoCast", { what: "look" }]])
+        const sender = yield* start({ probe }, { consume: false })
+        yield* sender.castAll([["DoCast", { label: "probe" }], ["DoCast", { label: "probe" }]])
         yield* until(sender.state, (state) => state!.done.length === 4)
         assert.strictEqual(new Set(attempts.map(([number]) => number)).size, 4)
       })
@@ -227,7 +227,7 @@ storeSuite((name, backend) => {
           live(
             `appear once although the handler ran four times (${operation}, consumeK ${consumeK})`,
             Effect.gen(function*() {
-              const { header } = yield* serverKeys(["Monk"])
+              const { header } = yield* serverKeys(["PurityServer"])
               let conflicts = 0
               let runs = 0
               const tenant = yield* interceptedTenant({
@@ -241,7 +241,7 @@ storeSuite((name, backend) => {
               yield* Effect.gen(function*() {
                 const server = yield* inTenant(tenant)(start({ say: body }, { consumeK }))
                 conflicts = 3
-                yield* server[operation]("Do", { what: "say" })
+                yield* server[operation]("Do", { label: "say" })
                 assert.strictEqual(runs, 4)
                 assert.deepStrictEqual(counts(logs), [1, 1])
               }).pipe(Effect.provide(logs.layer))
@@ -257,14 +257,14 @@ storeSuite((name, backend) => {
           const wide = Effect.andThen(logTwoLines, Transaction.set(["wide"], new Uint8Array(100_001)))
           yield* Effect.gen(function*() {
             const server = yield* start({ crash, wide }, { deadLetterThreshold: 3 })
-            yield* Effect.flip(server.call("Do", { what: "crash" }))
+            yield* Effect.flip(server.call("Do", { label: "crash" }))
             assert.deepStrictEqual(counts(logs), [3, 3])
-            yield* Effect.flip(server.priorityCall("Do", { what: "crash" }))
+            yield* Effect.flip(server.priorityCall("Do", { label: "crash" }))
             assert.deepStrictEqual(counts(logs), [4, 4])
-            yield* Effect.flip(server.call("Work", { what: "crash" }))
+            yield* Effect.flip(server.call("Work", { label: "crash" }))
             assert.deepStrictEqual(counts(logs), [7, 7])
             // what the store refuses is a crash like others
-            yield* Effect.flip(server.priorityCall("Do", { what: "wide" }))
+            yield* Effect.flip(server.priorityCall("Do", { label: "wide" }))
             assert.deepStrictEqual(counts(logs), [8, 8])
           }).pipe(Effect.provide(logs.layer))
         })
@@ -274,10 +274,10 @@ storeSuite((name, backend) => {
         Effect.gen(function*() {
           const logs = captureLogs()
           const unused = { Do: Effect.die, DoCast: Effect.die, Work: Effect.die }
-          const failing = Monk.behaviour({ init: Effect.andThen(logTwoLines, Effect.fail("no")), handlers: unused })
-          const handlers = Layer.mergeAll(Monk.layerLocked({ Work: () => Effect.die("unused") }), logs.layer)
+          const failing = PurityServer.behaviour({ init: Effect.andThen(logTwoLines, Effect.fail("no")), handlers: unused })
+          const handlers = Layer.mergeAll(PurityServer.layerLocked({ Work: () => Effect.die("unused") }), logs.layer)
           assert.strictEqual(
-            yield* Effect.flip(Monk.start(failing, { tuid: ["Monk"] }).pipe(Effect.provide(handlers))),
+            yield* Effect.flip(PurityServer.start(failing, { tuid: ["PurityServer"] }).pipe(Effect.provide(handlers))),
             "no"
           )
           assert.deepStrictEqual(counts(logs), [1, 1])

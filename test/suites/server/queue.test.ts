@@ -3,10 +3,10 @@ import { assert, describe } from "@effect/vitest"
 import { Effect, Exit, Fiber } from "effect"
 import { DgenQueue, Tenant } from "effect-dgen"
 import { storeSuite } from "../store.ts"
-import { Mill } from "./failureServer.ts"
+import { FailureServer } from "./failureServer.ts"
 import { otherTenantLayer, inTenant, scan, makeTests } from "./support.ts"
 
-const queue = Mill.queue({ tuid: ["queue"] })
+const queue = FailureServer.queue({ tuid: ["queue"] })
 const bytes = (...numbers: ReadonlyArray<number>) => numbers.map((number) => Uint8Array.of(number))
 const push = (...numbers: ReadonlyArray<number>) => DgenQueue.pushAll(queue, bytes(...numbers))
 const take = (limit: number) =>

@@ -4,24 +4,24 @@ import { Deferred, Effect, Exit, Fiber } from "effect"
 import { DgenServer, DgenQueue, Tenant } from "effect-dgen"
 import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
 import { storeSuite } from "../store.ts"
-import { Desk, lockServerHandlers, finishWork, type LockedHandler, appendLog } from "./lockServer.ts"
+import { LockServer, lockServerHandlers, finishWork, type LockedHandler, appendLog } from "./lockServer.ts"
 import { fastRestart, makeTests, until } from "./support.ts"
 
-const behaviour = Desk.behaviour({
+const behaviour = LockServer.behaviour({
   init: Effect.succeed({ log: [], count: 0 }),
   handlers: {
     Work: (_, state) => DgenServer.lock(state),
     WorkCast: (_, state) => DgenServer.lock(state),
     WorkInfo: (_, state) => DgenServer.lock(state),
     Note: ({ item }, state) =>
-      DgenServer.noReply(appendLog(state, item), item.startsWith("tell") ? [Desk.action("Told", { item })] : []),
-    NoteInfo: (_, state) => DgenServer.noReply(state, [Desk.action("Told", { item: "tell" })]),
-    Count: ({ by }, state) => DgenServer.reply(by, state, by > 1 ? [Desk.action("Told", { item: "tell" })] : []),
+      DgenServer.noReply(appendLog(state, item), item.startsWith("tell") ? [LockServer.action("Notify", { item })] : []),
+    NoteInfo: (_, state) => DgenServer.noReply(state, [LockServer.action("Notify", { item: "tell" })]),
+    Count: ({ by }, state) => DgenServer.reply(by, state, by > 1 ? [LockServer.action("Notify", { item: "tell" })] : []),
     Log: (_, state) => DgenServer.reply(state.log, state)
   }
 })
 
-type Server = Desk["Service"]
+type Server = LockServer["Service"]
 type Request = (server: Server) => Effect.Effect<unknown, unknown, Tenant.Tenant>
 
 /** A server, and how what it runs learns to know it. */
@@ -36,8 +36,8 @@ const make = (request: Request, options: DgenServer.Options = {}) =>
         (exit) => Deferred.succeed(requestExit, exit)
       ))
     const locked: LockedHandler = (item, state, context) => Effect.as(runRequest, finishWork(item, state, context))
-    const server = yield* Desk.start(behaviour, { ...fastRestart, tuid: ["Desk"], ...options }).pipe(
-      Effect.provide([lockServerHandlers(locked, () => Effect.asVoid(runRequest)), Desk.layerDeadLetter(() => Effect.asVoid(runRequest))])
+    const server = yield* LockServer.start(behaviour, { ...fastRestart, tuid: ["LockServer"], ...options }).pipe(
+      Effect.provide([lockServerHandlers(locked, () => Effect.asVoid(runRequest)), LockServer.layerDeadLetter(() => Effect.asVoid(runRequest))])
     )
     yield* Deferred.succeed(handle, server)
     return { server, requestExit: Deferred.await(requestExit) }
@@ -46,7 +46,7 @@ const make = (request: Request, options: DgenServer.Options = {}) =>
 /** Long: who waits for itself is found out by the test's own time limit. */
 const longTimeout = { timeout: "5 minutes" } as const
 
-const viaClient: Request = () => Effect.flatMap(Desk.client(), (client) => client.call("Log", undefined, longTimeout))
+const viaClient: Request = () => Effect.flatMap(LockServer.client(), (client) => client.call("Log", undefined, longTimeout))
 
 /** The ways to the own queue. */
 const callers: { readonly [label: string]: Request } = {
@@ -72,15 +72,15 @@ storeSuite((name, backend) => {
           Effect.gen(function*() {
             const inline = from.endsWith("inline call")
             const { requestExit, server } = yield* make(request, { consumeK: inline ? 1 : 3, deadLetterThreshold: 1 })
-            const client = yield* Desk.client()
+            const client = yield* LockServer.client()
             if (from === "an action") yield* client.cast("Note", { item: "tell" })
             if (from === "a locked handler") yield* client.cast("WorkCast", { item: "a" })
             if (inline) assert.strictEqual(yield* server.call("Work", { item: "a" }), "a 1")
             if (from === "a dead-letter handler") {
-              yield* Tenant.transact(DgenQueue.pushAll(Desk.queue(), [Uint8Array.of(0xc1)]))
+              yield* Tenant.transact(DgenQueue.pushAll(LockServer.queue(), [Uint8Array.of(0xc1)]))
             }
             const error = errorOf(yield* requestExit)
-            assert.deepStrictEqual([error?._tag, error?.server, error?.tag], ["WouldDeadlock", "Desk", "Log"])
+            assert.deepStrictEqual([error?._tag, error?.server, error?.tag], ["WouldDeadlock", "LockServer", "Log"])
             yield* until(client.queueLength, (length) => length === 0)
             // the server goes on
             assert.strictEqual(yield* client.call("Count", { by: 1 }), 1)
@@ -127,7 +127,7 @@ storeSuite((name, backend) => {
               (exit) => Deferred.succeed(result, exit)
             )
           ), { consumeK: 3 })
-        const client = yield* Desk.client()
+        const client = yield* LockServer.client()
         yield* client.cast("Note", { item: "tell" })
         yield* requestExit
         assert.strictEqual(yield* client.call("Count", { by: 1 }), 1)
@@ -141,10 +141,10 @@ storeSuite((name, backend) => {
         const { requestExit, server } = yield* make((self) =>
           Effect.gen(function*() {
             yield* self.cast("Note", { item: "to itself" })
-            const other = yield* Desk.client({ tuid: ["another desk"] })
+            const other = yield* LockServer.client({ tuid: ["another desk"] })
             return yield* other.call("Count", { by: 1 }, longTimeout)
           }), { consumeK: 3 })
-        yield* Desk.start(behaviour, { ...fastRestart, tuid: ["another desk"] }).pipe(
+        yield* LockServer.start(behaviour, { ...fastRestart, tuid: ["another desk"] }).pipe(
           Effect.provide(lockServerHandlers(() => Effect.never))
         )
         yield* server.cast("Note", { item: "tell" })

@@ -6,7 +6,7 @@ import { storeSuite } from "../store.ts"
 import * as DgenServer from "./hostable.ts"
 import { makeTests } from "./support.ts"
 
-class Till extends DgenServer.Service<Till>()("Till", {
+class Account extends DgenServer.Service<Account>()("Account", {
   state: Schema.Struct({ taken: Schema.Array(Schema.String) }),
   messages: {
     Take: DgenServer.call({ payload: { item: Schema.String, fails: Schema.Boolean }, error: Schema.String }),
@@ -17,13 +17,13 @@ class Till extends DgenServer.Service<Till>()("Till", {
   }
 }) {}
 
-const behaviour = Till.behaviour({
+const behaviour = Account.behaviour({
   init: Effect.succeed({ taken: [] }),
   handlers: {
     Take: Effect.fnUntraced(function*({ fails, item }, state) {
       yield* Transaction.set(["item", item], new Uint8Array(1))
       yield* Transaction.add(["count"], 1)
-      yield* Effect.orDie(Till.castTx("Noted", { item }))
+      yield* Effect.orDie(Account.castTx("Noted", { item }))
       if (fails) return yield* Effect.fail("refused")
       return DgenServer.reply(undefined, { taken: [...state.taken, item] })
     }),
@@ -50,8 +50,8 @@ const items = Tenant.transact(Effect.map(Transaction.getRange(["item"]), (rows) 
 storeSuite((name, backend) => {
   const live = makeTests(backend, "till")
   const start = (options: DgenServer.Options, ids: (id: string) => Effect.Effect<ReadonlyArray<string>>) =>
-    Till.start(behaviour, { tuid: ["Till"], ...options }).pipe(
-      Effect.provide(Till.layerLocked({
+    Account.start(behaviour, { tuid: ["Account"], ...options }).pipe(
+      Effect.provide(Account.layerLocked({
         Hold: (_, state, { id }) => Effect.map(ids(id), (all) => DgenServer.reply(all, state))
       }))
     )
@@ -92,7 +92,7 @@ storeSuite((name, backend) => {
           }))
         const other = yield* Effect.forkChild(server.call("Hold", undefined, { timeout: "1 minute" }))
         yield* Deferred.await(first)
-        assert.isTrue(yield* Tenant.transact(Admin.servers.unlock("Till", ["Till"])))
+        assert.isTrue(yield* Tenant.transact(Admin.servers.unlock("Account", ["Account"])))
         // a second consumer takes the message, since the first still runs its handler
         yield* start({ consumeK: 5 }, (id) =>
           Effect.sync(() => {
@@ -111,7 +111,7 @@ storeSuite((name, backend) => {
         const letters: Array<string> = []
         const deadLettered = yield* Effect.all([Deferred.make<void>(), Deferred.make<void>()])
         const server = yield* start({ consumeK: 5, deadLetterThreshold: 1 }, idle).pipe(
-          Effect.provide(Till.layerDeadLetter((letter) =>
+          Effect.provide(Account.layerDeadLetter((letter) =>
             Effect.suspend(() => {
               letters.push(letter.id)
               return Effect.asVoid(Deferred.succeed(deadLettered[letters.length - 1]!, undefined))
@@ -120,11 +120,11 @@ storeSuite((name, backend) => {
         )
         yield* server.cast("Poison")
         yield* Deferred.await(deadLettered[0])
-        const [letter] = (yield* Tenant.transact(DgenQueue.peekDeadLetters(Till.queue()))).items
-        yield* Tenant.transact(DgenQueue.requeue(Till.queue(), letter!.id))
+        const [letter] = (yield* Tenant.transact(DgenQueue.peekDeadLetters(Account.queue()))).items
+        yield* Tenant.transact(DgenQueue.requeue(Account.queue(), letter!.id))
         yield* Deferred.await(deadLettered[1])
         assert.isTrue(letters[0] !== "" && letters[0] === letters[1])
-        assert.isTrue(Option.isNone(yield* Tenant.transact(Admin.servers.lock("Till", ["Till"]))))
+        assert.isTrue(Option.isNone(yield* Tenant.transact(Admin.servers.lock("Account", ["Account"]))))
       })
     )
   })

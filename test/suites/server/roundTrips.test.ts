@@ -17,7 +17,7 @@ const definition = {
     AskLocked: DgenServer.call({ locks: true }),
     Rename: DgenServer.call({ payload: { name: Schema.String }, success: Schema.String }),
     Keep: DgenServer.call({ payload: Schema.Any }),
-    Tell: DgenServer.info({ payload: Schema.Any })
+    Inform: DgenServer.info({ payload: Schema.Any })
   },
   actions: { Ordinary: Greeting, Durable: DgenServer.durable({ payload: Greeting }) }
 } as const
@@ -42,7 +42,7 @@ const start = Effect.fnUntraced(function*(options: DgenServer.Options = {}) {
       AskLocked: (_, state) => DgenServer.lock(state),
       Rename: ({ name }, state) => DgenServer.reply(state.name, { name }),
       Keep: (payload, state) => DgenServer.reply(undefined, record(payload, state)),
-      Tell: (payload, state) => DgenServer.noReply(record(payload, state))
+      Inform: (payload, state) => DgenServer.noReply(record(payload, state))
     }
   })
   const layer = Layer.mergeAll(
@@ -58,7 +58,7 @@ const start = Effect.fnUntraced(function*(options: DgenServer.Options = {}) {
     Greeter.start(behaviour, { ...fastRestart, tuid: ["greeter"], deadLetterThreshold: 1, ...options }),
     yield* Layer.build(layer)
   )
-  return { server, seen, kept: received }
+  return { server, seen, received }
 })
 
 storeSuite((name, backend) => {
@@ -110,11 +110,11 @@ storeSuite((name, backend) => {
     live(
       "inline, priority and info messages get a copy of the payload, and reject what a queue would reject",
       Effect.gen(function*() {
-        const { kept: received, server } = yield* start()
+        const { received, server } = yield* start()
         const senders = [
           (payload: unknown) => server.call("Keep", payload),
           (payload: unknown) => server.priorityCall("Keep", payload),
-          (payload: unknown) => server.info("Tell", payload)
+          (payload: unknown) => server.info("Inform", payload)
         ]
         for (const send of senders) {
           const payload = { items: ["a"] }
@@ -136,7 +136,7 @@ storeSuite((name, backend) => {
             Ask: ignore,
             AskLocked: ignore,
             Keep: ignore,
-            Tell: ignore,
+            Inform: ignore,
             Rename: ({ name }, state) => DgenServer.reply(state.name, { name })
           }
         })

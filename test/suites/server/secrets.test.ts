@@ -9,7 +9,7 @@ import { fastRestart, makeTests, until } from "./support.ts"
 
 const SECRET = "4111-1111-1111"
 
-class Till extends DgenServer.Service<Till>()("Till", {
+class Account extends DgenServer.Service<Account>()("Account", {
   state: Schema.Int,
   messages: {
     Pay: DgenServer.call({
@@ -21,7 +21,7 @@ class Till extends DgenServer.Service<Till>()("Till", {
 }) {}
 
 const makeBehaviour = (isBroken: () => boolean) =>
-  Till.behaviour({
+  Account.behaviour({
     init: Effect.succeed(0),
     handlers: {
       Pay: ({ card }, n) =>
@@ -44,14 +44,14 @@ storeSuite((name, backend) => {
           Logger.make(({ cause, message }) => void lines.push(printed(message) + printed(cause) + Cause.pretty(cause)))
         ])
         let isBroken = true
-        const server = yield* Till.start(makeBehaviour(() => isBroken), { ...fastRestart, tuid: ["Till"], deadLetterThreshold: 2 })
+        const server = yield* Account.start(makeBehaviour(() => isBroken), { ...fastRestart, tuid: ["Account"], deadLetterThreshold: 2 })
           .pipe(
-            Effect.provide([log, Till.layerDeadLetter((letter) => Effect.sync(() => void letters.push(letter)))])
+            Effect.provide([log, Account.layerDeadLetter((letter) => Effect.sync(() => void letters.push(letter)))])
           )
         const error = yield* Effect.flip(
           Effect.provide(server.call("Pay", { card: Redacted.make(SECRET), name: "Ada" }), log)
         )
-        const peek = Effect.map(Tenant.transact(DgenQueue.peekDeadLetters(Till.queue())), (page) => page.items)
+        const peek = Effect.map(Tenant.transact(DgenQueue.peekDeadLetters(Account.queue())), (page) => page.items)
         const [storedLetter] = yield* peek
         yield* until(Effect.sync(() => letters.length), (length) => length === 1)
         for (const shown of [storedLetter, error, letters[0], ...lines]) assert.notInclude(printed(shown), SECRET)
@@ -59,7 +59,7 @@ storeSuite((name, backend) => {
         assert.strictEqual(Redacted.value((storedLetter!.payload as any).card), SECRET)
         assert.strictEqual(Redacted.value((letters[0]!.payload as any).card), SECRET)
         isBroken = false
-        yield* Tenant.transact(DgenQueue.requeue(Till.queue(), storedLetter!.id))
+        yield* Tenant.transact(DgenQueue.requeue(Account.queue(), storedLetter!.id))
         yield* until(peek, (all) => all.length === 0)
         assert.strictEqual(yield* server.call("Pay", { card: Redacted.make(SECRET), name: "Ada" }), SECRET.length)
       })
@@ -67,7 +67,7 @@ storeSuite((name, backend) => {
     live(
       "is not told by an error about a payload that does not fit",
       Effect.gen(function*() {
-        const server = yield* Till.start(makeBehaviour(() => true), { ...fastRestart, tuid: ["Till"] })
+        const server = yield* Account.start(makeBehaviour(() => true), { ...fastRestart, tuid: ["Account"] })
         for (
           const payload of [
             { card: SECRET, name: "Ada" },

@@ -3,7 +3,7 @@ import { assert, describe } from "@effect/vitest"
 import { Deferred, Effect, Exit, Fiber, Scope } from "effect"
 import { DgenServer, DgenQueue, Tenant } from "effect-dgen"
 import { storeSuite } from "../store.ts"
-import { Desk, lockBehaviour, lockServerHandlers, finishWork, makeBlockingHandler, type LockedHandler, appendLog, startLockServer } from "./lockServer.ts"
+import { LockServer, lockBehaviour, lockServerHandlers, finishWork, makeBlockingHandler, type LockedHandler, appendLog, startLockServer } from "./lockServer.ts"
 import { failureOf, fastRestart, captureLogs, makeTests, until } from "./support.ts"
 
 /** What a test's handlers do that does not end by itself. */
@@ -15,15 +15,15 @@ const endlessEffects: { readonly [how: string]: Effect.Effect<never> } = {
 }
 
 /** A desk that tells somebody of every note, by an action. */
-const actionBehaviour = Desk.behaviour({
+const actionBehaviour = LockServer.behaviour({
   init: Effect.succeed({ log: [], count: 0 }),
   handlers: {
     Work: (_, state) => DgenServer.lock(state),
     WorkCast: (_, state) => DgenServer.lock(state),
     WorkInfo: (_, state) => DgenServer.lock(state),
-    Note: ({ item }, state) => DgenServer.noReply(appendLog(state, item), [Desk.action("Told", { item })]),
-    NoteInfo: ({ item }, state) => DgenServer.noReply(appendLog(state, item), [Desk.action("Told", { item })]),
-    Count: ({ by }, state) => DgenServer.reply(by, state, [Desk.action("Told", { item: "count" })]),
+    Note: ({ item }, state) => DgenServer.noReply(appendLog(state, item), [LockServer.action("Notify", { item })]),
+    NoteInfo: ({ item }, state) => DgenServer.noReply(appendLog(state, item), [LockServer.action("Notify", { item })]),
+    Count: ({ by }, state) => DgenServer.reply(by, state, [LockServer.action("Notify", { item: "count" })]),
     Log: (_, state) => DgenServer.reply(state.log, state)
   }
 })
@@ -33,7 +33,7 @@ const startWithActions = (
   options: DgenServer.Options = {},
   behaviour = actionBehaviour
 ) =>
-  Desk.start(behaviour, { ...fastRestart, tuid: ["Desk"], shutdownGrace: 30, ...options }).pipe(
+  LockServer.start(behaviour, { ...fastRestart, tuid: ["LockServer"], shutdownGrace: 30, ...options }).pipe(
     Effect.provide(lockServerHandlers(() => Effect.never, onAction))
   )
 
@@ -59,13 +59,13 @@ storeSuite((name, backend) => {
             const begun = yield* Deferred.make<void>()
             const hold = Effect.andThen(Deferred.succeed(begun, undefined), run)
             const start = startWithActions(() => hold, { deadLetterThreshold: 1 }).pipe(
-              Effect.provide(Desk.layerDeadLetter(() => hold))
+              Effect.provide(LockServer.layerDeadLetter(() => hold))
             )
             const { close, server } = yield* inScope(start)
             if (mode === "cast") yield* server.cast("Note", { item: "a" })
             if (mode === "call") yield* server.call("Count", { by: 1 })
             if (mode === "info") yield* Effect.forkChild(server.info("NoteInfo", { item: "a" }))
-            if (mode === "dead letter") yield* Tenant.transact(DgenQueue.pushAll(Desk.queue(), [Uint8Array.of(0xc1)]))
+            if (mode === "dead letter") yield* Tenant.transact(DgenQueue.pushAll(LockServer.queue(), [Uint8Array.of(0xc1)]))
             yield* Deferred.await(begun)
             yield* close
             // what comes next is handled by the next one
@@ -81,7 +81,7 @@ storeSuite((name, backend) => {
             const begun = yield* Deferred.make<void>()
             const locked: LockedHandler = () => Effect.andThen(Deferred.succeed(begun, undefined), run)
             const { close, server } = yield* inScope(startLockServer(locked, { shutdownGrace: 30, deadLetterThreshold: 1 }))
-            const client = yield* Desk.client()
+            const client = yield* LockServer.client()
             const call = yield* Effect.forkChild(
               mode === "queued"
                 ? client.call("Work", { item: "a" }, { timeout: "20 seconds" })
@@ -112,7 +112,7 @@ storeSuite((name, backend) => {
         Effect.gen(function*() {
           const { begun, go, locked } = yield* makeBlockingHandler
           const { close, server } = yield* inScope(startLockServer(locked, { shutdownGrace: "1 minute" }))
-          const client = yield* Desk.client()
+          const client = yield* LockServer.client()
           const call = yield* Effect.forkChild((mode === "inline" ? server : client).call("Work", { item: "a" }))
           yield* begun
           const closing = yield* Effect.forkChild(close, { startImmediately: true })
@@ -155,14 +155,14 @@ storeSuite((name, backend) => {
         const begun = yield* Deferred.make<void>()
         const ran: Array<string> = []
         const logs = captureLogs()
-        const two = Desk.behaviour({
+        const two = LockServer.behaviour({
           init: Effect.succeed({ log: [], count: 0 }),
           handlers: {
             Work: (_, state) => DgenServer.lock(state),
             WorkCast: (_, state) => DgenServer.lock(state),
             WorkInfo: (_, state) => DgenServer.lock(state),
             Note: (_, state) =>
-              DgenServer.noReply(state, [Desk.action("Told", { item: "one" }), Desk.action("Told", { item: "two" })]),
+              DgenServer.noReply(state, [LockServer.action("Notify", { item: "one" }), LockServer.action("Notify", { item: "two" })]),
             NoteInfo: (_, state) => DgenServer.noReply(state),
             Count: (_, state) => DgenServer.reply(0, state),
             Log: (_, state) => DgenServer.reply(state.log, state)
@@ -182,7 +182,7 @@ storeSuite((name, backend) => {
         yield* Deferred.await(begun)
         yield* close
         assert.deepStrictEqual(ran, ["one"])
-        assert.strictEqual(logs.count("Told"), 1)
+        assert.strictEqual(logs.count("Notify"), 1)
       })
     )
     live(
@@ -205,7 +205,7 @@ storeSuite((name, backend) => {
       "nothing that runs: the scope closes at once",
       Effect.gen(function*() {
         const { close, server } = yield* inScope(
-          Desk.start(lockBehaviour, { ...fastRestart, tuid: ["Desk"], shutdownGrace: "Infinity" }).pipe(
+          LockServer.start(lockBehaviour, { ...fastRestart, tuid: ["LockServer"], shutdownGrace: "Infinity" }).pipe(
             Effect.provide(lockServerHandlers(() => Effect.never))
           )
         )

@@ -7,7 +7,7 @@ import { toV2, toV3, V1, V2, V3 } from "./cart.ts"
 import { defectOf, otherTenantLayer, inTenant, captureLogs, serverKeys, rowsUnder, scan, makeTests, until } from "./support.ts"
 
 const messages = {
-  Look: DgenServer.call({ success: Schema.String }),
+  Get: DgenServer.call({ success: Schema.String }),
   Touch: DgenServer.call({ success: Schema.String }),
   Add: DgenServer.call({ payload: { id: Schema.String }, success: Schema.Int })
 }
@@ -22,7 +22,7 @@ class CartV3 extends DgenServer.Service<CartV3>()("Cart", {
 const behaviourV1 = CartV1.behaviour({
   init: Effect.succeed({ lines: ["ink", "pen"], note: "old" }),
   handlers: {
-    Look: (_, state) => DgenServer.reply(JSON.stringify(state), state),
+    Get: (_, state) => DgenServer.reply(JSON.stringify(state), state),
     Touch: (_, state) => DgenServer.reply(JSON.stringify(state), { ...state }),
     Add: ({ id }, state) => DgenServer.reply(state.lines.length + 1, { ...state, lines: [...state.lines, id] })
   }
@@ -30,7 +30,7 @@ const behaviourV1 = CartV1.behaviour({
 const behaviourV2 = CartV2.behaviour({
   init: Effect.succeed({ items: [], total: 0 }),
   handlers: {
-    Look: (_, state) => DgenServer.reply(JSON.stringify(state), state),
+    Get: (_, state) => DgenServer.reply(JSON.stringify(state), state),
     Touch: (_, state) => DgenServer.reply(JSON.stringify(state), { ...state }),
     Add: ({ id }, state) =>
       DgenServer.reply(state.total + 1, { items: [...state.items, { id, count: 1 }], total: state.total + 1 })
@@ -39,7 +39,7 @@ const behaviourV2 = CartV2.behaviour({
 const behaviourV3 = CartV3.behaviour({
   init: Effect.succeed({ items: {}, total: 0, owner: "new" }),
   handlers: {
-    Look: (_, state) => DgenServer.reply(JSON.stringify(state), state),
+    Get: (_, state) => DgenServer.reply(JSON.stringify(state), state),
     Touch: (_, state) => DgenServer.reply(JSON.stringify(state), { ...state }),
     Add: ({ id }, state) =>
       DgenServer.reply(state.total + 1, { ...state, items: { ...state.items, [id]: 1 }, total: state.total + 1 })
@@ -67,7 +67,7 @@ storeSuite((name, backend) => {
         yield* createV1
         const before = yield* rows
         const cart = yield* CartV3.start(behaviourV3, { tuid })
-        assert.deepStrictEqual(JSON.parse(yield* cart.call("Look")), upgraded)
+        assert.deepStrictEqual(JSON.parse(yield* cart.call("Get")), upgraded)
         assert.deepStrictEqual(yield* cart.state, upgraded)
         assert.deepStrictEqual(yield* Effect.flatMap(CartV3.client({ tuid }), (client) => client.state), upgraded)
         assert.deepStrictEqual(yield* rows, before)
@@ -127,7 +127,7 @@ storeSuite((name, backend) => {
       Effect.gen(function*() {
         const old = yield* CartV1.start(behaviourV1, { tuid })
         yield* inOtherLayer(Effect.flatMap(CartV3.start(behaviourV3, { tuid }), (cart) => cart.call("Add", { id: "nib" })))
-        const error = yield* Effect.flip(old.call("Look"))
+        const error = yield* Effect.flip(old.call("Get"))
         assert.strictEqual(error._tag, "ServerStopped")
         assert.include(error.message, "version 3")
       })
@@ -155,7 +155,7 @@ storeSuite((name, backend) => {
           const behaviour = Broken.behaviour({
             init: Effect.succeed({ items: [], total: 0 }),
             handlers: {
-              Look: (_, state) => DgenServer.reply("", state),
+              Get: (_, state) => DgenServer.reply("", state),
               Touch: (_, state) => DgenServer.reply("", state),
               Add: (_, state) => DgenServer.reply(0, state)
             }
@@ -233,7 +233,7 @@ storeSuite((name, backend) => {
         const old = Old.layerHost(Old.behaviour({
           init: Effect.succeed({ lines: ["ink"] }),
           handlers: {
-            Look: (_, state) => DgenServer.reply("old", state),
+            Get: (_, state) => DgenServer.reply("old", state),
             Touch: (_, state) => DgenServer.reply("old", { ...state }),
             Add: ({ id }, state) => DgenServer.reply(1, { lines: [...state.lines, id] })
           }
@@ -241,7 +241,7 @@ storeSuite((name, backend) => {
         const next = New.layerHost(New.behaviour({
           init: Effect.succeed({ items: [], total: 0 }),
           handlers: {
-            Look: (_, state) => DgenServer.reply(`${state.total}`, state),
+            Get: (_, state) => DgenServer.reply(`${state.total}`, state),
             Touch: (_, state) => DgenServer.reply("new", { ...state }),
             Add: ({ id }, state) =>
               DgenServer.reply(state.total + 1, { items: [...state.items, { id, count: 1 }], total: state.total + 1 })

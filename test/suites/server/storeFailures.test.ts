@@ -5,7 +5,7 @@ import { BackendError, Jobs, Tenant } from "effect-dgen"
 import { storeSuite } from "../store.ts"
 import { submitMessages, type Run, startFailureServer } from "./failureServer.ts"
 import * as DgenServer from "./hostable.ts"
-import { Desk, makeBlockingHandler, startLockServer } from "./lockServer.ts"
+import { LockServer, makeBlockingHandler, startLockServer } from "./lockServer.ts"
 import {
   conflict,
   otherTenantLayer,
@@ -26,23 +26,23 @@ const Work = Jobs.make("work", { data: Schema.String })
 
 class Refused extends Schema.TaggedError<Refused>()("Refused", {}) {}
 
-class Giver extends DgenServer.Service<Giver>()("Giver", {
+class Producer extends DgenServer.Service<Producer>()("Producer", {
   state: Schema.Int,
   messages: {
-    Give: DgenServer.call({ payload: Schema.Boolean, error: Refused }),
-    GiveLater: DgenServer.cast({ payload: Schema.Boolean })
+    AddJob: DgenServer.call({ payload: Schema.Boolean, error: Refused }),
+    AddJobLater: DgenServer.cast({ payload: Schema.Boolean })
   }
 }) {}
 
-const producer = Giver.behaviour({
+const producer = Producer.behaviour({
   init: Effect.succeed(0),
   handlers: {
-    Give: Effect.fnUntraced(function*(refuse, state) {
+    AddJob: Effect.fnUntraced(function*(refuse, state) {
       yield* Effect.orDie(Work.add(`given ${refuse}`, "data"))
       if (refuse) return yield* new Refused()
       return DgenServer.reply(undefined, state + 1)
     }),
-    GiveLater: (_, state) => DgenServer.noReply(state)
+    AddJobLater: (_, state) => DgenServer.noReply(state)
   }
 })
 
@@ -52,7 +52,7 @@ storeSuite((name, backend) => {
     live(
       "with a full disk when a lock ends holds it up, and it ends when there is room",
       Effect.gen(function*() {
-        const { header } = yield* serverKeys(["Desk"])
+        const { header } = yield* serverKeys(["LockServer"])
         let rejections = 0
         let isFull = false
         const tenant = yield* interceptedTenant({
@@ -80,7 +80,7 @@ storeSuite((name, backend) => {
         const server = yield* startLockServer(locked, { consumeK: 5, cache: false })
         const call = yield* Effect.forkChild(Effect.exit(server.call("Work", { item: "a" }, { timeout: "3 seconds" })))
         yield* begun
-        const { state } = yield* serverKeys(["Desk"])
+        const { state } = yield* serverKeys(["LockServer"])
         yield* overwrite([{
           op: "set",
           key: Buffer.concat([state, Buffer.from("\x15\x01\x02count\x00\x14\x14", "latin1")]),
@@ -89,7 +89,7 @@ storeSuite((name, backend) => {
         yield* go
         const exit = yield* Fiber.join(call)
         assert.strictEqual(JSON.stringify(exit).match(/ServerStopped|CallTimeout|HandlerCrashed/)?.[0], "ServerStopped")
-        const again = yield* Desk.client()
+        const again = yield* LockServer.client()
         assert.isFalse(yield* again.locked)
         assert.strictEqual(yield* again.queueLength, 1)
       })
@@ -99,7 +99,7 @@ storeSuite((name, backend) => {
       Effect.gen(function*() {
         const committing = yield* Deferred.make<void>()
         const commit = yield* Deferred.make<void>()
-        const { header } = yield* serverKeys(["Mill"])
+        const { header } = yield* serverKeys(["FailureServer"])
         let hold = false
         const tenant = yield* interceptedTenant({
           before: ({ mutations }) =>
@@ -113,17 +113,17 @@ storeSuite((name, backend) => {
         const call = yield* Effect.forkChild(Effect.flip(server.call("Ask", { item: "a", does: "" })))
         yield* Deferred.await(committing)
         yield* other.kill
-        assert.deepStrictEqual(yield* scan(["Mill"]), [])
+        assert.deepStrictEqual(yield* scan(["FailureServer"]), [])
         hold = false
         yield* Deferred.succeed(commit, undefined)
         assert.strictEqual((yield* Fiber.join(call))._tag, "ServerKilled")
-        assert.deepStrictEqual(yield* scan(["Mill"]), [])
+        assert.deepStrictEqual(yield* scan(["FailureServer"]), [])
       })
     )
     live(
       "a batch that conflicts again and again is halved until it gets through, and nobody is charged",
       Effect.gen(function*() {
-        const { items } = yield* serverKeys(["Mill"])
+        const { items } = yield* serverKeys(["FailureServer"])
         // as messages past the queue do that change the state more often than a long batch takes
         const tenant = yield* interceptedTenant({
           before: ({ mutations }) =>
@@ -145,9 +145,9 @@ storeSuite((name, backend) => {
       live(
         `a job that a handler added which failed with its error is not there (consumeK ${consumeK})`,
         Effect.gen(function*() {
-          const server = yield* Giver.start(producer, { ...fastRestart, tuid: ["Giver"], consumeK })
-          assert.strictEqual((yield* Effect.flip(server.call("Give", true)))._tag, "Refused")
-          yield* server.call("Give", false)
+          const server = yield* Producer.start(producer, { ...fastRestart, tuid: ["Producer"], consumeK })
+          assert.strictEqual((yield* Effect.flip(server.call("AddJob", true)))._tag, "Refused")
+          yield* server.call("AddJob", false)
           assert.strictEqual(yield* Tenant.transact(Work.getState("given false")), "pending")
           assert.strictEqual((yield* Effect.flip(Tenant.transact(Work.getState("given true"))))._tag, "JobNotFound")
         })

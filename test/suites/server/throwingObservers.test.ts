@@ -20,7 +20,7 @@ const emitTelemetry = Effect.withSpan(
   }
 )
 
-class Seen extends DgenServer.Service<Seen>()("Seen", {
+class Observed extends DgenServer.Service<Observed>()("Observed", {
   state: Schema.Int,
   messages: {
     Add: DgenServer.call({ success: Schema.Int }),
@@ -28,13 +28,13 @@ class Seen extends DgenServer.Service<Seen>()("Seen", {
     Poison: DgenServer.call(),
     Note: DgenServer.info()
   },
-  actions: { Tell: Schema.Int }
+  actions: { Notify: Schema.Int }
 }) {}
 
-const behaviour = Seen.behaviour({
+const behaviour = Observed.behaviour({
   init: Effect.as(emitTelemetry, 0),
   handlers: {
-    Add: (_, n) => Effect.as(emitTelemetry, DgenServer.reply(n + 1, n + 1, [Seen.action("Tell", n + 1)])),
+    Add: (_, n) => Effect.as(emitTelemetry, DgenServer.reply(n + 1, n + 1, [Observed.action("Notify", n + 1)])),
     Hold: (_, n) => Effect.as(emitTelemetry, DgenServer.lock(n)),
     Poison: () => Effect.andThen(emitTelemetry, Effect.die(new Error("poison"))),
     Note: (_, n) => Effect.as(emitTelemetry, DgenServer.noReply(n + 1))
@@ -45,11 +45,11 @@ const behaviour = Seen.behaviour({
 const exerciseServer = Effect.fnUntraced(function*(consumeK: number) {
   const actionRuns: Array<number> = []
   const deadLettered: Array<string | undefined> = []
-  const server = yield* Seen.start(behaviour, { ...fastRestart, tuid: ["Seen"], consumeK, deadLetterThreshold: 2 }).pipe(
+  const server = yield* Observed.start(behaviour, { ...fastRestart, tuid: ["Observed"], consumeK, deadLetterThreshold: 2 }).pipe(
     Effect.provide([
-      Seen.layerActions({ Tell: (n) => Effect.andThen(emitTelemetry, Effect.sync(() => void actionRuns.push(n))) }),
-      Seen.layerLocked({ Hold: (_, n) => Effect.as(emitTelemetry, DgenServer.reply(n + 1, n + 1)) }),
-      Seen.layerDeadLetter(({ tag }) => Effect.andThen(emitTelemetry, Effect.sync(() => void deadLettered.push(tag))))
+      Observed.layerActions({ Notify: (n) => Effect.andThen(emitTelemetry, Effect.sync(() => void actionRuns.push(n))) }),
+      Observed.layerLocked({ Hold: (_, n) => Effect.as(emitTelemetry, DgenServer.reply(n + 1, n + 1)) }),
+      Observed.layerDeadLetter(({ tag }) => Effect.andThen(emitTelemetry, Effect.sync(() => void deadLettered.push(tag))))
     ])
   )
   assert.strictEqual(yield* server.call("Add"), 1)
@@ -63,7 +63,7 @@ const exerciseServer = Effect.fnUntraced(function*(consumeK: number) {
   assert.deepStrictEqual(actionRuns, [1, 5])
   assert.isFalse(yield* server.locked)
   assert.strictEqual(yield* server.queueLength, 0)
-  assert.strictEqual(yield* Tenant.transact(DgenQueue.deadLetterCount(Seen.queue())), 1)
+  assert.strictEqual(yield* Tenant.transact(DgenQueue.deadLetterCount(Observed.queue())), 1)
   yield* server.stop()
 })
 

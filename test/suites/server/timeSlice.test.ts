@@ -9,11 +9,11 @@ import { storeSuite } from "../store.ts"
 import * as DgenServer from "./hostable.ts"
 import { makeTests } from "./support.ts"
 
-class Miner extends DgenServer.Service<Miner>()("Miner", {
-  state: Schema.Struct({ dug: Schema.Int }),
+class BusyServer extends DgenServer.Service<BusyServer>()("BusyServer", {
+  state: Schema.Struct({ total: Schema.Int }),
   messages: {
-    Dig: DgenServer.call({ success: Schema.Int }),
-    Drill: DgenServer.cast()
+    Compute: DgenServer.call({ success: Schema.Int }),
+    ComputeCast: DgenServer.cast()
   }
 }) {}
 
@@ -52,16 +52,16 @@ storeSuite((name, backend) => {
     // time slicing is active on the live clock only
     const test = makeTests(backend, "turns", identity)
     const makeBehaviour = (count: { readonly work: () => void }) =>
-      Miner.behaviour({
-        init: Effect.succeed({ dug: 0 }),
+      BusyServer.behaviour({
+        init: Effect.succeed({ total: 0 }),
         handlers: {
-          Dig: (_, { dug }) => {
+          Compute: (_, { total }) => {
             count.work()
-            return DgenServer.reply(dug + 1, { dug: dug + 1 })
+            return DgenServer.reply(total + 1, { total: total + 1 })
           },
-          Drill: (_, { dug }) => {
+          ComputeCast: (_, { total }) => {
             count.work()
-            return DgenServer.noReply({ dug: dug + 1 })
+            return DgenServer.noReply({ total: total + 1 })
           }
         }
       })
@@ -71,8 +71,8 @@ storeSuite((name, backend) => {
         `64 callers whose handlers compute, consumeK ${consumeK}`,
         Effect.gen(function*() {
           const count = yield* countHandlers
-          const server = yield* Miner.start(makeBehaviour(count), { tuid: ["mine"], consumeK })
-          yield* Effect.replicateEffect(server.call("Dig", undefined, { timeout: "1 hour" }), 64, {
+          const server = yield* BusyServer.start(makeBehaviour(count), { tuid: ["mine"], consumeK })
+          yield* Effect.replicateEffect(server.call("Compute", undefined, { timeout: "1 hour" }), 64, {
             concurrency: 64
           })
           assert.isAtMost(count.max(), MAX_HANDLERS_PER_ITERATION)
@@ -84,9 +84,9 @@ storeSuite((name, backend) => {
       "a consumer with a full queue",
       Effect.gen(function*() {
         const count = yield* countHandlers
-        const server = yield* Miner.start(makeBehaviour(count), { tuid: ["queue"], consumeK: 50 })
-        yield* server.castAll(Array.from({ length: 40 }, () => ["Drill"] as const))
-        yield* until(server.state, (state) => state?.dug === 40)
+        const server = yield* BusyServer.start(makeBehaviour(count), { tuid: ["queue"], consumeK: 50 })
+        yield* server.castAll(Array.from({ length: 40 }, () => ["ComputeCast"] as const))
+        yield* until(server.state, (state) => state?.total === 40)
         assert.isAtMost(count.max(), MAX_HANDLERS_PER_ITERATION)
       })
     )
@@ -96,7 +96,7 @@ storeSuite((name, backend) => {
       Effect.gen(function*() {
         const count = yield* countHandlers
         const run = Tenant.transact(
-          Effect.flatMap(Effect.sync(count.work), () => Transaction.set(["dug"], Uint8Array.of(1)))
+          Effect.flatMap(Effect.sync(count.work), () => Transaction.set(["total"], Uint8Array.of(1)))
         )
         yield* Effect.replicateEffect(run, 32, { concurrency: 8 })
         assert.isAtMost(count.max(), MAX_HANDLERS_PER_ITERATION)
@@ -108,12 +108,12 @@ storeSuite((name, backend) => {
       Effect.gen(function*() {
         // Blocks the thread: the deadline is a native timer, and a slower machine only passes it sooner.
         const work = () => void Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, WORK_MILLIS)
-        const server = yield* Miner.start(makeBehaviour({ work }), { tuid: ["busy"] })
+        const server = yield* BusyServer.start(makeBehaviour({ work }), { tuid: ["busy"] })
         const busy = yield* Effect.forkChild(
-          Effect.replicateEffect(Effect.forever(Effect.ignore(server.call("Dig"))), 64, { concurrency: 64 }),
+          Effect.replicateEffect(Effect.forever(Effect.ignore(server.call("Compute"))), 64, { concurrency: 64 }),
           { startImmediately: true }
         )
-        const exit = yield* Effect.exit(server.call("Dig", undefined, { timeout: "100 millis" }))
+        const exit = yield* Effect.exit(server.call("Compute", undefined, { timeout: "100 millis" }))
         assert.isTrue(Exit.isFailure(exit))
         yield* Fiber.interrupt(busy)
       })
