@@ -32,7 +32,7 @@ export const recordMetric = <A>(metric: Metric.Metric<A, unknown>, value: A): Ef
 
 /** Logs an internal error and increments the internal error counter. */
 export const reportInternalError = (component: InternalErrorSource, message: string, detail: unknown): Effect.Effect<void> =>
-  Effect.andThen(recordMetric(Metric.withAttributes(counter, { where: component }), 1), logError(message, detail))
+  Effect.andThen(recordMetric(Metric.withAttributes(counter, { component }), 1), logError(message, detail))
 
 /**
  * Runs an application effect in a child fiber. Untyped code can supply a value that is not an effect, which terminates
