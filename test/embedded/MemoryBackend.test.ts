@@ -3,7 +3,7 @@ import { Effect } from "effect"
 import { Backend, MemoryBackend } from "effect-dgen"
 import { bytes, point, withDriver } from "../support/driver.ts"
 
-it.effect("MemoryBackend keeps of a value that is a piece of something longer that piece alone", () =>
+it.effect("MemoryBackend stores a copy of a value that is a view into a larger buffer", () =>
   Effect.gen(function*() {
     const backend = yield* Backend.Backend
     const view = Uint8Array.from({ length: 100_000 }, (_, index) => index).subarray(10, 200)

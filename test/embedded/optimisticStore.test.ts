@@ -20,7 +20,7 @@ import {
 
 const seed = Number(process.env.SEED ?? Date.now() % 1_000_000)
 
-/** Numbers below a limit, the same for the same seed (mulberry32). */
+/** Returns a seeded generator of integers below a limit (mulberry32). */
 const seededRandom = (from: number) => {
   let state = from
   return (limit: number): number => {
@@ -31,14 +31,14 @@ const seededRandom = (from: number) => {
   }
 }
 
-it("a history shows each of the commits that were accepted with no read between them", () => {
+it("a version store returns each of several pending commits that were added with no read in between", () => {
   const versions = new VersionStore({ get: () => undefined, range: () => [] }, 0)
   for (const version of [1, 2]) versions.addPending(version, { writes: new Map([["a", bytes(`${version}`)]]), clears: [] })
   assert.deepStrictEqual([0, 1, 2].map((version) => text(versions.get("a", version))), [undefined, "1", "2"])
 })
 
 describe("OptimisticStore", () => {
-  it.effect("reads one snapshot however many commits pass by", () =>
+  it.effect("a transaction reads from one snapshot while other transactions commit", () =>
     Effect.scoped(Effect.gen(function*() {
       const store = makeStore()
       const backend = yield* make(store)
@@ -59,7 +59,7 @@ describe("OptimisticStore", () => {
       assert.strictEqual(store.retainedCount, 0)
     })))
 
-  it.effect(`agrees with copies of every version (seed ${seed})`, () =>
+  it.effect(`snapshot reads match a model that copies every version (seed ${seed})`, () =>
     Effect.scoped(Effect.gen(function*() {
       const random = seededRandom(seed)
       const store = makeStore()
@@ -117,20 +117,20 @@ describe("OptimisticStore", () => {
 
   for (
     const [title, reads, writes, expected] of [
-      ["the key that was read", [point("a")], [put("a", "2")], "Conflict"],
-      ["another key", [point("a")], [put("b", "2")], "success"],
-      ["the key after it", [point("a")], [put("a\0", "2")], "success"],
-      ["a key in the range", [between("a", "c")], [put("b", "2")], "Conflict"],
-      ["the end of the range", [between("a", "c")], [put("c", "2")], "success"],
-      ["the begin of the range", [between("a", "c")], [put("a", "2")], "Conflict"],
-      ["a range over the key", [point("b")], [{ op: "clearRange" as const, ...between("a", "c") }], "Conflict"],
-      ["a range up to the key", [point("c")], [{ op: "clearRange" as const, ...between("a", "c") }], "success"],
-      ["overlapping ranges", [between("a", "c")], [{ op: "clearRange" as const, ...between("b", "d") }], "Conflict"],
-      ["the same value again", [point("a")], [put("a", "1")], "Conflict"],
-      ["nothing that was declared as read", [], [put("a", "2")], "success"]
+      ["the key that it read", [point("a")], [put("a", "2")], "Conflict"],
+      ["a key that it did not read", [point("a")], [put("b", "2")], "success"],
+      ["the successor of the key that it read", [point("a")], [put("a\0", "2")], "success"],
+      ["a key inside the range that it read", [between("a", "c")], [put("b", "2")], "Conflict"],
+      ["the exclusive end key of the range that it read", [between("a", "c")], [put("c", "2")], "success"],
+      ["the first key of the range that it read", [between("a", "c")], [put("a", "2")], "Conflict"],
+      ["a range that contains the key that it read", [point("b")], [{ op: "clearRange" as const, ...between("a", "c") }], "Conflict"],
+      ["a range that ends at the key that it read", [point("c")], [{ op: "clearRange" as const, ...between("a", "c") }], "success"],
+      ["a range that overlaps the range that it read", [between("a", "c")], [{ op: "clearRange" as const, ...between("b", "d") }], "Conflict"],
+      ["the same value to the key that it read", [point("a")], [put("a", "1")], "Conflict"],
+      ["a key that it read without declaring a read conflict", [], [put("a", "2")], "success"]
     ] as const
   ) {
-    it.effect(`${expected} when another commit writes ${title}`, () =>
+    it.effect(`a transaction ends with ${expected} when another commit writes ${title}`, () =>
       Effect.scoped(Effect.gen(function*() {
         const backend = yield* make(makeStore())
         yield* write(backend, put("a", "1"))
@@ -144,7 +144,7 @@ describe("OptimisticStore", () => {
       })))
   }
 
-  it.effect("never refuses what only reads, nor what was committed before the snapshot", () =>
+  it.effect("read-only transactions never conflict, and neither do writes committed before the snapshot", () =>
     Effect.scoped(Effect.gen(function*() {
       const backend = yield* make(makeStore())
       const reader = yield* backend.begin
@@ -159,7 +159,7 @@ describe("OptimisticStore", () => {
       reader.close()
     })))
 
-  it.effect("finds conflicts with keys that only the commit names", () =>
+  it.effect("a versionstamped key conflicts with a range read that covers it", () =>
     Effect.scoped(Effect.gen(function*() {
       const backend = yield* make(makeStore())
       const key = Buffer.from("q/0123456789")
@@ -172,7 +172,7 @@ describe("OptimisticStore", () => {
       assert.strictEqual(seen, "Conflict")
     })))
 
-  it.effect("forgets a transaction after five seconds, and keeps nothing for it", () =>
+  it.effect("a transaction expires after five seconds, and the store drops the versions that it needed", () =>
     Effect.scoped(Effect.gen(function*() {
       const store = makeStore()
       const backend = yield* make(store)
@@ -191,7 +191,7 @@ describe("OptimisticStore", () => {
       driver.close()
     })))
 
-  it.effect("keeps no more than the oldest reader needs while readers come and go", () =>
+  it.effect("the store retains only the versions that the oldest open reader needs", () =>
     Effect.scoped(Effect.gen(function*() {
       const store = makeStore()
       const backend = yield* make(store)
@@ -210,7 +210,7 @@ describe("OptimisticStore", () => {
       previous.close()
     })))
 
-  it.effect("fires a watch once, when the value differs from what its transaction saw", () =>
+  it.effect("a watch fires once, when the value differs from the one that its transaction saw", () =>
     Effect.scoped(Effect.gen(function*() {
       const backend = yield* make(makeStore())
       yield* write(backend, put("a", "1"))
@@ -232,7 +232,7 @@ describe("OptimisticStore", () => {
       assert.strictEqual(fired, 2)
     })))
 
-  it.effect("ends transactions and watches with the scope", () =>
+  it.effect("closing the backend's scope fails watches and new transactions with Closed", () =>
     Effect.gen(function*() {
       let failure: string | undefined
       const backend = yield* Effect.scoped(Effect.gen(function*() {

@@ -1,4 +1,4 @@
-/** The sorted map answers as a sorted array does, whatever was asked before. */
+/** Compares SortedMap with a sorted array under random sequences of operations. */
 import { assert, it } from "@effect/vitest"
 import { Effect, Random } from "effect"
 import { SortedMap } from "../../src/internal/backend/embedded/sortedMap.ts"
@@ -7,13 +7,13 @@ import { byTier } from "../support/tier.ts"
 const STEPS = byTier({ quick: 2_000, full: 20_000 })
 const KEYS = 1_000
 
-/** Three of one length, and one of another. */
+/** Key prefixes. One is longer than the others, so that the keys differ in length. */
 const PREFIXES = ["a", "b", "bb", "c"]
 
 const randomBelow = (limit: number) => Random.nextIntBetween(0, limit, { halfOpen: true })
 
 for (const [order, stride] of Object.entries({ rising: 1, falling: KEYS - 1, scattered: 389 })) {
-  it.effect(`a sorted map has what was put into it in ${order} order (seed ${stride})`, () =>
+  it.effect(`a sorted map matches a sorted array when keys are inserted in ${order} order (seed ${stride})`, () =>
     Effect.gen(function*() {
       const map = new SortedMap<number>()
       let rows: Array<readonly [string, number]> = []
@@ -47,7 +47,7 @@ for (const [order, stride] of Object.entries({ rising: 1, falling: KEYS - 1, sca
     }).pipe(Random.withSeed(stride)))
 }
 
-it("a sorted map that is emptied key by key has the rest, and at last nothing", () => {
+it("a sorted map returns the remaining keys while it is emptied key by key", () => {
   const map = new SortedMap<number>()
   const rows = Array.from({ length: KEYS }, (_, n) => [String(n).padStart(4, "0"), n] as const)
   for (const [key, n] of rows) map.set(key, n)

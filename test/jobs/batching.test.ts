@@ -1,4 +1,4 @@
-/** The run of a job in a batch, interrupted between any two of its operations. */
+/** Tests `JobBatcher.run` with an interruption between any two of its operations. */
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Fiber, Scheduler } from "effect"
 import type { Job } from "../../src/internal/jobs/storage/job.ts"
@@ -8,38 +8,38 @@ import { interruptAtEveryStep } from "../support/interrupting.ts"
 
 const job = (id: string) => ({ id }) as Job<void>
 
-describe("a run that is interrupted anywhere", () => {
+describe("interruption of a job in a batch", () => {
   it.effect.each([1, 2, 3])(
-    "leaves its batch of %i, whose place is free for the next",
+    "a job that is interrupted at any point leaves its batch of %i and frees the capacity for the next job",
     (maxJobs) =>
       Effect.gen(function*() {
         let last: ReadonlyArray<Job<void>> = []
         const handler = (jobs: typeof last) => Effect.sync(() => void (last = jobs))
         const batches = new JobBatcher(handler, { maxJobs, maxWaitMillis: 1_000, maxBatches: 1 }, Effect.void)
         yield* interruptAtEveryStep(
-          batches.run(job("gone")),
+          batches.run(job("interrupted")),
           Effect.fnUntraced(function*(operations) {
             const next = yield* Effect.forkChild(batches.run(job("next")))
             yield* idle
-            assert.isDefined(next.pollUnsafe(), `the next one hangs after ${operations}`)
+            assert.isDefined(next.pollUnsafe(), `the next job hangs after an interruption at operation ${operations}`)
             assert.deepStrictEqual(last, [job("next")])
-            assert.strictEqual(batches.capacity, maxJobs, `after ${operations}`)
+            assert.strictEqual(batches.capacity, maxJobs, `interrupted at operation ${operations}`)
           })
         )
       })
   )
 
-  it.effect("does not keep who has joined it waiting", () =>
+  it.effect("a job that is interrupted at any point does not block the other jobs of its batch", () =>
     Effect.gen(function*() {
       const batches = new JobBatcher(() => Effect.void, { maxJobs: 2, maxWaitMillis: 1_000, maxBatches: 1 }, Effect.void)
       for (let operations = 1; operations < 20; operations++) {
         let left = operations
         const scheduler = Object.assign(new Scheduler.MixedScheduler(), { shouldYield: () => --left === 0 })
-        const first = Effect.runFork(batches.run(job("gone")), { scheduler })
+        const first = Effect.runFork(batches.run(job("interrupted")), { scheduler })
         const second = yield* Effect.forkChild(batches.run(job("next")), { startImmediately: true })
         yield* Fiber.interrupt(first)
         yield* idle
-        assert.isDefined(second.pollUnsafe(), `after ${operations}`)
+        assert.isDefined(second.pollUnsafe(), `interrupted at operation ${operations}`)
       }
     }))
 })

@@ -1,20 +1,20 @@
-/** A process that works on jobs of a SQLite file until it is killed, or told to end by the end of its input. */
+/** A child process that runs the jobs of a SQLite file until it is killed or its standard input ends. */
 import { Effect, Layer, Schema } from "effect"
 import { Jobs, SqliteBackend, Tenant, Transaction } from "effect-dgen"
 
-/** The first attempt of a `held` job never ends, so that its worker is killed while it runs. */
+/** The first attempt of a job with `held` never ends, so that its worker is killed while the job runs. */
 const Data = Schema.Struct({ n: Schema.Number, held: Schema.Boolean })
 
-/** A slow machine may lose any number of leases. */
+/** `maxAttempts` is high because any number of leases can expire on a slow machine. */
 export const Work = Jobs.make("work", { data: Data, leaseTimeout: "500 millis", maxAttempts: 1_000 })
 
-/** How often a job was finished. */
+/** Returns the key that counts how many times job `n` was finished. */
 export const finishCountKey = (n: number) => ["finishes", n]
 
 export const layerStore = (filename: string) =>
   Tenant.layer(["jobs"]).pipe(Layer.provide(SqliteBackend.layer({ filename })))
 
-/** Finishes each job in the commit that counts it. */
+/** Finishes each job and increments its counter in one transaction. */
 export const Worker = Work.layerWorker((job) =>
   Effect.andThen(
     job.data.held && job.attempt === 1 ? Effect.never : Effect.sleep(job.data.n % 20),

@@ -1,4 +1,4 @@
-/** What jobs do when time passes and clocks are set, under a clock that the tests hold: in memory alone. */
+/** Tests jobs under elapsed time and wall-clock jumps, with a test clock and the memory backend. */
 import { assert, describe, it } from "@effect/vitest"
 import { Clock, Deferred, Duration, Effect, Fiber, Latch, Layer, Logger, Option, Schema, type Scope } from "effect"
 import { Backend, Jobs, MemoryBackend, Tenant } from "effect-dgen"
@@ -28,7 +28,7 @@ const timed = (
       )
     }).pipe(Effect.provide(Logger.layer([]))))
 
-/** A worker whose handlers go on until they are told to end: what became of them. */
+/** Returns a worker whose handlers block until `handlers.end` runs, and counters of their runs and interruptions. */
 const blockingWorker = (type: Jobs.JobType<{ readonly n: number }>) => {
   const gate = Deferred.makeUnsafe<void>()
   const handlers = { runs: 0, interrupted: 0, end: Deferred.succeed(gate, undefined) }
@@ -39,11 +39,14 @@ const blockingWorker = (type: Jobs.JobType<{ readonly n: number }>) => {
   return { life: handlers, worker }
 }
 
-/** Commits that write take as long as `slowness` says. */
+/** Returns a backend that delays each commit with writes by `latency.millis`. */
 const slowBackend = (latency: { millis: number }) =>
   memoryWithCommitHook((_, commit) => Effect.andThen(Effect.sleep(latency.millis), commit))
 
-/** One commit answers late when `silence` says so, and the store says nothing any more until it is opened. */
+/**
+ * Returns a backend that delays the reply to one commit by `stall.replyDelayMillis`. After that reply, new transactions
+ * block until the latch `stall.store` is opened.
+ */
 const stallingBackend = (stall: { replyDelayMillis: number; readonly store: Latch.Latch }) =>
   Layer.effect(
     Backend.Backend,
@@ -68,7 +71,7 @@ const stallingBackend = (stall: { replyDelayMillis: number; readonly store: Latc
 describe("due times", () => {
   for (const delay of ["10 minutes", "1 day"] as const) {
     timed(
-      `a job due in ${delay} is taken within a minute of its time, though the machine slept until then`,
+      `a job due in ${delay} is claimed within a minute of its due time after the machine was suspended`,
       (clock) =>
         Effect.gen(function*() {
           yield* transact(Work.add("one", { n: 1 }, { delay }))
@@ -83,7 +86,7 @@ describe("due times", () => {
   }
 
   timed(
-    "a job is not taken before its time when the clock is set back",
+    "a job is not claimed before its due time when the clock is set back",
     (clock) =>
       Effect.gen(function*() {
         yield* transact(Work.add("one", { n: 1 }, { delay: "10 minutes" }))
@@ -98,7 +101,7 @@ describe("due times", () => {
   )
 
   timed(
-    "the time limits of accept and wait are those of the time that passes",
+    "the timeouts of accept and wait use monotonic time",
     (clock) =>
       Effect.gen(function*() {
         yield* transact(Work.add("one", { n: 1 }, { delay: "10 days" }))
@@ -114,7 +117,7 @@ describe("due times", () => {
   )
 
   timed(
-    "a finished job is removed soon after its retention, though the machine slept until then",
+    "a finished job is removed soon after its retention ends, even if the machine was suspended",
     (clock) =>
       Effect.gen(function*() {
         const Retained = Jobs.make("kept", { data: Data, retention: "1 day" })
@@ -123,18 +126,18 @@ describe("due times", () => {
         yield* pass("1 minute")
         clock.aheadMillis += 24 * HOUR
         yield* pass("1 minute")
-        // and the monitor rests for a while between two looks
+        // The cleaner also sleeps between two scans.
         yield* pass("1 minute")
         assert.strictEqual((yield* Effect.flip(transact(Retained.getState("one"))))._tag, "JobNotFound")
       })
   )
 })
 
-describe("rates under a clock that was two years ahead", () => {
+describe("rate limits after the clock was two years ahead", () => {
   const YEARS = 2 * 365 * 24 * HOUR
   const rate = { limit: 1, window: "10 seconds" } as const
   timed(
-    "of a type hold nothing up once it is set right",
+    "a job type's rate limit blocks no jobs once a clock that was two years ahead is corrected",
     (clock) =>
       Effect.gen(function*() {
         const Rated = Jobs.make("rated", { data: Data, rateLimit: rate })
@@ -150,7 +153,7 @@ describe("rates under a clock that was two years ahead", () => {
   )
 
   timed(
-    "of a key hold nothing up that is added when it is set right",
+    "a concurrency key's rate limit blocks no new jobs once a clock that was two years ahead is corrected",
     (clock) =>
       Effect.gen(function*() {
         const Rated = Jobs.make("rated", { data: Data, rateLimitPerConcurrencyKey: rate })
@@ -163,7 +166,7 @@ describe("rates under a clock that was two years ahead", () => {
         yield* transact(Effect.forEach([3, 4], (n) => Rated.add(n, { n }, { concurrencyKey: "k" })))
         yield* pass("2 minutes")
         assert.deepStrictEqual(runs, [1, 3, 4])
-        // what was put off by that clock is brought back by hand
+        // A job that was postponed under the wrong clock must be resubmitted manually.
         yield* transact(Rated.resubmit(2, { scheduledAt: 0 }))
         yield* pass("1 second")
         assert.deepStrictEqual(runs, [1, 3, 4, 2])
@@ -171,9 +174,9 @@ describe("rates under a clock that was two years ahead", () => {
   )
 })
 
-describe("several definitions of a type", () => {
+describe("several definitions of one job type", () => {
   timed(
-    "the retention of the worker that is open holds, also where the monitor waits by another definition",
+    "the retention of a running worker applies even if the cleaner is sleeping under another definition",
     () =>
       Effect.gen(function*() {
         const Observer = Jobs.make("kept", { data: Data })
@@ -192,7 +195,7 @@ describe("several definitions of a type", () => {
 describe("leases", () => {
   for (const ahead of [HOUR, -HOUR]) {
     timed(
-      `a living holder keeps its job when the clock is set ${ahead > 0 ? "forward" : "back"}`,
+      `a live worker keeps its lease when the clock is set ${ahead > 0 ? "forward" : "back"}`,
       (clock) =>
         Effect.gen(function*() {
           const Long = Jobs.make("long", { data: Data, leaseTimeout: "10 minutes" })
@@ -200,7 +203,7 @@ describe("leases", () => {
           yield* transact(Long.add("one", { n: 1 }))
           yield* openLayer(worker)
           yield* idle
-          // another process watches over it, and has seen it
+          // The rescuer of another process sees the lease before the clock jumps.
           yield* inOtherProcess(Effect.gen(function*() {
             yield* Effect.scoped(Long.subscribe("one"))
             yield* pass("1 second")
@@ -215,11 +218,11 @@ describe("leases", () => {
     )
   }
 
-  // a transaction lives for five seconds
+  // Lease timeout in milliseconds. The commit delays below must fit in a transaction's limit of five seconds.
   const TIMEOUT = 10_000
   const latency = { millis: 0 }
   timed(
-    "a worker keeps its job for many leases on a store whose commits take nearly half of one",
+    "a worker keeps its lease for many lease timeouts when each commit takes nearly half of the timeout",
     () =>
       Effect.gen(function*() {
         const Long = Jobs.make("long", { data: Data, leaseTimeout: TIMEOUT })
@@ -229,7 +232,7 @@ describe("leases", () => {
         yield* openLayer(worker)
         for (let step = 0; step < 50; step++) yield* pass(TIMEOUT / 5)
         const observed = [handlers.runs, handlers.interrupted]
-        // the end is not what is tested, and must not be waited for
+        // Completion is not under test, so its commit is not delayed.
         latency.millis = 0
         yield* handlers.end
         for (let step = 0; step < 5; step++) yield* pass(TIMEOUT / 5)
@@ -242,13 +245,13 @@ describe("leases", () => {
 
   const stall = { answerMillis: 0, store: Latch.makeUnsafe(true) }
   timed(
-    "a lease is as old as the commit that took the job, whatever was renewed before its answer came",
+    "a lease's age counts from the commit of its claim, even if other leases were renewed before the reply",
     () =>
       Effect.gen(function*() {
         const Long = Jobs.make("long", { data: Data, leaseTimeout: TIMEOUT })
         const started = new Map<unknown, number>()
         const interrupted = new Map<unknown, number>()
-        // of the first runs: lost jobs run again
+        // Records only the first run, because a job whose lease was lost runs again.
         const recordTime = (times: Map<unknown, number>, id: unknown) =>
           Effect.map(
             Clock.currentTimeMillis,
@@ -265,7 +268,7 @@ describe("leases", () => {
         yield* transact(Long.add("two", { n: 2 }))
         yield* idle
         yield* transact(Long.resume)
-        // the next commit takes the second job: from its late answer on the store is silent
+        // The next commit claims the second job. Its reply is late, and the store then stops responding.
         stall.answerMillis = 0.45 * TIMEOUT
         for (let step = 0; step < 170; step++) yield* pass(TIMEOUT / 100)
         yield* stall.store.open
@@ -277,7 +280,7 @@ describe("leases", () => {
   )
 
   timed(
-    "who is told of dead jobs and cannot be interrupted does not hold up the end of its scope",
+    "an uninterruptible dead job handler does not block the closing of its scope",
     () =>
       Effect.gen(function*() {
         const Failing = Jobs.make("dies", { data: Data, maxAttempts: 1 })

@@ -1,4 +1,4 @@
-/** How a worker settles jobs whose handlers have ended: many at once, on a slow store, and one that cannot be settled. */
+/** Tests how a worker completes jobs: many at once, on a failing store, and with a result that cannot be written. */
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Latch, Layer, Logger, Schema, type Scope } from "effect"
 import { type Backend, BackendError, Jobs, MemoryBackend, Tenant } from "effect-dgen"
@@ -8,9 +8,9 @@ import { itVirtual } from "../support/itVirtual.ts"
 import { until } from "../support/until.ts"
 
 const { transact } = Tenant
-const message = "on purpose"
+const message = "injected failure"
 
-/** A backend in memory; commits that write `mark` fail as long as there is a reason for it. */
+/** Returns a memory backend that fails each commit that writes `marker`, as long as `fault.reason` is set. */
 const failingOnMarker = (marker: string, fault: { reason: BackendError.Reason | undefined }) =>
   memoryWithCommitHook(({ mutations }, commit) =>
     fault.reason !== undefined &&
@@ -19,7 +19,7 @@ const failingOnMarker = (marker: string, fault: { reason: BackendError.Reason | 
       : commit
   )
 
-/** Runs a test; succeeds with how many warnings there were. */
+/** Runs a test and returns the number of lines that it logged. */
 const run = (
   backend: typeof MemoryBackend.layer,
   test: Effect.Effect<void, unknown, Tenant.Tenant | Backend.Backend | Scope.Scope>
@@ -28,7 +28,7 @@ const run = (
   const counting = Logger.make(() => void warnings++)
   return test.pipe(
     Effect.scoped,
-    Effect.provide(Tenant.layer(["settling"]).pipe(Layer.provideMerge(backend))),
+    Effect.provide(Tenant.layer(["completer"]).pipe(Layer.provideMerge(backend))),
     Effect.provide(Logger.layer([counting])),
     Effect.map(() => warnings)
   )
@@ -37,7 +37,10 @@ const run = (
 const add = <A>(type: Jobs.JobType<A>, ids: ReadonlyArray<number>, data: A) =>
   transact(Effect.forEach(ids, (id) => type.add(id, data), { discard: true }))
 
-/** A worker that runs all jobs together until they may end: how often each ran. */
+/**
+ * Returns a worker that runs `count` jobs concurrently and blocks them until `end` runs. `runs` counts the runs of each
+ * job.
+ */
 const gatedWorker = (type: Jobs.JobType<string>, count: number, result: (id: unknown) => string | undefined) => {
   const runs = Array.from({ length: count }, () => 0)
   const all = Latch.makeUnsafe(false)
@@ -54,11 +57,11 @@ const gatedWorker = (type: Jobs.JobType<string>, count: number, result: (id: unk
 
 const range = (begin: number, end: number) => Array.from({ length: end - begin }, (_, i) => begin + i)
 
-/** Lets time pass in steps, and all fibers go on after each. */
+/** Advances the clock in steps of 100 ms and lets all fibers run after each step. */
 const pass = (seconds: number) => Effect.repeat(step("100 millis"), { times: 10 * seconds - 1 })
 
-describe("settling", () => {
-  itVirtual("many jobs that end together with more data than a transaction holds: each has run once", () => {
+describe("job completion", () => {
+  itVirtual("jobs that end together each run once, even if their data exceeds the transaction size limit", () => {
     const COUNT = 200
     const Work = Jobs.make("work", { data: Schema.String, leaseTimeout: "3 seconds" })
     const { all, end, runs, worker } = gatedWorker(Work, COUNT, () => undefined)
@@ -80,7 +83,7 @@ describe("settling", () => {
     )
   })
 
-  it.effect("a job that has ended keeps its lease while the store does not take its result", () => {
+  it.effect("a job whose handler has ended keeps its lease while the store rejects its result", () => {
     const Work = Jobs.make("work", { data: Schema.String, leaseTimeout: "10 seconds" })
     const fault = { reason: undefined as BackendError.Reason | undefined }
     const { all, end, runs, worker } = gatedWorker(Work, 1, () => "result")
@@ -103,7 +106,7 @@ describe("settling", () => {
     )
   })
 
-  it.effect("a handler whose own finish was seen and then dropped still hears that its job is taken away", () => {
+  it.effect("a handler whose finish was pre-committed and then failed is still aborted when its job is removed", () => {
     const Work = Jobs.make("work", { data: Schema.String, leaseTimeout: "30 seconds" })
     const error = new BackendError.BackendError({ reason: new BackendError.DiskFull({ message }) })
     const dropping = memoryWithCommitHook(({ mutations }, commit, accepted) =>
@@ -128,7 +131,7 @@ describe("settling", () => {
     )
   })
 
-  it.effect("one that always fails does not hold up the others, and is left to its timeout", () => {
+  it.effect("a job whose completion always fails does not block other jobs, and its lease expires", () => {
     const COUNT = 40
     const Work = Jobs.make("work", { data: Schema.String, leaseTimeout: "30 seconds", maxAttempts: 1 })
     const fault = { reason: new BackendError.TransactionTooLarge({ message }) }
@@ -143,7 +146,7 @@ describe("settling", () => {
         yield* pass(5)
         const early = yield* transact(Work.counts)
         assert.deepStrictEqual([early.finished, early.running], [COUNT - 1, 1])
-        // new ones are not held up either
+        // New jobs are not blocked either.
         yield* add(Work, [COUNT], "data")
         runs.push(0)
         yield* pass(1)

@@ -1,4 +1,7 @@
-/** One type with several definitions in a process, and jobs that a server's handler touches, under a clock of the test. */
+/**
+ * Tests, with a test clock, a job type with several definitions in one process, and jobs that a server's handler
+ * changes.
+ */
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Layer, Logger, Option, Schema, type Scope } from "effect"
 import { type Backend, DgenServer, Jobs, MemoryBackend, Tenant } from "effect-dgen"
@@ -21,7 +24,7 @@ const timed = (
       Effect.provide(Logger.layer([]))
     ))
 
-/** A backend with something that happens before the next commit that writes. */
+/** Returns a backend that runs `next.hook` once, before the next commit with writes. */
 const backendWithHook = () => {
   const next: { hook: Effect.Effect<void> | undefined } = { hook: undefined }
   const backend = memoryWithCommitHook((_, commit) => {
@@ -32,10 +35,10 @@ const backendWithHook = () => {
   return { backend, next }
 }
 
-describe("several definitions of one type", () => {
+describe("several definitions of one job type", () => {
   const { backend, next } = backendWithHook()
   timed(
-    "a worker without a retention that opens in the middle of a sweep does not make it take all finished jobs",
+    "a worker without a retention that starts during a cleaner pass does not make the pass remove all finished jobs",
     Effect.gen(function*() {
       const Retained = Jobs.make("kept", { data: Data, retention: "1 hour" })
       const Forever = Jobs.make("kept", { data: Data })
@@ -59,12 +62,12 @@ describe("several definitions of one type", () => {
   )
 
   timed(
-    "a worker with a shorter timeout that opens is followed at once",
+    "the shorter lease timeout of a newly started worker applies immediately",
     Effect.gen(function*() {
       const Slow = Jobs.make("work", { data: Data, leaseTimeout: "10 hours" })
       const Quick = Jobs.make("work", { data: Data, leaseTimeout: "10 seconds" })
       yield* transact(Slow.add("x", { n: 1 }))
-      // whoever took it is never heard of again
+      // The lease owner never sends a heartbeat.
       yield* Slow.accept()
       yield* pass("2 seconds")
       yield* openLayer(Quick.layerWorker(() => Effect.never, { shutdownGrace: 0 }))
@@ -74,7 +77,7 @@ describe("several definitions of one type", () => {
   )
 
   timed(
-    "when one of three workers closes, the one that was opened last goes on to be followed",
+    "when one of three workers stops, the options of the most recently started worker still apply",
     Effect.gen(function*() {
       const Work = Jobs.make("work", { data: Data, leaseTimeout: "10 seconds" })
       yield* transact(Work.add("x", { n: 1 }))
@@ -85,33 +88,33 @@ describe("several definitions of one type", () => {
       yield* openLayer(plain)
       yield* closeFirst
       for (let i = 0; i < 6; i++) yield* pass("5 seconds")
-      // its first holder was silent: by the second worker's options it would be dead
+      // The first lease expired. Under the second worker's options the job would be dead.
       assert.strictEqual((yield* transact(Work.counts)).dead, 0)
       assert.strictEqual((yield* transact(Work.list())).items[0]!.attempts, 2)
     })
   )
 })
 
-class JobRemover extends DgenServer.Service<JobRemover>()("Desk", {
+class JobRemover extends DgenServer.Service<JobRemover>()("JobRemover", {
   state: Schema.Struct({}),
   messages: { Drop: DgenServer.call({ error: Schema.String }) }
 }) {}
 
-describe("a handler that fails after it touched a running job", () => {
+describe("a server handler that fails after changing a running job", () => {
   timed(
-    "leaves the job's lease as it was: it is found when its holder is silent",
+    "a server handler that removes a running job and then fails leaves the lease intact, so it still expires",
     Effect.gen(function*() {
       const Work = Jobs.make("work", { data: Data, leaseTimeout: "10 seconds" })
       const behaviour = JobRemover.behaviour({
         init: Effect.succeed({}),
         handlers: {
-          Drop: () => Effect.andThen(Effect.orDie(Work.remove("one")), Effect.fail("refused"))
+          Drop: () => Effect.andThen(Effect.orDie(Work.remove("one")), Effect.fail("rejected"))
         }
       })
-      const server = yield* JobRemover.start(behaviour, { tuid: ["Desk"] })
+      const server = yield* JobRemover.start(behaviour, { tuid: ["JobRemover"] })
       yield* transact(Work.add("one", { n: 1 }))
       assert.isTrue(Option.isSome(yield* Work.accept()))
-      assert.strictEqual(yield* Effect.flip(server.call("Drop")), "refused")
+      assert.strictEqual(yield* Effect.flip(server.call("Drop")), "rejected")
       for (let i = 0; i < 6; i++) yield* pass("5 seconds")
       assert.deepStrictEqual(yield* transact(Work.counts), { pending: 1, running: 0, finished: 0, dead: 0 })
     })

@@ -1,4 +1,4 @@
-/** Jobs on a store that fails now and then, in each way that running again can help, and in some where it cannot. */
+/** Tests jobs on a store that fails intermittently, with every retryable error and some non-retryable ones. */
 import { assert } from "@effect/vitest"
 import { Deferred, Effect, Layer, Logger, Option, Schema } from "effect"
 import { BackendError, Jobs, Tenant } from "effect-dgen"
@@ -15,20 +15,20 @@ const { transact } = Tenant
 
 type Reason = BackendError.Reason
 interface Faults {
-  /** Asked before each commit that writes: the reason that it fails with, if it does. */
+  /** Called before each commit with writes. Returns the reason to fail the commit with, or undefined to apply it. */
   next: (writes: number) => Reason | undefined
 }
 
-/** A backend in memory whose commits fail when `faults` says so; nothing of such a commit is applied. */
+/** Returns a memory backend whose commits fail as `faults` decides. A failed commit applies nothing. */
 const failing = (faults: Faults) =>
   memoryWithCommitHook(({ mutations }, commit) => {
     const reason = faults.next(mutations.length)
     return reason === undefined ? commit : Effect.fail(new BackendError.BackendError({ reason }))
   })
 
-const message = "on purpose"
+const message = "injected failure"
 
-/** So many failures make a pass of the monitor 7 jobs long. */
+/** Number of failures that shrink the rescuer's batch size to 7 jobs. */
 const HALVINGS = 6
 const reasons: ReadonlyArray<Reason> = [
   new BackendError.Conflict({ message }),
@@ -44,8 +44,8 @@ const run = (faults: Faults, test: Effect.Effect<void, unknown, Tenant.Tenant>) 
     Effect.provide(Logger.layer([]))
   )
 
-describe("a store that fails", () => {
-  itVirtual("a handler is interrupted once its lease cannot be renewed for the timeout", () => {
+describe("jobs on a failing store", () => {
+  itVirtual("a handler is interrupted when its lease could not be renewed for a whole lease timeout", () => {
     let isDown = false
     const reason = new BackendError.Unavailable({ message })
     const Work = Jobs.make("work", { data: Data, leaseTimeout: "300 millis" })
@@ -74,11 +74,11 @@ describe("a store that fails", () => {
     )
   })
 
-  itVirtual("the monitor's passes grow again after failures made them small", () => {
+  itVirtual("the rescuer's batch size grows again after failures have reduced it", () => {
     const COUNT = 2_000
     const options = { data: Data, leaseTimeout: "300 millis" } as const
-    const ShortLease = Jobs.make("hasty", options)
-    // some failures, then none: how much each commit writes after them
+    const ShortLease = Jobs.make("short lease", options)
+    // Some commits fail. `afterwards` records the number of writes of each later commit.
     let failuresLeft = 0
     let afterwards: Array<number> | undefined
     const faults: Faults = {
@@ -94,7 +94,7 @@ describe("a store that fails", () => {
         for (let first = 0; first < COUNT; first += 500) {
           yield* transact(Effect.forEach(Array.from({ length: 500 }, (_, i) => first + i), (n) => ShortLease.add(n, { n })))
         }
-        const model = Model.make("hasty", options)
+        const model = Model.make("short lease", options)
         const runtime = yield* getTypeRuntime(model)
         const request = { limit: 500, maxScheduledTime: undefined }
         const claims = yield* Effect.replicateEffect(
@@ -104,30 +104,30 @@ describe("a store that fails", () => {
         const last = claims.at(-1)!.jobs.at(-1)!.id
         failuresLeft = HALVINGS
         afterwards = []
-        // starts the monitor
+        // Subscribing starts the rescuer.
         const subscription = yield* ShortLease.subscribe(last)
         yield* Jobs.wait(subscription, { state: "pending" })
         const [first] = afterwards
         assert.isAbove(Math.max(...afterwards), 20 * first!)
-        // with 7 jobs each they would be 285
+        // With 7 jobs per batch there would be 285 commits.
         assert.isBelow(afterwards.length, 100)
       }))
     )
   })
 
   for (const reason of reasons) {
-    itVirtual(`the monitor goes on after ${reason._tag}, and gives back all that is stale`, () => {
+    itVirtual(`the rescuer continues after ${reason._tag} and returns all jobs with expired leases to pending`, () => {
       const COUNT = byTier({ quick: 150, full: 700 })
       let failuresLeft = 0
       const faults: Faults = { next: (writes) => writes > 20 && failuresLeft-- > 0 ? reason : undefined }
-      const ShortLease = Jobs.make("hasty", { data: Data, leaseTimeout: "200 millis" })
+      const ShortLease = Jobs.make("short lease", { data: Data, leaseTimeout: "200 millis" })
       return run(
         faults,
         Effect.scoped(Effect.gen(function*() {
           yield* transact(Effect.forEach(Array.from({ length: COUNT }, (_, i) => i), (n) => ShortLease.add(n, { n })))
           failuresLeft = 4
           yield* Effect.replicateEffect(ShortLease.accept(), COUNT, { concurrency: 10, discard: true })
-          // taken once more: only what was given back can be, some more than once where that takes long
+          // Only a rescued job can be claimed again. If this loop is slow, some jobs are claimed more than twice.
           const reclaimed = new Set<unknown>()
           while (reclaimed.size < COUNT) {
             const jobs = yield* Effect.replicateEffect(ShortLease.accept(), 10, { concurrency: 10 })
@@ -138,7 +138,7 @@ describe("a store that fails", () => {
       )
     })
 
-    itVirtual(`a worker goes on after ${reason._tag}, and settles every job`, () => {
+    itVirtual(`a worker continues after ${reason._tag} and loses no job`, () => {
       const COUNT = 120
       let commits = 0
       const faults: Faults = { next: () => ++commits % 5 === 0 ? reason : undefined }
@@ -158,7 +158,7 @@ describe("a store that fails", () => {
           }
           yield* Effect.provide(Deferred.await(last), worker)
           const { finished, pending, running } = yield* transact(Work.counts)
-          // what the last turns could not settle is left to the lease, and is not lost
+          // Jobs that the last iterations could not complete are not lost. They run again when their leases expire.
           assert.strictEqual(finished + pending + running, COUNT)
           assert.isAtLeast(finished, COUNT - 14)
         })

@@ -1,5 +1,5 @@
 // @module-tag slow
-/** What workers that were built and closed leave behind in a process: nothing that grows with their number. */
+/** Checks that building and closing workers leaks nothing that grows with the number of workers. */
 import { assert, describe } from "@effect/vitest"
 import { Context, Deferred, Effect, Layer, Logger, Option, Schedule, Schema } from "effect"
 import { Backend, Jobs, MemoryBackend, Tenant } from "effect-dgen"
@@ -12,19 +12,25 @@ const { transact } = Tenant
 const Data = Schema.Struct({ n: Schema.Number })
 const BUILDS = 200
 
-/** Enough that what is remembered of a bounded number of types is full. */
+/** Number of job types used for warm-up. It is enough to fill the bounded per-type caches. */
 const TYPES_WARM = 300
 const TYPES = 500
 
-/** What is held grows for other reasons too, code that was compiled among them; what each type leaves shows every time. */
+/**
+ * Maximum number of measurements. The heap also grows for other reasons, such as compiled code, but a per-type leak
+ * shows in every round.
+ */
 const ROUNDS = 3
 
-/** What stays in the store of memory: the counters of the type. A fiber alone would be several times as much. */
+/**
+ * Maximum heap growth per job type, in bytes. The type's counters stay in the memory store. One leaked fiber would take
+ * several times as much.
+ */
 const TYPE_LIMIT_BYTES = 4_000
 
 const Work = Jobs.make("work", { data: Data })
 
-/** A worker's layer is built, handles a job of the type, follows it, and is closed. */
+/** Builds a worker layer, runs one job, waits for the job through a subscription, and closes the layer. */
 const runWorkerOnce = Effect.fnUntraced(function*(makeLayer: (run: () => Effect.Effect<void>) => Layer.Layer<never, any, any>) {
   const done = yield* Deferred.make<void>()
   yield* Effect.gen(function*() {
@@ -36,15 +42,15 @@ const runWorkerOnce = Effect.fnUntraced(function*(makeLayer: (run: () => Effect.
 })
 
 const layers: { readonly [name: string]: (run: () => Effect.Effect<void>) => Layer.Layer<never, any, any> } = {
-  "of one definition": (run) => Work.layerWorker(run),
-  "with a retry and attempts of their own": (run) =>
+  "that share a definition": (run) => Work.layerWorker(run),
+  "that have their own retry and maxAttempts": (run) =>
     Work.layerWorker(run, { retry: Schedule.spaced("1 second"), maxAttempts: 5 }),
-  "of a definition each": (run) => Jobs.make("work", { data: Data, retention: "1 day" }).layerWorker(run)
+  "that each have their own definition": (run) => Jobs.make("work", { data: Data, retention: "1 day" }).layerWorker(run)
 }
 
-describe("workers that were built and closed", () => {
+describe("closed workers", () => {
   for (const [name, makeLayer] of Object.entries(layers)) {
-    itVirtual(`${BUILDS} ${name} leave as many fibers, watches and listeners behind as one`, () => {
+    itVirtual(`${BUILDS} closed workers ${name} leave no more fibers, watches or listeners than one worker`, () => {
       const open: Open = { fibers: 0, watches: 0, listeners: 0 }
       const backend = Layer.effect(
         Backend.Backend,
@@ -72,21 +78,21 @@ describe("workers that were built and closed", () => {
   }
 })
 
-describe("types that are used once", () => {
+describe("job types that are used once", () => {
   const uses: {
     readonly [name: string]: (type: Jobs.JobType<{ readonly n: number }>) => Effect.Effect<unknown, any, any>
   } = {
-    "by accept": (type) => Effect.flatMap(type.accept(), (job) => transact(type.finish(Option.getOrThrow(job)))),
-    "by a worker and a subscription": (type) =>
+    "accept": (type) => Effect.flatMap(type.accept(), (job) => transact(type.finish(Option.getOrThrow(job)))),
+    "a worker and a subscription": (type) =>
       Effect.scoped(Effect.gen(function*() {
         const subscription = yield* type.subscribe("one")
         yield* Layer.build(type.layerWorker(() => Effect.void))
         yield* Jobs.wait(subscription, { state: "finished" })
       })),
-    "by a subscription that ends before its scope": (type) => Effect.flatMap(type.subscribe("one"), Jobs.unsubscribe)
+    "a subscription that ends before its scope": (type) => Effect.flatMap(type.subscribe("one"), Jobs.unsubscribe)
   }
   for (const [name, use] of Object.entries(uses)) {
-    itVirtual(`leave no fiber, watch or listener, and no memory but a little, ${name}`, () => {
+    itVirtual(`a job type used once by ${name} leaks no fiber, watch or listener, and little memory`, () => {
       const open: Open = { fibers: 0, watches: 0, listeners: 0 }
       const backend = Layer.effect(
         Backend.Backend,
@@ -104,7 +110,7 @@ describe("types that are used once", () => {
         })
       const useTypes = (from: number, to: number) =>
         Effect.forEach(Array.from({ length: to - from }, (_, i) => from + i), useType, { discard: true })
-      // monitors look again after a while
+      // The maintenance loops of an unused type stop only after their next poll.
       const untilFibersAtMost = (limit: number) => until(Effect.sync(() => open.fibers), (fibers) => fibers <= limit)
       return Effect.gen(function*() {
         yield* useTypes(0, TYPES_WARM)
@@ -124,7 +130,7 @@ describe("types that are used once", () => {
           assert.isAtMost(open.listeners - before.listeners, 1)
           bytes.push(((yield* heldBytes) - bytesBefore) / TYPES)
         }
-        assert.isBelow(Math.min(...bytes), TYPE_LIMIT_BYTES, `bytes of a type, in rounds: ${bytes}`)
+        assert.isBelow(Math.min(...bytes), TYPE_LIMIT_BYTES, `bytes per job type in each round: ${bytes}`)
       }).pipe(
         Effect.scoped,
         Effect.provide(Tenant.layer(["leaks"]).pipe(Layer.provideMerge(backend))),

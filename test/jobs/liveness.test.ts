@@ -1,4 +1,4 @@
-/** What must not bring workers, or who waits for a job, to a standstill. */
+/** Tests situations that must not stall a worker or a caller that waits for a job. */
 import { assert, describe } from "@effect/vitest"
 import { Effect, Option, Schema } from "effect"
 import { Jobs, MemoryBackend, Tenant } from "effect-dgen"
@@ -16,7 +16,7 @@ const add = (...ids: ReadonlyArray<number>) =>
 
 const remove = (id: number) => Effect.andThen(transact(Work.remove(id)), passSeconds(1))
 
-/** A worker of batches of three, and the batches that it has begun. */
+/** Starts a batch worker with `maxJobs: 3`. Returns the batches that it has started and an effect that stops it. */
 const startBatchWorker = (work: Effect.Effect<void>, options: Jobs.BatchWorkerOptions) =>
   Effect.gen(function*() {
     const started: Array<ReadonlyArray<number>> = []
@@ -27,9 +27,9 @@ const startBatchWorker = (work: Effect.Effect<void>, options: Jobs.BatchWorkerOp
     return { begun: started, close }
   })
 
-describe("a worker of batches", () => {
+describe("batch workers", () => {
   timed(
-    "goes on after a batch that lost its jobs and took its time to end",
+    "a batch worker continues after a batch that lost its jobs and was slow to end",
     0,
     Effect.gen(function*() {
       const { begun: started } = yield* startBatchWorker(Effect.uninterruptible(Effect.sleep("5 seconds")), {})
@@ -39,7 +39,7 @@ describe("a worker of batches", () => {
   )
 
   timed(
-    "fills the place of a job that left, and runs no batch too many",
+    "a batch worker replaces a job that left a forming batch, and runs no extra batch",
     0,
     Effect.gen(function*() {
       const { begun: started } = yield* startBatchWorker(Effect.never, { maxWait: "5 seconds" })
@@ -49,7 +49,7 @@ describe("a worker of batches", () => {
   )
 
   timed(
-    "that stops does not wait for a batch to fill",
+    "a stopping batch worker does not wait for a batch to fill",
     0,
     Effect.gen(function*() {
       const { begun: started, close } = yield* startBatchWorker(Effect.void, { maxWait: "1 minute", shutdownGrace: "10 seconds" })
@@ -60,7 +60,7 @@ describe("a worker of batches", () => {
 })
 
 timed(
-  "a suspect that runs for long does not keep all other jobs of its process waiting",
+  "a long-running suspected poison job does not block the other jobs of its process indefinitely",
   0,
   Effect.gen(function*() {
     yield* Effect.all([add(1), acceptNow(Work)])
@@ -76,7 +76,7 @@ timed(
 )
 
 timed(
-  "a wait for the finish of a job ends though one for any change saw it die",
+  "a wait for the finished state ends even if an earlier wait for any change saw the job become dead",
   0,
   Effect.gen(function*() {
     const Once = Jobs.make("once", { data: Schema.Int, maxAttempts: 1 })
@@ -92,7 +92,7 @@ timed(
 )
 
 timed(
-  "removeAll with a filter that is none removes nothing",
+  "removeAll with an invalid filter removes nothing",
   0,
   Effect.gen(function*() {
     yield* add(1, 2)

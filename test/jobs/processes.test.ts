@@ -1,5 +1,5 @@
 // @module-tag slow
-/** Jobs of one SQLite file while the processes that work on them are killed, again and again. */
+/** Tests the jobs of one SQLite file while their worker processes are repeatedly killed. */
 import { assert, it } from "@effect/vitest"
 import { Effect, Fiber } from "effect"
 import { Jobs, Tenant, Transaction } from "effect-dgen"
@@ -24,7 +24,7 @@ const ended = (process: ChildProcess) =>
   Effect.callback<void>((resume) => void process.once("exit", () => resume(Effect.void)))
 
 it.live(
-  "no job is lost and none is finished twice while its workers are killed",
+  "no job is lost or finished twice when worker processes are killed",
   () => {
     const filename = path.join(temporaryFolder(), "killed.db")
     return Effect.gen(function*() {
@@ -34,9 +34,9 @@ it.live(
       for (let kill = 0; kill < KILLS; kill++) {
         const worker = start(filename)
         yield* ready(worker)
-        // a different number of its commits each time: it is killed in the midst of them
+        // Varies the number of jobs, so that the worker is killed at a different point among its commits each time.
         yield* Effect.forEach(Array.from({ length: COUNT / KILLS / 10 + kill % 3 }), () => add(kill % 3 === 0 ? 7 : 10))
-        // and while a job runs, even if the others are finished
+        // At least one job is running at the kill, even if all others have finished.
         yield* add(1, true)
         yield* until(transact(Work.getState(added - 1)), (state) => state !== "pending")
         const end = yield* Effect.forkChild(ended(worker), { startImmediately: true })
@@ -44,7 +44,7 @@ it.live(
         yield* Fiber.join(end)
       }
       yield* add(1)
-      // the last worker is of this process
+      // The last worker runs in this process.
       yield* Effect.provide(
         Effect.gen(function*() {
           for (let n = 0; n < added; n++) {
@@ -55,7 +55,7 @@ it.live(
       )
       const counts = yield* transact(Work.counts)
       assert.deepStrictEqual(counts, { pending: 0, running: 0, finished: added, dead: 0 })
-      // the kills have met jobs that ran
+      // The kills interrupted running jobs.
       const { items } = yield* transact(Work.list({ limit: 1_000 }))
       assert.isTrue(items.some(({ attempts }) => attempts > 1))
       for (let n = 0; n < added; n++) {
@@ -67,7 +67,7 @@ it.live(
 )
 
 it.live(
-  "a job that kills each process that runs it dies, and those that ran beside it are finished",
+  "a job that kills every process that runs it becomes dead, and the jobs that ran with it finish",
   () => {
     const filename = path.join(temporaryFolder(), "poison.db")
     const COUNT = 9

@@ -1,4 +1,4 @@
-/** What a tenant's layer does beside transactions: shared pushes, and its own keys in the store. */
+/** Tests the tenant layer's enqueue batching and its per-process keys. */
 import { assert, describe, it } from "@effect/vitest"
 import { Context, Effect, Exit, Fiber, Layer, Schema, Scope } from "effect"
 import { Backend, BackendError, DgenServer, MemoryBackend, Tenant, Transaction } from "effect-dgen"
@@ -13,18 +13,18 @@ import { until } from "../support/until.ts"
 
 class Log extends DgenServer.Service<Log>()("Log", {
   state: Schema.Array(Schema.String),
-  messages: { Add: DgenServer.cast({ payload: Schema.String }), Ask: DgenServer.call({ success: Schema.Int }) }
+  messages: { Add: DgenServer.cast({ payload: Schema.String }), Count: DgenServer.call({ success: Schema.Int }) }
 }) {}
 
 const log = Log.behaviour({
   init: Effect.succeed([]),
   handlers: {
     Add: (item, state) => DgenServer.noReply([...state, item]),
-    Ask: (_, state) => DgenServer.reply(state.length, state)
+    Count: (_, state) => DgenServer.reply(state.length, state)
   }
 })
 
-/** A backend that counts its commits with writes, and answers them a turn later, as one with a disk does. */
+/** Returns a backend that counts commits with writes, and yields before each commit as a disk-based backend does. */
 const countingBackend = (commits: { count: number }) =>
   Layer.effect(
     Backend.Backend,
@@ -44,8 +44,8 @@ const countingBackend = (commits: { count: number }) =>
 const inTenant = (backend: Layer.Layer<Backend.Backend>) =>
   Effect.provide(Tenant.layer(["tenant"]).pipe(Layer.provideMerge(backend)))
 
-describe("pushes", () => {
-  itVirtual("that come together share transactions, in their order", () => {
+describe("enqueue batching", () => {
+  itVirtual("concurrent enqueues share transactions and keep their order", () => {
     const commits = { count: 0 }
     return Effect.gen(function*() {
       const client = yield* Log.client()
@@ -54,12 +54,12 @@ describe("pushes", () => {
       yield* Effect.forEach(items, (item) => client.cast("Add", item), { concurrency: "unbounded", discard: true })
       assert.isBelow(commits.count, 10)
       const server = yield* Log.start(log, { tuid: ["Log"] })
-      assert.strictEqual(yield* server.call("Ask"), 200)
+      assert.strictEqual(yield* server.call("Count"), 200)
       assert.deepStrictEqual(yield* server.state, items)
     }).pipe(Effect.scoped, inTenant(countingBackend(commits)))
   })
 
-  itVirtual("that the store refuses fail alone", () =>
+  itVirtual("an enqueue that the store rejects does not fail the others in its batch", () =>
     Effect.gen(function*() {
       const { backend, prefix } = yield* CurrentTenant
       const batcher = yield* EnqueueBatcher.make({
@@ -85,7 +85,7 @@ describe("pushes", () => {
       driver.close()
     }).pipe(Effect.scoped, inTenant(countingBackend({ count: 0 }))))
 
-  itVirtual("that wait fail when the layer's scope closes, and leave nothing", () =>
+  itVirtual("waiting enqueues fail with Closed and write nothing when the layer's scope closes", () =>
     Effect.gen(function*() {
       const { backend, prefix } = yield* CurrentTenant
       const scope = yield* Scope.fork(yield* Effect.scope)
@@ -113,7 +113,7 @@ describe("pushes", () => {
 
 const DAY_MILLIS = 24 * 60 * 60_000
 
-/** The keys of the library's rows that belong to processes. */
+/** The keys of the library's per-process rows. */
 const processRows = Effect.gen(function*() {
   const { backend, prefix } = yield* CurrentTenant
   const driver = yield* backend.begin
@@ -123,10 +123,10 @@ const processRows = Effect.gen(function*() {
   return rows.map((row) => Tuple.unpack(row.key, libraryPrefix(prefix).length).slice(1))
 })
 
-/** The name of a layer of another process. */
+/** Returns an instance id for the tenant layer of another process. */
 const instanceId = (...bytes: ReadonlyArray<number>) => Uint8Array.from({ length: 20 }, (_, i) => bytes[i] ?? 0)
 
-/** What a process that died left: its sign of life, and answers that nobody took. */
+/** Writes the rows that a crashed process leaves behind: its heartbeat and undelivered replies. */
 const writeCrashedProcess = (instance: Uint8Array, heartbeatMillis: number) =>
   Effect.gen(function*() {
     const { backend, prefix } = yield* CurrentTenant
@@ -149,19 +149,19 @@ const writeCrashedProcess = (instance: Uint8Array, heartbeatMillis: number) =>
     driver.close()
   })
 
-describe("a tenant's layer", () => {
-  it.effect("takes away what processes left that have been silent for longer than any call may wait", () =>
+describe("process registration", () => {
+  it.effect("a tenant layer deletes the rows of processes whose last heartbeat is older than the longest call timeout", () =>
     Effect.gen(function*() {
       yield* TestClock.setTime(100 * DAY_MILLIS)
       for (let i = 0; i < 250; i++) yield* writeCrashedProcess(instanceId(1, i), 98 * DAY_MILLIS)
       yield* writeCrashedProcess(instanceId(2), 100 * DAY_MILLIS - 60_000)
       assert.lengthOf(yield* processRows, 251 * 4)
-      // each sign of life of a living layer is followed by a look at a hundred others
+      // After each heartbeat, a live layer checks 100 other processes.
       const live = Effect.gen(function*() {
         yield* TestClock.adjust("11 minutes")
         const client = yield* Log.client()
         yield* Effect.exit(
-          client.call("Ask", undefined, { timeout: 1 }).pipe(Effect.raceFirst(TestClock.adjust("1 second")))
+          client.call("Count", undefined, { timeout: 1 }).pipe(Effect.raceFirst(TestClock.adjust("1 second")))
         )
       })
       yield* Effect.repeat(live, { times: 5 })
@@ -177,14 +177,14 @@ describe("a tenant's layer", () => {
       assert.deepStrictEqual([...new Set(later)], [Buffer.from(instance).toString("hex")])
     }).pipe(Effect.scoped, inTenant(MemoryBackend.layer)))
 
-  itVirtual("keeps its own keys while it lives, and takes them with it", () =>
+  itVirtual("a tenant layer keeps its process keys while it is open and deletes them when it closes", () =>
     Effect.gen(function*() {
       const client = yield* Log.client()
       const inner = yield* Scope.fork(yield* Effect.scope)
       const { path } = yield* CurrentTenant
       const layer = yield* Layer.build(Layer.fresh(Tenant.layer(path))).pipe(Scope.provide(inner))
       const other = yield* Effect.provideContext(Log.client(), layer)
-      const waiting = yield* Effect.forkChild(Effect.exit(other.call("Ask")))
+      const waiting = yield* Effect.forkChild(Effect.exit(other.call("Count")))
       yield* until(client.queueLength, (length) => length === 1)
       assert.lengthOf(yield* processRows, 1)
       yield* Scope.close(inner, Exit.void)
@@ -193,8 +193,8 @@ describe("a tenant's layer", () => {
     }).pipe(Effect.scoped, inTenant(MemoryBackend.layer)))
 })
 
-describe("transact", () => {
-  itVirtual("refuses a path of no elements, and names what it wants", () =>
+describe("tenant path validation", () => {
+  itVirtual("an empty or invalid tenant path fails with an InvalidArgument that names Tenant.layer", () =>
     Effect.gen(function*() {
       for (const path of [[], [""], "text", [7], ["\ud800"]]) {
         const error = yield* Effect.flip(

@@ -1,4 +1,4 @@
-/** `layerConfig` of the backends, in the cases that need no database server. */
+/** Tests the backends' `layerConfig` in the cases that need no database server. */
 import { assert, describe, it } from "@effect/vitest"
 import { Config, ConfigProvider, Effect, Layer } from "effect"
 import { type BackendError, FoundationDbBackend, PostgresBackend, SqliteBackend, Tenant, Transaction } from "effect-dgen"

@@ -1,4 +1,4 @@
-/** What runs in a scope that is still open when its tenant's layer, or its store, has closed: it ends, and tries no more. */
+/** Tests components whose scope outlives their tenant layer or store. They must stop instead of retrying. */
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Exit, Layer, Schema, Scope } from "effect"
 import { DgenServer, Jobs, MemoryBackend, Tenant } from "effect-dgen"
@@ -6,7 +6,7 @@ import { hosting } from "../simulation/counters.ts"
 import { pass } from "../suites/jobs/support.ts"
 import { captureLogs } from "../suites/server/support.ts"
 
-class Pinger extends DgenServer.Service<Pinger>()("Lone", { state: Schema.Int, messages: { Ping: DgenServer.call() } }) {}
+class Pinger extends DgenServer.Service<Pinger>()("Pinger", { state: Schema.Int, messages: { Ping: DgenServer.call() } }) {}
 
 const behaviour = Pinger.behaviour({
   init: Effect.succeed(0),
@@ -22,13 +22,13 @@ const passMinutes = Effect.repeat(pass("10 seconds"), { times: 20 })
 const layers: Record<string, Layer.Layer<never, unknown, Tenant.Tenant>> = {
   "a host": hosting(),
   "a worker": Mail.layerWorker(() => Effect.never, { shutdownGrace: 0 }),
-  "a worker of batches": Mail.layerBatchWorker(() => Effect.never, { shutdownGrace: 0 }),
+  "a batch worker": Mail.layerBatchWorker(() => Effect.never, { shutdownGrace: 0 }),
   "a schedule": Mail.layerCron("often", { cron: "* * * * *", data: "hello" })
 }
 
-describe("what outlives its store", () => {
+describe("components that outlive their store", () => {
   for (const [description, layer] of Object.entries(layers)) {
-    it.effect(`${description} ends with its tenant's layer`, () => {
+    it.effect(`${description} stops without logging when its tenant layer closes`, () => {
       const logs = captureLogs()
       return Effect.gen(function*() {
         const used = Effect.all([Layer.build(layer), Tenant.transact(Mail.add(1, "hello")), pass("1 second")])
@@ -39,20 +39,20 @@ describe("what outlives its store", () => {
     })
   }
 
-  it.effect("a server that was given its store for the start alone stops, and says why", () =>
+  it.effect("a server whose store was provided only to start stops and reports that the store was closed", () =>
     Effect.gen(function*() {
       const store = Layer.provide(tenant, MemoryBackend.layer)
-      const server = yield* Effect.provide(Pinger.start(behaviour, { tuid: ["Lone"] }), store)
+      const server = yield* Effect.provide(Pinger.start(behaviour, { tuid: ["Pinger"] }), store)
       yield* passMinutes
       assert.include((yield* Effect.flip(server.call("Ping"))).message, "the store was closed")
     }).pipe(Effect.provide(captureLogs().layer)))
 
-  it.effect("a server whose store is closed under its tenant's layer stops, and says why", () =>
+  it.effect("a server whose store closes before its tenant layer stops and reports that the store was closed", () =>
     Effect.gen(function*() {
       const scope = yield* Scope.fork(yield* Effect.scope)
       const store = yield* Layer.buildWithScope(MemoryBackend.layer, scope)
       const context = yield* Effect.provideContext(Layer.build(tenant), store)
-      const server = yield* Effect.provideContext(Pinger.start(behaviour, { tuid: ["Lone"] }), context)
+      const server = yield* Effect.provideContext(Pinger.start(behaviour, { tuid: ["Pinger"] }), context)
       yield* Scope.close(scope, Exit.void)
       yield* passMinutes
       const error = yield* Effect.flip(server.call("Ping"))

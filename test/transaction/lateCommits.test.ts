@@ -1,6 +1,6 @@
 /**
- * Commits whose answer is lost, and which arrive after what was sent in their place: a store at the end of a connection
- * can do that. Nothing may be written twice, or over what came later.
+ * Tests commits whose reply is lost and that reach the store after their retry, which can happen over a network. No
+ * write may be applied twice or overwrite a later write.
  */
 import { assert, describe } from "@effect/vitest"
 import { Context, Effect, Exit, Layer } from "effect"
@@ -12,21 +12,24 @@ import { itVirtual } from "../support/itVirtual.ts"
 type Service = Backend.Backend["Service"]
 
 /**
- * What becomes of a commit: it is answered; it is applied, those that are late arrive after it, and no answer comes; or no
- * answer comes and it is late.
+ * How a commit is delivered:
+ *
+ * - `acknowledged`: it is applied and its reply arrives.
+ * - `unacknowledged`: it is applied, the delayed commits arrive after it, and its reply is lost.
+ * - `late`: it is delayed, and the caller gets no reply.
  */
-type Delivery = "answered" | "unanswered" | "late"
+type Delivery = "acknowledged" | "unacknowledged" | "late"
 
 interface LateBackend {
   readonly backend: Service
-  /** Decides each commit that writes, from now on. */
+  /** Decides how each later commit with writes is delivered. */
   delivery: (request: Backend.CommitRequest) => Delivery
-  /** Lets the late ones arrive. */
+  /** Delivers the delayed commits. */
   readonly arrive: Effect.Effect<void>
 }
 
 const unknown = () =>
-  new BackendError.BackendError({ reason: new BackendError.CommitUnknown({ message: "the answer was lost" }) })
+  new BackendError.BackendError({ reason: new BackendError.CommitUnknown({ message: "the reply was lost" }) })
 
 const makeLateBackend = Effect.gen(function*() {
   const memory = Context.get(yield* Layer.build(Layer.fresh(MemoryBackend.layer)), Backend.Backend)
@@ -38,9 +41,9 @@ const makeLateBackend = Effect.gen(function*() {
       get: (key) => driver.get(key),
       getRange: (from, to, options) => driver.getRange(from, to, options),
       commit: (request, accepted) => {
-        const delivery = request.mutations.length === 0 ? "answered" : late.delivery(request)
-        if (delivery === "answered") return driver.commit(request, accepted)
-        if (delivery === "unanswered") {
+        const delivery = request.mutations.length === 0 ? "acknowledged" : late.delivery(request)
+        if (delivery === "acknowledged") return driver.commit(request, accepted)
+        if (delivery === "unacknowledged") {
           return driver.commit(request, () => {}).pipe(
             Effect.andThen(late.arrive),
             Effect.andThen(Effect.fail(unknown()))
@@ -51,7 +54,7 @@ const makeLateBackend = Effect.gen(function*() {
           Effect.ignore(driver.commit(request, () => {})),
           Effect.sync(() => driver.close())
         ))
-        // what it conflicts with is what was written since it was sent
+        // Fixes the read version now, so that the commit conflicts with writes made after it was sent.
         return Effect.andThen(driver.readVersion, Effect.fail(unknown()))
       },
       close: () => {
@@ -61,25 +64,25 @@ const makeLateBackend = Effect.gen(function*() {
   })
   const late: LateBackend = {
     backend: { ...memory, commitCanBeUnknown: true, begin },
-    delivery: () => "answered",
+    delivery: () => "acknowledged",
     arrive: Effect.suspend(() => Effect.all(waiting.splice(0), { discard: true }))
   }
   return late
 })
 
-/** Decides the first commits by a list, and lets the others be answered. */
-const inOrder = (deliveries: Array<Delivery>) => (): Delivery => deliveries.shift() ?? "answered"
+/** Delivers the first commits as listed, and acknowledges all later ones. */
+const inOrder = (deliveries: Array<Delivery>) => (): Delivery => deliveries.shift() ?? "acknowledged"
 
 const onTenant = (backend: Service, path: string) =>
   Effect.provide(Layer.fresh(Tenant.layer([path])).pipe(Layer.provide(Layer.succeed(Backend.Backend, backend))))
 
-describe("a commit that arrives late", () => {
-  itVirtual("does not make a transaction forget that an earlier try of it was applied", () =>
+describe("late commits", () => {
+  itVirtual("a late commit does not erase the record that an earlier transaction attempt was applied", () =>
     Effect.gen(function*() {
       const late = yield* makeLateBackend
       yield* Effect.gen(function*() {
-        // the first transaction of a layer makes what its later tries look at, then commits
-        const deliveries: Array<Delivery> = ["late", "answered", "unanswered"]
+        // A layer's first transaction creates the commit marker that its retries read, and then commits.
+        const deliveries: Array<Delivery> = ["late", "acknowledged", "unacknowledged"]
         yield* CurrentTenant
         late.delivery = inOrder(deliveries)
         yield* Tenant.transact(Transaction.add(["count"], 1))
@@ -95,7 +98,7 @@ describe("a commit that arrives late", () => {
       ["only read", Transaction.get(["balance"])]
     ] as const
   ) {
-    itVirtual(`is not applied when a later try of its transaction has ${description}`, () =>
+    itVirtual(`a late commit is not applied after a later attempt of its transaction has ${description}`, () =>
       Effect.gen(function*() {
         const late = yield* makeLateBackend
         yield* Effect.gen(function*() {
@@ -110,14 +113,14 @@ describe("a commit that arrives late", () => {
           assert.strictEqual(attempts, 2)
           yield* late.arrive
           assert.isUndefined(yield* Tenant.transact(Transaction.get(["paid"])))
-          // the next one is a transaction like any other
+          // The next transaction works normally.
           yield* Tenant.transact(Transaction.set(["paid"], Uint8Array.of(2)))
           assert.deepStrictEqual(yield* Tenant.transact(Transaction.get(["paid"])), Uint8Array.of(2))
         }).pipe(onTenant(late.backend, "fenced"))
       }).pipe(Effect.scoped))
   }
 
-  itVirtual("of a copy does not write over what the target did since", () =>
+  itVirtual("a late commit of a tenant copy does not overwrite later writes to the target", () =>
     Effect.gen(function*() {
       const from = { backend: (yield* makeLateBackend).backend, path: ["from"], name: "from" }
       yield* onTenant(from.backend, "from")(Tenant.transact(Transaction.set(["row"], new Uint8Array([1]))))
@@ -129,7 +132,7 @@ describe("a commit that arrives late", () => {
         mutations.some(({ op, ...rest }) => op === "set" && Buffer.from((rest as any).key).includes(row)) &&
           parts++ === 0
           ? "late"
-          : "answered"
+          : "acknowledged"
       yield* copy(from, to, { restart: false, progress: () => Effect.void })
       assert.strictEqual(parts, 2)
       yield* onTenant(to.backend, "to")(Effect.gen(function*() {

@@ -5,7 +5,7 @@ import { Overlay } from "../../src/internal/transaction/overlay.ts"
 
 const keys = Array.from({ length: 300 }, (_, n) => `${100 + n}`)
 
-it.effect("an overlay is its model, among many cleared ranges and whatever is taken back", () =>
+it.effect("an overlay matches its model under many range clears and rollbacks", () =>
   Effect.gen(function*() {
     const overlay = new Overlay()
     let model = { written: new Set<string>(), cleared: new Set<string>() }
@@ -35,13 +35,13 @@ it.effect("an overlay is its model, among many cleared ranges and whatever is ta
     }
   }).pipe(Random.withSeed(1)))
 
-it("a write is there again when it is taken back that its range was cleared and its key written anew", () => {
+it("a rollback restores a write whose range was cleared and whose key was then written again", () => {
   const overlay = new Overlay()
   const entry = (value: string) => ({ op: "set", key: fromLatin1("k"), value: fromLatin1(value), text: "k" }) as const
   overlay.set(entry("kept"))
   const savepoint = overlay.savepoint()
   overlay.clearRange("a", "z")
-  overlay.set(entry("taken back"))
+  overlay.set(entry("rolled back"))
   overlay.rollbackTo(savepoint)
   assert.deepStrictEqual(overlay.mutations(), [entry("kept")])
 })

@@ -1,4 +1,4 @@
-/** What every backend must do: run for each of them. */
+/** Conformance tests that run against every backend. */
 import { assert, describe, it } from "@effect/vitest"
 import { Deferred, Effect, Exit, Fiber, Layer } from "effect"
 import { type Backend, type BackendError, Tenant, Transaction, Tuple } from "effect-dgen"
@@ -8,7 +8,7 @@ const bytes = (...values: ReadonlyArray<number>) => Uint8Array.from(values)
 const num = (value: Uint8Array | undefined) =>
   value === undefined ? undefined : Number(new DataView(value.buffer, value.byteOffset).getBigInt64(0, true))
 
-/** Read, write one more. */
+/** Increments a one-byte counter with a read and a write, and returns the new value. */
 const increment = (key: Tuple.Tuple) =>
   Effect.gen(function*() {
     const value = (yield* Transaction.get(key))?.[0] ?? 0
@@ -23,7 +23,7 @@ const rowKeys = (rows: ReadonlyArray<Transaction.KeyValue>) => rows.map((row) =>
 
 storeSuite((name, backend) => {
   let paths = 0
-  // each test has a tenant, so keys, of its own
+  // Each test has its own tenant, and therefore its own keys.
   const live = <E>(title: string, test: Effect.Effect<void, E, Tenant.Tenant | Backend.Backend>) =>
     it.live(title, () =>
       test.pipe(
@@ -33,7 +33,7 @@ storeSuite((name, backend) => {
   describe(name, () => {
     describe("reads and writes", () => {
       live(
-        "a value is there after the commit, and gone after a clear",
+        "a value is readable after its commit and absent after a clear",
         Effect.gen(function*() {
           yield* Tenant.transact(Transaction.set(["a", 1], bytes(7)))
           assert.deepStrictEqual(yield* Tenant.transact(Transaction.get(["a", 1])), bytes(7))
@@ -42,7 +42,7 @@ storeSuite((name, backend) => {
         })
       )
       live(
-        "who changes a value that was read, or written, changes nothing of the store",
+        "mutating a buffer that was read or written does not change the store",
         Effect.gen(function*() {
           const written = bytes(7)
           yield* Tenant.transact(Effect.gen(function*() {
@@ -61,7 +61,7 @@ storeSuite((name, backend) => {
         })
       )
       live(
-        "a transaction reads its own writes over the store's",
+        "a transaction reads its own writes merged with the stored values",
         Effect.gen(function*() {
           yield* Tenant.transact(Effect.forEach([1, 2, 3, 4, 5], (n) => Transaction.set([n], bytes(n))))
           const rows = yield* Tenant.transact(Effect.gen(function*() {
@@ -88,7 +88,7 @@ storeSuite((name, backend) => {
         })
       )
       live(
-        "random writes of several transactions read like a sorted map",
+        "reads after random writes in several transactions match a sorted map",
         Effect.gen(function*() {
           const seed = Math.floor(Math.random() * 2 ** 31)
           let state = seed
@@ -131,7 +131,7 @@ storeSuite((name, backend) => {
         })
       )
       live(
-        "additions count from zero, add up, and read as one's own",
+        "atomic additions start from zero, accumulate, and are visible in their own transaction",
         Effect.gen(function*() {
           const inside = yield* Tenant.transact(Effect.gen(function*() {
             yield* Transaction.add(["n"], 5)
@@ -145,7 +145,7 @@ storeSuite((name, backend) => {
       )
     })
 
-    describe("all or nothing", () => {
+    describe("atomicity", () => {
       for (
         const [how, end] of [
           ["fails", Effect.fail("no")],
@@ -154,7 +154,7 @@ storeSuite((name, backend) => {
         ] as const
       ) {
         live(
-          `a body that writes and then ${how} leaves nothing`,
+          `a transaction that writes and then ${how} commits nothing`,
           Effect.gen(function*() {
             const exit = yield* Effect.exit(Tenant.transact(Effect.andThen(Transaction.set(["x"], bytes(1)), end)))
             assert.isTrue(Exit.isFailure(exit))
@@ -163,19 +163,19 @@ storeSuite((name, backend) => {
         )
       }
       live(
-        "a body that swallows a failure of the store commits nothing",
+        "a transaction that catches a store error commits nothing",
         Effect.gen(function*() {
           const swallow = Effect.gen(function*() {
             yield* Transaction.set(["before"], bytes(1))
             yield* Effect.exit(Transaction.set(["big"], new Uint8Array(100_001)))
-            return "went on"
+            return "continued"
           })
           assert.strictEqual(yield* failureReason(Tenant.transact(swallow)), "ValueTooLarge")
           assert.deepStrictEqual(yield* Tenant.transact(Transaction.getRange([])), [])
         })
       )
       live(
-        "two bodies that read, wait for each other, and write one key lose no update",
+        "two interleaved read-modify-write transactions on one key lose no update",
         Effect.gen(function*() {
           const both = yield* Deferred.make<void>()
           let arrived = 0
@@ -191,7 +191,7 @@ storeSuite((name, backend) => {
         })
       )
       live(
-        "fifty bodies that yield between their read and their write end at fifty",
+        "fifty concurrent increments that yield between the read and the write add up to fifty",
         Effect.gen(function*() {
           const body = Effect.gen(function*() {
             const value = (yield* Transaction.get(["n"]))?.[0] ?? 0
@@ -205,7 +205,10 @@ storeSuite((name, backend) => {
     })
 
     describe("conflicts", () => {
-      /** How often a body runs that reads, is overtaken by another commit, and then writes elsewhere. */
+      /**
+       * Returns the number of attempts of a transaction that runs `read`, waits for `other` to commit, and then writes
+       * an unrelated key.
+       */
       const countAttempts = (
         read: Effect.Effect<unknown, never, Transaction.Transaction>,
         other: Effect.Effect<unknown, never, Transaction.Transaction>
@@ -235,35 +238,35 @@ storeSuite((name, backend) => {
           Effect.Effect<unknown, never, Transaction.Transaction>
         ]
       > = [
-        ["a read and a write of one key", 2, Transaction.get(["k"]), Transaction.set(["k"], bytes(9))],
+        ["a read and a concurrent write of the same key", 2, Transaction.get(["k"]), Transaction.set(["k"], bytes(9))],
         [
-          "a snapshot read and a write",
+          "a snapshot read and a concurrent write of the same key",
           1,
           Transaction.get(["k"], { snapshot: true }),
           Transaction.set(["k"], bytes(9))
         ],
-        ["a read and a write of another key", 1, Transaction.get(["k"]), Transaction.set(["l"], bytes(9))],
-        ["no read at all", 1, Effect.void, Transaction.set(["elsewhere"], bytes(9))],
-        ["a range and a key that appears in it", 2, Transaction.getRange(["r"]), Transaction.set(["r", 5], bytes(9))],
+        ["a read and a concurrent write of another key", 1, Transaction.get(["k"]), Transaction.set(["l"], bytes(9))],
+        ["two blind writes of the same key", 1, Effect.void, Transaction.set(["elsewhere"], bytes(9))],
+        ["a range read and a concurrent insert into the range", 2, Transaction.getRange(["r"]), Transaction.set(["r", 5], bytes(9))],
         [
-          "a range and a key behind what its limit reached",
+          "a limited range read and a concurrent insert after its last row",
           1,
           Transaction.getRange(["k"], { limit: 1 }),
           Transaction.set(["k", 9], bytes(9))
         ],
         [
-          "a range by snapshot",
+          "a snapshot range read and a concurrent insert into the range",
           1,
           Transaction.getRange(["r"], { snapshot: true }),
           Transaction.set(["r", 5], bytes(9))
         ],
-        ["a read and a cleared range over it", 2, Transaction.get(["k", 1]), Transaction.clearRange(["k"])],
-        ["an addition and an addition", 1, Transaction.add(["c"], 1), Transaction.add(["c"], 1)],
-        ["a read and an addition", 2, Transaction.get(["c"]), Transaction.add(["c"], 1)]
+        ["a read and a concurrent clear of a range that contains the key", 2, Transaction.get(["k", 1]), Transaction.clearRange(["k"])],
+        ["two atomic additions to the same key", 1, Transaction.add(["c"], 1), Transaction.add(["c"], 1)],
+        ["a read and a concurrent atomic addition to the same key", 2, Transaction.get(["c"]), Transaction.add(["c"], 1)]
       ]
       for (const [title, expected, read, other] of cases) {
         live(
-          `${title}: ${expected === 1 ? "no conflict" : "conflict"}`,
+          `${title} ${expected === 1 ? "do not conflict" : "conflict"}`,
           Effect.gen(function*() {
             yield* Tenant.transact(Effect.forEach([1, 2], (n) => Transaction.set(["k", n], bytes(n))))
             assert.strictEqual(yield* countAttempts(read, other), expected)
@@ -271,7 +274,7 @@ storeSuite((name, backend) => {
         )
       }
       live(
-        "a body sees one state, whatever is committed while it waits",
+        "a transaction reads a consistent snapshot while other transactions commit",
         Effect.gen(function*() {
           yield* Tenant.transact(Effect.all([Transaction.set(["a"], bytes(1)), Transaction.set(["b"], bytes(1))]))
           const hasRead = yield* Deferred.make<void>()
@@ -293,7 +296,7 @@ storeSuite((name, backend) => {
         })
       )
       live(
-        "write skew is refused",
+        "write skew is prevented",
         Effect.gen(function*() {
           const both = yield* Deferred.make<void>()
           let arrived = 0
@@ -316,7 +319,7 @@ storeSuite((name, backend) => {
       const stamped = (n: number) =>
         Transaction.setVersionstampedKey(["log", Tuple.Versionstamp.incomplete(n)], bytes(n))
       live(
-        "keys of later commits are greater, and those of one commit keep their order",
+        "versionstamped keys sort in commit order, and keep their order within one commit",
         Effect.gen(function*() {
           yield* Tenant.transact(Effect.all([stamped(0), stamped(1)]))
           yield* Effect.all([Tenant.transact(stamped(2)), Tenant.transact(stamped(3))])
@@ -325,7 +328,7 @@ storeSuite((name, backend) => {
         })
       )
       live(
-        "what a transaction stamps it cannot read",
+        "a transaction cannot read its own versionstamped keys and values",
         Effect.gen(function*() {
           assert.strictEqual(
             yield* failureReason(Tenant.transact(Effect.andThen(stamped(0), Transaction.getRange(["log"])))),
@@ -340,7 +343,7 @@ storeSuite((name, backend) => {
         })
       )
       live(
-        "what was there before a stamped key can be read beside it",
+        "a transaction that wrote a versionstamped key can read the keys that sort before it",
         Effect.gen(function*() {
           yield* Tenant.transact(stamped(4))
           const rows = yield* Tenant.transact(Effect.andThen(stamped(5), Transaction.getRange(["log"], { limit: 1 })))
@@ -348,7 +351,7 @@ storeSuite((name, backend) => {
         })
       )
       live(
-        "a stamped value holds the stamp of its commit",
+        "a versionstamped value contains the versionstamp of its commit",
         Effect.gen(function*() {
           yield* Tenant.transact(Effect.all([
             stamped(0),
@@ -363,7 +366,7 @@ storeSuite((name, backend) => {
 
     describe("watches", () => {
       live(
-        "fires when the key changes, and not before",
+        "a watch fires when its key changes, and not earlier",
         Effect.gen(function*() {
           yield* Tenant.transact(Transaction.set(["w"], bytes(1)))
           const watch = yield* Tenant.transact(Transaction.watch(["w"]))
@@ -375,7 +378,7 @@ storeSuite((name, backend) => {
         })
       )
       live(
-        "fires for a change that came between the read and the watch",
+        "a watch fires for a change that was committed between the read and the watch",
         Effect.gen(function*() {
           const reading = yield* Deferred.make<void>()
           const changed = yield* Deferred.make<void>()
@@ -393,18 +396,18 @@ storeSuite((name, backend) => {
       )
     })
 
-    describe("limits and bad input", () => {
+    describe("limits and invalid input", () => {
       live(
-        "a key of 9,936 bytes fits, one more does not",
+        "a key of 9,936 bytes is accepted, and one more byte fails with KeyTooLarge",
         Effect.gen(function*() {
-          // the user's part of a tenant takes one byte, a string two more
+          // The tenant's user prefix takes one byte, and the encoding of a string takes two more.
           const key = (length: number) => ["k".repeat(length - 3)]
           yield* Tenant.transact(Transaction.set(key(9_936), bytes(1)))
           assert.strictEqual(yield* failureReason(Tenant.transact(Transaction.set(key(9_937), bytes(1)))), "KeyTooLarge")
         })
       )
       live(
-        "a value of 100,000 bytes fits, one more does not",
+        "a value of 100,000 bytes is accepted, and one more byte fails with ValueTooLarge",
         Effect.gen(function*() {
           yield* Tenant.transact(Transaction.set(["v"], new Uint8Array(100_000)))
           assert.strictEqual(
@@ -415,7 +418,7 @@ storeSuite((name, backend) => {
         })
       )
       live(
-        "a transaction over 10,000,000 bytes is refused and writes nothing",
+        "a transaction over 10,000,000 bytes fails with TransactionTooLarge and writes nothing",
         Effect.gen(function*() {
           const value = new Uint8Array(100_000)
           const many = Effect.forEach(Array.from({ length: 100 }, (_, i) => i), (i) => Transaction.set([i], value))
@@ -425,13 +428,13 @@ storeSuite((name, backend) => {
       )
       for (
         const [description, key] of [
-          ["a lone surrogate", ["\ud800"]],
-          ["an object", [{}]],
-          ["no array", "key"]
+          ["contains a lone surrogate", ["\ud800"]],
+          ["contains an object", [{}]],
+          ["is not an array", "key"]
         ] as const
       ) {
         live(
-          `a key with ${description} is refused`,
+          `a key that ${description} fails with InvalidArgument`,
           Effect.gen(function*() {
             assert.strictEqual(
               yield* failureReason(Tenant.transact(Transaction.set(key as any, bytes(1)))),
@@ -441,13 +444,13 @@ storeSuite((name, backend) => {
         )
       }
       live(
-        "a value that is not bytes is refused",
+        "a value that is not a byte array fails with InvalidArgument",
         Effect.gen(function*() {
           assert.strictEqual(yield* failureReason(Tenant.transact(Transaction.set(["k"], "text" as any))), "InvalidArgument")
         })
       )
       live(
-        "a fiber that outlives its transaction can do nothing",
+        "a fiber that outlives its transaction cannot write",
         Effect.gen(function*() {
           const late = yield* Deferred.make<void>()
           const fiber = yield* Tenant.transact(
@@ -464,7 +467,7 @@ storeSuite((name, backend) => {
       const inTenant = <A, E>(path: ReadonlyArray<string>, effect: Effect.Effect<A, E, Tenant.Tenant>) =>
         Effect.provide(effect, Layer.fresh(Tenant.layer(path)))
       live(
-        "keep their keys apart, also under each other, and a removal takes what is below",
+        "tenants are isolated even when nested, and removing a tenant removes its descendants",
         Effect.gen(function*() {
           const root = `t${paths}`
           for (const path of [[root], [root, "a"], [root, "b"]]) {
@@ -480,7 +483,7 @@ storeSuite((name, backend) => {
         })
       )
       live(
-        "an empty path, or an empty name, is refused",
+        "a tenant path that is empty or contains an empty name fails with InvalidArgument",
         Effect.gen(function*() {
           for (const path of [[], [""], ["a", ""]]) {
             assert.strictEqual(yield* failureReason(inTenant(path, Effect.void)), "InvalidArgument")
@@ -489,7 +492,7 @@ storeSuite((name, backend) => {
       )
     })
 
-    it.live("what was committed under one build of the layer is one store for all tenants of it", () =>
+    it.live("tenant layers with the same path on one backend layer see each other's commits", () =>
       Effect.gen(function*() {
         const incrementShared = Tenant.transact(increment(["shared"])).pipe(Effect.provide(Layer.fresh(Tenant.layer(["shared", name]))))
         assert.strictEqual(yield* incrementShared, 1)

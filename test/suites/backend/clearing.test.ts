@@ -1,4 +1,7 @@
-/** What every backend must do with ranges of very many keys: they are cleared in one commit that is seen at once. */
+/**
+ * Conformance tests for clearing large ranges. Every backend must clear a range in one commit that is visible
+ * immediately.
+ */
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Layer } from "effect"
 import { type Backend, Tenant, Transaction, Tuple } from "effect-dgen"
@@ -35,9 +38,9 @@ storeSuite((name, backend) => {
       () => test.pipe(Effect.provide(Tenant.layer(["clearing", String(++paths)]).pipe(Layer.provideMerge(backend))))
     )
 
-  describe(`${name}: long ranges`, () => {
+  describe(`${name}: clearing large ranges`, () => {
     live(
-      "all of it is gone with the commit, and nothing beside it",
+      "clearing a large range removes all its keys in one commit, and no other keys",
       Effect.gen(function*() {
         yield* fill()
         yield* Tenant.transact(Transaction.set(["s"], value(1)))
@@ -49,7 +52,7 @@ storeSuite((name, backend) => {
       })
     )
     live(
-      "what is written into it, in the same commit or later, is there",
+      "keys written into a cleared range, in the same commit or later, are readable",
       Effect.gen(function*() {
         yield* fill()
         yield* Tenant.transact(Effect.gen(function*() {
@@ -71,7 +74,7 @@ storeSuite((name, backend) => {
       })
     )
     live(
-      "it can be filled and cleared again, and overlapping ones too",
+      "a large range can be refilled and cleared again, and cleared ranges can overlap",
       Effect.gen(function*() {
         for (let round = 0; round < 3; round++) {
           yield* fill()
@@ -92,10 +95,10 @@ storeSuite((name, backend) => {
       })
     )
     live(
-      "commits of one moment apply in their order",
+      "concurrent writes and range clears apply in commit order",
       Effect.gen(function*() {
         yield* fill()
-        // the store chooses the order of concurrent transactions, and their versionstamps record it
+        // The store chooses the order of concurrent transactions, and their versionstamps record it.
         const stamped = (step: number, body: Effect.Effect<unknown, never, Transaction.Transaction>) =>
           Tenant.transact(
             Effect.andThen(body, Transaction.setVersionstampedValue(["order", step], [Tuple.Versionstamp.incomplete()]))
@@ -118,7 +121,7 @@ storeSuite((name, backend) => {
       })
     )
     live(
-      "a transaction that began before sees all of it or nothing, and does not commit beside it",
+      "a transaction that began before a range clear sees all of the range or none of it, and conflicts",
       Effect.gen(function*() {
         yield* fill()
         const context = yield* Effect.context<Tenant.Tenant>()
@@ -136,7 +139,7 @@ storeSuite((name, backend) => {
       })
     )
     live(
-      "who watches a key of it is woken",
+      "clearing a large range fires a watch on one of its keys",
       Effect.gen(function*() {
         yield* fill()
         const watch = yield* Tenant.transact(Transaction.watch(rowKey(9)))
@@ -145,7 +148,7 @@ storeSuite((name, backend) => {
       })
     )
     live(
-      "a tenant with very many keys is removed, and empty when it is made again",
+      "a removed tenant with many keys is empty when it is created again",
       Effect.gen(function*() {
         const path = ["clearing", "removed", name]
         const inside = <A, E>(effect: Effect.Effect<A, E, Tenant.Tenant>) => Effect.provide(effect, Tenant.layer(path))

@@ -1,4 +1,4 @@
-/** What every driver that takes guesses does with wrong ones. */
+/** Shared tests of incorrect speculative reads, for every driver that supports speculation. */
 import { assert } from "@effect/vitest"
 import { Effect, Fiber, type Scope } from "effect"
 import { type Backend, Tuple } from "effect-dgen"
@@ -12,7 +12,7 @@ type Driver = Backend.DriverTransaction
 
 export const stored = (backend: Service, key: string) => withDriver(backend, (driver) => get(driver, key))
 
-/** A transaction that guesses, and reads, that "a" is 1 and that nothing begins with "q". */
+/** Runs a transaction that speculatively reads "a" as 1 and the range of "q" as empty, and then runs `end`. */
 export const withSpeculativeReads = <A, E>(backend: Service, end: (driver: Driver) => Effect.Effect<A, E>) =>
   withDriver(backend, (driver) =>
     Effect.gen(function*() {
@@ -22,7 +22,10 @@ export const withSpeculativeReads = <A, E>(backend: Service, end: (driver: Drive
       return yield* end(driver)
     }))
 
-/** Guesses that a user's key is absent, as an inline call guesses an empty queue, and tells whether the read agrees. */
+/**
+ * Speculates that a user key is absent, as an inline call speculates that the queue is empty. Returns whether the read
+ * reports the key as absent.
+ */
 export const speculateAbsent = (key: Tuple.Tuple) =>
   Effect.flatMap(CurrentAttempt, (tx) => {
     const packed = Tuple.pack(key, tx.keyspace.userPrefix)
@@ -33,7 +36,7 @@ export const speculateAbsent = (key: Tuple.Tuple) =>
 
 export const commitWrite = (driver: Driver) => outcome(commit(driver, [put("out", "1")], { reads: [point("a")] }))
 
-/** Defines the tests, on two layers of one store. */
+/** Declares the tests. `twoBackends` must return two backends on the same store. */
 export const misspeculationTests = (
   live: (title: string, test: () => Effect.gen.Return<void, unknown, Scope.Scope>) => void,
   twoBackends: Effect.Effect<ReadonlyArray<Service>, unknown, Scope.Scope>
@@ -42,9 +45,9 @@ export const misspeculationTests = (
   const ends: Record<string, (driver: Driver) => Effect.Effect<string>> = {
     "writes": commitWrite,
     "writes nothing": (driver) => outcome(commit(driver, [])),
-    "arms a watch": (driver) => outcome(commit(driver, [put("out", "1")], { watches: [watch()] })),
-    "reads on": (driver) => outcome(get(driver, "b")),
-    "gives a read up, and writes": (driver) =>
+    "sets a watch": (driver) => outcome(commit(driver, [put("out", "1")], { watches: [watch()] })),
+    "reads another key": (driver) => outcome(get(driver, "b")),
+    "interrupts a read and writes": (driver) =>
       Effect.forkChild(get(driver, "b"), { startImmediately: true }).pipe(
         Effect.flatMap(Fiber.interrupt),
         Effect.andThen(commitWrite(driver))
@@ -52,11 +55,11 @@ export const misspeculationTests = (
   }
   const empty: Backend.Mutation = { op: "clearRange", begin: bytes("a"), end: bytes("z") }
   for (const [title, end] of Object.entries(ends)) {
-    live(`and ${title} is refused unless it was right`, function*() {
+    live(`a transaction that reads speculatively and then ${title} conflicts unless the speculation was correct`, function*() {
       const [first, second] = yield* twoBackends
       for (const change of [put("a", "2"), empty, put("q1", ""), put("q".repeat(3_000), ""), undefined]) {
         yield* write(second!, empty, put("a", "1"), change ?? put("r", ""))
-        // it knows a version after the change: no conflict gives it away
+        // This write gives the backend a version after the change, so an ordinary conflict cannot reveal the change.
         yield* write(first!, put("b", ""))
         assert.strictEqual(yield* withSpeculativeReads(first!, end), change === undefined ? "success" : "Conflict")
         if (change !== undefined) assert.isUndefined(yield* stored(second!, "out"))

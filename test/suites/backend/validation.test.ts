@@ -1,4 +1,7 @@
-/** What programs without types can pass to a tenant and its transactions: typed errors, and nothing written. */
+/**
+ * Tests invalid arguments that untyped code can pass to a tenant and its transactions. Each must fail with a typed
+ * error and write nothing.
+ */
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Exit, Layer, Schema } from "effect"
 import {
@@ -25,7 +28,10 @@ class Log extends DgenServer.Service<Log>()("Log", { state: Schema.Int, messages
 
 const Work = Jobs.make("work", { data: Schema.String })
 
-/** The reason that a transaction is refused for, after a write that must not be there then. */
+/**
+ * Returns the reason for which a transaction is rejected, and asserts that an earlier write of the transaction was not
+ * applied.
+ */
 const rejectionReason = (transaction: Effect.Effect<unknown, never, Transaction.Transaction>) =>
   Effect.gen(function*() {
     const body = Effect.andThen(Transaction.set(["never"], bytes(1)), Effect.exit(transaction))
@@ -34,7 +40,7 @@ const rejectionReason = (transaction: Effect.Effect<unknown, never, Transaction.
     return (reason as unknown) as BackendError.Reason
   })
 
-/** `Array.isArray`, with a length, and nothing inside. */
+/** A sparse array of length 1. */
 const hole: ReadonlyArray<never> = Object.assign([], { length: 1 })
 
 const tuples: { readonly [name: string]: unknown } = {
@@ -43,7 +49,7 @@ const tuples: { readonly [name: string]: unknown } = {
   string: "key",
   number: 5,
   object: {},
-  "an object inside": [{}],
+  "nested object": [{}],
   hole,
   symbol: [Symbol("x")],
   surrogate: ["\ud800"]
@@ -54,17 +60,17 @@ storeSuite((name, backend) => {
   const live = <E>(title: string, test: Effect.Effect<void, E, Tenant.Tenant | Backend.Backend>) =>
     it.live(title, () =>
       test.pipe(
-        Effect.provide(Tenant.layer(["refusals", String(++paths)]).pipe(Layer.provideMerge(backend)))
+        Effect.provide(Tenant.layer(["validation", String(++paths)]).pipe(Layer.provideMerge(backend)))
       ))
 
-  describe(`${name}: refuses`, () => {
+  describe(`${name}: argument validation`, () => {
     live(
-      "every operation of a transaction that has ended",
+      "every operation on a transaction that has ended fails",
       Effect.gen(function*() {
         const ended = yield* Tenant.transact(CurrentAttempt)
         const operations: { readonly [name: string]: Effect.Effect<unknown, unknown, Transaction.Transaction> } = {
           get: Transaction.get(["k"]),
-          "get of a snapshot": Transaction.get(["k"], { snapshot: true }),
+          "snapshot get": Transaction.get(["k"], { snapshot: true }),
           getRange: Transaction.getRange(["k"]),
           set: Transaction.set(["k"], bytes(1)),
           clear: Transaction.clear(["k"]),
@@ -74,10 +80,10 @@ storeSuite((name, backend) => {
           setVersionstampedValue: Transaction.setVersionstampedValue(["k"], [Tuple.Versionstamp.incomplete()]),
           watch: Transaction.watch(["k"]),
           currentTimeMillis: Transaction.currentTimeMillis,
-          "a push": DgenQueue.pushAll(Log.queue(), [bytes(1)]),
-          "a length": DgenQueue.length(Log.queue()),
-          "a cast": Log.castTx("Add"),
-          "a job": Work.add("a", "data")
+          "DgenQueue.pushAll": DgenQueue.pushAll(Log.queue(), [bytes(1)]),
+          "DgenQueue.length": DgenQueue.length(Log.queue()),
+          "castTx": Log.castTx("Add"),
+          "job add": Work.add("a", "data")
         }
         for (const [operation, effect] of Object.entries(operations)) {
           const exit = yield* Effect.exit(Effect.provideService(effect, CurrentAttempt, ended))
@@ -88,7 +94,7 @@ storeSuite((name, backend) => {
     )
     for (const [kind, tuple] of Object.entries(tuples)) {
       live(
-        `a key that is none, with the operation's name: ${kind}`,
+        `an invalid key (${kind}) fails with an InvalidArgument that names the operation`,
         Effect.gen(function*() {
           const operations: { readonly [operation: string]: ReadonlyArray<unknown> } = {
             get: [tuple],
@@ -114,7 +120,7 @@ storeSuite((name, backend) => {
       )
     }
     live(
-      "options of reads that are none",
+      "invalid read options fail with InvalidArgument",
       Effect.gen(function*() {
         for (const options of [null, 5, "snapshot", { limit: NaN }, { limit: "5" }, { limit: -1 }, { limit: 1.5 }]) {
           const reason = yield* rejectionReason(untypedTransaction.getRange(["a"], options))
@@ -129,7 +135,7 @@ storeSuite((name, backend) => {
       })
     )
     live(
-      "a transaction that is no effect",
+      "a transaction body that is not an Effect fails with InvalidArgument",
       Effect.gen(function*() {
         for (const body of [undefined, 5, () => 1, Promise.resolve(1), { __proto__: null }]) {
           const { reason } = (yield* Effect.flip(Tenant.transact(body as any))) as BackendError.BackendError
@@ -138,7 +144,7 @@ storeSuite((name, backend) => {
       })
     )
     live(
-      "paths that are none, and paths too long for a key",
+      "a tenant path that is invalid or too long for a key is rejected",
       Effect.gen(function*() {
         const before = yield* rowsUnder(bytes(0xfe))
         const many = Array.from({ length: 5_000 }, () => "p")
@@ -156,10 +162,10 @@ storeSuite((name, backend) => {
     )
   })
 
-  describe(`${name}: keeps`, () => {
+  describe(`${name}: stored data`, () => {
     for (const buffer of [Buffer.from([7]), bytes(7)]) {
       live(
-        `a value as it was written, whatever becomes of the ${buffer.constructor.name} that it came in`,
+        `a stored value does not change when the ${buffer.constructor.name} that it came from is mutated`,
         Effect.gen(function*() {
           yield* Tenant.transact(Effect.gen(function*() {
             yield* Transaction.set(["set"], buffer)
@@ -175,7 +181,7 @@ storeSuite((name, backend) => {
       )
     }
     live(
-      "a key of others that is no tuple from looking like one: the range cannot be read, and says so",
+      "a range read that includes a key that is not a tuple fails with Corrupt",
       Effect.gen(function*() {
         const tenant = yield* CurrentTenant
         yield* Tenant.transact(Transaction.set(["a"], bytes(1)))

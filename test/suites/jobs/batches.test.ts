@@ -1,4 +1,4 @@
-/** Handlers of several jobs at once, and the signal of a stop. */
+/** Tests batch workers and the shutdown signal. */
 import { assert } from "@effect/vitest"
 import { Deferred, Effect, Fiber, type Layer, Logger, Result, Schedule } from "effect"
 import { Jobs, Tenant } from "effect-dgen"
@@ -16,9 +16,9 @@ const addAll = <A>(type: Jobs.JobType<A>, count: number, data: (n: number) => A)
 
 const untilCounts = <A>(type: Jobs.JobType<A>, predicate: (counts: Jobs.Counts) => boolean) => until(transact(type.counts), predicate)
 
-jobsSuite("batches and stops", ({ live }) => {
+jobsSuite("batch workers and shutdown", ({ live }) => {
   live(
-    "jobs come to their handler up to maxJobs at once, in the order of the queue, and each has its own result",
+    "a batch handler receives up to maxJobs jobs in queue order, and each job gets its own result",
     Effect.gen(function*() {
       const Many = Jobs.make("many", { data: Data, retry: Schedule.spaced("1 milli"), maxAttempts: 2 })
       const batches: Array<ReadonlyArray<string>> = []
@@ -51,17 +51,17 @@ jobsSuite("batches and stops", ({ live }) => {
   )
 
   live(
-    "the log lines of a batch name its jobs",
+    "the log lines of a batch identify its jobs",
     Effect.gen(function*() {
-      const Logging = Jobs.make("spoken", { data: Data })
+      const Logging = Jobs.make("logging", { data: Data })
       const lines: Array<string> = []
       const logger = Logger.map(Logger.formatLogFmt, (line) => void lines.push(line))
       yield* addAll(Logging, 3, data)
-      yield* openLayer(Logging.layerBatchWorker(() => Effect.log("at work"), { maxJobs: 2, maxWait: 1 })).pipe(
+      yield* openLayer(Logging.layerBatchWorker(() => Effect.log("working"), { maxJobs: 2, maxWait: 1 })).pipe(
         Effect.provide(Logger.layer([logger]))
       )
       yield* untilCounts(Logging, ({ finished }) => finished === 3)
-      const jobs = lines.filter((line) => line.includes("at work")).map((line) =>
+      const jobs = lines.filter((line) => line.includes("working")).map((line) =>
         / job="?([^"]*)"? /.exec(`${line} `)?.[1]
       )
       assert.deepStrictEqual(jobs, ["0 and 1 more", "2"])
@@ -69,14 +69,14 @@ jobsSuite("batches and stops", ({ live }) => {
   )
 
   live(
-    "a batch that fails, dies or answers nonsense is a failed attempt of each of its jobs; nothing finishes all",
+    "a batch that fails, dies or returns invalid results fails all its jobs, and a void result finishes them",
     Effect.gen(function*() {
       const Bad = Jobs.make("bad", { data: Data, maxAttempts: 1 })
       const outcomes: ReadonlyArray<() => Effect.Effect<any, unknown>> = [
         () => Effect.fail("failed"),
         () => Effect.die("died"),
         () => Effect.succeed([Result.succeed(undefined)]),
-        () => Effect.succeed(["no result", "nor this"]),
+        () => Effect.succeed(["not a result", "not a result either"]),
         () => Effect.interrupt,
         () => Effect.void
       ]
@@ -92,7 +92,7 @@ jobsSuite("batches and stops", ({ live }) => {
   )
 
   live(
-    "a batch does not take jobs that it would keep waiting",
+    "a busy batch worker does not claim jobs that would have to wait",
     Effect.gen(function*() {
       const Slow = Jobs.make("slow batch", { data: Data })
       const started = yield* Deferred.make<void>()
@@ -112,7 +112,7 @@ jobsSuite("batches and stops", ({ live }) => {
   )
 
   live(
-    "a job that is removed leaves its batch, and the others go on; with the last one the batch is interrupted",
+    "a batch continues when one of its jobs is removed, and is interrupted when the last one is removed",
     Effect.gen(function*() {
       const Removed = Jobs.make("left", { data: Data, leaseTimeout: "3 days" })
       const started = yield* Deferred.make<void>()
@@ -135,7 +135,7 @@ jobsSuite("batches and stops", ({ live }) => {
   )
 
   live(
-    "a stop lets batches end, and hands back what does not",
+    "shutdown lets batches end within the grace period and releases the jobs of the other batches",
     Effect.gen(function*() {
       const Shutdown = Jobs.make("ends", { data: Data })
       const handlerBodies = { stops: undefined, waits: Effect.never, stays: Effect.uninterruptible(Effect.never) }
@@ -154,9 +154,9 @@ jobsSuite("batches and stops", ({ live }) => {
   )
 
   live(
-    "options of batches that cannot be used are refused",
+    "invalid batch worker options fail with InvalidOption",
     Effect.gen(function*() {
-      const Many = Jobs.make("refused", { data: Data })
+      const Many = Jobs.make("invalid", { data: Data })
       const untypedLayer = Many.layerBatchWorker as unknown as (
         ...args: ReadonlyArray<unknown>
       ) => Layer.Layer<never, Jobs.InvalidOption, Tenant.Tenant>
@@ -174,11 +174,11 @@ jobsSuite("batches and stops", ({ live }) => {
   )
 
   live(
-    "a batch ends whatever its handler gives: what is no effect, and results that throw when they are read",
+    "a batch ends even if its handler returns a non-Effect or results that throw when read",
     Effect.gen(function*() {
       const hostile: ProxyHandler<object> = {
         get: () => {
-          throw new Error("not to be read")
+          throw new Error("unreadable")
         }
       }
       const handlers: ReadonlyArray<() => unknown> = [
@@ -206,9 +206,9 @@ jobsSuite("batches and stops", ({ live }) => {
   )
 
   live(
-    "a handler hears of a stop before its grace is over, by an effect and by a signal, and is not interrupted",
+    "a handler is notified of shutdown through stopping and stopSignal, and is not interrupted during the grace period",
     Effect.gen(function*() {
-      const Stopping = Jobs.make("told", { data: Data })
+      const Stopping = Jobs.make("stopping", { data: Data })
       const started = yield* Deferred.make<void>()
       const events: Array<string> = []
       const close = yield* openLayer(Stopping.layerWorker((_, context) =>

@@ -1,4 +1,4 @@
-/** What is done to many jobs at once. */
+/** Tests operations on many jobs at once. */
 import { assert } from "@effect/vitest"
 import { Effect, Layer, Option } from "effect"
 import { Backend, Jobs, Tenant } from "effect-dgen"
@@ -9,7 +9,7 @@ import { acceptNow, Data, data, openLayer } from "./support.ts"
 
 const { transact } = Tenant
 
-/** A backend that counts its transactions, and the reads of the one that has the most. */
+/** Wraps a backend to count its transactions and the highest number of reads in one transaction. */
 const countingBackend = (backend: Backend.Backend["Service"], passes: { count: number; maxReads: number }) =>
   Backend.Backend.of({
     ...backend,
@@ -28,9 +28,9 @@ const countingBackend = (backend: Backend.Backend["Service"], passes: { count: n
     })
   })
 
-jobsSuite("many at once", ({ live }) => {
+jobsSuite("bulk operations", ({ live }) => {
   live(
-    "a job whose turn had come and that gets another key leaves that turn to the next one of its old key",
+    "moving an unparked job to another concurrency key unparks the next job of its old key",
     Effect.gen(function*() {
       const Keyed = Jobs.make("moved away", { data: Data, maxRunningPerConcurrencyKey: 1 })
       for (const id of ["a", "b", "c"]) yield* transact(Keyed.add(id, data(0), { concurrencyKey: "old" }))
@@ -44,7 +44,7 @@ jobsSuite("many at once", ({ live }) => {
   )
 
   live(
-    "jobs that die again at once are each run again once",
+    "requeueAll requeues each job once, even if the jobs become dead again immediately",
     Effect.gen(function*() {
       const Once = Jobs.make("once", { data: Data, maxAttempts: 1 })
       const all = Array.from({ length: 450 }, (_, i) => i)
@@ -64,10 +64,10 @@ jobsSuite("many at once", ({ live }) => {
   )
 
   live(
-    "many that each wait for many are run again and removed, in transactions that end in time",
+    "requeueAll and removeAll use bounded transactions for jobs with many dependencies",
     Effect.gen(function*() {
-      const Parents = Jobs.make("parts", { data: Data, maxAttempts: 1 })
-      const Children = Jobs.make("sums", { data: Data })
+      const Parents = Jobs.make("parents", { data: Data, maxAttempts: 1 })
+      const Children = Jobs.make("children", { data: Data })
       const PARENTS = 500
       const CHILDREN = 25
       const ids = (count: number) => Array.from({ length: count }, (_, i) => i)
@@ -85,14 +85,14 @@ jobsSuite("many at once", ({ live }) => {
       assert.strictEqual(yield* Effect.provideContext(Children.requeueAll(), counting), CHILDREN)
       assert.strictEqual(yield* Effect.provideContext(Children.removeAll(), counting), CHILDREN)
       assert.deepStrictEqual(yield* transact(Children.counts), { pending: 0, running: 0, finished: 0, dead: 0 })
-      // a job and its parents, each twice, and a page of jobs
+      // The reads are a page of jobs, plus two reads of each job and of each of its parents.
       assert.isBelow(passes.most, 3 * 2_000)
       assert.isAbove(passes.count, (2 * CHILDREN * PARENTS) / 2_500)
     })
   )
 
   live(
-    "all are removed, also those that die because others of them are",
+    "removeAll also removes jobs that become dead because it removed their parents",
     Effect.gen(function*() {
       const Steps = Jobs.make("steps", { data: Data })
       yield* transact(Effect.gen(function*() {

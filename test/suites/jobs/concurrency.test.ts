@@ -1,4 +1,4 @@
-/** Who gets which job, when, and how many at once. */
+/** Tests the order and timing of claims, and concurrency limits. */
 import { assert } from "@effect/vitest"
 import { Clock, Deferred, Duration, Effect, Fiber, Option, Schedule } from "effect"
 import { Jobs, Tenant } from "effect-dgen"
@@ -22,9 +22,9 @@ const drain = <A>(type: Jobs.JobType<A>) =>
     }
   })
 
-jobsSuite("order, limits and time", ({ live, timed }) => {
+jobsSuite("claim order, concurrency limits and timing", ({ live, timed }) => {
   live(
-    "of the due jobs the earlier one is first, and one of the far future is not taken",
+    "due jobs are claimed in order of due time, and future jobs are not claimed",
     Effect.gen(function*() {
       const now = yield* Clock.currentTimeMillis
       yield* transact(Effect.all([
@@ -44,7 +44,7 @@ jobsSuite("order, limits and time", ({ live, timed }) => {
   )
 
   live(
-    "jobs of one time are each taken once",
+    "jobs with the same due time are each claimed once",
     Effect.gen(function*() {
       yield* transact(Effect.forEach(["a", "b", "c"], (id) => Work.add(id, data(1), { scheduledAt: 1_000 })))
       assert.deepStrictEqual(ids(yield* drain(Work)), ["a", "b", "c"])
@@ -52,7 +52,7 @@ jobsSuite("order, limits and time", ({ live, timed }) => {
   )
 
   live(
-    "higher priorities are first, whatever their times; a priority without due jobs holds nobody up",
+    "higher priorities are claimed first regardless of due time, and a priority without due jobs blocks no other",
     Effect.gen(function*() {
       yield* transact(Effect.all([
         Work.add("urgent, later", data(1), { priority: 100, scheduledAt: FAR }),
@@ -66,7 +66,7 @@ jobsSuite("order, limits and time", ({ live, timed }) => {
   )
 
   timed(
-    "a waiting worker sleeps until the earliest time, not until a poll",
+    "a waiting worker wakes at the earliest due time, not at the next poll",
     0,
     Effect.gen(function*() {
       yield* transact(Work.add("later", data(1), { delay: "10 minutes" }))
@@ -82,7 +82,7 @@ jobsSuite("order, limits and time", ({ live, timed }) => {
   )
 
   live(
-    "a waiting worker is woken by a push of its own process and of another one",
+    "a waiting worker wakes when its own process or another process adds a job",
     Effect.gen(function*() {
       for (const push of [transact(Work.add("here", data(1))), inOtherProcess(transact(Work.add("there", data(1))))]) {
         const fiber = yield* Effect.forkChild(Work.accept())
@@ -94,7 +94,7 @@ jobsSuite("order, limits and time", ({ live, timed }) => {
   )
 
   live(
-    "accept without a job ends at its time limit",
+    "accept returns None at its timeout when no job is due",
     Effect.gen(function*() {
       assert.isTrue(Option.isNone(yield* Work.accept({ timeout: "20 millis" })))
       yield* transact(Work.add("one", data(1)))
@@ -103,7 +103,7 @@ jobsSuite("order, limits and time", ({ live, timed }) => {
   )
 
   live(
-    "a job that was taken for a caller who was interrupted is pending again",
+    "a job that was claimed for an interrupted caller returns to pending",
     Effect.gen(function*() {
       yield* transact(Effect.forEach(Array.from({ length: 20 }, (_, i) => i), (i) => Work.add(i, data(i))))
       let claimed = 0
@@ -118,7 +118,7 @@ jobsSuite("order, limits and time", ({ live, timed }) => {
   )
 
   live(
-    "many workers of several processes take each job once",
+    "concurrent workers in several processes claim each job once",
     Effect.gen(function*() {
       const COUNT = 200
       yield* transact(Effect.forEach(Array.from({ length: COUNT }, (_, i) => i), (i) => Work.add(i, data(i))))
@@ -135,7 +135,7 @@ jobsSuite("order, limits and time", ({ live, timed }) => {
   )
 
   live(
-    "a paused type is not taken from until it is resumed; running jobs go on",
+    "no job of a paused type is claimed until the type is resumed, and running jobs continue",
     Effect.gen(function*() {
       yield* transact(Effect.andThen(Work.add("one", data(1)), Work.add("two", data(2))))
       const job = (yield* acceptNow(Work))!
@@ -151,7 +151,7 @@ jobsSuite("order, limits and time", ({ live, timed }) => {
   )
 
   live(
-    "a stored timeout wins over the definition's, in every process",
+    "a stored lease timeout overrides the definition's in every process",
     Effect.gen(function*() {
       const get = Effect.map(transact(Work.getLeaseTimeout), Duration.toMillis)
       assert.strictEqual(yield* get, 30_000)
@@ -159,7 +159,7 @@ jobsSuite("order, limits and time", ({ live, timed }) => {
       assert.strictEqual(yield* inOtherProcess(get), 250)
       yield* transact(Work.add("one", data(1)))
       yield* Work.accept()
-      // nobody shows a sign of life: after the stored timeout the job is there again
+      // No heartbeat is sent, so the job is pending again after the stored timeout.
       assert.strictEqual(Option.getOrThrow(yield* Work.accept()).attempt, 2)
       yield* transact(Work.pause)
       assert.strictEqual(yield* get, 250)
@@ -170,28 +170,28 @@ jobsSuite("order, limits and time", ({ live, timed }) => {
   const behind = Date.UTC(2030, 0, 1)
   const dueImmediately: Record<string, (id: string) => Effect.Effect<unknown, unknown, Tenant.Tenant>> = {
     "that is added": (id) => transact(Work.add(id, data(1))),
-    "that is added without a delay": (id) => transact(Work.add(id, data(1), { delay: 0 })),
-    "that is asked for again": (id) =>
+    "that is added with a zero delay": (id) => transact(Work.add(id, data(1), { delay: 0 })),
+    "that is resubmitted": (id) =>
       Effect.gen(function*() {
         yield* transact(Work.add(id, data(1)))
         yield* transact(Work.finish((yield* acceptNow(Work))!))
         yield* transact(Work.resubmit(id))
       }),
-    "that is asked for again while it runs": (id) =>
+    "that is resubmitted while running": (id) =>
       Effect.gen(function*() {
         yield* transact(Work.add(id, data(1)))
         const job = (yield* acceptNow(Work))!
         yield* transact(Work.resubmit(id))
         yield* transact(Work.finish(job))
       }),
-    "that is brought back from the dead": (id) =>
+    "that is requeued": (id) =>
       Effect.gen(function*() {
         const Once = Jobs.make("work", { data: Data, maxAttempts: 1 })
         yield* transact(Once.add(id, data(1)))
         yield* transact(Once.fail((yield* acceptNow(Once))!, "no"))
         yield* transact(Once.requeue(id))
       }),
-    "that is tried again without a delay": (id) =>
+    "that is retried without a delay": (id) =>
       Effect.gen(function*() {
         const Eager = Jobs.make("work", { data: Data, retry: Schedule.forever })
         yield* transact(Eager.add(id, data(1)))
@@ -200,7 +200,7 @@ jobsSuite("order, limits and time", ({ live, timed }) => {
   }
   for (const [description, makeDue] of Object.entries(dueImmediately)) {
     timed(
-      `a job ${description} by a process whose clock is ahead is taken at once, in the order of commits`,
+      `a job ${description} by a process whose clock is ahead is claimed immediately, in commit order`,
       ahead,
       Effect.gen(function*() {
         yield* makeDue("z, ahead")
@@ -214,7 +214,7 @@ jobsSuite("order, limits and time", ({ live, timed }) => {
   }
 
   timed(
-    "jobs of a full key that were due at once have their turns in the order of commits, whatever clocks showed",
+    "parked jobs that were due immediately run in commit order, regardless of clock skew",
     ahead,
     Effect.gen(function*() {
       const Keyed = Jobs.make("keyed", { data: Data, maxRunningPerConcurrencyKey: 1, leaseTimeout: "1 hour" })
@@ -225,11 +225,11 @@ jobsSuite("order, limits and time", ({ live, timed }) => {
       yield* TestClock.setTime(behind)
       yield* add("y, behind")
       yield* add("low", { priority: -1 })
-      yield* add("at a time", { scheduledAt: behind + 2_000 })
+      yield* add("scheduled", { scheduledAt: behind + 2_000 })
       yield* TestClock.setTime(behind + 3_000)
       yield* add("a, behind")
       yield* add("urgent", { priority: 1 })
-      // all are parked
+      // All remaining jobs are parked.
       assert.isUndefined(yield* acceptNow(Keyed))
       assert.strictEqual((yield* transact(Keyed.list({ state: "pending" }))).items.length, 6)
       yield* transact(Keyed.finish(first))
@@ -238,35 +238,35 @@ jobsSuite("order, limits and time", ({ live, timed }) => {
         order.push(job.id)
         yield* transact(Keyed.finish(job))
       }
-      assert.deepStrictEqual(order.filter((id) => id !== "at a time"), [
+      assert.deepStrictEqual(order.filter((id) => id !== "scheduled"), [
         "urgent",
         "z, ahead",
         "y, behind",
         "a, behind",
         "low"
       ])
-      assert.include(order, "at a time")
+      assert.include(order, "scheduled")
     })
   )
 
   timed(
-    "jobs that were due at once and jobs that are due at a time take turns by when they were due",
+    "immediate and scheduled jobs are claimed interleaved, in order of due time",
     behind,
     Effect.gen(function*() {
       for (let i = 0; i < 40; i++) {
         yield* TestClock.setTime(behind + 10 * i)
-        yield* transact(Work.add(`at once ${i}`, data(i)))
-        yield* transact(Work.add(`at a time ${i}`, data(i), { scheduledAt: behind + 10 * i + 5 }))
+        yield* transact(Work.add(`immediate ${i}`, data(i)))
+        yield* transact(Work.add(`scheduled ${i}`, data(i), { scheduledAt: behind + 10 * i + 5 }))
         yield* transact(Work.add(`later ${i}`, data(i), { scheduledAt: behind + 3_600_000 }))
       }
       yield* TestClock.setTime(behind + 1_000)
-      const expected = Array.from({ length: 40 }, (_, i) => [`at once ${i}`, `at a time ${i}`]).flat()
+      const expected = Array.from({ length: 40 }, (_, i) => [`immediate ${i}`, `scheduled ${i}`]).flat()
       assert.deepStrictEqual(ids(yield* drain(Work)), expected)
     })
   )
 
   timed(
-    "a job due at once of a creator whose clock is ahead waits for no job that is due after the next one was added",
+    "an immediate job added under a fast clock is claimed before jobs that become due after the next job was added",
     ahead,
     Effect.gen(function*() {
       yield* transact(Work.add("ahead", data(1)))
@@ -279,13 +279,13 @@ jobsSuite("order, limits and time", ({ live, timed }) => {
   )
 
   live(
-    "a shortened timeout holds for a holder that was silent before, in processes that wait for long",
+    "a shortened lease timeout applies to an existing lease without heartbeats, even in a process that is already waiting",
     Effect.gen(function*() {
-      const LongLease = Jobs.make("patient", { data: Data, leaseTimeout: "5 minutes" })
+      const LongLease = Jobs.make("long lease", { data: Data, leaseTimeout: "5 minutes" })
       yield* transact(LongLease.add("one", data(1)))
       yield* LongLease.accept()
       yield* inOtherProcess(Effect.gen(function*() {
-        // this process has seen the holder, and waits for a part of five minutes
+        // The rescuer of this process has seen the lease and sleeps for a fraction of five minutes.
         assert.isTrue(Option.isNone(yield* LongLease.accept({ timeout: "300 millis" })))
         yield* inOtherProcess(transact(LongLease.setLeaseTimeout("200 millis")))
         assert.strictEqual(Option.getOrThrow(yield* LongLease.accept({ timeout: "20 seconds" })).attempt, 2)
@@ -294,9 +294,9 @@ jobsSuite("order, limits and time", ({ live, timed }) => {
   )
 
   live(
-    "a shortened timeout takes no job from a living worker",
+    "shortening the lease timeout does not expire the lease of a live worker",
     Effect.gen(function*() {
-      const LongLease = Jobs.make("patient", { data: Data, leaseTimeout: "5 minutes" })
+      const LongLease = Jobs.make("long lease", { data: Data, leaseTimeout: "5 minutes" })
       yield* transact(LongLease.add("one", data(1)))
       const started = yield* Deferred.make<void>()
       const worker = LongLease.layerWorker(() => Effect.andThen(Deferred.succeed(started, undefined), Effect.never))
@@ -312,7 +312,7 @@ jobsSuite("order, limits and time", ({ live, timed }) => {
   )
 
   live(
-    "no more jobs of a type run than maxRunning says, and a free place wakes who waits",
+    "at most maxRunning jobs of a type run at once, and freed capacity wakes a waiting worker",
     Effect.gen(function*() {
       const Two = Jobs.make("two", { data: Data, maxRunning: 2 })
       yield* transact(Effect.forEach([1, 2, 3, 4], (id) => Two.add(id, data(id))))
@@ -329,7 +329,7 @@ jobsSuite("order, limits and time", ({ live, timed }) => {
   )
 
   live(
-    "no more jobs of a key run than maxRunningPerConcurrencyKey says; other keys go past them",
+    "at most maxRunningPerConcurrencyKey jobs of a key run at once, and other keys are not blocked",
     Effect.gen(function*() {
       const Keyed = Jobs.make("keyed", { data: Data, maxRunningPerConcurrencyKey: 1 })
       const add = (id: string, concurrencyKey: string) => Keyed.add(id, data(1), { concurrencyKey, scheduledAt: 1 })
@@ -348,20 +348,20 @@ jobsSuite("order, limits and time", ({ live, timed }) => {
       const a2 = Option.getOrThrow(yield* Fiber.join(fiber))
       assert.strictEqual(a2.id, "a2")
       assert.isUndefined(yield* acceptNow(Keyed))
-      // a removal gives the place on, too
+      // Removing a running job also frees its capacity.
       yield* transact(Keyed.remove("a2"))
       assert.strictEqual((yield* acceptNow(Keyed))!.id, "a3")
     })
   )
 
   live(
-    "a parked job is not forgotten when the one before it leaves the queue",
+    "a parked job is unparked when the job before it leaves the queue without running",
     Effect.gen(function*() {
       const Keyed = Jobs.make("keyed", { data: Data, maxRunningPerConcurrencyKey: 1, leaseTimeout: SHORT_LEASE })
       yield* transact(Effect.forEach(["a", "b", "c", "d"], (id) => Keyed.add(id, data(1), { concurrencyKey: 5, scheduledAt: 1 })))
       const [a] = yield* drain(Keyed)
       yield* transact(Keyed.finish(a!))
-      // b is back in the queue: it leaves without having run
+      // Job b has been unparked, and is removed before it runs.
       yield* transact(Keyed.remove("b"))
       const c = (yield* acceptNow(Keyed))!
       assert.strictEqual(c.id, "c")

@@ -1,4 +1,4 @@
-/** Jobs that are added by the clock. */
+/** Tests cron schedules. */
 import { assert } from "@effect/vitest"
 import { Cause, Cron, Effect, Logger, Option } from "effect"
 import { Admin, Jobs, Tenant } from "effect-dgen"
@@ -18,7 +18,7 @@ const START = Date.UTC(2030, 0, 15, 12, 0, 30)
 
 const everyHour = { cron: "0 * * * *", data: (occurrence: number) => data(occurrence) }
 
-/** Builds a schedule, and waits until the store knows it. */
+/** Starts a schedule and waits until it is stored. Returns an effect that stops it. */
 const started = (options: Jobs.CronOptions<typeof Data.Type>) =>
   Effect.gen(function*() {
     const close = yield* openLayer(Work.layerCron("c", options))
@@ -26,23 +26,23 @@ const started = (options: Jobs.CronOptions<typeof Data.Type>) =>
     return close
   })
 
-/** The ticks that have a job now, and its id. */
+/** The occurrences that currently have a job, in ascending order. */
 const occurrencesWithJobs = Effect.map(
   transact(Work.list({ limit: 1_000 })),
   ({ items }) => items.map(({ id }) => (id as readonly [string, number])[1]).sort((a, b) => a - b)
 )
 
-/** The schedule as it is listed. */
+/** The only schedule in the listing, or undefined. */
 const listedSchedule = Effect.map(listSchedules("work"), (all) => {
   assert.isAtMost(all.length, 1)
   return all[0]
 })
 
-/** Waits until the schedule is listed so. */
+/** Waits until the listed schedule satisfies `predicate`. */
 const untilSchedule = (predicate: (schedule: ListedSchedule | undefined) => boolean) =>
   until(listedSchedule, (schedule) => predicate(schedule))
 
-/** Runs with a logger whose lines, causes included, can be looked at. */
+/** Runs `use` with a logger that collects the log lines, including their causes. */
 const withLog = <A, E, R>(use: (lines: ReadonlyArray<string>) => Effect.Effect<A, E, R>) =>
   Effect.suspend(() => {
     const lines: Array<string> = []
@@ -50,7 +50,7 @@ const withLog = <A, E, R>(use: (lines: ReadonlyArray<string>) => Effect.Effect<A
     return Effect.provide(use(lines), Logger.layer([logger]))
   })
 
-/** The tick of the next job; waits for it. */
+/** Waits for the next job, finishes it, and returns its occurrence. */
 const runNextOccurrence = Effect.gen(function*() {
   const job = Option.getOrThrow(yield* Work.accept())
   const [name, occurrence] = job.id as readonly [string, number]
@@ -64,7 +64,7 @@ const hour = (hourOfDay: number) => Date.UTC(2030, 0, 15, hourOfDay)
 
 jobsSuite("schedules", ({ timed }) => {
   timed(
-    "a schedule adds a job at each tick, and none before",
+    "a schedule adds a job at each occurrence, and not earlier",
     START,
     Effect.gen(function*() {
       yield* started(everyHour)
@@ -79,7 +79,7 @@ jobsSuite("schedules", ({ timed }) => {
   )
 
   timed(
-    "many processes run one schedule: each tick has one job",
+    "a schedule that runs in several processes adds one job per occurrence",
     START,
     Effect.gen(function*() {
       const all = [started(everyHour), started(everyHour), started(everyHour)]
@@ -98,7 +98,7 @@ jobsSuite("schedules", ({ timed }) => {
   )
 
   timed(
-    "a schedule whose data cannot be made says so, whatever was thrown, and goes on with the next tick",
+    "a schedule whose data function throws any value logs the error and continues with the next occurrence",
     START,
     Effect.gen(function*() {
       for (const kind of Object.keys(hostileValues).filter((_, index) => index % 6 === 0)) {
@@ -133,13 +133,13 @@ jobsSuite("schedules", ({ timed }) => {
   ] as const
   for (const [missed, lateMillis, expected] of policies) {
     timed(
-      `ticks that were missed while no process ran: ${missed ?? "as if absent"}, ${lateMillis / MINUTE} minutes late`,
+      `a schedule applies the missed policy (${missed ?? "default"}) when it restarts ${lateMillis / MINUTE} minutes after an occurrence`,
       START,
       Effect.gen(function*() {
         const close = yield* started({ ...everyHour, missed })
         yield* close
         yield* TestClock.setTime(hour(17) + lateMillis)
-        // the next tick comes on time: all that was missed has been seen to by then
+        // The next occurrence runs on time. All missed occurrences have been handled by then.
         yield* started({ ...everyHour, missed })
         const found: Array<number> = []
         for (let i = 0; i < expected.length; i++) found.push(yield* runNextOccurrence)
@@ -152,7 +152,7 @@ jobsSuite("schedules", ({ timed }) => {
   }
 
   timed(
-    "a tick that was handled is not handled again after a restart, whatever became of its job",
+    "a handled occurrence is not repeated after a restart, even if its job was removed",
     START,
     Effect.gen(function*() {
       const close = yield* started(everyHour)
@@ -168,12 +168,12 @@ jobsSuite("schedules", ({ timed }) => {
   )
 
   timed(
-    "a time zone is followed through its summer time",
+    "a schedule follows daylight saving time in its time zone",
     Date.UTC(2030, 2, 29, 12),
     Effect.gen(function*() {
       const nineInBerlin = { cron: "0 9 * * *", timeZone: "Europe/Berlin", data: everyHour.data }
       yield* started(nineInBerlin)
-      // summer time begins on the 31st
+      // Daylight saving time begins on March 31.
       for (const [day, utcHour] of [[30, 8], [31, 7], [32, 7]] as const) {
         yield* TestClock.setTime(Date.UTC(2030, 2, day, utcHour))
         assert.strictEqual(yield* runNextOccurrence, Date.UTC(2030, 2, day, utcHour))
@@ -182,7 +182,7 @@ jobsSuite("schedules", ({ timed }) => {
   )
 
   timed(
-    "a Cron of one's own is taken as it is",
+    "a schedule accepts a Cron value and uses it unchanged",
     START,
     Effect.gen(function*() {
       yield* started({ ...everyHour, cron: Cron.parseUnsafe("15 * * * * *", "UTC") })
@@ -192,14 +192,14 @@ jobsSuite("schedules", ({ timed }) => {
   )
 
   const changed = [
-    ["another expression", { cron: "0 12 * * *" }, Date.UTC(2030, 0, 16, 12)],
-    ["another zone", { cron: "0 9 * * *", timeZone: "America/New_York" }, Date.UTC(2030, 0, 16, 14)],
-    ["another choice for a skipped hour", { cron: "0 9 * * *", onDstGap: "skip" }, Date.UTC(2030, 0, 16, 9)]
+    ["cron expression", { cron: "0 12 * * *" }, Date.UTC(2030, 0, 16, 12)],
+    ["time zone", { cron: "0 9 * * *", timeZone: "America/New_York" }, Date.UTC(2030, 0, 16, 14)],
+    ["onDstGap option", { cron: "0 9 * * *", onDstGap: "skip" }, Date.UTC(2030, 0, 16, 9)]
   ] as const
   for (const missed of ["latest", "all", "skip"] as const) {
     for (const [description, options, expected] of changed) {
       timed(
-        `${description} of a name begins now: ${missed}`,
+        `a schedule whose ${description} changed starts from the current time (missed: ${missed})`,
         START,
         Effect.gen(function*() {
           const close = yield* started({ cron: "0 9 * * *", missed, data: everyHour.data })
@@ -214,7 +214,7 @@ jobsSuite("schedules", ({ timed }) => {
       )
     }
     timed(
-      `a name that is taken up again after months begins now: ${missed}`,
+      `a schedule that is restarted after months starts from the current time (missed: ${missed})`,
       START,
       Effect.gen(function*() {
         const close = yield* started({ ...everyHour, missed })
@@ -228,7 +228,7 @@ jobsSuite("schedules", ({ timed }) => {
       })
     )
     timed(
-      `a clock that was two years ahead for five minutes holds nothing up: ${missed}`,
+      `a schedule recovers from a clock that was two years ahead for five minutes (missed: ${missed})`,
       START,
       withLog((lines) =>
         Effect.gen(function*() {
@@ -254,14 +254,15 @@ jobsSuite("schedules", ({ timed }) => {
   }
 
   timed(
-    "a process whose own clock was ahead goes on when it is set right",
+    "a schedule continues after the fast clock of its own process is corrected",
     START,
     Effect.gen(function*() {
       yield* started(everyHour)
       yield* TestClock.setTime(Date.UTC(2030, 0, 16, 12, 57))
       yield* untilSchedule((schedule) => schedule?.nextMillis === Date.UTC(2030, 0, 16, 13))
       yield* TestClock.setTime(START)
-      // sleeps of this clock are for a time of day, those of a machine pass
+      // The test clock sleeps until an absolute time, whereas a real sleep would elapse. A manual run wakes the
+      // schedule.
       yield* transact(Admin.schedules.run("work", "c"))
       yield* untilSchedule((schedule) => schedule?.nextMillis === hour(13))
       yield* TestClock.setTime(hour(13))
@@ -270,7 +271,7 @@ jobsSuite("schedules", ({ timed }) => {
   )
 
   timed(
-    "while a deploy replaces one process after the other, both expressions have their ticks",
+    "during a rolling deploy, the old and the new cron expression both add their jobs",
     START,
     Effect.gen(function*() {
       yield* started({ ...everyHour, cron: "0 * * * *" })
@@ -289,14 +290,14 @@ jobsSuite("schedules", ({ timed }) => {
 
   const bad = {
     throws: () => {
-      throw new Error("no data today")
+      throw new Error("data is unavailable")
     },
-    "gives what does not fit": () => 5 as any
+    "returns invalid data": () => 5 as any
   }
   for (const missed of ["latest", "all"] as const) {
     for (const [description, badData] of Object.entries(bad)) {
       timed(
-        `data that ${description} for one tick: it is told of, and the others come: ${missed}`,
+        `a data function that ${description} for one occurrence is logged, and other occurrences run (missed: ${missed})`,
         START,
         withLog((lines) =>
           Effect.gen(function*() {
@@ -325,7 +326,7 @@ jobsSuite("schedules", ({ timed }) => {
 
   for (const [missedLimit, count] of [[undefined, 1_000], [150, 150]] as const) {
     timed(
-      `all that was missed has a bound: ${missedLimit ?? "as if absent"}`,
+      `catching up on all missed occurrences is bounded by missedLimit (${missedLimit ?? "default"})`,
       START,
       withLog((lines) =>
         Effect.gen(function*() {
@@ -345,7 +346,7 @@ jobsSuite("schedules", ({ timed }) => {
 
   for (const missed of ["latest", "all", "skip"] as const) {
     timed(
-      `what the clock skips is one tick for every policy: ${missed}`,
+      `occurrences in a daylight saving gap add a single job (missed: ${missed})`,
       Date.UTC(2027, 2, 28, 0, 45),
       Effect.gen(function*() {
         const options = { cron: "*/30 0-2 * * *", timeZone: "Europe/Rome", missed, data: everyHour.data }
@@ -360,7 +361,7 @@ jobsSuite("schedules", ({ timed }) => {
   }
 
   timed(
-    "schedules are listed with their last and their next tick",
+    "schedules are listed with their last and next occurrence",
     START,
     Effect.gen(function*() {
       assert.deepStrictEqual(yield* listSchedules("work"), [])
@@ -374,7 +375,7 @@ jobsSuite("schedules", ({ timed }) => {
   )
 
   timed(
-    "a paused schedule adds nothing, in no process; resumed, it makes up for nothing",
+    "a paused schedule adds no jobs in any process, and does not catch up when it is resumed",
     START,
     Effect.gen(function*() {
       const close = yield* started({ ...everyHour, missed: "all" })
@@ -395,7 +396,7 @@ jobsSuite("schedules", ({ timed }) => {
   )
 
   timed(
-    "a schedule is run now, also while it is paused; its ticks come as before",
+    "a schedule can be run manually, even while paused, without affecting its regular occurrences",
     START,
     Effect.gen(function*() {
       yield* started(everyHour)
@@ -415,7 +416,7 @@ jobsSuite("schedules", ({ timed }) => {
   )
 
   timed(
-    "a run that is asked for while no process runs the schedule comes with the next one",
+    "a manual run that is requested while no process runs the schedule starts with the next process",
     START,
     Effect.gen(function*() {
       yield* yield* started(everyHour)
@@ -427,7 +428,7 @@ jobsSuite("schedules", ({ timed }) => {
   )
 
   timed(
-    "a schedule that is reset begins now",
+    "a schedule that is reset starts from the current time",
     START,
     Effect.gen(function*() {
       yield* yield* started({ ...everyHour, missed: "all" })
@@ -440,7 +441,7 @@ jobsSuite("schedules", ({ timed }) => {
   )
 
   timed(
-    "a removed schedule rests until a layer of its name is started",
+    "a removed schedule adds no jobs until a layer with its name is started",
     START,
     Effect.gen(function*() {
       yield* started(everyHour)
@@ -473,7 +474,7 @@ jobsSuite("schedules", ({ timed }) => {
   )
 
   timed(
-    "a schedule that is not there cannot be changed",
+    "admin operations on a missing schedule fail with ScheduleNotFound",
     START,
     Effect.gen(function*() {
       yield* started(everyHour)

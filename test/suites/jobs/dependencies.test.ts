@@ -1,4 +1,4 @@
-/** Jobs that wait for the end of others. */
+/** Tests jobs that depend on other jobs. */
 import { assert } from "@effect/vitest"
 import { Effect, Latch, Layer, Option, Schema } from "effect"
 import { Jobs, Tenant, Transaction } from "effect-dgen"
@@ -10,8 +10,8 @@ import { acceptNow, allKeys, Data, data, inOtherProcess, type Harness, openLayer
 const { transact } = Tenant
 
 const definitions = (name: string) => ({
-  Parts: Jobs.make(`${name} parts`, { data: Data, maxAttempts: 1 }),
-  Sums: Jobs.make([`${name} sums`, 1], { data: Schema.Struct({ of: Schema.String }) })
+  Parts: Jobs.make(`${name} parents`, { data: Data, maxAttempts: 1 }),
+  Sums: Jobs.make([`${name} children`, 1], { data: Schema.Struct({ of: Schema.String }) })
 })
 
 type Defined = ReturnType<typeof definitions>
@@ -19,7 +19,7 @@ type Defined = ReturnType<typeof definitions>
 const range = (count: number) => Array.from({ length: count }, (_, i) => i)
 const parentRefs = (Parents: Defined["Parts"], ids: ReadonlyArray<number>) => ids.map((id) => ({ job: Parents, id }))
 
-/** Runs the next job of a type by hand. */
+/** Claims and finishes the next job of a type, and returns its id. */
 const finishNext = <A>(type: Jobs.JobType<A>, result?: A) =>
   Effect.flatMap(
     acceptNow(type),
@@ -32,7 +32,7 @@ const failNext = <A>(type: Jobs.JobType<A>, error: unknown) =>
 const storedError = <A>(type: Jobs.JobType<A>, id: number | string) =>
   Effect.map(transact(type.list()), ({ items }) => items.find((job) => job.id === id)!.error)
 
-/** Nothing of what makes jobs wait is left. */
+/** Asserts that no dependency keys remain in the store. */
 const assertNoDependencyKeys = Effect.map(allKeys, (rows) => {
   const names = rows.map(({ key }) => Buffer.from(key).toString("latin1"))
   for (const name of ["parent", "parent-data", "dependents", "outcome", "dependents-id", "pending-waits"]) {
@@ -50,12 +50,12 @@ jobsSuite("dependencies", (tests) => {
 
 const concurrentAddTests = ({ live }: Harness) =>
   live(
-    "jobs that are added at one moment, each after a job of its own, hear of the end of that one alone",
+    "jobs that are added concurrently with different parents each wait only for their own parent",
     Effect.gen(function*() {
-      const { Parts: Parents, Sums: Children } = definitions("strangers")
+      const { Parts: Parents, Sums: Children } = definitions("concurrent")
       for (const id of range(2)) yield* transact(Parents.add(id, data(0)))
       const added = [Latch.makeUnsafe(), Latch.makeUnsafe()]
-      // neither commits before both have read
+      // Neither transaction commits before both have read.
       const add = (id: number) =>
         Effect.all([Children.add(id, { of: "x" }, { dependsOn: parentRefs(Parents, [id]) }), added[id]!.open, added[1 - id]!.await])
       yield* Effect.forEach(range(2), (id) => transact(add(id)), { concurrency: 2 })
@@ -69,10 +69,10 @@ const concurrentAddTests = ({ live }: Harness) =>
 
 const resultTests = ({ live, timed }: Harness) => {
   live(
-    "a job waits until all that it is after have ended, and gets what they left, in the order in which they were named",
+    "a job waits until all its parents have ended, and gets their results in dependsOn order",
     Effect.gen(function*() {
       const { Parts: Parents, Sums: Children } = definitions("fan-in")
-      // the first has ended before, the others are added with it
+      // Parent 2 has already finished. The other parents are added together with the child.
       yield* transact(Parents.add(2, data(0)))
       yield* finishNext(Parents, data(20))
       yield* transact(Effect.gen(function*() {
@@ -103,9 +103,9 @@ const resultTests = ({ live, timed }: Harness) => {
   )
 
   live(
-    "a worker in another process waits without a look, and its handler gets the results of parents that are gone since",
+    "a worker in another process runs a dependent job and gets the results of parents that were already removed",
     Effect.gen(function*() {
-      const Parents = Jobs.make("gone parts", { data: Data, retention: 0 })
+      const Parents = Jobs.make("expired parents", { data: Data, retention: 0 })
       const { Sums: Children } = definitions("gone")
       yield* transact(Effect.forEach(range(3), (id) => Parents.add(id, data(0))))
       yield* transact(Children.add("s", { of: "" }, { dependsOn: parentRefs(Parents, range(3)) }))
@@ -129,7 +129,7 @@ const resultTests = ({ live, timed }: Harness) => {
   )
 
   live(
-    "a chain that is added in one transaction runs one after the other, also with jobs of one type",
+    "a chain of jobs of one type that is added in one transaction runs in order",
     Effect.gen(function*() {
       const { Parts: Parents } = definitions("chain")
       yield* transact(
@@ -144,7 +144,7 @@ const resultTests = ({ live, timed }: Harness) => {
   )
 
   live(
-    "long data is read from the parent as long as that is there",
+    "a large result is read from the parent, and is available only while the parent exists",
     Effect.gen(function*() {
       const { Parts: Parents, Sums: Children } = definitions("long")
       const long = { url: "é".repeat(100_000), done: 1 }
@@ -158,7 +158,7 @@ const resultTests = ({ live, timed }: Harness) => {
   )
 
   timed(
-    "a job with a time runs when both its time has come and the others have ended",
+    "a scheduled job with dependencies runs when it is due and its parents have ended",
     1_000_000,
     Effect.gen(function*() {
       const { Parts: Parents, Sums: Children } = definitions("times")
@@ -178,7 +178,7 @@ const resultTests = ({ live, timed }: Harness) => {
 
 const parentFailureTests = ({ live }: Harness) => {
   live(
-    "with a parent that dies a child dies at once, with the reason, and so do its own children; `run` lets it run",
+    "a dead parent immediately makes its descendants dead with the reason, unless onParentFailure is run",
     Effect.gen(function*() {
       const { Parts: Parents, Sums: Children } = definitions("deaths")
       const dead: Array<Jobs.DeadJob<unknown>> = []
@@ -187,18 +187,18 @@ const parentFailureTests = ({ live }: Harness) => {
       yield* transact(Effect.gen(function*() {
         yield* Children.add("child", { of: "c" }, { dependsOn: parentRefs(Parents, [0, 1]) })
         yield* Children.add("grandchild", { of: "g" }, { dependsOn: { job: Children, id: "child" } })
-        yield* Children.add("stoic", { of: "s" }, { dependsOn: parentRefs(Parents, [0, 1]), onParentFailure: "run" })
+        yield* Children.add("tolerant", { of: "s" }, { dependsOn: parentRefs(Parents, [0, 1]), onParentFailure: "run" })
       }))
-      yield* failNext(Parents, new Error("no paper"))
+      yield* failNext(Parents, new Error("parent failed"))
       assert.deepStrictEqual(yield* transact(Children.counts), { pending: 1, running: 0, finished: 0, dead: 2 })
-      assert.include(yield* storedError(Children, "child"), "no paper")
+      assert.include(yield* storedError(Children, "child"), "parent failed")
       assert.include(yield* storedError(Children, "grandchild"), "\"child\"")
       assert.isUndefined(yield* acceptNow(Children))
       yield* finishNext(Parents, data(9))
-      assert.strictEqual((yield* acceptNow(Children))!.id, "stoic")
-      const [first, second] = yield* transact(Children.results("stoic", Parents))
+      assert.strictEqual((yield* acceptNow(Children))!.id, "tolerant")
+      const [first, second] = yield* transact(Children.results("tolerant", Parents))
       assert.strictEqual(first!.state, "dead")
-      assert.include(first!.error, "no paper")
+      assert.include(first!.error, "parent failed")
       assert.strictEqual(second!.data?.done, 9)
       yield* untilTrue(() => dead.length === 2)
       assert.deepStrictEqual(dead.map(({ data, id }) => [id, data]), [["child", { of: "c" }], ["grandchild", {
@@ -208,9 +208,9 @@ const parentFailureTests = ({ live }: Harness) => {
   )
 
   live(
-    "a child of a parent that is dead already is told the same",
+    "onParentFailure also applies when the parent is already dead",
     Effect.gen(function*() {
-      const { Parts: Parents, Sums: Children } = definitions("born dead")
+      const { Parts: Parents, Sums: Children } = definitions("already dead")
       yield* transact(Parents.add(0, data(0)))
       yield* failNext(Parents, "broken")
       yield* transact(Children.add("dies", { of: "" }, { dependsOn: parentRefs(Parents, [0]) }))
@@ -222,7 +222,7 @@ const parentFailureTests = ({ live }: Harness) => {
   )
 
   live(
-    "a parent that is removed before it ends is as one that died; one that had ended is not",
+    "removing a parent counts as a failure before the parent has ended, but not afterwards",
     Effect.gen(function*() {
       const { Parts: Parents, Sums: Children } = definitions("removed")
       yield* transact(Effect.forEach(range(2), (id) => Parents.add(id, data(0))))
@@ -240,7 +240,7 @@ const parentFailureTests = ({ live }: Harness) => {
   )
 
   live(
-    "a parent that fails, is handed back or resubmitted has not ended",
+    "a parent that is retried, released or resubmitted has not ended",
     Effect.gen(function*() {
       const Parents = Jobs.make("again", { data: Data })
       const { Sums: Children } = definitions("again")
@@ -261,16 +261,16 @@ const parentFailureTests = ({ live }: Harness) => {
   )
 
   live(
-    "a dead child that is put back waits for a parent that was put back, and not for one that is still dead",
+    "a requeued child waits for a requeued parent, but not for a parent that is still dead",
     Effect.gen(function*() {
       const { Parts: Parents, Sums: Children } = definitions("requeued")
       yield* transact(Effect.forEach(range(2), (id) => Parents.add(id, data(0))))
       yield* transact(Children.add("s", { of: "" }, { dependsOn: parentRefs(Parents, [0, 1]) }))
       yield* failNext(Parents, "no")
-      // without its parent it runs, and sees why: but the other one has not ended
+      // The requeued child does not wait for the dead parent, but the other parent has not ended.
       yield* transact(Children.requeue("s"))
       assert.isUndefined(yield* acceptNow(Children))
-      yield* failNext(Parents, "nor this")
+      yield* failNext(Parents, "second failure")
       assert.strictEqual(yield* transact(Children.getState("s")), "dead")
       yield* transact(Parents.requeue(0))
       assert.strictEqual(yield* Children.requeueAll(), 1)
@@ -285,7 +285,7 @@ const parentFailureTests = ({ live }: Harness) => {
 
 const limitTests = ({ live }: Harness) => {
   live.slow(
-    "a death goes through a long line of jobs that wait for each other, each with a reason of bounded length",
+    "a failure propagates through a long dependency chain, and each error has a bounded length",
     Effect.gen(function*() {
       const { Parts: Parents } = definitions("line")
       const LENGTH = 2_500
@@ -305,23 +305,23 @@ const limitTests = ({ live }: Harness) => {
   )
 
   live(
-    "a job cannot wait for what is not there, so not for itself nor in a circle, and nothing is written",
+    "a job cannot depend on a missing job, on itself or on a cycle, and the rejected add writes nothing",
     Effect.gen(function*() {
-      const { Parts: Parents, Sums: Children } = definitions("circles")
+      const { Parts: Parents, Sums: Children } = definitions("cycles")
       const before = yield* allKeys
       const missing = yield* Effect.flip(transact(Children.add("s", { of: "" }, { dependsOn: { job: Parents, id: 7 } })))
       assert.strictEqual((missing as Jobs.ParentNotFound)._tag, "ParentNotFound")
-      assert.deepInclude(missing as Jobs.ParentNotFound, { id: "s", parentType: "circles parts", parentId: 7 })
+      assert.deepInclude(missing as Jobs.ParentNotFound, { id: "s", parentType: "cycles parents", parentId: 7 })
       const self = yield* Effect.flip(transact(Parents.add(1, data(0), { dependsOn: { job: Parents, id: 1 } })))
       assert.strictEqual(self._tag, "ParentNotFound")
-      // an operation that fails has written nothing: the transaction goes on
+      // A failed operation writes nothing, and the transaction continues.
       yield* transact(Effect.gen(function*() {
         yield* Transaction.set(["other"], Uint8Array.of(1))
         yield* Effect.flip(Children.add("s", { of: "" }, { dependsOn: parentRefs(Parents, [7]) }))
         yield* Transaction.clear(["other"])
       }))
       assert.deepStrictEqual(yield* allKeys, before)
-      // and by detours: the first again, after the second that waits for it
+      // Tries to build a cycle indirectly, by adding job 1 again with a dependency on its own dependent.
       yield* transact(Parents.add(1, data(0)))
       yield* transact(Parents.add(2, data(0), { dependsOn: parentRefs(Parents, [1]) }))
       const again = { dependsOn: parentRefs(Parents, [2]), ifExists: "resubmit" } as const
@@ -335,7 +335,7 @@ const limitTests = ({ live }: Harness) => {
   )
 
   live(
-    "what names no jobs is refused",
+    "invalid dependency options fail with InvalidOption",
     Effect.gen(function*() {
       const { Parts: Parents, Sums: Children } = definitions("named")
       const wrong: ReadonlyArray<unknown> = [
@@ -354,7 +354,7 @@ const limitTests = ({ live }: Harness) => {
         const error = yield* Effect.flip(transact(untyped(Children).add!("s", { of: "" }, { dependsOn })))
         assert.strictEqual((error as Jobs.InvalidOption)._tag, "InvalidOption", String(dependsOn))
       }
-      const policyError = yield* Effect.flip(transact(untyped(Children).add!("s", { of: "" }, { onParentFailure: "cry" })))
+      const policyError = yield* Effect.flip(transact(untyped(Children).add!("s", { of: "" }, { onParentFailure: "unknown" })))
       assert.strictEqual((policyError as Jobs.InvalidOption).option, "onParentFailure")
       assert.strictEqual((yield* Effect.flip(transact(Children.parents("s"))))._tag, "JobNotFound")
       yield* transact(Children.add("s", { of: "" }, { dependsOn: [] }))
@@ -373,7 +373,7 @@ const countWaiting = Effect.map(
 
 const dependentTests = ({ live }: Harness) => {
   live.slow(
-    "thousands that wait for one job are told in bounded transactions, by whoever is there",
+    "thousands of dependents of one job are resolved in bounded background transactions",
     Effect.gen(function*() {
       const { Parts: Parents, Sums: Children } = definitions("many")
       yield* transact(Effect.forEach(range(2), (id) => Parents.add(id, data(0))))
@@ -387,7 +387,7 @@ const dependentTests = ({ live }: Harness) => {
       }
       yield* finishNext(Parents, data(1))
       yield* failNext(Parents, "no")
-      // the same parents in another life have nothing to do with them
+      // A new job with the id of a removed parent does not affect the dependents of the old job.
       yield* transact(Parents.remove(0))
       yield* transact(Parents.add(0, data(0)))
       yield* transact(Children.add("new", { of: "" }, { dependsOn: parentRefs(Parents, [0]) }))
@@ -409,7 +409,7 @@ const dependentTests = ({ live }: Harness) => {
   )
 
   live(
-    "children that a process had no time to tell are told by the next one that uses the parent's type",
+    "dependents that a process left unresolved are resolved by the next process that uses the parent's type",
     Effect.gen(function*() {
       const { Parts: Parents, Sums: Children } = definitions("ended process")
       yield* transact(Parents.add(0, data(0)))
@@ -423,7 +423,7 @@ const dependentTests = ({ live }: Harness) => {
   )
 
   live(
-    "a child that is removed leaves nothing, and its id can wait for others",
+    "a removed child leaves no dependency keys, and its id can be reused with other parents",
     Effect.gen(function*() {
       const { Parts: Parents, Sums: Children } = definitions("left")
       yield* transact(Effect.forEach(range(2), (id) => Parents.add(id, data(0))))
@@ -440,7 +440,7 @@ const dependentTests = ({ live }: Harness) => {
   )
 
   live(
-    "parents that end at the same moment in many processes are each counted",
+    "parents that end concurrently in several processes are all counted",
     Effect.gen(function*() {
       const { Parts: Parents, Sums: Children } = definitions("together")
       yield* transact(Effect.forEach(range(40), (id) => Parents.add(id, data(0))))

@@ -1,4 +1,4 @@
-/** What is told of runs and deaths: log lines, who listens, metrics. */
+/** Tests how attempts and dead jobs are reported: log lines, dead job handlers and metrics. */
 import { assert } from "@effect/vitest"
 import { Deferred, Effect, Logger, Metric, Option, Schedule, Schema } from "effect"
 import { Jobs, Tenant } from "effect-dgen"
@@ -14,7 +14,7 @@ interface Line {
   readonly text: string
 }
 
-/** Keeps what is logged. */
+/** Runs an effect with a logger that collects the log lines. */
 const withLog = <A, E, R>(effect: (lines: Array<Line>) => Effect.Effect<A, E, R>) =>
   Effect.suspend(() => {
     const lines: Array<Line> = []
@@ -30,7 +30,7 @@ const assertLogged = (lines: ReadonlyArray<Line>, level: string, ...parts: Reado
     `${level}: ${parts.join(", ")} in ${JSON.stringify(lines)}`
   )
 
-/** What the metrics of jobs of a type show. */
+/** Returns the job metrics of a type, by name without the common prefix. */
 const readMetrics = (type: string) =>
   Effect.map(Metric.snapshot, (snapshot) =>
     Object.fromEntries(
@@ -41,40 +41,40 @@ const readMetrics = (type: string) =>
 
 let suites = 0
 
-jobsSuite("reports", ({ live }) => {
+jobsSuite("failure events and metrics", ({ live }) => {
   live(
-    "each failure of a handler is logged with job, attempt and cause, and its death louder",
+    "a handler failure is logged as a warning with job, attempt and cause, and the last failure as an error",
     withLog((lines) =>
       Effect.gen(function*() {
-        const Failing = Jobs.make("loud", { data: Data, retry: Schedule.spaced("1 milli"), maxAttempts: 2 })
+        const Failing = Jobs.make("failing", { data: Data, retry: Schedule.spaced("1 milli"), maxAttempts: 2 })
         const notified = yield* Deferred.make<Jobs.DeadJob<unknown>>()
         yield* openLayer(Failing.layerDeadJob((dead) => Deferred.succeed(notified, dead)))
         yield* openLayer(
           Failing.layerWorker((job) =>
-            job.attempt === 1 ? Effect.fail("out of paper") : Effect.die(new Error("out of ink"))
+            job.attempt === 1 ? Effect.fail("first failure") : Effect.die(new Error("second failure"))
           )
         )
         yield* transact(Failing.add("letter", data(7)))
         const dead = yield* Deferred.await(notified)
         assert.deepStrictEqual({ ...dead, error: "", endedAt: 0 }, {
-          type: "loud",
+          type: "failing",
           id: "letter",
           data: data(7),
           attempts: 2,
           error: "",
           endedAt: 0
         })
-        assert.include(dead.error, "out of ink")
+        assert.include(dead.error, "second failure")
         assert.isAbove(dead.endedAt.epochMilliseconds, 0)
-        assertLogged(lines, "Warn", "\"loud\"", "\"letter\"", "attempt 1", "out of paper")
-        assertLogged(lines, "Error", "\"loud\"", "\"letter\"", "attempt 2", "out of ink")
+        assertLogged(lines, "Warn", "\"failing\"", "\"letter\"", "attempt 1", "first failure")
+        assertLogged(lines, "Error", "\"failing\"", "\"letter\"", "attempt 2", "second failure")
         assert.strictEqual(lines.length, 2)
       })
     )
   )
 
   live(
-    "a holder's silence and a failure by hand are logged and told, whatever a listener does",
+    "an expired lease and a manual fail are logged and reported, even if the dead job handler dies",
     withLog((lines) =>
       Effect.gen(function*() {
         const Once = Jobs.make("once", { data: Data, leaseTimeout: SHORT_LEASE, maxAttempts: 1 })
@@ -83,28 +83,28 @@ jobsSuite("reports", ({ live }) => {
         yield* openLayer(Once.layerDeadJob((dead) =>
           Effect.suspend(() => {
             notified.push([dead.id, dead.data])
-            return notified.length === 2 ? Deferred.succeed(all, undefined) : Effect.die("a handler that dies")
+            return notified.length === 2 ? Deferred.succeed(all, undefined) : Effect.die("handler defect")
           })
         ))
-        yield* transact(Once.add("by hand", data(1)))
+        yield* transact(Once.add("manual", data(1)))
         const manualJob = (yield* acceptNow(Once))!
-        assert.strictEqual(manualJob.id, "by hand")
-        yield* transact(Once.fail(manualJob, new Error("no more")))
-        yield* transact(Once.add("silent", data(2)))
+        assert.strictEqual(manualJob.id, "manual")
+        yield* transact(Once.fail(manualJob, new Error("manual failure")))
+        yield* transact(Once.add("stalled", data(2)))
         Option.getOrThrow(yield* Once.accept())
         yield* Deferred.await(all)
-        assert.deepStrictEqual(notified, [["by hand", data(1)], ["silent", data(2)]])
-        assertLogged(lines, "Error", "\"by hand\"", "attempt 1", "no more")
-        assertLogged(lines, "Error", "\"silent\"", "attempt 1", "the lease expired")
-        assertLogged(lines, "Error", "the dead job handler", "\"by hand\"")
+        assert.deepStrictEqual(notified, [["manual", data(1)], ["stalled", data(2)]])
+        assertLogged(lines, "Error", "\"manual\"", "attempt 1", "manual failure")
+        assertLogged(lines, "Error", "\"stalled\"", "attempt 1", "the lease expired")
+        assertLogged(lines, "Error", "the dead job handler", "\"manual\"")
       })
     )
   )
 
   live(
-    "a listener that gives no effect is told of the next dead job all the same",
+    "a dead job handler that returns a non-Effect still receives the next dead job",
     Effect.gen(function*() {
-      const Once = Jobs.make("odd listener", { data: Data, maxAttempts: 1 })
+      const Once = Jobs.make("invalid listener", { data: Data, maxAttempts: 1 })
       const notified: Array<unknown> = []
       const all = yield* Deferred.make<void>()
       const listen = (dead: Jobs.DeadJob<unknown>) => {
@@ -122,7 +122,7 @@ jobsSuite("reports", ({ live }) => {
   )
 
   live(
-    "a transaction that does not commit tells nothing of its jobs, and another process none of ours",
+    "an aborted transaction reports no dead jobs, and a dead job is not reported to another process",
     withLog((lines) =>
       Effect.gen(function*() {
         const Once = Jobs.make("undone", { data: Data, maxAttempts: 1 })
@@ -140,7 +140,7 @@ jobsSuite("reports", ({ live }) => {
   )
 
   live(
-    "an error that cannot be shown costs its own attempt alone",
+    "an error that cannot be formatted fails only its own attempt",
     withLog((lines) =>
       Effect.gen(function*() {
         const Once = Jobs.make("hostile", { data: Data, maxAttempts: 1 })
@@ -157,7 +157,7 @@ jobsSuite("reports", ({ live }) => {
   )
 
   live(
-    "who is told of dead jobs is told of all that are known when its scope ends",
+    "a dead job handler receives all buffered notifications before its scope closes",
     Effect.gen(function*() {
       const Once = Jobs.make("late", { data: Data, maxAttempts: 1 })
       const notified: Array<unknown> = []
@@ -175,7 +175,7 @@ jobsSuite("reports", ({ live }) => {
   )
 
   live.slow(
-    "who is told of dead jobs more slowly than they die is not told of all, and the log says so",
+    "a slow dead job handler misses notifications when the buffer is full, and the loss is logged",
     withLog((lines) =>
       Effect.gen(function*() {
         const Large = Jobs.make("large", { data: Schema.String, maxAttempts: 1 })
@@ -202,12 +202,12 @@ jobsSuite("reports", ({ live }) => {
     30_000
   )
 
-  // only the first hundred types of a process have metrics of their own: this one is named before any test runs
+  // Only the first 100 job types of a process get their own metrics, so this type is registered before any test runs.
   const name = `measured ${++suites}`
   getJobMetrics(name)
 
   live(
-    "metrics count what a type's jobs do, how long they waited and ran, and what waits",
+    "metrics record a job type's outcomes, wait times, run times and pending jobs",
     Effect.gen(function*() {
       const Measured = Jobs.make(name, { data: Data, retry: Schedule.recurs(1) })
       yield* transact(Effect.andThen(
@@ -229,15 +229,15 @@ jobsSuite("reports", ({ live }) => {
     })
   )
 
-  getJobMetrics(`${name} by hand`)
+  getJobMetrics(`${name} manual`)
 
   live(
-    "metrics count a job that is taken and finished by hand",
+    "metrics count a job that is claimed and finished without a worker",
     Effect.gen(function*() {
-      const Measured = Jobs.make(`${name} by hand`, { data: Data })
+      const Measured = Jobs.make(`${name} manual`, { data: Data })
       yield* transact(Measured.add(1, data(1)))
       yield* transact(Measured.finish((yield* acceptNow(Measured))!))
-      const { finished, claimed } = yield* readMetrics(`${name} by hand`)
+      const { finished, claimed } = yield* readMetrics(`${name} manual`)
       assert.deepStrictEqual([claimed.count, finished.count], [1, 1])
     })
   )

@@ -1,4 +1,4 @@
-/** What a failed run leaves behind, whatever it failed with, and whatever its schedule does. */
+/** Tests failed attempts with unusual errors and unusual retry schedules. */
 import { assert } from "@effect/vitest"
 import { Deferred, Effect, Option, Schedule } from "effect"
 import { Jobs, Tenant } from "effect-dgen"
@@ -10,11 +10,11 @@ import { acceptNow, allKeys, Data, data, openLayer, SHORT_LEASE } from "./suppor
 const { transact } = Tenant
 const Work = Jobs.make("work", { data: Data, maxAttempts: 1 })
 
-/** Errors that are hard to write down. */
+/** Errors that are hard to format or store. */
 const errors: { readonly [name: string]: unknown } = {
   ...Object.fromEntries(Object.entries(hostileValues).map(([name, make]) => [name, make()])),
-  "half of a character at the place where its text is cut": "a".repeat(3_999) + "\u{1f600}",
-  "half of a character": "\ud800",
+  "a surrogate pair at the truncation point": "a".repeat(3_999) + "\u{1f600}",
+  "a lone surrogate": "\ud800",
   "an object that throws when it is read": {
     toString() {
       throw new Error("unreadable")
@@ -29,16 +29,16 @@ const errors: { readonly [name: string]: unknown } = {
 }
 
 const schedules: { readonly [name: string]: Schedule.Schedule<unknown, unknown> } = {
-  "waits for ever": Schedule.spaced("Infinity"),
-  "throws": Schedule.addDelay(Schedule.forever, () => Effect.die("a mistake"))
+  "has an infinite delay": Schedule.spaced("Infinity"),
+  "throws": Schedule.addDelay(Schedule.forever, () => Effect.die("schedule defect"))
 }
 
 jobsSuite("failures", ({ live }) => {
   for (const [name, error] of Object.entries(errors)) {
     live(
-      `a run that fails with ${name} has failed, for its holder and for a worker`,
+      `a job that fails with ${name} becomes dead with a printable error, through fail and in a worker`,
       Effect.gen(function*() {
-        yield* transact(Work.add("held", data(1)))
+        yield* transact(Work.add("manual", data(1)))
         const job = (yield* acceptNow(Work))!
         assert.strictEqual(yield* transact(Work.fail(job, error)), "dead")
         yield* openLayer(Work.layerWorker(() => Effect.fail(error)))
@@ -47,13 +47,13 @@ jobsSuite("failures", ({ live }) => {
         yield* Jobs.wait(subscription, { state: "dead" })
         const { items } = yield* transact(Work.list({ state: "dead" }))
         for (const { error } of items) assert.isTrue(isPresentable(error))
-        assert.deepStrictEqual(new Set(items.map(({ id }) => id)), new Set(["held", "worked"]))
+        assert.deepStrictEqual(new Set(items.map(({ id }) => id)), new Set(["manual", "worked"]))
       })
     )
   }
 
   live(
-    "handlers that give no effect fail their jobs, whatever they give, and hold nobody up",
+    "a handler that returns a non-Effect fails its job and blocks no other jobs",
     Effect.gen(function*() {
       const results: ReadonlyArray<() => unknown> = [
         ...Object.values(hostileValues),
@@ -81,7 +81,7 @@ jobsSuite("failures", ({ live }) => {
 
   for (const [name, retry] of Object.entries(schedules)) {
     live(
-      `a job whose schedule ${name} is dead after its failure, and holds nobody up`,
+      `a job whose retry schedule ${name} is dead after one failure and blocks no other jobs`,
       Effect.gen(function*() {
         const Retried = Jobs.make("work", { data: Data, retry })
         yield* transact(Retried.add("one", data(1)))
@@ -102,9 +102,9 @@ jobsSuite("failures", ({ live }) => {
   }
 
   live(
-    "looking at a running job is no sign of life of its holder",
+    "reading a running job does not renew its lease",
     Effect.gen(function*() {
-      const ShortLease = Jobs.make("hasty", { data: Data, leaseTimeout: SHORT_LEASE })
+      const ShortLease = Jobs.make("short lease", { data: Data, leaseTimeout: SHORT_LEASE })
       yield* transact(ShortLease.add("one", data(1)))
       const job = Option.getOrThrow(yield* ShortLease.accept())
       const reads = Effect.all([ShortLease.getState("one"), ShortLease.getData("one"), ShortLease.isResubmitted(job)])
@@ -113,7 +113,7 @@ jobsSuite("failures", ({ live }) => {
   )
 
   live(
-    "a key leaves nothing behind when its last job is gone",
+    "a concurrency key leaves no stored keys after its last job is removed",
     Effect.gen(function*() {
       const Keyed = Jobs.make("work", { data: Data, maxRunningPerConcurrencyKey: 2 })
       const round = Effect.fnUntraced(function*(concurrencyKey: string) {

@@ -1,4 +1,4 @@
-/** A bulk operation deletes what its filter names. A filter that cannot be understood never means all jobs. */
+/** Tests the filters of bulk operations. An invalid filter must never be treated as matching all jobs. */
 import { assert } from "@effect/vitest"
 import { Effect, Option } from "effect"
 import { Admin, Jobs, Tenant } from "effect-dgen"
@@ -15,7 +15,7 @@ class InheritedFilter {
   }
 }
 
-/** Runs each operation beside one dead and one pending job, and expects that it is rejected and changes nothing. */
+/** Adds one dead and one pending job, and asserts that each operation is rejected and changes nothing. */
 const rejectsAll = Effect.fnUntraced(
   function*(operations: ReadonlyArray<Effect.Effect<number, { readonly _tag: string }, Tenant.Tenant>>) {
     yield* transact(Once.add("dead", data(0)))
@@ -49,7 +49,7 @@ jobsSuite("filters", ({ live }) => {
   )
 
   live(
-    "removeOldestDead rejects a filter that it does not have and deletes nothing",
+    "removeOldestDead rejects an unsupported filter and deletes nothing",
     rejectsAll(
       [{ where: () => false }, { id: "other" }, { olderThan: "1 day" }, [], new Set(["other"])].map((filter) =>
         transact(removeOldestDead(Once, filter as never))

@@ -1,4 +1,4 @@
-/** Rows, and entries of the indexes, that nobody here wrote: each costs its own job, and no other. */
+/** Tests corrupt job rows and index entries. Each must affect only its own job. */
 import { assert } from "@effect/vitest"
 import { Clock, Deferred, Duration, Effect, Exit, Fiber, Option } from "effect"
 import { Jobs, Tenant, Tuple } from "effect-dgen"
@@ -16,11 +16,11 @@ const Work = Jobs.make("work", { data: Data, leaseTimeout: SHORT_LEASE, maxRunni
 const keys = Effect.map(CurrentTenant, ({ prefix }) => new JobKeys(prefix, "work"))
 const EMPTY = new Uint8Array(0)
 
-/** Writes a row as it is. */
+/** Writes raw bytes to a key. */
 const put = (key: (keys: JobKeys) => Uint8Array, value: Uint8Array) =>
   Effect.flatMap(keys, (at) => overwrite([{ op: "set", key: key(at), value }]))
 
-/** A readable row, with some fields replaced. */
+/** Returns a valid job row with some fields replaced, by index. */
 const row = (fields: { readonly [index: number]: unknown } = {}): Uint8Array =>
   packValue(
     [1, 0, null, 0, 1, false, null, 0, null, 1, 0, 0, "", 1, -1, Uint8Array.of(1), []].map((field, i) =>
@@ -28,28 +28,28 @@ const row = (fields: { readonly [index: number]: unknown } = {}): Uint8Array =>
     )
   )
 
-/** A row with something that few rows have. */
+/** Returns a job row with the given optional fields. */
 const rowWithExtras = (extras: unknown): Uint8Array => row({ 16: extras })
 
 const rows: { readonly [name: string]: Uint8Array } = {
   "nothing": EMPTY,
   "garbage": Uint8Array.of(0xff, 0xc1, 1, 2, 3),
-  "another format": row({ 0: 2 }),
+  "an unknown format": row({ 0: 2 }),
   "an unknown state": row({ 1: 9 }),
-  "a state of every object": row({ 1: "length" }),
-  "running without a lock": row({ 1: 1 }),
-  "a priority that is none": row({ 3: "high" }),
-  "a time that is none": row({ 4: "soon" }),
-  "parked without a key": row({ 5: true }),
-  "a resubmission that is none": row({ 6: 5 }),
-  "attempts that are none": row({ 7: "1" }),
-  "a key that is none": row({ 8: Uint8Array.of(0xff) }),
-  "a key that no key of the store holds": row({ 8: Tuple.pack(["x".repeat(20_000)]) }),
-  "an error that is none": row({ 12: 5 }),
-  "data shorter than it says": row({ 13: 100 }),
-  "silent ends that are none": rowWithExtras(["expiredLeases", "x"]),
-  "an unknown extra": rowWithExtras(["unknown", 1]),
-  "an extra without a value": rowWithExtras(["expiredLeases"])
+  "a state that names a built-in property": row({ 1: "length" }),
+  "a running state without a fencing token": row({ 1: 1 }),
+  "an invalid priority": row({ 3: "high" }),
+  "an invalid time": row({ 4: "soon" }),
+  "a parked flag without a concurrency key": row({ 5: true }),
+  "an invalid resubmission": row({ 6: 5 }),
+  "an invalid attempt count": row({ 7: "1" }),
+  "an invalid concurrency key": row({ 8: Uint8Array.of(0xff) }),
+  "an oversized concurrency key": row({ 8: Tuple.pack(["x".repeat(20_000)]) }),
+  "an invalid error": row({ 12: 5 }),
+  "data shorter than its declared length": row({ 13: 100 }),
+  "an invalid count of expired leases": rowWithExtras(["expiredLeases", "x"]),
+  "an unknown optional field": rowWithExtras(["unknown", 1]),
+  "an optional field without a value": rowWithExtras(["expiredLeases"])
 }
 
 const pendingEntries: ReadonlyArray<(keys: JobKeys) => Uint8Array> = [
@@ -65,7 +65,7 @@ const writeCorruptJobs = Effect.fnUntraced(function*(at: (keys: JobKeys, id: str
   }
 })
 
-/** The rows of a tenant that say who waits for whom, by what they are. */
+/** The kinds of key that store dependencies. */
 const dependencyKeyKinds = ["parent", "dependents-id", "dependents", "outcome"] as const
 
 const dependencyRows = (kind: (typeof dependencyKeyKinds)[number]) =>
@@ -73,14 +73,14 @@ const dependencyRows = (kind: (typeof dependencyKeyKinds)[number]) =>
 
 const garbage = [EMPTY, Uint8Array.of(0xc1), packValue("x"), packValue([1, 2]), packValue([EMPTY, 5, "waiting", 1])]
 
-jobsSuite("bytes that nobody here wrote", ({ live }) => {
+jobsSuite("corrupt data", ({ live }) => {
   for (const kind of dependencyKeyKinds) {
     live(
-      `what cannot be read of those who wait for others keeps nobody from ending or going: ${kind}`,
+      `a corrupt ${kind} key does not prevent jobs with dependencies from ending or being removed`,
       Effect.forEach(garbage, (value, round) =>
         Effect.gen(function*() {
-          const Parents = Jobs.make(["parts", round], { data: Data, maxAttempts: 1 })
-          const Children = Jobs.make(["sums", round], { data: Data, maxAttempts: 1 })
+          const Parents = Jobs.make(["parents", round], { data: Data, maxAttempts: 1 })
+          const Children = Jobs.make(["children", round], { data: Data, maxAttempts: 1 })
           const dependsOn = [{ job: Parents, id: 1 }, { job: Parents, id: 2 }]
           yield* transact(Effect.gen(function*() {
             for (const id of [1, 2]) yield* Parents.add(id, data(id))
@@ -88,16 +88,16 @@ jobsSuite("bytes that nobody here wrote", ({ live }) => {
             yield* Children.add("runs", data(1), { dependsOn, onParentFailure: "run" })
             yield* Children.add("last", data(1), { dependsOn: { job: Children, id: "dies" } })
           }))
-          // an end that is still to be told
+          // Simulates an outcome that has not reached all dependents yet.
           const { prefix } = yield* CurrentTenant
-          if (kind === "outcome") yield* put(() => new JobKeys(prefix, ["parts", round]).outcome([1, 1]), value)
+          if (kind === "outcome") yield* put(() => new JobKeys(prefix, ["parents", round]).outcome([1, 1]), value)
           for (const { key } of yield* dependencyRows(kind)) yield* overwrite([{ op: "set", key, value }])
           const parent = (yield* acceptNow(Parents))!
           assert.isTrue(Exit.isSuccess(yield* Effect.exit(transact(Parents.finish(parent)))))
           assert.isTrue(Exit.isSuccess(yield* Effect.exit(transact(Children.parents("runs")))))
           assert.isTrue(Exit.isSuccess(yield* Effect.exit(transact(Children.results("runs", Parents)))))
           yield* transact(Parents.remove(2))
-          // whatever is damaged, both ends were told
+          // Despite the corruption, the outcomes of both parents reached the dependents.
           const counts = yield* transact(Children.counts)
           assert.deepStrictEqual(counts, { pending: 1, running: 0, finished: 0, dead: 2 })
           assert.strictEqual((yield* acceptNow(Children))!.id, "runs")
@@ -109,10 +109,10 @@ jobsSuite("bytes that nobody here wrote", ({ live }) => {
   }
 
   live(
-    "an entry that names nobody who waits is cleared",
+    "a dependents entry that identifies no job is cleared",
     Effect.gen(function*() {
-      const Parents = Jobs.make("parts", { data: Data })
-      const Children = Jobs.make("sums", { data: Data })
+      const Parents = Jobs.make("parents", { data: Data })
+      const Children = Jobs.make("children", { data: Data })
       yield* transact(Effect.gen(function*() {
         yield* Parents.add(1, data(1))
         yield* Children.add("s", data(1), { dependsOn: { job: Parents, id: 1 } })
@@ -129,7 +129,7 @@ jobsSuite("bytes that nobody here wrote", ({ live }) => {
   )
 
   live(
-    "a timeout that cannot be read is that of the definition",
+    "corrupt settings fall back to the definition's lease timeout",
     Effect.gen(function*() {
       for (const value of [packValue(["soon", false]), packValue([-1, false]), packValue([[], 1]), packValue(7)]) {
         yield* put((keys) => keys.settings, value)
@@ -140,7 +140,7 @@ jobsSuite("bytes that nobody here wrote", ({ live }) => {
   )
 
   live(
-    "what cannot be read in the queue holds no worker and no accept up, and stays",
+    "corrupt pending jobs block neither workers nor accept, and their rows are retained",
     Effect.gen(function*() {
       yield* writeCorruptJobs((keys, id) => keys.pendingJob({ priority: 5, scheduledAt: 1, id }))
       for (const entry of pendingEntries) yield* put(entry, EMPTY)
@@ -152,13 +152,13 @@ jobsSuite("bytes that nobody here wrote", ({ live }) => {
       yield* openLayer(Work.layerWorker(() => Deferred.succeed(done, undefined).pipe(Effect.asVoid)))
       yield* transact(Work.add("next", data(1)))
       yield* Deferred.await(done)
-      const failure = yield* Effect.exit(transact(Work.getState("another format")))
+      const failure = yield* Effect.exit(transact(Work.getState("an unknown format")))
       assert.strictEqual(failure._tag, "Failure")
     })
   )
 
   live(
-    "what cannot be read among running jobs does not keep the monitor from the others",
+    "corrupt running jobs do not stop the rescuer from rescuing other jobs",
     Effect.gen(function*() {
       const stamp = (n: number) => Uint8Array.of(0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, n)
       let n = 0
@@ -178,7 +178,7 @@ jobsSuite("bytes that nobody here wrote", ({ live }) => {
   )
 
   live(
-    "what cannot be read among finished and dead jobs holds up neither retention nor purge nor a page",
+    "corrupt finished and dead jobs block neither retention, removal nor listing",
     Effect.gen(function*() {
       yield* writeCorruptJobs((keys, id) => keys.endedJob("finished", 1, id))
       yield* put((keys) => Tuple.pack(["finished"], keys.ended), EMPTY)
@@ -206,7 +206,7 @@ jobsSuite("bytes that nobody here wrote", ({ live }) => {
   )
 
   live(
-    "a parked job that cannot be read does not keep its key's others from running",
+    "a corrupt parked job does not block the other jobs of its concurrency key",
     Effect.gen(function*() {
       for (const id of ["a", "b", "c"]) yield* transact(Work.add(id, data(1), { concurrencyKey: "k" }))
       const first = (yield* acceptNow(Work))!
@@ -221,9 +221,9 @@ jobsSuite("bytes that nobody here wrote", ({ live }) => {
 
   for (const [name, corruptRow] of Object.entries(rows)) {
     live(
-      `a job whose row is ${name} can be removed, and leaves nothing behind`,
+      `a job whose row contains ${name} can be removed and leaves no keys`,
       Effect.gen(function*() {
-        // one in each state, with long data
+        // Adds one job in each state, with chunked data.
         const long = { url: "x".repeat(200_000), done: 1 }
         const Once = Jobs.make("work", { data: Data, leaseTimeout: "1 second", maxAttempts: 1 })
         const zeroCounts = { pending: 0, running: 0, finished: 0, dead: 0 }
@@ -240,7 +240,8 @@ jobsSuite("bytes that nobody here wrote", ({ live }) => {
           assert.strictEqual((yield* Effect.flip(transact(Once.getState(id))))._tag, "JobNotFound")
         }
         assert.strictEqual((yield* transact(Once.counts)).running, 0)
-        // the others are counted until somebody meets what is left of them: who takes, who purges, the retention
+        // The other jobs are counted until a claim, a removal of dead jobs or the cleaner finds their stale index
+        // entries.
         assert.isUndefined(yield* acceptNow(Work))
         yield* transact(removeOldestDead(Work))
         yield* until(transact(Work.counts), (counts) => counts.finished === 0)
@@ -256,7 +257,7 @@ jobsSuite("bytes that nobody here wrote", ({ live }) => {
   }
 
   live(
-    "a damaged job that was removed can be added again, and is listed once, in its new state",
+    "a corrupt job that was removed can be added again, and is listed once in its new state",
     Effect.gen(function*() {
       yield* transact(Work.add("one", data(1), { delay: "1 day" }))
       yield* put((keys) => keys.job("one"), EMPTY)
@@ -271,7 +272,7 @@ jobsSuite("bytes that nobody here wrote", ({ live }) => {
           ["other", "Success"]
         ])
       }
-      // what is left of the damaged one is due first, and is nobody's
+      // The stale index entry of the corrupt job is due first, and belongs to no job.
       const next = Option.getOrThrow(
         yield* Work.accept({ maxScheduledTime: (yield* Clock.currentTimeMillis) + 3 * 86_400_000 })
       )
@@ -282,7 +283,7 @@ jobsSuite("bytes that nobody here wrote", ({ live }) => {
   )
 
   live(
-    "what a removed job left among the parked ones of its key holds none of them up, and is counted no more",
+    "the stale parked entry of a removed job blocks no job of its concurrency key, and stops being counted",
     Effect.gen(function*() {
       const One = Jobs.make("work", { data: Data, maxRunningPerConcurrencyKey: 1 })
       yield* transact(Effect.forEach(["a", "b", "c"], (id) => One.add(id, data(1), { concurrencyKey: "k", scheduledAt: 1 })))
@@ -298,7 +299,7 @@ jobsSuite("bytes that nobody here wrote", ({ live }) => {
   )
 
   live(
-    "subscribers and the holder of a damaged job learn of its removal; its places are free again",
+    "removing a corrupt running job notifies its subscribers, halts its lease owner and frees its capacity",
     Effect.gen(function*() {
       const One = Jobs.make("work", { data: Data, maxRunning: 1, maxRunningPerConcurrencyKey: 1 })
       yield* transact(Effect.forEach(["a", "b", "c"], (id) => One.add(id, data(1), { concurrencyKey: "k", scheduledAt: 1 })))
@@ -318,14 +319,14 @@ jobsSuite("bytes that nobody here wrote", ({ live }) => {
   )
 
   live(
-    "a held job whose row cannot be read is lost to its holder, and other leases and subscribers live on",
+    "a worker loses the lease of a job whose row becomes corrupt, and other leases and subscribers are unaffected",
     Effect.gen(function*() {
       const started = yield* Deferred.make<void>()
       const lost = yield* Deferred.make<void>()
       const gate = yield* Deferred.make<void>()
       let runs = 0
       yield* openLayer(Work.layerWorker((job) => {
-        if (job.id === "spoilt") {
+        if (job.id === "corrupt") {
           return Deferred.succeed(started, undefined).pipe(
             Effect.andThen(Effect.never),
             Effect.onInterrupt(() => Deferred.succeed(lost, undefined))
@@ -334,12 +335,12 @@ jobsSuite("bytes that nobody here wrote", ({ live }) => {
         runs++
         return Effect.andThen(Deferred.await(gate), Effect.void)
       }, { concurrency: 2 }))
-      yield* transact(Work.add("spoilt", data(1)))
+      yield* transact(Work.add("corrupt", data(1)))
       yield* transact(Work.add("good", data(1)))
       yield* Deferred.await(started)
       const subscription = yield* Work.subscribe("good")
-      yield* Work.subscribe("spoilt")
-      yield* put((keys) => keys.job("spoilt"), Uint8Array.of(0xff))
+      yield* Work.subscribe("corrupt")
+      yield* put((keys) => keys.job("corrupt"), Uint8Array.of(0xff))
       yield* Deferred.await(lost)
       yield* Deferred.succeed(gate, undefined)
       assert.isTrue(Option.isSome(yield* Jobs.wait(subscription, { state: "removed" })))

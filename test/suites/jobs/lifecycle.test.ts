@@ -1,4 +1,4 @@
-/** The life of a job, without workers. */
+/** Tests the lifecycle of a job, without workers. */
 import { assert } from "@effect/vitest"
 import { Clock, Effect, Option, Result, Schedule, Schema } from "effect"
 import { DgenServer, Jobs, Tenant, Transaction } from "effect-dgen"
@@ -9,12 +9,12 @@ import { acceptNow, allKeys, Data, data, inOtherProcess, pass, removeOldestDead,
 
 const { transact } = Tenant
 const Work = Jobs.make("work", { data: Data })
-const ShortLease = Jobs.make("hasty", { data: Data, leaseTimeout: SHORT_LEASE })
+const ShortLease = Jobs.make("short lease", { data: Data, leaseTimeout: SHORT_LEASE })
 
 const accepted = <A>(type: Jobs.JobType<A>) => Effect.map(type.accept(), Option.getOrThrow)
 const stateAndData = <A>(type: Jobs.JobType<A>, id: string) => transact(Effect.all([type.getState(id), type.getData(id)]))
 
-/** Brings a job of this id into a state, with `data(1)`. Succeeds with the holder's job where there is one. */
+/** Adds a job with `data(1)` and moves it to `state`. Returns the claimed job, or undefined if the state is pending. */
 const addInState = Effect.fnUntraced(function*(id: string, state: Jobs.JobState) {
   const Once = Jobs.make("work", { data: Data, maxAttempts: 1 })
   yield* transact(Once.add(id, data(1)))
@@ -26,9 +26,9 @@ const addInState = Effect.fnUntraced(function*(id: string, state: Jobs.JobState)
   return job
 })
 
-jobsSuite("life cycle", ({ live, timed }) => {
+jobsSuite("lifecycle", ({ live, timed }) => {
   live(
-    "from its creation to its end",
+    "a job is added, claimed, updated and finished",
     Effect.gen(function*() {
       assert.strictEqual(yield* transact(Work.add("one", data(0))), "added")
       assert.deepStrictEqual(yield* stateAndData(Work, "one"), ["pending", data(0)])
@@ -45,7 +45,7 @@ jobsSuite("life cycle", ({ live, timed }) => {
   )
 
   live(
-    "properties that the schema does not have are left out of the data",
+    "properties that are not in the schema are dropped from a job's data",
     Effect.gen(function*() {
       const more = (done: number) => ({ ...data(done), more: true })
       yield* transact(Work.add("one", more(1)))
@@ -60,7 +60,7 @@ jobsSuite("life cycle", ({ live, timed }) => {
   )
 
   live(
-    "updates and ends without data leave the data alone; progress is computed from it",
+    "update and finish without data keep the stored data, and updateProgress derives new data from it",
     Effect.gen(function*() {
       yield* transact(Work.add("one", data(5)))
       const job = yield* transact(Work.update(yield* accepted(Work)))
@@ -72,7 +72,7 @@ jobsSuite("life cycle", ({ live, timed }) => {
   )
 
   live(
-    "several operations on a job are one transaction",
+    "several operations on a job can run in one transaction",
     Effect.gen(function*() {
       const read = yield* transact(Effect.andThen(Work.add("one", data(1)), Work.getData("one")))
       assert.deepStrictEqual(read, data(1))
@@ -91,21 +91,21 @@ jobsSuite("life cycle", ({ live, timed }) => {
   )
 
   live(
-    "what is added and removed in one transaction leaves no job behind",
+    "a job that is added and removed in one transaction leaves no job keys",
     Effect.gen(function*() {
       yield* transact(Work.add("other", data(0)))
       const before = yield* allKeys
       yield* transact(Effect.andThen(Work.add("one", data(1)), Work.remove("one")))
       const names = (rows: typeof before) => rows.map(({ key }) => Buffer.from(key).toString("latin1"))
       const left = names(yield* allKeys).filter((key) => !names(before).includes(key))
-      // counters of the type alone, which cancel each other out, and a bell
+      // Only a watch key and the type's counters, which cancel out, remain.
       assert.isTrue(left.every((key) => key.includes("count") || key.includes("watch")), left.join())
       assert.deepStrictEqual(yield* transact(Work.counts), { pending: 1, running: 0, finished: 0, dead: 0 })
     })
   )
 
   live(
-    "a job is added in the commit of its creator's writes, or not at all",
+    "a job is added atomically with the other writes of its transaction",
     Effect.gen(function*() {
       const both = Effect.andThen(Transaction.set(["row"], Uint8Array.of(1)), Work.add("one", data(1)))
       const error = yield* Effect.flip(transact(Effect.andThen(both, Effect.fail("no" as const))))
@@ -118,7 +118,7 @@ jobsSuite("life cycle", ({ live, timed }) => {
   )
 
   live(
-    "a server's handler adds a job in the commit of its state, once, also when it runs again",
+    "a server's handler adds a job atomically with its state, and only once if the handler runs again",
     Effect.gen(function*() {
       class Orders extends DgenServer.Service<Orders>()("Orders", {
         state: Schema.Number,
@@ -132,7 +132,7 @@ jobsSuite("life cycle", ({ live, timed }) => {
             Order: (_, state) =>
               Effect.gen(function*() {
                 yield* Effect.orDie(Work.add(state, data(state)))
-                if (crashes-- > 0) return yield* Effect.die("on purpose")
+                if (crashes-- > 0) return yield* Effect.die("injected crash")
                 return DgenServer.reply(state, state + 1)
               })
           }
@@ -148,7 +148,7 @@ jobsSuite("life cycle", ({ live, timed }) => {
 
   for (const state of ["pending", "running", "finished", "dead"] as const) {
     live(
-      `re-adding a ${state} job: an error, nothing, or another run with the new data`,
+      `adding the id of a ${state} job fails, is ignored or resubmits the job, depending on ifExists`,
       Effect.gen(function*() {
         const job = yield* addInState("one", state)
         const error = yield* Effect.flip(transact(Work.add("one", data(2))))
@@ -158,7 +158,7 @@ jobsSuite("life cycle", ({ live, timed }) => {
         assert.deepStrictEqual(yield* stateAndData(Work, "one"), [state, data(1)])
         assert.strictEqual(yield* transact(Work.add("one", data(3), { ifExists: "resubmit" })), "resubmitted")
         if (job !== undefined && state === "running") {
-          // the holder's data is its own until it ends
+          // The running attempt keeps its data until it ends.
           assert.deepStrictEqual(yield* stateAndData(Work, "one"), ["running", data(1)])
           assert.isTrue(yield* transact(Work.isResubmitted(job)))
           yield* transact(Work.finish(job, data(9)))
@@ -184,7 +184,7 @@ jobsSuite("life cycle", ({ live, timed }) => {
 
   for (const state of ["pending", "running"] as const) {
     live(
-      `asking a ${state} job again for what it was asked for already changes nothing`,
+      `repeating an identical resubmit of a ${state} job changes nothing`,
       Effect.gen(function*() {
         yield* addInState("one", state)
         const request = { scheduledAt: Date.UTC(2200, 0), data: data(2) }
@@ -193,7 +193,7 @@ jobsSuite("life cycle", ({ live, timed }) => {
         yield* transact(Work.resubmit("one", request))
         yield* transact(Work.resubmit("one", { scheduledAt: request.scheduledAt }))
         yield* transact(Work.add("one", request.data, { scheduledAt: request.scheduledAt, ifExists: "resubmit" }))
-        // in whatever order the properties were written
+        // The order of the properties does not matter.
         const Loose = Jobs.make("work", { data: Schema.Record(Schema.String, Schema.Unknown) })
         const { done, url } = request.data
         yield* transact(Loose.resubmit("one", { data: { done, url } }))
@@ -206,7 +206,7 @@ jobsSuite("life cycle", ({ live, timed }) => {
   }
 
   live(
-    "resubmitted while it ran, a job waits for its new time",
+    "a job that is resubmitted while running waits for its new due time",
     Effect.gen(function*() {
       const job = (yield* addInState("one", "running"))!
       const far = Date.UTC(2200, 0)
@@ -221,7 +221,7 @@ jobsSuite("life cycle", ({ live, timed }) => {
   )
 
   live(
-    "a holder resubmits its own job",
+    "a lease owner can resubmit its own job",
     Effect.gen(function*() {
       const job = (yield* addInState("one", "running"))!
       assert.isFalse(yield* transact(Work.isResubmitted(job)))
@@ -234,11 +234,11 @@ jobsSuite("life cycle", ({ live, timed }) => {
   )
 
   live(
-    "a holder that lost its job gets Halt, and nothing of its transactions is written",
+    "a worker that lost its lease gets Halt, and its transactions write nothing",
     Effect.gen(function*() {
       yield* transact(ShortLease.add("one", data(1)))
       const late = yield* accepted(ShortLease)
-      // silent for the timeout: the job is pending again, and the next one takes it
+      // The lease expires without a heartbeat, and another process claims the job.
       const owner = yield* inOtherProcess(accepted(ShortLease))
       assert.deepStrictEqual([owner.id, owner.attempt], ["one", 2])
       const writes = [ShortLease.update(late, data(8)), ShortLease.finish(late, data(9)), ShortLease.resubmitJob(late)] as const
@@ -257,7 +257,7 @@ jobsSuite("life cycle", ({ live, timed }) => {
   )
 
   live(
-    "the holder of a removed job gets Halt, also when the id was added again",
+    "the lease owner of a removed job gets Halt, even if the id was added again",
     Effect.gen(function*() {
       const job = (yield* addInState("one", "running"))!
       yield* transact(Work.remove("one"))
@@ -271,7 +271,7 @@ jobsSuite("life cycle", ({ live, timed }) => {
   )
 
   live(
-    "a removed pending job is never taken, and leaves nothing",
+    "a removed pending job is never claimed or listed",
     Effect.gen(function*() {
       yield* addInState("one", "pending")
       yield* transact(Work.remove("one"))
@@ -282,7 +282,7 @@ jobsSuite("life cycle", ({ live, timed }) => {
   )
 
   live(
-    "failed attempts are counted and wait as the schedule says; when it ends, the job is dead",
+    "failed attempts are counted and retried on the retry schedule, and the job is dead when the schedule ends",
     Effect.gen(function*() {
       const Twice = Jobs.make("twice", {
         data: Data,
@@ -295,9 +295,9 @@ jobsSuite("life cycle", ({ live, timed }) => {
         assert.strictEqual(yield* transact(Twice.fail(job, new Error("broken"))), "pending")
       }
       const last = yield* accepted(Twice)
-      assert.strictEqual(yield* transact(Twice.fail(last, "out of luck")), "dead")
+      assert.strictEqual(yield* transact(Twice.fail(last, "last failure")), "dead")
       const { items } = yield* transact(Twice.list({ state: "dead" }))
-      assert.deepStrictEqual([items.length, items[0]!.attempts, items[0]!.error], [1, 3, "out of luck"])
+      assert.deepStrictEqual([items.length, items[0]!.attempts, items[0]!.error], [1, 3, "last failure"])
       assert.isTrue(yield* transact(Twice.requeue("one")))
       assert.isFalse(yield* transact(Twice.requeue("one")))
       assert.strictEqual((yield* accepted(Twice)).attempt, 1)
@@ -305,7 +305,7 @@ jobsSuite("life cycle", ({ live, timed }) => {
   )
 
   live(
-    "backoff grows with the attempts",
+    "the retry backoff grows with each attempt",
     Effect.gen(function*() {
       const Slow = Jobs.make("slow", { data: Data, retry: Schedule.exponential("1 hour") })
       yield* transact(Slow.add("one", data(1)))
@@ -320,7 +320,7 @@ jobsSuite("life cycle", ({ live, timed }) => {
   )
 
   live(
-    "a job whose holders die is dead after its last attempt",
+    "a job is dead when the lease of its last attempt expires",
     Effect.gen(function*() {
       const Once = Jobs.make("once", { data: Data, leaseTimeout: SHORT_LEASE, maxAttempts: 1 })
       yield* transact(Once.add("one", data(1)))
@@ -333,7 +333,7 @@ jobsSuite("life cycle", ({ live, timed }) => {
   )
 
   live.slow(
-    "many jobs are run again or removed, by state and by what they are, in bounded passes",
+    "requeueAll and removeAll filter many jobs by state and predicate, in bounded batches",
     Effect.gen(function*() {
       const Once = Jobs.make("once", { data: Data, maxAttempts: 1 })
       const all = Array.from({ length: 450 }, (_, i) => i)
@@ -356,7 +356,7 @@ jobsSuite("life cycle", ({ live, timed }) => {
   )
 
   live(
-    "a waiting job gets another priority or key; one that runs stays as it is",
+    "move changes the priority or concurrency key of a pending job, but not of a running job",
     Effect.gen(function*() {
       const Keyed = Jobs.make("keyed", { data: Data, maxRunningPerConcurrencyKey: 1 })
       yield* transact(Effect.forEach(["a", "b", "c"], (id) => Keyed.add(id, data(1), { concurrencyKey: "k" })))
@@ -364,7 +364,7 @@ jobsSuite("life cycle", ({ live, timed }) => {
       const first = yield* accepted(Keyed)
       assert.strictEqual(first.id, "c")
       assert.isFalse(yield* transact(Keyed.move("c", { priority: 7 })))
-      // the others wait for a place of the key, until they have another one
+      // The other jobs stay parked until they get another concurrency key.
       assert.isUndefined(yield* acceptNow(Keyed))
       assert.isTrue(yield* transact(Keyed.move("b", { concurrencyKey: "l" })))
       assert.deepStrictEqual([(yield* acceptNow(Keyed))?.id, yield* acceptNow(Keyed)], ["b", undefined])
@@ -378,7 +378,7 @@ jobsSuite("life cycle", ({ live, timed }) => {
   )
 
   live(
-    "dead jobs are purged, in bounded steps",
+    "removeOldestDead removes dead jobs in bounded batches",
     Effect.gen(function*() {
       const Once = Jobs.make("once", { data: Data, maxAttempts: 1 })
       for (const id of ["a", "b", "c"]) {
@@ -393,7 +393,7 @@ jobsSuite("life cycle", ({ live, timed }) => {
   )
 
   live(
-    "a job that is handed back is pending at once, and the attempt does not count",
+    "a released job is pending immediately, and the attempt is not counted",
     Effect.gen(function*() {
       const job = (yield* addInState("one", "running"))!
       yield* transact(Work.release(job))
@@ -402,7 +402,7 @@ jobsSuite("life cycle", ({ live, timed }) => {
   )
 
   live(
-    "types and ids are any tuple elements, and none of them is another one",
+    "job types and ids can be any tuple element, and distinct elements never collide",
     Effect.gen(function*() {
       const names = ["a", ["a"], 1, ["a", 1], [], null, Uint8Array.of(1, 2)] as const
       const types = names.map((name) => Jobs.make(name as any, { data: Schema.String }))
@@ -420,7 +420,7 @@ jobsSuite("life cycle", ({ live, timed }) => {
   )
 
   live(
-    "finished jobs stay for their retention; with 0 they go at once",
+    "finished jobs are removed after their retention, or immediately if the retention is 0",
     Effect.gen(function*() {
       const Brief = Jobs.make("brief", { data: Data, leaseTimeout: "100 millis", retention: "1 milli" })
       yield* transact(Brief.add("one", data(1)))
@@ -444,7 +444,7 @@ jobsSuite("life cycle", ({ live, timed }) => {
   ] as const
   for (const [retention, finishedMillis, deadMillis] of retentions) {
     timed(
-      `what has ended stays for its retention, and not for ever: ${JSON.stringify(retention) ?? "as if absent"}`,
+      `finished and dead jobs are removed when their retention (${JSON.stringify(retention) ?? "default"}) ends`,
       Date.UTC(2030, 0, 1),
       Effect.gen(function*() {
         const Once = Jobs.make("once", { data: Data, maxAttempts: 1, retention })
@@ -456,7 +456,7 @@ jobsSuite("life cycle", ({ live, timed }) => {
         }))
         const ends = [["a", finishedMillis], ["b", deadMillis]] as const
         for (const [id, millis] of ends.toSorted(([, x], [, y]) => x - y)) {
-          // a process that begins a minute before removes nothing, and the next one does
+          // A process that starts a minute early removes nothing. The next process removes the job.
           yield* TestClock.setTime(start + millis - 60_000)
           yield* inOtherProcess(Effect.andThen(acceptNow(Once), idle))
           assert.include(["finished", "dead"], yield* transact(Once.getState(id)))
@@ -464,7 +464,7 @@ jobsSuite("life cycle", ({ live, timed }) => {
           yield* inOtherProcess(Effect.gen(function*() {
             const isThere = Effect.map(transact(Once.list()), ({ items }) => items.some((job) => job.id === id))
             yield* Effect.forkChild(Once.accept())
-            // what a store makes its transactions wait for is a time of the clock, too
+            // The clock must keep advancing, because a store's own delays also use it.
             yield* Effect.repeat(Effect.andThen(pass("1 second"), isThere), { until: (there) => !there })
           }))
         }
@@ -474,7 +474,7 @@ jobsSuite("life cycle", ({ live, timed }) => {
   }
 
   live(
-    "pages show every job once, in any state",
+    "paging through list returns every job once, with any state filter",
     Effect.gen(function*() {
       yield* transact(Effect.forEach(Array.from({ length: 25 }, (_, i) => i), (i) => Work.add(i, data(i))))
       const running = yield* Effect.replicateEffect(accepted(Work), 12)

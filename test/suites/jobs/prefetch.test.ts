@@ -1,4 +1,4 @@
-/** What a worker has in hand before a handler is free for it, and what it runs beside what. */
+/** Tests prefetching and poison-job isolation. */
 import { assert } from "@effect/vitest"
 import { Deferred, Effect, Option } from "effect"
 import { Jobs, Tenant } from "effect-dgen"
@@ -8,24 +8,30 @@ import { Data, data, inOtherProcess, openLayer, pass, SHORT_LEASE } from "./supp
 
 const { transact } = Tenant
 
-/** Waits until so many jobs run, and no more. */
+/** Waits until exactly `count` jobs are running. */
 const running = <A>(type: Jobs.JobType<A>, count: number) =>
   until(transact(type.counts), (counts) => counts.running === count)
 
-/** Waits for counts of jobs while time goes on: a worker may wait a moment for what else its commit can tell. */
+/**
+ * Advances the clock until `count` jobs are in `state`. The clock must advance because a worker may briefly delay a
+ * commit to batch more results.
+ */
 const advanceUntilCount = <A>(type: Jobs.JobType<A>, state: "finished" | "running", count: number) =>
   Effect.repeat(Effect.andThen(pass(1), transact(type.counts)), { until: (counts) => counts[state] === count })
 
 const QUICK = 400
 const SLOW = 40
 
-/** Longer than anything waits in hand for its turn. */
+/** A duration longer than any prefetched job waits for a handler. */
 const PREFETCH_EXPIRY = "10 millis"
 
-/** Where time passed within a handler a worker takes nothing ahead for a while: then it is tried again. */
+/**
+ * Maximum number of setup attempts. A worker stops prefetching for a while if time passes inside a handler, so the
+ * setup can fail.
+ */
 const MAX_SETUP_ATTEMPTS = 20
 
-/** Quick jobs, then slow ones, of which the first does not end before it is told to. */
+/** Starts a worker on fast jobs followed by slow jobs. The first slow job blocks until the returned gate is opened. */
 const startMixedLoad = Effect.fnUntraced(function*(name: string) {
   const Mixed = Jobs.make(name, { data: Data })
   const reached = yield* Deferred.make<void>()
@@ -52,7 +58,10 @@ const startMixedLoad = Effect.fnUntraced(function*(name: string) {
   return { Mixed, begun: started, close, worker, running, go: Deferred.succeed(gate, undefined) }
 })
 
-/** A worker that is at the first slow job, has taken others ahead, and finds out that it was wrong when time passes. */
+/**
+ * Returns a worker that is blocked in the first slow job and has prefetched others. It releases them when the clock
+ * advances.
+ */
 const startBlockedWorker = Effect.fnUntraced(function*(name: string) {
   for (let attempt = 0; attempt < MAX_SETUP_ATTEMPTS; attempt++) {
     const started = yield* startMixedLoad(`${name} ${attempt}`)
@@ -60,12 +69,12 @@ const startBlockedWorker = Effect.fnUntraced(function*(name: string) {
     yield* started.go
     yield* started.close
   }
-  return assert.fail("no worker took jobs ahead")
+  return assert.fail("no worker prefetched any jobs")
 })
 
-jobsSuite("sharing", ({ live, timed }) => {
+jobsSuite("prefetching and poison-job isolation", ({ live, timed }) => {
   timed(
-    "jobs that a busy worker had taken ahead are done by another one",
+    "jobs that a blocked worker had prefetched are run by another worker",
     1_000_000,
     Effect.gen(function*() {
       const { Mixed, begun: started, go: gate, worker } = yield* startBlockedWorker("shared")
@@ -78,13 +87,13 @@ jobsSuite("sharing", ({ live, timed }) => {
       yield* gate
       yield* advanceUntilCount(Mixed, "finished", QUICK + SLOW)
       const { items } = yield* transact(Mixed.list({ limit: 1_000 }))
-      // what was handed back has not used up an attempt
+      // Releasing a job does not use up an attempt.
       assert.deepStrictEqual([...new Set(items.map(({ attempts }) => attempts))], [1])
     })
   )
 
   timed(
-    "a job of a higher priority is next, however many were taken ahead",
+    "a higher-priority job runs next, however many jobs were prefetched",
     1_000_000,
     Effect.gen(function*() {
       const { Mixed, begun: started, go: gate } = yield* startBlockedWorker("urgency")
@@ -98,7 +107,7 @@ jobsSuite("sharing", ({ live, timed }) => {
   )
 
   timed(
-    "a pause stops what was taken ahead and has not begun",
+    "pausing a job type releases prefetched jobs that have not started",
     1_000_000,
     Effect.gen(function*() {
       const { Mixed, begun: started, close, go: gate } = yield* startBlockedWorker("paused")
@@ -118,14 +127,14 @@ jobsSuite("sharing", ({ live, timed }) => {
 
   for (const maxAttempts of [2, 3, Infinity]) {
     live(
-      `jobs whose holders died again and again run alone, and end well, of ${maxAttempts} attempts`,
+      `jobs whose leases expired repeatedly run in isolation and finish (maxAttempts: ${maxAttempts})`,
       Effect.gen(function*() {
         const Poison = Jobs.make(`poison ${maxAttempts}`, { data: Data, leaseTimeout: SHORT_LEASE, maxAttempts })
         const expirations = maxAttempts === 2 ? 1 : 2
         const ids = [0, 1, 2, 3, 4]
         yield* transact(Effect.forEach(ids, (i) => Poison.add(i, data(i))))
         for (let expiration = 0; expiration < expirations; expiration++) {
-          // their process takes them, and is no more
+          // Simulates a process that claims the jobs and crashes.
           for (const _ of ids) Option.getOrThrow(yield* Poison.accept())
           yield* running(Poison, 0)
         }
@@ -140,7 +149,7 @@ jobsSuite("sharing", ({ live, timed }) => {
             now.delete(job.id as number)
           }), { concurrency: 5 }))
         yield* until(transact(Poison.counts), ({ finished }) => finished === 9)
-        // whatever ran beside another one was not there when the holders died
+        // Only jobs that were added after the crashes ran concurrently with other jobs.
         const overlaps = concurrentSets.filter((overlap) => overlap.length > 1)
         assert.isTrue(overlaps.every((overlap) => overlap.every((id) => id >= 10)), JSON.stringify(overlaps))
       })
@@ -148,7 +157,7 @@ jobsSuite("sharing", ({ live, timed }) => {
   }
 
   live(
-    "a suspect does not wait for ever for jobs that run long, and does not hold others up for ever",
+    "a suspected poison job neither waits indefinitely for long-running jobs nor blocks other jobs indefinitely",
     Effect.gen(function*() {
       const Poison = Jobs.make("patient", { data: Data, leaseTimeout: SHORT_LEASE, maxAttempts: 2 })
       yield* transact(Poison.add("suspect", data(0)))
@@ -156,7 +165,7 @@ jobsSuite("sharing", ({ live, timed }) => {
       yield* running(Poison, 0)
       const gate = yield* Deferred.make<void>()
       const started = yield* Deferred.make<void>()
-      // the other one is done while a long job still runs
+      // The job "other" must run while the job "long" is still running.
       yield* transact(Poison.add("long", data(0), { priority: 1 }))
       yield* openLayer(Poison.layerWorker((job) =>
         job.id === "long"

@@ -1,4 +1,4 @@
-/** Limits of how many runs begin in a window of time, over all processes. */
+/** Tests rate limits, which bound the number of job starts per time window across all processes. */
 import { assert } from "@effect/vitest"
 import { Clock, Effect, Fiber, Layer, Schedule } from "effect"
 import { Jobs, Tenant } from "effect-dgen"
@@ -18,14 +18,14 @@ interface Start {
   readonly at: number
 }
 
-/** A worker that writes down when its handlers begin. */
+/** Returns a worker that records the start time of each handler. */
 const recordingWorker = (type: Jobs.JobType<any>, starts: Array<Start>) =>
   type.layerWorker((job) =>
     Effect.map(Clock.currentTimeMillis, (at) => {
       starts.push({ id: job.id, at })
     }), { concurrency: 2 })
 
-/** No window has more starts than the limit. */
+/** Asserts that no window contains more starts than the limit. */
 const assertWithinLimit = (starts: ReadonlyArray<Start>) => {
   const times = starts.map(({ at }) => at).toSorted((a, b) => a - b)
   for (let i = LIMIT; i < times.length; i++) {
@@ -38,17 +38,17 @@ const add = (type: Jobs.JobType<{ url: string; done: number }>, ids: ReadonlyArr
 
 const range = (count: number, from = 0) => Array.from({ length: count }, (_, i) => from + i)
 
-/** Time passes until so many jobs are finished. */
+/** Advances the clock until `count` jobs are finished. */
 const untilFinished = (type: Jobs.JobType<any>, count: number) =>
   Effect.repeat(Effect.andThen(pass(WINDOW / 8), transact(type.counts)), {
     until: ({ finished }) => finished === count
   })
 
-jobsSuite("rates", ({ live, timed: byClock }) => {
-  // advancing the clock while a watch is on its way would expire leases
+jobsSuite("rate limits", ({ live, timed: byClock }) => {
+  // Advancing the clock while a watch notification is in flight would expire leases.
   const timed: typeof byClock = (...test) => hasRemoteWatches() ? undefined : byClock(...test)
   timed(
-    "no more runs of a type begin in a window than its rate allows, in all processes together",
+    "rateLimit bounds the job starts per window across all processes",
     100_000,
     Effect.gen(function*() {
       const Rated = Jobs.make("rated", { data: Data, rateLimit: { limit: LIMIT, window: WINDOW } })
@@ -62,13 +62,13 @@ jobsSuite("rates", ({ live, timed: byClock }) => {
       yield* add(Rated, range(6, 4))
       yield* untilFinished(Rated, 10)
       assertWithinLimit(starts)
-      // and no fewer: the last one begins in the fourth window
+      // The limit is also fully used: the last job starts in the fourth window.
       assert.isBelow(starts.at(-1)!.at - starts[0]!.at, 4 * WINDOW)
     })
   )
 
   timed(
-    "no more runs of a key begin than its rate allows, in their order, and other keys do not wait for them",
+    "a concurrency key's rate limit bounds its job starts, preserves their order and blocks no other keys",
     100_000,
     Effect.gen(function*() {
       const Rated = Jobs.make("rated keys", { data: Data, rateLimitPerConcurrencyKey: { limit: LIMIT, window: WINDOW } })
@@ -77,10 +77,10 @@ jobsSuite("rates", ({ live, timed: byClock }) => {
       yield* add(Rated, [100, 101], "calm")
       yield* add(Rated, [200, 201, 202, 203])
       yield* openLayer(recordingWorker(Rated, starts))
-      // what may begin at once does, before the clock goes on
+      // Lets all jobs that can start immediately do so before the clock advances.
       yield* idle
       yield* pass(1_000)
-      // those without a key have no limit
+      // Jobs without a concurrency key have no limit.
       assert.sameMembers(starts.map(({ id }) => id), [0, 1, 2, 100, 101, 200, 201, 202, 203])
       yield* add(Rated, [8], "busy")
       yield* untilFinished(Rated, 15)
@@ -88,7 +88,7 @@ jobsSuite("rates", ({ live, timed: byClock }) => {
       assert.deepStrictEqual(busy.map(({ id }) => id), range(9))
       assertWithinLimit(busy)
       assert.isBelow(busy.at(-1)!.at - busy[0]!.at, 3 * WINDOW)
-      // what was written of keys goes with them
+      // The rate entries of unused concurrency keys are cleared.
       yield* pass(3 * WINDOW)
       yield* add(Rated, [300])
       yield* untilFinished(Rated, 16)
@@ -98,7 +98,7 @@ jobsSuite("rates", ({ live, timed: byClock }) => {
   )
 
   live(
-    "a rate holds for accept in another process, too",
+    "a rate limit also applies to accept in another process",
     Effect.gen(function*() {
       const Rated = Jobs.make("accepted", { data: Data, rateLimit: { limit: 1, window: "1 day" } })
       yield* add(Rated, range(2))
@@ -109,9 +109,9 @@ jobsSuite("rates", ({ live, timed: byClock }) => {
   )
 
   live(
-    "a job that was due at once waits for its key, and another one of no key is taken past it",
+    "an immediate job is postponed by its key's rate limit, and a job without a key is claimed before it",
     Effect.gen(function*() {
-      const Rated = Jobs.make("at once", { data: Data, rateLimitPerConcurrencyKey: { limit: 1, window: "1 day" } })
+      const Rated = Jobs.make("immediate", { data: Data, rateLimitPerConcurrencyKey: { limit: 1, window: "1 day" } })
       yield* transact(Effect.forEach(["a", "b"], (id) => Rated.add(id, data(1), { concurrencyKey: "k" })))
       yield* transact(Rated.add("free", data(1)))
       const claimed = [yield* acceptNow(Rated), yield* inOtherProcess(acceptNow(Rated)), yield* acceptNow(Rated)]
@@ -123,7 +123,7 @@ jobsSuite("rates", ({ live, timed: byClock }) => {
   )
 
   timed(
-    "a job that fails again and again takes no turn from the others of its key",
+    "a repeatedly failing job does not starve the other jobs of its rate-limited key",
     100_000,
     Effect.gen(function*() {
       const Rated = Jobs.make("failing", {
@@ -139,7 +139,7 @@ jobsSuite("rates", ({ live, timed: byClock }) => {
           return job.id === "a" ? Effect.fail("never") : Effect.void
         })
       ))
-      // it has had a turn that it waited for before the others come
+      // The failing job has already waited for a rate limit slot before the other jobs are added.
       yield* Effect.repeat(pass(WINDOW / 8), { until: () => runs.length === 4 })
       yield* transact(Effect.forEach(["c", "d"], (id) => Rated.add(id, data(1), { concurrencyKey: "k" })))
       yield* Effect.repeat(pass(WINDOW / 8), { until: () => runs.length === 7 })
@@ -148,10 +148,10 @@ jobsSuite("rates", ({ live, timed: byClock }) => {
   )
 
   timed(
-    "a job that is handed back stays first of those of its key",
+    "a released job stays first among the jobs of its rate-limited key",
     100_000,
     Effect.gen(function*() {
-      const Rated = Jobs.make("handed back", { data: Data, rateLimitPerConcurrencyKey: { limit: 1, window: WINDOW } })
+      const Rated = Jobs.make("released", { data: Data, rateLimitPerConcurrencyKey: { limit: 1, window: WINDOW } })
       yield* transact(Effect.forEach(["a", "b"], (id) => Rated.add(id, data(1), { concurrencyKey: "k" })))
       const [job] = [yield* acceptNow(Rated), yield* acceptNow(Rated)]
       yield* transact(Rated.release(job!))
@@ -163,7 +163,7 @@ jobsSuite("rates", ({ live, timed: byClock }) => {
   )
 
   timed(
-    "as much is cleared of keys as is written of them",
+    "rate entries of concurrency keys are cleared as fast as they are written",
     100_000,
     Effect.gen(function*() {
       const Rated = Jobs.make("many keys", {
@@ -186,10 +186,10 @@ jobsSuite("rates", ({ live, timed: byClock }) => {
   )
 
   timed(
-    "who takes jobs before their time and finds none of a full key waits for one",
+    "accept with maxScheduledTime waits without committing while all jobs are rate limited",
     100_000,
     Effect.gen(function*() {
-      const Rated = Jobs.make("before its time", { data: Data, rateLimitPerConcurrencyKey: { limit: 1, window: "1 hour" } })
+      const Rated = Jobs.make("early", { data: Data, rateLimitPerConcurrencyKey: { limit: 1, window: "1 hour" } })
       yield* add(Rated, range(300), "k")
       assert.strictEqual((yield* acceptNow(Rated))!.id, 0)
       const fiber = yield* Effect.forkChild(Rated.accept({ maxScheduledTime: 1e12 }))
@@ -197,7 +197,7 @@ jobsSuite("rates", ({ live, timed: byClock }) => {
         pass(1),
         transact(Effect.flatMap(CurrentAttempt, (tx) => tx.readVersion))
       )
-      // two looks give all of them their slots
+      // Two scans reserve a slot for every job.
       for (let i = 0; i < 10; i++) yield* version
       const before = yield* version
       for (let i = 0; i < 10; i++) yield* version
@@ -207,7 +207,7 @@ jobsSuite("rates", ({ live, timed: byClock }) => {
   )
 
   live(
-    "rates that cannot be used are refused",
+    "Jobs.make throws on an invalid rate limit",
     Effect.sync(() => {
       const wrong: ReadonlyArray<any> = [
         { limit: 0, window: 1 },

@@ -1,4 +1,7 @@
-/** Schedules whose rows were written by other clocks, by other expressions, from outside, or by nobody. */
+/**
+ * Tests schedules whose stored row is corrupt, or was written under another clock, for another expression or by an
+ * admin operation.
+ */
 import { assert } from "@effect/vitest"
 import { Effect, Layer, Logger, Scope } from "effect"
 import { Admin, Jobs, Tenant } from "effect-dgen"
@@ -29,7 +32,7 @@ const everyHour = (missed: "latest" | "all" | "skip" = "latest") => ({
 
 const rowKey = Effect.map(CurrentTenant, ({ prefix }) => new JobKeys(prefix, "work").schedule("c"))
 
-/** The row as it is stored. */
+/** The decoded fields of the schedule's stored row. */
 const stored = Effect.gen(function*() {
   const key = Buffer.from(yield* rowKey)
   const row = (yield* allKeys).find((row) => key.equals(row.key))
@@ -42,7 +45,9 @@ const next = Effect.map(listSchedules("work"), ([schedule]) => schedule?.nextMil
 
 const untilNext = (occurrence: number) => Effect.repeat(Effect.andThen(pass(1), next), { until: (found) => found === occurrence })
 
-/** The ticks whose jobs were run: they are gone at once. */
+/**
+ * Starts a worker and returns the occurrences that it has run. The jobs themselves are removed as soon as they finish.
+ */
 const processed = Effect.map(
   Effect.suspend(() => {
     const occurrences: Array<number> = []
@@ -54,7 +59,7 @@ const processed = Effect.map(
   (occurrences) => occurrences
 )
 
-/** A job that was added a moment ago is taken and run in its time. */
+/** Advances the clock until `count` occurrences have run. */
 const untilProcessed = (occurrences: ReadonlyArray<number>, count: number) =>
   Effect.repeat(Effect.andThen(pass(1), Effect.sync(() => occurrences.length)), { until: (processed) => processed >= count })
 
@@ -65,10 +70,10 @@ const withLog = <A, E, R>(use: (lines: ReadonlyArray<string>) => Effect.Effect<A
     return Effect.provide(use(lines), Logger.layer([logger]))
   })
 
-jobsSuite("rows of schedules", ({ dated, timed }) => {
+jobsSuite("schedule rows", ({ dated, timed }) => {
   for (const missed of ["latest", "all", "skip"] as const) {
     dated(
-      `a process that runs on while its clock is two years ahead adds nothing for those years: ${missed}`,
+      `a running schedule adds no jobs for the skipped time when its clock jumps two years ahead (missed: ${missed})`,
       START,
       (clock) =>
         withLog((lines) =>
@@ -92,14 +97,14 @@ jobsSuite("rows of schedules", ({ dated, timed }) => {
   }
 
   timed(
-    "a process whose clock is wrong takes no tick from the others, and adds none",
+    "a process with a wrong clock neither suppresses nor adds occurrences for other processes",
     START,
     Effect.gen(function*() {
       const occurrences = yield* processed
       yield* openLayer(Work.layerCron("c", everyHour()))
       yield* untilNext(hour(13))
       for (const  hourOfDay of[13, 14]) {
-        // what the other one writes before each tick
+        // Simulates the write of the process with the wrong clock before each occurrence.
         const fields = [...(yield* stored) as Array<unknown>]
         fields[4] = hour(hourOfDay) + 730 * DAY
         fields[6] = hour(hourOfDay + 1) + 730 * DAY
@@ -114,7 +119,7 @@ jobsSuite("rows of schedules", ({ dated, timed }) => {
   )
 
   timed(
-    "a tick that an old and a new expression share while a deploy goes on has one job, though it is done at once",
+    "an occurrence shared by the old and new expression in a deploy adds one job, even with a retention of 0",
     START,
     Effect.gen(function*() {
       const occurrences = yield* processed
@@ -139,13 +144,13 @@ jobsSuite("rows of schedules", ({ dated, timed }) => {
   const damaged: { readonly [description: string]: Uint8Array } = {
     "nothing": new Uint8Array(0),
     "garbage": Uint8Array.of(0xc1, 1),
-    "a list that is none": packValue("row"),
+    "a value that is not a list": packValue("row"),
     "an empty list": packValue([]),
-    "times beyond all times": packValue([1, "x", "0 * * * *", "UTC", 1e300, null, 1e300, 0, false, []])
+    "out-of-range times": packValue([1, "x", "0 * * * *", "UTC", 1e300, null, 1e300, 0, false, []])
   }
   for (const [description, value] of Object.entries(damaged)) {
     timed(
-      `a schedule goes on where its row is damaged: ${description}`,
+      `a schedule continues when its row is overwritten with ${description}`,
       START,
       withLog((lines) =>
         Effect.gen(function*() {
@@ -166,7 +171,7 @@ jobsSuite("rows of schedules", ({ dated, timed }) => {
 
   for (const daysAhead of [730, -1, -0.1]) {
     timed(
-      `a schedule that is reset by who has a clock of another day begins now: ${daysAhead}`,
+      `a schedule that is reset from a clock that is off by ${daysAhead} days starts from the current time`,
       START,
       Effect.gen(function*() {
         const occurrences = yield* processed
@@ -174,7 +179,7 @@ jobsSuite("rows of schedules", ({ dated, timed }) => {
         yield* untilNext(hour(13))
         const identity = ((yield* stored) as Array<unknown>)[1]
         const then = START + daysAhead * DAY
-        // what `Admin.schedules.reset` writes there
+        // Simulates `Admin.schedules.reset` in the process with the wrong clock.
         yield* write(packValue([1, identity, "0 * * * *", "UTC", then, null, null, then, false, []]))
         yield* inOtherProcess(transact(Admin.schedules.run("work", "c")))
         yield* untilNext(hour(13))
@@ -188,7 +193,7 @@ jobsSuite("rows of schedules", ({ dated, timed }) => {
   }
 
   timed(
-    "a schedule is run as often as it is asked for, also when the clock stands",
+    "each manual run of a schedule adds a job, even when the clock does not advance",
     START,
     Effect.gen(function*() {
       const Retained = Jobs.make("work", { data: Data })

@@ -1,4 +1,4 @@
-/** Who waits for a job's changes. */
+/** Tests subscriptions to the changes of a job. */
 import { assert } from "@effect/vitest"
 import { Effect, Exit, Fiber, Option, Scope, Stream } from "effect"
 import { Jobs, Tenant } from "effect-dgen"
@@ -24,7 +24,7 @@ jobsSuite("subscriptions", ({ live }) => {
   for (const where of ["the same process", "another process"] as const) {
     const inProcess = where === "the same process" ? <A, E, R>(effect: Effect.Effect<A, E, R>) => effect : inOtherProcess
     live(
-      `a subscriber sees each state and each change of the data that it waits for, made by ${where}`,
+      `a subscriber sees each state change and data change made by ${where}`,
       Effect.gen(function*() {
         yield* transact(Work.add("one", data(0)))
         const subscription = yield* Work.subscribe("one")
@@ -42,7 +42,7 @@ jobsSuite("subscriptions", ({ live }) => {
         assert.deepStrictEqual(yield* next(subscription, { state: "dead" }), ["dead", 3])
         yield* inProcess(transact(Work.remove("one")))
         assert.deepStrictEqual(yield* next(subscription), ["removed", undefined])
-        // nothing follows a removal
+        // A subscription reports nothing after a removal.
         yield* inProcess(transact(Work.add("one", data(9))))
         assert.isTrue(Option.isNone(yield* Jobs.wait(subscription)))
       })
@@ -50,7 +50,7 @@ jobsSuite("subscriptions", ({ live }) => {
 
     for (const [wanted, end] of [["finished", "dead"], ["dead", "finished"], ["running", "dead"]] as const) {
       live(
-        `a wait for a job to be ${wanted} ends when it is ${end} instead: by ${where}`,
+        `a wait for a job to be ${wanted} ends when the job is made ${end} by ${where}`,
         Effect.gen(function*() {
           yield* transact(Work.add("one", data(0)))
           const job = yield* accepted
@@ -60,7 +60,7 @@ jobsSuite("subscriptions", ({ live }) => {
           yield* idle
           yield* inProcess(Effect.asVoid(transact(end === "dead" ? Work.fail(job, "no") : Work.finish(job))))
           assert.deepStrictEqual(yield* Fiber.join(fiber), [end, 0])
-          // it was told of that, and waits for what comes now
+          // That change has been delivered, so the next wait blocks until a new change.
           const again = yield* Effect.forkChild(next(subscription, { state: "pending" }))
           yield* inProcess(transact(Work.resubmit("one")))
           assert.deepStrictEqual(yield* Fiber.join(again), ["pending", 0])
@@ -69,7 +69,7 @@ jobsSuite("subscriptions", ({ live }) => {
     }
 
     live(
-      `who subscribes to a dead job is told at once that it will not finish, unless it is to run again: by ${where}`,
+      `waiting for a dead job to finish returns immediately, unless ${where} has requeued the job`,
       Effect.gen(function*() {
         yield* transact(Work.add("one", data(0)))
         yield* transact(Work.fail(yield* accepted, "no"))
@@ -84,7 +84,7 @@ jobsSuite("subscriptions", ({ live }) => {
     )
 
     live(
-      `a waiting subscriber is woken by a change that ${where} makes`,
+      `a waiting subscriber wakes on a change made by ${where}`,
       Effect.gen(function*() {
         yield* transact(Work.add("one", data(0)))
         const subscription = yield* Work.subscribe("one")
@@ -105,7 +105,7 @@ jobsSuite("subscriptions", ({ live }) => {
 
   for (const state of ["pending", "running", "finished", "dead"] as const) {
     live(
-      `a subscription that begins when the job is ${state} begins there, and misses nothing that follows`,
+      `a subscription to a ${state} job starts in that state and misses no later change`,
       Effect.gen(function*() {
         yield* transact(Work.add("one", data(0)))
         const job = state === "pending" ? undefined : yield* accepted
@@ -114,7 +114,7 @@ jobsSuite("subscriptions", ({ live }) => {
         const subscription = yield* Work.subscribe("one")
         assert.strictEqual(subscription.state, state)
         assert.isTrue(Option.isNone(yield* Jobs.wait(subscription, { timeout: "5 millis" })))
-        // a state that is there already is given to who asks for it, once
+        // A wait for the current state returns it, but only once.
         assert.deepStrictEqual(yield* next(subscription, { state }), [state, 0])
         assert.isTrue(Option.isNone(yield* Jobs.wait(subscription, { state, timeout: "5 millis" })))
         yield* transact(Work.remove("one"))
@@ -124,7 +124,7 @@ jobsSuite("subscriptions", ({ live }) => {
   }
 
   live(
-    "a subscription made at the moment of a change sees the change or what was before it, then the latest",
+    "a subscription that is created concurrently with changes eventually sees the latest data",
     Effect.gen(function*() {
       for (let i = 0; i < 30; i++) {
         yield* transact(Work.add(i, data(0), { scheduledAt: Date.UTC(2200, 0) }))
@@ -144,7 +144,7 @@ jobsSuite("subscriptions", ({ live }) => {
   )
 
   live(
-    "several subscribers of a job each get the latest; subscribers of other jobs get nothing",
+    "every subscriber of a job gets its latest state, and subscribers of other jobs get nothing",
     Effect.gen(function*() {
       yield* transact(Effect.all([Work.add("one", data(0)), Work.add("two", data(0), { delay: "1 day" })]))
       const [a, b, other] = yield* Effect.all([Work.subscribe("one"), Work.subscribe("one"), Work.subscribe("two")])
@@ -164,7 +164,7 @@ jobsSuite("subscriptions", ({ live }) => {
   )
 
   live(
-    "a wait for several subscriptions gives the first that has news",
+    "a wait on several subscriptions returns the first change",
     Effect.gen(function*() {
       yield* transact(Effect.all([Work.add("one", data(1)), Work.add("two", data(2), { delay: "1 day" })]))
       const both = yield* Effect.all([Work.subscribe("one"), Work.subscribe("two")])
@@ -178,7 +178,7 @@ jobsSuite("subscriptions", ({ live }) => {
   )
 
   live(
-    "after unsubscribe, or the end of its scope, a subscription gives nothing and open waits end",
+    "after unsubscribe or the end of its scope, a subscription returns None and its pending waits end",
     Effect.gen(function*() {
       yield* transact(Work.add("one", data(1)))
       const subscription = yield* Work.subscribe("one")
@@ -197,7 +197,7 @@ jobsSuite("subscriptions", ({ live }) => {
   )
 
   live(
-    "a wait of a tenant layer that has ended fails, and does not hang",
+    "a wait on a subscription whose tenant layer has closed fails instead of hanging",
     Effect.gen(function*() {
       yield* transact(Work.add("one", data(1)))
       const scope = yield* Effect.scope
@@ -208,7 +208,7 @@ jobsSuite("subscriptions", ({ live }) => {
   )
 
   live(
-    "the stream of changes begins with the job as it is and ends after the removal",
+    "the stream of changes starts with the current state and ends after the job is removed",
     Effect.gen(function*() {
       yield* transact(Work.add("one", data(0)))
       const seen: Array<string> = []
@@ -228,7 +228,7 @@ jobsSuite("subscriptions", ({ live }) => {
   )
 
   live(
-    "a thousand subscribers are told by bounded passes",
+    "1,200 subscribers are all notified, in bounded batches",
     Effect.gen(function*() {
       const ids = Array.from({ length: 1_200 }, (_, i) => i)
       yield* transact(Effect.forEach(ids, (id) => Work.add(id, data(0), { delay: "1 day" })))

@@ -1,4 +1,4 @@
-/** What the suites of jobs share. */
+/** Shared fixtures and helpers of the job suites. */
 import { it } from "@effect/vitest"
 import { Clock, Effect, Exit, Layer, Logger, Option, Schema, Scope } from "effect"
 import { type Backend, type BackendError, type Jobs, Tenant } from "effect-dgen"
@@ -27,7 +27,7 @@ export { setClock }
 let paths = 0
 const quiet = Logger.layer([])
 
-/** Tests in a tenant of their own. */
+/** Returns functions that declare tests. Each test runs in its own tenant. */
 export const harness = (backend: BackendLayer) => {
   const run = (test: Effect.Effect<void, unknown, Services>) =>
     test.pipe(
@@ -39,12 +39,15 @@ export const harness = (backend: BackendLayer) => {
     (tags: Array<string>) => (title: string, test: Effect.Effect<void, unknown, Services>, timeout?: number) =>
       it.live(title, () => withSuiteTime(run(test)), timeout === undefined ? { tags } : { tags, timeout })
   return {
-    /** `live.slow` declares a test of the full tier. */
+    /** Declares a test on the suite's clock. `live.slow` declares a test of the full tier. */
     live: Object.assign(tagged([]), { slow: tagged(["slow"]) }),
-    /** With a clock that the test sets; it is at `startMillis` before anything is built that could wake up until then. */
+    /**
+     * Declares a test with a manual clock. The clock is set to `startMillis` before any layer is built, so no timer
+     * fires on the way there.
+     */
     timed: (title: string, startMillis: number, test: Effect.Effect<void, unknown, Services>) =>
       it.live(title, () => withManualTime(startMillis)(run(test))),
-    /** The same with a clock whose date can be set besides, without that time passes. */
+    /** Like `timed`, but the test can also shift the wall clock without advancing monotonic time. */
     dated: (
       title: string,
       startMillis: number,
@@ -62,11 +65,11 @@ export type Harness = ReturnType<typeof harness>
 
 export { pass } from "../../support/virtualTime.ts"
 
-/** Runs an effect as another process would: in a tenant layer of its own on the same path. */
+/** Simulates another process by running an effect in a fresh tenant layer with the same path. */
 export const inOtherProcess = <A, E, R>(effect: Effect.Effect<A, E, R>) =>
   Effect.flatMap(CurrentTenant, ({ path }) => Effect.provide(effect, Layer.fresh(Tenant.layer(path))))
 
-/** Builds a layer in a scope of its own: succeeds with what closes it. */
+/** Builds a layer in a child scope, and returns an effect that closes that scope. */
 export const openLayer = <E, R>(layer: Layer.Layer<never, E, R>) =>
   Effect.gen(function*() {
     const scope = yield* Effect.scope
@@ -75,7 +78,7 @@ export const openLayer = <E, R>(layer: Layer.Layer<never, E, R>) =>
     return Scope.close(layerScope, Exit.void)
   })
 
-/** Every row of the tenant but what processes keep for themselves, such as the slots of their transactions. */
+/** Every row of the tenant, except per-process rows such as commit markers. */
 export const allKeys = Tenant.transact(
   Effect.flatMap(CurrentAttempt, (tx) => {
     const processes = Buffer.from(processesPrefix(tx.prefix))
@@ -87,14 +90,14 @@ export const allKeys = Tenant.transact(
   })
 )
 
-/** A job that somebody else would have to add first. */
+/** Claims a job without waiting. Returns undefined if no job can be claimed. */
 export const acceptNow = <A>(type: Jobs.JobType<A>) => Effect.map(type.accept({ timeout: 0 }), Option.getOrUndefined)
 
 /** Removes the oldest dead jobs of a type in the current transaction, as the removal of dead durable actions does. */
 export const removeOldestDead = <A>(type: Jobs.JobType<A>, options?: { readonly limit?: number }) =>
   Listing.removeOldestDead(getModel(type)!, options)
 
-/** A program without types. */
+/** Removes the types from an object's methods, so that a test can pass invalid arguments. */
 export const untyped = (
   value: object
 ): Record<string, (...args: ReadonlyArray<unknown>) => Effect.Effect<any, any, any>> => value as any

@@ -1,4 +1,4 @@
-/** What is refused: typed errors, and nothing written. */
+/** Tests invalid input, which must fail with a typed error and write nothing. */
 import { assert } from "@effect/vitest"
 import { Cause, Effect, Exit, Layer, Option, Result, Schema } from "effect"
 import { Jobs, Tenant } from "effect-dgen"
@@ -13,44 +13,44 @@ const Other = Jobs.make("other", { data: Data })
 const Texts = Jobs.make("texts", { data: Schema.String })
 const raw = untyped(Work)
 
-/** Calls of a program without types: each with the error it must give, and the option it must name. */
+/** Invalid calls from untyped code, each with the expected error tag and the option that the error must name. */
 const badCalls: ReadonlyArray<readonly [string, () => Effect.Effect<any, any, any>, string, string?]> = [
-  ["data of another shape", () => raw.add!("a", { url: 1 }), "InvalidData"],
-  ["no data", () => raw.add!("a"), "InvalidData"],
-  ["no id", () => raw.add!(undefined, data(1)), "InvalidId"],
+  ["data that does not match the schema", () => raw.add!("a", { url: 1 }), "InvalidData"],
+  ["missing data", () => raw.add!("a"), "InvalidData"],
+  ["a missing id", () => raw.add!(undefined, data(1)), "InvalidId"],
   ["an id that is a plain object", () => raw.add!({}, data(1)), "InvalidId"],
   ["an id with a lone surrogate", () => raw.add!("\ud800", data(1)), "InvalidId"],
   ["an id that is too long", () => raw.add!("a".repeat(ID_LIMIT_BYTES), data(1)), "InvalidId"],
-  ["a time that is none", () => raw.add!("a", data(1), { scheduledAt: "soon" }), "InvalidOption", "scheduledAt"],
-  ["a time that is not a number", () => raw.add!("a", data(1), { scheduledAt: NaN }), "InvalidOption", "scheduledAt"],
-  ["a time beyond all dates", () => raw.add!("a", data(1), { scheduledAt: 1e300 }), "InvalidOption", "scheduledAt"],
-  ["a delay that is none", () => raw.add!("a", data(1), { delay: "soon" }), "InvalidOption", "delay"],
-  ["a duration for a time", () => raw.add!("a", data(1), { scheduledAt: { days: 1 } }), "InvalidOption", "scheduledAt"],
-  ["a time for a delay", () => raw.add!("a", data(1), { delay: new Date() }), "InvalidOption", "delay"],
-  ["a delay that is not a number", () => raw.add!("a", data(1), { delay: NaN }), "InvalidOption", "delay"],
-  ["an endless delay", () => raw.add!("a", data(1), { delay: "Infinity" }), "InvalidOption", "delay"],
-  ["a time and a delay", () => raw.add!("a", data(1), { delay: 1, scheduledAt: 1 }), "InvalidOption", "delay"],
-  ["a fraction as priority", () => raw.add!("a", data(1), { priority: 0.5 }), "InvalidOption", "priority"],
-  ["a priority out of range", () => raw.add!("a", data(1), { priority: 101 }), "InvalidOption", "priority"],
+  ["an unparsable scheduledAt", () => raw.add!("a", data(1), { scheduledAt: "soon" }), "InvalidOption", "scheduledAt"],
+  ["a scheduledAt of NaN", () => raw.add!("a", data(1), { scheduledAt: NaN }), "InvalidOption", "scheduledAt"],
+  ["an out-of-range scheduledAt", () => raw.add!("a", data(1), { scheduledAt: 1e300 }), "InvalidOption", "scheduledAt"],
+  ["an unparsable delay", () => raw.add!("a", data(1), { delay: "soon" }), "InvalidOption", "delay"],
+  ["a duration as scheduledAt", () => raw.add!("a", data(1), { scheduledAt: { days: 1 } }), "InvalidOption", "scheduledAt"],
+  ["a date as delay", () => raw.add!("a", data(1), { delay: new Date() }), "InvalidOption", "delay"],
+  ["a delay of NaN", () => raw.add!("a", data(1), { delay: NaN }), "InvalidOption", "delay"],
+  ["an infinite delay", () => raw.add!("a", data(1), { delay: "Infinity" }), "InvalidOption", "delay"],
+  ["both scheduledAt and delay", () => raw.add!("a", data(1), { delay: 1, scheduledAt: 1 }), "InvalidOption", "delay"],
+  ["a fractional priority", () => raw.add!("a", data(1), { priority: 0.5 }), "InvalidOption", "priority"],
+  ["an out-of-range priority", () => raw.add!("a", data(1), { priority: 101 }), "InvalidOption", "priority"],
   ["an unknown ifExists", () => raw.add!("a", data(1), { ifExists: "replace" }), "InvalidOption", "ifExists"],
-  ["a key that is no key", () => raw.add!("a", data(1), { concurrencyKey: {} }), "InvalidOption", "concurrencyKey"],
-  ["options that are no object", () => raw.add!("a", data(1), 5), "InvalidOption", "options"],
-  ["a timeout that is none", () => raw.setLeaseTimeout!("never"), "InvalidOption", "leaseTimeout"],
-  ["an endless timeout", () => raw.setLeaseTimeout!("Infinity"), "InvalidOption", "leaseTimeout"],
-  ["a timeout too short for heartbeats", () => raw.setLeaseTimeout!(1), "InvalidOption", "leaseTimeout"],
-  ["no job", () => raw.update!(undefined), "InvalidOption", "job"],
-  ["something that is no job", () => raw.finish!({ type: "work", id: "a" }), "InvalidOption", "job"],
-  ["a page without rows", () => raw.list!({ limit: 0 }), "InvalidOption", "limit"],
-  ["a page that does not begin anywhere", () => raw.list!({ cursor: "x" }), "InvalidOption", "cursor"],
-  ["a page with options that are no object", () => raw.list!(null), "InvalidOption", "options"],
-  ["a purge with options that are no object", () => removeOldestDead(Work, null as any), "InvalidOption", "options"],
-  ["a state that does not exist", () => raw.list!({ state: "lost" }), "InvalidOption", "state"]
+  ["an invalid concurrencyKey", () => raw.add!("a", data(1), { concurrencyKey: {} }), "InvalidOption", "concurrencyKey"],
+  ["add options that are not an object", () => raw.add!("a", data(1), 5), "InvalidOption", "options"],
+  ["an unparsable lease timeout", () => raw.setLeaseTimeout!("never"), "InvalidOption", "leaseTimeout"],
+  ["an infinite lease timeout", () => raw.setLeaseTimeout!("Infinity"), "InvalidOption", "leaseTimeout"],
+  ["a lease timeout too short for heartbeats", () => raw.setLeaseTimeout!(1), "InvalidOption", "leaseTimeout"],
+  ["a missing job", () => raw.update!(undefined), "InvalidOption", "job"],
+  ["an object that is not a claimed job", () => raw.finish!({ type: "work", id: "a" }), "InvalidOption", "job"],
+  ["a list limit of 0", () => raw.list!({ limit: 0 }), "InvalidOption", "limit"],
+  ["an invalid cursor", () => raw.list!({ cursor: "x" }), "InvalidOption", "cursor"],
+  ["list options that are not an object", () => raw.list!(null), "InvalidOption", "options"],
+  ["removeOldestDead options that are not an object", () => removeOldestDead(Work, null as any), "InvalidOption", "options"],
+  ["an unknown state", () => raw.list!({ state: "lost" }), "InvalidOption", "state"]
 ]
 
-jobsSuite("refusals", ({ live, timed }) => {
+jobsSuite("validation", ({ live, timed }) => {
   for (const [title, call, tag, option] of badCalls) {
     live(
-      `refuses ${title}`,
+      `a job operation with ${title} is rejected and writes nothing`,
       Effect.gen(function*() {
         const before = (yield* allKeys).length
         const error = yield* Effect.flip(transact(call()))
@@ -64,7 +64,7 @@ jobsSuite("refusals", ({ live, timed }) => {
   }
 
   live(
-    "refuses options of a worker and of a schedule",
+    "invalid worker and schedule options fail with InvalidOption",
     Effect.gen(function*() {
       const run = () => Effect.void
       const layers = [
@@ -102,7 +102,7 @@ jobsSuite("refusals", ({ live, timed }) => {
   )
 
   live(
-    "refuses bad times of accept and wait",
+    "invalid options of accept and wait fail with InvalidOption",
     Effect.gen(function*() {
       const errors = [
         yield* Effect.flip(Work.accept(null as any)),
@@ -121,7 +121,7 @@ jobsSuite("refusals", ({ live, timed }) => {
   )
 
   live(
-    "refuses to wait for, or end, what is no subscription",
+    "wait and unsubscribe reject a value that is not a subscription",
     Effect.gen(function*() {
       yield* transact(Work.add("one", data(1)))
       const subscription = yield* Work.subscribe("one")
@@ -145,7 +145,7 @@ jobsSuite("refusals", ({ live, timed }) => {
   )
 
   live(
-    "what a refused operation left out can be made up for in the same transaction",
+    "a transaction can continue after catching a rejected job operation",
     Effect.gen(function*() {
       yield* transact(Work.add("one", data(1)))
       const added = yield* transact(
@@ -159,7 +159,7 @@ jobsSuite("refusals", ({ live, timed }) => {
   )
 
   live(
-    "a job of another type is refused",
+    "finish rejects a job of another type",
     Effect.gen(function*() {
       yield* transact(Other.add("one", data(1)))
       const job = Option.getOrThrow(yield* Other.accept())
@@ -169,7 +169,7 @@ jobsSuite("refusals", ({ live, timed }) => {
   )
 
   live(
-    "progress that is no function is refused, and the job is still held",
+    "updateProgress rejects a non-function, and the job stays leased",
     Effect.gen(function*() {
       yield* transact(Work.add("one", data(1)))
       const job = (yield* acceptNow(Work))!
@@ -180,7 +180,7 @@ jobsSuite("refusals", ({ live, timed }) => {
   )
 
   live(
-    "there is no job to look at, remove, resubmit or watch",
+    "reading, removing, resubmitting, requeuing or subscribing to a missing job fails with JobNotFound",
     Effect.gen(function*() {
       const calls: ReadonlyArray<Effect.Effect<unknown, { readonly _tag: string }, Tenant.Tenant>> = [
         transact(Work.getData("none")),
@@ -195,7 +195,7 @@ jobsSuite("refusals", ({ live, timed }) => {
   )
 
   live(
-    "long data is kept whole through every change; longer data is refused",
+    "large data stays intact through every change, and data over the limit fails with JobTooLarge",
     Effect.gen(function*() {
       const long = (letter: string, bytes: number) => letter.repeat(bytes)
       yield* transact(Texts.add("one", long("a", 3_900_000)))
@@ -208,7 +208,7 @@ jobsSuite("refusals", ({ live, timed }) => {
       assert.strictEqual(yield* transact(Texts.getData("one")), long("b", 3_900_000))
       yield* transact(Texts.resubmit("one", { data: "short again" }))
       assert.strictEqual(yield* transact(Texts.getData("one")), "short again")
-      // nothing of the long data is left
+      // No chunks of the large data remain.
       assert.isBelow((yield* allKeys).reduce((sum, { key, value }) => sum + key.length + value.length, 0), 1_000)
       const error = yield* Effect.flip(transact(Texts.add("two", long("c", DATA_LIMIT_BYTES))))
       assert.deepStrictEqual([error._tag, (error as Jobs.JobTooLarge).id], ["JobTooLarge", "two"])
@@ -217,7 +217,7 @@ jobsSuite("refusals", ({ live, timed }) => {
   )
 
   live(
-    "a job whose data cannot be read is dead when its grace is over, says why, and holds nobody up",
+    "a job with undecodable data is dead after undecodableGrace, records the reason and blocks no other jobs",
     Effect.gen(function*() {
       const Older = Jobs.make("work", { data: Schema.String })
       const Work = Jobs.make("work", { data: Data, undecodableGrace: 0 })
@@ -237,7 +237,7 @@ jobsSuite("refusals", ({ live, timed }) => {
   )
 
   timed(
-    "a job whose data a version cannot read waits ten minutes for one that can, and is dead then",
+    "a job with undecodable data waits ten minutes for a version that can decode it, and is then dead",
     Date.UTC(2030, 0, 1),
     Effect.gen(function*() {
       const Older = Jobs.make("work", { data: Schema.Struct({ url: Schema.String }), maxAttempts: 3 })
@@ -252,7 +252,7 @@ jobsSuite("refusals", ({ live, timed }) => {
       assert.include(waiting.items[0]!.error, "done")
       yield* TestClock.adjust("9 minutes")
       assert.isUndefined(yield* acceptNow(Work))
-      // one that is still there takes it, and it counts as a first attempt
+      // A process that still runs the older version claims the job. This counts as the first attempt.
       yield* TestClock.adjust("30 seconds")
       const job = (yield* acceptNow(Older))!
       assert.deepStrictEqual([job.id, job.attempt], ["one", 1])
@@ -266,7 +266,7 @@ jobsSuite("refusals", ({ live, timed }) => {
   )
 
   timed(
-    "other data for a job that could not be read is taken at once",
+    "an undecodable job that is resubmitted with valid data can be claimed immediately",
     Date.UTC(2030, 0, 1),
     Effect.gen(function*() {
       const Older = Jobs.make("work", { data: Schema.String })

@@ -1,4 +1,4 @@
-/** Workers: handlers, leases, ends. */
+/** Tests workers: handlers, leases and shutdown. */
 import { assert } from "@effect/vitest"
 import { Clock, Context, Deferred, Effect, Fiber, Layer, Option, Schedule } from "effect"
 import { Jobs, Tenant, Transaction } from "effect-dgen"
@@ -17,13 +17,13 @@ import { acceptNow, Data, data, inOtherProcess, openLayer, SHORT_LEASE } from ".
 const { transact } = Tenant
 const Work = Jobs.make("work", { data: Data })
 
-/** Waits until a job is in a state. */
+/** Waits until a job is in `state`. */
 const untilState = <A>(type: Jobs.JobType<A>, id: string | number, state: Jobs.JobState) =>
   Effect.scoped(Effect.flatMap(type.subscribe(id), (subscription) => Jobs.wait(subscription, { state })))
 const stateAndData = <A>(type: Jobs.JobType<A>, id: string | number) =>
   transact(Effect.all([type.getState(id), type.getData(id)]))
 
-/** The oldest sign of life of a type's holders: it moves once all leases have been renewed. */
+/** Returns the oldest heartbeat key of a job type. It changes once all leases have been renewed. */
 const oldestHeartbeat = (type: string) =>
   Effect.flatMap(
     CurrentTenant,
@@ -41,7 +41,7 @@ class Greeter extends Context.Service<Greeter, { readonly greet: (name: string) 
 
 jobsSuite("workers", ({ live, timed }) => {
   live(
-    "a worker runs its handler, with services, and finishes the job with what it returns",
+    "a worker runs its handler with the provided services and finishes the job with the returned data",
     Effect.gen(function*() {
       yield* transact(Effect.andThen(Work.add("one", data(1)), Work.add("two", data(2))))
       const worker = Work.layerWorker((job, { signal }) =>
@@ -61,7 +61,7 @@ jobsSuite("workers", ({ live, timed }) => {
   )
 
   live(
-    "a handler shows its progress, and finishes in the commit of its result",
+    "a handler can publish progress and finish its job in the transaction that writes its result",
     Effect.gen(function*() {
       const seen: Array<number> = []
       yield* openLayer(Work.layerWorker((job, context) =>
@@ -82,7 +82,7 @@ jobsSuite("workers", ({ live, timed }) => {
   )
 
   live(
-    "no more handlers run together than concurrency says, and all jobs are done once",
+    "a worker runs at most concurrency handlers at once, and runs each job once",
     Effect.gen(function*() {
       const runs = new Map<unknown, number>()
       let now = 0
@@ -107,7 +107,7 @@ jobsSuite("workers", ({ live, timed }) => {
   )
 
   live(
-    "workers of two processes share the work",
+    "workers in two processes run each job once",
     Effect.gen(function*() {
       const COUNT = 200
       const runs = new Map<unknown, number>()
@@ -127,7 +127,7 @@ jobsSuite("workers", ({ live, timed }) => {
   )
 
   live(
-    "a failed handler is a failed attempt, whether it fails or dies; the last one makes the job dead",
+    "a handler that fails or dies uses up an attempt, and the job is dead after the last attempt",
     Effect.gen(function*() {
       const attempts: Array<number> = []
       const Flaky = Jobs.make("flaky", { data: Data, retry: Schedule.spaced("1 milli"), maxAttempts: 3 })
@@ -146,7 +146,7 @@ jobsSuite("workers", ({ live, timed }) => {
   )
 
   live(
-    "a result that does not fit its schema is a failed attempt",
+    "a result that does not match the schema is a failed attempt",
     Effect.gen(function*() {
       const Once = Jobs.make("once", { data: Data, maxAttempts: 1 })
       yield* transact(Once.add("one", data(1)))
@@ -157,7 +157,7 @@ jobsSuite("workers", ({ live, timed }) => {
   )
 
   live(
-    "what a handler gets can be copied and wrapped, and has one signal",
+    "a handler's context can be copied or wrapped and still returns the same signal",
     Effect.gen(function*() {
       const seen = yield* Deferred.make<ReadonlyArray<AbortSignal>>()
       yield* openLayer(Work.layerWorker((_, context) => {
@@ -172,10 +172,10 @@ jobsSuite("workers", ({ live, timed }) => {
   )
 
   live(
-    "a handler whose job is removed is interrupted at once, and its signal aborted",
+    "a handler whose job is removed is interrupted immediately, and its signal is aborted",
     Effect.gen(function*() {
-      // no heartbeat comes for a day
-      const LongLease = Jobs.make("calm", { data: Data, leaseTimeout: "3 days" })
+      // The next heartbeat is a day away.
+      const LongLease = Jobs.make("long lease", { data: Data, leaseTimeout: "3 days" })
       const started = yield* Deferred.make<AbortSignal>()
       const interrupted = yield* Deferred.make<void>()
       yield* openLayer(LongLease.layerWorker((job, { signal }) =>
@@ -197,9 +197,9 @@ jobsSuite("workers", ({ live, timed }) => {
   )
 
   live(
-    "a handler whose job is removed and added again in one commit is interrupted before the new one runs",
+    "a handler whose job is removed and added again in one commit is interrupted before the new job runs",
     Effect.gen(function*() {
-      const LongLease = Jobs.make("calm", { data: Data, leaseTimeout: "3 days" })
+      const LongLease = Jobs.make("long lease", { data: Data, leaseTimeout: "3 days" })
       const started = yield* Deferred.make<void>()
       const interrupted = yield* Deferred.make<void>()
       const events: Array<string> = []
@@ -224,9 +224,9 @@ jobsSuite("workers", ({ live, timed }) => {
     })
   )
 
-  // time passes in the tests of leases as fast as heartbeats commit: it is not the store's slowness that is tested
+  // The lease tests advance the clock only as fast as heartbeats commit, so a slow store cannot fail them.
   timed(
-    "a worker takes, keeps and settles many jobs whose ids and keys are as long as they can be",
+    "a worker claims, renews and completes many jobs with ids and concurrency keys of maximum length",
     0,
     Effect.gen(function*() {
       const COUNT = 250
@@ -251,7 +251,7 @@ jobsSuite("workers", ({ live, timed }) => {
       ))
       yield* Deferred.await(all)
       const stamps = oldestHeartbeat("long")
-      // every lease is renewed once the oldest sign of life has moved
+      // Every lease has been renewed once the oldest heartbeat changes.
       const before = yield* stamps
       yield* TestClock.adjust(TIMEOUT / 3)
       yield* Effect.repeat(Effect.andThen(TestClock.adjust(1), stamps), { while: (now) => now === before })
@@ -262,7 +262,7 @@ jobsSuite("workers", ({ live, timed }) => {
   )
 
   timed(
-    "a healthy job ten times longer than its lease is run once, by its first worker",
+    "a healthy job that runs for ten lease timeouts runs once, on its first worker",
     0,
     Effect.gen(function*() {
       const TIMEOUT = 30_000
@@ -284,7 +284,7 @@ jobsSuite("workers", ({ live, timed }) => {
       for (const end = 10 * TIMEOUT; (yield* Clock.currentTimeMillis) < end;) {
         const before = yield* heartbeat
         yield* TestClock.adjust(TIMEOUT / 3)
-        // whoever pauses between two tries of a transaction needs some time, too
+        // The clock must keep advancing for the backoff between transaction attempts.
         yield* Effect.repeat(Effect.andThen(TestClock.adjust(1), heartbeat), { while: (now) => now === before })
       }
       yield* Deferred.succeed(gate, undefined)
@@ -296,7 +296,7 @@ jobsSuite("workers", ({ live, timed }) => {
   )
 
   live(
-    "a graceful stop lets handlers end, and takes nothing more",
+    "a graceful shutdown lets running handlers end and claims no more jobs",
     Effect.gen(function*() {
       const started = yield* Deferred.make<void>()
       const gate = yield* Deferred.make<void>()
@@ -316,7 +316,7 @@ jobsSuite("workers", ({ live, timed }) => {
   )
 
   live(
-    "a graceful stop hands an unfinished job back, the attempt not counted, also from a handler that is stuck",
+    "a graceful shutdown releases unfinished jobs without counting the attempt, even if a handler is stuck",
     Effect.gen(function*() {
       const started = yield* Deferred.make<void>()
       const stuck = yield* Deferred.make<AbortSignal>()
@@ -331,13 +331,13 @@ jobsSuite("workers", ({ live, timed }) => {
       assert.isTrue(signal.aborted)
       assert.deepStrictEqual(yield* transact(Work.counts), { pending: 2, running: 0, finished: 0, dead: 0 })
       const again = [yield* acceptNow(Work), yield* acceptNow(Work)]
-      // after a conflict one of the next few is taken: either may be the first
+      // After a conflict, a claim picks one of the next few jobs, so either job can come first.
       assert.deepStrictEqual(again.map((job) => `${job!.id} ${job!.attempt}`).toSorted(), ["slow 1", "stuck 1"])
     })
   )
 
   live(
-    "a job that was resubmitted while its handler ran is run again with the new data",
+    "a job that is resubmitted while its handler runs is run again with the new data",
     Effect.gen(function*() {
       const started = yield* Deferred.make<void>()
       const gate = yield* Deferred.make<void>()
@@ -359,9 +359,9 @@ jobsSuite("workers", ({ live, timed }) => {
   )
 
   live.slow(
-    "20,000 jobs whose workers died become pending in bounded passes; 1,000 living ones are never touched",
+    "20,000 jobs with expired leases are rescued in bounded batches, and 1,000 live leases are unaffected",
     Effect.gen(function*() {
-      // longer than taking 20,000 jobs on a busy machine
+      // The timeout is longer than claiming 20,000 jobs takes on a busy machine.
       const options = { data: Data, leaseTimeout: "20 seconds" } as const
       const Mass = Jobs.make("mass", options)
       const add = (from: number, count: number) =>
@@ -375,14 +375,14 @@ jobsSuite("workers", ({ live, timed }) => {
         )
       const allRun = yield* Deferred.make<void>()
       let running = 0
-      // the living: taken by a worker that renews their leases
+      // These jobs are claimed by a worker that renews their leases.
       yield* add(0, 1_000)
       const handler = Effect.suspend(() =>
         Effect.andThen(++running === 1_000 ? Deferred.succeed(allRun, undefined) : Effect.void, Effect.never)
       )
       const close = yield* openLayer(Mass.layerWorker(() => handler, { concurrency: 1_000, shutdownGrace: 0 }))
       yield* Deferred.await(allRun)
-      // the dead: taken, and then nobody shows a sign of life
+      // These jobs are claimed and never get a heartbeat.
       yield* add(1_000, 20_000)
       const model = Model.make("mass", options)
       const runtime = yield* getTypeRuntime(model)
@@ -394,7 +394,7 @@ jobsSuite("workers", ({ live, timed }) => {
       assert.strictEqual(dead.flatMap(({ jobs }) => jobs).length, 20_000)
       const last = yield* Mass.subscribe(dead.at(-1)!.jobs.at(-1)!.id)
       yield* Jobs.wait(last, { state: "pending" })
-      // on a slow store the first of them were taken anew before the last ones were taken
+      // On a slow store, the first jobs were claimed again before the last ones were claimed.
       yield* Effect.repeat(Effect.delay(transact(Mass.counts), 500), { while: (counts) => counts.running > 1_000 })
       assert.deepStrictEqual(yield* transact(Mass.counts), { pending: 20_000, running: 1_000, finished: 0, dead: 0 })
       const { items } = yield* transact(Mass.list({ state: "running", limit: 1_000 }))
@@ -406,9 +406,9 @@ jobsSuite("workers", ({ live, timed }) => {
   )
 
   live(
-    "an expired job goes to the next worker, and the late writer's handler is interrupted",
+    "a job with an expired lease goes to the next worker, and the previous lease owner gets Halt",
     Effect.gen(function*() {
-      const ShortLease = Jobs.make("hasty", { data: Data, leaseTimeout: SHORT_LEASE })
+      const ShortLease = Jobs.make("short lease", { data: Data, leaseTimeout: SHORT_LEASE })
       yield* transact(ShortLease.add("one", data(1)))
       const late = Option.getOrThrow(yield* ShortLease.accept())
       yield* inOtherProcess(
@@ -423,9 +423,9 @@ jobsSuite("workers", ({ live, timed }) => {
   )
 
   live(
-    "a job whose holder went silent is dead by the attempts of the worker that is open, else by the definition's",
+    "an expired lease counts against the running worker's maxAttempts, or the definition's if no worker runs",
     Effect.gen(function*() {
-      const ShortLease = Jobs.make("hasty", { data: Data, leaseTimeout: "1 second" })
+      const ShortLease = Jobs.make("short lease", { data: Data, leaseTimeout: "1 second" })
       const busy = yield* Deferred.make<void>()
       const close = yield* openLayer(
         ShortLease.layerWorker(() => Effect.andThen(Deferred.succeed(busy, undefined), Effect.never), {
@@ -435,13 +435,13 @@ jobsSuite("workers", ({ live, timed }) => {
       )
       yield* transact(ShortLease.add("busy", data(1)))
       yield* Deferred.await(busy)
-      yield* transact(ShortLease.add("silent", data(1)))
-      assert.strictEqual((yield* acceptNow(ShortLease))!.id, "silent")
-      yield* untilState(ShortLease, "silent", "dead")
+      yield* transact(ShortLease.add("stalled", data(1)))
+      assert.strictEqual((yield* acceptNow(ShortLease))!.id, "stalled")
+      yield* untilState(ShortLease, "stalled", "dead")
       yield* close
-      yield* transact(Effect.andThen(ShortLease.remove("busy"), ShortLease.resubmit("silent")))
+      yield* transact(Effect.andThen(ShortLease.remove("busy"), ShortLease.resubmit("stalled")))
       assert.strictEqual((yield* acceptNow(ShortLease))!.attempt, 1)
-      yield* untilState(ShortLease, "silent", "pending")
+      yield* untilState(ShortLease, "stalled", "pending")
     })
   )
 })
