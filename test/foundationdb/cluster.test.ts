@@ -117,8 +117,8 @@ onFoundationDb(
 
       it.live("a watch fires for a commit on another FoundationDB connection", () =>
         Effect.gen(function*() {
-          const [one, two] = [yield* build, yield* build]
-          const prefix = Buffer.from(yield* one.directory.open(["watch"])).toString("latin1")
+          const [watcher, writer] = [yield* build, yield* build]
+          const prefix = Buffer.from(yield* watcher.directory.open(["watch"])).toString("latin1")
           const fired = yield* Effect.forkChild(
             Effect.callback<void>((resume) => {
               const watch = {
@@ -128,8 +128,8 @@ onFoundationDb(
                 onCancel: undefined
               }
               Effect.runFork(Effect.andThen(
-                withDriver(one, (driver) => commit(driver, [], { watches: [watch] })),
-                write(two, put(`${prefix}w`, "1"))
+                withDriver(watcher, (driver) => commit(driver, [], { watches: [watch] })),
+                write(writer, put(`${prefix}w`, "1"))
               ))
             })
           )

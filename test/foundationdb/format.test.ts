@@ -19,7 +19,7 @@ const write = Effect.provide(Tenant.transact(Transaction.set(["a"], Uint8Array.o
 const read = Effect.provide(Tenant.transact(Transaction.get(["a"])), Tenant.layer(["app"]))
 
 describe("the format marker on FoundationDB", () => {
-  const markers: Record<string, readonly [marker: Uint8Array | undefined, says: string]> = {
+  const markers: Record<string, readonly [marker: Uint8Array | undefined, expectedText: string]> = {
     "a lower format version": [Tuple.pack([FORMAT_VERSION - 1]), `format version ${FORMAT_VERSION - 1}`],
     "a higher format version": [Tuple.pack([FORMAT_VERSION + 1]), `format version ${FORMAT_VERSION + 1}`],
     "a damaged marker": [Uint8Array.of(0xff), "data of an unknown format"],

@@ -27,12 +27,12 @@ it.live("a transaction without reads uses a cached read version until it expires
   Effect.gen(function*() {
     const advance = yield* freezeTime
     const fake = makeFake()
-    const one = yield* backend(() => Promise.resolve(fake.fdb))
-    const usesCachedVersion = (effect = write(one, put("a", ""))) =>
+    const local = yield* backend(() => Promise.resolve(fake.fdb))
+    const usesCachedVersion = (effect = write(local, put("a", ""))) =>
       Effect.map(outcome(effect), () => fake.calls.splice(0).includes("setReadVersion"))
     assert.deepStrictEqual([yield* usesCachedVersion(), yield* usesCachedVersion()], [false, true])
     assert.isFalse(
-      yield* usesCachedVersion(withDriver(one, (driver) => Effect.andThen(get(driver, "a"), commit(driver, [put("a", "")]))))
+      yield* usesCachedVersion(withDriver(local, (driver) => Effect.andThen(get(driver, "a"), commit(driver, [put("a", "")]))))
     )
     advance(0.6 * READ_VERSION_TTL_MILLIS)
     assert.isTrue(yield* usesCachedVersion())
@@ -50,22 +50,22 @@ if (skipped !== undefined) it.skip(`speculative reads on FoundationDB: ${skipped
 else {
   const cluster = await startCluster(found)
   afterAll(() => cluster.stop())
-  const two = Effect.replicateEffect(backend(importFoundationDb, cluster.clusterFile), 2)
+  const twoBackends = Effect.replicateEffect(backend(importFoundationDb, cluster.clusterFile), 2)
   describe("speculative reads on FoundationDB", () => {
-    misspeculationTests(itFrozen, two)
+    misspeculationTests(itFrozen, twoBackends)
     for (const [key, expected] of [["a", "Conflict"], ["q1", "Conflict"], ["z", "success"]] as const) {
       itFrozen(`a speculative commit at a cached read version ends with ${expected} when key ${key} was written since`, function*() {
-        const [one, other] = yield* two
-        yield* write(one!, put("a", "1"), clear("q1"))
+        const [local, other] = yield* twoBackends
+        yield* write(local!, put("a", "1"), clear("q1"))
         yield* write(other!, put(key, "2"))
-        assert.strictEqual(yield* withSpeculativeReads(one!, commitWrite), expected)
+        assert.strictEqual(yield* withSpeculativeReads(local!, commitWrite), expected)
       })
     }
     itFrozen("a read-only transaction does not validate its speculative reads against a stale cached read version", function*() {
-      const [one, other] = yield* two
-      yield* write(one!, put("a", "1"), clear("q1"))
+      const [local, other] = yield* twoBackends
+      yield* write(local!, put("a", "1"), clear("q1"))
       yield* write(other!, put("a", "2"))
-      assert.strictEqual(yield* withSpeculativeReads(one!, (driver) => outcome(commit(driver, []))), "Conflict")
+      assert.strictEqual(yield* withSpeculativeReads(local!, (driver) => outcome(commit(driver, []))), "Conflict")
     })
   })
 }

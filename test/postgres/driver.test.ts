@@ -21,23 +21,23 @@ describe("the PostgreSQL driver", () => {
   live(
     "a transaction reads one snapshot, and conflicts when another layer changed a key that it read",
     Effect.gen(function*() {
-      const [one, two] = yield* backends(2)
-      yield* write(one!, put("a", "1"), put("b", "1"))
-      yield* withDriver(one!, (reader) =>
+      const [backendA, backendB] = yield* backends(2)
+      yield* write(backendA!, put("a", "1"), put("b", "1"))
+      yield* withDriver(backendA!, (reader) =>
         Effect.gen(function*() {
           assert.strictEqual(yield* get(reader, "a"), "1")
-          yield* write(two!, put("a", "2"), put("b", "2"))
+          yield* write(backendB!, put("a", "2"), put("b", "2"))
           assert.strictEqual(yield* get(reader, "b"), "1")
           assert.strictEqual(yield* outcome(commit(reader, [put("c", "1")], { reads: [point("a")] })), "Conflict")
         }))
-      yield* withDriver(one!, (reader) => Effect.map(get(reader, "c"), (found) => assert.isUndefined(found)))
+      yield* withDriver(backendA!, (reader) => Effect.map(get(reader, "c"), (found) => assert.isUndefined(found)))
     })
   )
 
   live(
     "write skew and phantoms between layers cause a conflict",
     Effect.gen(function*() {
-      const [one, two] = yield* backends(2)
+      const [backendA, backendB] = yield* backends(2)
       for (const reads of [[point("x"), point("y")], [between("w", "z")]]) {
         const skew = (backend: Service, key: string, other: Effect.Effect<unknown, unknown>) =>
           withDriver(backend, (driver) =>
@@ -48,14 +48,14 @@ describe("the PostgreSQL driver", () => {
             }))
         let second = ""
         const first = yield* skew(
-          one!,
+          backendA!,
           "x",
-          Effect.map(skew(two!, "y", Effect.void), (found) => {
+          Effect.map(skew(backendB!, "y", Effect.void), (found) => {
             second = found
           })
         )
         assert.deepStrictEqual([second, first], ["success", "Conflict"])
-        yield* write(one!, clear("x"), clear("y"))
+        yield* write(backendA!, clear("x"), clear("y"))
       }
     })
   )
@@ -63,13 +63,13 @@ describe("the PostgreSQL driver", () => {
   live(
     "each commit in a group is checked for conflicts with the commits before it",
     Effect.gen(function*() {
-      const [one] = yield* backends(1)
-      yield* write(one!, put("n", "0"))
+      const [backendA] = yield* backends(1)
+      yield* write(backendA!, put("n", "0"))
       const ready = yield* Deferred.make<void>()
       let read = 0
       const attempts = yield* Effect.forEach(Array.from({ length: 6 }, (_, i) => i), (i) =>
         Effect.forkChild(
-          withDriver(one!, (driver) =>
+          withDriver(backendA!, (driver) =>
             Effect.gen(function*() {
               yield* get(driver, "n")
               read++
@@ -88,12 +88,12 @@ describe("the PostgreSQL driver", () => {
   live(
     "concurrent atomic additions are all applied and never conflict",
     Effect.gen(function*() {
-      const [one, two] = yield* backends(2)
+      const [backendA, backendB] = yield* backends(2)
       const add: Backend.Mutation = { op: "add", key: bytes("n"), operand: Uint8Array.of(1, 0) }
-      yield* Effect.forEach(Array.from({ length: 300 }, (_, i) => i), (i) => write(i % 2 === 0 ? one! : two!, add), {
+      yield* Effect.forEach(Array.from({ length: 300 }, (_, i) => i), (i) => write(i % 2 === 0 ? backendA! : backendB!, add), {
         concurrency: "unbounded"
       })
-      const value = yield* withDriver(one!, (driver) => driver.get(bytes("n")))
+      const value = yield* withDriver(backendA!, (driver) => driver.get(bytes("n")))
       assert.deepStrictEqual([...value!], [300 & 0xff, 300 >> 8])
     })
   )
@@ -144,25 +144,25 @@ describe("the PostgreSQL driver", () => {
   live(
     "keys that are too long for an index support reads, range reads, atomic additions and clears",
     Effect.gen(function*() {
-      const [one] = yield* backends(1)
+      const [backendA] = yield* backends(1)
       const noise = (seed: number, length: number) =>
         String.fromCharCode(...Array.from({ length }, (_, i) => (Math.imul(seed + i, 2_654_435_761) >>> 13) & 0xff))
       const keys = ["k", `k${noise(1, 2_500)}`, `k${noise(1, 2_500)}a`, `k${noise(1, 1_999)}`, `k${noise(2, 9_000)}`]
         .sort()
-      yield* write(one!, ...keys.map((key) => put(key, key.slice(0, 5))))
-      yield* write(one!, { op: "add", key: bytes(`k${noise(1, 2_500)}b`), operand: Uint8Array.of(7) })
+      yield* write(backendA!, ...keys.map((key) => put(key, key.slice(0, 5))))
+      yield* write(backendA!, { op: "add", key: bytes(`k${noise(1, 2_500)}b`), operand: Uint8Array.of(7) })
       const found = (limit = Infinity, reverse = false) =>
         withDriver(
-          one!,
+          backendA!,
           (driver) => Effect.map(range(driver, "k", "l", limit, reverse), (rows) => rows.map(([key]) => key))
         )
       const all = [...keys, `k${noise(1, 2_500)}b`].sort()
       assert.deepStrictEqual(yield* found(), all)
       assert.deepStrictEqual(yield* found(3, true), [...all].reverse().slice(0, 3))
       for (const key of keys) {
-        assert.strictEqual(yield* withDriver(one!, (driver) => get(driver, key)), key.slice(0, 5))
+        assert.strictEqual(yield* withDriver(backendA!, (driver) => get(driver, key)), key.slice(0, 5))
       }
-      yield* write(one!, { op: "clearRange", begin: bytes(keys[1]!), end: bytes(`${keys[3]!}\0`) })
+      yield* write(backendA!, { op: "clearRange", begin: bytes(keys[1]!), end: bytes(`${keys[3]!}\0`) })
       assert.deepStrictEqual(yield* found(), all.filter((key) => key < keys[1]! || key > keys[3]!))
     })
   )
@@ -171,12 +171,12 @@ describe("the PostgreSQL driver", () => {
     "a snapshot that is older than the conflict log fails with TransactionTooOld",
     Effect.gen(function*() {
       const schema = freshSchema()
-      const [one] = yield* backends(1, schema)
-      yield* write(one!, put("a", "1"))
-      yield* withDriver(one!, (driver) =>
+      const [backendA] = yield* backends(1, schema)
+      yield* write(backendA!, put("a", "1"))
+      yield* withDriver(backendA!, (driver) =>
         Effect.gen(function*() {
           yield* get(driver, "a")
-          yield* write(one!, put("b", "1"))
+          yield* write(backendA!, put("b", "1"))
           yield* run(`DELETE FROM ${schema}.conflict_log WHERE version < (SELECT max(version) FROM ${schema}.conflict_log)`)
           assert.strictEqual(
             yield* outcome(commit(driver, [put("c", "1")], { reads: [point("a")] })),
@@ -190,17 +190,17 @@ describe("the PostgreSQL driver", () => {
     "a commit that is terminated while waiting for the partition lock fails with CommitUnknown and is not applied",
     Effect.gen(function*() {
       const schema = freshSchema()
-      const [one] = yield* backends(1, schema)
+      const [backendA] = yield* backends(1, schema)
       const [{ store }] = yield* run(`SELECT store::text FROM ${schema}.meta`)
-      const holder = yield* session
-      yield* holder(`BEGIN; SELECT pg_advisory_xact_lock(${partitionLockId(store, "")})`)
-      const lost = yield* Effect.forkChild(outcome(write(one!, put("a", "1"))))
+      const blocker = yield* session
+      yield* blocker(`BEGIN; SELECT pg_advisory_xact_lock(${partitionLockId(store, "")})`)
+      const lost = yield* Effect.forkChild(outcome(write(backendA!, put("a", "1"))))
       yield* untilRows("SELECT 1 FROM pg_locks WHERE locktype = 'advisory' AND NOT granted")
       yield* run("SELECT pg_terminate_backend(pid) FROM pg_locks WHERE locktype = 'advisory' AND NOT granted")
       assert.strictEqual(yield* Fiber.join(lost), "CommitUnknown")
-      yield* holder("COMMIT")
-      yield* write(one!, put("b", "1"))
-      yield* withDriver(one!, (driver) => Effect.map(get(driver, "a"), (found) => assert.isUndefined(found)))
+      yield* blocker("COMMIT")
+      yield* write(backendA!, put("b", "1"))
+      yield* withDriver(backendA!, (driver) => Effect.map(get(driver, "a"), (found) => assert.isUndefined(found)))
     })
   )
 
@@ -208,13 +208,13 @@ describe("the PostgreSQL driver", () => {
     "an error in one commit does not fail the other commits of its group",
     Effect.gen(function*() {
       const schema = freshSchema()
-      const [one] = yield* backends(1, schema)
+      const [backendA] = yield* backends(1, schema)
       yield* run(
         `ALTER TABLE ${schema}.data ADD CONSTRAINT no_bad CHECK (value <> '\\x626164')`
       )
       const outcomes = yield* Effect.forEach(
         ["good", "bad", "fine"],
-        (value) => outcome(write(one!, put(`k ${value}`, value))),
+        (value) => outcome(write(backendA!, put(`k ${value}`, value))),
         { concurrency: "unbounded" }
       )
       assert.deepStrictEqual(outcomes, ["success", "Unavailable", "success"])
@@ -238,12 +238,12 @@ describe("the PostgreSQL driver", () => {
       "a watch fires for another layer's commit, even after the listener's connection was lost",
       Effect.gen(function*() {
         const schema = freshSchema()
-        const [one, two] = yield* backends(2, schema)
+        const [backendA, backendB] = yield* backends(2, schema)
         for (const round of [1, 2, 3]) {
-          const fired = yield* armWatch(one!, "w")
-          yield* write(two!, put("other", String(round)))
+          const fired = yield* armWatch(backendA!, "w")
+          yield* write(backendB!, put("other", String(round)))
           assert.isFalse(yield* Deferred.isDone(fired))
-          yield* write(two!, put("w", String(round)))
+          yield* write(backendB!, put("w", String(round)))
           yield* Deferred.await(fired)
           const [{ store }] = yield* run(`SELECT store::text FROM ${schema}.meta`)
           yield* run(
@@ -258,13 +258,13 @@ describe("the PostgreSQL driver", () => {
       Effect.gen(function*() {
         yield* withoutFallbackTimers
         const schema = freshSchema()
-        const [one] = yield* backends(1, schema)
+        const [backendA] = yield* backends(1, schema)
         for (let round = 0; round < 5; round++) {
-          const fired = yield* armWatch(one!, "w")
+          const fired = yield* armWatch(backendA!, "w")
           yield* Effect.scoped(Effect.gen(function*() {
-            const [two] = yield* backends(1, schema)
+            const [backendB] = yield* backends(1, schema)
             // The first commit is notified immediately. The later ones are debounced.
-            for (const key of ["a", "b", "w"]) yield* write(two!, put(key, String(round)))
+            for (const key of ["a", "b", "w"]) yield* write(backendB!, put(key, String(round)))
           }))
           yield* Deferred.await(fired)
         }
@@ -273,14 +273,14 @@ describe("the PostgreSQL driver", () => {
     live(
       "a watch fires for a range clear that covers its key, and for a commit between the read and the arming",
       Effect.gen(function*() {
-        const [one, two] = yield* backends(2)
-        yield* write(one!, put("w1", "1"))
-        const fired = yield* armWatch(one!, "w1")
-        yield* write(two!, { op: "clearRange", begin: bytes("w"), end: bytes("x") })
+        const [backendA, backendB] = yield* backends(2)
+        yield* write(backendA!, put("w1", "1"))
+        const fired = yield* armWatch(backendA!, "w1")
+        yield* write(backendB!, { op: "clearRange", begin: bytes("w"), end: bytes("x") })
         yield* Deferred.await(fired)
-        for (const writer of [one!, two!]) {
+        for (const writer of [backendA!, backendB!]) {
           const late = yield* Deferred.make<void>()
-          yield* withDriver(one!, (driver) =>
+          yield* withDriver(backendA!, (driver) =>
             Effect.gen(function*() {
               yield* get(driver, "late")
               yield* write(writer, put("late", "1"))

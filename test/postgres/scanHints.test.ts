@@ -17,15 +17,15 @@ const WARM_UP_READS = 25
  * has a scan hint for that range.
  */
 const withDeadRows = Effect.fnUntraced(function*(schema = freshSchema()) {
-  const [one, two] = yield* backends(2, schema)
+  const [hinted, other] = yield* backends(2, schema)
   yield* (yield* session)("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1")
   yield* run(
     `INSERT INTO ${schema}.data SELECT 'qa' || int4send(n), '' FROM generate_series(1, ${DEAD_ROWS}) n; DELETE FROM ${schema}.data`
   )
-  yield* write(two!, put("qz", ""))
-  const firstKeys = withDriver(one!, (driver) => Effect.map(range(driver, "q", "r", 2), (rows) => rows.map(([key]) => key)))
+  yield* write(other!, put("qz", ""))
+  const firstKeys = withDriver(hinted!, (driver) => Effect.map(range(driver, "q", "r", 2), (rows) => rows.map(([key]) => key)))
   for (let n = 0; n < WARM_UP_READS; n++) assert.deepStrictEqual(yield* firstKeys, ["qz"])
-  return { one: one!, two: two!, first: firstKeys, schema }
+  return { hinted: hinted!, other: other!, firstKeys, schema }
 })
 
 describe("a range that starts with dead rows", () => {
@@ -33,11 +33,11 @@ describe("a range that starts with dead rows", () => {
     Effect.gen(function*() {
       const schema = freshSchema()
       yield* Effect.scoped(Effect.gen(function*() {
-        const { first: firstKeys, two } = yield* withDeadRows(schema)
-        yield* write(two, clear("qz"))
+        const { firstKeys, other } = yield* withDeadRows(schema)
+        yield* write(other, clear("qz"))
         for (let n = 10; n < 20; n++) {
-          assert.deepStrictEqual(yield* Effect.andThen(write(two, put(`qz${n}`, "")), firstKeys), [`qz${n}`])
-          assert.deepStrictEqual(yield* Effect.andThen(write(two, clear(`qz${n}`)), firstKeys), [])
+          assert.deepStrictEqual(yield* Effect.andThen(write(other, put(`qz${n}`, "")), firstKeys), [`qz${n}`])
+          assert.deepStrictEqual(yield* Effect.andThen(write(other, clear(`qz${n}`)), firstKeys), [])
         }
       }))
       // A session reports its statistics when it ends.
@@ -50,7 +50,7 @@ describe("a range that starts with dead rows", () => {
 
   it.live("a range read with a scan hint sees every write of any layer anywhere in the range", () =>
     Effect.gen(function*() {
-      const { first: firstKeys, one, two } = yield* withDeadRows()
+      const { firstKeys, hinted, other } = yield* withDeadRows()
       const keys = ["q", "qb", "qc", `qd${"long".repeat(600)}`, "qe", "qz"]
       const present = new Set(["qz"])
       for (let step = 0; step < 120; step++) {
@@ -62,40 +62,40 @@ describe("a range that starts with dead rows", () => {
         ]
         const wasPresent = present.delete(key)
         if (!wasPresent) present.add(key)
-        yield* write(step % 2 === 0 ? one : two, wasPresent ? clear(key) : mutations[step % mutations.length]!)
+        yield* write(step % 2 === 0 ? hinted : other, wasPresent ? clear(key) : mutations[step % mutations.length]!)
         if (yield* Random.nextBoolean) assert.deepStrictEqual(yield* firstKeys, [...present].sort().slice(0, 2))
       }
     }).pipe(Random.withSeed("floors")))
 
   it.live("reading an inverted range does not move the scan hint before the start of the range", () =>
     Effect.gen(function*() {
-      const { first: firstKeys, one, two } = yield* withDeadRows()
-      yield* write(two, put("b", ""))
-      assert.isEmpty(yield* withDriver(one, (driver) => range(driver, "q", "a", 1)))
+      const { firstKeys, hinted, other } = yield* withDeadRows()
+      yield* write(other, put("b", ""))
+      assert.isEmpty(yield* withDriver(hinted, (driver) => range(driver, "q", "a", 1)))
       assert.deepStrictEqual(yield* firstKeys, ["qz"])
     }))
 
   it.live("a range read in either direction sees a versionstamped key below the scan hint", () =>
     Effect.gen(function*() {
-      const { first: firstKeys, one, two } = yield* withDeadRows()
-      yield* write(two, { op: "versionstampedKey", key: bytes("qb0123456789"), value: bytes(""), position: 2 })
-      const backwards = withDriver(one, (driver) => driver.getRange(bytes("q"), bytes("r"), { limit: 3, reverse: true }))
+      const { firstKeys, hinted, other } = yield* withDeadRows()
+      yield* write(other, { op: "versionstampedKey", key: bytes("qb0123456789"), value: bytes(""), position: 2 })
+      const backwards = withDriver(hinted, (driver) => driver.getRange(bytes("q"), bytes("r"), { limit: 3, reverse: true }))
       assert.lengthOf(yield* backwards, 2)
       assert.lengthOf(yield* firstKeys, 2)
     }))
 
   it.live("an older snapshot still sees a key that a newer snapshot found deleted", () =>
     Effect.gen(function*() {
-      const { first: firstKeys, one, two } = yield* withDeadRows()
-      const rows = yield* withDriver(one, (older) =>
-        Effect.andThen(Effect.all([get(older, "a"), write(two, clear("qz")), firstKeys]), range(older, "q", "r", 1)))
+      const { firstKeys, hinted, other } = yield* withDeadRows()
+      const rows = yield* withDriver(hinted, (older) =>
+        Effect.andThen(Effect.all([get(older, "a"), write(other, clear("qz")), firstKeys]), range(older, "q", "r", 1)))
       assert.deepStrictEqual(rows, [["qz", ""]])
     }))
 
   it.live("a scan hint hides no key when the conflict log was pruned or has a different commit at the same version", () =>
     Effect.gen(function*() {
-      const { first: firstKeys, schema, two } = yield* withDeadRows()
-      yield* Effect.andThen(write(two, put("qc", "")), write(two, put("other", "")))
+      const { firstKeys, schema, other } = yield* withDeadRows()
+      yield* Effect.andThen(write(other, put("qc", "")), write(other, put("other", "")))
       yield* run(`DELETE FROM ${schema}.conflict_log WHERE version < (SELECT max(version) FROM ${schema}.conflict_log)`)
       assert.deepStrictEqual(yield* firstKeys, ["qc", "qz"])
       yield* run(`INSERT INTO ${schema}.data VALUES ('qb', ''); UPDATE ${schema}.conflict_log SET committed_at = now()`)

@@ -19,26 +19,26 @@ describe("speculative reads on PostgreSQL", () => {
   for (const [key, expected] of [["a", "Conflict"], ["q1", "success"]] as const) {
     itFrozen(`a speculative commit that waits for the partition lock while key ${key} is written ends with ${expected}`, function*() {
       const schema = freshSchema()
-      const [one, two] = yield* backends(2, schema)
-      yield* write(one!, put("a", "1"))
+      const [backendA, backendB] = yield* backends(2, schema)
+      yield* write(backendA!, put("a", "1"))
       const releaseLock = yield* holdPartitionLock(schema)
       const waiting = (count: number) => untilRows(`SELECT FROM pg_locks WHERE NOT granted HAVING count(*) = ${count}`)
-      yield* Effect.andThen(Effect.forkChild(write(two!, put(key, "2"))), waiting(1))
-      const speculated = yield* Effect.forkChild(withSpeculativeReads(one!, commitWrite))
+      yield* Effect.andThen(Effect.forkChild(write(backendB!, put(key, "2"))), waiting(1))
+      const speculated = yield* Effect.forkChild(withSpeculativeReads(backendA!, commitWrite))
       yield* Effect.andThen(waiting(2), releaseLock)
       assert.strictEqual(yield* Fiber.join(speculated), expected)
     })
   }
 
   itFrozen("a group commit applies only the valid speculative commits, and no atomic addition of the others", function*() {
-    const [one] = yield* backends(1)
-    yield* write(one!, put("a", "1"))
+    const [backendA] = yield* backends(1)
+    yield* write(backendA!, put("a", "1"))
     const add: Backend.Mutation = { op: "add", key: bytes("n"), operand: Uint8Array.of(1) }
-    const take = withSpeculativeReads(one!, (driver) => outcome(commit(driver, [put("a", "2"), add], { reads: [point("a")] })))
-    const all = Effect.all([take, take, outcome(write(one!, add))], { concurrency: "unbounded" })
+    const take = withSpeculativeReads(backendA!, (driver) => outcome(commit(driver, [put("a", "2"), add], { reads: [point("a")] })))
+    const all = Effect.all([take, take, outcome(write(backendA!, add))], { concurrency: "unbounded" })
     assert.deepStrictEqual(yield* all, ["success", "Conflict", "success"])
     assert.deepStrictEqual(yield* all, ["Conflict", "Conflict", "success"])
-    assert.strictEqual(yield* stored(one!, "n"), "\x03")
+    assert.strictEqual(yield* stored(backendA!, "n"), "\x03")
   })
 })
 

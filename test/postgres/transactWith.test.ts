@@ -133,12 +133,12 @@ describe("PostgresBackend.transactWith", () => {
 
   live("two caller-managed transactions that each read what the other writes do not both commit", () =>
     Effect.gen(function*() {
-      const [one, two] = [yield* client, yield* client]
-      for (const { run } of [one, two]) yield* run("BEGIN")
+      const [clientA, clientB] = [yield* client, yield* client]
+      for (const { run } of [clientA, clientB]) yield* run("BEGIN")
       const either = Effect.zipWith(get("x"), get("y"), (x, y) => x ?? y)
-      assert.isUndefined(yield* transactWith(one.pg, Effect.tap(either, () => set("x", 1))))
-      assert.isUndefined(yield* transactWith(two.pg, Effect.tap(either, () => set("y", 1))))
-      const codes = [yield* one.code("COMMIT"), yield* two.code("COMMIT")]
+      assert.isUndefined(yield* transactWith(clientA.pg, Effect.tap(either, () => set("x", 1))))
+      assert.isUndefined(yield* transactWith(clientB.pg, Effect.tap(either, () => set("y", 1))))
+      const codes = [yield* clientA.code("COMMIT"), yield* clientB.code("COMMIT")]
       assert.deepStrictEqual(codes, ["none", "40001"])
     }))
 
@@ -253,17 +253,17 @@ describe("PostgresBackend.transactWith", () => {
     "two caller-managed transactions that write to two tenants in opposite order both commit",
     (schema) =>
       Effect.gen(function*() {
-        const [one, two] = [yield* client, yield* client]
+        const [clientA, clientB] = [yield* client, yield* client]
         const second = yield* Layer.build(tenantLayer(schema, "second"))
         const local = (pg: Client) => transactWith(pg, Transaction.add(["n"], 1))
         const remote = (pg: Client) => Effect.provide(local(pg), second)
         for (let round = 0; round < 20; round++) {
-          for (const { run } of [one, two]) yield* run("BEGIN")
-          yield* local(one.pg)
-          yield* remote(two.pg)
-          yield* remote(one.pg)
-          yield* local(two.pg)
-          const codes = yield* Effect.all([one.code("COMMIT"), two.code("COMMIT")], { concurrency: "unbounded" })
+          for (const { run } of [clientA, clientB]) yield* run("BEGIN")
+          yield* local(clientA.pg)
+          yield* remote(clientB.pg)
+          yield* remote(clientA.pg)
+          yield* local(clientB.pg)
+          const codes = yield* Effect.all([clientA.code("COMMIT"), clientB.code("COMMIT")], { concurrency: "unbounded" })
           assert.deepStrictEqual(codes, ["none", "none"])
         }
         assert.deepStrictEqual([yield* stored("n"), yield* Effect.provide(stored("n"), second)], [40, 40])
@@ -381,11 +381,11 @@ describe("PostgresBackend.transactWith", () => {
         )
         yield* Effect.promise(() => pool.query("BEGIN"))
         // Keeps the client with the open transaction busy, so that the pool uses another one.
-        const holder = yield* session
-        yield* holder("BEGIN; SELECT pg_advisory_xact_lock(1)")
+        const blocker = yield* session
+        yield* blocker("BEGIN; SELECT pg_advisory_xact_lock(1)")
         const other = pool.query("SELECT pg_advisory_xact_lock(1)")
         const error = yield* Effect.flip(transactWith(pool as unknown as Client, set("n", 1)))
-        yield* holder("COMMIT")
+        yield* blocker("COMMIT")
         yield* Effect.promise(() => other)
         assert.include(error.message, "not a pool")
       }))

@@ -151,14 +151,14 @@ describe("SqliteBackend with other processes", () => {
                   { reads, ...(accepted === undefined ? {} : { accepted }) }
                 )
               }))
-          const late = () => commitExternally(filename, ["a", "theirs"], ["n", "\x05"])
+          const commitLate = () => commitExternally(filename, ["a", "theirs"], ["n", "\x05"])
           const seen = yield* Effect.all([
             outcome(accept("x", [point("a")])),
             outcome(accept("y", [point("b")])),
             outcome(accept("z", [between("a", "c")])),
             // The transaction read only part of this range.
             outcome(accept("u", [between("b", "d")])),
-            outcome(accept("w", [], late))
+            outcome(accept("w", [], commitLate))
           ], { concurrency: "unbounded" })
           assert.deepStrictEqual(seen, ["Conflict", "success", "Conflict", "Conflict", "success"])
           const rows = yield* withDriver(backend, (driver) => range(driver, "a", "zz"))
