@@ -243,7 +243,7 @@ describe("leases", () => {
     slowBackend(latency)
   )
 
-  const stall = { answerMillis: 0, store: Latch.makeUnsafe(true) }
+  const stall = { replyDelayMillis: 0, store: Latch.makeUnsafe(true) }
   timed(
     "a lease's age counts from the commit of its claim, even if other leases were renewed before the reply",
     () =>
@@ -269,7 +269,7 @@ describe("leases", () => {
         yield* idle
         yield* transact(Long.resume)
         // The next commit claims the second job. Its reply is late, and the store then stops responding.
-        stall.answerMillis = 0.45 * TIMEOUT
+        stall.replyDelayMillis = 0.45 * TIMEOUT
         for (let step = 0; step < 170; step++) yield* pass(TIMEOUT / 100)
         yield* stall.store.open
         yield* idle

@@ -77,7 +77,7 @@ jobsSuite("bulk operations", ({ live }) => {
       yield* transact(Parents.remove(0))
       yield* until(transact(Children.counts), ({ dead }) => dead === CHILDREN)
       const { path } = yield* CurrentTenant
-      const passes = { count: 0, most: 0 }
+      const passes = { count: 0, maxReads: 0 }
       const counting = yield* Layer.build(Layer.provide(
         Layer.fresh(Tenant.layer(path)),
         Layer.effect(Backend.Backend, Effect.map(Backend.Backend, (backend) => countingBackend(backend, passes)))
@@ -86,7 +86,7 @@ jobsSuite("bulk operations", ({ live }) => {
       assert.strictEqual(yield* Effect.provideContext(Children.removeAll(), counting), CHILDREN)
       assert.deepStrictEqual(yield* transact(Children.counts), { pending: 0, running: 0, finished: 0, dead: 0 })
       // The reads are a page of jobs, plus two reads of each job and of each of its parents.
-      assert.isBelow(passes.most, 3 * 2_000)
+      assert.isBelow(passes.maxReads, 3 * 2_000)
       assert.isAbove(passes.count, (2 * CHILDREN * PARENTS) / 2_500)
     })
   )
