@@ -1,21 +1,21 @@
-// Asking the server. Reads are repeated while the page is seen, and stop while it is hidden; writes carry a header that no
-// form can send.
+// The HTTP client. Queries are polled while the tab is visible. Mutations carry a custom header that an HTML form
+// cannot send.
 import { useEffect, useRef, useState } from "preact/hooks"
 import { credentials } from "./session.ts"
 
-/** How long an answer may take; a change of very many things is one of many commits. */
+/** Request timeouts, in milliseconds. A bulk mutation needs many commits, so its timeout is longer. */
 const TIMEOUT_MILLIS = 15_000
 const MEND_TIMEOUT_MILLIS = 600_000
 
-/** How often a page asks again, and at the most how rarely: while answers are slow, and while there are none. */
+/** The default polling interval, and its upper limits after slow responses and after errors, in milliseconds. */
 const POLL_MILLIS = 2_000
 const SLOW_LIMIT_MILLIS = 10_000
 const POLL_LIMIT_MILLIS = 30_000
 
-/** After an answer a page waits so many times as long as that took: what is much work is not asked for all the time. */
+/** Ratio of the polling interval to the last response time, so that expensive queries are polled less often. */
 const PAUSE_FACTOR = 50
 
-/** The server said no, or nothing. */
+/** A failed request. `status` is 0 if there was no response. */
 export class Failed extends Error {
   readonly status: number
   constructor(status: number, message: string) {
@@ -32,7 +32,7 @@ const request = async <A>(path: string, init: RequestInit, timeout: number, sign
     response = await fetch(`api/${path}`, { ...init, headers, signal: AbortSignal.any(signals), redirect: "error" })
   } catch (cause) {
     if (signal?.aborted) throw cause
-    throw new Failed(0, "The server does not answer. Is the process that serves this page still running?")
+    throw new Failed(0, "The dashboard server is not responding. Check that its process is still running.")
   }
   let body: unknown
   try {
@@ -42,10 +42,10 @@ const request = async <A>(path: string, init: RequestInit, timeout: number, sign
   }
   if (response.ok) return body as A
   const message = (body as { message?: unknown } | undefined)?.message
-  throw new Failed(response.status, typeof message === "string" ? message : `The server answered ${response.status}.`)
+  throw new Failed(response.status, typeof message === "string" ? message : `The server responded with status ${response.status}.`)
 }
 
-/** The path of a read with its parameters, those that are undefined or empty left out. */
+/** Builds the path of a query. Undefined and empty parameters are omitted. */
 export const pathOf = (path: string, params: Record<string, string | undefined> = {}): string => {
   const search = new URLSearchParams()
   for (const [name, value] of Object.entries(params)) if (value !== undefined && value !== "") search.set(name, value)
@@ -53,9 +53,9 @@ export const pathOf = (path: string, params: Record<string, string | undefined> 
   return text === "" ? path : `${path}?${text}`
 }
 
-/** Changes something. */
+/** Sends a mutation. */
 export const mend = <A = { readonly message: string }>(body: object): Promise<A> =>
-  request("mend", {
+  request("mutate", {
     method: "POST",
     headers: { "content-type": "application/json", "x-effect-dgen": "dashboard" },
     body: JSON.stringify(body)
@@ -64,11 +64,11 @@ export const mend = <A = { readonly message: string }>(body: object): Promise<A>
 export interface Polled<A> {
   readonly data: A | undefined
   readonly failed: Failed | undefined
-  /** Asks at once. */
+  /** Fetches the data again immediately. */
   readonly again: () => void
 }
 
-/** What a path answers, asked for again and again while the page is seen. */
+/** Polls a path while the tab is visible, and returns the latest data and error. */
 export const usePolled = <A>(path: string, everyMillis: number = POLL_MILLIS): Polled<A> => {
   const [answer, setAnswer] = useState<{ path: string; data: A | undefined; failed: Failed | undefined }>()
   const again = useRef(() => {})
@@ -93,7 +93,7 @@ export const usePolled = <A>(path: string, everyMillis: number = POLL_MILLIS): P
         if (signal.aborted) return
         pause = Math.min(POLL_LIMIT_MILLIS, Math.max(pause, POLL_MILLIS) * 2)
         const failed = cause instanceof Failed ? cause : new Failed(0, String(cause))
-        // what was seen last stays, unless the server says that it is not there or not for us
+        // Keep the previous data after a network or server error, but not after a client error such as 401 or 404.
         setAnswer((last) => ({
           path,
           data: last?.path === path && (failed.status === 0 || failed.status >= 500) ? last.data : undefined,

@@ -1,4 +1,4 @@
-// A series over the last minutes. The picture is uPlot's; who cannot see it gets the same in words.
+// A time-series chart drawn with uPlot, with a text summary for screen readers.
 import { useEffect, useId, useRef, useState } from "preact/hooks"
 import uPlot from "uplot"
 
@@ -6,7 +6,7 @@ const HEIGHT_PIXELS = 150
 
 const SECOND_MILLIS = 1000
 
-/** The last ten minutes, however few of them were measured. */
+/** Width of the time axis in seconds. It is fixed, even if there are fewer samples. */
 const WINDOW_SECONDS = 600
 
 const windowTo = (seconds: number): [number, number] => [seconds - WINDOW_SECONDS, seconds]
@@ -59,7 +59,7 @@ export const Chart = (props: {
   readonly at: ReadonlyArray<number>
   readonly values: ReadonlyArray<number | null>
   readonly show: (value: number) => string
-  /** The same beside the axis, where there is less room. */
+  /** A shorter format for the axis labels. */
   readonly mark?: (value: number) => string
 }) => {
   const place = useRef<HTMLDivElement>(null)
@@ -108,10 +108,10 @@ export const Chart = (props: {
           {when === undefined ? null : <span class="muted">{new Date(when).toLocaleTimeString("en-GB")}</span>}
           <strong>{shown === undefined ? "–" : props.show(shown)}</strong>
         </span>
-        <span class="unseen">
+        <span class="visually-hidden">
           {last === undefined
-            ? "Nothing measured yet."
-            : `Now ${props.show(last)}, at the most ${props.show(Math.max(...known))} over the last minutes.`}
+            ? "No samples yet."
+            : `Current value ${props.show(last)}, recent maximum ${props.show(Math.max(...known))}.`}
         </span>
       </figcaption>
       <div ref={place} class="plot" aria-hidden="true" />

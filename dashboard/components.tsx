@@ -1,4 +1,4 @@
-// The parts that views are made of. Whatever is stored goes into them as text.
+// Components shared by the views. They render stored data only as text.
 import type { ComponentChildren } from "preact"
 import { useEffect, useId, useRef } from "preact/hooks"
 import type { Failed } from "./api.ts"
@@ -31,7 +31,7 @@ export const Page = (props: {
 
 export const Card = (props: {
   readonly title: string
-  /** What it is of: when that changes, whoever changed it stands at its beginning. */
+  /** Identifies the page that the card shows. When it changes, the card takes the keyboard focus. */
   readonly at?: string
   readonly note?: ComponentChildren
   readonly actions?: ComponentChildren
@@ -82,7 +82,7 @@ export const Tile = (props: {
   )
 }
 
-/** A count, quiet where it is none. */
+/** A count. Zero is dimmed. */
 export const Count = (props: { readonly of: number; readonly tone?: Tone }) =>
   props.of === 0
     ? <span class="zero">0</span>
@@ -90,10 +90,10 @@ export const Count = (props: { readonly of: number; readonly tone?: Tone }) =>
     ? <span title={exact(props.of)}>{number(props.of)}</span>
     : <Badge tone={props.tone}>{number(props.of)}</Badge>
 
-/** Where there is nothing to say. */
+/** The placeholder for a missing value. */
 export const None = () => <span class="zero">–</span>
 
-/** A time as its distance from now, with the moment itself for who points at it. */
+/** A relative time, with the absolute time as a tooltip. */
 export const When = (props: { readonly at: number | undefined; readonly now: number }) =>
   props.at === undefined
     ? <None />
@@ -107,7 +107,7 @@ export const Age = (props: { readonly at: number | undefined; readonly now: numb
 export interface Column {
   readonly title: string
   readonly end?: boolean
-  /** For screen readers alone. */
+  /** Shows the title only to screen readers. */
   readonly silent?: boolean
 }
 
@@ -124,7 +124,7 @@ export const Table = (props: {
           <tr>
             {props.columns.map((column) => (
               <th scope="col" key={column.title} class={column.end === true ? "end" : ""}>
-                {column.silent === true ? <span class="unseen">{column.title}</span> : column.title}
+                {column.silent === true ? <span class="visually-hidden">{column.title}</span> : column.title}
               </th>
             ))}
           </tr>
@@ -145,14 +145,14 @@ export const Table = (props: {
     </div>
   )
 
-/** A text that was stored. */
+/** A block of stored data. */
 export const Stored = (props: { readonly label: string; readonly text: string }) => (
   <pre class="stored" tabIndex={0} role="group" aria-label={props.label}>{props.text}</pre>
 )
 
 export const Button = (props: {
   readonly onPress: () => void
-  readonly tone?: "plain" | "main" | "danger"
+  readonly tone?: "plain" | "primary" | "danger"
   readonly small?: boolean
   readonly label?: string
   readonly disabled?: boolean
@@ -169,19 +169,22 @@ export const Button = (props: {
   </button>
 )
 
-/** What a view shows while it has nothing, or what went wrong. */
+/** The loading message or error that a view shows until it has data. */
 export const Waiting = (props: { readonly failed: Failed | undefined }) =>
   props.failed === undefined
-    ? <p class="empty" role="status">Looking …</p>
+    ? <p class="empty" role="status">Loading …</p>
     : <p class="problem" role="alert">{props.failed.message}</p>
 
-/** What went wrong while older things are still seen. */
+/** The error that a view shows while it still displays earlier data. */
 export const Stale = (props: { readonly failed: Failed | undefined }) =>
-  props.failed === undefined ? null : <p class="problem" role="alert">{props.failed.message} What is shown is older.</p>
+  props.failed === undefined ? null : <p class="problem" role="alert">{props.failed.message} The data shown may be out of date.</p>
 
-/** First and next page. Pages are read forwards; the way back is the browser's own. */
+/**
+ * Links to the first and next pages. Cursors only go forwards, so the previous page is reached with the browser's back
+ * button.
+ */
 export const Pager = (props: {
-  /** What the pages are of, where there are several on a page. */
+  /** The name of the list, for views with several paginated lists. */
   readonly of?: string
   readonly first: string | undefined
   readonly next: string | undefined

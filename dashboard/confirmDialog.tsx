@@ -1,5 +1,5 @@
-// Questions before anything changes, and what came of it. A question is the browser's own modal dialog: it keeps the
-// keyboard within it, and Escape leaves everything as it is.
+// The confirmation dialog that precedes every mutation, and the toast that reports the result. The dialog is a native
+// modal `<dialog>`, which traps the keyboard focus and cancels on Escape.
 import type { ComponentChildren } from "preact"
 import { useEffect, useLayoutEffect, useRef, useState } from "preact/hooks"
 import { Failed, mend } from "./api.ts"
@@ -8,29 +8,29 @@ import { signalOf } from "./signal.ts"
 interface Question {
   readonly title: string
   readonly text: ComponentChildren
-  /** What the button says that does it. */
+  /** The label of the confirm button. */
   readonly yes: string
   readonly danger?: boolean
-  /** What is sent; a form's fields are added. */
+  /** The request body. The form's fields are merged into it. */
   readonly body: object
   readonly form?: (set: (fields: object | undefined) => void) => ComponentChildren
   readonly done?: () => void
 }
 
-/** The question that is open: each is another one, whatever it asks. */
+/** The open dialog. Each opening gets a new id, so that the component's state is reset. */
 const asked = signalOf<{ readonly question: Question; readonly id: number } | undefined>(undefined)
 let askings = 0
 const told = signalOf<{ readonly text: string; readonly isBad: boolean; readonly id: number } | undefined>(undefined)
 let tellings = 0
 
-/** Asks, and does it if the answer is yes. */
+/** Opens a confirmation dialog, and sends the mutation if the user confirms. */
 export const ask = (question: Question): void => asked.set({ question, id: ++askings })
 
 const tell = (text: string, isBad: boolean) => told.set({ text, isBad, id: ++tellings })
 
 const TOLD_MILLIS = 8_000
 
-/** The question that is open, if one is. */
+/** Renders the open dialog, if any. */
 export const Asking = () => {
   const open = asked.use()
   return open === undefined ? null : <Dialog key={open.id} question={open.question} />
@@ -43,12 +43,12 @@ const Dialog = ({ question }: { readonly question: Question }) => {
   const [problem, setProblem] = useState("")
   useLayoutEffect(() => {
     dialog.current?.showModal()
-    // the way back, or the first field
+    // Focus the Cancel button, or the form's first field.
     dialog.current?.querySelector<HTMLElement>("[data-first]")?.focus()
   }, [])
   const close = () => {
     dialog.current?.close()
-    // a browser tells of the end of one when the next may be open already
+    // The browser can fire `close` after the next dialog has already opened.
     if (asked.get()?.question === question) asked.set(undefined)
   }
   const submit = async (event: Event) => {
@@ -83,7 +83,7 @@ const Dialog = ({ question }: { readonly question: Question }) => {
           </button>
           <button
             type="submit"
-            class={`button ${question.danger === true ? "danger" : "main"}`}
+            class={`button ${question.danger === true ? "danger" : "primary"}`}
             disabled={isBusy || fields === undefined}
           >
             {question.yes}
@@ -94,7 +94,7 @@ const Dialog = ({ question }: { readonly question: Question }) => {
   )
 }
 
-/** What came of it: said by screen readers, and seen for some seconds. */
+/** Shows the result of a mutation for a few seconds, and announces it to screen readers. */
 export const Told = () => {
   const last = told.use()
   useEffect(() => {
@@ -103,7 +103,7 @@ export const Told = () => {
     return () => clearTimeout(timer)
   }, [last])
   return (
-    <div class="told" role="status" aria-live="polite">
+    <div class="toasts" role="status" aria-live="polite">
       {last === undefined ? null : <p key={last.id} class={last.isBad ? "toast bad" : "toast"}>{last.text}</p>}
     </div>
   )

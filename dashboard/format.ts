@@ -1,4 +1,4 @@
-// Numbers, ages and times for people.
+// Formats numbers, durations and times for display.
 
 const count = new Intl.NumberFormat("en")
 const compact = new Intl.NumberFormat("en", { notation: "compact", maximumFractionDigits: 1 })
@@ -26,7 +26,7 @@ const UNITS: ReadonlyArray<readonly [string, number]> = [["d", 86_400_000], ["h"
   1000
 ]]
 
-/** A length of time: its two largest units. */
+/** Formats a duration in its two largest units. */
 export const age = (millis: number): string => {
   if (millis < 1000) return millis <= 0 ? "0 s" : "< 1 s"
   const at = UNITS.findIndex(([, unit]) => millis >= unit)
@@ -36,13 +36,13 @@ export const age = (millis: number): string => {
   return `${Math.floor(millis / unit)} ${name}${rest === 0 ? "" : ` ${rest} ${next![0]}`}`
 }
 
-/** The same for an axis: one unit. */
+/** Formats a duration in one unit, for a chart axis. */
 export const shortAge = (millis: number): string => {
   const [name, unit] = UNITS.find(([, unit]) => millis >= unit) ?? UNITS.at(-1)!
   return `${Number((millis / unit).toFixed(1))} ${name}`
 }
 
-/** A time as seen from another one: "3 m ago", "in 2 h". */
+/** Formats a time relative to `now`: "3 m ago", "in 2 h". */
 export const relative = (at: number, now: number): string => {
   const millis = at - now
   return Math.abs(millis) < 1000 ? "now" : millis < 0 ? `${age(-millis)} ago` : `in ${age(millis)}`

@@ -1,4 +1,4 @@
-// Signs beside words: they say nothing that the words do not.
+// Decorative icons. Each accompanies a text label and is hidden from screen readers.
 const PATHS = {
   overview: "M4 13h6V4H4zM14 20h6v-9h-6zM4 20h6v-3H4zM14 7h6V4h-6z",
   servers: "M4 5h16v5H4zM4 14h16v5H4zM8 7.5h.01M8 16.5h.01",

@@ -1,4 +1,4 @@
-// The dashboard's page.
+// Entry point of the dashboard's browser application.
 import { render } from "preact"
 import { useEffect, useRef } from "preact/hooks"
 import type { About } from "../src/internal/tools/dashboard/apiTypes.ts"
@@ -21,7 +21,7 @@ const VIEWS: ReadonlyArray<{ readonly view: string; readonly title: string; read
   { view: "schedules", title: "Schedules", icon: "schedules" }
 ]
 
-/** Whom the page looks at does not change; whether it may, can. */
+/** Polling interval of `about`, in milliseconds. The tenant never changes, but the user's authorization can. */
 const ABOUT_MILLIS = 30_000
 
 const App = () => {
@@ -29,7 +29,7 @@ const App = () => {
   const { data, failed } = usePolled<About>("about", ABOUT_MILLIS)
   const main = useRef<HTMLElement>(null)
   const first = useRef(true)
-  // whoever follows a link stands at the beginning of what it leads to, as with any page
+  // Move the focus to the start of the content after navigation, as a full page load would.
   useEffect(() => {
     if (!first.current) main.current?.focus()
     first.current = false
@@ -44,7 +44,7 @@ const App = () => {
           main.current?.focus()
         }}
       >
-        Skip to the content
+        Skip to content
       </a>
       <Side route={route} about={data} />
       <main ref={main} id="main" tabIndex={-1}>
@@ -59,8 +59,8 @@ const App = () => {
 }
 
 const Side = ({ about, route }: { readonly route: Route; readonly about: About | undefined }) => (
-  <header class="side">
-    <div class="side-in">
+  <header class="sidebar">
+    <div class="sidebar-content">
       <div class="brand">
         <img src="icon.svg" alt="" width={28} height={28} />
         <span>effect-dgen</span>

@@ -1,4 +1,4 @@
-// Where the page is: the part of the address behind the #, so that the server has one page wherever it is mounted.
+// Hash-based routing. The route is in the URL fragment, so the server serves a single page at any mount path.
 import { useEffect, useState } from "preact/hooks"
 
 export interface Route {
@@ -11,7 +11,7 @@ const read = (): Route => {
   return { view: view === "" ? "overview" : view, params: Object.fromEntries(new URLSearchParams(search)) }
 }
 
-/** The address of a view. */
+/** Returns the URL of a view. */
 export const to = (view: string, params: Record<string, string | undefined> = {}): string => {
   const search = new URLSearchParams()
   for (const [name, value] of Object.entries(params)) if (value !== undefined && value !== "") search.set(name, value)
@@ -29,7 +29,7 @@ export const useRoute = (): Route => {
     const changed = () =>
       setRoute((last) => to(last.view, last.params) === to(read().view, read().params) ? last : read())
     addEventListener("hashchange", changed)
-    // it may have changed before anybody listened
+    // The hash may have changed before the listener was added.
     changed()
     return () => removeEventListener("hashchange", changed)
   }, [])

@@ -1,5 +1,5 @@
-// Signing in to the dashboard of the command line; `src/internal/tools/dashboard/session.ts` describes the protocol. A dashboard
-// that an application mounts has no token, and its requests carry whatever the browser sends.
+// Sign-in for the dashboard that the CLI serves. `src/internal/tools/dashboard/session.ts` describes the protocol. A
+// dashboard that an application mounts has no token, and relies on the credentials that the browser sends.
 
 const KEY = "effect-dgen-session"
 
@@ -24,7 +24,7 @@ const store = (session: string): void => {
   }
 }
 
-/** The headers that identify this browser's session, if it has one. */
+/** Returns the headers that identify this browser's session, if it has one. */
 export const credentials = (): Record<string, string> => {
   const session = secret()
   return session === null ? {} : { authorization: `Bearer ${session}` }
@@ -32,12 +32,12 @@ export const credentials = (): Record<string, string> => {
 
 /** Exchanges the token in the URL, if there is one, and removes it from the address bar. */
 export const signIn = async (): Promise<void> => {
-  // A URL that is pasted into an open tab changes only the fragment, which does not load the page again.
+  // Pasting the URL into an open tab changes only the fragment, which does not reload the page.
   addEventListener("hashchange", () => tokenInUrl() !== undefined && location.reload())
   const token = tokenInUrl()
   if (token === undefined) return
   history.replaceState(null, "", "#/")
-  // After a failure the page uses the session that it has, or shows the error of its first request.
+  // If the exchange fails, the page uses its existing session, or shows the error of its first request.
   const response = await fetch("api/session", {
     method: "POST",
     headers: { authorization: `Bearer ${token}`, "x-effect-dgen": "dashboard" },

@@ -1,4 +1,4 @@
-// A value that parts of the page share.
+// An observable value that components share.
 import { useEffect, useState } from "preact/hooks"
 
 export const signalOf = <A>(first: A) => {

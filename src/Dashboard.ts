@@ -1,14 +1,16 @@
 /**
- * A dashboard: a page that shows what a tenant's servers and jobs do, how fast, what is stuck, and mends it. `layer`
- * mounts it in a program's own HTTP server; `npx effect-dgen dashboard` serves the same on loopback.
+ * A web dashboard that shows a tenant's servers and jobs, their throughput and which servers are stuck, and lets an
+ * operator repair them. `layer` mounts it in the application's HTTP server. `npx effect-dgen dashboard` serves the same
+ * dashboard on the loopback interface.
  *
- * Nothing is answered, the page itself included, but to whom `authorize` says yes. Requests that a page of another origin
- * made are refused, and so are changes without a header that no form can send. Whatever is stored is shown as text.
- * Looking conflicts with nobody, reads a bounded part, and stops when nobody looks.
+ * Every request, including the request for the page itself, must pass `authorize`. Cross-origin requests are rejected,
+ * and writes require a custom header that an HTML form cannot send. Stored data is always rendered as text. Reads are
+ * bounded, never conflict with other transactions, and stop when no browser has the page open.
  *
- * What you owe: an `authorize` that knows who asks, by a cookie that is `HttpOnly` and `SameSite`, or by a header; TLS
- * where the way from the browser is not your own; `hosts`, where `authorize` goes by where a request comes from. Browsers
- * send a cookie to every port of its host, so do not use one on a host name that untrusted servers share.
+ * You must provide an `authorize` function that authenticates the user, by an `HttpOnly` and `SameSite` cookie or by a
+ * header. Use TLS on any network that you do not control. Set `hosts` if `authorize` relies on the client's network
+ * address. Browsers send a cookie to every port of its host, so do not use cookies on a host name that untrusted
+ * servers share.
  *
  * @stability unstable
  * @since 0.1.0
@@ -28,7 +30,7 @@ import * as Source from "./internal/tools/dashboard/source.ts"
 import type { Tenant } from "./Tenant.ts"
 
 /**
- * What somebody asks for: a look (`page` is the page itself), or something to mend.
+ * The operation of a request: a query or a mutation. `page` loads the HTML page itself.
  *
  * @since 0.1.0
  * @category models
@@ -36,13 +38,16 @@ import type { Tenant } from "./Tenant.ts"
 export type Operation = Wire.Operation
 
 /**
- * A request as `authorize` sees it: the tenant's path, the operation, whether it changes anything (`isWrite`), its subject,
- * and the HTTP request with its headers and cookies. The subject is exactly what the operation uses: `definition` and `tuid`
- * of a server, `tag` of a cast, `deadLetter`, `job` and `schedule`. A field that is `undefined` does not narrow the operation:
- * `servers` without a `definition` lists all servers, and `job` without an `id` is all jobs of a type.
+ * The input of `authorize`: the tenant's path, the operation, whether it is a write (`isWrite`), its subject, and the
+ * HTTP request with its headers and cookies.
  *
- * A malformed request has no subject, and neither has a body of more than 64 KiB before it is read. For those, `authorize`
- * is asked about `page` before the dashboard reports the error or reads on.
+ * The subject is exactly the set of values that the operation uses: a server's `definition` and `tuid`, the `tag` of a
+ * cast, `deadLetter`, `job` and `schedule`. A field that is `undefined` does not narrow the operation: `servers`
+ * without a `definition` lists all servers, and `job` without an `id` means all jobs of a type.
+ *
+ * A malformed request has no subject, and the subject of a body larger than 64 KiB is unknown until the body has been
+ * read. In both cases, `authorize` is called for the `page` operation before the dashboard reports the error or reads
+ * further.
  *
  * @since 0.1.0
  * @category models
@@ -50,32 +55,32 @@ export type Operation = Wire.Operation
 export interface Access extends GateRules.Access {}
 
 /**
- * How a dashboard is mounted.
+ * Options for mounting the dashboard.
  *
  * @since 0.1.0
  * @category models
  */
 export interface Options<E, R> {
-  /** Whether somebody may do something. What fails or dies is logged, and refused. */
+  /** Decides whether a request is allowed. A failure or defect is logged and denies the request. */
   readonly authorize: (access: Access) => Effect.Effect<boolean, E, R>
-  /** Where the page lies: `/dgen` if absent. */
+  /** The URL path of the dashboard. Default: `/dgen`. */
   readonly path?: `/${string}` | undefined
-  /** Whether all changes are refused; `false` if absent. */
+  /** Rejects all mutations. Default: `false`. */
   readonly readOnly?: boolean | undefined
   /**
-   * Whether values are shown of which nothing in the tenant says what is redacted: states and messages of definitions that
-   * have no stored record. `false` if absent.
+   * Also shows values that have no redaction mask: the states and messages of definitions without a stored manifest.
+   * Default: `false`.
    */
   readonly values?: boolean | undefined
-  /** What `Host` may be, such as `admin.example.com`: anything if absent. */
+  /** The allowed values of the `Host` header, such as `admin.example.com`. Default: any host. */
   readonly hosts?: ReadonlyArray<string> | undefined
 }
 
 /**
- * The dashboard of a tenant, as routes of the program's own HTTP server. Requires an `HttpRouter`, a `Tenant`, and what
- * `authorize` does.
+ * Adds the dashboard of a tenant to the application's HTTP router. Requires an `HttpRouter`, a `Tenant`, and the
+ * services that `authorize` uses.
  *
- * **Example** (Behind a header that a proxy sets)
+ * **Example** (Authorizing by a header that a proxy sets)
  *
  * ```ts import.meta.vitest
  * import { Effect, Layer } from "effect"
@@ -91,15 +96,15 @@ export interface Options<E, R> {
  *   Layer.provide(MemoryBackend.layer)
  * )
  *
- * // a program would serve it: HttpRouter.serve(dashboard)
+ * // In an application, use HttpRouter.serve(dashboard)
  * const { handler, dispose } = HttpRouter.toWebHandler(Layer.provide(dashboard, HttpServer.layerServices))
- * const ask = (role: string) =>
+ * const fetchAs = (role: string) =>
  *   handler(
  *     new Request("http://localhost/admin/dgen/api/about", { headers: { host: "localhost", "x-role": role } })
  *   )
- * const answers = [(await ask("viewer")).status, (await ask("nobody")).status]
+ * const statuses = [(await fetchAs("viewer")).status, (await fetchAs("guest")).status]
  * await dispose()
- * answers
+ * statuses
  * // => [200, 401]
  * ```
  *

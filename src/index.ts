@@ -63,16 +63,18 @@ export * as Backend from "./Backend.ts"
 export * as BackendError from "./BackendError.ts"
 
 /**
- * A dashboard: a page that shows what a tenant's servers and jobs do, how fast, what is stuck, and mends it. `layer`
- * mounts it in a program's own HTTP server; `npx effect-dgen dashboard` serves the same on loopback.
+ * A web dashboard that shows a tenant's servers and jobs, their throughput and which servers are stuck, and lets an
+ * operator repair them. `layer` mounts it in the application's HTTP server. `npx effect-dgen dashboard` serves the same
+ * dashboard on the loopback interface.
  *
- * Nothing is answered, the page itself included, but to whom `authorize` says yes. Requests that a page of another origin
- * made are refused, and so are changes without a header that no form can send. Whatever is stored is shown as text.
- * Looking conflicts with nobody, reads a bounded part, and stops when nobody looks.
+ * Every request, including the request for the page itself, must pass `authorize`. Cross-origin requests are rejected,
+ * and writes require a custom header that an HTML form cannot send. Stored data is always rendered as text. Reads are
+ * bounded, never conflict with other transactions, and stop when no browser has the page open.
  *
- * What you owe: an `authorize` that knows who asks, by a cookie that is `HttpOnly` and `SameSite`, or by a header; TLS
- * where the way from the browser is not your own; `hosts`, where `authorize` goes by where a request comes from. Browsers
- * send a cookie to every port of its host, so do not use one on a host name that untrusted servers share.
+ * You must provide an `authorize` function that authenticates the user, by an `HttpOnly` and `SameSite` cookie or by a
+ * header. Use TLS on any network that you do not control. Set `hosts` if `authorize` relies on the client's network
+ * address. Browsers send a cookie to every port of its host, so do not use cookies on a host name that untrusted
+ * servers share.
  *
  * @stability unstable
  * @since 0.1.0

@@ -1,4 +1,4 @@
-// Types of jobs, with how many there are in each state.
+// The table of job types, with the number of jobs in each state.
 import type { JobState, JobTypeRow } from "../../src/internal/tools/dashboard/apiTypes.ts"
 import { Badge, Count, Table, type Tone } from "../components.tsx"
 import { to } from "../route.ts"
@@ -14,12 +14,12 @@ export const TONES: Readonly<Record<JobState, Tone>> = {
 
 export const JobTypes = ({ types }: { readonly types: ReadonlyArray<JobTypeRow> }) => (
   <Table
-    label="Types of jobs"
-    empty="There are no jobs here."
+    label="Job types"
+    empty="No jobs."
     columns={[
       { title: "Type" },
       ...STATES.map((state) => ({ title: state[0]!.toUpperCase() + state.slice(1), end: true })),
-      { title: "Taken" }
+      { title: "Status" }
     ]}
     rows={types.map((type) => ({
       key: type.type,
@@ -28,14 +28,14 @@ export const JobTypes = ({ types }: { readonly types: ReadonlyArray<JobTypeRow> 
         ...STATES.map((state) => (
           <a
             key={state}
-            class="quiet"
+            class="subtle"
             href={to("jobs", { type: type.type, state })}
             aria-label={`${type.counts[state]} ${state}`}
           >
             <Count of={type.counts[state]} {...(state === "dead" ? { tone: "bad" as const } : {})} />
           </a>
         )),
-        type.isPaused ? <Badge key="taken" tone="warn">paused</Badge> : <Badge key="taken" tone="good">yes</Badge>
+        type.isPaused ? <Badge key="status" tone="warn">paused</Badge> : <Badge key="status" tone="good">active</Badge>
       ]
     }))}
   />

@@ -1,4 +1,4 @@
-// Jobs by type and state, and what can be mended of them.
+// The jobs view: jobs by type and state, with controls to requeue, remove and pause them.
 import type { JobRow, JobsPage, JobState, JobTypeRow } from "../../src/internal/tools/dashboard/apiTypes.ts"
 import { pathOf, usePolled } from "../api.ts"
 import { Badge, Button, Card, Page, Pager, Stale, Stored, Table, Waiting, When } from "../components.tsx"
@@ -13,7 +13,7 @@ export const Jobs = ({ canMend, route: { params } }: { readonly route: Route; re
   return (
     <Page
       title="Jobs"
-      sub="Background work, by type and state"
+      sub="Background jobs by type and state"
       actions={canMend && type !== undefined ? <Pausing type={type} again={again} /> : undefined}
     >
       {data === undefined ? <Waiting failed={failed} /> : (
@@ -31,7 +31,9 @@ export const Jobs = ({ canMend, route: { params } }: { readonly route: Route; re
   )
 }
 
-/** The list of all types is a request of its own, which a user who is authorized for one type is denied. */
+/**
+ * Lists all job types with a separate request, because a user who is authorized for only one type is denied that list.
+ */
 const AllTypes = ({ selected }: { readonly selected: ReadonlyArray<JobTypeRow> }) => {
   const all = usePolled<JobsPage>("jobs").data?.types ?? selected
   return <JobTypes types={all.map((row) => selected.find(({ type }) => type === row.type) ?? row)} />
@@ -41,13 +43,13 @@ const Pausing = ({ again, type }: { readonly type: JobTypeRow; readonly again: (
   type.isPaused
     ? (
       <Button
-        tone="main"
+        tone="primary"
         onPress={() =>
           ask({
-            title: "Resume this type?",
+            title: "Resume this job type?",
             text: (
               <p>
-                Jobs of <code>{type.type}</code> are taken again, in every process.
+                Workers in all processes will resume claiming <code>{type.type}</code> jobs.
               </p>
             ),
             yes: "Resume",
@@ -62,11 +64,11 @@ const Pausing = ({ again, type }: { readonly type: JobTypeRow; readonly again: (
       <Button
         onPress={() =>
           ask({
-            title: "Pause this type?",
+            title: "Pause this job type?",
             text: (
               <p>
-                No job of <code>{type.type}</code>{" "}
-                is taken any more, in any process, until it is resumed. Those that run go on.
+                Workers in all processes will stop claiming <code>{type.type}</code>{" "}
+                jobs until the type is resumed. Running jobs continue.
               </p>
             ),
             yes: "Pause",
@@ -107,7 +109,7 @@ const OfType = ({ again, canMend, data, params, type }: {
       </nav>
       <Table
         label="Jobs"
-        empty="There is none."
+        empty="No jobs."
         columns={[
           { title: "Job" },
           { title: "State" },
@@ -115,7 +117,7 @@ const OfType = ({ again, canMend, data, params, type }: {
           { title: "Ended", end: true },
           { title: "Attempts", end: true },
           { title: "Priority", end: true },
-          ...(canMend ? [{ title: "Mend", silent: true, end: true }] : [])
+          ...(canMend ? [{ title: "Actions", silent: true, end: true }] : [])
         ]}
         rows={data.jobs.map((job) => ({
           key: job.id,
@@ -126,7 +128,7 @@ const OfType = ({ again, canMend, data, params, type }: {
             <When key="ended" at={job.endedAt} now={data.now} />,
             exact(job.attempts),
             exact(job.priority),
-            ...(canMend ? [<Mending key="mend" job={job} type={search["type"]!} again={again} />] : [])
+            ...(canMend ? [<Mending key="actions" job={job} type={search["type"]!} again={again} />] : [])
           ]
         }))}
       />
@@ -138,7 +140,7 @@ const OfType = ({ again, canMend, data, params, type }: {
   )
 }
 
-/** What is done to all jobs of a state. */
+/** The buttons that requeue or remove all jobs in a state. */
 const MendingAll = ({ again, state, type }: {
   readonly type: JobTypeRow
   readonly state: JobState
@@ -150,7 +152,7 @@ const MendingAll = ({ again, state, type }: {
       title,
       text: (
         <p>
-          All jobs of <code>{type.type}</code> that are {state}, {exact(type.counts[state])} now, {text}
+          All {state} jobs of type <code>{type.type}</code> (currently {exact(type.counts[state])}) {text}
         </p>
       ),
       yes,
@@ -164,7 +166,7 @@ const MendingAll = ({ again, state, type }: {
         ? (
           <Button
             small
-            onPress={() => askAll("requeue-job", `Requeue all ${state} jobs?`, "Requeue all", "are pending again.")}
+            onPress={() => askAll("requeue-job", `Requeue all ${state} jobs?`, "Requeue all", "will return to pending.")}
           >
             Requeue {many} …
           </Button>
@@ -173,7 +175,7 @@ const MendingAll = ({ again, state, type }: {
       <Button
         small
         tone="danger"
-        onPress={() => askAll("remove-job", `Remove all ${state} jobs?`, "Remove all", "are deleted for good.")}
+        onPress={() => askAll("remove-job", `Remove all ${state} jobs?`, "Remove all", "will be permanently deleted.")}
       >
         Remove {many} …
       </Button>
@@ -188,7 +190,7 @@ const Details = ({ job }: { readonly job: JobRow }) => (
     </summary>
     <Stored label={`Data of ${job.id}`} text={job.data} />
     {job.error === "" ? null : <Stored label={`Error of ${job.id}`} text={job.error} />}
-    {job.remainingParents === 0 ? null : <p class="muted">It waits for {exact(job.remainingParents)} other jobs.</p>}
+    {job.remainingParents === 0 ? null : <p class="muted">Unfinished dependencies: {exact(job.remainingParents)}</p>}
   </details>
 )
 
@@ -204,7 +206,7 @@ const Mending = ({ again, job, type }: { readonly job: JobRow; readonly type: st
               title: "Requeue this job?",
               text: (
                 <p>
-                  <code>{job.id}</code> is pending again, at once.
+                  <code>{job.id}</code> will return to pending and be due immediately.
                 </p>
               ),
               yes: "Requeue",
@@ -225,7 +227,7 @@ const Mending = ({ again, job, type }: { readonly job: JobRow; readonly type: st
           title: "Remove this job?",
           text: (
             <p>
-              <code>{job.id}</code> is deleted for good.{job.state === "running" ? " Its handler is interrupted." : ""}
+              <code>{job.id}</code> will be permanently deleted.{job.state === "running" ? " Its handler will be interrupted." : ""}
             </p>
           ),
           yes: "Remove",

@@ -1,4 +1,4 @@
-// What runs, how fast, how old the oldest message is, and what somebody should look at.
+// The overview: totals, throughput, the age of the oldest message, and stuck servers.
 import type { Count as CountOf, Overview as Data } from "../../src/internal/tools/dashboard/apiTypes.ts"
 import { usePolled } from "../api.ts"
 import { Chart } from "../chart.tsx"
@@ -12,30 +12,30 @@ const sum = (values: ReadonlyArray<number>) => values.reduce((total, value) => t
 
 const latest = (values: ReadonlyArray<number | null>) => values.findLast((value) => value !== null) ?? undefined
 
-/** A message that has waited for so long is worth a colour. */
+/** Age in milliseconds above which the oldest message is highlighted. */
 const OLD_MILLIS = 60_000
 
 export const Overview = () => {
   const { data, failed } = usePolled<Data>("overview")
   return (
-    <Page title="Overview" sub={data === undefined ? "What runs, and what somebody should look at" : subOf(data)}>
+    <Page title="Overview" sub={data === undefined ? "Activity and health of this tenant" : subOf(data)}>
       {data === undefined ? <Waiting failed={failed} /> : (
         <>
           <Stale failed={failed} />
           <Tiles data={data} />
           <Charts data={data} />
           <Card
-            title="Needs a look"
+            title="Needs attention"
             note={data.troubledCount > data.troubled.length
               ? `the first ${data.troubled.length} of ${plural(data.troubledCount, "server")}`
               : data.troubledCount === 0
               ? undefined
               : plural(data.troubledCount, "server")}
-            actions={<a class="button plain small" href={to("servers", { stuck: "1" })}>All of them</a>}
+            actions={<a class="button plain small" href={to("servers", { stuck: "1" })}>View all</a>}
           >
             <ServerTable
-              label="Servers that need a look"
-              empty="Nothing is stuck, dead or locked for long."
+              label="Servers that need attention"
+              empty="No stuck servers, dead letters or long-held locks."
               page={data}
               rows={data.troubled}
             />
@@ -54,8 +54,8 @@ export const Overview = () => {
 
 const subOf = ({ isWhole, looked }: Data) =>
   isWhole
-    ? `${plural(looked, "server")} looked at, again and again`
-    : `${plural(looked, "server")} looked at so far: figures of servers are of those`
+    ? `Statistics cover ${plural(looked, "server")} and refresh continuously`
+    : `Scan in progress: statistics cover ${plural(looked, "server")} so far`
 
 const atLeast = ({ count, isAtLeast }: CountOf) => `${number(count)}${isAtLeast ? "+" : ""}`
 
@@ -68,7 +68,7 @@ const Tiles = ({ data }: { readonly data: Data }) => {
   const deadJobs = sum(jobs.map((row) => row.counts.dead))
   const perSecond = latest(history.perSecond)
   return (
-    <ul class="tiles" aria-label="At a glance">
+    <ul class="tiles" aria-label="Summary">
       <Tile
         label="Servers"
         value={`${number(data.looked)}${data.isWhole ? "" : "+"}`}
@@ -76,22 +76,22 @@ const Tiles = ({ data }: { readonly data: Data }) => {
         href={to("servers")}
       />
       <Tile
-        label="Messages waiting"
+        label="Queued messages"
         value={number(sum(definitions.map((row) => row.waiting)))}
-        note={perSecond === undefined ? undefined : `${rate(perSecond)} a second`}
+        note={perSecond === undefined ? undefined : `${rate(perSecond)} per second`}
       />
       <Tile
         label="Oldest message"
         value={oldestMillis === undefined ? "none" : age(oldestMillis)}
         tone={oldestMillis !== undefined && oldestMillis > OLD_MILLIS ? "warn" : "plain"}
-        note={oldestMillis === undefined ? "nothing waits" : "since it was sent"}
+        note={oldestMillis === undefined ? "all queues are empty" : "since it was sent"}
       />
-      <Tile label="Locked" value={number(locked)} tone={locked > 0 ? "busy" : "plain"} note="handlers at work" />
+      <Tile label="Locked" value={number(locked)} tone={locked > 0 ? "busy" : "plain"} note="locked handlers running" />
       <Tile
         label="Dead letters"
         value={number(dead)}
         tone={dead > 0 ? "bad" : "plain"}
-        note={dead > 0 ? "waiting for somebody" : "none"}
+        note={dead > 0 ? "need attention" : "none"}
         href={to("servers", { stuck: "1" })}
       />
       <Tile
@@ -108,7 +108,7 @@ const Tiles = ({ data }: { readonly data: Data }) => {
 const Charts = ({ data: { history } }: { readonly data: Data }) => (
   <div class="charts">
     <Chart
-      title="Messages a second"
+      title="Messages per second"
       color="--chart-1"
       at={history.at}
       values={history.perSecond}
@@ -122,9 +122,9 @@ const Charts = ({ data: { history } }: { readonly data: Data }) => (
       show={age}
       mark={shortAge}
     />
-    <Chart title="Messages waiting" color="--chart-3" at={history.at} values={history.waiting} show={number} />
+    <Chart title="Queued messages" color="--chart-3" at={history.at} values={history.waiting} show={number} />
     <Chart
-      title="Runs of jobs begun a second"
+      title="Job attempts started per second"
       color="--chart-4"
       at={history.at}
       values={history.jobsPerSecond}
@@ -134,17 +134,17 @@ const Charts = ({ data: { history } }: { readonly data: Data }) => (
 )
 
 const Definitions = ({ data }: { readonly data: Data }) => (
-  <Card title="Definitions" note={data.isWhole ? undefined : "of the servers looked at"}>
+  <Card title="Definitions" note={data.isWhole ? undefined : "scanned servers only"}>
     <Table
       label="Definitions"
-      empty="No server has a state here yet."
+      empty="No servers yet."
       columns={[
         { title: "Definition" },
         { title: "Servers", end: true },
-        { title: "Working", end: true },
-        { title: "Woken a second", end: true },
+        { title: "Ready", end: true },
+        { title: "Notifications/s", end: true },
         { title: "Hosts", end: true },
-        { title: "Waiting", end: true },
+        { title: "Queued", end: true },
         { title: "Oldest message", end: true },
         { title: "Locked", end: true },
         { title: "Dead letters", end: true }
@@ -154,8 +154,8 @@ const Definitions = ({ data }: { readonly data: Data }) => (
         cells: [
           <a key="name" href={to("servers", { definition: row.name })}>{row.name}</a>,
           atLeast(row.servers),
-          row.hosted === true ? atLeast(row.working) : <None key="working" />,
-          row.givenPerSecond === undefined ? <None key="given" /> : rate(row.givenPerSecond),
+          row.hosted === true ? atLeast(row.working) : <None key="ready" />,
+          row.givenPerSecond === undefined ? <None key="notifications" /> : rate(row.givenPerSecond),
           row.hosted === true ? <Count key="hosts" of={row.hosts} /> : <None key="hosts" />,
           <Count key="waiting" of={row.waiting} />,
           <Age key="oldest" at={row.oldestAt} now={data.now} />,

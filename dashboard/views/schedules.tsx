@@ -1,4 +1,4 @@
-// Schedules: when they last came and come next.
+// The schedules view: the last and next occurrence of each schedule.
 import type { ScheduleRow, SchedulesPage } from "../../src/internal/tools/dashboard/apiTypes.ts"
 import { usePolled } from "../api.ts"
 import { Badge, Button, Card, Page, Stale, Table, Waiting, When } from "../components.tsx"
@@ -7,23 +7,23 @@ import { ask } from "../confirmDialog.tsx"
 export const Schedules = ({ canMend }: { readonly canMend: boolean }) => {
   const { again, data, failed } = usePolled<SchedulesPage>("schedules")
   return (
-    <Page title="Schedules" sub="Jobs that come by the clock">
+    <Page title="Schedules" sub="Cron schedules that add jobs">
       {data === undefined ? <Waiting failed={failed} /> : (
         <>
           <Stale failed={failed} />
           <Card title="Schedules">
             <Table
               label="Schedules"
-              empty="There is none."
+              empty="No schedules."
               columns={[
                 { title: "Schedule" },
-                { title: "Jobs" },
+                { title: "Job type" },
                 { title: "Expression" },
-                { title: "Zone" },
+                { title: "Time zone" },
                 { title: "Last" },
                 { title: "Next" },
                 { title: "State" },
-                ...(canMend ? [{ title: "Mend", silent: true, end: true }] : [])
+                ...(canMend ? [{ title: "Actions", silent: true, end: true }] : [])
               ]}
               rows={data.schedules.map((row) => ({
                 key: `${row.type} ${row.name}`,
@@ -35,7 +35,7 @@ export const Schedules = ({ canMend }: { readonly canMend: boolean }) => {
                   <When key="last" at={row.lastAt} now={data.now} />,
                   <When key="next" at={row.nextAt} now={data.now} />,
                   <ScheduleState key="state" row={row} now={data.now} />,
-                  ...(canMend ? [<Mending key="mend" row={row} again={again} />] : [])
+                  ...(canMend ? [<Mending key="actions" row={row} again={again} />] : [])
                 ]
               }))}
             />
@@ -46,7 +46,7 @@ export const Schedules = ({ canMend }: { readonly canMend: boolean }) => {
   )
 }
 
-/** A tick that is overdue for so long says that no process runs the schedule. */
+/** Time in milliseconds after which a missed occurrence indicates that no process is running the schedule. */
 const LATE_MILLIS = 60_000
 
 const ScheduleState = ({ now, row }: { readonly row: ScheduleRow; readonly now: number }) =>
@@ -54,7 +54,7 @@ const ScheduleState = ({ now, row }: { readonly row: ScheduleRow; readonly now: 
     ? <Badge tone="warn">paused</Badge>
     : row.nextAt !== undefined && now - row.nextAt > LATE_MILLIS
     ? <Badge tone="bad">overdue</Badge>
-    : <Badge tone="good">well</Badge>
+    : <Badge tone="good">active</Badge>
 
 const Mending = ({ again, row }: { readonly row: ScheduleRow; readonly again: () => void }) => {
   const body = { type: row.type, name: row.name }
@@ -69,7 +69,7 @@ const Mending = ({ again, row }: { readonly row: ScheduleRow; readonly again: ()
             text: (
               <p>
                 <code>{row.name}</code>{" "}
-                {row.isPaused ? "begins anew, from now on." : "adds no job until it is resumed."}
+                {row.isPaused ? "will restart from the current time." : "will add no jobs until it is resumed."}
               </p>
             ),
             yes: row.isPaused ? "Resume" : "Pause",
@@ -87,8 +87,8 @@ const Mending = ({ again, row }: { readonly row: ScheduleRow; readonly again: ()
             title: "Run this schedule now?",
             text: (
               <p>
-                A job of <code>{row.type}</code> is added by whoever runs{" "}
-                <code>{row.name}</code>. Its ticks stay as they are.
+                One <code>{row.type}</code> job will be added by a process that runs{" "}
+                <code>{row.name}</code>. Regular occurrences are not affected.
               </p>
             ),
             yes: "Run now",
@@ -106,7 +106,7 @@ const Mending = ({ again, row }: { readonly row: ScheduleRow; readonly again: ()
             title: "Reset this schedule?",
             text: (
               <p>
-                <code>{row.name}</code> begins anew from now on: ticks that were missed are forgotten.
+                <code>{row.name}</code> will restart from the current time. Missed occurrences will be dropped.
               </p>
             ),
             yes: "Reset",

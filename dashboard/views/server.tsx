@@ -1,4 +1,4 @@
-// One server: its head, state, lock, timers, keys, queue and dead letters, and what can be mended.
+// The detail view of one server: its summary, state, timers, queue and dead letters, with the admin operations.
 import type { ComponentChildren } from "preact"
 import { useRef, useState } from "preact/hooks"
 import type { DeadLetter, Message, ServerList, ServerPage } from "../../src/internal/tools/dashboard/apiTypes.ts"
@@ -19,7 +19,7 @@ interface Shown {
 export const Server = ({ canMend, route }: { readonly route: Route; readonly canMend: boolean }) => {
   const { params } = route
   const { again, data: answer, failed } = usePolled<ServerPage>(pathOf("server", params))
-  // another page of one of its lists: what was seen stays until it is there
+  // Keep showing the previous data while another page of one of the server's lists loads.
   const address = JSON.stringify([params["definition"], params["tuid"]])
   const last = useRef<{ readonly address: string; readonly data: ServerPage | undefined } | undefined>(undefined)
   if (answer !== undefined || last.current?.address !== address || failed !== undefined) {
@@ -41,7 +41,7 @@ export const Server = ({ canMend, route }: { readonly route: Route; readonly can
       sub={
         <>
           {data.server.definition}
-          {data.hosted === undefined ? "" : data.hosted ? " · hosted" : " · started by programs"} ·{" "}
+          {data.hosted === undefined ? "" : data.hosted ? " · hosted" : " · started"} ·{" "}
           <Problems row={data.server} />
         </>
       }
@@ -49,7 +49,7 @@ export const Server = ({ canMend, route }: { readonly route: Route; readonly can
     >
       <Stale failed={failed} />
       {data.hint === undefined ? null : <p class="hint" role="note">{data.hint}</p>}
-      {data.problems.map((problem) => <p key={problem} class="problem">It cannot be read whole: {problem}</p>)}
+      {data.problems.map((problem) => <p key={problem} class="problem">Unreadable data: {problem}</p>)}
       <Facts {...shown} />
       <div class="columns">
         <State data={data} />
@@ -76,9 +76,9 @@ const Actions = ({ again, data }: Shown) => {
                 <>
                   <p>
                     The lock of <code>{definition} {tuid}</code>{" "}
-                    is broken. Its message goes back to the queue, with one more attempt.
+                    will be broken. The locked message will be requeued, and this counts as a failed attempt.
                   </p>
-                  <p>The handler that holds it, if it still runs, is ended and writes nothing.</p>
+                  <p>If the locked handler is still running, it will be interrupted and cannot commit.</p>
                 </>
               ),
               yes: "Unlock",
@@ -97,15 +97,14 @@ const Actions = ({ again, data }: Shown) => {
             text: (
               <>
                 <p>
-                  Nothing is left of <code>{definition} {tuid}</code>: its state, {plural(server.waiting, "message")}
-                  {" "}
-                  that wait, {plural(server.dead, "dead letter")} and {plural(server.timers, "timer")}{" "}
-                  are deleted for good.
+                  <code>{definition} {tuid}</code> will be permanently deleted, with its state,{" "}
+                  {plural(server.waiting, "queued message")}, {plural(server.dead, "dead letter")} and{" "}
+                  {plural(server.timers, "timer")}.
                 </p>
-                <p>Callers that wait are told that it was killed.</p>
+                <p>Waiting calls will fail with an error that says that the server was killed.</p>
               </>
             ),
-            yes: "Kill it",
+            yes: "Kill server",
             danger: true,
             body: { operation: "kill", definition, tuid },
             done: again
@@ -122,7 +121,7 @@ const askCast = (data: ServerPage, again: () => void) =>
     title: "Cast a message",
     text: (
       <p>
-        To <code>{data.server.definition} {data.server.tuid}</code>. It is handled like any other message.
+        The message will be added to the queue of <code>{data.server.definition} {data.server.tuid}</code>.
       </p>
     ),
     yes: "Cast",
@@ -182,13 +181,13 @@ const Fact = (props: { readonly name: string; readonly children?: ComponentChild
 )
 
 const Facts = ({ data }: Shown) => (
-  <section class="card" aria-label="At a glance">
+  <section class="card" aria-label="Summary">
     <dl class="facts">
-      <Fact name="Messages waiting">{exact(data.server.waiting)}</Fact>
+      <Fact name="Queued messages">{exact(data.server.waiting)}</Fact>
       <Fact name="Oldest message">
         <Age at={data.server.oldestAt} now={data.now} />
       </Fact>
-      <Fact name="Attempts of the first">{exact(data.server.attempts)}</Fact>
+      <Fact name="Failed attempts (head of queue)">{exact(data.server.attempts)}</Fact>
       <Fact name="Lock">
         {data.lock === undefined
           ? "free"
@@ -201,11 +200,11 @@ const Facts = ({ data }: Shown) => (
       </Fact>
       <Fact name="Dead letters">{exact(data.server.dead)}</Fact>
       <Fact name="Timers">{exact(data.server.timers)}</Fact>
-      <Fact name="Keys of messages">{exact(data.keys)}</Fact>
-      <Fact name="Calls that wait">{exact(data.waitingCalls)}</Fact>
-      {data.stateVersion === undefined ? null : <Fact name="Version of the state">{exact(data.stateVersion)}</Fact>}
+      <Fact name="Idempotency keys">{exact(data.keys)}</Fact>
+      <Fact name="Waiting calls">{exact(data.waitingCalls)}</Fact>
+      {data.stateVersion === undefined ? null : <Fact name="State version">{exact(data.stateVersion)}</Fact>}
       {data.wakeAt === undefined ? null : (
-        <Fact name="Wakes">
+        <Fact name="Next alarm">
           <When at={data.wakeAt} now={data.now} />
         </Fact>
       )}
@@ -215,11 +214,11 @@ const Facts = ({ data }: Shown) => (
 
 const State = ({ data }: { readonly data: ServerPage }) => (
   <Card title="State">
-    {data.state === undefined ? <p class="empty">It has none.</p> : <Stored label="State" text={data.state} />}
+    {data.state === undefined ? <p class="empty">No state.</p> : <Stored label="State" text={data.state} />}
   </Card>
 )
 
-/** The pages of one of its lists, where there are several. */
+/** The pager of one of the server's lists. Hidden if the list has only one page. */
 const Pages = ({ data, list, of, params }: Pick<Shown, "data" | "params"> & {
   readonly list: ServerList
   readonly of: string
@@ -236,7 +235,7 @@ const Pages = ({ data, list, of, params }: Pick<Shown, "data" | "params"> & {
   )
 }
 
-/** What an empty page of a list says. */
+/** Returns the placeholder text for an empty page of a list. */
 const emptyText = (params: Route["params"], list: ServerList, none: string): string =>
   params[list] === undefined ? none : "None on this page."
 
@@ -248,8 +247,8 @@ const Timers = ({ data, params }: Shown) => (
   >
     <Table
       label="Timers"
-      empty={emptyText(params, "timers", "It has none.")}
-      columns={[{ title: "Timer" }, { title: "Message" }, { title: "Comes" }, { title: "Again" }]}
+      empty={emptyText(params, "timers", "No timers.")}
+      columns={[{ title: "Timer" }, { title: "Message" }, { title: "Due" }, { title: "Repeats" }]}
       rows={data.timers.map((timer) => ({
         key: timer.id ?? String(timer.at),
         cells: [
@@ -281,13 +280,13 @@ const Queue = ({ data, params }: Shown) => (
   >
     {data.lock?.message === undefined ? null : (
       <div class="locked">
-        <Badge tone="busy">under the lock</Badge>
+        <Badge tone="busy">locked message</Badge>
         <Payload message={data.lock.message} />
       </div>
     )}
     <Table
       label="Queue"
-      empty={emptyText(params, "queue", "No message waits.")}
+      empty={emptyText(params, "queue", "The queue is empty.")}
       columns={[{ title: "Message" }, { title: "Attempts", end: true }, { title: "Sent", end: true }]}
       rows={data.queue.map((message) => ({
         key: message.id,
@@ -309,8 +308,8 @@ const DeadLetters = ({ again, canMend, data, params }: Shown) => {
       title: "Requeue this dead letter?",
       text: (
         <p>
-          <code>{letter.tag ?? "an unreadable message"}</code> goes to the end of the queue of{" "}
-          <code>{definition} {tuid}</code>, with no attempts behind it.
+          <code>{letter.tag ?? "an unreadable message"}</code> will move to the end of the queue of{" "}
+          <code>{definition} {tuid}</code>, with its attempt count reset.
         </p>
       ),
       yes: "Requeue",
@@ -322,7 +321,7 @@ const DeadLetters = ({ again, canMend, data, params }: Shown) => {
       title: "Remove this dead letter?",
       text: (
         <p>
-          <code>{letter.tag ?? "an unreadable message"}</code> of <code>{definition} {tuid}</code> is deleted for good.
+          <code>{letter.tag ?? "an unreadable message"}</code> of <code>{definition} {tuid}</code> will be permanently deleted.
         </p>
       ),
       yes: "Remove",
@@ -336,8 +335,8 @@ const DeadLetters = ({ again, canMend, data, params }: Shown) => {
       text: (
         <p>
           {plural(data.server.dead, "dead letter")} of <code>{definition} {tuid}</code> {operation === "requeue"
-            ? "go to the end of its queue, with no attempts behind them."
-            : "are deleted for good."}
+            ? "will move to the end of the queue, with attempt counts reset."
+            : "will be permanently deleted."}
         </p>
       ),
       yes: operation === "requeue" ? "Requeue all" : "Remove all",
@@ -359,7 +358,7 @@ const DeadLetters = ({ again, canMend, data, params }: Shown) => {
       note={data.server.dead === 0 ? undefined : exact(data.server.dead)}
     >
       {data.deadLetters.length === 0 ?
-        <p class="empty">{emptyText(params, "dead", "There is none.")}</p> :
+        <p class="empty">{emptyText(params, "dead", "No dead letters.")}</p> :
         (
           <ul class="letters">
             {data.deadLetters.map((letter) => (
@@ -367,7 +366,7 @@ const DeadLetters = ({ again, canMend, data, params }: Shown) => {
                 <div class="letter-head">
                   <Badge tone="bad">{letter.tag ?? "unreadable"}</Badge>
                   <span class="muted">
-                    {plural(letter.attempts, "attempt")}, died <When at={letter.at} now={data.now} />
+                    {plural(letter.attempts, "attempt")}, dead-lettered <When at={letter.at} now={data.now} />
                   </span>
                   {canMend
                     ? (
@@ -389,7 +388,7 @@ const DeadLetters = ({ again, canMend, data, params }: Shown) => {
                 </div>
                 <Stored label={`Payload of ${letter.tag ?? "an unreadable message"}`} text={letter.payload} />
                 <details>
-                  <summary>Why it died</summary>
+                  <summary>Failure cause</summary>
                   <Stored label="Cause" text={letter.cause} />
                 </details>
               </li>

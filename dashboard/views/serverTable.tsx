@@ -1,11 +1,11 @@
-// Servers as rows: where to look, and why.
+// The table of servers, with a badge for each problem.
 import type { ServerRow } from "../../src/internal/tools/dashboard/apiTypes.ts"
 import { Age, Badge, Count, Table } from "../components.tsx"
 import { to } from "../route.ts"
 
 export const Problems = ({ row }: { readonly row: ServerRow }) =>
   row.problems.length === 0
-    ? <Badge tone="good">well</Badge>
+    ? <Badge tone="good">healthy</Badge>
     : (
       <span class="badges">
         {row.problems.map((problem) => <Badge key={problem} tone={toneOf(problem)}>{problem}</Badge>)}
@@ -26,7 +26,7 @@ export const ServerTable = (props: {
     columns={[
       { title: "Server" },
       { title: "Definition" },
-      { title: "Waiting", end: true },
+      { title: "Queued", end: true },
       { title: "Oldest message", end: true },
       { title: "Locked for", end: true },
       { title: "Dead letters", end: true },

@@ -1,4 +1,4 @@
-// All servers, a page at a time: searched by definition and by how their tuid begins.
+// The paginated list of servers, filtered by definition and tuid prefix.
 import { useEffect, useRef, useState } from "preact/hooks"
 import type { ServersPage } from "../../src/internal/tools/dashboard/apiTypes.ts"
 import { pathOf, usePolled } from "../api.ts"
@@ -10,14 +10,15 @@ import { ServerTable } from "./serverTable.tsx"
 export const Servers = ({ route: { params } }: { readonly route: Route }) => {
   const { data, failed } = usePolled<ServersPage>(pathOf("servers", params))
   const { cursor, ...search } = params
-  // The list of one definition does not name the others, so the names of the last full list are retained.
+  // A response that is filtered by definition omits the definition names, so keep the names from the last unfiltered
+  // response.
   const definitions = useRef<ReadonlyArray<string>>([])
   if (data !== undefined && data.definitions.length > 0) definitions.current = data.definitions
   return (
     <Page title="Servers" sub="Every server of the tenant, by definition and tuid">
       <Search params={search} definitions={definitions.current} />
       <Card
-        title={search["stuck"] === "1" ? "Servers that need a look" : "Servers"}
+        title={search["stuck"] === "1" ? "Servers that need attention" : "Servers"}
         note={data === undefined ? undefined : plural(data.rows.length, "server")}
       >
         {data === undefined ? <Waiting failed={failed} /> : (
@@ -26,8 +27,8 @@ export const Servers = ({ route: { params } }: { readonly route: Route }) => {
             <ServerTable
               label="Servers"
               empty={data.cursor === undefined
-                ? "There is none."
-                : "None on this page: there may be some on the next one."}
+                ? "No servers."
+                : "No matches on this page. The next page may have some."}
               page={data}
               rows={data.rows}
             />
@@ -35,7 +36,7 @@ export const Servers = ({ route: { params } }: { readonly route: Route }) => {
               first={cursor === undefined ? undefined : to("servers", search)}
               next={data.cursor === undefined ? undefined : to("servers", { ...search, cursor: data.cursor })}
             >
-              {plural(data.looked, "server")} looked at
+              {plural(data.looked, "server")} scanned
             </Pager>
           </>
         )}
@@ -79,7 +80,7 @@ const Search = ({ definitions, params }: {
         </select>
       </label>
       <label class="grow">
-        <span>Tuid begins with</span>
+        <span>Tuid prefix</span>
         <input
           type="search"
           class="mono"
@@ -96,9 +97,9 @@ const Search = ({ definitions, params }: {
           checked={params["stuck"] === "1"}
           onChange={(event) => change({ stuck: event.currentTarget.checked ? "1" : undefined })}
         />
-        <span>Only what needs a look</span>
+        <span>Only servers that need attention</span>
       </label>
-      <button type="submit" class="button main">Search</button>
+      <button type="submit" class="button primary">Search</button>
     </form>
   )
 }

@@ -31,7 +31,7 @@ describe("dashboard authorization", () => {
       }
       const kill = { operation: "kill", definition: "Cart", tuid: "[\"cart\",1]" }
       for (const body of [kill, { ...kill, type: "\"letters\"" }]) {
-        const response = yield* byJob(`/dgen/api/mend?${LETTERS}`, { method: "POST", headers: WRITE, body })
+        const response = yield* byJob(`/dgen/api/mutate?${LETTERS}`, { method: "POST", headers: WRITE, body })
         assert.strictEqual(response.status, 401)
       }
       assert.strictEqual((yield* byJob(`/dgen/api/jobs?type=%22other%22&${LETTERS}`)).status, 401)
@@ -75,7 +75,7 @@ describe("dashboard authorization", () => {
         [{ operation: "run-schedule", type: "1", name: "daily" }, { schedule: "daily" }]
       ] as const
       for (const [body, subject] of changes) {
-        yield* asked("/dgen/api/mend", { method: "POST", headers: WRITE, body })
+        yield* asked("/dgen/api/mutate", { method: "POST", headers: WRITE, body })
         assert.deepInclude(seen.at(-1), subject)
       }
     })
@@ -90,7 +90,7 @@ describe("dashboard authorization", () => {
         const body = new ReadableStream({
           pull: (controller) => (chunks++, controller.enqueue(new Uint8Array(16_384)))
         })
-        const { status } = yield* asked("/dgen/api/mend", { method: "POST", headers: { ...WRITE, "x-who": who }, body })
+        const { status } = yield* asked("/dgen/api/mutate", { method: "POST", headers: { ...WRITE, "x-who": who }, body })
         return { status, chunks }
       })
       const stranger = yield* send("stranger")
@@ -109,7 +109,7 @@ describe("dashboard authorization", () => {
   const names = ["definition", "tuid", "type", "id", "state", "cursor", "prefix", "name", "tag", "queue"]
   const request = {
     method: Arbitrary.schema(Schema.Literals(["GET", "GET", "POST", "POST", "HEAD", "PUT", "OPTIONS"])),
-    path: Arbitrary.schema(Schema.Literals(["about", "overview", "servers", "server", "jobs", "mend", "%zz", "../x"])),
+    path: Arbitrary.schema(Schema.Literals(["about", "overview", "servers", "server", "jobs", "mutate", "%zz", "../x"])),
     operation: Arbitrary.schema(
       Schema.Literals(["kill", "cast", "remove", "pause", "remove-job", "run-schedule", ""])
     ),
@@ -137,9 +137,9 @@ describe("dashboard authorization", () => {
         )
         const body = isJson ? { operation, ...Object.fromEntries(fields) } : text
         const response = yield* asked(`/dgen/api/${path}?${fields.map((field) => field.join("=")).join("&")}`, {
-          method: path === "mend" ? "POST" : method,
+          method: path === "mutate" ? "POST" : method,
           headers: { ...WRITE, [header]: text },
-          body: path === "mend" || method === "POST" ? body : undefined
+          body: path === "mutate" || method === "POST" ? body : undefined
         })
         assert.oneOf(response.status, [401, 404])
         assert.oneOf(yield* Effect.promise(() => response.text()), [

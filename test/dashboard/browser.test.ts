@@ -500,7 +500,7 @@ describe("the dashboard in a browser", () => {
       const { origin } = yield* openPage()
       const body = JSON.stringify({ operation: "kill", definition: "Cart", tuid: "[\"cart\",1]" })
       const html = `<!doctype html><iframe name="frame" src="${origin}/"></iframe>
-<form method="post" enctype="text/plain" action="${origin}/api/mend" target="frame"><input name='${
+<form method="post" enctype="text/plain" action="${origin}/api/mutate" target="frame"><input name='${
         body.slice(0, -1)
       },"x":"' value='"}'></form>`
       const server = yield* otherOrigin(html)
@@ -509,7 +509,7 @@ describe("the dashboard in a browser", () => {
       const results = yield* browse(async () => {
         await page.goto(`http://127.0.0.1:${(server.address() as AddressInfo).port}/`)
         page.on("response", (response) => {
-          if (response.url().endsWith("/api/mend")) Deferred.doneUnsafe(answered, Effect.succeed(response.status()))
+          if (response.url().endsWith("/api/mutate")) Deferred.doneUnsafe(answered, Effect.succeed(response.status()))
         })
         const fetched = await page.evaluate(
           async ([origin, body]) => {
@@ -526,7 +526,7 @@ describe("the dashboard in a browser", () => {
             ]
             const seen: Array<string> = []
             for (const way of ways) {
-              const path = way.method === "POST" ? "/api/mend" : "/api/servers"
+              const path = way.method === "POST" ? "/api/mutate" : "/api/servers"
               try {
                 seen.push(await (await fetch(origin + path, way)).text())
               } catch {
@@ -594,7 +594,7 @@ describe("the dashboard in a browser", () => {
         const { host: _host, "sec-fetch-site": _site, ...headers } = request.headers as Record<string, string>
         assert.strictEqual((yield* ask(origin, "/api/servers", { headers })).status, 401)
         const change = { method: "POST", body, headers: { ...headers, ...WRITE } }
-        assert.strictEqual((yield* ask(origin, "/api/mend", change)).status, 401)
+        assert.strictEqual((yield* ask(origin, "/api/mutate", change)).status, 401)
       }
       assert.isDefined(yield* rowOf(1))
 
@@ -618,7 +618,7 @@ describe("the dashboard in a browser", () => {
       yield* browse(() => page.getByText("read only").waitFor())
       const status = yield* browse(() =>
         page.evaluate(async () => {
-          const response = await fetch("api/mend", {
+          const response = await fetch("api/mutate", {
             method: "POST",
             headers: {
               "authorization": `Bearer ${(globalThis as any).localStorage.getItem("effect-dgen-session")}`,

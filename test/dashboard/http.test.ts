@@ -91,7 +91,7 @@ describe("the gate of a dashboard", () => {
           assert.notInclude(text, "shop")
         }
         for (const body of CHANGES) {
-          const { status } = yield* ask(origin, "/api/mend", {
+          const { status } = yield* ask(origin, "/api/mutate", {
             method: "POST",
             body,
             headers: { ...headers, ...WRITE }
@@ -130,7 +130,7 @@ describe("the gate of a dashboard", () => {
         "/\\",
         "/api/%c0%af",
         "/api/server?tuid=%",
-        "/api/mend",
+        "/api/mutate",
         "/api/session",
         "/?%"
       ]
@@ -169,7 +169,7 @@ describe("the gate of a dashboard", () => {
         }
         const body = { operation: "kill", definition: "Cart", tuid: "[\"cart\",1]" }
         const headers = { authorization, host, ...WRITE }
-        assert.strictEqual((yield* ask(origin, "/api/mend", { method: "POST", body, headers })).status, 403)
+        assert.strictEqual((yield* ask(origin, "/api/mutate", { method: "POST", body, headers })).status, 403)
       }
       // as a proxy is asked
       assert.strictEqual((yield* ask(origin, `${origin}/api/about`, { headers: { authorization } })).status, 400)
@@ -211,11 +211,11 @@ describe("the gate of a dashboard", () => {
         assert.strictEqual((yield* mend(body, { "x-effect-dgen": "" })).status, 403)
         assert.strictEqual((yield* mend(body, { "content-type": "text/plain" })).status, 415)
         assert.strictEqual(
-          (yield* ask(origin, "/api/mend", { method: "POST", body, headers: { authorization } })).status,
+          (yield* ask(origin, "/api/mutate", { method: "POST", body, headers: { authorization } })).status,
           403
         )
       }
-      assert.notStrictEqual((yield* ask(origin, "/api/mend", { headers: { authorization, ...WRITE } })).status, 200)
+      assert.notStrictEqual((yield* ask(origin, "/api/mutate", { headers: { authorization, ...WRITE } })).status, 200)
       assert.deepStrictEqual(yield* everything, before)
     })
   )
@@ -390,10 +390,10 @@ describe("Dashboard.layer", () => {
       const before = yield* everything
       const kill = { operation: "kill", definition: "Cart", tuid: "[\"cart\",1]" }
       const write = { method: "POST", headers: { ...headers, ...WRITE } }
-      assert.strictEqual((yield* asked("/dgen/api/mend", { ...write, body: kill })).status, 401)
+      assert.strictEqual((yield* asked("/dgen/api/mutate", { ...write, body: kill })).status, 401)
       assert.deepStrictEqual(yield* everything, before)
       const remove = { operation: "remove-job", type: "\"letters\"", id: "\"dies\"" }
-      assert.strictEqual((yield* asked("/dgen/api/mend", { ...write, body: remove })).status, 200)
+      assert.strictEqual((yield* asked("/dgen/api/mutate", { ...write, body: remove })).status, 200)
 
       assert.isTrue(seen.every(({ tenant }) => tenant.join("/") === "shop/live"))
       assert.deepStrictEqual(
@@ -463,7 +463,7 @@ describe("Dashboard.layer", () => {
       const asked = yield* mounted({ authorize: () => Effect.succeed(true), readOnly: true, hosts: ["Shop.example"] })
       const body = { operation: "kill", definition: "Cart", tuid: "[\"cart\",1]" }
       const write = (headers: Record<string, string>) =>
-        asked("/dgen/api/mend", { method: "POST", body, headers: { ...WRITE, ...headers } })
+        asked("/dgen/api/mutate", { method: "POST", body, headers: { ...WRITE, ...headers } })
       const before = yield* everything
       assert.strictEqual((yield* write({})).status, 403)
       assert.strictEqual((yield* write({ origin: "https://evil.example" })).status, 403)

@@ -161,7 +161,7 @@ export const opened = (options: ServeOptions = {}) =>
       look: (path: string, headers: Readonly<Record<string, string>> = {}) =>
         ask(origin, `/api/${path}`, { headers: { authorization, ...headers } }),
       mend: (body: unknown, headers: Readonly<Record<string, string>> = {}) =>
-        ask(origin, "/api/mend", { method: "POST", body, headers: { authorization, ...WRITE, ...headers } })
+        ask(origin, "/api/mutate", { method: "POST", body, headers: { authorization, ...WRITE, ...headers } })
     }
   })
 

@@ -14,7 +14,7 @@ export const dashboard = Effect.fnUntraced(function*(authorize: (access: Dashboa
       const response = await handle(
         typeof request === "string"
           ? new Request(`http://shop.example/dgen/api/${request}`)
-          : new Request("http://shop.example/dgen/api/mend", {
+          : new Request("http://shop.example/dgen/api/mutate", {
             method: "POST",
             headers: WRITE,
             body: JSON.stringify(request)

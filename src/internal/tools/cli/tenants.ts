@@ -98,7 +98,7 @@ const check = Command.make(
     let looked = ""
     const onProgress = ({ definitions, jobs, servers }: Admin.CheckProgress) => {
       const count = (of: number, what: string) => `${of.toLocaleString("en")} ${what}`
-      looked = `${count(servers, "servers")}, ${count(definitions, "definitions")}, ${count(jobs, "job rows")}`
+      looked = `${count(servers, "servers")}, ${count(definitions, "index entries")}, ${count(jobs, "job rows")}`
       bar.show(`checked ${looked}`)
     }
     const { out } = yield* OutputOf

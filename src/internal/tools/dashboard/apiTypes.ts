@@ -1,13 +1,15 @@
 /**
- * What the dashboard's server and its page say to each other: plain JSON, of bounded size. The page is built from these
- * types alone. Times are milliseconds since 1970; what something is ago is counted from the answer's `now`. Tuids, types
- * and ids are texts that name them exactly, in the form of `Admin.parseTuid`.
+ * The JSON responses of the dashboard's HTTP API. Every response has a bounded size. The browser code imports nothing
+ * else from the library.
+ *
+ * Times are milliseconds since the Unix epoch, and ages are computed from the response's `now`. Tuids, job types and
+ * job ids are strings in the syntax of `Admin.parseTuid`, which identifies them exactly.
  */
 
-/** What can be asked for. `page` is the page itself, with its script. */
+/** The read operations. `page` loads the HTML page and its assets. */
 export type Look = "page" | "overview" | "servers" | "server" | "jobs" | "schedules"
 
-/** What can be mended. */
+/** The operations that change the store. */
 export type Mend =
   | "requeue"
   | "remove"
@@ -25,10 +27,10 @@ export type Mend =
 
 export type Operation = Look | Mend
 
-/** Whom the page looks at, and what it may do. */
+/** The tenant and store that the dashboard shows, and whether it allows changes. */
 export interface About {
   readonly tenant: ReadonlyArray<string>
-  /** The store as the command line names it, without what is secret; empty where a program serves the page. */
+  /** The store's display name, without credentials. Empty if the application mounts the dashboard. */
   readonly store: string
   readonly readOnly: boolean
 }
@@ -37,29 +39,29 @@ export interface ServerRow {
   readonly tuid: string
   readonly definition: string
   readonly waiting: number
-  /** When the oldest message that waits was sent, if that is known. */
+  /** The time at which the oldest queued message was sent, if known. */
   readonly oldestAt: number | undefined
-  /** How often the first message has failed. */
+  /** Number of failed delivery attempts of the head of the queue. */
   readonly attempts: number
   readonly lockedAt: number | undefined
   readonly dead: number
   readonly timers: number
-  /** What somebody should look at, in words; empty for a server that is well. */
+  /** Labels for the reasons why the server is stuck. Empty for a healthy server. */
   readonly problems: ReadonlyArray<string>
 }
 
 export interface ServersPage {
   readonly now: number
   readonly rows: ReadonlyArray<ServerRow>
-  /** Where the following page begins; absent after the last one. */
+  /** Cursor of the next page. Absent on the last page. */
   readonly cursor: string | undefined
-  /** How many servers were looked at for this page. */
+  /** Number of servers scanned for this page. */
   readonly looked: number
-  /** The names of all definitions; empty if the list is of one definition. */
+  /** The names of all definitions. Empty if the list is filtered by definition. */
   readonly definitions: ReadonlyArray<string>
 }
 
-/** A value as text: what is stored is never anything else. */
+/** A stored message. Its payload is already formatted as a string. */
 export interface Message {
   readonly id: string
   readonly tag: string | undefined
@@ -76,22 +78,22 @@ export interface Timer {
   readonly id: string | undefined
   readonly tag: string | undefined
   readonly at: number
-  /** How it comes again; empty for one that comes once. */
+  /** The timer's interval or cron expression. Empty for a one-shot timer. */
   readonly again: string
 }
 
-/** What is paged of a server: each by a parameter of its name, the `cursor` of the page before. */
+/** The paginated lists of a server. The query parameter with a list's name carries that list's cursor. */
 export type ServerList = "queue" | "dead" | "timers"
 
 export interface ServerPage {
   readonly now: number
   readonly server: ServerRow
-  /** What of it cannot be read. */
+  /** Descriptions of the server's unreadable data. */
   readonly problems: ReadonlyArray<string>
-  /** Whether it has a state. */
+  /** Whether the server has a stored state. */
   readonly exists: boolean
   readonly hosted: boolean | undefined
-  /** What cannot be shown or done, and why. */
+  /** Explains why values are hidden or operations are unavailable. */
   readonly hint: string | undefined
   readonly state: string | undefined
   readonly stateVersion: number | undefined
@@ -99,15 +101,15 @@ export interface ServerPage {
     | { readonly at: number; readonly tag: string; readonly kind: string; readonly message: Message | undefined }
     | undefined
   readonly keys: number
-  /** Calls that wait for an answer. */
+  /** Number of calls that are waiting for a reply. */
   readonly waitingCalls: number
   readonly wakeAt: number | undefined
   readonly queue: ReadonlyArray<Message>
   readonly deadLetters: ReadonlyArray<DeadLetter>
   readonly timers: ReadonlyArray<Timer>
-  /** Where each of the lists goes on; absent after its last page. */
+  /** Cursor of each list's next page. Absent on the last page. */
   readonly cursor: { readonly [L in ServerList]: string | undefined }
-  /** The messages that can be cast; empty where the definition is not known. */
+  /** Tags of the messages that can be cast. Empty if the definition has no manifest. */
   readonly casts: ReadonlyArray<string>
 }
 
@@ -117,7 +119,7 @@ export interface JobTypeRow {
   readonly type: string
   readonly counts: { readonly [S in JobState]: number }
   readonly isPaused: boolean
-  /** When the first of those that wait was due. */
+  /** The earliest due time of the pending jobs. */
   readonly oldestDueAt: number | undefined
 }
 
@@ -136,9 +138,9 @@ export interface JobRow {
 
 export interface JobsPage {
   readonly now: number
-  /** The type that was asked for, or all types. */
+  /** The requested job type, or all job types. */
   readonly types: ReadonlyArray<JobTypeRow>
-  /** The jobs of the type that was asked for. */
+  /** The jobs of the requested type. */
   readonly jobs: ReadonlyArray<JobRow>
   readonly cursor: string | undefined
 }
@@ -158,7 +160,7 @@ export interface SchedulesPage {
   readonly schedules: ReadonlyArray<ScheduleRow>
 }
 
-/** How many there are; with `isAtLeast` there may be more. */
+/** A count. With `isAtLeast`, it is a lower bound. */
 export interface Count {
   readonly count: number
   readonly isAtLeast: boolean
@@ -168,12 +170,12 @@ export interface DefinitionRow {
   readonly name: string
   readonly hosted: boolean | undefined
   readonly servers: Count
-  /** Hosted servers that have something to do. */
+  /** Number of hosted servers with pending work. */
   readonly working: Count
   readonly hosts: number
-  /** How often a second hosted servers were given something to do, lately; absent for others. */
+  /** Recent rate at which hosted servers were marked ready. Absent for started servers. */
   readonly givenPerSecond: number | undefined
-  /** Of the servers that were looked at. */
+  /** Number of servers scanned. The following fields cover only those servers. */
   readonly looked: number
   readonly waiting: number
   readonly locked: number
@@ -181,10 +183,10 @@ export interface DefinitionRow {
   readonly oldestAt: number | undefined
 }
 
-/** What was measured over the last minutes; `null` where nothing was. */
+/** Time series of recent samples. `null` marks a missing sample. */
 export interface History {
   readonly at: ReadonlyArray<number>
-  /** Messages taken off queues, and how often hosted servers were given something to do. */
+  /** Messages dequeued by started servers, plus ready notifications of hosted servers, per second. */
   readonly perSecond: ReadonlyArray<number | null>
   readonly waiting: ReadonlyArray<number | null>
   readonly oldestMillis: ReadonlyArray<number | null>
@@ -194,10 +196,10 @@ export interface History {
 export interface Overview {
   readonly now: number
   readonly definitions: ReadonlyArray<DefinitionRow>
-  /** How many servers were looked at, and whether those are all. */
+  /** Number of servers scanned. `isComplete` says whether the scan covered all servers. */
   readonly looked: number
   readonly isWhole: boolean
-  /** How many servers should be looked at, and the first of them. */
+  /** Number of stuck servers. `stuck` lists the first few. */
   readonly troubledCount: number
   readonly troubled: ReadonlyArray<ServerRow>
   readonly jobs: ReadonlyArray<JobTypeRow>

@@ -1,12 +1,12 @@
 /**
- * The page's files, as `npm run build` made them: each is read once and kept, as it is and compressed. Nothing of them
- * says anything of a store.
+ * The dashboard's static files, as built by `npm run build`. Each file is read once and cached, both raw and gzipped.
+ * The files contain no data from a store.
  */
 import * as Effect from "effect/Effect"
 import * as fs from "node:fs"
 import { gzipSync } from "node:zlib"
 
-/** A file of the page. */
+/** A static file. */
 export interface Asset {
   readonly type: string
   readonly bytes: Uint8Array
@@ -24,7 +24,7 @@ export type AssetName = keyof typeof TYPES
 
 export const NAMES = Object.keys(TYPES) as ReadonlyArray<AssetName>
 
-/** What was built lies in `dist`, also for who runs the sources. */
+/** The directory of the built files. It is in `dist` even when the library runs from source. */
 const FOLDER = new URL(
   import.meta.url.endsWith(".ts") ? "../../../../dist/dashboard/" : "../../../dashboard/",
   import.meta.url
@@ -37,13 +37,15 @@ const read = (name: AssetName): Asset => {
 
 let kept: Readonly<Record<AssetName, Asset>> | undefined
 
-/** All files of the page. Dies where they were not built: the package has them, a clone does not. */
+/**
+ * Loads all static files. Dies if they have not been built: the npm package includes them, but a fresh clone does not.
+ */
 export const load: Effect.Effect<Readonly<Record<AssetName, Asset>>> = Effect.suspend(() => {
   if (kept !== undefined) return Effect.succeed(kept)
   try {
     kept = Object.fromEntries(NAMES.map((name) => [name, read(name)])) as Record<AssetName, Asset>
     return Effect.succeed(kept)
   } catch (cause) {
-    return Effect.die(new Error(`the dashboard's page is not in ${FOLDER.pathname}: run npm run build`, { cause }))
+    return Effect.die(new Error(`the dashboard's static files are missing from ${FOLDER.pathname}: run npm run build`, { cause }))
   }
 })

@@ -1,10 +1,15 @@
-/** Reads the JSON body of a change. The body names the subject to authorize, so a little of it is read before that. */
+/**
+ * Reads the JSON body of a mutation. The body contains the subject to authorize, so a limited amount is read before
+ * authorization.
+ */
 import * as Effect from "effect/Effect"
 import type { HttpServerRequest } from "effect/http/HttpServerRequest"
 import * as Stream from "effect/Stream"
 import { Refused } from "./authorization.ts"
 
-/** Enough for any address. Only the payload of a cast makes a body longer. */
+/**
+ * Maximum number of bytes read before authorization. Any address fits; only the payload of a cast makes a body longer.
+ */
 const UNAUTHORIZED_LIMIT_BYTES = 64 * 1024
 
 const LIMIT_BYTES = 8 * 1024 * 1024
@@ -15,7 +20,7 @@ export const readBody = Effect.fnUntraced(function*(
   checkRequester: Effect.Effect<void, Refused>
 ): Effect.fn.Return<unknown, Refused> {
   if (!/^application\/json\b/i.test(request.headers["content-type"] ?? "")) {
-    return yield* new Refused({ status: 415, message: "A change is asked for as application/json." })
+    return yield* new Refused({ status: 415, message: "The content type must be application/json." })
   }
   const invalid = () => new Refused({ status: 400, message: "The body is not valid JSON." })
   const chunks: Array<Uint8Array> = []

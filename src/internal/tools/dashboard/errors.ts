@@ -1,4 +1,7 @@
-/** What may be said of a failure to who looks: the library's own words, and of a store's only its kind. */
+/**
+ * Converts failures to HTTP errors. The library's own messages are passed on; of a backend error, only the reason's tag
+ * is.
+ */
 import * as Effect from "effect/Effect"
 import type { BackendError } from "../../../BackendError.ts"
 import type { DeadLetterNotFound } from "../../../DgenQueue.ts"
@@ -8,7 +11,7 @@ import { logWarning } from "../../telemetry/logging.ts"
 import type { DefinitionUnknown, InvalidMessage, InvalidOption, NameNotFound, ServerNotFound } from "../admin/errors.ts"
 import { Refused } from "./authorization.ts"
 
-/** What looks and changes fail with. */
+/** The errors of queries and mutations. */
 export type Failure =
   | BackendError
   | DeadLetterNotFound
@@ -34,7 +37,7 @@ type Missing = Extract<Failure, { readonly _tag: `${string}NotFound` }>
 
 const isMissing = (failure: Failure): failure is Missing => failure._tag.endsWith("NotFound")
 
-/** A 404 whose message has no suggestion, because the requester may not be allowed to see it. */
+/** Creates a 404 whose message omits the suggested name, because the requester may not be allowed to see it. */
 const notFound = (failure: Missing): Refused => {
   const { message, suggestions: names = [] } = failure
   const kind = failure._tag === "NameNotFound" ? failure.kind : KINDS[failure._tag]
@@ -42,7 +45,10 @@ const notFound = (failure: Missing): Refused => {
   return new Refused({ status: 404, message: bare, suggestions: { kind, names } })
 }
 
-/** Fails with what may be said. What a store says of itself can name hosts and users: it goes to the log. */
+/**
+ * Maps failures to errors that are safe to send. A backend error can contain host and user names, so its details are
+ * only logged.
+ */
 export const told = <A, R>(effect: Effect.Effect<A, Failure | Refused, R>): Effect.Effect<A, Refused, R> =>
   Effect.catch(effect, (failure) => {
     if (failure._tag === "Refused") return Effect.fail(failure)
@@ -50,9 +56,9 @@ export const told = <A, R>(effect: Effect.Effect<A, Failure | Refused, R>): Effe
     if (failure._tag !== "BackendError") {
       return Effect.fail(new Refused({ status: STATUS[failure._tag], message: failure.message }))
     }
-    const message = `The store did not do that (${failure.reason._tag}). The log of this page's server says more.`
+    const message = `The store operation failed (${failure.reason._tag}). See the dashboard server's log for details.`
     return Effect.andThen(
-      logWarning("the dashboard's store failed", failure),
+      logWarning("a store operation of the dashboard failed", failure),
       Effect.fail(new Refused({ status: 503, message }))
     )
   })

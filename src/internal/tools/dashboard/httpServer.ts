@@ -1,9 +1,10 @@
 /**
- * A server of its own for a dashboard, on loopback alone: Node's, and Effect's routes behind it. Answers are short, so
- * each is written whole.
+ * The standalone HTTP server of the dashboard: a Node server on the loopback interface that forwards to Effect's
+ * router. Responses are small, so they are buffered rather than streamed.
  *
- * 1. A request whose `Host` is not the address that was bound is refused by the gate; one that names a whole URL, before.
- * 2. With the scope the server ends: connections are cut, requests under way are interrupted.
+ * 1. The access policy rejects a request whose `Host` is not the bound address. A request whose target is an absolute
+ *    URL is rejected before routing.
+ * 2. Closing the scope stops the server, closes all connections and interrupts in-flight requests.
  */
 import * as Effect from "effect/Effect"
 import * as HttpEffect from "effect/http/HttpEffect"
@@ -21,21 +22,21 @@ import * as Session from "./session.ts"
 
 const LOOPBACK = "127.0.0.1"
 
-/** The server cannot listen. `message` says why. */
+/** The HTTP server could not listen on its port. */
 export class ServeFailed extends Schema.TaggedError<ServeFailed>("effect-dgen/Dashboard/ServeFailed")("ServeFailed", {
   message: Schema.String
 }) {}
 
-/** A server that listens. */
+/** A listening dashboard server. */
 export interface Served {
-  /** What a browser opens, once: it holds the token. */
+  /** The URL to open in a browser. It contains the single-use sign-in token. */
   readonly url: string
-  /** The same without it. */
+  /** The URL without the token. */
   readonly origin: string
 }
 
 export interface ServeOptions {
-  /** 0 for any that is free. */
+  /** The port to listen on, or 0 for any free port. */
   readonly port: number
   readonly readOnly: boolean
   readonly source: Source
@@ -67,7 +68,7 @@ const listen = (port: number): Effect.Effect<Server, ServeFailed, Scope.Scope> =
     Effect.callback<Server, ServeFailed>((resume) => {
       const server = createServer()
       server.once("error", (cause) =>
-        resume(Effect.fail(new ServeFailed({ message: `port ${port} cannot be used: ${formatThrownMessage(cause)}` }))))
+        resume(Effect.fail(new ServeFailed({ message: `cannot listen on port ${port}: ${formatThrownMessage(cause)}` }))))
       server.listen(port, LOOPBACK, () =>
         resume(Effect.succeed(server)))
     }),
@@ -86,14 +87,15 @@ const refuse = (response: ServerResponse, status: number): void => {
   response.writeHead(status, { connection: "close" }).end()
 }
 
-/** Takes a request to the routes, and their answer back. */
+/** Forwards a Node request to the router and writes the response. */
 const pass = (request: IncomingMessage, response: ServerResponse, host: string, handle: Handle): void => {
   const { method = "GET", url = "" } = request
-  // a proxy would be asked for a whole URL (1)
+  // Only requests to a proxy have an absolute URL as their target (invariant 1).
   if (!url.startsWith("/") || !URL.canParse(`http://${host}${url}`)) return refuse(response, 400)
   const gone = new AbortController()
   response.once("close", () => gone.abort())
-  // The routes pull only as much of the body as they accept. The rest is discarded, so that the client reads the response.
+  // The routes read only as much of the body as they accept. The rest is discarded, so that the client can read the
+  // response.
   response.once("finish", () => request.removeAllListeners("readable").resume())
   const body = method === "POST" ? ReadableStream.from(request.iterator({ destroyOnReturn: false })) : null
   const asked = Result.try(() =>
@@ -105,7 +107,7 @@ const pass = (request: IncomingMessage, response: ServerResponse, host: string, 
       signal: gone.signal
     })
   )
-  // a method that requests cannot have
+  // The Fetch API forbids some methods, such as TRACE.
   if (Result.isFailure(asked)) return refuse(response, 400)
   handle(asked.success).then((answer) => write(answer, response)).catch(() => response.destroy())
 }

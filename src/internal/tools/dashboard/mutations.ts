@@ -1,4 +1,4 @@
-/** What the page changes, each with the words for what came of it. */
+/** The dashboard's mutations. Each returns a confirmation message for the user. */
 import * as Effect from "effect/Effect"
 import * as Admin from "../../../Admin.ts"
 import { type Tenant, transact } from "../../../Tenant.ts"
@@ -31,7 +31,7 @@ const mendServer = (mend: MendServer): Mended => {
     case "unlock":
       return Effect.map(
         transact(Admin.servers.unlock(definition, at)),
-        (wasHeld) => wasHeld ? `Unlocked ${name}.` : `${name} was not locked any more.`
+        (wasHeld) => wasHeld ? `Unlocked ${name}.` : `${name} was no longer locked.`
       )
     case "kill":
       return Effect.as(Admin.servers.kill(definition, at), `Killed ${name}.`)
@@ -62,9 +62,9 @@ const mendJobs = (mend: MendJobs): Mended => {
     case "reset-schedule":
       return Effect.as(transact(Admin.schedules.reset(of, mend.name)), `Reset the schedule ${mend.name}.`)
     case "run-schedule":
-      return Effect.as(transact(Admin.schedules.run(of, mend.name)), `Asked for a run of the schedule ${mend.name}.`)
+      return Effect.as(transact(Admin.schedules.run(of, mend.name)), `Requested a run of the schedule ${mend.name}.`)
   }
 }
 
-/** Changes what is asked for. */
+/** Runs a mutation and returns its confirmation message. */
 export const mend = (wanted: MendServer | MendJobs): Mended => "at" in wanted ? mendServer(wanted) : mendJobs(wanted)

@@ -1,4 +1,4 @@
-/** What the page shows, from what `Admin` says: bounded pages, values as texts. */
+/** The dashboard's queries. They convert the results of `Admin` to bounded pages in which stored values are strings. */
 import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
@@ -26,21 +26,21 @@ import type { StuckReason } from "../admin/serverList.ts"
 import type { Failure } from "./errors.ts"
 import type { JobsQuery, ServerQuery, ServersQuery } from "./requests.ts"
 
-/** Rows of one page, messages of a server's page. */
+/** Size limits of the dashboard's lists. */
 const PAGE = { limit: 50, scanLimit: 1_000, timeLimitMillis: 2_000 }
 const MESSAGES_LIMIT = 25
 const TIMERS_LIMIT = 100
 const JOBS_LIMIT = 50
 const TYPES_LIMIT = 200
 
-/** Whether values are shown of which nothing in the tenant says what is redacted. */
+/** `values` also shows values that have no redaction mask. */
 export interface Showing {
   readonly values: boolean
 }
 
 const WORDS: { readonly [reason in StuckReason]: string } = {
   oldMessage: "old messages",
-  longLock: "locked for long",
+  longLock: "long-held lock",
   crashing: "crashing",
   undecodable: "undecodable message",
   deadLetters: "dead letters",
@@ -62,17 +62,17 @@ export const rowOf = (row: Admin.ServerRow): ServerRow => ({
 const jsonOf = (value: unknown): string =>
   JSON.stringify(value, (_key, one) => typeof one === "bigint" ? String(one) : one, 2) ?? "undefined"
 
-/** A stored value as a text; what is hidden says why. */
+/** Formats a stored value, or the reason why it is not shown. */
 const textOf = (value: Admin.Value): string => {
   switch (value._tag) {
     case "Shown":
-      return `${jsonOf(value.value)}${value.isTruncated ? `\n… the whole has ${value.bytes} bytes` : ""}`
+      return `${jsonOf(value.value)}${value.isTruncated ? `\n… truncated from ${value.bytes} bytes` : ""}`
     case "Hidden":
       return `hidden, ${value.bytes} bytes: ${value.reason}`
     case "Unreadable":
       return `unreadable, ${value.bytes} bytes: ${value.problem}`
     case "TooLarge":
-      return `too large to be shown: ${value.bytes} bytes`
+      return `too large to show: ${value.bytes} bytes`
   }
 }
 
@@ -95,16 +95,16 @@ const againOf = (recurrence: Admin.TimerRow["recurrence"]): string =>
     ? `${recurrence.cron} ${recurrence.timeZone}`
     : `every ${recurrence.everyMillis / SECOND_MILLIS} s`
 
-/** The first elements of tuids, of what somebody typed: a tuple, one element, or a word without its quotes. */
+/** Parses a tuid prefix from the search field: a tuple, one element, or an unquoted string. */
 const prefixOf = (text: string | undefined): Tuple.Tuple | undefined => {
   if (text === undefined || text.trim() === "") return undefined
-  // an array that is not closed yet
+  // Also accept an array without its closing bracket.
   const parsed = [text, `${text}]`].map(Admin.parseElement).find(Result.isSuccess)
   if (parsed === undefined) return [text]
   return Array.isArray(parsed.success) ? parsed.success : [parsed.success]
 }
 
-/** A page of servers, in transactions as short as the store needs them. */
+/** Reads a page of servers. The number of servers per transaction adapts to the store's load. */
 export const serversIn = Effect.fnUntraced(function*(
   options: Admin.ServerListOptions,
   bounds: ScanBounds,
@@ -114,10 +114,10 @@ export const serversIn = Effect.fnUntraced(function*(
   return yield* collectPages(tenant, pace, serverPageReader(options), { ...bounds, cursor: options.cursor })
 })
 
-/** So many servers one transaction looks at, where nobody else writes. */
+/** Maximum number of servers that one transaction scans. It is reached when there are no concurrent writers. */
 export const TOGETHER = 50
 
-/** A page of servers. */
+/** Reads a page of the server list. */
 export const servers = (
   { cursor, definition, prefix, stuck }: ServersQuery,
   definitions: ReadonlyArray<string>
@@ -134,10 +134,10 @@ export const servers = (
   })
 
 const NO_RECORD =
-  "Values are hidden, and nothing can be cast, requeued or unlocked: the tenant has no record of this " +
-  "definition yet. A program writes one when it starts or hosts a server of it."
+  "Values are hidden, and cast, requeue and unlock are unavailable, because this definition has no manifest in the " +
+  "tenant yet. The application writes the manifest when it starts or hosts a server of this definition."
 
-/** A server's page. */
+/** Reads the details of one server, with a page of each of its lists. */
 export const server = (
   { at: tuid, cursors, definition: name }: ServerQuery,
   showing: Showing
@@ -192,7 +192,7 @@ const jobOf = (row: Admin.JobRow): JobRow => ({
   remainingParents: row.remainingParents
 })
 
-/** All job types, or one type with a page of its jobs. A requester may be authorized for that type only. */
+/** Reads all job types, or one type with a page of its jobs. The requester may be authorized for that type only. */
 export const jobs = (
   { cursor, of: type, state }: JobsQuery,
   { values }: Showing
@@ -209,7 +209,7 @@ export const jobs = (
     return { now, types: [typeOf(row)], jobs: page.items.map(jobOf), cursor: page.cursor }
   })
 
-/** The schedules of all types. */
+/** Reads the schedules of all job types. */
 export const schedules: Effect.Effect<SchedulesPage, Failure, Tenant> = Effect.gen(function*() {
   const { items } = yield* transact(Admin.jobs.types({ limit: TYPES_LIMIT }))
   const found = yield* Effect.forEach(items.filter((row) => row.schedules > 0), ({ type }) =>

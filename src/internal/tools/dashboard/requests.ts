@@ -1,6 +1,7 @@
 /**
- * Parses a request, once, into the query or the change that it asks for. `subjectOf` derives what `authorize` sees from that
- * same value, and the operation gets nothing else of the request, so the two cannot differ.
+ * Parses a request into a query or a mutation, exactly once. `toSubject` derives the input of `authorize` from the
+ * parsed value, and the operation receives only that value. The authorized operation and the executed operation
+ * therefore cannot differ.
  */
 import * as Effect from "effect/Effect"
 import type { HttpServerRequest } from "effect/http/HttpServerRequest"
@@ -13,7 +14,7 @@ import { parseElement } from "../admin/tupleSyntax.ts"
 import type { Look, ServerList } from "./apiTypes.ts"
 import { Refused, type Subject } from "./authorization.ts"
 
-/** What is written of a server: of one dead letter, or of all. */
+/** The body of a mutation of a server or its dead letters. */
 const OfServer = Schema.Union([
   Schema.Struct({
     operation: Schema.Literals(["requeue", "remove"]),
@@ -37,7 +38,7 @@ const OfServer = Schema.Union([
   })
 ])
 
-/** What is written of jobs: of one, or of all that are in a state. */
+/** The body of a mutation of jobs, a job type or a schedule. */
 const OfJobs = Schema.Union([
   Schema.Struct({ operation: Schema.Literals(["requeue-job", "remove-job"]), type: Schema.String, id: Schema.String }),
   Schema.Struct({
@@ -56,7 +57,7 @@ const OfJobs = Schema.Union([
 export type MendServer = typeof OfServer.Type & { readonly at: Tuple.Tuple }
 export type MendJobs = typeof OfJobs.Type & { readonly of: Tuple.Element; readonly one: Tuple.Element | undefined }
 
-// A property that was ignored could be the one that narrows a deletion.
+// Unknown properties are rejected, because an ignored property might have been meant to narrow a deletion.
 const decodeOfServer = Schema.decodeUnknownResult(OfServer, { onExcessProperty: "error" })
 const decodeOfJobs = Schema.decodeUnknownResult(OfJobs, { onExcessProperty: "error" })
 
@@ -65,21 +66,23 @@ const bad = (message: string) => new Refused({ status: 400, message })
 const tuidOf = (text: string): Effect.Effect<Tuple.Tuple, Refused> =>
   Effect.flatMap(elementOf("tuid", text), (tuid) => {
     const problem = validateTuid(tuid)
-    return problem === undefined ? Effect.succeed(tuid as Tuple.Tuple) : Effect.fail(bad(`"tuid" is none: ${problem}`))
+    return problem === undefined ? Effect.succeed(tuid as Tuple.Tuple) : Effect.fail(bad(`"tuid" is invalid: ${problem}`))
   })
 
-/** The round trip gives all spellings of one stored element, such as `0.5` and `double(0.5)`, the same value. */
+/**
+ * Parses a tuple element. Packing and unpacking it normalizes equivalent spellings, such as `0.5` and `double(0.5)`.
+ */
 const elementOf = (name: string, text: string): Effect.Effect<Tuple.Element, Refused> =>
   parseElement(text).pipe(
     Result.flatMap((element) => Result.mapError(Tuple.packResult([element]), ({ message }) => message)),
     Result.mapBoth({
       onSuccess: (packed) => Tuple.unpack(packed)[0] as Tuple.Element,
-      onFailure: (problem) => bad(`"${name}" is none: ${problem}`)
+      onFailure: (problem) => bad(`"${name}" is invalid: ${problem}`)
     }),
     Effect.fromResult
   )
 
-/** A list of servers: those of one definition, or all. */
+/** Lists the servers of one definition, or all servers. */
 export interface ServersQuery {
   readonly operation: "servers"
   readonly definition: string | undefined
@@ -95,7 +98,7 @@ export interface ServerQuery {
   readonly cursors: Readonly<Record<ServerList, string | undefined>>
 }
 
-/** The jobs of the type `of`, or the list of all types. */
+/** Lists the jobs of `jobType`, or all job types if it is `undefined`. */
 export interface JobsQuery {
   readonly operation: "jobs"
   readonly of: Tuple.Element | undefined
@@ -105,7 +108,7 @@ export interface JobsQuery {
 
 export type Query = { readonly operation: "overview" | "schedules" } | ServersQuery | ServerQuery | JobsQuery
 
-/** The query of a route. Parameters that the route does not use are ignored, and so are repetitions. */
+/** Parses the query parameters of a route. Unused and repeated parameters are ignored. */
 export const queryOf = Effect.fnUntraced(function*(
   operation: Exclude<Look, "page">,
   { url }: HttpServerRequest
@@ -118,7 +121,7 @@ export const queryOf = Effect.fnUntraced(function*(
       return { operation, definition, prefix: text("prefix"), stuck: text("stuck") === "1", cursor }
     case "server": {
       if (definition === undefined || tuid === undefined) {
-        return yield* bad("Which server? Give its \"definition\" and \"tuid\".")
+        return yield* bad("The parameters \"definition\" and \"tuid\" are required.")
       }
       const cursors = { queue: text("queue"), dead: text("dead"), timers: text("timers") }
       return { operation, definition, at: yield* tuidOf(tuid), cursors }
@@ -130,17 +133,17 @@ export const queryOf = Effect.fnUntraced(function*(
   }
 })
 
-/** The change that a body asks for. */
+/** Parses the body of a mutation. */
 export const changeOf = Effect.fnUntraced(function*(body: unknown): Effect.fn.Return<MendServer | MendJobs, Refused> {
   const ofServer = Result.getOrUndefined(decodeOfServer(body))
   if (ofServer !== undefined) return { ...ofServer, at: yield* tuidOf(ofServer.tuid) }
   const ofJobs = Result.getOrUndefined(decodeOfJobs(body))
-  if (ofJobs === undefined) return yield* bad("The body asks for nothing that there is.")
+  if (ofJobs === undefined) return yield* bad("The body is not a valid operation.")
   const one = "id" in ofJobs && ofJobs.id !== undefined ? yield* elementOf("id", ofJobs.id) : undefined
   return { ...ofJobs, of: yield* elementOf("type", ofJobs.type), one }
 })
 
-/** The subject of the page itself, and the base of all others. */
+/** The subject of the HTML page. All other subjects extend it. */
 export const PAGE: Subject = {
   operation: "page",
   isWrite: false,
@@ -152,7 +155,7 @@ export const PAGE: Subject = {
   schedule: undefined
 }
 
-/** What `authorize` sees of a query or a change. */
+/** Returns the subject that `authorize` receives for a query or mutation. */
 export const subjectOf = (asked: Query | MendServer | MendJobs): Subject => {
   const read = { ...PAGE, operation: asked.operation }
   const write = { ...read, isWrite: true }

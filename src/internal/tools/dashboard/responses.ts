@@ -1,6 +1,6 @@
 /**
- * Answers with what keeps a browser from doing more with them than show them: no script, style or picture but the page's
- * own, nothing that embeds the page, nothing that is kept or sent on.
+ * Builds HTTP responses with security headers. The browser loads only the dashboard's own scripts, styles and images.
+ * It does not frame the page, cache responses or send a referrer.
  */
 import * as HttpServerResponse from "effect/http/HttpServerResponse"
 import type { Asset } from "./assets.ts"
@@ -15,7 +15,7 @@ const POLICY = [
   "base-uri 'none'",
   "form-action 'none'",
   "frame-ancestors 'none'",
-  // whatever is stored cannot become markup, even by a mistake of the page
+  // Trusted Types prevent stored data from becoming markup, even through a bug in the page.
   "require-trusted-types-for 'script'",
   "trusted-types 'none'"
 ].join("; ")
@@ -30,13 +30,13 @@ const HEADERS = {
   "cache-control": "no-store"
 }
 
-/** Any answer, made safe. */
+/** Adds the security headers to a response. */
 export const safe = HttpServerResponse.setHeaders(HEADERS)
 
 export const json = (body: object, status = 200): HttpServerResponse.HttpServerResponse =>
   safe(HttpServerResponse.text(JSON.stringify(body), { status, contentType: "application/json" }))
 
-/** A file of the page, compressed for who takes it so. */
+/** Responds with a static file, gzipped if the client accepts that encoding. */
 export const asset = ({ bytes, compressed, type }: Asset, accepts = ""): HttpServerResponse.HttpServerResponse =>
   safe(
     /\bgzip\b/.test(accepts)
@@ -50,6 +50,6 @@ export const asset = ({ bytes, compressed, type }: Asset, accepts = ""): HttpSer
 export const refused = ({ message, status }: Refused): HttpServerResponse.HttpServerResponse =>
   json({ message }, status)
 
-/** The same for who opens the page itself. */
+/** Responds with a plain-text error, for requests of the page and its assets. */
 export const refusedPage = ({ message, status }: Refused): HttpServerResponse.HttpServerResponse =>
   safe(HttpServerResponse.text(`${message}\n`, { status }))

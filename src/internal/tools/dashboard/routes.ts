@@ -1,6 +1,6 @@
 /**
- * The routes of a dashboard: its page, looks, and changes, each behind the gate. Nothing of the store is read before the
- * gate let a request pass.
+ * The dashboard's routes: static files, queries and mutations. The store is not read until a request has passed the
+ * access policy.
  */
 import * as Effect from "effect/Effect"
 import type { HttpRouter } from "effect/http/HttpRouter"
@@ -16,10 +16,13 @@ import * as Answers from "./responses.ts"
 import type { Session } from "./session.ts"
 import { withSuggestion } from "./suggestions.ts"
 
-/** A store that is away is asked again and again: whoever looks is told before. */
+/**
+ * Timeout for a query, in milliseconds. Without it, a request would wait while transactions retry against an
+ * unavailable store.
+ */
 const LOOK_MILLIS = 10_000
 
-/** What the routes ask of the store; whatever fails there fails with what may be said of it. */
+/** The routes' access to the store. Its errors are safe to send to the client. */
 export interface Source {
   readonly tenant: ReadonlyArray<string>
   readonly store: string
@@ -27,32 +30,34 @@ export interface Source {
   readonly mend: (mend: MendServer | MendJobs) => Effect.Effect<string, Refused>
 }
 
-/** Where the page and all else lies, without a slash at the end; empty for the root. */
+/**
+ * Where and how the routes are mounted. `base` is the path prefix without a trailing slash, and is empty for the root.
+ */
 export interface Place {
   readonly base: string
-  /** How a browser signs in; `undefined` if the application identifies requesters. */
+  /** The sign-in session. `undefined` if the application authenticates requests. */
   readonly session: Session | undefined
 }
 
 const LOOKS = ["overview", "servers", "server", "jobs", "schedules"] as const
 
-const UNFORESEEN = new Refused({ status: 500, message: "That failed in a way that nobody foresaw: the log says how." })
+const UNFORESEEN = new Refused({ status: 500, message: "Internal error. See the dashboard server's log for details." })
 
 const inTime = <A>(look: Effect.Effect<A, Refused>): Effect.Effect<A, Refused> =>
   Effect.timeoutOrElse(look, {
     duration: LOOK_MILLIS,
     orElse: () =>
-      Effect.fail(new Refused({ status: 504, message: "The store does not answer: this page goes on asking." }))
+      Effect.fail(new Refused({ status: 504, message: "The store did not respond in time. The page will keep retrying." }))
   })
 
-/** Answers with what is refused, and with what went wrong. */
+/** Converts request errors to responses. A defect is logged and becomes a 500. */
 const settle = (
   effect: Effect.Effect<HttpServerResponse.HttpServerResponse, Refused>,
   answer: (refused: Refused) => HttpServerResponse.HttpServerResponse
 ): Effect.Effect<HttpServerResponse.HttpServerResponse> =>
   effect.pipe(
     Effect.catchTag("Refused", (refused) => Effect.succeed(answer(refused))),
-    Effect.catchDefect((defect) => Effect.as(logError("the dashboard failed", defect), answer(UNFORESEEN)))
+    Effect.catchDefect((defect) => Effect.as(logError("internal error in a dashboard request", defect), answer(UNFORESEEN)))
   )
 
 /** Adds all routes to a router. */
@@ -60,13 +65,13 @@ export const add = Effect.fnUntraced(function*(router: HttpRouter, gate: Gate, s
   const { base, session } = place
   const checkPage = (request: HttpServerRequest) => checkAccess(gate, { ...PAGE, tenant: source.tenant, request })
 
-  /** Runs an operation on the value that `authorize` accepted. */
+  /** Parses a request, authorizes the parsed value, and runs the operation on that same value. */
   const authorized = Effect.fnUntraced(function*<Asked extends Query | MendServer | MendJobs, A>(
     request: HttpServerRequest,
     parse: Effect.Effect<Asked, Refused>,
     run: (asked: Asked) => Effect.Effect<A, Refused>
   ) {
-    // A malformed request has no subject. Only a requester that may open the page learns what is wrong with it.
+    // A malformed request has no subject. Only a requester that may open the page receives the validation error.
     const asked = yield* Effect.tapError(parse, (refused) => refused === DENIED ? Effect.void : checkPage(request))
     const access = { ...subjectOf(asked), tenant: source.tenant, request }
     yield* checkAccess(gate, access)
@@ -95,7 +100,7 @@ export const add = Effect.fnUntraced(function*(router: HttpRouter, gate: Gate, s
       (request) => authorized(request, queryOf(look, request), (query) => inTime(source.look(query)))
     )
   }
-  yield* api("write", "mend", (request) => {
+  yield* api("write", "mutate", (request) => {
     const change = Effect.flatMap(readBody(request, checkPage(request)), changeOf)
     return Effect.map(authorized(request, change, source.mend), (message) => ({ message }))
   })
@@ -106,7 +111,7 @@ export const add = Effect.fnUntraced(function*(router: HttpRouter, gate: Gate, s
   })
 })
 
-/** The page with its files. */
+/** Adds the routes of the HTML page and its assets. */
 const addPage = Effect.fnUntraced(function*(
   router: HttpRouter,
   gate: Gate,
@@ -121,7 +126,7 @@ const addPage = Effect.fnUntraced(function*(
     answer: Effect.Effect<HttpServerResponse.HttpServerResponse, Refused>
   ) => settle(Effect.andThen(checkOrigin(gate, request, "page"), answer), Answers.refusedPage)
 
-  // the page names its files from where it lies: behind a slash
+  // The page uses relative URLs for its assets, so its own URL must end with a slash.
   const away = Answers.safe(HttpServerResponse.redirect(`.${base.slice(base.lastIndexOf("/"))}/`, { status: 308 }))
   yield* router.add("GET", `${base}/` as "/", (request) =>
     behind(

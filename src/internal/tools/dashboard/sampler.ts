@@ -1,15 +1,14 @@
 /**
- * What the overview shows, measured in rounds by a fiber of the dashboard, however many look at it.
+ * Samples the statistics for the overview. One background fiber samples in rounds, regardless of the number of viewers.
  *
- * The fiber alone writes what is measured; looks read it.
+ * Owner: only that fiber writes the samples. Queries read them.
  *
- * 1. A round reads a bounded part: the tenant at a glance, the types of jobs, a page of servers. Rounds pause long enough
- *    to take a fiftieth of the time at the most, whatever store and machine they run on.
- * 2. Nobody looks, nothing is read: rounds end some time after the last look, and begin anew with the next one, which
- *    waits for a fresh one.
- * 3. Figures of servers are those of the last pass over all of them; until the first one is whole, of those that it has
- *    looked at so far.
- * 4. A round that fails is told to who looks, and the next one tries again.
+ * 1. A round reads a bounded amount: the tenant's statistics, the job types and one page of servers. The pause between
+ *    rounds limits sampling to a fiftieth of the elapsed time, on any store and machine.
+ * 2. Sampling stops some time after the last query. The next query restarts it and waits for a fresh round.
+ * 3. Server statistics come from the last complete scan of all servers. Until the first scan completes, they cover the
+ *    servers scanned so far.
+ * 4. If a round fails, queries receive its error, and the next round retries.
  */
 import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
@@ -26,31 +25,34 @@ import * as Figures from "./stats.ts"
 
 const ROUND_MILLIS = 2_000
 
-/** A round is followed by a pause that is so many times as long (1). */
+/** Minimum ratio of the pause after a round to the duration of that round (invariant 1). */
 const PAUSE_FACTOR = 50
 
-/** What a round looks at of the servers (1). */
+/** Limits of the server scan in one round (invariant 1). */
 const PAGE = { limit: 1_000, scanLimit: 1_000, timeLimitMillis: 30 }
 
-/** Rounds go on for so long after the last look: the page asks every two seconds, and every 30 while it has trouble. */
+/**
+ * Time for which sampling continues after the last query, in milliseconds. The page polls every 2 seconds, and backs
+ * off to 30 seconds after errors.
+ */
 const WATCHED_MILLIS = 60_000
 
 const TYPES_LIMIT = 200
 
-/** What a look gets of the rounds. */
+/** Read access to the latest samples. */
 export interface Measuring {
   readonly overview: Effect.Effect<Overview, Failure>
-  /** The names of the definitions, as far as a round has seen them. */
+  /** The definition names from the latest round. Empty before the first round. */
   readonly names: Effect.Effect<ReadonlyArray<string>>
 }
 
-/** What the rounds have found. */
+/** The mutable state of the sampler. */
 class Found {
   stats: Admin.Stats | undefined
   types: ReadonlyArray<Admin.JobTypeRow> = []
   failure: Failure | undefined
   lookAt = -Infinity
-  /** The pass that is under way, where it goes on, and the last one that is whole (3). */
+  /** The scan in progress. `cursor` is its position, and `completedScan` is the last complete scan (invariant 3). */
   pass = new Figures.Pass()
   after: string | undefined
   readonly pace = new AdaptivePageSize(TOGETHER)
@@ -62,7 +64,7 @@ class Found {
   readonly given = new Map<string, Figures.Speed>()
   readonly givenPerSecond = new Map<string, number | undefined>()
 
-  /** Forgets what would be old for the next one who looks (2). */
+  /** Discards the data that would be stale when sampling restarts (invariant 2). */
   rest(now: number): void {
     this.pass = new Figures.Pass()
     this.after = undefined
@@ -74,13 +76,13 @@ class Found {
     this.points.add(Figures.gapAt(now))
   }
 
-  /** What is shown of the servers. */
+  /** The scan whose statistics are displayed. */
   get shown(): Figures.Pass {
     return this.whole ?? this.pass
   }
 }
 
-/** One round. */
+/** Runs one sampling round and returns its duration in milliseconds. */
 const round = Effect.fnUntraced(function*(found: Found) {
   const began = yield* Clock.currentTimeMillis
   found.stats = yield* transact(Admin.tenants.stats())
@@ -143,7 +145,7 @@ const overviewOf = (found: Found, now: number): Overview => ({
   history: found.points.history
 })
 
-/** Measures while somebody looks, until the scope closes. */
+/** Starts a sampler that runs on demand until the scope closes. */
 export const make: Effect.Effect<Measuring, never, Tenant | Scope.Scope> = Effect.gen(function*() {
   const found = new Found()
   const watched = yield* Latch.make(false)
@@ -160,14 +162,14 @@ export const make: Effect.Effect<Measuring, never, Tenant | Scope.Scope> = Effec
       yield* measured.open
       yield* Effect.sleep(Math.max(ROUND_MILLIS, took * PAUSE_FACTOR))
       const now = yield* Clock.currentTimeMillis
-      // nobody looks between these
+      // No query can run between this check and the reset, because the code is synchronous.
       if (now - found.lookAt <= WATCHED_MILLIS) continue
       watched.closeUnsafe()
       measured.closeUnsafe()
       found.rest(now)
     }
   })
-  yield* Effect.forkScoped(keepRunning("dashboard", "the measuring of the dashboard", loop))
+  yield* Effect.forkScoped(keepRunning("dashboard", "the dashboard's sampler", loop))
 
   const look = Effect.gen(function*() {
     found.lookAt = yield* Clock.currentTimeMillis

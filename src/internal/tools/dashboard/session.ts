@@ -1,10 +1,10 @@
 /**
- * Signing in to the dashboard that the command line serves.
+ * Sign-in for the dashboard that the CLI serves.
  *
- * 1. The printed URL carries a token in its fragment, which browsers send to no server. The page exchanges the token, once,
- *    for a session secret, so a URL that remains in a history or a log opens nothing.
- * 2. The page stores the secret in `localStorage` and sends it in the `Authorization` header. It is not a cookie because
- *    browsers send a cookie to every port of its host, whereas storage belongs to one origin.
+ * 1. The printed URL carries a token in its fragment, which browsers never send to a server. The page exchanges the
+ *    token for a session secret. The token works only once, so a URL left in a history or a log grants no access.
+ * 2. The page stores the secret in `localStorage` and sends it in the `Authorization` header. The secret is not a
+ *    cookie because browsers send a cookie to every port of its host, whereas storage belongs to one origin.
  */
 import type { HttpServerRequest } from "effect/http/HttpServerRequest"
 import { createHash, randomBytes, timingSafeEqual } from "node:crypto"
@@ -15,7 +15,7 @@ const secret = () => randomBytes(SECRET_BYTES).toString("base64url")
 
 const digest = (text: string) => createHash("sha256").update(text).digest()
 
-/** Compares in constant time. */
+/** Returns whether a request carries the given bearer token. Compares in constant time. */
 const carries = ({ headers }: HttpServerRequest, credential: string): boolean =>
   timingSafeEqual(digest(headers["authorization"] ?? ""), digest(`Bearer ${credential}`))
 

@@ -1,4 +1,4 @@
-/** What the routes of a dashboard ask of its tenant. */
+/** Connects the dashboard's routes to the queries and mutations of one tenant. */
 import * as Effect from "effect/Effect"
 import type * as Scope from "effect/Scope"
 import type { Tenant } from "../../../Tenant.ts"
@@ -10,11 +10,11 @@ import type { Source } from "./routes.ts"
 import * as Measuring from "./sampler.ts"
 
 export interface SourceOptions extends Queries.Showing {
-  /** The store as people may see it; empty where a program serves the page. */
+  /** The store's display name, without credentials. Empty if the application mounts the dashboard. */
   readonly store: string
 }
 
-/** The looks and changes of a tenant; what is measured for the overview ends with the scope. */
+/** Creates the data source for the current tenant. Its sampler stops when the scope closes. */
 export const make = Effect.fnUntraced(function*(
   options: SourceOptions
 ): Effect.fn.Return<Source, never, Tenant | Scope.Scope> {

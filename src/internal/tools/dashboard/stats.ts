@@ -1,18 +1,18 @@
 /**
- * The figures of a tenant's servers, gathered over a pass that looks at all of them page by page, and what was measured
- * over the last minutes. Nothing here reads a store.
+ * Aggregates server statistics over a paginated scan, and keeps a history of recent samples. This module does not read
+ * the store.
  */
 import type * as Admin from "../../../Admin.ts"
 import type { History, ServerRow } from "./apiTypes.ts"
 import { rowOf } from "./queries.ts"
 
-/** So many servers that should be looked at are shown; the others are counted. */
+/** Maximum number of stuck servers that are listed. The rest are only counted. */
 const TROUBLED_LIMIT = 20
 
-/** So many points are kept: ten minutes of them, where a round comes every two seconds. */
+/** Maximum number of samples in the history: ten minutes at one round every two seconds. */
 const POINTS_LIMIT = 300
 
-/** The servers of one definition, as far as they were looked at. */
+/** Totals over the scanned servers of one definition. */
 export interface Tally {
   looked: number
   waiting: number
@@ -21,13 +21,13 @@ export interface Tally {
   oldestAt: number | undefined
 }
 
-/** What is counted of a definition none of whose servers were looked at. */
+/** The totals of a definition with no scanned servers. */
 export const NOTHING: Readonly<Tally> = { looked: 0, waiting: 0, locked: 0, dead: 0, oldestAt: undefined }
 
-/** One look at all servers, as far as it has come. */
+/** The running totals of one scan of all servers. */
 export class Pass {
   looked = 0
-  /** Messages that were taken off the queues of servers that are started: those of hosted ones have no lasting count. */
+  /** Total messages dequeued by started servers. Hosted servers have no persistent dequeue counter. */
   taken = 0
   troubledCount = 0
   readonly troubled: Array<ServerRow> = []
@@ -57,7 +57,7 @@ export class Pass {
     return this.#sum((tally) => tally.waiting)
   }
 
-  /** When the oldest message that waits was sent. */
+  /** The time at which the oldest queued message was sent. */
   get oldestAt(): number | undefined {
     const oldest = Math.min(...Array.from(this.tallies.values(), ({ oldestAt }) => oldestAt ?? Infinity))
     return oldest === Infinity ? undefined : oldest
@@ -68,7 +68,10 @@ export class Pass {
   }
 }
 
-/** A counter that only grows, as it was seen last: how fast it grows. What shrinks began anew, and says nothing. */
+/**
+ * Computes the rate of a monotonic counter from consecutive readings. A decrease means that the counter was reset, and
+ * yields no rate.
+ */
 export class Speed {
   #last: { readonly value: number; readonly at: number } | undefined
 
@@ -84,17 +87,17 @@ export class Speed {
   }
 }
 
-/** One measurement; what could not be measured is a gap in the picture. */
+/** One sample. An undefined value appears as a gap in the chart. */
 export interface Point {
   readonly at: number
-  /** Messages taken off queues, and how often hosted servers were given something to do. */
+  /** Messages dequeued by started servers, plus ready notifications of hosted servers, per second. */
   readonly perSecond: number | undefined
   readonly waiting: number | undefined
   readonly oldestMillis: number | undefined
   readonly jobsPerSecond: number | undefined
 }
 
-/** A time at which nothing was measured. */
+/** Creates a sample without values. */
 export const gapAt = (at: number): Point => ({
   at,
   perSecond: undefined,
@@ -103,7 +106,7 @@ export const gapAt = (at: number): Point => ({
   jobsPerSecond: undefined
 })
 
-/** The measurements of the last minutes. */
+/** A bounded history of recent samples. */
 export class Points {
   readonly #points: Array<Point> = []
 

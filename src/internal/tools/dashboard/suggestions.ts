@@ -1,4 +1,4 @@
-/** Adds the closest existing name to a 404, but only a name that `authorize` lets the requester read. */
+/** Adds the closest existing name to a 404, but only if `authorize` allows the requester to read that name. */
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import type * as Tuple from "../../../Tuple.ts"
@@ -8,7 +8,7 @@ import { type Access, type Gate, Refused } from "./authorization.ts"
 
 type Kind = NonNullable<Refused["suggestions"]>["kind"]
 
-/** The read that would show a suggested name, given the request that misspelt it. */
+/** Returns the read access that would reveal a suggested name, based on the request that misspelt it. */
 const readOf = (asked: Access, kind: Kind, name: Tuple.Element): Access => {
   const read = { ...asked, isWrite: false, tag: undefined, deadLetter: undefined, schedule: undefined }
   switch (kind) {
@@ -31,7 +31,7 @@ const readOf = (asked: Access, kind: Kind, name: Tuple.Element): Access => {
   }
 }
 
-/** Runs the operation of a request that was authorized as `asked`. */
+/** Runs an authorized operation. If it fails with a 404, adds the first suggestion that the requester may read. */
 export const withSuggestion = <A>(
   gate: Gate,
   asked: Access,
