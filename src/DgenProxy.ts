@@ -26,7 +26,7 @@ import * as RpcMiddleware from "effect/rpc/RpcMiddleware"
 import * as Schema from "effect/Schema"
 import * as SchemaAST from "effect/SchemaAST"
 import { bodyErrors, callErrors, castErrors, declaredErrors } from "./internal/proxy/definition/errors.ts"
-import { Exposed, exposed, type Given, PUBLIC, type Request, type Shown } from "./internal/proxy/definition/options.ts"
+import { Exposed, resolveExposedMessages, type UntypedProxyOptions, PUBLIC, type Request, type ExposedMessage } from "./internal/proxy/definition/options.ts"
 import type * as D from "./internal/server/definition/protocol.ts"
 import type * as Tuple from "./Tuple.ts"
 
@@ -74,9 +74,9 @@ type Key<R> = string | undefined | Effect.Effect<string | undefined, never, R>
  * @since 0.1.0
  * @category models
  */
-export interface Options<Shown, Address extends Schema.Top, Authorization, R, K> {
+export interface Options<ExposedTags, Address extends Schema.Top, Authorization, R, K> {
   /** The tags of the messages that are shown. */
-  readonly messages: Shown
+  readonly messages: ExposedTags
   /**
    * How a request says which server it is for: the schema of its address, and what makes a tuid of one. With an effect, the
    * tuid can be made of what the middleware provides, so that everybody reaches servers of their own alone.
@@ -99,8 +99,8 @@ export interface Options<Shown, Address extends Schema.Top, Authorization, R, K>
  * @since 0.1.0
  * @category models
  */
-export interface HttpOptions<Shown, Address extends Schema.Top, Authorization, R, K>
-  extends Options<Shown, Address, Authorization, R, K>
+export interface HttpOptions<ExposedTags, Address extends Schema.Top, Authorization, R, K>
+  extends Options<ExposedTags, Address, Authorization, R, K>
 {
   /** The longest body, in bytes. Default: 10,000,000. */
   readonly maxBodyBytes?: number | undefined
@@ -209,21 +209,21 @@ export class RpcGuard extends RpcMiddleware.Service<RpcGuard>()("effect-dgen/Dge
 export const toRpcGroup = <
   const Name extends string,
   M,
-  const Shown extends ReadonlyArray<Tags<M>>,
+  const ExposedTags extends ReadonlyArray<Tags<M>>,
   Address extends D.PureSchema,
   A extends RpcMiddleware.AnyService | "public"
 >(
   definition: D.Protocol<Name, M>,
   options: Options<
-    Shown,
+    ExposedTags,
     Address,
     A,
     RpcMiddleware.Provides<IdOf<A>>,
     IdempotencyKeyFn<Address["Type"], RpcMiddleware.Provides<IdOf<A>>>
   >
-): RpcGroup.RpcGroup<ConvertRpcs<Name, M, Shown[number], Address, A>> => {
-  const { server, shown } = exposed("toRpcGroup", RpcMiddleware.TypeId, definition as never, options as Given)
-  const rpcs = shown.map(({ error, exposure, payload, success }) => {
+): RpcGroup.RpcGroup<ConvertRpcs<Name, M, ExposedTags[number], Address, A>> => {
+  const { server, exposedMessages } = resolveExposedMessages("toRpcGroup", RpcMiddleware.TypeId, definition as never, options as UntypedProxyOptions)
+  const rpcs = exposedMessages.map(({ error, exposure, payload, success }) => {
     const rpc = Rpc.make(`${server}.${exposure.tag}`, {
       payload: { tuid: options.tuid.schema, ...(payload === undefined ? {} : { payload }) },
       success: exposure.kind === "call" ? success : Schema.Void,
@@ -254,15 +254,15 @@ const IdempotencyKeyHeaders: IdempotencyKeyHeaders = Schema.Struct({ "idempotenc
  * @since 0.1.0
  * @category constructors
  */
-export const idempotencyKeyFromHeader = <R>(whoAsks: Effect.Effect<string, never, R>): IdempotencyKeyFn<any, R> => ({ headers }) => {
-  const given = headers["idempotency-key"]
-  if (given === undefined) return undefined
+export const idempotencyKeyFromHeader = <R>(callerId: Effect.Effect<string, never, R>): IdempotencyKeyFn<any, R> => ({ headers }) => {
+  const header = headers["idempotency-key"]
+  if (header === undefined) return undefined
   // two texts in one, so that no two pairs are the same
-  return Effect.map(whoAsks, (who) => isText(given) && given !== "" ? JSON.stringify([who, given]) : "")
+  return Effect.map(callerId, (caller) => isString(header) && header !== "" ? JSON.stringify([caller, header]) : "")
 }
 
 /** Whether a header is one: those of procedures are part of the request, and can be anything. */
-const isText = (header: unknown): boolean => typeof header === "string"
+const isString = (header: unknown): boolean => typeof header === "string"
 
 /**
  * What stands before each endpoint, inside of `authorization`: it bounds the body in length and time, and turns what does
@@ -362,7 +362,7 @@ export type ConvertHttpApi<M, Tag extends keyof M & string, Address extends Sche
 export const toHttpApiGroup = <
   const Group extends string,
   M,
-  const Shown extends ReadonlyArray<Tags<M>>,
+  const ExposedTags extends ReadonlyArray<Tags<M>>,
   Address extends D.PureSchema,
   A extends HttpMiddleware | "public",
   K extends Key<HttpApiMiddleware.Provides<IdOf<A>>> = never
@@ -370,21 +370,21 @@ export const toHttpApiGroup = <
   name: Group,
   definition: D.Protocol<string, M>,
   options: HttpOptions<
-    Shown,
+    ExposedTags,
     Address,
     A,
     HttpApiMiddleware.Provides<IdOf<A>>,
     (request: Request<Address["Type"]>) => K
   >
-): HttpApiGroup.HttpApiGroup<Group, ConvertHttpApi<M, Shown[number], Address, A, K>> => {
-  const { server, shown } = exposed("toHttpApiGroup", HTTP_MIDDLEWARE, definition as never, options as Given)
+): HttpApiGroup.HttpApiGroup<Group, ConvertHttpApi<M, ExposedTags[number], Address, A, K>> => {
+  const { server, exposedMessages } = resolveExposedMessages("toHttpApiGroup", HTTP_MIDDLEWARE, definition as never, options as UntypedProxyOptions)
   const paths = new Set<string>()
   let group: any = HttpApiGroup.make(name)
-  for (const each of shown) {
-    const path = pathOf(server, each.exposure.tag)
+  for (const message of exposedMessages) {
+    const path = makePath(server, message.exposure.tag)
     if (paths.has(path)) throw new TypeError(`DgenProxy.toHttpApiGroup: ${server}: two messages have the path ${path}`)
     paths.add(path)
-    const endpoint: HttpApiEndpoint.Top = endpointOf(path, each, options as Given)
+    const endpoint: HttpApiEndpoint.Top = makeEndpoint(path, message, options as UntypedProxyOptions)
     group = group.add(options.authorization === PUBLIC ? endpoint : endpoint.middleware(options.authorization as any))
   }
   return group
@@ -394,10 +394,10 @@ export const toHttpApiGroup = <
 const HTTP_MIDDLEWARE = "~effect/http-api/HttpApiMiddleware"
 
 /** What stands in a path as it is, whoever writes or reads it. */
-const IN_A_PATH = /^[\w-]+$/
+const PATH_SEGMENT = /^[\w-]+$/
 
-const pathOf = (server: string, tag: string): `/${string}` => {
-  if (!IN_A_PATH.test(tag)) {
+const makePath = (server: string, tag: string): `/${string}` => {
+  if (!PATH_SEGMENT.test(tag)) {
     throw new TypeError(
       `DgenProxy.toHttpApiGroup: ${server}: the tag ${JSON.stringify(tag)} cannot stand in a path: ` +
         "use letters, digits, _ and -"
@@ -406,12 +406,12 @@ const pathOf = (server: string, tag: string): `/${string}` => {
   return `/${tag.toLowerCase()}/:tuid`
 }
 
-const endpointOf = (path: `/${string}`, { error, exposure, payload, success }: Shown, given: Given): any => {
+const makeEndpoint = (path: `/${string}`, { error, exposure, payload, success }: ExposedMessage, options: UntypedProxyOptions): any => {
   const isCall = exposure.kind === "call"
   const isEmpty = SchemaAST.isVoid(success.ast)
   return HttpApiEndpoint.post(exposure.tag, path, {
-    params: { tuid: given.tuid.schema },
-    ...(given.idempotencyKey === undefined ? {} : { headers: IdempotencyKeyHeaders }),
+    params: { tuid: options.tuid.schema },
+    ...(options.idempotencyKey === undefined ? {} : { headers: IdempotencyKeyHeaders }),
     ...(payload === undefined ? {} : { payload }),
     success: isCall ? isEmpty ? HttpApiSchema.NoContent : success : HttpApiSchema.Accepted,
     error: isCall ? [...callErrors, ...declaredErrors(error)] : castErrors
@@ -422,12 +422,12 @@ const endpointOf = (path: `/${string}`, { error, exposure, payload, success }: S
 }
 
 /** The statuses whose answers say when to ask again. */
-const RETRY_LATER = ["429", "503"]
+const RETRY_AFTER_STATUSES = ["429", "503"]
 
 /** Tells of the header `Retry-After` where an answer has it. */
 const withRetryAfter = (operation: Record<string, any>): Record<string, any> => {
   const responses = { ...operation["responses"] }
-  for (const status of RETRY_LATER) {
+  for (const status of RETRY_AFTER_STATUSES) {
     if (responses[status] === undefined) continue
     const headers = { "Retry-After": { description: "Ask again after so many seconds.", schema: { type: "integer" } } }
     responses[status] = { ...responses[status], headers }

@@ -21,9 +21,9 @@ import * as Option from "effect/Option"
 import type * as Rpc from "effect/rpc/Rpc"
 import { HttpGuard, RpcGuard, type Tags } from "./DgenProxy.ts"
 import { Exposed, type Exposure } from "./internal/proxy/definition/options.ts"
-import { forward, type Service } from "./internal/proxy/server/forward.ts"
-import { gate } from "./internal/proxy/server/httpMiddleware.ts"
-import { rpcGate } from "./internal/proxy/server/rpcMiddleware.ts"
+import { forward, type ForwardTarget } from "./internal/proxy/server/forward.ts"
+import { httpMiddleware } from "./internal/proxy/server/httpMiddleware.ts"
+import { rpcMiddleware } from "./internal/proxy/server/rpcMiddleware.ts"
 import type { Protocol } from "./internal/server/definition/protocol.ts"
 import { ProtocolTypeId } from "./internal/server/definition/protocol.ts"
 import type { Tenant } from "./Tenant.ts"
@@ -40,19 +40,19 @@ export type RpcHandlers<Name extends string, M> = Tags<M> extends infer Tag exte
   : never
 
 /** What carries an exposure. */
-interface Carrier {
+interface Annotated {
   readonly annotations: Context.Context<never>
 }
 
-const exposureOf = (carrier: Carrier, server: string): Exposure | undefined => {
-  const exposure = Option.getOrUndefined(Context.getOption(carrier.annotations, Exposed as never)) as
+const findExposure = (annotated: Annotated, server: string): Exposure | undefined => {
+  const exposure = Option.getOrUndefined(Context.getOption(annotated.annotations, Exposed as never)) as
     | Exposure
     | undefined
   return exposure?.server === server ? exposure : undefined
 }
 
 /** A service class: what has a protocol, and clients. */
-type Served<Name extends string, M> = Protocol<Name, M> & { readonly client: (which: any) => any }
+type ServedDefinition<Name extends string, M> = Protocol<Name, M> & { readonly client: (address: any) => any }
 
 /**
  * Handles the procedures of a server: those of any group that `DgenProxy.toRpcGroup` made of its definition or its protocol.
@@ -89,7 +89,7 @@ type Served<Name extends string, M> = Protocol<Name, M> & { readonly client: (wh
  * @category layers
  */
 export const layerRpcHandlers = <const Name extends string, M>(
-  definition: Served<Name, M>
+  definition: ServedDefinition<Name, M>
 ): Layer.Layer<RpcHandlers<Name, M> | RpcGuard, never, Tenant> =>
   Layer.effectContext(
     Effect.gen(function*() {
@@ -99,13 +99,13 @@ export const layerRpcHandlers = <const Name extends string, M>(
         request: { readonly tuid: unknown; readonly payload?: unknown },
         { headers, rpc }: { readonly headers: Headers.Headers; readonly rpc: Rpc.Any }
       ) => {
-        const exposure = exposureOf(rpc, name)
+        const exposure = findExposure(rpc, name)
         if (exposure === undefined) {
           return Effect.die(
             new TypeError(`DgenProxyServer.layerRpcHandlers: ${rpc._tag} is not of DgenProxy.toRpcGroup`)
           )
         }
-        return forward(definition as Service, tenant, exposure, {
+        return forward(definition as ForwardTarget, tenant, exposure, {
           address: request.tuid,
           payload: request.payload,
           headers
@@ -115,7 +115,7 @@ export const layerRpcHandlers = <const Name extends string, M>(
         const rpc = `${name}.${tag}`
         return [`effect/rpc/Rpc/${rpc}`, { context: Context.empty(), tag: rpc, handler }] as const
       })
-      return Context.makeUnsafe(new Map<string, unknown>([...handlers, [RpcGuard.key, rpcGate]])) as any
+      return Context.makeUnsafe(new Map<string, unknown>([...handlers, [RpcGuard.key, rpcMiddleware]])) as any
     })
   )
 
@@ -133,7 +133,7 @@ export const layerHttpApi = <
 >(
   api: HttpApi.HttpApi<ApiId, Groups>,
   identifier: Identifier,
-  definition: Served<string, any>
+  definition: ServedDefinition<string, any>
 ): Layer.Layer<
   HttpApiGroup.Service<ApiId, Identifier>,
   never,
@@ -151,7 +151,7 @@ export const layerHttpApi = <
       const tenant = Context.pick(CurrentTenant)(yield* Effect.context<Tenant>())
       const { name } = definition[ProtocolTypeId]
       for (const endpoint of Object.values(handlers.group.endpoints) as Array<HttpApiEndpoint.Top>) {
-        const exposure = exposureOf(endpoint, name)
+        const exposure = findExposure(endpoint, name)
         if (exposure === undefined) {
           return yield* Effect.die(
             new TypeError(
@@ -163,7 +163,7 @@ export const layerHttpApi = <
         handlers = handlers.handle(
           endpoint.identifier,
           ({ params, payload, request }: any) =>
-            forward(definition as Service, tenant, exposure, {
+            forward(definition as ForwardTarget, tenant, exposure, {
               address: params.tuid,
               payload,
               headers: request.headers
@@ -172,4 +172,4 @@ export const layerHttpApi = <
       }
       return handlers as HttpApiBuilder.Handlers<never>
     })
-  ).pipe(Layer.provide(Layer.succeed(HttpGuard, gate as any))) as any
+  ).pipe(Layer.provide(Layer.succeed(HttpGuard, httpMiddleware as any))) as any

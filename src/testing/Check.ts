@@ -18,7 +18,7 @@ import { toCanonicalString } from "../internal/encoding/canonical.ts"
  */
 export interface Sent {
   readonly acknowledged: ReadonlyMap<string, ReadonlyArray<string>>
-  readonly refused?: Iterable<string> | undefined
+  readonly rejected?: Iterable<string> | undefined
 }
 
 /**
@@ -39,22 +39,22 @@ export interface Sent {
  */
 export const exactlyOnce = (sent: Sent, applied: ReadonlyArray<string>): ReadonlyArray<string> => {
   const problems: Array<string> = []
-  const places = new Map<string, number>()
-  applied.forEach((message, at) => {
-    if (places.has(message)) problems.push(`${message} was applied twice, at ${places.get(message)} and ${at}`)
-    else places.set(message, at)
+  const positions = new Map<string, number>()
+  applied.forEach((message, position) => {
+    if (positions.has(message)) problems.push(`${message} was applied twice, at ${positions.get(message)} and ${position}`)
+    else positions.set(message, position)
   })
   for (const [sender, messages] of sent.acknowledged) {
     let last = -1
     for (const message of messages) {
-      const at = places.get(message)
-      if (at === undefined) problems.push(`${message} was acknowledged, and is lost`)
-      else if (at < last) problems.push(`${message} of ${sender} was applied before a message that was sent earlier`)
-      else last = at
+      const position = positions.get(message)
+      if (position === undefined) problems.push(`${message} was acknowledged, and is lost`)
+      else if (position < last) problems.push(`${message} of ${sender} was applied before a message that was sent earlier`)
+      else last = position
     }
   }
-  for (const message of sent.refused ?? []) {
-    if (places.has(message)) problems.push(`${message} was refused, and was applied`)
+  for (const message of sent.rejected ?? []) {
+    if (positions.has(message)) problems.push(`${message} was refused, and was applied`)
   }
   return problems
 }
@@ -72,15 +72,15 @@ export const actions = (
   options: { readonly all: boolean }
 ): ReadonlyArray<string> => {
   const problems: Array<string> = []
-  const known = new Set(applied)
+  const appliedMessages = new Set(applied)
   const seen = new Set<string>()
   for (const message of ran) {
     if (seen.has(message)) problems.push(`the action of ${message} ran twice`)
-    if (!known.has(message)) problems.push(`the action of ${message} ran, which was not applied`)
+    if (!appliedMessages.has(message)) problems.push(`the action of ${message} ran, which was not applied`)
     seen.add(message)
   }
   if (options.all) {
-    for (const message of known) if (!seen.has(message)) problems.push(`the action of ${message} did not run`)
+    for (const message of appliedMessages) if (!seen.has(message)) problems.push(`the action of ${message} did not run`)
   }
   return problems
 }
@@ -92,8 +92,8 @@ export const actions = (
  * @since 0.1.0
  * @category models
  */
-export interface IdempotencyRecords {
-  readonly answers: ReadonlyMap<string, Iterable<string>>
+export interface IdempotencyHistory {
+  readonly replies: ReadonlyMap<string, Iterable<string>>
   readonly effects: Iterable<string>
 }
 
@@ -106,22 +106,22 @@ export interface IdempotencyRecords {
  * ```ts import.meta.vitest
  * import { Check } from "effect-dgen/testing"
  *
- * Check.keys({ answers: new Map([["order-17", ["receipt 1", "receipt 2"]]]), effects: ["order-17", "order-17"] })
+ * Check.idempotency({ replies: new Map([["order-17", ["receipt 1", "receipt 2"]]]), effects: ["order-17", "order-17"] })
  * // => ["order-17 took effect twice", "order-17 was answered receipt 1, and receipt 2"]
  * ```
  *
  * @since 0.1.0
  * @category checks
  */
-export const keys = ({ answers, effects }: IdempotencyRecords): ReadonlyArray<string> => {
+export const idempotency = ({ replies, effects }: IdempotencyHistory): ReadonlyArray<string> => {
   const problems: Array<string> = []
   const seen = new Set<string>()
   for (const key of effects) {
     if (seen.has(key)) problems.push(`${key} took effect twice`)
     seen.add(key)
   }
-  for (const [key, given] of answers) {
-    const [first, ...others] = new Set(given)
+  for (const [key, keyReplies] of replies) {
+    const [first, ...others] = new Set(keyReplies)
     if (first !== undefined && !seen.has(key)) problems.push(`${key} was answered, and took no effect`)
     for (const other of others) problems.push(`${key} was answered ${first}, and ${other}`)
   }
@@ -150,32 +150,32 @@ export interface DurableRun {
  * import { Check } from "effect-dgen/testing"
  *
  * const runs = [{ server: "cart", number: 2, id: "b" }, { server: "cart", number: 1, id: "a" }]
- * Check.durable(runs, new Map([["cart", 3]]))
+ * Check.durableActions(runs, new Map([["cart", 3]]))
  * // => ["action 1 of cart ran first after action 2", "action 3 of cart did not run"]
  * ```
  *
  * @since 0.1.0
  * @category checks
  */
-export const durable = (
+export const durableActions = (
   runs: ReadonlyArray<DurableRun>,
-  asked: ReadonlyMap<string, number>
+  requested: ReadonlyMap<string, number>
 ): ReadonlyArray<string> => {
   const problems: Array<string> = []
   const ids = new Map<string, string>()
   const last = new Map<string, number>()
   for (const { id, number, server } of runs) {
     const name = `action ${number} of ${server}`
-    const known = ids.get(name)
-    if (known !== undefined && known !== id) problems.push(`${name} ran with two ids`)
-    if (known !== undefined) continue
+    const previousId = ids.get(name)
+    if (previousId !== undefined && previousId !== id) problems.push(`${name} ran with two ids`)
+    if (previousId !== undefined) continue
     ids.set(name, id)
     const before = last.get(server) ?? 0
     if (number < before) problems.push(`${name} ran first after action ${before}`)
-    if (number > (asked.get(server) ?? 0)) problems.push(`${name} ran, which was not asked for`)
+    if (number > (requested.get(server) ?? 0)) problems.push(`${name} ran, which was not asked for`)
     last.set(server, Math.max(before, number))
   }
-  for (const [server, count] of asked) {
+  for (const [server, count] of requested) {
     for (let number = 1; number <= count; number++) {
       if (!ids.has(`action ${number} of ${server}`)) problems.push(`action ${number} of ${server} did not run`)
     }
@@ -190,11 +190,11 @@ export const durable = (
  * @since 0.1.0
  * @category models
  */
-export interface Operation<Input, Answer> {
+export interface Operation<Input, Output> {
   readonly begin: number
   readonly end: number
   readonly input: Input
-  readonly answer?: { readonly value: Answer } | undefined
+  readonly output?: { readonly value: Output } | undefined
 }
 
 /**
@@ -203,15 +203,15 @@ export interface Operation<Input, Answer> {
  * @since 0.1.0
  * @category models
  */
-export interface Model<State, Input, Answer> {
+export interface Model<State, Input, Output> {
   readonly initial: State
-  readonly apply: (state: State, input: Input) => { readonly state: State; readonly answer: Answer }
+  readonly apply: (state: State, input: Input) => { readonly state: State; readonly output: Output }
   /** Tells states, and answers, apart. Default: by their structure, and instances of other classes by their JSON. */
-  readonly key?: ((value: State | Answer) => string) | undefined
+  readonly key?: ((value: State | Output) => string) | undefined
 }
 
 /** More operations than this take too long to try in all orders. */
-const OPERATIONS_LIMIT = 24
+const MAX_OPERATIONS = 24
 
 /**
  * Whether there is an order of the operations, each at some moment between its begin and its end, in which the model gives
@@ -226,12 +226,12 @@ const OPERATIONS_LIMIT = 24
  * const register = {
  *   initial: 0,
  *   apply: (state: number, write: number | undefined) =>
- *     write === undefined ? { state, answer: state } : { state: write, answer: write }
+ *     write === undefined ? { state, output: state } : { state: write, output: write }
  * }
  *
  * Check.linearizable(register, [
- *   { begin: 0, end: 1, input: 7, answer: { value: 7 } },
- *   { begin: 2, end: 3, input: undefined, answer: { value: 0 } }
+ *   { begin: 0, end: 1, input: 7, output: { value: 7 } },
+ *   { begin: 2, end: 3, input: undefined, output: { value: 0 } }
  * ])
  * // => false
  * ```
@@ -239,32 +239,32 @@ const OPERATIONS_LIMIT = 24
  * @since 0.1.0
  * @category checks
  */
-export const linearizable = <State, Input, Answer>(
-  model: Model<State, Input, Answer>,
-  history: ReadonlyArray<Operation<Input, Answer>>
+export const linearizable = <State, Input, Output>(
+  model: Model<State, Input, Output>,
+  history: ReadonlyArray<Operation<Input, Output>>
 ): boolean => {
-  if (history.length > OPERATIONS_LIMIT) {
+  if (history.length > MAX_OPERATIONS) {
     throw new RangeError(
-      `Check.linearizable: ${history.length} operations are too many, ${OPERATIONS_LIMIT} are allowed`
+      `Check.linearizable: ${history.length} operations are too many, ${MAX_OPERATIONS} are allowed`
     )
   }
   const key = model.key ?? ((value: unknown) => toCanonicalString(value, (instance) => [JSON.stringify(instance)]))
-  const answered = history.reduce((bits, operation, i) => operation.answer === undefined ? bits : bits | (1 << i), 0)
+  const completed = history.reduce((bits, operation, i) => operation.output === undefined ? bits : bits | (1 << i), 0)
   const failed = new Set<string>()
   const search = (state: State, done: number): boolean => {
-    if ((done & answered) === answered) return true
+    if ((done & completed) === completed) return true
     const name = `${done} ${key(state)}`
     if (failed.has(name)) return false
     // what ended before another one began comes before it
     const firstEnd = Math.min(
-      ...history.map((operation, i) => done & (1 << i) || operation.answer === undefined ? Infinity : operation.end)
+      ...history.map((operation, i) => done & (1 << i) || operation.output === undefined ? Infinity : operation.end)
     )
     for (let i = 0; i < history.length; i++) {
       const operation = history[i]!
       if (done & (1 << i) || operation.begin > firstEnd) continue
       const next = model.apply(state, operation.input)
-      const fits = operation.answer === undefined || key(next.answer) === key(operation.answer.value)
-      if (fits && search(next.state, done | (1 << i))) return true
+      const matches = operation.output === undefined || key(next.output) === key(operation.output.value)
+      if (matches && search(next.state, done | (1 << i))) return true
     }
     failed.add(name)
     return false

@@ -65,16 +65,16 @@ export const allFaults: Faults = {
   clockSkewMillis: 2_000
 }
 
-const PAUSE_MILLIS = 60_000
+const MAX_PAUSE_MILLIS = 60_000
 
 /** A process that died comes back after at most so long. */
-const RESTART_MILLIS = 5_000
+const MAX_RESTART_MILLIS = 5_000
 
 /** More turns than any test of a few thousand messages needs: what goes on for longer goes on for ever. */
-const ROUNDS_LIMIT = 5_000_000
+const MAX_ROUNDS = 5_000_000
 
 /** How often the machine gets a turn of its own, so that a test runner stays alive. */
-const ROUNDS_A_BREATH = 256
+const ROUNDS_PER_YIELD = 256
 
 /**
  * Nothing happens any more, and the program has not ended; or it does not end.
@@ -125,7 +125,7 @@ export interface World {
     options?: { readonly restart?: boolean | undefined }
   ) => Effect.Effect<Process>
   /** From now on nothing fails any more, nobody dies, and who stands still goes on. */
-  readonly calm: Effect.Effect<void>
+  readonly stopFaults: Effect.Effect<void>
   /** Adds a line to the history. */
   readonly record: (line: string) => Effect.Effect<void>
   /** The history so far: what processes recorded, and what befell them. */
@@ -145,15 +145,15 @@ export interface Result<A> {
 }
 
 /** The state of a world. */
-class Simulated {
+class SimulationState {
   readonly time = new VirtualTime()
   readonly store = makeStore()
   readonly lines: Array<string> = []
   readonly random: SeededRandom
   readonly seed: number
-  readonly turns: Array<ProcessRuntime> = []
+  readonly runtimes: Array<ProcessRuntime> = []
   readonly context: Context.Context<never>
-  readonly begunMillis: number
+  readonly startMillis: number
   faults: Faults
   streams = 0
 
@@ -162,18 +162,18 @@ class Simulated {
     this.random = new SeededRandom(seed)
     this.faults = faults
     this.context = context
-    this.begunMillis = this.time.nowMillis
+    this.startMillis = this.time.nowMillis
   }
 
   record(line: string): void {
-    this.lines.push(`${(this.time.nowMillis - this.begunMillis).toFixed(3).padStart(12)} ${line}`)
+    this.lines.push(`${(this.time.nowMillis - this.startMillis).toFixed(3).padStart(12)} ${line}`)
   }
 
   /** What a process runs in: its own clock, scheduler and random numbers, and nothing of the real world's. */
-  contextOf(turns: ProcessRuntime, random: SeededRandom): Context.Context<never> {
+  makeContext(runtime: ProcessRuntime, random: SeededRandom): Context.Context<never> {
     return this.context.pipe(
-      Context.add(Clock.Clock, turns.clock),
-      Context.add(Scheduler.Scheduler, turns.scheduler),
+      Context.add(Clock.Clock, runtime.clock),
+      Context.add(Scheduler.Scheduler, runtime.scheduler),
       Context.add(Random.Random, {
         nextDoubleUnsafe: () => random.next(),
         nextIntUnsafe: () => random.between(Number.MIN_SAFE_INTEGER, Number.MAX_SAFE_INTEGER)
@@ -183,70 +183,70 @@ class Simulated {
 
   /** Runs what goes on whoever dies. */
   detach(effect: Effect.Effect<void>): void {
-    const turns = new ProcessRuntime(this.time, 0)
-    Effect.runForkWith(this.contextOf(turns, this.random))(effect)
+    const runtime = new ProcessRuntime(this.time, 0)
+    Effect.runForkWith(this.makeContext(runtime, this.random))(effect)
   }
 }
 
 /** One life of a process. */
-const live = <A, E>(
-  world: Simulated,
+const runIncarnation = <A, E>(
+  world: SimulationState,
   name: string,
   program: Effect.Effect<A, E, Backend | Scope.Scope>,
-  ended: (exit: Exit.Exit<A, E>) => void,
-  died: () => void
+  onExit: (exit: Exit.Exit<A, E>) => void,
+  onCrash: () => void
 ): ProcessRuntime => {
   const stream = ++world.streams
   const random = new SeededRandom(world.seed, stream)
   const skew = world.faults.clockSkewMillis ?? 0
-  const turns = new ProcessRuntime(world.time, skew === 0 ? 0 : random.between(-skew, skew))
-  world.turns.push(turns)
-  const step = (what: string): Effect.Effect<void> =>
+  const runtime = new ProcessRuntime(world.time, skew === 0 ? 0 : random.between(-skew, skew))
+  world.runtimes.push(runtime)
+  const step = (stepName: string): Effect.Effect<void> =>
     Effect.suspend(() => {
-      if (turns.state === "dead") return Effect.never
-      if (turns.state === "paused") return Effect.callback<void>((resume) => turns.dispatch(() => resume(Effect.void)))
+      if (runtime.state === "dead") return Effect.never
+      if (runtime.state === "paused") return Effect.callback<void>((resume) => runtime.dispatch(() => resume(Effect.void)))
       if (random.chance(world.faults.death)) {
-        world.record(`${name} dies at ${what}`)
-        turns.kill()
-        died()
+        world.record(`${name} dies at ${stepName}`)
+        runtime.kill()
+        onCrash()
         return Effect.never
       }
       if (!random.chance(world.faults.pause)) return Effect.void
-      const millis = random.between(1, PAUSE_MILLIS)
-      world.record(`${name} stands still for ${millis} ms at ${what}`)
+      const millis = random.between(1, MAX_PAUSE_MILLIS)
+      world.record(`${name} stands still for ${millis} ms at ${stepName}`)
       return Effect.callback<void>((resume) => {
-        turns.pause()
-        turns.dispatch(() => resume(Effect.void))
-        world.time.setTimer(millis, () => turns.resume())
+        runtime.pause()
+        runtime.dispatch(() => resume(Effect.void))
+        world.time.setTimer(millis, () => runtime.resume())
       })
     })
-  const backend = Effect.map(makeBackend(world.store), (made) =>
-    withFaults(made, {
+  const backend = Effect.map(makeBackend(world.store), (instance) =>
+    withFaults(instance, {
       random,
       // read anew at each step: a world can be calmed
       get faults() {
         return world.faults
       },
       nowMillis: () => world.time.nowMillis,
-      clock: turns.clock,
+      clock: runtime.clock,
       step,
       detach: (effect) => world.detach(effect),
-      callback: (run) => turns.dispatch(run)
+      callback: (run) => runtime.dispatch(run)
     }, random.bytes(16)))
   const run = Effect.scoped(
-    Effect.flatMap(backend, (made) => Effect.provideService(program, Backend, made))
+    Effect.flatMap(backend, (instance) => Effect.provideService(program, Backend, instance))
   )
-  const fiber: Fiber.Fiber<A, E> = Effect.runForkWith(world.contextOf(turns, random))(run)
+  const fiber: Fiber.Fiber<A, E> = Effect.runForkWith(world.makeContext(runtime, random))(run)
   fiber.addObserver((exit) => {
-    if (turns.state === "dead") return
+    if (runtime.state === "dead") return
     world.record(`${name} ends: ${Exit.isSuccess(exit) ? "well" : formatThrownMessage(Cause.squash(exit.cause))}`)
-    ended(exit)
+    onExit(exit)
   })
-  return turns
+  return runtime
 }
 
 const spawn = <A, E>(
-  world: Simulated,
+  world: SimulationState,
   name: string,
   program: Effect.Effect<A, E, Backend | Scope.Scope>,
   restart: boolean
@@ -255,29 +255,29 @@ const spawn = <A, E>(
   const waiting: Array<() => void> = []
   const end = (ended: Exit.Exit<A, E>) => {
     exit = ended
-    for (const tell of waiting.splice(0)) tell()
+    for (const notify of waiting.splice(0)) notify()
   }
-  let lives = 0
-  const begin = (): ProcessRuntime => {
-    world.record(`${name} begins${lives++ === 0 ? "" : " again"}`)
-    return live(world, name, program, end, () => {
+  let incarnations = 0
+  const start = (): ProcessRuntime => {
+    world.record(`${name} begins${incarnations++ === 0 ? "" : " again"}`)
+    return runIncarnation(world, name, program, end, () => {
       if (!restart) return end(Exit.die("the process died"))
-      world.time.setTimer(world.random.between(1, RESTART_MILLIS), () => {
-        turns = begin()
+      world.time.setTimer(world.random.between(1, MAX_RESTART_MILLIS), () => {
+        runtime = start()
       })
     })
   }
-  let turns = begin()
+  let runtime = start()
   return {
     name,
     kill: Effect.sync(() => {
       world.record(`${name} is killed`)
-      turns.kill()
+      runtime.kill()
       end(Exit.die("the process was killed"))
     }),
     pause: (millis) =>
       Effect.sync(() => {
-        const paused = turns
+        const paused = runtime
         paused.pause()
         world.time.setTimer(millis, () => paused.resume())
       }),
@@ -303,63 +303,63 @@ export const run = <A, E>(
   Effect.contextWith((outer: Context.Context<never>) => {
     const loggers = Context.get(outer, Logger.CurrentLoggers)
     const context = Context.make(Logger.CurrentLoggers, loggers) as unknown as Context.Context<never>
-    const simulated = new Simulated(options.seed, options.faults ?? {}, context)
-    const turns = new ProcessRuntime(simulated.time, 0)
+    const state = new SimulationState(options.seed, options.faults ?? {}, context)
+    const runtime = new ProcessRuntime(state.time, 0)
     const world: World = {
       seed: options.seed,
-      spawn: (name, body, spawned) => Effect.sync(() => spawn(simulated, name, body, spawned?.restart ?? false)),
-      calm: Effect.sync(() => {
-        simulated.record("the world is calm")
-        simulated.faults = {}
-        for (const one of simulated.turns) one.resume()
+      spawn: (name, body, spawnOptions) => Effect.sync(() => spawn(state, name, body, spawnOptions?.restart ?? false)),
+      stopFaults: Effect.sync(() => {
+        state.record("the world is calm")
+        state.faults = {}
+        for (const processRuntime of state.runtimes) processRuntime.resume()
       }),
-      record: (line) => Effect.sync(() => simulated.record(line)),
-      history: Effect.sync(() => [...simulated.lines])
+      record: (line) => Effect.sync(() => state.record(line)),
+      history: Effect.sync(() => [...state.lines])
     }
     const main = Effect.scoped(
-      Effect.flatMap(makeBackend(simulated.store), (backend) => Effect.provideService(program(world), Backend, backend))
+      Effect.flatMap(makeBackend(state.store), (backend) => Effect.provideService(program(world), Backend, backend))
     )
-    return drive(simulated, Effect.runForkWith(simulated.contextOf(turns, simulated.random))(main))
+    return drive(state, Effect.runForkWith(state.makeContext(runtime, state.random))(main))
   })
 
 /** Gives out turns until the main program has ended. */
 const drive = <A, E>(
-  world: Simulated,
+  world: SimulationState,
   fiber: Fiber.Fiber<A, E>
 ): Effect.Effect<Result<A>, E | SimulationStuck> =>
   Effect.callback<Result<A>, E | SimulationStuck>((resume) => {
     let rounds = 0
-    let isOver = false
-    const over = (effect: Effect.Effect<Result<A>, E | SimulationStuck>) => {
-      if (isOver) return
-      isOver = true
-      for (const turns of world.turns) turns.kill()
+    let isFinished = false
+    const finish = (effect: Effect.Effect<Result<A>, E | SimulationStuck>) => {
+      if (isFinished) return
+      isFinished = true
+      for (const runtime of world.runtimes) runtime.kill()
       resume(effect)
     }
-    const stuck = (problem: string) => over(Effect.fail(new SimulationStuck({ seed: world.seed, problem })))
-    const turn = (): void => {
-      if (isOver) return
+    const stuck = (problem: string) => finish(Effect.fail(new SimulationStuck({ seed: world.seed, problem })))
+    const runRound = (): void => {
+      if (isFinished) return
       const exit = fiber.pollUnsafe()
       if (exit !== undefined) {
         const history = world.lines
-        const simulatedMillis = world.time.nowMillis - world.begunMillis
-        return over(
+        const simulatedMillis = world.time.nowMillis - world.startMillis
+        return finish(
           Exit.isSuccess(exit)
             ? Effect.succeed({ value: exit.value, history, simulatedMillis })
             : Effect.failCause(exit.cause)
         )
       }
       if (!world.time.runRound()) return stuck("nothing happens any more, and the program has not ended")
-      if (++rounds > ROUNDS_LIMIT) return stuck(`the program has not ended after ${ROUNDS_LIMIT} turns`)
-      if (rounds % ROUNDS_A_BREATH === 0) breathe(turn)
+      if (++rounds > MAX_ROUNDS) return stuck(`the program has not ended after ${MAX_ROUNDS} turns`)
+      if (rounds % ROUNDS_PER_YIELD === 0) yieldToEventLoop(runRound)
       // microtasks of this round first, and what these leave to others
-      else queueMicrotask(() => queueMicrotask(() => queueMicrotask(turn)))
+      else queueMicrotask(() => queueMicrotask(() => queueMicrotask(runRound)))
     }
-    breathe(turn)
+    yieldToEventLoop(runRound)
     return Effect.sync(() => {
-      isOver = true
-      for (const turns of world.turns) turns.kill()
+      isFinished = true
+      for (const runtime of world.runtimes) runtime.kill()
     })
   })
 
-const breathe = (run: () => void): void => void setImmediate(run)
+const yieldToEventLoop = (run: () => void): void => void setImmediate(run)

@@ -56,7 +56,7 @@ interface Service {
   readonly [DefinitionKey]?: Definition
 }
 
-const definitionOf = (service: unknown): Definition => {
+const getDefinition = (service: unknown): Definition => {
   const definition = (service as Service | undefined)?.[DefinitionKey]
   if (definition === undefined) throw new TypeError("StateSamples: the first argument must be a service of DgenServer")
   return definition
@@ -72,7 +72,7 @@ const inEmptyStore = <A, E>(file: string, effect: Effect.Effect<A, E, Transactio
     Effect.mapError((error) => new SampleError({ file, problem: formatThrownMessage(error) }))
   )
 
-const keysIn = (prefix: Uint8Array, definition: Definition) => new ServerKeys(prefix, ["sample"], definition)
+const sampleKeys = (prefix: Uint8Array, definition: Definition) => new ServerKeys(prefix, ["sample"], definition)
 
 const hex = (bytes: Uint8Array): string => Buffer.from(bytes).toString("hex")
 
@@ -91,14 +91,14 @@ export const write = (
   options: { readonly folder: string; readonly state: unknown }
 ): Effect.Effect<string, SampleError> =>
   Effect.gen(function*() {
-    const definition = definitionOf(service)
+    const definition = getDefinition(service)
     const version = Header.latestStateVersion(definition)
     const file = join(options.folder, `version-${version}.json`)
     const rows = yield* inEmptyStore(
       file,
       Effect.gen(function*() {
         const tx = yield* CurrentAttempt
-        const keys = keysIn(tx.prefix, definition)
+        const keys = sampleKeys(tx.prefix, definition)
         yield* StateCodec.make(definition.state).write(keys.state, undefined, options.state)
         const { begin, end } = Tuple.range([], keys.state)
         const written = yield* tx.getRange(begin, end)
@@ -124,11 +124,11 @@ export const check = (
   options: { readonly folder: string }
 ): Effect.Effect<ReadonlyArray<Sample>, SampleError> =>
   Effect.gen(function*() {
-    const definition = definitionOf(service)
+    const definition = getDefinition(service)
     const { folder } = options
     const names = yield* io(folder, () => readdir(folder))
     const samples: Array<Sample> = []
-    for (const name of names.filter((other) => other.endsWith(".json"))) {
+    for (const name of names.filter((fileName) => fileName.endsWith(".json"))) {
       samples.push(yield* read(definition, join(folder, name)))
     }
     samples.sort((a, b) => a.version - b.version)
@@ -142,23 +142,23 @@ export const check = (
 
 const read = (definition: Definition, file: string): Effect.Effect<Sample, SampleError> =>
   Effect.gen(function*() {
-    const wrong = (error: { readonly message: string }) => new SampleError({ file, problem: error.message })
+    const toSampleError = (error: { readonly message: string }) => new SampleError({ file, problem: error.message })
     const text = yield* io(file, () => readFile(file, "utf8"))
     const parsed = Result.try({ try: () => JSON.parse(text) as unknown, catch: (thrown) => thrown as Error })
     const { rows, version } = yield* Effect.mapError(
       Effect.flatMap(Effect.fromResult(parsed), Schema.decodeUnknownEffect(File)),
-      wrong
+      toSampleError
     )
     const state = yield* inEmptyStore(
       file,
       Effect.gen(function*() {
-        const transaction = yield* CurrentAttempt
-        const keys = keysIn(transaction.prefix, definition)
+        const tx = yield* CurrentAttempt
+        const keys = sampleKeys(tx.prefix, definition)
         for (const [key, value] of rows) {
-          transaction.set(Buffer.concat([keys.state, Buffer.from(key, "hex")]), Buffer.from(value, "hex"))
+          tx.set(Buffer.concat([keys.state, Buffer.from(key, "hex")]), Buffer.from(value, "hex"))
         }
-        const head = { ...Header.initialHeader(definition), stateVersion: version }
-        return (yield* readState(definition, keys, head)).state
+        const header = { ...Header.initialHeader(definition), stateVersion: version }
+        return (yield* readState(definition, keys, header)).state
       })
     )
     return { file, version, state }

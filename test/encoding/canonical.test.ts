@@ -258,9 +258,9 @@ describe("equality of decoded values", () => {
   it("Check.linearizable tells sets with different members apart", () => {
     const model: Check.Model<ReadonlySet<number>, number, ReadonlySet<number>> = {
       initial: new Set(),
-      apply: (state, n) => ({ state: new Set([...state, n]), answer: new Set([...state, n]) })
+      apply: (state, n) => ({ state: new Set([...state, n]), output: new Set([...state, n]) })
     }
-    const history = (member: number) => [{ input: 1, begin: 0, end: 1, answer: { value: new Set([member]) } }]
+    const history = (member: number) => [{ input: 1, begin: 0, end: 1, output: { value: new Set([member]) } }]
     assert.deepStrictEqual([1, 2].map((member) => Check.linearizable(model, history(member))), [true, false])
   })
 })

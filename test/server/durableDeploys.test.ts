@@ -5,7 +5,7 @@ import { Admin, type Backend, DgenServer, MemoryBackend, Tenant, Tuple } from "e
 import { packValue } from "../../src/internal/encoding/codec.ts"
 import * as Ranges from "../../src/internal/encoding/tuple/ranges.ts"
 import { getJobKeys } from "../../src/internal/jobs/definition/model.ts"
-import { ChainKeys, typeOf } from "../../src/internal/server/outbox/storage.ts"
+import { OutboxKeys, actionJobType } from "../../src/internal/server/outbox/storage.ts"
 import { CurrentTenant } from "../../src/internal/tenant/service.ts"
 import { pass } from "../suites/jobs/support.ts"
 import { captureLogs, overwrite, rowsUnder } from "../suites/server/support.ts"
@@ -73,7 +73,7 @@ const timed = (title: string, test: Effect.Effect<void, unknown, Services>) =>
       Effect.provide(captureLogs().layer)
     ))
 
-const chain = Effect.map(CurrentTenant, ({ prefix }) => new ChainKeys(prefix, "Post"))
+const chain = Effect.map(CurrentTenant, ({ prefix }) => new OutboxKeys(prefix, "Post"))
 
 /** Asks for actions where nobody runs them. */
 const ask = (own: any, ...does: ReadonlyArray<string>): Effect.Effect<unknown, any, Tenant.Tenant | Backend.Backend> =>
@@ -174,7 +174,7 @@ describe("bytes of durable actions that nobody here wrote", () => {
   const spoil = (number: number, value: Uint8Array) =>
     Effect.flatMap(
       chain,
-      (keys) => overwrite([{ op: "set", key: Tuple.pack([number, 0, 1], keys.rowsOf(["post"])), value }])
+      (keys) => overwrite([{ op: "set", key: Tuple.pack([number, 0, 1], keys.serverRows(["post"])), value }])
     )
 
   for (
@@ -225,7 +225,7 @@ describe("bytes of durable actions that nobody here wrote", () => {
     Effect.gen(function*() {
       yield* ask(New, "Ship", "Send")
       const { prefix } = yield* CurrentTenant
-      const jobs = getJobKeys(prefix, typeOf("Post", "Ship"))
+      const jobs = getJobKeys(prefix, actionJobType("Post", "Ship"))
       // the whole type is gone
       yield* overwrite([{ op: "clearRange", begin: jobs.prefix, end: Ranges.endOf(jobs.prefix) }])
       const done: Array<string> = []
@@ -241,7 +241,7 @@ describe("bytes of durable actions that nobody here wrote", () => {
       yield* ask(Old, "Send", "Send")
       const keys = yield* chain
       yield* overwrite([
-        { op: "set", key: keys.front(["post"]), value: Uint8Array.of(0xc1) },
+        { op: "set", key: keys.head(["post"]), value: Uint8Array.of(0xc1) },
         { op: "set", key: keys.next(["post"]), value: Uint8Array.of(0xc1) }
       ])
       yield* ask(Old, "Send")

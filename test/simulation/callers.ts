@@ -121,7 +121,7 @@ const BETWEEN = "11 minutes"
  */
 export const settle = (world: World, ended: ReadonlyArray<{ readonly kill: Effect.Effect<void> }>) =>
   Effect.gen(function*() {
-    yield* world.calm
+    yield* world.stopFaults
     const desk = yield* Desk.client()
     const isDone = yield* drained(desk)
     const soon = yield* owned

@@ -328,7 +328,7 @@ export const found = (told: Told) =>
 /** What the store holds when all is over. */
 export const settle = (world: World, told: Told) =>
   Effect.gen(function*() {
-    yield* world.calm
+    yield* world.stopFaults
     const last = yield* world.spawn("last host", host(told, {}, 0))
     yield* Effect.sleep(SETTLING_MILLIS)
     const look = Effect.delay(found(told), "1 second")

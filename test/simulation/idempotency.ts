@@ -7,7 +7,7 @@
  */
 import { Effect, Exit, Fiber, Layer, Option, Random, Schedule, Schema } from "effect"
 import { Admin, DgenServer, Tenant, Transaction } from "effect-dgen"
-import { ChainKeys } from "../../src/internal/server/outbox/storage.ts"
+import { OutboxKeys } from "../../src/internal/server/outbox/storage.ts"
 import { CurrentAttempt } from "../../src/internal/transaction/service.ts"
 import { CurrentTenant } from "../../src/internal/tenant/service.ts"
 import * as Check from "../../src/testing/Check.ts"
@@ -220,7 +220,7 @@ const SETTLING_MILLIS = 5 * 60_000
 /** What the store holds when all is over. */
 export const settle = (world: World, told: Told, isHosted: boolean) =>
   Effect.gen(function*() {
-    yield* world.calm
+    yield* world.stopFaults
     yield* world.spawn("last server", serve(told, isHosted, { consumeK: 3 }))
     return yield* Effect.gen(function*() {
       const own = isHosted ? HostedTill as unknown as typeof Till : Till
@@ -246,7 +246,7 @@ export const settle = (world: World, told: Told, isHosted: boolean) =>
         ])
       }
       const { prefix } = yield* CurrentTenant
-      const chains = new ChainKeys(prefix, "Till")
+      const chains = new OutboxKeys(prefix, "Till")
       const fronts = yield* Tenant.transact(
         Effect.flatMap(
           CurrentAttempt,
@@ -268,8 +268,8 @@ export const check = (told: Told, found: Effect.Success<ReturnType<typeof settle
   const effects = new Set(found.effects)
   const problems = [
     ...told.problems,
-    ...Check.keys({ answers: told.answers, effects: found.effects }),
-    ...Check.durable(told.runs, found.asked)
+    ...Check.idempotency({ replies: told.answers, effects: found.effects }),
+    ...Check.durableActions(told.runs, found.asked)
   ]
   for (const key of told.acknowledged) {
     if (!effects.has(key)) problems.push(`${key} was acknowledged, and took no effect`)

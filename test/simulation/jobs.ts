@@ -102,7 +102,7 @@ export const create = (known: Known, name: string, count: number) =>
 /** What the store holds once all that was added is done. */
 export const settle = (world: World, known: Known) =>
   Effect.gen(function*() {
-    yield* world.calm
+    yield* world.stopFaults
     yield* world.spawn("last worker", work(known))
     return yield* Effect.gen(function*() {
       const isDone = Effect.map(Tenant.transact(Work.counts), ({ pending, running }) => pending + running === 0)

@@ -249,7 +249,7 @@ const numberOf = (bytes: Uint8Array | undefined): number =>
 /** The final state, once everything that was sent is handled. */
 export const settle = (world: World, told: Told) =>
   Effect.gen(function*() {
-    yield* world.calm
+    yield* world.stopFaults
     yield* world.spawn("last server", serve(told, { lockTimeout: "5 seconds", consumeK: 10 }))
     return yield* Effect.gen(function*() {
       const journal = yield* Journal.client()
@@ -278,7 +278,7 @@ export const check = (
   const noted = found.notes + state.entries.filter((entry) => entry.how === "plain").length
   const problems = [
     ...told.problems,
-    ...Check.exactlyOnce({ acknowledged: told.acknowledged, refused: told.refused }, ids),
+    ...Check.exactlyOnce({ acknowledged: told.acknowledged, rejected: told.refused }, ids),
     ...Check.exactlyOnce({ acknowledged: new Map([...told.urgent].map((id) => [id, [id]])) }, state.urgent),
     ...Check.actions(told.actions.map((action) => action.id), ids, { all: !died }),
     ...overtaken(told, ids),

@@ -100,7 +100,7 @@ export const end = (told: Told) =>
 /** What the store holds when all is over, and after a second life and a second end, with nobody else there. */
 export const settle = (world: World) =>
   Effect.gen(function*() {
-    yield* world.calm
+    yield* world.stopFaults
     yield* Effect.sleep("1 minute")
     const { prefix } = yield* CurrentTenant
     const keys = new ServerKeys(prefix, ["Doomed"], { name: "Doomed", hosted: false })

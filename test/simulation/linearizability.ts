@@ -23,7 +23,7 @@ type Queue = { readonly put: number | undefined }
 
 const register: Check.Model<number, Register, number> = {
   initial: 0,
-  apply: (state, { write }) => ({ state: write ?? state, answer: state })
+  apply: (state, { write }) => ({ state: write ?? state, output: state })
 }
 
 /** Putting answers with the length; taking from an empty queue answers 0. */
@@ -31,8 +31,8 @@ const queue: Check.Model<ReadonlyArray<number>, Queue, number> = {
   initial: [],
   apply: (state, { put }) =>
     put === undefined
-      ? { state: state.slice(1), answer: state[0] ?? 0 }
-      : { state: [...state, put], answer: state.length + 1 }
+      ? { state: state.slice(1), output: state[0] ?? 0 }
+      : { state: [...state, put], output: state.length + 1 }
 }
 
 const behaviour = Shelf.behaviour({
@@ -54,7 +54,7 @@ export const makeTold = () => ({
 export type Told = ReturnType<typeof makeTold>
 
 /** An operation that began. */
-type Open = { readonly begin: number; end: number; answer: { readonly value: number } | undefined }
+type Open = { readonly begin: number; end: number; output: { readonly value: number } | undefined }
 
 type Call = (
   ...call: ["Write" | "Put", number] | ["Read" | "Take"]
@@ -70,14 +70,14 @@ const call = (told: Told, run: Call, caller: number, count: number) =>
       const isRegister = i % 2 === 0
       const input = isChange ? value : undefined
       // whoever dies leaves it as one that may have happened
-      const operation: Open = { begin: ++told.clock, end: Infinity, answer: undefined }
+      const operation: Open = { begin: ++told.clock, end: Infinity, output: undefined }
       if (isRegister) told.register.push(Object.assign(operation, { input: { write: input } }))
       else told.queue.push(Object.assign(operation, { input: { put: input } }))
       const exit = yield* Effect.exit(
         isRegister ? isChange ? run("Write", value) : run("Read") : isChange ? run("Put", value) : run("Take")
       )
       operation.end = ++told.clock
-      if (Exit.isSuccess(exit)) operation.answer = { value: exit.value }
+      if (Exit.isSuccess(exit)) operation.output = { value: exit.value }
     }
   })
 

@@ -105,7 +105,7 @@ export const send = (told: Told, sender: string, count: number) =>
 /** What lies where, once everything that was sent is handled. */
 export const settle = (world: World, told: Told) =>
   Effect.gen(function*() {
-    yield* world.calm
+    yield* world.stopFaults
     yield* world.spawn("last server", serve(told, 5))
     return yield* Effect.gen(function*() {
       const sieve = yield* Sieve.client()

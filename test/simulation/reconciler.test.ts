@@ -63,16 +63,16 @@ const putAhead = (millis: number) =>
     yield* Tenant.transact(Effect.gen(function*() {
       const tx = yield* CurrentAttempt
       const id = Rows.idKey(keys, "often")
-      const held = Rows.decodeHeld(yield* tx.get(id))!
+      const held = Rows.decodeIdRecord(yield* tx.get(id))!
       const rows = yield* tx.getRange(
         keys.timers,
         new ServerKeys(tx.prefix, tuidOf(2), { name: "Bee", hosted: true }).prefix
       )
       const [row] = Rows.assemble(keys, rows.slice(0, 1), true)
-      const place = { ...held.place!, due: held.place!.due + millis }
-      Rows.clear(tx, keys, held.place!, held.mark)
-      Rows.write(tx, keys, { ...row!.timer!, ...place })
-      tx.set(id, Rows.encodeHeld({ mark: held.mark, place }))
-      moveAlarm(tx, keys, held.place!.due, place.due)
+      const position = { ...held.position!, due: held.position!.due + millis }
+      Rows.clear(tx, keys, held.position!, held.generation)
+      Rows.write(tx, keys, { ...row!.timer!, ...position })
+      tx.set(id, Rows.encodeIdRecord({ generation: held.generation, position }))
+      moveAlarm(tx, keys, held.position!.due, position.due)
     }))
   })

@@ -50,7 +50,7 @@ const scenario = <Told, A, E>(options: {
     const program = (world: World) =>
       Effect.gen(function*() {
         const found = yield* options.program(world, told)
-        yield* world.calm
+        yield* world.stopFaults
         return { found, foreign: yield* foreign(options.tenant) }
       })
     return run({ seed, faults: options.faults }, program).pipe(

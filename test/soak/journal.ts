@@ -121,7 +121,7 @@ export const send = (told: Told, sender: string, count: number) =>
 /** The final state, once everything that was sent is handled. */
 export const settle = (world: World, told: Told) =>
   Effect.gen(function*() {
-    yield* world.calm
+    yield* world.stopFaults
     yield* world.spawn("last server", serve(told, { lockTimeout: "5 seconds", consumeK: 10 }))
     return yield* Effect.gen(function*() {
       const journal = yield* Journal.client()
@@ -148,7 +148,7 @@ export const check = (
   const ids = state.entries.map((entry) => entry.id)
   const place = new Map(ids.map((id, index) => [id, index]))
   const problems = [
-    ...Check.exactlyOnce({ acknowledged: told.order, refused: told.refused }, ids),
+    ...Check.exactlyOnce({ acknowledged: told.order, rejected: told.refused }, ids),
     ...Check.actions(told.actions, ids, { all: !died })
   ]
   for (const [id, answer] of told.acknowledged) {

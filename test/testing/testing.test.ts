@@ -6,7 +6,7 @@ import { Check, Simulation, StrictMode } from "effect-dgen/testing"
 import { until } from "../suites/server/support.ts"
 
 describe("Check.exactlyOnce", () => {
-  const sent = { acknowledged: new Map([["a", ["a1", "a2"]], ["b", ["b1"]]]), refused: ["a3"] }
+  const sent = { acknowledged: new Map([["a", ["a1", "a2"]], ["b", ["b1"]]]), rejected: ["a3"] }
   it("finds nothing where all holds, also with messages whose fate nobody knows", () => {
     assert.deepStrictEqual(Check.exactlyOnce(sent, ["b1", "a1", "x9", "a2"]), [])
   })
@@ -18,10 +18,10 @@ describe("Check.exactlyOnce", () => {
   })
 })
 
-describe("Check.keys", () => {
+describe("Check.idempotency", () => {
   it("allows one effect and one answer, and finds two of either, and an answer without an effect", () => {
     const found = (answers: ReadonlyArray<string>, effects: ReadonlyArray<string>) =>
-      Check.keys({ answers: new Map([["k", answers]]), effects }).length
+      Check.idempotency({ replies: new Map([["k", answers]]), effects }).length
     assert.strictEqual(found(["1", "1"], ["k", "other"]), 0)
     assert.strictEqual(found([], []), 0)
     assert.strictEqual(found(["1", "2"], ["k"]), 1)
@@ -30,11 +30,11 @@ describe("Check.keys", () => {
   })
 })
 
-describe("Check.durable", () => {
+describe("Check.durableActions", () => {
   it("allows runs again, and finds those out of their order, lost, invented, or with another id", () => {
     const run = (number: number, id = `${number}`) => ({ server: "s", number, id })
     const found = (runs: ReadonlyArray<Check.DurableRun>, count: number) =>
-      Check.durable(runs, new Map([["s", count]])).length
+      Check.durableActions(runs, new Map([["s", count]])).length
     // a process that stood still runs its action once more, late
     assert.strictEqual(found([run(1), run(1), run(2), run(1), run(3)], 3), 0)
     assert.strictEqual(found([run(2), run(1)], 2), 1)
@@ -49,20 +49,20 @@ describe("Check.linearizable", () => {
     initial: [],
     apply: (state, push) =>
       push === undefined
-        ? { state: state.slice(1), answer: state[0] ?? null }
-        : { state: [...state, push], answer: null }
+        ? { state: state.slice(1), output: state[0] ?? null }
+        : { state: [...state, push], output: null }
   }
   const put = (begin: number, end: number, value: number, known = true) => ({
     begin,
     end,
     input: value,
-    answer: known ? { value: null } : undefined
+    output: known ? { value: null } : undefined
   })
   const take = (begin: number, end: number, value: number | null) => ({
     begin,
     end,
     input: undefined,
-    answer: { value }
+    output: { value }
   })
   it("accepts what some order explains", () => {
     assert.isTrue(Check.linearizable(queue, [put(0, 1, 1), put(0, 1, 2), take(2, 3, 2), take(4, 5, 1)]))

@@ -28,9 +28,9 @@ import type { Host } from "./host/host.ts"
 import { startHost, makeHostedClient } from "./host/start.ts"
 import { remove } from "./lifecycle/kill.ts"
 import { list } from "./lifecycle/list.ts"
-import { open } from "./outbox/worker.ts"
+import { startOutboxWorker } from "./outbox/worker.ts"
 import { serverQueueRef, ServerKeys } from "./storage/layout.ts"
-import { argumentsOf, cancelTimerTx, castLaterTx, timersOf } from "./timers/client.ts"
+import { splitCastArguments, cancelTimerTx, castLaterTx, makeTimerClient } from "./timers/client.ts"
 import {
   checkBehaviour,
   checkDurableWorkerOptions,
@@ -110,7 +110,7 @@ const makeClient = (definition: Model.Definition, tuid: Tuple.Tuple) =>
   Effect.flatMap(CurrentTenant, (tenant) =>
     Effect.mapEager(Clients.makeServerKeys(definition, tenant, tuid), (keys) => {
       const located = { definition, tenant, keys }
-      const client = Object.assign(toPublicClient(definition, Clients.makeQueuedClient(located)), timersOf(located))
+      const client = Object.assign(toPublicClient(definition, Clients.makeQueuedClient(located)), makeTimerClient(located))
       return definition.hosted ? Object.assign(client, { kill: Effect.suspend(() => remove(located)) }) : client
     }))
 
@@ -168,7 +168,7 @@ const make = (definition: Model.Definition): object => {
         layerDurable: (options?: DurableWorkerOptions) =>
           Layer.effectDiscard(
             Effect.flatMap(checkDurableWorkerOptions(name, options), (validated) =>
-              Effect.flatMap(Effect.service(Actions), (handlers) => open(definition, handlers, validated)))
+              Effect.flatMap(Effect.service(Actions), (handlers) => startOutboxWorker(definition, handlers, validated)))
           )
       }
       : {}),
@@ -196,7 +196,7 @@ const make = (definition: Model.Definition): object => {
     castLaterTx: (tag: string, ...args: ReadonlyArray<unknown>) =>
       withTuid(
         definition,
-        addressFromTimerOptions(argumentsOf(definition, tag, args)[1]),
+        addressFromTimerOptions(splitCastArguments(definition, tag, args)[1]),
         (tuid) =>
           castLaterTx(definition, (prefix) => new ServerKeys(prefix, tuid, definition), "castLaterTx", tag, args)
       ),

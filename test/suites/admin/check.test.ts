@@ -351,11 +351,11 @@ storeSuite((store, backend) => {
           [`${front} has no job`, cleared(job)],
           [`${front} has nothing that says where the next one goes`, cleared(first("next"))],
           [`${front} is of a tag`, cleared(first("tag"))],
-          ["server unreadable: which of its durable actions is the first", spoilt(first("front"))],
+          ["server unreadable: which of its durable actions is the first", spoilt(first("head"))],
           ["server unreadable: where its next durable action goes", spoilt(first("next"))],
-          ["its durable action 0 waits, and none is the first", cleared(first("front"))],
-          ["where its next durable action goes is said, and none is the first", cleared(first("front"))],
-          ["is a durable action of [\"clerk\",7], and not its first one", cleared(first("front"))],
+          ["its durable action 0 waits, and none is the first", cleared(first("head"))],
+          ["where its next durable action goes is said, and none is the first", cleared(first("head"))],
+          ["is a durable action of [\"clerk\",7], and not its first one", cleared(first("head"))],
           ["server counter: its durable action 1 stands where 1 goes next", setTo(first("next"), packValue(1))],
           ["server unreadable: its durable action 1", spoilt(last("row"))],
           ["server chunks: its durable action 0 has no beginning", cleared(first("row"))],
@@ -375,7 +375,7 @@ storeSuite((store, backend) => {
         yield* damaged(
           "a front of another server",
           "its durable action \"Send\" is of another server, or of none",
-          Effect.map(first("front"), ({ value }) => [set(Tuple.pack(["front", ["clerk", 8]], own), value)])
+          Effect.map(first("head"), ({ value }) => [set(Tuple.pack(["head", ["clerk", 8]], own), value)])
         )
       })
     )

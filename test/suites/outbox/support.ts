@@ -2,7 +2,7 @@
 import { Effect, Layer, Redacted, Schedule, Schema, type Scope } from "effect"
 import { Admin, DgenServer, Tenant } from "effect-dgen"
 import { getJobKeys } from "../../../src/internal/jobs/definition/model.ts"
-import { typeOf } from "../../../src/internal/server/outbox/storage.ts"
+import { actionJobType } from "../../../src/internal/server/outbox/storage.ts"
 import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
 import { fastRestart, rowsUnder } from "../server/support.ts"
 
@@ -165,7 +165,7 @@ export const workerOf = (
 /** The last sign of life of the one action that runs of a tag; empty while none does. */
 export const signOf = (own: typeof Clerk, tag: string) =>
   Effect.flatMap(CurrentTenant, ({ prefix }) => {
-    const { leases } = getJobKeys(prefix, typeOf(nameOf(own), tag))
+    const { leases } = getJobKeys(prefix, actionJobType(nameOf(own), tag))
     return Effect.map(rowsUnder(leases), (rows) => rows.map(({ value }) => Buffer.from(value).toString("hex")).join())
   })
 

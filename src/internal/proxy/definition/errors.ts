@@ -5,7 +5,7 @@ import * as Schema from "effect/Schema"
 import * as SchemaAST from "effect/SchemaAST"
 import * as Errors from "../../server/definition/errors.ts"
 
-const about = { server: Schema.String, tag: Schema.String, id: Schema.String }
+const loggedErrorFields = { server: Schema.String, tag: Schema.String, id: Schema.String }
 
 /**
  * Something went wrong that is no business of who asked: a handler that dies, a definition that does not fit, a defect. The
@@ -15,7 +15,7 @@ const about = { server: Schema.String, tag: Schema.String, id: Schema.String }
  * @category errors
  */
 export class InternalError
-  extends Schema.TaggedError<InternalError>("effect-dgen/DgenProxy/InternalError")("InternalError", about)
+  extends Schema.TaggedError<InternalError>("effect-dgen/DgenProxy/InternalError")("InternalError", loggedErrorFields)
 {
   override get message(): string {
     return `${this.server}: "${this.tag}" went wrong. The log of its process says more: look there for ${this.id}`
@@ -30,7 +30,7 @@ export class InternalError
  * @category errors
  */
 export class StoreUnavailable
-  extends Schema.TaggedError<StoreUnavailable>("effect-dgen/DgenProxy/StoreUnavailable")("StoreUnavailable", about)
+  extends Schema.TaggedError<StoreUnavailable>("effect-dgen/DgenProxy/StoreUnavailable")("StoreUnavailable", loggedErrorFields)
 {
   override get message(): string {
     return `${this.server}: the store cannot take "${this.tag}" now: send it again later. The log of its process says more: ` +
@@ -114,17 +114,17 @@ const DECLARED_STATUS = 409
 export const declaredErrors = (error: Schema.Top): ReadonlyArray<Schema.Top> => {
   if (SchemaAST.isNever(error.ast)) return []
   if (hasStatus(error)) return [error]
-  return membersOf(error).some(isDivided)
-    ? membersOf(error).flatMap(declaredErrors)
+  return unionMembers(error).some(hasNestedStatus)
+    ? unionMembers(error).flatMap(declaredErrors)
     : [withStatus(DECLARED_STATUS, error)]
 }
 
-const membersOf = (schema: Schema.Top): ReadonlyArray<Schema.Top> =>
+const unionMembers = (schema: Schema.Top): ReadonlyArray<Schema.Top> =>
   (schema as { readonly members?: ReadonlyArray<Schema.Top> }).members ?? []
 
-const statusOf = SchemaAST.resolveAt<number>("httpApiStatus")
+const getStatus = SchemaAST.resolveAt<number>("httpApiStatus")
 
-const hasStatus = ({ ast }: Schema.Top): boolean => statusOf(ast) !== undefined
+const hasStatus = ({ ast }: Schema.Top): boolean => getStatus(ast) !== undefined
 
 /** Whether a schema has a status, or a part of it has one. */
-const isDivided = (schema: Schema.Top): boolean => hasStatus(schema) || membersOf(schema).some(isDivided)
+const hasNestedStatus = (schema: Schema.Top): boolean => hasStatus(schema) || unionMembers(schema).some(hasNestedStatus)

@@ -47,7 +47,7 @@ export interface Exposure {
 export class Exposed extends Context.Service<Exposed, Exposure>()("effect-dgen/DgenProxy/Exposed") {}
 
 /** The schemas of a message that is shown. */
-export interface Shown {
+export interface ExposedMessage {
   readonly exposure: Exposure
   readonly payload: Schema.Top | undefined
   readonly success: Schema.Top
@@ -55,7 +55,7 @@ export interface Shown {
 }
 
 /** What the options of both kinds of groups have, with their types erased. */
-export interface Given {
+export interface UntypedProxyOptions {
   readonly messages: ReadonlyArray<string>
   readonly tuid: { readonly schema: Schema.Top; readonly toTuid: Exposure["toTuid"] }
   readonly authorization: unknown
@@ -78,65 +78,65 @@ export const PUBLIC = "public"
  * The name of a server, and the messages that are shown of it; throws a `TypeError` for what cannot be. `middleware` is the
  * mark of the middlewares that can stand before them.
  */
-export const exposed = (
-  what: string,
-  middleware: string,
+export const resolveExposedMessages = (
+  operation: string,
+  middlewareTypeId: string,
   definition: Protocol<string, Messages>,
-  given: Given
-): { readonly server: string; readonly shown: ReadonlyArray<Shown> } => {
-  if (!isProtocol(definition)) throw new TypeError(`DgenProxy.${what}: ${formatValue(definition)} is no server's definition`)
+  options: UntypedProxyOptions
+): { readonly server: string; readonly exposedMessages: ReadonlyArray<ExposedMessage> } => {
+  if (!isProtocol(definition)) throw new TypeError(`DgenProxy.${operation}: ${formatValue(definition)} is no server's definition`)
   const { messages, name } = definition[ProtocolTypeId]
-  const refuse = (problem: string) => new TypeError(`DgenProxy.${what}: ${name}: ${problem}`)
-  if (!Predicate.isObject(given)) throw refuse(`the options must be an object, not ${formatValue(given)}`)
-  checkWho(given, middleware, refuse)
-  const limits = limitsOf(given, refuse)
-  if (!Array.isArray(given.messages)) throw refuse(`messages must be an array of tags, not ${formatValue(given.messages)}`)
-  const tags = new Set<string>(given.messages)
+  const invalid = (problem: string) => new TypeError(`DgenProxy.${operation}: ${name}: ${problem}`)
+  if (!Predicate.isObject(options)) throw invalid(`the options must be an object, not ${formatValue(options)}`)
+  validateAccessOptions(options, middlewareTypeId, invalid)
+  const limits = parseLimits(options, invalid)
+  if (!Array.isArray(options.messages)) throw invalid(`messages must be an array of tags, not ${formatValue(options.messages)}`)
+  const tags = new Set<string>(options.messages)
   return {
     server: name,
-    shown: [...tags].map((tag) => {
+    exposedMessages: [...tags].map((tag) => {
       const message = Object.hasOwn(messages, tag) ? messages[tag] as unknown as Call<any, any, any> : undefined
       const kind: unknown = message?.[MessageTypeId]
       if (message === undefined || (kind !== "call" && kind !== "cast")) {
-        throw refuse(`${formatValue(tag)} is no call and no cast of it: nothing else can be shown`)
+        throw invalid(`${formatValue(tag)} is no call and no cast of it: nothing else can be shown`)
       }
-      const { idempotencyKey, timeout, tuid: { toTuid } } = given
+      const { idempotencyKey, timeout, tuid: { toTuid } } = options
       const { error, payload, success } = message
       return { exposure: { server: name, tag, kind, toTuid, idempotencyKey, timeout, ...limits }, payload, success, error }
     })
   }
 }
 
-const checkWho = (
-  { authorization, idempotencyKey, tuid }: Given,
-  middleware: string,
-  refuse: (problem: string) => TypeError
+const validateAccessOptions = (
+  { authorization, idempotencyKey, tuid }: UntypedProxyOptions,
+  middlewareTypeId: string,
+  invalid: (problem: string) => TypeError
 ): void => {
   // who forgets it must not have opened the server to everybody
-  if (authorization !== PUBLIC && !Predicate.hasProperty(authorization, middleware)) {
-    const name = middleware.slice(middleware.lastIndexOf("/") + 1)
-    throw refuse(`authorization must be a class of ${name}.Service, or "${PUBLIC}", not ${formatValue(authorization)}`)
+  if (authorization !== PUBLIC && !Predicate.hasProperty(authorization, middlewareTypeId)) {
+    const name = middlewareTypeId.slice(middlewareTypeId.lastIndexOf("/") + 1)
+    throw invalid(`authorization must be a class of ${name}.Service, or "${PUBLIC}", not ${formatValue(authorization)}`)
   }
   if (!Predicate.isObject(tuid) || !Schema.isSchema(tuid.schema) || !Predicate.isFunction(tuid.toTuid)) {
-    throw refuse(`tuid must have a schema, and toTuid, which makes a tuid of its values, not ${formatValue(tuid)}`)
+    throw invalid(`tuid must have a schema, and toTuid, which makes a tuid of its values, not ${formatValue(tuid)}`)
   }
-  if (idempotencyKey !== undefined && !Predicate.isFunction(idempotencyKey)) throw refuse(`idempotencyKey must be a function, not ${formatValue(idempotencyKey)}`)
+  if (idempotencyKey !== undefined && !Predicate.isFunction(idempotencyKey)) throw invalid(`idempotencyKey must be a function, not ${formatValue(idempotencyKey)}`)
 }
 
-const limitsOf = (
-  { bodyTimeout = BODY_TIMEOUT, maxBodyBytes = MAX_BODY_BYTES, timeout }: Given,
-  refuse: (problem: string) => TypeError
+const parseLimits = (
+  { bodyTimeout = BODY_TIMEOUT, maxBodyBytes = MAX_BODY_BYTES, timeout }: UntypedProxyOptions,
+  invalid: (problem: string) => TypeError
 ) => {
   const isDuration = (value: Duration.Input) => {
     const duration = Duration.fromInput(value)
     return duration._tag === "Some" && Duration.toMillis(duration.value) > 0
   }
   if (timeout !== undefined && !isDuration(timeout)) {
-    throw refuse(`timeout must be a duration above zero, not ${formatValue(timeout)}`)
+    throw invalid(`timeout must be a duration above zero, not ${formatValue(timeout)}`)
   }
-  if (!isDuration(bodyTimeout)) throw refuse(`bodyTimeout must be a duration above zero, not ${formatValue(bodyTimeout)}`)
+  if (!isDuration(bodyTimeout)) throw invalid(`bodyTimeout must be a duration above zero, not ${formatValue(bodyTimeout)}`)
   if (!Number.isSafeInteger(maxBodyBytes) || maxBodyBytes < 1) {
-    throw refuse(`maxBodyBytes must be a whole number above zero, not ${formatValue(maxBodyBytes)}`)
+    throw invalid(`maxBodyBytes must be a whole number above zero, not ${formatValue(maxBodyBytes)}`)
   }
   return { maxBodyBytes, bodyTimeoutMillis: Duration.toMillis(Duration.fromInputUnsafe(bodyTimeout)) }
 }

@@ -8,11 +8,11 @@ import type * as Headers from "effect/http/Headers"
 import type { Tenant } from "../../../Tenant.ts"
 import type * as Tuple from "../../../Tuple.ts"
 import { asEffect, type Exposure } from "../definition/options.ts"
-import { outward } from "./sanitizeErrors.ts"
+import { sanitizeCause } from "./sanitizeErrors.ts"
 
 /** A service class, as far as requests need it. */
-export interface Service {
-  readonly client: (which: { readonly tuid: Tuple.Tuple }) => Effect.Effect<
+export interface ForwardTarget {
+  readonly client: (address: { readonly tuid: Tuple.Tuple }) => Effect.Effect<
     {
       readonly call: (tag: string, payload: unknown, options: object) => Effect.Effect<unknown, unknown>
       readonly cast: (tag: string, payload: unknown, options: object) => Effect.Effect<void, unknown>
@@ -23,7 +23,7 @@ export interface Service {
 }
 
 /** What came from outside. */
-export interface Incoming {
+export interface IncomingRequest {
   readonly address: unknown
   readonly payload: unknown
   readonly headers: Headers.Headers
@@ -34,14 +34,14 @@ const KEY_HEADER = "idempotency-key"
 
 /** Passes a request on, with the services of the layer that serves. Fails with what may be told outside. */
 export const forward = (
-  service: Service,
+  service: ForwardTarget,
   tenant: Context.Context<Tenant>,
   exposure: Exposure,
-  incoming: Incoming
+  incoming: IncomingRequest
 ): Effect.Effect<unknown, unknown> => {
   const { kind, server, tag, timeout } = exposure
   const { address, headers, payload } = incoming
-  const answer = Effect.gen(function*() {
+  const send = Effect.gen(function*() {
     const tuid = yield* asEffect(exposure.toTuid(address))
     const key = yield* asEffect(exposure.idempotencyKey?.({ tag, address, payload, headers }))
     const client = yield* Effect.provideContext(service.client({ tuid }), tenant)
@@ -50,7 +50,7 @@ export const forward = (
       : yield* client.cast(tag, payload, { idempotencyKey: key })
   })
   return Effect.catchCause(
-    answer,
-    (cause) => Effect.flatMap(outward({ server, tag, address, key: headers[KEY_HEADER] }, cause), Effect.fail)
+    send,
+    (cause) => Effect.flatMap(sanitizeCause({ server, tag, address, key: headers[KEY_HEADER] }, cause), Effect.fail)
   ) as Effect.Effect<unknown, unknown>
 }

@@ -23,7 +23,7 @@ import { schemaErrorToProblem } from "../../encoding/codec.ts"
 import * as Errors from "../../server/definition/errors.ts"
 import { BodyTimeout, BodyTooLarge, StoreUnavailable } from "../definition/errors.ts"
 import { Exposed, type Exposure } from "../definition/options.ts"
-import { outward } from "./sanitizeErrors.ts"
+import { sanitizeCause } from "./sanitizeErrors.ts"
 
 /** How long whoever is refused for now should stay away: a queue and a store are seldom in need for longer. */
 const RETRY_AFTER_SECONDS = 1
@@ -31,7 +31,7 @@ const RETRY_AFTER_SECONDS = 1
 /** Where keys are in the way, they go by the hour. */
 const RETRY_AFTER_KEYS_SECONDS = 60
 
-const LATER: ReadonlyArray<new(fields: any) => object> = [
+const RETRYABLE_ERRORS: ReadonlyArray<new(fields: any) => object> = [
   Errors.LockFenced,
   Errors.QueueFull,
   Errors.ServerStopped,
@@ -40,7 +40,7 @@ const LATER: ReadonlyArray<new(fields: any) => object> = [
 
 const retryAfter = (error: unknown): number | undefined => {
   if (isInstanceOf(error, Errors.TooManyIdempotencyKeys)) return RETRY_AFTER_KEYS_SECONDS
-  return LATER.some((type) => isInstanceOf(error, type))
+  return RETRYABLE_ERRORS.some((type) => isInstanceOf(error, type))
     ? RETRY_AFTER_SECONDS
     : undefined
 }
@@ -49,8 +49,8 @@ const retryAfter = (error: unknown): number | undefined => {
 const readBody = Effect.fnUntraced(function*(exposure: Exposure, tuid: string) {
   const { bodyTimeoutMillis, server, tag } = exposure
   const { text } = yield* HttpServerRequest
-  const ofProcess = yield* MaxBodySize
-  const maxBodyBytes = Math.min(exposure.maxBodyBytes, ofProcess === undefined ? Infinity : Number(ofProcess))
+  const processLimit = yield* MaxBodySize
+  const maxBodyBytes = Math.min(exposure.maxBodyBytes, processLimit === undefined ? Infinity : Number(processLimit))
   yield* text.pipe(
     Effect.provideService(MaxBodySize, ByteSize.bytes(maxBodyBytes)),
     Effect.mapError((error) =>
@@ -68,7 +68,7 @@ const readBody = Effect.fnUntraced(function*(exposure: Exposure, tuid: string) {
 })
 
 /** What did not fit, as an error of the endpoint. */
-const refused = ({ server, tag }: Exposure, tuid: string, error: HttpApiSchemaError): unknown => {
+const fromSchemaError = ({ server, tag }: Exposure, tuid: string, error: HttpApiSchemaError): unknown => {
   const { field, problem } = schemaErrorToProblem(error.cause)
   switch (error.kind) {
     case "Params":
@@ -84,25 +84,25 @@ const refused = ({ server, tag }: Exposure, tuid: string, error: HttpApiSchemaEr
 }
 
 /** The address, as it stands in the path. */
-const addressOf = Effect.map(HttpRouter.RouteContext, ({ params }) => sanitizeText(params["tuid"] ?? ""))
+const currentAddress = Effect.map(HttpRouter.RouteContext, ({ params }) => sanitizeText(params["tuid"] ?? ""))
 
 /** The middleware. */
-export const gate = <A, E, R>(
+export const httpMiddleware = <A, E, R>(
   handler: Effect.Effect<A, E, R>,
   { endpoint }: { readonly endpoint: HttpApiEndpoint.Top }
 ): Effect.Effect<A, any, R | HttpServerRequest | HttpRouter.RouteContext> => {
   const exposure = Context.getUnsafe(endpoint.annotations as Context.Context<Exposed>, Exposed)
-  return Effect.flatMap(addressOf, (address) => {
-    const through = endpoint.payload.size > 0 ? Effect.andThen(readBody(exposure, address), handler) : handler
+  return Effect.flatMap(currentAddress, (address) => {
+    const guarded = endpoint.payload.size > 0 ? Effect.andThen(readBody(exposure, address), handler) : handler
     return Effect.catchCause(
-      through,
-      (cause) => Effect.flatMap(Effect.tap(said(exposure, address, cause), sayWhen), Effect.fail)
+      guarded,
+      (cause) => Effect.flatMap(Effect.tap(toResponseError(exposure, address, cause), setRetryAfter), Effect.fail)
     ) as Effect.Effect<A, any, R | HttpServerRequest>
   })
 }
 
 /** Says when to ask again, where that can be known. */
-const sayWhen = (error: unknown) => {
+const setRetryAfter = (error: unknown) => {
   const seconds = retryAfter(error)
   return seconds === undefined ?
     Effect.void :
@@ -112,11 +112,11 @@ const sayWhen = (error: unknown) => {
 }
 
 /** What is said of a failure. */
-const said = (exposure: Exposure, address: string, cause: Cause.Cause<unknown>): Effect.Effect<unknown> => {
-  const asked = { server: exposure.server, tag: exposure.tag, address, key: undefined }
+const toResponseError = (exposure: Exposure, address: string, cause: Cause.Cause<unknown>): Effect.Effect<unknown> => {
+  const request = { server: exposure.server, tag: exposure.tag, address, key: undefined }
   const failure = cause.reasons.find((reason) => reason._tag === "Fail")
-  if (failure === undefined) return outward(asked, cause)
+  if (failure === undefined) return sanitizeCause(request, cause)
   if (!HttpApiSchemaError.is(failure.error)) return Effect.succeed(failure.error)
-  const error = refused(exposure, address, failure.error)
-  return error === undefined ? outward(asked, Cause.die(failure.error.cause)) : Effect.succeed(error)
+  const error = fromSchemaError(exposure, address, failure.error)
+  return error === undefined ? sanitizeCause(request, Cause.die(failure.error.cause)) : Effect.succeed(error)
 }

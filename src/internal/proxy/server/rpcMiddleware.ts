@@ -8,20 +8,20 @@ import * as Effect from "effect/Effect"
 import type * as Headers from "effect/http/Headers"
 import * as Predicate from "effect/Predicate"
 import { Exposed } from "../definition/options.ts"
-import { outward } from "./sanitizeErrors.ts"
+import { sanitizeCause } from "./sanitizeErrors.ts"
 
 /** What a middleware is told of a request. */
-interface About {
+interface RpcRequestInfo {
   readonly rpc: { readonly annotations: Context.Context<never> }
   readonly payload: unknown
   readonly headers: Headers.Headers
 }
 
 /** The middleware. What fails, or is interrupted, stays as it is. */
-export const rpcGate = <A, E, R>(handler: Effect.Effect<A, E, R>, about: About): Effect.Effect<A, any, R> =>
+export const rpcMiddleware = <A, E, R>(handler: Effect.Effect<A, E, R>, request: RpcRequestInfo): Effect.Effect<A, any, R> =>
   Effect.catchCause(handler, (cause) => {
     if (!Cause.hasDies(cause)) return Effect.failCause(cause)
-    const { server, tag } = Context.getUnsafe(about.rpc.annotations as Context.Context<Exposed>, Exposed)
-    const address = Predicate.hasProperty(about.payload, "tuid") ? about.payload.tuid : undefined
-    return Effect.flatMap(outward({ server, tag, address, key: undefined }, cause), Effect.fail)
+    const { server, tag } = Context.getUnsafe(request.rpc.annotations as Context.Context<Exposed>, Exposed)
+    const address = Predicate.hasProperty(request.payload, "tuid") ? request.payload.tuid : undefined
+    return Effect.flatMap(sanitizeCause({ server, tag, address, key: undefined }, cause), Effect.fail)
   })

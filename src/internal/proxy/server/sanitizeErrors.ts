@@ -11,7 +11,7 @@ import { logError } from "../../telemetry/logging.ts"
 import { StoreUnavailable, InternalError } from "../definition/errors.ts"
 
 /** The request that went wrong. */
-export interface Asked {
+export interface FailedRequest {
   readonly server: string
   readonly tag: string
   /** The address, as whoever asked wrote it. */
@@ -28,31 +28,31 @@ const newId = (): string =>
     .join("")
 
 /** Gives whatever is wrong an id, and logs it. */
-const logged = (asked: Asked, cause: Cause.Cause<unknown>, error: (id: string) => unknown): Effect.Effect<unknown> =>
+const logWithId = (request: FailedRequest, cause: Cause.Cause<unknown>, makeError: (id: string) => unknown): Effect.Effect<unknown> =>
   Effect.suspend(() => {
-    const { address, server, tag } = asked
+    const { address, server, tag } = request
     const id = newId()
     const text = `${server} ${formatValue(address)}: "${tag}" from outside went wrong. Who asked was told the id ${id}`
-    return Effect.as(Effect.annotateLogs(logError(text, cause), { server, tag, id }), error(id))
+    return Effect.as(Effect.annotateLogs(logError(text, cause), { server, tag, id }), makeError(id))
   })
 
 /** What went wrong, as it may be told. An interruption stays one. */
-export const outward = (asked: Asked, cause: Cause.Cause<unknown>): Effect.Effect<unknown> => {
+export const sanitizeCause = (request: FailedRequest, cause: Cause.Cause<unknown>): Effect.Effect<unknown> => {
   const failure = cause.reasons.find((reason) => reason._tag === "Fail")
-  if (failure !== undefined) return told(asked, failure.error, cause)
-  return Cause.hasDies(cause) ? unforeseen(asked, cause) : Effect.failCause(cause as Cause.Cause<never>)
+  if (failure !== undefined) return sanitizeError(request, failure.error, cause)
+  return Cause.hasDies(cause) ? toInternalError(request, cause) : Effect.failCause(cause as Cause.Cause<never>)
 }
 
-const unforeseen = (asked: Asked, cause: Cause.Cause<unknown>): Effect.Effect<unknown> =>
-  logged(asked, cause, (id) => new InternalError({ ...whose(asked), id }))
+const toInternalError = (request: FailedRequest, cause: Cause.Cause<unknown>): Effect.Effect<unknown> =>
+  logWithId(request, cause, (id) => new InternalError({ ...identify(request), id }))
 
-const whose = ({ server, tag }: Asked) => ({ server, tag })
+const identify = ({ server, tag }: FailedRequest) => ({ server, tag })
 
 /** The class of an error, as far as it is made anew with other values. */
 type ErrorClass = (new(fields: any) => object) & { readonly fields: object }
 
 /** The error with other values. */
-const changed = (type: ErrorClass, error: unknown, values: object): unknown =>
+const copyError = (type: ErrorClass, error: unknown, values: object): unknown =>
   new type({
     ...Object.fromEntries(Object.keys(type.fields).map((field) => [field, (error as any)[field]])),
     ...values
@@ -81,27 +81,27 @@ const WITH_TUID: ReadonlyArray<ErrorClass> = [
   Errors.TooManyIdempotencyKeys
 ]
 
-const told = (asked: Asked, error: unknown, cause: Cause.Cause<unknown>): Effect.Effect<unknown> => {
-  const tuid = formatValue(asked.address)
-  if (isInstanceOf(error, BackendError)) return logged(asked, cause, (id) => new StoreUnavailable({ ...whose(asked), id }))
-  if (INTERNAL.some((type) => isInstanceOf(error, type))) return unforeseen(asked, cause)
-  const caused = WITH_CAUSE.find(([type]) => isInstanceOf(error, type))
-  if (caused !== undefined) {
-    return logged(asked, cause, (id) => changed(caused[0], error, { tuid, [caused[1]]: `see the log for ${id}` }))
+const sanitizeError = (request: FailedRequest, error: unknown, cause: Cause.Cause<unknown>): Effect.Effect<unknown> => {
+  const tuid = formatValue(request.address)
+  if (isInstanceOf(error, BackendError)) return logWithId(request, cause, (id) => new StoreUnavailable({ ...identify(request), id }))
+  if (INTERNAL.some((type) => isInstanceOf(error, type))) return toInternalError(request, cause)
+  const withCause = WITH_CAUSE.find(([type]) => isInstanceOf(error, type))
+  if (withCause !== undefined) {
+    return logWithId(request, cause, (id) => copyError(withCause[0], error, { tuid, [withCause[1]]: `see the log for ${id}` }))
   }
   if (isInstanceOf(error, Errors.InvalidTuid)) {
-    return Effect.succeed(new Errors.InvalidTuid({ server: asked.server, problem: BAD_ADDRESS }))
+    return Effect.succeed(new Errors.InvalidTuid({ server: request.server, problem: BAD_ADDRESS }))
   }
   if (isInstanceOf(error, Errors.InvalidOption)) {
     // of the options the key alone comes from outside
     return error.option === "idempotencyKey"
-      ? Effect.succeed(new Errors.InvalidOption({ server: asked.server, option: "idempotencyKey", problem: BAD_KEY }))
-      : unforeseen(asked, cause)
+      ? Effect.succeed(new Errors.InvalidOption({ server: request.server, option: "idempotencyKey", problem: BAD_KEY }))
+      : toInternalError(request, cause)
   }
   const type = WITH_TUID.find((type) => isInstanceOf(error, type))
   // the rest is what the message declares
   if (type === undefined) return Effect.succeed(error)
-  return Effect.succeed(changed(type, error, type === Errors.IdempotencyKeyReused ? { tuid, idempotencyKey: asked.key ?? "" } : { tuid }))
+  return Effect.succeed(copyError(type, error, type === Errors.IdempotencyKeyReused ? { tuid, idempotencyKey: request.key ?? "" } : { tuid }))
 }
 
 const BAD_KEY = "must have 1 to 256 bytes, with whom it is of"

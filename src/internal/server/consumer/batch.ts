@@ -52,13 +52,13 @@ import { record } from "../dispatch/metrics.ts"
 import { type AttemptLogs, PureRunner } from "../dispatch/purity.ts"
 import { updateIdempotencyRecord, idempotencyHeaderChange, deduplicate, idempotencyPrefetchKeys } from "../idempotency/deduplicate.ts"
 import { terminate } from "../lifecycle/terminate.ts"
-import { keep, prepare, type Prepared } from "../outbox/enqueue.ts"
+import { enqueueDurableActions, prepareActions, type PreparedDurableAction } from "../outbox/enqueue.ts"
 import { LOCK_BROKEN_CAUSE, writeDeadLetter, type NewDeadLetter, requeue } from "../recovery/requeue.ts"
 import type { ServerHeader, ServerLock } from "../storage/header.ts"
 import { decodeAlarm } from "../storage/alarmIndex.ts"
 import { clearReady } from "../storage/readyIndex.ts"
 import { writeHeader } from "../storage/state.ts"
-import { counts, fire } from "../timers/fire.ts"
+import { acceptTimerMessage, fireDueTimers } from "../timers/fire.ts"
 import { acquireLock, type AcquiredLock } from "./lockedHandler.ts"
 import { remainingGraceMillis, type UndecodableWait, nextPauseMillis, decodeItem } from "./undecodable.ts"
 
@@ -168,10 +168,10 @@ const runBatch = Effect.fnUntracedEager(function*(
   const header = headerBytes && (yield* decodeHeaderOrUnreadable(headerBytes))
   const isLockedOrEmpty = header?.lock !== undefined || peeked.length === 0
   if (isLockedOrEmpty || shouldCheckTimers(consumer, tx.timeMillis)) {
-    const { done, dueMillis, keysDueMillis } = yield* fire(server, tx, header?.hasIdempotencyRecords === true, consumer)
-    consumer.timers = { dueMillis: done > 0 ? 0 : dueMillis, checkedMillis: tx.timeMillis }
+    const { processedCount, dueMillis, keysDueMillis } = yield* fireDueTimers(server, tx, header?.hasIdempotencyRecords === true, consumer)
+    consumer.timers = { dueMillis: processedCount > 0 ? 0 : dueMillis, checkedMillis: tx.timeMillis }
     server.nextExpiryMillis = keysDueMillis
-    if (done > 0) return { _tag: "Continue", deadLetter: undefined }
+    if (processedCount > 0) return { _tag: "Continue", deadLetter: undefined }
   }
   if (header?.lock !== undefined) return yield* awaitOrBreakLock(server, tx, consumer, header, header.lock)
   if (peeked.length === 0) resetGauges(server)
@@ -301,7 +301,7 @@ const processItems = Effect.fnUntracedEager(function*(
   const envelopeAt = (index: number) => decoded[index] ??= Envelopes.decode(items[index]!.message)
   yield* tx.prefetch(() => keysToPrefetch(server, items.length, envelopeAt))
   const actions: Array<MessageActions> = []
-  const durable: Array<Prepared> = []
+  const durable: Array<PreparedDurableAction> = []
   const outcomes: Array<HandlerResult["outcome"] | "staleTimer" | "duplicate"> = []
   const toStoredState = makeStateNormalizer(server, loaded)
   let state = loaded.state
@@ -330,7 +330,7 @@ const processItems = Effect.fnUntracedEager(function*(
     const { timer } = Result.getOrElse(envelope, () => ({ timer: undefined }))
     const idempotencyKey = Result.isSuccess(message) ? message.success.key : undefined
     const rollback = timer === undefined && idempotencyKey === undefined ? undefined : runner.savepoint()
-    if (timer !== undefined && !(yield* counts(tx, server.keys, timer))) {
+    if (timer !== undefined && !(yield* acceptTimerMessage(tx, server.keys, timer))) {
       takenCount++
       outcomes.push("staleTimer")
       continue
@@ -395,7 +395,7 @@ const processItems = Effect.fnUntracedEager(function*(
         return new HandlerCrash(tags, Cause.die(error), logs, takenCount === 1 ? 0 : undefined)
       }
     )
-  yield* keep(server, tx, durable)
+  yield* enqueueDurableActions(server, tx, durable)
   const isMarkerCleared = lock === undefined && takenCount === peekedCount &&
     (yield* tryClearReadyMarker(server, tx, consumer, items[takenCount - 1]))
   tx.onCommit.push(() => {
@@ -549,7 +549,7 @@ const processItem = Effect.fnUntracedEager(function*(
   }
   const input = message.success
   const handled = yield* handle(server, runner, input, state, index)
-  const prepared = yield* prepare(server, handled, { tag: input.message.tag, logs, index })
+  const prepared = yield* prepareActions(server, handled, { tag: input.message.tag, logs, index })
   const reply = encodeResultReply(input.message, handled)
   if (input.key !== undefined) yield* updateIdempotencyRecord(server, tx, input, handled, reply)
   if (input.caller !== undefined && !handled.locks) {

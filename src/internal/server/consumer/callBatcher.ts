@@ -34,7 +34,7 @@ import { isEnded, loadState, save, type ServerInstance, makeStateNormalizer } fr
 import { encodeResultReply, handle } from "../dispatch/invoke.ts"
 import { record, recordRetry } from "../dispatch/metrics.ts"
 import { type LogBuffer, PureRunner } from "../dispatch/purity.ts"
-import { keep, prepare, type Prepared } from "../outbox/enqueue.ts"
+import { enqueueDurableActions, prepareActions, type PreparedDurableAction } from "../outbox/enqueue.ts"
 import { decodeHeader } from "../storage/state.ts"
 import { readHeaderAndQueueHead } from "./inlinePrecheck.ts"
 import { type DirectMessage, type MessageProgress, type DirectResult, ENQUEUE } from "./outOfBand.ts"
@@ -134,7 +134,7 @@ const runCalls = Effect.fnUntraced(function*(
   setCurrentServer(tx, server.definition, server.tuid)
   const startNanos = yield* Clock.monotonicTimeNanos
   const logBuffers: Array<LogBuffer> = []
-  const durable: Array<Prepared> = []
+  const durable: Array<PreparedDurableAction> = []
   const results: Array<DirectResult> = []
   const toStoredState = makeStateNormalizer(server, loaded)
   let state = loaded.state
@@ -153,7 +153,7 @@ const runCalls = Effect.fnUntraced(function*(
     results.push(result)
   }
   const saved = yield* orUnbatchable(save(server, tx, loaded, state))
-  yield* keep(server, tx, durable)
+  yield* enqueueDurableActions(server, tx, durable)
   tx.onCommit.push(() => {
     for (const logs of logBuffers) logs.flush()
     for (const result of results) record(server, server.metrics.outcome(result.handled.outcome), 1)
@@ -180,7 +180,7 @@ const runCall = Effect.fnUntraced(function*(
   if (handled.stopped || handled.locks || handled.terminates === true || reply === undefined) {
     return yield* Effect.fail(UNBATCHABLE)
   }
-  const { durable, ordinary } = yield* orUnbatchable(prepare(server, handled, { tag: message.tag, logs, index: undefined }))
+  const { durable, ordinary } = yield* orUnbatchable(prepareActions(server, handled, { tag: message.tag, logs, index: undefined }))
   const progress = { _tag: "Handled", reply } as const
   const result = { handled: { ...handled, actions: ordinary }, id, progress, acquired: undefined, caller }
   return { logs, prepared: durable, result }
@@ -188,7 +188,7 @@ const runCall = Effect.fnUntraced(function*(
 
 interface BatchedCall {
   readonly logs: LogBuffer
-  readonly prepared: ReadonlyArray<Prepared>
+  readonly prepared: ReadonlyArray<PreparedDurableAction>
   readonly result: DirectResult
 }
 

@@ -36,7 +36,7 @@ import type { Client, MessageKind, Handle } from "../definition/model.ts"
 import { toStopError, stopKilled, isEnded, type ServerInstance } from "../dispatch/instance.ts"
 import { kill } from "../lifecycle/kill.ts"
 import { serverIdentity } from "../storage/layout.ts"
-import { timersOf } from "../timers/client.ts"
+import { makeTimerClient } from "../timers/client.ts"
 import { runInline, runPriority } from "./inlineCall.ts"
 import { type DirectMessage, type MessageProgress, ENQUEUE } from "./outOfBand.ts"
 import { shutDown } from "./shutdown.ts"
@@ -240,9 +240,9 @@ export const makeCall = (server: ServerInstance): Client["call"] =>
   makeCallMethod(server, "call", server.options.consume && server.options.consumeK === 1 ? inlineRoute : Clients.queuedCall)
 
 /** Creates the handle of a server. */
-export const make = (server: ServerInstance): Handle & ReturnType<typeof timersOf> => ({
+export const make = (server: ServerInstance): Handle & ReturnType<typeof makeTimerClient> => ({
   ...Clients.make(server, makeCall(server)),
-  ...timersOf(server),
+  ...makeTimerClient(server),
   tuid: server.tuid,
   priorityCall: makeCallMethod(server, "priorityCall", priorityRoute),
   priorityCast: makeOneWayMethod(server, ["cast"], "priorityCast"),

@@ -59,7 +59,7 @@ import { record, recordRetry } from "../dispatch/metrics.ts"
 import { type AttemptLogs, LogBuffer, PureRunner } from "../dispatch/purity.ts"
 import { updateIdempotencyRecord, idempotencyHeaderChange, deduplicate, type DeduplicationResult, idempotencyPrefetchKeys } from "../idempotency/deduplicate.ts"
 import { terminate } from "../lifecycle/terminate.ts"
-import { keep, prepare } from "../outbox/enqueue.ts"
+import { enqueueDurableActions, prepareActions } from "../outbox/enqueue.ts"
 import { reportDeadLetter, deadLetterUnqueued, isCausedByMessage } from "../recovery/attempts.ts"
 import { serverIdentity } from "../storage/layout.ts"
 import { joinWaitQueue, leaveWaitQueue, runCallBatch } from "./callBatcher.ts"
@@ -111,7 +111,7 @@ const handleDirect = Effect.fnUntracedEager(function*(
   const input: IncomingMessage = { ...direct, id }
   const handled = yield* handle(server, runner, input, loaded.state, undefined)
   if ((handled.locks || handled.terminates) && isLocked) return yield* new Locked({ ...serverIdentity(server), tag })
-  const { durable, ordinary } = yield* prepare(server, handled, { tag, logs, index: undefined })
+  const { durable, ordinary } = yield* prepareActions(server, handled, { tag, logs, index: undefined })
   const lockedMessage = handled.locks && isInline ? { message: yield* encodeAsQueued(direct, tx), attempts: 0 } : undefined
   const lock = handled.locks ? acquireLock(server, tx, input, lockedMessage) : undefined
   const handlerReply = encodeResultReply(input.message, handled) ?? getInlineReply(tx)
@@ -125,7 +125,7 @@ const handleDirect = Effect.fnUntracedEager(function*(
   const saved = handled.terminates === true
     ? yield* terminate(server, tx, handled.state)
     : yield* Effect.mapErrorEager(save(server, tx, loaded, handled.state, change, mustPersist), toSaveError)
-  if (durable.length > 0) yield* keep(server, tx, durable)
+  if (durable.length > 0) yield* enqueueDurableActions(server, tx, durable)
   tx.onCommit.push(() => {
     logs.flush()
     record(server, server.metrics.outcome(handled.outcome), 1)

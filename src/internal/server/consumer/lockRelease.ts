@@ -49,7 +49,7 @@ import {
 import { type AttemptLogs, PureRunner } from "../dispatch/purity.ts"
 import { updateIdempotencyRecord } from "../idempotency/deduplicate.ts"
 import { terminate } from "../lifecycle/terminate.ts"
-import { keep, prepare } from "../outbox/enqueue.ts"
+import { enqueueDurableActions, prepareActions } from "../outbox/enqueue.ts"
 import { isCausedByMessage } from "../recovery/attempts.ts"
 import { type NewDeadLetter, clearLockedMessage, requeue } from "../recovery/requeue.ts"
 import type { ServerHeader, ServerLock } from "../storage/header.ts"
@@ -225,7 +225,7 @@ const releaseBody = Effect.fnUntraced(function*(
     return { _tag: "Rerun", state: loaded.state, version: loaded.header.version }
   }
   const { tag } = acquired.input.message
-  const { durable, ordinary } = yield* prepare(server, handled, { tag, logs: run.logHolder.logs, index: undefined })
+  const { durable, ordinary } = yield* prepareActions(server, handled, { tag, logs: run.logHolder.logs, index: undefined })
   const recordResult = updateIdempotencyRecord(server, tx, acquired.input, handled, encodeResultReply(acquired.input.message, handled))
   let committedState = handled.state
   let result: LockedSectionResult
@@ -246,7 +246,7 @@ const releaseBody = Effect.fnUntraced(function*(
     yield* recordResult
     result = yield* sendReply(server, tx, acquired, handled)
   }
-  yield* keep(server, tx, durable)
+  yield* enqueueDurableActions(server, tx, durable)
   clearLockedMessage(tx, keys, token)
   return { _tag: "Finished", result, handled: { ...handled, state: committedState, actions: ordinary } }
 })

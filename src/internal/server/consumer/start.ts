@@ -24,7 +24,7 @@ import type { Behaviour, SideEffectHandlers, Options } from "../definition/model
 import { make, type ServerInstance } from "../dispatch/instance.ts"
 import { PureRunner } from "../dispatch/purity.ts"
 import { startExpiry } from "../lifecycle/expiry.ts"
-import { share } from "../outbox/worker.ts"
+import { acquireOutboxWorker } from "../outbox/worker.ts"
 import { initialHeader, type ServerHeader, latestStateVersion } from "../storage/header.ts"
 import type { ServerKeys } from "../storage/layout.ts"
 import { writeManifest } from "../storage/manifest.ts"
@@ -152,7 +152,7 @@ export const start = Effect.fnUntraced(function*(behaviour: Behaviour, effects: 
     context
   })
   const shutdown = shutDown(server, "the server's scope closed")
-  const worker = options.consume ? share(definition, effects.actions, options.shutdownGraceMillis) : Effect.succeed(Effect.void)
+  const worker = options.consume ? acquireOutboxWorker(definition, effects.actions, options.shutdownGraceMillis) : Effect.succeed(Effect.void)
   // Stop the server and the outbox worker concurrently, so that they share one grace period.
   yield* Effect.uninterruptible(
     Effect.flatMap(

@@ -12,7 +12,7 @@ import * as Header from "../storage/header.ts"
 import { ServerKeys } from "../storage/layout.ts"
 import { fireAlarm } from "../storage/alarmIndex.ts"
 import { type IndexKeys, decodeIndexTuid } from "../storage/readyIndex.ts"
-import { fire } from "../timers/fire.ts"
+import { fireDueTimers } from "../timers/fire.ts"
 
 /** Number of bytes after which a transaction stops firing timers and only marks the remaining servers ready. */
 const MAX_FIRED_BYTES = 500_000
@@ -48,12 +48,12 @@ export const fireDueAlarms = Effect.fnUntraced(function*(
     if (!isReadable || bytes > MAX_FIRED_BYTES) fireAlarm(tx, keys, alarmKey)
     else {
       tx.clear(alarmKey)
-      const fired = yield* fire({ definition, keys, name: definition.name }, tx, false)
+      const fired = yield* fireDueTimers({ definition, keys, name: definition.name }, tx, false)
       bytes += fired.bytes
       // More timers are due than were fired, or the clock was set back. Mark the server ready with an overdue alarm, so
       // that its next turn writes the next alarm.
       const dueMillis = Math.min(fired.dueMillis, fired.keysDueMillis)
-      if (dueMillis <= tx.timeMillis || fired.done === 0 && dueMillis < Infinity) {
+      if (dueMillis <= tx.timeMillis || fired.processedCount === 0 && dueMillis < Infinity) {
         fireAlarm(tx, keys, indexes.alarmKey(dueMillis, keys.tuid))
       }
     }

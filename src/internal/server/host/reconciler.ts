@@ -33,7 +33,7 @@ import * as Header from "../storage/header.ts"
 import { type Address, firstServer, ServerKeys, serversPrefix } from "../storage/layout.ts"
 import { decodeAlarm, fireAlarm } from "../storage/alarmIndex.ts"
 import { markReady, getIndexKeys, decodeIndexTuid } from "../storage/readyIndex.ts"
-import { beyondReach, firstTimer } from "../timers/fire.ts"
+import { findSkewedTimers, readFirstTimer } from "../timers/fire.ts"
 
 /**
  * Interval between a process's passes. Up to 50% jitter is added, so a skewed clock delays a timer by about a minute
@@ -114,7 +114,7 @@ const reconcileServer = Effect.fnUntraced(function*(tx: Attempt, { name, tuid }:
     tx.get(keys.ref.readyKey, true),
     tx.get(keys.header, true),
     Queue.peek(tx, keys, 1),
-    firstTimer(tx, keys)
+    readFirstTimer(tx, keys)
   ], { concurrency: "unbounded" })
   if (readyMarker !== undefined) return
   if (item !== undefined || hasLockedMessage(header)) return markReady(tx, keys.ref)
@@ -166,7 +166,7 @@ const reconcileAlarmPage = Effect.fnUntraced(function*(name: string, until: Uint
     const tuid = decodeIndexTuid(key, indexes.alarms, 1)
     if (tuid === undefined) continue
     const keys = new ServerKeys(tx.prefix, tuid, { name, hosted: true })
-    if ((yield* beyondReach(tx, keys)).length === 0) continue
+    if ((yield* findSkewedTimers(tx, keys)).length === 0) continue
     foundSkewed = true
     // Read the alarm with a conflict range. It no longer exists if the server was killed or another process fired it.
     if ((yield* tx.get(key)) !== undefined) fireAlarm(tx, keys, key)

@@ -23,10 +23,10 @@ import { registerDefinition } from "../consumer/start.ts"
 import { InvalidOption, ServerStopped } from "../definition/errors.ts"
 import type { Behaviour, Client, SideEffectHandlers, HostOptions, Handle } from "../definition/model.ts"
 import { remove } from "../lifecycle/kill.ts"
-import { share } from "../outbox/worker.ts"
+import { acquireOutboxWorker } from "../outbox/worker.ts"
 import { serverIdentity } from "../storage/layout.ts"
 import { writeManifest } from "../storage/manifest.ts"
-import { timersOf } from "../timers/client.ts"
+import { makeTimerClient } from "../timers/client.ts"
 import { Host } from "./host.ts"
 import { startReconciler } from "./reconciler.ts"
 
@@ -65,7 +65,7 @@ export const startHost = Effect.fnUntraced(function*(behaviour: Behaviour, effec
   yield* startReconciler(tenant)
   // Stop the host and the outbox worker concurrently, so that they share one grace period.
   yield* Effect.uninterruptibleMask((restore) =>
-    Effect.flatMap(share(definition, effects.actions, options.shutdownGraceMillis), (releaseWorker) => {
+    Effect.flatMap(acquireOutboxWorker(definition, effects.actions, options.shutdownGraceMillis), (releaseWorker) => {
       const shutdown = Effect.all([host.close, releaseWorker], { concurrency: "unbounded", discard: true })
       // Finalizers run in reverse order. Adding this one last stops new turns as soon as the scope closes.
       return Effect.ensuring(restore(Scope.provide(host.open, parent)), Scope.addFinalizer(parent, shutdown))
@@ -97,7 +97,7 @@ export const makeHostedClient = Effect.fnUntraced(function*(host: Host, tuid: Tu
     })
   return {
     ...client,
-    ...timersOf({ definition, tenant, keys }),
+    ...makeTimerClient({ definition, tenant, keys }),
     tuid,
     kill: remove({ definition, tenant, keys }),
     call: withPinnedServer((handle) => handle.call),

@@ -29,8 +29,8 @@ import { CurrentAttempt } from "../../transaction/service.ts"
 import { InvalidOption, InvalidPayload } from "../definition/errors.ts"
 import { type Definition, DefinitionKey } from "../definition/model.ts"
 import { formatTuid } from "../storage/layout.ts"
-import { type Data, modelOfTag, modelsOf } from "./jobs.ts"
-import { append, ChainKeys, rowsIn, tuidOf } from "./storage.ts"
+import { type DurableActionData, getActionJobModel, getActionJobModels } from "./jobs.ts"
+import { appendToOutbox, OutboxKeys, assembleOutboxRows, decodeActionTuid } from "./storage.ts"
 
 const DEFAULT_PAGE_SIZE = 100
 
@@ -111,7 +111,7 @@ const resolveDefinition = (service: unknown): Effect.Effect<Definition, InvalidO
 
 /** Reads the tags that have ever had a job, including tags that this version of the application does not declare. */
 export const readStoredTags = (tx: Attempt, name: string): Effect.Effect<ReadonlyArray<string>> => {
-  const { tags } = new ChainKeys(tx.prefix, name)
+  const { tags } = new OutboxKeys(tx.prefix, name)
   const { begin, end } = Tuple.range([], tags)
   return Effect.map(
     tx.getRange(begin, end, { limit: MAX_TAGS, snapshot: true }),
@@ -124,7 +124,7 @@ export const readStoredTags = (tx: Attempt, name: string): Effect.Effect<Readonl
 }
 
 const makeJobScope = (tx: Attempt, definition: Definition, tag: string): JobScope => {
-  const model = modelOfTag(definition, tag)
+  const model = getActionJobModel(definition, tag)
   return { model, tx, keys: getJobKeys(tx.prefix, model.type) }
 }
 
@@ -139,7 +139,7 @@ const readJobScopes = (
   Effect.map(
     readStoredTags(tx, definition.name),
     (stored) =>
-      [...new Set([...stored, ...modelsOf(definition).keys()])].toSorted().map((tag) => [
+      [...new Set([...stored, ...getActionJobModels(definition).keys()])].toSorted().map((tag) => [
         tag,
         makeJobScope(tx, definition, tag)
       ])
@@ -150,7 +150,7 @@ export const counts = (service: unknown): Effect.Effect<DurableCounts, InvalidOp
     const definition = yield* resolveDefinition(service)
     const tx = yield* CurrentAttempt
     const jobScopes = yield* readJobScopes(tx, definition)
-    const waiting = Counters.decode(yield* tx.get(new ChainKeys(tx.prefix, definition.name).count, true))
+    const waiting = Counters.decode(yield* tx.get(new OutboxKeys(tx.prefix, definition.name).count, true))
     const sums = { pending: waiting, running: 0, finished: 0, dead: 0 }
     const countsByTag = yield* Effect.forEach(jobScopes, ([, { model }]) => Listing.counts(model), {
       concurrency: "unbounded"
@@ -217,7 +217,7 @@ const validateListOptions = (server: string, options: unknown): Result.Result<Va
 const toPayloadResult = (
   definition: Definition,
   tag: string,
-  data: Result.Result<Data, { readonly field: string; readonly problem: string }>,
+  data: Result.Result<DurableActionData, { readonly field: string; readonly problem: string }>,
   tuid: Tuple.Tuple
 ): Action["payload"] =>
   Result.mapBoth(data, {
@@ -233,7 +233,7 @@ const readJobTuid = ({ keys, tx }: JobScope, id: Tuple.Element): Effect.Effect<T
     if (row === undefined) return Effect.succeed([])
     return Effect.map(
       readData(tx, keys, id, row),
-      ({ data }) => tuidOf(Result.getOrUndefined(unpackValue(data))) ?? []
+      ({ data }) => decodeActionTuid(Result.getOrUndefined(unpackValue(data))) ?? []
     )
   })
 
@@ -249,7 +249,7 @@ const listActionJobs = Effect.fnUntraced(function*(
   const { items, cursor } = yield* Effect.orDie(Listing.list(jobScope.model, options))
   const actions: Array<Action> = []
   for (const { attempts, data, endedAt, error, id, scheduledAt, state } of items) {
-    const tuid = Result.isSuccess(data) ? (data.success as Data).tuid : yield* readJobTuid(jobScope, id)
+    const tuid = Result.isSuccess(data) ? (data.success as DurableActionData).tuid : yield* readJobTuid(jobScope, id)
     actions.push({
       id: String(id),
       tuid,
@@ -272,24 +272,24 @@ const listWaitingActions = Effect.fnUntraced(function*(
   limit: number,
   after: string | null
 ) {
-  const keys = new ChainKeys(tx.prefix, definition.name)
+  const keys = new OutboxKeys(tx.prefix, definition.name)
   const { begin, end } = Tuple.range([], keys.rows)
   const from = after === null ? begin : Bytes.keyAfter(Bytes.concat(keys.rows, Buffer.from(after, "hex")))
   const rows = yield* tx.getRange(from, end, { limit: MAX_CHUNKS_PER_PAGE, snapshot: true })
   const isLast = rows.length < MAX_CHUNKS_PER_PAGE
-  const entries = rowsIn(keys, rows, isLast).slice(0, limit)
+  const entries = assembleOutboxRows(keys, rows, isLast).slice(0, limit)
   const actions = entries.map(({ entry, tuid }): Action => {
     const tag = entry?.tag ?? ""
     const unreadable = Result.fail({ field: "", problem: "the outbox row cannot be decoded" })
     const data = entry === undefined ? unreadable : Result.flatMap(
       Result.mapError(unpackValue(entry.data), (problem) => ({ field: "", problem })),
-      modelOfTag(definition, tag).codec.decode
+      getActionJobModel(definition, tag).codec.decode
     )
     return {
       id: entry?.id ?? "",
       tuid,
       tag,
-      payload: toPayloadResult(definition, tag, data as Result.Result<Data, never>, tuid),
+      payload: toPayloadResult(definition, tag, data as Result.Result<DurableActionData, never>, tuid),
       state: "pending",
       attempts: 0,
       error: "",
@@ -297,7 +297,7 @@ const listWaitingActions = Effect.fnUntraced(function*(
       endedAt: undefined
     }
   })
-  const last = entries.at(-1)?.last
+  const last = entries.at(-1)?.lastKey
   const isEnd = last === undefined || isLast && last === rows.at(-1)!.key
   return { actions, next: isEnd ? undefined : Buffer.from(last.subarray(keys.rows.length)).toString("hex") }
 })
@@ -364,10 +364,10 @@ export const requeueAction = Effect.fnUntraced(
   function*(jobScope: JobScope, name: string, tag: string, id: string, row: StoredJobRow) {
     const { keys, tx } = jobScope
     const { data } = yield* readData(tx, keys, id, row)
-    const tuid = tuidOf(Result.getOrUndefined(unpackValue(data)))
+    const tuid = decodeActionTuid(Result.getOrUndefined(unpackValue(data)))
     if (tuid === undefined) return false
     yield* removeJob(jobScope, id, row)
-    yield* append(tx, name, tuid, [{ id, tag, data, trace: row.trace }])
+    yield* appendToOutbox(tx, name, tuid, [{ id, tag, data, trace: row.trace }])
     return true
   }
 )

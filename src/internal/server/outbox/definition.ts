@@ -9,15 +9,15 @@ import type { PayloadInput } from "../definition/protocol.ts"
 
 /** A durable action as the user's constructor makes it; throws a `TypeError` for what is none. */
 export const durable = (options: DurableOptions & { readonly payload?: PayloadInput | undefined }): AnyDurable => {
-  const what = "DgenServer.durable"
-  const given: unknown = options
-  if (!Predicate.isObject(given)) throw new TypeError(`${what}: the options must be an object, not ${formatValue(given)}`)
+  const operation = "DgenServer.durable"
+  const input: unknown = options
+  if (!Predicate.isObject(input)) throw new TypeError(`${operation}: the options must be an object, not ${formatValue(input)}`)
   const { maxAttempts, payload, retry, leaseTimeout } = options
   // they are those of jobs, which say what is wrong with them
   const problem = Jobs.validateDefinition("", { data: Schema.Unknown, maxAttempts, retry, leaseTimeout })
-  if (problem !== undefined) throw new TypeError(`${what}: ${problem.option} ${problem.problem}`)
+  if (problem !== undefined) throw new TypeError(`${operation}: ${problem.option} ${problem.problem}`)
   return {
     [DurableTypeId]: { maxAttempts, retry, leaseTimeout },
-    payload: toPayloadSchema(`${what}: the payload`, payload)
+    payload: toPayloadSchema(`${operation}: the payload`, payload)
   } as AnyDurable
 }

@@ -17,28 +17,28 @@ import type { ServerInstance } from "../dispatch/instance.ts"
 import { HandlerCrash, type HandlerResult } from "../dispatch/invoke.ts"
 import type { LogBuffer } from "../dispatch/purity.ts"
 import { serverIdentity } from "../storage/layout.ts"
-import { type Data, modelsOf } from "./jobs.ts"
-import { append, type Entry } from "./storage.ts"
+import { type DurableActionData, getActionJobModels } from "./jobs.ts"
+import { appendToOutbox, type OutboxEntry } from "./storage.ts"
 
 /** A durable action on its way to the store: what the commit gives it is its id. */
-export type Prepared = Omit<Entry, "id">
+export type PreparedDurableAction = Omit<OutboxEntry, "id">
 
 /** The actions of one message, ready for the commit. */
-export interface Actions {
-  readonly durable: ReadonlyArray<Prepared>
+export interface PreparedActions {
+  readonly durable: ReadonlyArray<PreparedDurableAction>
   readonly ordinary: ReadonlyArray<ActionRequest>
 }
 
-const NONE: Effect.Effect<Actions> = Effect.succeed({ durable: [], ordinary: [] })
+const NO_ACTIONS: Effect.Effect<PreparedActions> = Effect.succeed({ durable: [], ordinary: [] })
 
-const invalid = (server: ServerInstance, tag: string) => ({ field, problem }: CodecProblem) =>
+const toInvalidPayload = (server: ServerInstance, tag: string) => ({ field, problem }: CodecProblem) =>
   new InvalidPayload({ ...serverIdentity(server), tag, field, problem })
 
 const encodeDurable = (server: ServerInstance, { payload, tag }: ActionRequest): Result.Result<Uint8Array, unknown> =>
   Result.flatMap(
     Result.mapError(
-      roundTrip(modelsOf(server.definition).get(tag)!.codec, { tuid: server.tuid, payload } satisfies Data),
-      invalid(server, tag)
+      roundTrip(getActionJobModels(server.definition).get(tag)!.codec, { tuid: server.tuid, payload } satisfies DurableActionData),
+      toInvalidPayload(server, tag)
     ),
     ({ bytes }) =>
       bytes.length <= DATA_LIMIT_BYTES ? Result.succeed(bytes) : Result.fail(
@@ -50,26 +50,26 @@ const decodeOrdinary = (server: ServerInstance, request: ActionRequest): Result.
   const schema = server.definition.actions.get(request.tag)!.payload
   return schema === undefined ? Result.succeed(request) : Result.mapBoth(roundTrip(getCodec(schema), request.payload), {
     onSuccess: ({ value }) => ({ ...request, payload: value }),
-    onFailure: invalid(server, request.tag)
+    onFailure: toInvalidPayload(server, request.tag)
   })
 }
 
 /** Encodes the actions that a message requests. A payload that cannot be stored or read back crashes the message. */
-export const prepare = (
+export const prepareActions = (
   server: ServerInstance,
   { actions, span }: HandlerResult,
   message: { readonly tag: string; readonly logs: LogBuffer; readonly index: number | undefined }
-): Effect.Effect<Actions, HandlerCrash> => {
-  if (actions.length === 0) return NONE
+): Effect.Effect<PreparedActions, HandlerCrash> => {
+  if (actions.length === 0) return NO_ACTIONS
   const trace = span && spanTraceContext(span)
   const isDurable = ({ tag }: ActionRequest) => server.definition.actions.get(tag)!.durable !== undefined
   const prepared = Result.all({
     durable: Result.all(
       actions.filter(isDurable).map((request) =>
-        Result.map(encodeDurable(server, request), (data): Prepared => ({ tag: request.tag, data, trace }))
+        Result.map(encodeDurable(server, request), (data): PreparedDurableAction => ({ tag: request.tag, data, trace }))
       )
     ),
-    ordinary: Result.all(actions.filter((request) => !isDurable(request)).map((one) => decodeOrdinary(server, one)))
+    ordinary: Result.all(actions.filter((request) => !isDurable(request)).map((request) => decodeOrdinary(server, request)))
   })
   return Effect.fromResult(
     Result.mapError(prepared, (error) => new HandlerCrash([message.tag], Cause.die(error), message.logs, message.index))
@@ -77,17 +77,17 @@ export const prepare = (
 }
 
 /** Writes them, with this commit: their ids are its own, and their number in it. */
-export const keep = (
+export const enqueueDurableActions = (
   server: ServerInstance,
   tx: Attempt,
-  prepared: ReadonlyArray<Prepared>
+  prepared: ReadonlyArray<PreparedDurableAction>
 ): Effect.Effect<void> => {
   if (prepared.length === 0) return Effect.void
-  const commit = tx.transactionId
-  const entries = prepared.map((action, index) => ({ ...action, id: `${commit}-${index}` }))
-  const models = Array.from(new Set(prepared.map(({ tag }) => tag)), (tag) => modelsOf(server.definition).get(tag)!)
+  const transactionId = tx.transactionId
+  const entries = prepared.map((action, index) => ({ ...action, id: `${transactionId}-${index}` }))
+  const models = Array.from(new Set(prepared.map(({ tag }) => tag)), (tag) => getActionJobModels(server.definition).get(tag)!)
   return Effect.flatMap(
     Effect.forEach(models, (model) => declareSecrets(tx, model), { discard: true }),
-    () => append(tx, server.definition.name, server.tuid, entries)
+    () => appendToOutbox(tx, server.definition.name, server.tuid, entries)
   )
 }

@@ -32,35 +32,35 @@ import { CurrentAttempt } from "../../transaction/service.ts"
 import type { Definition } from "../definition/model.ts"
 import { formatTuid } from "../storage/layout.ts"
 import { readStoredTags } from "./admin.ts"
-import { modelOfTag, modelsOf } from "./jobs.ts"
-import { ChainKeys, DAMAGED, readFront, step, typeOf } from "./storage.ts"
+import { getActionJobModel, getActionJobModels } from "./jobs.ts"
+import { OutboxKeys, DAMAGED_TAG, decodeOutboxHead, promoteNextAction, actionJobType } from "./storage.ts"
 
 /** How long an action of a tag that nobody takes stands before it is set aside: as for messages and jobs. */
-export const UNKNOWN_GRACE_MILLIS = 10 * 60_000
+export const UNKNOWN_TAG_GRACE_MILLIS = 10 * 60_000
 
 /** Nothing depends on the minute. */
-const LOOK_MILLIS = 60_000
+const INTERVAL_MILLIS = 60_000
 
 /** Fronts that one transaction looks at. */
-const PAGE_LIMIT = 100
+const HEADS_PER_PAGE = 100
 
 /** Jobs that one transaction sets aside. */
-const BURY_LIMIT = 50
+const MAX_DEAD_PER_TRANSACTION = 50
 
 /** What was seen of a tag that this version does not declare: how many jobs of it were taken, and since when. */
-interface Sighting {
-  readonly taken: number
+interface StalledTag {
+  readonly claimCount: number
   readonly sinceMillis: number
 }
 
-const placeOf = (tx: Attempt, definition: Definition, tag: string): JobScope => ({
-  model: modelOfTag(definition, tag),
+const makeJobScope = (tx: Attempt, definition: Definition, tag: string): JobScope => ({
+  model: getActionJobModel(definition, tag),
   tx,
-  keys: getJobKeys(tx.prefix, typeOf(definition.name, tag))
+  keys: getJobKeys(tx.prefix, actionJobType(definition.name, tag))
 })
 
 /** The first jobs of a tag that are due, and wait to be taken. */
-const dueOf = (
+const readDueJobIds = (
   { model, tx }: JobScope,
   limit: number
 ): Effect.Effect<ReadonlyArray<Tuple.Element>, never, Transaction> =>
@@ -70,29 +70,29 @@ const dueOf = (
   )
 
 /** How many jobs of a tag were ever taken, if some wait to be taken and none runs; else `undefined`. */
-const stands = Effect.fnUntraced(
+const readClaimCountIfStalled = Effect.fnUntraced(
   function*(jobScope: JobScope): Effect.fn.Return<number | undefined, never, Transaction> {
     const { keys, tx } = jobScope
-    const running = Tuple.range([], keys.leases)
-    const [runs, due, taken] = yield* Effect.all([
-      tx.getRange(running.begin, running.end, { limit: 1, snapshot: true }),
-      dueOf(jobScope, 1),
+    const leaseRange = Tuple.range([], keys.leases)
+    const [leases, due, claimCount] = yield* Effect.all([
+      tx.getRange(leaseRange.begin, leaseRange.end, { limit: 1, snapshot: true }),
+      readDueJobIds(jobScope, 1),
       tx.get(keys.transition("pending", "running"), true)
     ], { concurrency: "unbounded" })
-    return runs.length > 0 || due.length === 0 ? undefined : Counters.decode(taken)
+    return leases.length > 0 || due.length === 0 ? undefined : Counters.decode(claimCount)
   }
 )
 
 /** Makes dead jobs of those of a tag that are due, a bounded number; succeeds with how many. */
-const bury = Effect.fnUntraced(
+const markDueJobsDead = Effect.fnUntraced(
   function*(definition: Definition, tag: string): Effect.fn.Return<number, never, Transaction> {
     const tx = yield* CurrentAttempt
-    const jobScope = placeOf(tx, definition, tag)
-    const error = `nobody has taken it for ${UNKNOWN_GRACE_MILLIS / 60_000} minutes: ` +
-      (tag === DAMAGED
+    const jobScope = makeJobScope(tx, definition, tag)
+    const error = `nobody has taken it for ${UNKNOWN_TAG_GRACE_MILLIS / 60_000} minutes: ` +
+      (tag === DAMAGED_TAG
         ? "its row could not be read"
         : `no version of ${definition.name} that runs has the durable action "${tag}". Put it back when one does`)
-    const ids = yield* dueOf(jobScope, BURY_LIMIT)
+    const ids = yield* readDueJobIds(jobScope, MAX_DEAD_PER_TRANSACTION)
     for (const id of ids) {
       const row = yield* tryLoad(jobScope, id)
       if (row === undefined || row === "unreadable" || row.state !== "pending") continue
@@ -103,89 +103,89 @@ const bury = Effect.fnUntraced(
 )
 
 /** Looks after the actions of tags that this version does not declare (1). */
-const lookAfterUnknown = Effect.fnUntraced(function*(
+const checkUnknownTags = Effect.fnUntraced(function*(
   tenant: TenantRuntime,
   definition: Definition,
-  sightings: Map<string, Sighting>
+  stalledTags: Map<string, StalledTag>
 ): Effect.fn.Return<void, BackendError> {
-  const known = modelsOf(definition)
-  const found = yield* transact(
+  const declared = getActionJobModels(definition)
+  const unknownTags = yield* transact(
     tenant,
     Effect.flatMap(
       CurrentAttempt,
       (tx) =>
         Effect.flatMap(readStoredTags(tx, definition.name), (tags) =>
           Effect.forEach(
-            tags.filter((tag) => !known.has(tag)),
-            (tag) => Effect.map(stands(placeOf(tx, definition, tag)), (taken) => ({ tag, taken }))
+            tags.filter((tag) => !declared.has(tag)),
+            (tag) => Effect.map(readClaimCountIfStalled(makeJobScope(tx, definition, tag)), (claimCount) => ({ tag, taken: claimCount }))
           ))
     )
   )
   const now = yield* monotonicTimeMillis
-  for (const { tag, taken } of found) {
-    const seen = sightings.get(tag)
-    if (taken === undefined) sightings.delete(tag)
-    else if (seen?.taken !== taken) sightings.set(tag, { taken, sinceMillis: now })
-    else if (now - seen.sinceMillis >= UNKNOWN_GRACE_MILLIS) {
+  for (const { tag, taken: claimCount } of unknownTags) {
+    const stalled = stalledTags.get(tag)
+    if (claimCount === undefined) stalledTags.delete(tag)
+    else if (stalled?.claimCount !== claimCount) stalledTags.set(tag, { claimCount, sinceMillis: now })
+    else if (now - stalled.sinceMillis >= UNKNOWN_TAG_GRACE_MILLIS) {
       yield* logError(
         `${definition.name}: nobody takes the durable action "${tag}", which this version does not have: those that are due ` +
           "are dead. Put them back when a version that has it runs"
       )
-      while ((yield* transact(tenant, bury(definition, tag))) > 0) yield* Effect.yieldNow
-      sightings.delete(tag)
+      while ((yield* transact(tenant, markDueJobsDead(definition, tag))) > 0) yield* Effect.yieldNow
+      stalledTags.delete(tag)
     }
   }
 })
 
 /** Looks at a page of fronts (2); succeeds with where the next one begins. */
-const lookAtFronts = (definition: Definition, from: Uint8Array | undefined) =>
+const repairHeadsPage = (definition: Definition, from: Uint8Array | undefined) =>
   Effect.gen(function*() {
     const tx = yield* CurrentAttempt
-    const keys = new ChainKeys(tx.prefix, definition.name)
-    const { begin, end } = Tuple.range([], keys.fronts)
-    const rows = yield* tx.getRange(from ?? begin, end, { limit: PAGE_LIMIT, snapshot: true })
-    const lost: Array<Tuple.Tuple> = []
+    const keys = new OutboxKeys(tx.prefix, definition.name)
+    const { begin, end } = Tuple.range([], keys.heads)
+    const rows = yield* tx.getRange(from ?? begin, end, { limit: HEADS_PER_PAGE, snapshot: true })
+    const repaired: Array<Tuple.Tuple> = []
     for (const { key } of rows) {
-      const tuid = tuidOfFront(keys, key)
-      if (tuid !== undefined && (yield* isLost(tx, definition, tuid, key))) lost.push(tuid)
+      const tuid = decodeHeadKey(keys, key)
+      if (tuid !== undefined && (yield* skipHeadIfDangling(tx, definition, tuid, key))) repaired.push(tuid)
     }
-    return { lost, next: rows.length < PAGE_LIMIT ? undefined : Bytes.keyAfter(rows.at(-1)!.key) }
+    return { lost: repaired, next: rows.length < HEADS_PER_PAGE ? undefined : Bytes.keyAfter(rows.at(-1)!.key) }
   })
 
-const tuidOfFront = (keys: ChainKeys, key: Uint8Array): Tuple.Tuple | undefined => {
-  const found = Tuple.unpackResult(key, keys.fronts.length)
-  const [tuid] = found._tag === "Success" ? found.success : []
+const decodeHeadKey = (keys: OutboxKeys, key: Uint8Array): Tuple.Tuple | undefined => {
+  const elements = Tuple.unpackResult(key, keys.heads.length)
+  const [tuid] = elements._tag === "Success" ? elements.success : []
   return Array.isArray(tuid) ? tuid : undefined
 }
 
 /** Whether a front leads nowhere. By snapshot at first: almost none does. */
-const isLost = Effect.fnUntraced(function*(
+const skipHeadIfDangling = Effect.fnUntraced(function*(
   tx: Attempt,
   definition: Definition,
   tuid: Tuple.Tuple,
   key: Uint8Array
 ): Effect.fn.Return<boolean> {
-  const look = Effect.fnUntraced(function*(isSnapshot: boolean): Effect.fn.Return<boolean> {
+  const isDangling = Effect.fnUntraced(function*(isSnapshot: boolean): Effect.fn.Return<boolean> {
     const bytes = yield* tx.get(key, isSnapshot)
     if (bytes === undefined) return false
-    const front = readFront(bytes)
-    if (front === undefined) return true
-    const jobScope = placeOf(tx, definition, front.tag)
-    const stored = yield* tx.get(jobScope.keys.job(front.id), isSnapshot)
+    const head = decodeOutboxHead(bytes)
+    if (head === undefined) return true
+    const jobScope = makeJobScope(tx, definition, head.tag)
+    const stored = yield* tx.get(jobScope.keys.job(head.id), isSnapshot)
     const row = stored && decodeRow(stored)
     return stored === undefined || row !== undefined && hasEnded(row.state)
   })
-  if (!(yield* look(true)) || !(yield* look(false))) return false
-  yield* step(tx, definition.name, tuid)
+  if (!(yield* isDangling(true)) || !(yield* isDangling(false))) return false
+  yield* promoteNextAction(tx, definition.name, tuid)
   return true
 })
 
-const repair = Effect.fnUntraced(
+const repairHeads = Effect.fnUntraced(
   function*(tenant: TenantRuntime, definition: Definition): Effect.fn.Return<void, BackendError> {
     let from: Uint8Array | undefined
     do {
-      const { lost, next } = yield* transact(tenant, lookAtFronts(definition, from))
-      for (const tuid of lost) {
+      const { lost: repaired, next } = yield* transact(tenant, repairHeadsPage(definition, from))
+      for (const tuid of repaired) {
         yield* logWarning(
           `${definition.name} ${formatTuid(tuid)}: its durable action was removed or damaged, and the next one goes on`
         )
@@ -197,15 +197,15 @@ const repair = Effect.fnUntraced(
 )
 
 /** Looks again and again. */
-export const keeper = (tenant: TenantRuntime, definition: Definition): Effect.Effect<never> =>
+export const runJanitor = (tenant: TenantRuntime, definition: Definition): Effect.Effect<never> =>
   Effect.suspend(() => {
-    const sightings = new Map<string, Sighting>()
-    const look = Effect.andThen(lookAfterUnknown(tenant, definition, sightings), repair(tenant, definition))
-    const told = Effect.catchTag(
-      look,
+    const stalledTags = new Map<string, StalledTag>()
+    const pass = Effect.andThen(checkUnknownTags(tenant, definition, stalledTags), repairHeads(tenant, definition))
+    const passWithLogging = Effect.catchTag(
+      pass,
       "BackendError",
       (error) => logWarning(`${definition.name}: looking after durable actions failed, it is tried again`, error)
     )
-    const rest = Effect.flatMap(Random.nextBetween(0.8, 1.2), (jitter) => Effect.sleep(jitter * LOOK_MILLIS))
-    return Effect.forever(Effect.andThen(told, rest))
+    const sleep = Effect.flatMap(Random.nextBetween(0.8, 1.2), (jitter) => Effect.sleep(jitter * INTERVAL_MILLIS))
+    return Effect.forever(Effect.andThen(passWithLogging, sleep))
   })

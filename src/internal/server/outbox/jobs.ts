@@ -9,7 +9,7 @@ import { getMask } from "../../encoding/redaction.ts"
 import { ANY, tuple } from "../../encoding/redactionMask.ts"
 import * as Jobs from "../../jobs/definition/model.ts"
 import type { Action, Definition } from "../definition/model.ts"
-import { advance, dataOf, tuidOf, typeOf } from "./storage.ts"
+import { advanceOutbox, encodeActionData, decodeActionTuid, actionJobType } from "./storage.ts"
 
 /** What a handler has run for stays so long, for who looks. */
 const FINISHED_RETENTION = "1 hour"
@@ -18,7 +18,7 @@ const FINISHED_RETENTION = "1 hour"
 const RETENTION = { finished: FINISHED_RETENTION, dead: "Infinity" } as const
 
 /** The data of an action's job. */
-export interface Data {
+export interface DurableActionData {
   readonly tuid: ReadonlyArray<any>
   readonly payload: unknown
 }
@@ -30,12 +30,12 @@ const dataCodec = ({ payload }: Action): Codec => {
   const codec = payload && getCodec(payload)
   return {
     encode: (value) => {
-      const { payload, tuid } = value as Data
+      const { payload, tuid } = value as DurableActionData
       const encoded = codec === undefined ? Result.succeed(null) : codec.encode(payload)
-      return Result.map(encoded, (plain) => dataOf(tuid, plain))
+      return Result.map(encoded, (encodedPayload) => encodeActionData(tuid, encodedPayload))
     },
     decode: (data) => {
-      const tuid = tuidOf(data)
+      const tuid = decodeActionTuid(data)
       if (tuid === undefined) return Result.fail(NO_TUID)
       const decoded = codec === undefined
         ? Result.succeed(undefined)
@@ -45,37 +45,37 @@ const dataCodec = ({ payload }: Action): Codec => {
   }
 }
 
-const modelOf = (name: string, action: Action): Jobs.JobTypeModel => ({
-  ...Jobs.make(typeOf(name, action.tag), { ...action.durable, data: Schema.Unknown, retention: RETENTION }),
+const makeActionJobModel = (name: string, action: Action): Jobs.JobTypeModel => ({
+  ...Jobs.make(actionJobType(name, action.tag), { ...action.durable, data: Schema.Unknown, retention: RETENTION }),
   codec: dataCodec(action),
   mask: () => tuple(ANY, getMask(action.payload)),
-  onEnded: advance(name, action.tag)
+  onEnded: advanceOutbox(name, action.tag)
 })
 
 const models = new WeakMap<Definition, ReadonlyMap<string, Jobs.JobTypeModel>>()
 
 /** The jobs of each durable action of a definition, by its tag. */
-export const modelsOf = (definition: Definition): ReadonlyMap<string, Jobs.JobTypeModel> => {
+export const getActionJobModels = (definition: Definition): ReadonlyMap<string, Jobs.JobTypeModel> => {
   let byTag = models.get(definition)
   if (byTag === undefined) {
     const durable = [...definition.actions.values()].filter((action) => action.durable !== undefined)
-    byTag = new Map(durable.map((action) => [action.tag, modelOf(definition.name, action)]))
+    byTag = new Map(durable.map((action) => [action.tag, makeActionJobModel(definition.name, action)]))
     models.set(definition, byTag)
   }
   return byTag
 }
 
 /** The jobs of a tag, also of one that this version does not declare: nothing of those can be read. */
-export const modelOfTag = (definition: Definition, tag: string): Jobs.JobTypeModel => {
-  const known = modelsOf(definition).get(tag)
-  if (known !== undefined) return known
+export const getActionJobModel = (definition: Definition, tag: string): Jobs.JobTypeModel => {
+  const declared = getActionJobModels(definition).get(tag)
+  if (declared !== undefined) return declared
   const problem = tag === ""
     ? "its row could not be read"
     : `this version of ${definition.name} has no durable action "${tag}"`
   return {
-    ...Jobs.genericModel(typeOf(definition.name, tag)),
+    ...Jobs.genericModel(actionJobType(definition.name, tag)),
     codec: { encode: () => Result.fail({ field: "", problem }), decode: () => Result.fail({ field: "", problem }) },
     deadRetentionMillis: Infinity,
-    onEnded: advance(definition.name, tag)
+    onEnded: advanceOutbox(definition.name, tag)
   }
 }

@@ -21,8 +21,8 @@ import { forkTenantScope } from "../../tenant/lifetime.ts"
 import { CurrentTenant, type TenantRuntime } from "../../tenant/service.ts"
 import type { Definition, DurableHandler, SideEffectHandlers } from "../definition/model.ts"
 import { serverIdentity } from "../storage/layout.ts"
-import { keeper } from "./janitor.ts"
-import { type Data, modelsOf } from "./jobs.ts"
+import { runJanitor } from "./janitor.ts"
+import { type DurableActionData, getActionJobModels } from "./jobs.ts"
 
 /** As many as a host lets servers work at a time. */
 const CONCURRENCY = 64
@@ -30,29 +30,29 @@ const CONCURRENCY = 64
 type Handlers = SideEffectHandlers["actions"]
 
 /** The handler of a tag's jobs. */
-const runOf = (definition: Definition, tag: string, handlers: Handlers) => {
+const makeJobHandler = (definition: Definition, tag: string, handlers: Handlers) => {
   const handler = handlers.get(tag) as unknown as DurableHandler
-  return ({ attempt, data: { payload, tuid }, id }: Job<Data>) =>
+  return ({ attempt, data: { payload, tuid }, id }: Job<DurableActionData>) =>
     Effect.annotateLogs(
       Effect.suspend((): Effect.Effect<unknown, unknown> => {
-        const run: unknown = handler(payload, { id: String(id), tuid, attempt })
-        return Effect.isEffect(run)
-          ? run as Effect.Effect<unknown, unknown>
-          : Effect.die(new TypeError(`the durable action "${tag}" must return an Effect, not ${formatValue(run)}`))
+        const effect: unknown = handler(payload, { id: String(id), tuid, attempt })
+        return Effect.isEffect(effect)
+          ? effect as Effect.Effect<unknown, unknown>
+          : Effect.die(new TypeError(`the durable action "${tag}" must return an Effect, not ${formatValue(effect)}`))
       }),
       serverIdentity({ definition, keys: { tuid } })
     ).pipe(Effect.asVoid)
 }
 
 /** A worker from here to the end of the scope. */
-export const open = (
+export const startOutboxWorker = (
   definition: Definition,
   handlers: Handlers,
   options: WorkerOptions
 ): Effect.Effect<void, never, Tenant | Scope.Scope> =>
   Effect.gen(function*() {
-    const layers = [...modelsOf(definition)].map(([tag, model]) =>
-      layerWorker<Data, unknown, never>(model, runOf(definition, tag, handlers), options)
+    const layers = [...getActionJobModels(definition)].map(([tag, model]) =>
+      layerWorker<DurableActionData, unknown, never>(model, makeJobHandler(definition, tag, handlers), options)
     )
     const tenant = yield* CurrentTenant
     // they end together: there is one grace period for all tags
@@ -63,22 +63,22 @@ export const open = (
       concurrency: "unbounded",
       discard: true
     })
-    const keeps = keepRunning("jobs", `${definition.name}: the keeper of durable actions`, keeper(tenant, definition))
-    yield* Effect.forkIn(Effect.interruptible(keeps), yield* forkTenantScope(tenant))
+    const janitor = keepRunning("jobs", `${definition.name}: the keeper of durable actions`, runJanitor(tenant, definition))
+    yield* Effect.forkIn(Effect.interruptible(janitor), yield* forkTenantScope(tenant))
   })
 
 /** A worker that several share, and how many they are. */
-interface Shared {
-  users: number
+interface SharedWorker {
+  refCount: number
   readonly scope: Scope.Closeable
 }
 
-const workers = new WeakMap<TenantRuntime, Map<Handlers, Shared>>()
+const workers = new WeakMap<TenantRuntime, Map<Handlers, SharedWorker>>()
 
 /**
  * Has a worker with these handlers from here on (2). Succeeds with what leaves it: the last to leave waits for its end.
  */
-export const share = (
+export const acquireOutboxWorker = (
   definition: Definition,
   handlers: Handlers,
   shutdownGraceMillis: number
@@ -86,18 +86,18 @@ export const share = (
   if (!definition.hasDurableActions) return Effect.succeed(Effect.void)
   return Effect.uninterruptible(Effect.gen(function*() {
     const tenant = yield* CurrentTenant
-    const byHandlers = workers.get(tenant) ?? new Map<Handlers, Shared>()
+    const byHandlers = workers.get(tenant) ?? new Map<Handlers, SharedWorker>()
     workers.set(tenant, byHandlers)
-    const known = byHandlers.get(handlers)
-    const shared = known ?? { users: 0, scope: yield* Scope.make() }
-    shared.users++
-    if (known === undefined) {
+    const existing = byHandlers.get(handlers)
+    const shared = existing ?? { refCount: 0, scope: yield* Scope.make() }
+    shared.refCount++
+    if (existing === undefined) {
       byHandlers.set(handlers, shared)
-      const opened = open(definition, handlers, { concurrency: CONCURRENCY, shutdownGrace: shutdownGraceMillis })
-      yield* Effect.provideContext(opened, Context.make(CurrentTenant, tenant).pipe(Context.add(Scope.Scope, shared.scope)))
+      const start = startOutboxWorker(definition, handlers, { concurrency: CONCURRENCY, shutdownGrace: shutdownGraceMillis })
+      yield* Effect.provideContext(start, Context.make(CurrentTenant, tenant).pipe(Context.add(Scope.Scope, shared.scope)))
     }
     return Effect.suspend(() => {
-      if (--shared.users > 0) return Effect.void
+      if (--shared.refCount > 0) return Effect.void
       byHandlers.delete(handlers)
       return Scope.close(shared.scope, Exit.void)
     })

@@ -21,40 +21,40 @@ import type { ServerInstance } from "../dispatch/instance.ts"
 import { sweep } from "../storage/idempotencyRecords.ts"
 import type { ServerKeys } from "../storage/layout.ts"
 import { decodeAlarm, moveAlarm } from "../storage/alarmIndex.ts"
-import { ticksOf } from "./options.ts"
-import * as Rows from "./storage.ts"
+import { toOccurrences } from "./options.ts"
+import * as TimerStorage from "./storage.ts"
 
 /** Timers that one transaction sends, and the bytes of their messages: what a batch has room for beside a state. */
-const SENT_LIMIT = 500
-const SENT_LIMIT_BYTES = 1_000_000
+const MAX_TIMERS_PER_TRANSACTION = 500
+const MAX_BYTES_PER_TRANSACTION = 1_000_000
 
 /** What a key that is taken away counts in its transaction. */
-const SWEPT_BYTES = 2_000
+const BYTES_PER_SWEPT_RECORD = 2_000
 
 /** Rows that the first read of a look asks for: most servers have fewer, and need no other. */
-const FIRST_ROWS = 4
+const INITIAL_READ_ROWS = 4
 
 /** Rows that a look reads where there are more. */
 const PAGE_ROWS = 600
 
 /** A tick that is later than this is a missed one, for timers that skip those. */
-const LATE_MILLIS = 60_000
+const MISSED_AFTER_MILLIS = 60_000
 
 /** Rows at the far end that are looked at for times of wrong clocks. */
-const FAR_ROWS = 20
+const SKEW_SCAN_ROWS = 20
 
 /** Between two times that one who runs a server begins its timers anew (3). */
-const ANEW_MILLIS = 60_000
+const RESCHEDULE_INTERVAL_MILLIS = 60_000
 
 /** What one who runs a server keeps from look to look. */
-interface Memory {
+interface RescheduleState {
   rescheduledMillis: number
 }
 
 /** What a look at the timers came to. */
-export interface Looked {
+export interface TimerFireResult {
   /** How many it sent, or took away. */
-  readonly done: number
+  readonly processedCount: number
   /** About how many bytes it writes. */
   readonly bytes: number
   /** When there will be something to send; `Infinity` when there is no timer. */
@@ -64,25 +64,25 @@ export interface Looked {
 }
 
 /** The first timer of a server, as far as one row says what it is. */
-export const firstTimer = (tx: Attempt, keys: ServerKeys): Effect.Effect<Rows.Row | undefined> => {
+export const readFirstTimer = (tx: Attempt, keys: ServerKeys): Effect.Effect<TimerStorage.TimerRow | undefined> => {
   const { begin, end } = Tuple.range([], keys.timers)
-  return Effect.map(tx.getRange(begin, end, { limit: 1 }), (rows) => Rows.assemble(keys, rows, true)[0])
+  return Effect.map(tx.getRange(begin, end, { limit: 1 }), (rows) => TimerStorage.assemble(keys, rows, true)[0])
 }
 
-const firstDue = (tx: Attempt, keys: ServerKeys): Effect.Effect<number> =>
-  Effect.map(firstTimer(tx, keys), (row) => row === undefined ? Infinity : row.due)
+const readFirstDueMillis = (tx: Attempt, keys: ServerKeys): Effect.Effect<number> =>
+  Effect.map(readFirstTimer(tx, keys), (row) => row === undefined ? Infinity : row.due)
 
 /** The first timers of a server; all of them where they are few. */
-interface First {
-  readonly rows: ReadonlyArray<Rows.Row>
-  readonly areAll: boolean
+interface EarliestTimers {
+  readonly rows: ReadonlyArray<TimerStorage.TimerRow>
+  readonly isComplete: boolean
 }
 
-const firstTimers = (tx: Attempt, keys: ServerKeys): Effect.Effect<First> => {
+const readEarliestTimers = (tx: Attempt, keys: ServerKeys): Effect.Effect<EarliestTimers> => {
   const { begin, end } = Tuple.range([], keys.timers)
   return Effect.mapEager(
-    tx.getRange(begin, end, { limit: FIRST_ROWS }),
-    (rows) => ({ rows: Rows.assemble(keys, rows, true), areAll: rows.length < FIRST_ROWS })
+    tx.getRange(begin, end, { limit: INITIAL_READ_ROWS }),
+    (rows) => ({ rows: TimerStorage.assemble(keys, rows, true), isComplete: rows.length < INITIAL_READ_ROWS })
   )
 }
 
@@ -91,214 +91,214 @@ const firstTimers = (tx: Attempt, keys: ServerKeys): Effect.Effect<First> => {
  * started server when its head says that it has met some (`isKeyed`), of a hosted one when the index wakes it for more than
  * its timers.
  */
-export const fire = Effect.fnUntraced(function*(
+export const fireDueTimers = Effect.fnUntraced(function*(
   server: Pick<ServerInstance, "definition" | "keys" | "name">,
   tx: Attempt,
-  isKeyed: boolean,
-  memory: Memory = { rescheduledMillis: -Infinity }
-): Effect.fn.Return<Looked> {
+  hasIdempotencyRecords: boolean,
+  rescheduleState: RescheduleState = { rescheduledMillis: -Infinity }
+): Effect.fn.Return<TimerFireResult> {
   const { keys } = server
-  const problems: Array<string> = []
-  const found = yield* firstTimers(tx, keys)
-  const first = found.rows[0]?.due ?? Infinity
-  const { bytes, done, dueMillis: left } = first <= tx.timeMillis
-    ? yield* sendDue(tx, keys, found, problems)
-    : { bytes: 0, done: 0, dueMillis: first }
-  const isOther = done === 0 && first < Infinity && (yield* farOnes(server, tx, memory, problems))
-  const dueMillis = isOther || left === undefined ? yield* firstDue(tx, keys) : left
-  if (done > 0 && dueMillis === Infinity) tx.clear(keys.timerCount)
+  const warnings: Array<string> = []
+  const earliest = yield* readEarliestTimers(tx, keys)
+  const earliestDueMillis = earliest.rows[0]?.due ?? Infinity
+  const { bytes, processedCount, dueMillis: nextDueMillis } = earliestDueMillis <= tx.timeMillis
+    ? yield* enqueueDueTimers(tx, keys, earliest, warnings)
+    : { bytes: 0, processedCount: 0, dueMillis: earliestDueMillis }
+  const wasRescheduled = processedCount === 0 && earliestDueMillis < Infinity && (yield* rescheduleSkewedTimers(server, tx, rescheduleState, warnings))
+  const dueMillis = wasRescheduled || nextDueMillis === undefined ? yield* readFirstDueMillis(tx, keys) : nextDueMillis
+  if (processedCount > 0 && dueMillis === Infinity) tx.clear(keys.timerCount)
   const { hosted } = server.definition
-  const known = hosted ? decodeAlarm(yield* tx.get(keys.alarm)) : undefined
-  const looks = hosted ? known !== undefined && (known !== dueMillis || done > 0) : isKeyed
-  const swept = looks ? yield* sweep(tx, keys) : { sweptCount: 0, dueMillis: Infinity }
-  if (hosted) wake(tx, keys, known, Math.min(dueMillis, swept.dueMillis))
-  for (const problem of problems) {
-    yield* logWarning(`${server.name}: ${problem}`)
+  const alarmMillis = hosted ? decodeAlarm(yield* tx.get(keys.alarm)) : undefined
+  const shouldSweep = hosted ? alarmMillis !== undefined && (alarmMillis !== dueMillis || processedCount > 0) : hasIdempotencyRecords
+  const swept = shouldSweep ? yield* sweep(tx, keys) : { sweptCount: 0, dueMillis: Infinity }
+  if (hosted) updateAlarm(tx, keys, alarmMillis, Math.min(dueMillis, swept.dueMillis))
+  for (const warning of warnings) {
+    yield* logWarning(`${server.name}: ${warning}`)
   }
   return {
-    bytes: bytes + swept.sweptCount * SWEPT_BYTES,
-    done: done + swept.sweptCount,
+    bytes: bytes + swept.sweptCount * BYTES_PER_SWEPT_RECORD,
+    processedCount: processedCount + swept.sweptCount,
     dueMillis,
     keysDueMillis: swept.dueMillis
   }
 })
 
 /** The timers that are due, as many as one look reads. */
-const dueTimers = (tx: Attempt, keys: ServerKeys, { areAll, rows }: First) => {
+const readDueTimers = (tx: Attempt, keys: ServerKeys, { isComplete, rows }: EarliestTimers) => {
   const now = tx.timeMillis
-  if (areAll) return Effect.succeed(rows.filter(({ due }) => due <= now))
+  if (isComplete) return Effect.succeed(rows.filter(({ due }) => due <= now))
   const { begin } = Tuple.range([], keys.timers)
   const until = Tuple.pack([Math.floor(now) + 1], keys.timers)
   return Effect.map(
     tx.getRange(begin, until, { limit: PAGE_ROWS }),
-    (found) => Rows.assemble(keys, found, found.length < PAGE_ROWS)
+    (found) => TimerStorage.assemble(keys, found, found.length < PAGE_ROWS)
   )
 }
 
 /** What was sent, and when the next timer is due; `undefined` where that has to be read. */
-type Sent = Pick<Looked, "bytes" | "done"> & { readonly dueMillis: number | undefined }
+type EnqueueResult = Pick<TimerFireResult, "bytes" | "processedCount"> & { readonly dueMillis: number | undefined }
 
 /** Sends the first of the timers that are due. */
-const sendDue = Effect.fnUntraced(function*(
+const enqueueDueTimers = Effect.fnUntraced(function*(
   tx: Attempt,
   keys: ServerKeys,
-  first: First,
-  problems: Array<string>
-): Effect.fn.Return<Sent> {
+  earliest: EarliestTimers,
+  warnings: Array<string>
+): Effect.fn.Return<EnqueueResult> {
   const now = tx.timeMillis
   let bytes = 0
-  let sent = 0
-  let done = 0
-  let dueMillis = first.rows.find(({ due }) => due > now)?.due ?? Infinity
-  let isAll = first.areAll
-  for (const { keys: pieces, timer } of yield* dueTimers(tx, keys, first)) {
-    if (done >= SENT_LIMIT || bytes > SENT_LIMIT_BYTES) {
-      isAll = false
+  let enqueuedCount = 0
+  let processedCount = 0
+  let dueMillis = earliest.rows.find(({ due }) => due > now)?.due ?? Infinity
+  let sawAllTimers = earliest.isComplete
+  for (const { keys: chunkKeys, timer } of yield* readDueTimers(tx, keys, earliest)) {
+    if (processedCount >= MAX_TIMERS_PER_TRANSACTION || bytes > MAX_BYTES_PER_TRANSACTION) {
+      sawAllTimers = false
       break
     }
-    done++
-    for (const key of pieces) tx.clear(key)
+    processedCount++
+    for (const key of chunkKeys) tx.clear(key)
     if (timer === undefined) {
-      problems.push("a timer could not be read and was taken away")
+      warnings.push("a timer could not be read and was taken away")
       continue
     }
-    const held = Rows.decodeHeld(yield* tx.get(Rows.idKey(keys, timer.id)))
-    if (held?.place === undefined || !Tuple.equalsBytes(held.mark, timer.mark)) continue
+    const idRecord = TimerStorage.decodeIdRecord(yield* tx.get(TimerStorage.idKey(keys, timer.id)))
+    if (idRecord?.position === undefined || !Tuple.equalsBytes(idRecord.generation, timer.generation)) continue
     bytes += timer.message.length
-    const ticks = timer.recurrence && ticksOf(timer.recurrence)
-    if (timer.recurrence !== undefined && ticks === undefined) {
-      problems.push(`the schedule of the timer "${timer.id}" cannot be followed, it is sent for the last time`)
+    const occurrences = timer.recurrence && toOccurrences(timer.recurrence)
+    if (timer.recurrence !== undefined && occurrences === undefined) {
+      warnings.push(`the schedule of the timer "${timer.id}" cannot be followed, it is sent for the last time`)
     }
-    const tick = tickOf(timer, ticks, now)
-    if (tick !== undefined) {
-      sent++
-      send(tx, keys, timer, tick)
+    const occurrence = selectOccurrence(timer, occurrences, now)
+    if (occurrence !== undefined) {
+      enqueuedCount++
+      enqueueTimerMessage(tx, keys, timer, occurrence)
     }
-    const next = ticks?.next(now)
+    const next = occurrences?.next(now)
     if (next === undefined) {
-      finish(tx, keys, timer, tick !== undefined)
+      retireTimer(tx, keys, timer, occurrence !== undefined)
       continue
     }
-    yield* again(tx, keys, timer, next, done)
+    yield* reschedule(tx, keys, timer, next, processedCount)
     dueMillis = Math.min(dueMillis, next)
   }
-  if (sent > 0) keys.notify(tx)
-  return { bytes, done, dueMillis: isAll ? dueMillis : undefined }
+  if (enqueuedCount > 0) keys.notify(tx)
+  return { bytes, processedCount, dueMillis: sawAllTimers ? dueMillis : undefined }
 })
 
 /** The tick that a due timer is sent for; `undefined` when all that it missed are skipped. */
-const tickOf = (timer: Rows.Timer, ticks: RecurrenceRule | undefined, now: number): number | undefined => {
-  if (timer.recurrence === undefined || ticks === undefined) return timer.due
-  const latest = Math.max(timer.due, latestOccurrence(ticks, now, Math.max(1_000, now - timer.due)) ?? timer.due)
-  return timer.recurrence.missed === "skip" && now - latest > LATE_MILLIS ? undefined : latest
+const selectOccurrence = (timer: TimerStorage.StoredTimer, occurrences: RecurrenceRule | undefined, now: number): number | undefined => {
+  if (timer.recurrence === undefined || occurrences === undefined) return timer.due
+  const latest = Math.max(timer.due, latestOccurrence(occurrences, now, Math.max(1_000, now - timer.due)) ?? timer.due)
+  return timer.recurrence.missed === "skip" && now - latest > MISSED_AFTER_MILLIS ? undefined : latest
 }
 
 /** Puts the message of a timer into the queue. */
-const send = (tx: Attempt, keys: ServerKeys, timer: Rows.Timer, due: number): void => {
-  const sentBy = { id: timer.id, due, generation: timer.mark }
+const enqueueTimerMessage = (tx: Attempt, keys: ServerKeys, timer: TimerStorage.StoredTimer, due: number): void => {
+  const source = { id: timer.id, due, generation: timer.generation }
   const message = Result.match(Envelopes.decode(timer.message), {
     // nobody can read it: it ends like any such message
     onFailure: () => timer.message,
-    onSuccess: (envelope) => Envelopes.encode({ ...envelope, timer: sentBy, millis: tx.timeMillis })
+    onSuccess: (envelope) => Envelopes.encode({ ...envelope, timer: source, millis: tx.timeMillis })
   })
   Queue.push(tx, keys, message)
 }
 
 /** A timer has sent its last message: its mark stays until that is handled. */
-const finish = (tx: Attempt, keys: ServerKeys, { id, mark }: Rows.Timer, isSent: boolean): void => {
+const retireTimer = (tx: Attempt, keys: ServerKeys, { id, generation }: TimerStorage.StoredTimer, wasEnqueued: boolean): void => {
   tx.add(keys.timerCount, Counters.MINUS_ONE)
-  const key = Rows.idKey(keys, id)
-  if (isSent) tx.set(key, Rows.encodeHeld({ mark, place: undefined }))
+  const key = TimerStorage.idKey(keys, id)
+  if (wasEnqueued) tx.set(key, TimerStorage.encodeIdRecord({ generation, position: undefined }))
   else tx.clear(key)
 }
 
 /** Writes the next time of a timer that comes again, with the mark that it has. */
-const again = (
+const reschedule = (
   tx: Attempt,
   keys: ServerKeys,
-  timer: Rows.Timer,
+  timer: TimerStorage.StoredTimer,
   due: number,
   index: number
 ): Effect.Effect<void> =>
   Effect.map(tx.readVersion, (version) => {
-    const place = { due, version, index }
-    Rows.write(tx, keys, { ...timer, ...place })
-    tx.set(Rows.idKey(keys, timer.id), Rows.encodeHeld({ mark: timer.mark, place }))
+    const position = { due, version, index }
+    TimerStorage.write(tx, keys, { ...timer, ...position })
+    tx.set(TimerStorage.idKey(keys, timer.id), TimerStorage.encodeIdRecord({ generation: timer.generation, position }))
   })
 
 /** A timer that comes again, and the ticks that it has. */
-interface Recurring {
-  readonly timer: Rows.Timer
-  readonly ticks: RecurrenceRule
+interface RecurringTimer {
+  readonly timer: TimerStorage.StoredTimer
+  readonly occurrences: RecurrenceRule
 }
 
 /** The timers at the far end that a wrong clock has put further ahead than they can reach (3). */
-export const beyondReach = (
+export const findSkewedTimers = (
   tx: Attempt,
   keys: ServerKeys
-): Effect.Effect<ReadonlyArray<Recurring>> => {
+): Effect.Effect<ReadonlyArray<RecurringTimer>> => {
   const { begin, end } = Tuple.range([], keys.timers)
   return Effect.map(
-    tx.getRange(begin, end, { limit: FAR_ROWS, reverse: true, snapshot: true }),
+    tx.getRange(begin, end, { limit: SKEW_SCAN_ROWS, reverse: true, snapshot: true }),
     (found) =>
-      Rows.assemble(keys, found.toReversed(), true).flatMap(({ timer }) => {
-        const ticks = timer?.recurrence && ticksOf(timer.recurrence)
-        const isBeyond = ticks !== undefined && exceedsClockSkew(ticks, timer!.due, tx.timeMillis)
-        return isBeyond ? [{ timer: timer!, ticks }] : []
+      TimerStorage.assemble(keys, found.toReversed(), true).flatMap(({ timer }) => {
+        const occurrences = timer?.recurrence && toOccurrences(timer.recurrence)
+        const isSkewed = occurrences !== undefined && exceedsClockSkew(occurrences, timer!.due, tx.timeMillis)
+        return isSkewed ? [{ timer: timer!, occurrences }] : []
       })
   )
 }
 
 /** Begins timers anew that a wrong clock has put too far ahead (3). Succeeds with whether it did. */
-const farOnes = Effect.fnUntraced(function*(
+const rescheduleSkewedTimers = Effect.fnUntraced(function*(
   { keys }: Pick<ServerInstance, "keys">,
   tx: Attempt,
-  memory: Memory,
-  problems: Array<string>
+  rescheduleState: RescheduleState,
+  warnings: Array<string>
 ): Effect.fn.Return<boolean> {
   const now = tx.timeMillis
-  if (Math.abs(now - memory.rescheduledMillis) < ANEW_MILLIS) return false
+  if (Math.abs(now - rescheduleState.rescheduledMillis) < RESCHEDULE_INTERVAL_MILLIS) return false
   let count = 0
   let bytes = 0
   // those that begin anew leave the far end to others
-  for (let before = -1; before < count && count < SENT_LIMIT && bytes <= SENT_LIMIT_BYTES;) {
-    before = count
-    for (const { ticks, timer } of yield* beyondReach(tx, keys)) {
-      const next = ticks.next(now)
-      const held = Rows.decodeHeld(yield* tx.get(Rows.idKey(keys, timer.id)))
-      if (next === undefined || held === undefined || !Tuple.equalsBytes(held.mark, timer.mark)) continue
-      Rows.clear(tx, keys, timer, timer.mark)
-      yield* again(tx, keys, timer, next, SENT_LIMIT + count++)
+  for (let previousCount = -1; previousCount < count && count < MAX_TIMERS_PER_TRANSACTION && bytes <= MAX_BYTES_PER_TRANSACTION;) {
+    previousCount = count
+    for (const { occurrences, timer } of yield* findSkewedTimers(tx, keys)) {
+      const next = occurrences.next(now)
+      const idRecord = TimerStorage.decodeIdRecord(yield* tx.get(TimerStorage.idKey(keys, timer.id)))
+      if (next === undefined || idRecord === undefined || !Tuple.equalsBytes(idRecord.generation, timer.generation)) continue
+      TimerStorage.clear(tx, keys, timer, timer.generation)
+      yield* reschedule(tx, keys, timer, next, MAX_TIMERS_PER_TRANSACTION + count++)
       bytes += timer.message.length
-      problems.push(`the timer "${timer.id}" was set by a clock that was wrong, it begins anew`)
+      warnings.push(`the timer "${timer.id}" was set by a clock that was wrong, it begins anew`)
     }
   }
-  if (count > 0) tx.onCommit.push(() => void (memory.rescheduledMillis = now))
+  if (count > 0) tx.onCommit.push(() => void (rescheduleState.rescheduledMillis = now))
   return count > 0
 })
 
 /** Moves the wake-up of a hosted server to its first timer, or the end of its first key. */
-const wake = (tx: Attempt, keys: ServerKeys, known: number | undefined, dueMillis: number): void => {
+const updateAlarm = (tx: Attempt, keys: ServerKeys, alarmMillis: number | undefined, dueMillis: number): void => {
   const due = dueMillis === Infinity ? undefined : dueMillis
-  if (known !== due) moveAlarm(tx, keys, known, due)
+  if (alarmMillis !== due) moveAlarm(tx, keys, alarmMillis, due)
 }
 
 /**
  * Whether a timer's message still counts: its timer has not been set again or cancelled since it was sent (rule T3). The
  * mark of a timer that comes no more goes with it.
  */
-export const counts = (
+export const acceptTimerMessage = (
   tx: Attempt,
   keys: ServerKeys,
   { id, generation }: NonNullable<Envelopes.Envelope["timer"]>
 ): Effect.Effect<boolean> => {
   // its handling has begun before: what was under a lock is not void
   if (generation === undefined) return Effect.succeed(true)
-  const key = Rows.idKey(keys, id)
+  const key = TimerStorage.idKey(keys, id)
   return Effect.map(tx.get(key), (bytes) => {
-    const held = Rows.decodeHeld(bytes)
-    if (held === undefined || !Tuple.equalsBytes(held.mark, generation)) return false
-    if (held.place === undefined) tx.clear(key)
+    const idRecord = TimerStorage.decodeIdRecord(bytes)
+    if (idRecord === undefined || !Tuple.equalsBytes(idRecord.generation, generation)) return false
+    if (idRecord.position === undefined) tx.clear(key)
     return true
   })
 }

@@ -21,49 +21,49 @@ import type { Definition } from "../definition/model.ts"
 import { setAlarmToNextExpiry } from "../storage/idempotencyRecords.ts"
 import { serverIdentity, type ServerKeys } from "../storage/layout.ts"
 import { decodeAlarm, moveAlarm } from "../storage/alarmIndex.ts"
-import { firstTimer } from "./fire.ts"
-import type { Timing } from "./options.ts"
-import * as Rows from "./storage.ts"
+import { readFirstTimer } from "./fire.ts"
+import type { TimerSpec } from "./options.ts"
+import * as TimerStorage from "./storage.ts"
 
-const SETTINGS = Symbol("effect-dgen/server/timerSettings")
+const NEXT_INDEX = Symbol("effect-dgen/server/timerSettings")
 
 /** The number of a setting within its transaction. */
 const nextIndex = (tx: Attempt): number => {
-  const index = tx.getLocal<number>(SETTINGS) ?? 0
-  tx.setLocal(SETTINGS, index + 1)
+  const index = tx.getLocal<number>(NEXT_INDEX) ?? 0
+  tx.setLocal(NEXT_INDEX, index + 1)
   return index
 }
 
 /** Sets a timer. Succeeds with its id. */
-export const set = Effect.fnUntraced(function*(
+export const setTimer = Effect.fnUntraced(function*(
   definition: Definition,
   keys: ServerKeys,
   message: Uint8Array,
-  timing: Timing
+  spec: TimerSpec
 ): Effect.fn.Return<string, TooManyTimers, Transaction> {
   const tx = yield* CurrentAttempt
   const index = nextIndex(tx)
-  const mark = Bytes.concat(tx.attemptId, Uint8Array.of(index >>> 24, index >>> 16, index >>> 8, index))
-  const id = timing.id ?? Buffer.from(mark).toString("hex")
-  const idKey = Rows.idKey(keys, id)
-  const held = timing.id === undefined ? undefined : Rows.decodeHeld(yield* tx.get(idKey))
-  if (held?.place !== undefined) Rows.clear(tx, keys, held.place, held.mark)
+  const generation = Bytes.concat(tx.attemptId, Uint8Array.of(index >>> 24, index >>> 16, index >>> 8, index))
+  const id = spec.id ?? Buffer.from(generation).toString("hex")
+  const idKey = TimerStorage.idKey(keys, id)
+  const idRecord = spec.id === undefined ? undefined : TimerStorage.decodeIdRecord(yield* tx.get(idKey))
+  if (idRecord?.position !== undefined) TimerStorage.clear(tx, keys, idRecord.position, idRecord.generation)
   else {
     if ((yield* Queue.count(tx, keys.timerCount)) >= definition.maxTimers) {
       return yield* new TooManyTimers({ ...serverIdentity({ definition, keys }), limit: definition.maxTimers })
     }
     tx.add(keys.timerCount, Counters.PLUS_ONE)
   }
-  const { due, recurrence } = timing.at(tx.timeMillis)
-  const place = { due, version: yield* tx.readVersion, index }
-  Rows.write(tx, keys, { ...place, id, mark, recurrence, message })
-  tx.set(idKey, Rows.encodeHeld({ mark, place }))
-  yield* announce(definition, tx, keys, due)
+  const { due, recurrence } = spec.resolve(tx.timeMillis)
+  const position = { due, version: yield* tx.readVersion, index }
+  TimerStorage.write(tx, keys, { ...position, id, generation, recurrence, message })
+  tx.set(idKey, TimerStorage.encodeIdRecord({ generation, position }))
+  yield* notifyTimerDue(definition, tx, keys, due)
   return id
 })
 
 /** Lets whoever runs the server know that a timer is due at a time (2). */
-export const announce = (
+export const notifyTimerDue = (
   definition: Definition,
   tx: Attempt,
   keys: ServerKeys,
@@ -77,28 +77,28 @@ export const announce = (
     return Effect.void
   }
   return Effect.map(tx.get(keys.alarm), (bytes) => {
-    const known = decodeAlarm(bytes)
-    if (known === undefined || due < known) moveAlarm(tx, keys, known, due)
+    const alarmMillis = decodeAlarm(bytes)
+    if (alarmMillis === undefined || due < alarmMillis) moveAlarm(tx, keys, alarmMillis, due)
   })
 }
 
 /** Cancels the timer of an id. Succeeds with whether that prevented a message. */
-export const cancel = Effect.fnUntraced(function*(
+export const cancelTimer = Effect.fnUntraced(function*(
   keys: ServerKeys,
   id: string
 ): Effect.fn.Return<boolean, never, Transaction> {
   const tx = yield* CurrentAttempt
-  const idKey = Rows.idKey(keys, id)
+  const idKey = TimerStorage.idKey(keys, id)
   // The head is read by snapshot: a concurrent termination conflicts on the timer's id.
-  const [bytes, head] = yield* allReads([tx.get(idKey), tx.get(keys.header, true)])
-  const held = Rows.decodeHeld(bytes)
-  if (held === undefined) return false
+  const [bytes, header] = yield* allReads([tx.get(idKey), tx.get(keys.header, true)])
+  const idRecord = TimerStorage.decodeIdRecord(bytes)
+  if (idRecord === undefined) return false
   tx.clear(idKey)
-  if (held.place === undefined) return true
-  Rows.clear(tx, keys, held.place, held.mark)
+  if (idRecord.position === undefined) return true
+  TimerStorage.clear(tx, keys, idRecord.position, idRecord.generation)
   tx.add(keys.timerCount, Counters.MINUS_ONE)
   // The last timer of a server without a state takes the rows with it that `set` wrote.
-  if (head === undefined && (yield* firstTimer(tx, keys)) === undefined) {
+  if (header === undefined && (yield* readFirstTimer(tx, keys)) === undefined) {
     tx.clear(keys.timerCount)
     yield* Queue.clearCountersIfEmpty(tx, keys)
     yield* setAlarmToNextExpiry(tx, keys)
@@ -110,11 +110,11 @@ export const cancel = Effect.fnUntraced(function*(
 const PAGE_ROWS = 500
 
 /** A page of timers, by snapshot, and where the next one begins, if there may be one. */
-export const page = (
+export const readTimerPage = (
   keys: ServerKeys,
   from: Uint8Array | undefined
 ): Effect.Effect<
-  { readonly rows: ReadonlyArray<Rows.Row>; readonly next: Uint8Array | undefined },
+  { readonly rows: ReadonlyArray<TimerStorage.TimerRow>; readonly next: Uint8Array | undefined },
   never,
   Transaction
 > =>
@@ -122,7 +122,7 @@ export const page = (
     const { begin, end } = Tuple.range([], keys.timers)
     return Effect.map(tx.getRange(from ?? begin, end, { limit: PAGE_ROWS, snapshot: true }), (found) => {
       const isEnd = found.length < PAGE_ROWS
-      const rows = Rows.assemble(keys, found, isEnd)
+      const rows = TimerStorage.assemble(keys, found, isEnd)
       const last = rows.at(-1)?.keys.at(-1)
       return { rows, next: isEnd || last === undefined ? undefined : Bytes.keyAfter(last) }
     })

@@ -27,48 +27,48 @@ import type { ServerKeys } from "../storage/layout.ts"
 const FORMAT = 1
 
 /** When a timer comes again, as it is stored; `undefined` of one that comes once. */
-export type Recurrence =
-  | { readonly every: number; readonly first: number; readonly missed: Missed }
-  | { readonly cron: string; readonly timeZone: string; readonly missed: Missed }
+export type TimerRecurrence =
+  | { readonly every: number; readonly first: number; readonly missed: MissedOccurrencePolicy }
+  | { readonly cron: string; readonly timeZone: string; readonly missed: MissedOccurrencePolicy }
 
 /** What becomes of ticks that passed while nobody ran the server: the latest is made up for, or none. */
-export type Missed = "latest" | "skip"
+export type MissedOccurrencePolicy = "latest" | "skip"
 
 /** Where a timer lies among those of its server (1). */
-export interface Place {
+export interface TimerPosition {
   readonly due: number
   readonly version: number | bigint
   readonly index: number
 }
 
 /** A timer. */
-export interface Timer extends Place {
+export interface StoredTimer extends TimerPosition {
   readonly id: string
-  readonly mark: Uint8Array
-  readonly recurrence: Recurrence | undefined
+  readonly generation: Uint8Array
+  readonly recurrence: TimerRecurrence | undefined
   /** Its message, as it was sent when the timer was set. */
   readonly message: Uint8Array
 }
 
 /** A timer, and the keys of its pieces. */
-export interface Row {
+export interface TimerRow {
   /** Absent where the row cannot be read: it is cleared and told of. */
-  readonly timer: Timer | undefined
+  readonly timer: StoredTimer | undefined
   readonly due: number
   readonly keys: ReadonlyArray<Uint8Array>
 }
 
-const prefixOf = (keys: ServerKeys, { due, index, version }: Place, mark: Uint8Array): Uint8Array =>
-  Tuple.pack([due, version, index, mark], keys.timers)
+const timerPrefix = (keys: ServerKeys, { due, index, version }: TimerPosition, generation: Uint8Array): Uint8Array =>
+  Tuple.pack([due, version, index, generation], keys.timers)
 
-const dataOfRecurrence = (recurrence: Recurrence | undefined) =>
+const encodeRecurrence = (recurrence: TimerRecurrence | undefined) =>
   recurrence === undefined
     ? null
     : "every" in recurrence
     ? ["every", recurrence.every, recurrence.first, recurrence.missed]
     : ["cron", recurrence.cron, recurrence.timeZone, recurrence.missed]
 
-const recurrenceOf = (data: unknown): Recurrence | undefined | "unknown" => {
+const decodeRecurrence = (data: unknown): TimerRecurrence | undefined | "unknown" => {
   if (data === null) return undefined
   if (!Array.isArray(data)) return "unknown"
   const [kind, a, b, missed] = data as Array<unknown>
@@ -79,90 +79,90 @@ const recurrenceOf = (data: unknown): Recurrence | undefined | "unknown" => {
 }
 
 /** Writes a timer. */
-export const write = (tx: Attempt, keys: ServerKeys, timer: Timer): void => {
-  const { id, mark, message, recurrence } = timer
-  const bytes = packValue([FORMAT, id, mark, dataOfRecurrence(recurrence), message])
-  const prefix = prefixOf(keys, timer, mark)
-  for (let piece = 0; piece * CHUNK_BYTES < bytes.length; piece++) {
-    tx.set(Tuple.pack([piece], prefix), Bytes.readonlySlice(bytes, piece * CHUNK_BYTES, (piece + 1) * CHUNK_BYTES))
+export const write = (tx: Attempt, keys: ServerKeys, timer: StoredTimer): void => {
+  const { id, generation, message, recurrence } = timer
+  const bytes = packValue([FORMAT, id, generation, encodeRecurrence(recurrence), message])
+  const prefix = timerPrefix(keys, timer, generation)
+  for (let chunk = 0; chunk * CHUNK_BYTES < bytes.length; chunk++) {
+    tx.set(Tuple.pack([chunk], prefix), Bytes.readonlySlice(bytes, chunk * CHUNK_BYTES, (chunk + 1) * CHUNK_BYTES))
   }
 }
 
 /** Clears a timer's row, however many pieces it has. */
-export const clear = (tx: Attempt, keys: ServerKeys, place: Place, mark: Uint8Array): void => {
-  const begin = prefixOf(keys, place, mark)
+export const clear = (tx: Attempt, keys: ServerKeys, position: TimerPosition, generation: Uint8Array): void => {
+  const begin = timerPrefix(keys, position, generation)
   tx.clearRange(begin, Ranges.endOf(begin))
 }
 
 /** What a key says of its timer. */
-interface Placed extends Place {
-  readonly mark: Uint8Array
+interface TimerKey extends TimerPosition {
+  readonly generation: Uint8Array
 }
 
 /** The place that a key says; `undefined` for a key that is none of ours. */
-const placeOfKey = (keys: ServerKeys, key: Uint8Array): Placed | undefined => {
+const decodeTimerKey = (keys: ServerKeys, key: Uint8Array): TimerKey | undefined => {
   const elements = Result.getOrUndefined(Tuple.unpackResult(key, keys.timers.length))
   if (elements?.length !== 5) return undefined
-  const [due, version, index, mark] = elements
-  if (typeof due !== "number" || typeof index !== "number" || !(mark instanceof Uint8Array)) return undefined
-  return typeof version === "number" || typeof version === "bigint" ? { due, version, index, mark } : undefined
+  const [due, version, index, generation] = elements
+  if (typeof due !== "number" || typeof index !== "number" || !(generation instanceof Uint8Array)) return undefined
+  return typeof version === "number" || typeof version === "bigint" ? { due, version, index, generation } : undefined
 }
 
-const isOf = (a: Placed, b: Placed | undefined): boolean =>
-  b !== undefined && a.due === b.due && a.index === b.index && Tuple.equalsBytes(a.mark, b.mark)
+const isSameTimer = (a: TimerKey, b: TimerKey | undefined): boolean =>
+  b !== undefined && a.due === b.due && a.index === b.index && Tuple.equalsBytes(a.generation, b.generation)
 
 /** The timers of rows in order; the last one, of which pieces may follow, only when `isEnd`. */
-export const assemble = (keys: ServerKeys, rows: ReadonlyArray<KeyValue>, isEnd: boolean): ReadonlyArray<Row> => {
-  const found: Array<Row> = []
-  for (let at = 0; at < rows.length;) {
-    const place = placeOfKey(keys, rows[at]!.key)
-    let end = at + 1
-    if (place !== undefined) { while (end < rows.length && isOf(place, placeOfKey(keys, rows[end]!.key))) end++ }
-    if (end === rows.length && !isEnd && at > 0) break
-    const own = rows.slice(at, end)
-    found.push({
-      timer: place && timerOf(place, Bytes.concatAll(own.map((row) => row.value))),
-      due: place?.due ?? -Infinity,
-      keys: own.map((row) => row.key)
+export const assemble = (keys: ServerKeys, rows: ReadonlyArray<KeyValue>, isEnd: boolean): ReadonlyArray<TimerRow> => {
+  const timers: Array<TimerRow> = []
+  for (let start = 0; start < rows.length;) {
+    const position = decodeTimerKey(keys, rows[start]!.key)
+    let end = start + 1
+    if (position !== undefined) { while (end < rows.length && isSameTimer(position, decodeTimerKey(keys, rows[end]!.key))) end++ }
+    if (end === rows.length && !isEnd && start > 0) break
+    const chunks = rows.slice(start, end)
+    timers.push({
+      timer: position && decodeTimer(position, Bytes.concatAll(chunks.map((row) => row.value))),
+      due: position?.due ?? -Infinity,
+      keys: chunks.map((row) => row.key)
     })
-    at = end
+    start = end
   }
-  return found
+  return timers
 }
 
-const timerOf = ({ due, index, version }: Place, bytes: Uint8Array): Timer | undefined => {
+const decodeTimer = ({ due, index, version }: TimerPosition, bytes: Uint8Array): StoredTimer | undefined => {
   const data = Result.getOrUndefined(unpackValue(bytes))
   if (!Array.isArray(data) || data[0] !== FORMAT || !isTime(due)) return undefined
-  const [, id, mark, repeats, message] = data as Array<unknown>
-  const recurrence = recurrenceOf(repeats)
-  if (typeof id !== "string" || !(mark instanceof Uint8Array) || !(message instanceof Uint8Array)) return undefined
-  return recurrence === "unknown" ? undefined : { due, version, index, id, mark, recurrence, message }
+  const [, id, generation, encodedRecurrence, message] = data as Array<unknown>
+  const recurrence = decodeRecurrence(encodedRecurrence)
+  if (typeof id !== "string" || !(generation instanceof Uint8Array) || !(message instanceof Uint8Array)) return undefined
+  return recurrence === "unknown" ? undefined : { due, version, index, id, generation, recurrence, message }
 }
 
 /** What the store says of an id: the mark of its setting, and where its timer lies, if it has not sent its last message. */
-export interface Held {
-  readonly mark: Uint8Array
-  readonly place: Place | undefined
+export interface TimerIdRecord {
+  readonly generation: Uint8Array
+  readonly position: TimerPosition | undefined
 }
 
 export const idKey = (keys: ServerKeys, id: string): Uint8Array => Tuple.pack([id], keys.timerIds)
 
 /** The bytes of an id's row. */
-export const encodeHeld = ({ mark, place }: Held): Uint8Array =>
+export const encodeIdRecord = ({ generation, position }: TimerIdRecord): Uint8Array =>
   packValue([
     FORMAT,
-    mark,
+    generation,
     // a version of 64 bits is more than a number holds
-    place === undefined ? null : [place.due, String(place.version), place.index]
+    position === undefined ? null : [position.due, String(position.version), position.index]
   ])
 
 /** What an id's row says; what cannot be read says that there is no timer. */
-export const decodeHeld = (bytes: Uint8Array | undefined): Held | undefined => {
+export const decodeIdRecord = (bytes: Uint8Array | undefined): TimerIdRecord | undefined => {
   const data = bytes === undefined ? undefined : Result.getOrUndefined(unpackValue(bytes))
   if (!Array.isArray(data) || data[0] !== FORMAT || !(data[1] instanceof Uint8Array)) return undefined
-  const [, mark, place] = data as [unknown, Uint8Array, unknown]
-  if (!Array.isArray(place)) return { mark, place: undefined }
-  const [due, version, index] = place as Array<unknown>
-  const isPlace = isTime(due) && typeof index === "number" && typeof version === "string" && /^\d{1,20}$/.test(version)
-  return { mark, place: isPlace ? { due, version: BigInt(version), index } : undefined }
+  const [, generation, position] = data as [unknown, Uint8Array, unknown]
+  if (!Array.isArray(position)) return { generation, position: undefined }
+  const [due, version, index] = position as Array<unknown>
+  const isValid = isTime(due) && typeof index === "number" && typeof version === "string" && /^\d{1,20}$/.test(version)
+  return { generation, position: isValid ? { due, version: BigInt(version), index } : undefined }
 }

@@ -37,7 +37,7 @@ import { hasEnded } from "../../jobs/storage/parents.ts"
 import { decodeRow, readData, type StoredJobRow } from "../../jobs/storage/row.ts"
 import * as Settings from "../../jobs/storage/settings.ts"
 import { requeueAction } from "../../server/outbox/admin.ts"
-import { advance, ownerOf } from "../../server/outbox/storage.ts"
+import { advanceOutbox, parseActionJobType } from "../../server/outbox/storage.ts"
 import { CurrentTenant } from "../../tenant/service.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { transact } from "../../transaction/retryLoop.ts"
@@ -165,8 +165,8 @@ export interface ScheduleRow {
  * When the job of a durable action ends, its outbox advances, as it would with the definition.
  */
 const makeAdminModel = (type: Tuple.Element): JobTypeModel => {
-  const owner = ownerOf(type)
-  const onEnded = owner && advance(owner.name, owner.tag)
+  const owner = parseActionJobType(type)
+  const onEnded = owner && advanceOutbox(owner.name, owner.tag)
   return { ...genericModel(type), maxRunning: Number.MAX_SAFE_INTEGER, onEnded }
 }
 
@@ -175,7 +175,7 @@ const makeAdminModel = (type: Tuple.Element): JobTypeModel => {
  * goes to the end of its outbox, so that two actions of one server never run concurrently.
  */
 const outboxRequeueFor = (type: Tuple.Element): Bulk.RequeueJob | undefined => {
-  const owner = ownerOf(type)
+  const owner = parseActionJobType(type)
   return owner && ((jobScope, id, row) => requeueAction(jobScope, owner.name, owner.tag, String(id), row))
 }
 

@@ -24,8 +24,8 @@ import { remove } from "../../server/lifecycle/kill.ts"
 import * as LockAdmin from "../../server/recovery/lockAdmin.ts"
 import { type Address, ServerKeys } from "../../server/storage/layout.ts"
 import type { ServerManifest } from "../../server/storage/manifest.ts"
-import { isId as isTimerId } from "../../server/timers/options.ts"
-import { cancel } from "../../server/timers/set.ts"
+import { isTimerId } from "../../server/timers/options.ts"
+import { cancelTimer as cancelStoredTimer } from "../../server/timers/set.ts"
 import { CurrentTenant } from "../../tenant/service.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { transact } from "../../transaction/retryLoop.ts"
@@ -226,5 +226,5 @@ export const cancelTimer = Effect.fnUntraced(function*(
   const tx = yield* CurrentAttempt
   const keys = serverKeysFor(tx, yield* findServer(tx, name, tuid))
   yield* requireName(tx, "timer", id, keys.timerIds)
-  yield* cancel(keys, id)
+  yield* cancelStoredTimer(keys, id)
 })

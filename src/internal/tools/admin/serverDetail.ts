@@ -24,7 +24,7 @@ import * as IdempotencyRecords from "../../server/storage/idempotencyRecords.ts"
 import type { Address, ServerKeys } from "../../server/storage/layout.ts"
 import type { ServerManifest } from "../../server/storage/manifest.ts"
 import { decodeAlarm } from "../../server/storage/alarmIndex.ts"
-import type { Recurrence } from "../../server/timers/storage.ts"
+import type { TimerRecurrence } from "../../server/timers/storage.ts"
 import * as TimerRows from "../../server/timers/storage.ts"
 import { parseRows, toJson } from "../../state/read.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
@@ -316,7 +316,7 @@ export const listDeadLetters = Effect.fnUntraced(function*(
   }
 })
 
-const toRecurrenceRow = (recurrence: Recurrence | undefined): TimerRow["recurrence"] =>
+const toRecurrenceRow = (recurrence: TimerRecurrence | undefined): TimerRow["recurrence"] =>
   recurrence === undefined
     ? undefined
     : "every" in recurrence

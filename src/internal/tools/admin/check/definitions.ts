@@ -18,9 +18,9 @@ import { type Finding, Findings } from "./finding.ts"
 const KINDS: ReadonlySet<unknown> = new Set(["list", "ready", "watch", "alarm", "manifest"])
 
 /** What a page of entries came to, and where the next one begins. */
-export interface Paged {
+export interface CheckPage {
   readonly findings: ReadonlyArray<Finding>
-  readonly looked: number
+  readonly checkedCount: number
   readonly next: Uint8Array | undefined
 }
 
@@ -29,14 +29,14 @@ export const checkDefinitions = Effect.fnUntraced(function*(
   tx: Attempt,
   from: Uint8Array | undefined,
   limit: number
-): Effect.fn.Return<Paged> {
+): Effect.fn.Return<CheckPage> {
   const prefix = Tuple.pack(["d"], libraryPrefix(tx.prefix))
   const { begin, end } = Tuple.range([], prefix)
   const rows = yield* tx.getRange(from ?? begin, end, { limit, snapshot: true })
   const found = yield* Effect.forEach(rows, ({ key }) => checkEntry(tx, key, prefix), { concurrency: 16 })
   return {
     findings: found.flat(),
-    looked: rows.length,
+    checkedCount: rows.length,
     next: rows.length < limit ? undefined : Bytes.keyAfter(rows.at(-1)!.key)
   }
 })
@@ -55,8 +55,8 @@ const checkEntry = Effect.fnUntraced(function*(
   const indexes = getIndexKeys(tx.prefix, name)
   if (kind === "list") {
     const tuid = decodeIndexTuid(key, indexes.list, 0)
-    const head = tuid && (yield* tx.get(new ServerKeys(tx.prefix, tuid, { name, hosted: true }).header, true))
-    if (head === undefined) {
+    const header = tuid && (yield* tx.get(new ServerKeys(tx.prefix, tuid, { name, hosted: true }).header, true))
+    if (header === undefined) {
       findings.add(
         "orphan",
         `its list has ${tuid === undefined ? "what is no server" : formatElement(tuid)}, which has no state`
@@ -67,9 +67,9 @@ const checkEntry = Effect.fnUntraced(function*(
       Result.getOrUndefined(Tuple.unpackResult(key, indexes.alarms.length))?.[0],
       decodeIndexTuid(key, indexes.alarms, 1)
     ]
-    const wake = tuid && (yield* tx.get(new ServerKeys(tx.prefix, tuid, { name, hosted: true }).alarm, true))
-    const known = decodeAlarm(wake)
-    if (known === undefined || Math.floor(known) !== millis) {
+    const alarm = tuid && (yield* tx.get(new ServerKeys(tx.prefix, tuid, { name, hosted: true }).alarm, true))
+    const alarmMillis = decodeAlarm(alarm)
+    if (alarmMillis === undefined || Math.floor(alarmMillis) !== millis) {
       findings.add(
         "orphan",
         `a wake-up of ${tuid === undefined ? "no server" : formatElement(tuid)}, which waits for another time`

@@ -45,22 +45,22 @@ export interface CheckProgress {
 /** Collects what is found of one subject; of very much damage the first findings tell enough. */
 export class Findings {
   readonly all: Array<Finding> = []
-  #left = FINDINGS_LIMIT
-  readonly #of: Finding["scope"]
+  #remaining = MAX_FINDINGS
+  readonly #scope: Finding["scope"]
   readonly #subject: string
 
-  constructor(of: Finding["scope"], subject: string) {
-    this.#of = of
+  constructor(scope: Finding["scope"], subject: string) {
+    this.#scope = scope
     this.#subject = subject
   }
 
   add(kind: FindingKind, problem: string): void {
-    if (this.#left-- > 0) this.all.push({ kind, scope: this.#of, subject: this.#subject, problem })
-    else if (this.#left === -1) {
-      this.all.push({ kind: "skipped", scope: this.#of, subject: this.#subject, problem: "there is more of the kind" })
+    if (this.#remaining-- > 0) this.all.push({ kind, scope: this.#scope, subject: this.#subject, problem })
+    else if (this.#remaining === -1) {
+      this.all.push({ kind: "skipped", scope: this.#scope, subject: this.#subject, problem: "there is more of the kind" })
     }
   }
 }
 
 /** Findings of one subject, or of one page. */
-const FINDINGS_LIMIT = 100
+const MAX_FINDINGS = 100

@@ -1,89 +1,89 @@
 /** Whether the keys of a server's messages fit each other: rows, their ends, the rests of answers, the counter. */
 import * as Counters from "../../../encoding/counters.ts"
 import * as IdempotencyRecords from "../../../server/storage/idempotencyRecords.ts"
-import type { Row } from "./rows.ts"
-import type { Checked } from "./serverSnapshot.ts"
+import type { ParsedRow } from "./rows.ts"
+import type { ServerSnapshot } from "./serverSnapshot.ts"
 
-const keyAt = (row: Row, at: number): string => {
-  const key = row.elements?.[at]
+const keyAt = (row: ParsedRow, position: number): string => {
+  const key = row.elements?.[position]
   return typeof key === "string" ? key : ""
 }
 
 /** What lies beside the rows of keys, by key. */
-interface Beside {
-  readonly ends: ReadonlySet<string>
+interface RelatedRows {
+  readonly expiries: ReadonlySet<string>
   readonly open: ReadonlySet<string>
   /** The numbers of the pieces of answers. */
-  readonly rests: ReadonlyMap<string, ReadonlyArray<unknown>>
+  readonly replyChunks: ReadonlyMap<string, ReadonlyArray<unknown>>
   /** The keys of messages that are somewhere. */
   readonly messages: ReadonlySet<string | undefined>
 }
 
-const endText = (millis: unknown, key: string): string => `${String(millis)} ${key}`
+const expiryId = (millis: unknown, key: string): string => `${String(millis)} ${key}`
 
 /** See `server/storage/idempotencyRecords.ts`. */
-export const checkKeyed = (checked: Checked): void => {
-  const { findings, messages, of } = checked
-  const rows = new Map(of("idem").map((row) => [keyAt(row, 1), IdempotencyRecords.decode(row.value)]))
-  const rests = new Map<string, Array<unknown>>()
-  for (const rest of of("idemChunk")) {
-    const known = rests.get(keyAt(rest, 1))
-    if (known === undefined) rests.set(keyAt(rest, 1), [rest.elements?.[2]])
-    else known.push(rest.elements?.[2])
+export const checkIdempotencyRecords = (snapshot: ServerSnapshot): void => {
+  const { findings, messages, rowsOfKind } = snapshot
+  const rows = new Map(rowsOfKind("idem").map((row) => [keyAt(row, 1), IdempotencyRecords.decode(row.value)]))
+  const replyChunks = new Map<string, Array<unknown>>()
+  for (const chunk of rowsOfKind("idemChunk")) {
+    const indexes = replyChunks.get(keyAt(chunk, 1))
+    if (indexes === undefined) replyChunks.set(keyAt(chunk, 1), [chunk.elements?.[2]])
+    else indexes.push(chunk.elements?.[2])
   }
-  const beside: Beside = {
-    ends: new Set(of("idemExpiry").map((end) => endText(end.elements?.[1], keyAt(end, 2)))),
-    open: new Set(of("idemOpen").map((one) => keyAt(one, 1))),
-    rests,
+  const related: RelatedRows = {
+    expiries: new Set(rowsOfKind("idemExpiry").map((expiry) => expiryId(expiry.elements?.[1], keyAt(expiry, 2)))),
+    open: new Set(rowsOfKind("idemOpen").map((relatedRow) => keyAt(relatedRow, 1))),
+    replyChunks,
     messages: new Set(messages.map(({ envelope }) => envelope.key))
   }
   for (const [key, row] of rows) {
     if (row === undefined || key === "") findings.add("unreadable", `the row of the key ${JSON.stringify(key)}`)
-    else checkRow(checked, key, row, beside)
+    else checkRecord(snapshot, key, row, related)
   }
-  checkOwners(checked, rows)
-  const counted = Array.from(rows.values()).filter((row) => row?._tag === "Open" || row?._tag === "Done").length
-  const said = Counters.decode(of("idemCount")[0]?.value)
-  if (said !== counted) findings.add("counter", `its counter says ${said} keys of messages, and there are ${counted}`)
+  checkOrphans(snapshot, rows)
+  const actualCount = Array.from(rows.values()).filter((row) => row?._tag === "Open" || row?._tag === "Done").length
+  const storedCount = Counters.decode(rowsOfKind("idemCount")[0]?.value)
+  if (storedCount !== actualCount) findings.add("counter", `its counter says ${storedCount} keys of messages, and there are ${actualCount}`)
 }
 
-const checkRow = ({ findings }: Checked, key: string, row: IdempotencyRecords.IdempotencyRecord, beside: Beside): void => {
-  const text = JSON.stringify(key)
+const checkRecord = ({ findings }: ServerSnapshot, key: string, row: IdempotencyRecords.IdempotencyRecord, related: RelatedRows): void => {
+  const quotedKey = JSON.stringify(key)
   if (row._tag === "Open") {
-    if (row.isIndexed !== beside.open.has(key)) {
-      findings.add("missing", `the key ${text} is open, and does not stand among the open ones`)
+    if (row.isIndexed !== related.open.has(key)) {
+      findings.add("missing", `the key ${quotedKey} is open, and does not stand among the open ones`)
     }
-    if (!row.isIndexed && !beside.messages.has(key)) {
-      findings.add("orphan", `the key ${text} is open, and its message is not there`)
+    if (!row.isIndexed && !related.messages.has(key)) {
+      findings.add("orphan", `the key ${quotedKey} is open, and its message is not there`)
     }
     return
   }
-  if (!beside.ends.has(endText(row.expiryMillis, key))) {
-    findings.add("missing", `the key ${text} has no end: it is kept for ever`)
+  if (!related.expiries.has(expiryId(row.expiryMillis, key))) {
+    findings.add("missing", `the key ${quotedKey} has no end: it is kept for ever`)
   }
-  const rest = beside.rests.get(key) ?? []
-  if (rest.length !== row.extraChunks || !rest.every((index, at) => index === at)) {
-    findings.add("chunks", `the answer of the key ${text}: not all of its pieces are there, or too many`)
+  const chunkIndexes = related.replyChunks.get(key) ?? []
+  if (chunkIndexes.length !== row.extraChunks || !chunkIndexes.every((index, position) => index === position)) {
+    findings.add("chunks", `the answer of the key ${quotedKey}: not all of its pieces are there, or too many`)
   }
 }
 
 /** What belongs to rows that are not there. */
-const checkOwners = (
-  { findings, of }: Checked,
+const checkOrphans = (
+  { findings, rowsOfKind }: ServerSnapshot,
   rows: ReadonlyMap<string, IdempotencyRecords.IdempotencyRecord | undefined>
 ): void => {
-  for (const one of of("idemExpiry")) {
-    const row = rows.get(keyAt(one, 2))
-    const isOf = row !== undefined && row._tag !== "Open" && row.expiryMillis === one.elements?.[1]
-    if (!isOf) {
-      findings.add("orphan", `an end of the key ${JSON.stringify(keyAt(one, 2))}, which has another one, or none`)
+  for (const relatedRow of rowsOfKind("idemExpiry")) {
+    const row = rows.get(keyAt(relatedRow, 2))
+    const hasOwner = row !== undefined && row._tag !== "Open" && row.expiryMillis === relatedRow.elements?.[1]
+    if (!hasOwner) {
+      findings.add("orphan", `an end of the key ${JSON.stringify(keyAt(relatedRow, 2))}, which has another one, or none`)
     }
   }
-  for (const [kind, what] of [["idemChunk", "a piece of an answer"], ["idemOpen", "an open one"]] as const) {
-    for (const one of of(kind)) {
-      const row = rows.get(keyAt(one, 1))
-      const isOf = row !== undefined && (row._tag === "Open") === (kind === "idemOpen")
-      if (!isOf) findings.add("orphan", `${what} of the key ${JSON.stringify(keyAt(one, 1))}, which has none`)
+  for (const [kind, label] of [["idemChunk", "a piece of an answer"], ["idemOpen", "an open one"]] as const) {
+    for (const relatedRow of rowsOfKind(kind)) {
+      const row = rows.get(keyAt(relatedRow, 1))
+      const hasOwner = row !== undefined && (row._tag === "Open") === (kind === "idemOpen")
+      if (!hasOwner) findings.add("orphan", `${label} of the key ${JSON.stringify(keyAt(relatedRow, 1))}, which has none`)
     }
   }
 }

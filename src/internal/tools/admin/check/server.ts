@@ -19,9 +19,9 @@ import type { Attempt } from "../../../transaction/attempt.ts"
 import { serverKeysFor, readManifest } from "../serverList.ts"
 import { formatAddress } from "../tupleSyntax.ts"
 import { type Finding, Findings } from "./finding.ts"
-import { checkKeyed } from "./idempotency.ts"
-import { byKind, type Row, rowsOf } from "./rows.ts"
-import type { Checked, Message } from "./serverSnapshot.ts"
+import { checkIdempotencyRecords } from "./idempotency.ts"
+import { groupByKind, type ParsedRow, readAllRows } from "./rows.ts"
+import type { ServerSnapshot, SnapshotMessage } from "./serverSnapshot.ts"
 import { checkTimers } from "./timers.ts"
 
 /** What a server's keys begin with. */
@@ -53,86 +53,86 @@ export const checkServer = Effect.fnUntraced(function*(
 ): Effect.fn.Return<ReadonlyArray<Finding>> {
   const findings = new Findings("server", formatAddress(address.name, address.tuid))
   const keys = serverKeysFor(tx, address)
-  const rows = yield* rowsOf(tx, keys.prefix)
+  const rows = yield* readAllRows(tx, keys.prefix)
   if (rows === undefined) {
     findings.add("skipped", "it has too many rows to be looked at in one transaction")
     return findings.all
   }
-  const kinds = byKind(rows)
-  const of = (kind: string) => kinds.get(kind) ?? []
-  for (const [kind, some] of kinds) {
-    if (!KINDS.has(kind)) findings.add("unknown", `${some.length} rows with keys that no server has`)
+  const kinds = groupByKind(rows)
+  const rowsOfKind = (kind: string) => kinds.get(kind) ?? []
+  for (const [kind, group] of kinds) {
+    if (!KINDS.has(kind)) findings.add("unknown", `${group.length} rows with keys that no server has`)
   }
-  const head = headOf(of("header")[0], findings)
+  const header = decodeHeader(rowsOfKind("header")[0], findings)
   const messages = [
-    ...checkPieces(of("item"), keys.items, "message", findings, (whole) => Queue.stripHeader(whole.bytes)),
-    ...checkPieces(of("dead"), keys.dead, "dead letter", findings, (whole) => DeadLetters.decode(whole.bytes)?.message),
-    ...checkLock(of("lock"), head, findings)
+    ...checkChunkedMessages(rowsOfKind("item"), keys.items, "message", findings, (value) => Queue.stripHeader(value.bytes)),
+    ...checkChunkedMessages(rowsOfKind("dead"), keys.dead, "dead letter", findings, (value) => DeadLetters.decode(value.bytes)?.message),
+    ...checkLock(rowsOfKind("lock"), header, findings)
   ]
-  const checked: Checked = { keys, of, findings, head, messages }
-  checkCounters(checked)
-  checkState(checked)
-  checkWaiting(checked)
-  checkKeyed(checked)
-  checkTimers(checked)
-  yield* checkPlaces(tx, checked)
+  const snapshot: ServerSnapshot = { keys, rowsOfKind, findings, header, messages }
+  checkCounters(snapshot)
+  checkState(snapshot)
+  checkWaiting(snapshot)
+  checkIdempotencyRecords(snapshot)
+  checkTimers(snapshot)
+  yield* checkIndexes(tx, snapshot)
   return findings.all
 })
 
-const headOf = (row: Row | undefined, findings: Findings): Header.ServerHeader | undefined => {
+const decodeHeader = (row: ParsedRow | undefined, findings: Findings): Header.ServerHeader | undefined => {
   if (row === undefined) return undefined
-  const head = Header.decode(row.value)
-  if (Result.isFailure(head)) findings.add("unreadable", head.failure)
-  return Result.getOrUndefined(head)
+  const header = Header.decode(row.value)
+  if (Result.isFailure(header)) findings.add("unreadable", header.failure)
+  return Result.getOrUndefined(header)
 }
 
 /** Byte strings in pieces: each whole, and a message. */
-const checkPieces = (
-  rows: ReadonlyArray<Row>,
+const checkChunkedMessages = (
+  rows: ReadonlyArray<ParsedRow>,
   prefix: Uint8Array,
-  what: string,
+  label: string,
   findings: Findings,
-  messageOf: (whole: Chunks.ChunkedValue) => Uint8Array | undefined
-): ReadonlyArray<Message> =>
-  Chunks.assemble(prefix, rows, Infinity, true).flatMap((whole) => {
-    const name = Chunks.formatId(prefix, whole)
-    const problem = Chunks.findProblem(prefix, whole)
+  extractMessage: (value: Chunks.ChunkedValue) => Uint8Array | undefined
+): ReadonlyArray<SnapshotMessage> =>
+  Chunks.assemble(prefix, rows, Infinity, true).flatMap((value) => {
+    const name = Chunks.formatId(prefix, value)
+    const problem = Chunks.findProblem(prefix, value)
     if (problem !== undefined) {
-      findings.add("chunks", `${what} ${name}: ${problem}`)
+      findings.add("chunks", `${label} ${name}: ${problem}`)
       return []
     }
-    const bytes = messageOf(whole)
+    const bytes = extractMessage(value)
     const envelope = bytes === undefined ? Result.fail("its row cannot be read") : Envelopes.decode(bytes)
     if (Result.isSuccess(envelope)) return [{ id: envelope.success.id ?? name, envelope: envelope.success }]
-    findings.add("unreadable", `${what} ${name}: ${envelope.failure}`)
+    findings.add("unreadable", `${label} ${name}: ${envelope.failure}`)
     return []
   })
 
 /** The message of a lock is stored under the token that the head names, and nothing else is. */
 const checkLock = (
-  rows: ReadonlyArray<Row>,
-  head: Header.ServerHeader | undefined,
+  rows: ReadonlyArray<ParsedRow>,
+  header: Header.ServerHeader | undefined,
   findings: Findings
-): ReadonlyArray<Message> => {
-  const byToken = new Map<string, Array<Row>>()
+): ReadonlyArray<SnapshotMessage> => {
+  const byToken = new Map<string, Array<ParsedRow>>()
   for (const row of rows) {
     const token = row.elements?.[1]
-    const text = token instanceof Uint8Array ? Bytes.toLatin1(token) : ""
-    byToken.set(text, [...byToken.get(text) ?? [], row])
+    const tokenString = token instanceof Uint8Array ? Bytes.toLatin1(token) : ""
+    byToken.set(tokenString, [...byToken.get(tokenString) ?? [], row])
   }
   // one that came past the queue leaves no message
-  const lock = head?.lock?.attempts === undefined ? undefined : head.lock
-  const held = lock && Bytes.toLatin1(lock.token)
-  if (held !== undefined && !byToken.has(held)) {
+  const lock = header?.lock?.attempts === undefined ? undefined : header.lock
+  const currentToken = lock && Bytes.toLatin1(lock.token)
+  if (currentToken !== undefined && !byToken.has(currentToken)) {
     findings.add("missing", "the message of its lock is not there: it is lost")
   }
-  return Array.from(byToken, ([token, pieces]): ReadonlyArray<Message> => {
-    if (token !== held) findings.add("orphan", "a message of a lock that nobody holds")
-    if (!pieces.every(({ elements }, at) => elements?.[2] === at)) {
+  return Array.from(byToken, ([token, chunks]): ReadonlyArray<SnapshotMessage> => {
+    if (token !== currentToken) findings.add("orphan", "a message of a lock that nobody holds")
+    if (!chunks.every(({ elements }, index) => elements?.[2] === index)) {
       findings.add("chunks", "the message of a lock: not all of its pieces are there")
       return []
     }
-    const envelope = Envelopes.decode(Bytes.concatAll(pieces.map(({ value }) => value)))
+    const envelope = Envelopes.decode(Bytes.concatAll(chunks.map(({ value }) => value)))
     if (Result.isFailure(envelope)) {
       findings.add("unreadable", `the message of a lock: ${envelope.failure}`)
       return []
@@ -141,25 +141,25 @@ const checkLock = (
   }).flat()
 }
 
-const checkCounters = ({ findings, keys, of }: Checked): void => {
+const checkCounters = ({ findings, keys, rowsOfKind }: ServerSnapshot): void => {
   const counter = (kind: string): bigint => {
-    const [row] = of(kind)
+    const [row] = rowsOfKind(kind)
     if (row !== undefined && row.value.length !== 8) findings.add("counter", `the counter "${kind}" is none`)
     return Counters.decodeBigInt(row?.value)
   }
-  const is = (what: string, said: bigint, found: number) => {
-    if (said !== BigInt(found)) findings.add("counter", `its counter says ${said} ${what}, and there are ${found}`)
+  const compare = (label: string, storedCount: bigint, actualCount: number) => {
+    if (storedCount !== BigInt(actualCount)) findings.add("counter", `its counter says ${storedCount} ${label}, and there are ${actualCount}`)
   }
-  const wholes = (rows: ReadonlyArray<Row>, prefix: Uint8Array) => Chunks.assemble(prefix, rows, Infinity, true).length
-  is("messages", counter("push") - counter("pop"), wholes(of("item"), keys.items))
-  is("dead letters", counter("deadCount"), wholes(of("dead"), keys.dead))
+  const countValues = (rows: ReadonlyArray<ParsedRow>, prefix: Uint8Array) => Chunks.assemble(prefix, rows, Infinity, true).length
+  compare("messages", counter("push") - counter("pop"), countValues(rowsOfKind("item"), keys.items))
+  compare("dead letters", counter("deadCount"), countValues(rowsOfKind("dead"), keys.dead))
 }
 
-const checkState = ({ findings, head, keys, of }: Checked): void => {
-  const rows = of("state")
-  const hasHead = of("header").length > 0
-  if (!hasHead && rows.length > 0) findings.add("orphan", "rows of a state without a head")
-  if (head === undefined) return
+const checkState = ({ findings, header, keys, rowsOfKind }: ServerSnapshot): void => {
+  const rows = rowsOfKind("state")
+  const hasHeader = rowsOfKind("header").length > 0
+  if (!hasHeader && rows.length > 0) findings.add("orphan", "rows of a state without a head")
+  if (header === undefined) return
   if (rows.length === 0) return findings.add("missing", "its state is not there")
   const read = Result.try({
     try: () => toJson(parseRows(rows, keys.state), []),
@@ -169,33 +169,33 @@ const checkState = ({ findings, head, keys, of }: Checked): void => {
 }
 
 /** Keys of calls that wait name the layer that waits. */
-const checkWaiting = ({ findings, of }: Checked): void => {
-  const isCall = ({ elements }: Row) =>
+const checkWaiting = ({ findings, rowsOfKind }: ServerSnapshot): void => {
+  const isCall = ({ elements }: ParsedRow) =>
     elements?.length === 4 && typeof elements[1] === "number" && elements[2] instanceof Uint8Array &&
     typeof elements[3] === "number"
-  const others = of("wait").filter((row) => !isCall(row)).length
-  if (others > 0) findings.add("unknown", `${others} rows among the calls that wait that are none`)
+  const malformedCount = rowsOfKind("wait").filter((row) => !isCall(row)).length
+  if (malformedCount > 0) findings.add("unknown", `${malformedCount} rows among the calls that wait that are none`)
 }
 
 /** Its places in the indexes of its definition. */
-const checkPlaces = Effect.fnUntraced(function*(
+const checkIndexes = Effect.fnUntraced(function*(
   tx: Attempt,
-  { findings, head, keys, of }: Checked
+  { findings, header, keys, rowsOfKind }: ServerSnapshot
 ): Effect.fn.Return<void> {
   const { indexes, name, tuid } = keys.ref
   const has = (key: Uint8Array) => Effect.map(tx.get(key, true), (value) => value !== undefined)
-  if (of("header").length > 0 && !(yield* has(keys.ref.listKey))) {
+  if (rowsOfKind("header").length > 0 && !(yield* has(keys.ref.listKey))) {
     findings.add("missing", "it does not stand in the list of its definition")
   }
   if ((yield* readManifest(tx, name))?.hosted !== true) return
-  const hasEntry = yield* has(keys.ref.readyKey)
-  const isWaiting = of("item").length > 0 || (head !== undefined && Header.countLockedMessages(head) > 0)
-  if (isWaiting && !hasEntry) findings.add("missing", "it has messages, and no entry that leads a host to it")
-  const [wake] = of("alarm")
-  const millis = decodeAlarm(wake?.value)
-  if (wake !== undefined && millis === undefined) findings.add("unreadable", "the time of its wake-up")
-  if (hasEntry) return
-  const due = of("timer")[0]?.elements?.[1]
+  const hasReadyMarker = yield* has(keys.ref.readyKey)
+  const hasMessages = rowsOfKind("item").length > 0 || (header !== undefined && Header.countLockedMessages(header) > 0)
+  if (hasMessages && !hasReadyMarker) findings.add("missing", "it has messages, and no entry that leads a host to it")
+  const [alarm] = rowsOfKind("alarm")
+  const millis = decodeAlarm(alarm?.value)
+  if (alarm !== undefined && millis === undefined) findings.add("unreadable", "the time of its wake-up")
+  if (hasReadyMarker) return
+  const due = rowsOfKind("timer")[0]?.elements?.[1]
   if (typeof due === "number" && (millis === undefined || millis > due)) {
     findings.add("missing", "it has timers, and nothing that wakes it for the first one")
   } else if (millis !== undefined && !(yield* has(indexes.alarmKey(millis, tuid)))) {

@@ -3,20 +3,20 @@ import type * as Envelopes from "../../../queue/envelope.ts"
 import type * as Header from "../../../server/storage/header.ts"
 import type { ServerKeys } from "../../../server/storage/layout.ts"
 import type { Findings } from "./finding.ts"
-import type { Row } from "./rows.ts"
+import type { ParsedRow } from "./rows.ts"
 
 /** A server's rows, and what is found of them. */
-export interface Checked {
+export interface ServerSnapshot {
   readonly keys: ServerKeys
-  readonly of: (kind: string) => ReadonlyArray<Row>
+  readonly rowsOfKind: (kind: string) => ReadonlyArray<ParsedRow>
   readonly findings: Findings
-  readonly head: Header.ServerHeader | undefined
+  readonly header: Header.ServerHeader | undefined
   /** The messages that it has anywhere: in the queue, under locks, among the dead letters. */
-  readonly messages: ReadonlyArray<Message>
+  readonly messages: ReadonlyArray<SnapshotMessage>
 }
 
 /** A message, and what it is called by. */
-export interface Message {
+export interface SnapshotMessage {
   readonly id: string
   readonly envelope: Envelopes.Envelope
 }

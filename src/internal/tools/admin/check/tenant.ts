@@ -25,26 +25,26 @@ import { CurrentAttempt } from "../../../transaction/service.ts"
 import { scanJobTypes } from "../jobs.ts"
 import { isTooOld, AdaptivePageSize, readAdaptively } from "../scan.ts"
 import { formatElement, formatAddress } from "../tupleSyntax.ts"
-import { checkDefinitions, type Paged } from "./definitions.ts"
+import { checkDefinitions, type CheckPage } from "./definitions.ts"
 import { type CheckProgress, type Finding, Findings } from "./finding.ts"
-import { checkCounts, checkJobs } from "./jobs.ts"
-import { atNextDurable, checkDurable, checkDurableCount } from "./outbox.ts"
+import { checkJobCounters, checkJobs } from "./jobs.ts"
+import { atNextOutbox, checkOutboxes, checkOutboxCounter } from "./outbox.ts"
 import { checkServer } from "./server.ts"
 
 /** What the library's keys begin with. */
-const HEADS: ReadonlySet<unknown> = new Set(["p", "copy", "h", "d", "reconciler", "s", "j", "a"])
+const TOP_LEVEL_KINDS: ReadonlySet<unknown> = new Set(["p", "copy", "h", "d", "reconciler", "s", "j", "a"])
 
 /** Layers that one transaction looks at. */
-const LAYERS = 100
+const PROCESSES_PER_PAGE = 100
 
 /** Foreign keys that one transaction passes over. */
-const FOREIGN_ROWS = 100
+const MAX_TOP_LEVEL_READS = 100
 
 type Step = (
   tx: Attempt,
   from: Uint8Array | undefined,
   limit: number
-) => Effect.Effect<Paged, never, Transaction>
+) => Effect.Effect<CheckPage, never, Transaction>
 
 /** Rows of one transaction: some have long data. */
 const PAGE_ROWS = 200
@@ -53,136 +53,136 @@ const PAGE_ROWS = 200
  * So often something is looked at that must be seen as a whole, and is written to meanwhile: with the pauses between the
  * tries some seconds.
  */
-const WHOLE_TRIES = 40
+const MAX_SNAPSHOT_ATTEMPTS = 40
 
 /** A part of a check. What it looks at as a whole, and what is never at rest, is passed over. */
-interface Part {
+interface Phase {
   readonly step: Step
-  readonly passOver?: Step
+  readonly skip?: Step
   /** What of its progress it counts. */
-  readonly counts?: keyof CheckProgress
+  readonly progressField?: keyof CheckProgress
 }
 
 /** Keys in the library's subspace that the library does not write. */
-const checkHeads = Effect.fnUntraced(function*(tx: Attempt): Effect.fn.Return<Paged> {
+const checkTopLevelKeys = Effect.fnUntraced(function*(tx: Attempt): Effect.fn.Return<CheckPage> {
   const prefix = libraryPrefix(tx.prefix)
   const { end } = Tuple.range([], prefix)
   const findings = new Findings("tenant", "")
-  let at = prefix
-  for (let looked = 0; looked < FOREIGN_ROWS; looked++) {
-    const [row] = yield* tx.getRange(at, end, { limit: 1, snapshot: true })
+  let cursor = prefix
+  for (let checkedCount = 0; checkedCount < MAX_TOP_LEVEL_READS; checkedCount++) {
+    const [row] = yield* tx.getRange(cursor, end, { limit: 1, snapshot: true })
     if (row === undefined) break
-    const [head] = Result.getOrElse(Tuple.unpackResult(row.key, prefix.length), (): Tuple.Tuple => [])
+    const [kind] = Result.getOrElse(Tuple.unpackResult(row.key, prefix.length), (): Tuple.Tuple => [])
     // keys that end with bytes that are no element are of jobs
-    const known = head === undefined ? knownHead(row.key, prefix) : HEADS.has(head) ? head : undefined
-    if (known === undefined) {
+    const knownKind = kind === undefined ? matchKindByPrefix(row.key, prefix) : TOP_LEVEL_KINDS.has(kind) ? kind : undefined
+    if (knownKind === undefined) {
       findings.add(
         "unknown",
         `a key that the library does not write: ${formatElement(new Uint8Array(row.key.subarray(prefix.length)))}`
       )
     }
-    at = known === undefined ? Bytes.keyAfter(row.key) : Ranges.endOf(Tuple.pack([known], prefix))
+    cursor = knownKind === undefined ? Bytes.keyAfter(row.key) : Ranges.endOf(Tuple.pack([knownKind], prefix))
   }
-  return { findings: findings.all, looked: 0, next: undefined }
+  return { findings: findings.all, checkedCount: 0, next: undefined }
 })
 
-const knownHead = (key: Uint8Array, prefix: Uint8Array): Tuple.Element | undefined => {
-  for (const head of HEADS) {
-    if (Ranges.inSubtree(key, Tuple.pack([head as string], prefix))) return head as string
+const matchKindByPrefix = (key: Uint8Array, prefix: Uint8Array): Tuple.Element | undefined => {
+  for (const kind of TOP_LEVEL_KINDS) {
+    if (Ranges.inSubtree(key, Tuple.pack([kind as string], prefix))) return kind as string
   }
   return undefined
 }
 
 /** What processes keep for themselves stands beside their signs of life. */
-const checkLayers = Effect.fnUntraced(function*(
+const checkProcesses = Effect.fnUntraced(function*(
   tx: Attempt,
   from: Uint8Array | undefined
-): Effect.fn.Return<Paged> {
+): Effect.fn.Return<CheckPage> {
   const prefix = processesPrefix(tx.prefix)
   const { begin, end } = Tuple.range([], prefix)
   const findings = new Findings("tenant", "")
-  let at = from ?? begin
-  for (let looked = 0; looked < LAYERS; looked++) {
-    const [row] = yield* tx.getRange(at, end, { limit: 1, snapshot: true })
-    if (row === undefined) return { findings: findings.all, looked, next: undefined }
-    const [layer] = Result.getOrElse(Tuple.unpackResult(row.key, prefix.length), (): Tuple.Tuple => [])
-    if (layer instanceof Uint8Array) {
-      if ((yield* tx.get(heartbeatKey(tx.prefix, layer), true)) === undefined) {
-        findings.add("orphan", `rows of the process ${formatElement(layer)} without a sign of life`)
+  let cursor = from ?? begin
+  for (let checkedCount = 0; checkedCount < PROCESSES_PER_PAGE; checkedCount++) {
+    const [row] = yield* tx.getRange(cursor, end, { limit: 1, snapshot: true })
+    if (row === undefined) return { findings: findings.all, checkedCount, next: undefined }
+    const [processId] = Result.getOrElse(Tuple.unpackResult(row.key, prefix.length), (): Tuple.Tuple => [])
+    if (processId instanceof Uint8Array) {
+      if ((yield* tx.get(heartbeatKey(tx.prefix, processId), true)) === undefined) {
+        findings.add("orphan", `rows of the process ${formatElement(processId)} without a sign of life`)
       }
-      at = Ranges.endOf(Tuple.pack([layer], prefix))
+      cursor = Ranges.endOf(Tuple.pack([processId], prefix))
     } else {
       findings.add("unknown", "a key among those of processes that none has")
-      at = Bytes.keyAfter(row.key)
+      cursor = Bytes.keyAfter(row.key)
     }
   }
-  return { findings: findings.all, looked: LAYERS, next: at }
+  return { findings: findings.all, checkedCount: PROCESSES_PER_PAGE, next: cursor }
 })
 
-const restless = (scope: Finding["scope"], subject: string): ReadonlyArray<Finding> => [
+const tooBusyFinding = (scope: Finding["scope"], subject: string): ReadonlyArray<Finding> => [
   { kind: "skipped", scope, subject, problem: "it is written to all the time: look again when it rests" }
 ]
 
 /** Looks at the next server from a key on. */
-const atNextServer = (look: (tx: Attempt, address: Address) => Effect.Effect<ReadonlyArray<Finding>>) =>
+const atNextServer = (inspect: (tx: Attempt, address: Address) => Effect.Effect<ReadonlyArray<Finding>>) =>
   Effect.fnUntraced(
-    function*(tx: Attempt, from: Uint8Array | undefined): Effect.fn.Return<Paged> {
+    function*(tx: Attempt, from: Uint8Array | undefined): Effect.fn.Return<CheckPage> {
       const prefix = serversPrefix(tx.prefix)
       const { begin, end } = Tuple.range([], prefix)
       const found = yield* firstServer(tx, { begin: from ?? begin, end })
-      if (found === undefined) return { findings: [], looked: 0, next: undefined }
+      if (found === undefined) return { findings: [], checkedCount: 0, next: undefined }
       const { address, key, next } = found
-      if (address !== undefined) return { findings: yield* look(tx, address), looked: 1, next }
+      if (address !== undefined) return { findings: yield* inspect(tx, address), checkedCount: 1, next }
       const findings = new Findings("tenant", "")
       findings.add(
         "unknown",
         `a key among those of servers that none has: ${formatElement(new Uint8Array(key.subarray(prefix.length)))}`
       )
-      return { findings: findings.all, looked: 0, next }
+      return { findings: findings.all, checkedCount: 0, next }
     }
   )
 
 /** Looks at the counters of the next type from a key on. */
-const atNextType = (look: (type: Tuple.Element) => Effect.Effect<ReadonlyArray<Finding>, never, Transaction>) =>
+const atNextType = (inspect: (type: Tuple.Element) => Effect.Effect<ReadonlyArray<Finding>, never, Transaction>) =>
   Effect.fnUntraced(
-    function*(tx: Attempt, from: Uint8Array | undefined): Effect.fn.Return<Paged, never, Transaction> {
+    function*(tx: Attempt, from: Uint8Array | undefined): Effect.fn.Return<CheckPage, never, Transaction> {
       const { begin } = Tuple.range([], Tuple.pack(["j"], libraryPrefix(tx.prefix)))
       const { next, types } = yield* scanJobTypes(tx, from ?? begin, 1)
       const [type] = types
-      return { findings: type === undefined ? [] : yield* look(type), looked: 0, next }
+      return { findings: type === undefined ? [] : yield* inspect(type), checkedCount: 0, next }
     }
   )
 
 /** The parts of a check in their order. */
-const PARTS: ReadonlyArray<Part> = [
-  { step: checkHeads },
-  { step: checkLayers },
+const PHASES: ReadonlyArray<Phase> = [
+  { step: checkTopLevelKeys },
+  { step: checkProcesses },
   {
     step: atNextServer(checkServer),
-    passOver: atNextServer((_, { name, tuid }) => Effect.succeed(restless("server", formatAddress(name, tuid)))),
-    counts: "servers"
+    skip: atNextServer((_, { name, tuid }) => Effect.succeed(tooBusyFinding("server", formatAddress(name, tuid)))),
+    progressField: "servers"
   },
-  { step: checkDefinitions, counts: "definitions" },
-  { step: checkJobs, counts: "jobs" },
+  { step: checkDefinitions, progressField: "definitions" },
+  { step: checkJobs, progressField: "jobs" },
   {
-    step: atNextType(checkCounts),
-    passOver: atNextType((type) => Effect.succeed(restless("jobs", formatElement(type))))
+    step: atNextType(checkJobCounters),
+    skip: atNextType((type) => Effect.succeed(tooBusyFinding("jobs", formatElement(type))))
   },
-  { step: checkDurable, counts: "definitions" },
+  { step: checkOutboxes, progressField: "definitions" },
   {
-    step: atNextDurable(checkDurableCount),
-    passOver: atNextDurable((_, name) => Effect.succeed(restless("definition", name)))
+    step: atNextOutbox(checkOutboxCounter),
+    skip: atNextOutbox((_, name) => Effect.succeed(tooBusyFinding("definition", name)))
   }
 ]
 
 /** Runs a step of a part, with a page that is short enough. */
-const run = (tenant: TenantRuntime, pace: AdaptivePageSize, { passOver, step }: Part, from: Uint8Array | undefined) => {
-  const page = (rows: number, it: Step) => Effect.flatMap(CurrentAttempt, (tx) => it(tx, from, rows))
-  if (passOver === undefined) return readAdaptively(tenant, pace, (rows) => page(rows, step))
+const runStep = (tenant: TenantRuntime, pageSize: AdaptivePageSize, { skip, step }: Phase, from: Uint8Array | undefined) => {
+  const page = (rows: number, pageStep: Step) => Effect.flatMap(CurrentAttempt, (tx) => pageStep(tx, from, rows))
+  if (skip === undefined) return readAdaptively(tenant, pageSize, (rows) => page(rows, step))
   return Effect.catchIf(
-    transact(tenant, page(1, step), { maxAttempts: WHOLE_TRIES }),
+    transact(tenant, page(1, step), { maxAttempts: MAX_SNAPSHOT_ATTEMPTS }),
     isTooOld,
-    () => transact(tenant, page(1, passOver))
+    () => transact(tenant, page(1, skip))
   )
 }
 
@@ -192,15 +192,15 @@ export const check = (
 ): Stream.Stream<Finding, BackendError, Tenant> =>
   Stream.unwrap(Effect.map(CurrentTenant, (tenant) => {
     const progress = { servers: 0, definitions: 0, jobs: 0 }
-    const pace = new AdaptivePageSize(PAGE_ROWS)
+    const pageSize = new AdaptivePageSize(PAGE_ROWS)
     return Stream.paginate({ at: 0, from: undefined as Uint8Array | undefined }, ({ at, from }) => {
-      const part = PARTS[at]!
-      return Effect.map(run(tenant, pace, part, from), ({ findings, looked, next }) => {
-        if (part.counts !== undefined) progress[part.counts] += looked
+      const phase = PHASES[at]!
+      return Effect.map(runStep(tenant, pageSize, phase, from), ({ findings, checkedCount, next }) => {
+        if (phase.progressField !== undefined) progress[phase.progressField] += checkedCount
         options.onProgress?.({ ...progress })
-        const isLast = next === undefined && at === PARTS.length - 1
-        const on = next === undefined ? { at: at + 1, from: undefined } : { at, from: next }
-        return [findings, isLast ? Option.none() : Option.some(on)] as const
+        const isLast = next === undefined && at === PHASES.length - 1
+        const nextState = next === undefined ? { at: at + 1, from: undefined } : { at, from: next }
+        return [findings, isLast ? Option.none() : Option.some(nextState)] as const
       })
     })
   }))
