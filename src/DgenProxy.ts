@@ -1,13 +1,15 @@
 /**
- * Servers for browsers and other services: makes of a definition a group of procedures (`effect/rpc`) or of HTTP endpoints
- * (`effect/http-api`), with the payloads, answers and errors of its messages. `DgenProxyServer` serves them. Like `Protocol`,
- * this module uses nothing of Node: a browser makes its client of the same group.
+ * Exposes servers to browsers and other services. This module derives a group of procedures (`effect/rpc`) or HTTP
+ * endpoints (`effect/http-api`) from a definition, with the payloads, replies and errors of its messages.
+ * `DgenProxyServer` serves these groups. Like `Protocol`, this module does not depend on Node.js, so a browser can
+ * build its client from the same group.
  *
- * A message is shown if its tag is in `messages`, and to whom `authorization` lets through: what is not said is closed. What
- * goes wrong inside of the server, or in its store, leaves the process as an id, and lies with it in the log.
+ * Access is denied by default: a message is exposed only if its tag is in `messages`, and only to requests that pass
+ * `authorization`. Internal errors of the server or the store are logged, and the client receives only a log id.
  *
- * What you owe: an `authorization` that also looks at the address, where not everybody may reach every server (or a `toTuid`
- * that makes the tuid of who asks), and a `idempotencyKey` for what must not happen twice: a request whose answer got lost is sent again.
+ * If clients must not reach every server, check the address in `authorization`, or derive the tuid from the
+ * authenticated caller in `toTuid`. Provide `idempotencyKey` for messages that must not take effect twice, because
+ * clients retry requests whose responses were lost.
  *
  * @stability unstable
  * @since 0.1.0
@@ -33,7 +35,7 @@ import type * as Tuple from "./Tuple.ts"
 export { BodyTimeout, BodyTooLarge, StoreUnavailable, InternalError } from "./internal/proxy/definition/errors.ts"
 
 /**
- * What a cast from outside can fail with.
+ * The errors of a proxied cast.
  *
  * @since 0.1.0
  * @category errors
@@ -41,7 +43,7 @@ export { BodyTimeout, BodyTooLarge, StoreUnavailable, InternalError } from "./in
 export type CastError = typeof castErrors[number]["Type"]
 
 /**
- * What a call from outside can fail with beside its own error.
+ * The errors of a proxied call, in addition to its declared error.
  *
  * @since 0.1.0
  * @category errors
@@ -49,7 +51,7 @@ export type CastError = typeof castErrors[number]["Type"]
 export type CallError = typeof callErrors[number]["Type"]
 
 /**
- * The tags of what can be shown of a server: its calls and its casts.
+ * The tags of the messages that can be exposed: calls and casts.
  *
  * @since 0.1.0
  * @category types
@@ -57,44 +59,45 @@ export type CallError = typeof callErrors[number]["Type"]
 export type Tags<M> = D.CallTag<M> | D.CastTag<M>
 
 /**
- * What tells a request from every other one that means something else: a text of 1 to 256 bytes, or nothing, for a request
- * that may take effect each time it is sent. May need what the middleware provides, to know who asks.
+ * Computes the idempotency key of a request: a string of 1 to 256 bytes, or `undefined` if the request may take effect
+ * each time it is sent. The function can use the services of the authorization middleware to identify the caller.
  *
  * @since 0.1.0
  * @category models
  */
 export type IdempotencyKeyFn<Address = any, R = never> = (request: Request<Address>) => Key<R>
 
-/** A key, or nothing. */
+/** The result of an `IdempotencyKeyFn`. */
 type Key<R> = string | undefined | Effect.Effect<string | undefined, never, R>
 
 /**
- * How a server is shown to the outside.
+ * Options for exposing a server over RPC or HTTP.
  *
  * @since 0.1.0
  * @category models
  */
 export interface Options<ExposedTags, Address extends Schema.Top, Authorization, R, K> {
-  /** The tags of the messages that are shown. */
+  /** The tags of the messages to expose. */
   readonly messages: ExposedTags
   /**
-   * How a request says which server it is for: the schema of its address, and what makes a tuid of one. With an effect, the
-   * tuid can be made of what the middleware provides, so that everybody reaches servers of their own alone.
+   * The schema of the address that a request contains, and the function that converts the address to a tuid. `toTuid`
+   * can return an effect that uses the services of the authorization middleware, for example to restrict each user to
+   * their own servers.
    */
   readonly tuid: {
     readonly schema: Address
     readonly toTuid: (address: Address["Type"]) => Tuple.Tuple | Effect.Effect<Tuple.Tuple, never, R>
   }
-  /** The middleware that lets requests through, or `"public"`, where everybody may do everything that is shown. */
+  /** The middleware that authorizes requests, or `"public"` to allow any client to send every exposed message. */
   readonly authorization: Authorization
-  /** The key of a request, if it has one: all requests with one key take effect once, and get the same answer. */
+  /** Computes a request's idempotency key. Requests with the same key take effect once and get the same reply. */
   readonly idempotencyKey?: K
-  /** How long a call waits for its answer. Default: 5 seconds. */
+  /** Timeout for the reply to a call. Default: 5 seconds. */
   readonly timeout?: Duration.Input | undefined
 }
 
 /**
- * How a server is shown over HTTP.
+ * Options for exposing a server over HTTP.
  *
  * @since 0.1.0
  * @category models
@@ -102,18 +105,18 @@ export interface Options<ExposedTags, Address extends Schema.Top, Authorization,
 export interface HttpOptions<ExposedTags, Address extends Schema.Top, Authorization, R, K>
   extends Options<ExposedTags, Address, Authorization, R, K>
 {
-  /** The longest body, in bytes. Default: 10,000,000. */
+  /** Maximum size of a request body in bytes. Default: 10,000,000. */
   readonly maxBodyBytes?: number | undefined
-  /** How long a body may take to come. Default: 10 seconds. */
+  /** Timeout for receiving a request body. Default: 10 seconds. */
   readonly bodyTimeout?: Duration.Input | undefined
 }
 
-/** A class of `HttpApiMiddleware.Service`. */
+/** A class created with `HttpApiMiddleware.Service`. */
 interface HttpMiddleware extends Context.Key<any, any>, Pick<HttpApiMiddleware.AnyService, "error"> {
   readonly "~effect/http-api/HttpApiMiddleware": string
 }
 
-/** The id of a middleware; of `"public"` none. */
+/** The identifier of a middleware, or `never` for `"public"`. */
 type IdOf<A> = A extends { readonly Identifier: infer I } ? I : never
 
 /** The fields of a procedure's payload. */
@@ -121,11 +124,11 @@ type Fields<Message, Address extends Schema.Top> = Message extends { readonly pa
   ? { readonly tuid: Address; readonly payload: P }
   : { readonly tuid: Address }
 
-/** The schema of an error, or of a proxy's own. */
+/** A schema for a message's declared error `E` plus the proxy's errors `Own`. */
 type WithErrors<E, Own> = Schema.Codec<Own | (E extends Schema.Top ? E["Type"] : never), any, never, never>
 
 /**
- * The procedures of a server, by its name and its messages.
+ * The procedures derived from a server's name and messages.
  *
  * @since 0.1.0
  * @category types
@@ -142,8 +145,8 @@ export type ConvertRpcs<Name extends string, M, Tag extends keyof M & string, Ad
     : never
 
 /**
- * What stands around each procedure, outside of `authorization`: it keeps the process's defects in the process.
- * `DgenProxyServer.layerRpcHandlers` provides it.
+ * The outermost middleware of each procedure, which runs before `authorization`. It prevents defects from reaching
+ * clients. `DgenProxyServer.layerRpcHandlers` provides it.
  *
  * @since 0.1.0
  * @category models
@@ -151,14 +154,13 @@ export type ConvertRpcs<Name extends string, M, Tag extends keyof M & string, Ad
 export class RpcGuard extends RpcMiddleware.Service<RpcGuard>()("effect-dgen/DgenProxy/RpcGuard") {}
 
 /**
- * Makes of a server, or of its protocol, a group of procedures: one for each message that is shown, with the name of both
- * (`"Cart.Add"`), and a payload of `tuid`, the address, and `payload`, the message's, if it has one. A cast succeeds with
- * nothing when it is durable.
+ * Creates an RPC group from a server definition or protocol, with one procedure per exposed message. A procedure is
+ * named after the server and the message (`"Cart.Add"`). Its payload has the fields `tuid` (the address) and, if the
+ * message has one, `payload`. A cast succeeds with `void` once it is durable.
  *
- * Throws a `TypeError` for options that programs without types got wrong: a tag that is no call and no cast, no
- * `authorization`.
+ * Throws a `TypeError` for invalid options, such as a tag that is not a call or cast, or a missing `authorization`.
  *
- * **Example** (A server by its procedures)
+ * **Example** (Exposing a server over RPC)
  *
  * ```ts import.meta.vitest
  * import { Effect, Layer, Schema } from "effect"
@@ -191,7 +193,7 @@ export class RpcGuard extends RpcMiddleware.Service<RpcGuard>()("effect-dgen/Dge
  * }))
  *
  * const program = Effect.gen(function*() {
- *   // a client without a network; RpcClient.make(CartRpcs) makes one that has it
+ *   // An in-memory client. Use RpcClient.make(CartRpcs) to connect over a network.
  *   const client = yield* RpcTest.makeClient(CartRpcs)
  *   yield* client["Cart.Add"]({ tuid: 7, payload: { sku: "ink" } })
  *   return yield* client["Cart.Items"]({ tuid: 7 })
@@ -229,14 +231,14 @@ export const toRpcGroup = <
       success: exposure.kind === "call" ? success : Schema.Void,
       error: Schema.Union(exposure.kind === "call" ? [...callErrors, error] : castErrors)
     }).annotate(Exposed, exposure)
-    // the last one is the outermost
+    // The middleware that is added last runs outermost.
     return (options.authorization === PUBLIC ? rpc : rpc.middleware(options.authorization)).middleware(RpcGuard)
   })
   return RpcGroup.make(...rpcs) as any
 }
 
 /**
- * The header that keys are read from.
+ * The schema of the `Idempotency-Key` request header.
  *
  * @since 0.1.0
  * @category models
@@ -248,8 +250,9 @@ export interface IdempotencyKeyHeaders
 const IdempotencyKeyHeaders: IdempotencyKeyHeaders = Schema.Struct({ "idempotency-key": Schema.optionalKey(Schema.String) })
 
 /**
- * A `IdempotencyKeyFn` that reads the header `Idempotency-Key`, scoped by who asks: the same header of another user is another key. A
- * request without the header has no key; one with an empty header, or one that is too long beside who asks, is refused.
+ * Returns an `IdempotencyKeyFn` that reads the `Idempotency-Key` header and scopes it to the caller, so that different
+ * users can send the same header value without a collision. A request without the header has no idempotency key. A
+ * request is rejected if the header is empty, or if the header and the caller's id together are too long.
  *
  * @since 0.1.0
  * @category constructors
@@ -257,16 +260,16 @@ const IdempotencyKeyHeaders: IdempotencyKeyHeaders = Schema.Struct({ "idempotenc
 export const idempotencyKeyFromHeader = <R>(callerId: Effect.Effect<string, never, R>): IdempotencyKeyFn<any, R> => ({ headers }) => {
   const header = headers["idempotency-key"]
   if (header === undefined) return undefined
-  // two texts in one, so that no two pairs are the same
+  // JSON encoding keeps distinct pairs distinct, which concatenation would not.
   return Effect.map(callerId, (caller) => isString(header) && header !== "" ? JSON.stringify([caller, header]) : "")
 }
 
-/** Whether a header is one: those of procedures are part of the request, and can be anything. */
+/** RPC headers are part of the request message, so a client can send values of any type. */
 const isString = (header: unknown): boolean => typeof header === "string"
 
 /**
- * What stands before each endpoint, inside of `authorization`: it bounds the body in length and time, and turns what does
- * not fit its schema into the typed error that says so. `DgenProxyServer.layerHttpApi` provides it.
+ * The middleware of each endpoint, which runs after `authorization`. It limits the size and duration of the request
+ * body, and converts schema failures to typed errors. `DgenProxyServer.layerHttpApi` provides it.
  *
  * @since 0.1.0
  * @category models
@@ -276,7 +279,7 @@ export class HttpGuard extends HttpApiMiddleware.Service<HttpGuard>()("effect-dg
 }) {}
 
 /**
- * The endpoints of a server, by its messages.
+ * The HTTP endpoints derived from a server's messages.
  *
  * @since 0.1.0
  * @category types
@@ -298,13 +301,12 @@ export type ConvertHttpApi<M, Tag extends keyof M & string, Address extends Sche
   : never
 
 /**
- * Makes of a server, or of its protocol, a group of HTTP endpoints: `POST /<tag>/:tuid` for each message that is shown (the
- * tag in lower case), with the message's payload as its JSON body. A cast is answered with 202 when it is durable.
+ * Creates an HTTP API group from a server definition or protocol. Each exposed message becomes `POST /<tag>/:tuid`,
+ * with the tag in lower case and the message's payload as the JSON body. A cast responds with 202 once it is durable.
  *
- * Throws a `TypeError` for options that programs without types got wrong, as `toRpcGroup` does, and for a tag that cannot
- * stand in a path.
+ * Throws a `TypeError` for invalid options, as `toRpcGroup` does, and for a tag that is not a valid path segment.
  *
- * **Example** (A server by its endpoints)
+ * **Example** (Exposing a server over HTTP)
  *
  * ```ts import.meta.vitest
  * import { NodeHttpServer } from "@effect/platform-node"
@@ -390,16 +392,16 @@ export const toHttpApiGroup = <
   return group
 }
 
-/** The mark of `HttpApiMiddleware.Service`. */
+/** The type id of classes created with `HttpApiMiddleware.Service`. */
 const HTTP_MIDDLEWARE = "~effect/http-api/HttpApiMiddleware"
 
-/** What stands in a path as it is, whoever writes or reads it. */
+/** Matches strings that need no escaping in a URL path. */
 const PATH_SEGMENT = /^[\w-]+$/
 
 const makePath = (server: string, tag: string): `/${string}` => {
   if (!PATH_SEGMENT.test(tag)) {
     throw new TypeError(
-      `DgenProxy.toHttpApiGroup: ${server}: the tag ${JSON.stringify(tag)} cannot stand in a path: ` +
+      `DgenProxy.toHttpApiGroup: ${server}: the tag ${JSON.stringify(tag)} is not a valid path segment: ` +
         "use letters, digits, _ and -"
     )
   }
@@ -421,15 +423,15 @@ const makeEndpoint = (path: `/${string}`, { error, exposure, payload, success }:
     .middleware(HttpGuard)
 }
 
-/** The statuses whose answers say when to ask again. */
+/** The statuses whose responses can have a `Retry-After` header. */
 const RETRY_AFTER_STATUSES = ["429", "503"]
 
-/** Tells of the header `Retry-After` where an answer has it. */
+/** Adds the `Retry-After` header to the responses of an OpenAPI operation. */
 const withRetryAfter = (operation: Record<string, any>): Record<string, any> => {
   const responses = { ...operation["responses"] }
   for (const status of RETRY_AFTER_STATUSES) {
     if (responses[status] === undefined) continue
-    const headers = { "Retry-After": { description: "Ask again after so many seconds.", schema: { type: "integer" } } }
+    const headers = { "Retry-After": { description: "The number of seconds to wait before retrying.", schema: { type: "integer" } } }
     responses[status] = { ...responses[status], headers }
   }
   return { ...operation, responses }

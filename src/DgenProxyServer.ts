@@ -1,10 +1,11 @@
 /**
- * Serves the groups that `DgenProxy` makes: each request from outside becomes a call or a cast to the server that it names,
- * through the tenant of the layer, wherever that server runs. What is said of keys, durability and order of messages holds
- * for these.
+ * Serves the groups that `DgenProxy` creates. Each request becomes a call or a cast to the addressed server. It is sent
+ * through the layer's tenant, so the server can run in any process. The usual guarantees for idempotency keys,
+ * durability and message order apply.
  *
- * Who goes away before the answer takes the waiting along, but not the message: it may still be handled. What you owe is
- * what `DgenProxy` says, and a limit of how many requests a process takes at a time.
+ * If a client disconnects, the proxy stops waiting for the reply, but the message may still be processed. In addition
+ * to the responsibilities listed in `DgenProxy`, the application must limit the number of concurrent requests per
+ * process.
  *
  * @stability unstable
  * @since 0.1.0
@@ -39,7 +40,7 @@ export type RpcHandlers<Name extends string, M> = Tags<M> extends infer Tag exte
   ? Tag extends unknown ? Rpc.Handler<`${Name}.${Tag}`> : never
   : never
 
-/** What carries an exposure. */
+/** A procedure or an endpoint. */
 interface Annotated {
   readonly annotations: Context.Context<never>
 }
@@ -51,14 +52,15 @@ const findExposure = (annotated: Annotated, server: string): Exposure | undefine
   return exposure?.server === server ? exposure : undefined
 }
 
-/** A service class: what has a protocol, and clients. */
+/** A service class, which has a protocol and can create clients. */
 type ServedDefinition<Name extends string, M> = Protocol<Name, M> & { readonly client: (address: any) => any }
 
 /**
- * Handles the procedures of a server: those of any group that `DgenProxy.toRpcGroup` made of its definition or its protocol.
- * The group says which there are, and how a request becomes a message; `RpcServer.layer` requires its middleware.
+ * Provides the handlers for any group that `DgenProxy.toRpcGroup` created from this definition or its protocol. The
+ * group determines which procedures exist and how requests become messages. `RpcServer.layer` also requires the group's
+ * authorization middleware.
  *
- * **Example** (Serving over HTTP)
+ * **Example** (Serving RPC over HTTP)
  *
  * ```ts
  * import { Effect, Layer, Schema } from "effect"
@@ -102,7 +104,7 @@ export const layerRpcHandlers = <const Name extends string, M>(
         const exposure = findExposure(rpc, name)
         if (exposure === undefined) {
           return Effect.die(
-            new TypeError(`DgenProxyServer.layerRpcHandlers: ${rpc._tag} is not of DgenProxy.toRpcGroup`)
+            new TypeError(`DgenProxyServer.layerRpcHandlers: ${rpc._tag} was not created by DgenProxy.toRpcGroup`)
           )
         }
         return forward(definition as ForwardTarget, tenant, exposure, {
@@ -120,8 +122,8 @@ export const layerRpcHandlers = <const Name extends string, M>(
   )
 
 /**
- * Handles the endpoints of a server: those of a group of an API that `DgenProxy.toHttpApiGroup` made of its definition or its
- * protocol. The layer requires the middleware that the group was made with, unless that is public.
+ * Provides the handlers for an API group that `DgenProxy.toHttpApiGroup` created from this definition or its protocol.
+ * The layer requires the group's authorization middleware, unless the group is public.
  *
  * @since 0.1.0
  * @category layers
@@ -155,8 +157,8 @@ export const layerHttpApi = <
         if (exposure === undefined) {
           return yield* Effect.die(
             new TypeError(
-              `DgenProxyServer.layerHttpApi: ${endpoint.identifier} of ${identifier} is not of DgenProxy.toHttpApiGroup` +
-                ` with ${name}`
+              `DgenProxyServer.layerHttpApi: ${endpoint.identifier} of ${identifier} was not created by DgenProxy.toHttpApiGroup` +
+                ` for ${name}`
             )
           )
         }

@@ -82,15 +82,17 @@ export * as BackendError from "./BackendError.ts"
 export * as Dashboard from "./Dashboard.ts"
 
 /**
- * Servers for browsers and other services: makes of a definition a group of procedures (`effect/rpc`) or of HTTP endpoints
- * (`effect/http-api`), with the payloads, answers and errors of its messages. `DgenProxyServer` serves them. Like `Protocol`,
- * this module uses nothing of Node: a browser makes its client of the same group.
+ * Exposes servers to browsers and other services. This module derives a group of procedures (`effect/rpc`) or HTTP
+ * endpoints (`effect/http-api`) from a definition, with the payloads, replies and errors of its messages.
+ * `DgenProxyServer` serves these groups. Like `Protocol`, this module does not depend on Node.js, so a browser can
+ * build its client from the same group.
  *
- * A message is shown if its tag is in `messages`, and to whom `authorization` lets through: what is not said is closed. What
- * goes wrong inside of the server, or in its store, leaves the process as an id, and lies with it in the log.
+ * Access is denied by default: a message is exposed only if its tag is in `messages`, and only to requests that pass
+ * `authorization`. Internal errors of the server or the store are logged, and the client receives only a log id.
  *
- * What you owe: an `authorization` that also looks at the address, where not everybody may reach every server (or a `toTuid`
- * that makes the tuid of who asks), and a `idempotencyKey` for what must not happen twice: a request whose answer got lost is sent again.
+ * If clients must not reach every server, check the address in `authorization`, or derive the tuid from the
+ * authenticated caller in `toTuid`. Provide `idempotencyKey` for messages that must not take effect twice, because
+ * clients retry requests whose responses were lost.
  *
  * @stability unstable
  * @since 0.1.0
@@ -98,12 +100,13 @@ export * as Dashboard from "./Dashboard.ts"
 export * as DgenProxy from "./DgenProxy.ts"
 
 /**
- * Serves the groups that `DgenProxy` makes: each request from outside becomes a call or a cast to the server that it names,
- * through the tenant of the layer, wherever that server runs. What is said of keys, durability and order of messages holds
- * for these.
+ * Serves the groups that `DgenProxy` creates. Each request becomes a call or a cast to the addressed server. It is sent
+ * through the layer's tenant, so the server can run in any process. The usual guarantees for idempotency keys,
+ * durability and message order apply.
  *
- * Who goes away before the answer takes the waiting along, but not the message: it may still be handled. What you owe is
- * what `DgenProxy` says, and a limit of how many requests a process takes at a time.
+ * If a client disconnects, the proxy stops waiting for the reply, but the message may still be processed. In addition
+ * to the responsibilities listed in `DgenProxy`, the application must limit the number of concurrent requests per
+ * process.
  *
  * @stability unstable
  * @since 0.1.0

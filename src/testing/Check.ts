@@ -1,17 +1,18 @@
 /**
- * Checks of histories: what was sent and answered, against what a server wrote down that it applied. Each gives the
- * problems that it found, in words; none, when all holds.
+ * Checks for test histories. They compare the messages and replies that clients saw with the messages that a server
+ * applied. Except for `linearizable`, each check returns a description of every problem, or an empty array if it
+ * passes.
  *
- * They need a server that keeps what it applied: let the handlers add the message's number to the state, and read the
- * state at the end of the test.
+ * The server must record the messages that it applied: have the handlers append each message's id to the state, and
+ * read the state at the end of the test.
  *
  * @since 0.1.0
  */
 import { toCanonicalString } from "../internal/encoding/canonical.ts"
 
 /**
- * What senders know of their messages: those that they were told are sent (in each sender's order), and those that they
- * were told were refused.
+ * The results that senders observed: the acknowledged messages of each sender in the order sent, and the rejected
+ * messages.
  *
  * @since 0.1.0
  * @category models
@@ -22,16 +23,16 @@ export interface Sent {
 }
 
 /**
- * Each message that its sender knows to be sent was applied once, no message was applied twice, none that was refused was
- * applied, and the messages of one sender were applied in the order in which it sent them.
+ * Checks that every acknowledged message was applied, that no message was applied twice, that no rejected message was
+ * applied, and that each sender's messages were applied in the order sent.
  *
- * **Example** (A message that was lost)
+ * **Example** (Detecting a lost message)
  *
  * ```ts import.meta.vitest
  * import { Check } from "effect-dgen/testing"
  *
  * Check.exactlyOnce({ acknowledged: new Map([["ada", ["1", "2"]]]) }, ["1"])
- * // => ["2 was acknowledged, and is lost"]
+ * // => ["2 was acknowledged but not applied"]
  * ```
  *
  * @since 0.1.0
@@ -48,20 +49,21 @@ export const exactlyOnce = (sent: Sent, applied: ReadonlyArray<string>): Readonl
     let last = -1
     for (const message of messages) {
       const position = positions.get(message)
-      if (position === undefined) problems.push(`${message} was acknowledged, and is lost`)
+      if (position === undefined) problems.push(`${message} was acknowledged but not applied`)
       else if (position < last) problems.push(`${message} of ${sender} was applied before a message that was sent earlier`)
       else last = position
     }
   }
   for (const message of sent.rejected ?? []) {
-    if (positions.has(message)) problems.push(`${message} was refused, and was applied`)
+    if (positions.has(message)) problems.push(`${message} was rejected but applied`)
   }
   return problems
 }
 
 /**
- * Actions ran for messages that were applied, and for none of them twice; with `all`, for each of them. Actions of a
- * process that died between its commit and them do not run, so `all` asks for tests where nobody dies.
+ * Checks that actions ran only for applied messages, and at most once per message. With `all`, also checks that an
+ * action ran for every applied message. Use `all` only in tests without crashes, because a process that crashes after a
+ * commit loses that commit's actions.
  *
  * @since 0.1.0
  * @category checks
@@ -76,7 +78,7 @@ export const actions = (
   const seen = new Set<string>()
   for (const message of ran) {
     if (seen.has(message)) problems.push(`the action of ${message} ran twice`)
-    if (!appliedMessages.has(message)) problems.push(`the action of ${message} ran, which was not applied`)
+    if (!appliedMessages.has(message)) problems.push(`the action of ${message} ran, but the message was not applied`)
     seen.add(message)
   }
   if (options.all) {
@@ -86,8 +88,8 @@ export const actions = (
 }
 
 /**
- * What became of messages with keys: `answers` are those that callers got, by key; `effects` are the keys that took effect,
- * once for each time that they did.
+ * The observed results of messages with idempotency keys. `replies` has the replies that callers received, by key.
+ * `effects` lists a key once for each time that its message took effect.
  *
  * @since 0.1.0
  * @category models
@@ -98,16 +100,16 @@ export interface IdempotencyHistory {
 }
 
 /**
- * Each key took effect at most once, each that was answered did, and all callers of a key got the same answer. It holds
- * within a definition's `idempotencyRetention`.
+ * Checks that each idempotency key took effect at most once, that each key with a reply took effect, and that all
+ * callers of a key received the same reply. These properties hold within the definition's `idempotencyRetention`.
  *
- * **Example** (A key that was paid twice)
+ * **Example** (Detecting a duplicate payment)
  *
  * ```ts import.meta.vitest
  * import { Check } from "effect-dgen/testing"
  *
  * Check.idempotency({ replies: new Map([["order-17", ["receipt 1", "receipt 2"]]]), effects: ["order-17", "order-17"] })
- * // => ["order-17 took effect twice", "order-17 was answered receipt 1, and receipt 2"]
+ * // => ["order-17 took effect twice", "order-17 got different replies: receipt 1 and receipt 2"]
  * ```
  *
  * @since 0.1.0
@@ -122,14 +124,14 @@ export const idempotency = ({ replies, effects }: IdempotencyHistory): ReadonlyA
   }
   for (const [key, keyReplies] of replies) {
     const [first, ...others] = new Set(keyReplies)
-    if (first !== undefined && !seen.has(key)) problems.push(`${key} was answered, and took no effect`)
-    for (const other of others) problems.push(`${key} was answered ${first}, and ${other}`)
+    if (first !== undefined && !seen.has(key)) problems.push(`${key} got a reply but did not take effect`)
+    for (const other of others) problems.push(`${key} got different replies: ${first} and ${other}`)
   }
   return problems
 }
 
 /**
- * A run of a durable action: the server that asked for it, and its number among those that this server asked for.
+ * One run of a durable action. `number` is the action's position among the actions that `server` requested.
  *
  * @since 0.1.0
  * @category models
@@ -141,17 +143,18 @@ export interface DurableRun {
 }
 
 /**
- * The durable actions of each server ran, each at least once and always with one id, and the first runs of them came in
- * their order. `asked` says how many each server asked for; their numbers begin at 1.
+ * Checks that every durable action ran at least once and always with the same id, and that each server's actions had
+ * their first runs in order. `requested` has the number of actions that each server requested. Action numbers start at
+ * 1.
  *
- * **Example** (An action that did not wait for its turn)
+ * **Example** (Detecting actions that ran out of order)
  *
  * ```ts import.meta.vitest
  * import { Check } from "effect-dgen/testing"
  *
  * const runs = [{ server: "cart", number: 2, id: "b" }, { server: "cart", number: 1, id: "a" }]
  * Check.durableActions(runs, new Map([["cart", 3]]))
- * // => ["action 1 of cart ran first after action 2", "action 3 of cart did not run"]
+ * // => ["action 1 of cart first ran after action 2", "action 3 of cart did not run"]
  * ```
  *
  * @since 0.1.0
@@ -171,8 +174,8 @@ export const durableActions = (
     if (previousId !== undefined) continue
     ids.set(name, id)
     const before = last.get(server) ?? 0
-    if (number < before) problems.push(`${name} ran first after action ${before}`)
-    if (number > (requested.get(server) ?? 0)) problems.push(`${name} ran, which was not asked for`)
+    if (number < before) problems.push(`${name} first ran after action ${before}`)
+    if (number > (requested.get(server) ?? 0)) problems.push(`${name} ran but was not requested`)
     last.set(server, Math.max(before, number))
   }
   for (const [server, count] of requested) {
@@ -184,8 +187,8 @@ export const durableActions = (
 }
 
 /**
- * One operation on a shared object, as whoever called it saw it: from when to when, what was asked, and what was
- * answered; `answer` is missing when the caller does not know whether it happened.
+ * One operation on a shared object, as its caller observed it: start time, end time, input and output. Omit `output` if
+ * the caller does not know whether the operation took effect.
  *
  * @since 0.1.0
  * @category models
@@ -198,7 +201,7 @@ export interface Operation<Input, Output> {
 }
 
 /**
- * What an object does: its first state, and its next state and answer for each operation.
+ * The sequential specification of an object: its initial state, and the next state and output for each operation.
  *
  * @since 0.1.0
  * @category models
@@ -206,19 +209,19 @@ export interface Operation<Input, Output> {
 export interface Model<State, Input, Output> {
   readonly initial: State
   readonly apply: (state: State, input: Input) => { readonly state: State; readonly output: Output }
-  /** Tells states, and answers, apart. Default: by their structure, and instances of other classes by their JSON. */
+  /** Returns a string that identifies a state or an output. Default: its structure, with class instances as JSON. */
   readonly key?: ((value: State | Output) => string) | undefined
 }
 
-/** More operations than this take too long to try in all orders. */
+/** Maximum length of a history. The search takes exponential time. */
 const MAX_OPERATIONS = 24
 
 /**
- * Whether there is an order of the operations, each at some moment between its begin and its end, in which the model gives
- * the answers that were given (linearizability). Operations without an answer may have happened at any time after their
- * begin, or never. All orders are tried, so histories must be small: at most 24 operations.
+ * Returns whether a history is linearizable: whether the operations can be ordered, each at a point between its `begin`
+ * and its `end`, so that the model produces the observed outputs. An operation without an output may have taken effect
+ * at any time after its `begin`, or never. The search is exhaustive, so a history can have at most 24 operations.
  *
- * **Example** (A read of what was overwritten before it began)
+ * **Example** (Detecting a stale read)
  *
  * ```ts import.meta.vitest
  * import { Check } from "effect-dgen/testing"
@@ -245,7 +248,7 @@ export const linearizable = <State, Input, Output>(
 ): boolean => {
   if (history.length > MAX_OPERATIONS) {
     throw new RangeError(
-      `Check.linearizable: ${history.length} operations are too many, ${MAX_OPERATIONS} are allowed`
+      `Check.linearizable: the history has ${history.length} operations, but at most ${MAX_OPERATIONS} are allowed`
     )
   }
   const key = model.key ?? ((value: unknown) => toCanonicalString(value, (instance) => [JSON.stringify(instance)]))
@@ -255,7 +258,7 @@ export const linearizable = <State, Input, Output>(
     if ((done & completed) === completed) return true
     const name = `${done} ${key(state)}`
     if (failed.has(name)) return false
-    // what ended before another one began comes before it
+    // An operation that ended before another one began must be ordered first.
     const firstEnd = Math.min(
       ...history.map((operation, i) => done & (1 << i) || operation.output === undefined ? Infinity : operation.end)
     )

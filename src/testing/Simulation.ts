@@ -1,14 +1,15 @@
 /**
- * Several processes on one store, in one test, with time and failures from a seed.
+ * Deterministic simulation testing: several processes share one store within a single test, and a seed determines
+ * timing and faults.
  *
- * `run` makes a world: a store in memory, and a clock that moves on by itself when everybody waits. Its processes run
- * programs that need a `Backend`, as real ones do: servers, clients, jobs. They fail where the seed says: commits
- * conflict, or lose their answers, watches are lost, the store goes away for a while, processes stand still or die
- * between any two steps, and their clocks differ. One seed gives one history, on any machine, in milliseconds for what
- * would take minutes.
+ * `run` creates a world with an in-memory store and a virtual clock that advances whenever all fibers are waiting. Each
+ * simulated process runs a program that requires a `Backend`, such as a server, a client or a job worker. The
+ * simulation injects conflicts, unknown commit results, lost watches, store outages, clock skew, and process pauses and
+ * crashes between any two steps. A seed produces the same history on every machine, and minutes of simulated time take
+ * milliseconds.
  *
- * What you owe: programs must take time, random numbers and services from Effect. What waits for the real world (timers
- * of your own, files, sockets) makes the simulation stand still, and it fails with `SimulationStuck`.
+ * Programs must get time, random numbers and services from Effect. Waiting for real timers, files or sockets stalls the
+ * simulation, which then fails with `SimulationStuck`.
  *
  * @since 0.1.0
  */
@@ -31,22 +32,22 @@ import { SeededRandom } from "../internal/simulation/random.ts"
 import { ProcessRuntime, VirtualTime } from "../internal/simulation/virtualTime.ts"
 
 /**
- * How often things go wrong, as probabilities from 0 to 1, of a step of a process unless it says otherwise.
+ * The fault rates, as probabilities from 0 to 1. Each applies per step of a process, unless stated otherwise.
  *
  * @since 0.1.0
  * @category models
  */
 export interface Faults extends StoreFaults {
-  /** A process dies: its fibers stop where they are, and no finalizer runs. */
+  /** The process crashes: its fibers stop immediately and no finalizers run. */
   readonly death?: number | undefined
-  /** A process stands still for up to a minute, and then goes on as if nothing had happened. */
+  /** The process pauses for up to a minute and then resumes. */
   readonly pause?: number | undefined
-  /** By how many milliseconds clocks of processes may differ from the store's, at the most. */
+  /** Maximum difference in milliseconds between a process's clock and the store's clock. */
   readonly clockSkewMillis?: number | undefined
 }
 
 /**
- * Faults of all kinds, as often as a test of some hundred messages can bear.
+ * All kinds of faults, at rates that suit a test with a few hundred messages.
  *
  * @since 0.1.0
  * @category models
@@ -67,17 +68,19 @@ export const allFaults: Faults = {
 
 const MAX_PAUSE_MILLIS = 60_000
 
-/** A process that died comes back after at most so long. */
+/** Maximum delay in milliseconds before a crashed process restarts. */
 const MAX_RESTART_MILLIS = 5_000
 
-/** More turns than any test of a few thousand messages needs: what goes on for longer goes on for ever. */
+/**
+ * Maximum number of scheduler rounds. Tests with a few thousand messages need fewer, so reaching it means a livelock.
+ */
 const MAX_ROUNDS = 5_000_000
 
-/** How often the machine gets a turn of its own, so that a test runner stays alive. */
+/** Number of rounds between yields to the real event loop, which keep the test runner responsive. */
 const ROUNDS_PER_YIELD = 256
 
 /**
- * Nothing happens any more, and the program has not ended; or it does not end.
+ * The program has not ended, and either no fiber can make progress or the simulation has reached its round limit.
  *
  * @since 0.1.0
  * @category errors
@@ -92,23 +95,23 @@ export class SimulationStuck extends Schema.TaggedError<SimulationStuck>("effect
 }
 
 /**
- * A process of a simulation.
+ * A simulated process.
  *
  * @since 0.1.0
  * @category models
  */
 export interface Process {
   readonly name: string
-  /** Ends it here and now, and for good: its fibers stop where they are, and no finalizer runs. */
+  /** Kills the process without a restart. Its fibers stop immediately and no finalizers run. */
   readonly kill: Effect.Effect<void>
-  /** Lets it stand still for a while. */
+  /** Pauses the process for `millis` of simulated time. */
   readonly pause: (millis: number) => Effect.Effect<void>
-  /** How its program ended; of one that dies and comes back, how its last life ended. */
+  /** Waits for the exit of the process's program. If the process restarts, this is the exit of its last run. */
   readonly exit: Effect.Effect<Exit.Exit<unknown, unknown>>
 }
 
 /**
- * A simulated world.
+ * The controls of a running simulation.
  *
  * @since 0.1.0
  * @category models
@@ -116,24 +119,24 @@ export interface Process {
 export interface World {
   readonly seed: number
   /**
-   * Starts a process that runs a program. With `restart`, one that dies by a fault comes back with a new life of the
-   * program a little later. Its clock and its random numbers are its own.
+   * Starts a process with its own clock and random number generator. With `restart`, a process that crashes because of
+   * an injected fault runs the program again after a short delay.
    */
   readonly spawn: <A, E>(
     name: string,
     program: Effect.Effect<A, E, Backend | Scope.Scope>,
     options?: { readonly restart?: boolean | undefined }
   ) => Effect.Effect<Process>
-  /** From now on nothing fails any more, nobody dies, and who stands still goes on. */
+  /** Stops injecting faults and resumes all paused processes. */
   readonly stopFaults: Effect.Effect<void>
   /** Adds a line to the history. */
   readonly record: (line: string) => Effect.Effect<void>
-  /** The history so far: what processes recorded, and what befell them. */
+  /** The history so far: the recorded lines and the lifecycle events of processes. */
   readonly history: Effect.Effect<ReadonlyArray<string>>
 }
 
 /**
- * What a simulation came to.
+ * The result of a simulation.
  *
  * @since 0.1.0
  * @category models
@@ -144,7 +147,6 @@ export interface Result<A> {
   readonly simulatedMillis: number
 }
 
-/** The state of a world. */
 class SimulationState {
   readonly time = new VirtualTime()
   readonly store = makeStore()
@@ -169,7 +171,7 @@ class SimulationState {
     this.lines.push(`${(this.time.nowMillis - this.startMillis).toFixed(3).padStart(12)} ${line}`)
   }
 
-  /** What a process runs in: its own clock, scheduler and random numbers, and nothing of the real world's. */
+  /** Builds the context of a process, with a simulated clock, scheduler and random number generator. */
   makeContext(runtime: ProcessRuntime, random: SeededRandom): Context.Context<never> {
     return this.context.pipe(
       Context.add(Clock.Clock, runtime.clock),
@@ -181,14 +183,14 @@ class SimulationState {
     ) as Context.Context<never>
   }
 
-  /** Runs what goes on whoever dies. */
+  /** Runs an effect outside all processes, so that crashes do not affect it. */
   detach(effect: Effect.Effect<void>): void {
     const runtime = new ProcessRuntime(this.time, 0)
     Effect.runForkWith(this.makeContext(runtime, this.random))(effect)
   }
 }
 
-/** One life of a process. */
+/** Runs a process's program once, until it exits or the process crashes. */
 const runIncarnation = <A, E>(
   world: SimulationState,
   name: string,
@@ -206,14 +208,14 @@ const runIncarnation = <A, E>(
       if (runtime.state === "dead") return Effect.never
       if (runtime.state === "paused") return Effect.callback<void>((resume) => runtime.dispatch(() => resume(Effect.void)))
       if (random.chance(world.faults.death)) {
-        world.record(`${name} dies at ${stepName}`)
+        world.record(`${name} crashes at ${stepName}`)
         runtime.kill()
         onCrash()
         return Effect.never
       }
       if (!random.chance(world.faults.pause)) return Effect.void
       const millis = random.between(1, MAX_PAUSE_MILLIS)
-      world.record(`${name} stands still for ${millis} ms at ${stepName}`)
+      world.record(`${name} pauses for ${millis} ms at ${stepName}`)
       return Effect.callback<void>((resume) => {
         runtime.pause()
         runtime.dispatch(() => resume(Effect.void))
@@ -223,7 +225,7 @@ const runIncarnation = <A, E>(
   const backend = Effect.map(makeBackend(world.store), (instance) =>
     withFaults(instance, {
       random,
-      // read anew at each step: a world can be calmed
+      // Read at every step, because `stopFaults` replaces the faults.
       get faults() {
         return world.faults
       },
@@ -239,7 +241,7 @@ const runIncarnation = <A, E>(
   const fiber: Fiber.Fiber<A, E> = Effect.runForkWith(world.makeContext(runtime, random))(run)
   fiber.addObserver((exit) => {
     if (runtime.state === "dead") return
-    world.record(`${name} ends: ${Exit.isSuccess(exit) ? "well" : formatThrownMessage(Cause.squash(exit.cause))}`)
+    world.record(`${name} ends: ${Exit.isSuccess(exit) ? "success" : formatThrownMessage(Cause.squash(exit.cause))}`)
     onExit(exit)
   })
   return runtime
@@ -259,9 +261,9 @@ const spawn = <A, E>(
   }
   let incarnations = 0
   const start = (): ProcessRuntime => {
-    world.record(`${name} begins${incarnations++ === 0 ? "" : " again"}`)
+    world.record(`${name} starts${incarnations++ === 0 ? "" : " again"}`)
     return runIncarnation(world, name, program, end, () => {
-      if (!restart) return end(Exit.die("the process died"))
+      if (!restart) return end(Exit.die("the process crashed"))
       world.time.setTimer(world.random.between(1, MAX_RESTART_MILLIS), () => {
         runtime = start()
       })
@@ -289,9 +291,8 @@ const spawn = <A, E>(
 }
 
 /**
- * Runs a simulation: the program gets the world, and starts processes in it. It runs beside them and never fails itself;
- * the `Backend` that it may use itself is one without faults. Fails with what the program fails with, or with
- * `SimulationStuck`.
+ * Runs a simulation. The program receives the `World` and spawns processes in it. The program itself is not subject to
+ * faults, and neither is the `Backend` provided to it. Fails with the program's error or with `SimulationStuck`.
  *
  * @since 0.1.0
  * @category running
@@ -309,7 +310,7 @@ export const run = <A, E>(
       seed: options.seed,
       spawn: (name, body, spawnOptions) => Effect.sync(() => spawn(state, name, body, spawnOptions?.restart ?? false)),
       stopFaults: Effect.sync(() => {
-        state.record("the world is calm")
+        state.record("fault injection stops")
         state.faults = {}
         for (const processRuntime of state.runtimes) processRuntime.resume()
       }),
@@ -322,7 +323,7 @@ export const run = <A, E>(
     return drive(state, Effect.runForkWith(state.makeContext(runtime, state.random))(main))
   })
 
-/** Gives out turns until the main program has ended. */
+/** Runs scheduler rounds until the main program exits. */
 const drive = <A, E>(
   world: SimulationState,
   fiber: Fiber.Fiber<A, E>
@@ -349,10 +350,10 @@ const drive = <A, E>(
             : Effect.failCause(exit.cause)
         )
       }
-      if (!world.time.runRound()) return stuck("nothing happens any more, and the program has not ended")
-      if (++rounds > MAX_ROUNDS) return stuck(`the program has not ended after ${MAX_ROUNDS} turns`)
+      if (!world.time.runRound()) return stuck("no fiber can make progress, but the program has not ended")
+      if (++rounds > MAX_ROUNDS) return stuck(`the program has not ended after ${MAX_ROUNDS} rounds`)
       if (rounds % ROUNDS_PER_YIELD === 0) yieldToEventLoop(runRound)
-      // microtasks of this round first, and what these leave to others
+      // Let this round's microtasks, and the microtasks that they queue, run first.
       else queueMicrotask(() => queueMicrotask(() => queueMicrotask(runRound)))
     }
     yieldToEventLoop(runRound)

@@ -1,9 +1,10 @@
 /**
- * Samples of stored states, one file a version: written when a version is the newest one, kept in the repository, and read
- * with every later definition by a test, so that no change of a schema or a step makes a stored state unreadable.
+ * Golden files of stored states, one per state version. Write a sample while its version is the latest, and commit it
+ * to the repository. A test then reads all samples with the current definition, which detects schema or migration
+ * changes that would make a stored state unreadable.
  *
- * A sample is what a store holds of a state, key by key, as JSON with hexadecimal text: `version-3.json` in a folder of the
- * server's own.
+ * A sample is a JSON file, such as `version-3.json`, with the state's stored keys and values in hexadecimal. Use one
+ * folder per definition.
  *
  * @since 0.1.0
  */
@@ -26,7 +27,7 @@ import * as Tuple from "../Tuple.ts"
 import { CurrentAttempt } from "../internal/transaction/service.ts"
 
 /**
- * A sample that cannot be written, or that today's definition cannot read: `file` and `problem` say which and why.
+ * A sample cannot be written, or the current definition cannot read it.
  *
  * @since 0.1.0
  * @category errors
@@ -41,7 +42,7 @@ export class SampleError extends Schema.TaggedError<SampleError>("effect-dgen/te
 }
 
 /**
- * A state that a sample holds, as today's definition reads it.
+ * The state of a sample, as decoded by the current definition.
  *
  * @since 0.1.0
  * @category models
@@ -58,14 +59,14 @@ interface Service {
 
 const getDefinition = (service: unknown): Definition => {
   const definition = (service as Service | undefined)?.[DefinitionKey]
-  if (definition === undefined) throw new TypeError("StateSamples: the first argument must be a service of DgenServer")
+  if (definition === undefined) throw new TypeError("StateSamples: the first argument must be a class created with DgenServer.Service")
   return definition
 }
 
 const Rows = Schema.Array(Schema.Tuple([Schema.String, Schema.String]))
 const File = Schema.Struct({ server: Schema.String, version: Schema.Int, rows: Rows })
 
-/** Runs a transaction in an empty store of its own. */
+/** Runs a transaction in a new in-memory store. */
 const inEmptyStore = <A, E>(file: string, effect: Effect.Effect<A, E, Transaction>): Effect.Effect<A, SampleError> =>
   Tenant.transact(effect).pipe(
     Effect.provide(Tenant.layer(["samples"]).pipe(Layer.provide(MemoryBackend.layer))),
@@ -80,8 +81,8 @@ const io = <A>(file: string, run: () => Promise<A>): Effect.Effect<A, SampleErro
   Effect.tryPromise({ try: run, catch: (thrown) => new SampleError({ file, problem: formatThrownMessage(thrown) }) })
 
 /**
- * Writes a state of the newest version as a sample into a folder, over the one that is there, and succeeds with its file.
- * Fails with `SampleError` when the state does not fit its schema, or the file cannot be written.
+ * Writes a state as the sample of the latest version, replacing any existing sample, and returns the file's path. Fails
+ * with `SampleError` if the state does not match its schema or the file cannot be written.
  *
  * @since 0.1.0
  * @category samples
@@ -112,9 +113,8 @@ export const write = (
   })
 
 /**
- * Reads all samples of a folder with today's definition, as a server would, and succeeds with their states, oldest first.
- * Fails with `SampleError` for the first one that cannot be read, or when a version that the definition knows has no
- * sample.
+ * Reads all samples in a folder with the current definition, as a server would, and returns them in version order.
+ * Fails with `SampleError` at the first unreadable sample, or if any of the definition's versions has no sample.
  *
  * @since 0.1.0
  * @category samples
@@ -134,7 +134,7 @@ export const check = (
     samples.sort((a, b) => a.version - b.version)
     for (let version = 1; version <= Header.latestStateVersion(definition); version++) {
       if (!samples.some((sample) => sample.version === version)) {
-        return yield* new SampleError({ file: folder, problem: `there is no sample of version ${version}: write one` })
+        return yield* new SampleError({ file: folder, problem: `there is no sample of version ${version}; create one with StateSamples.write` })
       }
     }
     return samples

@@ -1,14 +1,14 @@
 /**
- * Finds transaction bodies that are not pure: under `layer` every body runs twice on one snapshot, and one that writes
- * something else the second time dies with `ImpureTransaction`, which says what. It covers `Tenant.transact` and the
- * handlers of servers, whose outcomes are writes of their transactions.
+ * Detects impure transaction bodies. With `layer`, every body runs twice on the same snapshot. If the two runs write
+ * different data, the transaction dies with `ImpureTransaction`, which describes the difference. This covers
+ * `Tenant.transact` and server handlers, whose results are written by their transactions.
  *
- * It freezes the states that handlers, actions and locked handlers get, too: one that is changed in place dies with
- * `StateChanged`, since the change would be lost. Maps, bytes and instances of classes cannot be frozen; they are compared
- * with what they said before.
+ * Strict mode also freezes the states passed to handlers, actions and locked handlers. Code that mutates a state in
+ * place dies with `StateChanged`, because the mutation would be lost. Maps, byte arrays and class instances cannot be
+ * frozen, so they are compared with their earlier contents instead.
  *
- * It is for tests, since it doubles their work, and finds what a test makes happen: a body that looks at the world and
- * sees the same twice is not found.
+ * Use strict mode only in tests, because it doubles the work. It detects only differences that actually occur: a body
+ * that reads external state and gets the same value twice passes.
  *
  * @since 0.1.0
  */
@@ -18,9 +18,9 @@ import { StrictMode } from "../internal/transaction/strictMode.ts"
 export { ImpureTransaction, StateChanged } from "../internal/transaction/strictMode.ts"
 
 /**
- * Turns strict mode on for what is built or run with it.
+ * Enables strict mode for the layers and effects that it is provided to.
  *
- * **Example** (A body that counts its own runs)
+ * **Example** (Detecting a transaction body with a side effect)
  *
  * ```ts import.meta.vitest
  * import { Effect, Layer } from "effect"

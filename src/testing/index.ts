@@ -1,6 +1,6 @@
 /**
- * What tests of programs on this library need: simulations of several processes with time and failures from a seed,
- * checks of what came out, a mode that finds impure transaction bodies, and samples of states of earlier versions.
+ * Test utilities for applications that use this library: deterministic simulation of several processes, checks for
+ * histories, a strict mode that detects impure transaction bodies, and samples of earlier state versions.
  *
  * @since 0.1.0
  */

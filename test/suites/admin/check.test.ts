@@ -165,64 +165,64 @@ storeSuite((store, backend) => {
             Effect.map(row, ({ key }) => set(key, junk))
           const added = (...elements: Tuple.Tuple) => Effect.succeed(set(Tuple.pack(elements, server), junk))
           const cases: ReadonlyArray<readonly [string, Effect.Effect<Backend.Mutation, unknown, any>]> = [
-            ["server unknown: 1 rows with keys that no server has", added("other")],
+            ["server unknown: 1 rows have unknown keys", added("other")],
             ["server unreadable: the lock in the server's header cannot be decoded", spoiltHead(first("header"))],
-            ["rows of a state without a head", cleared(first("header"))],
-            ["its state: ", spoilt(last("state"))],
-            ["its state: ", cleared(first("state"))],
+            ["has state rows but no header", cleared(first("header"))],
+            ["the state cannot be decoded: ", spoilt(last("state"))],
+            ["the state cannot be decoded: ", cleared(first("state"))],
             ["chunks: message ", cleared(first("item"))],
             ["message key-", Effect.succeed(set(Tuple.pack(["item", "none"], server), junk))],
             ["unreadable: message ", spoilt(last("item"))],
             ["and there are 2", Effect.map(first("push"), ({ key }) => set(key, new Uint8Array(8)))],
-            ["the counter \"push\" is none", spoilt(first("push"))],
-            ["2 dead letters, and there are 1", cleared(last("dead"))],
+            ["the counter \"push\" is not 8 bytes long", spoilt(first("push"))],
+            ["2 dead letters, but found 1", cleared(last("dead"))],
             ["chunks: dead letter ", cleared(first("dead"))],
             ["unreadable: dead letter ", spoilt(last("dead"))],
-            ["dead letters, and there are 2", cleared(first("deadCount"))],
-            ["the message of a lock: not all of its pieces", cleared(first("lock"))],
-            ["a message of a lock that nobody holds", added("lock", new Uint8Array(20), 0)],
-            ["rows among the calls that wait that are none", added("wait", "none")],
-            ["the row of the key \"asked\"", spoilt(first("idem", "asked"))],
-            ["an end of the key \"asked\", which has another one, or none", cleared(first("idem", "asked"))],
-            ["the key \"asked\" has no end", cleared(endOf(server, "asked"))],
-            ["the answer of the key \"asked\": not all", cleared(first("idemChunk"))],
-            ["a piece of an answer of the key \"none\"", added("idemChunk", "none", 0)],
-            ["the key \"later\" is open, and does not stand", cleared(first("idemOpen", "later"))],
-            ["an open one of the key \"none\"", added("idemOpen", "none")],
-            ["keys of messages, and there are 4", cleared(first("idemCount"))],
-            ["the row of its id names another one, or none", cleared(first("timerId"))],
-            ["the timer \"timer\" is not where", cleared(first("timer"))],
-            ["a timer that cannot be read", spoilt(first("timer"))],
-            ["timers, and there are 1", cleared(first("timerCount"))],
-            ["does not stand in the list", Effect.succeed(clear(listKey(under, kind)))],
+            ["dead letters, but found 2", cleared(first("deadCount"))],
+            ["the lock's message has missing chunks", cleared(first("lock"))],
+            ["a message is stored for a lock that is not held", added("lock", new Uint8Array(20), 0)],
+            ["waiting markers are malformed", added("wait", "none")],
+            ["the idempotency record \"asked\" cannot be decoded", spoilt(first("idem", "asked"))],
+            ["an expiry entry of idempotency key \"asked\" has no matching record", cleared(first("idem", "asked"))],
+            ["idempotency key \"asked\" has no expiry entry", cleared(endOf(server, "asked"))],
+            ["the reply for idempotency key \"asked\" has missing or extra chunks", cleared(first("idemChunk"))],
+            ["a reply chunk of idempotency key \"none\"", added("idemChunk", "none", 0)],
+            ["key \"later\" is open, but the index of open keys does not match", cleared(first("idemOpen", "later"))],
+            ["an open-key entry of idempotency key \"none\"", added("idemOpen", "none")],
+            ["idempotency keys, but found 4", cleared(first("idemCount"))],
+            ["has no matching id record", cleared(first("timerId"))],
+            ["timer \"timer\" has an id record but does not exist", cleared(first("timer"))],
+            ["a timer cannot be decoded", spoilt(first("timer"))],
+            ["timers, but found 1", cleared(first("timerCount"))],
+            ["is missing from its definition's server list", Effect.succeed(clear(listKey(under, kind)))],
             ["which has no state", Effect.succeed(set(listKey(under, kind, ["gone"]), new Uint8Array(0)))],
             [
-              "its record: tools hide values",
+              "the manifest cannot be decoded",
               Effect.succeed(set(Tuple.pack(["d", nameOf(kind), "manifest"], under), junk))
             ],
-            ["a key that no index has", Effect.succeed(set(Tuple.pack(["d", nameOf(kind), "other"], under), junk))],
-            ["a key that the library does not write", Effect.succeed(set(Tuple.pack(["other"], under), junk))],
-            ["a key among those of servers", Effect.succeed(set(Tuple.pack(["s", 7], under), junk))],
+            ["unknown key in the definition's indexes", Effect.succeed(set(Tuple.pack(["d", nameOf(kind), "other"], under), junk))],
+            ["unknown key in the library's keyspace", Effect.succeed(set(Tuple.pack(["other"], under), junk))],
+            ["unknown key among the server keys", Effect.succeed(set(Tuple.pack(["s", 7], under), junk))],
             [
-              "rows of the process 0x0102 without a sign of life",
+              "process 0x0102 has rows but no heartbeat",
               Effect.succeed(set(Tuple.pack(["p", Uint8Array.of(1, 2), "commit", 0], under), junk))
             ]
           ]
           for (const [expected, make] of cases) yield* one(expected, make)
           yield* damaged(
             "a lock's message",
-            "the message of its lock is not there: it is lost",
+            "the lock's message is missing and has been lost",
             Effect.map(at("lock"), (rows) => rows.map(({ key }) => clear(key)))
           )
           yield* one(
-            "the key \"lone\" is open, and its message is not there",
+            "key \"lone\" is open, but its message is missing",
             Effect.succeed(set(Tuple.pack(["idem", "lone"], server), packValue([1, 0, new Uint8Array(32), "none"])))
           )
           if (kind === "hosted") {
             const work = yield* rowAt(under, "d", "HostedClerk", "ready")
-            yield* one("no entry that leads a host to it", Effect.succeed(clear(work[0]!.key)))
+            yield* one("has messages but no ready marker", Effect.succeed(clear(work[0]!.key)))
             yield* one(
-              "a wake-up of [\"gone\"], which waits for another time",
+              "the alarm index entry of [\"gone\"] does not match",
               Effect.succeed(set(Tuple.pack(["d", "HostedClerk", "alarm", 7, ["gone"]], under), new Uint8Array(0)))
             )
           }
@@ -276,29 +276,29 @@ storeSuite((store, backend) => {
           Effect.map(row, ({ key }) => set(key, junk))
         const added = (...elements: Tuple.Tuple) => Effect.succeed(set(Tuple.pack(elements, type), new Uint8Array(0)))
         const cases: ReadonlyArray<readonly [string, Effect.Effect<Backend.Mutation, unknown, any>]> = [
-          ["unreadable: the job \"finished\"", spoilt(first("job", "finished"))],
-          ["an entry of the job \"finished\", which is elsewhere, or gone", cleared(first("job", "finished"))],
-          ["a sign of life of the job \"running\", which does not run", cleared(first("job", "running"))],
-          ["pieces of its data are missing", cleared(first("chunk", "later"))],
-          ["a piece of data of the job \"dead\", which has none", added("chunk", "dead", 0)],
-          ["the job \"dead\" is dead, and does not stand among those", cleared(first("ended", "dead"))],
-          ["finished jobs, and there are 2", added("ended", "finished", 7, "none")],
-          ["the job \"later\" is pending, and does not stand", cleared(first("pending"))],
-          ["the job \"parked\" is pending, and does not stand", cleared(Effect.map(parkedOf(type), (row) => row!))],
-          ["nobody can notice when its holder is silent", cleared(first("lease"))],
-          ["nobody can notice when its holder is silent", cleared(first("heartbeat"))],
-          ["which has another one", Effect.succeed(set(activity(type), Tuple.pack(["none"])))],
-          ["a row \"dependents-id\" of the job \"none\", which is gone", added("dependents-id", "none")],
-          ["the job \"child\" of type \"letters\" waits, and is gone", cleared(first("job", "child"))],
-          ["a row \"parent\" of the job \"child\", which is gone", cleared(first("job", "child"))],
-          ["the schedule \"yearly\"", spoilt(first("cron", "yearly"))],
+          ["unreadable: job \"finished\"", spoilt(first("job", "finished"))],
+          ["an index entry of job \"finished\" is outdated", cleared(first("job", "finished"))],
+          ["job \"running\" has a lease, but is not running", cleared(first("job", "running"))],
+          ["has missing data chunks", cleared(first("chunk", "later"))],
+          ["a data chunk belongs to job \"dead\", which does not exist or is not chunked", added("chunk", "dead", 0)],
+          ["job \"dead\" is dead, but has no index entry", cleared(first("ended", "dead"))],
+          ["finished jobs, but found 2", added("ended", "finished", 7, "none")],
+          ["job \"later\" is pending, but has no index entry", cleared(first("pending"))],
+          ["job \"parked\" is pending, but has no index entry", cleared(Effect.map(parkedOf(type), (row) => row!))],
+          ["is running without a heartbeat", cleared(first("lease"))],
+          ["is running without a heartbeat", cleared(first("heartbeat"))],
+          ["does not match the job's lease", Effect.succeed(set(activity(type), Tuple.pack(["none"])))],
+          ["a \"dependents-id\" row belongs to job \"none\", which does not exist", added("dependents-id", "none")],
+          ["the dependent job \"child\" of type \"letters\" does not exist", cleared(first("job", "child"))],
+          ["a \"parent\" row belongs to job \"child\", which does not exist", cleared(first("job", "child"))],
+          ["schedule \"yearly\" cannot be decoded", spoilt(first("cron", "yearly"))],
           [
-            "of the key \"k\" run 1",
+            "concurrency key \"k\" has 1 running jobs",
             cleared(first("concurrency", "k")).pipe(Effect.as(set(Tuple.pack(["concurrency", "k"], type), long8(3))))
           ],
-          ["1 jobs of a key run, which has no counter", cleared(first("concurrency", "k"))],
-          ["pending jobs, and there are", Effect.map(first("count"), ({ key }) => set(key, long8(77)))],
-          ["a key that no type of jobs has", added("other")]
+          ["a concurrency key has 1 running jobs, but no counter", cleared(first("concurrency", "k"))],
+          ["pending jobs, but found", Effect.map(first("count"), ({ key }) => set(key, long8(77)))],
+          ["unknown key among the job keys", added("other")]
         ]
         for (const [expected, make] of cases) {
           yield* damaged(expected, expected, Effect.map(make, (mutation) => [mutation]))
@@ -346,27 +346,27 @@ storeSuite((store, backend) => {
         const spoilt = (row: Effect.Effect<Backend.KeyValue, unknown, any>) =>
           Effect.map(row, ({ key }) => set(key, junk))
         const added = (...elements: Tuple.Tuple) => Effect.succeed(set(Tuple.pack(elements, own), new Uint8Array(0)))
-        const front = "server missing: its durable action \"Send\""
+        const front = "server missing: durable action \"Send\""
         const cases: ReadonlyArray<readonly [string, Effect.Effect<Backend.Mutation, unknown, any>]> = [
           [`${front} has no job`, cleared(job)],
-          [`${front} has nothing that says where the next one goes`, cleared(first("next"))],
-          [`${front} is of a tag`, cleared(first("tag"))],
-          ["server unreadable: which of its durable actions is the first", spoilt(first("head"))],
-          ["server unreadable: where its next durable action goes", spoilt(first("next"))],
-          ["its durable action 0 waits, and none is the first", cleared(first("head"))],
-          ["where its next durable action goes is said, and none is the first", cleared(first("head"))],
-          ["is a durable action of [\"clerk\",7], and not its first one", cleared(first("head"))],
-          ["server counter: its durable action 1 stands where 1 goes next", setTo(first("next"), packValue(1))],
-          ["server unreadable: its durable action 1", spoilt(last("row"))],
-          ["server chunks: its durable action 0 has no beginning", cleared(first("row"))],
+          [`${front} is the head of an outbox without a next sequence number`, cleared(first("next"))],
+          [`${front} is missing from the definition's stored tags`, cleared(first("tag"))],
+          ["server unreadable: the outbox head cannot be decoded", spoilt(first("head"))],
+          ["server unreadable: the outbox's next sequence number", spoilt(first("next"))],
+          ["durable action 0 waits in an outbox without a head", cleared(first("head"))],
+          ["the outbox has a next sequence number but no head", cleared(first("head"))],
+          ["is a durable action of [\"clerk\",7], but not the outbox head", cleared(first("head"))],
+          ["server counter: durable action 1 is not below the next sequence number, 1", setTo(first("next"), packValue(1))],
+          ["server unreadable: durable action 1", spoilt(last("row"))],
+          ["server chunks: durable action 0 is missing its first chunk", cleared(first("row"))],
           [
-            "server chunks: its durable action 0 has 2 of 3 pieces",
+            "server chunks: durable action 0 has 2 of 3 chunks",
             cleared(Effect.map(rowAt(own, "row"), ([, row]) => row!))
           ],
-          ["says 2 durable actions that wait, and there are 1", cleared(last("row"))],
-          ["says 7 durable actions that wait, and there are 2", setTo(first("rows"), long8(7))],
-          ["unknown: a key that no durable actions have", added("other", 1)],
-          ["unknown: a key that no durable actions have", added("row", tuid as any, 0)]
+          ["shows 2 waiting durable actions, but found 1", cleared(last("row"))],
+          ["shows 7 waiting durable actions, but found 2", setTo(first("rows"), long8(7))],
+          ["unknown: unknown key among the outbox keys", added("other", 1)],
+          ["unknown: unknown key among the outbox keys", added("row", tuid as any, 0)]
         ]
         for (const [expected, make] of cases) {
           yield* damaged(expected, expected, Effect.map(make, (mutation) => [mutation]))
@@ -374,7 +374,7 @@ storeSuite((store, backend) => {
         // a front of another server that names the same job
         yield* damaged(
           "a front of another server",
-          "its durable action \"Send\" is of another server, or of none",
+          "durable action \"Send\" does not belong to this server",
           Effect.map(first("head"), ({ value }) => [set(Tuple.pack(["head", ["clerk", 8]], own), value)])
         )
       })

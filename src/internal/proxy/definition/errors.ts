@@ -1,5 +1,6 @@
 /**
- * What a request from outside can fail with besides its message's own errors, and the status of each over HTTP.
+ * The errors that a proxied request can fail with in addition to its message's declared errors, and their HTTP
+ * statuses.
  */
 import * as Schema from "effect/Schema"
 import * as SchemaAST from "effect/SchemaAST"
@@ -8,8 +9,8 @@ import * as Errors from "../../server/definition/errors.ts"
 const loggedErrorFields = { server: Schema.String, tag: Schema.String, id: Schema.String }
 
 /**
- * Something went wrong that is no business of who asked: a handler that dies, a definition that does not fit, a defect. The
- * log of the process that served the request has it all, with the same id. What became of the message is not known.
+ * An unexpected failure whose details are hidden from the client, such as a defect or a mismatched definition. The
+ * process that served the request logs the cause with the same `id`. The message may or may not have been processed.
  *
  * @since 0.1.0
  * @category errors
@@ -18,13 +19,13 @@ export class InternalError
   extends Schema.TaggedError<InternalError>("effect-dgen/DgenProxy/InternalError")("InternalError", loggedErrorFields)
 {
   override get message(): string {
-    return `${this.server}: "${this.tag}" went wrong. The log of its process says more: look there for ${this.id}`
+    return `${this.server}: message "${this.tag}" failed with an internal error. Search the serving process's log for ${this.id}`
   }
 }
 
 /**
- * The store did not answer, or said that it cannot. The log of the process that served the request has it all, with the same
- * id. What became of the message is not known: with a key, it can be sent again.
+ * The store did not respond or reported an error. The process that served the request logs the cause with the same
+ * `id`. The message may or may not have been processed; it is safe to retry with the same idempotency key.
  *
  * @since 0.1.0
  * @category errors
@@ -33,13 +34,13 @@ export class StoreUnavailable
   extends Schema.TaggedError<StoreUnavailable>("effect-dgen/DgenProxy/StoreUnavailable")("StoreUnavailable", loggedErrorFields)
 {
   override get message(): string {
-    return `${this.server}: the store cannot take "${this.tag}" now: send it again later. The log of its process says more: ` +
-      `look there for ${this.id}`
+    return `${this.server}: message "${this.tag}" failed because the store is unavailable. Retry later. ` +
+      `Search the serving process's log for ${this.id}`
   }
 }
 
 /**
- * The body of a request is longer than the endpoint takes. Nothing was sent to the server.
+ * The request body exceeds the endpoint's limit. Nothing was sent to the server.
  *
  * @since 0.1.0
  * @category errors
@@ -52,12 +53,12 @@ export class BodyTooLarge
   })
 {
   override get message(): string {
-    return `${this.server}: the body of "${this.tag}" has more than ${this.limitBytes} bytes: send a reference to the data instead`
+    return `${this.server}: the request body of "${this.tag}" exceeds ${this.limitBytes} bytes. Send a reference to the data instead`
   }
 }
 
 /**
- * The body of a request did not come to its end in time. Nothing was sent to the server.
+ * The request body was not received completely within `bodyTimeout`. Nothing was sent to the server.
  *
  * @since 0.1.0
  * @category errors
@@ -68,49 +69,51 @@ export class BodyTimeout extends Schema.TaggedError<BodyTimeout>("effect-dgen/Dg
   timeoutMillis: Schema.Number
 }) {
   override get message(): string {
-    return `${this.server}: the body of "${this.tag}" did not come within ${this.timeoutMillis} ms`
+    return `${this.server}: the request body of "${this.tag}" was not received within ${this.timeoutMillis} ms`
   }
 }
 
-/** A status that says what happened, and the words for it in an OpenAPI document. */
+/** Annotates an error schema with an HTTP status and an OpenAPI description. */
 const withStatus = <S extends Schema.Top>(status: number, schema: S, description?: string): S["Rebuild"] =>
   schema.annotate({ httpApiStatus: status, ...(description === undefined ? {} : { description }) } as never)
 
-/** What a cast can fail with: nothing was sent then, but for `StoreUnavailable` and `InternalError`. */
+/** The errors of a cast. Except for `StoreUnavailable` and `InternalError`, they mean that nothing was sent. */
 export const castErrors = [
-  withStatus(400, Errors.InvalidPayload, "The payload does not fit its schema."),
-  withStatus(400, Errors.InvalidTuid, "No server can have this address."),
-  withStatus(400, Errors.InvalidOption, "The key cannot be used."),
-  withStatus(413, Errors.PayloadTooLarge, "The message is larger than the store takes."),
-  withStatus(429, Errors.QueueFull, "Too many messages wait for the server."),
-  withStatus(500, InternalError, "Something went wrong, and is in the log under this id."),
-  withStatus(503, StoreUnavailable, "The store is away. What became of the message is not known.")
+  withStatus(400, Errors.InvalidPayload, "The payload does not match its schema."),
+  withStatus(400, Errors.InvalidTuid, "The server address is invalid."),
+  withStatus(400, Errors.InvalidOption, "The idempotency key is invalid."),
+  withStatus(413, Errors.PayloadTooLarge, "The message exceeds the size limit."),
+  withStatus(429, Errors.QueueFull, "The server's queue is full."),
+  withStatus(500, InternalError, "An internal error occurred. The cause is logged with this id."),
+  withStatus(503, StoreUnavailable, "The store is unavailable. The message may or may not have been processed.")
 ] as const
 
-/** What a call can fail with beside its own error. */
+/** The errors of a call, in addition to its declared error. */
 export const callErrors = [
   ...castErrors,
-  withStatus(410, Errors.ServerKilled, "The server ended while the call waited."),
-  withStatus(422, Errors.IdempotencyKeyReused, "The key belongs to another message or payload."),
-  withStatus(423, Errors.Locked, "The message asks for a lock that is held."),
-  withStatus(500, Errors.HandlerCrashed, "The handler crashed. The log has it under this id."),
-  withStatus(500, Errors.DeadLettered, "Handling the message failed for good. The log has it under this id."),
+  withStatus(410, Errors.ServerKilled, "The server was killed while the call was waiting."),
+  withStatus(422, Errors.IdempotencyKeyReused, "The idempotency key was already used for a different message or payload."),
+  withStatus(423, Errors.Locked, "The message requested a lock, but the server is already locked."),
+  withStatus(500, Errors.HandlerCrashed, "The handler crashed. The cause is logged with this id."),
+  withStatus(500, Errors.DeadLettered, "The message was dead-lettered. The cause is logged with this id."),
   withStatus(503, Errors.LockFenced, "The lock was broken while the message was handled."),
   withStatus(503, Errors.ServerStopped, "The server has stopped in this process."),
-  withStatus(503, Errors.TooManyIdempotencyKeys, "The server has as many keys as it may."),
-  withStatus(504, Errors.CallTimeout, "No answer in time. The message may still be handled.")
+  withStatus(503, Errors.TooManyIdempotencyKeys, "The server has reached its limit of idempotency keys."),
+  withStatus(504, Errors.CallTimeout, "The call timed out. The message may still be processed.")
 ] as const
 
-/** What the body of a request over HTTP can be refused with. */
+/** The errors of reading an HTTP request body. */
 export const bodyErrors = [
-  withStatus(408, BodyTimeout, "The body did not come in time."),
-  withStatus(413, BodyTooLarge, "The body is too long.")
+  withStatus(408, BodyTimeout, "The request body was not received in time."),
+  withStatus(413, BodyTooLarge, "The request body is too large.")
 ] as const
 
-/** A declared error without a status of its own is an answer: the state of the server does not allow what was asked. */
+/**
+ * Default status of a declared error. Such an error is a regular reply: the server's state does not allow the request.
+ */
 const DECLARED_STATUS = 409
 
-/** The errors that a call declares; each by itself where they have statuses of their own. */
+/** Returns the error schemas of a call with their statuses. A union is split if any member has its own status. */
 export const declaredErrors = (error: Schema.Top): ReadonlyArray<Schema.Top> => {
   if (SchemaAST.isNever(error.ast)) return []
   if (hasStatus(error)) return [error]
@@ -126,5 +129,5 @@ const getStatus = SchemaAST.resolveAt<number>("httpApiStatus")
 
 const hasStatus = ({ ast }: Schema.Top): boolean => getStatus(ast) !== undefined
 
-/** Whether a schema has a status, or a part of it has one. */
+/** Returns whether a schema or any of its union members has a status. */
 const hasNestedStatus = (schema: Schema.Top): boolean => hasStatus(schema) || unionMembers(schema).some(hasNestedStatus)

@@ -1,6 +1,6 @@
 /**
- * What is shown of a server to the outside, and how: the options of a group, checked, and carried by each of its procedures
- * and endpoints to whoever serves them.
+ * Validates the options of a proxy group, which say which messages are exposed and how. Each procedure and endpoint
+ * carries its options to the handler as an annotation.
  */
 import * as Context from "effect/Context"
 import * as Duration from "effect/Duration"
@@ -19,7 +19,7 @@ import {
   ProtocolTypeId
 } from "../../server/definition/protocol.ts"
 
-/** A request from outside, as `idempotencyKey` sees it. */
+/** The request that is passed to the `idempotencyKey` option. */
 export interface Request<out Address = unknown> {
   /** The message's tag. */
   readonly tag: string
@@ -29,7 +29,7 @@ export interface Request<out Address = unknown> {
   readonly headers: Headers.Headers
 }
 
-/** A message that is shown, and how a request for it becomes a message. */
+/** Describes how requests for one exposed message are forwarded to its server. */
 export interface Exposure {
   readonly server: string
   readonly tag: string
@@ -43,10 +43,10 @@ export interface Exposure {
   readonly bodyTimeoutMillis: number
 }
 
-/** Where a procedure and an endpoint carry it. */
+/** The annotation that attaches an `Exposure` to a procedure or endpoint. */
 export class Exposed extends Context.Service<Exposed, Exposure>()("effect-dgen/DgenProxy/Exposed") {}
 
-/** The schemas of a message that is shown. */
+/** An exposed message and its schemas. */
 export interface ExposedMessage {
   readonly exposure: Exposure
   readonly payload: Schema.Top | undefined
@@ -54,7 +54,7 @@ export interface ExposedMessage {
   readonly error: Schema.Top
 }
 
-/** What the options of both kinds of groups have, with their types erased. */
+/** The options of RPC and HTTP groups, with their type parameters erased. */
 export interface UntypedProxyOptions {
   readonly messages: ReadonlyArray<string>
   readonly tuid: { readonly schema: Schema.Top; readonly toTuid: Exposure["toTuid"] }
@@ -65,18 +65,18 @@ export interface UntypedProxyOptions {
   readonly bodyTimeout?: Duration.Input | undefined
 }
 
-/** As much as a message may have, and some: its JSON is longer than what is kept of it. */
+/** Default body limit in bytes. It exceeds the message size limit, because JSON is larger than the stored encoding. */
 const MAX_BODY_BYTES = 10_000_000
 
-/** Longer than a slow line needs for a message, and shorter than somebody who only holds a place would like. */
+/** Default body timeout. It is long enough for a slow connection, and limits slow-body denial-of-service attacks. */
 const BODY_TIMEOUT = Duration.seconds(10)
 
-/** What stands for "everybody may", where a middleware would. */
+/** The value of `authorization` that allows all requests. */
 export const PUBLIC = "public"
 
 /**
- * The name of a server, and the messages that are shown of it; throws a `TypeError` for what cannot be. `middleware` is the
- * mark of the middlewares that can stand before them.
+ * Returns the definition's name and its exposed messages. Throws a `TypeError` for invalid options. `middlewareTypeId`
+ * identifies the kind of middleware that `authorization` must be.
  */
 export const resolveExposedMessages = (
   operation: string,
@@ -84,7 +84,7 @@ export const resolveExposedMessages = (
   definition: Protocol<string, Messages>,
   options: UntypedProxyOptions
 ): { readonly server: string; readonly exposedMessages: ReadonlyArray<ExposedMessage> } => {
-  if (!isProtocol(definition)) throw new TypeError(`DgenProxy.${operation}: ${formatValue(definition)} is no server's definition`)
+  if (!isProtocol(definition)) throw new TypeError(`DgenProxy.${operation}: ${formatValue(definition)} is not a server definition or protocol`)
   const { messages, name } = definition[ProtocolTypeId]
   const invalid = (problem: string) => new TypeError(`DgenProxy.${operation}: ${name}: ${problem}`)
   if (!Predicate.isObject(options)) throw invalid(`the options must be an object, not ${formatValue(options)}`)
@@ -98,7 +98,7 @@ export const resolveExposedMessages = (
       const message = Object.hasOwn(messages, tag) ? messages[tag] as unknown as Call<any, any, any> : undefined
       const kind: unknown = message?.[MessageTypeId]
       if (message === undefined || (kind !== "call" && kind !== "cast")) {
-        throw invalid(`${formatValue(tag)} is no call and no cast of it: nothing else can be shown`)
+        throw invalid(`${formatValue(tag)} is not a call or cast of this server; only calls and casts can be exposed`)
       }
       const { idempotencyKey, timeout, tuid: { toTuid } } = options
       const { error, payload, success } = message
@@ -112,13 +112,13 @@ const validateAccessOptions = (
   middlewareTypeId: string,
   invalid: (problem: string) => TypeError
 ): void => {
-  // who forgets it must not have opened the server to everybody
+  // Omitting `authorization` must not make the server public.
   if (authorization !== PUBLIC && !Predicate.hasProperty(authorization, middlewareTypeId)) {
     const name = middlewareTypeId.slice(middlewareTypeId.lastIndexOf("/") + 1)
-    throw invalid(`authorization must be a class of ${name}.Service, or "${PUBLIC}", not ${formatValue(authorization)}`)
+    throw invalid(`authorization must be a class created with ${name}.Service, or "${PUBLIC}", not ${formatValue(authorization)}`)
   }
   if (!Predicate.isObject(tuid) || !Schema.isSchema(tuid.schema) || !Predicate.isFunction(tuid.toTuid)) {
-    throw invalid(`tuid must have a schema, and toTuid, which makes a tuid of its values, not ${formatValue(tuid)}`)
+    throw invalid(`tuid must be an object with a schema and a toTuid function, not ${formatValue(tuid)}`)
   }
   if (idempotencyKey !== undefined && !Predicate.isFunction(idempotencyKey)) throw invalid(`idempotencyKey must be a function, not ${formatValue(idempotencyKey)}`)
 }
@@ -132,15 +132,15 @@ const parseLimits = (
     return duration._tag === "Some" && Duration.toMillis(duration.value) > 0
   }
   if (timeout !== undefined && !isDuration(timeout)) {
-    throw invalid(`timeout must be a duration above zero, not ${formatValue(timeout)}`)
+    throw invalid(`timeout must be a positive duration, not ${formatValue(timeout)}`)
   }
-  if (!isDuration(bodyTimeout)) throw invalid(`bodyTimeout must be a duration above zero, not ${formatValue(bodyTimeout)}`)
+  if (!isDuration(bodyTimeout)) throw invalid(`bodyTimeout must be a positive duration, not ${formatValue(bodyTimeout)}`)
   if (!Number.isSafeInteger(maxBodyBytes) || maxBodyBytes < 1) {
-    throw invalid(`maxBodyBytes must be a whole number above zero, not ${formatValue(maxBodyBytes)}`)
+    throw invalid(`maxBodyBytes must be a positive integer, not ${formatValue(maxBodyBytes)}`)
   }
   return { maxBodyBytes, bodyTimeoutMillis: Duration.toMillis(Duration.fromInputUnsafe(bodyTimeout)) }
 }
 
-/** What a function of a user gave, an effect or a value, as an effect. */
+/** Wraps the result of a user's callback in an effect, unless it already is one. */
 export const asEffect = <A>(value: A | Effect.Effect<A, never, any>): Effect.Effect<A, never, any> =>
   Effect.isEffect(value) ? value : Effect.succeed(value)

@@ -1,6 +1,6 @@
 /**
- * A request from outside on its way to a server: its address becomes a tuid, it gets its key, and it waits as every call
- * does, for a bounded time. Who goes away before the answer takes the waiting along.
+ * Forwards a request to its server: converts the address to a tuid, computes the idempotency key and sends the message.
+ * A call waits for its reply with the usual timeout, and stops waiting if the client disconnects.
  */
 import type * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
@@ -10,7 +10,7 @@ import type * as Tuple from "../../../Tuple.ts"
 import { asEffect, type Exposure } from "../definition/options.ts"
 import { sanitizeCause } from "./sanitizeErrors.ts"
 
-/** A service class, as far as requests need it. */
+/** The part of a service class that forwarding uses. */
 export interface ForwardTarget {
   readonly client: (address: { readonly tuid: Tuple.Tuple }) => Effect.Effect<
     {
@@ -22,17 +22,15 @@ export interface ForwardTarget {
   >
 }
 
-/** What came from outside. */
 export interface IncomingRequest {
   readonly address: unknown
   readonly payload: unknown
   readonly headers: Headers.Headers
 }
 
-/** The header that tells a request from every other one. */
 const KEY_HEADER = "idempotency-key"
 
-/** Passes a request on, with the services of the layer that serves. Fails with what may be told outside. */
+/** Forwards a request, using the tenant of the serving layer. Fails only with sanitized errors. */
 export const forward = (
   service: ForwardTarget,
   tenant: Context.Context<Tenant>,

@@ -1,9 +1,9 @@
 /**
- * What an HTTP request passes before its handler: its body comes to an end, in bounded length and time, before anything
- * else is done with it; and what does not fit a schema is refused with the error that says so.
+ * The HTTP middleware of proxy endpoints. It first reads the whole request body, with size and time limits, and it
+ * converts schema failures to typed errors.
  *
- * 1. The body is read here, and what reads it later gets the same text: so a limit of time for it is none for the answer.
- * 2. What fails behind this with no error of the endpoint is a defect, and leaves as an id.
+ * 1. The body is read here and cached for later readers. The body timeout therefore does not apply to the reply.
+ * 2. Any downstream failure that is not an error of the endpoint is a defect. The client receives only its log id.
  */
 import * as ByteSize from "effect/ByteSize"
 import * as Cause from "effect/Cause"
@@ -25,10 +25,12 @@ import { BodyTimeout, BodyTooLarge, StoreUnavailable } from "../definition/error
 import { Exposed, type Exposure } from "../definition/options.ts"
 import { sanitizeCause } from "./sanitizeErrors.ts"
 
-/** How long whoever is refused for now should stay away: a queue and a store are seldom in need for longer. */
+/** Default `Retry-After` in seconds. A full queue or an unavailable store usually recovers within this time. */
 const RETRY_AFTER_SECONDS = 1
 
-/** Where keys are in the way, they go by the hour. */
+/**
+ * `Retry-After` in seconds for `TooManyIdempotencyKeys`. It is longer because idempotency keys take hours to expire.
+ */
 const RETRY_AFTER_KEYS_SECONDS = 60
 
 const RETRYABLE_ERRORS: ReadonlyArray<new(fields: any) => object> = [
@@ -45,7 +47,10 @@ const retryAfter = (error: unknown): number | undefined => {
     : undefined
 }
 
-/** The request's body, read to its end (1). Who reads lives with the request: to interrupt him would cut off the answer. */
+/**
+ * Reads the whole request body (invariant 1). The read runs in a fiber of the request's scope, because interrupting it
+ * would destroy the socket before the error response is sent.
+ */
 const readBody = Effect.fnUntraced(function*(exposure: Exposure, tuid: string) {
   const { bodyTimeoutMillis, server, tag } = exposure
   const { text } = yield* HttpServerRequest
@@ -56,7 +61,7 @@ const readBody = Effect.fnUntraced(function*(exposure: Exposure, tuid: string) {
     Effect.mapError((error) =>
       error.reason._tag === "RequestParseError" && error.reason.reason === "BodyTooLarge"
         ? new BodyTooLarge({ server, tag, limitBytes: maxBodyBytes })
-        : new Errors.InvalidPayload({ server, tuid, tag, field: "", problem: "the body did not come to its end" })
+        : new Errors.InvalidPayload({ server, tuid, tag, field: "", problem: "the request body could not be read completely" })
     ),
     Effect.forkScoped({ startImmediately: true }),
     Effect.flatMap(Fiber.join),
@@ -67,7 +72,7 @@ const readBody = Effect.fnUntraced(function*(exposure: Exposure, tuid: string) {
   )
 })
 
-/** What did not fit, as an error of the endpoint. */
+/** Converts a request's schema failure to an error of the endpoint. Returns `undefined` for other schema failures. */
 const fromSchemaError = ({ server, tag }: Exposure, tuid: string, error: HttpApiSchemaError): unknown => {
   const { field, problem } = schemaErrorToProblem(error.cause)
   switch (error.kind) {
@@ -83,10 +88,10 @@ const fromSchemaError = ({ server, tag }: Exposure, tuid: string, error: HttpApi
   }
 }
 
-/** The address, as it stands in the path. */
+/** The address as it appears in the request path. */
 const currentAddress = Effect.map(HttpRouter.RouteContext, ({ params }) => sanitizeText(params["tuid"] ?? ""))
 
-/** The middleware. */
+/** The implementation of `DgenProxy.HttpGuard`. */
 export const httpMiddleware = <A, E, R>(
   handler: Effect.Effect<A, E, R>,
   { endpoint }: { readonly endpoint: HttpApiEndpoint.Top }
@@ -101,7 +106,7 @@ export const httpMiddleware = <A, E, R>(
   })
 }
 
-/** Says when to ask again, where that can be known. */
+/** Sets the `Retry-After` header if the error is retryable. */
 const setRetryAfter = (error: unknown) => {
   const seconds = retryAfter(error)
   return seconds === undefined ?
@@ -111,7 +116,7 @@ const setRetryAfter = (error: unknown) => {
     )
 }
 
-/** What is said of a failure. */
+/** Returns the error that the client receives for a failure. */
 const toResponseError = (exposure: Exposure, address: string, cause: Cause.Cause<unknown>): Effect.Effect<unknown> => {
   const request = { server: exposure.server, tag: exposure.tag, address, key: undefined }
   const failure = cause.reasons.find((reason) => reason._tag === "Fail")

@@ -1,6 +1,6 @@
 /**
- * What a procedure passes before all else: `effect/rpc` tells a client of the defects of whatever stands around the handler,
- * such as a middleware that dies. Here they become an error with an id, and lie with it in the log.
+ * The outermost middleware of proxy procedures. `effect/rpc` sends clients the defects of any middleware around a
+ * handler. This middleware logs such a defect and replaces it with an `InternalError` that has the log id.
  */
 import * as Cause from "effect/Cause"
 import * as Context from "effect/Context"
@@ -10,14 +10,14 @@ import * as Predicate from "effect/Predicate"
 import { Exposed } from "../definition/options.ts"
 import { sanitizeCause } from "./sanitizeErrors.ts"
 
-/** What a middleware is told of a request. */
+/** The request information that `effect/rpc` passes to a middleware. */
 interface RpcRequestInfo {
   readonly rpc: { readonly annotations: Context.Context<never> }
   readonly payload: unknown
   readonly headers: Headers.Headers
 }
 
-/** The middleware. What fails, or is interrupted, stays as it is. */
+/** The implementation of `DgenProxy.RpcGuard`. Typed failures and interruptions pass through unchanged. */
 export const rpcMiddleware = <A, E, R>(handler: Effect.Effect<A, E, R>, request: RpcRequestInfo): Effect.Effect<A, any, R> =>
   Effect.catchCause(handler, (cause) => {
     if (!Cause.hasDies(cause)) return Effect.failCause(cause)

@@ -1,6 +1,6 @@
 /**
- * What leaves the process of what went wrong. Errors keep what they tell of the request, with the address in place of the
- * tuid; what they tell of the server's inside is replaced by an id, under which it is logged.
+ * Sanitizes errors before they are sent to a client. Details about the request are preserved, with the client's address
+ * in place of the tuid. Internal details are logged and replaced by a log id.
  */
 import * as Cause from "effect/Cause"
 import * as Effect from "effect/Effect"
@@ -10,33 +10,32 @@ import * as Errors from "../../server/definition/errors.ts"
 import { logError } from "../../telemetry/logging.ts"
 import { StoreUnavailable, InternalError } from "../definition/errors.ts"
 
-/** The request that went wrong. */
 export interface FailedRequest {
   readonly server: string
   readonly tag: string
-  /** The address, as whoever asked wrote it. */
+  /** The address that the client sent. */
   readonly address: unknown
-  /** The key that whoever asked sent. */
+  /** The idempotency key that the client sent. */
   readonly key: string | undefined
 }
 
-/** Enough that nobody guesses one, and little enough to read out on the phone. */
+/** Length of a log id in bytes: too long to guess, but short enough to quote in a support request. */
 const ID_BYTES = 9
 
 const newId = (): string =>
   Array.from(globalThis.crypto.getRandomValues(new Uint8Array(ID_BYTES)), (byte) => byte.toString(16).padStart(2, "0"))
     .join("")
 
-/** Gives whatever is wrong an id, and logs it. */
+/** Logs the cause with a new id, and returns the error that `makeError` builds from that id. */
 const logWithId = (request: FailedRequest, cause: Cause.Cause<unknown>, makeError: (id: string) => unknown): Effect.Effect<unknown> =>
   Effect.suspend(() => {
     const { address, server, tag } = request
     const id = newId()
-    const text = `${server} ${formatValue(address)}: "${tag}" from outside went wrong. Who asked was told the id ${id}`
+    const text = `${server} ${formatValue(address)}: proxied message "${tag}" failed. The client received the error id ${id}`
     return Effect.as(Effect.annotateLogs(logError(text, cause), { server, tag, id }), makeError(id))
   })
 
-/** What went wrong, as it may be told. An interruption stays one. */
+/** Returns the error that may be sent to the client for a cause. An interruption is propagated unchanged. */
 export const sanitizeCause = (request: FailedRequest, cause: Cause.Cause<unknown>): Effect.Effect<unknown> => {
   const failure = cause.reasons.find((reason) => reason._tag === "Fail")
   if (failure !== undefined) return sanitizeError(request, failure.error, cause)
@@ -48,27 +47,27 @@ const toInternalError = (request: FailedRequest, cause: Cause.Cause<unknown>): E
 
 const identify = ({ server, tag }: FailedRequest) => ({ server, tag })
 
-/** The class of an error, as far as it is made anew with other values. */
+/** The part of an error class that `copyError` uses. */
 type ErrorClass = (new(fields: any) => object) & { readonly fields: object }
 
-/** The error with other values. */
+/** Returns a copy of an error with some fields replaced. */
 const copyError = (type: ErrorClass, error: unknown, values: object): unknown =>
   new type({
     ...Object.fromEntries(Object.keys(type.fields).map((field) => [field, (error as any)[field]])),
     ...values
   })
 
-/** Mistakes of the program that is asked. */
+/** Errors that indicate a bug in the serving application. */
 const INTERNAL: ReadonlyArray<ErrorClass> = [Errors.UnknownMessage, Errors.WouldDeadlock]
 
-/** What has, in one of its fields, a text of the server's inside. */
+/** Errors with a field that contains internal details. */
 const WITH_CAUSE: ReadonlyArray<readonly [ErrorClass, field: string]> = [
   [Errors.HandlerCrashed, "cause"],
   [Errors.DeadLettered, "cause"],
   [Errors.ServerStopped, "reason"]
 ]
 
-/** What tells of the request and nothing else, but for the tuid. */
+/** Errors whose only internal detail is the tuid. */
 const WITH_TUID: ReadonlyArray<ErrorClass> = [
   Errors.CallTimeout,
   Errors.InvalidPayload,
@@ -93,16 +92,16 @@ const sanitizeError = (request: FailedRequest, error: unknown, cause: Cause.Caus
     return Effect.succeed(new Errors.InvalidTuid({ server: request.server, problem: BAD_ADDRESS }))
   }
   if (isInstanceOf(error, Errors.InvalidOption)) {
-    // of the options the key alone comes from outside
+    // The idempotency key is the only option that comes from the client.
     return error.option === "idempotencyKey"
       ? Effect.succeed(new Errors.InvalidOption({ server: request.server, option: "idempotencyKey", problem: BAD_KEY }))
       : toInternalError(request, cause)
   }
   const type = WITH_TUID.find((type) => isInstanceOf(error, type))
-  // the rest is what the message declares
+  // Any other error is one that the message declares.
   if (type === undefined) return Effect.succeed(error)
   return Effect.succeed(copyError(type, error, type === Errors.IdempotencyKeyReused ? { tuid, idempotencyKey: request.key ?? "" } : { tuid }))
 }
 
-const BAD_KEY = "must have 1 to 256 bytes, with whom it is of"
-const BAD_ADDRESS = "no server can have it"
+const BAD_KEY = "must be 1 to 256 bytes long, including the caller's id"
+const BAD_ADDRESS = "the address does not map to a valid tuid"

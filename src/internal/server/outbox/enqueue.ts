@@ -1,7 +1,7 @@
 /**
- * The actions that a handler's outcome requests. Every payload makes the same round trip through its schema, and one that
- * does not fit crashes its message. Durable actions are written with the commit; ordinary actions run after it
- * (`handling/actions.ts`) with the decoded payload.
+ * Prepares the actions that a handler requests. Every payload makes a round trip through its schema, and an invalid
+ * payload counts as a handler crash. Durable actions are written in the handler's transaction. Ordinary actions run
+ * after the commit (`dispatch/actions.ts`) with the decoded payload.
  */
 import * as Cause from "effect/Cause"
 import * as Effect from "effect/Effect"
@@ -20,7 +20,7 @@ import { serverIdentity } from "../storage/layout.ts"
 import { type DurableActionData, getActionJobModels } from "./jobs.ts"
 import { appendToOutbox, type OutboxEntry } from "./storage.ts"
 
-/** A durable action on its way to the store: what the commit gives it is its id. */
+/** An encoded durable action. It gets its id when it is written to the outbox. */
 export type PreparedDurableAction = Omit<OutboxEntry, "id">
 
 /** The actions of one message, ready for the commit. */
@@ -76,7 +76,7 @@ export const prepareActions = (
   )
 }
 
-/** Writes them, with this commit: their ids are its own, and their number in it. */
+/** Appends durable actions to the outbox. Each id consists of the transaction id and the action's index. */
 export const enqueueDurableActions = (
   server: ServerInstance,
   tx: Attempt,

@@ -1,14 +1,14 @@
 /**
- * What keeps the durable actions of a definition going where nobody else would: actions that no version of the program
- * declares any more, and fronts that lead nowhere, because somebody removed or damaged their jobs.
+ * The janitor unblocks a definition's outboxes. It handles actions that no deployed version declares, and outbox heads
+ * whose jobs were removed or damaged.
  *
- * Owner: one fiber a worker. Several processes do the same work in turn: who comes second finds nothing.
+ * Owner: one fiber per worker. Several processes may run a janitor; the repairs are idempotent.
  *
- * 1. The jobs of a tag that this version does not declare belong to one that does. When one of them has been due for
- *    `UNKNOWN_GRACE_MILLIS`, by this process's own watch, and none of the tag was taken meanwhile or runs, those that are due
- *    are dead: what waits behind them goes on, and they can be put back.
- * 2. A front whose job is not there, or has ended, is passed over: the next row becomes the job.
- * 3. A look is bounded, and pages go on where the last one stopped.
+ * 1. Jobs with a tag that this version does not declare are left to a version that does. The janitor marks the due jobs
+ *    of such a tag dead once it has seen, for `UNKNOWN_TAG_GRACE_MILLIS` on its own clock, that a job is due and that
+ *    none was claimed or is running. The actions behind them then proceed, and the dead ones can be requeued.
+ * 2. A head whose job is missing or has ended is skipped: the next row becomes the head.
+ * 3. Each transaction does a bounded amount of work, and each page continues where the previous one stopped.
  */
 import * as Effect from "effect/Effect"
 import * as Random from "effect/Random"
@@ -35,19 +35,21 @@ import { readStoredTags } from "./admin.ts"
 import { getActionJobModel, getActionJobModels } from "./jobs.ts"
 import { OutboxKeys, DAMAGED_TAG, decodeOutboxHead, promoteNextAction, actionJobType } from "./storage.ts"
 
-/** How long an action of a tag that nobody takes stands before it is set aside: as for messages and jobs. */
+/**
+ * Time in milliseconds before an unclaimed action with an unknown tag is marked dead. Messages and jobs use the same.
+ */
 export const UNKNOWN_TAG_GRACE_MILLIS = 10 * 60_000
 
-/** Nothing depends on the minute. */
+/** Average time between passes in milliseconds. The exact value is not important. */
 const INTERVAL_MILLIS = 60_000
 
-/** Fronts that one transaction looks at. */
+/** Maximum number of outbox heads checked per transaction. */
 const HEADS_PER_PAGE = 100
 
-/** Jobs that one transaction sets aside. */
+/** Maximum number of jobs marked dead per transaction. */
 const MAX_DEAD_PER_TRANSACTION = 50
 
-/** What was seen of a tag that this version does not declare: how many jobs of it were taken, and since when. */
+/** An undeclared tag whose jobs are not being claimed: its total claim count, and when that count was first seen. */
 interface StalledTag {
   readonly claimCount: number
   readonly sinceMillis: number
@@ -59,7 +61,7 @@ const makeJobScope = (tx: Attempt, definition: Definition, tag: string): JobScop
   keys: getJobKeys(tx.prefix, actionJobType(definition.name, tag))
 })
 
-/** The first jobs of a tag that are due, and wait to be taken. */
+/** Reads the ids of up to `limit` pending jobs that are due. */
 const readDueJobIds = (
   { model, tx }: JobScope,
   limit: number
@@ -69,7 +71,7 @@ const readDueJobIds = (
     ({ items }) => items.filter(({ scheduledAt }) => scheduledAt.epochMilliseconds <= tx.timeMillis).map(({ id }) => id)
   )
 
-/** How many jobs of a tag were ever taken, if some wait to be taken and none runs; else `undefined`. */
+/** Returns the tag's total claim count if a job is due and none is running, and `undefined` otherwise. */
 const readClaimCountIfStalled = Effect.fnUntraced(
   function*(jobScope: JobScope): Effect.fn.Return<number | undefined, never, Transaction> {
     const { keys, tx } = jobScope
@@ -83,15 +85,15 @@ const readClaimCountIfStalled = Effect.fnUntraced(
   }
 )
 
-/** Makes dead jobs of those of a tag that are due, a bounded number; succeeds with how many. */
+/** Marks a bounded number of the tag's due jobs dead, and returns how many due jobs it found. */
 const markDueJobsDead = Effect.fnUntraced(
   function*(definition: Definition, tag: string): Effect.fn.Return<number, never, Transaction> {
     const tx = yield* CurrentAttempt
     const jobScope = makeJobScope(tx, definition, tag)
-    const error = `nobody has taken it for ${UNKNOWN_TAG_GRACE_MILLIS / 60_000} minutes: ` +
+    const error = `no worker claimed the action for ${UNKNOWN_TAG_GRACE_MILLIS / 60_000} minutes: ` +
       (tag === DAMAGED_TAG
-        ? "its row could not be read"
-        : `no version of ${definition.name} that runs has the durable action "${tag}". Put it back when one does`)
+        ? "the outbox row cannot be decoded"
+        : `no running version of ${definition.name} declares the durable action "${tag}". Deploy one and requeue the action`)
     const ids = yield* readDueJobIds(jobScope, MAX_DEAD_PER_TRANSACTION)
     for (const id of ids) {
       const row = yield* tryLoad(jobScope, id)
@@ -102,7 +104,7 @@ const markDueJobsDead = Effect.fnUntraced(
   }
 )
 
-/** Looks after the actions of tags that this version does not declare (1). */
+/** Checks the actions whose tags this version does not declare (invariant 1). */
 const checkUnknownTags = Effect.fnUntraced(function*(
   tenant: TenantRuntime,
   definition: Definition,
@@ -128,8 +130,8 @@ const checkUnknownTags = Effect.fnUntraced(function*(
     else if (stalled?.claimCount !== claimCount) stalledTags.set(tag, { claimCount, sinceMillis: now })
     else if (now - stalled.sinceMillis >= UNKNOWN_TAG_GRACE_MILLIS) {
       yield* logError(
-        `${definition.name}: nobody takes the durable action "${tag}", which this version does not have: those that are due ` +
-          "are dead. Put them back when a version that has it runs"
+        `${definition.name}: no worker claims the durable action "${tag}", which this version does not declare. ` +
+          "The due actions are marked dead. Requeue them after deploying a version that declares it"
       )
       while ((yield* transact(tenant, markDueJobsDead(definition, tag))) > 0) yield* Effect.yieldNow
       stalledTags.delete(tag)
@@ -137,7 +139,7 @@ const checkUnknownTags = Effect.fnUntraced(function*(
   }
 })
 
-/** Looks at a page of fronts (2); succeeds with where the next one begins. */
+/** Repairs a page of outbox heads (invariant 2). Returns the repaired servers and the start of the next page. */
 const repairHeadsPage = (definition: Definition, from: Uint8Array | undefined) =>
   Effect.gen(function*() {
     const tx = yield* CurrentAttempt
@@ -158,7 +160,10 @@ const decodeHeadKey = (keys: OutboxKeys, key: Uint8Array): Tuple.Tuple | undefin
   return Array.isArray(tuid) ? tuid : undefined
 }
 
-/** Whether a front leads nowhere. By snapshot at first: almost none does. */
+/**
+ * Skips a head whose job is missing or has ended, and returns whether it did. Such heads are rare, so the first check
+ * uses snapshot reads.
+ */
 const skipHeadIfDangling = Effect.fnUntraced(function*(
   tx: Attempt,
   definition: Definition,
@@ -187,7 +192,7 @@ const repairHeads = Effect.fnUntraced(
       const { lost: repaired, next } = yield* transact(tenant, repairHeadsPage(definition, from))
       for (const tuid of repaired) {
         yield* logWarning(
-          `${definition.name} ${formatTuid(tuid)}: its durable action was removed or damaged, and the next one goes on`
+          `${definition.name} ${formatTuid(tuid)}: a durable action was removed or damaged; continuing with the next one`
         )
       }
       from = next
@@ -196,7 +201,7 @@ const repairHeads = Effect.fnUntraced(
   }
 )
 
-/** Looks again and again. */
+/** Runs the janitor until it is interrupted. */
 export const runJanitor = (tenant: TenantRuntime, definition: Definition): Effect.Effect<never> =>
   Effect.suspend(() => {
     const stalledTags = new Map<string, StalledTag>()
@@ -204,7 +209,7 @@ export const runJanitor = (tenant: TenantRuntime, definition: Definition): Effec
     const passWithLogging = Effect.catchTag(
       pass,
       "BackendError",
-      (error) => logWarning(`${definition.name}: looking after durable actions failed, it is tried again`, error)
+      (error) => logWarning(`${definition.name}: the outbox janitor failed and will retry`, error)
     )
     const sleep = Effect.flatMap(Random.nextBetween(0.8, 1.2), (jitter) => Effect.sleep(jitter * INTERVAL_MILLIS))
     return Effect.forever(Effect.andThen(passWithLogging, sleep))

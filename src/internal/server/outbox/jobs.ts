@@ -1,6 +1,6 @@
 /**
- * The jobs that a definition's durable actions are: a type for each tag, with the options that its action declares. A
- * version of a program that does not declare a tag leaves the jobs of its type to one that does.
+ * Maps durable actions to job types: one type per tag, with the options that the action declares. A version of the
+ * application that does not declare a tag leaves its jobs to a version that does.
  */
 import * as Result from "effect/Result"
 import * as Schema from "effect/Schema"
@@ -11,21 +11,20 @@ import * as Jobs from "../../jobs/definition/model.ts"
 import type { Action, Definition } from "../definition/model.ts"
 import { advanceOutbox, encodeActionData, decodeActionTuid, actionJobType } from "./storage.ts"
 
-/** What a handler has run for stays so long, for who looks. */
+/** Retention of finished actions, so that operators can inspect them. */
 const FINISHED_RETENTION = "1 hour"
 
-/** What must not be lost stays until somebody decides. */
+/** Dead actions must not be lost, so they stay until an operator requeues or removes them. */
 const RETENTION = { finished: FINISHED_RETENTION, dead: "Infinity" } as const
 
-/** The data of an action's job. */
+/** The data of a durable action's job. */
 export interface DurableActionData {
   readonly tuid: ReadonlyArray<any>
   readonly payload: unknown
 }
 
-const NO_TUID = { field: "", problem: "it does not say which server it is of" }
+const NO_TUID = { field: "", problem: "the stored action does not identify its server" }
 
-/** The codec of an action's job. */
 const dataCodec = ({ payload }: Action): Codec => {
   const codec = payload && getCodec(payload)
   return {
@@ -54,7 +53,7 @@ const makeActionJobModel = (name: string, action: Action): Jobs.JobTypeModel => 
 
 const models = new WeakMap<Definition, ReadonlyMap<string, Jobs.JobTypeModel>>()
 
-/** The jobs of each durable action of a definition, by its tag. */
+/** Returns the job type of each durable action of a definition, by tag. */
 export const getActionJobModels = (definition: Definition): ReadonlyMap<string, Jobs.JobTypeModel> => {
   let byTag = models.get(definition)
   if (byTag === undefined) {
@@ -65,12 +64,12 @@ export const getActionJobModels = (definition: Definition): ReadonlyMap<string, 
   return byTag
 }
 
-/** The jobs of a tag, also of one that this version does not declare: nothing of those can be read. */
+/** Returns the job type of a tag. If this version does not declare the tag, the type's codec always fails. */
 export const getActionJobModel = (definition: Definition, tag: string): Jobs.JobTypeModel => {
   const declared = getActionJobModels(definition).get(tag)
   if (declared !== undefined) return declared
   const problem = tag === ""
-    ? "its row could not be read"
+    ? "the outbox row cannot be decoded"
     : `this version of ${definition.name} has no durable action "${tag}"`
   return {
     ...Jobs.genericModel(actionJobType(definition.name, tag)),

@@ -1,22 +1,25 @@
 /**
- * The durable actions of a server: rows, one behind the other, of which the first is a job.
+ * The transactional outbox: the durable actions of each server, in order. The head is stored as a job, and the other
+ * actions are stored as rows.
  *
  * ```
- * <library> "a" <name> "head" (<tuid>)               which job is the server's first action: its tag and its id
- *                      "next" (<tuid>)                the number of the server's next row; there is one while there is a front
- *                      "row" (<tuid>) <n> <i> <of>    what waits behind it, in pieces: id, tag, the job's data, the trace
- *                      "rows"                         the counter of rows
- *                      "tag" <tag>                    the tags of which there were jobs
+ * <library> "a" <name> "head" (<tuid>)                the tag and job id of the server's first action
+ *                      "next" (<tuid>)                the next sequence number; present while there is a head
+ *                      "row" (<tuid>) <n> <i> <of>    a waiting action, in chunks: id, tag, job data, trace context
+ *                      "rows"                         the number of waiting actions
+ *                      "tag" <tag>                    each tag that has ever had a job
  * ```
  *
- * 1. Of each server at most one action is a job: the one that its front names. So they run one after the other, in the order
- *    of their numbers, which is that of the commits that asked for them.
- * 2. The transaction in which that job ends (finished, dead or removed) makes a job of the first row, or takes front and
- *    number away. It reads up to that row: who writes rows behind it does not conflict.
- * 3. Who asks for actions reads the number for conflict. None is there: the first becomes a job at once.
- * 4. They lie beside their server, and not under it: its end by its own will, or by a kill, leaves them.
- * 5. A row that cannot be read becomes a job of the tag "", which no action has: nobody takes that, and it is dead in the end
- *    (`janitor.ts`). What waits behind it goes on then.
+ * 1. At most one action per server is an active job: the head. Actions therefore run one at a time in order of sequence
+ *    number, which is the commit order of the transactions that requested them.
+ * 2. The transaction that ends that job (finished, dead or removed) turns the first row into a job, or deletes the
+ *    "head" and "next" keys if there is no row. It reads only up to that row, so it does not conflict with appends
+ *    behind the row.
+ * 3. A transaction that appends actions reads the "next" key with a read conflict. If the key is absent, the first
+ *    action becomes a job immediately.
+ * 4. The outbox is stored outside the server's prefix, so it survives when the server terminates or is killed.
+ * 5. A row that cannot be decoded becomes a job with the tag "", which no action can have. No worker claims that job,
+ *    so the janitor eventually marks it dead (`janitor.ts`) and the actions behind it proceed.
  */
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
@@ -31,22 +34,22 @@ import { libraryPrefix } from "../../tenant/layout.ts"
 import { isCount, CHUNK_BYTES } from "../../tenant/limits.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 
-/** The tag of rows that cannot be read. */
+/** The tag given to rows that cannot be decoded. */
 export const DAMAGED_TAG = ""
 
 const JOB_TYPE_PREFIX = "effect-dgen/durable"
 
-/** The type of the jobs that the actions of a tag are. */
+/** Returns the job type for a definition name and an action tag. */
 export const actionJobType = (name: string, tag: string): Tuple.Element => [JOB_TYPE_PREFIX, name, tag]
 
-/** Whose action a job of a type is; `undefined` for a type that is none of ours. */
+/** Returns the definition name and action tag of a job type, or `undefined` if the type is not a durable action. */
 export const parseActionJobType = (type: Tuple.Element): { readonly name: string; readonly tag: string } | undefined => {
   if (!Array.isArray(type) || type.length !== 3 || type[0] !== JOB_TYPE_PREFIX) return undefined
   const [, name, tag] = type as Array<unknown>
   return typeof name === "string" && typeof tag === "string" ? { name, tag } : undefined
 }
 
-/** What is kept of an action; `data` is its job's. */
+/** A stored durable action. `data` is the encoded data of its job. */
 export interface OutboxEntry {
   readonly id: string
   readonly tag: string
@@ -54,7 +57,7 @@ export interface OutboxEntry {
   readonly trace: TraceContext | undefined
 }
 
-/** The keys of a definition's durable actions. */
+/** The keys of a definition's outboxes. */
 export class OutboxKeys {
   readonly prefix: Uint8Array
   readonly heads: Uint8Array
@@ -90,7 +93,7 @@ const EMPTY = new Uint8Array(0)
 const encode = ({ data, id, tag, trace }: OutboxEntry): Uint8Array =>
   packValue([FORMAT, id, tag, data, trace === undefined ? null : encodeTraceContext(trace)])
 
-/** `undefined` for a damaged row. */
+/** Returns `undefined` for a damaged row. */
 const decode = (bytes: Uint8Array): OutboxEntry | undefined => {
   const fields = Result.getOrUndefined(unpackZeroCopy(bytes))
   if (!Array.isArray(fields) || fields.length !== 5 || fields[0] !== FORMAT) return undefined
@@ -99,7 +102,7 @@ const decode = (bytes: Uint8Array): OutboxEntry | undefined => {
   return isEntry ? { id, tag, data, trace: decodeTraceContext(trace) } : undefined
 }
 
-/** Which job a front names; `undefined` for what is no front. */
+/** Decodes the tag and job id of an outbox head. Returns `undefined` if the value is missing or damaged. */
 export const decodeOutboxHead = (bytes: Uint8Array | undefined): { readonly tag: string; readonly id: string } | undefined => {
   const head = bytes && Result.getOrUndefined(unpackZeroCopy(bytes))
   if (!Array.isArray(head) || head.length !== 2) return undefined
@@ -107,19 +110,19 @@ export const decodeOutboxHead = (bytes: Uint8Array | undefined): { readonly tag:
   return typeof tag === "string" && typeof id === "string" ? { tag, id } : undefined
 }
 
-/** What is stored of a server's action as a job: whose it is, and its payload as plain data. */
+/** Builds the job data of an action from the server's tuid and the encoded payload. */
 export const encodeActionData = (tuid: Tuple.Tuple, payload: unknown): readonly [tuid: Uint8Array, payload: unknown] => [
   Tuple.pack(tuid),
   payload
 ]
 
-/** Whose action a job's data is; `undefined` for what is none. */
+/** Extracts the server's tuid from an action's job data. Returns `undefined` if the data is malformed. */
 export const decodeActionTuid = (data: unknown): Tuple.Tuple | undefined =>
   Array.isArray(data) && data.length === 2 && data[0] instanceof Uint8Array
     ? Result.getOrUndefined(Tuple.unpackResult(data[0]))
     : undefined
 
-/** A row as the store has it, with the keys of its pieces. */
+/** The bytes of a stored row and the keys of its chunks. */
 interface Row {
   readonly keys: ReadonlyArray<Uint8Array>
   readonly bytes: Uint8Array
@@ -132,13 +135,13 @@ const write = (tx: Attempt, prefix: Uint8Array, sequence: number, bytes: Uint8Ar
   }
 }
 
-/** How many pieces the row has that a key is the first of; 1 for a key that is none of ours. */
+/** Returns the chunk count from the key of a row's first chunk, or 1 for any other key. */
 const decodeChunkCount = (prefix: Uint8Array, key: Uint8Array): number => {
   const [sequence, index, chunkCount] = Result.getOrElse(Tuple.unpackResult(key, prefix.length), () => [])
   return isCount(sequence) && index === 0 && isCount(chunkCount) ? chunkCount : 1
 }
 
-/** The first row of a server. What is not whole counts as it is: bytes that say nothing. */
+/** Reads the first row of an outbox. An incomplete row is returned as it is and later fails to decode. */
 const readFirstRow = Effect.fnUntraced(
   function*(tx: Attempt, prefix: Uint8Array): Effect.fn.Return<Row | undefined> {
     const { begin, end } = Tuple.range([], prefix)
@@ -154,8 +157,8 @@ const readFirstRow = Effect.fnUntraced(
 )
 
 /**
- * The rows of all servers as a list shows them, from the first key on. `isEnd` says that no others follow: what is not whole
- * then never will be, and counts as it is.
+ * Joins ordered chunks, which may belong to several servers, into outbox entries. An incomplete last row is omitted
+ * unless `isEnd` says that no more chunks follow, in which case it is returned as it is.
  */
 export const assembleOutboxRows = (
   keys: OutboxKeys,
@@ -180,7 +183,7 @@ export const assembleOutboxRows = (
   return entries
 }
 
-/** Makes a job of an action, and the front of it (1). */
+/** Adds the job for an action and records it as the head of the outbox (invariant 1). */
 const makeHead = (
   tx: Attempt,
   name: string,
@@ -195,7 +198,7 @@ const makeHead = (
   return addEncoded(jobScope, id, data, trace)
 }
 
-/** The number of the next row: one that cannot be read is that behind the last row. */
+/** Decodes the next sequence number. If the value is damaged, derives the number from the last row. */
 const readNextSequence = (
   tx: Attempt,
   prefix: Uint8Array,
@@ -210,7 +213,7 @@ const readNextSequence = (
   })
 }
 
-/** Puts actions behind those of a server that wait, in their order (3). */
+/** Appends actions to a server's outbox in the given order (invariant 3). */
 export const appendToOutbox = Effect.fnUntraced(function*(
   tx: Attempt,
   name: string,
@@ -233,7 +236,7 @@ export const appendToOutbox = Effect.fnUntraced(function*(
   tx.set(keys.next(tuid), packValue(next))
 })
 
-/** Makes a job of a server's first row, or takes away what there is no use for any more (2). */
+/** Makes the first row the head, or deletes the outbox's keys if there is no row (invariant 2). */
 export const promoteNextAction = Effect.fnUntraced(function*(
   tx: Attempt,
   name: string,
@@ -259,12 +262,15 @@ export const promoteNextAction = Effect.fnUntraced(function*(
   yield* makeHead(tx, name, keys, tuid, decode(row.bytes) ?? damaged)
 })
 
-/** What follows from the end of a job: its server's next action (2). One that is no front any more has nothing to follow. */
+/**
+ * Returns the hook that promotes the next action when a job ends (invariant 2). The hook ignores a job that is no
+ * longer the head.
+ */
 export const advanceOutbox =
   (name: string, tag: string) => (jobScope: JobScope, id: Tuple.Element, data: Uint8Array): Effect.Effect<void> => {
     const { tx } = jobScope
     const tuid = decodeActionTuid(Result.getOrUndefined(unpackZeroCopy(data)))
-    // whose it was is not known: the keeper finds the front that leads nowhere
+    // The server is unknown. The janitor will find the dangling head.
     if (tuid === undefined) return Effect.void
     return Effect.flatMap(tx.get(new OutboxKeys(tx.prefix, name).head(tuid)), (bytes) => {
       const head = decodeOutboxHead(bytes)

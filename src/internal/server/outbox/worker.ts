@@ -1,11 +1,11 @@
 /**
- * Runs the durable actions of a definition's servers in this process: a worker of jobs for each of their tags, and the keeper.
+ * Runs a definition's durable actions in this process: one job worker per tag, plus the janitor.
  *
- * Owner: whoever starts or hosts a server, or builds `layerDurable`. Those that have the same handlers share one worker.
+ * Owner: a started server, a host or `layerDurable`. Servers and hosts with the same handlers share one worker.
  *
- * 1. A worker runs the actions of all servers of the definition in its tenant, whoever asked for them.
- * 2. It lives until the last of those that share it has left: then it takes nothing more, handlers have the grace period,
- *    and what has not ended goes back with no attempt counted (rule J6).
+ * 1. A worker runs the actions of all servers of the definition in its tenant, whichever process requested them.
+ * 2. A shared worker runs until its last user releases it. It then stops claiming jobs, gives running handlers the
+ *    shutdown grace period, and releases unfinished jobs without counting an attempt (rule J6).
  */
 import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
@@ -24,12 +24,11 @@ import { serverIdentity } from "../storage/layout.ts"
 import { runJanitor } from "./janitor.ts"
 import { type DurableActionData, getActionJobModels } from "./jobs.ts"
 
-/** As many as a host lets servers work at a time. */
+/** Maximum number of concurrent actions per tag. It equals the default concurrency of a host. */
 const CONCURRENCY = 64
 
 type Handlers = SideEffectHandlers["actions"]
 
-/** The handler of a tag's jobs. */
 const makeJobHandler = (definition: Definition, tag: string, handlers: Handlers) => {
   const handler = handlers.get(tag) as unknown as DurableHandler
   return ({ attempt, data: { payload, tuid }, id }: Job<DurableActionData>) =>
@@ -44,7 +43,7 @@ const makeJobHandler = (definition: Definition, tag: string, handlers: Handlers)
     ).pipe(Effect.asVoid)
 }
 
-/** A worker from here to the end of the scope. */
+/** Starts a worker that runs until the scope closes. */
 export const startOutboxWorker = (
   definition: Definition,
   handlers: Handlers,
@@ -55,19 +54,19 @@ export const startOutboxWorker = (
       layerWorker<DurableActionData, unknown, never>(model, makeJobHandler(definition, tag, handlers), options)
     )
     const tenant = yield* CurrentTenant
-    // they end together: there is one grace period for all tags
+    // The workers shut down in parallel, so that all tags share one grace period.
     const scope = yield* Scope.fork(yield* Scope.Scope, "parallel")
-    // a definition's options have been checked
+    // The definition's options have already been validated.
     yield* Effect.forEach(layers, (layer) =>
       Effect.orDie(Layer.buildWithScope(Layer.fresh(layer), Scope.forkUnsafe(scope))), {
       concurrency: "unbounded",
       discard: true
     })
-    const janitor = keepRunning("jobs", `${definition.name}: the keeper of durable actions`, runJanitor(tenant, definition))
+    const janitor = keepRunning("jobs", `${definition.name}: the outbox janitor`, runJanitor(tenant, definition))
     yield* Effect.forkIn(Effect.interruptible(janitor), yield* forkTenantScope(tenant))
   })
 
-/** A worker that several share, and how many they are. */
+/** A reference-counted worker. */
 interface SharedWorker {
   refCount: number
   readonly scope: Scope.Closeable
@@ -76,7 +75,8 @@ interface SharedWorker {
 const workers = new WeakMap<TenantRuntime, Map<Handlers, SharedWorker>>()
 
 /**
- * Has a worker with these handlers from here on (2). Succeeds with what leaves it: the last to leave waits for its end.
+ * Acquires the shared worker for these handlers (invariant 2). Returns an effect that releases it. The last release
+ * waits for the worker to shut down.
  */
 export const acquireOutboxWorker = (
   definition: Definition,

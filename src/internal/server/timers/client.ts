@@ -1,7 +1,4 @@
-/**
- * Timers as programs ask for them: from a client, or as part of a transaction. Everything is checked before anything is
- * written.
- */
+/** The timer operations of clients and transactions. All arguments are validated before anything is written. */
 import * as DateTime from "effect/DateTime"
 import * as Duration from "effect/Duration"
 import * as Effect from "effect/Effect"
@@ -22,14 +19,16 @@ import { isTimerId, parseTimerOptions } from "./options.ts"
 import { cancelTimer, readTimerPage, setTimer } from "./set.ts"
 import type { TimerRow } from "./storage.ts"
 
-/** A server whose timers are asked for. */
+/** The server whose timers a client operates on. */
 interface TimerTarget {
   readonly definition: Definition
   readonly tenant: TenantRuntime
   readonly keys: ServerKeys
 }
 
-/** Sets a timer that casts a message; a message without a payload can leave it out. Succeeds with the timer's id. */
+/**
+ * Sets a timer that casts a message, and returns the timer's id. The payload can be omitted if the message has none.
+ */
 export const castLaterTx = (
   definition: Definition,
   getServerKeys: (prefix: Uint8Array) => ServerKeys,
@@ -49,7 +48,9 @@ export const castLaterTx = (
     return yield* setTimer(definition, server.keys, message, timing)
   })
 
-/** The payload and the options of a call: what takes no payload may be followed by its options at once. */
+/**
+ * Splits the arguments into payload and options. For a message without a payload, the options may be the only argument.
+ */
 export const splitCastArguments = (
   definition: Definition,
   tag: string,
@@ -59,7 +60,6 @@ export const splitCastArguments = (
   return args.length === 1 && hasNoPayload ? [undefined, args[0]] : [args[0], args[1]]
 }
 
-/** Cancels a timer. */
 export const cancelTimerTx = (
   definition: Definition,
   getServerKeys: (prefix: Uint8Array) => ServerKeys,
@@ -72,7 +72,7 @@ export const cancelTimerTx = (
         new InvalidOption({ server: definition.name, option: "id", problem: `must be a timer's id, not ${formatValue(id)}` })
       ))
 
-/** A timer, for looking. */
+/** Converts a row to its public form. Returns an empty array if the row is damaged. */
 const toTimerInfo = ({ timer }: TimerRow) => {
   if (timer === undefined) return []
   const { due, id, message, recurrence } = timer
@@ -88,7 +88,7 @@ const toTimerInfo = ({ timer }: TimerRow) => {
   }]
 }
 
-/** The timers of a server, in the order of their times, page by page. */
+/** Lists all timers of a server in order of due time, reading one page per transaction. */
 const listTimers = ({ keys, tenant }: TimerTarget): Effect.Effect<ReadonlyArray<unknown>, BackendError> =>
   Effect.gen(function*() {
     const timers: Array<unknown> = []
@@ -101,7 +101,7 @@ const listTimers = ({ keys, tenant }: TimerTarget): Effect.Effect<ReadonlyArray<
     return timers
   })
 
-/** What a client does with timers. */
+/** Returns the timer methods of a client. */
 export const makeTimerClient = (target: TimerTarget) => {
   const { definition, keys, tenant } = target
   return {

@@ -1,12 +1,14 @@
 /**
- * Sending the messages of timers that are due, within a transaction of who runs the server.
+ * Fires due timers by enqueuing their messages, inside a transaction of the consumer or host.
  *
- * 1. The transaction that sends a timer's message takes the timer away, or writes its next time: each firing is sent once,
- *    whoever dies when (rule T1).
- * 2. Timers are sent in the order of their times, behind what the queue has already, so many in one transaction (rule T4).
- * 3. Of missed ticks the latest one is sent, or none (rule T5). A timer that comes again and lies further ahead than it can
- *    reach was set by a wrong clock: it begins anew. Nobody does that more than once a minute: a process whose clock is
- *    still ahead sends the timer again at once, and the two would go on so as fast as they can.
+ * 1. The transaction that enqueues a timer's message also deletes the timer or stores its next due time. Each firing is
+ *    therefore enqueued exactly once, even if a process crashes (rule T1).
+ * 2. Timers fire in order of due time, and their messages go to the end of the queue. The number per transaction is
+ *    bounded (rule T4).
+ * 3. After missed occurrences, a timer fires for the latest one or for none (rule T5). A repeating timer that is due
+ *    further ahead than its schedule allows was set by a skewed clock and is rescheduled. A consumer or host
+ *    reschedules at most once a minute. Otherwise a process whose clock is still ahead would fire the timer again
+ *    immediately, and the two processes would alternate in a busy loop.
  */
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
@@ -24,46 +26,45 @@ import { decodeAlarm, moveAlarm } from "../storage/alarmIndex.ts"
 import { toOccurrences } from "./options.ts"
 import * as TimerStorage from "./storage.ts"
 
-/** Timers that one transaction sends, and the bytes of their messages: what a batch has room for beside a state. */
+/** Maximum number of timers, and of message bytes, per transaction. The limits leave space for the batch's state. */
 const MAX_TIMERS_PER_TRANSACTION = 500
 const MAX_BYTES_PER_TRANSACTION = 1_000_000
 
-/** What a key that is taken away counts in its transaction. */
+/** Estimated transaction size in bytes of deleting one expired idempotency record. */
 const BYTES_PER_SWEPT_RECORD = 2_000
 
-/** Rows that the first read of a look asks for: most servers have fewer, and need no other. */
+/** Number of rows in the first read. Most servers have fewer timers, so they need no second read. */
 const INITIAL_READ_ROWS = 4
 
-/** Rows that a look reads where there are more. */
+/** Maximum number of rows in the second read. */
 const PAGE_ROWS = 600
 
-/** A tick that is later than this is a missed one, for timers that skip those. */
+/** Delay in milliseconds after which an occurrence counts as missed, for timers with `missed: "skip"`. */
 const MISSED_AFTER_MILLIS = 60_000
 
-/** Rows at the far end that are looked at for times of wrong clocks. */
+/** Number of rows at the end of the timer range that are checked for clock skew. */
 const SKEW_SCAN_ROWS = 20
 
-/** Between two times that one who runs a server begins its timers anew (3). */
+/** Minimum time in milliseconds between two reschedulings by one consumer or host (invariant 3). */
 const RESCHEDULE_INTERVAL_MILLIS = 60_000
 
-/** What one who runs a server keeps from look to look. */
+/** State that a consumer or host retains between calls of `fireDueTimers`. */
 interface RescheduleState {
   rescheduledMillis: number
 }
 
-/** What a look at the timers came to. */
 export interface TimerFireResult {
-  /** How many it sent, or took away. */
+  /** Number of timers and expired idempotency records that were processed. */
   readonly processedCount: number
-  /** About how many bytes it writes. */
+  /** Estimated number of bytes written. */
   readonly bytes: number
-  /** When there will be something to send; `Infinity` when there is no timer. */
+  /** Due time of the next timer, or `Infinity` if there is none. */
   readonly dueMillis: number
-  /** When there will be a key to take away. */
+  /** Time at which the next idempotency record expires. */
   readonly keysDueMillis: number
 }
 
-/** The first timer of a server, as far as one row says what it is. */
+/** Reads the first row of a server's earliest timer. A timer with several chunks is not read completely. */
 export const readFirstTimer = (tx: Attempt, keys: ServerKeys): Effect.Effect<TimerStorage.TimerRow | undefined> => {
   const { begin, end } = Tuple.range([], keys.timers)
   return Effect.map(tx.getRange(begin, end, { limit: 1 }), (rows) => TimerStorage.assemble(keys, rows, true)[0])
@@ -72,7 +73,7 @@ export const readFirstTimer = (tx: Attempt, keys: ServerKeys): Effect.Effect<Tim
 const readFirstDueMillis = (tx: Attempt, keys: ServerKeys): Effect.Effect<number> =>
   Effect.map(readFirstTimer(tx, keys), (row) => row === undefined ? Infinity : row.due)
 
-/** The first timers of a server; all of them where they are few. */
+/** The earliest timers of a server. `isComplete` is true if the server has no others. */
 interface EarliestTimers {
   readonly rows: ReadonlyArray<TimerStorage.TimerRow>
   readonly isComplete: boolean
@@ -87,9 +88,9 @@ const readEarliestTimers = (tx: Attempt, keys: ServerKeys): Effect.Effect<Earlie
 }
 
 /**
- * Sends what is due, and says when there will be something. Keys of messages whose time is over go at the same look: of a
- * started server when its head says that it has met some (`isKeyed`), of a hosted one when the index wakes it for more than
- * its timers.
+ * Fires the due timers and returns the next due time. Also deletes expired idempotency records. A started server does
+ * so if its header says that it has had such records (`hasIdempotencyRecords`). A hosted server does so if it has an
+ * alarm, unless the alarm only marks a timer that is not yet due.
  */
 export const fireDueTimers = Effect.fnUntraced(function*(
   server: Pick<ServerInstance, "definition" | "keys" | "name">,
@@ -123,7 +124,7 @@ export const fireDueTimers = Effect.fnUntraced(function*(
   }
 })
 
-/** The timers that are due, as many as one look reads. */
+/** Reads up to one page of due timers. */
 const readDueTimers = (tx: Attempt, keys: ServerKeys, { isComplete, rows }: EarliestTimers) => {
   const now = tx.timeMillis
   if (isComplete) return Effect.succeed(rows.filter(({ due }) => due <= now))
@@ -135,10 +136,10 @@ const readDueTimers = (tx: Attempt, keys: ServerKeys, { isComplete, rows }: Earl
   )
 }
 
-/** What was sent, and when the next timer is due; `undefined` where that has to be read. */
+/** The result of `enqueueDueTimers`. `dueMillis` is `undefined` if the next due time is unknown and must be read. */
 type EnqueueResult = Pick<TimerFireResult, "bytes" | "processedCount"> & { readonly dueMillis: number | undefined }
 
-/** Sends the first of the timers that are due. */
+/** Enqueues the messages of the earliest due timers, up to the limits of one transaction. */
 const enqueueDueTimers = Effect.fnUntraced(function*(
   tx: Attempt,
   keys: ServerKeys,
@@ -159,7 +160,7 @@ const enqueueDueTimers = Effect.fnUntraced(function*(
     processedCount++
     for (const key of chunkKeys) tx.clear(key)
     if (timer === undefined) {
-      warnings.push("a timer could not be read and was taken away")
+      warnings.push("a timer could not be decoded and was deleted")
       continue
     }
     const idRecord = TimerStorage.decodeIdRecord(yield* tx.get(TimerStorage.idKey(keys, timer.id)))
@@ -167,7 +168,7 @@ const enqueueDueTimers = Effect.fnUntraced(function*(
     bytes += timer.message.length
     const occurrences = timer.recurrence && toOccurrences(timer.recurrence)
     if (timer.recurrence !== undefined && occurrences === undefined) {
-      warnings.push(`the schedule of the timer "${timer.id}" cannot be followed, it is sent for the last time`)
+      warnings.push(`timer "${timer.id}" has an invalid schedule and fires for the last time`)
     }
     const occurrence = selectOccurrence(timer, occurrences, now)
     if (occurrence !== undefined) {
@@ -186,25 +187,24 @@ const enqueueDueTimers = Effect.fnUntraced(function*(
   return { bytes, processedCount, dueMillis: sawAllTimers ? dueMillis : undefined }
 })
 
-/** The tick that a due timer is sent for; `undefined` when all that it missed are skipped. */
+/** Returns the occurrence for which a due timer fires, or `undefined` if all its missed occurrences are skipped. */
 const selectOccurrence = (timer: TimerStorage.StoredTimer, occurrences: RecurrenceRule | undefined, now: number): number | undefined => {
   if (timer.recurrence === undefined || occurrences === undefined) return timer.due
   const latest = Math.max(timer.due, latestOccurrence(occurrences, now, Math.max(1_000, now - timer.due)) ?? timer.due)
   return timer.recurrence.missed === "skip" && now - latest > MISSED_AFTER_MILLIS ? undefined : latest
 }
 
-/** Puts the message of a timer into the queue. */
 const enqueueTimerMessage = (tx: Attempt, keys: ServerKeys, timer: TimerStorage.StoredTimer, due: number): void => {
   const source = { id: timer.id, due, generation: timer.generation }
   const message = Result.match(Envelopes.decode(timer.message), {
-    // nobody can read it: it ends like any such message
+    // // Enqueue it unchanged, so that it is treated like any other undecodable message.
     onFailure: () => timer.message,
     onSuccess: (envelope) => Envelopes.encode({ ...envelope, timer: source, millis: tx.timeMillis })
   })
   Queue.push(tx, keys, message)
 }
 
-/** A timer has sent its last message: its mark stays until that is handled. */
+/** Ends a timer after its last firing. If a message was enqueued, the id record stays until that message is handled. */
 const retireTimer = (tx: Attempt, keys: ServerKeys, { id, generation }: TimerStorage.StoredTimer, wasEnqueued: boolean): void => {
   tx.add(keys.timerCount, Counters.MINUS_ONE)
   const key = TimerStorage.idKey(keys, id)
@@ -212,7 +212,7 @@ const retireTimer = (tx: Attempt, keys: ServerKeys, { id, generation }: TimerSto
   else tx.clear(key)
 }
 
-/** Writes the next time of a timer that comes again, with the mark that it has. */
+/** Stores the next due time of a repeating timer. Its generation does not change. */
 const reschedule = (
   tx: Attempt,
   keys: ServerKeys,
@@ -226,13 +226,12 @@ const reschedule = (
     tx.set(TimerStorage.idKey(keys, timer.id), TimerStorage.encodeIdRecord({ generation: timer.generation, position }))
   })
 
-/** A timer that comes again, and the ticks that it has. */
 interface RecurringTimer {
   readonly timer: TimerStorage.StoredTimer
   readonly occurrences: RecurrenceRule
 }
 
-/** The timers at the far end that a wrong clock has put further ahead than they can reach (3). */
+/** Finds repeating timers that a skewed clock has set further ahead than their schedules allow (invariant 3). */
 export const findSkewedTimers = (
   tx: Attempt,
   keys: ServerKeys
@@ -249,7 +248,7 @@ export const findSkewedTimers = (
   )
 }
 
-/** Begins timers anew that a wrong clock has put too far ahead (3). Succeeds with whether it did. */
+/** Reschedules timers that a skewed clock has set too far ahead (invariant 3). Returns whether there were any. */
 const rescheduleSkewedTimers = Effect.fnUntraced(function*(
   { keys }: Pick<ServerInstance, "keys">,
   tx: Attempt,
@@ -260,7 +259,7 @@ const rescheduleSkewedTimers = Effect.fnUntraced(function*(
   if (Math.abs(now - rescheduleState.rescheduledMillis) < RESCHEDULE_INTERVAL_MILLIS) return false
   let count = 0
   let bytes = 0
-  // those that begin anew leave the far end to others
+  // Rescheduled timers leave the end of the range, so the next scan finds others.
   for (let previousCount = -1; previousCount < count && count < MAX_TIMERS_PER_TRANSACTION && bytes <= MAX_BYTES_PER_TRANSACTION;) {
     previousCount = count
     for (const { occurrences, timer } of yield* findSkewedTimers(tx, keys)) {
@@ -270,29 +269,29 @@ const rescheduleSkewedTimers = Effect.fnUntraced(function*(
       TimerStorage.clear(tx, keys, timer, timer.generation)
       yield* reschedule(tx, keys, timer, next, MAX_TIMERS_PER_TRANSACTION + count++)
       bytes += timer.message.length
-      warnings.push(`the timer "${timer.id}" was set by a clock that was wrong, it begins anew`)
+      warnings.push(`timer "${timer.id}" was set by a skewed clock and has been rescheduled`)
     }
   }
   if (count > 0) tx.onCommit.push(() => void (rescheduleState.rescheduledMillis = now))
   return count > 0
 })
 
-/** Moves the wake-up of a hosted server to its first timer, or the end of its first key. */
+/** Moves a hosted server's alarm to its earliest timer or idempotency record expiry. */
 const updateAlarm = (tx: Attempt, keys: ServerKeys, alarmMillis: number | undefined, dueMillis: number): void => {
   const due = dueMillis === Infinity ? undefined : dueMillis
   if (alarmMillis !== due) moveAlarm(tx, keys, alarmMillis, due)
 }
 
 /**
- * Whether a timer's message still counts: its timer has not been set again or cancelled since it was sent (rule T3). The
- * mark of a timer that comes no more goes with it.
+ * Returns whether a timer's message is still valid, which means that the timer has not been set again or cancelled
+ * since it fired (rule T3). Deletes the id record if the timer has fired for the last time.
  */
 export const acceptTimerMessage = (
   tx: Attempt,
   keys: ServerKeys,
   { id, generation }: NonNullable<Envelopes.Envelope["timer"]>
 ): Effect.Effect<boolean> => {
-  // its handling has begun before: what was under a lock is not void
+  // The message was accepted earlier and has been under a lock. It stays valid.
   if (generation === undefined) return Effect.succeed(true)
   const key = TimerStorage.idKey(keys, id)
   return Effect.map(tx.get(key), (bytes) => {

@@ -1,6 +1,4 @@
-/**
- * When a timer is due, as programs say it: checked before anything is written.
- */
+/** Parses and validates the options that say when a timer is due. */
 import type * as Cron from "effect/Cron"
 import * as Predicate from "effect/Predicate"
 import * as Result from "effect/Result"
@@ -12,23 +10,22 @@ import { isTime } from "../../tenant/limits.ts"
 import { InvalidOption } from "../definition/errors.ts"
 import type { MissedOccurrencePolicy, TimerRecurrence } from "./storage.ts"
 
-/** An id stands in a key. */
+/** Maximum length of a timer id in bytes. The id is part of a key. */
 const MAX_ID_BYTES = 256
 
-/** Timers that come more often would be a loop. */
+/** Minimum period of a repeating timer in milliseconds. A shorter period would amount to a busy loop. */
 const MIN_PERIOD_MILLIS = 1_000
 
-/** So long after any now there is still a time. */
+/** Maximum delay or period in milliseconds. Adding it to the current time still gives a valid time. */
 const MAX_DELAY_MILLIS = 10_000 * 366 * 86_400_000
 
-/** Whether a timer can have this id. */
 export const isTimerId = (id: unknown): id is string =>
   typeof id === "string" && id !== "" && id.isWellFormed() && Buffer.byteLength(id) <= MAX_ID_BYTES
 
-/** What a program asked for, checked. */
+/** The validated options of a timer. */
 export interface TimerSpec {
   readonly id: string | undefined
-  /** When it is due first, by the clock of the transaction that sets it, and when it comes again. */
+  /** Computes the first due time and the recurrence from the time of the transaction that sets the timer. */
   readonly resolve: (nowMillis: number) => { readonly due: number; readonly recurrence: TimerRecurrence | undefined }
 }
 
@@ -43,29 +40,29 @@ const OPTIONS_BY_KIND: Readonly<Record<(typeof KINDS)[number], ReadonlyArray<str
   cron: ["cron", "timeZone", "missed", "id", "tuid"]
 }
 
-/** The ticks of a timer that comes again; `undefined` where what is stored cannot be followed. */
+/** Returns the occurrences of a repeating timer, or `undefined` if the stored schedule is invalid. */
 export const toOccurrences = (recurrence: TimerRecurrence): RecurrenceRule | undefined => {
   if ("every" in recurrence) return fixedInterval(recurrence.first, recurrence.every)
   const { cron, timeZone } = recurrence
   return Result.getOrUndefined(Result.map(parseCronExpression({ cron, timeZone }), ({ recurrence }) => recurrence))
 }
 
-/** Checks when a timer is due; `server` is for the error. */
+/** Validates timer options. `server` is used only in errors. */
 export const parseTimerOptions = (server: string, options: unknown): ParseResult => {
   const invalid = (option: string, problem: string) => Result.fail(new InvalidOption({ server, option, problem }))
   if (!Predicate.isObject(options)) {
-    return invalid("options", `must say when, such as { delay: "30 minutes" }, not ${formatValue(options)}`)
+    return invalid("options", `must specify a due time, such as { delay: "30 minutes" }, not ${formatValue(options)}`)
   }
   const fields = options as Readonly<Record<string, unknown>>
   const kinds = KINDS.filter((kind) => fields[kind] !== undefined)
   const [kind] = kinds
-  if (kind === undefined) return invalid("delay", `or one of at, every and cron must say when the timer is due`)
-  if (kinds.length > 1) return invalid(kinds[1]!, `cannot be used together with ${kind}: a timer has one time`)
+  if (kind === undefined) return invalid("delay", "or one of at, every and cron is required")
+  if (kinds.length > 1) return invalid(kinds[1]!, `cannot be used together with ${kind}: specify only one of them`)
   const unknown = Object.keys(fields).find((name) => fields[name] !== undefined && !OPTIONS_BY_KIND[kind].includes(name))
-  if (unknown !== undefined) return invalid(unknown, `is no option of a timer with ${kind}`)
+  if (unknown !== undefined) return invalid(unknown, `is not an option of a timer that uses ${kind}`)
   const { id } = fields
   if (id !== undefined && !isTimerId(id)) {
-    return invalid("id", `must be a text of 1 to ${MAX_ID_BYTES} bytes, not ${formatValue(id)}`)
+    return invalid("id", `must be a string of 1 to ${MAX_ID_BYTES} bytes, not ${formatValue(id)}`)
   }
   const missed = fields["missed"] ?? "latest"
   if (missed !== "latest" && missed !== "skip") {
@@ -105,10 +102,10 @@ const parseEvery = (
   fields: Readonly<Record<string, unknown>>,
   missed: MissedOccurrencePolicy
 ): ParseResult => {
-  // due times are whole numbers: others lie elsewhere in the order of keys
+  // Due times must be integers, because floats sort elsewhere in the tuple encoding.
   const period = Math.round(durationToMillis(fields["every"]))
   if (!(period >= MIN_PERIOD_MILLIS) || period > MAX_DELAY_MILLIS) {
-    return invalid("every", `must be a duration from a second to 10,000 years, not ${formatValue(fields["every"])}`)
+    return invalid("every", `must be a duration from 1 second to 10,000 years, not ${formatValue(fields["every"])}`)
   }
   const first = fields["first"] === undefined ? undefined : parseTime(fields["first"])
   if (fields["first"] !== undefined && first === undefined) {
@@ -118,9 +115,9 @@ const parseEvery = (
     id,
     resolve: (now) => {
       const start = Math.ceil(first ?? now + period)
-      // one in the past says where the grid lies
+      // A start time in the past only determines the phase of the occurrences.
       const due = fixedInterval(start, period).next(now - 1)!
-      // a start that nobody gave is kept as the grid alone: the clock that it comes from may be wrong
+      // Without an explicit `first`, store only the phase, because the current clock may be skewed.
       return { due, recurrence: { every: period, first: first === undefined ? start % period : start, missed } }
     }
   })

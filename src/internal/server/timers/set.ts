@@ -1,10 +1,10 @@
 /**
- * Setting, cancelling and looking at timers, within a transaction.
+ * Sets, cancels and lists timers inside a transaction.
  *
- * 1. An id has one timer: setting it again takes the earlier one away, and what that has sent and nobody has handled counts
- *    no more (rule T3).
- * 2. Who sets a timer rings the server where it is earlier than what the server waits for: a hosted one by its wake-up in
- *    the index of its definition, one that was started by its bell.
+ * 1. There is at most one timer per id. Setting an id again deletes the earlier timer and invalidates any of its
+ *    messages that are still in the queue (rule T3).
+ * 2. The transaction that sets a timer notifies the server if the timer is due before the time that the server waits
+ *    for. It moves the alarm of a hosted server, and changes the watch key of a started server.
  */
 import * as Effect from "effect/Effect"
 import type { Transaction } from "../../../Transaction.ts"
@@ -27,14 +27,14 @@ import * as TimerStorage from "./storage.ts"
 
 const NEXT_INDEX = Symbol("effect-dgen/server/timerSettings")
 
-/** The number of a setting within its transaction. */
+/** Returns the next index for a timer that is set in this transaction attempt. */
 const nextIndex = (tx: Attempt): number => {
   const index = tx.getLocal<number>(NEXT_INDEX) ?? 0
   tx.setLocal(NEXT_INDEX, index + 1)
   return index
 }
 
-/** Sets a timer. Succeeds with its id. */
+/** Sets a timer and returns its id. */
 export const setTimer = Effect.fnUntraced(function*(
   definition: Definition,
   keys: ServerKeys,
@@ -62,7 +62,7 @@ export const setTimer = Effect.fnUntraced(function*(
   return id
 })
 
-/** Lets whoever runs the server know that a timer is due at a time (2). */
+/** Notifies the server's consumers or hosts that a timer is due at `due` (invariant 2). */
 export const notifyTimerDue = (
   definition: Definition,
   tx: Attempt,
@@ -70,7 +70,7 @@ export const notifyTimerDue = (
   due: number
 ): Effect.Effect<void> => {
   if (!definition.hosted) {
-    // a consumer waits for this counter to change, and the queue is as long as before
+    // Consumers watch the push counter. Incrementing both counters wakes them without changing the queue length.
     tx.add(keys.push, Counters.PLUS_ONE)
     tx.add(keys.pop, Counters.PLUS_ONE)
     signalKey(tx.keyspace, tx, keys.push)
@@ -82,14 +82,14 @@ export const notifyTimerDue = (
   })
 }
 
-/** Cancels the timer of an id. Succeeds with whether that prevented a message. */
+/** Cancels a timer. Returns `true` if that prevented a message from being handled. */
 export const cancelTimer = Effect.fnUntraced(function*(
   keys: ServerKeys,
   id: string
 ): Effect.fn.Return<boolean, never, Transaction> {
   const tx = yield* CurrentAttempt
   const idKey = TimerStorage.idKey(keys, id)
-  // The head is read by snapshot: a concurrent termination conflicts on the timer's id.
+  // A snapshot read of the header suffices: a concurrent termination conflicts on the timer's id record.
   const [bytes, header] = yield* allReads([tx.get(idKey), tx.get(keys.header, true)])
   const idRecord = TimerStorage.decodeIdRecord(bytes)
   if (idRecord === undefined) return false
@@ -97,7 +97,7 @@ export const cancelTimer = Effect.fnUntraced(function*(
   if (idRecord.position === undefined) return true
   TimerStorage.clear(tx, keys, idRecord.position, idRecord.generation)
   tx.add(keys.timerCount, Counters.MINUS_ONE)
-  // The last timer of a server without a state takes the rows with it that `set` wrote.
+  // If a server without a state loses its last timer, delete the other keys that `setTimer` wrote.
   if (header === undefined && (yield* readFirstTimer(tx, keys)) === undefined) {
     tx.clear(keys.timerCount)
     yield* Queue.clearCountersIfEmpty(tx, keys)
@@ -106,10 +106,10 @@ export const cancelTimer = Effect.fnUntraced(function*(
   return true
 })
 
-/** Timers that one look reads. */
+/** Maximum number of rows per page. */
 const PAGE_ROWS = 500
 
-/** A page of timers, by snapshot, and where the next one begins, if there may be one. */
+/** Reads a page of timers with a snapshot read. `next` is the start of the next page, if there may be one. */
 export const readTimerPage = (
   keys: ServerKeys,
   from: Uint8Array | undefined

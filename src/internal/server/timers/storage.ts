@@ -1,18 +1,19 @@
 /**
- * Where the timers of a server lie, and what a row says.
+ * Key layout and encoding of a server's timers.
  *
  * ```
- * <server> "timer" <due> <version> <index> <mark> <piece>   a timer in the order of its time, in pieces where it is long
- *          "timerId" <id>                             where the timer of an id lies, or that its message is on its way
- *          "timerCount"                               how many there are
- *          "alarm"                                    of a hosted server: when its definition's index wakes it
+ * <server> "timer" <due> <version> <index> <generation> <chunk>   a timer, split into chunks if it is large
+ *          "timerId" <id>                                         the id record: generation and position of the timer
+ *          "timerCount"                                           the number of timers
+ *          "alarm"                                                hosted servers only: the time in the alarm index
  * ```
  *
- * 1. `version` is the read version of the transaction that set the timer, `index` its number there: of two timers with one
- *    time the one that was set first comes first, whatever clocks say. Transactions that read one version tell theirs
- *    apart by the mark.
- * 2. The row of an id has a mark that no other setting of it has. A timer's message carries the mark: it counts only while
- *    the row of its id has it (rule T3). The mark of a timer that has sent its only message stays until that is handled.
+ * 1. `version` is the read version of the transaction that set the timer, and `index` is the timer's number within that
+ *    transaction. Timers with the same due time therefore sort in the order in which they were set, regardless of
+ *    clocks. The generation distinguishes timers of transactions with the same read version.
+ * 2. Each time a timer is set, its id record gets a unique generation. The timer's message carries that generation and
+ *    is valid only while the id record still has it (rule T3). After a timer's last firing, the id record stays until
+ *    the message is handled.
  */
 import * as Result from "effect/Result"
 import type { KeyValue } from "../../../Backend.ts"
@@ -26,33 +27,32 @@ import type { ServerKeys } from "../storage/layout.ts"
 
 const FORMAT = 1
 
-/** When a timer comes again, as it is stored; `undefined` of one that comes once. */
+/** The stored schedule of a repeating timer. */
 export type TimerRecurrence =
   | { readonly every: number; readonly first: number; readonly missed: MissedOccurrencePolicy }
   | { readonly cron: string; readonly timeZone: string; readonly missed: MissedOccurrencePolicy }
 
-/** What becomes of ticks that passed while nobody ran the server: the latest is made up for, or none. */
+/** The policy for occurrences that passed while the server was not running: catch up on the latest one, or skip all. */
 export type MissedOccurrencePolicy = "latest" | "skip"
 
-/** Where a timer lies among those of its server (1). */
+/** The sort position of a timer among its server's timers (invariant 1). */
 export interface TimerPosition {
   readonly due: number
   readonly version: number | bigint
   readonly index: number
 }
 
-/** A timer. */
 export interface StoredTimer extends TimerPosition {
   readonly id: string
   readonly generation: Uint8Array
   readonly recurrence: TimerRecurrence | undefined
-  /** Its message, as it was sent when the timer was set. */
+  /** The message envelope, as encoded when the timer was set. */
   readonly message: Uint8Array
 }
 
-/** A timer, and the keys of its pieces. */
+/** A timer and the keys of its chunks. */
 export interface TimerRow {
-  /** Absent where the row cannot be read: it is cleared and told of. */
+  /** `undefined` if the row cannot be decoded. Firing deletes such a row and logs a warning. */
   readonly timer: StoredTimer | undefined
   readonly due: number
   readonly keys: ReadonlyArray<Uint8Array>
@@ -78,7 +78,6 @@ const decodeRecurrence = (data: unknown): TimerRecurrence | undefined | "unknown
   return "unknown"
 }
 
-/** Writes a timer. */
 export const write = (tx: Attempt, keys: ServerKeys, timer: StoredTimer): void => {
   const { id, generation, message, recurrence } = timer
   const bytes = packValue([FORMAT, id, generation, encodeRecurrence(recurrence), message])
@@ -88,18 +87,18 @@ export const write = (tx: Attempt, keys: ServerKeys, timer: StoredTimer): void =
   }
 }
 
-/** Clears a timer's row, however many pieces it has. */
+/** Deletes all chunks of a timer. */
 export const clear = (tx: Attempt, keys: ServerKeys, position: TimerPosition, generation: Uint8Array): void => {
   const begin = timerPrefix(keys, position, generation)
   tx.clearRange(begin, Ranges.endOf(begin))
 }
 
-/** What a key says of its timer. */
+/** The decoded key of a timer. */
 interface TimerKey extends TimerPosition {
   readonly generation: Uint8Array
 }
 
-/** The place that a key says; `undefined` for a key that is none of ours. */
+/** Returns `undefined` for a malformed key. */
 const decodeTimerKey = (keys: ServerKeys, key: Uint8Array): TimerKey | undefined => {
   const elements = Result.getOrUndefined(Tuple.unpackResult(key, keys.timers.length))
   if (elements?.length !== 5) return undefined
@@ -111,7 +110,10 @@ const decodeTimerKey = (keys: ServerKeys, key: Uint8Array): TimerKey | undefined
 const isSameTimer = (a: TimerKey, b: TimerKey | undefined): boolean =>
   b !== undefined && a.due === b.due && a.index === b.index && Tuple.equalsBytes(a.generation, b.generation)
 
-/** The timers of rows in order; the last one, of which pieces may follow, only when `isEnd`. */
+/**
+ * Joins ordered chunks into timers. Unless `isEnd` is set, the last of several timers is omitted, because more of its
+ * chunks may follow.
+ */
 export const assemble = (keys: ServerKeys, rows: ReadonlyArray<KeyValue>, isEnd: boolean): ReadonlyArray<TimerRow> => {
   const timers: Array<TimerRow> = []
   for (let start = 0; start < rows.length;) {
@@ -139,7 +141,7 @@ const decodeTimer = ({ due, index, version }: TimerPosition, bytes: Uint8Array):
   return recurrence === "unknown" ? undefined : { due, version, index, id, generation, recurrence, message }
 }
 
-/** What the store says of an id: the mark of its setting, and where its timer lies, if it has not sent its last message. */
+/** The record stored under a timer's id. `position` is `undefined` once the timer has fired for the last time. */
 export interface TimerIdRecord {
   readonly generation: Uint8Array
   readonly position: TimerPosition | undefined
@@ -147,16 +149,15 @@ export interface TimerIdRecord {
 
 export const idKey = (keys: ServerKeys, id: string): Uint8Array => Tuple.pack([id], keys.timerIds)
 
-/** The bytes of an id's row. */
 export const encodeIdRecord = ({ generation, position }: TimerIdRecord): Uint8Array =>
   packValue([
     FORMAT,
     generation,
-    // a version of 64 bits is more than a number holds
+    // A 64-bit version does not fit in a number.
     position === undefined ? null : [position.due, String(position.version), position.index]
   ])
 
-/** What an id's row says; what cannot be read says that there is no timer. */
+/** Decodes an id record. A missing or damaged record gives `undefined`, which means that there is no timer. */
 export const decodeIdRecord = (bytes: Uint8Array | undefined): TimerIdRecord | undefined => {
   const data = bytes === undefined ? undefined : Result.getOrUndefined(unpackValue(bytes))
   if (!Array.isArray(data) || data[0] !== FORMAT || !(data[1] instanceof Uint8Array)) return undefined

@@ -1,6 +1,6 @@
 /**
- * The indexes of a definition: what stands there of servers that are not, or of times that they do not wait for. Page by
- * page, each a transaction of its own.
+ * Checks the indexes of definitions for entries that refer to missing servers or to outdated alarm times. Each page
+ * uses its own transaction.
  */
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
@@ -17,14 +17,14 @@ import { type Finding, Findings } from "./finding.ts"
 
 const KINDS: ReadonlySet<unknown> = new Set(["list", "ready", "watch", "alarm", "manifest"])
 
-/** What a page of entries came to, and where the next one begins. */
+/** The result of checking one page. `next` is the start of the next page. */
 export interface CheckPage {
   readonly findings: ReadonlyArray<Finding>
   readonly checkedCount: number
   readonly next: Uint8Array | undefined
 }
 
-/** Looks at entries of all definitions, from a key on. */
+/** Checks one page of the index entries of all definitions. */
 export const checkDefinitions = Effect.fnUntraced(function*(
   tx: Attempt,
   from: Uint8Array | undefined,
@@ -49,7 +49,7 @@ const checkEntry = Effect.fnUntraced(function*(
   const [name, kind] = Result.getOrElse(Tuple.unpackResult(key, prefix.length), (): Tuple.Tuple => [])
   const findings = new Findings("definition", typeof name === "string" ? name : formatElement(new Uint8Array(key)))
   if (typeof name !== "string" || !KINDS.has(kind)) {
-    findings.add("unknown", "a key that no index has")
+    findings.add("unknown", "unknown key in the definition's indexes")
     return findings.all
   }
   const indexes = getIndexKeys(tx.prefix, name)
@@ -59,7 +59,7 @@ const checkEntry = Effect.fnUntraced(function*(
     if (header === undefined) {
       findings.add(
         "orphan",
-        `its list has ${tuid === undefined ? "what is no server" : formatElement(tuid)}, which has no state`
+        `the server list contains ${tuid === undefined ? "an invalid tuid" : formatElement(tuid)}, which has no state`
       )
     }
   } else if (kind === "alarm") {
@@ -72,12 +72,12 @@ const checkEntry = Effect.fnUntraced(function*(
     if (alarmMillis === undefined || Math.floor(alarmMillis) !== millis) {
       findings.add(
         "orphan",
-        `a wake-up of ${tuid === undefined ? "no server" : formatElement(tuid)}, which waits for another time`
+        `the alarm index entry of ${tuid === undefined ? "an invalid tuid" : formatElement(tuid)} does not match the server's alarm`
       )
     }
   } else if (kind === "manifest") {
     const bytes = yield* tx.get(manifestKey(tx.prefix, name), true)
-    if (decode(bytes) === undefined) findings.add("unreadable", "its record: tools hide values of its servers")
+    if (decode(bytes) === undefined) findings.add("unreadable", "the manifest cannot be decoded, so tools redact the values of this definition's servers")
   }
   return findings.all
 })

@@ -1,15 +1,15 @@
-/** What a check finds, in words and for programs. */
+/** The findings of a consistency check. */
 
 /**
- * What kind of damage it is:
+ * The kind of a finding:
  *
- * - `unreadable`: damaged bytes;
- * - `chunks`: a part of something whose other parts are missing;
- * - `counter`: a counter that says something else than there is;
- * - `orphan`: a row whose owner is gone, such as the message of a lock that nobody holds;
- * - `missing`: a row that should be there, such as a server's place in the list of its definition;
- * - `unknown`: a key that the library does not write;
- * - `skipped`: no damage, but something that was too long to be looked at as a whole.
+ * - `unreadable`: a value cannot be decoded.
+ * - `chunks`: a chunked value is incomplete.
+ * - `counter`: a counter does not match the actual count.
+ * - `orphan`: a row's owner no longer exists, such as the message of a lock that is not held.
+ * - `missing`: a required row is absent, such as a server's entry in its definition's server list.
+ * - `unknown`: a key is not one that the library writes.
+ * - `skipped`: no damage was found, but the subject was too large or too busy to be checked completely.
  *
  * @since 0.1.0
  * @category models
@@ -17,8 +17,8 @@
 export type FindingKind = "unreadable" | "chunks" | "counter" | "orphan" | "missing" | "unknown" | "skipped"
 
 /**
- * Something that does not belong. `subject` is a server's address (`Cart ["ada"]`), the name of a definition, or the text of
- * a type of jobs.
+ * An inconsistency found by `Admin.tenants.check`. `subject` is a server's address (`Cart ["ada"]`), the name of a
+ * definition, or a formatted job type.
  *
  * @since 0.1.0
  * @category models
@@ -31,7 +31,7 @@ export interface Finding {
 }
 
 /**
- * How far a check has come.
+ * The progress of a consistency check.
  *
  * @since 0.1.0
  * @category models
@@ -42,7 +42,7 @@ export interface CheckProgress {
   readonly jobs: number
 }
 
-/** Collects what is found of one subject; of very much damage the first findings tell enough. */
+/** Collects the findings for one subject, up to `MAX_FINDINGS`. */
 export class Findings {
   readonly all: Array<Finding> = []
   #remaining = MAX_FINDINGS
@@ -57,10 +57,10 @@ export class Findings {
   add(kind: FindingKind, problem: string): void {
     if (this.#remaining-- > 0) this.all.push({ kind, scope: this.#scope, subject: this.#subject, problem })
     else if (this.#remaining === -1) {
-      this.all.push({ kind: "skipped", scope: this.#scope, subject: this.#subject, problem: "there is more of the kind" })
+      this.all.push({ kind: "skipped", scope: this.#scope, subject: this.#subject, problem: "further findings were omitted" })
     }
   }
 }
 
-/** Findings of one subject, or of one page. */
+/** Maximum number of findings per subject or page. */
 const MAX_FINDINGS = 100

@@ -1,4 +1,4 @@
-/** Whether the keys of a server's messages fit each other: rows, their ends, the rests of answers, the counter. */
+/** Checks that a server's idempotency records, expiry entries, reply chunks and counter are consistent. */
 import * as Counters from "../../../encoding/counters.ts"
 import * as IdempotencyRecords from "../../../server/storage/idempotencyRecords.ts"
 import type { ParsedRow } from "./rows.ts"
@@ -9,19 +9,19 @@ const keyAt = (row: ParsedRow, position: number): string => {
   return typeof key === "string" ? key : ""
 }
 
-/** What lies beside the rows of keys, by key. */
+/** The other rows that refer to idempotency keys. */
 interface RelatedRows {
   readonly expiries: ReadonlySet<string>
   readonly open: ReadonlySet<string>
-  /** The numbers of the pieces of answers. */
+  /** The indexes of the reply chunks, by idempotency key. */
   readonly replyChunks: ReadonlyMap<string, ReadonlyArray<unknown>>
-  /** The keys of messages that are somewhere. */
+  /** The idempotency keys of all stored messages. */
   readonly messages: ReadonlySet<string | undefined>
 }
 
 const expiryId = (millis: unknown, key: string): string => `${String(millis)} ${key}`
 
-/** See `server/storage/idempotencyRecords.ts`. */
+/** Checks the layout described in `server/storage/idempotencyRecords.ts`. */
 export const checkIdempotencyRecords = (snapshot: ServerSnapshot): void => {
   const { findings, messages, rowsOfKind } = snapshot
   const rows = new Map(rowsOfKind("idem").map((row) => [keyAt(row, 1), IdempotencyRecords.decode(row.value)]))
@@ -38,36 +38,36 @@ export const checkIdempotencyRecords = (snapshot: ServerSnapshot): void => {
     messages: new Set(messages.map(({ envelope }) => envelope.key))
   }
   for (const [key, row] of rows) {
-    if (row === undefined || key === "") findings.add("unreadable", `the row of the key ${JSON.stringify(key)}`)
+    if (row === undefined || key === "") findings.add("unreadable", `the idempotency record ${JSON.stringify(key)} cannot be decoded`)
     else checkRecord(snapshot, key, row, related)
   }
   checkOrphans(snapshot, rows)
   const actualCount = Array.from(rows.values()).filter((row) => row?._tag === "Open" || row?._tag === "Done").length
   const storedCount = Counters.decode(rowsOfKind("idemCount")[0]?.value)
-  if (storedCount !== actualCount) findings.add("counter", `its counter says ${storedCount} keys of messages, and there are ${actualCount}`)
+  if (storedCount !== actualCount) findings.add("counter", `the counter shows ${storedCount} idempotency keys, but found ${actualCount}`)
 }
 
 const checkRecord = ({ findings }: ServerSnapshot, key: string, row: IdempotencyRecords.IdempotencyRecord, related: RelatedRows): void => {
   const quotedKey = JSON.stringify(key)
   if (row._tag === "Open") {
     if (row.isIndexed !== related.open.has(key)) {
-      findings.add("missing", `the key ${quotedKey} is open, and does not stand among the open ones`)
+      findings.add("missing", `idempotency key ${quotedKey} is open, but the index of open keys does not match`)
     }
     if (!row.isIndexed && !related.messages.has(key)) {
-      findings.add("orphan", `the key ${quotedKey} is open, and its message is not there`)
+      findings.add("orphan", `idempotency key ${quotedKey} is open, but its message is missing`)
     }
     return
   }
   if (!related.expiries.has(expiryId(row.expiryMillis, key))) {
-    findings.add("missing", `the key ${quotedKey} has no end: it is kept for ever`)
+    findings.add("missing", `idempotency key ${quotedKey} has no expiry entry and will never expire`)
   }
   const chunkIndexes = related.replyChunks.get(key) ?? []
   if (chunkIndexes.length !== row.extraChunks || !chunkIndexes.every((index, position) => index === position)) {
-    findings.add("chunks", `the answer of the key ${quotedKey}: not all of its pieces are there, or too many`)
+    findings.add("chunks", `the reply for idempotency key ${quotedKey} has missing or extra chunks`)
   }
 }
 
-/** What belongs to rows that are not there. */
+/** Reports expiry entries, reply chunks and open-key entries that have no matching idempotency record. */
 const checkOrphans = (
   { findings, rowsOfKind }: ServerSnapshot,
   rows: ReadonlyMap<string, IdempotencyRecords.IdempotencyRecord | undefined>
@@ -76,14 +76,14 @@ const checkOrphans = (
     const row = rows.get(keyAt(relatedRow, 2))
     const hasOwner = row !== undefined && row._tag !== "Open" && row.expiryMillis === relatedRow.elements?.[1]
     if (!hasOwner) {
-      findings.add("orphan", `an end of the key ${JSON.stringify(keyAt(relatedRow, 2))}, which has another one, or none`)
+      findings.add("orphan", `an expiry entry of idempotency key ${JSON.stringify(keyAt(relatedRow, 2))} has no matching record`)
     }
   }
-  for (const [kind, label] of [["idemChunk", "a piece of an answer"], ["idemOpen", "an open one"]] as const) {
+  for (const [kind, label] of [["idemChunk", "a reply chunk"], ["idemOpen", "an open-key entry"]] as const) {
     for (const relatedRow of rowsOfKind(kind)) {
       const row = rows.get(keyAt(relatedRow, 1))
       const hasOwner = row !== undefined && (row._tag === "Open") === (kind === "idemOpen")
-      if (!hasOwner) findings.add("orphan", `${label} of the key ${JSON.stringify(keyAt(relatedRow, 1))}, which has none`)
+      if (!hasOwner) findings.add("orphan", `${label} of idempotency key ${JSON.stringify(keyAt(relatedRow, 1))} has no matching record`)
     }
   }
 }

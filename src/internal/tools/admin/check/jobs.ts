@@ -1,6 +1,7 @@
 /**
- * Whether the jobs of a tenant and their indexes fit each other: each row has its entry and its data, each entry its row,
- * and the counters say how many entries there are. Page by page, each a transaction of its own; the counters of a type in one.
+ * Checks that a tenant's jobs and their indexes are consistent: each job has its index entry and its data, each index
+ * entry has its job, and the counters match the indexes. Each page uses its own transaction. The counters of a job type
+ * are checked in a single transaction.
  */
 import * as Effect from "effect/Effect"
 import type { KeyValue } from "../../../../Backend.ts"
@@ -24,13 +25,13 @@ import type { CheckPage } from "./definitions.ts"
 import { type Finding, Findings } from "./finding.ts"
 import { checkJobIsOutboxHead } from "./outbox.ts"
 
-/** Entries of a type that are counted in one transaction. */
+/** Maximum number of index entries counted per range. */
 const MAX_COUNTED_ROWS = 100_000
 
-/** Running jobs whose rows are read to see by which key they count. */
+/** Maximum number of running jobs that are read to check the concurrency counters. */
 const MAX_RUNNING_JOBS = 2_000
 
-/** Kinds of keys that need no look: counters, bells, settings, what is cleared by its time. */
+/** Kinds of keys that are not checked row by row: counters, watch keys, settings and keys that expire. */
 const UNCHECKED_KINDS: ReadonlySet<unknown> = new Set([
   "count",
   "watch",
@@ -43,7 +44,7 @@ const UNCHECKED_KINDS: ReadonlySet<unknown> = new Set([
   "outcome"
 ])
 
-/** Kinds of keys that stand beside the row of the job whose id they name first. */
+/** Kinds of keys that belong to the job whose id follows the kind. */
 const AUXILIARY_KINDS: ReadonlySet<unknown> = new Set(["parent", "parent-data", "dependents-id"])
 
 const INDEX_KINDS: ReadonlySet<unknown> = new Set([
@@ -55,7 +56,7 @@ const INDEX_KINDS: ReadonlySet<unknown> = new Set([
   "ended"
 ])
 
-/** Looks at rows of all types, from a key on. */
+/** Checks one page of the rows of all job types. */
 export const checkJobs = Effect.fnUntraced(function*(
   tx: Attempt,
   from: Uint8Array | undefined,
@@ -80,13 +81,13 @@ const checkRow = Effect.fnUntraced(function*(
   const found = parseJobTypeKey(row.key, prefix)
   if (found === undefined) {
     const findings = new Findings("jobs", formatElement(new Uint8Array(row.key.subarray(prefix.length))))
-    findings.add("unknown", "a key that no type of jobs has")
+    findings.add("unknown", "unknown key among the job keys")
     return findings.all
   }
   const { rest, type } = found
   const context = { tx, type, keys: getJobKeys(tx.prefix, type), findings: new Findings("jobs", formatElement(type)) }
   const heartbeatPrefix = context.keys.heartbeats
-  // what follows the prefix of activity entries can look like an element
+  // Match heartbeat keys by prefix and length, because their raw suffix can look like a tuple element.
   const isHeartbeat = row.key.length === heartbeatPrefix.length + STAMP_BYTES &&
     Ranges.inSubtree(row.key, heartbeatPrefix)
   if (isHeartbeat) yield* checkHeartbeat(context, row)
@@ -94,7 +95,7 @@ const checkRow = Effect.fnUntraced(function*(
   return context.findings.all
 })
 
-/** A type that is looked at. */
+/** The job type that is being checked. */
 interface JobCheckContext {
   readonly tx: Attempt
   readonly type: Tuple.Element
@@ -112,9 +113,9 @@ const checkKind = (context: JobCheckContext, row: KeyValue, [kind, ...rest]: Tup
   return Effect.sync(() => {
     if (kind === "cron") {
       if (decodeSchedule(row.value) === "damaged") {
-        context.findings.add("unreadable", `the schedule ${formatElement(rest[0] ?? null)}`)
+        context.findings.add("unreadable", `schedule ${formatElement(rest[0] ?? null)} cannot be decoded`)
       }
-    } else if (!UNCHECKED_KINDS.has(kind)) context.findings.add("unknown", "a key that no type of jobs has")
+    } else if (!UNCHECKED_KINDS.has(kind)) context.findings.add("unknown", "unknown key among the job keys")
   })
 }
 
@@ -127,39 +128,39 @@ const load = ({ keys, tx }: JobCheckContext, id: Tuple.Element): Effect.Effect<S
 const checkJob = Effect.fnUntraced(function*(context: JobCheckContext, id: Tuple.Element, bytes: Uint8Array): Effect.fn.Return<void> {
   const { findings, keys, tx } = context
   const row = decodeRow(bytes)
-  const name = `the job ${formatElement(id)}`
-  if (row === undefined) return findings.add("unreadable", name)
+  const name = `job ${formatElement(id)}`
+  if (row === undefined) return findings.add("unreadable", `${name} cannot be decoded`)
   const { dataBytes, nextBytes } = row.body
   if (row.body.bytes === undefined) {
     const { data, next } = yield* readData(tx, keys, id, row)
     const isComplete = data.length === dataBytes && (next?.length ?? -1) === nextBytes
-    if (!isComplete) findings.add("chunks", `${name}: pieces of its data are missing`)
+    if (!isComplete) findings.add("chunks", `${name} has missing data chunks`)
   }
   yield* checkJobIsOutboxHead(tx, context.type, id, row, findings)
   const entry = indexKey(keys, id, row)
   if (entry !== undefined) {
     if ((yield* tx.get(entry, true)) === undefined) {
-      findings.add("missing", `${name} is ${row.state}, and does not stand among those`)
+      findings.add("missing", `${name} is ${row.state}, but has no index entry`)
     }
     return
   }
   const stamp = yield* tx.get(keys.lease(id), true)
   const heartbeat = stamp && (yield* tx.get(keys.heartbeat(stamp), true))
-  if (heartbeat === undefined) findings.add("missing", `${name} runs, and nobody can notice when its holder is silent`)
+  if (heartbeat === undefined) findings.add("missing", `${name} is running without a heartbeat, so its lease cannot expire`)
 })
 
 const checkChunk = (context: JobCheckContext, id: Tuple.Element) =>
   Effect.map(load(context, id), (row) => {
     if (row === undefined || (row !== "unreadable" && row.body.bytes !== undefined)) {
-      context.findings.add("orphan", `a piece of data of the job ${formatElement(id)}, which has none`)
+      context.findings.add("orphan", `a data chunk belongs to job ${formatElement(id)}, which does not exist or is not chunked`)
     }
   })
 
 const checkLease = (context: JobCheckContext, id: Tuple.Element, stamp: Uint8Array) =>
   Effect.map(load(context, id), (row) => {
-    if (stamp.length !== STAMP_BYTES) context.findings.add("unreadable", `the sign of life of the job ${formatElement(id)}`)
+    if (stamp.length !== STAMP_BYTES) context.findings.add("unreadable", `the lease of job ${formatElement(id)} cannot be decoded`)
     else if (row === undefined || (row !== "unreadable" && row.state !== "running")) {
-      context.findings.add("orphan", `a sign of life of the job ${formatElement(id)}, which does not run`)
+      context.findings.add("orphan", `job ${formatElement(id)} has a lease, but is not running`)
     }
   })
 
@@ -172,7 +173,7 @@ const checkHeartbeat = (context: JobCheckContext, { key, value }: KeyValue) => {
     if (found === undefined || !Tuple.equalsBytes(found, stamp)) {
       findings.add(
         "orphan",
-        `a sign of life of the job ${id === undefined ? "of no id" : formatElement(id)}, which has another one`
+        `a heartbeat of job ${id === undefined ? "(invalid id)" : formatElement(id)} does not match the job's lease`
       )
     }
   })
@@ -181,24 +182,24 @@ const checkHeartbeat = (context: JobCheckContext, { key, value }: KeyValue) => {
 const checkIndexEntry = (context: JobCheckContext, id: Tuple.Element, entry: Uint8Array) =>
   Effect.map(load(context, id), (row) => {
     if (row !== "unreadable" && !isCurrentIndexKey(context.keys, id, row, entry)) {
-      context.findings.add("orphan", `an entry of the job ${formatElement(id)}, which is elsewhere, or gone`)
+      context.findings.add("orphan", `an index entry of job ${formatElement(id)} is outdated, or the job does not exist`)
     }
   })
 
 const checkAuxiliaryRow = (context: JobCheckContext, kind: string, id: Tuple.Element) =>
   Effect.map(load(context, id), (row) => {
-    if (row === undefined) context.findings.add("orphan", `a row "${kind}" of the job ${formatElement(id)}, which is gone`)
+    if (row === undefined) context.findings.add("orphan", `a "${kind}" row belongs to job ${formatElement(id)}, which does not exist`)
   })
 
-/** Who waits for a job can be of another type. */
+/** Checks that a dependent job exists. It can be of another type. */
 const checkDependent = ({ findings, tx }: JobCheckContext, type: Tuple.Element, id: Tuple.Element) =>
   Effect.map(tx.get(getJobKeys(tx.prefix, type).job(id), true), (bytes) => {
-    if (bytes === undefined) findings.add("orphan", `the job ${formatElement(id)} of type ${formatElement(type)} waits, and is gone`)
+    if (bytes === undefined) findings.add("orphan", `the dependent job ${formatElement(id)} of type ${formatElement(type)} does not exist`)
   })
 
-// --- counters ---
+// --- Counters ---
 
-/** Whether the counters of a type say what there is. */
+/** Checks that the counters of a job type match its indexes. */
 export const checkJobCounters = (type: Tuple.Element): Effect.Effect<ReadonlyArray<Finding>, never, Transaction> =>
   Effect.gen(function*() {
     const tx = yield* CurrentAttempt
@@ -217,22 +218,22 @@ export const checkJobCounters = (type: Tuple.Element): Effect.Effect<ReadonlyArr
       for (const { begin, end } of stateRanges) {
         actualCount += (yield* tx.getRange(begin, end, { limit: MAX_COUNTED_ROWS, snapshot: true })).length
       }
-      if (actualCount >= MAX_COUNTED_ROWS) findings.add("skipped", `it has too many ${name} jobs to be counted in one transaction`)
+      if (actualCount >= MAX_COUNTED_ROWS) findings.add("skipped", `too many ${name} jobs to count in one transaction`)
       else if (actualCount !== storedCounts[name]) {
-        findings.add("counter", `its counters say ${storedCounts[name]} ${name} jobs, and there are ${actualCount}`)
+        findings.add("counter", `the counters show ${storedCounts[name]} ${name} jobs, but found ${actualCount}`)
       }
     }
     yield* checkConcurrencyCounters({ tx, type, keys, findings })
     return findings.all
   })
 
-/** How many run of each key. */
+/** Checks the number of running jobs per concurrency key. */
 const checkConcurrencyCounters = Effect.fnUntraced(function*(context: JobCheckContext): Effect.fn.Return<void> {
   const { findings, keys, tx } = context
   const leaseRange = Tuple.range([], keys.leases)
   const running = yield* tx.getRange(leaseRange.begin, leaseRange.end, { limit: MAX_RUNNING_JOBS, snapshot: true })
   if (running.length === MAX_RUNNING_JOBS) {
-    return findings.add("skipped", "it has too many running jobs to be counted by their keys")
+    return findings.add("skipped", "too many running jobs to count by concurrency key")
   }
   const rows = yield* Effect.forEach(running, ({ key }) => load(context, keys.lastElement(key, keys.leases) ?? null), {
     concurrency: 16
@@ -252,9 +253,9 @@ const checkConcurrencyCounters = Effect.fnUntraced(function*(context: JobCheckCo
     if (Counters.decode(value) !== actualCount) {
       findings.add(
         "counter",
-        `of the key ${formatElement(concurrencyKey ?? null)} run ${actualCount}, and its counter says ${Counters.decode(value)}`
+        `concurrency key ${formatElement(concurrencyKey ?? null)} has ${actualCount} running jobs, but its counter shows ${Counters.decode(value)}`
       )
     }
   }
-  for (const [, actualCount] of byKey) findings.add("counter", `${actualCount} jobs of a key run, which has no counter`)
+  for (const [, actualCount] of byKey) findings.add("counter", `a concurrency key has ${actualCount} running jobs, but no counter`)
 })

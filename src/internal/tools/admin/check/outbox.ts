@@ -1,7 +1,7 @@
 /**
- * Whether the durable actions of servers fit each other, as `server/outbox/storage.ts` says it: of each server the first is a
- * job, which its front names; what waits behind it are whole rows with numbers below the next one; and nothing waits behind
- * nothing, since nobody would ever come for it. Page by page, each a transaction of its own.
+ * Checks the outbox invariants of `server/outbox/storage.ts`. Each head refers to a job. The waiting actions are
+ * complete rows with sequence numbers below the next one. No action waits in an outbox without a head, where it would
+ * never run. Each page uses its own transaction.
  */
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
@@ -21,13 +21,13 @@ import { formatElement, formatAddress } from "../tupleSyntax.ts"
 import type { CheckPage } from "./definitions.ts"
 import { type Finding, Findings } from "./finding.ts"
 
-/** Rows that are counted in one transaction. */
+/** Maximum number of rows counted in one transaction. */
 const MAX_COUNTED_ROWS = 100_000
 
-/** Longer than the pieces of any action. */
+/** Maximum number of chunks read per action. The largest action has fewer. */
 const MAX_CHUNKS = 1_000
 
-/** A definition's durable actions that are looked at. */
+/** The definition whose outboxes are being checked. */
 interface OutboxCheckContext {
   readonly tx: Attempt
   readonly name: string
@@ -36,7 +36,7 @@ interface OutboxCheckContext {
 
 const outboxesPrefix = (tx: Attempt): Uint8Array => Tuple.pack(["a"], libraryPrefix(tx.prefix))
 
-/** Looks at rows of the durable actions of all definitions, from a key on. */
+/** Checks one page of the outbox rows of all definitions. */
 export const checkOutboxes = Effect.fnUntraced(function*(
   tx: Attempt,
   from: Uint8Array | undefined,
@@ -65,7 +65,7 @@ const unknownKeyFinding = (subject: string): Finding => ({
   kind: "unknown",
   scope: "definition",
   subject,
-  problem: "a key that no durable actions have"
+  problem: "unknown key among the outbox keys"
 })
 
 const checkRow = (
@@ -84,7 +84,7 @@ const checkRow = (
     ? checkNextSequence(context, tuid, value, findings)
     : kind === "row" && rest.length === 3
     ? checkWaiting(context, tuid, rest, findings)
-    : Effect.sync(() => findings.add("unknown", "a key that no durable actions have"))
+    : Effect.sync(() => findings.add("unknown", "unknown key among the outbox keys"))
   return Effect.as(check, findings.all)
 }
 
@@ -102,22 +102,22 @@ const checkHead = Effect.fnUntraced(function*(
 ): Effect.fn.Return<void> {
   const { keys, name, tx } = context
   const head = decodeOutboxHead(value)
-  if (head === undefined) return findings.add("unreadable", "which of its durable actions is the first")
+  if (head === undefined) return findings.add("unreadable", "the outbox head cannot be decoded")
   const [job, sequence, tag] = yield* Effect.all([
     loadJob(context, name, head.tag, head.id),
     tx.get(keys.next(tuid), true),
     tx.get(Tuple.pack([head.tag], keys.tags), true)
   ], { concurrency: "unbounded" })
-  const action = `its durable action ${JSON.stringify(head.tag)}`
-  if (job === undefined) findings.add("missing", `${action} has no job: what waits behind it stands`)
+  const action = `durable action ${JSON.stringify(head.tag)}`
+  if (job === undefined) findings.add("missing", `${action} has no job, so the outbox is blocked`)
   else if (job !== "unreadable") {
-    if (hasEnded(job.state)) findings.add("orphan", `${action} has ended, and what waits behind it stands`)
+    if (hasEnded(job.state)) findings.add("orphan", `${action} has ended but is still the head, so the outbox is blocked`)
     const data = yield* readData(tx, getJobKeys(tx.prefix, actionJobType(name, head.tag)), head.id, job)
     const owner = decodeActionTuid(Result.getOrUndefined(unpackZeroCopy(data.data)))
-    if (owner === undefined || !isSameTuid(owner, tuid)) findings.add("orphan", `${action} is of another server, or of none`)
+    if (owner === undefined || !isSameTuid(owner, tuid)) findings.add("orphan", `${action} does not belong to this server`)
   }
-  if (sequence === undefined) findings.add("missing", `${action} has nothing that says where the next one goes`)
-  if (tag === undefined) findings.add("missing", `${action} is of a tag that its definition is not known to have`)
+  if (sequence === undefined) findings.add("missing", `${action} is the head of an outbox without a next sequence number`)
+  if (tag === undefined) findings.add("missing", `${action} is missing from the definition's stored tags`)
 })
 
 const isSameTuid = (a: Tuple.Tuple, b: Tuple.Tuple): boolean => Tuple.equalsBytes(Tuple.pack(a), Tuple.pack(b))
@@ -133,13 +133,13 @@ const checkNextSequence = Effect.fnUntraced(function*(
   value: Uint8Array,
   findings: Findings
 ): Effect.fn.Return<void> {
-  if (decodeSequence(value) === undefined) findings.add("unreadable", "where its next durable action goes")
+  if (decodeSequence(value) === undefined) findings.add("unreadable", "the outbox's next sequence number cannot be decoded")
   if ((yield* tx.get(keys.head(tuid), true)) === undefined) {
-    findings.add("orphan", "where its next durable action goes is said, and none is the first: none will run")
+    findings.add("orphan", "the outbox has a next sequence number but no head, so no action will run")
   }
 })
 
-/** A piece of an action that waits. The first piece is looked at for all of them. */
+/** Checks a chunk of a waiting action. The action as a whole is checked at its first chunk. */
 const checkWaiting = Effect.fnUntraced(function*(
   { keys, tx }: OutboxCheckContext,
   tuid: Tuple.Tuple,
@@ -147,13 +147,13 @@ const checkWaiting = Effect.fnUntraced(function*(
   findings: Findings
 ): Effect.fn.Return<void> {
   if (!isCount(sequence) || !isCount(index) || !isCount(chunkCount)) {
-    return findings.add("unknown", "a key that no durable actions have")
+    return findings.add("unknown", "unknown key among the outbox keys")
   }
-  const action = `its durable action ${sequence}`
+  const action = `durable action ${sequence}`
   const prefix = keys.serverRows(tuid)
   if (index > 0) {
     const first = yield* tx.get(Tuple.pack([sequence, 0, chunkCount], prefix), true)
-    if (first === undefined) findings.add("chunks", `${action} has no beginning`)
+    if (first === undefined) findings.add("chunks", `${action} is missing its first chunk`)
     return
   }
   const { begin, end } = Tuple.range([sequence], prefix)
@@ -162,21 +162,21 @@ const checkWaiting = Effect.fnUntraced(function*(
     tx.get(keys.head(tuid), true),
     tx.get(keys.next(tuid), true)
   ], { concurrency: "unbounded" })
-  if (rows.length !== chunkCount) findings.add("chunks", `${action} has ${rows.length} of ${chunkCount} pieces`)
+  if (rows.length !== chunkCount) findings.add("chunks", `${action} has ${rows.length} of ${chunkCount} chunks`)
   else {
     const [assembled] = assembleOutboxRows(keys, rows, true)
     const owner = assembled?.entry && decodeActionTuid(Result.getOrUndefined(unpackZeroCopy(assembled.entry.data)))
-    if (assembled?.entry === undefined) findings.add("unreadable", action)
+    if (assembled?.entry === undefined) findings.add("unreadable", `${action} cannot be decoded`)
     else if (owner === undefined || !isSameTuid(owner, tuid)) {
-      findings.add("orphan", `${action} is of another server, or of none`)
+      findings.add("orphan", `${action} does not belong to this server`)
     }
   }
-  if (head === undefined) findings.add("orphan", `${action} waits, and none is the first: it will not run`)
+  if (head === undefined) findings.add("orphan", `${action} waits in an outbox without a head and will not run`)
   const nextSequence = decodeSequence(next)
-  if (nextSequence !== undefined && sequence >= nextSequence) findings.add("counter", `${action} stands where ${nextSequence} goes next`)
+  if (nextSequence !== undefined && sequence >= nextSequence) findings.add("counter", `${action} is not below the next sequence number, ${nextSequence}`)
 })
 
-/** What the jobs that durable actions are have beside other jobs: one that has not ended is the first of its server. */
+/** Checks that a durable action's job is the head of its server's outbox, unless the job has ended. */
 export const checkJobIsOutboxHead = Effect.fnUntraced(function*(
   tx: Attempt,
   type: Tuple.Element,
@@ -188,14 +188,14 @@ export const checkJobIsOutboxHead = Effect.fnUntraced(function*(
   if (owner === undefined || hasEnded(row.state)) return
   const { data } = yield* readData(tx, getJobKeys(tx.prefix, type), id, row)
   const tuid = decodeActionTuid(Result.getOrUndefined(unpackZeroCopy(data)))
-  if (tuid === undefined) return findings.add("unreadable", `the job ${formatElement(id)}: whose durable action it is`)
+  if (tuid === undefined) return findings.add("unreadable", `job ${formatElement(id)} is a durable action, but does not identify its server`)
   const head = decodeOutboxHead(yield* tx.get(new OutboxKeys(tx.prefix, owner.name).head(tuid), true))
   if (head?.id !== id || head.tag !== owner.tag) {
-    findings.add("orphan", `the job ${formatElement(id)} is a durable action of ${formatElement(tuid)}, and not its first one`)
+    findings.add("orphan", `job ${formatElement(id)} is a durable action of ${formatElement(tuid)}, but not the outbox head`)
   }
 })
 
-/** Looks at the durable actions of the next definition from a key on. */
+/** Returns a step that runs `check` on the next definition that has outbox keys. */
 export const atNextOutbox = (
   check: (tx: Attempt, name: string) => Effect.Effect<ReadonlyArray<Finding>>
 ) =>
@@ -206,13 +206,13 @@ export const atNextOutbox = (
       const [row] = yield* tx.getRange(from ?? begin, end, { limit: 1, snapshot: true })
       if (row === undefined) return { findings: [], checkedCount: 0, next: undefined }
       const [name] = Result.getOrElse(Tuple.unpackResult(row.key, prefix.length), (): Tuple.Tuple => [])
-      // what has no name was found with the rows
+      // `checkOutboxes` has already reported keys without a definition name.
       if (typeof name !== "string") return { findings: [], checkedCount: 0, next: Bytes.keyAfter(row.key) }
       return { findings: yield* check(tx, name), checkedCount: 0, next: Ranges.endOf(Tuple.pack([name], prefix)) }
     }
   )
 
-/** Whether the counter of a definition says how many durable actions wait. */
+/** Checks a definition's counter of waiting durable actions. */
 export const checkOutboxCounter = Effect.fnUntraced(
   function*(tx: Attempt, name: string): Effect.fn.Return<ReadonlyArray<Finding>> {
     const keys = new OutboxKeys(tx.prefix, name)
@@ -222,11 +222,11 @@ export const checkOutboxCounter = Effect.fnUntraced(
       tx.get(keys.count, true),
       tx.getRange(begin, end, { limit: MAX_COUNTED_ROWS, snapshot: true })
     ], { concurrency: "unbounded" })
-    if (rows.length === MAX_COUNTED_ROWS) findings.add("skipped", "it has too many durable actions that wait to count them")
+    if (rows.length === MAX_COUNTED_ROWS) findings.add("skipped", "too many waiting durable actions to count in one transaction")
     else {
       const [storedCount, actualCount] = [Counters.decode(counterBytes), assembleOutboxRows(keys, rows, true).length]
       if (storedCount !== actualCount) {
-        findings.add("counter", `its counter says ${storedCount} durable actions that wait, and there are ${actualCount}`)
+        findings.add("counter", `the counter shows ${storedCount} waiting durable actions, but found ${actualCount}`)
       }
     }
     return findings.all

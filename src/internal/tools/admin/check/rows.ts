@@ -1,4 +1,4 @@
-/** Rows of a prefix, read within one transaction as far as its five seconds and a process's memory go. */
+/** Reads all rows under a prefix in one transaction, with limits that respect its five-second lifetime and memory. */
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import type { KeyValue } from "../../../../Backend.ts"
@@ -7,19 +7,18 @@ import * as Bytes from "../../../encoding/bytes.ts"
 import * as Ranges from "../../../encoding/tuple/ranges.ts"
 import type { Attempt } from "../../../transaction/attempt.ts"
 
-/** Rows of one read. */
 const ROWS_PER_READ = 1_000
 
-/** So much is looked at as a whole. */
+/** Maximum number of rows, and of bytes, that are checked in one snapshot. */
 const MAX_ROWS = 50_000
 const MAX_BYTES = 50_000_000
 
-/** A row by what its key says behind the prefix; `undefined` for a key that is no tuple. */
+/** A row with the tuple elements of its key after the prefix. `elements` is `undefined` if the key is not a tuple. */
 export interface ParsedRow extends KeyValue {
   readonly elements: Tuple.Tuple | undefined
 }
 
-/** All rows that begin with a prefix; `undefined` where there are too many. */
+/** Reads all rows under a prefix. Returns `undefined` if they exceed the limits. */
 export const readAllRows = Effect.fnUntraced(function*(
   tx: Attempt,
   prefix: Uint8Array
@@ -39,7 +38,7 @@ export const readAllRows = Effect.fnUntraced(function*(
   }
 })
 
-/** Rows by the first element of their keys. */
+/** Groups rows by the first element of their keys. */
 export const groupByKind = (rows: ReadonlyArray<ParsedRow>): Map<unknown, Array<ParsedRow>> => {
   const kinds = new Map<unknown, Array<ParsedRow>>()
   for (const row of rows) {

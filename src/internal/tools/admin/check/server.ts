@@ -1,6 +1,7 @@
 /**
- * What belongs to one server, looked at in one snapshot: whether its parts fit each other. The rules are those of the rooms
- * that write them: `queue/chunks.ts`, `server/storage/header.ts`, `server/storage/idempotencyRecords.ts`, `server/timers/storage.ts`.
+ * Checks that the rows of one server are consistent, in a single snapshot. The invariants are defined by the modules
+ * that write the rows: `queue/chunks.ts`, `server/storage/header.ts`, `server/storage/idempotencyRecords.ts` and
+ * `server/timers/storage.ts`.
  */
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
@@ -24,7 +25,7 @@ import { groupByKind, type ParsedRow, readAllRows } from "./rows.ts"
 import type { ServerSnapshot, SnapshotMessage } from "./serverSnapshot.ts"
 import { checkTimers } from "./timers.ts"
 
-/** What a server's keys begin with. */
+/** The valid first elements of a server's keys. */
 const KINDS: ReadonlySet<unknown> = new Set([
   "header",
   "state",
@@ -46,7 +47,6 @@ const KINDS: ReadonlySet<unknown> = new Set([
   "alarm"
 ])
 
-/** Checks a server in the transaction at hand. */
 export const checkServer = Effect.fnUntraced(function*(
   tx: Attempt,
   address: Address
@@ -55,13 +55,13 @@ export const checkServer = Effect.fnUntraced(function*(
   const keys = serverKeysFor(tx, address)
   const rows = yield* readAllRows(tx, keys.prefix)
   if (rows === undefined) {
-    findings.add("skipped", "it has too many rows to be looked at in one transaction")
+    findings.add("skipped", "too many rows to check in one transaction")
     return findings.all
   }
   const kinds = groupByKind(rows)
   const rowsOfKind = (kind: string) => kinds.get(kind) ?? []
   for (const [kind, group] of kinds) {
-    if (!KINDS.has(kind)) findings.add("unknown", `${group.length} rows with keys that no server has`)
+    if (!KINDS.has(kind)) findings.add("unknown", `${group.length} rows have unknown keys`)
   }
   const header = decodeHeader(rowsOfKind("header")[0], findings)
   const messages = [
@@ -86,7 +86,7 @@ const decodeHeader = (row: ParsedRow | undefined, findings: Findings): Header.Se
   return Result.getOrUndefined(header)
 }
 
-/** Byte strings in pieces: each whole, and a message. */
+/** Checks that each chunked value is complete and contains a decodable message. Returns the valid messages. */
 const checkChunkedMessages = (
   rows: ReadonlyArray<ParsedRow>,
   prefix: Uint8Array,
@@ -102,13 +102,13 @@ const checkChunkedMessages = (
       return []
     }
     const bytes = extractMessage(value)
-    const envelope = bytes === undefined ? Result.fail("its row cannot be read") : Envelopes.decode(bytes)
+    const envelope = bytes === undefined ? Result.fail("the row cannot be decoded") : Envelopes.decode(bytes)
     if (Result.isSuccess(envelope)) return [{ id: envelope.success.id ?? name, envelope: envelope.success }]
     findings.add("unreadable", `${label} ${name}: ${envelope.failure}`)
     return []
   })
 
-/** The message of a lock is stored under the token that the head names, and nothing else is. */
+/** Checks that the lock's message is stored under the header's lock token, and that no other lock message exists. */
 const checkLock = (
   rows: ReadonlyArray<ParsedRow>,
   header: Header.ServerHeader | undefined,
@@ -120,21 +120,21 @@ const checkLock = (
     const tokenString = token instanceof Uint8Array ? Bytes.toLatin1(token) : ""
     byToken.set(tokenString, [...byToken.get(tokenString) ?? [], row])
   }
-  // one that came past the queue leaves no message
+  // A lock taken by an out-of-band message has no stored message.
   const lock = header?.lock?.attempts === undefined ? undefined : header.lock
   const currentToken = lock && Bytes.toLatin1(lock.token)
   if (currentToken !== undefined && !byToken.has(currentToken)) {
-    findings.add("missing", "the message of its lock is not there: it is lost")
+    findings.add("missing", "the lock's message is missing and has been lost")
   }
   return Array.from(byToken, ([token, chunks]): ReadonlyArray<SnapshotMessage> => {
-    if (token !== currentToken) findings.add("orphan", "a message of a lock that nobody holds")
+    if (token !== currentToken) findings.add("orphan", "a message is stored for a lock that is not held")
     if (!chunks.every(({ elements }, index) => elements?.[2] === index)) {
-      findings.add("chunks", "the message of a lock: not all of its pieces are there")
+      findings.add("chunks", "the lock's message has missing chunks")
       return []
     }
     const envelope = Envelopes.decode(Bytes.concatAll(chunks.map(({ value }) => value)))
     if (Result.isFailure(envelope)) {
-      findings.add("unreadable", `the message of a lock: ${envelope.failure}`)
+      findings.add("unreadable", `the lock's message cannot be decoded: ${envelope.failure}`)
       return []
     }
     return [{ id: envelope.success.id ?? "", envelope: envelope.success }]
@@ -144,11 +144,11 @@ const checkLock = (
 const checkCounters = ({ findings, keys, rowsOfKind }: ServerSnapshot): void => {
   const counter = (kind: string): bigint => {
     const [row] = rowsOfKind(kind)
-    if (row !== undefined && row.value.length !== 8) findings.add("counter", `the counter "${kind}" is none`)
+    if (row !== undefined && row.value.length !== 8) findings.add("counter", `the counter "${kind}" is not 8 bytes long`)
     return Counters.decodeBigInt(row?.value)
   }
   const compare = (label: string, storedCount: bigint, actualCount: number) => {
-    if (storedCount !== BigInt(actualCount)) findings.add("counter", `its counter says ${storedCount} ${label}, and there are ${actualCount}`)
+    if (storedCount !== BigInt(actualCount)) findings.add("counter", `the counter shows ${storedCount} ${label}, but found ${actualCount}`)
   }
   const countValues = (rows: ReadonlyArray<ParsedRow>, prefix: Uint8Array) => Chunks.assemble(prefix, rows, Infinity, true).length
   compare("messages", counter("push") - counter("pop"), countValues(rowsOfKind("item"), keys.items))
@@ -158,26 +158,26 @@ const checkCounters = ({ findings, keys, rowsOfKind }: ServerSnapshot): void => 
 const checkState = ({ findings, header, keys, rowsOfKind }: ServerSnapshot): void => {
   const rows = rowsOfKind("state")
   const hasHeader = rowsOfKind("header").length > 0
-  if (!hasHeader && rows.length > 0) findings.add("orphan", "rows of a state without a head")
+  if (!hasHeader && rows.length > 0) findings.add("orphan", "the server has state rows but no header")
   if (header === undefined) return
-  if (rows.length === 0) return findings.add("missing", "its state is not there")
+  if (rows.length === 0) return findings.add("missing", "the server has a header but no state")
   const read = Result.try({
     try: () => toJson(parseRows(rows, keys.state), []),
     catch: (thrown) => (thrown as { readonly problem?: string }).problem ?? formatThrownMessage(thrown)
   })
-  if (Result.isFailure(read)) findings.add("unreadable", `its state: ${read.failure}`)
+  if (Result.isFailure(read)) findings.add("unreadable", `the state cannot be decoded: ${read.failure}`)
 }
 
-/** Keys of calls that wait name the layer that waits. */
+/** Checks the shape of the waiting markers, whose keys identify the caller's process. */
 const checkWaiting = ({ findings, rowsOfKind }: ServerSnapshot): void => {
   const isCall = ({ elements }: ParsedRow) =>
     elements?.length === 4 && typeof elements[1] === "number" && elements[2] instanceof Uint8Array &&
     typeof elements[3] === "number"
   const malformedCount = rowsOfKind("wait").filter((row) => !isCall(row)).length
-  if (malformedCount > 0) findings.add("unknown", `${malformedCount} rows among the calls that wait that are none`)
+  if (malformedCount > 0) findings.add("unknown", `${malformedCount} waiting markers are malformed`)
 }
 
-/** Its places in the indexes of its definition. */
+/** Checks the server's entries in the indexes of its definition. */
 const checkIndexes = Effect.fnUntraced(function*(
   tx: Attempt,
   { findings, header, keys, rowsOfKind }: ServerSnapshot
@@ -185,20 +185,20 @@ const checkIndexes = Effect.fnUntraced(function*(
   const { indexes, name, tuid } = keys.ref
   const has = (key: Uint8Array) => Effect.map(tx.get(key, true), (value) => value !== undefined)
   if (rowsOfKind("header").length > 0 && !(yield* has(keys.ref.listKey))) {
-    findings.add("missing", "it does not stand in the list of its definition")
+    findings.add("missing", "the server is missing from its definition's server list")
   }
   if ((yield* readManifest(tx, name))?.hosted !== true) return
   const hasReadyMarker = yield* has(keys.ref.readyKey)
   const hasMessages = rowsOfKind("item").length > 0 || (header !== undefined && Header.countLockedMessages(header) > 0)
-  if (hasMessages && !hasReadyMarker) findings.add("missing", "it has messages, and no entry that leads a host to it")
+  if (hasMessages && !hasReadyMarker) findings.add("missing", "the server has messages but no ready marker, so hosts cannot find it")
   const [alarm] = rowsOfKind("alarm")
   const millis = decodeAlarm(alarm?.value)
-  if (alarm !== undefined && millis === undefined) findings.add("unreadable", "the time of its wake-up")
+  if (alarm !== undefined && millis === undefined) findings.add("unreadable", "the alarm cannot be decoded")
   if (hasReadyMarker) return
   const due = rowsOfKind("timer")[0]?.elements?.[1]
   if (typeof due === "number" && (millis === undefined || millis > due)) {
-    findings.add("missing", "it has timers, and nothing that wakes it for the first one")
+    findings.add("missing", "the server has timers but no alarm for the earliest one")
   } else if (millis !== undefined && !(yield* has(indexes.alarmKey(millis, tuid)))) {
-    findings.add("missing", "its wake-up does not stand in the index of its definition")
+    findings.add("missing", "the server's alarm is missing from the alarm index")
   }
 })

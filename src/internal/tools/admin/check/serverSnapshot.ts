@@ -1,21 +1,20 @@
-/** A server whose rows were read in one snapshot, for the parts of its check. */
+/** The input that the checks of one server share. */
 import type * as Envelopes from "../../../queue/envelope.ts"
 import type * as Header from "../../../server/storage/header.ts"
 import type { ServerKeys } from "../../../server/storage/layout.ts"
 import type { Findings } from "./finding.ts"
 import type { ParsedRow } from "./rows.ts"
 
-/** A server's rows, and what is found of them. */
+/** A server's rows, read in one snapshot, and the findings so far. */
 export interface ServerSnapshot {
   readonly keys: ServerKeys
   readonly rowsOfKind: (kind: string) => ReadonlyArray<ParsedRow>
   readonly findings: Findings
   readonly header: Header.ServerHeader | undefined
-  /** The messages that it has anywhere: in the queue, under locks, among the dead letters. */
+  /** All stored messages of the server: queued, locked and dead-lettered. */
   readonly messages: ReadonlyArray<SnapshotMessage>
 }
 
-/** A message, and what it is called by. */
 export interface SnapshotMessage {
   readonly id: string
   readonly envelope: Envelopes.Envelope

@@ -1,9 +1,9 @@
 /**
- * A check of a tenant: its servers one by one, each in a transaction of its own, then the indexes of its definitions, its jobs
- * and durable actions, page by page. It reads by snapshot and writes nothing, so it disturbs nobody.
+ * The consistency check of a tenant. It checks each server in its own transaction, and then the definition indexes,
+ * jobs and outboxes page by page. It uses only snapshot reads and writes nothing, so it causes no conflicts.
  *
- * What it says of one server, and of the counters of one type, is of one moment. What of an index and of a row is written
- * together is read together.
+ * Each server, and the counters of each job type, are checked in a single snapshot. A row and an index entry that are
+ * written together are also read together.
  */
 import * as Effect from "effect/Effect"
 import * as Option from "effect/Option"
@@ -31,13 +31,13 @@ import { checkJobCounters, checkJobs } from "./jobs.ts"
 import { atNextOutbox, checkOutboxes, checkOutboxCounter } from "./outbox.ts"
 import { checkServer } from "./server.ts"
 
-/** What the library's keys begin with. */
+/** The valid first elements of the library's keys. */
 const TOP_LEVEL_KINDS: ReadonlySet<unknown> = new Set(["p", "copy", "h", "d", "reconciler", "s", "j", "a"])
 
-/** Layers that one transaction looks at. */
+/** Maximum number of processes checked per transaction. */
 const PROCESSES_PER_PAGE = 100
 
-/** Foreign keys that one transaction passes over. */
+/** Maximum number of reads in the search for unknown top-level keys. */
 const MAX_TOP_LEVEL_READS = 100
 
 type Step = (
@@ -46,24 +46,24 @@ type Step = (
   limit: number
 ) => Effect.Effect<CheckPage, never, Transaction>
 
-/** Rows of one transaction: some have long data. */
+/** Maximum number of rows per transaction. It is low because rows can be large. */
 const PAGE_ROWS = 200
 
 /**
- * So often something is looked at that must be seen as a whole, and is written to meanwhile: with the pauses between the
- * tries some seconds.
+ * Maximum number of transaction attempts to read a subject in one snapshot while other transactions write to it. With
+ * backoff, the attempts take a few seconds.
  */
 const MAX_SNAPSHOT_ATTEMPTS = 40
 
-/** A part of a check. What it looks at as a whole, and what is never at rest, is passed over. */
+/** A phase of the check. If `step` needs a single snapshot and cannot complete one, `skip` runs instead. */
 interface Phase {
   readonly step: Step
   readonly skip?: Step
-  /** What of its progress it counts. */
+  /** The progress counter that this phase increments. */
   readonly progressField?: keyof CheckProgress
 }
 
-/** Keys in the library's subspace that the library does not write. */
+/** Reports top-level keys in the library's keyspace that the library does not write. */
 const checkTopLevelKeys = Effect.fnUntraced(function*(tx: Attempt): Effect.fn.Return<CheckPage> {
   const prefix = libraryPrefix(tx.prefix)
   const { end } = Tuple.range([], prefix)
@@ -73,12 +73,12 @@ const checkTopLevelKeys = Effect.fnUntraced(function*(tx: Attempt): Effect.fn.Re
     const [row] = yield* tx.getRange(cursor, end, { limit: 1, snapshot: true })
     if (row === undefined) break
     const [kind] = Result.getOrElse(Tuple.unpackResult(row.key, prefix.length), (): Tuple.Tuple => [])
-    // keys that end with bytes that are no element are of jobs
+    // Some job keys end in raw bytes and cannot be unpacked as tuples.
     const knownKind = kind === undefined ? matchKindByPrefix(row.key, prefix) : TOP_LEVEL_KINDS.has(kind) ? kind : undefined
     if (knownKind === undefined) {
       findings.add(
         "unknown",
-        `a key that the library does not write: ${formatElement(new Uint8Array(row.key.subarray(prefix.length)))}`
+        `unknown key in the library's keyspace: ${formatElement(new Uint8Array(row.key.subarray(prefix.length)))}`
       )
     }
     cursor = knownKind === undefined ? Bytes.keyAfter(row.key) : Ranges.endOf(Tuple.pack([knownKind], prefix))
@@ -93,7 +93,7 @@ const matchKindByPrefix = (key: Uint8Array, prefix: Uint8Array): Tuple.Element |
   return undefined
 }
 
-/** What processes keep for themselves stands beside their signs of life. */
+/** Checks that every process with stored rows has a process registration. */
 const checkProcesses = Effect.fnUntraced(function*(
   tx: Attempt,
   from: Uint8Array | undefined
@@ -108,11 +108,11 @@ const checkProcesses = Effect.fnUntraced(function*(
     const [processId] = Result.getOrElse(Tuple.unpackResult(row.key, prefix.length), (): Tuple.Tuple => [])
     if (processId instanceof Uint8Array) {
       if ((yield* tx.get(heartbeatKey(tx.prefix, processId), true)) === undefined) {
-        findings.add("orphan", `rows of the process ${formatElement(processId)} without a sign of life`)
+        findings.add("orphan", `process ${formatElement(processId)} has rows but no heartbeat`)
       }
       cursor = Ranges.endOf(Tuple.pack([processId], prefix))
     } else {
-      findings.add("unknown", "a key among those of processes that none has")
+      findings.add("unknown", "unknown key among the process keys")
       cursor = Bytes.keyAfter(row.key)
     }
   }
@@ -120,10 +120,10 @@ const checkProcesses = Effect.fnUntraced(function*(
 })
 
 const tooBusyFinding = (scope: Finding["scope"], subject: string): ReadonlyArray<Finding> => [
-  { kind: "skipped", scope, subject, problem: "it is written to all the time: look again when it rests" }
+  { kind: "skipped", scope, subject, problem: "too many concurrent writes; run the check again later" }
 ]
 
-/** Looks at the next server from a key on. */
+/** Returns a step that runs `inspect` on the next server. */
 const atNextServer = (inspect: (tx: Attempt, address: Address) => Effect.Effect<ReadonlyArray<Finding>>) =>
   Effect.fnUntraced(
     function*(tx: Attempt, from: Uint8Array | undefined): Effect.fn.Return<CheckPage> {
@@ -136,13 +136,13 @@ const atNextServer = (inspect: (tx: Attempt, address: Address) => Effect.Effect<
       const findings = new Findings("tenant", "")
       findings.add(
         "unknown",
-        `a key among those of servers that none has: ${formatElement(new Uint8Array(key.subarray(prefix.length)))}`
+        `unknown key among the server keys: ${formatElement(new Uint8Array(key.subarray(prefix.length)))}`
       )
       return { findings: findings.all, checkedCount: 0, next }
     }
   )
 
-/** Looks at the counters of the next type from a key on. */
+/** Returns a step that runs `inspect` on the next job type. */
 const atNextType = (inspect: (type: Tuple.Element) => Effect.Effect<ReadonlyArray<Finding>, never, Transaction>) =>
   Effect.fnUntraced(
     function*(tx: Attempt, from: Uint8Array | undefined): Effect.fn.Return<CheckPage, never, Transaction> {
@@ -153,7 +153,7 @@ const atNextType = (inspect: (type: Tuple.Element) => Effect.Effect<ReadonlyArra
     }
   )
 
-/** The parts of a check in their order. */
+/** The phases of the check, in order. */
 const PHASES: ReadonlyArray<Phase> = [
   { step: checkTopLevelKeys },
   { step: checkProcesses },
@@ -175,7 +175,7 @@ const PHASES: ReadonlyArray<Phase> = [
   }
 ]
 
-/** Runs a step of a part, with a page that is short enough. */
+/** Runs one step of a phase. Paged steps adapt their page size to fit in a transaction. */
 const runStep = (tenant: TenantRuntime, pageSize: AdaptivePageSize, { skip, step }: Phase, from: Uint8Array | undefined) => {
   const page = (rows: number, pageStep: Step) => Effect.flatMap(CurrentAttempt, (tx) => pageStep(tx, from, rows))
   if (skip === undefined) return readAdaptively(tenant, pageSize, (rows) => page(rows, step))
@@ -186,7 +186,7 @@ const runStep = (tenant: TenantRuntime, pageSize: AdaptivePageSize, { skip, step
   )
 }
 
-/** Everything that does not belong, as it is found. */
+/** Checks the tenant and emits each finding as it is found. */
 export const check = (
   options: { readonly onProgress?: ((progress: CheckProgress) => void) | undefined } = {}
 ): Stream.Stream<Finding, BackendError, Tenant> =>

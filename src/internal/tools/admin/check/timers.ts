@@ -1,17 +1,17 @@
-/** Whether the timers of a server fit each other: rows, the rows of their ids, the counter. */
+/** Checks that a server's timers, their id records and the timer counter are consistent. */
 import * as Tuple from "../../../../Tuple.ts"
 import * as Counters from "../../../encoding/counters.ts"
 import * as TimerStorage from "../../../server/timers/storage.ts"
 import type { ServerSnapshot } from "./serverSnapshot.ts"
 
-/** See `server/timers/storage.ts`. */
+/** Checks the layout described in `server/timers/storage.ts`. */
 export const checkTimers = ({ findings, keys, rowsOfKind }: ServerSnapshot): void => {
   const ids = new Map(rowsOfKind("timerId").map((row) => [row.elements?.[1], row]))
   const timers = TimerStorage.assemble(keys, rowsOfKind("timer"), true)
   const seenIds = new Set<unknown>()
   for (const { timer } of timers) {
     if (timer === undefined) {
-      findings.add("chunks", "a timer that cannot be read, or of which pieces are missing")
+      findings.add("chunks", "a timer cannot be decoded or has missing chunks")
       continue
     }
     seenIds.add(timer.id)
@@ -20,16 +20,16 @@ export const checkTimers = ({ findings, keys, rowsOfKind }: ServerSnapshot): voi
       idRecord.position.due === timer.due && BigInt(idRecord.position.version) === BigInt(timer.version) &&
       idRecord.position.index === timer.index
     if (!matchesIdRecord) {
-      findings.add("orphan", `the timer ${JSON.stringify(timer.id)}: the row of its id names another one, or none`)
+      findings.add("orphan", `timer ${JSON.stringify(timer.id)} has no matching id record`)
     }
   }
   for (const [id, row] of ids) {
     const idRecord = TimerStorage.decodeIdRecord(row.value)
-    if (idRecord === undefined) findings.add("unreadable", `the row of the timer ${JSON.stringify(id)}`)
+    if (idRecord === undefined) findings.add("unreadable", `the id record of timer ${JSON.stringify(id)} cannot be decoded`)
     else if (idRecord.position !== undefined && !seenIds.has(id)) {
-      findings.add("missing", `the timer ${JSON.stringify(id)} is not where the row of its id says`)
+      findings.add("missing", `timer ${JSON.stringify(id)} has an id record but does not exist`)
     }
   }
   const storedCount = Counters.decode(rowsOfKind("timerCount")[0]?.value)
-  if (storedCount !== timers.length) findings.add("counter", `its counter says ${storedCount} timers, and there are ${timers.length}`)
+  if (storedCount !== timers.length) findings.add("counter", `the counter shows ${storedCount} timers, but found ${timers.length}`)
 }
