@@ -1,4 +1,4 @@
-/** Gives each suite file an empty store of the kind that its vitest project names (see `vitest.config.ts`). */
+/** Provides each suite file with an empty store of the kind that its vitest project names (see `vitest.config.ts`). */
 import { Context, Effect, Layer } from "effect"
 import { Backend, FoundationDbBackend, MemoryBackend, PostgresBackend, SqliteBackend, Tenant } from "effect-dgen"
 import { randomBytes } from "node:crypto"
@@ -18,7 +18,7 @@ declare module "vitest" {
     hosted: boolean
     /** The URL of the project's PostgreSQL server. */
     postgresUrl: string
-    /** The file of the project's FoundationDB cluster. */
+    /** The cluster file of the project's FoundationDB cluster. */
     clusterFile: string
   }
 }
@@ -26,7 +26,7 @@ declare module "vitest" {
 interface SuiteStore {
   readonly name: string
   readonly backend: Store
-  /** How another process opens the store, where a suite needs that. */
+  /** The location with which another process can open the store, for suites that need one. */
   readonly location?: string
 }
 
@@ -35,14 +35,14 @@ const sqlite = (name: string): SuiteStore => {
   return { name, backend: SqliteBackend.layer({ filename }), location: filename }
 }
 
-/** `root` is unique to the suite file, which separates files that share a database server. */
+/** Store factories. `root` is unique to the suite file and isolates files that share a database server. */
 const stores: Record<ProvidedContext["store"], (root: string) => SuiteStore> = {
   memory: () => ({ name: "MemoryBackend", backend: MemoryBackend.layer }),
   sqlite: () => sqlite("SqliteBackend"),
-  // on macOS the driver leaves syncing to SQLite
+  // On macOS the driver leaves syncing to SQLite.
   "sqlite-darwin": () => {
     pretendPlatform("darwin")
-    return sqlite("SqliteBackend where SQLite syncs")
+    return sqlite("SqliteBackend with SQLite's own syncing")
   },
   postgres: (schema) => {
     const url = inject("postgresUrl")
@@ -63,7 +63,7 @@ const stores: Record<ProvidedContext["store"], (root: string) => SuiteStore> = {
       maxWatches: 100
     }
     return {
-      name: "FoundationDbBackend on a client in memory",
+      name: "FoundationDbBackend on an in-memory client",
       backend: Layer.effect(Backend.Backend, Effect.suspend(() => make(settings, () => Promise.resolve(fdb))))
     }
   },
@@ -80,7 +80,7 @@ const stores: Record<ProvidedContext["store"], (root: string) => SuiteStore> = {
   }
 }
 
-/** Declares the tests of a suite file. `name` says which store they run on, for the titles of `describe` blocks. */
+/** Declares the tests of a suite file. `name` identifies the store, for use in `describe` titles. */
 export const storeSuite = (
   define: (name: string, backend: Store, shared: { readonly location: string; readonly root: string }) => void
 ): void => {

@@ -1,8 +1,11 @@
 import { inject } from "vitest"
 import { withVirtualTime } from "../support/virtualTime.ts"
 
-/** A real FoundationDB cluster delivers even a process's own watches over the network, unseen by the idle barrier. */
+/**
+ * Returns whether watches arrive over the network, where the idle barrier cannot see them. A real FoundationDB cluster
+ * delivers even a process's own watches that way.
+ */
 export const hasRemoteWatches = (): boolean => inject("store") === "foundationdb"
 
-/** The clock of the suites: virtual, except where it would run ahead of a watch that is still on its way. */
+/** Runs a test in virtual time, unless the virtual clock could run ahead of a watch notification in transit. */
 export const withSuiteTime: typeof withVirtualTime = (test) => hasRemoteWatches() ? test : withVirtualTime(test)

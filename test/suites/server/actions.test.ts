@@ -1,4 +1,4 @@
-/** Actions: once a committed batch, after its commit, in order (rule R22). */
+/** Tests that actions run once per committed batch, after its commit, in order (rule R22). */
 import { assert, describe } from "@effect/vitest"
 import { Context, Deferred, Effect, Exit, Fiber, Layer, Ref, Schema, Scope } from "effect"
 import { type Tenant } from "effect-dgen"
@@ -38,7 +38,7 @@ class ActionServer extends DgenServer.Service<ActionServer>()("ActionServer", {
   }
 }) {}
 
-/** Where posts and files go: services that only the actions have. */
+/** `Post` and `File` are services that only the action handlers require. */
 class Post extends Context.Service<Post, { readonly send: (line: string) => Effect.Effect<void> }>()("Post") {}
 class File extends Context.Service<File, { readonly add: (line: string) => Effect.Effect<void> }>()("File") {}
 
@@ -61,7 +61,7 @@ const behaviour = ActionServer.behaviour({
       return DgenServer.noReply({ items: [...items, item] }, actionsFor(item))
     },
     DoInfo: ({ item }, { items }) => DgenServer.noReply({ items: [...items, item] }, actionsFor(item)),
-    Stop: ({ item }, { items }) => DgenServer.stop("told to", { items: [...items, item] }, actionsFor(item)),
+    Stop: ({ item }, { items }) => DgenServer.stop("requested", { items: [...items, item] }, actionsFor(item)),
     Work: (_, state) => DgenServer.lock(state),
     Foreign: (_, state) => DgenServer.noReply(state, [{ server: "Other", tag: "Post", payload: {} } as any])
   }
@@ -76,7 +76,7 @@ interface Fixture {
   >
 }
 
-/** A clerk whose actions write lines: what was done, and how many items the state had then. */
+/** Creates a fixture whose actions each record one line: the action, its item and the number of items in the state. */
 const makeFixture = (beforeWrite: (line: string) => Effect.Effect<void> = () => Effect.void): Fixture => {
   const lines: Array<string> = []
   const write = (line: string) => Effect.andThen(beforeWrite(line), Effect.sync(() => void lines.push(line)))
@@ -85,7 +85,7 @@ const makeFixture = (beforeWrite: (line: string) => Effect.Effect<void> = () => 
     Post: ({ item }, { items }) => Effect.flatMap(Post, (post) => post.send(`post ${item} ${items.length}`)),
     File: ({ item }, { items }) => Effect.flatMap(File, (file) => file.add(`file ${item} ${items.length}`)),
     Halt: () => Effect.succeed(DgenServer.halt),
-    Crash: () => Effect.die(new Error("the post office burned down"))
+    Crash: () => Effect.die(new Error("the action failed"))
   }).pipe(Layer.provide(services))
   const locked = ActionServer.layerLocked({
     Work: ({ item }, { items }) =>
@@ -103,7 +103,7 @@ storeSuite((name, backend) => {
 
   describe(`${name}: actions`, () => {
     live(
-      "of a batch run after its commit, in order, all with the state of its end",
+      "the actions of a batch run in order after its commit, and all receive its final state",
       Effect.gen(function*() {
         const { lines, start } = makeFixture()
         const sender = yield* start({ consume: false })
@@ -116,7 +116,7 @@ storeSuite((name, backend) => {
       })
     )
     live(
-      "of one message a batch have the state of their message",
+      "with one message per batch, each action receives the state that its message left",
       Effect.gen(function*() {
         const { lines, start } = makeFixture()
         const server = yield* start()
@@ -126,7 +126,7 @@ storeSuite((name, backend) => {
       })
     )
     live(
-      "that halt or crash end those of their message and of no other; the crash is logged",
+      "an action that halts or crashes skips only the remaining actions of its message, and the crash is logged",
       Effect.gen(function*() {
         const { lines, start } = makeFixture()
         const logs = captureLogs()
@@ -145,14 +145,14 @@ storeSuite((name, backend) => {
           "post c 5",
           "file c 5"
         ])
-        assert.strictEqual(logs.count("burned down"), 1)
+        assert.strictEqual(logs.count("the action failed"), 1)
         assert.deepStrictEqual((yield* server.state)!.items, items)
         assert.strictEqual(yield* server.call("Do", { item: "crash too" }), 6)
         assert.strictEqual(yield* server.call("Do", { item: "d" }), 7)
       })
     )
     live(
-      "of calls, casts and infos past the queue, of locked outcomes and of a stop run too",
+      "actions also run for inline, priority and info messages, locked handlers and stop outcomes",
       Effect.gen(function*() {
         const { lines, start } = makeFixture()
         const server = yield* start()
@@ -178,7 +178,7 @@ storeSuite((name, backend) => {
       })
     )
     live(
-      "of a message that fails or crashes do not run",
+      "the actions of a message that fails or crashes do not run",
       Effect.gen(function*() {
         const { lines, start } = makeFixture()
         const server = yield* start()
@@ -193,7 +193,7 @@ storeSuite((name, backend) => {
       })
     )
     live(
-      "of another server are refused: a crash of their message",
+      "returning an action of another server crashes the message",
       Effect.gen(function*() {
         const { start } = makeFixture()
         const server = yield* start()
@@ -203,7 +203,7 @@ storeSuite((name, backend) => {
       })
     )
     live(
-      "never run before their commit, and once when it had to be tried again",
+      "actions never run before their commit, and run once when the commit is retried",
       Effect.gen(function*() {
         const { header } = yield* serverKeys(["ActionServer"])
         const order: Array<string> = []
@@ -236,7 +236,7 @@ storeSuite((name, backend) => {
     )
     for (const operation of ["call", "priorityCall"] as const) {
       live(
-        `of a ${operation} run although its caller times out or goes`,
+        `the actions of a ${operation} run even if the caller times out or is interrupted`,
         Effect.gen(function*() {
           const { header } = yield* serverKeys(["ActionServer"])
           const begun = yield* Ref.make(yield* Deferred.make<void>())
@@ -271,7 +271,7 @@ storeSuite((name, backend) => {
       )
     }
     live(
-      "that are under way end before the scope has closed; nothing is taken after them",
+      "closing the scope waits for running actions, and no further message is handled",
       Effect.gen(function*() {
         for (const mode of ["queued", "inline"] as const) {
           const begun = yield* Deferred.make<void>()
@@ -299,7 +299,7 @@ storeSuite((name, backend) => {
     )
     for (const end of ["stop", "kill"] as const) {
       live.startedOnly("a hosted server is evicted instead of ending")(
-        `may ${end} their own server`,
+        `an action can ${end} its own server`,
         Effect.gen(function*() {
           for (const mode of ["inline", "queued"] as const) {
             const handle = yield* Deferred.make<ActionServer["Service"]>()
@@ -324,7 +324,7 @@ storeSuite((name, backend) => {
       )
     }
     live(
-      "that stop waits for: those of inline calls too",
+      "stop waits for the actions of inline calls",
       Effect.gen(function*() {
         const begun = yield* Deferred.make<void>()
         const go = yield* Deferred.make<void>()
@@ -340,7 +340,7 @@ storeSuite((name, backend) => {
       })
     )
     live(
-      "run in the consumer's process, once, whoever called",
+      "actions run exactly once when two processes call and consume concurrently",
       Effect.gen(function*() {
         const local = makeFixture()
         const remote = makeFixture()

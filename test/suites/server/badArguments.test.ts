@@ -1,4 +1,6 @@
-/** What programs without types can pass to servers: typed errors that name the server, and nothing written. */
+/**
+ * Tests invalid arguments from untyped callers. Each produces a typed error that names the server, and writes nothing.
+ */
 import { assert, describe, inject, it } from "@effect/vitest"
 import { Effect, Exit, Layer, Schema, SchemaGetter } from "effect"
 import { Admin, DgenQueue, Tenant } from "effect-dgen"
@@ -6,7 +8,7 @@ import { storeSuite } from "../store.ts"
 import * as DgenServer from "./hostable.ts"
 import { defectOf, fastRestart, scan, type Tests, makeTests } from "./support.ts"
 
-/** A schema that does not read what it writes. */
+/** A schema that cannot decode the values that it encodes. */
 const OneWay = Schema.String.pipe(
   Schema.decodeTo(Schema.Int, { decode: SchemaGetter.transform(() => 0.5), encode: SchemaGetter.transform(String) })
 )
@@ -52,13 +54,13 @@ const bare = Object.create(null)
 const throwing = Object.defineProperty({}, "amount", {
   enumerable: true,
   get: () => {
-    throw new Error("it does not want to be read")
+    throw new Error("the getter threw")
   }
 })
 const cycle: any = {}
 cycle.cycle = cycle
 
-/** What tells an error: its tag, its server, and what the test asks for. */
+/** Returns an error's tag, its server and the given fields. */
 const summarize = (error: any, ...fields: ReadonlyArray<string>) => [
   error._tag,
   error.server,
@@ -68,7 +70,7 @@ const summarize = (error: any, ...fields: ReadonlyArray<string>) => [
 storeSuite((name, backend) => {
   const live = makeTests(backend, "bad arguments") as Tests<any>
 
-  /** Runs with a server that only sends and a client, and looks that nothing was written. */
+  /** Declares a test that gets a non-consuming handle and a client, and then asserts that nothing was written. */
   const testWritesNothing = (title: string, test: (server: any, client: any) => Effect.Effect<void, any, any>) =>
     live(
       title,
@@ -82,20 +84,20 @@ storeSuite((name, backend) => {
       })
     )
 
-  describe(`${name}: bad arguments`, () => {
+  describe(`${name}: invalid arguments`, () => {
     for (
       const [label, payload, field] of [
-        ["nothing", undefined, ""],
+        ["undefined", undefined, ""],
         ["null", null, ""],
-        ["a text", "5", ""],
-        ["a field of another type", { amount: "5" }, "amount"],
+        ["a string", "5", ""],
+        ["a field of the wrong type", { amount: "5" }, "amount"],
         ["a fraction", { amount: 1.5 }, "amount"],
         ["an object without a prototype", bare, "amount"],
-        ["what throws when it is read", throwing, ""]
+        ["an object with a throwing getter", throwing, ""]
       ] as const
     ) {
       testWritesNothing(
-        `a payload that does not fit (${label}) is refused with server, message and field`,
+        `an invalid payload (${label}) is rejected with the server, message and field`,
         (server, client) =>
           Effect.gen(function*() {
             const expected = ["InvalidPayload", "Account", "Pay", field]
@@ -114,7 +116,7 @@ storeSuite((name, backend) => {
           })
       )
     }
-    testWritesNothing("a payload that no message can keep is refused with its place", (server) =>
+    testWritesNothing("a payload that cannot be stored is rejected with the server and message", (server) =>
       Effect.gen(function*() {
         const deep = Array.from({ length: 1_000 }).reduce<unknown>((inside) => [inside], 1)
         for (const payload of [cycle, deep, { a: NaN }, { a: "\ud800" }, { a: new Map() }, 5n, () => 1, throwing]) {
@@ -123,7 +125,7 @@ storeSuite((name, backend) => {
         }
       }))
     live(
-      "a payload whose schema does not read what it writes is refused by its handle",
+      "a handle rejects a payload that its schema encodes but cannot decode",
       Effect.gen(function*() {
         const server = yield* start({ tuid })
         for (const call of [server.call, server.priorityCall]) {
@@ -131,7 +133,7 @@ storeSuite((name, backend) => {
         }
       })
     )
-    testWritesNothing("a tag that is none is refused with what there is", (server) =>
+    testWritesNothing("an invalid message tag fails with UnknownMessage, which names the operation", (server) =>
       Effect.gen(function*() {
         for (const tag of [undefined, null, 5, bare, Symbol("x"), "__proto__", "constructor", ["Note"]]) {
           for (const operation of ["call", "cast", "priorityCall", "priorityCast", "info"]) {
@@ -141,7 +143,7 @@ storeSuite((name, backend) => {
           }
         }
       }))
-    testWritesNothing("messages that are no list of messages are refused", (server) =>
+    testWritesNothing("castAll rejects an argument that is not a list of messages", (server) =>
       Effect.gen(function*() {
         for (const messages of [undefined, null, "Note", 5, { length: 1 }, [null], [5], ["Note"], [[]]]) {
           for (const cast of [server.castAll(messages), Tenant.transact(untyped.castAllTx(messages, { tuid }))]) {
@@ -149,7 +151,7 @@ storeSuite((name, backend) => {
           }
         }
       }))
-    testWritesNothing("options of a call that are none are refused", (server, client) =>
+    testWritesNothing("invalid call options are rejected", (server, client) =>
       Effect.gen(function*() {
         for (const options of [null, 5, "1 second", { timeout: null }, { timeout: bare }, { timeout: Symbol("x") }]) {
           for (const call of [server.call, server.priorityCall, client.call]) {
@@ -159,7 +161,7 @@ storeSuite((name, backend) => {
         }
       }))
     live.startedOnly("only start takes these options")(
-      "what names no server is refused, and names the default one neither",
+      "an invalid address is rejected and does not fall back to the default tuid",
       Effect.gen(function*() {
         const long = [`${"x".repeat(9_000)}`]
         const wrong = [
@@ -192,7 +194,7 @@ storeSuite((name, backend) => {
       })
     )
     live.startedOnly("only start takes these options")(
-      "what starts no server is refused",
+      "start rejects invalid options and behaviours",
       Effect.gen(function*() {
         for (const options of [undefined, null, 5, "Account"]) {
           const error = yield* Effect.flip(start(options))
@@ -216,7 +218,7 @@ storeSuite((name, backend) => {
       })
     )
     live(
-      "a first state that does not fit is refused with the server and the field",
+      "an initial state that does not match the schema is rejected with the server and field",
       Effect.gen(function*() {
         const wrong = untyped.behaviour({ init: Effect.succeed({ total: "0" }), handlers })
         const error = yield* Effect.flip(startWith(wrong, { tuid }))
@@ -226,7 +228,7 @@ storeSuite((name, backend) => {
       })
     )
     live(
-      "an init that returns no effect says so",
+      "an init that does not return an Effect dies with a descriptive defect",
       Effect.gen(function*() {
         const promised = untyped.behaviour({ init: async () => ({ total: 0 }), handlers })
         assert.include(
@@ -236,7 +238,7 @@ storeSuite((name, backend) => {
       })
     )
     live(
-      "an answer, or a caller, that is none is a defect that says so",
+      "replyTo with an invalid caller or exit dies with a descriptive defect",
       Effect.gen(function*() {
         const from = { server: "Account", tag: "Total", tuid, process: new Uint8Array(20), id: 1, sentAtMillis: 1 }
         const replies = [
@@ -251,7 +253,7 @@ storeSuite((name, backend) => {
       })
     )
     live(
-      "what no queue can do is refused",
+      "queue operations reject invalid arguments",
       Effect.gen(function*() {
         const queue = Account.queue({ tuid })
         const operations: any = DgenQueue
@@ -276,39 +278,39 @@ storeSuite((name, backend) => {
   })
 })
 
-/** Definitions that no server can have: thrown where they are made, with what is wrong. */
+/** Declares the tests of invalid definitions, which throw a descriptive error when they are created. */
 const badDefinitions = () => {
   const define: any = DgenServer.Service()
   const parts: any = DgenServer
   const valid = { state: Schema.Int, messages: {} }
   const cases: { readonly [label: string]: readonly [() => unknown, RegExp] } = {
-    "no name": [() => define(undefined, valid), /name/],
+    "a missing name": [() => define(undefined, valid), /name/],
     "an empty name": [() => define("", valid), /name/],
-    "no definition": [() => define("X", undefined), /X: the definition/],
-    "no state": [() => define("X", { messages: {} }), /X: the state/],
-    "no messages": [() => define("X", { state: Schema.Int }), /X: messages/],
-    "a message of its own making": [
+    "a missing definition": [() => define("X", undefined), /X: the definition/],
+    "a missing state schema": [() => define("X", { messages: {} }), /X: the state/],
+    "a definition without messages": [() => define("X", { state: Schema.Int }), /X: messages/],
+    "a message declared as a plain object": [
       () => define("X", { ...valid, messages: { A: { payload: {} } } }),
       /X: the message "A"/
     ],
-    "an action that is no schema": [
+    "an action that is not a schema": [
       () => define("X", { ...valid, actions: { A: 5 } }),
       /X: the payload of the action "A"/
     ],
-    "a message whose options are none": [() => parts.info(null), /DgenServer.info/],
-    "a payload that is no schema": [() => parts.cast({ payload: { a: 5 } }), /DgenServer.cast: the payload/],
-    "an answer that is no schema": [() => parts.call({ success: 5 }), /DgenServer.call: success/],
-    "an error that is no schema": [() => parts.call({ error: "x" }), /DgenServer.call: error/],
-    "a lock that is neither": [() => parts.call({ locks: "yes" }), /DgenServer.call: locks/],
-    "no behaviour": [() => untyped.behaviour(undefined), /Account: a behaviour/],
-    "no handlers": [() => untyped.behaviour({ init: Effect.succeed({ total: 0 }) }), /Account: missing handler/],
-    "no init": [() => untyped.behaviour({ handlers }), /Account: init/],
-    "no actions": [() => untyped.layerActions(undefined), /Account: missing action handler for Print/],
-    "no handler of dead letters": [() => untyped.layerDeadLetter(5), /Account: the dead-letter handler/]
+    "a message with null options": [() => parts.info(null), /DgenServer.info/],
+    "a payload that is not a schema": [() => parts.cast({ payload: { a: 5 } }), /DgenServer.cast: the payload/],
+    "a success type that is not a schema": [() => parts.call({ success: 5 }), /DgenServer.call: success/],
+    "an error type that is not a schema": [() => parts.call({ error: "x" }), /DgenServer.call: error/],
+    "a locks option that is not a boolean": [() => parts.call({ locks: "yes" }), /DgenServer.call: locks/],
+    "a missing behaviour": [() => untyped.behaviour(undefined), /Account: a behaviour/],
+    "a behaviour without handlers": [() => untyped.behaviour({ init: Effect.succeed({ total: 0 }) }), /Account: missing handler/],
+    "a behaviour without init": [() => untyped.behaviour({ handlers }), /Account: init/],
+    "a missing action handler": [() => untyped.layerActions(undefined), /Account: missing action handler for Print/],
+    "a dead-letter handler that is not a function": [() => untyped.layerDeadLetter(5), /Account: the dead-letter handler/]
   }
-  describe("definitions that are none", () => {
+  describe("invalid definitions", () => {
     for (const [label, [make, pattern]] of Object.entries(cases)) {
-      it(`${label}: thrown at once`, () => {
+      it(`${label} throws a TypeError immediately`, () => {
         assert.throws(make, TypeError, pattern)
       })
     }

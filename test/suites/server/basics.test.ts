@@ -1,4 +1,4 @@
-/** What a server must do on every backend: run for each of them. */
+/** Tests the basic server behaviour that every backend must support. */
 import { assert, describe } from "@effect/vitest"
 import { Deferred, Effect, Exit, Fiber, Layer, Logger, Schedule, Schema, Scope } from "effect"
 import { Tenant, Transaction } from "effect-dgen"
@@ -9,7 +9,7 @@ import * as DgenServer from "./hostable.ts"
 import { Ledger, ledger, ledgerActions } from "./ledger.ts"
 import { makeTests } from "./support.ts"
 
-/** A server as a program without types sees it. */
+/** Returns a view of a handle that accepts untyped arguments. */
 const untyped = (server: object) =>
   server as Record<"call" | "cast" | "castAll" | "info", (...args: ReadonlyArray<unknown>) => Effect.Effect<void, any>>
 
@@ -18,16 +18,16 @@ const fast = { restart: Schedule.forever }
 storeSuite((name, backend) => {
   const live = makeTests(backend, "server")
 
-  const start = (options: DgenServer.Options & { readonly runs?: (item: string) => void; readonly told?: any } = {}) =>
+  const start = (options: DgenServer.Options & { readonly runs?: (item: string) => void; readonly onAction?: any } = {}) =>
     Ledger.start(ledger(options.runs), { ...fast, tuid: ["Ledger"], ...options }).pipe(
-      Effect.provide(ledgerActions(options.told))
+      Effect.provide(ledgerActions(options.onAction))
     )
 
   describe(name, () => {
     for (const consumeK of [1, 7]) {
-      describe(`with consumeK ${consumeK}`, () => {
+      describe(`consumeK ${consumeK}`, () => {
         live(
-          "handles casts in their order, once each, and calls after them",
+          "casts are handled once each and in order, before later calls",
           Effect.gen(function*() {
             const server = yield* start({ consumeK })
             const items = Array.from({ length: 40 }, (_, i) => `item ${i}`)
@@ -39,7 +39,7 @@ storeSuite((name, backend) => {
           })
         )
         live(
-          "answers many callers at once, each with its own answer",
+          "each of many concurrent callers receives its own reply",
           Effect.gen(function*() {
             const server = yield* start({ consumeK })
             const replies = yield* Effect.forEach(
@@ -53,7 +53,7 @@ storeSuite((name, backend) => {
           })
         )
         live(
-          "an error of the handler is the call's, changes nothing and holds nobody up",
+          "a handler's declared error fails the call, changes nothing and does not block the queue",
           Effect.gen(function*() {
             const server = yield* start({ consumeK })
             const error = yield* Effect.flip(server.call("Append", { item: "refused" }))
@@ -72,7 +72,7 @@ storeSuite((name, backend) => {
           })
         )
         live(
-          "a crash runs the message again until it passes; those before and after it are not lost",
+          "a crashing message is retried until it succeeds, and earlier and later messages are not lost",
           Effect.gen(function*() {
             const server = yield* start({ consumeK })
             const poison = yield* Effect.forkChild(
@@ -87,7 +87,7 @@ storeSuite((name, backend) => {
           })
         )
         live.startedOnly("a hosted server is evicted instead of ending")(
-          "a handler that waits for the world dies, and does not hang",
+          "a handler that awaits an external effect crashes instead of hanging",
           Effect.gen(function*() {
             const crashes: Array<string> = []
             const server = yield* start({ consumeK, restart: Schedule.recurs(1) }).pipe(
@@ -105,7 +105,7 @@ storeSuite((name, backend) => {
           })
         )
         live(
-          "a reply that does not fit its schema is answered so, and the message counts",
+          "a reply that does not match its schema fails the call, and the state change is committed",
           Effect.gen(function*() {
             const server = yield* start({ consumeK })
             const error = yield* Effect.flip(server.call("WrongReply"))
@@ -115,7 +115,7 @@ storeSuite((name, backend) => {
           })
         )
         live(
-          "a call without an answer ends at its time limit",
+          "a call without a reply fails with CallTimeout",
           Effect.gen(function*() {
             const server = yield* start({ consumeK })
             const error = yield* Effect.flip(server.call("Silent", undefined, { timeout: "20 millis" }))
@@ -124,7 +124,7 @@ storeSuite((name, backend) => {
           })
         )
         live.startedOnly("a hosted server is evicted instead of ending")(
-          "a handler that stops ends the handle after its commit; the durable server stays",
+          "a stop outcome stops the handle after its commit, and the server remains stored",
           Effect.gen(function*() {
             const server = yield* start({ consumeK })
             const error = yield* Effect.flip(server.call("Stop"))
@@ -135,7 +135,7 @@ storeSuite((name, backend) => {
           })
         )
         live(
-          "a cast to itself is handled once, after the current message",
+          "a cast from a handler to its own server is handled once, after the current message",
           Effect.gen(function*() {
             const server = yield* start({ consumeK })
             yield* server.call("Forward", { item: "forwarded" })
@@ -144,13 +144,13 @@ storeSuite((name, backend) => {
           })
         )
         live(
-          "actions run once a commit, after it, with the state of its end",
+          "actions run once per commit, after the commit, with the committed state",
           Effect.gen(function*() {
             const actionLog: Array<readonly [string, number]> = []
             const done = yield* Deferred.make<void>()
             const server = yield* start({
               consumeK,
-              told: (item: string, state: { readonly items: ReadonlyArray<string> }) => {
+              onAction: (item: string, state: { readonly items: ReadonlyArray<string> }) => {
                 actionLog.push([item, state.items.length])
                 if (item === "c") Deferred.doneUnsafe(done, Exit.void)
               }
@@ -164,7 +164,7 @@ storeSuite((name, backend) => {
     }
 
     live(
-      "an inline handler runs once a call where nobody interferes",
+      "the handler of an inline call runs once when there is no conflict",
       Effect.gen(function*() {
         const runs: Array<string> = []
         const server = yield* start({ runs: (item) => void runs.push(item) })
@@ -173,7 +173,7 @@ storeSuite((name, backend) => {
       })
     )
     live(
-      "priority and info messages pass the queue of a server that does not consume",
+      "priority and info messages bypass the queue of a server that does not consume",
       Effect.gen(function*() {
         const server = yield* start({ consume: false })
         yield* server.cast("Record", { item: "waits" })
@@ -189,7 +189,7 @@ storeSuite((name, backend) => {
       })
     )
     live(
-      "a client calls, casts and looks without a behaviour",
+      "a client can call, cast and read the state without a behaviour",
       Effect.gen(function*() {
         const client = yield* Ledger.client()
         assert.strictEqual(yield* client.state, undefined)
@@ -200,7 +200,7 @@ storeSuite((name, backend) => {
       })
     )
     live(
-      "two handles of one server share the work and lose nothing",
+      "two handles of one server share the work and lose no messages",
       Effect.gen(function*() {
         const one = yield* start()
         const two = yield* start({ consumeK: 5 })
@@ -211,7 +211,7 @@ storeSuite((name, backend) => {
       })
     )
     live(
-      "a caller in another tenant layer is answered through the store",
+      "a caller in another tenant layer receives its reply through the store",
       Effect.gen(function*() {
         yield* start()
         const { path } = yield* CurrentTenant
@@ -225,7 +225,7 @@ storeSuite((name, backend) => {
       })
     )
     live(
-      "init of a server that exists is run and ignored; reset puts it over",
+      "the result of init is ignored for an existing server, unless reset is set",
       Effect.gen(function*() {
         yield* Effect.scoped(Effect.flatMap(start(), (server) => server.call("Append", { item: "old" })))
         const stored = yield* Effect.scoped(Effect.flatMap(start(), (server) => server.call("Items")))
@@ -235,7 +235,7 @@ storeSuite((name, backend) => {
       })
     )
     live(
-      "a failing init leaves nothing and is the start's error",
+      "a failing init fails start with its error and stores nothing",
       Effect.gen(function*() {
         class Broken extends DgenServer.Service<Broken>()("Broken", { state: Schema.Int, messages: {} }) {}
         const failing = Broken.behaviour({ init: Effect.fail("no state" as const), handlers: {} })
@@ -245,7 +245,7 @@ storeSuite((name, backend) => {
       })
     )
     live(
-      "stopping ends waiting calls with an error; casts still wait for the next start",
+      "stop fails waiting calls, and casts stay queued for the next start",
       Effect.gen(function*() {
         const server = yield* start({ consume: false })
         const waiting = yield* Effect.forkChild(Effect.flip(server.call("Append", { item: "waits" })))
@@ -258,7 +258,7 @@ storeSuite((name, backend) => {
       })
     )
     live(
-      "closing the scope ends the calls of the handle",
+      "closing the scope fails the handle's waiting calls with ServerStopped",
       Effect.gen(function*() {
         const scope = yield* Scope.fork(yield* Effect.scope)
         const server = yield* start({ consume: false }).pipe(Effect.provideService(Scope.Scope, scope))
@@ -269,13 +269,13 @@ storeSuite((name, backend) => {
       })
     )
 
-    describe("bad input", () => {
+    describe("invalid input", () => {
       const nothingWritten = Effect.gen(function*() {
         const client = yield* Ledger.client()
         assert.strictEqual(yield* client.queueLength, 0)
       })
       live(
-        "of a payload names server, message and field, and sends nothing",
+        "an invalid payload fails with the server, message and field, and nothing is sent",
         Effect.gen(function*() {
           const server = untyped(yield* start({ consume: false }))
           for (const payload of [{ item: 7 }, {}, { itm: "a" }, undefined, "text"]) {
@@ -292,7 +292,7 @@ storeSuite((name, backend) => {
         })
       )
       live(
-        "of a message that does not exist, or is of another kind",
+        "an unknown message, or a message of the wrong kind, fails with UnknownMessage",
         Effect.gen(function*() {
           const server = untyped(yield* start({ consume: false }))
           for (
@@ -309,12 +309,12 @@ storeSuite((name, backend) => {
         })
       )
       live(
-        "of a payload that is too large",
+        "an oversized payload fails with PayloadTooLarge",
         Effect.gen(function*() {
           const server = yield* start({ consume: false })
           const error = yield* Effect.flip(server.cast("Record", { item: "x".repeat(6_000_000) }))
           assert.strictEqual(error._tag, "PayloadTooLarge")
-          // each would fit alone, and together they do not fit a transaction
+          // Each message fits on its own, but together they exceed the transaction limit.
           const large = ["Record", { item: "x".repeat(3_000_000) }] as const
           for (
             const messages of [
@@ -333,7 +333,7 @@ storeSuite((name, backend) => {
         })
       )
       live(
-        "of options and tuids names them",
+        "invalid options fail with InvalidOption, and invalid tuids with InvalidTuid",
         Effect.gen(function*() {
           for (const options of [{ consumeK: 0 }, { consumeK: 1.5 }, { consumeK: 5_000 }, { cache: "yes" }]) {
             const error: any = yield* Effect.flip(start(options as any))
@@ -351,7 +351,7 @@ storeSuite((name, backend) => {
         })
       )
       live(
-        "of two definitions with one name in one tenant layer",
+        "a second definition with the same name is rejected within one tenant layer",
         Effect.gen(function*() {
           yield* start()
           class Other extends DgenServer.Service<Other>()("Ledger", { state: Schema.Int, messages: {} }) {}
@@ -364,7 +364,7 @@ storeSuite((name, backend) => {
     })
 
     live(
-      "servers whose tuids contain each other do not meet, nor a user's keys",
+      "servers whose tuids share a prefix are isolated from each other and from application keys",
       Effect.gen(function*() {
         const outer = yield* start({ tuid: ["cart"] } as any)
         const inner = yield* start({ tuid: ["cart", 1] } as any)

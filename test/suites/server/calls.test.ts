@@ -1,4 +1,4 @@
-/** Calls, casts and answers: what is one transaction, what is left behind, and what answers a call later (R1 to R11). */
+/** Tests calls, casts and replies: transaction boundaries, cleanup and deferred replies (rules R1 to R11). */
 import { assert, describe } from "@effect/vitest"
 import { Deferred, Effect, Exit, Fiber, Schema } from "effect"
 import { Tenant, Transaction } from "effect-dgen"
@@ -20,16 +20,16 @@ import {
   waitingCalls
 } from "./support.ts"
 
-class Refused extends Schema.TaggedError<Refused>()("Refused", { why: Schema.String }) {}
+class Refused extends Schema.TaggedError<Refused>()("Refused", { reason: Schema.String }) {}
 
-/** A counting gate: `Enter` waits until somebody leaves. Its state keeps who waits. */
+/** A server that defers replies. `Enter` stores its caller in the state, and `Leave` replies to all stored callers. */
 class Gate extends DgenServer.Service<Gate>()("Gate", {
   state: Schema.Struct({ log: Schema.Array(Schema.String), waiting: Schema.Array(DgenServer.From) }),
   messages: {
     Enter: DgenServer.call({ success: Schema.String, error: Refused }),
     Count: DgenServer.call({ success: Schema.Int }),
     Leave: DgenServer.cast({ payload: { as: Schema.String } }),
-    Refuse: DgenServer.cast({ payload: { why: Schema.String } }),
+    Refuse: DgenServer.cast({ payload: { reason: Schema.String } }),
     Wrong: DgenServer.call({ payload: { value: Schema.Unknown }, success: Schema.String }),
     Echo: DgenServer.call({ payload: { bytes: Schema.Int }, success: Schema.String }),
     Note: DgenServer.cast({ payload: { item: Schema.String } }),
@@ -38,7 +38,7 @@ class Gate extends DgenServer.Service<Gate>()("Gate", {
   }
 }) {}
 
-/** Another server, whose calls the gate must not answer, and whose casts it forwards. */
+/** A second server. It forwards casts to `Gate`, and `Gate` must not reply to its calls. */
 class Board extends DgenServer.Service<Board>()("Board", {
   state: Schema.Struct({ log: Schema.Array(Schema.String), waiting: Schema.Array(DgenServer.From) }),
   messages: {
@@ -58,8 +58,8 @@ const gate = Gate.behaviour({
       for (const from of state.waiting) yield* Gate.replyTo(from, Exit.succeed(as))
       return DgenServer.noReply({ ...state, waiting: [] })
     }),
-    Refuse: Effect.fnUntraced(function*({ why }, state) {
-      for (const from of state.waiting) yield* Gate.replyTo(from, Exit.fail(new Refused({ why })))
+    Refuse: Effect.fnUntraced(function*({ reason }, state) {
+      for (const from of state.waiting) yield* Gate.replyTo(from, Exit.fail(new Refused({ reason })))
       return DgenServer.noReply({ ...state, waiting: [] })
     }),
     Wrong: (_, state) => DgenServer.noReply(state),
@@ -91,7 +91,9 @@ const board = Board.behaviour({
 const startGate = (options: DgenServer.Options = {}) => Gate.start(gate, { ...fastRestart, tuid: ["Gate"], ...options })
 const startBoard = (options: DgenServer.Options = {}) => Board.start(board, { ...fastRestart, tuid: ["Board"], ...options })
 
-/** The commits of a tenant layer that write of the gate, those that take its messages, and those that push some. */
+/**
+ * Creates a tenant layer that counts the commits that write to `Gate`, that dequeue its messages and that enqueue them.
+ */
 const countCommits = Effect.gen(function*() {
   const { items, prefix } = yield* serverKeys(["Gate"])
   const touchesGate = touches(prefix)
@@ -128,7 +130,7 @@ storeSuite((name, backend) => {
       )
     }
     live(
-      "a call runs inline with consumeK 1 and an empty queue, in one commit, and else through the queue",
+      "a call runs inline in one commit with consumeK 1 and an empty queue, and is queued otherwise",
       Effect.gen(function*() {
         const { counts, tenant } = yield* countCommits
         const one = yield* inTenant(tenant)(startGate())
@@ -149,7 +151,7 @@ storeSuite((name, backend) => {
       })
     )
     live(
-      "a call without a payload takes its time limit in the payload's place",
+      "a call without a payload accepts its options in place of the payload",
       Effect.gen(function*() {
         const server = yield* startGate({ consume: false })
         const client = yield* Gate.client()
@@ -158,7 +160,7 @@ storeSuite((name, backend) => {
           assert.deepInclude(error, { _tag: "CallTimeout", timeoutMillis: 20 })
           const invalid = yield* Effect.flip(call("Enter", { timeout: -1 }))
           assert.strictEqual(invalid._tag, "InvalidOption")
-          // what is no option is a payload, and there is none
+          // An object that is not an options object is treated as a payload, which `Enter` does not accept.
           const payload = yield* Effect.flip(call("Enter", { bytes: 2 } as {}))
           assert.strictEqual(payload._tag, "InvalidPayload")
         }
@@ -189,7 +191,7 @@ storeSuite((name, backend) => {
     )
     for (const bytes of [200_000, 2_000_000]) {
       live(
-        `an answer of ${bytes} bytes comes whole: inline, queued, and to another tenant layer`,
+        `a reply of ${bytes} bytes arrives intact for inline, queued and remote calls`,
         Effect.gen(function*() {
           const server = yield* startGate()
           const text = "é".repeat(bytes / 2)
@@ -207,7 +209,7 @@ storeSuite((name, backend) => {
       )
     }
     live(
-      "an answer that is too large is an error of the call, and holds nobody up",
+      "an oversized reply fails the call and does not block the queue",
       Effect.gen(function*() {
         const server = yield* startGate()
         const client = yield* Effect.flatMap(otherTenantLayer, (context) => inTenant(context)(Gate.client()))
@@ -220,11 +222,11 @@ storeSuite((name, backend) => {
       })
     )
     live(
-      "a caller that times out, or goes, leaves nothing that waits",
+      "a call that times out or is interrupted leaves no waiting marker",
       Effect.gen(function*() {
         const queued = yield* startGate({ consume: false })
         const client = yield* Effect.flatMap(otherTenantLayer, (context) => inTenant(context)(Gate.client()))
-        // long enough for a push on a busy machine
+        // Long enough for the enqueue to commit on a busy machine.
         const timeout = { timeout: "500 millis" } as const
         for (const caller of [queued, client]) {
           const error = yield* Effect.flip(caller.call("Enter", undefined, timeout))
@@ -235,7 +237,7 @@ storeSuite((name, backend) => {
           yield* Fiber.interrupt(fiber)
           assert.deepStrictEqual(yield* waitingCalls(["Gate"]), [])
         }
-        // the messages stay, and are handled
+        // The messages stay queued and are handled later.
         assert.strictEqual(yield* queued.queueLength, 4)
         const server = yield* startGate()
         yield* until(server.queueLength, (length) => length === 0)
@@ -243,14 +245,14 @@ storeSuite((name, backend) => {
         assert.strictEqual((yield* Effect.flip(server.call("Enter", undefined, timeout)))._tag, "CallTimeout")
         assert.strictEqual((yield* Effect.flip(server.priorityCall("Enter", undefined, timeout)))._tag, "CallTimeout")
         assert.deepStrictEqual(yield* waitingCalls(["Gate"]), [])
-        // nobody is there any more to be answered
+        // No caller is waiting for these replies any more.
         yield* server.cast("Leave", { as: "late" })
         assert.deepStrictEqual(yield* server.call("Log"), [])
       })
     )
     for (const operation of ["call", "priorityCall"] as const) {
       live(
-        `a caller that goes while its ${operation} is handled leaves nothing that waits`,
+        `a ${operation} that is interrupted while it is being handled leaves no waiting marker`,
         Effect.gen(function*() {
           const begun = yield* Deferred.make<void>()
           const go = yield* Deferred.make<void>()
@@ -273,10 +275,10 @@ storeSuite((name, backend) => {
       )
     }
 
-    describe("that are answered later", () => {
+    describe("deferred replies", () => {
       for (const [mode, options] of Object.entries({ inline: {}, queued: { consumeK: 3 } })) {
         live(
-          `come back when somebody answers, with a value or the declared error (${mode})`,
+          `a deferred reply delivers a value or the declared error (${mode})`,
           Effect.gen(function*() {
             const server = yield* startGate(options)
             const first = yield* Effect.forkChild(server.call("Enter"))
@@ -288,13 +290,13 @@ storeSuite((name, backend) => {
             assert.strictEqual(yield* Fiber.join(urgent), "entered")
             const second = yield* Effect.forkChild(server.call("Enter"))
             yield* until(server.state, (state) => state!.waiting.length === 1)
-            yield* server.cast("Refuse", { why: "closed" })
-            assert.deepInclude(yield* failureOf(second), { _tag: "Refused", why: "closed" })
+            yield* server.cast("Refuse", { reason: "closed" })
+            assert.deepInclude(yield* failureOf(second), { _tag: "Refused", reason: "closed" })
             assert.deepStrictEqual(yield* waitingCalls(["Gate"]), [])
           })
         )
         live(
-          `can be answered by their own handler (${mode})`,
+          `a handler can reply to its own call with replyTo (${mode})`,
           Effect.gen(function*() {
             const server = yield* startGate(options)
             assert.strictEqual(yield* server.call("Self"), "from myself")
@@ -304,7 +306,7 @@ storeSuite((name, backend) => {
         )
       }
       live.startedOnly("calls in the host's process are inline, and end with the host")(
-        "are answered by a server that has been started again meanwhile, also elsewhere",
+        "a server that was restarted in another tenant layer can send a deferred reply",
         Effect.gen(function*() {
           const local = yield* Gate.client()
           const remote = yield* Effect.flatMap(otherTenantLayer, (context) => inTenant(context)(Gate.client()))
@@ -323,7 +325,7 @@ storeSuite((name, backend) => {
         })
       )
       live(
-        "are answered once: a second answer is dropped",
+        "a second reply to the same call is dropped",
         Effect.gen(function*() {
           const server = yield* startGate()
           const call = yield* Effect.forkChild(server.call("Enter"))
@@ -335,7 +337,7 @@ storeSuite((name, backend) => {
         })
       )
       live(
-        "with another server's caller, or another type, die with both names and answer nobody",
+        "replyTo with another server's caller or the wrong type dies with both names and sends no reply",
         Effect.gen(function*() {
           const gates = yield* startGate()
           const boards = yield* startBoard()
@@ -358,10 +360,10 @@ storeSuite((name, backend) => {
       )
     })
 
-    describe("casts of handlers", () => {
+    describe("casts from handlers and transactions", () => {
       for (const [mode, options] of Object.entries({ inline: {}, queued: { consumeK: 3 } })) {
         live(
-          `come to another server and to itself once, after the current message (${mode})`,
+          `a handler's casts reach another server and its own server once, after the current message (${mode})`,
           Effect.gen(function*() {
             const gates = yield* startGate(options)
             const boards = yield* startBoard(options)
@@ -382,7 +384,7 @@ storeSuite((name, backend) => {
         )
       }
       live(
-        "are not sent by a message that is lost",
+        "the casts of a priority call that crashes are not sent",
         Effect.gen(function*() {
           const boards = yield* startBoard()
           const error = yield* Effect.flip(boards.priorityCall("Forward", { item: "a", end: "crash" }))
@@ -392,7 +394,7 @@ storeSuite((name, backend) => {
         })
       )
       live(
-        "of a program's transaction are sent with it or not at all",
+        "casts in an application transaction commit or roll back with that transaction",
         Effect.gen(function*() {
           const server = yield* startGate()
           const both = (end: Effect.Effect<void, string>) =>

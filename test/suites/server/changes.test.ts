@@ -1,4 +1,6 @@
-/** What a server writes of its state: only what a message changed, in whatever form the schema has by now. */
+/**
+ * Tests that a server writes only the parts of its state that a message changed, in the layout of the current schema.
+ */
 import { assert, describe } from "@effect/vitest"
 import { DateTime, Effect, Exit, HashMap, Option, Schema, Scope } from "effect"
 import { type Backend, StateCodec, Tenant } from "effect-dgen"
@@ -14,9 +16,9 @@ const items = (...ids: ReadonlyArray<string>): Items => ids.map((id, n) => ({ id
 class Shelf extends DgenServer.Service<Shelf>()("Shelf", {
   state: Schema.Struct({ list: Schema.Array(Item), count: Schema.Int, text: Schema.String }),
   messages: {
-    /** The list in this order; what has been there stays the same object. */
+    /** Replaces the list with the given ids. Existing items keep their object identity. */
     Order: DgenServer.call({ payload: Schema.Array(Schema.String) }),
-    /** So many new items at the end. */
+    /** Appends the given number of items. */
     Grow: DgenServer.call({ payload: Schema.Int }),
     Touch: DgenServer.call({ payload: Schema.Int }),
     Count: DgenServer.call({ success: Schema.Int }),
@@ -52,7 +54,7 @@ const shelf = (list: Items) =>
     }
   })
 
-/** A shelf that can be started again, and what its commits ask of the store. */
+/** Starts a restartable `Shelf` and records the mutations of its commits. */
 const startMeasured = (list: Items, options: DgenServer.Options) =>
   Effect.gen(function*() {
     const { header, prefix, state } = yield* serverKeys(["Shelf"])
@@ -77,7 +79,7 @@ const startMeasured = (list: Items, options: DgenServer.Options) =>
         scope = yield* Scope.fork(yield* Effect.scope)
         server = yield* open
       }),
-      /** How many keys of the state, headers, and other keys of the server a call sets and clears. */
+      /** Runs a call and counts its sets and clears of state keys, its header writes and its other writes to the server. */
       cost: <A, E>(call: Effect.Effect<A, E>) =>
         Effect.gen(function*() {
           requested.length = 0
@@ -93,21 +95,22 @@ const startMeasured = (list: Items, options: DgenServer.Options) =>
 
 storeSuite((name, backend) => {
   const live = makeTests(backend, "changes")
-  describe(`${name}: changes of a state`, () => {
+  describe(`${name}: state changes`, () => {
     for (const [consumeK, cache] of [[1, true], [1, false], [5, true], [5, false]] as const) {
-      // through the queue, a call adds: the item, its counter and the caller's key; and takes all of them away
+      // A queued call also writes the queue item, a counter and the waiting marker, and dequeuing writes each of them
+      // again.
       const others = consumeK === 1 ? 0 : 6
       live.startedOnly("a hosted batch clears the ready marker, which conflicts with senders", consumeK === 5)(
-        `are all that is written, and a restart shows the same order (consumeK ${consumeK}, cache ${cache})`,
+        `only the changed parts of a list are written, and its order survives a restart (consumeK ${consumeK}, cache ${cache})`,
         Effect.gen(function*() {
           const shelf = yield* startMeasured(items("a", "b", "c"), { consumeK, cache })
           const steps: ReadonlyArray<readonly [string, { readonly sets: number; readonly clears: number }]> = [
-            // one place
+            // One position changes.
             ["c a b", { sets: 1, clears: 0 }],
-            // a place and an item
+            // One item and its position are added.
             ["c x a b", { sets: 2, clears: 0 }],
             ["c x b", { sets: 0, clears: 1 }],
-            // one place moves; one item and its place are new; one goes
+            // One position changes, one item and its position are added, and one item is removed.
             ["b y c", { sets: 3, clears: 1 }],
             ["c y b z", { sets: 4, clears: 0 }],
             ["z", { sets: 0, clears: 3 }]
@@ -118,7 +121,7 @@ storeSuite((name, backend) => {
             yield* shelf.restart
             assert.deepStrictEqual(yield* shelf.server.call("Ids"), ids)
           }
-          // nothing changes: nothing of the state is written
+          // A call that changes nothing writes no state.
           const nothing = { sets: 0, clears: 0, headers: 0, others }
           assert.deepStrictEqual(yield* shelf.cost(shelf.server.call("Ids")), nothing)
           assert.deepStrictEqual(yield* shelf.cost(shelf.server.call("Count")), { ...nothing, sets: 1, headers: 1 })
@@ -126,7 +129,7 @@ storeSuite((name, backend) => {
       )
     }
     live.slow(
-      "of one item cost the same among 10 and among 100,000",
+      "changing one item costs the same in a list of 10 and a list of 100,000",
       Effect.gen(function*() {
         const shelf = yield* startMeasured([], { consumeK: 1 })
         yield* shelf.server.call("Grow", 10)
@@ -140,7 +143,7 @@ storeSuite((name, backend) => {
       })
     )
     live(
-      "to two items with one id are refused before the commit, and the state stays",
+      "a state with two items of the same id is rejected before the commit, and the stored state is unchanged",
       Effect.gen(function*() {
         const shelf = yield* startMeasured(items("a"), { consumeK: 1, deadLetterThreshold: 1 })
         const error = yield* Effect.flip(shelf.server.call("Twice", "b"))
@@ -151,7 +154,7 @@ storeSuite((name, backend) => {
     )
     for (const bytes of [250_000, 5_000_000]) {
       live(
-        `of a text of ${bytes} bytes, and back to a small one`,
+        `a string in the state can grow to ${bytes} bytes and shrink again`,
         Effect.gen(function*() {
           const shelf = yield* startMeasured([], { consumeK: 1, cache: false })
           yield* shelf.server.call("Text", bytes)
@@ -165,7 +168,7 @@ storeSuite((name, backend) => {
       )
     }
     live(
-      "of all kinds of values are handled and read back",
+      "a state with many kinds of values is stored and read back unchanged",
       Effect.gen(function*() {
         interface Tree {
           readonly value: number
@@ -219,7 +222,7 @@ storeSuite((name, backend) => {
       })
     )
     live(
-      "of its schema between two versions of an application: a term becomes components, and a term again",
+      "a list can change from a term to components and back between application versions",
       Effect.gen(function*() {
         const release = (list: Schema.Codec<Items, any>) => {
           class Deployed extends DgenServer.Service<Deployed>()("Deployed", {
@@ -247,7 +250,7 @@ storeSuite((name, backend) => {
         const expected: Array<string> = []
         for (const [schema, id] of [[whole, "a"], [split, "b"], [whole, "c"], [split, "d"]] as const) {
           const before = (yield* rowsUnder(state)).length
-          // each version is a process of its own
+          // Each version has its own tenant layer, like a separate process.
           yield* Effect.scoped(
             Effect.gen(function*() {
               const server = yield* release(schema)

@@ -1,4 +1,7 @@
-/** The server that the suites of hostile errors and of throwing observers run: it dies of what a test puts under a name. */
+/**
+ * Fixture for the suites of hostile errors and throwing observers. Its handlers throw the hostile value that the
+ * payload names.
+ */
 import { Effect, Schema } from "effect"
 import { hostileValues } from "../../support/hostileValues.ts"
 import * as DgenServer from "./hostable.ts"
@@ -38,7 +41,10 @@ export const crashBehaviour = CrashServer.behaviour({
   }
 })
 
-/** Starts the server; `done` hears of actions, `buried` of dead letters before their handler dies. */
+/**
+ * Starts the server. `onAction` is called for each `Done` action, and `onDeadLetter` before the dead-letter handler
+ * throws.
+ */
 export const startCrashServer = (
   options: DgenServer.Options = {},
   { onDeadLetter = () => {}, onAction = () => {} }: {

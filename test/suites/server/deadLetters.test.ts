@@ -1,4 +1,7 @@
-/** Dead letters: how messages become some, who is told, and what operators do with them (rule R12). */
+/**
+ * Tests dead letters: how messages are dead-lettered, how callers and handlers are notified, and admin operations (rule
+ * R12).
+ */
 import { assert, describe } from "@effect/vitest"
 import { Context, DateTime, Effect, Layer } from "effect"
 import { type DgenServer, DgenQueue, Tenant } from "effect-dgen"
@@ -17,7 +20,7 @@ const readLog = Effect.map(Effect.flatMap(FailureServer.client(), (client) => cl
 const names = (letters: ReadonlyArray<DgenQueue.DeadLetter>) =>
   letters.map(({ payload }) => (payload as { readonly item: string }).item)
 
-/** Makes dead letters of so many messages, and waits until they are. */
+/** Sends a failing message for each item and waits until all are dead-lettered. */
 const makeDeadLetters = (items: ReadonlyArray<string>, does = "broken") =>
   Effect.scoped(Effect.gen(function*() {
     const server = yield* startFailureServer({ deadLetterThreshold: 1, consumeK: 5 })
@@ -25,7 +28,7 @@ const makeDeadLetters = (items: ReadonlyArray<string>, does = "broken") =>
     yield* until(count, (count) => count === items.length)
   }))
 
-/** Where the handler of dead letters writes: a service that only it has. */
+/** A service that only the dead-letter handler requires. */
 class Sink extends Context.Service<Sink, { readonly put: (letter: DgenServer.DeadLetter) => Effect.Effect<void> }>()(
   "Sink"
 ) {}
@@ -38,7 +41,7 @@ storeSuite((name, backend) => {
   describe(`${name}: dead letters`, () => {
     for (const threshold of [1, 2, 3]) {
       live(
-        `are messages that failed ${threshold} times: queued, inline, and of another tenant layer`,
+        `inline, queued and remote calls are dead-lettered at a threshold of ${threshold}`,
         Effect.gen(function*() {
           const runs: Array<Run> = []
           const logs = captureLogs()
@@ -57,7 +60,7 @@ storeSuite((name, backend) => {
               Array.from({ length: threshold }, (_, i) => i + 1)
             )
           }
-          assert.strictEqual(logs.lines.filter((line) => /^Warn.*Ask.*dead letter/.test(line)).length, 3)
+          assert.strictEqual(logs.lines.filter((line) => /^Warn.*Ask.*dead-lettered/.test(line)).length, 3)
           const letters = yield* peek()
           assert.deepStrictEqual(names(letters), ["inline", "queued", "elsewhere"])
           assert.isTrue(letters.every((letter) => letter.attempts === threshold && letter.tag === "Ask"))
@@ -68,7 +71,7 @@ storeSuite((name, backend) => {
       )
     }
     live(
-      "keep payload, attempts, time and cause, whatever is started and stopped",
+      "a dead letter retains its payload, attempts, time and cause across restarts",
       Effect.gen(function*() {
         const before = yield* DateTime.now
         yield* makeDeadLetters(["a"])
@@ -78,25 +81,25 @@ storeSuite((name, backend) => {
         assert.strictEqual(letter!.tag, "Submit")
         assert.deepStrictEqual(letter!.payload, { item: "a", does: "broken" })
         assert.strictEqual(letter!.attempts, 1)
-        assert.include(letter!.cause, "the mill is broken")
+        assert.include(letter!.cause, "the handler is broken")
         assert.isAtLeast(DateTime.toEpochMillis(letter!.deadLetteredAt), DateTime.toEpochMillis(before))
         assert.isAtMost(DateTime.toEpochMillis(letter!.deadLetteredAt), DateTime.toEpochMillis(after))
       })
     )
 
-    describe("and their handler", () => {
+    describe("the dead-letter handler", () => {
       const layerRecording = (letters: Array<DgenServer.DeadLetter>, crash = false) =>
         FailureServer.layerDeadLetter((letter) =>
           Effect.flatMap(Sink, (sink) =>
             crash && letters.length === 0
-              ? Effect.andThen(sink.put(letter), Effect.die(new Error("the desk is full")))
+              ? Effect.andThen(sink.put(letter), Effect.die(new Error("the sink is full")))
               : sink.put(letter))
         ).pipe(
           Layer.provide(Layer.succeed(Sink, { put: (letter) => Effect.sync(() => void letters.push(letter)) }))
         )
 
       live(
-        "it is given the message, with what a handler knows of it",
+        "the dead-letter handler receives the message and its handler context",
         Effect.gen(function*() {
           const letters: Array<DgenServer.DeadLetter> = []
           const server = yield* startFailureServer({ deadLetterThreshold: 2 }).pipe(Effect.provide(layerRecording(letters)))
@@ -124,7 +127,7 @@ storeSuite((name, backend) => {
         })
       )
       live(
-        "it is told of what cannot be read, too",
+        "the dead-letter handler also receives undecodable messages",
         Effect.gen(function*() {
           const letters: Array<DgenServer.DeadLetter> = []
           yield* startFailureServer({ deadLetterThreshold: 1 }).pipe(Effect.provide(layerRecording(letters)))
@@ -135,7 +138,7 @@ storeSuite((name, backend) => {
         })
       )
       live(
-        "a crash of it is logged; the consumer and the letter live on",
+        "a crash of the dead-letter handler is logged, and neither stops the consumer nor loses the dead letter",
         Effect.gen(function*() {
           const letters: Array<DgenServer.DeadLetter> = []
           const logs = captureLogs()
@@ -145,15 +148,15 @@ storeSuite((name, backend) => {
           yield* server.castAll(submitMessages(["a", "crash"], ["b", "crash"], "c"))
           yield* until(readLog, (log) => log.length === 1)
           yield* until(Effect.sync(() => letters.length), (length) => length === 2)
-          assert.strictEqual(logs.count("the desk is full"), 1)
+          assert.strictEqual(logs.count("the sink is full"), 1)
           assert.strictEqual(yield* count, 2)
         })
       )
     })
 
-    describe("for operators", () => {
+    describe("admin operations", () => {
       live(
-        "are listed in pages, oldest first, and counted",
+        "dead letters are counted and listed in pages, oldest first",
         Effect.gen(function*() {
           const items = Array.from({ length: 25 }, (_, i) => `${i}`)
           yield* makeDeadLetters(items)
@@ -173,7 +176,7 @@ storeSuite((name, backend) => {
         })
       )
       live(
-        "refuse limits that are none",
+        "listing dead letters rejects an invalid limit",
         Effect.gen(function*() {
           for (const limit of [0, -1, 1.5, 1_001, NaN, "5" as any]) {
             const error = yield* Effect.flip(peek({ limit }))
@@ -182,7 +185,7 @@ storeSuite((name, backend) => {
         })
       )
       live(
-        "refuse to be listed after an id that is none; one that is gone is as good as any",
+        "listing dead letters rejects an invalid cursor and accepts the id of a removed dead letter",
         Effect.gen(function*() {
           yield* makeDeadLetters(["a", "b", "c"])
           for (const cursor of ["", "nope", 7 as any]) {
@@ -195,7 +198,7 @@ storeSuite((name, backend) => {
         })
       )
       live(
-        "go back to the tail of the queue with no attempts behind them, and are handled",
+        "a requeued dead letter goes to the tail of the queue with its attempts reset, and is handled",
         Effect.gen(function*() {
           yield* makeDeadLetters(["a", "b", "c"])
           const [first] = yield* peek()
@@ -210,7 +213,7 @@ storeSuite((name, backend) => {
           yield* startFailureServer({}, runs, () => isBroken)
           assert.deepStrictEqual(yield* until(readLog, (log) => log.length === 2), ["waits", "a"])
           assert.deepStrictEqual(runs, [{ item: "waits", attempt: 1 }, { item: "a", attempt: 1 }])
-          // a server that waits is woken
+          // A requeue wakes an idle consumer.
           const [second] = yield* peek()
           yield* requeue(second!.id)
           assert.deepStrictEqual(yield* until(readLog, (log) => log.length === 3), ["waits", "a", "b"])
@@ -218,7 +221,7 @@ storeSuite((name, backend) => {
         })
       )
       live(
-        "of calls are handled after a requeue although nobody waits any more",
+        "a requeued call is handled although its caller no longer waits",
         Effect.gen(function*() {
           let isBroken = true
           const runs: Array<Run> = []
@@ -232,7 +235,7 @@ storeSuite((name, backend) => {
         })
       )
       live(
-        "that fail again die again, at the full threshold",
+        "a requeued message that keeps failing is dead-lettered again after the full threshold",
         Effect.gen(function*() {
           const runs: Array<Run> = []
           const server = yield* startFailureServer({ deadLetterThreshold: 2 }, runs)
@@ -245,7 +248,7 @@ storeSuite((name, backend) => {
         })
       )
       live(
-        "are requeued and deleted with their transaction, or not at all",
+        "requeue and remove commit or roll back with their transaction",
         Effect.gen(function*() {
           yield* makeDeadLetters(["a", "b"])
           const [a, b] = yield* peek()
@@ -275,7 +278,7 @@ storeSuite((name, backend) => {
         })
       )
       live(
-        "are deleted and purged",
+        "remove deletes one dead letter, and removeAll deletes all of them",
         Effect.gen(function*() {
           yield* makeDeadLetters(["a", "b", "c"])
           const [a] = yield* peek()
@@ -291,7 +294,7 @@ storeSuite((name, backend) => {
         })
       )
       live(
-        "are not found under ids that are none, or no longer",
+        "requeue and remove fail with DeadLetterNotFound for an invalid or removed id",
         Effect.gen(function*() {
           yield* makeDeadLetters(["a"])
           const [a] = yield* peek()
@@ -315,7 +318,7 @@ storeSuite((name, backend) => {
         })
       )
       live(
-        "of 3 MB are kept whole, listed, and handled after a requeue",
+        "a dead letter of 3 MB is stored intact, listed, and handled after a requeue",
         Effect.gen(function*() {
           const item = "é".repeat(1_500_000)
           let isBroken = true
@@ -332,7 +335,7 @@ storeSuite((name, backend) => {
         })
       )
       live(
-        "of a queue that is none are refused",
+        "counting the dead letters of an invalid queue fails with InvalidArgument",
         Effect.gen(function*() {
           const error = yield* Effect.flip(Tenant.transact(DgenQueue.deadLetterCount({} as any)))
           assert.strictEqual(error.reason._tag, "InvalidArgument")

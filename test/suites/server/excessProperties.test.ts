@@ -1,4 +1,4 @@
-/** What TypeScript lets through: values with more properties than their schemas have. */
+/** Tests values that have more properties than their schemas declare, which TypeScript permits. */
 import { assert, describe } from "@effect/vitest"
 import { Effect, Schema } from "effect"
 import { Tenant } from "effect-dgen"
@@ -39,7 +39,7 @@ const behaviour = Recorder.behaviour({
   }
 })
 
-/** As an object that was read from somewhere has. */
+/** Adds an undeclared property, as an object from an external source might have. */
 const withExcess = <O extends object>(value: O): O => ({ ...value, more: { of: "it" } })
 
 const sent = withExcess({ by: 1, deep: withExcess({ n: 2 }) })
@@ -48,10 +48,10 @@ const stripped = { by: 1, deep: { n: 2 } }
 storeSuite((name, backend) => {
   const live = makeTests(backend, "excess")
 
-  describe(`${name}: properties that a schema does not have`, () => {
+  describe(`${name}: excess properties`, () => {
     for (const consumeK of [1, 5]) {
       live(
-        `are left out of payloads and answers, on every way (consumeK ${consumeK})`,
+        `excess properties are stripped from payloads and replies, however a message is sent (consumeK ${consumeK})`,
         Effect.gen(function*() {
           const server = yield* Recorder.start(behaviour, { ...fastRestart, tuid: ["Recorder"], consumeK })
           const client = yield* Recorder.client()
@@ -74,7 +74,7 @@ storeSuite((name, backend) => {
       )
     }
     live(
-      "tell the members of a union apart where they belong to one",
+      "excess properties are stripped from a union payload without changing the selected member",
       Effect.gen(function*() {
         const server = yield* Recorder.start(behaviour, { ...fastRestart, tuid: ["Recorder"] })
         yield* server.call("Either", { a: 1 })
@@ -83,7 +83,7 @@ storeSuite((name, backend) => {
       })
     )
     live(
-      "are refused in a state, where they would be lost without a word",
+      "excess properties in a state are rejected instead of being dropped silently",
       Effect.gen(function*() {
         const server = yield* Recorder.start(behaviour, { ...fastRestart, tuid: ["Recorder"], deadLetterThreshold: 1 })
         const error = yield* Effect.flip(server.call("ExcessState"))

@@ -1,4 +1,4 @@
-/** The server that the suites of failures run: what a message does to its handler stands in the message. */
+/** Fixture for the failure suites. The `does` field of each message selects how its handler fails. */
 import { Effect, Schema } from "effect"
 import { Transaction } from "effect-dgen"
 import * as DgenServer from "./hostable.ts"
@@ -22,7 +22,7 @@ export interface Run {
   readonly attempt: number
 }
 
-/** Writes so many pieces of 100 kB. */
+/** Writes `count` values of 100 kB each. */
 const write = (item: string, count: number) =>
   Effect.forEach(
     Array.from({ length: count }, (_, i) => i),
@@ -31,8 +31,13 @@ const write = (item: string, count: number) =>
   )
 
 /**
- * Handlers that do what the message says: `crash` always, `crash 2` twice, `large 30` writes 30 pieces, `wide` a value
- * that no store takes, `state` leaves a state that does not fit its schema. `isBroken` makes `broken` crash.
+ * Creates the behaviour. The `does` field of a message selects the failure:
+ *
+ * - `crash` always crashes, and `crash 2` crashes twice.
+ * - `large 30` writes 30 values of 100 kB.
+ * - `wide` writes a value that exceeds the size limit of every store.
+ * - `state` returns a state that does not match the schema.
+ * - `broken` crashes while `isBroken` returns true.
  */
 export const failureBehaviour = (runs: Array<Run> = [], isBroken: () => boolean = () => true) => {
   const handle = Effect.fnUntraced(function*(
@@ -44,7 +49,7 @@ export const failureBehaviour = (runs: Array<Run> = [], isBroken: () => boolean 
     const [mode, number] = does.split(" ")
     const count = Number(number ?? Infinity)
     if (mode === "crash" && attempt <= count) throw new Error(`${item.slice(0, 20)} is poison`)
-    if (mode === "broken" && isBroken()) throw new Error("the mill is broken")
+    if (mode === "broken" && isBroken()) throw new Error("the handler is broken")
     if (mode === "large") yield* write(item, count)
     if (mode === "wide") yield* Transaction.set(["wide"], new Uint8Array(100_001))
     if (mode === "refused") return yield* new Refused({ item })
@@ -63,14 +68,13 @@ export const failureBehaviour = (runs: Array<Run> = [], isBroken: () => boolean 
   })
 }
 
-/** Starts a mill. */
 export const startFailureServer = (
   options: DgenServer.Options = {},
   runs: Array<Run> = [],
   isBroken?: () => boolean
 ) => FailureServer.start(failureBehaviour(runs, isBroken), { ...fastRestart, tuid: ["FailureServer"], ...options })
 
-/** A message. */
+/** Builds `Submit` messages for `castAll`. */
 export const submitMessages = (...items: ReadonlyArray<string | readonly [item: string, does: string]>) =>
   items.map((entry) => {
     const [item, does] = typeof entry === "string" ? [entry, ""] : entry

@@ -1,4 +1,4 @@
-/** What becomes of messages whose handlers crash (rules R3, R12, R13). */
+/** Tests messages whose handlers crash (rules R3, R12, R13). */
 import { assert, describe } from "@effect/vitest"
 import { Deferred, Effect, Fiber, Redacted, Schedule, Schema } from "effect"
 import { DgenQueue, Tenant } from "effect-dgen"
@@ -9,15 +9,15 @@ import { otherTenantLayer, failureOf, fastRestart, inTenant, captureLogs, server
 
 const deadLetters = Effect.map(Tenant.transact(DgenQueue.peekDeadLetters(FailureServer.queue())), (page) => page.items)
 
-/** The log of the state in the store. */
+/** Reads the log from the stored state. */
 const readLog = Effect.map(Effect.flatMap(FailureServer.client(), (client) => client.state), (state) => state?.log ?? [])
 
 storeSuite((name, backend) => {
   const live = makeTests(backend, "failures")
 
-  describe(`${name}: crashes`, () => {
+  describe(`${name}: handler crashes`, () => {
     live(
-      "in the middle of a batch: what is in front is handled, what is behind waits",
+      "after a crash in the middle of a batch, earlier messages are committed and later messages wait",
       Effect.gen(function*() {
         let isBroken = true
         const runs: Array<Run> = []
@@ -30,14 +30,14 @@ storeSuite((name, backend) => {
         assert.strictEqual(yield* server.queueLength, 3)
         isBroken = false
         assert.deepStrictEqual(yield* until(readLog, (log) => log.length === 5), ["a", "b", "poison", "c", "d"])
-        // it ran alone after its first crash
+        // After its first crash, the poison message ran in a batch of its own.
         const after = runs.slice(runs.findIndex(({ item }) => item === "poison") + 1)
         assert.deepStrictEqual(after.filter(({ item }) => item === "a" || item === "b").length, 2)
         assert.isTrue(runs.every(({ attempt, item }) => item === "poison" || attempt === 1))
       })
     )
     live.startedOnly("a process hosts a definition only once")(
-      "are counted in the store: another start sees them",
+      "failed delivery attempts are stored and survive a restart",
       Effect.gen(function*() {
         const runs: Array<Run> = []
         const first = yield* startFailureServer({ restart: Schedule.recurs(1) }, runs)
@@ -56,13 +56,13 @@ storeSuite((name, backend) => {
       })
     )
     live(
-      "of two consumers on one message count once",
+      "two consumers that crash on the same delivery attempt count it once",
       Effect.gen(function*() {
         const runs: Array<Run> = []
         const { items } = yield* serverKeys(["FailureServer"])
         const both = yield* Deferred.make<void>()
         let recordingAttempts = 0
-        // each counts the attempt that it saw; both commits are let go when both are there
+        // Each consumer records the attempt that it saw. Both commits are blocked until both have arrived.
         const hooks = {
           before: ({ mutations }: { readonly mutations: ReadonlyArray<any> }) =>
             mutations.some((mutation) => mutation.op === "set" && touches(items)(mutation)) && recordingAttempts < 2
@@ -83,7 +83,7 @@ storeSuite((name, backend) => {
       })
     )
     live.startedOnly("a process hosts a definition only once")(
-      "that are counted late, when others have counted more, take nothing back",
+      "a failed attempt that is recorded late does not lower the attempt count",
       Effect.gen(function*() {
         const runs: Array<Run> = []
         const { items } = yield* serverKeys(["FailureServer"])
@@ -107,7 +107,7 @@ storeSuite((name, backend) => {
       })
     )
     live(
-      "are retried for ever by default",
+      "a crashing message is retried indefinitely by default",
       Effect.gen(function*() {
         const runs: Array<Run> = []
         const server = yield* startFailureServer({}, runs)
@@ -118,7 +118,7 @@ storeSuite((name, backend) => {
       })
     )
     live(
-      "of a batch that is too large for a transaction: it is halved, nobody is charged",
+      "a batch that is too large for one transaction is halved without recording a failed attempt",
       Effect.gen(function*() {
         const runs: Array<Run> = []
         const sender = yield* startFailureServer({ consume: false })
@@ -131,7 +131,7 @@ storeSuite((name, backend) => {
       })
     )
     live(
-      "of one message that is too large alone: it is charged, and no other",
+      "a message that is too large for a transaction on its own is dead-lettered without affecting other messages",
       Effect.gen(function*() {
         const sender = yield* startFailureServer({ consume: false })
         yield* sender.castAll(submitMessages("a", "b", ["giant", "large 120"], "c"))
@@ -146,7 +146,7 @@ storeSuite((name, backend) => {
     )
     for (const does of ["wide", "state"]) {
       live(
-        `of what the store or the schema refuses (${does}): only their message is charged`,
+        `a write that the store or the schema rejects (${does}) counts only against its own message`,
         Effect.gen(function*() {
           const sender = yield* startFailureServer({ consume: false })
           yield* sender.castAll(submitMessages("a", "b", ["bad", does], "c", "d"))
@@ -160,7 +160,7 @@ storeSuite((name, backend) => {
         })
       )
       live(
-        `of what the store or the schema refuses (${does}), past the queue: the caller is told`,
+        `a write that the store or the schema rejects (${does}) fails a priority or inline call`,
         Effect.gen(function*() {
           const server = yield* startFailureServer({ deadLetterThreshold: 2 })
           const urgent = yield* Effect.flip(server.priorityCall("Ask", { item: "a", does }))
@@ -172,7 +172,7 @@ storeSuite((name, backend) => {
       )
     }
     live(
-      "of a message past the queue lose it; its sender is told, nothing is written",
+      "a priority message that crashes is dropped, its sender gets HandlerCrashed, and nothing is written",
       Effect.gen(function*() {
         const runs: Array<Run> = []
         const server = yield* startFailureServer({}, runs)
@@ -192,7 +192,7 @@ storeSuite((name, backend) => {
       })
     )
     live(
-      "of an inline call are its first attempt: the message is queued, the caller waits on",
+      "a crash of an inline call counts as the first attempt, and the call is queued while the caller keeps waiting",
       Effect.gen(function*() {
         const runs: Array<Run> = []
         const server = yield* startFailureServer({}, runs)
@@ -202,7 +202,7 @@ storeSuite((name, backend) => {
       })
     )
     live(
-      "do not touch a message that fails with its declared error: it is handled",
+      "a message that fails with its declared error counts as handled",
       Effect.gen(function*() {
         const runs: Array<Run> = []
         const server = yield* startFailureServer({ deadLetterThreshold: 1, consumeK: 5 }, runs)
@@ -215,9 +215,9 @@ storeSuite((name, backend) => {
     )
 
     live(
-      "of handlers that return what is no outcome of theirs: their message is charged, the sender told",
+      "a handler that returns an invalid outcome crashes its message, and the sender is notified",
       Effect.gen(function*() {
-        const outcomes: { readonly [what: string]: () => unknown } = {
+        const outcomes: { readonly [label: string]: () => unknown } = {
           nothing: () => undefined,
           text: () => "text",
           reply: () => DgenServer.reply(1, { log: [] }),
@@ -248,9 +248,9 @@ storeSuite((name, backend) => {
       })
     )
 
-    describe("and the restart schedule", () => {
+    describe("the restart schedule", () => {
       live.startedOnly("a hosted server is evicted instead of ending")(
-        "its end stops the handle: calls settle, an error is logged, the durable server stays",
+        "an exhausted restart schedule stops the handle, fails its calls and logs an error, and the server remains stored",
         Effect.gen(function*() {
           const logs = captureLogs()
           const runs: Array<Run> = []
@@ -266,7 +266,7 @@ storeSuite((name, backend) => {
           assert.strictEqual((yield* Effect.flip(server.priorityCall("Log")))._tag, "ServerStopped")
           assert.strictEqual(runs.length, 3)
           assert.strictEqual(
-            logs.lines.filter((line) => line.includes("Error") && line.includes("has ended")).length,
+            logs.lines.filter((line) => line.includes("Error") && line.includes("schedule is exhausted")).length,
             1
           )
           const again = yield* startFailureServer({}, runs)
@@ -276,7 +276,7 @@ storeSuite((name, backend) => {
         })
       )
       live(
-        "it starts over after a commit",
+        "the restart schedule is reset after a commit",
         Effect.gen(function*() {
           const server = yield* startFailureServer({ restart: Schedule.recurs(2) })
           yield* server.castAll(submitMessages(["a", "crash 2"], ["b", "crash 2"], "c", ["d", "crash 2"]))
@@ -285,7 +285,7 @@ storeSuite((name, backend) => {
         })
       )
       live(
-        "stop and kill do not wait for it",
+        "stop and kill do not wait for the restart delay",
         Effect.gen(function*() {
           for (const end of ["stop", "kill"] as const) {
             const logs = captureLogs()
@@ -298,8 +298,8 @@ storeSuite((name, backend) => {
       )
     })
 
-    describe("of messages that cannot be handled at all", () => {
-      /** The mill of a later version of the application: one message is new, and one has another payload. */
+    describe("undecodable messages", () => {
+      /** The definition in a later application version: one message is new, and one has a different payload. */
       class Later extends DgenServer.Service<Later>()("FailureServer", {
         state: Schema.Struct({ log: Schema.Array(Schema.String) }),
         messages: {
@@ -309,7 +309,7 @@ storeSuite((name, backend) => {
       }) {}
 
       live(
-        "because their bytes say nothing: they die, the consumer goes on",
+        "messages with corrupt bytes are dead-lettered, and the consumer continues",
         Effect.gen(function*() {
           const logs = captureLogs()
           const server = yield* startFailureServer({ consumeK: 3, deadLetterThreshold: 2 }).pipe(Effect.provide(logs.layer))
@@ -327,7 +327,7 @@ storeSuite((name, backend) => {
         })
       )
       live(
-        "because the handler or the payload is of another version of the application: their caller is told, the others are handled",
+        "messages from another application version are dead-lettered, their callers are notified, and other messages are handled",
         Effect.gen(function*() {
           const later = yield* Effect.flatMap(otherTenantLayer, (context) => inTenant(context)(Later.client()))
           yield* later.cast("Submit", { weight: 7 })
@@ -341,12 +341,12 @@ storeSuite((name, backend) => {
           yield* until(readLog, (log) => log.length === 1)
           const letters = yield* deadLetters
           assert.deepStrictEqual(letters.map(({ tag }) => tag), ["Submit", "New"])
-          // redaction fails closed for a field that the handling version does not know
+          // Redaction fails closed for a field that the handling version does not declare.
           const { weight } = letters[0]!.payload as { readonly weight: Redacted.Redacted<number> }
           assert.strictEqual(Redacted.value(weight), 7)
           assert.isNull(letters[1]!.payload)
           assert.include(letters[0]!.cause, "item")
-          // a later version can handle them
+          // The dead letters can be requeued for a later version.
           yield* server.stop()
           for (const { id } of letters) {
             yield* Tenant.transact(DgenQueue.requeue(FailureServer.queue(), id))

@@ -1,4 +1,4 @@
-/** Queues that are full: what is refused, what never is, and what waits for room. Run on every backend. */
+/** Tests full queues: which messages are rejected, which are exempt, and which wait for capacity. */
 import { assert, describe } from "@effect/vitest"
 import { Effect, Fiber, Latch, Schema } from "effect"
 import { Tenant } from "effect-dgen"
@@ -35,7 +35,7 @@ const handlers = (self: SelfSender) => ({
 const small = Small.behaviour({ init: Effect.succeed([]), handlers: handlers(Small) })
 const noLocks = { Work: () => Effect.succeed(DgenServer.noReply([])) }
 
-/** Sends to `Small`: what it does when that is full is nobody's business but its own. */
+/** A server whose handlers cast to `Small` and surface `QueueFull` in different ways. */
 class Sender extends DgenServer.Service<Sender>()("Sender", {
   state,
   messages: {
@@ -102,7 +102,7 @@ storeSuite((name, backend) => {
   for (const [kind, { castAllTx, castTx, client }] of Object.entries(kinds)) {
     describe(`${name}: the full queue of a ${kind} server`, () => {
       test(
-        "refuses casts and calls, and nothing of them is written",
+        "casts and calls to a full queue fail with QueueFull and write nothing",
         Effect.gen(function*() {
           const commits: Array<number> = []
           const tenant = yield* interceptedTenant({
@@ -129,14 +129,14 @@ storeSuite((name, backend) => {
         })
       )
       test(
-        "takes what fits exactly, and never more at once than its limit",
+        "a queue accepts messages up to exactly its limit, and rejects a larger castAll as a whole",
         Effect.gen(function*() {
           const cart = yield* client
           const three = yield* Effect.flip(cart.castAll(["a", "b", "c"].map((item) => ["Keep", { item }] as const)))
           assert.deepInclude(three, { _tag: "QueueFull", length: 0, limit: 2 })
           yield* cart.castAll([])
           yield* Tenant.transact(castTx("a"))
-          // what the transaction has pushed itself counts
+          // Messages that the transaction has already enqueued count towards the limit.
           const both = yield* Effect.flip(Tenant.transact(Effect.andThen(castTx("b"), castTx("c"))))
           assert.deepInclude(both, { _tag: "QueueFull", length: 2 })
           assert.strictEqual(yield* cart.queueLength, 1)
@@ -146,7 +146,7 @@ storeSuite((name, backend) => {
         })
       )
       test(
-        "refuses of pushes that travel together those that do not fit, and no others",
+        "when casts are batched into one commit, only the casts that exceed the limit are rejected",
         Effect.gen(function*() {
           const cart = yield* client
           const other = yield* Wide.client({ tuid: ["wide"] })
@@ -164,9 +164,9 @@ storeSuite((name, backend) => {
     })
   }
 
-  describe(`${name}: a full queue`, () => {
+  describe(`${name}: backpressure`, () => {
     test(
-      "does not refuse a handler's casts to its own server, timers and requeued dead letters",
+      "a full queue accepts a handler's casts to its own server, and timer messages",
       Effect.gen(function*() {
         const cart = yield* Small.client({ tuid })
         yield* cart.castAll([["Twice", { item: "a" }], ["Twice", { item: "b" }]])
@@ -177,7 +177,7 @@ storeSuite((name, backend) => {
       })
     )
     test(
-      "reads nothing where there is no limit",
+      "a cast does not read the queue length when there is no limit",
       Effect.gen(function*() {
         const read: Array<string> = []
         const { pop, push } = yield* serverKeys(["wide"], "Wide")
@@ -193,7 +193,7 @@ storeSuite((name, backend) => {
     )
     for (const consumeK of [1, 10]) {
       test(
-        `makes a handler that casts there wait, uncharged, and nobody before it (consumeK ${consumeK})`,
+        `a handler that casts to a full queue waits without a failed attempt, and earlier messages commit (consumeK ${consumeK})`,
         Effect.gen(function*() {
           const logs = captureLogs()
           const runs: Array<number> = []
@@ -220,12 +220,12 @@ storeSuite((name, backend) => {
           const items = yield* until(waiting.state, (state) => state?.length === 6)
           assert.deepStrictEqual(items, ["x", "y", "die", "throw", "fail", "several"])
           assert.strictEqual(logs.count("crashed"), 0)
-          assert.isAbove(logs.count("waits for room"), 0)
+          assert.isAbove(logs.count("is blocked by a full queue"), 0)
         })
       )
     }
     test(
-      "makes an inline call wait in the queue, however full that is, and answers it when there is room",
+      "an inline call whose handler casts to a full queue is queued, and gets its reply once there is capacity",
       Effect.gen(function*() {
         const waiting = yield* Small.client({ tuid })
         yield* waiting.castAll([["Keep", { item: "x" }], ["Keep", { item: "y" }]])
@@ -240,7 +240,7 @@ storeSuite((name, backend) => {
       })
     )
     test(
-      "puts the message of a locked handler back that cannot send, uncharged",
+      "a message whose locked handler casts to a full queue is requeued without a failed attempt",
       Effect.gen(function*() {
         const attempts: Array<number> = []
         const waiting = yield* Small.client({ tuid })
@@ -262,7 +262,7 @@ storeSuite((name, backend) => {
       })
     )
     test(
-      "does not refuse a call that was tried inline and lost to others",
+      "an inline call that conflicts is enqueued even if the queue is full",
       Effect.gen(function*() {
         const gate = yield* Latch.make(false)
         const reached = yield* Latch.make(false)
@@ -282,7 +282,7 @@ storeSuite((name, backend) => {
         const call = yield* Effect.forkChild(server.call("Ask", { item: "late" }))
         yield* reached.await
         isBlocking = false
-        // its commit will conflict with this one, and the queue be full by then
+        // The inline commit will conflict with this one, and the queue will be full by then.
         yield* remoteSmall.priorityCast("Keep", { item: "first" })
         const client = yield* inTenant(other)(Small.client({ tuid }))
         yield* client.castAll([["Keep", { item: "x" }], ["Keep", { item: "y" }]]).pipe(Effect.ignore)
@@ -292,7 +292,7 @@ storeSuite((name, backend) => {
       })
     )
     test(
-      "is a limit of one or more",
+      "maxQueueLength must be a positive integer",
       Effect.sync(() => {
         for (const maxQueueLength of [0, -1, 1.5, NaN, Infinity, "1" as any]) {
           assert.throws(

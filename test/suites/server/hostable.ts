@@ -1,8 +1,8 @@
 /**
- * `DgenServer` for the server suites, which run on both started and hosted servers.
+ * A replacement for `DgenServer` that lets the server suites run on both started and hosted servers.
  *
- * In a hosted project, `Service` makes every definition a hosted one, and its `start` runs a host and returns an inline
- * client. Tests of what only `start` guarantees are declared with `startedOnly`.
+ * In a hosted project, `Service` makes every definition hosted, and its `start` runs a host and returns an inline
+ * client. Tests of guarantees that only `start` gives are declared with `startedOnly`.
  */
 import { Effect, Exit, Layer, Scope } from "effect"
 import { DgenServer } from "effect-dgen"
@@ -20,12 +20,12 @@ const hostedService = () => (name: string, definition: object) => {
       if (consume !== undefined && consume !== true || reset !== undefined && reset !== false) {
         return yield* start(behaviour, options)
       }
-      // the first state, which a host writes with the first message
+      // Write the initial state now. A host would write it only with the first message.
       yield* Effect.scoped(start(behaviour, { ...rest, tuid, consume: false }))
       const scope = yield* Scope.fork(yield* Scope.Scope)
       const layer = Base.layerHost(behaviour, { ...rest, lockTimeout: rest.lockTimeout ?? "1 hour" })
       const built = yield* Effect.exit(Layer.buildWithScope(Layer.fresh(layer), scope))
-      // a second consumer of one layer
+      // A tenant layer hosts a definition only once, so a second consumer falls back to `start`.
       if (Exit.isFailure(built)) {
         return yield* start(behaviour, options)
       }

@@ -1,4 +1,4 @@
-/** What handlers, schemas and senders do to a server that they should not, and what must hold nevertheless. */
+/** Tests that a server's guarantees hold when handlers, schemas and senders misbehave. */
 import { assert, describe } from "@effect/vitest"
 import { Effect, Fiber, Schema, SchemaGetter } from "effect"
 import { DgenQueue, Tenant } from "effect-dgen"
@@ -7,7 +7,7 @@ import { type Run, startFailureServer } from "./failureServer.ts"
 import * as DgenServer from "./hostable.ts"
 import { failureOf, fastRestart, makeTests } from "./support.ts"
 
-/** A number, unless it is one of those that its schema throws at. */
+/** Returns an integer schema that throws when it encodes the value `encode` or decodes the value `decode`. */
 const ThrowingInt = (encode: number, decode: number) => {
   const throwAt = (bad: number) =>
     SchemaGetter.transform((value: number) => {
@@ -43,10 +43,10 @@ const startServer = (options: DgenServer.Options = {}) => ThrowingSchemas.start(
 
 storeSuite((name, backend) => {
   const live = makeTests(backend, "hostile")
-  describe(`${name}: hostile programs`, () => {
+  describe(`${name}: misbehaving applications`, () => {
     for (const consumeK of [1, 10]) {
       live(
-        `a payload whose schema throws when it is decoded is poison like any other (consumeK ${consumeK})`,
+        `a payload whose schema throws during decoding is treated as a poison message (consumeK ${consumeK})`,
         Effect.gen(function*() {
           const server = yield* startServer({ consumeK, deadLetterThreshold: 2 })
           yield* server.castAll([["Put", 7], ["Put", 2], ["Put", 8]])
@@ -55,7 +55,7 @@ storeSuite((name, backend) => {
           assert.include(letter!.cause, "no 2 here")
           assert.strictEqual(letter!.attempts, 2)
           const error = yield* Effect.flip(server.call("Ask", 2))
-          // a handle that would handle it itself sees it at once; in the queue it is poison
+          // An inline call decodes the payload immediately. A queued call becomes a poison message.
           assert.strictEqual(error._tag, consumeK === 1 ? "InvalidPayload" : "DeadLettered")
           const cast = yield* Effect.flip(server.priorityCast("Put", 2))
           assert.strictEqual(cast._tag, "InvalidPayload")
@@ -63,7 +63,7 @@ storeSuite((name, backend) => {
         })
       )
       live(
-        `an answer whose schema throws is an error of its call, and holds nobody up (consumeK ${consumeK})`,
+        `a reply whose schema throws fails the call and does not block the queue (consumeK ${consumeK})`,
         Effect.gen(function*() {
           const server = yield* startServer({ consumeK })
           const encoding = yield* Effect.flip(server.call("Ask", 3))
@@ -74,7 +74,7 @@ storeSuite((name, backend) => {
         })
       )
       live(
-        `a payload whose schema throws when it is encoded is refused, and not sent (consumeK ${consumeK})`,
+        `a payload whose schema throws during encoding is rejected and not sent (consumeK ${consumeK})`,
         Effect.gen(function*() {
           const server = yield* startServer({ consumeK })
           for (const run of [server.call("Ask", 1), server.cast("Put", 1), server.priorityCast("Put", 1)]) {
@@ -85,7 +85,7 @@ storeSuite((name, backend) => {
         })
       )
       live(
-        `a stop with a reason that is no text stops (consumeK ${consumeK})`,
+        `a stop outcome whose reason is not a string stops the handle (consumeK ${consumeK})`,
         Effect.gen(function*() {
           const server = yield* startServer({ consumeK })
           assert.strictEqual((yield* Effect.flip(server.call("Stop")))._tag, "ServerStopped")
@@ -94,7 +94,7 @@ storeSuite((name, backend) => {
     }
     for (const consumeK of [1, 10]) {
       live(
-        `a call that is too large, or no text, is refused whether it would run inline or not (consumeK ${consumeK})`,
+        `a call with an oversized payload or a malformed string is rejected, whether inline or queued (consumeK ${consumeK})`,
         Effect.gen(function*() {
           const runs: Array<Run> = []
           const server = yield* startFailureServer({ consumeK }, runs)
@@ -107,7 +107,7 @@ storeSuite((name, backend) => {
       )
     }
     live.startedOnly("a hosted server is evicted instead of ending")(
-      "calls that wait behind one that stops the handle are not handled",
+      "calls that wait behind a call that stops the handle are not handled",
       Effect.gen(function*() {
         const server = yield* startServer()
         const [before, leave, ...after] = yield* Effect.forEach(

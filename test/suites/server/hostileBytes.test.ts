@@ -1,4 +1,6 @@
-/** Bytes in the store that nobody here wrote: each costs its own message or its own call, and no other waits for ever. */
+/**
+ * Tests corrupt bytes in the store. They affect only their own message or call, and never block others indefinitely.
+ */
 import { assert, describe } from "@effect/vitest"
 import { Effect, Fiber, Schema } from "effect"
 import { Admin, DgenQueue, Tenant, Tuple } from "effect-dgen"
@@ -36,36 +38,36 @@ const first = new Tuple.Versionstamp(new Uint8Array(10))
 
 const garbage = Uint8Array.of(0xff, 0xc1, 1, 2, 3)
 
-/** A queued message of plain data, with no attempts behind it. */
+/** Encodes a raw value as a queue item with zero failed attempts. */
 const encodeItem = (data: unknown): Uint8Array => new Uint8Array(Buffer.concat([new Uint8Array(4), packValue(data)]))
 
 const messages: { readonly [name: string]: Uint8Array } = {
-  "nothing": new Uint8Array(0),
-  "less than a header": Uint8Array.of(1, 2),
+  "empty": new Uint8Array(0),
+  "a truncated header": Uint8Array.of(1, 2),
   "garbage": garbage,
-  "another format": encodeItem([9, "Add", { amount: 1 }, null, null, 0, null]),
-  "no tag": encodeItem([1, 5, null, null, null, 0, null]),
+  "an unknown format": encodeItem([9, "Add", { amount: 1 }, null, null, 0, null]),
+  "a tag that is not a string": encodeItem([1, 5, null, null, null, 0, null]),
   "an unknown tag": encodeItem([1, "Nope", null, null, null, 0, null]),
-  "a tag of every object": encodeItem([1, "__proto__", null, null, null, 0, null]),
-  "a wrong payload": encodeItem([1, "Add", { amount: "1" }, null, null, 0, null]),
-  "a caller that is none": encodeItem([1, "Sum", null, "x", null, 0, null]),
-  "a caller that no key can hold": encodeItem([1, "Sum", null, [new Uint8Array(11_000), 1, 1], null, 0, null])
+  "the tag __proto__": encodeItem([1, "__proto__", null, null, null, 0, null]),
+  "an invalid payload": encodeItem([1, "Add", { amount: "1" }, null, null, 0, null]),
+  "an invalid caller": encodeItem([1, "Sum", null, "x", null, 0, null]),
+  "a caller too long for a key": encodeItem([1, "Sum", null, [new Uint8Array(11_000), 1, 1], null, 0, null])
 }
 
 const headers: { readonly [name: string]: ReadonlyArray<unknown> } = {
-  "a time that no date can hold": [1, false, [new Uint8Array(20), 1e300, "Sum", "call", 0]],
-  "a lock that is none": [1, false, 5],
-  "another format": [9, null, []],
+  "a time out of range": [1, false, [new Uint8Array(20), 1e300, "Sum", "call", 0]],
+  "an invalid lock": [1, false, 5],
+  "an unknown format": [9, null, []],
   "a state version of zero": [0, false, null]
 }
 
 const letters: { readonly [name: string]: unknown } = {
-  "another format": [9],
-  "a time that no date can hold": [1, 1, 1e300, "cause", Uint8Array.of(1)],
-  "no list": 5
+  "an unknown format": [9],
+  "a time out of range": [1, 1, 1e300, "cause", Uint8Array.of(1)],
+  "not a list": 5
 }
 
-/** A call from a layer that runs no server, with a look at its own answers. */
+/** Starts a call from a tenant layer that runs no server, and returns the keys through which its reply arrives. */
 const startCall = Effect.gen(function*() {
   const { instance, prefix } = yield* CurrentTenant
   const replyPrefix = Tuple.pack(["reply"], processPrefix(prefix, instance))
@@ -82,10 +84,10 @@ const startCall = Effect.gen(function*() {
 storeSuite((name, backend) => {
   const live = makeTests(backend, "hostile bytes")
 
-  describe(`${name}: bytes that nobody here wrote`, () => {
+  describe(`${name}: corrupt stored bytes`, () => {
     for (const [label, bytes] of Object.entries(messages)) {
       live(
-        `in the queue (${label}): a dead letter, and the next message is handled`,
+        `a corrupt queue item (${label}) is dead-lettered, and the next message is handled`,
         Effect.gen(function*() {
           const { items } = yield* serverKeys(tuid)
           const sender = yield* startLedger({ consume: false })
@@ -100,7 +102,7 @@ storeSuite((name, backend) => {
     }
     for (const [label, data] of Object.entries(headers)) {
       live(
-        `in the head (${label}): the handle stops with what is wrong, and can be killed`,
+        `a corrupt header (${label}) stops the handle with an error, and the server can be killed`,
         Effect.gen(function*() {
           const { header } = yield* serverKeys(tuid)
           const server = yield* startLedger()
@@ -116,7 +118,7 @@ storeSuite((name, backend) => {
     }
     for (const [label, data] of Object.entries(letters)) {
       live(
-        `among the dead letters (${label}): listed, and can be deleted`,
+        `a corrupt dead letter (${label}) is listed and can be removed`,
         Effect.gen(function*() {
           const { dead } = yield* serverKeys(tuid)
           yield* put(Tuple.pack([first, 0, 1], dead), packValue(data))
@@ -136,7 +138,7 @@ storeSuite((name, backend) => {
       const [label, bytes] of Object.entries({ garbage, unknown: packValue([77, { toString: 5 }]), none: packValue(5) })
     ) {
       live(
-        `in an answer (${label}): its call fails with what is wrong`,
+        `a corrupt reply (${label}) fails its call with HandlerCrashed`,
         Effect.gen(function*() {
           const { replyPrefix, watchKey, call, id } = yield* startCall
           yield* overwrite([
@@ -150,7 +152,7 @@ storeSuite((name, backend) => {
       )
     }
     live(
-      "in an answer of which pieces are missing: its call fails with what is wrong",
+      "a reply with missing chunks fails its call with HandlerCrashed",
       Effect.gen(function*() {
         const { replyPrefix, watchKey, call, id } = yield* startCall
         yield* overwrite([
@@ -162,7 +164,7 @@ storeSuite((name, backend) => {
       })
     )
     live(
-      "in keys of answers: they are taken away, and answers come",
+      "corrupt reply keys do not prevent valid replies from arriving",
       Effect.gen(function*() {
         const { instance, prefix } = yield* CurrentTenant
         const replyPrefix = Tuple.pack(["reply"], processPrefix(prefix, instance))

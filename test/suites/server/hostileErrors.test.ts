@@ -1,4 +1,7 @@
-/** Handlers die of things that throw when they are read: what is counted, logged, answered and kept all the same. */
+/**
+ * Tests handlers that throw hostile values, which themselves throw when inspected. Counting, logging, replies and
+ * storage must still work.
+ */
 import { assert, describe } from "@effect/vitest"
 import { Cause, Effect, Exit, Logger, Metric, Schedule, Schema } from "effect"
 import { DgenQueue, Tenant, Transaction } from "effect-dgen"
@@ -29,7 +32,7 @@ const letters = Effect.map(Tenant.transact(DgenQueue.peekDeadLetters(CrashServer
 
 const kinds = byTier({ quick: hostileNames.filter((_, index) => index % 4 === 0), full: hostileNames })
 
-/** A log whose loggers look at everything that they are given. */
+/** Creates loggers that serialize everything they receive, and a function that counts matching lines. */
 const inspectingLogger = () => {
   const lines: Array<string> = []
   const layer = Logger.layer([
@@ -39,9 +42,9 @@ const inspectingLogger = () => {
   return { layer, count: (part: string) => lines.filter((line) => line.includes(part)).length }
 }
 
-/** A test of each kind of value, with a server of its own in its own log. */
 storeSuite((name, backend) => {
   const live = makeTests(backend, "hostile errors")
+  /** Declares a test that runs for each kind of hostile value, with its own server and log. */
   const each = (
     title: string,
     options: DgenServer.Options,
@@ -65,10 +68,10 @@ storeSuite((name, backend) => {
       }) as Effect.Effect<void, any, any>
     )
 
-  describe(`${name}: a handler that dies of what cannot be read`, () => {
+  describe(`${name}: handlers that throw hostile values`, () => {
     for (const consumeK of [1, 5]) {
       each(
-        `is counted, buried and told to its caller (consumeK ${consumeK})`,
+        `a call that throws a hostile value is counted and dead-lettered, and its caller is notified (consumeK ${consumeK})`,
         { consumeK, deadLetterThreshold: 2 },
         Effect.fnUntraced(function*(kind, server, count) {
           const before = { crash: count("handling \\\"CrashCall\\\""), dead: count("times and was dead-lettered") }
@@ -84,14 +87,14 @@ storeSuite((name, backend) => {
       )
     }
     each(
-      "inline, at a threshold of one, is buried at once",
+      "an inline call that throws a hostile value is dead-lettered immediately at a threshold of 1",
       { deadLetterThreshold: 1 },
       Effect.fnUntraced(function*(kind, server) {
         assert.strictEqual((yield* Effect.flip(server.call("CrashCall", kind)))._tag, "DeadLettered", kind)
       })
     )
     each(
-      "in a cast is buried, and the handler of dead letters may die of it, too",
+      "a cast that throws a hostile value is dead-lettered, even if the dead-letter handler throws it too",
       { consumeK: 3, deadLetterThreshold: 2 },
       Effect.fnUntraced(function*(kind, server, count) {
         const before = count("the dead-letter handler crashed")
@@ -111,7 +114,7 @@ storeSuite((name, backend) => {
       ] as const
     ) {
       each(
-        `past the queue is told to the sender and logged (${mode})`,
+        `a hostile value thrown by an out-of-band or locked handler is logged and reported to the sender (${mode})`,
         mode === "queued locked" ? { consumeK: 5 } : {},
         Effect.fnUntraced(function*(kind, server, count) {
           const before = count("crashed")
@@ -124,7 +127,7 @@ storeSuite((name, backend) => {
       )
     }
     live(
-      "in an action is logged; later actions run",
+      "a hostile value thrown by an action is logged, and later actions run",
       Effect.gen(function*() {
         const log = inspectingLogger()
         const acted: Array<string> = []
@@ -137,7 +140,7 @@ storeSuite((name, backend) => {
       })
     )
     live(
-      "of init fails its start alone",
+      "a hostile value thrown by init fails only that start",
       Effect.gen(function*() {
         for (const kind of hostileNames) {
           const crashing = Counter.behaviour({
@@ -153,7 +156,7 @@ storeSuite((name, backend) => {
       })
     )
     live(
-      "a reason to stop is told as text",
+      "a hostile stop reason is reported as a string",
       Effect.gen(function*() {
         for (const kind of hostileNames) {
           const server = yield* startCrashServer()
@@ -164,7 +167,7 @@ storeSuite((name, backend) => {
       })
     )
     live.startedOnly("a hosted server is evicted instead of ending")(
-      "an unforeseen end of a consumer ends the handle, is logged and counted",
+      "an internal error in a consumer stops the handle, and is logged and counted",
       Effect.gen(function*() {
         const log = inspectingLogger()
         const internalErrors = Effect.map(Metric.snapshot, (metrics): number => {
@@ -183,12 +186,12 @@ storeSuite((name, backend) => {
         const error: any = yield* Effect.flip(server.call("Ping"))
         assert.strictEqual(error._tag, "ServerStopped")
         assert.include(error.reason, "no schedule")
-        assert.strictEqual(log.count("CrashServer [\\\"CrashServer\\\"]: the consumer ended unexpectedly"), 1)
+        assert.strictEqual(log.count("CrashServer [\\\"CrashServer\\\"]: the consumer failed with an internal error"), 1)
         assert.strictEqual((yield* internalErrors) - before, 1)
       })
     )
     live(
-      "a hook of a commit keeps no other from running, and fails nothing",
+      "a commit hook that throws a hostile value affects neither other hooks nor the transaction",
       Effect.gen(function*() {
         const log = inspectingLogger()
         for (const kind of hostileNames) {
@@ -208,7 +211,7 @@ storeSuite((name, backend) => {
     )
   })
 
-  describe(`${name}: a handler that leaves or returns what cannot be read`, () => {
+  describe(`${name}: handlers that return hostile values`, () => {
     class Sheet extends DgenServer.Service<Sheet>()("Sheet", {
       state: Schema.Struct({ rows: Schema.Array(Schema.Struct({ id: Schema.String })) }),
       messages: {
@@ -235,7 +238,7 @@ storeSuite((name, backend) => {
     })
     for (const consumeK of [1, 5]) {
       live(
-        `dies of it like any other, and what is behind it is handled (consumeK ${consumeK})`,
+        `a handler that returns a hostile value crashes, and later messages are handled (consumeK ${consumeK})`,
         Effect.gen(function*() {
           const options = {
             ...fastRestart,
@@ -269,10 +272,10 @@ storeSuite((name, backend) => {
     }
   })
 
-  describe(`${name}: the log names what was handled`, () => {
+  describe(`${name}: crash logs`, () => {
     for (const consumeK of [1, 5]) {
       live(
-        `when the state that a message leaves cannot be kept (consumeK ${consumeK})`,
+        `the crash log names the message whose state cannot be stored (consumeK ${consumeK})`,
         Effect.gen(function*() {
           const log = inspectingLogger()
           const sender = yield* Counter.start(counterBehaviour, { tuid: ["Counter", 7], consume: false })
@@ -287,13 +290,13 @@ storeSuite((name, backend) => {
       )
     }
     live(
-      "when a message cannot be read",
+      "the crash log identifies an undecodable message",
       Effect.gen(function*() {
         const log = inspectingLogger()
         yield* Counter.start(counterBehaviour, { tuid: ["Counter"], deadLetterThreshold: 1, ...fastRestart }).pipe(Effect.provide(log.layer))
         yield* Tenant.transact(DgenQueue.pushAll(Counter.queue(), [Uint8Array.of(0xc1)]))
         yield* until(
-          Effect.sync(() => log.count("handling a message that cannot be read crashed")),
+          Effect.sync(() => log.count("handling an undecodable message crashed")),
           (total) => total === 1
         )
       })

@@ -1,4 +1,6 @@
-/** What handlers of programs without types return: a crash of their own message, which is counted, and of no other. */
+/**
+ * Tests invalid outcomes from untyped handlers. Each counts as a crash of its own message and affects no other message.
+ */
 import { assert, describe } from "@effect/vitest"
 import { Effect, Layer, Schema } from "effect"
 import { DgenQueue, Tenant } from "effect-dgen"
@@ -16,7 +18,7 @@ class Printer extends DgenServer.Service<Printer>()("Printer", {
   actions: { Ship: { copies: Schema.Int } }
 }) {}
 
-/** What a handler should return: the types are told that it does. */
+/** The type to which invalid outcomes are cast. */
 type ValidOutcome = DgenServer.NoReply<{ readonly printed: number }>
 
 type UntypedHandler = (state: { readonly printed: number }) => any
@@ -42,23 +44,23 @@ const startPrinter = (print: UntypedHandler, bind: UntypedHandler = print) =>
 const action = (tag: any, ...payload: ReadonlyArray<any>) => (Printer.action as any)(tag, ...payload)
 
 const throwing = () => {
-  throw new Error("it does not want to be seen")
+  throw new Error("the getter threw")
 }
 
-/** What is returned, and what the error says about it. */
+/** Invalid handlers, each with the text that its error must contain. */
 const outcomes: { readonly [name: string]: readonly [UntypedHandler, string] } = {
   "nothing": [() => undefined, "must return an outcome"],
   "a promise": [async (state) => DgenServer.noReply(state), "must return an outcome"],
-  "no actions": [(state) => ({ _tag: "NoReply", state }), "actions as an array"],
-  "actions that are no list": [(state) => DgenServer.noReply(state, "Ship" as any), "actions as an array"],
-  "an action that is none": [(state) => DgenServer.noReply(state, [null as any]), "is not its own"],
+  "an outcome without actions": [(state) => ({ _tag: "NoReply", state }), "actions as an array"],
+  "actions that are not an array": [(state) => DgenServer.noReply(state, "Ship" as any), "actions as an array"],
+  "a null action": [(state) => DgenServer.noReply(state, [null as any]), "does not declare"],
   "an unknown action": [(state) => DgenServer.noReply(state, [action("Unknown")]), "\"Unknown\""],
-  "an action's wrong payload": [
+  "an action with an invalid payload": [
     (state) => DgenServer.noReply(state, [action("Ship", { copies: "2" })]),
     "at \"copies\""
   ],
-  "an action's missing payload": [(state) => DgenServer.noReply(state, [action("Ship")]), "\"Ship\""],
-  "what throws when it is read": [() => Object.defineProperty({}, "_tag", { get: throwing }), "cannot be read"],
+  "an action without its payload": [(state) => DgenServer.noReply(state, [action("Ship")]), "\"Ship\""],
+  "an object with a throwing getter": [() => Object.defineProperty({}, "_tag", { get: throwing }), "throws when it is read"],
   "an undeclared failure": [() => Effect.fail("torn"), "torn"]
 }
 
@@ -67,10 +69,10 @@ const letters = Effect.map(Tenant.transact(DgenQueue.peekDeadLetters(Printer.que
 storeSuite((name, backend) => {
   const live = makeTests(backend, "outcomes")
 
-  describe(`${name}: outcomes that are none`, () => {
+  describe(`${name}: invalid outcomes`, () => {
     for (const [label, [returns, expected]] of Object.entries(outcomes)) {
       live(
-        `${label}: the message dies at its threshold, and the queue goes on`,
+        `a message whose handler returns ${label} is dead-lettered at the threshold, and the queue continues`,
         Effect.gen(function*() {
           const server = yield* startPrinter(returns)
           yield* server.cast("Print")
@@ -84,7 +86,7 @@ storeSuite((name, backend) => {
         })
       )
       live(
-        `${label}, of a locked handler: the lock ends`,
+        `the lock is released when a locked handler returns ${label}`,
         Effect.gen(function*() {
           const server = yield* startPrinter(returns)
           yield* server.cast("PrintLocked")
@@ -99,7 +101,7 @@ storeSuite((name, backend) => {
     }
     for (const reason of [Object.create(null), Symbol("because"), { toString: throwing }]) {
       live.startedOnly("a hosted server is evicted instead of ending")(
-        `a reason to stop that is no text (${typeof reason}): the handle stops all the same`,
+        `a stop reason that is not a string (${typeof reason}) still stops the handle`,
         Effect.gen(function*() {
           const server = yield* startPrinter((state) => DgenServer.stop(reason, state))
           yield* server.cast("Print")

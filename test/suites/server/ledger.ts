@@ -1,4 +1,4 @@
-/** The server that the suites run: it keeps a list of what it applied, so that a loss, a double or a swap shows. */
+/** Fixture that stores a list of the items it has applied, which reveals lost, duplicated and reordered messages. */
 import { Effect, Schema } from "effect"
 import { Transaction } from "effect-dgen"
 import * as DgenServer from "./hostable.ts"
@@ -22,7 +22,9 @@ export class Ledger extends DgenServer.Service<Ledger>()("Ledger", {
   actions: { Notify: { item: Schema.String }, Crash: Schema.Struct({}), Halt: Schema.Struct({}) }
 }) {}
 
-/** Handlers; `runs` is called at every run of `Append` and `Poison`, also of those that do not count. */
+/**
+ * Creates the behaviour. `onRun` is called on every run of `Append` and `Poison`, including runs that do not commit.
+ */
 export const ledger = (onRun: (item: string) => void = () => {}) =>
   Ledger.behaviour({
     init: Effect.succeed({ items: [] }),
@@ -53,7 +55,7 @@ export const ledger = (onRun: (item: string) => void = () => {}) =>
       Impure: (_, state) => Effect.as(Effect.promise(() => new Promise(() => {})), DgenServer.reply(undefined, state)),
       WrongReply: (_, state) => DgenServer.reply("text" as unknown as number, { items: [...state.items, "wrong"] }),
       Silent: (_, state) => DgenServer.noReply(state),
-      Stop: (_, state) => DgenServer.stop("it was time", { items: [...state.items, "left"] }),
+      Stop: (_, state) => DgenServer.stop("requested", { items: [...state.items, "left"] }),
       Forward: Effect.fnUntraced(function*({ item }, state) {
         yield* Effect.orDie(Ledger.castTx("Record", { item }))
         yield* Transaction.set(["forwarded"], new Uint8Array(1))

@@ -1,4 +1,4 @@
-/** How servers begin and end: init, tuids, reset, scopes, kill (rules R9, R24 to R26). */
+/** Tests the server lifecycle: init, tuids, reset, scopes and kill (rules R9, R24 to R26). */
 import { assert, describe } from "@effect/vitest"
 import { Deferred, Effect, Exit, Fiber, Layer, Option, Schema, Scope } from "effect"
 import { Admin, DgenQueue, Tenant, Transaction, Tuple } from "effect-dgen"
@@ -31,7 +31,10 @@ const handlers = {
   Name: (_: void, state: { readonly name: string }) => DgenServer.reply(state.name, state)
 }
 
-/** The tenant's rows, without those of its processes and without FoundationDB's format marker, whose key is the prefix. */
+/**
+ * Reads the tenant's rows, except for process registrations and FoundationDB's format marker, whose key is the prefix
+ * itself.
+ */
 const written = Effect.gen(function*() {
   const { prefix } = yield* CurrentTenant
   const processesPrefix = Tuple.pack(["p"], libraryPrefix(prefix))
@@ -42,14 +45,14 @@ const written = Effect.gen(function*() {
 storeSuite((name, backend) => {
   const live = makeTests(backend, "life")
 
-  describe(`${name}: the start`, () => {
+  describe(`${name}: starting a server`, () => {
     live(
-      "whose init fails or dies persists nothing; the next one begins anew",
+      "a start whose init fails or dies stores nothing, and the next start runs init again",
       Effect.gen(function*() {
         const set = Transaction.set(["written by init"], Uint8Array.of(1))
         const inits: ReadonlyArray<readonly [Effect.Effect<any, any, Transaction.Transaction>, string]> = [
           [Effect.andThen(set, Effect.fail("no name")), "no name"],
-          [Effect.andThen(set, Effect.die(new Error("no room"))), "no room"],
+          [Effect.andThen(set, Effect.die(new Error("init crashed"))), "init crashed"],
           [Effect.as(set, { name: 7 }), "name"]
         ]
         for (const [init, problem] of inits) {
@@ -64,7 +67,7 @@ storeSuite((name, backend) => {
       })
     )
     live(
-      "runs init although there is a state, and ignores what it gives",
+      "start runs init even if a state exists, and ignores its result",
       Effect.gen(function*() {
         let runs = 0
         const behaviour = Room.behaviour({ init: Effect.sync(() => ({ name: `room ${++runs}` })), handlers })
@@ -75,7 +78,7 @@ storeSuite((name, backend) => {
       })
     )
     live.startedOnly("only start takes these options")(
-      "gives init the tuid; init can choose another one, which wins over the option",
+      "init receives the tuid and can choose another, which overrides the option",
       Effect.gen(function*() {
         const seen: Array<unknown> = []
         const behaviour = Room.behaviour({
@@ -100,7 +103,7 @@ storeSuite((name, backend) => {
       })
     )
     live(
-      "with a chosen tuid that is none fails, and writes nothing",
+      "start fails and writes nothing if init chooses an invalid tuid",
       Effect.gen(function*() {
         for (const tuid of [[], ["\ud800"], "text", [{}]] as Array<any>) {
           const behaviour = Room.behaviour({ init: Effect.succeed(DgenServer.at(tuid, { name: "" })), handlers })
@@ -111,7 +114,7 @@ storeSuite((name, backend) => {
       })
     )
     live(
-      "with reset over a held lock keeps lock and queue; the holder's outcome is laid over the new state",
+      "reset preserves a held lock and the queue, and the lock owner's outcome is applied to the new state",
       Effect.gen(function*() {
         const { begun, go, locked } = yield* makeBlockingHandler
         const owner = yield* startLockServer(locked)
@@ -135,9 +138,9 @@ storeSuite((name, backend) => {
     )
   })
 
-  describe(`${name}: the end`, () => {
+  describe(`${name}: stopping and killing a server`, () => {
     live(
-      "of a scope waits for the commit in flight, and takes no message after it",
+      "closing the scope waits for the commit in flight, and no further message is handled",
       Effect.gen(function*() {
         const begun = yield* Deferred.make<void>()
         const go = yield* Deferred.make<void>()
@@ -162,7 +165,7 @@ storeSuite((name, backend) => {
       })
     )
     live(
-      "of a scope waits for a priority message in flight",
+      "closing the scope waits for a priority message in flight",
       Effect.gen(function*() {
         const begun = yield* Deferred.make<void>()
         const go = yield* Deferred.make<void>()
@@ -187,7 +190,7 @@ storeSuite((name, backend) => {
       })
     )
     live(
-      "of a tenant's layer settles its open calls",
+      "closing a tenant layer fails its open calls with ServerStopped",
       Effect.gen(function*() {
         yield* startFailureServer({ consume: false })
         const scope = yield* Scope.fork(yield* Effect.scope)
@@ -201,7 +204,7 @@ storeSuite((name, backend) => {
       })
     )
     live.startedOnly("a hosted server is evicted instead of ending")(
-      "by stop comes once, with its reason, and leaves the durable server",
+      "stop takes effect once, reports its first reason and leaves the server stored",
       Effect.gen(function*() {
         const server = yield* startFailureServer()
         yield* server.stop("lunch")
@@ -218,21 +221,21 @@ storeSuite((name, backend) => {
       })
     )
     live.startedOnly("the next message recreates a killed hosted server")(
-      "by kill leaves nothing, whatever is under way, and all who wait are told",
+      "kill deletes everything despite work in flight, and all waiting callers get ServerKilled",
       Effect.gen(function*() {
         const { begun, go, locked } = yield* makeBlockingHandler
-        // a dead letter first
+        // Create a dead letter.
         const deadLettering = yield* startLockServer(locked, { deadLetterThreshold: 1 })
         yield* Tenant.transact(DgenQueue.pushAll(LockServer.queue(), [Uint8Array.of(0xc1)]))
         yield* until(Tenant.transact(DgenQueue.deadLetterCount(LockServer.queue())), (count) => count === 1)
         yield* deadLettering.stop()
-        // a lock that is held elsewhere
+        // Take the lock in another tenant layer.
         const owner = yield* Effect.flatMap(otherTenantLayer, (context) => inTenant(context)(startLockServer(locked)))
         const remote = yield* Effect.flatMap(otherTenantLayer, (context) => inTenant(context)(LockServer.client()))
         const local = yield* LockServer.client()
         const working = yield* Effect.forkChild(local.call("Work", { item: "x".repeat(300_000) }))
         yield* begun
-        // transactions in flight
+        // Block a transaction in its commit.
         const { header } = yield* serverKeys(["LockServer"])
         const committing = yield* Deferred.make<void>()
         const commit = yield* Deferred.make<void>()
@@ -247,7 +250,7 @@ storeSuite((name, backend) => {
         hold = true
         const inFlight = yield* Effect.forkChild(Effect.flip(slow.info("NoteInfo", { item: "late" })))
         yield* Deferred.await(committing)
-        // callers that wait, of this handle, of clients, in other layers
+        // Add waiting callers: handles and clients, in this tenant layer and in others.
         const server = yield* startLockServer(locked, { consumeK: 3 })
         const idle = yield* Effect.flatMap(otherTenantLayer, (context) => inTenant(context)(startLockServer(locked, { consumeK: 2 })))
         const waiting = yield* Effect.forEach(
@@ -265,20 +268,20 @@ storeSuite((name, backend) => {
           assert.strictEqual((yield* Effect.flip(run))._tag, "ServerKilled")
         }
         assert.strictEqual((yield* Effect.flip(server.info("NoteInfo", { item: "a" })))._tag, "ServerKilled")
-        // what was under way cannot bring it back
+        // The work in flight cannot recreate the server.
         yield* Deferred.succeed(commit, undefined)
         assert.strictEqual((yield* Fiber.join(inFlight))._tag, "ServerKilled")
         yield* go
         yield* owner.stop()
         yield* slow.stop()
         assert.deepStrictEqual(yield* scan(["LockServer"]), [])
-        // a consumer in another layer stops by itself: its handle knows
+        // A consumer in another tenant layer detects the kill and stops its handle.
         yield* until(
           Effect.exit(idle.call("Log", undefined, { timeout: "50 millis" })),
           (exit) =>
             Exit.isFailure(exit) && exit.cause.reasons.some((reason: any) => reason.error._tag === "ServerKilled")
         )
-        // a new start initialises again; calls that came too late are in its queue
+        // A new start initialises the server again. Calls sent after the kill are in its queue.
         const again = yield* startLockServer(locked)
         assert.deepStrictEqual(yield* again.state, { log: [], count: 0 })
         assert.strictEqual(yield* again.call("Count", { by: 5 }), 5)
@@ -287,7 +290,7 @@ storeSuite((name, backend) => {
       })
     )
     live(
-      "by kill of a batch in flight: it writes nothing",
+      "a batch that is in flight during a kill writes nothing",
       Effect.gen(function*() {
         const begun = yield* Deferred.make<void>()
         const go = yield* Deferred.make<void>()
@@ -310,7 +313,7 @@ storeSuite((name, backend) => {
       })
     )
     live.startedOnly("a hosted server is evicted instead of ending")(
-      "by stop takes nothing more, also in a batch that has begun",
+      "after stop no message is handled, even in a batch that has begun",
       Effect.gen(function*() {
         const { header } = yield* serverKeys(["FailureServer"])
         let ending: Effect.Effect<void> = Effect.void
@@ -323,7 +326,7 @@ storeSuite((name, backend) => {
         const client = yield* FailureServer.client()
         ending = Effect.andThen(Deferred.succeed(reading, undefined), server.stop())
         yield* client.castAll(submitMessages("late"))
-        // it is stopped while it reads
+        // The handle is stopped while the consumer reads the header.
         yield* Deferred.await(reading)
         yield* server.stop()
         assert.strictEqual(yield* client.queueLength, 1)
@@ -331,20 +334,20 @@ storeSuite((name, backend) => {
       })
     )
     live(
-      "by kill ends a handle that meets it by a message past the queue",
+      "a handle detects a kill on its next priority message and stops",
       Effect.gen(function*() {
         const server = yield* startFailureServer({ consume: false })
         const other = yield* Effect.flatMap(otherTenantLayer, (context) => inTenant(context)(startFailureServer({ consume: false })))
         yield* server.kill
         yield* server.kill
         assert.strictEqual((yield* Effect.flip(other.priorityCall("Log")))._tag, "ServerKilled")
-        // it knows now: nothing more is sent
+        // The handle has detected the kill, so it sends nothing more.
         assert.strictEqual((yield* Effect.flip(other.call("Log")))._tag, "ServerKilled")
         assert.deepStrictEqual(yield* scan(["FailureServer"]), [])
       })
     )
     live(
-      "by kill elsewhere ends a handle that only sends, at its next call that is not answered",
+      "a non-consuming handle detects a kill from another tenant layer when its next call times out",
       Effect.gen(function*() {
         const server = yield* startFailureServer({ consume: false })
         const sender = yield* Effect.flatMap(otherTenantLayer, (context) => inTenant(context)(startFailureServer({ consume: false })))
@@ -355,7 +358,7 @@ storeSuite((name, backend) => {
       })
     )
     live.slow(
-      "by kill of thousands of waiting calls fits transactions",
+      "killing a server with thousands of waiting calls stays within transaction limits",
       Effect.gen(function*() {
         const server = yield* startFailureServer({ consume: false })
         const calls = yield* Effect.forEach(
@@ -369,10 +372,10 @@ storeSuite((name, backend) => {
       })
     )
     live(
-      "by kill leaves nothing to do for which its process could die too early, however many wait elsewhere",
+      "kill notifies all remote callers in its first commit, so a crash of the killing process loses nothing",
       Effect.gen(function*() {
         let commits = -Infinity
-        // a commit cannot be interrupted: what stands in one goes on when all else has been seen
+        // A commit cannot be interrupted, so blocked commits are released when the test ends.
         const seen = yield* Deferred.make<void>()
         const stalling = yield* interceptedTenant({ before: () => commits++ < 1 ? Effect.void : Deferred.await(seen) })
         const killer = yield* inTenant(stalling)(startFailureServer({ consume: false }))

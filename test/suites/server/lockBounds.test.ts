@@ -1,4 +1,4 @@
-/** What a held lock keeps out, and what it does not end for (rules R11, R20, R21). */
+/** Tests which messages a held lock excludes, and which events do not release it (rules R11, R20, R21). */
 import { assert, describe } from "@effect/vitest"
 import { Effect, Fiber, Option } from "effect"
 import { Admin, DgenServer, Tenant, Transaction } from "effect-dgen"
@@ -9,9 +9,9 @@ import { otherTenantLayer, failureOf, inTenant, makeTests, until, waitingCalls }
 storeSuite((name, backend) => {
   const live = makeTests(backend, "lock bounds")
 
-  describe(`${name}: bounds of locks`, () => {
+  describe(`${name}: lock exclusion`, () => {
     live(
-      "a message past the queue that asks for a held lock is refused and writes nothing",
+      "an out-of-band message that requests a held lock fails with Locked and writes nothing",
       Effect.gen(function*() {
         const { begun, go, locked } = yield* makeBlockingHandler
         const server = yield* startLockServer(locked)
@@ -39,7 +39,7 @@ storeSuite((name, backend) => {
       })
     )
     live(
-      "a call that would have run inline waits in the queue for a held lock",
+      "a call that would run inline waits in the queue while the lock is held",
       Effect.gen(function*() {
         const { begun, go, locked, runs } = yield* makeBlockingHandler
         const server = yield* startLockServer(locked)
@@ -54,7 +54,7 @@ storeSuite((name, backend) => {
       })
     )
     live(
-      "a lock ends its batch: what follows waits, what came before is committed",
+      "a lock ends its batch: earlier messages are committed and later messages wait",
       Effect.gen(function*() {
         const seen: Array<ReadonlyArray<string>> = []
         const server = yield* startLockServer((item, state, context) =>
@@ -75,14 +75,14 @@ storeSuite((name, backend) => {
       })
     )
     live(
-      "casts and infos that lock past the queue: done when their locked handler is, and told of its crash",
+      "a priority cast or info that locks completes with its locked handler, and fails if that handler crashes",
       Effect.gen(function*() {
         const kinds: Array<string> = []
         const server = yield* startLockServer((item, state, context) =>
           Effect.sync(() => {
             kinds.push(context.kind)
             assert.isUndefined(context.from)
-            if (item === "dies") throw new Error("no paper")
+            if (item === "dies") throw new Error("locked handler failed")
             return finishWork(item, state, context)
           })
         )
@@ -97,7 +97,7 @@ storeSuite((name, backend) => {
       })
     )
     live(
-      "one lock at a time, and no queued message beside it, whoever consumes",
+      "with several consumers, only one lock is held at a time and no queued message runs during it",
       Effect.gen(function*() {
         let active = 0
         let maxActive = 0
@@ -139,7 +139,7 @@ storeSuite((name, backend) => {
     )
     for (const operation of ["call", "priorityCall"] as const) {
       live(
-        `a ${operation} that is given up before its locked handler says that the answer comes later leaves nothing`,
+        `a ${operation} that is interrupted before its locked handler defers the reply leaves no waiting marker`,
         Effect.gen(function*() {
           const { begun, go, locked } = yield* makeBlockingHandler
           const server = yield* startLockServer((item, state, context) =>
@@ -156,7 +156,7 @@ storeSuite((name, backend) => {
       )
     }
     live(
-      "a caller that goes does not end the locked handler of its inline call",
+      "the timeout of an inline call does not interrupt its locked handler",
       Effect.gen(function*() {
         const { begun, go, locked } = yield* makeBlockingHandler
         const server = yield* startLockServer(locked)

@@ -1,4 +1,6 @@
-/** What becomes of a message whose locked handler dies: it is tried again like one whose handler died, or it is lost and the log says so. */
+/**
+ * Tests locked handlers that crash. The message is either retried like any crashed message, or lost with a log line.
+ */
 import { assert, describe } from "@effect/vitest"
 import { Deferred, Effect, Fiber, Schedule } from "effect"
 import { Admin, DgenServer, DgenQueue, Tenant } from "effect-dgen"
@@ -6,7 +8,7 @@ import { storeSuite } from "../store.ts"
 import { LockServer, finishWork, type LockedHandler, startLockServer } from "./lockServer.ts"
 import { captureLogs, scan, makeTests, until } from "./support.ts"
 
-/** A locked handler that dies in as many attempts as it is told. */
+/** Creates a locked handler that crashes on its first `times` attempts. */
 const crashingHandler = (times: number, die: Effect.Effect<never> = Effect.die(new Error("connection reset"))) => {
   const attempts: Array<number> = []
   const ids = new Set<string>()
@@ -21,7 +23,7 @@ const crashingHandler = (times: number, die: Effect.Effect<never> = Effect.die(n
 
 const letters = Effect.map(Tenant.transact(DgenQueue.peekDeadLetters(LockServer.queue())), (page) => page.items)
 
-/** The message is nowhere but where it is looked for. */
+/** Asserts that the message is stored neither in the queue nor under the lock. */
 const assertNoMessageStored = Effect.gen(function*() {
   assert.isFalse((yield* scan(["LockServer"])).some(([kind]) => kind === "lock" || kind === "item"))
 })
@@ -37,10 +39,10 @@ const crashes: { readonly [how: string]: Effect.Effect<never> } = {
 storeSuite((name, backend) => {
   const live = makeTests(backend, "lock crashes")
 
-  describe(`${name}: locked handlers that die`, () => {
+  describe(`${name}: locked handler crashes`, () => {
     for (const [how, crash] of Object.entries(crashes)) {
       live(
-        `a cast whose locked handler ${how} once is tried again, its attempt counted`,
+        `a cast whose locked handler ${how} once is retried, and the attempt is counted`,
         Effect.gen(function*() {
           const { attempts, ids, locked } = crashingHandler(1, crash)
           const server = yield* startLockServer(locked, { deadLetterThreshold: 3 })
@@ -56,7 +58,7 @@ storeSuite((name, backend) => {
     }
     for (const consumeK of [1, 3]) {
       live(
-        `a call (consumeK ${consumeK}) has its answer from the attempt that lives`,
+        `a call whose locked handler crashes gets the reply of the attempt that succeeds (consumeK ${consumeK})`,
         Effect.gen(function*() {
           const { attempts, locked } = crashingHandler(2)
           const server = yield* startLockServer(locked, { deadLetterThreshold: 3, consumeK })
@@ -65,7 +67,7 @@ storeSuite((name, backend) => {
         })
       )
       live(
-        `a call (consumeK ${consumeK}) is told when its message becomes a dead letter`,
+        `a call whose locked handler keeps crashing fails with DeadLettered (consumeK ${consumeK})`,
         Effect.gen(function*() {
           const { attempts, locked } = crashingHandler(Infinity)
           const notifications: Array<string> = []
@@ -91,7 +93,7 @@ storeSuite((name, backend) => {
       )
     }
     live(
-      "what dies because its outcome cannot be written counts too",
+      "a locked outcome that cannot be written counts as a failed attempt",
       Effect.gen(function*() {
         const server = yield* startLockServer(
           () => Effect.succeed(DgenServer.noReply({ log: [7], count: 0 } as any)),
@@ -102,7 +104,7 @@ storeSuite((name, backend) => {
       })
     )
     live(
-      "a message behind it is handled before it, and the restart schedule is kept",
+      "after a locked handler crashes, the next message is handled first and the restart schedule applies",
       Effect.gen(function*() {
         const { locked } = crashingHandler(1)
         let pauses = 0
@@ -116,7 +118,7 @@ storeSuite((name, backend) => {
       })
     )
     live(
-      "is never nowhere: it is in the queue, under the lock, or a dead letter, after each commit",
+      "after every commit, a message whose locked handler crashes is queued, under the lock or dead-lettered",
       Effect.gen(function*() {
         const { locked } = crashingHandler(Infinity)
         const counts: Array<number> = []
@@ -140,7 +142,7 @@ storeSuite((name, backend) => {
       })
     )
     live(
-      "without a threshold it is not tried again, and the log says that the message is lost",
+      "without a threshold, a crashed locked handler is not retried and the loss of its message is logged",
       Effect.gen(function*() {
         const { attempts, locked } = crashingHandler(1)
         const logs = captureLogs()
@@ -154,7 +156,7 @@ storeSuite((name, backend) => {
     )
     for (const operation of ["priorityCall", "priorityCast", "info"] as const) {
       live(
-        `of a message past the queue (${operation}) lose it; its sender is told`,
+        `an out-of-band message (${operation}) whose locked handler crashes is dropped, and its sender gets HandlerCrashed`,
         Effect.gen(function*() {
           const { attempts, locked } = crashingHandler(Infinity)
           const server = yield* startLockServer(locked, { deadLetterThreshold: 3 })
@@ -170,7 +172,7 @@ storeSuite((name, backend) => {
       )
     }
     live(
-      "after an operator has broken the lock, of a holder that dies later: the message is queued once",
+      "a message is requeued only once if its locked handler crashes after an operator broke the lock",
       Effect.gen(function*() {
         const begun = yield* Deferred.make<void>()
         const attempts: Array<number> = []

@@ -1,6 +1,6 @@
 /**
- * What becomes of a lock whose holder does not come back, or comes back too late: it is broken, its holder fenced, and
- * its message not lost (rules R18, R19).
+ * Tests locks whose owner finishes too late or never. The lock is broken, its owner is fenced, and its message is not
+ * lost (rules R18, R19).
  */
 import { assert, describe } from "@effect/vitest"
 import { Clock, Deferred, Effect, Exit, Fiber, Option, Scope } from "effect"
@@ -11,16 +11,16 @@ import { LockServer, finishWork, makeBlockingHandler, type LockedHandler, startL
 import { otherTenantLayer, failureOf, inTenant, captureLogs, serverKeys, scan, interceptedTenant, makeTests, touches, until } from "./support.ts"
 
 /**
- * Short, so that tests end soon, and longer than a holder's commit takes on a disk that others use, too: while it is synced,
- * time goes on for who waits for its lock.
+ * Short enough to keep the tests fast, but longer than the lock owner's commit takes on a busy disk. The clock keeps
+ * advancing for waiting consumers while that commit is synced.
  */
 const lockTimeout = "1 second" as const
 
-/** The same server in a tenant layer of its own. */
+/** Starts the same server in a separate tenant layer. */
 const startInOtherLayer = (locked: LockedHandler, options: DgenServer.Options = {}) =>
   Effect.flatMap(otherTenantLayer, (context) => inTenant(context)(startLockServer(locked, options)))
 
-/** A locked handler that ends at once, and remembers what it ran. */
+/** Creates a locked handler that finishes immediately and records its runs. */
 const immediateHandler = () => {
   const runs: Array<string> = []
   const locked: LockedHandler = (item, state, context) =>
@@ -33,7 +33,7 @@ const immediateHandler = () => {
 
 const readLock = Tenant.transact(Admin.servers.lock("LockServer", ["LockServer"]))
 
-/** Nothing of a lock, or of its message, is left. */
+/** Asserts that neither the lock nor its message is still stored. */
 const assertNoLockStored = Effect.gen(function*() {
   assert.isTrue(Option.isNone(yield* readLock))
   assert.isFalse((yield* scan(["LockServer"])).some(([kind]) => kind === "lock"))
@@ -43,10 +43,10 @@ storeSuite((name, backend) => {
   const live = makeTests(backend, "losses")
 
   describe(`${name}: broken locks`, () => {
-    // a commit of megabytes takes its time as well
+    // A commit of several megabytes needs a longer timeout.
     for (const [item, lockTimeout] of [["small", "1 second"], ["x".repeat(3_000_000), "4 seconds"]] as const) {
       live(
-        `of a holder that never comes back: another consumer handles the message (${item.length} bytes)`,
+        `another consumer handles the message of a lock owner that never finishes (${item.length} bytes)`,
         Effect.gen(function*() {
           const { begun, locked } = yield* makeBlockingHandler
           const stalled = yield* startInOtherLayer(locked)
@@ -54,9 +54,10 @@ storeSuite((name, backend) => {
           const call = yield* Effect.forkChild(client.call("Work", { item }, { timeout: "20 seconds" }))
           yield* begun
           assert.isTrue(yield* client.locked)
-          // it keeps its lock for its grace, and does not take the message again when that is broken
+          // A stopping handle keeps its lock for the grace period, and does not take the message again once the lock is
+          // broken.
           yield* Effect.forkChild(stalled.stop(), { startImmediately: true })
-          // it finds the lock held and nothing to do; only time wakes it
+          // The new consumer finds the lock held and has no work. Only the lock timeout wakes it.
           const { locked: other, runs } = immediateHandler()
           const server = yield* startLockServer(other, { lockTimeout })
           assert.strictEqual(yield* Fiber.join(call), `${item} 2`)
@@ -68,7 +69,7 @@ storeSuite((name, backend) => {
       )
     }
     live(
-      "of a holder that never comes back, with messages that wait: they are handled first",
+      "when a lock owner never finishes, waiting messages are handled in order and its message is handled once",
       Effect.gen(function*() {
         const { begun, locked } = yield* makeBlockingHandler
         yield* startInOtherLayer(locked)
@@ -83,7 +84,7 @@ storeSuite((name, backend) => {
       })
     )
     live(
-      "put their message back in the same commit, wherever it came from; the holder is interrupted and writes nothing",
+      "breaking a lock requeues its message in the same commit, and the owner is interrupted and writes nothing",
       Effect.gen(function*() {
         const { begun, locked } = yield* makeBlockingHandler
         const client = yield* LockServer.client()
@@ -106,10 +107,10 @@ storeSuite((name, backend) => {
               })
               : Effect.void
         })
-        // long enough for the other process to stop when it is the one that takes it next
+        // The timeout is long enough to stop the first handle, should that handle take the message again.
         yield* inTenant(tenant)(startLockServer(other, { lockTimeout: "3 seconds" }))
         yield* Deferred.await(interrupted)
-        // whoever takes it next: it is the second attempt
+        // Either consumer may take the message next. In both cases it is the second attempt.
         yield* Effect.raceFirst(Fiber.join(call), until(client.locked, (locked) => locked))
         yield* slow.stop()
         assert.strictEqual(yield* Fiber.join(call), "a 2")
@@ -121,7 +122,7 @@ storeSuite((name, backend) => {
       })
     )
     live(
-      "of an inline call: it is handled again, and its caller has the answer",
+      "an inline call whose lock is broken is handled again, and its caller gets the reply",
       Effect.gen(function*() {
         const begun = yield* Deferred.make<void>()
         const ids = new Set<string>()
@@ -145,7 +146,7 @@ storeSuite((name, backend) => {
       })
     )
     live(
-      "of a priority message: its caller is told, nothing is put back",
+      "a priority call whose lock is broken fails with LockFenced and is not requeued",
       Effect.gen(function*() {
         const { begun, locked } = yield* makeBlockingHandler
         const server = yield* startLockServer(locked)
@@ -160,13 +161,13 @@ storeSuite((name, backend) => {
       })
     )
     live(
-      "of a handler that is always too slow: its message ends among the dead letters",
+      "a message whose locked handler always exceeds the lock timeout is dead-lettered",
       Effect.gen(function*() {
         const attempts: Array<number> = []
         const locked: LockedHandler = (_item, _state, context) =>
           Effect.gen(function*() {
             attempts.push(context.attempt)
-            // as slow as it takes for its lock to be broken
+            // Runs until the lock is broken.
             return yield* Effect.never
           })
         const options = { lockTimeout, deadLetterThreshold: 2 }
@@ -187,12 +188,12 @@ storeSuite((name, backend) => {
     )
     for (
       const [how, end] of [
-        ["the scope that closes", (_server: unknown, scope: Scope.Closeable) => Scope.close(scope, Exit.void)],
+        ["closing the scope", (_server: unknown, scope: Scope.Closeable) => Scope.close(scope, Exit.void)],
         ["stop", (server: { readonly stop: () => Effect.Effect<void> }) => server.stop()]
       ] as const
     ) {
       live.startedOnly("calls in the host's process are inline, and end with the host")(
-        `by ${how}: the message is handled at the next start, with no attempt counted`,
+        `a message whose lock is released by ${how} is handled at the next start, with no failed attempt`,
         Effect.gen(function*() {
           const { begun, locked } = yield* makeBlockingHandler
           const scope = yield* Scope.fork(yield* Effect.scope)
@@ -216,7 +217,7 @@ storeSuite((name, backend) => {
         })
       )
       live.startedOnly("calls in the host's process are inline, and end with the host")(
-        `by ${how}, of an inline call: its caller is told, and the message is handled at the next start`,
+        `an inline call whose lock is released by ${how} fails with ServerStopped and is handled at the next start`,
         Effect.gen(function*() {
           const { begun, locked } = yield* makeBlockingHandler
           const scope = yield* Scope.fork(yield* Effect.scope)
@@ -247,7 +248,7 @@ storeSuite((name, backend) => {
     }
     for (const inline of [true, false]) {
       live(
-        `by an operator: the message is queued again, the holder interrupted (${inline ? "inline" : "queued"} call)`,
+        `when an operator breaks a lock, the message is requeued and the owner is interrupted (${inline ? "inline" : "queued"} call)`,
         Effect.gen(function*() {
           const runs: Array<string> = []
           const begun = yield* Deferred.make<void>()
@@ -272,20 +273,20 @@ storeSuite((name, backend) => {
       )
     }
     live(
-      "of a server that does not exist: there is nothing to see and nothing to break",
+      "reading or breaking the lock of a server that does not exist fails with ServerNotFound",
       Effect.gen(function*() {
         yield* startLockServer(() => Effect.never)
         for (const operation of [Admin.servers.lock, Admin.servers.unlock]) {
-          const error = yield* Effect.flip(Tenant.transact<unknown, { readonly _tag: string }>(operation("LockServer", ["nobody"])))
+          const error = yield* Effect.flip(Tenant.transact<unknown, { readonly _tag: string }>(operation("LockServer", ["missing"])))
           assert.strictEqual(error._tag, "ServerNotFound")
         }
-        assert.deepStrictEqual(yield* scan(["nobody"]), [])
+        assert.deepStrictEqual(yield* scan(["missing"]), [])
         const error = yield* Effect.flip(Tenant.transact(Admin.servers.lock("LockServer", [])))
         assert.deepInclude(error, { _tag: "InvalidOption", option: "tuid" })
       })
     )
     live(
-      "do not come too soon for a handler that runs again: each run has the whole time, under one token",
+      "each rerun of a locked handler gets the full lock timeout and keeps the same token",
       Effect.gen(function*() {
         const { begun, go, locked } = yield* makeBlockingHandler
         const tenant = yield* CurrentTenant
@@ -297,7 +298,7 @@ storeSuite((name, backend) => {
         const call = yield* Effect.forkChild(server.call("Work", { item: "a" }))
         yield* begun
         yield* server.priorityCast("Note", { item: "b" })
-        // the lock's time is that of its acquisition until the handler has to run again, later
+        // The lock keeps its acquisition time until the handler has to run again.
         yield* until(Clock.currentTimeMillis, (now) => now > seen[0]!.since.epochMilliseconds)
         assert.deepStrictEqual(yield* currentLock, seen[0])
         yield* go

@@ -1,6 +1,6 @@
 /**
- * The server that the suites of locks run: it writes down what it handled, and its locked handlers are the test's.
- * `log` and `count` are two entries of its state, so that changes of one and of both can be told apart.
+ * Fixture for the lock suites. It logs the messages it handles, and each test supplies the locked handler. `log` and
+ * `count` are separate state fields, so that tests can distinguish overlapping from disjoint changes.
  */
 import { Deferred, Effect, Exit, Layer, Schema } from "effect"
 import { Transaction } from "effect-dgen"
@@ -14,11 +14,11 @@ const work = { item: Schema.String }
 export class LockServer extends DgenServer.Service<LockServer>()("LockServer", {
   state: Schema.Struct({ log: Schema.Array(Schema.String), count: Schema.Int }),
   messages: {
-    /** Locks. */
+    /** The three `Work` messages take the lock. */
     Work: DgenServer.call({ payload: work, success: Schema.String, error: Refused, locks: true }),
     WorkCast: DgenServer.cast({ payload: work, locks: true }),
     WorkInfo: DgenServer.info({ payload: work, locks: true }),
-    /** Adds to the log. */
+    /** The two `Note` messages append to the log. */
     Note: DgenServer.cast({ payload: { item: Schema.String } }),
     NoteInfo: DgenServer.info({ payload: { item: Schema.String } }),
     /** Adds to the count. */
@@ -30,7 +30,7 @@ export class LockServer extends DgenServer.Service<LockServer>()("LockServer", {
 
 export type State = { readonly log: ReadonlyArray<string>; readonly count: number }
 
-/** A state with one more line in its log; of long items it keeps the beginning. */
+/** Returns the state with one more log line. Long words are truncated. */
 export const appendLog = (state: State, ...words: ReadonlyArray<string>): State => ({
   ...state,
   log: [...state.log, words.map((word) => word.slice(0, 9)).join(" ")]
@@ -41,7 +41,7 @@ const acquireLock = Effect.fnUntraced(function*(
   state: State,
   { from }: DgenServer.HandlerContext
 ) {
-  // what a refused lock must not leave behind
+  // This write must be rolled back if the lock is denied.
   yield* Transaction.set(["locked by", item.slice(0, 9)], new Uint8Array(1))
   if (item === "answered") yield* LockServer.replyTo(from!, Exit.succeed("at once"))
   return DgenServer.lock(appendLog(state, "lock", item))
@@ -67,16 +67,19 @@ type FinalOutcome =
   | DgenServer.Stop<State, "LockServer">
 export type Outcome = FinalOutcome | DgenServer.Update<State, FinalOutcome, Refused>
 
-/** What a test does under the lock. */
+/** A locked handler that a test supplies. */
 export type LockedHandler = (item: string, state: State, context: Context) => Effect.Effect<Outcome, Refused>
 
-/** What ends a lock: it answers the call with the attempt, and notes that the work is done. */
+/**
+ * Returns the outcome that releases the lock. It logs the work as done, and replies to a call with the item and
+ * attempt.
+ */
 export const finishWork = (item: string, state: State, { attempt, kind }: Context): Outcome =>
   kind === "call"
     ? DgenServer.reply(`${item} ${attempt}`, appendLog(state, "done", item))
     : DgenServer.noReply(appendLog(state, "done", item))
 
-/** The layers of a desk. */
+/** Returns the layers for the locked handlers and the action handler. */
 export const lockServerHandlers = (
   locked: LockedHandler,
   onAction: (item: string, state: State) => Effect.Effect<void | DgenServer.Halt> = () => Effect.void
@@ -89,11 +92,10 @@ export const lockServerHandlers = (
   )
 }
 
-/** Starts a desk. */
 export const startLockServer = (locked: LockedHandler, options: DgenServer.Options = {}) =>
   LockServer.start(lockBehaviour, { ...fastRestart, tuid: ["LockServer"], ...options }).pipe(Effect.provide(lockServerHandlers(locked)))
 
-/** A locked handler that says when it has begun, and waits to be let go. */
+/** Creates a locked handler that completes `begun` when it starts and then blocks until `go` is run. */
 export const makeBlockingHandler = Effect.gen(function*() {
   const begun = yield* Deferred.make<DgenServer.LockedContext>()
   const go = yield* Deferred.make<void>()

@@ -1,4 +1,4 @@
-/** What a lock does while it is held, and how it ends when all goes well (rules R18, R20, R21). */
+/** Tests the effects of a held lock and its normal release (rules R18, R20, R21). */
 import { assert, describe } from "@effect/vitest"
 import { Clock, Effect, Exit, Fiber, Option } from "effect"
 import { Admin, DgenServer, DgenQueue, Tenant, Transaction } from "effect-dgen"
@@ -7,7 +7,7 @@ import { storeSuite } from "../store.ts"
 import { LockServer, finishWork, makeBlockingHandler, appendLog, Refused, startLockServer } from "./lockServer.ts"
 import { scan, makeTests, until, waitingCalls } from "./support.ts"
 
-/** The ways in which a call gets the lock. */
+/** The kinds of call that can take the lock. */
 const modes = {
   queued: { options: { consumeK: 7 }, operation: "call" },
   inline: { options: {}, operation: "call" },
@@ -19,9 +19,9 @@ storeSuite((name, backend) => {
 
   describe(`${name}: locks`, () => {
     for (const [mode, { operation, options }] of Object.entries(modes)) {
-      describe(`of a ${mode} call`, () => {
+      describe(`${mode} calls`, () => {
         live(
-          "hold back queued messages and no others, until state, answer and unlock commit together",
+          "a lock blocks only queued messages, until the state, the reply and the release commit together",
           Effect.gen(function*() {
             const { begun, go, locked } = yield* makeBlockingHandler
             const server = yield* startLockServer(locked, options)
@@ -30,7 +30,7 @@ storeSuite((name, backend) => {
             assert.isTrue(yield* server.locked)
             yield* server.cast("Note", { item: "queued" })
             const waiting = yield* Effect.forkChild(server.call("Count", { by: 2 }))
-            // what is under the lock counts, unless it came past the queue
+            // The message under the lock counts towards the queue length, unless it bypassed the queue.
             const length = mode === "priority" ? 2 : 3
             yield* until(server.queueLength, (now) => now === length)
             assert.strictEqual(yield* Tenant.transact(DgenQueue.length(LockServer.queue())), length)
@@ -40,7 +40,8 @@ storeSuite((name, backend) => {
             assert.deepStrictEqual(yield* server.priorityCall("Log"), ["lock a", "priority", "info"])
             assert.strictEqual(yield* server.queueLength, length)
             yield* go
-            // the locked handler changed an entry that others changed too: it runs again, on what they left
+            // The locked handler and the priority messages changed the same field, so the handler runs again on the new
+            // state.
             assert.strictEqual(yield* Fiber.join(call), "a 1")
             assert.strictEqual(yield* Fiber.join(waiting), 3)
             assert.isFalse(yield* server.locked)
@@ -48,7 +49,7 @@ storeSuite((name, backend) => {
           })
         )
         live(
-          "an operator sees them",
+          "an operator can inspect a held lock",
           Effect.gen(function*() {
             const { begun, go, locked } = yield* makeBlockingHandler
             const server = yield* startLockServer(locked, options)
@@ -69,7 +70,7 @@ storeSuite((name, backend) => {
           })
         )
         live(
-          "end with a declared error: the call has it, the state stays what the lock's commit left",
+          "a locked handler's declared error fails the call and leaves the state that was committed with the lock",
           Effect.gen(function*() {
             const server = yield* startLockServer((item) => Effect.fail(new Refused({ item })), options)
             const error = yield* Effect.flip(server[operation]("Work", { item: "a" }))
@@ -79,16 +80,16 @@ storeSuite((name, backend) => {
           })
         )
         live(
-          "end with an exception: it is not run again, and its caller is told",
+          "a locked handler that throws is not rerun, and its caller gets HandlerCrashed",
           Effect.gen(function*() {
             let runs = 0
             const server = yield* startLockServer(() => {
               runs++
-              throw new Error("no paper")
+              throw new Error("locked handler failed")
             }, options)
             const error = yield* Effect.flip(server[operation]("Work", { item: "a" }))
             assert.strictEqual(error._tag, "HandlerCrashed")
-            assert.include(error.message, "no paper")
+            assert.include(error.message, "locked handler failed")
             assert.isFalse(yield* server.locked)
             assert.deepStrictEqual(yield* server.call("Log"), ["lock a"])
             assert.strictEqual(runs, 1)
@@ -96,7 +97,7 @@ storeSuite((name, backend) => {
           })
         )
         live(
-          "end with an interruption of the handler's own making as with an exception",
+          "a locked handler that interrupts itself is treated as crashed",
           Effect.gen(function*() {
             let runs = 0
             const server = yield* startLockServer(() => {
@@ -110,7 +111,7 @@ storeSuite((name, backend) => {
           })
         )
         live(
-          "end with an update of the state as it is then",
+          "an update outcome is applied to the current state",
           Effect.gen(function*() {
             const { begun, go, locked } = yield* makeBlockingHandler
             const server = yield* startLockServer((item, state, context) =>
@@ -127,7 +128,7 @@ storeSuite((name, backend) => {
           })
         )
         live(
-          "end with an update that fails with the declared error, or dies",
+          "an update outcome that fails with the declared error or crashes releases the lock",
           Effect.gen(function*() {
             const server = yield* startLockServer((item) =>
               Effect.succeed(DgenServer.update(() => {
@@ -143,7 +144,7 @@ storeSuite((name, backend) => {
           })
         )
         live(
-          "end with what cannot be written: the call is told, the lock is free",
+          "a locked outcome that cannot be written fails the call and releases the lock",
           Effect.gen(function*() {
             const outcomes: Record<string, () => any> = {
               state: () => DgenServer.noReply({ log: [7], count: 0 }),
@@ -159,7 +160,7 @@ storeSuite((name, backend) => {
           })
         )
         live(
-          "can be answered before they end: by their handler, or by the locked one",
+          "the message handler or the locked handler can reply before the lock is released",
           Effect.gen(function*() {
             const tenant = yield* CurrentTenant
             const server = yield* startLockServer((item, state, { from }) =>
@@ -180,7 +181,7 @@ storeSuite((name, backend) => {
           })
         )
         live.startedOnly("a hosted server is evicted instead of ending")(
-          "stop the handle when their handler does",
+          "a stop outcome from a locked handler stops the handle",
           Effect.gen(function*() {
             const server = yield* startLockServer(
               (item, state) => Effect.succeed(DgenServer.stop("the end", appendLog(state, item))),
@@ -195,7 +196,7 @@ storeSuite((name, backend) => {
           })
         )
         live(
-          "leave entries alone that others changed and their handler did not",
+          "a locked handler preserves concurrent changes to fields that it did not change",
           Effect.gen(function*() {
             const { begun, go, locked, runs } = yield* makeBlockingHandler
             const server = yield* startLockServer(locked, options)
@@ -209,7 +210,7 @@ storeSuite((name, backend) => {
           })
         )
         live(
-          "run their handler again, five times at the most, while others change what it changes",
+          "a locked handler is rerun at most five times while other messages change the same field",
           Effect.gen(function*() {
             let runs = 0
             const times: Array<number> = []

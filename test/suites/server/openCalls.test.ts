@@ -1,4 +1,4 @@
-/** Many calls that wait at the same time in one process, on a backend between processes. */
+/** Tests many concurrent open calls from one process whose replies arrive through the store. */
 import { assert, describe, inject, it } from "@effect/vitest"
 import { Context, Effect, Fiber, Layer, Logger, Schema } from "effect"
 import { Backend, Tenant } from "effect-dgen"
@@ -17,7 +17,7 @@ const behaviour = Counter.behaviour({
   handlers: { Add: (_, state) => DgenServer.reply(state + 1, state + 1) }
 })
 
-/** Counts the watches that are armed. */
+/** Wraps a backend to count the watches that its commits register. */
 const counting = (backend: Backend.Backend["Service"], armed: { count: number }): Backend.Backend["Service"] => ({
   ...backend,
   begin: Effect.map(backend.begin, (driver): Backend.DriverTransaction => ({
@@ -40,10 +40,10 @@ storeSuite((name, backend) => {
       Backend.Backend,
       Effect.map(Layer.build(backend), (context) => counting(Context.get(context, Backend.Backend), armed))
     )
-    it.live(`${count} open calls wait with a few watches, and all are answered`, () =>
+    it.live(`${count} open calls share a few watches, and all receive replies`, () =>
       Effect.gen(function*() {
         const tenant = yield* CurrentTenant
-        // the callers have a layer of their own, like another process: their answers come through the store
+        // The callers have their own tenant layer, like another process, so their replies arrive through the store.
         const replies = yield* Effect.gen(function*() {
           const client = yield* Counter.client()
           const call = client.call("Add", undefined, { timeout: "10 minutes" })

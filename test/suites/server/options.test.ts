@@ -1,4 +1,4 @@
-/** Every option of a server: its default, what it does, and what a value that is none gets. */
+/** Tests each server option: its default, its effect and its validation. */
 import { assert, describe } from "@effect/vitest"
 import { Duration, Effect, Exit, Layer, Schedule, Schema } from "effect"
 import { CONSUME_K_LIMIT } from "../../../src/internal/server/validation.ts"
@@ -48,7 +48,7 @@ storeSuite((name, backend) => {
   describe(`${name}: options`, () => {
     for (const [option, values] of Object.entries(invalidValues)) {
       live(
-        `${option}: a value that is none is refused with its name, and nothing is written`,
+        `an invalid ${option} is rejected by name, and nothing is written`,
         Effect.gen(function*() {
           for (const value of values) {
             const error: any = yield* Effect.flip(start({ [option]: value }))
@@ -63,7 +63,7 @@ storeSuite((name, backend) => {
       )
     }
     live(
-      "shutdownGrace: nothing is a duration too",
+      "shutdownGrace accepts zero and infinite durations",
       Effect.forEach(
         [0, "0 seconds", "0 millis", { seconds: 0 }, Duration.zero, Duration.infinity] as const,
         (grace) => Effect.scoped(Effect.flatMap(start({ shutdownGrace: grace }), (server) => server.call("Add", { item: "a" }))),
@@ -71,7 +71,7 @@ storeSuite((name, backend) => {
       )
     )
     live(
-      "those that are missing are no error",
+      "options that are undefined are accepted",
       Effect.gen(function*() {
         const missing = Object.fromEntries(Object.keys(invalidValues).map((option) => [option, undefined]))
         const server = yield* start(missing as DgenServer.Options)
@@ -79,7 +79,7 @@ storeSuite((name, backend) => {
       })
     )
     live(
-      "timeout of a call: a value that is none is refused with its name, and nothing is sent",
+      "an invalid call timeout is rejected by name, and nothing is sent",
       Effect.gen(function*() {
         const server = yield* start({ consume: false })
         const client = yield* Plain.client()
@@ -95,7 +95,7 @@ storeSuite((name, backend) => {
       })
     )
     live(
-      "consume: true by default; false only sends",
+      "consume defaults to true, and a handle with consume false only sends",
       Effect.gen(function*() {
         const sender = yield* start({ consume: false })
         yield* sender.cast("AddCast", { item: "a" })
@@ -110,7 +110,7 @@ storeSuite((name, backend) => {
       })
     )
     live(
-      "reset: false by default; true puts the state of init over the one that exists, and leaves the queue",
+      "reset defaults to false, and true replaces the state with the result of init and preserves the queue",
       Effect.gen(function*() {
         yield* Effect.scoped(Effect.flatMap(start({ first: ["1"] }), (server) => server.call("Add", { item: "a" })))
         const stored = yield* Effect.scoped(
@@ -128,7 +128,7 @@ storeSuite((name, backend) => {
       })
     )
     live(
-      "reset: a handle that runs goes on with the new state",
+      "a running handle continues with the new state after a reset",
       Effect.gen(function*() {
         const server = yield* start()
         assert.strictEqual(yield* server.call("Add", { item: "a" }), 1)
@@ -139,7 +139,7 @@ storeSuite((name, backend) => {
     )
     for (const cache of [undefined, true, false]) {
       live(
-        `cache ${cache}: the state is ${cache === false ? "" : "not "}read again where nobody else changed it`,
+        `with cache ${cache}, the state is ${cache === false ? "" : "not "}read again when no other handle has changed it`,
         Effect.gen(function*() {
           const { state } = yield* serverKeys(["Plain"])
           let reads = 0
@@ -156,7 +156,7 @@ storeSuite((name, backend) => {
           yield* server.cast("AddCast", { item: "cast" })
           yield* until(server.queueLength, (length) => length === 0)
           assert.strictEqual(reads > 0, cache === false)
-          // what another handle writes is never missed
+          // Writes by another handle are always seen.
           const other = yield* start()
           assert.strictEqual(yield* other.call("Add", { item: "other" }), 8)
           assert.strictEqual(yield* server.call("Add", { item: "last" }), 9)
@@ -164,20 +164,20 @@ storeSuite((name, backend) => {
       )
     }
     live(
-      "restart: by default the consumer comes back for ever, and quickly at first",
+      "by default the consumer restarts indefinitely, with short delays at first",
       Effect.gen(function*() {
         const server = yield* start()
         const logs = captureLogs()
         const call = server.call("Add", { item: "crash" }, { timeout: "100 millis" })
         assert.strictEqual((yield* Effect.flip(call))._tag, "CallTimeout")
-        // it is still there, and so is the message
+        // The handle is still running and the message is still queued.
         assert.strictEqual(yield* server.queueLength, 1)
         assert.strictEqual(yield* server.priorityCall("Add", { item: "a" }), 1)
-        assert.strictEqual(logs.count("has ended"), 0)
+        assert.strictEqual(logs.count("schedule is exhausted"), 0)
       })
     )
     live(
-      "restart: any schedule of Effect",
+      "restart accepts any Effect Schedule",
       Effect.gen(function*() {
         const restart = Schedule.max([Schedule.exponential("1 millis"), Schedule.recurs(20)])
         const server = yield* start({ restart })
@@ -185,7 +185,7 @@ storeSuite((name, backend) => {
       })
     )
     live(
-      "of layer: its server's tuid is its name",
+      "the tuid of a server started with layer defaults to the definition's name",
       Effect.gen(function*() {
         const handle = yield* Effect.provide(Plain, Plain.layer(plain(["layer"])))
         assert.deepStrictEqual(handle.tuid, ["Plain"])

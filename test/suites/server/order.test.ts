@@ -1,4 +1,4 @@
-/** Order, exactly once, and who conflicts with whom (rules R1, R2, R7, R8). */
+/** Tests message order, exactly-once handling and which transactions conflict (rules R1, R2, R7, R8). */
 import { assert, describe } from "@effect/vitest"
 import { Deferred, Effect, Fiber, Schema } from "effect"
 import { type Backend, Tenant, Transaction } from "effect-dgen"
@@ -50,7 +50,7 @@ const start = (options: DgenServer.Options = {}, runs: Array<string> = []) =>
     { ...fastRestart, tuid: ["Book"], ...options }
   )
 
-/** A tenant layer whose first commit that takes a message, or changes the head, is held up. */
+/** Creates a tenant layer that, once `control.hold` is set, blocks the next commit that writes under `prefix`. */
 const blockingTenant = (prefix: Uint8Array) =>
   Effect.gen(function*() {
     const begun = yield* Deferred.make<void>()
@@ -70,10 +70,10 @@ const blockingTenant = (prefix: Uint8Array) =>
 storeSuite((name, backend) => {
   const live = makeTests(backend, "order")
 
-  describe(`${name}: order`, () => {
+  describe(`${name}: message order`, () => {
     for (const consumeK of [1, 3, 50]) {
       live(
-        `messages of one sender are handled in its order, once, with several consumers (consumeK ${consumeK})`,
+        `each sender's messages are handled once and in order by several consumers (consumeK ${consumeK})`,
         Effect.gen(function*() {
           const server = yield* start({ consumeK })
           const others = [yield* otherTenantLayer, yield* otherTenantLayer]
@@ -103,7 +103,7 @@ storeSuite((name, backend) => {
       )
     }
     live.startedOnly("a hosted batch clears the ready marker, which conflicts with senders")(
-      "pushes while a batch commits do not make it run again",
+      "messages enqueued while a batch commits do not make the batch run again",
       Effect.gen(function*() {
         const runs: Array<string> = []
         const { begun, control, go, tenant } = yield* Effect.flatMap(serverKeys(["Book"]), ({ pop }) => blockingTenant(pop))
@@ -120,7 +120,7 @@ storeSuite((name, backend) => {
       })
     )
     live(
-      "pushes while an inline call commits do not make it run again, and are ordered after it",
+      "messages enqueued while an inline call commits do not make the call run again, and are handled after it",
       Effect.gen(function*() {
         const runs: Array<string> = []
         const { begun, control, go, tenant } = yield* Effect.flatMap(serverKeys(["Book"]), ({ header }) => blockingTenant(header))
@@ -141,7 +141,7 @@ storeSuite((name, backend) => {
       })
     )
     live(
-      "two consumers that take one message handle it once, also when it changes no state",
+      "a message that two consumers take is handled once, even if it changes no state",
       Effect.gen(function*() {
         const { pop } = yield* serverKeys(["Book"])
         const both = yield* Deferred.make<void>()
@@ -167,7 +167,7 @@ storeSuite((name, backend) => {
       })
     )
     live(
-      "a batch whose commit is refused is applied once when it passes",
+      "a batch whose commit conflicts is applied exactly once",
       Effect.gen(function*() {
         const runs: Array<string> = []
         let conflicts = 4
@@ -180,13 +180,13 @@ storeSuite((name, backend) => {
         yield* sender.castAll(["a", "b"].map((line) => ["Write", { line }] as const))
         const server = yield* inTenant(tenant)(start({ consumeK: 2 }, runs))
         yield* until(sender.queueLength, (length) => length === 0)
-        // four refused runs and the one that counts; batches that are refused again and again get smaller
+        // Four runs conflict before one commits. A batch that conflicts repeatedly is made smaller.
         assert.isAtLeast(runs.length, 8)
         assert.deepStrictEqual(yield* server.call("Read"), ["a", "b"])
       })
     )
     live(
-      "every message counts once, whatever way it comes and whoever handles it",
+      "every message takes effect once, however it is sent and whichever consumer handles it",
       Effect.gen(function*() {
         const one = yield* start()
         const two = yield* start({ consumeK: 4 })
@@ -214,7 +214,7 @@ storeSuite((name, backend) => {
     )
     for (const [mode, options] of Object.entries({ inline: {}, queued: { consumeK: 5 } })) {
       live(
-        `a handler that fails with its declared error leaves nothing that it wrote or sent (${mode})`,
+        `the writes and casts of a handler that fails with its declared error are rolled back (${mode})`,
         Effect.gen(function*() {
           const server = yield* start(options)
           yield* Tenant.transact(Effect.andThen(

@@ -1,4 +1,4 @@
-/** What a handler may see and wait for (rule R23). */
+/** Tests which services a handler can access and which effects it can await (rule R23). */
 import { assert, describe } from "@effect/vitest"
 import { Clock, Context, DateTime, Deferred, Effect, Fiber, Layer, Option, Random, Schema } from "effect"
 import { Tenant, Transaction, type Tuple } from "effect-dgen"
@@ -11,7 +11,7 @@ import { conflict, fastRestart, inTenant, captureLogs, serverKeys, interceptedTe
 
 type Body = Effect.Effect<unknown, never, Transaction.Transaction>
 
-/** A server whose messages name what their handlers do. */
+/** A server whose message payloads name the effect that the handler runs. */
 class PurityServer extends DgenServer.Service<PurityServer>()("PurityServer", {
   state: Schema.Struct({ done: Schema.Array(Schema.String) }),
   messages: {
@@ -49,7 +49,7 @@ const start = (bodies: { readonly [label: string]: Body }, options: Options = {}
 
 class ExternalService extends Context.Service<ExternalService, { readonly value: number }>()("ExternalService") {}
 
-/** What no handler may wait for. */
+/** Effects that a handler must not await. */
 const impure: { readonly [label: string]: Body } = {
   never: Effect.never,
   promise: Effect.promise(() => new Promise(() => {})),
@@ -66,7 +66,7 @@ const impure: { readonly [label: string]: Body } = {
   "a deferred": Effect.flatMap(Deferred.make<void>(), Deferred.await)
 }
 
-/** What every handler may do. */
+/** Effects that a handler can run. */
 const pure: { readonly [label: string]: Body } = {
   nothing: Effect.void,
   reads: Effect.forEach(["a", "b", "c"], (key) => Transaction.get([key]), { concurrency: "unbounded" }),
@@ -86,10 +86,10 @@ const pure: { readonly [label: string]: Body } = {
 storeSuite((name, backend) => {
   const live = makeTests(backend, "purity")
 
-  describe(`${name}: handlers`, () => {
+  describe(`${name}: handler purity`, () => {
     for (const [label, body] of Object.entries(impure)) {
       live(
-        `die with ImpureHandler when they wait for the world: ${label}`,
+        `a handler that awaits an external effect (${label}) dies with ImpureHandler`,
         Effect.gen(function*() {
           const server = yield* start({ [label]: body })
           const assertImpure = (error: { readonly _tag: string; readonly message: string }, tag: string, expected: string) => {
@@ -110,7 +110,7 @@ storeSuite((name, backend) => {
       const operation of ["cast", "castAll", "call", "state", "queueLength", "Tenant.transact", "client.call"] as const
     ) {
       live.startedOnly("a process hosts a definition only once")(
-        `may not use what is not part of their transaction: ${operation}, of another server or their own`,
+        `a handler that uses the non-transactional operation ${operation} crashes`,
         Effect.gen(function*() {
           const context = yield* Effect.context<Tenant.Tenant>()
           const other = yield* start({ x: Effect.void }, { tuid: ["Other"] })
@@ -140,7 +140,7 @@ storeSuite((name, backend) => {
       )
     }
     live(
-      "of init die so, too, and leave nothing",
+      "an init that awaits an external effect dies with ImpureHandler and stores nothing",
       Effect.gen(function*() {
         const exit: any = yield* Effect.exit(start({}, {}, impure["promise"]!))
         assert.strictEqual(exit.cause.reasons[0].defect._tag, "ImpureHandler")
@@ -151,7 +151,7 @@ storeSuite((name, backend) => {
     )
     for (const consumeK of [1, 4]) {
       live(
-        `may wait for their transaction and each other (consumeK ${consumeK})`,
+        `a handler can await its transaction and its own fibers (consumeK ${consumeK})`,
         Effect.gen(function*() {
           const server = yield* start(pure, { consumeK })
           for (const label of Object.keys(pure)) {
@@ -164,7 +164,7 @@ storeSuite((name, backend) => {
       )
     }
     live(
-      "see their transaction and no service",
+      "a handler can access its transaction and no other service",
       Effect.gen(function*() {
         const seen: Array<unknown> = []
         const probe = Effect.gen(function*() {
@@ -179,7 +179,7 @@ storeSuite((name, backend) => {
       })
     )
     live(
-      "see a clock that stands and numbers that are equal on every try, and other ones for other messages",
+      "a handler sees a frozen clock, and random numbers that repeat across transaction attempts but differ between messages",
       Effect.gen(function*() {
         const { header } = yield* serverKeys(["PurityServer"])
         let conflicts = 0
@@ -188,7 +188,7 @@ storeSuite((name, backend) => {
             Effect.suspend(() => mutations.some(touches(header)) && conflicts-- > 0 ? Effect.fail(conflict) : Effect.void)
         })
         const attempts: Array<ReadonlyArray<number>> = []
-        // the clock outside the handler moves while the handler runs
+        // The outer clock advances while the handler runs.
         const outer = { aheadMillis: 0 }
         const probe = Effect.gen(function*() {
           const start = yield* Clock.currentTimeMillis
@@ -215,7 +215,7 @@ storeSuite((name, backend) => {
       })
     )
 
-    describe("and their logs", () => {
+    describe("handler logs", () => {
       const logTwoLines = Effect.andThen(
         Effect.log("line one"),
         Effect.andThen(Effect.logError("line two"), Transaction.get(["k"]))
@@ -225,7 +225,7 @@ storeSuite((name, backend) => {
       for (const operation of ["call", "priorityCall"] as const) {
         for (const consumeK of [1, 3]) {
           live(
-            `appear once although the handler ran four times (${operation}, consumeK ${consumeK})`,
+            `a handler's logs appear once although the handler ran four times (${operation}, consumeK ${consumeK})`,
             Effect.gen(function*() {
               const { header } = yield* serverKeys(["PurityServer"])
               let conflicts = 0
@@ -250,7 +250,7 @@ storeSuite((name, backend) => {
         }
       }
       live(
-        "appear with each crash, once",
+        "a handler's logs appear once for each crash",
         Effect.gen(function*() {
           const logs = captureLogs()
           const crash = Effect.andThen(logTwoLines, Effect.die(new Error("crash")))
@@ -263,14 +263,14 @@ storeSuite((name, backend) => {
             assert.deepStrictEqual(counts(logs), [4, 4])
             yield* Effect.flip(server.call("Work", { label: "crash" }))
             assert.deepStrictEqual(counts(logs), [7, 7])
-            // what the store refuses is a crash like others
+            // A write that the store rejects counts as a crash.
             yield* Effect.flip(server.priorityCall("Do", { label: "wide" }))
             assert.deepStrictEqual(counts(logs), [8, 8])
           }).pipe(Effect.provide(logs.layer))
         })
       )
       live(
-        "of init appear with its commit, or with its failure",
+        "the logs of init appear when it commits or fails",
         Effect.gen(function*() {
           const logs = captureLogs()
           const unused = { Do: Effect.die, DoCast: Effect.die, Work: Effect.die }

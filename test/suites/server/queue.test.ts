@@ -1,4 +1,4 @@
-/** The queue's own operations: pushing, taking, watching, deleting. */
+/** Tests the operations of `DgenQueue`: push, consume, watch and delete. */
 import { assert, describe } from "@effect/vitest"
 import { Effect, Exit, Fiber } from "effect"
 import { DgenQueue, Tenant } from "effect-dgen"
@@ -16,9 +16,9 @@ const length = Tenant.transact(DgenQueue.length(queue))
 storeSuite((name, backend) => {
   const live = makeTests(backend, "queue")
 
-  describe(`${name}: a queue`, () => {
+  describe(`${name}: DgenQueue`, () => {
     live(
-      "gives items in the order of commits and of pushes, each once",
+      "a queue returns each item once, in commit order and then push order",
       Effect.gen(function*() {
         yield* Tenant.transact(push(1, 2, 3))
         yield* Tenant.transact(Effect.andThen(push(4), push(5)))
@@ -30,7 +30,7 @@ storeSuite((name, backend) => {
       })
     )
     live(
-      "gives each item an id of its own, which later items exceed",
+      "queue items have unique, increasing ids",
       Effect.gen(function*() {
         yield* Tenant.transact(push(1, 2))
         yield* Tenant.transact(push(3))
@@ -41,7 +41,7 @@ storeSuite((name, backend) => {
       })
     )
     live(
-      "shares items among those who take at once, each to one of them",
+      "concurrent consumers of a queue each receive different items",
       Effect.gen(function*() {
         const numbers = Array.from({ length: 60 }, (_, i) => i)
         yield* Tenant.transact(push(...numbers))
@@ -56,7 +56,7 @@ storeSuite((name, backend) => {
       })
     )
     live(
-      "gives items that are their taker's own, whatever becomes of the transaction",
+      "consume returns copies of the items, so mutating them does not affect the queue",
       Effect.gen(function*() {
         const pushed = [Uint8Array.of(1, 2), new Uint8Array(100).fill(3)]
         yield* Tenant.transact(DgenQueue.pushAll(queue, pushed))
@@ -71,7 +71,7 @@ storeSuite((name, backend) => {
       })
     )
     live(
-      "holds of an item what is in it, whatever length it says that it has",
+      "pushAll stores the actual bytes of an item whose length property is spoofed",
       Effect.gen(function*() {
         const spoofed = Object.defineProperty(Uint8Array.of(1, 2), "length", { value: 500 })
         yield* Tenant.transact(DgenQueue.pushAll(queue, [spoofed]))
@@ -80,7 +80,7 @@ storeSuite((name, backend) => {
       })
     )
     live(
-      "takes and pushes with its transaction, or not at all",
+      "consume and pushAll commit or roll back with their transaction",
       Effect.gen(function*() {
         yield* Tenant.transact(push(1))
         yield* Effect.flip(Tenant.transact(Effect.andThen(Effect.andThen(take(1), push(2)), Effect.fail("no"))))
@@ -89,7 +89,7 @@ storeSuite((name, backend) => {
       })
     )
     live(
-      "keeps items of any length whole",
+      "a queue stores items of any length intact",
       Effect.gen(function*() {
         const long = Uint8Array.from({ length: 3_000_000 }, (_, i) => i)
         const items = [new Uint8Array(0), Uint8Array.of(1), long, Uint8Array.of(2)]
@@ -101,7 +101,7 @@ storeSuite((name, backend) => {
       })
     )
     live(
-      "tells who watches of a push",
+      "watchPush fires when an item is pushed",
       Effect.gen(function*() {
         const watch = yield* Tenant.transact(DgenQueue.watchPush(queue))
         const changed = yield* Effect.forkChild(watch.changed, { startImmediately: true })
@@ -111,7 +111,7 @@ storeSuite((name, backend) => {
       })
     )
     live(
-      "leaves nothing when it is deleted",
+      "deleting a queue removes all its keys",
       Effect.gen(function*() {
         yield* Tenant.transact(push(1, 2))
         yield* Tenant.transact(take(1))
@@ -123,7 +123,7 @@ storeSuite((name, backend) => {
       })
     )
     live(
-      "refuses limits that are none",
+      "consume rejects an invalid limit",
       Effect.gen(function*() {
         yield* Tenant.transact(push(1))
         for (const limit of [0, -1, 1.5, 1_001, NaN, Infinity, "1" as any]) {

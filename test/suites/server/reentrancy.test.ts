@@ -1,4 +1,4 @@
-/** What actions, locked handlers and dead-letter handlers may ask of their own server. */
+/** Tests calls from actions, locked handlers and dead-letter handlers to their own server. */
 import { assert, describe } from "@effect/vitest"
 import { Deferred, Effect, Exit, Fiber } from "effect"
 import { DgenServer, DgenQueue, Tenant } from "effect-dgen"
@@ -24,7 +24,7 @@ const behaviour = LockServer.behaviour({
 type Server = LockServer["Service"]
 type Request = (server: Server) => Effect.Effect<unknown, unknown, Tenant.Tenant>
 
-/** A server, and how what it runs learns to know it. */
+/** Starts a server whose actions, locked handlers and dead-letter handler all run `request` against that server. */
 const make = (request: Request, options: DgenServer.Options = {}) =>
   Effect.gen(function*() {
     const handle = yield* Deferred.make<Server>()
@@ -43,16 +43,16 @@ const make = (request: Request, options: DgenServer.Options = {}) =>
     return { server, requestExit: Deferred.await(requestExit) }
   })
 
-/** Long: who waits for itself is found out by the test's own time limit. */
+/** Longer than the test timeout, so that a deadlock fails the test instead of timing out the call. */
 const longTimeout = { timeout: "5 minutes" } as const
 
 const viaClient: Request = () => Effect.flatMap(LockServer.client(), (client) => client.call("Log", undefined, longTimeout))
 
-/** The ways to the own queue. */
+/** The ways to make a queued call to the same server. */
 const callers: { readonly [label: string]: Request } = {
   "a client": viaClient,
-  "a fiber of its own": (server) => Effect.flatMap(Effect.forkChild(viaClient(server)), Fiber.join),
-  "a detached fiber that it waits for": (server) => Effect.flatMap(Effect.forkDetach(viaClient(server)), Fiber.join),
+  "a child fiber": (server) => Effect.flatMap(Effect.forkChild(viaClient(server)), Fiber.join),
+  "a joined detached fiber": (server) => Effect.flatMap(Effect.forkDetach(viaClient(server)), Fiber.join),
   "the handle": (server) => server.call("Log", undefined, longTimeout)
 }
 
@@ -62,13 +62,13 @@ const errorOf = (exit: Exit.Exit<unknown, unknown>): any =>
 storeSuite((name, backend) => {
   const live = makeTests(backend, "own calls")
 
-  describe(`${name}: calls to the own server`, () => {
+  describe(`${name}: re-entrant calls`, () => {
     for (const [label, request] of Object.entries(callers)) {
       for (
         const from of ["an action", "a locked handler", "a locked handler of an inline call", "a dead-letter handler"]
       ) {
         live(
-          `through the queue, from ${from} by ${label}, are refused at once`,
+          `a queued call from ${from} to its own server through ${label} fails with WouldDeadlock`,
           Effect.gen(function*() {
             const inline = from.endsWith("inline call")
             const { requestExit, server } = yield* make(request, { consumeK: inline ? 1 : 3, deadLetterThreshold: 1 })
@@ -82,14 +82,14 @@ storeSuite((name, backend) => {
             const error = errorOf(yield* requestExit)
             assert.deepStrictEqual([error?._tag, error?.server, error?.tag], ["WouldDeadlock", "LockServer", "Log"])
             yield* until(client.queueLength, (length) => length === 0)
-            // the server goes on
+            // The server continues to handle messages.
             assert.strictEqual(yield* client.call("Count", { by: 1 }), 1)
           })
         )
       }
     }
     live(
-      "that need not wait are answered: of an action whose message did not come through the queue",
+      "an action of an inline or out-of-band message can make a queued call to its own server",
       Effect.gen(function*() {
         for (const send of ["call", "priorityCall", "info"] as const) {
           const { requestExit, server } = yield* make(viaClient)
@@ -101,7 +101,7 @@ storeSuite((name, backend) => {
       })
     )
     live(
-      "that need not wait are answered: inline, and past the queue",
+      "an action can make inline and priority calls to its own server",
       Effect.gen(function*() {
         const requests: ReadonlyArray<Request> = [
           (server) => server.call("Log", undefined, longTimeout),
@@ -116,7 +116,7 @@ storeSuite((name, backend) => {
       })
     )
     live(
-      "of a fiber that an action left behind are answered: nothing waits for it",
+      "a fiber that outlives its action can call the action's server",
       Effect.gen(function*() {
         const result = yield* Deferred.make<Exit.Exit<unknown, unknown>>()
         const go = yield* Deferred.make<void>()
@@ -136,15 +136,15 @@ storeSuite((name, backend) => {
       })
     )
     live(
-      "are not confused with calls to others of the same definition, nor with casts",
+      "an action can cast to its own server and call another server of the same definition",
       Effect.gen(function*() {
         const { requestExit, server } = yield* make((self) =>
           Effect.gen(function*() {
             yield* self.cast("Note", { item: "to itself" })
-            const other = yield* LockServer.client({ tuid: ["another desk"] })
+            const other = yield* LockServer.client({ tuid: ["another server"] })
             return yield* other.call("Count", { by: 1 }, longTimeout)
           }), { consumeK: 3 })
-        yield* LockServer.start(behaviour, { ...fastRestart, tuid: ["another desk"] }).pipe(
+        yield* LockServer.start(behaviour, { ...fastRestart, tuid: ["another server"] }).pipe(
           Effect.provide(lockServerHandlers(() => Effect.never))
         )
         yield* server.cast("Note", { item: "tell" })

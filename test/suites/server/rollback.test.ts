@@ -1,4 +1,4 @@
-/** What a handler that fails takes back, and what a message keeps when it is put back. */
+/** Tests that a failing handler's writes are rolled back, and that a requeued message keeps its id. */
 import { assert, describe } from "@effect/vitest"
 import { Deferred, Effect, Exit, Fiber, Option, Schema } from "effect"
 import { Admin, DgenQueue, Tenant, Transaction } from "effect-dgen"
@@ -48,7 +48,7 @@ const count = Tenant.transact(
 const items = Tenant.transact(Effect.map(Transaction.getRange(["item"]), (rows) => rows.map((row) => row.key[1])))
 
 storeSuite((name, backend) => {
-  const live = makeTests(backend, "till")
+  const live = makeTests(backend, "rollback")
   const start = (options: DgenServer.Options, ids: (id: string) => Effect.Effect<ReadonlyArray<string>>) =>
     Account.start(behaviour, { tuid: ["Account"], ...options }).pipe(
       Effect.provide(Account.layerLocked({
@@ -57,10 +57,10 @@ storeSuite((name, backend) => {
     )
   const idle = () => Effect.succeed([])
 
-  describe(`${name}: what is taken back, and what is kept`, () => {
+  describe(`${name}: rollback and requeue`, () => {
     for (const consumeK of [1, 8]) {
       live(
-        `a handler that fails leaves nothing of what it wrote and sent (consumeK ${consumeK})`,
+        `the writes and casts of a failing handler are rolled back (consumeK ${consumeK})`,
         Effect.gen(function*() {
           const server = yield* start({ consumeK }, idle)
           const take = (item: string, fails: boolean) => Effect.exit(server.call("Take", { item, fails }))
@@ -70,7 +70,7 @@ storeSuite((name, backend) => {
             { concurrency: "unbounded" }
           )
           assert.deepStrictEqual(exits.map(Exit.isSuccess), [true, false, true, false])
-          // a call that comes after all casts
+          // This call is handled after all the casts.
           assert.strictEqual(yield* Effect.flip(server.call("Wipe")), "refused")
           assert.strictEqual(yield* count, 2)
           assert.deepStrictEqual(yield* items, ["a", "c"])
@@ -80,7 +80,7 @@ storeSuite((name, backend) => {
     }
 
     live(
-      "a message that is put back keeps its id, and so does its dead letter",
+      "a message that is requeued after its lock is broken keeps its id",
       Effect.gen(function*() {
         const first = yield* Deferred.make<string>()
         const seen: Array<string> = []
@@ -93,7 +93,7 @@ storeSuite((name, backend) => {
         const other = yield* Effect.forkChild(server.call("Hold", undefined, { timeout: "1 minute" }))
         yield* Deferred.await(first)
         assert.isTrue(yield* Tenant.transact(Admin.servers.unlock("Account", ["Account"])))
-        // a second consumer takes the message, since the first still runs its handler
+        // A second consumer takes the message, because the first is still running its handler.
         yield* start({ consumeK: 5 }, (id) =>
           Effect.sync(() => {
             seen.push(id)
@@ -106,7 +106,7 @@ storeSuite((name, backend) => {
     )
 
     live(
-      "a dead letter's handler is told the message's id, and it is the same after a requeue",
+      "the dead-letter handler receives the message id, which is unchanged after a requeue",
       Effect.gen(function*() {
         const letters: Array<string> = []
         const deadLettered = yield* Effect.all([Deferred.make<void>(), Deferred.make<void>()])

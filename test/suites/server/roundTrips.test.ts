@@ -1,11 +1,11 @@
-/** A value that stays in the process is the same as one that was read from the store. */
+/** Tests that a value passed within a process equals the value that the store would return. */
 import { assert, describe } from "@effect/vitest"
 import { Effect, Layer, Queue, Schema, SchemaTransformation } from "effect"
 import { DgenServer } from "effect-dgen"
 import { storeSuite } from "../store.ts"
 import { fastRestart, makeTests } from "./support.ts"
 
-/** Decoding changes the value, so a test can tell whether it made the round trip. */
+/** Decoding changes the value, so a test can detect whether the value was encoded and decoded. */
 const Lower = Schema.String.pipe(Schema.decode(SchemaTransformation.toLowerCase()))
 
 const Greeting = Schema.Struct({ name: Lower, extra: Schema.optionalKey(Schema.Any) })
@@ -64,7 +64,7 @@ const start = Effect.fnUntraced(function*(options: DgenServer.Options = {}) {
 storeSuite((name, backend) => {
   const live = makeTests(backend, "roundTrips")
 
-  describe(`${name}: values that stay in the process`, () => {
+  describe(`${name}: values passed within a process`, () => {
     describe.each([1, 5])("consumeK %i", (consumeK) => {
       live(
         "ordinary and durable actions both get the decoded payload",

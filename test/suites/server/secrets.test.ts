@@ -1,4 +1,4 @@
-/** Payloads with redacted parts: what they hide is handled, and shown nowhere. */
+/** Tests that redacted parts of a payload reach the handler and are never displayed. */
 import { assert, describe } from "@effect/vitest"
 import { Cause, Effect, Logger, Redacted, Schema } from "effect"
 import { DgenQueue, Tenant } from "effect-dgen"
@@ -34,9 +34,9 @@ const printed = (value: unknown) => util.inspect(value, { depth: 20 }) + JSON.st
 
 storeSuite((name, backend) => {
   const live = makeTests(backend, "secrets")
-  describe(`${name}: what a payload redacts`, () => {
+  describe(`${name}: redacted payloads`, () => {
     live(
-      "is shown by no dead letter, log line, error or handler, and is there after a requeue",
+      "a redacted value is not displayed by dead letters, logs or errors, and survives a requeue",
       Effect.gen(function*() {
         const lines: Array<string> = []
         const letters: Array<DgenServer.DeadLetter> = []
@@ -65,7 +65,7 @@ storeSuite((name, backend) => {
       })
     )
     live(
-      "is not told by an error about a payload that does not fit",
+      "an InvalidPayload error does not reveal a redacted value",
       Effect.gen(function*() {
         const server = yield* Account.start(makeBehaviour(() => true), { ...fastRestart, tuid: ["Account"] })
         for (

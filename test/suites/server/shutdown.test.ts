@@ -1,4 +1,7 @@
-/** The end of a handle whose actions and locked handlers run: they have the grace period, and it ends in bounded time. */
+/**
+ * Tests shutdown while actions and locked handlers are running. They get the grace period, and shutdown takes bounded
+ * time.
+ */
 import { assert, describe } from "@effect/vitest"
 import { Deferred, Effect, Exit, Fiber, Scope } from "effect"
 import { DgenServer, DgenQueue, Tenant } from "effect-dgen"
@@ -6,15 +9,15 @@ import { storeSuite } from "../store.ts"
 import { LockServer, lockBehaviour, lockServerHandlers, finishWork, makeBlockingHandler, type LockedHandler, appendLog, startLockServer } from "./lockServer.ts"
 import { failureOf, fastRestart, captureLogs, makeTests, until } from "./support.ts"
 
-/** What a test's handlers do that does not end by itself. */
+/** Handler bodies that never finish. */
 const endlessEffects: { readonly [how: string]: Effect.Effect<never> } = {
   "waits": Effect.never,
-  "computes, with yields": Effect.forever(Effect.yieldNow),
+  "yields in an endless loop": Effect.forever(Effect.yieldNow),
   "cannot be interrupted": Effect.uninterruptible(Effect.never),
-  "ignores its interruption": Effect.onInterrupt(Effect.never, () => Effect.never)
+  "hangs when interrupted": Effect.onInterrupt(Effect.never, () => Effect.never)
 }
 
-/** A desk that tells somebody of every note, by an action. */
+/** A behaviour that requests a `Notify` action for each `Note`, `NoteInfo` and `Count` message. */
 const actionBehaviour = LockServer.behaviour({
   init: Effect.succeed({ log: [], count: 0 }),
   handlers: {
@@ -37,7 +40,7 @@ const startWithActions = (
     Effect.provide(lockServerHandlers(() => Effect.never, onAction))
   )
 
-/** Starts in a scope that the test closes. */
+/** Starts a server in a scope that the test can close. */
 const inScope = <A, E, R>(start: Effect.Effect<A, E, R>) =>
   Effect.gen(function*() {
     const scope = yield* Scope.fork(yield* Effect.scope)
@@ -48,13 +51,13 @@ const inScope = <A, E, R>(start: Effect.Effect<A, E, R>) =>
 storeSuite((name, backend) => {
   const live = makeTests(backend, "closing")
 
-  describe(`${name}: the end of what runs`, () => {
+  describe(`${name}: shutdown`, () => {
     for (const [how, run] of Object.entries(endlessEffects)) {
-      // each that is left behind takes a second
-      const isAbandoned = how.startsWith("cannot") || how.startsWith("ignores")
+      // Each abandoned fiber costs one second, so these cases run in fewer modes.
+      const isAbandoned = how.startsWith("cannot") || how.startsWith("hangs")
       for (const mode of isAbandoned ? ["cast"] as const : ["cast", "call", "info", "dead letter"] as const) {
         live(
-          `an action of a ${mode} that ${how} does not hold up the scope`,
+          `an action (${mode}) that ${how} does not block closing the scope`,
           Effect.gen(function*() {
             const begun = yield* Deferred.make<void>()
             const hold = Effect.andThen(Deferred.succeed(begun, undefined), run)
@@ -68,7 +71,7 @@ storeSuite((name, backend) => {
             if (mode === "dead letter") yield* Tenant.transact(DgenQueue.pushAll(LockServer.queue(), [Uint8Array.of(0xc1)]))
             yield* Deferred.await(begun)
             yield* close
-            // what comes next is handled by the next one
+            // The next handle handles later messages.
             const again = yield* startWithActions(() => Effect.void)
             assert.strictEqual(yield* again.call("Count", { by: 7 }), 7)
           })
@@ -76,7 +79,7 @@ storeSuite((name, backend) => {
       }
       for (const mode of isAbandoned ? ["queued", "inline"] as const : ["queued", "inline", "priority"] as const) {
         live.startedOnly("calls in the host's process are inline, and end with the host", mode === "queued")(
-          `a locked handler of a ${mode} call that ${how} does not hold up the scope, and its message is not lost`,
+          `a locked handler (${mode} call) that ${how} does not block closing the scope, and only a priority message is lost`,
           Effect.gen(function*() {
             const begun = yield* Deferred.make<void>()
             const locked: LockedHandler = () => Effect.andThen(Deferred.succeed(begun, undefined), run)
@@ -108,7 +111,7 @@ storeSuite((name, backend) => {
     }
     for (const mode of ["queued", "inline"] as const) {
       live.startedOnly("calls in the host's process are inline, and end with the host", mode === "queued")(
-        `a locked handler of a ${mode} call that ends in the grace period is committed, and its actions run`,
+        `a locked handler (${mode} call) that finishes within the grace period is committed`,
         Effect.gen(function*() {
           const { begun, go, locked } = yield* makeBlockingHandler
           const { close, server } = yield* inScope(startLockServer(locked, { shutdownGrace: "1 minute" }))
@@ -129,7 +132,7 @@ storeSuite((name, backend) => {
       )
     }
     live.startedOnly("a hosted server is evicted instead of ending")(
-      "all share one grace period, and stop and kill keep it too",
+      "running actions share one grace period, which also applies to stop and kill",
       Effect.gen(function*() {
         for (const end of ["stop", "kill"] as const) {
           const begun = yield* Deferred.make<void>()
@@ -150,7 +153,7 @@ storeSuite((name, backend) => {
       })
     )
     live(
-      "an action that is interrupted says so, and the ones after it do not run",
+      "an action that is interrupted at shutdown is logged, and the following actions do not run",
       Effect.gen(function*() {
         const begun = yield* Deferred.make<void>()
         const ran: Array<string> = []
@@ -186,7 +189,7 @@ storeSuite((name, backend) => {
       })
     )
     live(
-      "a scope that an action of its own closes does not wait for itself",
+      "an action can close its own server's scope without deadlocking",
       Effect.gen(function*() {
         const scope = yield* Scope.fork(yield* Effect.scope)
         const ended = yield* Deferred.make<void>()
@@ -202,7 +205,7 @@ storeSuite((name, backend) => {
       })
     )
     live(
-      "nothing that runs: the scope closes at once",
+      "the scope closes immediately when nothing is running",
       Effect.gen(function*() {
         const { close, server } = yield* inScope(
           LockServer.start(lockBehaviour, { ...fastRestart, tuid: ["LockServer"], shutdownGrace: "Infinity" }).pipe(

@@ -1,4 +1,4 @@
-/** States that do not fit their schema: when a server starts, and under a server that runs (rule R16). */
+/** Tests stored states that do not match their schema, at start and while a server runs (rule R16). */
 import { assert, describe } from "@effect/vitest"
 import { Effect, Exit, Schema } from "effect"
 import { packValue } from "../../../src/internal/encoding/codec.ts"
@@ -17,7 +17,7 @@ class Count extends DgenServer.Service<Count>()("Count", {
   messages
 }) {}
 
-/** The next version of the application, whose state has another form. */
+/** The definition in the next application version, whose state has a different shape. */
 class Renamed extends DgenServer.Service<Renamed>()("Count", {
   state: Schema.Struct({ inner: Schema.Struct({ count: Schema.String }) }),
   messages
@@ -41,10 +41,10 @@ const renamed = Renamed.behaviour({
 
 const start = (options: DgenServer.Options = {}) => Count.start(count, { ...fastRestart, tuid: ["Count"], ...options })
 
-/** All rows of the server, as they are. */
+/** Reads all raw rows of the server. */
 const rows = Effect.flatMap(serverKeys(["Count"]), ({ prefix }) => rowsUnder(prefix))
 
-/** Another program writes a state of its own, as a consumer of another process would: every row that ends in a value. */
+/** Overwrites every non-empty state row and changes the state version, as a consumer in another process would. */
 const corruptState = (garbage: Uint8Array) =>
   Effect.gen(function*() {
     const keys = yield* serverKeys(["Count"])
@@ -62,9 +62,9 @@ const corruptState = (garbage: Uint8Array) =>
 storeSuite((name, backend) => {
   const live = makeTests(backend, "state")
 
-  describe(`${name}: a state that does not fit its schema`, () => {
+  describe(`${name}: states that do not match their schema`, () => {
     live(
-      "fails the start with the path, and changes nothing",
+      "a mismatched state fails start with the field path, and nothing is written",
       Effect.gen(function*() {
         yield* Effect.scoped(Effect.flatMap(start(), (server) => server.call("Add", { by: 3 })))
         const before = yield* rows
@@ -79,7 +79,7 @@ storeSuite((name, backend) => {
       })
     )
     live(
-      "is put right by a start with reset",
+      "a start with reset replaces a mismatched state",
       Effect.gen(function*() {
         yield* Effect.scoped(Effect.flatMap(start(), (server) => server.call("Add", { by: 3 })))
         const other = yield* otherTenantLayer
@@ -89,13 +89,13 @@ storeSuite((name, backend) => {
     )
     for (
       const [label, bytes] of Object.entries({
-        "of another type": packValue({ count: "many" }),
-        "no MessagePack": Uint8Array.of(0xc1, 1, 2)
+        "the wrong type": packValue({ count: "many" }),
+        "invalid MessagePack": Uint8Array.of(0xc1, 1, 2)
       })
     ) {
       for (const consumeK of [1, 5]) {
         live.startedOnly("a host backs off from a state that it cannot read")(
-          `${label}, under a running consumer (consumeK ${consumeK}): it stops, and changes nothing`,
+          `a consumer that reads a corrupt state (${label}) stops and writes nothing (consumeK ${consumeK})`,
           Effect.gen(function*() {
             const logs = captureLogs()
             const server = yield* start({ consumeK, deadLetterThreshold: 1 }).pipe(Effect.provide(logs.layer))
@@ -110,9 +110,9 @@ storeSuite((name, backend) => {
             const { error } = exit.cause.reasons[0]
             assert.strictEqual(error._tag, "ServerStopped")
             assert.include(error.reason, "does not match its schema")
-            if (label === "of another type") assert.include(error.reason, "inner.count")
+            if (label === "the wrong type") assert.include(error.reason, "inner.count")
             assert.strictEqual(logs.count("state cannot be read"), 1)
-            // the cast waits, uncharged, for a version that reads the state
+            // The cast stays queued, with no failed attempt, for a version that can read the state.
             const after = (yield* rows).filter((row) => before.some(({ key }) => Buffer.compare(key, row.key) === 0))
             assert.deepStrictEqual(after, before)
             assert.isAtLeast(yield* server.queueLength, 1)
@@ -121,7 +121,7 @@ storeSuite((name, backend) => {
       }
       for (const operation of ["call", "priorityCall"] as const) {
         live(
-          `${label}, met by a ${operation} alone: the handle stops, and changes nothing`,
+          `a corrupt state (${label}) that a ${operation} reads stops the handle, and nothing is written`,
           Effect.gen(function*() {
             const server = yield* start({ deadLetterThreshold: 1 })
             assert.strictEqual(yield* server.call("Add", { by: 1 }), 1)
@@ -137,7 +137,7 @@ storeSuite((name, backend) => {
       }
     }
     live(
-      "with a head that says nothing, too",
+      "a corrupt header fails calls, and fails start with StateError",
       Effect.gen(function*() {
         const server = yield* start()
         const { header } = yield* serverKeys(["Count"])

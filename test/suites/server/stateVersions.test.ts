@@ -1,4 +1,4 @@
-/** States that change their shape: what an older state becomes, when it is written, and what is refused. */
+/** Tests state migrations: how an older state is upgraded, when the result is written, and what is rejected. */
 import { assert, describe } from "@effect/vitest"
 import { Cause, Effect, Exit, Layer, Schema } from "effect"
 import { DgenServer } from "effect-dgen"
@@ -49,20 +49,23 @@ const behaviourV3 = CartV3.behaviour({
 const tuid = ["cart", 7]
 const upgraded = { items: { ink: 1, pen: 1 }, total: 2, owner: null }
 
-/** In a tenant layer of its own, as another program has one: two definitions of one name do not run in one. */
+/**
+ * Runs an effect in a separate tenant layer, like another process. One layer cannot run two definitions with the same
+ * name.
+ */
 const inOtherLayer = <A, E, R>(effect: Effect.Effect<A, E, R>) =>
   Effect.scoped(Effect.flatMap(otherTenantLayer, (context) => inTenant(context)(effect)))
 
-/** A server that the first version made, and left. */
+/** Creates the server with version 1 of the state, and stops it. */
 const createV1 = inOtherLayer(CartV1.start(behaviourV1, { tuid }))
 
 storeSuite((name, backend) => {
   const test = makeTests(backend, "stateVersions")
   const rows = Effect.flatMap(serverKeys(tuid, "Cart"), ({ state }) => rowsUnder(state))
 
-  describe(`${name}: states that change their shape`, () => {
+  describe(`${name}: state migrations`, () => {
     test(
-      "are taken through all steps when they are read, and left as they are by who only looks",
+      "reading an old state applies all migrations and does not rewrite the stored state",
       Effect.gen(function*() {
         yield* createV1
         const before = yield* rows
@@ -75,7 +78,7 @@ storeSuite((name, backend) => {
     )
 
     test(
-      "are written whole with the first change, and nothing of the older shape stays",
+      "the first change to a migrated state rewrites it completely and removes the old layout",
       Effect.gen(function*() {
         yield* createV1
         yield* inOtherLayer(Effect.gen(function*() {
@@ -94,7 +97,7 @@ storeSuite((name, backend) => {
     )
 
     test(
-      "are read by the middle version, too, and each writes its own",
+      "a state written by an intermediate version is migrated from that version",
       Effect.gen(function*() {
         yield* createV1
         yield* inOtherLayer(Effect.flatMap(CartV2.start(behaviourV2, { tuid }), (cart) => cart.call("Add", { id: "nib" })))
@@ -104,7 +107,7 @@ storeSuite((name, backend) => {
     )
 
     test(
-      "of a newer version are refused before anything is read",
+      "start rejects a state written by a newer version",
       Effect.gen(function*() {
         yield* createV1
         yield* inOtherLayer(Effect.flatMap(CartV3.start(behaviourV3, { tuid }), (cart) => cart.call("Add", { id: "nib" })))
@@ -123,7 +126,7 @@ storeSuite((name, backend) => {
     )
 
     test(
-      "end the handle of an older program that still runs",
+      "a state written by a newer version stops a running handle of an older version",
       Effect.gen(function*() {
         const old = yield* CartV1.start(behaviourV1, { tuid })
         yield* inOtherLayer(Effect.flatMap(CartV3.start(behaviourV3, { tuid }), (cart) => cart.call("Add", { id: "nib" })))
@@ -138,14 +141,14 @@ storeSuite((name, backend) => {
         ["throws", () => {
           throw new Error("no")
         }],
-        ["gives what does not fit", () => ({ items: "none", total: 0 })],
-        ["gives an effect", () => Effect.succeed({ items: [], total: 0 })],
-        ["gives a promise", () => Promise.resolve({ items: [], total: 0 })],
-        ["gives nothing", () => undefined]
+        ["returns an invalid state", () => ({ items: "none", total: 0 })],
+        ["returns an Effect", () => Effect.succeed({ items: [], total: 0 })],
+        ["returns a promise", () => Promise.resolve({ items: [], total: 0 })],
+        ["returns undefined", () => undefined]
       ] as const
     ) {
       test(
-        `with a step that ${title} cannot be read, and the step is named`,
+        `a migration that ${title} fails start with a StateError that names the migration`,
         Effect.gen(function*() {
           yield* createV1
           class Broken extends DgenServer.Service<Broken>()("Cart", {
@@ -163,14 +166,14 @@ storeSuite((name, backend) => {
           const before = yield* rows
           const error = yield* Effect.flip(inOtherLayer(Broken.start(behaviour, { tuid })))
           assert.strictEqual(error._tag, "StateError")
-          assert.include(error.message, "from 1 to 2")
+          assert.include(error.message, "from version 1 to 2")
           assert.deepStrictEqual(yield* rows, before)
         })
       )
     }
 
     test(
-      "that do not fit one transaction in their new shape stop the server, and charge nobody",
+      "a migrated state that is too large for one transaction stops the server without a failed attempt",
       Effect.gen(function*() {
         const Large = Schema.Struct({ seed: Schema.Int })
         const Larger = Schema.Record(Schema.String, Schema.String)
@@ -199,14 +202,14 @@ storeSuite((name, backend) => {
           { tuid, deadLetterThreshold: 1 }
         ).pipe(Effect.provide(layer))
         yield* big.cast("Touch")
-        yield* until(Effect.sync(() => lines.join()), (text) => text.includes("does not fit one transaction"))
+        yield* until(Effect.sync(() => lines.join()), (text) => text.includes("more data than fits in one transaction"))
         assert.strictEqual(yield* big.queueLength, 1)
         assert.strictEqual((yield* Effect.flip(big.priorityCast("Touch")))._tag, "ServerStopped")
       })
     )
 
     test(
-      "that are none are refused where they are defined",
+      "an invalid schema or migration throws when the versions are defined",
       Effect.gen(function*() {
         for (
           const define of [
@@ -222,7 +225,7 @@ storeSuite((name, backend) => {
     )
 
     test(
-      "are hosted: an older host steps back from the server, and a newer one goes on",
+      "a newer host migrates a state that an older host wrote",
       Effect.gen(function*() {
         class Old extends DgenServer.Service<Old>()("Hosted", { state: V1, messages, hosted: true }) {}
         class New extends DgenServer.Service<New>()("Hosted", {

@@ -1,4 +1,4 @@
-/** What a server keeps of its promises when its store fails it at the worst moment, or others write beside it. */
+/** Tests that a server's guarantees hold when the store fails at a critical moment, or under concurrent writes. */
 import { assert, describe } from "@effect/vitest"
 import { Deferred, Effect, Exit, Fiber, Schema, Scope } from "effect"
 import { BackendError, Jobs, Tenant } from "effect-dgen"
@@ -20,7 +20,7 @@ import {
   until
 } from "./support.ts"
 
-const diskFull = new BackendError.BackendError({ reason: new BackendError.DiskFull({ message: "no room, says a test" }) })
+const diskFull = new BackendError.BackendError({ reason: new BackendError.DiskFull({ message: "injected by a test" }) })
 
 const Work = Jobs.make("work", { data: Schema.String })
 
@@ -48,9 +48,9 @@ const producer = Producer.behaviour({
 
 storeSuite((name, backend) => {
   const live = makeTests(backend, "stores")
-  describe(`${name}: a store that fails`, () => {
+  describe(`${name}: store failures`, () => {
     live(
-      "with a full disk when a lock ends holds it up, and it ends when there is room",
+      "a lock release that hits a full disk is retried until there is free space",
       Effect.gen(function*() {
         const { header } = yield* serverKeys(["LockServer"])
         let rejections = 0
@@ -74,7 +74,7 @@ storeSuite((name, backend) => {
       })
     )
     live.startedOnly("a host backs off from a state that it cannot read")(
-      "to give a state that can be read when a lock ends: the message is back in the queue, the lock is free",
+      "if the state is unreadable when a lock is released, the message is requeued and the lock is freed",
       Effect.gen(function*() {
         const { begun, go, locked } = yield* makeBlockingHandler
         const server = yield* startLockServer(locked, { consumeK: 5, cache: false })
@@ -95,7 +95,7 @@ storeSuite((name, backend) => {
       })
     )
     live.startedOnly("the next message recreates a killed hosted server")(
-      "an inline call that conflicts with a kill is not queued: nothing stays",
+      "an inline call that conflicts with a kill is not queued and leaves no keys",
       Effect.gen(function*() {
         const committing = yield* Deferred.make<void>()
         const commit = yield* Deferred.make<void>()
@@ -121,10 +121,10 @@ storeSuite((name, backend) => {
       })
     )
     live(
-      "a batch that conflicts again and again is halved until it gets through, and nobody is charged",
+      "a batch that conflicts repeatedly is halved until it commits, with no failed attempts",
       Effect.gen(function*() {
         const { items } = yield* serverKeys(["FailureServer"])
-        // as messages past the queue do that change the state more often than a long batch takes
+        // Simulates out-of-band messages that change the state faster than a large batch can commit.
         const tenant = yield* interceptedTenant({
           before: ({ mutations }) =>
             mutations.filter((mutation) => mutation.op === "clear" && touches(items)(mutation)).length > 4
@@ -143,7 +143,7 @@ storeSuite((name, backend) => {
     )
     for (const consumeK of [1, 3]) {
       live(
-        `a job that a handler added which failed with its error is not there (consumeK ${consumeK})`,
+        `a job added by a handler that fails with its declared error is rolled back (consumeK ${consumeK})`,
         Effect.gen(function*() {
           const server = yield* Producer.start(producer, { ...fastRestart, tuid: ["Producer"], consumeK })
           assert.strictEqual((yield* Effect.flip(server.call("AddJob", true)))._tag, "Refused")
@@ -154,7 +154,7 @@ storeSuite((name, backend) => {
       )
     }
     live(
-      "a scope that closes between a look and its wait leaves no watch",
+      "closing the scope between a poll and the following wait leaks no watch",
       Effect.gen(function*() {
         const watching = yield* Deferred.make<void>()
         const go = yield* Deferred.make<void>()
@@ -182,7 +182,7 @@ storeSuite((name, backend) => {
       })
     )
     live.startedOnly("the next message recreates a killed hosted server")(
-      "kill ends under the fire of two handles, and all their calls with it",
+      "kill completes under constant calls from two handles, and all calls fail with ServerKilled",
       Effect.gen(function*() {
         const server = yield* startFailureServer({ consumeK: 10 })
         const other = yield* Effect.flatMap(otherTenantLayer, (context) => inTenant(context)(startFailureServer({ consumeK: 3 })))

@@ -1,4 +1,4 @@
-/** What the suites of servers share: a tenant of its own for each test, other tenant layers, and looks into the store. */
+/** Shared helpers for the server suites: one tenant per test, additional tenant layers and raw store access. */
 import { inject, it } from "@effect/vitest"
 import { Cause, type Context, Effect, Exit, Fiber, Layer, Logger, Schedule, type Scope } from "effect"
 import { Backend, BackendError, Tenant, Tuple } from "effect-dgen"
@@ -9,26 +9,30 @@ import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
 import { tracked } from "../../support/idle.ts"
 import { withSuiteTime } from "../time.ts"
 
-/** A store that the suites run on. */
+/** The backend layer on which a suite runs. */
 export type Store = Layer.Layer<Backend.Backend, BackendError.BackendError>
 
-/** What every test has. */
+/** The services that are provided to every test. */
 export type TestServices = Tenant.Tenant | Backend.Backend | Scope.Scope
 
-/** A consumer that comes back at once. */
+/** Options that restart a crashed consumer without delay. */
 export const fastRestart = { restart: Schedule.forever }
 
 type Test<R> = (title: string, test: Effect.Effect<void, unknown, R>) => void
 
 /** Declares a test. */
 export interface Tests<R = TestServices> extends Test<R> {
-  /** Declares a test of the full tier: `npm test` leaves it to `npm run test:all`. */
+  /** Declares a test that runs in `npm run test:all` but not in `npm test`. */
   readonly slow: Test<R>
-  /** Declares a test that does not apply to hosted servers, for the given reason; with `when`, only if that is true. */
+  /**
+   * Declares a test that is skipped for hosted servers, for the given reason. If `when` is false, it is never skipped.
+   */
   readonly startedOnly: (reason: string, when?: boolean) => Test<R>
 }
 
-/** Makes tests, each in a tenant of its own under `area`, and by default in virtual time. */
+/**
+ * Returns a function that declares tests. Each test runs in its own tenant under `area`, by default in virtual time.
+ */
 export const makeTests = (backend: Store, area: string, withClock = withSuiteTime): Tests => {
   let tenantCount = 0
   const tagged = (tags: Array<string>): Test<TestServices> => (title, test) =>
@@ -45,27 +49,29 @@ export const makeTests = (backend: Store, area: string, withClock = withSuiteTim
   })
 }
 
-/** Another tenant layer on the tenant of the test, as another process has one. It lives as long as the test. */
+/**
+ * Builds another layer for the test's tenant, which simulates another process. The layer is closed when the test ends.
+ */
 export const otherTenantLayer = Effect.gen(function*() {
   const { path } = yield* CurrentTenant
   return yield* Layer.build(Layer.fresh(Tenant.layer(path)))
 })
 
-/** What is done around the commits of a tenant layer. */
+/** Callbacks that intercept the reads and commits of a tenant layer. */
 export interface BackendHooks {
-  /** Before a commit that writes; a failure is the commit's. */
+  /** Runs before a commit that has writes. If the hook fails, the commit fails with the same error. */
   readonly before?: (request: Backend.CommitRequest) => Effect.Effect<void, BackendError.BackendError>
-  /** Before a read of a key. */
+  /** Runs before a key is read. */
   readonly gets?: (key: Uint8Array) => void
-  /** Before a read of a range. */
+  /** Runs before a range is read. */
   readonly reads?: (begin: Uint8Array) => void
-  /** After a commit that wrote. */
+  /** Runs after a commit that has writes. */
   readonly after?: (request: Backend.CommitRequest) => Effect.Effect<void>
-  /** After a commit that wrote nothing and armed watches. */
+  /** Runs after a commit that registers watches and has no writes. */
   readonly watched?: (watches: ReadonlyArray<Backend.WatchRequest>) => Effect.Effect<void>
 }
 
-/** Another tenant layer, whose commits can be watched, held up and refused. */
+/** Builds another tenant layer whose commits can be observed, blocked and failed through `hooks`. */
 export const interceptedTenant = (hooks: BackendHooks) =>
   Effect.gen(function*() {
     const { path } = yield* CurrentTenant
@@ -96,12 +102,12 @@ export const interceptedTenant = (hooks: BackendHooks) =>
     return yield* Layer.build(Layer.fresh(Tenant.layer(path)).pipe(Layer.provide(layer)))
   })
 
-/** What a store says to a commit that conflicts. */
+/** The error with which a backend rejects a conflicting commit. */
 export const conflict = new BackendError.BackendError({
-  reason: new BackendError.Conflict({ message: "refused by a test" })
+  reason: new BackendError.Conflict({ message: "injected by a test" })
 })
 
-/** Writes as the store's neighbour: past all that the library knows of its keys. */
+/** Commits raw mutations directly to the backend, bypassing the library. */
 export const overwrite = (mutations: ReadonlyArray<Backend.Mutation>) =>
   Effect.flatMap(Backend.Backend, (backend) =>
     Effect.acquireUseRelease(
@@ -118,15 +124,15 @@ export const overwrite = (mutations: ReadonlyArray<Backend.Mutation>) =>
       (driver) => Effect.sync(() => driver.close())
     ))
 
-/** Runs with what another tenant layer gives. */
+/** Runs an effect in the given tenant layer. */
 export const inTenant = (context: Context.Context<Tenant.Tenant>) => <A, E, R>(effect: Effect.Effect<A, E, R>) =>
   Effect.provideContext(effect, context)
 
-/** The keys of a server. The default name fits a definition's default tuid, `[name]`. */
+/** Returns the keys of a server. The default `name` matches a definition's default tuid, `[name]`. */
 export const serverKeys = (tuid: Tuple.Tuple, name = String(tuid[0])) =>
   Effect.map(CurrentTenant, (tenant) => new ServerKeys(tenant.prefix, tuid, { name, hosted: false }))
 
-/** The rows of the store under a prefix. */
+/** Reads the raw rows under a prefix. */
 export const rowsUnder = (prefix: Uint8Array) =>
   Effect.flatMap(Backend.Backend, (backend) =>
     Effect.acquireUseRelease(
@@ -135,7 +141,9 @@ export const rowsUnder = (prefix: Uint8Array) =>
       (driver) => Effect.sync(() => driver.close())
     ))
 
-/** The rows of the servers of all definitions that have a tuid, each with its key's elements after the address. */
+/**
+ * Reads the rows stored under a tuid in any definition. Each row comes with the key elements that follow the address.
+ */
 const rowsForTuid = (tuid: Tuple.Tuple) =>
   Effect.gen(function*() {
     const prefix = serversPrefix((yield* CurrentTenant).prefix)
@@ -145,28 +153,28 @@ const rowsForTuid = (tuid: Tuple.Tuple) =>
     })
   })
 
-/** Everything that is stored under a tuid, in any definition, as tuples after the address. */
+/** Returns the keys stored under a tuid in any definition, as the tuples that follow the address. */
 export const scan = (tuid: Tuple.Tuple) =>
   Effect.map(rowsForTuid(tuid), (rows): ReadonlyArray<Tuple.Tuple> => rows.map(({ elements }) => elements))
 
-/** The calls that the store has as waiting under a tuid. */
+/** Returns the waiting markers stored under a tuid. */
 export const waitingCalls = (tuid: Tuple.Tuple) =>
   Effect.map(rowsForTuid(tuid), (rows) => rows.flatMap(({ elements, row }) => elements[0] === "wait" ? [row] : []))
 
-/** Whether a commit takes messages off the queue of a server, or puts some there. */
+/** Returns a predicate that matches single-key mutations under `prefix`. */
 export const touches = (prefix: Uint8Array) => (mutation: Backend.Mutation) =>
   mutation.op !== "clearRange" && Buffer.from(mutation.key).subarray(0, prefix.length).equals(Buffer.from(prefix))
 
 export { until } from "../../support/until.ts"
 
-/** The only failure of a fiber that was forked with an effect that fails. */
+/** Joins a fiber that is expected to fail, and returns its error. */
 export const failureOf = <A, E>(fiber: Fiber.Fiber<A, E>): Effect.Effect<E> => Effect.flip(Fiber.join(fiber)) as any
 
-/** The text of a defect, or `undefined` when the exit has none. */
+/** Returns the squashed cause of a failed exit as a string, or `undefined` for a success. */
 export const defectOf = (exit: Exit.Exit<unknown, unknown>): string | undefined =>
   Exit.isFailure(exit) ? String(Cause.squash(exit.cause)) : undefined
 
-/** A log that keeps its lines for tests. */
+/** Creates a logger layer that records its lines, and a function that counts matching lines. */
 export const captureLogs = () => {
   const lines: Array<string> = []
   const layer = Logger.layer([

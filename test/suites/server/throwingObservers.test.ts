@@ -1,4 +1,4 @@
-/** Loggers, tracers and metrics of users that throw: everything goes on as if they did not. */
+/** Tests that an application's loggers, tracers and metrics can throw without affecting servers or jobs. */
 import { assert, describe } from "@effect/vitest"
 import { Context, Effect, Layer, Logger, Metric, Schema, Tracer } from "effect"
 import { DgenQueue, Jobs, Tenant } from "effect-dgen"
@@ -11,10 +11,10 @@ const fails = (): never => {
   throw new Error("the observer failed")
 }
 
-/** What users do in their code that others look at. */
+/** Emits logs and a span, as application code would. */
 const emitTelemetry = Effect.withSpan(
   Effect.andThen(Effect.logInfo({ total: 1n }), Effect.logError("a line")),
-  "of a user",
+  "application span",
   {
     attributes: { a: 1 }
   }
@@ -41,7 +41,7 @@ const behaviour = Observed.behaviour({
   }
 })
 
-/** Every way through a server: each must end as it does where nobody looks. */
+/** Exercises every kind of message and handler, and asserts the same results as without observers. */
 const exerciseServer = Effect.fnUntraced(function*(consumeK: number) {
   const actionRuns: Array<number> = []
   const deadLettered: Array<string | undefined> = []
@@ -84,8 +84,8 @@ const exerciseJobs = Effect.gen(function*() {
 
 const loggers: Readonly<Record<string, Logger.Logger<unknown, unknown>>> = {
   "that throws": Logger.make(fails),
-  "that makes JSON of what it gets": Logger.make(({ message }) => JSON.stringify(message)),
-  "whose promise is rejected": Logger.make(() => Promise.reject(new Error("the observer failed")))
+  "that serializes its input as JSON": Logger.make(({ message }) => JSON.stringify(message)),
+  "that returns a rejected promise": Logger.make(() => Promise.reject(new Error("the observer failed")))
 }
 
 const spansWith = (change: (span: Tracer.Span) => object): Tracer.Tracer =>
@@ -97,11 +97,11 @@ const spansWith = (change: (span: Tracer.Span) => object): Tracer.Tracer =>
   })
 
 const tracers: Readonly<Record<string, Tracer.Tracer>> = {
-  "that makes no span": Tracer.make({ span: fails }),
-  "whose spans do not end": spansWith(() => ({ end: fails })),
-  "whose spans take no attribute": spansWith(() => ({ attribute: fails })),
-  "whose spans take no event": spansWith(() => ({ event: fails })),
-  "whose spans cannot be read": spansWith(() => ({
+  "that throws when it creates a span": Tracer.make({ span: fails }),
+  "whose spans throw when they end": spansWith(() => ({ end: fails })),
+  "whose spans throw on attributes": spansWith(() => ({ attribute: fails })),
+  "whose spans throw on events": spansWith(() => ({ event: fails })),
+  "whose spans have throwing getters": spansWith(() => ({
     get traceId() {
       return fails()
     },
@@ -112,7 +112,7 @@ const tracers: Readonly<Record<string, Tracer.Tracer>> = {
       return fails()
     }
   })),
-  "whose spans have names that are none": spansWith(() => ({ traceId: "\ud800", spanId: 7n }))
+  "whose spans have invalid ids": spansWith(() => ({ traceId: "\ud800", spanId: 7n }))
 }
 
 storeSuite((name, backend) => {
@@ -120,23 +120,23 @@ storeSuite((name, backend) => {
   const testObserver = (label: string, observers: Layer.Layer<never>) => {
     for (const consumeK of [1, 5]) {
       live(
-        `${label} fails no message, action, lock or dead letter (consumeK ${consumeK})`,
+        `a ${label} does not affect messages, actions, locks or dead letters (consumeK ${consumeK})`,
         exerciseServer(consumeK).pipe(Effect.provide(observers)) as Effect.Effect<void, unknown, TestServices>
       )
     }
-    live(`${label} fails no job, and no schedule`, Effect.provide(exerciseJobs, observers))
+    live(`a ${label} does not affect jobs or schedules`, Effect.provide(exerciseJobs, observers))
   }
-  describe(`${name}: a user's`, () => {
+  describe(`${name}: throwing observers`, () => {
     for (const [label, logger] of Object.entries(loggers)) testObserver(`logger ${label}`, Logger.layer([logger]))
     for (const [label, tracer] of Object.entries(tracers)) {
       testObserver(`tracer ${label}`, Layer.merge(Layer.succeed(Tracer.Tracer, tracer), Logger.layer([Logger.tracerLogger])))
     }
     testObserver(
-      "registry of metrics that throws",
+      "metric registry that throws",
       Layer.succeedContext(Context.make(Metric.MetricRegistry, new Proxy(new Map(), { get: () => fails })))
     )
     live(
-      "line that its logger cannot take is offered once more as text",
+      "a log message that makes the logger throw is logged again as a string",
       Effect.gen(function*() {
         const lines: Array<string> = []
         const logger = Logger.make(({ message }) => void lines.push(JSON.stringify(message)))

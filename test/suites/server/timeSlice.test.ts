@@ -1,4 +1,4 @@
-/** While handlers compute, the event loop goes round: timers fire, and calls end at their time limits. */
+/** Tests that CPU-bound handlers yield to the event loop, so that timers fire and calls time out. */
 import { assert, describe } from "@effect/vitest"
 import { Effect, Exit, Fiber, identity, Schema } from "effect"
 import { Tenant, Transaction } from "effect-dgen"
@@ -20,11 +20,11 @@ class BusyServer extends DgenServer.Service<BusyServer>()("BusyServer", {
 const WORK_MILLIS = 10
 
 /**
- * Counts the handlers that run in one iteration of the event loop. Each one advances `performance.now`, which the
- * library's time slices are measured by and which otherwise stands still.
+ * Counts the handlers that run in one iteration of the event loop. The library measures time slices with
+ * `performance.now`, which is frozen here and advanced by each handler.
  */
 const countHandlers = Effect.gen(function*() {
-  // ends the time slice of the previous test
+  // End the time slice of the previous test.
   yield* idle
   const advance = yield* freezeTime
   let since = 0
@@ -44,12 +44,12 @@ const countHandlers = Effect.gen(function*() {
   }
 })
 
-/** A time slice has room for two handlers, and one iteration may end a slice and begin others. */
+/** Two handlers fit in a time slice, and one iteration can end a slice and begin others. */
 const MAX_HANDLERS_PER_ITERATION = 6
 
 storeSuite((name, backend) => {
-  describe(`${name}: turns of the event loop`, () => {
-    // time slicing is active on the live clock only
+  describe(`${name}: time slices`, () => {
+    // Time slicing is active only on the live clock.
     const test = makeTests(backend, "turns", identity)
     const makeBehaviour = (count: { readonly work: () => void }) =>
       BusyServer.behaviour({
@@ -68,7 +68,7 @@ storeSuite((name, backend) => {
 
     for (const consumeK of [1, 8]) {
       test(
-        `64 callers whose handlers compute, consumeK ${consumeK}`,
+        `CPU-bound handlers of 64 concurrent calls yield to the event loop (consumeK ${consumeK})`,
         Effect.gen(function*() {
           const count = yield* countHandlers
           const server = yield* BusyServer.start(makeBehaviour(count), { tuid: ["mine"], consumeK })
@@ -81,7 +81,7 @@ storeSuite((name, backend) => {
     }
 
     test(
-      "a consumer with a full queue",
+      "a consumer with a backlog yields to the event loop",
       Effect.gen(function*() {
         const count = yield* countHandlers
         const server = yield* BusyServer.start(makeBehaviour(count), { tuid: ["queue"], consumeK: 50 })
@@ -92,7 +92,7 @@ storeSuite((name, backend) => {
     )
 
     test(
-      "transactions of a program, one after another and beside each other",
+      "sequential and concurrent application transactions yield to the event loop",
       Effect.gen(function*() {
         const count = yield* countHandlers
         const run = Tenant.transact(
@@ -104,9 +104,9 @@ storeSuite((name, backend) => {
     )
 
     test(
-      "a call ends at its time limit while others keep the server busy",
+      "a call times out while other calls keep the server busy",
       Effect.gen(function*() {
-        // Blocks the thread: the deadline is a native timer, and a slower machine only passes it sooner.
+        // Blocks the thread. The deadline is a native timer, so a slower machine only reaches it after fewer calls.
         const work = () => void Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, WORK_MILLIS)
         const server = yield* BusyServer.start(makeBehaviour({ work }), { tuid: ["busy"] })
         const busy = yield* Effect.forkChild(

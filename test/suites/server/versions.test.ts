@@ -1,4 +1,7 @@
-/** Two versions of an application beside each other, on one store: what the older one does not know is the newer one's. */
+/**
+ * Tests two application versions on one store. The older version must preserve the fields that only the newer one
+ * declares.
+ */
 import { assert, describe } from "@effect/vitest"
 import { Effect, Schema } from "effect"
 import { storeSuite } from "../store.ts"
@@ -15,7 +18,7 @@ class Old extends DgenServer.Service<Old>()("Board", {
   }
 }) {}
 
-/** The next version of the application. */
+/** The definition in the next application version. */
 class New extends DgenServer.Service<New>()("Board", {
   state: Schema.Struct({
     n: Schema.Int,
@@ -65,7 +68,7 @@ storeSuite((name, backend) => {
   describe(`${name}: two versions of an application`, () => {
     for (const cache of [true, false]) {
       live(
-        `an older one keeps what it does not know of the state, and the newer one reads it (cache: ${cache})`,
+        `an older version preserves unknown state fields, and the newer version reads them (cache: ${cache})`,
         Effect.gen(function*() {
           yield* Effect.scoped(New.start(next, options))
           const other = yield* otherTenantLayer
@@ -86,7 +89,7 @@ storeSuite((name, backend) => {
       )
     }
     live(
-      "taking turns, each with its cache, they lose nothing of each other",
+      "two versions that alternate with cached states do not lose each other's changes",
       Effect.gen(function*() {
         const newer = yield* New.start(next, options)
         const other = yield* otherTenantLayer
@@ -99,7 +102,8 @@ storeSuite((name, backend) => {
         assert.strictEqual(state!.n, 8)
         assert.deepStrictEqual(state!.byUser, { ada: 1 })
         assert.deepStrictEqual(state!.items, first.items)
-        // either may have handled any of the calls: the log has the newer one's, and none is lost
+        // Either version may have handled any call. Only the newer one appends to the log, and the first entry must
+        // survive.
         assert.strictEqual(state!.log[0], "a")
         assert.deepStrictEqual(yield* older.state, {
           n: 8,
