@@ -1,10 +1,15 @@
 /**
- * Keys as the overlay holds them: a latin1 string has one code unit a byte, so that strings compare like bytes and
- * serve as keys of maps.
+ * Byte array helpers for hot paths.
+ *
+ * Keys are often converted to latin1 strings. A latin1 string has one code unit per byte, so it sorts like the bytes
+ * and can be used as a `Map` key.
  */
 import type { KeyRange } from "../../Tuple.ts"
 
-/** What `toString` of a buffer calls; they take any array of bytes, and spare a buffer for each key. */
+/**
+ * The native functions behind `Buffer#toString`. They accept any `Uint8Array`, which avoids allocating a `Buffer` per
+ * key.
+ */
 const { hexSlice, latin1Slice } = Buffer.prototype as unknown as Record<
   "hexSlice" | "latin1Slice",
   (this: Uint8Array, start: number, end: number) => string
@@ -15,18 +20,24 @@ const { latin1Write } = Buffer.prototype as unknown as Record<
   (this: Uint8Array, text: string, start: number, length: number) => number
 >
 
-/** Arrays up to this length lie within the heap; a native function would move them out of it, and that costs more. */
+/**
+ * Maximum size of a typed array that V8 stores on its heap. Passing such an array to a native function, creating a view
+ * of it or reading its `buffer` moves it off the heap, which costs more than a copy.
+ */
 const MAX_ON_HEAP_BYTES = 64
 
-/** Where a short key is copied to for a native function. */
+/** Off-heap buffer into which a short array is copied before a native call. */
 const scratch = Buffer.allocUnsafeSlow(MAX_ON_HEAP_BYTES)
 
-/** A constructor that returns what it is given: a class that extends it adds its fields to that. */
+/** A constructor that returns its argument, so that a subclass adds its fields to an existing object. */
 const IdentityConstructor = function(target: object) {
   return target
 } as unknown as new(target: object) => object
 
-/** A key's string in a private field: nobody else sees it, and it is added much faster than a property is defined. */
+/**
+ * Caches a key's latin1 string in a private field, which is invisible to other code and much faster than
+ * `defineProperty`.
+ */
 class InternedKey extends IdentityConstructor {
   readonly #latin1: string
 
@@ -40,55 +51,61 @@ class InternedKey extends IdentityConstructor {
   }
 }
 
-/** Has a new key that is used again and again, and never changed, keep its string: maps know that one at a glance. */
+/**
+ * Caches the latin1 string on a frequently used key, so that map lookups reuse the string and its hash. The key must
+ * not be interned already, and must never be modified.
+ */
 export const intern = (key: Uint8Array, latin1 = prefixToLatin1(key, key.length)): Uint8Array =>
   new InternedKey(key, latin1) as unknown as Uint8Array
 
-/** The string of a key. */
+/** Returns a key as a latin1 string. */
 export const toLatin1 = (key: Uint8Array): string => InternedKey.toLatin1(key)
 
-/** The string of the first bytes. */
+/** Returns the first `length` bytes as a latin1 string. */
 export const prefixToLatin1 = (bytes: Uint8Array, length: number): string => {
   if (bytes.length > MAX_ON_HEAP_BYTES) return latin1Slice.call(bytes, 0, length)
   scratch.set(bytes)
   return latin1Slice.call(scratch, 0, length)
 }
 
-/** Bytes, or the first of them, as hexadecimal digits. */
+/** Returns the first `length` bytes, by default all, as a hexadecimal string. */
 export const toHex = (bytes: Uint8Array, length = bytes.length): string => {
   if (bytes.length > MAX_ON_HEAP_BYTES) return hexSlice.call(bytes, 0, length)
   scratch.set(bytes)
   return hexSlice.call(scratch, 0, length)
 }
 
-/** Some of the bytes, for who changes neither: a view of a short array would move it out of the heap. */
+/** Returns a slice that may share memory with `bytes`, so the caller must modify neither. Short arrays are copied. */
 export const readonlySlice = (bytes: Uint8Array, begin: number, end = bytes.length): Uint8Array => {
   if (begin === 0 && end >= bytes.length) return bytes
   return bytes.length > MAX_ON_HEAP_BYTES ? bytes.subarray(begin, end) : bytes.slice(begin, end)
 }
 
-/** Thirty-two bits of a key (FNV-1a): for telling keys apart that are few, and for spreading what belongs to them. */
+/**
+ * Returns the 32-bit FNV-1a hash of a string. It is suitable for sharding and for distinguishing a small number of
+ * keys.
+ */
 export const hash = (text: string, seed = 0x811c9dc5): number => {
   let h = seed
   for (let i = 0; i < text.length; i++) h = Math.imul(h ^ text.charCodeAt(i), 0x01000193)
   return h >>> 0
 }
 
-/** The key of a string. */
+/** Returns the bytes of a latin1 string. */
 export const fromLatin1 = (latin1: string): Uint8Array => {
   const bytes = new Uint8Array(latin1.length)
   for (let i = 0; i < latin1.length; i++) bytes[i] = latin1.charCodeAt(i)
   return bytes
 }
 
-/** The smallest key after a key. */
+/** Returns the smallest key that is greater than `key`. */
 export const keyAfter = (key: Uint8Array): Uint8Array => {
   const out = new Uint8Array(key.length + 1)
   out.set(key)
   return out
 }
 
-/** The range that holds one key alone. Most are asked for their text and not for their end, which is made when it is. */
+/** A range that contains exactly one key. `end` is computed on demand, because most callers only need `latin1`. */
 export class SingleKeyRange implements KeyRange {
   readonly begin: Uint8Array
   readonly latin1: string
@@ -105,7 +122,7 @@ export class SingleKeyRange implements KeyRange {
 
 export const singleKeyRange = (key: Uint8Array): SingleKeyRange => new SingleKeyRange(key, toLatin1(key))
 
-/** Writes an integer, big-endian. A `DataView` would move a short array out of the heap, which costs more. */
+/** Writes a big-endian 32-bit integer. Avoids `DataView`, which would move a short array off the heap. */
 export const writeUint32 = (bytes: Uint8Array, offset: number, value: number): void => {
   bytes[offset] = value >>> 24
   bytes[offset + 1] = value >>> 16
@@ -118,7 +135,10 @@ export const readUint32 = (bytes: Uint8Array, offset: number): number =>
 
 const scratchView = new DataView(new ArrayBuffer(8))
 
-/** A view of up to eight bytes from a place on, until the next call: for numbers that are no short integers. */
+/**
+ * Returns a `DataView` of a copy of up to 8 bytes, for reading floats and 64-bit integers. It is valid until the next
+ * call.
+ */
 export const viewAt = (bytes: Uint8Array, offset: number, length = 8): DataView => {
   for (let i = 0; i < length; i++) scratchView.setUint8(i, bytes[offset + i]!)
   return scratchView
@@ -130,27 +150,30 @@ export const writeUint16 = (bytes: Uint8Array, offset: number, value: number): v
 }
 
 /**
- * What somebody keeps for long: a copy of a piece of a longer buffer, all of which would be kept with it. Who asks a short
- * array for its buffer moves it out of the heap.
+ * Returns an array that is safe to retain. A view is copied, because it would keep its whole backing buffer alive.
+ * Short arrays are always copied, because inspecting their `buffer` would move them off the heap.
  */
 export const detach = (bytes: Uint8Array): Uint8Array =>
   bytes.length > MAX_ON_HEAP_BYTES && bytes.buffer.byteLength === bytes.length ? bytes : new Uint8Array(bytes)
 
-/** A value as a store keeps it in memory. */
+/** A value in the form in which a backend retains it in memory. */
 export type CompactValue = Uint8Array | string
 
-/** Up to this length a copy at each read costs less than a buffer of its own, which the system has to give and take back. */
+/**
+ * Maximum size of a value that is retained as a latin1 string. Up to this size, a copy per read is cheaper than
+ * allocating and freeing a dedicated off-heap buffer.
+ */
 const MAX_COMPACT_STRING_BYTES = 1_024
 
 const NO_BYTES = new Uint8Array(0)
 
-/** What is kept of a value, so that no longer buffer is kept with it. */
+/** Converts a value to a form that does not keep a larger backing buffer alive. */
 export const toCompact = (bytes: Uint8Array): CompactValue => {
   if (bytes.length === 0) return NO_BYTES
   return bytes.length > MAX_ON_HEAP_BYTES && bytes.length <= MAX_COMPACT_STRING_BYTES ? prefixToLatin1(bytes, bytes.length) : detach(bytes)
 }
 
-/** The value again, as `reserve` makes them. */
+/** Converts a compact value back to bytes. The result may be pooled memory (see `allocUnsafe`). */
 export const fromCompact = (compact: CompactValue): Uint8Array => {
   if (typeof compact !== "string") return compact
   const bytes = allocUnsafe(compact.length)
@@ -159,8 +182,8 @@ export const fromCompact = (compact: CompactValue): Uint8Array => {
 }
 
 /**
- * Bytes for whoever writes all of them: longer ones are pieces of a pool, and hold what was there before. They are not
- * for users, nor for keeping.
+ * Allocates an array that the caller must fill completely. Long arrays are uninitialized views of Node's buffer pool,
+ * so they must not be retained or passed to application code.
  */
 export const allocUnsafe = (length: number): Uint8Array => {
   if (length <= MAX_ON_HEAP_BYTES) return new Uint8Array(length)
@@ -168,7 +191,7 @@ export const allocUnsafe = (length: number): Uint8Array => {
   return new Uint8Array(buffer, byteOffset, length)
 }
 
-/** A copy of the first bytes of a buffer, as `reserve` makes them. */
+/** Copies the first `length` bytes of a buffer. The result may be pooled memory (see `allocUnsafe`). */
 export const copyPrefix = (buffer: Buffer, length: number): Uint8Array => {
   const copy = allocUnsafe(length)
   if (length > MAX_ON_HEAP_BYTES) buffer.copy(copy, 0, 0, length)
@@ -176,7 +199,7 @@ export const copyPrefix = (buffer: Buffer, length: number): Uint8Array => {
   return copy
 }
 
-/** Two byte strings, one after the other. */
+/** Concatenates two arrays. The result may be pooled memory (see `allocUnsafe`). */
 export const concat = (a: Uint8Array, b: Uint8Array): Uint8Array => {
   const out = allocUnsafe(a.length + b.length)
   out.set(a)
@@ -184,11 +207,13 @@ export const concat = (a: Uint8Array, b: Uint8Array): Uint8Array => {
   return out
 }
 
-/** Byte strings, one after the other, for who changes none of them. */
+/**
+ * Concatenates arrays. A single part is returned without a copy, so the caller must not modify the parts or the result.
+ */
 export const concatAll = (parts: ReadonlyArray<Uint8Array>): Uint8Array =>
   parts.length === 1 ? parts[0]! : new Uint8Array(Buffer.concat(parts))
 
-/** The place in sorted keys of the first that is not below a key. */
+/** Returns the index of the first element of the sorted `keys` that is greater than or equal to `key`. */
 export const lowerBound = (keys: ReadonlyArray<string>, key: string): number => {
   let low = 0
   let high = keys.length

@@ -1,13 +1,14 @@
 /**
- * The canonical text of a decoded value, for deciding whether two values are the same.
+ * Serializes a decoded value to a canonical string, which is used to test two values for equality.
  *
- * 1. Two values have the same text exactly when they are structurally equal in the sense of `Equal.equals`. The order of
- *    properties and of the members of maps and sets does not count, `0` equals `-0`, and `NaN` equals itself. Types count,
- *    and so does the difference between an absent property and `undefined`.
- * 2. Every container is written with its type and with delimiters, so no text stands for two different values.
- * 3. An instance of any other class may hide its content in private fields, where `Equal.equals` does not see it. It is
- *    represented by its encoding. Without one the value has no canonical text, and callers must not assume equality.
- * 4. The text depends on nothing in this process: idempotency fingerprints made from it are stored.
+ * 1. Two values have the same string exactly when they are structurally equal in the sense of `Equal.equals`. The order
+ *    of properties and of map and set members is ignored, `0` equals `-0`, and `NaN` equals itself. Types are
+ *    significant, and an absent property differs from `undefined`.
+ * 2. Every container is written with its type and with delimiters, so two different values never have the same string.
+ * 3. An instance of an unrecognised class may have private fields, which `Equal.equals` cannot see, so it is
+ *    represented by its schema encoding. If it has no encoding, the value has no canonical string and callers must not
+ *    assume equality.
+ * 4. The string does not depend on the process, because idempotency fingerprints derived from it are stored.
  */
 import * as BigDecimal from "effect/BigDecimal"
 import * as Chunk from "effect/Chunk"
@@ -24,15 +25,18 @@ import type * as SchemaAST from "effect/SchemaAST"
 import * as Bytes from "./bytes.ts"
 import { type Codec, getStrictCodec } from "./codec.ts"
 
-/** Stored data nests at most 500 deep, and a property counts twice here. A deeper value is almost certainly cyclic. */
+/**
+ * Maximum recursion depth. Stored data nests at most 500 deep and a property counts twice here, so a deeper value is
+ * almost certainly cyclic.
+ */
 const MAX_DEPTH = 1_200
 
-/** A suspended schema can create new nodes without end. */
+/** Maximum number of schema nodes to visit. A suspended schema can create new nodes indefinitely. */
 const MAX_SCHEMA_NODES = 10_000
 
 const NANOS_PER_MILLI = 1_000_000n
 
-/** The encodings of an instance of a class that this module does not know (3). */
+/** Returns the encodings of an instance of an unrecognised class (invariant 3). */
 type InstanceEncoder = (instance: object) => ReadonlyArray<unknown>
 
 interface Container {
@@ -54,7 +58,7 @@ const durationToString = ({ value }: Duration.Duration): string =>
 
 const toContainer = (value: object): Container | undefined => {
   const prototype: { readonly constructor?: unknown } | null = Object.getPrototypeOf(value)
-  // Effect's guards test for marker properties, which plain data can imitate: plain objects must be recognised first.
+  // Effect's guards test for marker properties, which a JSON value can imitate, so plain objects are checked first.
   if (prototype === Object.prototype || prototype === null) {
     return unordered("Object", ownProperties(value, Reflect.ownKeys(value)))
   }
@@ -63,7 +67,7 @@ const toContainer = (value: object): Container | undefined => {
     const keys = Reflect.ownKeys(type.fields as object)
     return unordered(`Class${JSON.stringify(type.identifier)}`, ownProperties(value, keys))
   }
-  // A subclass of a built-in class can add content, so it counts as any other class (3).
+  // A subclass of a built-in class can add fields, so it is treated as an unrecognised class (invariant 3).
   if (type === Array) return ordered("", value as Array<unknown>)
   if (type === Uint8Array || type === Buffer) return ordered("Bytes", [Bytes.toHex(value as Uint8Array)])
   if (type === Date) return ordered("Date", [(value as Date).getTime()])
@@ -90,7 +94,7 @@ const toEffectContainer = (value: object): Container | undefined => {
 }
 
 const serialize = (value: unknown, encodeInstance: InstanceEncoder, depth: number): string => {
-  // `JSON.stringify` escapes lone surrogates, which UTF-8 would replace with one and the same character.
+  // `JSON.stringify` escapes lone surrogates. UTF-8 would replace all of them with the same character.
   if (typeof value === "string") return JSON.stringify(value)
   if (typeof value === "bigint") return `${value}n`
   if (typeof value === "symbol") return `Symbol(${JSON.stringify(value.description)})`
@@ -100,11 +104,11 @@ const serialize = (value: unknown, encodeInstance: InstanceEncoder, depth: numbe
   const serialized: Array<string> = []
   for (const member of container?.members ?? encodeInstance(value)) serialized.push(serialize(member, encodeInstance, depth + 1))
   if (container !== undefined) return `${container.type}(${(container.isOrdered ? serialized : serialized.sort()).join()})`
-  if (serialized.length === 0) throw new TypeError("an instance of a class has no encoding")
+  if (serialized.length === 0) throw new TypeError("the value contains a class instance that has no encoding")
   return `Encoded(${[...new Set(serialized)].sort().join()})`
 }
 
-/** The canonical text of a value. Throws where it has none (3). */
+/** Returns the canonical string of a value. Throws if the value has none (invariant 3). */
 export const toCanonicalString = (value: unknown, encodeInstance: InstanceEncoder = () => []): string =>
   serialize(value, encodeInstance, 0)
 
@@ -127,7 +131,7 @@ const childNodes = (ast: SchemaAST.AST): ReadonlyArray<SchemaAST.AST> => {
 
 const declaredCodecs = new WeakMap<SchemaAST.AST, ReadonlyArray<Codec>>()
 
-/** The codecs of all declared types, such as `Schema.URL` or `Schema.instanceOf`, within a schema. */
+/** Returns the codecs of all declared types in a schema, such as `Schema.URL` or `Schema.instanceOf`. */
 const getDeclaredCodecs = (root: SchemaAST.AST): ReadonlyArray<Codec> => {
   let codecs = declaredCodecs.get(root)
   if (codecs === undefined) {
@@ -141,7 +145,10 @@ const getDeclaredCodecs = (root: SchemaAST.AST): ReadonlyArray<Codec> => {
   return codecs
 }
 
-/** The canonical text of a value that a schema decoded, or of a part of one; `undefined` where it has none (3). */
+/**
+ * Returns the canonical string of all or part of a value decoded by `schema`, or `undefined` if it has none (invariant
+ * 3).
+ */
 export const decodedToCanonicalString = (schema: Schema.Constraint, value: unknown): string | undefined => {
   try {
     return toCanonicalString(
@@ -155,7 +162,7 @@ export const decodedToCanonicalString = (schema: Schema.Constraint, value: unkno
   }
 }
 
-/** Whether two values that a schema decoded are known to be the same. */
+/** Returns whether two values decoded by `schema` are known to be equal. */
 export const isSameDecoded = (schema: Schema.Constraint, a: unknown, b: unknown): boolean => {
   const canonical = decodedToCanonicalString(schema, a)
   return canonical !== undefined && canonical === decodedToCanonicalString(schema, b)

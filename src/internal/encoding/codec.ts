@@ -1,7 +1,8 @@
 /**
- * Values of a schema as bytes: the schema's JSON form as plain MessagePack. The bytes are read back by other processes
- * and later versions of the application, so nothing of this process gets into them; hostile bytes are refused with a problem, never
- * thrown.
+ * Converts schema values to and from bytes. The format is the schema's JSON form, encoded as standard MessagePack.
+ *
+ * Other processes and later application versions read these bytes, so they contain nothing specific to this process.
+ * Malformed input is returned as a failure and never thrown.
  */
 import * as Cause from "effect/Cause"
 import * as Result from "effect/Result"
@@ -17,7 +18,7 @@ import { hasSecret, getMask } from "./redaction.ts"
 import { child, type Mask } from "./redactionMask.ts"
 import { marksSecret } from "./storedMask.ts"
 
-/** Plain data as MessagePack, or what cannot be kept of it. */
+/** Encodes a JSON value as MessagePack. Fails if the value cannot be encoded without loss. */
 export const tryPackValue = (value: unknown): Result.Result<Uint8Array, CodecProblem> => {
   try {
     return Result.succeed(packValue(value))
@@ -26,13 +27,16 @@ export const tryPackValue = (value: unknown): Result.Result<Uint8Array, CodecPro
   }
 }
 
-/** What this library itself made as MessagePack: it can always be kept. */
+/** Encodes a value that the library built itself, and that is therefore known to be encodable. */
 export const packValue = (value: unknown): Uint8Array => encodeMsgpack(value, [])
 
-/** MessagePack as plain data, or what is wrong with the bytes. */
+/** Decodes MessagePack to a JSON value. Fails with a description of the problem if the bytes are malformed. */
 export const unpackValue = (bytes: Uint8Array): Result.Result<unknown, string> => unpack(bytes, false)
 
-/** The same for what this library keeps for itself: bytes in it are views, and nobody changes them. */
+/**
+ * Decodes like `unpackValue`, but byte arrays in the result may be views of `bytes`. Use it only for internal records
+ * that are never modified.
+ */
 export const unpackZeroCopy = (bytes: Uint8Array): Result.Result<unknown, string> => unpack(bytes, true)
 
 const unpack = (bytes: Uint8Array, zeroCopy: boolean): Result.Result<unknown, string> => {
@@ -46,25 +50,28 @@ const unpack = (bytes: Uint8Array, zeroCopy: boolean): Result.Result<unknown, st
 const thrownToProblem = (cause: unknown): CodecProblem =>
   isInstanceOf(cause, CodecError)
     ? { field: cause.field, problem: cause.problem }
-    : { field: "", problem: `it threw when it was read: ${formatThrownMessage(cause)}` }
+    : { field: "", problem: `reading the value threw an exception: ${formatThrownMessage(cause)}` }
 
-/** Where in a value something is wrong, and what. */
+/** An encoding or decoding failure: the path of the invalid field and a description. */
 export interface CodecProblem {
   readonly field: string
   readonly problem: string
-  /** Whether the schema's own code threw. */
+  /** Whether application code in the schema threw an exception. */
   readonly threw?: boolean
 }
 
-/** A schema's codec, compiled once. */
+/** The compiled encoder and decoder of a schema. */
 export interface Codec {
-  /** To plain data. Never throws. */
+  /** Encodes a value to its JSON form. Never throws. */
   readonly encode: (value: unknown) => Result.Result<unknown, CodecProblem>
-  /** From plain data. Never throws. */
+  /** Decodes a value from its JSON form. Never throws. */
   readonly decode: (data: unknown) => Result.Result<unknown, CodecProblem>
 }
 
-/** Encodes a value to bytes and decodes them again: `value` is what a reader of the store would get. */
+/**
+ * Encodes a value to bytes and decodes them again. The returned `value` is the one that a read from the store would
+ * return.
+ */
 export const roundTrip = (
   codec: Codec,
   input: unknown
@@ -79,7 +86,7 @@ type AnySchema = Schema.Codec<any, any, never, never>
 const strictCodecs = new WeakMap<object, Codec>()
 const lenientCodecs = new WeakMap<object, Codec>()
 
-/** The codec of a state's schema, compiled once: properties that it does not know are refused, since they would be lost. */
+/** Returns the cached codec for a state schema. Encoding rejects excess properties, because they would be lost. */
 export const getStrictCodec = (schema: AnySchema): Codec => {
   let codec = strictCodecs.get(schema)
   if (codec === undefined) {
@@ -94,8 +101,8 @@ export const getStrictCodec = (schema: AnySchema): Codec => {
 }
 
 /**
- * The codec of what is sent, compiled once: properties that the schema does not know are left out, as Effect does by
- * default. They count only where they tell the members of a union apart.
+ * Returns the cached codec for a message schema. Encoding drops excess properties, which is Effect's default, but still
+ * uses them to select the member of a union.
  */
 export const getCodec = (schema: AnySchema): Codec => {
   let codec = lenientCodecs.get(schema)
@@ -125,7 +132,10 @@ const PRIMITIVE_TAGS: ReadonlySet<string> = new Set([
 const isPrimitive = (ast: SchemaAST.AST): boolean =>
   ast.encoding === undefined && (ast._tag === "Union" ? ast.types.every(isPrimitive) : PRIMITIVE_TAGS.has(ast._tag))
 
-/** Whether it is plain to see that a schema has no members which properties tell apart: to look for unknown ones costs. */
+/**
+ * Returns `true` if a schema clearly has no union whose members differ by their properties. Encoding can then skip the
+ * expensive check for excess properties.
+ */
 const hasNoObjectUnions = (ast: SchemaAST.AST): boolean => {
   if (ast.encoding !== undefined) return false
   if (ast._tag === "Arrays") return [...ast.elements, ...ast.rest].every(hasNoObjectUnions)
@@ -133,7 +143,7 @@ const hasNoObjectUnions = (ast: SchemaAST.AST): boolean => {
   return ast.indexSignatures.length === 0 && ast.propertySignatures.every(({ type }) => hasNoObjectUnions(type))
 }
 
-/** What was thrown, also where Effect's adapter for schemas has wrapped it. */
+/** Formats an exception thrown by a schema, unwrapping it if Effect's schema adapter wrapped it. */
 export const formatSchemaDefect = (thrown: unknown): string =>
   formatThrownMessage(
     tryOr(() => thrown instanceof Error && Cause.isCause(thrown.cause), false)
@@ -143,7 +153,7 @@ export const formatSchemaDefect = (thrown: unknown): string =>
 
 const validators = new WeakMap<object, (value: unknown) => Result.Result<unknown, CodecProblem>>()
 
-/** What tells whether a value is one of a schema, without encoding it. */
+/** Returns a cached function that validates a value against a schema without encoding it. */
 export const getValidator = (
   schema: AnySchema
 ): (value: unknown) => Result.Result<unknown, CodecProblem> => {
@@ -155,7 +165,10 @@ export const getValidator = (
   return validate
 }
 
-/** Reports failures of a schema as problems. A schema runs application code, which can throw or quote a secret. */
+/**
+ * Wraps `run` so that schema failures and exceptions become `CodecProblem`s. A schema runs application code, which can
+ * throw or quote a secret.
+ */
 export const catchProblems =
   (schema: AnySchema, run: (value: unknown) => Result.Result<unknown, Schema.SchemaError>) =>
   (value: unknown): Result.Result<unknown, CodecProblem> => {
@@ -167,13 +180,13 @@ export const catchProblems =
       )
     } catch (cause) {
       const reason = hasSecret(schema)
-        ? "parts of it are redacted, so what was thrown is not shown"
+        ? "details are hidden because the schema has redacted fields"
         : formatSchemaDefect(cause)
-      return Result.fail({ field: "", problem: `its schema threw: ${reason}`, threw: true })
+      return Result.fail({ field: "", problem: `the schema threw an exception: ${reason}`, threw: true })
     }
   }
 
-/** The first issue of an error, without keys that are inside a secret and without text that may quote one. */
+/** Returns the first issue of an error, omitting keys inside a secret and any message that may quote a secret. */
 const redactedProblem = (root: Mask, error: Schema.SchemaError): CodecProblem => {
   const { issue, path } = firstIssue(error.issue, [])
   const visible: Array<string> = []
@@ -186,11 +199,13 @@ const redactedProblem = (root: Mask, error: Schema.SchemaError): CodecProblem =>
   const isSafe = STRUCTURAL_ISSUES.has(issue._tag) || (mask.length > 0 && !marksSecret(mask))
   return {
     field: sanitizeText(visible.join("."), MAX_PROBLEM_CHARS),
-    problem: isSafe ? schemaErrorToProblem(new Schema.SchemaError(issue)).problem : "it is redacted, and does not fit its schema"
+    problem: isSafe ? schemaErrorToProblem(new Schema.SchemaError(issue)).problem : "the redacted value does not match its schema"
   }
 }
 
-/** Issues whose text comes from the schema alone. Checks and transformations build their text from the value. */
+/**
+ * Issues whose message depends only on the schema. Checks and transformations can include the value in their messages.
+ */
 const STRUCTURAL_ISSUES: ReadonlySet<SchemaIssue.Issue["_tag"]> = new Set([
   "AnyOf",
   "InvalidType",
@@ -209,10 +224,10 @@ const firstIssue = (
   return first === undefined ? { issue, path } : firstIssue(first, path)
 }
 
-/** Enough of what a schema says, whose checks can have texts of their users. */
+/** Maximum length of a reported path or message. Applications can supply their own messages for checks. */
 const MAX_PROBLEM_CHARS = 1_000
 
-/** What a schema says is wrong. */
+/** Extracts the field path and the first line of the message from a schema error. */
 export const schemaErrorToProblem = (error: { readonly message: string }): CodecProblem => {
   const pathMatch = /\n\s+at (.*)$/.exec(error.message)
   const path = pathMatch?.[1]?.replace(/^\[|\]$/g, "").replaceAll("][", ".").replaceAll("\"", "")

@@ -1,12 +1,12 @@
 /**
- * How encoders and decoders refuse: they throw a `Refused` from wherever they are, and who called them catches it in one
- * place and answers with a typed error. Nothing else is thrown by purpose.
+ * The internal exception of encoders and decoders. They throw `CodecError` at any depth, and the entry point catches it
+ * and returns a typed error. They throw no other exception intentionally.
  */
 
-/** Where in a state: names of entries, ids of items, positions in arrays. */
+/** A position in a state, as a sequence of entry names, item ids and array indexes. */
 export type Path = ReadonlyArray<string | number>
 
-/** Names are as long as users make them; an error shows this much of one. */
+/** Maximum length of a path segment in an error. Names come from the application and can be arbitrarily long. */
 const MAX_SEGMENT_CHARS = 60
 
 const formatSegment = (segment: string | number): string => {
@@ -14,10 +14,9 @@ const formatSegment = (segment: string | number): string => {
   return text.length > MAX_SEGMENT_CHARS ? `${text.slice(0, MAX_SEGMENT_CHARS).toWellFormed()}…` : text
 }
 
-/** The path as an error shows it. */
 const formatPath = (path: Path): string => path.map(formatSegment).join(".")
 
-/** A value that cannot be written, or bytes that are none. */
+/** Thrown when a value cannot be encoded or stored bytes cannot be decoded. */
 export class CodecError extends Error {
   override readonly name = "CodecError"
   readonly field: string

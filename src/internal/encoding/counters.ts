@@ -1,12 +1,12 @@
 /**
- * The counters of the store: eight bytes, signed and little-endian, changed by atomic additions alone, so that who counts
- * conflicts with nobody. What is no counter counts as zero.
+ * Stored counters are signed 64-bit little-endian integers. They are changed only by atomic addition, so concurrent
+ * updates never conflict. A missing value, or a value of another length, is read as zero.
  */
 const COUNTER_BYTES = 8
 
 const TWO_POW_32 = 2 ** 32
 
-/** What an addition of the store takes, of a safe integer, or of a bigint: that wraps. */
+/** Encodes a safe integer or a bigint as the operand of an atomic addition. A bigint wraps at 64 bits. */
 export const encode = (amount: number | bigint): Uint8Array => {
   const bytes = new Uint8Array(COUNTER_BYTES)
   if (typeof amount === "bigint") {
@@ -24,13 +24,13 @@ export const encode = (amount: number | bigint): Uint8Array => {
 export const PLUS_ONE = encode(1)
 export const MINUS_ONE = encode(-1)
 
-/** The whole number, also where it is longer than a `number` holds exactly. */
+/** Decodes a counter exactly. */
 export const decodeBigInt = (bytes: Uint8Array | undefined): bigint =>
   bytes === undefined || bytes.length !== COUNTER_BYTES
     ? 0n
     : new DataView(bytes.buffer, bytes.byteOffset).getBigInt64(0, true)
 
-/** The same, rounded where a `number` is not exact. */
+/** Decodes a counter as a `number`. Values outside the safe integer range are rounded. */
 export const decode = (bytes: Uint8Array | undefined): number => {
   if (bytes === undefined || bytes.length !== COUNTER_BYTES) return 0
   let low = 0
@@ -42,7 +42,7 @@ export const decode = (bytes: Uint8Array | undefined): number => {
   return high * TWO_POW_32 + low
 }
 
-/** Adds little-endian, wrapping, in the operand's length; a missing value counts as zero. */
+/** Adds two little-endian integers, wrapping at the length of `operand`. A missing value counts as zero. */
 export const addBytes = (value: Uint8Array | undefined, operand: Uint8Array): Uint8Array => {
   const out = new Uint8Array(operand.length)
   let carry = 0

@@ -1,38 +1,42 @@
 /**
- * Plain data (what JSON can say, and bytes) as MessagePack, and back, without loss: what is read is what was written, `-0`,
- * `"__proto__"` as a key, the order of entries and all. What cannot be kept (a lone surrogate, a value that is not
- * plain) is refused, not changed.
+ * Lossless MessagePack encoding of JSON values and byte arrays. A round trip preserves `-0`, the key `"__proto__"` and
+ * the order of entries. A value that cannot be preserved, such as a lone surrogate or a class instance, is rejected.
  *
- * The reader takes any plain data in MessagePack, in whatever width its numbers are. It refuses everything else:
- * cut off or left over bytes, lengths beyond the end, text that is not UTF-8, keys that are not text or come twice,
- * integers that a number cannot hold, other types. It never reserves more than the bytes at hand can fill.
+ * The decoder accepts these types in any MessagePack width. It rejects truncated input, trailing bytes, invalid UTF-8,
+ * non-string and duplicate keys, integers outside the safe range, and all other types. It checks each declared length
+ * against the remaining input before it allocates.
  */
 import * as Bytes from "./bytes.ts"
 import { type Path, CodecError } from "./codecError.ts"
 import { intrinsicLength } from "./tuple/element.ts"
 
-/** Both directions recurse, so bytes from outside must not choose the depth of the stack. No state that people design comes near. */
+/**
+ * Maximum nesting depth. Encoding and decoding are recursive, so untrusted input could otherwise overflow the stack.
+ * Realistic states are far shallower.
+ */
 const MAX_DEPTH = 500
 
-/** The size of the buffer that is kept between calls; most terms fit. */
+/** Size of the buffer that is reused between calls. Most terms fit in it. */
 const POOLED_BUFFER_BYTES = 4_096
 
-/** Text up to this length is written character by character while it is ASCII: cheaper than calls of the encoder. */
+/** Maximum length of an ASCII string that is written in a loop, which is faster than calling the native encoder. */
 const MAX_SHORT_STRING_CHARS = 24
 
-/** Text up to this length is read byte by byte: cheaper than a call of the decoder. */
+/** Maximum size of an ASCII string that is read in a loop, which is faster than calling the native decoder. */
 const MAX_SHORT_STRING_BYTES = 24
 
 const utf8 = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true })
 
-/** What the next writer writes into; taken while one is at work: a getter of what is written may write, too. */
+/**
+ * The reusable buffer, or `undefined` while a writer uses it. A getter on the encoded value can re-enter the encoder.
+ */
 let pooledBuffer: Buffer | undefined
 
 class Writer {
   buffer = pooledBuffer ?? Buffer.allocUnsafeSlow(POOLED_BUFFER_BYTES)
   offset = 0
   readonly basePath: Path
-  /** Where in the data it is, below `base`. */
+  /** The path of the current value, relative to `basePath`. */
   readonly relativePath: Array<string | number> = []
 
   constructor(basePath: Path) {
@@ -40,7 +44,7 @@ class Writer {
     pooledBuffer = undefined
   }
 
-  /** A copy of what was written. The next writer gets the buffer. */
+  /** Returns a copy of the output and releases the buffer for reuse. */
   finish(): Uint8Array {
     const copy = Bytes.copyPrefix(this.buffer, this.offset)
     if (this.buffer.length === POOLED_BUFFER_BYTES) pooledBuffer = this.buffer
@@ -51,7 +55,7 @@ class Writer {
     return new CodecError([...this.basePath, ...this.relativePath], problem)
   }
 
-  /** Makes room, and gives where it begins. */
+  /** Reserves space, growing the buffer if necessary, and returns its offset. */
   reserve(bytes: number): number {
     const begin = this.offset
     this.offset += bytes
@@ -68,7 +72,7 @@ class Writer {
     this.buffer[position] = value
   }
 
-  /** A type and a length: in the type where it is below `small`, else behind it. */
+  /** Writes a type byte and a length. A length below `fixLimit` is packed into the type byte. */
   header(fixType: number, fixLimit: number, type8: number, type16: number, type32: number, length: number): void {
     if (length < fixLimit) return this.byte(fixType | length)
     if (type8 !== 0 && length < 0x100) {
@@ -86,7 +90,7 @@ class Writer {
     }
   }
 
-  /** Writes text that is short and ASCII; gives whether it was. */
+  /** Writes a string if it is short and ASCII, and returns whether it did. */
   tryShortString(value: string): boolean {
     const length = value.length
     if (length > MAX_SHORT_STRING_CHARS) return false
@@ -105,7 +109,7 @@ class Writer {
 
   string(value: string): void {
     if (this.tryShortString(value)) return
-    if (!value.isWellFormed()) throw this.error("a string with a lone surrogate has no UTF-8 form")
+    if (!value.isWellFormed()) throw this.error("a string with a lone surrogate cannot be encoded as UTF-8")
     const length = Buffer.byteLength(value)
     this.header(0xa0, 32, 0xd9, 0xda, 0xdb, length)
     const position = this.reserve(length)
@@ -133,20 +137,20 @@ class Writer {
       case "string":
         return this.string(value)
       case "number":
-        if (!Number.isFinite(value)) throw this.error(`a number that plain data does not have: ${value}`)
+        if (!Number.isFinite(value)) throw this.error(`a non-finite number cannot be stored: ${value}`)
         return this.number(value)
       case "boolean":
         return this.byte(value ? 0xc3 : 0xc2)
       case "object":
         if (value === null) return this.byte(0xc0)
         if (this.relativePath.length >= MAX_DEPTH) {
-          throw new CodecError(this.basePath, `over ${MAX_DEPTH} values lie inside each other: flatten the state`)
+          throw new CodecError(this.basePath, `the value is nested more than ${MAX_DEPTH} levels deep. Flatten the state`)
         }
         if (Array.isArray(value)) return this.array(value)
         if (value instanceof Uint8Array) return this.bytes(value)
         if (isPlainObject(value)) return this.object(value as Record<string, unknown>)
     }
-    throw this.error(`a value that is not plain data cannot be kept: ${Object.prototype.toString.call(value)}`)
+    throw this.error(`only JSON values and byte arrays can be stored, got ${Object.prototype.toString.call(value)}`)
   }
 
   bytes(value: Uint8Array): void {
@@ -184,7 +188,10 @@ const isPlainObject = (value: object): boolean => {
   return prototype === Object.prototype || prototype === null
 }
 
-/** Plain data, which lies at `path`, as MessagePack. Throws `Refused` when there is something that cannot be kept. */
+/**
+ * Encodes a JSON value as MessagePack. Throws a `CodecError`, relative to `path`, if the value cannot be encoded
+ * without loss.
+ */
 export const encodeMsgpack = (data: unknown, path: Path): Uint8Array => {
   const writer = new Writer(path)
   writer.value(data)
@@ -205,7 +212,7 @@ class Reader {
 
   advance(count: number): number {
     const begin = this.offset
-    if (count > this.bytes.length - begin) throw new MalformedError("the bytes end too early")
+    if (count > this.bytes.length - begin) throw new MalformedError("unexpected end of input")
     this.offset += count
     return begin
   }
@@ -238,27 +245,27 @@ class Reader {
     try {
       return utf8.decode(this.bytes.subarray(begin, this.offset))
     } catch {
-      throw new MalformedError("text that is not UTF-8")
+      throw new MalformedError("a string is not valid UTF-8")
     }
   }
 
   binary(length: number): Uint8Array {
     const begin = this.advance(length)
     if (this.zeroCopy) return Bytes.readonlySlice(this.bytes, begin, this.offset)
-    // the `slice` of a buffer is a view
+    // `Buffer#slice` returns a view, not a copy.
     return Buffer.isBuffer(this.bytes)
       ? new Uint8Array(this.bytes.subarray(begin, this.offset))
       : this.bytes.slice(begin, this.offset)
   }
 
-  /** As deep as the writer goes, and no deeper: what is read can be written again. */
+  /** Applies the same depth limit as the writer, so that every decoded value can be encoded again. */
   checkDepth(depth: number): void {
-    if (depth >= MAX_DEPTH) throw new MalformedError(`over ${MAX_DEPTH} values inside each other`)
+    if (depth >= MAX_DEPTH) throw new MalformedError(`the value is nested more than ${MAX_DEPTH} levels deep`)
   }
 
   array(length: number, depth: number): Array<unknown> {
     this.checkDepth(depth)
-    if (length > this.bytes.length - this.offset) throw new MalformedError("the bytes end too early")
+    if (length > this.bytes.length - this.offset) throw new MalformedError("unexpected end of input")
     const out: Array<unknown> = []
     for (let i = 0; i < length; i++) out.push(this.value(depth + 1))
     return out
@@ -266,12 +273,12 @@ class Reader {
 
   object(length: number, depth: number): object {
     this.checkDepth(depth)
-    if (2 * length > this.bytes.length - this.offset) throw new MalformedError("the bytes end too early")
+    if (2 * length > this.bytes.length - this.offset) throw new MalformedError("unexpected end of input")
     const out: Record<string, unknown> = {}
     for (let i = 0; i < length; i++) {
       const key = this.value(depth + 1)
-      if (typeof key !== "string") throw new MalformedError("a key that is not text")
-      if (Object.hasOwn(out, key)) throw new MalformedError("a key that comes twice")
+      if (typeof key !== "string") throw new MalformedError("a map key is not a string")
+      if (Object.hasOwn(out, key)) throw new MalformedError("duplicate map key")
       setOwnProperty(out, key, this.value(depth + 1))
     }
     return out
@@ -279,7 +286,7 @@ class Reader {
 
   integer(value: bigint): number {
     const number = Number(value)
-    if (!Number.isSafeInteger(number)) throw new MalformedError("an integer that a number cannot hold")
+    if (!Number.isSafeInteger(number)) throw new MalformedError("an integer is outside the safe range")
     return number
   }
 
@@ -345,17 +352,17 @@ class Reader {
       case 0xd3:
         return this.integer(this.view(8).getBigInt64(0))
       default:
-        throw new MalformedError(`a type that plain data does not have: 0x${type.toString(16)}`)
+        throw new MalformedError(`unsupported type 0x${type.toString(16)}`)
     }
   }
 
   finite(value: number): number {
-    if (!Number.isFinite(value)) throw new MalformedError("a number that is not finite")
+    if (!Number.isFinite(value)) throw new MalformedError("a number is not finite")
     return value
   }
 }
 
-/** Sets an own property, whatever its name is. */
+/** Sets an own property, even if `key` is `"__proto__"`. */
 export const setOwnProperty = (target: Record<string, unknown>, key: string, value: unknown): void => {
   if (key !== "__proto__") {
     target[key] = value
@@ -365,17 +372,17 @@ export const setOwnProperty = (target: Record<string, unknown>, key: string, val
 }
 
 /**
- * MessagePack as plain data. Throws `Refused` at `path` for any other bytes. With `givesViews`, bytes in it are views of
- * those that were read: for readers who change neither.
+ * Decodes MessagePack to a JSON value. Throws a `CodecError` at `path` if the bytes are malformed. With `zeroCopy`,
+ * byte arrays in the result may be views of `bytes`, so the caller must modify neither.
  */
 export const decodeMsgpack = (bytes: Uint8Array, path: Path, zeroCopy = false): unknown => {
   const reader = new Reader(bytes, zeroCopy)
   try {
     const value = reader.value(0)
-    if (reader.offset !== reader.bytes.length) throw new MalformedError("bytes behind the value")
+    if (reader.offset !== reader.bytes.length) throw new MalformedError("trailing bytes after the value")
     return value
   } catch (cause) {
-    if (cause instanceof MalformedError) throw new CodecError(path, `not plain data in MessagePack: ${cause.message}`)
+    if (cause instanceof MalformedError) throw new CodecError(path, `invalid MessagePack: ${cause.message}`)
     throw cause
   }
 }

@@ -1,8 +1,8 @@
 /**
- * Derives the redaction mask of a schema: where its `Schema.Redacted` parts are in its JSON form, and what else that form
- * contains. Secrets are stored in clear text, so everything that displays stored values applies a mask.
+ * Derives the redaction mask of a schema. The mask describes the schema's JSON form and marks the positions of
+ * `Schema.Redacted` values. Secrets are stored in clear text, so all code that displays stored values applies a mask.
  *
- * A transformation can move a secret anywhere in its output. The output is therefore secret as a whole, unless the
+ * A transformation can move a secret anywhere in its output. Its whole output is therefore secret, unless the
  * transformation is known to preserve positions, to rename fields, or to unwrap an `Option`.
  */
 import * as Option from "effect/Option"
@@ -13,7 +13,10 @@ import * as SchemaAST from "effect/SchemaAST"
 import { tryOr } from "../diagnostics/formatValue.ts"
 import { ANY, type Container, isContainer, literal, type Mask, SECRET, union, UNKNOWN } from "./redactionMask.ts"
 
-/** A suspended schema can build a new schema on each call, so cycle detection alone does not end a traversal. */
+/**
+ * Maximum number of suspended schemas to visit. A suspended schema can build a new schema on each call, so cycle
+ * detection alone does not end a traversal.
+ */
 const MAX_SUSPENDS = 200
 
 /** Maximum number of suspended schemas that are nested directly, with no struct or array between them. */
@@ -27,7 +30,9 @@ const representationId = (ast: SchemaAST.AST): unknown =>
 const isRedacted = (ast: SchemaAST.AST): boolean =>
   representationId(ast) === "effect/schema/Redacted" || declaresRedacted(ast)
 
-/** Whether the application declared `Redacted` as a type of its own, as in `Schema.declare(Redacted.isRedacted)`. */
+/**
+ * Returns whether the application declared its own schema for `Redacted`, as in `Schema.declare(Redacted.isRedacted)`.
+ */
 const declaresRedacted = (ast: SchemaAST.AST): boolean => {
   if (!SchemaAST.isDeclaration(ast) || ast.typeParameters.length > 0 || representationId(ast) !== undefined) {
     return false
@@ -37,15 +42,15 @@ const declaresRedacted = (ast: SchemaAST.AST): boolean => {
 }
 
 /**
- * The link from a declaration to its JSON form. `Schema.toCodecJson` passes the encoded type parameters, in which
- * `RedactedFromValue` is no longer visible; this passes the original ones.
+ * Returns the link from a declaration to its JSON form, built from the original type parameters. `Schema.toCodecJson`
+ * uses the encoded type parameters, in which `RedactedFromValue` is no longer visible.
  */
 const getJsonLink = ({ annotations, typeParameters }: SchemaAST.Declaration): SchemaAST.Link | undefined => {
   const getLink = annotations?.["toCodecJson"] ?? annotations?.["toCodec"]
   return Predicate.isFunction(getLink) ? getLink(typeParameters.map((type) => Schema.make(type))) : undefined
 }
 
-/** The schemas directly inside a schema, without its transformations. */
+/** Returns the direct children of a schema, excluding its transformations. */
 const childNodes = (ast: SchemaAST.AST): ReadonlyArray<SchemaAST.AST> => {
   switch (ast._tag) {
     case "Suspend":
@@ -70,7 +75,7 @@ const childNodes = (ast: SchemaAST.AST): ReadonlyArray<SchemaAST.AST> => {
 
 const linkTargets = (links: ReadonlyArray<SchemaAST.Link> = []) => links.map(({ to }) => to)
 
-/** Whether a redacted schema is reachable from `roots`. It is assumed to be if the search reaches its limit. */
+/** Returns whether a redacted schema is reachable from `roots`. Returns `true` if the search exceeds `MAX_SUSPENDS`. */
 const reachesSecret = (roots: ReadonlyArray<SchemaAST.AST>): boolean => {
   const found = new Set(roots)
   let suspends = 0
@@ -83,14 +88,14 @@ const reachesSecret = (roots: ReadonlyArray<SchemaAST.AST>): boolean => {
 
 const hasSecretCache = new WeakMap<SchemaAST.AST, boolean>()
 
-/** Whether values of a schema may contain a secret. */
+/** Returns whether values of a schema may contain a secret. */
 export const hasSecret = ({ ast }: Schema.Top): boolean => {
   let found = hasSecretCache.get(ast)
   if (found === undefined) hasSecretCache.set(ast, found = tryOr(() => reachesSecret([ast]), true))
   return found
 }
 
-/** The mask of the JSON form of a schema. A message or an action without a payload has no schema. */
+/** Returns the mask of a schema's JSON form. `schema` is undefined for a message or action without a payload. */
 export const getMask = (schema: Schema.Top | undefined): Mask => schema === undefined ? UNKNOWN : getAstMask(schema.ast)
 
 const masks = new WeakMap<SchemaAST.AST, Mask>()
@@ -101,7 +106,7 @@ const getAstMask = (ast: SchemaAST.AST): Mask => {
   return mask
 }
 
-/** The mask of the data that the transformations `links` of a schema produce. */
+/** Returns the mask of a schema's data after the transformations in `links` have encoded it. */
 const derive = (
   ast: SchemaAST.AST,
   suspends: number,
@@ -161,7 +166,10 @@ const deriveUntransformed = (ast: SchemaAST.AST, suspends: number): Mask => {
 
 const toLiteral = ({ literal: value }: SchemaAST.Literal) => literal(Predicate.isBigInt(value) ? String(value) : value)
 
-/** Effect's own declarations, and classes, store a type parameter only where their JSON form names it. */
+/**
+ * Derives the mask of a declared type. Classes and Effect's built-in declarations store a type parameter only where
+ * their JSON form refers to it. Any other declaration with a secret type parameter is entirely secret.
+ */
 const deriveDeclaration = (ast: SchemaAST.Declaration, suspends: number): Mask => {
   const link = getJsonLink(ast)
   const isTransparent = link !== undefined &&
@@ -201,7 +209,10 @@ const getEncoder = ({ transformation }: SchemaAST.Link) =>
 
 const isPassthrough = (link: SchemaAST.Link): boolean => getEncoder(link)?._tag === "Passthrough"
 
-/** Runs the encoder of a link on placeholders, to see where it puts them. `undefined` if it is effectful or throws. */
+/**
+ * Runs a link's encoder on placeholders to find out where it puts them. Returns `undefined` if the encoder is effectful
+ * or throws.
+ */
 const probe = (link: SchemaAST.Link, input: unknown): unknown =>
   tryOr(() => {
     const encoder = getEncoder(link)
@@ -211,7 +222,10 @@ const probe = (link: SchemaAST.Link, input: unknown): unknown =>
       : undefined
   }, undefined)
 
-/** Whether a link passes on the content of an `Option` with its `Redacted` wrappers, which its target must then declare. */
+/**
+ * Returns whether a link unwraps an `Option` and leaves its content unchanged. The link's target must then declare any
+ * `Redacted` values itself.
+ */
 const unwrapsOption = (ast: SchemaAST.AST, link: SchemaAST.Link): boolean => {
   if (representationId(ast) !== "effect/schema/Option") return false
   const [content] = childNodes(ast)
@@ -219,7 +233,10 @@ const unwrapsOption = (ast: SchemaAST.AST, link: SchemaAST.Link): boolean => {
   return SchemaAST.toType(content!) === content && probe(link, Option.some(placeholder)) === placeholder
 }
 
-/** The mask of a struct after a link that only renames its fields, as `Schema.encodeKeys` does; otherwise secret. */
+/**
+ * Returns the mask of a struct after a link that only renames fields, such as `Schema.encodeKeys`. Returns `SECRET` for
+ * any other link.
+ */
 const deriveRenamed = (input: Mask[number], link: SchemaAST.Link): Mask => {
   if (!isContainer(input) || input.isArray || input.rest().length > 0 || !SchemaAST.isObjects(link.to)) return SECRET
   const names = new Map<unknown, string>(Array.from(input.entries.keys(), (name) => [Symbol(), name]))

@@ -1,7 +1,7 @@
 /**
- * Redaction masks: which parts of a JSON value may be shown. A mask is an allowlist. A part is shown only if the mask
- * describes it and no alternative marks it as secret, so a field, a union member or a type that the mask does not
- * describe is hidden. `redaction.ts` derives masks from schemas, and `storedMask.ts` stores them.
+ * A redaction mask is an allowlist of the parts of a JSON value that may be shown. A part is shown only if the mask
+ * describes it and no alternative marks it as secret. Fields, union members and types that the mask does not describe
+ * are hidden. `redaction.ts` derives masks from schemas, and `storedMask.ts` serializes them.
  */
 import * as Predicate from "effect/Predicate"
 import * as Redacted from "effect/Redacted"
@@ -13,7 +13,9 @@ export type Mask = ReadonlyArray<Scalar | Container>
 /** `any` allows every value. A literal is `=` followed by its JSON text. */
 export type Scalar = "secret" | "any" | "string" | "number" | "boolean" | `=${string}`
 
-/** An array, whose entries are named by index, or an object. Children are lazy because schemas can be recursive. */
+/**
+ * Describes an object, or an array with its indexes as entry names. Children are lazy because schemas can be recursive.
+ */
 export interface Container {
   readonly isArray: boolean
   /** Fields that have one fixed value. They identify a member of a union. */
@@ -31,7 +33,7 @@ export const literal = (value: unknown): Scalar => `=${JSON.stringify(value)}`
 
 export const isContainer = (alternative: Mask[number]): alternative is Container => typeof alternative !== "string"
 
-/** The mask of a fixed-length array. */
+/** Returns the mask of a fixed-length array. */
 export const tuple = (...elements: ReadonlyArray<Mask>): Mask => [{
   isArray: true,
   discriminants: [],
@@ -39,18 +41,18 @@ export const tuple = (...elements: ReadonlyArray<Mask>): Mask => [{
   rest: () => UNKNOWN
 }]
 
-/** Describes what any of the masks describes, and hides what any of them marks as secret. */
+/** Combines masks. The result allows a part if any mask describes it and no mask marks it as secret. */
 export const union = (...masks: ReadonlyArray<Mask>): Mask =>
   masks.some((mask) => mask.includes("secret")) ? SECRET : [...new Set(masks.flat())]
 
-/** The mask of an entry of a value that `mask` describes. */
+/** Returns the mask of the entry `name` within a value that `mask` describes. */
 export const child = (mask: Mask, name: string): Mask =>
   union(...mask.map((alternative) => {
     if (isContainer(alternative)) return (alternative.entries.get(name) ?? alternative.rest)()
     return alternative === "any" || alternative === "secret" ? [alternative] : UNKNOWN
   }))
 
-/** The alternatives that describe the top level of `data`; `undefined` if `data` must be hidden. */
+/** Returns the alternatives that match the top level of `data`, or `undefined` if `data` must be hidden. */
 export const match = (mask: Mask, data: unknown): Mask | undefined => {
   if (mask.includes("secret")) return undefined
   if (data === null || data === undefined) return mask

@@ -1,10 +1,10 @@
 /**
- * A schema as bytes, so that a tool without the application's code can validate a JSON value against it. The format is
- * Effect's `SchemaRepresentation`, as compressed JSON.
+ * Serializes a schema, so that a tool can validate a JSON value against it without the application's code. The format
+ * is Effect's `SchemaRepresentation`, as compressed JSON.
  *
- * `SchemaRepresentation.toRepresentation` is not used to build it: that keeps only the encoded side of a transformation,
- * and its result cannot be stored when the schema has a custom filter. This module keeps the transformations that Effect
- * exports, and leaves out user code and annotations. What is left out only makes the description accept more.
+ * `SchemaRepresentation.toRepresentation` is not sufficient: it keeps only the encoded side of a transformation, and
+ * its result cannot be stored if the schema has a custom filter. This module keeps the transformations that Effect
+ * exports, and omits application code and annotations. An omission can only make the description more permissive.
  */
 import * as Predicate from "effect/Predicate"
 import * as Result from "effect/Result"
@@ -20,7 +20,9 @@ type AnySchema = Schema.Codec<any, any, never, never>
 type Representation = SchemaRepresentation.Representation
 type Transformation = SchemaTransformation.Transformation<any, any>
 
-/** A schema can generate new schemas without end. Parts beyond these limits accept any value. */
+/**
+ * Traversal limits, needed because a schema can generate new schemas indefinitely. Parts beyond them accept any value.
+ */
 const MAX_NODES = 10_000
 const MAX_REFERENCES = 100
 
@@ -31,7 +33,7 @@ const ANY: Representation = { _tag: "Any", checks: [] }
 
 const JSON_STRING = "fromJsonString"
 
-/** The transformations that can be stored, by the name of the schema that Effect exports them in. */
+/** The transformations that can be stored, keyed by the name of the Effect schema that uses them. */
 const TRANSFORMATIONS = new Map<string, Transformation>([
   [JSON_STRING, SchemaTransformation.fromJsonString()],
   ["passthrough", SchemaTransformation.passthrough()],
@@ -56,7 +58,10 @@ const REVIVERS = [
 
 const REVIVER_IDS: ReadonlySet<unknown> = new Set(REVIVERS.map(({ id }) => id))
 
-/** Each `fromJsonString` is a new object. Effect's representation tells whether it only parses JSON. */
+/**
+ * Returns whether a transformation only parses JSON. Each call of `fromJsonString` creates a new object, so it is
+ * recognised by its representation instead of by identity.
+ */
 const parsesJson = (transformation: Transformation): boolean => {
   const { ast } = Schema.decodeTo(Schema.Unknown, transformation)(Schema.String)
   const { representation } = SchemaRepresentation.toRepresentation(ast)
@@ -70,20 +75,23 @@ const transformationName = ({ transformation }: SchemaAST.Link): string | undefi
   return parsesJson(transformation as Transformation) ? JSON_STRING : undefined
 }
 
-/** The steps of decoding, in order: each link leads from its `to` into the node beside it. */
+/** Returns the decoding steps of a schema in order. Each step decodes from `link.to` to `into`. */
 const decodingSteps = (ast: SchemaAST.AST): ReadonlyArray<readonly [link: SchemaAST.Link, into: SchemaAST.AST]> =>
   (ast.encoding ?? []).map((link, index, links) => [...decodingSteps(link.to), [link, links[index - 1]?.to ?? ast] as const])
     .toReversed().flat()
 
 const encodedNode = (ast: SchemaAST.AST): SchemaAST.AST => decodingSteps(ast)[0]?.[0].to ?? ast
 
-/** Middleware, such as `Schema.catchDecoding`, can accept a value that the schema inside it rejects. */
+/**
+ * Returns whether a schema has middleware, such as `Schema.catchDecoding`, which can accept a value that the inner
+ * schema rejects.
+ */
 const canRecover = (ast: SchemaAST.AST): boolean =>
   decodingSteps(ast).some(([link]) => link.transformation._tag === "Middleware")
 
 const PRIMITIVES: ReadonlySet<string> = new Set(["String", "Number", "BigInt"])
 
-/** The state of one description. Suspended schemas are described last, so that the limits cut off the deepest parts. */
+/** The state of one traversal. Suspended schemas are described last, so that the limits truncate the deepest parts. */
 interface Traversal {
   readonly suspended: Map<SchemaAST.AST, string>
   nodes: number
@@ -93,7 +101,7 @@ const represent = (ast: SchemaAST.AST, traversal: Traversal): Representation => 
   if (traversal.nodes++ > MAX_NODES || canRecover(ast)) return ANY
   let result = representNode(encodedNode(ast), traversal) ?? representJsonForm(encodedNode(ast), traversal)
   for (const [link, into] of decodingSteps(ast)) {
-    // a container may have parts that were left out, and then the description would decode it to another value
+    // Only transformations of primitives are kept. A container with omitted parts could decode to a different value.
     const name = PRIMITIVES.has(link.to._tag) ? transformationName(link) : undefined
     if (name === undefined) break
     result = {
@@ -106,7 +114,7 @@ const represent = (ast: SchemaAST.AST, traversal: Traversal): Representation => 
   return result
 }
 
-/** A type that the application declared is described by the JSON form that it declares. */
+/** Represents an application-declared type by its declared JSON form. */
 const representJsonForm = (ast: SchemaAST.AST, traversal: Traversal): Representation => {
   const json = Schema.toCodecJson(Schema.make<AnySchema>(ast)).ast.encoding?.at(-1)?.to
   return json === undefined ? ANY : represent(json, traversal)
@@ -121,7 +129,7 @@ const representChecks = (checks: SchemaAST.Checks | undefined, traversal: Traver
     return [{ _tag: "Filter", representation: { ...representation, schemas }, aborted: check.aborted }]
   })
 
-/** One node without its own encoding; `undefined` for a declared type that Effect cannot restore. */
+/** Represents one node, ignoring its encoding. Returns `undefined` for a declared type that Effect cannot revive. */
 const representNode = (ast: SchemaAST.AST, traversal: Traversal): Representation | undefined => {
   const checks = representChecks(ast.checks, traversal)
   const child = (part: SchemaAST.AST) => represent(part, traversal)
@@ -152,13 +160,13 @@ const representNode = (ast: SchemaAST.AST, traversal: Traversal): Representation
           parameter: child(parameter),
           type: child(type)
         })),
-        // filters see the decoded object, to which a transformation may have added a property
+        // Filters run on the decoded object, to which a transformation may have added a property.
         checks: ast.propertySignatures.some(({ type }) => type.encoding !== undefined) ? [] : checks
       }
     case "Arrays":
       return { _tag: ast._tag, elements: ast.elements.map(member), rest: ast.rest.map(child), checks }
     case "Union":
-      // without its custom filters, more than one member of a `oneOf` could match
+      // The `oneOf` mode is dropped, because several members could match once custom filters are omitted.
       return { _tag: ast._tag, types: ast.types.map(child), checks }
     case "TemplateLiteral":
       return { _tag: ast._tag, parts: ast.parts.map(child), checks }
@@ -175,7 +183,7 @@ const representNode = (ast: SchemaAST.AST, traversal: Traversal): Representation
 
 const descriptions = new WeakMap<object, Uint8Array | undefined>()
 
-/** The description of a schema; `undefined` for one that has no JSON form. */
+/** Returns the cached description of a schema, or `undefined` if the schema has no JSON form. */
 export const describeSchema = (schema: AnySchema): Uint8Array | undefined => {
   if (!descriptions.has(schema)) descriptions.set(schema, tryOr(() => describe(schema), undefined))
   return descriptions.get(schema)
@@ -185,15 +193,17 @@ const describe = (schema: AnySchema): Uint8Array => {
   const traversal: Traversal = { suspended: new Map(), nodes: 0 }
   const representation = represent(schema.ast, traversal)
   const references: Record<string, Representation> = {}
-  // the map grows while it is iterated
+  // `represent` adds entries to the map during this loop.
   for (const [target, name] of traversal.suspended) references[name] = represent(target, traversal)
   return new Uint8Array(deflateRawSync(JSON.stringify(SchemaRepresentation.toJson({ representation, references }))))
 }
 
-/** Tells descriptions apart: it differs between application versions whose schemas differ in a described part. */
+/**
+ * Returns the checksum of a description, which is used to detect that two application versions have different schemas.
+ */
 export const descriptionChecksum = (description: Uint8Array | undefined): number | undefined => description && crc32(description)
 
-/** One way in which a value does not match a description. */
+/** A validation failure of a value against a description. */
 export interface Mismatch {
   readonly path: ReadonlyArray<string | number>
   readonly problem: string
@@ -202,8 +212,8 @@ export interface Mismatch {
 const formatIssue = SchemaIssue.makeFormatterStandardSchemaV1()
 
 /**
- * All mismatches of a JSON value, excess properties included; `undefined` if the description cannot be used, because it is
- * damaged or was written with a newer version of Effect.
+ * Validates a JSON value and returns all mismatches, including excess properties. Returns `undefined` if the
+ * description is corrupt or was written by a newer version of Effect.
  */
 export const findMismatches = (description: Uint8Array, value: unknown): ReadonlyArray<Mismatch> | undefined =>
   tryOr(() => {

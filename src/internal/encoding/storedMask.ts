@@ -1,14 +1,16 @@
 /**
- * The stored form of a redaction mask, for tools that do not have the schema: a table of nodes that refer to each other by
- * index, with the root first. The table is minimal and canonical, so merging a mask with its own stored form changes
- * nothing, and processes of different application versions converge on one record.
+ * Serializes redaction masks for tools that do not have the schema. A stored mask is a table of nodes that refer to
+ * each other by index, with the root first.
+ *
+ * The table is minimal and canonical. Merging a mask with its own stored form therefore changes nothing, and processes
+ * that run different application versions converge on the same table.
  */
 import * as Option from "effect/Option"
 import * as Predicate from "effect/Predicate"
 import * as Schema from "effect/Schema"
 import { child, type Container, isContainer, type Mask, type Scalar, SECRET, union } from "./redactionMask.ts"
 
-/** Limits for a schema that is infinite because it builds a new schema at each level. Parts beyond them are secret. */
+/** Traversal limits, needed because a schema can build a new schema at each level. Parts beyond them are secret. */
 const MAX_NODES = 2_000
 const MAX_DEPTH = 32
 
@@ -27,7 +29,7 @@ type Node = typeof Node.Type
 
 const decodeTable = Schema.decodeUnknownOption(Schema.Array(Node))
 
-/** The mask of a stored table. A damaged table hides everything. */
+/** Decodes a stored table. A corrupt table yields a mask that hides everything. */
 export const decodeMask = (data: unknown): Mask => {
   const lazyMask = (index: number) => (): Mask => masks[index] ?? SECRET
   const masks = Option.getOrElse(decodeTable(data), () => []).map(([scalars, containers]): Mask => [
@@ -42,13 +44,13 @@ export const decodeMask = (data: unknown): Mask => {
   return lazyMask(0)()
 }
 
-/** The table of a mask, as a JSON value. */
+/** Encodes a mask as a table, which is a JSON value. */
 export const encodeMask = (mask: Mask): ReadonlyArray<unknown> => minimize(tabulate(mask))
 
-/** Whether a mask marks any part as secret. */
+/** Returns whether a mask marks any part as secret. */
 export const marksSecret = (mask: Mask): boolean => tabulate(mask).some(([scalars]) => scalars.includes("secret"))
 
-/** Subset construction, breadth first: one node for each set of alternatives that some position can have. */
+/** Builds the table by breadth-first subset construction, with one node per reachable set of alternatives. */
 const tabulate = (root: Mask): ReadonlyArray<Node> => {
   const ids = new Map<Mask[number], number>()
   const idOf = (alternative: Mask[number]) => ids.get(alternative) ?? ids.set(alternative, ids.size).size - 1
@@ -73,7 +75,7 @@ const tabulate = (root: Mask): ReadonlyArray<Node> => {
 
 const sortedDiscriminants = ({ discriminants }: Container) => discriminants.toSorted(([a], [b]) => a < b ? -1 : 1)
 
-/** The containers of a mask, grouped by the values that they match. */
+/** Groups the containers of a mask by the values that they match. */
 const groupContainers = (mask: Mask): ReadonlyArray<ReadonlyArray<Container>> => {
   const groups = Map.groupBy(mask.filter(isContainer), (alternative) => JSON.stringify([alternative.isArray, sortedDiscriminants(alternative)]))
   return [...groups.keys()].sort().map((key) => groups.get(key)!)
@@ -87,7 +89,7 @@ const mergeGroup = (group: ReadonlyArray<Container>, indexOf: (mask: Mask) => nu
   indexOf(union(...group.map(({ rest }) => rest())))
 ]
 
-/** Partition refinement: merges the nodes that describe the same values. */
+/** Merges equivalent nodes by partition refinement. */
 const minimize = (table: ReadonlyArray<Node>): ReadonlyArray<Node> => {
   let classes = table.map(() => 0)
   for (let count = 1;;) {

@@ -1,6 +1,8 @@
 /**
- * Durations and times as programs give them. Effect makes zero, or 1970, of much that is neither: `NaN`, a `Date` for a
- * duration, a unit that is misspelt. Here that would send at once what was meant for later, and delete what was to be kept.
+ * Strict parsing of the durations and times that applications pass in.
+ *
+ * Effect converts many invalid inputs to zero or to the Unix epoch, for example `NaN`, a `Date` passed as a duration,
+ * or a misspelt unit. Accepting them would send a delayed message immediately, or delete data that should be retained.
  */
 import * as DateTime from "effect/DateTime"
 import * as Duration from "effect/Duration"
@@ -10,7 +12,7 @@ const UNITS = new Set(["weeks", "days", "hours", "minutes", "seconds", "millisec
 
 const PARTS = new Set(["year", "month", "day", "hour", "minute", "second", "millisecond"])
 
-/** Of text without a year, such as "in 5", JavaScript makes a day in 2001. */
+/** A date string must contain a year. JavaScript parses a string without one, such as "in 5", as a date in 2001. */
 const YEAR = /\d{4}/
 
 const isNumber = (value: unknown): boolean => typeof value === "number" && !Number.isNaN(value)
@@ -28,18 +30,18 @@ const isTimeInput = (input: unknown): boolean => {
   if (typeof input === "string") return YEAR.test(input)
   if (typeof input !== "object" || input === null) return isNumber(input)
   if (input instanceof Date || "epochMilliseconds" in input) return true
-  // `DateTime.toParts` says the day of the week too
+  // The result of `DateTime.toParts` also contains `weekDay`.
   return isNumber(Reflect.get(input, "year")) && hasOnly({ ...input, weekDay: undefined }, PARTS)
 }
 
-/** A duration in milliseconds, which can be negative or infinite; `NaN` for what is none. */
+/** Converts a duration to milliseconds, which can be negative or infinite. Returns `NaN` for invalid input. */
 export const durationToMillis = (input: unknown): number =>
   tryOr(
     () => isDurationInput(input) ? Duration.toMillis(Duration.fromInputUnsafe(input as Duration.Input)) : Number.NaN,
     Number.NaN
   )
 
-/** A time in milliseconds since 1970; `NaN` for what is none. */
+/** Converts a time to epoch milliseconds. Returns `NaN` for invalid input. */
 export const timeToMillis = (input: unknown): number =>
   tryOr(
     () => isTimeInput(input) ? DateTime.toEpochMillis(DateTime.makeUnsafe(input as DateTime.DateTime.Input)) : Number.NaN,

@@ -1,19 +1,19 @@
 /**
- * The fields of a cron expression on the calendar: which wall times they name. A wall time is written as the milliseconds
- * at which UTC shows it, so that a calendar without time zones is all that is needed here.
+ * Finds the wall-clock times that match the fields of a cron expression. A wall-clock time is represented as the epoch
+ * milliseconds of the same date and time in UTC, so this module does not deal with time zones.
  */
 import type * as Cron from "effect/Cron"
 import { DAY_MILLIS } from "./timeZone.ts"
 
-/** 29 February on a given day of the week comes again within 40 years: what does not come in so many days never does. */
+/** Maximum number of days to search. The rarest date, 29 February on a given weekday, recurs within 40 years. */
 const MAX_SEARCH_DAYS = 41 * 366
 
-/** The wall times that an expression names. */
+/** The values that each field of a cron expression matches. */
 export interface CronFields {
   readonly seconds: ReadonlyArray<number>
   readonly minutes: ReadonlyArray<number>
   readonly hours: ReadonlyArray<number>
-  /** From 1. */
+  /** January is 1. */
   readonly months: ReadonlySet<number>
   readonly matchesDay: (day: number, weekday: number) => boolean
 }
@@ -24,12 +24,12 @@ const sortedOrAll = (values: ReadonlySet<number>, from: number, to: number): Rea
   values.size === 0 ? range(from, to) : Array.from(values).sort((a, b) => a - b)
 
 /**
- * The fields of a parsed expression. Where both days are restricted one of them is enough, as everywhere with cron, unless
- * one is a stepped star: then both must fit.
+ * Expands the fields of a parsed expression. If both day of month and weekday are restricted, either may match, as in
+ * standard cron. If one of them is a stepped wildcard, both must match.
  */
 export const toCronFields = (cron: Cron.Cron): CronFields => {
   const { days, weekdays } = cron
-  // a property that the type does not show, and that nothing else tells
+  // `and` is missing from the `Cron` type, and no public API exposes it.
   const needsBoth = (cron as { readonly and?: boolean }).and === true
   const matchesDay = (day: number, weekday: number): boolean => {
     const matchesDayOfMonth = days.size === 0 || days.has(day)
@@ -45,7 +45,7 @@ export const toCronFields = (cron: Cron.Cron): CronFields => {
   }
 }
 
-/** The first time of day from a second of the day on, in seconds; `undefined` if that day has none any more. */
+/** Returns the first matching second of the day at or after `from`, or `undefined` if there is none. */
 const nextTimeOfDay = ({ hours, minutes, seconds }: CronFields, from: number): number | undefined => {
   for (const hour of hours) {
     if (hour * 3_600 + 3_599 < from) continue
@@ -62,16 +62,18 @@ const nextTimeOfDay = ({ hours, minutes, seconds }: CronFields, from: number): n
 
 interface CivilDate {
   readonly year: number
-  /** From 1. */
+  /** January is 1. */
   readonly month: number
   readonly day: number
 }
 
-/** Years begin with March here, so that the day that not every year has is the last one; 400 of them always have as many days. */
+/**
+ * Number of days in a 400-year Gregorian era. In `toCivilDate`, years start in March so that the leap day comes last.
+ */
 const ERA_DAYS = 146_097
 const ERA_OFFSET_DAYS = 719_468
 
-/** A day by its number since 1970. */
+/** Converts days since the Unix epoch to a calendar date. */
 const toCivilDate = (dayNumber: number): CivilDate => {
   const number = dayNumber + ERA_OFFSET_DAYS
   const era = Math.floor(number / ERA_DAYS)
@@ -89,10 +91,10 @@ const toCivilDate = (dayNumber: number): CivilDate => {
   }
 }
 
-/** The first day of 1970 was a Thursday. */
+/** Returns the weekday, with Sunday as 0. 1 January 1970 was a Thursday. */
 const toWeekday = (dayNumber: number): number => (((dayNumber + 4) % 7) + 7) % 7
 
-/** The first wall time that the fields name, from a wall time on; `undefined` if none ever comes. */
+/** Returns the first matching wall-clock time at or after `wallMillis`, or `undefined` if no date ever matches. */
 export const nextWallTime = (fields: CronFields, wallMillis: number): number | undefined => {
   let day = Math.floor(wallMillis / DAY_MILLIS)
   let from = Math.ceil((wallMillis - day * DAY_MILLIS) / 1_000)

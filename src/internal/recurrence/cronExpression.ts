@@ -1,6 +1,6 @@
 /**
- * Cron expressions as users write them: five fields, six with seconds first, a name such as `@daily`, or a `Cron` of
- * Effect, in a time zone.
+ * Parses a cron expression with its time zone. The input can have five fields, or six with seconds first. It can also
+ * be an alias such as `@daily`, or an Effect `Cron`.
  */
 import * as Cron from "effect/Cron"
 import * as DateTime from "effect/DateTime"
@@ -17,17 +17,17 @@ export interface CronExpressionOptions {
   readonly onDstGap?: "run" | "skip" | undefined
 }
 
-/** An expression that can be followed. */
+/** A parsed and validated cron expression. */
 export interface CronExpression {
   readonly recurrence: RecurrenceRule
-  /** As it was written. */
+  /** The source text of the expression. */
   readonly text: string
   readonly timeZone: string
-  /** Two expressions with the same identity have the same ticks. */
+  /** A normalized form. Two expressions with the same identity have the same occurrences. */
   readonly identity: string
 }
 
-/** Which option cannot be used, and why. */
+/** An invalid option and the reason why it is invalid. */
 export interface CronProblem {
   readonly option: string
   readonly problem: string
@@ -45,10 +45,13 @@ const ALIASES: Readonly<Record<string, string>> = {
 
 const ALL_HOURS = 24
 
-/** Fewer hours than these can be a step or a list: where only the hours are known, they count as a list. */
+/**
+ * Minimum number of hours that is treated as a stepped wildcard when the source text is unknown. Fewer hours are
+ * treated as a list.
+ */
 const MIN_STEPPED_HOURS = 3
 
-/** Whether hours are those of a star or a stepped star, as far as they tell. */
+/** Infers from a set of hours whether the field was a wildcard or a stepped wildcard. */
 const isWildcardHours = (hours: ReadonlySet<number>): boolean => {
   const [first, second] = hours
   if (hours.size === 0 || hours.size === ALL_HOURS) return true
@@ -59,7 +62,7 @@ const isWildcardHours = (hours: ReadonlySet<number>): boolean => {
 const validateTimeZone = (timeZone: unknown): CronProblem | undefined => {
   const exists = timeZone === undefined ||
     (typeof timeZone === "string" && Option.isSome(DateTime.zoneFromString(timeZone)))
-  return exists ? undefined : { option: "cron", problem: "must be in a time zone that exists, such as \"Europe/Rome\"" }
+  return exists ? undefined : { option: "cron", problem: "must use a valid time zone, such as \"Europe/Rome\"" }
 }
 
 interface ParsedCron {
@@ -77,7 +80,7 @@ const parse = ({ cron, onDstOverlap, timeZone }: CronExpressionOptions): Result.
   }
   const problem = validateTimeZone(timeZone)
   if (problem !== undefined) return Result.fail(problem)
-  if (typeof cron !== "string") return Result.fail({ option: "cron", problem: "must be a string, or a Cron" })
+  if (typeof cron !== "string") return Result.fail({ option: "cron", problem: "must be a string or a Cron" })
   const text = cron.trim()
   const fields = text.startsWith("@") ? ALIASES[text.toLowerCase()] ?? text : text
   return Result.match(Cron.parse(fields, timeZone ?? "UTC", { onDstOverlap }), {
@@ -110,7 +113,7 @@ const computeIdentity = (cron: Cron.Cron, timeZone: string, dstPolicy: DstPolicy
   return [...sets, and === true ? "and" : "or", timeZone, dstPolicy?.onOverlap, dstPolicy?.onGap].join(" ")
 }
 
-/** An expression with all that is needed to follow it, or what is wrong with it. */
+/** Parses and validates a cron expression and its options. */
 export const parseCronExpression = (options: CronExpressionOptions): Result.Result<CronExpression, CronProblem> => {
   const problem = validateChoice("onDstOverlap", options.onDstOverlap, OVERLAP_POLICIES) ?? validateChoice("onDstGap", options.onDstGap, GAP_POLICIES)
   if (problem !== undefined) return Result.fail(problem)
@@ -120,7 +123,7 @@ export const parseCronExpression = (options: CronExpressionOptions): Result.Resu
     const dstPolicy = hasWildcardHours ? undefined : { onOverlap: cron.onDstOverlap, onGap: options.onDstGap ?? "run" }
     const recurrence = cronRecurrence(toCronFields(cron), zone === undefined ? UTC : getZoneOffset(zone), dstPolicy)
     return recurrence.next(0) === undefined
-      ? Result.fail({ option: "cron", problem: `must have a tick at some time: no date fits ${JSON.stringify(text)}` })
+      ? Result.fail({ option: "cron", problem: `must have at least one occurrence, but no date matches ${JSON.stringify(text)}` })
       : Result.succeed({ recurrence, text, timeZone, identity: computeIdentity(cron, timeZone, dstPolicy) })
   })
 }

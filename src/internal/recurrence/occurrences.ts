@@ -1,41 +1,44 @@
 /**
- * The times at which something recurs. Everything that walks a schedule walks it by its `next` alone, so whoever asks
- * for the next tick, for the latest one, or for all in between gets one answer.
+ * Computes the occurrences of schedules and repeating timers. Every query is built on `RecurrenceRule.next`, so the
+ * next occurrence, the latest occurrence and ranges of occurrences are always consistent.
  *
- * Ticks of a period are counted from its first time, and do not drift. Ticks of a cron expression are found on the wall
- * clock of its zone:
+ * Occurrences of a fixed interval are computed from the first occurrence, so they do not drift. A cron expression is
+ * matched against wall-clock time in its time zone, with these rules for daylight saving time (DST):
  *
- * 1. An expression whose hours go on (a star, a stepped star, all hours) has a tick whenever the wall shows a time that
- *    it names: in a repeated hour twice, in a skipped one never.
- * 2. An expression with hours of its own has one tick for each wall time that it names. One that the wall shows twice is
- *    the first of the two, unless `onOverlap` says otherwise; those that the wall skips are one tick, at the moment when
- *    the clock is put forward, unless `onGap` says otherwise.
+ * 1. An expression with wildcard hours (`*`, a stepped `*`, or all 24 hours) occurs whenever the wall clock matches. It
+ *    occurs twice in a repeated hour and never in a skipped hour.
+ * 2. An expression with fixed hours occurs once per matching wall-clock time. A repeated time uses its first instance,
+ *    unless `onOverlap` overrides this. All times in a gap become a single occurrence at the transition, unless `onGap`
+ *    overrides this.
  */
 import * as Effect from "effect/Effect"
 import { type CronFields, nextWallTime } from "./calendar.ts"
 import { DAY_MILLIS, findTransition, type ZoneOffset } from "./timeZone.ts"
 
 export interface RecurrenceRule {
-  /** The first tick after a time, in milliseconds since 1970; `undefined` when none ever comes. */
+  /** Returns the first occurrence after `afterMillis`, in epoch milliseconds, or `undefined` if there is none. */
   readonly next: (afterMillis: number) => number | undefined
 }
 
-/** A tick each so many milliseconds, from a first one on: that and all later ones are ticks. */
+/** Returns a rule that occurs at `firstMillis` and then every `periodMillis`. */
 export const fixedInterval = (firstMillis: number, periodMillis: number): RecurrenceRule => ({
   next: (afterMillis) =>
     firstMillis + Math.max(0, Math.floor((afterMillis - firstMillis) / periodMillis) + 1) * periodMillis
 })
 
-/** What happens to the wall times of an expression with hours of its own where the clock is changed. */
+/** How an expression with fixed hours treats wall-clock times that a DST transition repeats or skips. */
 export interface DstPolicy {
   readonly onOverlap: "earlier" | "later" | "both"
   readonly onGap: "run" | "skip"
 }
 
-/** So much of the calendar is walked at once: changes of a zone lie further apart than this. */
+/** Length of one search step. Offset transitions of a time zone are always further apart than this. */
 const STEP_MILLIS = DAY_MILLIS
 
-/** Where the search goes on after a tick that is none because its wall time is shown twice, or `undefined` if it is one. */
+/**
+ * Applies `onOverlap` to a candidate occurrence. Returns the time at which to resume the search if the candidate is the
+ * unwanted instance of a repeated wall-clock time. Returns `undefined` if the candidate is valid.
+ */
 const skipRepeatedTime = (
   offsetAt: ZoneOffset,
   onOverlap: DstPolicy["onOverlap"],
@@ -46,7 +49,7 @@ const skipRepeatedTime = (
   const otherOffset = onOverlap === "earlier" ? offsetAt(occurrence - STEP_MILLIS) : offsetAt(occurrence + STEP_MILLIS)
   const shift = Math.abs(otherOffset - offset)
   const isEarlier = onOverlap === "earlier"
-  // only a clock that is put back shows a time twice
+  // A wall-clock time repeats only when the offset decreases.
   if (isEarlier ? otherOffset <= offset : otherOffset >= offset) return undefined
   const duplicate = isEarlier ? occurrence - shift : occurrence + shift
   if (offsetAt(duplicate) !== otherOffset) return undefined
@@ -54,11 +57,11 @@ const skipRepeatedTime = (
   return isEarlier ? transition + shift : transition
 }
 
-/** The ticks of an expression; `changes` only if it has hours of its own. */
+/** Returns the rule for a cron expression. `dstPolicy` is defined only if the expression has fixed hours. */
 export const cronRecurrence = (fields: CronFields, offsetAt: ZoneOffset, dstPolicy: DstPolicy | undefined): RecurrenceRule => ({
   next: (afterMillis) => {
-    // the first moment that can be a tick, and a moment from which on the offset is known, one before it at first: the
-    // first moment can be that of a change
+    // `from` is the earliest possible occurrence, and `since` is the time at which the offset is sampled. `since`
+    // starts one second earlier, so that a transition exactly at `from` is detected.
     let from = Math.floor(afterMillis / 1_000) * 1_000 + 1_000
     let since = from - 1_000
     for (;;) {
@@ -74,12 +77,13 @@ export const cronRecurrence = (fields: CronFields, offsetAt: ZoneOffset, dstPoli
         from = resumeAt
         since = resumeAt
       } else if (transition !== undefined) {
-        // the wall goes on somewhere else: what it skips ends there
+        // The offset changes before the candidate. A time that falls in the gap occurs at the transition.
         if (dstPolicy?.onGap === "run" && wallTime < transition + offsetAt(transition)) return transition
         from = transition
         since = transition
       } else {
-        // nothing before the tick can be one, whatever becomes of the offset: no change moves the wall by two days
+        // Skip to two days before the candidate. No transition shifts the wall clock that far, so no occurrence is
+        // missed.
         from = Math.max(until, occurrence - 2 * STEP_MILLIS)
         since = from
       }
@@ -87,12 +91,15 @@ export const cronRecurrence = (fields: CronFields, offsetAt: ZoneOffset, dstPoli
   }
 })
 
-/** Nothing is looked for further back: the widest gap between two ticks is that of 29 February on a day of the week. */
+/**
+ * Maximum time to search backwards. It exceeds the longest gap between occurrences, that of 29 February on a given
+ * weekday.
+ */
 const MAX_LOOKBACK_MILLIS = 41 * 366 * DAY_MILLIS
 
 /**
- * The latest tick up to a time, itself included; `undefined` if there is none. It is found fastest when it lies about
- * `guessMillis` back.
+ * Returns the latest occurrence at or before `upToMillis`, or `undefined` if there is none. The search is fastest if
+ * the occurrence is about `guessMillis` earlier.
  */
 export const latestOccurrence = ({ next }: RecurrenceRule, upToMillis: number, guessMillis = 1_000): number | undefined => {
   const isPast = (occurrence: number | undefined): occurrence is number => occurrence !== undefined && occurrence <= upToMillis
@@ -112,7 +119,7 @@ export const latestOccurrence = ({ next }: RecurrenceRule, upToMillis: number, g
   return occurrence
 }
 
-/** The ticks after a time up to another, at most so many of them, the first ones. */
+/** Returns the first `limit` occurrences after `afterMillis` and at or before `upToMillis`. */
 export const occurrencesBetween = (
   { next }: RecurrenceRule,
   afterMillis: number,
@@ -128,11 +135,12 @@ export const occurrencesBetween = (
   return occurrences
 }
 
-/** So many steps are taken at once: others get their turn between them. */
+/** Number of search steps between yields to other fibers. */
 const STEPS_PER_YIELD = 200
 
 /**
- * From where on there are at most so many ticks up to a time: `afterMillis`, or the last tick before the latest ones.
+ * Returns the exclusive start of a catch-up that covers at most the latest `limit` occurrences up to `upToMillis`. The
+ * result is `afterMillis` if no more than `limit` were missed, and otherwise the last occurrence to skip.
  */
 export const catchUpStart = Effect.fnUntraced(function*(
   recurrence: RecurrenceRule,
@@ -158,12 +166,12 @@ export const catchUpStart = Effect.fnUntraced(function*(
   return occurrence
 })
 
-/** Clocks that differ by so much are usual: nobody's is called wrong for it. */
+/** Maximum clock skew between processes that is considered normal. */
 export const MAX_CLOCK_SKEW_MILLIS = 60_000
 
 /**
- * Whether a next tick that was stored lies further ahead than the schedule can reach from now: it was stored by a clock
- * that was wrong, or this one is.
+ * Returns whether a stored next occurrence is further in the future than the rule and normal clock skew can explain. If
+ * so, either the writer's clock or the local clock is wrong.
  */
 export const exceedsClockSkew = ({ next }: RecurrenceRule, storedMillis: number, nowMillis: number): boolean => {
   const furthest = next(nowMillis + MAX_CLOCK_SKEW_MILLIS)

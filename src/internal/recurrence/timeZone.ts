@@ -1,11 +1,9 @@
-/**
- * What time zones do to the clock on the wall: its distance from UTC, and the moments at which that changes.
- */
+/** UTC offsets of time zones, and the transitions at which they change. */
 import type * as DateTime from "effect/DateTime"
 
 export const DAY_MILLIS = 86_400_000
 
-/** The offset of a zone at a time, in milliseconds: what the wall shows less UTC. */
+/** Returns a time zone's offset at a given time: wall-clock time minus UTC, in milliseconds. */
 export type ZoneOffset = (utcMillis: number) => number
 
 export const UTC: ZoneOffset = () => 0
@@ -14,7 +12,9 @@ const namedZones = new Map<string, ZoneOffset>()
 
 const NUMBERS = /\d+/g
 
-/** The engine's own tables say what the wall shows; its text is read back, because that is the fastest way to its numbers. */
+/**
+ * Computes offsets from the engine's time zone data. Parsing the formatted string is the fastest way to get the fields.
+ */
 const makeNamedZoneOffset = (id: string): ZoneOffset => {
   const numeric = "numeric"
   const format = new Intl.DateTimeFormat("en-US", {
@@ -34,7 +34,7 @@ const makeNamedZoneOffset = (id: string): ZoneOffset => {
   }
 }
 
-/** A zone by its definition; each is made once. */
+/** Returns the offset function of a time zone. Functions for named zones are cached. */
 export const getZoneOffset = (zone: DateTime.TimeZone): ZoneOffset => {
   if (zone._tag === "Offset") return () => zone.offset
   let found = namedZones.get(zone.id)
@@ -43,9 +43,10 @@ export const getZoneOffset = (zone: DateTime.TimeZone): ZoneOffset => {
 }
 
 /**
- * The first whole second after `sinceMillis`, up to `untilMillis`, at which the offset is another one than at
- * `sinceMillis`; `undefined` if there is none. Two changes that undo each other are seen only if one of the two times
- * lies between them: a day apart they are always seen.
+ * Returns the first whole second after `sinceMillis`, up to `untilMillis`, at which the offset differs from the offset
+ * at `sinceMillis`. Returns `undefined` if there is none.
+ *
+ * Two transitions that cancel out within the interval are not detected. This cannot happen in an interval of one day.
  */
 export const findTransition = (offsetAt: ZoneOffset, sinceMillis: number, untilMillis: number): number | undefined => {
   const offset = offsetAt(sinceMillis)

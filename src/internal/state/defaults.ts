@@ -1,16 +1,16 @@
 /**
- * Lists, maps and structs with a default for reading (`Schema.withDecodingDefaultKey` and its kin). The default is a
- * transformation, but not of what is written: that passes through. So what is below it can be split as without it;
- * reading decodes the whole, default and all.
+ * Lets lists, maps and structs with a decoding default (`Schema.withDecodingDefaultKey` and its variants) be split over
+ * keys. The default is a transformation, but its encoder is a passthrough, so it can be ignored for writing. Reads
+ * decode the whole state and apply the default then.
  *
- * Such a schema is a chain of lists or structs, each passed through to the next. It writes as one of them alone does
- * if all above are its type, and all below are what it encodes to.
+ * Such a schema is a chain of containers joined by passthrough links. One container can replace the chain for writing
+ * if all containers before it are its type side and all containers after it are its encoded side.
  */
 import * as SchemaAST from "effect/SchemaAST"
 
 type Container = SchemaAST.Arrays | SchemaAST.Objects | SchemaAST.Declaration
 
-/** Whether a schema is one that `Schema.HashMap` makes. */
+/** Returns whether a schema was created by `Schema.HashMap`. */
 export const isHashMap = (ast: SchemaAST.AST): ast is SchemaAST.Declaration =>
   SchemaAST.isDeclaration(ast) &&
   (ast.annotations?.["representation"] as { readonly id?: unknown } | undefined)?.id === "effect/schema/HashMap"
@@ -18,7 +18,7 @@ export const isHashMap = (ast: SchemaAST.AST): ast is SchemaAST.Declaration =>
 const isContainer = (ast: SchemaAST.AST): ast is Container =>
   SchemaAST.isArrays(ast) || SchemaAST.isObjects(ast) || isHashMap(ast)
 
-/** The list or struct that a schema with a default writes as; the schema itself if it is another. */
+/** Returns the container that encodes like a schema with a decoding default. Returns any other schema unchanged. */
 export const withoutDefault = (ast: SchemaAST.AST): SchemaAST.AST => {
   if (!isContainer(ast) || ast.encoding === undefined) return ast
   const chain = [withoutEncoding(ast)]
@@ -35,7 +35,7 @@ export const withoutDefault = (ast: SchemaAST.AST): SchemaAST.AST => {
   return found <= 0 ? chain[found] ?? ast : withoutEncoding(chain[found]!, ast.checks)
 }
 
-/** A list or struct on its own, without what it is encoded to. */
+/** Returns a copy of a container without its encoding links. */
 const withoutEncoding = (ast: Container, checks = ast.checks): Container =>
   SchemaAST.isArrays(ast)
     ? new SchemaAST.Arrays(ast.isMutable, ast.elements, ast.rest, ast.annotations, checks, undefined, ast.context)
@@ -50,7 +50,7 @@ const withoutEncoding = (ast: Container, checks = ast.checks): Container =>
       ast.context
     )
 
-/** `Schema.optional` adds `undefined` to what may be read. */
+/** Removes the `undefined` member that `Schema.optional` adds. */
 const unwrapOptional = (ast: SchemaAST.AST): SchemaAST.AST =>
   SchemaAST.isUnion(ast) && ast.types.length === 2 && SchemaAST.isUndefined(ast.types[1]!) && ast.encoding === undefined
     ? ast.types[0]!
@@ -70,7 +70,7 @@ const childNodes = (ast: Container): Children =>
 
 type Relation = (ast: SchemaAST.AST, other: SchemaAST.AST) => boolean
 
-/** A type that encodes to itself can be another node then. */
+/** Tests whether `ast` is the type side of `other`. `toEncoded` can return a different node for an equivalent type. */
 const isTypeOf: Relation = (ast, other) => {
   const type = SchemaAST.toType(other)
   return ast === type || ast === SchemaAST.toEncoded(type)
@@ -78,7 +78,7 @@ const isTypeOf: Relation = (ast, other) => {
 
 const isEncodedOf: Relation = (ast, other) => ast === SchemaAST.toEncoded(other)
 
-/** Whether each part of a list or struct has a relation to that of another. */
+/** Returns whether two containers have the same keys and `relation` holds for each pair of children. */
 const allChildrenRelate = (ast: Container, other: Container, relation: Relation): boolean => {
   const parts = childNodes(ast)
   const others = childNodes(other)

@@ -1,28 +1,32 @@
 /**
- * The order of components: each item has an order key, and items sort as their keys do. A key between any two can be
- * made, so that an item is put somewhere without touching the others.
+ * Orders components by fractional indexing. Each item has an order key, and items sort by that key. A new key can be
+ * generated between any two keys, so inserting or moving an item does not rewrite the others.
  *
- * 1. A reorder gives new keys to the fewest items: those that are not in a longest run of items still in order.
- * 2. Keys stay short. One behind the last, or before the first, is a number that counts on. One between two can be
- *    a character longer than both every few times; where that made one too long, the neighbours get new keys too, as
- *    few as make all of them short again.
+ * 1. A reorder assigns new keys to as few items as possible: only to items outside a longest increasing subsequence.
+ * 2. Keys stay short. Appending and prepending increment or decrement an integer. Repeated insertion between two keys
+ *    adds a character every few insertions. When a key becomes too long, its neighbours are rebalanced, in the smallest
+ *    window that makes all keys in it short again.
  */
 import { generateKeyBetween, generateNKeysBetween } from "fractional-indexing"
 
-/** No key is longer. */
+/** Maximum length of an order key. */
 export const MAX_ORDER_KEY_BYTES = 64
 
-/** What a renewal of keys must reach, so that the next one is hundreds of insertions away (2). */
+/**
+ * Maximum key length after a rebalance. It leaves space for hundreds of insertions before the next one (invariant 2).
+ */
 const MAX_REBALANCED_KEY_BYTES = 24
 
-/** A renewal first takes so many neighbours on each side, then twice as many, and so on. */
+/**
+ * Number of neighbours on each side that a rebalance tries first. The number doubles until the keys are short enough.
+ */
 const INITIAL_REBALANCE_RADIUS = 32
 
 const INTEGER_HEAD = /^[A-Za-z]/
 const DIGITS = /^[0-9A-Za-z]*$/
 const SMALLEST = `A${"0".repeat(26)}`
 
-/** Whether text from a store is an order key that others can be made next to. */
+/** Returns whether a string is a valid order key, next to which other keys can be generated. */
 export const isOrderKey = (key: string): boolean => {
   if (key.length > MAX_ORDER_KEY_BYTES || !INTEGER_HEAD.test(key) || !DIGITS.test(key)) return false
   const head = key.charCodeAt(0)
@@ -31,12 +35,12 @@ export const isOrderKey = (key: string): boolean => {
   return key.length === integer || !key.endsWith("0")
 }
 
-/** The key behind the last one, if there is any (2). */
+/** Returns an order key after `last`, or the first key if the list is empty (invariant 2). */
 export const orderKeyAfter = (last: string | undefined): string => generateKeyBetween(last ?? null, null)
 
 /**
- * Keys for the `open` places of a list, which ascend, between those that `orderAt` gives for the others. Neighbours may get
- * new keys too (2).
+ * Generates order keys for the ascending indexes in `unassigned`. `orderAt` returns the existing key at any other
+ * index. The result also contains new keys for rebalanced neighbours (invariant 2).
  */
 export const assignOrderKeys = (
   length: number,
@@ -56,7 +60,7 @@ export const assignOrderKeys = (
   return assigned
 }
 
-/** The keys of a list so far. */
+/** The current order keys of a list, including newly assigned keys. */
 interface OrderKeys {
   readonly length: number
   readonly get: (index: number) => string | undefined
@@ -67,7 +71,7 @@ interface KeyRun {
   readonly low: number
 }
 
-/** Where the places without a key that begin at `at` end. */
+/** Returns the first index at or after `index` that has a key, or the length of the list. */
 const unassignedRunEnd = (orders: OrderKeys, index: number): number => {
   let end = index
   while (end < orders.length && orders.get(end) === undefined) end++
@@ -79,7 +83,7 @@ const generateKeys = (orders: OrderKeys, low: number, high: number): KeyRun => (
   low
 })
 
-/** New keys for a run and as many neighbours as it takes to make them short. */
+/** Generates keys for a run of unassigned indexes, and for as many neighbours as are needed to make the keys short. */
 const rebalance = (orders: OrderKeys, index: number, runEnd: number): KeyRun => {
   for (let radius = INITIAL_REBALANCE_RADIUS;; radius *= 2) {
     const low = Math.max(0, index - radius)
@@ -91,9 +95,11 @@ const rebalance = (orders: OrderKeys, index: number, runEnd: number): KeyRun => 
 
 const isShort = (key: string): boolean => key.length <= MAX_REBALANCED_KEY_BYTES
 
-/** Which of some distinct keys to keep in place so that the others are the fewest: a longest increasing run (1). */
+/**
+ * Returns a longest increasing subsequence of distinct keys. These keys can stay unchanged in a reorder (invariant 1).
+ */
 export const longestIncreasing = <K extends string | number>(keys: ReadonlyArray<K>): ReadonlySet<K> => {
-  // ends[k]: where the smallest last key of a run of k + 1 is
+  // `ends[k]` is the index of the smallest key that ends an increasing subsequence of length k + 1.
   const ends: Array<number> = []
   const predecessors = new Int32Array(keys.length)
   for (let i = 0; i < keys.length; i++) {

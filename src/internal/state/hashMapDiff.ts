@@ -1,11 +1,12 @@
 /**
- * What changed of a `HashMap` that is kept as components: as the list of pairs that its plain data is, each with its key
- * for an id.
+ * Diffs a `HashMap` that is stored as components. Its JSON form is a list of key-value pairs, and each pair is stored
+ * as an item with the key as its id.
  *
- * 1. A map that was made of another shares with it all nodes but those above what changed, and only these are looked at.
- *    Nodes are no part of Effect's interface: where they are not as expected, all entries are compared.
- * 2. A map goes through keys of one hash in the order in which they came. So a new entry is the last in the store, and is
- *    set last in the cached map: that has the order which a read gives.
+ * 1. An updated map shares all nodes with the original except those on the paths to changed entries, so only unshared
+ *    nodes are visited. Nodes are internal to Effect. If their structure is unexpected, all entries are compared
+ *    instead.
+ * 2. A map iterates over keys with the same hash in insertion order. A new entry is therefore appended in the store and
+ *    inserted last in the cached map, so the cached map has the same order as one read from the store.
  */
 import * as HashMap from "effect/HashMap"
 import { type Path, CodecError } from "../encoding/codecError.ts"
@@ -18,14 +19,14 @@ export type StringHashMap = HashMap.HashMap<string, unknown>
 
 type Pair = readonly [key: string, value: unknown]
 
-/** A value as a map. Throws `Refused` when it is none, or fails a check of the whole. */
+/** Returns `value` as a map. Throws `CodecError` if it is not a `HashMap` or fails a check on the whole map. */
 export const validateMap = (plan: ComponentsPlan, value: unknown, path: Path): StringHashMap => {
   if (!HashMap.isHashMap(value)) throw schemaMismatchError(plan.codec, value, path)
   plan.check(value, path)
   return value as StringHashMap
 }
 
-/** Throws `Refused` when the value is no such map. */
+/** Returns the diff from the stored map to `value`. Throws `CodecError` if `value` is not a valid map. */
 export const diffMap = (
   plan: ComponentsPlan,
   previous: ComponentsShape | undefined,
@@ -40,7 +41,7 @@ export const diffMap = (
     if (typeof id !== "string") throw schemaMismatchError(plan.codec, value, path)
     if (PersistentMap.get(previous?.items ?? PersistentMap.empty, id) !== undefined) return { id, order: undefined, value: pair }
     lastOrderKey = orderKeyAfter(lastOrderKey)
-    if (!isOrderKey(lastOrderKey)) throw new CodecError([...path, id], "there is no place behind the last entry in the store")
+    if (!isOrderKey(lastOrderKey)) throw new CodecError([...path, id], "no order key is available after the last stored entry")
     return { id, order: lastOrderKey, value: pair }
   })
   return {
@@ -51,7 +52,7 @@ export const diffMap = (
   }
 }
 
-/** What makes `next` of `old`: the keys that went, and the entries that are new or have another object for a value. */
+/** Returns the keys that were removed from `old`, and the entries of `next` that are new or differ by `Object.is`. */
 export const diffEntries = (
   old: StringHashMap,
   next: StringHashMap
@@ -66,7 +67,7 @@ export const diffEntries = (
   return { removed: [...remaining.keys()], set }
 }
 
-/** What a node may have (1). */
+/** The expected fields of Effect's internal `HashMap` nodes (invariant 1). */
 interface Node {
   readonly _tag?: unknown
   readonly key?: string
@@ -77,7 +78,10 @@ interface Node {
 
 type Level = ReadonlyArray<Node | undefined>
 
-/** The entries of each of two maps, without most that both have; `undefined` where nodes do not tell (1). */
+/**
+ * Returns the entries of both maps, skipping shared subtrees. Returns `undefined` if the node structure is unexpected
+ * (invariant 1).
+ */
 const unsharedEntries = (old: StringHashMap, next: StringHashMap): readonly [ReadonlyArray<Pair>, ReadonlyArray<Pair>] | undefined => {
   const oldPairs: Array<Pair> = []
   const nextPairs: Array<Pair> = []
@@ -99,14 +103,17 @@ const rootLevel = (map: StringHashMap): Level | undefined => {
   return root ? [root] : undefined
 }
 
-/** Most shared nodes stand at the same place, and need no set to be found. */
+/** Removes the nodes that both levels share. Most are at the same index, and are found without a set lookup. */
 const withoutShared = (a: Level, b: Level): readonly [Level, Level] => {
   const onlyA = new Set(a.filter((node, index) => node !== b[index]))
   const onlyB = b.filter((node, index) => node !== a[index] && !onlyA.delete(node))
   return [[...onlyA], onlyB]
 }
 
-/** The children of nodes; their own entries go to `pairs`. `undefined` where a node is of no known kind. */
+/**
+ * Returns the children of `nodes` and appends their leaf entries to `pairs`. Returns `undefined` for an unknown node
+ * type.
+ */
 const descend = (nodes: Level, pairs: Array<Pair>): Level | undefined => {
   const children: Array<Node | undefined> = []
   for (const node of nodes) {

@@ -1,9 +1,10 @@
 /**
- * What changed of a list of items with ids. What did not change costs one copy and one comparison of its reference; where
- * items moved, all between the first change and the last are looked up too.
+ * Diffs a list of items with ids. An unchanged item costs one reference copy and one reference comparison. If items
+ * moved, all items between the first and the last change are also looked up by id.
  *
- * 1. The change is found by the old array, which a handler may have changed in place. Not all of that can be noticed, but
- *    what is written can be read: as many items as the list has, each in a place of its own.
+ * 1. The diff is computed against the previous array, which a handler may have mutated. Not every mutation can be
+ *    detected, but the written state is always readable: it has as many items as the list, each with a unique order
+ *    key.
  */
 import { type Path, CodecError } from "../encoding/codecError.ts"
 import { longestIncreasing, assignOrderKeys } from "./fractionalIndex.ts"
@@ -13,10 +14,10 @@ import type { ComponentsDiff, ComponentsShape, ItemShape } from "./storedShape.t
 
 type List = ReadonlyArray<{ readonly id: string }>
 
-/** The problem after which the previous value is not what the store has (1). */
-export const CHANGED_IN_PLACE = "the array was changed in place: change a copy of it"
+/** The problem that is reported when the previous value was mutated and no longer matches the store (invariant 1). */
+export const CHANGED_IN_PLACE = "the array was mutated in place. Modify a copy instead"
 
-/** Throws `Refused` when the value is no such list. */
+/** Returns the diff from the stored list to `value`. Throws `CodecError` if `value` is not a valid list. */
 export const diffList = (
   plan: ComponentsPlan,
   previous: ComponentsShape | undefined,
@@ -25,7 +26,7 @@ export const diffList = (
 ): ComponentsDiff => {
   if (!Array.isArray(value) || value.length < plan.minLength) throw schemaMismatchError(plan.codec, value, path)
   plan.check(value, path)
-  // the given one stays its maker's, who may change it
+  // Copy the array, because the handler still owns it and may mutate it.
   const list = [...value]
   const storedItems = previous?.items ?? PersistentMap.empty
   const old = (previous?.value ?? []) as List
@@ -37,7 +38,7 @@ export const diffList = (
     hasMoved ? indexesToReorder(differing[0]!, differing.at(-1)!, orderAt) : added,
     orderAt
   )
-  // most that differ after a move only stand elsewhere
+  // After a move, most differing items have only shifted to another index.
   const changedIndexes = hasMoved ? differing.filter((index) => PersistentMap.get(storedItems, list[index].id)?.shape.value !== list[index]) : differing
   const indexes = orders.size === 0 ? changedIndexes : [...new Set([...changedIndexes, ...orders.keys()])]
   const items = indexes.map((index) => ({ id: list[index].id, order: orders.get(index), value: list[index] }))
@@ -56,7 +57,10 @@ export const diffList = (
   }
 }
 
-/** How many items the store has after a change; `undefined` where that is no change of what it has (1). */
+/**
+ * Returns the number of stored items after a diff, or `undefined` if the diff is inconsistent with the store (invariant
+ * 1).
+ */
 const sizeAfter = (
   storedItems: PersistentMap.PersistentMap<ItemShape>,
   removed: ComponentsDiff["removed"],
@@ -82,7 +86,7 @@ const usedOrderKeysAfter = (
     for (const { order } of reordered) put(order!, true)
   })
 
-/** Goes through both lists at once. An old item that is passed over was removed, unless it comes later. */
+/** Compares both lists in one pass. A skipped old item counts as removed, unless it appears later in the new list. */
 const compare = (plan: ComponentsPlan, old: List, storedItems: PersistentMap.PersistentMap<ItemShape>, list: List, path: Path) => {
   const differing: Array<number> = []
   const added = new Map<string, number>()
@@ -113,15 +117,15 @@ const compare = (plan: ComponentsPlan, old: List, storedItems: PersistentMap.Per
 const countSame = (old: List, oldIndex: number, list: List, index: number): number => {
   const maxCount = Math.min(old.length - oldIndex, list.length - index)
   let count = 0
-  // `===` would fetch each item, to see whether it is a number
+  // `===` would dereference each item to check whether it is a number.
   while (count < maxCount && Object.is(old[oldIndex + count], list[index + count])) count++
   return count
 }
 
 const duplicateIdError = (id: string, path: Path): CodecError =>
-  new CodecError(path, `two items have the id ${JSON.stringify(id)}: ids must differ within a list`)
+  new CodecError(path, `duplicate item id ${JSON.stringify(id)}. Ids must be unique within a list`)
 
-/** The fewest places from `first` to `last` that need a new order key. */
+/** Returns the smallest set of indexes from `first` to `last` that need a new order key. */
 const indexesToReorder = (first: number, last: number, orderAt: (index: number) => string | undefined): ReadonlyArray<number> => {
   const orders = Array.from({ length: last - first + 1 }, (_, i) => orderAt(first + i))
   const unmoved = longestIncreasing(orders.filter((order) => order !== undefined))

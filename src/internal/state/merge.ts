@@ -1,7 +1,8 @@
 /**
- * What two changes of one state come to together, entry by entry (rule R20): the entries of assigns, the items of
- * components by their ids, and the order of such a list as one entry. A term is one entry. Where both changed one entry
- * there is no answer, also when both made the same of it: two who count to 6 from 5 have counted to 7.
+ * Three-way merge of two concurrent changes to a state (rule R20).
+ *
+ * The units of merging are a term, an entry of assigns, an item of components, and the order of a list. The merge fails
+ * if both sides changed the same unit, even to the same value: two increments from 5 to 6 should have produced 7.
  */
 import * as Equal from "effect/Equal"
 import * as HashMap from "effect/HashMap"
@@ -12,10 +13,13 @@ import type { Path } from "../encoding/codecError.ts"
 import { diffEntries, type StringHashMap, validateMap } from "./hashMapDiff.ts"
 import { type AssignsPlan, type ComponentsPlan, type StoragePlan, resolvePlan } from "./storagePlan.ts"
 
-/** In place of an entry that is not there. */
+/** Represents an absent entry. */
 const MISSING = Symbol("missing")
 
-/** Lays the changes from `base` to `mine` over `fresh`. Throws `Refused` when a value is not one of the schema. */
+/**
+ * Applies the changes from `base` to `ours` on top of `theirs`. Returns `None` on a conflict. Throws `CodecError` if a
+ * value does not match the schema.
+ */
 export const merge = (
   schema: Schema.Constraint,
   plan: StoragePlan | undefined,
@@ -41,7 +45,10 @@ export const merge = (
   }
 }
 
-/** `Equal.equals` rejects most differences cheaply, but it cannot see private fields, and a missed change would be lost. */
+/**
+ * Tests for equality. `Equal.equals` finds most differences cheaply, but it cannot see private fields, and a missed
+ * change would be lost.
+ */
 const isSame = (schema: Schema.Constraint, a: unknown, b: unknown): boolean =>
   a === b || (a !== MISSING && b !== MISSING && Equal.equals(a, b) && isSameDecoded(schema, a, b))
 
@@ -65,7 +72,7 @@ const mergeEntries = (
   return Option.some(plan.fromEntries(Object.fromEntries(merged), path))
 }
 
-/** A map has no order to agree on. */
+/** Merges maps by key. Unlike a list, a map has no order to merge. */
 const mergePairs = (
   schema: Schema.Constraint,
   base: StringHashMap,

@@ -1,8 +1,8 @@
 /**
- * Things by their ids. A change makes a new collection that shares nearly all with the old one, and leaves that as it
- * was: a try that fails is made again from it.
+ * A persistent map with string keys. An update returns a new map that shares most nodes with the original. The original
+ * is unchanged, so a failed transaction attempt can be retried from it.
  *
- * A tree by the hashes of ids, with small maps for leaves: Effect's `HashMap` takes four times the memory.
+ * The map is a hash trie with small `Map`s as leaves. Effect's `HashMap` uses four times as much memory.
  */
 import { randomUUID } from "node:crypto"
 import * as Bytes from "../encoding/bytes.ts"
@@ -14,16 +14,16 @@ export interface PersistentMap<A> {
 
 type Node<A> = Map<string, A> | Array<Node<A>> | undefined
 
-/** A change copies a leaf: one of so many is split, while there are bits of the hash left. */
+/** Number of entries at which a leaf is split, if hash bits remain. It bounds the cost of copying a leaf on update. */
 const LEAF_SPLIT_SIZE = 64
 
 const LEVEL_BITS = 4
 const LEVELS = 32 / LEVEL_BITS
 
-/** Ids come from outside, and many with one hash are easily made where that is known. Nothing depends on the order. */
+/** Random hash seed that prevents hash flooding, since ids are untrusted. No code depends on the order of entries. */
 const SALT = Bytes.hash(randomUUID())
 
-/** The high bits first: they are the better mixed. */
+/** Returns the branch for a hash at a level. The high bits are used first because they are better mixed. */
 const branchIndex = (hash: number, level: number): number => (hash << (level * LEVEL_BITS)) >>> (32 - LEVEL_BITS)
 
 export const empty: PersistentMap<never> = { root: undefined, size: 0 }
@@ -35,10 +35,11 @@ export const get = <A>(map: PersistentMap<A>, id: string): A | undefined => {
   return node?.get(id)
 }
 
-/** With what `change` puts in, and without that for which it puts `undefined`. */
+/** Returns a map with the changes that `mutate` makes through `put`. Putting `undefined` deletes an entry. */
 export const update = <A>(map: PersistentMap<A>, mutate: (put: (id: string, value: A | undefined) => void) => void): PersistentMap<A> => {
   let { root, size } = map
-  // `old` is what `all` has in the node's place: any other node was made here, and is changed in place
+  // `old` is the node at the same position in the original map. Any other node belongs to this update and can be
+  // mutated.
   const put = (node: Node<A>, old: Node<A>, level: number, hash: number, id: string, value: A | undefined): Node<A> => {
     if (Array.isArray(node)) {
       const branches = node === old ? node.slice() : node

@@ -1,18 +1,18 @@
 /**
- * How a state lies in the store, and what of it is read. The tag in a key says how to read what is below it, so a state
- * is read as it was written, whatever the schema says by now.
+ * Defines the key layout of a state and parses its rows. The tag in a key determines how the keys under it are parsed,
+ * so a state is read as it was written, even if the schema has changed since.
  *
  * ```
- * <prefix> 0 <n>              a term: piece n of its MessagePack
- * <prefix> 1                  assigns: there are some, perhaps without entries
- * <prefix> 1 <key> ...        an entry: any of these three
- * <prefix> 2                  components: there are some, perhaps without items
- * <prefix> 2 <id>             an item's place among the others: its order key
- * <prefix> 2 <id> ...         an item: any of these three
+ * <prefix> 0 <n>              term: chunk n of its MessagePack encoding
+ * <prefix> 1                  assigns: marker, present even without entries
+ * <prefix> 1 <key> ...        entry: a term, assigns or components
+ * <prefix> 2                  components: marker, present even without items
+ * <prefix> 2 <id>             order key of an item
+ * <prefix> 2 <id> ...         item: a term, assigns or components
  * ```
  *
- * An item's place and its value lie together, so that one range holds both. Rows that this layout does not have, and
- * rows that do not fit together, are refused.
+ * An item's order key and value are adjacent, so one range covers both. Rows that do not follow this layout, or that
+ * are inconsistent with each other, are rejected.
  */
 import * as Result from "effect/Result"
 import type { KeyValue } from "../../Backend.ts"
@@ -26,7 +26,10 @@ const TERM = 0
 const ASSIGNS = 1
 const COMPONENTS = 2
 
-/** Far above what a plan nests; bytes from outside must not choose the depth of the stack. */
+/**
+ * Maximum nesting depth of stored keys. It is far above the depth of any plan, and keeps corrupt data from overflowing
+ * the stack.
+ */
 const MAX_DEPTH = 64
 
 // --- keys ---
@@ -35,28 +38,28 @@ export const chunkKey = (prefix: Uint8Array, chunk: number): Uint8Array => Tuple
 export const assignsKey = (prefix: Uint8Array): Uint8Array => Tuple.pack([ASSIGNS], prefix)
 export const componentsKey = (prefix: Uint8Array): Uint8Array => Tuple.pack([COMPONENTS], prefix)
 
-/** Where an entry lies; a name that no key can hold is refused. */
+/** Returns the key prefix of an entry. Throws `CodecError` if `name` cannot be packed into a key. */
 export const entryPrefix = (prefix: Uint8Array, name: string, path: Path): Uint8Array =>
   childPrefix(prefix, ASSIGNS, name, path)
 
-/** Where an item lies, and the key of its place. */
+/** Returns the key prefix of an item. The item's order key is stored at the prefix itself. */
 export const itemPrefix = (prefix: Uint8Array, id: string, path: Path): Uint8Array =>
   childPrefix(prefix, COMPONENTS, id, path)
 
 const childPrefix = (prefix: Uint8Array, tag: number, name: string, path: Path): Uint8Array => {
   const packed = Tuple.packResult([tag, name], prefix)
-  if (Result.isFailure(packed)) throw new CodecError(path, `it cannot be a key: ${packed.failure.message}`)
+  if (Result.isFailure(packed)) throw new CodecError(path, `the name cannot be used in a key: ${packed.failure.message}`)
   return packed.success
 }
 
 // --- reading ---
 
-/** What lies below a prefix. */
+/** The parsed rows under one prefix. */
 export type StoredNode = StoredTerm | StoredAssigns | StoredComponents
 export interface StoredTerm {
   readonly tag: typeof TERM
   readonly chunks: Array<Uint8Array>
-  /** What the pieces say, once that was asked for. */
+  /** The decoded chunks, cached by `toJson`. */
   json: unknown
 }
 export interface StoredAssigns {
@@ -70,7 +73,7 @@ export interface StoredComponents {
   readonly items: Map<string, StoredItem>
 }
 
-/** A place for something stored. */
+/** A mutable reference to a node, which is set when the node's first row is parsed. */
 export interface NodeSlot {
   stored: StoredNode | undefined
 }
@@ -78,12 +81,12 @@ export interface StoredItem extends NodeSlot {
   order: string | undefined
 }
 
-/** What rows say, all below one prefix. */
+/** Parses the rows under `prefix` into a tree. Throws `CodecError` if they do not follow the layout. */
 export const parseRows = (rows: ReadonlyArray<KeyValue>, prefix: Uint8Array): StoredNode => {
   const root: NodeSlot = { stored: undefined }
   for (const row of rows) {
     const elements = Tuple.unpackResult(row.key, prefix.length)
-    if (Result.isFailure(elements)) throw new CodecError([], "a key that no state has")
+    if (Result.isFailure(elements)) throw new CodecError([], "invalid key in the stored state")
     insertRow(root, elements.success, row.value)
   }
   return root.stored!
@@ -95,20 +98,20 @@ const insertRow = (root: NodeSlot, elements: ReadonlyArray<Tuple.Element>, value
   for (let index = 0; path.length <= MAX_DEPTH; index += 2) {
     const tag = elements[index]
     const stored = slot.stored ??= emptyNode(tag, path)
-    if (stored.tag !== tag) throw new CodecError(path, "it is stored in two ways at once")
+    if (stored.tag !== tag) throw new CodecError(path, "the value is stored in two layouts at once")
     const name = elements[index + 1]
     const isLast = elements.length === index + 2
     if (stored.tag === TERM) {
-      if (!isLast || name !== stored.chunks.length) throw new CodecError(path, "pieces of a term that do not fit together")
+      if (!isLast || name !== stored.chunks.length) throw new CodecError(path, "a term has missing or invalid chunks")
       stored.chunks.push(value)
       return
     }
     if (elements.length === index + 1) {
-      if (value.length > 0) throw new CodecError(path, "a value where only entries are stored")
+      if (value.length > 0) throw new CodecError(path, "a marker key has a non-empty value")
       stored.hasMarker = true
       return
     }
-    if (typeof name !== "string") throw new CodecError(path, "a key that no state has")
+    if (typeof name !== "string") throw new CodecError(path, "invalid key in the stored state")
     path.push(name)
     if (stored.tag === ASSIGNS) slot = getOrCreate(stored.entries, name, () => ({ stored: undefined }))
     else {
@@ -119,9 +122,9 @@ const insertRow = (root: NodeSlot, elements: ReadonlyArray<Tuple.Element>, value
       }
       slot = item
     }
-    if (isLast) throw new CodecError(path, "a key that no state has")
+    if (isLast) throw new CodecError(path, "invalid key in the stored state")
   }
-  throw new CodecError(path, `over ${MAX_DEPTH} entries inside each other`)
+  throw new CodecError(path, `entries are nested more than ${MAX_DEPTH} levels deep`)
 }
 
 const getOrCreate = <H extends NodeSlot>(slots: Map<string, H>, name: string, make: () => H): H => {
@@ -139,35 +142,35 @@ const emptyNode = (tag: Tuple.Element | undefined, path: Path): StoredNode => {
     case COMPONENTS:
       return { tag, hasMarker: false, items: new Map() }
     default:
-      throw new CodecError(path, "a key that no state has")
+      throw new CodecError(path, "invalid key in the stored state")
   }
 }
 
-/** The items of stored components in their order, each with its id. */
+/** Returns the items of stored components, sorted by order key. */
 export const itemsInOrder = (
   stored: StoredComponents,
   path: Path
 ): ReadonlyArray<{ readonly id: string; readonly order: string; readonly stored: StoredNode }> => {
   const items = Array.from(stored.items, ([id, item]) => {
     const { order, stored } = item
-    if (order === undefined || !isOrderKey(order)) throw new CodecError([...path, id], "an item without a place")
-    if (stored === undefined) throw new CodecError([...path, id], "a place without an item")
+    if (order === undefined || !isOrderKey(order)) throw new CodecError([...path, id], "an item has no valid order key")
+    if (stored === undefined) throw new CodecError([...path, id], "an order key has no item")
     return { id, order, stored }
   })
   items.sort((a, b) => a.order < b.order ? -1 : 1)
   for (let i = 1; i < items.length; i++) {
-    if (items[i]!.order === items[i - 1]!.order) throw new CodecError([...path, items[i]!.id], "two items in one place")
+    if (items[i]!.order === items[i - 1]!.order) throw new CodecError([...path, items[i]!.id], "two items have the same order key")
   }
   return items
 }
 
-/** What is stored as the plain data that a term of the whole would hold. */
+/** Assembles a stored tree into the JSON value that it would have if it were stored as a single term. */
 export const toJson = (stored: StoredNode, path: Path): unknown => {
   if (stored.tag === TERM) {
     const { chunks } = stored
     return stored.json ??= decodeMsgpack(Bytes.concatAll(chunks), path)
   }
-  if (!stored.hasMarker) throw new CodecError(path, "entries without what they are entries of")
+  if (!stored.hasMarker) throw new CodecError(path, "entries are stored without their marker key")
   if (stored.tag === COMPONENTS) {
     return itemsInOrder(stored, path).map((item) => toJson(item.stored, [...path, item.id]))
   }

@@ -1,16 +1,16 @@
 /**
- * What becomes of a schema in the store: which parts get keys of their own, and with which codecs they are written.
- * A plan says how to write; how to read says the store (`read.ts`).
+ * Derives a storage plan from a schema. The plan decides which parts of a state get their own keys, and which codecs
+ * encode them. It applies only to writes; reads follow the stored layout (`read.ts`).
  *
- * 1. A struct or a class whose fields are stored as they are, and a record with string keys, are assigns. An array of
- *    structs with a string `id` is components, and so is a `HashMap` with string keys where an annotation asks for it.
- *    `null` or `undefined` beside one of them is allowed. All else is a term.
- * 2. A struct that is one of many, a record's entry or a list's item, is one key, so a term; unless there is a record
- *    or a list somewhere in it, or an annotation asks for it.
- * 3. A schema with a transformation of the whole (a rename, a conversion) is a term: its parts in the store are not the
- *    parts of its value. A default for reading is none (`defaults.ts`). Checks of the whole are kept: they run whenever a part changed, and on reading.
- * 4. Where a recursive schema comes back to itself, it is a term: keys do not grow with the depth of the data. So is
- *    what lies deeper than `NESTING_LIMIT`, or behind more suspended schemas than `SUSPENDED_LIMIT`.
+ * 1. A record with string keys is stored as assigns, and so is a struct or class without a transformation. An array of
+ *    structs with a string `id` is stored as components, and so is an annotated `HashMap` with string keys. A union of
+ *    one of these with `null` or `undefined` is split in the same way. Everything else is a term.
+ * 2. A struct that is a record entry or a list item is a term, unless it contains a record or a list or is annotated.
+ * 3. A schema with a transformation of the whole value, such as a rename or a conversion, is a term, because its stored
+ *    parts do not correspond to the parts of its value. A decoding default does not count (`defaults.ts`). Checks on
+ *    the whole value do not prevent a split. They run whenever a part changes, and on every read.
+ * 4. A recursive schema is a term at the point where it recurs, so key length does not grow with the depth of the data.
+ *    Parts nested deeper than `MAX_NESTING`, or inside more than `MAX_SUSPENDS` suspended schemas, are also terms.
  */
 import * as Result from "effect/Result"
 import * as Schema from "effect/Schema"
@@ -21,62 +21,72 @@ import { type Path, CodecError } from "../encoding/codecError.ts"
 import { isHashMap, withoutDefault } from "./defaults.ts"
 import { type SchemaShape, getSchemaShape } from "./unknownFields.ts"
 
-/** The annotation that overrides what becomes of a schema. */
+/** The schema annotation that overrides the default storage layout. */
 export const ANNOTATION = "effect-dgen/StateCodec"
 
-/** What an annotation can ask for. */
+/** The layouts that an annotation can request. */
 export type Override = "term" | "assigns" | "components"
 
-/** Entries inside entries; each makes keys longer. */
+/** Maximum nesting depth of split parts. Each level makes keys longer. */
 const MAX_NESTING = 16
 
-/** Suspended schemas inside each other: types that refer to each other in all ways have too many paths to plan each. */
+/**
+ * Maximum number of nested suspended schemas to expand. Mutually recursive types can have too many paths to plan them
+ * all.
+ */
 const MAX_SUSPENDS = 2
 
-/** Kept whole. */
+/** Stores a value as a single encoded term. */
 export interface TermPlan {
   readonly kind: "term"
-  /** What the schema knows of the value as plain data. */
+  /** The structure of the JSON form, used to detect unknown fields. */
   readonly shape: SchemaShape
   readonly codec: Codec
-  /** Whether it is in no record and no list: there are no more of such terms than the schema names. */
+  /** Whether the term is outside all records and lists. The schema bounds the number of such terms. */
   readonly isSingleton: boolean
-  /** Whether it is text, a number or a boolean without a transformation: what is written as it is, is read as it is. */
+  /**
+   * Whether the schema is a string, number or boolean without a transformation. Such a value need not be decoded after
+   * a write.
+   */
   readonly isPrimitive: boolean
 }
 
-/** How one entry is written: on its own, or, where `plan` is a term, with `codec` as an object of one entry. */
+/**
+ * The plan for one entry of assigns. `codec` encodes a term or an absent entry as an object with that single property.
+ * Split entries are written with `plan` alone.
+ */
 export interface EntryPlan {
   readonly plan: StoragePlan
   readonly codec: Codec
-  /** Whether a term is written on its own too: no index checks it, and no transformation can leave its key out. */
+  /** Whether a term can bypass `codec`, because no index signature checks it and no transformation can omit its key. */
   readonly isStandalone: boolean
 }
 
-/** A key an entry. */
+/** Stores each entry of a struct or record under its own key. */
 export interface AssignsPlan {
   readonly kind: "assigns"
   readonly shape: SchemaShape
-  /** The fields that the schema names, in its order. */
+  /** The declared fields, in schema order. */
   readonly fields: ReadonlyMap<string, EntryPlan>
   readonly names: ReadonlyArray<string>
-  /** How other keys are written, if there may be any. */
+  /** The plan for undeclared keys, if the schema has an index signature. */
   readonly rest: EntryPlan | undefined
-  /** Checks a key that `rest` does not. */
+  /** Validates the key of an entry that is written without `rest.codec`. */
   readonly checkKey: ((key: string, path: Path) => void) | undefined
-  /** The entries of a value. Throws `Refused` when the value is not one of this schema. */
+  /** Returns the entries of a value. Throws `CodecError` if the value does not match the schema. */
   readonly toEntries: (value: unknown, path: Path) => Record<string, unknown>
-  /** The value of decoded entries. */
+  /** Builds the value from its decoded entries. */
   readonly fromEntries: (entries: Record<string, unknown>, path: Path) => unknown
+  /** Whether the value is split even when it is a record entry or a list item (invariant 2). */
   readonly alwaysSplit: boolean
 }
 
-/** A key an item. */
+/** Stores each item of a list or map under its own key. */
 export interface ComponentsPlan {
   readonly kind: "components"
   readonly shape: SchemaShape
   readonly codec: Codec
-  /** Whether the value is a `HashMap`, whose items are pairs of a key and a value. */
+  /** Whether the value is a `HashMap`, whose items are key-value pairs. */
   readonly isMap: boolean
   readonly item: StoragePlan
   readonly minLength: number
@@ -84,7 +94,7 @@ export interface ComponentsPlan {
   readonly alwaysSplit: true
 }
 
-/** Assigns or components, or nothing. */
+/** Stores assigns or components that can also be `null` or `undefined`. */
 export interface NullablePlan {
   readonly kind: "maybe"
   readonly some: AssignsPlan | ComponentsPlan
@@ -93,25 +103,28 @@ export interface NullablePlan {
 
 export type StoragePlan = TermPlan | AssignsPlan | ComponentsPlan | NullablePlan
 
-/** The plan for a value: `null` and `undefined` are terms. */
+/** Returns the plan that applies to `value`. `null` and `undefined` are stored as terms. */
 export const resolvePlan = (plan: StoragePlan, value: unknown): TermPlan | AssignsPlan | ComponentsPlan =>
   plan.kind !== "maybe" ? plan : value === null || value === undefined ? plan.none : plan.some
 
 type PureSchema = Schema.Codec<any, any, never, never>
 
-/** The plan of a schema. Throws an `Error` when an annotation asks for what its schema cannot be. */
+/**
+ * Builds the storage plan of a schema. Throws an `Error` if an annotation requests a layout that its schema does not
+ * support.
+ */
 export const makeStoragePlan = (schema: PureSchema): StoragePlan =>
   planAst(schema.ast, { inCollection: false, ancestors: [], suspended: 0, path: [] })
 
 interface PlanContext {
-  /** Whether the value is one of many (2). */
+  /** Whether the value is a record entry or a list item (invariant 2). */
   readonly inCollection: boolean
   readonly ancestors: ReadonlyArray<SchemaAST.AST>
   readonly suspended: number
   readonly path: ReadonlyArray<string>
 }
 
-/** In a path, in place of the name of one of many. */
+/** The path segment that represents any record key or item id. */
 const WILDCARD = "*"
 
 const toSchema = (ast: SchemaAST.AST): PureSchema => Schema.make(ast)
@@ -124,7 +137,7 @@ const childContext = (context: PlanContext, ast: SchemaAST.AST, name: string, in
 })
 
 const getOverride = (ast: SchemaAST.AST): Override | undefined => {
-  // an annotation that comes behind a check lies on the check
+  // An annotation that is applied after a check is attached to that check.
   const onChecks = ast.checks?.map((check) => check.annotations?.[ANNOTATION]).findLast(Boolean)
   return (onChecks ?? ast.annotations?.[ANNOTATION]) as Override | undefined
 }
@@ -170,7 +183,7 @@ const planTerm = (ast: SchemaAST.AST, context: PlanContext): TermPlan => {
 const isPrimitive = (ast: SchemaAST.AST): boolean =>
   ast.encoding === undefined && (SchemaAST.isString(ast) || SchemaAST.isNumber(ast) || SchemaAST.isBoolean(ast))
 
-/** Compiled when it is first used: many never are. */
+/** Returns a codec that is compiled on first use. Many codecs of a plan are never used. */
 const lazyCodec = (schema: PureSchema): Codec => {
   let codec: Codec | undefined
   return {
@@ -179,13 +192,19 @@ const lazyCodec = (schema: PureSchema): Codec => {
   }
 }
 
-/** Whether a plan holds a record or a list (2). */
+/**
+ * Returns whether a plan is split even inside a collection, because it contains a record or a list or is annotated
+ * (invariant 2).
+ */
 const isAlwaysSplit = (plan: StoragePlan): boolean =>
   plan.kind === "maybe" ? plan.some.alwaysSplit : plan.kind === "term" ? false : plan.alwaysSplit
 
 // --- assigns ---
 
-/** The struct of a class: what `Schema.Class` makes, and nothing that converts its fields (3). */
+/**
+ * Returns the struct of a `Schema.Class`, or `undefined` for any other schema or a class with a transformation
+ * (invariant 3).
+ */
 const classStruct = (ast: SchemaAST.AST): SchemaAST.Objects | undefined => {
   if (!SchemaAST.isDeclaration(ast) || ast.encodingChecks !== undefined || ast.typeParameters.length !== 1) return
   const link = ast.encoding?.length === 1 ? ast.encoding[0]! : undefined
@@ -198,7 +217,7 @@ const isStruct = (ast: SchemaAST.AST): ast is SchemaAST.Objects =>
   ast.propertySignatures.every((field) => typeof field.name === "string") &&
   ast.indexSignatures.every(({ parameter }) => isPlainString(parameter))
 
-/** Whether values are strings that are stored as they are. */
+/** Returns whether a schema is a string type without a transformation. */
 const isPlainString = (ast: SchemaAST.AST): boolean =>
   (SchemaAST.isString(ast) || SchemaAST.isTemplateLiteral(ast)) && ast.encoding === undefined
 
@@ -209,7 +228,7 @@ const planAssigns = (ast: SchemaAST.AST, context: PlanContext, forced: boolean):
   const fields = new Map(struct.propertySignatures.map((field): [string, EntryPlan] => {
     const name = field.name as string
     return [name, {
-      // what an index says of a named field too is checked where the field is a term
+      // An index signature also applies to declared fields. It can only be checked if the field is a term.
       plan: indexes.length > 0 ? planTerm(field.type, context) : planAst(field.type, childContext(context, ast, name, false)),
       codec: getStrictCodec(toSchema(new SchemaAST.Objects([field], indexes))),
       isStandalone: indexes.length === 0 && isPrimitive(field.type)
@@ -260,7 +279,10 @@ const structConverters = (struct: SchemaAST.Objects): Pick<AssignsPlan, "toEntri
   }
 }
 
-/** A class is opened and closed with its own schema, the types of its fields left out. */
+/**
+ * Converts between class instances and entries, using the class's own schema with its field types replaced by
+ * `Unknown`.
+ */
 const classConverters = (ast: SchemaAST.Declaration, struct: SchemaAST.Objects): Pick<AssignsPlan, "toEntries" | "fromEntries"> => {
   const optional = new SchemaAST.Unknown(undefined, undefined, undefined, new SchemaAST.Context(true, false))
   const fields = new SchemaAST.Objects(
@@ -291,17 +313,17 @@ const classConverters = (ast: SchemaAST.Declaration, struct: SchemaAST.Objects):
   }
 }
 
-/** Runs checks of a whole on a value whose parts are known to be good. */
+/** Returns a function that runs only the checks on the whole value. The parts are validated separately. */
 const makeCheck = (ast: SchemaAST.AST): (value: unknown, path: Path) => void => {
   if (ast.checks === undefined) return () => {}
-  // Only the full schema knows the secrets that a check may quote.
+  // Pass the full schema, which is needed to redact secrets that a check may quote.
   const check = catchProblems(toSchema(ast), Schema.decodeUnknownResult(toSchema(new SchemaAST.Any(undefined, ast.checks))))
   return (value, path) => void runOrThrow(check, value, path)
 }
 
 // --- components ---
 
-/** Whether all values of a schema are structs with a string `id` that is stored as it is. */
+/** Returns whether every value of a schema is a struct with a required, untransformed string `id`. */
 const hasId = (ast: SchemaAST.AST, ancestors: ReadonlyArray<SchemaAST.AST>): boolean => {
   if (ancestors.includes(ast) || ancestors.length >= MAX_NESTING) return false
   if (SchemaAST.isSuspend(ast)) return ast.encoding === undefined && hasId(ast.thunk(), [...ancestors, ast])
@@ -351,31 +373,34 @@ const planNullable = (ast: SchemaAST.AST, context: PlanContext): NullablePlan | 
 
 // --- codecs ---
 
-/** Encodes, or throws `Refused`. */
+/** Encodes a value. Throws `CodecError` on failure. */
 export const encode = (codec: Codec, value: unknown, path: Path): unknown => runOrThrow(codec.encode, value, path)
 
-/** Decodes, or throws `Refused`. */
+/** Decodes a value. Throws `CodecError` on failure. */
 export const decode = (codec: Codec, data: unknown, path: Path): unknown => runOrThrow(codec.decode, data, path)
 
-/** A transformation of the user's can throw, and deep data can exhaust the stack: both refuse the value. */
+/**
+ * Runs a codec and throws any failure as a `CodecError`, including an exception from a transformation or a stack
+ * overflow.
+ */
 const runOrThrow = (run: Codec["encode"], input: unknown, path: Path): unknown => {
   let result: ReturnType<typeof run>
   try {
     result = run(input)
   } catch (cause) {
-    throw new CodecError(path, `its schema threw: ${formatSchemaDefect(cause)}`)
+    throw new CodecError(path, `the schema threw an exception: ${formatSchemaDefect(cause)}`)
   }
   if (Result.isSuccess(result)) return result.success
   const { field, problem } = result.failure
   throw new CodecError(field === "" ? path : [...path, ...field.split(".")], problem)
 }
 
-/** What a schema says of a value that it cannot take. */
+/** Returns the error for a value that is known to be invalid, with the schema's own message if possible. */
 export const schemaMismatchError = (codec: Codec, value: unknown, path: Path): CodecError => {
   try {
     encode(codec, value, path)
   } catch (cause) {
     if (isInstanceOf(cause, CodecError)) return cause
   }
-  return new CodecError(path, "the value does not fit its schema")
+  return new CodecError(path, "the value does not match its schema")
 }

@@ -1,11 +1,11 @@
 /**
- * What is known of a state in the store besides its value: how each part of it is stored, and which value a read of
- * that part gives. It is made by a read or by a write, from nothing but what is in the store then, and never changes.
+ * A stored shape records how each part of a state is stored and which value it decodes to. The next write is diffed
+ * against it. A read or a write creates it, it reflects only the stored data at that time, and it is immutable.
  *
- * 1. `value` is what decoding the stored part gives, the very object that is in the value of the whole. So a part of
- *    a new state that is the same object is stored already.
- * 2. `unknown` is the stored part as plain data, where the schema does not know all of it: what is written in its place
- *    carries that on. An entry that the schema does not know is kept as it lies.
+ * 1. `value` is the decoded value of the part, and is the same object that the whole state contains. A part of a new
+ *    state that is identical to it is therefore already stored.
+ * 2. `unknownData` is the JSON form of the part if it has fields that the schema does not declare. A write that
+ *    replaces the part preserves those fields. An undeclared entry of assigns is left untouched in the store.
  */
 import * as HashMap from "effect/HashMap"
 import { type Path, CodecError } from "../encoding/codecError.ts"
@@ -23,7 +23,7 @@ import type { AssignsPlan, ComponentsPlan, StoragePlan } from "./storagePlan.ts"
 import { resolvePlan } from "./storagePlan.ts"
 import { hasUnknownFields, type SchemaShape } from "./unknownFields.ts"
 
-/** How a part is stored, and its value (1). */
+/** The layout and decoded value of one part of a state (invariant 1). */
 export type StoredShape = TermShape | AssignsShape | ComponentsShape | MismatchedShape | AbsentShape | MovedShape
 
 export interface TermShape {
@@ -31,17 +31,17 @@ export interface TermShape {
   readonly value: unknown
   readonly chunkCount: number
   readonly unknownData: unknown
-  /** Kept by one of few that has changed: it will change again. */
+  /** The packed keys, cached for a singleton term that has changed once and is likely to change again. */
   readonly keys: TermKeys | undefined
 }
 
-/** Where a term lies, and the key of its first piece. */
+/** The key prefix of a term and the key of its first chunk. */
 export interface TermKeys {
   readonly prefix: Uint8Array
   readonly firstChunk: Uint8Array
 }
 
-/** Its entries are in the order of their keys in the store. */
+/** The shape of assigns. `entries` is in the store's key order. */
 export interface AssignsShape {
   readonly kind: "assigns"
   readonly value: unknown
@@ -52,9 +52,9 @@ export interface ComponentsShape {
   readonly kind: "components"
   readonly value: unknown
   readonly items: PersistentMap.PersistentMap<ItemShape>
-  /** Of a map: no entry has a later order key. */
+  /** For a map, an upper bound on the order keys of its entries. */
   readonly lastOrderKey: string | undefined
-  /** Of an array: the order keys that its items have. */
+  /** For an array, the order keys of its items. */
   readonly usedOrderKeys: PersistentMap.PersistentMap<true> | undefined
 }
 
@@ -63,41 +63,41 @@ export interface ItemShape {
   readonly shape: StoredShape
 }
 
-/** What makes other components of those that are stored. */
+/** The difference between stored components and a new value. */
 export interface ComponentsDiff {
   readonly removed: ReadonlyArray<string>
-  /** The items that may be others than before, with an order key where they get a new one. */
+  /** The items that may have changed. `order` is set if the item gets a new order key. */
   readonly items: ReadonlyArray<{ readonly id: string; readonly order: string | undefined; readonly value: unknown }>
   readonly lastOrderKey?: string | undefined
   readonly usedOrderKeys?: PersistentMap.PersistentMap<true>
-  /** The value of the whole, with what a read gives of those items. */
+  /** Builds the new list or map from the decoded values of `items`. */
   readonly buildValue: (decoded: ReadonlyArray<unknown>) => unknown
 }
 
-/** Split in another way than the schema says by now: it is replaced as a whole when it changes. */
+/** A part whose stored layout differs from the current plan. It is rewritten in full when it changes. */
 export interface MismatchedShape {
   readonly kind: "other"
   readonly value: unknown
   readonly unknownData: unknown
 }
 
-/** A field whose value is stored as the absence of its key. */
+/** A field whose value is encoded by omitting its key. */
 export interface AbsentShape {
   readonly kind: "absent"
   readonly value: unknown
 }
 
-/** Nothing is stored here, but was as part of a whole that is split now. */
+/** A part that has no rows yet, because it was stored inside a parent that is now being split. */
 export interface MovedShape {
   readonly kind: "moved"
   readonly value: typeof OMITTED
   readonly unknownData: unknown
 }
 
-/** In place of the value of an entry that decoding leaves out: one that the schema does not know any more. */
-export const OMITTED = Symbol("left out")
+/** The placeholder value of an entry that decoding omits, for example because the schema no longer declares it. */
+export const OMITTED = Symbol("omitted")
 
-/** The form of what was read, with its decoded value. */
+/** Builds the shape of a stored node, given its decoded value. */
 export const toStoredShape = (plan: StoragePlan, stored: StoredNode, value: unknown, path: Path): StoredShape => {
   const target = resolvePlan(plan, value)
   if (isTerm(stored)) {
@@ -111,18 +111,20 @@ export const toStoredShape = (plan: StoragePlan, stored: StoredNode, value: unkn
   return { kind: "other", value, unknownData: retainIfUnknown(target.shape, toJson(stored, path)) }
 }
 
-/** Plain data whose schema does not know all of it (2). */
+/** Returns `data` if it has fields that the schema does not declare, and otherwise `undefined` (invariant 2). */
 export const retainIfUnknown = (shape: SchemaShape, data: unknown): unknown =>
   typeof data === "object" && hasUnknownFields(shape, data) ? data : undefined
 
-/** What the schema does not know of a form (2). */
+/** Returns the `unknownData` of a shape, if it has any (invariant 2). */
 export const getUnknownData = (shape: StoredShape | undefined): unknown =>
   shape !== undefined && "unknownData" in shape ? shape.unknownData : undefined
 
-/** An entry that the schema does not know (2). */
+/** The shape of an entry that the schema does not declare (invariant 2). */
 export const UNKNOWN_ENTRY: MismatchedShape = { kind: "other", value: OMITTED, unknownData: undefined }
 
-/** A part of a whole that is split now, if it had such a part. */
+/**
+ * Returns the shape of the part `name` of a parent that is being split, or `undefined` if the parent had no such part.
+ */
 export const movedShape = (parent: unknown, name: string): MovedShape | undefined =>
   typeof parent === "object" && parent !== null && Object.hasOwn(parent, name)
     ? { kind: "moved", value: OMITTED, unknownData: (parent as Record<string, unknown>)[name] }
@@ -143,7 +145,10 @@ const toAssignsShape = (plan: AssignsPlan, stored: StoredAssigns, value: unknown
   return { kind: "assigns", value, entries }
 }
 
-/** A map with fewer entries than items has a key twice, which is refused with its item. */
+/**
+ * Returns whether the decoded value corresponds to the stored items. A map's size is not compared: a duplicate key is
+ * reported by the id check in `toComponentsShape`.
+ */
 const matchesItems = ({ isMap }: ComponentsPlan, { items }: StoredComponents, value: unknown): boolean =>
   isMap ? HashMap.isHashMap(value) : Array.isArray(value) && value.length === items.size
 
@@ -153,7 +158,7 @@ const toComponentsShape = (plan: ComponentsPlan, stored: StoredComponents, value
     inOrder.forEach(({ id, order, stored }, index) => {
       const itemPath = [...path, id]
       const item = plan.isMap ? getPair(value, getItemId(plan, toJson(stored, itemPath))) : (value as ReadonlyArray<unknown>)[index]
-      if (getItemId(plan, item) !== id) throw new CodecError(itemPath, "an item that has another id")
+      if (getItemId(plan, item) !== id) throw new CodecError(itemPath, "the item's id differs from the id in its key")
       put(id, { order, shape: toStoredShape(plan.item, stored, item, itemPath) })
     }))
   if (plan.isMap) return { kind: "components", value, items, lastOrderKey: inOrder.at(-1)?.order, usedOrderKeys: undefined }
@@ -161,12 +166,12 @@ const toComponentsShape = (plan: ComponentsPlan, stored: StoredComponents, value
   return { kind: "components", value, items, lastOrderKey: undefined, usedOrderKeys }
 }
 
-/** The entry of a map with a key, if it has one. */
+/** Returns the key-value pair for `key`, or `undefined` if the map has none. */
 const getPair = (map: unknown, key: unknown): unknown => {
   const found = HashMap.get(map as HashMap.HashMap<unknown, unknown>, key)
   return found._tag === "Some" ? [key, found.value] : undefined
 }
 
-/** The id of an item, or the key of a pair; of their plain data too. */
+/** Returns the id of a list item or the key of a map pair. Works on both decoded values and their JSON form. */
 export const getItemId = ({ isMap }: ComponentsPlan, item: unknown): unknown =>
   (item as Record<string, unknown> | null | undefined)?.[isMap ? 0 : "id"]

@@ -1,26 +1,29 @@
 /**
- * What the schema at hand does not know of stored plain data: fields that a newer version of it has. They are carried
- * from what was stored to what is written in its place, as deep as the schema has structs, so that old and new code can
- * run side by side.
+ * Preserves stored fields that the current schema does not declare, typically because a newer application version wrote
+ * them. They are copied from the old JSON value to its replacement, at every struct level, so that old and new versions
+ * can run side by side.
  *
- * 1. A field is unknown where no struct that the data is of has it. One that the schema knows, and that the value has no
- *    more, was taken out on purpose; so was an entry of a record.
- * 2. A struct keeps its unknown fields while it stays where it is: under the same name, in the list's item with the same
- *    `id` (or with the same known content, or at the same place of a list as long as before), as the same member of a
- *    union.
- * 3. What is carried changes nothing that the schema reads.
+ * 1. A field is unknown if the struct that matches the data does not declare it. A declared field or a record entry
+ *    that is missing from the new value was removed on purpose, and is not restored.
+ * 2. A struct keeps its unknown fields as long as it has the same position and matches the same union member. In an
+ *    object, the position is the field name. In a list, items are matched by `id`, by equal known content, or by index
+ *    if the length is unchanged.
+ * 3. Preserved fields never change the value that the schema decodes.
  */
 import * as Schema from "effect/Schema"
 import * as SchemaAST from "effect/SchemaAST"
 import { setOwnProperty } from "../encoding/msgpack.ts"
 
-/** What a schema knows of plain data; `undefined` where there is no struct in it. */
+/**
+ * The lazily computed structure of a schema's JSON form. It returns `undefined` for a schema that cannot contain a
+ * struct.
+ */
 export type SchemaShape = () => StructShape | ListShape | UnionShape | undefined
 
 interface StructShape {
   readonly kind: "struct"
   readonly fields: ReadonlyMap<string, SchemaShape>
-  /** The other keys that it knows: those of a record. */
+  /** The index signature of a record: which other keys it accepts, and the shape of their values. */
   readonly rest: { readonly acceptsKey: (key: string) => boolean; readonly valueShape: SchemaShape } | undefined
 }
 
@@ -37,7 +40,7 @@ interface UnionShape {
 
 interface Member {
   readonly shape: SchemaShape
-  /** What tells most unions apart at a glance: fields that can have one value alone. */
+  /** Fields with a single literal value. They identify the member of most unions without a full validation. */
   readonly discriminants: ReadonlyArray<readonly [field: string, value: unknown]>
   readonly matches: (data: unknown) => boolean
 }
@@ -48,7 +51,7 @@ const noShape: SchemaShape = () => undefined
 
 const shapes = new WeakMap<SchemaAST.AST, SchemaShape>()
 
-/** The shape of a schema's plain data; it is made when it is first asked for. */
+/** Returns the shape of a schema's JSON form, which is computed on first use. */
 export const getSchemaShape = (schema: Schema.Codec<any, any, never, never>): SchemaShape => {
   let shape: SchemaShape | undefined
   return () => (shape ??= getAstShape(SchemaAST.toEncoded(Schema.toCodecJson(schema).ast)))()
@@ -85,7 +88,7 @@ const buildShape = (ast: SchemaAST.AST): ReturnType<SchemaShape> => {
   return { kind: "union", members }
 }
 
-/** Whether plain data of a schema can be a struct or a list. */
+/** Returns whether a schema's JSON form can be a struct or a list. */
 const isContainer = (ast: SchemaAST.AST): boolean =>
   SchemaAST.isObjects(ast) || SchemaAST.isArrays(ast) || SchemaAST.isUnion(ast) || SchemaAST.isSuspend(ast)
 
@@ -108,7 +111,10 @@ const buildStructShape = (ast: SchemaAST.Objects): StructShape => {
 const isJsonObject = (data: unknown): data is JsonObject =>
   typeof data === "object" && data !== null && !Array.isArray(data) && !(data instanceof Uint8Array)
 
-/** The struct or list that data is of: of a union, the first member that it fits, as a decoder chooses. */
+/**
+ * Returns the struct or list shape that matches `data`. For a union, it selects the first matching member, as the
+ * decoder does.
+ */
 const resolveShape = (shape: SchemaShape, data: unknown): StructShape | ListShape | undefined => {
   const found = shape()
   switch (found?.kind) {
@@ -130,11 +136,11 @@ const fieldEquals = (data: object, field: string, value: unknown): boolean => (d
 
 const elementShape = (shape: ListShape, index: number): SchemaShape => shape.elements[index] ?? shape.rest
 
-/** What a struct knows of a key; `undefined` where it knows nothing of it (1). */
+/** Returns the shape of a field, or `undefined` if the field is unknown (invariant 1). */
 const fieldShape = (shape: StructShape, key: string): SchemaShape | undefined =>
   shape.fields.get(key) ?? (shape.rest?.acceptsKey(key) === true ? shape.rest.valueShape : undefined)
 
-/** Whether there is something in plain data that its schema does not know. */
+/** Returns whether a JSON value contains an unknown field at any depth. */
 export const hasUnknownFields = (shape: SchemaShape, data: unknown): boolean => {
   const target = resolveShape(shape, data)
   if (target === undefined) return false
@@ -147,7 +153,7 @@ export const hasUnknownFields = (shape: SchemaShape, data: unknown): boolean => 
   })
 }
 
-/** `next` with what its schema does not know of `old`, in whose place it comes. */
+/** Returns `next` with the unknown fields of `old`, the value that it replaces. */
 export const preserveUnknownFields = (shape: SchemaShape, old: unknown, next: unknown): unknown => {
   const target = resolveShape(shape, old)
   if (target === undefined || resolveShape(shape, next) !== target) return next
@@ -180,7 +186,7 @@ const preserveInList = (
   })
 }
 
-/** Which item of a list each of the next one was before (2). */
+/** Returns, for each item of `next`, the index of the corresponding item in `old`, if there is one (invariant 2). */
 const matchItems = (
   shape: ListShape,
   old: ReadonlyArray<unknown>,
@@ -199,7 +205,7 @@ const matchItems = (
   return found.map((oldIndex, index) => oldIndex ?? (taken.has(index) || hasIdOrKey(next[index]) || hasIdOrKey(old[index]) ? undefined : index))
 }
 
-/** What tells an item of a list: its `id`, the key of an entry, or all of it. */
+/** Returns a string that identifies a list item: its `id`, its key if it is a pair, or otherwise its whole content. */
 const itemIdentity = (item: unknown): string => {
   if (isJsonObject(item) && typeof item.id === "string") return `id ${item.id}`
   if (Array.isArray(item) && hasIdOrKey(item)) return `key ${JSON.stringify(item[0])}`
@@ -209,11 +215,13 @@ const itemIdentity = (item: unknown): string => {
 const hasIdOrKey = (item: unknown): boolean =>
   isJsonObject(item) ? typeof item.id === "string" : Array.isArray(item) && ["string", "number"].includes(typeof item[0])
 
-/** Two versions of a struct have the same fields in orders of their own. */
+/**
+ * A `JSON.stringify` replacer that sorts keys, because two versions of a struct can order the same fields differently.
+ */
 const sortKeys = (_: string, value: unknown): unknown =>
   isJsonObject(value) ? Object.fromEntries(Object.entries(value).sort(([a], [b]) => a < b ? -1 : 1)) : value
 
-/** Plain data without what its schema does not know. */
+/** Returns a JSON value without its unknown fields. */
 const stripUnknownFields = (shape: SchemaShape, data: unknown): unknown => {
   const target = resolveShape(shape, data)
   if (target === undefined) return data

@@ -1,14 +1,14 @@
 /**
- * Writes a state over what is stored: only what changed, and nothing until all of it is known to fit.
+ * Writes the difference between a new state and the stored state.
  *
- * 1. A part that is the same object as before (`Object.is`) is neither encoded nor compared. So a write costs what it
- *    changes, and a walk over the references of each changed struct, record or array.
- * 2. Writes are collected, and given to the transaction when the whole state was encoded: a state that is refused
- *    leaves no trace.
- * 3. A part that is stored in another way than the plan says is cleared, and written whole.
- * 4. What a write gives is what a read of the store would give then, with the same objects where nothing changed.
- * 5. What the schema does not know stays: entries as they lie, and what is inside of other parts with what is written in
- *    their place, however that is split.
+ * 1. A part that is the same object as before (`Object.is`) is neither encoded nor compared. The cost of a write is the
+ *    changed parts, plus one pass over the references in each changed struct, record or array.
+ * 2. Writes are buffered, and applied to the transaction only after the whole state is encoded. A rejected state writes
+ *    nothing.
+ * 3. A changed part whose stored layout differs from the plan is cleared and rewritten in full.
+ * 4. A write returns the value that a subsequent read would return, and reuses the objects of unchanged parts.
+ * 5. Unknown fields are preserved. Unknown entries are left untouched in the store. Unknown fields inside a replaced
+ *    part are copied to its replacement, even if the layout changes.
  */
 import * as Result from "effect/Result"
 import * as Tuple from "../../Tuple.ts"
@@ -53,7 +53,7 @@ const clearStored = (writes: StateWriteSet, prefix: Uint8Array, shape: StoredSha
   else clearSubtree(writes, prefix)
 }
 
-/** Writes a value below a prefix, over what is stored there. */
+/** Writes a value under `prefix`, replacing `previous`, and returns the new shape. */
 export const writeValue = (
   writes: StateWriteSet,
   plan: StoragePlan,
@@ -95,13 +95,19 @@ const writeTerm = (
   return { kind: "term", value: decoded, chunkCount, unknownData: retainIfUnknown(plan.shape, data), keys }
 }
 
-/** The keys that a term keeps. Those of many would take more memory than their values. */
+/**
+ * Returns the keys to cache for a term. Terms inside collections cache none, because the keys would use more memory
+ * than the values.
+ */
 const cachedKeys = (plan: TermPlan, prefix: Uint8Array, previous: TermShape | undefined): TermKeys | undefined =>
   previous === undefined || !plan.isSingleton
     ? undefined
     : previous.keys ?? { prefix: Bytes.detach(prefix), firstChunk: Bytes.intern(Bytes.detach(Layout.chunkKey(prefix, 0))) }
 
-/** Data with what was unknown in the part whose place it takes (5), unless that would make it say something else. */
+/**
+ * Returns `data` with the unknown fields of the part that it replaces (invariant 5). The fields are dropped if they
+ * would change the decoded value.
+ */
 const withUnknownFields = (plan: TermPlan, unknownData: unknown, data: unknown, path: Path): unknown => {
   if (unknownData === undefined) return data
   const preserved = preserveUnknownFields(plan.shape, unknownData, data)
@@ -176,18 +182,21 @@ const writeAssigns = (
 
 const EMPTY = new Uint8Array(0)
 
-/** The entries that a schema does not know, of plain data that is split now (5). */
+/** Returns the unknown top-level entries of a JSON value that is now being split (invariant 5). */
 const unknownEntries = (plan: AssignsPlan, unknownData: unknown): ReadonlyArray<readonly [string, unknown]> => {
   const preserved = preserveUnknownFields(plan.shape, unknownData, {})
   return Object.entries(preserved as Record<string, unknown>)
 }
 
-/** As schemas ask for a key. */
+/** Tests for a property in the same way as `Schema` does. */
 const has = (value: object, name: string): boolean => name === "__proto__" ? Object.hasOwn(value, name) : name in value
 
 const isEnumerable = (value: object, name: PropertyKey): boolean => Object.prototype.propertyIsEnumerable.call(value, name)
 
-/** All fields of the schema, given or not, and the other keys of the value. */
+/**
+ * Returns all declared field names, present or not, followed by the other keys of `input`. Throws `CodecError` for a
+ * key that the schema does not allow.
+ */
 const entryNames = (plan: AssignsPlan, input: object, path: Path): ReadonlyArray<string> => {
   for (const name of Object.getOwnPropertySymbols(input)) if (isEnumerable(input, name)) throw unexpectedKeyError(name, path)
   let names: Array<string> | undefined
@@ -201,9 +210,12 @@ const entryNames = (plan: AssignsPlan, input: object, path: Path): ReadonlyArray
 }
 
 const unexpectedKeyError = (name: PropertyKey, path: Path): CodecError =>
-  new CodecError([...path, String(name)], "the schema has no such key")
+  new CodecError([...path, String(name)], "the schema does not declare this key")
 
-/** Writes an entry of a value, or finds that its absence is allowed and what it means. */
+/**
+ * Writes one entry and returns its shape. For an absent entry, it checks that the schema allows this and applies any
+ * default.
+ */
 const writeEntry = (
   writes: StateWriteSet,
   plan: AssignsPlan,
@@ -237,7 +249,7 @@ const writeEntry = (
   return { kind: "term", value, chunkCount, unknownData: retainIfUnknown(term.shape, storedData), keys }
 }
 
-/** The value as a read gives it: named fields as the schema has them, other keys as the store has them (4). */
+/** Builds the value as a read would: declared fields in schema order, then other keys in store order (invariant 4). */
 const makeAssignsShape = (plan: AssignsPlan, entries: ReadonlyMap<string, StoredShape>, path: Path): AssignsShape => {
   const out: Record<string, unknown> = {}
   for (const name of plan.names) putEntry(out, name, entries.get(name))
@@ -270,7 +282,7 @@ const writeComponents = (
   else if (diff.removed.length + diff.items.length === 0) return previous
   const before: PersistentMap.PersistentMap<ItemShape> = previous?.items ?? PersistentMap.empty
   if (diff.removed.length > 0 && diff.removed.length === before.size) {
-    // nothing stays: one range costs less than one an item
+    // All items are removed, and one range clear is cheaper than one per item.
     clearSubtree(writes, prefix)
     return writeComponents(writes, plan, prefix, undefined, undefined, value, path)
   }
@@ -297,7 +309,7 @@ const writeComponents = (
   return { kind: "components", value: out, items, lastOrderKey: diff.lastOrderKey, usedOrderKeys: diff.usedOrderKeys }
 }
 
-/** The items of plain data that is split now, by their ids (5). */
+/** Indexes by id the items of a JSON list that is now being split (invariant 5). */
 const itemsById = (plan: ComponentsPlan, unknownData: unknown): Record<string, unknown> => {
   const items: Record<string, unknown> = {}
   for (const item of Array.isArray(unknownData) ? unknownData : []) {

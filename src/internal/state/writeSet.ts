@@ -1,4 +1,4 @@
-/** The writes of one state: collected, and given to the transaction when all of them are known. */
+/** Buffers the writes of a state update, so that they reach the transaction only if the whole update is valid. */
 import { KEY_LIMIT_BYTES, KEY_PREFIX_ALLOWANCE_BYTES, type KeyValue } from "../../Backend.ts"
 import * as Tuple from "../../Tuple.ts"
 import * as Bytes from "../encoding/bytes.ts"
@@ -10,12 +10,12 @@ type Write =
   | { readonly op: "clear"; readonly key: Uint8Array }
   | { readonly op: "clearRange"; readonly begin: Uint8Array; readonly end: Uint8Array }
 
-/** The writes of one state, in their order. */
+/** The buffered writes of one state update, in order. */
 export class StateWriteSet {
   readonly #writes: Array<Write> = []
   readonly #keyLimit: number
 
-  /** Keys count from the tenant's prefix. */
+  /** The key size limit excludes `tenantPrefix`. */
   constructor(tenantPrefix: Uint8Array) {
     this.#keyLimit = KEY_LIMIT_BYTES - KEY_PREFIX_ALLOWANCE_BYTES + tenantPrefix.length
   }
@@ -24,8 +24,8 @@ export class StateWriteSet {
     if (key.length > this.#keyLimit) {
       throw new CodecError(
         path,
-        `its key has ${key.length} bytes, and at most ${this.#keyLimit} fit: shorten the names and ids above it, or ` +
-          "keep it whole with StateCodec.term"
+        `the key has ${key.length} bytes, but the limit is ${this.#keyLimit}. Shorten the names and ids in its path, or ` +
+          "store the value under one key with StateCodec.term"
       )
     }
     this.#writes.push({ op: "set", key, value })
@@ -39,7 +39,10 @@ export class StateWriteSet {
     this.#writes.push({ op: "clearRange", begin, end })
   }
 
-  /** Replaces what lies there; what is the same is not written. Whether the difference fits: if not, nothing is written. */
+  /**
+   * Replaces `rows` with the buffered rows, skipping those that are unchanged. Returns `false` and writes nothing if
+   * the difference exceeds `limitBytes`.
+   */
   replace(tx: Attempt, rows: ReadonlyArray<KeyValue>, limitBytes: number): boolean {
     const staleKeys: Array<Uint8Array> = []
     const toWrite = new Map<string, KeyValue>()
@@ -67,7 +70,7 @@ export class StateWriteSet {
   }
 }
 
-/** All keys below a prefix. */
+/** Clears all keys under a prefix. */
 export const clearSubtree = (writes: StateWriteSet, prefix: Uint8Array): void => {
   const { begin, end } = Tuple.range([], prefix)
   writes.clearRange(begin, end)

@@ -1,36 +1,33 @@
 /**
- * The elements that a tuple can hold beyond JavaScript's own values, and the one error of the tuple encoding.
- * `Tuple.ts` hands them to users; the writer, the reader and the order stand on them.
+ * The tuple element types that JavaScript lacks, the limits and type codes of the encoding, and `TupleError`.
+ * `Tuple.ts` re-exports the public parts.
  */
 import * as Schema from "effect/Schema"
 
 /**
- * The number of tuples that may lie inside each other.
+ * Maximum nesting depth of a tuple.
  *
- * The reader and the writer recurse, so bytes or arrays from outside must not choose the depth of the stack. Keys
- * that people design nest two or three deep.
+ * Packing and unpacking are recursive, so untrusted input could otherwise overflow the stack. Realistic keys nest two
+ * or three levels deep.
  */
 export const maximumDepth = 100
 
-/**
- * The size of the largest packed tuple, prefix included. Nothing larger fits into a transaction, so it can be no key
- * and no value.
- */
+/** Maximum size of a packed tuple in bytes, including its prefix. It equals the size limit of a transaction. */
 export const maximumPackedBytes = 10_000_000
 
-/** The size of the largest integer: its length is stored in one byte. */
+/** Maximum size of an integer in bytes. The encoding stores the length in one byte. */
 export const maximumIntegerBytes = 255
 
 /**
- * A tuple that cannot be packed, bytes that are no packed tuple, or a key that is not inside a subspace.
+ * A tuple could not be packed, bytes could not be unpacked, or a key is outside a subspace.
  *
  * **Details**
  *
- * - `reason` says what kind of mistake it is, for code;
- * - `message` says what is wrong, where, and what to do, for people;
- * - `path` is the way to the element, as positions from the outermost tuple inwards: `[1, 0]` is the first element
- *   of the tuple that is the second element. It is empty when no single element is at fault;
- * - `offset` is the position in the bytes at which reading stopped, when bytes were read.
+ * - `reason` identifies the kind of error.
+ * - `message` describes the error and how to fix it.
+ * - `path` locates the element by its indexes, from the outermost tuple inwards: `[1, 0]` is the first element of the
+ *   nested tuple at index 1. It is empty if the error does not concern a single element.
+ * - `offset` is the byte position at which unpacking failed, if the error occurred during unpacking.
  *
  * @since 0.1.0
  * @category errors
@@ -54,7 +51,7 @@ export class TupleError extends Schema.TaggedError<TupleError>("effect-dgen/Tupl
 }) {}
 
 /**
- * The kinds of mistakes that a `TupleError` tells apart.
+ * The possible values of `TupleError.reason`.
  *
  * @since 0.1.0
  * @category errors
@@ -64,7 +61,7 @@ export type TupleErrorReason = TupleError["reason"]
 export const invalidArgument = (message: string): TupleError =>
   new TupleError({ reason: "InvalidArgument", message, path: [] })
 
-/** Names a value from a JavaScript caller in an error message, without its contents. */
+/** Describes the type of a value for an error message, without revealing its content. */
 export const describeType = (value: unknown): string => {
   if (value === null) return "null"
   if (typeof value !== "object") return typeof value === "undefined" ? "undefined" : `a ${typeof value}`
@@ -76,22 +73,22 @@ export const describeType = (value: unknown): string => {
 const lengthGetter = Object.getOwnPropertyDescriptor(Object.getPrototypeOf(Uint8Array.prototype), "length")!.get!
 
 /**
- * How long an array is, whatever it says of itself: a buffer that is written again must have no room left in it that
- * nothing fills, or it shows what was written before.
+ * Returns the real length of an array, even if its `length` property is overridden. A false length would leave a gap in
+ * a reused buffer and expose data from an earlier call.
  */
 export const intrinsicLength = (bytes: Uint8Array): number => lengthGetter.call(bytes)
 
 export const assertBytes: (value: unknown, name: string) => asserts value is Uint8Array = (value, name) => {
   if (!(value instanceof Uint8Array)) {
-    throw invalidArgument(`${name} must be a Uint8Array, and is ${describeType(value)}`)
+    throw invalidArgument(`${name} must be a Uint8Array, got ${describeType(value)}`)
   }
 }
 
-// bytes are copied at the border, so that no holder of the original can change an element afterwards
+// The bytes are copied so that the caller cannot modify the element through the original array.
 const copyFixedBytes = (value: unknown, length: number, name: string): Uint8Array => {
   assertBytes(value, name)
   if (value.length !== length) {
-    throw invalidArgument(`${name} must have exactly ${length} bytes, and has ${value.length}`)
+    throw invalidArgument(`${name} must have exactly ${length} bytes, got ${value.length}`)
   }
   return new Uint8Array(value)
 }
@@ -103,14 +100,14 @@ export const canonicalNanBits64 = 0x7ff8000000000000n
 const view = new DataView(new ArrayBuffer(8))
 
 /**
- * A 32 bit floating point element. A plain `number` never becomes one.
+ * A 32-bit floating-point element. A plain `number` is never packed as a `Float`.
  *
  * **Details**
  *
- * The value is rounded to the nearest 32 bit number. A finite value too large for 32 bits is refused.
+ * The value is rounded to the nearest 32-bit float. A finite value that is too large for 32 bits is rejected.
  *
- * There are many NaNs, and other bindings may have stored any of them. `nanBits` keeps the bits of one that is not
- * the usual NaN (`0x7fc00000`), so that it is written again as it was read.
+ * Other FoundationDB bindings can store any NaN bit pattern. `nanBits` preserves a pattern other than the canonical
+ * `0x7fc00000`, so that the element packs to the bytes from which it was unpacked.
  *
  * @since 0.1.0
  * @category elements
@@ -120,17 +117,17 @@ export class Float {
   readonly value: number
   readonly nanBits: number | undefined
 
-  /** Requires a number. Throws a `TupleError` for anything else, and for a finite number beyond 32 bits. */
+  /** Throws a `TupleError` if `value` is not a number, or is finite and too large for 32 bits. */
   constructor(value: number) {
-    if (typeof value !== "number") throw invalidArgument(`a Float needs a number, and was given ${describeType(value)}`)
+    if (typeof value !== "number") throw invalidArgument(`a Float requires a number, got ${describeType(value)}`)
     this.value = Math.fround(value)
     if (Number.isFinite(value) && !Number.isFinite(this.value)) {
-      throw invalidArgument(`${value} does not fit into 32 bits: use a plain number, which is stored with 64`)
+      throw invalidArgument(`${value} is too large for a 32-bit Float. Use a plain number, which is stored with 64 bits`)
     }
     this.nanBits = undefined
   }
 
-  /** Makes an element from the 32 bits of its IEEE 754 form. Throws a `TupleError` if `bits` has more than 32. */
+  /** Creates a `Float` from its IEEE 754 bits. Throws a `TupleError` unless `bits` is an unsigned 32-bit integer. */
   static fromBits(bits: number): Float {
     if (!Number.isInteger(bits) || bits < 0 || bits > 0xffffffff) {
       throw invalidArgument("the bits of a Float must be an integer from 0 to 0xffffffff")
@@ -149,15 +146,15 @@ export class Float {
 }
 
 /**
- * A 64 bit floating point element whose plain `number` would be packed otherwise: an integer that must be stored as
- * a floating point number, as other languages store their `1.0`.
+ * A 64-bit floating-point element. Use it to store an integer as a double, as other languages store `1.0`.
  *
  * **Details**
  *
- * A plain `number` that is no safe integer is packed as a double by itself, and unpacked as a plain `number`.
+ * A plain `number` that is not a safe integer needs no wrapper. It is packed as a double and unpacked as a plain
+ * `number`.
  *
- * There are many NaNs, and other bindings may have stored any of them. `nanBits` keeps the bits of one that is not
- * the usual NaN (`0x7ff8000000000000`), so that it is written again as it was read.
+ * Other FoundationDB bindings can store any NaN bit pattern. `nanBits` preserves a pattern other than the canonical
+ * `0x7ff8000000000000`, so that the element packs to the bytes from which it was unpacked.
  *
  * @since 0.1.0
  * @category elements
@@ -167,14 +164,14 @@ export class Double {
   readonly value: number
   readonly nanBits: bigint | undefined
 
-  /** Requires a number. Throws a `TupleError` for anything else. */
+  /** Throws a `TupleError` if `value` is not a number. */
   constructor(value: number) {
-    if (typeof value !== "number") throw invalidArgument(`a Double needs a number, and was given ${describeType(value)}`)
+    if (typeof value !== "number") throw invalidArgument(`a Double requires a number, got ${describeType(value)}`)
     this.value = value
     this.nanBits = undefined
   }
 
-  /** Makes an element from the 64 bits of its IEEE 754 form. Throws a `TupleError` if `bits` has more than 64. */
+  /** Creates a `Double` from its IEEE 754 bits. Throws a `TupleError` unless `bits` is an unsigned 64-bit integer. */
   static fromBits(bits: bigint): Double {
     if (typeof bits !== "bigint" || bits < 0n || bits > 0xffffffffffffffffn) {
       throw invalidArgument("the bits of a Double must be a bigint from 0n to 0xffffffffffffffffn")
@@ -210,18 +207,18 @@ export class Uuid {
   readonly _tag = "Uuid"
   readonly bytes: Uint8Array
 
-  /** Requires 16 bytes, which are copied. Throws a `TupleError` otherwise. */
+  /** Copies `bytes`. Throws a `TupleError` unless it is a `Uint8Array` of length 16. */
   constructor(bytes: Uint8Array) {
     this.bytes = copyFixedBytes(bytes, 16, "a Uuid")
   }
 
   /**
-   * Reads the usual form with hyphens, such as `"6e7af6ad-ac22-4f5c-a302-6f5d1c0bd4a1"`, in either case. Throws a
-   * `TupleError` for any other text.
+   * Parses a hyphenated UUID such as `"6e7af6ad-ac22-4f5c-a302-6f5d1c0bd4a1"`, in upper or lower case. Throws a
+   * `TupleError` for any other string.
    */
   static fromString(text: string): Uuid {
     if (typeof text !== "string" || !uuidPattern.test(text)) {
-      throw invalidArgument("a Uuid's text must be 32 hexadecimal digits in groups of 8-4-4-4-12")
+      throw invalidArgument("a Uuid string must have 32 hexadecimal digits in groups of 8-4-4-4-12")
     }
     const digits = text.replaceAll("-", "")
     const bytes = new Uint8Array(16)
@@ -236,13 +233,14 @@ export class Uuid {
 }
 
 /**
- * A versionstamp element: the 10 bytes that the store gives a transaction when it commits, and a user version of
- * 16 bits that orders several stamps of one transaction.
+ * A versionstamp element. It consists of 10 bytes that the store assigns at commit, and a 16-bit user version that
+ * orders the versionstamps within one transaction.
  *
  * **Details**
  *
- * A stamp is *incomplete* until its transaction commits: its 10 bytes are all `0xff`. `Tuple.pack` refuses an
- * incomplete stamp; `Tuple.packVersionstamped` takes exactly one and tells where the store has to fill it in.
+ * Until its transaction commits, a versionstamp is *incomplete* and its 10 bytes are all `0xff`. `Tuple.pack` rejects
+ * incomplete versionstamps. `Tuple.packVersionstamped` requires exactly one, and returns the position at which the
+ * store must fill it in.
  *
  * @since 0.1.0
  * @category elements
@@ -252,7 +250,7 @@ export class Versionstamp {
   readonly bytes: Uint8Array
   readonly userVersion: number
 
-  /** Requires 10 bytes, which are copied, and a user version from 0 to 65535. Throws a `TupleError` otherwise. */
+  /** Copies `bytes`. Throws a `TupleError` unless its length is 10 and `userVersion` is an integer from 0 to 65535. */
   constructor(bytes: Uint8Array, userVersion = 0) {
     this.bytes = copyFixedBytes(bytes, 10, "a Versionstamp")
     if (!Number.isInteger(userVersion) || userVersion < 0 || userVersion > 0xffff) {
@@ -261,12 +259,14 @@ export class Versionstamp {
     this.userVersion = userVersion
   }
 
-  /** Makes a stamp that the store fills in at the commit. Throws a `TupleError` if `userVersion` is out of range. */
+  /**
+   * Creates a versionstamp that the store fills in at commit. Throws a `TupleError` if `userVersion` is out of range.
+   */
   static incomplete(userVersion = 0): Versionstamp {
     return new Versionstamp(incompleteBytes, userVersion)
   }
 
-  /** Whether the store has filled in the stamp. */
+  /** Whether the store has filled in the versionstamp. */
   get isComplete(): boolean {
     for (let i = 0; i < 10; i++) if (this.bytes[i] !== 0xff) return true
     return false
@@ -301,8 +301,8 @@ export type Element =
   | ReadonlyArray<Element>
 
 /**
- * Type codes of the encoding. The ones between `negativeIntegerEnd` and `positiveIntegerEnd` are integers of at most
- * 8 bytes: `integerZero` plus or minus the number of bytes.
+ * The type codes of the encoding. Codes between `negativeIntegerEnd` and `positiveIntegerEnd` denote integers of up to
+ * 8 bytes, as `integerZero` plus or minus the byte count.
  */
 export const Code = {
   null: 0x00,
@@ -320,5 +320,5 @@ export const Code = {
   versionstamp: 0x33
 } as const
 
-/** Follows a `0x00` that is not the end: of a string, of bytes, or (there it stands for null) of a nested tuple. */
+/** Follows a `0x00` that is not a terminator: a zero byte in a string or byte string, or `null` in a nested tuple. */
 export const escapeByte = 0xff

@@ -1,4 +1,4 @@
-/** The order of tuples, computed from their elements: the same as the order of their packed bytes. */
+/** Compares tuples element by element, without packing them. The order equals the order of their packed bytes. */
 import {
   canonicalNanBits32,
   canonicalNanBits64,
@@ -29,12 +29,12 @@ const compareValues = <A extends number | bigint>(a: A, b: A): Ordering => a < b
 
 export const compareTuples = (a: unknown, b: unknown, depth: number): Ordering => {
   if (!Array.isArray(a) || !Array.isArray(b)) {
-    throw invalidArgument(`a tuple must be an array of elements, and is ${describeType(Array.isArray(a) ? b : a)}`)
+    throw invalidArgument(`a tuple must be an array of elements, got ${describeType(Array.isArray(a) ? b : a)}`)
   }
   if (depth > maximumDepth) {
     throw new TupleError({
       reason: "NestedTooDeep",
-      message: `a tuple is nested more than ${maximumDepth} deep: see that it does not contain itself`,
+      message: `a tuple is nested more than ${maximumDepth} levels deep. Check that it does not contain itself`,
       path: []
     })
   }
@@ -72,7 +72,7 @@ const compareElements = (a: unknown, b: unknown, depth: number): Ordering => {
   }
 }
 
-// integers of all sizes and signs share one code here
+// All integers map to `integerZero`, regardless of size and sign, and are then compared by value.
 const typeCode = (element: unknown): number => {
   switch (typeof element) {
     case "string":
@@ -93,12 +93,12 @@ const typeCode = (element: unknown): number => {
   if (element instanceof Float) return Code.float
   throw new TupleError({
     reason: "UnsupportedElement",
-    message: `a tuple cannot hold ${describeType(element)}`,
+    message: `a tuple cannot contain ${describeType(element)}`,
     path: []
   })
 }
 
-// UTF-8 orders by code point, JavaScript by 16 bit unit: they differ where a surrogate meets a unit above it
+// UTF-8 sorts by code point and JavaScript by UTF-16 code unit. They disagree on surrogates versus units above 0xdfff.
 const compareStrings = (a: string, b: string): Ordering => {
   const shared = Math.min(a.length, b.length)
   for (let i = 0; i < shared; i++) {
@@ -123,7 +123,7 @@ const compareDoubles = (a: number | Double, b: number | Double): Ordering => {
   const y = typeof b === "number" ? b : b.value
   if (x < y) return -1
   if (x > y) return 1
-  // only zeros and NaNs differ in nothing but their bits
+  // Zeros and NaNs can only be ordered by their bits.
   return x === y && x !== 0 ? 0 : compareValues(sortable64(a), sortable64(b))
 }
 

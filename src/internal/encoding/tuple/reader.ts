@@ -1,12 +1,12 @@
 /**
- * Reads tuples from bytes that anybody may have written. It accepts exactly the bytes that the writer makes: what it
- * accepts, packed again, gives the same bytes. All else is refused with a `TupleError` that tells where.
+ * Unpacks tuples from untrusted bytes. Only the canonical encoding is accepted, so packing the result reproduces the
+ * input. Any other input throws a `TupleError` with the offset of the problem.
  *
  * Invariants:
- * 1. No byte at or behind `end` is read: every element checks its room before it reads.
- * 2. `at` only grows, and every element takes at least one byte, so reading ends.
- * 3. The stack is bounded by `maximumDepth`, and what is allocated by the number of bytes.
- * 4. Elements share no memory with the bytes they were read from.
+ * 1. No byte at or after `end` is read. Each element checks the remaining length first.
+ * 2. `offset` only increases and each element consumes at least one byte, so unpacking terminates.
+ * 3. Stack depth is bounded by `maximumDepth`, and allocation is bounded by the input size.
+ * 4. Elements share no memory with the input.
  */
 import {
   assertBytes,
@@ -35,11 +35,11 @@ const view = new DataView(new ArrayBuffer(8))
 
 const twoTo32 = 0x1_0000_0000
 
-/** Reads all elements from `offset` to the end of the bytes. */
+/** Unpacks all elements from `offset` to the end of `bytes`. */
 export const unpackTuple = (bytes: unknown, offset: number): Array<Element> => {
   assertBytes(bytes, "a packed tuple")
   if (!Number.isInteger(offset) || offset < 0 || offset > bytes.length) {
-    throw invalidArgument(`the offset must be an integer from 0 to ${bytes.length}, the length of the bytes`)
+    throw invalidArgument(`the offset must be an integer from 0 to ${bytes.length}, the length of the input`)
   }
   const reader: Reader = { bytes, end: bytes.length, offset, hasIncompleteStamp: false }
   const elements: Array<Element> = []
@@ -52,7 +52,7 @@ export const unpackTuple = (bytes: unknown, offset: number): Array<Element> => {
 const fail = (offset: number, problem: string, reason: TupleErrorReason = "MalformedBytes"): TupleError =>
   new TupleError({
     reason,
-    message: `the bytes are no packed tuple: ${problem} at offset ${offset}`,
+    message: `invalid packed tuple: ${problem} at offset ${offset}`,
     path: [],
     offset
   })
@@ -62,7 +62,7 @@ const readNull = (reader: Reader): null => {
   return null
 }
 
-// everything but null, which is written differently at the top and inside
+// Reads any element except null, whose encoding differs between the top level and nested tuples.
 const readElement = (reader: Reader, depth: number): Element => {
   const start = reader.offset++
   const code = reader.bytes[start]!
@@ -92,12 +92,12 @@ const readElement = (reader: Reader, depth: number): Element => {
     case Code.positiveIntegerEnd:
       return readLargeInteger(reader, start, code === Code.negativeIntegerEnd)
   }
-  throw fail(start, `the type code 0x${code.toString(16).padStart(2, "0")} is unknown`)
+  throw fail(start, `unknown type code 0x${code.toString(16).padStart(2, "0")}`)
 }
 
 const readNested = (reader: Reader, start: number, depth: number): Array<Element> => {
   if (depth === maximumDepth) {
-    throw fail(start, `a tuple is nested more than ${maximumDepth} deep`, "NestedTooDeep")
+    throw fail(start, `a tuple is nested more than ${maximumDepth} levels deep`, "NestedTooDeep")
   }
   const { bytes, end } = reader
   const elements: Array<Element> = []
@@ -112,12 +112,12 @@ const readNested = (reader: Reader, start: number, depth: number): Array<Element
       return elements
     }
   }
-  throw fail(start, "a nested tuple without an end")
+  throw fail(start, "unterminated nested tuple")
 }
 
 const advance = (reader: Reader, start: number, size: number): number => {
   const position = reader.offset
-  if (reader.end - position < size) throw fail(start, `an element of ${size} bytes that is cut off`)
+  if (reader.end - position < size) throw fail(start, `truncated element of ${size} bytes`)
   reader.offset = position + size
   return position
 }
@@ -127,7 +127,7 @@ const readFixedBytes = (reader: Reader, start: number, size: number): Uint8Array
   return reader.bytes.slice(position, position + size)
 }
 
-// the copy without escapes of the bytes from `from` to `to`
+// Copies the bytes from `from` to `to`, removing escape bytes.
 const unescape = (bytes: Uint8Array, from: number, to: number, escapes: number): Uint8Array<ArrayBuffer> => {
   const result = new Uint8Array(to - from - escapes)
   for (let i = from, position = 0; i < to; i++) {
@@ -152,7 +152,7 @@ const readBytes = (reader: Reader, start: number): Uint8Array => {
       return unescape(bytes, from, i, escapes)
     }
   }
-  throw fail(start, "bytes without an end")
+  throw fail(start, "unterminated byte string")
 }
 
 const readString = (reader: Reader, start: number): string => {
@@ -175,10 +175,10 @@ const readString = (reader: Reader, start: number): string => {
       return text
     }
   }
-  throw fail(start, "a string without an end")
+  throw fail(start, "unterminated string")
 }
 
-// the smallest code points that need 2, 3 and 4 bytes of UTF-8
+// The smallest code points that need 2, 3 and 4 bytes in UTF-8.
 const minCodePoints = [0x80, 0x800, 0x10000]
 
 const readCodePoint = (reader: Reader, start: number, lead: number): number => {
@@ -197,9 +197,9 @@ const readCodePoint = (reader: Reader, start: number, lead: number): number => {
   return codePoint
 }
 
-const notUtf8 = (start: number): TupleError => fail(start, "a string that is not UTF-8")
+const notUtf8 = (start: number): TupleError => fail(start, "invalid UTF-8 string")
 
-// `size` is negative for negative integers
+// `size` is negative for negative integers.
 const readInteger = (reader: Reader, start: number, size: number): number | bigint => {
   if (size === 0) return 0
   const negative = size < 0
@@ -208,7 +208,7 @@ const readInteger = (reader: Reader, start: number, size: number): number | bigi
   const { bytes } = reader
   let position = advance(reader, start, length)
   const to = position + length
-  if (bytes[position] === flip) throw fail(start, "an integer that has a shorter form")
+  if (bytes[position] === flip) throw fail(start, "non-minimal integer encoding")
   let high = 0
   let low = 0
   while (position < to - 4) high = high * 256 + (bytes[position++]! ^ flip)
@@ -224,7 +224,7 @@ const readLargeInteger = (reader: Reader, start: number, negative: boolean): big
   const { bytes } = reader
   const length = bytes[advance(reader, start, 1)]! ^ flip
   const from = advance(reader, start, length)
-  if (length <= 8 || bytes[from] === flip) throw fail(start, "an integer that has a shorter form")
+  if (length <= 8 || bytes[from] === flip) throw fail(start, "non-minimal integer encoding")
   let digits = "0x"
   for (let i = from; i < from + length; i++) digits += (bytes[i]! ^ flip).toString(16).padStart(2, "0")
   const magnitude = BigInt(digits)
@@ -245,7 +245,7 @@ const readDouble = (reader: Reader, start: number): number | Double => {
   view.setUint32(0, readSortable32(reader.bytes, position, negative ? 0xffffffff : 0x80000000))
   view.setUint32(4, readSortable32(reader.bytes, position + 4, negative ? 0xffffffff : 0))
   const value = view.getFloat64(0)
-  // a plain number would be written as an integer, or with the usual NaN's bits
+  // Wrap the value if a plain number would pack differently: as an integer, or as the canonical NaN.
   if (Number.isSafeInteger(value)) return Object.is(value, -0) ? value : new Double(value)
   if (value === value) return value
   const bits = view.getBigUint64(0)
@@ -257,7 +257,7 @@ const readVersionstamp = (reader: Reader, start: number): Versionstamp => {
   const position = advance(reader, start, 2)
   const element = new Versionstamp(stamp, (reader.bytes[position]! << 8) | reader.bytes[position + 1]!)
   if (!element.isComplete) {
-    if (reader.hasIncompleteStamp) throw fail(start, "a second incomplete versionstamp")
+    if (reader.hasIncompleteStamp) throw fail(start, "more than one incomplete versionstamp")
     reader.hasIncompleteStamp = true
   }
   return element

@@ -1,13 +1,13 @@
 /**
- * Packs tuples into bytes. One growing buffer is kept between calls and the result is copied out of it, so packing a
- * small tuple allocates its result and little else.
+ * Packs tuples into bytes. One growable buffer is reused between calls and the result is copied out of it, so packing a
+ * small tuple allocates little more than its result.
  *
  * Invariants:
- * 1. A writer belongs to one call from `takeWriter` to `finish`. A getter on a caller's array may pack a tuple while
- *    another is being packed: it finds no writer free and gets its own.
- * 2. A call that throws does not give its writer back. The next call makes a new one.
- * 3. A buffer larger than `keptBufferBytes` is not kept.
- * 4. `path[0..depth]` are the positions of the element being written whenever writing can fail.
+ * 1. A call owns its writer from `acquireWriter` to `finish`. If a getter on the caller's array packs another tuple,
+ *    that nested call allocates a new writer.
+ * 2. A call that throws does not release its writer. The next call allocates a new one.
+ * 3. A buffer larger than `MAX_POOLED_BUFFER_BYTES` is not reused.
+ * 4. Whenever writing can fail, `path[0..depth]` is the position of the current element.
  */
 import {
   assertBytes,
@@ -28,11 +28,11 @@ import {
   Versionstamp
 } from "./element.ts"
 
-// a key has at most 10,000 bytes, and a string reserves 3 bytes a character
+// Large enough for any key: a key has at most 10,000 bytes, and a string reserves 3 bytes per character.
 const MAX_POOLED_BUFFER_BYTES = 65_536
 const INITIAL_BUFFER_BYTES = 1_024
 
-// the smallest magnitude that does not fit
+// The smallest magnitude that cannot be encoded.
 const integerLimit = 1n << BigInt(8 * maximumIntegerBytes)
 
 const twoTo32 = 0x1_0000_0000
@@ -42,7 +42,7 @@ interface Writer {
   length: number
   readonly path: Array<number>
   stampAllowed: boolean
-  // where the incomplete versionstamp's 10 bytes begin, or -1
+  // Offset of the incomplete versionstamp's 10 bytes, or -1 if there is none.
   stampOffset: number
 }
 
@@ -52,7 +52,7 @@ let pooledWriter: Writer | undefined
 
 const acquireWriter = (stampAllowed: boolean): Writer => {
   const writer = pooledWriter ?? { bytes: new Uint8Array(INITIAL_BUFFER_BYTES), length: 0, path: [], stampAllowed, stampOffset: -1 }
-  pooledWriter = undefined // (1)
+  pooledWriter = undefined // invariant 1
   writer.length = 0
   writer.stampAllowed = stampAllowed
   writer.stampOffset = -1
@@ -62,20 +62,20 @@ const acquireWriter = (stampAllowed: boolean): Writer => {
 const finish = (writer: Writer): Uint8Array => {
   if (writer.length > maximumPackedBytes) throw tooLarge()
   const result = writer.bytes.slice(0, writer.length)
-  if (writer.bytes.length <= MAX_POOLED_BUFFER_BYTES) pooledWriter = writer // (3)
+  if (writer.bytes.length <= MAX_POOLED_BUFFER_BYTES) pooledWriter = writer // invariant 3
   return result
 }
 
 const tooLarge = (): TupleError =>
   new TupleError({
     reason: "TooLarge",
-    message: `the packed tuple would have more than ${maximumPackedBytes} bytes, more than a transaction can hold`,
+    message: `the packed tuple would exceed ${maximumPackedBytes} bytes, the size limit of a transaction`,
     path: []
   })
 
 const fail = (writer: Writer, depth: number, reason: TupleErrorReason, problem: string): TupleError => {
   const path = writer.path.slice(0, depth + 1)
-  return new TupleError({ reason, message: `the tuple's element at [${path.join(", ")}] ${problem}`, path })
+  return new TupleError({ reason, message: `the tuple element at [${path.join(", ")}] ${problem}`, path })
 }
 
 const ensureCapacity = (writer: Writer, extra: number): void => {
@@ -87,14 +87,14 @@ const ensureCapacity = (writer: Writer, extra: number): void => {
   writer.bytes = grown
 }
 
-/** Packs a tuple that may hold no incomplete versionstamp. */
+/** Packs a tuple, which must not contain an incomplete versionstamp. */
 export const packTuple = (tuple: unknown, prefix: Uint8Array | undefined): Uint8Array => {
   const writer = acquireWriter(false)
   writeAll(writer, tuple, prefix)
   return finish(writer)
 }
 
-/** Packs a tuple that must hold exactly one incomplete versionstamp. */
+/** Packs a tuple, which must contain exactly one incomplete versionstamp. */
 export const packStampedTuple = (
   tuple: unknown,
   prefix: Uint8Array | undefined
@@ -105,7 +105,7 @@ export const packStampedTuple = (
   if (position === -1) {
     throw new TupleError({
       reason: "IncompleteVersionstamp",
-      message: "the tuple holds no incomplete versionstamp: add one with Versionstamp.incomplete(), or use pack",
+      message: "the tuple contains no incomplete versionstamp. Add one with Versionstamp.incomplete(), or use pack",
       path: []
     })
   }
@@ -114,7 +114,7 @@ export const packStampedTuple = (
 
 const writeAll = (writer: Writer, tuple: unknown, prefix: Uint8Array | undefined): void => {
   if (!Array.isArray(tuple)) {
-    throw invalidArgument(`a tuple must be an array of elements, and is ${describeType(tuple)}: put it in brackets`)
+    throw invalidArgument(`a tuple must be an array of elements, got ${describeType(tuple)}. Wrap the value in an array`)
   }
   if (prefix !== undefined) {
     assertBytes(prefix, "the prefix")
@@ -126,7 +126,7 @@ const writeAll = (writer: Writer, tuple: unknown, prefix: Uint8Array | undefined
   }
   for (let i = 0; i < tuple.length; i++) {
     writer.path[0] = i
-    // an index would have the engine convert arrays of numbers first
+    // With `tuple[i]`, V8 would first convert arrays of numbers to a more general elements kind.
     writeElement(writer, tuple.at(i), 0)
   }
 }
@@ -166,7 +166,7 @@ const unsupported = (writer: Writer, element: unknown, depth: number): TupleErro
     writer,
     depth,
     "UnsupportedElement",
-    `is ${describeType(element)}: a tuple holds null, booleans, numbers, bigints, strings, Uint8Arrays, tuples, and ` +
+    `is ${describeType(element)}. A tuple can contain null, booleans, numbers, bigints, strings, Uint8Arrays, tuples, ` +
       "Tuple.Float, Tuple.Double, Tuple.Uuid and Tuple.Versionstamp"
   )
 
@@ -175,7 +175,7 @@ const writeCode = (writer: Writer, code: number): void => {
   writer.bytes[writer.length++] = code
 }
 
-// inside a tuple a lone 0x00 is the end, so null is escaped there
+// A bare 0x00 terminates a nested tuple, so null is escaped inside one.
 const writeNull = (writer: Writer, depth: number): void => {
   writeCode(writer, Code.null)
   if (depth > 0) writeCode(writer, escapeByte)
@@ -187,12 +187,12 @@ const writeNested = (writer: Writer, tuple: ReadonlyArray<unknown>, depth: numbe
       writer,
       depth,
       "NestedTooDeep",
-      `is nested more than ${maximumDepth} deep: flatten the tuple, and see that it does not contain itself`
+      `is nested more than ${maximumDepth} levels deep. Flatten the tuple, and check that it does not contain itself`
     )
   }
   writeCode(writer, Code.nested)
   for (let i = 0; i < tuple.length; i++) {
-    writer.path[depth + 1] = i // (4)
+    writer.path[depth + 1] = i // invariant 4
     writeElement(writer, tuple[i], depth + 1)
   }
   writeCode(writer, 0x00)
@@ -253,7 +253,7 @@ const loneSurrogate = (writer: Writer, depth: number, index: number): TupleError
     writer,
     depth,
     "LoneSurrogate",
-    `is a string with half of a surrogate pair at index ${index}, which has no UTF-8 form: mend it with ` +
+    `is a string with a lone surrogate at index ${index}, which cannot be encoded as UTF-8. Fix it with ` +
       "toWellFormed(), or store it as bytes"
   )
 
@@ -263,7 +263,7 @@ const writeSafeInteger = (writer: Writer, element: number): void => {
   writeInteger(writer, (magnitude - low) / twoTo32, low, element < 0)
 }
 
-// an integer of at most 8 bytes, given as the two halves of its magnitude
+// Writes an integer of up to 8 bytes, given the high and low 32 bits of its magnitude.
 const writeInteger = (writer: Writer, high: number, low: number, negative: boolean): void => {
   ensureCapacity(writer, 9)
   const size = high === 0 ? byteSize(low) : 4 + byteSize(high)
@@ -290,7 +290,7 @@ const writeBigInt = (writer: Writer, element: bigint, depth: number): void => {
       writer,
       depth,
       "IntegerTooLarge",
-      `is an integer of more than ${maximumIntegerBytes} bytes: store it as bytes or as a string`
+      `is an integer of more than ${maximumIntegerBytes} bytes. Store it as bytes or as a string`
     )
   }
   const digits = magnitude.toString(16)
@@ -308,7 +308,7 @@ const writeBigInt = (writer: Writer, element: bigint, depth: number): void => {
 }
 
 const writeDouble = (writer: Writer, element: number): void => {
-  // an engine may keep any bits in a NaN, so the usual ones are written out
+  // The engine may use any bit pattern for NaN, so the canonical bits are written explicitly.
   if (element === element) {
     view.setFloat64(0, element)
     writeSortable64(writer, view.getUint32(0), view.getUint32(4))
@@ -342,7 +342,7 @@ const writeFloat = (writer: Writer, element: Float): void => {
   writeUint32(writer, bits >>> 31 === 1 ? ~bits : bits ^ 0x80000000)
 }
 
-// room is made by the caller
+// The caller must ensure the capacity.
 const writeUint32 = (writer: Writer, bits: number): void => {
   const out = writer.bytes
   const offset = writer.length
@@ -378,7 +378,7 @@ const writeVersionstamp = (writer: Writer, element: Versionstamp, depth: number)
         writer,
         depth,
         "IncompleteVersionstamp",
-        "is a second incomplete versionstamp, and the store fills in one: leave one of them out"
+        "is a second incomplete versionstamp. A tuple can contain only one"
       )
     }
     writer.stampOffset = writer.length + 1
