@@ -30,7 +30,7 @@ const hostedService = () => (name: string, definition: object) => {
         return yield* start(behaviour, options)
       }
       const inlineClient: any = yield* Effect.provideContext(Base.hosted({ tuid }), built.value as any)
-      return { ...inlineClient, kill: () => inlineClient.kill, stop: () => Scope.close(scope, Exit.void) }
+      return { ...inlineClient, stop: () => Scope.close(scope, Exit.void) }
     })
   return Base
 }
