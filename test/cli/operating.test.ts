@@ -270,7 +270,7 @@ describe("the program on a store in use", () => {
       )
       const found = yield* program(["check", "--store", store, "--tenant", "damaged"])
       assert.strictEqual(found.code, 5)
-      assert.match(found.out, /orphan +server +Cart \["lost"\] +rows of a state without a head/)
+      assert.match(found.out, /orphan +server +Cart \["lost"\] +the server has state rows but no header/)
       assert.include(found.err, "1 things do not belong")
       const [finding, summary] = (yield* run(["check", "--store", store, "--tenant", "damaged", "--json"])).out
         .trim().split("\n").map((line) => JSON.parse(line))

@@ -337,6 +337,6 @@ layer(served(), { excludeTestServices: true })("strangers", (it) => {
 
   it.effect("have seen nothing of the inside, and broken nothing", () =>
     Effect.gen(function*() {
-      assert.deepStrictEqual((yield* Lines).filter((line) => line.includes("went wrong")), [])
+      assert.deepStrictEqual((yield* Lines).filter((line) => line.includes("proxied message")), [])
     }))
 })

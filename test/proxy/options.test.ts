@@ -35,33 +35,33 @@ const toHttpApiGroup = DgenProxy.toHttpApiGroup as unknown as (
 
 const refusals: ReadonlyArray<readonly [title: string, options: unknown, problem: RegExp]> = [
   ["none", undefined, /Cart: the options must be an object, not undefined/],
-  ["without an authorization", { ...good, authorization: undefined }, /Cart: authorization must be a class of Rpc/],
+  ["without an authorization", { ...good, authorization: undefined }, /Cart: authorization must be a class created with Rpc/],
   ["with a word for it", { ...good, authorization: "everybody" }, /or "public", not everybody/],
   ["with true for it", { ...good, authorization: true }, /authorization must be/],
   [
     "with a middleware of another kind",
     { ...good, authorization: Auth },
-    /authorization must be a class of RpcMiddleware/
+    /authorization must be a class created with RpcMiddleware/
   ],
   ["without messages", { ...good, messages: undefined }, /messages must be an array of tags, not undefined/],
   ["with a text of messages", { ...good, messages: "Add" }, /messages must be an array of tags, not Add/],
-  ["with a message that is none", { ...good, messages: ["Added"] }, /Added is no call and no cast of it/],
+  ["with a message that is none", { ...good, messages: ["Added"] }, /Added is not a call or cast of this server/],
   [
     "with a message of every object",
     { ...good, messages: ["constructor"] },
-    /constructor is no call and no cast of it/
+    /constructor is not a call or cast of this server/
   ],
-  ["with an info message", { ...good, messages: ["Tick"] }, /Tick is no call and no cast of it/],
-  ["without an address", { ...good, tuid: undefined }, /tuid must have a schema, and toTuid/],
+  ["with an info message", { ...good, messages: ["Tick"] }, /Tick is not a call or cast of this server/],
+  ["without an address", { ...good, tuid: undefined }, /tuid must be an object with a schema and a toTuid function/],
   [
     "with an address without a function",
     { ...good, tuid: { schema: Schema.String } },
-    /tuid must have a schema, and toTuid/
+    /tuid must be an object with a schema and a toTuid function/
   ],
   ["with a key that is no function", { ...good, idempotencyKey: "header" }, /idempotencyKey must be a function, not header/],
-  ["with a timeout that is none", { ...good, timeout: -1 }, /timeout must be a duration above zero, not -1/],
-  ["with a body of no length", { ...good, maxBodyBytes: 0 }, /maxBodyBytes must be a whole number above zero, not 0/],
-  ["with no time for a body", { ...good, bodyTimeout: "soon" }, /bodyTimeout must be a duration above zero, not soon/]
+  ["with a timeout that is none", { ...good, timeout: -1 }, /timeout must be a positive duration, not -1/],
+  ["with a body of no length", { ...good, maxBodyBytes: 0 }, /maxBodyBytes must be a positive integer, not 0/],
+  ["with no time for a body", { ...good, bodyTimeout: "soon" }, /bodyTimeout must be a positive duration, not soon/]
 ]
 
 describe("options of a group", () => {
@@ -71,7 +71,7 @@ describe("options of a group", () => {
   it("are refused for HTTP where a tag cannot stand in a path, or two would stand in one", () => {
     assert.throws(
       () => toHttpApiGroup("carts", Cart, { ...good, messages: ["a/b"] }),
-      /the tag "a\/b" cannot stand in a path/
+      /the tag "a\/b" is not a valid path segment/
     )
     assert.throws(
       () => toHttpApiGroup("carts", Cart, { ...good, messages: ["Add", "add"] }),
@@ -84,7 +84,7 @@ describe("options of a group", () => {
   })
   it("are of a definition", () => {
     for (const definition of [undefined, null, {}, "Cart", class Cart {}]) {
-      assert.throws(() => toRpcGroup(definition, good), /is no server's definition/)
+      assert.throws(() => toRpcGroup(definition, good), /is not a server definition or protocol/)
     }
   })
   it("may name a message twice", () => {
@@ -135,7 +135,7 @@ describe("what is served", () => {
       const group = HttpApiGroup.make("carts").add(HttpApiEndpoint.post("Add", "/add"))
       const foreign = HttpApi.make("api").add(group)
       const none = yield* Effect.exit(Layer.build(DgenProxyServer.layerHttpApi(foreign, "carts", Cart)))
-      assert.include(defectOf(none), "Add of carts is not of DgenProxy.toHttpApiGroup with Cart")
+      assert.include(defectOf(none), "Add of carts was not created by DgenProxy.toHttpApiGroup for Cart")
       const api = HttpApi.make("api").add(
         DgenProxy.toHttpApiGroup("carts", Cart, {
           messages: ["Add"],
@@ -144,13 +144,13 @@ describe("what is served", () => {
         })
       )
       const wrong = yield* Effect.exit(Layer.build(DgenProxyServer.layerHttpApi(api, "carts", Other)))
-      assert.include(defectOf(wrong), "Add of carts is not of DgenProxy.toHttpApiGroup with Other")
+      assert.include(defectOf(wrong), "Add of carts was not created by DgenProxy.toHttpApiGroup for Other")
     }).pipe(Effect.scoped, Effect.provide(Store)))
   it.live("is a procedure that was made of the server, and no other of its name", () =>
     Effect.gen(function*() {
       const group = RpcGroup.make(Rpc.make("Cart.Add", { payload: { tuid: Schema.String } }))
       const client = yield* RpcTest.makeClient(group).pipe(Effect.provide(DgenProxyServer.layerRpcHandlers(Cart)))
       const exit = yield* Effect.exit(client["Cart.Add"]({ tuid: "a" }))
-      assert.include(defectOf(exit), "Cart.Add is not of DgenProxy.toRpcGroup")
+      assert.include(defectOf(exit), "Cart.Add was not created by DgenProxy.toRpcGroup")
     }).pipe(Effect.scoped, Effect.provide(Store)))
 })

@@ -159,6 +159,6 @@ layer(served(), { excludeTestServices: true })("a WebSocket", (it) => {
 
   it.effect("has seen nothing of the inside", () =>
     Effect.gen(function*() {
-      assert.deepStrictEqual((yield* Lines).filter((line) => line.includes("went wrong")), [])
+      assert.deepStrictEqual((yield* Lines).filter((line) => line.includes("proxied message")), [])
     }))
 })

@@ -54,7 +54,7 @@ const decodeOrdinary = (server: ServerInstance, request: ActionRequest): Result.
   })
 }
 
-/** Encodes the actions that a message requests. A payload that cannot be stored or read back crashes the message. */
+/** Encodes the actions that a message requests. An invalid or oversized payload counts as a handler crash. */
 export const prepareActions = (
   server: ServerInstance,
   { actions, span }: HandlerResult,
