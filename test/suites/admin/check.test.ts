@@ -173,7 +173,7 @@ storeSuite((store, backend) => {
             ["chunks: message ", cleared(first("item"))],
             ["message key-", Effect.succeed(set(Tuple.pack(["item", "none"], server), junk))],
             ["unreadable: message ", spoilt(last("item"))],
-            ["and there are 2", Effect.map(first("push"), ({ key }) => set(key, new Uint8Array(8)))],
+            ["messages, but found 2", Effect.map(first("push"), ({ key }) => set(key, new Uint8Array(8)))],
             ["the counter \"push\" is not 8 bytes long", spoilt(first("push"))],
             ["2 dead letters, but found 1", cleared(last("dead"))],
             ["chunks: dead letter ", cleared(first("dead"))],
