@@ -67,7 +67,7 @@ describe("the CLI on PostgreSQL", () => {
       assert.include(yield* cli("dead", "Cart", "[\"cart\",1]"), "the gateway refused first")
       assert.include(yield* cli("stats"), "1 process hosts servers")
       assert.include(yield* cli("jobs"), "letters")
-      assert.include(yield* cli("check"), "nothing is wrong")
+      assert.include(yield* cli("check"), "no problems found")
       mended.is = true
       yield* cli("requeue", "Cart", "[\"cart\",1]", "--all")
       yield* cli("cast", "Cart", "[\"cart\",1]", "Add", "{\"note\":\"by hand\"}")
@@ -88,7 +88,7 @@ describe("the CLI on PostgreSQL", () => {
       ])
       assert.include(yield* run(["tenants", "--store", server.url], { write: () => true }), "shop/1")
       assert.include(yield* run(["vacuum", "--store", server.url], { write: () => true }), "vacuumed")
-      assert.include(yield* cli("check"), "nothing is wrong")
+      assert.include(yield* cli("check"), "no problems found")
     }),
     layer
   )
