@@ -148,7 +148,7 @@ storeSuite((name, backend) => {
         const shelf = yield* startMeasured(items("a"), { consumeK: 1, deadLetterThreshold: 1 })
         const error = yield* Effect.flip(shelf.server.call("Twice", "b"))
         assert.strictEqual(error._tag, "DeadLettered")
-        assert.include(error.message, "two items have the id \"b\"")
+        assert.include(error.message, "duplicate item id \"b\"")
         assert.deepStrictEqual(yield* shelf.server.call("Ids"), ["a"])
       })
     )
