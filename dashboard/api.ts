@@ -5,18 +5,18 @@ import { credentials } from "./session.ts"
 
 /** Request timeouts, in milliseconds. A bulk mutation needs many commits, so its timeout is longer. */
 const TIMEOUT_MILLIS = 15_000
-const MEND_TIMEOUT_MILLIS = 600_000
+const MUTATION_TIMEOUT_MILLIS = 600_000
 
 /** The default polling interval, and its upper limits after slow responses and after errors, in milliseconds. */
 const POLL_MILLIS = 2_000
-const SLOW_LIMIT_MILLIS = 10_000
-const POLL_LIMIT_MILLIS = 30_000
+const MAX_SLOW_POLL_MILLIS = 10_000
+const MAX_BACKOFF_MILLIS = 30_000
 
 /** Ratio of the polling interval to the last response time, so that expensive queries are polled less often. */
 const PAUSE_FACTOR = 50
 
 /** A failed request. `status` is 0 if there was no response. */
-export class Failed extends Error {
+export class RequestFailed extends Error {
   readonly status: number
   constructor(status: number, message: string) {
     super(message)
@@ -32,7 +32,7 @@ const request = async <A>(path: string, init: RequestInit, timeout: number, sign
     response = await fetch(`api/${path}`, { ...init, headers, signal: AbortSignal.any(signals), redirect: "error" })
   } catch (cause) {
     if (signal?.aborted) throw cause
-    throw new Failed(0, "The dashboard server is not responding. Check that its process is still running.")
+    throw new RequestFailed(0, "The dashboard server is not responding. Check that its process is still running.")
   }
   let body: unknown
   try {
@@ -42,11 +42,11 @@ const request = async <A>(path: string, init: RequestInit, timeout: number, sign
   }
   if (response.ok) return body as A
   const message = (body as { message?: unknown } | undefined)?.message
-  throw new Failed(response.status, typeof message === "string" ? message : `The server responded with status ${response.status}.`)
+  throw new RequestFailed(response.status, typeof message === "string" ? message : `The server responded with status ${response.status}.`)
 }
 
 /** Builds the path of a query. Undefined and empty parameters are omitted. */
-export const pathOf = (path: string, params: Record<string, string | undefined> = {}): string => {
+export const queryPath = (path: string, params: Record<string, string | undefined> = {}): string => {
   const search = new URLSearchParams()
   for (const [name, value] of Object.entries(params)) if (value !== undefined && value !== "") search.set(name, value)
   const text = search.toString()
@@ -54,63 +54,63 @@ export const pathOf = (path: string, params: Record<string, string | undefined> 
 }
 
 /** Sends a mutation. */
-export const mend = <A = { readonly message: string }>(body: object): Promise<A> =>
+export const mutate = <A = { readonly message: string }>(body: object): Promise<A> =>
   request("mutate", {
     method: "POST",
     headers: { "content-type": "application/json", "x-effect-dgen": "dashboard" },
     body: JSON.stringify(body)
-  }, MEND_TIMEOUT_MILLIS)
+  }, MUTATION_TIMEOUT_MILLIS)
 
 export interface Polled<A> {
   readonly data: A | undefined
-  readonly failed: Failed | undefined
+  readonly failed: RequestFailed | undefined
   /** Fetches the data again immediately. */
-  readonly again: () => void
+  readonly refresh: () => void
 }
 
 /** Polls a path while the tab is visible, and returns the latest data and error. */
 export const usePolled = <A>(path: string, everyMillis: number = POLL_MILLIS): Polled<A> => {
-  const [answer, setAnswer] = useState<{ path: string; data: A | undefined; failed: Failed | undefined }>()
-  const again = useRef(() => {})
+  const [result, setResult] = useState<{ path: string; data: A | undefined; failed: RequestFailed | undefined }>()
+  const refresh = useRef(() => {})
   useEffect(() => {
     let controller = new AbortController()
     let timer: ReturnType<typeof setTimeout> | undefined
     let pause = everyMillis
-    const ask = async () => {
+    const poll = async () => {
       clearTimeout(timer)
       controller.abort()
       controller = new AbortController()
       const { signal } = controller
       if (document.hidden) return
-      const asked = performance.now()
+      const startedAt = performance.now()
       try {
         const data = await request<A>(path, {}, TIMEOUT_MILLIS, signal)
         if (signal.aborted) return
-        const took = performance.now() - asked
-        pause = Math.max(everyMillis, Math.min(SLOW_LIMIT_MILLIS, took * PAUSE_FACTOR))
-        setAnswer({ path, data, failed: undefined })
+        const elapsed = performance.now() - startedAt
+        pause = Math.max(everyMillis, Math.min(MAX_SLOW_POLL_MILLIS, elapsed * PAUSE_FACTOR))
+        setResult({ path, data, failed: undefined })
       } catch (cause) {
         if (signal.aborted) return
-        pause = Math.min(POLL_LIMIT_MILLIS, Math.max(pause, POLL_MILLIS) * 2)
-        const failed = cause instanceof Failed ? cause : new Failed(0, String(cause))
+        pause = Math.min(MAX_BACKOFF_MILLIS, Math.max(pause, POLL_MILLIS) * 2)
+        const failed = cause instanceof RequestFailed ? cause : new RequestFailed(0, String(cause))
         // Keep the previous data after a network or server error, but not after a client error such as 401 or 404.
-        setAnswer((last) => ({
+        setResult((last) => ({
           path,
           data: last?.path === path && (failed.status === 0 || failed.status >= 500) ? last.data : undefined,
           failed
         }))
       }
-      timer = setTimeout(ask, pause)
+      timer = setTimeout(poll, pause)
     }
-    again.current = ask
-    document.addEventListener("visibilitychange", ask)
-    void ask()
+    refresh.current = poll
+    document.addEventListener("visibilitychange", poll)
+    void poll()
     return () => {
-      document.removeEventListener("visibilitychange", ask)
+      document.removeEventListener("visibilitychange", poll)
       clearTimeout(timer)
       controller.abort()
     }
   }, [path])
-  const current = answer?.path === path ? answer : undefined
-  return { data: current?.data, failed: current?.failed, again: () => again.current() }
+  const current = result?.path === path ? result : undefined
+  return { data: current?.data, failed: current?.failed, refresh: () => refresh.current() }
 }

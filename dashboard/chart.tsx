@@ -9,17 +9,17 @@ const SECOND_MILLIS = 1000
 /** Width of the time axis in seconds. It is fixed, even if there are fewer samples. */
 const WINDOW_SECONDS = 600
 
-const windowTo = (seconds: number): [number, number] => [seconds - WINDOW_SECONDS, seconds]
+const windowEndingAt = (seconds: number): [number, number] => [seconds - WINDOW_SECONDS, seconds]
 
-const colorOf = (name: string) => getComputedStyle(document.documentElement).getPropertyValue(name).trim()
+const cssColor = (name: string) => getComputedStyle(document.documentElement).getPropertyValue(name).trim()
 
 const faded = (color: string, percent: number) => `color-mix(in srgb, ${color} ${percent}%, transparent)`
 
-const optionsOf = (width: number, color: string, show: (value: number) => string): uPlot.Options => {
+const chartOptions = (width: number, color: string, format: (value: number) => string): uPlot.Options => {
   const axis: uPlot.Axis = {
-    stroke: colorOf("--muted"),
+    stroke: cssColor("--muted"),
     font: "11px system-ui, sans-serif",
-    grid: { stroke: colorOf("--line"), width: 1 },
+    grid: { stroke: cssColor("--line"), width: 1 },
     ticks: { show: false }
   }
   return {
@@ -29,12 +29,12 @@ const optionsOf = (width: number, color: string, show: (value: number) => string
     legend: { show: false },
     cursor: { y: false, points: { size: 6 }, drag: { x: false, y: false } },
     scales: {
-      x: { range: (_plot, _min, max) => windowTo(max ?? Date.now() / SECOND_MILLIS) },
+      x: { range: (_plot, _min, max) => windowEndingAt(max ?? Date.now() / SECOND_MILLIS) },
       y: { range: (_plot, _min, max) => [0, max === null || max <= 0 ? 1 : max * 1.15] }
     },
     axes: [
       { ...axis, grid: { show: false }, values: "{HH}:{mm}", size: 26, space: 70 },
-      { ...axis, size: 52, space: 34, values: (_plot, values) => values.map((value) => show(value)) }
+      { ...axis, size: 52, space: 34, values: (_plot, values) => values.map((value) => format(value)) }
     ],
     series: [
       {},
@@ -58,67 +58,67 @@ export const Chart = (props: {
   readonly color: string
   readonly at: ReadonlyArray<number>
   readonly values: ReadonlyArray<number | null>
-  readonly show: (value: number) => string
+  readonly format: (value: number) => string
   /** A shorter format for the axis labels. */
-  readonly mark?: (value: number) => string
+  readonly formatAxis?: (value: number) => string
 }) => {
-  const place = useRef<HTMLDivElement>(null)
+  const container = useRef<HTMLDivElement>(null)
   const plot = useRef<uPlot | undefined>(undefined)
   const latest = useRef(props)
   latest.current = props
-  const [pointed, setPointed] = useState<number | undefined>()
+  const [hoveredIndex, setHoveredIndex] = useState<number | undefined>()
   const id = useId()
 
   useEffect(() => {
-    const element = place.current!
-    const make = () => {
+    const element = container.current!
+    const createPlot = () => {
       plot.current?.destroy()
-      const options = optionsOf(
+      const options = chartOptions(
         Math.max(120, element.clientWidth),
-        colorOf(latest.current.color),
-        (value) => (latest.current.mark ?? latest.current.show)(value)
+        cssColor(latest.current.color),
+        (value) => (latest.current.formatAxis ?? latest.current.format)(value)
       )
-      const setCursor = ({ cursor }: uPlot) => setPointed(cursor.idx ?? undefined)
-      plot.current = new uPlot({ ...options, hooks: { setCursor: [setCursor] } }, dataOf(latest.current), element)
+      const setCursor = ({ cursor }: uPlot) => setHoveredIndex(cursor.idx ?? undefined)
+      plot.current = new uPlot({ ...options, hooks: { setCursor: [setCursor] } }, toPlotData(latest.current), element)
     }
-    make()
-    const resized = new ResizeObserver(() =>
+    createPlot()
+    const resizeObserver = new ResizeObserver(() =>
       plot.current?.setSize({ width: Math.max(120, element.clientWidth), height: HEIGHT_PIXELS })
     )
-    resized.observe(element)
+    resizeObserver.observe(element)
     const scheme = matchMedia("(prefers-color-scheme: dark)")
-    scheme.addEventListener("change", make)
+    scheme.addEventListener("change", createPlot)
     return () => {
-      resized.disconnect()
-      scheme.removeEventListener("change", make)
+      resizeObserver.disconnect()
+      scheme.removeEventListener("change", createPlot)
       plot.current?.destroy()
     }
   }, [])
-  useEffect(() => plot.current?.setData(dataOf(props)), [props.at, props.values])
+  useEffect(() => plot.current?.setData(toPlotData(props)), [props.at, props.values])
 
-  const known = props.values.filter((value) => value !== null)
-  const last = known.at(-1)
-  const shown = pointed === undefined ? last : props.values[pointed] ?? undefined
-  const when = pointed === undefined ? undefined : props.at[pointed]
+  const samples = props.values.filter((value) => value !== null)
+  const last = samples.at(-1)
+  const shown = hoveredIndex === undefined ? last : props.values[hoveredIndex] ?? undefined
+  const hoveredAt = hoveredIndex === undefined ? undefined : props.at[hoveredIndex]
   return (
     <figure class="card chart" aria-labelledby={id}>
       <figcaption>
         <span id={id} class="chart-title">{props.title}</span>
         <span class="chart-value" aria-hidden="true">
-          {when === undefined ? null : <span class="muted">{new Date(when).toLocaleTimeString("en-GB")}</span>}
-          <strong>{shown === undefined ? "–" : props.show(shown)}</strong>
+          {hoveredAt === undefined ? null : <span class="muted">{new Date(hoveredAt).toLocaleTimeString("en-GB")}</span>}
+          <strong>{shown === undefined ? "–" : props.format(shown)}</strong>
         </span>
         <span class="visually-hidden">
           {last === undefined
             ? "No samples yet."
-            : `Current value ${props.show(last)}, recent maximum ${props.show(Math.max(...known))}.`}
+            : `Current value ${props.format(last)}, recent maximum ${props.format(Math.max(...samples))}.`}
         </span>
       </figcaption>
-      <div ref={place} class="plot" aria-hidden="true" />
+      <div ref={container} class="plot" aria-hidden="true" />
     </figure>
   )
 }
 
-const dataOf = (
+const toPlotData = (
   { at, values }: { readonly at: ReadonlyArray<number>; readonly values: ReadonlyArray<number | null> }
 ): uPlot.AlignedData => [at.map((millis) => millis / SECOND_MILLIS), [...values]]

@@ -1,13 +1,13 @@
 // Components shared by the views. They render stored data only as text.
 import type { ComponentChildren } from "preact"
 import { useEffect, useId, useRef } from "preact/hooks"
-import type { Failed } from "./api.ts"
-import { age, exact, moment, number, relative } from "./format.ts"
+import type { RequestFailed } from "./api.ts"
+import { age, exact, absoluteTime, number, relative } from "./format.ts"
 
 export const Page = (props: {
   readonly title: string
   readonly mono?: boolean
-  readonly sub?: ComponentChildren
+  readonly subtitle?: ComponentChildren
   readonly actions?: ComponentChildren
   readonly children?: ComponentChildren
 }) => {
@@ -20,7 +20,7 @@ export const Page = (props: {
       <header class="page-head">
         <div class="page-title">
           <h1 ref={heading} tabIndex={-1} id="title" class={props.mono === true ? "mono" : ""}>{props.title}</h1>
-          {props.sub === undefined ? null : <p class="muted">{props.sub}</p>}
+          {props.subtitle === undefined ? null : <p class="muted">{props.subtitle}</p>}
         </div>
         {props.actions === undefined ? null : <div class="actions">{props.actions}</div>}
       </header>
@@ -32,18 +32,18 @@ export const Page = (props: {
 export const Card = (props: {
   readonly title: string
   /** Identifies the page that the card shows. When it changes, the card takes the keyboard focus. */
-  readonly at?: string
+  readonly pageKey?: string
   readonly note?: ComponentChildren
   readonly actions?: ComponentChildren
   readonly children?: ComponentChildren
 }) => {
   const id = useId()
   const section = useRef<HTMLElement>(null)
-  const seen = useRef(props.at)
+  const previousKey = useRef(props.pageKey)
   useEffect(() => {
-    if (seen.current !== props.at) section.current?.focus()
-    seen.current = props.at
-  }, [props.at])
+    if (previousKey.current !== props.pageKey) section.current?.focus()
+    previousKey.current = props.pageKey
+  }, [props.pageKey])
   return (
     <section ref={section} class="card" tabIndex={-1} aria-labelledby={id}>
       <div class="card-head">
@@ -83,32 +83,32 @@ export const Tile = (props: {
 }
 
 /** A count. Zero is dimmed. */
-export const Count = (props: { readonly of: number; readonly tone?: Tone }) =>
-  props.of === 0
+export const Count = (props: { readonly value: number; readonly tone?: Tone }) =>
+  props.value === 0
     ? <span class="zero">0</span>
     : props.tone === undefined
-    ? <span title={exact(props.of)}>{number(props.of)}</span>
-    : <Badge tone={props.tone}>{number(props.of)}</Badge>
+    ? <span title={exact(props.value)}>{number(props.value)}</span>
+    : <Badge tone={props.tone}>{number(props.value)}</Badge>
 
 /** The placeholder for a missing value. */
 export const None = () => <span class="zero">–</span>
 
 /** A relative time, with the absolute time as a tooltip. */
-export const When = (props: { readonly at: number | undefined; readonly now: number }) =>
+export const RelativeTime = (props: { readonly at: number | undefined; readonly now: number }) =>
   props.at === undefined
     ? <None />
-    : <time dateTime={new Date(props.at).toISOString()} title={moment(props.at)}>{relative(props.at, props.now)}</time>
+    : <time dateTime={new Date(props.at).toISOString()} title={absoluteTime(props.at)}>{relative(props.at, props.now)}</time>
 
 export const Age = (props: { readonly at: number | undefined; readonly now: number }) =>
   props.at === undefined
     ? <None />
-    : <time dateTime={new Date(props.at).toISOString()} title={moment(props.at)}>{age(props.now - props.at)}</time>
+    : <time dateTime={new Date(props.at).toISOString()} title={absoluteTime(props.at)}>{age(props.now - props.at)}</time>
 
 export interface Column {
   readonly title: string
-  readonly end?: boolean
+  readonly alignEnd?: boolean
   /** Shows the title only to screen readers. */
-  readonly silent?: boolean
+  readonly hideTitle?: boolean
 }
 
 export const Table = (props: {
@@ -123,8 +123,8 @@ export const Table = (props: {
         <thead>
           <tr>
             {props.columns.map((column) => (
-              <th scope="col" key={column.title} class={column.end === true ? "end" : ""}>
-                {column.silent === true ? <span class="visually-hidden">{column.title}</span> : column.title}
+              <th scope="col" key={column.title} class={column.alignEnd === true ? "end" : ""}>
+                {column.hideTitle === true ? <span class="visually-hidden">{column.title}</span> : column.title}
               </th>
             ))}
           </tr>
@@ -133,10 +133,10 @@ export const Table = (props: {
           {props.rows.map((row) => (
             <tr key={row.key}>
               {row.cells.map((cell, index) => {
-                const { end, title } = props.columns[index]!
+                const { alignEnd, title } = props.columns[index]!
                 return index === 0
                   ? <th scope="row" key={title}>{cell}</th>
-                  : <td key={title} data-title={title} class={end === true ? "end" : ""}>{cell}</td>
+                  : <td key={title} data-title={title} class={alignEnd === true ? "end" : ""}>{cell}</td>
               })}
             </tr>
           ))}
@@ -146,7 +146,7 @@ export const Table = (props: {
   )
 
 /** A block of stored data. */
-export const Stored = (props: { readonly label: string; readonly text: string }) => (
+export const StoredText = (props: { readonly label: string; readonly text: string }) => (
   <pre class="stored" tabIndex={0} role="group" aria-label={props.label}>{props.text}</pre>
 )
 
@@ -170,13 +170,13 @@ export const Button = (props: {
 )
 
 /** The loading message or error that a view shows until it has data. */
-export const Waiting = (props: { readonly failed: Failed | undefined }) =>
+export const Loading = (props: { readonly failed: RequestFailed | undefined }) =>
   props.failed === undefined
     ? <p class="empty" role="status">Loading …</p>
     : <p class="problem" role="alert">{props.failed.message}</p>
 
 /** The error that a view shows while it still displays earlier data. */
-export const Stale = (props: { readonly failed: Failed | undefined }) =>
+export const StaleWarning = (props: { readonly failed: RequestFailed | undefined }) =>
   props.failed === undefined ? null : <p class="problem" role="alert">{props.failed.message} The data shown may be out of date.</p>
 
 /**
@@ -185,12 +185,12 @@ export const Stale = (props: { readonly failed: Failed | undefined }) =>
  */
 export const Pager = (props: {
   /** The name of the list, for views with several paginated lists. */
-  readonly of?: string
+  readonly listName?: string
   readonly first: string | undefined
   readonly next: string | undefined
   readonly children?: ComponentChildren
 }) => (
-  <nav class="pager" aria-label={props.of === undefined ? "Pages" : `Pages of the ${props.of}`}>
+  <nav class="pager" aria-label={props.listName === undefined ? "Pages" : `Pages of the ${props.listName}`}>
     <span class="muted">{props.children}</span>
     {props.first === undefined ? null : <a class="button plain" href={props.first}>First page</a>}
     {props.next === undefined ? null : <a class="button plain" href={props.next} rel="next">Next page</a>}

@@ -2,43 +2,43 @@
 // modal `<dialog>`, which traps the keyboard focus and cancels on Escape.
 import type { ComponentChildren } from "preact"
 import { useEffect, useLayoutEffect, useRef, useState } from "preact/hooks"
-import { Failed, mend } from "./api.ts"
-import { signalOf } from "./signal.ts"
+import { RequestFailed, mutate } from "./api.ts"
+import { createSignal } from "./signal.ts"
 
-interface Question {
+interface Confirmation {
   readonly title: string
   readonly text: ComponentChildren
   /** The label of the confirm button. */
-  readonly yes: string
+  readonly confirmLabel: string
   readonly danger?: boolean
   /** The request body. The form's fields are merged into it. */
   readonly body: object
   readonly form?: (set: (fields: object | undefined) => void) => ComponentChildren
-  readonly done?: () => void
+  readonly onSuccess?: () => void
 }
 
 /** The open dialog. Each opening gets a new id, so that the component's state is reset. */
-const asked = signalOf<{ readonly question: Question; readonly id: number } | undefined>(undefined)
-let askings = 0
-const told = signalOf<{ readonly text: string; readonly isBad: boolean; readonly id: number } | undefined>(undefined)
-let tellings = 0
+const openDialog = createSignal<{ readonly confirmation: Confirmation; readonly id: number } | undefined>(undefined)
+let lastDialogId = 0
+const toast = createSignal<{ readonly text: string; readonly isError: boolean; readonly id: number } | undefined>(undefined)
+let lastToastId = 0
 
 /** Opens a confirmation dialog, and sends the mutation if the user confirms. */
-export const ask = (question: Question): void => asked.set({ question, id: ++askings })
+export const confirmMutation = (confirmation: Confirmation): void => openDialog.set({ confirmation, id: ++lastDialogId })
 
-const tell = (text: string, isBad: boolean) => told.set({ text, isBad, id: ++tellings })
+const showToast = (text: string, isError: boolean) => toast.set({ text, isError, id: ++lastToastId })
 
-const TOLD_MILLIS = 8_000
+const TOAST_MILLIS = 8_000
 
 /** Renders the open dialog, if any. */
-export const Asking = () => {
-  const open = asked.use()
-  return open === undefined ? null : <Dialog key={open.id} question={open.question} />
+export const ConfirmDialog = () => {
+  const open = openDialog.use()
+  return open === undefined ? null : <Dialog key={open.id} confirmation={open.confirmation} />
 }
 
-const Dialog = ({ question }: { readonly question: Question }) => {
+const Dialog = ({ confirmation }: { readonly confirmation: Confirmation }) => {
   const dialog = useRef<HTMLDialogElement>(null)
-  const [fields, setFields] = useState<object | undefined>(question.form === undefined ? {} : undefined)
+  const [fields, setFields] = useState<object | undefined>(confirmation.form === undefined ? {} : undefined)
   const [isBusy, setBusy] = useState(false)
   const [problem, setProblem] = useState("")
   useLayoutEffect(() => {
@@ -49,44 +49,44 @@ const Dialog = ({ question }: { readonly question: Question }) => {
   const close = () => {
     dialog.current?.close()
     // The browser can fire `close` after the next dialog has already opened.
-    if (asked.get()?.question === question) asked.set(undefined)
+    if (openDialog.get()?.confirmation === confirmation) openDialog.set(undefined)
   }
   const submit = async (event: Event) => {
     event.preventDefault()
     if (fields === undefined || isBusy) return
     setBusy(true)
     try {
-      const { message } = await mend({ ...question.body, ...fields })
+      const { message } = await mutate({ ...confirmation.body, ...fields })
       close()
-      tell(message, false)
-      question.done?.()
+      showToast(message, false)
+      confirmation.onSuccess?.()
     } catch (cause) {
       setBusy(false)
-      setProblem(cause instanceof Failed ? cause.message : String(cause))
+      setProblem(cause instanceof RequestFailed ? cause.message : String(cause))
     }
   }
   return (
     <dialog ref={dialog} aria-labelledby="question" onClose={close}>
       <form method="dialog" onSubmit={submit}>
-        <h2 id="question">{question.title}</h2>
-        <div class="question">{question.text}</div>
-        {question.form?.(setFields)}
+        <h2 id="question">{confirmation.title}</h2>
+        <div class="question">{confirmation.text}</div>
+        {confirmation.form?.(setFields)}
         {problem === "" ? null : <p class="problem" role="alert">{problem}</p>}
         <div class="actions end">
           <button
             type="button"
             class="button plain"
-            data-first={question.form === undefined ? "" : undefined}
+            data-first={confirmation.form === undefined ? "" : undefined}
             onClick={close}
           >
             Cancel
           </button>
           <button
             type="submit"
-            class={`button ${question.danger === true ? "danger" : "primary"}`}
+            class={`button ${confirmation.danger === true ? "danger" : "primary"}`}
             disabled={isBusy || fields === undefined}
           >
-            {question.yes}
+            {confirmation.confirmLabel}
           </button>
         </div>
       </form>
@@ -95,16 +95,16 @@ const Dialog = ({ question }: { readonly question: Question }) => {
 }
 
 /** Shows the result of a mutation for a few seconds, and announces it to screen readers. */
-export const Told = () => {
-  const last = told.use()
+export const Toast = () => {
+  const last = toast.use()
   useEffect(() => {
-    if (last === undefined || last.isBad) return
-    const timer = setTimeout(() => told.set(undefined), TOLD_MILLIS)
+    if (last === undefined || last.isError) return
+    const timer = setTimeout(() => toast.set(undefined), TOAST_MILLIS)
     return () => clearTimeout(timer)
   }, [last])
   return (
     <div class="toasts" role="status" aria-live="polite">
-      {last === undefined ? null : <p key={last.id} class={last.isBad ? "toast bad" : "toast"}>{last.text}</p>}
+      {last === undefined ? null : <p key={last.id} class={last.isError ? "toast bad" : "toast"}>{last.text}</p>}
     </div>
   )
 }

@@ -11,10 +11,10 @@ const time = new Intl.DateTimeFormat("en-GB", {
   second: "2-digit"
 })
 
-const COMPACT_FROM = 1_000_000
+const COMPACT_THRESHOLD = 1_000_000
 
 export const number = (value: number): string =>
-  value < COMPACT_FROM ? count.format(Math.round(value)) : compact.format(value)
+  value < COMPACT_THRESHOLD ? count.format(Math.round(value)) : compact.format(value)
 
 export const exact = (value: number): string => count.format(value)
 
@@ -29,9 +29,9 @@ const UNITS: ReadonlyArray<readonly [string, number]> = [["d", 86_400_000], ["h"
 /** Formats a duration in its two largest units. */
 export const age = (millis: number): string => {
   if (millis < 1000) return millis <= 0 ? "0 s" : "< 1 s"
-  const at = UNITS.findIndex(([, unit]) => millis >= unit)
-  const [name, unit] = UNITS[at]!
-  const next = UNITS[at + 1]
+  const index = UNITS.findIndex(([, unit]) => millis >= unit)
+  const [name, unit] = UNITS[index]!
+  const next = UNITS[index + 1]
   const rest = next === undefined ? 0 : Math.floor((millis % unit) / next[1])
   return `${Math.floor(millis / unit)} ${name}${rest === 0 ? "" : ` ${rest} ${next![0]}`}`
 }
@@ -48,6 +48,6 @@ export const relative = (at: number, now: number): string => {
   return Math.abs(millis) < 1000 ? "now" : millis < 0 ? `${age(-millis)} ago` : `in ${age(millis)}`
 }
 
-export const moment = (at: number): string => time.format(at)
+export const absoluteTime = (at: number): string => time.format(at)
 
-export const plural = (n: number, one: string, many = `${one}s`): string => `${exact(n)} ${n === 1 ? one : many}`
+export const plural = (n: number, singular: string, pluralForm = `${singular}s`): string => `${exact(n)} ${n === 1 ? singular : pluralForm}`

@@ -3,10 +3,10 @@ import { render } from "preact"
 import { useEffect, useRef } from "preact/hooks"
 import type { About } from "../src/internal/tools/dashboard/apiTypes.ts"
 import { usePolled } from "./api.ts"
-import { Badge, Waiting } from "./components.tsx"
-import { Asking, Told } from "./confirmDialog.tsx"
+import { Badge, Loading } from "./components.tsx"
+import { ConfirmDialog, Toast } from "./confirmDialog.tsx"
 import { Icon, type IconName } from "./icons.tsx"
-import { type Route, to, useRoute } from "./route.ts"
+import { type Route, routeUrl, useRoute } from "./route.ts"
 import { signIn } from "./session.ts"
 import { Jobs } from "./views/jobs.tsx"
 import { Overview } from "./views/overview.tsx"
@@ -22,17 +22,17 @@ const VIEWS: ReadonlyArray<{ readonly view: string; readonly title: string; read
 ]
 
 /** Polling interval of `about`, in milliseconds. The tenant never changes, but the user's authorization can. */
-const ABOUT_MILLIS = 30_000
+const ABOUT_POLL_MILLIS = 30_000
 
 const App = () => {
   const route = useRoute()
-  const { data, failed } = usePolled<About>("about", ABOUT_MILLIS)
+  const { data, failed } = usePolled<About>("about", ABOUT_POLL_MILLIS)
   const main = useRef<HTMLElement>(null)
-  const first = useRef(true)
+  const isFirstRender = useRef(true)
   // Move the focus to the start of the content after navigation, as a full page load would.
   useEffect(() => {
-    if (!first.current) main.current?.focus()
-    first.current = false
+    if (!isFirstRender.current) main.current?.focus()
+    isFirstRender.current = false
   }, [route.view, route.view === "server" && route.params["definition"], route.params["tuid"], route.params["cursor"]])
   return (
     <>
@@ -46,19 +46,19 @@ const App = () => {
       >
         Skip to content
       </a>
-      <Side route={route} about={data} />
+      <Sidebar route={route} about={data} />
       <main ref={main} id="main" tabIndex={-1}>
         {data === undefined
-          ? failed === undefined ? null : <Waiting failed={failed} />
+          ? failed === undefined ? null : <Loading failed={failed} />
           : <View route={route} about={data} />}
       </main>
-      <Asking />
-      <Told />
+      <ConfirmDialog />
+      <Toast />
     </>
   )
 }
 
-const Side = ({ about, route }: { readonly route: Route; readonly about: About | undefined }) => (
+const Sidebar = ({ about, route }: { readonly route: Route; readonly about: About | undefined }) => (
   <header class="sidebar">
     <div class="sidebar-content">
       <div class="brand">
@@ -70,7 +70,7 @@ const Side = ({ about, route }: { readonly route: Route; readonly about: About |
           {VIEWS.map(({ icon, title, view }) => (
             <li key={view}>
               <a
-                href={to(view)}
+                href={routeUrl(view)}
                 aria-current={route.view === view || (route.view === "server" && view === "servers")
                   ? "page"
                   : undefined}
@@ -100,16 +100,16 @@ const Side = ({ about, route }: { readonly route: Route; readonly about: About |
 )
 
 const View = ({ about, route }: { readonly route: Route; readonly about: About }) => {
-  const canMend = !about.readOnly
+  const canWrite = !about.readOnly
   switch (route.view) {
     case "servers":
       return <Servers route={route} />
     case "server":
-      return <Server route={route} canMend={canMend} />
+      return <Server route={route} canWrite={canWrite} />
     case "jobs":
-      return <Jobs route={route} canMend={canMend} />
+      return <Jobs route={route} canWrite={canWrite} />
     case "schedules":
-      return <Schedules canMend={canMend} />
+      return <Schedules canWrite={canWrite} />
     default:
       return <Overview />
   }

@@ -12,26 +12,26 @@ const read = (): Route => {
 }
 
 /** Returns the URL of a view. */
-export const to = (view: string, params: Record<string, string | undefined> = {}): string => {
+export const routeUrl = (view: string, params: Record<string, string | undefined> = {}): string => {
   const search = new URLSearchParams()
   for (const [name, value] of Object.entries(params)) if (value !== undefined && value !== "") search.set(name, value)
   const text = search.toString()
   return `#/${view}${text === "" ? "" : `?${text}`}`
 }
 
-export const go = (view: string, params: Record<string, string | undefined> = {}): void => {
-  location.hash = to(view, params)
+export const navigate = (view: string, params: Record<string, string | undefined> = {}): void => {
+  location.hash = routeUrl(view, params)
 }
 
 export const useRoute = (): Route => {
   const [route, setRoute] = useState(read)
   useEffect(() => {
-    const changed = () =>
-      setRoute((last) => to(last.view, last.params) === to(read().view, read().params) ? last : read())
-    addEventListener("hashchange", changed)
+    const onHashChange = () =>
+      setRoute((last) => routeUrl(last.view, last.params) === routeUrl(read().view, read().params) ? last : read())
+    addEventListener("hashchange", onHashChange)
     // The hash may have changed before the listener was added.
-    changed()
-    return () => removeEventListener("hashchange", changed)
+    onHashChange()
+    return () => removeEventListener("hashchange", onHashChange)
   }, [])
   return route
 }

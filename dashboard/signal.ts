@@ -1,8 +1,8 @@
 // An observable value that components share.
 import { useEffect, useState } from "preact/hooks"
 
-export const signalOf = <A>(first: A) => {
-  let value = first
+export const createSignal = <A>(initial: A) => {
+  let value = initial
   const listeners = new Set<(value: A) => void>()
   return {
     get: (): A => value,
@@ -11,16 +11,16 @@ export const signalOf = <A>(first: A) => {
       for (const listener of listeners) listener(next)
     },
     use: (): A => {
-      const [seen, setSeen] = useState(() => value)
+      const [current, setCurrent] = useState(() => value)
       useEffect(() => {
-        const listener = (next: A) => setSeen(() => next)
+        const listener = (next: A) => setCurrent(() => next)
         listeners.add(listener)
         listener(value)
         return () => {
           listeners.delete(listener)
         }
       }, [])
-      return seen
+      return current
     }
   }
 }

@@ -22,9 +22,9 @@ import { HttpServerRequest } from "effect/http/HttpServerRequest"
 import * as Layer from "effect/Layer"
 import type * as Scope from "effect/Scope"
 import { captureContext, withCapturedContext } from "./internal/telemetry/userContext.ts"
-import type * as Wire from "./internal/tools/dashboard/apiTypes.ts"
-import { answered } from "./internal/tools/dashboard/authorization.ts"
-import type * as GateRules from "./internal/tools/dashboard/authorization.ts"
+import type * as ApiTypes from "./internal/tools/dashboard/apiTypes.ts"
+import { denyOnFailure } from "./internal/tools/dashboard/authorization.ts"
+import type * as Authorization from "./internal/tools/dashboard/authorization.ts"
 import * as Routes from "./internal/tools/dashboard/routes.ts"
 import * as Source from "./internal/tools/dashboard/source.ts"
 import type { Tenant } from "./Tenant.ts"
@@ -35,7 +35,7 @@ import type { Tenant } from "./Tenant.ts"
  * @since 0.1.0
  * @category models
  */
-export type Operation = Wire.Operation
+export type Operation = ApiTypes.Operation
 
 /**
  * The input of `authorize`: the tenant's path, the operation, whether it is a write (`isWrite`), its subject, and the
@@ -52,7 +52,7 @@ export type Operation = Wire.Operation
  * @since 0.1.0
  * @category models
  */
-export interface Access extends GateRules.Access {}
+export interface Access extends Authorization.Access {}
 
 /**
  * Options for mounting the dashboard.
@@ -119,14 +119,14 @@ export const layer = <E = never, R = never>(
     const router = yield* HttpRouter.HttpRouter
     const context = captureContext(yield* Effect.context<Exclude<R, HttpServerRequest | Scope.Scope>>())
     const source = yield* Source.make({ values, store: "" })
-    const gate: GateRules.Gate = {
+    const policy: Authorization.AccessPolicy = {
       hosts: hosts === undefined ? undefined : new Set(hosts.map((host) => host.toLowerCase())),
       readOnly,
-      admit: (access) =>
+      authorize: (access) =>
         withCapturedContext(
-          Effect.scoped(answered(Effect.suspend(() => authorize(access)))),
+          Effect.scoped(denyOnFailure(Effect.suspend(() => authorize(access)))),
           Context.add(context, HttpServerRequest, access.request) as Context.Context<Exclude<R, Scope.Scope>>
         )
     }
-    yield* Routes.add(router, gate, source, { base: path.replace(/\/+$/, ""), session: undefined })
+    yield* Routes.add(router, policy, source, { base: path.replace(/\/+$/, ""), session: undefined })
   }))

@@ -1,7 +1,7 @@
 // The table of job types, with the number of jobs in each state.
 import type { JobState, JobTypeRow } from "../../src/internal/tools/dashboard/apiTypes.ts"
 import { Badge, Count, Table, type Tone } from "../components.tsx"
-import { to } from "../route.ts"
+import { routeUrl } from "../route.ts"
 
 export const STATES: ReadonlyArray<JobState> = ["pending", "running", "finished", "dead"]
 
@@ -24,15 +24,15 @@ export const JobTypes = ({ types }: { readonly types: ReadonlyArray<JobTypeRow> 
     rows={types.map((type) => ({
       key: type.type,
       cells: [
-        <a key="type" class="mono" href={to("jobs", { type: type.type })}>{type.type}</a>,
+        <a key="type" class="mono" href={routeUrl("jobs", { type: type.type })}>{type.type}</a>,
         ...STATES.map((state) => (
           <a
             key={state}
             class="subtle"
-            href={to("jobs", { type: type.type, state })}
+            href={routeUrl("jobs", { type: type.type, state })}
             aria-label={`${type.counts[state]} ${state}`}
           >
-            <Count of={type.counts[state]} {...(state === "dead" ? { tone: "bad" as const } : {})} />
+            <Count value={type.counts[state]} {...(state === "dead" ? { tone: "bad" as const } : {})} />
           </a>
         )),
         type.isPaused ? <Badge key="status" tone="warn">paused</Badge> : <Badge key="status" tone="good">active</Badge>

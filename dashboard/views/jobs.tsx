@@ -1,30 +1,30 @@
 // The jobs view: jobs by type and state, with controls to requeue, remove and pause them.
 import type { JobRow, JobsPage, JobState, JobTypeRow } from "../../src/internal/tools/dashboard/apiTypes.ts"
-import { pathOf, usePolled } from "../api.ts"
-import { Badge, Button, Card, Page, Pager, Stale, Stored, Table, Waiting, When } from "../components.tsx"
-import { ask } from "../confirmDialog.tsx"
+import { queryPath, usePolled } from "../api.ts"
+import { Badge, Button, Card, Page, Pager, StaleWarning, StoredText, Table, Loading, RelativeTime } from "../components.tsx"
+import { confirmMutation } from "../confirmDialog.tsx"
 import { exact } from "../format.ts"
-import { type Route, to } from "../route.ts"
+import { type Route, routeUrl } from "../route.ts"
 import { JobTypes, STATES, TONES } from "./jobTypes.tsx"
 
-export const Jobs = ({ canMend, route: { params } }: { readonly route: Route; readonly canMend: boolean }) => {
-  const { again, data, failed } = usePolled<JobsPage>(pathOf("jobs", params))
+export const Jobs = ({ canWrite, route: { params } }: { readonly route: Route; readonly canWrite: boolean }) => {
+  const { refresh, data, failed } = usePolled<JobsPage>(queryPath("jobs", params))
   const type = params["type"] === undefined ? undefined : data?.types[0]
   return (
     <Page
       title="Jobs"
-      sub="Background jobs by type and state"
-      actions={canMend && type !== undefined ? <Pausing type={type} again={again} /> : undefined}
+      subtitle="Background jobs by type and state"
+      actions={canWrite && type !== undefined ? <PauseButton type={type} refresh={refresh} /> : undefined}
     >
-      {data === undefined ? <Waiting failed={failed} /> : (
+      {data === undefined ? <Loading failed={failed} /> : (
         <>
-          <Stale failed={failed} />
+          <StaleWarning failed={failed} />
           <Card title="Types">
             {params["type"] === undefined ? <JobTypes types={data.types} /> : <AllTypes selected={data.types} />}
           </Card>
           {params["type"] === undefined
             ? null
-            : <OfType data={data} type={type} params={params} canMend={canMend} again={again} />}
+            : <JobList data={data} type={type} params={params} canWrite={canWrite} refresh={refresh} />}
         </>
       )}
     </Page>
@@ -39,22 +39,22 @@ const AllTypes = ({ selected }: { readonly selected: ReadonlyArray<JobTypeRow> }
   return <JobTypes types={all.map((row) => selected.find(({ type }) => type === row.type) ?? row)} />
 }
 
-const Pausing = ({ again, type }: { readonly type: JobTypeRow; readonly again: () => void }) =>
+const PauseButton = ({ refresh, type }: { readonly type: JobTypeRow; readonly refresh: () => void }) =>
   type.isPaused
     ? (
       <Button
         tone="primary"
         onPress={() =>
-          ask({
+          confirmMutation({
             title: "Resume this job type?",
             text: (
               <p>
                 Workers in all processes will resume claiming <code>{type.type}</code> jobs.
               </p>
             ),
-            yes: "Resume",
+            confirmLabel: "Resume",
             body: { operation: "resume", type: type.type },
-            done: again
+            onSuccess: refresh
           })}
       >
         Resume {type.type} …
@@ -63,7 +63,7 @@ const Pausing = ({ again, type }: { readonly type: JobTypeRow; readonly again: (
     : (
       <Button
         onPress={() =>
-          ask({
+          confirmMutation({
             title: "Pause this job type?",
             text: (
               <p>
@@ -71,36 +71,36 @@ const Pausing = ({ again, type }: { readonly type: JobTypeRow; readonly again: (
                 jobs until the type is resumed. Running jobs continue.
               </p>
             ),
-            yes: "Pause",
+            confirmLabel: "Pause",
             body: { operation: "pause", type: type.type },
-            done: again
+            onSuccess: refresh
           })}
       >
         Pause {type.type} …
       </Button>
     )
 
-const OfType = ({ again, canMend, data, params, type }: {
+const JobList = ({ refresh, canWrite, data, params, type }: {
   readonly data: JobsPage
   readonly type: JobTypeRow | undefined
   readonly params: Readonly<Record<string, string>>
-  readonly canMend: boolean
-  readonly again: () => void
+  readonly canWrite: boolean
+  readonly refresh: () => void
 }) => {
   const { cursor, ...search } = params
-  const state = STATES.find((one) => one === search["state"])
+  const state = STATES.find((candidate) => candidate === search["state"])
   return (
     <Card
       title={type === undefined ? "Jobs" : `Jobs of ${type.type}`}
-      actions={canMend && type !== undefined && state !== undefined && type.counts[state] > 0
-        ? <MendingAll type={type} state={state} again={again} />
+      actions={canWrite && type !== undefined && state !== undefined && type.counts[state] > 0
+        ? <BulkActions type={type} state={state} refresh={refresh} />
         : undefined}
     >
       <nav class="tabs" aria-label="State">
         {[undefined, ...STATES].map((state) => (
           <a
             key={state ?? "all"}
-            href={to("jobs", { type: search["type"], state })}
+            href={routeUrl("jobs", { type: search["type"], state })}
             aria-current={search["state"] === state ? "page" : undefined}
           >
             {state ?? "all"}
@@ -113,52 +113,52 @@ const OfType = ({ again, canMend, data, params, type }: {
         columns={[
           { title: "Job" },
           { title: "State" },
-          { title: "Due", end: true },
-          { title: "Ended", end: true },
-          { title: "Attempts", end: true },
-          { title: "Priority", end: true },
-          ...(canMend ? [{ title: "Actions", silent: true, end: true }] : [])
+          { title: "Due", alignEnd: true },
+          { title: "Ended", alignEnd: true },
+          { title: "Attempts", alignEnd: true },
+          { title: "Priority", alignEnd: true },
+          ...(canWrite ? [{ title: "Actions", silent: true, end: true }] : [])
         ]}
         rows={data.jobs.map((job) => ({
           key: job.id,
           cells: [
             <Details key="job" job={job} />,
             <Badge key="state" tone={TONES[job.state]}>{job.state}</Badge>,
-            <When key="due" at={job.scheduledAt} now={data.now} />,
-            <When key="ended" at={job.endedAt} now={data.now} />,
+            <RelativeTime key="due" at={job.scheduledAt} now={data.now} />,
+            <RelativeTime key="ended" at={job.endedAt} now={data.now} />,
             exact(job.attempts),
             exact(job.priority),
-            ...(canMend ? [<Mending key="actions" job={job} type={search["type"]!} again={again} />] : [])
+            ...(canWrite ? [<JobActions key="actions" job={job} type={search["type"]!} refresh={refresh} />] : [])
           ]
         }))}
       />
       <Pager
-        first={cursor === undefined ? undefined : to("jobs", search)}
-        next={data.cursor === undefined ? undefined : to("jobs", { ...search, cursor: data.cursor })}
+        first={cursor === undefined ? undefined : routeUrl("jobs", search)}
+        next={data.cursor === undefined ? undefined : routeUrl("jobs", { ...search, cursor: data.cursor })}
       />
     </Card>
   )
 }
 
 /** The buttons that requeue or remove all jobs in a state. */
-const MendingAll = ({ again, state, type }: {
+const BulkActions = ({ refresh, state, type }: {
   readonly type: JobTypeRow
   readonly state: JobState
-  readonly again: () => void
+  readonly refresh: () => void
 }) => {
-  const many = `${exact(type.counts[state])} ${state}`
-  const askAll = (operation: "requeue-job" | "remove-job", title: string, yes: string, text: string) =>
-    ask({
+  const countLabel = `${exact(type.counts[state])} ${state}`
+  const confirmAll = (operation: "requeue-job" | "remove-job", title: string, confirmLabel: string, text: string) =>
+    confirmMutation({
       title,
       text: (
         <p>
           All {state} jobs of type <code>{type.type}</code> (currently {exact(type.counts[state])}) {text}
         </p>
       ),
-      yes,
+      confirmLabel,
       danger: operation === "remove-job",
       body: { operation, type: type.type, state },
-      done: again
+      onSuccess: refresh
     })
   return (
     <>
@@ -166,18 +166,18 @@ const MendingAll = ({ again, state, type }: {
         ? (
           <Button
             small
-            onPress={() => askAll("requeue-job", `Requeue all ${state} jobs?`, "Requeue all", "will return to pending.")}
+            onPress={() => confirmAll("requeue-job", `Requeue all ${state} jobs?`, "Requeue all", "will return to pending.")}
           >
-            Requeue {many} …
+            Requeue {countLabel} …
           </Button>
         )
         : null}
       <Button
         small
         tone="danger"
-        onPress={() => askAll("remove-job", `Remove all ${state} jobs?`, "Remove all", "will be permanently deleted.")}
+        onPress={() => confirmAll("remove-job", `Remove all ${state} jobs?`, "Remove all", "will be permanently deleted.")}
       >
-        Remove {many} …
+        Remove {countLabel} …
       </Button>
     </>
   )
@@ -188,13 +188,13 @@ const Details = ({ job }: { readonly job: JobRow }) => (
     <summary>
       <span class="mono">{job.id}</span>
     </summary>
-    <Stored label={`Data of ${job.id}`} text={job.data} />
-    {job.error === "" ? null : <Stored label={`Error of ${job.id}`} text={job.error} />}
+    <StoredText label={`Data of ${job.id}`} text={job.data} />
+    {job.error === "" ? null : <StoredText label={`Error of ${job.id}`} text={job.error} />}
     {job.remainingParents === 0 ? null : <p class="muted">Unfinished dependencies: {exact(job.remainingParents)}</p>}
   </details>
 )
 
-const Mending = ({ again, job, type }: { readonly job: JobRow; readonly type: string; readonly again: () => void }) => (
+const JobActions = ({ refresh, job, type }: { readonly job: JobRow; readonly type: string; readonly refresh: () => void }) => (
   <span class="actions end">
     {job.state === "dead" || job.state === "finished"
       ? (
@@ -202,16 +202,16 @@ const Mending = ({ again, job, type }: { readonly job: JobRow; readonly type: st
           small
           label={`Requeue ${job.id}`}
           onPress={() =>
-            ask({
+            confirmMutation({
               title: "Requeue this job?",
               text: (
                 <p>
                   <code>{job.id}</code> will return to pending and be due immediately.
                 </p>
               ),
-              yes: "Requeue",
+              confirmLabel: "Requeue",
               body: { operation: "requeue-job", type, id: job.id },
-              done: again
+              onSuccess: refresh
             })}
         >
           Requeue …
@@ -223,17 +223,17 @@ const Mending = ({ again, job, type }: { readonly job: JobRow; readonly type: st
       tone="danger"
       label={`Remove ${job.id}`}
       onPress={() =>
-        ask({
+        confirmMutation({
           title: "Remove this job?",
           text: (
             <p>
               <code>{job.id}</code> will be permanently deleted.{job.state === "running" ? " Its handler will be interrupted." : ""}
             </p>
           ),
-          yes: "Remove",
+          confirmLabel: "Remove",
           danger: true,
           body: { operation: "remove-job", type, id: job.id },
-          done: again
+          onSuccess: refresh
         })}
     >
       Remove …

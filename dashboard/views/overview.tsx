@@ -1,10 +1,10 @@
 // The overview: totals, throughput, the age of the oldest message, and stuck servers.
-import type { Count as CountOf, Overview as Data } from "../../src/internal/tools/dashboard/apiTypes.ts"
+import type { Count as BoundedCount, Overview as Data } from "../../src/internal/tools/dashboard/apiTypes.ts"
 import { usePolled } from "../api.ts"
 import { Chart } from "../chart.tsx"
-import { Age, Card, Count, None, Page, Stale, Table, Tile, Waiting } from "../components.tsx"
+import { Age, Card, Count, None, Page, StaleWarning, Table, Tile, Loading } from "../components.tsx"
 import { age, number, plural, rate, shortAge } from "../format.ts"
-import { to } from "../route.ts"
+import { routeUrl } from "../route.ts"
 import { JobTypes } from "./jobTypes.tsx"
 import { ServerTable } from "./serverTable.tsx"
 
@@ -13,31 +13,31 @@ const sum = (values: ReadonlyArray<number>) => values.reduce((total, value) => t
 const latest = (values: ReadonlyArray<number | null>) => values.findLast((value) => value !== null) ?? undefined
 
 /** Age in milliseconds above which the oldest message is highlighted. */
-const OLD_MILLIS = 60_000
+const OLD_MESSAGE_MILLIS = 60_000
 
 export const Overview = () => {
   const { data, failed } = usePolled<Data>("overview")
   return (
-    <Page title="Overview" sub={data === undefined ? "Activity and health of this tenant" : subOf(data)}>
-      {data === undefined ? <Waiting failed={failed} /> : (
+    <Page title="Overview" subtitle={data === undefined ? "Activity and health of this tenant" : formatSubtitle(data)}>
+      {data === undefined ? <Loading failed={failed} /> : (
         <>
-          <Stale failed={failed} />
+          <StaleWarning failed={failed} />
           <Tiles data={data} />
           <Charts data={data} />
           <Card
             title="Needs attention"
-            note={data.troubledCount > data.troubled.length
-              ? `the first ${data.troubled.length} of ${plural(data.troubledCount, "server")}`
-              : data.troubledCount === 0
+            note={data.stuckCount > data.stuck.length
+              ? `the first ${data.stuck.length} of ${plural(data.stuckCount, "server")}`
+              : data.stuckCount === 0
               ? undefined
-              : plural(data.troubledCount, "server")}
-            actions={<a class="button plain small" href={to("servers", { stuck: "1" })}>View all</a>}
+              : plural(data.stuckCount, "server")}
+            actions={<a class="button plain small" href={routeUrl("servers", { stuck: "1" })}>View all</a>}
           >
             <ServerTable
               label="Servers that need attention"
               empty="No stuck servers, dead letters or long-held locks."
               page={data}
-              rows={data.troubled}
+              rows={data.stuck}
             />
           </Card>
           <Definitions data={data} />
@@ -52,12 +52,12 @@ export const Overview = () => {
   )
 }
 
-const subOf = ({ isWhole, looked }: Data) =>
-  isWhole
-    ? `Statistics cover ${plural(looked, "server")} and refresh continuously`
-    : `Scan in progress: statistics cover ${plural(looked, "server")} so far`
+const formatSubtitle = ({ isComplete, scanned }: Data) =>
+  isComplete
+    ? `Statistics cover ${plural(scanned, "server")} and refresh continuously`
+    : `Scan in progress: statistics cover ${plural(scanned, "server")} so far`
 
-const atLeast = ({ count, isAtLeast }: CountOf) => `${number(count)}${isAtLeast ? "+" : ""}`
+const formatCount = ({ count, isAtLeast }: BoundedCount) => `${number(count)}${isAtLeast ? "+" : ""}`
 
 const Tiles = ({ data }: { readonly data: Data }) => {
   const { definitions, history, jobs, now } = data
@@ -71,9 +71,9 @@ const Tiles = ({ data }: { readonly data: Data }) => {
     <ul class="tiles" aria-label="Summary">
       <Tile
         label="Servers"
-        value={`${number(data.looked)}${data.isWhole ? "" : "+"}`}
+        value={`${number(data.scanned)}${data.isComplete ? "" : "+"}`}
         note={plural(definitions.length, "definition")}
-        href={to("servers")}
+        href={routeUrl("servers")}
       />
       <Tile
         label="Queued messages"
@@ -83,7 +83,7 @@ const Tiles = ({ data }: { readonly data: Data }) => {
       <Tile
         label="Oldest message"
         value={oldestMillis === undefined ? "none" : age(oldestMillis)}
-        tone={oldestMillis !== undefined && oldestMillis > OLD_MILLIS ? "warn" : "plain"}
+        tone={oldestMillis !== undefined && oldestMillis > OLD_MESSAGE_MILLIS ? "warn" : "plain"}
         note={oldestMillis === undefined ? "all queues are empty" : "since it was sent"}
       />
       <Tile label="Locked" value={number(locked)} tone={locked > 0 ? "busy" : "plain"} note="locked handlers running" />
@@ -92,14 +92,14 @@ const Tiles = ({ data }: { readonly data: Data }) => {
         value={number(dead)}
         tone={dead > 0 ? "bad" : "plain"}
         note={dead > 0 ? "need attention" : "none"}
-        href={to("servers", { stuck: "1" })}
+        href={routeUrl("servers", { stuck: "1" })}
       />
       <Tile
         label="Jobs"
         value={number(sum(jobs.map((row) => row.counts.pending + row.counts.running)))}
         tone={deadJobs > 0 ? "bad" : "plain"}
         note={deadJobs > 0 ? `and ${number(deadJobs)} dead` : "pending or running"}
-        href={to("jobs")}
+        href={routeUrl("jobs")}
       />
     </ul>
   )
@@ -112,55 +112,55 @@ const Charts = ({ data: { history } }: { readonly data: Data }) => (
       color="--chart-1"
       at={history.at}
       values={history.perSecond}
-      show={rate}
+      format={rate}
     />
     <Chart
       title="Age of the oldest message"
       color="--chart-2"
       at={history.at}
       values={history.oldestMillis}
-      show={age}
-      mark={shortAge}
+      format={age}
+      formatAxis={shortAge}
     />
-    <Chart title="Queued messages" color="--chart-3" at={history.at} values={history.waiting} show={number} />
+    <Chart title="Queued messages" color="--chart-3" at={history.at} values={history.waiting} format={number} />
     <Chart
       title="Job attempts started per second"
       color="--chart-4"
       at={history.at}
       values={history.jobsPerSecond}
-      show={rate}
+      format={rate}
     />
   </div>
 )
 
 const Definitions = ({ data }: { readonly data: Data }) => (
-  <Card title="Definitions" note={data.isWhole ? undefined : "scanned servers only"}>
+  <Card title="Definitions" note={data.isComplete ? undefined : "scanned servers only"}>
     <Table
       label="Definitions"
       empty="No servers yet."
       columns={[
         { title: "Definition" },
-        { title: "Servers", end: true },
-        { title: "Ready", end: true },
-        { title: "Notifications/s", end: true },
-        { title: "Hosts", end: true },
-        { title: "Queued", end: true },
-        { title: "Oldest message", end: true },
-        { title: "Locked", end: true },
-        { title: "Dead letters", end: true }
+        { title: "Servers", alignEnd: true },
+        { title: "Ready", alignEnd: true },
+        { title: "Notifications/s", alignEnd: true },
+        { title: "Hosts", alignEnd: true },
+        { title: "Queued", alignEnd: true },
+        { title: "Oldest message", alignEnd: true },
+        { title: "Locked", alignEnd: true },
+        { title: "Dead letters", alignEnd: true }
       ]}
       rows={data.definitions.map((row) => ({
         key: row.name,
         cells: [
-          <a key="name" href={to("servers", { definition: row.name })}>{row.name}</a>,
-          atLeast(row.servers),
-          row.hosted === true ? atLeast(row.working) : <None key="ready" />,
-          row.givenPerSecond === undefined ? <None key="notifications" /> : rate(row.givenPerSecond),
-          row.hosted === true ? <Count key="hosts" of={row.hosts} /> : <None key="hosts" />,
-          <Count key="waiting" of={row.waiting} />,
+          <a key="name" href={routeUrl("servers", { definition: row.name })}>{row.name}</a>,
+          formatCount(row.servers),
+          row.hosted === true ? formatCount(row.ready) : <None key="ready" />,
+          row.notificationsPerSecond === undefined ? <None key="notifications" /> : rate(row.notificationsPerSecond),
+          row.hosted === true ? <Count key="hosts" value={row.hosts} /> : <None key="hosts" />,
+          <Count key="waiting" value={row.waiting} />,
           <Age key="oldest" at={row.oldestAt} now={data.now} />,
-          <Count key="locked" of={row.locked} tone="busy" />,
-          <Count key="dead" of={row.dead} tone="bad" />
+          <Count key="locked" value={row.locked} tone="busy" />,
+          <Count key="dead" value={row.dead} tone="bad" />
         ]
       }))}
     />

@@ -1,16 +1,16 @@
 // The schedules view: the last and next occurrence of each schedule.
 import type { ScheduleRow, SchedulesPage } from "../../src/internal/tools/dashboard/apiTypes.ts"
 import { usePolled } from "../api.ts"
-import { Badge, Button, Card, Page, Stale, Table, Waiting, When } from "../components.tsx"
-import { ask } from "../confirmDialog.tsx"
+import { Badge, Button, Card, Page, StaleWarning, Table, Loading, RelativeTime } from "../components.tsx"
+import { confirmMutation } from "../confirmDialog.tsx"
 
-export const Schedules = ({ canMend }: { readonly canMend: boolean }) => {
-  const { again, data, failed } = usePolled<SchedulesPage>("schedules")
+export const Schedules = ({ canWrite }: { readonly canWrite: boolean }) => {
+  const { refresh, data, failed } = usePolled<SchedulesPage>("schedules")
   return (
-    <Page title="Schedules" sub="Cron schedules that add jobs">
-      {data === undefined ? <Waiting failed={failed} /> : (
+    <Page title="Schedules" subtitle="Cron schedules that add jobs">
+      {data === undefined ? <Loading failed={failed} /> : (
         <>
-          <Stale failed={failed} />
+          <StaleWarning failed={failed} />
           <Card title="Schedules">
             <Table
               label="Schedules"
@@ -23,7 +23,7 @@ export const Schedules = ({ canMend }: { readonly canMend: boolean }) => {
                 { title: "Last" },
                 { title: "Next" },
                 { title: "State" },
-                ...(canMend ? [{ title: "Actions", silent: true, end: true }] : [])
+                ...(canWrite ? [{ title: "Actions", silent: true, end: true }] : [])
               ]}
               rows={data.schedules.map((row) => ({
                 key: `${row.type} ${row.name}`,
@@ -32,10 +32,10 @@ export const Schedules = ({ canMend }: { readonly canMend: boolean }) => {
                   <span key="type" class="mono">{row.type}</span>,
                   <code key="cron">{row.cron}</code>,
                   row.timeZone,
-                  <When key="last" at={row.lastAt} now={data.now} />,
-                  <When key="next" at={row.nextAt} now={data.now} />,
+                  <RelativeTime key="last" at={row.lastAt} now={data.now} />,
+                  <RelativeTime key="next" at={row.nextAt} now={data.now} />,
                   <ScheduleState key="state" row={row} now={data.now} />,
-                  ...(canMend ? [<Mending key="actions" row={row} again={again} />] : [])
+                  ...(canWrite ? [<ScheduleActions key="actions" row={row} refresh={refresh} />] : [])
                 ]
               }))}
             />
@@ -47,16 +47,16 @@ export const Schedules = ({ canMend }: { readonly canMend: boolean }) => {
 }
 
 /** Time in milliseconds after which a missed occurrence indicates that no process is running the schedule. */
-const LATE_MILLIS = 60_000
+const OVERDUE_MILLIS = 60_000
 
 const ScheduleState = ({ now, row }: { readonly row: ScheduleRow; readonly now: number }) =>
   row.isPaused
     ? <Badge tone="warn">paused</Badge>
-    : row.nextAt !== undefined && now - row.nextAt > LATE_MILLIS
+    : row.nextAt !== undefined && now - row.nextAt > OVERDUE_MILLIS
     ? <Badge tone="bad">overdue</Badge>
     : <Badge tone="good">active</Badge>
 
-const Mending = ({ again, row }: { readonly row: ScheduleRow; readonly again: () => void }) => {
+const ScheduleActions = ({ refresh, row }: { readonly row: ScheduleRow; readonly refresh: () => void }) => {
   const body = { type: row.type, name: row.name }
   return (
     <span class="actions end">
@@ -64,7 +64,7 @@ const Mending = ({ again, row }: { readonly row: ScheduleRow; readonly again: ()
         small
         label={`${row.isPaused ? "Resume" : "Pause"} ${row.name}`}
         onPress={() =>
-          ask({
+          confirmMutation({
             title: row.isPaused ? "Resume this schedule?" : "Pause this schedule?",
             text: (
               <p>
@@ -72,9 +72,9 @@ const Mending = ({ again, row }: { readonly row: ScheduleRow; readonly again: ()
                 {row.isPaused ? "will restart from the current time." : "will add no jobs until it is resumed."}
               </p>
             ),
-            yes: row.isPaused ? "Resume" : "Pause",
+            confirmLabel: row.isPaused ? "Resume" : "Pause",
             body: { ...body, operation: row.isPaused ? "resume-schedule" : "pause-schedule" },
-            done: again
+            onSuccess: refresh
           })}
       >
         {row.isPaused ? "Resume …" : "Pause …"}
@@ -83,7 +83,7 @@ const Mending = ({ again, row }: { readonly row: ScheduleRow; readonly again: ()
         small
         label={`Run ${row.name} now`}
         onPress={() =>
-          ask({
+          confirmMutation({
             title: "Run this schedule now?",
             text: (
               <p>
@@ -91,9 +91,9 @@ const Mending = ({ again, row }: { readonly row: ScheduleRow; readonly again: ()
                 <code>{row.name}</code>. Regular occurrences are not affected.
               </p>
             ),
-            yes: "Run now",
+            confirmLabel: "Run now",
             body: { ...body, operation: "run-schedule" },
-            done: again
+            onSuccess: refresh
           })}
       >
         Run now …
@@ -102,16 +102,16 @@ const Mending = ({ again, row }: { readonly row: ScheduleRow; readonly again: ()
         small
         label={`Reset ${row.name}`}
         onPress={() =>
-          ask({
+          confirmMutation({
             title: "Reset this schedule?",
             text: (
               <p>
                 <code>{row.name}</code> will restart from the current time. Missed occurrences will be dropped.
               </p>
             ),
-            yes: "Reset",
+            confirmLabel: "Reset",
             body: { ...body, operation: "reset-schedule" },
-            done: again
+            onSuccess: refresh
           })}
       >
         Reset …

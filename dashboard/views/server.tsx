@@ -2,75 +2,75 @@
 import type { ComponentChildren } from "preact"
 import { useRef, useState } from "preact/hooks"
 import type { DeadLetter, Message, ServerList, ServerPage } from "../../src/internal/tools/dashboard/apiTypes.ts"
-import { pathOf, usePolled } from "../api.ts"
-import { Age, Badge, Button, Card, Page, Pager, Stale, Stored, Table, Waiting, When } from "../components.tsx"
-import { ask } from "../confirmDialog.tsx"
+import { queryPath, usePolled } from "../api.ts"
+import { Age, Badge, Button, Card, Page, Pager, StaleWarning, StoredText, Table, Loading, RelativeTime } from "../components.tsx"
+import { confirmMutation } from "../confirmDialog.tsx"
 import { exact, plural } from "../format.ts"
-import { type Route, to } from "../route.ts"
+import { type Route, routeUrl } from "../route.ts"
 import { Problems } from "./serverTable.tsx"
 
-interface Shown {
+interface ServerViewProps {
   readonly data: ServerPage
   readonly params: Route["params"]
-  readonly canMend: boolean
-  readonly again: () => void
+  readonly canWrite: boolean
+  readonly refresh: () => void
 }
 
-export const Server = ({ canMend, route }: { readonly route: Route; readonly canMend: boolean }) => {
+export const Server = ({ canWrite, route }: { readonly route: Route; readonly canWrite: boolean }) => {
   const { params } = route
-  const { again, data: answer, failed } = usePolled<ServerPage>(pathOf("server", params))
+  const { refresh, data: response, failed } = usePolled<ServerPage>(queryPath("server", params))
   // Keep showing the previous data while another page of one of the server's lists loads.
   const address = JSON.stringify([params["definition"], params["tuid"]])
   const last = useRef<{ readonly address: string; readonly data: ServerPage | undefined } | undefined>(undefined)
-  if (answer !== undefined || last.current?.address !== address || failed !== undefined) {
-    last.current = { address, data: answer }
+  if (response !== undefined || last.current?.address !== address || failed !== undefined) {
+    last.current = { address, data: response }
   }
-  const data = answer ?? last.current?.data
+  const data = response ?? last.current?.data
   if (data === undefined) {
     return (
       <Page title="Server">
-        <Waiting failed={failed} />
+        <Loading failed={failed} />
       </Page>
     )
   }
-  const shown = { data, params, canMend, again }
+  const viewProps = { data, params, canMend: canWrite, again: refresh }
   return (
     <Page
       title={data.server.tuid}
       mono
-      sub={
+      subtitle={
         <>
           {data.server.definition}
           {data.hosted === undefined ? "" : data.hosted ? " · hosted" : " · started"} ·{" "}
           <Problems row={data.server} />
         </>
       }
-      actions={canMend ? <Actions {...shown} /> : undefined}
+      actions={canWrite ? <Actions {...viewProps} /> : undefined}
     >
-      <Stale failed={failed} />
+      <StaleWarning failed={failed} />
       {data.hint === undefined ? null : <p class="hint" role="note">{data.hint}</p>}
       {data.problems.map((problem) => <p key={problem} class="problem">Unreadable data: {problem}</p>)}
-      <Facts {...shown} />
+      <Summary {...viewProps} />
       <div class="columns">
         <State data={data} />
-        <Timers {...shown} />
+        <Timers {...viewProps} />
       </div>
-      <Queue {...shown} />
-      <DeadLetters {...shown} />
+      <Queue {...viewProps} />
+      <DeadLetters {...viewProps} />
     </Page>
   )
 }
 
-const Actions = ({ again, data }: Shown) => {
+const Actions = ({ refresh, data }: ServerViewProps) => {
   const { server } = data
   const { definition, tuid } = server
   return (
     <>
-      {data.casts.length === 0 ? null : <Button onPress={() => askCast(data, again)}>Cast …</Button>}
+      {data.casts.length === 0 ? null : <Button onPress={() => confirmCast(data, refresh)}>Cast …</Button>}
       {data.lock === undefined ? null : (
         <Button
           onPress={() =>
-            ask({
+            confirmMutation({
               title: "Unlock this server?",
               text: (
                 <>
@@ -81,9 +81,9 @@ const Actions = ({ again, data }: Shown) => {
                   <p>If the locked handler is still running, it will be interrupted and cannot commit.</p>
                 </>
               ),
-              yes: "Unlock",
+              confirmLabel: "Unlock",
               body: { operation: "unlock", definition, tuid },
-              done: again
+              onSuccess: refresh
             })}
         >
           Unlock …
@@ -92,7 +92,7 @@ const Actions = ({ again, data }: Shown) => {
       <Button
         tone="danger"
         onPress={() =>
-          ask({
+          confirmMutation({
             title: "Kill this server?",
             text: (
               <>
@@ -104,10 +104,10 @@ const Actions = ({ again, data }: Shown) => {
                 <p>Waiting calls will fail with an error that says that the server was killed.</p>
               </>
             ),
-            yes: "Kill server",
+            confirmLabel: "Kill server",
             danger: true,
             body: { operation: "kill", definition, tuid },
-            done: again
+            onSuccess: refresh
           })}
       >
         Kill …
@@ -116,18 +116,18 @@ const Actions = ({ again, data }: Shown) => {
   )
 }
 
-const askCast = (data: ServerPage, again: () => void) =>
-  ask({
+const confirmCast = (data: ServerPage, refresh: () => void) =>
+  confirmMutation({
     title: "Cast a message",
     text: (
       <p>
         The message will be added to the queue of <code>{data.server.definition} {data.server.tuid}</code>.
       </p>
     ),
-    yes: "Cast",
+    confirmLabel: "Cast",
     body: { operation: "cast", definition: data.server.definition, tuid: data.server.tuid },
     form: (set) => <CastForm tags={data.casts} set={set} />,
-    done: again
+    onSuccess: refresh
   })
 
 const CastForm = ({ set, tags }: {
@@ -137,7 +137,7 @@ const CastForm = ({ set, tags }: {
   const [tag, setTag] = useState(tags[0]!)
   const [text, setText] = useState("")
   const [problem, setProblem] = useState("")
-  const changed = (tag: string, text: string) => {
+  const onChange = (tag: string, text: string) => {
     setTag(tag)
     setText(text)
     try {
@@ -152,7 +152,7 @@ const CastForm = ({ set, tags }: {
     <div class="fields">
       <label>
         <span>Message</span>
-        <select data-first="" value={tag} onChange={(event) => changed(event.currentTarget.value, text)}>
+        <select data-first="" value={tag} onChange={(event) => onChange(event.currentTarget.value, text)}>
           {tags.map((name) => <option key={name}>{name}</option>)}
         </select>
       </label>
@@ -165,7 +165,7 @@ const CastForm = ({ set, tags }: {
           value={text}
           aria-invalid={problem !== ""}
           aria-describedby="payload-problem"
-          onInput={(event) => changed(tag, event.currentTarget.value)}
+          onInput={(event) => onChange(tag, event.currentTarget.value)}
         />
       </label>
       <p id="payload-problem" class="field-problem">{problem}</p>
@@ -173,22 +173,22 @@ const CastForm = ({ set, tags }: {
   )
 }
 
-const Fact = (props: { readonly name: string; readonly children?: ComponentChildren }) => (
+const SummaryItem = (props: { readonly name: string; readonly children?: ComponentChildren }) => (
   <div class="fact">
     <dt>{props.name}</dt>
     <dd>{props.children}</dd>
   </div>
 )
 
-const Facts = ({ data }: Shown) => (
+const Summary = ({ data }: ServerViewProps) => (
   <section class="card" aria-label="Summary">
     <dl class="facts">
-      <Fact name="Queued messages">{exact(data.server.waiting)}</Fact>
-      <Fact name="Oldest message">
+      <SummaryItem name="Queued messages">{exact(data.server.waiting)}</SummaryItem>
+      <SummaryItem name="Oldest message">
         <Age at={data.server.oldestAt} now={data.now} />
-      </Fact>
-      <Fact name="Failed attempts (head of queue)">{exact(data.server.attempts)}</Fact>
-      <Fact name="Lock">
+      </SummaryItem>
+      <SummaryItem name="Failed attempts (head of queue)">{exact(data.server.attempts)}</SummaryItem>
+      <SummaryItem name="Lock">
         {data.lock === undefined
           ? "free"
           : (
@@ -197,16 +197,16 @@ const Facts = ({ data }: Shown) => (
               <Age at={data.lock.at} now={data.now} />
             </>
           )}
-      </Fact>
-      <Fact name="Dead letters">{exact(data.server.dead)}</Fact>
-      <Fact name="Timers">{exact(data.server.timers)}</Fact>
-      <Fact name="Idempotency keys">{exact(data.keys)}</Fact>
-      <Fact name="Waiting calls">{exact(data.waitingCalls)}</Fact>
-      {data.stateVersion === undefined ? null : <Fact name="State version">{exact(data.stateVersion)}</Fact>}
-      {data.wakeAt === undefined ? null : (
-        <Fact name="Next alarm">
-          <When at={data.wakeAt} now={data.now} />
-        </Fact>
+      </SummaryItem>
+      <SummaryItem name="Dead letters">{exact(data.server.dead)}</SummaryItem>
+      <SummaryItem name="Timers">{exact(data.server.timers)}</SummaryItem>
+      <SummaryItem name="Idempotency keys">{exact(data.idempotencyKeys)}</SummaryItem>
+      <SummaryItem name="Waiting calls">{exact(data.waitingCalls)}</SummaryItem>
+      {data.stateVersion === undefined ? null : <SummaryItem name="State version">{exact(data.stateVersion)}</SummaryItem>}
+      {data.alarmAt === undefined ? null : (
+        <SummaryItem name="Next alarm">
+          <RelativeTime at={data.alarmAt} now={data.now} />
+        </SummaryItem>
       )}
     </dl>
   </section>
@@ -214,23 +214,23 @@ const Facts = ({ data }: Shown) => (
 
 const State = ({ data }: { readonly data: ServerPage }) => (
   <Card title="State">
-    {data.state === undefined ? <p class="empty">No state.</p> : <Stored label="State" text={data.state} />}
+    {data.state === undefined ? <p class="empty">No state.</p> : <StoredText label="State" text={data.state} />}
   </Card>
 )
 
 /** The pager of one of the server's lists. Hidden if the list has only one page. */
-const Pages = ({ data, list, of, params }: Pick<Shown, "data" | "params"> & {
+const ListPager = ({ data, list, listName, params }: Pick<ServerViewProps, "data" | "params"> & {
   readonly list: ServerList
-  readonly of: string
+  readonly listName: string
 }) => {
   const next = data.cursor[list]
   const isFirst = params[list] === undefined
   if (isFirst && next === undefined) return null
   return (
     <Pager
-      of={of}
-      first={isFirst ? undefined : to("server", { ...params, [list]: undefined })}
-      next={next === undefined ? undefined : to("server", { ...params, [list]: next })}
+      listName={listName}
+      first={isFirst ? undefined : routeUrl("server", { ...params, [list]: undefined })}
+      next={next === undefined ? undefined : routeUrl("server", { ...params, [list]: next })}
     />
   )
 }
@@ -239,10 +239,10 @@ const Pages = ({ data, list, of, params }: Pick<Shown, "data" | "params"> & {
 const emptyText = (params: Route["params"], list: ServerList, none: string): string =>
   params[list] === undefined ? none : "None on this page."
 
-const Timers = ({ data, params }: Shown) => (
+const Timers = ({ data, params }: ServerViewProps) => (
   <Card
     title="Timers"
-    at={params["timers"] ?? ""}
+    pageKey={params["timers"] ?? ""}
     note={data.server.timers === 0 ? undefined : exact(data.server.timers)}
   >
     <Table
@@ -254,12 +254,12 @@ const Timers = ({ data, params }: Shown) => (
         cells: [
           <span key="id" class="mono">{timer.id ?? "unreadable"}</span>,
           timer.tag ?? "",
-          <When key="at" at={timer.at} now={data.now} />,
-          timer.again
+          <RelativeTime key="at" at={timer.at} now={data.now} />,
+          timer.recurrence
         ]
       }))}
     />
-    <Pages data={data} params={params} list="timers" of="timers" />
+    <ListPager data={data} params={params} list="timers" listName="timers" />
   </Card>
 )
 
@@ -268,14 +268,14 @@ const Payload = ({ message }: { readonly message: Message }) => (
     <summary>
       <span class="mono">{message.tag ?? "unreadable"}</span>
     </summary>
-    <Stored label={`Payload of ${message.tag ?? "an unreadable message"}`} text={message.payload} />
+    <StoredText label={`Payload of ${message.tag ?? "an unreadable message"}`} text={message.payload} />
   </details>
 )
 
-const Queue = ({ data, params }: Shown) => (
+const Queue = ({ data, params }: ServerViewProps) => (
   <Card
     title="Queue"
-    at={params["queue"] ?? ""}
+    pageKey={params["queue"] ?? ""}
     note={data.server.waiting === 0 ? undefined : plural(data.server.waiting, "message")}
   >
     {data.lock?.message === undefined ? null : (
@@ -287,24 +287,24 @@ const Queue = ({ data, params }: Shown) => (
     <Table
       label="Queue"
       empty={emptyText(params, "queue", "The queue is empty.")}
-      columns={[{ title: "Message" }, { title: "Attempts", end: true }, { title: "Sent", end: true }]}
+      columns={[{ title: "Message" }, { title: "Attempts", alignEnd: true }, { title: "Sent", alignEnd: true }]}
       rows={data.queue.map((message) => ({
         key: message.id,
         cells: [
           <Payload key="message" message={message} />,
           exact(message.attempts),
-          <When key="at" at={message.at} now={data.now} />
+          <RelativeTime key="at" at={message.at} now={data.now} />
         ]
       }))}
     />
-    <Pages data={data} params={params} list="queue" of="queue" />
+    <ListPager data={data} params={params} list="queue" listName="queue" />
   </Card>
 )
 
-const DeadLetters = ({ again, canMend, data, params }: Shown) => {
+const DeadLetters = ({ refresh, canWrite, data, params }: ServerViewProps) => {
   const { definition, tuid } = data.server
-  const askRequeue = (letter: DeadLetter) =>
-    ask({
+  const confirmRequeue = (letter: DeadLetter) =>
+    confirmMutation({
       title: "Requeue this dead letter?",
       text: (
         <p>
@@ -312,25 +312,25 @@ const DeadLetters = ({ again, canMend, data, params }: Shown) => {
           <code>{definition} {tuid}</code>, with its attempt count reset.
         </p>
       ),
-      yes: "Requeue",
+      confirmLabel: "Requeue",
       body: { operation: "requeue", definition, tuid, id: letter.id },
-      done: again
+      onSuccess: refresh
     })
-  const askRemove = (letter: DeadLetter) =>
-    ask({
+  const confirmRemove = (letter: DeadLetter) =>
+    confirmMutation({
       title: "Remove this dead letter?",
       text: (
         <p>
           <code>{letter.tag ?? "an unreadable message"}</code> of <code>{definition} {tuid}</code> will be permanently deleted.
         </p>
       ),
-      yes: "Remove",
+      confirmLabel: "Remove",
       danger: true,
       body: { operation: "remove", definition, tuid, id: letter.id },
-      done: again
+      onSuccess: refresh
     })
-  const askAll = (operation: "requeue" | "remove") =>
-    ask({
+  const confirmAll = (operation: "requeue" | "remove") =>
+    confirmMutation({
       title: operation === "requeue" ? "Requeue all dead letters?" : "Remove all dead letters?",
       text: (
         <p>
@@ -339,22 +339,22 @@ const DeadLetters = ({ again, canMend, data, params }: Shown) => {
             : "will be permanently deleted."}
         </p>
       ),
-      yes: operation === "requeue" ? "Requeue all" : "Remove all",
+      confirmLabel: operation === "requeue" ? "Requeue all" : "Remove all",
       danger: operation === "remove",
       body: { operation, definition, tuid, all: true },
-      done: again
+      onSuccess: refresh
     })
-  const all = (
+  const bulkActions = (
     <>
-      <Button small onPress={() => askAll("requeue")}>Requeue all …</Button>
-      <Button small tone="danger" onPress={() => askAll("remove")}>Remove all …</Button>
+      <Button small onPress={() => confirmAll("requeue")}>Requeue all …</Button>
+      <Button small tone="danger" onPress={() => confirmAll("remove")}>Remove all …</Button>
     </>
   )
   return (
     <Card
       title="Dead letters"
-      at={params["dead"] ?? ""}
-      actions={canMend && data.server.dead > 1 ? all : undefined}
+      pageKey={params["dead"] ?? ""}
+      actions={canWrite && data.server.dead > 1 ? bulkActions : undefined}
       note={data.server.dead === 0 ? undefined : exact(data.server.dead)}
     >
       {data.deadLetters.length === 0 ?
@@ -366,19 +366,19 @@ const DeadLetters = ({ again, canMend, data, params }: Shown) => {
                 <div class="letter-head">
                   <Badge tone="bad">{letter.tag ?? "unreadable"}</Badge>
                   <span class="muted">
-                    {plural(letter.attempts, "attempt")}, dead-lettered <When at={letter.at} now={data.now} />
+                    {plural(letter.attempts, "attempt")}, dead-lettered <RelativeTime at={letter.at} now={data.now} />
                   </span>
-                  {canMend
+                  {canWrite
                     ? (
                       <span class="actions">
-                        <Button small label={`Requeue ${letter.tag ?? "message"}`} onPress={() => askRequeue(letter)}>
+                        <Button small label={`Requeue ${letter.tag ?? "message"}`} onPress={() => confirmRequeue(letter)}>
                           Requeue …
                         </Button>
                         <Button
                           small
                           tone="danger"
                           label={`Remove ${letter.tag ?? "message"}`}
-                          onPress={() => askRemove(letter)}
+                          onPress={() => confirmRemove(letter)}
                         >
                           Remove …
                         </Button>
@@ -386,16 +386,16 @@ const DeadLetters = ({ again, canMend, data, params }: Shown) => {
                     )
                     : null}
                 </div>
-                <Stored label={`Payload of ${letter.tag ?? "an unreadable message"}`} text={letter.payload} />
+                <StoredText label={`Payload of ${letter.tag ?? "an unreadable message"}`} text={letter.payload} />
                 <details>
                   <summary>Failure cause</summary>
-                  <Stored label="Cause" text={letter.cause} />
+                  <StoredText label="Cause" text={letter.cause} />
                 </details>
               </li>
             ))}
           </ul>
         )}
-      <Pages data={data} params={params} list="dead" of="dead letters" />
+      <ListPager data={data} params={params} list="dead" listName="dead letters" />
     </Card>
   )
 }

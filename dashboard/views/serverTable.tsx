@@ -1,18 +1,18 @@
 // The table of servers, with a badge for each problem.
 import type { ServerRow } from "../../src/internal/tools/dashboard/apiTypes.ts"
 import { Age, Badge, Count, Table } from "../components.tsx"
-import { to } from "../route.ts"
+import { routeUrl } from "../route.ts"
 
 export const Problems = ({ row }: { readonly row: ServerRow }) =>
   row.problems.length === 0
     ? <Badge tone="good">healthy</Badge>
     : (
       <span class="badges">
-        {row.problems.map((problem) => <Badge key={problem} tone={toneOf(problem)}>{problem}</Badge>)}
+        {row.problems.map((problem) => <Badge key={problem} tone={problemTone(problem)}>{problem}</Badge>)}
       </span>
     )
 
-const toneOf = (problem: string) => problem.includes("dead") || problem.includes("crash") ? "bad" : "warn"
+const problemTone = (problem: string) => problem.includes("dead") || problem.includes("crash") ? "bad" : "warn"
 
 export const ServerTable = (props: {
   readonly label: string
@@ -26,21 +26,21 @@ export const ServerTable = (props: {
     columns={[
       { title: "Server" },
       { title: "Definition" },
-      { title: "Queued", end: true },
-      { title: "Oldest message", end: true },
-      { title: "Locked for", end: true },
-      { title: "Dead letters", end: true },
+      { title: "Queued", alignEnd: true },
+      { title: "Oldest message", alignEnd: true },
+      { title: "Locked for", alignEnd: true },
+      { title: "Dead letters", alignEnd: true },
       { title: "State" }
     ]}
     rows={props.rows.map((row) => ({
       key: JSON.stringify([row.definition, row.tuid]),
       cells: [
-        <a key="server" class="mono" href={to("server", { definition: row.definition, tuid: row.tuid })}>{row.tuid}</a>,
+        <a key="server" class="mono" href={routeUrl("server", { definition: row.definition, tuid: row.tuid })}>{row.tuid}</a>,
         row.definition,
-        <Count key="waiting" of={row.waiting} />,
+        <Count key="waiting" value={row.waiting} />,
         <Age key="oldest" at={row.oldestAt} now={props.page.now} />,
         <Age key="locked" at={row.lockedAt} now={props.page.now} />,
-        <Count key="dead" of={row.dead} tone="bad" />,
+        <Count key="dead" value={row.dead} tone="bad" />,
         <Problems key="state" row={row} />
       ]
     }))}

@@ -1,29 +1,29 @@
 // The paginated list of servers, filtered by definition and tuid prefix.
 import { useEffect, useRef, useState } from "preact/hooks"
 import type { ServersPage } from "../../src/internal/tools/dashboard/apiTypes.ts"
-import { pathOf, usePolled } from "../api.ts"
-import { Card, Page, Pager, Stale, Waiting } from "../components.tsx"
+import { queryPath, usePolled } from "../api.ts"
+import { Card, Page, Pager, StaleWarning, Loading } from "../components.tsx"
 import { plural } from "../format.ts"
-import { go, type Route, to } from "../route.ts"
+import { navigate, type Route, routeUrl } from "../route.ts"
 import { ServerTable } from "./serverTable.tsx"
 
 export const Servers = ({ route: { params } }: { readonly route: Route }) => {
-  const { data, failed } = usePolled<ServersPage>(pathOf("servers", params))
+  const { data, failed } = usePolled<ServersPage>(queryPath("servers", params))
   const { cursor, ...search } = params
   // A response that is filtered by definition omits the definition names, so keep the names from the last unfiltered
   // response.
   const definitions = useRef<ReadonlyArray<string>>([])
   if (data !== undefined && data.definitions.length > 0) definitions.current = data.definitions
   return (
-    <Page title="Servers" sub="Every server of the tenant, by definition and tuid">
+    <Page title="Servers" subtitle="Every server of the tenant, by definition and tuid">
       <Search params={search} definitions={definitions.current} />
       <Card
         title={search["stuck"] === "1" ? "Servers that need attention" : "Servers"}
         note={data === undefined ? undefined : plural(data.rows.length, "server")}
       >
-        {data === undefined ? <Waiting failed={failed} /> : (
+        {data === undefined ? <Loading failed={failed} /> : (
           <>
-            <Stale failed={failed} />
+            <StaleWarning failed={failed} />
             <ServerTable
               label="Servers"
               empty={data.cursor === undefined
@@ -33,10 +33,10 @@ export const Servers = ({ route: { params } }: { readonly route: Route }) => {
               rows={data.rows}
             />
             <Pager
-              first={cursor === undefined ? undefined : to("servers", search)}
-              next={data.cursor === undefined ? undefined : to("servers", { ...search, cursor: data.cursor })}
+              first={cursor === undefined ? undefined : routeUrl("servers", search)}
+              next={data.cursor === undefined ? undefined : routeUrl("servers", { ...search, cursor: data.cursor })}
             >
-              {plural(data.looked, "server")} scanned
+              {plural(data.scanned, "server")} scanned
             </Pager>
           </>
         )}
@@ -50,12 +50,12 @@ const Search = ({ definitions, params }: {
   readonly definitions: ReadonlyArray<string>
 }) => {
   const [prefix, setPrefix] = useState(params["prefix"] ?? "")
-  const seen = useRef(params["prefix"])
+  const previousPrefix = useRef(params["prefix"])
   useEffect(() => {
-    if (seen.current !== params["prefix"]) setPrefix(params["prefix"] ?? "")
-    seen.current = params["prefix"]
+    if (previousPrefix.current !== params["prefix"]) setPrefix(params["prefix"] ?? "")
+    previousPrefix.current = params["prefix"]
   }, [params["prefix"]])
-  const change = (fields: Record<string, string | undefined>) => go("servers", { ...params, prefix, ...fields })
+  const change = (fields: Record<string, string | undefined>) => navigate("servers", { ...params, prefix, ...fields })
   const names = params["definition"] === undefined || definitions.includes(params["definition"])
     ? definitions
     : [params["definition"], ...definitions]

@@ -4,9 +4,9 @@ import { Backend, type BackendError, DgenServer, MemoryBackend, SqliteBackend, T
 import { spawn } from "node:child_process"
 import * as path from "node:path"
 import { copyKey } from "../../src/internal/tenant/layout.ts"
-import { copy, type Place, type Progress } from "../../src/internal/tools/cli/copy.ts"
+import { copy, type CopyEndpoint, type CopyProgress } from "../../src/internal/tools/cli/copy.ts"
 import * as Bars from "../../src/internal/tools/cli/progress.ts"
-import { forEachPart } from "../../src/internal/tools/cli/tenantScan.ts"
+import { forEachBatch } from "../../src/internal/tools/cli/tenantScan.ts"
 import { Ledger, ledger, ledgerActions } from "../suites/server/ledger.ts"
 import { withDriver } from "../support/driver.ts"
 import { temporaryFolder } from "../support/temporary.ts"
@@ -17,20 +17,20 @@ const folder = temporaryFolder()
 const build = (layer: Layer.Layer<Backend.Backend, BackendError.BackendError>) =>
   Effect.map(Layer.build(Layer.fresh(layer)), (context) => Context.get(context, Backend.Backend))
 
-const place = (backend: Backend.Backend["Service"], name: string, ...names: ReadonlyArray<string>): Place => ({
+const place = (backend: Backend.Backend["Service"], name: string, ...names: ReadonlyArray<string>): CopyEndpoint => ({
   backend,
   path: names,
   name
 })
 
 /** Runs on a tenant of a backend. */
-const inTenant = <A, E>(at: Place, effect: Effect.Effect<A, E, Tenant.Tenant | Scope.Scope>) =>
+const inTenant = <A, E>(at: CopyEndpoint, effect: Effect.Effect<A, E, Tenant.Tenant | Scope.Scope>) =>
   Effect.scoped(effect).pipe(
     Effect.provide(Layer.fresh(Tenant.layer(at.path)).pipe(Layer.provide(Layer.succeed(Backend.Backend, at.backend))))
   )
 
 /** Rows with short and long values, more than one part of them. */
-const fill = (at: Place, rows: number) =>
+const fill = (at: CopyEndpoint, rows: number) =>
   inTenant(
     at,
     Effect.forEach(
@@ -45,11 +45,11 @@ const fill = (at: Place, rows: number) =>
   )
 
 /** All rows of a tenant as hex, without what is the processes' own. */
-const rowsOf = (at: Place) =>
+const rowsOf = (at: CopyEndpoint) =>
   Effect.gen(function*() {
     const rows: Array<readonly [string, string]> = []
     const prefix = yield* at.backend.directory.open(at.path)
-    yield* forEachPart(at.backend, prefix, {}, (part) =>
+    yield* forEachBatch(at.backend, prefix, {}, (part) =>
       Effect.sync(() => {
         for (const row of part) {
           rows.push([Buffer.from(row.key).toString("hex"), Buffer.from(row.value).toString("hex")])
@@ -91,7 +91,7 @@ describe("copy", () => {
       const from = place(yield* build(MemoryBackend.layer), "from", "a")
       const to = place(yield* build(MemoryBackend.layer), "to", "a")
       yield* fill(from, 3_000)
-      const breakAt = (rows: number) => (progress: Progress) =>
+      const breakAt = (rows: number) => (progress: CopyProgress) =>
         progress.phase === "copying" && progress.rows >= rows ? Effect.interrupt : Effect.void
       const seen: Array<number> = []
       for (const rows of [1, 800, 2_000]) {
@@ -157,7 +157,7 @@ describe("copy", () => {
           Tenant.transact(Transaction.set([side], new Uint8Array(1)))
         )
         let wrote = false
-        const progress = ({ phase }: Progress) => {
+        const progress = ({ phase }: CopyProgress) => {
           if (wrote || phase !== "copying") return Effect.void
           wrote = true
           return Effect.orDie(write)
@@ -183,7 +183,7 @@ describe("copy", () => {
       // versions that the target would not reach by itself
       yield* from.backend.advanceVersion!(1_000_000_000_000n)
       const serve = <A, E>(
-        at: Place,
+        at: CopyEndpoint,
         consume: boolean,
         use: (server: Ledger["Service"]) => Effect.Effect<A, E, Scope.Scope>
       ) =>

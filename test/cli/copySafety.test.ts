@@ -6,7 +6,7 @@ import * as fs from "node:fs"
 import * as path from "node:path"
 import { Readable } from "node:stream"
 import { runTo } from "../../src/internal/tools/cli/command.ts"
-import { copy, type Progress } from "../../src/internal/tools/cli/copy.ts"
+import { copy, type CopyProgress } from "../../src/internal/tools/cli/copy.ts"
 import { temporaryFolder } from "../support/temporary.ts"
 
 const folder = temporaryFolder()
@@ -47,7 +47,7 @@ const failureOf = <A, R>(effect: Effect.Effect<A, { readonly message: string }, 
 /** Options that run an effect once, after the first part is written. */
 const afterFirstPart = (effect: Effect.Effect<unknown>) => {
   let isFirst = true
-  const progress = ({ phase }: Progress) => {
+  const progress = ({ phase }: CopyProgress) => {
     if (phase !== "copying" || !isFirst) return Effect.void
     isFirst = false
     return Effect.asVoid(effect)
@@ -98,7 +98,7 @@ describe("effect-dgen copy", () => {
       const [from, to] = [yield* storeWith("new"), yield* storeWith("app")]
       const options = "--tenant new --to-tenant app --restart"
       for (const answer of [undefined, "", "no"]) {
-        assert.strictEqual((yield* Effect.flip(command(from.url, to.url, options, answer)))._tag, "Refused")
+        assert.strictEqual((yield* Effect.flip(command(from.url, to.url, options, answer)))._tag, "NotConfirmed")
       }
       assert.match(yield* failureOf(command(from.url, to.url, "--tenant new --to-tenant app --yes")), /not empty/)
       assert.deepStrictEqual(yield* to.contents, { app: ["app"] })

@@ -8,8 +8,8 @@ import { PassThrough } from "node:stream"
 import * as Ranges from "../../src/internal/encoding/tuple/ranges.ts"
 import { CurrentTenant } from "../../src/internal/tenant/service.ts"
 import { runTo } from "../../src/internal/tools/cli/command.ts"
-import { codeOf } from "../../src/internal/tools/cli/errors.ts"
-import { oneLine, tableOf } from "../../src/internal/tools/cli/output.ts"
+import { exitCodeFor } from "../../src/internal/tools/cli/errors.ts"
+import { escapeLine, formatTable } from "../../src/internal/tools/cli/output.ts"
 import { until } from "../suites/server/support.ts"
 import { temporaryFolder } from "../support/temporary.ts"
 import { byTier, SLOW } from "../support/tier.ts"
@@ -49,7 +49,7 @@ const inProcess = Effect.fnUntraced(function*(args: ReadonlyArray<string>) {
   const stream = (name: "out" | "err") => ({ write: (text: string) => texts[name] += text })
   return yield* Effect.match(runTo(args, { out: stream("out"), err: stream("err") }), {
     onSuccess: (): Ended => ({ code: 0, ...texts }),
-    onFailure: (error): Ended => ({ code: codeOf(error), out: texts.out, err: texts.err + error.message })
+    onFailure: (error): Ended => ({ code: exitCodeFor(error), out: texts.out, err: texts.err + error.message })
   })
 })
 
@@ -385,13 +385,13 @@ describe("what people see", () => {
   it("fits the terminal, and is whole in a pipe", () => {
     const rows = [{ name: "x".repeat(200), count: 1_234 }, { name: "日本語", count: 5 }]
     const columns = [["NAME", (row: any) => row.name], ["COUNT", (row: any) => row.count]] as const
-    assert.deepStrictEqual(tableOf(rows, columns, 30), [
+    assert.deepStrictEqual(formatTable(rows, columns, 30), [
       "NAME                     COUNT",
       `${"x".repeat(22)}…  1,234`,
       `日本語${" ".repeat(23)}5`
     ])
-    assert.include(tableOf(rows, columns, undefined)[1], "x".repeat(200))
-    assert.strictEqual(oneLine("a\r\n\t\u001b[31m\u202e\u009b\u200b"), "a\\r\\n\\t\\u001b[31m\\u202e\\u009b\\u200b")
+    assert.include(formatTable(rows, columns, undefined)[1], "x".repeat(200))
+    assert.strictEqual(escapeLine("a\r\n\t\u001b[31m\u202e\u009b\u200b"), "a\\r\\n\\t\\u001b[31m\\u202e\\u009b\\u200b")
   })
 
   for (const [answer, isKilled] of [["y", true], ["n", false], ["", false]] as const) {

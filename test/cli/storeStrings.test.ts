@@ -6,7 +6,7 @@ import * as fs from "node:fs"
 import * as path from "node:path"
 import { inspect } from "node:util"
 import { runTo } from "../../src/internal/tools/cli/command.ts"
-import { storeOf } from "../../src/internal/tools/cli/stores.ts"
+import { parseStore } from "../../src/internal/tools/cli/stores.ts"
 import { temporaryFolder } from "../support/temporary.ts"
 
 const folder = temporaryFolder()
@@ -121,7 +121,7 @@ describe("store strings", () => {
         "postgres://me:hunter2@/db?host=/run/postgresql": "postgres://me@/db"
       }
       for (const [text, name] of Object.entries(names)) {
-        assert.strictEqual((yield* storeOf("store", text, true)).name, name)
+        assert.strictEqual((yield* parseStore("store", text, true)).name, name)
       }
     }))
 

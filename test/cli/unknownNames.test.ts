@@ -6,12 +6,12 @@ import * as fs from "node:fs"
 import * as path from "node:path"
 import { DatabaseSync } from "node:sqlite"
 import { run } from "../../src/internal/tools/cli/command.ts"
-import { codeOf } from "../../src/internal/tools/cli/errors.ts"
+import { exitCodeFor } from "../../src/internal/tools/cli/errors.ts"
 import { allRows, populate } from "../suites/admin/populated.ts"
 import { temporaryFolder } from "../support/temporary.ts"
 
 const failureOf = (args: ReadonlyArray<string>) =>
-  Effect.map(Effect.flip(run(args, { write: () => {} })), (error) => ({ code: codeOf(error), message: error.message }))
+  Effect.map(Effect.flip(run(args, { write: () => {} })), (error) => ({ code: exitCodeFor(error), message: error.message }))
 
 const serverCommands = (address: string) => [
   ...["server", "queue", "dead", "timers", "idempotency-keys", "unlock", "kill"].map((command) => `${command} ${address}`),

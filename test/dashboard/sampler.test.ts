@@ -97,8 +97,8 @@ describe("the measuring of a dashboard", () => {
       yield* scan(1)
       yield* scan(2)
       const one = yield* measuring.overview
-      assert.isTrue(one.isWhole)
-      assert.deepInclude(one.definitions[0], { name: "Till", looked: 2, waiting: 4, oldestAt: 1_000_000, dead: 0 })
+      assert.isTrue(one.isComplete)
+      assert.deepInclude(one.definitions[0], { name: "Till", scanned: 2, waiting: 4, oldestAt: 1_000_000, dead: 0 })
       assert.strictEqual(one.history.oldestMillis.at(-1), 10_000)
       yield* Tenant.transact(Effect.gen(function*() {
         yield* DgenQueue.consume(Till.queue({ tuid: ["till", 1] }), 2)
@@ -132,21 +132,21 @@ describe("the measuring of a dashboard", () => {
       )
       const { measuring } = yield* counted
       const first = yield* measuring.overview
-      assert.isFalse(first.isWhole)
-      assert.isBelow(first.looked, many)
+      assert.isFalse(first.isComplete)
+      assert.isBelow(first.scanned, many)
       const whole = yield* Effect.repeat(Effect.andThen(pass(1), measuring.overview), {
-        until: ({ isWhole }) => isWhole,
+        until: ({ isComplete }) => isComplete,
         times: 100
       })
-      assert.strictEqual(whole.looked, many)
+      assert.strictEqual(whole.scanned, many)
       assert.strictEqual(whole.definitions[0]!.waiting, many)
       // bounded, whatever there is
-      const { troubled, troubledCount } = yield* Effect.repeat(Effect.andThen(pass(1), measuring.overview), {
-        until: ({ troubledCount }) => troubledCount === many,
+      const { stuck, stuckCount } = yield* Effect.repeat(Effect.andThen(pass(1), measuring.overview), {
+        until: ({ stuckCount }) => stuckCount === many,
         times: 200
       })
-      assert.strictEqual(troubledCount, many)
-      assert.strictEqual(troubled.length, 20)
+      assert.strictEqual(stuckCount, many)
+      assert.strictEqual(stuck.length, 20)
     })
   )
 

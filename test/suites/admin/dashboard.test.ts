@@ -25,7 +25,7 @@ storeSuite((store, backend) => {
 
         const overview = (yield* look("overview")).json
         assert.deepInclude(overview.definitions[0], { name: "Cart", hosted: true, dead: 1, locked: 1 })
-        assert.deepStrictEqual(overview.troubled.map((row: any) => row.tuid), ["[\"cart\",1]"])
+        assert.deepStrictEqual(overview.stuck.map((row: any) => row.tuid), ["[\"cart\",1]"])
         assert.deepInclude(overview.jobs[0].counts, { pending: 1, finished: 1, dead: 1 })
         const { rows } = (yield* look("servers?prefix=%5B%22cart%22")).json
         assert.deepStrictEqual(rows.map((row: any) => [row.tuid, row.waiting, row.dead]), [

@@ -6,11 +6,11 @@ import * as Option from "effect/Option"
 import * as Result from "effect/Result"
 import type * as Tuple from "../../../Tuple.ts"
 import { parseElementArgument, parseElement } from "../admin/tupleSyntax.ts"
-import { usage, type UsageError } from "./errors.ts"
+import { failUsage, type UsageError } from "./errors.ts"
 import { STORE_VARIABLE, TENANT_VARIABLE } from "./stores.ts"
 
 /** Declares an optional string flag. */
-export const text = (name: string, metavar: string, description: string) =>
+export const optionalString = (name: string, metavar: string, description: string) =>
   Flag.String(name).pipe(
     Flag.withMetavar(metavar),
     Flag.withDescription(description),
@@ -18,7 +18,7 @@ export const text = (name: string, metavar: string, description: string) =>
     Flag.map(Option.getOrUndefined)
   )
 
-export const whole = (name: string, description: string) =>
+export const optionalInt = (name: string, description: string) =>
   Flag.Int(name).pipe(
     Flag.withMetavar("N"),
     Flag.withDescription(description),
@@ -29,7 +29,7 @@ export const whole = (name: string, description: string) =>
 export const flag = (name: string, description: string) =>
   Flag.Boolean(name).pipe(Flag.withDescription(description), Flag.withDefault(false))
 
-export const store = text(
+export const store = optionalString(
   "store",
   "STORE",
   `Store to open: sqlite:FILE, foundationdb:CLUSTERFILE or postgres://USER@HOST/DATABASE (default: ${STORE_VARIABLE})`
@@ -42,16 +42,16 @@ export const values = flag("values", "Show values that have no redaction mask (t
 export const yes = flag("yes", "Delete without asking for confirmation")
 
 /** Flags of every command that operates on a tenant. */
-export const where = {
+export const tenantFlags = {
   store,
-  tenant: text("tenant", "PATH", `Tenant path, as my-app/carts or a JSON array of names (default: ${TENANT_VARIABLE})`),
+  tenant: optionalString("tenant", "PATH", `Tenant path, as my-app/carts or a JSON array of names (default: ${TENANT_VARIABLE})`),
   json
 }
 
 /** Flags of every command that lists pages. */
-export const paging = {
-  limit: whole("limit", "Maximum number of rows"),
-  cursor: text("cursor", "CURSOR", "Continue from the cursor that a previous page printed"),
+export const paginationFlags = {
+  limit: optionalInt("limit", "Maximum number of rows"),
+  cursor: optionalString("cursor", "CURSOR", "Continue from the cursor that a previous page printed"),
   all: flag("all", "List all rows, without a limit")
 }
 
@@ -65,18 +65,18 @@ export const address = {
 
 export const type = Argument.String("type").pipe(Argument.withDescription("Job type, such as mail, 7 or [\"mail\",\"de\"]"))
 
-export const id = (of: string) => Argument.String("id").pipe(Argument.withDescription(`Id of ${of}`))
+export const id = (subject: string) => Argument.String("id").pipe(Argument.withDescription(`Id of ${subject}`))
 
 /** Parses a tuid argument. */
-export const tuidOf = (text: string): Effect.Effect<Tuple.Tuple, UsageError> => {
-  const parsed = parseElement(text)
-  if (Result.isFailure(parsed) && /^\s*\[/.test(text)) {
-    return usage(`invalid tuid ${JSON.stringify(text)}: ${parsed.failure}`)
+export const parseTuid = (input: string): Effect.Effect<Tuple.Tuple, UsageError> => {
+  const parsed = parseElement(input)
+  if (Result.isFailure(parsed) && /^\s*\[/.test(input)) {
+    return failUsage(`invalid tuid ${JSON.stringify(input)}: ${parsed.failure}`)
   }
-  const element = parseElementArgument(text)
+  const element = parseElementArgument(input)
   if (!Array.isArray(element)) return Effect.succeed([element])
-  return element.length > 0 ? Effect.succeed(element) : usage("a tuid must have at least one element")
+  return element.length > 0 ? Effect.succeed(element) : failUsage("a tuid must have at least one element")
 }
 
 /** Parses a job type or job id argument. */
-export const elementOf = (text: string): Tuple.Element => parseElementArgument(text)
+export const parseTypeOrId = (input: string): Tuple.Element => parseElementArgument(input)

@@ -7,13 +7,13 @@ import * as GlobalFlag from "effect/cli/GlobalFlag"
 import * as Console from "effect/Console"
 import * as Effect from "effect/Effect"
 import * as Layer from "effect/Layer"
-import { parserError, withoutCredentials } from "./argumentErrors.ts"
+import { toUsageError, withoutCredentials } from "./argumentErrors.ts"
 import { copyCommands } from "./copyCommands.ts"
 import { dashboardCommands } from "./dashboard.ts"
 import { environment } from "./environment.ts"
 import type { NotFound, UsageError } from "./errors.ts"
 import { jobCommands } from "./jobs.ts"
-import { type Output, OutputOf } from "./output.ts"
+import { type Output, CurrentOutput } from "./output.ts"
 import { serverCommands } from "./servers.ts"
 import { tenantCommands } from "./tenants.ts"
 
@@ -59,9 +59,9 @@ const presenter: CliOutput.Presenter = {
 }
 
 /** Creates a `Console` that sends the output of Effect's CLI module to the given streams. */
-const consoleOf = ({ err, out }: Output): Console.Console => {
-  const line = (stream: Output["out"]) => (...texts: ReadonlyArray<unknown>) =>
-    void stream.write(`${texts.map(String).join(" ")}\n`)
+const makeConsole = ({ err, out }: Output): Console.Console => {
+  const line = (stream: Output["out"]) => (...values: ReadonlyArray<unknown>) =>
+    void stream.write(`${values.map(String).join(" ")}\n`)
   return {
     ...globalThis.console,
     log: line(out),
@@ -73,19 +73,19 @@ const consoleOf = ({ err, out }: Output): Console.Console => {
 
 const VERSION = "0.1.0"
 
-const parsed = Command.runWith(root, { version: VERSION, renderErrors: false })
+const runRoot = Command.runWith(root, { version: VERSION, renderErrors: false })
 
 /** The errors of all commands. */
-type Failure = Exclude<Effect.Error<ReturnType<typeof parsed>>, CliError.CliError> | NotFound | UsageError
+type CommandError = Exclude<Effect.Error<ReturnType<typeof runRoot>>, CliError.CliError> | NotFound | UsageError
 
 /** Runs a command and writes to the given output. */
-export const runTo = (args: ReadonlyArray<string>, output: Output): Effect.Effect<void, Failure> =>
-  parsed(args).pipe(
-    Effect.catch((error): Effect.Effect<never, Failure> =>
-      CliError.isCliError(error) ? Effect.fail(parserError(error)) : withoutCredentials(error as Failure, args)
+export const runTo = (args: ReadonlyArray<string>, output: Output): Effect.Effect<void, CommandError> =>
+  runRoot(args).pipe(
+    Effect.catch((error): Effect.Effect<never, CommandError> =>
+      CliError.isCliError(error) ? Effect.fail(toUsageError(error)) : withoutCredentials(error as CommandError, args)
     ),
-    Effect.provideService(OutputOf, output),
-    Effect.provideService(Console.Console, consoleOf(output)),
+    Effect.provideService(CurrentOutput, output),
+    Effect.provideService(Console.Console, makeConsole(output)),
     Effect.provide(Layer.mergeAll(
       environment,
       CliConfig.layer({ builtIns: [GlobalFlag.Help, GlobalFlag.Version, GlobalFlag.Completions] }),
@@ -95,9 +95,9 @@ export const runTo = (args: ReadonlyArray<string>, output: Output): Effect.Effec
   )
 
 /** Runs a command and returns its standard output. Progress and notes are written to `err`. */
-export const run = (args: ReadonlyArray<string>, err: Output["err"]): Effect.Effect<string, Failure> =>
+export const run = (args: ReadonlyArray<string>, err: Output["err"]): Effect.Effect<string, CommandError> =>
   Effect.suspend(() => {
-    const texts: Array<string> = []
-    const out = { write: (text: string) => texts.push(text) }
-    return Effect.map(runTo(args, { out, err }), () => texts.join(""))
+    const chunks: Array<string> = []
+    const out = { write: (text: string) => chunks.push(text) }
+    return Effect.map(runTo(args, { out, err }), () => chunks.join(""))
   })

@@ -3,17 +3,17 @@ import * as Effect from "effect/Effect"
 import type { BackendError } from "../../../BackendError.ts"
 import * as Tenant from "../../../Tenant.ts"
 import type { Transaction } from "../../../Transaction.ts"
-import type { Refused } from "./errors.ts"
+import type { NotConfirmed } from "./errors.ts"
 import { confirm, type Output } from "./output.ts"
 
 const ROLLBACK = Symbol("effect-dgen/cli/rollback")
 
 /** Runs the deletion as a dry run that is rolled back, prompts for confirmation, and then runs and commits it. */
-export const confirmed = <A, E>(
+export const deleteWithConfirmation = <A, E>(
   question: string,
   yes: boolean,
   deletion: Effect.Effect<A, E, Transaction>
-): Effect.Effect<A, E | BackendError | Refused, Tenant.Tenant | Output> =>
+): Effect.Effect<A, E | BackendError | NotConfirmed, Tenant.Tenant | Output> =>
   Tenant.transact(Effect.andThen(deletion, Effect.fail(ROLLBACK))).pipe(
     Effect.catch((error) => error === ROLLBACK ? Effect.void : Effect.fail(error as E | BackendError)),
     Effect.andThen(confirm(question, yes)),

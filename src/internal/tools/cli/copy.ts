@@ -23,17 +23,17 @@ import * as Bytes from "../../encoding/bytes.ts"
 import { copyKey, processPrefix } from "../../tenant/layout.ts"
 import { INSTANCE_BYTES } from "../../tenant/limits.ts"
 import { AttemptCommitRequest } from "../../transaction/commitRequest.ts"
-import { contents, forEachPart, inTransaction, isEmpty, type Sum, sum } from "./tenantScan.ts"
+import { contentRanges, forEachBatch, inTransaction, isEmpty, type TenantDigest, digestTenant } from "./tenantScan.ts"
 
 /** The source or target of a copy: a tenant in a store. `name` identifies it in messages. */
-export interface Place {
+export interface CopyEndpoint {
   readonly backend: Backend["Service"]
   readonly path: ReadonlyArray<string>
   readonly name: string
 }
 
 /** The current phase of a copy and its progress. */
-export interface Progress {
+export interface CopyProgress {
   readonly phase: "counting" | "copying" | "reading" | "verifying"
   readonly rows: number
   readonly bytes: number
@@ -47,11 +47,11 @@ export class CopyFailed extends Schema.TaggedError<CopyFailed>("effect-dgen/Copy
 }) {}
 
 /** A source or target tenant that exists, with its key prefix. */
-interface Opened extends Place {
+interface OpenEndpoint extends CopyEndpoint {
   readonly prefix: Uint8Array
 }
 
-type Failure = BackendError | CopyFailed
+type CopyError = BackendError | CopyFailed
 
 /** The source's name and checksum, and the last key that was copied, in hexadecimal. */
 const Checkpoint = Schema.fromJsonString(Schema.Struct({
@@ -61,25 +61,25 @@ const Checkpoint = Schema.fromJsonString(Schema.Struct({
 }))
 type Checkpoint = typeof Checkpoint.Type
 
-const RESTART = "use --restart to delete the target's contents and start again"
+const RESTART_ADVICE = "use --restart to delete the target's contents and start again"
 
-const failed = (message: string) => Effect.fail(new CopyFailed({ message }))
+const failCopy = (message: string) => Effect.fail(new CopyFailed({ message }))
 
-const open = (place: Place): Effect.Effect<Opened, BackendError> =>
-  Effect.map(place.backend.directory.open(place.path), (prefix) => ({ ...place, prefix }))
+const open = (endpoint: CopyEndpoint): Effect.Effect<OpenEndpoint, BackendError> =>
+  Effect.map(endpoint.backend.directory.open(endpoint.path), (prefix) => ({ ...endpoint, prefix }))
 
 /** Opens a tenant without creating it. */
-const find = (place: Place): Effect.Effect<Opened | undefined, BackendError> =>
+const openIfExists = (endpoint: CopyEndpoint): Effect.Effect<OpenEndpoint | undefined, BackendError> =>
   Effect.flatMap(
-    place.backend.directory.exists?.(place.path) ?? Effect.succeed(true),
-    (exists) => exists ? open(place) : Effect.undefined
+    endpoint.backend.directory.exists?.(endpoint.path) ?? Effect.succeed(true),
+    (exists) => exists ? open(endpoint) : Effect.undefined
   )
 
-const get = ({ backend }: Place, key: Uint8Array) => inTransaction(backend, (driver) => driver.get(key))
+const get = ({ backend }: CopyEndpoint, key: Uint8Array) => inTransaction(backend, (driver) => driver.get(key))
 
 /** Commits mutations with a read conflict on one key (invariant 2). */
 const commit = (
-  { backend }: Place,
+  { backend }: CopyEndpoint,
   mutations: ReadonlyArray<Mutation>,
   conflict: Uint8Array
 ): Effect.Effect<void, BackendError> => {
@@ -88,13 +88,13 @@ const commit = (
 }
 
 /** Opens the source without creating it. Fails if the tenant is missing, empty or an unfinished copy. */
-export const openSource = Effect.fnUntraced(function*(from: Place): Effect.fn.Return<Opened, Failure> {
-  const source = yield* find(from)
+export const openSource = Effect.fnUntraced(function*(from: CopyEndpoint): Effect.fn.Return<OpenEndpoint, CopyError> {
+  const source = yield* openIfExists(from)
   if (source === undefined || (yield* isEmpty(source.backend, source.prefix))) {
-    return yield* failed(`${from.name} is empty or does not exist: check the store and the path with \`effect-dgen tenants\``)
+    return yield* failCopy(`${from.name} is empty or does not exist: check the store and the path with \`effect-dgen tenants\``)
   }
   if ((yield* get(source, copyKey(source.prefix))) !== undefined) {
-    return yield* failed(`${from.name} is an unfinished copy: finish that copy first, or copy its source`)
+    return yield* failCopy(`${from.name} is an unfinished copy: finish that copy first, or copy its source`)
   }
   return source
 })
@@ -106,24 +106,24 @@ export const openSource = Effect.fnUntraced(function*(from: Place): Effect.fn.Re
  * through one connection and reads it through the other. The key is a process key, which is not part of a tenant's
  * contents and is cleaned up if this process crashes.
  */
-const overlaps = Effect.fnUntraced(function*(source: Opened, to: Place): Effect.fn.Return<boolean, BackendError> {
-  if (source.path.slice(0, to.path.length).some((name, at) => name !== to.path[at])) return false
-  const twin = yield* find({ ...to, path: source.path })
-  if (twin === undefined || !Tuple.equalsBytes(twin.prefix, source.prefix)) return false
-  const key = processPrefix(twin.prefix, randomBytes(INSTANCE_BYTES))
+const overlaps = Effect.fnUntraced(function*(source: OpenEndpoint, to: CopyEndpoint): Effect.fn.Return<boolean, BackendError> {
+  if (source.path.slice(0, to.path.length).some((name, index) => name !== to.path[index])) return false
+  const sourceViaTarget = yield* openIfExists({ ...to, path: source.path })
+  if (sourceViaTarget === undefined || !Tuple.equalsBytes(sourceViaTarget.prefix, source.prefix)) return false
+  const key = processPrefix(sourceViaTarget.prefix, randomBytes(INSTANCE_BYTES))
   return yield* Effect.ensuring(
     Effect.andThen(
-      commit(twin, [{ op: "set", key, value: Uint8Array.of(1) }], key),
+      commit(sourceViaTarget, [{ op: "set", key, value: Uint8Array.of(1) }], key),
       Effect.map(get(source, key), (value) => value !== undefined)
     ),
-    Effect.ignore(commit(twin, [{ op: "clear", key }], key))
+    Effect.ignore(commit(sourceViaTarget, [{ op: "clear", key }], key))
   )
 })
 
 /** Determines whether the target is empty, contains an unfinished copy, or has other contents. */
 const inspectTarget = Effect.fnUntraced(
-  function*(to: Place): Effect.fn.Return<"empty" | "occupied" | Checkpoint, BackendError> {
-    const target = yield* find(to)
+  function*(to: CopyEndpoint): Effect.fn.Return<"empty" | "occupied" | Checkpoint, BackendError> {
+    const target = yield* openIfExists(to)
     if (target === undefined) return "empty"
     const stored = yield* get(target, copyKey(target.prefix))
     if (stored === undefined) return (yield* isEmpty(target.backend, target.prefix)) ? "empty" : "occupied"
@@ -132,75 +132,75 @@ const inspectTarget = Effect.fnUntraced(
 )
 
 /** The position of a copy. `lastKey` has no tenant prefix. */
-interface Position {
+interface CopyPosition {
   readonly rows: number
   readonly bytes: number
   readonly lastKey: Uint8Array | undefined
 }
 
-const START: Position = { rows: 0, bytes: 0, lastKey: undefined }
+const START: CopyPosition = { rows: 0, bytes: 0, lastKey: undefined }
 
 /**
  * Returns the position to resume from. Fails unless the target contains exactly the first rows of the same source
  * (invariant 2).
  */
 const resume = Effect.fnUntraced(function*(
-  source: Opened,
-  target: Opened,
+  source: OpenEndpoint,
+  target: OpenEndpoint,
   checkpoint: Checkpoint,
-  expected: Sum
-): Effect.fn.Return<Position, Failure> {
-  const refuse = (reason: string) =>
-    failed(
-      `${target.name} contains an unfinished copy of ${checkpoint.from} that cannot be resumed, ${reason}: ${RESTART}`
+  expected: TenantDigest
+): Effect.fn.Return<CopyPosition, CopyError> {
+  const reject = (reason: string) =>
+    failCopy(
+      `${target.name} contains an unfinished copy of ${checkpoint.from} that cannot be resumed, ${reason}: ${RESTART_ADVICE}`
     )
-  if (checkpoint.from !== source.name) return yield* refuse(`because the source is now ${source.name}`)
-  if (checkpoint.checksum !== expected.checksum) return yield* refuse("because the source's contents have changed")
+  if (checkpoint.from !== source.name) return yield* reject(`because the source is now ${source.name}`)
+  if (checkpoint.checksum !== expected.checksum) return yield* reject("because the source's contents have changed")
   const lastKey = new Uint8Array(Buffer.from(checkpoint.lastKey, "hex"))
-  const copied = yield* sum(target.backend, target.prefix, () => Effect.void)
-  const original = yield* sum(source.backend, source.prefix, () => Effect.void, lastKey)
-  if (copied.checksum !== original.checksum) return yield* refuse("because the target has been written to since")
+  const copied = yield* digestTenant(target.backend, target.prefix, () => Effect.void)
+  const original = yield* digestTenant(source.backend, source.prefix, () => Effect.void, lastKey)
+  if (copied.checksum !== original.checksum) return yield* reject("because the target has been written to since")
   return { ...copied, lastKey }
 })
 
 /** Advances the target's version past the source's, or fails if the backend cannot do so (invariant 4). */
-const advance = (from: Place, to: Place): Effect.Effect<void, BackendError | CopyFailed> =>
+const advanceTargetVersion = (from: CopyEndpoint, to: CopyEndpoint): Effect.Effect<void, BackendError | CopyFailed> =>
   Effect.gen(function*() {
-    const versionOf = (backend: Backend["Service"]) => inTransaction(backend, (driver) => driver.readVersion)
-    const needed = yield* versionOf(from.backend)
-    if (to.backend.advanceVersion !== undefined) return yield* to.backend.advanceVersion(needed)
-    const version = yield* versionOf(to.backend)
-    if (version > needed) return
-    return yield* failed(
+    const readVersion = (backend: Backend["Service"]) => inTransaction(backend, (driver) => driver.readVersion)
+    const sourceVersion = yield* readVersion(from.backend)
+    if (to.backend.advanceVersion !== undefined) return yield* to.backend.advanceVersion(sourceVersion)
+    const version = yield* readVersion(to.backend)
+    if (version > sourceVersion) return
+    return yield* failCopy(
       `${to.name} is at version ${version}, behind ${from.name}, so new messages would sort before ` +
-        `queued ones. Advance the cluster first: fdbcli --exec "advanceversion ${needed}"`
+        `queued ones. Advance the cluster first: fdbcli --exec "advanceversion ${sourceVersion}"`
     )
   })
 
 /** Deletes the target's contents and its checkpoint (invariant 3). */
-const clear = (target: Opened): Effect.Effect<void, BackendError> => {
+const clear = (target: OpenEndpoint): Effect.Effect<void, BackendError> => {
   const key = copyKey(target.prefix)
-  const ranges = contents(target.prefix).map((range): Mutation => ({ op: "clearRange", ...range }))
+  const ranges = contentRanges(target.prefix).map((range): Mutation => ({ op: "clearRange", ...range }))
   return commit(target, [...ranges, { op: "clear", key }], key)
 }
 
 /** Writes the remaining batches, each with a checkpoint (invariant 2). */
-const write = (
-  source: Opened,
-  target: Opened,
-  { checksum }: Sum,
-  start: Position,
+const writeBatches = (
+  source: OpenEndpoint,
+  target: OpenEndpoint,
+  { checksum }: TenantDigest,
+  start: CopyPosition,
   progress: (rows: number, bytes: number) => Effect.Effect<void>
 ): Effect.Effect<void, BackendError> =>
   Effect.suspend(() => {
     let { bytes, rows } = start
     const key = copyKey(target.prefix)
-    return forEachPart(source.backend, source.prefix, { after: start.lastKey }, (part) => {
-      rows += part.length
-      for (const row of part) bytes += row.key.length + row.value.length
-      const lastKey = Bytes.toHex(part[part.length - 1]!.key)
+    return forEachBatch(source.backend, source.prefix, { after: start.lastKey }, (batch) => {
+      rows += batch.length
+      for (const row of batch) bytes += row.key.length + row.value.length
+      const lastKey = Bytes.toHex(batch[batch.length - 1]!.key)
       const checkpoint = Buffer.from(Schema.encodeSync(Checkpoint)({ from: source.name, checksum, lastKey }))
-      const mutations = part.map((row): Mutation => ({
+      const mutations = batch.map((row): Mutation => ({
         op: "set",
         key: Bytes.concat(target.prefix, row.key),
         value: row.value
@@ -215,42 +215,42 @@ const write = (
  * contents are deleted.
  */
 export const copy = Effect.fnUntraced(function*<E = never>(
-  from: Place,
-  to: Place,
+  from: CopyEndpoint,
+  to: CopyEndpoint,
   { progress, restart }: {
     readonly restart: false | { readonly confirm: Effect.Effect<void, E> }
-    readonly progress: (progress: Progress) => Effect.Effect<void>
+    readonly progress: (progress: CopyProgress) => Effect.Effect<void>
   }
-): Effect.fn.Return<Sum, Failure | E> {
+): Effect.fn.Return<TenantDigest, CopyError | E> {
   const source = yield* openSource(from)
   if (yield* overlaps(source, to)) {
-    return yield* failed(
+    return yield* failCopy(
       `${from.name} and ${to.name} overlap: they are in one store, and one path starts with the other. ` +
         "Choose another --to or --to-tenant"
     )
   }
-  const found = yield* inspectTarget(to)
-  const mustClear = restart !== false && found !== "empty"
+  const targetState = yield* inspectTarget(to)
+  const mustClear = restart !== false && targetState !== "empty"
   if (mustClear) yield* restart.confirm
-  else if (found === "occupied") return yield* failed(`${to.name} is not empty: choose another path, or ${RESTART}`)
+  else if (targetState === "occupied") return yield* failCopy(`${to.name} is not empty: choose another path, or ${RESTART_ADVICE}`)
 
-  const report = (phase: Progress["phase"], totalRows: number | undefined) => (rows: number, bytes: number) =>
+  const report = (phase: CopyProgress["phase"], totalRows: number | undefined) => (rows: number, bytes: number) =>
     progress({ phase, rows, bytes, totalRows })
-  const expected = yield* sum(source.backend, source.prefix, report("counting", undefined))
+  const expected = yield* digestTenant(source.backend, source.prefix, report("counting", undefined))
   // The source may have been emptied while the confirmation was pending.
-  if (expected.rows === 0) return yield* failed(`${from.name} was emptied during the copy: stop all processes that use it`)
-  yield* advance(from, to)
+  if (expected.rows === 0) return yield* failCopy(`${from.name} was emptied during the copy: stop all processes that use it`)
+  yield* advanceTargetVersion(from, to)
   const target = yield* open(to)
   if (mustClear) yield* clear(target)
-  const start = mustClear || typeof found === "string" ? START : yield* resume(source, target, found, expected)
-  yield* write(source, target, expected, start, report("copying", expected.rows))
+  const start = mustClear || typeof targetState === "string" ? START : yield* resume(source, target, targetState, expected)
+  yield* writeBatches(source, target, expected, start, report("copying", expected.rows))
 
   for (const [side, phase] of [[source, "reading"], [target, "verifying"]] as const) {
-    const actual = yield* sum(side.backend, side.prefix, report(phase, expected.rows))
+    const actual = yield* digestTenant(side.backend, side.prefix, report(phase, expected.rows))
     if (actual.checksum === expected.checksum) continue
-    return yield* failed(
+    return yield* failCopy(
       `${side.name} has ${actual.rows} rows with checksum ${actual.checksum}, but the source had ${expected.rows} with ` +
-        `${expected.checksum} before the copy: another process wrote to the source or the target. Stop it, and ${RESTART}`
+        `${expected.checksum} before the copy: another process wrote to the source or the target. Stop it, and ${RESTART_ADVICE}`
     )
   }
   const key = copyKey(target.prefix)

@@ -5,19 +5,19 @@ import type { BackendError } from "../../../BackendError.ts"
 import * as PostgresBackend from "../../../PostgresBackend.ts"
 import * as Arguments from "./arguments.ts"
 import { copy, openSource } from "./copy.ts"
-import { usage } from "./errors.ts"
-import { confirm, OutputOf, progress, say, write, writeJson } from "./output.ts"
+import { failUsage } from "./errors.ts"
+import { confirm, CurrentOutput, progress, writeLine, write, writeJson } from "./output.ts"
 import * as Progress from "./progress.ts"
-import { build, chosenStore, findTenant, pathOf, type Store, storeOf } from "./stores.ts"
+import { buildBackend, selectedStore, findTenant, parseTenantPath, type StoreSpec, parseStore } from "./stores.ts"
 import { vacuum } from "./vacuum.ts"
 
 const copyCommand = Command.make(
   "copy",
   {
-    from: Arguments.text("from", "STORE", "Source store"),
-    to: Arguments.text("to", "STORE", "Target store"),
-    tenant: Arguments.text("tenant", "PATH", "Path of the tenant to copy"),
-    toTenant: Arguments.text("to-tenant", "PATH", "Tenant path in the target store (default: the same path)"),
+    from: Arguments.optionalString("from", "STORE", "Source store"),
+    to: Arguments.optionalString("to", "STORE", "Target store"),
+    tenant: Arguments.optionalString("tenant", "PATH", "Path of the tenant to copy"),
+    toTenant: Arguments.optionalString("to-tenant", "PATH", "Tenant path in the target store (default: the same path)"),
     restart: Arguments.flag(
       "restart",
       "Delete the target tenant's contents first. Tenants below its path are not changed"
@@ -27,28 +27,28 @@ const copyCommand = Command.make(
   },
   (options) =>
     Effect.scoped(Effect.gen(function*() {
-      const from = yield* storeOf("from", options.from, true)
-      const to = yield* storeOf("to", options.to, false)
-      if (options.tenant === undefined) return yield* usage("--tenant is required")
-      const path = yield* pathOf("tenant", options.tenant)
-      const toPath = options.toTenant === undefined ? path : yield* pathOf("to-tenant", options.toTenant)
-      const placeOf = (store: Store, names: ReadonlyArray<string>) =>
+      const from = yield* parseStore("from", options.from, true)
+      const to = yield* parseStore("to", options.to, false)
+      if (options.tenant === undefined) return yield* failUsage("--tenant is required")
+      const path = yield* parseTenantPath("tenant", options.tenant)
+      const toPath = options.toTenant === undefined ? path : yield* parseTenantPath("to-tenant", options.toTenant)
+      const openEndpoint = (store: StoreSpec, names: ReadonlyArray<string>) =>
         Effect.map(
-          build(store),
+          buildBackend(store),
           (backend) => ({ backend, path: names, name: `${store.name} ${JSON.stringify(names)}` })
         )
       // The source is checked first, because opening the target store creates it.
-      const source = yield* placeOf(from, path).pipe(
+      const source = yield* openEndpoint(from, path).pipe(
         Effect.tap(({ backend }) => findTenant(backend, path)),
         Effect.flatMap(openSource)
       )
-      const target = yield* placeOf(to, toPath)
-      const output = yield* OutputOf
+      const target = yield* openEndpoint(to, toPath)
+      const output = yield* CurrentOutput
       const question = `Permanently delete all servers, jobs and keys of ${target.name}?`
       const restart = options.restart &&
-        { confirm: Effect.provideService(confirm(question, options.yes), OutputOf, output) }
-      const shown = Progress.make(options.quiet ? { write: () => {} } : output.err)
-      const sum = yield* Effect.ensuring(copy(source, target, { restart, progress: shown.show }), shown.end)
+        { confirm: Effect.provideService(confirm(question, options.yes), CurrentOutput, output) }
+      const display = Progress.make(options.quiet ? { write: () => {} } : output.err)
+      const sum = yield* Effect.ensuring(copy(source, target, { restart, progress: display.show }), display.end)
       yield* write(`copied and verified ${sum.rows} rows, ${sum.bytes} bytes, sha256 ${sum.checksum}\n`)
     }))
 ).pipe(
@@ -61,7 +61,7 @@ const copyCommand = Command.make(
 
 const sql = Command.make(
   "sql",
-  { schema: Arguments.text("schema", "NAME", "PostgreSQL schema of the store (default: effect_dgen)") },
+  { schema: Arguments.optionalString("schema", "NAME", "PostgreSQL schema of the store (default: effect_dgen)") },
   ({ schema }) =>
     Effect.flatMap(
       Effect.try({ try: () => PostgresBackend.sql(schema), catch: (error) => error as BackendError }),
@@ -73,14 +73,14 @@ const vacuumCommand = Command.make(
   "vacuum",
   { store: Arguments.store, json: Arguments.json },
   Effect.fnUntraced(function*(options) {
-    const store = yield* chosenStore({ store: options.store, tenant: undefined })
+    const store = yield* selectedStore({ store: options.store, tenant: undefined })
     // Opening the store rejects an unrelated database before anything is changed.
-    yield* Effect.scoped(build(store))
+    yield* Effect.scoped(buildBackend(store))
     const bar = yield* progress
-    const found = yield* Effect.ensuring(vacuum(store, bar.show), bar.end)
-    if (options.json) return yield* writeJson(found)
-    const freed = found.freedBytes === undefined ? "" : `${found.freedBytes.toLocaleString("en")} bytes freed; `
-    yield* say(`${freed}${found.note}`)
+    const result = yield* Effect.ensuring(vacuum(store, bar.show), bar.end)
+    if (options.json) return yield* writeJson(result)
+    const freed = result.freedBytes === undefined ? "" : `${result.freedBytes.toLocaleString("en")} bytes freed; `
+    yield* writeLine(`${freed}${result.note}`)
   })
 ).pipe(Command.withDescription("Reclaim unused disk space while the application keeps running"))
 

@@ -10,15 +10,15 @@ import { ChildProcessSpawner, make } from "effect/process/ChildProcessSpawner"
 import * as Stdio from "effect/Stdio"
 import * as Terminal from "effect/Terminal"
 
-const none = (what: string) => Effect.die(new Error(`effect-dgen: ${what} is not supported`))
+const unsupported = (feature: string) => Effect.die(new Error(`effect-dgen: ${feature} is not supported`))
 
 const terminal = Terminal.make({
   columns: Effect.sync(() => process.stdout.columns ?? 80),
   rows: Effect.sync(() => process.stdout.rows ?? 24),
-  size: none("Terminal.size"),
-  readInput: none("Terminal.readInput"),
-  readLine: none("Terminal.readLine"),
-  display: () => none("Terminal.display")
+  size: unsupported("Terminal.size"),
+  readInput: unsupported("Terminal.readInput"),
+  readLine: unsupported("Terminal.readLine"),
+  display: () => unsupported("Terminal.display")
 })
 
 export const environment: Layer.Layer<
@@ -27,6 +27,6 @@ export const environment: Layer.Layer<
   FileSystem.layerNoop({}),
   Path.layer,
   Layer.succeed(Terminal.Terminal, terminal),
-  Layer.succeed(ChildProcessSpawner, make(() => none("spawning a process"))),
+  Layer.succeed(ChildProcessSpawner, make(() => unsupported("spawning a process"))),
   Stdio.layerTest({})
 )

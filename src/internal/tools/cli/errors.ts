@@ -16,12 +16,12 @@ export class NotFound extends Schema.TaggedError<NotFound>("effect-dgen/cli/NotF
 }) {}
 
 /** A deletion was not confirmed. */
-export class Refused extends Schema.TaggedError<Refused>("effect-dgen/cli/Refused")("Refused", {
+export class NotConfirmed extends Schema.TaggedError<NotConfirmed>("effect-dgen/cli/NotConfirmed")("NotConfirmed", {
   message: Schema.String
 }) {}
 
 /** The `check` command found problems. */
-export class Found extends Schema.TaggedError<Found>("effect-dgen/cli/Found")("Found", {
+export class CheckFailed extends Schema.TaggedError<CheckFailed>("effect-dgen/cli/CheckFailed")("CheckFailed", {
   message: Schema.String
 }) {}
 
@@ -30,10 +30,10 @@ export class VacuumFailed extends Schema.TaggedError<VacuumFailed>("effect-dgen/
   message: Schema.String
 }) {}
 
-export const usage = (message: string): Effect.Effect<never, UsageError> => Effect.fail(new UsageError({ message }))
+export const failUsage = (message: string): Effect.Effect<never, UsageError> => Effect.fail(new UsageError({ message }))
 
 /** Tags of the errors that exit with code 3 (not found). */
-const NOT_FOUND: ReadonlySet<unknown> = new Set([
+const NOT_FOUND_TAGS: ReadonlySet<unknown> = new Set([
   "NotFound",
   "NameNotFound",
   "ServerNotFound",
@@ -43,13 +43,13 @@ const NOT_FOUND: ReadonlySet<unknown> = new Set([
 ])
 
 /** Tags of the errors that exit with code 2 (invalid arguments). */
-const USAGE: ReadonlySet<unknown> = new Set(["UsageError", "InvalidOption", "InvalidId", "InvalidMessage"])
+const USAGE_TAGS: ReadonlySet<unknown> = new Set(["UsageError", "InvalidOption", "InvalidId", "InvalidMessage"])
 
 /** Returns the exit code for an error. */
-export const codeOf = (error: unknown): number => {
+export const exitCodeFor = (error: unknown): number => {
   const tag = typeof error === "object" && error !== null ? (error as { readonly _tag?: unknown })._tag : undefined
-  if (USAGE.has(tag)) return 2
-  if (NOT_FOUND.has(tag)) return 3
-  if (tag === "Refused") return 4
-  return tag === "Found" ? 5 : 1
+  if (USAGE_TAGS.has(tag)) return 2
+  if (NOT_FOUND_TAGS.has(tag)) return 3
+  if (tag === "NotConfirmed") return 4
+  return tag === "CheckFailed" ? 5 : 1
 }

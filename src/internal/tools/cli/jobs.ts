@@ -12,17 +12,17 @@ import type * as Tuple from "../../../Tuple.ts"
 import { jobPageReader } from "../admin/jobs.ts"
 import { formatElement } from "../admin/tupleSyntax.ts"
 import * as Arguments from "./arguments.ts"
-import { confirmed } from "./confirmation.ts"
-import { usage, type UsageError } from "./errors.ts"
-import { ageText, type Column, confirm, progress, say, timeText, write, writeJson, writeRows } from "./output.ts"
-import { done, listed, wanted } from "./servers.ts"
+import { deleteWithConfirmation } from "./confirmation.ts"
+import { failUsage, type UsageError } from "./errors.ts"
+import { formatAge, type Column, confirm, progress, writeLine, formatTime, write, writeJson, writeRows } from "./output.ts"
+import { printResult, printPages, resolveLimit } from "./servers.ts"
 import { inTenant } from "./stores.ts"
-import { longValue, shortValue } from "./values.ts"
+import { formatValueBlock, formatValueInline } from "./values.ts"
 
 const STATES = ["pending", "running", "finished", "dead"] as const
 
-const PAGE_DEFAULT = 100
-const JOBS_PAGE = 500
+const DEFAULT_LIMIT = 100
+const JOB_PAGE_SIZE = 500
 
 const state = Flag.Literals("state", STATES).pipe(
   Flag.withDescription("Only jobs in this state"),
@@ -36,7 +36,7 @@ const typeColumns = (now: number): ReadonlyArray<Column<Admin.JobTypeRow>> => [
   ["RUNNING", ({ counts }) => counts.running],
   ["FINISHED", ({ counts }) => counts.finished],
   ["DEAD", ({ counts }) => counts.dead],
-  ["OVERDUE", ({ oldestDueAt }) => oldestDueAt === undefined || oldestDueAt.epochMilliseconds > now ? "" : ageText(oldestDueAt, now)],
+  ["OVERDUE", ({ oldestDueAt }) => oldestDueAt === undefined || oldestDueAt.epochMilliseconds > now ? "" : formatAge(oldestDueAt, now)],
   ["SCHEDULES", ({ schedules }) => schedules],
   ["", ({ isPaused }) => isPaused ? "paused" : ""]
 ]
@@ -45,10 +45,10 @@ const jobColumns = (now: number): ReadonlyArray<Column<Admin.JobRow>> => [
   ["ID", ({ id }) => id.text],
   ["STATE", ({ state }) => state],
   ["ATTEMPTS", ({ attempts }) => attempts],
-  ["DUE", ({ scheduledAt }) => timeText(scheduledAt)],
-  ["ENDED", ({ endedAt }) => endedAt === undefined ? "" : `${ageText(endedAt, now)} ago`],
+  ["DUE", ({ scheduledAt }) => formatTime(scheduledAt)],
+  ["ENDED", ({ endedAt }) => endedAt === undefined ? "" : `${formatAge(endedAt, now)} ago`],
   ["ERROR", ({ error }) => error.split("\n")[0]],
-  ["DATA", ({ data }) => shortValue(data)]
+  ["DATA", ({ data }) => formatValueInline(data)]
 ]
 
 const optionalType = Argument.String("type").pipe(
@@ -58,20 +58,20 @@ const optionalType = Argument.String("type").pipe(
 
 const jobs = Command.make(
   "jobs",
-  { ...Arguments.where, ...Arguments.paging, state, values: Arguments.values, type: optionalType },
+  { ...Arguments.tenantFlags, ...Arguments.paginationFlags, state, values: Arguments.values, type: optionalType },
   Effect.fnUntraced(function*(options) {
     const { cursor, json, state, values } = options
     const now = yield* Clock.currentTimeMillis
-    const limit = yield* wanted(options, PAGE_DEFAULT)
+    const limit = yield* resolveLimit(options, DEFAULT_LIMIT)
     if (Option.isNone(options.type)) {
       return yield* inTenant(
         options,
-        listed({
+        printPages({
           json,
           limit,
           cursor,
           columns: typeColumns(now),
-          pageLimit: PAGE_DEFAULT,
+          pageLimit: DEFAULT_LIMIT,
           page: (limit, cursor) =>
             Effect.map(
               Admin.jobs.types({ limit, cursor }),
@@ -80,15 +80,15 @@ const jobs = Command.make(
         })
       )
     }
-    const type = Arguments.elementOf(options.type.value)
+    const type = Arguments.parseTypeOrId(options.type.value)
     yield* inTenant(
       options,
-      listed({
+      printPages({
         json,
         limit,
         cursor,
         columns: jobColumns(now),
-        pageLimit: JOBS_PAGE,
+        pageLimit: JOB_PAGE_SIZE,
         page: jobPageReader(type, { state, values })
       })
     )
@@ -97,34 +97,34 @@ const jobs = Command.make(
 
 const job = Command.make(
   "job",
-  { ...Arguments.where, type: Arguments.type, id: Arguments.id("a job"), values: Arguments.values },
+  { ...Arguments.tenantFlags, type: Arguments.type, id: Arguments.id("a job"), values: Arguments.values },
   Effect.fnUntraced(function*(options) {
     const { values } = options
-    const found = yield* inTenant(
+    const detail = yield* inTenant(
       options,
-      Tenant.transact(Admin.jobs.get(Arguments.elementOf(options.type), Arguments.elementOf(options.id), { values }))
+      Tenant.transact(Admin.jobs.get(Arguments.parseTypeOrId(options.type), Arguments.parseTypeOrId(options.id), { values }))
     )
-    if (options.json) return yield* writeJson(found)
+    if (options.json) return yield* writeJson(detail)
     const lines: ReadonlyArray<readonly [string, string]> = [
-      ["type", found.type.text],
-      ["id", found.id.text],
-      ["state", `${found.state}${found.isResubmitted ? ", resubmitted" : ""}`],
-      ["attempts", String(found.attempts)],
-      ["priority", String(found.priority)],
-      ["key", found.concurrencyKey?.text ?? ""],
-      ["added", timeText(found.addedAt)],
-      ["due", timeText(found.scheduledAt)],
-      ["ended", timeText(found.endedAt)],
-      ["parents", String(found.remainingParents)],
-      ["error", found.error]
+      ["type", detail.type.text],
+      ["id", detail.id.text],
+      ["state", `${detail.state}${detail.isResubmitted ? ", resubmitted" : ""}`],
+      ["attempts", String(detail.attempts)],
+      ["priority", String(detail.priority)],
+      ["key", detail.concurrencyKey?.text ?? ""],
+      ["added", formatTime(detail.addedAt)],
+      ["due", formatTime(detail.scheduledAt)],
+      ["ended", formatTime(detail.endedAt)],
+      ["parents", String(detail.remainingParents)],
+      ["error", detail.error]
     ]
-    for (const [title, text] of lines) yield* say(`${title.padEnd(10)} ${text}`)
-    yield* write(`${longValue(found.data)}\n`)
+    for (const [title, text] of lines) yield* writeLine(`${title.padEnd(10)} ${text}`)
+    yield* write(`${formatValueBlock(detail.data)}\n`)
   })
 ).pipe(Command.withDescription("Show one job"))
 
-const many = {
-  ...Arguments.where,
+const jobSelection = {
+  ...Arguments.tenantFlags,
   type: Arguments.type,
   id: Argument.String("id").pipe(Argument.withDescription("Id of a job"), Argument.optional),
   all: Arguments.flag("all", "All jobs of the type"),
@@ -132,15 +132,15 @@ const many = {
 }
 
 /** Returns the id of the selected job, or `undefined` if `--all` or `--state` selects many jobs. */
-const chosen = (options: {
+const selectedJobId = (options: {
   readonly id: Option.Option<string>
   readonly all: boolean
   readonly state: string | undefined
 }): Effect.Effect<Tuple.Element | undefined, UsageError> => {
   const isMany = options.all || options.state !== undefined
   return Option.isSome(options.id) === isMany
-    ? usage("pass either a job id, or --all or --state")
-    : Effect.succeed(Option.isSome(options.id) ? Arguments.elementOf(options.id.value) : undefined)
+    ? failUsage("pass either a job id, or --all or --state")
+    : Effect.succeed(Option.isSome(options.id) ? Arguments.parseTypeOrId(options.id.value) : undefined)
 }
 
 const stateFilter = ({ state }: { readonly state: (typeof STATES)[number] | undefined }) =>
@@ -148,10 +148,10 @@ const stateFilter = ({ state }: { readonly state: (typeof STATES)[number] | unde
 
 const requeueJob = Command.make(
   "requeue-job",
-  many,
+  jobSelection,
   Effect.fnUntraced(function*(options) {
-    const id = yield* chosen(options)
-    const type = Arguments.elementOf(options.type)
+    const id = yield* selectedJobId(options)
+    const type = Arguments.parseTypeOrId(options.type)
     const bar = yield* progress
     const onProgress = (count: number) => bar.show(`${count.toLocaleString("en")} jobs requeued`)
     const count = yield* Effect.ensuring(
@@ -163,29 +163,29 @@ const requeueJob = Command.make(
       ),
       bar.end
     )
-    yield* done(options.json, `${count} requeued`, { requeued: count })
+    yield* printResult(options.json, `${count} requeued`, { requeued: count })
   })
 ).pipe(Command.withDescription("Requeue dead or finished jobs"))
 
 const removeJob = Command.make(
   "remove-job",
-  { ...many, yes: Arguments.yes },
+  { ...jobSelection, yes: Arguments.yes },
   Effect.fnUntraced(function*(options) {
-    const id = yield* chosen(options)
-    const type = Arguments.elementOf(options.type)
+    const id = yield* selectedJobId(options)
+    const type = Arguments.parseTypeOrId(options.type)
     const bar = yield* progress
     const onProgress = (count: number) => bar.show(`${count.toLocaleString("en")} jobs removed`)
-    const what = id === undefined ? `all ${options.state ?? ""} jobs`.replace("  ", " ") : `job ${formatElement(id)}`
-    const question = `Permanently remove ${what} of type ${formatElement(type)}?`
+    const target = id === undefined ? `all ${options.state ?? ""} jobs`.replace("  ", " ") : `job ${formatElement(id)}`
+    const question = `Permanently remove ${target} of type ${formatElement(type)}?`
     const removal = Effect.gen(function*() {
-      if (id !== undefined) return yield* Effect.as(confirmed(question, options.yes, Admin.jobs.remove(type, id)), 1)
+      if (id !== undefined) return yield* Effect.as(deleteWithConfirmation(question, options.yes, Admin.jobs.remove(type, id)), 1)
       // Fails for a misspelt job type before the prompt.
       yield* Tenant.transact(Admin.jobs.list(type, { limit: 1 }))
       yield* confirm(question, options.yes)
       return yield* Admin.jobs.removeAll(type, { ...stateFilter(options), onProgress })
     })
     const count = yield* Effect.ensuring(inTenant(options, removal), bar.end)
-    yield* done(options.json, `${count} removed`, { removed: count })
+    yield* printResult(options.json, `${count} removed`, { removed: count })
   })
 ).pipe(Command.withDescription("Remove jobs in any state, including running jobs"))
 
@@ -194,8 +194,8 @@ const scheduleColumns: ReadonlyArray<Column<Admin.ScheduleRow>> = [
   ["NAME", ({ name }) => name],
   ["CRON", ({ cron }) => cron],
   ["ZONE", ({ timeZone }) => timeZone],
-  ["LAST", ({ lastOccurrence }) => timeText(lastOccurrence)],
-  ["NEXT", ({ isPaused, nextOccurrence }) => isPaused ? "paused" : timeText(nextOccurrence)]
+  ["LAST", ({ lastOccurrence }) => formatTime(lastOccurrence)],
+  ["NEXT", ({ isPaused, nextOccurrence }) => isPaused ? "paused" : formatTime(nextOccurrence)]
 ]
 
 /** Reads all pages of a job type's schedules. */
@@ -219,14 +219,14 @@ const allSchedules = (type: Tuple.Element | undefined) =>
     do {
       const page: Admin.Page<Admin.JobTypeRow> = yield* Tenant.transact(Admin.jobs.types({ cursor }))
       for (const { schedules, type } of page.items) {
-        if (schedules > 0) rows.push(...(yield* schedulesOfType(Arguments.elementOf(type.text))))
+        if (schedules > 0) rows.push(...(yield* schedulesOfType(Arguments.parseTypeOrId(type.text))))
       }
       cursor = page.cursor
     } while (cursor !== undefined)
     return rows
   })
 
-const CHANGES = {
+const SCHEDULE_OPERATIONS = {
   reset: Admin.schedules.reset,
   pause: Admin.schedules.pause,
   resume: Admin.schedules.resume,
@@ -234,12 +234,12 @@ const CHANGES = {
   remove: Admin.schedules.remove
 } as const
 
-const isChange = (word: string): word is keyof typeof CHANGES => Object.hasOwn(CHANGES, word)
+const isScheduleOperation = (word: string): word is keyof typeof SCHEDULE_OPERATIONS => Object.hasOwn(SCHEDULE_OPERATIONS, word)
 
 const schedules = Command.make(
   "schedules",
   {
-    ...Arguments.where,
+    ...Arguments.tenantFlags,
     yes: Arguments.yes,
     words: Argument.String("arguments").pipe(
       Argument.withDescription("[list] [TYPE], or reset, pause, resume, run or remove with TYPE and NAME"),
@@ -247,40 +247,40 @@ const schedules = Command.make(
     )
   },
   Effect.fnUntraced(function*(options) {
-    const [word = "list", type, name, ...more] = options.words
-    if (isChange(word) && options.words.length > 1) {
-      if (type === undefined || name === undefined || more.length > 0) {
-        return yield* usage(`schedules ${word} requires a job type and a schedule name`)
+    const [word = "list", type, name, ...extra] = options.words
+    if (isScheduleOperation(word) && options.words.length > 1) {
+      if (type === undefined || name === undefined || extra.length > 0) {
+        return yield* failUsage(`schedules ${word} requires a job type and a schedule name`)
       }
       const change = Effect.asVoid<unknown, Effect.Error<ReturnType<typeof Admin.schedules.reset>>, Transaction>(
-        CHANGES[word](Arguments.elementOf(type), name)
+        SCHEDULE_OPERATIONS[word](Arguments.parseTypeOrId(type), name)
       )
       const schedule = `schedule ${name} of job type ${type}`
       const question = word === "remove"
         ? `Remove ${schedule}?`
         : `Reset ${schedule}, and drop its missed occurrences and requested runs?`
       const deletes = word === "remove" || word === "reset"
-      yield* inTenant(options, deletes ? confirmed(question, options.yes, change) : Tenant.transact(change))
-      return yield* done(options.json, `${word}: ${name}`, { [word]: name })
+      yield* inTenant(options, deletes ? deleteWithConfirmation(question, options.yes, change) : Tenant.transact(change))
+      return yield* printResult(options.json, `${word}: ${name}`, { [word]: name })
     }
-    const of = word === "list" ? type : word
-    if (options.words.length > (word === "list" ? 2 : 1)) return yield* usage("schedules takes at most one job type")
-    const found = yield* inTenant(options, allSchedules(of === undefined ? undefined : Arguments.elementOf(of)))
-    yield* writeRows(found, scheduleColumns, options.json)
+    const typeFilter = word === "list" ? type : word
+    if (options.words.length > (word === "list" ? 2 : 1)) return yield* failUsage("schedules takes at most one job type")
+    const rows = yield* inTenant(options, allSchedules(typeFilter === undefined ? undefined : Arguments.parseTypeOrId(typeFilter)))
+    yield* writeRows(rows, scheduleColumns, options.json)
   })
 ).pipe(Command.withDescription("List schedules, or reset, pause, resume, run or remove a schedule"))
 
-const ofType = <const Name extends string>(
+const jobTypeCommand = <const Name extends string>(
   name: Name,
   description: string,
   change: typeof Admin.jobs.pause
 ) =>
   Command.make(
     name,
-    { ...Arguments.where, type: Arguments.type },
+    { ...Arguments.tenantFlags, type: Arguments.type },
     Effect.fnUntraced(function*(options) {
-      yield* inTenant(options, Tenant.transact(change(Arguments.elementOf(options.type))))
-      yield* done(options.json, `${name}d`, { [`${name}d`]: options.type })
+      yield* inTenant(options, Tenant.transact(change(Arguments.parseTypeOrId(options.type))))
+      yield* printResult(options.json, `${name}d`, { [`${name}d`]: options.type })
     })
   ).pipe(Command.withDescription(description))
 
@@ -290,6 +290,6 @@ export const jobCommands = [
   requeueJob,
   removeJob,
   schedules,
-  ofType("pause", "Pause a job type, so that workers claim none of its jobs", Admin.jobs.pause),
-  ofType("resume", "Resume a paused job type", Admin.jobs.resume)
+  jobTypeCommand("pause", "Pause a job type, so that workers claim none of its jobs", Admin.jobs.pause),
+  jobTypeCommand("resume", "Resume a paused job type", Admin.jobs.resume)
 ] as const

@@ -5,8 +5,8 @@ import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
 import { formatThrownMessage } from "../../diagnostics/formatError.ts"
 import { runTo, USAGE, UsageError } from "./command.ts"
-import { codeOf } from "./errors.ts"
-import { oneLine } from "./output.ts"
+import { exitCodeFor } from "./errors.ts"
+import { escapeLine } from "./output.ts"
 
 const abort = new AbortController()
 for (const signal of ["SIGINT", "SIGTERM"] as const) process.once(signal, () => abort.abort())
@@ -36,8 +36,8 @@ Effect.runPromiseExit(runTo(process.argv.slice(2), output), { signal: abort.sign
   process.stderr.write(
     interrupted
       ? "\ninterrupted: run the same command again to continue\n"
-      : `effect-dgen: ${formatThrownMessage(error).split("\n").map(oneLine).join("\n")}\n`
+      : `effect-dgen: ${formatThrownMessage(error).split("\n").map(escapeLine).join("\n")}\n`
   )
   if (error instanceof UsageError) process.stderr.write(`\n${USAGE}`)
-  process.exitCode = interrupted ? 1 : codeOf(error)
+  process.exitCode = interrupted ? 1 : exitCodeFor(error)
 })

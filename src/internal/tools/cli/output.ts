@@ -11,10 +11,10 @@ import * as DateTime from "effect/DateTime"
 import * as Effect from "effect/Effect"
 import * as readline from "node:readline"
 import { sanitizeText } from "../../diagnostics/sanitize.ts"
-import { Refused } from "./errors.ts"
+import { NotConfirmed } from "./errors.ts"
 
 /** An output stream, such as stdout. */
-export interface Stream {
+export interface OutputStream {
   readonly isTTY?: boolean | undefined
   readonly columns?: number | undefined
   readonly write: (text: string) => unknown
@@ -22,22 +22,22 @@ export interface Stream {
 
 /** The CLI's standard streams. */
 export interface Output {
-  readonly out: Stream
-  readonly err: Stream
+  readonly out: OutputStream
+  readonly err: OutputStream
   /** The stream from which confirmations are read. Undefined if the CLI is not interactive. */
   readonly input?: NodeJS.ReadableStream | undefined
   /** A command that runs until it is stopped sets this flag, so that SIGINT and SIGTERM count as success. */
-  readonly ending?: { isBySignal: boolean } | undefined
+  readonly shutdown?: { succeedsOnSignal: boolean } | undefined
 }
 
-export const OutputOf = Context.Service<Output, Output>("effect-dgen/cli/Output")
+export const CurrentOutput = Context.Service<Output, Output>("effect-dgen/cli/Output")
 
 /** Writes to stdout without escaping. */
 export const write = (text: string): Effect.Effect<void, never, Output> =>
-  Effect.map(OutputOf, ({ out }) => void out.write(text))
+  Effect.map(CurrentOutput, ({ out }) => void out.write(text))
 
 /** Escapes line breaks, control characters and invisible characters, so that a string prints safely on one line. */
-export const oneLine = (text: string): string =>
+export const escapeLine = (text: string): string =>
   sanitizeText(text.replace(/[\r\n\t]/g, (character) => ESCAPES[character]!)).replace(
     INVISIBLE,
     (character) => `\\u${character.charCodeAt(0).toString(16).padStart(4, "0")}`
@@ -48,19 +48,19 @@ const ESCAPES: Readonly<Record<string, string>> = { "\r": "\\r", "\n": "\\n", "\
 const INVISIBLE = /[\u00ad\u200b-\u200f\u2060-\u206f\ufff9-\ufffb]/g
 
 /** Writes one escaped line to stdout. */
-export const say = (text: string): Effect.Effect<void, never, Output> => write(`${oneLine(text)}\n`)
+export const writeLine = (text: string): Effect.Effect<void, never, Output> => write(`${escapeLine(text)}\n`)
 
 // oxlint-disable-next-line no-control-regex
 const UNPRINTABLE = /[\u007f-\u009f\u00ad\u200b-\u200f\u2028-\u202e\u2060-\u206f\ufeff\ufff9-\ufffb]/g
 
 /** Formats JSON with terminal control characters and invisible characters escaped. */
-export const jsonText = (value: unknown, indent?: number): string =>
+export const formatJson = (value: unknown, indent?: number): string =>
   (JSON.stringify(value, undefined, indent) ?? "null").replace(
     UNPRINTABLE,
     (character) => `\\u${character.charCodeAt(0).toString(16).padStart(4, "0")}`
   )
 
-export const writeJson = (value: unknown): Effect.Effect<void, never, Output> => write(`${jsonText(value)}\n`)
+export const writeJson = (value: unknown): Effect.Effect<void, never, Output> => write(`${formatJson(value)}\n`)
 
 /** A table column: its title and a function that returns a row's cell. */
 export type Column<A> = readonly [title: string, text: (row: A) => string | number | undefined]
@@ -68,38 +68,38 @@ export type Column<A> = readonly [title: string, text: (row: A) => string | numb
 const GAP = "  "
 
 /** Minimum width to which a column is truncated, in terminal cells. */
-const LEAST_WIDTH = 6
+const MIN_COLUMN_WIDTH = 6
 
-const cutTo = (text: string, width: number): string => {
+const truncate = (text: string, width: number): string => {
   if (displayWidth(text) <= width) return text
-  let cut = ""
-  let at = 0
+  let truncated = ""
+  let usedWidth = 0
   for (const character of text) {
-    const own = displayWidth(character)
-    if (at + own > width - 1) break
-    cut += character
-    at += own
+    const characterWidth = displayWidth(character)
+    if (usedWidth + characterWidth > width - 1) break
+    truncated += character
+    usedWidth += characterWidth
   }
-  return `${cut}…`
+  return `${truncated}…`
 }
 
-const padded = (text: string, width: number): string => text + " ".repeat(Math.max(0, width - displayWidth(text)))
+const padRight = (text: string, width: number): string => text + " ".repeat(Math.max(0, width - displayWidth(text)))
 
 /** Shrinks the widest column until the table fits the terminal (invariant 1). */
-const fitting = (widths: ReadonlyArray<number>, columns: number | undefined): ReadonlyArray<number> => {
-  const fit = [...widths]
-  if (columns === undefined) return fit
-  const all = () => fit.reduce((sum, width) => sum + width, GAP.length * (fit.length - 1))
-  while (all() > columns) {
-    const widest = fit.indexOf(Math.max(...fit))
-    if (fit[widest]! <= LEAST_WIDTH) break
-    fit[widest]!--
+const fitWidths = (widths: ReadonlyArray<number>, columns: number | undefined): ReadonlyArray<number> => {
+  const fitted = [...widths]
+  if (columns === undefined) return fitted
+  const totalWidth = () => fitted.reduce((sum, width) => sum + width, GAP.length * (fitted.length - 1))
+  while (totalWidth() > columns) {
+    const widest = fitted.indexOf(Math.max(...fitted))
+    if (fitted[widest]! <= MIN_COLUMN_WIDTH) break
+    fitted[widest]!--
   }
-  return fit
+  return fitted
 }
 
 /** Formats a table as lines. Numeric columns are right-aligned. */
-export const tableOf = <A>(
+export const formatTable = <A>(
   rows: ReadonlyArray<A>,
   columns: ReadonlyArray<Column<A>>,
   width: number | undefined
@@ -107,19 +107,19 @@ export const tableOf = <A>(
   const cells = rows.map((row) =>
     columns.map(([, text]) => {
       const cell = text(row)
-      return typeof cell === "number" ? cell.toLocaleString("en") : oneLine(cell ?? "")
+      return typeof cell === "number" ? cell.toLocaleString("en") : escapeLine(cell ?? "")
     })
   )
   const isNumber = columns.map(([, text]) => rows.length > 0 && rows.every((row) => typeof text(row) === "number"))
   const titles = columns.map(([title]) => title)
-  const widths = fitting(
-    titles.map((title, at) => Math.max(title.length, ...cells.map((row) => displayWidth(row[at]!)))),
+  const widths = fitWidths(
+    titles.map((title, index) => Math.max(title.length, ...cells.map((row) => displayWidth(row[index]!)))),
     width
   )
   const line = (texts: ReadonlyArray<string>) =>
-    texts.map((text, at) => {
-      const cut = cutTo(text, widths[at]!)
-      return isNumber[at] ? " ".repeat(Math.max(0, widths[at]! - displayWidth(cut))) + cut : padded(cut, widths[at]!)
+    texts.map((text, index) => {
+      const truncated = truncate(text, widths[index]!)
+      return isNumber[index] ? " ".repeat(Math.max(0, widths[index]! - displayWidth(truncated))) + truncated : padRight(truncated, widths[index]!)
     }).join(GAP).trimEnd()
   return [line(titles), ...cells.map(line)]
 }
@@ -130,31 +130,31 @@ export const writeRows = <A>(
   columns: ReadonlyArray<Column<A>>,
   json: boolean
 ): Effect.Effect<void, never, Output> =>
-  Effect.flatMap(OutputOf, ({ out }) => {
+  Effect.flatMap(CurrentOutput, ({ out }) => {
     if (json) return Effect.forEach(rows, writeJson, { discard: true })
     const width = out.isTTY === true ? out.columns : undefined
-    return rows.length === 0 ? Effect.void : write(`${tableOf(rows, columns, width).join("\n")}\n`)
+    return rows.length === 0 ? Effect.void : write(`${formatTable(rows, columns, width).join("\n")}\n`)
   })
 
 /** Writes one escaped line to stderr, so that it does not mix with piped rows. */
-export const remark = (text: string): Effect.Effect<void, never, Output> =>
-  Effect.map(OutputOf, ({ err }) => void err.write(`${oneLine(text)}\n`))
+export const writeNote = (text: string): Effect.Effect<void, never, Output> =>
+  Effect.map(CurrentOutput, ({ err }) => void err.write(`${escapeLine(text)}\n`))
 
 /** Creates a one-line progress indicator. It is shown only if stderr is a terminal. */
 export const progress: Effect.Effect<
   { readonly show: (text: string) => void; readonly end: Effect.Effect<void> },
   never,
   Output
-> = Effect.map(OutputOf, ({ err }) => {
-  let drawn = -Infinity
+> = Effect.map(CurrentOutput, ({ err }) => {
+  let lastDrawnAt = -Infinity
   let isOpen = false
   return {
     show: (text) => {
       const now = performance.now()
-      if (err.isTTY !== true || now - drawn < DRAW_MILLIS) return
-      drawn = now
+      if (err.isTTY !== true || now - lastDrawnAt < REDRAW_INTERVAL_MILLIS) return
+      lastDrawnAt = now
       isOpen = true
-      err.write(`\r${cutTo(oneLine(text), (err.columns ?? 80) - 1)}\u001b[K`)
+      err.write(`\r${truncate(escapeLine(text), (err.columns ?? 80) - 1)}\u001b[K`)
     },
     end: Effect.sync(() => {
       if (isOpen) err.write("\r\u001b[K")
@@ -164,19 +164,19 @@ export const progress: Effect.Effect<
 })
 
 /** Minimum interval between progress redraws, in milliseconds. */
-const DRAW_MILLIS = 100
+const REDRAW_INTERVAL_MILLIS = 100
 
 /** Prompts for confirmation unless `--yes` was passed. Fails if the user declines or the CLI is not interactive. */
-export const confirm = (question: string, yes: boolean): Effect.Effect<void, Refused, Output> => {
+export const confirm = (question: string, yes: boolean): Effect.Effect<void, NotConfirmed, Output> => {
   if (yes) return Effect.void
-  return Effect.flatMap(OutputOf, ({ err, input }) =>
+  return Effect.flatMap(CurrentOutput, ({ err, input }) =>
     input === undefined
-      ? Effect.fail(new Refused({ message: `${oneLine(question)} Cannot prompt without a terminal: pass --yes to confirm` }))
-      : Effect.flatMap(ask(input, err, `${oneLine(question)} [y/N] `), (answer) =>
-        /^\s*(y|yes)\s*$/i.test(answer) ? Effect.void : Effect.fail(new Refused({ message: "nothing was changed" }))))
+      ? Effect.fail(new NotConfirmed({ message: `${escapeLine(question)} Cannot prompt without a terminal: pass --yes to confirm` }))
+      : Effect.flatMap(prompt(input, err, `${escapeLine(question)} [y/N] `), (answer) =>
+        /^\s*(y|yes)\s*$/i.test(answer) ? Effect.void : Effect.fail(new NotConfirmed({ message: "nothing was changed" }))))
 }
 
-const ask = (input: NodeJS.ReadableStream, err: Stream, question: string): Effect.Effect<string> =>
+const prompt = (input: NodeJS.ReadableStream, err: OutputStream, question: string): Effect.Effect<string> =>
   Effect.callback<string>((resume) => {
     err.write(question)
     const lines = readline.createInterface({ input })
@@ -191,11 +191,11 @@ const ask = (input: NodeJS.ReadableStream, err: Stream, question: string): Effec
 // --- times and durations ---
 
 /** Formats a time as ISO 8601, to the second. */
-export const timeText = (time: DateTime.Utc | undefined): string =>
+export const formatTime = (time: DateTime.Utc | undefined): string =>
   time === undefined ? "" : DateTime.formatIso(time).replace(/\.\d+Z$/, "Z")
 
 /** Formats the time elapsed since `time` in its two largest units. */
-export const ageText = (time: DateTime.Utc | undefined, now: number): string =>
+export const formatAge = (time: DateTime.Utc | undefined, now: number): string =>
   time === undefined ? "" : formatDuration(now - time.epochMilliseconds)
 
 /** Formats a duration in its two largest units. */

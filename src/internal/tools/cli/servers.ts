@@ -13,35 +13,35 @@ import { collectPages, AdaptivePageSize, type ScanPage, type PageReader } from "
 import { serverPageReader } from "../admin/serverList.ts"
 import type { ServerLookupError } from "../admin/errors.ts"
 import * as Arguments from "./arguments.ts"
-import { confirmed } from "./confirmation.ts"
-import { usage, UsageError } from "./errors.ts"
+import { deleteWithConfirmation } from "./confirmation.ts"
+import { failUsage, UsageError } from "./errors.ts"
 import {
-  ageText,
+  formatAge,
   type Column,
   confirm,
   formatDuration,
   type Output,
   progress,
-  remark,
-  say,
-  timeText,
+  writeNote,
+  writeLine,
+  formatTime,
   write,
   writeJson,
   writeRows
 } from "./output.ts"
 import { inTenant } from "./stores.ts"
-import { longValue, shortValue } from "./values.ts"
+import { formatValueBlock, formatValueInline } from "./values.ts"
 
-const PAGE_DEFAULT = 100
+const DEFAULT_LIMIT = 100
 
 /** Maximum time to scan before the rows found so far are printed, in milliseconds. */
-const TABLE_MILLIS = 1_000
+const FLUSH_INTERVAL_MILLIS = 1_000
 
-const MESSAGES_DEFAULT = 50
-const MESSAGES_PAGE = 200
+const DEFAULT_MESSAGE_LIMIT = 50
+const MESSAGE_PAGE_SIZE = 200
 
 /** Prints up to `limit` rows, page by page, followed by the number of rows scanned and the next cursor. */
-export const listed = Effect.fnUntraced(function*<Row, E>(options: {
+export const printPages = Effect.fnUntraced(function*<Row, E>(options: {
   readonly limit: number
   readonly cursor: string | undefined
   readonly json: boolean
@@ -51,46 +51,46 @@ export const listed = Effect.fnUntraced(function*<Row, E>(options: {
 }): Effect.fn.Return<void, E | BackendError, Tenant.Tenant | Output> {
   const tenant = yield* CurrentTenant
   const bar = yield* progress
-  const pace = new AdaptivePageSize(options.pageLimit)
-  let left = options.limit
+  const pageSize = new AdaptivePageSize(options.pageLimit)
+  let remaining = options.limit
   let cursor = options.cursor
-  let looked = 0
+  let scanned = 0
   let shown = 0
   do {
-    const bounds = { limit: Math.min(left, options.pageLimit), scanLimit: Infinity, timeLimitMillis: TABLE_MILLIS, cursor }
-    const table: ScanPage<Row> = yield* collectPages(tenant, pace, options.page, bounds)
-    looked += table.scanned
-    left -= table.items.length
+    const bounds = { limit: Math.min(remaining, options.pageLimit), scanLimit: Infinity, timeLimitMillis: FLUSH_INTERVAL_MILLIS, cursor }
+    const table: ScanPage<Row> = yield* collectPages(tenant, pageSize, options.page, bounds)
+    scanned += table.scanned
+    remaining -= table.items.length
     cursor = table.cursor
     if (table.items.length > 0) yield* bar.end
     yield* writeRows(table.items, options.columns, options.json)
     shown += table.items.length
-    bar.show(`scanned ${looked.toLocaleString("en")}, found ${shown.toLocaleString("en")}`)
-  } while (cursor !== undefined && left > 0)
+    bar.show(`scanned ${scanned.toLocaleString("en")}, found ${shown.toLocaleString("en")}`)
+  } while (cursor !== undefined && remaining > 0)
   yield* bar.end
   if (options.json) {
-    yield* writeJson({ scanned: looked, cursor: cursor ?? null })
+    yield* writeJson({ scanned, cursor: cursor ?? null })
   } else {
     const more = cursor === undefined ? "" : ` There may be more: --cursor ${cursor}`
-    yield* remark(`${shown.toLocaleString("en")} shown, ${looked.toLocaleString("en")} scanned.${more}`)
+    yield* writeNote(`${shown.toLocaleString("en")} shown, ${scanned.toLocaleString("en")} scanned.${more}`)
   }
 })
 
 /** Returns the maximum number of rows to print, from `--limit` and `--all`. */
-export const wanted = (
+export const resolveLimit = (
   { all, limit }: { readonly all: boolean; readonly limit: number | undefined },
   fallback: number
 ): Effect.Effect<number, UsageError> =>
   limit !== undefined && limit < 1
-    ? usage("--limit must be at least 1")
+    ? failUsage("--limit must be at least 1")
     : Effect.succeed(all ? Infinity : limit ?? fallback)
 
 const serverColumns = (now: number): ReadonlyArray<Column<Admin.ServerRow>> => [
   ["DEFINITION", ({ server }) => server],
   ["TUID", ({ tuid }) => tuid.text],
   ["QUEUE", ({ queueLength }) => queueLength],
-  ["OLDEST", ({ oldestAt }) => ageText(oldestAt, now)],
-  ["LOCK", ({ lock }) => lock === undefined ? "" : `${lock.tag} ${ageText(lock.since, now)}`],
+  ["OLDEST", ({ oldestAt }) => formatAge(oldestAt, now)],
+  ["LOCK", ({ lock }) => lock === undefined ? "" : `${lock.tag} ${formatAge(lock.since, now)}`],
   ["DEAD", ({ deadLetters }) => deadLetters],
   ["TIMERS", ({ timers }) => timers],
   ["STUCK", ({ problems, stuck }) => [...stuck, ...problems].join(", ")]
@@ -99,21 +99,21 @@ const serverColumns = (now: number): ReadonlyArray<Column<Admin.ServerRow>> => [
 const servers = Command.make(
   "servers",
   {
-    ...Arguments.where,
-    ...Arguments.paging,
-    name: Arguments.text("name", "NAME", "Only servers of this definition"),
-    prefix: Arguments.text("prefix", "TUID", "Only servers whose tuid starts with this prefix, such as [\"cart\"]"),
+    ...Arguments.tenantFlags,
+    ...Arguments.paginationFlags,
+    name: Arguments.optionalString("name", "NAME", "Only servers of this definition"),
+    prefix: Arguments.optionalString("prefix", "TUID", "Only servers whose tuid starts with this prefix, such as [\"cart\"]"),
     stuck: Arguments.flag("stuck", "Only servers with old messages, long-held locks, crashes, dead letters or corrupt data"),
-    olderThan: Arguments.text("older-than", "DURATION", "Age at which a message or lock counts as stuck, such as \"5 minutes\" (default: 1 minute)")
+    olderThan: Arguments.optionalString("older-than", "DURATION", "Age at which a message or lock counts as stuck, such as \"5 minutes\" (default: 1 minute)")
   },
   Effect.fnUntraced(function*(options) {
     const { json, name, olderThan, stuck } = options
-    const prefix = options.prefix === undefined ? undefined : yield* Arguments.tuidOf(options.prefix)
+    const prefix = options.prefix === undefined ? undefined : yield* Arguments.parseTuid(options.prefix)
     const columns = serverColumns(yield* Clock.currentTimeMillis)
-    const limit = yield* wanted(options, PAGE_DEFAULT)
+    const limit = yield* resolveLimit(options, DEFAULT_LIMIT)
     yield* inTenant(
       options,
-      listed({
+      printPages({
         json,
         columns,
         limit,
@@ -125,79 +125,79 @@ const servers = Command.make(
   })
 ).pipe(Command.withDescription("List servers with their queue lengths, locks, dead letters and timers"))
 
-const lines = (found: Admin.ServerDetail, now: number): ReadonlyArray<readonly [string, string]> => [
-  ["tuid", found.tuid.text],
+const detailLines = (detail: Admin.ServerDetail, now: number): ReadonlyArray<readonly [string, string]> => [
+  ["tuid", detail.tuid.text],
   [
     "server",
-    `${found.server}${found.hosted === undefined ? " (no manifest)" : found.hosted ? " (hosted)" : ""}`
+    `${detail.server}${detail.hosted === undefined ? " (no manifest)" : detail.hosted ? " (hosted)" : ""}`
   ],
   [
     "queue",
-    `${found.queueLength}${
-      found.oldestAt === undefined ? "" : `, oldest sent ${ageText(found.oldestAt, now)} ago`
+    `${detail.queueLength}${
+      detail.oldestAt === undefined ? "" : `, oldest sent ${formatAge(detail.oldestAt, now)} ago`
     }`
   ],
-  ...(found.attempts > 0 ? [["crashed", `the head of the queue failed ${found.attempts} times`] as const] : []),
-  ...(found.undecodableSince === undefined
+  ...(detail.attempts > 0 ? [["crashed", `the head of the queue failed ${detail.attempts} times`] as const] : []),
+  ...(detail.undecodableSince === undefined
     ? []
-    : [["undecodable", `the head of the queue, since ${timeText(found.undecodableSince)}`] as const]),
+    : [["undecodable", `the head of the queue, since ${formatTime(detail.undecodableSince)}`] as const]),
   [
     "lock",
-    found.lock === undefined
+    detail.lock === undefined
       ? "free"
-      : `${found.lock.tag} (${found.lock.kind}), for ${ageText(found.lock.since, now)}, failed attempts: ${found.lock.attempts ?? 0}`
+      : `${detail.lock.tag} (${detail.lock.kind}), for ${formatAge(detail.lock.since, now)}, failed attempts: ${detail.lock.attempts ?? 0}`
   ],
-  ...(found.lockedMessage === undefined
+  ...(detail.lockedMessage === undefined
     ? []
-    : [["locked", `${found.lockedMessage.tag} ${shortValue(found.lockedMessage.payload)}`] as const]),
-  ["dead", String(found.deadLetters)],
-  ["timers", `${found.timers}${found.alarmAt === undefined ? "" : `, next alarm at ${timeText(found.alarmAt)}`}`],
-  ["keys", String(found.idempotencyKeys)],
-  ["calls", `${found.waitingCalls} waiting for a reply`],
-  ["stuck", found.stuck.join(", ") || "no"],
-  ...found.problems.map((problem) => ["problem", problem] as const),
-  ...(found.stateVersion === undefined
+    : [["locked", `${detail.lockedMessage.tag} ${formatValueInline(detail.lockedMessage.payload)}`] as const]),
+  ["dead", String(detail.deadLetters)],
+  ["timers", `${detail.timers}${detail.alarmAt === undefined ? "" : `, next alarm at ${formatTime(detail.alarmAt)}`}`],
+  ["keys", String(detail.idempotencyKeys)],
+  ["calls", `${detail.waitingCalls} waiting for a reply`],
+  ["stuck", detail.stuck.join(", ") || "no"],
+  ...detail.problems.map((problem) => ["problem", problem] as const),
+  ...(detail.stateVersion === undefined
     ? [["state", "none"] as const]
-    : [["state", `version ${found.stateVersion}`] as const])
+    : [["state", `version ${detail.stateVersion}`] as const])
 ]
 
 const server = Command.make(
   "server",
-  { ...Arguments.where, ...Arguments.address, values: Arguments.values },
+  { ...Arguments.tenantFlags, ...Arguments.address, values: Arguments.values },
   Effect.fnUntraced(function*(options) {
-    const tuid = yield* Arguments.tuidOf(options.tuid)
-    const found = yield* inTenant(
+    const tuid = yield* Arguments.parseTuid(options.tuid)
+    const detail = yield* inTenant(
       options,
       Tenant.transact(Admin.servers.get(options.definition, tuid, { values: options.values }))
     )
-    if (options.json) return yield* writeJson(found)
-    for (const [title, text] of lines(found, yield* Clock.currentTimeMillis)) yield* say(`${title.padEnd(11)} ${text}`)
+    if (options.json) return yield* writeJson(detail)
+    for (const [title, text] of detailLines(detail, yield* Clock.currentTimeMillis)) yield* writeLine(`${title.padEnd(11)} ${text}`)
     // The formatted value is already escaped for the terminal.
-    if (found.state !== undefined) yield* write(`${longValue(found.state)}\n`)
+    if (detail.state !== undefined) yield* write(`${formatValueBlock(detail.state)}\n`)
   })
 ).pipe(Command.withDescription("Show one server, including its queue length, lock and state"))
 
 const messageColumns = (now: number): ReadonlyArray<Column<Admin.MessageRow>> => [
   ["ID", ({ id }) => id],
   ["MESSAGE", ({ tag }) => tag ?? "?"],
-  ["SENT", ({ sentAt }) => sentAt === undefined ? "" : `${ageText(sentAt, now)} ago`],
+  ["SENT", ({ sentAt }) => sentAt === undefined ? "" : `${formatAge(sentAt, now)} ago`],
   ["ATTEMPTS", ({ attempts }) => attempts],
   ["KEY", ({ idempotencyKey }) => idempotencyKey],
-  ["PAYLOAD", ({ payload }) => shortValue(payload)]
+  ["PAYLOAD", ({ payload }) => formatValueInline(payload)]
 ]
 
 const deadColumns = (now: number): ReadonlyArray<Column<Admin.DeadLetterRow>> => [
   ["ID", ({ id }) => id],
   ["MESSAGE", ({ tag }) => tag ?? "?"],
-  ["DEAD-LETTERED", ({ deadLetteredAt }) => deadLetteredAt === undefined ? "" : `${ageText(deadLetteredAt, now)} ago`],
+  ["DEAD-LETTERED", ({ deadLetteredAt }) => deadLetteredAt === undefined ? "" : `${formatAge(deadLetteredAt, now)} ago`],
   ["ATTEMPTS", ({ attempts }) => attempts],
   ["CAUSE", ({ cause }) => cause.split("\n")[0]],
-  ["PAYLOAD", ({ payload }) => shortValue(payload)]
+  ["PAYLOAD", ({ payload }) => formatValueInline(payload)]
 ]
 
 const timerColumns: ReadonlyArray<Column<Admin.TimerRow>> = [
   ["ID", ({ id, problem }) => id ?? problem],
-  ["DUE", ({ due }) => timeText(due)],
+  ["DUE", ({ due }) => formatTime(due)],
   ["MESSAGE", ({ tag }) => tag ?? "?"],
   [
     "REPEATS",
@@ -208,18 +208,18 @@ const timerColumns: ReadonlyArray<Column<Admin.TimerRow>> = [
         ? `${recurrence.cron} ${recurrence.timeZone}`
         : `every ${formatDuration(recurrence.everyMillis)}`
   ],
-  ["PAYLOAD", ({ payload }) => shortValue(payload)]
+  ["PAYLOAD", ({ payload }) => formatValueInline(payload)]
 ]
 
 const keyColumns: ReadonlyArray<Column<Admin.IdempotencyKeyRow>> = [
   ["KEY", ({ idempotencyKey }) => idempotencyKey],
   ["STATE", ({ state }) => state],
   ["MESSAGE", ({ tag }) => tag],
-  ["EXPIRES", ({ expiresAt }) => timeText(expiresAt)]
+  ["EXPIRES", ({ expiresAt }) => formatTime(expiresAt)]
 ]
 
 /** Creates a command that prints one of a server's lists, such as its queue. */
-const ofServer = <const Name extends string, Row>(
+const serverListCommand = <const Name extends string, Row>(
   name: Name,
   description: string,
   columns: (now: number) => ReadonlyArray<Column<Row>>,
@@ -233,51 +233,51 @@ const ofServer = <const Name extends string, Row>(
 ) =>
   Command.make(
     name,
-    { ...Arguments.where, ...Arguments.paging, ...Arguments.address, values: Arguments.values },
+    { ...Arguments.tenantFlags, ...Arguments.paginationFlags, ...Arguments.address, values: Arguments.values },
     Effect.fnUntraced(function*(options) {
-      const tuid = yield* Arguments.tuidOf(options.tuid)
-      const limit = yield* wanted(options, MESSAGES_DEFAULT)
+      const tuid = yield* Arguments.parseTuid(options.tuid)
+      const limit = yield* resolveLimit(options, DEFAULT_MESSAGE_LIMIT)
       const { definition, values } = options
       yield* inTenant(
         options,
-        listed({
+        printPages({
           json: options.json,
           columns: columns(yield* Clock.currentTimeMillis),
           limit,
           cursor: options.cursor,
-          pageLimit: MESSAGES_PAGE,
+          pageLimit: MESSAGE_PAGE_SIZE,
           page: (limit, cursor) =>
             Effect.map(
               page(definition, tuid, { limit, cursor, values }),
-              (found) => ({ ...found, scanned: found.items.length })
+              (result) => ({ ...result, scanned: result.items.length })
             )
         })
       )
     })
   ).pipe(Command.withDescription(description))
 
-const queue = ofServer(
+const queue = serverListCommand(
   "queue",
   "List the messages in a server's queue",
   messageColumns,
   Admin.servers.queue
 )
 
-const dead = ofServer(
+const dead = serverListCommand(
   "dead",
   "List a server's dead letters",
   deadColumns,
   Admin.deadLetters.list
 )
 
-const timers = ofServer(
+const timers = serverListCommand(
   "timers",
   "List a server's timers",
   () => timerColumns,
   Admin.servers.timers
 )
 
-const keys = ofServer(
+const keys = serverListCommand(
   "idempotency-keys",
   "List a server's idempotency keys",
   () => keyColumns,
@@ -285,69 +285,69 @@ const keys = ofServer(
 )
 
 /** Prints the result of a change, as text or as JSON. */
-export const done = (json: boolean, text: string, result: object): Effect.Effect<void, never, Output> =>
-  json ? writeJson(result) : say(text)
+export const printResult = (json: boolean, text: string, result: object): Effect.Effect<void, never, Output> =>
+  json ? writeJson(result) : writeLine(text)
 
-const letterId = Argument.String("id").pipe(
+const deadLetterId = Argument.String("id").pipe(
   Argument.withDescription("Id of a dead letter, as listed by `dead`"),
   Argument.optional
 )
 
-const one = (id: Option.Option<string>, all: boolean): Effect.Effect<string | undefined, UsageError> =>
+const selectedDeadLetterId = (id: Option.Option<string>, all: boolean): Effect.Effect<string | undefined, UsageError> =>
   Option.isSome(id) === all
-    ? usage("pass either a dead letter id or --all")
+    ? failUsage("pass either a dead letter id or --all")
     : Effect.succeed(Option.getOrUndefined(id))
 
 const requeue = Command.make(
   "requeue",
-  { ...Arguments.where, ...Arguments.address, id: letterId, all: Arguments.flag("all", "All dead letters of the server") },
+  { ...Arguments.tenantFlags, ...Arguments.address, id: deadLetterId, all: Arguments.flag("all", "All dead letters of the server") },
   Effect.fnUntraced(function*(options) {
-    const tuid = yield* Arguments.tuidOf(options.tuid)
-    const id = yield* one(options.id, options.all)
+    const tuid = yield* Arguments.parseTuid(options.tuid)
+    const id = yield* selectedDeadLetterId(options.id, options.all)
     const count = yield* inTenant(
       options,
       id === undefined
         ? Admin.deadLetters.requeueAll(options.definition, tuid)
         : Effect.as(Tenant.transact(Admin.deadLetters.requeue(options.definition, tuid, id)), 1)
     )
-    yield* done(options.json, `${count} requeued`, { requeued: count })
+    yield* printResult(options.json, `${count} requeued`, { requeued: count })
   })
 ).pipe(Command.withDescription("Move dead letters back to their server's queue"))
 
 const remove = Command.make(
   "remove",
   {
-    ...Arguments.where,
+    ...Arguments.tenantFlags,
     ...Arguments.address,
-    id: letterId,
+    id: deadLetterId,
     all: Arguments.flag("all", "All dead letters of the server"),
     yes: Arguments.yes
   },
   Effect.fnUntraced(function*(options) {
-    const tuid = yield* Arguments.tuidOf(options.tuid)
-    const id = yield* one(options.id, options.all)
-    const what = id === undefined ? "all dead letters" : `dead letter ${id}`
+    const tuid = yield* Arguments.parseTuid(options.tuid)
+    const id = yield* selectedDeadLetterId(options.id, options.all)
+    const target = id === undefined ? "all dead letters" : `dead letter ${id}`
     const count = yield* inTenant(
       options,
-      confirmed(
-        `Permanently remove ${what} of ${options.definition} ${options.tuid}?`,
+      deleteWithConfirmation(
+        `Permanently remove ${target} of ${options.definition} ${options.tuid}?`,
         options.yes,
         id === undefined
           ? Admin.deadLetters.removeAll(options.definition, tuid)
           : Effect.as(Admin.deadLetters.remove(options.definition, tuid, id), 1)
       )
     )
-    yield* done(options.json, `${count} removed`, { removed: count })
+    yield* printResult(options.json, `${count} removed`, { removed: count })
   })
 ).pipe(Command.withDescription("Permanently remove dead letters"))
 
 const unlock = Command.make(
   "unlock",
-  { ...Arguments.where, ...Arguments.address },
+  { ...Arguments.tenantFlags, ...Arguments.address },
   Effect.fnUntraced(function*(options) {
-    const tuid = yield* Arguments.tuidOf(options.tuid)
+    const tuid = yield* Arguments.parseTuid(options.tuid)
     const wasLocked = yield* inTenant(options, Tenant.transact(Admin.servers.unlock(options.definition, tuid)))
-    yield* done(
+    yield* printResult(
       options.json,
       wasLocked ? "unlocked: the locked message was requeued" : "the server was not locked",
       { unlocked: wasLocked }
@@ -357,45 +357,45 @@ const unlock = Command.make(
 
 const kill = Command.make(
   "kill",
-  { ...Arguments.where, ...Arguments.address, yes: Arguments.yes },
+  { ...Arguments.tenantFlags, ...Arguments.address, yes: Arguments.yes },
   Effect.fnUntraced(function*(options) {
-    const tuid = yield* Arguments.tuidOf(options.tuid)
+    const tuid = yield* Arguments.parseTuid(options.tuid)
     yield* inTenant(
       options,
       Effect.gen(function*() {
-        const found = yield* Tenant.transact(Admin.servers.get(options.definition, tuid))
-        const has = `${found.queueLength} messages, ${found.deadLetters} dead letters, ${found.timers} timers`
+        const detail = yield* Tenant.transact(Admin.servers.get(options.definition, tuid))
+        const contents = `${detail.queueLength} messages, ${detail.deadLetters} dead letters, ${detail.timers} timers`
         yield* confirm(
-          `Permanently delete ${found.server} ${found.tuid.text} with its state, ${has}?`,
+          `Permanently delete ${detail.server} ${detail.tuid.text} with its state, ${contents}?`,
           options.yes
         )
         yield* Admin.servers.kill(options.definition, tuid)
       })
     )
-    yield* done(options.json, "killed", { killed: true })
+    yield* printResult(options.json, "killed", { killed: true })
   })
 ).pipe(Command.withDescription("Permanently delete a server and all its data"))
 
 const cast = Command.make(
   "cast",
   {
-    ...Arguments.where,
+    ...Arguments.tenantFlags,
     ...Arguments.address,
     tag: Argument.String("message").pipe(Argument.withDescription("Message tag")),
     payload: Argument.String("payload").pipe(Argument.withDescription("Message payload, as JSON"), Argument.optional),
-    idempotencyKey: Arguments.text("idempotency-key", "KEY", "Idempotency key of the message"),
+    idempotencyKey: Arguments.optionalString("idempotency-key", "KEY", "Idempotency key of the message"),
     create: Arguments.flag("create", "Create the server if it does not exist and its definition is hosted")
   },
   Effect.fnUntraced(function*(options) {
-    const tuid = yield* Arguments.tuidOf(options.tuid)
-    const payload = yield* payloadOf(Option.getOrUndefined(options.payload))
+    const tuid = yield* Arguments.parseTuid(options.tuid)
+    const payload = yield* parsePayload(Option.getOrUndefined(options.payload))
     const { create, definition, idempotencyKey, tag } = options
     yield* inTenant(options, Tenant.transact(Admin.servers.cast(definition, tuid, tag, payload, { create, idempotencyKey })))
-    yield* done(options.json, "sent", { sent: true })
+    yield* printResult(options.json, "sent", { sent: true })
   })
 ).pipe(Command.withDescription("Send a message to a server"))
 
-const payloadOf = (text: string | undefined): Effect.Effect<unknown, UsageError> =>
+const parsePayload = (text: string | undefined): Effect.Effect<unknown, UsageError> =>
   text === undefined
     ? Effect.undefined
     : Effect.try({
@@ -406,18 +406,18 @@ const payloadOf = (text: string | undefined): Effect.Effect<unknown, UsageError>
 
 const cancelTimer = Command.make(
   "cancel-timer",
-  { ...Arguments.where, ...Arguments.address, id: Arguments.id("a timer"), yes: Arguments.yes },
+  { ...Arguments.tenantFlags, ...Arguments.address, id: Arguments.id("a timer"), yes: Arguments.yes },
   Effect.fnUntraced(function*(options) {
-    const tuid = yield* Arguments.tuidOf(options.tuid)
+    const tuid = yield* Arguments.parseTuid(options.tuid)
     yield* inTenant(
       options,
-      confirmed(
+      deleteWithConfirmation(
         `Cancel timer ${options.id} of ${options.definition} ${options.tuid}?`,
         options.yes,
         Admin.servers.cancelTimer(options.definition, tuid, options.id)
       )
     )
-    yield* done(options.json, "cancelled", { cancelled: true })
+    yield* printResult(options.json, "cancelled", { cancelled: true })
   })
 ).pipe(Command.withDescription("Cancel a server's timer"))
 

@@ -21,14 +21,14 @@ import { tryOr } from "../../diagnostics/formatValue.ts"
 import { isPathName } from "../../tenant/layout.ts"
 import { NameNotFound } from "../admin/errors.ts"
 import { requireTenant } from "../admin/tenants.ts"
-import { usage, type UsageError } from "./errors.ts"
+import { failUsage, type UsageError } from "./errors.ts"
 
 /** Environment variables that provide the defaults for `--store` and `--tenant`. */
 export const STORE_VARIABLE = "EFFECT_DGEN_STORE"
 export const TENANT_VARIABLE = "EFFECT_DGEN_TENANT"
 
 /** A parsed store string. */
-export interface Store {
+export interface StoreSpec {
   readonly name: string
   readonly layer: Layer.Layer<Backend, BackendError>
   readonly kind: "sqlite" | "foundationdb" | "postgres"
@@ -38,18 +38,18 @@ export interface Store {
 }
 
 /** Parses a PostgreSQL URL. A bare `postgres:` uses the `PG*` environment variables. */
-const postgresOf = (source: string, text: string, mustExist: boolean): Effect.Effect<Store, UsageError> => {
-  const storeWith = (name: string, postgres: PostgresBackend.Options): Effect.Effect<Store> => {
+const parsePostgresStore = (source: string, text: string, mustExist: boolean): Effect.Effect<StoreSpec, UsageError> => {
+  const makeSpec = (name: string, postgres: PostgresBackend.Options): Effect.Effect<StoreSpec> => {
     const layer = PostgresBackend.layer({ ...postgres, migrate: !mustExist })
     return Effect.succeed({ name, kind: "postgres", layer, postgres })
   }
-  if (/^\w+:$/.test(text)) return storeWith(text, {})
-  if (!isConnectionUrl(text)) return usage(`${source}: the URL ${URL_ADVICE}`)
+  if (/^\w+:$/.test(text)) return makeSpec(text, {})
+  if (!isConnectionUrl(text)) return failUsage(`${source}: the URL ${URL_ADVICE}`)
   // `new URL` would reject a Unix socket URL, which has a user but no host.
   const [address = "", ...query] = text.trimEnd().split("?")
   const schema = new URLSearchParams(query.join("?")).get("schema") ?? undefined
   const name = address.replace(/^(\w+:\/\/[^:/]*):[^/]*@/, "$1@")
-  return storeWith(schema === undefined ? name : `${name}, schema ${schema}`, { url: text, schema })
+  return makeSpec(schema === undefined ? name : `${name}, schema ${schema}`, { url: text, schema })
 }
 
 /**
@@ -59,20 +59,20 @@ const postgresOf = (source: string, text: string, mustExist: boolean): Effect.Ef
 const isPath = (text: string): boolean => fs.existsSync(text) || !/[=?;:]/.test(text.replace(/^[a-z]:[\\/]/i, ""))
 
 /** Suffixes of a SQLite store's auxiliary files. Opening or closing the store overwrites or deletes these files. */
-const AUXILIARY = /-(wal|shm|journal|version)$/
+const AUXILIARY_SUFFIX = /-(wal|shm|journal|version)$/
 
-const sqliteOf = (source: string, filename: string, mustExist: boolean): Effect.Effect<Store, UsageError> => {
-  const owner = filename.replace(AUXILIARY, "")
+const parseSqliteStore = (source: string, filename: string, mustExist: boolean): Effect.Effect<StoreSpec, UsageError> => {
+  const owner = filename.replace(AUXILIARY_SUFFIX, "")
   if (owner !== filename && tryOr(() => fs.statSync(owner).isFile(), false)) {
-    return usage(`${source}: the file ${filename} belongs to the store ${owner}: pass that store or another file`)
+    return failUsage(`${source}: the file ${filename} belongs to the store ${owner}: pass that store or another file`)
   }
   // Opening a missing or empty file would create a store in it.
   const size = tryOr(() => fs.statSync(filename).size, undefined)
   if (mustExist && (size === undefined || size === 0)) {
     const folder = dirname(filename)
-    const files = tryOr(() => fs.readdirSync(folder), []).filter((name) => !AUXILIARY.test(name))
+    const files = tryOr(() => fs.readdirSync(folder), []).filter((name) => !AUXILIARY_SUFFIX.test(name))
     const closest = closestNames(basename(filename), files).map((name) => join(folder, name))
-    return usage(
+    return failUsage(
       `${source}: the file ${filename} ${size === 0 ? "is empty" : "does not exist"}${formatSuggestion(closest)}`
     )
   }
@@ -81,77 +81,77 @@ const sqliteOf = (source: string, filename: string, mustExist: boolean): Effect.
 }
 
 /** Parses the store string of a flag or environment variable. With `mustExist`, opening the store creates nothing. */
-export const storeOf = (
+export const parseStore = (
   option: string,
   text: string | undefined,
   mustExist: boolean
-): Effect.Effect<Store, UsageError> => {
+): Effect.Effect<StoreSpec, UsageError> => {
   const source = option === STORE_VARIABLE ? option : `--${option}`
   const [, kind, rest = ""] = /^(\w+):(.*)$/s.exec(text ?? "") ?? []
-  if (kind === "sqlite" && rest !== "" && isPath(rest)) return sqliteOf(source, rest, mustExist)
+  if (kind === "sqlite" && rest !== "" && isPath(rest)) return parseSqliteStore(source, rest, mustExist)
   if (kind === "foundationdb" && isPath(rest)) {
     const layer = FoundationDbBackend.layer(rest === "" ? {} : { clusterFile: rest })
     return Effect.succeed({ name: text!, kind, layer })
   }
-  if (kind === "postgres" || kind === "postgresql") return postgresOf(source, text!, mustExist)
-  const withheld = text === undefined ? "" : ". Its value is not shown, because it may contain a password"
-  return usage(`${source} must be sqlite:FILE, foundationdb:CLUSTERFILE or postgres://HOST/DATABASE${withheld}`)
+  if (kind === "postgres" || kind === "postgresql") return parsePostgresStore(source, text!, mustExist)
+  const redactionNote = text === undefined ? "" : ". Its value is not shown, because it may contain a password"
+  return failUsage(`${source} must be sqlite:FILE, foundationdb:CLUSTERFILE or postgres://HOST/DATABASE${redactionNote}`)
 }
 
 /** Parses a tenant path: names separated by `/`, or a JSON array of names. */
-export const pathOf = (option: string, text: string): Effect.Effect<ReadonlyArray<string>, UsageError> => {
+export const parseTenantPath = (option: string, text: string): Effect.Effect<ReadonlyArray<string>, UsageError> => {
   let names: unknown = text.split("/")
   if (text.startsWith("[")) {
     try {
       names = JSON.parse(text)
     } catch {
-      return usage(`--${option}: ${text} is not a JSON array`)
+      return failUsage(`--${option}: ${text} is not a JSON array`)
     }
   }
   return Array.isArray(names) && names.length > 0 && names.every(isPathName)
     ? Effect.succeed(names)
-    : usage(`--${option} must be one or more names, such as my-app/counters`)
+    : failUsage(`--${option} must be one or more names, such as my-app/counters`)
 }
 
 /** Formats a tenant path in the syntax of `--tenant`. */
-export const pathText = (path: ReadonlyArray<string>): string =>
+export const formatTenantPath = (path: ReadonlyArray<string>): string =>
   path.some((name) => name.includes("/") || name.startsWith("[") || !/^[\x20-\x7e]*$/.test(name))
     ? JSON.stringify(path)
     : path.join("/")
 
 /** The values of `--store` and `--tenant`. */
-export interface Where {
+export interface TenantSelection {
   readonly store: string | undefined
   readonly tenant: string | undefined
 }
 
 /** Reads an environment variable. Returns an empty string if it is not set. */
-export const variableOf = (name: string): Effect.Effect<string> =>
+export const readEnv = (name: string): Effect.Effect<string> =>
   Effect.orDie(Config.String(name).pipe(Config.withDefault("")))
 
 /** Returns the value of a flag, or else of its environment variable. Fails if the value is empty. */
-const said = (argument: string | undefined, option: string, variable: string): Effect.Effect<string, UsageError> =>
+const flagOrEnv = (argument: string | undefined, option: string, variable: string): Effect.Effect<string, UsageError> =>
   Effect.flatMap(
-    argument === undefined ? variableOf(variable) : Effect.succeed(argument),
-    (text) => text === "" ? usage(`--${option} is required, unless ${variable} is set`) : Effect.succeed(text)
+    argument === undefined ? readEnv(variable) : Effect.succeed(argument),
+    (text) => text === "" ? failUsage(`--${option} is required, unless ${variable} is set`) : Effect.succeed(text)
   )
 
 /** Parses the store named by `--store` or `EFFECT_DGEN_STORE`. */
-export const chosenStore = ({ store }: Where): Effect.Effect<Store, UsageError> =>
+export const selectedStore = ({ store }: TenantSelection): Effect.Effect<StoreSpec, UsageError> =>
   Effect.flatMap(
-    said(store, "store", STORE_VARIABLE),
-    (text) => storeOf(store === undefined ? STORE_VARIABLE : "store", text, true)
+    flagOrEnv(store, "store", STORE_VARIABLE),
+    (text) => parseStore(store === undefined ? STORE_VARIABLE : "store", text, true)
   )
 
 /** Builds a store's layer and returns its backend. */
-export const build = (store: Store): Effect.Effect<Backend["Service"], BackendError, Scope.Scope> =>
+export const buildBackend = (store: StoreSpec): Effect.Effect<Backend["Service"], BackendError, Scope.Scope> =>
   Effect.map(Layer.build(store.layer), (context) => Context.get(context, Backend))
 
 /** Opens the store named by `--store` or `EFFECT_DGEN_STORE`. */
 export const openStore = (
-  where: Where
+  selection: TenantSelection
 ): Effect.Effect<Backend["Service"], BackendError | UsageError, Scope.Scope> =>
-  Effect.flatMap(chosenStore(where), build)
+  Effect.flatMap(selectedStore(selection), buildBackend)
 
 /** Fails unless the tenant exists. The error shows paths in the syntax of `--tenant`. */
 export const findTenant = (
@@ -160,26 +160,26 @@ export const findTenant = (
 ): Effect.Effect<void, BackendError | NameNotFound> =>
   requireTenant(path).pipe(
     Effect.provideService(Backend, backend),
-    Effect.catchTag("NameNotFound", (error) => Effect.fail(withPathTexts(error)))
+    Effect.catchTag("NameNotFound", (error) => Effect.fail(withFormattedPaths(error)))
   )
 
 /** Rewrites the paths in a missing-tenant error to the syntax of `--tenant`. */
-export const withPathTexts = ({ kind, missing, suggestions = [] }: NameNotFound): NameNotFound => {
-  const shown = (json: string) => pathText(JSON.parse(json))
-  return new NameNotFound({ kind, missing: shown(missing), suggestions: suggestions.map(shown) })
+export const withFormattedPaths = ({ kind, missing, suggestions = [] }: NameNotFound): NameNotFound => {
+  const format = (json: string) => formatTenantPath(JSON.parse(json))
+  return new NameNotFound({ kind, missing: format(missing), suggestions: suggestions.map(format) })
 }
 
 /** Runs an effect in the selected tenant. Fails if the tenant does not exist. */
 export const inTenant = <A, E, R>(
-  where: Where,
+  selection: TenantSelection,
   use: Effect.Effect<A, E, R>
 ): Effect.Effect<A, E | BackendError | UsageError | NameNotFound, Exclude<R, Tenant.Tenant>> =>
   Effect.scoped(Effect.gen(function*() {
-    const path = yield* pathOf(
+    const path = yield* parseTenantPath(
       "tenant",
-      yield* said(where.tenant, "tenant", TENANT_VARIABLE)
+      yield* flagOrEnv(selection.tenant, "tenant", TENANT_VARIABLE)
     )
-    const backend = yield* openStore(where)
+    const backend = yield* openStore(selection)
     yield* findTenant(backend, path)
     const layer = Layer.provide(Tenant.layer(path), Layer.succeed(Backend, backend))
     return yield* Effect.provide(use, layer)

@@ -7,41 +7,41 @@ import { Backend } from "../../../Backend.ts"
 import * as Admin from "../../../Admin.ts"
 import * as Tenant from "../../../Tenant.ts"
 import * as Arguments from "./arguments.ts"
-import { Found } from "./errors.ts"
-import { type Column, OutputOf, progress, remark, say, timeText, write, writeJson, writeRows } from "./output.ts"
-import { inTenant, openStore, pathOf, pathText, withPathTexts } from "./stores.ts"
+import { CheckFailed } from "./errors.ts"
+import { type Column, CurrentOutput, progress, writeNote, writeLine, formatTime, write, writeJson, writeRows } from "./output.ts"
+import { inTenant, openStore, parseTenantPath, formatTenantPath, withFormattedPaths } from "./stores.ts"
 
 const tenants = Command.make(
   "tenants",
   {
     store: Arguments.store,
     json: Arguments.json,
-    under: Arguments.text("under", "PATH", "Only tenants below this path")
+    under: Arguments.optionalString("under", "PATH", "Only tenants below this path")
   },
   (options) =>
     Effect.scoped(Effect.gen(function*() {
-      const under = options.under === undefined ? [] : yield* pathOf("under", options.under)
+      const under = options.under === undefined ? [] : yield* parseTenantPath("under", options.under)
       const backend = yield* openStore({ store: options.store, tenant: undefined })
       yield* Stream.runForEach(
         Admin.tenants.listAll({ under }),
-        (path) => options.json ? writeJson({ tenant: path }) : say(pathText(path))
+        (path) => options.json ? writeJson({ tenant: path }) : writeLine(formatTenantPath(path))
       ).pipe(
         Effect.provideService(Backend, backend),
-        Effect.catchTag("NameNotFound", (error) => Effect.fail(withPathTexts(error)))
+        Effect.catchTag("NameNotFound", (error) => Effect.fail(withFormattedPaths(error)))
       )
     }))
 ).pipe(Command.withDescription("List the tenants of a store"))
 
-const countText = ({ count, isAtLeast }: Admin.Count): string =>
+const formatCount = ({ count, isAtLeast }: Admin.Count): string =>
   `${count.toLocaleString("en")}${isAtLeast ? "+" : ""}`
 
 const definitionColumns: ReadonlyArray<Column<Admin.DefinitionRow>> = [
   ["DEFINITION", ({ name }) => name],
   ["KIND", ({ definition }) => definition === undefined ? "?" : definition.hosted ? "hosted" : "started"],
-  ["SERVERS", ({ servers }) => countText(servers)],
-  ["READY", ({ ready }) => countText(ready)],
-  ["ALARMS", ({ alarms }) => countText(alarms)],
-  ["NEXT", ({ nextAlarmAt }) => timeText(nextAlarmAt)],
+  ["SERVERS", ({ servers }) => formatCount(servers)],
+  ["READY", ({ ready }) => formatCount(ready)],
+  ["ALARMS", ({ alarms }) => formatCount(alarms)],
+  ["NEXT", ({ nextAlarmAt }) => formatTime(nextAlarmAt)],
   ["HOSTS", ({ hosts }) => hosts]
 ]
 
@@ -56,7 +56,7 @@ const typeColumns: ReadonlyArray<Column<Admin.JobTypeRow>> = [
 
 const stats = Command.make(
   "stats",
-  Arguments.where,
+  Arguments.tenantFlags,
   Effect.fnUntraced(function*(options) {
     const { at, definitions, hosts, types } = yield* inTenant(
       options,
@@ -66,15 +66,15 @@ const stats = Command.make(
         const definitions = [...first.definitions]
         let { cursor } = first
         while (cursor !== undefined) {
-          const more: Admin.Stats = yield* Tenant.transact(Admin.tenants.stats({ cursor }))
-          definitions.push(...more.definitions)
-          cursor = more.cursor
+          const nextPage: Admin.Stats = yield* Tenant.transact(Admin.tenants.stats({ cursor }))
+          definitions.push(...nextPage.definitions)
+          cursor = nextPage.cursor
         }
         return { ...first, definitions, types: items }
       })
     )
     if (options.json) return yield* writeJson({ at, definitions, types, hosts })
-    yield* say(`${hosts.length === 1 ? "1 process hosts" : `${hosts.length} processes host`} servers; ${timeText(at)}`)
+    yield* writeLine(`${hosts.length === 1 ? "1 process hosts" : `${hosts.length} processes host`} servers; ${formatTime(at)}`)
     if (definitions.length > 0) yield* write("\n")
     yield* writeRows(definitions, definitionColumns, false)
     if (types.length > 0) yield* write("\n")
@@ -91,32 +91,32 @@ const findingColumns: ReadonlyArray<Column<Admin.Finding>> = [
 
 const check = Command.make(
   "check",
-  Arguments.where,
+  Arguments.tenantFlags,
   Effect.fnUntraced(function*(options) {
     const bar = yield* progress
-    const begun = yield* Clock.currentTimeMillis
-    let looked = ""
+    const startedAt = yield* Clock.currentTimeMillis
+    let checked = ""
     const onProgress = ({ definitions, jobs, servers }: Admin.CheckProgress) => {
-      const count = (of: number, what: string) => `${of.toLocaleString("en")} ${what}`
-      looked = `${count(servers, "servers")}, ${count(definitions, "index entries")}, ${count(jobs, "job rows")}`
-      bar.show(`checked ${looked}`)
+      const count = (value: number, unit: string) => `${value.toLocaleString("en")} ${unit}`
+      checked = `${count(servers, "servers")}, ${count(definitions, "index entries")}, ${count(jobs, "job rows")}`
+      bar.show(`checked ${checked}`)
     }
-    const { out } = yield* OutputOf
+    const { out } = yield* CurrentOutput
     let problems = 0
-    const run = Stream.runForEachArray(Admin.tenants.check({ onProgress }), (found) => {
-      problems += found.filter(({ kind }) => kind !== "skipped").length
-      return Effect.andThen(bar.end, writeRows(found, findingColumns, options.json))
+    const run = Stream.runForEachArray(Admin.tenants.check({ onProgress }), (findings) => {
+      problems += findings.filter(({ kind }) => kind !== "skipped").length
+      return Effect.andThen(bar.end, writeRows(findings, findingColumns, options.json))
     })
     yield* Effect.ensuring(inTenant(options, run), bar.end)
-    const seconds = ((yield* Clock.currentTimeMillis) - begun) / 1_000
-    const summary = `checked ${looked} in ${seconds.toFixed(1)} s`
-    if (options.json) yield* writeJson({ problems, checked: looked })
-    else if (out.isTTY !== true) yield* remark(summary)
-    else yield* say(summary)
+    const seconds = ((yield* Clock.currentTimeMillis) - startedAt) / 1_000
+    const summary = `checked ${checked} in ${seconds.toFixed(1)} s`
+    if (options.json) yield* writeJson({ problems, checked })
+    else if (out.isTTY !== true) yield* writeNote(summary)
+    else yield* writeLine(summary)
     if (problems > 0) {
-      return yield* new Found({ message: `problems found: ${problems}. See docs/OPERATING.md for how to repair them` })
+      return yield* new CheckFailed({ message: `problems found: ${problems}. See docs/OPERATING.md for how to repair them` })
     }
-    if (!options.json) yield* say("no problems found")
+    if (!options.json) yield* writeLine("no problems found")
   })
 ).pipe(Command.withDescription("Check a tenant for inconsistent or corrupt data"))
 

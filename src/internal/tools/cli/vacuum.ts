@@ -9,7 +9,7 @@ import type { BackendError } from "../../../BackendError.ts"
 import * as PostgresBackend from "../../../PostgresBackend.ts"
 import { formatThrownMessage } from "../../diagnostics/formatError.ts"
 import { VacuumFailed } from "./errors.ts"
-import { build, type Store } from "./stores.ts"
+import { buildBackend, type StoreSpec } from "./stores.ts"
 
 /** Number of bytes freed per step. A smaller step holds the write lock for less time. */
 const STEP_BYTES = 4_194_304
@@ -18,57 +18,57 @@ const STEP_BYTES = 4_194_304
 const PAUSE_MILLIS = 10
 
 /** Maximum time to wait for another writer's lock, in milliseconds. */
-const BUSY_MILLIS = 10_000
+const BUSY_TIMEOUT_MILLIS = 10_000
 
 /** The result of a vacuum. */
-export interface Vacuumed {
+export interface VacuumResult {
   readonly store: string
   readonly freedBytes: number | undefined
   readonly note: string
 }
 
-const failed = (store: Store, thrown: unknown) =>
+const toVacuumFailed = (store: StoreSpec, thrown: unknown) =>
   new VacuumFailed({ message: `${store.name}: ${formatThrownMessage(thrown)}` })
 
-const number = (database: DatabaseSync, pragma: string): number =>
+const readPragma = (database: DatabaseSync, pragma: string): number =>
   Number(Object.values(database.prepare(`PRAGMA ${pragma}`).get() ?? { none: 0 })[0])
 
-const sqlite = (store: Store, show: (text: string) => void): Effect.Effect<Vacuumed, VacuumFailed> => {
+const vacuumSqlite = (store: StoreSpec, show: (text: string) => void): Effect.Effect<VacuumResult, VacuumFailed> => {
   const open = Effect.try({
     try: () => {
-      const database = new DatabaseSync(store.filename!, { timeout: BUSY_MILLIS })
+      const database = new DatabaseSync(store.filename!, { timeout: BUSY_TIMEOUT_MILLIS })
       return database
     },
-    catch: (thrown) => failed(store, thrown)
+    catch: (thrown) => toVacuumFailed(store, thrown)
   })
-  const step = (database: DatabaseSync, pages: number, whole: number) =>
+  const step = (database: DatabaseSync, pages: number, totalFree: number) =>
     Effect.try({
       try: () => {
         database.exec(`PRAGMA incremental_vacuum(${pages})`)
-        const left = number(database, "freelist_count")
-        show(`${whole - left} of ${whole} free pages reclaimed`)
-        return left
+        const remaining = readPragma(database, "freelist_count")
+        show(`${totalFree - remaining} of ${totalFree} free pages reclaimed`)
+        return remaining
       },
-      catch: (thrown) => failed(store, thrown)
+      catch: (thrown) => toVacuumFailed(store, thrown)
     })
   return Effect.acquireUseRelease(
     open,
     (database) =>
       Effect.gen(function*() {
-        const page = number(database, "page_size")
-        const whole = number(database, "freelist_count")
-        let left = whole
-        for (let before = Infinity; left > 0 && left < before;) {
-          before = left
-          left = yield* step(database, STEP_BYTES / page, whole)
+        const pageSize = readPragma(database, "page_size")
+        const totalFree = readPragma(database, "freelist_count")
+        let remaining = totalFree
+        for (let before = Infinity; remaining > 0 && remaining < before;) {
+          before = remaining
+          remaining = yield* step(database, STEP_BYTES / pageSize, totalFree)
           yield* Effect.sleep(PAUSE_MILLIS)
         }
         yield* Effect.try({
           try: () => database.exec("PRAGMA wal_checkpoint(PASSIVE)"),
-          catch: (thrown) => failed(store, thrown)
+          catch: (thrown) => toVacuumFailed(store, thrown)
         })
         const note = "the file shrinks at the next checkpoint"
-        return { store: store.name, freedBytes: (whole - left) * page, note }
+        return { store: store.name, freedBytes: (totalFree - remaining) * pageSize, note }
       }),
     (database) => Effect.sync(() => database.close())
   )
@@ -77,16 +77,16 @@ const sqlite = (store: Store, show: (text: string) => void): Effect.Effect<Vacuu
 /**
  * Opens the store to check that it is an effect-dgen store in the current format. Vacuuming itself bypasses the driver.
  */
-const checkStore = (store: Store): Effect.Effect<unknown, BackendError> => Effect.scoped(build(store))
+const checkStore = (store: StoreSpec): Effect.Effect<unknown, BackendError> => Effect.scoped(buildBackend(store))
 
 /** Reclaims a store's unused disk space. */
 export const vacuum = (
-  store: Store,
+  store: StoreSpec,
   show: (text: string) => void
-): Effect.Effect<Vacuumed, VacuumFailed | BackendError> => {
+): Effect.Effect<VacuumResult, VacuumFailed | BackendError> => {
   switch (store.kind) {
     case "sqlite":
-      return Effect.andThen(checkStore(store), sqlite(store, show))
+      return Effect.andThen(checkStore(store), vacuumSqlite(store, show))
     case "postgres":
       return Effect.as(Effect.andThen(checkStore(store), PostgresBackend.vacuum(store.postgres!)), {
         store: store.name,

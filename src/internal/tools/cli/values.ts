@@ -1,13 +1,13 @@
 /** Formats stored values for table cells and detail views. */
 import type * as Admin from "../../../Admin.ts"
-import { jsonText } from "./output.ts"
+import { formatJson } from "./output.ts"
 
 /** Formats a value on one line. */
-export const shortValue = (value: Admin.Value | undefined): string => {
+export const formatValueInline = (value: Admin.Value | undefined): string => {
   if (value === undefined) return ""
   switch (value._tag) {
     case "Shown":
-      return jsonText(value.value)
+      return formatJson(value.value)
     case "Hidden":
       return "(hidden)"
     case "Unreadable":
@@ -18,7 +18,7 @@ export const shortValue = (value: Admin.Value | undefined): string => {
 }
 
 /** Formats a value on several lines, and notes if it is truncated or why it is hidden. */
-export const longValue = (value: Admin.Value): string => {
-  if (value._tag === "Shown") return `${jsonText(value.value, 2)}${value.isTruncated ? "\n(truncated)" : ""}`
-  return value._tag === "Hidden" ? `(hidden: ${value.reason})` : shortValue(value)
+export const formatValueBlock = (value: Admin.Value): string => {
+  if (value._tag === "Shown") return `${formatJson(value.value, 2)}${value.isTruncated ? "\n(truncated)" : ""}`
+  return value._tag === "Hidden" ? `(hidden: ${value.reason})` : formatValueInline(value)
 }

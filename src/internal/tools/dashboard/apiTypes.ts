@@ -7,10 +7,10 @@
  */
 
 /** The read operations. `page` loads the HTML page and its assets. */
-export type Look = "page" | "overview" | "servers" | "server" | "jobs" | "schedules"
+export type QueryOperation = "page" | "overview" | "servers" | "server" | "jobs" | "schedules"
 
 /** The operations that change the store. */
-export type Mend =
+export type MutationOperation =
   | "requeue"
   | "remove"
   | "unlock"
@@ -25,7 +25,7 @@ export type Mend =
   | "resume-schedule"
   | "run-schedule"
 
-export type Operation = Look | Mend
+export type Operation = QueryOperation | MutationOperation
 
 /** The tenant and store that the dashboard shows, and whether it allows changes. */
 export interface About {
@@ -56,7 +56,7 @@ export interface ServersPage {
   /** Cursor of the next page. Absent on the last page. */
   readonly cursor: string | undefined
   /** Number of servers scanned for this page. */
-  readonly looked: number
+  readonly scanned: number
   /** The names of all definitions. Empty if the list is filtered by definition. */
   readonly definitions: ReadonlyArray<string>
 }
@@ -79,7 +79,7 @@ export interface Timer {
   readonly tag: string | undefined
   readonly at: number
   /** The timer's interval or cron expression. Empty for a one-shot timer. */
-  readonly again: string
+  readonly recurrence: string
 }
 
 /** The paginated lists of a server. The query parameter with a list's name carries that list's cursor. */
@@ -100,10 +100,10 @@ export interface ServerPage {
   readonly lock:
     | { readonly at: number; readonly tag: string; readonly kind: string; readonly message: Message | undefined }
     | undefined
-  readonly keys: number
+  readonly idempotencyKeys: number
   /** Number of calls that are waiting for a reply. */
   readonly waitingCalls: number
-  readonly wakeAt: number | undefined
+  readonly alarmAt: number | undefined
   readonly queue: ReadonlyArray<Message>
   readonly deadLetters: ReadonlyArray<DeadLetter>
   readonly timers: ReadonlyArray<Timer>
@@ -171,12 +171,12 @@ export interface DefinitionRow {
   readonly hosted: boolean | undefined
   readonly servers: Count
   /** Number of hosted servers with pending work. */
-  readonly working: Count
+  readonly ready: Count
   readonly hosts: number
   /** Recent rate at which hosted servers were marked ready. Absent for started servers. */
-  readonly givenPerSecond: number | undefined
+  readonly notificationsPerSecond: number | undefined
   /** Number of servers scanned. The following fields cover only those servers. */
-  readonly looked: number
+  readonly scanned: number
   readonly waiting: number
   readonly locked: number
   readonly dead: number
@@ -197,11 +197,11 @@ export interface Overview {
   readonly now: number
   readonly definitions: ReadonlyArray<DefinitionRow>
   /** Number of servers scanned. `isComplete` says whether the scan covered all servers. */
-  readonly looked: number
-  readonly isWhole: boolean
+  readonly scanned: number
+  readonly isComplete: boolean
   /** Number of stuck servers. `stuck` lists the first few. */
-  readonly troubledCount: number
-  readonly troubled: ReadonlyArray<ServerRow>
+  readonly stuckCount: number
+  readonly stuck: ReadonlyArray<ServerRow>
   readonly jobs: ReadonlyArray<JobTypeRow>
   readonly history: History
 }

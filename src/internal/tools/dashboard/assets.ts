@@ -13,16 +13,16 @@ export interface Asset {
   readonly compressed: Uint8Array
 }
 
-const TYPES = {
+const CONTENT_TYPES = {
   "index.html": "text/html; charset=utf-8",
   "app.js": "text/javascript; charset=utf-8",
   "style.css": "text/css; charset=utf-8",
   "icon.svg": "image/svg+xml"
 } as const
 
-export type AssetName = keyof typeof TYPES
+export type AssetName = keyof typeof CONTENT_TYPES
 
-export const NAMES = Object.keys(TYPES) as ReadonlyArray<AssetName>
+export const NAMES = Object.keys(CONTENT_TYPES) as ReadonlyArray<AssetName>
 
 /** The directory of the built files. It is in `dist` even when the library runs from source. */
 const FOLDER = new URL(
@@ -32,19 +32,19 @@ const FOLDER = new URL(
 
 const read = (name: AssetName): Asset => {
   const bytes = new Uint8Array(fs.readFileSync(new URL(name, FOLDER)))
-  return { type: TYPES[name], bytes, compressed: new Uint8Array(gzipSync(bytes)) }
+  return { type: CONTENT_TYPES[name], bytes, compressed: new Uint8Array(gzipSync(bytes)) }
 }
 
-let kept: Readonly<Record<AssetName, Asset>> | undefined
+let cache: Readonly<Record<AssetName, Asset>> | undefined
 
 /**
  * Loads all static files. Dies if they have not been built: the npm package includes them, but a fresh clone does not.
  */
 export const load: Effect.Effect<Readonly<Record<AssetName, Asset>>> = Effect.suspend(() => {
-  if (kept !== undefined) return Effect.succeed(kept)
+  if (cache !== undefined) return Effect.succeed(cache)
   try {
-    kept = Object.fromEntries(NAMES.map((name) => [name, read(name)])) as Record<AssetName, Asset>
-    return Effect.succeed(kept)
+    cache = Object.fromEntries(NAMES.map((name) => [name, read(name)])) as Record<AssetName, Asset>
+    return Effect.succeed(cache)
   } catch (cause) {
     return Effect.die(new Error(`the dashboard's static files are missing from ${FOLDER.pathname}: run npm run build`, { cause }))
   }

@@ -43,15 +43,15 @@ export interface Access extends Subject {
 }
 
 /** The access rules of one dashboard. */
-export interface Gate {
-  readonly admit: (access: Access) => Effect.Effect<boolean>
+export interface AccessPolicy {
+  readonly authorize: (access: Access) => Effect.Effect<boolean>
   /** The allowed values of the `Host` header. `undefined` if the application's HTTP server validates it. */
   readonly hosts: ReadonlySet<string> | undefined
   readonly readOnly: boolean
 }
 
 /** A failed request, with its HTTP status and a message for the user. */
-export class Refused extends Schema.TaggedError<Refused>("effect-dgen/Dashboard/Refused")("Refused", {
+export class RequestError extends Schema.TaggedError<RequestError>("effect-dgen/Dashboard/RequestError")("RequestError", {
   status: Schema.Int,
   message: Schema.String,
   /**
@@ -63,25 +63,25 @@ export class Refused extends Schema.TaggedError<Refused>("effect-dgen/Dashboard/
   }))
 }) {}
 
-export const DENIED = new Refused({ status: 401, message: "You are not authorized for this operation, or your session has ended." })
+export const DENIED = new RequestError({ status: 401, message: "You are not authorized for this operation, or your session has ended." })
 
-const refuse = (status: number, message: string) => Effect.fail(new Refused({ status, message }))
+const reject = (status: number, message: string) => Effect.fail(new RequestError({ status, message }))
 
 /** The header that every write must carry, and its value (invariant 3). */
 export const WRITE_HEADER = "x-effect-dgen"
 const WRITE_VALUE = "dashboard"
 
 /** Returns the host of an `Origin` header, or `undefined` if the origin is `null` or invalid. */
-const hostOf = (origin: string): string | undefined => URL.canParse(origin) ? new URL(origin).host : undefined
+const originHost = (origin: string): string | undefined => URL.canParse(origin) ? new URL(origin).host : undefined
 
 /** Returns the host to which a request was sent. */
-const addressed = ({ headers }: HttpServerRequest): string | undefined =>
+const requestHost = ({ headers }: HttpServerRequest): string | undefined =>
   (headers["host"] ?? headers[":authority"])?.toLowerCase()
 
 /** Returns whether the browser's headers mark a request as cross-origin (invariant 2). */
-const isForeign = (request: HttpServerRequest, isPage: boolean): boolean => {
+const isCrossOrigin = (request: HttpServerRequest, isPage: boolean): boolean => {
   const { origin, "sec-fetch-mode": mode, "sec-fetch-site": site } = request.headers
-  if (origin !== undefined && hostOf(origin) !== addressed(request)) return true
+  if (origin !== undefined && originHost(origin) !== requestHost(request)) return true
   // Following a link to the page is safe: it changes nothing, and only an authorized user sees data.
   if (isPage && mode === "navigate") return false
   return site !== undefined && site !== "same-origin" && site !== "none"
@@ -89,30 +89,30 @@ const isForeign = (request: HttpServerRequest, isPage: boolean): boolean => {
 
 /** Checks a request's host, origin and write header (invariants 2 and 3). */
 export const checkOrigin = (
-  { hosts }: Gate,
+  { hosts }: AccessPolicy,
   request: HttpServerRequest,
   kind: "page" | "read" | "write"
-): Effect.Effect<void, Refused> => {
-  if (hosts !== undefined && !hosts.has(addressed(request) ?? "")) {
-    return refuse(403, "This host name is not allowed. Open the URL that was printed at startup.")
+): Effect.Effect<void, RequestError> => {
+  if (hosts !== undefined && !hosts.has(requestHost(request) ?? "")) {
+    return reject(403, "This host name is not allowed. Open the URL that was printed at startup.")
   }
-  if (isForeign(request, kind === "page")) return refuse(403, "Cross-origin requests are not allowed.")
+  if (isCrossOrigin(request, kind === "page")) return reject(403, "Cross-origin requests are not allowed.")
   if (kind === "write" && request.headers[WRITE_HEADER] !== WRITE_VALUE) {
-    return refuse(403, `A write request requires the header ${WRITE_HEADER}: ${WRITE_VALUE}.`)
+    return reject(403, `A write request requires the header ${WRITE_HEADER}: ${WRITE_VALUE}.`)
   }
   return Effect.void
 }
 
 /** Runs the application's `authorize`. A failure or defect is logged and denies the request. */
-export const answered = <E, R>(effect: Effect.Effect<boolean, E, R>): Effect.Effect<boolean, never, R> =>
+export const denyOnFailure = <E, R>(effect: Effect.Effect<boolean, E, R>): Effect.Effect<boolean, never, R> =>
   Effect.catchCause(
     runInChildFiber(effect),
     (cause) => Effect.as(logError("the dashboard's authorize function failed, so the request was denied", cause), false)
   )
 
 /** Checks that an access is authorized, and that it is not a write to a read-only dashboard (invariants 1 and 4). */
-export const checkAccess = ({ admit, readOnly }: Gate, access: Access): Effect.Effect<void, Refused> =>
-  Effect.flatMap(admit(access), (isAdmitted) => {
-    if (isAdmitted !== true) return Effect.fail(DENIED)
-    return access.isWrite && readOnly ? refuse(403, "This dashboard is read-only.") : Effect.void
+export const checkAccess = ({ authorize, readOnly }: AccessPolicy, access: Access): Effect.Effect<void, RequestError> =>
+  Effect.flatMap(authorize(access), (isAuthorized) => {
+    if (isAuthorized !== true) return Effect.fail(DENIED)
+    return access.isWrite && readOnly ? reject(403, "This dashboard is read-only.") : Effect.void
   })

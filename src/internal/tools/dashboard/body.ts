@@ -5,34 +5,34 @@
 import * as Effect from "effect/Effect"
 import type { HttpServerRequest } from "effect/http/HttpServerRequest"
 import * as Stream from "effect/Stream"
-import { Refused } from "./authorization.ts"
+import { RequestError } from "./authorization.ts"
 
 /**
  * Maximum number of bytes read before authorization. Any address fits; only the payload of a cast makes a body longer.
  */
-const UNAUTHORIZED_LIMIT_BYTES = 64 * 1024
+const MAX_UNAUTHORIZED_BYTES = 64 * 1024
 
-const LIMIT_BYTES = 8 * 1024 * 1024
+const MAX_BODY_BYTES = 8 * 1024 * 1024
 
-/** `checkRequester` must succeed before more than `UNAUTHORIZED_LIMIT_BYTES` are read. */
+/** `checkRequester` must succeed before more than `MAX_UNAUTHORIZED_BYTES` are read. */
 export const readBody = Effect.fnUntraced(function*(
   request: HttpServerRequest,
-  checkRequester: Effect.Effect<void, Refused>
-): Effect.fn.Return<unknown, Refused> {
+  checkRequester: Effect.Effect<void, RequestError>
+): Effect.fn.Return<unknown, RequestError> {
   if (!/^application\/json\b/i.test(request.headers["content-type"] ?? "")) {
-    return yield* new Refused({ status: 415, message: "The content type must be application/json." })
+    return yield* new RequestError({ status: 415, message: "The content type must be application/json." })
   }
-  const invalid = () => new Refused({ status: 400, message: "The body is not valid JSON." })
+  const invalid = () => new RequestError({ status: 400, message: "The body is not valid JSON." })
   const chunks: Array<Uint8Array> = []
   let bytes = 0
   yield* Stream.runForEach(
     Stream.mapError(request.stream, invalid),
     Effect.fnUntraced(function*(chunk) {
-      const wasShort = bytes <= UNAUTHORIZED_LIMIT_BYTES
+      const wasWithinLimit = bytes <= MAX_UNAUTHORIZED_BYTES
       bytes += chunk.length
-      if (wasShort && bytes > UNAUTHORIZED_LIMIT_BYTES) yield* checkRequester
-      if (bytes > LIMIT_BYTES) {
-        return yield* new Refused({ status: 413, message: `The body is longer than ${LIMIT_BYTES} bytes.` })
+      if (wasWithinLimit && bytes > MAX_UNAUTHORIZED_BYTES) yield* checkRequester
+      if (bytes > MAX_BODY_BYTES) {
+        return yield* new RequestError({ status: 413, message: `The body is longer than ${MAX_BODY_BYTES} bytes.` })
       }
       chunks.push(chunk)
     })

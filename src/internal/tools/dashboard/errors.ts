@@ -9,10 +9,10 @@ import { formatSuggestion } from "../../diagnostics/closestNames.ts"
 import type { InvalidId, JobNotFound, ScheduleNotFound } from "../../jobs/definition/errors.ts"
 import { logWarning } from "../../telemetry/logging.ts"
 import type { DefinitionUnknown, InvalidMessage, InvalidOption, NameNotFound, ServerNotFound } from "../admin/errors.ts"
-import { Refused } from "./authorization.ts"
+import { RequestError } from "./authorization.ts"
 
 /** The errors of queries and mutations. */
-export type Failure =
+export type DashboardFailure =
   | BackendError
   | DeadLetterNotFound
   | DefinitionUnknown
@@ -33,32 +33,32 @@ const KINDS = {
   ServerNotFound: "server"
 } as const
 
-type Missing = Extract<Failure, { readonly _tag: `${string}NotFound` }>
+type NotFoundFailure = Extract<DashboardFailure, { readonly _tag: `${string}NotFound` }>
 
-const isMissing = (failure: Failure): failure is Missing => failure._tag.endsWith("NotFound")
+const isNotFound = (failure: DashboardFailure): failure is NotFoundFailure => failure._tag.endsWith("NotFound")
 
 /** Creates a 404 whose message omits the suggested name, because the requester may not be allowed to see it. */
-const notFound = (failure: Missing): Refused => {
+const notFound = (failure: NotFoundFailure): RequestError => {
   const { message, suggestions: names = [] } = failure
   const kind = failure._tag === "NameNotFound" ? failure.kind : KINDS[failure._tag]
-  const bare = message.slice(0, message.length - formatSuggestion(names).length)
-  return new Refused({ status: 404, message: bare, suggestions: { kind, names } })
+  const withoutSuggestion = message.slice(0, message.length - formatSuggestion(names).length)
+  return new RequestError({ status: 404, message: withoutSuggestion, suggestions: { kind, names } })
 }
 
 /**
  * Maps failures to errors that are safe to send. A backend error can contain host and user names, so its details are
  * only logged.
  */
-export const told = <A, R>(effect: Effect.Effect<A, Failure | Refused, R>): Effect.Effect<A, Refused, R> =>
+export const sanitizeErrors = <A, R>(effect: Effect.Effect<A, DashboardFailure | RequestError, R>): Effect.Effect<A, RequestError, R> =>
   Effect.catch(effect, (failure) => {
-    if (failure._tag === "Refused") return Effect.fail(failure)
-    if (isMissing(failure)) return Effect.fail(notFound(failure))
+    if (failure._tag === "RequestError") return Effect.fail(failure)
+    if (isNotFound(failure)) return Effect.fail(notFound(failure))
     if (failure._tag !== "BackendError") {
-      return Effect.fail(new Refused({ status: STATUS[failure._tag], message: failure.message }))
+      return Effect.fail(new RequestError({ status: STATUS[failure._tag], message: failure.message }))
     }
     const message = `The store operation failed (${failure.reason._tag}). See the dashboard server's log for details.`
     return Effect.andThen(
       logWarning("a store operation of the dashboard failed", failure),
-      Effect.fail(new Refused({ status: 503, message }))
+      Effect.fail(new RequestError({ status: 503, message }))
     )
   })

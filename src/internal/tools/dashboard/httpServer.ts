@@ -16,8 +16,8 @@ import type * as Scope from "effect/Scope"
 import { createServer, type IncomingMessage, type Server, type ServerResponse } from "node:http"
 import type { AddressInfo } from "node:net"
 import { formatThrownMessage } from "../../diagnostics/formatError.ts"
-import type { Gate } from "./authorization.ts"
-import { add, type Source } from "./routes.ts"
+import type { AccessPolicy } from "./authorization.ts"
+import { add, type DashboardSource } from "./routes.ts"
 import * as Session from "./session.ts"
 
 const LOOPBACK = "127.0.0.1"
@@ -28,7 +28,7 @@ export class ServeFailed extends Schema.TaggedError<ServeFailed>("effect-dgen/Da
 }) {}
 
 /** A listening dashboard server. */
-export interface Served {
+export interface DashboardServer {
   /** The URL to open in a browser. It contains the single-use sign-in token. */
   readonly url: string
   /** The URL without the token. */
@@ -39,27 +39,27 @@ export interface ServeOptions {
   /** The port to listen on, or 0 for any free port. */
   readonly port: number
   readonly readOnly: boolean
-  readonly source: Source
+  readonly source: DashboardSource
 }
 
 /** Serves a dashboard until the scope closes. */
 export const serve = Effect.fnUntraced(function*(
   { port, readOnly, source }: ServeOptions
-): Effect.fn.Return<Served, ServeFailed, Scope.Scope> {
+): Effect.fn.Return<DashboardServer, ServeFailed, Scope.Scope> {
   const server = yield* listen(port)
-  const bound = (server.address() as AddressInfo).port
-  const host = `${LOOPBACK}:${bound}`
+  const boundPort = (server.address() as AddressInfo).port
+  const host = `${LOOPBACK}:${boundPort}`
   const session = Session.make()
-  const gate: Gate = {
+  const policy: AccessPolicy = {
     hosts: new Set([host]),
     readOnly,
-    admit: ({ request }) => Effect.sync(() => session.isSignedIn(request))
+    authorize: ({ request }) => Effect.sync(() => session.isSignedIn(request))
   }
-  const routes = HttpRouter.use((router) => add(router, gate, source, { base: "", session }))
+  const routes = HttpRouter.use((router) => add(router, policy, source, { base: "", session }))
   const app = yield* HttpRouter.toHttpEffect(routes)
   const context = yield* Effect.context<Scope.Scope>()
   const handle = HttpEffect.toWebHandlerWith<Scope.Scope, Scope.Scope | HttpServerRequest>(context)(app)
-  server.on("request", (request, response) => pass(request, response, host, handle))
+  server.on("request", (request, response) => forward(request, response, host, handle))
   return { url: `http://${host}/#token=${session.token}`, origin: `http://${host}` }
 })
 
@@ -81,46 +81,46 @@ const listen = (port: number): Effect.Effect<Server, ServeFailed, Scope.Scope> =
       })
   )
 
-type Handle = (request: Request) => Promise<Response>
+type WebHandler = (request: Request) => Promise<Response>
 
-const refuse = (response: ServerResponse, status: number): void => {
+const reject = (response: ServerResponse, status: number): void => {
   response.writeHead(status, { connection: "close" }).end()
 }
 
 /** Forwards a Node request to the router and writes the response. */
-const pass = (request: IncomingMessage, response: ServerResponse, host: string, handle: Handle): void => {
+const forward = (request: IncomingMessage, response: ServerResponse, host: string, handle: WebHandler): void => {
   const { method = "GET", url = "" } = request
   // Only requests to a proxy have an absolute URL as their target (invariant 1).
-  if (!url.startsWith("/") || !URL.canParse(`http://${host}${url}`)) return refuse(response, 400)
-  const gone = new AbortController()
-  response.once("close", () => gone.abort())
+  if (!url.startsWith("/") || !URL.canParse(`http://${host}${url}`)) return reject(response, 400)
+  const disconnect = new AbortController()
+  response.once("close", () => disconnect.abort())
   // The routes read only as much of the body as they accept. The rest is discarded, so that the client can read the
   // response.
   response.once("finish", () => request.removeAllListeners("readable").resume())
   const body = method === "POST" ? ReadableStream.from(request.iterator({ destroyOnReturn: false })) : null
-  const asked = Result.try(() =>
+  const webRequest = Result.try(() =>
     new Request(`http://${host}${url}`, {
       method,
-      headers: headersOf(request),
+      headers: toWebHeaders(request),
       body,
       duplex: "half",
-      signal: gone.signal
+      signal: disconnect.signal
     })
   )
   // The Fetch API forbids some methods, such as TRACE.
-  if (Result.isFailure(asked)) return refuse(response, 400)
-  handle(asked.success).then((answer) => write(answer, response)).catch(() => response.destroy())
+  if (Result.isFailure(webRequest)) return reject(response, 400)
+  handle(webRequest.success).then((webResponse) => writeResponse(webResponse, response)).catch(() => response.destroy())
 }
 
-const headersOf = ({ rawHeaders }: IncomingMessage): Headers => {
+const toWebHeaders = ({ rawHeaders }: IncomingMessage): Headers => {
   const headers = new Headers()
-  for (let at = 0; at + 1 < rawHeaders.length; at += 2) headers.append(rawHeaders[at]!, rawHeaders[at + 1]!)
+  for (let index = 0; index + 1 < rawHeaders.length; index += 2) headers.append(rawHeaders[index]!, rawHeaders[index + 1]!)
   return headers
 }
 
-const write = (answer: Response, response: ServerResponse): Promise<void> =>
-  answer.arrayBuffer().then((body) => {
-    response.statusCode = answer.status
-    response.setHeaders(answer.headers)
+const writeResponse = (webResponse: Response, response: ServerResponse): Promise<void> =>
+  webResponse.arrayBuffer().then((body) => {
+    response.statusCode = webResponse.status
+    response.setHeaders(webResponse.headers)
     response.end(Buffer.from(body))
   })

@@ -3,68 +3,68 @@ import * as Effect from "effect/Effect"
 import * as Admin from "../../../Admin.ts"
 import { type Tenant, transact } from "../../../Tenant.ts"
 import { formatAddress } from "../admin/tupleSyntax.ts"
-import type { Failure } from "./errors.ts"
-import type { MendJobs, MendServer } from "./requests.ts"
+import type { DashboardFailure } from "./errors.ts"
+import type { JobMutation, ServerMutation } from "./requests.ts"
 
-type Mended = Effect.Effect<string, Failure, Tenant>
+type MutationResult = Effect.Effect<string, DashboardFailure, Tenant>
 
-const counted = (count: number, what: string) => `${count} ${what}${count === 1 ? "" : "s"}`
+const pluralize = (count: number, noun: string) => `${count} ${noun}${count === 1 ? "" : "s"}`
 
-const mendServer = (mend: MendServer): Mended => {
-  const { at, definition } = mend
-  const name = formatAddress(definition, at)
-  switch (mend.operation) {
+const mutateServer = (mutation: ServerMutation): MutationResult => {
+  const { parsedTuid, definition } = mutation
+  const name = formatAddress(definition, parsedTuid)
+  switch (mutation.operation) {
     case "requeue":
-      return "all" in mend
+      return "all" in mutation
         ? Effect.map(
-          Admin.deadLetters.requeueAll(definition, at),
-          (count) => `Requeued ${counted(count, "dead letter")} of ${name}.`
+          Admin.deadLetters.requeueAll(definition, parsedTuid),
+          (count) => `Requeued ${pluralize(count, "dead letter")} of ${name}.`
         )
-        : Effect.as(transact(Admin.deadLetters.requeue(definition, at, mend.id)), `Requeued a dead letter of ${name}.`)
+        : Effect.as(transact(Admin.deadLetters.requeue(definition, parsedTuid, mutation.id)), `Requeued a dead letter of ${name}.`)
     case "remove":
-      return "all" in mend
+      return "all" in mutation
         ? Effect.map(
-          transact(Admin.deadLetters.removeAll(definition, at)),
-          (count) => `Removed ${counted(count, "dead letter")} of ${name}.`
+          transact(Admin.deadLetters.removeAll(definition, parsedTuid)),
+          (count) => `Removed ${pluralize(count, "dead letter")} of ${name}.`
         )
-        : Effect.as(transact(Admin.deadLetters.remove(definition, at, mend.id)), `Removed a dead letter of ${name}.`)
+        : Effect.as(transact(Admin.deadLetters.remove(definition, parsedTuid, mutation.id)), `Removed a dead letter of ${name}.`)
     case "unlock":
       return Effect.map(
-        transact(Admin.servers.unlock(definition, at)),
-        (wasHeld) => wasHeld ? `Unlocked ${name}.` : `${name} was no longer locked.`
+        transact(Admin.servers.unlock(definition, parsedTuid)),
+        (wasLocked) => wasLocked ? `Unlocked ${name}.` : `${name} was no longer locked.`
       )
     case "kill":
-      return Effect.as(Admin.servers.kill(definition, at), `Killed ${name}.`)
+      return Effect.as(Admin.servers.kill(definition, parsedTuid), `Killed ${name}.`)
     case "cast":
-      return Effect.as(transact(Admin.servers.cast(definition, at, mend.tag, mend.payload)), `Cast ${mend.tag} to ${name}.`)
+      return Effect.as(transact(Admin.servers.cast(definition, parsedTuid, mutation.tag, mutation.payload)), `Cast ${mutation.tag} to ${name}.`)
   }
 }
 
-const mendJobs = (mend: MendJobs): Mended => {
-  const { of, one } = mend
-  switch (mend.operation) {
+const mutateJobs = (mutation: JobMutation): MutationResult => {
+  const { jobType, jobId } = mutation
+  switch (mutation.operation) {
     case "requeue-job":
-      return "state" in mend
-        ? Effect.map(Admin.jobs.requeueAll(of, { state: mend.state }), (count) => `Requeued ${counted(count, "job")}.`)
-        : Effect.as(transact(Admin.jobs.requeue(of, one!)), `Requeued the job ${mend.id}.`)
+      return "state" in mutation
+        ? Effect.map(Admin.jobs.requeueAll(jobType, { state: mutation.state }), (count) => `Requeued ${pluralize(count, "job")}.`)
+        : Effect.as(transact(Admin.jobs.requeue(jobType, jobId!)), `Requeued the job ${mutation.id}.`)
     case "remove-job":
-      return "state" in mend
-        ? Effect.map(Admin.jobs.removeAll(of, { state: mend.state }), (count) => `Removed ${counted(count, "job")}.`)
-        : Effect.as(transact(Admin.jobs.remove(of, one!)), `Removed the job ${mend.id}.`)
+      return "state" in mutation
+        ? Effect.map(Admin.jobs.removeAll(jobType, { state: mutation.state }), (count) => `Removed ${pluralize(count, "job")}.`)
+        : Effect.as(transact(Admin.jobs.remove(jobType, jobId!)), `Removed the job ${mutation.id}.`)
     case "pause":
-      return Effect.as(transact(Admin.jobs.pause(of)), `Paused ${mend.type}.`)
+      return Effect.as(transact(Admin.jobs.pause(jobType)), `Paused ${mutation.type}.`)
     case "resume":
-      return Effect.as(transact(Admin.jobs.resume(of)), `Resumed ${mend.type}.`)
+      return Effect.as(transact(Admin.jobs.resume(jobType)), `Resumed ${mutation.type}.`)
     case "pause-schedule":
-      return Effect.as(transact(Admin.schedules.pause(of, mend.name)), `Paused the schedule ${mend.name}.`)
+      return Effect.as(transact(Admin.schedules.pause(jobType, mutation.name)), `Paused the schedule ${mutation.name}.`)
     case "resume-schedule":
-      return Effect.as(transact(Admin.schedules.resume(of, mend.name)), `Resumed the schedule ${mend.name}.`)
+      return Effect.as(transact(Admin.schedules.resume(jobType, mutation.name)), `Resumed the schedule ${mutation.name}.`)
     case "reset-schedule":
-      return Effect.as(transact(Admin.schedules.reset(of, mend.name)), `Reset the schedule ${mend.name}.`)
+      return Effect.as(transact(Admin.schedules.reset(jobType, mutation.name)), `Reset the schedule ${mutation.name}.`)
     case "run-schedule":
-      return Effect.as(transact(Admin.schedules.run(of, mend.name)), `Requested a run of the schedule ${mend.name}.`)
+      return Effect.as(transact(Admin.schedules.run(jobType, mutation.name)), `Requested a run of the schedule ${mutation.name}.`)
   }
 }
 
 /** Runs a mutation and returns its confirmation message. */
-export const mend = (wanted: MendServer | MendJobs): Mended => "at" in wanted ? mendServer(wanted) : mendJobs(wanted)
+export const mutate = (mutation: ServerMutation | JobMutation): MutationResult => "parsedTuid" in mutation ? mutateServer(mutation) : mutateJobs(mutation)

@@ -11,11 +11,11 @@ import * as Tuple from "../../../Tuple.ts"
 import { STATES } from "../../jobs/definition/layout.ts"
 import { validateTuid } from "../../server/storage/layout.ts"
 import { parseElement } from "../admin/tupleSyntax.ts"
-import type { Look, ServerList } from "./apiTypes.ts"
-import { Refused, type Subject } from "./authorization.ts"
+import type { QueryOperation, ServerList } from "./apiTypes.ts"
+import { RequestError, type Subject } from "./authorization.ts"
 
 /** The body of a mutation of a server or its dead letters. */
-const OfServer = Schema.Union([
+const ServerMutationBody = Schema.Union([
   Schema.Struct({
     operation: Schema.Literals(["requeue", "remove"]),
     definition: Schema.String,
@@ -39,7 +39,7 @@ const OfServer = Schema.Union([
 ])
 
 /** The body of a mutation of jobs, a job type or a schedule. */
-const OfJobs = Schema.Union([
+const JobMutationBody = Schema.Union([
   Schema.Struct({ operation: Schema.Literals(["requeue-job", "remove-job"]), type: Schema.String, id: Schema.String }),
   Schema.Struct({
     operation: Schema.Literals(["requeue-job", "remove-job"]),
@@ -54,30 +54,30 @@ const OfJobs = Schema.Union([
   })
 ])
 
-export type MendServer = typeof OfServer.Type & { readonly at: Tuple.Tuple }
-export type MendJobs = typeof OfJobs.Type & { readonly of: Tuple.Element; readonly one: Tuple.Element | undefined }
+export type ServerMutation = typeof ServerMutationBody.Type & { readonly parsedTuid: Tuple.Tuple }
+export type JobMutation = typeof JobMutationBody.Type & { readonly jobType: Tuple.Element; readonly jobId: Tuple.Element | undefined }
 
 // Unknown properties are rejected, because an ignored property might have been meant to narrow a deletion.
-const decodeOfServer = Schema.decodeUnknownResult(OfServer, { onExcessProperty: "error" })
-const decodeOfJobs = Schema.decodeUnknownResult(OfJobs, { onExcessProperty: "error" })
+const decodeServerMutation = Schema.decodeUnknownResult(ServerMutationBody, { onExcessProperty: "error" })
+const decodeJobMutation = Schema.decodeUnknownResult(JobMutationBody, { onExcessProperty: "error" })
 
-const bad = (message: string) => new Refused({ status: 400, message })
+const badRequest = (message: string) => new RequestError({ status: 400, message })
 
-const tuidOf = (text: string): Effect.Effect<Tuple.Tuple, Refused> =>
-  Effect.flatMap(elementOf("tuid", text), (tuid) => {
+const parseTuidField = (text: string): Effect.Effect<Tuple.Tuple, RequestError> =>
+  Effect.flatMap(parseElementField("tuid", text), (tuid) => {
     const problem = validateTuid(tuid)
-    return problem === undefined ? Effect.succeed(tuid as Tuple.Tuple) : Effect.fail(bad(`"tuid" is invalid: ${problem}`))
+    return problem === undefined ? Effect.succeed(tuid as Tuple.Tuple) : Effect.fail(badRequest(`"tuid" is invalid: ${problem}`))
   })
 
 /**
  * Parses a tuple element. Packing and unpacking it normalizes equivalent spellings, such as `0.5` and `double(0.5)`.
  */
-const elementOf = (name: string, text: string): Effect.Effect<Tuple.Element, Refused> =>
+const parseElementField = (name: string, text: string): Effect.Effect<Tuple.Element, RequestError> =>
   parseElement(text).pipe(
     Result.flatMap((element) => Result.mapError(Tuple.packResult([element]), ({ message }) => message)),
     Result.mapBoth({
       onSuccess: (packed) => Tuple.unpack(packed)[0] as Tuple.Element,
-      onFailure: (problem) => bad(`"${name}" is invalid: ${problem}`)
+      onFailure: (problem) => badRequest(`"${name}" is invalid: ${problem}`)
     }),
     Effect.fromResult
   )
@@ -94,14 +94,14 @@ export interface ServersQuery {
 export interface ServerQuery {
   readonly operation: "server"
   readonly definition: string
-  readonly at: Tuple.Tuple
+  readonly parsedTuid: Tuple.Tuple
   readonly cursors: Readonly<Record<ServerList, string | undefined>>
 }
 
 /** Lists the jobs of `jobType`, or all job types if it is `undefined`. */
 export interface JobsQuery {
   readonly operation: "jobs"
-  readonly of: Tuple.Element | undefined
+  readonly jobType: Tuple.Element | undefined
   readonly state: string | undefined
   readonly cursor: string | undefined
 }
@@ -109,42 +109,42 @@ export interface JobsQuery {
 export type Query = { readonly operation: "overview" | "schedules" } | ServersQuery | ServerQuery | JobsQuery
 
 /** Parses the query parameters of a route. Unused and repeated parameters are ignored. */
-export const queryOf = Effect.fnUntraced(function*(
-  operation: Exclude<Look, "page">,
+export const parseQuery = Effect.fnUntraced(function*(
+  operation: Exclude<QueryOperation, "page">,
   { url }: HttpServerRequest
-): Effect.fn.Return<Query, Refused> {
+): Effect.fn.Return<Query, RequestError> {
   const params = new URLSearchParams(url.includes("?") ? url.slice(url.indexOf("?")) : "")
-  const text = (name: string) => params.get(name) || undefined
-  const [definition, tuid, type, cursor] = ["definition", "tuid", "type", "cursor"].map(text)
+  const param = (name: string) => params.get(name) || undefined
+  const [definition, tuid, type, cursor] = ["definition", "tuid", "type", "cursor"].map(param)
   switch (operation) {
     case "servers":
-      return { operation, definition, prefix: text("prefix"), stuck: text("stuck") === "1", cursor }
+      return { operation, definition, prefix: param("prefix"), stuck: param("stuck") === "1", cursor }
     case "server": {
       if (definition === undefined || tuid === undefined) {
-        return yield* bad("The parameters \"definition\" and \"tuid\" are required.")
+        return yield* badRequest("The parameters \"definition\" and \"tuid\" are required.")
       }
-      const cursors = { queue: text("queue"), dead: text("dead"), timers: text("timers") }
-      return { operation, definition, at: yield* tuidOf(tuid), cursors }
+      const cursors = { queue: param("queue"), dead: param("dead"), timers: param("timers") }
+      return { operation, definition, parsedTuid: yield* parseTuidField(tuid), cursors }
     }
     case "jobs":
-      return { operation, of: type && (yield* elementOf("type", type)), state: text("state"), cursor }
+      return { operation, jobType: type && (yield* parseElementField("type", type)), state: param("state"), cursor }
     default:
       return { operation }
   }
 })
 
 /** Parses the body of a mutation. */
-export const changeOf = Effect.fnUntraced(function*(body: unknown): Effect.fn.Return<MendServer | MendJobs, Refused> {
-  const ofServer = Result.getOrUndefined(decodeOfServer(body))
-  if (ofServer !== undefined) return { ...ofServer, at: yield* tuidOf(ofServer.tuid) }
-  const ofJobs = Result.getOrUndefined(decodeOfJobs(body))
-  if (ofJobs === undefined) return yield* bad("The body is not a valid operation.")
-  const one = "id" in ofJobs && ofJobs.id !== undefined ? yield* elementOf("id", ofJobs.id) : undefined
-  return { ...ofJobs, of: yield* elementOf("type", ofJobs.type), one }
+export const parseMutation = Effect.fnUntraced(function*(body: unknown): Effect.fn.Return<ServerMutation | JobMutation, RequestError> {
+  const serverBody = Result.getOrUndefined(decodeServerMutation(body))
+  if (serverBody !== undefined) return { ...serverBody, parsedTuid: yield* parseTuidField(serverBody.tuid) }
+  const jobBody = Result.getOrUndefined(decodeJobMutation(body))
+  if (jobBody === undefined) return yield* badRequest("The body is not a valid operation.")
+  const jobId = "id" in jobBody && jobBody.id !== undefined ? yield* parseElementField("id", jobBody.id) : undefined
+  return { ...jobBody, jobType: yield* parseElementField("type", jobBody.type), jobId }
 })
 
 /** The subject of the HTML page. All other subjects extend it. */
-export const PAGE: Subject = {
+export const PAGE_SUBJECT: Subject = {
   operation: "page",
   isWrite: false,
   definition: undefined,
@@ -156,33 +156,33 @@ export const PAGE: Subject = {
 }
 
 /** Returns the subject that `authorize` receives for a query or mutation. */
-export const subjectOf = (asked: Query | MendServer | MendJobs): Subject => {
-  const read = { ...PAGE, operation: asked.operation }
+export const toSubject = (parsed: Query | ServerMutation | JobMutation): Subject => {
+  const read = { ...PAGE_SUBJECT, operation: parsed.operation }
   const write = { ...read, isWrite: true }
-  switch (asked.operation) {
+  switch (parsed.operation) {
     case "overview":
     case "schedules":
       return read
     case "servers":
-      return { ...read, definition: asked.definition }
+      return { ...read, definition: parsed.definition }
     case "server":
-      return { ...read, definition: asked.definition, tuid: asked.at }
+      return { ...read, definition: parsed.definition, tuid: parsed.parsedTuid }
     case "jobs":
-      return asked.of === undefined ? read : { ...read, job: { type: asked.of, id: undefined } }
+      return parsed.jobType === undefined ? read : { ...read, job: { type: parsed.jobType, id: undefined } }
     case "requeue":
     case "remove":
       return {
         ...write,
-        definition: asked.definition,
-        tuid: asked.at,
-        deadLetter: "id" in asked ? asked.id : undefined
+        definition: parsed.definition,
+        tuid: parsed.parsedTuid,
+        deadLetter: "id" in parsed ? parsed.id : undefined
       }
     case "unlock":
     case "kill":
-      return { ...write, definition: asked.definition, tuid: asked.at }
+      return { ...write, definition: parsed.definition, tuid: parsed.parsedTuid }
     case "cast":
-      return { ...write, definition: asked.definition, tuid: asked.at, tag: asked.tag }
+      return { ...write, definition: parsed.definition, tuid: parsed.parsedTuid, tag: parsed.tag }
     default:
-      return { ...write, job: { type: asked.of, id: asked.one }, schedule: "name" in asked ? asked.name : undefined }
+      return { ...write, job: { type: parsed.jobType, id: parsed.jobId }, schedule: "name" in parsed ? parsed.name : undefined }
   }
 }

@@ -4,9 +4,9 @@
  */
 import * as HttpServerResponse from "effect/http/HttpServerResponse"
 import type { Asset } from "./assets.ts"
-import type { Refused } from "./authorization.ts"
+import type { RequestError } from "./authorization.ts"
 
-const POLICY = [
+const CONTENT_SECURITY_POLICY = [
   "default-src 'none'",
   "script-src 'self'",
   "style-src 'self'",
@@ -20,8 +20,8 @@ const POLICY = [
   "trusted-types 'none'"
 ].join("; ")
 
-const HEADERS = {
-  "content-security-policy": POLICY,
+const SECURITY_HEADERS = {
+  "content-security-policy": CONTENT_SECURITY_POLICY,
   "cross-origin-opener-policy": "same-origin",
   "cross-origin-resource-policy": "same-origin",
   "referrer-policy": "no-referrer",
@@ -31,15 +31,15 @@ const HEADERS = {
 }
 
 /** Adds the security headers to a response. */
-export const safe = HttpServerResponse.setHeaders(HEADERS)
+export const withSecurityHeaders = HttpServerResponse.setHeaders(SECURITY_HEADERS)
 
 export const json = (body: object, status = 200): HttpServerResponse.HttpServerResponse =>
-  safe(HttpServerResponse.text(JSON.stringify(body), { status, contentType: "application/json" }))
+  withSecurityHeaders(HttpServerResponse.text(JSON.stringify(body), { status, contentType: "application/json" }))
 
 /** Responds with a static file, gzipped if the client accepts that encoding. */
-export const asset = ({ bytes, compressed, type }: Asset, accepts = ""): HttpServerResponse.HttpServerResponse =>
-  safe(
-    /\bgzip\b/.test(accepts)
+export const asset = ({ bytes, compressed, type }: Asset, acceptEncoding = ""): HttpServerResponse.HttpServerResponse =>
+  withSecurityHeaders(
+    /\bgzip\b/.test(acceptEncoding)
       ? HttpServerResponse.uint8Array(compressed, {
         contentType: type,
         headers: { "content-encoding": "gzip", vary: "accept-encoding" }
@@ -47,9 +47,9 @@ export const asset = ({ bytes, compressed, type }: Asset, accepts = ""): HttpSer
       : HttpServerResponse.uint8Array(bytes, { contentType: type, headers: { vary: "accept-encoding" } })
   )
 
-export const refused = ({ message, status }: Refused): HttpServerResponse.HttpServerResponse =>
+export const jsonError = ({ message, status }: RequestError): HttpServerResponse.HttpServerResponse =>
   json({ message }, status)
 
 /** Responds with a plain-text error, for requests of the page and its assets. */
-export const refusedPage = ({ message, status }: Refused): HttpServerResponse.HttpServerResponse =>
-  safe(HttpServerResponse.text(`${message}\n`, { status }))
+export const textError = ({ message, status }: RequestError): HttpServerResponse.HttpServerResponse =>
+  withSecurityHeaders(HttpServerResponse.text(`${message}\n`, { status }))

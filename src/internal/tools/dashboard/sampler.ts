@@ -19,169 +19,169 @@ import { type Tenant, transact } from "../../../Tenant.ts"
 import { keepRunning } from "../../runtime/backgroundLoop.ts"
 import { AdaptivePageSize } from "../admin/scan.ts"
 import type { DefinitionRow, Overview } from "./apiTypes.ts"
-import type { Failure } from "./errors.ts"
-import { serversIn, TOGETHER, typeOf } from "./queries.ts"
-import * as Figures from "./stats.ts"
+import type { DashboardFailure } from "./errors.ts"
+import { scanServers, MAX_SERVERS_PER_TRANSACTION, toJobTypeRow } from "./queries.ts"
+import * as Stats from "./stats.ts"
 
-const ROUND_MILLIS = 2_000
+const MIN_PAUSE_MILLIS = 2_000
 
 /** Minimum ratio of the pause after a round to the duration of that round (invariant 1). */
 const PAUSE_FACTOR = 50
 
 /** Limits of the server scan in one round (invariant 1). */
-const PAGE = { limit: 1_000, scanLimit: 1_000, timeLimitMillis: 30 }
+const SCAN_BOUNDS = { limit: 1_000, scanLimit: 1_000, timeLimitMillis: 30 }
 
 /**
  * Time for which sampling continues after the last query, in milliseconds. The page polls every 2 seconds, and backs
  * off to 30 seconds after errors.
  */
-const WATCHED_MILLIS = 60_000
+const IDLE_TIMEOUT_MILLIS = 60_000
 
-const TYPES_LIMIT = 200
+const MAX_JOB_TYPES = 200
 
 /** Read access to the latest samples. */
-export interface Measuring {
-  readonly overview: Effect.Effect<Overview, Failure>
+export interface Sampler {
+  readonly overview: Effect.Effect<Overview, DashboardFailure>
   /** The definition names from the latest round. Empty before the first round. */
   readonly names: Effect.Effect<ReadonlyArray<string>>
 }
 
 /** The mutable state of the sampler. */
-class Found {
+class SamplerState {
   stats: Admin.Stats | undefined
   types: ReadonlyArray<Admin.JobTypeRow> = []
-  failure: Failure | undefined
-  lookAt = -Infinity
+  failure: DashboardFailure | undefined
+  lastQueryAt = -Infinity
   /** The scan in progress. `cursor` is its position, and `completedScan` is the last complete scan (invariant 3). */
-  pass = new Figures.Pass()
-  after: string | undefined
-  readonly pace = new AdaptivePageSize(TOGETHER)
-  whole: Figures.Pass | undefined
-  takenPerSecond: number | undefined
-  readonly points = new Figures.Points()
-  readonly taken = new Figures.Speed()
-  readonly runs = new Figures.Speed()
-  readonly given = new Map<string, Figures.Speed>()
-  readonly givenPerSecond = new Map<string, number | undefined>()
+  currentScan = new Stats.ServerScan()
+  cursor: string | undefined
+  readonly pageSize = new AdaptivePageSize(MAX_SERVERS_PER_TRANSACTION)
+  completedScan: Stats.ServerScan | undefined
+  dequeuedPerSecond: number | undefined
+  readonly samples = new Stats.SampleHistory()
+  readonly dequeueRate = new Stats.RateMeter()
+  readonly jobRunRate = new Stats.RateMeter()
+  readonly notificationRates = new Map<string, Stats.RateMeter>()
+  readonly notificationsPerSecond = new Map<string, number | undefined>()
 
   /** Discards the data that would be stale when sampling restarts (invariant 2). */
-  rest(now: number): void {
-    this.pass = new Figures.Pass()
-    this.after = undefined
-    this.whole = undefined
-    this.takenPerSecond = undefined
-    this.taken.forget()
-    this.runs.forget()
-    this.given.clear()
-    this.points.add(Figures.gapAt(now))
+  reset(now: number): void {
+    this.currentScan = new Stats.ServerScan()
+    this.cursor = undefined
+    this.completedScan = undefined
+    this.dequeuedPerSecond = undefined
+    this.dequeueRate.reset()
+    this.jobRunRate.reset()
+    this.notificationRates.clear()
+    this.samples.add(Stats.gapAt(now))
   }
 
   /** The scan whose statistics are displayed. */
-  get shown(): Figures.Pass {
-    return this.whole ?? this.pass
+  get displayedScan(): Stats.ServerScan {
+    return this.completedScan ?? this.currentScan
   }
 }
 
 /** Runs one sampling round and returns its duration in milliseconds. */
-const round = Effect.fnUntraced(function*(found: Found) {
-  const began = yield* Clock.currentTimeMillis
-  found.stats = yield* transact(Admin.tenants.stats())
-  found.types = (yield* transact(Admin.jobs.types({ limit: TYPES_LIMIT }))).items
-  const page = yield* serversIn({ cursor: found.after }, PAGE, found.pace)
+const runRound = Effect.fnUntraced(function*(state: SamplerState) {
+  const startedAt = yield* Clock.currentTimeMillis
+  state.stats = yield* transact(Admin.tenants.stats())
+  state.types = (yield* transact(Admin.jobs.types({ limit: MAX_JOB_TYPES }))).items
+  const page = yield* scanServers({ cursor: state.cursor }, SCAN_BOUNDS, state.pageSize)
   const now = yield* Clock.currentTimeMillis
-  found.pass.add(page.items)
-  found.after = page.cursor
+  state.currentScan.add(page.items)
+  state.cursor = page.cursor
   if (page.cursor === undefined) {
-    found.whole = found.pass
-    found.pass = new Figures.Pass()
-    found.takenPerSecond = found.taken.perSecond(found.whole.taken, now)
+    state.completedScan = state.currentScan
+    state.currentScan = new Stats.ServerScan()
+    state.dequeuedPerSecond = state.dequeueRate.perSecond(state.completedScan.dequeued, now)
   }
-  measure(found, now)
-  return now - began
+  recordSample(state, now)
+  return now - startedAt
 })
 
-const measure = (found: Found, now: number): void => {
-  let perSecond = found.takenPerSecond
-  for (const { name, notifications } of found.stats?.definitions ?? []) {
-    let speed = found.given.get(name)
-    if (speed === undefined) found.given.set(name, speed = new Figures.Speed())
-    const given = speed.perSecond(notifications, now)
-    found.givenPerSecond.set(name, given)
-    if (given !== undefined) perSecond = (perSecond ?? 0) + given
+const recordSample = (state: SamplerState, now: number): void => {
+  let perSecond = state.dequeuedPerSecond
+  for (const { name, notifications } of state.stats?.definitions ?? []) {
+    let meter = state.notificationRates.get(name)
+    if (meter === undefined) state.notificationRates.set(name, meter = new Stats.RateMeter())
+    const rate = meter.perSecond(notifications, now)
+    state.notificationsPerSecond.set(name, rate)
+    if (rate !== undefined) perSecond = (perSecond ?? 0) + rate
   }
-  const { oldestAt, waiting } = found.shown
-  found.points.add({
+  const { oldestAt, waiting } = state.displayedScan
+  state.samples.add({
     at: now,
     perSecond,
     waiting,
     oldestMillis: oldestAt === undefined ? 0 : Math.max(0, now - oldestAt),
-    jobsPerSecond: found.runs.perSecond(found.types.reduce((sum, { runs }) => sum + runs, 0), now)
+    jobsPerSecond: state.jobRunRate.perSecond(state.types.reduce((sum, { runs }) => sum + runs, 0), now)
   })
-  found.failure = undefined
+  state.failure = undefined
 }
 
-const rowOf = (found: Found, row: Admin.DefinitionRow): DefinitionRow => {
+const toDefinitionRow = (state: SamplerState, row: Admin.DefinitionRow): DefinitionRow => {
   const { definition, hosts, name, servers, ready } = row
   const hosted = definition?.hosted
   return {
     name,
     hosted,
     servers,
-    working: ready,
+    ready,
     hosts,
-    givenPerSecond: hosted === true ? found.givenPerSecond.get(name) : undefined,
-    ...(found.shown.tallies.get(name) ?? Figures.NOTHING)
+    notificationsPerSecond: hosted === true ? state.notificationsPerSecond.get(name) : undefined,
+    ...(state.displayedScan.byDefinition.get(name) ?? Stats.EMPTY_TOTALS)
   }
 }
 
-const overviewOf = (found: Found, now: number): Overview => ({
+const toOverview = (state: SamplerState, now: number): Overview => ({
   now,
-  definitions: found.stats?.definitions.map((row) => rowOf(found, row)) ?? [],
-  looked: found.shown.looked,
-  isWhole: found.whole !== undefined,
-  troubledCount: found.shown.troubledCount,
-  troubled: found.shown.troubled,
-  jobs: found.types.map(typeOf),
-  history: found.points.history
+  definitions: state.stats?.definitions.map((row) => toDefinitionRow(state, row)) ?? [],
+  scanned: state.displayedScan.scanned,
+  isComplete: state.completedScan !== undefined,
+  stuckCount: state.displayedScan.stuckCount,
+  stuck: state.displayedScan.stuck,
+  jobs: state.types.map(toJobTypeRow),
+  history: state.samples.history
 })
 
 /** Starts a sampler that runs on demand until the scope closes. */
-export const make: Effect.Effect<Measuring, never, Tenant | Scope.Scope> = Effect.gen(function*() {
-  const found = new Found()
-  const watched = yield* Latch.make(false)
-  const measured = yield* Latch.make(false)
+export const make: Effect.Effect<Sampler, never, Tenant | Scope.Scope> = Effect.gen(function*() {
+  const state = new SamplerState()
+  const hasViewers = yield* Latch.make(false)
+  const hasSample = yield* Latch.make(false)
 
   const loop = Effect.gen(function*() {
     for (;;) {
-      yield* watched.await
-      const took = yield* Effect.catch(round(found), (failure) =>
+      yield* hasViewers.await
+      const elapsed = yield* Effect.catch(runRound(state), (failure) =>
         Effect.sync(() => {
-          found.failure = failure
+          state.failure = failure
           return 0
         }))
-      yield* measured.open
-      yield* Effect.sleep(Math.max(ROUND_MILLIS, took * PAUSE_FACTOR))
+      yield* hasSample.open
+      yield* Effect.sleep(Math.max(MIN_PAUSE_MILLIS, elapsed * PAUSE_FACTOR))
       const now = yield* Clock.currentTimeMillis
       // No query can run between this check and the reset, because the code is synchronous.
-      if (now - found.lookAt <= WATCHED_MILLIS) continue
-      watched.closeUnsafe()
-      measured.closeUnsafe()
-      found.rest(now)
+      if (now - state.lastQueryAt <= IDLE_TIMEOUT_MILLIS) continue
+      hasViewers.closeUnsafe()
+      hasSample.closeUnsafe()
+      state.reset(now)
     }
   })
   yield* Effect.forkScoped(keepRunning("dashboard", "the dashboard's sampler", loop))
 
-  const look = Effect.gen(function*() {
-    found.lookAt = yield* Clock.currentTimeMillis
-    yield* watched.open
+  const recordQuery = Effect.gen(function*() {
+    state.lastQueryAt = yield* Clock.currentTimeMillis
+    yield* hasViewers.open
   })
   return {
     overview: Effect.gen(function*() {
-      yield* look
-      yield* measured.await
-      if (found.failure !== undefined) return yield* found.failure
-      return overviewOf(found, yield* Clock.currentTimeMillis)
+      yield* recordQuery
+      yield* hasSample.await
+      if (state.failure !== undefined) return yield* state.failure
+      return toOverview(state, yield* Clock.currentTimeMillis)
     }),
-    names: Effect.map(look, () => found.stats?.definitions.map(({ name }) => name) ?? [])
+    names: Effect.map(recordQuery, () => state.stats?.definitions.map(({ name }) => name) ?? [])
   }
 })

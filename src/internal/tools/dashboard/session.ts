@@ -11,12 +11,12 @@ import { createHash, randomBytes, timingSafeEqual } from "node:crypto"
 
 const SECRET_BYTES = 32
 
-const secret = () => randomBytes(SECRET_BYTES).toString("base64url")
+const randomSecret = () => randomBytes(SECRET_BYTES).toString("base64url")
 
 const digest = (text: string) => createHash("sha256").update(text).digest()
 
 /** Returns whether a request carries the given bearer token. Compares in constant time. */
-const carries = ({ headers }: HttpServerRequest, credential: string): boolean =>
+const hasBearerToken = ({ headers }: HttpServerRequest, credential: string): boolean =>
   timingSafeEqual(digest(headers["authorization"] ?? ""), digest(`Bearer ${credential}`))
 
 export interface Session {
@@ -28,16 +28,16 @@ export interface Session {
 }
 
 export const make = (): Session => {
-  const token = secret()
-  const session = secret()
+  const token = randomSecret()
+  const session = randomSecret()
   let isUsed = false
   return {
     token,
     exchange: (request) => {
-      if (isUsed || !carries(request, token)) return undefined
+      if (isUsed || !hasBearerToken(request, token)) return undefined
       isUsed = true
       return session
     },
-    isSignedIn: (request) => carries(request, session)
+    isSignedIn: (request) => hasBearerToken(request, session)
   }
 }

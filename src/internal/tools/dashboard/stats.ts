@@ -4,17 +4,17 @@
  */
 import type * as Admin from "../../../Admin.ts"
 import type { History, ServerRow } from "./apiTypes.ts"
-import { rowOf } from "./queries.ts"
+import { toServerRow } from "./queries.ts"
 
 /** Maximum number of stuck servers that are listed. The rest are only counted. */
-const TROUBLED_LIMIT = 20
+const MAX_STUCK_SERVERS = 20
 
 /** Maximum number of samples in the history: ten minutes at one round every two seconds. */
-const POINTS_LIMIT = 300
+const MAX_SAMPLES = 300
 
 /** Totals over the scanned servers of one definition. */
-export interface Tally {
-  looked: number
+export interface DefinitionTotals {
+  scanned: number
   waiting: number
   locked: number
   dead: number
@@ -22,49 +22,49 @@ export interface Tally {
 }
 
 /** The totals of a definition with no scanned servers. */
-export const NOTHING: Readonly<Tally> = { looked: 0, waiting: 0, locked: 0, dead: 0, oldestAt: undefined }
+export const EMPTY_TOTALS: Readonly<DefinitionTotals> = { scanned: 0, waiting: 0, locked: 0, dead: 0, oldestAt: undefined }
 
 /** The running totals of one scan of all servers. */
-export class Pass {
-  looked = 0
+export class ServerScan {
+  scanned = 0
   /** Total messages dequeued by started servers. Hosted servers have no persistent dequeue counter. */
-  taken = 0
-  troubledCount = 0
-  readonly troubled: Array<ServerRow> = []
-  readonly tallies = new Map<string, Tally>()
+  dequeued = 0
+  stuckCount = 0
+  readonly stuck: Array<ServerRow> = []
+  readonly byDefinition = new Map<string, DefinitionTotals>()
 
   add(rows: ReadonlyArray<Admin.ServerRow>): void {
     for (const row of rows) {
-      this.looked++
-      if (row.hosted !== true) this.taken += row.dequeued
-      if (row.stuck.length > 0 && ++this.troubledCount <= TROUBLED_LIMIT) this.troubled.push(rowOf(row))
+      this.scanned++
+      if (row.hosted !== true) this.dequeued += row.dequeued
+      if (row.stuck.length > 0 && ++this.stuckCount <= MAX_STUCK_SERVERS) this.stuck.push(toServerRow(row))
       this.#count(row)
     }
   }
 
   #count(row: Admin.ServerRow): void {
     const name = row.server
-    let tally = this.tallies.get(name)
-    if (tally === undefined) this.tallies.set(name, tally = { ...NOTHING })
-    tally.looked++
-    tally.waiting += row.queueLength
-    tally.dead += row.deadLetters
-    if (row.lock !== undefined) tally.locked++
-    if (row.oldestAt !== undefined) tally.oldestAt = Math.min(tally.oldestAt ?? Infinity, row.oldestAt.epochMilliseconds)
+    let totals = this.byDefinition.get(name)
+    if (totals === undefined) this.byDefinition.set(name, totals = { ...EMPTY_TOTALS })
+    totals.scanned++
+    totals.waiting += row.queueLength
+    totals.dead += row.deadLetters
+    if (row.lock !== undefined) totals.locked++
+    if (row.oldestAt !== undefined) totals.oldestAt = Math.min(totals.oldestAt ?? Infinity, row.oldestAt.epochMilliseconds)
   }
 
   get waiting(): number {
-    return this.#sum((tally) => tally.waiting)
+    return this.#sum((totals) => totals.waiting)
   }
 
   /** The time at which the oldest queued message was sent. */
   get oldestAt(): number | undefined {
-    const oldest = Math.min(...Array.from(this.tallies.values(), ({ oldestAt }) => oldestAt ?? Infinity))
+    const oldest = Math.min(...Array.from(this.byDefinition.values(), ({ oldestAt }) => oldestAt ?? Infinity))
     return oldest === Infinity ? undefined : oldest
   }
 
-  #sum(of: (tally: Tally) => number): number {
-    return Array.from(this.tallies.values(), of).reduce((sum, one) => sum + one, 0)
+  #sum(select: (totals: DefinitionTotals) => number): number {
+    return Array.from(this.byDefinition.values(), select).reduce((sum, value) => sum + value, 0)
   }
 }
 
@@ -72,7 +72,7 @@ export class Pass {
  * Computes the rate of a monotonic counter from consecutive readings. A decrease means that the counter was reset, and
  * yields no rate.
  */
-export class Speed {
+export class RateMeter {
   #last: { readonly value: number; readonly at: number } | undefined
 
   perSecond(value: number, at: number): number | undefined {
@@ -82,13 +82,13 @@ export class Speed {
     return ((value - last.value) * 1000) / (at - last.at)
   }
 
-  forget(): void {
+  reset(): void {
     this.#last = undefined
   }
 }
 
 /** One sample. An undefined value appears as a gap in the chart. */
-export interface Point {
+export interface Sample {
   readonly at: number
   /** Messages dequeued by started servers, plus ready notifications of hosted servers, per second. */
   readonly perSecond: number | undefined
@@ -98,7 +98,7 @@ export interface Point {
 }
 
 /** Creates a sample without values. */
-export const gapAt = (at: number): Point => ({
+export const gapAt = (at: number): Sample => ({
   at,
   perSecond: undefined,
   waiting: undefined,
@@ -107,22 +107,22 @@ export const gapAt = (at: number): Point => ({
 })
 
 /** A bounded history of recent samples. */
-export class Points {
-  readonly #points: Array<Point> = []
+export class SampleHistory {
+  readonly #samples: Array<Sample> = []
 
-  add(point: Point): void {
-    this.#points.push(point)
-    if (this.#points.length > POINTS_LIMIT) this.#points.shift()
+  add(sample: Sample): void {
+    this.#samples.push(sample)
+    if (this.#samples.length > MAX_SAMPLES) this.#samples.shift()
   }
 
   get history(): History {
-    const points = this.#points
+    const samples = this.#samples
     return {
-      at: points.map(({ at }) => at),
-      perSecond: points.map(({ perSecond }) => perSecond ?? null),
-      waiting: points.map(({ waiting }) => waiting ?? null),
-      oldestMillis: points.map(({ oldestMillis }) => oldestMillis ?? null),
-      jobsPerSecond: points.map(({ jobsPerSecond }) => jobsPerSecond ?? null)
+      at: samples.map(({ at }) => at),
+      perSecond: samples.map(({ perSecond }) => perSecond ?? null),
+      waiting: samples.map(({ waiting }) => waiting ?? null),
+      oldestMillis: samples.map(({ oldestMillis }) => oldestMillis ?? null),
+      jobsPerSecond: samples.map(({ jobsPerSecond }) => jobsPerSecond ?? null)
     }
   }
 }

@@ -4,16 +4,16 @@ import * as Result from "effect/Result"
 import type * as Tuple from "../../../Tuple.ts"
 import { formatSuggestion } from "../../diagnostics/closestNames.ts"
 import { parseElement } from "../admin/tupleSyntax.ts"
-import { type Access, type Gate, Refused } from "./authorization.ts"
+import { type Access, type AccessPolicy, RequestError } from "./authorization.ts"
 
-type Kind = NonNullable<Refused["suggestions"]>["kind"]
+type Kind = NonNullable<RequestError["suggestions"]>["kind"]
 
 /** Returns the read access that would reveal a suggested name, based on the request that misspelt it. */
-const readOf = (asked: Access, kind: Kind, name: Tuple.Element): Access => {
-  const read = { ...asked, isWrite: false, tag: undefined, deadLetter: undefined, schedule: undefined }
+const toReadAccess = (access: Access, kind: Kind, name: Tuple.Element): Access => {
+  const read = { ...access, isWrite: false, tag: undefined, deadLetter: undefined, schedule: undefined }
   switch (kind) {
     case "definition":
-      return { ...read, operation: asked.tuid === undefined ? "servers" : "server", definition: name as string }
+      return { ...read, operation: access.tuid === undefined ? "servers" : "server", definition: name as string }
     case "server":
       return { ...read, operation: "server", tuid: name as Tuple.Tuple }
     case "dead letter":
@@ -23,7 +23,7 @@ const readOf = (asked: Access, kind: Kind, name: Tuple.Element): Access => {
     case "job type":
       return { ...read, operation: "jobs", job: { type: name, id: undefined } }
     case "job":
-      return { ...read, operation: "jobs", job: asked.job && { type: asked.job.type, id: name } }
+      return { ...read, operation: "jobs", job: access.job && { type: access.job.type, id: name } }
     case "schedule":
       return { ...read, operation: "schedules", schedule: name as string }
     case "tenant":
@@ -33,21 +33,21 @@ const readOf = (asked: Access, kind: Kind, name: Tuple.Element): Access => {
 
 /** Runs an authorized operation. If it fails with a 404, adds the first suggestion that the requester may read. */
 export const withSuggestion = <A>(
-  gate: Gate,
-  asked: Access,
-  operation: Effect.Effect<A, Refused>
-): Effect.Effect<A, Refused> =>
+  policy: AccessPolicy,
+  access: Access,
+  operation: Effect.Effect<A, RequestError>
+): Effect.Effect<A, RequestError> =>
   Effect.catch(
     operation,
-    Effect.fnUntraced(function*(refused) {
-      const { message, status, suggestions } = refused
-      if (suggestions === undefined) return yield* refused
+    Effect.fnUntraced(function*(error) {
+      const { message, status, suggestions } = error
+      if (suggestions === undefined) return yield* error
       for (const text of suggestions.names) {
         const name = parseElement(text)
-        if (Result.isSuccess(name) && (yield* gate.admit(readOf(asked, suggestions.kind, name.success))) === true) {
-          return yield* new Refused({ status, message: message + formatSuggestion([text]) })
+        if (Result.isSuccess(name) && (yield* policy.authorize(toReadAccess(access, suggestions.kind, name.success))) === true) {
+          return yield* new RequestError({ status, message: message + formatSuggestion([text]) })
         }
       }
-      return yield* refused
+      return yield* error
     })
   )
