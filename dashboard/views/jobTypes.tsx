@@ -18,7 +18,7 @@ export const JobTypes = ({ types }: { readonly types: ReadonlyArray<JobTypeRow> 
     empty="No jobs."
     columns={[
       { title: "Type" },
-      ...STATES.map((state) => ({ title: state[0]!.toUpperCase() + state.slice(1), end: true })),
+      ...STATES.map((state) => ({ title: state[0]!.toUpperCase() + state.slice(1), alignEnd: true })),
       { title: "Status" }
     ]}
     rows={types.map((type) => ({

@@ -117,7 +117,7 @@ const JobList = ({ refresh, canWrite, data, params, type }: {
           { title: "Ended", alignEnd: true },
           { title: "Attempts", alignEnd: true },
           { title: "Priority", alignEnd: true },
-          ...(canWrite ? [{ title: "Actions", silent: true, end: true }] : [])
+          ...(canWrite ? [{ title: "Actions", hideTitle: true, alignEnd: true }] : [])
         ]}
         rows={data.jobs.map((job) => ({
           key: job.id,

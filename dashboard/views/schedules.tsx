@@ -23,7 +23,7 @@ export const Schedules = ({ canWrite }: { readonly canWrite: boolean }) => {
                 { title: "Last" },
                 { title: "Next" },
                 { title: "State" },
-                ...(canWrite ? [{ title: "Actions", silent: true, end: true }] : [])
+                ...(canWrite ? [{ title: "Actions", hideTitle: true, alignEnd: true }] : [])
               ]}
               rows={data.schedules.map((row) => ({
                 key: `${row.type} ${row.name}`,

@@ -33,7 +33,7 @@ export const Server = ({ canWrite, route }: { readonly route: Route; readonly ca
       </Page>
     )
   }
-  const viewProps = { data, params, canMend: canWrite, again: refresh }
+  const viewProps = { data, params, canWrite, refresh }
   return (
     <Page
       title={data.server.tuid}

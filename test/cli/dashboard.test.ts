@@ -59,7 +59,7 @@ describe("effect-dgen dashboard", () => {
       const about = (yield* ask(origin, "/api/about", { headers })).json
       assert.deepStrictEqual(about, { tenant: ["shop"], store: `sqlite:${filename}`, readOnly: true })
       assert.strictEqual(yield* ended(program, "SIGINT"), 0)
-      assert.notInclude(program.err(), "broken off")
+      assert.notInclude(program.err(), "interrupted")
     }).pipe(Effect.scoped, Effect.provide(Logger.layer([]))))
 
   it.live("says its address to programs, and what is wrong with a port", () =>

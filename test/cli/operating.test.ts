@@ -181,7 +181,7 @@ describe("the program on a store in use", () => {
       // nobody can be asked in a pipe
       const refused = yield* on("kill", "Cart", "[\"cart\",8]")
       assert.deepStrictEqual([refused.code, refused.out], [4, ""])
-      assert.include(refused.err, "say --yes")
+      assert.include(refused.err, "pass --yes")
       assert.isDefined(yield* row(8))
       assert.strictEqual((yield* on("kill", "Cart", "[\"cart\",8]", "--yes")).code, 0)
       yield* until(row(8), (found) => found === undefined)
@@ -191,7 +191,7 @@ describe("the program on a store in use", () => {
       assert.strictEqual((yield* on("kill", "Cart", "[\"cart\",8]", "--yes")).code, 3)
 
       const checked = yield* on("check")
-      assert.deepStrictEqual([checked.code, checked.out], [0, "nothing is wrong\n"], checked.err)
+      assert.deepStrictEqual([checked.code, checked.out], [0, "no problems found\n"], checked.err)
       assert.include((yield* on("stats")).out, "Cart")
       assert.strictEqual((yield* program(["tenants", "--store", store])).out, "shop/carts\n")
     }).pipe(Effect.scoped, quiet), 240_000)
@@ -225,9 +225,9 @@ describe("the program on a store in use", () => {
       assert.strictEqual((yield* on("job", "mail", "none")).code, 3)
       assert.strictEqual((yield* on("pause", "mail")).out, "paused\n")
       assert.include((yield* on("jobs")).out, "paused")
-      assert.strictEqual((yield* on("requeue-job", "mail", "a")).out, "1 run again\n")
+      assert.strictEqual((yield* on("requeue-job", "mail", "a")).out, "1 requeued\n")
       assert.strictEqual((yield* on("requeue-job", "mail")).code, 2)
-      assert.strictEqual((yield* on("requeue-job", "mail", "--all")).out, "2 run again\n")
+      assert.strictEqual((yield* on("requeue-job", "mail", "--all")).out, "2 requeued\n")
       assert.strictEqual((yield* on("remove-job", "mail", "a")).code, 4)
       assert.strictEqual((yield* on("remove-job", "mail", "a", "--yes")).out, "1 removed\n")
       assert.strictEqual((yield* on("remove-job", "mail", "--state", "pending", "--yes")).out, "2 removed\n")
@@ -300,7 +300,7 @@ describe("the program on a store in use", () => {
         assert.deepStrictEqual([some.code, some.err], [0, ""])
         const limited = yield* program(["jobs", "mail", "--limit", "3"], { env })
         assert.strictEqual(limited.out.trim().split("\n").length, 4)
-        assert.match(limited.err, /3 shown, 3 looked at\. There may be more: --cursor [0-9a-f]+/)
+        assert.match(limited.err, /3 shown, 3 scanned\. There may be more: --cursor [0-9a-f]+/)
       }).pipe(Effect.scoped, quiet),
     SLOW
   )
@@ -436,6 +436,6 @@ describe("what people see", () => {
       const screen = terminal(60)
       yield* runTo(args, { out: screen.stream, err: screen.stream })
       assert.include(screen.texts.join(""), "\r")
-      assert.isTrue(screen.texts.join("").endsWith("nothing is wrong\n"))
+      assert.isTrue(screen.texts.join("").endsWith("no problems found\n"))
     }).pipe(quiet))
 })

@@ -144,7 +144,7 @@ describe("dashboard authorization", () => {
         assert.oneOf(response.status, [401, 404])
         assert.oneOf(yield* Effect.promise(() => response.text()), [
           "",
-          JSON.stringify({ message: "You may not do this, or are not signed in any more." })
+          JSON.stringify({ message: "You are not authorized for this operation, or your session has ended." })
         ])
         assert.strictEqual(reads, 0)
       }).pipe(

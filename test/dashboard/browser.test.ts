@@ -41,7 +41,7 @@ const inPage = <A>(page: Page, expression: string) => page.evaluate(expression) 
 
 const settled = async (page: Page) => {
   await page.locator("#main h1").waitFor()
-  await page.getByText("Looking …").first().waitFor({ state: "detached" })
+  await page.getByText("Loading …").first().waitFor({ state: "detached" })
 }
 
 /** Answers the question that is open. */
@@ -54,7 +54,7 @@ describe("the dashboard in a browser", () => {
       yield* shop()
       const { asked, go, origin, page, said } = yield* openPage()
       yield* browse(async () => {
-        const needs = page.getByRole("group", { name: "Servers that need a look" })
+        const needs = page.getByRole("group", { name: "Servers that need attention" })
         await needs.getByText("dead letters", { exact: true }).waitFor()
         await needs.getByRole("link", { name: "[\"cart\",1]" }).click()
         await page.getByRole("heading", { level: 1, name: "[\"cart\",1]" }).waitFor()
@@ -172,7 +172,7 @@ describe("the dashboard in a browser", () => {
         await button(page, "Requeue Pay").click()
         await answer(page, "Requeue")
         await page.getByText("Requeued a dead letter of Cart [\"cart\",1].").waitFor()
-        await page.getByText("There is none.").waitFor()
+        await page.getByText("No dead letters.").waitFor()
       })
       yield* until(rowOf(1), (row) => row?.deadLetters === 0 && row.queueLength === 0 && row.hasState)
     })
@@ -186,7 +186,7 @@ describe("the dashboard in a browser", () => {
       const since = (yield* rowOf(2))!.lock!.since
       yield* go(`server?definition=Cart&tuid=${at("cart", 2)}`)
       yield* browse(async () => {
-        await page.getByText("under the lock").waitFor()
+        await page.getByText("locked message", { exact: true }).waitFor()
         await button(page, "Unlock").click()
         await answer(page, "Unlock")
         await page.getByText("Unlocked Cart [\"cart\",2].").waitFor()
@@ -204,15 +204,15 @@ describe("the dashboard in a browser", () => {
       yield* go(`server?definition=Cart&tuid=${at("cart", 2)}`)
       yield* browse(async () => {
         await button(page, "Kill").click()
-        await page.getByRole("dialog").getByText("2 messages that wait").waitFor()
+        await page.getByRole("dialog").getByText("2 queued messages").waitFor()
         await page.keyboard.press("Escape")
         await page.getByRole("dialog").waitFor({ state: "detached" })
-        await page.getByText("under the lock").waitFor()
+        await page.getByText("locked message", { exact: true }).waitFor()
       })
       assert.isTrue((yield* rowOf(2))?.hasState)
       yield* browse(async () => {
         await button(page, "Kill").click()
-        await answer(page, "Kill it")
+        await answer(page, "Kill server")
         await page.getByText("Killed Cart [\"cart\",2].").waitFor()
         await page.getByText("there is no server Cart [\"cart\",2]").waitFor()
       })
@@ -262,7 +262,7 @@ describe("the dashboard in a browser", () => {
       yield* browse(async () => {
         await button(page, /^Resume/).click()
         await answer(page, "Resume")
-        await page.getByRole("cell", { name: "yes" }).waitFor()
+        await page.getByRole("cell", { name: "active" }).waitFor()
       })
       assert.isFalse(yield* Tenant.transact(Letters.isPaused))
     })
@@ -295,7 +295,7 @@ describe("the dashboard in a browser", () => {
       yield* go(`server?definition=Cart&tuid=${at("cart", 7)}`)
       const waiting = (count: number) =>
         browse(() =>
-          page.locator(".fact", { hasText: "Messages waiting" }).getByText(String(count), { exact: true }).waitFor()
+          page.locator(".fact", { hasText: "Queued messages" }).getByText(String(count), { exact: true }).waitFor()
         )
       yield* waiting(1)
       yield* cast("Add", "two", ["cart", 7])
@@ -363,7 +363,7 @@ describe("the dashboard in a browser", () => {
       yield* browse(async () => {
         await page.getByRole("link", { name: "[\"cart\",1]" }).waitFor()
         await page.keyboard.press("Tab")
-        assert.strictEqual(await focused(), "Skip to the content")
+        assert.strictEqual(await focused(), "Skip to content")
         await page.keyboard.press("Enter")
         await tabTo("[\"cart\",1]")
         await page.keyboard.press("Enter")
@@ -559,7 +559,7 @@ describe("the dashboard in a browser", () => {
       const { origin, url } = yield* serve()
       const { page } = yield* newPage
       const open = (address: string) => browse(async () => (await page.goto(address))?.status())
-      const denied = browse(() => page.getByText("You may not do this").waitFor())
+      const denied = browse(() => page.getByText("You are not authorized").waitFor())
       const signedIn = browse(() => page.getByText("shop / live").waitFor())
       yield* Effect.andThen(open(`${origin}/#token=wrong`), denied)
       assert.strictEqual(yield* open(url.replace("127.0.0.1", "rebound.test")), 403)

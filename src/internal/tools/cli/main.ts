@@ -25,14 +25,14 @@ const output = {
   out: process.stdout,
   err: process.stderr,
   input: process.stdin.isTTY && process.stderr.isTTY ? process.stdin : undefined,
-  ending: { isBySignal: false }
+  shutdown: { succeedsOnSignal: false }
 }
 
 Effect.runPromiseExit(runTo(process.argv.slice(2), output), { signal: abort.signal }).then((exit) => {
   if (Exit.isSuccess(exit) || isPipeClosed) return
   const error = Cause.squash(exit.cause)
   const interrupted = Cause.hasInterruptsOnly(exit.cause)
-  if (interrupted && output.ending.isBySignal) return
+  if (interrupted && output.shutdown.succeedsOnSignal) return
   process.stderr.write(
     interrupted
       ? "\ninterrupted: run the same command again to continue\n"
