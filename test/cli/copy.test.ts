@@ -164,7 +164,7 @@ describe("copy", () => {
         }
         assert.match(
           yield* messageOf(copy(from, to, { restart: false, progress })),
-          /something wrote to one of them meanwhile/
+          /another process wrote to the source or the target/
         )
       }
     }).pipe(Effect.scoped))
@@ -173,7 +173,7 @@ describe("copy", () => {
     Effect.gen(function*() {
       const from = place(yield* build(MemoryBackend.layer), "from", "nowhere")
       const to = place(yield* build(MemoryBackend.layer), "to", "a")
-      assert.match(yield* messageOf(copy(from, to, quiet)), /from holds nothing/)
+      assert.match(yield* messageOf(copy(from, to, quiet)), /from is empty or does not exist/)
     }).pipe(Effect.scoped))
 
   it.live("keeps the order of messages that wait, before those of the target", () =>
@@ -284,7 +284,7 @@ describe("the program effect-dgen", () => {
 
   for (
     const [title, args, says] of [
-      ["no command", [], /name a command/],
+      ["no command", [], /a command is required/],
       ["an unknown command", ["move"], /no command "move"/],
       ["an unknown option", ["copy", "--form", "x"], /--form/],
       ["no source", ["copy", "--to", "sqlite:a.db", "--tenant", "a"], /--from must be sqlite:FILE/],

@@ -123,7 +123,7 @@ describe("effect-dgen copy", () => {
     Effect.gen(function*() {
       const [from, to] = [yield* storeWith("app"), yield* storeWith()]
       const empty = Effect.forEach([from, to], (store) => store.transact("app", Transaction.clearRange([])))
-      assert.match(yield* failureOf(copy(from.at("app"), to.at("app"), afterFirstPart(empty))), /something wrote/)
+      assert.match(yield* failureOf(copy(from.at("app"), to.at("app"), afterFirstPart(empty))), /another process wrote/)
     }))
 
   it.live("copy does not resume after its source was changed or replaced, or its target was used", () =>

@@ -69,7 +69,7 @@ describe("effect-dgen dashboard", () => {
       assert.isTrue(url.startsWith(`${origin}/#token=`))
       const taken = yield* running(...place, "--port", new URL(url).port)
       assert.strictEqual(taken.out(), "")
-      assert.include(taken.err(), `port ${new URL(url).port} cannot be used`)
+      assert.include(taken.err(), `cannot listen on port ${new URL(url).port}`)
       const none = yield* running(...place, "--port", "70000")
       assert.include(none.err(), "--port must be from 0 to 65535")
     }).pipe(Effect.scoped, Effect.provide(Logger.layer([]))), SLOW)

@@ -271,7 +271,7 @@ describe("the program on a store in use", () => {
       const found = yield* program(["check", "--store", store, "--tenant", "damaged"])
       assert.strictEqual(found.code, 5)
       assert.match(found.out, /orphan +server +Cart \["lost"\] +the server has state rows but no header/)
-      assert.include(found.err, "1 things do not belong")
+      assert.include(found.err, "problems found: 1")
       const [finding, summary] = (yield* run(["check", "--store", store, "--tenant", "damaged", "--json"])).out
         .trim().split("\n").map((line) => JSON.parse(line))
       assert.deepInclude(finding, { kind: "orphan", scope: "server", subject: "Cart [\"lost\"]" })
@@ -309,11 +309,11 @@ describe("the program on a store in use", () => {
 describe("the program's arguments", () => {
   const secret = "postgres://me:hunter2@localhost:1/app"
   const cases: ReadonlyArray<readonly [title: string, args: ReadonlyArray<string>, code: number, says: RegExp]> = [
-    ["no store", ["servers", "--tenant", "a"], 2, /--store must name the store, or the variable EFFECT_DGEN_STORE/],
-    ["no tenant", ["servers", "--store", store], 2, /--tenant must name the tenant's path/],
+    ["no store", ["servers", "--tenant", "a"], 2, /--store is required, unless EFFECT_DGEN_STORE is set/],
+    ["no tenant", ["servers", "--store", store], 2, /--tenant is required/],
     ["a tenant that is not there", ["servers", "--store", store, "--tenant", "nobody"], 3, /no tenant nobody/],
-    ["a tuid that is none", ["server", "Cart", "[\"cart\",", ...place], 2, /the tuid/],
-    ["an empty tuid", ["server", "Cart", "[]", ...place], 2, /one or more elements/],
+    ["a tuid that is none", ["server", "Cart", "[\"cart\",", ...place], 2, /invalid tuid/],
+    ["an empty tuid", ["server", "Cart", "[]", ...place], 2, /at least one element/],
     ["a duration that is none", ["servers", "--older-than", "soon", ...place], 2, /must be a duration/],
     ["a limit that is none", ["servers", "--limit", "many", ...place], 2, /limit/],
     ["a cursor that is none", ["servers", "--cursor", "$(reboot)", ...place], 2, /must be the cursor of a previous page/],
@@ -419,7 +419,7 @@ describe("what people see", () => {
           const answering = Effect.andThen(Deferred.await(asked), Effect.sync(() => input.end(`${answer}\n`)))
           const [exit] = yield* Effect.all([ended, answering], { concurrency: "unbounded" })
           assert.strictEqual(exit._tag, isKilled ? "Success" : "Failure")
-          assert.include(texts.join(""), "Remove the job \"a\" of the type \"mail\" for good? [y/N] ")
+          assert.include(texts.join(""), "Permanently remove job \"a\" of type \"mail\"? [y/N] ")
           const left = yield* Effect.provideContext(Tenant.transact(Mail.counts), context)
           assert.strictEqual(left.pending, isKilled ? 0 : 1)
         }).pipe(Effect.scoped, quiet),
