@@ -288,27 +288,27 @@ describe("StateCodec", () => {
         })
       )
     const fine = { a: 1, list: [], record: {} }
-    refused("two items with one id", State, { ...fine, list: items("x", "y", "x") }, "list", "the id \"x\"")
+    refused("two items with one id", State, { ...fine, list: items("x", "y", "x") }, "list", "duplicate item id \"x\"")
     refused("an item without an id", State, { ...fine, list: [{ n: 1 }] }, "list.0.id", "Missing")
     refused("a list that is none", State, { ...fine, list: "list" }, "list", "array")
     refused("a missing entry", State, { list: [], record: {} }, "a", "Missing")
     refused("a wrong entry", State, { ...fine, a: "1" }, "a", "number")
-    refused("a key that the schema has not", State, { ...fine, c: 1 }, "c", "no such key")
-    refused("a symbol as a key", State, { ...fine, [Symbol.for("s")]: 1 }, "Symbol(s)", "no such key")
+    refused("a key that the schema has not", State, { ...fine, c: 1 }, "c", "does not declare this key")
+    refused("a symbol as a key", State, { ...fine, [Symbol.for("s")]: 1 }, "Symbol(s)", "does not declare this key")
     refused("a key that an item has not", State, { ...fine, list: [{ id: "x", n: 1, m: 1 }] }, "list.x.m", "excess")
     refused(
       "a lone surrogate as a name",
       State,
       { ...fine, record: { "\ud800": 1 } },
       "record.\ufffd",
-      "half of a surrogate pair"
+      "a string with a lone surrogate at index"
     )
     refused(
       "a lone surrogate as an id",
       State,
       { ...fine, list: items("\udc00") },
       "list.\ufffd",
-      "half of a surrogate pair"
+      "a string with a lone surrogate at index"
     )
     refused("a lone surrogate in a text", State, { ...fine, b: "a\ud800b" }, "b", "lone surrogate")
     refused(
@@ -330,7 +330,7 @@ describe("StateCodec", () => {
       State,
       { ...fine, list: [items("x")[0], items("y")[0], items("x")[0]] },
       "list",
-      "the id \"x\""
+      "duplicate item id \"x\""
     )
     refused("a state that is no object", State, null, "", "object")
     refused(
@@ -358,9 +358,9 @@ describe("StateCodec", () => {
           const error = yield* Effect.flip(
             state.write({ ...state.value, a: 2, list: state.value.list.toSpliced(at, 0, { id: "x", n: 1 }) })
           )
-          assert.include(error.message, "the id \"x\"")
+          assert.include(error.message, "duplicate item id \"x\"")
           const same = state.value.list.toSpliced(at, 0, state.value.list[1]!)
-          assert.include((yield* Effect.flip(state.write({ ...state.value, list: same }))).message, "the id \"x\"")
+          assert.include((yield* Effect.flip(state.write({ ...state.value, list: same }))).message, "duplicate item id \"x\"")
         }
         // whoever catches the error commits nothing of the refused state either
         yield* within((prefix) =>

@@ -158,7 +158,7 @@ describe("StateCodec", () => {
         const state = cell(Schema.mutable(Schema.Array(Item)))
         misuse(yield* state.write(["a", "b", "c"].map(makeItem)))
         const error = yield* Effect.flip(state.write([...state.value, makeItem("d", 0)]))
-        assert.include(error.message, "changed in place")
+        assert.include(error.message, "mutated in place")
         assert.lengthOf(yield* state.load, 3)
       }
     }).pipe(Effect.provide(testLayer)))

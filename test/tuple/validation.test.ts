@@ -31,7 +31,7 @@ describe("bad tuples", () => {
     assert.strictEqual(error.reason, "UnsupportedElement")
     assert.deepStrictEqual(error.path, path)
     assert.match(error.message, message)
-    assert.match(error.message, /a tuple holds null, booleans, numbers/)
+    assert.match(error.message, /A tuple can contain null, booleans, numbers/)
   })
 
   it.each([
@@ -71,7 +71,7 @@ describe("bad tuples", () => {
     }
     assert.match(
       refusal(() => Tuple.pack([], "a" as never)).message,
-      /the prefix must be a Uint8Array, and is a string/
+      /the prefix must be a Uint8Array, got a string/
     )
   })
 
@@ -119,7 +119,7 @@ describe("bytes from anywhere", () => {
   const readsOrRefuses = (bytes: Uint8Array): "read" | "refused" => {
     const result = Tuple.unpackResult(bytes)
     if (Result.isFailure(result)) {
-      assert.match(result.failure.message, /^the bytes are no packed tuple: .+ at offset \d+$/)
+      assert.match(result.failure.message, /^invalid packed tuple: .+ at offset \d+$/)
       assert.isAtMost(result.failure.offset!, bytes.length)
       return "refused"
     }
