@@ -3,7 +3,7 @@
 import { assert, describe } from "@effect/vitest"
 import { Context, Deferred, Effect, Layer, Logger, Option, Schedule, Schema } from "effect"
 import { Backend, Jobs, MemoryBackend, Tenant } from "effect-dgen"
-import { countedBackend, countingFibers, heldBytes, type Open } from "../leaks/measure.ts"
+import { countingBackend, countingFibers, retainedBytes, type OpenResources } from "../leaks/measure.ts"
 import { idle } from "../support/idle.ts"
 import { itVirtual } from "../support/itVirtual.ts"
 import { until } from "../support/until.ts"
@@ -51,12 +51,12 @@ const layers: { readonly [name: string]: (run: () => Effect.Effect<void>) => Lay
 describe("closed workers", () => {
   for (const [name, makeLayer] of Object.entries(layers)) {
     itVirtual(`${BUILDS} closed workers ${name} leave no more fibers, watches or listeners than one worker`, () => {
-      const open: Open = { fibers: 0, watches: 0, listeners: 0 }
+      const open: OpenResources = { fibers: 0, watches: 0, listeners: 0 }
       const backend = Layer.effect(
         Backend.Backend,
         Effect.map(
           Layer.build(MemoryBackend.layer),
-          (context) => countedBackend(open, Context.get(context, Backend.Backend))
+          (context) => countingBackend(open, Context.get(context, Backend.Backend))
         )
       )
       return Effect.gen(function*() {
@@ -93,12 +93,12 @@ describe("job types that are used once", () => {
   }
   for (const [name, use] of Object.entries(uses)) {
     itVirtual(`a job type used once by ${name} leaks no fiber, watch or listener, and little memory`, () => {
-      const open: Open = { fibers: 0, watches: 0, listeners: 0 }
+      const open: OpenResources = { fibers: 0, watches: 0, listeners: 0 }
       const backend = Layer.effect(
         Backend.Backend,
         Effect.map(
           Layer.build(MemoryBackend.layer),
-          (context) => countedBackend(open, Context.get(context, Backend.Backend))
+          (context) => countingBackend(open, Context.get(context, Backend.Backend))
         )
       )
       const useType = (n: number) =>
@@ -118,7 +118,7 @@ describe("job types that are used once", () => {
         const before = { ...open }
         const bytes: Array<number> = []
         for (let round = 0; round < ROUNDS && (bytes.at(-1) ?? Infinity) >= TYPE_LIMIT_BYTES; round++) {
-          const bytesBefore = yield* heldBytes
+          const bytesBefore = yield* retainedBytes
           const from = TYPES_WARM + round * TYPES
           yield* useTypes(from, from + TYPES)
           yield* untilFibersAtMost(before.fibers + 1)
@@ -128,7 +128,7 @@ describe("job types that are used once", () => {
           )
           assert.isAtMost(open.watches - before.watches, 1)
           assert.isAtMost(open.listeners - before.listeners, 1)
-          bytes.push(((yield* heldBytes) - bytesBefore) / TYPES)
+          bytes.push(((yield* retainedBytes) - bytesBefore) / TYPES)
         }
         assert.isBelow(Math.min(...bytes), TYPE_LIMIT_BYTES, `bytes per job type in each round: ${bytes}`)
       }).pipe(

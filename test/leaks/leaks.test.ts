@@ -8,9 +8,9 @@ import { processPrefix } from "../../src/internal/tenant/layout.ts"
 import { CurrentTenant } from "../../src/internal/tenant/service.ts"
 import { otherTenantLayer, inTenant, rowsUnder, scan, until, waitingCalls } from "../suites/server/support.ts"
 import { idle } from "../support/idle.ts"
-import { countedBackend, countingFibers, heldBytes, type Open } from "./measure.ts"
+import { countingBackend, countingFibers, retainedBytes, type OpenResources } from "./measure.ts"
 
-class Gate extends DgenServer.Service<Gate>()("Gate", {
+class Counter extends DgenServer.Service<Counter>()("Gate", {
   state: Schema.Struct({ count: Schema.Int }),
   messages: {
     Pass: DgenServer.call({ payload: Schema.Int, success: Schema.Int }),
@@ -20,8 +20,8 @@ class Gate extends DgenServer.Service<Gate>()("Gate", {
 }) {}
 
 /** The callers that wait, outside of the state: it must not grow. */
-const gate = (waiting: Array<DgenServer.From>) =>
-  Gate.behaviour({
+const counterBehaviour = (waiting: Array<DgenServer.From>) =>
+  Counter.behaviour({
     init: Effect.succeed({ count: 0 }),
     handlers: {
       Pass: (by, state) => DgenServer.reply(by, { count: state.count + 1 }),
@@ -33,16 +33,16 @@ const gate = (waiting: Array<DgenServer.From>) =>
     }
   })
 
-const at = (index: number, way: number): boolean => index % 3 === way
+const isInGroup = (index: number, group: number): boolean => index % 3 === group
 
-const makeOpen = (): Open => ({ fibers: 0, watches: 0, listeners: 0 })
+const makeOpenResources = (): OpenResources => ({ fibers: 0, watches: 0, listeners: 0 })
 
-const counted = (open: Open) => {
+const withResourceCounts = (open: OpenResources) => {
   const backend = Layer.effect(
     Backend.Backend,
     Effect.map(
       Layer.build(MemoryBackend.layer),
-      (context) => countedBackend(open, Context.get(context, Backend.Backend))
+      (context) => countingBackend(open, Context.get(context, Backend.Backend))
     )
   )
   return <A, E>(test: Effect.Effect<A, E, any>) =>
@@ -54,12 +54,12 @@ const counted = (open: Open) => {
 }
 
 /** The calls of a tenant layer that wait, of all that it can have made. */
-const waitingHere = Effect.map(
+const pendingReplyCount = Effect.map(
   CurrentTenant,
   ({ pendingReplies, instance }) => Array.from({ length: 30_000 }, (_, id) => pendingReplies.has(instance, id)).filter(Boolean).length
 )
 
-const answersHere = Effect.flatMap(
+const storedReplies = Effect.flatMap(
   CurrentTenant,
   ({ instance, prefix }) => rowsUnder(Tuple.pack(["reply"], processPrefix(prefix, instance)))
 )
@@ -68,21 +68,21 @@ const answersHere = Effect.flatMap(
  * Calls of which a third each is answered, interrupted, and comes to its time limit; what they leave is counted after
  * each step. Of those that wait for an answer of a later handler, or of a consumer that begins later.
  */
-const openCalls = (count: number, way: "queue" | "handle") => {
-  const open = makeOpen()
+const assertCallsLeakNothing = (count: number, route: "queue" | "handle") => {
+  const open = makeOpenResources()
   return Effect.gen(function*() {
     const caller = yield* otherTenantLayer
     const waiting: Array<DgenServer.From> = []
-    const start = (consumeK: number) => Gate.start(gate(waiting), { tuid: ["Gate"], consumeK })
-    const here = way === "queue" ? caller : yield* Effect.context<Tenant.Tenant>()
-    const handle = way === "queue" ? yield* inTenant(here)(Gate.client()) : yield* start(1)
+    const start = (consumeK: number) => Counter.start(counterBehaviour(waiting), { tuid: ["Gate"], consumeK })
+    const callerContext = route === "queue" ? caller : yield* Effect.context<Tenant.Tenant>()
+    const handle = route === "queue" ? yield* inTenant(callerContext)(Counter.client()) : yield* start(1)
     yield* idle
     const before = { ...open }
     const calls = yield* Effect.forEach(
       Array.from({ length: count }, (_, i) => i),
       (i) =>
         Effect.forkChild(
-          handle.call(way === "queue" ? "Pass" : "Wait", i, { timeout: at(i, 0) ? "1 minute" : "1 hour" })
+          handle.call(route === "queue" ? "Pass" : "Wait", i, { timeout: isInGroup(i, 0) ? "1 minute" : "1 hour" })
         )
     )
     yield* until(waitingCalls(["Gate"]), (rows) => rows.length === count)
@@ -93,91 +93,91 @@ const openCalls = (count: number, way: "queue" | "handle") => {
     for (let i = 0; i < count; i += 3) {
       assert.strictEqual((yield* Effect.flip(Fiber.join(calls[i]!)) as any)._tag, "CallTimeout")
     }
-    yield* Fiber.interruptAll(calls.filter((_, i) => at(i, 1)))
-    assert.strictEqual((yield* waitingCalls(["Gate"])).length, calls.filter((_, i) => at(i, 2)).length)
-    if (way === "queue") yield* start(500)
+    yield* Fiber.interruptAll(calls.filter((_, i) => isInGroup(i, 1)))
+    assert.strictEqual((yield* waitingCalls(["Gate"])).length, calls.filter((_, i) => isInGroup(i, 2)).length)
+    if (route === "queue") yield* start(500)
     else {
-      for (const from of waiting.splice(0)) yield* Tenant.transact(Gate.replyTo(from, Exit.succeed(1)))
+      for (const from of waiting.splice(0)) yield* Tenant.transact(Counter.replyTo(from, Exit.succeed(1)))
     }
-    const answers = yield* Fiber.joinAll(calls.filter((_, i) => at(i, 2)))
-    const third = Array.from({ length: count }, (_, i) => i).filter((i) => at(i, 2))
-    assert.deepStrictEqual(answers, way === "queue" ? third : third.map(() => 1))
+    const replies = yield* Fiber.joinAll(calls.filter((_, i) => isInGroup(i, 2)))
+    const third = Array.from({ length: count }, (_, i) => i).filter((i) => isInGroup(i, 2))
+    assert.deepStrictEqual(replies, route === "queue" ? third : third.map(() => 1))
     // those that went were handled too
     yield* until(handle.queueLength, (length) => length === 0)
     yield* idle
     assert.deepStrictEqual(yield* waitingCalls(["Gate"]), [])
-    assert.strictEqual(yield* inTenant(here)(waitingHere), 0)
-    assert.deepStrictEqual(yield* inTenant(here)(answersHere), [])
+    assert.strictEqual(yield* inTenant(callerContext)(pendingReplyCount), 0)
+    assert.deepStrictEqual(yield* inTenant(callerContext)(storedReplies), [])
     assert.sameMembers(
-      [...new Set((yield* scan(["Gate"])).map(([what]) => what))],
-      way === "queue" ? ["header", "state", "push", "pop"] : ["header", "state", "push"]
+      [...new Set((yield* scan(["Gate"])).map(([keyName]) => keyName))],
+      route === "queue" ? ["header", "state", "push", "pop"] : ["header", "state", "push"]
     )
     // a consumer more than before, at the most
     assert.isBelow(open.fibers - before.fibers, 10)
     assert.isBelow(open.watches - before.watches, 5)
     assert.isBelow(open.listeners - before.listeners, 5)
-  }).pipe(Effect.scoped, counted(open), Effect.andThen(Effect.sync(() => assert.deepStrictEqual(open, makeOpen()))))
+  }).pipe(Effect.scoped, withResourceCounts(open), Effect.andThen(Effect.sync(() => assert.deepStrictEqual(open, makeOpenResources()))))
 }
 
 describe("open calls", () => {
   it.effect(
     "10,000 through the queue leave no fiber, watch, listener or key",
-    () => openCalls(10_000, "queue"),
+    () => assertCallsLeakNothing(10_000, "queue"),
     120_000
   )
-  it.effect("1,000 of a handle leave no fiber, watch, listener or key", () => openCalls(1_000, "handle"), 120_000)
+  it.effect("1,000 of a handle leave no fiber, watch, listener or key", () => assertCallsLeakNothing(1_000, "handle"), 120_000)
 })
 
 /** What a reference and the least object behind it take: less for each message more is no leak, but a machine that warms up. */
-const LEAK_LEAST_BYTES = 24
+const LEAK_THRESHOLD_BYTES = 24
 
 /** Code that is compiled in the first one can take as much; a leak shows in each. */
 const ROUNDS = 2
 
 describe("memory", () => {
   /** Runs hundreds of messages, and compares what is held after a few of them and after many. */
-  const holds = (
-    few: number,
-    many: number,
+  const assertNoHeapGrowth = (
+    warmUpCount: number,
+    totalCount: number,
     consumeK: number,
-    hundred: (server: (typeof Gate)["Service"], from: number) => Effect.Effect<unknown, unknown>
+    sendHundred: (server: (typeof Counter)["Service"], from: number) => Effect.Effect<unknown, unknown>
   ) =>
     Effect.gen(function*() {
-      const server = yield* Gate.start(gate([]), { tuid: ["Gate"], consumeK })
+      const server = yield* Counter.start(counterBehaviour([]), { tuid: ["Gate"], consumeK })
       const handle = (from: number, to: number) =>
         Effect.andThen(
           Effect.forEach(
             Array.from({ length: (to - from) / 100 }, (_, i) => i),
-            (i) => hundred(server, from + i * 100),
+            (i) => sendHundred(server, from + i * 100),
             {
               discard: true
             }
           ),
           until(server.queueLength, (length) => length === 0)
         )
-      yield* handle(0, few)
+      yield* handle(0, warmUpCount)
       const bytes: Array<number> = []
-      while (bytes.length < ROUNDS && (bytes.at(-1) ?? Infinity) >= LEAK_LEAST_BYTES) {
-        const before = yield* heldBytes
+      while (bytes.length < ROUNDS && (bytes.at(-1) ?? Infinity) >= LEAK_THRESHOLD_BYTES) {
+        const before = yield* retainedBytes
         // other messages each time: what is kept by their content would not grow again
-        const from = few + bytes.length * (many - few)
-        yield* handle(from, from + many - few)
-        bytes.push(((yield* heldBytes) - before) / (many - few))
+        const from = warmUpCount + bytes.length * (totalCount - warmUpCount)
+        yield* handle(from, from + totalCount - warmUpCount)
+        bytes.push(((yield* retainedBytes) - before) / (totalCount - warmUpCount))
       }
-      assert.strictEqual((yield* server.state)!.count, few + bytes.length * (many - few))
-      assert.isBelow(bytes.at(-1)!, LEAK_LEAST_BYTES, `bytes of a message, in rounds: ${bytes}`)
-    }).pipe(Effect.scoped, counted(makeOpen()))
+      assert.strictEqual((yield* server.state)!.count, warmUpCount + bytes.length * (totalCount - warmUpCount))
+      assert.isBelow(bytes.at(-1)!, LEAK_THRESHOLD_BYTES, `bytes of a message, in rounds: ${bytes}`)
+    }).pipe(Effect.scoped, withResourceCounts(makeOpenResources()))
 
   const casts = Array.from({ length: 100 }, () => ["Note", 1] as const)
   it.live(
     "a server holds no more after 50,000 casts than after 5,000",
-    () => holds(5_000, 50_000, 50, (server) => server.castAll(casts)),
+    () => assertNoHeapGrowth(5_000, 50_000, 50, (server) => server.castAll(casts)),
     120_000
   )
   it.live(
     "a server holds no more after 20,000 calls than after 2,000",
     () =>
-      holds(
+      assertNoHeapGrowth(
         2_000,
         20_000,
         1,

@@ -7,16 +7,16 @@ import type { WatchRequest } from "../../src/Backend.ts"
 import { LocalNotifier } from "../../src/internal/backend/shared/localNotifier.ts"
 
 /** What is open now. */
-export interface Open {
+export interface OpenResources {
   fibers: number
   watches: number
   listeners: number
 }
 
-class CountedSignals extends LocalNotifier {
-  readonly #open: Open
+class CountingNotifier extends LocalNotifier {
+  readonly #open: OpenResources
 
-  constructor(open: Open) {
+  constructor(open: OpenResources) {
     super()
     this.#open = open
   }
@@ -34,7 +34,7 @@ class CountedSignals extends LocalNotifier {
 }
 
 /** A watch that counts until it has fired, failed or been cancelled. */
-const counted = (open: Open, watch: WatchRequest): WatchRequest => {
+const countWatch = (open: OpenResources, watch: WatchRequest): WatchRequest => {
   let isOpen = true
   open.watches++
   const close = () => {
@@ -61,9 +61,9 @@ const counted = (open: Open, watch: WatchRequest): WatchRequest => {
 }
 
 /** Counts the watches and listeners of a backend. */
-export const countedBackend = (open: Open, backend: Backend.Backend["Service"]): Backend.Backend["Service"] => ({
+export const countingBackend = (open: OpenResources, backend: Backend.Backend["Service"]): Backend.Backend["Service"] => ({
   ...backend,
-  notifier: new CountedSignals(open),
+  notifier: new CountingNotifier(open),
   begin: Effect.map(backend.begin, (driver): Backend.DriverTransaction => ({
     readVersion: driver.readVersion,
     get: (key) => driver.get(key),
@@ -72,7 +72,7 @@ export const countedBackend = (open: Open, backend: Backend.Backend["Service"]):
       driver.commit(
         request.watches.length === 0
           ? request
-          : { ...request, watches: request.watches.map((watch) => counted(open, watch)) },
+          : { ...request, watches: request.watches.map((watch) => countWatch(open, watch)) },
         accepted
       ),
     close: () => driver.close()
@@ -80,7 +80,7 @@ export const countedBackend = (open: Open, backend: Backend.Backend["Service"]):
 })
 
 /** Counts the fibers that run in it, and begin while it does. */
-export const countingFibers = (open: Open) =>
+export const countingFibers = (open: OpenResources) =>
   Effect.provideService(Metric.FiberRuntimeMetrics, {
     recordFiberStart: () => void open.fibers++,
     recordFiberEnd: () => void open.fibers--
@@ -93,7 +93,7 @@ const collect = runInNewContext("gc") as () => void
  * The bytes that are retained after a full collection. Compiled code is left out, because its amount depends on how far the
  * background compiler has come. Bytes are counted and not objects, since a leak of strings or numbers adds no object.
  */
-export const heldBytes: Effect.Effect<number> = Effect.promise(async () => {
+export const retainedBytes: Effect.Effect<number> = Effect.promise(async () => {
   for (let i = 0; i < 3; i++) {
     collect()
     await new Promise((resolve) => setImmediate(resolve))

@@ -40,7 +40,7 @@ const State = Schema.Struct({
 })
 type State = typeof State.Type
 
-const first: State = {
+const initialState: State = {
   count: 0,
   even: 0,
   list: [],
@@ -56,10 +56,10 @@ const first: State = {
   }
 }
 
-const nameOf = (n: number) => ["b", "a", "10", "9", ""][n % 5]!
+const pickName = (n: number) => ["b", "a", "10", "9", ""][n % 5]!
 
 const changeList = (list: State["list"], n: number): State["list"] => {
-  const id = nameOf(n)
+  const id = pickName(n)
   const at = list.findIndex((item) => item.id === id)
   if (at === -1) return list.toSpliced(n % (list.length + 1), 0, { id, n })
   return n % 3 === 0 ? list.toSpliced(at, 1) : n % 3 === 1 ? list.with(at, { id, n }) : list.toReversed()
@@ -73,14 +73,14 @@ const change = (state: State, what: number, n: number): State => {
       return { ...state, even: n }
     case 2: {
       const { name: _, ...others } = state
-      return n % 2 === 0 ? others : { ...others, name: nameOf(n) }
+      return n % 2 === 0 ? others : { ...others, name: pickName(n) }
     }
     case 3:
     case 4:
       return { ...state, list: changeList(state.list, n) }
     case 5: {
-      const { [nameOf(n)]: old = [], ...others } = state.record
-      return { ...state, record: n % 4 === 0 ? others : { [nameOf(n)]: changeList(old, n + 1), ...others } }
+      const { [pickName(n)]: old = [], ...others } = state.record
+      return { ...state, record: n % 4 === 0 ? others : { [pickName(n)]: changeList(old, n + 1), ...others } }
     }
     case 6:
       return { ...state, point: new Point({ x: n, tags: changeList(state.point.tags, n) }) }
@@ -95,71 +95,71 @@ const change = (state: State, what: number, n: number): State => {
           at: DateTime.makeUnsafe(n * 1_000),
           big: BigInt(n) ** 9n,
           bytes: Uint8Array.of(n, n),
-          map: new Map([[nameOf(n), n], ["k", 1]]),
+          map: new Map([[pickName(n), n], ["k", 1]]),
           maybe: n % 2 === 0 ? Option.none() : Option.some(n)
         }
       }
   }
 }
 
-class Refused extends Schema.TaggedError<Refused>()("Refused", {}) {}
+class Rejected extends Schema.TaggedError<Rejected>()("Refused", {}) {}
 
 const payload = { what: Schema.Int, n: Schema.Int, ends: Schema.Literals(["well", "refused", "crash", "misfit"]) }
 type Payload = { readonly what: number; readonly n: number; readonly ends: "well" | "refused" | "crash" | "misfit" }
 
-class Twin extends DgenServer.Service<Twin>()("Twin", {
+class Subject extends DgenServer.Service<Subject>()("Twin", {
   state: State,
   messages: {
-    Ask: DgenServer.call({ payload, success: Schema.Int, error: Refused }),
+    Ask: DgenServer.call({ payload, success: Schema.Int, error: Rejected }),
     Put: DgenServer.cast({ payload }),
     Tell: DgenServer.info({ payload }),
-    Lock: DgenServer.call({ payload, success: Schema.Int, error: Refused, locks: true })
+    Lock: DgenServer.call({ payload, success: Schema.Int, error: Rejected, locks: true })
   },
   actions: { Told: Schema.Int }
 }) {}
 
 /** Everything that can be told of a state, the order of its keys and its classes too. */
-const show = (state: unknown): string => inspect(state, { depth: Infinity, breakLength: Infinity })
+const formatState = (state: unknown): string => inspect(state, { depth: Infinity, breakLength: Infinity })
 
 /** Servers that write down what they see. */
-const twin = (seen: Array<string>, acted: Array<string>) => {
+const makeStarter = (handlerStates: Array<string>, actionStates: Array<string>) => {
   const handle = Effect.fnUntraced(function*(
     { ends, n, what }: Payload,
     state: State,
     { attempt }: DgenServer.HandlerContext
   ) {
-    seen.push(`${attempt} ${show(state)}`)
+    handlerStates.push(`${attempt} ${formatState(state)}`)
     const next = change(state, what, n)
-    if (ends === "refused") return yield* new Refused()
+    if (ends === "refused") return yield* new Rejected()
     if (ends === "crash" && attempt === 1) throw new Error("crash")
     return ends === "misfit" && attempt === 1 ? { ...next, list: [{ id: "x", n: 1 }, { id: "x", n: 2 }] } : next
   })
-  const told = [Twin.action("Told", 1)]
-  const behaviour = Twin.behaviour({
-    init: Effect.succeed(first),
+  const actions = [Subject.action("Told", 1)]
+  const behaviour = Subject.behaviour({
+    init: Effect.succeed(initialState),
     handlers: {
       Ask: (payload, state, context) =>
-        Effect.map(handle(payload, state, context), (next) => DgenServer.reply(next.list.length, next, told)),
+        Effect.map(handle(payload, state, context), (next) => DgenServer.reply(next.list.length, next, actions)),
       Put: (payload, state, context) =>
-        Effect.map(Effect.orDie(handle(payload, state, context)), (next) => DgenServer.noReply(next, told)),
+        Effect.map(Effect.orDie(handle(payload, state, context)), (next) => DgenServer.noReply(next, actions)),
       Tell: (payload, state, context) =>
-        Effect.map(Effect.orDie(handle(payload, state, context)), (next) => DgenServer.noReply(next, told)),
+        Effect.map(Effect.orDie(handle(payload, state, context)), (next) => DgenServer.noReply(next, actions)),
       Lock: (payload, state, context) =>
         Effect.map(handle({ ...payload, ends: "well" }, state, context), (next) => DgenServer.lock(next))
     }
   })
   const layer = Layer.merge(
-    Twin.layerActions({ Told: (_, state) => Effect.sync(() => void acted.push(show(state))) }),
-    Twin.layerLocked({
+    Subject.layerActions({ Told: (_, state) => Effect.sync(() => void actionStates.push(formatState(state))) }),
+    Subject.layerLocked({
       Lock: ({ ends, n, what }, state) =>
         Effect.suspend(() => {
-          seen.push(`locked ${show(state)}`)
-          if (ends === "refused") return Effect.fail(new Refused())
+          handlerStates.push(`locked ${formatState(state)}`)
+          if (ends === "refused") return Effect.fail(new Rejected())
           if (ends === "crash") return Effect.die(new Error("crash"))
-          const result = (state: State) => DgenServer.reply(n, change(state, what + 1, n), told)
+          const result = (state: State) => DgenServer.reply(n, change(state, what + 1, n), actions)
           return Effect.succeed(
             ends === "well" ? result(state) : DgenServer.update((fresh: State) => {
-              seen.push(`update ${show(fresh)}`)
+              handlerStates.push(`update ${formatState(fresh)}`)
               return result(fresh)
             })
           )
@@ -167,7 +167,7 @@ const twin = (seen: Array<string>, acted: Array<string>) => {
     })
   )
   return (options: DgenServer.Options) =>
-    Twin.start(behaviour, { ...fastRestart, tuid: ["Twin"], deadLetterThreshold: 3, ...options }).pipe(Effect.provide(layer))
+    Subject.start(behaviour, { ...fastRestart, tuid: ["Twin"], deadLetterThreshold: 3, ...options }).pipe(Effect.provide(layer))
 }
 
 const steps = Arbitrary.array(
@@ -185,43 +185,43 @@ type Steps = ReadonlyArray<Payload & { readonly way: string }>
 /** One run: what handlers saw, what senders heard, and the rows in the end. */
 const run = (steps: Steps, options: DgenServer.Options) =>
   Effect.gen(function*() {
-    const seen: Array<string> = []
+    const handlerStates: Array<string> = []
     // actions come after the answer: those of a batch, and of a call past the queue that follows it, run beside each other
-    const acted: Array<string> = []
-    const start = twin(seen, acted)
+    const actionStates: Array<string> = []
+    const start = makeStarter(handlerStates, actionStates)
     const opened: { scope: Scope.Closeable } = { scope: yield* Scope.fork(yield* Effect.scope) }
     const open = Effect.suspend(() => Effect.provideService(start(options), Scope.Scope, opened.scope))
     let server = yield* open
     // it never handles a queued message: it only writes past the queue
     const other = yield* Effect.flatMap(otherTenantLayer, (context) => inTenant(context)(start({ ...options, consume: false })))
-    const heard: Array<string> = []
-    const hear = (effect: Effect.Effect<unknown, { readonly _tag: string }>) =>
+    const results: Array<string> = []
+    const recordResult = (effect: Effect.Effect<unknown, { readonly _tag: string }>) =>
       Effect.map(Effect.exit(effect), (exit) => {
         const error = Exit.findErrorOption(exit)
-        heard.push(Exit.isSuccess(exit) ? String(exit.value) : Option.isSome(error) ? error.value._tag : "defect")
+        results.push(Exit.isSuccess(exit) ? String(exit.value) : Option.isSome(error) ? error.value._tag : "defect")
       })
     for (const { way, ...payload } of steps) {
       switch (way) {
         case "Ask":
-          yield* hear(server.call("Ask", payload))
+          yield* recordResult(server.call("Ask", payload))
           break
         case "Ask elsewhere":
-          yield* hear(other.priorityCall("Ask", payload))
+          yield* recordResult(other.priorityCall("Ask", payload))
           break
         case "Put":
-          yield* hear(server.cast("Put", payload))
+          yield* recordResult(server.cast("Put", payload))
           break
         case "Puts":
-          yield* hear(server.castAll([0, 1, 2, 3].map((i) => ["Put", { ...payload, n: payload.n + i }] as const)))
+          yield* recordResult(server.castAll([0, 1, 2, 3].map((i) => ["Put", { ...payload, n: payload.n + i }] as const)))
           break
         case "priority":
-          yield* hear(server.priorityCall("Ask", payload))
+          yield* recordResult(server.priorityCall("Ask", payload))
           break
         case "Tell":
-          yield* hear(server.info("Tell", payload))
+          yield* recordResult(server.info("Tell", payload))
           break
         case "Lock":
-          yield* hear(server.call("Lock", payload))
+          yield* recordResult(server.call("Lock", payload))
           break
         default:
           yield* Scope.close(opened.scope, Exit.void)
@@ -236,7 +236,7 @@ const run = (steps: Steps, options: DgenServer.Options) =>
     const rows = (yield* rowsUnder(state)).map(({ key, value }) =>
       `${Buffer.from(key).subarray(state.length).toString("latin1")} = ${Buffer.from(value).toString("latin1")}`
     )
-    return { seen, acted: acted.sort(), heard, rows, state: show(yield* other.state) }
+    return { seen: handlerStates, acted: actionStates.sort(), heard: results, rows, state: formatState(yield* other.state) }
   }).pipe(
     Effect.scoped,
     Effect.provide(Tenant.layer(["twin"]).pipe(Layer.provideMerge(MemoryBackend.layer))),

@@ -7,19 +7,19 @@ import { Context, Effect, Exit, Fiber, Latch, Layer, Random, Schema } from "effe
 import { Backend, BackendError, DgenServer, MemoryBackend, Tenant } from "effect-dgen"
 
 /** What becomes of a commit that writes. */
-type Fate = "answered" | "unanswered" | "conflict"
+type CommitOutcome = "answered" | "unanswered" | "conflict"
 
-interface Far {
+interface RemoteStore {
   commits: number
   /** Commits wait for it. */
   readonly gate: Latch.Latch
-  fates: Array<Fate>
+  outcomes: Array<CommitOutcome>
 }
 
 const failing = (reason: BackendError.Reason) => Effect.fail(new BackendError.BackendError({ reason }))
 
 /** The memory's store as if it were far away: a commit is read by others when it is answered, and not before. */
-const far = (memory: Backend.Backend["Service"], told: Far): Backend.Backend["Service"] => ({
+const remoteBackend = (memory: Backend.Backend["Service"], remote: RemoteStore): Backend.Backend["Service"] => ({
   ...memory,
   commitCanBeUnknown: true,
   begin: Effect.map(memory.begin, (driver): Backend.DriverTransaction => ({
@@ -29,21 +29,21 @@ const far = (memory: Backend.Backend["Service"], told: Far): Backend.Backend["Se
     commit: (request) => {
       if (request.mutations.length === 0) return driver.commit(request, () => {})
       const commit = Effect.suspend(() => {
-        const fate = told.fates.shift() ?? "answered"
-        if (fate === "conflict") return failing(new BackendError.Conflict({ message: "another commit came before" }))
-        told.commits++
+        const outcome = remote.outcomes.shift() ?? "answered"
+        if (outcome === "conflict") return failing(new BackendError.Conflict({ message: "another commit came before" }))
+        remote.commits++
         const applied = driver.commit(request, () => {})
-        return fate === "answered"
+        return outcome === "answered"
           ? applied
           : Effect.andThen(applied, failing(new BackendError.CommitUnknown({ message: "the answer was lost" })))
       })
-      return Effect.andThen(told.gate.await, commit)
+      return Effect.andThen(remote.gate.await, commit)
     },
     close: () => driver.close()
   }))
 })
 
-class Tally extends DgenServer.Service<Tally>()("TogetherTally", {
+class Counter extends DgenServer.Service<Counter>()("TogetherTally", {
   state: Schema.Struct({ count: Schema.Int }),
   messages: {
     Add: DgenServer.call({ payload: Schema.Int, success: Schema.Int, error: Schema.String }),
@@ -54,7 +54,7 @@ class Tally extends DgenServer.Service<Tally>()("TogetherTally", {
   }
 }) {}
 
-const counting = Tally.behaviour({
+const counting = Counter.behaviour({
   init: Effect.succeed({ count: 0 }),
   handlers: {
     Add: (by, { count }) =>
@@ -69,35 +69,35 @@ const counting = Tally.behaviour({
 /** Starts a server, whose calls wait for the gate once it is closed. */
 const scenario = <A, E, R>(
   use: (
-    tally: Effect.Success<ReturnType<typeof Tally.start>>,
+    counter: Effect.Success<ReturnType<typeof Counter.start>>,
     /** Begins calls that stand in line behind one whose commit waits, and lets all go on. */
-    inLine: <B, E2, R2>(calls: ReadonlyArray<Effect.Effect<B, E2, R2>>) => Effect.Effect<
+    runBatched: <B, E2, R2>(calls: ReadonlyArray<Effect.Effect<B, E2, R2>>) => Effect.Effect<
       ReadonlyArray<Exit.Exit<B, E2>>,
       unknown,
       R2
     >,
-    told: Far
+    remote: RemoteStore
   ) => Effect.Effect<A, E, R>
 ) => {
-  const told: Far = { commits: 0, gate: Latch.makeUnsafe(true), fates: [] }
+  const remote: RemoteStore = { commits: 0, gate: Latch.makeUnsafe(true), outcomes: [] }
   return Effect.gen(function*() {
-    const tally = yield* Tally.start(counting, { tuid: ["together"], deadLetterThreshold: 1 })
-    yield* tally.call("Add", 1)
-    const inLine = <B, E2, R2>(calls: ReadonlyArray<Effect.Effect<B, E2, R2>>) =>
+    const counter = yield* Counter.start(counting, { tuid: ["together"], deadLetterThreshold: 1 })
+    yield* counter.call("Add", 1)
+    const runBatched = <B, E2, R2>(calls: ReadonlyArray<Effect.Effect<B, E2, R2>>) =>
       Effect.gen(function*() {
-        told.gate.closeUnsafe()
-        const first = yield* Effect.forkChild(tally.call("Add", 1), { startImmediately: true })
+        remote.gate.closeUnsafe()
+        const first = yield* Effect.forkChild(counter.call("Add", 1), { startImmediately: true })
         const fibers = yield* Effect.forEach(calls, (call) => Effect.forkChild(call, { startImmediately: true }))
         yield* Effect.sync(() => {
-          told.commits = 0
-          told.gate.openUnsafe()
+          remote.commits = 0
+          remote.gate.openUnsafe()
         })
         yield* Fiber.join(first)
         return yield* Effect.forEach(fibers, Fiber.await)
       })
     // what a second transaction beside the first one needs is there from now on
-    yield* inLine([tally.call("Add", -1)])
-    return yield* use(tally, inLine, told)
+    yield* runBatched([counter.call("Add", -1)])
+    return yield* use(counter, runBatched, remote)
   }).pipe(
     Effect.scoped,
     Effect.provide(
@@ -105,7 +105,7 @@ const scenario = <A, E, R>(
         Backend.Backend,
         Effect.map(
           Layer.build(Layer.fresh(MemoryBackend.layer)),
-          (context) => far(Context.get(context, Backend.Backend), told)
+          (context) => remoteBackend(Context.get(context, Backend.Backend), remote)
         )
       )))
     )
@@ -121,75 +121,75 @@ const numbers = (from: number, count: number) => Array.from({ length: count }, (
 
 describe("inline calls that wait for one another", () => {
   it.effect("are handled in their order and committed once", () =>
-    scenario((tally, inLine, told) =>
+    scenario((counter, runBatched, remote) =>
       Effect.gen(function*() {
-        const exits = yield* inLine(Array.from({ length: CALLS }, () => tally.call("Add", 1)))
+        const exits = yield* runBatched(Array.from({ length: CALLS }, () => counter.call("Add", 1)))
         assert.deepStrictEqual(values(exits), numbers(3, CALLS))
-        assert.strictEqual(told.commits, 2)
-        assert.deepStrictEqual(yield* tally.state, { count: CALLS + 2 })
+        assert.strictEqual(remote.commits, 2)
+        assert.deepStrictEqual(yield* counter.state, { count: CALLS + 2 })
       })
     ))
 
   it.effect("have ids of their own", () =>
-    scenario((tally, inLine) =>
+    scenario((counter, runBatched) =>
       Effect.gen(function*() {
-        const ids = values(yield* inLine(Array.from({ length: CALLS }, () => tally.call("Id"))))
+        const ids = values(yield* runBatched(Array.from({ length: CALLS }, () => counter.call("Id"))))
         assert.strictEqual(new Set(ids).size, CALLS)
       })
     ))
 
   it.effect("draw random numbers of their own", () =>
-    scenario((tally, inLine) =>
+    scenario((counter, runBatched) =>
       Effect.gen(function*() {
-        const drawn = values(yield* inLine(Array.from({ length: CALLS }, () => tally.call("Draw"))))
+        const drawn = values(yield* runBatched(Array.from({ length: CALLS }, () => counter.call("Draw"))))
         assert.strictEqual(new Set(drawn).size, CALLS)
       })
     ))
 
   it.effect("are answered with an error of their own, beside the others", () =>
-    scenario((tally, inLine, told) =>
+    scenario((counter, runBatched, remote) =>
       Effect.gen(function*() {
-        const exits = yield* inLine([1, 0, 1].map((by) => tally.call("Add", by)))
+        const exits = yield* runBatched([1, 0, 1].map((by) => counter.call("Add", by)))
         assert.deepStrictEqual(values(exits), [3, undefined, 4])
-        assert.strictEqual(told.commits, 2)
+        assert.strictEqual(remote.commits, 2)
       })
     ))
 
   it.effect("do not share the crash of one", () =>
-    scenario((tally, inLine) =>
+    scenario((counter, runBatched) =>
       Effect.gen(function*() {
-        const exits = yield* inLine([tally.call("Add", 1), tally.call("Crash"), tally.call("Add", 1)])
+        const exits = yield* runBatched([counter.call("Add", 1), counter.call("Crash"), counter.call("Add", 1)])
         assert.deepStrictEqual(values(exits), [3, undefined, 4])
-        assert.deepStrictEqual(yield* tally.state, { count: 4 })
+        assert.deepStrictEqual(yield* counter.state, { count: 4 })
       })
     ))
 
   it.effect("are not handled behind one that stops the server", () =>
-    scenario((tally, inLine) =>
+    scenario((counter, runBatched) =>
       Effect.gen(function*() {
-        const exits = yield* inLine([tally.call("Add", 1), tally.call("Stop"), tally.call("Add", 1)])
+        const exits = yield* runBatched([counter.call("Add", 1), counter.call("Stop"), counter.call("Add", 1)])
         assert.deepStrictEqual(values(exits), [3, undefined, undefined])
-        assert.deepStrictEqual(yield* tally.state, { count: 3 })
+        assert.deepStrictEqual(yield* counter.state, { count: 3 })
       })
     ))
 
   it.effect("are handled once when the answer of their commit was lost", () =>
-    scenario((tally, inLine, told) =>
+    scenario((counter, runBatched, remote) =>
       Effect.gen(function*() {
-        told.fates = ["answered", "unanswered"]
-        const exits = yield* inLine(Array.from({ length: CALLS }, () => tally.call("Add", 1)))
+        remote.outcomes = ["answered", "unanswered"]
+        const exits = yield* runBatched(Array.from({ length: CALLS }, () => counter.call("Add", 1)))
         assert.deepStrictEqual(values(exits), numbers(3, CALLS))
-        assert.deepStrictEqual(yield* tally.state, { count: CALLS + 2 })
+        assert.deepStrictEqual(yield* counter.state, { count: CALLS + 2 })
       })
     ))
 
   it.effect("are handled once when others wrote meanwhile", () =>
-    scenario((tally, inLine, told) =>
+    scenario((counter, runBatched, remote) =>
       Effect.gen(function*() {
-        told.fates = ["answered", "conflict", "conflict"]
-        const exits = yield* inLine(Array.from({ length: CALLS }, () => tally.call("Add", 1)))
+        remote.outcomes = ["answered", "conflict", "conflict"]
+        const exits = yield* runBatched(Array.from({ length: CALLS }, () => counter.call("Add", 1)))
         assert.deepStrictEqual([...values(exits)].sort((a, b) => a! - b!), numbers(3, CALLS))
-        assert.deepStrictEqual(yield* tally.state, { count: CALLS + 2 })
+        assert.deepStrictEqual(yield* counter.state, { count: CALLS + 2 })
       })
     ))
 })

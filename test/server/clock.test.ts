@@ -20,7 +20,7 @@ import {
 import { idle } from "../support/idle.ts"
 import { pass } from "../support/virtualTime.ts"
 
-const timed = (title: string, test: Effect.Effect<void, unknown, Tenant.Tenant | Backend.Backend | Scope.Scope>) =>
+const itWithTestClock = (title: string, test: Effect.Effect<void, unknown, Tenant.Tenant | Backend.Backend | Scope.Scope>) =>
   it.effect(title, () =>
     test.pipe(
       Effect.provide(Tenant.layer(["clock"]).pipe(Layer.provideMerge(MemoryBackend.layer))),
@@ -31,7 +31,7 @@ describe("time and locks", () => {
   const startElsewhere = (...args: Parameters<typeof startLockServer>) =>
     Effect.flatMap(otherTenantLayer, (context) => inTenant(context)(startLockServer(...args)))
 
-  timed(
+  itWithTestClock(
     "a lock is held for ever by default",
     Effect.gen(function*() {
       const { begun, go, locked } = yield* makeBlockingHandler
@@ -57,7 +57,7 @@ describe("time and locks", () => {
     return { begun: Deferred.await(begun), locked, runs }
   })
 
-  timed(
+  itWithTestClock(
     "a lock is broken when its time is over, and not before; its message is handled again at once",
     Effect.gen(function*() {
       const { begun, locked, runs } = yield* hangsOnce
@@ -77,7 +77,7 @@ describe("time and locks", () => {
       assert.strictEqual(yield* client.queueLength, 0)
     })
   )
-  timed(
+  itWithTestClock(
     "a consumer that comes later breaks a lock whose time is over at once",
     Effect.gen(function*() {
       const { begun, locked } = yield* hangsOnce
@@ -91,7 +91,7 @@ describe("time and locks", () => {
       assert.strictEqual(yield* Fiber.join(call), "a 2")
     })
   )
-  timed(
+  itWithTestClock(
     "a lock of a holder whose clock is ahead is broken by what the consumer has seen itself",
     Effect.gen(function*() {
       const { begun, locked } = yield* hangsOnce
@@ -111,7 +111,7 @@ describe("time and locks", () => {
       assert.strictEqual(yield* Fiber.join(call), "a 2")
     })
   )
-  timed(
+  itWithTestClock(
     "a scope closes although time stands still",
     Effect.gen(function*() {
       const { begun, locked } = yield* hangsOnce
@@ -128,7 +128,7 @@ describe("time and locks", () => {
 })
 
 describe("time and calls", () => {
-  timed(
+  itWithTestClock(
     "a call waits five seconds by default",
     Effect.gen(function*() {
       const server = yield* startFailureServer({ consume: false })
@@ -140,20 +140,20 @@ describe("time and calls", () => {
       assert.deepStrictEqual([error._tag, error.timeoutMillis], ["CallTimeout", 5_000])
     })
   )
-  timed(
+  itWithTestClock(
     "keys of callers that died are swept when no call can wait so long, and none that can",
     Effect.gen(function*() {
       const keys = yield* serverKeys(["FailureServer"])
-      const leave = (millis: number, id: number) =>
+      const writeWaitingMarker = (millis: number, id: number) =>
         overwrite([{ op: "set", key: keys.waitingKey(millis, new Uint8Array(20), id), value: Uint8Array.of(1) }])
       const hour = 60 * 60 * 1_000
       yield* TestClock.adjust("1000 hours")
       const server = yield* startFailureServer()
       const now = 1_000 * hour
       const limit = MAX_CALL_TIMEOUT_MILLIS
-      for (let i = 0; i < 600; i++) yield* leave(now - limit - 2 * hour - i, i)
-      yield* leave(now - limit, 1_000)
-      yield* leave(now - 1, 1_001)
+      for (let i = 0; i < 600; i++) yield* writeWaitingMarker(now - limit - 2 * hour - i, i)
+      yield* writeWaitingMarker(now - limit, 1_000)
+      yield* writeWaitingMarker(now - 1, 1_001)
       // a consumer looks when it has nothing to do; each look is one small pass
       for (let i = 0; i < 4; i++) {
         yield* pass("11 minutes")
@@ -167,7 +167,7 @@ describe("time and calls", () => {
 })
 
 describe("time and crashes", () => {
-  timed(
+  itWithTestClock(
     "a consumer comes back quickly at first, and every thirty seconds in the end",
     Effect.gen(function*() {
       const runs: Array<Run> = []
@@ -191,24 +191,24 @@ describe("time and crashes", () => {
 })
 
 describe("time and waiting", () => {
-  timed(
+  itWithTestClock(
     "servers that are idle do not look again all at once",
     Effect.gen(function*() {
-      let looks = 0
-      const many = yield* interceptedTenant({ watched: () => Effect.sync(() => void looks++) })
+      let polls = 0
+      const countingTenant = yield* interceptedTenant({ watched: () => Effect.sync(() => void polls++) })
       const count = 200
-      for (let i = 0; i < count; i++) yield* inTenant(many)(FailureServer.start(failureBehaviour(), { tuid: ["idle", i] }))
+      for (let i = 0; i < count; i++) yield* inTenant(countingTenant)(FailureServer.start(failureBehaviour(), { tuid: ["idle", i] }))
       yield* idle
-      looks = 0
-      const each: Array<number> = []
+      polls = 0
+      const pollsPerMinute: Array<number> = []
       for (let minute = 0; minute < 30; minute++) {
         yield* pass("1 minute")
-        each.push(looks)
-        looks = 0
+        pollsPerMinute.push(polls)
+        polls = 0
       }
-      const all = each.reduce((sum, some) => sum + some, 0)
+      const all = pollsPerMinute.reduce((sum, minutePolls) => sum + minutePolls, 0)
       assert.isAtLeast(all, count)
-      assert.isAtMost(Math.max(...each), count / 5)
+      assert.isAtMost(Math.max(...pollsPerMinute), count / 5)
     })
   )
 })

@@ -44,48 +44,48 @@ const isUnder = (prefix: Uint8Array, key: Uint8Array): boolean =>
   Buffer.from(key.subarray(0, prefix.length)).equals(Buffer.from(prefix))
 
 /** What lies under a prefix, by its name. */
-const nameIn = (prefix: Uint8Array) => (key: Uint8Array): string | undefined => {
+const keyNameUnder = (prefix: Uint8Array) => (key: Uint8Array): string | undefined => {
   if (!isUnder(prefix, key)) return undefined
   const [name] = Tuple.unpack(key.subarray(0, key.indexOf(0, prefix.length + 1) + 1), prefix.length)
   return String(name)
 }
 
 /** Runs in a tenant that tells what is read and written of a server, and of its place among those that have something to do. */
-const counted = (definition: string, tuid: Tuple.Tuple) =>
+const recordKeyAccess = (definition: string, tuid: Tuple.Tuple) =>
   Effect.gen(function*() {
     const { prefix } = yield* serverKeys(tuid, definition)
     const tenant = yield* CurrentTenant
-    const name = nameIn(prefix)
+    const name = keyNameUnder(prefix)
     const { watchKeys, list, alarms, ready } = getIndexKeys(tenant.prefix, "Hosted")
-    const places = { entry: ready, bell: watchKeys, wake: alarms, listed: list }
+    const indexPrefixes = { entry: ready, bell: watchKeys, wake: alarms, listed: list }
     const seen: Array<string> = []
-    const waits = { rests: yield* Deferred.make<void>() }
-    const note = (what: string, key: Uint8Array) => {
-      const found = name(key) ?? Object.entries(places).find(([, place]) => isUnder(place, key))?.[0]
+    const waits = { idle: yield* Deferred.make<void>() }
+    const record = (operation: string, key: Uint8Array) => {
+      const found = name(key) ?? Object.entries(indexPrefixes).find(([, indexPrefix]) => isUnder(indexPrefix, key))?.[0]
       // a host looks at its bells, their entries and its wake-ups at any time
-      const isLook = what === "range" && (found === "bell" || found === "entry" || found === "wake")
-      if (found !== undefined && !isLook) seen.push(`${what} ${found}`)
+      const isHostScan = operation === "range" && (found === "bell" || found === "entry" || found === "wake")
+      if (found !== undefined && !isHostScan) seen.push(`${operation} ${found}`)
       // nothing of what keys and durable actions have beside their servers
-      else assert.isFalse(isDurable(tenant.prefix, key), what)
+      else assert.isFalse(isOutboxKey(tenant.prefix, key), operation)
     }
-    const rests = Effect.suspend(() => Effect.asVoid(Deferred.succeed(waits.rests, undefined)))
+    const signalIdle = Effect.suspend(() => Effect.asVoid(Deferred.succeed(waits.idle, undefined)))
     const context = yield* interceptedTenant({
-      gets: (key) => note("get", key),
-      reads: (begin) => note("range", begin),
-      watched: (watches) => watches.some(({ key }) => isUnder(prefix, key)) ? rests : Effect.void,
+      gets: (key) => record("get", key),
+      reads: (begin) => record("range", begin),
+      watched: (watches) => watches.some(({ key }) => isUnder(prefix, key)) ? signalIdle : Effect.void,
       before: ({ mutations }) =>
         Effect.sync(() => {
           for (const mutation of mutations) {
-            note(mutation.op, mutation.op === "clearRange" ? mutation.begin : mutation.key)
+            record(mutation.op, mutation.op === "clearRange" ? mutation.begin : mutation.key)
           }
         }),
       after: ({ mutations }) =>
-        mutations.some((mutation) => mutation.op === "clear" && isUnder(ready, mutation.key)) ? rests : Effect.void
+        mutations.some((mutation) => mutation.op === "clear" && isUnder(ready, mutation.key)) ? signalIdle : Effect.void
     })
     return {
       context,
       /** The server rests, or its consumer waits, for the first time. */
-      first: Effect.suspend(() => Deferred.await(waits.rests)),
+      firstIdle: Effect.suspend(() => Deferred.await(waits.idle)),
       /** What an effect reads and writes. */
       costs: (run: Effect.Effect<unknown, unknown>) =>
         Effect.suspend(() => {
@@ -93,12 +93,12 @@ const counted = (definition: string, tuid: Tuple.Tuple) =>
           return Effect.map(run, () => seen.toSorted())
         }),
       /** The same, until the server has nothing to do any more. */
-      costsUntilRest: (run: Effect.Effect<unknown, unknown>) =>
+      costsUntilIdle: (run: Effect.Effect<unknown, unknown>) =>
         Effect.gen(function*() {
-          waits.rests = yield* Deferred.make<void>()
+          waits.idle = yield* Deferred.make<void>()
           seen.length = 0
           yield* run
-          yield* Deferred.await(waits.rests)
+          yield* Deferred.await(waits.idle)
           return seen.toSorted()
         })
     }
@@ -111,38 +111,38 @@ const inMemory = (run: Effect.Effect<void, unknown, Tenant.Tenant | Backend.Back
     Effect.provide(Logger.layer([]))
   )
 
-const words = (text: string) => text.split(", ")
+const splitList = (text: string) => text.split(", ")
 
 /** What a cast costs in its two commits, wherever its server runs. */
-const CAST = words("add push, clear item, get header, range item, set header, set state, versionstampedKey item")
+const CAST = splitList("add push, clear item, get header, range item, set header, set state, versionstampedKey item")
 
 /** What it costs beside that where its server is hosted: an entry, and its end with the end of the queue. */
-const HOSTED = words("add bell, clear entry, clear pop, clear push, get entry, get alarm, set entry")
+const HOSTED = splitList("add bell, clear entry, clear pop, clear push, get entry, get alarm, set entry")
 
 describe("a definition without keys, limits, versions and durable actions", () => {
   itVirtual(
     "makes no reads or writes for those features, where its server is started",
     () =>
       inMemory(Effect.gen(function*() {
-        const { context, costs, costsUntilRest, first } = yield* counted("Plain", ["plain"])
+        const { context, costs, costsUntilIdle, firstIdle } = yield* recordKeyAccess("Plain", ["plain"])
         const start = Plain.start(behaviour, { tuid: ["plain"] }).pipe(
           Effect.provide(Plain.layerActions({ Tell: () => Effect.void })),
           inTenant(context)
         )
         const plain = yield* start
-        yield* first
+        yield* firstIdle
         yield* plain.call("Count")
         assert.deepStrictEqual(yield* costs(plain.call("Look")), ["get header", "range item"])
         assert.deepStrictEqual(yield* costs(plain.call("Count")), ["get header", "range item", "set header", "set state"])
         // the consumer takes it, and looks again before it waits
-        const waiting = words("get header, range item, range timer")
-        assert.deepStrictEqual(yield* costsUntilRest(plain.cast("Add")), [...CAST, "add pop", ...waiting].sort())
+        const waiting = splitList("get header, range item, range timer")
+        assert.deepStrictEqual(yield* costsUntilIdle(plain.cast("Add")), [...CAST, "add pop", ...waiting].sort())
         yield* plain.stop()
-        const opened = Effect.flatMap(start, (again) => Effect.andThen(first, again.call("Look")))
+        const opened = Effect.flatMap(start, (again) => Effect.andThen(firstIdle, again.call("Look")))
         // the start, the first look of the consumer, which measures the queue, and a call that loads the state
         assert.deepStrictEqual(
-          yield* costsUntilRest(Effect.scoped(opened)),
-          words(
+          yield* costsUntilIdle(Effect.scoped(opened)),
+          splitList(
             "get header, get header, get header, get header, get pop, get push, range item, range item, " +
               "range state, range state, range timer"
           )
@@ -152,7 +152,7 @@ describe("a definition without keys, limits, versions and durable actions", () =
 
   itVirtual("reads and writes no more than it did, where its server is hosted", () =>
     inMemory(Effect.gen(function*() {
-      const { context, costs, costsUntilRest } = yield* counted("Hosted", ["hosted"])
+      const { context, costs, costsUntilIdle } = yield* recordKeyAccess("Hosted", ["hosted"])
       const host = Hosted.layerHost(hostedBehaviour).pipe(
         Layer.provide(Hosted.layerActions({ Tell: () => Effect.void }))
       )
@@ -160,23 +160,23 @@ describe("a definition without keys, limits, versions and durable actions", () =
         Effect.andThen(Layer.build(host), run).pipe(Effect.scoped, inTenant(context))
       const client = yield* Hosted.client({ tuid: ["hosted"] }).pipe(inTenant(context))
       yield* hosting(Effect.gen(function*() {
-        const made = words("clearRange state, set listed")
-        assert.deepStrictEqual(yield* costsUntilRest(client.cast("Add")), [...CAST, ...HOSTED, ...made].sort())
-        assert.deepStrictEqual(yield* costsUntilRest(client.cast("Add")), [...CAST, ...HOSTED].sort())
+        const creation = splitList("clearRange state, set listed")
+        assert.deepStrictEqual(yield* costsUntilIdle(client.cast("Add")), [...CAST, ...HOSTED, ...creation].sort())
+        assert.deepStrictEqual(yield* costsUntilIdle(client.cast("Add")), [...CAST, ...HOSTED].sort())
         assert.deepStrictEqual(yield* costs(client.call("Look")), ["get header", "range item"])
         assert.deepStrictEqual(yield* costs(client.call("Count")), ["get header", "range item", "set header", "set state"])
       }))
       // one that sleeps is loaded
-      const loaded = words("range state")
+      const loaded = splitList("range state")
       assert.deepStrictEqual(
-        yield* hosting(costsUntilRest(client.cast("Add"))),
+        yield* hosting(costsUntilIdle(client.cast("Add"))),
         [...CAST, ...HOSTED, ...loaded].sort()
       )
     })))
 })
 
 /** Whether a key is one of a tenant's durable actions. */
-const isDurable = (tenantPrefix: Uint8Array, key: Uint8Array): boolean => {
+const isOutboxKey = (tenantPrefix: Uint8Array, key: Uint8Array): boolean => {
   const durable = Tuple.pack(["a"], Uint8Array.of(...tenantPrefix, ...Tuple.pack([1])))
   return isUnder(durable, key)
 }

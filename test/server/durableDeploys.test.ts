@@ -35,27 +35,27 @@ class Other extends DgenServer.Service<Other>()("Post", {
   actions: { Send: DgenServer.durable({ payload: { n: Schema.Int, to: Schema.String } }) }
 }) {}
 
-const behaviourOf = (own: any) =>
-  own.behaviour({
+const makeBehaviour = (definition: any) =>
+  definition.behaviour({
     init: Effect.succeed(0),
     handlers: {
-      Do: ({ does }: { readonly does: ReadonlyArray<string> }, n: number) =>
-        DgenServer.reply(undefined, n, does.map((tag, i) => own.action(tag, { n: i, to: "ada" })))
+      Do: ({ does: tags }: { readonly does: ReadonlyArray<string> }, n: number) =>
+        DgenServer.reply(undefined, n, tags.map((tag, i) => definition.action(tag, { n: i, to: "ada" })))
     }
   })
 
 type Services = Tenant.Tenant | Backend.Backend | Scope.Scope
 
 /** A process with a version of the program: what its actions did. */
-const deploy = (own: any, done: Array<string>, options: DgenServer.Options = {}): Effect.Effect<any, any, Services> =>
+const deploy = (definition: any, done: Array<string>, options: DgenServer.Options = {}): Effect.Effect<any, any, Services> =>
   Effect.gen(function*() {
     const { path } = yield* CurrentTenant
     const tenant = yield* Layer.build(Layer.fresh(Tenant.layer(path)))
-    const actions: Layer.Layer<unknown> = own.layerActions({
+    const actions: Layer.Layer<unknown> = definition.layerActions({
       Send: ({ n }: { readonly n: number }) => Effect.sync(() => void done.push(`Send ${n}`)),
       Ship: ({ n }: { readonly n: number }) => Effect.sync(() => void done.push(`Ship ${n}`))
     })
-    const started: Effect.Effect<any, any, any> = own.start(behaviourOf(own), { tuid: ["post"], ...options })
+    const started: Effect.Effect<any, any, any> = definition.start(makeBehaviour(definition), { tuid: ["post"], ...options })
     return yield* started.pipe(Effect.provide(actions), Effect.provideContext(tenant)) as Effect.Effect<
       any,
       any,
@@ -65,7 +65,7 @@ const deploy = (own: any, done: Array<string>, options: DgenServer.Options = {})
 
 const counts = Tenant.transact(Admin.durableActions.counts(New))
 
-const timed = (title: string, test: Effect.Effect<void, unknown, Services>) =>
+const itWithTestClock = (title: string, test: Effect.Effect<void, unknown, Services>) =>
   it.effect(title, () =>
     test.pipe(
       Effect.scoped,
@@ -73,22 +73,22 @@ const timed = (title: string, test: Effect.Effect<void, unknown, Services>) =>
       Effect.provide(captureLogs().layer)
     ))
 
-const chain = Effect.map(CurrentTenant, ({ prefix }) => new OutboxKeys(prefix, "Post"))
+const outboxKeys = Effect.map(CurrentTenant, ({ prefix }) => new OutboxKeys(prefix, "Post"))
 
 /** Asks for actions where nobody runs them. */
-const ask = (own: any, ...does: ReadonlyArray<string>): Effect.Effect<unknown, any, Tenant.Tenant | Backend.Backend> =>
+const enqueueActions = (definition: any, ...tags: ReadonlyArray<string>): Effect.Effect<unknown, any, Tenant.Tenant | Backend.Backend> =>
   Effect.scoped(
     Effect.flatMap(
-      deploy(own, [], { consume: false }),
-      (post) => post.priorityCall("Do", { does }) as Effect.Effect<unknown, any>
+      deploy(definition, [], { consume: false }),
+      (server) => server.priorityCall("Do", { does: tags }) as Effect.Effect<unknown, any>
     )
   )
 
 describe("durable actions of another version of the program", () => {
-  timed(
+  itWithTestClock(
     "wait for it, with what stands behind them, and a worker that knows them takes them up",
     Effect.gen(function*() {
-      yield* ask(New, "Send", "Ship", "Send")
+      yield* enqueueActions(New, "Send", "Ship", "Send")
       const old: Array<string> = []
       yield* Effect.scoped(Effect.gen(function*() {
         yield* deploy(Old, old)
@@ -109,10 +109,10 @@ describe("durable actions of another version of the program", () => {
       assert.deepStrictEqual(done, ["Ship 1", "Send 2"])
     })
   )
-  timed(
+  itWithTestClock(
     "are dead when nobody has taken one for ten minutes, and what stands behind them goes on",
     Effect.gen(function*() {
-      yield* ask(New, "Ship", "Send")
+      yield* enqueueActions(New, "Ship", "Send")
       const old: Array<string> = []
       yield* Effect.scoped(Effect.gen(function*() {
         yield* deploy(Old, old)
@@ -134,24 +134,24 @@ describe("durable actions of another version of the program", () => {
       assert.deepStrictEqual(done, ["Ship 0"])
     })
   )
-  timed(
+  itWithTestClock(
     "are left alone as long as somebody takes them",
     Effect.gen(function*() {
       const done: Array<string> = []
       yield* deploy(Old, [])
-      const post = yield* deploy(New, done)
+      const server = yield* deploy(New, done)
       for (let i = 0; i < 30; i++) {
-        yield* (post.call("Do", { does: ["Ship"] }) as Effect.Effect<unknown, any>)
+        yield* (server.call("Do", { does: ["Ship"] }) as Effect.Effect<unknown, any>)
         yield* pass("1 minute")
       }
       assert.strictEqual(done.length, 30)
       assert.strictEqual((yield* counts).dead, 0)
     })
   )
-  timed(
+  itWithTestClock(
     "with payloads that do not fit wait for a version that can read them",
     Effect.gen(function*() {
-      yield* ask(Old, "Send")
+      yield* enqueueActions(Old, "Send")
       const other: Array<string> = []
       yield* Effect.scoped(Effect.gen(function*() {
         yield* deploy(Other, other)
@@ -171,14 +171,14 @@ describe("durable actions of another version of the program", () => {
 
 describe("bytes of durable actions that nobody here wrote", () => {
   /** Replaces the row with a number. */
-  const spoil = (number: number, value: Uint8Array) =>
+  const overwriteRow = (number: number, value: Uint8Array) =>
     Effect.flatMap(
-      chain,
+      outboxKeys,
       (keys) => overwrite([{ op: "set", key: Tuple.pack([number, 0, 1], keys.serverRows(["post"])), value }])
     )
 
   for (
-    const [what, value] of Object.entries({
+    const [corruption, value] of Object.entries({
       "nothing": new Uint8Array(0),
       "garbage": Uint8Array.of(0xff, 0xc1, 1, 2, 3),
       "another format": packValue([9, "id", "Send", new Uint8Array(0), null]),
@@ -186,11 +186,11 @@ describe("bytes of durable actions that nobody here wrote", () => {
       "no data": packValue([1, "id", "Send", 7, null])
     })
   ) {
-    timed(
-      `as a row, ${what}: it is set aside after ten minutes, and the next one goes on`,
+    itWithTestClock(
+      `as a row, ${corruption}: it is set aside after ten minutes, and the next one goes on`,
       Effect.gen(function*() {
-        yield* ask(Old, "Send", "Send", "Send")
-        yield* spoil(0, value)
+        yield* enqueueActions(Old, "Send", "Send", "Send")
+        yield* overwriteRow(0, value)
         const done: Array<string> = []
         yield* deploy(Old, done)
         yield* idle
@@ -205,11 +205,11 @@ describe("bytes of durable actions that nobody here wrote", () => {
       })
     )
   }
-  timed(
+  itWithTestClock(
     "in a row whose job cannot be read: it is dead after a while, and the next one goes on",
     Effect.gen(function*() {
-      yield* ask(Old, "Send", "Send", "Send")
-      yield* spoil(0, packValue([1, "spoilt", "Send", Uint8Array.of(0xc1), null]))
+      yield* enqueueActions(Old, "Send", "Send", "Send")
+      yield* overwriteRow(0, packValue([1, "spoilt", "Send", Uint8Array.of(0xc1), null]))
       const done: Array<string> = []
       yield* deploy(Old, done)
       yield* idle
@@ -220,10 +220,10 @@ describe("bytes of durable actions that nobody here wrote", () => {
       assert.isFalse(yield* Tenant.transact(Admin.durableActions.requeue(Old, "spoilt")))
     })
   )
-  timed(
+  itWithTestClock(
     "in a job, or its end past the library: the next one goes on",
     Effect.gen(function*() {
-      yield* ask(New, "Ship", "Send")
+      yield* enqueueActions(New, "Ship", "Send")
       const { prefix } = yield* CurrentTenant
       const jobs = getJobKeys(prefix, actionJobType("Post", "Ship"))
       // the whole type is gone
@@ -235,16 +235,16 @@ describe("bytes of durable actions that nobody here wrote", () => {
       assert.deepStrictEqual(done, ["Send 1"])
     })
   )
-  timed(
+  itWithTestClock(
     "as a front, or a number: what waits goes on",
     Effect.gen(function*() {
-      yield* ask(Old, "Send", "Send")
-      const keys = yield* chain
+      yield* enqueueActions(Old, "Send", "Send")
+      const keys = yield* outboxKeys
       yield* overwrite([
         { op: "set", key: keys.head(["post"]), value: Uint8Array.of(0xc1) },
         { op: "set", key: keys.next(["post"]), value: Uint8Array.of(0xc1) }
       ])
-      yield* ask(Old, "Send")
+      yield* enqueueActions(Old, "Send")
       const done: Array<string> = []
       yield* deploy(Old, done)
       yield* idle
@@ -253,14 +253,14 @@ describe("bytes of durable actions that nobody here wrote", () => {
       assert.strictEqual((yield* counts).pending, 0)
     })
   )
-  timed(
+  itWithTestClock(
     "leave nothing of a server whose actions have run but its jobs, for an hour",
     Effect.gen(function*() {
       const done: Array<string> = []
-      const post = yield* deploy(Old, done)
-      yield* (post.call("Do", { does: ["Send", "Send"] }) as Effect.Effect<unknown, any>)
+      const server = yield* deploy(Old, done)
+      yield* (server.call("Do", { does: ["Send", "Send"] }) as Effect.Effect<unknown, any>)
       yield* idle
-      const keys = yield* chain
+      const keys = yield* outboxKeys
       const left = (yield* rowsUnder(keys.prefix)).map(({ key }) => Tuple.unpack(key, keys.prefix.length)[0])
       assert.deepStrictEqual(left, ["rows", "tag"])
       assert.strictEqual((yield* counts).finished, 2)

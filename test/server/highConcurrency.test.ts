@@ -9,7 +9,7 @@ import { SLOW } from "../support/tier.ts"
 const numbers = (length: number) => Array.from({ length }, (_, i) => i + 1)
 
 /** A tenant on a store, which tells of each row that a read of a range finds. */
-const tenantOn = (store: typeof MemoryBackend.layer, found: (key: string) => void = () => {}) =>
+const tenantOn = (store: typeof MemoryBackend.layer, onRow: (key: string) => void = () => {}) =>
   Tenant.layer(["crowds"]).pipe(
     Layer.provide(Layer.effect(
       Backend.Backend,
@@ -17,10 +17,10 @@ const tenantOn = (store: typeof MemoryBackend.layer, found: (key: string) => voi
         ...backend,
         begin: Effect.map(backend.begin, (driver): Backend.DriverTransaction => ({
           ...driver,
-          getRange: (...asked) =>
+          getRange: (...args) =>
             Effect.tap(
-              driver.getRange(...asked),
-              (rows) => Effect.sync(() => rows.forEach(({ key }) => found(Buffer.from(key).toString("latin1"))))
+              driver.getRange(...args),
+              (rows) => Effect.sync(() => rows.forEach(({ key }) => onRow(Buffer.from(key).toString("latin1"))))
             )
         }))
       }))
@@ -29,21 +29,21 @@ const tenantOn = (store: typeof MemoryBackend.layer, found: (key: string) => voi
   )
 
 describe("inline calls", () => {
-  class Till extends DgenServer.Service<Till>()("Till", {
+  class Sequence extends DgenServer.Service<Sequence>()("Till", {
     state: Schema.Int,
     messages: { Next: DgenServer.call({ success: Schema.Int }) },
     actions: { Tell: Schema.Int }
   }) {}
 
-  const till = Till.behaviour({
+  const sequenceBehaviour = Sequence.behaviour({
     init: Effect.succeed(0),
-    handlers: { Next: (_, n) => DgenServer.reply(n + 1, n + 1, [Till.action("Tell", n + 1)]) }
+    handlers: { Next: (_, n) => DgenServer.reply(n + 1, n + 1, [Sequence.action("Tell", n + 1)]) }
   })
 
-  const started = (told: Array<number>) =>
+  const started = (notified: Array<number>) =>
     Effect.provide(
-      Till.start(till, { tuid: ["till"] }),
-      Till.layerActions({ Tell: (n) => Effect.sync(() => void told.push(n)) })
+      Sequence.start(sequenceBehaviour, { tuid: ["till"] }),
+      Sequence.layerActions({ Tell: (n) => Effect.sync(() => void notified.push(n)) })
     )
 
   it.effect("that wait by thousands are answered in their order, and none reads the state again", () => {
@@ -73,12 +73,12 @@ describe("inline calls", () => {
       const server = yield* started([])
       yield* gate.close
       const first = yield* Effect.forkChild(server.call("Next"), { startImmediately: true })
-      const again = Effect.gen(function*() {
+      const callRepeatedly = Effect.gen(function*() {
         let last = 0
         while (first.pollUnsafe() === undefined && last < 2_000) last = yield* server.call("Next")
         return last
       })
-      const others = yield* Effect.replicateEffect(Effect.forkChild(again, { startImmediately: true }), 2)
+      const others = yield* Effect.replicateEffect(Effect.forkChild(callRepeatedly, { startImmediately: true }), 2)
       yield* gate.open
       assert.isBelow(Math.max(...yield* Fiber.joinAll(others)), 2_000)
     }).pipe(Effect.scoped, Effect.provide(tenantOn(memoryWithCommitHook((_, commit) => gate.whenOpen(commit)))))
@@ -87,14 +87,14 @@ describe("inline calls", () => {
   it.effect("of one caller begin their actions in their order, also where he had to wait for the first", () => {
     const gate = Latch.makeUnsafe(true)
     return Effect.gen(function*() {
-      const told: Array<number> = []
-      const server = yield* started(told)
+      const notified: Array<number> = []
+      const server = yield* started(notified)
       yield* gate.close
       const caller = yield* Effect.forkChild(Effect.replicateEffect(server.call("Next"), 3), { startImmediately: true })
       yield* gate.open
       yield* Fiber.join(caller)
       yield* server.stop()
-      assert.deepStrictEqual(told, [1, 2, 3])
+      assert.deepStrictEqual(notified, [1, 2, 3])
     }).pipe(Effect.scoped, Effect.provide(tenantOn(memoryWithCommitHook((_, commit) => gate.whenOpen(commit)))))
   })
 })
@@ -142,21 +142,21 @@ describe("the stack is not used up", () => {
 
   it.effect("by hosted servers that stand in line", () =>
     Effect.gen(function*() {
-      class Guest extends DgenServer.Service<Guest>()("Guest", {
+      class Greeter extends DgenServer.Service<Greeter>()("Guest", {
         state: Schema.Int,
         hosted: true,
         messages: { Greet: DgenServer.cast() },
         actions: { Tell: Schema.Int }
       }) {}
-      const guest = Guest.behaviour({
+      const greeterBehaviour = Greeter.behaviour({
         init: Effect.succeed(0),
-        handlers: { Greet: (_, n) => DgenServer.noReply(n + 1, [Guest.action("Tell", n)]) }
+        handlers: { Greet: (_, n) => DgenServer.noReply(n + 1, [Greeter.action("Tell", n)]) }
       })
       const [gate, all] = [yield* Latch.make(), yield* Latch.make()]
-      let told = 0
-      const Tell = () => gate.whenOpen(Effect.suspend(() => ++told === LINKS ? Effect.asVoid(all.open) : Effect.void))
-      yield* Layer.build(Layer.provide(Guest.layerHost(guest, { concurrency: 1 }), Guest.layerActions({ Tell })))
-      for (const n of numbers(LINKS)) yield* Tenant.transact(Guest.castTx("Greet", undefined, { tuid: [n] }))
+      let notified = 0
+      const Tell = () => gate.whenOpen(Effect.suspend(() => ++notified === LINKS ? Effect.asVoid(all.open) : Effect.void))
+      yield* Layer.build(Layer.provide(Greeter.layerHost(greeterBehaviour, { concurrency: 1 }), Greeter.layerActions({ Tell })))
+      for (const n of numbers(LINKS)) yield* Tenant.transact(Greeter.castTx("Greet", undefined, { tuid: [n] }))
       yield* gate.open
       yield* all.await
     }).pipe(Effect.scoped, Effect.provide(InMemory)))
@@ -169,34 +169,34 @@ describe("timers of hosted servers", () => {
     messages: { Ring: DgenServer.cast() }
   }) {}
 
-  const set = (count: number, at: number) =>
+  const setTimers = (count: number, at: number) =>
     Effect.forEach(numbers(count), (n) => Tenant.transact(Alarm.castLaterTx("Ring", undefined, { at, tuid: [at, n] })))
 
   /** Starts a host. `allRung` advances the clock until `count` servers have handled their timer. */
-  const hostFor = Effect.fnUntraced(function*(count: number) {
+  const startHost = Effect.fnUntraced(function*(count: number) {
     const all = yield* Deferred.make<void>()
-    const rung = new Set<string>()
+    const fired = new Set<string>()
     const host = yield* Layer.build(Alarm.layerHost(Alarm.behaviour({
       init: Effect.succeed(0),
       handlers: {
         Ring: (_, n, { tuid }) => {
-          if (rung.add(String(tuid)).size === count) Deferred.doneUnsafe(all, Effect.void)
+          if (fired.add(String(tuid)).size === count) Deferred.doneUnsafe(all, Effect.void)
           return DgenServer.noReply(n + 1)
         }
       }
     })))
-    const passing = Effect.raceFirst(Deferred.await(all), Effect.forever(TestClock.adjust(10)))
-    return { host, allRung: Effect.map(passing, () => rung.size) }
+    const advancing = Effect.raceFirst(Deferred.await(all), Effect.forever(TestClock.adjust(10)))
+    return { host, allFired: Effect.map(advancing, () => fired.size) }
   })
 
   it.effect(
     "5,000 timers that are due at once are all handled, although the run queue holds fewer servers",
     () =>
       Effect.gen(function*() {
-        const { allRung } = yield* hostFor(5_000)
-        yield* set(5_000, 100)
+        const { allFired } = yield* startHost(5_000)
+        yield* setTimers(5_000, 100)
         yield* TestClock.adjust(50)
-        assert.strictEqual(yield* allRung, 5_000)
+        assert.strictEqual(yield* allFired, 5_000)
       }).pipe(Effect.scoped, Effect.provide(tenantOn(MemoryBackend.layer))),
     SLOW
   )
@@ -204,15 +204,15 @@ describe("timers of hosted servers", () => {
   it.effect("that are not due are not read with one that is", () => {
     const read = new Set<string>()
     return Effect.gen(function*() {
-      yield* Effect.andThen(set(500, 1_000_000), set(1, 100))
-      yield* (yield* hostFor(1)).allRung
+      yield* Effect.andThen(setTimers(500, 1_000_000), setTimers(1, 100))
+      yield* (yield* startHost(1)).allFired
       assert.isBelow([...read].filter((key) => key.includes("alarm")).length, 50)
     }).pipe(Effect.scoped, Effect.provide(tenantOn(MemoryBackend.layer, (key) => read.add(key))))
   })
 
   it.effect("can be set, seen and cancelled by the client of a host", () =>
     Effect.gen(function*() {
-      const alarm = yield* Effect.provide(Alarm.hosted({ tuid: ["one"] }), (yield* hostFor(1)).host)
+      const alarm = yield* Effect.provide(Alarm.hosted({ tuid: ["one"] }), (yield* startHost(1)).host)
       yield* alarm.castLater("Ring", undefined, { delay: "1 hour", id: "soon" })
       assert.deepStrictEqual((yield* alarm.timers).map(({ id }) => id), ["soon"])
       assert.isTrue(yield* alarm.cancelTimer("soon"))

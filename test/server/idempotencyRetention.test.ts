@@ -20,36 +20,36 @@ describe("keys and time", () => {
     it.effect(`of a ${kind} server are kept for idempotencyRetention from their answer, and go by themselves`, () =>
       inMemory(Effect.gen(function*() {
         yield* run()
-        const till = yield* client
-        yield* till.call("Pay", pay, { idempotencyKey: "a" })
+        const server = yield* client
+        yield* server.call("Pay", pay, { idempotencyKey: "a" })
         yield* pass("30 minutes")
-        yield* till.cast("Note", { item: "b", times: 1 }, { idempotencyKey: "b" })
+        yield* server.cast("Note", { item: "b", times: 1 }, { idempotencyKey: "b" })
         yield* pass("29 minutes")
-        assert.strictEqual(yield* till.call("Pay", pay, { idempotencyKey: "a" }), "pay 1")
-        assert.strictEqual((yield* till.result("a"))._tag, "Done")
+        assert.strictEqual(yield* server.call("Pay", pay, { idempotencyKey: "a" }), "pay 1")
+        assert.strictEqual((yield* server.result("a"))._tag, "Done")
         assert.deepStrictEqual(yield* keyRows, [2, 0, 2, 0, 1])
         yield* pass("2 minutes")
-        assert.deepStrictEqual(yield* till.result("a"), { _tag: "Unknown" })
+        assert.deepStrictEqual(yield* server.result("a"), { _tag: "Unknown" })
         assert.deepStrictEqual(yield* keyRows, [1, 0, 1, 0, 1])
         yield* pass("1 hour")
         yield* pass("1 minute")
         assert.deepStrictEqual(yield* keyRows, [0, 0, 0, 0, 0])
-        assert.strictEqual(yield* till.call("Pay", pay, { idempotencyKey: "a" }), "pay 3")
+        assert.strictEqual(yield* server.call("Pay", pay, { idempotencyKey: "a" }), "pay 3")
       })))
     it.effect(`of a ${kind} server go beside timers, and do not hold them up`, () =>
       inMemory(Effect.gen(function*() {
         yield* run()
-        const till = yield* client
-        yield* till.call("Pay", pay, { idempotencyKey: "a" })
-        for (const after of ["30 minutes", "90 minutes"] as const) {
-          yield* till.castLater("Note", { item: after, times: 1 }, { delay: after, id: after })
+        const server = yield* client
+        yield* server.call("Pay", pay, { idempotencyKey: "a" })
+        for (const delay of ["30 minutes", "90 minutes"] as const) {
+          yield* server.castLater("Note", { item: delay, times: 1 }, { delay, id: delay })
         }
         yield* pass("31 minutes")
-        assert.deepStrictEqual((yield* till.state)?.done, ["pay", "30 minutes 1"])
+        assert.deepStrictEqual((yield* server.state)?.done, ["pay", "30 minutes 1"])
         yield* pass("30 minutes")
         assert.deepStrictEqual((yield* keyRows)[0], 0)
         yield* pass("30 minutes")
-        assert.deepStrictEqual((yield* till.state)?.done, ["pay", "30 minutes 1", "90 minutes 1"])
+        assert.deepStrictEqual((yield* server.state)?.done, ["pay", "30 minutes 1", "90 minutes 1"])
       })))
   }
 })
@@ -112,31 +112,31 @@ describe("keys", () => {
       inMemory(Effect.gen(function*() {
         const { prefix } = yield* serverKeys(["Plain"])
         const seen = { read: [] as Array<string>, written: [] as Array<string> }
-        const nameOf = (key: Uint8Array) => Buffer.from(key.subarray(prefix.length)).toString("latin1")
+        const keyName = (key: Uint8Array) => Buffer.from(key.subarray(prefix.length)).toString("latin1")
         const tenant = yield* interceptedTenant({
-          gets: (key) => seen.read.push(nameOf(key)),
-          reads: (begin) => seen.read.push(nameOf(begin)),
+          gets: (key) => seen.read.push(keyName(key)),
+          reads: (begin) => seen.read.push(keyName(begin)),
           before: ({ mutations }) =>
             Effect.sync(() => {
               for (const mutation of mutations) {
-                seen.written.push(nameOf("key" in mutation ? mutation.key : mutation.begin))
+                seen.written.push(keyName("key" in mutation ? mutation.key : mutation.begin))
               }
             })
         })
         const server = yield* Effect.provideContext(Plain.start(plain, { tuid: ["Plain"], consumeK }), tenant)
-        const keyed = (names: ReadonlyArray<string>) => names.filter((name) => name.includes("\u0002idem"))
+        const idempotencyNames = (names: ReadonlyArray<string>) => names.filter((name) => name.includes("\u0002idem"))
         yield* server.call("Add")
         yield* server.cast("Count")
         yield* until(server.queueLength, (length) => length === 0)
-        assert.deepStrictEqual([keyed(seen.read), keyed(seen.written)], [[], []])
+        assert.deepStrictEqual([idempotencyNames(seen.read), idempotencyNames(seen.written)], [[], []])
         assert.isAbove(seen.written.length, 0)
         seen.read.length = seen.written.length = 0
         yield* server.call("Add", { idempotencyKey: "a" })
-        const written = keyed(seen.written).map((name) => name.slice(0, name.indexOf("\u0000")))
+        const written = idempotencyNames(seen.written).map((name) => name.slice(0, name.indexOf("\u0000")))
         assert.deepStrictEqual(written.sort(), ["\u0002idem", "\u0002idemCount", "\u0002idemExpiry"])
         seen.written.length = 0
         assert.strictEqual(yield* server.call("Add", { idempotencyKey: "a" }), 3)
-        assert.deepStrictEqual(keyed(seen.written), [])
+        assert.deepStrictEqual(idempotencyNames(seen.written), [])
         assert.deepStrictEqual(yield* server.result("a"), { _tag: "Done", exit: Exit.succeed(3) })
       })))
   }

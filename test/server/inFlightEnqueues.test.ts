@@ -21,28 +21,28 @@ const counting = Counter.behaviour({
 })
 
 /** The way to the store: a read goes it once, and a commit that writes takes as long as many. */
-const way = Effect.callback<void>((resume) => void setImmediate(() => resume(Effect.void)))
-const COMMIT_WAYS = 10
+const roundTrip = Effect.callback<void>((resume) => void setImmediate(() => resume(Effect.void)))
+const COMMIT_ROUND_TRIPS = 10
 
 /** A store that counts watches, and reads: those of a transaction that travel together are one. */
-const distant = (memory: Backend.Backend["Service"], sent: { reads: number; watches: number }) => ({
+const remoteBackend = (memory: Backend.Backend["Service"], sent: { reads: number; watches: number }) => ({
   ...memory,
   commitCanBeUnknown: true,
   begin: Effect.map(memory.begin, (driver): Backend.DriverTransaction => {
-    let travelling = 0
-    const far = Effect.fnUntraced(function*<A, E>(read: Effect.Effect<A, E>) {
-      if (travelling++ === 0) sent.reads++
-      yield* way
-      travelling--
+    let readsInFlight = 0
+    const remoteRead = Effect.fnUntraced(function*<A, E>(read: Effect.Effect<A, E>) {
+      if (readsInFlight++ === 0) sent.reads++
+      yield* roundTrip
+      readsInFlight--
       return yield* read
     })
     return {
       readVersion: driver.readVersion,
-      get: (key) => far(driver.get(key)),
-      getRange: (begin, end, options) => far(driver.getRange(begin, end, options)),
+      get: (key) => remoteRead(driver.get(key)),
+      getRange: (begin, end, options) => remoteRead(driver.getRange(begin, end, options)),
       commit: Effect.fnUntraced(function*(request) {
         sent.watches += request.watches.length
-        if (request.mutations.length > 0) yield* Effect.replicateEffect(way, COMMIT_WAYS)
+        if (request.mutations.length > 0) yield* Effect.replicateEffect(roundTrip, COMMIT_ROUND_TRIPS)
         return yield* driver.commit(request, () => {})
       }),
       close: () => driver.close()
@@ -52,15 +52,15 @@ const distant = (memory: Backend.Backend["Service"], sent: { reads: number; watc
 
 itFrozen("one queued call after another costs one read each, and no watch", function*() {
   const sent = { reads: 0, watches: 0 }
-  const store = Layer.effect(Backend.Backend, Effect.map(Backend.Backend, (memory) => distant(memory, sent)))
+  const store = Layer.effect(Backend.Backend, Effect.map(Backend.Backend, (memory) => remoteBackend(memory, sent)))
   const tenant = yield* Layer.build(
     Layer.provide(Tenant.layer(["arriving"]), Layer.provide(store, MemoryBackend.layer))
   )
   const counter = yield* Effect.provide(Counter.start(counting, { tuid: ["counter"], consumeK: 10 }), tenant)
   yield* Effect.replicateEffect(counter.call("Next"), 5)
   sent.reads = sent.watches = 0
-  const answers = yield* Effect.replicateEffect(counter.call("Next"), 20)
-  assert.deepStrictEqual([answers.at(-1), sent], [25, { reads: 20, watches: 0 }])
+  const replies = yield* Effect.replicateEffect(counter.call("Next"), 20)
+  assert.deepStrictEqual([replies.at(-1), sent], [25, { reads: 20, watches: 0 }])
 })
 
 describe("the wait for a call", () => {
@@ -70,10 +70,10 @@ describe("the wait for a call", () => {
   for (const end of ["fails", "takes too long"]) {
     it.live(`ends when its push ${end}, and leaves no timer`, () =>
       Effect.gen(function*() {
-        const arriving = new InFlightEnqueues()
+        const enqueues = new InFlightEnqueues()
         const fails = yield* Latch.make()
-        const push = yield* begin(arriving.track(caller, Effect.andThen(fails.await, Effect.fail("refused"))))
-        const waiting = yield* begin(arriving.awaitNext)
+        const push = yield* begin(enqueues.track(caller, Effect.andThen(fails.await, Effect.fail("refused"))))
+        const waiting = yield* begin(enqueues.awaitNext)
         assert.isUndefined(waiting.pollUnsafe())
         if (end === "fails") yield* Effect.andThen(fails.open, Fiber.await(push))
         else vi.advanceTimersByTime(10)
@@ -83,10 +83,10 @@ describe("the wait for a call", () => {
   }
 
   it.live("does not begin for a push that was interrupted", () => {
-    const arriving = new InFlightEnqueues()
-    return interruptAtEveryStep(arriving.track(caller, Effect.void), () => {
-      arriving.takeCompleted()
-      return Effect.map(begin(arriving.awaitNext), (waiting) => assert.isDefined(waiting.pollUnsafe()))
+    const enqueues = new InFlightEnqueues()
+    return interruptAtEveryStep(enqueues.track(caller, Effect.void), () => {
+      enqueues.takeCompleted()
+      return Effect.map(begin(enqueues.awaitNext), (waiting) => assert.isDefined(waiting.pollUnsafe()))
     })
   })
 })

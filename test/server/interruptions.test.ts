@@ -25,7 +25,7 @@ const parts = {
 class Started extends DgenServer.Service<Started>()("Started", parts) {}
 class Hosted extends DgenServer.Service<Hosted>()("Hosted", { ...parts, hosted: true }) {}
 
-const noting = {
+const recording = {
   init: Effect.succeed([]),
   handlers: {
     Ask: (id: number, ids: typeof Ids.Type) => DgenServer.reply(ids, [...ids, id]),
@@ -35,11 +35,11 @@ const noting = {
 
 const tuid = ["notes"]
 
-const host = Layer.build(Hosted.layerHost(Hosted.behaviour(noting)))
+const host = Layer.build(Hosted.layerHost(Hosted.behaviour(recording)))
 
 const senders = {
-  "a handle": Started.start(Started.behaviour(noting), { tuid }),
-  "a handle that queues": Started.start(Started.behaviour(noting), { tuid, consumeK: 10 }),
+  "a handle": Started.start(Started.behaviour(recording), { tuid }),
+  "a handle that queues": Started.start(Started.behaviour(recording), { tuid, consumeK: 10 }),
   "a client beside the host": Effect.andThen(host, Hosted.client({ tuid })),
   "a client of the host": Effect.flatMap(host, (context) => Effect.provide(Hosted.hosted({ tuid }), context))
 }
@@ -51,41 +51,41 @@ const store = Layer.provide(
 )
 
 /** What a method has given out, and was not given back by its function `back`. */
-const lentBy = (prototype: any, method: string, back: string): ReadonlySet<unknown> => {
-  const lent = new Set()
-  const lend = prototype[method]
+const trackUnreleased = (prototype: any, method: string, releaseMethod: string): ReadonlySet<unknown> => {
+  const unreleased = new Set()
+  const acquire = prototype[method]
   vi.spyOn(prototype, method).mockImplementation(function(this: unknown, ...args) {
-    const one = lend.apply(this, args)
-    lent.add(one)
-    return { ...one, [back]: () => lent.delete(one) && one[back]() }
+    const resource = acquire.apply(this, args)
+    unreleased.add(resource)
+    return { ...resource, [releaseMethod]: () => unreleased.delete(resource) && resource[releaseMethod]() }
   })
-  return lent
+  return unreleased
 }
 
 afterEach(() => void vi.restoreAllMocks())
 
 describe("wherever it is interrupted", () => {
-  for (const [who, make] of Object.entries(senders)) {
-    for (const what of ["cast", "call"]) {
-      it.live(`a ${what} of ${who} happens once at the most, and leaves the way free`, () =>
+  for (const [sender, make] of Object.entries(senders)) {
+    for (const kind of ["cast", "call"]) {
+      it.live(`a ${kind} of ${sender} happens once at the most, and leaves the way free`, () =>
         Effect.gen(function*() {
-          const calls = lentBy(PendingReplies.prototype, "register", "unregister")
-          const holds = lentBy(Host.prototype, "pin", "release")
-          const entered = vi.spyOn(LinkedList.prototype, "append")
+          const calls = trackUnreleased(PendingReplies.prototype, "register", "unregister")
+          const pins = trackUnreleased(Host.prototype, "pin", "release")
+          const appendSpy = vi.spyOn(LinkedList.prototype, "append")
           const server = yield* make
           let sent = 0
           const cast = Effect.suspend(() => server.cast("Tell", ++sent))
           const call = Effect.suspend(() => server.call("Ask", ++sent, { timeout: "1 hour" }))
-          yield* interruptAtEveryStep(what === "cast" ? cast : call, (operations) =>
+          yield* interruptAtEveryStep(kind === "cast" ? cast : call, (operations) =>
             Effect.gen(function*() {
-              assert.deepStrictEqual([calls.size, holds.size], [0, 0], `after ${operations}`)
+              assert.deepStrictEqual([calls.size, pins.size], [0, 0], `after ${operations}`)
               yield* cast
               assert.include(yield* call, sent - 1)
             }))
           const ids = yield* call
           assert.deepStrictEqual(ids, [...new Set(ids)])
           // nobody listens for the end of the handle any more
-          const lists = new Set(entered.mock.contexts as Array<LinkedList<unknown>>)
+          const lists = new Set(appendSpy.mock.contexts as Array<LinkedList<unknown>>)
           assert.isEmpty([...lists].filter(({ first }) => typeof first === "function"))
         }).pipe(Effect.scoped, Effect.provide(Layer.provide(Tenant.layer(["interruptions"]), store))))
     }

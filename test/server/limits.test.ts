@@ -5,7 +5,7 @@ import { DgenServer, MemoryBackend, Tenant } from "effect-dgen"
 import { TestClock } from "effect/testing"
 import { captureLogs, until } from "../suites/server/support.ts"
 
-class Mule extends DgenServer.Service<Mule>()("Mule", {
+class Busy extends DgenServer.Service<Busy>()("Mule", {
   state: Schema.Int,
   messages: {
     Do: DgenServer.call({ payload: Schema.String, success: Schema.Int }),
@@ -17,7 +17,7 @@ class Mule extends DgenServer.Service<Mule>()("Mule", {
 }) {}
 
 /** What never ends, and never waits for anything but its next turn. */
-const endless: { readonly [what: string]: Effect.Effect<never> } = {
+const endless: { readonly [mode: string]: Effect.Effect<never> } = {
   "yields for ever": Effect.forever(Effect.yieldNow),
   "yields for ever, and cannot be interrupted": Effect.uninterruptible(Effect.forever(Effect.yieldNow)),
   "yields for ever when it is interrupted": Effect.onInterrupt(
@@ -26,36 +26,36 @@ const endless: { readonly [what: string]: Effect.Effect<never> } = {
   )
 }
 
-const behaviourOf = (endless: Effect.Effect<never>, init: Effect.Effect<number> = Effect.succeed(0)) => {
-  const run = (what: string) => what === "endless" ? endless : Effect.void
-  return Mule.behaviour({
+const makeBehaviour = (endless: Effect.Effect<never>, init: Effect.Effect<number> = Effect.succeed(0)) => {
+  const run = (mode: string) => mode === "endless" ? endless : Effect.void
+  return Busy.behaviour({
     init,
     handlers: {
-      Do: (what, state) => Effect.as(run(what), DgenServer.reply(state + 1, state + 1)),
-      DoCast: (what, state) => Effect.as(run(what), DgenServer.noReply(state + 1, [Mule.action("Act", what)])),
-      DoInfo: (what, state) => Effect.as(run(what), DgenServer.noReply(state + 1, [Mule.action("Act", what)])),
+      Do: (mode, state) => Effect.as(run(mode), DgenServer.reply(state + 1, state + 1)),
+      DoCast: (mode, state) => Effect.as(run(mode), DgenServer.noReply(state + 1, [Busy.action("Act", mode)])),
+      DoInfo: (mode, state) => Effect.as(run(mode), DgenServer.noReply(state + 1, [Busy.action("Act", mode)])),
       Update: (_, state) => DgenServer.lock(state)
     }
   })
 }
 
-const handlersOf = (endless: Effect.Effect<never>, act: Effect.Effect<void> = Effect.void) =>
+const makeHandlers = (endless: Effect.Effect<never>, act: Effect.Effect<void> = Effect.void) =>
   Layer.merge(
-    Mule.layerActions({ Act: (what) => what === "act" ? act : Effect.void }),
-    Mule.layerLocked({
-      Update: (what) =>
+    Busy.layerActions({ Act: (mode) => mode === "act" ? act : Effect.void }),
+    Busy.layerLocked({
+      Update: (mode) =>
         Effect.succeed(DgenServer.update((state: number) =>
-          Effect.as(what === "endless" ? endless : Effect.void, DgenServer.reply(state + 1, state + 1))
+          Effect.as(mode === "endless" ? endless : Effect.void, DgenServer.reply(state + 1, state + 1))
         ))
     })
   )
 
 const start = (endless: Effect.Effect<never>, options: DgenServer.Options = {}, act?: Effect.Effect<void>) =>
-  Mule.start(behaviourOf(endless), { tuid: ["mule", 7], restart: Schedule.forever, lockTimeout: "1 hour", ...options })
-    .pipe(Effect.provide(handlersOf(endless, act)))
+  Busy.start(makeBehaviour(endless), { tuid: ["mule", 7], restart: Schedule.forever, lockTimeout: "1 hour", ...options })
+    .pipe(Effect.provide(makeHandlers(endless, act)))
 
 /** Lets time pass, a second at a time, until something has ended. */
-const passing = <A, E>(effect: Effect.Effect<A, E>) =>
+const advanceUntilDone = <A, E>(effect: Effect.Effect<A, E>) =>
   Effect.gen(function*() {
     const fiber = yield* Effect.forkChild(effect, { startImmediately: true })
     for (let i = 0; i < 100 && fiber.pollUnsafe() === undefined; i++) {
@@ -72,13 +72,13 @@ const inMemory = <A, E>(test: Effect.Effect<A, E, Tenant.Tenant | Scope.Scope>) 
   )
 
 describe("a handler that computes past the time of its transaction", () => {
-  for (const [what, run] of Object.entries(endless)) {
-    it.effect(`and ${what}: is ended and charged, on every way`, () =>
+  for (const [mode, run] of Object.entries(endless)) {
+    it.effect(`and ${mode}: is ended and charged, on every way`, () =>
       inMemory(Effect.gen(function*() {
         const waits = { timeout: "10 minutes" } as const
         for (const consumeK of [1, 5]) {
           const server = yield* start(run, { deadLetterThreshold: 2, consumeK })
-          const ways = {
+          const senders = {
             call: [server.call("Do", "endless", waits), "DeadLettered"],
             update: [server.call("Update", "endless", waits), "DeadLettered"],
             priorityCall: [server.priorityCall("Do", "endless", waits), "HandlerCrashed"],
@@ -86,11 +86,11 @@ describe("a handler that computes past the time of its transaction", () => {
             priorityCast: [server.priorityCast("DoCast", "endless"), "HandlerCrashed"],
             info: [server.info("DoInfo", "endless"), "HandlerCrashed"]
           } as const
-          for (const [way, [send, tag]] of Object.entries(ways)) {
-            const error: any = yield* passing(Effect.flip(send as Effect.Effect<unknown, DgenServer.CallError>))
-            assert.strictEqual(error._tag, tag, way)
-            assert.include(error.message, "HandlerTimeout", way)
-            assert.include(error.message, "Do less work per message", way)
+          for (const [method, [send, tag]] of Object.entries(senders)) {
+            const error: any = yield* advanceUntilDone(Effect.flip(send as Effect.Effect<unknown, DgenServer.CallError>))
+            assert.strictEqual(error._tag, tag, method)
+            assert.include(error.message, "HandlerTimeout", method)
+            assert.include(error.message, "Do less work per message", method)
           }
           assert.strictEqual(yield* server.priorityCall("Do", "a"), 1)
           yield* server.kill
@@ -100,11 +100,11 @@ describe("a handler that computes past the time of its transaction", () => {
   it.effect("is ended in init, too, and nothing is started", () =>
     inMemory(Effect.gen(function*() {
       const run = endless["yields for ever"]!
-      const starting = Mule.start(behaviourOf(run, run), { tuid: ["mule", 7] }).pipe(Effect.provide(handlersOf(run)))
-      const exit: any = yield* passing(Effect.provide(Effect.exit(starting), yield* Effect.context<any>()))
+      const starting = Busy.start(makeBehaviour(run, run), { tuid: ["mule", 7] }).pipe(Effect.provide(makeHandlers(run)))
+      const exit: any = yield* advanceUntilDone(Effect.provide(Effect.exit(starting), yield* Effect.context<any>()))
       assert.strictEqual(exit.cause.reasons[0].defect._tag, "HandlerTimeout")
       assert.strictEqual(exit.cause.reasons[0].defect.tag, "init")
-      assert.isUndefined(yield* Effect.flatMap(Mule.client({ tuid: ["mule", 7] }), (client) => client.state))
+      assert.isUndefined(yield* Effect.flatMap(Busy.client({ tuid: ["mule", 7] }), (client) => client.state))
     })))
   it.effect("does not hold up the scope", () =>
     inMemory(Effect.gen(function*() {
@@ -114,16 +114,16 @@ describe("a handler that computes past the time of its transaction", () => {
       const server = yield* start(run).pipe(Effect.provideService(Scope.Scope, scope))
       yield* server.cast("DoCast", "endless")
       yield* Deferred.await(begun)
-      yield* passing(Scope.close(scope, Exit.void))
+      yield* advanceUntilDone(Scope.close(scope, Exit.void))
       assert.strictEqual(yield* server.queueLength, 1)
     })))
   it.effect("charges nobody but itself: those before it in a batch are handled", () =>
     inMemory(Effect.gen(function*() {
       const sender = yield* start(endless["yields for ever"]!, { consume: false })
-      const messages = ["a", "b", "endless", "c"].map((what) => ["DoCast", what] as const)
+      const messages = ["a", "b", "endless", "c"].map((mode) => ["DoCast", mode] as const)
       yield* sender.castAll(messages)
       const server = yield* start(endless["yields for ever"]!, { consumeK: 10, deadLetterThreshold: 1 })
-      yield* passing(until(server.queueLength, (length) => length === 0))
+      yield* advanceUntilDone(until(server.queueLength, (length) => length === 0))
       assert.strictEqual(yield* server.state, 3)
     })))
 })
@@ -160,7 +160,7 @@ describe("an action that takes long", () => {
         yield* until(server.queueLength, (length) => length === 1)
         yield* TestClock.adjust("2 seconds")
         assert.strictEqual(logs.count("actionTimeout"), 0)
-        yield* passing(until(server.queueLength, (length) => length === 0))
+        yield* advanceUntilDone(until(server.queueLength, (length) => length === 0))
         assert.strictEqual(logs.count("crashed"), 1)
         assert.strictEqual(logs.count("actionTimeout"), 1)
         yield* server.kill

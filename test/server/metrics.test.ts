@@ -7,7 +7,7 @@ import { submitMessages, startFailureServer } from "../suites/server/failureServ
 import { conflict, inTenant, serverKeys, type TestServices, interceptedTenant, touches, until } from "../suites/server/support.ts"
 import { idle } from "../support/idle.ts"
 
-const counted = (title: string, test: Effect.Effect<void, unknown, TestServices>) =>
+const itInMemory = (title: string, test: Effect.Effect<void, unknown, TestServices>) =>
   it.effect(title, () =>
     test.pipe(
       Effect.provide(Tenant.layer(["metrics"]).pipe(Layer.provideMerge(MemoryBackend.layer))),
@@ -17,21 +17,21 @@ const counted = (title: string, test: Effect.Effect<void, unknown, TestServices>
 /** The count of a metric so far; metrics are the process's. */
 const count = (id: string, server?: string) =>
   Effect.map(Metric.snapshot, (metrics): number => {
-    const found = metrics.find((one) => one.id === id && (one.attributes as any)?.server === server)
+    const found = metrics.find((metric) => metric.id === id && (metric.attributes as any)?.server === server)
     return (found?.state as any)?.count ?? 0
   })
 
 describe("metrics count", () => {
   for (const consumeK of [1, 5]) {
-    counted(
+    itInMemory(
       `transactions that run again, and those that do for a conflict (consumeK ${consumeK})`,
       Effect.gen(function*() {
         const { header } = yield* serverKeys(["FailureServer"])
-        let refuse = 0
+        let remainingConflicts = 0
         const tenant = yield* interceptedTenant({
           before: ({ mutations }) =>
-            refuse > 0 && mutations.some(touches(header))
-              ? Effect.andThen(Effect.sync(() => void refuse--), Effect.fail(conflict))
+            remainingConflicts > 0 && mutations.some(touches(header))
+              ? Effect.andThen(Effect.sync(() => void remainingConflicts--), Effect.fail(conflict))
               : Effect.void
         })
         const server = yield* inTenant(tenant)(startFailureServer({ consumeK }))
@@ -39,7 +39,7 @@ describe("metrics count", () => {
           yield* count("effect_dgen_retries", "FailureServer"),
           yield* count("effect_dgen_conflicts", "FailureServer")
         ] as const
-        refuse = 2
+        remainingConflicts = 2
         // an inline call that conflicts goes to the queue, where its batch conflicts again
         yield* server.call("Ask", { item: "a", does: "" })
         assert.strictEqual((yield* count("effect_dgen_retries", "FailureServer")) - before[0], 2)
@@ -47,7 +47,7 @@ describe("metrics count", () => {
       })
     )
   }
-  counted(
+  itInMemory(
     "consumers whose restart schedule ended",
     Effect.gen(function*() {
       const before = yield* count("effect_dgen_consumers_ended", "FailureServer")
@@ -60,7 +60,7 @@ describe("metrics count", () => {
       assert.strictEqual((yield* count("effect_dgen_consumers_ended", "FailureServer")) - before, 1)
     })
   )
-  counted(
+  itInMemory(
     "waits that only the timer ended",
     Effect.gen(function*() {
       yield* startFailureServer()
@@ -77,21 +77,21 @@ describe("metrics count", () => {
   )
 })
 
-class Till extends DgenServer.Service<Till>()("Till", {
+class Counter extends DgenServer.Service<Counter>()("Till", {
   hosted: true,
   state: Schema.Int,
   messages: { Add: DgenServer.cast() }
 }) {}
 
 describe("gauges", () => {
-  counted(
+  itInMemory(
     "of hosted servers that rest show nothing that waits",
     Effect.gen(function*() {
       // late enough for a measurement
       yield* TestClock.adjust("1 minute")
-      const till = yield* Till.client({ tuid: ["till", 1] })
-      yield* till.castAll([["Add"], ["Add"], ["Add"]])
-      const behaviour = Till.behaviour({
+      const counter = yield* Counter.client({ tuid: ["till", 1] })
+      yield* counter.castAll([["Add"], ["Add"], ["Add"]])
+      const behaviour = Counter.behaviour({
         init: Effect.succeed(0),
         handlers: { Add: (_, sum) => DgenServer.noReply(sum + 1) }
       })
@@ -103,10 +103,10 @@ describe("gauges", () => {
           ).map(({ state }) => (state as any).value)
       )
       yield* Effect.gen(function*() {
-        yield* until(till.state, (sum) => sum === 3)
+        yield* until(counter.state, (sum) => sum === 3)
         yield* idle
         assert.deepStrictEqual(yield* gauge, [0])
-      }).pipe(Effect.provide(Till.layerHost(behaviour)))
+      }).pipe(Effect.provide(Counter.layerHost(behaviour)))
     })
   )
 })

@@ -49,15 +49,15 @@ const watched = Watched.behaviour({
 const setup = (options: DgenServer.Options) =>
   Effect.gen(function*() {
     const done = yield* Deferred.make<void>()
-    const died = yield* Deferred.make<void>()
+    const deadLetterSeen = yield* Deferred.make<void>()
     const server = yield* Watched.start(watched, { tuid: ["Watched"], restart: Schedule.forever, ...options }).pipe(
       Effect.provide([
         Watched.layerActions({ Done: () => Effect.sync(() => void Deferred.doneUnsafe(done, Exit.void)) }),
-        Watched.layerDeadLetter(() => Effect.sync(() => void Deferred.doneUnsafe(died, Exit.void))),
+        Watched.layerDeadLetter(() => Effect.sync(() => void Deferred.doneUnsafe(deadLetterSeen, Exit.void))),
         Watched.layerLocked({ Slow: (_, state) => DgenServer.reply(undefined, state) })
       ])
     )
-    return { server, acted: Deferred.await(done), buried: Deferred.await(died) }
+    return { server, acted: Deferred.await(done), deadLettered: Deferred.await(deadLetterSeen) }
   })
 
 const inMemory = Effect.provide(Tenant.layer(["observed"]).pipe(Layer.provide(MemoryBackend.layer)))
@@ -76,7 +76,7 @@ const traced = <A, E, R>(effect: (spans: Array<Tracer.Span>) => Effect.Effect<A,
     return Effect.provideService(effect(spans), Tracer.Tracer, tracer)
   })
 
-const parentOf = (span: Tracer.Span | undefined): string | undefined =>
+const parentSpanId = (span: Tracer.Span | undefined): string | undefined =>
   span?.parent._tag === "Some" ? span.parent.value.spanId : undefined
 
 describe("spans", () => {
@@ -92,7 +92,7 @@ describe("spans", () => {
           [...run!.attributes],
           [["type", "\"work\""], ["id", "\"one\""], ["attempt", 1]]
         )
-        assert.strictEqual(parentOf(spans.find((span) => span.name === "inside")), run!.spanId)
+        assert.strictEqual(parentSpanId(spans.find((span) => span.name === "inside")), run!.spanId)
       })
     ).pipe(Effect.scoped, inMemory))
 
@@ -119,7 +119,7 @@ describe("spans", () => {
               adding.traceId,
               adding.spanId
             ]])
-            assert.isUndefined(parentOf(run))
+            assert.isUndefined(parentSpanId(run))
             assert.notStrictEqual(run.traceId, adding.traceId)
           }
           assert.deepStrictEqual(runs("alone").map(({ links }) => links), [[]])
@@ -138,14 +138,14 @@ describe("spans", () => {
             yield* acted
             const named = (name: string) => spans.find((span) => span.name === name)
             const call = named("DgenServer.call")
-            assert.strictEqual(parentOf(call), named("program")?.spanId)
+            assert.strictEqual(parentSpanId(call), named("program")?.spanId)
             assert.strictEqual(call?.attributes.get("tag"), "Add")
             const callback = spans.find((span) =>
               span.name === "DgenServer.handler" && span.attributes.get("tag") === "Add"
             )
-            assert.strictEqual(parentOf(callback), call?.spanId)
+            assert.strictEqual(parentSpanId(callback), call?.spanId)
             assert.strictEqual(callback?.traceId, call?.traceId)
-            assert.strictEqual(parentOf(named("inside")), callback?.spanId)
+            assert.strictEqual(parentSpanId(named("inside")), callback?.spanId)
             assert.isDefined(named("DgenServer.actions"))
             if (consumeK > 1) assert.isDefined(named("DgenServer.consume"))
           }).pipe(Effect.scoped, inMemory)
@@ -171,9 +171,9 @@ describe("spans of what follows a message", () => {
       () =>
         traced((spans) =>
           Effect.gen(function*() {
-            const inside = (what: string) => Effect.withSpan(Effect.void, `inside ${what}`)
+            const inside = (label: string) => Effect.withSpan(Effect.void, `inside ${label}`)
             const acted = yield* Deferred.make<void>()
-            const died = yield* Deferred.make<void>()
+            const deadLetterSeen = yield* Deferred.make<void>()
             const server = yield* Watched.start(watched, {
               tuid: ["Watched", 7],
               restart: Schedule.forever,
@@ -189,7 +189,7 @@ describe("spans of what follows a message", () => {
                   Slow: (_, state) => Effect.as(inside("locked"), DgenServer.reply(undefined, state))
                 }),
                 Watched.layerDeadLetter(() =>
-                  Effect.andThen(inside("dead letter"), Effect.sync(() => void Deferred.doneUnsafe(died, Exit.void)))
+                  Effect.andThen(inside("dead letter"), Effect.sync(() => void Deferred.doneUnsafe(deadLetterSeen, Exit.void)))
                 )
               ]),
               Effect.withSpan("start")
@@ -198,22 +198,22 @@ describe("spans of what follows a message", () => {
             yield* Deferred.await(acted)
             yield* Effect.withSpan(server.call("Slow"), "locking")
             yield* Effect.exit(Effect.withSpan(server.call("Poison"), "poisoning"))
-            yield* Deferred.await(died)
+            yield* Deferred.await(deadLetterSeen)
             const byId = new Map(spans.map((span) => [span.spanId, span]))
             /** The names from a span up to its root. */
-            const line = (name: string) => {
+            const ancestry = (name: string) => {
               const names: Array<string> = []
               for (
-                let span = spans.find((one) => one.name === name);
+                let span = spans.find((item) => item.name === name);
                 span !== undefined;
-                span = byId.get(parentOf(span) ?? "")
+                span = byId.get(parentSpanId(span) ?? "")
               ) names.push(span.name)
               return names
             }
             const above = ["DgenServer.handler", "DgenServer.call"]
-            assert.deepStrictEqual(line("inside action"), ["inside action", "DgenServer.actions", ...above, "adding"])
-            assert.deepStrictEqual(line("inside locked"), ["inside locked", "DgenServer.locked", ...above, "locking"])
-            assert.deepStrictEqual(line("inside dead letter").at(-1), "poisoning")
+            assert.deepStrictEqual(ancestry("inside action"), ["inside action", "DgenServer.actions", ...above, "adding"])
+            assert.deepStrictEqual(ancestry("inside locked"), ["inside locked", "DgenServer.locked", ...above, "locking"])
+            assert.deepStrictEqual(ancestry("inside dead letter").at(-1), "poisoning")
             for (const { attributes, name } of spans) {
               if (name.startsWith("DgenServer.")) assert.strictEqual(attributes.get("tuid"), "[\"Watched\",7]", name)
             }
@@ -226,7 +226,7 @@ describe("spans of what follows a message", () => {
 describe("which server", () => {
   itVirtual("handlers of actions are told the tuid, and the id of the message", () =>
     Effect.gen(function*() {
-      const told: Array<DgenServer.ActionContext> = []
+      const contexts: Array<DgenServer.ActionContext> = []
       const ids: Array<string> = []
       const behaviour = Watched.behaviour({
         init: Effect.succeed(0),
@@ -243,16 +243,16 @@ describe("which server", () => {
       })
       const server = yield* Watched.start(behaviour, { tuid: ["Watched", 7], consumeK: 3 }).pipe(
         Effect.provide([
-          Watched.layerActions({ Done: (_, _state, context) => Effect.sync(() => void told.push(context)) }),
+          Watched.layerActions({ Done: (_, _state, context) => Effect.sync(() => void contexts.push(context)) }),
           Watched.layerLocked({ Slow: (_, state) => DgenServer.reply(undefined, state) })
         ])
       )
       yield* server.call("Add", 1)
       yield* server.call("Add", 2)
-      yield* untilTrue(() => told.length === 4)
-      assert.deepStrictEqual(told.map(({ id }) => id), [ids[0], ids[0], ids[1], ids[1]])
+      yield* untilTrue(() => contexts.length === 4)
+      assert.deepStrictEqual(contexts.map(({ id }) => id), [ids[0], ids[0], ids[1], ids[1]])
       assert.notStrictEqual(ids[0], ids[1])
-      assert.deepStrictEqual(told[0]!.tuid, ["Watched", 7])
+      assert.deepStrictEqual(contexts[0]!.tuid, ["Watched", 7])
     }).pipe(Effect.scoped, inMemory))
 
   itVirtual("errors and the lines of handlers and actions say", () =>
@@ -277,22 +277,22 @@ describe("which server", () => {
 /** The state of a metric with some attributes. */
 const metric = (name: string, attributes: Record<string, string>) =>
   Effect.map(Metric.snapshot, (metrics) =>
-    metrics.find((one) =>
-      one.id === name &&
+    metrics.find((item) =>
+      item.id === name &&
       Object.entries({ server: "Watched", ...attributes }).every(([key, value]) =>
-        (one.attributes as any)?.[key] === value
+        (item.attributes as any)?.[key] === value
       )
     )?.state as any)
 
-class Pile extends DgenServer.Service<Pile>()("Pile", {
+class Backlog extends DgenServer.Service<Backlog>()("Pile", {
   state: Schema.Int,
   messages: { Put: DgenServer.cast() },
   actions: { Wait: Schema.Int }
 }) {}
 
-const pile = Pile.behaviour({
+const backlogBehaviour = Backlog.behaviour({
   init: Effect.succeed(0),
-  handlers: { Put: (_, n) => DgenServer.noReply(n + 1, [Pile.action("Wait", n)]) }
+  handlers: { Put: (_, n) => DgenServer.noReply(n + 1, [Backlog.action("Wait", n)]) }
 })
 
 describe("gauges", () => {
@@ -306,10 +306,10 @@ describe("gauges", () => {
         const start = Effect.fnUntraced(function*(tuid: number, messages: number) {
           const go = yield* Deferred.make<void>()
           const acting = yield* Deferred.make<void>()
-          const client = yield* Pile.client({ tuid: ["Pile", tuid] })
+          const client = yield* Backlog.client({ tuid: ["Pile", tuid] })
           yield* client.castAll(Array.from({ length: messages }, () => ["Put"] as const))
-          const server = yield* Pile.start(pile, { tuid: ["Pile", tuid] }).pipe(
-            Effect.provide(Pile.layerActions({
+          const server = yield* Backlog.start(backlogBehaviour, { tuid: ["Pile", tuid] }).pipe(
+            Effect.provide(Backlog.layerActions({
               Wait: () => Effect.andThen(Deferred.succeed(acting, undefined), Deferred.await(go))
             }))
           )
@@ -341,7 +341,7 @@ describe("gauges", () => {
 describe("metrics", () => {
   itVirtual("count messages by outcome, dead letters, batches and callbacks", () =>
     Effect.gen(function*() {
-      const { buried, server } = yield* setup({ consumeK: 5, deadLetterThreshold: 2 })
+      const { deadLettered, server } = yield* setup({ consumeK: 5, deadLetterThreshold: 2 })
       const count = (outcome: string) =>
         Effect.map(metric("effect_dgen_messages", { outcome }), (state): number => state?.count ?? 0)
       const counts = Effect.all({
@@ -358,7 +358,7 @@ describe("metrics", () => {
       yield* server.call("Slow")
       yield* server.cast("Note")
       assert.strictEqual((yield* Effect.flip(server.call("Poison")))._tag, "DeadLettered")
-      yield* buried
+      yield* deadLettered
       const after = yield* counts
       const added = Object.entries(after).map(([name, value]) => [name, value - before[name as keyof typeof before]])
       // the reply of the locked handler counts, too

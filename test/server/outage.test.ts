@@ -16,14 +16,14 @@ it.live("a message is not charged for a store that answers nothing until its tra
     Effect.gen(function*() {
       const backend = yield* Backend.Backend
       let phase: "before" | "silent" | "back" = "before"
-      const ask = <A, E>(step: Effect.Effect<A, E>) =>
+      const withOutage = <A, E>(step: Effect.Effect<A, E>) =>
         Effect.suspend((): Effect.Effect<A, E | BackendError.BackendError> =>
           phase === "silent" ? Effect.delay(Effect.fail(tooOld), "5 seconds") : step
         )
       const begin = Effect.map(backend.begin, (driver): Backend.DriverTransaction => ({
         ...driver,
-        get: (key) => ask(driver.get(key)),
-        commit: (request, accepted) => ask(driver.commit(request, accepted))
+        get: (key) => withOutage(driver.get(key)),
+        commit: (request, accepted) => withOutage(driver.commit(request, accepted))
       }))
       const behaviour = Attempts.behaviour({
         init: Effect.succeed([]),

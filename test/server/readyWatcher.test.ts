@@ -9,20 +9,20 @@ import { CurrentTenant } from "../../src/internal/tenant/service.ts"
 import { CurrentAttempt } from "../../src/internal/transaction/service.ts"
 import { itVirtual } from "../support/itVirtual.ts"
 
-const BELL = 0
+const SHARD = 0
 
 /** Servers of one bell, in the order of their entries. */
 const tuids = Array.from({ length: 20_000 }, (_, n): Tuple.Tuple => ["server", n])
-  .filter((tuid) => shardOf(Tuple.pack(tuid)) === BELL)
+  .filter((tuid) => shardOf(Tuple.pack(tuid)) === SHARD)
 
 /** Offers that find room before there is none. */
-const ROOM = 300
+const CAPACITY = 300
 
 /** Writes the entries of servers, as somebody in another process. */
-const enter = (entered: ReadonlyArray<Tuple.Tuple>) =>
+const markReady = (readyTuids: ReadonlyArray<Tuple.Tuple>) =>
   Tenant.transact(Effect.map(CurrentAttempt, (tx) => {
-    const entries = getIndexKeys(tx.prefix, "Hive").shardPrefix(BELL)
-    for (const tuid of entered) tx.set(Tuple.pack([tuid], entries), Uint8Array.of(1))
+    const shardPrefix = getIndexKeys(tx.prefix, "Hive").shardPrefix(SHARD)
+    for (const tuid of readyTuids) tx.set(Tuple.pack([tuid], shardPrefix), Uint8Array.of(1))
   }))
 
 describe("a host without room", () => {
@@ -33,34 +33,34 @@ describe("a host without room", () => {
         Effect.gen(function*() {
           const tenant = yield* CurrentTenant
           const [first, ...others] = tuids
-          const heard = new Set<string>()
+          const offered = new Set<string>()
           const [full, all] = yield* Effect.all([Deferred.make<void>(), Deferred.make<void>()])
-          let hasRoom = false
-          const bells: ReadyWatcher = new ReadyWatcher({
+          let hasCapacity = false
+          const watcher: ReadyWatcher = new ReadyWatcher({
             tenant,
             indexes: getIndexKeys(tenant.prefix, "Hive"),
             fireAlarms: () => Effect.void,
             offer: (tuid) => {
-              if (!hasRoom && heard.size === ROOM) {
+              if (!hasCapacity && offered.size === CAPACITY) {
                 Deferred.doneUnsafe(full, Effect.void)
                 return false
               }
               // it is made, and finds no room, while the page is at others
-              if (when === "during" && hasRoom && heard.size === ROOM) bells.requestScan(BELL)
-              heard.add(JSON.stringify(tuid))
-              if (heard.size === tuids.length) Deferred.doneUnsafe(all, Effect.void)
+              if (when === "during" && hasCapacity && offered.size === CAPACITY) watcher.requestScan(SHARD)
+              offered.add(JSON.stringify(tuid))
+              if (offered.size === tuids.length) Deferred.doneUnsafe(all, Effect.void)
               return true
             }
           })
-          yield* enter(others)
-          yield* Effect.forkScoped(bells.listen)
+          yield* markReady(others)
+          yield* Effect.forkScoped(watcher.listen)
           yield* Deferred.await(full)
-          yield* enter([first!])
-          if (when === "before") bells.requestScan(BELL)
-          hasRoom = true
-          bells.wake()
+          yield* markReady([first!])
+          if (when === "before") watcher.requestScan(SHARD)
+          hasCapacity = true
+          watcher.wake()
           yield* Deferred.await(all)
-          assert.strictEqual(heard.size, tuids.length)
+          assert.strictEqual(offered.size, tuids.length)
         }).pipe(
           Effect.scoped,
           Effect.provide(Tenant.layer(["bells"]).pipe(Layer.provideMerge(MemoryBackend.layer)))
@@ -70,35 +70,35 @@ describe("a host without room", () => {
 })
 
 describe("a host whose own ring was seen and dropped, because another process was faster", () => {
-  for (const [what, drops] of [["dropped", true], ["kept", false]] as const) {
-    itVirtual(`hears of the ring of another after one that was ${what}`, () =>
+  for (const [outcome, drops] of [["dropped", true], ["kept", false]] as const) {
+    itVirtual(`hears of the ring of another after one that was ${outcome}`, () =>
       Effect.gen(function*() {
         const tenant = yield* CurrentTenant
         const indexes = getIndexKeys(tenant.prefix, "Hive")
         const [first, second] = tuids
-        const heard = new Map([first!, second!].map((tuid) => [JSON.stringify(tuid), Deferred.makeUnsafe<void>()]))
-        const bells = new ReadyWatcher({
+        const offered = new Map([first!, second!].map((tuid) => [JSON.stringify(tuid), Deferred.makeUnsafe<void>()]))
+        const watcher = new ReadyWatcher({
           tenant,
           indexes,
           fireAlarms: () => Effect.void,
           offer: (tuid) => {
-            Deferred.doneUnsafe(heard.get(JSON.stringify(tuid))!, Effect.void)
+            Deferred.doneUnsafe(offered.get(JSON.stringify(tuid))!, Effect.void)
             return true
           }
         })
-        const rings = Tenant.transact(
-          Effect.map(CurrentAttempt, (tx) => tx.add(indexes.watchKey(BELL), Counters.PLUS_ONE))
+        const notify = Tenant.transact(
+          Effect.map(CurrentAttempt, (tx) => tx.add(indexes.watchKey(SHARD), Counters.PLUS_ONE))
         )
-        yield* Effect.andThen(enter([first!]), rings)
-        yield* Effect.forkScoped(bells.listen)
-        yield* Deferred.await(heard.get(JSON.stringify(first))!)
-        const own = bells.beginNotification(BELL)
-        if (!drops) yield* rings
-        own.onPreCommitted()
-        if (!drops) own.onCommit()
-        own.onEnd()
-        yield* Effect.andThen(enter([second!]), rings)
-        yield* Deferred.await(heard.get(JSON.stringify(second))!)
+        yield* Effect.andThen(markReady([first!]), notify)
+        yield* Effect.forkScoped(watcher.listen)
+        yield* Deferred.await(offered.get(JSON.stringify(first))!)
+        const notification = watcher.beginNotification(SHARD)
+        if (!drops) yield* notify
+        notification.onPreCommitted()
+        if (!drops) notification.onCommit()
+        notification.onEnd()
+        yield* Effect.andThen(markReady([second!]), notify)
+        yield* Deferred.await(offered.get(JSON.stringify(second))!)
       }).pipe(
         Effect.scoped,
         Effect.provide(Tenant.layer(["bells"]).pipe(Layer.provideMerge(MemoryBackend.layer)))

@@ -4,7 +4,7 @@ import { Deferred, Effect, Layer, Logger, References, Schedule, Schema } from "e
 import { DgenServer, MemoryBackend, Tenant } from "effect-dgen"
 import { itVirtual } from "../support/itVirtual.ts"
 
-class Lent extends DgenServer.Service<Lent>()("Lent", {
+class Subject extends DgenServer.Service<Subject>()("Lent", {
   state: Schema.Int,
   messages: {
     Action: DgenServer.cast(),
@@ -16,11 +16,11 @@ class Lent extends DgenServer.Service<Lent>()("Lent", {
   actions: { Once: Schema.Int, Surely: DgenServer.durable() }
 }) {}
 
-const lent = Lent.behaviour({
+const behaviour = Subject.behaviour({
   init: Effect.succeed(0),
   handlers: {
-    Action: (_, state) => DgenServer.noReply(state, [Lent.action("Once", 1)]),
-    Durable: (_, state) => DgenServer.noReply(state, [Lent.action("Surely")]),
+    Action: (_, state) => DgenServer.noReply(state, [Subject.action("Once", 1)]),
+    Durable: (_, state) => DgenServer.noReply(state, [Subject.action("Surely")]),
     Locked: (_, state) => DgenServer.lock(state),
     Dead: () => Effect.die("poison"),
     Ask: (_, state) => DgenServer.reply(undefined, state)
@@ -37,12 +37,12 @@ const inHandler = <A, E>(
     const seen = yield* Deferred.make<A, E>()
     const run = () => Effect.asVoid(Deferred.into(effect, seen))
     const handlers = Layer.mergeAll(
-      Lent.layerActions({ Once: run, Surely: run }),
-      Lent.layerLocked({ Locked: (_, state) => Effect.as(run(), DgenServer.noReply(state)) }),
-      Lent.layerDeadLetter(run)
+      Subject.layerActions({ Once: run, Surely: run }),
+      Subject.layerLocked({ Locked: (_, state) => Effect.as(run(), DgenServer.noReply(state)) }),
+      Subject.layerDeadLetter(run)
     )
     const server = yield* Effect.provide(
-      Lent.start(lent, { tuid: [name], deadLetterThreshold: 1, restart: Schedule.forever }),
+      Subject.start(behaviour, { tuid: [name], deadLetterThreshold: 1, restart: Schedule.forever }),
       yield* Effect.annotateLogs(Layer.build(handlers), { region: "north" })
     )
     yield* server.cast(tag)
@@ -74,8 +74,8 @@ describe("a handler of a layer", () => {
     "that was built in another server's action is refused the queue that waits for it",
     () =>
       Effect.gen(function*() {
-        const ask = Effect.flatMap(Lent.client({ tuid: ["inner"] }), (client) => client.call("Ask"))
-        const error = yield* inHandler("outer", "Action", inHandler("inner", "Locked", Effect.flip(ask)))
+        const call = Effect.flatMap(Subject.client({ tuid: ["inner"] }), (client) => client.call("Ask"))
+        const error = yield* inHandler("outer", "Action", inHandler("inner", "Locked", Effect.flip(call)))
         assert.strictEqual(error._tag, "WouldDeadlock")
       }).pipe(inMemory)
   )

@@ -10,7 +10,7 @@ import { idle } from "../support/idle.ts"
 import { byTier } from "../support/tier.ts"
 import { pass } from "../support/virtualTime.ts"
 
-const timed = (title: string, test: Effect.Effect<void, unknown, Tenant.Tenant | Backend.Backend | Scope.Scope>) =>
+const itWithTestClock = (title: string, test: Effect.Effect<void, unknown, Tenant.Tenant | Backend.Backend | Scope.Scope>) =>
   it.effect(title, () =>
     test.pipe(
       Effect.scoped,
@@ -74,19 +74,19 @@ const tuid = ["Till"]
 const startOld = (options: DgenServer.Options = {}) =>
   Old.start(old, { tuid, ...fastRestart, deadLetterThreshold: 3, ...options })
 
-const letters = Effect.map(Tenant.transact(DgenQueue.peekDeadLetters(Old.queue())), (page) => page.items)
+const deadLetters = Effect.map(Tenant.transact(DgenQueue.peekDeadLetters(Old.queue())), (page) => page.items)
 
 /** A message as a version after this one may write it, before all that is pushed. */
-const foreign: { readonly [what: string]: Effect.Effect<unknown, any, Tenant.Tenant | Backend.Backend> } = {
+const undecodableMessages: { readonly [description: string]: Effect.Effect<unknown, any, Tenant.Tenant | Backend.Backend> } = {
   "a message that it does not know": Effect.flatMap(New.client(), (client) => client.cast("Extra", { item: "x" })),
   "a payload of another schema": Effect.flatMap(New.client(), (client) => client.cast("Add", { item: { sku: 1 } }))
 }
 
 describe("a consumer that meets", () => {
-  for (const [what, send] of Object.entries(foreign)) {
+  for (const [description, send] of Object.entries(undecodableMessages)) {
     for (const consumeK of [1, 10]) {
-      timed(
-        `${what} leaves it alone for ten minutes, and what is behind it; then it fails (consumeK ${consumeK})`,
+      itWithTestClock(
+        `${description} leaves it alone for ten minutes, and what is behind it; then it fails (consumeK ${consumeK})`,
         Effect.gen(function*() {
           const logs = captureLogs()
           const server = yield* startOld({ consumeK }).pipe(Effect.provide(logs.layer))
@@ -99,26 +99,26 @@ describe("a consumer that meets", () => {
           // an inline call joins the queue
           const call = yield* Effect.forkChild(server.call("Ask", { item: "call" }, { timeout: "1 hour" }))
           yield* pass("9 minutes")
-          assert.deepStrictEqual(yield* letters, [])
+          assert.deepStrictEqual(yield* deadLetters, [])
           assert.deepStrictEqual(yield* server.state, ["before"])
           // what goes past the queue is served
           assert.strictEqual(yield* server.priorityCall("Look"), 1)
           yield* server.info("Note", { item: "info" })
           assert.deepStrictEqual(yield* server.state, ["before", "info"])
           yield* pass("58 seconds")
-          assert.deepStrictEqual(yield* letters, [])
+          assert.deepStrictEqual(yield* deadLetters, [])
           assert.strictEqual(logs.count("this version cannot read"), 1)
           assert.strictEqual(logs.count("crashed"), 0)
           yield* pass("10 seconds")
-          const [letter] = yield* letters
+          const [letter] = yield* deadLetters
           assert.strictEqual(letter!.attempts, 3)
           assert.deepStrictEqual(yield* server.state, ["before", "info", "behind", "call"])
           assert.strictEqual(yield* Fiber.join(call), 4)
         })
       )
     }
-    timed(
-      `${what} goes on as soon as another version has taken it`,
+    itWithTestClock(
+      `${description} goes on as soon as another version has taken it`,
       Effect.gen(function*() {
         const server = yield* startOld()
         yield* send
@@ -133,14 +133,14 @@ describe("a consumer that meets", () => {
         yield* pass("31 seconds")
         yield* server.cast("Add", { item: "after" })
         yield* pass("1 seconds")
-        assert.deepStrictEqual(yield* letters, [])
+        assert.deepStrictEqual(yield* deadLetters, [])
         assert.strictEqual((yield* server.state)?.at(-1), "after")
         assert.strictEqual(yield* server.queueLength, 0)
       })
     )
   }
 
-  timed(
+  itWithTestClock(
     "one counts from the first meeting, whoever met it",
     Effect.gen(function*() {
       const scope = yield* Scope.fork(yield* Effect.scope)
@@ -151,26 +151,26 @@ describe("a consumer that meets", () => {
       yield* Scope.close(scope, Exit.void)
       yield* inTenant(yield* otherTenantLayer)(startOld({ deadLetterThreshold: 1 }))
       yield* pass("3 minutes")
-      assert.deepStrictEqual(yield* letters, [])
+      assert.deepStrictEqual(yield* deadLetters, [])
       yield* pass("61 seconds")
-      assert.strictEqual((yield* letters).length, 1)
+      assert.strictEqual((yield* deadLetters).length, 1)
     })
   )
 
-  timed(
+  itWithTestClock(
     "one for another time, if it is told so; the caller hears of the end",
     Effect.gen(function*() {
       yield* startOld({ undecodableGrace: "1 minute", deadLetterThreshold: 1 })
       const client = yield* New.client()
       const call = yield* Effect.forkChild(Effect.flip(client.call("ExtraCall", undefined, { timeout: "1 hour" })))
       yield* pass("59 seconds")
-      assert.deepStrictEqual(yield* letters, [])
+      assert.deepStrictEqual(yield* deadLetters, [])
       yield* pass("2 seconds")
       assert.strictEqual((yield* Fiber.join(call))._tag, "DeadLettered")
     })
   )
 
-  timed(
+  itWithTestClock(
     "one with no grace at once, and one without an end never",
     Effect.gen(function*() {
       const client = yield* New.client()
@@ -178,11 +178,11 @@ describe("a consumer that meets", () => {
       yield* Effect.provideService(startOld({ undecodableGrace: "Infinity" }), Scope.Scope, scope)
       yield* client.cast("Extra", { item: "x" })
       yield* pass(byTier({ quick: "5 hours", full: "10 days" } as const))
-      assert.deepStrictEqual(yield* letters, [])
+      assert.deepStrictEqual(yield* deadLetters, [])
       yield* Scope.close(scope, Exit.void)
       yield* startOld({ undecodableGrace: 0 })
       yield* pass("1 seconds")
-      assert.strictEqual((yield* letters).length, 1)
+      assert.strictEqual((yield* deadLetters).length, 1)
     })
   )
 

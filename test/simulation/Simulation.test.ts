@@ -14,7 +14,7 @@ const quiet = Effect.provide(Logger.layer([]))
  * Seeds that once found something: clocks with fractions, a merge that lost a count, a lost bell, an outage at a start, a
  * commit that arrived late.
  */
-const found = [
+const regressionSeeds = [
   ["jobs-steady", 3],
   ["patience", 16],
   ["patience", 19],
@@ -23,7 +23,7 @@ const found = [
 ] as const
 
 describe("seeds that once failed", SLOW, () => {
-  for (const [name, seed] of found) {
+  for (const [name, seed] of regressionSeeds) {
     it.live(`${name}, seed ${seed}`, () =>
       Effect.gen(function*() {
         const { history, problems } = yield* scenarios.find((scenario) => scenario.name === name)!.run(seed)

@@ -3,138 +3,138 @@ import { assert, describe } from "@effect/vitest"
 import { Clock, Effect, Schema } from "effect"
 import { DgenServer } from "effect-dgen"
 import { withClockOffset } from "../support/setClock.ts"
-import { Bee, host, swarm, tenant, test } from "./counters.ts"
+import { Counter, host, makeClients, tenant, test } from "./counters.ts"
 
 const HOUR_MILLIS = 3_600_000
 const TWO_YEARS_MILLIS = 2 * 365 * 24 * HOUR_MILLIS
 
 /** Hosts look for what wrong clocks have left within so long. */
-const LOOK = "80 seconds"
+const RECONCILE_TIME = "80 seconds"
 
-class Wasp extends DgenServer.Service<Wasp>()("Wasp", { state: Schema.Int, messages: { Fly: DgenServer.cast() } }) {}
+class StartedCounter extends DgenServer.Service<StartedCounter>()("Wasp", { state: Schema.Int, messages: { Fly: DgenServer.cast() } }) {}
 
-const behaviour = Wasp.behaviour({
+const behaviour = StartedCounter.behaviour({
   init: Effect.succeed(0),
   handlers: { Fly: (_, state) => DgenServer.noReply(state + 1) }
 })
 
-const consumer = Effect.andThen(Wasp.start(behaviour, { tuid: ["Wasp"] }), Effect.never).pipe(
+const consumer = Effect.andThen(StartedCounter.start(behaviour, { tuid: ["Wasp"] }), Effect.never).pipe(
   Effect.scoped,
   Effect.provide(tenant)
 )
 
-const flights = <E>({ state }: { readonly state: Effect.Effect<number | undefined, E> }) =>
+const getCount = <E>({ state }: { readonly state: Effect.Effect<number | undefined, E> }) =>
   Effect.map(state, (count) => count ?? 0)
 
-const started = { runs: consumer, client: Wasp.client() }
-const hosted = { runs: host, client: Bee.client({ tuid: ["bee"] }) } as unknown as typeof started
+const started = { runs: consumer, client: StartedCounter.client() }
+const hosted = { runs: host, client: Counter.client({ tuid: ["bee"] }) } as unknown as typeof started
 
 for (const [kind, { client, runs }] of Object.entries({ started, hosted })) {
   describe(`timers of a ${kind} server`, () => {
     test("are a minute late at the most when the clock is set ahead, and make up for one tick", (world) =>
       Effect.gen(function*() {
         const clock = { aheadMillis: 0 }
-        const one = yield* client
-        yield* one.castLater("Fly", { delay: "5 hours" })
-        yield* one.castLater("Fly", { every: "1 hour" })
-        yield* one.castLater("Fly", { every: "1 hour", missed: "skip" })
+        const counter = yield* client
+        yield* counter.castLater("Fly", { delay: "5 hours" })
+        yield* counter.castLater("Fly", { every: "1 hour" })
+        yield* counter.castLater("Fly", { every: "1 hour", missed: "skip" })
         yield* world.spawn("server", withClockOffset(clock, runs))
         yield* Effect.sleep("1 second")
         clock.aheadMillis = 10.5 * HOUR_MILLIS
         yield* Effect.sleep("1 minute")
-        assert.strictEqual(yield* flights(one), 2)
+        assert.strictEqual(yield* getCount(counter), 2)
       }))
 
     test("are not early when the clock is set back", (world) =>
       Effect.gen(function*() {
         const clock = { aheadMillis: 0 }
-        const one = yield* client
-        yield* one.castLater("Fly", { delay: "10 seconds" })
+        const counter = yield* client
+        yield* counter.castLater("Fly", { delay: "10 seconds" })
         yield* world.spawn("server", withClockOffset(clock, runs))
         yield* Effect.sleep("9 seconds")
         clock.aheadMillis = -300_000
         yield* Effect.sleep("300 seconds")
-        assert.strictEqual(yield* flights(one), 0)
+        assert.strictEqual(yield* getCount(counter), 0)
         yield* Effect.sleep("2 seconds")
-        assert.strictEqual(yield* flights(one), 1)
+        assert.strictEqual(yield* getCount(counter), 1)
       }))
 
     test("all go on after a clock that was years ahead for a while", (world) =>
       Effect.gen(function*() {
         const clock = { aheadMillis: TWO_YEARS_MILLIS }
-        const one = yield* client
+        const counter = yield* client
         for (let i = 0; i < 100; i++) {
-          yield* one.castLater("Fly", i % 2 === 0 ? { every: "1 hour" } : { cron: "@hourly" })
+          yield* counter.castLater("Fly", i % 2 === 0 ? { every: "1 hour" } : { cron: "@hourly" })
         }
         yield* world.spawn("server", withClockOffset(clock, runs))
         yield* Effect.sleep("5 minutes")
         clock.aheadMillis = 0
-        yield* Effect.sleep(LOOK)
-        const latest = (yield* one.timers).at(-1)!.due.epochMilliseconds
+        yield* Effect.sleep(RECONCILE_TIME)
+        const latest = (yield* counter.timers).at(-1)!.due.epochMilliseconds
         assert.isAtMost(latest - (yield* Clock.currentTimeMillis), HOUR_MILLIS)
       }))
 
     test("come although the clock of who set them was years ahead, unless their first time was given", (world) =>
       Effect.gen(function*() {
-        const one = yield* client
-        yield* withClockOffset({ aheadMillis: TWO_YEARS_MILLIS }, one.castLater("Fly", { every: "2 minutes" }))
-        yield* one.castLater("Fly", { every: "1 second", first: (yield* Clock.currentTimeMillis) + HOUR_MILLIS })
+        const counter = yield* client
+        yield* withClockOffset({ aheadMillis: TWO_YEARS_MILLIS }, counter.castLater("Fly", { every: "2 minutes" }))
+        yield* counter.castLater("Fly", { every: "1 second", first: (yield* Clock.currentTimeMillis) + HOUR_MILLIS })
         yield* world.spawn("server", runs)
         yield* Effect.sleep("5 minutes")
-        assert.strictEqual(yield* flights(one), 2)
+        assert.strictEqual(yield* getCount(counter), 2)
       }))
 
     test("do not race while two processes disagree about the year", (world) =>
       Effect.gen(function*() {
-        const one = yield* client
-        yield* one.castLater("Fly", { every: "1 minute" })
+        const counter = yield* client
+        yield* counter.castLater("Fly", { every: "1 minute" })
         yield* world.spawn("right", runs)
         yield* world.spawn("wrong", withClockOffset({ aheadMillis: TWO_YEARS_MILLIS }, runs))
         yield* Effect.sleep("10 minutes")
         // each of the two has its ticks
-        assert.isAtMost(yield* flights(one), 25)
+        assert.isAtMost(yield* getCount(counter), 25)
       }))
 
     test("keep a period that is no whole number of milliseconds, beside later timers", (world) =>
       Effect.gen(function*() {
-        const one = yield* client
-        yield* one.castLater("Fly", { delay: "1 day" })
-        yield* one.castLater("Fly", { every: 60_000 / 7 })
+        const counter = yield* client
+        yield* counter.castLater("Fly", { delay: "1 day" })
+        yield* counter.castLater("Fly", { every: 60_000 / 7 })
         yield* world.spawn("server", runs)
         yield* Effect.sleep("121 seconds")
-        assert.strictEqual(yield* flights(one), 14)
+        assert.strictEqual(yield* getCount(counter), 14)
       }))
   })
 }
 
 describe("timers of many hosted servers", () => {
-  for (const mended of ["is set right", "is replaced"]) {
-    test(`all go on when a host whose clock was years ahead ${mended}`, (world) =>
+  for (const recovery of ["is set right", "is replaced"]) {
+    test(`all go on when a host whose clock was years ahead ${recovery}`, (world) =>
       Effect.gen(function*() {
         const clock = { aheadMillis: TWO_YEARS_MILLIS }
-        const bees = yield* swarm(100)
-        for (const bee of bees) yield* bee.castLater("Fly", { every: "1 hour" })
-        const distant = yield* swarm(mended === "is set right" ? 50 : 5, bees.length)
-        for (const bee of distant) yield* bee.castLater("Fly", { delay: "3650 days" })
+        const counters = yield* makeClients(100)
+        for (const counter of counters) yield* counter.castLater("Fly", { every: "1 hour" })
+        const distant = yield* makeClients(recovery === "is set right" ? 50 : 5, counters.length)
+        for (const counter of distant) yield* counter.castLater("Fly", { delay: "3650 days" })
         const wrong = yield* world.spawn("host", withClockOffset(clock, host))
         yield* Effect.sleep("2 minutes")
         clock.aheadMillis = 0
-        if (mended === "is replaced") yield* Effect.andThen(wrong.kill, world.spawn("next host", host))
-        yield* Effect.sleep(LOOK)
+        if (recovery === "is replaced") yield* Effect.andThen(wrong.kill, world.spawn("next host", host))
+        yield* Effect.sleep(RECONCILE_TIME)
         const now = yield* Clock.currentTimeMillis
-        for (const bee of bees) assert.isAtMost((yield* bee.timers)[0]!.due.epochMilliseconds - now, HOUR_MILLIS)
+        for (const counter of counters) assert.isAtMost((yield* counter.timers)[0]!.due.epochMilliseconds - now, HOUR_MILLIS)
       }))
   }
 
   test("are all sent where one host finds more due than it sends at once, and the other's clock is behind", (world) =>
     Effect.gen(function*() {
       const COUNT = 520
-      const bees = yield* swarm(4)
+      const counters = yield* makeClients(4)
       const at = (yield* Clock.currentTimeMillis) + 20_000
-      for (const bee of bees) yield* Effect.repeat(bee.castLater("Fly", { at }), { times: COUNT - 1 })
+      for (const counter of counters) yield* Effect.repeat(counter.castLater("Fly", { at }), { times: COUNT - 1 })
       yield* world.spawn("host", host)
       for (const name of ["slow", "slow too"]) yield* world.spawn(name, withClockOffset({ aheadMillis: -2_000 }, host))
       yield* Effect.sleep("25 seconds")
-      assert.deepStrictEqual(yield* Effect.forEach(bees, flights), bees.map(() => COUNT))
+      assert.deepStrictEqual(yield* Effect.forEach(counters, getCount), counters.map(() => COUNT))
     }))
 })

@@ -4,13 +4,13 @@
  */
 import { Effect, Random } from "effect"
 import { Backend, type BackendError, Tenant } from "effect-dgen"
-import { Journal, serve, type Told } from "./journal.ts"
+import { Journal, serve, type Observations } from "./journal.ts"
 
 /** Conflicts that each process met. */
 export type Conflicts = Map<string, number>
 
 /** The same program on a backend that counts its conflicts. */
-export const counted = <A, E, R>(conflicts: Conflicts, name: string, program: Effect.Effect<A, E, R>) =>
+export const countConflicts = <A, E, R>(conflicts: Conflicts, name: string, program: Effect.Effect<A, E, R>) =>
   Effect.updateService(program, Backend.Backend, (backend) => ({
     ...backend,
     begin: Effect.map(backend.begin, (driver) => ({
@@ -27,7 +27,7 @@ export const counted = <A, E, R>(conflicts: Conflicts, name: string, program: Ef
   }))
 
 /** A server that takes what is pushed, and sends itself nothing. */
-export const consume = (told: Told) => serve(told, { consumeK: 7 }, { urges: 0 })
+export const consume = (observed: Observations) => serve(observed, { consumeK: 7 }, { priorityCasts: 0 })
 
 /** Pushes, one after another. */
 export const push = (name: string, count: number) =>

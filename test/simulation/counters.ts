@@ -4,7 +4,7 @@ import { Effect, Layer, Logger, Schema, type Scope } from "effect"
 import { type Backend, DgenServer, Tenant } from "effect-dgen"
 import { run, type World } from "../../src/testing/Simulation.ts"
 
-export class Bee extends DgenServer.Service<Bee>()("Bee", {
+export class Counter extends DgenServer.Service<Counter>()("Bee", {
   state: Schema.Int,
   hosted: true,
   messages: {
@@ -16,7 +16,7 @@ export class Bee extends DgenServer.Service<Bee>()("Bee", {
   }
 }) {}
 
-const behaviour = Bee.behaviour({
+const behaviour = Counter.behaviour({
   init: Effect.succeed(0),
   handlers: {
     Fly: (_, state) => DgenServer.noReply(state + 1),
@@ -29,19 +29,19 @@ const behaviour = Bee.behaviour({
 export const tenant = Tenant.layer(["bees"])
 
 /** A host whose locked handler runs `wait`. */
-export const hosting = (options: DgenServer.HostOptions = {}, wait: Effect.Effect<void> = Effect.void) =>
-  Bee.layerHost(behaviour, { lockTimeout: "1 hour", ...options }).pipe(
-    Layer.provide(Bee.layerLocked({ Wait: (_, state) => Effect.as(wait, DgenServer.reply(undefined, state)) }))
+export const hostLayer = (options: DgenServer.HostOptions = {}, wait: Effect.Effect<void> = Effect.void) =>
+  Counter.layerHost(behaviour, { lockTimeout: "1 hour", ...options }).pipe(
+    Layer.provide(Counter.layerLocked({ Wait: (_, state) => Effect.as(wait, DgenServer.reply(undefined, state)) }))
   )
 
 /** The program of a process that hosts. */
-export const host = Layer.launch(hosting()).pipe(Effect.provide(tenant))
+export const host = Layer.launch(hostLayer()).pipe(Effect.provide(tenant))
 
-export const tuidOf = (bee: number) => ["bee", bee]
+export const makeTuid = (index: number) => ["bee", index]
 
 /** The clients of so many servers. */
-export const swarm = (length: number, from = 0) =>
-  Effect.all(Array.from({ length }, (_, bee) => Bee.client({ tuid: tuidOf(from + bee) })))
+export const makeClients = (length: number, from = 0) =>
+  Effect.all(Array.from({ length }, (_, index) => Counter.client({ tuid: makeTuid(from + index) })))
 
 /** Runs a program of the tenant in a world without faults. */
 export const test = (

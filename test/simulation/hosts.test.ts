@@ -3,22 +3,22 @@ import { assert, describe } from "@effect/vitest"
 import { Duration, Effect, Exit, Fiber, Layer, Schema, Scope } from "effect"
 import { DgenServer } from "effect-dgen"
 import { inTenant, interceptedTenant } from "../suites/server/support.ts"
-import { host, hosting, swarm, tenant, test as simulated } from "./counters.ts"
+import { host, hostLayer, makeClients, tenant, test as simulated } from "./counters.ts"
 
-const together = { concurrency: "unbounded" } as const
-const patient = { timeout: "10 minutes" } as const
+const concurrently = { concurrency: "unbounded" } as const
+const longTimeout = { timeout: "10 minutes" } as const
 
 /** Another tenant layer, whose commits take their time: so that several are under way at once. */
-const far = interceptedTenant({ before: () => Effect.sleep("5 millis") })
+const slowTenant = interceptedTenant({ before: () => Effect.sleep("5 millis") })
 
 const test: typeof simulated = (title, program) =>
-  simulated(title, (world) => Effect.flatMap(far, (context) => inTenant(context)(program(world))))
+  simulated(title, (world) => Effect.flatMap(slowTenant, (context) => inTenant(context)(program(world))))
 
 /** A locked handler of a second, and how many of them ran at a time. */
-const crowd = () => {
-  const seen = { now: 0, most: 0 }
+const makeConcurrencyProbe = () => {
+  const seen = { now: 0, max: 0 }
   const wait = Effect.gen(function*() {
-    seen.most = Math.max(seen.most, ++seen.now)
+    seen.max = Math.max(seen.max, ++seen.now)
     yield* Effect.sleep("1 second")
     seen.now--
   })
@@ -29,25 +29,25 @@ describe("maxLocked", () => {
   for (const where of ["another process", "the host's process"]) {
     test(`holds for calls that come together from ${where}`, () =>
       Effect.gen(function*() {
-        const { seen, wait } = crowd()
-        const layer = hosting({ maxLocked: 3 }, wait)
-        if (where === "another process") yield* inTenant(yield* far)(Layer.build(layer))
+        const { seen, wait } = makeConcurrencyProbe()
+        const layer = hostLayer({ maxLocked: 3 }, wait)
+        if (where === "another process") yield* inTenant(yield* slowTenant)(Layer.build(layer))
         else yield* Layer.build(layer)
-        yield* Effect.forEach(yield* swarm(100), (bee) => bee.call("Wait", true, patient), together)
-        assert.strictEqual(seen.most, 3)
+        yield* Effect.forEach(yield* makeClients(100), (counter) => counter.call("Wait", true, longTimeout), concurrently)
+        assert.strictEqual(seen.max, 3)
       }))
   }
 
   test("lets all go on who waited for a place, also behind those who need none after all", (world) =>
     Effect.gen(function*() {
-      const layer = hosting({ maxLocked: 1 }, Effect.sleep("10 seconds"))
+      const layer = hostLayer({ maxLocked: 1 }, Effect.sleep("10 seconds"))
       yield* world.spawn("host", Effect.provide(Layer.launch(layer), tenant))
-      const bees = yield* swarm(6)
+      const counters = yield* makeClients(6)
       const calls = yield* Effect.forEach(
-        bees,
-        (bee, index) => Effect.delay(Effect.forkChild(bee.call("Wait", index === 0, patient)), "1 second")
+        counters,
+        (counter, index) => Effect.delay(Effect.forkChild(counter.call("Wait", index === 0, longTimeout)), "1 second")
       )
-      yield* bees[1]!.kill
+      yield* counters[1]!.kill
       yield* Fiber.joinAll(calls.slice(2))
     }))
 })
@@ -56,11 +56,11 @@ describe("a hosted server that stops", () => {
   for (const consumeK of [1, 7]) {
     test(`fails that call alone: those behind it are answered (consumeK ${consumeK})`, () =>
       Effect.gen(function*() {
-        yield* Layer.build(hosting({ consumeK }))
-        const bee = (yield* swarm(1))[0]!
+        yield* Layer.build(hostLayer({ consumeK }))
+        const counter = (yield* makeClients(1))[0]!
         const [stopped, ...counts] = yield* Effect.all(
-          [Effect.flip(bee.call("Stop")), bee.call("Count"), bee.call("Count")],
-          together
+          [Effect.flip(counter.call("Stop")), counter.call("Count"), counter.call("Count")],
+          concurrently
         )
         assert.deepStrictEqual([stopped._tag, counts.toSorted()], ["ServerStopped", [2, 3]])
       }))
@@ -71,31 +71,31 @@ describe("a host", () => {
   test("hands its share over when its end begins, however long its grace is", (world) =>
     Effect.gen(function*() {
       const scope = yield* Scope.fork(yield* Effect.scope)
-      yield* Layer.buildWithScope(hosting({ shutdownGrace: "5 minutes" }, Effect.never), scope)
-      const [slow, ...others] = yield* swarm(30)
-      yield* Effect.forkChild(slow!.call("Wait", true, patient))
+      yield* Layer.buildWithScope(hostLayer({ shutdownGrace: "5 minutes" }, Effect.never), scope)
+      const [slow, ...others] = yield* makeClients(30)
+      yield* Effect.forkChild(slow!.call("Wait", true, longTimeout))
       yield* world.spawn("other host", host)
       yield* Effect.sleep("30 seconds")
       yield* Effect.forkChild(Scope.close(scope, Exit.void), { startImmediately: true })
       yield* Effect.sleep(1)
-      yield* Effect.forEach(others, (bee) => bee.call("Count", undefined, { timeout: "4 seconds" }), together)
+      yield* Effect.forEach(others, (counter) => counter.call("Count", undefined, { timeout: "4 seconds" }), concurrently)
     }))
 
   test("has one grace period for all kinds of its durable actions", () =>
     Effect.gen(function*() {
-      class Ant extends DgenServer.Service<Ant>()("Ant", {
+      class Sender extends DgenServer.Service<Sender>()("Ant", {
         hosted: true,
         state: Schema.Int,
         messages: { Go: DgenServer.cast({ payload: Schema.Boolean }) },
         actions: { Dig: DgenServer.durable(), Carry: DgenServer.durable() }
       }) {}
-      const layer = Ant.layerHost(Ant.behaviour({
+      const layer = Sender.layerHost(Sender.behaviour({
         init: Effect.succeed(0),
-        handlers: { Go: (digs) => DgenServer.noReply(1, [digs ? Ant.action("Dig") : Ant.action("Carry")]) }
-      })).pipe(Layer.provide(Ant.layerActions({ Dig: () => Effect.never, Carry: () => Effect.never })))
+        handlers: { Go: (isEmail) => DgenServer.noReply(1, [isEmail ? Sender.action("Dig") : Sender.action("Carry")]) }
+      })).pipe(Layer.provide(Sender.layerActions({ Dig: () => Effect.never, Carry: () => Effect.never })))
       const scope = yield* Scope.fork(yield* Effect.scope)
       yield* Layer.buildWithScope(layer, scope)
-      for (const digs of [true, false]) yield* (yield* Ant.client({ tuid: ["ant", digs] })).cast("Go", digs)
+      for (const isEmail of [true, false]) yield* (yield* Sender.client({ tuid: ["ant", isEmail] })).cast("Go", isEmail)
       yield* Effect.sleep("1 second")
       const [took] = yield* Effect.timed(Scope.close(scope, Exit.void))
       assert.approximately(Duration.toSeconds(took), 10, 1)
@@ -103,7 +103,7 @@ describe("a host", () => {
 
   test("is one a definition and process, also of two that are built at one moment", () =>
     Effect.gen(function*() {
-      const exits = yield* Effect.forEach([hosting(), hosting()], (layer) => Effect.exit(Layer.build(layer)), together)
+      const exits = yield* Effect.forEach([hostLayer(), hostLayer()], (layer) => Effect.exit(Layer.build(layer)), concurrently)
       assert.lengthOf(exits.filter(Exit.isSuccess), 1)
     }))
 })

@@ -10,7 +10,7 @@ const HOSTS = 20
 /** Long enough for beats, nets behind watches, and slow looks. */
 const SECONDS = 300
 
-const hostOf = (i: number) => {
+const makeHost = (i: number) => {
   class Idle extends DgenServer.Service<Idle>()(`Idle${i}`, {
     state: Schema.Int,
     hosted: true,
@@ -54,7 +54,7 @@ it.live(
         const counts = { reads: 0, writes: 0 }
         const backend = yield* counting(counts)
         yield* Effect.gen(function*() {
-          const hosts = Array.from({ length: HOSTS }, (_, i) => hostOf(i))
+          const hosts = Array.from({ length: HOSTS }, (_, i) => makeHost(i))
           for (const { Idle, layer } of hosts) {
             yield* Layer.build(Layer.fresh(layer))
             for (let server = 0; server < 50; server++) {
@@ -74,7 +74,7 @@ it.live(
   SLOW
 )
 
-const SLEEPING = 300
+const SERVER_COUNT = 300
 
 it.live("a message to a server that sleeps costs two commits at the most: its own, and that of its handling", () =>
   run({ seed: 1 }, () =>
@@ -82,10 +82,10 @@ it.live("a message to a server that sleeps costs two commits at the most: its ow
       const counts = { reads: 0, writes: 0 }
       const backend = yield* counting(counts)
       yield* Effect.gen(function*() {
-        const { Idle, layer } = hostOf(0)
+        const { Idle, layer } = makeHost(0)
         yield* Layer.build(Layer.fresh(layer))
         const clients = yield* Effect.forEach(
-          Array.from({ length: SLEEPING }, (_, i) => i),
+          Array.from({ length: SERVER_COUNT }, (_, i) => i),
           (i) => Idle.client({ tuid: [i] })
         )
         // the first of them make the servers
@@ -97,7 +97,7 @@ it.live("a message to a server that sleeps costs two commits at the most: its ow
         const { writes } = counts
         for (const client of clients) assert.strictEqual(yield* client.state, 2)
         // and a sign of life of the host
-        assert.isAtMost(writes, 2 * SLEEPING + 1)
+        assert.isAtMost(writes, 2 * SERVER_COUNT + 1)
       }).pipe(
         Effect.provide(Tenant.layer(["sleeping"])),
         Effect.provideService(Backend.Backend, backend)
@@ -110,10 +110,10 @@ it.live("timers of many servers that are due at once are sent together, in order
       const counts = { reads: 0, writes: 0 }
       const backend = yield* counting(counts)
       yield* Effect.gen(function*() {
-        const { Idle, layer } = hostOf(1)
+        const { Idle, layer } = makeHost(1)
         yield* Layer.build(Layer.fresh(layer))
         const clients = yield* Effect.forEach(
-          Array.from({ length: SLEEPING }, (_, i) => i),
+          Array.from({ length: SERVER_COUNT }, (_, i) => i),
           (i) => Idle.client({ tuid: [i] })
         )
         yield* Effect.forEach(clients, (client) => client.castLater("Add", { delay: "1 hour" }), { discard: true })
@@ -123,7 +123,7 @@ it.live("timers of many servers that are due at once are sent together, in order
         yield* Effect.sleep("11 minutes")
         for (const client of clients) assert.strictEqual(yield* client.state, 1)
         // one for the handling of each, a few for sending them, and what a host writes in eleven minutes
-        assert.isBelow(counts.writes, 1.1 * SLEEPING + 11 * 25)
+        assert.isBelow(counts.writes, 1.1 * SERVER_COUNT + 11 * 25)
       }).pipe(
         Effect.provide(Tenant.layer(["timed"])),
         Effect.provideService(Backend.Backend, backend)

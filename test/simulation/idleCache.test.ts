@@ -22,7 +22,7 @@ const behaviour = Cell.behaviour({
 })
 
 /** A store that tells which ranges are read. */
-const listening = (reads: Array<string>) =>
+const recordRangeReads = (reads: Array<string>) =>
   Effect.map(Backend.Backend, (backend) =>
     Backend.Backend.of({
       ...backend,
@@ -38,23 +38,23 @@ const listening = (reads: Array<string>) =>
       }))
     }))
 
-const tuidOf = (cell: number) => ["cell", cell]
+const makeTuid = (cell: number) => ["cell", cell]
 
 /** Runs messages to cells, with pauses, and tells how often their states were read from the store. */
 const stateReads = (options: DgenServer.HostOptions, cells: ReadonlyArray<number>, first: "Add" | "Work" = "Add") =>
   run({ seed: 1 }, () =>
     Effect.gen(function*() {
       const reads: Array<string> = []
-      const backend = yield* listening(reads)
+      const backend = yield* recordRangeReads(reads)
       return yield* Effect.gen(function*() {
         const { prefix } = yield* CurrentTenant
         yield* Layer.build(Cell.layerHost(behaviour, options))
         const count = (cell: number) => {
-          const { state } = new ServerKeys(prefix, tuidOf(cell), { name: "Cell", hosted: true })
+          const { state } = new ServerKeys(prefix, makeTuid(cell), { name: "Cell", hosted: true })
           return reads.filter((read) => read.startsWith(Buffer.from(state).toString("hex"))).length
         }
         for (const [i, cell] of cells.entries()) {
-          const client = yield* Cell.client({ tuid: tuidOf(cell) })
+          const client = yield* Cell.client({ tuid: makeTuid(cell) })
           yield* client.cast(i === 0 ? first : "Add")
           yield* Effect.sleep("1 minute")
         }

@@ -7,10 +7,10 @@ import { Jobs, Tenant, Transaction } from "effect-dgen"
 import * as Ranges from "../../src/internal/encoding/tuple/ranges.ts"
 import { CurrentAttempt } from "../../src/internal/transaction/service.ts"
 import type { World } from "../../src/testing/Simulation.ts"
-import { again } from "./retry.ts"
+import { retryOnBackendError } from "./retry.ts"
 
 const Work = Jobs.make("work", {
-  data: Schema.Struct({ millis: Schema.Number, holder: Schema.String }),
+  data: Schema.Struct({ millis: Schema.Number, owner: Schema.String }),
   leaseTimeout: "2 seconds",
   maxRunning: 6,
   maxRunningPerConcurrencyKey: 2
@@ -19,10 +19,10 @@ const Work = Jobs.make("work", {
 const tenant = Tenant.layer(["jobs"])
 
 /** Longer than any run takes: what is not done by then never will be. */
-const PATIENCE_MILLIS = 10 * 60_000
+const DRAIN_TIMEOUT_MILLIS = 10 * 60_000
 
 /** What the creators know. */
-export interface Known {
+export interface Observations {
   /** Jobs that were added for sure, and are not removed. */
   readonly added: Set<string>
   /** Jobs whose end a subscriber saw. */
@@ -34,7 +34,7 @@ export interface Known {
   runs: number
 }
 
-export const makeKnown = (): Known => ({
+export const makeObservations = (): Observations => ({
   added: new Set(),
   seen: new Set(),
   attempts: new Map(),
@@ -46,67 +46,67 @@ export const makeKnown = (): Known => ({
 const finishes = (id: string) => ["finishes", id]
 
 /** A first attempt that fails. */
-const isFlawed = (millis: number, attempt: number): boolean => millis % 7 === 0 && attempt === 1
+const shouldFail = (millis: number, attempt: number): boolean => millis % 7 === 0 && attempt === 1
 
 /**
  * A holder writes its name into the job; whoever writes for the job later, and finds another name, wrote without the
  * job's lock.
  */
-const workerOf = (known: Known) =>
+const makeWorker = (observed: Observations) =>
   Work.layerWorker((job) =>
     Effect.gen(function*() {
       const id = job.id as string
       const { millis } = job.data
-      const holder = `run ${++known.runs}`
-      known.attempts.set(id, Math.max(known.attempts.get(id) ?? 0, job.attempt))
-      yield* Tenant.transact(Work.update(job, { millis, holder }))
+      const owner = `run ${++observed.runs}`
+      observed.attempts.set(id, Math.max(observed.attempts.get(id) ?? 0, job.attempt))
+      yield* Tenant.transact(Work.update(job, { millis, owner }))
       yield* Effect.sleep(millis)
-      if (isFlawed(millis, job.attempt)) return yield* Effect.fail("the first attempt fails")
+      if (shouldFail(millis, job.attempt)) return yield* Effect.fail("the first attempt fails")
       const finish = Effect.gen(function*() {
         const found = yield* Work.getData(id)
         yield* Work.finish(job)
         yield* Transaction.add(finishes(id), 1)
-        if (found.holder !== holder) known.problems.push(`${holder} finished ${id}, which ${found.holder} holds`)
+        if (found.owner !== owner) observed.problems.push(`${owner} finished ${id}, which ${found.owner} holds`)
       })
       yield* Tenant.transact(finish)
     }), { concurrency: 4, shutdownGrace: "1 second" })
 
 /** One life of a worker. */
-export const work = (known: Known) =>
-  Layer.launch(workerOf(known)).pipe(
-    Effect.retry(again),
+export const work = (observed: Observations) =>
+  Layer.launch(makeWorker(observed)).pipe(
+    Effect.retry(retryOnBackendError),
     Effect.provide(tenant)
   )
 
 /** One life of a creator: adds jobs, one after another, and waits for every third. */
-export const create = (known: Known, name: string, count: number) =>
+export const create = (observed: Observations, name: string, count: number) =>
   Effect.gen(function*() {
     for (let i = 0; i < count; i++) {
       const id = `${name}-${i}`
       const millis = (i * 389 + name.charCodeAt(0) * 131) % 5_000
-      const add = Work.add(id, { millis, holder: "" }, { concurrencyKey: i % 3, priority: i % 2, delay: millis / 2 })
+      const add = Work.add(id, { millis, owner: "" }, { concurrencyKey: i % 3, priority: i % 2, delay: millis / 2 })
       yield* Effect.orDie(
         Effect.retry(Tenant.transact(Effect.catchTag(add, "JobExists", () => Effect.void)), { times: 50 })
       )
-      known.added.add(id)
+      observed.added.add(id)
       if (i % 3 !== 0) continue
       const end = Effect.scoped(
         Effect.flatMap(Work.subscribe(id), (subscription) =>
-          Jobs.wait(subscription, { state: "finished", timeout: PATIENCE_MILLIS }))
+          Jobs.wait(subscription, { state: "finished", timeout: DRAIN_TIMEOUT_MILLIS }))
       )
       yield* Effect.orDie(Effect.retry(end, { times: 50 }))
-      known.seen.add(id)
+      observed.seen.add(id)
     }
   }).pipe(Effect.provide(tenant))
 
 /** What the store holds once all that was added is done. */
-export const settle = (world: World, known: Known) =>
+export const settle = (world: World, observed: Observations) =>
   Effect.gen(function*() {
     yield* world.stopFaults
-    yield* world.spawn("last worker", work(known))
+    yield* world.spawn("last worker", work(observed))
     return yield* Effect.gen(function*() {
       const isDone = Effect.map(Tenant.transact(Work.counts), ({ pending, running }) => pending + running === 0)
-      for (let waited = 0; waited < PATIENCE_MILLIS && !(yield* isDone); waited += 10_000) {
+      for (let waited = 0; waited < DRAIN_TIMEOUT_MILLIS && !(yield* isDone); waited += 10_000) {
         yield* Effect.sleep("10 seconds")
       }
       const jobs = (yield* Tenant.transact(Work.list({ limit: 1_000 }))).items
@@ -134,25 +134,25 @@ export const settle = (world: World, known: Known) =>
  * its holder.
  */
 export const check = (
-  known: Known,
-  found: Effect.Success<ReturnType<typeof settle>>,
+  observed: Observations,
+  final: Effect.Success<ReturnType<typeof settle>>,
   isSteady: boolean
 ): ReadonlyArray<string> => {
-  const problems = [...known.problems]
-  for (const [id, attempt] of isSteady ? known.attempts : []) {
+  const problems = [...observed.problems]
+  for (const [id, attempt] of isSteady ? observed.attempts : []) {
     if (attempt > 2) problems.push(`${id} needed ${attempt} attempts, though nobody was silent`)
   }
-  const states = new Map(found.states)
-  const finished = new Map(found.finishes)
-  for (const id of known.added) {
+  const states = new Map(final.states)
+  const finished = new Map(final.finishes)
+  for (const id of observed.added) {
     if (states.get(id) !== "finished") problems.push(`${id} was added, and is ${states.get(id) ?? "lost"}`)
   }
   for (const [id] of states) {
     if (finished.get(id) !== 1) problems.push(`${id} was finished ${finished.get(id) ?? 0} times`)
   }
-  if (found.counts.finished !== states.size || found.counts.dead !== 0) {
-    problems.push(`the counts ${JSON.stringify(found.counts)} are not those of ${states.size} finished jobs`)
+  if (final.counts.finished !== states.size || final.counts.dead !== 0) {
+    problems.push(`the counts ${JSON.stringify(final.counts)} are not those of ${states.size} finished jobs`)
   }
-  for (const key of found.left) problems.push(`left behind: ${JSON.stringify(key)}`)
+  for (const key of final.left) problems.push(`left behind: ${JSON.stringify(key)}`)
   return problems
 }

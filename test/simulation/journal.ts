@@ -10,7 +10,7 @@ import { BackendError, DgenServer, Tenant, Transaction } from "effect-dgen"
 import { CurrentAttempt } from "../../src/internal/transaction/service.ts"
 import * as Check from "../../src/testing/Check.ts"
 import type { World } from "../../src/testing/Simulation.ts"
-import { again } from "./retry.ts"
+import { retryOnBackendError } from "./retry.ts"
 
 const Entry = Schema.Struct({
   id: Schema.String,
@@ -41,46 +41,46 @@ type State = {
 }
 
 /** An action that ran: in which life of a server, and what it saw of its batch. */
-interface Ran {
-  readonly life: number
+interface ActionRun {
+  readonly instance: number
   readonly id: string
   readonly state: State
 }
 
 /** What one run of the workload is told, outside of the store. */
-export interface Told {
+export interface Observations {
   /** Answers of calls. */
-  readonly answers: Map<string, number>
+  readonly replies: Map<string, number>
   /** Messages that are sent for sure, by sender and in its order; those that a lock may move are each on their own. */
   readonly acknowledged: Map<string, Array<string>>
   readonly tallies: Set<string>
   readonly urgent: Set<string>
   /** Messages of which their senders know that nothing was written. */
-  readonly refused: Set<string>
+  readonly rejected: Set<string>
   /** When the sending of a queued message began and ended, counted in such events. */
   readonly spans: Map<string, { readonly begin: number; end: number }>
-  readonly actions: Array<Ran>
+  readonly actions: Array<ActionRun>
   /** What locked handlers were given at first, by message and attempt. */
-  readonly given: Map<string, number>
+  readonly lockedEntryCounts: Map<string, number>
   readonly problems: Array<string>
   readonly batches: WeakMap<object, number>
-  lives: number
+  instances: number
   clock: number
   lastBatch: number
 }
 
-export const makeTold = (): Told => ({
-  answers: new Map(),
+export const makeObservations = (): Observations => ({
+  replies: new Map(),
   acknowledged: new Map(),
   tallies: new Set(),
   urgent: new Set(),
-  refused: new Set(),
+  rejected: new Set(),
   spans: new Map(),
   actions: [],
-  given: new Map(),
+  lockedEntryCounts: new Map(),
   problems: [],
   batches: new WeakMap(),
-  lives: 0,
+  instances: 0,
   clock: 0,
   lastBatch: 0
 })
@@ -90,23 +90,23 @@ const append = (state: State, id: string, how: typeof Entry.Type["how"], batch: 
   entries: [...state.entries, { id, how, batch }]
 })
 
-const did = (id: string) => [Journal.action("Did", id)]
+const appliedActions = (id: string) => [Journal.action("Did", id)]
 
-const behaviourOf = (told: Told) => {
+const makeBehaviour = (observed: Observations) => {
   const batch = Effect.map(CurrentAttempt, (tx) => {
-    if (!told.batches.has(tx)) told.batches.set(tx, ++told.lastBatch)
-    return told.batches.get(tx)!
+    if (!observed.batches.has(tx)) observed.batches.set(tx, ++observed.lastBatch)
+    return observed.batches.get(tx)!
   })
   return Journal.behaviour({
     init: Effect.succeed({ entries: [], notes: 0, urgent: [] }),
     handlers: {
       Append: Effect.fnUntraced(function*(id, state) {
         yield* Transaction.add(["applied"], 1)
-        return DgenServer.reply(state.entries.length + 1, append(state, id, "queued", yield* batch), did(id))
+        return DgenServer.reply(state.entries.length + 1, append(state, id, "queued", yield* batch), appliedActions(id))
       }),
       Record: Effect.fnUntraced(function*(id, state) {
         yield* Transaction.add(["applied"], 1)
-        return DgenServer.noReply(append(state, id, "queued", yield* batch), did(id))
+        return DgenServer.noReply(append(state, id, "queued", yield* batch), appliedActions(id))
       }),
       Tally: (id, state) => Effect.as(Transaction.add(["tally", id], 1), DgenServer.noReply(state)),
       Slow: (_, state) => DgenServer.lock(state),
@@ -119,64 +119,64 @@ const behaviourOf = (told: Told) => {
 }
 
 /** Locked sections exclude each other, and queued messages: nothing but urgent messages changes the state meanwhile. */
-const lockedOf = (told: Told) => {
-  const given = (id: string, attempt: number, state: State) => {
+const makeLockedHandlers = (observed: Observations) => {
+  const checkExclusion = (id: string, attempt: number, state: State) => {
     const key = `${id} attempt ${attempt}`
-    const first = told.given.get(key) ?? state.entries.length
-    told.given.set(key, first)
-    if (first !== state.entries.length) told.problems.push(`a queued message was handled during the lock of ${key}`)
+    const first = observed.lockedEntryCounts.get(key) ?? state.entries.length
+    observed.lockedEntryCounts.set(key, first)
+    if (first !== state.entries.length) observed.problems.push(`a queued message was handled during the lock of ${key}`)
   }
   return Journal.layerLocked({
     Slow: (id, state, { attempt }) =>
       Effect.andThen(
-        Effect.sync(() => given(id, attempt, state)),
+        Effect.sync(() => checkExclusion(id, attempt, state)),
         Effect.as(
           Effect.sleep(id.length * 10),
           DgenServer.update((fresh: State) => {
-            given(id, attempt, fresh)
-            return DgenServer.reply(fresh.entries.length + 1, append(fresh, id, "update", 0), did(id))
+            checkExclusion(id, attempt, fresh)
+            return DgenServer.reply(fresh.entries.length + 1, append(fresh, id, "update", 0), appliedActions(id))
           })
         )
       ),
     Work: Effect.fnUntraced(function*(id, state, { attempt }) {
-      given(id, attempt, state)
+      checkExclusion(id, attempt, state)
       yield* Effect.sleep((yield* Random.next) * 1_000)
-      return DgenServer.noReply({ ...append(state, id, "plain", 0), notes: state.notes + 1 }, did(id))
+      return DgenServer.noReply({ ...append(state, id, "plain", 0), notes: state.notes + 1 }, appliedActions(id))
     })
   })
 }
 
 /** Messages past the queue, from the process of a server: some change what locked handlers change, too. */
-const urge = (
-  told: Told,
+const sendPriorityCasts = (
+  observed: Observations,
   journal: { readonly priorityCast: (tag: "Note" | "Urgent", id: string) => Effect.Effect<void, unknown> },
-  life: number,
+  instance: number,
   count: number
 ) =>
   Effect.gen(function*() {
     for (let i = 0; i < count; i++) {
       yield* Effect.sleep((yield* Random.next) * 2_000)
-      const id = `urgent-${life}-${i}`
+      const id = `urgent-${instance}-${i}`
       const exit = yield* Effect.exit(journal.priorityCast(i % 3 === 2 ? "Note" : "Urgent", id))
-      if (Exit.isSuccess(exit) && i % 3 !== 2) told.urgent.add(id)
+      if (Exit.isSuccess(exit) && i % 3 !== 2) observed.urgent.add(id)
     }
   })
 
 /** One life of a server: it consumes until its process ends. */
-export const serve = (told: Told, options: DgenServer.Options, { urges } = { urges: 6 }) =>
+export const serve = (observed: Observations, options: DgenServer.Options, { priorityCasts } = { priorityCasts: 6 }) =>
   Effect.suspend(() => {
-    const life = ++told.lives
+    const instance = ++observed.instances
     return Effect.gen(function*() {
-      const journal = yield* Journal.start(behaviourOf(told), { tuid: ["Journal"], ...options })
-      yield* urge(told, journal, life, urges)
+      const journal = yield* Journal.start(makeBehaviour(observed), { tuid: ["Journal"], ...options })
+      yield* sendPriorityCasts(observed, journal, instance, priorityCasts)
       return yield* Effect.never
     }).pipe(
       Effect.scoped,
-      Effect.retry(again),
+      Effect.retry(retryOnBackendError),
       Effect.provide(Journal.layerActions({
-        Did: (id, state) => Effect.sync(() => void told.actions.push({ life, id, state }))
+        Did: (id, state) => Effect.sync(() => void observed.actions.push({ instance, id, state }))
       })),
-      Effect.provide(lockedOf(told)),
+      Effect.provide(makeLockedHandlers(observed)),
       Effect.provide(Tenant.layer(["journal"]))
     )
   })
@@ -185,11 +185,11 @@ export const serve = (told: Told, options: DgenServer.Options, { urges } = { urg
 const kinds = ["append", "record", "pair", "work", "tally", "slow"] as const
 
 /** One life of a sender: so many messages, one after another, of all kinds or of one. */
-export const send = (told: Told, sender: string, count: number, only?: typeof kinds[number]) =>
+export const send = (observed: Observations, sender: string, count: number, only?: typeof kinds[number]) =>
   Effect.gen(function*() {
     const journal = yield* Journal.client()
-    const ordered = told.acknowledged.get(sender) ?? []
-    told.acknowledged.set(sender, ordered)
+    const ordered = observed.acknowledged.get(sender) ?? []
+    observed.acknowledged.set(sender, ordered)
     const timeout = "2 minutes"
     for (let i = 0; i < count; i++) {
       const kind = only ?? kinds[(i + sender.charCodeAt(0)) % kinds.length]!
@@ -204,38 +204,38 @@ export const send = (told: Told, sender: string, count: number, only?: typeof ki
         : kind === "tally"
         ? journal.cast("Tally", id)
         : journal.castAll(ids.map((each) => ["Record", each]))
-      const span = { begin: ++told.clock, end: Infinity }
+      const span = { begin: ++observed.clock, end: Infinity }
       if (kind === "append" || kind === "record" || kind === "pair") {
-        for (const each of ids) told.spans.set(each, span)
+        for (const each of ids) observed.spans.set(each, span)
       }
       const exit = yield* Effect.exit(run)
-      span.end = ++told.clock
+      span.end = ++observed.clock
       if (Exit.isFailure(exit)) {
         const error = Exit.findErrorOption(exit)
-        const isRefused = Option.isSome(error) && BackendError.isBackendError(error.value) &&
+        const isRejected = Option.isSome(error) && BackendError.isBackendError(error.value) &&
           !error.value.isMaybeCommitted && kind !== "append" && kind !== "slow"
-        if (isRefused) { for (const each of ids) told.refused.add(each) }
+        if (isRejected) { for (const each of ids) observed.rejected.add(each) }
         span.end = Infinity
         continue
       }
-      if (typeof exit.value === "number") told.answers.set(id, exit.value)
-      if (kind === "tally") told.tallies.add(id)
-      else if (kind === "work") told.acknowledged.set(id, [id])
+      if (typeof exit.value === "number") observed.replies.set(id, exit.value)
+      if (kind === "tally") observed.tallies.add(id)
+      else if (kind === "work") observed.acknowledged.set(id, [id])
       else ordered.push(...ids)
     }
   }).pipe(Effect.provide(Tenant.layer(["journal"])))
 
 /** Longer than any run takes: what is not handled by then never will be. */
-const PATIENCE_MILLIS = 60 * 60_000
+const DRAIN_TIMEOUT_MILLIS = 60 * 60_000
 
 /** Waits until a server has handled what was sent, and tells whether it did. */
-export const drained = <E>(
+export const awaitDrained = <E>(
   client: { readonly queueLength: Effect.Effect<number, E>; readonly locked: Effect.Effect<boolean, E> }
 ) =>
   Effect.gen(function*() {
     // a lock that was broken leaves its message for a while
     let quiet = 0
-    for (let waited = 0; quiet < 3 && waited < PATIENCE_MILLIS; waited += 10_000) {
+    for (let waited = 0; quiet < 3 && waited < DRAIN_TIMEOUT_MILLIS; waited += 10_000) {
       yield* Effect.sleep("10 seconds")
       const [length, locked] = yield* Effect.all([client.queueLength, client.locked])
       quiet = length === 0 && !locked ? quiet + 1 : 0
@@ -243,66 +243,66 @@ export const drained = <E>(
     return quiet === 3
   })
 
-const numberOf = (bytes: Uint8Array | undefined): number =>
+const decodeInt32 = (bytes: Uint8Array | undefined): number =>
   bytes === undefined ? 0 : new DataView(bytes.buffer, bytes.byteOffset).getInt32(0, true)
 
 /** The final state, once everything that was sent is handled. */
-export const settle = (world: World, told: Told) =>
+export const settle = (world: World, observed: Observations) =>
   Effect.gen(function*() {
     yield* world.stopFaults
-    yield* world.spawn("last server", serve(told, { lockTimeout: "5 seconds", consumeK: 10 }))
+    yield* world.spawn("last server", serve(observed, { lockTimeout: "5 seconds", consumeK: 10 }))
     return yield* Effect.gen(function*() {
       const journal = yield* Journal.client()
-      const isDone = yield* drained(journal)
+      const isDone = yield* awaitDrained(journal)
       const tallies = yield* Tenant.transact(Transaction.getRange(["tally"]))
       return {
         isDone,
         state: (yield* journal.state)! as State,
-        applied: numberOf(yield* Tenant.transact(Transaction.get(["applied"]))),
-        notes: numberOf(yield* Tenant.transact(Transaction.get(["notes"]))),
-        tallies: new Map(tallies.map(({ key, value }) => [key[1] as string, numberOf(value)]))
+        applied: decodeInt32(yield* Tenant.transact(Transaction.get(["applied"]))),
+        notes: decodeInt32(yield* Tenant.transact(Transaction.get(["notes"]))),
+        tallies: new Map(tallies.map(({ key, value }) => [key[1] as string, decodeInt32(value)]))
       }
     }).pipe(Effect.provide(Tenant.layer(["journal"])))
   })
 
 /** What does not hold, in words; nothing when all does. */
 export const check = (
-  told: Told,
-  found: Effect.Success<ReturnType<typeof settle>>,
+  observed: Observations,
+  final: Effect.Success<ReturnType<typeof settle>>,
   died: boolean
 ): ReadonlyArray<string> => {
-  const { state } = found
+  const { state } = final
   const ids = state.entries.map((entry) => entry.id)
-  const place = new Map(ids.map((id, index) => [id, index]))
+  const positions = new Map(ids.map((id, index) => [id, index]))
   const counted = state.entries.filter((entry) => entry.how === "queued").length
-  const noted = found.notes + state.entries.filter((entry) => entry.how === "plain").length
+  const noted = final.notes + state.entries.filter((entry) => entry.how === "plain").length
   const problems = [
-    ...told.problems,
-    ...Check.exactlyOnce({ acknowledged: told.acknowledged, rejected: told.refused }, ids),
-    ...Check.exactlyOnce({ acknowledged: new Map([...told.urgent].map((id) => [id, [id]])) }, state.urgent),
-    ...Check.actions(told.actions.map((action) => action.id), ids, { all: !died }),
-    ...overtaken(told, ids),
-    ...actionsOf(told, state, place)
+    ...observed.problems,
+    ...Check.exactlyOnce({ acknowledged: observed.acknowledged, rejected: observed.rejected }, ids),
+    ...Check.exactlyOnce({ acknowledged: new Map([...observed.urgent].map((id) => [id, [id]])) }, state.urgent),
+    ...Check.actions(observed.actions.map((action) => action.id), ids, { all: !died }),
+    ...checkOrder(observed, ids),
+    ...checkActions(observed, state, positions)
   ]
-  if (!found.isDone) problems.push("what was sent is not handled after an hour")
-  for (const [id, answer] of told.answers) {
-    const at = place.get(id)
-    if (at !== undefined && answer !== at + 1) problems.push(`${id} was answered ${answer}, and lies at ${at + 1}`)
+  if (!final.isDone) problems.push("what was sent is not handled after an hour")
+  for (const [id, reply] of observed.replies) {
+    const at = positions.get(id)
+    if (at !== undefined && reply !== at + 1) problems.push(`${id} was answered ${reply}, and lies at ${at + 1}`)
   }
-  for (const id of told.tallies) {
-    if (!found.tallies.has(id)) problems.push(`${id} was acknowledged, and is not counted`)
+  for (const id of observed.tallies) {
+    if (!final.tallies.has(id)) problems.push(`${id} was acknowledged, and is not counted`)
   }
-  for (const [id, times] of found.tallies) if (times !== 1) problems.push(`${id} was counted ${times} times`)
-  if (found.applied !== counted) problems.push(`${found.applied} applications were counted beside ${counted} entries`)
+  for (const [id, times] of final.tallies) if (times !== 1) problems.push(`${id} was counted ${times} times`)
+  if (final.applied !== counted) problems.push(`${final.applied} applications were counted beside ${counted} entries`)
   if (state.notes !== noted) problems.push(`there are ${state.notes} notes, and ${noted} were made`)
   return problems
 }
 
 /** Messages whose sending began after that of another had ended, and which were handled before it (rule R7). */
-const overtaken = (told: Told, ids: ReadonlyArray<string>): ReadonlyArray<string> => {
+const checkOrder = (observed: Observations, ids: ReadonlyArray<string>): ReadonlyArray<string> => {
   let latest = { id: "", begin: -1 }
   return ids.flatMap((id) => {
-    const span = told.spans.get(id)
+    const span = observed.spans.get(id)
     if (span === undefined) return []
     const problem = span.end < latest.begin ? [`${latest.id} was sent after ${id}, and handled before it`] : []
     if (span.begin > latest.begin) latest = { id, begin: span.begin }
@@ -311,17 +311,17 @@ const overtaken = (told: Told, ids: ReadonlyArray<string>): ReadonlyArray<string
 }
 
 /** Actions run in order, each with the state as of the end of its batch (rule R22). */
-const actionsOf = (told: Told, state: State, place: ReadonlyMap<string, number>): ReadonlyArray<string> => {
+const checkActions = (observed: Observations, state: State, positions: ReadonlyMap<string, number>): ReadonlyArray<string> => {
   const last = new Map<number, number>()
   const sizeOf = (entries: State["entries"], batch: number) => entries.filter((entry) => entry.batch === batch).length
-  return told.actions.flatMap((action) => {
-    const at = place.get(action.id)
+  return observed.actions.flatMap((action) => {
+    const at = positions.get(action.id)
     if (at === undefined) return []
     const problems: Array<string> = []
-    if (at < (last.get(action.life) ?? -1)) {
+    if (at < (last.get(action.instance) ?? -1)) {
       problems.push(`the action of ${action.id} ran after that of a later message`)
     }
-    last.set(action.life, at)
+    last.set(action.instance, at)
     const { batch } = state.entries[at]!
     const seen = batch === 0
       ? action.state.entries.at(-1)?.id === action.id

@@ -8,9 +8,9 @@ import { ServerKeys } from "../../src/internal/server/storage/layout.ts"
 import { CurrentAttempt } from "../../src/internal/transaction/service.ts"
 import { CurrentTenant } from "../../src/internal/tenant/service.ts"
 import type { World } from "../../src/testing/Simulation.ts"
-import { again } from "./retry.ts"
+import { retryOnBackendError } from "./retry.ts"
 
-export class Doomed extends DgenServer.Service<Doomed>()("Doomed", {
+export class Target extends DgenServer.Service<Target>()("Doomed", {
   state: Schema.Struct({ count: Schema.Int, text: Schema.String }),
   messages: {
     Count: DgenServer.call({ success: Schema.Int }),
@@ -21,7 +21,7 @@ export class Doomed extends DgenServer.Service<Doomed>()("Doomed", {
   }
 }) {}
 
-const behaviour = Doomed.behaviour({
+const behaviour = Target.behaviour({
   init: Effect.succeed({ count: 0, text: "" }),
   handlers: {
     Count: (_, state) => DgenServer.reply(state.count + 1, { ...state, count: state.count + 1 }),
@@ -31,53 +31,53 @@ const behaviour = Doomed.behaviour({
   }
 })
 
-export interface Told {
+export interface Observations {
   /** How each call that waited for an answer that never comes has ended. */
-  readonly waits: Array<{ readonly begin: number; readonly end: number; readonly how: string }>
+  readonly waits: Array<{ readonly begin: number; readonly end: number; readonly outcome: string }>
   started: number
   /** The kill: between these two moments of the store's time. */
   killBegin: number
   killEnd: number
 }
 
-export const makeTold = (): Told => ({ waits: [], started: 0, killBegin: Infinity, killEnd: Infinity })
+export const makeObservations = (): Observations => ({ waits: [], started: 0, killBegin: Infinity, killEnd: Infinity })
 
 const tenant = Tenant.layer(["doomed"])
 
 const start = (options: DgenServer.Options) =>
-  Doomed.start(behaviour, { tuid: ["Doomed"], lockTimeout: "10 seconds", ...options }).pipe(
-    Effect.retry(again)
+  Target.start(behaviour, { tuid: ["Doomed"], lockTimeout: "10 seconds", ...options }).pipe(
+    Effect.retry(retryOnBackendError)
   )
 
-const locked = Doomed.layerLocked({
+const locked = Target.layerLocked({
   Hold: (millis, state) => Effect.as(Effect.sleep(millis), DgenServer.noReply({ ...state, text: `${state.text}h` }))
 })
 
 /** The one life of a server: nobody starts it again after it was killed. */
-export const serve = (told: Told, options: DgenServer.Options) =>
+export const serve = (observed: Observations, options: DgenServer.Options) =>
   Effect.gen(function*() {
     yield* start(options)
-    told.started++
+    observed.started++
     return yield* Effect.never
   }).pipe(Effect.scoped, Effect.provide(locked), Effect.provide(tenant))
 
 /** Uses the server until it is gone. */
-export const use = (told: Told) =>
+export const use = (observed: Observations) =>
   Effect.gen(function*() {
-    const doomed = yield* Doomed.client()
+    const target = yield* Target.client()
     const wait = Effect.gen(function*() {
       const begin = yield* storeMillis
-      const exit = yield* Effect.exit(doomed.call("Wait", undefined, { timeout: "5 minutes" }))
+      const exit = yield* Effect.exit(target.call("Wait", undefined, { timeout: "5 minutes" }))
       const error: any = Exit.isFailure(exit) ? exit.cause.reasons.find(({ _tag }) => _tag === "Fail") : undefined
-      told.waits.push({ begin, end: yield* storeMillis, how: error?.error._tag ?? exit._tag })
+      observed.waits.push({ begin, end: yield* storeMillis, outcome: error?.error._tag ?? exit._tag })
     })
     const waits: Array<Fiber.Fiber<void>> = []
-    for (let i = 0; told.killEnd === Infinity || i < 6; i++) {
+    for (let i = 0; observed.killEnd === Infinity || i < 6; i++) {
       if (i > 60) break
       waits.push(yield* Effect.forkChild(wait))
-      if (i % 3 === 0) yield* Effect.exit(doomed.cast("Hold", (yield* Random.next) * 2_000))
-      yield* Effect.exit(doomed.cast("Add"))
-      yield* Effect.exit(doomed.call("Count", undefined, { timeout: "1 second" }))
+      if (i % 3 === 0) yield* Effect.exit(target.cast("Hold", (yield* Random.next) * 2_000))
+      yield* Effect.exit(target.cast("Add"))
+      yield* Effect.exit(target.call("Count", undefined, { timeout: "1 second" }))
       yield* Effect.sleep((yield* Random.next) * 1_000)
     }
     for (const fiber of waits) yield* Fiber.await(fiber)
@@ -87,14 +87,14 @@ export const use = (told: Told) =>
 const storeMillis = Effect.clockWith((clock) => Effect.sync(() => Number(clock.monotonicTimeNanosUnsafe()) / 1e6))
 
 /** Kills it, from a process that does not consume. */
-export const end = (told: Told) =>
+export const end = (observed: Observations) =>
   Effect.gen(function*() {
-    const doomed = yield* start({ consume: false })
-    told.started++
+    const target = yield* start({ consume: false })
+    observed.started++
     yield* Effect.sleep(5_000 + (yield* Random.next) * 10_000)
-    told.killBegin = yield* storeMillis
-    yield* Effect.retry(doomed.kill, again)
-    told.killEnd = yield* storeMillis
+    observed.killBegin = yield* storeMillis
+    yield* Effect.retry(target.kill, retryOnBackendError)
+    observed.killEnd = yield* storeMillis
   }).pipe(Effect.scoped, Effect.provide(locked), Effect.provide(tenant))
 
 /** What the store holds when all is over, and after a second life and a second end, with nobody else there. */
@@ -110,31 +110,31 @@ export const settle = (world: World) =>
         (tx) => Effect.map(tx.getRange(keys.prefix, Ranges.endOf(keys.prefix)), (rows) => rows.map(({ key }) => key))
       )
     )
-    const nameOf = (key: Uint8Array) => String(Tuple.unpack(key, keys.prefix.length)[0])
-    const back = (yield* rows).map(nameOf)
+    const keyName = (key: Uint8Array) => String(Tuple.unpack(key, keys.prefix.length)[0])
+    const recreated = (yield* rows).map(keyName)
     const second = yield* start({ consume: false })
     yield* second.kill
-    return { back: [...new Set(back)], left: (yield* rows).map(nameOf) }
+    return { recreated: [...new Set(recreated)], left: (yield* rows).map(keyName) }
   }).pipe(Effect.scoped, Effect.provide(locked), Effect.provide(tenant))
 
 /** What may lie under the prefix of a server that is gone: what clients sent later. */
-const LATER = new Set(["item", "push", "wait"])
+const CLIENT_KEY_NAMES = new Set(["item", "push", "wait"])
 
 /** A push that began so long before the kill was there when it came. */
-const PUSH_MILLIS = 5_000
+const MAX_ENQUEUE_MILLIS = 5_000
 
 /** An answer that lies in the store is found after so long, also when its bell is lost. */
-const HEARD_MILLIS = 45_000
+const MAX_REPLY_DELAY_MILLIS = 45_000
 
 /** What does not hold, in words. */
-export const check = (told: Told, found: Effect.Success<ReturnType<typeof settle>>): ReadonlyArray<string> => {
+export const check = (observed: Observations, final: Effect.Success<ReturnType<typeof settle>>): ReadonlyArray<string> => {
   const problems: Array<string> = []
-  for (const name of found.back) if (!LATER.has(name)) problems.push(`"${name}" came back after the kill`)
-  for (const name of found.left) problems.push(`"${name}" stayed under the prefix of a server that was killed`)
-  for (const { begin, end, how } of told.waits) {
-    if (begin > told.killBegin - PUSH_MILLIS || end < told.killBegin) continue
-    if (how !== "ServerKilled") problems.push(`a call that waited when the server was killed ended as ${how}`)
-    else if (end > told.killEnd + HEARD_MILLIS) problems.push("a call heard too late that the server was killed")
+  for (const name of final.recreated) if (!CLIENT_KEY_NAMES.has(name)) problems.push(`"${name}" came back after the kill`)
+  for (const name of final.left) problems.push(`"${name}" stayed under the prefix of a server that was killed`)
+  for (const { begin, end, outcome } of observed.waits) {
+    if (begin > observed.killBegin - MAX_ENQUEUE_MILLIS || end < observed.killBegin) continue
+    if (outcome !== "ServerKilled") problems.push(`a call that waited when the server was killed ended as ${outcome}`)
+    else if (end > observed.killEnd + MAX_REPLY_DELAY_MILLIS) problems.push("a call heard too late that the server was killed")
   }
   return problems
 }

@@ -5,9 +5,9 @@
 import { Effect, Exit, Random, Schema } from "effect"
 import { DgenServer, Tenant } from "effect-dgen"
 import * as Check from "../../src/testing/Check.ts"
-import { again } from "./retry.ts"
+import { retryOnBackendError } from "./retry.ts"
 
-export class Shelf extends DgenServer.Service<Shelf>()("Shelf", {
+export class Container extends DgenServer.Service<Container>()("Shelf", {
   state: Schema.Struct({ register: Schema.Int, queue: Schema.Array(Schema.Int) }),
   messages: {
     /** Answers with what was there before. */
@@ -35,7 +35,7 @@ const queue: Check.Model<ReadonlyArray<number>, Queue, number> = {
       : { state: [...state, put], output: state.length + 1 }
 }
 
-const behaviour = Shelf.behaviour({
+const behaviour = Container.behaviour({
   init: Effect.succeed({ register: 0, queue: [] }),
   handlers: {
     Write: (value, state) => DgenServer.reply(state.register, { ...state, register: value }),
@@ -45,23 +45,23 @@ const behaviour = Shelf.behaviour({
   }
 })
 
-export const makeTold = () => ({
+export const makeObservations = () => ({
   clock: 0,
   register: [] as Array<Check.Operation<Register, number>>,
   queue: [] as Array<Check.Operation<Queue, number>>
 })
 
-export type Told = ReturnType<typeof makeTold>
+export type Observations = ReturnType<typeof makeObservations>
 
 /** An operation that began. */
-type Open = { readonly begin: number; end: number; output: { readonly value: number } | undefined }
+type PendingOperation = { readonly begin: number; end: number; output: { readonly value: number } | undefined }
 
 type Call = (
   ...call: ["Write" | "Put", number] | ["Read" | "Take"]
 ) => Effect.Effect<number, unknown>
 
 /** Calls, one after another. What has no answer may have happened, or may still happen. */
-const call = (told: Told, run: Call, caller: number, count: number) =>
+const call = (observed: Observations, run: Call, caller: number, count: number) =>
   Effect.gen(function*() {
     for (let i = 0; i < count; i++) {
       yield* Effect.sleep((yield* Random.next) * 300)
@@ -70,43 +70,43 @@ const call = (told: Told, run: Call, caller: number, count: number) =>
       const isRegister = i % 2 === 0
       const input = isChange ? value : undefined
       // whoever dies leaves it as one that may have happened
-      const operation: Open = { begin: ++told.clock, end: Infinity, output: undefined }
-      if (isRegister) told.register.push(Object.assign(operation, { input: { write: input } }))
-      else told.queue.push(Object.assign(operation, { input: { put: input } }))
+      const operation: PendingOperation = { begin: ++observed.clock, end: Infinity, output: undefined }
+      if (isRegister) observed.register.push(Object.assign(operation, { input: { write: input } }))
+      else observed.queue.push(Object.assign(operation, { input: { put: input } }))
       const exit = yield* Effect.exit(
         isRegister ? isChange ? run("Write", value) : run("Read") : isChange ? run("Put", value) : run("Take")
       )
-      operation.end = ++told.clock
+      operation.end = ++observed.clock
       if (Exit.isSuccess(exit)) operation.output = { value: exit.value }
     }
   })
 
 /** One life of a server, which also calls itself past its queue. */
-export const serve = (told: Told, consumeK: number, caller: number | undefined) =>
+export const serve = (observed: Observations, consumeK: number, caller: number | undefined) =>
   Effect.gen(function*() {
-    const shelf = yield* Shelf.start(behaviour, { tuid: ["Shelf"], consumeK })
-    if (caller !== undefined) yield* call(told, shelf.call as Call, caller, 10)
+    const container = yield* Container.start(behaviour, { tuid: ["Shelf"], consumeK })
+    if (caller !== undefined) yield* call(observed, container.call as Call, caller, 10)
     return yield* Effect.never
   }).pipe(
     Effect.scoped,
-    Effect.retry(again),
+    Effect.retry(retryOnBackendError),
     Effect.provide(Tenant.layer(["shelf"]))
   )
 
 /** One life of a client. */
-export const send = (told: Told, caller: number) =>
-  Effect.flatMap(Shelf.client(), (shelf) => call(told, shelf.call as Call, caller, 10)).pipe(
+export const send = (observed: Observations, caller: number) =>
+  Effect.flatMap(Container.client(), (container) => call(observed, container.call as Call, caller, 10)).pipe(
     Effect.provide(Tenant.layer(["shelf"]))
   )
 
 /** What does not hold, in words. */
-export const check = (told: Told): ReadonlyArray<string> => {
+export const check = (observed: Observations): ReadonlyArray<string> => {
   const problems: Array<string> = []
-  if (!Check.linearizable(register, told.register)) {
-    problems.push(`no order explains the register: ${JSON.stringify(told.register)}`)
+  if (!Check.linearizable(register, observed.register)) {
+    problems.push(`no order explains the register: ${JSON.stringify(observed.register)}`)
   }
-  if (!Check.linearizable(queue, told.queue)) {
-    problems.push(`no order explains the queue: ${JSON.stringify(told.queue)}`)
+  if (!Check.linearizable(queue, observed.queue)) {
+    problems.push(`no order explains the queue: ${JSON.stringify(observed.queue)}`)
   }
   return problems
 }

@@ -23,31 +23,31 @@ const { values } = parseArgs({
 const chosen = scenarios.filter((scenario) => values.scenario === undefined || scenario.name === values.scenario)
 const command = (scenario: string, seed: number) => `npm run simulate -- --scenario ${scenario} --seed ${seed}`
 
-const one = (scenario: (typeof scenarios)[number], seed: number) =>
+const runSeed = (scenario: (typeof scenarios)[number], seed: number) =>
   Effect.runPromise(Effect.result(scenario.run(seed)).pipe(Effect.provide(Logger.layer([]))))
 
 /** One seed, told in full. */
-const tell = async (seed: number): Promise<boolean> => {
-  let isFine = true
+const replaySeed = async (seed: number): Promise<boolean> => {
+  let passed = true
   for (const scenario of chosen) {
-    const result = await one(scenario, seed)
+    const result = await runSeed(scenario, seed)
     if (result._tag === "Failure") {
       console.log(`${scenario.name}: ${result.failure.message}`)
-      isFine = false
+      passed = false
       continue
     }
     console.log(result.success.history.join("\n"))
     console.log(`${scenario.name}, seed ${seed}: ${result.success.problems.join("\n") || "all holds"}`)
-    isFine &&= result.success.problems.length === 0
+    passed &&= result.success.problems.length === 0
   }
-  return isFine
+  return passed
 }
 
 /** A child: every so-manieth seed. */
-const work = async (index: number, step: number, from: number, count: number) => {
+const runWorker = async (index: number, step: number, from: number, count: number) => {
   for (let seed = from + index; seed < from + count; seed += step) {
     for (const scenario of chosen) {
-      const result = await one(scenario, seed)
+      const result = await runSeed(scenario, seed)
       const problems = result._tag === "Failure" ? [result.failure.message] : result.success.problems
       if (problems.length > 0) process.send?.({ seed, scenario: scenario.name, problems })
     }
@@ -62,12 +62,12 @@ interface Report {
   readonly problems?: ReadonlyArray<string>
 }
 
-const lead = async (count: number): Promise<boolean> => {
+const runAll = async (count: number): Promise<boolean> => {
   const workers = Math.max(1, Math.min(os.availableParallelism(), count))
   const started = performance.now()
   const failures: Array<Required<Report>> = []
   let done = 0
-  const show = () => {
+  const showProgress = () => {
     const seconds = (performance.now() - started) / 1000
     const filled = Math.round((done / count) * 30)
     const bar = "#".repeat(filled).padEnd(30, ".")
@@ -82,7 +82,7 @@ const lead = async (count: number): Promise<boolean> => {
       child.on("message", (report: Report) => {
         if (report.problems === undefined) done++
         else failures.push(report as Required<Report>)
-        if (process.stderr.isTTY || done === count) show()
+        if (process.stderr.isTTY || done === count) showProgress()
       })
       child.on("exit", () => resolve())
     })))
@@ -101,8 +101,8 @@ const lead = async (count: number): Promise<boolean> => {
 const [from, count] = [Number(values.from), Number(values.seeds)]
 if (values.worker !== undefined) {
   const [index, step] = values.worker.split("/").map(Number)
-  await work(index!, step!, from, count)
+  await runWorker(index!, step!, from, count)
 } else {
-  const isFine = values.seed === undefined ? await lead(count) : await tell(Number(values.seed))
-  process.exitCode = isFine ? 0 : 1
+  const passed = values.seed === undefined ? await runAll(count) : await replaySeed(Number(values.seed))
+  process.exitCode = passed ? 0 : 1
 }

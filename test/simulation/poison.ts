@@ -6,12 +6,12 @@ import { DgenServer, DgenQueue, Tenant } from "effect-dgen"
 import { CurrentAttempt } from "../../src/internal/transaction/service.ts"
 import * as Check from "../../src/testing/Check.ts"
 import type { World } from "../../src/testing/Simulation.ts"
-import { drained } from "./journal.ts"
-import { again } from "./retry.ts"
+import { awaitDrained } from "./journal.ts"
+import { retryOnBackendError } from "./retry.ts"
 
 const THRESHOLD = 3
 
-export class Sieve extends DgenServer.Service<Sieve>()("Sieve", {
+export class Processor extends DgenServer.Service<Processor>()("Sieve", {
   state: Schema.Array(Schema.String),
   messages: {
     Sift: DgenServer.cast({ payload: Schema.String }),
@@ -19,7 +19,7 @@ export class Sieve extends DgenServer.Service<Sieve>()("Sieve", {
   }
 }) {}
 
-export interface Told {
+export interface Observations {
   readonly acknowledged: Map<string, Array<string>>
   readonly poison: Set<string>
   /** Which attempts of each poison message were seen. */
@@ -30,7 +30,7 @@ export interface Told {
   readonly problems: Array<string>
 }
 
-export const makeTold = (): Told => ({
+export const makeObservations = (): Observations => ({
   acknowledged: new Map(),
   poison: new Set(),
   attempts: new Map(),
@@ -41,102 +41,102 @@ export const makeTold = (): Told => ({
 
 const isPoison = (id: string): boolean => id.startsWith("poison")
 
-const sift = (told: Told) =>
+const recordAttempt = (observed: Observations) =>
   Effect.fnUntraced(function*(id: string, attempt: number) {
     const transaction = yield* CurrentAttempt
-    const before = told.handled.get(transaction) ?? 0
-    told.handled.set(transaction, before + 1)
-    if (attempt > 1 && before > 0) told.problems.push(`attempt ${attempt} of ${id} ran in a batch behind others`)
+    const before = observed.handled.get(transaction) ?? 0
+    observed.handled.set(transaction, before + 1)
+    if (attempt > 1 && before > 0) observed.problems.push(`attempt ${attempt} of ${id} ran in a batch behind others`)
     if (!isPoison(id)) return
-    told.attempts.set(id, (told.attempts.get(id) ?? new Set()).add(attempt))
+    observed.attempts.set(id, (observed.attempts.get(id) ?? new Set()).add(attempt))
     return yield* Effect.die(new Error(`${id} cannot be handled`))
   })
 
-const behaviourOf = (told: Told) =>
-  Sieve.behaviour({
+const makeBehaviour = (observed: Observations) =>
+  Processor.behaviour({
     init: Effect.succeed([]),
     handlers: {
-      Sift: (id, state, { attempt }) => Effect.as(sift(told)(id, attempt), DgenServer.noReply([...state, id])),
-      Ask: (id, state, { attempt }) => Effect.as(sift(told)(id, attempt), DgenServer.reply(undefined, [...state, id]))
+      Sift: (id, state, { attempt }) => Effect.as(recordAttempt(observed)(id, attempt), DgenServer.noReply([...state, id])),
+      Ask: (id, state, { attempt }) => Effect.as(recordAttempt(observed)(id, attempt), DgenServer.reply(undefined, [...state, id]))
     }
   })
 
 /** One life of a server. */
-export const serve = (told: Told, consumeK: number) =>
+export const serve = (observed: Observations, consumeK: number) =>
   Effect.gen(function*() {
-    yield* Sieve.start(behaviourOf(told), { tuid: ["Sieve"], consumeK, deadLetterThreshold: THRESHOLD })
+    yield* Processor.start(makeBehaviour(observed), { tuid: ["Sieve"], consumeK, deadLetterThreshold: THRESHOLD })
     return yield* Effect.never
   }).pipe(
     Effect.scoped,
-    Effect.retry(again),
-    Effect.provide(Sieve.layerDeadLetter(({ attempts, payload }) =>
+    Effect.retry(retryOnBackendError),
+    Effect.provide(Processor.layerDeadLetter(({ attempts, payload }) =>
       Effect.sync(() => {
-        told.letters.push(payload as string)
-        if (attempts !== THRESHOLD) told.problems.push(`${payload} is a dead letter after ${attempts} attempts`)
+        observed.letters.push(payload as string)
+        if (attempts !== THRESHOLD) observed.problems.push(`${payload} is a dead letter after ${attempts} attempts`)
       })
     )),
     Effect.provide(Tenant.layer(["sieve"]))
   )
 
 /** One life of a sender: every fourth message is poison. */
-export const send = (told: Told, sender: string, count: number) =>
+export const send = (observed: Observations, sender: string, count: number) =>
   Effect.gen(function*() {
-    const sieve = yield* Sieve.client()
+    const processor = yield* Processor.client()
     const ordered: Array<string> = []
-    told.acknowledged.set(sender, ordered)
+    observed.acknowledged.set(sender, ordered)
     for (let i = 0; i < count; i++) {
       const id = i % 4 === 1 ? `poison-${sender}-${i}` : `${sender}-${i}`
       const exit = yield* Effect.exit(
-        i % 3 === 1 ? sieve.call("Ask", id, { timeout: "3 minutes" }) : sieve.cast("Sift", id)
+        i % 3 === 1 ? processor.call("Ask", id, { timeout: "3 minutes" }) : processor.cast("Sift", id)
       )
       if (Exit.isSuccess(exit)) {
         if (!isPoison(id)) ordered.push(id)
-        else if (i % 3 === 1) told.problems.push(`the call ${id} was answered`)
-        else told.poison.add(id)
+        else if (i % 3 === 1) observed.problems.push(`the call ${id} was answered`)
+        else observed.poison.add(id)
         continue
       }
       const error: any = exit.cause.reasons.find((reason) => reason._tag === "Fail")?.error
       if (error?._tag !== "DeadLettered") continue
-      told.poison.add(id)
-      if (!isPoison(id)) told.problems.push(`${id} became a dead letter`)
+      observed.poison.add(id)
+      if (!isPoison(id)) observed.problems.push(`${id} became a dead letter`)
     }
   }).pipe(Effect.provide(Tenant.layer(["sieve"])))
 
 /** What lies where, once everything that was sent is handled. */
-export const settle = (world: World, told: Told) =>
+export const settle = (world: World, observed: Observations) =>
   Effect.gen(function*() {
     yield* world.stopFaults
-    yield* world.spawn("last server", serve(told, 5))
+    yield* world.spawn("last server", serve(observed, 5))
     return yield* Effect.gen(function*() {
-      const sieve = yield* Sieve.client()
-      const isDone = yield* drained(sieve)
-      const letters = (yield* Tenant.transact(DgenQueue.peekDeadLetters(Sieve.queue(), { limit: 100 }))).items
+      const processor = yield* Processor.client()
+      const isDone = yield* awaitDrained(processor)
+      const letters = (yield* Tenant.transact(DgenQueue.peekDeadLetters(Processor.queue(), { limit: 100 }))).items
       return {
         isDone,
-        state: (yield* sieve.state)!,
+        state: (yield* processor.state)!,
         letters: letters.map(({ attempts, payload }) => ({ attempts, id: payload as string })),
-        count: yield* Tenant.transact(DgenQueue.deadLetterCount(Sieve.queue()))
+        count: yield* Tenant.transact(DgenQueue.deadLetterCount(Processor.queue()))
       }
     }).pipe(Effect.provide(Tenant.layer(["sieve"])))
   })
 
 /** What does not hold, in words. */
 export const check = (
-  told: Told,
-  found: Effect.Success<ReturnType<typeof settle>>,
+  observed: Observations,
+  final: Effect.Success<ReturnType<typeof settle>>,
   died: boolean
 ): ReadonlyArray<string> => {
-  const problems = [...told.problems, ...Check.exactlyOnce({ acknowledged: told.acknowledged }, found.state)]
-  if (!found.isDone) problems.push("what was sent is not handled after an hour")
-  const dead = found.letters.map((letter) => letter.id)
-  for (const problem of Check.exactlyOnce({ acknowledged: new Map([...told.poison].map((id) => [id, [id]])) }, dead)) {
+  const problems = [...observed.problems, ...Check.exactlyOnce({ acknowledged: observed.acknowledged }, final.state)]
+  if (!final.isDone) problems.push("what was sent is not handled after an hour")
+  const dead = final.letters.map((letter) => letter.id)
+  for (const problem of Check.exactlyOnce({ acknowledged: new Map([...observed.poison].map((id) => [id, [id]])) }, dead)) {
     problems.push(`dead letters: ${problem}`)
   }
-  for (const problem of Check.actions(told.letters, dead, { all: !died })) problems.push(`dead letters: ${problem}`)
-  if (found.count !== dead.length) problems.push(`${dead.length} dead letters are counted as ${found.count}`)
-  for (const { attempts, id } of found.letters) {
+  for (const problem of Check.actions(observed.letters, dead, { all: !died })) problems.push(`dead letters: ${problem}`)
+  if (final.count !== dead.length) problems.push(`${dead.length} dead letters are counted as ${final.count}`)
+  for (const { attempts, id } of final.letters) {
     if (!isPoison(id)) problems.push(`${id} is a dead letter`)
-    const seen = [...told.attempts.get(id) ?? []].sort((a, b) => a - b)
+    const seen = [...observed.attempts.get(id) ?? []].sort((a, b) => a - b)
     if (attempts !== THRESHOLD || seen.join() !== "1,2,3") {
       problems.push(`${id} is a dead letter after ${attempts} attempts, and these were made: ${seen.join()}`)
     }

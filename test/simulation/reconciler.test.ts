@@ -7,72 +7,72 @@ import { moveAlarm } from "../../src/internal/server/storage/alarmIndex.ts"
 import * as Rows from "../../src/internal/server/timers/storage.ts"
 import { CurrentAttempt } from "../../src/internal/transaction/service.ts"
 import { CurrentTenant } from "../../src/internal/tenant/service.ts"
-import { Bee, host, test, tuidOf } from "./counters.ts"
+import { Counter, host, test, makeTuid } from "./counters.ts"
 
-const keysOf = (tuid: ReadonlyArray<string | number>) =>
+const serverKeys = (tuid: ReadonlyArray<string | number>) =>
   Effect.map(CurrentTenant, ({ prefix }) => new ServerKeys(prefix, tuid, { name: "Bee", hosted: true }))
 
 describe("a host that looks", () => {
   test("finds servers whose queue is not empty and that have no entry, a few a minute", (world) =>
     Effect.gen(function*() {
-      const bees = yield* Effect.forEach([0, 1, 2], (bee) => Bee.client({ tuid: tuidOf(bee) }))
-      for (const [bee, client] of bees.entries()) {
+      const counters = yield* Effect.forEach([0, 1, 2], (counter) => Counter.client({ tuid: makeTuid(counter) }))
+      for (const [counter, client] of counters.entries()) {
         yield* client.cast("Fly")
-        const { ref } = yield* keysOf(tuidOf(bee))
+        const { ref } = yield* serverKeys(makeTuid(counter))
         yield* Tenant.transact(Effect.map(CurrentAttempt, (tx) => tx.clear(ref.readyKey)))
       }
       yield* world.spawn("host", host)
       yield* Effect.sleep("40 seconds")
-      for (const client of bees) assert.isUndefined(yield* client.state)
+      for (const client of counters) assert.isUndefined(yield* client.state)
       yield* Effect.sleep("1 minute")
-      for (const client of bees) assert.strictEqual(yield* client.state, 1)
+      for (const client of counters) assert.strictEqual(yield* client.state, 1)
     }))
 
   test("finds timers that nobody is woken for", (world) =>
     Effect.gen(function*() {
-      const bee = yield* Bee.client({ tuid: tuidOf(1) })
-      yield* bee.castLater("Fly", { delay: "1 second" })
-      const { ref } = yield* keysOf(tuidOf(1))
+      const counter = yield* Counter.client({ tuid: makeTuid(1) })
+      yield* counter.castLater("Fly", { delay: "1 second" })
+      const { ref } = yield* serverKeys(makeTuid(1))
       yield* Tenant.transact(Effect.map(CurrentAttempt, (tx) => {
         tx.clearRange(ref.indexes.alarmKey(0, ref.tuid), ref.indexes.alarmKey(1e14, ref.tuid))
       }))
       yield* world.spawn("host", host)
       yield* Effect.sleep("100 seconds")
-      assert.strictEqual(yield* bee.state, 1)
+      assert.strictEqual(yield* counter.state, 1)
     }))
 
   test("begins timers anew that a wrong clock has put further ahead than they can reach, behind many that are not", (world) =>
     Effect.gen(function*() {
       for (let other = 10; other < 40; other++) {
-        const client = yield* Bee.client({ tuid: tuidOf(other) })
+        const client = yield* Counter.client({ tuid: makeTuid(other) })
         yield* client.castLater("Fly", { delay: "36500 days" })
       }
-      const bee = yield* Bee.client({ tuid: tuidOf(1) })
-      yield* bee.castLater("Fly", { every: "10 seconds", id: "often" })
-      yield* putAhead(365 * 86_400_000)
+      const counter = yield* Counter.client({ tuid: makeTuid(1) })
+      yield* counter.castLater("Fly", { every: "10 seconds", id: "often" })
+      yield* moveTimerAhead(365 * 86_400_000)
       yield* world.spawn("host", host)
       yield* Effect.sleep("10 minutes")
-      assert.isAbove((yield* bee.state) ?? 0, 10)
+      assert.isAbove((yield* counter.state) ?? 0, 10)
     }))
 })
 
 /** Moves the timer and its wake-up, as if a clock that was ahead had sent it last. */
-const putAhead = (millis: number) =>
+const moveTimerAhead = (millis: number) =>
   Effect.gen(function*() {
-    const keys = yield* keysOf(tuidOf(1))
+    const keys = yield* serverKeys(makeTuid(1))
     yield* Tenant.transact(Effect.gen(function*() {
       const tx = yield* CurrentAttempt
       const id = Rows.idKey(keys, "often")
-      const held = Rows.decodeIdRecord(yield* tx.get(id))!
+      const record = Rows.decodeIdRecord(yield* tx.get(id))!
       const rows = yield* tx.getRange(
         keys.timers,
-        new ServerKeys(tx.prefix, tuidOf(2), { name: "Bee", hosted: true }).prefix
+        new ServerKeys(tx.prefix, makeTuid(2), { name: "Bee", hosted: true }).prefix
       )
       const [row] = Rows.assemble(keys, rows.slice(0, 1), true)
-      const position = { ...held.position!, due: held.position!.due + millis }
-      Rows.clear(tx, keys, held.position!, held.generation)
+      const position = { ...record.position!, due: record.position!.due + millis }
+      Rows.clear(tx, keys, record.position!, record.generation)
       Rows.write(tx, keys, { ...row!.timer!, ...position })
-      tx.set(id, Rows.encodeIdRecord({ generation: held.generation, position }))
-      moveAlarm(tx, keys, held.position!.due, position.due)
+      tx.set(id, Rows.encodeIdRecord({ generation: record.generation, position }))
+      moveAlarm(tx, keys, record.position!.due, position.due)
     }))
   })

@@ -2,7 +2,7 @@
 import { Schedule } from "effect"
 import { BackendError } from "effect-dgen"
 
-export const again = {
+export const retryOnBackendError = {
   while: (error: unknown): boolean => BackendError.isBackendError(error),
   schedule: Schedule.spaced("200 millis")
 }

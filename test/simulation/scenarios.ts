@@ -6,11 +6,11 @@ import { allFaults, type Faults, run, type SimulationStuck, type World } from ".
 import * as Callers from "./callers.ts"
 import * as Contention from "./contention.ts"
 import * as Hosting from "./hosting.ts"
-import * as Tills from "./idempotency.ts"
+import * as Idempotency from "./idempotency.ts"
 import * as Jobs from "./jobs.ts"
 import * as Journal from "./journal.ts"
 import * as Kill from "./kill.ts"
-import * as Linear from "./linearizability.ts"
+import * as Linearizability from "./linearizability.ts"
 import * as Poison from "./poison.ts"
 
 /** How one seed of a scenario went. */
@@ -29,48 +29,48 @@ export interface Scenario {
 const died = (history: ReadonlyArray<string>): boolean => history.some((line) => / dies | killed/.test(line))
 
 /** What does not belong in a tenant, when all is over. */
-const foreign = (tenant: string) =>
+const checkTenant = (tenant: string) =>
   Stream.runCollect(Admin.tenants.check()).pipe(
     Effect.map((found) => Array.from(found, ({ kind, problem, subject }) => `${subject}, ${kind}: ${problem}`)),
     Effect.provide(Tenant.layer([tenant]))
   )
 
 /** A scenario: each seed has what it is told anew, a program, and what must hold of both. */
-const scenario = <Told, A, E>(options: {
+const scenario = <Observations, A, E>(options: {
   readonly name: string
   readonly tenant: string
   readonly faults: Faults
-  readonly told: () => Told
-  readonly program: (world: World, told: Told) => Effect.Effect<A, E, Backend.Backend | Scope.Scope>
-  readonly check: (told: Told, found: A, died: boolean) => ReadonlyArray<string>
+  readonly makeObservations: () => Observations
+  readonly program: (world: World, observed: Observations) => Effect.Effect<A, E, Backend.Backend | Scope.Scope>
+  readonly check: (observed: Observations, found: A, died: boolean) => ReadonlyArray<string>
 }): Scenario => ({
   name: options.name,
   run: (seed) => {
-    const told = options.told()
+    const observed = options.makeObservations()
     const program = (world: World) =>
       Effect.gen(function*() {
-        const found = yield* options.program(world, told)
+        const found = yield* options.program(world, observed)
         yield* world.stopFaults
-        return { found, foreign: yield* foreign(options.tenant) }
+        return { found, findings: yield* checkTenant(options.tenant) }
       })
     return run({ seed, faults: options.faults }, program).pipe(
       Effect.mapError((error) => error as SimulationStuck | Error),
       Effect.map((result) => ({
         ...result,
-        problems: [...options.check(told, result.value.found, died(result.history)), ...result.value.foreign]
+        problems: [...options.check(observed, result.value.found, died(result.history)), ...result.value.findings]
       }))
     )
   }
 })
 
 /** Deaths come with an end to some checks: scenarios without them hold actions to exactly once. */
-const { death: _death, ...survivable } = allFaults
+const { death: _death, ...noCrashes } = allFaults
 
 /** The store fails, and all processes go on in time. */
-const { pause: _pause, ...lively } = survivable
+const { pause: _pause, ...noCrashesOrPauses } = noCrashes
 
 /** Every commit's fate is known, and everybody goes on in time. */
-const { commitUnknown: _unknown, ...known } = lively
+const { commitUnknown: _unknown, ...knownCommitsOnly } = noCrashesOrPauses
 
 const RESTART = { restart: true }
 
@@ -89,18 +89,18 @@ const journal = (name: string, faults: Faults): Scenario =>
     name,
     tenant: "journal",
     faults,
-    told: Journal.makeTold,
+    makeObservations: Journal.makeObservations,
     check: Journal.check,
-    program: Effect.fnUntraced(function*(world, told) {
+    program: Effect.fnUntraced(function*(world, observed) {
       const lockTimeout = "5 seconds"
-      yield* world.spawn("server one", Journal.serve(told, { lockTimeout, consumeK: 1 }), RESTART)
-      yield* world.spawn("server two", Journal.serve(told, { lockTimeout, consumeK: 7 }), RESTART)
+      yield* world.spawn("server one", Journal.serve(observed, { lockTimeout, consumeK: 1 }), RESTART)
+      yield* world.spawn("server two", Journal.serve(observed, { lockTimeout, consumeK: 7 }), RESTART)
       yield* awaitAll(world, {
-        a: Journal.send(told, "a", 18),
-        b: Journal.send(told, "b", 18),
-        c: Journal.send(told, "c", 18)
+        a: Journal.send(observed, "a", 18),
+        b: Journal.send(observed, "b", 18),
+        c: Journal.send(observed, "c", 18)
       })
-      return yield* Journal.settle(world, told)
+      return yield* Journal.settle(world, observed)
     })
   })
 
@@ -109,13 +109,13 @@ const poison = (name: string, faults: Faults): Scenario =>
     name,
     tenant: "sieve",
     faults,
-    told: Poison.makeTold,
+    makeObservations: Poison.makeObservations,
     check: Poison.check,
-    program: Effect.fnUntraced(function*(world, told) {
-      yield* world.spawn("server one", Poison.serve(told, 1), RESTART)
-      yield* world.spawn("server two", Poison.serve(told, 7), RESTART)
-      yield* awaitAll(world, { a: Poison.send(told, "a", 12), b: Poison.send(told, "b", 12) })
-      return yield* Poison.settle(world, told)
+    program: Effect.fnUntraced(function*(world, observed) {
+      yield* world.spawn("server one", Poison.serve(observed, 1), RESTART)
+      yield* world.spawn("server two", Poison.serve(observed, 7), RESTART)
+      yield* awaitAll(world, { a: Poison.send(observed, "a", 12), b: Poison.send(observed, "b", 12) })
+      return yield* Poison.settle(world, observed)
     })
   })
 
@@ -124,20 +124,20 @@ const callers = (name: string, faults: Faults, all: boolean): Scenario =>
     name,
     tenant: "desk",
     faults,
-    told: Callers.makeTold,
-    program: Effect.fnUntraced(function*(world, told) {
+    makeObservations: Callers.makeObservations,
+    program: Effect.fnUntraced(function*(world, observed) {
       const servers = [
         yield* world.spawn("server one", Callers.serve(1), RESTART),
         yield* world.spawn("server two", Callers.serve(7), RESTART)
       ]
-      const dying = all ? [] : [yield* world.spawn("dying", Callers.call(told, "dying", 20))]
-      const calling = awaitAll(world, { a: Callers.call(told, "a", 15), b: Callers.call(told, "b", 15) })
+      const dying = all ? [] : [yield* world.spawn("dying", Callers.call(observed, "dying", 20))]
+      const calling = awaitAll(world, { a: Callers.call(observed, "a", 15), b: Callers.call(observed, "b", 15) })
       const killing = Effect.andThen(Effect.sleep("4 seconds"), Effect.forEach(dying, (process) => process.kill))
       const [ended] = yield* Effect.all([calling, killing], { concurrency: "unbounded" })
       return yield* Callers.settle(world, [...servers, ...ended])
     }),
-    check: (told: Callers.Told, found: Effect.Success<ReturnType<typeof Callers.settle>>) =>
-      Callers.check(told, found, { all })
+    check: (observed: Callers.Observations, found: Effect.Success<ReturnType<typeof Callers.settle>>) =>
+      Callers.check(observed, found, { all })
   })
 
 const kill = (name: string, faults: Faults): Scenario =>
@@ -145,29 +145,29 @@ const kill = (name: string, faults: Faults): Scenario =>
     name,
     tenant: "doomed",
     faults,
-    told: Kill.makeTold,
+    makeObservations: Kill.makeObservations,
     check: Kill.check,
-    program: Effect.fnUntraced(function*(world, told) {
-      yield* world.spawn("server one", Kill.serve(told, { consumeK: 1 }))
-      yield* world.spawn("server two", Kill.serve(told, { consumeK: 5 }))
+    program: Effect.fnUntraced(function*(world, observed) {
+      yield* world.spawn("server one", Kill.serve(observed, { consumeK: 1 }))
+      yield* world.spawn("server two", Kill.serve(observed, { consumeK: 5 }))
       // whoever starts it later would begin its second life
-      while (told.started < 2) yield* Effect.sleep("1 second")
-      yield* awaitAll(world, { a: Kill.use(told), b: Kill.use(told), killer: Kill.end(told) })
+      while (observed.started < 2) yield* Effect.sleep("1 second")
+      yield* awaitAll(world, { a: Kill.use(observed), b: Kill.use(observed), killer: Kill.end(observed) })
       return yield* Kill.settle(world)
     })
   })
 
-const linear = (name: string, faults: Faults): Scenario =>
+const linearizability = (name: string, faults: Faults): Scenario =>
   scenario({
     name,
     tenant: "shelf",
     faults,
-    told: Linear.makeTold,
-    check: Linear.check,
-    program: Effect.fnUntraced(function*(world, told) {
-      yield* world.spawn("server one", Linear.serve(told, 1, 1))
-      yield* world.spawn("server two", Linear.serve(told, 4, undefined), RESTART)
-      yield* awaitAll(world, { a: Linear.send(told, 2), b: Linear.send(told, 3) })
+    makeObservations: Linearizability.makeObservations,
+    check: Linearizability.check,
+    program: Effect.fnUntraced(function*(world, observed) {
+      yield* world.spawn("server one", Linearizability.serve(observed, 1, 1))
+      yield* world.spawn("server two", Linearizability.serve(observed, 4, undefined), RESTART)
+      yield* awaitAll(world, { a: Linearizability.send(observed, 2), b: Linearizability.send(observed, 3) })
       yield* Effect.sleep("1 minute")
     })
   })
@@ -180,11 +180,11 @@ const contention = (name: string): Scenario =>
     name,
     tenant: "journal",
     faults: slow,
-    told: () => ({ conflicts: new Map() as Contention.Conflicts, journal: Journal.makeTold() }),
-    check: (told) => Contention.check(told.conflicts),
-    program: Effect.fnUntraced(function*(world, told) {
-      const { conflicts } = told
-      const consumer = Contention.counted(conflicts, "the consumer", Contention.consume(told.journal))
+    makeObservations: () => ({ conflicts: new Map() as Contention.Conflicts, journal: Journal.makeObservations() }),
+    check: (observed) => Contention.check(observed.conflicts),
+    program: Effect.fnUntraced(function*(world, observed) {
+      const { conflicts } = observed
+      const consumer = Contention.countConflicts(conflicts, "the consumer", Contention.consume(observed.journal))
       yield* world.spawn("consumer", consumer)
       // who makes a directory, or a server, has others to conflict with
       yield* Effect.sleep("1 minute")
@@ -194,7 +194,7 @@ const contention = (name: string): Scenario =>
         Object.fromEntries(
           ["a", "b", "c"].map((name) => [
             name,
-            Contention.counted(conflicts, `sender ${name}`, Contention.push(name, 15))
+            Contention.countConflicts(conflicts, `sender ${name}`, Contention.push(name, 15))
           ])
         )
       )
@@ -203,21 +203,21 @@ const contention = (name: string): Scenario =>
   })
 
 /** Two consumers and messages that leave the state as it is: nothing but their own places keeps them from being taken twice. */
-const rivals = (name: string): Scenario =>
+const competingConsumers = (name: string): Scenario =>
   scenario({
     name,
     tenant: "journal",
     faults: slow,
-    told: Journal.makeTold,
+    makeObservations: Journal.makeObservations,
     check: Journal.check,
-    program: Effect.fnUntraced(function*(world, told) {
-      yield* world.spawn("server one", Journal.serve(told, { consumeK: 1 }, { urges: 0 }))
-      yield* world.spawn("server two", Journal.serve(told, { consumeK: 7 }, { urges: 0 }))
+    program: Effect.fnUntraced(function*(world, observed) {
+      yield* world.spawn("server one", Journal.serve(observed, { consumeK: 1 }, { priorityCasts: 0 }))
+      yield* world.spawn("server two", Journal.serve(observed, { consumeK: 7 }, { priorityCasts: 0 }))
       yield* awaitAll(world, {
-        a: Journal.send(told, "a", 15, "tally"),
-        b: Journal.send(told, "b", 15, "tally")
+        a: Journal.send(observed, "a", 15, "tally"),
+        b: Journal.send(observed, "b", 15, "tally")
       })
-      return yield* Journal.settle(world, told)
+      return yield* Journal.settle(world, observed)
     })
   })
 
@@ -226,15 +226,15 @@ const jobs = (name: string, faults: Faults, isSteady: boolean): Scenario =>
     name,
     tenant: "jobs",
     faults,
-    told: Jobs.makeKnown,
-    program: Effect.fnUntraced(function*(world, told) {
-      yield* world.spawn("worker one", Jobs.work(told), RESTART)
-      yield* world.spawn("worker two", Jobs.work(told), RESTART)
-      yield* awaitAll(world, { a: Jobs.create(told, "a", 10), b: Jobs.create(told, "b", 10) }, true)
-      return yield* Jobs.settle(world, told)
+    makeObservations: Jobs.makeObservations,
+    program: Effect.fnUntraced(function*(world, observed) {
+      yield* world.spawn("worker one", Jobs.work(observed), RESTART)
+      yield* world.spawn("worker two", Jobs.work(observed), RESTART)
+      yield* awaitAll(world, { a: Jobs.create(observed, "a", 10), b: Jobs.create(observed, "b", 10) }, true)
+      return yield* Jobs.settle(world, observed)
     }),
-    check: (told: Jobs.Known, found: Effect.Success<ReturnType<typeof Jobs.settle>>) =>
-      Jobs.check(told, found, isSteady)
+    check: (observed: Jobs.Observations, found: Effect.Success<ReturnType<typeof Jobs.settle>>) =>
+      Jobs.check(observed, found, isSteady)
   })
 
 const hosting = (name: string, faults: Faults, host = Hosting.host): Scenario =>
@@ -242,63 +242,63 @@ const hosting = (name: string, faults: Faults, host = Hosting.host): Scenario =>
     name,
     tenant: "ward",
     faults,
-    told: Hosting.makeTold,
-    check: (told: Hosting.Told, found: Effect.Success<ReturnType<typeof Hosting.settle>>) => Hosting.check(told, found),
-    program: Effect.fnUntraced(function*(world, told) {
+    makeObservations: Hosting.makeObservations,
+    check: (observed: Hosting.Observations, found: Effect.Success<ReturnType<typeof Hosting.settle>>) => Hosting.check(observed, found),
+    program: Effect.fnUntraced(function*(world, observed) {
       const clock = yield* Clock.Clock
-      told.now = () => clock.currentTimeMillisUnsafe()
+      observed.now = () => clock.currentTimeMillisUnsafe()
       const small = { concurrency: 2, maxResident: 2, idleTimeToLive: "3 seconds" } as const
-      yield* world.spawn("host one", host(told, { consumeK: 1 }), RESTART)
-      yield* world.spawn("host two", host(told, { ...small, consumeK: 7 }), RESTART)
-      yield* world.spawn("host three", host(told, { maxLocked: 1 }), RESTART)
-      yield* world.spawn("guest", Hosting.guest(told), RESTART)
+      yield* world.spawn("host one", host(observed, { consumeK: 1 }), RESTART)
+      yield* world.spawn("host two", host(observed, { ...small, consumeK: 7 }), RESTART)
+      yield* world.spawn("host three", host(observed, { maxLocked: 1 }), RESTART)
+      yield* world.spawn("guest", Hosting.transientHosts(observed), RESTART)
       yield* world.spawn("tick", Hosting.setTick, RESTART)
-      yield* Effect.forkScoped(Hosting.watch(told))
+      yield* Effect.forkScoped(Hosting.watch(observed))
       yield* awaitAll(world, {
-        a: Hosting.send(told, "a", 18),
-        b: Hosting.send(told, "b", 18),
-        c: Hosting.send(told, "c", 18)
+        a: Hosting.send(observed, "a", 18),
+        b: Hosting.send(observed, "b", 18),
+        c: Hosting.send(observed, "c", 18)
       })
-      return yield* Hosting.settle(world, told)
+      return yield* Hosting.settle(world, observed)
     })
   })
 
-const tills = (name: string, faults: Faults, isHosted: boolean): Scenario =>
+const idempotency = (name: string, faults: Faults, isHosted: boolean): Scenario =>
   scenario({
     name,
     tenant: "tills",
     faults,
-    told: Tills.makeTold,
-    check: (told: Tills.Told, found: Effect.Success<ReturnType<typeof Tills.settle>>) => Tills.check(told, found),
-    program: Effect.fnUntraced(function*(world, told) {
-      yield* world.spawn("server one", Tills.serve(told, isHosted, { consumeK: 1 }), RESTART)
-      yield* world.spawn("server two", Tills.serve(told, isHosted, { consumeK: 5 }), RESTART)
+    makeObservations: Idempotency.makeObservations,
+    check: (observed: Idempotency.Observations, found: Effect.Success<ReturnType<typeof Idempotency.settle>>) => Idempotency.check(observed, found),
+    program: Effect.fnUntraced(function*(world, observed) {
+      yield* world.spawn("server one", Idempotency.serve(observed, isHosted, { consumeK: 1 }), RESTART)
+      yield* world.spawn("server two", Idempotency.serve(observed, isHosted, { consumeK: 5 }), RESTART)
       yield* awaitAll(world, {
-        a: Tills.send(told, isHosted, 18),
-        b: Tills.send(told, isHosted, 18)
+        a: Idempotency.send(observed, isHosted, 18),
+        b: Idempotency.send(observed, isHosted, 18)
       }, true)
-      return yield* Tills.settle(world, told, isHosted)
+      return yield* Idempotency.settle(world, observed, isHosted)
     })
   })
 
 export const scenarios: ReadonlyArray<Scenario> = [
   journal("all", allFaults),
-  journal("survivors", survivable),
+  journal("survivors", noCrashes),
   poison("poison", allFaults),
-  poison("poison-survivors", survivable),
-  callers("callers", { ...lively, death: 0.001 }, false),
-  callers("patience", known, true),
-  kill("kill", lively),
-  linear("linear", allFaults),
+  poison("poison-survivors", noCrashes),
+  callers("callers", { ...noCrashesOrPauses, death: 0.001 }, false),
+  callers("patience", knownCommitsOnly, true),
+  kill("kill", noCrashesOrPauses),
+  linearizability("linear", allFaults),
   contention("contention"),
-  rivals("rivals"),
+  competingConsumers("rivals"),
   hosting("hosting", allFaults),
-  hosting("hosting-clocks", allFaults, Hosting.hostBySetClock),
-  hosting("hosting-survivors", survivable),
-  tills("tills", allFaults, false),
-  tills("tills-survivors", survivable, false),
-  tills("tills-hosted", allFaults, true),
-  tills("tills-hosted-survivors", survivable, true),
+  hosting("hosting-clocks", allFaults, Hosting.hostWithClockJumps),
+  hosting("hosting-survivors", noCrashes),
+  idempotency("tills", allFaults, false),
+  idempotency("tills-survivors", noCrashes, false),
+  idempotency("tills-hosted", allFaults, true),
+  idempotency("tills-hosted-survivors", noCrashes, true),
   jobs("jobs", allFaults, false),
   jobs("jobs-steady", { conflict: 0.05, commitUnknown: 0.03, lostWatch: 0.1, spuriousWatch: 0.1 }, true)
 ]

@@ -8,9 +8,9 @@ import { Admin, DgenServer, DgenQueue, Tenant } from "effect-dgen"
 
 export const ACCOUNTS = [0, 1, 2]
 
-const FIRST_BALANCE = 1_000
+const INITIAL_BALANCE = 1_000
 
-export const tuidOf = (account: number) => ["account", account]
+export const makeTuid = (account: number) => ["account", account]
 
 export const VICTIM = ["victim"]
 
@@ -41,11 +41,11 @@ export class Account extends DgenServer.Service<Account>()("Account", {
 }) {}
 
 const behaviour = Account.behaviour({
-  init: Effect.succeed({ balance: FIRST_BALANCE, tickets: 0, waiting: [], isBroken: false, applied: [] }),
+  init: Effect.succeed({ balance: INITIAL_BALANCE, tickets: 0, waiting: [], isBroken: false, applied: [] }),
   handlers: {
     Move: ({ amount, to }, state) =>
       Effect.as(
-        Effect.orDie(Account.castTx("Receive", { amount }, { tuid: tuidOf(to) })),
+        Effect.orDie(Account.castTx("Receive", { amount }, { tuid: makeTuid(to) })),
         DgenServer.noReply({ ...state, balance: state.balance - amount })
       ),
     Receive: ({ amount }, state) => DgenServer.noReply({ ...state, balance: state.balance + amount }),
@@ -80,15 +80,15 @@ const locked = Account.layerLocked({
 })
 
 /** What the processes are told of the accounts. */
-export interface BankTold {
+export interface BankObservations {
   /** Fragile messages of which their senders know that they are taken. */
-  readonly taken: Set<string>
+  readonly accepted: Set<string>
   /** The tickets that callers got. */
   readonly tickets: Array<string>
 }
 
 const start = (account: number, options: DgenServer.Options) =>
-  Account.start(behaviour, { tuid: tuidOf(account), deadLetterThreshold: 2, shutdownGrace: 0, ...options })
+  Account.start(behaviour, { tuid: makeTuid(account), deadLetterThreshold: 2, shutdownGrace: 0, ...options })
 
 /** One life of a process that runs all accounts. */
 export const serveBank = (options: DgenServer.Options) =>
@@ -97,7 +97,7 @@ export const serveBank = (options: DgenServer.Options) =>
   )
 
 /** One life of a sender: messages of all kinds to all accounts. */
-export const sendBank = (told: BankTold, sender: string, options: DgenServer.Options) =>
+export const sendBank = (observed: BankObservations, sender: string, options: DgenServer.Options) =>
   Effect.gen(function*() {
     const accounts = yield* Effect.forEach(ACCOUNTS, (account) => start(account, options))
     for (let i = 0;; i++) {
@@ -109,25 +109,25 @@ export const sendBank = (told: BankTold, sender: string, options: DgenServer.Opt
         ["Fragile", `${id} cast`],
         ["Next"]
       ])
-      told.taken.add(`${id} cast`)
+      observed.accepted.add(`${id} cast`)
       const ticket = yield* Effect.forkChild(Effect.exit(account.call("Ticket", undefined, { timeout: "1 minute" })))
       yield* Effect.yieldNow
       yield* account.cast("Next")
       // one that is answered, or known to have become a dead letter, is not lost
       const exit = yield* Effect.exit(account.call("FragileLocked", `${id} call`, { timeout: "20 seconds" }))
       const error = Exit.isFailure(exit) ? Cause.squash(exit.cause) as { readonly _tag?: string } : undefined
-      if (error === undefined || error._tag === "DeadLettered") told.taken.add(`${id} call`)
+      if (error === undefined || error._tag === "DeadLettered") observed.accepted.add(`${id} call`)
       yield* account.cast("Next")
-      const answer = ticket.pollUnsafe()
-      if (answer !== undefined && Exit.isSuccess(answer) && Exit.isSuccess(answer.value)) {
-        told.tickets.push(`${at} ${answer.value.value}`)
+      const reply = ticket.pollUnsafe()
+      if (reply !== undefined && Exit.isSuccess(reply) && Exit.isSuccess(reply.value)) {
+        observed.tickets.push(`${at} ${reply.value.value}`)
       }
     }
   }).pipe(Effect.provide(locked))
 
 /** Puts all dead letters of the accounts back. Succeeds with how many there were. */
-export const redrive = Effect.forEach(ACCOUNTS, (account) => {
-  const queue = Account.queue({ tuid: tuidOf(account) })
+export const requeueDeadLetters = Effect.forEach(ACCOUNTS, (account) => {
+  const queue = Account.queue({ tuid: makeTuid(account) })
   return Effect.flatMap(
     Effect.map(Tenant.transact(DgenQueue.peekDeadLetters(queue, { limit: 20 })), (page) => page.items),
     (letters) =>
@@ -144,14 +144,14 @@ export const redrive = Effect.forEach(ACCOUNTS, (account) => {
 export const operate = (options: DgenServer.Options) =>
   Effect.gen(function*() {
     for (let round = 0;; round++) {
-      const account = yield* Account.client({ tuid: tuidOf(round % ACCOUNTS.length) })
+      const account = yield* Account.client({ tuid: makeTuid(round % ACCOUNTS.length) })
       yield* account.cast("Break")
       yield* Effect.sleep("30 millis")
       yield* account.cast("Mend")
-      yield* redrive
+      yield* requeueDeadLetters
       if (round % 5 === 0) {
         // The manifest is missing until some process has started an account.
-        yield* Tenant.transact(Admin.servers.unlock("Account", tuidOf(round % ACCOUNTS.length))).pipe(
+        yield* Tenant.transact(Admin.servers.unlock("Account", makeTuid(round % ACCOUNTS.length))).pipe(
           Effect.catchTag("DefinitionUnknown", () => Effect.void)
         )
       }
@@ -167,13 +167,13 @@ export const operate = (options: DgenServer.Options) =>
 
 /** Brings all accounts to rest: mended, and without dead letters. Servers run beside it. */
 export const settleBank = Effect.gen(function*() {
-  const accounts = yield* Effect.forEach(ACCOUNTS, (account) => Account.client({ tuid: tuidOf(account) }))
+  const accounts = yield* Effect.forEach(ACCOUNTS, (account) => Account.client({ tuid: makeTuid(account) }))
   yield* Effect.forEach(accounts, (account) => account.castAll([["Mend"], ["Next"]]))
-  for (let isAtRest = false; !isAtRest;) {
+  for (let isIdle = false; !isIdle;) {
     yield* Effect.sleep("50 millis")
     const lengths = yield* Effect.forEach(accounts, (account) => account.queueLength)
-    const put = yield* redrive
-    isAtRest = put === 0 && lengths.every((length) => length === 0)
+    const requeued = yield* requeueDeadLetters
+    isIdle = requeued === 0 && lengths.every((length) => length === 0)
   }
   yield* Effect.scoped(Effect.flatMap(
     Account.start(behaviour, { tuid: VICTIM, lockTimeout: "1 second" }),
@@ -183,22 +183,22 @@ export const settleBank = Effect.gen(function*() {
 }).pipe(Effect.provide(locked))
 
 /** Makes the consumers of the accounts look again. */
-export const nudge = Effect.forEach(
+export const wakeConsumers = Effect.forEach(
   ACCOUNTS,
-  (account) => Effect.flatMap(Account.client({ tuid: tuidOf(account) }), (client) => client.cast("Next")),
+  (account) => Effect.flatMap(Account.client({ tuid: makeTuid(account) }), (client) => client.cast("Next")),
   { discard: true }
 )
 
 /** What does not hold, in words; nothing when all does. */
-export const checkBank = (told: BankTold, states: ReadonlyArray<State>): ReadonlyArray<string> => {
+export const checkBank = (observed: BankObservations, states: ReadonlyArray<State>): ReadonlyArray<string> => {
   const problems: Array<string> = []
   const total = states.reduce((sum, { balance }) => sum + balance, 0)
-  const expected = ACCOUNTS.length * FIRST_BALANCE
+  const expected = ACCOUNTS.length * INITIAL_BALANCE
   if (total !== expected) problems.push(`the accounts hold ${total} together, and ${expected} were put in`)
   const applied = states.flatMap((state) => state.applied)
-  const once = new Set(applied)
-  if (once.size !== applied.length) problems.push(`${applied.length - once.size} fragile messages were applied twice`)
-  for (const id of told.taken) if (!once.has(id)) problems.push(`${id} was taken, and is lost`)
-  if (new Set(told.tickets).size !== told.tickets.length) problems.push("two callers have one ticket")
+  const distinct = new Set(applied)
+  if (distinct.size !== applied.length) problems.push(`${applied.length - distinct.size} fragile messages were applied twice`)
+  for (const id of observed.accepted) if (!distinct.has(id)) problems.push(`${id} was taken, and is lost`)
+  if (new Set(observed.tickets).size !== observed.tickets.length) problems.push("two callers have one ticket")
   return problems
 }

@@ -21,25 +21,25 @@ export class Journal extends DgenServer.Service<Journal>()("Journal", {
 }) {}
 
 /** What one run of the workload is told, outside of the store. */
-export interface Told {
+export interface Observations {
   /** Messages that their senders know to be sent, with the answers of calls. */
   readonly acknowledged: Map<string, number | undefined>
   /** Messages of which their senders know that nothing was written. */
-  readonly refused: Set<string>
+  readonly rejected: Set<string>
   /** Messages that each sender got through, in its order. */
   readonly order: Map<string, Array<string>>
   /** Actions that ran. */
   readonly actions: Array<string>
   /** Who is in a locked section. */
-  readonly inside: Set<string>
+  readonly inLockedHandler: Set<string>
 }
 
-export const makeTold = (): Told => ({
+export const makeObservations = (): Observations => ({
   acknowledged: new Map(),
-  refused: new Set(),
+  rejected: new Set(),
   order: new Map(),
   actions: [],
-  inside: new Set()
+  inLockedHandler: new Set()
 })
 
 type State = (typeof Journal)["Service"] extends { readonly state: Effect.Effect<infer S | undefined, any> }
@@ -51,18 +51,18 @@ const append = (state: State, id: string, locked: boolean): State => ({
   entries: [...state.entries, { id, locked }]
 })
 
-const did = (id: string) => [Journal.action("Did", id)]
+const appliedActions = (id: string) => [Journal.action("Did", id)]
 
 const behaviour = Journal.behaviour({
   init: Effect.succeed({ entries: [], notes: 0, urgent: [] }),
   handlers: {
     Append: Effect.fnUntraced(function*(id, state) {
       yield* Transaction.add(["applied"], 1)
-      return DgenServer.reply(state.entries.length + 1, append(state, id, false), did(id))
+      return DgenServer.reply(state.entries.length + 1, append(state, id, false), appliedActions(id))
     }),
     Record: Effect.fnUntraced(function*(id, state) {
       yield* Transaction.add(["applied"], 1)
-      return DgenServer.noReply(append(state, id, false), did(id))
+      return DgenServer.noReply(append(state, id, false), appliedActions(id))
     }),
     Slow: (_, state) => DgenServer.lock(state),
     Urgent: (id, state) => DgenServer.noReply({ ...state, urgent: [...state.urgent, id] })
@@ -70,23 +70,23 @@ const behaviour = Journal.behaviour({
 })
 
 /** One life of a server: it consumes until its process ends. */
-export const serve = (told: Told, options: DgenServer.Options) =>
+export const serve = (observed: Observations, options: DgenServer.Options) =>
   Effect.gen(function*() {
     yield* Journal.start(behaviour, { tuid: ["Journal"], ...options })
     return yield* Effect.never
   }).pipe(
     Effect.retry({ while: (error) => BackendError.isBackendError(error) }),
-    Effect.provide(Journal.layerActions({ Did: (id) => Effect.sync(() => void told.actions.push(id)) })),
+    Effect.provide(Journal.layerActions({ Did: (id) => Effect.sync(() => void observed.actions.push(id)) })),
     Effect.provide(Journal.layerLocked({
       Slow: (id) =>
         Effect.as(
           Effect.acquireUseRelease(
-            Effect.sync(() => void told.inside.add(id)),
+            Effect.sync(() => void observed.inLockedHandler.add(id)),
             () => Effect.sleep(id.length * 10),
-            () => Effect.sync(() => void told.inside.delete(id))
+            () => Effect.sync(() => void observed.inLockedHandler.delete(id))
           ),
           DgenServer.update((fresh: State) =>
-            DgenServer.reply(fresh.entries.length + 1, append(fresh, id, true), did(id))
+            DgenServer.reply(fresh.entries.length + 1, append(fresh, id, true), appliedActions(id))
           )
         )
     })),
@@ -94,7 +94,7 @@ export const serve = (told: Told, options: DgenServer.Options) =>
   )
 
 /** One life of a sender: so many messages, one after another, of kinds that the id chooses. */
-export const send = (told: Told, sender: string, count: number) =>
+export const send = (observed: Observations, sender: string, count: number) =>
   Effect.gen(function*() {
     const journal = yield* Journal.client()
     for (let i = 0; i < count; i++) {
@@ -107,22 +107,22 @@ export const send = (told: Told, sender: string, count: number) =>
         : journal.cast("Record", id)
       const exit = yield* Effect.exit(run)
       if (Exit.isSuccess(exit)) {
-        told.acknowledged.set(id, exit.value ?? undefined)
-        told.order.set(sender, [...(told.order.get(sender) ?? []), id])
+        observed.acknowledged.set(id, exit.value ?? undefined)
+        observed.order.set(sender, [...(observed.order.get(sender) ?? []), id])
       } else {
         const error = Exit.findErrorOption(exit)
-        const isRefused = Option.isSome(error) && BackendError.isBackendError(error.value) &&
+        const isRejected = Option.isSome(error) && BackendError.isBackendError(error.value) &&
           !error.value.isMaybeCommitted && kind % 2 === 1
-        if (isRefused) told.refused.add(id)
+        if (isRejected) observed.rejected.add(id)
       }
     }
   }).pipe(Effect.provide(Tenant.layer(["journal"])))
 
 /** The final state, once everything that was sent is handled. */
-export const settle = (world: World, told: Told) =>
+export const settle = (world: World, observed: Observations) =>
   Effect.gen(function*() {
     yield* world.stopFaults
-    yield* world.spawn("last server", serve(told, { lockTimeout: "5 seconds", consumeK: 10 }))
+    yield* world.spawn("last server", serve(observed, { lockTimeout: "5 seconds", consumeK: 10 }))
     return yield* Effect.gen(function*() {
       const journal = yield* Journal.client()
       const isDone = Effect.zipWith(journal.queueLength, journal.locked, (length, locked) => length === 0 && !locked)
@@ -141,20 +141,20 @@ export const settle = (world: World, told: Told) =>
 
 /** What does not hold, in words; nothing when all does. */
 export const check = (
-  told: Told,
+  observed: Observations,
   { applied, state }: { readonly applied: number; readonly state: State },
   died: boolean
 ): ReadonlyArray<string> => {
   const ids = state.entries.map((entry) => entry.id)
-  const place = new Map(ids.map((id, index) => [id, index]))
+  const positions = new Map(ids.map((id, index) => [id, index]))
   const problems = [
-    ...Check.exactlyOnce({ acknowledged: told.order, rejected: told.refused }, ids),
-    ...Check.actions(told.actions, ids, { all: !died })
+    ...Check.exactlyOnce({ acknowledged: observed.order, rejected: observed.rejected }, ids),
+    ...Check.actions(observed.actions, ids, { all: !died })
   ]
-  for (const [id, answer] of told.acknowledged) {
-    const at = place.get(id)
-    if (at !== undefined && answer !== undefined && answer !== at + 1) {
-      problems.push(`${id} was answered ${answer}, and lies at ${at + 1}`)
+  for (const [id, reply] of observed.acknowledged) {
+    const at = positions.get(id)
+    if (at !== undefined && reply !== undefined && reply !== at + 1) {
+      problems.push(`${id} was answered ${reply}, and lies at ${at + 1}`)
     }
   }
   const counted = state.entries.filter((entry) => !entry.locked).length

@@ -31,7 +31,7 @@ const CHECKED =
 
 const rounds = Math.max(1, Math.round(Number(values.seconds) * 1_000 / ROUND_MILLIS))
 const millis = Number(values.seconds) * 1_000 / rounds
-const totals = { kills: 0, stops: 0, lives: 0, acknowledged: 0, applied: 0, actions: 0, fragile: 0, tickets: 0 }
+const totals = { kills: 0, stops: 0, processCount: 0, acknowledged: 0, applied: 0, actions: 0, fragile: 0, tickets: 0 }
 const started = performance.now()
 
 const show = (round: number, { acknowledged, kills }: { readonly kills: number; readonly acknowledged: number }) => {
@@ -62,9 +62,9 @@ for (let round = 0; round < rounds && problems.length === 0; round++) {
   else console.log(`\nthe file is kept: ${store}`)
 }
 
-const { acknowledged, actions, applied, fragile, kills, lives, stops, tickets } = totals
+const { acknowledged, actions, applied, fragile, kills, processCount, stops, tickets } = totals
 console.log(
-  `\n${lives} processes, ${kills} killed in their work, ${stops} times one stood still; ${acknowledged} messages ` +
+  `\n${processCount} processes, ${kills} killed in their work, ${stops} times one stood still; ${acknowledged} messages ` +
     `acknowledged, ${applied} applied, ${actions} actions heard of; ${fragile} messages to accounts, ${tickets} tickets`
 )
 console.log(problems.length === 0 ? `All holds: ${CHECKED}.` : problems.slice(0, 20).join("\n"))

@@ -7,7 +7,7 @@
 export type Role = "server" | "batches" | "both" | "sender" | "bank" | "operator" | "foreign"
 
 /** How many messages the servers of a role take at a time. */
-export const serverOptions: Readonly<Record<Role, number | undefined>> = {
+export const consumeKByRole: Readonly<Record<Role, number | undefined>> = {
   server: 1,
   batches: 7,
   both: 1,
@@ -21,7 +21,7 @@ export const serverOptions: Readonly<Record<Role, number | undefined>> = {
 export const LOCK_TIMEOUT = "1 second"
 
 /** What a child is told, once. */
-export interface Order {
+export interface Assignment {
   /** What `backendOf` takes. */
   readonly store: string
   readonly role: Role
@@ -30,9 +30,9 @@ export interface Order {
 }
 
 /** What a child tells. */
-export type News =
+export type ChildEvent =
   | { readonly _tag: "Ready" }
-  | { readonly _tag: "Acknowledged"; readonly id: string; readonly answer: number | undefined }
+  | { readonly _tag: "Acknowledged"; readonly id: string; readonly reply: number | undefined }
   | { readonly _tag: "Refused"; readonly id: string }
   | { readonly _tag: "Acted"; readonly id: string }
   /** A fragile message of the accounts is taken; a ticket was given. */

@@ -21,11 +21,11 @@ import { SeededRandom } from "../../src/internal/simulation/random.ts"
 import { processPrefix } from "../../src/internal/tenant/layout.ts"
 import { CurrentAttempt } from "../../src/internal/transaction/service.ts"
 import { CurrentTenant } from "../../src/internal/tenant/service.ts"
-import { type BankTold, checkBank, nudge, serveBank, settleBank } from "./bank.ts"
-import { checkForeign } from "./externalProcesses.ts"
-import { check, Journal, makeTold, send, serve, type Told } from "./journal.ts"
-import { LOCK_TIMEOUT, type News, type Order, type Role } from "./protocol.ts"
-import { backendOf } from "./store.ts"
+import { type BankObservations, checkBank, wakeConsumers, serveBank, settleBank } from "./bank.ts"
+import { checkExternalCounts } from "./externalProcesses.ts"
+import { check, Journal, makeObservations, send, serve, type Observations } from "./journal.ts"
+import { LOCK_TIMEOUT, type ChildEvent, type Assignment, type Role } from "./protocol.ts"
+import { backendLayer } from "./store.ts"
 
 /** Servers of two kinds and senders of the journal, processes that do both, those of the accounts, and one beside them. */
 const ROLES: ReadonlyArray<Role> = ["server", "batches", "both", "sender", "bank", "bank", "operator", "foreign"]
@@ -33,30 +33,30 @@ const ROLES: ReadonlyArray<Role> = ["server", "batches", "both", "sender", "bank
 /** Processes that are ready to take the place of killed ones: a kill does not wait for a process to load. */
 const SPARES = 3
 
-const KILL_LEAST_MILLIS = 100
-const KILL_MOST_MILLIS = 500
+const MIN_KILL_INTERVAL_MILLIS = 100
+const MAX_KILL_INTERVAL_MILLIS = 500
 
 /** So often a process is not killed but stopped, for longer than its locks live, and goes on as if nothing had been. */
-const STOPPED = 0.2
-const STOP_LEAST_MILLIS = 500
-const STOP_MOST_MILLIS = 2_500
+const STOP_PROBABILITY = 0.2
+const MIN_STOP_MILLIS = 500
+const MAX_STOP_MILLIS = 2_500
 
 /** So often a process is spared that has done nothing yet; the others are killed while they open the file. */
-const SPARED = 0.9
+const SKIP_STARTING_PROBABILITY = 0.9
 
 /** What is queued when the last kill comes is handled in seconds. */
 const SETTLE_LIMIT = "90 seconds"
 
-const LOOK_MILLIS = 50
+const POLL_MILLIS = 50
 
 /** Longer than a silent process counts as alive, and longer than between two signs of life or two sweeps. */
-const LATER_MILLIS = 26 * 60 * 60 * 1_000
+const CLOCK_JUMP_MILLIS = 26 * 60 * 60 * 1_000
 
 /**
  * One look at the dead takes 100 of them, and the first gives some of them time to show that they live. On a server a look
  * may still be under way when the next one would begin.
  */
-const sweepsFor = (lives: number): number => 24 + Math.ceil(lives / 50)
+const sweepsFor = (processCount: number): number => 24 + Math.ceil(processCount / 50)
 
 export interface Options {
   /** What `backendOf` takes. */
@@ -75,7 +75,7 @@ export interface Progress {
 
 export interface Report extends Progress {
   /** How many processes were begun. */
-  readonly lives: number
+  readonly processCount: number
   readonly applied: number
   readonly actions: number
   /** How often a process was stopped for a while. */
@@ -95,10 +95,10 @@ interface Worker {
 
 /** The processes, and what they told. */
 class Processes {
-  readonly told: Told = makeTold()
+  readonly observed: Observations = makeObservations()
   readonly problems: Array<string> = []
-  readonly bank: BankTold = { taken: new Set(), tickets: [] }
-  readonly foreign = new Map<string, number>()
+  readonly bank: BankObservations = { accepted: new Set(), tickets: [] }
+  readonly externalCounts = new Map<string, number>()
   readonly #workers = new Map<number, Worker>()
   /** Loaded, and waiting to be told what to be. */
   readonly #ready: Array<ChildProcess> = []
@@ -107,7 +107,7 @@ class Processes {
   readonly #folder: string
   kills = 0
   stops = 0
-  lives = 0
+  processCount = 0
   #ended = false
 
   constructor({ folder, store }: Pick<Options, "folder" | "store">) {
@@ -121,7 +121,7 @@ class Processes {
 
   /** Whether every place was taken once. */
   get isComplete(): boolean {
-    return this.lives >= ROLES.length
+    return this.processCount >= ROLES.length
   }
 
   #spawn(ready = () => {}): void {
@@ -130,70 +130,70 @@ class Processes {
       stdio: ["ignore", "ignore", "pipe", "ipc"]
     })
     this.#all.add(child)
-    let said = ""
-    child.stderr!.on("data", (chunk) => said += chunk)
+    let stderr = ""
+    child.stderr!.on("data", (chunk) => stderr += chunk)
     child.once("message", () => {
       this.#ready.push(child)
-      this.#employ()
+      this.#assignRole()
       ready()
     })
     child.on("close", (code, signal) => {
       this.#all.delete(child)
-      if (signal !== "SIGKILL") this.problems.push(`a process ended by itself with ${code}: ${said}`)
+      if (signal !== "SIGKILL") this.problems.push(`a process ended by itself with ${code}: ${stderr}`)
       if (!this.#ended && this.problems.length === 0) this.#spawn()
     })
   }
 
   /** Gives the first free slot to a process that is ready. */
-  #employ(): void {
+  #assignRole(): void {
     const slot = ROLES.findIndex((_, at) => !this.#workers.has(at))
     const child = slot === -1 || this.#ended ? undefined : this.#ready.shift()
     if (child === undefined) return
-    const name = `${slot}.${this.lives++}`
+    const name = `${slot}.${this.processCount++}`
     const worker: Worker = { child, slot, hasWorked: false }
     this.#workers.set(slot, worker)
-    child.on("message", (news: News) => {
+    child.on("message", (event: ChildEvent) => {
       worker.hasWorked = true
-      this.#hear(name, news)
+      this.#recordEvent(name, event)
     })
-    child.send({ store: this.#store, role: ROLES[slot]!, name } satisfies Order)
+    child.send({ store: this.#store, role: ROLES[slot]!, name } satisfies Assignment)
     // what it told before its end has all been heard by then
     child.on("close", () => {
       this.#workers.delete(slot)
-      this.#employ()
+      this.#assignRole()
     })
   }
 
-  #hear(name: string, news: News): void {
-    const { acknowledged, actions, order, refused } = this.told
-    switch (news._tag) {
+  #recordEvent(name: string, event: ChildEvent): void {
+    const { acknowledged, actions, order, rejected } = this.observed
+    switch (event._tag) {
       case "Acknowledged": {
-        acknowledged.set(news.id, news.answer)
+        acknowledged.set(event.id, event.reply)
         const sent = order.get(name)
-        if (sent === undefined) order.set(name, [news.id])
-        else sent.push(news.id)
+        if (sent === undefined) order.set(name, [event.id])
+        else sent.push(event.id)
         return
       }
       case "Refused":
-        return void refused.add(news.id)
+        return void rejected.add(event.id)
       case "Acted":
-        return void actions.push(news.id)
+        return void actions.push(event.id)
       case "Taken":
-        return void this.bank.taken.add(news.id)
+        return void this.bank.accepted.add(event.id)
       case "Ticket":
-        return void this.bank.tickets.push(news.ticket)
+        return void this.bank.tickets.push(event.ticket)
       case "Counted":
-        return void this.foreign.set(name, news.count)
+        return void this.externalCounts.set(name, event.count)
     }
   }
 
   /** Kills one, if another is ready in its place. */
   kill(random: SeededRandom): void {
     if (this.#ready.length === 0) return
-    const likely = [...this.#workers.values()].filter(({ hasWorked }) => hasWorked || !random.chance(SPARED))
-    if (likely.length === 0) return
-    const { child } = likely[random.between(0, likely.length - 1)]!
-    if (random.chance(STOPPED)) return this.#stop(child, random.between(STOP_LEAST_MILLIS, STOP_MOST_MILLIS))
+    const candidates = [...this.#workers.values()].filter(({ hasWorked }) => hasWorked || !random.chance(SKIP_STARTING_PROBABILITY))
+    if (candidates.length === 0) return
+    const { child } = candidates[random.between(0, candidates.length - 1)]!
+    if (random.chance(STOP_PROBABILITY)) return this.#stop(child, random.between(MIN_STOP_MILLIS, MAX_STOP_MILLIS))
     this.kills++
     child.kill("SIGKILL")
   }
@@ -222,21 +222,21 @@ class Processes {
 }
 
 /** Kills until the time is over, or something is wrong. */
-const havoc = (processes: Processes, { millis, progress, seed }: Options) =>
+const killRepeatedly = (processes: Processes, { millis, progress, seed }: Options) =>
   Effect.gen(function*() {
     const random = new SeededRandom(seed)
     const isComplete = Effect.sync(() => processes.isComplete || processes.problems.length > 0)
-    yield* Effect.repeat(Effect.delay(isComplete, LOOK_MILLIS), { until: (is) => is })
+    yield* Effect.repeat(Effect.delay(isComplete, POLL_MILLIS), { until: (is) => is })
     const until = performance.now() + millis
     while (performance.now() < until && processes.problems.length === 0) {
-      yield* Effect.sleep(random.between(KILL_LEAST_MILLIS, KILL_MOST_MILLIS))
+      yield* Effect.sleep(random.between(MIN_KILL_INTERVAL_MILLIS, MAX_KILL_INTERVAL_MILLIS))
       processes.kill(random)
-      progress?.({ kills: processes.kills, acknowledged: processes.told.acknowledged.size })
+      progress?.({ kills: processes.kills, acknowledged: processes.observed.acknowledged.size })
     }
   })
 
 /** This process's clock, which can be set forward. Sleeping takes the time that it takes. */
-class Later {
+class OffsetClock {
   aheadMillis = 0
 
   clock(now: Clock.Clock): Clock.Clock {
@@ -257,37 +257,37 @@ class Later {
 /** All keys of the tenant as tuples after its prefix, but those that this layer has while it is open. */
 const scan = Effect.gen(function*() {
   const { backend, instance, prefix } = yield* CurrentTenant
-  const own = Buffer.from(processPrefix(prefix, instance))
+  const ownPrefix = Buffer.from(processPrefix(prefix, instance))
   const rows = yield* Effect.acquireUseRelease(
     backend.begin,
     (driver) => driver.getRange(prefix, Ranges.endOf(prefix), { limit: Infinity, reverse: false }),
     (driver) => Effect.sync(() => driver.close())
   )
-  return rows.filter(({ key }) => !own.equals(key.subarray(0, own.length)))
+  return rows.filter(({ key }) => !ownPrefix.equals(key.subarray(0, ownPrefix.length)))
     // slots end with bytes that are no tuple
     .map(({ key }) => Result.getOrElse(Tuple.unpackResult(key, prefix.length), (): Tuple.Tuple => [1, "p", key]))
 })
 
 /** What a server that lives and has nothing to do has in the store. */
-const BELONGS = new Set(["header", "state", "push", "pop", "deadCount"])
+const IDLE_SERVER_KEYS = new Set(["header", "state", "push", "pop", "deadCount"])
 
 /** Rows without an owner: all but the user's own key and the server at rest. */
-const leftOver = Effect.map(
+const findLeftovers = Effect.map(
   scan,
   (keys) =>
     keys.filter(([area, kind, , index, part]) =>
       // servers stand in the list of their definition, too
       area !== 0 &&
       !(area === 1 &&
-        (kind === "s" && BELONGS.has(String(part)) || kind === "d" && (index === "list" || index === "manifest")))
+        (kind === "s" && IDLE_SERVER_KEYS.has(String(part)) || kind === "d" && (index === "list" || index === "manifest")))
     )
 )
 
-const shown = (key: Tuple.Tuple): string =>
+const formatKey = (key: Tuple.Tuple): string =>
   key.map((part) => part instanceof Uint8Array ? Buffer.from(part).toString("hex") : String(part)).join(" ")
 
 /** Whether nothing is queued and no lock is held. */
-const isAtRest = Effect.gen(function*() {
+const isIdle = Effect.gen(function*() {
   const { prefix } = yield* CurrentTenant
   const keys = new ServerKeys(prefix, ["Journal"], { name: "Journal", hosted: false })
   return yield* Tenant.transact(Effect.gen(function*() {
@@ -295,25 +295,25 @@ const isAtRest = Effect.gen(function*() {
     const { begin, end } = Tuple.range([], keys.items)
     const [items, bytes] = yield* Effect.all([tx.getRange(begin, end, { limit: 1 }), tx.get(keys.header)])
     if (items.length > 0 || bytes === undefined) return false
-    const head = yield* Effect.fromResult(Header.decode(bytes)).pipe(Effect.orDie)
-    return head.lock === undefined
+    const header = yield* Effect.fromResult(Header.decode(bytes)).pipe(Effect.orDie)
+    return header.lock === undefined
   }))
 })
 
-const settle = (told: Told, later: Later, sweeps: number) =>
+const settle = (observed: Observations, offsetClock: OffsetClock, sweeps: number) =>
   Effect.gen(function*() {
-    yield* Effect.forkScoped(serve(told, { lockTimeout: LOCK_TIMEOUT, consumeK: 10 }))
+    yield* Effect.forkScoped(serve(observed, { lockTimeout: LOCK_TIMEOUT, consumeK: 10 }))
     yield* Effect.forkScoped(serveBank({ lockTimeout: LOCK_TIMEOUT, consumeK: 10 }))
-    yield* Effect.repeat(Effect.delay(Effect.exit(nudge), LOOK_MILLIS), { until: Exit.isSuccess })
+    yield* Effect.repeat(Effect.delay(Effect.exit(wakeConsumers), POLL_MILLIS), { until: Exit.isSuccess })
     yield* settleBank
-    yield* Effect.repeat(Effect.delay(isAtRest, LOOK_MILLIS), { until: (rest) => rest })
-    let left = yield* leftOver
+    yield* Effect.repeat(Effect.delay(isIdle, POLL_MILLIS), { until: (rest) => rest })
+    let left = yield* findLeftovers
     for (let sweep = 0; sweep < sweeps && (left.length > 0 || sweep === 0); sweep++) {
-      later.aheadMillis += LATER_MILLIS
-      yield* Effect.scoped(send(told, `last${sweep}`, 1))
-      yield* nudge
-      yield* Effect.sleep(LOOK_MILLIS)
-      left = yield* leftOver
+      offsetClock.aheadMillis += CLOCK_JUMP_MILLIS
+      yield* Effect.scoped(send(observed, `last${sweep}`, 1))
+      yield* wakeConsumers
+      yield* Effect.sleep(POLL_MILLIS)
+      left = yield* findLeftovers
     }
     const journal = yield* Journal.client()
     const state = (yield* journal.state)!
@@ -328,49 +328,49 @@ const settle = (told: Told, later: Later, sweeps: number) =>
   }).pipe(Effect.scoped, Effect.provide(Tenant.layer(["journal"])))
 
 /** What does not belong in the tenant. */
-const foreign = Stream.runCollect(Admin.tenants.check()).pipe(
+const checkTenant = Stream.runCollect(Admin.tenants.check()).pipe(
   Effect.map((found) => Array.from(found, ({ kind, problem, subject }) => `${subject}, ${kind}: ${problem}`)),
   Effect.provide(Tenant.layer(["journal"]))
 )
 
 /** What is left when the last layer has closed too. */
-const remains = Effect.provide(leftOver, Tenant.layer(["journal"]))
+const finalLeftovers = Effect.provide(findLeftovers, Tenant.layer(["journal"]))
 
 const inspect = (processes: Processes): Effect.Effect<Report, unknown, Backend.Backend | Scope.Scope> =>
   Effect.gen(function*() {
-    const { kills, lives, told } = processes
+    const { kills, processCount, observed } = processes
     // what lies there when all were killed in their work belongs there, too
-    const killed = yield* foreign
-    const later = new Later()
-    const clock = later.clock(yield* Clock.Clock)
-    const settled = yield* settle(told, later, sweepsFor(lives)).pipe(
+    const findingsAfterKill = yield* checkTenant
+    const offsetClock = new OffsetClock()
+    const clock = offsetClock.clock(yield* Clock.Clock)
+    const settled = yield* settle(observed, offsetClock, sweepsFor(processCount)).pipe(
       Effect.timeoutOption(SETTLE_LIMIT),
       Effect.provideService(Clock.Clock, clock)
     )
     const { bank, stops } = processes
     const counts = {
       kills,
-      lives,
+      processCount,
       stops,
-      acknowledged: told.acknowledged.size,
-      actions: told.actions.length,
-      fragile: bank.taken.size,
+      acknowledged: observed.acknowledged.size,
+      actions: observed.actions.length,
+      fragile: bank.accepted.size,
       tickets: bank.tickets.length
     }
     if (settled._tag === "None") return { ...counts, applied: 0, problems: ["the last server did not come to rest"] }
     const { accounts, applied, length, state } = settled.value
     const problems = [
-      ...check(told, { applied, state }, true),
+      ...check(observed, { applied, state }, true),
       ...checkBank(processes.bank, accounts),
-      ...(yield* checkForeign(processes.foreign)),
-      ...killed,
-      ...(yield* foreign)
+      ...(yield* checkExternalCounts(processes.externalCounts)),
+      ...findingsAfterKill,
+      ...(yield* checkTenant)
     ]
     if (counts.acknowledged < kills) {
       problems.push(`${kills} kills, and ${counts.acknowledged} messages: nothing was tested`)
     }
     if (length !== 0) problems.push(`the queue is empty, and its length is ${length}`)
-    for (const key of (yield* remains).slice(0, 5)) problems.push(`a key without an owner: ${shown(key)}`)
+    for (const key of (yield* finalLeftovers).slice(0, 5)) problems.push(`a key without an owner: ${formatKey(key)}`)
     return { ...counts, applied: state.entries.length, problems }
   })
 
@@ -381,8 +381,8 @@ export const soak = (options: Options): Effect.Effect<Report, unknown> =>
       Effect.sync(() => new Processes(options)),
       (all) => all.end
     )
-    yield* havoc(processes, options)
+    yield* killRepeatedly(processes, options)
     yield* processes.end
-    const report = yield* Effect.provide(inspect(processes), backendOf(options.store))
+    const report = yield* Effect.provide(inspect(processes), backendLayer(options.store))
     return { ...report, problems: [...processes.problems, ...report.problems] }
   }).pipe(Effect.scoped)

@@ -4,7 +4,7 @@ import { PostgresBackend, SqliteBackend } from "effect-dgen"
 /** A dozen processes share a server. */
 const CONNECTIONS = 4
 
-export const backendOf = (store: string) =>
+export const backendLayer = (store: string) =>
   store.startsWith("postgres:")
     ? PostgresBackend.layer({ url: store, maxConnections: CONNECTIONS })
     : SqliteBackend.layer({ filename: store })

@@ -6,7 +6,7 @@
  */
 import { Effect, Logger } from "effect"
 import * as SqliteBackend from "../../src/SqliteBackend.ts"
-import { makeTold, serve } from "../soak/journal.ts"
+import { makeObservations, serve } from "../soak/journal.ts"
 
 /** The start or end of a locked handler, as sent to the parent. */
 export interface LockEvent {
@@ -35,7 +35,7 @@ class ReportingSet extends Set<string> {
 const [filename, consumeK] = process.argv.slice(2)
 if (process.argv[1]?.endsWith("journalChild.ts")) {
   await Effect.runPromise(
-    serve({ ...makeTold(), inside: new ReportingSet() }, { consumeK: Number(consumeK), lockTimeout: "2 seconds" }).pipe(
+    serve({ ...makeObservations(), inLockedHandler: new ReportingSet() }, { consumeK: Number(consumeK), lockTimeout: "2 seconds" }).pipe(
       Effect.provide(SqliteBackend.layer({ filename: filename! })),
       Effect.provide(Logger.layer([])),
       Effect.scoped

@@ -8,7 +8,7 @@ import { Effect, Layer, Logger } from "effect"
 import { SqliteBackend, Tenant, Transaction } from "effect-dgen"
 import { type ChildProcess, fork } from "node:child_process"
 import * as path from "node:path"
-import { check, Journal, makeTold, send } from "../soak/journal.ts"
+import { check, Journal, makeObservations, send } from "../soak/journal.ts"
 import { temporaryFolder } from "../support/temporary.ts"
 import { until, untilTrue } from "../support/until.ts"
 import type { LockEvent } from "./journalChild.ts"
@@ -67,7 +67,7 @@ describe("SqliteBackend under SIGKILL", () => {
       const filename = path.join(temporaryFolder(), "kills.db")
       const { kill, sections, start } = makeProcessPool(filename)
       yield* Effect.addFinalizer(() => Effect.forEach([0, 1], kill, { discard: true }))
-      const observed = makeTold()
+      const observed = makeObservations()
       return yield* Effect.gen(function*() {
         for (const slot of [0, 1]) start(slot)
         const sending = yield* Effect.forkChild(

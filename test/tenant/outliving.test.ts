@@ -2,7 +2,7 @@
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Exit, Layer, Schema, Scope } from "effect"
 import { DgenServer, Jobs, MemoryBackend, Tenant } from "effect-dgen"
-import { hosting } from "../simulation/counters.ts"
+import { hostLayer } from "../simulation/counters.ts"
 import { pass } from "../suites/jobs/support.ts"
 import { captureLogs } from "../suites/server/support.ts"
 
@@ -20,7 +20,7 @@ const tenant = Tenant.layer(["outliving"])
 const passMinutes = Effect.repeat(pass("10 seconds"), { times: 20 })
 
 const layers: Record<string, Layer.Layer<never, unknown, Tenant.Tenant>> = {
-  "a host": hosting(),
+  "a host": hostLayer(),
   "a worker": Mail.layerWorker(() => Effect.never, { shutdownGrace: 0 }),
   "a batch worker": Mail.layerBatchWorker(() => Effect.never, { shutdownGrace: 0 }),
   "a schedule": Mail.layerCron("often", { cron: "* * * * *", data: "hello" })

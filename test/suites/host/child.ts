@@ -3,14 +3,14 @@
  * SIGTERM ends it in good order.
  */
 import { Effect, Layer, Logger } from "effect"
-import { hosting, makeTold, tenant } from "../../simulation/hosting.ts"
+import { hostLayer, makeObservations, tenant } from "../../simulation/hosting.ts"
 import { backendOf, Who, whoBehaviour } from "./shared.ts"
 
 const [, , store, root, consumeK] = process.argv
-const told = makeTold()
+const told = makeObservations()
 told.now = Date.now
 
-const hosts = Layer.merge(hosting(told, { consumeK: Number(consumeK) }), Who.layerHost(whoBehaviour))
+const hosts = Layer.merge(hostLayer(told, { consumeK: Number(consumeK) }), Who.layerHost(whoBehaviour))
 
 const untilEnded = Effect.callback<void>((resume) => {
   process.once("SIGTERM", () => resume(Effect.void))

@@ -8,7 +8,7 @@ import { once } from "node:events"
 import * as path from "node:path"
 import { libraryPrefix } from "../../../src/internal/tenant/layout.ts"
 import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
-import { check, found, makeTold, send, setTick, tenant } from "../../simulation/hosting.ts"
+import { check, readFinalState, makeObservations, send, setTick, tenant } from "../../simulation/hosting.ts"
 import { rowsUnder } from "../server/support.ts"
 import { storeSuite } from "../store.ts"
 import { backendOf, Who } from "./shared.ts"
@@ -70,7 +70,7 @@ const handingOver = Effect.fnUntraced(function*(store: string, root: string) {
 })
 
 const surviving = Effect.fnUntraced(function*(store: string, root: string) {
-  const told = makeTold()
+  const told = makeObservations()
   told.now = Date.now
   const sharedBy = yield* sharing
   const [still, ...mortal] = yield* three(store, root)
@@ -78,7 +78,7 @@ const surviving = Effect.fnUntraced(function*(store: string, root: string) {
   yield* setTick
   const senders = yield* Effect.forkChild(Effect.forEach(["a", "b", "c"], (name) => send(told, name, 14), together))
   // in the middle of its work
-  yield* Effect.repeat(found(told), { schedule: LOOKS, until: ({ did }) => did.size >= 3 })
+  yield* Effect.repeat(readFinalState(told), { schedule: LOOKS, until: ({ handled }) => handled.size >= 3 })
   yield* still.signal("SIGSTOP")
   const goesOn = yield* Effect.forkChild(Effect.delay(still.signal("SIGCONT"), STILL))
   for (let i = 0; i < KILLS; i++) {
@@ -89,9 +89,9 @@ const surviving = Effect.fnUntraced(function*(store: string, root: string) {
   }
   yield* Effect.all([Fiber.join(senders), Fiber.join(goesOn)])
   yield* sharedBy([still, ...mortal])
-  const all = yield* Effect.repeat(found(told), {
+  const all = yield* Effect.repeat(readFinalState(told), {
     schedule: LOOKS,
-    until: ({ did, isDone, ticks }) => isDone && ticks.size >= 2 && [...told.acknowledged].every((id) => did.has(id))
+    until: ({ handled, isDone, ticks }) => isDone && ticks.size >= 2 && [...told.acknowledged].every((id) => handled.has(id))
   })
   assert.deepStrictEqual(check(told, { ...all, left: [] }, 2), [])
 })

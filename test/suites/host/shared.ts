@@ -12,7 +12,7 @@ export const backendOf = (store: string, root: string) =>
     Layer.effect(Backend.Backend, Effect.map(Backend.Backend, (backend) => withRootDirectory(root.split("/"), backend))),
     store.startsWith(CLUSTER)
       ? FoundationDbBackend.layer({ clusterFile: store.slice(CLUSTER.length) })
-      : Stores.backendOf(store)
+      : Stores.backendLayer(store)
   )
 
 export class Who extends DgenServer.Service<Who>()("Who", {
