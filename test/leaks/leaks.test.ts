@@ -1,5 +1,5 @@
 // @module-tag slow
-/** What long lives leave behind in a process and in the store: nothing that grows with the messages that were handled. */
+/** Checks that memory, fibers, watches and stored keys do not grow with the number of handled messages. */
 import { assert, describe, it } from "@effect/vitest"
 import { Context, Effect, Exit, Fiber, Layer, Logger, Schema } from "effect"
 import { Backend, DgenServer, MemoryBackend, Tenant, Tuple } from "effect-dgen"
@@ -19,7 +19,7 @@ class Counter extends DgenServer.Service<Counter>()("Gate", {
   }
 }) {}
 
-/** The callers that wait, outside of the state: it must not grow. */
+/** Returns a behaviour that records waiting callers in `waiting`, so that the state does not grow. */
 const counterBehaviour = (waiting: Array<DgenServer.From>) =>
   Counter.behaviour({
     init: Effect.succeed({ count: 0 }),
@@ -53,7 +53,7 @@ const withResourceCounts = (open: OpenResources) => {
     ) as Effect.Effect<A, E>
 }
 
-/** The calls of a tenant layer that wait, of all that it can have made. */
+/** Counts the pending replies of the current tenant layer, over all call ids that a test can use. */
 const pendingReplyCount = Effect.map(
   CurrentTenant,
   ({ pendingReplies, instance }) => Array.from({ length: 30_000 }, (_, id) => pendingReplies.has(instance, id)).filter(Boolean).length
@@ -65,8 +65,9 @@ const storedReplies = Effect.flatMap(
 )
 
 /**
- * Calls of which a third each is answered, interrupted, and comes to its time limit; what they leave is counted after
- * each step. Of those that wait for an answer of a later handler, or of a consumer that begins later.
+ * Makes `count` calls and checks the open resources after each step. A third of the calls time out, a third are
+ * interrupted and a third get a reply. The calls wait for a consumer that starts later (`"queue"`) or for a deferred
+ * reply (`"handle"`).
  */
 const assertCallsLeakNothing = (count: number, route: "queue" | "handle") => {
   const open = makeOpenResources()
@@ -86,7 +87,7 @@ const assertCallsLeakNothing = (count: number, route: "queue" | "handle") => {
         )
     )
     yield* until(waitingCalls(["Gate"]), (rows) => rows.length === count)
-    // they wait with few watches, however many they are
+    // The number of watches does not depend on the number of waiting calls.
     assert.isBelow(open.watches - before.watches, 10)
     assert.isBelow(open.listeners - before.listeners, 10)
     yield* TestClock.adjust("61 seconds")
@@ -102,7 +103,7 @@ const assertCallsLeakNothing = (count: number, route: "queue" | "handle") => {
     const replies = yield* Fiber.joinAll(calls.filter((_, i) => isInGroup(i, 2)))
     const third = Array.from({ length: count }, (_, i) => i).filter((i) => isInGroup(i, 2))
     assert.deepStrictEqual(replies, route === "queue" ? third : third.map(() => 1))
-    // those that went were handled too
+    // The messages of calls that timed out or were interrupted are handled too.
     yield* until(handle.queueLength, (length) => length === 0)
     yield* idle
     assert.deepStrictEqual(yield* waitingCalls(["Gate"]), [])
@@ -112,30 +113,33 @@ const assertCallsLeakNothing = (count: number, route: "queue" | "handle") => {
       [...new Set((yield* scan(["Gate"])).map(([keyName]) => keyName))],
       route === "queue" ? ["header", "state", "push", "pop"] : ["header", "state", "push"]
     )
-    // a consumer more than before, at the most
+    // At most one consumer was added.
     assert.isBelow(open.fibers - before.fibers, 10)
     assert.isBelow(open.watches - before.watches, 5)
     assert.isBelow(open.listeners - before.listeners, 5)
   }).pipe(Effect.scoped, withResourceCounts(open), Effect.andThen(Effect.sync(() => assert.deepStrictEqual(open, makeOpenResources()))))
 }
 
-describe("open calls", () => {
+describe("resources of waiting calls", () => {
   it.effect(
-    "10,000 through the queue leave no fiber, watch, listener or key",
+    "10,000 queued calls leak no fiber, watch, listener or key",
     () => assertCallsLeakNothing(10_000, "queue"),
     120_000
   )
-  it.effect("1,000 of a handle leave no fiber, watch, listener or key", () => assertCallsLeakNothing(1_000, "handle"), 120_000)
+  it.effect("1,000 calls through a handle leak no fiber, watch, listener or key", () => assertCallsLeakNothing(1_000, "handle"), 120_000)
 })
 
-/** What a reference and the least object behind it take: less for each message more is no leak, but a machine that warms up. */
+/** Size in bytes of a reference plus the smallest object. Less growth per message is warm-up, not a leak. */
 const LEAK_THRESHOLD_BYTES = 24
 
-/** Code that is compiled in the first one can take as much; a leak shows in each. */
+/**
+ * Maximum number of measurements. JIT compilation can exceed the threshold in the first round; a leak does in every
+ * round.
+ */
 const ROUNDS = 2
 
-describe("memory", () => {
-  /** Runs hundreds of messages, and compares what is held after a few of them and after many. */
+describe("heap growth", () => {
+  /** Sends messages in groups of 100 and compares the retained heap after the warm-up and after all messages. */
   const assertNoHeapGrowth = (
     warmUpCount: number,
     totalCount: number,
@@ -159,23 +163,23 @@ describe("memory", () => {
       const bytes: Array<number> = []
       while (bytes.length < ROUNDS && (bytes.at(-1) ?? Infinity) >= LEAK_THRESHOLD_BYTES) {
         const before = yield* retainedBytes
-        // other messages each time: what is kept by their content would not grow again
+        // Each round sends different messages, because a cache keyed by content would not grow again otherwise.
         const from = warmUpCount + bytes.length * (totalCount - warmUpCount)
         yield* handle(from, from + totalCount - warmUpCount)
         bytes.push(((yield* retainedBytes) - before) / (totalCount - warmUpCount))
       }
       assert.strictEqual((yield* server.state)!.count, warmUpCount + bytes.length * (totalCount - warmUpCount))
-      assert.isBelow(bytes.at(-1)!, LEAK_THRESHOLD_BYTES, `bytes of a message, in rounds: ${bytes}`)
+      assert.isBelow(bytes.at(-1)!, LEAK_THRESHOLD_BYTES, `bytes per message, by round: ${bytes}`)
     }).pipe(Effect.scoped, withResourceCounts(makeOpenResources()))
 
   const casts = Array.from({ length: 100 }, () => ["Note", 1] as const)
   it.live(
-    "a server holds no more after 50,000 casts than after 5,000",
+    "a server retains no more memory after 50,000 casts than after 5,000",
     () => assertNoHeapGrowth(5_000, 50_000, 50, (server) => server.castAll(casts)),
     120_000
   )
   it.live(
-    "a server holds no more after 20,000 calls than after 2,000",
+    "a server retains no more memory after 20,000 calls than after 2,000",
     () =>
       assertNoHeapGrowth(
         2_000,

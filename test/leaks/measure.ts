@@ -1,4 +1,4 @@
-/** What is open in a process: fibers, watches of the store, listeners for signals. And the memory that it holds. */
+/** Measures the retained heap and the open resources of a process: fibers, store watches and notifier listeners. */
 import { Effect, Metric } from "effect"
 import type { Backend } from "effect-dgen"
 import { getHeapSpaceStatistics, setFlagsFromString } from "node:v8"
@@ -6,7 +6,7 @@ import { runInNewContext } from "node:vm"
 import type { WatchRequest } from "../../src/Backend.ts"
 import { LocalNotifier } from "../../src/internal/backend/shared/localNotifier.ts"
 
-/** What is open now. */
+/** Current number of open resources, by kind. */
 export interface OpenResources {
   fibers: number
   watches: number
@@ -33,7 +33,7 @@ class CountingNotifier extends LocalNotifier {
   }
 }
 
-/** A watch that counts until it has fired, failed or been cancelled. */
+/** Wraps a watch so that it counts as open until it fires, fails or is cancelled. */
 const countWatch = (open: OpenResources, watch: WatchRequest): WatchRequest => {
   let isOpen = true
   open.watches++
@@ -79,7 +79,7 @@ export const countingBackend = (open: OpenResources, backend: Backend.Backend["S
   }))
 })
 
-/** Counts the fibers that run in it, and begin while it does. */
+/** Counts the running fibers that are started within an effect. */
 export const countingFibers = (open: OpenResources) =>
   Effect.provideService(Metric.FiberRuntimeMetrics, {
     recordFiberStart: () => void open.fibers++,
@@ -90,8 +90,9 @@ setFlagsFromString("--expose-gc")
 const collect = runInNewContext("gc") as () => void
 
 /**
- * The bytes that are retained after a full collection. Compiled code is left out, because its amount depends on how far the
- * background compiler has come. Bytes are counted and not objects, since a leak of strings or numbers adds no object.
+ * Heap bytes retained after a full garbage collection. Compiled code is excluded, because its size depends on the
+ * progress of the background compiler. Bytes are counted instead of objects, because a leak of strings or numbers adds
+ * no object.
  */
 export const retainedBytes: Effect.Effect<number> = Effect.promise(async () => {
   for (let i = 0; i < 3; i++) {

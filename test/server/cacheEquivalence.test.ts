@@ -1,7 +1,7 @@
 /**
- * The cache changes nothing but the time that things take (rule R17): random sequences of messages, by all ways in, between
- * crashes, locks, restarts and the writes of another consumer, are run with the cache and without it. Every handler sees
- * the same state, every sender hears the same, and the store has the same rows.
+ * Checks that the state cache affects only performance (rule R17). Random sequences of messages run with and without
+ * the cache. They use every way of sending, mixed with crashes, locks, restarts and writes by another process. Handlers
+ * must see the same states, senders must get the same results, and the store must contain the same rows.
  */
 import { assert, describe, it } from "@effect/vitest"
 import { Arbitrary, DateTime, Effect, Exit, Layer, Logger, Option, Schema, SchemaGetter, Scope } from "effect"
@@ -14,7 +14,10 @@ const Item = Schema.Struct({ id: Schema.String, n: Schema.Int })
 
 class Point extends Schema.Class<Point>("Point")({ x: Schema.Int, tags: Schema.Array(Item) }) {}
 
-/** What is read is not what was written: a cache that kept the handler's own value would show it. */
+/**
+ * A lossy schema: the decoded value differs from the written one. It exposes a cache that stores the handler's own
+ * value.
+ */
 const Even = Schema.Int.pipe(
   Schema.decodeTo(Schema.Int, {
     decode: SchemaGetter.passthrough(),
@@ -118,10 +121,10 @@ class Subject extends DgenServer.Service<Subject>()("Twin", {
   actions: { Told: Schema.Int }
 }) {}
 
-/** Everything that can be told of a state, the order of its keys and its classes too. */
+/** Formats a state completely, including its key order and classes. */
 const formatState = (state: unknown): string => inspect(state, { depth: Infinity, breakLength: Infinity })
 
-/** Servers that write down what they see. */
+/** Returns a function that starts a server whose handlers and actions record the states they see. */
 const makeStarter = (handlerStates: Array<string>, actionStates: Array<string>) => {
   const handle = Effect.fnUntraced(function*(
     { ends, n, what }: Payload,
@@ -182,17 +185,18 @@ const steps = Arbitrary.array(
 
 type Steps = ReadonlyArray<Payload & { readonly way: string }>
 
-/** One run: what handlers saw, what senders heard, and the rows in the end. */
+/** Runs the steps once. Returns the states that handlers saw, the results that senders got, and the final rows. */
 const run = (steps: Steps, options: DgenServer.Options) =>
   Effect.gen(function*() {
     const handlerStates: Array<string> = []
-    // actions come after the answer: those of a batch, and of a call past the queue that follows it, run beside each other
+    // Actions run after the reply, so those of a batch can overlap with those of a following priority call. They are
+    // sorted.
     const actionStates: Array<string> = []
     const start = makeStarter(handlerStates, actionStates)
     const opened: { scope: Scope.Closeable } = { scope: yield* Scope.fork(yield* Effect.scope) }
     const open = Effect.suspend(() => Effect.provideService(start(options), Scope.Scope, opened.scope))
     let server = yield* open
-    // it never handles a queued message: it only writes past the queue
+    // This handle never consumes the queue. It writes only through priority calls.
     const other = yield* Effect.flatMap(otherTenantLayer, (context) => inTenant(context)(start({ ...options, consume: false })))
     const results: Array<string> = []
     const recordResult = (effect: Effect.Effect<unknown, { readonly _tag: string }>) =>
@@ -228,7 +232,7 @@ const run = (steps: Steps, options: DgenServer.Options) =>
           opened.scope = yield* Scope.fork(yield* Effect.scope)
           server = yield* open
       }
-      // one after another, so that both runs have one order
+      // Finish each step before the next, so that both runs have the same order.
       yield* until(Effect.zip(server.queueLength, server.locked), ([length, locked]) => length === 0 && !locked)
     }
     yield* Scope.close(opened.scope, Exit.void)
@@ -243,10 +247,10 @@ const run = (steps: Steps, options: DgenServer.Options) =>
     Effect.provide(Logger.layer([]))
   )
 
-describe("the cache", () => {
+describe("the state cache", () => {
   for (const consumeK of [1, 5]) {
     it.effect.prop(
-      `is not seen by handlers, senders and the store (consumeK ${consumeK})`,
+      `the state cache is invisible to handlers, senders and the store (consumeK ${consumeK})`,
       { steps },
       ({ steps }) =>
         Effect.gen(function*() {

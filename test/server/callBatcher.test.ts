@@ -1,24 +1,26 @@
 /**
- * Inline calls that share a transaction, on a store at the end of a connection: each is answered as if it had run by itself,
- * whatever becomes of the others.
+ * Tests inline calls that share a transaction on a remote store. Each call must get the same reply as if it had run
+ * unbatched, regardless of what happens to the other calls.
  */
 import { assert, describe, it } from "@effect/vitest"
 import { Context, Effect, Exit, Fiber, Latch, Layer, Random, Schema } from "effect"
 import { Backend, BackendError, DgenServer, MemoryBackend, Tenant } from "effect-dgen"
 
-/** What becomes of a commit that writes. */
-type CommitOutcome = "answered" | "unanswered" | "conflict"
+/** The outcome to inject into a commit with mutations. */
+type CommitOutcome = "committed" | "responseLost" | "conflict"
 
 interface RemoteStore {
   commits: number
-  /** Commits wait for it. */
+  /** Commits block while this latch is closed. */
   readonly gate: Latch.Latch
   outcomes: Array<CommitOutcome>
 }
 
 const failing = (reason: BackendError.Reason) => Effect.fail(new BackendError.BackendError({ reason }))
 
-/** The memory's store as if it were far away: a commit is read by others when it is answered, and not before. */
+/**
+ * Makes the memory backend behave like a remote store: it reports no pre-commits, and a commit's result can be unknown.
+ */
 const remoteBackend = (memory: Backend.Backend["Service"], remote: RemoteStore): Backend.Backend["Service"] => ({
   ...memory,
   commitCanBeUnknown: true,
@@ -29,13 +31,13 @@ const remoteBackend = (memory: Backend.Backend["Service"], remote: RemoteStore):
     commit: (request) => {
       if (request.mutations.length === 0) return driver.commit(request, () => {})
       const commit = Effect.suspend(() => {
-        const outcome = remote.outcomes.shift() ?? "answered"
-        if (outcome === "conflict") return failing(new BackendError.Conflict({ message: "another commit came before" }))
+        const outcome = remote.outcomes.shift() ?? "committed"
+        if (outcome === "conflict") return failing(new BackendError.Conflict({ message: "injected conflict" }))
         remote.commits++
         const applied = driver.commit(request, () => {})
-        return outcome === "answered"
+        return outcome === "committed"
           ? applied
-          : Effect.andThen(applied, failing(new BackendError.CommitUnknown({ message: "the answer was lost" })))
+          : Effect.andThen(applied, failing(new BackendError.CommitUnknown({ message: "the commit response was lost" })))
       })
       return Effect.andThen(remote.gate.await, commit)
     },
@@ -62,15 +64,15 @@ const counting = Counter.behaviour({
     Id: (_, state, { id }) => DgenServer.reply(id, state),
     Draw: (_, state) => Effect.map(Random.next, (drawn) => DgenServer.reply(drawn, state)),
     Crash: () => Effect.die(new Error("crashed on purpose")),
-    Stop: (_, state) => DgenServer.stop("asked to", state)
+    Stop: (_, state) => DgenServer.stop("stop requested", state)
   }
 })
 
-/** Starts a server, whose calls wait for the gate once it is closed. */
+/** Starts a server on the remote store and runs `use` with it. */
 const scenario = <A, E, R>(
   use: (
     counter: Effect.Success<ReturnType<typeof Counter.start>>,
-    /** Begins calls that stand in line behind one whose commit waits, and lets all go on. */
+    /** Starts the calls behind a call whose commit is blocked, unblocks that commit, and returns their exits. */
     runBatched: <B, E2, R2>(calls: ReadonlyArray<Effect.Effect<B, E2, R2>>) => Effect.Effect<
       ReadonlyArray<Exit.Exit<B, E2>>,
       unknown,
@@ -95,7 +97,7 @@ const scenario = <A, E, R>(
         yield* Fiber.join(first)
         return yield* Effect.forEach(fibers, Fiber.await)
       })
-    // what a second transaction beside the first one needs is there from now on
+    // Warm up, so that the resources for a second concurrent transaction already exist.
     yield* runBatched([counter.call("Add", -1)])
     return yield* use(counter, runBatched, remote)
   }).pipe(
@@ -119,8 +121,8 @@ const CALLS = 20
 
 const numbers = (from: number, count: number) => Array.from({ length: count }, (_, index) => from + index)
 
-describe("inline calls that wait for one another", () => {
-  it.effect("are handled in their order and committed once", () =>
+describe("batched inline calls", () => {
+  it.effect("batched inline calls are handled in order and share one commit", () =>
     scenario((counter, runBatched, remote) =>
       Effect.gen(function*() {
         const exits = yield* runBatched(Array.from({ length: CALLS }, () => counter.call("Add", 1)))
@@ -130,7 +132,7 @@ describe("inline calls that wait for one another", () => {
       })
     ))
 
-  it.effect("have ids of their own", () =>
+  it.effect("batched inline calls have distinct message ids", () =>
     scenario((counter, runBatched) =>
       Effect.gen(function*() {
         const ids = values(yield* runBatched(Array.from({ length: CALLS }, () => counter.call("Id"))))
@@ -138,7 +140,7 @@ describe("inline calls that wait for one another", () => {
       })
     ))
 
-  it.effect("draw random numbers of their own", () =>
+  it.effect("batched inline calls draw different random numbers", () =>
     scenario((counter, runBatched) =>
       Effect.gen(function*() {
         const drawn = values(yield* runBatched(Array.from({ length: CALLS }, () => counter.call("Draw"))))
@@ -146,7 +148,7 @@ describe("inline calls that wait for one another", () => {
       })
     ))
 
-  it.effect("are answered with an error of their own, beside the others", () =>
+  it.effect("a declared error of one batched inline call does not affect the others", () =>
     scenario((counter, runBatched, remote) =>
       Effect.gen(function*() {
         const exits = yield* runBatched([1, 0, 1].map((by) => counter.call("Add", by)))
@@ -155,7 +157,7 @@ describe("inline calls that wait for one another", () => {
       })
     ))
 
-  it.effect("do not share the crash of one", () =>
+  it.effect("a crash of one batched inline call does not affect the others", () =>
     scenario((counter, runBatched) =>
       Effect.gen(function*() {
         const exits = yield* runBatched([counter.call("Add", 1), counter.call("Crash"), counter.call("Add", 1)])
@@ -164,7 +166,7 @@ describe("inline calls that wait for one another", () => {
       })
     ))
 
-  it.effect("are not handled behind one that stops the server", () =>
+  it.effect("batched inline calls behind a call that stops the server are not handled", () =>
     scenario((counter, runBatched) =>
       Effect.gen(function*() {
         const exits = yield* runBatched([counter.call("Add", 1), counter.call("Stop"), counter.call("Add", 1)])
@@ -173,20 +175,20 @@ describe("inline calls that wait for one another", () => {
       })
     ))
 
-  it.effect("are handled once when the answer of their commit was lost", () =>
+  it.effect("batched inline calls are handled once when the commit response is lost", () =>
     scenario((counter, runBatched, remote) =>
       Effect.gen(function*() {
-        remote.outcomes = ["answered", "unanswered"]
+        remote.outcomes = ["committed", "responseLost"]
         const exits = yield* runBatched(Array.from({ length: CALLS }, () => counter.call("Add", 1)))
         assert.deepStrictEqual(values(exits), numbers(3, CALLS))
         assert.deepStrictEqual(yield* counter.state, { count: CALLS + 2 })
       })
     ))
 
-  it.effect("are handled once when others wrote meanwhile", () =>
+  it.effect("batched inline calls are handled once when their commit conflicts", () =>
     scenario((counter, runBatched, remote) =>
       Effect.gen(function*() {
-        remote.outcomes = ["answered", "conflict", "conflict"]
+        remote.outcomes = ["committed", "conflict", "conflict"]
         const exits = yield* runBatched(Array.from({ length: CALLS }, () => counter.call("Add", 1)))
         assert.deepStrictEqual([...values(exits)].sort((a, b) => a! - b!), numbers(3, CALLS))
         assert.deepStrictEqual(yield* counter.state, { count: CALLS + 2 })

@@ -1,4 +1,7 @@
-/** What servers do when time passes, under a clock that the tests set: in memory alone, because files need real time. */
+/**
+ * Tests time-dependent server behaviour on a test clock. Uses only the memory backend, because file I/O needs real
+ * time.
+ */
 import { assert, describe, it } from "@effect/vitest"
 import { Deferred, Effect, Fiber, Layer, Logger, type Scope } from "effect"
 import { type Backend, MemoryBackend, Tenant, Tuple } from "effect-dgen"
@@ -27,12 +30,12 @@ const itWithTestClock = (title: string, test: Effect.Effect<void, unknown, Tenan
       Effect.provide(Logger.layer([]))
     ))
 
-describe("time and locks", () => {
+describe("lock timeouts", () => {
   const startElsewhere = (...args: Parameters<typeof startLockServer>) =>
     Effect.flatMap(otherTenantLayer, (context) => inTenant(context)(startLockServer(...args)))
 
   itWithTestClock(
-    "a lock is held for ever by default",
+    "a lock never expires by default",
     Effect.gen(function*() {
       const { begun, go, locked } = yield* makeBlockingHandler
       yield* startElsewhere(locked)
@@ -45,7 +48,7 @@ describe("time and locks", () => {
       assert.strictEqual(yield* Fiber.join(call), "a 1")
     })
   )
-  /** Hangs in the first attempt, and says when that has begun. */
+  /** A locked handler that hangs on the first attempt. `begun` completes when that attempt has started. */
   const hangsOnce = Effect.map(Deferred.make<void>(), (begun) => {
     const runs: Array<string> = []
     const locked: LockedHandler = (item, state, context) => {
@@ -58,7 +61,7 @@ describe("time and locks", () => {
   })
 
   itWithTestClock(
-    "a lock is broken when its time is over, and not before; its message is handled again at once",
+    "a lock is broken exactly at lockTimeout, and its message is handled again immediately",
     Effect.gen(function*() {
       const { begun, locked, runs } = yield* hangsOnce
       yield* startElsewhere(locked)
@@ -78,7 +81,7 @@ describe("time and locks", () => {
     })
   )
   itWithTestClock(
-    "a consumer that comes later breaks a lock whose time is over at once",
+    "a consumer that starts later breaks an expired lock immediately",
     Effect.gen(function*() {
       const { begun, locked } = yield* hangsOnce
       yield* startElsewhere(locked)
@@ -92,7 +95,7 @@ describe("time and locks", () => {
     })
   )
   itWithTestClock(
-    "a lock of a holder whose clock is ahead is broken by what the consumer has seen itself",
+    "a lock whose owner's clock is ahead is broken lockTimeout after the consumer first saw it",
     Effect.gen(function*() {
       const { begun, locked } = yield* hangsOnce
       yield* startElsewhere(locked)
@@ -112,7 +115,7 @@ describe("time and locks", () => {
     })
   )
   itWithTestClock(
-    "a scope closes although time stands still",
+    "a server's scope closes while the clock is frozen",
     Effect.gen(function*() {
       const { begun, locked } = yield* hangsOnce
       const client = yield* LockServer.client()
@@ -127,9 +130,9 @@ describe("time and locks", () => {
   )
 })
 
-describe("time and calls", () => {
+describe("call timeouts", () => {
   itWithTestClock(
-    "a call waits five seconds by default",
+    "a call times out after five seconds by default",
     Effect.gen(function*() {
       const server = yield* startFailureServer({ consume: false })
       const call = yield* Effect.forkChild(server.call("Log"))
@@ -141,7 +144,7 @@ describe("time and calls", () => {
     })
   )
   itWithTestClock(
-    "keys of callers that died are swept when no call can wait so long, and none that can",
+    "waiting markers of dead callers are deleted only when they are older than the maximum call timeout",
     Effect.gen(function*() {
       const keys = yield* serverKeys(["FailureServer"])
       const writeWaitingMarker = (millis: number, id: number) =>
@@ -154,7 +157,7 @@ describe("time and calls", () => {
       for (let i = 0; i < 600; i++) yield* writeWaitingMarker(now - limit - 2 * hour - i, i)
       yield* writeWaitingMarker(now - limit, 1_000)
       yield* writeWaitingMarker(now - 1, 1_001)
-      // a consumer looks when it has nothing to do; each look is one small pass
+      // A consumer sweeps when it is idle, and each sweep deletes a limited number of markers.
       for (let i = 0; i < 4; i++) {
         yield* pass("11 minutes")
         yield* server.castAll(submitMessages(`${i}`))
@@ -166,9 +169,9 @@ describe("time and calls", () => {
   )
 })
 
-describe("time and crashes", () => {
+describe("consumer restart backoff", () => {
   itWithTestClock(
-    "a consumer comes back quickly at first, and every thirty seconds in the end",
+    "a crashing consumer restarts quickly at first and backs off to every thirty seconds",
     Effect.gen(function*() {
       const runs: Array<Run> = []
       const server = yield* FailureServer.start(failureBehaviour(runs), { tuid: ["FailureServer"] })
@@ -190,9 +193,9 @@ describe("time and crashes", () => {
   )
 })
 
-describe("time and waiting", () => {
+describe("fallback polls", () => {
   itWithTestClock(
-    "servers that are idle do not look again all at once",
+    "the fallback polls of idle servers are spread over time",
     Effect.gen(function*() {
       let polls = 0
       const countingTenant = yield* interceptedTenant({ watched: () => Effect.sync(() => void polls++) })

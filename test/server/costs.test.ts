@@ -1,4 +1,7 @@
-/** What a message reads and writes where its definition has neither keys, limits, versions nor durable actions: counted. */
+/**
+ * Counts the reads and writes of a message whose definition has no idempotency keys, limits, versions or durable
+ * actions.
+ */
 import { assert, describe } from "@effect/vitest"
 import { Deferred, Effect, Layer, Logger, Schema, type Scope } from "effect"
 import { type Backend, DgenServer, MemoryBackend, Tenant, Tuple } from "effect-dgen"
@@ -43,29 +46,29 @@ const hostedBehaviour = Hosted.behaviour({
 const isUnder = (prefix: Uint8Array, key: Uint8Array): boolean =>
   Buffer.from(key.subarray(0, prefix.length)).equals(Buffer.from(prefix))
 
-/** What lies under a prefix, by its name. */
+/** Returns the first tuple element of a key after `prefix`, or `undefined` if the key has another prefix. */
 const keyNameUnder = (prefix: Uint8Array) => (key: Uint8Array): string | undefined => {
   if (!isUnder(prefix, key)) return undefined
   const [name] = Tuple.unpack(key.subarray(0, key.indexOf(0, prefix.length + 1) + 1), prefix.length)
   return String(name)
 }
 
-/** Runs in a tenant that tells what is read and written of a server, and of its place among those that have something to do. */
+/** Creates a tenant layer that records reads and writes of a server's keys and of its definition's indexes. */
 const recordKeyAccess = (definition: string, tuid: Tuple.Tuple) =>
   Effect.gen(function*() {
     const { prefix } = yield* serverKeys(tuid, definition)
     const tenant = yield* CurrentTenant
     const name = keyNameUnder(prefix)
     const { watchKeys, list, alarms, ready } = getIndexKeys(tenant.prefix, "Hosted")
-    const indexPrefixes = { entry: ready, bell: watchKeys, wake: alarms, listed: list }
+    const indexPrefixes = { ready, watch: watchKeys, alarmIndex: alarms, listed: list }
     const seen: Array<string> = []
     const waits = { idle: yield* Deferred.make<void>() }
     const record = (operation: string, key: Uint8Array) => {
       const found = name(key) ?? Object.entries(indexPrefixes).find(([, indexPrefix]) => isUnder(indexPrefix, key))?.[0]
-      // a host looks at its bells, their entries and its wake-ups at any time
-      const isHostScan = operation === "range" && (found === "bell" || found === "entry" || found === "wake")
+      // A host can scan its watch keys, ready index and alarm index at any time.
+      const isHostScan = operation === "range" && (found === "watch" || found === "ready" || found === "alarmIndex")
       if (found !== undefined && !isHostScan) seen.push(`${operation} ${found}`)
-      // nothing of what keys and durable actions have beside their servers
+      // No outbox key outside the server's prefix may be accessed.
       else assert.isFalse(isOutboxKey(tenant.prefix, key), operation)
     }
     const signalIdle = Effect.suspend(() => Effect.asVoid(Deferred.succeed(waits.idle, undefined)))
@@ -84,15 +87,15 @@ const recordKeyAccess = (definition: string, tuid: Tuple.Tuple) =>
     })
     return {
       context,
-      /** The server rests, or its consumer waits, for the first time. */
+      /** Waits until the server is idle for the first time. */
       firstIdle: Effect.suspend(() => Deferred.await(waits.idle)),
-      /** What an effect reads and writes. */
+      /** Returns the reads and writes of an effect. */
       costs: (run: Effect.Effect<unknown, unknown>) =>
         Effect.suspend(() => {
           seen.length = 0
           return Effect.map(run, () => seen.toSorted())
         }),
-      /** The same, until the server has nothing to do any more. */
+      /** Returns the reads and writes from the start of an effect until the server is idle. */
       costsUntilIdle: (run: Effect.Effect<unknown, unknown>) =>
         Effect.gen(function*() {
           waits.idle = yield* Deferred.make<void>()
@@ -113,15 +116,17 @@ const inMemory = (run: Effect.Effect<void, unknown, Tenant.Tenant | Backend.Back
 
 const splitList = (text: string) => text.split(", ")
 
-/** What a cast costs in its two commits, wherever its server runs. */
+/** Reads and writes in the two commits of a cast, for both started and hosted servers. */
 const CAST = splitList("add push, clear item, get header, range item, set header, set state, versionstampedKey item")
 
-/** What it costs beside that where its server is hosted: an entry, and its end with the end of the queue. */
-const HOSTED = splitList("add bell, clear entry, clear pop, clear push, get entry, get alarm, set entry")
+/**
+ * Additional cost for a hosted server: the ready marker is set, then cleared with the counters when the queue is empty.
+ */
+const HOSTED = splitList("add watch, clear ready, clear pop, clear push, get ready, get alarm, set ready")
 
-describe("a definition without keys, limits, versions and durable actions", () => {
+describe("the store cost of a definition without optional features", () => {
   itVirtual(
-    "makes no reads or writes for those features, where its server is started",
+    "a started server makes no reads or writes for features that it does not use",
     () =>
       inMemory(Effect.gen(function*() {
         const { context, costs, costsUntilIdle, firstIdle } = yield* recordKeyAccess("Plain", ["plain"])
@@ -134,12 +139,12 @@ describe("a definition without keys, limits, versions and durable actions", () =
         yield* plain.call("Count")
         assert.deepStrictEqual(yield* costs(plain.call("Look")), ["get header", "range item"])
         assert.deepStrictEqual(yield* costs(plain.call("Count")), ["get header", "range item", "set header", "set state"])
-        // the consumer takes it, and looks again before it waits
+        // The consumer handles the cast and polls once more before it waits.
         const waiting = splitList("get header, range item, range timer")
         assert.deepStrictEqual(yield* costsUntilIdle(plain.cast("Add")), [...CAST, "add pop", ...waiting].sort())
         yield* plain.stop()
         const opened = Effect.flatMap(start, (again) => Effect.andThen(firstIdle, again.call("Look")))
-        // the start, the first look of the consumer, which measures the queue, and a call that loads the state
+        // The start, the consumer's first poll (which measures the queue), and a call that loads the state.
         assert.deepStrictEqual(
           yield* costsUntilIdle(Effect.scoped(opened)),
           splitList(
@@ -150,7 +155,7 @@ describe("a definition without keys, limits, versions and durable actions", () =
       }))
   )
 
-  itVirtual("reads and writes no more than it did, where its server is hosted", () =>
+  itVirtual("a hosted server makes no reads or writes for features that it does not use", () =>
     inMemory(Effect.gen(function*() {
       const { context, costs, costsUntilIdle } = yield* recordKeyAccess("Hosted", ["hosted"])
       const host = Hosted.layerHost(hostedBehaviour).pipe(
@@ -166,7 +171,7 @@ describe("a definition without keys, limits, versions and durable actions", () =
         assert.deepStrictEqual(yield* costs(client.call("Look")), ["get header", "range item"])
         assert.deepStrictEqual(yield* costs(client.call("Count")), ["get header", "range item", "set header", "set state"])
       }))
-      // one that sleeps is loaded
+      // A new host has to load the state.
       const loaded = splitList("range state")
       assert.deepStrictEqual(
         yield* hosting(costsUntilIdle(client.cast("Add"))),
@@ -175,7 +180,7 @@ describe("a definition without keys, limits, versions and durable actions", () =
     })))
 })
 
-/** Whether a key is one of a tenant's durable actions. */
+/** Returns whether a key belongs to one of the tenant's outboxes. */
 const isOutboxKey = (tenantPrefix: Uint8Array, key: Uint8Array): boolean => {
   const durable = Tuple.pack(["a"], Uint8Array.of(...tenantPrefix, ...Tuple.pack([1])))
   return isUnder(durable, key)

@@ -1,4 +1,7 @@
-/** Durable actions that the program at hand does not know, or cannot read: in memory, under a clock that the tests hold. */
+/**
+ * Tests durable actions that the running version does not declare or cannot decode. Uses the memory backend and a test
+ * clock.
+ */
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Layer, Schema, type Scope } from "effect"
 import { Admin, type Backend, DgenServer, MemoryBackend, Tenant, Tuple } from "effect-dgen"
@@ -14,7 +17,7 @@ import { idle } from "../support/idle.ts"
 const messages = { Do: DgenServer.call({ payload: { does: Schema.Array(Schema.String) } }) }
 const state = Schema.Int
 
-/** The version before `Ship`, and after `Send`: each does not know what the other asks for. */
+/** The old version declares only `Send`. The new version adds `Ship`. */
 class Old extends DgenServer.Service<Old>()("Post", {
   state,
   messages,
@@ -28,7 +31,7 @@ class New extends DgenServer.Service<New>()("Post", {
     Ship: DgenServer.durable({ payload: { n: Schema.Int } })
   }
 }) {}
-/** `Send` has another payload here. */
+/** A version in which `Send` has a different payload schema. */
 class Other extends DgenServer.Service<Other>()("Post", {
   state,
   messages,
@@ -46,7 +49,7 @@ const makeBehaviour = (definition: any) =>
 
 type Services = Tenant.Tenant | Backend.Backend | Scope.Scope
 
-/** A process with a version of the program: what its actions did. */
+/** Starts the server as a separate process running the given version. Its actions are recorded in `done`. */
 const deploy = (definition: any, done: Array<string>, options: DgenServer.Options = {}): Effect.Effect<any, any, Services> =>
   Effect.gen(function*() {
     const { path } = yield* CurrentTenant
@@ -75,7 +78,7 @@ const itWithTestClock = (title: string, test: Effect.Effect<void, unknown, Servi
 
 const outboxKeys = Effect.map(CurrentTenant, ({ prefix }) => new OutboxKeys(prefix, "Post"))
 
-/** Asks for actions where nobody runs them. */
+/** Writes durable actions to the outbox from a process that does not run them. */
 const enqueueActions = (definition: any, ...tags: ReadonlyArray<string>): Effect.Effect<unknown, any, Tenant.Tenant | Backend.Backend> =>
   Effect.scoped(
     Effect.flatMap(
@@ -84,9 +87,9 @@ const enqueueActions = (definition: any, ...tags: ReadonlyArray<string>): Effect
     )
   )
 
-describe("durable actions of another version of the program", () => {
+describe("durable actions from another application version", () => {
   itWithTestClock(
-    "wait for it, with what stands behind them, and a worker that knows them takes them up",
+    "an undeclared durable action blocks its outbox until a version that declares it runs",
     Effect.gen(function*() {
       yield* enqueueActions(New, "Send", "Ship", "Send")
       const old: Array<string> = []
@@ -110,7 +113,7 @@ describe("durable actions of another version of the program", () => {
     })
   )
   itWithTestClock(
-    "are dead when nobody has taken one for ten minutes, and what stands behind them goes on",
+    "an undeclared durable action is dead after ten minutes without a worker, and the outbox continues",
     Effect.gen(function*() {
       yield* enqueueActions(New, "Ship", "Send")
       const old: Array<string> = []
@@ -126,7 +129,7 @@ describe("durable actions of another version of the program", () => {
       const [dead] = (yield* Tenant.transact(Admin.durableActions.list(Old, { state: "dead" }))).items
       assert.include(dead!.error, "Ship")
       assert.deepStrictEqual(dead!.tuid, ["post"])
-      // the version that knows it puts it back
+      // Requeue the action, so that the version that declares it can run it.
       assert.isTrue(yield* Tenant.transact(Admin.durableActions.requeue(Old, dead!.id)))
       const done: Array<string> = []
       yield* deploy(New, done)
@@ -135,7 +138,7 @@ describe("durable actions of another version of the program", () => {
     })
   )
   itWithTestClock(
-    "are left alone as long as somebody takes them",
+    "an old version does not mark undeclared durable actions dead while another process runs them",
     Effect.gen(function*() {
       const done: Array<string> = []
       yield* deploy(Old, [])
@@ -149,7 +152,7 @@ describe("durable actions of another version of the program", () => {
     })
   )
   itWithTestClock(
-    "with payloads that do not fit wait for a version that can read them",
+    "a durable action with an undecodable payload waits for a version that can decode it",
     Effect.gen(function*() {
       yield* enqueueActions(Old, "Send")
       const other: Array<string> = []
@@ -169,8 +172,8 @@ describe("durable actions of another version of the program", () => {
   )
 })
 
-describe("bytes of durable actions that nobody here wrote", () => {
-  /** Replaces the row with a number. */
+describe("corrupt outbox data", () => {
+  /** Overwrites the outbox row with the given sequence number. */
   const overwriteRow = (number: number, value: Uint8Array) =>
     Effect.flatMap(
       outboxKeys,
@@ -179,15 +182,15 @@ describe("bytes of durable actions that nobody here wrote", () => {
 
   for (
     const [corruption, value] of Object.entries({
-      "nothing": new Uint8Array(0),
+      "empty": new Uint8Array(0),
       "garbage": Uint8Array.of(0xff, 0xc1, 1, 2, 3),
-      "another format": packValue([9, "id", "Send", new Uint8Array(0), null]),
-      "no id": packValue([1, "", "Send", new Uint8Array(0), null]),
-      "no data": packValue([1, "id", "Send", 7, null])
+      "unknown format": packValue([9, "id", "Send", new Uint8Array(0), null]),
+      "missing id": packValue([1, "", "Send", new Uint8Array(0), null]),
+      "invalid data": packValue([1, "id", "Send", 7, null])
     })
   ) {
     itWithTestClock(
-      `as a row, ${corruption}: it is set aside after ten minutes, and the next one goes on`,
+      `a corrupt outbox row (${corruption}) is dead after ten minutes, and the next action runs`,
       Effect.gen(function*() {
         yield* enqueueActions(Old, "Send", "Send", "Send")
         yield* overwriteRow(0, value)
@@ -206,27 +209,27 @@ describe("bytes of durable actions that nobody here wrote", () => {
     )
   }
   itWithTestClock(
-    "in a row whose job cannot be read: it is dead after a while, and the next one goes on",
+    "an outbox row whose job data is undecodable is eventually dead, and the next action runs",
     Effect.gen(function*() {
       yield* enqueueActions(Old, "Send", "Send", "Send")
-      yield* overwriteRow(0, packValue([1, "spoilt", "Send", Uint8Array.of(0xc1), null]))
+      yield* overwriteRow(0, packValue([1, "corrupt", "Send", Uint8Array.of(0xc1), null]))
       const done: Array<string> = []
       yield* deploy(Old, done)
       yield* idle
       yield* pass("15 minutes")
       assert.deepStrictEqual(done, ["Send 0", "Send 2"])
       assert.strictEqual((yield* counts).dead, 1)
-      // it does not say whose it is: there is no place to put it back to
-      assert.isFalse(yield* Tenant.transact(Admin.durableActions.requeue(Old, "spoilt")))
+      // The job data does not identify its server, so there is no outbox to requeue it to.
+      assert.isFalse(yield* Tenant.transact(Admin.durableActions.requeue(Old, "corrupt")))
     })
   )
   itWithTestClock(
-    "in a job, or its end past the library: the next one goes on",
+    "the next durable action runs when the job of the outbox head was deleted externally",
     Effect.gen(function*() {
       yield* enqueueActions(New, "Ship", "Send")
       const { prefix } = yield* CurrentTenant
       const jobs = getJobKeys(prefix, actionJobType("Post", "Ship"))
-      // the whole type is gone
+      // Delete all keys of the job type.
       yield* overwrite([{ op: "clearRange", begin: jobs.prefix, end: Ranges.endOf(jobs.prefix) }])
       const done: Array<string> = []
       yield* deploy(New, done)
@@ -236,7 +239,7 @@ describe("bytes of durable actions that nobody here wrote", () => {
     })
   )
   itWithTestClock(
-    "as a front, or a number: what waits goes on",
+    "pending durable actions run when the outbox head and sequence number are corrupt",
     Effect.gen(function*() {
       yield* enqueueActions(Old, "Send", "Send")
       const keys = yield* outboxKeys
@@ -254,7 +257,7 @@ describe("bytes of durable actions that nobody here wrote", () => {
     })
   )
   itWithTestClock(
-    "leave nothing of a server whose actions have run but its jobs, for an hour",
+    "finished durable actions leave no per-server keys, and their jobs are retained for an hour",
     Effect.gen(function*() {
       const done: Array<string> = []
       const server = yield* deploy(Old, done)

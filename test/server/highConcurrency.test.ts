@@ -1,4 +1,4 @@
-/** Very many at once: inline calls that wait for one another, servers that wake one another, and timers that are due. */
+/** Tests high concurrency: thousands of waiting inline calls, long chains of servers, and timer bursts. */
 import { assert, describe, it } from "@effect/vitest"
 import { Deferred, Effect, Fiber, Latch, Layer, Schema } from "effect"
 import { Backend, DgenServer, MemoryBackend, Tenant } from "effect-dgen"
@@ -8,7 +8,7 @@ import { SLOW } from "../support/tier.ts"
 
 const numbers = (length: number) => Array.from({ length }, (_, i) => i + 1)
 
-/** A tenant on a store, which tells of each row that a read of a range finds. */
+/** Returns a tenant layer that calls `onRow` for each row that a range read returns. */
 const tenantOn = (store: typeof MemoryBackend.layer, onRow: (key: string) => void = () => {}) =>
   Tenant.layer(["crowds"]).pipe(
     Layer.provide(Layer.effect(
@@ -28,7 +28,7 @@ const tenantOn = (store: typeof MemoryBackend.layer, onRow: (key: string) => voi
     Layer.provide(store)
   )
 
-describe("inline calls", () => {
+describe("concurrent inline calls", () => {
   class Sequence extends DgenServer.Service<Sequence>()("Till", {
     state: Schema.Int,
     messages: { Next: DgenServer.call({ success: Schema.Int }) },
@@ -46,7 +46,7 @@ describe("inline calls", () => {
       Sequence.layerActions({ Tell: (n) => Effect.sync(() => void notified.push(n)) })
     )
 
-  it.effect("that wait by thousands are answered in their order, and none reads the state again", () => {
+  it.effect("5,000 concurrent inline calls get their replies in order without rereading the state", () => {
     const gate = Latch.makeUnsafe(true)
     const read: Array<string> = []
     return Effect.gen(function*() {
@@ -67,7 +67,7 @@ describe("inline calls", () => {
     )
   })
 
-  it.effect("are answered although those behind them call again and again", () => {
+  it.effect("an inline call is not starved by later callers that call in a loop", () => {
     const gate = Latch.makeUnsafe(true)
     return Effect.gen(function*() {
       const server = yield* started([])
@@ -84,7 +84,7 @@ describe("inline calls", () => {
     }).pipe(Effect.scoped, Effect.provide(tenantOn(memoryWithCommitHook((_, commit) => gate.whenOpen(commit)))))
   })
 
-  it.effect("of one caller begin their actions in their order, also where he had to wait for the first", () => {
+  it.effect("the actions of one caller's inline calls start in order, even if the first call had to wait", () => {
     const gate = Latch.makeUnsafe(true)
     return Effect.gen(function*() {
       const notified: Array<number> = []
@@ -99,7 +99,7 @@ describe("inline calls", () => {
   })
 })
 
-describe("the stack is not used up", () => {
+describe("stack safety", () => {
   const LINKS = 1_500
   const InMemory = Layer.provide(Tenant.layer(["crowds"]), MemoryBackend.layer)
 
@@ -123,7 +123,7 @@ describe("the stack is not used up", () => {
   const started = (at: number, Tell: (n: number) => Effect.Effect<void>) =>
     Effect.provide(Link.start(link, { tuid: [at] }), Link.layerActions({ Tell }))
 
-  it.effect("by servers that pass a message on", () =>
+  it.effect("a long chain of servers that forward a message does not overflow the stack", () =>
     Effect.gen(function*() {
       const arrived = yield* Latch.make()
       const links = yield* Effect.forEach(numbers(LINKS), (at) => started(at, () => Effect.asVoid(arrived.open)))
@@ -131,7 +131,7 @@ describe("the stack is not used up", () => {
       yield* arrived.await
     }).pipe(Effect.scoped, Effect.provide(InMemory)), SLOW)
 
-  it.effect("by calls whose actions call again", () =>
+  it.effect("a long chain of calls made from actions does not overflow the stack", () =>
     Effect.gen(function*() {
       const arrived = yield* Latch.make()
       const count: Effect.Effect<number> = Effect.suspend(() => Effect.orDie(server.call("Count")))
@@ -140,7 +140,7 @@ describe("the stack is not used up", () => {
       yield* arrived.await
     }).pipe(Effect.scoped, Effect.provide(InMemory)))
 
-  it.effect("by hosted servers that stand in line", () =>
+  it.effect("a long run queue of hosted servers does not overflow the stack", () =>
     Effect.gen(function*() {
       class Greeter extends DgenServer.Service<Greeter>()("Guest", {
         state: Schema.Int,
@@ -172,7 +172,7 @@ describe("timers of hosted servers", () => {
   const setTimers = (count: number, at: number) =>
     Effect.forEach(numbers(count), (n) => Tenant.transact(Alarm.castLaterTx("Ring", undefined, { at, tuid: [at, n] })))
 
-  /** Starts a host. `allRung` advances the clock until `count` servers have handled their timer. */
+  /** Starts a host. `allFired` advances the clock until `count` servers have handled their timer. */
   const startHost = Effect.fnUntraced(function*(count: number) {
     const all = yield* Deferred.make<void>()
     const fired = new Set<string>()
@@ -201,7 +201,7 @@ describe("timers of hosted servers", () => {
     SLOW
   )
 
-  it.effect("that are not due are not read with one that is", () => {
+  it.effect("firing a due timer does not read the alarms of all timers that are not due", () => {
     const read = new Set<string>()
     return Effect.gen(function*() {
       yield* Effect.andThen(setTimers(500, 1_000_000), setTimers(1, 100))
@@ -210,7 +210,7 @@ describe("timers of hosted servers", () => {
     }).pipe(Effect.scoped, Effect.provide(tenantOn(MemoryBackend.layer, (key) => read.add(key))))
   })
 
-  it.effect("can be set, seen and cancelled by the client of a host", () =>
+  it.effect("a host's client can set, list and cancel timers", () =>
     Effect.gen(function*() {
       const alarm = yield* Effect.provide(Alarm.hosted({ tuid: ["one"] }), (yield* startHost(1)).host)
       yield* alarm.castLater("Ring", undefined, { delay: "1 hour", id: "soon" })

@@ -1,4 +1,4 @@
-/** How long keys are kept, under a clock that the tests set, and what they cost. */
+/** Tests the retention of idempotency records on a test clock, and their cost in reads and writes. */
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Exit, Layer, Logger, Schema } from "effect"
 import { DgenServer, MemoryBackend, Tenant } from "effect-dgen"
@@ -15,9 +15,9 @@ const inMemory = <A, E>(effect: Effect.Effect<A, E, any>): Effect.Effect<A, E> =
 
 const pay = { item: "pay" }
 
-describe("keys and time", () => {
+describe("idempotency retention", () => {
   for (const [kind, { client, run }] of Object.entries(kinds)) {
-    it.effect(`of a ${kind} server are kept for idempotencyRetention from their answer, and go by themselves`, () =>
+    it.effect(`idempotency records of a ${kind} server are deleted idempotencyRetention after their result`, () =>
       inMemory(Effect.gen(function*() {
         yield* run()
         const server = yield* client
@@ -36,7 +36,7 @@ describe("keys and time", () => {
         assert.deepStrictEqual(yield* keyRows, [0, 0, 0, 0, 0])
         assert.strictEqual(yield* server.call("Pay", pay, { idempotencyKey: "a" }), "pay 3")
       })))
-    it.effect(`of a ${kind} server go beside timers, and do not hold them up`, () =>
+    it.effect(`idempotency records of a ${kind} server expire without delaying its timers`, () =>
       inMemory(Effect.gen(function*() {
         yield* run()
         const server = yield* client
@@ -66,7 +66,7 @@ const counting = {
   Read: (_: void, n: number) => DgenServer.reply(n, n)
 }
 
-describe("very many keys", () => {
+describe("large numbers of idempotency records", () => {
   const runs = {
     started: Effect.as(
       Many.start(Many.behaviour({ init: Effect.succeed(0), handlers: counting }), { tuid, consumeK: 500 }),
@@ -78,7 +78,7 @@ describe("very many keys", () => {
     )))
   }
   for (const [kind, run] of Object.entries(runs)) {
-    it.effect(`that end at one moment all go, of a ${kind} server`, () =>
+    it.effect(`1,800 idempotency records of a ${kind} server that expire at the same time are all deleted`, () =>
       inMemory(Effect.gen(function*() {
         yield* run
         const server = kind === "started" ? yield* Many.client({ tuid }) : yield* ManyHosted.client({ tuid })
@@ -106,9 +106,9 @@ const plain = Plain.behaviour({
   handlers: { Add: (_, n) => DgenServer.reply(n + 1, n + 1), Count: (_, n) => DgenServer.noReply(n + 1) }
 })
 
-describe("keys", () => {
+describe("the cost of idempotency keys", () => {
   for (const consumeK of [1, 5]) {
-    it.effect(`cost a message without one nothing, and one that has one a few rows (consumeK ${consumeK})`, () =>
+    it.effect(`an idempotency key costs three rows, and a message without a key costs none (consumeK ${consumeK})`, () =>
       inMemory(Effect.gen(function*() {
         const { prefix } = yield* serverKeys(["Plain"])
         const seen = { read: [] as Array<string>, written: [] as Array<string> }

@@ -1,4 +1,6 @@
-/** A consumer and the calls of its own handle, on a store across a network. Timers stand, so no limit of time ends a wait. */
+/**
+ * Tests a consumer with calls from its own handle on a remote store. Timers are frozen, so no timeout can end a wait.
+ */
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Fiber, Latch, Layer, Schema } from "effect"
 import { Backend, DgenServer, MemoryBackend, Tenant } from "effect-dgen"
@@ -20,11 +22,11 @@ const counting = Counter.behaviour({
   handlers: { Next: (_, count) => DgenServer.reply(count + 1, count + 1) }
 })
 
-/** The way to the store: a read goes it once, and a commit that writes takes as long as many. */
+/** Simulates one round trip to the store. A read takes one, and a commit with mutations takes `COMMIT_ROUND_TRIPS`. */
 const roundTrip = Effect.callback<void>((resume) => void setImmediate(() => resume(Effect.void)))
 const COMMIT_ROUND_TRIPS = 10
 
-/** A store that counts watches, and reads: those of a transaction that travel together are one. */
+/** Returns a backend that counts watches and reads. Concurrent reads of one transaction count as one. */
 const remoteBackend = (memory: Backend.Backend["Service"], sent: { reads: number; watches: number }) => ({
   ...memory,
   commitCanBeUnknown: true,
@@ -50,7 +52,7 @@ const remoteBackend = (memory: Backend.Backend["Service"], sent: { reads: number
   })
 })
 
-itFrozen("one queued call after another costs one read each, and no watch", function*() {
+itFrozen("sequential queued calls cost one read each and no watch", function*() {
   const sent = { reads: 0, watches: 0 }
   const store = Layer.effect(Backend.Backend, Effect.map(Backend.Backend, (memory) => remoteBackend(memory, sent)))
   const tenant = yield* Layer.build(
@@ -63,12 +65,12 @@ itFrozen("one queued call after another costs one read each, and no watch", func
   assert.deepStrictEqual([replies.at(-1), sent], [25, { reads: 20, watches: 0 }])
 })
 
-describe("the wait for a call", () => {
+describe("waiting for an in-flight enqueue", () => {
   const caller = { instance: new Uint8Array(16), id: 1, millis: 0 }
   const begin = <E>(effect: Effect.Effect<void, E>) => Effect.forkChild(effect, { startImmediately: true })
 
   for (const end of ["fails", "takes too long"]) {
-    it.live(`ends when its push ${end}, and leaves no timer`, () =>
+    it.live(`the wait for an in-flight enqueue ends and leaves no timer when the enqueue ${end}`, () =>
       Effect.gen(function*() {
         const enqueues = new InFlightEnqueues()
         const fails = yield* Latch.make()
@@ -82,7 +84,7 @@ describe("the wait for a call", () => {
       }))
   }
 
-  it.live("does not begin for a push that was interrupted", () => {
+  it.live("a consumer does not wait for an enqueue that was interrupted", () => {
     const enqueues = new InFlightEnqueues()
     return interruptAtEveryStep(enqueues.track(caller, Effect.void), () => {
       enqueues.takeCompleted()

@@ -1,4 +1,4 @@
-/** A sender that is interrupted between any two of its operations keeps nothing, and nobody waiting. */
+/** Checks that a sender that is interrupted between any two operations leaks nothing and blocks no other sender. */
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Layer, Schema } from "effect"
 import { Backend, DgenServer, MemoryBackend, Tenant } from "effect-dgen"
@@ -39,18 +39,18 @@ const host = Layer.build(Hosted.layerHost(Hosted.behaviour(recording)))
 
 const senders = {
   "a handle": Started.start(Started.behaviour(recording), { tuid }),
-  "a handle that queues": Started.start(Started.behaviour(recording), { tuid, consumeK: 10 }),
-  "a client beside the host": Effect.andThen(host, Hosted.client({ tuid })),
-  "a client of the host": Effect.flatMap(host, (context) => Effect.provide(Hosted.hosted({ tuid }), context))
+  "a handle with batching": Started.start(Started.behaviour(recording), { tuid, consumeK: 10 }),
+  "a client in the host's process": Effect.andThen(host, Hosted.client({ tuid })),
+  "the host's own client": Effect.flatMap(host, (context) => Effect.provide(Hosted.hosted({ tuid }), context))
 }
 
-/** One whose transactions have slots. */
+/** A backend whose commit results can be unknown, so that transactions write commit markers. */
 const store = Layer.provide(
   Layer.effect(Backend.Backend, Effect.map(Backend.Backend, (memory) => ({ ...memory, commitCanBeUnknown: true }))),
   MemoryBackend.layer
 )
 
-/** What a method has given out, and was not given back by its function `back`. */
+/** Spies on `method`. Returns the live set of its results whose `releaseMethod` has not been called. */
 const trackUnreleased = (prototype: any, method: string, releaseMethod: string): ReadonlySet<unknown> => {
   const unreleased = new Set()
   const acquire = prototype[method]
@@ -64,10 +64,10 @@ const trackUnreleased = (prototype: any, method: string, releaseMethod: string):
 
 afterEach(() => void vi.restoreAllMocks())
 
-describe("wherever it is interrupted", () => {
+describe("interruption at every step", () => {
   for (const [sender, make] of Object.entries(senders)) {
     for (const kind of ["cast", "call"]) {
-      it.live(`a ${kind} of ${sender} happens once at the most, and leaves the way free`, () =>
+      it.live(`an interrupted ${kind} through ${sender} takes effect at most once and does not block later messages`, () =>
         Effect.gen(function*() {
           const calls = trackUnreleased(PendingReplies.prototype, "register", "unregister")
           const pins = trackUnreleased(Host.prototype, "pin", "release")
@@ -78,20 +78,20 @@ describe("wherever it is interrupted", () => {
           const call = Effect.suspend(() => server.call("Ask", ++sent, { timeout: "1 hour" }))
           yield* interruptAtEveryStep(kind === "cast" ? cast : call, (operations) =>
             Effect.gen(function*() {
-              assert.deepStrictEqual([calls.size, pins.size], [0, 0], `after ${operations}`)
+              assert.deepStrictEqual([calls.size, pins.size], [0, 0], `after ${operations} operations`)
               yield* cast
               assert.include(yield* call, sent - 1)
             }))
           const ids = yield* call
           assert.deepStrictEqual(ids, [...new Set(ids)])
-          // nobody listens for the end of the handle any more
+          // No listener for the handle's shutdown remains.
           const lists = new Set(appendSpy.mock.contexts as Array<LinkedList<unknown>>)
           assert.isEmpty([...lists].filter(({ first }) => typeof first === "function"))
         }).pipe(Effect.scoped, Effect.provide(Layer.provide(Tenant.layer(["interruptions"]), store))))
     }
   }
 
-  it.live("a wait for a watch stops listening", () =>
+  it.live("an interrupted wait for a watch removes its listener", () =>
     Effect.gen(function*() {
       const tenant = yield* CurrentTenant
       const watch = yield* Tenant.transact(

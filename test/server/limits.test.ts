@@ -1,4 +1,4 @@
-/** What takes too long: handlers that compute past their transaction's time, and actions, under a test's clock. */
+/** Tests handlers that exceed the transaction's time limit, and slow actions, on a test clock. */
 import { assert, describe, it } from "@effect/vitest"
 import { Deferred, Effect, Exit, Fiber, Layer, Logger, Schedule, Schema, Scope } from "effect"
 import { DgenServer, MemoryBackend, Tenant } from "effect-dgen"
@@ -16,11 +16,11 @@ class Busy extends DgenServer.Service<Busy>()("Mule", {
   actions: { Act: Schema.String }
 }) {}
 
-/** What never ends, and never waits for anything but its next turn. */
+/** Effects that never end and never block: they only yield to the scheduler. */
 const endless: { readonly [mode: string]: Effect.Effect<never> } = {
-  "yields for ever": Effect.forever(Effect.yieldNow),
-  "yields for ever, and cannot be interrupted": Effect.uninterruptible(Effect.forever(Effect.yieldNow)),
-  "yields for ever when it is interrupted": Effect.onInterrupt(
+  "yields forever": Effect.forever(Effect.yieldNow),
+  "yields forever and is uninterruptible": Effect.uninterruptible(Effect.forever(Effect.yieldNow)),
+  "yields forever in its interruption handler": Effect.onInterrupt(
     Effect.forever(Effect.yieldNow),
     () => Effect.forever(Effect.yieldNow)
   )
@@ -54,7 +54,7 @@ const start = (endless: Effect.Effect<never>, options: DgenServer.Options = {}, 
   Busy.start(makeBehaviour(endless), { tuid: ["mule", 7], restart: Schedule.forever, lockTimeout: "1 hour", ...options })
     .pipe(Effect.provide(makeHandlers(endless, act)))
 
-/** Lets time pass, a second at a time, until something has ended. */
+/** Advances the clock one second at a time until the effect completes. */
 const advanceUntilDone = <A, E>(effect: Effect.Effect<A, E>) =>
   Effect.gen(function*() {
     const fiber = yield* Effect.forkChild(effect, { startImmediately: true })
@@ -71,9 +71,9 @@ const inMemory = <A, E>(test: Effect.Effect<A, E, Tenant.Tenant | Scope.Scope>) 
     Effect.provide(Logger.layer([]))
   )
 
-describe("a handler that computes past the time of its transaction", () => {
+describe("handler timeouts", () => {
   for (const [mode, run] of Object.entries(endless)) {
-    it.effect(`and ${mode}: is ended and charged, on every way`, () =>
+    it.effect(`a handler that ${mode} fails with HandlerTimeout for every way of sending`, () =>
       inMemory(Effect.gen(function*() {
         const waits = { timeout: "10 minutes" } as const
         for (const consumeK of [1, 5]) {
@@ -97,39 +97,39 @@ describe("a handler that computes past the time of its transaction", () => {
         }
       })))
   }
-  it.effect("is ended in init, too, and nothing is started", () =>
+  it.effect("an init that exceeds the time limit fails with HandlerTimeout, and the server is not created", () =>
     inMemory(Effect.gen(function*() {
-      const run = endless["yields for ever"]!
+      const run = endless["yields forever"]!
       const starting = Busy.start(makeBehaviour(run, run), { tuid: ["mule", 7] }).pipe(Effect.provide(makeHandlers(run)))
       const exit: any = yield* advanceUntilDone(Effect.provide(Effect.exit(starting), yield* Effect.context<any>()))
       assert.strictEqual(exit.cause.reasons[0].defect._tag, "HandlerTimeout")
       assert.strictEqual(exit.cause.reasons[0].defect.tag, "init")
       assert.isUndefined(yield* Effect.flatMap(Busy.client({ tuid: ["mule", 7] }), (client) => client.state))
     })))
-  it.effect("does not hold up the scope", () =>
+  it.effect("a handler that never ends does not block its scope from closing", () =>
     inMemory(Effect.gen(function*() {
       const begun = yield* Deferred.make<void>()
       const scope = yield* Scope.fork(yield* Effect.scope)
-      const run = Effect.andThen(Deferred.succeed(begun, undefined), endless["yields for ever"]!)
+      const run = Effect.andThen(Deferred.succeed(begun, undefined), endless["yields forever"]!)
       const server = yield* start(run).pipe(Effect.provideService(Scope.Scope, scope))
       yield* server.cast("DoCast", "endless")
       yield* Deferred.await(begun)
       yield* advanceUntilDone(Scope.close(scope, Exit.void))
       assert.strictEqual(yield* server.queueLength, 1)
     })))
-  it.effect("charges nobody but itself: those before it in a batch are handled", () =>
+  it.effect("a handler timeout counts only against its own message, and the rest of the batch is handled", () =>
     inMemory(Effect.gen(function*() {
-      const sender = yield* start(endless["yields for ever"]!, { consume: false })
+      const sender = yield* start(endless["yields forever"]!, { consume: false })
       const messages = ["a", "b", "endless", "c"].map((mode) => ["DoCast", mode] as const)
       yield* sender.castAll(messages)
-      const server = yield* start(endless["yields for ever"]!, { consumeK: 10, deadLetterThreshold: 1 })
+      const server = yield* start(endless["yields forever"]!, { consumeK: 10, deadLetterThreshold: 1 })
       yield* advanceUntilDone(until(server.queueLength, (length) => length === 0))
       assert.strictEqual(yield* server.state, 3)
     })))
 })
 
-describe("an action that takes long", () => {
-  it.effect("is warned about by name, again and again, with growing pauses", () =>
+describe("slow actions", () => {
+  it.effect("a slow action is logged by name at growing intervals", () =>
     inMemory(Effect.gen(function*() {
       const logs = captureLogs()
       const warned = () => logs.count("has been running for")
@@ -150,7 +150,7 @@ describe("an action that takes long", () => {
       yield* TestClock.adjust("1 second")
       assert.strictEqual(warned(), 3)
     })))
-  it.effect("ends at actionTimeout, as if it had crashed: the next message is handled", () =>
+  it.effect("an action is treated as crashed at actionTimeout, and the next message is handled", () =>
     inMemory(Effect.gen(function*() {
       for (const act of [Effect.never, Effect.uninterruptible(Effect.never), Effect.forever(Effect.yieldNow)]) {
         const logs = captureLogs()
@@ -166,7 +166,7 @@ describe("an action that takes long", () => {
         yield* server.kill
       }
     })))
-  it.effect("goes on for ever without one, and the grace period is counted by the clock", () =>
+  it.effect("an action without actionTimeout runs until shutdownGrace has elapsed on the Effect clock", () =>
     inMemory(Effect.gen(function*() {
       const scope = yield* Scope.fork(yield* Effect.scope)
       const server = yield* start(Effect.never, {}, Effect.never).pipe(Effect.provideService(Scope.Scope, scope))

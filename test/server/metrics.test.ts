@@ -1,4 +1,4 @@
-/** What is counted when things go wrong below a server: transactions that run again, consumers that end, watches that are lost. */
+/** Tests the metrics for failures beneath a server: transaction retries, consumers that end, and fallback polls. */
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Layer, Logger, Metric, Schedule, Schema } from "effect"
 import { DgenServer, MemoryBackend, Tenant } from "effect-dgen"
@@ -14,17 +14,17 @@ const itInMemory = (title: string, test: Effect.Effect<void, unknown, TestServic
       Effect.provide(Logger.layer([]))
     ))
 
-/** The count of a metric so far; metrics are the process's. */
+/** Returns the current count of a metric. Metrics are shared by the whole process. */
 const count = (id: string, server?: string) =>
   Effect.map(Metric.snapshot, (metrics): number => {
     const found = metrics.find((metric) => metric.id === id && (metric.attributes as any)?.server === server)
     return (found?.state as any)?.count ?? 0
   })
 
-describe("metrics count", () => {
+describe("failure counters", () => {
   for (const consumeK of [1, 5]) {
     itInMemory(
-      `transactions that run again, and those that do for a conflict (consumeK ${consumeK})`,
+      `metrics count transaction retries and conflicts (consumeK ${consumeK})`,
       Effect.gen(function*() {
         const { header } = yield* serverKeys(["FailureServer"])
         let remainingConflicts = 0
@@ -40,7 +40,7 @@ describe("metrics count", () => {
           yield* count("effect_dgen_conflicts", "FailureServer")
         ] as const
         remainingConflicts = 2
-        // an inline call that conflicts goes to the queue, where its batch conflicts again
+        // An inline call that conflicts is enqueued, and its batch then conflicts again.
         yield* server.call("Ask", { item: "a", does: "" })
         assert.strictEqual((yield* count("effect_dgen_retries", "FailureServer")) - before[0], 2)
         assert.strictEqual((yield* count("effect_dgen_conflicts", "FailureServer")) - before[1], 2)
@@ -48,7 +48,7 @@ describe("metrics count", () => {
     )
   }
   itInMemory(
-    "consumers whose restart schedule ended",
+    "a metric counts consumers whose restart schedule has ended",
     Effect.gen(function*() {
       const before = yield* count("effect_dgen_consumers_ended", "FailureServer")
       const server = yield* startFailureServer({ restart: Schedule.recurs(0) })
@@ -61,12 +61,12 @@ describe("metrics count", () => {
     })
   )
   itInMemory(
-    "waits that only the timer ended",
+    "a metric counts waits that were ended by the fallback timer",
     Effect.gen(function*() {
       yield* startFailureServer()
       const before = yield* count("effect_dgen_watch_fallbacks")
       yield* idle
-      // no watch of this store is lost: looking again has time
+      // Watches on this backend are reliable, so the fallback interval is long.
       yield* TestClock.adjust("14 minutes")
       yield* idle
       assert.strictEqual(yield* count("effect_dgen_watch_fallbacks"), before)
@@ -85,9 +85,9 @@ class Counter extends DgenServer.Service<Counter>()("Till", {
 
 describe("gauges", () => {
   itInMemory(
-    "of hosted servers that rest show nothing that waits",
+    "the queue length gauge is zero for idle hosted servers",
     Effect.gen(function*() {
-      // late enough for a measurement
+      // Advance far enough for the gauge to be sampled.
       yield* TestClock.adjust("1 minute")
       const counter = yield* Counter.client({ tuid: ["till", 1] })
       yield* counter.castAll([["Add"], ["Add"], ["Add"]])

@@ -1,4 +1,4 @@
-/** What a server shows of itself: spans that belong together across the queue, and metrics. */
+/** Tests the spans, log annotations and metrics of servers and jobs. */
 import { assert, describe } from "@effect/vitest"
 import {
   Console,
@@ -62,7 +62,7 @@ const setup = (options: DgenServer.Options) =>
 
 const inMemory = Effect.provide(Tenant.layer(["observed"]).pipe(Layer.provide(MemoryBackend.layer)))
 
-/** Runs with a tracer that keeps all spans. */
+/** Runs an effect with a tracer that records all spans. */
 const traced = <A, E, R>(effect: (spans: Array<Tracer.Span>) => Effect.Effect<A, E, R>) =>
   Effect.suspend(() => {
     const spans: Array<Tracer.Span> = []
@@ -80,7 +80,7 @@ const parentSpanId = (span: Tracer.Span | undefined): string | undefined =>
   span?.parent._tag === "Some" ? span.parent.value.spanId : undefined
 
 describe("spans", () => {
-  itVirtual("of a job's run has what its handler does under it", () =>
+  itVirtual("the span of a job attempt is the parent of its handler's spans", () =>
     traced((spans) =>
       Effect.gen(function*() {
         const Work = Jobs.make("work", { data: Schema.Int })
@@ -97,7 +97,7 @@ describe("spans", () => {
     ).pipe(Effect.scoped, inMemory))
 
   itVirtual(
-    "of each run of a job is linked to the one that the job was added in, in whatever process it runs",
+    "the span of each job attempt links to the span that added the job, even in another process",
     () =>
       traced((spans) =>
         Effect.gen(function*() {
@@ -129,7 +129,7 @@ describe("spans", () => {
 
   for (const consumeK of [1, 5]) {
     itVirtual(
-      `of a call, its callback and its actions belong together with consumeK ${consumeK}`,
+      `the spans of a call and its handler share a trace, and its actions have a span (consumeK ${consumeK})`,
       () =>
         traced((spans) =>
           Effect.gen(function*() {
@@ -153,7 +153,7 @@ describe("spans", () => {
     )
   }
 
-  itVirtual("of a locked section say which server and message", () =>
+  itVirtual("the span of a locked handler names its server and message", () =>
     traced((spans) =>
       Effect.gen(function*() {
         const { server } = yield* setup({})
@@ -164,10 +164,10 @@ describe("spans", () => {
     ))
 })
 
-describe("spans of what follows a message", () => {
+describe("spans of actions, locked handlers and dead-letter handlers", () => {
   for (const consumeK of [1, 5]) {
     itVirtual(
-      `lie under the run of its handler, not under the start of the server (consumeK ${consumeK})`,
+      `spans of side effects descend from their message's span, not the server's start (consumeK ${consumeK})`,
       () =>
         traced((spans) =>
           Effect.gen(function*() {
@@ -200,7 +200,7 @@ describe("spans of what follows a message", () => {
             yield* Effect.exit(Effect.withSpan(server.call("Poison"), "poisoning"))
             yield* Deferred.await(deadLetterSeen)
             const byId = new Map(spans.map((span) => [span.spanId, span]))
-            /** The names from a span up to its root. */
+            /** Returns the span names from the named span up to its root. */
             const ancestry = (name: string) => {
               const names: Array<string> = []
               for (
@@ -223,8 +223,8 @@ describe("spans of what follows a message", () => {
   }
 })
 
-describe("which server", () => {
-  itVirtual("handlers of actions are told the tuid, and the id of the message", () =>
+describe("server identity", () => {
+  itVirtual("action handlers receive the tuid and the message id", () =>
     Effect.gen(function*() {
       const contexts: Array<DgenServer.ActionContext> = []
       const ids: Array<string> = []
@@ -255,7 +255,7 @@ describe("which server", () => {
       assert.deepStrictEqual(contexts[0]!.tuid, ["Watched", 7])
     }).pipe(Effect.scoped, inMemory))
 
-  itVirtual("errors and the lines of handlers and actions say", () =>
+  itVirtual("errors and log annotations name the server and its tuid", () =>
     Effect.gen(function*() {
       const lines: Array<Record<string, unknown>> = []
       const logger = Logger.make(({ fiber }) => void lines.push(fiber.getRef(References.CurrentLogAnnotations)))
@@ -264,7 +264,7 @@ describe("which server", () => {
       assert.strictEqual(timeout._tag, "CallTimeout")
       assert.strictEqual(timeout.tuid, "[\"Watched\",0xff,8]")
       assert.include(timeout.message, "0xff")
-      assert.notInclude(timeout.message, "still handled")
+      assert.notInclude(timeout.message, "still processed")
       const { acted, server } = yield* setup({ consumeK: 2 })
       yield* server.call("Add", 1)
       yield* acted
@@ -274,7 +274,7 @@ describe("which server", () => {
     }).pipe(Effect.scoped, inMemory, Effect.provide(Logger.layer([]))))
 })
 
-/** The state of a metric with some attributes. */
+/** Returns the state of the metric with the given attributes. */
 const metric = (name: string, attributes: Record<string, string>) =>
   Effect.map(Metric.snapshot, (metrics) =>
     metrics.find((item) =>
@@ -297,7 +297,7 @@ const backlogBehaviour = Backlog.behaviour({
 
 describe("gauges", () => {
   itVirtual(
-    "are of all servers of a name together, and forget what is idle and what has ended",
+    "gauges aggregate all servers of a definition and exclude idle and stopped servers",
     () =>
       Effect.gen(function*() {
         const value = (id: string) =>
@@ -318,7 +318,7 @@ describe("gauges", () => {
         })
         const three = yield* start(1, 3)
         const five = yield* start(2, 5)
-        // each has seen its queue before it took the first message
+        // Each consumer measured its queue before it took the first message.
         assert.strictEqual(yield* length, 8)
         assert.isAtLeast((yield* value("effect_dgen_oldest_message_age_millis"))!, 0)
         yield* three.go
@@ -339,7 +339,7 @@ describe("gauges", () => {
 })
 
 describe("metrics", () => {
-  itVirtual("count messages by outcome, dead letters, batches and callbacks", () =>
+  itVirtual("metrics record messages by outcome, dead letters, batch sizes and handler durations", () =>
     Effect.gen(function*() {
       const { deadLettered, server } = yield* setup({ consumeK: 5, deadLetterThreshold: 2 })
       const count = (outcome: string) =>
@@ -351,7 +351,7 @@ describe("metrics", () => {
         noReply: count("noReply"),
         crash: count("crash")
       })
-      // metrics are the process's, and other tests count too
+      // Metrics are shared by the process, so other tests also increment them.
       const before = yield* counts
       yield* server.call("Add", 1)
       yield* Effect.exit(server.call("Refuse"))
@@ -361,7 +361,7 @@ describe("metrics", () => {
       yield* deadLettered
       const after = yield* counts
       const added = Object.entries(after).map(([name, value]) => [name, value - before[name as keyof typeof before]])
-      // the reply of the locked handler counts, too
+      // The reply of the locked handler also counts.
       assert.deepStrictEqual(Object.fromEntries(added), { reply: 2, error: 1, lock: 1, noReply: 1, crash: 2 })
       assert.strictEqual((yield* metric("effect_dgen_dead_letters", {})).count, 1)
       assert.isAbove((yield* metric("effect_dgen_batch_size", {})).count, 3)
@@ -371,9 +371,9 @@ describe("metrics", () => {
     }).pipe(Effect.scoped, inMemory, Effect.provide(Logger.layer([]))))
 })
 
-describe("the lines of a job's handler", () => {
+describe("logging in job handlers", () => {
   for (const kind of ["layerWorker", "layerBatchWorker"] as const) {
-    itVirtual(`name their job beside what the program says of all its lines: ${kind}`, () =>
+    itVirtual(`a job handler's logs have both the job's and the application's annotations (${kind})`, () =>
       Effect.gen(function*() {
         const Mails = Jobs.make("mails", { data: Schema.Int })
         const seen = yield* Deferred.make<unknown>()
@@ -385,7 +385,7 @@ describe("the lines of a job's handler", () => {
       }).pipe(Effect.scoped, Effect.provide(Layer.provide(Tenant.layer(["lines"]), MemoryBackend.layer))))
   }
 
-  itVirtual("do not fail it where Effect's own logger throws", () =>
+  itVirtual("a job handler does not fail when Effect's default logger throws", () =>
     Effect.gen(function*() {
       const Mails = Jobs.make("mails", { data: Schema.Int })
       const logged = yield* Deferred.make<void>()

@@ -1,4 +1,4 @@
-/** A store that falls silent in the middle of a batch is the fault of no message. */
+/** Checks that a store outage during a batch is not counted as a failed delivery attempt. */
 import { assert, it } from "@effect/vitest"
 import { Effect, Layer, Logger, Schema } from "effect"
 import { Backend, BackendError, DgenServer, Tenant } from "effect-dgen"
@@ -9,16 +9,16 @@ class Attempts extends DgenServer.Service<Attempts>()("Attempts", {
   messages: { Note: DgenServer.cast() }
 }) {}
 
-const tooOld = new BackendError.BackendError({ reason: new BackendError.TransactionTooOld({ message: "no answer" }) })
+const tooOld = new BackendError.BackendError({ reason: new BackendError.TransactionTooOld({ message: "no response" }) })
 
-it.live("a message is not charged for a store that answers nothing until its transaction gives up", () =>
+it.live("a store outage that outlasts the transaction's retries does not count as a delivery attempt", () =>
   Simulation.run({ seed: 1 }, () =>
     Effect.gen(function*() {
       const backend = yield* Backend.Backend
-      let phase: "before" | "silent" | "back" = "before"
+      let phase: "before" | "down" | "recovered" = "before"
       const withOutage = <A, E>(step: Effect.Effect<A, E>) =>
         Effect.suspend((): Effect.Effect<A, E | BackendError.BackendError> =>
-          phase === "silent" ? Effect.delay(Effect.fail(tooOld), "5 seconds") : step
+          phase === "down" ? Effect.delay(Effect.fail(tooOld), "5 seconds") : step
         )
       const begin = Effect.map(backend.begin, (driver): Backend.DriverTransaction => ({
         ...driver,
@@ -29,13 +29,13 @@ it.live("a message is not charged for a store that answers nothing until its tra
         init: Effect.succeed([]),
         handlers: {
           Note: (_, attempts, { attempt }) => {
-            if (phase === "before") phase = "silent"
+            if (phase === "before") phase = "down"
             return DgenServer.noReply([...attempts, attempt])
           }
         }
       })
-      // the consumer says that it has given up
-      const logger = Logger.make(() => void (phase = "back"))
+      // The outage ends when the consumer logs that its transaction has failed.
+      const logger = Logger.make(() => void (phase = "recovered"))
       yield* Effect.gen(function*() {
         const server = yield* Attempts.start(behaviour, { tuid: ["one"], deadLetterThreshold: 1 })
         yield* server.cast("Note")

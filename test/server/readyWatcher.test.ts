@@ -1,4 +1,4 @@
-/** What a host hears of while it has no room: nothing is forgotten, wherever the look at the entries was. */
+/** Checks that a host misses no ready marker while its run queue is full, wherever its scan stopped. */
 import { assert, describe } from "@effect/vitest"
 import { Deferred, Effect, Layer } from "effect"
 import { MemoryBackend, Tenant, Tuple } from "effect-dgen"
@@ -11,24 +11,24 @@ import { itVirtual } from "../support/itVirtual.ts"
 
 const SHARD = 0
 
-/** Servers of one bell, in the order of their entries. */
+/** Tuids of one notification shard, in the order of their ready markers. */
 const tuids = Array.from({ length: 20_000 }, (_, n): Tuple.Tuple => ["server", n])
   .filter((tuid) => shardOf(Tuple.pack(tuid)) === SHARD)
 
-/** Offers that find room before there is none. */
+/** Number of offers that are accepted before the run queue is full. */
 const CAPACITY = 300
 
-/** Writes the entries of servers, as somebody in another process. */
+/** Writes ready markers as another process would. */
 const markReady = (readyTuids: ReadonlyArray<Tuple.Tuple>) =>
   Tenant.transact(Effect.map(CurrentAttempt, (tx) => {
     const shardPrefix = getIndexKeys(tx.prefix, "Hive").shardPrefix(SHARD)
     for (const tuid of readyTuids) tx.set(Tuple.pack([tuid], shardPrefix), Uint8Array.of(1))
   }))
 
-describe("a host without room", () => {
+describe("a host with a full run queue", () => {
   for (const when of ["before", "during"] as const) {
     itVirtual(
-      `hears of an entry in front of where its look stopped, that was missed ${when} the next page`,
+      `a host finds a ready marker before its scan position that was missed ${when} the next page`,
       () =>
         Effect.gen(function*() {
           const tenant = yield* CurrentTenant
@@ -45,7 +45,7 @@ describe("a host without room", () => {
                 Deferred.doneUnsafe(full, Effect.void)
                 return false
               }
-              // it is made, and finds no room, while the page is at others
+              // Simulates a marker that finds the run queue full while the scan is reading later markers.
               if (when === "during" && hasCapacity && offered.size === CAPACITY) watcher.requestScan(SHARD)
               offered.add(JSON.stringify(tuid))
               if (offered.size === tuids.length) Deferred.doneUnsafe(all, Effect.void)
@@ -69,9 +69,9 @@ describe("a host without room", () => {
   }
 })
 
-describe("a host whose own ring was seen and dropped, because another process was faster", () => {
-  for (const [outcome, drops] of [["dropped", true], ["kept", false]] as const) {
-    itVirtual(`hears of the ring of another after one that was ${outcome}`, () =>
+describe("a host's own notifications", () => {
+  for (const [outcome, drops] of [["dropped", true], ["committed", false]] as const) {
+    itVirtual(`a host receives another process's notification after its own notification was ${outcome}`, () =>
       Effect.gen(function*() {
         const tenant = yield* CurrentTenant
         const indexes = getIndexKeys(tenant.prefix, "Hive")

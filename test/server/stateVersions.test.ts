@@ -16,8 +16,8 @@ class CartV3 extends DgenServer.Service<CartV3>()("Cart", {
   messages
 }) {}
 
-describe("samples of states", () => {
-  it.effect("of three versions are read by today's definition", () =>
+describe("state samples", () => {
+  it.effect("state samples of three versions are decoded by the current definition", () =>
     Effect.gen(function*() {
       const samples = yield* StateSamples.check(CartV3, { folder })
       assert.deepStrictEqual(samples.map(({ state, version }) => [version, state]), [
@@ -27,7 +27,7 @@ describe("samples of states", () => {
       ])
     }))
 
-  it.effect("are written by the newest version, and read back", () =>
+  it.effect("a state sample is written in the newest version and can be read back", () =>
     Effect.gen(function*() {
       const tempFolder = temporaryFolder()
       const state = { items: { "é/\u0000": 1 }, total: 1, owner: null }
@@ -41,7 +41,7 @@ describe("samples of states", () => {
       assert.deepStrictEqual(samples.at(-1)?.state, state)
     }))
 
-  it.effect("that cannot be read are named", () =>
+  it.effect("the error for an undecodable state sample names its file", () =>
     Effect.gen(function*() {
       const tempFolder = temporaryFolder()
       class Narrow extends DgenServer.Service<Narrow>()("Cart", {

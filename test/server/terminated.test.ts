@@ -1,4 +1,4 @@
-/** What terminated servers leave once every retention period is over, in simulated time. */
+/** Checks in simulated time that terminated servers leave no rows once every retention period has ended. */
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Logger } from "effect"
 import { Tenant } from "effect-dgen"
@@ -38,7 +38,7 @@ for (const [kind, hosted] of [["started", false], ["hosted", true]] as const) {
     }
 
     simulated(
-      `a ${kind} server that terminates with an unanswered idempotent call leaves no row`,
+      `a ${kind} server that terminates with an idempotent call awaiting its reply leaves no row`,
       Effect.gen(function*() {
         const account = yield* accounts("Account", hosted, { idempotencyRetention }).open([1])
         yield* Effect.flip(account.call("Hang", { idempotencyKey: "hang" }))
@@ -84,7 +84,7 @@ for (const [kind, hosted] of [["started", false], ["hosted", true]] as const) {
         yield* account.call("Close", { idempotencyKey: "close" })
         assert.deepStrictEqual(yield* account.state, ["a"])
         yield* Effect.sleep("3 minutes")
-        assert.deepStrictEqual((yield* serverRows).filter((key) => String(key).match(/key|wake/)), [])
+        assert.deepStrictEqual((yield* serverRows).filter((key) => String(key).match(/idem|alarm/)), [])
       })
     )
   })

@@ -1,4 +1,7 @@
-/** Handlers have the services of where their layer was built, and know all the same what they run for. */
+/**
+ * Checks that handlers get the services of the context that built their layer, and the identity of the server they run
+ * for.
+ */
 import { assert, describe } from "@effect/vitest"
 import { Deferred, Effect, Layer, Logger, References, Schedule, Schema } from "effect"
 import { DgenServer, MemoryBackend, Tenant } from "effect-dgen"
@@ -27,7 +30,7 @@ const behaviour = Subject.behaviour({
   }
 })
 
-/** What an effect gives in the handler that a message leads to, of a server that is started here. */
+/** Starts a server, sends it the message `tag`, and returns the result of `effect` in the resulting handler. */
 const inHandler = <A, E>(
   name: string,
   tag: "Action" | "Durable" | "Locked" | "Dead",
@@ -51,10 +54,10 @@ const inHandler = <A, E>(
 
 const inMemory = Effect.provide([Layer.provide(Tenant.layer(["lending"]), MemoryBackend.layer), Logger.layer([])])
 
-describe("a handler of a layer", () => {
+describe("the context of layer-provided handlers", () => {
   for (const tag of ["Action", "Durable", "Locked", "Dead"] as const) {
     itVirtual(
-      `names its server in its lines, beside what is said where it was built: ${tag}`,
+      `a handler's logs have both its server's annotations and those of its layer's context (${tag})`,
       () =>
         Effect.gen(function*() {
           const seen = yield* inHandler("one", tag, References.CurrentLogAnnotations)
@@ -64,14 +67,14 @@ describe("a handler of a layer", () => {
     )
   }
 
-  itVirtual("that was built in another server's action names its own server", () =>
+  itVirtual("a handler whose layer was built in another server's action logs its own tuid", () =>
     Effect.gen(function*() {
       const seen = yield* inHandler("outer", "Action", inHandler("inner", "Action", References.CurrentLogAnnotations))
       assert.include(String(seen.tuid), "inner")
     }).pipe(inMemory))
 
   itVirtual(
-    "that was built in another server's action is refused the queue that waits for it",
+    "a locked handler built in another server's action gets WouldDeadlock when it calls its own server",
     () =>
       Effect.gen(function*() {
         const call = Effect.flatMap(Subject.client({ tuid: ["inner"] }), (client) => client.call("Ask"))

@@ -1,6 +1,6 @@
 /**
- * A consumer that meets messages of another version of its program: it steps back from them, for so long that a
- * deployment has ended. Under a clock that the tests set, in memory.
+ * Tests a consumer that finds messages from another version of the application. It backs off long enough for a
+ * deployment to finish. Uses the memory backend and a test clock.
  */
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Exit, Fiber, Layer, Logger, Schema, Scope } from "effect"
@@ -30,7 +30,7 @@ class Old extends DgenServer.Service<Old>()("Till", {
   }
 }) {}
 
-/** The next version of the application: a new message, and one whose payload has another form. */
+/** The next version of the application. It adds messages and changes the payload schema of `Add`. */
 class New extends DgenServer.Service<New>()("Till", {
   state,
   messages: {
@@ -76,17 +76,17 @@ const startOld = (options: DgenServer.Options = {}) =>
 
 const deadLetters = Effect.map(Tenant.transact(DgenQueue.peekDeadLetters(Old.queue())), (page) => page.items)
 
-/** A message as a version after this one may write it, before all that is pushed. */
+/** Effects that send a message which the old version cannot decode. */
 const undecodableMessages: { readonly [description: string]: Effect.Effect<unknown, any, Tenant.Tenant | Backend.Backend> } = {
-  "a message that it does not know": Effect.flatMap(New.client(), (client) => client.cast("Extra", { item: "x" })),
-  "a payload of another schema": Effect.flatMap(New.client(), (client) => client.cast("Add", { item: { sku: 1 } }))
+  "a message with an unknown tag": Effect.flatMap(New.client(), (client) => client.cast("Extra", { item: "x" })),
+  "a message with an incompatible payload": Effect.flatMap(New.client(), (client) => client.cast("Add", { item: { sku: 1 } }))
 }
 
-describe("a consumer that meets", () => {
+describe("undecodable messages", () => {
   for (const [description, send] of Object.entries(undecodableMessages)) {
     for (const consumeK of [1, 10]) {
       itWithTestClock(
-        `${description} leaves it alone for ten minutes, and what is behind it; then it fails (consumeK ${consumeK})`,
+        `${description} blocks the queue for ten minutes and is then dead-lettered (consumeK ${consumeK})`,
         Effect.gen(function*() {
           const logs = captureLogs()
           const server = yield* startOld({ consumeK }).pipe(Effect.provide(logs.layer))
@@ -96,18 +96,18 @@ describe("a consumer that meets", () => {
           yield* send
           yield* client.cast("Add", { item: "behind" })
           yield* pass("1 seconds")
-          // an inline call joins the queue
+          // An inline call is enqueued behind the undecodable message.
           const call = yield* Effect.forkChild(server.call("Ask", { item: "call" }, { timeout: "1 hour" }))
           yield* pass("9 minutes")
           assert.deepStrictEqual(yield* deadLetters, [])
           assert.deepStrictEqual(yield* server.state, ["before"])
-          // what goes past the queue is served
+          // Out-of-band messages are still handled.
           assert.strictEqual(yield* server.priorityCall("Look"), 1)
           yield* server.info("Note", { item: "info" })
           assert.deepStrictEqual(yield* server.state, ["before", "info"])
           yield* pass("58 seconds")
           assert.deepStrictEqual(yield* deadLetters, [])
-          assert.strictEqual(logs.count("this version cannot read"), 1)
+          assert.strictEqual(logs.count("The queue waits for a compatible version"), 1)
           assert.strictEqual(logs.count("crashed"), 0)
           yield* pass("10 seconds")
           const [letter] = yield* deadLetters
@@ -118,7 +118,7 @@ describe("a consumer that meets", () => {
       )
     }
     itWithTestClock(
-      `${description} goes on as soon as another version has taken it`,
+      `${description} stops blocking the queue once a newer version has handled it`,
       Effect.gen(function*() {
         const server = yield* startOld()
         yield* send
@@ -141,7 +141,7 @@ describe("a consumer that meets", () => {
   }
 
   itWithTestClock(
-    "one counts from the first meeting, whoever met it",
+    "undecodableGrace starts when any consumer first sees the message",
     Effect.gen(function*() {
       const scope = yield* Scope.fork(yield* Effect.scope)
       yield* Effect.provideService(startOld(), Scope.Scope, scope)
@@ -158,7 +158,7 @@ describe("a consumer that meets", () => {
   )
 
   itWithTestClock(
-    "one for another time, if it is told so; the caller hears of the end",
+    "an undecodable call fails with DeadLettered after a custom undecodableGrace",
     Effect.gen(function*() {
       yield* startOld({ undecodableGrace: "1 minute", deadLetterThreshold: 1 })
       const client = yield* New.client()
@@ -171,7 +171,7 @@ describe("a consumer that meets", () => {
   )
 
   itWithTestClock(
-    "one with no grace at once, and one without an end never",
+    "an undecodableGrace of zero dead-letters immediately, and an infinite one never does",
     Effect.gen(function*() {
       const client = yield* New.client()
       const scope = yield* Scope.fork(yield* Effect.scope)
@@ -186,7 +186,7 @@ describe("a consumer that meets", () => {
     })
   )
 
-  it.effect("a grace that is none refuses the start", () =>
+  it.effect("start fails with InvalidOption for an invalid undecodableGrace", () =>
     Effect.gen(function*() {
       for (const undecodableGrace of [-1, "a while", NaN] as ReadonlyArray<any>) {
         const error = yield* Effect.flip(startOld({ undecodableGrace }))

@@ -1,4 +1,4 @@
-/** Servers under simulated failures, from seeds: a few here, many with `npm run simulate`. */
+/** Runs each simulation scenario with a few seeds. `npm run simulate` runs many more. */
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Logger, Schema } from "effect"
 import { DgenServer, Tenant, Transaction } from "effect-dgen"
@@ -11,8 +11,8 @@ const SEEDS = byTier({ quick: 1, full: 5 })
 const quiet = Effect.provide(Logger.layer([]))
 
 /**
- * Seeds that once found something: clocks with fractions, a merge that lost a count, a lost bell, an outage at a start, a
- * commit that arrived late.
+ * Seeds that once exposed bugs: fractional clocks, a merge that lost a count, a lost notification, an outage during
+ * start, and a commit that arrived late.
  */
 const regressionSeeds = [
   ["jobs-steady", 3],
@@ -22,9 +22,9 @@ const regressionSeeds = [
   ["poison-survivors", 3211]
 ] as const
 
-describe("seeds that once failed", SLOW, () => {
+describe("regression seeds", SLOW, () => {
   for (const [name, seed] of regressionSeeds) {
-    it.live(`${name}, seed ${seed}`, () =>
+    it.live(`scenario ${name} passes with regression seed ${seed}`, () =>
       Effect.gen(function*() {
         const { history, problems } = yield* scenarios.find((scenario) => scenario.name === name)!.run(seed)
         assert.deepStrictEqual(problems, [], history.join("\n"))
@@ -32,7 +32,7 @@ describe("seeds that once failed", SLOW, () => {
   }
 })
 
-it.live("a simulated slow read does not make the handler that reads impure", () => {
+it.live("a simulated slow read does not make the reading handler count as impure", () => {
   class Reader extends DgenServer.Service<Reader>()("Reader", {
     state: Schema.Int,
     messages: { Read: DgenServer.call() }
@@ -52,16 +52,16 @@ it.live("a simulated slow read does not make the handler that reads impure", () 
 })
 
 for (const scenario of scenarios) {
-  describe(`under simulated failures (${scenario.name})`, () => {
+  describe(`simulation scenario ${scenario.name}`, () => {
     for (let seed = 1; seed <= SEEDS; seed++) {
-      it.live(`nothing is lost and nothing happens twice (seed ${seed})`, () =>
+      it.live(`nothing is lost and nothing happens twice under simulated faults (seed ${seed})`, () =>
         Effect.gen(function*() {
           const { history, problems } = yield* scenario.run(seed)
           assert.deepStrictEqual(problems, [], history.join("\n"))
         }).pipe(quiet))
     }
 
-    it.live("one seed has one history", () =>
+    it.live("a simulation produces the same history for the same seed", () =>
       Effect.gen(function*() {
         assert.deepStrictEqual(yield* scenario.run(7), yield* scenario.run(7))
       }).pipe(quiet), SLOW)

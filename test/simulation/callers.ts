@@ -1,5 +1,6 @@
 /**
- * Callers that give up, and callers that die (rule R9): a call ends in time, and what waits for nobody does not stay.
+ * Workload for callers that time out or crash (rule R9). Every call must end in time, and the keys of abandoned calls
+ * must be deleted.
  */
 import { Effect, Random, Schema } from "effect"
 import { DgenServer, Tenant, Tuple } from "effect-dgen"
@@ -16,7 +17,7 @@ export class Responder extends DgenServer.Service<Responder>()("Desk", {
   state: Schema.Int,
   messages: {
     Ask: DgenServer.call({ success: Schema.Int }),
-    /** Its answer comes never. */
+    /** Never gets a reply. */
     Wait: DgenServer.call(),
     Hold: DgenServer.call({ payload: Schema.Number, locks: true }),
     Ping: DgenServer.cast()
@@ -39,7 +40,7 @@ export const makeObservations = () => ({ problems: [] as Array<string>, calls: 0
 
 export type Observations = ReturnType<typeof makeObservations>
 
-/** One life of a server. */
+/** Runs the server until its process ends. */
 export const serve = (consumeK: number) =>
   Effect.gen(function*() {
     yield* Responder.start(behaviour, { tuid: ["Desk"], consumeK, lockTimeout: "5 seconds" })
@@ -53,12 +54,15 @@ export const serve = (consumeK: number) =>
     Effect.provide(tenant)
   )
 
-/** A commit that is under way, and the one that takes the call's keys away, are waited for; outages end before. */
+/**
+ * Maximum time, in milliseconds, by which a call may exceed its timeout. A call waits for its in-flight commit and for
+ * the commit that deletes its keys. Simulated outages are shorter than this.
+ */
 const MAX_OVERRUN_MILLIS = 12_000
 
 const nowMillis = Effect.clockWith((clock) => Effect.sync(() => clock.currentTimeMillisUnsafe()))
 
-/** One life of a caller: calls with short patience, several at a time. */
+/** Runs a caller that makes concurrent calls with short timeouts. */
 export const call = (observed: Observations, name: string, count: number) =>
   Effect.gen(function*() {
     const responder = yield* Responder.client()
@@ -76,15 +80,15 @@ export const call = (observed: Observations, name: string, count: number) =>
       )
       observed.calls--
       const took = (yield* nowMillis) - begin
-      if (took > timeout + MAX_OVERRUN_MILLIS) observed.problems.push(`a call of ${name} took ${took} ms, with ${timeout} allowed`)
+      if (took > timeout + MAX_OVERRUN_MILLIS) observed.problems.push(`a call from ${name} took ${took} ms with a timeout of ${timeout} ms`)
     })
     yield* Effect.forEach(Array.from({ length: count }, (_, i) => i), callOnce, { concurrency: 4, discard: true })
   }).pipe(Effect.provide(tenant))
 
-/** A slot's key is a tuple with four bytes behind it. */
+/** Number of bytes that follow the tuple in the key of a commit marker. */
 const COMMIT_MARKER_SUFFIX_BYTES = 4
 
-/** The process that has a key. */
+/** Returns the id of the process that owns a key. */
 const decodeProcessId = (key: Uint8Array, offset: number): Uint8Array => {
   try {
     return Tuple.unpack(key, offset)[1] as Uint8Array
@@ -93,7 +97,7 @@ const decodeProcessId = (key: Uint8Array, offset: number): Uint8Array => {
   }
 }
 
-/** Keys of calls that wait, and the processes that have something in the store. */
+/** Counts the waiting markers, and the processes that have keys in the store. */
 const countOwnedKeys = Effect.gen(function*() {
   const { prefix } = yield* CurrentTenant
   const { waiting } = new ServerKeys(prefix, ["Desk"], { name: "Desk", hosted: false })
@@ -109,15 +113,15 @@ const countOwnedKeys = Effect.gen(function*() {
   )
 })
 
-/** Longer than the longest call, and than clocks can differ. */
+/** Longer than the maximum call timeout plus the maximum clock skew. */
 const EXPIRY_DELAY = "26 hours"
 
-/** Between two messages: longer than a sign of life counts as new, and than two sweeps are apart. */
+/** Interval between pings. It is longer than a heartbeat stays fresh, and longer than the sweep interval. */
 const PING_INTERVAL = "11 minutes"
 
 /**
- * What is left: at once, once all is handled, and after a day. Whoever was there before is gone by then; a server and a
- * sender live on.
+ * Counts the remaining keys twice: as soon as the queue is drained, and a day later. By then all earlier processes have
+ * been killed, and only a new server and the sender are running.
  */
 export const settle = (world: World, ended: ReadonlyArray<{ readonly kill: Effect.Effect<void> }>) =>
   Effect.gen(function*() {
@@ -135,22 +139,22 @@ export const settle = (world: World, ended: ReadonlyArray<{ readonly kill: Effec
     return { isDone, soon, late: yield* countOwnedKeys }
   }).pipe(Effect.provide(tenant))
 
-/** Who lives on: the last server, and the sender. */
+/** Number of processes running at the end: the last server and the sender. */
 const LIVE_PROCESSES = 2
 
-/** What does not hold, in words. With `all`, nobody died, and no commit's fate was unknown. */
+/** Returns the violated invariants. `all` means that no process crashed and no commit result was unknown. */
 export const check = (
   observed: Observations,
   final: Effect.Success<ReturnType<typeof settle>>,
   options: { readonly all: boolean }
 ): ReadonlyArray<string> => {
   const problems = [...observed.problems]
-  if (!final.isDone) problems.push("what was sent is not handled after an hour")
+  if (!final.isDone) problems.push("the queue was not drained within an hour")
   if (options.all && observed.calls > 0) problems.push(`${observed.calls} calls did not end`)
-  if (options.all && final.soon.waits > 0) problems.push(`${final.soon.waits} calls that had given up left their keys`)
-  if (final.late.waits > 0) problems.push(`${final.late.waits} keys of calls have no owner, and stay`)
+  if (options.all && final.soon.waits > 0) problems.push(`${final.soon.waits} calls that timed out left their waiting markers`)
+  if (final.late.waits > 0) problems.push(`${final.late.waits} orphaned waiting markers were not deleted`)
   if (final.late.processes > LIVE_PROCESSES) {
-    problems.push(`${final.late.processes} processes have keys in the store, and ${LIVE_PROCESSES} live`)
+    problems.push(`${final.late.processes} processes have keys in the store, but only ${LIVE_PROCESSES} are running`)
   }
   return problems
 }

@@ -1,4 +1,4 @@
-/** Timers in processes whose clocks are set: ahead, back, and wrong for a while (rule T2). */
+/** Tests timers in processes whose clocks jump forward, jump back, or are temporarily wrong (rule T2). */
 import { assert, describe } from "@effect/vitest"
 import { Clock, Effect, Schema } from "effect"
 import { DgenServer } from "effect-dgen"
@@ -8,7 +8,7 @@ import { Counter, host, makeClients, tenant, test } from "./counters.ts"
 const HOUR_MILLIS = 3_600_000
 const TWO_YEARS_MILLIS = 2 * 365 * 24 * HOUR_MILLIS
 
-/** Hosts look for what wrong clocks have left within so long. */
+/** Time within which hosts repair timers that a wrong clock has scheduled. */
 const RECONCILE_TIME = "80 seconds"
 
 class StartedCounter extends DgenServer.Service<StartedCounter>()("Wasp", { state: Schema.Int, messages: { Fly: DgenServer.cast() } }) {}
@@ -31,7 +31,7 @@ const hosted = { runs: host, client: Counter.client({ tuid: ["bee"] }) } as unkn
 
 for (const [kind, { client, runs }] of Object.entries({ started, hosted })) {
   describe(`timers of a ${kind} server`, () => {
-    test("are a minute late at the most when the clock is set ahead, and make up for one tick", (world) =>
+    test("timers fire within a minute after the clock jumps forward, and catch up one occurrence", (world) =>
       Effect.gen(function*() {
         const clock = { aheadMillis: 0 }
         const counter = yield* client
@@ -45,7 +45,7 @@ for (const [kind, { client, runs }] of Object.entries({ started, hosted })) {
         assert.strictEqual(yield* getCount(counter), 2)
       }))
 
-    test("are not early when the clock is set back", (world) =>
+    test("timers do not fire early when the clock is set back", (world) =>
       Effect.gen(function*() {
         const clock = { aheadMillis: 0 }
         const counter = yield* client
@@ -59,7 +59,7 @@ for (const [kind, { client, runs }] of Object.entries({ started, hosted })) {
         assert.strictEqual(yield* getCount(counter), 1)
       }))
 
-    test("all go on after a clock that was years ahead for a while", (world) =>
+    test("repeating timers all resume after the clock was temporarily years ahead", (world) =>
       Effect.gen(function*() {
         const clock = { aheadMillis: TWO_YEARS_MILLIS }
         const counter = yield* client
@@ -74,7 +74,7 @@ for (const [kind, { client, runs }] of Object.entries({ started, hosted })) {
         assert.isAtMost(latest - (yield* Clock.currentTimeMillis), HOUR_MILLIS)
       }))
 
-    test("come although the clock of who set them was years ahead, unless their first time was given", (world) =>
+    test("a repeating timer set by a clock years ahead still fires, and an explicit first time is respected", (world) =>
       Effect.gen(function*() {
         const counter = yield* client
         yield* withClockOffset({ aheadMillis: TWO_YEARS_MILLIS }, counter.castLater("Fly", { every: "2 minutes" }))
@@ -84,18 +84,18 @@ for (const [kind, { client, runs }] of Object.entries({ started, hosted })) {
         assert.strictEqual(yield* getCount(counter), 2)
       }))
 
-    test("do not race while two processes disagree about the year", (world) =>
+    test("a repeating timer does not fire in a loop while two clocks are years apart", (world) =>
       Effect.gen(function*() {
         const counter = yield* client
         yield* counter.castLater("Fly", { every: "1 minute" })
         yield* world.spawn("right", runs)
         yield* world.spawn("wrong", withClockOffset({ aheadMillis: TWO_YEARS_MILLIS }, runs))
         yield* Effect.sleep("10 minutes")
-        // each of the two has its ticks
+        // Each of the two processes fires its own occurrences.
         assert.isAtMost(yield* getCount(counter), 25)
       }))
 
-    test("keep a period that is no whole number of milliseconds, beside later timers", (world) =>
+    test("a repeating timer keeps a period of fractional milliseconds while a later timer exists", (world) =>
       Effect.gen(function*() {
         const counter = yield* client
         yield* counter.castLater("Fly", { delay: "1 day" })
@@ -108,13 +108,13 @@ for (const [kind, { client, runs }] of Object.entries({ started, hosted })) {
 }
 
 describe("timers of many hosted servers", () => {
-  for (const recovery of ["is set right", "is replaced"]) {
-    test(`all go on when a host whose clock was years ahead ${recovery}`, (world) =>
+  for (const recovery of ["is corrected", "is replaced"]) {
+    test(`repeating timers of hosted servers all resume when a host whose clock was years ahead ${recovery}`, (world) =>
       Effect.gen(function*() {
         const clock = { aheadMillis: TWO_YEARS_MILLIS }
         const counters = yield* makeClients(100)
         for (const counter of counters) yield* counter.castLater("Fly", { every: "1 hour" })
-        const distant = yield* makeClients(recovery === "is set right" ? 50 : 5, counters.length)
+        const distant = yield* makeClients(recovery === "is corrected" ? 50 : 5, counters.length)
         for (const counter of distant) yield* counter.castLater("Fly", { delay: "3650 days" })
         const wrong = yield* world.spawn("host", withClockOffset(clock, host))
         yield* Effect.sleep("2 minutes")
@@ -126,14 +126,14 @@ describe("timers of many hosted servers", () => {
       }))
   }
 
-  test("are all sent where one host finds more due than it sends at once, and the other's clock is behind", (world) =>
+  test("all timers fire when more are due than one host sends at once and the other hosts' clocks are behind", (world) =>
     Effect.gen(function*() {
       const COUNT = 520
       const counters = yield* makeClients(4)
       const at = (yield* Clock.currentTimeMillis) + 20_000
       for (const counter of counters) yield* Effect.repeat(counter.castLater("Fly", { at }), { times: COUNT - 1 })
       yield* world.spawn("host", host)
-      for (const name of ["slow", "slow too"]) yield* world.spawn(name, withClockOffset({ aheadMillis: -2_000 }, host))
+      for (const name of ["slow", "slow 2"]) yield* world.spawn(name, withClockOffset({ aheadMillis: -2_000 }, host))
       yield* Effect.sleep("25 seconds")
       assert.deepStrictEqual(yield* Effect.forEach(counters, getCount), counters.map(() => COUNT))
     }))

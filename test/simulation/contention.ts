@@ -1,15 +1,15 @@
 /**
- * Who need not conflict does not (rule R8): senders that only push, while a consumer takes. Nothing fails here but that
- * reads and commits are slow, so that they overlap.
+ * Workload that checks for unnecessary conflicts (rule R8). Senders only enqueue while one consumer dequeues. Nothing
+ * fails, but reads and commits are slow, so that transactions overlap.
  */
 import { Effect, Random } from "effect"
 import { Backend, type BackendError, Tenant } from "effect-dgen"
 import { Journal, serve, type Observations } from "./journal.ts"
 
-/** Conflicts that each process met. */
+/** Number of conflicts, by process name. */
 export type Conflicts = Map<string, number>
 
-/** The same program on a backend that counts its conflicts. */
+/** Runs a program on a backend that counts its conflicts. */
 export const countConflicts = <A, E, R>(conflicts: Conflicts, name: string, program: Effect.Effect<A, E, R>) =>
   Effect.updateService(program, Backend.Backend, (backend) => ({
     ...backend,
@@ -26,10 +26,10 @@ export const countConflicts = <A, E, R>(conflicts: Conflicts, name: string, prog
     }))
   }))
 
-/** A server that takes what is pushed, and sends itself nothing. */
+/** Runs a server that consumes the queue and sends no priority casts. */
 export const consume = (observed: Observations) => serve(observed, { consumeK: 7 }, { priorityCasts: 0 })
 
-/** Pushes, one after another. */
+/** Sends `count` casts sequentially. */
 export const push = (name: string, count: number) =>
   Effect.gen(function*() {
     const journal = yield* Journal.client()
@@ -39,6 +39,6 @@ export const push = (name: string, count: number) =>
     }
   }).pipe(Effect.provide(Tenant.layer(["journal"])))
 
-/** What does not hold, in words. */
+/** Returns the violated invariants. */
 export const check = (conflicts: Conflicts): ReadonlyArray<string> =>
-  [...conflicts].map(([name, count]) => `${name} met ${count} conflicts, with nobody to conflict with`)
+  [...conflicts].map(([name, count]) => `${name} had ${count} conflicts, but none were expected`)

@@ -1,4 +1,4 @@
-/** Servers that count, in a world without faults: for tests of what hosts do over minutes. */
+/** Hosted counters in a simulation without faults, for tests of host behaviour over minutes. */
 import { it } from "@effect/vitest"
 import { Effect, Layer, Logger, Schema, type Scope } from "effect"
 import { type Backend, DgenServer, Tenant } from "effect-dgen"
@@ -11,7 +11,7 @@ export class Counter extends DgenServer.Service<Counter>()("Bee", {
     Fly: DgenServer.cast(),
     Count: DgenServer.call({ success: Schema.Int }),
     Stop: DgenServer.call(),
-    /** Its payload says whether it takes the lock. */
+    /** Takes the lock if its payload is true. */
     Wait: DgenServer.call({ payload: Schema.Boolean, locks: true })
   }
 }) {}
@@ -21,29 +21,29 @@ const behaviour = Counter.behaviour({
   handlers: {
     Fly: (_, state) => DgenServer.noReply(state + 1),
     Count: (_, state) => DgenServer.reply(state + 1, state + 1),
-    Stop: (_, state) => DgenServer.stop("tired", state + 1),
+    Stop: (_, state) => DgenServer.stop("stop requested", state + 1),
     Wait: (locks, state) => locks ? DgenServer.lock(state) : DgenServer.reply(undefined, state)
   }
 })
 
 export const tenant = Tenant.layer(["bees"])
 
-/** A host whose locked handler runs `wait`. */
+/** Returns a host layer whose locked handler runs `wait`. */
 export const hostLayer = (options: DgenServer.HostOptions = {}, wait: Effect.Effect<void> = Effect.void) =>
   Counter.layerHost(behaviour, { lockTimeout: "1 hour", ...options }).pipe(
     Layer.provide(Counter.layerLocked({ Wait: (_, state) => Effect.as(wait, DgenServer.reply(undefined, state)) }))
   )
 
-/** The program of a process that hosts. */
+/** The program of a host process. */
 export const host = Layer.launch(hostLayer()).pipe(Effect.provide(tenant))
 
 export const makeTuid = (index: number) => ["bee", index]
 
-/** The clients of so many servers. */
+/** Creates clients for `length` consecutive servers. */
 export const makeClients = (length: number, from = 0) =>
   Effect.all(Array.from({ length }, (_, index) => Counter.client({ tuid: makeTuid(from + index) })))
 
-/** Runs a program of the tenant in a world without faults. */
+/** Defines a test that runs in the tenant, in a simulation without faults. */
 export const test = (
   title: string,
   program: (world: World) => Effect.Effect<void, unknown, Tenant.Tenant | Backend.Backend | Scope.Scope>

@@ -1,8 +1,9 @@
 /**
- * Hosted servers while hosts die, stand still, leave and disagree: messages to them, between them and to themselves, locks,
- * timers that are set again and cancelled, and servers that are gone and begin anew.
+ * Workload for hosted servers while hosts crash, pause, shut down and disagree about membership. It covers messages
+ * from clients, between servers and from a server to itself, locks, timers that are replaced or cancelled, and servers
+ * that terminate and are created again.
  *
- * What a handler did is counted in the store, beside its state: states end with their servers.
+ * Handled messages are counted in the store outside the state, because a state is deleted with its server.
  */
 import { DateTime, Effect, Exit, Layer, Option, Random, Result, Schema } from "effect"
 import { BackendError, DgenServer, Tenant, Transaction, Tuple } from "effect-dgen"
@@ -24,7 +25,7 @@ class Ledger extends DgenServer.Service<Ledger>()("Ward", {
   messages: {
     Append: DgenServer.call({ payload: Schema.String, success: Schema.Int }),
     Record: DgenServer.cast({ payload: Schema.String }),
-    /** To itself, and to another one. */
+    /** `Later` forwards its id to the same server, and `Pass` to another server. */
     Later: DgenServer.cast({ payload: Schema.String }),
     Pass: DgenServer.cast({ payload: Schema.Struct({ id: Schema.String, to: Schema.Int }) }),
     Work: DgenServer.cast({ payload: Schema.String, locks: true }),
@@ -35,21 +36,21 @@ class Ledger extends DgenServer.Service<Ledger>()("Ward", {
 
 const SERVER_COUNT = 5
 
-/** This one is never gone, and has a timer that comes again. */
+/** Index of the server that never terminates and has a repeating timer. */
 const PERMANENT_SERVER = 0
 
 const TICK_MILLIS = 7_000
 
 const makeTuid = (ledger: number) => ["ward", ledger]
 
-/** What one run is told, outside of the store. */
+/** The observations of one run, recorded outside the store. */
 export interface Observations {
   readonly acknowledged: Set<string>
   readonly rejected: Set<string>
-  /** Timers: from when on they may be sent, by the slowest clock, and from when on they may not. */
+  /** For each timer, the earliest time at which it may fire (by the slowest clock) and the latest. */
   readonly timers: Map<string, { readonly notBefore: number; notAfter: number }>
   readonly problems: Set<string>
-  /** The store's time, which handlers have no other way to know. */
+  /** Returns the store's time, which handlers cannot otherwise read. */
   now: () => number
 }
 
@@ -61,7 +62,7 @@ export const makeObservations = (): Observations => ({
   now: () => 0
 })
 
-/** Counts that a message was handled, and when. */
+/** Records in the store that a message was handled, and when. */
 const recordHandled = (observed: Observations, id: string) =>
   Effect.gen(function*() {
     const bytes = new Uint8Array(8)
@@ -106,7 +107,7 @@ export const tenant = Tenant.layer(["ward"])
 export const hostLayer = (observed: Observations, options: DgenServer.HostOptions) =>
   Ledger.layerHost(makeBehaviour(observed), { lockTimeout: "5 seconds", ...options }).pipe(Layer.provide(makeLockedHandlers(observed)))
 
-/** One life of a host: its own calls are handled inline where it works on the server first. */
+/** Runs a host. It also makes calls, which are handled inline if this host activates the server first. */
 export const host = (observed: Observations, options: DgenServer.HostOptions, calls = 3) =>
   Effect.gen(function*() {
     yield* Layer.build(Layer.fresh(hostLayer(observed, options)))
@@ -118,10 +119,14 @@ export const host = (observed: Observations, options: DgenServer.HostOptions, ca
     return yield* Effect.never
   }).pipe(Effect.scoped, Effect.retry(retryOnBackendError), Effect.provide(tenant))
 
-/** Less than makes a timer begin anew: no tick may come twice for it. */
+/**
+ * Maximum backward clock jump, in milliseconds. It is too small to restart a timer, so no occurrence may fire twice.
+ */
 const SET_BACK_MILLIS = 50_000
 
-/** The same with a clock that is set back and forth every few seconds; it is never ahead, so no timer may be early. */
+/**
+ * Runs a host whose clock jumps back and forth every few seconds. The clock is never ahead, so no timer may fire early.
+ */
 export const hostWithClockJumps = (observed: Observations, options: DgenServer.HostOptions) =>
   Effect.gen(function*() {
     const clock = { aheadMillis: 0 }
@@ -132,7 +137,7 @@ export const hostWithClockJumps = (observed: Observations, options: DgenServer.H
     return yield* withClockOffset(clock, host(observed, options))
   })
 
-/** Hosts that come and leave in good order, in one process. */
+/** Repeatedly starts a host and shuts it down gracefully, in one process. */
 export const transientHosts = (observed: Observations) =>
   Effect.gen(function*() {
     for (let i = 0; i < 6; i++) {
@@ -149,7 +154,7 @@ export const transientHosts = (observed: Observations) =>
 
 const SKEW_MILLIS = 2_000
 
-/** One life of a sender. */
+/** Runs a sender. */
 export const send = (observed: Observations, sender: string, count: number) =>
   Effect.gen(function*() {
     const note = (ids: ReadonlyArray<string>, exit: Exit.Exit<unknown, unknown>) => {
@@ -164,7 +169,7 @@ export const send = (observed: Observations, sender: string, count: number) =>
       const timeout = "2 minutes"
       switch ((i + sender.charCodeAt(0)) % 7) {
         case 0: {
-          // a call that may run inline can be lost to its caller and be done
+          // A call that may run inline can fail for its caller and still take effect.
           const exit = yield* Effect.exit(ledger.call("Append", id, { timeout }))
           if (Exit.isSuccess(exit)) note([id], exit)
           break
@@ -191,7 +196,7 @@ export const send = (observed: Observations, sender: string, count: number) =>
     }
   }).pipe(Effect.provide(tenant))
 
-/** A timer of the steady ward, which may be set again, or cancelled. */
+/** Sets a timer on the permanent server, and randomly replaces or cancels it. */
 const setTimers = (observed: Observations, id: string) =>
   Effect.gen(function*() {
     const ledger = yield* Ledger.client({ tuid: makeTuid(PERMANENT_SERVER) })
@@ -214,13 +219,13 @@ const setTimers = (observed: Observations, id: string) =>
     observed.timers.get(first.payload)!.notAfter = observed.now()
   })
 
-/** Sets the timer that comes again. */
+/** Sets the repeating timer. */
 export const setTick = Effect.gen(function*() {
   const ledger = yield* Ledger.client({ tuid: makeTuid(PERMANENT_SERVER) })
   yield* Effect.retry(ledger.castLater("Tick", { every: TICK_MILLIS, id: "tick" }), retryOnBackendError)
 }).pipe(Effect.provide(tenant))
 
-/** What the store says of a server that is not at rest. */
+/** The stored facts about a server's pending work and timers. */
 interface ServerStatus {
   readonly tuid: Tuple.Tuple
   hasWork: boolean
@@ -228,7 +233,7 @@ interface ServerStatus {
   alarm: number | undefined
 }
 
-/** Reads a tenant at one moment: entries, wake-ups, and what the servers have to do. */
+/** Reads the ready index, the alarm index and the pending work of all servers from one snapshot. */
 const readSnapshot = Effect.gen(function*() {
   const tx = yield* CurrentAttempt
   const indexes = new IndexKeys(tx.prefix, NAME)
@@ -266,33 +271,36 @@ const hasReadyMarker = ({ entries, prefix }: Snapshot, tuid: Tuple.Tuple): boole
 const hasAlarm = ({ due, indexes }: Snapshot, { tuid, alarm }: ServerStatus): boolean =>
   alarm !== undefined && due.has(Buffer.from(indexes.alarmKey(alarm, tuid)).toString("hex"))
 
-/** What does not hold at any moment: a server that has something to do has an entry, one that has timers is woken in time. */
+/**
+ * Checks two invariants that hold at all times: a server with pending work has a ready marker, and a server with timers
+ * has an alarm that is early enough.
+ */
 const findMissingIndexRows = (snapshot: Snapshot): ReadonlyArray<string> =>
   [...snapshot.servers.values()].flatMap((status) => {
     const label = JSON.stringify(status.tuid)
     if (hasReadyMarker(snapshot, status.tuid)) return []
     const problems: Array<string> = []
-    if (status.hasWork) problems.push(`${label} has something to do, and no entry`)
+    if (status.hasWork) problems.push(`${label} has pending work but no ready marker`)
     if (status.firstTimer === undefined) return problems
     if (!hasAlarm(snapshot, status) || status.alarm! > status.firstTimer) {
-      problems.push(`${label} has a timer, and no wake-up for it`)
+      problems.push(`${label} has a timer but no alarm for it`)
     }
     return problems
   })
 
-/** What is too much once everything is at rest. */
+/** Reports index rows that remain although all servers are idle. */
 const findLeftoverIndexRows = (snapshot: Snapshot): ReadonlyArray<string> => {
   const withAlarm = [...snapshot.servers.values()].filter((status) => status.alarm !== undefined)
   const problems: Array<string> = []
-  // one that was woken just now has an entry instead
+  // A server whose alarm has just fired has a ready marker instead.
   const indexed = withAlarm.filter((status) => hasAlarm(snapshot, status))
-  if (snapshot.due.size !== indexed.length) problems.push(`${snapshot.due.size - indexed.length} wake-ups are left`)
-  if (snapshot.entries.size > 1) problems.push(`${snapshot.entries.size} entries are left`)
-  for (const status of withAlarm) if (status.firstTimer === undefined) problems.push("a wake-up of a server without timers")
+  if (snapshot.due.size !== indexed.length) problems.push(`${snapshot.due.size - indexed.length} alarms are left over`)
+  if (snapshot.entries.size > 1) problems.push(`${snapshot.entries.size} ready markers are left over`)
+  for (const status of withAlarm) if (status.firstTimer === undefined) problems.push("a server without timers has an alarm")
   return problems
 }
 
-/** Looks at the store again and again. */
+/** Checks the index invariants periodically. */
 export const watch = (observed: Observations) =>
   Effect.forever(Effect.gen(function*() {
     yield* Effect.sleep("700 millis")
@@ -305,10 +313,10 @@ const decodeMillis = (bytes: Uint8Array): number => new DataView(bytes.buffer, b
 
 const SETTLING_MILLIS = 5 * 60_000
 
-/** The tick can be on its way at the moment of a look, and is not at the next one. */
+/** Maximum number of final reads. A tick can be queued during one read, but is handled before the next. */
 const MAX_FINAL_READS = 3
 
-/** What the store holds of what was sent. */
+/** Reads the stored results of the workload. */
 export const readFinalState = (observed: Observations) =>
   Effect.gen(function*() {
     const snapshot = yield* Tenant.transact(readSnapshot)
@@ -325,7 +333,7 @@ export const readFinalState = (observed: Observations) =>
     }
   }).pipe(Effect.provide(tenant))
 
-/** What the store holds when all is over. */
+/** Stops the faults, lets the remaining work finish, and returns the final contents of the store. */
 export const settle = (world: World, observed: Observations) =>
   Effect.gen(function*() {
     yield* world.stopFaults
@@ -337,29 +345,29 @@ export const settle = (world: World, observed: Observations) =>
     return all
   })
 
-/** The ticks that there are at least when all is over. */
+/** Minimum number of ticks at the end of a run. */
 export const MIN_TICKS = SETTLING_MILLIS / TICK_MILLIS - 2
 
-/** What does not hold, in words. */
+/** Returns the violated invariants. */
 export const check = (
   observed: Observations,
   final: Effect.Success<ReturnType<typeof settle>>,
   minTicks = MIN_TICKS
 ): ReadonlyArray<string> => {
   const problems = [...final.problems, ...final.missing, ...final.left]
-  if (!final.isDone) problems.push("what was sent is not handled when all is over")
-  for (const id of observed.acknowledged) if (!final.handled.has(id)) problems.push(`${id} was acknowledged, and is lost`)
-  for (const id of observed.rejected) if (final.handled.has(id)) problems.push(`${id} was refused, and was handled`)
+  if (!final.isDone) problems.push("some messages were still unhandled at the end")
+  for (const id of observed.acknowledged) if (!final.handled.has(id)) problems.push(`${id} was acknowledged but lost`)
+  for (const id of observed.rejected) if (final.handled.has(id)) problems.push(`${id} was rejected but handled`)
   for (const [id, times] of final.handled) if (times !== 1) problems.push(`${id} was handled ${times} times`)
   for (const [due, times] of final.ticks) {
-    if (times !== 1) problems.push(`the tick of ${due} was handled ${times} times`)
+    if (times !== 1) problems.push(`the tick due at ${due} was handled ${times} times`)
   }
-  if (final.ticks.size < minTicks) problems.push(`there were ${final.ticks.size} ticks`)
+  if (final.ticks.size < minTicks) problems.push(`only ${final.ticks.size} ticks were handled`)
   for (const [id, { notAfter, notBefore }] of observed.timers) {
     const at = final.at.get(id)
     if (at === undefined) continue
     if (at < notBefore) problems.push(`${id} was sent ${notBefore - at} ms too early`)
-    if (at > notAfter) problems.push(`${id} was handled ${at - notAfter} ms after its timer was set again or cancelled`)
+    if (at > notAfter) problems.push(`${id} was handled ${at - notAfter} ms after its timer was replaced or cancelled`)
   }
   return problems
 }

@@ -1,4 +1,4 @@
-/** What a host owes the other servers, and the other callers, while one locks, stops, or holds up its end. */
+/** Checks that a host keeps serving other servers and callers while one server is locked, stops, or delays shutdown. */
 import { assert, describe } from "@effect/vitest"
 import { Duration, Effect, Exit, Fiber, Layer, Schema, Scope } from "effect"
 import { DgenServer } from "effect-dgen"
@@ -8,13 +8,13 @@ import { host, hostLayer, makeClients, tenant, test as simulated } from "./count
 const concurrently = { concurrency: "unbounded" } as const
 const longTimeout = { timeout: "10 minutes" } as const
 
-/** Another tenant layer, whose commits take their time: so that several are under way at once. */
+/** Another tenant layer whose commits are slow, so that several are in flight at once. */
 const slowTenant = interceptedTenant({ before: () => Effect.sleep("5 millis") })
 
 const test: typeof simulated = (title, program) =>
   simulated(title, (world) => Effect.flatMap(slowTenant, (context) => inTenant(context)(program(world))))
 
-/** A locked handler of a second, and how many of them ran at a time. */
+/** Returns a locked handler that takes one second, and a record of how many ran concurrently. */
 const makeConcurrencyProbe = () => {
   const seen = { now: 0, max: 0 }
   const wait = Effect.gen(function*() {
@@ -27,7 +27,7 @@ const makeConcurrencyProbe = () => {
 
 describe("maxLocked", () => {
   for (const where of ["another process", "the host's process"]) {
-    test(`holds for calls that come together from ${where}`, () =>
+    test(`maxLocked limits concurrent calls from ${where}`, () =>
       Effect.gen(function*() {
         const { seen, wait } = makeConcurrencyProbe()
         const layer = hostLayer({ maxLocked: 3 }, wait)
@@ -38,7 +38,7 @@ describe("maxLocked", () => {
       }))
   }
 
-  test("lets all go on who waited for a place, also behind those who need none after all", (world) =>
+  test("all servers waiting for a lock permit proceed, even behind servers that no longer need one", (world) =>
     Effect.gen(function*() {
       const layer = hostLayer({ maxLocked: 1 }, Effect.sleep("10 seconds"))
       yield* world.spawn("host", Effect.provide(Layer.launch(layer), tenant))
@@ -54,7 +54,7 @@ describe("maxLocked", () => {
 
 describe("a hosted server that stops", () => {
   for (const consumeK of [1, 7]) {
-    test(`fails that call alone: those behind it are answered (consumeK ${consumeK})`, () =>
+    test(`a hosted server that stops fails only that call, and later calls get replies (consumeK ${consumeK})`, () =>
       Effect.gen(function*() {
         yield* Layer.build(hostLayer({ consumeK }))
         const counter = (yield* makeClients(1))[0]!
@@ -68,7 +68,7 @@ describe("a hosted server that stops", () => {
 })
 
 describe("a host", () => {
-  test("hands its share over when its end begins, however long its grace is", (world) =>
+  test("a host hands over its servers when shutdown begins, regardless of shutdownGrace", (world) =>
     Effect.gen(function*() {
       const scope = yield* Scope.fork(yield* Effect.scope)
       yield* Layer.buildWithScope(hostLayer({ shutdownGrace: "5 minutes" }, Effect.never), scope)
@@ -81,7 +81,7 @@ describe("a host", () => {
       yield* Effect.forEach(others, (counter) => counter.call("Count", undefined, { timeout: "4 seconds" }), concurrently)
     }))
 
-  test("has one grace period for all kinds of its durable actions", () =>
+  test("a host uses one shutdownGrace for all of its durable action types", () =>
     Effect.gen(function*() {
       class Sender extends DgenServer.Service<Sender>()("Ant", {
         hosted: true,
@@ -101,7 +101,7 @@ describe("a host", () => {
       assert.approximately(Duration.toSeconds(took), 10, 1)
     }))
 
-  test("is one a definition and process, also of two that are built at one moment", () =>
+  test("only one of two hosts of a definition that are built concurrently in a process starts", () =>
     Effect.gen(function*() {
       const exits = yield* Effect.forEach([hostLayer(), hostLayer()], (layer) => Effect.exit(Layer.build(layer)), concurrently)
       assert.lengthOf(exits.filter(Exit.isSuccess), 1)

@@ -1,9 +1,9 @@
 /**
- * Messages with keys, and durable actions: two senders send each message at once, with one key, again and again until they
- * are told what became of it. The first can be handled inline or from the queue, under the lock, be answered later, die, or
- * meet the end of its server.
+ * Workload for idempotency keys and durable actions. Two senders send each message concurrently with the same key, and
+ * retry until they get a final result. The first copy can be handled inline, from the queue or under the lock. It can
+ * also get a deferred reply, crash, or find that its server has terminated.
  *
- * What took effect is counted in the store, in the commit of the effect; a receipt names the message that took it.
+ * Each effect is counted in the store in the commit that applies it. A reply names the message that took effect.
  */
 import { Effect, Exit, Fiber, Layer, Option, Random, Schedule, Schema } from "effect"
 import { Admin, DgenServer, Tenant, Transaction } from "effect-dgen"
@@ -22,7 +22,7 @@ const options = {
     Work: DgenServer.call({ payload: Schema.String, success: Schema.String, locks: true }),
     Later: DgenServer.call({ payload: Schema.String, success: Schema.String }),
     Answer: DgenServer.cast(),
-    /** Dies each time. */
+    /** Always crashes. */
     Bad: DgenServer.call({ payload: Schema.String, success: Schema.String }),
     Leave: DgenServer.cast({ payload: Schema.String })
   },
@@ -42,7 +42,7 @@ type State = typeof options.state.Type
 
 const ACCOUNT_COUNT = 3
 
-/** This one's handle is started, and never gone. */
+/** Index of the account that never terminates. */
 const PERMANENT_ACCOUNT = 0
 
 const makeTuid = (till: number) => ["till", till]
@@ -51,10 +51,10 @@ const tenant = Tenant.layer(["tills"])
 
 export interface Observations {
   readonly replies: Map<string, Set<string>>
-  /** Keys of casts that were acknowledged. */
+  /** Idempotency keys of acknowledged casts. */
   readonly acknowledged: Set<string>
   readonly runs: Array<Check.DurableRun>
-  /** Durable actions of which a run has ended well. */
+  /** Durable actions that have succeeded at least once. */
   readonly done: Set<string>
   readonly problems: Set<string>
 }
@@ -76,7 +76,7 @@ const encodeInt32 = (number: number): Uint8Array => {
   return bytes
 }
 
-/** A key took effect: counted, with an action that has its number among those of the server. */
+/** Counts an effect of an idempotency key. Returns a durable action with the server's next sequence number. */
 const recordEffect = (definition: typeof Account, key: string, tuid: ReadonlyArray<unknown>) =>
   Effect.gen(function*() {
     const till = tuid[1] as number
@@ -114,14 +114,14 @@ const makeSideEffectHandlers = (definition: typeof Account, observed: Observatio
   Layer.merge(
     definition.layerActions({
       Did: Effect.fnUntraced(function*({ number, till }, { id, tuid }) {
-        if (tuid[1] !== till) observed.problems.add(`an action of ${till} was given as one of ${tuid.join()}`)
+        if (tuid[1] !== till) observed.problems.add(`an action of account ${till} was run with tuid ${tuid.join()}`)
         if (number > 1 && !observed.done.has(`${till} ${number - 1}`)) {
-          observed.problems.add(`action ${number} of ${till} began before the one before it had ended`)
+          observed.problems.add(`action ${number} of account ${till} started before the previous action had finished`)
         }
-        observed.runs.push({ server: `till ${till}`, number, id })
-        // as long as it takes for others to wait behind it
+        observed.runs.push({ server: `account ${till}`, number, id })
+        // Take long enough for other actions to queue up behind this one.
         yield* Effect.sleep((yield* Random.next) * 5_000)
-        if ((yield* Random.next) < 0.2) return yield* Effect.fail("it fails, and is tried again")
+        if ((yield* Random.next) < 0.2) return yield* Effect.fail("injected failure")
         observed.done.add(`${till} ${number}`)
       })
     }),
@@ -138,7 +138,7 @@ const makeSideEffectHandlers = (definition: typeof Account, observed: Observatio
 const running = { lockTimeout: "5 seconds", deadLetterThreshold: 3, restart: Schedule.spaced("100 millis") } as const
 const init = Effect.succeed({ paid: 0, waiting: [] })
 
-/** One life of a host, or of the handles of all servers. */
+/** Runs a host, or starts all servers, until the process ends. */
 export const serve = (observed: Observations, isHosted: boolean, options: { readonly consumeK: number }) =>
   isHosted
     ? Layer.build(Layer.fresh(
@@ -164,24 +164,24 @@ const makeClient = (isHosted: boolean, till: number) =>
 
 const kinds = ["Pay", "Work", "Note", "Later", "Bad", "Leave"] as const
 
-/** What a call ended with for good: it is not sent again. */
+/** Returns whether an error is final, so that the call is not retried. */
 const isFinal = (tag: string): boolean => ["DeadLettered", "IdempotencyKeyReused"].includes(tag)
 
-/** Longer than the world is unwell. */
+/** Maximum number of retries per message. The retries outlast the simulated faults. */
 const MAX_RETRIES = 40
 
-/** One life of a sender: each message is sent until it is told of. */
+/** Runs a sender that retries each message until it gets a final result. */
 export const send = (observed: Observations, isHosted: boolean, count: number) =>
   Effect.gen(function*() {
     for (let i = 0; i < count; i++) {
       const till = i % ACCOUNT_COUNT
       const kind = kinds[i % kinds.length]!
       const key = `${kind}-${i}`
-      // on its first way a message can be handled by nobody else: the end of the steady one would be the end of its handle
+      // Only hosted servers terminate, because terminating a started server would also end its handle.
       if (kind === "Leave" && (!isHosted || till === PERMANENT_ACCOUNT)) continue
       const client = yield* makeClient(isHosted, till)
       const settled = yield* Effect.repeat(sendOnce(observed, client, kind, key), { until: (hasResult) => hasResult, times: MAX_RETRIES })
-      if (!settled) observed.problems.add(`${key} was sent ${MAX_RETRIES} times, and its sender is not told of it`)
+      if (!settled) observed.problems.add(`${key} was sent ${MAX_RETRIES} times without a final result`)
       yield* Effect.sleep((yield* Random.next) * 1_000)
     }
   }).pipe(Effect.provide(tenant))
@@ -199,10 +199,10 @@ const sendOnce = (
       else yield* Effect.sleep("1 second")
       return Exit.isSuccess(exit)
     }
-    // some give up early, and some wait for the whole of a pause
+    // Some calls time out early, and some outlast a process pause.
     const timeout = 500 + (yield* Random.next) ** 2 * 90_000
     const calling = yield* Effect.forkChild(Effect.exit(client.call(kind, key, { idempotencyKey: key, timeout })))
-    // who answers later comes from outside
+    // A separate message triggers the deferred reply.
     if (kind === "Later") yield* Effect.ignore(Effect.delay(client.cast("Answer"), "100 millis"))
     const exit = yield* Fiber.join(calling)
     if (Exit.isSuccess(exit)) {
@@ -210,21 +210,21 @@ const sendOnce = (
       return true
     }
     const error = Option.getOrUndefined(Exit.findErrorOption(exit))
-    if (error !== undefined && error._tag === "IdempotencyKeyReused") observed.problems.add(`${key} was refused as another message`)
+    if (error !== undefined && error._tag === "IdempotencyKeyReused") observed.problems.add(`${key} was rejected with IdempotencyKeyReused`)
     yield* Effect.sleep("100 millis")
     return error !== undefined && isFinal(error._tag)
   })
 
 const SETTLING_MILLIS = 5 * 60_000
 
-/** What the store holds when all is over. */
+/** Stops the faults, lets the remaining work finish, and returns the final contents of the store. */
 export const settle = (world: World, observed: Observations, isHosted: boolean) =>
   Effect.gen(function*() {
     yield* world.stopFaults
     yield* world.spawn("last server", serve(observed, isHosted, { consumeK: 3 }))
     return yield* Effect.gen(function*() {
       const definition = isHosted ? HostedAccount as unknown as typeof Account : Account
-      // what waits for an answer gets one
+      // Send all outstanding deferred replies.
       for (let till = 0; till < ACCOUNT_COUNT; till++) yield* (yield* makeClient(isHosted, till)).cast("Answer")
       const counts = Tenant.transact(Admin.durableActions.counts(definition))
       for (let waited = 0; waited < SETTLING_MILLIS; waited += 5_000) {
@@ -256,14 +256,14 @@ export const settle = (world: World, observed: Observations, isHosted: boolean) 
       return {
         counts: yield* counts,
         effects: effects.flatMap(({ key, value }) => Array.from({ length: decodeInt32(value) }, () => key[1] as string)),
-        requested: new Map(requested.map(({ key, value }) => [`till ${key[1]}`, decodeInt32(value)])),
+        requested: new Map(requested.map(({ key, value }) => [`account ${key[1]}`, decodeInt32(value)])),
         kept: storedResults,
         left: outboxRows.length
       }
     }).pipe(Effect.provide(tenant))
   })
 
-/** What does not hold, in words. */
+/** Returns the violated invariants. */
 export const check = (observed: Observations, final: Effect.Success<ReturnType<typeof settle>>): ReadonlyArray<string> => {
   const effects = new Set(final.effects)
   const problems = [
@@ -272,14 +272,14 @@ export const check = (observed: Observations, final: Effect.Success<ReturnType<t
     ...Check.durableActions(observed.runs, final.requested)
   ]
   for (const key of observed.acknowledged) {
-    if (!effects.has(key)) problems.push(`${key} was acknowledged, and took no effect`)
+    if (!effects.has(key)) problems.push(`${key} was acknowledged but had no effect`)
   }
-  for (const key of effects) if (key.startsWith("Bad")) problems.push(`${key} took effect, and cannot`)
+  for (const key of effects) if (key.startsWith("Bad")) problems.push(`${key} took effect although its handler always crashes`)
   for (const [key, reply] of final.kept) {
-    if (!observed.replies.get(key)!.has(reply)) problems.push(`${key} was answered otherwise, and is kept as ${reply}`)
+    if (!observed.replies.get(key)!.has(reply)) problems.push(`the stored result of ${key} is ${reply}, which no caller received`)
   }
   const { dead, pending, running } = final.counts
-  if (pending + running + dead > 0) problems.push(`durable actions are left: ${JSON.stringify(final.counts)}`)
-  if (final.left > 0) problems.push(`${final.left} rows of durable actions are left`)
+  if (pending + running + dead > 0) problems.push(`durable actions are left over: ${JSON.stringify(final.counts)}`)
+  if (final.left > 0) problems.push(`${final.left} outbox rows are left over`)
   return problems
 }

@@ -1,4 +1,4 @@
-/** What hosts cost that have nothing to do, counted where the store is asked. */
+/** Counts the store operations of idle hosts, and of waking passivated servers. */
 import { assert, it } from "@effect/vitest"
 import { Effect, Layer, Logger, Schema } from "effect"
 import { Backend, DgenServer, Tenant } from "effect-dgen"
@@ -7,7 +7,7 @@ import { SLOW } from "../support/tier.ts"
 
 const HOSTS = 20
 
-/** Long enough for beats, nets behind watches, and slow looks. */
+/** Measurement period in seconds. It covers heartbeats, fallback polls and slow background scans. */
 const SECONDS = 300
 
 const makeHost = (i: number) => {
@@ -23,7 +23,7 @@ const makeHost = (i: number) => {
   return { Idle, layer: Idle.layerHost(behaviour) }
 }
 
-/** A store that counts what it is asked. */
+/** Returns a backend that counts reads and commits with mutations. */
 const counting = (counts: { reads: number; writes: number }) =>
   Effect.map(Backend.Backend, (backend) =>
     Backend.Backend.of({
@@ -47,7 +47,7 @@ const counting = (counts: { reads: number; writes: number }) =>
     }))
 
 it.live(
-  `${HOSTS} hosts that have nothing to do read less than 20 times a second, and write less than 10 times`,
+  `${HOSTS} idle hosts make fewer than 20 reads and 10 writes per second`,
   () =>
     run({ seed: 1 }, () =>
       Effect.gen(function*() {
@@ -76,7 +76,7 @@ it.live(
 
 const SERVER_COUNT = 300
 
-it.live("a message to a server that sleeps costs two commits at the most: its own, and that of its handling", () =>
+it.live("a message to a passivated server costs at most two commits: one to enqueue it and one to handle it", () =>
   run({ seed: 1 }, () =>
     Effect.gen(function*() {
       const counts = { reads: 0, writes: 0 }
@@ -88,7 +88,7 @@ it.live("a message to a server that sleeps costs two commits at the most: its ow
           Array.from({ length: SERVER_COUNT }, (_, i) => i),
           (i) => Idle.client({ tuid: [i] })
         )
-        // the first of them make the servers
+        // The first messages create the servers.
         yield* Effect.forEach(clients, (client) => client.cast("Add"), { concurrency: 16 })
         yield* Effect.sleep("10 minutes")
         Object.assign(counts, { reads: 0, writes: 0 })
@@ -96,7 +96,7 @@ it.live("a message to a server that sleeps costs two commits at the most: its ow
         yield* Effect.sleep("1 second")
         const { writes } = counts
         for (const client of clients) assert.strictEqual(yield* client.state, 2)
-        // and a sign of life of the host
+        // The extra commit is the host's heartbeat.
         assert.isAtMost(writes, 2 * SERVER_COUNT + 1)
       }).pipe(
         Effect.provide(Tenant.layer(["sleeping"])),
@@ -104,7 +104,7 @@ it.live("a message to a server that sleeps costs two commits at the most: its ow
       )
     })).pipe(Effect.provide(Logger.layer([]))))
 
-it.live("timers of many servers that are due at once are sent together, in order, and each is handled once", () =>
+it.live("timers of many servers that are due at once are enqueued in batches and handled once each", () =>
   run({ seed: 1 }, () =>
     Effect.gen(function*() {
       const counts = { reads: 0, writes: 0 }
@@ -122,7 +122,7 @@ it.live("timers of many servers that are due at once are sent together, in order
         Object.assign(counts, { reads: 0, writes: 0 })
         yield* Effect.sleep("11 minutes")
         for (const client of clients) assert.strictEqual(yield* client.state, 1)
-        // one for the handling of each, a few for sending them, and what a host writes in eleven minutes
+        // One commit to handle each timer, a few to enqueue them, and the host's background writes in eleven minutes.
         assert.isBelow(counts.writes, 1.1 * SERVER_COUNT + 11 * 25)
       }).pipe(
         Effect.provide(Tenant.layer(["timed"])),

@@ -1,4 +1,7 @@
-/** How long hosts keep states: for a while, not too many of them, and as long as something of their servers is under way. */
+/**
+ * Tests how long hosts cache states: until `idleTimeToLive`, up to `maxResident`, and while a server has work in
+ * progress.
+ */
 import { assert, it } from "@effect/vitest"
 import { Duration, Effect, Layer, Logger, Schema } from "effect"
 import { Backend, DgenServer, Tenant } from "effect-dgen"
@@ -21,7 +24,7 @@ const behaviour = Cell.behaviour({
   }
 })
 
-/** A store that tells which ranges are read. */
+/** Returns a backend that records the start key of each range read. */
 const recordRangeReads = (reads: Array<string>) =>
   Effect.map(Backend.Backend, (backend) =>
     Backend.Backend.of({
@@ -40,7 +43,9 @@ const recordRangeReads = (reads: Array<string>) =>
 
 const makeTuid = (cell: number) => ["cell", cell]
 
-/** Runs messages to cells, with pauses, and tells how often their states were read from the store. */
+/**
+ * Sends one message per minute to the given cells. Returns how often the first cell's state was read from the store.
+ */
 const stateReads = (options: DgenServer.HostOptions, cells: ReadonlyArray<number>, first: "Add" | "Work" = "Add") =>
   run({ seed: 1 }, () =>
     Effect.gen(function*() {
@@ -66,16 +71,16 @@ const stateReads = (options: DgenServer.HostOptions, cells: ReadonlyArray<number
       )
     })).pipe(Effect.map(({ value }) => value), Effect.provide(Logger.layer([])))
 
-it.live("a state is kept while its server is used again within the time", () =>
+it.live("a state stays cached while its server is used within idleTimeToLive", () =>
   Effect.map(stateReads({ idleTimeToLive: "2 minutes" }, [1, 1, 1, 1]), (reads) => assert.strictEqual(reads, 0)))
 
-it.live("a state is read again when its server was not used for longer", () =>
+it.live("a state is read again after its server was idle for longer than idleTimeToLive", () =>
   Effect.map(stateReads({ idleTimeToLive: "30 seconds" }, [1, 1, 1, 1]), (reads) => assert.strictEqual(reads, 3)))
 
-it.live("a state makes room for others when there are too many", () =>
+it.live("a cached state is evicted when there are more than maxResident servers", () =>
   Effect.map(stateReads({ maxResident: 2 }, [1, 2, 3, 1, 2, 3, 1]), (reads) => assert.strictEqual(reads, 2)))
 
-it.live("a state is kept while an action of its server runs", () =>
+it.live("a state stays cached while an action of its server runs", () =>
   Effect.map(
     stateReads({ idleTimeToLive: "1 second", maxResident: 1 }, [1, 2, 3, 1], "Work"),
     (reads) => assert.strictEqual(reads, 0)

@@ -1,6 +1,6 @@
 /**
- * Jobs under simulated failures: creators that add jobs and wait for their end, workers that count what they finish in
- * the commit that finishes it, and what must hold whatever went wrong.
+ * Workload for jobs under simulated faults. Producers add jobs and wait for them to finish. Workers count each finished
+ * job in the commit that finishes it.
  */
 import { Effect, Layer, Schema } from "effect"
 import { Jobs, Tenant, Transaction } from "effect-dgen"
@@ -18,18 +18,18 @@ const Work = Jobs.make("work", {
 
 const tenant = Tenant.layer(["jobs"])
 
-/** Longer than any run takes: what is not done by then never will be. */
+/** Time in milliseconds after which unfinished jobs are considered stuck. It is longer than any run. */
 const DRAIN_TIMEOUT_MILLIS = 10 * 60_000
 
-/** What the creators know. */
+/** The observations of one run, recorded outside the store. */
 export interface Observations {
-  /** Jobs that were added for sure, and are not removed. */
+  /** Jobs whose addition was acknowledged. They are never removed. */
   readonly added: Set<string>
-  /** Jobs whose end a subscriber saw. */
+  /** Jobs that a subscriber saw finish. */
   readonly seen: Set<string>
-  /** The last attempt of each job that began. */
+  /** The highest started attempt of each job. */
   readonly attempts: Map<string, number>
-  /** What holders saw. */
+  /** Violations that workers detected. */
   readonly problems: Array<string>
   runs: number
 }
@@ -42,15 +42,15 @@ export const makeObservations = (): Observations => ({
   runs: 0
 })
 
-/** How often a job was finished: written by whoever finishes it, in the same commit. */
+/** Returns the key that counts how often a job was finished. It is incremented in the commit that finishes the job. */
 const finishes = (id: string) => ["finishes", id]
 
-/** A first attempt that fails. */
+/** Returns whether the attempt must fail. Some jobs fail on their first attempt. */
 const shouldFail = (millis: number, attempt: number): boolean => millis % 7 === 0 && attempt === 1
 
 /**
- * A holder writes its name into the job; whoever writes for the job later, and finds another name, wrote without the
- * job's lock.
+ * Returns a worker layer. Each attempt writes its name into the job's data. An attempt that later finishes the job and
+ * finds another name has written without the lease.
  */
 const makeWorker = (observed: Observations) =>
   Work.layerWorker((job) =>
@@ -66,19 +66,19 @@ const makeWorker = (observed: Observations) =>
         const found = yield* Work.getData(id)
         yield* Work.finish(job)
         yield* Transaction.add(finishes(id), 1)
-        if (found.owner !== owner) observed.problems.push(`${owner} finished ${id}, which ${found.owner} holds`)
+        if (found.owner !== owner) observed.problems.push(`${owner} finished ${id}, which is leased to ${found.owner}`)
       })
       yield* Tenant.transact(finish)
     }), { concurrency: 4, shutdownGrace: "1 second" })
 
-/** One life of a worker. */
+/** Runs a worker until its process ends. */
 export const work = (observed: Observations) =>
   Layer.launch(makeWorker(observed)).pipe(
     Effect.retry(retryOnBackendError),
     Effect.provide(tenant)
   )
 
-/** One life of a creator: adds jobs, one after another, and waits for every third. */
+/** Runs a producer that adds jobs sequentially and waits for every third job to finish. */
 export const create = (observed: Observations, name: string, count: number) =>
   Effect.gen(function*() {
     for (let i = 0; i < count; i++) {
@@ -99,7 +99,7 @@ export const create = (observed: Observations, name: string, count: number) =>
     }
   }).pipe(Effect.provide(tenant))
 
-/** What the store holds once all that was added is done. */
+/** Stops the faults, waits for all jobs to finish, and returns the final contents of the store. */
 export const settle = (world: World, observed: Observations) =>
   Effect.gen(function*() {
     yield* world.stopFaults
@@ -120,7 +120,7 @@ export const settle = (world: World, observed: Observations) =>
           [key[1] as string, new DataView(value.buffer, value.byteOffset).getInt32(0, true)] as const
         ),
         counts: yield* Tenant.transact(Work.counts),
-        // of jobs that do not wait and do not run any more
+        // Index keys that must be gone once no job is pending or running.
         left: rows.map(({ key }) => Buffer.from(key).toString("latin1"))
           .filter((key) =>
             ["pending", "pending-parked", "lease", "heartbeat"].some((kind) => key.includes(`\u0002work\0\u0002${kind}\0`))
@@ -129,10 +129,7 @@ export const settle = (world: World, observed: Observations) =>
     }).pipe(Effect.provide(tenant))
   })
 
-/**
- * What does not hold, in words; nothing when all does. Where everybody gives signs of life in time, no job is taken from
- * its holder.
- */
+/** Returns the violated invariants. With `isSteady`, all heartbeats arrive in time, so no lease may expire. */
 export const check = (
   observed: Observations,
   final: Effect.Success<ReturnType<typeof settle>>,
@@ -140,19 +137,19 @@ export const check = (
 ): ReadonlyArray<string> => {
   const problems = [...observed.problems]
   for (const [id, attempt] of isSteady ? observed.attempts : []) {
-    if (attempt > 2) problems.push(`${id} needed ${attempt} attempts, though nobody was silent`)
+    if (attempt > 2) problems.push(`${id} needed ${attempt} attempts although no heartbeat was missed`)
   }
   const states = new Map(final.states)
   const finished = new Map(final.finishes)
   for (const id of observed.added) {
-    if (states.get(id) !== "finished") problems.push(`${id} was added, and is ${states.get(id) ?? "lost"}`)
+    if (states.get(id) !== "finished") problems.push(`${id} was added but is ${states.get(id) ?? "lost"}`)
   }
   for (const [id] of states) {
     if (finished.get(id) !== 1) problems.push(`${id} was finished ${finished.get(id) ?? 0} times`)
   }
   if (final.counts.finished !== states.size || final.counts.dead !== 0) {
-    problems.push(`the counts ${JSON.stringify(final.counts)} are not those of ${states.size} finished jobs`)
+    problems.push(`the counts ${JSON.stringify(final.counts)} do not match ${states.size} finished jobs`)
   }
-  for (const key of final.left) problems.push(`left behind: ${JSON.stringify(key)}`)
+  for (const key of final.left) problems.push(`leftover key: ${JSON.stringify(key)}`)
   return problems
 }

@@ -1,9 +1,9 @@
 /**
- * The main workload of the simulations: senders that number their messages, a server that writes down what it applied,
- * and what must hold between the two whatever went wrong.
+ * The main simulation workload. Senders number their messages, a server records the messages it applied, and the checks
+ * compare the two under any faults.
  *
- * Handlers also tell the test, past the store, what they saw: only while they run on a snapshot that the store gave
- * them, so that what they saw is so even if their try is not the one that counts.
+ * Handlers also report observations directly to the test. They report only what they read from a store snapshot, so an
+ * observation is valid even if its transaction attempt does not commit.
  */
 import { Effect, Exit, Option, Random, Schema } from "effect"
 import { BackendError, DgenServer, Tenant, Transaction } from "effect-dgen"
@@ -15,7 +15,7 @@ import { retryOnBackendError } from "./retry.ts"
 const Entry = Schema.Struct({
   id: Schema.String,
   how: Schema.Literals(["queued", "update", "plain"]),
-  /** Tells the tries of batches apart; 0 for entries of locked handlers. */
+  /** Identifies the transaction attempt of a batch. It is 0 for entries written by locked handlers. */
   batch: Schema.Int
 })
 
@@ -24,7 +24,7 @@ export class Journal extends DgenServer.Service<Journal>()("Journal", {
   messages: {
     Append: DgenServer.call({ payload: Schema.String, success: Schema.Int }),
     Record: DgenServer.cast({ payload: Schema.String }),
-    /** Leaves the state as it is: nothing but its place in the queue can conflict. */
+    /** Does not change the state, so only its queue item can cause a conflict. */
     Tally: DgenServer.cast({ payload: Schema.String }),
     Slow: DgenServer.call({ payload: Schema.String, success: Schema.Int, locks: true }),
     Work: DgenServer.cast({ payload: Schema.String, locks: true }),
@@ -40,27 +40,27 @@ type State = {
   readonly urgent: ReadonlyArray<string>
 }
 
-/** An action that ran: in which life of a server, and what it saw of its batch. */
+/** One run of an action: the server instance that ran it and the state that it saw. */
 interface ActionRun {
   readonly instance: number
   readonly id: string
   readonly state: State
 }
 
-/** What one run of the workload is told, outside of the store. */
+/** The observations of one run, recorded outside the store. */
 export interface Observations {
-  /** Answers of calls. */
+  /** Replies to calls, by message id. */
   readonly replies: Map<string, number>
-  /** Messages that are sent for sure, by sender and in its order; those that a lock may move are each on their own. */
+  /** Acknowledged messages by sender, in sending order. A message that a lock may reorder has a separate list. */
   readonly acknowledged: Map<string, Array<string>>
   readonly tallies: Set<string>
   readonly urgent: Set<string>
-  /** Messages of which their senders know that nothing was written. */
+  /** Messages whose send failed and is known not to have committed. */
   readonly rejected: Set<string>
-  /** When the sending of a queued message began and ended, counted in such events. */
+  /** The logical times at which the send of each queued message began and ended. */
   readonly spans: Map<string, { readonly begin: number; end: number }>
   readonly actions: Array<ActionRun>
-  /** What locked handlers were given at first, by message and attempt. */
+  /** The number of entries that each locked handler first saw, by message and attempt. */
   readonly lockedEntryCounts: Map<string, number>
   readonly problems: Array<string>
   readonly batches: WeakMap<object, number>
@@ -118,7 +118,9 @@ const makeBehaviour = (observed: Observations) => {
   })
 }
 
-/** Locked sections exclude each other, and queued messages: nothing but urgent messages changes the state meanwhile. */
+/**
+ * Returns locked handlers that check mutual exclusion: only priority casts may change the state while the lock is held.
+ */
 const makeLockedHandlers = (observed: Observations) => {
   const checkExclusion = (id: string, attempt: number, state: State) => {
     const key = `${id} attempt ${attempt}`
@@ -146,7 +148,7 @@ const makeLockedHandlers = (observed: Observations) => {
   })
 }
 
-/** Messages past the queue, from the process of a server: some change what locked handlers change, too. */
+/** Sends priority casts from the server's process. Some of them change a field that locked handlers also change. */
 const sendPriorityCasts = (
   observed: Observations,
   journal: { readonly priorityCast: (tag: "Note" | "Urgent", id: string) => Effect.Effect<void, unknown> },
@@ -162,7 +164,7 @@ const sendPriorityCasts = (
     }
   })
 
-/** One life of a server: it consumes until its process ends. */
+/** Runs a server instance that consumes until its process ends. */
 export const serve = (observed: Observations, options: DgenServer.Options, { priorityCasts } = { priorityCasts: 6 }) =>
   Effect.suspend(() => {
     const instance = ++observed.instances
@@ -181,10 +183,10 @@ export const serve = (observed: Observations, options: DgenServer.Options, { pri
     )
   })
 
-/** The ways in which senders send, in turn. */
+/** The kinds of message that senders cycle through. */
 const kinds = ["append", "record", "pair", "work", "tally", "slow"] as const
 
-/** One life of a sender: so many messages, one after another, of all kinds or of one. */
+/** Runs a sender that sends `count` messages sequentially, of all kinds or of the kind `only`. */
 export const send = (observed: Observations, sender: string, count: number, only?: typeof kinds[number]) =>
   Effect.gen(function*() {
     const journal = yield* Journal.client()
@@ -225,15 +227,15 @@ export const send = (observed: Observations, sender: string, count: number, only
     }
   }).pipe(Effect.provide(Tenant.layer(["journal"])))
 
-/** Longer than any run takes: what is not handled by then never will be. */
+/** Time in milliseconds after which unhandled messages are considered stuck. It is longer than any run. */
 const DRAIN_TIMEOUT_MILLIS = 60 * 60_000
 
-/** Waits until a server has handled what was sent, and tells whether it did. */
+/** Waits until a server's queue is empty and unlocked. Returns false on timeout. */
 export const awaitDrained = <E>(
   client: { readonly queueLength: Effect.Effect<number, E>; readonly locked: Effect.Effect<boolean, E> }
 ) =>
   Effect.gen(function*() {
-    // a lock that was broken leaves its message for a while
+    // Require several quiet polls, because the message of a broken lock is handled again after a delay.
     let quiet = 0
     for (let waited = 0; quiet < 3 && waited < DRAIN_TIMEOUT_MILLIS; waited += 10_000) {
       yield* Effect.sleep("10 seconds")
@@ -246,7 +248,7 @@ export const awaitDrained = <E>(
 const decodeInt32 = (bytes: Uint8Array | undefined): number =>
   bytes === undefined ? 0 : new DataView(bytes.buffer, bytes.byteOffset).getInt32(0, true)
 
-/** The final state, once everything that was sent is handled. */
+/** Stops the faults, waits until all messages are handled, and returns the final state. */
 export const settle = (world: World, observed: Observations) =>
   Effect.gen(function*() {
     yield* world.stopFaults
@@ -265,7 +267,7 @@ export const settle = (world: World, observed: Observations) =>
     }).pipe(Effect.provide(Tenant.layer(["journal"])))
   })
 
-/** What does not hold, in words; nothing when all does. */
+/** Returns the violated invariants. */
 export const check = (
   observed: Observations,
   final: Effect.Success<ReturnType<typeof settle>>,
@@ -284,33 +286,33 @@ export const check = (
     ...checkOrder(observed, ids),
     ...checkActions(observed, state, positions)
   ]
-  if (!final.isDone) problems.push("what was sent is not handled after an hour")
+  if (!final.isDone) problems.push("the queue was not drained within an hour")
   for (const [id, reply] of observed.replies) {
     const at = positions.get(id)
-    if (at !== undefined && reply !== at + 1) problems.push(`${id} was answered ${reply}, and lies at ${at + 1}`)
+    if (at !== undefined && reply !== at + 1) problems.push(`${id} got the reply ${reply} but is at position ${at + 1}`)
   }
   for (const id of observed.tallies) {
-    if (!final.tallies.has(id)) problems.push(`${id} was acknowledged, and is not counted`)
+    if (!final.tallies.has(id)) problems.push(`${id} was acknowledged but not counted`)
   }
   for (const [id, times] of final.tallies) if (times !== 1) problems.push(`${id} was counted ${times} times`)
-  if (final.applied !== counted) problems.push(`${final.applied} applications were counted beside ${counted} entries`)
-  if (state.notes !== noted) problems.push(`there are ${state.notes} notes, and ${noted} were made`)
+  if (final.applied !== counted) problems.push(`the applied counter is ${final.applied}, but there are ${counted} entries`)
+  if (state.notes !== noted) problems.push(`the state has ${state.notes} notes, but ${noted} were written`)
   return problems
 }
 
-/** Messages whose sending began after that of another had ended, and which were handled before it (rule R7). */
+/** Reports messages that were handled before a message whose send had ended before theirs began (rule R7). */
 const checkOrder = (observed: Observations, ids: ReadonlyArray<string>): ReadonlyArray<string> => {
   let latest = { id: "", begin: -1 }
   return ids.flatMap((id) => {
     const span = observed.spans.get(id)
     if (span === undefined) return []
-    const problem = span.end < latest.begin ? [`${latest.id} was sent after ${id}, and handled before it`] : []
+    const problem = span.end < latest.begin ? [`${latest.id} was sent after ${id} but handled before it`] : []
     if (span.begin > latest.begin) latest = { id, begin: span.begin }
     return problem
   })
 }
 
-/** Actions run in order, each with the state as of the end of its batch (rule R22). */
+/** Checks that actions run in order, each with the state as of the end of its batch (rule R22). */
 const checkActions = (observed: Observations, state: State, positions: ReadonlyMap<string, number>): ReadonlyArray<string> => {
   const last = new Map<number, number>()
   const sizeOf = (entries: State["entries"], batch: number) => entries.filter((entry) => entry.batch === batch).length

@@ -1,6 +1,4 @@
-/**
- * The end of a server while everybody uses it (rule R26): callers, senders, consumers, and a locked handler.
- */
+/** Workload that kills a server while callers, senders, consumers and a locked handler are using it (rule R26). */
 import { Effect, Exit, Fiber, Random, Schema } from "effect"
 import { DgenServer, Tenant, Tuple } from "effect-dgen"
 import * as Ranges from "../../src/internal/encoding/tuple/ranges.ts"
@@ -15,7 +13,7 @@ export class Target extends DgenServer.Service<Target>()("Doomed", {
   messages: {
     Count: DgenServer.call({ success: Schema.Int }),
     Add: DgenServer.cast(),
-    /** Its answer comes never. */
+    /** Never gets a reply. */
     Wait: DgenServer.call(),
     Hold: DgenServer.cast({ payload: Schema.Number, locks: true })
   }
@@ -32,10 +30,10 @@ const behaviour = Target.behaviour({
 })
 
 export interface Observations {
-  /** How each call that waited for an answer that never comes has ended. */
+  /** The times and the outcome of each `Wait` call. */
   readonly waits: Array<{ readonly begin: number; readonly end: number; readonly outcome: string }>
   started: number
-  /** The kill: between these two moments of the store's time. */
+  /** The kill happened between `killBegin` and `killEnd`, in store time. */
   killBegin: number
   killEnd: number
 }
@@ -53,7 +51,7 @@ const locked = Target.layerLocked({
   Hold: (millis, state) => Effect.as(Effect.sleep(millis), DgenServer.noReply({ ...state, text: `${state.text}h` }))
 })
 
-/** The one life of a server: nobody starts it again after it was killed. */
+/** Starts the server once. It is not started again after the kill. */
 export const serve = (observed: Observations, options: DgenServer.Options) =>
   Effect.gen(function*() {
     yield* start(options)
@@ -61,7 +59,7 @@ export const serve = (observed: Observations, options: DgenServer.Options) =>
     return yield* Effect.never
   }).pipe(Effect.scoped, Effect.provide(locked), Effect.provide(tenant))
 
-/** Uses the server until it is gone. */
+/** Sends messages to the server until it has been killed. */
 export const use = (observed: Observations) =>
   Effect.gen(function*() {
     const target = yield* Target.client()
@@ -83,10 +81,10 @@ export const use = (observed: Observations) =>
     for (const fiber of waits) yield* Fiber.await(fiber)
   }).pipe(Effect.provide(tenant))
 
-/** The time of all processes alike. */
+/** Monotonic time in milliseconds, which is the same in all simulated processes. */
 const storeMillis = Effect.clockWith((clock) => Effect.sync(() => Number(clock.monotonicTimeNanosUnsafe()) / 1e6))
 
-/** Kills it, from a process that does not consume. */
+/** Kills the server from a process that does not consume. */
 export const end = (observed: Observations) =>
   Effect.gen(function*() {
     const target = yield* start({ consume: false })
@@ -97,7 +95,7 @@ export const end = (observed: Observations) =>
     observed.killEnd = yield* storeMillis
   }).pipe(Effect.scoped, Effect.provide(locked), Effect.provide(tenant))
 
-/** What the store holds when all is over, and after a second life and a second end, with nobody else there. */
+/** Returns the server's keys after the workload, and again after an uncontended second start and kill. */
 export const settle = (world: World) =>
   Effect.gen(function*() {
     yield* world.stopFaults
@@ -117,24 +115,24 @@ export const settle = (world: World) =>
     return { recreated: [...new Set(recreated)], left: (yield* rows).map(keyName) }
   }).pipe(Effect.scoped, Effect.provide(locked), Effect.provide(tenant))
 
-/** What may lie under the prefix of a server that is gone: what clients sent later. */
+/** Names of the keys that clients can write under a killed server's prefix by sending later. */
 const CLIENT_KEY_NAMES = new Set(["item", "push", "wait"])
 
-/** A push that began so long before the kill was there when it came. */
+/** An enqueue that began this many milliseconds before the kill has committed by then. */
 const MAX_ENQUEUE_MILLIS = 5_000
 
-/** An answer that lies in the store is found after so long, also when its bell is lost. */
+/** Maximum time, in milliseconds, until a caller finds a stored reply, even if the notification is lost. */
 const MAX_REPLY_DELAY_MILLIS = 45_000
 
-/** What does not hold, in words. */
+/** Returns the violated invariants. */
 export const check = (observed: Observations, final: Effect.Success<ReturnType<typeof settle>>): ReadonlyArray<string> => {
   const problems: Array<string> = []
-  for (const name of final.recreated) if (!CLIENT_KEY_NAMES.has(name)) problems.push(`"${name}" came back after the kill`)
-  for (const name of final.left) problems.push(`"${name}" stayed under the prefix of a server that was killed`)
+  for (const name of final.recreated) if (!CLIENT_KEY_NAMES.has(name)) problems.push(`key "${name}" was written again after the kill`)
+  for (const name of final.left) problems.push(`key "${name}" remained under the prefix of a killed server`)
   for (const { begin, end, outcome } of observed.waits) {
     if (begin > observed.killBegin - MAX_ENQUEUE_MILLIS || end < observed.killBegin) continue
-    if (outcome !== "ServerKilled") problems.push(`a call that waited when the server was killed ended as ${outcome}`)
-    else if (end > observed.killEnd + MAX_REPLY_DELAY_MILLIS) problems.push("a call heard too late that the server was killed")
+    if (outcome !== "ServerKilled") problems.push(`a call that was waiting during the kill ended with ${outcome}`)
+    else if (end > observed.killEnd + MAX_REPLY_DELAY_MILLIS) problems.push("a call failed with ServerKilled too late")
   }
   return problems
 }

@@ -1,6 +1,6 @@
 /**
- * Small histories of calls against a register and a queue, from several processes and past each other: there must be an
- * order that explains all answers (linearizability).
+ * Workload that checks linearizability. Several processes make concurrent calls to a register and a queue. Some
+ * sequential order of the calls must explain all replies.
  */
 import { Effect, Exit, Random, Schema } from "effect"
 import { DgenServer, Tenant } from "effect-dgen"
@@ -10,7 +10,7 @@ import { retryOnBackendError } from "./retry.ts"
 export class Container extends DgenServer.Service<Container>()("Shelf", {
   state: Schema.Struct({ register: Schema.Int, queue: Schema.Array(Schema.Int) }),
   messages: {
-    /** Answers with what was there before. */
+    /** Replies with the previous value. */
     Write: DgenServer.call({ payload: Schema.Int, success: Schema.Int }),
     Read: DgenServer.call({ success: Schema.Int }),
     Put: DgenServer.call({ payload: Schema.Int, success: Schema.Int }),
@@ -26,7 +26,7 @@ const register: Check.Model<number, Register, number> = {
   apply: (state, { write }) => ({ state: write ?? state, output: state })
 }
 
-/** Putting answers with the length; taking from an empty queue answers 0. */
+/** `Put` replies with the new length. `Take` on an empty queue replies with 0. */
 const queue: Check.Model<ReadonlyArray<number>, Queue, number> = {
   initial: [],
   apply: (state, { put }) =>
@@ -53,14 +53,14 @@ export const makeObservations = () => ({
 
 export type Observations = ReturnType<typeof makeObservations>
 
-/** An operation that began. */
+/** An operation that has started. */
 type PendingOperation = { readonly begin: number; end: number; output: { readonly value: number } | undefined }
 
 type Call = (
   ...call: ["Write" | "Put", number] | ["Read" | "Take"]
 ) => Effect.Effect<number, unknown>
 
-/** Calls, one after another. What has no answer may have happened, or may still happen. */
+/** Makes calls sequentially. A call without a reply may have taken effect, or may still take effect. */
 const call = (observed: Observations, run: Call, caller: number, count: number) =>
   Effect.gen(function*() {
     for (let i = 0; i < count; i++) {
@@ -69,7 +69,7 @@ const call = (observed: Observations, run: Call, caller: number, count: number) 
       const isChange = (yield* Random.next) < 0.5
       const isRegister = i % 2 === 0
       const input = isChange ? value : undefined
-      // whoever dies leaves it as one that may have happened
+      // Record the operation first, so that it counts as possibly applied if the process crashes.
       const operation: PendingOperation = { begin: ++observed.clock, end: Infinity, output: undefined }
       if (isRegister) observed.register.push(Object.assign(operation, { input: { write: input } }))
       else observed.queue.push(Object.assign(operation, { input: { put: input } }))
@@ -81,7 +81,7 @@ const call = (observed: Observations, run: Call, caller: number, count: number) 
     }
   })
 
-/** One life of a server, which also calls itself past its queue. */
+/** Runs a server. If `caller` is set, the process also makes inline calls. */
 export const serve = (observed: Observations, consumeK: number, caller: number | undefined) =>
   Effect.gen(function*() {
     const container = yield* Container.start(behaviour, { tuid: ["Shelf"], consumeK })
@@ -93,20 +93,20 @@ export const serve = (observed: Observations, consumeK: number, caller: number |
     Effect.provide(Tenant.layer(["shelf"]))
   )
 
-/** One life of a client. */
+/** Runs a client. */
 export const send = (observed: Observations, caller: number) =>
   Effect.flatMap(Container.client(), (container) => call(observed, container.call as Call, caller, 10)).pipe(
     Effect.provide(Tenant.layer(["shelf"]))
   )
 
-/** What does not hold, in words. */
+/** Returns the violated invariants. */
 export const check = (observed: Observations): ReadonlyArray<string> => {
   const problems: Array<string> = []
   if (!Check.linearizable(register, observed.register)) {
-    problems.push(`no order explains the register: ${JSON.stringify(observed.register)}`)
+    problems.push(`the register history is not linearizable: ${JSON.stringify(observed.register)}`)
   }
   if (!Check.linearizable(queue, observed.queue)) {
-    problems.push(`no order explains the queue: ${JSON.stringify(observed.queue)}`)
+    problems.push(`the queue history is not linearizable: ${JSON.stringify(observed.queue)}`)
   }
   return problems
 }

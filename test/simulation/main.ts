@@ -1,8 +1,9 @@
 /**
- * Runs the simulations over many seeds, in so many processes as the machine has cores.
+ * Runs the simulation scenarios over many seeds, with one process per core.
  *
- *   npm run simulate -- --seeds 10000
- *   npm run simulate -- --seed 4711        one seed, with its history
+ * `npm run simulate -- --seeds 10000` runs 10,000 seeds.
+ *
+ * `npm run simulate -- --seed 4711` runs one seed and prints its history.
  */
 import { Effect, Logger } from "effect"
 import { fork } from "node:child_process"
@@ -26,7 +27,7 @@ const command = (scenario: string, seed: number) => `npm run simulate -- --scena
 const runSeed = (scenario: (typeof scenarios)[number], seed: number) =>
   Effect.runPromise(Effect.result(scenario.run(seed)).pipe(Effect.provide(Logger.layer([]))))
 
-/** One seed, told in full. */
+/** Runs one seed and prints its full history. Returns whether it passed. */
 const replaySeed = async (seed: number): Promise<boolean> => {
   let passed = true
   for (const scenario of chosen) {
@@ -37,13 +38,13 @@ const replaySeed = async (seed: number): Promise<boolean> => {
       continue
     }
     console.log(result.success.history.join("\n"))
-    console.log(`${scenario.name}, seed ${seed}: ${result.success.problems.join("\n") || "all holds"}`)
+    console.log(`${scenario.name}, seed ${seed}: ${result.success.problems.join("\n") || "passed"}`)
     passed &&= result.success.problems.length === 0
   }
   return passed
 }
 
-/** A child: every so-manieth seed. */
+/** Runs every `step`th seed in a child process and reports the results to the parent. */
 const runWorker = async (index: number, step: number, from: number, count: number) => {
   for (let seed = from + index; seed < from + count; seed += step) {
     for (const scenario of chosen) {
@@ -72,7 +73,7 @@ const runAll = async (count: number): Promise<boolean> => {
     const filled = Math.round((done / count) * 30)
     const bar = "#".repeat(filled).padEnd(30, ".")
     process.stderr.write(
-      `\r[${bar}] ${done}/${count} seeds, ${(done / seconds).toFixed(1)} a second, ${failures.length} failed `
+      `\r[${bar}] ${done}/${count} seeds, ${(done / seconds).toFixed(1)} per second, ${failures.length} failed `
     )
   }
   await Promise.all(Array.from({ length: workers }, (_, index) =>
@@ -89,12 +90,12 @@ const runAll = async (count: number): Promise<boolean> => {
   failures.sort((a, b) => a.seed - b.seed)
   const seconds = (performance.now() - started) / 1000
   console.log(
-    `\n${done} seeds in ${seconds.toFixed(0)} s, ${(done / seconds).toFixed(1)} a second, ${failures.length} failed`
+    `\n${done} seeds in ${seconds.toFixed(0)} s, ${(done / seconds).toFixed(1)} per second, ${failures.length} failed`
   )
   for (const { problems, scenario, seed } of failures.slice(0, 5)) {
     console.log(`${scenario}, seed ${seed}: ${problems.join("; ")}\n  ${command(scenario, seed)}`)
   }
-  if (done < count) console.log(`${count - done} seeds did not run: a worker ended`)
+  if (done < count) console.log(`${count - done} seeds did not run because a worker exited early`)
   return failures.length === 0 && done === count
 }
 

@@ -1,5 +1,6 @@
 /**
- * Messages that cannot be handled, among others (rule R12): what became of each, and how often it was tried.
+ * Workload that mixes poison messages with normal ones (rule R12). It checks the outcome and the delivery attempts of
+ * each.
  */
 import { Effect, Exit, Schema } from "effect"
 import { DgenServer, DgenQueue, Tenant } from "effect-dgen"
@@ -22,7 +23,7 @@ export class Processor extends DgenServer.Service<Processor>()("Sieve", {
 export interface Observations {
   readonly acknowledged: Map<string, Array<string>>
   readonly poison: Set<string>
-  /** Which attempts of each poison message were seen. */
+  /** The observed delivery attempts of each poison message. */
   readonly attempts: Map<string, Set<number>>
   /** Poison messages that the dead-letter handler saw. */
   readonly letters: Array<string>
@@ -46,7 +47,7 @@ const recordAttempt = (observed: Observations) =>
     const transaction = yield* CurrentAttempt
     const before = observed.handled.get(transaction) ?? 0
     observed.handled.set(transaction, before + 1)
-    if (attempt > 1 && before > 0) observed.problems.push(`attempt ${attempt} of ${id} ran in a batch behind others`)
+    if (attempt > 1 && before > 0) observed.problems.push(`attempt ${attempt} of ${id} ran in a batch after other messages`)
     if (!isPoison(id)) return
     observed.attempts.set(id, (observed.attempts.get(id) ?? new Set()).add(attempt))
     return yield* Effect.die(new Error(`${id} cannot be handled`))
@@ -61,7 +62,7 @@ const makeBehaviour = (observed: Observations) =>
     }
   })
 
-/** One life of a server. */
+/** Runs the server until its process ends. */
 export const serve = (observed: Observations, consumeK: number) =>
   Effect.gen(function*() {
     yield* Processor.start(makeBehaviour(observed), { tuid: ["Sieve"], consumeK, deadLetterThreshold: THRESHOLD })
@@ -72,13 +73,13 @@ export const serve = (observed: Observations, consumeK: number) =>
     Effect.provide(Processor.layerDeadLetter(({ attempts, payload }) =>
       Effect.sync(() => {
         observed.letters.push(payload as string)
-        if (attempts !== THRESHOLD) observed.problems.push(`${payload} is a dead letter after ${attempts} attempts`)
+        if (attempts !== THRESHOLD) observed.problems.push(`${payload} was dead-lettered after ${attempts} attempts`)
       })
     )),
     Effect.provide(Tenant.layer(["sieve"]))
   )
 
-/** One life of a sender: every fourth message is poison. */
+/** Runs a sender. Every fourth message is a poison message. */
 export const send = (observed: Observations, sender: string, count: number) =>
   Effect.gen(function*() {
     const processor = yield* Processor.client()
@@ -91,18 +92,18 @@ export const send = (observed: Observations, sender: string, count: number) =>
       )
       if (Exit.isSuccess(exit)) {
         if (!isPoison(id)) ordered.push(id)
-        else if (i % 3 === 1) observed.problems.push(`the call ${id} was answered`)
+        else if (i % 3 === 1) observed.problems.push(`the poison call ${id} got a reply`)
         else observed.poison.add(id)
         continue
       }
       const error: any = exit.cause.reasons.find((reason) => reason._tag === "Fail")?.error
       if (error?._tag !== "DeadLettered") continue
       observed.poison.add(id)
-      if (!isPoison(id)) observed.problems.push(`${id} became a dead letter`)
+      if (!isPoison(id)) observed.problems.push(`${id} was dead-lettered but is not a poison message`)
     }
   }).pipe(Effect.provide(Tenant.layer(["sieve"])))
 
-/** What lies where, once everything that was sent is handled. */
+/** Stops the faults, waits until all messages are handled, and returns the state and the dead letters. */
 export const settle = (world: World, observed: Observations) =>
   Effect.gen(function*() {
     yield* world.stopFaults
@@ -120,25 +121,25 @@ export const settle = (world: World, observed: Observations) =>
     }).pipe(Effect.provide(Tenant.layer(["sieve"])))
   })
 
-/** What does not hold, in words. */
+/** Returns the violated invariants. */
 export const check = (
   observed: Observations,
   final: Effect.Success<ReturnType<typeof settle>>,
   died: boolean
 ): ReadonlyArray<string> => {
   const problems = [...observed.problems, ...Check.exactlyOnce({ acknowledged: observed.acknowledged }, final.state)]
-  if (!final.isDone) problems.push("what was sent is not handled after an hour")
+  if (!final.isDone) problems.push("the queue was not drained within an hour")
   const dead = final.letters.map((letter) => letter.id)
   for (const problem of Check.exactlyOnce({ acknowledged: new Map([...observed.poison].map((id) => [id, [id]])) }, dead)) {
     problems.push(`dead letters: ${problem}`)
   }
   for (const problem of Check.actions(observed.letters, dead, { all: !died })) problems.push(`dead letters: ${problem}`)
-  if (final.count !== dead.length) problems.push(`${dead.length} dead letters are counted as ${final.count}`)
+  if (final.count !== dead.length) problems.push(`there are ${dead.length} dead letters, but the counter is ${final.count}`)
   for (const { attempts, id } of final.letters) {
-    if (!isPoison(id)) problems.push(`${id} is a dead letter`)
+    if (!isPoison(id)) problems.push(`${id} is in the dead letters but is not a poison message`)
     const seen = [...observed.attempts.get(id) ?? []].sort((a, b) => a - b)
     if (attempts !== THRESHOLD || seen.join() !== "1,2,3") {
-      problems.push(`${id} is a dead letter after ${attempts} attempts, and these were made: ${seen.join()}`)
+      problems.push(`${id} was dead-lettered after ${attempts} attempts; the observed attempts were ${seen.join()}`)
     }
   }
   return problems

@@ -1,4 +1,4 @@
-/** What hosts find by looking, where no bell leads: entries that are missing, and wake-ups of clocks that were wrong. */
+/** Tests the reconciler, which repairs missing ready markers, missing alarms, and alarms set by a wrong clock. */
 import { assert, describe } from "@effect/vitest"
 import { Effect } from "effect"
 import { Tenant } from "effect-dgen"
@@ -12,8 +12,8 @@ import { Counter, host, test, makeTuid } from "./counters.ts"
 const serverKeys = (tuid: ReadonlyArray<string | number>) =>
   Effect.map(CurrentTenant, ({ prefix }) => new ServerKeys(prefix, tuid, { name: "Bee", hosted: true }))
 
-describe("a host that looks", () => {
-  test("finds servers whose queue is not empty and that have no entry, a few a minute", (world) =>
+describe("the reconciler", () => {
+  test("the reconciler finds servers that have queued messages but no ready marker", (world) =>
     Effect.gen(function*() {
       const counters = yield* Effect.forEach([0, 1, 2], (counter) => Counter.client({ tuid: makeTuid(counter) }))
       for (const [counter, client] of counters.entries()) {
@@ -28,7 +28,7 @@ describe("a host that looks", () => {
       for (const client of counters) assert.strictEqual(yield* client.state, 1)
     }))
 
-  test("finds timers that nobody is woken for", (world) =>
+  test("the reconciler finds timers that have no alarm", (world) =>
     Effect.gen(function*() {
       const counter = yield* Counter.client({ tuid: makeTuid(1) })
       yield* counter.castLater("Fly", { delay: "1 second" })
@@ -41,7 +41,7 @@ describe("a host that looks", () => {
       assert.strictEqual(yield* counter.state, 1)
     }))
 
-  test("begins timers anew that a wrong clock has put further ahead than they can reach, behind many that are not", (world) =>
+  test("the reconciler restarts a repeating timer that a wrong clock moved far ahead, among many valid timers", (world) =>
     Effect.gen(function*() {
       for (let other = 10; other < 40; other++) {
         const client = yield* Counter.client({ tuid: makeTuid(other) })
@@ -56,7 +56,7 @@ describe("a host that looks", () => {
     }))
 })
 
-/** Moves the timer and its wake-up, as if a clock that was ahead had sent it last. */
+/** Moves the timer and its alarm ahead, as if a process with a fast clock had last fired it. */
 const moveTimerAhead = (millis: number) =>
   Effect.gen(function*() {
     const keys = yield* serverKeys(makeTuid(1))

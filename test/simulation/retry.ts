@@ -1,4 +1,7 @@
-/** How the programs of simulations go on after failures of the store: a pause, or time would stand still while it is gone. */
+/**
+ * Retry policy for backend errors in simulated programs. Without the delay, simulated time would not advance during an
+ * outage.
+ */
 import { Schedule } from "effect"
 import { BackendError } from "effect-dgen"
 

@@ -1,4 +1,4 @@
-/** What is simulated: each scenario runs from a seed and says what does not hold. */
+/** The simulation scenarios. Each runs from a seed and returns the violated invariants. */
 import { Clock, Effect, Stream } from "effect"
 import { Admin, type Backend, Tenant } from "effect-dgen"
 import type * as Scope from "effect/Scope"
@@ -13,7 +13,7 @@ import * as Kill from "./kill.ts"
 import * as Linearizability from "./linearizability.ts"
 import * as Poison from "./poison.ts"
 
-/** How one seed of a scenario went. */
+/** The result of running a scenario with one seed. */
 export interface Outcome {
   readonly history: ReadonlyArray<string>
   readonly problems: ReadonlyArray<string>
@@ -28,14 +28,14 @@ export interface Scenario {
 
 const died = (history: ReadonlyArray<string>): boolean => history.some((line) => / dies | killed/.test(line))
 
-/** What does not belong in a tenant, when all is over. */
+/** Runs the consistency check on a tenant and formats its findings. */
 const checkTenant = (tenant: string) =>
   Stream.runCollect(Admin.tenants.check()).pipe(
     Effect.map((found) => Array.from(found, ({ kind, problem, subject }) => `${subject}, ${kind}: ${problem}`)),
     Effect.provide(Tenant.layer([tenant]))
   )
 
-/** A scenario: each seed has what it is told anew, a program, and what must hold of both. */
+/** Builds a scenario from a program and a check. Each seed gets fresh observations. */
 const scenario = <Observations, A, E>(options: {
   readonly name: string
   readonly tenant: string
@@ -63,13 +63,13 @@ const scenario = <Observations, A, E>(options: {
   }
 })
 
-/** Deaths come with an end to some checks: scenarios without them hold actions to exactly once. */
+/** All faults except process crashes. Without crashes, scenarios can also check that actions run exactly once. */
 const { death: _death, ...noCrashes } = allFaults
 
-/** The store fails, and all processes go on in time. */
+/** Store faults only: no process crashes or pauses. */
 const { pause: _pause, ...noCrashesOrPauses } = noCrashes
 
-/** Every commit's fate is known, and everybody goes on in time. */
+/** Store faults only, and no commit has an unknown result. */
 const { commitUnknown: _unknown, ...knownCommitsOnly } = noCrashesOrPauses
 
 const RESTART = { restart: true }
@@ -150,7 +150,7 @@ const kill = (name: string, faults: Faults): Scenario =>
     program: Effect.fnUntraced(function*(world, observed) {
       yield* world.spawn("server one", Kill.serve(observed, { consumeK: 1 }))
       yield* world.spawn("server two", Kill.serve(observed, { consumeK: 5 }))
-      // whoever starts it later would begin its second life
+      // Wait for both starts, because a start after the kill would create a new incarnation.
       while (observed.started < 2) yield* Effect.sleep("1 second")
       yield* awaitAll(world, { a: Kill.use(observed), b: Kill.use(observed), killer: Kill.end(observed) })
       return yield* Kill.settle(world)
@@ -172,7 +172,7 @@ const linearizability = (name: string, faults: Faults): Scenario =>
     })
   })
 
-/** Nothing fails, but reads and commits take their time, and overlap. */
+/** Nothing fails, but reads and commits are slow, so that transactions overlap. */
 const slow: Faults = { slowCommit: 0.3, slowRead: 0.2, lostWatch: 0.1, spuriousWatch: 0.2 }
 
 const contention = (name: string): Scenario =>
@@ -186,7 +186,7 @@ const contention = (name: string): Scenario =>
       const { conflicts } = observed
       const consumer = Contention.countConflicts(conflicts, "the consumer", Contention.consume(observed.journal))
       yield* world.spawn("consumer", consumer)
-      // who makes a directory, or a server, has others to conflict with
+      // Ignore the start-up, because creating a directory or a server can conflict.
       yield* Effect.sleep("1 minute")
       conflicts.clear()
       yield* awaitAll(
@@ -202,7 +202,10 @@ const contention = (name: string): Scenario =>
     })
   })
 
-/** Two consumers and messages that leave the state as it is: nothing but their own places keeps them from being taken twice. */
+/**
+ * Runs two consumers with messages that do not change the state. Only conflicts on queue items prevent duplicate
+ * handling.
+ */
 const competingConsumers = (name: string): Scenario =>
   scenario({
     name,

@@ -1,5 +1,7 @@
 // @module-tag slow
-/** Processes on one SQLite file, killed again and again: for some seconds here, for long with `npm run soak`. */
+/**
+ * Repeatedly kills processes that share one SQLite file. This test runs for seconds; `npm run soak` runs for longer.
+ */
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Logger } from "effect"
 import * as path from "node:path"
@@ -13,7 +15,7 @@ const MILLIS = 5_000
 const seed = Date.now() % 1_000_000
 
 describe("SqliteBackend under SIGKILL", () => {
-  it.live(`nothing is lost and nothing happens twice (seed ${seed})`, () =>
+  it.live(`nothing is lost and nothing happens twice when SQLite processes are killed (seed ${seed})`, () =>
     Effect.gen(function*() {
       const report = yield* soak({ store: path.join(folder, "soak.db"), folder, millis: MILLIS, seed })
       assert.deepStrictEqual(report.problems, [])

@@ -1,7 +1,7 @@
 /**
- * The second workload of the soak: what servers do with each other, and what operators do with them. Money moves between
- * accounts by `castTx`, tickets are answered later by `replyTo`, fragile messages die, also under the lock, become dead
- * letters and are put back, and a server is killed again and again.
+ * The second soak workload, which covers messages between servers and admin operations. Money moves between accounts
+ * with `castTx`, and tickets get deferred replies with `replyTo`. Fragile messages crash (also under the lock), are
+ * dead-lettered and are requeued. One server is killed repeatedly.
  */
 import { Cause, Effect, Exit, Schema } from "effect"
 import { Admin, DgenServer, DgenQueue, Tenant } from "effect-dgen"
@@ -28,12 +28,12 @@ export class Account extends DgenServer.Service<Account>()("Account", {
   messages: {
     Move: DgenServer.cast({ payload: { to: Schema.Int, amount: Schema.Int } }),
     Receive: DgenServer.cast({ payload: { amount: Schema.Int } }),
-    /** Answered by the next `Next`, with a number that nobody else gets. */
+    /** Gets a deferred reply with a unique number when the next `Next` is handled. */
     Ticket: DgenServer.call({ success: Schema.Int }),
     Next: DgenServer.cast(),
-    /** Dies while the account is broken. */
+    /** Crashes while the account is broken. */
     Fragile: DgenServer.cast({ payload: Schema.String }),
-    /** The same, under the lock; calls come inline, too. */
+    /** Like `Fragile`, but under the lock. It is a call, so it can also run inline. */
     FragileLocked: DgenServer.call({ payload: Schema.String, locks: true }),
     Break: DgenServer.cast(),
     Mend: DgenServer.cast()
@@ -70,7 +70,7 @@ const locked = Account.layerLocked({
     Effect.andThen(
       Effect.sleep("20 millis"),
       state.isBroken
-        ? Effect.die(new Error("the account is broken, under the lock"))
+        ? Effect.die(new Error("the account is broken (locked handler)"))
         : Effect.succeed(
           DgenServer.update((fresh: State) =>
             DgenServer.reply(undefined, { ...fresh, applied: [...fresh.applied, id] })
@@ -79,24 +79,24 @@ const locked = Account.layerLocked({
     )
 })
 
-/** What the processes are told of the accounts. */
+/** The observations that processes report about the accounts. */
 export interface BankObservations {
-  /** Fragile messages of which their senders know that they are taken. */
+  /** Fragile messages that their senders know to be stored. */
   readonly accepted: Set<string>
-  /** The tickets that callers got. */
+  /** The tickets that callers received. */
   readonly tickets: Array<string>
 }
 
 const start = (account: number, options: DgenServer.Options) =>
   Account.start(behaviour, { tuid: makeTuid(account), deadLetterThreshold: 2, shutdownGrace: 0, ...options })
 
-/** One life of a process that runs all accounts. */
+/** Runs all accounts until the process ends. */
 export const serveBank = (options: DgenServer.Options) =>
   Effect.andThen(Effect.forEach(ACCOUNTS, (account) => start(account, options)), Effect.never).pipe(
     Effect.provide(locked)
   )
 
-/** One life of a sender: messages of all kinds to all accounts. */
+/** Runs a sender that sends every kind of message to every account. */
 export const sendBank = (observed: BankObservations, sender: string, options: DgenServer.Options) =>
   Effect.gen(function*() {
     const accounts = yield* Effect.forEach(ACCOUNTS, (account) => start(account, options))
@@ -113,7 +113,7 @@ export const sendBank = (observed: BankObservations, sender: string, options: Dg
       const ticket = yield* Effect.forkChild(Effect.exit(account.call("Ticket", undefined, { timeout: "1 minute" })))
       yield* Effect.yieldNow
       yield* account.cast("Next")
-      // one that is answered, or known to have become a dead letter, is not lost
+      // A call that got a reply or failed with `DeadLettered` must not be lost.
       const exit = yield* Effect.exit(account.call("FragileLocked", `${id} call`, { timeout: "20 seconds" }))
       const error = Exit.isFailure(exit) ? Cause.squash(exit.cause) as { readonly _tag?: string } : undefined
       if (error === undefined || error._tag === "DeadLettered") observed.accepted.add(`${id} call`)
@@ -125,7 +125,7 @@ export const sendBank = (observed: BankObservations, sender: string, options: Dg
     }
   }).pipe(Effect.provide(locked))
 
-/** Puts all dead letters of the accounts back. Succeeds with how many there were. */
+/** Requeues the dead letters of all accounts. Returns their number. */
 export const requeueDeadLetters = Effect.forEach(ACCOUNTS, (account) => {
   const queue = Account.queue({ tuid: makeTuid(account) })
   return Effect.flatMap(
@@ -140,7 +140,7 @@ export const requeueDeadLetters = Effect.forEach(ACCOUNTS, (account) => {
   )
 }).pipe(Effect.map((counts) => counts.reduce((sum, count) => sum + count, 0)))
 
-/** One life of an operator: breaks and mends accounts, puts dead letters back, breaks locks, kills a server. */
+/** Runs an operator that breaks and repairs accounts, requeues dead letters, breaks locks and kills a server. */
 export const operate = (options: DgenServer.Options) =>
   Effect.gen(function*() {
     for (let round = 0;; round++) {
@@ -157,7 +157,7 @@ export const operate = (options: DgenServer.Options) =>
       }
       yield* Effect.scoped(Effect.gen(function*() {
         const victim = yield* Account.start(behaviour, { ...options, tuid: VICTIM, shutdownGrace: 0 })
-        yield* victim.castAll([["Receive", { amount: 1 }], ["Fragile", "of a victim"]])
+        yield* victim.castAll([["Receive", { amount: 1 }], ["Fragile", "victim message"]])
         yield* Effect.forkChild(Effect.exit(victim.call("Ticket")))
         yield* Effect.yieldNow
         yield* victim.kill
@@ -165,7 +165,7 @@ export const operate = (options: DgenServer.Options) =>
     }
   }).pipe(Effect.provide(locked))
 
-/** Brings all accounts to rest: mended, and without dead letters. Servers run beside it. */
+/** Repairs all accounts and waits until they have no queued messages or dead letters. The servers must be running. */
 export const settleBank = Effect.gen(function*() {
   const accounts = yield* Effect.forEach(ACCOUNTS, (account) => Account.client({ tuid: makeTuid(account) }))
   yield* Effect.forEach(accounts, (account) => account.castAll([["Mend"], ["Next"]]))
@@ -182,23 +182,23 @@ export const settleBank = Effect.gen(function*() {
   return yield* Effect.forEach(accounts, (account) => Effect.map(account.state, (state) => state!))
 }).pipe(Effect.provide(locked))
 
-/** Makes the consumers of the accounts look again. */
+/** Sends a message to each account, so that its consumer polls again. */
 export const wakeConsumers = Effect.forEach(
   ACCOUNTS,
   (account) => Effect.flatMap(Account.client({ tuid: makeTuid(account) }), (client) => client.cast("Next")),
   { discard: true }
 )
 
-/** What does not hold, in words; nothing when all does. */
+/** Returns the violated invariants. */
 export const checkBank = (observed: BankObservations, states: ReadonlyArray<State>): ReadonlyArray<string> => {
   const problems: Array<string> = []
   const total = states.reduce((sum, { balance }) => sum + balance, 0)
   const expected = ACCOUNTS.length * INITIAL_BALANCE
-  if (total !== expected) problems.push(`the accounts hold ${total} together, and ${expected} were put in`)
+  if (total !== expected) problems.push(`the total balance is ${total}, expected ${expected}`)
   const applied = states.flatMap((state) => state.applied)
   const distinct = new Set(applied)
   if (distinct.size !== applied.length) problems.push(`${applied.length - distinct.size} fragile messages were applied twice`)
-  for (const id of observed.accepted) if (!distinct.has(id)) problems.push(`${id} was taken, and is lost`)
-  if (new Set(observed.tickets).size !== observed.tickets.length) problems.push("two callers have one ticket")
+  for (const id of observed.accepted) if (!distinct.has(id)) problems.push(`${id} was accepted but lost`)
+  if (new Set(observed.tickets).size !== observed.tickets.length) problems.push("two callers received the same ticket")
   return problems
 }

@@ -1,6 +1,6 @@
 /**
- * One life of a process of the soak. It loads, says that it is ready, and waits to be told what to be; then it serves the
- * journal, sends to it, or both, until it is killed. What its senders learn, and which actions ran, it tells at once.
+ * A child process of the soak test. It loads, reports that it is ready, and waits for its assignment. It then runs its
+ * role until it is killed. Send results and action runs are reported to the parent immediately.
  */
 import { Effect, Layer, Logger } from "effect"
 import { Tenant } from "effect-dgen"
@@ -11,7 +11,7 @@ import { send, serve, type Observations } from "./journal.ts"
 import { LOCK_TIMEOUT, type ChildEvent, type Assignment, consumeKByRole } from "./protocol.ts"
 import { backendLayer } from "./store.ts"
 
-/** More than any life is long enough for. */
+/** More messages than a process can send before it is killed. */
 const MESSAGES = 1_000_000
 
 const report = (event: ChildEvent): void => void process.send?.(event)
@@ -37,7 +37,7 @@ class Actions extends Array<string> {
   }
 }
 
-/** The parent knows the order from the order of the acknowledgements. */
+/** Discards the sending order, which the parent derives from the order of the acknowledgements. */
 class NoOrder extends Map<string, Array<string>> {
   override set(): this {
     return this
@@ -52,7 +52,7 @@ const observed: Observations = {
   inLockedHandler: new Set()
 }
 
-// a child without a parent has nobody to kill it
+// Exit with the parent, because no other process would kill this child.
 process.on("disconnect", () => process.exit(1))
 
 const bankObservations: BankObservations = {
@@ -70,13 +70,13 @@ const bankObservations: BankObservations = {
   })()
 }
 
-/** What a store that is busy, or a server that is killed meanwhile, ends is begun again. */
+/** Restarts a program whenever it ends, for example because the store was busy or a server was killed. */
 const restartForever = <A, E, R>(run: Effect.Effect<A, E, R>) =>
   Effect.forever(Effect.andThen(Effect.exit(Effect.scoped(run)), Effect.sleep("10 millis"))).pipe(
     Effect.provide(Tenant.layer(["journal"]))
   )
 
-/** What processes of the other roles do with the store. */
+/** Returns the program for a role that does not use the journal, or `undefined` for a journal role. */
 const otherRoleProgram = ({ name, role, store }: Assignment) => {
   const options = { lockTimeout: LOCK_TIMEOUT } as const
   const backend = backendLayer(store)
@@ -89,7 +89,7 @@ const otherRoleProgram = ({ name, role, store }: Assignment) => {
     case "operator":
       return Effect.provide(restartForever(operate(options)), backend)
     case "foreign":
-      // it opens and closes the store again and again
+      // Opens and closes the store repeatedly.
       return Effect.forever(
         Effect.provide(count(name, (count) => report({ _tag: "Counted", count })), Layer.fresh(backend))
       )
@@ -113,9 +113,9 @@ const work = (assignment: Assignment) => {
 }
 
 process.once("message", (assignment: Assignment) => {
-  // a failure ends the process, and the parent sees it
+  // A failure ends the process, which the parent reports.
   void Effect.runPromise(work(assignment))
 })
-// who is killed has no time for it later, and the next life is ready sooner
+// Flush now, because a killed process cannot. The cache makes later processes start faster.
 flushCompileCache()
 report({ _tag: "Ready" })

@@ -1,4 +1,4 @@
-/** Processes beside the soak: they open the same file for a tenant of their own, and count there. */
+/** Workload for unrelated processes that open the same store and increment counters in a separate tenant. */
 import { Effect } from "effect"
 import { Tenant, Transaction } from "effect-dgen"
 
@@ -13,7 +13,7 @@ const encodeCount = (count: number): Uint8Array => {
   return bytes
 }
 
-/** One life: counts, reads what all have counted, opens and closes the file again. */
+/** Increments this process's counter 50 times, and reads all counters after each increment. */
 export const count = (name: string, onCount: (count: number) => void) =>
   Effect.gen(function*() {
     for (let i = 1; i <= 50; i++) {
@@ -27,14 +27,14 @@ export const count = (name: string, onCount: (count: number) => void) =>
     }
   }).pipe(Effect.provide(Tenant.layer(EXTERNAL_TENANT)))
 
-/** What does not hold of the counts that were told. */
+/** Compares the reported counts with the stored ones and returns the mismatches. */
 export const checkExternalCounts = (observed: ReadonlyMap<string, number>) =>
   Effect.map(
     Effect.forEach(observed, ([name, count]) =>
       Effect.map(Tenant.transact(Transaction.get([name])), (bytes) => {
         const stored = decodeCount(bytes)
-        // the last one may have been committed and not told
-        return stored === count || stored === count + 1 ? [] : [`${name} counted to ${count}, and ${stored} is stored`]
+        // The last increment may have been committed but not reported.
+        return stored === count || stored === count + 1 ? [] : [`${name} counted to ${count}, but ${stored} is stored`]
       })),
     (problems) => problems.flat()
   ).pipe(Effect.provide(Tenant.layer(EXTERNAL_TENANT)))

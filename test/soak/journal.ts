@@ -1,6 +1,6 @@
 /**
- * The workload of real processes: senders that number their messages, a server that writes down what it applied, and
- * what must hold between the two whatever went wrong.
+ * The journal workload for real processes. Senders number their messages, a server records the messages it applied, and
+ * the checks compare the two after any failure.
  */
 import { Effect, Exit, Option, Schema } from "effect"
 import { BackendError, DgenServer, Tenant, Transaction } from "effect-dgen"
@@ -20,17 +20,17 @@ export class Journal extends DgenServer.Service<Journal>()("Journal", {
   actions: { Did: Schema.String }
 }) {}
 
-/** What one run of the workload is told, outside of the store. */
+/** The observations of one run, recorded outside the store. */
 export interface Observations {
-  /** Messages that their senders know to be sent, with the answers of calls. */
+  /** Acknowledged messages, with the reply if the message was a call. */
   readonly acknowledged: Map<string, number | undefined>
-  /** Messages of which their senders know that nothing was written. */
+  /** Messages whose send failed and is known not to have committed. */
   readonly rejected: Set<string>
-  /** Messages that each sender got through, in its order. */
+  /** Acknowledged messages by sender, in sending order. */
   readonly order: Map<string, Array<string>>
   /** Actions that ran. */
   readonly actions: Array<string>
-  /** Who is in a locked section. */
+  /** Messages whose locked handler is running. */
   readonly inLockedHandler: Set<string>
 }
 
@@ -69,7 +69,7 @@ const behaviour = Journal.behaviour({
   }
 })
 
-/** One life of a server: it consumes until its process ends. */
+/** Runs a server that consumes until its process ends. */
 export const serve = (observed: Observations, options: DgenServer.Options) =>
   Effect.gen(function*() {
     yield* Journal.start(behaviour, { tuid: ["Journal"], ...options })
@@ -93,7 +93,7 @@ export const serve = (observed: Observations, options: DgenServer.Options) =>
     Effect.provide(Tenant.layer(["journal"]))
   )
 
-/** One life of a sender: so many messages, one after another, of kinds that the id chooses. */
+/** Runs a sender that sends `count` messages sequentially. The index of a message determines its kind. */
 export const send = (observed: Observations, sender: string, count: number) =>
   Effect.gen(function*() {
     const journal = yield* Journal.client()
@@ -118,7 +118,7 @@ export const send = (observed: Observations, sender: string, count: number) =>
     }
   }).pipe(Effect.provide(Tenant.layer(["journal"])))
 
-/** The final state, once everything that was sent is handled. */
+/** Stops the faults, waits until all messages are handled, and returns the final state. */
 export const settle = (world: World, observed: Observations) =>
   Effect.gen(function*() {
     yield* world.stopFaults
@@ -126,7 +126,7 @@ export const settle = (world: World, observed: Observations) =>
     return yield* Effect.gen(function*() {
       const journal = yield* Journal.client()
       const isDone = Effect.zipWith(journal.queueLength, journal.locked, (length, locked) => length === 0 && !locked)
-      // a lock that was broken leaves its message for a while
+      // Require several quiet polls, because the message of a broken lock is handled again after a delay.
       for (let quiet = 0; quiet < 5;) {
         yield* Effect.sleep("10 seconds")
         quiet = (yield* isDone) ? quiet + 1 : 0
@@ -139,7 +139,7 @@ export const settle = (world: World, observed: Observations) =>
     }).pipe(Effect.provide(Tenant.layer(["journal"])))
   })
 
-/** What does not hold, in words; nothing when all does. */
+/** Returns the violated invariants. */
 export const check = (
   observed: Observations,
   { applied, state }: { readonly applied: number; readonly state: State },
@@ -154,10 +154,10 @@ export const check = (
   for (const [id, reply] of observed.acknowledged) {
     const at = positions.get(id)
     if (at !== undefined && reply !== undefined && reply !== at + 1) {
-      problems.push(`${id} was answered ${reply}, and lies at ${at + 1}`)
+      problems.push(`${id} got the reply ${reply} but is at position ${at + 1}`)
     }
   }
   const counted = state.entries.filter((entry) => !entry.locked).length
-  if (applied !== counted) problems.push(`${applied} applications were counted beside ${counted} entries`)
+  if (applied !== counted) problems.push(`the applied counter is ${applied}, but there are ${counted} entries`)
   return problems
 }

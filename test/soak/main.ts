@@ -1,8 +1,8 @@
 /**
- * Processes on a SQLite file, killed with SIGKILL every few hundred milliseconds, or stopped for a while, for as long as you
- * like: in rounds, each with a file of its own that is checked at the end.
+ * Runs the soak test on SQLite for a given time. Every few hundred milliseconds, a process is killed with SIGKILL or
+ * paused. Each round uses a new file, which is checked at the end of the round.
  *
- *   npm run soak -- --seconds 120
+ * Usage: `npm run soak -- --seconds 120`
  */
 import { Effect, Logger } from "effect"
 import * as fs from "node:fs"
@@ -15,19 +15,22 @@ const { values } = parseArgs({
   options: {
     seconds: { type: "string", default: "60" },
     seed: { type: "string", default: String(Date.now() % 1_000_000) },
-    /** The file system to use. */
+    /** The folder for the database files, which selects the file system under test. */
     folder: { type: "string", default: os.tmpdir() }
   }
 })
 
-/** A state that grows for longer takes longer to read than a process lives. */
+/**
+ * Duration of a round, in milliseconds. In a longer round, reading the grown state would take longer than a process
+ * lives.
+ */
 const ROUND_MILLIS = 20_000
 
 const CHECKED =
-  "what was acknowledged is in the state once, in its senders' order, with the answers that were given; " +
-  "no refused message was applied; actions ran at most once; the queue and the lock are empty; no key is left over; " +
-  "the accounts hold what was put in, each message of theirs was applied once, no two callers have one ticket; what " +
-  "processes beside them counted is stored"
+  "acknowledged messages were applied once, in sending order, and match their replies; " +
+  "no rejected message was applied; actions ran at most once; the queue is empty and unlocked; " +
+  "no key is left over; the total balance is unchanged; account messages were applied once; " +
+  "tickets are unique; the counts of external processes are stored"
 
 const rounds = Math.max(1, Math.round(Number(values.seconds) * 1_000 / ROUND_MILLIS))
 const millis = Number(values.seconds) * 1_000 / rounds
@@ -59,13 +62,13 @@ for (let round = 0; round < rounds && problems.length === 0; round++) {
   show(round, { kills: 0, acknowledged: 0 })
   problems.push(...report.problems)
   if (report.problems.length === 0) fs.rmSync(folder, { recursive: true })
-  else console.log(`\nthe file is kept: ${store}`)
+  else console.log(`\nthe database file was not deleted: ${store}`)
 }
 
 const { acknowledged, actions, applied, fragile, kills, processCount, stops, tickets } = totals
 console.log(
-  `\n${processCount} processes, ${kills} killed in their work, ${stops} times one stood still; ${acknowledged} messages ` +
-    `acknowledged, ${applied} applied, ${actions} actions heard of; ${fragile} messages to accounts, ${tickets} tickets`
+  `\n${processCount} processes, ${kills} kills, ${stops} pauses; ${acknowledged} messages ` +
+    `acknowledged, ${applied} applied, ${actions} actions reported; ${fragile} messages to accounts, ${tickets} tickets`
 )
-console.log(problems.length === 0 ? `All holds: ${CHECKED}.` : problems.slice(0, 20).join("\n"))
+console.log(problems.length === 0 ? `All checks passed: ${CHECKED}.` : problems.slice(0, 20).join("\n"))
 process.exitCode = problems.length === 0 ? 0 : 1

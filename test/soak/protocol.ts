@@ -1,12 +1,12 @@
-/** What the processes of the soak agree on. */
+/** Types and constants that the parent and child processes of the soak test share. */
 
 /**
- * What a process does: serve the journal one message at a time or several, send to it, or both; run the accounts; operate
- * them; or use the file for a tenant of its own.
+ * The role of a child process. It serves the journal (unbatched or batched), sends to it, or does both; runs the
+ * accounts; administers them; or uses the store for a separate tenant.
  */
 export type Role = "server" | "batches" | "both" | "sender" | "bank" | "operator" | "foreign"
 
-/** How many messages the servers of a role take at a time. */
+/** The `consumeK` of each role's journal server, or `undefined` if the role runs none. */
 export const consumeKByRole: Readonly<Record<Role, number | undefined>> = {
   server: 1,
   batches: 7,
@@ -17,25 +17,28 @@ export const consumeKByRole: Readonly<Record<Role, number | undefined>> = {
   foreign: undefined
 }
 
-/** Locked handlers take some 100 ms; a dead holder shall not hold up a run of seconds. */
+/**
+ * Locked handlers take about 100 ms. The timeout is short, so that a dead lock owner does not stall a run of a few
+ * seconds.
+ */
 export const LOCK_TIMEOUT = "1 second"
 
-/** What a child is told, once. */
+/** The single message that the parent sends to a child. */
 export interface Assignment {
-  /** What `backendOf` takes. */
+  /** The argument for `backendLayer`. */
   readonly store: string
   readonly role: Role
-  /** Of its sender: no other life has it. */
+  /** The sender name, which is unique across all processes of a run. */
   readonly name: string
 }
 
-/** What a child tells. */
+/** An event that a child reports to the parent. */
 export type ChildEvent =
   | { readonly _tag: "Ready" }
   | { readonly _tag: "Acknowledged"; readonly id: string; readonly reply: number | undefined }
   | { readonly _tag: "Refused"; readonly id: string }
   | { readonly _tag: "Acted"; readonly id: string }
-  /** A fragile message of the accounts is taken; a ticket was given. */
+  /** A fragile message was stored, or a caller received a ticket. */
   | { readonly _tag: "Taken"; readonly id: string }
   | { readonly _tag: "Ticket"; readonly ticket: string }
   | { readonly _tag: "Counted"; readonly count: number }

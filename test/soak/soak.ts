@@ -1,14 +1,14 @@
 /**
- * Several processes on one store that are killed with SIGKILL again and again, and what must hold then. The
- * workload and its checks are those of the simulation.
+ * Runs several processes on one store, kills them repeatedly with SIGKILL, and checks the invariants. The workload and
+ * its checks are those of the simulation.
  *
- * Owner: `soak` owns the child processes; whatever way it ends, none is left. It records what they tell, in the order in
- * which each told it.
+ * Owner: `soak` owns the child processes and leaves none running, however it ends. It records their events in the order
+ * in which each child reported them.
  *
- * 1. The place of a killed process is taken by another one at once, whose sender has a new name, so that ids stay unique.
- * 2. What counts is what was told before the kill: an acknowledgement that was told must be in the final state.
- * 3. The last life is a quiet one, in this process. Its clock is set forward, past every time after which a caller or a
- *    layer counts as dead, so that all that the dead left must be swept.
+ * 1. A killed process is replaced immediately. The replacement has a new sender name, so that message ids stay unique.
+ * 2. Only events reported before a kill count. Every reported acknowledgement must be in the final state.
+ * 3. The final server runs undisturbed in this process. Its clock is set forward past every timeout after which a
+ *    caller or a tenant layer counts as dead, so all keys of dead processes must be swept.
  */
 import { Clock, Effect, Exit, Result, type Scope, Stream } from "effect"
 import { Admin, type Backend, Tenant, Transaction, Tuple } from "effect-dgen"
@@ -27,41 +27,47 @@ import { check, Journal, makeObservations, send, serve, type Observations } from
 import { LOCK_TIMEOUT, type ChildEvent, type Assignment, type Role } from "./protocol.ts"
 import { backendLayer } from "./store.ts"
 
-/** Servers of two kinds and senders of the journal, processes that do both, those of the accounts, and one beside them. */
+/** The role of each process slot. */
 const ROLES: ReadonlyArray<Role> = ["server", "batches", "both", "sender", "bank", "bank", "operator", "foreign"]
 
-/** Processes that are ready to take the place of killed ones: a kill does not wait for a process to load. */
+/** Number of preloaded processes that can replace killed ones, so that a kill does not wait for a process to load. */
 const SPARES = 3
 
 const MIN_KILL_INTERVAL_MILLIS = 100
 const MAX_KILL_INTERVAL_MILLIS = 500
 
-/** So often a process is not killed but stopped, for longer than its locks live, and goes on as if nothing had been. */
+/** Probability that a process is paused instead of killed. A pause can outlast the lock timeout. */
 const STOP_PROBABILITY = 0.2
 const MIN_STOP_MILLIS = 500
 const MAX_STOP_MILLIS = 2_500
 
-/** So often a process is spared that has done nothing yet; the others are killed while they open the file. */
+/**
+ * Probability that a process that has not done any work yet is skipped. The others are killed while they open the
+ * store.
+ */
 const SKIP_STARTING_PROBABILITY = 0.9
 
-/** What is queued when the last kill comes is handled in seconds. */
+/** Timeout for the final phase. The messages that are queued at the last kill normally take seconds. */
 const SETTLE_LIMIT = "90 seconds"
 
 const POLL_MILLIS = 50
 
-/** Longer than a silent process counts as alive, and longer than between two signs of life or two sweeps. */
+/**
+ * Size of a clock jump, in milliseconds. It exceeds the expiry of a process registration and the heartbeat and sweep
+ * intervals.
+ */
 const CLOCK_JUMP_MILLIS = 26 * 60 * 60 * 1_000
 
 /**
- * One look at the dead takes 100 of them, and the first gives some of them time to show that they live. On a server a look
- * may still be under way when the next one would begin.
+ * Returns the maximum number of sweeps. One sweep covers 100 dead processes, and the first sweep gives some of them
+ * time to send a heartbeat. On a remote store, a sweep may still be running when the next one is due.
  */
 const sweepsFor = (processCount: number): number => 24 + Math.ceil(processCount / 50)
 
 export interface Options {
-  /** What `backendOf` takes. */
+  /** The argument for `backendLayer`. */
   readonly store: string
-  /** Where processes keep what they compiled. */
+  /** The folder for the children's compile cache. */
   readonly folder: string
   readonly millis: number
   readonly seed: number
@@ -74,33 +80,33 @@ export interface Progress {
 }
 
 export interface Report extends Progress {
-  /** How many processes were begun. */
+  /** Number of processes that were assigned a role. */
   readonly processCount: number
   readonly applied: number
   readonly actions: number
-  /** How often a process was stopped for a while. */
+  /** Number of times that a process was paused. */
   readonly stops: number
-  /** Fragile messages that the accounts took, and tickets that callers got. */
+  /** Number of fragile messages that the accounts accepted. */
   readonly fragile: number
   readonly tickets: number
   readonly problems: ReadonlyArray<string>
 }
 
-/** A process that works. */
+/** A child process that has a role. */
 interface Worker {
   readonly child: ChildProcess
   readonly slot: number
   hasWorked: boolean
 }
 
-/** The processes, and what they told. */
+/** Manages the child processes and records their events. */
 class Processes {
   readonly observed: Observations = makeObservations()
   readonly problems: Array<string> = []
   readonly bank: BankObservations = { accepted: new Set(), tickets: [] }
   readonly externalCounts = new Map<string, number>()
   readonly #workers = new Map<number, Worker>()
-  /** Loaded, and waiting to be told what to be. */
+  /** Children that have loaded and are waiting for an assignment. */
   readonly #ready: Array<ChildProcess> = []
   readonly #all = new Set<ChildProcess>()
   readonly #store: string
@@ -113,13 +119,13 @@ class Processes {
   constructor({ folder, store }: Pick<Options, "folder" | "store">) {
     this.#folder = folder
     this.#store = store
-    // the others load what the first one has compiled
+    // Start one child first, so that the others can use its compile cache.
     this.#spawn(() => {
       for (let i = 1; i < ROLES.length + SPARES; i++) this.#spawn()
     })
   }
 
-  /** Whether every place was taken once. */
+  /** Whether every slot has been filled at least once. */
   get isComplete(): boolean {
     return this.processCount >= ROLES.length
   }
@@ -139,12 +145,12 @@ class Processes {
     })
     child.on("close", (code, signal) => {
       this.#all.delete(child)
-      if (signal !== "SIGKILL") this.problems.push(`a process ended by itself with ${code}: ${stderr}`)
+      if (signal !== "SIGKILL") this.problems.push(`a child process exited unexpectedly with code ${code}: ${stderr}`)
       if (!this.#ended && this.problems.length === 0) this.#spawn()
     })
   }
 
-  /** Gives the first free slot to a process that is ready. */
+  /** Assigns the first free slot to a ready child. */
   #assignRole(): void {
     const slot = ROLES.findIndex((_, at) => !this.#workers.has(at))
     const child = slot === -1 || this.#ended ? undefined : this.#ready.shift()
@@ -157,7 +163,7 @@ class Processes {
       this.#recordEvent(name, event)
     })
     child.send({ store: this.#store, role: ROLES[slot]!, name } satisfies Assignment)
-    // what it told before its end has all been heard by then
+    // All of the child's events have been received when `close` fires.
     child.on("close", () => {
       this.#workers.delete(slot)
       this.#assignRole()
@@ -187,7 +193,7 @@ class Processes {
     }
   }
 
-  /** Kills one, if another is ready in its place. */
+  /** Kills or pauses a random worker, if a replacement is ready. */
   kill(random: SeededRandom): void {
     if (this.#ready.length === 0) return
     const candidates = [...this.#workers.values()].filter(({ hasWorked }) => hasWorked || !random.chance(SKIP_STARTING_PROBABILITY))
@@ -198,7 +204,7 @@ class Processes {
     child.kill("SIGKILL")
   }
 
-  /** Lets a process stand still for a while. */
+  /** Pauses a process for `millis`. */
   #stop(child: ChildProcess, millis: number): void {
     this.stops++
     child.kill("SIGSTOP")
@@ -206,7 +212,7 @@ class Processes {
     child.on("close", () => clearTimeout(timer))
   }
 
-  /** Kills all. Ends when the last of what they told is heard. */
+  /** Kills all children. Completes when all of their events have been received. */
   get end(): Effect.Effect<void> {
     return Effect.callback((resume) => {
       this.#ended = true
@@ -221,7 +227,7 @@ class Processes {
   }
 }
 
-/** Kills until the time is over, or something is wrong. */
+/** Kills processes until the time is up or a problem is found. */
 const killRepeatedly = (processes: Processes, { millis, progress, seed }: Options) =>
   Effect.gen(function*() {
     const random = new SeededRandom(seed)
@@ -235,7 +241,7 @@ const killRepeatedly = (processes: Processes, { millis, progress, seed }: Option
     }
   })
 
-/** This process's clock, which can be set forward. Sleeping takes the time that it takes. */
+/** A wall clock for this process that can be set forward. Sleeps are not affected. */
 class OffsetClock {
   aheadMillis = 0
 
@@ -254,7 +260,7 @@ class OffsetClock {
   }
 }
 
-/** All keys of the tenant as tuples after its prefix, but those that this layer has while it is open. */
+/** Returns all keys of the tenant as tuples without its prefix, except the keys of the current tenant layer. */
 const scan = Effect.gen(function*() {
   const { backend, instance, prefix } = yield* CurrentTenant
   const ownPrefix = Buffer.from(processPrefix(prefix, instance))
@@ -264,19 +270,19 @@ const scan = Effect.gen(function*() {
     (driver) => Effect.sync(() => driver.close())
   )
   return rows.filter(({ key }) => !ownPrefix.equals(key.subarray(0, ownPrefix.length)))
-    // slots end with bytes that are no tuple
+    // The keys of commit markers end with bytes that are not a tuple.
     .map(({ key }) => Result.getOrElse(Tuple.unpackResult(key, prefix.length), (): Tuple.Tuple => [1, "p", key]))
 })
 
-/** What a server that lives and has nothing to do has in the store. */
+/** Names of the keys that an idle server has in the store. */
 const IDLE_SERVER_KEYS = new Set(["header", "state", "push", "pop", "deadCount"])
 
-/** Rows without an owner: all but the user's own key and the server at rest. */
+/** Returns the orphaned keys: all keys except user keys and those of idle servers. */
 const findLeftovers = Effect.map(
   scan,
   (keys) =>
     keys.filter(([area, kind, , index, part]) =>
-      // servers stand in the list of their definition, too
+      // A definition also has a server list and a manifest.
       area !== 0 &&
       !(area === 1 &&
         (kind === "s" && IDLE_SERVER_KEYS.has(String(part)) || kind === "d" && (index === "list" || index === "manifest")))
@@ -286,7 +292,7 @@ const findLeftovers = Effect.map(
 const formatKey = (key: Tuple.Tuple): string =>
   key.map((part) => part instanceof Uint8Array ? Buffer.from(part).toString("hex") : String(part)).join(" ")
 
-/** Whether nothing is queued and no lock is held. */
+/** Returns whether the journal's queue is empty and unlocked. */
 const isIdle = Effect.gen(function*() {
   const { prefix } = yield* CurrentTenant
   const keys = new ServerKeys(prefix, ["Journal"], { name: "Journal", hosted: false })
@@ -327,19 +333,19 @@ const settle = (observed: Observations, offsetClock: OffsetClock, sweeps: number
     }
   }).pipe(Effect.scoped, Effect.provide(Tenant.layer(["journal"])))
 
-/** What does not belong in the tenant. */
+/** Runs the consistency check on the tenant and formats its findings. */
 const checkTenant = Stream.runCollect(Admin.tenants.check()).pipe(
   Effect.map((found) => Array.from(found, ({ kind, problem, subject }) => `${subject}, ${kind}: ${problem}`)),
   Effect.provide(Tenant.layer(["journal"]))
 )
 
-/** What is left when the last layer has closed too. */
+/** Returns the orphaned keys after the last tenant layer has closed. */
 const finalLeftovers = Effect.provide(findLeftovers, Tenant.layer(["journal"]))
 
 const inspect = (processes: Processes): Effect.Effect<Report, unknown, Backend.Backend | Scope.Scope> =>
   Effect.gen(function*() {
     const { kills, processCount, observed } = processes
-    // what lies there when all were killed in their work belongs there, too
+    // The store must also be consistent immediately after all processes were killed.
     const findingsAfterKill = yield* checkTenant
     const offsetClock = new OffsetClock()
     const clock = offsetClock.clock(yield* Clock.Clock)
@@ -357,7 +363,7 @@ const inspect = (processes: Processes): Effect.Effect<Report, unknown, Backend.B
       fragile: bank.accepted.size,
       tickets: bank.tickets.length
     }
-    if (settled._tag === "None") return { ...counts, applied: 0, problems: ["the last server did not come to rest"] }
+    if (settled._tag === "None") return { ...counts, applied: 0, problems: ["the final server did not become idle"] }
     const { accounts, applied, length, state } = settled.value
     const problems = [
       ...check(observed, { applied, state }, true),
@@ -367,10 +373,10 @@ const inspect = (processes: Processes): Effect.Effect<Report, unknown, Backend.B
       ...(yield* checkTenant)
     ]
     if (counts.acknowledged < kills) {
-      problems.push(`${kills} kills, and ${counts.acknowledged} messages: nothing was tested`)
+      problems.push(`only ${counts.acknowledged} messages were acknowledged for ${kills} kills, so the run tested nothing`)
     }
-    if (length !== 0) problems.push(`the queue is empty, and its length is ${length}`)
-    for (const key of (yield* finalLeftovers).slice(0, 5)) problems.push(`a key without an owner: ${formatKey(key)}`)
+    if (length !== 0) problems.push(`the queue is empty, but its reported length is ${length}`)
+    for (const key of (yield* finalLeftovers).slice(0, 5)) problems.push(`orphaned key: ${formatKey(key)}`)
     return { ...counts, applied: state.entries.length, problems }
   })
 

@@ -1,6 +1,6 @@
 /**
- * A browser for tests: the Chromium of this machine (`CHROMIUM`, or one of the usual programs on the PATH), without a window.
- * It is told to fetch nothing of its own, and keeps its profile in a folder that is removed with it.
+ * Starts a headless Chromium for tests. The executable is `CHROMIUM`, or one of the usual names on the PATH. Background
+ * networking is disabled, and the profile is in a temporary folder.
  */
 import { it } from "@effect/vitest"
 import * as fs from "node:fs"
@@ -25,19 +25,19 @@ const executablePath = process.env["CHROMIUM"] ??
   EXECUTABLE_NAMES.flatMap((name) => (process.env["PATH"] ?? "").split(path.delimiter).map((folder) => path.join(folder, name)))
     .find((file) => fs.existsSync(file))
 
-/** Why there is no browser, or `undefined`. */
+/** The reason why browser tests are skipped, or `undefined` if Chromium was found. */
 export const skipReason = executablePath === undefined
-  ? `no Chromium was found: install one (apt-get install chromium), or name it in CHROMIUM`
+  ? "Chromium was not found. Install it (apt-get install chromium), or set CHROMIUM to its path"
   : undefined
 
-/** A browser for the tests of this file. Playwright gives it a new profile, and removes it. */
+/** Starts a browser for the tests of the current file. Playwright creates a new profile and removes it afterwards. */
 export const startBrowser = async (): Promise<Browser> => {
   const browser = await chromium.launch({ executablePath: executablePath!, args: FLAGS })
   afterAll(() => browser.close())
   return browser
 }
 
-/** Defines tests with a browser, or one skipped test that says why there are none. */
+/** Defines browser tests. If Chromium is missing, defines one skipped test whose title gives the reason. */
 export const inChromium = (title: string, define: () => void): void => {
   if (skipReason === undefined) return define()
   process.stdout.write(`${title}: skipped: ${skipReason}\n`)

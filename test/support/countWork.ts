@@ -17,7 +17,7 @@ const countSearches = (add: (elements: number) => void) =>
     )
   })
 
-/** The number of function calls in the library while `effect` runs, plus the lengths of all arrays that are searched. */
+/** Returns the number of function calls in the library while `effect` runs, plus the lengths of all searched arrays. */
 export const countWork = <E, R>(effect: Effect.Effect<unknown, E, R>) =>
   Effect.scoped(Effect.gen(function*() {
     const session = new Session()

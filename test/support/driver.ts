@@ -1,4 +1,6 @@
-/** Transactions on the seam of a backend, without what the library puts above it. */
+/**
+ * Helpers that run transactions directly on a backend's driver interface, bypassing the library's transaction layer.
+ */
 import { Effect, Layer } from "effect"
 import { Backend, type BackendError, MemoryBackend } from "effect-dgen"
 
@@ -50,21 +52,21 @@ export const commit = (
     options.accepted ?? (() => {})
   )
 
-/** A transaction for the length of a function. */
+/** Runs `use` with a new driver transaction and closes the transaction afterwards. */
 export const withDriver = <A, E>(
   backend: Backend.Backend["Service"],
   use: (driver: Driver) => Effect.Effect<A, E>
 ) => Effect.acquireUseRelease(backend.begin, use, (driver) => Effect.sync(() => driver.close()))
 
-/** Writes without reading. */
+/** Commits the mutations in a transaction without reads. */
 export const write = (backend: Backend.Backend["Service"], ...mutations: ReadonlyArray<Backend.Mutation>) =>
   withDriver(backend, (driver) => commit(driver, mutations))
 
-/** The tag of what an effect fails with, or `"success"`. */
+/** Returns the tag of the effect's failure reason, or `"success"`. */
 export const outcome = <A>(effect: Effect.Effect<A, { readonly reason: { readonly _tag: string } }>) =>
   Effect.match(effect, { onFailure: (error) => error.reason._tag, onSuccess: () => "success" })
 
-/** The store in memory, with what a test puts around each commit that writes. */
+/** Returns a memory backend that passes every commit with mutations through `hook`. */
 export const memoryWithCommitHook = (
   hook: (
     request: Backend.CommitRequest,

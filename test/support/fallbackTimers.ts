@@ -1,14 +1,14 @@
 import { Effect } from "effect"
 import { vi } from "vitest"
 
-/** The shortest timer after which the library polls in case a notification was lost. */
+/** Shortest delay, in milliseconds, after which the library polls in case a notification was lost. */
 const FALLBACK_MILLIS = 30_000
 
 const NEVER_MILLIS = 2 ** 31 - 1
 
 /**
- * Disables the fallback polls that are scheduled during the scope. A wake-up then proves that the notification arrived,
- * however long it took.
+ * Disables the fallback polls that are scheduled during the scope. If a waiter resumes, the notification must have
+ * arrived, however long it took.
  */
 export const withoutFallbackTimers = Effect.acquireRelease(
   Effect.sync(() => {

@@ -2,7 +2,10 @@ import { it } from "@effect/vitest"
 import { Effect, type Scope } from "effect"
 import { vi } from "vitest"
 
-/** The driver's clock stands until the scope ends, so that it forgets no version on a slow machine. Succeeds with what moves it. */
+/**
+ * Freezes `performance.now` until the scope closes, so that the driver does not expire versions on a slow machine.
+ * Returns a function that advances the time.
+ */
 export const freezeTime = Effect.gen(function*() {
   let now = performance.now()
   yield* Effect.acquireRelease(
@@ -12,6 +15,6 @@ export const freezeTime = Effect.gen(function*() {
   return (millis: number) => void (now += millis)
 })
 
-/** A test under that clock. */
+/** Like `it.live`, with `performance.now` frozen. */
 export const itFrozen = (title: string, test: () => Effect.gen.Return<void, unknown, Scope.Scope>) =>
   it.live(title, () => Effect.scoped(Effect.andThen(freezeTime, Effect.gen(test))))

@@ -1,4 +1,4 @@
-/** What programs can throw, and a test should: each is made anew, since reading one can change it. */
+/** Unusual values that application code can throw. Each entry is a factory, because reading a value can change it. */
 import { Cause, Schema } from "effect"
 
 const withThrowingGetter = (key: string, value: unknown = new Error("plain")): unknown =>
@@ -16,7 +16,7 @@ const revokedProxy = () => {
   return proxy
 }
 
-/** A proxy whose every trap throws. */
+/** Returns a proxy whose traps all throw. */
 const throwingProxy = () =>
   new Proxy(
     {},
@@ -32,7 +32,7 @@ const cyclicError = () => {
   return Object.assign(error, { cause: error, self: { error } })
 }
 
-/** A cause behind each cause, for ever. */
+/** An error with an infinite chain of causes. */
 class EndlessCauseError extends Error {
   override get cause(): unknown {
     return new EndlessCauseError("again")
@@ -45,10 +45,10 @@ const schemaError = () => {
   } catch (error) {
     return error
   }
-  return new Error("the schema took it")
+  return new Error("the schema accepted the value")
 }
 
-/** A getter that throws something that throws. */
+/** Returns an error whose `message` getter throws another error whose `message` getter throws. */
 const nestedThrowingGetter = () =>
   Object.defineProperty(new Error("plain"), "message", {
     get() {
@@ -64,40 +64,40 @@ export const hostileValues: Readonly<Record<string, () => unknown>> = {
   "an error whose toString throws": () => withThrowingGetter("toString"),
   "an error whose toJSON throws": () => withThrowingGetter("toJSON"),
   "an error with a field that throws": () => withThrowingGetter("detail"),
-  "an object without text": () => withThrowingGetter(Symbol.toPrimitive as never, withThrowingGetter("toString", {})),
-  "a message whose reading throws what throws": nestedThrowingGetter,
-  "a message, stack and name that are no text": () =>
+  "an object that cannot be converted to a string": () => withThrowingGetter(Symbol.toPrimitive as never, withThrowingGetter("toString", {})),
+  "an error whose message throws another hostile error": nestedThrowingGetter,
+  "an error whose message, stack and name are not strings": () =>
     Object.assign(new Error("plain"), { message: { a: 1n }, stack: 7, name: Symbol("name") }),
   "a revoked proxy": revokedProxy,
-  "a proxy that throws at all": throwingProxy,
+  "a proxy whose traps all throw": throwingProxy,
   "an error that is its own cause": cyclicError,
-  "causes without end": () => new EndlessCauseError("first"),
+  "an infinite chain of causes": () => new EndlessCauseError("first"),
   "a bigint": () => 7n,
   "a symbol": () => Symbol("thrown"),
   "undefined": () => undefined,
   "null": () => null,
   "a function": () => () => 7,
-  "half a character": () => new Error("😀".slice(0, 1)),
-  "half a character as text": () => "😀".slice(1),
-  "zero bytes": () => new Error("zero \0 and \u001b[31mred"),
-  "megabytes": () => new Error("😀".repeat(2_000_000)),
-  "megabytes within": () => ({ many: Array.from({ length: 100_000 }, (_, i) => ({ text: "x".repeat(100), i })) }),
-  "fields with bigints": () => Object.assign(new Error("plain"), { total: 1n, deep: { total: 2n } }),
-  "an endless list": () => ({
+  "an error with a lone surrogate": () => new Error("😀".slice(0, 1)),
+  "a string with a lone surrogate": () => "😀".slice(1),
+  "an error with control characters": () => new Error("zero \0 and \u001b[31mred"),
+  "an error with a message of several megabytes": () => new Error("😀".repeat(2_000_000)),
+  "an object with megabytes of nested data": () => ({ many: Array.from({ length: 100_000 }, (_, i) => ({ text: "x".repeat(100), i })) }),
+  "an error with bigint fields": () => Object.assign(new Error("plain"), { total: 1n, deep: { total: 2n } }),
+  "an infinite iterable": () => ({
     *[Symbol.iterator]() {
       for (;;) yield 1
     }
   }),
   "an object without a prototype": () => Object.create(null),
-  "a cause of what throws": () => Cause.fail(withThrowingGetter("message")),
-  "errors that throw": () => new AggregateError([withThrowingGetter("message"), revokedProxy(), "half \ud800"], "several"),
-  "errors that are no list": () => withThrowingGetter("errors", new AggregateError([], "several")),
-  "an error of a schema": schemaError
+  "a Cause that contains a hostile error": () => Cause.fail(withThrowingGetter("message")),
+  "an AggregateError of hostile errors": () => new AggregateError([withThrowingGetter("message"), revokedProxy(), "half \ud800"], "several"),
+  "an AggregateError whose errors getter throws": () => withThrowingGetter("errors", new AggregateError([], "several")),
+  "a schema error": schemaError
 }
 
 export const hostileNames = Object.keys(hostileValues)
 
-/** What a text must be that a store, a terminal and a log can take. */
+/** Returns whether a value is a string that is safe to store, print and log. */
 export const isPresentable = (text: unknown): text is string =>
   typeof text === "string" && text.length > 0 && text.length <= 10_000 && text.isWellFormed() &&
   // oxlint-disable-next-line no-control-regex

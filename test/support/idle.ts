@@ -20,7 +20,7 @@ let isScheduled = false
 const hasQueuedWork = () =>
   process.getActiveResourcesInfo().some((kind) => kind === "Immediate" || kind.startsWith("FSReq"))
 
-// One check serves all waiters: separate checks would each take the other for queued work.
+// One check serves all waiters. Separate checks would count each other as queued work.
 const scheduleCheck = (): void => {
   if (isScheduled || barriers.size + observers.size === 0) return
   isScheduled = true
@@ -38,11 +38,11 @@ const check = (): void => {
   } else {
     for (const observe of observers) observe(isIdle)
   }
-  // while only the backend is working, the end of its operation schedules the next check
+  // While only the backend is working, the end of its operation schedules the next check.
   if (isQueued || isIdle) scheduleCheck()
 }
 
-/** Waits until the process is idle. Never ends beside a fiber that polls without a pause. */
+/** Waits until the process is idle. Never completes while another fiber busy-polls. */
 export const idle: Effect.Effect<void> = Effect.callback((resume) => {
   const barrier = () => resume(Effect.void)
   barriers.add(barrier)
@@ -50,20 +50,20 @@ export const idle: Effect.Effect<void> = Effect.callback((resume) => {
   return Effect.sync(() => barriers.delete(barrier))
 })
 
-/** Calls `observe` after each event-loop iteration that has no barrier to release, until the result is called. */
+/** Calls `observe` after each event-loop iteration that releases no barrier. Returns a function that unsubscribes. */
 export const observeIterations = (observe: (isIdle: boolean) => void): () => void => {
   observers.add(observe)
   scheduleCheck()
   return () => void observers.delete(observe)
 }
 
-/** Returns a function that says whether all backend operations that are in flight now have ended. */
+/** Returns a function that reports whether all backend operations that are in flight now have ended. */
 export const currentOperations = (): () => boolean => {
   const newest = started
   return () => (inFlight.values().next().value ?? Infinity) > newest
 }
 
-/** Whether the fiber's latest backend operation failed with a retryable error. */
+/** Returns whether the fiber's latest backend operation failed with a retryable error. */
 export const isRetrying = (fiber: Fiber.Fiber<unknown, unknown>): boolean => retrying.has(fiber)
 
 const whileInFlight = <A, R>(operation: Effect.Effect<A, BackendError.BackendError, R>): typeof operation =>
@@ -80,7 +80,9 @@ const whileInFlight = <A, R>(operation: Effect.Effect<A, BackendError.BackendErr
     )
   })
 
-/** An operation that completes synchronously still does, so that the library's synchronous paths stay under test. */
+/**
+ * Tracks an operation. A synchronous operation stays synchronous, so that the library's synchronous paths are tested.
+ */
 const track = <A>(operation: Effect.Effect<A, BackendError.BackendError>): typeof operation =>
   isResolved(operation) ? operation : suspendEager(() => {
     const rest = evaluateEager(operation)
@@ -113,7 +115,7 @@ const trackBackend = (backend: Backend.Backend["Service"]): Backend.Backend["Ser
   }
 }
 
-/** The backend, with its operations counted by the idle barrier. Opening and closing it count too. */
+/** Wraps a backend so that the idle barrier counts its operations, including opening and closing it. */
 export const tracked = <R>(
   backend: Layer.Layer<Backend.Backend, BackendError.BackendError, R>
 ): Layer.Layer<Backend.Backend, BackendError.BackendError, R> =>

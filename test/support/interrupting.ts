@@ -1,8 +1,9 @@
 import { Effect, Fiber, Scheduler } from "effect"
 
 /**
- * Runs an effect again and again, interrupted one operation later each time, until it ends before that; `check` runs after each.
- * A busy fiber is made to yield between any two operations, and may be interrupted there.
+ * Runs an effect repeatedly and interrupts it one operation later each time, until it completes before the
+ * interruption. `check` runs after each interrupted run. This models a busy fiber, which can yield and be interrupted
+ * between any two operations.
  */
 export const interruptAtEveryStep = Effect.fnUntraced(function*<R>(
   effect: Effect.Effect<unknown, unknown, R>,

@@ -1,4 +1,4 @@
-/** Apart from `virtualTime.ts`, which child processes import without vitest. */
+/** This module is separate from `virtualTime.ts`, which child processes import without vitest. */
 import { it } from "@effect/vitest"
 import { Effect, type Scope } from "effect"
 import { withVirtualTime } from "./virtualTime.ts"

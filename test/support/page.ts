@@ -1,4 +1,4 @@
-/** Builds the dashboard's page before the tests, so that a clean clone needs no step of its own. */
+/** Builds the dashboard page before the tests, so that a fresh clone needs no separate build step. */
 import { build } from "../../scripts/dashboard.mjs"
 
 export const setup = async (): Promise<void> => {

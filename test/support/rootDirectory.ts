@@ -1,6 +1,6 @@
 import type { Backend } from "effect-dgen"
 
-/** A backend whose directories lie under a root. */
+/** Wraps a backend so that all directory paths are prefixed with `root`. */
 export const withRootDirectory = (
   root: ReadonlyArray<string>,
   backend: Backend.Backend["Service"]

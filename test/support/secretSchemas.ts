@@ -14,7 +14,7 @@ export interface Sample {
 }
 
 interface Source {
-  /** Another sample, one level deeper. */
+  /** Generates another sample, one level deeper. */
   readonly next: () => Sample
   readonly unique: (prefix: string) => string
 }
@@ -37,7 +37,7 @@ const pair = (
   return { schema: combined, value: value(a.value, b.value, combined), visible: [...a.visible, ...b.visible] }
 }
 
-/** A schema that may move a secret to any position, so nothing in it has to stay visible. */
+/** Marks a schema that may move a secret to any position, so that none of its strings must stay visible. */
 const opaque = (make: (source: Source) => Sample) => (source: Source): Sample => ({ ...make(source), visible: [] })
 
 const LEAVES: ReadonlyArray<(source: Source) => Sample> = [
@@ -109,7 +109,7 @@ const BRANCHES: ReadonlyArray<(source: Source) => Sample> = [
     )
 ]
 
-/** The sample of a seed. */
+/** Generates the sample for a seed. */
 export const generateSample = (seed: number, depth = 3): Sample => {
   const random = new SeededRandom(seed)
   let count = 0

@@ -1,6 +1,9 @@
 import { Clock, Effect } from "effect"
 
-/** The test's clock, whose date is set without that time passes: as by a person, or by the sleep of a machine. */
+/**
+ * Wraps a clock so that its wall time can be shifted while its monotonic time is unaffected. This models a manual clock
+ * change or a suspended machine.
+ */
 export const setClock = (clock: Clock.Clock, set = { aheadMillis: 0 }) => {
   const millis = () => clock.currentTimeMillisUnsafe() + set.aheadMillis
   const nanos = () => clock.currentTimeNanosUnsafe() + BigInt(set.aheadMillis) * 1_000_000n
@@ -14,6 +17,6 @@ export const setClock = (clock: Clock.Clock, set = { aheadMillis: 0 }) => {
   return { set, shown: offsetClock }
 }
 
-/** Runs by a clock that is as far ahead as `set` says at each moment. */
+/** Runs a program with a wall clock that is ahead by the current value of `offset.aheadMillis`. */
 export const withClockOffset = <A, E, R>(offset: { aheadMillis: number }, program: Effect.Effect<A, E, R>) =>
   Effect.flatMap(Clock.Clock, (clock) => Effect.provideService(program, Clock.Clock, setClock(clock, offset).shown))

@@ -20,7 +20,7 @@ const element = (random: SeededRandom, depth = 0): Tuple.Element =>
     () => Array.from({ length: depth < 2 ? random.between(0, 2) : 0 }, () => element(random, depth + 1))
   ])()
 
-/** All of `always` and three of `sometimes`, in random order and without duplicates. */
+/** Returns all of `always` and three of `sometimes`, in random order and without duplicates. */
 const family = <A extends Tuple.Element>(
   random: SeededRandom,
   always: ReadonlyArray<A>,
@@ -30,10 +30,10 @@ const family = <A extends Tuple.Element>(
   return shuffled(random, [...new Map(names.map((name) => [identity(name), name])).values()])
 }
 
-/** A string that two names share exactly if they are the same name. */
+/** Returns a string that is equal for two names if and only if they are the same name. */
 export const identity = (name: Tuple.Element): string => Buffer.from(Tuple.pack([name])).toString("hex")
 
-/** Non-empty strings. */
+/** Generates similar non-empty strings. */
 export const strings = (random: SeededRandom): Array<string> => {
   const base = string(random)
   const suffixes = ["\0\0", "\0\u00ff", "\u0001", "\u00ff", " ", "/", "\u0301", "\ufffd"]
@@ -41,7 +41,7 @@ export const strings = (random: SeededRandom): Array<string> => {
   return family(random, [base, `${base}\0`], [...suffixes.map((suffix) => base + suffix), ...others])
 }
 
-/** Tuple elements of any kind. */
+/** Generates similar tuple elements of any type. */
 export const elements = (random: SeededRandom): Array<Tuple.Element> => {
   const [text, base] = [string(random), element(random)]
   const bytes = new TextEncoder().encode(text)
@@ -52,7 +52,7 @@ export const elements = (random: SeededRandom): Array<Tuple.Element> => {
   )
 }
 
-/** Non-empty tuples. Two of them differ only beyond the length at which messages truncate a tuid. */
+/** Generates similar non-empty tuples. Two of them differ only beyond the length at which messages truncate a tuid. */
 export const tuples = (random: SeededRandom): Array<Tuple.Tuple> => {
   const [first, text, long] = [element(random), string(random), "x".repeat(600)]
   return family<Tuple.Tuple>(

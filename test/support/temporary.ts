@@ -1,4 +1,4 @@
-/** Folders for tests, removed when the tests of a file are over. */
+/** Temporary folders that are removed after the tests of a file have run. */
 import * as fs from "node:fs"
 import * as os from "node:os"
 import * as path from "node:path"

@@ -1,4 +1,4 @@
-/** What a test needs to know about the tier that runs it. `test/README.md` describes the tiers. */
+/** Helpers that adapt a test to the tier that runs it. `test/README.md` describes the tiers. */
 import { inject } from "vitest"
 
 declare module "vitest" {
@@ -8,7 +8,7 @@ declare module "vitest" {
   }
 }
 
-/** Test options that leave a test to the full tier. */
+/** Test options that restrict a test to the full tier. */
 export const SLOW = { tags: ["slow"] }
 
 /** Chooses the size of a test, such as its number of seeds or messages, by the tier. */

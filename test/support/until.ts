@@ -1,14 +1,14 @@
-/** The one way for a test to poll for a condition. */
+/** Polling for tests. Every test that polls for a condition uses this module. */
 import { Clock, Effect } from "effect"
 import { TestClock } from "effect/testing"
 import { inspect } from "node:util"
 
-/** The deadline counts pauses only, so neither a slow read nor a stalled machine uses it up. */
+/** Polling deadline, in milliseconds. Only pauses count, so a slow read or a stalled machine does not use it up. */
 const DEADLINE_MILLIS = 90_000
 
 const MAX_PAUSE_MILLIS = 50
 
-/** A clock that only the test moves would never end the pause. */
+/** Sleeps on the live clock if the current clock is a test clock, on which the sleep would never end. */
 const pause = (millis: number) =>
   Clock.clockWith((clock) => "withLive" in clock ? TestClock.withLive(Effect.sleep(millis)) : Effect.sleep(millis))
 

@@ -7,10 +7,10 @@ import { Clock, Context, Duration, Effect } from "effect"
 import { TestClock } from "effect/testing"
 import { currentOperations, idle, isRetrying, observeIterations } from "./idle.ts"
 
-/** A test that has not ended after this much virtual time is hung. */
+/** Virtual time after which a test is considered hung. */
 const HUNG_AFTER = "2 minutes"
 
-/** A process that is never idle gains one millisecond per this many event-loop iterations. */
+/** Number of event-loop iterations per virtual millisecond while the process is busy. */
 const ITERATIONS_PER_MILLI = 20
 
 const liveClock = Context.get(Context.empty(), Clock.Clock)
@@ -23,7 +23,7 @@ interface Sleeper {
 class Timeline {
   nowMillis: number
   #elapsedMillis = 0
-  /** Latest first. */
+  /** Sorted by wake time, latest first. */
   readonly #sleepers: Array<Sleeper> = []
 
   constructor(startMillis: number) {
@@ -69,7 +69,7 @@ class Timeline {
   }
 }
 
-/** Where virtual time starts: a fixed date, so that no result depends on the day or the minute of the run. */
+/** Start of virtual time. The date is fixed, so that no result depends on when the test runs. */
 const START_MILLIS = Date.UTC(2030, 0, 15, 12, 0, 30)
 
 /**
@@ -133,6 +133,9 @@ export const withManualTime = (startMillis: number) => <A, E, R>(test: Effect.Ef
     return Effect.provideService(test, Clock.Clock, clock)
   })
 
-/** Advances a test's clock, with all work before and after the step done. Also works with Effect's `TestClock` on memory. */
+/**
+ * Advances the test clock, and waits for the process to be idle before and after. Also works with Effect's `TestClock`
+ * on the memory backend.
+ */
 export const pass = (duration: Duration.Input): Effect.Effect<void> =>
   idle.pipe(Effect.andThen(TestClock.adjust(duration)), Effect.andThen(idle))
