@@ -10,7 +10,7 @@ import { otherTenantLayer, inTenant, rowsUnder, scan, until, waitingCalls } from
 import { idle } from "../support/idle.ts"
 import { countingBackend, countingFibers, retainedBytes, type OpenResources } from "./measure.ts"
 
-class Counter extends DgenServer.Service<Counter>()("Gate", {
+class Counter extends DgenServer.Service<Counter>()("Counter", {
   state: Schema.Struct({ count: Schema.Int }),
   messages: {
     Pass: DgenServer.call({ payload: Schema.Int, success: Schema.Int }),
@@ -74,7 +74,7 @@ const assertCallsLeakNothing = (count: number, route: "queue" | "handle") => {
   return Effect.gen(function*() {
     const caller = yield* otherTenantLayer
     const waiting: Array<DgenServer.From> = []
-    const start = (consumeK: number) => Counter.start(counterBehaviour(waiting), { tuid: ["Gate"], consumeK })
+    const start = (consumeK: number) => Counter.start(counterBehaviour(waiting), { tuid: ["Counter"], consumeK })
     const callerContext = route === "queue" ? caller : yield* Effect.context<Tenant.Tenant>()
     const handle = route === "queue" ? yield* inTenant(callerContext)(Counter.client()) : yield* start(1)
     yield* idle
@@ -86,7 +86,7 @@ const assertCallsLeakNothing = (count: number, route: "queue" | "handle") => {
           handle.call(route === "queue" ? "Pass" : "Wait", i, { timeout: isInGroup(i, 0) ? "1 minute" : "1 hour" })
         )
     )
-    yield* until(waitingCalls(["Gate"]), (rows) => rows.length === count)
+    yield* until(waitingCalls(["Counter"]), (rows) => rows.length === count)
     // The number of watches does not depend on the number of waiting calls.
     assert.isBelow(open.watches - before.watches, 10)
     assert.isBelow(open.listeners - before.listeners, 10)
@@ -95,7 +95,7 @@ const assertCallsLeakNothing = (count: number, route: "queue" | "handle") => {
       assert.strictEqual((yield* Effect.flip(Fiber.join(calls[i]!)) as any)._tag, "CallTimeout")
     }
     yield* Fiber.interruptAll(calls.filter((_, i) => isInGroup(i, 1)))
-    assert.strictEqual((yield* waitingCalls(["Gate"])).length, calls.filter((_, i) => isInGroup(i, 2)).length)
+    assert.strictEqual((yield* waitingCalls(["Counter"])).length, calls.filter((_, i) => isInGroup(i, 2)).length)
     if (route === "queue") yield* start(500)
     else {
       for (const from of waiting.splice(0)) yield* Tenant.transact(Counter.replyTo(from, Exit.succeed(1)))
@@ -106,11 +106,11 @@ const assertCallsLeakNothing = (count: number, route: "queue" | "handle") => {
     // The messages of calls that timed out or were interrupted are handled too.
     yield* until(handle.queueLength, (length) => length === 0)
     yield* idle
-    assert.deepStrictEqual(yield* waitingCalls(["Gate"]), [])
+    assert.deepStrictEqual(yield* waitingCalls(["Counter"]), [])
     assert.strictEqual(yield* inTenant(callerContext)(pendingReplyCount), 0)
     assert.deepStrictEqual(yield* inTenant(callerContext)(storedReplies), [])
     assert.sameMembers(
-      [...new Set((yield* scan(["Gate"])).map(([keyName]) => keyName))],
+      [...new Set((yield* scan(["Counter"])).map(([keyName]) => keyName))],
       route === "queue" ? ["header", "state", "push", "pop"] : ["header", "state", "push"]
     )
     // At most one consumer was added.
@@ -147,7 +147,7 @@ describe("heap growth", () => {
     sendHundred: (server: (typeof Counter)["Service"], from: number) => Effect.Effect<unknown, unknown>
   ) =>
     Effect.gen(function*() {
-      const server = yield* Counter.start(counterBehaviour([]), { tuid: ["Gate"], consumeK })
+      const server = yield* Counter.start(counterBehaviour([]), { tuid: ["Counter"], consumeK })
       const handle = (from: number, to: number) =>
         Effect.andThen(
           Effect.forEach(

@@ -68,8 +68,8 @@ const changeList = (list: State["list"], n: number): State["list"] => {
   return n % 3 === 0 ? list.toSpliced(at, 1) : n % 3 === 1 ? list.with(at, { id, n }) : list.toReversed()
 }
 
-const change = (state: State, what: number, n: number): State => {
-  switch (what % 10) {
+const change = (state: State, field: number, n: number): State => {
+  switch (field % 10) {
     case 0:
       return { ...state, count: state.count + 1 }
     case 1:
@@ -105,20 +105,20 @@ const change = (state: State, what: number, n: number): State => {
   }
 }
 
-class Rejected extends Schema.TaggedError<Rejected>()("Refused", {}) {}
+class Rejected extends Schema.TaggedError<Rejected>()("Rejected", {}) {}
 
-const payload = { what: Schema.Int, n: Schema.Int, ends: Schema.Literals(["well", "refused", "crash", "misfit"]) }
-type Payload = { readonly what: number; readonly n: number; readonly ends: "well" | "refused" | "crash" | "misfit" }
+const payload = { field: Schema.Int, n: Schema.Int, outcome: Schema.Literals(["success", "rejected", "crash", "invalidState"]) }
+type Payload = { readonly field: number; readonly n: number; readonly outcome: "success" | "rejected" | "crash" | "invalidState" }
 
-class Subject extends DgenServer.Service<Subject>()("Twin", {
+class Subject extends DgenServer.Service<Subject>()("Subject", {
   state: State,
   messages: {
     Ask: DgenServer.call({ payload, success: Schema.Int, error: Rejected }),
     Put: DgenServer.cast({ payload }),
-    Tell: DgenServer.info({ payload }),
+    Info: DgenServer.info({ payload }),
     Lock: DgenServer.call({ payload, success: Schema.Int, error: Rejected, locks: true })
   },
-  actions: { Told: Schema.Int }
+  actions: { Notify: Schema.Int }
 }) {}
 
 /** Formats a state completely, including its key order and classes. */
@@ -127,17 +127,17 @@ const formatState = (state: unknown): string => inspect(state, { depth: Infinity
 /** Returns a function that starts a server whose handlers and actions record the states they see. */
 const makeStarter = (handlerStates: Array<string>, actionStates: Array<string>) => {
   const handle = Effect.fnUntraced(function*(
-    { ends, n, what }: Payload,
+    { outcome, n, field }: Payload,
     state: State,
     { attempt }: DgenServer.HandlerContext
   ) {
     handlerStates.push(`${attempt} ${formatState(state)}`)
-    const next = change(state, what, n)
-    if (ends === "refused") return yield* new Rejected()
-    if (ends === "crash" && attempt === 1) throw new Error("crash")
-    return ends === "misfit" && attempt === 1 ? { ...next, list: [{ id: "x", n: 1 }, { id: "x", n: 2 }] } : next
+    const next = change(state, field, n)
+    if (outcome === "rejected") return yield* new Rejected()
+    if (outcome === "crash" && attempt === 1) throw new Error("crash")
+    return outcome === "invalidState" && attempt === 1 ? { ...next, list: [{ id: "x", n: 1 }, { id: "x", n: 2 }] } : next
   })
-  const actions = [Subject.action("Told", 1)]
+  const actions = [Subject.action("Notify", 1)]
   const behaviour = Subject.behaviour({
     init: Effect.succeed(initialState),
     handlers: {
@@ -145,23 +145,23 @@ const makeStarter = (handlerStates: Array<string>, actionStates: Array<string>) 
         Effect.map(handle(payload, state, context), (next) => DgenServer.reply(next.list.length, next, actions)),
       Put: (payload, state, context) =>
         Effect.map(Effect.orDie(handle(payload, state, context)), (next) => DgenServer.noReply(next, actions)),
-      Tell: (payload, state, context) =>
+      Info: (payload, state, context) =>
         Effect.map(Effect.orDie(handle(payload, state, context)), (next) => DgenServer.noReply(next, actions)),
       Lock: (payload, state, context) =>
-        Effect.map(handle({ ...payload, ends: "well" }, state, context), (next) => DgenServer.lock(next))
+        Effect.map(handle({ ...payload, outcome: "success" }, state, context), (next) => DgenServer.lock(next))
     }
   })
   const layer = Layer.merge(
-    Subject.layerActions({ Told: (_, state) => Effect.sync(() => void actionStates.push(formatState(state))) }),
+    Subject.layerActions({ Notify: (_, state) => Effect.sync(() => void actionStates.push(formatState(state))) }),
     Subject.layerLocked({
-      Lock: ({ ends, n, what }, state) =>
+      Lock: ({ outcome, n, field }, state) =>
         Effect.suspend(() => {
           handlerStates.push(`locked ${formatState(state)}`)
-          if (ends === "refused") return Effect.fail(new Rejected())
-          if (ends === "crash") return Effect.die(new Error("crash"))
-          const result = (state: State) => DgenServer.reply(n, change(state, what + 1, n), actions)
+          if (outcome === "rejected") return Effect.fail(new Rejected())
+          if (outcome === "crash") return Effect.die(new Error("crash"))
+          const result = (state: State) => DgenServer.reply(n, change(state, field + 1, n), actions)
           return Effect.succeed(
-            ends === "well" ? result(state) : DgenServer.update((fresh: State) => {
+            outcome === "success" ? result(state) : DgenServer.update((fresh: State) => {
               handlerStates.push(`update ${formatState(fresh)}`)
               return result(fresh)
             })
@@ -170,20 +170,20 @@ const makeStarter = (handlerStates: Array<string>, actionStates: Array<string>) 
     })
   )
   return (options: DgenServer.Options) =>
-    Subject.start(behaviour, { ...fastRestart, tuid: ["Twin"], deadLetterThreshold: 3, ...options }).pipe(Effect.provide(layer))
+    Subject.start(behaviour, { ...fastRestart, tuid: ["Subject"], deadLetterThreshold: 3, ...options }).pipe(Effect.provide(layer))
 }
 
 const steps = Arbitrary.array(
   Arbitrary.schema(Schema.Struct({
-    way: Schema.Literals(["Ask", "Ask elsewhere", "Put", "Puts", "priority", "Tell", "Lock", "restart"]),
-    what: Schema.Int.check(Schema.isBetween({ minimum: 0, maximum: 9 })),
+    method: Schema.Literals(["Ask", "Ask elsewhere", "Put", "Puts", "priority", "Info", "Lock", "restart"]),
+    field: Schema.Int.check(Schema.isBetween({ minimum: 0, maximum: 9 })),
     n: Schema.Int.check(Schema.isBetween({ minimum: 0, maximum: 60 })),
-    ends: Schema.Literals(["well", "well", "well", "refused", "crash", "misfit"])
+    outcome: Schema.Literals(["success", "success", "success", "rejected", "crash", "invalidState"])
   })),
   { minLength: 1, maxLength: 25 }
 )
 
-type Steps = ReadonlyArray<Payload & { readonly way: string }>
+type Steps = ReadonlyArray<Payload & { readonly method: string }>
 
 /** Runs the steps once. Returns the states that handlers saw, the results that senders got, and the final rows. */
 const run = (steps: Steps, options: DgenServer.Options) =>
@@ -204,8 +204,8 @@ const run = (steps: Steps, options: DgenServer.Options) =>
         const error = Exit.findErrorOption(exit)
         results.push(Exit.isSuccess(exit) ? String(exit.value) : Option.isSome(error) ? error.value._tag : "defect")
       })
-    for (const { way, ...payload } of steps) {
-      switch (way) {
+    for (const { method, ...payload } of steps) {
+      switch (method) {
         case "Ask":
           yield* recordResult(server.call("Ask", payload))
           break
@@ -221,8 +221,8 @@ const run = (steps: Steps, options: DgenServer.Options) =>
         case "priority":
           yield* recordResult(server.priorityCall("Ask", payload))
           break
-        case "Tell":
-          yield* recordResult(server.info("Tell", payload))
+        case "Info":
+          yield* recordResult(server.info("Info", payload))
           break
         case "Lock":
           yield* recordResult(server.call("Lock", payload))
@@ -236,14 +236,14 @@ const run = (steps: Steps, options: DgenServer.Options) =>
       yield* until(Effect.zip(server.queueLength, server.locked), ([length, locked]) => length === 0 && !locked)
     }
     yield* Scope.close(opened.scope, Exit.void)
-    const { state } = yield* serverKeys(["Twin"])
+    const { state } = yield* serverKeys(["Subject"])
     const rows = (yield* rowsUnder(state)).map(({ key, value }) =>
       `${Buffer.from(key).subarray(state.length).toString("latin1")} = ${Buffer.from(value).toString("latin1")}`
     )
     return { seen: handlerStates, acted: actionStates.sort(), heard: results, rows, state: formatState(yield* other.state) }
   }).pipe(
     Effect.scoped,
-    Effect.provide(Tenant.layer(["twin"]).pipe(Layer.provideMerge(MemoryBackend.layer))),
+    Effect.provide(Tenant.layer(["cache"]).pipe(Layer.provideMerge(MemoryBackend.layer))),
     Effect.provide(Logger.layer([]))
   )
 

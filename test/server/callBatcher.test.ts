@@ -45,7 +45,7 @@ const remoteBackend = (memory: Backend.Backend["Service"], remote: RemoteStore):
   }))
 })
 
-class Counter extends DgenServer.Service<Counter>()("TogetherTally", {
+class Counter extends DgenServer.Service<Counter>()("BatchedCounter", {
   state: Schema.Struct({ count: Schema.Int }),
   messages: {
     Add: DgenServer.call({ payload: Schema.Int, success: Schema.Int, error: Schema.String }),
@@ -83,7 +83,7 @@ const scenario = <A, E, R>(
 ) => {
   const remote: RemoteStore = { commits: 0, gate: Latch.makeUnsafe(true), outcomes: [] }
   return Effect.gen(function*() {
-    const counter = yield* Counter.start(counting, { tuid: ["together"], deadLetterThreshold: 1 })
+    const counter = yield* Counter.start(counting, { tuid: ["batched"], deadLetterThreshold: 1 })
     yield* counter.call("Add", 1)
     const runBatched = <B, E2, R2>(calls: ReadonlyArray<Effect.Effect<B, E2, R2>>) =>
       Effect.gen(function*() {
@@ -103,7 +103,7 @@ const scenario = <A, E, R>(
   }).pipe(
     Effect.scoped,
     Effect.provide(
-      Tenant.layer(["together"]).pipe(Layer.provide(Layer.effect(
+      Tenant.layer(["batched"]).pipe(Layer.provide(Layer.effect(
         Backend.Backend,
         Effect.map(
           Layer.build(Layer.fresh(MemoryBackend.layer)),

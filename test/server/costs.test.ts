@@ -12,34 +12,34 @@ import { itVirtual } from "../support/itVirtual.ts"
 
 const messages = {
   Count: DgenServer.call({ success: Schema.Int }),
-  Look: DgenServer.call({ success: Schema.Int }),
+  Read: DgenServer.call({ success: Schema.Int }),
   Add: DgenServer.cast()
 }
 
-class Plain extends DgenServer.Service<Plain>()("Plain", { state: Schema.Int, messages, actions: { Tell: {} } }) {}
+class Plain extends DgenServer.Service<Plain>()("Plain", { state: Schema.Int, messages, actions: { Notify: {} } }) {}
 
 class Hosted extends DgenServer.Service<Hosted>()("Hosted", {
   state: Schema.Int,
   messages,
-  actions: { Tell: {} },
+  actions: { Notify: {} },
   hosted: true
 }) {}
 
 const behaviour = Plain.behaviour({
   init: Effect.succeed(0),
   handlers: {
-    Count: (_, n) => DgenServer.reply(n + 1, n + 1, [Plain.action("Tell", {})]),
-    Look: (_, n) => DgenServer.reply(n, n),
-    Add: (_, n) => DgenServer.noReply(n + 1, [Plain.action("Tell", {})])
+    Count: (_, n) => DgenServer.reply(n + 1, n + 1, [Plain.action("Notify", {})]),
+    Read: (_, n) => DgenServer.reply(n, n),
+    Add: (_, n) => DgenServer.noReply(n + 1, [Plain.action("Notify", {})])
   }
 })
 
 const hostedBehaviour = Hosted.behaviour({
   init: Effect.succeed(0),
   handlers: {
-    Count: (_, n) => DgenServer.reply(n + 1, n + 1, [Hosted.action("Tell", {})]),
-    Look: (_, n) => DgenServer.reply(n, n),
-    Add: (_, n) => DgenServer.noReply(n + 1, [Hosted.action("Tell", {})])
+    Count: (_, n) => DgenServer.reply(n + 1, n + 1, [Hosted.action("Notify", {})]),
+    Read: (_, n) => DgenServer.reply(n, n),
+    Add: (_, n) => DgenServer.noReply(n + 1, [Hosted.action("Notify", {})])
   }
 })
 
@@ -131,19 +131,19 @@ describe("the store cost of a definition without optional features", () => {
       inMemory(Effect.gen(function*() {
         const { context, costs, costsUntilIdle, firstIdle } = yield* recordKeyAccess("Plain", ["plain"])
         const start = Plain.start(behaviour, { tuid: ["plain"] }).pipe(
-          Effect.provide(Plain.layerActions({ Tell: () => Effect.void })),
+          Effect.provide(Plain.layerActions({ Notify: () => Effect.void })),
           inTenant(context)
         )
         const plain = yield* start
         yield* firstIdle
         yield* plain.call("Count")
-        assert.deepStrictEqual(yield* costs(plain.call("Look")), ["get header", "range item"])
+        assert.deepStrictEqual(yield* costs(plain.call("Read")), ["get header", "range item"])
         assert.deepStrictEqual(yield* costs(plain.call("Count")), ["get header", "range item", "set header", "set state"])
         // The consumer handles the cast and polls once more before it waits.
         const waiting = splitList("get header, range item, range timer")
         assert.deepStrictEqual(yield* costsUntilIdle(plain.cast("Add")), [...CAST, "add pop", ...waiting].sort())
         yield* plain.stop()
-        const opened = Effect.flatMap(start, (again) => Effect.andThen(firstIdle, again.call("Look")))
+        const opened = Effect.flatMap(start, (again) => Effect.andThen(firstIdle, again.call("Read")))
         // The start, the consumer's first poll (which measures the queue), and a call that loads the state.
         assert.deepStrictEqual(
           yield* costsUntilIdle(Effect.scoped(opened)),
@@ -159,7 +159,7 @@ describe("the store cost of a definition without optional features", () => {
     inMemory(Effect.gen(function*() {
       const { context, costs, costsUntilIdle } = yield* recordKeyAccess("Hosted", ["hosted"])
       const host = Hosted.layerHost(hostedBehaviour).pipe(
-        Layer.provide(Hosted.layerActions({ Tell: () => Effect.void }))
+        Layer.provide(Hosted.layerActions({ Notify: () => Effect.void }))
       )
       const hosting = <A, E, R>(run: Effect.Effect<A, E, R>) =>
         Effect.andThen(Layer.build(host), run).pipe(Effect.scoped, inTenant(context))
@@ -168,7 +168,7 @@ describe("the store cost of a definition without optional features", () => {
         const creation = splitList("clearRange state, set listed")
         assert.deepStrictEqual(yield* costsUntilIdle(client.cast("Add")), [...CAST, ...HOSTED, ...creation].sort())
         assert.deepStrictEqual(yield* costsUntilIdle(client.cast("Add")), [...CAST, ...HOSTED].sort())
-        assert.deepStrictEqual(yield* costs(client.call("Look")), ["get header", "range item"])
+        assert.deepStrictEqual(yield* costs(client.call("Read")), ["get header", "range item"])
         assert.deepStrictEqual(yield* costs(client.call("Count")), ["get header", "range item", "set header", "set state"])
       }))
       // A new host has to load the state.

@@ -14,16 +14,16 @@ import { pass } from "../suites/jobs/support.ts"
 import { captureLogs, overwrite, rowsUnder } from "../suites/server/support.ts"
 import { idle } from "../support/idle.ts"
 
-const messages = { Do: DgenServer.call({ payload: { does: Schema.Array(Schema.String) } }) }
+const messages = { Do: DgenServer.call({ payload: { tags: Schema.Array(Schema.String) } }) }
 const state = Schema.Int
 
 /** The old version declares only `Send`. The new version adds `Ship`. */
-class Old extends DgenServer.Service<Old>()("Post", {
+class Old extends DgenServer.Service<Old>()("Orders", {
   state,
   messages,
   actions: { Send: DgenServer.durable({ payload: { n: Schema.Int } }) }
 }) {}
-class New extends DgenServer.Service<New>()("Post", {
+class New extends DgenServer.Service<New>()("Orders", {
   state,
   messages,
   actions: {
@@ -32,7 +32,7 @@ class New extends DgenServer.Service<New>()("Post", {
   }
 }) {}
 /** A version in which `Send` has a different payload schema. */
-class Other extends DgenServer.Service<Other>()("Post", {
+class Other extends DgenServer.Service<Other>()("Orders", {
   state,
   messages,
   actions: { Send: DgenServer.durable({ payload: { n: Schema.Int, to: Schema.String } }) }
@@ -42,7 +42,7 @@ const makeBehaviour = (definition: any) =>
   definition.behaviour({
     init: Effect.succeed(0),
     handlers: {
-      Do: ({ does: tags }: { readonly does: ReadonlyArray<string> }, n: number) =>
+      Do: ({ tags }: { readonly tags: ReadonlyArray<string> }, n: number) =>
         DgenServer.reply(undefined, n, tags.map((tag, i) => definition.action(tag, { n: i, to: "ada" })))
     }
   })
@@ -58,7 +58,7 @@ const deploy = (definition: any, done: Array<string>, options: DgenServer.Option
       Send: ({ n }: { readonly n: number }) => Effect.sync(() => void done.push(`Send ${n}`)),
       Ship: ({ n }: { readonly n: number }) => Effect.sync(() => void done.push(`Ship ${n}`))
     })
-    const started: Effect.Effect<any, any, any> = definition.start(makeBehaviour(definition), { tuid: ["post"], ...options })
+    const started: Effect.Effect<any, any, any> = definition.start(makeBehaviour(definition), { tuid: ["orders"], ...options })
     return yield* started.pipe(Effect.provide(actions), Effect.provideContext(tenant)) as Effect.Effect<
       any,
       any,
@@ -76,14 +76,14 @@ const itWithTestClock = (title: string, test: Effect.Effect<void, unknown, Servi
       Effect.provide(captureLogs().layer)
     ))
 
-const outboxKeys = Effect.map(CurrentTenant, ({ prefix }) => new OutboxKeys(prefix, "Post"))
+const outboxKeys = Effect.map(CurrentTenant, ({ prefix }) => new OutboxKeys(prefix, "Orders"))
 
 /** Writes durable actions to the outbox from a process that does not run them. */
 const enqueueActions = (definition: any, ...tags: ReadonlyArray<string>): Effect.Effect<unknown, any, Tenant.Tenant | Backend.Backend> =>
   Effect.scoped(
     Effect.flatMap(
       deploy(definition, [], { consume: false }),
-      (server) => server.priorityCall("Do", { does: tags }) as Effect.Effect<unknown, any>
+      (server) => server.priorityCall("Do", { tags }) as Effect.Effect<unknown, any>
     )
   )
 
@@ -128,7 +128,7 @@ describe("durable actions from another application version", () => {
       }))
       const [dead] = (yield* Tenant.transact(Admin.durableActions.list(Old, { state: "dead" }))).items
       assert.include(dead!.error, "Ship")
-      assert.deepStrictEqual(dead!.tuid, ["post"])
+      assert.deepStrictEqual(dead!.tuid, ["orders"])
       // Requeue the action, so that the version that declares it can run it.
       assert.isTrue(yield* Tenant.transact(Admin.durableActions.requeue(Old, dead!.id)))
       const done: Array<string> = []
@@ -144,7 +144,7 @@ describe("durable actions from another application version", () => {
       yield* deploy(Old, [])
       const server = yield* deploy(New, done)
       for (let i = 0; i < 30; i++) {
-        yield* (server.call("Do", { does: ["Ship"] }) as Effect.Effect<unknown, any>)
+        yield* (server.call("Do", { tags: ["Ship"] }) as Effect.Effect<unknown, any>)
         yield* pass("1 minute")
       }
       assert.strictEqual(done.length, 30)
@@ -177,7 +177,7 @@ describe("corrupt outbox data", () => {
   const overwriteRow = (number: number, value: Uint8Array) =>
     Effect.flatMap(
       outboxKeys,
-      (keys) => overwrite([{ op: "set", key: Tuple.pack([number, 0, 1], keys.serverRows(["post"])), value }])
+      (keys) => overwrite([{ op: "set", key: Tuple.pack([number, 0, 1], keys.serverRows(["orders"])), value }])
     )
 
   for (
@@ -228,7 +228,7 @@ describe("corrupt outbox data", () => {
     Effect.gen(function*() {
       yield* enqueueActions(New, "Ship", "Send")
       const { prefix } = yield* CurrentTenant
-      const jobs = getJobKeys(prefix, actionJobType("Post", "Ship"))
+      const jobs = getJobKeys(prefix, actionJobType("Orders", "Ship"))
       // Delete all keys of the job type.
       yield* overwrite([{ op: "clearRange", begin: jobs.prefix, end: Ranges.endOf(jobs.prefix) }])
       const done: Array<string> = []
@@ -244,8 +244,8 @@ describe("corrupt outbox data", () => {
       yield* enqueueActions(Old, "Send", "Send")
       const keys = yield* outboxKeys
       yield* overwrite([
-        { op: "set", key: keys.head(["post"]), value: Uint8Array.of(0xc1) },
-        { op: "set", key: keys.next(["post"]), value: Uint8Array.of(0xc1) }
+        { op: "set", key: keys.head(["orders"]), value: Uint8Array.of(0xc1) },
+        { op: "set", key: keys.next(["orders"]), value: Uint8Array.of(0xc1) }
       ])
       yield* enqueueActions(Old, "Send")
       const done: Array<string> = []
@@ -261,7 +261,7 @@ describe("corrupt outbox data", () => {
     Effect.gen(function*() {
       const done: Array<string> = []
       const server = yield* deploy(Old, done)
-      yield* (server.call("Do", { does: ["Send", "Send"] }) as Effect.Effect<unknown, any>)
+      yield* (server.call("Do", { tags: ["Send", "Send"] }) as Effect.Effect<unknown, any>)
       yield* idle
       const keys = yield* outboxKeys
       const left = (yield* rowsUnder(keys.prefix)).map(({ key }) => Tuple.unpack(key, keys.prefix.length)[0])

@@ -10,7 +10,7 @@ const numbers = (length: number) => Array.from({ length }, (_, i) => i + 1)
 
 /** Returns a tenant layer that calls `onRow` for each row that a range read returns. */
 const tenantOn = (store: typeof MemoryBackend.layer, onRow: (key: string) => void = () => {}) =>
-  Tenant.layer(["crowds"]).pipe(
+  Tenant.layer(["concurrency"]).pipe(
     Layer.provide(Layer.effect(
       Backend.Backend,
       Effect.map(Backend.Backend, (backend) => ({
@@ -29,21 +29,21 @@ const tenantOn = (store: typeof MemoryBackend.layer, onRow: (key: string) => voi
   )
 
 describe("concurrent inline calls", () => {
-  class Sequence extends DgenServer.Service<Sequence>()("Till", {
+  class Sequence extends DgenServer.Service<Sequence>()("Sequence", {
     state: Schema.Int,
     messages: { Next: DgenServer.call({ success: Schema.Int }) },
-    actions: { Tell: Schema.Int }
+    actions: { Notify: Schema.Int }
   }) {}
 
   const sequenceBehaviour = Sequence.behaviour({
     init: Effect.succeed(0),
-    handlers: { Next: (_, n) => DgenServer.reply(n + 1, n + 1, [Sequence.action("Tell", n + 1)]) }
+    handlers: { Next: (_, n) => DgenServer.reply(n + 1, n + 1, [Sequence.action("Notify", n + 1)]) }
   })
 
   const started = (notified: Array<number>) =>
     Effect.provide(
-      Sequence.start(sequenceBehaviour, { tuid: ["till"] }),
-      Sequence.layerActions({ Tell: (n) => Effect.sync(() => void notified.push(n)) })
+      Sequence.start(sequenceBehaviour, { tuid: ["sequence"] }),
+      Sequence.layerActions({ Notify: (n) => Effect.sync(() => void notified.push(n)) })
     )
 
   it.effect("5,000 concurrent inline calls get their replies in order without rereading the state", () => {
@@ -101,12 +101,12 @@ describe("concurrent inline calls", () => {
 
 describe("stack safety", () => {
   const LINKS = 1_500
-  const InMemory = Layer.provide(Tenant.layer(["crowds"]), MemoryBackend.layer)
+  const InMemory = Layer.provide(Tenant.layer(["concurrency"]), MemoryBackend.layer)
 
   class Link extends DgenServer.Service<Link>()("Link", {
     state: Schema.Int,
     messages: { Pass: DgenServer.cast(), Count: DgenServer.call({ success: Schema.Int }) },
-    actions: { Tell: Schema.Int }
+    actions: { Notify: Schema.Int }
   }) {}
 
   const link = Link.behaviour({
@@ -114,14 +114,14 @@ describe("stack safety", () => {
     handlers: {
       Pass: (_, n, { tuid: [at] }) =>
         at === LINKS
-          ? DgenServer.noReply(n, [Link.action("Tell", n)])
+          ? DgenServer.noReply(n, [Link.action("Notify", n)])
           : Effect.as(Effect.orDie(Link.castTx("Pass", undefined, { tuid: [Number(at) + 1] })), DgenServer.noReply(n)),
-      Count: (_, n) => DgenServer.reply(n + 1, n + 1, [Link.action("Tell", n + 1)])
+      Count: (_, n) => DgenServer.reply(n + 1, n + 1, [Link.action("Notify", n + 1)])
     }
   })
 
-  const started = (at: number, Tell: (n: number) => Effect.Effect<void>) =>
-    Effect.provide(Link.start(link, { tuid: [at] }), Link.layerActions({ Tell }))
+  const started = (at: number, Notify: (n: number) => Effect.Effect<void>) =>
+    Effect.provide(Link.start(link, { tuid: [at] }), Link.layerActions({ Notify }))
 
   it.effect("a long chain of servers that forward a message does not overflow the stack", () =>
     Effect.gen(function*() {
@@ -142,20 +142,20 @@ describe("stack safety", () => {
 
   it.effect("a long run queue of hosted servers does not overflow the stack", () =>
     Effect.gen(function*() {
-      class Greeter extends DgenServer.Service<Greeter>()("Guest", {
+      class Greeter extends DgenServer.Service<Greeter>()("Greeter", {
         state: Schema.Int,
         hosted: true,
         messages: { Greet: DgenServer.cast() },
-        actions: { Tell: Schema.Int }
+        actions: { Notify: Schema.Int }
       }) {}
       const greeterBehaviour = Greeter.behaviour({
         init: Effect.succeed(0),
-        handlers: { Greet: (_, n) => DgenServer.noReply(n + 1, [Greeter.action("Tell", n)]) }
+        handlers: { Greet: (_, n) => DgenServer.noReply(n + 1, [Greeter.action("Notify", n)]) }
       })
       const [gate, all] = [yield* Latch.make(), yield* Latch.make()]
       let notified = 0
-      const Tell = () => gate.whenOpen(Effect.suspend(() => ++notified === LINKS ? Effect.asVoid(all.open) : Effect.void))
-      yield* Layer.build(Layer.provide(Greeter.layerHost(greeterBehaviour, { concurrency: 1 }), Greeter.layerActions({ Tell })))
+      const Notify = () => gate.whenOpen(Effect.suspend(() => ++notified === LINKS ? Effect.asVoid(all.open) : Effect.void))
+      yield* Layer.build(Layer.provide(Greeter.layerHost(greeterBehaviour, { concurrency: 1 }), Greeter.layerActions({ Notify })))
       for (const n of numbers(LINKS)) yield* Tenant.transact(Greeter.castTx("Greet", undefined, { tuid: [n] }))
       yield* gate.open
       yield* all.await
@@ -166,11 +166,11 @@ describe("timers of hosted servers", () => {
   class Alarm extends DgenServer.Service<Alarm>()("Alarm", {
     state: Schema.Int,
     hosted: true,
-    messages: { Ring: DgenServer.cast() }
+    messages: { Fire: DgenServer.cast() }
   }) {}
 
   const setTimers = (count: number, at: number) =>
-    Effect.forEach(numbers(count), (n) => Tenant.transact(Alarm.castLaterTx("Ring", undefined, { at, tuid: [at, n] })))
+    Effect.forEach(numbers(count), (n) => Tenant.transact(Alarm.castLaterTx("Fire", undefined, { at, tuid: [at, n] })))
 
   /** Starts a host. `allFired` advances the clock until `count` servers have handled their timer. */
   const startHost = Effect.fnUntraced(function*(count: number) {
@@ -179,7 +179,7 @@ describe("timers of hosted servers", () => {
     const host = yield* Layer.build(Alarm.layerHost(Alarm.behaviour({
       init: Effect.succeed(0),
       handlers: {
-        Ring: (_, n, { tuid }) => {
+        Fire: (_, n, { tuid }) => {
           if (fired.add(String(tuid)).size === count) Deferred.doneUnsafe(all, Effect.void)
           return DgenServer.noReply(n + 1)
         }
@@ -213,7 +213,7 @@ describe("timers of hosted servers", () => {
   it.effect("a host's client can set, list and cancel timers", () =>
     Effect.gen(function*() {
       const alarm = yield* Effect.provide(Alarm.hosted({ tuid: ["one"] }), (yield* startHost(1)).host)
-      yield* alarm.castLater("Ring", undefined, { delay: "1 hour", id: "soon" })
+      yield* alarm.castLater("Fire", undefined, { delay: "1 hour", id: "soon" })
       assert.deepStrictEqual((yield* alarm.timers).map(({ id }) => id), ["soon"])
       assert.isTrue(yield* alarm.cancelTimer("soon"))
     }).pipe(Effect.scoped, Effect.provide(tenantOn(MemoryBackend.layer))))

@@ -12,7 +12,7 @@ import { interruptAtEveryStep } from "../support/interrupting.ts"
 beforeEach(() => void vi.useFakeTimers({ toFake: ["setTimeout", "clearTimeout", "Date"] }))
 afterEach(() => void vi.useRealTimers())
 
-class Counter extends DgenServer.Service<Counter>()("Arriving", {
+class Counter extends DgenServer.Service<Counter>()("Counter", {
   state: Schema.Int,
   messages: { Next: DgenServer.call({ success: Schema.Int }) }
 }) {}
@@ -56,7 +56,7 @@ itFrozen("sequential queued calls cost one read each and no watch", function*() 
   const sent = { reads: 0, watches: 0 }
   const store = Layer.effect(Backend.Backend, Effect.map(Backend.Backend, (memory) => remoteBackend(memory, sent)))
   const tenant = yield* Layer.build(
-    Layer.provide(Tenant.layer(["arriving"]), Layer.provide(store, MemoryBackend.layer))
+    Layer.provide(Tenant.layer(["enqueues"]), Layer.provide(store, MemoryBackend.layer))
   )
   const counter = yield* Effect.provide(Counter.start(counting, { tuid: ["counter"], consumeK: 10 }), tenant)
   yield* Effect.replicateEffect(counter.call("Next"), 5)
@@ -74,7 +74,7 @@ describe("waiting for an in-flight enqueue", () => {
       Effect.gen(function*() {
         const enqueues = new InFlightEnqueues()
         const fails = yield* Latch.make()
-        const push = yield* begin(enqueues.track(caller, Effect.andThen(fails.await, Effect.fail("refused"))))
+        const push = yield* begin(enqueues.track(caller, Effect.andThen(fails.await, Effect.fail("rejected"))))
         const waiting = yield* begin(enqueues.awaitNext)
         assert.isUndefined(waiting.pollUnsafe())
         if (end === "fails") yield* Effect.andThen(fails.open, Fiber.await(push))

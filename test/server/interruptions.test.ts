@@ -18,7 +18,7 @@ const parts = {
   state: Ids,
   messages: {
     Ask: DgenServer.call({ payload: Schema.Int, success: Ids }),
-    Tell: DgenServer.cast({ payload: Schema.Int })
+    Append: DgenServer.cast({ payload: Schema.Int })
   }
 }
 
@@ -29,7 +29,7 @@ const recording = {
   init: Effect.succeed([]),
   handlers: {
     Ask: (id: number, ids: typeof Ids.Type) => DgenServer.reply(ids, [...ids, id]),
-    Tell: (id: number, ids: typeof Ids.Type) => DgenServer.noReply([...ids, id])
+    Append: (id: number, ids: typeof Ids.Type) => DgenServer.noReply([...ids, id])
   }
 }
 
@@ -74,7 +74,7 @@ describe("interruption at every step", () => {
           const appendSpy = vi.spyOn(LinkedList.prototype, "append")
           const server = yield* make
           let sent = 0
-          const cast = Effect.suspend(() => server.cast("Tell", ++sent))
+          const cast = Effect.suspend(() => server.cast("Append", ++sent))
           const call = Effect.suspend(() => server.call("Ask", ++sent, { timeout: "1 hour" }))
           yield* interruptAtEveryStep(kind === "cast" ? cast : call, (operations) =>
             Effect.gen(function*() {

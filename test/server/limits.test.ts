@@ -5,7 +5,7 @@ import { DgenServer, MemoryBackend, Tenant } from "effect-dgen"
 import { TestClock } from "effect/testing"
 import { captureLogs, until } from "../suites/server/support.ts"
 
-class Busy extends DgenServer.Service<Busy>()("Mule", {
+class Busy extends DgenServer.Service<Busy>()("Busy", {
   state: Schema.Int,
   messages: {
     Do: DgenServer.call({ payload: Schema.String, success: Schema.Int }),
@@ -51,7 +51,7 @@ const makeHandlers = (endless: Effect.Effect<never>, act: Effect.Effect<void> = 
   )
 
 const start = (endless: Effect.Effect<never>, options: DgenServer.Options = {}, act?: Effect.Effect<void>) =>
-  Busy.start(makeBehaviour(endless), { tuid: ["mule", 7], restart: Schedule.forever, lockTimeout: "1 hour", ...options })
+  Busy.start(makeBehaviour(endless), { tuid: ["busy", 7], restart: Schedule.forever, lockTimeout: "1 hour", ...options })
     .pipe(Effect.provide(makeHandlers(endless, act)))
 
 /** Advances the clock one second at a time until the effect completes. */
@@ -100,11 +100,11 @@ describe("handler timeouts", () => {
   it.effect("an init that exceeds the time limit fails with HandlerTimeout, and the server is not created", () =>
     inMemory(Effect.gen(function*() {
       const run = endless["yields forever"]!
-      const starting = Busy.start(makeBehaviour(run, run), { tuid: ["mule", 7] }).pipe(Effect.provide(makeHandlers(run)))
+      const starting = Busy.start(makeBehaviour(run, run), { tuid: ["busy", 7] }).pipe(Effect.provide(makeHandlers(run)))
       const exit: any = yield* advanceUntilDone(Effect.provide(Effect.exit(starting), yield* Effect.context<any>()))
       assert.strictEqual(exit.cause.reasons[0].defect._tag, "HandlerTimeout")
       assert.strictEqual(exit.cause.reasons[0].defect.tag, "init")
-      assert.isUndefined(yield* Effect.flatMap(Busy.client({ tuid: ["mule", 7] }), (client) => client.state))
+      assert.isUndefined(yield* Effect.flatMap(Busy.client({ tuid: ["busy", 7] }), (client) => client.state))
     })))
   it.effect("a handler that never ends does not block its scope from closing", () =>
     inMemory(Effect.gen(function*() {
@@ -140,7 +140,7 @@ describe("slow actions", () => {
       assert.strictEqual(warned(), 0)
       yield* TestClock.adjust("1 second")
       assert.strictEqual(warned(), 1)
-      for (const part of ["Mule", "mule", "7", "Act", "30 s"]) assert.include(logs.lines.at(-1), part)
+      for (const part of ["Busy", "busy", "7", "Act", "30 s"]) assert.include(logs.lines.at(-1), part)
       yield* TestClock.adjust("59 seconds")
       assert.strictEqual(warned(), 1)
       yield* TestClock.adjust("1 second")

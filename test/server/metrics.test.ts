@@ -77,7 +77,7 @@ describe("failure counters", () => {
   )
 })
 
-class Counter extends DgenServer.Service<Counter>()("Till", {
+class Counter extends DgenServer.Service<Counter>()("Counter", {
   hosted: true,
   state: Schema.Int,
   messages: { Add: DgenServer.cast() }
@@ -89,7 +89,7 @@ describe("gauges", () => {
     Effect.gen(function*() {
       // Advance far enough for the gauge to be sampled.
       yield* TestClock.adjust("1 minute")
-      const counter = yield* Counter.client({ tuid: ["till", 1] })
+      const counter = yield* Counter.client({ tuid: ["counter", 1] })
       yield* counter.castAll([["Add"], ["Add"], ["Add"]])
       const behaviour = Counter.behaviour({
         init: Effect.succeed(0),
@@ -99,7 +99,7 @@ describe("gauges", () => {
         Metric.snapshot,
         (metrics) =>
           metrics.filter(({ attributes, id }) =>
-            id === "effect_dgen_queue_length" && (attributes as any)?.server === "Till"
+            id === "effect_dgen_queue_length" && (attributes as any)?.server === "Counter"
           ).map(({ state }) => (state as any).value)
       )
       yield* Effect.gen(function*() {

@@ -24,7 +24,7 @@ class Watched extends DgenServer.Service<Watched>()("Watched", {
   messages: {
     Add: DgenServer.call({ payload: Schema.Int, success: Schema.Int }),
     Slow: DgenServer.call({ locks: true }),
-    Refuse: DgenServer.call({ error: Schema.String }),
+    Reject: DgenServer.call({ error: Schema.String }),
     Poison: DgenServer.call(),
     Note: DgenServer.cast()
   },
@@ -40,7 +40,7 @@ const watched = Watched.behaviour({
         DgenServer.reply(state + by, state + by, [Watched.action("Done", state + by)])
       ),
     Slow: (_, state) => DgenServer.lock(state),
-    Refuse: () => Effect.fail("no"),
+    Reject: () => Effect.fail("no"),
     Poison: () => Effect.die("poison"),
     Note: (_, state) => DgenServer.noReply(state)
   }
@@ -236,7 +236,7 @@ describe("server identity", () => {
             return DgenServer.reply(state + by, state + by, [Watched.action("Done", by), Watched.action("Done", by)])
           },
           Slow: (_, state) => DgenServer.lock(state),
-          Refuse: () => Effect.fail("no"),
+          Reject: () => Effect.fail("no"),
           Poison: () => Effect.die("poison"),
           Note: (_, state) => DgenServer.noReply(state)
         }
@@ -284,7 +284,7 @@ const metric = (name: string, attributes: Record<string, string>) =>
       )
     )?.state as any)
 
-class Backlog extends DgenServer.Service<Backlog>()("Pile", {
+class Backlog extends DgenServer.Service<Backlog>()("Backlog", {
   state: Schema.Int,
   messages: { Put: DgenServer.cast() },
   actions: { Wait: Schema.Int }
@@ -301,14 +301,14 @@ describe("gauges", () => {
     () =>
       Effect.gen(function*() {
         const value = (id: string) =>
-          Effect.map(metric(id, { server: "Pile" }), (state): number | undefined => state?.value)
+          Effect.map(metric(id, { server: "Backlog" }), (state): number | undefined => state?.value)
         const length = value("effect_dgen_queue_length")
         const start = Effect.fnUntraced(function*(tuid: number, messages: number) {
           const go = yield* Deferred.make<void>()
           const acting = yield* Deferred.make<void>()
-          const client = yield* Backlog.client({ tuid: ["Pile", tuid] })
+          const client = yield* Backlog.client({ tuid: ["Backlog", tuid] })
           yield* client.castAll(Array.from({ length: messages }, () => ["Put"] as const))
-          const server = yield* Backlog.start(backlogBehaviour, { tuid: ["Pile", tuid] }).pipe(
+          const server = yield* Backlog.start(backlogBehaviour, { tuid: ["Backlog", tuid] }).pipe(
             Effect.provide(Backlog.layerActions({
               Wait: () => Effect.andThen(Deferred.succeed(acting, undefined), Deferred.await(go))
             }))
@@ -354,7 +354,7 @@ describe("metrics", () => {
       // Metrics are shared by the process, so other tests also increment them.
       const before = yield* counts
       yield* server.call("Add", 1)
-      yield* Effect.exit(server.call("Refuse"))
+      yield* Effect.exit(server.call("Reject"))
       yield* server.call("Slow")
       yield* server.cast("Note")
       assert.strictEqual((yield* Effect.flip(server.call("Poison")))._tag, "DeadLettered")

@@ -21,7 +21,7 @@ const CAPACITY = 300
 /** Writes ready markers as another process would. */
 const markReady = (readyTuids: ReadonlyArray<Tuple.Tuple>) =>
   Tenant.transact(Effect.map(CurrentAttempt, (tx) => {
-    const shardPrefix = getIndexKeys(tx.prefix, "Hive").shardPrefix(SHARD)
+    const shardPrefix = getIndexKeys(tx.prefix, "Counter").shardPrefix(SHARD)
     for (const tuid of readyTuids) tx.set(Tuple.pack([tuid], shardPrefix), Uint8Array.of(1))
   }))
 
@@ -38,7 +38,7 @@ describe("a host with a full run queue", () => {
           let hasCapacity = false
           const watcher: ReadyWatcher = new ReadyWatcher({
             tenant,
-            indexes: getIndexKeys(tenant.prefix, "Hive"),
+            indexes: getIndexKeys(tenant.prefix, "Counter"),
             fireAlarms: () => Effect.void,
             offer: (tuid) => {
               if (!hasCapacity && offered.size === CAPACITY) {
@@ -63,7 +63,7 @@ describe("a host with a full run queue", () => {
           assert.strictEqual(offered.size, tuids.length)
         }).pipe(
           Effect.scoped,
-          Effect.provide(Tenant.layer(["bells"]).pipe(Layer.provideMerge(MemoryBackend.layer)))
+          Effect.provide(Tenant.layer(["watcher"]).pipe(Layer.provideMerge(MemoryBackend.layer)))
         )
     )
   }
@@ -74,7 +74,7 @@ describe("a host's own notifications", () => {
     itVirtual(`a host receives another process's notification after its own notification was ${outcome}`, () =>
       Effect.gen(function*() {
         const tenant = yield* CurrentTenant
-        const indexes = getIndexKeys(tenant.prefix, "Hive")
+        const indexes = getIndexKeys(tenant.prefix, "Counter")
         const [first, second] = tuids
         const offered = new Map([first!, second!].map((tuid) => [JSON.stringify(tuid), Deferred.makeUnsafe<void>()]))
         const watcher = new ReadyWatcher({
@@ -101,7 +101,7 @@ describe("a host's own notifications", () => {
         yield* Deferred.await(offered.get(JSON.stringify(second))!)
       }).pipe(
         Effect.scoped,
-        Effect.provide(Tenant.layer(["bells"]).pipe(Layer.provideMerge(MemoryBackend.layer)))
+        Effect.provide(Tenant.layer(["watcher"]).pipe(Layer.provideMerge(MemoryBackend.layer)))
       ))
   }
 })

@@ -8,7 +8,7 @@ import { toV2, toV3, V1, V2, V3 } from "../suites/server/cart.ts"
 import { temporaryFolder } from "../support/temporary.ts"
 
 const folder = path.join(import.meta.dirname, "../fixtures/cart")
-const messages = { Look: DgenServer.cast() }
+const messages = { Read: DgenServer.cast() }
 
 class CartV1 extends DgenServer.Service<CartV1>()("Cart", { state: V1, messages }) {}
 class CartV3 extends DgenServer.Service<CartV3>()("Cart", {

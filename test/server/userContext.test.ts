@@ -7,7 +7,7 @@ import { Deferred, Effect, Layer, Logger, References, Schedule, Schema } from "e
 import { DgenServer, MemoryBackend, Tenant } from "effect-dgen"
 import { itVirtual } from "../support/itVirtual.ts"
 
-class Subject extends DgenServer.Service<Subject>()("Lent", {
+class Subject extends DgenServer.Service<Subject>()("Subject", {
   state: Schema.Int,
   messages: {
     Action: DgenServer.cast(),
@@ -16,14 +16,14 @@ class Subject extends DgenServer.Service<Subject>()("Lent", {
     Dead: DgenServer.cast(),
     Ask: DgenServer.call()
   },
-  actions: { Once: Schema.Int, Surely: DgenServer.durable() }
+  actions: { Once: Schema.Int, Reliable: DgenServer.durable() }
 }) {}
 
 const behaviour = Subject.behaviour({
   init: Effect.succeed(0),
   handlers: {
     Action: (_, state) => DgenServer.noReply(state, [Subject.action("Once", 1)]),
-    Durable: (_, state) => DgenServer.noReply(state, [Subject.action("Surely")]),
+    Durable: (_, state) => DgenServer.noReply(state, [Subject.action("Reliable")]),
     Locked: (_, state) => DgenServer.lock(state),
     Dead: () => Effect.die("poison"),
     Ask: (_, state) => DgenServer.reply(undefined, state)
@@ -40,7 +40,7 @@ const inHandler = <A, E>(
     const seen = yield* Deferred.make<A, E>()
     const run = () => Effect.asVoid(Deferred.into(effect, seen))
     const handlers = Layer.mergeAll(
-      Subject.layerActions({ Once: run, Surely: run }),
+      Subject.layerActions({ Once: run, Reliable: run }),
       Subject.layerLocked({ Locked: (_, state) => Effect.as(run(), DgenServer.noReply(state)) }),
       Subject.layerDeadLetter(run)
     )
@@ -52,7 +52,7 @@ const inHandler = <A, E>(
     return yield* Deferred.await(seen)
   }))
 
-const inMemory = Effect.provide([Layer.provide(Tenant.layer(["lending"]), MemoryBackend.layer), Logger.layer([])])
+const inMemory = Effect.provide([Layer.provide(Tenant.layer(["context"]), MemoryBackend.layer), Logger.layer([])])
 
 describe("the context of layer-provided handlers", () => {
   for (const tag of ["Action", "Durable", "Locked", "Dead"] as const) {
@@ -61,7 +61,7 @@ describe("the context of layer-provided handlers", () => {
       () =>
         Effect.gen(function*() {
           const seen = yield* inHandler("one", tag, References.CurrentLogAnnotations)
-          assert.deepInclude(seen, { region: "north", server: "Lent" })
+          assert.deepInclude(seen, { region: "north", server: "Subject" })
           assert.include(String(seen.tuid), "one")
         }).pipe(inMemory)
     )

@@ -20,25 +20,25 @@ const itWithTestClock = (title: string, test: Effect.Effect<void, unknown, Tenan
 
 const state = Schema.Array(Schema.String)
 
-class Old extends DgenServer.Service<Old>()("Till", {
+class Old extends DgenServer.Service<Old>()("Cart", {
   state,
   messages: {
     Add: DgenServer.cast({ payload: { item: Schema.String } }),
     Ask: DgenServer.call({ payload: { item: Schema.String }, success: Schema.Int }),
-    Look: DgenServer.call({ success: Schema.Int }),
+    Count: DgenServer.call({ success: Schema.Int }),
     Note: DgenServer.info({ payload: { item: Schema.String } })
   }
 }) {}
 
 /** The next version of the application. It adds messages and changes the payload schema of `Add`. */
-class New extends DgenServer.Service<New>()("Till", {
+class New extends DgenServer.Service<New>()("Cart", {
   state,
   messages: {
     Add: DgenServer.cast({ payload: { item: Schema.Union([Schema.String, Schema.Struct({ sku: Schema.Int })]) } }),
     Extra: DgenServer.cast({ payload: { item: Schema.String } }),
     ExtraCall: DgenServer.call({ success: Schema.Int }),
     Ask: DgenServer.call({ payload: { item: Schema.String }, success: Schema.Int }),
-    Look: DgenServer.call({ success: Schema.Int }),
+    Count: DgenServer.call({ success: Schema.Int }),
     Note: DgenServer.info({ payload: { item: Schema.String } })
   }
 }) {}
@@ -50,7 +50,7 @@ const old = Old.behaviour({
   handlers: {
     Add: ({ item }, items) => DgenServer.noReply([...items, item]),
     Ask: ({ item }, items) => DgenServer.reply(items.length + 1, [...items, item]),
-    Look: (_, items) => DgenServer.reply(items.length, items),
+    Count: (_, items) => DgenServer.reply(items.length, items),
     Note: ({ item }, items) => DgenServer.noReply([...items, item])
   }
 })
@@ -64,12 +64,12 @@ const next = New.behaviour({
     Extra: add,
     ExtraCall: (_, items) => DgenServer.reply(items.length, items),
     Ask: ({ item }, items) => DgenServer.reply(items.length + 1, [...items, item]),
-    Look: (_, items) => DgenServer.reply(items.length, items),
+    Count: (_, items) => DgenServer.reply(items.length, items),
     Note: ({ item }, items) => DgenServer.noReply([...items, item])
   }
 })
 
-const tuid = ["Till"]
+const tuid = ["Cart"]
 
 const startOld = (options: DgenServer.Options = {}) =>
   Old.start(old, { tuid, ...fastRestart, deadLetterThreshold: 3, ...options })
@@ -102,7 +102,7 @@ describe("undecodable messages", () => {
           assert.deepStrictEqual(yield* deadLetters, [])
           assert.deepStrictEqual(yield* server.state, ["before"])
           // Out-of-band messages are still handled.
-          assert.strictEqual(yield* server.priorityCall("Look"), 1)
+          assert.strictEqual(yield* server.priorityCall("Count"), 1)
           yield* server.info("Note", { item: "info" })
           assert.deepStrictEqual(yield* server.state, ["before", "info"])
           yield* pass("58 seconds")

@@ -16,10 +16,10 @@ const quiet = Effect.provide(Logger.layer([]))
  */
 const regressionSeeds = [
   ["jobs-steady", 3],
-  ["patience", 16],
-  ["patience", 19],
-  ["survivors", 2],
-  ["poison-survivors", 3211]
+  ["call-timeouts", 16],
+  ["call-timeouts", 19],
+  ["journal-no-crashes", 2],
+  ["poison-no-crashes", 3211]
 ] as const
 
 describe("regression seeds", SLOW, () => {

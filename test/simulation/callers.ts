@@ -13,7 +13,7 @@ import type { World } from "../../src/testing/Simulation.ts"
 import { awaitDrained } from "./journal.ts"
 import { retryOnBackendError } from "./retry.ts"
 
-export class Responder extends DgenServer.Service<Responder>()("Desk", {
+export class Responder extends DgenServer.Service<Responder>()("Responder", {
   state: Schema.Int,
   messages: {
     Ask: DgenServer.call({ success: Schema.Int }),
@@ -34,7 +34,7 @@ const behaviour = Responder.behaviour({
   }
 })
 
-const tenant = Tenant.layer(["desk"])
+const tenant = Tenant.layer(["responder"])
 
 export const makeObservations = () => ({ problems: [] as Array<string>, calls: 0 })
 
@@ -43,7 +43,7 @@ export type Observations = ReturnType<typeof makeObservations>
 /** Runs the server until its process ends. */
 export const serve = (consumeK: number) =>
   Effect.gen(function*() {
-    yield* Responder.start(behaviour, { tuid: ["Desk"], consumeK, lockTimeout: "5 seconds" })
+    yield* Responder.start(behaviour, { tuid: ["Responder"], consumeK, lockTimeout: "5 seconds" })
     return yield* Effect.never
   }).pipe(
     Effect.scoped,
@@ -100,7 +100,7 @@ const decodeProcessId = (key: Uint8Array, offset: number): Uint8Array => {
 /** Counts the waiting markers, and the processes that have keys in the store. */
 const countOwnedKeys = Effect.gen(function*() {
   const { prefix } = yield* CurrentTenant
-  const { waiting } = new ServerKeys(prefix, ["Desk"], { name: "Desk", hosted: false })
+  const { waiting } = new ServerKeys(prefix, ["Responder"], { name: "Responder", hosted: false })
   const processes = processesPrefix(prefix)
   return yield* Tenant.transact(
     Effect.gen(function*() {

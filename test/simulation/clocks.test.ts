@@ -11,14 +11,14 @@ const TWO_YEARS_MILLIS = 2 * 365 * 24 * HOUR_MILLIS
 /** Time within which hosts repair timers that a wrong clock has scheduled. */
 const RECONCILE_TIME = "80 seconds"
 
-class StartedCounter extends DgenServer.Service<StartedCounter>()("Wasp", { state: Schema.Int, messages: { Fly: DgenServer.cast() } }) {}
+class StartedCounter extends DgenServer.Service<StartedCounter>()("StartedCounter", { state: Schema.Int, messages: { Increment: DgenServer.cast() } }) {}
 
 const behaviour = StartedCounter.behaviour({
   init: Effect.succeed(0),
-  handlers: { Fly: (_, state) => DgenServer.noReply(state + 1) }
+  handlers: { Increment: (_, state) => DgenServer.noReply(state + 1) }
 })
 
-const consumer = Effect.andThen(StartedCounter.start(behaviour, { tuid: ["Wasp"] }), Effect.never).pipe(
+const consumer = Effect.andThen(StartedCounter.start(behaviour, { tuid: ["StartedCounter"] }), Effect.never).pipe(
   Effect.scoped,
   Effect.provide(tenant)
 )
@@ -27,7 +27,7 @@ const getCount = <E>({ state }: { readonly state: Effect.Effect<number | undefin
   Effect.map(state, (count) => count ?? 0)
 
 const started = { runs: consumer, client: StartedCounter.client() }
-const hosted = { runs: host, client: Counter.client({ tuid: ["bee"] }) } as unknown as typeof started
+const hosted = { runs: host, client: Counter.client({ tuid: ["counter"] }) } as unknown as typeof started
 
 for (const [kind, { client, runs }] of Object.entries({ started, hosted })) {
   describe(`timers of a ${kind} server`, () => {
@@ -35,9 +35,9 @@ for (const [kind, { client, runs }] of Object.entries({ started, hosted })) {
       Effect.gen(function*() {
         const clock = { aheadMillis: 0 }
         const counter = yield* client
-        yield* counter.castLater("Fly", { delay: "5 hours" })
-        yield* counter.castLater("Fly", { every: "1 hour" })
-        yield* counter.castLater("Fly", { every: "1 hour", missed: "skip" })
+        yield* counter.castLater("Increment", { delay: "5 hours" })
+        yield* counter.castLater("Increment", { every: "1 hour" })
+        yield* counter.castLater("Increment", { every: "1 hour", missed: "skip" })
         yield* world.spawn("server", withClockOffset(clock, runs))
         yield* Effect.sleep("1 second")
         clock.aheadMillis = 10.5 * HOUR_MILLIS
@@ -49,7 +49,7 @@ for (const [kind, { client, runs }] of Object.entries({ started, hosted })) {
       Effect.gen(function*() {
         const clock = { aheadMillis: 0 }
         const counter = yield* client
-        yield* counter.castLater("Fly", { delay: "10 seconds" })
+        yield* counter.castLater("Increment", { delay: "10 seconds" })
         yield* world.spawn("server", withClockOffset(clock, runs))
         yield* Effect.sleep("9 seconds")
         clock.aheadMillis = -300_000
@@ -64,7 +64,7 @@ for (const [kind, { client, runs }] of Object.entries({ started, hosted })) {
         const clock = { aheadMillis: TWO_YEARS_MILLIS }
         const counter = yield* client
         for (let i = 0; i < 100; i++) {
-          yield* counter.castLater("Fly", i % 2 === 0 ? { every: "1 hour" } : { cron: "@hourly" })
+          yield* counter.castLater("Increment", i % 2 === 0 ? { every: "1 hour" } : { cron: "@hourly" })
         }
         yield* world.spawn("server", withClockOffset(clock, runs))
         yield* Effect.sleep("5 minutes")
@@ -77,8 +77,8 @@ for (const [kind, { client, runs }] of Object.entries({ started, hosted })) {
     test("a repeating timer set by a clock years ahead still fires, and an explicit first time is respected", (world) =>
       Effect.gen(function*() {
         const counter = yield* client
-        yield* withClockOffset({ aheadMillis: TWO_YEARS_MILLIS }, counter.castLater("Fly", { every: "2 minutes" }))
-        yield* counter.castLater("Fly", { every: "1 second", first: (yield* Clock.currentTimeMillis) + HOUR_MILLIS })
+        yield* withClockOffset({ aheadMillis: TWO_YEARS_MILLIS }, counter.castLater("Increment", { every: "2 minutes" }))
+        yield* counter.castLater("Increment", { every: "1 second", first: (yield* Clock.currentTimeMillis) + HOUR_MILLIS })
         yield* world.spawn("server", runs)
         yield* Effect.sleep("5 minutes")
         assert.strictEqual(yield* getCount(counter), 2)
@@ -87,7 +87,7 @@ for (const [kind, { client, runs }] of Object.entries({ started, hosted })) {
     test("a repeating timer does not fire in a loop while two clocks are years apart", (world) =>
       Effect.gen(function*() {
         const counter = yield* client
-        yield* counter.castLater("Fly", { every: "1 minute" })
+        yield* counter.castLater("Increment", { every: "1 minute" })
         yield* world.spawn("right", runs)
         yield* world.spawn("wrong", withClockOffset({ aheadMillis: TWO_YEARS_MILLIS }, runs))
         yield* Effect.sleep("10 minutes")
@@ -98,8 +98,8 @@ for (const [kind, { client, runs }] of Object.entries({ started, hosted })) {
     test("a repeating timer keeps a period of fractional milliseconds while a later timer exists", (world) =>
       Effect.gen(function*() {
         const counter = yield* client
-        yield* counter.castLater("Fly", { delay: "1 day" })
-        yield* counter.castLater("Fly", { every: 60_000 / 7 })
+        yield* counter.castLater("Increment", { delay: "1 day" })
+        yield* counter.castLater("Increment", { every: 60_000 / 7 })
         yield* world.spawn("server", runs)
         yield* Effect.sleep("121 seconds")
         assert.strictEqual(yield* getCount(counter), 14)
@@ -113,9 +113,9 @@ describe("timers of many hosted servers", () => {
       Effect.gen(function*() {
         const clock = { aheadMillis: TWO_YEARS_MILLIS }
         const counters = yield* makeClients(100)
-        for (const counter of counters) yield* counter.castLater("Fly", { every: "1 hour" })
+        for (const counter of counters) yield* counter.castLater("Increment", { every: "1 hour" })
         const distant = yield* makeClients(recovery === "is corrected" ? 50 : 5, counters.length)
-        for (const counter of distant) yield* counter.castLater("Fly", { delay: "3650 days" })
+        for (const counter of distant) yield* counter.castLater("Increment", { delay: "3650 days" })
         const wrong = yield* world.spawn("host", withClockOffset(clock, host))
         yield* Effect.sleep("2 minutes")
         clock.aheadMillis = 0
@@ -131,7 +131,7 @@ describe("timers of many hosted servers", () => {
       const COUNT = 520
       const counters = yield* makeClients(4)
       const at = (yield* Clock.currentTimeMillis) + 20_000
-      for (const counter of counters) yield* Effect.repeat(counter.castLater("Fly", { at }), { times: COUNT - 1 })
+      for (const counter of counters) yield* Effect.repeat(counter.castLater("Increment", { at }), { times: COUNT - 1 })
       yield* world.spawn("host", host)
       for (const name of ["slow", "slow 2"]) yield* world.spawn(name, withClockOffset({ aheadMillis: -2_000 }, host))
       yield* Effect.sleep("25 seconds")

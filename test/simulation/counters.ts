@@ -4,11 +4,11 @@ import { Effect, Layer, Logger, Schema, type Scope } from "effect"
 import { type Backend, DgenServer, Tenant } from "effect-dgen"
 import { run, type World } from "../../src/testing/Simulation.ts"
 
-export class Counter extends DgenServer.Service<Counter>()("Bee", {
+export class Counter extends DgenServer.Service<Counter>()("Counter", {
   state: Schema.Int,
   hosted: true,
   messages: {
-    Fly: DgenServer.cast(),
+    Increment: DgenServer.cast(),
     Count: DgenServer.call({ success: Schema.Int }),
     Stop: DgenServer.call(),
     /** Takes the lock if its payload is true. */
@@ -19,14 +19,14 @@ export class Counter extends DgenServer.Service<Counter>()("Bee", {
 const behaviour = Counter.behaviour({
   init: Effect.succeed(0),
   handlers: {
-    Fly: (_, state) => DgenServer.noReply(state + 1),
+    Increment: (_, state) => DgenServer.noReply(state + 1),
     Count: (_, state) => DgenServer.reply(state + 1, state + 1),
     Stop: (_, state) => DgenServer.stop("stop requested", state + 1),
     Wait: (locks, state) => locks ? DgenServer.lock(state) : DgenServer.reply(undefined, state)
   }
 })
 
-export const tenant = Tenant.layer(["bees"])
+export const tenant = Tenant.layer(["counters"])
 
 /** Returns a host layer whose locked handler runs `wait`. */
 export const hostLayer = (options: DgenServer.HostOptions = {}, wait: Effect.Effect<void> = Effect.void) =>
@@ -37,7 +37,7 @@ export const hostLayer = (options: DgenServer.HostOptions = {}, wait: Effect.Eff
 /** The program of a host process. */
 export const host = Layer.launch(hostLayer()).pipe(Effect.provide(tenant))
 
-export const makeTuid = (index: number) => ["bee", index]
+export const makeTuid = (index: number) => ["counter", index]
 
 /** Creates clients for `length` consecutive servers. */
 export const makeClients = (length: number, from = 0) =>

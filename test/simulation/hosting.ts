@@ -17,9 +17,9 @@ import type { World } from "../../src/testing/Simulation.ts"
 import { withClockOffset } from "../support/setClock.ts"
 import { retryOnBackendError } from "./retry.ts"
 
-const NAME = "Ward"
+const NAME = "Ledger"
 
-class Ledger extends DgenServer.Service<Ledger>()("Ward", {
+class Ledger extends DgenServer.Service<Ledger>()("Ledger", {
   state: Schema.Struct({ entries: Schema.Array(Schema.String), ticks: Schema.Int }),
   hosted: true,
   messages: {
@@ -29,7 +29,7 @@ class Ledger extends DgenServer.Service<Ledger>()("Ward", {
     Later: DgenServer.cast({ payload: Schema.String }),
     Pass: DgenServer.cast({ payload: Schema.Struct({ id: Schema.String, to: Schema.Int }) }),
     Work: DgenServer.cast({ payload: Schema.String, locks: true }),
-    Leave: DgenServer.cast({ payload: Schema.String }),
+    Terminate: DgenServer.cast({ payload: Schema.String }),
     Tick: DgenServer.cast()
   }
 }) {}
@@ -41,7 +41,7 @@ const PERMANENT_SERVER = 0
 
 const TICK_MILLIS = 7_000
 
-const makeTuid = (ledger: number) => ["ward", ledger]
+const makeTuid = (ledger: number) => ["ledger", ledger]
 
 /** The observations of one run, recorded outside the store. */
 export interface Observations {
@@ -67,7 +67,7 @@ const recordHandled = (observed: Observations, id: string) =>
   Effect.gen(function*() {
     const bytes = new Uint8Array(8)
     new DataView(bytes.buffer).setFloat64(0, observed.now())
-    yield* Transaction.add(["did", id], 1)
+    yield* Transaction.add(["handled", id], 1)
     yield* Transaction.set(["at", id], bytes)
   })
 
@@ -85,7 +85,7 @@ const makeBehaviour = (observed: Observations) =>
       Pass: ({ id, to }, state) =>
         Effect.as(Effect.orDie(Ledger.castTx("Record", id, { tuid: makeTuid(to) })), DgenServer.noReply(state)),
       Work: (_, state) => DgenServer.lock(state),
-      Leave: (id) => Effect.as(recordHandled(observed, id), DgenServer.noReply(DgenServer.terminate)),
+      Terminate: (id) => Effect.as(recordHandled(observed, id), DgenServer.noReply(DgenServer.terminate)),
       Tick: (_, state, { timer }) =>
         Effect.as(
           Transaction.add(["tick", DateTime.toEpochMillis(timer!.due)], 1),
@@ -102,7 +102,7 @@ const makeLockedHandlers = (observed: Observations) =>
     })
   })
 
-export const tenant = Tenant.layer(["ward"])
+export const tenant = Tenant.layer(["ledger"])
 
 export const hostLayer = (observed: Observations, options: DgenServer.HostOptions) =>
   Ledger.layerHost(makeBehaviour(observed), { lockTimeout: "5 seconds", ...options }).pipe(Layer.provide(makeLockedHandlers(observed)))
@@ -187,7 +187,7 @@ export const send = (observed: Observations, sender: string, count: number) =>
           note([id], yield* Effect.exit(ledger.cast("Work", id)))
           break
         case 5:
-          if (to !== PERMANENT_SERVER) note([id], yield* Effect.exit(ledger.cast("Leave", id)))
+          if (to !== PERMANENT_SERVER) note([id], yield* Effect.exit(ledger.cast("Terminate", id)))
           break
         default:
           yield* setTimers(observed, id)
@@ -321,7 +321,7 @@ export const readFinalState = (observed: Observations) =>
   Effect.gen(function*() {
     const snapshot = yield* Tenant.transact(readSnapshot)
     const read = (kind: string) => Tenant.transact(Transaction.getRange([kind]))
-    const [handledRows, timeRows, ticks] = yield* Effect.all([read("did"), read("at"), read("tick")])
+    const [handledRows, timeRows, ticks] = yield* Effect.all([read("handled"), read("at"), read("tick")])
     return {
       missing: findMissingIndexRows(snapshot),
       left: findLeftoverIndexRows(snapshot),

@@ -83,19 +83,19 @@ describe("a host", () => {
 
   test("a host uses one shutdownGrace for all of its durable action types", () =>
     Effect.gen(function*() {
-      class Sender extends DgenServer.Service<Sender>()("Ant", {
+      class Sender extends DgenServer.Service<Sender>()("Sender", {
         hosted: true,
         state: Schema.Int,
         messages: { Go: DgenServer.cast({ payload: Schema.Boolean }) },
-        actions: { Dig: DgenServer.durable(), Carry: DgenServer.durable() }
+        actions: { Email: DgenServer.durable(), Sms: DgenServer.durable() }
       }) {}
       const layer = Sender.layerHost(Sender.behaviour({
         init: Effect.succeed(0),
-        handlers: { Go: (isEmail) => DgenServer.noReply(1, [isEmail ? Sender.action("Dig") : Sender.action("Carry")]) }
-      })).pipe(Layer.provide(Sender.layerActions({ Dig: () => Effect.never, Carry: () => Effect.never })))
+        handlers: { Go: (isEmail) => DgenServer.noReply(1, [isEmail ? Sender.action("Email") : Sender.action("Sms")]) }
+      })).pipe(Layer.provide(Sender.layerActions({ Email: () => Effect.never, Sms: () => Effect.never })))
       const scope = yield* Scope.fork(yield* Effect.scope)
       yield* Layer.buildWithScope(layer, scope)
-      for (const isEmail of [true, false]) yield* (yield* Sender.client({ tuid: ["ant", isEmail] })).cast("Go", isEmail)
+      for (const isEmail of [true, false]) yield* (yield* Sender.client({ tuid: ["sender", isEmail] })).cast("Go", isEmail)
       yield* Effect.sleep("1 second")
       const [took] = yield* Effect.timed(Scope.close(scope, Exit.void))
       assert.approximately(Duration.toSeconds(took), 10, 1)

@@ -21,22 +21,22 @@ const options = {
     Note: DgenServer.cast({ payload: Schema.String }),
     Work: DgenServer.call({ payload: Schema.String, success: Schema.String, locks: true }),
     Later: DgenServer.call({ payload: Schema.String, success: Schema.String }),
-    Answer: DgenServer.cast(),
+    SendReplies: DgenServer.cast(),
     /** Always crashes. */
-    Bad: DgenServer.call({ payload: Schema.String, success: Schema.String }),
-    Leave: DgenServer.cast({ payload: Schema.String })
+    Poison: DgenServer.call({ payload: Schema.String, success: Schema.String }),
+    Terminate: DgenServer.cast({ payload: Schema.String })
   },
   actions: {
-    Did: DgenServer.durable({
-      payload: { till: Schema.Int, number: Schema.Int },
+    Applied: DgenServer.durable({
+      payload: { account: Schema.Int, number: Schema.Int },
       retry: Schedule.spaced("100 millis"),
       leaseTimeout: "2 seconds"
     })
   }
 } as const
 
-class Account extends DgenServer.Service<Account>()("Till", options) {}
-class HostedAccount extends DgenServer.Service<HostedAccount>()("Till", { ...options, hosted: true }) {}
+class Account extends DgenServer.Service<Account>()("Account", options) {}
+class HostedAccount extends DgenServer.Service<HostedAccount>()("Account", { ...options, hosted: true }) {}
 
 type State = typeof options.state.Type
 
@@ -45,9 +45,9 @@ const ACCOUNT_COUNT = 3
 /** Index of the account that never terminates. */
 const PERMANENT_ACCOUNT = 0
 
-const makeTuid = (till: number) => ["till", till]
+const makeTuid = (account: number) => ["account", account]
 
-const tenant = Tenant.layer(["tills"])
+const tenant = Tenant.layer(["accounts"])
 
 export interface Observations {
   readonly replies: Map<string, Set<string>>
@@ -79,11 +79,11 @@ const encodeInt32 = (number: number): Uint8Array => {
 /** Counts an effect of an idempotency key. Returns a durable action with the server's next sequence number. */
 const recordEffect = (definition: typeof Account, key: string, tuid: ReadonlyArray<unknown>) =>
   Effect.gen(function*() {
-    const till = tuid[1] as number
+    const account = tuid[1] as number
     yield* Transaction.add(["effect", key], 1)
-    const number = decodeInt32(yield* Transaction.get(["asked", till])) + 1
-    yield* Transaction.set(["asked", till], encodeInt32(number))
-    return [definition.action("Did", { till, number })]
+    const number = decodeInt32(yield* Transaction.get(["requested", account])) + 1
+    yield* Transaction.set(["requested", account], encodeInt32(number))
+    return [definition.action("Applied", { account, number })]
   })
 
 const paid = (state: State): State => ({ ...state, paid: state.paid + 1 })
@@ -96,7 +96,7 @@ const makeHandlers = (definition: typeof Account): any => ({
   Work: (_: string, state: State) => DgenServer.lock(state),
   Later: (_: string, state: State, { from }: DgenServer.HandlerContext) =>
     DgenServer.noReply({ ...state, waiting: [...state.waiting, from!] }),
-  Answer: (_: void, state: State, { tuid }: DgenServer.HandlerContext) =>
+  SendReplies: (_: void, state: State, { tuid }: DgenServer.HandlerContext) =>
     Effect.gen(function*() {
       const actions = []
       for (const from of state.waiting) {
@@ -105,24 +105,24 @@ const makeHandlers = (definition: typeof Account): any => ({
       }
       return DgenServer.noReply({ paid: state.paid + state.waiting.length, waiting: [] }, actions)
     }),
-  Bad: (key: string) => Effect.die(new Error(`${key} cannot be handled`)),
-  Leave: (key: string, _: State, { tuid }: DgenServer.HandlerContext) =>
+  Poison: (key: string) => Effect.die(new Error(`${key} cannot be handled`)),
+  Terminate: (key: string, _: State, { tuid }: DgenServer.HandlerContext) =>
     Effect.map(recordEffect(definition, key, tuid), (actions) => DgenServer.noReply(DgenServer.terminate, actions))
 })
 
 const makeSideEffectHandlers = (definition: typeof Account, observed: Observations): Layer.Layer<any> =>
   Layer.merge(
     definition.layerActions({
-      Did: Effect.fnUntraced(function*({ number, till }, { id, tuid }) {
-        if (tuid[1] !== till) observed.problems.add(`an action of account ${till} was run with tuid ${tuid.join()}`)
-        if (number > 1 && !observed.done.has(`${till} ${number - 1}`)) {
-          observed.problems.add(`action ${number} of account ${till} started before the previous action had finished`)
+      Applied: Effect.fnUntraced(function*({ number, account }, { id, tuid }) {
+        if (tuid[1] !== account) observed.problems.add(`an action of account ${account} was run with tuid ${tuid.join()}`)
+        if (number > 1 && !observed.done.has(`${account} ${number - 1}`)) {
+          observed.problems.add(`action ${number} of account ${account} started before the previous action had finished`)
         }
-        observed.runs.push({ server: `account ${till}`, number, id })
+        observed.runs.push({ server: `account ${account}`, number, id })
         // Take long enough for other actions to queue up behind this one.
         yield* Effect.sleep((yield* Random.next) * 5_000)
         if ((yield* Random.next) < 0.2) return yield* Effect.fail("injected failure")
-        observed.done.add(`${till} ${number}`)
+        observed.done.add(`${account} ${number}`)
       })
     }),
     definition.layerLocked({
@@ -147,8 +147,8 @@ export const serve = (observed: Observations, isHosted: boolean, options: { read
         ...options
       }).pipe(Layer.provide(makeSideEffectHandlers(HostedAccount as any, observed)))
     )).pipe(Effect.andThen(Effect.never), Effect.scoped, Effect.retry(retryOnBackendError), Effect.provide(tenant))
-    : Effect.forEach(Array.from({ length: ACCOUNT_COUNT }, (_, till) => till), (till) =>
-      Account.start(Account.behaviour({ init, handlers: makeHandlers(Account) }), { ...running, ...options, tuid: makeTuid(till) }))
+    : Effect.forEach(Array.from({ length: ACCOUNT_COUNT }, (_, account) => account), (account) =>
+      Account.start(Account.behaviour({ init, handlers: makeHandlers(Account) }), { ...running, ...options, tuid: makeTuid(account) }))
       .pipe(
         Effect.andThen(Effect.never),
         Effect.scoped,
@@ -157,12 +157,12 @@ export const serve = (observed: Observations, isHosted: boolean, options: { read
         Effect.provide(tenant)
       )
 
-const makeClient = (isHosted: boolean, till: number) =>
-  (isHosted ? HostedAccount.client({ tuid: makeTuid(till) }) : Account.client({ tuid: makeTuid(till) })) as ReturnType<
+const makeClient = (isHosted: boolean, account: number) =>
+  (isHosted ? HostedAccount.client({ tuid: makeTuid(account) }) : Account.client({ tuid: makeTuid(account) })) as ReturnType<
     typeof Account.client
   >
 
-const kinds = ["Pay", "Work", "Note", "Later", "Bad", "Leave"] as const
+const kinds = ["Pay", "Work", "Note", "Later", "Poison", "Terminate"] as const
 
 /** Returns whether an error is final, so that the call is not retried. */
 const isFinal = (tag: string): boolean => ["DeadLettered", "IdempotencyKeyReused"].includes(tag)
@@ -174,12 +174,12 @@ const MAX_RETRIES = 40
 export const send = (observed: Observations, isHosted: boolean, count: number) =>
   Effect.gen(function*() {
     for (let i = 0; i < count; i++) {
-      const till = i % ACCOUNT_COUNT
+      const account = i % ACCOUNT_COUNT
       const kind = kinds[i % kinds.length]!
       const key = `${kind}-${i}`
       // Only hosted servers terminate, because terminating a started server would also end its handle.
-      if (kind === "Leave" && (!isHosted || till === PERMANENT_ACCOUNT)) continue
-      const client = yield* makeClient(isHosted, till)
+      if (kind === "Terminate" && (!isHosted || account === PERMANENT_ACCOUNT)) continue
+      const client = yield* makeClient(isHosted, account)
       const settled = yield* Effect.repeat(sendOnce(observed, client, kind, key), { until: (hasResult) => hasResult, times: MAX_RETRIES })
       if (!settled) observed.problems.add(`${key} was sent ${MAX_RETRIES} times without a final result`)
       yield* Effect.sleep((yield* Random.next) * 1_000)
@@ -193,7 +193,7 @@ const sendOnce = (
   key: string
 ) =>
   Effect.gen(function*() {
-    if (kind === "Note" || kind === "Leave") {
+    if (kind === "Note" || kind === "Terminate") {
       const exit = yield* Effect.exit(client.cast(kind, key, { idempotencyKey: key }))
       if (Exit.isSuccess(exit)) observed.acknowledged.add(key)
       else yield* Effect.sleep("1 second")
@@ -203,7 +203,7 @@ const sendOnce = (
     const timeout = 500 + (yield* Random.next) ** 2 * 90_000
     const calling = yield* Effect.forkChild(Effect.exit(client.call(kind, key, { idempotencyKey: key, timeout })))
     // A separate message triggers the deferred reply.
-    if (kind === "Later") yield* Effect.ignore(Effect.delay(client.cast("Answer"), "100 millis"))
+    if (kind === "Later") yield* Effect.ignore(Effect.delay(client.cast("SendReplies"), "100 millis"))
     const exit = yield* Fiber.join(calling)
     if (Exit.isSuccess(exit)) {
       observed.replies.set(key, (observed.replies.get(key) ?? new Set()).add(exit.value))
@@ -225,17 +225,17 @@ export const settle = (world: World, observed: Observations, isHosted: boolean) 
     return yield* Effect.gen(function*() {
       const definition = isHosted ? HostedAccount as unknown as typeof Account : Account
       // Send all outstanding deferred replies.
-      for (let till = 0; till < ACCOUNT_COUNT; till++) yield* (yield* makeClient(isHosted, till)).cast("Answer")
+      for (let account = 0; account < ACCOUNT_COUNT; account++) yield* (yield* makeClient(isHosted, account)).cast("SendReplies")
       const counts = Tenant.transact(Admin.durableActions.counts(definition))
       for (let waited = 0; waited < SETTLING_MILLIS; waited += 5_000) {
         yield* Effect.sleep("5 seconds")
         const { pending, running } = yield* counts
         let waits = pending + running
-        for (let till = 0; till < ACCOUNT_COUNT; till++) waits += yield* (yield* makeClient(isHosted, till)).queueLength
+        for (let account = 0; account < ACCOUNT_COUNT; account++) waits += yield* (yield* makeClient(isHosted, account)).queueLength
         if (waits === 0 && waited > 30_000) break
       }
       const read = (kind: string) => Tenant.transact(Transaction.getRange([kind]))
-      const [effects, requested] = yield* Effect.all([read("effect"), read("asked")])
+      const [effects, requested] = yield* Effect.all([read("effect"), read("requested")])
       const storedResults: Array<readonly [key: string, answer: string]> = []
       for (const key of observed.replies.keys()) {
         const i = Number(key.split("-")[1])
@@ -246,7 +246,7 @@ export const settle = (world: World, observed: Observations, isHosted: boolean) 
         ])
       }
       const { prefix } = yield* CurrentTenant
-      const outboxKeys = new OutboxKeys(prefix, "Till")
+      const outboxKeys = new OutboxKeys(prefix, "Account")
       const outboxRows = yield* Tenant.transact(
         Effect.flatMap(
           CurrentAttempt,
@@ -274,7 +274,7 @@ export const check = (observed: Observations, final: Effect.Success<ReturnType<t
   for (const key of observed.acknowledged) {
     if (!effects.has(key)) problems.push(`${key} was acknowledged but had no effect`)
   }
-  for (const key of effects) if (key.startsWith("Bad")) problems.push(`${key} took effect although its handler always crashes`)
+  for (const key of effects) if (key.startsWith("Poison")) problems.push(`${key} took effect although its handler always crashes`)
   for (const [key, reply] of final.kept) {
     if (!observed.replies.get(key)!.has(reply)) problems.push(`the stored result of ${key} is ${reply}, which no caller received`)
   }

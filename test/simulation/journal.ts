@@ -31,7 +31,7 @@ export class Journal extends DgenServer.Service<Journal>()("Journal", {
     Urgent: DgenServer.cast({ payload: Schema.String }),
     Note: DgenServer.cast({ payload: Schema.String })
   },
-  actions: { Did: Schema.String }
+  actions: { Applied: Schema.String }
 }) {}
 
 type State = {
@@ -90,7 +90,7 @@ const append = (state: State, id: string, how: typeof Entry.Type["how"], batch: 
   entries: [...state.entries, { id, how, batch }]
 })
 
-const appliedActions = (id: string) => [Journal.action("Did", id)]
+const appliedActions = (id: string) => [Journal.action("Applied", id)]
 
 const makeBehaviour = (observed: Observations) => {
   const batch = Effect.map(CurrentAttempt, (tx) => {
@@ -176,7 +176,7 @@ export const serve = (observed: Observations, options: DgenServer.Options, { pri
       Effect.scoped,
       Effect.retry(retryOnBackendError),
       Effect.provide(Journal.layerActions({
-        Did: (id, state) => Effect.sync(() => void observed.actions.push({ instance, id, state }))
+        Applied: (id, state) => Effect.sync(() => void observed.actions.push({ instance, id, state }))
       })),
       Effect.provide(makeLockedHandlers(observed)),
       Effect.provide(Tenant.layer(["journal"]))

@@ -8,7 +8,7 @@ import { CurrentTenant } from "../../src/internal/tenant/service.ts"
 import type { World } from "../../src/testing/Simulation.ts"
 import { retryOnBackendError } from "./retry.ts"
 
-export class Target extends DgenServer.Service<Target>()("Doomed", {
+export class Target extends DgenServer.Service<Target>()("Target", {
   state: Schema.Struct({ count: Schema.Int, text: Schema.String }),
   messages: {
     Count: DgenServer.call({ success: Schema.Int }),
@@ -40,10 +40,10 @@ export interface Observations {
 
 export const makeObservations = (): Observations => ({ waits: [], started: 0, killBegin: Infinity, killEnd: Infinity })
 
-const tenant = Tenant.layer(["doomed"])
+const tenant = Tenant.layer(["target"])
 
 const start = (options: DgenServer.Options) =>
-  Target.start(behaviour, { tuid: ["Doomed"], lockTimeout: "10 seconds", ...options }).pipe(
+  Target.start(behaviour, { tuid: ["Target"], lockTimeout: "10 seconds", ...options }).pipe(
     Effect.retry(retryOnBackendError)
   )
 
@@ -101,7 +101,7 @@ export const settle = (world: World) =>
     yield* world.stopFaults
     yield* Effect.sleep("1 minute")
     const { prefix } = yield* CurrentTenant
-    const keys = new ServerKeys(prefix, ["Doomed"], { name: "Doomed", hosted: false })
+    const keys = new ServerKeys(prefix, ["Target"], { name: "Target", hosted: false })
     const rows = Tenant.transact(
       Effect.flatMap(
         CurrentAttempt,

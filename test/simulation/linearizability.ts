@@ -7,7 +7,7 @@ import { DgenServer, Tenant } from "effect-dgen"
 import * as Check from "../../src/testing/Check.ts"
 import { retryOnBackendError } from "./retry.ts"
 
-export class Container extends DgenServer.Service<Container>()("Shelf", {
+export class Container extends DgenServer.Service<Container>()("Container", {
   state: Schema.Struct({ register: Schema.Int, queue: Schema.Array(Schema.Int) }),
   messages: {
     /** Replies with the previous value. */
@@ -84,19 +84,19 @@ const call = (observed: Observations, run: Call, caller: number, count: number) 
 /** Runs a server. If `caller` is set, the process also makes inline calls. */
 export const serve = (observed: Observations, consumeK: number, caller: number | undefined) =>
   Effect.gen(function*() {
-    const container = yield* Container.start(behaviour, { tuid: ["Shelf"], consumeK })
+    const container = yield* Container.start(behaviour, { tuid: ["Container"], consumeK })
     if (caller !== undefined) yield* call(observed, container.call as Call, caller, 10)
     return yield* Effect.never
   }).pipe(
     Effect.scoped,
     Effect.retry(retryOnBackendError),
-    Effect.provide(Tenant.layer(["shelf"]))
+    Effect.provide(Tenant.layer(["container"]))
   )
 
 /** Runs a client. */
 export const send = (observed: Observations, caller: number) =>
   Effect.flatMap(Container.client(), (container) => call(observed, container.call as Call, caller, 10)).pipe(
-    Effect.provide(Tenant.layer(["shelf"]))
+    Effect.provide(Tenant.layer(["container"]))
   )
 
 /** Returns the violated invariants. */

@@ -12,10 +12,10 @@ import { retryOnBackendError } from "./retry.ts"
 
 const THRESHOLD = 3
 
-export class Processor extends DgenServer.Service<Processor>()("Sieve", {
+export class Processor extends DgenServer.Service<Processor>()("Processor", {
   state: Schema.Array(Schema.String),
   messages: {
-    Sift: DgenServer.cast({ payload: Schema.String }),
+    Process: DgenServer.cast({ payload: Schema.String }),
     Ask: DgenServer.call({ payload: Schema.String })
   }
 }) {}
@@ -57,7 +57,7 @@ const makeBehaviour = (observed: Observations) =>
   Processor.behaviour({
     init: Effect.succeed([]),
     handlers: {
-      Sift: (id, state, { attempt }) => Effect.as(recordAttempt(observed)(id, attempt), DgenServer.noReply([...state, id])),
+      Process: (id, state, { attempt }) => Effect.as(recordAttempt(observed)(id, attempt), DgenServer.noReply([...state, id])),
       Ask: (id, state, { attempt }) => Effect.as(recordAttempt(observed)(id, attempt), DgenServer.reply(undefined, [...state, id]))
     }
   })
@@ -65,7 +65,7 @@ const makeBehaviour = (observed: Observations) =>
 /** Runs the server until its process ends. */
 export const serve = (observed: Observations, consumeK: number) =>
   Effect.gen(function*() {
-    yield* Processor.start(makeBehaviour(observed), { tuid: ["Sieve"], consumeK, deadLetterThreshold: THRESHOLD })
+    yield* Processor.start(makeBehaviour(observed), { tuid: ["Processor"], consumeK, deadLetterThreshold: THRESHOLD })
     return yield* Effect.never
   }).pipe(
     Effect.scoped,
@@ -76,7 +76,7 @@ export const serve = (observed: Observations, consumeK: number) =>
         if (attempts !== THRESHOLD) observed.problems.push(`${payload} was dead-lettered after ${attempts} attempts`)
       })
     )),
-    Effect.provide(Tenant.layer(["sieve"]))
+    Effect.provide(Tenant.layer(["processor"]))
   )
 
 /** Runs a sender. Every fourth message is a poison message. */
@@ -88,7 +88,7 @@ export const send = (observed: Observations, sender: string, count: number) =>
     for (let i = 0; i < count; i++) {
       const id = i % 4 === 1 ? `poison-${sender}-${i}` : `${sender}-${i}`
       const exit = yield* Effect.exit(
-        i % 3 === 1 ? processor.call("Ask", id, { timeout: "3 minutes" }) : processor.cast("Sift", id)
+        i % 3 === 1 ? processor.call("Ask", id, { timeout: "3 minutes" }) : processor.cast("Process", id)
       )
       if (Exit.isSuccess(exit)) {
         if (!isPoison(id)) ordered.push(id)
@@ -101,7 +101,7 @@ export const send = (observed: Observations, sender: string, count: number) =>
       observed.poison.add(id)
       if (!isPoison(id)) observed.problems.push(`${id} was dead-lettered but is not a poison message`)
     }
-  }).pipe(Effect.provide(Tenant.layer(["sieve"])))
+  }).pipe(Effect.provide(Tenant.layer(["processor"])))
 
 /** Stops the faults, waits until all messages are handled, and returns the state and the dead letters. */
 export const settle = (world: World, observed: Observations) =>
@@ -118,7 +118,7 @@ export const settle = (world: World, observed: Observations) =>
         letters: letters.map(({ attempts, payload }) => ({ attempts, id: payload as string })),
         count: yield* Tenant.transact(DgenQueue.deadLetterCount(Processor.queue()))
       }
-    }).pipe(Effect.provide(Tenant.layer(["sieve"])))
+    }).pipe(Effect.provide(Tenant.layer(["processor"])))
   })
 
 /** Returns the violated invariants. */

@@ -10,14 +10,14 @@ import { CurrentTenant } from "../../src/internal/tenant/service.ts"
 import { Counter, host, test, makeTuid } from "./counters.ts"
 
 const serverKeys = (tuid: ReadonlyArray<string | number>) =>
-  Effect.map(CurrentTenant, ({ prefix }) => new ServerKeys(prefix, tuid, { name: "Bee", hosted: true }))
+  Effect.map(CurrentTenant, ({ prefix }) => new ServerKeys(prefix, tuid, { name: "Counter", hosted: true }))
 
 describe("the reconciler", () => {
   test("the reconciler finds servers that have queued messages but no ready marker", (world) =>
     Effect.gen(function*() {
       const counters = yield* Effect.forEach([0, 1, 2], (counter) => Counter.client({ tuid: makeTuid(counter) }))
       for (const [counter, client] of counters.entries()) {
-        yield* client.cast("Fly")
+        yield* client.cast("Increment")
         const { ref } = yield* serverKeys(makeTuid(counter))
         yield* Tenant.transact(Effect.map(CurrentAttempt, (tx) => tx.clear(ref.readyKey)))
       }
@@ -31,7 +31,7 @@ describe("the reconciler", () => {
   test("the reconciler finds timers that have no alarm", (world) =>
     Effect.gen(function*() {
       const counter = yield* Counter.client({ tuid: makeTuid(1) })
-      yield* counter.castLater("Fly", { delay: "1 second" })
+      yield* counter.castLater("Increment", { delay: "1 second" })
       const { ref } = yield* serverKeys(makeTuid(1))
       yield* Tenant.transact(Effect.map(CurrentAttempt, (tx) => {
         tx.clearRange(ref.indexes.alarmKey(0, ref.tuid), ref.indexes.alarmKey(1e14, ref.tuid))
@@ -45,10 +45,10 @@ describe("the reconciler", () => {
     Effect.gen(function*() {
       for (let other = 10; other < 40; other++) {
         const client = yield* Counter.client({ tuid: makeTuid(other) })
-        yield* client.castLater("Fly", { delay: "36500 days" })
+        yield* client.castLater("Increment", { delay: "36500 days" })
       }
       const counter = yield* Counter.client({ tuid: makeTuid(1) })
-      yield* counter.castLater("Fly", { every: "10 seconds", id: "often" })
+      yield* counter.castLater("Increment", { every: "10 seconds", id: "often" })
       yield* moveTimerAhead(365 * 86_400_000)
       yield* world.spawn("host", host)
       yield* Effect.sleep("10 minutes")
@@ -66,7 +66,7 @@ const moveTimerAhead = (millis: number) =>
       const record = Rows.decodeIdRecord(yield* tx.get(id))!
       const rows = yield* tx.getRange(
         keys.timers,
-        new ServerKeys(tx.prefix, makeTuid(2), { name: "Bee", hosted: true }).prefix
+        new ServerKeys(tx.prefix, makeTuid(2), { name: "Counter", hosted: true }).prefix
       )
       const [row] = Rows.assemble(keys, rows.slice(0, 1), true)
       const position = { ...record.position!, due: record.position!.due + millis }

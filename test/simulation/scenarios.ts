@@ -107,7 +107,7 @@ const journal = (name: string, faults: Faults): Scenario =>
 const poison = (name: string, faults: Faults): Scenario =>
   scenario({
     name,
-    tenant: "sieve",
+    tenant: "processor",
     faults,
     makeObservations: Poison.makeObservations,
     check: Poison.check,
@@ -122,7 +122,7 @@ const poison = (name: string, faults: Faults): Scenario =>
 const callers = (name: string, faults: Faults, all: boolean): Scenario =>
   scenario({
     name,
-    tenant: "desk",
+    tenant: "responder",
     faults,
     makeObservations: Callers.makeObservations,
     program: Effect.fnUntraced(function*(world, observed) {
@@ -143,7 +143,7 @@ const callers = (name: string, faults: Faults, all: boolean): Scenario =>
 const kill = (name: string, faults: Faults): Scenario =>
   scenario({
     name,
-    tenant: "doomed",
+    tenant: "target",
     faults,
     makeObservations: Kill.makeObservations,
     check: Kill.check,
@@ -160,7 +160,7 @@ const kill = (name: string, faults: Faults): Scenario =>
 const linearizability = (name: string, faults: Faults): Scenario =>
   scenario({
     name,
-    tenant: "shelf",
+    tenant: "container",
     faults,
     makeObservations: Linearizability.makeObservations,
     check: Linearizability.check,
@@ -243,7 +243,7 @@ const jobs = (name: string, faults: Faults, isSteady: boolean): Scenario =>
 const hosting = (name: string, faults: Faults, host = Hosting.host): Scenario =>
   scenario({
     name,
-    tenant: "ward",
+    tenant: "ledger",
     faults,
     makeObservations: Hosting.makeObservations,
     check: (observed: Hosting.Observations, found: Effect.Success<ReturnType<typeof Hosting.settle>>) => Hosting.check(observed, found),
@@ -254,7 +254,7 @@ const hosting = (name: string, faults: Faults, host = Hosting.host): Scenario =>
       yield* world.spawn("host one", host(observed, { consumeK: 1 }), RESTART)
       yield* world.spawn("host two", host(observed, { ...small, consumeK: 7 }), RESTART)
       yield* world.spawn("host three", host(observed, { maxLocked: 1 }), RESTART)
-      yield* world.spawn("guest", Hosting.transientHosts(observed), RESTART)
+      yield* world.spawn("transient", Hosting.transientHosts(observed), RESTART)
       yield* world.spawn("tick", Hosting.setTick, RESTART)
       yield* Effect.forkScoped(Hosting.watch(observed))
       yield* awaitAll(world, {
@@ -269,7 +269,7 @@ const hosting = (name: string, faults: Faults, host = Hosting.host): Scenario =>
 const idempotency = (name: string, faults: Faults, isHosted: boolean): Scenario =>
   scenario({
     name,
-    tenant: "tills",
+    tenant: "accounts",
     faults,
     makeObservations: Idempotency.makeObservations,
     check: (observed: Idempotency.Observations, found: Effect.Success<ReturnType<typeof Idempotency.settle>>) => Idempotency.check(observed, found),
@@ -285,23 +285,23 @@ const idempotency = (name: string, faults: Faults, isHosted: boolean): Scenario 
   })
 
 export const scenarios: ReadonlyArray<Scenario> = [
-  journal("all", allFaults),
-  journal("survivors", noCrashes),
+  journal("journal", allFaults),
+  journal("journal-no-crashes", noCrashes),
   poison("poison", allFaults),
-  poison("poison-survivors", noCrashes),
+  poison("poison-no-crashes", noCrashes),
   callers("callers", { ...noCrashesOrPauses, death: 0.001 }, false),
-  callers("patience", knownCommitsOnly, true),
+  callers("call-timeouts", knownCommitsOnly, true),
   kill("kill", noCrashesOrPauses),
-  linearizability("linear", allFaults),
+  linearizability("linearizability", allFaults),
   contention("contention"),
-  competingConsumers("rivals"),
+  competingConsumers("competing-consumers"),
   hosting("hosting", allFaults),
   hosting("hosting-clocks", allFaults, Hosting.hostWithClockJumps),
-  hosting("hosting-survivors", noCrashes),
-  idempotency("tills", allFaults, false),
-  idempotency("tills-survivors", noCrashes, false),
-  idempotency("tills-hosted", allFaults, true),
-  idempotency("tills-hosted-survivors", noCrashes, true),
+  hosting("hosting-no-crashes", noCrashes),
+  idempotency("idempotency", allFaults, false),
+  idempotency("idempotency-no-crashes", noCrashes, false),
+  idempotency("idempotency-hosted", allFaults, true),
+  idempotency("idempotency-hosted-no-crashes", noCrashes, true),
   jobs("jobs", allFaults, false),
   jobs("jobs-steady", { conflict: 0.05, commitUnknown: 0.03, lostWatch: 0.1, spuriousWatch: 0.1 }, true)
 ]

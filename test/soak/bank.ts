@@ -36,7 +36,7 @@ export class Account extends DgenServer.Service<Account>()("Account", {
     /** Like `Fragile`, but under the lock. It is a call, so it can also run inline. */
     FragileLocked: DgenServer.call({ payload: Schema.String, locks: true }),
     Break: DgenServer.cast(),
-    Mend: DgenServer.cast()
+    Repair: DgenServer.cast()
   }
 }) {}
 
@@ -61,7 +61,7 @@ const behaviour = Account.behaviour({
         : DgenServer.noReply({ ...state, applied: [...state.applied, id] }),
     FragileLocked: (_, state) => DgenServer.lock(state),
     Break: (_, state) => DgenServer.noReply({ ...state, isBroken: true }),
-    Mend: (_, state) => DgenServer.noReply({ ...state, isBroken: false })
+    Repair: (_, state) => DgenServer.noReply({ ...state, isBroken: false })
   }
 })
 
@@ -147,7 +147,7 @@ export const operate = (options: DgenServer.Options) =>
       const account = yield* Account.client({ tuid: makeTuid(round % ACCOUNTS.length) })
       yield* account.cast("Break")
       yield* Effect.sleep("30 millis")
-      yield* account.cast("Mend")
+      yield* account.cast("Repair")
       yield* requeueDeadLetters
       if (round % 5 === 0) {
         // The manifest is missing until some process has started an account.
@@ -168,7 +168,7 @@ export const operate = (options: DgenServer.Options) =>
 /** Repairs all accounts and waits until they have no queued messages or dead letters. The servers must be running. */
 export const settleBank = Effect.gen(function*() {
   const accounts = yield* Effect.forEach(ACCOUNTS, (account) => Account.client({ tuid: makeTuid(account) }))
-  yield* Effect.forEach(accounts, (account) => account.castAll([["Mend"], ["Next"]]))
+  yield* Effect.forEach(accounts, (account) => account.castAll([["Repair"], ["Next"]]))
   for (let isIdle = false; !isIdle;) {
     yield* Effect.sleep("50 millis")
     const lengths = yield* Effect.forEach(accounts, (account) => account.queueLength)

@@ -25,7 +25,7 @@ class Acknowledged extends Map<string, number | undefined> {
 
 class Rejected extends Set<string> {
   override add(id: string): this {
-    report({ _tag: "Refused", id })
+    report({ _tag: "Rejected", id })
     return this
   }
 }
@@ -58,7 +58,7 @@ process.on("disconnect", () => process.exit(1))
 const bankObservations: BankObservations = {
   accepted: new (class extends Set<string> {
     override add(id: string): this {
-      report({ _tag: "Taken", id })
+      report({ _tag: "Accepted", id })
       return this
     }
   })(),
@@ -88,7 +88,7 @@ const otherRoleProgram = ({ name, role, store }: Assignment) => {
       )
     case "operator":
       return Effect.provide(restartForever(operate(options)), backend)
-    case "foreign":
+    case "external":
       // Opens and closes the store repeatedly.
       return Effect.forever(
         Effect.provide(count(name, (count) => report({ _tag: "Counted", count })), Layer.fresh(backend))

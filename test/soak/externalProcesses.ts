@@ -2,7 +2,7 @@
 import { Effect } from "effect"
 import { Tenant, Transaction } from "effect-dgen"
 
-export const EXTERNAL_TENANT = ["foreign"]
+export const EXTERNAL_TENANT = ["external"]
 
 const decodeCount = (bytes: Uint8Array | undefined): number =>
   bytes === undefined ? 0 : new DataView(bytes.buffer, bytes.byteOffset).getInt32(0, true)

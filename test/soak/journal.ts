@@ -17,7 +17,7 @@ export class Journal extends DgenServer.Service<Journal>()("Journal", {
     Slow: DgenServer.call({ payload: Schema.String, success: Schema.Int, locks: true }),
     Urgent: DgenServer.cast({ payload: Schema.String })
   },
-  actions: { Did: Schema.String }
+  actions: { Applied: Schema.String }
 }) {}
 
 /** The observations of one run, recorded outside the store. */
@@ -51,7 +51,7 @@ const append = (state: State, id: string, locked: boolean): State => ({
   entries: [...state.entries, { id, locked }]
 })
 
-const appliedActions = (id: string) => [Journal.action("Did", id)]
+const appliedActions = (id: string) => [Journal.action("Applied", id)]
 
 const behaviour = Journal.behaviour({
   init: Effect.succeed({ entries: [], notes: 0, urgent: [] }),
@@ -76,7 +76,7 @@ export const serve = (observed: Observations, options: DgenServer.Options) =>
     return yield* Effect.never
   }).pipe(
     Effect.retry({ while: (error) => BackendError.isBackendError(error) }),
-    Effect.provide(Journal.layerActions({ Did: (id) => Effect.sync(() => void observed.actions.push(id)) })),
+    Effect.provide(Journal.layerActions({ Applied: (id) => Effect.sync(() => void observed.actions.push(id)) })),
     Effect.provide(Journal.layerLocked({
       Slow: (id) =>
         Effect.as(

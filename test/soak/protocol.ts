@@ -4,7 +4,7 @@
  * The role of a child process. It serves the journal (unbatched or batched), sends to it, or does both; runs the
  * accounts; administers them; or uses the store for a separate tenant.
  */
-export type Role = "server" | "batches" | "both" | "sender" | "bank" | "operator" | "foreign"
+export type Role = "server" | "batches" | "both" | "sender" | "bank" | "operator" | "external"
 
 /** The `consumeK` of each role's journal server, or `undefined` if the role runs none. */
 export const consumeKByRole: Readonly<Record<Role, number | undefined>> = {
@@ -14,7 +14,7 @@ export const consumeKByRole: Readonly<Record<Role, number | undefined>> = {
   sender: undefined,
   bank: undefined,
   operator: undefined,
-  foreign: undefined
+  external: undefined
 }
 
 /**
@@ -36,9 +36,9 @@ export interface Assignment {
 export type ChildEvent =
   | { readonly _tag: "Ready" }
   | { readonly _tag: "Acknowledged"; readonly id: string; readonly reply: number | undefined }
-  | { readonly _tag: "Refused"; readonly id: string }
+  | { readonly _tag: "Rejected"; readonly id: string }
   | { readonly _tag: "Acted"; readonly id: string }
   /** A fragile message was stored, or a caller received a ticket. */
-  | { readonly _tag: "Taken"; readonly id: string }
+  | { readonly _tag: "Accepted"; readonly id: string }
   | { readonly _tag: "Ticket"; readonly ticket: string }
   | { readonly _tag: "Counted"; readonly count: number }

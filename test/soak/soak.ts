@@ -28,7 +28,7 @@ import { LOCK_TIMEOUT, type ChildEvent, type Assignment, type Role } from "./pro
 import { backendLayer } from "./store.ts"
 
 /** The role of each process slot. */
-const ROLES: ReadonlyArray<Role> = ["server", "batches", "both", "sender", "bank", "bank", "operator", "foreign"]
+const ROLES: ReadonlyArray<Role> = ["server", "batches", "both", "sender", "bank", "bank", "operator", "external"]
 
 /** Number of preloaded processes that can replace killed ones, so that a kill does not wait for a process to load. */
 const SPARES = 3
@@ -180,11 +180,11 @@ class Processes {
         else sent.push(event.id)
         return
       }
-      case "Refused":
+      case "Rejected":
         return void rejected.add(event.id)
       case "Acted":
         return void actions.push(event.id)
-      case "Taken":
+      case "Accepted":
         return void this.bank.accepted.add(event.id)
       case "Ticket":
         return void this.bank.tickets.push(event.ticket)
