@@ -26,7 +26,7 @@ export interface Scenario {
   readonly run: (seed: number) => Effect.Effect<Outcome, SimulationStuck | Error>
 }
 
-const died = (history: ReadonlyArray<string>): boolean => history.some((line) => / dies | killed/.test(line))
+const died = (history: ReadonlyArray<string>): boolean => history.some((line) => / crashes at | is killed/.test(line))
 
 /** Runs the consistency check on a tenant and formats its findings. */
 const checkTenant = (tenant: string) =>
