@@ -1,5 +1,5 @@
 // @module-tag slow
-/** Looks come to their end beside a process that writes to the same file without a pause. */
+/** Tests that admin scans finish while another process writes continuously to the same SQLite file. */
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Layer, Stream } from "effect"
 import { Admin, SqliteBackend, Tenant } from "effect-dgen"
@@ -16,14 +16,14 @@ const busy = Effect.acquireRelease(
   Effect.callback<ChildProcess>((resume) => {
     const child = fork(path.join(import.meta.dirname, "busyChild.ts"), [filename, "busy"])
     child.once("message", () => resume(Effect.succeed(child)))
-    child.once("close", () => resume(Effect.die(new Error("the process ended too early"))))
+    child.once("close", () => resume(Effect.die(new Error("the writer process exited too early"))))
   }),
   (child) => Effect.sync(() => child.kill("SIGKILL"))
 )
 
-describe("beside a process that writes without a pause", () => {
+describe("admin scans with a concurrent writer", () => {
   it.live(
-    "servers, those that are stuck, a check and the command line come to their end",
+    "server listings, the consistency check and the CLI finish while another process writes continuously",
     () =>
       Effect.gen(function*() {
         yield* Tenant.transact(

@@ -1,6 +1,6 @@
 /**
- * A process that writes to a file of SQLite without a pause: `node busyChild.ts <filename> <tenant>`, until it is killed. It
- * counts in a server that nobody hosts, so each commit touches what others look at.
+ * Child process that writes continuously to a SQLite file until it is killed: `node busyChild.ts <filename> <tenant>`.
+ * It casts to a server that has no host, so every commit changes keys that the scans read.
  */
 import { Effect, Layer } from "effect"
 import { SqliteBackend, Tenant } from "effect-dgen"

@@ -1,4 +1,4 @@
-/** The server that a busy process writes to. */
+/** Server definition shared by the scan tests and `busyChild.ts`. */
 import { Schema } from "effect"
 import { DgenServer } from "effect-dgen"
 

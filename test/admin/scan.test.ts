@@ -1,4 +1,4 @@
-/** How many transactions a walk takes, and what it does where the store gives it short moments only. */
+/** Tests how many transactions a scan uses, and how it adapts when the store allows only short transactions. */
 import { assert, describe } from "@effect/vitest"
 import { Effect, Layer } from "effect"
 import { type Backend, BackendError, MemoryBackend, Tenant } from "effect-dgen"
@@ -11,10 +11,13 @@ import { Clerk } from "./busyServer.ts"
 const SERVERS = 500
 
 const tooOld = Effect.fail(
-  new BackendError.BackendError({ reason: new BackendError.TransactionTooOld({ message: "met another state" }) })
+  new BackendError.BackendError({ reason: new BackendError.TransactionTooOld({ message: "the read version is too old" }) })
 )
 
-/** A tenant of many servers, whose transactions are counted, and end after so many reads. */
+/**
+ * Creates a tenant with many servers. Its backend counts transactions and fails each transaction after `store.reads`
+ * reads.
+ */
 const counted = Effect.gen(function*() {
   for (let n = 0; n < SERVERS; n++) {
     yield* Tenant.transact(Clerk.castTx("Write", { text: "" }, { tuid: ["clerk", n] }))
@@ -41,9 +44,9 @@ const all = { scanLimit: Infinity, timeLimitMillis: 60_000, cursor: undefined }
 const test = (title: string, body: Effect.Effect<void, unknown, Tenant.Tenant>) =>
   itVirtual(title, () => Effect.provide(body, Tenant.layer(["walking"]).pipe(Layer.provide(MemoryBackend.layer))))
 
-describe("a walk over servers", () => {
+describe("server scans", () => {
   test(
-    "looks at many at a time, also when it wants few more",
+    "a scan reads many servers per transaction even if its limit is small",
     Effect.gen(function*() {
       const { store, tenant } = yield* counted
       const stuck = serverPageReader({ server: "Clerk", stuck: true, olderThan: 3_600_000 })
@@ -53,7 +56,7 @@ describe("a walk over servers", () => {
     })
   )
   test(
-    "gives no more rows than are wanted, and goes on behind them",
+    "a scan returns at most limit rows and resumes after the last returned row",
     Effect.gen(function*() {
       const { tenant } = yield* counted
       const seen: Array<string> = []
@@ -68,14 +71,14 @@ describe("a walk over servers", () => {
     })
   )
   test(
-    "becomes shorter until it comes through, misses none, and tries no page again and again",
+    "a scan shrinks its pages until they succeed, misses no server, and bounds its retries",
     Effect.gen(function*() {
       const { store, tenant } = yield* counted
       store.reads = 50
       const { items } = yield* collectPages(tenant, new AdaptivePageSize(1_000), serverPageReader(), { ...all, limit: Infinity })
       assert.strictEqual(items.length, SERVERS)
       assert.strictEqual(new Set(items.map(({ tuid }) => tuid.text)).size, SERVERS)
-      // a few servers come through at a time, and a page that is too long is tried three times
+      // Each successful transaction reads a few servers, and an oversized page is attempted three times.
       assert.isBelow(store.begun, SERVERS)
     })
   )

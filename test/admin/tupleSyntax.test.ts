@@ -1,4 +1,4 @@
-/** The text of a name, as the CLI and the dashboard show it, stands for that name and no other. */
+/** Tests that the text form of a name, as shown by the CLI and the dashboard, identifies exactly that name. */
 import { assert, it } from "@effect/vitest"
 import { Result } from "effect"
 import { Admin, Tuple } from "effect-dgen"
@@ -18,7 +18,7 @@ const NUMBERS: Tuple.Tuple = [
   Tuple.Float.fromBits(0x7fc00001)
 ]
 
-it("the text of a tuid is parsed back to the same tuid", () => {
+it("parseTuid returns the tuid that formatTuid formatted", () => {
   for (let seed = 1; seed <= 200; seed++) {
     for (const tuid of [NUMBERS, ...tuples(new SeededRandom(seed))]) {
       const text = Admin.formatTuid(tuid)
@@ -27,7 +27,7 @@ it("the text of a tuid is parsed back to the same tuid", () => {
   }
 })
 
-it("an argument that only resembles a number never names that number's job or server", () => {
+it("an argument that only resembles a number is parsed as a string", () => {
   for (const text of ["1.0", "1e3", "1.50", " 1", "1e999", "00000000000000000000012345678901234567890"]) {
     assert.strictEqual(parseElementArgument(text), text)
   }

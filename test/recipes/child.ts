@@ -1,4 +1,7 @@
-/** A process with one version of a program of a recipe: hosts its servers, and does to them what the test asks. */
+/**
+ * Child process that runs one application version of a recipe. It hosts the server and sends the messages that the test
+ * requests.
+ */
 import { Effect, Exit, Layer, References } from "effect"
 import { SqliteBackend, Tenant } from "effect-dgen"
 import { recipes } from "./definitions.ts"

@@ -1,4 +1,4 @@
-/** The recipes of docs/MIGRATIONS.md: of each the program before and after, as hosts of one definition. */
+/** The recipes of docs/MIGRATIONS.md. Each has an old and a new application version, which host the same definition. */
 import { Effect, Layer, Schema } from "effect"
 import { DgenServer } from "effect-dgen"
 
@@ -6,10 +6,10 @@ const String = Schema.String
 const text = { payload: { text: String } }
 const Read = DgenServer.call({ success: Schema.Json })
 
-/** What the processes of a program do with messages, and with durable actions. */
+/** Message handlers by tag. */
 type Handlers = { readonly [tag: string]: (payload: any, state: any) => unknown }
 
-/** What durable actions did, told to the test by the process that ran them. */
+/** Reports a run of a durable action to the parent process. */
 const acted = (what: object) => Effect.sync(() => void process.send?.({ acted: what }))
 
 interface Program {
@@ -40,10 +40,10 @@ const add = ({ text }: { readonly text: string }, state: any) =>
 const Lines = Schema.Struct({ name: String, lines: Schema.Array(String) })
 const first = { name: "Ada Lovelace", lines: [] }
 
-/** Before: a state with a name and lines, of which each message adds one. */
+/** Returns the base version. Its state has a name and lines, and each `Add` appends a line. */
 const lines = (): Program => program(Lines, { Add: DgenServer.cast(text), Read }, { Add: add, Read: keep }, first)
 
-/** The same with a message more. */
+/** Returns the base version with an additional `Clear` message. */
 const clearing = (): Program =>
   program(
     Lines,
@@ -52,7 +52,7 @@ const clearing = (): Program =>
     first
   )
 
-/** The same with a durable action, which is asked for with each line. */
+/** Returns the base version with a durable action that each `Add` requests. */
 const telling = (): Program =>
   program(
     Lines,
@@ -68,7 +68,7 @@ const telling = (): Program =>
     { Tell: DgenServer.durable({ payload: text.payload }) }
   )
 
-/** After: another shape of the same, made by a step. */
+/** Returns a version whose state is migrated from the base version by `step`. */
 const shaped = <S extends Schema.Codec<any, any, never, never>>(
   schema: S,
   step: (old: typeof Lines.Type) => S["Type"],
@@ -82,7 +82,7 @@ const shaped = <S extends Schema.Codec<any, any, never, never>>(
   )
 
 export const recipes: { readonly [name: string]: { readonly old: () => Program; readonly new: () => Program } } = {
-  "an optional field of the state": {
+  "adding an optional state field": {
     old: lines,
     new: () =>
       program(
@@ -95,7 +95,7 @@ export const recipes: { readonly [name: string]: { readonly old: () => Program; 
         first
       )
   },
-  "a field that is added": {
+  "adding a required state field": {
     old: lines,
     new: () =>
       shaped(
@@ -104,7 +104,7 @@ export const recipes: { readonly [name: string]: { readonly old: () => Program; 
         (text, state) => ({ ...state, lines: [...state.lines, text] })
       )
   },
-  "a field that is removed": {
+  "removing a state field": {
     old: lines,
     new: () =>
       shaped(
@@ -113,7 +113,7 @@ export const recipes: { readonly [name: string]: { readonly old: () => Program; 
         (text, state) => ({ lines: [...state.lines, text] })
       )
   },
-  "a field that is renamed": {
+  "renaming a state field": {
     old: lines,
     new: () =>
       shaped(
@@ -122,7 +122,7 @@ export const recipes: { readonly [name: string]: { readonly old: () => Program; 
         (text, state) => ({ ...state, items: [...state.items, text] })
       )
   },
-  "a field that is split": {
+  "splitting a state field": {
     old: lines,
     new: () =>
       shaped(
@@ -134,7 +134,7 @@ export const recipes: { readonly [name: string]: { readonly old: () => Program; 
         (text, state) => ({ ...state, lines: [...state.lines, text] })
       )
   },
-  "a field of another type": {
+  "changing the type of a state field": {
     old: lines,
     new: () =>
       shaped(
@@ -143,12 +143,12 @@ export const recipes: { readonly [name: string]: { readonly old: () => Program; 
         (text, state) => ({ ...state, lines: { ...state.lines, [text]: (state.lines[text] ?? 0) + 1 } })
       )
   },
-  "a new kind of message": {
+  "adding a message": {
     old: lines,
     new: clearing
   },
-  "a kind of message that goes": { old: clearing, new: lines },
-  "a new field of a payload": {
+  "removing a message": { old: clearing, new: lines },
+  "adding a payload field": {
     old: lines,
     new: () =>
       program(
@@ -162,9 +162,9 @@ export const recipes: { readonly [name: string]: { readonly old: () => Program; 
         first
       )
   },
-  "a renamed field of a payload": {
+  "renaming a payload field": {
     old: lines,
-    // both are sent, both are read
+    // The new version sends and reads both field names.
     new: () =>
       program(
         Lines,
@@ -173,7 +173,7 @@ export const recipes: { readonly [name: string]: { readonly old: () => Program; 
         first
       )
   },
-  "more in an answer": {
+  "adding a reply field": {
     old: () =>
       program(
         Lines,
@@ -197,9 +197,9 @@ export const recipes: { readonly [name: string]: { readonly old: () => Program; 
         first
       )
   },
-  "a new durable action": {
+  "adding a durable action": {
     old: lines,
     new: telling
   },
-  "a durable action that goes": { old: telling, new: lines }
+  "removing a durable action": { old: telling, new: lines }
 }

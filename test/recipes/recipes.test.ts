@@ -1,7 +1,8 @@
 // @module-tag slow
 /**
- * The recipes of docs/MIGRATIONS.md: the old and the new program in two processes beside each other, on one file, and back
- * again. Each process hosts the servers, so that either may handle what the other sends.
+ * Tests the recipes of docs/MIGRATIONS.md. The old and the new application version run in two processes on one SQLite
+ * file, and then the new version is rolled back. Both processes host the server, so either can handle a message from
+ * the other.
  */
 import { type ChildProcess, fork } from "node:child_process"
 import * as path from "node:path"
@@ -30,7 +31,7 @@ const start = (filename: string, recipe: string, version: "old" | "new"): Promis
   const waiting = new Map<number, { readonly done: (value: any) => void; readonly failed: (error: Error) => void }>()
   let numbers = 0
   return new Promise((resolve, reject) => {
-    child.once("exit", (code) => reject(new Error(`${version} ended with ${code}`)))
+    child.once("exit", (code) => reject(new Error(`the ${version} version exited with code ${code}`)))
     child.on("message", (message: any) => {
       if (message.ready) {
         resolve({
@@ -58,42 +59,46 @@ const stop = ({ child }: Program): Promise<void> =>
     child.kill("SIGKILL")
   })
 
-/** A program that steps back lets the other one take the server up. */
+/** Call options that allow enough time for one version to back off and the other to take over the server. */
 const patient = { timeout: "1 minute" }
 
 const read = ({ ask }: Program): Promise<any> => ask("call", "Read", patient)
 const write = ({ ask }: Program, text: string): Promise<any> => ask("cast", "Add", { text })
 
 const recipe = (name: string, test: (filename: string) => Promise<void>) =>
-  it(name, () => test(path.join(temporaryFolder(), "recipes.db")), 120_000)
+  it(`${name} works during a rolling deploy and after a rollback`, () => test(path.join(temporaryFolder(), "recipes.db")), 120_000)
 
-/** What each state is after the old program has written a line, the new one another, and the old one a third. */
+/**
+ * Expected state of each recipe after the old version, the new version and the old version again have each added a
+ * line.
+ */
 const states: { readonly [name: string]: unknown } = {
-  "an optional field of the state": { name: "Ada Lovelace", lines: ["1", "2", "3"] },
-  "a field that is added": { name: "Ada Lovelace", lines: ["1", "2", "3"], currency: "EUR" },
-  "a field that is removed": { lines: ["1", "2", "3"] },
-  "a field that is renamed": { name: "Ada Lovelace", items: ["1", "2", "3"] },
-  "a field that is split": { first: "Ada", last: "Lovelace", lines: ["1", "2", "3"] },
-  "a field of another type": { name: "Ada Lovelace", lines: { 1: 1, 2: 1, 3: 1 } }
+  "adding an optional state field": { name: "Ada Lovelace", lines: ["1", "2", "3"] },
+  "adding a required state field": { name: "Ada Lovelace", lines: ["1", "2", "3"], currency: "EUR" },
+  "removing a state field": { lines: ["1", "2", "3"] },
+  "renaming a state field": { name: "Ada Lovelace", items: ["1", "2", "3"] },
+  "splitting a state field": { first: "Ada", last: "Lovelace", lines: ["1", "2", "3"] },
+  "changing the type of a state field": { name: "Ada Lovelace", lines: { 1: 1, 2: 1, 3: 1 } }
 }
 
-describe("a recipe for states:", () => {
+describe("state migration recipes", () => {
   for (const [name, expected] of Object.entries(states)) {
     recipe(name, async (filename) => {
       const old = await start(filename, name, "old")
       await write(old, "1")
       assert.deepStrictEqual(await read(old), { name: "Ada Lovelace", lines: ["1"] })
-      // the new one beside it: the old one steps back from what it cannot read
+      // Rolling deploy: the old version backs off from a state that it cannot decode.
       const young = await start(filename, name, "new")
       await write(young, "2")
       await write(old, "3")
       const both = await read(young)
-      if (name.startsWith("an optional")) assert.deepInclude(both, expected as object)
+      if (name.startsWith("adding an optional")) assert.deepInclude(both, expected as object)
       else assert.deepStrictEqual(both, expected)
-      // back again: what the old one can read goes on, everything else waits for the new one, and nothing is lost
+      // Rollback: the old version continues if it can decode the state. Otherwise the message waits for the new
+      // version.
       await stop(young)
       await write(old, "4")
-      if (name.startsWith("an optional")) assert.deepInclude(await read(old), { lines: ["1", "2", "3", "4"] })
+      if (name.startsWith("adding an optional")) assert.deepInclude(await read(old), { lines: ["1", "2", "3", "4"] })
       const again = await start(filename, name, "new")
       const last = await read(again)
       assert.include(JSON.stringify(last), "4")
@@ -102,34 +107,34 @@ describe("a recipe for states:", () => {
   }
 })
 
-describe("a recipe for messages:", () => {
-  recipe("a new kind of message", async (filename) => {
-    const name = "a new kind of message"
+describe("message migration recipes", () => {
+  recipe("adding a message", async (filename) => {
+    const name = "adding a message"
     const old = await start(filename, name, "old")
     await write(old, "1")
     const young = await start(filename, name, "new")
     await young.ask("cast", "Clear")
     await write(old, "2")
     assert.deepInclude(await read(old), { lines: ["2"] })
-    // one that only the new program knows waits for it, with what is behind it
+    // A message that only the new version declares waits for that version, and so do the messages behind it.
     await young.ask("cast", "Clear")
     await stop(young)
     await write(old, "3")
     const again = await start(filename, name, "new")
     assert.deepInclude(await read(again), { lines: ["3"] })
   })
-  recipe("a kind of message that goes", async (filename) => {
-    const name = "a kind of message that goes"
+  recipe("removing a message", async (filename) => {
+    const name = "removing a message"
     const old = await start(filename, name, "old")
     await write(old, "1")
     await old.ask("cast", "Clear")
-    // nobody sends it any more, and none waits
+    // From here on, no process sends `Clear` and no `Clear` is queued.
     assert.deepInclude(await read(old), { lines: [] })
     const young = await start(filename, name, "new")
     await write(young, "2")
     await write(old, "3")
     assert.deepInclude(await read(young), { lines: ["2", "3"] })
-    // back again, where it is still known
+    // After the rollback, the old version still handles `Clear`.
     await stop(young)
     await old.ask("cast", "Clear")
     await write(old, "4")
@@ -137,14 +142,14 @@ describe("a recipe for messages:", () => {
   })
   for (
     const [name, payload, lines] of [
-      ["a new field of a payload", { text: "2", times: 2 }, ["1", "2"]],
-      ["a renamed field of a payload", { text: "2", line: "2" }, ["1", "2"]]
+      ["adding a payload field", { text: "2", times: 2 }, ["1", "2"]],
+      ["renaming a payload field", { text: "2", line: "2" }, ["1", "2"]]
     ] as const
   ) {
     recipe(name, async (filename) => {
       const old = await start(filename, name, "old")
       await write(old, "1")
-      // a timer of the old program is sent while the new one runs, too
+      // A timer that the old version sets can fire while the new version is running.
       await old.ask("castLater", "Add", { text: "later" }, { delay: "1 second" })
       const young = await start(filename, name, "new")
       await young.ask("cast", "Add", payload)
@@ -156,8 +161,8 @@ describe("a recipe for messages:", () => {
       while (!(await read(old)).lines.includes("later")) await new Promise((resolve) => setImmediate(resolve))
     })
   }
-  recipe("more in an answer", async (filename) => {
-    const name = "more in an answer"
+  recipe("adding a reply field", async (filename) => {
+    const name = "adding a reply field"
     const old = await start(filename, name, "old")
     await write(old, "1")
     const young = await start(filename, name, "new")
@@ -170,13 +175,13 @@ describe("a recipe for messages:", () => {
   })
 })
 
-describe("a recipe for durable actions:", () => {
-  recipe("a new durable action", async (filename) => {
-    const name = "a new durable action"
+describe("durable action migration recipes", () => {
+  recipe("adding a durable action", async (filename) => {
+    const name = "adding a durable action"
     const old = await start(filename, name, "old")
     await write(old, "1")
     const young = await start(filename, name, "new")
-    // whichever program handles it: the old one asks for nothing
+    // Either version can handle the message, but only the new version requests the action.
     while (young.acted.length === 0) await write(young, "2")
     assert.deepStrictEqual(young.acted[0], { tag: "Tell", payload: { text: "2" } })
     await stop(young)
@@ -184,16 +189,16 @@ describe("a recipe for durable actions:", () => {
     assert.include((await read(old)).lines, "3")
     assert.deepStrictEqual(old.acted, [])
   })
-  recipe("a durable action that goes", async (filename) => {
-    const name = "a durable action that goes"
+  recipe("removing a durable action", async (filename) => {
+    const name = "removing a durable action"
     const old = await start(filename, name, "old")
     await write(old, "1")
-    // none waits
+    // Waits until the pending action has run.
     while (old.acted.length === 0) await read(old)
     const young = await start(filename, name, "new")
     await write(young, "2")
     await write(old, "3")
-    // whichever program handled them: what was asked for is run by the one that knows it
+    // Either version can handle these messages. The old version runs any action that it requested.
     assert.deepInclude(await read(young), { lines: ["1", "2", "3"] })
     await stop(young)
     await write(old, "4")

@@ -1,7 +1,4 @@
-/**
- * Looking at a tenant and putting it in order, without the definitions of what lies there. Run on every backend. The
- * servers are the bank's clerks of this file, started and hosted; the jobs are letters.
- */
+/** Tests the `Admin` operations, which inspect and repair a tenant without access to the application's definitions. */
 import { assert, describe } from "@effect/vitest"
 import { Deferred, Effect, Layer, Redacted, Schema, Stream } from "effect"
 import { Admin, DgenServer, Jobs, Tenant, type Transaction, Tuple } from "effect-dgen"
@@ -21,7 +18,7 @@ const options = {
     Write: DgenServer.cast({ payload }),
     Read: DgenServer.call({ success: Schema.Array(Schema.String) }),
     Bare: DgenServer.cast(),
-    /** Dies until a test mends it. */
+    /** Crashes until a test sets `bug.isFixed`. */
     Fail: DgenServer.cast({ payload }),
     Work: DgenServer.cast({ payload, locks: true })
   }
@@ -44,7 +41,7 @@ const handlers: any = {
   Read: (_: void, state: State) => DgenServer.reply(state.lines, state),
   Bare: (_: void, state: State) => DgenServer.noReply(wrote(state, "bare")),
   Fail: ({ text }: any, state: State) =>
-    mended.is ? Effect.succeed(DgenServer.noReply(wrote(state, text))) : Effect.die(new Error("it fails")),
+    mended.is ? Effect.succeed(DgenServer.noReply(wrote(state, text))) : Effect.die(new Error("handler failed")),
   Work: (_: any, state: State) => DgenServer.lock(state)
 }
 const init = Effect.succeed({ lines: [], pins: {} })
@@ -92,9 +89,9 @@ const Letters = Jobs.make("letters", {
 storeSuite((store, backend) => {
   const test = makeTests(backend, "inspect")
   for (const [kind, { client, name, run }] of Object.entries(kinds)) {
-    describe(`${store}: looking at a ${kind} server`, () => {
+    describe(`${store}: admin operations on a ${kind} server`, () => {
       test(
-        "shows it in lists and closely, with what is redacted hidden whatever is asked for",
+        "Admin lists a server and returns its details, and hides redacted values under any options",
         Effect.gen(function*() {
           yield* run()
           const clerk = yield* client
@@ -142,7 +139,7 @@ storeSuite((store, backend) => {
         })
       )
       test(
-        "hides values where no record of the definition is, unless they are asked for, and wakes nobody",
+        "without a manifest, Admin hides values unless they are requested, and rejects a cast without writing",
         Effect.gen(function*() {
           yield* Effect.scoped(run())
           const clerk = yield* client
@@ -162,13 +159,13 @@ storeSuite((store, backend) => {
           assert.strictEqual(refused._tag, "DefinitionUnknown")
           assert.include(String(refused.message), "Start or host one of its servers")
           assert.deepStrictEqual(yield* scan(tuid), before)
-          // who starts or hosts it writes the record anew
+          // Starting or hosting the server writes the manifest again.
           yield* Effect.scoped(inTenant(yield* otherTenantLayer)(run()))
           assert.strictEqual((yield* look(Admin.servers.get(name, tuid))).state?._tag, "Shown")
         })
       )
       test(
-        "pages through what waits, and shows each message once",
+        "Admin.servers.queue pages through the queue and returns each message once",
         Effect.gen(function*() {
           yield* Effect.scoped(run())
           const clerk = yield* client
@@ -193,7 +190,7 @@ storeSuite((store, backend) => {
         })
       )
       test(
-        "shows dead letters, puts them back and deletes them",
+        "Admin lists, requeues and removes dead letters",
         Effect.gen(function*() {
           mended.is = false
           yield* Effect.gen(function*() {
@@ -213,7 +210,7 @@ storeSuite((store, backend) => {
               letters.map(({ payload }) => payload._tag === "Shown" && payload.value),
               ["a", "b", "c", "d"].map((text) => ({ text, pin: "<redacted>" }))
             )
-            assert.include(letters[0]!.cause, "it fails")
+            assert.include(letters[0]!.cause, "handler failed")
             mended.is = true
             yield* look(Admin.deadLetters.requeue(name, tuid, letters[1]!.id))
             yield* until(clerk.call("Read"), (lines) => lines.includes("b"))
@@ -234,7 +231,7 @@ storeSuite((store, backend) => {
         })
       )
       test.slow(
-        "puts dead letters back once that die again",
+        "Admin.deadLetters.requeueAll requeues each dead letter once, even if it is dead-lettered again",
         Effect.gen(function*() {
           mended.is = false
           yield* run({ deadLetterThreshold: 1 })
@@ -246,7 +243,7 @@ storeSuite((store, backend) => {
         })
       )
       test(
-        "shows a lock with its message, breaks it, and the message runs again",
+        "Admin shows a lock with its message, and the message runs again after unlock",
         Effect.gen(function*() {
           yield* run()
           const clerk = yield* client
@@ -259,24 +256,24 @@ storeSuite((store, backend) => {
           assert.strictEqual(detail.queueLength, 2)
           assert.include((yield* row({ olderThan: 0 }))!.stuck, "longLock")
           assert.isTrue(yield* look(Admin.servers.unlock(name, tuid)))
-          // it goes to the end of the queue, and is locked again with one more attempt
+          // The message moves to the end of the queue and then locks the server again, with one more attempt recorded.
           yield* until(row(), (found) => found?.lock?.attempts === 1)
           assert.deepStrictEqual(yield* clerk.state.pipe(Effect.map((state) => state?.lines)), ["behind"])
         })
       )
       test(
-        "casts, kills, and says what is not there",
+        "Admin casts to a server, rejects invalid casts, kills the server, and then fails with ServerNotFound",
         Effect.gen(function*() {
           yield* run()
           const clerk = yield* client
           const other = yield* otherTenantLayer
           if (kind === "started") yield* until(row(), (found) => found !== undefined)
-          yield* inTenant(other)(look(Admin.servers.cast(name, tuid, "Write", { text: "by hand" }, { create: true })))
-          yield* until(clerk.call("Read"), (lines) => lines.includes("by hand"))
+          yield* inTenant(other)(look(Admin.servers.cast(name, tuid, "Write", { text: "manual" }, { create: true })))
+          yield* until(clerk.call("Read"), (lines) => lines.includes("manual"))
           yield* inTenant(other)(look(Admin.servers.cast(name, tuid, "Bare", undefined, { idempotencyKey: "once" })))
           yield* inTenant(other)(look(Admin.servers.cast(name, tuid, "Bare", undefined, { idempotencyKey: "once" })))
           yield* until(row(), (found) => found?.queueLength === 0)
-          assert.deepStrictEqual(yield* clerk.call("Read"), ["by hand", "bare"])
+          assert.deepStrictEqual(yield* clerk.call("Read"), ["manual", "bare"])
           const [key] = (yield* look(Admin.servers.idempotencyKeys(name, tuid))).items
           assert.deepInclude(key, { idempotencyKey: "once", state: "completed", tag: "Bare" })
           const refusals: ReadonlyArray<readonly [string, unknown, string]> = [
@@ -304,7 +301,7 @@ storeSuite((store, backend) => {
         })
       )
       test(
-        "shows timers, and takes them away",
+        "Admin lists and cancels timers",
         Effect.gen(function*() {
           yield* run()
           const clerk = yield* client
@@ -325,9 +322,9 @@ storeSuite((store, backend) => {
     })
   }
 
-  describe(`${store}: looking at many servers`, () => {
+  describe(`${store}: server listings, invalid arguments and corrupt rows`, () => {
     test(
-      "pages through all, says how many it looked at, and misses and repeats none",
+      "Admin.servers.list returns each server once across pages and reports the number of servers scanned",
       Effect.gen(function*() {
         const clerks = Array.from({ length: 60 }, (_, i) => ["many", i])
         yield* Effect.forEach(
@@ -361,7 +358,7 @@ storeSuite((store, backend) => {
       })
     )
     test(
-      "refuses what is no option, tuid or cursor, and changes nothing",
+      "Admin rejects an invalid option, tuid or cursor and changes no row",
       Effect.gen(function*() {
         const refused = (effect: Effect.Effect<unknown, any, any>) =>
           Effect.map(Effect.flip(look(effect as any)), (error: any) => `${error._tag} ${error.option}`)
@@ -395,7 +392,7 @@ storeSuite((store, backend) => {
       })
     )
     test(
-      "shows damage as damage",
+      "Admin reports corrupt rows as damaged, and can still kill their server",
       Effect.gen(function*() {
         yield* Effect.scoped(Effect.provide(
           Clerk.start(behaviours.started, { tuid, consume: false }),
@@ -433,16 +430,16 @@ storeSuite((store, backend) => {
     )
   })
 
-  describe(`${store}: looking at jobs`, () => {
+  describe(`${store}: admin operations on jobs`, () => {
     const add = (id: Tuple.Element, at?: number) =>
       look(Letters.add(id, { to: `${String(id)}@b`, code: Redacted.make("top") }, { scheduledAt: at }))
-    const fail = Letters.layerWorker(() => Effect.die(new Error("no stamp")), { maxAttempts: 1 })
+    const fail = Letters.layerWorker(() => Effect.die(new Error("delivery failed")), { maxAttempts: 1 })
     test(
-      "shows types and jobs, with what is redacted hidden",
+      "Admin lists job types and jobs, and hides redacted values",
       Effect.gen(function*() {
         yield* add("a")
         yield* add(["b", 1], Date.parse("2100-01-01"))
-        // A producer writes the record only if its data has secrets.
+        // A producer writes the manifest only if its data has secrets.
         yield* look(Jobs.make("notes", { data: Schema.String }).add("a", "text"))
         const hidden = yield* look(Admin.jobs.get("notes", "a"))
         assert.strictEqual(hidden.data._tag, "Hidden")
@@ -463,7 +460,7 @@ storeSuite((store, backend) => {
         const [a, b] = [...first.items, ...second.items]
         assert.deepInclude(json(a), { state: "dead", attempts: 1, id: { text: "\"a\"", json: "a" } })
         assert.deepInclude(a!.data, { value: { to: "a@b", code: "<redacted>" } })
-        assert.include(a!.error, "no stamp")
+        assert.include(a!.error, "delivery failed")
         assert.deepInclude(b, { state: "pending", id: { text: "[\"b\",1]", json: ["b", 1] } })
         assert.deepStrictEqual(yield* look(Admin.jobs.get("letters", ["b", 1], { values: true })), b)
         assert.strictEqual((yield* Effect.flip(look(Admin.jobs.get("letters", "c"))))._tag, "JobNotFound")
@@ -471,7 +468,7 @@ storeSuite((store, backend) => {
       })
     )
     test(
-      "runs them again, removes one and many, pauses their type",
+      "Admin requeues and removes jobs, singly and in bulk, and pauses and resumes their type",
       Effect.gen(function*() {
         yield* Effect.forEach(["a", "b", "c"], (id) => add(id))
         yield* Effect.scoped(Effect.andThen(
@@ -496,7 +493,7 @@ storeSuite((store, backend) => {
       })
     )
     test(
-      "makes room for who waits when it removes a running job of a limited type",
+      "removing a running job of a type with maxRunning lets a pending job start",
       Effect.gen(function*() {
         const One = Jobs.make("one", { data: Schema.Int, maxRunning: 1 })
         yield* look(One.add("a", 1))
@@ -517,7 +514,7 @@ storeSuite((store, backend) => {
       })
     )
     test(
-      "shows schedules, and resets them",
+      "Admin lists, pauses, resumes and resets schedules",
       Effect.gen(function*() {
         yield* Layer.build(Letters.layerCron("nightly", {
           cron: "0 3 * * *",

@@ -1,6 +1,6 @@
 /**
- * The check of a tenant finds each kind of damage that is made by hand, and nothing where nothing is damaged. Run on every
- * backend. Damage is written past all that the library knows of its keys.
+ * Tests that the consistency check finds each kind of corruption and reports nothing for a healthy tenant. The tests
+ * corrupt rows by writing directly to the backend.
  */
 import { assert, describe } from "@effect/vitest"
 import { Deferred, Effect, Layer, Schema, Stream } from "effect"
@@ -38,7 +38,7 @@ const handlers: any = {
     DgenServer.noReply({ ...state, lines: { ...state.lines, [text]: 1 }, long: text === "long" ? long : "" }),
   Ask: ({ text }: any, state: State) => DgenServer.reply(text === "long" ? long : text, state),
   Later: (_: any, state: State, { from }: any) => DgenServer.noReply({ ...state, from: [from] }),
-  Fail: () => Effect.die(new Error("it fails")),
+  Fail: () => Effect.die(new Error("handler failed")),
   Work: (_: any, state: State) => DgenServer.lock(state)
 }
 const init = Effect.succeed({ lines: {}, long: "", from: [] })
@@ -69,10 +69,10 @@ const findings = Effect.map(Stream.runCollect(Admin.tenants.check()), (found) =>
 const shown = ({ kind, scope, problem }: Admin.Finding) => `${scope} ${kind}: ${problem}`
 const healthy = Effect.map(findings, (found) => assert.deepStrictEqual(found.map(shown), []))
 
-/** Where the library's rows of the tenant lie. */
+/** Prefix of the library's rows in the current tenant. */
 const library = Effect.map(CurrentTenant, ({ prefix }) => Tuple.pack([1], prefix))
 
-/** The first row under a prefix of a tuple. */
+/** Returns the rows under a tuple prefix, and asserts that there is at least one. */
 const rowAt = (under: Uint8Array, ...elements: Tuple.Tuple) => {
   const prefix = Tuple.pack(elements, under)
   return Effect.map(rowsUnder(prefix), (rows) => {
@@ -82,8 +82,8 @@ const rowAt = (under: Uint8Array, ...elements: Tuple.Tuple) => {
 }
 
 /**
- * What lies in the tenant while programs run, put back when they have ended: so nobody mends what a test damages, and no
- * lock and no lease is given back before.
+ * Runs `program`, takes a snapshot of the tenant before its scope closes, and restores the snapshot afterwards. The
+ * tenant then still has its locks and leases, and no running process can repair the rows that a test corrupts.
  */
 const frozen = <A, E, R>(program: Effect.Effect<A, E, R>) =>
   Effect.gen(function*() {
@@ -96,7 +96,7 @@ const frozen = <A, E, R>(program: Effect.Effect<A, E, R>) =>
     yield* healthy
   })
 
-/** Makes damage, looks what the check says of it, and mends it. */
+/** Applies the corrupting mutations, asserts that the check reports `expected`, and restores the rows. */
 const damaged = (
   what: string,
   expected: string,
@@ -128,9 +128,9 @@ storeSuite((store, backend) => {
   const test = makeTests(backend, "check")
 
   for (const [kind, { client, run }] of Object.entries(kinds)) {
-    describe(`${store}: a check of a ${kind} server`, () => {
+    describe(`${store}: consistency check of a ${kind} server`, () => {
       test(
-        "finds damage of each kind, and nothing before and after",
+        "the consistency check finds each kind of corruption in a server, and nothing in a healthy server",
         Effect.gen(function*() {
           const under = yield* library
           const server = Tuple.pack(["s", nameOf(kind), tuid], under)
@@ -210,7 +210,7 @@ storeSuite((store, backend) => {
           ]
           for (const [expected, make] of cases) yield* one(expected, make)
           yield* damaged(
-            "a lock's message",
+            "a missing lock message",
             "the lock's message is missing and has been lost",
             Effect.map(at("lock"), (rows) => rows.map(({ key }) => clear(key)))
           )
@@ -231,14 +231,14 @@ storeSuite((store, backend) => {
     })
   }
 
-  describe(`${store}: a check of jobs`, () => {
+  describe(`${store}: consistency check of jobs`, () => {
     const Letters = Jobs.make("letters", {
       data: Schema.String,
       maxAttempts: 1,
       maxRunningPerConcurrencyKey: 1
     })
     test(
-      "finds damage of each kind, and nothing before and after",
+      "the consistency check finds each kind of corruption in jobs, and nothing in healthy jobs",
       Effect.gen(function*() {
         const under = yield* library
         const type = Tuple.pack(["j", "letters"], under)
@@ -251,7 +251,7 @@ storeSuite((store, backend) => {
           yield* Layer.build(Letters.layerWorker(
             ({ data, id }) =>
               data === "dead"
-                ? Effect.die(new Error("no stamp"))
+                ? Effect.die(new Error("delivery failed"))
                 : id === "running"
                 ? Effect.andThen(Deferred.succeed(began, undefined), Effect.never)
                 : Effect.void,
@@ -267,7 +267,7 @@ storeSuite((store, backend) => {
           yield* until(counted, ({ running }) => running === 1)
           yield* Layer.build(Letters.layerCron("yearly", { cron: "0 0 1 1 *", data: () => "" }))
           yield* until(Tenant.transact(Admin.schedules.list("letters")), ({ items }) => items.length === 1)
-          // a worker looks at it once before it waits for a place of its key
+          // A job is parked only after a worker has tried to claim it.
           yield* until(parkedOf(type), (row) => row !== undefined)
         }))
         const first = (...elements: Tuple.Tuple) => Effect.map(rowAt(type, ...elements), (rows) => rows[0]!)
@@ -323,9 +323,9 @@ storeSuite((store, backend) => {
     }
   })
 
-  describe(`${store}: a check of durable actions`, () => {
+  describe(`${store}: consistency check of durable actions`, () => {
     test(
-      "finds damage of each kind, and nothing before and after",
+      "the consistency check finds each kind of corruption in an outbox, and nothing in a healthy outbox",
       Effect.gen(function*() {
         const under = yield* library
         const own = Tuple.pack(["a", "Desk"], under)
@@ -371,9 +371,8 @@ storeSuite((store, backend) => {
         for (const [expected, make] of cases) {
           yield* damaged(expected, expected, Effect.map(make, (mutation) => [mutation]))
         }
-        // a front of another server that names the same job
         yield* damaged(
-          "a front of another server",
+          "an outbox head of another server that refers to the same job",
           "durable action \"Send\" does not belong to this server",
           Effect.map(first("head"), ({ value }) => [set(Tuple.pack(["head", ["clerk", 8]], own), value)])
         )
@@ -404,11 +403,11 @@ const parkedOf = (type: Uint8Array) =>
     (rows) => rows.find((row) => Buffer.from(row.key).includes("pending-parked"))
   )
 
-/** A head whose lock says nothing. */
+/** Returns a mutation that makes the lock in a header undecodable. */
 const spoiltHead = (row: Effect.Effect<Backend.KeyValue, unknown, any>) =>
   Effect.map(row, ({ key, value }): Backend.Mutation => {
     const spoilt = value.slice()
-    // the tag of the kind, or what is in its place
+    // Corrupts the message kind that is stored in the lock.
     const at = Buffer.from(spoilt).indexOf("cast")
     spoilt[at] = 0x78
     return set(key, spoilt)

@@ -1,4 +1,4 @@
-/** The dashboard over HTTP: every look, and every change that is asked for, on a store. Run on every backend. */
+/** Tests the dashboard's queries and mutations over HTTP against a store. */
 import { assert, describe } from "@effect/vitest"
 import { Effect, Layer } from "effect"
 import { Admin, Tenant } from "effect-dgen"
@@ -9,9 +9,9 @@ const rowOf = (n: number) =>
   Effect.map(Tenant.transact(Admin.servers.list({ prefix: ["cart", n] })), ({ items }) => items[0])
 
 storeSuite((store, backend) => {
-  describe(`${store}: a dashboard`, () => {
+  describe(`${store}: dashboard`, () => {
     test(
-      "shows what is there, page by page, and puts it in order",
+      "the dashboard pages through servers, jobs and schedules, and applies each admin operation",
       Effect.gen(function*() {
         yield* trouble()
         yield* letters()
@@ -57,11 +57,11 @@ storeSuite((store, backend) => {
           definition: "Cart",
           tuid: "[\"cart\",1]",
           tag: "Add",
-          payload: { note: "by hand" }
+          payload: { note: "manual" }
         })
         yield* until(
           Effect.flatMap(Cart.client({ tuid: ["cart", 1] }), (cart) => cart.state),
-          (state) => state?.notes.join() === "first,by hand"
+          (state) => state?.notes.join() === "first,manual"
         )
         yield* changed({ operation: "unlock", definition: "Cart", tuid: "[\"cart\",2]" })
         yield* changed({ operation: "kill", definition: "Cart", tuid: "[\"cart\",2]" })
@@ -80,7 +80,7 @@ storeSuite((store, backend) => {
         }
         const { schedules } = (yield* look("schedules")).json
         assert.deepInclude(schedules[0], { type: "\"letters\"", name: "daily", isPaused: false })
-        // the process that runs the schedule adds the requested job
+        // The process that runs the schedule adds the requested job asynchronously.
         const counts = yield* until(Tenant.transact(Letters.counts), ({ pending }) => pending > 2)
         assert.strictEqual(counts.pending, 3)
       }),
@@ -88,7 +88,7 @@ storeSuite((store, backend) => {
     )
 
     test(
-      "a request to delete whose id is missing or misspelt is rejected, and does not mean all",
+      "the dashboard rejects a remove request with a missing or misspelt id instead of removing everything",
       Effect.gen(function*() {
         yield* trouble()
         yield* letters()

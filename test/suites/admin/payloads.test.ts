@@ -1,4 +1,4 @@
-/** Messages that are cast without their definition are checked against its stored description. */
+/** Tests that `Admin.servers.cast` validates a payload against the stored description of its schema. */
 import { assert, describe } from "@effect/vitest"
 import { Effect, identity, Layer, Schema } from "effect"
 import { Admin, DgenServer, Tenant } from "effect-dgen"
@@ -29,7 +29,10 @@ const messages = {
 
 const tuid = ["main"]
 
-/** Starts one application version's server, which counts its casts, in a tenant layer of its own. */
+/**
+ * Starts a server that counts its casts, in a separate tenant layer. `declared` holds the messages of one application
+ * version.
+ */
 const start = (declared: object, consume: boolean) =>
   Effect.gen(function*() {
     const Importer: any = DgenServer.Service<any>()("Importer", { state: Schema.Int, messages: declared as any })
@@ -67,11 +70,11 @@ const INVALID: ReadonlyArray<readonly [tag: string, payload: unknown, says: RegE
 ]
 
 storeSuite((store, backend) => {
-  // virtual time would not wait for the dashboard, which reads its files and requests asynchronously
+  // Uses the live clock, because virtual time does not wait for the dashboard's asynchronous file and request reads.
   const test = makeTests(backend, "payloads", identity)
-  describe(`${store}: payloads that are cast without their definition`, () => {
+  describe(`${store}: payload validation in Admin.servers.cast`, () => {
     test(
-      "an invalid payload is rejected with its field and without its values, and nothing is sent",
+      "an invalid payload is not sent, and the error names the field but not its value",
       Effect.gen(function*() {
         yield* Effect.scoped(start(messages, false))
         const send = yield* dashboard(() => true)
@@ -101,7 +104,7 @@ storeSuite((store, backend) => {
     )
 
     test(
-      "a payload that only a custom filter rejects becomes a dead letter at once, and does not block the server",
+      "a payload that only a custom filter rejects is dead-lettered immediately and does not block the server",
       Effect.gen(function*() {
         const importer = yield* start(messages, true)
         yield* cast("Even", 1)
@@ -113,7 +116,7 @@ storeSuite((store, backend) => {
     )
 
     test(
-      "a payload that was checked against a newer application version waits for that version",
+      "a payload that was validated against a newer application version waits for that version",
       Effect.gen(function*() {
         const newer = { ...messages, Import: DgenServer.cast({ payload: { json: Schema.Int } }) }
         yield* start(messages, true)
@@ -130,7 +133,7 @@ storeSuite((store, backend) => {
     )
 
     test(
-      "a description that is too large to store does not affect the definition's other messages",
+      "a payload description that is too large to store does not affect the definition's other messages",
       Effect.gen(function*() {
         const incompressible = createHash("shake256", { outputLength: 100_000 }).digest("base64")
         const Huge = DgenServer.cast({ payload: Schema.String.check(Schema.isStartingWith(incompressible)) })

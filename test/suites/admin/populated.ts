@@ -1,4 +1,4 @@
-/** A tenant that has one of everything that an operator can name, and in which no process runs. */
+/** Fixture: a tenant that contains one object of each kind that an operator can name. No process runs in it. */
 import { Effect, Layer, Logger, Schema } from "effect"
 import { Admin, Backend, DgenServer, Jobs, Tenant, Tuple } from "effect-dgen"
 import { processesPrefix } from "../../../src/internal/tenant/layout.ts"
@@ -22,7 +22,7 @@ export const cartHost = Cart.layerHost(
 
 export const jobType = (name: string) => Jobs.make(name, { data: Schema.Null })
 
-/** Fills the tenant at `path`. Succeeds with the id of the dead letter of `Cart ["ada"]`. */
+/** Populates the tenant at `path`. Returns the id of the dead letter of `Cart ["ada"]`. */
 export const populate = (path: ReadonlyArray<string>) =>
   Effect.gen(function*() {
     yield* Layer.build(cartHost)
@@ -41,7 +41,7 @@ export const populate = (path: ReadonlyArray<string>) =>
     return page.items[0]!.id
   }).pipe(Effect.scoped, Effect.provide([Layer.fresh(Tenant.layer(path)), Logger.layer([])]))
 
-/** Every row in a range of the store, as hexadecimal text. */
+/** Returns every row in a key range as hexadecimal strings. */
 const rowsIn = ({ begin, end }: Tuple.KeyRange) =>
   Effect.flatMap(Backend.Backend, (backend) =>
     Effect.acquireUseRelease(
@@ -54,7 +54,9 @@ const rowsIn = ({ begin, end }: Tuple.KeyRange) =>
       )
     )
 
-/** Every row of the current tenant, except the commit markers that an open tenant layer keeps until it closes. */
+/**
+ * Returns every row of the current tenant, except the per-process rows (such as commit markers) of open tenant layers.
+ */
 export const tenantRows = Effect.flatMap(CurrentTenant, ({ prefix }) => {
   const processes = Buffer.from(processesPrefix(prefix)).toString("hex")
   return Effect.map(
@@ -63,5 +65,5 @@ export const tenantRows = Effect.flatMap(CurrentTenant, ({ prefix }) => {
   )
 })
 
-/** Every row of the store. */
+/** Returns every row of the store. */
 export const allRows = rowsIn({ begin: new Uint8Array(), end: Uint8Array.of(0xff) })

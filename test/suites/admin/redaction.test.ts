@@ -1,4 +1,6 @@
-/** Tools show no secret, whatever the schema and whichever application version wrote the value. */
+/**
+ * Tests that tools never show a secret, regardless of the schema and of the application version that wrote the value.
+ */
 import { assert, describe } from "@effect/vitest"
 import { Effect, Layer, Redacted, Schema } from "effect"
 import { Admin, DgenServer, DgenQueue, Jobs, Tenant } from "effect-dgen"
@@ -19,7 +21,7 @@ const user = { boss: { boss: null, name: "Grace", password }, name: "Ada", passw
 
 const tuid = ["ada"]
 
-/** One application version of the definition `Account`. Each of its handlers crashes. */
+/** Creates one application version of the definition `Account`. All of its handlers crash. */
 const version = (state: Schema.Codec<any, any>, payloads: Record<string, Schema.Codec<any, any>>, initial: unknown) => {
   const each = <A>(make: (payload: Schema.Codec<any, any>) => A) =>
     Object.fromEntries(Object.entries(payloads).map(([tag, payload]) => [tag, make(payload)]))
@@ -56,7 +58,7 @@ const assertRedacted = (text: string, visible: string) => {
   assert.include(text, visible)
 }
 
-/** Runs a worker until it has written the record of its job type. */
+/** Runs a worker until it has written the manifest of its job type. */
 const recordJobType = (data: Schema.Codec<any, any>) =>
   Effect.scoped(Effect.andThen(
     Layer.build(Jobs.make("signups", { data }).layerWorker(() => Effect.void)),
@@ -90,7 +92,7 @@ storeSuite((store, backend) => {
     )
 
     test(
-      "a message tag or a field that the stored description does not know is hidden",
+      "a message tag or field that is missing from the manifest is hidden",
       Effect.gen(function*() {
         const older = version(Named, { Set: Named }, { name: "Ada" })
         yield* older.start()
@@ -191,7 +193,7 @@ storeSuite((store, backend) => {
     )
 
     test(
-      "the dead letter of a rejected state omits the text of a check that can see a secret",
+      "the dead letter for an invalid state omits the message of a schema check that can read a secret",
       Effect.gen(function*() {
         const quoting = Schema.makeFilter((value: any) =>
           !JSON.stringify(value).includes("Grace") || `rejected ${Redacted.value([value].flat()[0].password)}`
@@ -227,7 +229,7 @@ storeSuite((store, backend) => {
     )
 
     test(
-      "a secret stays hidden after an older application version rewrites the stored description",
+      "a secret stays hidden after an older application version rewrites the manifest",
       Effect.gen(function*() {
         const value = { name: "Ada", password }
         const server = yield* version(WithPassword, { Set: WithPassword, Login: WithPassword }, value).start()

@@ -1,10 +1,13 @@
-/** Requests to a dashboard, handled without a socket. */
+/** Sends requests to a dashboard without a socket. */
 import { Effect, type Scope } from "effect"
 import { Dashboard } from "effect-dgen"
 import { HttpEffect, HttpRouter } from "effect/http"
 import { WRITE } from "../../dashboard/support.ts"
 
-/** A dashboard behind `authorize`. A request is a path to read, or the body of a change. */
+/**
+ * Creates a dashboard guarded by `authorize` and returns a function that sends a request to it. A string is the path of
+ * a query; an object is the body of a mutation.
+ */
 export const dashboard = Effect.fnUntraced(function*(authorize: (access: Dashboard.Access) => boolean) {
   const layer = Dashboard.layer({ authorize: (access) => Effect.succeed(authorize(access)) })
   const app = yield* HttpRouter.toHttpEffect(layer)

@@ -1,4 +1,4 @@
-/** Operations of `Admin` and requests of the dashboard that name something that does not exist. */
+/** Tests `Admin` operations and dashboard requests that name an object that does not exist. */
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Layer, Logger, type Scope, Stream } from "effect"
 import { Admin, type Backend, Tenant } from "effect-dgen"
@@ -37,7 +37,7 @@ const scheduleOperations = (type: string, name: string): ReadonlyArray<Operation
   [Admin.schedules.pause, Admin.schedules.resume, Admin.schedules.reset, Admin.schedules.remove, Admin.schedules.run]
     .map((operation) => transact<unknown, Effect.Error<ReturnType<typeof operation>>>(operation(type, name)))
 
-/** The error's tag, the name that it must suggest, and the operations that must fail so. */
+/** Returns the test cases: the expected error tag, the name that the error must suggest, and the operations to run. */
 const mistakes = (letter: string): ReadonlyArray<readonly [string, string, ReadonlyArray<Operation>]> => [
   ["NameNotFound", `"llm"`, [
     transact(Admin.jobs.pause("lmm")),
@@ -77,7 +77,7 @@ const mistakes = (letter: string): ReadonlyArray<readonly [string, string, Reado
 
 const ada = { definition: "Cart", tuid: `["ada"]` }
 
-/** Requests of the dashboard, each with the name that it misspells. */
+/** Dashboard requests with a misspelt name, each paired with the correct name. */
 const REQUESTS: ReadonlyArray<readonly [request: string | object, closest: string]> = [
   [`jobs?type="lmm"`, `"llm"`],
   ["servers?definition=Crat", `"Cart"`],
@@ -117,13 +117,13 @@ storeSuite((store, backend) => {
           }
         }
         assert.deepStrictEqual(yield* tenantRows, before)
-        // FoundationDB creates parent directories, but its fake does not
+        // FoundationDB creates parent directories, but the fake client does not.
         yield* Layer.build(Tenant.layer(["names"]))
         const below = yield* Effect.flip(Stream.runDrain(Admin.tenants.listAll({ under: ["names", "shpo 1"] })))
         assert.include(below.message, `The closest existing name is ["names","shop 1"]`)
       }))
 
-    test("tenantExists and tenants reject a path that Tenant.layer rejects", () =>
+    test("Admin.tenants.exists and Admin.tenants.listAll reject a path that Tenant.layer rejects", () =>
       Effect.gen(function*() {
         for (const path of [["\ud800"], ["names", ""], [1], "names", ["x".repeat(100_000)]] as Array<Array<string>>) {
           for (const read of [Effect.asVoid(Admin.tenants.exists(path)), Stream.runDrain(Admin.tenants.listAll({ under: path }))]) {
@@ -150,7 +150,7 @@ storeSuite((store, backend) => {
         assert.deepInclude(yield* Effect.flip(Admin.tenants.list({ cursor: "15" })), { option: "cursor" })
       }))
 
-    test("a suggestion is found among thousands of names", () =>
+    test("the closest name is suggested even among thousands of names", () =>
       Effect.gen(function*() {
         const Llm = jobType("llm")
         for (let from = 0; from < 1_500; from += 500) {
@@ -162,7 +162,7 @@ storeSuite((store, backend) => {
         assert.include(error.message, `The closest existing name is "job-777-done"`)
       }))
 
-    test("a cast with create creates a hosted server, and a job type's definition pauses it before any job exists", () =>
+    test("a cast with create creates a hosted server, and a job type can be paused through its definition before any job exists", () =>
       Effect.gen(function*() {
         yield* transact(jobType("unused").pause)
         yield* transact(Admin.jobs.resume("unused"))
@@ -173,7 +173,7 @@ storeSuite((store, backend) => {
         yield* until((yield* Cart.client({ tuid: ["new"] })).state, (count) => count === 1)
       }))
 
-    test("the dashboard answers 404 with the closest name, and changes no row", () =>
+    test("the dashboard responds to an unknown name with 404 and the closest name, and changes no row", () =>
       Effect.gen(function*() {
         const send = yield* dashboard(() => true)
         const before = yield* tenantRows
@@ -191,7 +191,7 @@ storeSuite((store, backend) => {
         assert.deepStrictEqual(yield* tenantRows, before)
       }))
 
-    test("the dashboard suggests no name that authorize does not let the requester read", () =>
+    test("the dashboard does not suggest a name that the requester is not authorized to read", () =>
       Effect.gen(function*() {
         const send = yield* dashboard(({ definition, isWrite, job, tuid }) =>
           isWrite || job?.type !== "llm" && !(definition === "Cart" && tuid?.[0] !== "aad")

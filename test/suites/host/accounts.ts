@@ -1,4 +1,7 @@
-/** A definition that can be made under any name, started or hosted, and a scan for the rows that its servers leave. */
+/**
+ * Fixture: a started or hosted definition with a configurable name, and a scan for the rows that its servers leave
+ * behind.
+ */
 import { Context, type Duration, Effect, Layer, Schema } from "effect"
 import { DgenServer, Tenant, Tuple } from "effect-dgen"
 import { inSubtree } from "../../../src/internal/encoding/tuple/ranges.ts"
@@ -18,7 +21,7 @@ const options = {
     Crash: DgenServer.cast(),
     /** Never replies. */
     Hang: DgenServer.call(),
-    /** Asks for two durable actions. */
+    /** Requests two durable actions. */
     Mail: DgenServer.call(),
     /** Runs `Settings.locked` under the lock, then appends a line. */
     Work: DgenServer.call({ locks: true }),
@@ -32,16 +35,16 @@ const options = {
 
 export interface Settings {
   readonly idempotencyRetention?: Duration.Input
-  /** The handler of the durable action. */
+  /** Handler of the durable action. */
   readonly send?: (text: string) => Effect.Effect<void>
-  /** What the locked handler of `Work` runs. */
+  /** Effect that the locked handler of `Work` runs. */
   readonly locked?: Effect.Effect<void>
 }
 
-/** The definition, and `open`, which gives a client of a server that runs until the scope closes. */
+/** Creates the definition. `open` runs a server until the scope closes and returns a client for it. */
 export const accounts = (name: string, hosted: boolean, settings: Settings = {}) => {
   const { idempotencyRetention = "1 day", locked = Effect.void, send = () => Effect.void } = settings
-  // Typed as hosted: both kinds have every operation that the tests use.
+  // The class is always typed as hosted, because both kinds support every operation that the tests use.
   class Account extends DgenServer.Service<Account>()(name, { ...options, idempotencyRetention, hosted: hosted as true }) {}
   const behaviour = Account.behaviour({
     init: Effect.succeed([]),
@@ -90,7 +93,7 @@ export const accounts = (name: string, hosted: boolean, settings: Settings = {})
 
 export type Accounts = ReturnType<typeof accounts>
 
-/** Whether a row exists once per process, definition or job type, however many servers there are. */
+/** Returns whether a row exists once per process, definition or job type, regardless of the number of servers. */
 const isShared = ([area, , kind]: Tuple.Tuple): boolean => {
   if (area === "d") return kind === "manifest" || kind === "watch"
   if (area === "a") return kind === "rows" || kind === "tag"
@@ -98,7 +101,7 @@ const isShared = ([area, , kind]: Tuple.Tuple): boolean => {
   return area === "h" || area === "reconciler"
 }
 
-/** The keys of all other rows of the tenant. */
+/** Returns the keys of the tenant's rows, excluding shared rows. */
 export const serverRows = Effect.gen(function*() {
   const { prefix } = yield* CurrentTenant
   return (yield* rowsUnder(prefix))

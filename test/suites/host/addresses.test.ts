@@ -1,4 +1,4 @@
-/** A server's address is its definition's name and its tuid: definitions that share a tuid share nothing else. */
+/** Tests that servers of different definitions are independent even if they have the same tuid. */
 import { assert, describe } from "@effect/vitest"
 import { Deferred, Effect, Fiber, Stream } from "effect"
 import { Admin, DgenQueue, Tenant, type Tuple } from "effect-dgen"
@@ -9,7 +9,10 @@ import { type Accounts, accounts } from "./accounts.ts"
 const tuid = ["ada"]
 const { transact } = Tenant
 
-/** Everything that `Admin` shows of a server, without the counters that a resting host resets. */
+/**
+ * Returns everything that `Admin` shows of a server, except the queue counters, which a host resets when the server is
+ * idle.
+ */
 const snapshot = (name: string) =>
   transact(Effect.all([
     Effect.map(Admin.servers.get(name, tuid), (server) => ({ ...server, pushed: 0, taken: 0 })),
@@ -36,7 +39,7 @@ storeSuite((store, backend) => {
   describe(`${store}: addresses`, () => {
     for (const [own, other] of KINDS) {
       test(
-        `no operation on a ${own} server reads or changes a ${other} server of another definition with its tuid`,
+        `no operation on a ${own} server reads or changes a ${other} server of another definition with the same tuid`,
         Effect.gen(function*() {
           const began = yield* Deferred.make<void>()
           const locked = Effect.andThen(Deferred.succeed(began, undefined), Effect.never)
@@ -64,8 +67,8 @@ storeSuite((store, backend) => {
           assert.isFalse(yield* transact(Admin.servers.unlock("Cart", tuid)))
           yield* transact(Admin.servers.cancelTimer("Cart", tuid, "same"))
           assert.strictEqual(yield* Admin.deadLetters.requeueAll("Cart", tuid), 1)
-          yield* transact(Admin.servers.cast("Cart", tuid, "Add", "by hand"))
-          assert.deepStrictEqual(yield* cart.call("Append", "last"), ["Cart", "by hand", "last"])
+          yield* transact(Admin.servers.cast("Cart", tuid, "Add", "manual"))
+          assert.deepStrictEqual(yield* cart.call("Append", "last"), ["Cart", "manual", "last"])
           assert.strictEqual(yield* transact(Admin.deadLetters.removeAll("Cart", tuid)), 1)
           assert.deepStrictEqual(yield* transact(DgenQueue.consume(carts.Account.queue({ tuid }), 10)), [])
           yield* cart.call("Close")
@@ -82,7 +85,7 @@ storeSuite((store, backend) => {
     }
 
     test(
-      "a locked handler can call the server of another definition with its own tuid",
+      "a locked handler can call a server of another definition that has the same tuid",
       Effect.gen(function*() {
         const mailboxes = accounts("Mailbox", false)
         yield* mailboxes.open(tuid)
@@ -94,7 +97,7 @@ storeSuite((store, backend) => {
     )
 
     test(
-      "a durable action does not wait for those of another definition's server with its tuid",
+      "a durable action does not wait for the outbox of another definition's server with the same tuid",
       Effect.gen(function*() {
         const sent: Array<string> = []
         const done = yield* Deferred.make<void>()
@@ -108,7 +111,7 @@ storeSuite((store, backend) => {
     )
 
     test(
-      "a definition name of 256 bytes works with the longest tuid and key, and a longer one is rejected",
+      "a definition name of 256 bytes works with the longest tuid and idempotency key, and a longer name is rejected",
       Effect.gen(function*() {
         const account = yield* accounts("n".repeat(256), false).open(["t".repeat(8_998)])
         yield* account.call("Close", { idempotencyKey: "\0".repeat(256) })

@@ -1,6 +1,6 @@
 /**
- * A process that hosts servers until it is ended: `node child.ts <store> <root> <consumeK>`. It sends a message when it does;
- * SIGTERM ends it in good order.
+ * Child process that hosts servers: `node child.ts <store> <root> <consumeK>`. It notifies its parent once its hosts
+ * are running, and shuts down gracefully on SIGTERM.
  */
 import { Effect, Layer, Logger } from "effect"
 import { hostLayer, makeObservations, tenant } from "../../simulation/hosting.ts"

@@ -1,4 +1,7 @@
-/** A terminated server leaves no row in its tenant. Retention periods are in `test/server/terminated.test.ts`. */
+/**
+ * Tests that a terminated server leaves no row in its tenant. `test/server/terminated.test.ts` covers retention
+ * periods.
+ */
 import { assert, describe } from "@effect/vitest"
 import { Deferred, Effect, Fiber, Stream } from "effect"
 import { Admin, Tenant, type Tuple } from "effect-dgen"
@@ -45,11 +48,11 @@ storeSuite((store, backend) => {
           const stale = yield* open(tuid)
           assert.deepStrictEqual(yield* stale.priorityCall("Append", "old"), ["old"])
           yield* (yield* there(tuid)).priorityCall("Close")
-          // The new incarnation has as many commits as the one that was cached.
+          // The new incarnation has the same number of commits as the cached incarnation.
           yield* (yield* there(tuid)).priorityCall("Append", "new")
           const next = yield* Effect.catchTag(
             stale.priorityCall("Append", "next"),
-            // A started handle ends if its consumer notices the termination first.
+            // The handle of a started server stops if its consumer detects the termination first.
             "ServerKilled",
             () => Effect.flatMap(open(tuid), (account) => account.priorityCall("Append", "next"))
           )
@@ -58,7 +61,7 @@ storeSuite((store, backend) => {
       )
 
       test(
-        `a lock holder from an earlier incarnation of a ${kind} server cannot commit under the new one's lock`,
+        `a lock owner from an earlier incarnation of a ${kind} server cannot commit under the lock of the new incarnation`,
         Effect.gen(function*() {
           const gates = { old: yield* Deferred.make<void>(), new: yield* Deferred.make<void>() }
           const holder = Effect.fnUntraced(function*(gate: Deferred.Deferred<void>) {

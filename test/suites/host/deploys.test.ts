@@ -1,4 +1,6 @@
-/** Hosts of an older version beside what a newer one sends: it waits, and nothing else does. Run on every backend. */
+/**
+ * Tests an older host that receives a message from a newer application version. Only that message's server is blocked.
+ */
 import { assert, describe } from "@effect/vitest"
 import { Effect, Layer, Schema } from "effect"
 import { DgenServer, DgenQueue, Tenant } from "effect-dgen"
@@ -34,9 +36,9 @@ const tuid = (basket: number) => ({ tuid: ["basket", basket] })
 storeSuite((name, backend) => {
   const test = makeTests(backend, "hosted deploys")
 
-  describe(`${name}: hosts of two versions`, () => {
+  describe(`${name}: hosts of two application versions`, () => {
     test(
-      "leave what theirs cannot read to the other, uncharged and in its place, and go on with the other servers",
+      "an older host leaves an undecodable message queued for a newer host, records no attempt, and keeps running other servers",
       Effect.gen(function*() {
         yield* Layer.build(Layer.fresh(old))
         const others = yield* otherTenantLayer

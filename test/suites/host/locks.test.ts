@@ -1,4 +1,6 @@
-/** Hosted servers under their locks, and the end of a host whose handlers run: as for servers that are started. */
+/**
+ * Tests locks of hosted servers, and host shutdown while handlers are running. Both must behave as for started servers.
+ */
 import { assert, describe } from "@effect/vitest"
 import { Deferred, Effect, Exit, Fiber, Layer, Option, Schedule, Schema, Scope } from "effect"
 import { Admin, DgenServer, DgenQueue, Tenant } from "effect-dgen"
@@ -34,7 +36,7 @@ interface Work {
   readonly tell?: (line: string) => Effect.Effect<void>
 }
 
-/** A host until its scope is closed, or the test's. */
+/** Runs a host until `close` is called or the test ends. */
 const host = (work: Work, options: DgenServer.HostOptions = {}) =>
   Effect.gen(function*() {
     const run = (attempt: number) => work.locked?.(attempt) ?? Effect.void
@@ -66,11 +68,11 @@ const seven = { tuid: ["stall", 7] }
 storeSuite((name, backend) => {
   const test = makeTests(backend, "hosted locks")
 
-  describe(`${name}: hosted servers under their locks`, () => {
+  describe(`${name}: locks of hosted servers`, () => {
     for (const [how, run] of Object.entries(stubborn)) {
       for (const way of ["queued", "inline"] as const) {
         test(
-          `a locked handler (${way}) that ${how} does not hold up the host's scope, and its message is not lost`,
+          `a locked handler (${way}) that ${how} does not block host shutdown, and its message is not lost`,
           Effect.gen(function*() {
             const begun = yield* Deferred.make<void>()
             const first = yield* host({ locked: () => Effect.andThen(Deferred.succeed(begun, undefined), run) })
@@ -89,7 +91,7 @@ storeSuite((name, backend) => {
         )
       }
       test(
-        `an action that ${how} does not hold up the host's scope`,
+        `an action that ${how} does not block host shutdown`,
         Effect.gen(function*() {
           const begun = yield* Deferred.make<void>()
           const first = yield* host({ tell: () => Effect.andThen(Deferred.succeed(begun, undefined), run) })
@@ -103,7 +105,7 @@ storeSuite((name, backend) => {
       )
     }
     test(
-      "a locked handler that ends in the grace period is committed",
+      "a locked handler that finishes within the host's shutdownGrace is committed",
       Effect.gen(function*() {
         const begun = yield* Deferred.make<void>()
         const go = yield* Deferred.make<void>()
@@ -120,7 +122,7 @@ storeSuite((name, backend) => {
       })
     )
     test(
-      "a locked handler that dies is tried again",
+      "a host retries a locked handler that crashes",
       Effect.gen(function*() {
         let runs = 0
         const die = Effect.suspend(() => {
@@ -135,7 +137,7 @@ storeSuite((name, backend) => {
       })
     )
     test(
-      "a locked handler that dies is tried again under the restart schedule, whatever comes meanwhile",
+      "a host retries a crashed locked handler on the restart schedule, even if another message arrives earlier",
       Effect.gen(function*() {
         let pauses = 0
         const go = yield* Deferred.make<void>()
@@ -161,7 +163,7 @@ storeSuite((name, backend) => {
       })
     )
     test(
-      "a locked handler that always dies makes a dead letter of its message",
+      "a host dead-letters a message whose locked handler always crashes",
       Effect.gen(function*() {
         yield* host({ locked: () => Effect.die(new Error("connection reset")) }, { deadLetterThreshold: 2 })
         const stall = yield* Stall.client(seven)
@@ -172,7 +174,7 @@ storeSuite((name, backend) => {
       })
     )
     test(
-      "an operator's unlock interrupts the locked handler, and the message is handled again",
+      "an operator's unlock interrupts a hosted server's locked handler, and the message is handled again",
       Effect.gen(function*() {
         const begun = yield* Deferred.make<void>()
         yield* host({
@@ -189,12 +191,13 @@ storeSuite((name, backend) => {
     )
     for (const from of ["an action", "a locked handler"]) {
       test(
-        `a call through the own queue from ${from} is refused at once`,
+        `a queued call from ${from} to its own hosted server fails immediately with WouldDeadlock`,
         Effect.gen(function*() {
           const asked = yield* Deferred.make<string>()
           const tenant = yield* otherTenantLayer
           const mine = yield* CurrentTenant
-          // a client of this very layer may run inline: another layer's goes through the queue, and is not found out
+          // The call must use the host's tenant layer. A call through another layer is enqueued without deadlock
+          // detection.
           const ask = Effect.gen(function*() {
             const stall = yield* Stall.client(seven)
             const exit = yield* Effect.exit(stall.call("Log"))

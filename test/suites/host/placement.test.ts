@@ -1,4 +1,4 @@
-/** Hosted servers: what wakes them, what is left of them at rest, and how hosts share them. Run on every backend. */
+/** Tests hosted servers: activation, the rows that an idle server keeps, and placement across hosts. */
 import { assert, describe } from "@effect/vitest"
 import { Context, Deferred, Duration, Effect, Exit, Fiber, Layer, Schema, Scope } from "effect"
 import { Admin, DgenServer, Tenant, type Tuple } from "effect-dgen"
@@ -31,7 +31,7 @@ class Cart extends DgenServer.Service<Cart>()("Cart", {
     Put: DgenServer.call({ payload: { sku: Schema.String }, success: Schema.Int }),
     Pay: DgenServer.call({ success: Schema.String, locks: true }),
     Give: DgenServer.cast({ payload: { sku: Schema.String, to: Schema.Int } }),
-    /** Fails after it has given: what it gave is taken back. */
+    /** Casts to another cart and then fails, so the cast is rolled back. */
     Regret: DgenServer.call({ payload: { sku: Schema.String, to: Schema.Int }, error: Refused }),
     Look: DgenServer.info()
   }
@@ -53,7 +53,7 @@ const behaviour = Cart.behaviour({
   }
 })
 
-/** What the locked handler of a test does. */
+/** Supplies the effect that the locked handler runs. */
 class Till extends Context.Service<Till, { readonly pay: Effect.Effect<void> }>()("test/Till") {}
 
 const locked = Cart.layerLocked({
@@ -66,7 +66,7 @@ const hosting = (options: DgenServer.HostOptions = {}, pay: Effect.Effect<void> 
     Layer.provide(Layer.succeed(Till, { pay }))
   )
 
-/** A host for as long as the test, or until its scope is closed. */
+/** Runs a host until `close` is called or the test ends. */
 const host = (options?: DgenServer.HostOptions, pay?: Effect.Effect<void>) =>
   Effect.gen(function*() {
     const scope = yield* Scope.fork(yield* Effect.scope)
@@ -87,7 +87,7 @@ storeSuite((name, backend) => {
 
   describe(`${name}: hosted servers`, () => {
     test(
-      "are made and run by any message, from a process that does not host them",
+      "a message from a process without a host creates and runs a hosted server",
       Effect.gen(function*() {
         yield* host()
         const items = yield* inTenant(yield* otherTenantLayer)(Effect.gen(function*() {
@@ -100,7 +100,7 @@ storeSuite((name, backend) => {
     )
 
     test(
-      "handle what was sent before there was a host",
+      "a hosted server handles messages that were sent before any host was running",
       Effect.gen(function*() {
         const cart = yield* Cart.client(seven)
         yield* cart.castAll([["Add", { sku: "ink" }], ["Add", { sku: "pen" }]])
@@ -110,7 +110,7 @@ storeSuite((name, backend) => {
     )
 
     test(
-      "send to themselves: what a message of their own leaves to do is done",
+      "a hosted server handles a message that it sends to itself",
       Effect.gen(function*() {
         yield* host()
         const cart = yield* Cart.client(seven)
@@ -121,7 +121,7 @@ storeSuite((name, backend) => {
     )
 
     test(
-      "at rest are their state and their place in the list, and nothing else",
+      "an idle hosted server stores only its header, its state and its entry in the server list",
       Effect.gen(function*() {
         yield* host()
         const cart = yield* Cart.client(seven)
@@ -136,7 +136,7 @@ storeSuite((name, backend) => {
     )
 
     test(
-      "are not made by who only looks",
+      "a read-only call does not create a hosted server",
       Effect.gen(function*() {
         yield* host()
         const cart = yield* Cart.client(seven)
@@ -152,7 +152,7 @@ storeSuite((name, backend) => {
     )
 
     test(
-      "are listed by tuid, by prefix, page by page",
+      "hosted servers are listed in tuid order, with prefix filters and pagination",
       Effect.gen(function*() {
         yield* host()
         for (const tuid of [["b"], ["b", 1], ["b", 2], ["ba"], ["a", 9]]) {
@@ -175,7 +175,7 @@ storeSuite((name, backend) => {
     )
 
     test(
-      "that are killed leave nothing, and the next message makes them anew",
+      "a killed hosted server leaves no row, and the next message starts from the initial state",
       Effect.gen(function*() {
         yield* host()
         const cart = yield* Cart.client(seven)
@@ -188,7 +188,7 @@ storeSuite((name, backend) => {
     )
 
     test(
-      "keep their entry while they are locked, and go on after it",
+      "a locked hosted server keeps its ready marker and resumes when the lock is released",
       Effect.gen(function*() {
         const begun = yield* Deferred.make<void>()
         const go = yield* Deferred.make<void>()
@@ -207,7 +207,7 @@ storeSuite((name, backend) => {
     )
 
     test(
-      "wait for a place for their lock, and others go on",
+      "a hosted server waits for a lock permit at maxLocked without blocking other servers",
       Effect.gen(function*() {
         const begun = yield* Deferred.make<void>()
         const go = yield* Deferred.make<void>()
@@ -230,14 +230,15 @@ storeSuite((name, backend) => {
     )
 
     test(
-      "lose nothing that is sent while their entry is taken away",
+      "a message that is sent while the ready marker is being cleared is not lost",
       Effect.gen(function*() {
         const { prefix } = yield* CurrentTenant
         const work = Buffer.from(new IndexKeys(prefix, "Cart").ready)
         const cart = yield* Cart.client(seven)
         let sent = 0
         const hooked = yield* interceptedTenant({
-          // a message comes in between the batch's reads and its commit, each time it would take the entry away
+          // Whenever a commit would clear the ready marker, a message arrives between the batch's reads and that
+          // commit.
           before: (request) =>
             Effect.suspend(() => {
               const takes = request.mutations.some((mutation) =>
@@ -255,7 +256,7 @@ storeSuite((name, backend) => {
     )
 
     test(
-      "are woken by the message of a batch in which an earlier one was taken back",
+      "a cast activates a hosted server even if an earlier cast to it in the same batch was rolled back",
       Effect.gen(function*() {
         const go = yield* Deferred.make<void>()
         yield* host({ consumeK: 10 }, Deferred.await(go))
@@ -276,7 +277,7 @@ storeSuite((name, backend) => {
     )
 
     test(
-      "are shared by hosts, run once each, and taken over from one that leaves",
+      "hosts divide the servers among themselves, handle each message once, and take over from a host that shuts down",
       Effect.gen(function*() {
         const one = yield* host()
         const other = yield* otherTenantLayer
@@ -300,7 +301,7 @@ storeSuite((name, backend) => {
     )
 
     test(
-      "of a host that died under their lock are taken up by the next one, which breaks the lock",
+      "if a host crashes while a server is locked, the next host breaks the lock and runs the server",
       Effect.gen(function*() {
         const { prefix } = yield* CurrentTenant
         const keys = yield* serverKeys(seven.tuid, "Cart")
@@ -312,7 +313,7 @@ storeSuite((name, backend) => {
         yield* Deferred.await(locked)
         const left = [...(yield* rowsUnder(keys.prefix)), ...(yield* rowsUnder(ready))]
         yield* dying.close
-        // the store as it was when the lock was held
+        // Restores the rows as they were while the lock was held, to simulate a crash.
         yield* overwrite([
           { op: "clearRange", begin: keys.prefix, end: Ranges.endOf(keys.prefix) },
           { op: "clearRange", begin: ready, end: Ranges.endOf(ready) },
@@ -325,7 +326,7 @@ storeSuite((name, backend) => {
     )
 
     test(
-      "go on at once when an operator breaks the lock of a message that came past their queue",
+      "a hosted server resumes immediately when an operator breaks the lock of an out-of-band message",
       Effect.gen(function*() {
         const { context } = yield* host({ shutdownGrace: 1 }, Effect.never)
         const cart = yield* Effect.provideContext(Cart.hosted(seven), context)
@@ -340,7 +341,7 @@ storeSuite((name, backend) => {
     )
 
     test(
-      "have clients past the queue in the process that hosts them, until the host's scope closes",
+      "the hosting process can send out-of-band messages until the host's scope closes",
       Effect.gen(function*() {
         const { close, context } = yield* host()
         const cart = yield* Effect.provideContext(Cart.hosted(seven), context)
@@ -355,7 +356,7 @@ storeSuite((name, backend) => {
     )
 
     test(
-      "refuse what cannot be hosted",
+      "invalid host options, oversized names, a definition that is not hosted and a duplicate host are rejected",
       Effect.gen(function*() {
         const build = (options: object) =>
           Effect.flip(Effect.scoped(Layer.build(Layer.fresh(hosting(options as never)))))

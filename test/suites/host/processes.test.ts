@@ -1,5 +1,5 @@
 // @module-tag slow
-/** Hosts in processes of their own: they share, end, are killed, and stand still for longer than every lease. */
+/** Tests hosts in separate processes that shut down, are killed, or are suspended for longer than any lease. */
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Fiber, Logger, Schedule } from "effect"
 import { Tuple } from "effect-dgen"
@@ -15,16 +15,16 @@ import { backendOf, Who } from "./shared.ts"
 
 const KILLS = 6
 
-/** Longer than the lease of a host, which is 10 seconds, and than the time limit of a lock. */
+/** Duration of a suspension. It exceeds both the host lease (10 seconds) and the lock timeout. */
 const STILL = "14 seconds"
 
-/** So many that each of three hosts has some. */
+/** Number of servers, large enough that each of three hosts is assigned some. */
 const SERVERS = 60
 
 const together = { concurrency: "unbounded" } as const
 const LOOKS = Schedule.spaced("300 millis")
 
-/** A process that hosts, once it does, and for as long as the test at the most. */
+/** Starts a host process and waits until it is ready. The process is killed when the test ends. */
 const start = Effect.fnUntraced(function*(store: string, root: string, consumeK: number) {
   const child = fork(path.join(import.meta.dirname, "child.ts"), [store, root, String(consumeK)])
   const exited = once(child, "exit")
@@ -39,7 +39,10 @@ const start = Effect.fnUntraced(function*(store: string, root: string, consumeK:
 const three = (store: string, root: string) =>
   Effect.all([start(store, root, 7), start(store, root, 1), start(store, root, 7)], together)
 
-/** Asks all servers, round by round, until these processes answer, each for the same servers as in the round before. */
+/**
+ * Returns a function that calls all servers in rounds until placement is stable: each of the given hosts replies for
+ * some servers, and each server has the same host as in the previous round.
+ */
 const sharing = Effect.gen(function*() {
   const servers = yield* Effect.all(Array.from({ length: SERVERS }, (_, id) => Who.client({ tuid: ["who", id] })))
   let rounds = 0
@@ -63,7 +66,7 @@ const handingOver = Effect.fnUntraced(function*(store: string, root: string) {
   yield* sharedBy([leaves, dies, stays])
   const [[code]] = yield* Effect.all([leaves.end("SIGTERM"), sharedBy([dies, stays])], together)
   assert.strictEqual(code, 0)
-  // nobody has to wait for its lease
+  // A graceful shutdown deregisters the host, so the other hosts do not wait for its lease to expire.
   assert.lengthOf(yield* rowsOfHosts, 2)
   yield* dies.end("SIGKILL")
   yield* sharedBy([stays])
@@ -77,13 +80,13 @@ const surviving = Effect.fnUntraced(function*(store: string, root: string) {
   yield* sharedBy([still, ...mortal])
   yield* setTick
   const senders = yield* Effect.forkChild(Effect.forEach(["a", "b", "c"], (name) => send(told, name, 14), together))
-  // in the middle of its work
+  // Waits until messages are being handled, so that the host is suspended in the middle of its work.
   yield* Effect.repeat(readFinalState(told), { schedule: LOOKS, until: ({ handled }) => handled.size >= 3 })
   yield* still.signal("SIGSTOP")
   const goesOn = yield* Effect.forkChild(Effect.delay(still.signal("SIGCONT"), STILL))
   for (let i = 0; i < KILLS; i++) {
     yield* Effect.delay(mortal[i % 2]!.end("SIGKILL"), "1 second")
-    // on SQLite the one that stands still may hold the file: a supervisor tries again
+    // On SQLite the suspended process may hold the file lock, so the start is retried, as a supervisor would.
     const next = Effect.sandbox(start(store, root, i % 2 === 0 ? 1 : 7))
     mortal[i % 2] = yield* Effect.retry(next, { times: KILLS })
   }
@@ -98,10 +101,10 @@ const surviving = Effect.fnUntraced(function*(store: string, root: string) {
 
 storeSuite((name, _, { location: store, root }) => {
   const tests = {
-    "hosts share the servers, hand them over when they end, and take them over from one that is killed": handingOver,
-    "hosts that are killed and stand still lose no message and double none, and each timer is sent once": surviving
+    "host processes divide the servers, hand them over on shutdown, and take over from a killed process": handingOver,
+    "killing and suspending host processes loses and duplicates no message, and each timer fires once": surviving
   }
-  describe(`${name}: in several processes`, () => {
+  describe(`${name}: hosts in several processes`, () => {
     for (const [index, [title, test]] of Object.entries(tests).entries()) {
       const own = `${root}/processes-${index}`
       it.live(title, () =>

@@ -1,4 +1,7 @@
-/** What a test and its processes share: the store by its name, and servers that say which process runs them. */
+/**
+ * Code shared by `processes.test.ts` and its child processes: the backend, and a server that replies with its process
+ * id.
+ */
 import { Effect, Layer, Schema } from "effect"
 import { Backend, DgenServer, FoundationDbBackend } from "effect-dgen"
 import * as Stores from "../../soak/store.ts"
@@ -6,7 +9,10 @@ import { withRootDirectory } from "../../support/rootDirectory.ts"
 
 const CLUSTER = "foundationdb:"
 
-/** A SQLite file, the URL of a PostgreSQL server, or `foundationdb:` and a cluster file; its tenants lie under `root`. */
+/**
+ * Returns the backend for `store`: a SQLite file, a PostgreSQL URL, or `foundationdb:` followed by a cluster file. Its
+ * tenants are stored under `root`.
+ */
 export const backendOf = (store: string, root: string) =>
   Layer.provide(
     Layer.effect(Backend.Backend, Effect.map(Backend.Backend, (backend) => withRootDirectory(root.split("/"), backend))),

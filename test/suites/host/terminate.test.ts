@@ -1,4 +1,4 @@
-/** The end of a server by its own will: what goes, what stays, and who is told. Run on every backend. */
+/** Tests `DgenServer.terminate`: which rows are deleted, which messages remain, and which callers are notified. */
 import { assert, describe } from "@effect/vitest"
 import { Effect, Fiber, Latch, Layer, Schema } from "effect"
 import { DgenServer } from "effect-dgen"
@@ -68,9 +68,9 @@ const indexes = Effect.flatMap(CurrentTenant, ({ prefix }) => {
 storeSuite((name, backend) => {
   const test = makeTests(backend, "gone")
 
-  describe(`${name}: servers that are gone`, () => {
+  describe(`${name}: server termination`, () => {
     test(
-      "are answered for, have run their actions on the last state, and leave nothing in any index",
+      "a terminating handler replies, runs its actions with the last state, and leaves no index entry",
       Effect.gen(function*() {
         yield* host()
         printed.length = 0
@@ -86,7 +86,7 @@ storeSuite((name, backend) => {
     )
 
     test(
-      "begin a new life with the next message, in the same batch or a later one",
+      "the next message after a termination starts a new incarnation, in the same batch or a later batch",
       Effect.gen(function*() {
         const order = yield* Order.client({ tuid })
         yield* order.castAll([["Add", { item: "old" }], ["Drop"], ["Add", { item: "new" }]])
@@ -99,7 +99,7 @@ storeSuite((name, backend) => {
     )
 
     test(
-      "tell the calls that they had handled and left open, and no others",
+      "termination fails the calls that await a deferred reply with ServerKilled",
       Effect.gen(function*() {
         yield* host()
         const order = yield* Order.client({ tuid })
@@ -116,7 +116,7 @@ storeSuite((name, backend) => {
     )
 
     test(
-      "end under their lock by its outcome",
+      "a locked handler can terminate its server",
       Effect.gen(function*() {
         yield* host()
         const order = yield* Order.client({ tuid })
@@ -128,7 +128,7 @@ storeSuite((name, backend) => {
     )
 
     test(
-      "do not end past a lock that is held",
+      "an out-of-band message cannot terminate a locked server",
       Effect.gen(function*() {
         const go = yield* Latch.make(false)
         const context = yield* host(go.await)
@@ -146,7 +146,7 @@ storeSuite((name, backend) => {
     )
 
     test(
-      "that were started end their handle, and are made by the next start",
+      "terminating a started server stops its handle, and the next start creates the server again",
       Effect.gen(function*() {
         const lone = Lone.behaviour({
           init: Effect.succeed({ items: ["first"] }),

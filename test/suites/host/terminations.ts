@@ -1,4 +1,7 @@
-/** Ways in which a server ends. After each, and after all retention periods, the server must have no row. */
+/**
+ * Scenarios in which a server terminates. After each scenario, once all retention periods have passed, the server must
+ * have no row.
+ */
 import { assert } from "@effect/vitest"
 import { Effect } from "effect"
 import { Admin, DgenQueue, Tenant, type Tuple } from "effect-dgen"
@@ -10,7 +13,7 @@ type Termination = (accounts: Accounts, tuid: Tuple.Tuple) => Effect.Effect<void
 const absent = ({ Account }: Accounts, tuid: Tuple.Tuple) =>
   Effect.flatMap(Account.client({ tuid }), (client) => until(client.state, (state) => state === undefined))
 
-/** Terminates a server that has two dead letters, and succeeds with their ids. */
+/** Terminates a server that has two dead letters, and returns their ids. */
 const withDeadLetters = Effect.fnUntraced(function*({ name, open }: Accounts, tuid: Tuple.Tuple) {
   const account = yield* open(tuid)
   yield* account.castAll([["Add", "a"], ["Crash"], ["Crash"]])
@@ -58,15 +61,15 @@ export const terminations: Record<string, Termination> = {
     const client = yield* Account.client({ tuid })
     assert.isTrue(yield* client.cancelTimer(yield* client.castLater("Add", "a", { delay: "1000 days" })))
   }),
-  "with dead letters that are discarded one by one": Effect.fnUntraced(function*(accounts, tuid) {
+  "with dead letters that are removed individually": Effect.fnUntraced(function*(accounts, tuid) {
     const discard = (id: string) => Tenant.transact(Admin.deadLetters.remove(accounts.name, tuid, id))
     yield* Effect.forEach(yield* withDeadLetters(accounts, tuid), discard, { concurrency: "unbounded" })
   }),
-  "with dead letters that are discarded together": Effect.fnUntraced(function*(accounts, tuid) {
+  "with dead letters that are removed in bulk": Effect.fnUntraced(function*(accounts, tuid) {
     yield* withDeadLetters(accounts, tuid)
     assert.strictEqual(yield* Tenant.transact(Admin.deadLetters.removeAll(accounts.name, tuid)), 2)
   }),
-  "before a message is queued and taken by an operator": Effect.fnUntraced(function*({ Account, open }, tuid) {
+  "before a message is queued and consumed by an operator": Effect.fnUntraced(function*({ Account, open }, tuid) {
     yield* (yield* open(tuid)).call("Close")
     yield* Tenant.transact(Account.castTx("Ignore", undefined, { tuid }))
     yield* Tenant.transact(DgenQueue.consume(Account.queue({ tuid }), 1))
@@ -78,7 +81,7 @@ export const terminations: Record<string, Termination> = {
     yield* account.call("Append", "a")
     yield* account.call("Close")
   }),
-  "by a call that it does not answer": Effect.fnUntraced(function*({ open }, tuid) {
+  "by a call without a reply": Effect.fnUntraced(function*({ open }, tuid) {
     assert.strictEqual((yield* Effect.flip((yield* open(tuid)).call("CloseSilently")))._tag, "ServerKilled")
   }),
   "after a lock": Effect.fnUntraced(function*({ open }, tuid) {
@@ -89,7 +92,7 @@ export const terminations: Record<string, Termination> = {
   "by a locked handler": Effect.fnUntraced(function*({ open }, tuid) {
     yield* (yield* open(tuid)).call("CloseLocked", { replies: true }, { idempotencyKey: "close" })
   }),
-  "by a locked handler that does not answer": Effect.fnUntraced(function*({ open }, tuid) {
+  "by a locked handler without a reply": Effect.fnUntraced(function*({ open }, tuid) {
     const error = yield* Effect.flip((yield* open(tuid)).call("CloseLocked", { replies: false }))
     assert.strictEqual(error._tag, "ServerKilled")
   }),

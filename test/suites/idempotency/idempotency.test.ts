@@ -1,4 +1,7 @@
-/** Messages with a key: one effect and one answer for each, whatever became of the first. Run on every backend. */
+/**
+ * Tests that messages with the same idempotency key take effect once and receive the same reply, whatever happens to
+ * the first message.
+ */
 import { assert, describe } from "@effect/vitest"
 import { Cause, Effect, Exit, Fiber, Scope } from "effect"
 import { type DgenServer, DgenQueue, Tenant } from "effect-dgen"
@@ -9,11 +12,11 @@ import { gate, keyRows, kinds, poison, waitsWith } from "./support.ts"
 const key = "order-17"
 const pay = { item: "pay" }
 
-/** What a call came to, as its caller can tell. */
+/** Returns the reply of a call, or the tag of its error. */
 const endOf = <A, E>(call: Effect.Effect<A, E>) =>
   Effect.map(Effect.exit(call), (exit) => Exit.isSuccess(exit) ? exit.value : (Cause.squash(exit.cause) as any)._tag)
 
-/** The name of what a call failed with. */
+/** Returns the error tag of a forked call that fails. */
 const tagOf = <A>(call: Fiber.Fiber<A, { readonly _tag: string }>) => Effect.map(failureOf(call), ({ _tag }) => _tag)
 
 storeSuite((name, backend) => {
@@ -21,10 +24,10 @@ storeSuite((name, backend) => {
   for (const [kind, { castTx, client, hosted, kill, queue, run, unlock }] of Object.entries(kinds)) {
     const done = Effect.flatMap(client, (till) => Effect.map(till.state, (state) => state?.done ?? []))
     for (const consumeK of [1, 5]) {
-      describe(`${name}: a key of a ${kind} server (consumeK ${consumeK})`, () => {
+      describe(`${name}: idempotency keys of a ${kind} server (consumeK ${consumeK})`, () => {
         const go = (options: DgenServer.Options = {}, locked?: any) => run({ consumeK, ...options }, locked)
         test(
-          "takes effect once for any number of senders at once, and all have its answer",
+          "concurrent calls with the same idempotency key take effect once and all receive the same reply",
           Effect.gen(function*() {
             yield* go()
             const other = yield* otherTenantLayer
@@ -42,7 +45,7 @@ storeSuite((name, backend) => {
           })
         )
         test(
-          "has the answer of its first message: a value, an error, a stop, a long text",
+          "a duplicate call receives the first call's result, whether it is a value, an error or a large reply",
           Effect.gen(function*() {
             yield* go()
             const till = yield* client
@@ -56,7 +59,7 @@ storeSuite((name, backend) => {
           })
         )
         test(
-          "is done once for casts, whichever way they come, and a timer",
+          "an idempotency key deduplicates casts across cast, castTx, castAll and castLater",
           Effect.gen(function*() {
             const till = yield* client
             yield* till.cast("Note", { item: "a", times: 1 }, { idempotencyKey: key })
@@ -75,7 +78,7 @@ storeSuite((name, backend) => {
           })
         )
         test(
-          "is compared by message and payload, with defaults filled in",
+          "reuse of an idempotency key is detected by comparing the tag and the payload with defaults applied",
           Effect.gen(function*() {
             yield* go()
             const till = yield* client
@@ -85,7 +88,7 @@ storeSuite((name, backend) => {
             assert.strictEqual(yield* endOf(till.call("Later", pay, { idempotencyKey: key })), "IdempotencyKeyReused")
             yield* till.cast("Note", { item: "pay", times: 2 }, { idempotencyKey: key })
             yield* till.cast("Note", { item: "b", times: 1 }, { idempotencyKey: "b" })
-            // an older sender does not know of the default
+            // Simulates an older sender whose schema lacks the field with the default.
             yield* till.cast("Note", { item: "b" } as any, { idempotencyKey: "b" }).pipe(Effect.ignore)
             yield* until(till.queueLength, (length) => length === 0)
             assert.strictEqual(yield* till.call("Pay", pay, { idempotencyKey: key }), "pay 1")
@@ -93,7 +96,7 @@ storeSuite((name, backend) => {
           })
         )
         test(
-          "waits while its first message is under the lock, and all hear of its end",
+          "duplicate calls wait for the first call's locked handler and all receive its reply",
           Effect.gen(function*() {
             const { begun, go: goOn, locked, runs } = yield* gate
             yield* go({}, locked)
@@ -113,7 +116,7 @@ storeSuite((name, backend) => {
           })
         )
         test(
-          "waits while its first message is left open, until replyTo answers, whoever waits then",
+          "duplicate calls wait for a deferred reply and receive it even if the first caller was interrupted",
           Effect.gen(function*() {
             yield* go()
             const till = yield* client
@@ -125,13 +128,13 @@ storeSuite((name, backend) => {
             yield* till.call("Answer", { item: "yes" })
             for (const call of waiting) assert.strictEqual(yield* Fiber.join(call), "yes")
             assert.strictEqual(yield* till.call("Later", pay, { idempotencyKey: key }), "yes")
-            assert.strictEqual(yield* till.call("Later", { item: "at once" }, { idempotencyKey: "b" }), "at once")
-            assert.strictEqual(yield* till.call("Later", { item: "at once" }, { idempotencyKey: "b" }), "at once")
-            assert.deepStrictEqual(yield* done, ["pay", "at once"])
+            assert.strictEqual(yield* till.call("Later", { item: "immediate" }, { idempotencyKey: "b" }), "immediate")
+            assert.strictEqual(yield* till.call("Later", { item: "immediate" }, { idempotencyKey: "b" }), "immediate")
+            assert.deepStrictEqual(yield* done, ["pay", "immediate"])
           })
         )
         test(
-          "outlives the process that handled it",
+          "an idempotency record outlives the process that handled its message",
           Effect.gen(function*() {
             const scope = yield* Scope.fork(yield* Effect.scope)
             yield* Effect.provideService(go(), Scope.Scope, scope)
@@ -144,7 +147,7 @@ storeSuite((name, backend) => {
           })
         )
         test(
-          "is free when its message becomes a dead letter, which keeps it",
+          "dead-lettering a message releases its idempotency key, and the dead letter is still deduplicated when requeued",
           Effect.gen(function*() {
             poison.isMended = false
             yield* go({ deadLetterThreshold: 2 })
@@ -154,7 +157,7 @@ storeSuite((name, backend) => {
             assert.deepStrictEqual(yield* till.result(key), { _tag: "Unknown" })
             poison.isMended = true
             assert.strictEqual(yield* till.call("Pay", poisoned, { idempotencyKey: key }), "die 1")
-            // the dead one comes back, and its key is used: it is dropped
+            // The idempotency key is now in use, so the requeued dead letter is dropped.
             const [letter] = (yield* Tenant.transact(DgenQueue.peekDeadLetters(queue))).items
             yield* Tenant.transact(DgenQueue.requeue(queue, letter!.id))
             yield* until(till.queueLength, (length) => length === 0)
@@ -163,7 +166,7 @@ storeSuite((name, backend) => {
           })
         )
         test(
-          "of a requeued dead letter is its own, if nobody used it meanwhile",
+          "a requeued dead letter reclaims its idempotency key if no other message has used the key",
           Effect.gen(function*() {
             poison.isMended = false
             yield* go({ deadLetterThreshold: 1 })
@@ -179,7 +182,7 @@ storeSuite((name, backend) => {
         )
         for (const threshold of [Infinity, 1]) {
           test(
-            `is free when its locked handler died (threshold ${threshold}), and all who wait hear of that`,
+            `a crashed locked handler releases the idempotency key (threshold ${threshold}) and fails all waiting calls`,
             Effect.gen(function*() {
               const { begun, go: goOn, locked } = yield* gate
               yield* go({ deadLetterThreshold: threshold }, locked)
@@ -187,8 +190,8 @@ storeSuite((name, backend) => {
               const calls = [yield* Effect.forkChild(till.call("Work", pay, { idempotencyKey: key }))]
               yield* begun
               calls.push(yield* Effect.forkChild(till.call("Work", pay, { idempotencyKey: key })))
-              // the second one is taken when the lock ends, with consumeK 1 it waits at once
-              yield* goOn(Effect.die(new Error("the lock's handler dies")))
+              // The second call stays in the queue until the lock is released.
+              yield* goOn(Effect.die(new Error("the locked handler crashed")))
               const expected = threshold === 1 ? "DeadLettered" : "HandlerCrashed"
               for (const call of calls) assert.strictEqual(yield* tagOf(call), expected)
               assert.notStrictEqual((yield* till.result(key))._tag, "Waiting")
@@ -196,7 +199,7 @@ storeSuite((name, backend) => {
           )
         }
         test(
-          "survives a lock that an operator breaks: its message is handled again, once",
+          "after an operator breaks a lock, its message is handled once more and all duplicate calls receive the reply",
           Effect.gen(function*() {
             const { begun, go: goOn, locked, runs } = yield* gate
             yield* go({ deadLetterThreshold: 5 }, locked)
@@ -209,7 +212,7 @@ storeSuite((name, backend) => {
               (who) => Effect.forkChild(who.call("Work", pay, { idempotencyKey: key }))
             )
             yield* until(till.queueLength, (length) => length === 4)
-            // the others are taken before the first one, which is put back behind them
+            // Unlocking requeues the first message behind its duplicates, so the duplicates are dequeued first.
             yield* Tenant.transact(unlock)
             yield* goOn()
             for (const each of [call, ...others]) assert.strictEqual(yield* Fiber.join(each), "worked pay")
@@ -219,7 +222,7 @@ storeSuite((name, backend) => {
         )
         if (hosted) {
           test(
-            "outlives the end of its server, and is free where it was open",
+            "termination keeps completed idempotency records and releases the keys of open calls",
             Effect.gen(function*() {
               yield* go()
               const till = yield* client
@@ -241,7 +244,7 @@ storeSuite((name, backend) => {
           )
         }
         test(
-          "has its place among maxIdempotencyKeys: a call with one too many fails, a cast becomes a dead letter",
+          "beyond maxIdempotencyKeys, a call fails with TooManyIdempotencyKeys and a cast is dead-lettered",
           Effect.gen(function*() {
             yield* go()
             const till = yield* client
@@ -260,9 +263,9 @@ storeSuite((name, backend) => {
         )
       })
     }
-    describe(`${name}: keys of a ${kind} server`, () => {
+    describe(`${name}: validation and deletion of idempotency keys of a ${kind} server`, () => {
       test(
-        "are texts of 1 to 256 bytes",
+        "an idempotency key must be a well-formed string of 1 to 256 bytes",
         Effect.gen(function*() {
           const till = yield* client
           for (const wrong of ["", "x".repeat(257), "é".repeat(129), 7 as any, "\ud800", null as any]) {
@@ -285,7 +288,7 @@ storeSuite((name, backend) => {
         })
       )
       test(
-        "go with a kill, and those who wait with one hear of it",
+        "kill deletes all idempotency records and fails the calls that wait on them with ServerKilled",
         Effect.gen(function*() {
           yield* run()
           const till = yield* client

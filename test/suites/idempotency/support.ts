@@ -1,4 +1,4 @@
-/** The server that the suites of keys run, started and hosted: it counts what took effect. */
+/** Fixture for the idempotency tests: a started and a hosted server that record each message that takes effect. */
 import { Deferred, Effect, Exit, Layer, Schema } from "effect"
 import { Admin, DgenServer, Tenant } from "effect-dgen"
 import { recordKey } from "../../../src/internal/server/storage/idempotencyRecords.ts"
@@ -10,19 +10,18 @@ export class Refused extends Schema.TaggedError<Refused>()("Refused", { item: Sc
 
 const payload = { item: Schema.String }
 const messages = {
-  /** Answered at once, refused for `no`, dies for `die`, answered with a long text for `long`. */
+  /** Replies immediately. The item `no` fails, `die` crashes, and `long` produces a large reply. */
   Pay: DgenServer.call({ payload, success: Schema.String, error: Refused }),
   Note: DgenServer.cast({
     payload: { item: Schema.String, times: Schema.Int.pipe(Schema.withDecodingDefaultKey(Effect.succeed(1))) }
   }),
   Bare: DgenServer.cast(),
-  /** Answered by `Answer`, `Leave` ends the server without an answer. */
+  /** Defers its reply until `Answer` is called. */
   Later: DgenServer.call({ payload, success: Schema.String }),
   Answer: DgenServer.call({ payload }),
-  /** Locks. */
   Work: DgenServer.call({ payload, success: Schema.String, error: Refused, locks: true }),
   WorkCast: DgenServer.cast({ payload, locks: true }),
-  /** Ends the server: with an answer, or without. */
+  /** Terminates the server. Replies unless the item is `silently`. */
   End: DgenServer.call({ payload, success: Schema.String }),
   Count: DgenServer.call({ success: Schema.Array(Schema.String) })
 }
@@ -35,7 +34,7 @@ export class HostedTill extends DgenServer.Service<HostedTill>()("HostedTill", {
 
 const did = (state: State, item: string): State => ({ ...state, done: [...state.done, item] })
 
-/** Whether `die` dies: mended by a test. */
+/** The item `die` crashes its handler until a test sets `isFixed`. */
 export const poison = { isMended: false }
 
 const handlers = (own: { readonly replyTo: typeof Till.replyTo }) => ({
@@ -45,7 +44,7 @@ const handlers = (own: { readonly replyTo: typeof Till.replyTo }) => ({
     const next = did(state, item)
     const text = item === "long" ? "x".repeat(250_000) : `${item} ${next.done.length}`
     return Effect.succeed(
-      item === "stop" ? DgenServer.stop("asked to", next) : DgenServer.reply(text, next)
+      item === "stop" ? DgenServer.stop("stop requested", next) : DgenServer.reply(text, next)
     )
   },
   Note: ({ item, times }: { readonly item: string; readonly times: number }, state: State) =>
@@ -56,8 +55,8 @@ const handlers = (own: { readonly replyTo: typeof Till.replyTo }) => ({
     state: State,
     { from }: { readonly from: DgenServer.From }
   ) =>
-    item === "at once"
-      ? Effect.as(own.replyTo(from, Exit.succeed("at once")), DgenServer.noReply(did(state, item)))
+    item === "immediate"
+      ? Effect.as(own.replyTo(from, Exit.succeed("immediate")), DgenServer.noReply(did(state, item)))
       : Effect.succeed(DgenServer.noReply({ done: [...state.done, item], waiting: [...state.waiting, from] })),
   Answer: ({ item }: { readonly item: string }, state: State) =>
     Effect.as(
@@ -79,7 +78,9 @@ const behaviours = {
 
 export const tuid = ["till", 1]
 
-/** A gate for locked handlers: `begun` is done when one runs, it goes on with `go`. */
+/**
+ * Creates locked handlers that block. `started` completes when a handler is running, and `release` lets it continue.
+ */
 export const gate = Effect.gen(function*() {
   const begun = yield* Deferred.make<void>()
   const go = yield* Deferred.make<Effect.Effect<unknown, Refused>>()
@@ -110,7 +111,7 @@ const open = {
   WorkCast: () => Effect.void
 }
 
-/** The two ways to run it: each with its client, and what lies in the store. */
+/** The started and the hosted variant of the server, each with its client and admin operations. */
 export const kinds = {
   started: {
     hosted: false,
@@ -142,7 +143,7 @@ export const kinds = {
   }
 }
 
-/** Another process, and what ends when it waits with a key. */
+/** Simulates another process. `waiting` completes when that process watches the idempotency record of `key`. */
 export const waitsWith = (key: string) =>
   Effect.gen(function*() {
     const { prefix } = yield* CurrentTenant
@@ -159,13 +160,13 @@ export const waitsWith = (key: string) =>
     return { context, waiting: Deferred.await(waiting) }
   })
 
-/** The rows that the store has of keys. */
+/** Returns the number of stored rows in each of the five idempotency keyspaces. */
 export const keyRows = Effect.map(
   scan(tuid),
   (rows) => ["idem", "idemChunk", "idemExpiry", "idemOpen", "idemCount"].map((part) => rows.filter(([of]) => of === part).length)
 )
 
-/** Another handle of the started server, that does not consume. */
+/** Starts another handle of the started server, without a consumer. */
 export const startTill = Effect.provide(
   Till.start(behaviours.started, { tuid, consume: false }),
   Till.layerLocked(open as any)

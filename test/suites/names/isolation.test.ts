@@ -1,4 +1,6 @@
-/** For any two distinct names, no operation on one reads, lists, skips or changes the other (R6). */
+/**
+ * Tests that, for any two distinct names, no operation on one name reads, lists, skips or changes the other (rule R6).
+ */
 import { assert, describe } from "@effect/vitest"
 import { Effect, Layer, Option, Schema, Stream } from "effect"
 import { Admin, DgenServer, Jobs, Tenant, Transaction, Tuple } from "effect-dgen"
@@ -13,25 +15,28 @@ import { storeSuite } from "../store.ts"
 const { transact } = Tenant
 const { identity } = Neighbours
 
-/** `SEED=n SEEDS=count` runs other names, or more. */
+/** First random seed. Set `SEED=n SEEDS=count` to test different or more names. */
 const FIRST_SEED = Number(process.env.SEED ?? 1)
 const SEEDS = Number(process.env.SEEDS ?? 2)
 
-/** One kind of named object. Each object holds a label that no other has. */
+/** One kind of named object. Each object holds a unique label. */
 interface Kind<Name, R> {
   readonly create: (name: Name, label: string) => Effect.Effect<unknown, unknown, R>
-  /** What the public API shows of the object, which must equal `expected(label)`. */
+  /** Reads the object through the public API. The result must equal `expected(label)`. */
   readonly read: (name: Name) => Effect.Effect<unknown, unknown, R>
   readonly expected: (label: string) => unknown
-  /** Changes the object in every way, and then deletes it. */
+  /** Applies every mutating operation to the object and then deletes it. */
   readonly destroy: (name: Name) => Effect.Effect<unknown, unknown, R>
-  /** The listings that must hold exactly the objects that exist. */
+  /** Listings that must contain exactly the existing objects. */
   readonly listings: ReadonlyArray<Effect.Effect<ReadonlyArray<Tuple.Element>, unknown, R>>
 }
 
 const findings = Stream.runCollect(Admin.tenants.check())
 
-/** Creates an object for each name, then destroys one after the other and checks all that are left. */
+/**
+ * Creates an object for each name, then destroys the objects one at a time and checks the remaining objects at each
+ * step.
+ */
 const isolated = <Name extends Tuple.Element, R>(
   generate: (random: SeededRandom) => Array<Name>,
   kind: Kind<Name, R>
@@ -212,7 +217,7 @@ const jobTypes = forEachSeed(Effect.fnUntraced(function*(random) {
 const damagedNeighbour = Effect.gen(function*() {
   const library = libraryPrefix((yield* CurrentTenant).prefix)
   for (const type of ["a", "b"]) yield* transact(jobsOf(type).add("id", ""))
-  // Each key starts with the bytes of a valid name, and lies just behind that name's range.
+  // Each key starts with the bytes of a valid name and sorts directly after that name's range.
   yield* overwrite([["j"], ["j", "a"]].map((name) => ({
     op: "set",
     key: Uint8Array.of(...Tuple.pack(name, library), ...new Uint8Array(12).fill(0xff)),
@@ -223,7 +228,7 @@ const damagedNeighbour = Effect.gen(function*() {
   assert.deepStrictEqual((yield* findings).map(({ kind }) => kind), ["unknown", "unknown"])
 })
 
-/** Data that is stored in several chunks. */
+/** Returns job data that is large enough to be stored in several chunks. */
 const large = (label: string) => label.padEnd(100_000)
 
 const jobIds = isolated(Neighbours.elements, {
@@ -235,7 +240,7 @@ const jobIds = isolated(Neighbours.elements, {
 })
 
 const concurrencyKeys = forEachSeed(Effect.fnUntraced(function*(random) {
-  // `null` is a valid key: only `undefined` means none.
+  // `null` is a valid concurrency key. Only `undefined` means that the job has no key.
   const keys = Neighbours.elements(random)
   for (const round of [1, 2]) for (const concurrencyKey of keys) yield* transact(Work.add([round, concurrencyKey], identity(concurrencyKey), { concurrencyKey }))
   const running = yield* Effect.forEach(keys, () => accept(Work))
@@ -249,7 +254,7 @@ const concurrencyKeys = forEachSeed(Effect.fnUntraced(function*(random) {
 }))
 
 const dependencies = Effect.gen(function*() {
-  // Both pairs give one string if type and id are joined by the separator.
+  // The two dependencies would collide if type and id were joined with the separator.
   const dependsOn = [" s", " ", "/", ":", "\0"].flatMap((separator) => [
     { job: jobsOf(`a${separator}b`), id: "c" },
     { job: jobsOf("a"), id: `b${separator}c` }
@@ -272,7 +277,7 @@ const scheduleNames = forEachSeed(Effect.fnUntraced(function*(random) {
   }
 }))
 
-// --- tenants and users' keys ---
+// --- tenants and application keys ---
 
 const encoded = (text: string) => new TextEncoder().encode(text)
 const inChild = (name: string) => <A, E>(effect: Effect.Effect<A, E, Transaction.Transaction>) =>
@@ -299,19 +304,19 @@ const userKeys = isolated(Neighbours.elements, {
 storeSuite((store, backend) => {
   const test = makeTests(backend, "names")
   describe(`${store}: isolation of names`, () => {
-    test("no operation on a server reads, lists, skips or changes one with a similar tuid", servers)
-    test("no operation on a server affects that of a definition with a similar name", definitionNames)
+    test("no operation on a server reads, lists, skips or changes a server with a similar tuid", servers)
+    test("no operation on a server affects a server whose definition has a similar name", definitionNames)
     test("an undefined or misspelt tuid does not address the server with the default tuid", missingTuid)
-    test("no operation on a timer affects one with a similar id", timerIds)
+    test("no operation on a timer affects a timer with a similar id", timerIds)
     test("similar idempotency keys never share a reply", idempotencyKeys)
-    test("no change of a state's entry affects one with a similar name", stateEntries)
+    test("no change to a state entry affects an entry with a similar name", stateEntries)
     test("no operation on a job type reads, lists, skips or changes a similar type", jobTypes)
-    test("no operation on a job reads, lists, skips or changes one with a similar id", jobIds)
-    test("a scan passes over a damaged key that starts with the bytes of a valid name", damagedNeighbour)
+    test("no operation on a job reads, lists, skips or changes a job with a similar id", jobIds)
+    test("a scan skips a corrupt key that starts with the bytes of a valid name", damagedNeighbour)
     test("similar concurrency keys never share a limit", concurrencyKeys)
     test("a job waits for each of its parents, however similar their types and ids are", dependencies)
-    test("no operation on a schedule affects one with a similar name", scheduleNames)
-    test("no operation on a tenant reads, lists, skips or changes one with a similar path", tenants)
-    test("a range of a user's keys never includes a similar prefix", userKeys)
+    test("no operation on a schedule affects a schedule with a similar name", scheduleNames)
+    test("no operation on a tenant reads, lists, skips or changes a tenant with a similar path", tenants)
+    test("a range of application keys never includes keys with a similar prefix", userKeys)
   })
 })

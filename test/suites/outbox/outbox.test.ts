@@ -1,4 +1,4 @@
-/** Durable actions: kept until they have run, in order, at least once, whatever dies. */
+/** Tests that durable actions run in order and at least once, even if their handler, server or process fails. */
 import { assert, describe } from "@effect/vitest"
 import { Deferred, Effect, Exit, Scope } from "effect"
 import { Admin, type DgenServer, Tenant } from "effect-dgen"
@@ -16,9 +16,9 @@ storeSuite((name, backend) => {
     const { client, kill, own, run } = kinds[kind]
     const live = makeTests(backend, `durable-${kind}`)
 
-    describe(`${name}: durable actions, ${kind}`, () => {
+    describe(`${name}: durable actions of a ${kind} server`, () => {
       live(
-        "run after the commit that asks for them, in its order, each with an id of its own",
+        "durable actions run after their commit, in the requested order, each with a unique id",
         Effect.gen(function*() {
           const desk = newDesk()
           const clerk = yield* run(desk)
@@ -29,7 +29,8 @@ storeSuite((name, backend) => {
           yield* clerk.priorityCall("Do", { item: "g" })
           yield* until(Effect.sync(() => desk.runs.length), (length) => length === 7)
           yield* settled(own)
-          // what goes past the queue has its place in the order of commits
+          // Out-of-band messages can commit before queued messages, so only the order of the first call's actions is
+          // fixed.
           assert.deepStrictEqual(itemsOf(desk).slice(0, 3), ["a", "b", "c"])
           assert.deepStrictEqual(itemsOf(desk).toSorted(), ["a", "b", "c", "d", "e", "f", "g"])
           assert.strictEqual(new Set(desk.runs.map(({ id }) => id)).size, 7)
@@ -41,7 +42,7 @@ storeSuite((name, backend) => {
         })
       )
       live(
-        "of one server run one after the other, those of others beside them",
+        "durable actions of one server run sequentially, and actions of different servers run concurrently",
         Effect.gen(function*() {
           const gates = [yield* Deferred.make<void>(), yield* Deferred.make<void>()]
           const desk = newDesk(({ item }) => item === "a" ? Deferred.await(gates[0]!) : Effect.void)
@@ -61,10 +62,10 @@ storeSuite((name, backend) => {
         })
       )
       live(
-        "that fail are tried again in their place, with the same id, and are dead after their last attempt",
+        "a failed durable action is retried at the head of the outbox with the same id, and is dead after its last attempt",
         Effect.gen(function*() {
           const desk = newDesk(({ attempt, item }) =>
-            item === "bad" || item === "slow" && attempt < 3 ? Effect.fail(new Error(`no ${item}`)) : Effect.void
+            item === "bad" || item === "slow" && attempt < 3 ? Effect.fail(new Error(`failed: ${item}`)) : Effect.void
           )
           const clerk = yield* run(desk)
           yield* clerk.call("Do", { item: "slow+bad+good" })
@@ -79,11 +80,11 @@ storeSuite((name, backend) => {
           assert.deepStrictEqual(dead!.tuid, tuid)
           assert.strictEqual(dead!.tag, "Send")
           assert.strictEqual(dead!.attempts, 3)
-          assert.include(dead!.error, "no bad")
+          assert.include(dead!.error, "failed: bad")
         })
       )
       live(
-        "that are dead go to the end when they are put back, and can be purged",
+        "a requeued dead durable action moves to the end of the outbox, and removeAll deletes the other dead actions",
         Effect.gen(function*() {
           let isMended = false
           const gate = yield* Deferred.make<void>()
@@ -112,7 +113,7 @@ storeSuite((name, backend) => {
           assert.strictEqual(desk.runs.at(-1)!.id, ids[0])
           assert.strictEqual(desk.runs.at(-1)!.attempt, 1)
           assert.strictEqual((yield* countsOf(own)).dead, 0)
-          // put back where nothing waits, it runs at once
+          // An action that is requeued into an empty outbox runs immediately.
           isMended = false
           yield* clerk.call("Do", { item: "bad" })
           yield* settled(own)
@@ -124,7 +125,7 @@ storeSuite((name, backend) => {
         })
       )
       live(
-        "remove and removeAll delete dead actions and no others",
+        "remove and removeAll delete only dead durable actions",
         Effect.gen(function*() {
           const desk = newDesk(({ item }) => item === "bad" ? Effect.fail("no") : Effect.void)
           const clerk = yield* run(desk)
@@ -139,7 +140,7 @@ storeSuite((name, backend) => {
         })
       )
       live(
-        "are not stopped by halt, nor asked for by what did not commit",
+        "halt does not cancel a durable action, and a failed or crashed handler enqueues no durable action",
         Effect.gen(function*() {
           const desk = newDesk()
           const clerk = yield* run(desk)
@@ -153,7 +154,7 @@ storeSuite((name, backend) => {
         })
       )
       live(
-        "survive the end of their server, by its own will or by a kill",
+        "durable actions still run after their server is terminated or killed",
         Effect.gen(function*() {
           const gate = yield* Deferred.make<void>()
           const desk = newDesk(({ item }) => item === "first" ? Deferred.await(gate) : Effect.void)
@@ -169,7 +170,7 @@ storeSuite((name, backend) => {
         })
       )
       live(
-        "whose process is gone run in another one, and a stop of the handle leaves them",
+        "durable actions that are pending at shutdown run in another process",
         Effect.gen(function*() {
           const scope = yield* Scope.fork(yield* Effect.scope)
           const begun = yield* Deferred.make<void>()
@@ -178,7 +179,7 @@ storeSuite((name, backend) => {
           yield* clerk.call("Do", { item: "a+b" })
           yield* Deferred.await(begun)
           yield* Scope.close(scope, Exit.void)
-          // handed back, with no attempt counted
+          // The running action was released without counting an attempt.
           assert.deepStrictEqual(yield* countsOf(own), { pending: 2, running: 0, finished: 0, dead: 0 })
           const second = newDesk()
           yield* inTenant(yield* otherTenantLayer)(workerOf(own, second))
@@ -189,7 +190,7 @@ storeSuite((name, backend) => {
         })
       )
       live(
-        "run wherever a worker is, and not where nobody consumes",
+        "durable actions run in a process with a worker, and not in a process with consume: false",
         Effect.gen(function*() {
           const here = newDesk()
           if (kind === "started") {
@@ -204,14 +205,14 @@ storeSuite((name, backend) => {
         })
       )
       live(
-        "that never end hold up their own server alone, and are handed back at the end",
+        "a durable action that never finishes keeps its lease, blocks its outbox, and is released at shutdown",
         Effect.gen(function*() {
           const scope = yield* Scope.fork(yield* Effect.scope)
           const desk = newDesk(({ item }) => item === "stuck" ? Effect.never : Effect.void)
           const clerk = yield* Scope.provide(run(desk, { shutdownGrace: 0 }), scope)
           yield* clerk.call("Do", { item: "stuck+behind" })
           yield* until(Effect.sync(() => desk.runs.length), (length) => length === 1)
-          // its lease is renewed again and again
+          // Waits for three lease renewals.
           for (let beats = 0; beats < 3; beats++) {
             const sign = yield* signOf(own, "Send")
             yield* until(signOf(own, "Send"), (next) => next !== sign)
@@ -222,11 +223,11 @@ storeSuite((name, backend) => {
         })
       )
       live(
-        "end beside their server: there is one grace period for the whole end",
+        "a server and its durable actions shut down concurrently within one grace period",
         Effect.gen(function*() {
           const scope = yield* Scope.fork(yield* Effect.scope)
           const begun = yield* Deferred.make<void>()
-          // ends as soon as the server takes nothing more
+          // The action finishes as soon as the server stops accepting messages.
           const desk = newDesk(() =>
             Effect.andThen(
               Deferred.succeed(begun, undefined),
@@ -244,7 +245,7 @@ storeSuite((name, backend) => {
         })
       )
       live(
-        "with payloads that do not fit, or are too long, are a crash of their message",
+        "an invalid or oversized durable action payload counts as a crash of the message that requested it",
         Effect.gen(function*() {
           const { layer, lines } = captureLogs()
           const desk = newDesk()
@@ -266,7 +267,7 @@ storeSuite((name, backend) => {
         })
       )
       live(
-        "keep redacted parts for their handlers, and show them nowhere",
+        "redacted parts of a durable action reach its handler and appear in no listing or log",
         Effect.gen(function*() {
           const { layer, lines } = captureLogs()
           const desk = newDesk(({ item }) => item.startsWith("bill fails") ? Effect.fail("no") : Effect.void)
@@ -284,7 +285,7 @@ storeSuite((name, backend) => {
         })
       )
       live(
-        "are listed page by page, those that wait behind others too",
+        "Admin.durableActions.list pages through all durable actions, including those behind the outbox head",
         Effect.gen(function*() {
           const desk = newDesk(() => Effect.never)
           const scope = yield* Scope.fork(yield* Effect.scope)
@@ -315,7 +316,7 @@ storeSuite((name, backend) => {
         })
       )
       live(
-        "are jobs for tools without the definition: hidden parts stay hidden, and the order is kept",
+        "Admin.jobs manages durable actions without their definition, hides redacted parts and preserves the order",
         Effect.gen(function*() {
           let isMended = false
           const gate = yield* Deferred.make<void>()
@@ -338,7 +339,7 @@ storeSuite((name, backend) => {
           yield* until(Effect.sync(() => itemsOf(desk).includes("wait")), (is) => is)
           isMended = true
           assert.strictEqual(yield* Tenant.transact(Admin.jobs.requeue(typeOf("Send"), dead!.id)), "pending")
-          // the one that runs is taken away: the next one goes on
+          // Removing the running action lets the next action start.
           const running = (yield* Tenant.transact(Admin.durableActions.list(own, { state: "running" }))).items
           yield* Tenant.transact(Admin.jobs.remove(typeOf("Send"), running[0]!.id))
           yield* settled(own)
@@ -347,7 +348,7 @@ storeSuite((name, backend) => {
         })
       )
       live(
-        "refuse what cannot be asked",
+        "durable action operations and layerDurable reject invalid arguments with InvalidOption",
         Effect.gen(function*() {
           const refused = (asked: Effect.Effect<unknown, DgenServer.InvalidOption, any>) =>
             Effect.map(
@@ -375,7 +376,7 @@ storeSuite((name, backend) => {
         })
       )
       live(
-        "of many servers and many messages at once run once each, in the order of their server",
+        "under concurrent load, each durable action runs once, in the order of its server's outbox",
         Effect.gen(function*() {
           const desk = newDesk()
           const clerks = kind === "hosted" ? 8 : 1
@@ -399,7 +400,7 @@ storeSuite((name, backend) => {
         })
       )
       live(
-        "end with the scope that runs them, also where their handler closes it",
+        "a durable action stops when its scope closes, even if its own handler closes the scope",
         Effect.gen(function*() {
           const scope = yield* Scope.fork(yield* Effect.scope)
           const closed = yield* Deferred.make<void>()

@@ -1,4 +1,4 @@
-/** The server that the suites of durable actions run, started and hosted, and what its actions did. */
+/** Fixture for the outbox tests: a started and a hosted server, and a recorder for their actions. */
 import { Effect, Layer, Redacted, Schedule, Schema, type Scope } from "effect"
 import { Admin, DgenServer, Tenant } from "effect-dgen"
 import { getJobKeys } from "../../../src/internal/jobs/definition/model.ts"
@@ -34,7 +34,7 @@ export class HostedClerk
   extends DgenServer.Service<HostedClerk>()("HostedClerk", { state, messages, actions, hosted: true })
 {}
 
-/** What a message about an item asks for. */
+/** Returns the actions that a message with this item requests. */
 const asked = (own: typeof Clerk, item: string): Array<any> => {
   if (item === "none") return []
   if (item === "halt") return [own.action("Halt", {}), own.action("Tell", { item }), own.action("Send", { item })]
@@ -57,7 +57,7 @@ const handlers = (own: typeof Clerk): any => ({
   DoInfo: ({ item }: { readonly item: string }, state: State) => DgenServer.noReply([...state, item], asked(own, item)),
   Work: (_: unknown, state: State) => DgenServer.lock(state),
   Stop: ({ item }: { readonly item: string }, state: State) =>
-    DgenServer.stop("told to", [...state, item], asked(own, item)),
+    DgenServer.stop("stop requested", [...state, item], asked(own, item)),
   End: ({ item }: { readonly item: string }) => DgenServer.reply(undefined, DgenServer.terminate, asked(own, item)),
   Wrong: (_: unknown, state: State) => DgenServer.reply(undefined, state, [own.action("Send", { item: 1 } as any)]),
   Long: ({ chars }: { readonly chars: number }, state: State) =>
@@ -80,17 +80,17 @@ export interface Run {
   readonly attempt: number
 }
 
-/** What actions do, and what they did. */
+/** Records the runs of actions and controls their results. */
 export interface Desk {
   readonly runs: Array<Run>
   readonly told: Array<string>
-  /** What a run comes to. */
+  /** Runs as the body of each durable action and determines its result. */
   during: (run: Run) => Effect.Effect<unknown, unknown>
 }
 
 export const newDesk = (during: Desk["during"] = () => Effect.void): Desk => ({ runs: [], told: [], during })
 
-/** The layers of handlers that write down what they do. */
+/** Returns the layers of the action handlers, which record each run, and of the locked handler. */
 const layersOf = (own: typeof Clerk, desk: Desk): any => {
   const run = (item: string, context: DgenServer.DurableContext) =>
     Effect.suspend(() => {
@@ -116,7 +116,7 @@ const layersOf = (own: typeof Clerk, desk: Desk): any => {
 type Options = DgenServer.Options & { readonly tuid?: ReadonlyArray<any> }
 type Running = Omit<Clerk["Service"], "kill" | "stop">
 
-/** A way to run it. */
+/** Operations on the started or the hosted variant of the server. */
 interface Way {
   readonly own: typeof Clerk
   readonly run: (desk: Desk, options?: Options) => Effect.Effect<Running, unknown, Tenant.Tenant | Scope.Scope>
@@ -129,7 +129,6 @@ interface Way {
 const startClerk = (desk: Desk, options: Options = {}) =>
   Clerk.start(behaviours.started, { ...fastRestart, tuid, ...options }).pipe(Effect.provide(layersOf(Clerk, desk))) as any
 
-/** The two ways to run it. */
 export const kinds: { readonly started: Way; readonly hosted: Way } = {
   started: {
     own: Clerk,
@@ -154,7 +153,7 @@ export const kinds: { readonly started: Way; readonly hosted: Way } = {
   }
 }
 
-/** A worker alone, in a process that runs no server. */
+/** Runs a worker for durable actions without running a server. */
 export const workerOf = (
   own: typeof Clerk,
   desk: Desk,
@@ -162,15 +161,16 @@ export const workerOf = (
 ): Effect.Effect<unknown, DgenServer.InvalidOption, Tenant.Tenant | Scope.Scope> =>
   Layer.build(Layer.fresh(own.layerDurable(options).pipe(Layer.provide(layersOf(own, desk))))) as any
 
-/** The last sign of life of the one action that runs of a tag; empty while none does. */
+/**
+ * Returns the latest heartbeat of the running action with this tag, or an empty string if no such action is running.
+ */
 export const signOf = (own: typeof Clerk, tag: string) =>
   Effect.flatMap(CurrentTenant, ({ prefix }) => {
     const { leases } = getJobKeys(prefix, actionJobType(nameOf(own), tag))
     return Effect.map(rowsUnder(leases), (rows) => rows.map(({ value }) => Buffer.from(value).toString("hex")).join())
   })
 
-/** The name of a definition. */
 export const nameOf = (own: typeof Clerk): string => own.key.slice("effect-dgen/server/".length)
 
-/** How many there are in each state. */
+/** Returns the number of durable actions in each state. */
 export const countsOf = (own: typeof Clerk) => Tenant.transact(Admin.durableActions.counts(own))

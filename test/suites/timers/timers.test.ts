@@ -1,4 +1,6 @@
-/** Timers: sent at their time, once, by whoever runs the server. Run on every backend, for started and hosted servers. */
+/**
+ * Tests that each timer of a started or hosted server fires once, at its due time, in a process that runs the server.
+ */
 import { assert, describe } from "@effect/vitest"
 import { Clock, DateTime, Effect, Layer, Schema } from "effect"
 import { DgenServer } from "effect-dgen"
@@ -77,7 +79,7 @@ storeSuite((name, backend) => {
   for (const [kind, { client, hosted, run }] of Object.entries(kinds)) {
     describe(`${name}: timers of ${kind} servers`, () => {
       test(
-        "are sent at their time, in the order of their times, and leave nothing",
+        "timers fire in the order of their due times and leave no row",
         Effect.gen(function*() {
           const ear = yield* client
           const soon = (yield* Clock.currentTimeMillis) + 100
@@ -93,7 +95,7 @@ storeSuite((name, backend) => {
       )
 
       test(
-        "that were set before anybody ran the server are sent when somebody does",
+        "timers that became due while no process ran the server fire when the server starts",
         Effect.gen(function*() {
           const ear = yield* client
           yield* ear.castLater("Ring", { at: DateTime.makeUnsafe(1_000) })
@@ -104,7 +106,7 @@ storeSuite((name, backend) => {
       )
 
       test(
-        "are set again by their id: the earlier one is not sent",
+        "setting a timer with an existing id replaces the earlier timer",
         Effect.gen(function*() {
           const ear = yield* client
           yield* ear.castLater("Hear", { word: "old" }, { delay: 0, id: "one" })
@@ -116,10 +118,10 @@ storeSuite((name, backend) => {
       )
 
       test(
-        "that are set again void what they have sent and nobody has handled",
+        "replacing a timer discards its message if the message is enqueued but not yet handled",
         Effect.gen(function*() {
           const ear = yield* client
-          // the messages wait in the queue in this order: the first one postpones the second
+          // Both timer messages are enqueued in this order. Handling the first message replaces the second timer.
           yield* ear.castLater("Postpone", { at: 1_000 })
           yield* ear.castLater("Ring", { at: 2_000, id: "ring" })
           yield* run
@@ -132,7 +134,7 @@ storeSuite((name, backend) => {
       )
 
       test(
-        "that are cancelled are not sent",
+        "a cancelled timer does not fire",
         Effect.gen(function*() {
           const ear = yield* client
           const id = yield* ear.castLater("Ring", { delay: 0 })
@@ -146,7 +148,7 @@ storeSuite((name, backend) => {
       )
 
       test(
-        "wake who waits for a later one, in another process too",
+        "an earlier timer set by another process wakes a server that waits for a later timer",
         Effect.gen(function*() {
           yield* run
           const ear = yield* client
@@ -158,7 +160,7 @@ storeSuite((name, backend) => {
       )
 
       test(
-        "that come again keep to their grid and make up for the latest tick alone",
+        "a repeating timer stays aligned to its first occurrence and does not replay earlier occurrences",
         Effect.gen(function*() {
           const ear = yield* client
           const now = yield* Clock.currentTimeMillis
@@ -179,7 +181,7 @@ storeSuite((name, backend) => {
       )
 
       test(
-        "are refused where they cannot be, and nothing is written",
+        "invalid timer arguments are rejected and nothing is written",
         Effect.gen(function*() {
           const ear = yield* client
           const set = (options: unknown) => Effect.flip(ear.castLater("Ring", options as never))
@@ -229,11 +231,11 @@ storeSuite((name, backend) => {
       )
 
       test(
-        "that many set at one moment for one time are all sent",
+        "timers that are set concurrently for the same time all fire",
         Effect.gen(function*() {
           const ear = yield* client
           const at = (yield* Clock.currentTimeMillis) - 1_000
-          // the earlier one: who sets another one for a later time writes nothing that all write
+          // With an earlier timer in place, the two concurrent transactions write no shared key.
           yield* ear.castLater("Ring", { at: at - 1 })
           let isFirst = true
           const overtaken = yield* interceptedTenant({
@@ -251,7 +253,7 @@ storeSuite((name, backend) => {
       )
 
       test(
-        "are as many as the definition allows",
+        "setting more than maxTimers timers fails with TooManyTimers",
         Effect.gen(function*() {
           const ear = yield* client
           for (const id of ["a", "b", "c"]) yield* ear.castLater("Ring", { delay: "1 hour", id })
