@@ -138,7 +138,7 @@ storeSuite((store, backend) => {
           )
         const addresses = (names: ReadonlyArray<string>, tuids: ReadonlyArray<Tuple.Tuple>) =>
           names.flatMap((name) => tuids.map((tuid) => [name, Admin.formatTuid(tuid)]))
-        for (const page of [{ limit: 1 }, { look: 1 }, { limit: 2 }, {}]) {
+        for (const page of [{ limit: 1 }, { scanLimit: 1 }, { limit: 2 }, {}]) {
           assert.deepStrictEqual(yield* listed(page), addresses(names, tuids))
           assert.deepStrictEqual(yield* listed({ ...page, server: "A" }), addresses(["A"], tuids))
           assert.deepStrictEqual(yield* listed({ ...page, prefix: ["m"] }), addresses(names, tuids.slice(1, 4)))
