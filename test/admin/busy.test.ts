@@ -7,12 +7,12 @@ import { type ChildProcess, fork } from "node:child_process"
 import * as path from "node:path"
 import { run } from "../../src/internal/tools/cli/command.ts"
 import { temporaryFolder } from "../support/temporary.ts"
-import { Clerk } from "./busyServer.ts"
+import { Journal } from "./busyServer.ts"
 
 const SERVERS = 1_000
 const filename = path.join(temporaryFolder(), "busy.db")
 
-const busy = Effect.acquireRelease(
+const startWriter = Effect.acquireRelease(
   Effect.callback<ChildProcess>((resume) => {
     const child = fork(path.join(import.meta.dirname, "busyChild.ts"), [filename, "busy"])
     child.once("message", () => resume(Effect.succeed(child)))
@@ -29,11 +29,11 @@ describe("admin scans with a concurrent writer", () => {
         yield* Tenant.transact(
           Effect.forEach(
             Array.from({ length: SERVERS }, (_, n) => n),
-            (n) => Clerk.castTx("Write", { text: "" }, { tuid: ["clerk", n] }),
+            (n) => Journal.castTx("Write", { text: "" }, { tuid: ["journal", n] }),
             { discard: true }
           )
         )
-        yield* busy
+        yield* startWriter
         for (const stuck of [false, true]) {
           const rows = yield* Stream.runCollect(Admin.servers.listAll({ stuck, olderThan: 0 }))
           assert.strictEqual(new Set(Array.from(rows, ({ tuid }) => tuid.text)).size, SERVERS)

@@ -4,10 +4,10 @@
  */
 import { Effect, Layer } from "effect"
 import { SqliteBackend, Tenant } from "effect-dgen"
-import { Clerk } from "./busyServer.ts"
+import { Journal } from "./busyServer.ts"
 
 const [filename, tenant] = process.argv.slice(2)
-const cast = Tenant.transact(Clerk.castTx("Write", { text: "busy" }, { tuid: ["clerk", 500] }))
+const cast = Tenant.transact(Journal.castTx("Write", { text: "busy" }, { tuid: ["journal", 500] }))
 const Live = Tenant.layer([tenant!]).pipe(Layer.provide(SqliteBackend.layer({ filename: filename! })))
 
 await Effect.runPromise(

@@ -2,7 +2,7 @@
 import { Schema } from "effect"
 import { DgenServer } from "effect-dgen"
 
-export class Clerk extends DgenServer.Service<Clerk>()("Clerk", {
+export class Journal extends DgenServer.Service<Journal>()("Journal", {
   hosted: true,
   state: Schema.Int,
   messages: { Write: DgenServer.cast({ payload: { text: Schema.String } }) }

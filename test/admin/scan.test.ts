@@ -6,7 +6,7 @@ import { CurrentTenant } from "../../src/internal/tenant/service.ts"
 import { collectPages, AdaptivePageSize } from "../../src/internal/tools/admin/scan.ts"
 import { serverPageReader } from "../../src/internal/tools/admin/serverList.ts"
 import { itVirtual } from "../support/itVirtual.ts"
-import { Clerk } from "./busyServer.ts"
+import { Journal } from "./busyServer.ts"
 
 const SERVERS = 500
 
@@ -18,20 +18,20 @@ const tooOld = Effect.fail(
  * Creates a tenant with many servers. Its backend counts transactions and fails each transaction after `store.reads`
  * reads.
  */
-const counted = Effect.gen(function*() {
+const instrumentedTenant = Effect.gen(function*() {
   for (let n = 0; n < SERVERS; n++) {
-    yield* Tenant.transact(Clerk.castTx("Write", { text: "" }, { tuid: ["clerk", n] }))
+    yield* Tenant.transact(Journal.castTx("Write", { text: "" }, { tuid: ["journal", n] }))
   }
   const tenant = yield* CurrentTenant
-  const store = { begun: 0, reads: Infinity }
+  const store = { transactions: 0, reads: Infinity }
   const begin = Effect.map(tenant.backend.begin, (driver): Backend.DriverTransaction => {
-    store.begun++
-    let left = store.reads
+    store.transactions++
+    let remainingReads = store.reads
     return {
       ...driver,
       readVersion: driver.readVersion,
-      get: (key) => left-- > 0 ? driver.get(key) : tooOld,
-      getRange: (begin, end, options) => left-- > 0 ? driver.getRange(begin, end, options) : tooOld,
+      get: (key) => remainingReads-- > 0 ? driver.get(key) : tooOld,
+      getRange: (begin, end, options) => remainingReads-- > 0 ? driver.getRange(begin, end, options) : tooOld,
       commit: (request, accepted) => driver.commit(request, accepted),
       close: () => driver.close()
     }
@@ -42,23 +42,23 @@ const counted = Effect.gen(function*() {
 const all = { scanLimit: Infinity, timeLimitMillis: 60_000, cursor: undefined }
 
 const test = (title: string, body: Effect.Effect<void, unknown, Tenant.Tenant>) =>
-  itVirtual(title, () => Effect.provide(body, Tenant.layer(["walking"]).pipe(Layer.provide(MemoryBackend.layer))))
+  itVirtual(title, () => Effect.provide(body, Tenant.layer(["scan"]).pipe(Layer.provide(MemoryBackend.layer))))
 
 describe("server scans", () => {
   test(
     "a scan reads many servers per transaction even if its limit is small",
     Effect.gen(function*() {
-      const { store, tenant } = yield* counted
-      const stuck = serverPageReader({ server: "Clerk", stuck: true, olderThan: 3_600_000 })
+      const { store, tenant } = yield* instrumentedTenant
+      const stuck = serverPageReader({ server: "Journal", stuck: true, olderThan: 3_600_000 })
       const found = yield* collectPages(tenant, new AdaptivePageSize(100), stuck, { ...all, limit: 1 })
       assert.deepStrictEqual([found.items.length, found.scanned, found.cursor], [0, SERVERS, undefined])
-      assert.isAtMost(store.begun, SERVERS / 100 + 1)
+      assert.isAtMost(store.transactions, SERVERS / 100 + 1)
     })
   )
   test(
     "a scan returns at most limit rows and resumes after the last returned row",
     Effect.gen(function*() {
-      const { tenant } = yield* counted
+      const { tenant } = yield* instrumentedTenant
       const seen: Array<string> = []
       let cursor: string | undefined
       do {
@@ -67,19 +67,19 @@ describe("server scans", () => {
         seen.push(...page.items.map(({ tuid }) => tuid.text))
         cursor = page.cursor
       } while (cursor !== undefined)
-      assert.deepStrictEqual(seen, Array.from({ length: SERVERS }, (_, n) => `["clerk",${n}]`))
+      assert.deepStrictEqual(seen, Array.from({ length: SERVERS }, (_, n) => `["journal",${n}]`))
     })
   )
   test(
     "a scan shrinks its pages until they succeed, misses no server, and bounds its retries",
     Effect.gen(function*() {
-      const { store, tenant } = yield* counted
+      const { store, tenant } = yield* instrumentedTenant
       store.reads = 50
       const { items } = yield* collectPages(tenant, new AdaptivePageSize(1_000), serverPageReader(), { ...all, limit: Infinity })
       assert.strictEqual(items.length, SERVERS)
       assert.strictEqual(new Set(items.map(({ tuid }) => tuid.text)).size, SERVERS)
       // Each successful transaction reads a few servers, and an oversized page is attempted three times.
-      assert.isBelow(store.begun, SERVERS)
+      assert.isBelow(store.transactions, SERVERS)
     })
   )
 })

@@ -39,7 +39,7 @@ const mistakes = (letter: string): ReadonlyArray<readonly [closest: string, comm
   [`"Cart"`, [...serverCommands("Crat ada"), "servers --name Crat", "cast Crat ada Add"]],
   [`["ada"]`, [...serverCommands("Cart aad"), "cast Cart aad Add"]],
   [`["ada"]`, serverCommands(`Cart ["user:ada@example.com"]`)],
-  [`["front desk"]`, ["cast Clerk front-desk Add"]],
+  [`["page views"]`, ["cast Counter page-views Add"]],
   [`"reminder"`, ["cancel-timer Cart ada remainder", "cancel-timer Cart ada remainder --yes"]],
   [`"${letter}"`, [`requeue Cart ada ${letter.slice(1)}`, `remove Cart ada ${letter.slice(1)}`]]
 ]

@@ -7,27 +7,27 @@ import { SqliteBackend, Tenant } from "effect-dgen"
 import { recipes } from "./definitions.ts"
 
 const [filename, recipe, version] = process.argv.slice(2) as [string, string, "old" | "new"]
-const { host, own } = recipes[recipe]![version]()
+const { host, definition } = recipes[recipe]![version]()
 
-interface Asked {
-  readonly number: number
-  readonly does: "call" | "cast" | "castLater"
+interface ClientRequest {
+  readonly requestId: number
+  readonly method: "call" | "cast" | "castLater"
   readonly tag: string
   readonly args: ReadonlyArray<unknown>
 }
 
 const program = Effect.gen(function*() {
-  const client = yield* own.client({ tuid: ["recipe"] }) as Effect.Effect<any>
-  const answer = ({ args, does, number, tag }: Asked) =>
+  const client = yield* definition.client({ tuid: ["recipe"] }) as Effect.Effect<any>
+  const handleRequest = ({ args, method, requestId, tag }: ClientRequest) =>
     Effect.flatMap(
-      Effect.exit(client[does](tag, ...args) as Effect.Effect<unknown>),
+      Effect.exit(client[method](tag, ...args) as Effect.Effect<unknown>),
       (exit) =>
         Effect.sync(() =>
-          process.send!({ number, ...(Exit.isSuccess(exit) ? { value: exit.value } : { failed: String(exit.cause) }) })
+          process.send!({ requestId, ...(Exit.isSuccess(exit) ? { value: exit.value } : { failed: String(exit.cause) }) })
         )
     )
   const run = yield* Effect.context<never>()
-  process.on("message", (asked: Asked) => Effect.runForkWith(run)(answer(asked)))
+  process.on("message", (request: ClientRequest) => Effect.runForkWith(run)(handleRequest(request)))
   process.send!({ ready: true })
   return yield* Effect.callback<never>((_resume) => {
     process.once("disconnect", () => process.exit(0))

@@ -10,30 +10,30 @@ const Read = DgenServer.call({ success: Schema.Json })
 type Handlers = { readonly [tag: string]: (payload: any, state: any) => unknown }
 
 /** Reports a run of a durable action to the parent process. */
-const acted = (what: object) => Effect.sync(() => void process.send?.({ acted: what }))
+const actionRun = (run: object) => Effect.sync(() => void process.send?.({ actionRun: run }))
 
-interface Program {
-  readonly own: any
+interface AppVersion {
+  readonly definition: any
   readonly host: Layer.Layer<never, unknown, any>
 }
 
-const program = (
+const makeVersion = (
   state: any,
   messages: any,
   handlers: Handlers,
   init: unknown,
   actions: { readonly [tag: string]: any } = {}
-): Program => {
-  const own: any = class extends DgenServer.Service<any>()("Recipe", { hosted: true, state, messages, actions }) {}
-  const behaviour = own.behaviour({ init: Effect.succeed(init), handlers })
+): AppVersion => {
+  const definition: any = class extends DgenServer.Service<any>()("Recipe", { hosted: true, state, messages, actions }) {}
+  const behaviour = definition.behaviour({ init: Effect.succeed(init), handlers })
   const runs = Object.fromEntries(
-    Object.keys(actions).map((tag) => [tag, (payload: unknown) => acted({ tag, payload })])
+    Object.keys(actions).map((tag) => [tag, (payload: unknown) => actionRun({ tag, payload })])
   )
-  const host: Layer.Layer<never, unknown, any> = own.layerHost(behaviour)
-  return { own, host: Object.keys(actions).length === 0 ? host : host.pipe(Layer.provide(own.layerActions(runs))) }
+  const host: Layer.Layer<never, unknown, any> = definition.layerHost(behaviour)
+  return { definition, host: Object.keys(actions).length === 0 ? host : host.pipe(Layer.provide(definition.layerActions(runs))) }
 }
 
-const keep = (_: unknown, state: unknown) => DgenServer.reply(state, state)
+const replyWithState = (_: unknown, state: unknown) => DgenServer.reply(state, state)
 const add = ({ text }: { readonly text: string }, state: any) =>
   DgenServer.noReply({ ...state, lines: [...state.lines, text] })
 
@@ -41,56 +41,56 @@ const Lines = Schema.Struct({ name: String, lines: Schema.Array(String) })
 const first = { name: "Ada Lovelace", lines: [] }
 
 /** Returns the base version. Its state has a name and lines, and each `Add` appends a line. */
-const lines = (): Program => program(Lines, { Add: DgenServer.cast(text), Read }, { Add: add, Read: keep }, first)
+const lines = (): AppVersion => makeVersion(Lines, { Add: DgenServer.cast(text), Read }, { Add: add, Read: replyWithState }, first)
 
 /** Returns the base version with an additional `Clear` message. */
-const clearing = (): Program =>
-  program(
+const withClear = (): AppVersion =>
+  makeVersion(
     Lines,
     { Add: DgenServer.cast(text), Read, Clear: DgenServer.cast() },
-    { Add: add, Read: keep, Clear: (_, state) => DgenServer.noReply({ ...state, lines: [] }) },
+    { Add: add, Read: replyWithState, Clear: (_, state) => DgenServer.noReply({ ...state, lines: [] }) },
     first
   )
 
 /** Returns the base version with a durable action that each `Add` requests. */
-const telling = (): Program =>
-  program(
+const withDurableAction = (): AppVersion =>
+  makeVersion(
     Lines,
     { Add: DgenServer.cast(text), Read },
     {
       Add: ({ text }, state) =>
         DgenServer.noReply({ ...state, lines: [...state.lines, text] }, [
-          { server: "Recipe", tag: "Tell", payload: { text } }
+          { server: "Recipe", tag: "Notify", payload: { text } }
         ]),
-      Read: keep
+      Read: replyWithState
     },
     first,
-    { Tell: DgenServer.durable({ payload: text.payload }) }
+    { Notify: DgenServer.durable({ payload: text.payload }) }
   )
 
 /** Returns a version whose state is migrated from the base version by `step`. */
-const shaped = <S extends Schema.Codec<any, any, never, never>>(
+const withMigration = <S extends Schema.Codec<any, any, never, never>>(
   schema: S,
   step: (old: typeof Lines.Type) => S["Type"],
   addTo: (text: string, state: any) => unknown
-): Program =>
-  program(
+): AppVersion =>
+  makeVersion(
     DgenServer.versions(Lines).to(schema, step),
     { Add: DgenServer.cast(text), Read },
-    { Add: ({ text }, state) => DgenServer.noReply(addTo(text, state) as object), Read: keep },
+    { Add: ({ text }, state) => DgenServer.noReply(addTo(text, state) as object), Read: replyWithState },
     step(first)
   )
 
-export const recipes: { readonly [name: string]: { readonly old: () => Program; readonly new: () => Program } } = {
+export const recipes: { readonly [name: string]: { readonly old: () => AppVersion; readonly new: () => AppVersion } } = {
   "adding an optional state field": {
     old: lines,
     new: () =>
-      program(
+      makeVersion(
         Schema.Struct({ ...Lines.fields, note: Schema.optional(String) }),
         { Add: DgenServer.cast(text), Read },
         {
           Add: ({ text }, state) => DgenServer.noReply({ ...state, lines: [...state.lines, text], note: text }),
-          Read: keep
+          Read: replyWithState
         },
         first
       )
@@ -98,7 +98,7 @@ export const recipes: { readonly [name: string]: { readonly old: () => Program; 
   "adding a required state field": {
     old: lines,
     new: () =>
-      shaped(
+      withMigration(
         Schema.Struct({ ...Lines.fields, currency: String }),
         (old) => ({ ...old, currency: "EUR" }),
         (text, state) => ({ ...state, lines: [...state.lines, text] })
@@ -107,7 +107,7 @@ export const recipes: { readonly [name: string]: { readonly old: () => Program; 
   "removing a state field": {
     old: lines,
     new: () =>
-      shaped(
+      withMigration(
         Schema.Struct({ lines: Schema.Array(String) }),
         (old) => old,
         (text, state) => ({ lines: [...state.lines, text] })
@@ -116,7 +116,7 @@ export const recipes: { readonly [name: string]: { readonly old: () => Program; 
   "renaming a state field": {
     old: lines,
     new: () =>
-      shaped(
+      withMigration(
         Schema.Struct({ name: String, items: Schema.Array(String) }),
         (old) => ({ ...old, items: old.lines }),
         (text, state) => ({ ...state, items: [...state.items, text] })
@@ -125,7 +125,7 @@ export const recipes: { readonly [name: string]: { readonly old: () => Program; 
   "splitting a state field": {
     old: lines,
     new: () =>
-      shaped(
+      withMigration(
         Schema.Struct({ first: String, last: String, lines: Schema.Array(String) }),
         (old) => {
           const [first = "", ...rest] = old.name.split(" ")
@@ -137,7 +137,7 @@ export const recipes: { readonly [name: string]: { readonly old: () => Program; 
   "changing the type of a state field": {
     old: lines,
     new: () =>
-      shaped(
+      withMigration(
         Schema.Struct({ name: String, lines: Schema.Record(String, Schema.Int) }),
         (old) => ({ ...old, lines: Object.fromEntries(old.lines.map((line) => [line, 1])) }),
         (text, state) => ({ ...state, lines: { ...state.lines, [text]: (state.lines[text] ?? 0) + 1 } })
@@ -145,19 +145,19 @@ export const recipes: { readonly [name: string]: { readonly old: () => Program; 
   },
   "adding a message": {
     old: lines,
-    new: clearing
+    new: withClear
   },
-  "removing a message": { old: clearing, new: lines },
+  "removing a message": { old: withClear, new: lines },
   "adding a payload field": {
     old: lines,
     new: () =>
-      program(
+      makeVersion(
         Lines,
         { Add: DgenServer.cast({ payload: { text: String, times: Schema.optional(Schema.Int) } }), Read },
         {
           Add: ({ text, times = 1 }, state) =>
             DgenServer.noReply({ ...state, lines: [...state.lines, ...Array.from({ length: times }, () => text)] }),
-          Read: keep
+          Read: replyWithState
         },
         first
       )
@@ -166,23 +166,23 @@ export const recipes: { readonly [name: string]: { readonly old: () => Program; 
     old: lines,
     // The new version sends and reads both field names.
     new: () =>
-      program(
+      makeVersion(
         Lines,
         { Add: DgenServer.cast({ payload: { text: String, line: Schema.optional(String) } }), Read },
-        { Add: ({ line, text }, state) => add({ text: line ?? text }, state), Read: keep },
+        { Add: ({ line, text }, state) => add({ text: line ?? text }, state), Read: replyWithState },
         first
       )
   },
   "adding a reply field": {
     old: () =>
-      program(
+      makeVersion(
         Lines,
         { Add: DgenServer.cast(text), Read, Count: DgenServer.call({ success: Schema.Struct({ lines: Schema.Int }) }) },
-        { Add: add, Read: keep, Count: (_, state) => DgenServer.reply({ lines: state.lines.length }, state) },
+        { Add: add, Read: replyWithState, Count: (_, state) => DgenServer.reply({ lines: state.lines.length }, state) },
         first
       ),
     new: () =>
-      program(
+      makeVersion(
         Lines,
         {
           Add: DgenServer.cast(text),
@@ -191,7 +191,7 @@ export const recipes: { readonly [name: string]: { readonly old: () => Program; 
         },
         {
           Add: add,
-          Read: keep,
+          Read: replyWithState,
           Count: (_, state) => DgenServer.reply({ lines: state.lines.length, last: state.lines.at(-1) }, state)
         },
         first
@@ -199,7 +199,7 @@ export const recipes: { readonly [name: string]: { readonly old: () => Program; 
   },
   "adding a durable action": {
     old: lines,
-    new: telling
+    new: withDurableAction
   },
-  "removing a durable action": { old: telling, new: lines }
+  "removing a durable action": { old: withDurableAction, new: lines }
 }

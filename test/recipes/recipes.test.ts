@@ -9,61 +9,61 @@ import * as path from "node:path"
 import { afterEach, assert, describe, it } from "vitest"
 import { temporaryFolder } from "../support/temporary.ts"
 
-interface Program {
+interface AppProcess {
   readonly child: ChildProcess
-  readonly acted: Array<any>
-  readonly ask: (does: "call" | "cast" | "castLater", tag: string, ...args: ReadonlyArray<unknown>) => Promise<any>
+  readonly actionRuns: Array<any>
+  readonly send: (method: "call" | "cast" | "castLater", tag: string, ...args: ReadonlyArray<unknown>) => Promise<any>
 }
 
-const programs = new Set<ChildProcess>()
+const children = new Set<ChildProcess>()
 
 afterEach(() => {
-  for (const child of programs) child.kill("SIGKILL")
-  programs.clear()
+  for (const child of children) child.kill("SIGKILL")
+  children.clear()
 })
 
-const start = (filename: string, recipe: string, version: "old" | "new"): Promise<Program> => {
+const start = (filename: string, recipe: string, version: "old" | "new"): Promise<AppProcess> => {
   const child = fork(path.join(import.meta.dirname, "child.ts"), [filename, recipe, version], {
     execArgv: ["--conditions=effect-dgen-source", "--disable-warning=ExperimentalWarning"]
   })
-  programs.add(child)
-  const acted: Array<any> = []
+  children.add(child)
+  const actionRuns: Array<any> = []
   const waiting = new Map<number, { readonly done: (value: any) => void; readonly failed: (error: Error) => void }>()
-  let numbers = 0
+  let lastRequestId = 0
   return new Promise((resolve, reject) => {
     child.once("exit", (code) => reject(new Error(`the ${version} version exited with code ${code}`)))
     child.on("message", (message: any) => {
       if (message.ready) {
         resolve({
           child,
-          acted,
-          ask: (does, tag, ...args) =>
+          actionRuns,
+          send: (method, tag, ...args) =>
             new Promise((done, failed) => {
-              const number = ++numbers
-              waiting.set(number, { done, failed })
-              child.send({ number, does, tag, args })
+              const requestId = ++lastRequestId
+              waiting.set(requestId, { done, failed })
+              child.send({ requestId, method, tag, args })
             })
         })
       }
-      if (message.acted) acted.push(message.acted)
-      const waits = waiting.get(message.number)
-      if ("failed" in message) waits?.failed(new Error(message.failed))
-      else waits?.done(message.value)
+      if (message.actionRun) actionRuns.push(message.actionRun)
+      const request = waiting.get(message.requestId)
+      if ("failed" in message) request?.failed(new Error(message.failed))
+      else request?.done(message.value)
     })
   })
 }
 
-const stop = ({ child }: Program): Promise<void> =>
+const stop = ({ child }: AppProcess): Promise<void> =>
   new Promise((resolve) => {
     child.once("exit", () => resolve())
     child.kill("SIGKILL")
   })
 
 /** Call options that allow enough time for one version to back off and the other to take over the server. */
-const patient = { timeout: "1 minute" }
+const longTimeout = { timeout: "1 minute" }
 
-const read = ({ ask }: Program): Promise<any> => ask("call", "Read", patient)
-const write = ({ ask }: Program, text: string): Promise<any> => ask("cast", "Add", { text })
+const read = ({ send }: AppProcess): Promise<any> => send("call", "Read", longTimeout)
+const write = ({ send }: AppProcess, text: string): Promise<any> => send("cast", "Add", { text })
 
 const recipe = (name: string, test: (filename: string) => Promise<void>) =>
   it(`${name} works during a rolling deploy and after a rollback`, () => test(path.join(temporaryFolder(), "recipes.db")), 120_000)
@@ -88,21 +88,21 @@ describe("state migration recipes", () => {
       await write(old, "1")
       assert.deepStrictEqual(await read(old), { name: "Ada Lovelace", lines: ["1"] })
       // Rolling deploy: the old version backs off from a state that it cannot decode.
-      const young = await start(filename, name, "new")
-      await write(young, "2")
+      const newer = await start(filename, name, "new")
+      await write(newer, "2")
       await write(old, "3")
-      const both = await read(young)
+      const both = await read(newer)
       if (name.startsWith("adding an optional")) assert.deepInclude(both, expected as object)
       else assert.deepStrictEqual(both, expected)
       // Rollback: the old version continues if it can decode the state. Otherwise the message waits for the new
       // version.
-      await stop(young)
+      await stop(newer)
       await write(old, "4")
       if (name.startsWith("adding an optional")) assert.deepInclude(await read(old), { lines: ["1", "2", "3", "4"] })
-      const again = await start(filename, name, "new")
-      const last = await read(again)
+      const restarted = await start(filename, name, "new")
+      const last = await read(restarted)
       assert.include(JSON.stringify(last), "4")
-      await Promise.all([stop(old), stop(again)])
+      await Promise.all([stop(old), stop(restarted)])
     })
   }
 })
@@ -112,31 +112,31 @@ describe("message migration recipes", () => {
     const name = "adding a message"
     const old = await start(filename, name, "old")
     await write(old, "1")
-    const young = await start(filename, name, "new")
-    await young.ask("cast", "Clear")
+    const newer = await start(filename, name, "new")
+    await newer.send("cast", "Clear")
     await write(old, "2")
     assert.deepInclude(await read(old), { lines: ["2"] })
     // A message that only the new version declares waits for that version, and so do the messages behind it.
-    await young.ask("cast", "Clear")
-    await stop(young)
+    await newer.send("cast", "Clear")
+    await stop(newer)
     await write(old, "3")
-    const again = await start(filename, name, "new")
-    assert.deepInclude(await read(again), { lines: ["3"] })
+    const restarted = await start(filename, name, "new")
+    assert.deepInclude(await read(restarted), { lines: ["3"] })
   })
   recipe("removing a message", async (filename) => {
     const name = "removing a message"
     const old = await start(filename, name, "old")
     await write(old, "1")
-    await old.ask("cast", "Clear")
+    await old.send("cast", "Clear")
     // From here on, no process sends `Clear` and no `Clear` is queued.
     assert.deepInclude(await read(old), { lines: [] })
-    const young = await start(filename, name, "new")
-    await write(young, "2")
+    const newer = await start(filename, name, "new")
+    await write(newer, "2")
     await write(old, "3")
-    assert.deepInclude(await read(young), { lines: ["2", "3"] })
+    assert.deepInclude(await read(newer), { lines: ["2", "3"] })
     // After the rollback, the old version still handles `Clear`.
-    await stop(young)
-    await old.ask("cast", "Clear")
+    await stop(newer)
+    await old.send("cast", "Clear")
     await write(old, "4")
     assert.deepInclude(await read(old), { lines: ["4"] })
   })
@@ -150,12 +150,12 @@ describe("message migration recipes", () => {
       const old = await start(filename, name, "old")
       await write(old, "1")
       // A timer that the old version sets can fire while the new version is running.
-      await old.ask("castLater", "Add", { text: "later" }, { delay: "1 second" })
-      const young = await start(filename, name, "new")
-      await young.ask("cast", "Add", payload)
-      const both = (await read(young)).lines
+      await old.send("castLater", "Add", { text: "later" }, { delay: "1 second" })
+      const newer = await start(filename, name, "new")
+      await newer.send("cast", "Add", payload)
+      const both = (await read(newer)).lines
       assert.deepStrictEqual([...new Set(both.filter((line: string) => line !== "later"))], [...lines])
-      await stop(young)
+      await stop(newer)
       await write(old, "3")
       assert.include((await read(old)).lines, "3")
       while (!(await read(old)).lines.includes("later")) await new Promise((resolve) => setImmediate(resolve))
@@ -165,13 +165,13 @@ describe("message migration recipes", () => {
     const name = "adding a reply field"
     const old = await start(filename, name, "old")
     await write(old, "1")
-    const young = await start(filename, name, "new")
-    await write(young, "2")
-    for (const program of [old, young]) {
-      assert.strictEqual((await program.ask("call", "Count", patient)).lines, 2)
+    const newer = await start(filename, name, "new")
+    await write(newer, "2")
+    for (const app of [old, newer]) {
+      assert.strictEqual((await app.send("call", "Count", longTimeout)).lines, 2)
     }
-    await stop(young)
-    assert.deepStrictEqual(await old.ask("call", "Count", patient), { lines: 2 })
+    await stop(newer)
+    assert.deepStrictEqual(await old.send("call", "Count", longTimeout), { lines: 2 })
   })
 })
 
@@ -180,29 +180,29 @@ describe("durable action migration recipes", () => {
     const name = "adding a durable action"
     const old = await start(filename, name, "old")
     await write(old, "1")
-    const young = await start(filename, name, "new")
+    const newer = await start(filename, name, "new")
     // Either version can handle the message, but only the new version requests the action.
-    while (young.acted.length === 0) await write(young, "2")
-    assert.deepStrictEqual(young.acted[0], { tag: "Tell", payload: { text: "2" } })
-    await stop(young)
+    while (newer.actionRuns.length === 0) await write(newer, "2")
+    assert.deepStrictEqual(newer.actionRuns[0], { tag: "Notify", payload: { text: "2" } })
+    await stop(newer)
     await write(old, "3")
     assert.include((await read(old)).lines, "3")
-    assert.deepStrictEqual(old.acted, [])
+    assert.deepStrictEqual(old.actionRuns, [])
   })
   recipe("removing a durable action", async (filename) => {
     const name = "removing a durable action"
     const old = await start(filename, name, "old")
     await write(old, "1")
     // Waits until the pending action has run.
-    while (old.acted.length === 0) await read(old)
-    const young = await start(filename, name, "new")
-    await write(young, "2")
+    while (old.actionRuns.length === 0) await read(old)
+    const newer = await start(filename, name, "new")
+    await write(newer, "2")
     await write(old, "3")
     // Either version can handle these messages. The old version runs any action that it requested.
-    assert.deepInclude(await read(young), { lines: ["1", "2", "3"] })
-    await stop(young)
+    assert.deepInclude(await read(newer), { lines: ["1", "2", "3"] })
+    await stop(newer)
     await write(old, "4")
-    while (!old.acted.some(({ payload }) => payload.text === "4")) await read(old)
+    while (!old.actionRuns.some(({ payload }) => payload.text === "4")) await read(old)
     assert.deepInclude(await read(old), { lines: ["1", "2", "3", "4"] })
   })
 })

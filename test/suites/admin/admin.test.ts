@@ -24,82 +24,82 @@ const options = {
   }
 } as const
 
-class Clerk extends DgenServer.Service<Clerk>()("Clerk", options) {}
-class HostedClerk extends DgenServer.Service<HostedClerk>()("HostedClerk", { ...options, hosted: true }) {}
+class Journal extends DgenServer.Service<Journal>()("Journal", options) {}
+class HostedJournal extends DgenServer.Service<HostedJournal>()("HostedJournal", { ...options, hosted: true }) {}
 
 type State = typeof options.state.Type
 
-const mended = { is: false }
+const bug = { isFixed: false }
 
-const wrote = (state: State, text: string, pin?: Redacted.Redacted<string>): State => ({
+const appendLine = (state: State, text: string, pin?: Redacted.Redacted<string>): State => ({
   lines: [...state.lines, text],
   pins: pin === undefined ? state.pins : { ...state.pins, [text]: pin }
 })
 
 const handlers: any = {
-  Write: ({ pin, text }: any, state: State) => DgenServer.noReply(wrote(state, text, pin)),
+  Write: ({ pin, text }: any, state: State) => DgenServer.noReply(appendLine(state, text, pin)),
   Read: (_: void, state: State) => DgenServer.reply(state.lines, state),
-  Bare: (_: void, state: State) => DgenServer.noReply(wrote(state, "bare")),
+  Bare: (_: void, state: State) => DgenServer.noReply(appendLine(state, "bare")),
   Fail: ({ text }: any, state: State) =>
-    mended.is ? Effect.succeed(DgenServer.noReply(wrote(state, text))) : Effect.die(new Error("handler failed")),
+    bug.isFixed ? Effect.succeed(DgenServer.noReply(appendLine(state, text))) : Effect.die(new Error("handler failed")),
   Work: (_: any, state: State) => DgenServer.lock(state)
 }
 const init = Effect.succeed({ lines: [], pins: {} })
 const behaviours = {
-  started: Clerk.behaviour({ init, handlers }),
-  hosted: HostedClerk.behaviour({ init, handlers })
+  started: Journal.behaviour({ init, handlers }),
+  hosted: HostedJournal.behaviour({ init, handlers })
 }
 
-const tuid = ["clerk", 7] as const
-const text = "[\"clerk\",7]"
-const never = { Work: () => Effect.never }
+const tuid = ["journal", 7] as const
+const text = "[\"journal\",7]"
+const blockingHandlers = { Work: () => Effect.never }
 
 const kinds = {
   started: {
-    name: "Clerk",
+    name: "Journal",
     run: (options: DgenServer.Options = {}) =>
-      Effect.asVoid(Clerk.start(behaviours.started, { ...fastRestart, shutdownGrace: 0, tuid, ...options })).pipe(
-        Effect.provide(Clerk.layerLocked(never))
+      Effect.asVoid(Journal.start(behaviours.started, { ...fastRestart, shutdownGrace: 0, tuid, ...options })).pipe(
+        Effect.provide(Journal.layerLocked(blockingHandlers))
       ),
-    client: Clerk.client({ tuid })
+    client: Journal.client({ tuid })
   },
   hosted: {
-    name: "HostedClerk",
+    name: "HostedJournal",
     run: (options: DgenServer.Options = {}) => {
       const { consume: _, ...host } = { lockTimeout: "1 hour" as const, shutdownGrace: 0, ...fastRestart, ...options } as any
       return Effect.asVoid(Layer.build(Layer.fresh(
-        HostedClerk.layerHost(behaviours.hosted, host).pipe(Layer.provide(HostedClerk.layerLocked(never)))
+        HostedJournal.layerHost(behaviours.hosted, host).pipe(Layer.provide(HostedJournal.layerLocked(blockingHandlers)))
       )))
     },
-    client: HostedClerk.client({ tuid }) as unknown as typeof Clerk.client extends (...args: any) => infer R ? R : never
+    client: HostedJournal.client({ tuid }) as unknown as typeof Journal.client extends (...args: any) => infer R ? R : never
   }
 }
 
-const look = <A, E>(effect: Effect.Effect<A, E, Transaction.Transaction>) => Tenant.transact(effect)
-const row = (of: Admin.ServerListOptions = {}) => Effect.map(look(Admin.servers.list(of)), ({ items }) => items[0])
-const json = <A>(value: A): A => {
+const transact = <A, E>(effect: Effect.Effect<A, E, Transaction.Transaction>) => Tenant.transact(effect)
+const firstServer = (filter: Admin.ServerListOptions = {}) => Effect.map(transact(Admin.servers.list(filter)), ({ items }) => items[0])
+const assertSerializable = <A>(value: A): A => {
   assert.deepStrictEqual(JSON.parse(JSON.stringify(value)), JSON.parse(JSON.stringify(value)))
   return value
 }
 
-const Letters = Jobs.make("letters", {
+const Emails = Jobs.make("emails", {
   data: Schema.Struct({ to: Schema.String, code: Schema.Redacted(Schema.String) })
 })
 
 storeSuite((store, backend) => {
-  const test = makeTests(backend, "inspect")
+  const test = makeTests(backend, "admin")
   for (const [kind, { client, name, run }] of Object.entries(kinds)) {
     describe(`${store}: admin operations on a ${kind} server`, () => {
       test(
         "Admin lists a server and returns its details, and hides redacted values under any options",
         Effect.gen(function*() {
           yield* run()
-          const clerk = yield* client
-          yield* clerk.cast("Write", { text: "a", pin: Redacted.make("1234") })
-          yield* until(clerk.call("Read"), (lines) => lines.length === 1)
-          const listed = yield* row()
-          assert.deepInclude(json(listed), {
-            tuid: { text, elements: ["clerk", 7] },
+          const journal = yield* client
+          yield* journal.cast("Write", { text: "a", pin: Redacted.make("1234") })
+          yield* until(journal.call("Read"), (lines) => lines.length === 1)
+          const listed = yield* firstServer()
+          assert.deepInclude(assertSerializable(listed), {
+            tuid: { text, elements: ["journal", 7] },
             server: name,
             hosted: kind === "hosted",
             hasState: true,
@@ -110,8 +110,8 @@ storeSuite((store, backend) => {
             problems: []
           })
           for (const values of [false, true]) {
-            const { definition, state } = yield* look(Admin.servers.get(name, tuid, { values }))
-            assert.deepInclude(json(state), {
+            const { definition, state } = yield* transact(Admin.servers.get(name, tuid, { values }))
+            assert.deepInclude(assertSerializable(state), {
               _tag: "Shown",
               value: { lines: ["a"], pins: { a: "<redacted>" } },
               isTruncated: false
@@ -125,14 +125,14 @@ storeSuite((store, backend) => {
               "cast Work"
             ])
           }
-          assert.deepStrictEqual((yield* look(Admin.servers.list({ server: name }))).items, [listed!])
-          assert.deepStrictEqual((yield* look(Admin.servers.list({ prefix: ["clerk"] }))).items, [listed!])
-          assert.strictEqual((yield* Effect.flip(look(Admin.servers.list({ server: "Other" }))))._tag, "NameNotFound")
-          for (const none of [{ prefix: ["clerk", 8] }, { stuck: true }]) {
-            assert.deepStrictEqual((yield* look(Admin.servers.list(none))).items, [])
+          assert.deepStrictEqual((yield* transact(Admin.servers.list({ server: name }))).items, [listed!])
+          assert.deepStrictEqual((yield* transact(Admin.servers.list({ prefix: ["journal"] }))).items, [listed!])
+          assert.strictEqual((yield* Effect.flip(transact(Admin.servers.list({ server: "Other" }))))._tag, "NameNotFound")
+          for (const none of [{ prefix: ["journal", 8] }, { stuck: true }]) {
+            assert.deepStrictEqual((yield* transact(Admin.servers.list(none))).items, [])
           }
-          const stats = yield* look(Admin.tenants.stats())
-          assert.deepInclude(stats.definitions.find((one) => one.name === name), {
+          const stats = yield* transact(Admin.tenants.stats())
+          assert.deepInclude(stats.definitions.find((definition) => definition.name === name), {
             servers: { count: 1, isAtLeast: false },
             hosts: kind === "hosted" ? 1 : 0
           })
@@ -142,39 +142,39 @@ storeSuite((store, backend) => {
         "without a manifest, Admin hides values unless they are requested, and rejects a cast without writing",
         Effect.gen(function*() {
           yield* Effect.scoped(run())
-          const clerk = yield* client
-          yield* clerk.cast("Write", { text: "a" })
-          yield* Effect.scoped(Effect.andThen(run(), until(clerk.queueLength, (length) => length === 0)))
-          yield* clerk.cast("Write", { text: "b" })
+          const journal = yield* client
+          yield* journal.cast("Write", { text: "a" })
+          yield* Effect.scoped(Effect.andThen(run(), until(journal.queueLength, (length) => length === 0)))
+          yield* journal.cast("Write", { text: "b" })
           const { prefix } = yield* CurrentTenant
           yield* overwrite([{ op: "clear", key: manifestKey(prefix, name) }])
-          assert.strictEqual((yield* look(Admin.servers.get(name, tuid))).state?._tag, "Hidden")
-          const [hidden] = (yield* look(Admin.servers.queue(name, tuid))).items
+          assert.strictEqual((yield* transact(Admin.servers.get(name, tuid))).state?._tag, "Hidden")
+          const [hidden] = (yield* transact(Admin.servers.queue(name, tuid))).items
           assert.strictEqual(hidden?.payload._tag, "Hidden")
           assert.strictEqual(hidden?.tag, "Write")
-          const [shown] = (yield* look(Admin.servers.queue(name, tuid, { values: true }))).items
+          const [shown] = (yield* transact(Admin.servers.queue(name, tuid, { values: true }))).items
           assert.deepInclude(shown?.payload, { _tag: "Shown", value: { text: "b" } })
           const before = yield* scan(tuid)
-          const refused = yield* Effect.flip(look(Admin.servers.cast(name, tuid, "Bare")))
-          assert.strictEqual(refused._tag, "DefinitionUnknown")
-          assert.include(String(refused.message), "Start or host one of its servers")
+          const rejection = yield* Effect.flip(transact(Admin.servers.cast(name, tuid, "Bare")))
+          assert.strictEqual(rejection._tag, "DefinitionUnknown")
+          assert.include(String(rejection.message), "Start or host one of its servers")
           assert.deepStrictEqual(yield* scan(tuid), before)
           // Starting or hosting the server writes the manifest again.
           yield* Effect.scoped(inTenant(yield* otherTenantLayer)(run()))
-          assert.strictEqual((yield* look(Admin.servers.get(name, tuid))).state?._tag, "Shown")
+          assert.strictEqual((yield* transact(Admin.servers.get(name, tuid))).state?._tag, "Shown")
         })
       )
       test(
         "Admin.servers.queue pages through the queue and returns each message once",
         Effect.gen(function*() {
           yield* Effect.scoped(run())
-          const clerk = yield* client
+          const journal = yield* client
           const texts = Array.from({ length: 25 }, (_, i) => `${i}`.padEnd(i === 7 ? 250_000 : 1))
-          yield* clerk.castAll(texts.map((text) => ["Write", { text }] as const))
+          yield* journal.castAll(texts.map((text) => ["Write", { text }] as const))
           const found: Array<Admin.MessageRow> = []
           let cursor: string | undefined
           do {
-            const page: Admin.Page<Admin.MessageRow> = yield* look(Admin.servers.queue(name, tuid, { limit: 4, cursor }))
+            const page: Admin.Page<Admin.MessageRow> = yield* transact(Admin.servers.queue(name, tuid, { limit: 4, cursor }))
             assert.isAtMost(page.items.length, 4)
             found.push(...page.items)
             cursor = page.cursor
@@ -184,7 +184,7 @@ storeSuite((store, backend) => {
           const long = found[7]!.payload
           assert.isTrue(long._tag === "Shown" && long.isTruncated && long.bytes > 250_000)
           assert.isBelow(JSON.stringify(long).length, 25_000)
-          const listed = yield* row({ olderThan: 0 })
+          const listed = yield* firstServer({ olderThan: 0 })
           assert.deepInclude(listed, { queueLength: 25, stuck: ["oldMessage"] })
           assert.isAbove(listed!.oldestAt!.epochMilliseconds, 0)
         })
@@ -192,91 +192,91 @@ storeSuite((store, backend) => {
       test(
         "Admin lists, requeues and removes dead letters",
         Effect.gen(function*() {
-          mended.is = false
+          bug.isFixed = false
           yield* Effect.gen(function*() {
             yield* run({ deadLetterThreshold: 1 })
-            const clerk = yield* client
-            yield* clerk.castAll(
+            const journal = yield* client
+            yield* journal.castAll(
               ["a", "b", "c", "d"].map((text) => ["Fail", { text, pin: Redacted.make("secret") }] as const)
             )
-            yield* until(row(), (found) => found?.deadLetters === 4 && found.queueLength === 0)
-            assert.deepStrictEqual((yield* row({ stuck: true }))?.stuck, ["deadLetters"])
-            const first = yield* look(Admin.deadLetters.list(name, tuid, { limit: 3 }))
-            const rest = yield* look(Admin.deadLetters.list(name, tuid, { limit: 3, cursor: first.cursor }))
-            const letters = [...first.items, ...rest.items]
+            yield* until(firstServer(), (found) => found?.deadLetters === 4 && found.queueLength === 0)
+            assert.deepStrictEqual((yield* firstServer({ stuck: true }))?.stuck, ["deadLetters"])
+            const first = yield* transact(Admin.deadLetters.list(name, tuid, { limit: 3 }))
+            const rest = yield* transact(Admin.deadLetters.list(name, tuid, { limit: 3, cursor: first.cursor }))
+            const deadLetters = [...first.items, ...rest.items]
             assert.strictEqual(rest.cursor, undefined)
-            assert.deepStrictEqual(letters.map(({ attempts, tag }) => `${tag} ${attempts}`), Array(4).fill("Fail 1"))
+            assert.deepStrictEqual(deadLetters.map(({ attempts, tag }) => `${tag} ${attempts}`), Array(4).fill("Fail 1"))
             assert.deepStrictEqual(
-              letters.map(({ payload }) => payload._tag === "Shown" && payload.value),
+              deadLetters.map(({ payload }) => payload._tag === "Shown" && payload.value),
               ["a", "b", "c", "d"].map((text) => ({ text, pin: "<redacted>" }))
             )
-            assert.include(letters[0]!.cause, "handler failed")
-            mended.is = true
-            yield* look(Admin.deadLetters.requeue(name, tuid, letters[1]!.id))
-            yield* until(clerk.call("Read"), (lines) => lines.includes("b"))
-            yield* look(Admin.deadLetters.remove(name, tuid, letters[0]!.id))
-            for (const gone of [letters[0]!.id, letters[1]!.id, "none", "key-00"]) {
-              const discarded = yield* Effect.flip(look(Admin.deadLetters.remove(name, tuid, gone)))
-              const requeued = yield* Effect.flip(look(Admin.deadLetters.requeue(name, tuid, gone)))
-              assert.deepStrictEqual([discarded._tag, requeued._tag], ["DeadLetterNotFound", "DeadLetterNotFound"])
+            assert.include(deadLetters[0]!.cause, "handler failed")
+            bug.isFixed = true
+            yield* transact(Admin.deadLetters.requeue(name, tuid, deadLetters[1]!.id))
+            yield* until(journal.call("Read"), (lines) => lines.includes("b"))
+            yield* transact(Admin.deadLetters.remove(name, tuid, deadLetters[0]!.id))
+            for (const missingId of [deadLetters[0]!.id, deadLetters[1]!.id, "none", "key-00"]) {
+              const removed = yield* Effect.flip(transact(Admin.deadLetters.remove(name, tuid, missingId)))
+              const requeued = yield* Effect.flip(transact(Admin.deadLetters.requeue(name, tuid, missingId)))
+              assert.deepStrictEqual([removed._tag, requeued._tag], ["DeadLetterNotFound", "DeadLetterNotFound"])
             }
             assert.strictEqual(yield* Admin.deadLetters.requeueAll(name, tuid), 2)
-            yield* until(clerk.call("Read"), (lines) => lines.length === 3)
-            mended.is = false
-            yield* clerk.cast("Fail", { text: "e" })
-            yield* until(row(), (found) => found?.deadLetters === 1 && found.queueLength === 0)
-            assert.strictEqual(yield* look(Admin.deadLetters.removeAll(name, tuid)), 1)
-            assert.strictEqual((yield* row())?.deadLetters, 0)
+            yield* until(journal.call("Read"), (lines) => lines.length === 3)
+            bug.isFixed = false
+            yield* journal.cast("Fail", { text: "e" })
+            yield* until(firstServer(), (found) => found?.deadLetters === 1 && found.queueLength === 0)
+            assert.strictEqual(yield* transact(Admin.deadLetters.removeAll(name, tuid)), 1)
+            assert.strictEqual((yield* firstServer())?.deadLetters, 0)
           })
         })
       )
       test.slow(
         "Admin.deadLetters.requeueAll requeues each dead letter once, even if it is dead-lettered again",
         Effect.gen(function*() {
-          mended.is = false
+          bug.isFixed = false
           yield* run({ deadLetterThreshold: 1 })
-          const clerk = yield* client
-          yield* clerk.castAll(Array.from({ length: 120 }, () => ["Fail", { text: "a" }] as const))
-          yield* until(row(), (found) => found?.deadLetters === 120)
+          const journal = yield* client
+          yield* journal.castAll(Array.from({ length: 120 }, () => ["Fail", { text: "a" }] as const))
+          yield* until(firstServer(), (found) => found?.deadLetters === 120)
           assert.strictEqual(yield* Admin.deadLetters.requeueAll(name, tuid), 120)
-          yield* until(row(), (found) => found?.deadLetters === 120 && found.queueLength === 0)
+          yield* until(firstServer(), (found) => found?.deadLetters === 120 && found.queueLength === 0)
         })
       )
       test(
         "Admin shows a lock with its message, and the message runs again after unlock",
         Effect.gen(function*() {
           yield* run()
-          const clerk = yield* client
-          yield* clerk.cast("Work", { text: "w", pin: Redacted.make("1") })
-          yield* clerk.cast("Write", { text: "behind" })
-          yield* until(row(), (found) => found?.lock !== undefined)
-          const detail = yield* look(Admin.servers.get(name, tuid))
+          const journal = yield* client
+          yield* journal.cast("Work", { text: "w", pin: Redacted.make("1") })
+          yield* journal.cast("Write", { text: "behind" })
+          yield* until(firstServer(), (found) => found?.lock !== undefined)
+          const detail = yield* transact(Admin.servers.get(name, tuid))
           assert.deepInclude(detail.lock, { tag: "Work", kind: "cast", attempts: 0 })
           assert.deepInclude(detail.lockedMessage?.payload, { value: { text: "w", pin: "<redacted>" } })
           assert.strictEqual(detail.queueLength, 2)
-          assert.include((yield* row({ olderThan: 0 }))!.stuck, "longLock")
-          assert.isTrue(yield* look(Admin.servers.unlock(name, tuid)))
+          assert.include((yield* firstServer({ olderThan: 0 }))!.stuck, "longLock")
+          assert.isTrue(yield* transact(Admin.servers.unlock(name, tuid)))
           // The message moves to the end of the queue and then locks the server again, with one more attempt recorded.
-          yield* until(row(), (found) => found?.lock?.attempts === 1)
-          assert.deepStrictEqual(yield* clerk.state.pipe(Effect.map((state) => state?.lines)), ["behind"])
+          yield* until(firstServer(), (found) => found?.lock?.attempts === 1)
+          assert.deepStrictEqual(yield* journal.state.pipe(Effect.map((state) => state?.lines)), ["behind"])
         })
       )
       test(
         "Admin casts to a server, rejects invalid casts, kills the server, and then fails with ServerNotFound",
         Effect.gen(function*() {
           yield* run()
-          const clerk = yield* client
+          const journal = yield* client
           const other = yield* otherTenantLayer
-          if (kind === "started") yield* until(row(), (found) => found !== undefined)
-          yield* inTenant(other)(look(Admin.servers.cast(name, tuid, "Write", { text: "manual" }, { create: true })))
-          yield* until(clerk.call("Read"), (lines) => lines.includes("manual"))
-          yield* inTenant(other)(look(Admin.servers.cast(name, tuid, "Bare", undefined, { idempotencyKey: "once" })))
-          yield* inTenant(other)(look(Admin.servers.cast(name, tuid, "Bare", undefined, { idempotencyKey: "once" })))
-          yield* until(row(), (found) => found?.queueLength === 0)
-          assert.deepStrictEqual(yield* clerk.call("Read"), ["manual", "bare"])
-          const [key] = (yield* look(Admin.servers.idempotencyKeys(name, tuid))).items
+          if (kind === "started") yield* until(firstServer(), (found) => found !== undefined)
+          yield* inTenant(other)(transact(Admin.servers.cast(name, tuid, "Write", { text: "manual" }, { create: true })))
+          yield* until(journal.call("Read"), (lines) => lines.includes("manual"))
+          yield* inTenant(other)(transact(Admin.servers.cast(name, tuid, "Bare", undefined, { idempotencyKey: "once" })))
+          yield* inTenant(other)(transact(Admin.servers.cast(name, tuid, "Bare", undefined, { idempotencyKey: "once" })))
+          yield* until(firstServer(), (found) => found?.queueLength === 0)
+          assert.deepStrictEqual(yield* journal.call("Read"), ["manual", "bare"])
+          const [key] = (yield* transact(Admin.servers.idempotencyKeys(name, tuid))).items
           assert.deepInclude(key, { idempotencyKey: "once", state: "completed", tag: "Bare" })
-          const refusals: ReadonlyArray<readonly [string, unknown, string]> = [
+          const invalidCasts: ReadonlyArray<readonly [string, unknown, string]> = [
             ["Read", undefined, "it is a call"],
             ["None", undefined, "there is no such message"],
             ["Bare", 1, "takes no payload"],
@@ -284,39 +284,39 @@ storeSuite((store, backend) => {
             ["Write", { text: "\ud800" }, "cannot be stored"],
             ["Write", "x".repeat(6_000_000), "exceeds the limit"]
           ]
-          for (const [tag, payload, problem] of refusals) {
-            const error = yield* Effect.flip(look(Admin.servers.cast(name, tuid, tag, payload)))
+          for (const [tag, payload, problem] of invalidCasts) {
+            const error = yield* Effect.flip(transact(Admin.servers.cast(name, tuid, tag, payload)))
             assert.strictEqual(error._tag, "InvalidMessage")
             assert.include(error.message, problem)
           }
-          assert.isFalse(yield* look(Admin.servers.unlock(name, tuid)))
+          assert.isFalse(yield* transact(Admin.servers.unlock(name, tuid)))
           yield* inTenant(other)(Admin.servers.kill(name, tuid))
           assert.deepStrictEqual(yield* scan(tuid), [])
           for (
-            const none of [look(Admin.servers.get(name, tuid)), look(Admin.servers.unlock(name, tuid)), Admin.servers.kill(name, tuid)]
+            const none of [transact(Admin.servers.get(name, tuid)), transact(Admin.servers.unlock(name, tuid)), Admin.servers.kill(name, tuid)]
           ) {
             assert.strictEqual((yield* Effect.flip(none as Effect.Effect<unknown, any>))._tag, "ServerNotFound")
           }
-          assert.deepStrictEqual((yield* look(Admin.servers.list({ server: name }))).items, [])
+          assert.deepStrictEqual((yield* transact(Admin.servers.list({ server: name }))).items, [])
         })
       )
       test(
         "Admin lists and cancels timers",
         Effect.gen(function*() {
           yield* run()
-          const clerk = yield* client
-          yield* clerk.castLater("Write", { text: "t", pin: Redacted.make("1") }, { delay: "1 hour", id: "one" })
-          yield* clerk.castLater("Bare", undefined, { every: "2 hours", id: "two" })
-          const first = yield* look(Admin.servers.timers(name, tuid, { limit: 1 }))
-          const second = yield* look(Admin.servers.timers(name, tuid, { limit: 1, cursor: first.cursor }))
-          assert.deepInclude(json(first.items[0]), { id: "one", tag: "Write", recurrence: undefined })
+          const journal = yield* client
+          yield* journal.castLater("Write", { text: "t", pin: Redacted.make("1") }, { delay: "1 hour", id: "one" })
+          yield* journal.castLater("Bare", undefined, { every: "2 hours", id: "two" })
+          const first = yield* transact(Admin.servers.timers(name, tuid, { limit: 1 }))
+          const second = yield* transact(Admin.servers.timers(name, tuid, { limit: 1, cursor: first.cursor }))
+          assert.deepInclude(assertSerializable(first.items[0]), { id: "one", tag: "Write", recurrence: undefined })
           assert.deepInclude(first.items[0]?.payload, { value: { text: "t", pin: "<redacted>" } })
           assert.deepInclude(second.items[0], { id: "two", tag: "Bare", recurrence: { everyMillis: 7_200_000 } })
           assert.strictEqual(second.cursor, undefined)
-          assert.strictEqual((yield* row())?.timers, 2)
-          yield* look(Admin.servers.cancelTimer(name, tuid, "one"))
-          assert.strictEqual((yield* Effect.flip(look(Admin.servers.cancelTimer(name, tuid, "one"))))._tag, "NameNotFound")
-          assert.strictEqual((yield* clerk.timers).length, 1)
+          assert.strictEqual((yield* firstServer())?.timers, 2)
+          yield* transact(Admin.servers.cancelTimer(name, tuid, "one"))
+          assert.strictEqual((yield* Effect.flip(transact(Admin.servers.cancelTimer(name, tuid, "one"))))._tag, "NameNotFound")
+          assert.strictEqual((yield* journal.timers).length, 1)
         })
       )
     })
@@ -326,68 +326,68 @@ storeSuite((store, backend) => {
     test(
       "Admin.servers.list returns each server once across pages and reports the number of servers scanned",
       Effect.gen(function*() {
-        const clerks = Array.from({ length: 60 }, (_, i) => ["many", i])
+        const tuids = Array.from({ length: 60 }, (_, i) => ["many", i])
         yield* Effect.forEach(
-          clerks,
+          tuids,
           (tuid) =>
-            Effect.scoped(Clerk.start(behaviours.started, { tuid, consume: false })).pipe(
-              Effect.provide(Clerk.layerLocked(never))
+            Effect.scoped(Journal.start(behaviours.started, { tuid, consume: false })).pipe(
+              Effect.provide(Journal.layerLocked(blockingHandlers))
             ),
           { concurrency: 8 }
         )
         for (
-          const  of of[{}, { server: "Clerk" }, { prefix: ["many"] }] satisfies ReadonlyArray<Admin.ServerListOptions>
+          const filter of [{}, { server: "Journal" }, { prefix: ["many"] }] satisfies ReadonlyArray<Admin.ServerListOptions>
         ) {
-          let looked = 0
+          let scanned = 0
           const found: Array<string> = []
           let cursor: string | undefined
           do {
-            const page: Admin.ScanPage<Admin.ServerRow> = yield* look(Admin.servers.list({ ...of, limit: 7, cursor }))
+            const page: Admin.ScanPage<Admin.ServerRow> = yield* transact(Admin.servers.list({ ...filter, limit: 7, cursor }))
             assert.isAtMost(page.items.length, 7)
-            looked += page.scanned
+            scanned += page.scanned
             found.push(...page.items.map(({ tuid }) => tuid.text))
             cursor = page.cursor
           } while (cursor !== undefined)
-          assert.deepStrictEqual(found, clerks.map((tuid) => Admin.formatTuid(tuid)))
-          assert.strictEqual(looked, 60)
+          assert.deepStrictEqual(found, tuids.map((tuid) => Admin.formatTuid(tuid)))
+          assert.strictEqual(scanned, 60)
         }
         const all = yield* Stream.runCollect(Admin.servers.listAll({ limit: 9 }))
         assert.strictEqual(all.length, 60)
-        const none = yield* look(Admin.servers.list({ stuck: true }))
+        const none = yield* transact(Admin.servers.list({ stuck: true }))
         assert.deepStrictEqual([none.items.length, none.scanned, none.cursor], [0, 60, undefined])
       })
     )
     test(
       "Admin rejects an invalid option, tuid or cursor and changes no row",
       Effect.gen(function*() {
-        const refused = (effect: Effect.Effect<unknown, any, any>) =>
-          Effect.map(Effect.flip(look(effect as any)), (error: any) => `${error._tag} ${error.option}`)
+        const rejection = (effect: Effect.Effect<unknown, any, any>) =>
+          Effect.map(Effect.flip(transact(effect as any)), (error: any) => `${error._tag} ${error.option}`)
         const bad: ReadonlyArray<readonly [Effect.Effect<unknown, any, any>, string]> = [
           [Admin.servers.list({ limit: 0 }), "limit"],
           [Admin.servers.list({ limit: 1_001 }), "limit"],
           [Admin.servers.list({ cursor: "xyz" }), "cursor"],
           [Admin.servers.list({ cursor: 7 as any }), "cursor"],
           [Admin.servers.list({ server: "" }), "server"],
-          [Admin.servers.list({ prefix: "clerk" as any }), "prefix"],
+          [Admin.servers.list({ prefix: "journal" as any }), "prefix"],
           [Admin.servers.list({ olderThan: "soon" as any }), "olderThan"],
           [Admin.servers.list(7 as any), "options"],
-          [Admin.servers.get("Clerk", []), "tuid"],
+          [Admin.servers.get("Journal", []), "tuid"],
           [Admin.servers.get("", tuid), "definition"],
           [Admin.servers.get("x".repeat(257), tuid), "definition"],
           [Admin.servers.get(tuid as any, tuid), "definition"],
-          [Admin.servers.get("Clerk", "clerk" as any), "tuid"],
-          [Admin.servers.get("Clerk", ["x".repeat(10_000)]), "tuid"],
-          [Admin.servers.queue("Clerk", tuid, { limit: 201 }), "limit"],
-          [Admin.servers.queue("Clerk", tuid, { cursor: "'; DROP TABLE servers; --" }), "cursor"],
-          [Admin.deadLetters.list("Clerk", tuid, { cursor: "$(reboot)" }), "cursor"],
-          [Admin.servers.cast("Clerk", tuid, "Bare", undefined, { idempotencyKey: "" }), "idempotencyKey"],
-          [Admin.servers.cancelTimer("Clerk", tuid, ""), "id"],
+          [Admin.servers.get("Journal", "journal" as any), "tuid"],
+          [Admin.servers.get("Journal", ["x".repeat(10_000)]), "tuid"],
+          [Admin.servers.queue("Journal", tuid, { limit: 201 }), "limit"],
+          [Admin.servers.queue("Journal", tuid, { cursor: "'; DROP TABLE servers; --" }), "cursor"],
+          [Admin.deadLetters.list("Journal", tuid, { cursor: "$(reboot)" }), "cursor"],
+          [Admin.servers.cast("Journal", tuid, "Bare", undefined, { idempotencyKey: "" }), "idempotencyKey"],
+          [Admin.servers.cancelTimer("Journal", tuid, ""), "id"],
           [Admin.jobs.list(undefined as any), "type"],
-          [Admin.jobs.list("letters", { state: "lost" as any }), "state"],
+          [Admin.jobs.list("emails", { state: "lost" as any }), "state"],
           [Admin.jobs.list("x".repeat(2_000)), "type"]
         ]
         const before = yield* tenantRows
-        for (const [effect, option] of bad) assert.strictEqual(yield* refused(effect), `InvalidOption ${option}`)
+        for (const [effect, option] of bad) assert.strictEqual(yield* rejection(effect), `InvalidOption ${option}`)
         assert.deepStrictEqual(yield* tenantRows, before)
       })
     )
@@ -395,13 +395,13 @@ storeSuite((store, backend) => {
       "Admin reports corrupt rows as damaged, and can still kill their server",
       Effect.gen(function*() {
         yield* Effect.scoped(Effect.provide(
-          Clerk.start(behaviours.started, { tuid, consume: false }),
-          Clerk.layerLocked(never)
+          Journal.start(behaviours.started, { tuid, consume: false }),
+          Journal.layerLocked(blockingHandlers)
         ))
-        const clerk = yield* Clerk.client({ tuid })
-        yield* clerk.castAll([["Bare"], ["Bare"]])
+        const journal = yield* Journal.client({ tuid })
+        yield* journal.castAll([["Bare"], ["Bare"]])
         const { prefix } = yield* CurrentTenant
-        const server = Tuple.pack(["s", "Clerk", tuid], Tuple.pack([1], prefix))
+        const server = Tuple.pack(["s", "Journal", tuid], Tuple.pack([1], prefix))
         const at = (name: string, ...rest: Tuple.Tuple) => Tuple.pack([name, ...rest], server)
         const junk = Uint8Array.from({ length: 40 }, (_, i) => (i * 37) % 256)
         const rows = yield* rowsUnder(at("item"))
@@ -412,19 +412,19 @@ storeSuite((store, backend) => {
           { op: "set", key: at("timer", 7), value: junk },
           { op: "set", key: at("idem", 7), value: junk }
         ])
-        const found = yield* row()
+        const found = yield* firstServer()
         assert.include(found!.stuck, "damaged")
         assert.isAtLeast(found!.problems.length, 2)
-        const detail = yield* look(Admin.servers.get("Clerk", tuid, { values: true }))
+        const detail = yield* transact(Admin.servers.get("Journal", tuid, { values: true }))
         assert.strictEqual(detail.state, undefined)
-        const { items: messages } = yield* look(Admin.servers.queue("Clerk", tuid, { values: true }))
+        const { items: messages } = yield* transact(Admin.servers.queue("Journal", tuid, { values: true }))
         assert.deepStrictEqual(messages.map(({ payload }) => payload._tag), ["Unreadable", "Shown"])
-        assert.strictEqual((yield* look(Admin.deadLetters.list("Clerk", tuid))).items[0]?.payload._tag, "Unreadable")
-        assert.isDefined((yield* look(Admin.servers.timers("Clerk", tuid))).items[0]?.problem)
-        assert.strictEqual((yield* look(Admin.servers.idempotencyKeys("Clerk", tuid))).items[0]?.state, "damaged")
-        const { items: letters } = yield* look(Admin.deadLetters.list("Clerk", tuid))
-        yield* look(Admin.deadLetters.remove("Clerk", tuid, letters[0]!.id))
-        yield* Admin.servers.kill("Clerk", tuid)
+        assert.strictEqual((yield* transact(Admin.deadLetters.list("Journal", tuid))).items[0]?.payload._tag, "Unreadable")
+        assert.isDefined((yield* transact(Admin.servers.timers("Journal", tuid))).items[0]?.problem)
+        assert.strictEqual((yield* transact(Admin.servers.idempotencyKeys("Journal", tuid))).items[0]?.state, "damaged")
+        const { items: deadLetters } = yield* transact(Admin.deadLetters.list("Journal", tuid))
+        yield* transact(Admin.deadLetters.remove("Journal", tuid, deadLetters[0]!.id))
+        yield* Admin.servers.kill("Journal", tuid)
         assert.deepStrictEqual(yield* scan(tuid), [])
       })
     )
@@ -432,39 +432,39 @@ storeSuite((store, backend) => {
 
   describe(`${store}: admin operations on jobs`, () => {
     const add = (id: Tuple.Element, at?: number) =>
-      look(Letters.add(id, { to: `${String(id)}@b`, code: Redacted.make("top") }, { scheduledAt: at }))
-    const fail = Letters.layerWorker(() => Effect.die(new Error("delivery failed")), { maxAttempts: 1 })
+      transact(Emails.add(id, { to: `${String(id)}@b`, code: Redacted.make("top") }, { scheduledAt: at }))
+    const failingWorker = Emails.layerWorker(() => Effect.die(new Error("delivery failed")), { maxAttempts: 1 })
     test(
       "Admin lists job types and jobs, and hides redacted values",
       Effect.gen(function*() {
         yield* add("a")
         yield* add(["b", 1], Date.parse("2100-01-01"))
         // A producer writes the manifest only if its data has secrets.
-        yield* look(Jobs.make("notes", { data: Schema.String }).add("a", "text"))
-        const hidden = yield* look(Admin.jobs.get("notes", "a"))
+        yield* transact(Jobs.make("notes", { data: Schema.String }).add("a", "text"))
+        const hidden = yield* transact(Admin.jobs.get("notes", "a"))
         assert.strictEqual(hidden.data._tag, "Hidden")
         yield* Effect.scoped(Effect.andThen(
-          Layer.build(fail),
-          until(look(Admin.jobs.list("letters", { state: "dead" })), ({ items }) => items.length === 1)
+          Layer.build(failingWorker),
+          until(transact(Admin.jobs.list("emails", { state: "dead" })), ({ items }) => items.length === 1)
         ))
-        const [type] = (yield* look(Admin.jobs.types())).items
-        assert.deepInclude(json(type), {
-          type: { text: "\"letters\"", json: "letters" },
+        const [type] = (yield* transact(Admin.jobs.types())).items
+        assert.deepInclude(assertSerializable(type), {
+          type: { text: "\"emails\"", json: "emails" },
           counts: { pending: 1, running: 0, finished: 0, dead: 1 },
           isPaused: false,
           hasManifest: true
         })
-        const first = yield* look(Admin.jobs.list("letters", { limit: 1, values: true }))
-        const second = yield* look(Admin.jobs.list("letters", { limit: 1, cursor: first.cursor, values: true }))
+        const first = yield* transact(Admin.jobs.list("emails", { limit: 1, values: true }))
+        const second = yield* transact(Admin.jobs.list("emails", { limit: 1, cursor: first.cursor, values: true }))
         assert.strictEqual(second.cursor, undefined)
         const [a, b] = [...first.items, ...second.items]
-        assert.deepInclude(json(a), { state: "dead", attempts: 1, id: { text: "\"a\"", json: "a" } })
+        assert.deepInclude(assertSerializable(a), { state: "dead", attempts: 1, id: { text: "\"a\"", json: "a" } })
         assert.deepInclude(a!.data, { value: { to: "a@b", code: "<redacted>" } })
         assert.include(a!.error, "delivery failed")
         assert.deepInclude(b, { state: "pending", id: { text: "[\"b\",1]", json: ["b", 1] } })
-        assert.deepStrictEqual(yield* look(Admin.jobs.get("letters", ["b", 1], { values: true })), b)
-        assert.strictEqual((yield* Effect.flip(look(Admin.jobs.get("letters", "c"))))._tag, "JobNotFound")
-        assert.strictEqual((yield* Stream.runCollect(Admin.jobs.listAll("letters", { limit: 1 }))).length, 2)
+        assert.deepStrictEqual(yield* transact(Admin.jobs.get("emails", ["b", 1], { values: true })), b)
+        assert.strictEqual((yield* Effect.flip(transact(Admin.jobs.get("emails", "c"))))._tag, "JobNotFound")
+        assert.strictEqual((yield* Stream.runCollect(Admin.jobs.listAll("emails", { limit: 1 }))).length, 2)
       })
     )
     test(
@@ -472,63 +472,63 @@ storeSuite((store, backend) => {
       Effect.gen(function*() {
         yield* Effect.forEach(["a", "b", "c"], (id) => add(id))
         yield* Effect.scoped(Effect.andThen(
-          Layer.build(fail),
-          until(look(Admin.jobs.list("letters", { state: "dead" })), ({ items }) => items.length === 3)
+          Layer.build(failingWorker),
+          until(transact(Admin.jobs.list("emails", { state: "dead" })), ({ items }) => items.length === 3)
         ))
-        yield* look(Admin.jobs.pause("letters"))
-        assert.strictEqual((yield* look(Admin.jobs.types())).items[0]?.isPaused, true)
-        assert.strictEqual(yield* look(Admin.jobs.requeue("letters", "a")), "pending")
-        const told: Array<number> = []
-        assert.strictEqual(yield* Admin.jobs.requeueAll("letters", { onProgress: (count) => void told.push(count) }), 2)
-        assert.deepStrictEqual(told, [2])
+        yield* transact(Admin.jobs.pause("emails"))
+        assert.strictEqual((yield* transact(Admin.jobs.types())).items[0]?.isPaused, true)
+        assert.strictEqual(yield* transact(Admin.jobs.requeue("emails", "a")), "pending")
+        const progress: Array<number> = []
+        assert.strictEqual(yield* Admin.jobs.requeueAll("emails", { onProgress: (count) => void progress.push(count) }), 2)
+        assert.deepStrictEqual(progress, [2])
         const sent = yield* Deferred.make<string>()
-        yield* Layer.build(Letters.layerWorker((job) => Effect.asVoid(Deferred.succeed(sent, String(job.id)))))
-        yield* look(Admin.jobs.resume("letters"))
+        yield* Layer.build(Emails.layerWorker((job) => Effect.asVoid(Deferred.succeed(sent, String(job.id)))))
+        yield* transact(Admin.jobs.resume("emails"))
         assert.strictEqual(yield* Deferred.await(sent), "a")
-        yield* until(look(Admin.jobs.types()), ({ items }) => items[0]?.counts.finished === 3)
-        yield* look(Admin.jobs.remove("letters", "a"))
-        assert.strictEqual((yield* Effect.flip(look(Admin.jobs.remove("letters", "a"))))._tag, "JobNotFound")
-        assert.strictEqual(yield* Admin.jobs.removeAll("letters", { state: "finished" }), 2)
-        assert.deepStrictEqual((yield* look(Admin.jobs.list("letters"))).items, [])
+        yield* until(transact(Admin.jobs.types()), ({ items }) => items[0]?.counts.finished === 3)
+        yield* transact(Admin.jobs.remove("emails", "a"))
+        assert.strictEqual((yield* Effect.flip(transact(Admin.jobs.remove("emails", "a"))))._tag, "JobNotFound")
+        assert.strictEqual(yield* Admin.jobs.removeAll("emails", { state: "finished" }), 2)
+        assert.deepStrictEqual((yield* transact(Admin.jobs.list("emails"))).items, [])
       })
     )
     test(
       "removing a running job of a type with maxRunning lets a pending job start",
       Effect.gen(function*() {
-        const One = Jobs.make("one", { data: Schema.Int, maxRunning: 1 })
-        yield* look(One.add("a", 1))
-        const began = yield* Deferred.make<void>()
+        const Limited = Jobs.make("one", { data: Schema.Int, maxRunning: 1 })
+        yield* transact(Limited.add("a", 1))
+        const started = yield* Deferred.make<void>()
         const second = yield* Deferred.make<void>()
-        yield* Layer.build(One.layerWorker(
+        yield* Layer.build(Limited.layerWorker(
           (job) =>
             job.data === 1
-              ? Effect.andThen(Deferred.succeed(began, undefined), Effect.never)
+              ? Effect.andThen(Deferred.succeed(started, undefined), Effect.never)
               : Effect.asVoid(Deferred.succeed(second, undefined)),
           { concurrency: 2 }
         ))
-        yield* Deferred.await(began)
-        yield* look(One.add("b", 2))
+        yield* Deferred.await(started)
+        yield* transact(Limited.add("b", 2))
         const other = yield* otherTenantLayer
-        yield* inTenant(other)(look(Admin.jobs.remove("one", "a")))
+        yield* inTenant(other)(transact(Admin.jobs.remove("one", "a")))
         yield* Deferred.await(second)
       })
     )
     test(
       "Admin lists, pauses, resumes and resets schedules",
       Effect.gen(function*() {
-        yield* Layer.build(Letters.layerCron("nightly", {
+        yield* Layer.build(Emails.layerCron("nightly", {
           cron: "0 3 * * *",
           timeZone: "Europe/Berlin",
           data: () => ({ to: "all", code: Redacted.make("top") })
         }))
-        yield* until(look(Admin.jobs.types()), ({ items }) => items[0]?.schedules === 1)
-        const [schedule] = (yield* look(Admin.schedules.list("letters"))).items
-        assert.deepInclude(json(schedule), { name: "nightly", cron: "0 3 * * *", timeZone: "Europe/Berlin" })
-        yield* look(Admin.schedules.pause("letters", "nightly"))
-        assert.isTrue((yield* look(Admin.schedules.list("letters"))).items[0]?.isPaused)
-        yield* look(Admin.schedules.resume("letters", "nightly"))
-        yield* look(Admin.schedules.reset("letters", "nightly"))
-        const error = yield* Effect.flip(look(Admin.schedules.reset("letters", "none")))
+        yield* until(transact(Admin.jobs.types()), ({ items }) => items[0]?.schedules === 1)
+        const [schedule] = (yield* transact(Admin.schedules.list("emails"))).items
+        assert.deepInclude(assertSerializable(schedule), { name: "nightly", cron: "0 3 * * *", timeZone: "Europe/Berlin" })
+        yield* transact(Admin.schedules.pause("emails", "nightly"))
+        assert.isTrue((yield* transact(Admin.schedules.list("emails"))).items[0]?.isPaused)
+        yield* transact(Admin.schedules.resume("emails", "nightly"))
+        yield* transact(Admin.schedules.reset("emails", "nightly"))
+        const error = yield* Effect.flip(transact(Admin.schedules.reset("emails", "none")))
         assert.strictEqual(error._tag, "ScheduleNotFound")
       })
     )

@@ -54,7 +54,7 @@ const cast = (tag: string, payload?: unknown) => transact(Admin.servers.cast("Im
 
 const due = "2030-01-01T00:00:00Z"
 
-const INVALID: ReadonlyArray<readonly [tag: string, payload: unknown, says: RegExp]> = [
+const INVALID: ReadonlyArray<readonly [tag: string, payload: unknown, pattern: RegExp]> = [
   ["Import", { jsno: 1 }, /"jsno": Expected no excess property; "json": Missing key/],
   ["Import", { json: 1 }, /"json": Expected string/],
   ["Import", { json: "", extra: "hunter2" }, /"extra"/],
@@ -79,10 +79,10 @@ storeSuite((store, backend) => {
         yield* Effect.scoped(start(messages, false))
         const send = yield* dashboard(() => true)
         const before = yield* tenantRows
-        for (const [tag, payload, says] of INVALID) {
+        for (const [tag, payload, pattern] of INVALID) {
           const error = yield* Effect.flip(cast(tag, payload))
           assert.strictEqual(error._tag, "InvalidMessage")
-          assert.match(error.message, says)
+          assert.match(error.message, pattern)
           assert.notInclude(JSON.stringify(error), "hunter2")
           const { status, text } = yield* send({
             operation: "cast",

@@ -11,7 +11,7 @@ export class Cart extends DgenServer.Service<Cart>()("Cart", {
   messages: { Add: DgenServer.cast(), Crash: DgenServer.cast() }
 }) {}
 
-class Clerk extends DgenServer.Service<Clerk>()("Clerk", { state: Schema.Int, messages: { Add: DgenServer.cast() } }) {}
+class Counter extends DgenServer.Service<Counter>()("Counter", { state: Schema.Int, messages: { Add: DgenServer.cast() } }) {}
 
 const Add = (_: void, count: number) => DgenServer.noReply(count + 1)
 
@@ -26,7 +26,7 @@ export const jobType = (name: string) => Jobs.make(name, { data: Schema.Null })
 export const populate = (path: ReadonlyArray<string>) =>
   Effect.gen(function*() {
     yield* Layer.build(cartHost)
-    yield* Clerk.start(Clerk.behaviour({ init: Effect.succeed(0), handlers: { Add } }), { tuid: ["front desk"] })
+    yield* Counter.start(Counter.behaviour({ init: Effect.succeed(0), handlers: { Add } }), { tuid: ["page views"] })
     const ada = yield* Cart.client({ tuid: ["ada"] })
     yield* ada.cast("Add")
     yield* ada.castLater("Add", undefined, { delay: "1 hour", id: "reminder" })

@@ -45,7 +45,7 @@ const printed = <A, E, R>(effect: Effect.Effect<A, E, R>) =>
   Effect.map(effect, (value) => util.inspect(value, { depth: 20 }))
 
 const options = { values: true }
-const shown = {
+const views = {
   state: printed(Tenant.transact(Admin.servers.get("Account", tuid, options))),
   queue: printed(Tenant.transact(Admin.servers.queue("Account", tuid, options))),
   deadLetters: printed(Tenant.transact(Admin.deadLetters.list("Account", tuid, options))),
@@ -59,7 +59,7 @@ const assertRedacted = (text: string, visible: string) => {
 }
 
 /** Runs a worker until it has written the manifest of its job type. */
-const recordJobType = (data: Schema.Codec<any, any>) =>
+const writeJobManifest = (data: Schema.Codec<any, any>) =>
   Effect.scoped(Effect.andThen(
     Layer.build(Jobs.make("signups", { data }).layerWorker(() => Effect.void)),
     until(Tenant.transact(Admin.jobs.types()), ({ items }) => items[0]?.hasManifest === true)
@@ -79,15 +79,15 @@ storeSuite((store, backend) => {
         const server = yield* account.start()
         yield* server.cast("Set", user) as Effect.Effect<void>
         yield* server.castLater("Set", user, { delay: "1 hour" }) as Effect.Effect<void>
-        for (const view of [shown.state, shown.queue, shown.timers]) assertRedacted(yield* view, "Grace")
+        for (const view of [views.state, views.queue, views.timers]) assertRedacted(yield* view, "Grace")
         yield* account.start({ deadLetterThreshold: 1 })
-        assertRedacted(yield* until(shown.deadLetters, (text) => text.includes("crash")), "Grace")
+        assertRedacted(yield* until(views.deadLetters, (text) => text.includes("crash")), "Grace")
         assertRedacted(yield* printed(Effect.map(Tenant.transact(DgenQueue.peekDeadLetters(account.queue)), (page) => page.items)), "Grace")
 
         const Signups = Jobs.make("signups", { data: User })
-        yield* recordJobType(User)
+        yield* writeJobManifest(User)
         yield* Tenant.transact(Signups.add("ada", user))
-        assertRedacted(yield* shown.jobs, "Grace")
+        assertRedacted(yield* views.jobs, "Grace")
       })
     )
 
@@ -100,17 +100,17 @@ storeSuite((store, backend) => {
         const client = yield* Effect.provideContext(newer.client, yield* otherTenantLayer)
         yield* client.cast("Set", { name: "Grace", password }) as Effect.Effect<void>
         yield* client.cast("Login", { name: "Grace", password }) as Effect.Effect<void>
-        assertRedacted(yield* shown.queue, "Grace")
+        assertRedacted(yield* views.queue, "Grace")
 
         yield* older.start({ deadLetterThreshold: 1, undecodableGrace: 0 })
         const peek = Effect.map(Tenant.transact(DgenQueue.peekDeadLetters(older.queue)), (page) => page.items)
         assertRedacted(yield* printed(until(peek, (letters) => letters.length === 2)), "Grace")
-        assertRedacted(yield* shown.deadLetters, "Grace")
+        assertRedacted(yield* views.deadLetters, "Grace")
 
-        yield* recordJobType(Named)
+        yield* writeJobManifest(Named)
         const add = Jobs.make("signups", { data: WithPassword }).add("ada", { name: "Grace", password })
         yield* Effect.provideContext(Tenant.transact(add), yield* otherTenantLayer)
-        assertRedacted(yield* shown.jobs, "Grace")
+        assertRedacted(yield* views.jobs, "Grace")
       })
     )
 
@@ -128,12 +128,12 @@ storeSuite((store, backend) => {
           const newer = version(Named, { [tag]: WithPassword }, { name: "Ada" })
           yield* send(yield* Effect.provideContext(newer.client, yield* otherTenantLayer))
         }
-        for (const view of [shown.queue, shown.timers]) assertRedacted(yield* view, "Grace")
+        for (const view of [views.queue, views.timers]) assertRedacted(yield* view, "Grace")
 
-        yield* recordJobType(Plain)
+        yield* writeJobManifest(Plain)
         const add = Jobs.make("signups", { data: WithPassword }).add("ada", value)
         yield* Effect.provideContext(Tenant.transact(add), yield* otherTenantLayer)
-        assertRedacted(yield* shown.jobs, "Grace")
+        assertRedacted(yield* views.jobs, "Grace")
       })
     )
 
@@ -149,14 +149,14 @@ storeSuite((store, backend) => {
           )
         yield* Effect.provideContext(send("First"), yield* otherTenantLayer)
         yield* Effect.provideContext(send("Second"), yield* otherTenantLayer)
-        assertRedacted(yield* shown.queue, "Grace")
+        assertRedacted(yield* views.queue, "Grace")
         yield* version(Named, { First: Plain, Second: Plain }, { name: "Ada" }).start()
-        assertRedacted(yield* shown.queue, "Grace")
+        assertRedacted(yield* views.queue, "Grace")
 
         yield* Tenant.transact(Jobs.make("signups", { data: WithPassword }).add("ada", value))
-        assertRedacted(yield* shown.jobs, "Grace")
-        yield* recordJobType(Plain)
-        assertRedacted(yield* shown.jobs, "Grace")
+        assertRedacted(yield* views.jobs, "Grace")
+        yield* writeJobManifest(Plain)
+        assertRedacted(yield* views.jobs, "Grace")
       })
     )
 
@@ -165,14 +165,14 @@ storeSuite((store, backend) => {
         "a field that only a lease owner's application version redacts is hidden",
         Effect.gen(function*() {
           const Plain = Schema.Struct({ name: Schema.String, password: Schema.optionalKey(Schema.String) })
-          yield* recordJobType(Plain)
+          yield* writeJobManifest(Plain)
           yield* Tenant.transact(Jobs.make("signups", { data: Plain }).add("ada", { name: "Ada" }))
           const Newer = Jobs.make("signups", {
             data: Schema.Struct({ name: Schema.String, password: Schema.optionalKey(Password) })
           })
           const job = yield* Effect.flatMap(Newer.accept(), Effect.fromOption)
           yield* Tenant.transact(Effect.asVoid(Newer[operation](job, { name: "Grace", password })))
-          assertRedacted(yield* shown.jobs, "Grace")
+          assertRedacted(yield* views.jobs, "Grace")
         })
       )
     })
@@ -188,7 +188,7 @@ storeSuite((store, backend) => {
           version(migrated as never, { Set: Named }, { name: "", password }).start({ tuid: ["bob"] } as never),
           yield* otherTenantLayer
         )
-        assertRedacted(yield* shown.state, "Ada")
+        assertRedacted(yield* views.state, "Ada")
       })
     )
 
@@ -210,12 +210,12 @@ storeSuite((store, backend) => {
           [Schema.Array(Item).check(quoting), (name) => [{ id: "1", name, password }]],
           [Checked, (name) => new Checked({ name, password }, { disableChecks: true })]
         ]
-        for (const [index, [state, stateOf]] of states.entries()) {
+        for (const [index, [state, makeState]] of states.entries()) {
           const name = `Checked${index}`
           const Account = (DgenServer.Service as any)()(name, { state, messages: { Rename: DgenServer.cast() } })
           const behaviour = Account.behaviour({
-            init: Effect.succeed(stateOf("Ada")),
-            handlers: { Rename: () => DgenServer.noReply(stateOf("Grace")) }
+            init: Effect.succeed(makeState("Ada")),
+            handlers: { Rename: () => DgenServer.noReply(makeState("Grace")) }
           })
           const server = yield* Account.start(behaviour, { ...fastRestart, tuid, deadLetterThreshold: 1 }) as Effect.Effect<
             any
@@ -239,7 +239,7 @@ storeSuite((store, backend) => {
           version(Plain, { Set: Plain }, { name: "", password: "" }).start(),
           yield* otherTenantLayer
         )
-        for (const view of [shown.state, shown.queue]) assertRedacted(yield* view, "Ada")
+        for (const view of [views.state, views.queue]) assertRedacted(yield* view, "Ada")
       })
     )
   })

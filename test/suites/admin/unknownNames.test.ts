@@ -38,7 +38,7 @@ const scheduleOperations = (type: string, name: string): ReadonlyArray<Operation
     .map((operation) => transact<unknown, Effect.Error<ReturnType<typeof operation>>>(operation(type, name)))
 
 /** Returns the test cases: the expected error tag, the name that the error must suggest, and the operations to run. */
-const mistakes = (letter: string): ReadonlyArray<readonly [string, string, ReadonlyArray<Operation>]> => [
+const unknownNameCases = (deadLetterId: string): ReadonlyArray<readonly [string, string, ReadonlyArray<Operation>]> => [
   ["NameNotFound", `"llm"`, [
     transact(Admin.jobs.pause("lmm")),
     transact(Admin.jobs.resume("lmm")),
@@ -63,15 +63,15 @@ const mistakes = (letter: string): ReadonlyArray<readonly [string, string, Reado
     Stream.runDrain(Admin.servers.listAll({ server: "cart" }))
   ]],
   ["ServerNotFound", `["ada"]`, [...serverOperations("Cart", ["aad"]), transact(Admin.servers.cast("Cart", ["aad"], "Add"))]],
-  ["ServerNotFound", `["front desk"]`, [
-    transact(Admin.servers.cast("Clerk", ["front-desk"], "Add")),
-    transact(Admin.servers.cast("Clerk", ["front-desk"], "Add", undefined, { create: true }))
+  ["ServerNotFound", `["page views"]`, [
+    transact(Admin.servers.cast("Counter", ["page-views"], "Add")),
+    transact(Admin.servers.cast("Counter", ["page-views"], "Add", undefined, { create: true }))
   ]],
   ["InvalidMessage", `"Add"`, [transact(Admin.servers.cast("Cart", ["new"], "Ad", undefined, { create: true }))]],
   ["NameNotFound", `"reminder"`, [transact(Admin.servers.cancelTimer("Cart", ["ada"], "remainder"))]],
-  ["DeadLetterNotFound", `"${letter}"`, [
-    transact(Admin.deadLetters.requeue("Cart", ["ada"], letter.slice(1))),
-    transact(Admin.deadLetters.remove("Cart", ["ada"], letter.slice(1)))
+  ["DeadLetterNotFound", `"${deadLetterId}"`, [
+    transact(Admin.deadLetters.requeue("Cart", ["ada"], deadLetterId.slice(1))),
+    transact(Admin.deadLetters.remove("Cart", ["ada"], deadLetterId.slice(1)))
   ]]
 ]
 
@@ -97,19 +97,19 @@ storeSuite((store, backend) => {
   let tenants = 0
   const test = (
     title: string,
-    body: (letter: string) => Effect.Effect<void, unknown, Tenant.Tenant | Backend.Backend | Scope.Scope>
+    body: (deadLetterId: string) => Effect.Effect<void, unknown, Tenant.Tenant | Backend.Backend | Scope.Scope>
   ) =>
     it.live(title, () => {
       const path = ["names", `shop ${++tenants}`]
-      return Effect.flatMap(populate(path), (letter) => Effect.provide(Effect.scoped(body(letter)), Tenant.layer(path)))
+      return Effect.flatMap(populate(path), (deadLetterId) => Effect.provide(Effect.scoped(body(deadLetterId)), Tenant.layer(path)))
         .pipe(Effect.provide([backend, Logger.layer([])]))
     })
 
   describe(`${store}: unknown names`, () => {
-    test("every Admin operation rejects an unknown name, suggests the closest one, and changes no row", (letter) =>
+    test("every Admin operation rejects an unknown name, suggests the closest one, and changes no row", (deadLetterId) =>
       Effect.gen(function*() {
         const before = yield* tenantRows
-        for (const [tag, closest, operations] of mistakes(letter)) {
+        for (const [tag, closest, operations] of unknownNameCases(deadLetterId)) {
           for (const [index, operation] of operations.entries()) {
             const error = yield* Effect.flip(operation)
             assert.strictEqual(error._tag, tag, `${closest} ${index}: ${error.message}`)
@@ -166,7 +166,7 @@ storeSuite((store, backend) => {
       Effect.gen(function*() {
         yield* transact(jobType("unused").pause)
         yield* transact(Admin.jobs.resume("unused"))
-        yield* transact(Admin.servers.cast("Clerk", ["front desk"], "Add"))
+        yield* transact(Admin.servers.cast("Counter", ["page views"], "Add"))
         assert.include((yield* Effect.flip(transact(Admin.servers.cast("Cart", ["new"], "Add")))).message, "--create")
         yield* transact(Admin.servers.cast("Cart", ["new"], "Add", undefined, { create: true }))
         yield* Layer.build(cartHost)

@@ -37,22 +37,22 @@ storeSuite((store, backend) => {
   const test = makeTests(backend, "addresses")
 
   describe(`${store}: addresses`, () => {
-    for (const [own, other] of KINDS) {
+    for (const [kind, other] of KINDS) {
       test(
-        `no operation on a ${own} server reads or changes a ${other} server of another definition with the same tuid`,
+        `no operation on a ${kind} server reads or changes a ${other} server of another definition with the same tuid`,
         Effect.gen(function*() {
-          const began = yield* Deferred.make<void>()
-          const locked = Effect.andThen(Deferred.succeed(began, undefined), Effect.never)
+          const started = yield* Deferred.make<void>()
+          const locked = Effect.andThen(Deferred.succeed(started, undefined), Effect.never)
           // The packed name of the neighbour starts with the bytes of the packed "Cart".
           const neighbours = accounts("Cart\0", other === "hosted", { locked })
           const neighbour = yield* populate(neighbours)
           const waiting = yield* Effect.forkChild(neighbour.call("Work", { timeout: "1 minute" }))
-          yield* Deferred.await(began)
+          yield* Deferred.await(started)
           yield* neighbour.cast("Add", "queued")
           const before = yield* snapshot(neighbours.name)
           const [{ id }] = before[2].items as [Admin.DeadLetterRow]
 
-          const carts = accounts("Cart", own === "hosted")
+          const carts = accounts("Cart", kind === "hosted")
           const client = yield* carts.Account.client({ tuid })
           assert.deepStrictEqual(
             yield* Effect.all([client.state, client.locked, client.queueLength, client.timers, client.result("same")]),

@@ -4,21 +4,21 @@
  */
 import { Effect, Layer, Logger } from "effect"
 import { hostLayer, makeObservations, tenant } from "../../simulation/hosting.ts"
-import { backendOf, Who, whoBehaviour } from "./shared.ts"
+import { backendOf, Probe, probeBehaviour } from "./shared.ts"
 
 const [, , store, root, consumeK] = process.argv
 const told = makeObservations()
 told.now = Date.now
 
-const hosts = Layer.merge(hostLayer(told, { consumeK: Number(consumeK) }), Who.layerHost(whoBehaviour))
+const hosts = Layer.merge(hostLayer(told, { consumeK: Number(consumeK) }), Probe.layerHost(probeBehaviour))
 
-const untilEnded = Effect.callback<void>((resume) => {
+const untilSigterm = Effect.callback<void>((resume) => {
   process.once("SIGTERM", () => resume(Effect.void))
   process.send!("hosts")
 })
 
 process.once("disconnect", () => process.exit())
-await Effect.runPromise(untilEnded.pipe(
+await Effect.runPromise(untilSigterm.pipe(
   Effect.provide(hosts.pipe(Layer.provide(tenant), Layer.provide(backendOf(store!, root!)))),
   Effect.provide(Logger.layer([]))
 ))

@@ -21,7 +21,7 @@ storeSuite((store, backend) => {
         `${kind} servers leave no row in the store, however they terminate`,
         Effect.gen(function*() {
           const definition = accounts("Account", hosted, { idempotencyRetention: 1 })
-          for (const [how, terminate] of Object.entries(terminations)) yield* terminate(definition, [how])
+          for (const [scenario, terminate] of Object.entries(terminations)) yield* terminate(definition, [scenario])
           yield* until(serverRows, (rows) => rows.length === 0)
         })
       )
@@ -44,12 +44,12 @@ storeSuite((store, backend) => {
         Effect.gen(function*() {
           const { open } = accounts("Account", hosted)
           const other = yield* otherTenantLayer
-          const there = (tuid: Tuple.Tuple) => Effect.provideContext(open(tuid), other)
+          const openElsewhere = (tuid: Tuple.Tuple) => Effect.provideContext(open(tuid), other)
           const stale = yield* open(tuid)
           assert.deepStrictEqual(yield* stale.priorityCall("Append", "old"), ["old"])
-          yield* (yield* there(tuid)).priorityCall("Close")
+          yield* (yield* openElsewhere(tuid)).priorityCall("Close")
           // The new incarnation has the same number of commits as the cached incarnation.
-          yield* (yield* there(tuid)).priorityCall("Append", "new")
+          yield* (yield* openElsewhere(tuid)).priorityCall("Append", "new")
           const next = yield* Effect.catchTag(
             stale.priorityCall("Append", "next"),
             // The handle of a started server stops if its consumer detects the termination first.
@@ -64,23 +64,23 @@ storeSuite((store, backend) => {
         `a lock owner from an earlier incarnation of a ${kind} server cannot commit under the lock of the new incarnation`,
         Effect.gen(function*() {
           const gates = { old: yield* Deferred.make<void>(), new: yield* Deferred.make<void>() }
-          const holder = Effect.fnUntraced(function*(gate: Deferred.Deferred<void>) {
-            const began = yield* Deferred.make<void>()
+          const acquireLock = Effect.fnUntraced(function*(gate: Deferred.Deferred<void>) {
+            const started = yield* Deferred.make<void>()
             const locked = Effect.uninterruptible(
-              Effect.andThen(Deferred.succeed(began, undefined), Deferred.await(gate))
+              Effect.andThen(Deferred.succeed(started, undefined), Deferred.await(gate))
             )
             const account = yield* Effect.provideContext(
               accounts("Account", hosted, { locked }).open(tuid),
               yield* otherTenantLayer
             )
             const call = yield* Effect.forkChild(account.priorityCall("Work"))
-            yield* Deferred.await(began)
+            yield* Deferred.await(started)
             return { account, call }
           })
-          const first = yield* holder(gates.old)
+          const first = yield* acquireLock(gates.old)
           assert.isTrue(yield* Tenant.transact(Admin.servers.unlock("Account", tuid)))
           yield* first.account.priorityCall("Close")
-          const second = yield* holder(gates.new)
+          const second = yield* acquireLock(gates.new)
           yield* Deferred.succeed(gates.old, undefined)
           assert.include(["LockFenced", "ServerKilled"], (yield* Effect.flip(Fiber.join(first.call)))._tag)
           assert.isTrue(yield* second.account.locked)

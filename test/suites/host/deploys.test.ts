@@ -18,12 +18,12 @@ class New extends DgenServer.Service<New>()("Basket", {
   messages: { Add, Clear: DgenServer.cast() }
 }) {}
 
-const old = Old.layerHost(Old.behaviour({
+const oldHost = Old.layerHost(Old.behaviour({
   init: Effect.succeed({ items: [] }),
   handlers: { Add: (item, { items }) => DgenServer.noReply({ items: [...items, item] }) }
 }))
 
-const young = New.layerHost(New.behaviour({
+const newHost = New.layerHost(New.behaviour({
   init: Effect.succeed({ items: [] }),
   handlers: {
     Add: (item, { items }) => DgenServer.noReply({ items: [...items, item] }),
@@ -40,9 +40,9 @@ storeSuite((name, backend) => {
     test(
       "an older host leaves an undecodable message queued for a newer host, records no attempt, and keeps running other servers",
       Effect.gen(function*() {
-        yield* Layer.build(Layer.fresh(old))
-        const others = yield* otherTenantLayer
-        const newer = yield* inTenant(others)(New.client(tuid(1)))
+        yield* Layer.build(Layer.fresh(oldHost))
+        const otherTenant = yield* otherTenantLayer
+        const newer = yield* inTenant(otherTenant)(New.client(tuid(1)))
         yield* newer.castAll([["Add", "ink"], ["Clear"], ["Add", "pen"]])
         const second = yield* Old.client(tuid(2))
         yield* second.cast("Add", "nib")
@@ -51,7 +51,7 @@ storeSuite((name, backend) => {
         yield* until(first.state, (found) => found?.items.length === 1)
         assert.strictEqual(yield* first.queueLength, 2)
         assert.deepStrictEqual((yield* Tenant.transact(DgenQueue.peekDeadLetters(Old.queue(tuid(1))))).items, [])
-        yield* inTenant(others)(Layer.build(Layer.fresh(young)))
+        yield* inTenant(otherTenant)(Layer.build(Layer.fresh(newHost)))
         yield* until(first.state, (found) => found?.items.length === 2)
         assert.deepStrictEqual((yield* first.state)!.items, ["cleared", "pen"])
       })

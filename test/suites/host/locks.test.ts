@@ -9,22 +9,22 @@ import { idle } from "../../support/idle.ts"
 import { otherTenantLayer, inTenant, makeTests, until } from "../server/support.ts"
 import { storeSuite } from "../store.ts"
 
-class Stall extends DgenServer.Service<Stall>()("Stall", {
+class Journal extends DgenServer.Service<Journal>()("Journal", {
   state: Schema.Array(Schema.String),
   hosted: true,
   messages: {
-    Say: DgenServer.cast({ payload: Schema.String }),
+    Append: DgenServer.cast({ payload: Schema.String }),
     Log: DgenServer.call({ success: Schema.Array(Schema.String) }),
     Work: DgenServer.call({ success: Schema.Int, locks: true }),
     WorkCast: DgenServer.cast({ locks: true })
   },
-  actions: { Tell: Schema.String }
+  actions: { Notify: Schema.String }
 }) {}
 
-const behaviour = Stall.behaviour({
+const behaviour = Journal.behaviour({
   init: () => Effect.succeed([]),
   handlers: {
-    Say: (line, state) => DgenServer.noReply([...state, line], [Stall.action("Tell", line)]),
+    Append: (line, state) => DgenServer.noReply([...state, line], [Journal.action("Notify", line)]),
     Log: (_, state) => DgenServer.reply(state, state),
     Work: (_, state) => DgenServer.lock(state),
     WorkCast: (_, state) => DgenServer.lock(state)
@@ -33,23 +33,23 @@ const behaviour = Stall.behaviour({
 
 interface Work {
   readonly locked?: (attempt: number) => Effect.Effect<void>
-  readonly tell?: (line: string) => Effect.Effect<void>
+  readonly notify?: (line: string) => Effect.Effect<void>
 }
 
 /** Runs a host until `close` is called or the test ends. */
 const host = (work: Work, options: DgenServer.HostOptions = {}) =>
   Effect.gen(function*() {
     const run = (attempt: number) => work.locked?.(attempt) ?? Effect.void
-    const layer = Stall.layerHost(behaviour, { lockTimeout: "1 minute", shutdownGrace: 30, restart: undefined, ...options })
+    const layer = Journal.layerHost(behaviour, { lockTimeout: "1 minute", shutdownGrace: 30, restart: undefined, ...options })
       .pipe(
         Layer.provide([
-          Stall.layerLocked({
+          Journal.layerLocked({
             Work: (_, state, { attempt }) =>
               Effect.as(run(attempt), DgenServer.reply(attempt, [...state, `worked ${attempt}`])),
             WorkCast: (_, state, { attempt }) =>
               Effect.as(run(attempt), DgenServer.noReply([...state, `worked ${attempt}`]))
           }),
-          Stall.layerActions({ Tell: (line) => work.tell?.(line) ?? Effect.void })
+          Journal.layerActions({ Notify: (line) => work.notify?.(line) ?? Effect.void })
         ])
       )
     const scope = yield* Scope.fork(yield* Effect.scope)
@@ -58,67 +58,67 @@ const host = (work: Work, options: DgenServer.HostOptions = {}) =>
     return { context, close: Scope.close(scope, Exit.void) }
   })
 
-const stubborn: { readonly [how: string]: Effect.Effect<never> } = {
-  "waits": Effect.never,
+const blockingEffects: { readonly [description: string]: Effect.Effect<never> } = {
+  "never finishes": Effect.never,
   "cannot be interrupted": Effect.uninterruptible(Effect.never)
 }
 
-const seven = { tuid: ["stall", 7] }
+const address = { tuid: ["journal", 7] }
 
 storeSuite((name, backend) => {
   const test = makeTests(backend, "hosted locks")
 
   describe(`${name}: locks of hosted servers`, () => {
-    for (const [how, run] of Object.entries(stubborn)) {
-      for (const way of ["queued", "inline"] as const) {
+    for (const [description, run] of Object.entries(blockingEffects)) {
+      for (const path of ["queued", "inline"] as const) {
         test(
-          `a locked handler (${way}) that ${how} does not block host shutdown, and its message is not lost`,
+          `a locked handler (${path}) that ${description} does not block host shutdown, and its message is not lost`,
           Effect.gen(function*() {
-            const begun = yield* Deferred.make<void>()
-            const first = yield* host({ locked: () => Effect.andThen(Deferred.succeed(begun, undefined), run) })
-            const sender = way === "inline" ? undefined : yield* otherTenantLayer
-            const stall = yield* sender === undefined ? Stall.client(seven) : inTenant(sender)(Stall.client(seven))
-            const call = yield* Effect.forkChild(stall.call("Work", undefined, { timeout: "20 seconds" }))
-            yield* Deferred.await(begun)
-            assert.strictEqual(yield* stall.queueLength, 1)
+            const started = yield* Deferred.make<void>()
+            const first = yield* host({ locked: () => Effect.andThen(Deferred.succeed(started, undefined), run) })
+            const sender = path === "inline" ? undefined : yield* otherTenantLayer
+            const journal = yield* sender === undefined ? Journal.client(address) : inTenant(sender)(Journal.client(address))
+            const call = yield* Effect.forkChild(journal.call("Work", undefined, { timeout: "20 seconds" }))
+            yield* Deferred.await(started)
+            assert.strictEqual(yield* journal.queueLength, 1)
             yield* first.close
-            assert.isFalse(yield* stall.locked)
-            assert.strictEqual(yield* stall.queueLength, 1)
+            assert.isFalse(yield* journal.locked)
+            assert.strictEqual(yield* journal.queueLength, 1)
             yield* host({})
-            assert.deepStrictEqual(yield* until(stall.call("Log"), (log) => log.length > 0), ["worked 1"])
+            assert.deepStrictEqual(yield* until(journal.call("Log"), (log) => log.length > 0), ["worked 1"])
             yield* Fiber.interrupt(call)
           })
         )
       }
       test(
-        `an action that ${how} does not block host shutdown`,
+        `an action that ${description} does not block host shutdown`,
         Effect.gen(function*() {
-          const begun = yield* Deferred.make<void>()
-          const first = yield* host({ tell: () => Effect.andThen(Deferred.succeed(begun, undefined), run) })
-          const stall = yield* Stall.client(seven)
-          yield* stall.castAll([["Say", "a"], ["Say", "b"]])
-          yield* Deferred.await(begun)
+          const started = yield* Deferred.make<void>()
+          const first = yield* host({ notify: () => Effect.andThen(Deferred.succeed(started, undefined), run) })
+          const journal = yield* Journal.client(address)
+          yield* journal.castAll([["Append", "a"], ["Append", "b"]])
+          yield* Deferred.await(started)
           yield* first.close
           yield* host({})
-          assert.deepStrictEqual(yield* until(stall.call("Log"), (log) => log.length > 1), ["a", "b"])
+          assert.deepStrictEqual(yield* until(journal.call("Log"), (log) => log.length > 1), ["a", "b"])
         })
       )
     }
     test(
       "a locked handler that finishes within the host's shutdownGrace is committed",
       Effect.gen(function*() {
-        const begun = yield* Deferred.make<void>()
-        const go = yield* Deferred.make<void>()
-        const locked = () => Effect.andThen(Deferred.succeed(begun, undefined), Deferred.await(go))
+        const started = yield* Deferred.make<void>()
+        const release = yield* Deferred.make<void>()
+        const locked = () => Effect.andThen(Deferred.succeed(started, undefined), Deferred.await(release))
         const first = yield* host({ locked }, { shutdownGrace: "1 minute" })
-        const stall = yield* Stall.client(seven)
-        yield* stall.cast("WorkCast")
-        yield* Deferred.await(begun)
+        const journal = yield* Journal.client(address)
+        yield* journal.cast("WorkCast")
+        yield* Deferred.await(started)
         const closing = yield* Effect.forkChild(first.close, { startImmediately: true })
-        yield* Deferred.succeed(go, undefined)
+        yield* Deferred.succeed(release, undefined)
         yield* Fiber.join(closing)
-        assert.deepStrictEqual(yield* stall.state, ["worked 1"])
-        assert.strictEqual(yield* stall.queueLength, 0)
+        assert.deepStrictEqual(yield* journal.state, ["worked 1"])
+        assert.strictEqual(yield* journal.queueLength, 0)
       })
     )
     test(
@@ -130,9 +130,9 @@ storeSuite((name, backend) => {
           return Effect.die(new Error("connection reset"))
         })
         yield* host({ locked: (attempt) => attempt === 1 ? die : Effect.void }, { deadLetterThreshold: 3 })
-        const stall = yield* Stall.client(seven)
-        yield* stall.cast("WorkCast")
-        assert.deepStrictEqual(yield* until(stall.state, (state) => state?.length === 1), ["worked 2"])
+        const journal = yield* Journal.client(address)
+        yield* journal.cast("WorkCast")
+        assert.deepStrictEqual(yield* until(journal.state, (state) => state?.length === 1), ["worked 2"])
         assert.strictEqual(runs, 1)
       })
     )
@@ -140,25 +140,25 @@ storeSuite((name, backend) => {
       "a host retries a crashed locked handler on the restart schedule, even if another message arrives earlier",
       Effect.gen(function*() {
         let pauses = 0
-        const go = yield* Deferred.make<void>()
-        const dead = yield* Deferred.make<void>()
+        const release = yield* Deferred.make<void>()
+        const crashed = yield* Deferred.make<void>()
         const restart = Schedule.tap(Schedule.forever, () =>
           Effect.andThen(
             Effect.sync(() => void pauses++),
-            Effect.andThen(Deferred.succeed(dead, undefined), Deferred.await(go))
+            Effect.andThen(Deferred.succeed(crashed, undefined), Deferred.await(release))
           ))
         const attempts: Array<number> = []
         const locked = (attempt: number) =>
           Effect.suspend(() => attempts.push(attempt) === 1 ? Effect.die(new Error("reset")) : Effect.void)
         yield* host({ locked }, { deadLetterThreshold: 3, restart })
-        const stall = yield* Stall.client(seven)
-        yield* stall.cast("WorkCast")
-        yield* Deferred.await(dead)
-        yield* stall.cast("Say", "meanwhile")
+        const journal = yield* Journal.client(address)
+        yield* journal.cast("WorkCast")
+        yield* Deferred.await(crashed)
+        yield* journal.cast("Append", "meanwhile")
         yield* idle
         assert.deepStrictEqual(attempts, [1])
-        yield* Deferred.succeed(go, undefined)
-        yield* until(stall.state, (state) => state?.length === 2)
+        yield* Deferred.succeed(release, undefined)
+        yield* until(journal.state, (state) => state?.length === 2)
         assert.deepStrictEqual([pauses, attempts], [1, [1, 2]])
       })
     )
@@ -166,48 +166,48 @@ storeSuite((name, backend) => {
       "a host dead-letters a message whose locked handler always crashes",
       Effect.gen(function*() {
         yield* host({ locked: () => Effect.die(new Error("connection reset")) }, { deadLetterThreshold: 2 })
-        const stall = yield* Stall.client(seven)
-        const error: any = yield* Effect.flip(stall.call("Work"))
+        const journal = yield* Journal.client(address)
+        const error: any = yield* Effect.flip(journal.call("Work"))
         assert.deepStrictEqual([error._tag, error.attempts], ["DeadLettered", 2])
-        const letters = (yield* Tenant.transact(DgenQueue.peekDeadLetters(Stall.queue(seven)))).items
+        const letters = (yield* Tenant.transact(DgenQueue.peekDeadLetters(Journal.queue(address)))).items
         assert.deepStrictEqual(letters.map(({ attempts, tag }) => [tag, attempts]), [["Work", 2]])
       })
     )
     test(
       "an operator's unlock interrupts a hosted server's locked handler, and the message is handled again",
       Effect.gen(function*() {
-        const begun = yield* Deferred.make<void>()
+        const started = yield* Deferred.make<void>()
         yield* host({
           locked: (attempt) =>
-            attempt === 1 ? Effect.andThen(Deferred.succeed(begun, undefined), Effect.never) : Effect.void
+            attempt === 1 ? Effect.andThen(Deferred.succeed(started, undefined), Effect.never) : Effect.void
         })
-        const stall = yield* Stall.client(seven)
-        yield* stall.cast("WorkCast")
-        yield* Deferred.await(begun)
-        assert.isTrue(Option.isSome(yield* Tenant.transact(Admin.servers.lock("Stall", seven.tuid))))
-        yield* Tenant.transact(Admin.servers.unlock("Stall", seven.tuid))
-        assert.deepStrictEqual(yield* until(stall.state, (state) => state?.length === 1), ["worked 2"])
+        const journal = yield* Journal.client(address)
+        yield* journal.cast("WorkCast")
+        yield* Deferred.await(started)
+        assert.isTrue(Option.isSome(yield* Tenant.transact(Admin.servers.lock("Journal", address.tuid))))
+        yield* Tenant.transact(Admin.servers.unlock("Journal", address.tuid))
+        assert.deepStrictEqual(yield* until(journal.state, (state) => state?.length === 1), ["worked 2"])
       })
     )
     for (const from of ["an action", "a locked handler"]) {
       test(
         `a queued call from ${from} to its own hosted server fails immediately with WouldDeadlock`,
         Effect.gen(function*() {
-          const asked = yield* Deferred.make<string>()
+          const outcome = yield* Deferred.make<string>()
           const tenant = yield* otherTenantLayer
-          const mine = yield* CurrentTenant
+          const hostTenant = yield* CurrentTenant
           // The call must use the host's tenant layer. A call through another layer is enqueued without deadlock
           // detection.
-          const ask = Effect.gen(function*() {
-            const stall = yield* Stall.client(seven)
-            const exit = yield* Effect.exit(stall.call("Log"))
-            const tag = Exit.isFailure(exit) ? (exit.cause.reasons[0] as any).error?._tag : "answered"
-            yield* Deferred.succeed(asked, tag)
-          }).pipe(Effect.provideService(CurrentTenant, mine), Effect.orDie)
-          yield* host({ locked: () => ask, tell: (line) => line === "ask" ? ask : Effect.void })
-          const stall = yield* inTenant(tenant)(Stall.client(seven))
-          yield* from === "an action" ? stall.castAll([["Say", "ask"], ["Say", "b"]]) : stall.cast("WorkCast")
-          const tag = yield* Deferred.await(asked)
+          const reenter = Effect.gen(function*() {
+            const journal = yield* Journal.client(address)
+            const exit = yield* Effect.exit(journal.call("Log"))
+            const tag = Exit.isFailure(exit) ? (exit.cause.reasons[0] as any).error?._tag : "replied"
+            yield* Deferred.succeed(outcome, tag)
+          }).pipe(Effect.provideService(CurrentTenant, hostTenant), Effect.orDie)
+          yield* host({ locked: () => reenter, notify: (line) => line === "reenter" ? reenter : Effect.void })
+          const journal = yield* inTenant(tenant)(Journal.client(address))
+          yield* from === "an action" ? journal.castAll([["Append", "reenter"], ["Append", "b"]]) : journal.cast("WorkCast")
+          const tag = yield* Deferred.await(outcome)
           assert.strictEqual(tag, "WouldDeadlock")
         })
       )

@@ -19,7 +19,7 @@ import {
 } from "../server/support.ts"
 import { storeSuite } from "../store.ts"
 
-class Refused extends Schema.TaggedError<Refused>()("Refused", {}) {}
+class Rejected extends Schema.TaggedError<Rejected>()("Rejected", {}) {}
 
 class Cart extends DgenServer.Service<Cart>()("Cart", {
   state: Schema.Struct({ items: Schema.Array(Schema.String) }),
@@ -30,10 +30,10 @@ class Cart extends DgenServer.Service<Cart>()("Cart", {
     Items: DgenServer.call({ success: Schema.Array(Schema.String) }),
     Put: DgenServer.call({ payload: { sku: Schema.String }, success: Schema.Int }),
     Pay: DgenServer.call({ success: Schema.String, locks: true }),
-    Give: DgenServer.cast({ payload: { sku: Schema.String, to: Schema.Int } }),
+    Transfer: DgenServer.cast({ payload: { sku: Schema.String, to: Schema.Int } }),
     /** Casts to another cart and then fails, so the cast is rolled back. */
-    Regret: DgenServer.call({ payload: { sku: Schema.String, to: Schema.Int }, error: Refused }),
-    Look: DgenServer.info()
+    TransferAndFail: DgenServer.call({ payload: { sku: Schema.String, to: Schema.Int }, error: Rejected }),
+    Ping: DgenServer.info()
   }
 }) {}
 
@@ -45,25 +45,25 @@ const behaviour = Cart.behaviour({
     Put: ({ sku }, state) => DgenServer.reply(state.items.length + 1, { items: [...state.items, sku] }),
     Items: (_, state) => DgenServer.reply(state.items, state),
     Pay: (_, state) => DgenServer.lock(state),
-    Give: ({ sku, to }, state) =>
+    Transfer: ({ sku, to }, state) =>
       Effect.as(Effect.orDie(Cart.castTx("Add", { sku }, { tuid: ["cart", to] })), DgenServer.noReply(state)),
-    Regret: ({ sku, to }) =>
-      Effect.andThen(Effect.orDie(Cart.castTx("Add", { sku }, { tuid: ["cart", to] })), Effect.fail(new Refused())),
-    Look: (_, state) => DgenServer.noReply(state)
+    TransferAndFail: ({ sku, to }) =>
+      Effect.andThen(Effect.orDie(Cart.castTx("Add", { sku }, { tuid: ["cart", to] })), Effect.fail(new Rejected())),
+    Ping: (_, state) => DgenServer.noReply(state)
   }
 })
 
 /** Supplies the effect that the locked handler runs. */
-class Till extends Context.Service<Till, { readonly pay: Effect.Effect<void> }>()("test/Till") {}
+class Payments extends Context.Service<Payments, { readonly pay: Effect.Effect<void> }>()("test/Payments") {}
 
 const locked = Cart.layerLocked({
-  Pay: (_, state) => Effect.flatMap(Till, ({ pay }) => Effect.as(pay, DgenServer.reply("paid", state)))
+  Pay: (_, state) => Effect.flatMap(Payments, ({ pay }) => Effect.as(pay, DgenServer.reply("paid", state)))
 })
 
-const hosting = (options: DgenServer.HostOptions = {}, pay: Effect.Effect<void> = Effect.void) =>
+const hostLayer = (options: DgenServer.HostOptions = {}, pay: Effect.Effect<void> = Effect.void) =>
   Cart.layerHost(behaviour, { lockTimeout: "1 minute", ...options }).pipe(
     Layer.provide(locked),
-    Layer.provide(Layer.succeed(Till, { pay }))
+    Layer.provide(Layer.succeed(Payments, { pay }))
   )
 
 /** Runs a host until `close` is called or the test ends. */
@@ -71,19 +71,19 @@ const host = (options?: DgenServer.HostOptions, pay?: Effect.Effect<void>) =>
   Effect.gen(function*() {
     const scope = yield* Scope.fork(yield* Effect.scope)
     yield* Effect.addFinalizer(() => Scope.close(scope, Exit.void))
-    const context = yield* Layer.buildWithScope(Layer.fresh(hosting(options, pay)), scope)
+    const context = yield* Layer.buildWithScope(Layer.fresh(hostLayer(options, pay)), scope)
     return { context, close: Scope.close(scope, Exit.void) }
   })
 
-const entries = Effect.flatMap(CurrentTenant, ({ prefix }) => rowsUnder(new IndexKeys(prefix, "Cart").ready))
+const readyMarkers = Effect.flatMap(CurrentTenant, ({ prefix }) => rowsUnder(new IndexKeys(prefix, "Cart").ready))
 
-const atRest = until(entries, (rows) => rows.length === 0)
+const untilIdle = until(readyMarkers, (rows) => rows.length === 0)
 
 const names = (rows: ReadonlyArray<Tuple.Tuple>) => [...new Set(rows.map((row) => row[0]))]
 
 storeSuite((name, backend) => {
   const test = makeTests(backend, "hosting")
-  const seven = { tuid: ["cart", 7] }
+  const address = { tuid: ["cart", 7] }
 
   describe(`${name}: hosted servers`, () => {
     test(
@@ -91,7 +91,7 @@ storeSuite((name, backend) => {
       Effect.gen(function*() {
         yield* host()
         const items = yield* inTenant(yield* otherTenantLayer)(Effect.gen(function*() {
-          const cart = yield* Cart.client(seven)
+          const cart = yield* Cart.client(address)
           yield* cart.cast("Add", { sku: "ink" })
           return yield* cart.call("Items")
         }))
@@ -102,7 +102,7 @@ storeSuite((name, backend) => {
     test(
       "a hosted server handles messages that were sent before any host was running",
       Effect.gen(function*() {
-        const cart = yield* Cart.client(seven)
+        const cart = yield* Cart.client(address)
         yield* cart.castAll([["Add", { sku: "ink" }], ["Add", { sku: "pen" }]])
         yield* host()
         assert.deepStrictEqual(yield* cart.call("Items"), ["of 7", "ink", "pen"])
@@ -113,10 +113,10 @@ storeSuite((name, backend) => {
       "a hosted server handles a message that it sends to itself",
       Effect.gen(function*() {
         yield* host()
-        const cart = yield* Cart.client(seven)
+        const cart = yield* Cart.client(address)
         yield* cart.cast("Later", { sku: "ink" })
         yield* until(cart.state, (state) => state?.items.includes("ink") === true)
-        yield* atRest
+        yield* untilIdle
       })
     )
 
@@ -124,14 +124,14 @@ storeSuite((name, backend) => {
       "an idle hosted server stores only its header, its state and its entry in the server list",
       Effect.gen(function*() {
         yield* host()
-        const cart = yield* Cart.client(seven)
+        const cart = yield* Cart.client(address)
         yield* inTenant(yield* otherTenantLayer)(
-          Effect.flatMap(Cart.client(seven), (other) => other.call("Put", { sku: "ink" }))
+          Effect.flatMap(Cart.client(address), (other) => other.call("Put", { sku: "ink" }))
         )
-        yield* atRest
-        assert.deepStrictEqual(names(yield* scan(seven.tuid)), ["header", "state"])
+        yield* untilIdle
+        assert.deepStrictEqual(names(yield* scan(address.tuid)), ["header", "state"])
         assert.strictEqual(yield* cart.queueLength, 0)
-        assert.deepStrictEqual((yield* Tenant.transact(Cart.list())).items, [seven.tuid])
+        assert.deepStrictEqual((yield* Tenant.transact(Cart.list())).items, [address.tuid])
       })
     )
 
@@ -139,14 +139,14 @@ storeSuite((name, backend) => {
       "a read-only call does not create a hosted server",
       Effect.gen(function*() {
         yield* host()
-        const cart = yield* Cart.client(seven)
+        const cart = yield* Cart.client(address)
         assert.deepStrictEqual(yield* cart.call("Items"), ["of 7"])
         const fromElsewhere = inTenant(yield* otherTenantLayer)(
-          Effect.flatMap(Cart.client(seven), (other) => other.call("Items"))
+          Effect.flatMap(Cart.client(address), (other) => other.call("Items"))
         )
         assert.deepStrictEqual(yield* fromElsewhere, ["of 7"])
-        yield* atRest
-        assert.deepStrictEqual(yield* scan(seven.tuid), [])
+        yield* untilIdle
+        assert.deepStrictEqual(yield* scan(address.tuid), [])
         assert.deepStrictEqual((yield* Tenant.transact(Cart.list())).items, [])
       })
     )
@@ -178,10 +178,10 @@ storeSuite((name, backend) => {
       "a killed hosted server leaves no row, and the next message starts from the initial state",
       Effect.gen(function*() {
         yield* host()
-        const cart = yield* Cart.client(seven)
+        const cart = yield* Cart.client(address)
         yield* cart.call("Put", { sku: "ink" })
         yield* cart.kill
-        assert.deepStrictEqual(yield* scan(seven.tuid), [])
+        assert.deepStrictEqual(yield* scan(address.tuid), [])
         assert.deepStrictEqual((yield* Tenant.transact(Cart.list())).items, [])
         assert.deepStrictEqual(yield* cart.call("Items"), ["of 7"])
       })
@@ -190,33 +190,33 @@ storeSuite((name, backend) => {
     test(
       "a locked hosted server keeps its ready marker and resumes when the lock is released",
       Effect.gen(function*() {
-        const begun = yield* Deferred.make<void>()
-        const go = yield* Deferred.make<void>()
-        yield* host({}, Effect.andThen(Deferred.succeed(begun, undefined), Deferred.await(go)))
-        const cart = yield* Cart.client(seven)
-        const pays = yield* Effect.forkChild(cart.call("Pay"))
-        yield* Deferred.await(begun)
+        const started = yield* Deferred.make<void>()
+        const release = yield* Deferred.make<void>()
+        yield* host({}, Effect.andThen(Deferred.succeed(started, undefined), Deferred.await(release)))
+        const cart = yield* Cart.client(address)
+        const payment = yield* Effect.forkChild(cart.call("Pay"))
+        yield* Deferred.await(started)
         yield* cart.cast("Add", { sku: "ink" })
-        assert.lengthOf(yield* entries, 1)
+        assert.lengthOf(yield* readyMarkers, 1)
         assert.isTrue(yield* cart.locked)
-        yield* Deferred.succeed(go, undefined)
-        assert.strictEqual(yield* Fiber.join(pays), "paid")
+        yield* Deferred.succeed(release, undefined)
+        assert.strictEqual(yield* Fiber.join(payment), "paid")
         yield* until(cart.state, (state) => state?.items.length === 2)
-        yield* atRest
+        yield* untilIdle
       })
     )
 
     test(
       "a hosted server waits for a lock permit at maxLocked without blocking other servers",
       Effect.gen(function*() {
-        const begun = yield* Deferred.make<void>()
-        const go = yield* Deferred.make<void>()
-        yield* host({ maxLocked: 1 }, Effect.andThen(Deferred.succeed(begun, undefined), Deferred.await(go)))
-        const others = yield* otherTenantLayer
+        const started = yield* Deferred.make<void>()
+        const release = yield* Deferred.make<void>()
+        yield* host({ maxLocked: 1 }, Effect.andThen(Deferred.succeed(started, undefined), Deferred.await(release)))
+        const otherTenant = yield* otherTenantLayer
         const pay = (id: number) =>
-          inTenant(others)(Effect.flatMap(Cart.client({ tuid: ["cart", id] }), (cart) => cart.call("Pay")))
+          inTenant(otherTenant)(Effect.flatMap(Cart.client({ tuid: ["cart", id] }), (cart) => cart.call("Pay")))
         const first = yield* Effect.forkChild(pay(1))
-        yield* Deferred.await(begun)
+        yield* Deferred.await(started)
         const second = yield* Effect.forkChild(pay(2))
         const cart = yield* Cart.client({ tuid: ["cart", 2] })
         yield* until(cart.queueLength, (length) => length === 1)
@@ -224,7 +224,7 @@ storeSuite((name, backend) => {
         yield* third.cast("Add", { sku: "ink" })
         yield* until(third.state, (state) => state !== undefined)
         assert.isFalse(yield* cart.locked)
-        yield* Deferred.succeed(go, undefined)
+        yield* Deferred.succeed(release, undefined)
         assert.deepStrictEqual([yield* Fiber.join(first), yield* Fiber.join(second)], ["paid", "paid"])
       })
     )
@@ -233,70 +233,70 @@ storeSuite((name, backend) => {
       "a message that is sent while the ready marker is being cleared is not lost",
       Effect.gen(function*() {
         const { prefix } = yield* CurrentTenant
-        const work = Buffer.from(new IndexKeys(prefix, "Cart").ready)
-        const cart = yield* Cart.client(seven)
+        const readyPrefix = Buffer.from(new IndexKeys(prefix, "Cart").ready)
+        const cart = yield* Cart.client(address)
         let sent = 0
-        const hooked = yield* interceptedTenant({
+        const intercepted = yield* interceptedTenant({
           // Whenever a commit would clear the ready marker, a message arrives between the batch's reads and that
           // commit.
           before: (request) =>
             Effect.suspend(() => {
-              const takes = request.mutations.some((mutation) =>
-                mutation.op === "clear" && work.equals(Buffer.from(mutation.key).subarray(0, work.length))
+              const clearsMarker = request.mutations.some((mutation) =>
+                mutation.op === "clear" && readyPrefix.equals(Buffer.from(mutation.key).subarray(0, readyPrefix.length))
               )
-              if (!takes || sent >= 20) return Effect.void
+              if (!clearsMarker || sent >= 20) return Effect.void
               return Effect.orDie(cart.cast("Add", { sku: `${++sent}` }))
             })
         })
-        yield* inTenant(hooked)(host())
+        yield* inTenant(intercepted)(host())
         yield* cart.cast("Add", { sku: "first" })
         yield* until(cart.state, (state) => state?.items.length === 22)
-        yield* atRest
+        yield* untilIdle
       })
     )
 
     test(
       "a cast activates a hosted server even if an earlier cast to it in the same batch was rolled back",
       Effect.gen(function*() {
-        const go = yield* Deferred.make<void>()
-        yield* host({ consumeK: 10 }, Deferred.await(go))
-        const cart = yield* Cart.client(seven)
-        const caller = yield* inTenant(yield* otherTenantLayer)(Cart.client(seven))
+        const release = yield* Deferred.make<void>()
+        yield* host({ consumeK: 10 }, Deferred.await(release))
+        const cart = yield* Cart.client(address)
+        const caller = yield* inTenant(yield* otherTenantLayer)(Cart.client(address))
         yield* Effect.forkChild(caller.call("Pay"))
         yield* until(cart.locked, (isLocked) => isLocked)
-        const regrets = yield* Effect.forkChild(caller.call("Regret", { sku: "pen", to: 8 }))
+        const failingCall = yield* Effect.forkChild(caller.call("TransferAndFail", { sku: "pen", to: 8 }))
         yield* until(cart.queueLength, (length) => length === 2)
-        yield* cart.cast("Give", { sku: "ink", to: 8 })
-        yield* Deferred.succeed(go, undefined)
-        assert.strictEqual((yield* failureOf(regrets))._tag, "Refused")
+        yield* cart.cast("Transfer", { sku: "ink", to: 8 })
+        yield* Deferred.succeed(release, undefined)
+        assert.strictEqual((yield* failureOf(failingCall))._tag, "Rejected")
         const other = yield* Cart.client({ tuid: ["cart", 8] })
         yield* until(other.state, (state) => state !== undefined)
         assert.deepStrictEqual((yield* other.state)!.items, ["of 8", "ink"])
-        yield* atRest
+        yield* untilIdle
       })
     )
 
     test(
       "hosts divide the servers among themselves, handle each message once, and take over from a host that shuts down",
       Effect.gen(function*() {
-        const one = yield* host()
+        const firstHost = yield* host()
         const other = yield* otherTenantLayer
-        const two = yield* inTenant(other)(host())
+        const secondHost = yield* inTenant(other)(host())
         const carts = yield* Effect.forEach(
           Array.from({ length: 50 }, (_, i) => i),
           (i) => Cart.client({ tuid: ["cart", i] })
         )
         yield* Effect.forEach(carts, (cart) => cart.cast("Add", { sku: "ink" }), { concurrency: "unbounded" })
         for (const cart of carts) yield* until(cart.state, (state) => state?.items.length === 2)
-        yield* one.close
+        yield* firstHost.close
         yield* Effect.forEach(carts, (cart) => cart.cast("Add", { sku: "pen" }), { concurrency: "unbounded" })
         for (const cart of carts) yield* until(cart.state, (state) => state?.items.length === 3)
-        yield* two.close
+        yield* secondHost.close
         yield* Effect.forEach(carts, (cart) => cart.cast("Add", { sku: "nib" }), { concurrency: "unbounded" })
-        assert.lengthOf(yield* entries, 50)
+        assert.lengthOf(yield* readyMarkers, 50)
         yield* host()
         for (const cart of carts) yield* until(cart.state, (state) => state?.items.length === 4)
-        yield* atRest
+        yield* untilIdle
       })
     )
 
@@ -304,24 +304,24 @@ storeSuite((name, backend) => {
       "if a host crashes while a server is locked, the next host breaks the lock and runs the server",
       Effect.gen(function*() {
         const { prefix } = yield* CurrentTenant
-        const keys = yield* serverKeys(seven.tuid, "Cart")
+        const keys = yield* serverKeys(address.tuid, "Cart")
         const { ready } = new IndexKeys(prefix, "Cart")
         const locked = yield* Deferred.make<void>()
-        const dying = yield* host({ shutdownGrace: 1 }, Effect.andThen(Deferred.succeed(locked, undefined), Effect.never))
-        const caller = yield* inTenant(yield* otherTenantLayer)(Cart.client(seven))
-        const pays = yield* Effect.forkChild(caller.call("Pay", undefined, { timeout: "1 minute" }))
+        const crashingHost = yield* host({ shutdownGrace: 1 }, Effect.andThen(Deferred.succeed(locked, undefined), Effect.never))
+        const caller = yield* inTenant(yield* otherTenantLayer)(Cart.client(address))
+        const payment = yield* Effect.forkChild(caller.call("Pay", undefined, { timeout: "1 minute" }))
         yield* Deferred.await(locked)
-        const left = [...(yield* rowsUnder(keys.prefix)), ...(yield* rowsUnder(ready))]
-        yield* dying.close
+        const snapshot = [...(yield* rowsUnder(keys.prefix)), ...(yield* rowsUnder(ready))]
+        yield* crashingHost.close
         // Restores the rows as they were while the lock was held, to simulate a crash.
         yield* overwrite([
           { op: "clearRange", begin: keys.prefix, end: Ranges.endOf(keys.prefix) },
           { op: "clearRange", begin: ready, end: Ranges.endOf(ready) },
-          ...left.map(({ key, value }) => ({ op: "set" as const, key, value }))
+          ...snapshot.map(({ key, value }) => ({ op: "set" as const, key, value }))
         ])
         yield* host({ lockTimeout: "50 millis" })
-        assert.strictEqual(yield* Fiber.join(pays), "paid")
-        yield* atRest
+        assert.strictEqual(yield* Fiber.join(payment), "paid")
+        yield* untilIdle
       })
     )
 
@@ -329,14 +329,14 @@ storeSuite((name, backend) => {
       "a hosted server resumes immediately when an operator breaks the lock of an out-of-band message",
       Effect.gen(function*() {
         const { context } = yield* host({ shutdownGrace: 1 }, Effect.never)
-        const cart = yield* Effect.provideContext(Cart.hosted(seven), context)
-        const pays = yield* Effect.forkChild(cart.priorityCall("Pay"))
+        const cart = yield* Effect.provideContext(Cart.hosted(address), context)
+        const payment = yield* Effect.forkChild(cart.priorityCall("Pay"))
         yield* until(cart.locked, (isLocked) => isLocked)
         yield* cart.cast("Add", { sku: "ink" })
-        assert.isTrue(yield* inTenant(yield* otherTenantLayer)(Tenant.transact(Admin.servers.unlock("Cart", seven.tuid))))
+        assert.isTrue(yield* inTenant(yield* otherTenantLayer)(Tenant.transact(Admin.servers.unlock("Cart", address.tuid))))
         yield* until(cart.state, (state) => state?.items.includes("ink") === true)
-        assert.strictEqual((yield* failureOf(pays))._tag, "LockFenced")
-        yield* atRest
+        assert.strictEqual((yield* failureOf(payment))._tag, "LockFenced")
+        yield* untilIdle
       })
     )
 
@@ -344,13 +344,13 @@ storeSuite((name, backend) => {
       "the hosting process can send out-of-band messages until the host's scope closes",
       Effect.gen(function*() {
         const { close, context } = yield* host()
-        const cart = yield* Effect.provideContext(Cart.hosted(seven), context)
+        const cart = yield* Effect.provideContext(Cart.hosted(address), context)
         yield* cart.priorityCast("Add", { sku: "ink" })
-        yield* cart.info("Look")
+        yield* cart.info("Ping")
         assert.strictEqual(yield* cart.priorityCall("Put", { sku: "pen" }), 3)
         assert.strictEqual(yield* cart.call("Put", { sku: "nib" }), 4)
         yield* close
-        const error = yield* Effect.flip(cart.info("Look"))
+        const error = yield* Effect.flip(cart.info("Ping"))
         assert.strictEqual(error._tag, "ServerStopped")
       })
     )
@@ -359,7 +359,7 @@ storeSuite((name, backend) => {
       "invalid host options, oversized names, a definition that is not hosted and a duplicate host are rejected",
       Effect.gen(function*() {
         const build = (options: object) =>
-          Effect.flip(Effect.scoped(Layer.build(Layer.fresh(hosting(options as never)))))
+          Effect.flip(Effect.scoped(Layer.build(Layer.fresh(hostLayer(options as never)))))
         for (
           const options of [
             { lockTimeout: Duration.infinity },
@@ -380,11 +380,11 @@ storeSuite((name, backend) => {
         assert.strictEqual(long._tag, "InvalidTuid")
         const definition = { state: Schema.Int, messages: {} }
         assert.throws(() => DgenServer.Service<Cart>()("x".repeat(257), { ...definition, hosted: true }), /256/)
-        const Lone: any = DgenServer.Service<Cart>()("Lone", definition)
-        const lone: Layer.Layer<never, Error> = Lone.layerHost(
-          Lone.behaviour({ init: Effect.succeed(0), handlers: {} })
+        const Started: any = DgenServer.Service<Cart>()("Started", definition)
+        const startedHost: Layer.Layer<never, Error> = Started.layerHost(
+          Started.behaviour({ init: Effect.succeed(0), handlers: {} })
         )
-        assert.include((yield* Effect.flip(Layer.build(lone))).message, `"hosted" must be true`)
+        assert.include((yield* Effect.flip(Layer.build(startedHost))).message, `"hosted" must be true`)
         yield* host()
         assert.strictEqual((yield* build({}))._tag, "InvalidOption")
       })

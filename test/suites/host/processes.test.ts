@@ -11,18 +11,18 @@ import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
 import { check, readFinalState, makeObservations, send, setTick, tenant } from "../../simulation/hosting.ts"
 import { rowsUnder } from "../server/support.ts"
 import { storeSuite } from "../store.ts"
-import { backendOf, Who } from "./shared.ts"
+import { backendOf, Probe } from "./shared.ts"
 
 const KILLS = 6
 
 /** Duration of a suspension. It exceeds both the host lease (10 seconds) and the lock timeout. */
-const STILL = "14 seconds"
+const SUSPENSION = "14 seconds"
 
 /** Number of servers, large enough that each of three hosts is assigned some. */
 const SERVERS = 60
 
-const together = { concurrency: "unbounded" } as const
-const LOOKS = Schedule.spaced("300 millis")
+const unbounded = { concurrency: "unbounded" } as const
+const POLL_SCHEDULE = Schedule.spaced("300 millis")
 
 /** Starts a host process and waits until it is ready. The process is killed when the test ends. */
 const start = Effect.fnUntraced(function*(store: string, root: string, consumeK: number) {
@@ -31,69 +31,69 @@ const start = Effect.fnUntraced(function*(store: string, root: string, consumeK:
   const signal = (name: NodeJS.Signals) => Effect.sync(() => child.kill(name))
   const end = (name: NodeJS.Signals) => Effect.andThen(signal(name), Effect.promise(() => exited))
   yield* Effect.addFinalizer(() => end("SIGKILL"))
-  const [said] = yield* Effect.promise(() => Promise.race([once(child, "message"), exited]))
-  assert.strictEqual(said, "hosts")
+  const [message] = yield* Effect.promise(() => Promise.race([once(child, "message"), exited]))
+  assert.strictEqual(message, "hosts")
   return { pid: child.pid!, signal, end }
 })
 
-const three = (store: string, root: string) =>
-  Effect.all([start(store, root, 7), start(store, root, 1), start(store, root, 7)], together)
+const startThreeHosts = (store: string, root: string) =>
+  Effect.all([start(store, root, 7), start(store, root, 1), start(store, root, 7)], unbounded)
 
 /**
  * Returns a function that calls all servers in rounds until placement is stable: each of the given hosts replies for
  * some servers, and each server has the same host as in the previous round.
  */
-const sharing = Effect.gen(function*() {
-  const servers = yield* Effect.all(Array.from({ length: SERVERS }, (_, id) => Who.client({ tuid: ["who", id] })))
+const makePlacementWaiter = Effect.gen(function*() {
+  const servers = yield* Effect.all(Array.from({ length: SERVERS }, (_, id) => Probe.client({ tuid: ["probe", id] })))
   let rounds = 0
   let before = ""
   return (hosts: ReadonlyArray<{ readonly pid: number }>) =>
     Effect.gen(function*() {
-      const answers = yield* Effect.forEach(servers, (one) => one.call("Ask", { timeout: "90 seconds" }), together)
-      assert.deepStrictEqual(new Set(answers.map(({ count }) => count)), new Set([++rounds]))
-      const pids = answers.map(({ pid }) => pid)
+      const replies = yield* Effect.forEach(servers, (server) => server.call("Identify", { timeout: "90 seconds" }), unbounded)
+      assert.deepStrictEqual(new Set(replies.map(({ count }) => count)), new Set([++rounds]))
+      const pids = replies.map(({ pid }) => pid)
       const isSteady = before === pids.join()
       before = pids.join()
       return isSteady && hosts.every(({ pid }) => pids.includes(pid))
-    }).pipe(Effect.repeat({ schedule: LOOKS, until: (isShared) => isShared }))
+    }).pipe(Effect.repeat({ schedule: POLL_SCHEDULE, until: (isShared) => isShared }))
 })
 
-const rowsOfHosts = Effect.flatMap(CurrentTenant, ({ prefix }) => rowsUnder(Tuple.pack(["h"], libraryPrefix(prefix))))
+const hostRows = Effect.flatMap(CurrentTenant, ({ prefix }) => rowsUnder(Tuple.pack(["h"], libraryPrefix(prefix))))
 
-const handingOver = Effect.fnUntraced(function*(store: string, root: string) {
-  const sharedBy = yield* sharing
-  const [leaves, dies, stays] = yield* three(store, root)
-  yield* sharedBy([leaves, dies, stays])
-  const [[code]] = yield* Effect.all([leaves.end("SIGTERM"), sharedBy([dies, stays])], together)
+const testHandover = Effect.fnUntraced(function*(store: string, root: string) {
+  const awaitPlacement = yield* makePlacementWaiter
+  const [stopped, killed, survivor] = yield* startThreeHosts(store, root)
+  yield* awaitPlacement([stopped, killed, survivor])
+  const [[code]] = yield* Effect.all([stopped.end("SIGTERM"), awaitPlacement([killed, survivor])], unbounded)
   assert.strictEqual(code, 0)
   // A graceful shutdown deregisters the host, so the other hosts do not wait for its lease to expire.
-  assert.lengthOf(yield* rowsOfHosts, 2)
-  yield* dies.end("SIGKILL")
-  yield* sharedBy([stays])
+  assert.lengthOf(yield* hostRows, 2)
+  yield* killed.end("SIGKILL")
+  yield* awaitPlacement([survivor])
 })
 
-const surviving = Effect.fnUntraced(function*(store: string, root: string) {
+const testKillAndSuspend = Effect.fnUntraced(function*(store: string, root: string) {
   const told = makeObservations()
   told.now = Date.now
-  const sharedBy = yield* sharing
-  const [still, ...mortal] = yield* three(store, root)
-  yield* sharedBy([still, ...mortal])
+  const awaitPlacement = yield* makePlacementWaiter
+  const [suspended, ...victims] = yield* startThreeHosts(store, root)
+  yield* awaitPlacement([suspended, ...victims])
   yield* setTick
-  const senders = yield* Effect.forkChild(Effect.forEach(["a", "b", "c"], (name) => send(told, name, 14), together))
+  const senders = yield* Effect.forkChild(Effect.forEach(["a", "b", "c"], (name) => send(told, name, 14), unbounded))
   // Waits until messages are being handled, so that the host is suspended in the middle of its work.
-  yield* Effect.repeat(readFinalState(told), { schedule: LOOKS, until: ({ handled }) => handled.size >= 3 })
-  yield* still.signal("SIGSTOP")
-  const goesOn = yield* Effect.forkChild(Effect.delay(still.signal("SIGCONT"), STILL))
+  yield* Effect.repeat(readFinalState(told), { schedule: POLL_SCHEDULE, until: ({ handled }) => handled.size >= 3 })
+  yield* suspended.signal("SIGSTOP")
+  const resumed = yield* Effect.forkChild(Effect.delay(suspended.signal("SIGCONT"), SUSPENSION))
   for (let i = 0; i < KILLS; i++) {
-    yield* Effect.delay(mortal[i % 2]!.end("SIGKILL"), "1 second")
+    yield* Effect.delay(victims[i % 2]!.end("SIGKILL"), "1 second")
     // On SQLite the suspended process may hold the file lock, so the start is retried, as a supervisor would.
     const next = Effect.sandbox(start(store, root, i % 2 === 0 ? 1 : 7))
-    mortal[i % 2] = yield* Effect.retry(next, { times: KILLS })
+    victims[i % 2] = yield* Effect.retry(next, { times: KILLS })
   }
-  yield* Effect.all([Fiber.join(senders), Fiber.join(goesOn)])
-  yield* sharedBy([still, ...mortal])
+  yield* Effect.all([Fiber.join(senders), Fiber.join(resumed)])
+  yield* awaitPlacement([suspended, ...victims])
   const all = yield* Effect.repeat(readFinalState(told), {
-    schedule: LOOKS,
+    schedule: POLL_SCHEDULE,
     until: ({ handled, isDone, ticks }) => isDone && ticks.size >= 2 && [...told.acknowledged].every((id) => handled.has(id))
   })
   assert.deepStrictEqual(check(told, { ...all, left: [] }, 2), [])
@@ -101,16 +101,16 @@ const surviving = Effect.fnUntraced(function*(store: string, root: string) {
 
 storeSuite((name, _, { location: store, root }) => {
   const tests = {
-    "host processes divide the servers, hand them over on shutdown, and take over from a killed process": handingOver,
-    "killing and suspending host processes loses and duplicates no message, and each timer fires once": surviving
+    "host processes divide the servers, hand them over on shutdown, and take over from a killed process": testHandover,
+    "killing and suspending host processes loses and duplicates no message, and each timer fires once": testKillAndSuspend
   }
   describe(`${name}: hosts in several processes`, () => {
     for (const [index, [title, test]] of Object.entries(tests).entries()) {
-      const own = `${root}/processes-${index}`
+      const testRoot = `${root}/processes-${index}`
       it.live(title, () =>
         Effect.gen(function*() {
-          yield* test(store, own)
-        }).pipe(Effect.scoped, Effect.provide(tenant), Effect.provide([backendOf(store, own), Logger.layer([])])))
+          yield* test(store, testRoot)
+        }).pipe(Effect.scoped, Effect.provide(tenant), Effect.provide([backendOf(store, testRoot), Logger.layer([])])))
     }
   })
 })

@@ -21,13 +21,13 @@ export const backendOf = (store: string, root: string) =>
       : Stores.backendLayer(store)
   )
 
-export class Who extends DgenServer.Service<Who>()("Who", {
+export class Probe extends DgenServer.Service<Probe>()("Probe", {
   state: Schema.Int,
   hosted: true,
-  messages: { Ask: DgenServer.call({ success: Schema.Struct({ pid: Schema.Int, count: Schema.Int }) }) }
+  messages: { Identify: DgenServer.call({ success: Schema.Struct({ pid: Schema.Int, count: Schema.Int }) }) }
 }) {}
 
-export const whoBehaviour = Who.behaviour({
+export const probeBehaviour = Probe.behaviour({
   init: Effect.succeed(0),
-  handlers: { Ask: (_, count) => DgenServer.reply({ pid: process.pid, count: count + 1 }, count + 1) }
+  handlers: { Identify: (_, count) => DgenServer.reply({ pid: process.pid, count: count + 1 }, count + 1) }
 })

@@ -25,8 +25,8 @@ class Order extends DgenServer.Service<Order>()("Order", {
   hosted: true
 }) {}
 
-class Lone
-  extends DgenServer.Service<Lone>()("Lone", { state, messages: { Send: messages.Send, Add: messages.Add } })
+class Started
+  extends DgenServer.Service<Started>()("Started", { state, messages: { Send: messages.Send, Add: messages.Add } })
 {}
 
 const printed: Array<unknown> = []
@@ -62,11 +62,11 @@ const host = (pay: Effect.Effect<void> = Effect.void) =>
 
 const indexes = Effect.flatMap(CurrentTenant, ({ prefix }) => {
   const { list, alarms, ready } = new IndexKeys(prefix, "Order")
-  return Effect.map(Effect.all([list, alarms, ready].map(rowsUnder)), (rows) => rows.map((of) => of.length))
+  return Effect.map(Effect.all([list, alarms, ready].map(rowsUnder)), (rows) => rows.map((index) => index.length))
 })
 
 storeSuite((name, backend) => {
-  const test = makeTests(backend, "gone")
+  const test = makeTests(backend, "terminate")
 
   describe(`${name}: server termination`, () => {
     test(
@@ -103,14 +103,14 @@ storeSuite((name, backend) => {
       Effect.gen(function*() {
         yield* host()
         const order = yield* Order.client({ tuid })
-        const others = yield* otherTenantLayer
-        const wait = inTenant(others)(Effect.flatMap(Order.client({ tuid }), (client) => client.call("Wait")))
-        const here = yield* Effect.forkChild(order.call("Wait"))
-        const there = yield* Effect.forkChild(wait)
+        const otherTenant = yield* otherTenantLayer
+        const wait = inTenant(otherTenant)(Effect.flatMap(Order.client({ tuid }), (client) => client.call("Wait")))
+        const localCall = yield* Effect.forkChild(order.call("Wait"))
+        const remoteCall = yield* Effect.forkChild(wait)
         yield* until(order.state, (current) => current?.items.length === 2)
         yield* order.cast("Drop")
-        assert.strictEqual((yield* failureOf(here))._tag, "ServerKilled")
-        assert.strictEqual((yield* failureOf(there))._tag, "ServerKilled")
+        assert.strictEqual((yield* failureOf(localCall))._tag, "ServerKilled")
+        assert.strictEqual((yield* failureOf(remoteCall))._tag, "ServerKilled")
         assert.deepStrictEqual(yield* waitingCalls(tuid), [])
       })
     )
@@ -130,17 +130,17 @@ storeSuite((name, backend) => {
     test(
       "an out-of-band message cannot terminate a locked server",
       Effect.gen(function*() {
-        const go = yield* Latch.make(false)
-        const context = yield* host(go.await)
+        const release = yield* Latch.make(false)
+        const context = yield* host(release.await)
         const order = yield* Order.client({ tuid })
-        const pays = yield* Effect.forkChild(order.call("Pay"))
+        const payment = yield* Effect.forkChild(order.call("Pay"))
         yield* until(order.locked, (isLocked) => isLocked)
-        const past = yield* Effect.provideContext(Order.hosted({ tuid }), context)
-        assert.strictEqual((yield* Effect.flip(past.info("Quit")))._tag, "Locked")
-        yield* go.open
-        assert.strictEqual(yield* Fiber.join(pays), "paid")
-        yield* past.priorityCast("Add", { item: "ink" })
-        yield* past.info("Quit")
+        const outOfBand = yield* Effect.provideContext(Order.hosted({ tuid }), context)
+        assert.strictEqual((yield* Effect.flip(outOfBand.info("Quit")))._tag, "Locked")
+        yield* release.open
+        assert.strictEqual(yield* Fiber.join(payment), "paid")
+        yield* outOfBand.priorityCast("Add", { item: "ink" })
+        yield* outOfBand.info("Quit")
         assert.isUndefined(yield* order.state)
       })
     )
@@ -148,18 +148,18 @@ storeSuite((name, backend) => {
     test(
       "terminating a started server stops its handle, and the next start creates the server again",
       Effect.gen(function*() {
-        const lone = Lone.behaviour({
+        const started = Started.behaviour({
           init: Effect.succeed({ items: ["first"] }),
           handlers: {
             Add: ({ item }, current) => DgenServer.noReply({ items: [...current.items, item] }),
             Send: (_, current) => DgenServer.reply(current.items, DgenServer.terminate)
           }
         })
-        const one = yield* Lone.start(lone, { tuid: ["lone"] })
-        assert.deepStrictEqual(yield* one.call("Send"), ["first"])
-        assert.strictEqual((yield* Effect.flip(one.call("Send")))._tag, "ServerKilled")
-        const two = yield* Lone.start(lone, { tuid: ["lone"] })
-        assert.deepStrictEqual(yield* two.call("Send"), ["first"])
+        const firstHandle = yield* Started.start(started, { tuid: ["started"] })
+        assert.deepStrictEqual(yield* firstHandle.call("Send"), ["first"])
+        assert.strictEqual((yield* Effect.flip(firstHandle.call("Send")))._tag, "ServerKilled")
+        const secondHandle = yield* Started.start(started, { tuid: ["started"] })
+        assert.deepStrictEqual(yield* secondHandle.call("Send"), ["first"])
       })
     )
   })

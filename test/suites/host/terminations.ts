@@ -10,7 +10,7 @@ import type { Accounts } from "./accounts.ts"
 
 type Termination = (accounts: Accounts, tuid: Tuple.Tuple) => Effect.Effect<void, unknown, TestServices>
 
-const absent = ({ Account }: Accounts, tuid: Tuple.Tuple) =>
+const untilTerminated = ({ Account }: Accounts, tuid: Tuple.Tuple) =>
   Effect.flatMap(Account.client({ tuid }), (client) => until(client.state, (state) => state === undefined))
 
 /** Terminates a server that has two dead letters, and returns their ids. */
@@ -33,7 +33,7 @@ export const terminations: Record<string, Termination> = {
     const account = yield* accounts.open(tuid)
     yield* account.call("Append", "a")
     yield* account.castAll([["Add", "b"], ["CloseLater"]])
-    yield* absent(accounts, tuid)
+    yield* untilTerminated(accounts, tuid)
   }),
   "with idempotency keys": Effect.fnUntraced(function*({ open }, tuid) {
     const account = yield* open(tuid)
@@ -54,7 +54,7 @@ export const terminations: Record<string, Termination> = {
     const account = yield* accounts.open(tuid)
     yield* account.call("Append", "a")
     yield* account.castLater("CloseLater", { delay: 0 })
-    yield* absent(accounts, tuid)
+    yield* untilTerminated(accounts, tuid)
   }),
   "before a timer is set and cancelled": Effect.fnUntraced(function*({ Account, open }, tuid) {
     yield* (yield* open(tuid)).call("Close")
@@ -62,8 +62,8 @@ export const terminations: Record<string, Termination> = {
     assert.isTrue(yield* client.cancelTimer(yield* client.castLater("Add", "a", { delay: "1000 days" })))
   }),
   "with dead letters that are removed individually": Effect.fnUntraced(function*(accounts, tuid) {
-    const discard = (id: string) => Tenant.transact(Admin.deadLetters.remove(accounts.name, tuid, id))
-    yield* Effect.forEach(yield* withDeadLetters(accounts, tuid), discard, { concurrency: "unbounded" })
+    const remove = (id: string) => Tenant.transact(Admin.deadLetters.remove(accounts.name, tuid, id))
+    yield* Effect.forEach(yield* withDeadLetters(accounts, tuid), remove, { concurrency: "unbounded" })
   }),
   "with dead letters that are removed in bulk": Effect.fnUntraced(function*(accounts, tuid) {
     yield* withDeadLetters(accounts, tuid)

@@ -6,20 +6,20 @@ import { ServerKeys } from "../../../src/internal/server/storage/layout.ts"
 import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
 import { fastRestart, scan, interceptedTenant } from "../server/support.ts"
 
-export class Refused extends Schema.TaggedError<Refused>()("Refused", { item: Schema.String }) {}
+export class Rejected extends Schema.TaggedError<Rejected>()("Rejected", { item: Schema.String }) {}
 
 const payload = { item: Schema.String }
 const messages = {
   /** Replies immediately. The item `no` fails, `die` crashes, and `long` produces a large reply. */
-  Pay: DgenServer.call({ payload, success: Schema.String, error: Refused }),
+  Pay: DgenServer.call({ payload, success: Schema.String, error: Rejected }),
   Note: DgenServer.cast({
     payload: { item: Schema.String, times: Schema.Int.pipe(Schema.withDecodingDefaultKey(Effect.succeed(1))) }
   }),
   Bare: DgenServer.cast(),
-  /** Defers its reply until `Answer` is called. */
+  /** Defers its reply until `Reply` is called. */
   Later: DgenServer.call({ payload, success: Schema.String }),
-  Answer: DgenServer.call({ payload }),
-  Work: DgenServer.call({ payload, success: Schema.String, error: Refused, locks: true }),
+  Reply: DgenServer.call({ payload }),
+  Work: DgenServer.call({ payload, success: Schema.String, error: Rejected, locks: true }),
   WorkCast: DgenServer.cast({ payload, locks: true }),
   /** Terminates the server. Replies unless the item is `silently`. */
   End: DgenServer.call({ payload, success: Schema.String }),
@@ -29,42 +29,42 @@ const state = Schema.Struct({ done: Schema.Array(Schema.String), waiting: Schema
 type State = typeof state.Type
 const options = { state, messages, idempotencyRetention: "1 hour", maxIdempotencyKeys: 3 } as const
 
-export class Till extends DgenServer.Service<Till>()("Till", options) {}
-export class HostedTill extends DgenServer.Service<HostedTill>()("HostedTill", { ...options, hosted: true }) {}
+export class Checkout extends DgenServer.Service<Checkout>()("Checkout", options) {}
+export class HostedCheckout extends DgenServer.Service<HostedCheckout>()("HostedCheckout", { ...options, hosted: true }) {}
 
-const did = (state: State, item: string): State => ({ ...state, done: [...state.done, item] })
+const record = (state: State, item: string): State => ({ ...state, done: [...state.done, item] })
 
 /** The item `die` crashes its handler until a test sets `isFixed`. */
-export const poison = { isMended: false }
+export const poison = { isFixed: false }
 
-const handlers = (own: { readonly replyTo: typeof Till.replyTo }) => ({
+const handlers = (definition: { readonly replyTo: typeof Checkout.replyTo }) => ({
   Pay: ({ item }: { readonly item: string }, state: State) => {
-    if (item === "die" && !poison.isMended) return Effect.die(new Error("poison"))
-    if (item === "no") return Effect.fail(new Refused({ item }))
-    const next = did(state, item)
+    if (item === "die" && !poison.isFixed) return Effect.die(new Error("poison"))
+    if (item === "no") return Effect.fail(new Rejected({ item }))
+    const next = record(state, item)
     const text = item === "long" ? "x".repeat(250_000) : `${item} ${next.done.length}`
     return Effect.succeed(
       item === "stop" ? DgenServer.stop("stop requested", next) : DgenServer.reply(text, next)
     )
   },
   Note: ({ item, times }: { readonly item: string; readonly times: number }, state: State) =>
-    DgenServer.noReply(did(state, `${item} ${times}`)),
-  Bare: (_: void, state: State) => DgenServer.noReply(did(state, "bare")),
+    DgenServer.noReply(record(state, `${item} ${times}`)),
+  Bare: (_: void, state: State) => DgenServer.noReply(record(state, "bare")),
   Later: (
     { item }: { readonly item: string },
     state: State,
     { from }: { readonly from: DgenServer.From }
   ) =>
     item === "immediate"
-      ? Effect.as(own.replyTo(from, Exit.succeed("immediate")), DgenServer.noReply(did(state, item)))
+      ? Effect.as(definition.replyTo(from, Exit.succeed("immediate")), DgenServer.noReply(record(state, item)))
       : Effect.succeed(DgenServer.noReply({ done: [...state.done, item], waiting: [...state.waiting, from] })),
-  Answer: ({ item }: { readonly item: string }, state: State) =>
+  Reply: ({ item }: { readonly item: string }, state: State) =>
     Effect.as(
-      Effect.forEach(state.waiting, (from) => own.replyTo(from, Exit.succeed(item))),
+      Effect.forEach(state.waiting, (from) => definition.replyTo(from, Exit.succeed(item))),
       DgenServer.reply(undefined, { ...state, waiting: [] })
     ),
-  Work: ({ item }: { readonly item: string }, state: State) => DgenServer.lock(did(state, `lock ${item}`)),
-  WorkCast: ({ item }: { readonly item: string }, state: State) => DgenServer.lock(did(state, `lock ${item}`)),
+  Work: ({ item }: { readonly item: string }, state: State) => DgenServer.lock(record(state, `lock ${item}`)),
+  WorkCast: ({ item }: { readonly item: string }, state: State) => DgenServer.lock(record(state, `lock ${item}`)),
   End: ({ item }: { readonly item: string }, _state: State) =>
     item === "silently" ? DgenServer.noReply(DgenServer.terminate) : DgenServer.reply(item, DgenServer.terminate),
   Count: (_: void, state: State) => DgenServer.reply(state.done, state)
@@ -72,25 +72,25 @@ const handlers = (own: { readonly replyTo: typeof Till.replyTo }) => ({
 
 const init = Effect.succeed({ done: [], waiting: [] })
 const behaviours = {
-  started: Till.behaviour({ init, handlers: handlers(Till) as any }),
-  hosted: HostedTill.behaviour({ init, handlers: handlers(HostedTill as any) as any })
+  started: Checkout.behaviour({ init, handlers: handlers(Checkout) as any }),
+  hosted: HostedCheckout.behaviour({ init, handlers: handlers(HostedCheckout as any) as any })
 }
 
-export const tuid = ["till", 1]
+export const tuid = ["checkout", 1]
 
 /**
  * Creates locked handlers that block. `started` completes when a handler is running, and `release` lets it continue.
  */
 export const gate = Effect.gen(function*() {
-  const begun = yield* Deferred.make<void>()
-  const go = yield* Deferred.make<Effect.Effect<unknown, Refused>>()
+  const started = yield* Deferred.make<void>()
+  const release = yield* Deferred.make<Effect.Effect<unknown, Rejected>>()
   const runs: Array<string> = []
   const handler = ({ item }: { readonly item: string }, state: State) =>
     Effect.gen(function*() {
       runs.push(item)
-      yield* Deferred.succeed(begun, undefined)
-      yield* Effect.flatten(Deferred.await(go))
-      return did(state, `worked ${item}`)
+      yield* Deferred.succeed(started, undefined)
+      yield* Effect.flatten(Deferred.await(release))
+      return record(state, `worked ${item}`)
     })
   const locked = {
     Work: (payload: { readonly item: string }, state: State) =>
@@ -100,13 +100,13 @@ export const gate = Effect.gen(function*() {
   }
   return {
     locked: locked as any,
-    begun: Deferred.await(begun),
-    go: (then: Effect.Effect<unknown, Refused> = Effect.void) => Deferred.succeed(go, then),
+    started: Deferred.await(started),
+    release: (then: Effect.Effect<unknown, Rejected> = Effect.void) => Deferred.succeed(release, then),
     runs
   }
 })
 
-const open = {
+const defaultLockedHandlers = {
   Work: () => Effect.succeed(DgenServer.reply("", { done: [], waiting: [] })),
   WorkCast: () => Effect.void
 }
@@ -115,39 +115,39 @@ const open = {
 export const kinds = {
   started: {
     hosted: false,
-    run: (options: DgenServer.Options = {}, locked: any = open) =>
-      Effect.asVoid(Till.start(behaviours.started, { ...fastRestart, tuid, ...options })).pipe(
-        Effect.provide(Till.layerLocked(locked))
+    run: (options: DgenServer.Options = {}, locked: any = defaultLockedHandlers) =>
+      Effect.asVoid(Checkout.start(behaviours.started, { ...fastRestart, tuid, ...options })).pipe(
+        Effect.provide(Checkout.layerLocked(locked))
       ),
-    client: Till.client({ tuid }),
-    kill: Effect.scoped(Effect.flatMap(Effect.suspend(() => startTill), (running) => running.kill)),
-    unlock: Admin.servers.unlock("Till", tuid),
+    client: Checkout.client({ tuid }),
+    kill: Effect.scoped(Effect.flatMap(Effect.suspend(() => startCheckout), (running) => running.kill)),
+    unlock: Admin.servers.unlock("Checkout", tuid),
     castTx: (item: string, key?: string) =>
-      Tenant.transact(Till.castTx("Note", { item, times: 1 }, { tuid, ...(key === undefined ? {} : { idempotencyKey: key }) })),
-    queue: Till.queue({ tuid })
+      Tenant.transact(Checkout.castTx("Note", { item, times: 1 }, { tuid, ...(key === undefined ? {} : { idempotencyKey: key }) })),
+    queue: Checkout.queue({ tuid })
   },
   hosted: {
     hosted: true,
-    run: (options: DgenServer.Options = {}, locked: any = open) => {
+    run: (options: DgenServer.Options = {}, locked: any = defaultLockedHandlers) => {
       const { consume: _, reset: __, ...host } = { lockTimeout: "1 minute" as const, ...fastRestart, ...options }
       return Effect.asVoid(Layer.build(Layer.fresh(
-        HostedTill.layerHost(behaviours.hosted, host).pipe(Layer.provide(HostedTill.layerLocked(locked)))
+        HostedCheckout.layerHost(behaviours.hosted, host).pipe(Layer.provide(HostedCheckout.layerLocked(locked)))
       )))
     },
-    kill: Effect.flatMap(HostedTill.client({ tuid }), (till) => till.kill),
-    unlock: Admin.servers.unlock("HostedTill", tuid),
-    client: HostedTill.client({ tuid }) as unknown as typeof Till.client extends (...args: any) => infer R ? R : never,
+    kill: Effect.flatMap(HostedCheckout.client({ tuid }), (checkout) => checkout.kill),
+    unlock: Admin.servers.unlock("HostedCheckout", tuid),
+    client: HostedCheckout.client({ tuid }) as unknown as typeof Checkout.client extends (...args: any) => infer R ? R : never,
     castTx: (item: string, key?: string) =>
-      Tenant.transact(HostedTill.castTx("Note", { item, times: 1 }, { tuid, ...(key === undefined ? {} : { idempotencyKey: key }) })),
-    queue: HostedTill.queue({ tuid })
+      Tenant.transact(HostedCheckout.castTx("Note", { item, times: 1 }, { tuid, ...(key === undefined ? {} : { idempotencyKey: key }) })),
+    queue: HostedCheckout.queue({ tuid })
   }
 }
 
 /** Simulates another process. `waiting` completes when that process watches the idempotency record of `key`. */
-export const waitsWith = (key: string) =>
+export const observeWaiter = (key: string) =>
   Effect.gen(function*() {
     const { prefix } = yield* CurrentTenant
-    const rows = ["Till", "HostedTill"].map((name) =>
+    const rows = ["Checkout", "HostedCheckout"].map((name) =>
       recordKey(new ServerKeys(prefix, tuid, { name, hosted: false }), key)
     )
     const waiting = yield* Deferred.make<void>()
@@ -163,11 +163,11 @@ export const waitsWith = (key: string) =>
 /** Returns the number of stored rows in each of the five idempotency keyspaces. */
 export const keyRows = Effect.map(
   scan(tuid),
-  (rows) => ["idem", "idemChunk", "idemExpiry", "idemOpen", "idemCount"].map((part) => rows.filter(([of]) => of === part).length)
+  (rows) => ["idem", "idemChunk", "idemExpiry", "idemOpen", "idemCount"].map((part) => rows.filter(([area]) => area === part).length)
 )
 
 /** Starts another handle of the started server, without a consumer. */
-export const startTill = Effect.provide(
-  Till.start(behaviours.started, { tuid, consume: false }),
-  Till.layerLocked(open as any)
+export const startCheckout = Effect.provide(
+  Checkout.start(behaviours.started, { tuid, consume: false }),
+  Checkout.layerLocked(defaultLockedHandlers as any)
 )

@@ -6,71 +6,71 @@ import { actionJobType } from "../../../src/internal/server/outbox/storage.ts"
 import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
 import { fastRestart, rowsUnder } from "../server/support.ts"
 
-export class Refused extends Schema.TaggedError<Refused>()("Refused", { item: Schema.String }) {}
+export class Rejected extends Schema.TaggedError<Rejected>()("Rejected", { item: Schema.String }) {}
 
 const payload = { item: Schema.String }
 const actions = {
   Send: DgenServer.durable({ payload, retry: Schedule.forever, maxAttempts: 3, leaseTimeout: "1 second" }),
   Bill: DgenServer.durable({ payload: Schema.Struct({ item: Schema.String, secret: Schema.Redacted(Schema.String) }) }),
   Bare: DgenServer.durable(),
-  Tell: payload,
+  Notify: payload,
   Halt: {}
 }
 const messages = {
-  Do: DgenServer.call({ payload, success: Schema.Int, error: Refused }),
-  DoCast: DgenServer.cast({ payload }),
-  DoInfo: DgenServer.info({ payload }),
+  Submit: DgenServer.call({ payload, success: Schema.Int, error: Rejected }),
+  SubmitCast: DgenServer.cast({ payload }),
+  SubmitInfo: DgenServer.info({ payload }),
   Work: DgenServer.call({ payload, success: Schema.Int, locks: true }),
   Stop: DgenServer.call({ payload }),
   End: DgenServer.call({ payload }),
-  Wrong: DgenServer.call({ payload }),
+  Invalid: DgenServer.call({ payload }),
   Long: DgenServer.call({ payload: { chars: Schema.Int } })
 }
 const state = Schema.Array(Schema.String)
 type State = typeof state.Type
 
-export class Clerk extends DgenServer.Service<Clerk>()("Clerk", { state, messages, actions }) {}
-export class HostedClerk
-  extends DgenServer.Service<HostedClerk>()("HostedClerk", { state, messages, actions, hosted: true })
+export class Mailer extends DgenServer.Service<Mailer>()("Mailer", { state, messages, actions }) {}
+export class HostedMailer
+  extends DgenServer.Service<HostedMailer>()("HostedMailer", { state, messages, actions, hosted: true })
 {}
 
 /** Returns the actions that a message with this item requests. */
-const asked = (own: typeof Clerk, item: string): Array<any> => {
+const actionsFor = (definition: typeof Mailer, item: string): Array<any> => {
   if (item === "none") return []
-  if (item === "halt") return [own.action("Halt", {}), own.action("Tell", { item }), own.action("Send", { item })]
+  if (item === "halt") return [definition.action("Halt", {}), definition.action("Notify", { item }), definition.action("Send", { item })]
   if (item.startsWith("bill")) {
-    return [own.action("Bill", { item, secret: Redacted.make("hush") })]
+    return [definition.action("Bill", { item, secret: Redacted.make("hunter2") })]
   }
-  if (item === "bare") return [own.action("Bare")]
-  return item.split("+").map((one) => own.action("Send", { item: one }))
+  if (item === "bare") return [definition.action("Bare")]
+  return item.split("+").map((part) => definition.action("Send", { item: part }))
 }
 
-const handlers = (own: typeof Clerk): any => ({
-  Do: Effect.fnUntraced(function*({ item }: { readonly item: string }, state: State) {
-    if (item === "no") return yield* new Refused({ item })
-    return DgenServer.reply(state.length + 1, [...state, item], asked(own, item))
+const handlers = (definition: typeof Mailer): any => ({
+  Submit: Effect.fnUntraced(function*({ item }: { readonly item: string }, state: State) {
+    if (item === "no") return yield* new Rejected({ item })
+    return DgenServer.reply(state.length + 1, [...state, item], actionsFor(definition, item))
   }),
-  DoCast: ({ item }: { readonly item: string }, state: State, { attempt }: DgenServer.HandlerContext) => {
+  SubmitCast: ({ item }: { readonly item: string }, state: State, { attempt }: DgenServer.HandlerContext) => {
     if (item === "poison" && attempt < 3) throw new Error("poison")
-    return DgenServer.noReply([...state, item], asked(own, item))
+    return DgenServer.noReply([...state, item], actionsFor(definition, item))
   },
-  DoInfo: ({ item }: { readonly item: string }, state: State) => DgenServer.noReply([...state, item], asked(own, item)),
+  SubmitInfo: ({ item }: { readonly item: string }, state: State) => DgenServer.noReply([...state, item], actionsFor(definition, item)),
   Work: (_: unknown, state: State) => DgenServer.lock(state),
   Stop: ({ item }: { readonly item: string }, state: State) =>
-    DgenServer.stop("stop requested", [...state, item], asked(own, item)),
-  End: ({ item }: { readonly item: string }) => DgenServer.reply(undefined, DgenServer.terminate, asked(own, item)),
-  Wrong: (_: unknown, state: State) => DgenServer.reply(undefined, state, [own.action("Send", { item: 1 } as any)]),
+    DgenServer.stop("stop requested", [...state, item], actionsFor(definition, item)),
+  End: ({ item }: { readonly item: string }) => DgenServer.reply(undefined, DgenServer.terminate, actionsFor(definition, item)),
+  Invalid: (_: unknown, state: State) => DgenServer.reply(undefined, state, [definition.action("Send", { item: 1 } as any)]),
   Long: ({ chars }: { readonly chars: number }, state: State) =>
-    DgenServer.reply(undefined, state, [own.action("Send", { item: "x".repeat(chars) })])
+    DgenServer.reply(undefined, state, [definition.action("Send", { item: "x".repeat(chars) })])
 })
 
 const init = Effect.succeed([])
 const behaviours = {
-  started: Clerk.behaviour({ init, handlers: handlers(Clerk) }),
-  hosted: HostedClerk.behaviour({ init, handlers: handlers(HostedClerk as any) })
+  started: Mailer.behaviour({ init, handlers: handlers(Mailer) }),
+  hosted: HostedMailer.behaviour({ init, handlers: handlers(HostedMailer as any) })
 }
 
-export const tuid = ["clerk", 1]
+export const tuid = ["mailer", 1]
 
 /** One run of a durable action. */
 export interface Run {
@@ -81,96 +81,96 @@ export interface Run {
 }
 
 /** Records the runs of actions and controls their results. */
-export interface Desk {
+export interface Recorder {
   readonly runs: Array<Run>
-  readonly told: Array<string>
+  readonly notified: Array<string>
   /** Runs as the body of each durable action and determines its result. */
-  during: (run: Run) => Effect.Effect<unknown, unknown>
+  onRun: (run: Run) => Effect.Effect<unknown, unknown>
 }
 
-export const newDesk = (during: Desk["during"] = () => Effect.void): Desk => ({ runs: [], told: [], during })
+export const makeRecorder = (onRun: Recorder["onRun"] = () => Effect.void): Recorder => ({ runs: [], notified: [], onRun })
 
 /** Returns the layers of the action handlers, which record each run, and of the locked handler. */
-const layersOf = (own: typeof Clerk, desk: Desk): any => {
+const handlerLayers = (definition: typeof Mailer, recorder: Recorder): any => {
   const run = (item: string, context: DgenServer.DurableContext) =>
     Effect.suspend(() => {
       const run = { item, ...context }
-      desk.runs.push(run)
-      return Effect.asVoid(desk.during(run))
+      recorder.runs.push(run)
+      return Effect.asVoid(recorder.onRun(run))
     })
   return Layer.merge(
-    own.layerActions({
+    definition.layerActions({
       Send: ({ item }, context) => run(item, context),
       Bill: ({ item, secret }, context) => run(`${item} ${Redacted.value(secret)}`, context),
       Bare: (_, context) => run("bare", context),
-      Tell: ({ item }) => Effect.sync(() => void desk.told.push(item)),
+      Notify: ({ item }) => Effect.sync(() => void recorder.notified.push(item)),
       Halt: () => Effect.succeed(DgenServer.halt)
     }),
-    own.layerLocked({
+    definition.layerLocked({
       Work: ({ item }, state) =>
-        Effect.succeed(DgenServer.reply(state.length + 1, [...state, item], asked(own, item))) as any
+        Effect.succeed(DgenServer.reply(state.length + 1, [...state, item], actionsFor(definition, item))) as any
     })
   )
 }
 
 type Options = DgenServer.Options & { readonly tuid?: ReadonlyArray<any> }
-type Running = Omit<Clerk["Service"], "kill" | "stop">
+type Handle = Omit<Mailer["Service"], "kill" | "stop">
 
 /** Operations on the started or the hosted variant of the server. */
-interface Way {
-  readonly own: typeof Clerk
-  readonly run: (desk: Desk, options?: Options) => Effect.Effect<Running, unknown, Tenant.Tenant | Scope.Scope>
+interface Variant {
+  readonly definition: typeof Mailer
+  readonly run: (recorder: Recorder, options?: Options) => Effect.Effect<Handle, unknown, Tenant.Tenant | Scope.Scope>
   readonly client: (
     tuid: ReadonlyArray<any>
-  ) => Effect.Effect<Pick<Running, "call" | "cast">, DgenServer.InvalidTuid, Tenant.Tenant>
+  ) => Effect.Effect<Pick<Handle, "call" | "cast">, DgenServer.InvalidTuid, Tenant.Tenant>
   readonly kill: Effect.Effect<void, unknown, Tenant.Tenant | Scope.Scope>
 }
 
-const startClerk = (desk: Desk, options: Options = {}) =>
-  Clerk.start(behaviours.started, { ...fastRestart, tuid, ...options }).pipe(Effect.provide(layersOf(Clerk, desk))) as any
+const startMailer = (recorder: Recorder, options: Options = {}) =>
+  Mailer.start(behaviours.started, { ...fastRestart, tuid, ...options }).pipe(Effect.provide(handlerLayers(Mailer, recorder))) as any
 
-export const kinds: { readonly started: Way; readonly hosted: Way } = {
+export const kinds: { readonly started: Variant; readonly hosted: Variant } = {
   started: {
-    own: Clerk,
-    run: startClerk,
-    client: (tuid) => Clerk.client({ tuid }),
-    kill: Effect.scoped(Effect.flatMap(startClerk(newDesk(), { consume: false }), (clerk: any) => clerk.kill))
+    definition: Mailer,
+    run: startMailer,
+    client: (tuid) => Mailer.client({ tuid }),
+    kill: Effect.scoped(Effect.flatMap(startMailer(makeRecorder(), { consume: false }), (mailer: any) => mailer.kill))
   },
   hosted: {
-    own: HostedClerk as any,
-    run: (desk, { tuid: where = tuid, ...options } = {}) => {
+    definition: HostedMailer as any,
+    run: (recorder, { tuid: serverTuid = tuid, ...options } = {}) => {
       const host = { lockTimeout: "1 minute" as const, ...fastRestart, ...options }
-      const layer = HostedClerk.layerHost(behaviours.hosted, host).pipe(
-        Layer.provide(layersOf(HostedClerk as any, desk))
+      const layer = HostedMailer.layerHost(behaviours.hosted, host).pipe(
+        Layer.provide(handlerLayers(HostedMailer as any, recorder))
       )
       return Effect.flatMap(
         Layer.build(Layer.fresh(layer)),
-        (context) => Effect.provideContext(HostedClerk.hosted({ tuid: where }), context as any)
+        (context) => Effect.provideContext(HostedMailer.hosted({ tuid: serverTuid }), context as any)
       ) as any
     },
-    client: (tuid) => HostedClerk.client({ tuid }) as any,
-    kill: Effect.flatMap(HostedClerk.client({ tuid }), (clerk) => clerk.kill)
+    client: (tuid) => HostedMailer.client({ tuid }) as any,
+    kill: Effect.flatMap(HostedMailer.client({ tuid }), (mailer) => mailer.kill)
   }
 }
 
 /** Runs a worker for durable actions without running a server. */
-export const workerOf = (
-  own: typeof Clerk,
-  desk: Desk,
+export const startWorker = (
+  definition: typeof Mailer,
+  recorder: Recorder,
   options?: DgenServer.DurableWorkerOptions
 ): Effect.Effect<unknown, DgenServer.InvalidOption, Tenant.Tenant | Scope.Scope> =>
-  Layer.build(Layer.fresh(own.layerDurable(options).pipe(Layer.provide(layersOf(own, desk))))) as any
+  Layer.build(Layer.fresh(definition.layerDurable(options).pipe(Layer.provide(handlerLayers(definition, recorder))))) as any
 
 /**
  * Returns the latest heartbeat of the running action with this tag, or an empty string if no such action is running.
  */
-export const signOf = (own: typeof Clerk, tag: string) =>
+export const readHeartbeat = (definition: typeof Mailer, tag: string) =>
   Effect.flatMap(CurrentTenant, ({ prefix }) => {
-    const { leases } = getJobKeys(prefix, actionJobType(nameOf(own), tag))
+    const { leases } = getJobKeys(prefix, actionJobType(definitionName(definition), tag))
     return Effect.map(rowsUnder(leases), (rows) => rows.map(({ value }) => Buffer.from(value).toString("hex")).join())
   })
 
-export const nameOf = (own: typeof Clerk): string => own.key.slice("effect-dgen/server/".length)
+export const definitionName = (definition: typeof Mailer): string => definition.key.slice("effect-dgen/server/".length)
 
 /** Returns the number of durable actions in each state. */
-export const countsOf = (own: typeof Clerk) => Tenant.transact(Admin.durableActions.counts(own))
+export const actionCounts = (definition: typeof Mailer) => Tenant.transact(Admin.durableActions.counts(definition))

@@ -10,51 +10,51 @@ import { otherTenantLayer, inTenant, rowsUnder, interceptedTenant, makeTests, un
 import { storeSuite } from "../store.ts"
 
 const definition = {
-  state: Schema.Struct({ heard: Schema.Array(Schema.String) }),
+  state: Schema.Struct({ log: Schema.Array(Schema.String) }),
   messages: {
-    Hear: DgenServer.cast({ payload: { word: Schema.String } }),
-    Ring: DgenServer.cast(),
+    Append: DgenServer.cast({ payload: { word: Schema.String } }),
+    Tick: DgenServer.cast(),
     Postpone: DgenServer.cast(),
-    Heard: DgenServer.call({ success: Schema.Array(Schema.String) })
+    GetLog: DgenServer.call({ success: Schema.Array(Schema.String) })
   }
 }
 
 class Started extends DgenServer.Service<Started>()("Started", { ...definition, maxTimers: 3 }) {}
 class Hosted extends DgenServer.Service<Hosted>()("Hosted", { ...definition, hosted: true, maxTimers: 3 }) {}
 
-type Ear = { readonly heard: ReadonlyArray<string> }
-const hear = (state: Ear, word: string) => DgenServer.noReply({ heard: [...state.heard, word] })
+type State = { readonly log: ReadonlyArray<string> }
+const append = (state: State, word: string) => DgenServer.noReply({ log: [...state.log, word] })
 
 const behaviours = {
   started: Started.behaviour({
-    init: Effect.succeed({ heard: [] }),
+    init: Effect.succeed({ log: [] }),
     handlers: {
-      Hear: ({ word }, state, { timer }) => hear(state, timer === undefined ? word : `${word} by ${timer.id}`),
-      Ring: (_, state) => hear(state, "ring"),
+      Append: ({ word }, state, { timer }) => append(state, timer === undefined ? word : `${word} by ${timer.id}`),
+      Tick: (_, state) => append(state, "tick"),
       Postpone: (_, state) =>
         Effect.as(
-          Effect.orDie(Started.castLaterSelfTx("Ring", { delay: "1 hour", id: "ring" })),
-          hear(state, "postponed")
+          Effect.orDie(Started.castLaterSelfTx("Tick", { delay: "1 hour", id: "tick" })),
+          append(state, "postponed")
         ),
-      Heard: (_, state) => DgenServer.reply(state.heard, state)
+      GetLog: (_, state) => DgenServer.reply(state.log, state)
     }
   }),
   hosted: Hosted.behaviour({
-    init: Effect.succeed({ heard: [] }),
+    init: Effect.succeed({ log: [] }),
     handlers: {
-      Hear: ({ word }, state, { timer }) => hear(state, timer === undefined ? word : `${word} by ${timer.id}`),
-      Ring: (_, state) => hear(state, "ring"),
+      Append: ({ word }, state, { timer }) => append(state, timer === undefined ? word : `${word} by ${timer.id}`),
+      Tick: (_, state) => append(state, "tick"),
       Postpone: (_, state) =>
         Effect.as(
-          Effect.orDie(Hosted.castLaterSelfTx("Ring", { delay: "1 hour", id: "ring" })),
-          hear(state, "postponed")
+          Effect.orDie(Hosted.castLaterSelfTx("Tick", { delay: "1 hour", id: "tick" })),
+          append(state, "postponed")
         ),
-      Heard: (_, state) => DgenServer.reply(state.heard, state)
+      GetLog: (_, state) => DgenServer.reply(state.log, state)
     }
   })
 }
 
-const tuid = ["ear", 1]
+const tuid = ["reminder", 1]
 const kinds = {
   started: {
     run: Effect.asVoid(Started.start(behaviours.started, { tuid })),
@@ -81,69 +81,69 @@ storeSuite((name, backend) => {
       test(
         "timers fire in the order of their due times and leave no row",
         Effect.gen(function*() {
-          const ear = yield* client
+          const reminder = yield* client
           const soon = (yield* Clock.currentTimeMillis) + 100
-          yield* ear.castLater("Hear", { word: "second" }, { at: soon + 30, id: "b" })
-          yield* ear.castLater("Hear", { word: "first" }, { at: soon, id: "a" })
-          yield* ear.castLater("Hear", { word: "third" }, { at: soon + 30, id: "c" })
+          yield* reminder.castLater("Append", { word: "second" }, { at: soon + 30, id: "b" })
+          yield* reminder.castLater("Append", { word: "first" }, { at: soon, id: "a" })
+          yield* reminder.castLater("Append", { word: "third" }, { at: soon + 30, id: "c" })
           yield* run
-          yield* until(ear.state, (state) => state?.heard.length === 3)
-          assert.deepStrictEqual(yield* ear.call("Heard"), ["first by a", "second by b", "third by c"])
-          yield* until(timerRows(hosted), (rows) => rows.every((of) => of.length === 0))
-          assert.deepStrictEqual(yield* ear.timers, [])
+          yield* until(reminder.state, (state) => state?.log.length === 3)
+          assert.deepStrictEqual(yield* reminder.call("GetLog"), ["first by a", "second by b", "third by c"])
+          yield* until(timerRows(hosted), (rows) => rows.every((group) => group.length === 0))
+          assert.deepStrictEqual(yield* reminder.timers, [])
         })
       )
 
       test(
         "timers that became due while no process ran the server fire when the server starts",
         Effect.gen(function*() {
-          const ear = yield* client
-          yield* ear.castLater("Ring", { at: DateTime.makeUnsafe(1_000) })
-          yield* ear.castLater("Ring", undefined, { at: new Date(2_000) })
+          const reminder = yield* client
+          yield* reminder.castLater("Tick", { at: DateTime.makeUnsafe(1_000) })
+          yield* reminder.castLater("Tick", undefined, { at: new Date(2_000) })
           yield* run
-          yield* until(ear.state, (state) => state?.heard.length === 2)
+          yield* until(reminder.state, (state) => state?.log.length === 2)
         })
       )
 
       test(
         "setting a timer with an existing id replaces the earlier timer",
         Effect.gen(function*() {
-          const ear = yield* client
-          yield* ear.castLater("Hear", { word: "old" }, { delay: 0, id: "one" })
-          yield* ear.castLater("Hear", { word: "new" }, { delay: 0, id: "one" })
+          const reminder = yield* client
+          yield* reminder.castLater("Append", { word: "old" }, { delay: 0, id: "one" })
+          yield* reminder.castLater("Append", { word: "new" }, { delay: 0, id: "one" })
           yield* run
-          yield* until(ear.state, (state) => state?.heard.length === 1)
-          assert.deepStrictEqual(yield* ear.call("Heard"), ["new by one"])
+          yield* until(reminder.state, (state) => state?.log.length === 1)
+          assert.deepStrictEqual(yield* reminder.call("GetLog"), ["new by one"])
         })
       )
 
       test(
         "replacing a timer discards its message if the message is enqueued but not yet handled",
         Effect.gen(function*() {
-          const ear = yield* client
+          const reminder = yield* client
           // Both timer messages are enqueued in this order. Handling the first message replaces the second timer.
-          yield* ear.castLater("Postpone", { at: 1_000 })
-          yield* ear.castLater("Ring", { at: 2_000, id: "ring" })
+          yield* reminder.castLater("Postpone", { at: 1_000 })
+          yield* reminder.castLater("Tick", { at: 2_000, id: "tick" })
           yield* run
-          yield* until(ear.state, (state) => state?.heard.length === 1)
-          yield* ear.cast("Hear", { word: "end" })
-          yield* until(ear.state, (state) => state?.heard.includes("end") === true)
-          assert.deepStrictEqual(yield* ear.call("Heard"), ["postponed", "end"])
-          assert.deepStrictEqual((yield* ear.timers).map(({ id, tag }) => [id, tag]), [["ring", "Ring"]])
+          yield* until(reminder.state, (state) => state?.log.length === 1)
+          yield* reminder.cast("Append", { word: "end" })
+          yield* until(reminder.state, (state) => state?.log.includes("end") === true)
+          assert.deepStrictEqual(yield* reminder.call("GetLog"), ["postponed", "end"])
+          assert.deepStrictEqual((yield* reminder.timers).map(({ id, tag }) => [id, tag]), [["tick", "Tick"]])
         })
       )
 
       test(
         "a cancelled timer does not fire",
         Effect.gen(function*() {
-          const ear = yield* client
-          const id = yield* ear.castLater("Ring", { delay: 0 })
-          assert.isTrue(yield* ear.cancelTimer(id))
-          assert.isFalse(yield* ear.cancelTimer(id))
+          const reminder = yield* client
+          const id = yield* reminder.castLater("Tick", { delay: 0 })
+          assert.isTrue(yield* reminder.cancelTimer(id))
+          assert.isFalse(yield* reminder.cancelTimer(id))
           yield* run
-          yield* ear.cast("Hear", { word: "end" })
-          yield* until(ear.state, (state) => state?.heard.length === 1)
-          assert.deepStrictEqual(yield* ear.call("Heard"), ["end"])
+          yield* reminder.cast("Append", { word: "end" })
+          yield* until(reminder.state, (state) => state?.log.length === 1)
+          assert.deepStrictEqual(yield* reminder.call("GetLog"), ["end"])
         })
       )
 
@@ -151,40 +151,40 @@ storeSuite((name, backend) => {
         "an earlier timer set by another process wakes a server that waits for a later timer",
         Effect.gen(function*() {
           yield* run
-          const ear = yield* client
-          yield* ear.castLater("Ring", { delay: "1 hour" })
-          yield* inTenant(yield* otherTenantLayer)(Effect.flatMap(client, (other) => other.castLater("Ring", { delay: 10 })))
-          yield* until(ear.state, (state) => state?.heard.length === 1)
-          assert.lengthOf(yield* ear.timers, 1)
+          const reminder = yield* client
+          yield* reminder.castLater("Tick", { delay: "1 hour" })
+          yield* inTenant(yield* otherTenantLayer)(Effect.flatMap(client, (other) => other.castLater("Tick", { delay: 10 })))
+          yield* until(reminder.state, (state) => state?.log.length === 1)
+          assert.lengthOf(yield* reminder.timers, 1)
         })
       )
 
       test(
         "a repeating timer stays aligned to its first occurrence and does not replay earlier occurrences",
         Effect.gen(function*() {
-          const ear = yield* client
+          const reminder = yield* client
           const now = yield* Clock.currentTimeMillis
           const first = now - 10 * 3_600_000 - 1_000
-          yield* ear.castLater("Hear", { word: "hour" }, { every: "1 hour", first, id: "hour" })
-          const [before] = yield* ear.timers
+          yield* reminder.castLater("Append", { word: "hour" }, { every: "1 hour", first, id: "hour" })
+          const [before] = yield* reminder.timers
           assert.strictEqual((DateTime.toEpochMillis(before!.due) - first) % 3_600_000, 0)
           assert.isAbove(DateTime.toEpochMillis(before!.due), now)
-          yield* ear.cancelTimer("hour")
-          yield* ear.castLater("Ring", { every: "1 second", first: now, id: "second" })
+          yield* reminder.cancelTimer("hour")
+          yield* reminder.castLater("Tick", { every: "1 second", first: now, id: "second" })
           yield* run
-          yield* until(ear.state, (state) => (state?.heard.length ?? 0) >= 2)
-          const [after] = yield* ear.timers
+          yield* until(reminder.state, (state) => (state?.log.length ?? 0) >= 2)
+          const [after] = yield* reminder.timers
           assert.strictEqual((DateTime.toEpochMillis(after!.due) - now) % 1_000, 0)
-          assert.isTrue(yield* ear.cancelTimer("second"))
-          assert.deepStrictEqual(yield* ear.timers, [])
+          assert.isTrue(yield* reminder.cancelTimer("second"))
+          assert.deepStrictEqual(yield* reminder.timers, [])
         })
       )
 
       test(
         "invalid timer arguments are rejected and nothing is written",
         Effect.gen(function*() {
-          const ear = yield* client
-          const set = (options: unknown) => Effect.flip(ear.castLater("Ring", options as never))
+          const reminder = yield* client
+          const set = (options: unknown) => Effect.flip(reminder.castLater("Tick", options as never))
           const cases: ReadonlyArray<readonly [string, unknown]> = [
             ["options", undefined],
             ["options", "soon"],
@@ -223,8 +223,8 @@ storeSuite((name, backend) => {
             const error = yield* set(options)
             assert.deepInclude({ ...error }, { _tag: "InvalidOption", option }, JSON.stringify(options))
           }
-          assert.strictEqual((yield* Effect.flip(ear.cancelTimer("x".repeat(20_000))))._tag, "InvalidOption")
-          const call = yield* Effect.flip(ear.castLater("Heard" as never, { delay: 1 } as never))
+          assert.strictEqual((yield* Effect.flip(reminder.cancelTimer("x".repeat(20_000))))._tag, "InvalidOption")
+          const call = yield* Effect.flip(reminder.castLater("GetLog" as never, { delay: 1 } as never))
           assert.strictEqual(call._tag, "UnknownMessage")
           assert.deepStrictEqual((yield* timerRows(hosted)).map((rows) => rows.length), [0, 0, 0])
         })
@@ -233,35 +233,35 @@ storeSuite((name, backend) => {
       test(
         "timers that are set concurrently for the same time all fire",
         Effect.gen(function*() {
-          const ear = yield* client
+          const reminder = yield* client
           const at = (yield* Clock.currentTimeMillis) - 1_000
           // With an earlier timer in place, the two concurrent transactions write no shared key.
-          yield* ear.castLater("Ring", { at: at - 1 })
+          yield* reminder.castLater("Tick", { at: at - 1 })
           let isFirst = true
-          const overtaken = yield* interceptedTenant({
+          const intercepted = yield* interceptedTenant({
             before: () => {
               if (!isFirst) return Effect.void
               isFirst = false
-              return Effect.orDie(Effect.asVoid(ear.castLater("Ring", { at })))
+              return Effect.orDie(Effect.asVoid(reminder.castLater("Tick", { at })))
             }
           })
-          yield* inTenant(overtaken)(Effect.flatMap(client, (other) => other.castLater("Ring", { at })))
-          assert.lengthOf(yield* ear.timers, 3)
+          yield* inTenant(intercepted)(Effect.flatMap(client, (other) => other.castLater("Tick", { at })))
+          assert.lengthOf(yield* reminder.timers, 3)
           yield* run
-          yield* until(ear.state, (state) => state?.heard.length === 3)
+          yield* until(reminder.state, (state) => state?.log.length === 3)
         })
       )
 
       test(
         "setting more than maxTimers timers fails with TooManyTimers",
         Effect.gen(function*() {
-          const ear = yield* client
-          for (const id of ["a", "b", "c"]) yield* ear.castLater("Ring", { delay: "1 hour", id })
-          const error = yield* Effect.flip(ear.castLater("Ring", { delay: "1 hour" }))
+          const reminder = yield* client
+          for (const id of ["a", "b", "c"]) yield* reminder.castLater("Tick", { delay: "1 hour", id })
+          const error = yield* Effect.flip(reminder.castLater("Tick", { delay: "1 hour" }))
           assert.strictEqual(error._tag, "TooManyTimers")
-          yield* ear.castLater("Ring", { delay: "2 hours", id: "c" })
-          yield* ear.cancelTimer("a")
-          yield* ear.castLater("Ring", { delay: "1 hour" })
+          yield* reminder.castLater("Tick", { delay: "2 hours", id: "c" })
+          yield* reminder.cancelTimer("a")
+          yield* reminder.castLater("Tick", { delay: "1 hour" })
         })
       )
     })
