@@ -4,19 +4,19 @@ import { Effect, Layer } from "effect"
 import { SqliteBackend, Tenant } from "effect-dgen"
 import * as path from "node:path"
 import { run } from "../../src/internal/tools/cli/command.ts"
-import { at, opened, test } from "../dashboard/support.ts"
+import { tuidParam, serveAndSignIn, test } from "../dashboard/support.ts"
 import { accounts } from "../suites/host/accounts.ts"
 import { temporaryFolder } from "../support/temporary.ts"
 
 const filename = path.join(temporaryFolder(), "addresses.db")
 
 /** Creates `Cart ["ada"]` and `Mailbox ["ada"]`, each with its definition's name as its state. */
-const twoServers = Effect.forEach(
+const createTwoServers = Effect.forEach(
   ["Cart", "Mailbox"],
   (name) => Effect.tap(accounts(name, true).open(["ada"]), (account) => account.call("Append", name))
 )
 
-const rows = (...args: ReadonlyArray<string>) =>
+const runJson = (...args: ReadonlyArray<string>) =>
   Effect.map(
     run([...args, "--store", `sqlite:${filename}`, "--tenant", "app", "--json"], { write: () => true }),
     (text) => text.trim().split("\n").map((line): any => JSON.parse(line))
@@ -24,10 +24,10 @@ const rows = (...args: ReadonlyArray<string>) =>
 
 it.live("the command line shows and kills only the named definition's server of a shared tuid", () =>
   Effect.gen(function*() {
-    const servers = yield* twoServers
-    assert.deepStrictEqual((yield* rows("servers")).map(({ server }) => server), ["Cart", "Mailbox", undefined])
-    assert.deepStrictEqual((yield* rows("server", "Mailbox", "ada"))[0].state.value, ["Mailbox"])
-    yield* rows("kill", "Cart", "ada", "--yes")
+    const servers = yield* createTwoServers
+    assert.deepStrictEqual((yield* runJson("servers")).map(({ server }) => server), ["Cart", "Mailbox", undefined])
+    assert.deepStrictEqual((yield* runJson("server", "Mailbox", "ada"))[0].state.value, ["Mailbox"])
+    yield* runJson("kill", "Cart", "ada", "--yes")
     assert.deepStrictEqual(yield* Effect.forEach(servers, ({ state }) => state), [undefined, ["Mailbox"]])
   }).pipe(
     Effect.scoped,
@@ -37,13 +37,13 @@ it.live("the command line shows and kills only the named definition's server of 
 test(
   "the dashboard shows and kills only the named definition's server of a shared tuid",
   Effect.gen(function*() {
-    const servers = yield* twoServers
-    const { look, mend } = yield* opened()
-    assert.deepStrictEqual((yield* look("servers")).json.rows.map((row: any) => row.definition), ["Cart", "Mailbox"])
-    const { state } = (yield* look(`server?definition=Mailbox&tuid=${at("ada")}`)).json
+    const servers = yield* createTwoServers
+    const { query, mutate } = yield* serveAndSignIn()
+    assert.deepStrictEqual((yield* query("servers")).json.rows.map((row: any) => row.definition), ["Cart", "Mailbox"])
+    const { state } = (yield* query(`server?definition=Mailbox&tuid=${tuidParam("ada")}`)).json
     assert.deepStrictEqual(JSON.parse(state), ["Mailbox"])
-    assert.strictEqual((yield* mend({ operation: "kill", tuid: "[\"ada\"]" })).status, 400)
-    assert.strictEqual((yield* mend({ operation: "kill", definition: "Cart", tuid: "[\"ada\"]" })).status, 200)
+    assert.strictEqual((yield* mutate({ operation: "kill", tuid: "[\"ada\"]" })).status, 400)
+    assert.strictEqual((yield* mutate({ operation: "kill", definition: "Cart", tuid: "[\"ada\"]" })).status, 200)
     assert.deepStrictEqual(yield* Effect.forEach(servers, ({ state }) => state), [undefined, ["Mailbox"]])
   })
 )

@@ -5,7 +5,7 @@ import { spawn } from "node:child_process"
 import * as path from "node:path"
 import { copyKey } from "../../src/internal/tenant/layout.ts"
 import { copy, type CopyEndpoint, type CopyProgress } from "../../src/internal/tools/cli/copy.ts"
-import * as Bars from "../../src/internal/tools/cli/progress.ts"
+import * as ProgressBar from "../../src/internal/tools/cli/progress.ts"
 import { forEachBatch } from "../../src/internal/tools/cli/tenantScan.ts"
 import { Ledger, ledger, ledgerActions } from "../suites/server/ledger.ts"
 import { withDriver } from "../support/driver.ts"
@@ -17,22 +17,22 @@ const folder = temporaryFolder()
 const build = (layer: Layer.Layer<Backend.Backend, BackendError.BackendError>) =>
   Effect.map(Layer.build(Layer.fresh(layer)), (context) => Context.get(context, Backend.Backend))
 
-const place = (backend: Backend.Backend["Service"], name: string, ...names: ReadonlyArray<string>): CopyEndpoint => ({
+const endpoint = (backend: Backend.Backend["Service"], name: string, ...names: ReadonlyArray<string>): CopyEndpoint => ({
   backend,
   path: names,
   name
 })
 
 /** Runs on a tenant of a backend. */
-const inTenant = <A, E>(at: CopyEndpoint, effect: Effect.Effect<A, E, Tenant.Tenant | Scope.Scope>) =>
+const inTenant = <A, E>(location: CopyEndpoint, effect: Effect.Effect<A, E, Tenant.Tenant | Scope.Scope>) =>
   Effect.scoped(effect).pipe(
-    Effect.provide(Layer.fresh(Tenant.layer(at.path)).pipe(Layer.provide(Layer.succeed(Backend.Backend, at.backend))))
+    Effect.provide(Layer.fresh(Tenant.layer(location.path)).pipe(Layer.provide(Layer.succeed(Backend.Backend, location.backend))))
   )
 
 /** Rows with short and long values, more than one part of them. */
-const fill = (at: CopyEndpoint, rows: number) =>
+const fill = (location: CopyEndpoint, rows: number) =>
   inTenant(
-    at,
+    location,
     Effect.forEach(
       Array.from({ length: Math.ceil(rows / 100) }, (_, i) => i * 100),
       (from) =>
@@ -45,59 +45,59 @@ const fill = (at: CopyEndpoint, rows: number) =>
   )
 
 /** All rows of a tenant as hex, without what is the processes' own. */
-const rowsOf = (at: CopyEndpoint) =>
+const readRows = (location: CopyEndpoint) =>
   Effect.gen(function*() {
     const rows: Array<readonly [string, string]> = []
-    const prefix = yield* at.backend.directory.open(at.path)
-    yield* forEachBatch(at.backend, prefix, {}, (part) =>
+    const prefix = yield* location.backend.directory.open(location.path)
+    yield* forEachBatch(location.backend, prefix, {}, (batch) =>
       Effect.sync(() => {
-        for (const row of part) {
+        for (const row of batch) {
           rows.push([Buffer.from(row.key).toString("hex"), Buffer.from(row.value).toString("hex")])
         }
       }))
     return rows
   })
 
-const quiet = { restart: false as const, progress: () => Effect.void }
+const defaultOptions = { restart: false as const, progress: () => Effect.void }
 
-const messageOf = <A, R>(effect: Effect.Effect<A, { readonly message: string }, R>) =>
+const failureMessage = <A, R>(effect: Effect.Effect<A, { readonly message: string }, R>) =>
   Effect.map(Effect.flip(effect), (error) => error.message)
 
 describe("copy", () => {
   it.live("gives the target the source's rows, between stores of different kinds, and leaves nothing else", () =>
     Effect.gen(function*() {
-      const memory = place(yield* build(MemoryBackend.layer), "memory", "a")
-      const file = place(
+      const memory = endpoint(yield* build(MemoryBackend.layer), "memory", "a")
+      const file = endpoint(
         yield* build(SqliteBackend.layer({ filename: path.join(folder, "kinds.db") })),
         "file",
         "b",
         "c"
       )
       // another tenant first, so that the prefixes differ
-      yield* fill(place(file.backend, "other", "other"), 3)
+      yield* fill(endpoint(file.backend, "other", "other"), 3)
       yield* fill(memory, 2_500)
-      const sum = yield* copy(memory, file, quiet)
-      assert.deepStrictEqual(yield* rowsOf(file), yield* rowsOf(memory))
-      assert.strictEqual(sum.rows, 2_500)
+      const summary = yield* copy(memory, file, defaultOptions)
+      assert.deepStrictEqual(yield* readRows(file), yield* readRows(memory))
+      assert.strictEqual(summary.rows, 2_500)
       const prefix = yield* file.backend.directory.open(file.path)
       assert.strictEqual(yield* withDriver(file.backend, (driver) => driver.get(copyKey(prefix))), undefined)
       // and back
-      const back = place(memory.backend, "back", "d")
-      assert.deepStrictEqual(yield* copy(file, back, quiet), sum)
+      const back = endpoint(memory.backend, "back", "d")
+      assert.deepStrictEqual(yield* copy(file, back, defaultOptions), summary)
     }).pipe(Effect.scoped))
 
   it.live("goes on where it was broken off", () =>
     Effect.gen(function*() {
-      const from = place(yield* build(MemoryBackend.layer), "from", "a")
-      const to = place(yield* build(MemoryBackend.layer), "to", "a")
+      const from = endpoint(yield* build(MemoryBackend.layer), "from", "a")
+      const to = endpoint(yield* build(MemoryBackend.layer), "to", "a")
       yield* fill(from, 3_000)
-      const breakAt = (rows: number) => (progress: CopyProgress) =>
+      const interruptAt = (rows: number) => (progress: CopyProgress) =>
         progress.phase === "copying" && progress.rows >= rows ? Effect.interrupt : Effect.void
       const seen: Array<number> = []
       for (const rows of [1, 800, 2_000]) {
-        const exit = yield* Effect.exit(copy(from, to, { restart: false, progress: breakAt(rows) }))
+        const exit = yield* Effect.exit(copy(from, to, { restart: false, progress: interruptAt(rows) }))
         assert.isTrue(Exit.isFailure(exit))
-        seen.push((yield* rowsOf(to)).length)
+        seen.push((yield* readRows(to)).length)
       }
       assert.deepStrictEqual(seen, [...new Set(seen)].sort((a, b) => a - b))
       const copied: Array<number> = []
@@ -106,52 +106,52 @@ describe("copy", () => {
         progress: (progress) => Effect.sync(() => progress.phase === "copying" && copied.push(progress.rows))
       })
       assert.isAbove(copied[0]!, seen[2]!)
-      assert.deepStrictEqual(yield* rowsOf(to), yield* rowsOf(from))
+      assert.deepStrictEqual(yield* readRows(to), yield* readRows(from))
     }).pipe(Effect.scoped))
 
   it.live("refuses a target that holds something, and begins anew when it is told to", () =>
     Effect.gen(function*() {
-      const from = place(yield* build(MemoryBackend.layer), "from", "a")
-      const to = place(yield* build(MemoryBackend.layer), "to", "a")
+      const from = endpoint(yield* build(MemoryBackend.layer), "from", "a")
+      const to = endpoint(yield* build(MemoryBackend.layer), "to", "a")
       yield* fill(from, 10)
       yield* fill(to, 20)
-      const before = yield* rowsOf(to)
-      assert.match(yield* messageOf(copy(from, to, quiet)), /to is not empty/)
-      assert.deepStrictEqual(yield* rowsOf(to), before)
-      yield* copy(from, to, { ...quiet, restart: { confirm: Effect.void } })
-      assert.deepStrictEqual(yield* rowsOf(to), yield* rowsOf(from))
+      const before = yield* readRows(to)
+      assert.match(yield* failureMessage(copy(from, to, defaultOptions)), /to is not empty/)
+      assert.deepStrictEqual(yield* readRows(to), before)
+      yield* copy(from, to, { ...defaultOptions, restart: { confirm: Effect.void } })
+      assert.deepStrictEqual(yield* readRows(to), yield* readRows(from))
     }).pipe(Effect.scoped))
 
   it.live("does not go on with the unfinished copy of another source", () =>
     Effect.gen(function*() {
-      const from = place(yield* build(MemoryBackend.layer), "from", "a")
-      const other = place(from.backend, "other", "b")
-      const to = place(yield* build(MemoryBackend.layer), "to", "a")
+      const from = endpoint(yield* build(MemoryBackend.layer), "from", "a")
+      const other = endpoint(from.backend, "other", "b")
+      const to = endpoint(yield* build(MemoryBackend.layer), "to", "a")
       yield* fill(from, 500)
       yield* fill(other, 500)
       yield* Effect.exit(copy(from, to, {
         restart: false,
         progress: ({ phase }) => phase === "copying" ? Effect.interrupt : Effect.void
       }))
-      assert.match(yield* messageOf(copy(other, to, quiet)), /unfinished copy of from/)
+      assert.match(yield* failureMessage(copy(other, to, defaultOptions)), /unfinished copy of from/)
     }).pipe(Effect.scoped))
 
   it.live("never deletes its own source, whatever the two are called", () =>
     Effect.gen(function*() {
       const filename = path.join(folder, "same.db")
-      const from = place(yield* build(SqliteBackend.layer({ filename })), "one name", "a")
-      const to = place(yield* build(SqliteBackend.layer({ filename })), "another name", "a")
+      const from = endpoint(yield* build(SqliteBackend.layer({ filename })), "one name", "a")
+      const to = endpoint(yield* build(SqliteBackend.layer({ filename })), "another name", "a")
       yield* fill(from, 10)
-      assert.match(yield* messageOf(copy(from, to, { ...quiet, restart: { confirm: Effect.void } })), /overlap/)
-      assert.strictEqual((yield* rowsOf(from)).length, 10)
+      assert.match(yield* failureMessage(copy(from, to, { ...defaultOptions, restart: { confirm: Effect.void } })), /overlap/)
+      assert.strictEqual((yield* readRows(from)).length, 10)
     }).pipe(Effect.scoped))
 
   it.live("fails when something writes meanwhile, on either side", () =>
     Effect.gen(function*() {
-      const from = place(yield* build(MemoryBackend.layer), "from", "a")
+      const from = endpoint(yield* build(MemoryBackend.layer), "from", "a")
       yield* fill(from, 1_000)
       for (const side of ["from", "to"] as const) {
-        const to = place(yield* build(MemoryBackend.layer), "to", "a")
+        const to = endpoint(yield* build(MemoryBackend.layer), "to", "a")
         const write = inTenant(
           side === "from" ? from : to,
           Tenant.transact(Transaction.set([side], new Uint8Array(1)))
@@ -163,7 +163,7 @@ describe("copy", () => {
           return Effect.orDie(write)
         }
         assert.match(
-          yield* messageOf(copy(from, to, { restart: false, progress })),
+          yield* failureMessage(copy(from, to, { restart: false, progress })),
           /another process wrote to the source or the target/
         )
       }
@@ -171,38 +171,38 @@ describe("copy", () => {
 
   it.live("says that there is nothing to copy", () =>
     Effect.gen(function*() {
-      const from = place(yield* build(MemoryBackend.layer), "from", "nowhere")
-      const to = place(yield* build(MemoryBackend.layer), "to", "a")
-      assert.match(yield* messageOf(copy(from, to, quiet)), /from is empty or does not exist/)
+      const from = endpoint(yield* build(MemoryBackend.layer), "from", "nowhere")
+      const to = endpoint(yield* build(MemoryBackend.layer), "to", "a")
+      assert.match(yield* failureMessage(copy(from, to, defaultOptions)), /from is empty or does not exist/)
     }).pipe(Effect.scoped))
 
   it.live("keeps the order of messages that wait, before those of the target", () =>
     Effect.gen(function*() {
-      const from = place(yield* build(MemoryBackend.layer), "from", "a")
-      const to = place(yield* build(MemoryBackend.layer), "to", "a")
+      const from = endpoint(yield* build(MemoryBackend.layer), "from", "a")
+      const to = endpoint(yield* build(MemoryBackend.layer), "to", "a")
       // versions that the target would not reach by itself
       yield* from.backend.advanceVersion!(1_000_000_000_000n)
       const serve = <A, E>(
-        at: CopyEndpoint,
+        location: CopyEndpoint,
         consume: boolean,
         use: (server: Ledger["Service"]) => Effect.Effect<A, E, Scope.Scope>
       ) =>
         inTenant(
-          at,
+          location,
           Effect.flatMap(
             Ledger.start(ledger(), { tuid: ["Ledger"], consume }).pipe(Effect.provide(ledgerActions())),
             (server) => use(server as never)
           )
         )
-      const waiting = Array.from({ length: 20 }, (_, i) => `old ${i}`)
+      const queued = Array.from({ length: 20 }, (_, i) => `old ${i}`)
       yield* serve(from, false, (server) =>
-        Effect.forEach(waiting, (item) =>
+        Effect.forEach(queued, (item) =>
           server.cast("Record", { item }), { discard: true }))
-      yield* copy(from, to, quiet)
+      yield* copy(from, to, defaultOptions)
       yield* serve(to, false, (server) =>
         server.cast("Record", { item: "new" }))
       const items = yield* serve(to, true, (server) => server.call("Items"))
-      assert.deepStrictEqual(items, [...waiting, "new"])
+      assert.deepStrictEqual(items, [...queued, "new"])
     }).pipe(Effect.scoped))
 })
 
@@ -210,7 +210,7 @@ describe("the progress bar", () => {
   it("is drawn over itself on a terminal, and written in tenths elsewhere", () => {
     const draw = (isTTY: boolean) => {
       let text = ""
-      const bar = Bars.make({ isTTY, write: (more) => (text += more) })
+      const bar = ProgressBar.make({ isTTY, write: (more) => (text += more) })
       for (let rows = 0; rows <= 1_000; rows += 10) {
         Effect.runSync(bar.show({ phase: "copying", rows, bytes: rows * 1_000, totalRows: 1_000 }))
       }
@@ -235,14 +235,14 @@ class Note extends DgenServer.Service<Note>()("Note", {
 describe("the program effect-dgen", () => {
   const main = path.join(import.meta.dirname, "../../src/internal/tools/cli/main.ts")
 
-  interface Ended {
+  interface CliResult {
     readonly code: number | null
     readonly out: string
     readonly err: string
   }
   /** Runs the program; `kill` is called with what it has shown so far. */
-  const program = (args: ReadonlyArray<string>, kill: (shown: string) => boolean = () => false) =>
-    Effect.callback<Ended>((resume) => {
+  const spawnCli = (args: ReadonlyArray<string>, kill: (stderr: string) => boolean = () => false) =>
+    Effect.callback<CliResult>((resume) => {
       const child = spawn(process.execPath, [main, ...args], { stdio: ["ignore", "pipe", "pipe"] })
       let out = ""
       let err = ""
@@ -259,31 +259,31 @@ describe("the program effect-dgen", () => {
     Effect.gen(function*() {
       const [source, target] = [path.join(folder, "source.db"), path.join(folder, "target.db")]
       const behaviour = Note.behaviour({
-        init: Effect.succeed({ text: "kept" }),
+        init: Effect.succeed({ text: "saved" }),
         handlers: { Read: (_, state) => DgenServer.reply(state.text, state) }
       })
       const from = yield* build(SqliteBackend.layer({ filename: source }))
-      const at = place(from, "source", "my-app", "notes")
-      yield* inTenant(at, Note.start(behaviour, { tuid: ["note"] }))
-      yield* fill(at, 20_000)
+      const location = endpoint(from, "source", "my-app", "notes")
+      yield* inTenant(location, Note.start(behaviour, { tuid: ["note"] }))
+      yield* fill(location, 20_000)
       const args = ["copy", "--from", `sqlite:${source}`, "--to", `sqlite:${target}`, "--tenant", "my-app/notes"]
-      const killed = yield* program(args, (shown) => /copying .*\d0 %/.test(shown))
+      const killed = yield* spawnCli(args, (stderr) => /copying .*\d0 %/.test(stderr))
       assert.strictEqual(killed.code, null)
       assert.match(killed.err, /copying/)
-      const again = yield* program(args)
+      const again = yield* spawnCli(args)
       assert.strictEqual(again.code, 0, again.err)
       assert.match(again.out, /^copied and verified 2\d{4} rows, \d+ bytes, sha256 [0-9a-f]{64}\n$/)
-      const to = place(yield* build(SqliteBackend.layer({ filename: target })), "target", "my-app", "notes")
-      assert.deepStrictEqual(yield* rowsOf(to), yield* rowsOf(at))
+      const to = endpoint(yield* build(SqliteBackend.layer({ filename: target })), "target", "my-app", "notes")
+      assert.deepStrictEqual(yield* readRows(to), yield* readRows(location))
       const text = yield* inTenant(
         to,
         Effect.flatMap(Note.start(behaviour, { tuid: ["note"] }), (server) => server.call("Read"))
       )
-      assert.strictEqual(text, "kept")
+      assert.strictEqual(text, "saved")
     }).pipe(Effect.scoped), { ...SLOW, timeout: 120_000 })
 
   for (
-    const [title, args, says] of [
+    const [title, args, expectedError] of [
       ["no command", [], /a command is required/],
       ["an unknown command", ["move"], /no command "move"/],
       ["an unknown option", ["copy", "--form", "x"], /--form/],
@@ -300,9 +300,9 @@ describe("the program effect-dgen", () => {
   ) {
     it.live(`with ${title} explains itself and opens nothing`, () =>
       Effect.gen(function*() {
-        const { code, err, out } = yield* program(args)
+        const { code, err, out } = yield* spawnCli(args)
         assert.deepStrictEqual([code, out], [2, ""])
-        assert.match(err, says)
+        assert.match(err, expectedError)
         assert.include(err, "--to-tenant")
       }), SLOW)
   }

@@ -10,11 +10,11 @@ import { copy, type CopyProgress } from "../../src/internal/tools/cli/copy.ts"
 import { temporaryFolder } from "../support/temporary.ts"
 
 const folder = temporaryFolder()
-let files = 0
+let fileCount = 0
 
 /** A new SQLite store whose tenants hold one row each, named after the tenant. */
 const storeWith = Effect.fnUntraced(function*(...tenants: ReadonlyArray<string>) {
-  const filename = path.join(folder, `${++files}.db`)
+  const filename = path.join(folder, `${++fileCount}.db`)
   const backend = Context.get(yield* Layer.build(SqliteBackend.layer({ filename })), Backend.Backend)
   const provided = Effect.provideService(Backend.Backend, backend)
   const transact = <A>(tenant: string, effect: Effect.Effect<A, never, Transaction.Transaction>) =>
@@ -30,8 +30,8 @@ const storeWith = Effect.fnUntraced(function*(...tenants: ReadonlyArray<string>)
     return found
   })
   for (const tenant of tenants) yield* put(tenant, tenant)
-  const at = (tenant: string) => ({ backend, path: tenant.split("/"), name: tenant })
-  return { filename, url: `sqlite:${filename}`, transact, put, contents, at }
+  const endpoint = (tenant: string) => ({ backend, path: tenant.split("/"), name: tenant })
+  return { filename, url: `sqlite:${filename}`, transact, put, contents, at: endpoint }
 })
 
 /** Runs the command. `answer` is typed at the prompt; without it there is no terminal. */
@@ -41,11 +41,11 @@ const command = (from: string, to: string, options: string, answer?: string) => 
   return runTo(["copy", "--from", from, "--to", to, ...options.split(" ")], { out: silent, err: silent, input })
 }
 
-const failureOf = <A, R>(effect: Effect.Effect<A, { readonly message: string }, R>) =>
+const failureMessage = <A, R>(effect: Effect.Effect<A, { readonly message: string }, R>) =>
   Effect.map(Effect.flip(effect), (error) => error.message)
 
 /** Options that run an effect once, after the first part is written. */
-const afterFirstPart = (effect: Effect.Effect<unknown>) => {
+const afterFirstBatch = (effect: Effect.Effect<unknown>) => {
   let isFirst = true
   const progress = ({ phase }: CopyProgress) => {
     if (phase !== "copying" || !isFirst) return Effect.void
@@ -55,7 +55,7 @@ const afterFirstPart = (effect: Effect.Effect<unknown>) => {
   return { restart: false as const, progress }
 }
 
-const plain = { restart: false as const, progress: () => Effect.void }
+const defaultOptions = { restart: false as const, progress: () => Effect.void }
 
 describe("effect-dgen copy", () => {
   it.live("copy refuses a source and a target that overlap, under every spelling of the store", () =>
@@ -68,7 +68,7 @@ describe("effect-dgen copy", () => {
       for (const spelling of [store.filename, path.relative(".", store.filename), symlink, hardLink]) {
         for (const target of ["app", "app/old", "[\"app\",\"old\"]", "app/old/below"]) {
           const options = `--tenant app/old --to-tenant ${target} --restart`
-          assert.match(yield* failureOf(command(store.url, `sqlite:${spelling}`, options, "yes")), /overlap/)
+          assert.match(yield* failureMessage(command(store.url, `sqlite:${spelling}`, options, "yes")), /overlap/)
           assert.deepStrictEqual(yield* store.contents, before)
         }
       }
@@ -80,7 +80,7 @@ describe("effect-dgen copy", () => {
     Effect.gen(function*() {
       const store = yield* Effect.scoped(storeWith("app"))
       for (const suffix of ["-wal", "-shm", "-journal", "-version"]) {
-        assert.match(yield* failureOf(command(store.url, store.url + suffix, "--tenant app")), /belongs to the store/)
+        assert.match(yield* failureMessage(command(store.url, store.url + suffix, "--tenant app")), /belongs to the store/)
       }
       yield* command(store.url, `${store.url}.copy-wal`, "--tenant app")
     }))
@@ -100,7 +100,7 @@ describe("effect-dgen copy", () => {
       for (const answer of [undefined, "", "no"]) {
         assert.strictEqual((yield* Effect.flip(command(from.url, to.url, options, answer)))._tag, "NotConfirmed")
       }
-      assert.match(yield* failureOf(command(from.url, to.url, "--tenant new --to-tenant app --yes")), /not empty/)
+      assert.match(yield* failureMessage(command(from.url, to.url, "--tenant new --to-tenant app --yes")), /not empty/)
       assert.deepStrictEqual(yield* to.contents, { app: ["app"] })
       yield* command(from.url, to.url, `${options} --yes`)
       assert.deepStrictEqual(yield* to.contents, { app: ["new"] })
@@ -123,17 +123,17 @@ describe("effect-dgen copy", () => {
     Effect.gen(function*() {
       const [from, to] = [yield* storeWith("app"), yield* storeWith()]
       const empty = Effect.forEach([from, to], (store) => store.transact("app", Transaction.clearRange([])))
-      assert.match(yield* failureOf(copy(from.at("app"), to.at("app"), afterFirstPart(empty))), /another process wrote/)
+      assert.match(yield* failureMessage(copy(from.at("app"), to.at("app"), afterFirstBatch(empty))), /another process wrote/)
     }))
 
   it.live("copy does not resume after its source was changed or replaced, or its target was used", () =>
     Effect.gen(function*() {
       for (const changed of ["source", "target"]) {
         const [from, to] = [yield* storeWith("app"), yield* storeWith()]
-        yield* Effect.exit(copy(from.at("app"), to.at("app"), afterFirstPart(Effect.interrupt)))
+        yield* Effect.exit(copy(from.at("app"), to.at("app"), afterFirstBatch(Effect.interrupt)))
         yield* (changed === "source" ? from : to).put("app", "later")
         const before = yield* to.contents
-        assert.match(yield* failureOf(copy(from.at("app"), to.at("app"), plain)), /cannot be resumed/)
+        assert.match(yield* failureMessage(copy(from.at("app"), to.at("app"), defaultOptions)), /cannot be resumed/)
         assert.deepStrictEqual(yield* to.contents, before)
       }
     }))
@@ -141,8 +141,8 @@ describe("effect-dgen copy", () => {
   it.live("copy refuses a source that is itself an unfinished copy", () =>
     Effect.gen(function*() {
       const store = yield* storeWith("first")
-      yield* Effect.exit(copy(store.at("first"), store.at("second"), afterFirstPart(Effect.interrupt)))
-      assert.match(yield* failureOf(copy(store.at("second"), store.at("third"), plain)), /unfinished copy/)
+      yield* Effect.exit(copy(store.at("first"), store.at("second"), afterFirstBatch(Effect.interrupt)))
+      assert.match(yield* failureMessage(copy(store.at("second"), store.at("third"), defaultOptions)), /unfinished copy/)
     }))
 
   it.live("copy --restart keeps a target whose versions are behind those of the source", () =>
@@ -151,8 +151,8 @@ describe("effect-dgen copy", () => {
       yield* from.at("app").backend.advanceVersion!(1_000_000_000_000n)
       yield* from.put("app", "later")
       const behind = { ...to.at("app"), backend: { ...to.at("app").backend, advanceVersion: undefined } }
-      const options = { ...plain, restart: { confirm: Effect.void } }
-      assert.match(yield* failureOf(copy(from.at("app"), behind, options)), /advanceversion/)
+      const options = { ...defaultOptions, restart: { confirm: Effect.void } }
+      assert.match(yield* failureMessage(copy(from.at("app"), behind, options)), /advanceversion/)
       assert.deepStrictEqual(yield* to.contents, { app: ["app"] })
     }))
 })

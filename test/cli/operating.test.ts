@@ -19,15 +19,15 @@ const filename = path.join(folder, "app.db")
 const store = `sqlite:${filename}`
 const main = path.join(import.meta.dirname, "../../src/internal/tools/cli/main.ts")
 
-interface Ended {
+interface CliResult {
   readonly code: number | null
   readonly out: string
   readonly err: string
 }
 
 /** Runs the program; with `stop` its output is closed after the first bytes. */
-const program = (args: ReadonlyArray<string>, options: { env?: Record<string, string>; stop?: boolean } = {}) =>
-  Effect.callback<Ended>((resume) => {
+const spawnCli = (args: ReadonlyArray<string>, options: { env?: Record<string, string>; stop?: boolean } = {}) =>
+  Effect.callback<CliResult>((resume) => {
     const child = spawn(process.execPath, [main, ...args], {
       stdio: ["ignore", "pipe", "pipe"],
       env: { ...process.env, ...options.env }
@@ -48,12 +48,12 @@ const inProcess = Effect.fnUntraced(function*(args: ReadonlyArray<string>) {
   const texts = { out: "", err: "" }
   const stream = (name: "out" | "err") => ({ write: (text: string) => texts[name] += text })
   return yield* Effect.match(runTo(args, { out: stream("out"), err: stream("err") }), {
-    onSuccess: (): Ended => ({ code: 0, ...texts }),
-    onFailure: (error): Ended => ({ code: exitCodeFor(error), out: texts.out, err: texts.err + error.message })
+    onSuccess: (): CliResult => ({ code: 0, ...texts }),
+    onFailure: (error): CliResult => ({ code: exitCodeFor(error), out: texts.out, err: texts.err + error.message })
   })
 })
 
-const run = byTier({ quick: inProcess, full: program })
+const run = byTier({ quick: inProcess, full: spawnCli })
 
 const payload = { text: Schema.String, pin: Schema.optionalKey(Schema.Redacted(Schema.String)) }
 
@@ -67,13 +67,13 @@ class Cart extends DgenServer.Service<Cart>()("Cart", {
   }
 }) {}
 
-const mended = { is: false }
+const failHandler = { isFixed: false }
 const behaviour = Cart.behaviour({
   init: Effect.succeed({ lines: [] }),
   handlers: {
     Add: ({ text }, state) => DgenServer.noReply({ lines: [...state.lines, text] }),
     Fail: ({ text }, state) =>
-      mended.is
+      failHandler.isFixed
         ? Effect.succeed(DgenServer.noReply({ lines: [...state.lines, text] }))
         : Effect.die(new Error("\u001b[31mred\u0007 \u202e")),
     Work: (_, state) => DgenServer.lock(state)
@@ -86,22 +86,22 @@ const Mail = Jobs.make("mail", {
 })
 
 const tenant = ["shop", "carts"]
-const place = ["--store", store, "--tenant", "shop/carts"]
-const on = (command: string, ...args: ReadonlyArray<string>) => run([command, ...args, ...place])
-const jsonOf = (ended: Ended): ReadonlyArray<any> => {
-  assert.strictEqual(ended.code, 0, ended.err)
-  return ended.out.trim().split("\n").map((line) => JSON.parse(line))
+const storeArgs = ["--store", store, "--tenant", "shop/carts"]
+const runCommand = (command: string, ...args: ReadonlyArray<string>) => run([command, ...args, ...storeArgs])
+const parseJsonLines = (result: CliResult): ReadonlyArray<any> => {
+  assert.strictEqual(result.code, 0, result.err)
+  return result.out.trim().split("\n").map((line) => JSON.parse(line))
 }
 
 /** What the whole program never writes: what a terminal obeys, and what is redacted. */
-const isClean = ({ err, out }: Ended) => {
+const assertSanitized = ({ err, out }: CliResult) => {
   // oxlint-disable-next-line no-control-regex
   assert.notMatch(out + err, /[\u0000-\u0008\u000b-\u001f\u007f-\u009f\u202e]/)
   assert.notInclude(out + err, "1234")
 }
 
 /** A program that runs on the store meanwhile. */
-const running = Effect.gen(function*() {
+const startApplication = Effect.gen(function*() {
   const host = Cart.layerHost(behaviour, {
     deadLetterThreshold: 1,
     lockTimeout: "1 hour",
@@ -121,13 +121,13 @@ const quiet = Effect.provide(Logger.layer([]))
 describe("the program on a store in use", () => {
   it.live("shows what is there, and puts it in order", () =>
     Effect.gen(function*() {
-      const context = yield* running
-      const inside = Effect.provideContext(context as Context.Context<any>) as <A, E>(
+      const context = yield* startApplication
+      const inApplication = Effect.provideContext(context as Context.Context<any>) as <A, E>(
         effect: Effect.Effect<A, E, any>
       ) => Effect.Effect<A, E>
-      const cart = (id: number) => inside(Cart.client({ tuid: ["cart", id] }))
+      const cart = (id: number) => inApplication(Cart.client({ tuid: ["cart", id] }))
       const row = (id: number) =>
-        inside(Effect.map(
+        inApplication(Effect.map(
           Tenant.transact(Admin.servers.list({ prefix: ["cart", id] })),
           ({ items }) => items[0]
         ))
@@ -138,116 +138,116 @@ describe("the program on a store in use", () => {
       yield* until(row(7), (found) => found?.deadLetters === 1 && found.queueLength === 0)
       yield* until(row(8), (found) => found?.lock !== undefined)
 
-      const listed = yield* on("servers")
-      isClean(listed)
+      const listed = yield* runCommand("servers")
+      assertSanitized(listed)
       assert.match(listed.out, /^DEFINITION +TUID +QUEUE/)
       assert.match(listed.out, /Cart +\["cart",7\] +0 .* 1 +0 +deadLetters/)
       assert.match(listed.out, /Cart +\["cart",8\] +1 .*Work \d+s/)
-      const stuck = jsonOf(yield* on("servers", "--stuck", "--json", "--name", "Cart"))
+      const stuck = parseJsonLines(yield* runCommand("servers", "--stuck", "--json", "--name", "Cart"))
       assert.deepStrictEqual(stuck.map(({ tuid }) => tuid?.text), ["[\"cart\",7]", undefined])
       assert.deepInclude(stuck.at(-1), { scanned: 2, cursor: null })
 
-      const server = yield* on("server", "Cart", "[\"cart\",7]")
-      isClean(server)
+      const server = yield* runCommand("server", "Cart", "[\"cart\",7]")
+      assertSanitized(server)
       assert.include(server.out, "server      Cart (hosted)")
       assert.include(server.out, "\\u001b]0;pwned\\u0007 'x'; DROP TABLE data; --")
-      assert.include((yield* on("server", "Cart", "[\"cart\",8]")).out, "lock        Work (cast)")
+      assert.include((yield* runCommand("server", "Cart", "[\"cart\",8]")).out, "lock        Work (cast)")
 
-      const dead = yield* on("dead", "Cart", "[\"cart\",7]")
-      isClean(dead)
+      const dead = yield* runCommand("dead", "Cart", "[\"cart\",7]")
+      assertSanitized(dead)
       assert.include(dead.out, "Error: \\u001b[31mred")
       assert.isBelow(dead.out.length, 50_000)
-      const [letter] = jsonOf(yield* on("dead", "Cart", "[\"cart\",7]", "--json"))
+      const [letter] = parseJsonLines(yield* runCommand("dead", "Cart", "[\"cart\",7]", "--json"))
       assert.deepInclude(letter.payload.value, { pin: "<redacted>" })
       assert.isTrue(letter.payload.isTruncated)
 
-      mended.is = true
-      const requeued = yield* on("requeue", "Cart", "[\"cart\",7]", letter.id)
+      failHandler.isFixed = true
+      const requeued = yield* runCommand("requeue", "Cart", "[\"cart\",7]", letter.id)
       assert.strictEqual(requeued.code, 0, requeued.err)
       yield* until(seven.state, (state) => (state as any)?.lines.length === 2)
-      assert.strictEqual((yield* on("requeue", "Cart", "[\"cart\",7]", letter.id)).code, 3)
+      assert.strictEqual((yield* runCommand("requeue", "Cart", "[\"cart\",7]", letter.id)).code, 3)
 
-      const cast = yield* on("cast", "Cart", "[\"cart\",9]", "Add", "{\"text\":\"by hand\"}", "--create")
+      const cast = yield* runCommand("cast", "Cart", "[\"cart\",9]", "Add", "{\"text\":\"by hand\"}", "--create")
       assert.strictEqual(cast.code, 0, cast.err)
       const nine = yield* cart(9)
       yield* until(nine.state, (state) => (state as any)?.lines[0] === "by hand")
-      assert.strictEqual((yield* on("cast", "Cart", "[\"cart\",9]", "Gone", "{}")).code, 2)
-      assert.strictEqual((yield* on("cast", "Cart", "[\"cart\",9]", "Add", "{text}")).code, 2)
+      assert.strictEqual((yield* runCommand("cast", "Cart", "[\"cart\",9]", "Gone", "{}")).code, 2)
+      assert.strictEqual((yield* runCommand("cast", "Cart", "[\"cart\",9]", "Add", "{text}")).code, 2)
 
-      const unlocked = yield* on("unlock", "Cart", "[\"cart\",8]")
+      const unlocked = yield* runCommand("unlock", "Cart", "[\"cart\",8]")
       assert.strictEqual(unlocked.code, 0, unlocked.err)
       yield* until(row(8), (found) => found?.lock?.attempts === 1)
 
       // nobody can be asked in a pipe
-      const refused = yield* on("kill", "Cart", "[\"cart\",8]")
+      const refused = yield* runCommand("kill", "Cart", "[\"cart\",8]")
       assert.deepStrictEqual([refused.code, refused.out], [4, ""])
       assert.include(refused.err, "pass --yes")
       assert.isDefined(yield* row(8))
-      assert.strictEqual((yield* on("kill", "Cart", "[\"cart\",8]", "--yes")).code, 0)
+      assert.strictEqual((yield* runCommand("kill", "Cart", "[\"cart\",8]", "--yes")).code, 0)
       yield* until(row(8), (found) => found === undefined)
       for (const command of ["server", "unlock"]) {
-        assert.strictEqual((yield* on(command, "Cart", "[\"cart\",8]")).code, 3)
+        assert.strictEqual((yield* runCommand(command, "Cart", "[\"cart\",8]")).code, 3)
       }
-      assert.strictEqual((yield* on("kill", "Cart", "[\"cart\",8]", "--yes")).code, 3)
+      assert.strictEqual((yield* runCommand("kill", "Cart", "[\"cart\",8]", "--yes")).code, 3)
 
-      const checked = yield* on("check")
+      const checked = yield* runCommand("check")
       assert.deepStrictEqual([checked.code, checked.out], [0, "no problems found\n"], checked.err)
-      assert.include((yield* on("stats")).out, "Cart")
-      assert.strictEqual((yield* program(["tenants", "--store", store])).out, "shop/carts\n")
+      assert.include((yield* runCommand("stats")).out, "Cart")
+      assert.strictEqual((yield* spawnCli(["tenants", "--store", store])).out, "shop/carts\n")
     }).pipe(Effect.scoped, quiet), 240_000)
 
   it.live("looks at jobs, and puts them in order", () =>
     Effect.gen(function*() {
       const layer = Tenant.layer(["shop", "mail"]).pipe(Layer.provide(SqliteBackend.layer({ filename })))
       const context = yield* Layer.build(Layer.fresh(layer))
-      const inside = <A, E>(effect: Effect.Effect<A, E, Tenant.Tenant>) => Effect.provideContext(effect, context)
-      const place = ["--store", store, "--tenant", "shop/mail"]
-      const on = (command: string, ...args: ReadonlyArray<string>) => run([command, ...args, ...place])
-      yield* inside(Effect.forEach(["a", "b", "c"], (id) =>
+      const inApplication = <A, E>(effect: Effect.Effect<A, E, Tenant.Tenant>) => Effect.provideContext(effect, context)
+      const storeArgs = ["--store", store, "--tenant", "shop/mail"]
+      const runCommand = (command: string, ...args: ReadonlyArray<string>) => run([command, ...args, ...storeArgs])
+      yield* inApplication(Effect.forEach(["a", "b", "c"], (id) =>
         Tenant.transact(Mail.add(id, { to: "\u001b[1mx", code: Redacted.make("1234") }))))
-      const dies = Mail.layerWorker(() =>
+      const failingWorker = Mail.layerWorker(() =>
         Effect.die(new Error("no stamp\nbehind"))
       )
-      yield* Effect.scoped(inside(
+      yield* Effect.scoped(inApplication(
         Effect.andThen(
-          Layer.build(dies),
+          Layer.build(failingWorker),
           until(Tenant.transact(Mail.counts), ({ dead }) => dead === 3)
         ) as any
       ))
-      const types = yield* on("jobs")
+      const types = yield* runCommand("jobs")
       assert.match(types.out, /"mail" +0 +0 +0 +3/)
-      const listed = yield* on("jobs", "mail", "--state", "dead")
-      isClean(listed)
+      const listed = yield* runCommand("jobs", "mail", "--state", "dead")
+      assertSanitized(listed)
       assert.match(listed.out, /"a" +dead +1 .*Error: no stamp +.*<redacted>/)
-      const shown = yield* on("job", "mail", "a")
-      isClean(shown)
+      const shown = yield* runCommand("job", "mail", "a")
+      assertSanitized(shown)
       assert.include(shown.out, "Error: no stamp\\nbehind")
-      assert.strictEqual((yield* on("job", "mail", "none")).code, 3)
-      assert.strictEqual((yield* on("pause", "mail")).out, "paused\n")
-      assert.include((yield* on("jobs")).out, "paused")
-      assert.strictEqual((yield* on("requeue-job", "mail", "a")).out, "1 requeued\n")
-      assert.strictEqual((yield* on("requeue-job", "mail")).code, 2)
-      assert.strictEqual((yield* on("requeue-job", "mail", "--all")).out, "2 requeued\n")
-      assert.strictEqual((yield* on("remove-job", "mail", "a")).code, 4)
-      assert.strictEqual((yield* on("remove-job", "mail", "a", "--yes")).out, "1 removed\n")
-      assert.strictEqual((yield* on("remove-job", "mail", "--state", "pending", "--yes")).out, "2 removed\n")
-      assert.strictEqual((yield* on("resume", "mail")).out, "resumed\n")
+      assert.strictEqual((yield* runCommand("job", "mail", "none")).code, 3)
+      assert.strictEqual((yield* runCommand("pause", "mail")).out, "paused\n")
+      assert.include((yield* runCommand("jobs")).out, "paused")
+      assert.strictEqual((yield* runCommand("requeue-job", "mail", "a")).out, "1 requeued\n")
+      assert.strictEqual((yield* runCommand("requeue-job", "mail")).code, 2)
+      assert.strictEqual((yield* runCommand("requeue-job", "mail", "--all")).out, "2 requeued\n")
+      assert.strictEqual((yield* runCommand("remove-job", "mail", "a")).code, 4)
+      assert.strictEqual((yield* runCommand("remove-job", "mail", "a", "--yes")).out, "1 removed\n")
+      assert.strictEqual((yield* runCommand("remove-job", "mail", "--state", "pending", "--yes")).out, "2 removed\n")
+      assert.strictEqual((yield* runCommand("resume", "mail")).out, "resumed\n")
       const cron = Mail.layerCron("nightly", {
         cron: "0 3 * * *",
         data: () => ({ to: "all", code: Redacted.make("1234") })
       })
-      const begun = Effect.andThen(
+      const scheduleStored = Effect.andThen(
         Layer.build(cron),
         until(Tenant.transact(Admin.schedules.list("mail")), ({ items }) => items.length === 1)
       )
-      yield* Effect.scoped(inside(begun as any))
-      assert.match((yield* on("schedules")).out, /"mail" +nightly +0 3 \* \* \*/)
-      assert.strictEqual((yield* on("schedules", "pause", "mail", "nightly")).code, 0)
-      assert.include((yield* on("schedules", "list", "mail")).out, "paused")
-      assert.strictEqual((yield* on("schedules", "reset", "mail", "nightly")).code, 4)
-      assert.strictEqual((yield* on("schedules", "reset", "mail", "nightly", "--yes")).code, 0)
-      assert.strictEqual((yield* on("schedules", "reset", "mail", "none")).code, 3)
-      assert.strictEqual((yield* on("schedules", "reset", "mail")).code, 2)
+      yield* Effect.scoped(inApplication(scheduleStored as any))
+      assert.match((yield* runCommand("schedules")).out, /"mail" +nightly +0 3 \* \* \*/)
+      assert.strictEqual((yield* runCommand("schedules", "pause", "mail", "nightly")).code, 0)
+      assert.include((yield* runCommand("schedules", "list", "mail")).out, "paused")
+      assert.strictEqual((yield* runCommand("schedules", "reset", "mail", "nightly")).code, 4)
+      assert.strictEqual((yield* runCommand("schedules", "reset", "mail", "nightly", "--yes")).code, 0)
+      assert.strictEqual((yield* runCommand("schedules", "reset", "mail", "none")).code, 3)
+      assert.strictEqual((yield* runCommand("schedules", "reset", "mail")).code, 2)
     }).pipe(Effect.scoped, quiet), 240_000)
 
   it.live("says what a check found, and ends with 5", () =>
@@ -268,7 +268,7 @@ describe("the program on a store in use", () => {
           }, () => {}),
         (driver) => Effect.sync(() => driver.close())
       )
-      const found = yield* program(["check", "--store", store, "--tenant", "damaged"])
+      const found = yield* spawnCli(["check", "--store", store, "--tenant", "damaged"])
       assert.strictEqual(found.code, 5)
       assert.match(found.out, /orphan +server +Cart \["lost"\] +the server has state rows but no header/)
       assert.include(found.err, "problems found: 1")
@@ -294,11 +294,11 @@ describe("the program on a store in use", () => {
           context
         )
         const env = { EFFECT_DGEN_STORE: store, EFFECT_DGEN_TENANT: "many" }
-        const all = yield* program(["jobs", "mail", "--all", "--json", "--values"], { env })
+        const all = yield* spawnCli(["jobs", "mail", "--all", "--json", "--values"], { env })
         assert.strictEqual(all.out.trim().split("\n").length, 2_001)
-        const some = yield* program(["jobs", "mail", "--all", "--json", "--values"], { env, stop: true })
+        const some = yield* spawnCli(["jobs", "mail", "--all", "--json", "--values"], { env, stop: true })
         assert.deepStrictEqual([some.code, some.err], [0, ""])
-        const limited = yield* program(["jobs", "mail", "--limit", "3"], { env })
+        const limited = yield* spawnCli(["jobs", "mail", "--limit", "3"], { env })
         assert.strictEqual(limited.out.trim().split("\n").length, 4)
         assert.match(limited.err, /3 shown, 3 scanned\. There may be more: --cursor [0-9a-f]+/)
       }).pipe(Effect.scoped, quiet),
@@ -311,29 +311,29 @@ describe("the program's arguments", () => {
   const cases: ReadonlyArray<readonly [title: string, args: ReadonlyArray<string>, code: number, says: RegExp]> = [
     ["no store", ["servers", "--tenant", "a"], 2, /--store is required, unless EFFECT_DGEN_STORE is set/],
     ["no tenant", ["servers", "--store", store], 2, /--tenant is required/],
-    ["a tenant that is not there", ["servers", "--store", store, "--tenant", "nobody"], 3, /no tenant nobody/],
-    ["a tuid that is none", ["server", "Cart", "[\"cart\",", ...place], 2, /invalid tuid/],
-    ["an empty tuid", ["server", "Cart", "[]", ...place], 2, /at least one element/],
-    ["a duration that is none", ["servers", "--older-than", "soon", ...place], 2, /must be a duration/],
-    ["a limit that is none", ["servers", "--limit", "many", ...place], 2, /limit/],
-    ["a cursor that is none", ["servers", "--cursor", "$(reboot)", ...place], 2, /must be the cursor of a previous page/],
+    ["a tenant that is not there", ["servers", "--store", store, "--tenant", "missing"], 3, /no tenant missing/],
+    ["a tuid that is none", ["server", "Cart", "[\"cart\",", ...storeArgs], 2, /invalid tuid/],
+    ["an empty tuid", ["server", "Cart", "[]", ...storeArgs], 2, /at least one element/],
+    ["a duration that is none", ["servers", "--older-than", "soon", ...storeArgs], 2, /must be a duration/],
+    ["a limit that is none", ["servers", "--limit", "many", ...storeArgs], 2, /limit/],
+    ["a cursor that is none", ["servers", "--cursor", "$(reboot)", ...storeArgs], 2, /must be the cursor of a previous page/],
     ["a store that says nothing", ["servers", "--store", "me:hunter2@host", "--tenant", "a"], 2, /--store must be/],
     ["a server that does not answer", ["tenants", "--store", secret], 1, /effect-dgen: /]
   ]
-  for (const [title, args, code, says] of cases) {
+  for (const [title, args, code, expectedError] of cases) {
     it.live(`with ${title} it ends with ${code}, and shows no password`, () =>
       Effect.gen(function*() {
-        const ended = yield* program(args, { env: { EFFECT_DGEN_STORE: "", EFFECT_DGEN_TENANT: "" } })
-        assert.strictEqual(ended.code, code, ended.err)
-        assert.match(ended.err, says)
-        assert.strictEqual(ended.out, "")
-        assert.notInclude(ended.err, "hunter2")
+        const result = yield* spawnCli(args, { env: { EFFECT_DGEN_STORE: "", EFFECT_DGEN_TENANT: "" } })
+        assert.strictEqual(result.code, code, result.err)
+        assert.match(result.err, expectedError)
+        assert.strictEqual(result.out, "")
+        assert.notInclude(result.err, "hunter2")
       }), { ...SLOW })
   }
 
   it.live("help and completions come from the commands", () =>
     Effect.gen(function*() {
-      const help = yield* program(["--help"])
+      const help = yield* spawnCli(["--help"])
       assert.strictEqual(help.code, 0)
       const commands = [
         "tenants",
@@ -361,13 +361,13 @@ describe("the program's arguments", () => {
         "sql"
       ]
       for (const command of commands) assert.match(help.out, new RegExp(`^  ${command} `, "m"))
-      const own = yield* run(["kill", "--help"])
-      assert.include(own.out, "--yes")
+      const killHelp = yield* run(["kill", "--help"])
+      assert.include(killHelp.out, "--yes")
       for (const shell of ["bash", "zsh", "fish"]) {
         assert.include((yield* run(["--completions", shell])).out, "requeue-job")
       }
       const vacuumed = yield* run(["vacuum", "--store", store, "--json"])
-      assert.deepInclude(jsonOf(vacuumed)[0], { store })
+      assert.deepInclude(parseJsonLines(vacuumed)[0], { store })
       assert.include((yield* run(["sql"])).out, "CREATE TABLE")
     }))
 })
@@ -394,9 +394,9 @@ describe("what people see", () => {
     assert.strictEqual(escapeLine("a\r\n\t\u001b[31m\u202e\u009b\u200b"), "a\\r\\n\\t\\u001b[31m\\u202e\\u009b\\u200b")
   })
 
-  for (const [answer, isKilled] of [["y", true], ["n", false], ["", false]] as const) {
+  for (const [answer, isConfirmed] of [["y", true], ["n", false], ["", false]] as const) {
     it.live(
-      `asks before it deletes, and takes ${JSON.stringify(answer)} for ${isKilled ? "yes" : "no"}`,
+      `asks before it deletes, and takes ${JSON.stringify(answer)} for ${isConfirmed ? "yes" : "no"}`,
       () =>
         Effect.gen(function*() {
           const path = ["asked", `${answer}.`]
@@ -409,19 +409,19 @@ describe("what people see", () => {
           )
           const { stream, texts } = terminal(40)
           const input = new PassThrough()
-          const asked = yield* Deferred.make<void>()
+          const prompted = yield* Deferred.make<void>()
           const write = (text: string) => {
             texts.push(text)
-            if (text.includes("[y/N]")) Effect.runSync(Deferred.succeed(asked, undefined))
+            if (text.includes("[y/N]")) Effect.runSync(Deferred.succeed(prompted, undefined))
           }
           const args = ["remove-job", "mail", "a", "--store", store, "--tenant", path.join("/")]
-          const ended = Effect.exit(runTo(args, { out: stream, err: { ...stream, write }, input }))
-          const answering = Effect.andThen(Deferred.await(asked), Effect.sync(() => input.end(`${answer}\n`)))
-          const [exit] = yield* Effect.all([ended, answering], { concurrency: "unbounded" })
-          assert.strictEqual(exit._tag, isKilled ? "Success" : "Failure")
+          const result = Effect.exit(runTo(args, { out: stream, err: { ...stream, write }, input }))
+          const answering = Effect.andThen(Deferred.await(prompted), Effect.sync(() => input.end(`${answer}\n`)))
+          const [exit] = yield* Effect.all([result, answering], { concurrency: "unbounded" })
+          assert.strictEqual(exit._tag, isConfirmed ? "Success" : "Failure")
           assert.include(texts.join(""), "Permanently remove job \"a\" of type \"mail\"? [y/N] ")
           const left = yield* Effect.provideContext(Tenant.transact(Mail.counts), context)
-          assert.strictEqual(left.pending, isKilled ? 0 : 1)
+          assert.strictEqual(left.pending, isConfirmed ? 0 : 1)
         }).pipe(Effect.scoped, quiet),
       30_000
     )

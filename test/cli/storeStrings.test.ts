@@ -13,7 +13,7 @@ const folder = temporaryFolder()
 const filename = path.join(folder, "app.db")
 const store = `sqlite:${filename}`
 
-const created = Effect.scoped(Layer.build(Layer.provide(Tenant.layer(["app"]), SqliteBackend.layer({ filename }))))
+const createStore = Effect.scoped(Layer.build(Layer.provide(Tenant.layer(["app"]), SqliteBackend.layer({ filename }))))
 
 /** URLs of PostgreSQL in which a lenient parser takes the password, or part of it, for something else. */
 const AMBIGUOUS_URLS = [
@@ -36,7 +36,7 @@ const AMBIGUOUS_URLS = [
   "postgres:///me:hunter2@h/db"
 ]
 
-const NOT_UNDERSTOOD = [
+const INVALID_STORE_STRINGS = [
   ...AMBIGUOUS_URLS,
   "host=h password=hunter2",
   "Host=h;Pwd=hunter2",
@@ -51,7 +51,7 @@ const NOT_UNDERSTOOD = [
 ]
 
 /** Everything that a failed command wrote, with its error, stack and causes. */
-const outputOf = Effect.fnUntraced(function*(args: ReadonlyArray<string>, env: Record<string, string> = {}) {
+const failureOutput = Effect.fnUntraced(function*(args: ReadonlyArray<string>, env: Record<string, string> = {}) {
   const texts: Array<string> = []
   const stream = { write: (text: string) => texts.push(text) }
   const exit = yield* runTo(args, { out: stream, err: stream }).pipe(
@@ -59,25 +59,25 @@ const outputOf = Effect.fnUntraced(function*(args: ReadonlyArray<string>, env: R
     Effect.exit
   )
   assert.isTrue(Exit.isFailure(exit), args.join(" "))
-  return `${texts.join("")}${everythingOf(exit)}`
+  return `${texts.join("")}${formatFailure(exit)}`
 })
 
-const everythingOf = (exit: Exit.Exit<unknown, unknown>): string =>
+const formatFailure = (exit: Exit.Exit<unknown, unknown>): string =>
   Exit.isFailure(exit) ? `${Cause.pretty(exit.cause)}${inspect(Cause.squash(exit.cause), { depth: 10 })}` : ""
 
 describe("store strings", () => {
   it.effect("a store string that was not understood is never echoed, and creates no file", () =>
     Effect.gen(function*() {
-      yield* created
+      yield* createStore
       const files = fs.readdirSync(folder)
-      for (const text of [...NOT_UNDERSTOOD, "hunter2", "redis:hunter2", `sqlite:${folder}/other.db?key=hunter2`]) {
+      for (const text of [...INVALID_STORE_STRINGS, "hunter2", "redis:hunter2", `sqlite:${folder}/other.db?key=hunter2`]) {
         const outputs = yield* Effect.all([
-          outputOf(["tenants"], { EFFECT_DGEN_STORE: text }),
-          outputOf(["stats", "--json", "--tenant", "app", "--store", text]),
-          outputOf(["vacuum", `--store=${text}`]),
-          outputOf(["dashboard", "--tenant", "app", "--store", text]),
-          outputOf(["copy", "--tenant", "app", "--from", text, "--to", store]),
-          outputOf(["copy", "--tenant", "app", "--from", store, "--to", text])
+          failureOutput(["tenants"], { EFFECT_DGEN_STORE: text }),
+          failureOutput(["stats", "--json", "--tenant", "app", "--store", text]),
+          failureOutput(["vacuum", `--store=${text}`]),
+          failureOutput(["dashboard", "--tenant", "app", "--store", text]),
+          failureOutput(["copy", "--tenant", "app", "--from", text, "--to", store]),
+          failureOutput(["copy", "--tenant", "app", "--from", store, "--to", text])
         ])
         for (const output of outputs) {
           assert.notInclude(output, "hunter2", text)
@@ -89,27 +89,27 @@ describe("store strings", () => {
 
   it.effect("a store string in the place of another argument is never echoed", () =>
     Effect.gen(function*() {
-      yield* created
-      const place = ["--store", store, "--tenant", "app"]
+      yield* createStore
+      const storeArgs = ["--store", store, "--tenant", "app"]
       for (const text of ["postgres://me:hunter2@h/db", "host=h password=hunter2", "mysql://h/db?pass=hunter2"]) {
         const outputs = yield* Effect.all([
-          outputOf([text]),
-          outputOf(["stats", text]),
-          outputOf(["stats", "--stor", text]),
-          outputOf(["stats", `--stor=${text}`]),
-          outputOf(["stats", `--store ${text}`]),
-          outputOf(["stats", `--${text}`]),
-          outputOf(["stats", "--store", ...`x ${text}`.split(" ")]),
-          outputOf(["stats", "--store", store, "--tenant", text]),
-          outputOf(["stats", "--store", store], { EFFECT_DGEN_TENANT: text }),
-          outputOf(["jobs", "--limit", text, ...place]),
-          outputOf(["jobs", "--cursor", text, ...place]),
-          outputOf(["job", text, "1", ...place]),
-          outputOf(["--completions", text])
+          failureOutput([text]),
+          failureOutput(["stats", text]),
+          failureOutput(["stats", "--stor", text]),
+          failureOutput(["stats", `--stor=${text}`]),
+          failureOutput(["stats", `--store ${text}`]),
+          failureOutput(["stats", `--${text}`]),
+          failureOutput(["stats", "--store", ...`x ${text}`.split(" ")]),
+          failureOutput(["stats", "--store", store, "--tenant", text]),
+          failureOutput(["stats", "--store", store], { EFFECT_DGEN_TENANT: text }),
+          failureOutput(["jobs", "--limit", text, ...storeArgs]),
+          failureOutput(["jobs", "--cursor", text, ...storeArgs]),
+          failureOutput(["job", text, "1", ...storeArgs]),
+          failureOutput(["--completions", text])
         ])
         for (const output of outputs) assert.notInclude(output, "hunter2", text)
       }
-      assert.notInclude(yield* outputOf(["stats", "--store", "postgres://me:a", "hunter2"]), "hunter2")
+      assert.notInclude(yield* failureOutput(["stats", "--store", "postgres://me:a", "hunter2"]), "hunter2")
     }))
 
   it.effect("the name of a store that was understood leaves out its password", () =>
@@ -129,14 +129,14 @@ describe("store strings", () => {
     Effect.gen(function*() {
       const url = "postgres://me:hunter2@h/db"
       const layers = [
-        ...NOT_UNDERSTOOD.map((url) => PostgresBackend.layer({ url })),
+        ...INVALID_STORE_STRINGS.map((url) => PostgresBackend.layer({ url })),
         ...AMBIGUOUS_URLS.map((url) => PostgresBackend.layer({ listen: { url } })),
         ...["host", "database", "user", "schema"].map((option) => PostgresBackend.layer({ [option]: url })),
         SqliteBackend.layer({ filename: url }),
         FoundationDbBackend.layer({ clusterFile: url })
       ]
       for (const layer of layers) {
-        const output = everythingOf(yield* Effect.exit(Effect.scoped(Layer.build(layer))))
+        const output = formatFailure(yield* Effect.exit(Effect.scoped(Layer.build(layer))))
         assert.include(output, "InvalidArgument")
         assert.notInclude(output, "hunter2")
       }

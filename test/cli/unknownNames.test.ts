@@ -10,7 +10,7 @@ import { exitCodeFor } from "../../src/internal/tools/cli/errors.ts"
 import { allRows, populate } from "../suites/admin/populated.ts"
 import { temporaryFolder } from "../support/temporary.ts"
 
-const failureOf = (args: ReadonlyArray<string>) =>
+const runFailing = (args: ReadonlyArray<string>) =>
   Effect.map(Effect.flip(run(args, { write: () => {} })), (error) => ({ code: exitCodeFor(error), message: error.message }))
 
 const serverCommands = (address: string) => [
@@ -25,7 +25,7 @@ const scheduleCommands = (schedule: string) =>
   ["reset", "pause", "resume", "run", "remove"].map((change) => `schedules ${change} ${schedule}`)
 
 /** The name that must be suggested, and the commands that misspell it. */
-const mistakes = (letter: string): ReadonlyArray<readonly [closest: string, commands: ReadonlyArray<string>]> => [
+const misspellings = (letter: string): ReadonlyArray<readonly [closest: string, commands: ReadonlyArray<string>]> => [
   [`"llm"`, [
     ...["pause", "resume", "jobs", "schedules", "schedules list"].map((command) => `${command} lmm`),
     "requeue-job lmm --all",
@@ -53,11 +53,11 @@ describe("unknown names on the command line", () => {
       const letter = yield* populate(["shop", "carts"])
       const before = [yield* allRows, fs.readdirSync(folder)]
       const rejects = Effect.fnUntraced(function*(args: ReadonlyArray<string>, closest: string) {
-        const { code, message } = yield* failureOf(args)
+        const { code, message } = yield* runFailing(args)
         assert.strictEqual(code, 3, `${args.join(" ")}: ${message}`)
         assert.include(message, `The closest existing name is ${closest}`)
       })
-      for (const [closest, commands] of mistakes(letter)) {
+      for (const [closest, commands] of misspellings(letter)) {
         for (const command of commands) {
           yield* rejects([...command.split(" "), "--store", store, "--tenant", "shop/carts"], closest)
         }
@@ -74,7 +74,7 @@ describe("unknown names on the command line", () => {
   })
 
   it.live("cast does not repeat a payload that is not JSON", () =>
-    Effect.map(failureOf(["cast", "Cart", "ada", "Login", `{"pin":hunter2}`]), ({ code, message }) => {
+    Effect.map(runFailing(["cast", "Cart", "ada", "Login", `{"pin":hunter2}`]), ({ code, message }) => {
       assert.strictEqual(code, 2)
       assert.include(message, "must be JSON")
       assert.notInclude(message, "hunter2")
@@ -83,17 +83,17 @@ describe("unknown names on the command line", () => {
   it.live("a misspelt, empty or foreign SQLite file does not become a store", () =>
     Effect.gen(function*() {
       const folder = temporaryFolder()
-      const at = (name: string) => path.join(folder, name)
-      fs.writeFileSync(at("empty.db"), "")
-      const foreign = new DatabaseSync(at("other.db"))
-      foreign.exec("PRAGMA auto_vacuum = INCREMENTAL; CREATE TABLE t (a)")
-      foreign.close()
-      const files = () => fs.readdirSync(folder).map((name) => [name, fs.readFileSync(at(name), "hex")])
+      const inFolder = (name: string) => path.join(folder, name)
+      fs.writeFileSync(inFolder("empty.db"), "")
+      const otherDatabase = new DatabaseSync(inFolder("other.db"))
+      otherDatabase.exec("PRAGMA auto_vacuum = INCREMENTAL; CREATE TABLE t (a)")
+      otherDatabase.close()
+      const files = () => fs.readdirSync(folder).map((name) => [name, fs.readFileSync(inFolder(name), "hex")])
       const before = files()
-      const messages = { "ohter.db": `is ${at("other.db")}`, "empty.db": "is empty", "other.db": "another application" }
+      const messages = { "ohter.db": `is ${inFolder("other.db")}`, "empty.db": "is empty", "other.db": "another application" }
       for (const [name, message] of Object.entries(messages)) {
         for (const command of ["tenants", "vacuum", "stats --tenant app"]) {
-          assert.include((yield* failureOf([...command.split(" "), "--store", `sqlite:${at(name)}`])).message, message)
+          assert.include((yield* runFailing([...command.split(" "), "--store", `sqlite:${inFolder(name)}`])).message, message)
         }
       }
       assert.deepStrictEqual(files(), before)

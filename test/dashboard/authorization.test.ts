@@ -3,11 +3,11 @@ import { assert, describe, it } from "@effect/vitest"
 import { Arbitrary, Effect, Layer, Logger, Schema } from "effect"
 import { type Dashboard, DgenServer, Jobs, MemoryBackend, Tenant } from "effect-dgen"
 import { CurrentTenant } from "../../src/internal/tenant/service.ts"
-import { at, cast, letters, mounted, test, WRITE } from "./support.ts"
+import { tuidParam, cast, seedJobs, mountDashboard, test, MUTATION_HEADERS } from "./support.ts"
 
-const isLetters = ({ job }: Dashboard.Access) => Effect.succeed(job?.type === "letters")
+const allowLettersOnly = ({ job }: Dashboard.Access) => Effect.succeed(job?.type === "letters")
 const LETTERS = "type=%22letters%22"
-const CART = `definition=Cart&tuid=${at("cart", 1)}`
+const CART = `definition=Cart&tuid=${tuidParam("cart", 1)}`
 
 class Payroll extends DgenServer.Service<Payroll>()("Payroll", {
   hosted: true,
@@ -15,7 +15,7 @@ class Payroll extends DgenServer.Service<Payroll>()("Payroll", {
   messages: { Pay: DgenServer.cast() }
 }) {}
 
-const recording = (allows: (access: Dashboard.Access) => boolean) => {
+const recordingAuthorizer = (allows: (access: Dashboard.Access) => boolean) => {
   const seen: Array<Dashboard.Access> = []
   return { seen, authorize: (access: Dashboard.Access) => Effect.sync(() => seen.push(access) > 0 && allows(access)) }
 }
@@ -24,20 +24,20 @@ describe("dashboard authorization", () => {
   test(
     "a parameter that an operation does not use is not shown to authorize",
     Effect.gen(function*() {
-      yield* Effect.andThen(cast("Add", "private", ["cart", 1]), letters())
-      const byJob = yield* mounted({ authorize: isLetters })
+      yield* Effect.andThen(cast("Add", "private", ["cart", 1]), seedJobs())
+      const byJob = yield* mountDashboard({ authorize: allowLettersOnly })
       for (const path of [`server?${CART}&`, "servers?", "overview?", "schedules?", "about?"]) {
         assert.strictEqual((yield* byJob(`/dgen/api/${path}${LETTERS}`)).status, 401, path)
       }
       const kill = { operation: "kill", definition: "Cart", tuid: "[\"cart\",1]" }
       for (const body of [kill, { ...kill, type: "\"letters\"" }]) {
-        const response = yield* byJob(`/dgen/api/mutate?${LETTERS}`, { method: "POST", headers: WRITE, body })
+        const response = yield* byJob(`/dgen/api/mutate?${LETTERS}`, { method: "POST", headers: MUTATION_HEADERS, body })
         assert.strictEqual(response.status, 401)
       }
       assert.strictEqual((yield* byJob(`/dgen/api/jobs?type=%22other%22&${LETTERS}`)).status, 401)
       assert.strictEqual((yield* byJob(`/dgen/api/jobs?${LETTERS}`)).status, 200)
 
-      const byServer = yield* mounted({ authorize: ({ tuid }) => Effect.succeed(tuid?.[1] === 1) })
+      const byServer = yield* mountDashboard({ authorize: ({ tuid }) => Effect.succeed(tuid?.[1] === 1) })
       for (const path of ["servers?", "overview?", "schedules?", "jobs?", `jobs?${LETTERS}&`]) {
         assert.strictEqual((yield* byServer(`/dgen/api/${path}${CART}`)).status, 401, path)
       }
@@ -48,12 +48,12 @@ describe("dashboard authorization", () => {
   test(
     "a list of one job type or one definition names no other",
     Effect.gen(function*() {
-      yield* Effect.andThen(cast("Add", "private", ["cart", 1]), letters())
+      yield* Effect.andThen(cast("Add", "private", ["cart", 1]), seedJobs())
       yield* Tenant.transact(Payroll.castTx("Pay", undefined, { tuid: [1] }))
       yield* Tenant.transact(Jobs.make("payroll", { data: Schema.Int }).add(1, 1))
-      const asked = yield* mounted({ authorize: () => Effect.succeed(true) })
+      const fetchApp = yield* mountDashboard({ authorize: () => Effect.succeed(true) })
       const text = (path: string) =>
-        Effect.flatMap(asked(`/dgen/api/${path}`), (one) => Effect.promise(() => one.text()))
+        Effect.flatMap(fetchApp(`/dgen/api/${path}`), (response) => Effect.promise(() => response.text()))
       assert.include(yield* text("jobs"), "payroll")
       assert.notInclude(yield* text(`jobs?${LETTERS}`), "payroll")
       assert.include(yield* text("overview"), "Payroll")
@@ -64,9 +64,9 @@ describe("dashboard authorization", () => {
   test(
     "authorize sees one value for all spellings of an address, and the tag, dead letter or schedule of a change",
     Effect.gen(function*() {
-      const { authorize, seen } = recording(() => false)
-      const asked = yield* mounted({ authorize })
-      for (const tuid of ["[0.5]", "[double(0.5)]"]) yield* asked(`/dgen/api/server?definition=Cart&tuid=${tuid}`)
+      const { authorize, seen } = recordingAuthorizer(() => false)
+      const fetchApp = yield* mountDashboard({ authorize })
+      for (const tuid of ["[0.5]", "[double(0.5)]"]) yield* fetchApp(`/dgen/api/server?definition=Cart&tuid=${tuid}`)
       assert.deepStrictEqual(seen.map(({ tuid }) => tuid), [[0.5], [0.5]])
       const server = { definition: "Cart", tuid: "[1]" }
       const changes = [
@@ -75,7 +75,7 @@ describe("dashboard authorization", () => {
         [{ operation: "run-schedule", type: "1", name: "daily" }, { schedule: "daily" }]
       ] as const
       for (const [body, subject] of changes) {
-        yield* asked("/dgen/api/mutate", { method: "POST", headers: WRITE, body })
+        yield* fetchApp("/dgen/api/mutate", { method: "POST", headers: MUTATION_HEADERS, body })
         assert.deepInclude(seen.at(-1), subject)
       }
     })
@@ -84,18 +84,18 @@ describe("dashboard authorization", () => {
   test(
     "a large body is read only for a requester that may open the page",
     Effect.gen(function*() {
-      const asked = yield* mounted({ authorize: ({ request }) => Effect.succeed(request.headers["x-who"] === "me") })
-      const send = Effect.fnUntraced(function*(who: string) {
+      const fetchApp = yield* mountDashboard({ authorize: ({ request }) => Effect.succeed(request.headers["x-user"] === "me") })
+      const send = Effect.fnUntraced(function*(user: string) {
         let chunks = 0
         const body = new ReadableStream({
           pull: (controller) => (chunks++, controller.enqueue(new Uint8Array(16_384)))
         })
-        const { status } = yield* asked("/dgen/api/mutate", { method: "POST", headers: { ...WRITE, "x-who": who }, body })
+        const { status } = yield* fetchApp("/dgen/api/mutate", { method: "POST", headers: { ...MUTATION_HEADERS, "x-user": user }, body })
         return { status, chunks }
       })
-      const stranger = yield* send("stranger")
-      assert.strictEqual(stranger.status, 401)
-      assert.isBelow(stranger.chunks, 10)
+      const unauthorized = yield* send("anonymous")
+      assert.strictEqual(unauthorized.status, 401)
+      assert.isBelow(unauthorized.chunks, 10)
       const operator = yield* send("me")
       assert.strictEqual(operator.status, 413)
       assert.isBelow(operator.chunks, 520)
@@ -132,13 +132,13 @@ describe("dashboard authorization", () => {
         let reads = 0
         const tenant = yield* CurrentTenant
         const backend = { ...tenant.backend, begin: Effect.andThen(Effect.sync(() => reads++), failure) }
-        const asked = yield* mounted({ authorize: () => Effect.succeed(false) }).pipe(
+        const fetchApp = yield* mountDashboard({ authorize: () => Effect.succeed(false) }).pipe(
           Effect.provideService(CurrentTenant, { ...tenant, backend })
         )
         const body = isJson ? { operation, ...Object.fromEntries(fields) } : text
-        const response = yield* asked(`/dgen/api/${path}?${fields.map((field) => field.join("=")).join("&")}`, {
+        const response = yield* fetchApp(`/dgen/api/${path}?${fields.map((field) => field.join("=")).join("&")}`, {
           method: path === "mutate" ? "POST" : method,
-          headers: { ...WRITE, [header]: text },
+          headers: { ...MUTATION_HEADERS, [header]: text },
           body: path === "mutate" || method === "POST" ? body : undefined
         })
         assert.oneOf(response.status, [401, 404])

@@ -8,28 +8,28 @@ import * as http from "node:http"
 import type { AddressInfo } from "node:net"
 import type { Page } from "playwright-core"
 import { browse, browserTest, newPage, openPage, useBrowser } from "./browser.ts"
-import { ask, at, Cart, cast, hosted, HTML, Letters, letters, mended, serve, trouble, until, WRITE } from "./support.ts"
+import { httpRequest, tuidParam, Cart, cast, cartHostLayer, XSS_PAYLOAD, Letters, seedJobs, paymentGateway, serve, seedStuckCarts, until, MUTATION_HEADERS } from "./support.ts"
 
 useBrowser()
 
-const rowOf = (n: number) =>
+const cartSummary = (n: number) =>
   Effect.map(Tenant.transact(Admin.servers.list({ prefix: ["cart", n] })), ({ items }) => items[0])
 
 /** A cart with a dead letter, one with a lock, jobs in each state. */
-const shop = (note?: string) =>
+const seedShop = (note?: string) =>
   Effect.gen(function*() {
-    yield* trouble(note)
-    yield* letters(note)
-    yield* until(rowOf(1), (row) => row?.deadLetters === 1)
-    yield* until(rowOf(2), (row) => row?.lock !== undefined && row.queueLength === 2)
+    yield* seedStuckCarts(note)
+    yield* seedJobs(note)
+    yield* until(cartSummary(1), (row) => row?.deadLetters === 1)
+    yield* until(cartSummary(2), (row) => row?.lock !== undefined && row.queueLength === 2)
   })
 
 /** The views, each with something to see. */
 const VIEWS = [
   "overview",
   "servers",
-  `server?definition=Cart&tuid=${at("cart", 1)}`,
-  `server?definition=Cart&tuid=${at("cart", 2)}`,
+  `server?definition=Cart&tuid=${tuidParam("cart", 1)}`,
+  `server?definition=Cart&tuid=${tuidParam("cart", 2)}`,
   `jobs?type=${encodeURIComponent("\"letters\"")}`,
   "schedules"
 ]
@@ -39,48 +39,48 @@ const button = (page: Page, name: string | RegExp) => page.getByRole("button", {
 /** What runs in the page is given as a text: tests have no types of a browser. */
 const inPage = <A>(page: Page, expression: string) => page.evaluate(expression) as Promise<A>
 
-const settled = async (page: Page) => {
+const waitForView = async (page: Page) => {
   await page.locator("#main h1").waitFor()
   await page.getByText("Loading …").first().waitFor({ state: "detached" })
 }
 
 /** Answers the question that is open. */
-const answer = (page: Page, name: string) => page.getByRole("dialog").getByRole("button", { name, exact: true }).click()
+const clickDialogButton = (page: Page, name: string) => page.getByRole("dialog").getByRole("button", { name, exact: true }).click()
 
 describe("the dashboard in a browser", () => {
   browserTest(
     "shows what runs, what is dead and what is locked, and asks nobody else for anything",
     Effect.gen(function*() {
-      yield* shop()
-      const { asked, go, origin, page, said } = yield* openPage()
+      yield* seedShop()
+      const { requestedUrls, navigate, origin, page, consoleMessages } = yield* openPage()
       yield* browse(async () => {
-        const needs = page.getByRole("group", { name: "Servers that need attention" })
-        await needs.getByText("dead letters", { exact: true }).waitFor()
-        await needs.getByRole("link", { name: "[\"cart\",1]" }).click()
+        const attentionList = page.getByRole("group", { name: "Servers that need attention" })
+        await attentionList.getByText("dead letters", { exact: true }).waitFor()
+        await attentionList.getByRole("link", { name: "[\"cart\",1]" }).click()
         await page.getByRole("heading", { level: 1, name: "[\"cart\",1]" }).waitFor()
         await page.getByText("the gateway refused first").first().waitFor({ state: "attached" })
         assert.strictEqual(await page.title(), "[\"cart\",1] · effect-dgen")
       })
       for (const view of VIEWS) {
-        yield* go(view)
-        yield* browse(() => settled(page))
+        yield* navigate(view)
+        yield* browse(() => waitForView(page))
       }
-      yield* go(`jobs?type=${encodeURIComponent("\"letters\"")}&state=dead`)
+      yield* navigate(`jobs?type=${encodeURIComponent("\"letters\"")}&state=dead`)
       yield* browse(() => page.getByRole("cell", { name: "dead", exact: true }).waitFor())
-      assert.deepStrictEqual(said, [])
-      assert.deepStrictEqual(asked.filter((url) => !url.startsWith(`${origin}/`)), [])
+      assert.deepStrictEqual(consoleMessages, [])
+      assert.deepStrictEqual(requestedUrls.filter((url) => !url.startsWith(`${origin}/`)), [])
     })
   )
 
   browserTest(
     "pages through 100,000 servers, and finds one among them",
     Effect.gen(function*() {
-      const many = 100_000
-      const part = 2_000
-      for (let from = 0; from < many; from += part) {
+      const serverCount = 100_000
+      const batchSize = 2_000
+      for (let from = 0; from < serverCount; from += batchSize) {
         yield* Tenant.transact(
           Effect.forEach(
-            Array.from({ length: part }, (_, n) => from + n),
+            Array.from({ length: batchSize }, (_, n) => from + n),
             (n) => Cart.castTx("Add", { note: "n" }, { tuid: ["cart", n] }),
             { discard: true }
           )
@@ -116,27 +116,27 @@ describe("the dashboard in a browser", () => {
     "pages through the queue and the dead letters of one server, by keyboard, and keeps its place",
     Effect.gen(function*() {
       const count = 60
-      yield* Layer.build(hosted)
-      mended.is = false
+      yield* Layer.build(cartHostLayer)
+      paymentGateway.isUp = false
       for (let n = 0; n < count; n++) yield* cast("Pay", `dead ${n}`)
-      yield* until(rowOf(1), (row) => row?.deadLetters === count)
+      yield* until(cartSummary(1), (row) => row?.deadLetters === count)
       yield* cast("Check", "the lock")
       for (let n = 0; n < count; n++) yield* cast("Add", `waits ${n}`)
-      yield* until(rowOf(1), (row) => row?.queueLength === count + 1)
-      const { go, page } = yield* openPage()
-      yield* go(`server?definition=Cart&tuid=${at("cart", 1)}`)
+      yield* until(cartSummary(1), (row) => row?.queueLength === count + 1)
+      const { navigate, page } = yield* openPage()
+      yield* navigate(`server?definition=Cart&tuid=${tuidParam("cart", 1)}`)
       yield* browse(async () => {
         const list = (name: string) => page.getByRole("region", { name, exact: true })
         for (
-          const [name, of, text] of [["Queue", "queue", "waits"], ["Dead letters", "dead letters", "dead"]] as const
+          const [name, listName, text] of [["Queue", "queue", "waits"], ["Dead letters", "dead letters", "dead"]] as const
         ) {
-          const pages = page.getByRole("navigation", { name: `Pages of the ${of}` })
-          const shows = (n: number) => list(name).getByText(`"${text} ${n}"`).first().waitFor({ state: "attached" })
-          await shows(0)
+          const pages = page.getByRole("navigation", { name: `Pages of the ${listName}` })
+          const waitForMessage = (n: number) => list(name).getByText(`"${text} ${n}"`).first().waitFor({ state: "attached" })
+          await waitForMessage(0)
           for (const first of [25, 50]) {
             await pages.getByRole("link", { name: "Next page" }).focus()
             await page.keyboard.press("Enter")
-            await shows(first)
+            await waitForMessage(first)
             assert.strictEqual(await inPage(page, "document.activeElement.querySelector('h2').textContent"), name)
           }
           assert.strictEqual(await pages.getByRole("link", { name: "Next page" }).count(), 0)
@@ -157,51 +157,51 @@ describe("the dashboard in a browser", () => {
   browserTest(
     "requeues a dead letter, after a question",
     Effect.gen(function*() {
-      yield* shop()
-      const { go, page } = yield* openPage()
-      yield* go(`server?definition=Cart&tuid=${at("cart", 1)}`)
+      yield* seedShop()
+      const { navigate, page } = yield* openPage()
+      yield* navigate(`server?definition=Cart&tuid=${tuidParam("cart", 1)}`)
       yield* browse(async () => {
         await button(page, "Requeue Pay").click()
         await page.getByRole("dialog").getByText("Requeue this dead letter?").waitFor()
-        await answer(page, "Cancel")
+        await clickDialogButton(page, "Cancel")
         await page.getByRole("dialog").waitFor({ state: "detached" })
       })
-      assert.strictEqual((yield* rowOf(1))?.deadLetters, 1)
-      mended.is = true
+      assert.strictEqual((yield* cartSummary(1))?.deadLetters, 1)
+      paymentGateway.isUp = true
       yield* browse(async () => {
         await button(page, "Requeue Pay").click()
-        await answer(page, "Requeue")
+        await clickDialogButton(page, "Requeue")
         await page.getByText("Requeued a dead letter of Cart [\"cart\",1].").waitFor()
         await page.getByText("No dead letters.").waitFor()
       })
-      yield* until(rowOf(1), (row) => row?.deadLetters === 0 && row.queueLength === 0 && row.hasState)
+      yield* until(cartSummary(1), (row) => row?.deadLetters === 0 && row.queueLength === 0 && row.hasState)
     })
   )
 
   browserTest(
     "unlocks a server: its message is queued again",
     Effect.gen(function*() {
-      yield* shop()
-      const { go, page } = yield* openPage()
-      const since = (yield* rowOf(2))!.lock!.since
-      yield* go(`server?definition=Cart&tuid=${at("cart", 2)}`)
+      yield* seedShop()
+      const { navigate, page } = yield* openPage()
+      const since = (yield* cartSummary(2))!.lock!.since
+      yield* navigate(`server?definition=Cart&tuid=${tuidParam("cart", 2)}`)
       yield* browse(async () => {
         await page.getByText("locked message", { exact: true }).waitFor()
         await button(page, "Unlock").click()
-        await answer(page, "Unlock")
+        await clickDialogButton(page, "Unlock")
         await page.getByText("Unlocked Cart [\"cart\",2].").waitFor()
       })
       // it is taken again, and locks again
-      yield* until(rowOf(2), (row) => row?.lock === undefined || row.lock.since > since)
+      yield* until(cartSummary(2), (row) => row?.lock === undefined || row.lock.since > since)
     })
   )
 
   browserTest(
     "kills a server after its question, and not without",
     Effect.gen(function*() {
-      yield* shop()
-      const { go, page } = yield* openPage()
-      yield* go(`server?definition=Cart&tuid=${at("cart", 2)}`)
+      yield* seedShop()
+      const { navigate, page } = yield* openPage()
+      yield* navigate(`server?definition=Cart&tuid=${tuidParam("cart", 2)}`)
       yield* browse(async () => {
         await button(page, "Kill").click()
         await page.getByRole("dialog").getByText("2 queued messages").waitFor()
@@ -209,30 +209,30 @@ describe("the dashboard in a browser", () => {
         await page.getByRole("dialog").waitFor({ state: "detached" })
         await page.getByText("locked message", { exact: true }).waitFor()
       })
-      assert.isTrue((yield* rowOf(2))?.hasState)
+      assert.isTrue((yield* cartSummary(2))?.hasState)
       yield* browse(async () => {
         await button(page, "Kill").click()
-        await answer(page, "Kill server")
+        await clickDialogButton(page, "Kill server")
         await page.getByText("Killed Cart [\"cart\",2].").waitFor()
         await page.getByText("there is no server Cart [\"cart\",2]").waitFor()
       })
-      assert.isUndefined(yield* rowOf(2))
+      assert.isUndefined(yield* cartSummary(2))
     })
   )
 
   browserTest(
     "casts a message that somebody wrote, and says what is wrong with one",
     Effect.gen(function*() {
-      yield* shop()
-      const { go, page } = yield* openPage()
-      yield* go(`server?definition=Cart&tuid=${at("cart", 1)}`)
+      yield* seedShop()
+      const { navigate, page } = yield* openPage()
+      yield* navigate(`server?definition=Cart&tuid=${tuidParam("cart", 1)}`)
       yield* browse(async () => {
         await button(page, "Cast").click()
         await page.getByRole("combobox", { name: "Message" }).selectOption("Add")
         await page.getByRole("textbox").fill("{ \"note\": ")
         assert.isTrue(await page.getByRole("dialog").getByRole("button", { name: "Cast" }).isDisabled())
         await page.getByRole("textbox").fill("{ \"note\": \"by hand\" }")
-        await answer(page, "Cast")
+        await clickDialogButton(page, "Cast")
         await page.getByText("Cast Add to Cart [\"cart\",1].").waitFor()
         await page.getByRole("region", { name: "State" }).getByText("by hand").first().waitFor()
       })
@@ -242,18 +242,18 @@ describe("the dashboard in a browser", () => {
   browserTest(
     "mends jobs: requeues, removes, pauses and resumes",
     Effect.gen(function*() {
-      yield* shop()
-      const { go, page } = yield* openPage()
-      yield* go(`jobs?type=${encodeURIComponent("\"letters\"")}`)
+      yield* seedShop()
+      const { navigate, page } = yield* openPage()
+      yield* navigate(`jobs?type=${encodeURIComponent("\"letters\"")}`)
       yield* browse(async () => {
         await button(page, "Requeue \"dies\"").click()
-        await answer(page, "Requeue")
+        await clickDialogButton(page, "Requeue")
         await page.getByText("Requeued the job \"dies\".").waitFor()
         await button(page, "Remove \"ends\"").click()
-        await answer(page, "Remove")
+        await clickDialogButton(page, "Remove")
         await page.getByText("Removed the job \"ends\".").waitFor()
         await button(page, /^Pause/).click()
-        await answer(page, "Pause")
+        await clickDialogButton(page, "Pause")
         await page.getByRole("cell", { name: "paused" }).waitFor()
       })
       const counts = yield* Tenant.transact(Letters.counts)
@@ -261,7 +261,7 @@ describe("the dashboard in a browser", () => {
       assert.isTrue(yield* Tenant.transact(Letters.isPaused))
       yield* browse(async () => {
         await button(page, /^Resume/).click()
-        await answer(page, "Resume")
+        await clickDialogButton(page, "Resume")
         await page.getByRole("cell", { name: "active" }).waitFor()
       })
       assert.isFalse(yield* Tenant.transact(Letters.isPaused))
@@ -272,16 +272,16 @@ describe("the dashboard in a browser", () => {
     "shows schedules, and pauses and resets them",
     Effect.gen(function*() {
       yield* Layer.build(Letters.layerCron("daily", { cron: "0 3 * * *", data: () => ({ text: "daily" }) }))
-      const { go, page } = yield* openPage()
-      yield* go("schedules")
+      const { navigate, page } = yield* openPage()
+      yield* navigate("schedules")
       yield* browse(async () => {
         await button(page, "Pause daily").click()
-        await answer(page, "Pause")
+        await clickDialogButton(page, "Pause")
         await page.getByText("Paused the schedule daily.").waitFor()
         await button(page, "Resume daily").click()
-        await answer(page, "Resume")
+        await clickDialogButton(page, "Resume")
         await button(page, "Reset daily").click()
-        await answer(page, "Reset")
+        await clickDialogButton(page, "Reset")
         await page.getByText("Reset the schedule daily.").waitFor()
       })
     })
@@ -291,17 +291,17 @@ describe("the dashboard in a browser", () => {
     "follows what happens by itself, and asks nothing while it is hidden",
     Effect.gen(function*() {
       yield* cast("Add", "one", ["cart", 7])
-      const { asked, go, page } = yield* openPage()
-      yield* go(`server?definition=Cart&tuid=${at("cart", 7)}`)
-      const waiting = (count: number) =>
+      const { requestedUrls, navigate, page } = yield* openPage()
+      yield* navigate(`server?definition=Cart&tuid=${tuidParam("cart", 7)}`)
+      const waitForQueueLength = (count: number) =>
         browse(() =>
           page.locator(".fact", { hasText: "Queued messages" }).getByText(String(count), { exact: true }).waitFor()
         )
-      yield* waiting(1)
+      yield* waitForQueueLength(1)
       yield* cast("Add", "two", ["cart", 7])
-      yield* waiting(2)
-      yield* Layer.build(hosted)
-      yield* waiting(0)
+      yield* waitForQueueLength(2)
+      yield* Layer.build(cartHostLayer)
+      yield* waitForQueueLength(0)
 
       yield* browse(async () => {
         await page.clock.install()
@@ -312,9 +312,9 @@ describe("the dashboard in a browser", () => {
             document.dispatchEvent(new Event("visibilitychange"))`
           )
         await hide(true)
-        const before = asked.length
+        const before = requestedUrls.length
         await page.clock.fastForward("10:00")
-        assert.strictEqual(asked.length, before)
+        assert.strictEqual(requestedUrls.length, before)
         const again = page.waitForRequest(/api\/server/)
         await hide(false)
         await again
@@ -325,19 +325,19 @@ describe("the dashboard in a browser", () => {
   browserTest(
     "can be used in a narrow window",
     Effect.gen(function*() {
-      yield* shop()
-      const { go, page } = yield* openPage()
+      yield* seedShop()
+      const { navigate, page } = yield* openPage()
       yield* browse(() => page.setViewportSize({ width: 360, height: 740 }))
       for (const view of VIEWS) {
-        yield* go(view)
-        yield* browse(() => settled(page))
+        yield* navigate(view)
+        yield* browse(() => waitForView(page))
         const width = yield* browse(() => inPage<number>(page, "document.documentElement.scrollWidth"))
         assert.isAtMost(width, 360, view)
       }
-      yield* go(`server?definition=Cart&tuid=${at("cart", 1)}`)
+      yield* navigate(`server?definition=Cart&tuid=${tuidParam("cart", 1)}`)
       yield* browse(async () => {
         await button(page, "Remove Pay").click()
-        await answer(page, "Remove")
+        await clickDialogButton(page, "Remove")
         await page.getByText("Removed a dead letter").waitFor()
       })
     })
@@ -346,7 +346,7 @@ describe("the dashboard in a browser", () => {
   browserTest(
     "can be used by keyboard alone",
     Effect.gen(function*() {
-      yield* shop()
+      yield* seedShop()
       const { page } = yield* openPage()
       const focused = () =>
         inPage<string>(
@@ -386,30 +386,30 @@ describe("the dashboard in a browser", () => {
         await page.getByText("Removed a dead letter").waitFor()
       })
       // nothing is left of it: it had no state
-      assert.isUndefined(yield* rowOf(1))
+      assert.isUndefined(yield* cartSummary(1))
     })
   )
 
   browserTest(
     "has no fault that axe finds, in light and dark, wide and narrow",
     Effect.gen(function*() {
-      yield* shop()
-      const { go, page } = yield* openPage()
-      const check = (what: string) =>
+      yield* seedShop()
+      const { navigate, page } = yield* openPage()
+      const check = (label: string) =>
         browse(async () => {
-          await settled(page)
+          await waitForView(page)
           await page.evaluate(axe.source)
           const { violations } = await inPage<axe.AxeResults>(page, "axe.run()")
           const found = violations.map(({ help, nodes }) => `${help}: ${nodes.map(({ html }) => html).join(" ")}`)
-          assert.deepStrictEqual(found, [], what)
+          assert.deepStrictEqual(found, [], label)
         })
       for (const colorScheme of ["light", "dark"] as const) {
         yield* browse(() => page.emulateMedia({ colorScheme, reducedMotion: "reduce" }))
         for (const view of VIEWS) {
-          yield* go(view)
+          yield* navigate(view)
           yield* check(`${view}, ${colorScheme}`)
         }
-        yield* go(`server?definition=Cart&tuid=${at("cart", 1)}`)
+        yield* navigate(`server?definition=Cart&tuid=${tuidParam("cart", 1)}`)
         yield* browse(() => button(page, "Kill").click())
         yield* check(`a question, ${colorScheme}`)
         yield* browse(() => page.keyboard.press("Escape"))
@@ -419,7 +419,7 @@ describe("the dashboard in a browser", () => {
       }
       yield* browse(() => page.setViewportSize({ width: 360, height: 740 }))
       for (const view of VIEWS) {
-        yield* go(view)
+        yield* navigate(view)
         yield* check(`${view}, narrow`)
       }
     })
@@ -428,53 +428,53 @@ describe("the dashboard in a browser", () => {
   browserTest(
     "shows whatever is stored as text",
     Effect.gen(function*() {
-      yield* Layer.build(hosted)
-      mended.is = false
-      const Odd = Jobs.make(HTML, { data: Schema.Struct({ text: Schema.String }) })
-      yield* Tenant.transact(Effect.andThen(Odd.add(HTML, { text: HTML }), Letters.add("x", { text: HTML })))
-      yield* cast("Add", HTML, ["cart", HTML])
-      yield* cast("Pay", HTML, ["cart", HTML])
-      yield* cast("Check", HTML, ["cart", HTML])
-      yield* cast("Add", HTML, ["cart", HTML])
-      const { go, page, said } = yield* openPage()
-      const safe = browse(async () => {
-        await settled(page)
+      yield* Layer.build(cartHostLayer)
+      paymentGateway.isUp = false
+      const HostileJobs = Jobs.make(XSS_PAYLOAD, { data: Schema.Struct({ text: Schema.String }) })
+      yield* Tenant.transact(Effect.andThen(HostileJobs.add(XSS_PAYLOAD, { text: XSS_PAYLOAD }), Letters.add("x", { text: XSS_PAYLOAD })))
+      yield* cast("Add", XSS_PAYLOAD, ["cart", XSS_PAYLOAD])
+      yield* cast("Pay", XSS_PAYLOAD, ["cart", XSS_PAYLOAD])
+      yield* cast("Check", XSS_PAYLOAD, ["cart", XSS_PAYLOAD])
+      yield* cast("Add", XSS_PAYLOAD, ["cart", XSS_PAYLOAD])
+      const { navigate, page, consoleMessages } = yield* openPage()
+      const assertNoInjection = browse(async () => {
+        await waitForView(page)
         for (const details of await page.locator("details").all()) {
           await details.evaluate((element) => element.setAttribute("open", ""))
         }
-        assert.isTrue(await inPage<boolean>(page, "window.hurt === undefined"))
-        assert.strictEqual(await page.locator("#hurt").count(), 0)
+        assert.isTrue(await inPage<boolean>(page, "window.injected === undefined"))
+        assert.strictEqual(await page.locator("#injected").count(), 0)
         assert.strictEqual(await page.locator("main script, main img").count(), 0)
       })
-      const tuid = JSON.stringify(["cart", HTML])
-      const type = JSON.stringify(HTML)
+      const tuid = JSON.stringify(["cart", XSS_PAYLOAD])
+      const type = JSON.stringify(XSS_PAYLOAD)
       yield* until(
         Effect.map(Tenant.transact(Admin.servers.list()), ({ items }) => items[0]),
         (row) => row?.deadLetters === 1 && row.lock !== undefined
       )
       for (const view of ["overview", "servers", "jobs", "schedules"]) {
-        yield* go(view)
-        yield* safe
+        yield* navigate(view)
+        yield* assertNoInjection
       }
-      yield* go(`server?definition=Cart&tuid=${encodeURIComponent(tuid)}`)
+      yield* navigate(`server?definition=Cart&tuid=${encodeURIComponent(tuid)}`)
       yield* browse(() => page.getByText("<img src=x onerror=").first().waitFor())
-      yield* safe
+      yield* assertNoInjection
       yield* browse(async () => {
         await button(page, "Kill").click()
         await page.getByRole("dialog").getByText("<b id=").waitFor()
       })
-      yield* safe
+      yield* assertNoInjection
       yield* browse(async () => {
         await page.keyboard.press("Escape")
         await button(page, "Requeue Pay").click()
-        await answer(page, "Requeue")
+        await clickDialogButton(page, "Requeue")
         await page.getByRole("status").getByText("<script>").waitFor()
       })
-      yield* safe
-      yield* go(`jobs?type=${encodeURIComponent(type)}`)
+      yield* assertNoInjection
+      yield* navigate(`jobs?type=${encodeURIComponent(type)}`)
       yield* browse(() => page.getByText("{{constructor}}").first().waitFor())
-      yield* safe
-      assert.deepStrictEqual(said, [])
+      yield* assertNoInjection
+      assert.deepStrictEqual(consoleMessages, [])
     })
   )
 
@@ -496,7 +496,7 @@ describe("the dashboard in a browser", () => {
   browserTest(
     "gives a page of another origin nothing, and does nothing for it",
     Effect.gen(function*() {
-      yield* shop()
+      yield* seedShop()
       const { origin } = yield* openPage()
       const body = JSON.stringify({ operation: "kill", definition: "Cart", tuid: "[\"cart\",1]" })
       const html = `<!doctype html><iframe name="frame" src="${origin}/"></iframe>
@@ -505,15 +505,15 @@ describe("the dashboard in a browser", () => {
       },"x":"' value='"}'></form>`
       const server = yield* otherOrigin(html)
       const { page } = yield* newPage
-      const answered = yield* Deferred.make<number>()
+      const mutateStatus = yield* Deferred.make<number>()
       const results = yield* browse(async () => {
         await page.goto(`http://127.0.0.1:${(server.address() as AddressInfo).port}/`)
         page.on("response", (response) => {
-          if (response.url().endsWith("/api/mutate")) Deferred.doneUnsafe(answered, Effect.succeed(response.status()))
+          if (response.url().endsWith("/api/mutate")) Deferred.doneUnsafe(mutateStatus, Effect.succeed(response.status()))
         })
         const fetched = await page.evaluate(
           async ([origin, body]) => {
-            const ways: ReadonlyArray<RequestInit> = [
+            const requestInits: ReadonlyArray<RequestInit> = [
               { credentials: "include" },
               { credentials: "include", mode: "no-cors" },
               { method: "POST", credentials: "include", mode: "no-cors", body: body! },
@@ -525,12 +525,12 @@ describe("the dashboard in a browser", () => {
               }
             ]
             const seen: Array<string> = []
-            for (const way of ways) {
-              const path = way.method === "POST" ? "/api/mutate" : "/api/servers"
+            for (const init of requestInits) {
+              const path = init.method === "POST" ? "/api/mutate" : "/api/servers"
               try {
-                seen.push(await (await fetch(origin + path, way)).text())
+                seen.push(await (await fetch(origin + path, init)).text())
               } catch {
-                seen.push("refused")
+                seen.push("blocked")
               }
             }
             return seen
@@ -540,22 +540,22 @@ describe("the dashboard in a browser", () => {
         await inPage(page, "document.forms[0].submit()")
         return fetched
       })
-      assert.strictEqual(yield* Deferred.await(answered), 403)
-      assert.deepStrictEqual(results, ["refused", "refused", "refused", "refused"])
+      assert.strictEqual(yield* Deferred.await(mutateStatus), 403)
+      assert.deepStrictEqual(results, ["blocked", "blocked", "blocked", "blocked"])
       const framed = yield* Effect.retry(
         // while the answer replaces the page there is no content
         Effect.tryPromise(() => page.frame("frame")?.content() ?? Promise.resolve("")),
         { schedule: Schedule.spaced("50 millis"), times: 100 }
       )
       assert.notInclude(framed, "effect-dgen")
-      assert.isTrue((yield* rowOf(1))?.deadLetters === 1)
+      assert.isTrue((yield* cartSummary(1))?.deadLetters === 1)
     })
   )
 
   browserTest(
     "shows nothing for a wrong token, for one that was used, or under another name",
     Effect.gen(function*() {
-      yield* shop()
+      yield* seedShop()
       const { origin, url } = yield* serve()
       const { page } = yield* newPage
       const open = (address: string) => browse(async () => (await page.goto(address))?.status())
@@ -576,9 +576,9 @@ describe("the dashboard in a browser", () => {
   browserTest(
     "what another port of the same host receives from the browser opens nothing, and the session survives reloads",
     Effect.gen(function*() {
-      yield* shop()
-      const { go, origin, page, url } = yield* openPage()
-      yield* go("servers")
+      yield* seedShop()
+      const { navigate, origin, page, url } = yield* openPage()
+      yield* navigate("servers")
       const received: Array<http.IncomingMessage> = []
       const other = `http://127.0.0.1:${((yield* otherOrigin("", received)).address() as AddressInfo).port}/`
       const stored = yield* browse(async () => {
@@ -592,11 +592,11 @@ describe("the dashboard in a browser", () => {
       const body = { operation: "kill", definition: "Cart", tuid: "[\"cart\",1]" }
       for (const request of received) {
         const { host: _host, "sec-fetch-site": _site, ...headers } = request.headers as Record<string, string>
-        assert.strictEqual((yield* ask(origin, "/api/servers", { headers })).status, 401)
-        const change = { method: "POST", body, headers: { ...headers, ...WRITE } }
-        assert.strictEqual((yield* ask(origin, "/api/mutate", change)).status, 401)
+        assert.strictEqual((yield* httpRequest(origin, "/api/servers", { headers })).status, 401)
+        const change = { method: "POST", body, headers: { ...headers, ...MUTATION_HEADERS } }
+        assert.strictEqual((yield* httpRequest(origin, "/api/mutate", change)).status, 401)
       }
-      assert.isDefined(yield* rowOf(1))
+      assert.isDefined(yield* cartSummary(1))
 
       const tab = (yield* newPage).page
       for (const load of [() => tab.goto(`${origin}/#/servers`), () => tab.reload(), () => tab.goto(url)]) {
@@ -608,11 +608,11 @@ describe("the dashboard in a browser", () => {
   browserTest(
     "with readOnly has nothing to press, and the server refuses what a script asks for all the same",
     Effect.gen(function*() {
-      yield* shop()
-      const { go, page } = yield* openPage({ readOnly: true })
+      yield* seedShop()
+      const { navigate, page } = yield* openPage({ readOnly: true })
       for (const view of VIEWS) {
-        yield* go(view)
-        yield* browse(() => settled(page))
+        yield* navigate(view)
+        yield* browse(() => waitForView(page))
         assert.strictEqual(yield* browse(() => page.getByRole("button", { name: /…/ }).count()), 0, view)
       }
       yield* browse(() => page.getByText("read only").waitFor())
@@ -631,7 +631,7 @@ describe("the dashboard in a browser", () => {
         })
       )
       assert.strictEqual(status, 403)
-      assert.isDefined(yield* rowOf(1))
+      assert.isDefined(yield* cartSummary(1))
     })
   )
 })

@@ -11,9 +11,9 @@ import * as path from "node:path"
 import { type BrowserContext, chromium, type Page } from "playwright-core"
 import { afterAll, beforeAll } from "vitest"
 import { findChromium, whyNoBrowser } from "../../scripts/chromium.mjs"
-import { type Needs, serve, type ServeOptions } from "./support.ts"
+import { type DashboardTestServices, serve, type ServeOptions } from "./support.ts"
 
-const ARGUMENTS = [
+const CHROMIUM_ARGS = [
   "--headless",
   "--no-sandbox",
   "--disable-gpu",
@@ -26,16 +26,16 @@ const ARGUMENTS = [
   "--host-resolver-rules=MAP rebound.test 127.0.0.1"
 ]
 
-const why = whyNoBrowser()
+const skipReason = whyNoBrowser()
 
 let context: BrowserContext | undefined
 
 /** Starts the browser before the tests of a file, and ends it after them. */
 export const useBrowser = (): void => {
-  if (why !== undefined) return
+  if (skipReason !== undefined) return
   const profile = fs.mkdtempSync(path.join(os.tmpdir(), "effect-dgen-chromium-"))
   beforeAll(async () => {
-    const options = { executablePath: findChromium()!, headless: true, args: ARGUMENTS }
+    const options = { executablePath: findChromium()!, headless: true, args: CHROMIUM_ARGS }
     context = await chromium.launchPersistentContext(profile, { ...options, viewport: { width: 1280, height: 900 } })
     context.setDefaultTimeout(100_000)
   })
@@ -46,35 +46,35 @@ export const useBrowser = (): void => {
 }
 
 /** A test that needs a browser; without one it is skipped, and says why. */
-export const browserTest = (title: string, body: Effect.Effect<void, unknown, Needs>) =>
-  why === undefined
+export const browserTest = (title: string, body: Effect.Effect<void, unknown, DashboardTestServices>) =>
+  skipReason === undefined
     ? it.live(title, () =>
       body.pipe(
         Effect.scoped,
         Effect.provide(Tenant.layer(["shop", "live"]).pipe(Layer.provideMerge(MemoryBackend.layer))),
         Effect.provide(Logger.layer([]))
       ))
-    : it.skip(`${title}: ${why}`, () => {})
+    : it.skip(`${title}: ${skipReason}`, () => {})
 
 /** Does something with the browser. */
 export const browse = <A>(use: () => Promise<A>) => Effect.promise(use)
 
 /** A page, with what it has said and whom it has asked. */
-export interface Watched {
+export interface RecordedPage {
   readonly page: Page
-  readonly said: Array<string>
-  readonly asked: Array<string>
+  readonly consoleMessages: Array<string>
+  readonly requestedUrls: Array<string>
 }
 
 export const newPage = Effect.acquireRelease(
-  browse(async (): Promise<Watched> => {
+  browse(async (): Promise<RecordedPage> => {
     const page = await context!.newPage()
-    const said: Array<string> = []
-    const asked: Array<string> = []
-    page.on("console", (message) => said.push(message.text()))
-    page.on("pageerror", (error) => said.push(error.message))
-    page.on("request", (request) => asked.push(request.url()))
-    return { page, said, asked }
+    const consoleMessages: Array<string> = []
+    const requestedUrls: Array<string> = []
+    page.on("console", (message) => consoleMessages.push(message.text()))
+    page.on("pageerror", (error) => consoleMessages.push(error.message))
+    page.on("request", (request) => requestedUrls.push(request.url()))
+    return { page, consoleMessages, requestedUrls }
   }),
   ({ page }) => browse(() => page.close())
 )
@@ -83,15 +83,15 @@ export const newPage = Effect.acquireRelease(
 export const openPage = (options: ServeOptions = {}) =>
   Effect.gen(function*() {
     const served = yield* serve(options)
-    const watched = yield* newPage
-    yield* browse(() => watched.page.goto(served.url).then(() => watched.page.locator("#main > *").first().waitFor()))
+    const recorded = yield* newPage
+    yield* browse(() => recorded.page.goto(served.url).then(() => recorded.page.locator("#main > *").first().waitFor()))
     return {
       ...served,
-      ...watched,
-      go: (hash: string) =>
+      ...recorded,
+      navigate: (hash: string) =>
         browse(async () => {
-          await watched.page.goto(`${served.origin}/#/${hash}`)
-          await watched.page.locator("#main h1").waitFor()
+          await recorded.page.goto(`${served.origin}/#/${hash}`)
+          await recorded.page.locator("#main h1").waitFor()
         })
     }
   })

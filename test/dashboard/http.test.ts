@@ -7,27 +7,27 @@ import { TestClock } from "effect/testing"
 import { setImmediate } from "node:timers/promises"
 import { CurrentTenant } from "../../src/internal/tenant/service.ts"
 import {
-  ask,
-  at,
+  httpRequest,
+  tuidParam,
   cast,
-  enter,
-  exchange,
-  letters,
-  mounted,
-  opened,
+  signIn,
+  exchangeToken,
+  seedJobs,
+  mountDashboard,
+  serveAndSignIn,
   serve,
   test,
-  tokenOf,
-  trouble,
+  extractToken,
+  seedStuckCarts,
   until,
-  WRITE
+  MUTATION_HEADERS
 } from "./support.ts"
 
-const LOOKS = ["about", "overview", "servers", `server?definition=Cart&tuid=${at("cart", 1)}`, "jobs", "schedules"]
-const PAGE = ["", "index.html", "app.js", "style.css", "icon.svg"]
+const QUERY_PATHS = ["about", "overview", "servers", `server?definition=Cart&tuid=${tuidParam("cart", 1)}`, "jobs", "schedules"]
+const ASSET_PATHS = ["", "index.html", "app.js", "style.css", "icon.svg"]
 
 /** Every change that can be asked for. */
-const CHANGES = [
+const MUTATIONS = [
   { operation: "requeue", definition: "Cart", tuid: "[\"cart\",1]", id: "00" },
   { operation: "requeue", definition: "Cart", tuid: "[\"cart\",1]", all: true },
   { operation: "remove", definition: "Cart", tuid: "[\"cart\",1]", id: "00" },
@@ -48,7 +48,7 @@ const CHANGES = [
 ]
 
 /** All that a tenant holds, as far as the tests look: what no refused request may change. */
-const everything = Effect.gen(function*() {
+const tenantSnapshot = Effect.gen(function*() {
   const tenant = yield* CurrentTenant
   const backend = yield* Backend.Backend
   const rows = yield* Effect.acquireUseRelease(
@@ -63,43 +63,43 @@ const everything = Effect.gen(function*() {
 })
 
 /** Carts that nobody hosts, so that nothing changes but by requests. */
-const still = Effect.andThen(
-  Effect.forEach([1, 2], (n) => cast("Add", "still", ["cart", n]), { discard: true }),
-  letters()
+const seedStaticData = Effect.andThen(
+  Effect.forEach([1, 2], (n) => cast("Add", "queued", ["cart", n]), { discard: true }),
+  seedJobs()
 )
 
 describe("the gate of a dashboard", () => {
   test(
     "the dashboard of the command line returns no data and changes nothing without the session header",
     Effect.gen(function*() {
-      yield* still
+      yield* seedStaticData
       const { origin, url } = yield* serve()
-      const before = yield* everything
-      const session = (yield* enter(url)).replace("Bearer ", "")
-      const carried = [
+      const before = yield* tenantSnapshot
+      const session = (yield* signIn(url)).replace("Bearer ", "")
+      const invalidCredentials = [
         {},
         { authorization: "Bearer " },
-        { authorization: `Bearer ${tokenOf(url)}` },
+        { authorization: `Bearer ${extractToken(url)}` },
         { cookie: `effect-dgen-${new URL(origin).port}=${session}; authorization=Bearer ${session}` }
       ]
-      for (const path of PAGE) assert.notInclude((yield* ask(origin, `/${path}`)).text, "shop")
-      for (const headers of carried) {
-        for (const path of LOOKS.map((look) => `api/${look}`)) {
-          const { status, text } = yield* ask(origin, `/${path}`, { headers })
+      for (const path of ASSET_PATHS) assert.notInclude((yield* httpRequest(origin, `/${path}`)).text, "shop")
+      for (const headers of invalidCredentials) {
+        for (const path of QUERY_PATHS.map((route) => `api/${route}`)) {
+          const { status, text } = yield* httpRequest(origin, `/${path}`, { headers })
           assert.strictEqual(status, 401, path)
           assert.notInclude(text, "cart")
           assert.notInclude(text, "shop")
         }
-        for (const body of CHANGES) {
-          const { status } = yield* ask(origin, "/api/mutate", {
+        for (const body of MUTATIONS) {
+          const { status } = yield* httpRequest(origin, "/api/mutate", {
             method: "POST",
             body,
-            headers: { ...headers, ...WRITE }
+            headers: { ...headers, ...MUTATION_HEADERS }
           })
           assert.strictEqual(status, 401, body.operation)
         }
       }
-      assert.deepStrictEqual(yield* everything, before)
+      assert.deepStrictEqual(yield* tenantSnapshot, before)
     })
   )
 
@@ -107,15 +107,15 @@ describe("the gate of a dashboard", () => {
     "the token is exchanged once for a session secret, and no cookie is set",
     Effect.gen(function*() {
       const { origin, url } = yield* serve()
-      for (const token of ["", "wrong", `${tokenOf(url)}x`, "%00", "a".repeat(5_000)]) {
-        assert.strictEqual((yield* exchange(origin, token)).status, 401)
+      for (const token of ["", "wrong", `${extractToken(url)}x`, "%00", "a".repeat(5_000)]) {
+        assert.strictEqual((yield* exchangeToken(origin, token)).status, 401)
       }
-      const { headers, json } = yield* exchange(origin, tokenOf(url))
+      const { headers, json } = yield* exchangeToken(origin, extractToken(url))
       assert.isUndefined(headers["set-cookie"])
-      assert.notStrictEqual(json.session, tokenOf(url))
+      assert.notStrictEqual(json.session, extractToken(url))
       const authorization = `Bearer ${json.session}`
-      assert.strictEqual((yield* ask(origin, "/api/about", { headers: { authorization } })).status, 200)
-      assert.strictEqual((yield* exchange(origin, tokenOf(url))).status, 401)
+      assert.strictEqual((yield* httpRequest(origin, "/api/about", { headers: { authorization } })).status, 200)
+      assert.strictEqual((yield* exchangeToken(origin, extractToken(url))).status, 401)
     })
   )
 
@@ -134,12 +134,12 @@ describe("the gate of a dashboard", () => {
         "/api/session",
         "/?%"
       ]
-      const headers = [WRITE, { ...WRITE, cookie: "=;%;\u00ff", authorization: "\u00ff" }, { origin: "http://[" }]
+      const headers = [MUTATION_HEADERS, { ...MUTATION_HEADERS, cookie: "=;%;\u00ff", authorization: "\u00ff" }, { origin: "http://[" }]
       for (const method of ["GET", "HEAD", "POST", "DELETE", "OPTIONS", "TRACE"]) {
         for (const path of paths) {
-          for (const one of headers) {
+          for (const requestHeaders of headers) {
             const body = method === "POST" ? "[".repeat(70_000) : undefined
-            const { status } = yield* ask(origin, path, { method, headers: one, body })
+            const { status } = yield* httpRequest(origin, path, { method, headers: requestHeaders, body })
             assert.isBelow(status, 500, `${method} ${path}`)
           }
         }
@@ -150,7 +150,7 @@ describe("the gate of a dashboard", () => {
   test(
     "takes no other Host than what was bound",
     Effect.gen(function*() {
-      const { authorization, origin } = yield* opened()
+      const { authorization, origin } = yield* serveAndSignIn()
       const { port } = new URL(origin)
       const others = [
         "evil.example",
@@ -160,30 +160,30 @@ describe("the gate of a dashboard", () => {
         `127.0.0.1.evil:${port}`
       ]
       for (const host of others) {
-        for (const path of ["/", "/app.js", ...LOOKS.map((look) => `/api/${look}`)]) {
+        for (const path of ["/", "/app.js", ...QUERY_PATHS.map((route) => `/api/${route}`)]) {
           assert.strictEqual(
-            (yield* ask(origin, path, { headers: { authorization, host } })).status,
+            (yield* httpRequest(origin, path, { headers: { authorization, host } })).status,
             403,
             `${host} ${path}`
           )
         }
         const body = { operation: "kill", definition: "Cart", tuid: "[\"cart\",1]" }
-        const headers = { authorization, host, ...WRITE }
-        assert.strictEqual((yield* ask(origin, "/api/mutate", { method: "POST", body, headers })).status, 403)
+        const headers = { authorization, host, ...MUTATION_HEADERS }
+        assert.strictEqual((yield* httpRequest(origin, "/api/mutate", { method: "POST", body, headers })).status, 403)
       }
       // as a proxy is asked
-      assert.strictEqual((yield* ask(origin, `${origin}/api/about`, { headers: { authorization } })).status, 400)
-      assert.strictEqual((yield* ask(origin, "/api/about", { headers: { authorization } })).status, 200)
+      assert.strictEqual((yield* httpRequest(origin, `${origin}/api/about`, { headers: { authorization } })).status, 400)
+      assert.strictEqual((yield* httpRequest(origin, "/api/about", { headers: { authorization } })).status, 200)
     })
   )
 
   test(
     "refuses what a page of another origin asks for, with the session header too",
     Effect.gen(function*() {
-      yield* still
-      const { look, mend, origin } = yield* opened()
-      const before = yield* everything
-      const foreign: ReadonlyArray<Record<string, string>> = [
+      yield* seedStaticData
+      const { query, mutate, origin } = yield* serveAndSignIn()
+      const before = yield* tenantSnapshot
+      const crossOriginHeaders: ReadonlyArray<Record<string, string>> = [
         { origin: "https://evil.example" },
         { origin: "null" },
         { origin: origin.replace(/\d+$/, "1") },
@@ -192,55 +192,55 @@ describe("the gate of a dashboard", () => {
         { "sec-fetch-site": "same-site" },
         { "sec-fetch-site": "cross-site", "sec-fetch-mode": "navigate" }
       ]
-      for (const headers of foreign) {
-        assert.strictEqual((yield* look("servers", headers)).status, 403)
-        for (const body of CHANGES) assert.strictEqual((yield* mend(body, headers)).status, 403)
+      for (const headers of crossOriginHeaders) {
+        assert.strictEqual((yield* query("servers", headers)).status, 403)
+        for (const body of MUTATIONS) assert.strictEqual((yield* mutate(body, headers)).status, 403)
       }
-      assert.deepStrictEqual(yield* everything, before)
-      assert.strictEqual((yield* look("servers", { origin, "sec-fetch-site": "same-origin" })).status, 200)
+      assert.deepStrictEqual(yield* tenantSnapshot, before)
+      assert.strictEqual((yield* query("servers", { origin, "sec-fetch-site": "same-origin" })).status, 200)
     })
   )
 
   test(
     "changes nothing without the header that no form can send",
     Effect.gen(function*() {
-      yield* still
-      const { authorization, mend, origin } = yield* opened()
-      const before = yield* everything
-      for (const body of CHANGES) {
-        assert.strictEqual((yield* mend(body, { "x-effect-dgen": "" })).status, 403)
-        assert.strictEqual((yield* mend(body, { "content-type": "text/plain" })).status, 415)
+      yield* seedStaticData
+      const { authorization, mutate, origin } = yield* serveAndSignIn()
+      const before = yield* tenantSnapshot
+      for (const body of MUTATIONS) {
+        assert.strictEqual((yield* mutate(body, { "x-effect-dgen": "" })).status, 403)
+        assert.strictEqual((yield* mutate(body, { "content-type": "text/plain" })).status, 415)
         assert.strictEqual(
-          (yield* ask(origin, "/api/mutate", { method: "POST", body, headers: { authorization } })).status,
+          (yield* httpRequest(origin, "/api/mutate", { method: "POST", body, headers: { authorization } })).status,
           403
         )
       }
-      assert.notStrictEqual((yield* ask(origin, "/api/mutate", { headers: { authorization, ...WRITE } })).status, 200)
-      assert.deepStrictEqual(yield* everything, before)
+      assert.notStrictEqual((yield* httpRequest(origin, "/api/mutate", { headers: { authorization, ...MUTATION_HEADERS } })).status, 200)
+      assert.deepStrictEqual(yield* tenantSnapshot, before)
     })
   )
 
   test(
     "with readOnly changes nothing, and shows all",
     Effect.gen(function*() {
-      yield* still
-      const { look, mend } = yield* opened({ readOnly: true })
-      const before = yield* everything
-      for (const body of CHANGES) {
-        const { json, status } = yield* mend(body)
+      yield* seedStaticData
+      const { query, mutate } = yield* serveAndSignIn({ readOnly: true })
+      const before = yield* tenantSnapshot
+      for (const body of MUTATIONS) {
+        const { json, status } = yield* mutate(body)
         assert.strictEqual(status, 403, body.operation)
         assert.match(json.message, /read-only/)
       }
-      assert.deepStrictEqual(yield* everything, before)
-      for (const path of LOOKS) assert.strictEqual((yield* look(path)).status, 200, path)
-      assert.isTrue((yield* look("about")).json.readOnly)
+      assert.deepStrictEqual(yield* tenantSnapshot, before)
+      for (const path of QUERY_PATHS) assert.strictEqual((yield* query(path)).status, 200, path)
+      assert.isTrue((yield* query("about")).json.readOnly)
     })
   )
 
   test(
     "lets nobody embed the page, keep an answer, or run what is stored",
     Effect.gen(function*() {
-      const { authorization, origin } = yield* opened()
+      const { authorization, origin } = yield* serveAndSignIn()
       for (
         const path of [
           "/",
@@ -252,14 +252,14 @@ describe("the gate of a dashboard", () => {
         ]
       ) {
         for (const headers of [{ authorization }, {}]) {
-          const answer = yield* ask(origin, path, { headers })
-          const policy = String(answer.headers["content-security-policy"])
+          const response = yield* httpRequest(origin, path, { headers })
+          const policy = String(response.headers["content-security-policy"])
           assert.match(policy, /default-src 'none'.*frame-ancestors 'none'.*require-trusted-types-for 'script'/)
           assert.notMatch(policy, /unsafe|https?:|\*/)
-          assert.strictEqual(answer.headers["x-content-type-options"], "nosniff")
-          assert.strictEqual(answer.headers["cache-control"], "no-store")
-          assert.strictEqual(answer.headers["referrer-policy"], "no-referrer")
-          assert.isUndefined(answer.headers["access-control-allow-origin"])
+          assert.strictEqual(response.headers["x-content-type-options"], "nosniff")
+          assert.strictEqual(response.headers["cache-control"], "no-store")
+          assert.strictEqual(response.headers["referrer-policy"], "no-referrer")
+          assert.isUndefined(response.headers["access-control-allow-origin"])
         }
       }
     })
@@ -268,11 +268,11 @@ describe("the gate of a dashboard", () => {
   test(
     "refuses what makes no sense, and says what it is",
     Effect.gen(function*() {
-      const { authorization, look, mend, origin } = yield* opened()
+      const { authorization, query, mutate, origin } = yield* serveAndSignIn()
       for (
         const path of [
           "server",
-          `server?tuid=${at("cart", 1)}`,
+          `server?tuid=${tuidParam("cart", 1)}`,
           "server?definition=Cart&tuid=",
           "server?definition=Cart&tuid=cart",
           "server?definition=Cart&tuid=%5B%5D",
@@ -280,42 +280,42 @@ describe("the gate of a dashboard", () => {
           "jobs?type=%5B"
         ]
       ) {
-        const { json, status } = yield* look(path)
+        const { json, status } = yield* query(path)
         assert.strictEqual(status, 400, path)
         assert.isString(json.message)
       }
-      assert.strictEqual((yield* look(`server?definition=Cart&tuid=${at("nobody")}`)).status, 404)
-      assert.strictEqual((yield* mend({ operation: "kill", definition: "Cart", tuid: "[\"nobody\"]" })).status, 404)
+      assert.strictEqual((yield* query(`server?definition=Cart&tuid=${tuidParam("missing")}`)).status, 404)
+      assert.strictEqual((yield* mutate({ operation: "kill", definition: "Cart", tuid: "[\"missing\"]" })).status, 404)
       const bodies = ["{", "null", "[]", { operation: "drop" }, { operation: "kill" }, {
         operation: "kill",
         definition: "Cart",
         tuid: 7
       }]
-      for (const body of bodies) assert.strictEqual((yield* mend(body)).status, 400, JSON.stringify(body))
+      for (const body of bodies) assert.strictEqual((yield* mutate(body)).status, 400, JSON.stringify(body))
       const long = { operation: "cast", definition: "Cart", tuid: "[1]", tag: "x".repeat(8_500_000) }
-      assert.strictEqual((yield* mend(long)).status, 413)
-      const longest = yield* mend("x".repeat(9_600_000)).pipe(Effect.map(({ status }) => status))
+      assert.strictEqual((yield* mutate(long)).status, 413)
+      const longest = yield* mutate("x".repeat(9_600_000)).pipe(Effect.map(({ status }) => status))
       assert.strictEqual(longest, 413)
-      assert.strictEqual((yield* ask(origin, "/nothing", { headers: { authorization } })).status, 404)
+      assert.strictEqual((yield* httpRequest(origin, "/nothing", { headers: { authorization } })).status, 404)
     })
   )
 
   test(
     "shows nothing that is redacted, nor what a store says of itself",
     Effect.gen(function*() {
-      yield* trouble()
-      const { look } = yield* opened({ values: true })
+      yield* seedStuckCarts()
+      const { query } = yield* serveAndSignIn({ values: true })
       const seen = yield* until(
-        look(`server?definition=Cart&tuid=${at("cart", 1)}`),
+        query(`server?definition=Cart&tuid=${tuidParam("cart", 1)}`),
         ({ json }) => json?.deadLetters?.length === 1
       )
       assert.include(seen.text, "first")
-      const whole = yield* until(
-        look(`server?definition=Cart&tuid=${at("cart", 2)}`),
+      const locked = yield* until(
+        query(`server?definition=Cart&tuid=${tuidParam("cart", 2)}`),
         ({ json }) => json?.lock !== undefined
       )
-      assert.include(whole.json.state, "<redacted>")
-      assert.notInclude(whole.text, "secret")
+      assert.include(locked.json.state, "<redacted>")
+      assert.notInclude(locked.text, "secret")
     })
   )
 
@@ -324,9 +324,9 @@ describe("the gate of a dashboard", () => {
     Effect.gen(function*() {
       const message = "postgres://app:hunter2@db.internal/shop is damaged"
       const failure = new BackendError.BackendError({ reason: new BackendError.Corrupt({ message }) })
-      const { authorization, origin } = yield* opened({ begin: Effect.fail(failure) })
-      for (const path of LOOKS.filter((look) => look !== "about" && !look.startsWith("server?"))) {
-        const { json, status, text } = yield* ask(origin, `/api/${path}`, { headers: { authorization } })
+      const { authorization, origin } = yield* serveAndSignIn({ begin: Effect.fail(failure) })
+      for (const path of QUERY_PATHS.filter((route) => route !== "about" && !route.startsWith("server?"))) {
+        const { json, status, text } = yield* httpRequest(origin, `/api/${path}`, { headers: { authorization } })
         assert.strictEqual(status, 503, path)
         assert.include(json.message, "Corrupt")
         assert.notInclude(text, "hunter2")
@@ -337,14 +337,14 @@ describe("the gate of a dashboard", () => {
 
   it.effect("says that a store does not answer, before a browser gives up", () =>
     Effect.gen(function*() {
-      const away = new BackendError.BackendError({ reason: new BackendError.Unavailable({ message: "it is away" }) })
-      const { authorization, origin } = yield* opened({ begin: Effect.fail(away) })
-      for (const path of LOOKS.filter((look) => look !== "about")) {
-        const answer = yield* Effect.forkChild(ask(origin, `/api/${path}`, { headers: { authorization } }))
+      const unavailable = new BackendError.BackendError({ reason: new BackendError.Unavailable({ message: "it is away" }) })
+      const { authorization, origin } = yield* serveAndSignIn({ begin: Effect.fail(unavailable) })
+      for (const path of QUERY_PATHS.filter((route) => route !== "about")) {
+        const response = yield* Effect.forkChild(httpRequest(origin, `/api/${path}`, { headers: { authorization } }))
         yield* Effect.repeat(Effect.andThen(TestClock.adjust("1 second"), Effect.promise(() => setImmediate())), {
-          until: () => answer.pollUnsafe() !== undefined
+          until: () => response.pollUnsafe() !== undefined
         })
-        assert.strictEqual((yield* Fiber.join(answer)).status, 504, path)
+        assert.strictEqual((yield* Fiber.join(response)).status, 504, path)
       }
     }).pipe(Effect.scoped, Effect.provide(Tenant.layer(["shop"]).pipe(Layer.provide(MemoryBackend.layer)))))
 
@@ -368,32 +368,32 @@ describe("Dashboard.layer", () => {
   test(
     "asks authorize about each request, with tenant, server, jobs and operation",
     Effect.gen(function*() {
-      yield* still
+      yield* seedStaticData
       const seen: Array<Dashboard.Access> = []
-      const asked = yield* mounted({
+      const fetchApp = yield* mountDashboard({
         authorize: (access) =>
           Effect.sync(() => {
             seen.push(access)
-            return access.operation !== "kill" && access.request.headers["x-who"] === "me"
+            return access.operation !== "kill" && access.request.headers["x-user"] === "me"
           })
       })
-      const headers = { "x-who": "me" }
-      const page = yield* asked("/dgen/", { headers })
+      const headers = { "x-user": "me" }
+      const page = yield* fetchApp("/dgen/", { headers })
       assert.strictEqual(page.status, 200)
-      assert.strictEqual((yield* asked("/dgen/")).status, 401)
-      assert.strictEqual((yield* asked("/dgen", { headers })).headers.get("location"), "./dgen/")
+      assert.strictEqual((yield* fetchApp("/dgen/")).status, 401)
+      assert.strictEqual((yield* fetchApp("/dgen", { headers })).headers.get("location"), "./dgen/")
       assert.strictEqual(
-        (yield* asked(`/dgen/api/server?definition=Cart&tuid=${at("cart", 1)}`, { headers })).status,
+        (yield* fetchApp(`/dgen/api/server?definition=Cart&tuid=${tuidParam("cart", 1)}`, { headers })).status,
         200
       )
-      assert.strictEqual((yield* asked(`/dgen/api/jobs?type=%22letters%22`, { headers })).status, 200)
-      const before = yield* everything
+      assert.strictEqual((yield* fetchApp(`/dgen/api/jobs?type=%22letters%22`, { headers })).status, 200)
+      const before = yield* tenantSnapshot
       const kill = { operation: "kill", definition: "Cart", tuid: "[\"cart\",1]" }
-      const write = { method: "POST", headers: { ...headers, ...WRITE } }
-      assert.strictEqual((yield* asked("/dgen/api/mutate", { ...write, body: kill })).status, 401)
-      assert.deepStrictEqual(yield* everything, before)
+      const write = { method: "POST", headers: { ...headers, ...MUTATION_HEADERS } }
+      assert.strictEqual((yield* fetchApp("/dgen/api/mutate", { ...write, body: kill })).status, 401)
+      assert.deepStrictEqual(yield* tenantSnapshot, before)
       const remove = { operation: "remove-job", type: "\"letters\"", id: "\"dies\"" }
-      assert.strictEqual((yield* asked("/dgen/api/mutate", { ...write, body: remove })).status, 200)
+      assert.strictEqual((yield* fetchApp("/dgen/api/mutate", { ...write, body: remove })).status, 200)
 
       assert.isTrue(seen.every(({ tenant }) => tenant.join("/") === "shop/live"))
       assert.deepStrictEqual(
@@ -414,7 +414,7 @@ describe("Dashboard.layer", () => {
   test(
     "takes an authorize that fails, dies, or answers anything else for a no",
     Effect.gen(function*() {
-      const answers: ReadonlyArray<() => Effect.Effect<any, unknown>> = [
+      const authorizers: ReadonlyArray<() => Effect.Effect<any, unknown>> = [
         () => Effect.fail("no"),
         () => Effect.die(new Error("no")),
         () => {
@@ -424,10 +424,10 @@ describe("Dashboard.layer", () => {
         () => Effect.void,
         () => true as any
       ]
-      for (const [index, authorize] of answers.entries()) {
-        const asked = yield* mounted({ authorize })
-        assert.strictEqual((yield* asked("/dgen/api/about")).status, 401, String(index))
-        assert.strictEqual((yield* asked("/dgen/")).status, 401, String(index))
+      for (const [index, authorize] of authorizers.entries()) {
+        const fetchApp = yield* mountDashboard({ authorize })
+        assert.strictEqual((yield* fetchApp("/dgen/api/about")).status, 401, String(index))
+        assert.strictEqual((yield* fetchApp("/dgen/")).status, 401, String(index))
       }
     })
   )
@@ -435,13 +435,13 @@ describe("Dashboard.layer", () => {
   test(
     "gives authorize what it requires, and the request",
     Effect.gen(function*() {
-      const asked = yield* mounted({
-        path: "/admin/look/",
+      const fetchApp = yield* mountDashboard({
+        path: "/admin/dgen/",
         authorize: () =>
           Effect.map(HttpServerRequest.HttpServerRequest, ({ cookies }) => cookies["session"] === "valid")
       })
-      assert.strictEqual((yield* asked("/admin/look/", { headers: { cookie: "session=valid" } })).status, 200)
-      assert.strictEqual((yield* asked("/admin/look/api/about", { headers: { cookie: "session=old" } })).status, 401)
+      assert.strictEqual((yield* fetchApp("/admin/dgen/", { headers: { cookie: "session=valid" } })).status, 200)
+      assert.strictEqual((yield* fetchApp("/admin/dgen/api/about", { headers: { cookie: "session=old" } })).status, 401)
     })
   )
 
@@ -450,8 +450,8 @@ describe("Dashboard.layer", () => {
     Effect.gen(function*() {
       const spans: Array<string> = []
       const authorize = () => Effect.map(Effect.currentSpan, ({ name }) => spans.push(name) > 0)
-      const asked = yield* Effect.withSpan(mounted({ authorize }), "request")
-      yield* asked("/dgen/api/about")
+      const fetchApp = yield* Effect.withSpan(mountDashboard({ authorize }), "request")
+      yield* fetchApp("/dgen/api/about")
       assert.deepStrictEqual(spans, ["request"])
     })
   )
@@ -459,23 +459,23 @@ describe("Dashboard.layer", () => {
   test(
     "keeps readOnly, other origins and other hosts out, whatever authorize says",
     Effect.gen(function*() {
-      yield* still
-      const asked = yield* mounted({ authorize: () => Effect.succeed(true), readOnly: true, hosts: ["Shop.example"] })
+      yield* seedStaticData
+      const fetchApp = yield* mountDashboard({ authorize: () => Effect.succeed(true), readOnly: true, hosts: ["Shop.example"] })
       const body = { operation: "kill", definition: "Cart", tuid: "[\"cart\",1]" }
       const write = (headers: Record<string, string>) =>
-        asked("/dgen/api/mutate", { method: "POST", body, headers: { ...WRITE, ...headers } })
-      const before = yield* everything
+        fetchApp("/dgen/api/mutate", { method: "POST", body, headers: { ...MUTATION_HEADERS, ...headers } })
+      const before = yield* tenantSnapshot
       assert.strictEqual((yield* write({})).status, 403)
       assert.strictEqual((yield* write({ origin: "https://evil.example" })).status, 403)
-      assert.deepStrictEqual(yield* everything, before)
-      const look = (headers: Record<string, string>) => asked("/dgen/api/servers", { headers })
-      assert.strictEqual((yield* look({})).status, 200)
-      assert.strictEqual((yield* look({ host: "rebound.example" })).status, 403)
-      assert.strictEqual((yield* look({ origin: "http://shop.example" })).status, 200)
+      assert.deepStrictEqual(yield* tenantSnapshot, before)
+      const listServers = (headers: Record<string, string>) => fetchApp("/dgen/api/servers", { headers })
+      assert.strictEqual((yield* listServers({})).status, 200)
+      assert.strictEqual((yield* listServers({ host: "rebound.example" })).status, 403)
+      assert.strictEqual((yield* listServers({ origin: "http://shop.example" })).status, 200)
       // the way in by a link from elsewhere is the page alone
       const link = { "sec-fetch-site": "cross-site", "sec-fetch-mode": "navigate" }
-      assert.strictEqual((yield* asked("/dgen/", { headers: link })).status, 200)
-      assert.strictEqual((yield* look(link)).status, 403)
+      assert.strictEqual((yield* fetchApp("/dgen/", { headers: link })).status, 200)
+      assert.strictEqual((yield* listServers(link)).status, 403)
       assert.strictEqual((yield* Tenant.transact(Admin.servers.list())).items.length, 2)
     })
   )

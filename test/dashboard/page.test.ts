@@ -3,7 +3,7 @@ import { assert, describe, it } from "@effect/vitest"
 import { Effect } from "effect"
 import * as Assets from "../../src/internal/tools/dashboard/assets.ts"
 
-const LIMIT_BYTES = 200_000
+const MAX_COMPRESSED_BYTES = 200_000
 
 describe("the page of the dashboard", () => {
   it.effect("is under 200 kB compressed, with all that it needs", () =>
@@ -11,7 +11,7 @@ describe("the page of the dashboard", () => {
       const assets = Object.entries(yield* Assets.load)
       const bytes = assets.reduce((sum, [, { compressed }]) => sum + compressed.length, 0)
       assert.isAbove(bytes, 10_000)
-      assert.isBelow(bytes, LIMIT_BYTES)
+      assert.isBelow(bytes, MAX_COMPRESSED_BYTES)
     }))
 
   it.effect("names nothing that is elsewhere", () =>
@@ -20,8 +20,8 @@ describe("the page of the dashboard", () => {
         const text = Buffer.from(bytes).toString()
         // names of formats of XML, which nobody fetches, and licences
         const addresses = text.match(/(?:https?:)?\/\/[\w-]+\.[\w.]+\S{0,40}/g) ?? []
-        const foreign = addresses.filter((address) => !/\/\/(www\.w3\.org|github\.com\/leeoniya)/.test(address))
-        assert.deepStrictEqual(foreign, [], name)
+        const external = addresses.filter((address) => !/\/\/(www\.w3\.org|github\.com\/leeoniya)/.test(address))
+        assert.deepStrictEqual(external, [], name)
         assert.notMatch(text, /@import|url\((?!["']?data:)/, name)
       }
     }))

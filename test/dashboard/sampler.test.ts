@@ -4,38 +4,38 @@ import { Effect, Fiber, Layer, Logger, Schema } from "effect"
 import { BackendError, DgenServer, DgenQueue, MemoryBackend, Tenant } from "effect-dgen"
 import { TestClock } from "effect/testing"
 import { CurrentTenant } from "../../src/internal/tenant/service.ts"
-import * as Measuring from "../../src/internal/tools/dashboard/sampler.ts"
+import * as Sampler from "../../src/internal/tools/dashboard/sampler.ts"
 import { idle } from "../support/idle.ts"
 import { Cart, Letters } from "./support.ts"
 
 /** Not hosted: only the queues of started servers count their consumed messages. */
-class Till extends DgenServer.Service<Till>()("Till", {
+class Scanner extends DgenServer.Service<Scanner>()("Scanner", {
   state: Schema.Struct({}),
   messages: { Scan: DgenServer.cast() }
 }) {}
 
-const tillBehaviour = Till.behaviour({
+const scannerBehaviour = Scanner.behaviour({
   init: Effect.succeed({}),
   handlers: { Scan: (_, state) => DgenServer.noReply(state) }
 })
 
 /** The measuring of a tenant whose transactions are counted, and fail while `failure` is set. */
-const counted = Effect.gen(function*() {
+const instrumentedSampler = Effect.gen(function*() {
   const tenant = yield* CurrentTenant
-  const store = { begun: 0, failure: undefined as BackendError.BackendError | undefined }
+  const store = { transactions: 0, failure: undefined as BackendError.BackendError | undefined }
   const begin = Effect.suspend(() => {
-    store.begun++
+    store.transactions++
     return store.failure === undefined ? tenant.backend.begin : Effect.fail(store.failure)
   })
-  const measuring = yield* Effect.provideService(Measuring.make, CurrentTenant, {
+  const sampler = yield* Effect.provideService(Sampler.make, CurrentTenant, {
     ...tenant,
     backend: { ...tenant.backend, begin }
   })
-  return { measuring, store }
+  return { measuring: sampler, store }
 })
 
 /** Time passes, a second at a time, with all that has to be done in it. */
-const pass = (seconds: number) =>
+const advanceSeconds = (seconds: number) =>
   Effect.forEach(
     Array.from({ length: seconds }),
     () => Effect.andThen(TestClock.adjust("1 second"), idle),
@@ -54,21 +54,21 @@ describe("the measuring of a dashboard", () => {
   test(
     "reads nothing before somebody looks, and some time after the last look nothing any more",
     Effect.gen(function*() {
-      const { measuring, store } = yield* counted
-      yield* pass(120)
-      assert.strictEqual(store.begun, 0)
-      yield* measuring.overview
-      yield* pass(40)
-      const watched = store.begun
-      assert.isAbove(watched, 30)
-      yield* pass(60)
-      const left = store.begun
-      yield* pass(600)
-      assert.strictEqual(store.begun, left)
+      const { measuring: sampler, store } = yield* instrumentedSampler
+      yield* advanceSeconds(120)
+      assert.strictEqual(store.transactions, 0)
+      yield* sampler.overview
+      yield* advanceSeconds(40)
+      const countWhileActive = store.transactions
+      assert.isAbove(countWhileActive, 30)
+      yield* advanceSeconds(60)
+      const countWhenIdle = store.transactions
+      yield* advanceSeconds(600)
+      assert.strictEqual(store.transactions, countWhenIdle)
       // and begins again, with a fresh round
-      const { now } = yield* measuring.overview
-      assert.isAbove(store.begun, left)
-      const { history } = yield* measuring.overview
+      const { now } = yield* sampler.overview
+      assert.isAbove(store.transactions, countWhenIdle)
+      const { history } = yield* sampler.overview
       assert.strictEqual(history.at.at(-1), now)
     })
   )
@@ -76,76 +76,76 @@ describe("the measuring of a dashboard", () => {
   test(
     "is the same work however many look",
     Effect.gen(function*() {
-      const { measuring, store } = yield* counted
-      yield* measuring.overview
-      const first = store.begun
-      yield* Effect.forEach(Array.from({ length: 100 }), () => measuring.overview, { concurrency: "unbounded" })
-      assert.strictEqual(store.begun, first)
+      const { measuring: sampler, store } = yield* instrumentedSampler
+      yield* sampler.overview
+      const first = store.transactions
+      yield* Effect.forEach(Array.from({ length: 100 }), () => sampler.overview, { concurrency: "unbounded" })
+      assert.strictEqual(store.transactions, first)
     })
   )
 
   test(
     "says what waits, how old it is, and how fast it is taken",
     Effect.gen(function*() {
-      const { measuring } = yield* counted
+      const { measuring: sampler } = yield* instrumentedSampler
       yield* TestClock.setTime(1_000_000)
-      for (const till of [1, 2]) yield* Till.start(tillBehaviour, { tuid: ["till", till], consume: false })
-      const scan = (till: number) => Tenant.transact(Till.castTx("Scan", undefined, { tuid: ["till", till] }))
+      for (const id of [1, 2]) yield* Scanner.start(scannerBehaviour, { tuid: ["scanner", id], consume: false })
+      const scan = (id: number) => Tenant.transact(Scanner.castTx("Scan", undefined, { tuid: ["scanner", id] }))
       yield* scan(1)
       yield* scan(1)
-      yield* pass(10)
+      yield* advanceSeconds(10)
       yield* scan(1)
       yield* scan(2)
-      const one = yield* measuring.overview
-      assert.isTrue(one.isComplete)
-      assert.deepInclude(one.definitions[0], { name: "Till", scanned: 2, waiting: 4, oldestAt: 1_000_000, dead: 0 })
-      assert.strictEqual(one.history.oldestMillis.at(-1), 10_000)
+      const first = yield* sampler.overview
+      assert.isTrue(first.isComplete)
+      assert.deepInclude(first.definitions[0], { name: "Scanner", scanned: 2, waiting: 4, oldestAt: 1_000_000, dead: 0 })
+      assert.strictEqual(first.history.oldestMillis.at(-1), 10_000)
       yield* Tenant.transact(Effect.gen(function*() {
-        yield* DgenQueue.consume(Till.queue({ tuid: ["till", 1] }), 2)
+        yield* DgenQueue.consume(Scanner.queue({ tuid: ["scanner", 1] }), 2)
         yield* Letters.add("x", { text: "t" })
       }))
       yield* Letters.accept()
-      const before = one.history.at.length
-      const two = yield* Effect.repeat(Effect.andThen(pass(1), measuring.overview), {
+      const before = first.history.at.length
+      const second = yield* Effect.repeat(Effect.andThen(advanceSeconds(1), sampler.overview), {
         until: ({ history }) => history.at.length > before,
         times: 10
       })
       // two taken off the queue of a started one in two seconds
-      assert.strictEqual(two.history.perSecond.at(-1), 1)
-      assert.strictEqual(two.history.waiting.at(-1), 2)
-      assert.strictEqual(two.history.jobsPerSecond.at(-1), 0.5)
-      assert.deepStrictEqual(two.jobs.map(({ counts, type }) => [type, counts.running]), [["\"letters\"", 1]])
+      assert.strictEqual(second.history.perSecond.at(-1), 1)
+      assert.strictEqual(second.history.waiting.at(-1), 2)
+      assert.strictEqual(second.history.jobsPerSecond.at(-1), 0.5)
+      assert.deepStrictEqual(second.jobs.map(({ counts, type }) => [type, counts.running]), [["\"letters\"", 1]])
     })
   )
 
   test(
     "looks at many servers page by page, and says of how many its figures are",
     Effect.gen(function*() {
-      const many = 2_500
+      const serverCount = 2_500
       yield* TestClock.setTime(1_000_000)
       yield* Tenant.transact(
         Effect.forEach(
-          Array.from({ length: many }, (_, n) => n),
+          Array.from({ length: serverCount }, (_, n) => n),
           (n) => Cart.castTx("Add", { note: "n" }, { tuid: ["cart", n] }),
           { discard: true }
         )
       )
-      const { measuring } = yield* counted
-      const first = yield* measuring.overview
+      const { measuring: sampler } = yield* instrumentedSampler
+      const first = yield* sampler.overview
       assert.isFalse(first.isComplete)
-      assert.isBelow(first.scanned, many)
-      const whole = yield* Effect.repeat(Effect.andThen(pass(1), measuring.overview), {
+      assert.isBelow(first.scanned, serverCount)
+      const complete = yield* Effect.repeat(Effect.andThen(advanceSeconds(1), sampler.overview), {
         until: ({ isComplete }) => isComplete,
         times: 100
       })
-      assert.strictEqual(whole.scanned, many)
-      assert.strictEqual(whole.definitions[0]!.waiting, many)
+      assert.strictEqual(complete.scanned, serverCount)
+      assert.strictEqual(complete.definitions[0]!.waiting, serverCount)
       // bounded, whatever there is
-      const { stuck, stuckCount } = yield* Effect.repeat(Effect.andThen(pass(1), measuring.overview), {
-        until: ({ stuckCount }) => stuckCount === many,
+      const { stuck, stuckCount } = yield* Effect.repeat(Effect.andThen(advanceSeconds(1), sampler.overview), {
+        until: ({ stuckCount }) => stuckCount === serverCount,
         times: 200
       })
-      assert.strictEqual(stuckCount, many)
+      assert.strictEqual(stuckCount, serverCount)
       assert.strictEqual(stuck.length, 20)
     })
   )
@@ -153,30 +153,30 @@ describe("the measuring of a dashboard", () => {
   test(
     "tells of a round that failed, and goes on",
     Effect.gen(function*() {
-      const { measuring, store } = yield* counted
-      yield* measuring.overview
+      const { measuring: sampler, store } = yield* instrumentedSampler
+      yield* sampler.overview
       store.failure = new BackendError.BackendError({ reason: new BackendError.Corrupt({ message: "damaged" }) })
-      yield* pass(3)
-      const failure = yield* Effect.flip(measuring.overview)
+      yield* advanceSeconds(3)
+      const failure = yield* Effect.flip(sampler.overview)
       assert.strictEqual(failure._tag, "BackendError")
       store.failure = undefined
-      yield* pass(3)
-      assert.isAbove((yield* measuring.overview).history.at.length, 1)
+      yield* advanceSeconds(3)
+      assert.isAbove((yield* sampler.overview).history.at.length, 1)
     })
   )
 
   test(
     "keeps ten minutes of measurements",
     Effect.gen(function*() {
-      const { measuring } = yield* counted
-      const looking = yield* Effect.forkChild(
-        Effect.forever(Effect.andThen(measuring.overview, Effect.sleep("10 seconds")))
+      const { measuring: sampler } = yield* instrumentedSampler
+      const poller = yield* Effect.forkChild(
+        Effect.forever(Effect.andThen(sampler.overview, Effect.sleep("10 seconds")))
       )
-      yield* pass(900)
-      const { history } = yield* measuring.overview
+      yield* advanceSeconds(900)
+      const { history } = yield* sampler.overview
       assert.strictEqual(history.at.length, 300)
       assert.strictEqual(history.at.at(-1)! - history.at[0]!, 299 * 2_000)
-      yield* Fiber.interrupt(looking)
+      yield* Fiber.interrupt(poller)
     })
   )
 })

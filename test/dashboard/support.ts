@@ -27,22 +27,22 @@ export class Cart extends DgenServer.Service<Cart>()("Cart", {
   }
 }) {}
 
-export const mended = { is: false }
+export const paymentGateway = { isUp: false }
 
-const added = (state: typeof CartState.Type, note: string) => ({ ...state, notes: [...state.notes, note] })
+const withNote = (state: typeof CartState.Type, note: string) => ({ ...state, notes: [...state.notes, note] })
 
 const behaviour = Cart.behaviour({
   init: Effect.succeed({ notes: [], pin: Redacted.make("state's secret") }),
   handlers: {
-    Add: ({ note }, state) => DgenServer.noReply(added(state, note)),
+    Add: ({ note }, state) => DgenServer.noReply(withNote(state, note)),
     Pay: ({ note }, state) =>
-      mended.is ? DgenServer.noReply(added(state, note)) : Effect.die(new Error(`the gateway refused ${note}`)),
+      paymentGateway.isUp ? DgenServer.noReply(withNote(state, note)) : Effect.die(new Error(`the gateway refused ${note}`)),
     Check: (_, state) => DgenServer.lock(state)
   }
 })
 
 /** Hosts the carts: three attempts, and a lock that is kept. */
-export const hosted = Cart.layerHost(behaviour, {
+export const cartHostLayer = Cart.layerHost(behaviour, {
   deadLetterThreshold: 2,
   lockTimeout: "1 hour",
   restart: Schedule.forever,
@@ -52,29 +52,29 @@ export const hosted = Cart.layerHost(behaviour, {
 export const Letters = Jobs.make("letters", { data: Schema.Struct({ text: Schema.String }), maxAttempts: 1 })
 
 /** What makes trouble for a page that takes it for markup. */
-export const HTML =
-  `<img src=x onerror="window.hurt=1"><script>window.hurt=2</script><b id="hurt">"'&lt;\u202e</b>{{constructor}}`
+export const XSS_PAYLOAD =
+  `<img src=x onerror="window.injected=1"><script>window.injected=2</script><b id="injected">"'&lt;\u202e</b>{{constructor}}`
 
 export const cast = (tag: "Add" | "Pay" | "Check", note: string, tuid: ReadonlyArray<string | number> = ["cart", 1]) =>
   Effect.flatMap(Cart.client({ tuid: [...tuid] }), (cart) => cart.cast(tag, { note }))
 
 export { until } from "../support/until.ts"
 
-export type Needs = Tenant.Tenant | Backend.Backend | Scope.Scope
+export type DashboardTestServices = Tenant.Tenant | Backend.Backend | Scope.Scope
 
-let tenants = 0
+let tenantCount = 0
 
 /** Makes tests, each on a store of its own in memory, or in a tenant of its own on the given store. */
 export const test = (
   title: string,
-  body: Effect.Effect<void, unknown, Needs>,
+  body: Effect.Effect<void, unknown, DashboardTestServices>,
   backend?: Layer.Layer<Backend.Backend, BackendError.BackendError>
 ) =>
   it.live(title, () =>
     body.pipe(
       Effect.scoped,
       Effect.provide(
-        Tenant.layer(["shop", backend === undefined ? "live" : String(++tenants)]).pipe(
+        Tenant.layer(["shop", backend === undefined ? "live" : String(++tenantCount)]).pipe(
           Layer.provideMerge(backend ?? MemoryBackend.layer)
         )
       ),
@@ -101,13 +101,13 @@ export const serve = ({ begin, port = 0, readOnly = false, values = false }: Ser
     return yield* serveSource({ port, readOnly, source })
   })
 
-export interface Asking {
+export interface TestRequestOptions {
   readonly method?: string
   readonly headers?: Readonly<Record<string, string>>
   readonly body?: unknown
 }
 
-export interface Answer {
+export interface TestResponse {
   readonly status: number
   readonly headers: http.IncomingHttpHeaders
   readonly text: string
@@ -115,9 +115,9 @@ export interface Answer {
 }
 
 /** A request as it is written, whatever a browser would make of it. */
-export const ask = (origin: string, path: string, { body, headers, method = "GET" }: Asking = {}) =>
+export const httpRequest = (origin: string, path: string, { body, headers, method = "GET" }: TestRequestOptions = {}) =>
   Effect.promise(() =>
-    new Promise<Answer>((resolve, reject) => {
+    new Promise<TestResponse>((resolve, reject) => {
       const { hostname, port } = new URL(origin)
       const request = http.request({ hostname, port, path, method, headers }, (response) => {
         const chunks: Array<Buffer> = []
@@ -139,41 +139,41 @@ export const ask = (origin: string, path: string, { body, headers, method = "GET
   )
 
 /** Offers a token to a dashboard, as its page does. */
-export const exchange = (origin: string, token: string) =>
-  ask(origin, "/api/session", { method: "POST", headers: { ...WRITE, authorization: `Bearer ${token}` } })
+export const exchangeToken = (origin: string, token: string) =>
+  httpRequest(origin, "/api/session", { method: "POST", headers: { ...MUTATION_HEADERS, authorization: `Bearer ${token}` } })
 
-export const tokenOf = (url: string) => new URL(url).hash.replace("#token=", "")
+export const extractToken = (url: string) => new URL(url).hash.replace("#token=", "")
 
 /** Signs in to a dashboard with its token. Succeeds with the `Authorization` header of the session. */
-export const enter = (url: string) => Effect.map(exchange(url, tokenOf(url)), ({ json }) => `Bearer ${json.session}`)
+export const signIn = (url: string) => Effect.map(exchangeToken(url, extractToken(url)), ({ json }) => `Bearer ${json.session}`)
 
-export const WRITE = { "content-type": "application/json", "x-effect-dgen": "dashboard" }
+export const MUTATION_HEADERS = { "content-type": "application/json", "x-effect-dgen": "dashboard" }
 
 /** A dashboard that somebody has opened. */
-export const opened = (options: ServeOptions = {}) =>
+export const serveAndSignIn = (options: ServeOptions = {}) =>
   Effect.gen(function*() {
     const { origin, url } = yield* serve(options)
-    const authorization = yield* enter(url)
+    const authorization = yield* signIn(url)
     return {
       origin,
       url,
       authorization,
-      look: (path: string, headers: Readonly<Record<string, string>> = {}) =>
-        ask(origin, `/api/${path}`, { headers: { authorization, ...headers } }),
-      mend: (body: unknown, headers: Readonly<Record<string, string>> = {}) =>
-        ask(origin, "/api/mutate", { method: "POST", body, headers: { authorization, ...WRITE, ...headers } })
+      query: (path: string, headers: Readonly<Record<string, string>> = {}) =>
+        httpRequest(origin, `/api/${path}`, { headers: { authorization, ...headers } }),
+      mutate: (body: unknown, headers: Readonly<Record<string, string>> = {}) =>
+        httpRequest(origin, "/api/mutate", { method: "POST", body, headers: { authorization, ...MUTATION_HEADERS, ...headers } })
     }
   })
 
 /** Mounts `Dashboard.layer` in a router. Succeeds with a function that sends it a request. */
-export const mounted = <E, R>(options: Dashboard.Options<E, R>) =>
+export const mountDashboard = <E, R>(options: Dashboard.Options<E, R>) =>
   Effect.gen(function*() {
     const app = yield* Effect.withSpan(HttpRouter.toHttpEffect(Dashboard.layer(options)), "building")
     const context = yield* Effect.context<Scope.Scope>()
     const handle = HttpEffect.toWebHandlerWith<Scope.Scope, Scope.Scope | HttpServerRequest.HttpServerRequest>(context)(
       app as any
     )
-    return (path: string, { body, headers = {}, method = "GET" }: Asking = {}) =>
+    return (path: string, { body, headers = {}, method = "GET" }: TestRequestOptions = {}) =>
       Effect.promise(() =>
         handle(
           new Request(`http://shop.example${path}`, {
@@ -188,13 +188,13 @@ export const mounted = <E, R>(options: Dashboard.Options<E, R>) =>
   })
 
 /** A tuid as the page names it. */
-export const at = (...tuid: ReadonlyArray<unknown>) => encodeURIComponent(JSON.stringify(tuid))
+export const tuidParam = (...tuid: ReadonlyArray<unknown>) => encodeURIComponent(JSON.stringify(tuid))
 
 /** A cart with a dead letter, and one with a lock, each with what hosts it. */
-export const trouble = (note = "first") =>
+export const seedStuckCarts = (note = "first") =>
   Effect.gen(function*() {
-    mended.is = false
-    yield* Layer.build(hosted)
+    paymentGateway.isUp = false
+    yield* Layer.build(cartHostLayer)
     yield* cast("Pay", note, ["cart", 1])
     yield* cast("Add", note, ["cart", 2])
     yield* cast("Check", note, ["cart", 2])
@@ -202,14 +202,14 @@ export const trouble = (note = "first") =>
   })
 
 /** Jobs in each state, and a schedule. */
-export const letters = (note = "first") =>
+export const seedJobs = (note = "first") =>
   Effect.gen(function*() {
     yield* Tenant.transact(Effect.gen(function*() {
       yield* Letters.add("dies", { text: note })
       yield* Letters.add("ends", { text: note })
       yield* Letters.add("waits", { text: note }, { scheduledAt: DateTime.makeUnsafe("2100-01-01T00:00:00Z") })
     }))
-    for (let taken = 0; taken < 2; taken++) {
+    for (let claimed = 0; claimed < 2; claimed++) {
       const job = yield* Effect.flatMap(Letters.accept(), Effect.fromOption)
       yield* Tenant.transact(
         job.id === "dies" ? Effect.asVoid(Letters.fail(job, new Error(note))) : Letters.finish(job)

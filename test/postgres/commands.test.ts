@@ -4,7 +4,7 @@ import { assert, describe, it } from "@effect/vitest"
 import { Effect } from "effect"
 import { Admin, PostgresBackend, Tenant } from "effect-dgen"
 import { run } from "../../src/internal/tools/cli/command.ts"
-import { Cart, letters, mended, test, trouble, until } from "../dashboard/support.ts"
+import { Cart, seedJobs, paymentGateway, test, seedStuckCarts, until } from "../dashboard/support.ts"
 import { allRows, populate } from "../suites/admin/populated.ts"
 import { backends, layer, server } from "./support.ts"
 
@@ -56,8 +56,8 @@ describe("the CLI on PostgreSQL", () => {
   test(
     "the CLI inspects and repairs servers and jobs on PostgreSQL",
     Effect.gen(function*() {
-      yield* trouble()
-      yield* letters()
+      yield* seedStuckCarts()
+      yield* seedJobs()
       yield* until(cartRow(1), (row) => row?.deadLetters === 1)
       yield* until(cartRow(2), (row) => row?.lock !== undefined && row.queueLength === 2)
       const stuck = yield* cliJson("servers", "--stuck")
@@ -68,7 +68,7 @@ describe("the CLI on PostgreSQL", () => {
       assert.include(yield* cli("stats"), "1 process hosts servers")
       assert.include(yield* cli("jobs"), "letters")
       assert.include(yield* cli("check"), "no problems found")
-      mended.is = true
+      paymentGateway.isUp = true
       yield* cli("requeue", "Cart", "[\"cart\",1]", "--all")
       yield* cli("cast", "Cart", "[\"cart\",1]", "Add", "{\"note\":\"by hand\"}")
       yield* until(

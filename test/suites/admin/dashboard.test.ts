@@ -2,7 +2,7 @@
 import { assert, describe } from "@effect/vitest"
 import { Effect, Layer } from "effect"
 import { Admin, Tenant } from "effect-dgen"
-import { at, Cart, cast, Letters, letters, mended, opened, test, trouble, until } from "../../dashboard/support.ts"
+import { tuidParam, Cart, cast, Letters, seedJobs, paymentGateway, serveAndSignIn, test, seedStuckCarts, until } from "../../dashboard/support.ts"
 import { storeSuite } from "../store.ts"
 
 const rowOf = (n: number) =>
@@ -13,21 +13,21 @@ storeSuite((store, backend) => {
     test(
       "the dashboard pages through servers, jobs and schedules, and applies each admin operation",
       Effect.gen(function*() {
-        yield* trouble()
-        yield* letters()
+        yield* seedStuckCarts()
+        yield* seedJobs()
         yield* Layer.build(Letters.layerCron("daily", { cron: "0 3 * * *", data: () => ({ text: "daily" }) }))
         yield* until(rowOf(1), (row) => row?.deadLetters === 1)
         yield* until(rowOf(2), (row) => row?.lock !== undefined && row.queueLength === 2)
         for (let n = 0; n < 40; n++) yield* cast("Add", `more ${n}`, ["cart", 2])
-        const { look, mend } = yield* opened()
+        const { query, mutate } = yield* serveAndSignIn()
         const changed = (body: object) =>
-          Effect.map(mend(body), ({ json, status }) => assert.strictEqual(status, 200, JSON.stringify([body, json])))
+          Effect.map(mutate(body), ({ json, status }) => assert.strictEqual(status, 200, JSON.stringify([body, json])))
 
-        const overview = (yield* look("overview")).json
+        const overview = (yield* query("overview")).json
         assert.deepInclude(overview.definitions[0], { name: "Cart", hosted: true, dead: 1, locked: 1 })
         assert.deepStrictEqual(overview.stuck.map((row: any) => row.tuid), ["[\"cart\",1]"])
         assert.deepInclude(overview.jobs[0].counts, { pending: 1, finished: 1, dead: 1 })
-        const { rows } = (yield* look("servers?prefix=%5B%22cart%22")).json
+        const { rows } = (yield* query("servers?prefix=%5B%22cart%22")).json
         assert.deepStrictEqual(rows.map((row: any) => [row.tuid, row.waiting, row.dead]), [
           ["[\"cart\",1]", 0, 1],
           ["[\"cart\",2]", 42, 0]
@@ -36,17 +36,17 @@ storeSuite((store, backend) => {
         let next: string | undefined = ""
         do {
           const page: any =
-            (yield* look(`server?definition=Cart&tuid=${at("cart", 2)}&queue=${encodeURIComponent(next ?? "")}`)).json
+            (yield* query(`server?definition=Cart&tuid=${tuidParam("cart", 2)}&queue=${encodeURIComponent(next ?? "")}`)).json
           seen.push(...page.queue.map(({ payload }: any) => JSON.parse(payload).note))
           next = page.cursor.queue
         } while (next !== undefined)
         assert.deepStrictEqual(seen, ["first", ...Array.from({ length: 40 }, (_, n) => `more ${n}`)])
-        const wrong = yield* look(`server?definition=Cart&tuid=${at("cart", 2)}&queue=none`)
+        const wrong = yield* query(`server?definition=Cart&tuid=${tuidParam("cart", 2)}&queue=none`)
         assert.strictEqual(wrong.status, 400)
-        const { deadLetters } = (yield* look(`server?definition=Cart&tuid=${at("cart", 1)}`)).json
+        const { deadLetters } = (yield* query(`server?definition=Cart&tuid=${tuidParam("cart", 1)}`)).json
         assert.include(deadLetters[0].cause, "the gateway refused first")
 
-        mended.is = true
+        paymentGateway.isUp = true
         yield* changed({ operation: "requeue", definition: "Cart", tuid: "[\"cart\",1]", id: deadLetters[0].id })
         yield* until(
           Effect.flatMap(Cart.client({ tuid: ["cart", 1] }), (cart) => cart.state),
@@ -65,9 +65,9 @@ storeSuite((store, backend) => {
         )
         yield* changed({ operation: "unlock", definition: "Cart", tuid: "[\"cart\",2]" })
         yield* changed({ operation: "kill", definition: "Cart", tuid: "[\"cart\",2]" })
-        assert.strictEqual((yield* look(`server?definition=Cart&tuid=${at("cart", 2)}`)).status, 404)
+        assert.strictEqual((yield* query(`server?definition=Cart&tuid=${tuidParam("cart", 2)}`)).status, 404)
 
-        const jobs = (yield* look(`jobs?type=${encodeURIComponent("\"letters\"")}&state=dead`)).json
+        const jobs = (yield* query(`jobs?type=${encodeURIComponent("\"letters\"")}&state=dead`)).json
         assert.deepStrictEqual(jobs.jobs.map((job: any) => [job.id, job.state]), [["\"dies\"", "dead"]])
         yield* changed({ operation: "pause", type: "\"letters\"" })
         assert.isTrue(yield* Tenant.transact(Letters.isPaused))
@@ -78,7 +78,7 @@ storeSuite((store, backend) => {
         for (const operation of ["pause-schedule", "resume-schedule", "reset-schedule", "run-schedule"]) {
           yield* changed({ operation, type: "\"letters\"", name: "daily" })
         }
-        const { schedules } = (yield* look("schedules")).json
+        const { schedules } = (yield* query("schedules")).json
         assert.deepInclude(schedules[0], { type: "\"letters\"", name: "daily", isPaused: false })
         // The process that runs the schedule adds the requested job asynchronously.
         const counts = yield* until(Tenant.transact(Letters.counts), ({ pending }) => pending > 2)
@@ -90,10 +90,10 @@ storeSuite((store, backend) => {
     test(
       "the dashboard rejects a remove request with a missing or misspelt id instead of removing everything",
       Effect.gen(function*() {
-        yield* trouble()
-        yield* letters()
+        yield* seedStuckCarts()
+        yield* seedJobs()
         yield* until(rowOf(1), (row) => row?.deadLetters === 1)
-        const { mend } = yield* opened()
+        const { mutate } = yield* serveAndSignIn()
         const removeLetters = { operation: "remove", definition: "Cart", tuid: "[\"cart\",1]" }
         const remove = { operation: "remove-job", type: "\"letters\"" }
         const before = yield* Tenant.transact(Letters.counts)
@@ -107,10 +107,10 @@ storeSuite((store, backend) => {
           { ...remove, state: "dead", jobId: "\"other\"" },
           { ...remove, state: "finished", id: "\"dies\"" }
         ]
-        for (const body of bodies) assert.strictEqual((yield* mend(body)).status, 400, JSON.stringify(body))
+        for (const body of bodies) assert.strictEqual((yield* mutate(body)).status, 400, JSON.stringify(body))
         assert.deepStrictEqual(yield* Tenant.transact(Letters.counts), before)
         assert.strictEqual((yield* rowOf(1))?.deadLetters, 1)
-        assert.strictEqual((yield* mend({ ...removeLetters, all: true })).status, 200)
+        assert.strictEqual((yield* mutate({ ...removeLetters, all: true })).status, 200)
         assert.strictEqual((yield* rowOf(1))?.deadLetters ?? 0, 0)
       }),
       backend

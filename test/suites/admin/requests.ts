@@ -2,7 +2,7 @@
 import { Effect, type Scope } from "effect"
 import { Dashboard } from "effect-dgen"
 import { HttpEffect, HttpRouter } from "effect/http"
-import { WRITE } from "../../dashboard/support.ts"
+import { MUTATION_HEADERS } from "../../dashboard/support.ts"
 
 /**
  * Creates a dashboard guarded by `authorize` and returns a function that sends a request to it. A string is the path of
@@ -19,7 +19,7 @@ export const dashboard = Effect.fnUntraced(function*(authorize: (access: Dashboa
           ? new Request(`http://shop.example/dgen/api/${request}`)
           : new Request("http://shop.example/dgen/api/mutate", {
             method: "POST",
-            headers: WRITE,
+            headers: MUTATION_HEADERS,
             body: JSON.stringify(request)
           })
       )
