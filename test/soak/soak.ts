@@ -380,7 +380,7 @@ const inspect = (processes: Processes): Effect.Effect<Report, unknown, Backend.B
     return { ...counts, applied: state.entries.length, problems }
   })
 
-/** One run on a new file. */
+/** Runs the soak test once on a new store and returns its report. */
 export const soak = (options: Options): Effect.Effect<Report, unknown> =>
   Effect.gen(function*() {
     const processes = yield* Effect.acquireRelease(

@@ -1,7 +1,7 @@
-/** The store of a soak, by its name: the URL of a PostgreSQL server, or a SQLite file. */
+/** Selects the backend of a soak run from a PostgreSQL URL or a SQLite file name. */
 import { PostgresBackend, SqliteBackend } from "effect-dgen"
 
-/** A dozen processes share a server. */
+/** Maximum number of connections per process. About a dozen processes share one PostgreSQL server. */
 const CONNECTIONS = 4
 
 export const backendLayer = (store: string) =>
