@@ -1,4 +1,4 @@
-/** The command line and the dashboard address a server by its definition and its tuid. */
+/** The CLI and the dashboard address a server by its definition and its tuid. */
 import { assert, it } from "@effect/vitest"
 import { Effect, Layer } from "effect"
 import { SqliteBackend, Tenant } from "effect-dgen"
@@ -22,7 +22,7 @@ const runJson = (...args: ReadonlyArray<string>) =>
     (text) => text.trim().split("\n").map((line): any => JSON.parse(line))
   )
 
-it.live("the command line shows and kills only the named definition's server of a shared tuid", () =>
+it.live("the CLI shows and kills only the server of the named definition when two servers share a tuid", () =>
   Effect.gen(function*() {
     const servers = yield* createTwoServers
     assert.deepStrictEqual((yield* runJson("servers")).map(({ server }) => server), ["Cart", "Mailbox", undefined])
@@ -35,7 +35,7 @@ it.live("the command line shows and kills only the named definition's server of 
   ))
 
 test(
-  "the dashboard shows and kills only the named definition's server of a shared tuid",
+  "the dashboard shows and kills only the server of the named definition when two servers share a tuid",
   Effect.gen(function*() {
     const servers = yield* createTwoServers
     const { query, mutate } = yield* serveAndSignIn()

@@ -23,13 +23,13 @@ const endpoint = (backend: Backend.Backend["Service"], name: string, ...names: R
   name
 })
 
-/** Runs on a tenant of a backend. */
+/** Runs an effect in the tenant of a copy endpoint. */
 const inTenant = <A, E>(location: CopyEndpoint, effect: Effect.Effect<A, E, Tenant.Tenant | Scope.Scope>) =>
   Effect.scoped(effect).pipe(
     Effect.provide(Layer.fresh(Tenant.layer(location.path)).pipe(Layer.provide(Layer.succeed(Backend.Backend, location.backend))))
   )
 
-/** Rows with short and long values, more than one part of them. */
+/** Writes `rows` rows with a mix of short and long values. Large counts span several copy batches. */
 const fill = (location: CopyEndpoint, rows: number) =>
   inTenant(
     location,
@@ -44,7 +44,7 @@ const fill = (location: CopyEndpoint, rows: number) =>
     )
   )
 
-/** All rows of a tenant as hex, without what is the processes' own. */
+/** Returns the rows of a tenant as hex, excluding the keys that belong to running processes. */
 const readRows = (location: CopyEndpoint) =>
   Effect.gen(function*() {
     const rows: Array<readonly [string, string]> = []
@@ -64,7 +64,7 @@ const failureMessage = <A, R>(effect: Effect.Effect<A, { readonly message: strin
   Effect.map(Effect.flip(effect), (error) => error.message)
 
 describe("copy", () => {
-  it.live("gives the target the source's rows, between stores of different kinds, and leaves nothing else", () =>
+  it.live("copy reproduces exactly the source's rows across backends and leaves no progress key", () =>
     Effect.gen(function*() {
       const memory = endpoint(yield* build(MemoryBackend.layer), "memory", "a")
       const file = endpoint(
@@ -73,7 +73,7 @@ describe("copy", () => {
         "b",
         "c"
       )
-      // another tenant first, so that the prefixes differ
+      // Create another tenant first, so that the source and target prefixes differ.
       yield* fill(endpoint(file.backend, "other", "other"), 3)
       yield* fill(memory, 2_500)
       const summary = yield* copy(memory, file, defaultOptions)
@@ -81,12 +81,12 @@ describe("copy", () => {
       assert.strictEqual(summary.rows, 2_500)
       const prefix = yield* file.backend.directory.open(file.path)
       assert.strictEqual(yield* withDriver(file.backend, (driver) => driver.get(copyKey(prefix))), undefined)
-      // and back
+      // Copy in the opposite direction.
       const back = endpoint(memory.backend, "back", "d")
       assert.deepStrictEqual(yield* copy(file, back, defaultOptions), summary)
     }).pipe(Effect.scoped))
 
-  it.live("goes on where it was broken off", () =>
+  it.live("an interrupted copy resumes where it stopped", () =>
     Effect.gen(function*() {
       const from = endpoint(yield* build(MemoryBackend.layer), "from", "a")
       const to = endpoint(yield* build(MemoryBackend.layer), "to", "a")
@@ -109,7 +109,7 @@ describe("copy", () => {
       assert.deepStrictEqual(yield* readRows(to), yield* readRows(from))
     }).pipe(Effect.scoped))
 
-  it.live("refuses a target that holds something, and begins anew when it is told to", () =>
+  it.live("copy rejects a non-empty target, and overwrites it with the restart option", () =>
     Effect.gen(function*() {
       const from = endpoint(yield* build(MemoryBackend.layer), "from", "a")
       const to = endpoint(yield* build(MemoryBackend.layer), "to", "a")
@@ -122,7 +122,7 @@ describe("copy", () => {
       assert.deepStrictEqual(yield* readRows(to), yield* readRows(from))
     }).pipe(Effect.scoped))
 
-  it.live("does not go on with the unfinished copy of another source", () =>
+  it.live("copy does not resume an unfinished copy from a different source", () =>
     Effect.gen(function*() {
       const from = endpoint(yield* build(MemoryBackend.layer), "from", "a")
       const other = endpoint(from.backend, "other", "b")
@@ -136,17 +136,17 @@ describe("copy", () => {
       assert.match(yield* failureMessage(copy(other, to, defaultOptions)), /unfinished copy of from/)
     }).pipe(Effect.scoped))
 
-  it.live("never deletes its own source, whatever the two are called", () =>
+  it.live("copy never deletes its source when the target is the same tenant under another name", () =>
     Effect.gen(function*() {
       const filename = path.join(folder, "same.db")
-      const from = endpoint(yield* build(SqliteBackend.layer({ filename })), "one name", "a")
-      const to = endpoint(yield* build(SqliteBackend.layer({ filename })), "another name", "a")
+      const from = endpoint(yield* build(SqliteBackend.layer({ filename })), "source", "a")
+      const to = endpoint(yield* build(SqliteBackend.layer({ filename })), "alias", "a")
       yield* fill(from, 10)
       assert.match(yield* failureMessage(copy(from, to, { ...defaultOptions, restart: { confirm: Effect.void } })), /overlap/)
       assert.strictEqual((yield* readRows(from)).length, 10)
     }).pipe(Effect.scoped))
 
-  it.live("fails when something writes meanwhile, on either side", () =>
+  it.live("copy fails when the source or the target is written to during the copy", () =>
     Effect.gen(function*() {
       const from = endpoint(yield* build(MemoryBackend.layer), "from", "a")
       yield* fill(from, 1_000)
@@ -169,18 +169,18 @@ describe("copy", () => {
       }
     }).pipe(Effect.scoped))
 
-  it.live("says that there is nothing to copy", () =>
+  it.live("copy fails when the source is empty or does not exist", () =>
     Effect.gen(function*() {
       const from = endpoint(yield* build(MemoryBackend.layer), "from", "nowhere")
       const to = endpoint(yield* build(MemoryBackend.layer), "to", "a")
       assert.match(yield* failureMessage(copy(from, to, defaultOptions)), /from is empty or does not exist/)
     }).pipe(Effect.scoped))
 
-  it.live("keeps the order of messages that wait, before those of the target", () =>
+  it.live("copied messages keep their order and precede messages later sent to the target", () =>
     Effect.gen(function*() {
       const from = endpoint(yield* build(MemoryBackend.layer), "from", "a")
       const to = endpoint(yield* build(MemoryBackend.layer), "to", "a")
-      // versions that the target would not reach by itself
+      // Advance the source to versions that the target would not reach without the copy.
       yield* from.backend.advanceVersion!(1_000_000_000_000n)
       const serve = <A, E>(
         location: CopyEndpoint,
@@ -207,7 +207,7 @@ describe("copy", () => {
 })
 
 describe("the progress bar", () => {
-  it("is drawn over itself on a terminal, and written in tenths elsewhere", () => {
+  it("the progress bar redraws in place on a terminal, and prints a line per 10 % otherwise", () => {
     const draw = (isTTY: boolean) => {
       let text = ""
       const bar = ProgressBar.make({ isTTY, write: (more) => (text += more) })
@@ -232,7 +232,7 @@ class Note extends DgenServer.Service<Note>()("Note", {
   messages: { Read: DgenServer.call({ success: Schema.String }) }
 }) {}
 
-describe("the program effect-dgen", () => {
+describe("the effect-dgen executable", () => {
   const main = path.join(import.meta.dirname, "../../src/internal/tools/cli/main.ts")
 
   interface CliResult {
@@ -240,7 +240,7 @@ describe("the program effect-dgen", () => {
     readonly out: string
     readonly err: string
   }
-  /** Runs the program; `kill` is called with what it has shown so far. */
+  /** Runs the CLI in a child process. Kills the child when `kill` returns true for the stderr output so far. */
   const spawnCli = (args: ReadonlyArray<string>, kill: (stderr: string) => boolean = () => false) =>
     Effect.callback<CliResult>((resume) => {
       const child = spawn(process.execPath, [main, ...args], { stdio: ["ignore", "pipe", "pipe"] })
@@ -255,7 +255,7 @@ describe("the program effect-dgen", () => {
       return Effect.sync(() => child.kill("SIGKILL"))
     })
 
-  it.live("copies a server between files, killed on the way and run again", () =>
+  it.live("a copy between SQLite files that is killed midway completes when it is run again", () =>
     Effect.gen(function*() {
       const [source, target] = [path.join(folder, "source.db"), path.join(folder, "target.db")]
       const behaviour = Note.behaviour({
@@ -289,16 +289,16 @@ describe("the program effect-dgen", () => {
       ["an unknown option", ["copy", "--form", "x"], /--form/],
       ["no source", ["copy", "--to", "sqlite:a.db", "--tenant", "a"], /--from must be sqlite:FILE/],
       ["a source that does not exist", ["copy", "--from", "sqlite:/nowhere.db"], /nowhere\.db does not exist/],
-      ["a store of no kind", ["copy", "--from", `sqlite:${main}`, "--to", "redis:1"], /--to must be sqlite:FILE/],
+      ["an unknown kind of store", ["copy", "--from", `sqlite:${main}`, "--to", "redis:1"], /--to must be sqlite:FILE/],
       ["no tenant", ["copy", "--from", `sqlite:${main}`, "--to", "foundationdb:"], /--tenant/],
       [
-        "an empty name",
+        "an empty name in the tenant path",
         ["copy", "--from", `sqlite:${main}`, "--to", "foundationdb:", "--tenant", "a//b"],
         /--tenant must be one or more names/
       ]
     ] as const
   ) {
-    it.live(`with ${title} explains itself and opens nothing`, () =>
+    it.live(`the CLI prints usage and exits with code 2 when given ${title}`, () =>
       Effect.gen(function*() {
         const { code, err, out } = yield* spawnCli(args)
         assert.deepStrictEqual([code, out], [2, ""])

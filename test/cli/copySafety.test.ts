@@ -1,4 +1,4 @@
-/** What `effect-dgen copy` may delete, and what it may report as verified. */
+/** Tests that `effect-dgen copy` deletes only its confirmed target and verifies only a correct copy. */
 import { assert, describe, it } from "@effect/vitest"
 import { Context, Effect, Layer, Stream } from "effect"
 import { Admin, Backend, SqliteBackend, Tenant, Transaction } from "effect-dgen"
@@ -12,7 +12,7 @@ import { temporaryFolder } from "../support/temporary.ts"
 const folder = temporaryFolder()
 let fileCount = 0
 
-/** A new SQLite store whose tenants hold one row each, named after the tenant. */
+/** Creates a SQLite store in which each tenant contains one row, keyed by the tenant's name. */
 const storeWith = Effect.fnUntraced(function*(...tenants: ReadonlyArray<string>) {
   const filename = path.join(folder, `${++fileCount}.db`)
   const backend = Context.get(yield* Layer.build(SqliteBackend.layer({ filename })), Backend.Backend)
@@ -20,7 +20,7 @@ const storeWith = Effect.fnUntraced(function*(...tenants: ReadonlyArray<string>)
   const transact = <A>(tenant: string, effect: Effect.Effect<A, never, Transaction.Transaction>) =>
     Tenant.transact(effect).pipe(Effect.provide(Tenant.layer(tenant.split("/"))), provided, Effect.orDie)
   const put = (tenant: string, key: string) => transact(tenant, Transaction.set([key], Uint8Array.of(1)))
-  /** The keys of every tenant. */
+  /** Reads the keys of every tenant. */
   const contents = Effect.gen(function*() {
     const found: Record<string, unknown> = {}
     for (const names of yield* provided(Stream.runCollect(Admin.tenants.listAll()))) {
@@ -34,7 +34,7 @@ const storeWith = Effect.fnUntraced(function*(...tenants: ReadonlyArray<string>)
   return { filename, url: `sqlite:${filename}`, transact, put, contents, at: endpoint }
 })
 
-/** Runs the command. `answer` is typed at the prompt; without it there is no terminal. */
+/** Runs the copy command. `answer` is the input for the confirmation prompt; omit it to run without a terminal. */
 const command = (from: string, to: string, options: string, answer?: string) => {
   const silent = { write: () => {} }
   const input = answer === undefined ? undefined : Readable.from([`${answer}\n`])
@@ -44,7 +44,7 @@ const command = (from: string, to: string, options: string, answer?: string) => 
 const failureMessage = <A, R>(effect: Effect.Effect<A, { readonly message: string }, R>) =>
   Effect.map(Effect.flip(effect), (error) => error.message)
 
-/** Options that run an effect once, after the first part is written. */
+/** Returns copy options that run `effect` once, after the first batch is written. */
 const afterFirstBatch = (effect: Effect.Effect<unknown>) => {
   let isFirst = true
   const progress = ({ phase }: CopyProgress) => {
@@ -58,7 +58,7 @@ const afterFirstBatch = (effect: Effect.Effect<unknown>) => {
 const defaultOptions = { restart: false as const, progress: () => Effect.void }
 
 describe("effect-dgen copy", () => {
-  it.live("copy refuses a source and a target that overlap, under every spelling of the store", () =>
+  it.live("copy rejects an overlapping source and target, whichever path names the store", () =>
     Effect.gen(function*() {
       const store = yield* storeWith("app/old", "app/other")
       const before = yield* store.contents
@@ -76,7 +76,7 @@ describe("effect-dgen copy", () => {
       assert.deepStrictEqual(yield* store.contents, { ...before, "app/older": ["app/old"] })
     }))
 
-  it.live("copy refuses a target that is the log or another auxiliary file of a SQLite store", () =>
+  it.live("copy rejects a target that is the WAL or another auxiliary file of a SQLite store", () =>
     Effect.gen(function*() {
       const store = yield* Effect.scoped(storeWith("app"))
       for (const suffix of ["-wal", "-shm", "-journal", "-version"]) {
@@ -85,7 +85,7 @@ describe("effect-dgen copy", () => {
       yield* command(store.url, `${store.url}.copy-wal`, "--tenant app")
     }))
 
-  it.live("copy --restart clears the named target and no tenant below or beside it", () =>
+  it.live("copy --restart clears the named target but not its child or sibling tenants", () =>
     Effect.gen(function*() {
       const [from, to] = [yield* storeWith("app/old"), yield* storeWith("app/old", "app", "app\0", "apps")]
       const before = yield* to.contents
@@ -119,7 +119,7 @@ describe("effect-dgen copy", () => {
       }
     }))
 
-  it.live("copy verifies the target against what the source held before the copy", () =>
+  it.live("copy verifies the target against the source's contents from before the copy", () =>
     Effect.gen(function*() {
       const [from, to] = [yield* storeWith("app"), yield* storeWith()]
       const empty = Effect.forEach([from, to], (store) => store.transact("app", Transaction.clearRange([])))
@@ -138,14 +138,14 @@ describe("effect-dgen copy", () => {
       }
     }))
 
-  it.live("copy refuses a source that is itself an unfinished copy", () =>
+  it.live("copy rejects a source that is itself an unfinished copy", () =>
     Effect.gen(function*() {
       const store = yield* storeWith("first")
       yield* Effect.exit(copy(store.at("first"), store.at("second"), afterFirstBatch(Effect.interrupt)))
       assert.match(yield* failureMessage(copy(store.at("second"), store.at("third"), defaultOptions)), /unfinished copy/)
     }))
 
-  it.live("copy --restart keeps a target whose versions are behind those of the source", () =>
+  it.live("copy --restart does not clear a target whose version is behind the source and cannot be advanced", () =>
     Effect.gen(function*() {
       const [from, to] = [yield* storeWith("app"), yield* storeWith("app")]
       yield* from.at("app").backend.advanceVersion!(1_000_000_000_000n)

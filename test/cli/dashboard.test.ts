@@ -1,4 +1,4 @@
-/** The command that serves the dashboard, as a process of its own. */
+/** Tests the `dashboard` command in a child process. */
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Layer, Logger } from "effect"
 import { SqliteBackend, Tenant } from "effect-dgen"
@@ -18,7 +18,7 @@ interface DashboardProcess {
   readonly err: () => string
 }
 
-/** The program while it serves: it has written its first line. */
+/** Spawns the `dashboard` command and waits until it prints its first line or exits. */
 const startDashboard = (...args: ReadonlyArray<string>) =>
   Effect.acquireRelease(
     Effect.callback<DashboardProcess>((resume) => {
@@ -45,7 +45,7 @@ const stopWithSignal = ({ child }: DashboardProcess, signal: NodeJS.Signals) =>
 const storeArgs = ["--store", `sqlite:${filename}`, "--tenant", "shop"]
 
 describe("effect-dgen dashboard", () => {
-  it.live("serves a tenant on loopback, for whoever has the address that it prints, until it is ended", () =>
+  it.live("the dashboard command serves a tenant on loopback, requires the printed token and exits on SIGINT", () =>
     Effect.gen(function*() {
       yield* Effect.provide(cast("Add", "one"), store)
       const dashboard = yield* startDashboard(...storeArgs, "--read-only")
@@ -62,7 +62,7 @@ describe("effect-dgen dashboard", () => {
       assert.notInclude(dashboard.err(), "interrupted")
     }).pipe(Effect.scoped, Effect.provide(Logger.layer([]))))
 
-  it.live("says its address to programs, and what is wrong with a port", () =>
+  it.live("the dashboard command prints its URL as JSON, and reports a port that is in use or out of range", () =>
     Effect.gen(function*() {
       const dashboard = yield* startDashboard(...storeArgs, "--json")
       const { origin, url } = JSON.parse(dashboard.out())

@@ -1,4 +1,4 @@
-/** The program on a store that a running program uses: as a process of its own, its output in a pipe. */
+/** Tests the CLI against a store that a running application uses, with the CLI's output piped. */
 import { assert, describe, it } from "@effect/vitest"
 import { Context, Deferred, Effect, Layer, Logger, Redacted, Schedule, Schema } from "effect"
 import { Admin, DgenServer, Jobs, SqliteBackend, Tenant, Tuple } from "effect-dgen"
@@ -25,7 +25,7 @@ interface CliResult {
   readonly err: string
 }
 
-/** Runs the program; with `stop` its output is closed after the first bytes. */
+/** Runs the CLI in a child process. With `stop`, closes the child's stdout after the first chunk. */
 const spawnCli = (args: ReadonlyArray<string>, options: { env?: Record<string, string>; stop?: boolean } = {}) =>
   Effect.callback<CliResult>((resume) => {
     const child = spawn(process.execPath, [main, ...args], {
@@ -93,14 +93,14 @@ const parseJsonLines = (result: CliResult): ReadonlyArray<any> => {
   return result.out.trim().split("\n").map((line) => JSON.parse(line))
 }
 
-/** What the whole program never writes: what a terminal obeys, and what is redacted. */
+/** Asserts that the output contains no terminal control characters and no redacted value. */
 const assertSanitized = ({ err, out }: CliResult) => {
   // oxlint-disable-next-line no-control-regex
   assert.notMatch(out + err, /[\u0000-\u0008\u000b-\u001f\u007f-\u009f\u202e]/)
   assert.notInclude(out + err, "1234")
 }
 
-/** A program that runs on the store meanwhile. */
+/** Starts an application that hosts carts on the store while the CLI runs. */
 const startApplication = Effect.gen(function*() {
   const host = Cart.layerHost(behaviour, {
     deadLetterThreshold: 1,
@@ -118,8 +118,8 @@ const startApplication = Effect.gen(function*() {
 
 const quiet = Effect.provide(Logger.layer([]))
 
-describe("the program on a store in use", () => {
-  it.live("shows what is there, and puts it in order", () =>
+describe("the CLI on a store in use", () => {
+  it.live("the CLI lists and shows servers, requeues dead letters, casts, unlocks and kills", () =>
     Effect.gen(function*() {
       const context = yield* startApplication
       const inApplication = Effect.provideContext(context as Context.Context<any>) as <A, E>(
@@ -178,7 +178,7 @@ describe("the program on a store in use", () => {
       assert.strictEqual(unlocked.code, 0, unlocked.err)
       yield* until(row(8), (found) => found?.lock?.attempts === 1)
 
-      // nobody can be asked in a pipe
+      // The CLI cannot prompt for confirmation without a terminal.
       const refused = yield* runCommand("kill", "Cart", "[\"cart\",8]")
       assert.deepStrictEqual([refused.code, refused.out], [4, ""])
       assert.include(refused.err, "pass --yes")
@@ -196,7 +196,7 @@ describe("the program on a store in use", () => {
       assert.strictEqual((yield* spawnCli(["tenants", "--store", store])).out, "shop/carts\n")
     }).pipe(Effect.scoped, quiet), 240_000)
 
-  it.live("looks at jobs, and puts them in order", () =>
+  it.live("the CLI lists, pauses, requeues and removes jobs, and pauses and resets schedules", () =>
     Effect.gen(function*() {
       const layer = Tenant.layer(["shop", "mail"]).pipe(Layer.provide(SqliteBackend.layer({ filename })))
       const context = yield* Layer.build(Layer.fresh(layer))
@@ -206,7 +206,7 @@ describe("the program on a store in use", () => {
       yield* inApplication(Effect.forEach(["a", "b", "c"], (id) =>
         Tenant.transact(Mail.add(id, { to: "\u001b[1mx", code: Redacted.make("1234") }))))
       const failingWorker = Mail.layerWorker(() =>
-        Effect.die(new Error("no stamp\nbehind"))
+        Effect.die(new Error("send failed\nsecond line"))
       )
       yield* Effect.scoped(inApplication(
         Effect.andThen(
@@ -218,10 +218,10 @@ describe("the program on a store in use", () => {
       assert.match(types.out, /"mail" +0 +0 +0 +3/)
       const listed = yield* runCommand("jobs", "mail", "--state", "dead")
       assertSanitized(listed)
-      assert.match(listed.out, /"a" +dead +1 .*Error: no stamp +.*<redacted>/)
+      assert.match(listed.out, /"a" +dead +1 .*Error: send failed +.*<redacted>/)
       const shown = yield* runCommand("job", "mail", "a")
       assertSanitized(shown)
-      assert.include(shown.out, "Error: no stamp\\nbehind")
+      assert.include(shown.out, "Error: send failed\\nsecond line")
       assert.strictEqual((yield* runCommand("job", "mail", "none")).code, 3)
       assert.strictEqual((yield* runCommand("pause", "mail")).out, "paused\n")
       assert.include((yield* runCommand("jobs")).out, "paused")
@@ -250,7 +250,7 @@ describe("the program on a store in use", () => {
       assert.strictEqual((yield* runCommand("schedules", "reset", "mail")).code, 2)
     }).pipe(Effect.scoped, quiet), 240_000)
 
-  it.live("says what a check found, and ends with 5", () =>
+  it.live("the check command prints its findings and exits with code 5", () =>
     Effect.gen(function*() {
       const context = yield* Layer.build(Layer.fresh(
         Tenant.layer(["damaged"]).pipe(Layer.provideMerge(SqliteBackend.layer({ filename })))
@@ -279,7 +279,7 @@ describe("the program on a store in use", () => {
     }).pipe(Effect.scoped, quiet))
 
   it.live(
-    "ends well when its reader has seen enough, and takes store and tenant from the environment",
+    "the CLI exits cleanly when its output pipe closes, and reads the store and tenant from the environment",
     () =>
       Effect.gen(function*() {
         const context = yield* Layer.build(Layer.fresh(
@@ -306,22 +306,22 @@ describe("the program on a store in use", () => {
   )
 })
 
-describe("the program's arguments", () => {
+describe("CLI arguments", () => {
   const secret = "postgres://me:hunter2@localhost:1/app"
   const cases: ReadonlyArray<readonly [title: string, args: ReadonlyArray<string>, code: number, says: RegExp]> = [
     ["no store", ["servers", "--tenant", "a"], 2, /--store is required, unless EFFECT_DGEN_STORE is set/],
     ["no tenant", ["servers", "--store", store], 2, /--tenant is required/],
-    ["a tenant that is not there", ["servers", "--store", store, "--tenant", "missing"], 3, /no tenant missing/],
-    ["a tuid that is none", ["server", "Cart", "[\"cart\",", ...storeArgs], 2, /invalid tuid/],
+    ["an unknown tenant", ["servers", "--store", store, "--tenant", "missing"], 3, /no tenant missing/],
+    ["an invalid tuid", ["server", "Cart", "[\"cart\",", ...storeArgs], 2, /invalid tuid/],
     ["an empty tuid", ["server", "Cart", "[]", ...storeArgs], 2, /at least one element/],
-    ["a duration that is none", ["servers", "--older-than", "soon", ...storeArgs], 2, /must be a duration/],
-    ["a limit that is none", ["servers", "--limit", "many", ...storeArgs], 2, /limit/],
-    ["a cursor that is none", ["servers", "--cursor", "$(reboot)", ...storeArgs], 2, /must be the cursor of a previous page/],
-    ["a store that says nothing", ["servers", "--store", "me:hunter2@host", "--tenant", "a"], 2, /--store must be/],
-    ["a server that does not answer", ["tenants", "--store", secret], 1, /effect-dgen: /]
+    ["an invalid duration", ["servers", "--older-than", "soon", ...storeArgs], 2, /must be a duration/],
+    ["an invalid limit", ["servers", "--limit", "many", ...storeArgs], 2, /limit/],
+    ["an invalid cursor", ["servers", "--cursor", "$(reboot)", ...storeArgs], 2, /must be the cursor of a previous page/],
+    ["a store string without a scheme", ["servers", "--store", "me:hunter2@host", "--tenant", "a"], 2, /--store must be/],
+    ["an unreachable PostgreSQL server", ["tenants", "--store", secret], 1, /effect-dgen: /]
   ]
   for (const [title, args, code, expectedError] of cases) {
-    it.live(`with ${title} it ends with ${code}, and shows no password`, () =>
+    it.live(`given ${title}, the CLI exits with code ${code} and prints no password`, () =>
       Effect.gen(function*() {
         const result = yield* spawnCli(args, { env: { EFFECT_DGEN_STORE: "", EFFECT_DGEN_TENANT: "" } })
         assert.strictEqual(result.code, code, result.err)
@@ -331,7 +331,7 @@ describe("the program's arguments", () => {
       }), { ...SLOW })
   }
 
-  it.live("help and completions come from the commands", () =>
+  it.live("help and shell completions list the commands, and the vacuum and sql commands run", () =>
     Effect.gen(function*() {
       const help = yield* spawnCli(["--help"])
       assert.strictEqual(help.code, 0)
@@ -372,8 +372,8 @@ describe("the program's arguments", () => {
     }))
 })
 
-describe("what people see", () => {
-  /** A terminal of so many columns. */
+describe("terminal output", () => {
+  /** Returns a fake terminal that is `columns` wide, or a fake pipe if `columns` is undefined. */
   const terminal = (columns: number | undefined) => {
     const texts: Array<string> = []
     return {
@@ -382,7 +382,7 @@ describe("what people see", () => {
     }
   }
 
-  it("fits the terminal, and is whole in a pipe", () => {
+  it("a table is truncated to the terminal width but not in a pipe, and control characters are escaped", () => {
     const rows = [{ name: "x".repeat(200), count: 1_234 }, { name: "日本語", count: 5 }]
     const columns = [["NAME", (row: any) => row.name], ["COUNT", (row: any) => row.count]] as const
     assert.deepStrictEqual(formatTable(rows, columns, 30), [
@@ -396,7 +396,7 @@ describe("what people see", () => {
 
   for (const [answer, isConfirmed] of [["y", true], ["n", false], ["", false]] as const) {
     it.live(
-      `asks before it deletes, and takes ${JSON.stringify(answer)} for ${isConfirmed ? "yes" : "no"}`,
+      `remove-job prompts for confirmation and treats ${JSON.stringify(answer)} as ${isConfirmed ? "yes" : "no"}`,
       () =>
         Effect.gen(function*() {
           const path = ["asked", `${answer}.`]
@@ -427,7 +427,7 @@ describe("what people see", () => {
     )
   }
 
-  it.live("draws how far it has come over itself on a terminal alone", () =>
+  it.live("the check command redraws its progress in place only on a terminal", () =>
     Effect.gen(function*() {
       const args = ["check", "--store", store, "--tenant", "shop/carts"]
       const pipe = terminal(undefined)

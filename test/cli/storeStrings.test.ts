@@ -1,4 +1,4 @@
-/** No store string, wherever it is given, puts its password into any output or error. */
+/** Tests that the password in a store string never appears in output or errors, whichever argument contains it. */
 import { assert, describe, it } from "@effect/vitest"
 import { Cause, ConfigProvider, Effect, Exit, Layer } from "effect"
 import { FoundationDbBackend, PostgresBackend, SqliteBackend, Tenant } from "effect-dgen"
@@ -15,7 +15,7 @@ const store = `sqlite:${filename}`
 
 const createStore = Effect.scoped(Layer.build(Layer.provide(Tenant.layer(["app"]), SqliteBackend.layer({ filename }))))
 
-/** URLs of PostgreSQL in which a lenient parser takes the password, or part of it, for something else. */
+/** PostgreSQL URLs in which a lenient parser would read all or part of the password as another component. */
 const AMBIGUOUS_URLS = [
   "postgres:host=h password=hunter2",
   "postgres:me:hunter2@h/db",
@@ -50,7 +50,7 @@ const INVALID_STORE_STRINGS = [
   "foundationdb:cluster:hunter2@10.0.0.1:4500"
 ]
 
-/** Everything that a failed command wrote, with its error, stack and causes. */
+/** Runs a command that must fail. Returns its output, followed by its error with the stack and causes. */
 const failureOutput = Effect.fnUntraced(function*(args: ReadonlyArray<string>, env: Record<string, string> = {}) {
   const texts: Array<string> = []
   const stream = { write: (text: string) => texts.push(text) }
@@ -66,7 +66,7 @@ const formatFailure = (exit: Exit.Exit<unknown, unknown>): string =>
   Exit.isFailure(exit) ? `${Cause.pretty(exit.cause)}${inspect(Cause.squash(exit.cause), { depth: 10 })}` : ""
 
 describe("store strings", () => {
-  it.effect("a store string that was not understood is never echoed, and creates no file", () =>
+  it.effect("an invalid store string is never echoed and creates no file", () =>
     Effect.gen(function*() {
       yield* createStore
       const files = fs.readdirSync(folder)
@@ -87,7 +87,7 @@ describe("store strings", () => {
       assert.deepStrictEqual(fs.readdirSync(folder), files)
     }))
 
-  it.effect("a store string in the place of another argument is never echoed", () =>
+  it.effect("a store string passed as a different argument is never echoed", () =>
     Effect.gen(function*() {
       yield* createStore
       const storeArgs = ["--store", store, "--tenant", "app"]
@@ -112,7 +112,7 @@ describe("store strings", () => {
       assert.notInclude(yield* failureOutput(["stats", "--store", "postgres://me:a", "hunter2"]), "hunter2")
     }))
 
-  it.effect("the name of a store that was understood leaves out its password", () =>
+  it.effect("the display name of a valid store omits the password", () =>
     Effect.gen(function*() {
       const names = {
         "postgres://me:hunter2@h:5/db": "postgres://me@h:5/db",
@@ -125,7 +125,7 @@ describe("store strings", () => {
       }
     }))
 
-  it.effect("a backend layer rejects a misplaced or ambiguous connection string without repeating it", () =>
+  it.effect("a backend layer rejects a misplaced or ambiguous connection string without echoing it", () =>
     Effect.gen(function*() {
       const url = "postgres://me:hunter2@h/db"
       const layers = [

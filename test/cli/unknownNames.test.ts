@@ -1,4 +1,4 @@
-/** Commands that name something that does not exist. */
+/** Tests commands whose arguments name an object that does not exist. */
 import { assert, describe, it } from "@effect/vitest"
 import { Effect } from "effect"
 import { SqliteBackend } from "effect-dgen"
@@ -24,7 +24,7 @@ const jobCommands = (job: string) => ["job", "requeue-job", "remove-job"].map((c
 const scheduleCommands = (schedule: string) =>
   ["reset", "pause", "resume", "run", "remove"].map((change) => `schedules ${change} ${schedule}`)
 
-/** The name that must be suggested, and the commands that misspell it. */
+/** Returns pairs of the name that the CLI must suggest and the commands that misspell that name. */
 const misspellings = (letter: string): ReadonlyArray<readonly [closest: string, commands: ReadonlyArray<string>]> => [
   [`"llm"`, [
     ...["pause", "resume", "jobs", "schedules", "schedules list"].map((command) => `${command} lmm`),
@@ -45,7 +45,7 @@ const misspellings = (letter: string): ReadonlyArray<readonly [closest: string, 
 ]
 
 describe("unknown names on the command line", () => {
-  it.live("every command rejects an unknown name with exit code 3 before it asks, and changes no row", () => {
+  it.live("every command rejects an unknown name with exit code 3 before prompting, and changes no row", () => {
     const folder = temporaryFolder()
     const filename = path.join(folder, "app.db")
     const store = `sqlite:${filename}`
@@ -73,14 +73,14 @@ describe("unknown names on the command line", () => {
     }).pipe(Effect.provide(SqliteBackend.layer({ filename })))
   })
 
-  it.live("cast does not repeat a payload that is not JSON", () =>
+  it.live("the cast command does not echo a payload that is not valid JSON", () =>
     Effect.map(runFailing(["cast", "Cart", "ada", "Login", `{"pin":hunter2}`]), ({ code, message }) => {
       assert.strictEqual(code, 2)
       assert.include(message, "must be JSON")
       assert.notInclude(message, "hunter2")
     }))
 
-  it.live("a misspelt, empty or foreign SQLite file does not become a store", () =>
+  it.live("the CLI does not initialize a store in a misspelt, empty or unrelated SQLite file", () =>
     Effect.gen(function*() {
       const folder = temporaryFolder()
       const inFolder = (name: string) => path.join(folder, name)

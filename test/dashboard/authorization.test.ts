@@ -1,4 +1,4 @@
-/** What `authorize` sees of a request, and what a requester that it denies can learn or cause. */
+/** Tests the input that `authorize` receives, and that a denied request reveals and changes nothing. */
 import { assert, describe, it } from "@effect/vitest"
 import { Arbitrary, Effect, Layer, Logger, Schema } from "effect"
 import { type Dashboard, DgenServer, Jobs, MemoryBackend, Tenant } from "effect-dgen"
@@ -22,7 +22,7 @@ const recordingAuthorizer = (allows: (access: Dashboard.Access) => boolean) => {
 
 describe("dashboard authorization", () => {
   test(
-    "a parameter that an operation does not use is not shown to authorize",
+    "a parameter that an operation does not use is not passed to authorize",
     Effect.gen(function*() {
       yield* Effect.andThen(cast("Add", "private", ["cart", 1]), seedJobs())
       const byJob = yield* mountDashboard({ authorize: allowLettersOnly })
@@ -46,7 +46,7 @@ describe("dashboard authorization", () => {
   )
 
   test(
-    "a list of one job type or one definition names no other",
+    "a list filtered by job type or definition does not reveal other job types or definitions",
     Effect.gen(function*() {
       yield* Effect.andThen(cast("Add", "private", ["cart", 1]), seedJobs())
       yield* Tenant.transact(Payroll.castTx("Pay", undefined, { tuid: [1] }))
@@ -62,7 +62,7 @@ describe("dashboard authorization", () => {
   )
 
   test(
-    "authorize sees one value for all spellings of an address, and the tag, dead letter or schedule of a change",
+    "authorize receives a normalized tuid, and the tag, dead letter or schedule of a mutation",
     Effect.gen(function*() {
       const { authorize, seen } = recordingAuthorizer(() => false)
       const fetchApp = yield* mountDashboard({ authorize })
@@ -82,7 +82,7 @@ describe("dashboard authorization", () => {
   )
 
   test(
-    "a large body is read only for a requester that may open the page",
+    "a large request body is read only if the requester is authorized to open the page",
     Effect.gen(function*() {
       const fetchApp = yield* mountDashboard({ authorize: ({ request }) => Effect.succeed(request.headers["x-user"] === "me") })
       const send = Effect.fnUntraced(function*(user: string) {

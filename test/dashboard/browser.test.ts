@@ -1,5 +1,5 @@
 // @module-tag slow
-/** The dashboard in a real browser: what people see and do there, and what nobody can make it do. */
+/** Tests the dashboard's views, admin operations, accessibility and security in a real browser. */
 import { assert, describe } from "@effect/vitest"
 import axe from "axe-core"
 import { Deferred, Effect, Layer, Schedule, Schema } from "effect"
@@ -15,7 +15,7 @@ useBrowser()
 const cartSummary = (n: number) =>
   Effect.map(Tenant.transact(Admin.servers.list({ prefix: ["cart", n] })), ({ items }) => items[0])
 
-/** A cart with a dead letter, one with a lock, jobs in each state. */
+/** Creates a cart with a dead letter, a locked cart, and a pending, a finished and a dead job. */
 const seedShop = (note?: string) =>
   Effect.gen(function*() {
     yield* seedStuckCarts(note)
@@ -24,7 +24,7 @@ const seedShop = (note?: string) =>
     yield* until(cartSummary(2), (row) => row?.lock !== undefined && row.queueLength === 2)
   })
 
-/** The views, each with something to see. */
+/** Routes of the dashboard's views, for the data that `seedShop` creates. */
 const VIEWS = [
   "overview",
   "servers",
@@ -36,7 +36,7 @@ const VIEWS = [
 
 const button = (page: Page, name: string | RegExp) => page.getByRole("button", { name })
 
-/** What runs in the page is given as a text: tests have no types of a browser. */
+/** Evaluates an expression in the page. The expression is a string because the tests are compiled without DOM types. */
 const inPage = <A>(page: Page, expression: string) => page.evaluate(expression) as Promise<A>
 
 const waitForView = async (page: Page) => {
@@ -44,12 +44,12 @@ const waitForView = async (page: Page) => {
   await page.getByText("Loading …").first().waitFor({ state: "detached" })
 }
 
-/** Answers the question that is open. */
+/** Clicks a button in the open dialog. */
 const clickDialogButton = (page: Page, name: string) => page.getByRole("dialog").getByRole("button", { name, exact: true }).click()
 
 describe("the dashboard in a browser", () => {
   browserTest(
-    "shows what runs, what is dead and what is locked, and asks nobody else for anything",
+    "the page shows servers, dead letters and dead jobs without console output or requests to other origins",
     Effect.gen(function*() {
       yield* seedShop()
       const { requestedUrls, navigate, origin, page, consoleMessages } = yield* openPage()
@@ -73,7 +73,7 @@ describe("the dashboard in a browser", () => {
   )
 
   browserTest(
-    "pages through 100,000 servers, and finds one among them",
+    "the server list paginates 100,000 servers and finds a server by its tuid",
     Effect.gen(function*() {
       const serverCount = 100_000
       const batchSize = 2_000
@@ -113,7 +113,7 @@ describe("the dashboard in a browser", () => {
   )
 
   browserTest(
-    "pages through the queue and the dead letters of one server, by keyboard, and keeps its place",
+    "a server's queue and dead letters paginate by keyboard and stay on their page after a refresh",
     Effect.gen(function*() {
       const count = 60
       yield* Layer.build(cartHostLayer)
@@ -142,7 +142,7 @@ describe("the dashboard in a browser", () => {
           assert.strictEqual(await pages.getByRole("link", { name: "Next page" }).count(), 0)
           assert.strictEqual(await list(name).getByText(`"${text} 0"`).count(), 0)
         }
-        // the queue's page is still the last one, also after a while
+        // The queue stays on its last page after the dead letters are paged and after a refresh.
         await list("Queue").getByText("\"waits 59\"").first().waitFor({ state: "attached" })
         await page.waitForResponse(/api\/server/)
         await list("Queue").getByText("\"waits 59\"").first().waitFor({ state: "attached" })
@@ -155,7 +155,7 @@ describe("the dashboard in a browser", () => {
   )
 
   browserTest(
-    "requeues a dead letter, after a question",
+    "the page requeues a dead letter only after confirmation",
     Effect.gen(function*() {
       yield* seedShop()
       const { navigate, page } = yield* openPage()
@@ -179,7 +179,7 @@ describe("the dashboard in a browser", () => {
   )
 
   browserTest(
-    "unlocks a server: its message is queued again",
+    "unlocking a server from the page requeues its locked message",
     Effect.gen(function*() {
       yield* seedShop()
       const { navigate, page } = yield* openPage()
@@ -191,13 +191,13 @@ describe("the dashboard in a browser", () => {
         await clickDialogButton(page, "Unlock")
         await page.getByText("Unlocked Cart [\"cart\",2].").waitFor()
       })
-      // it is taken again, and locks again
+      // The host handles the message again, which takes a new lock.
       yield* until(cartSummary(2), (row) => row?.lock === undefined || row.lock.since > since)
     })
   )
 
   browserTest(
-    "kills a server after its question, and not without",
+    "the page kills a server only after confirmation",
     Effect.gen(function*() {
       yield* seedShop()
       const { navigate, page } = yield* openPage()
@@ -221,7 +221,7 @@ describe("the dashboard in a browser", () => {
   )
 
   browserTest(
-    "casts a message that somebody wrote, and says what is wrong with one",
+    "the cast form sends a hand-written message and disables its button for invalid JSON",
     Effect.gen(function*() {
       yield* seedShop()
       const { navigate, page } = yield* openPage()
@@ -240,7 +240,7 @@ describe("the dashboard in a browser", () => {
   )
 
   browserTest(
-    "mends jobs: requeues, removes, pauses and resumes",
+    "the page requeues and removes jobs, and pauses and resumes a job type",
     Effect.gen(function*() {
       yield* seedShop()
       const { navigate, page } = yield* openPage()
@@ -269,7 +269,7 @@ describe("the dashboard in a browser", () => {
   )
 
   browserTest(
-    "shows schedules, and pauses and resets them",
+    "the page lists, pauses, resumes and resets a schedule",
     Effect.gen(function*() {
       yield* Layer.build(Letters.layerCron("daily", { cron: "0 3 * * *", data: () => ({ text: "daily" }) }))
       const { navigate, page } = yield* openPage()
@@ -288,7 +288,7 @@ describe("the dashboard in a browser", () => {
   )
 
   browserTest(
-    "follows what happens by itself, and asks nothing while it is hidden",
+    "the page refreshes automatically and sends no requests while it is hidden",
     Effect.gen(function*() {
       yield* cast("Add", "one", ["cart", 7])
       const { requestedUrls, navigate, page } = yield* openPage()
@@ -323,7 +323,7 @@ describe("the dashboard in a browser", () => {
   )
 
   browserTest(
-    "can be used in a narrow window",
+    "the page is usable in a window 360 pixels wide",
     Effect.gen(function*() {
       yield* seedShop()
       const { navigate, page } = yield* openPage()
@@ -344,7 +344,7 @@ describe("the dashboard in a browser", () => {
   )
 
   browserTest(
-    "can be used by keyboard alone",
+    "the page is usable with only a keyboard",
     Effect.gen(function*() {
       yield* seedShop()
       const { page } = yield* openPage()
@@ -358,7 +358,7 @@ describe("the dashboard in a browser", () => {
           await page.keyboard.press("Tab")
           if ((await focused()).startsWith(wanted)) return
         }
-        assert.fail(`Tab does not lead to ${wanted}`)
+        assert.fail(`pressing Tab never focused ${wanted}`)
       }
       yield* browse(async () => {
         await page.getByRole("link", { name: "[\"cart\",1]" }).waitFor()
@@ -372,7 +372,7 @@ describe("the dashboard in a browser", () => {
         await tabTo("Remove Pay")
         await page.keyboard.press("Enter")
         await page.getByRole("dialog").waitFor()
-        // the way back comes first, and the keyboard stays in the question
+        // The dialog focuses Cancel first and traps the focus.
         assert.strictEqual(await focused(), "Cancel")
         await page.keyboard.press("Tab")
         assert.strictEqual(await focused(), "Remove")
@@ -385,13 +385,13 @@ describe("the dashboard in a browser", () => {
         await page.keyboard.press("Enter")
         await page.getByText("Removed a dead letter").waitFor()
       })
-      // nothing is left of it: it had no state
+      // The server had no state, so it no longer exists once its dead letter is removed.
       assert.isUndefined(yield* cartSummary(1))
     })
   )
 
   browserTest(
-    "has no fault that axe finds, in light and dark, wide and narrow",
+    "the page has no axe violations in light and dark mode, or in wide and narrow windows",
     Effect.gen(function*() {
       yield* seedShop()
       const { navigate, page } = yield* openPage()
@@ -411,10 +411,10 @@ describe("the dashboard in a browser", () => {
         }
         yield* navigate(`server?definition=Cart&tuid=${tuidParam("cart", 1)}`)
         yield* browse(() => button(page, "Kill").click())
-        yield* check(`a question, ${colorScheme}`)
+        yield* check(`confirmation dialog, ${colorScheme}`)
         yield* browse(() => page.keyboard.press("Escape"))
         yield* browse(() => button(page, "Cast").click())
-        yield* check(`a form, ${colorScheme}`)
+        yield* check(`cast form, ${colorScheme}`)
         yield* browse(() => page.keyboard.press("Escape"))
       }
       yield* browse(() => page.setViewportSize({ width: 360, height: 740 }))
@@ -426,7 +426,7 @@ describe("the dashboard in a browser", () => {
   )
 
   browserTest(
-    "shows whatever is stored as text",
+    "the page renders stored HTML as text",
     Effect.gen(function*() {
       yield* Layer.build(cartHostLayer)
       paymentGateway.isUp = false
@@ -478,7 +478,7 @@ describe("the dashboard in a browser", () => {
     })
   )
 
-  /** A page of another origin, on this machine. */
+  /** Serves `html` from another origin on this machine, and records the requests in `received`. */
   const otherOrigin = (html: string, received: Array<http.IncomingMessage> = []) =>
     Effect.acquireRelease(
       Effect.promise(() =>
@@ -494,7 +494,7 @@ describe("the dashboard in a browser", () => {
     )
 
   browserTest(
-    "gives a page of another origin nothing, and does nothing for it",
+    "a page on another origin can neither read data nor run a mutation",
     Effect.gen(function*() {
       yield* seedShop()
       const { origin } = yield* openPage()
@@ -543,7 +543,7 @@ describe("the dashboard in a browser", () => {
       assert.strictEqual(yield* Deferred.await(mutateStatus), 403)
       assert.deepStrictEqual(results, ["blocked", "blocked", "blocked", "blocked"])
       const framed = yield* Effect.retry(
-        // while the answer replaces the page there is no content
+        // `content()` fails while the frame navigates to the response.
         Effect.tryPromise(() => page.frame("frame")?.content() ?? Promise.resolve("")),
         { schedule: Schedule.spaced("50 millis"), times: 100 }
       )
@@ -553,7 +553,7 @@ describe("the dashboard in a browser", () => {
   )
 
   browserTest(
-    "shows nothing for a wrong token, for one that was used, or under another name",
+    "the page shows no data for a wrong token, a used token or a different host name",
     Effect.gen(function*() {
       yield* seedShop()
       const { origin, url } = yield* serve()
@@ -563,7 +563,7 @@ describe("the dashboard in a browser", () => {
       const signedIn = browse(() => page.getByText("shop / live").waitFor())
       yield* Effect.andThen(open(`${origin}/#token=wrong`), denied)
       assert.strictEqual(yield* open(url.replace("127.0.0.1", "rebound.test")), 403)
-      // the token was not used up by that, and works when it is pasted into an open tab
+      // The rejected request did not consume the token, which also works when pasted into an open tab.
       yield* Effect.andThen(open(origin), denied)
       yield* Effect.andThen(open(url), signedIn)
       assert.notInclude(page.url(), "token")
@@ -574,7 +574,7 @@ describe("the dashboard in a browser", () => {
   )
 
   browserTest(
-    "what another port of the same host receives from the browser opens nothing, and the session survives reloads",
+    "another port on the same host receives no credentials from the browser, and the session survives reloads",
     Effect.gen(function*() {
       yield* seedShop()
       const { navigate, origin, page, url } = yield* openPage()
@@ -606,7 +606,7 @@ describe("the dashboard in a browser", () => {
   )
 
   browserTest(
-    "with readOnly has nothing to press, and the server refuses what a script asks for all the same",
+    "with readOnly, the page has no mutation buttons and the HTTP server rejects a scripted mutation",
     Effect.gen(function*() {
       yield* seedShop()
       const { navigate, page } = yield* openPage({ readOnly: true })

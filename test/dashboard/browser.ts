@@ -1,6 +1,6 @@
 /**
- * A browser for tests: one of a file, a page of its own for each test. What a page says on its console, and whom it asks,
- * is kept: a page of the dashboard says nothing, and asks nobody but its server.
+ * Browser fixtures: one Chromium instance per test file and a new page per test. Each page records its console messages
+ * and requests, so that tests can assert that the dashboard logs nothing and contacts only its own origin.
  */
 import { it } from "@effect/vitest"
 import { Effect, Layer, Logger } from "effect"
@@ -22,7 +22,7 @@ const CHROMIUM_ARGS = [
   "--disable-background-networking",
   "--disable-component-update",
   "--disable-sync",
-  // a name that somebody points at this machine
+  // Simulates DNS rebinding: an attacker's host name that resolves to this machine.
   "--host-resolver-rules=MAP rebound.test 127.0.0.1"
 ]
 
@@ -30,7 +30,7 @@ const skipReason = whyNoBrowser()
 
 let context: BrowserContext | undefined
 
-/** Starts the browser before the tests of a file, and ends it after them. */
+/** Starts the browser before the tests of a file and closes it after them. */
 export const useBrowser = (): void => {
   if (skipReason !== undefined) return
   const profile = fs.mkdtempSync(path.join(os.tmpdir(), "effect-dgen-chromium-"))
@@ -45,7 +45,7 @@ export const useBrowser = (): void => {
   })
 }
 
-/** A test that needs a browser; without one it is skipped, and says why. */
+/** Defines a test that needs a browser. If none is available, skips the test and adds the reason to its title. */
 export const browserTest = (title: string, body: Effect.Effect<void, unknown, DashboardTestServices>) =>
   skipReason === undefined
     ? it.live(title, () =>
@@ -56,10 +56,10 @@ export const browserTest = (title: string, body: Effect.Effect<void, unknown, Da
       ))
     : it.skip(`${title}: ${skipReason}`, () => {})
 
-/** Does something with the browser. */
+/** Runs Playwright calls as an effect. */
 export const browse = <A>(use: () => Promise<A>) => Effect.promise(use)
 
-/** A page, with what it has said and whom it has asked. */
+/** A page with its recorded console messages and request URLs. */
 export interface RecordedPage {
   readonly page: Page
   readonly consoleMessages: Array<string>
@@ -79,7 +79,7 @@ export const newPage = Effect.acquireRelease(
   ({ page }) => browse(() => page.close())
 )
 
-/** A dashboard of the test's tenant, open in a page that has exchanged the token. */
+/** Serves the dashboard of the test's tenant and opens it in a new, signed-in page. */
 export const openPage = (options: ServeOptions = {}) =>
   Effect.gen(function*() {
     const served = yield* serve(options)

@@ -1,4 +1,4 @@
-/** Who may ask, and what is answered: the dashboard over HTTP, without a browser. */
+/** Tests the dashboard's access control and responses over HTTP, without a browser. */
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Exit, Fiber, Layer, Scope } from "effect"
 import { Admin, Backend, BackendError, type Dashboard, MemoryBackend, Tenant } from "effect-dgen"
@@ -26,7 +26,7 @@ import {
 const QUERY_PATHS = ["about", "overview", "servers", `server?definition=Cart&tuid=${tuidParam("cart", 1)}`, "jobs", "schedules"]
 const ASSET_PATHS = ["", "index.html", "app.js", "style.css", "icon.svg"]
 
-/** Every change that can be asked for. */
+/** Request bodies for the dashboard's mutations. */
 const MUTATIONS = [
   { operation: "requeue", definition: "Cart", tuid: "[\"cart\",1]", id: "00" },
   { operation: "requeue", definition: "Cart", tuid: "[\"cart\",1]", all: true },
@@ -47,7 +47,7 @@ const MUTATIONS = [
   { operation: "run-schedule", type: "\"letters\"", name: "daily" }
 ]
 
-/** All that a tenant holds, as far as the tests look: what no refused request may change. */
+/** Reads the tenant's rows with non-empty values, as hex. A rejected request must not change them. */
 const tenantSnapshot = Effect.gen(function*() {
   const tenant = yield* CurrentTenant
   const backend = yield* Backend.Backend
@@ -62,15 +62,15 @@ const tenantSnapshot = Effect.gen(function*() {
   )
 })
 
-/** Carts that nobody hosts, so that nothing changes but by requests. */
+/** Creates carts and jobs without a host or worker, so that only requests can change the store. */
 const seedStaticData = Effect.andThen(
   Effect.forEach([1, 2], (n) => cast("Add", "queued", ["cart", n]), { discard: true }),
   seedJobs()
 )
 
-describe("the gate of a dashboard", () => {
+describe("the dashboard's HTTP server", () => {
   test(
-    "the dashboard of the command line returns no data and changes nothing without the session header",
+    "the CLI dashboard returns no data and changes nothing without the session header",
     Effect.gen(function*() {
       yield* seedStaticData
       const { origin, url } = yield* serve()
@@ -120,7 +120,7 @@ describe("the gate of a dashboard", () => {
   )
 
   test(
-    "the dashboard of the command line answers no malformed request of a stranger with a server error",
+    "the CLI dashboard never responds to a malformed unauthenticated request with a 5xx status",
     Effect.gen(function*() {
       const { origin } = yield* serve()
       const paths = [
@@ -148,7 +148,7 @@ describe("the gate of a dashboard", () => {
   )
 
   test(
-    "takes no other Host than what was bound",
+    "the dashboard rejects a Host header that differs from its bound address",
     Effect.gen(function*() {
       const { authorization, origin } = yield* serveAndSignIn()
       const { port } = new URL(origin)
@@ -171,14 +171,14 @@ describe("the gate of a dashboard", () => {
         const headers = { authorization, host, ...MUTATION_HEADERS }
         assert.strictEqual((yield* httpRequest(origin, "/api/mutate", { method: "POST", body, headers })).status, 403)
       }
-      // as a proxy is asked
+      // An absolute URL as the request target, as sent to a proxy.
       assert.strictEqual((yield* httpRequest(origin, `${origin}/api/about`, { headers: { authorization } })).status, 400)
       assert.strictEqual((yield* httpRequest(origin, "/api/about", { headers: { authorization } })).status, 200)
     })
   )
 
   test(
-    "refuses what a page of another origin asks for, with the session header too",
+    "the dashboard rejects cross-origin requests even with a valid session header",
     Effect.gen(function*() {
       yield* seedStaticData
       const { query, mutate, origin } = yield* serveAndSignIn()
@@ -188,7 +188,7 @@ describe("the gate of a dashboard", () => {
         { origin: "null" },
         { origin: origin.replace(/\d+$/, "1") },
         { "sec-fetch-site": "cross-site" },
-        // another port of this machine
+        // Another port on this machine.
         { "sec-fetch-site": "same-site" },
         { "sec-fetch-site": "cross-site", "sec-fetch-mode": "navigate" }
       ]
@@ -202,7 +202,7 @@ describe("the gate of a dashboard", () => {
   )
 
   test(
-    "changes nothing without the header that no form can send",
+    "the dashboard rejects a mutation without the custom header and the JSON content type",
     Effect.gen(function*() {
       yield* seedStaticData
       const { authorization, mutate, origin } = yield* serveAndSignIn()
@@ -221,7 +221,7 @@ describe("the gate of a dashboard", () => {
   )
 
   test(
-    "with readOnly changes nothing, and shows all",
+    "with readOnly, the dashboard rejects every mutation and serves every query",
     Effect.gen(function*() {
       yield* seedStaticData
       const { query, mutate } = yield* serveAndSignIn({ readOnly: true })
@@ -238,7 +238,7 @@ describe("the gate of a dashboard", () => {
   )
 
   test(
-    "lets nobody embed the page, keep an answer, or run what is stored",
+    "the dashboard's response headers forbid framing, caching and inline scripts",
     Effect.gen(function*() {
       const { authorization, origin } = yield* serveAndSignIn()
       for (
@@ -266,7 +266,7 @@ describe("the gate of a dashboard", () => {
   )
 
   test(
-    "refuses what makes no sense, and says what it is",
+    "the dashboard rejects invalid, oversized and unknown requests with 400, 413 and 404",
     Effect.gen(function*() {
       const { authorization, query, mutate, origin } = yield* serveAndSignIn()
       for (
@@ -301,7 +301,7 @@ describe("the gate of a dashboard", () => {
   )
 
   test(
-    "shows nothing that is redacted, nor what a store says of itself",
+    "the dashboard does not reveal redacted values",
     Effect.gen(function*() {
       yield* seedStuckCarts()
       const { query } = yield* serveAndSignIn({ values: true })
@@ -320,7 +320,7 @@ describe("the gate of a dashboard", () => {
   )
 
   test(
-    "says that a store fails, and not with which words",
+    "the dashboard reports a store failure as 503 without the store's error message",
     Effect.gen(function*() {
       const message = "postgres://app:hunter2@db.internal/shop is damaged"
       const failure = new BackendError.BackendError({ reason: new BackendError.Corrupt({ message }) })
@@ -335,9 +335,9 @@ describe("the gate of a dashboard", () => {
     })
   )
 
-  it.effect("says that a store does not answer, before a browser gives up", () =>
+  it.effect("the dashboard responds with 504 when the store stays unavailable", () =>
     Effect.gen(function*() {
-      const unavailable = new BackendError.BackendError({ reason: new BackendError.Unavailable({ message: "it is away" }) })
+      const unavailable = new BackendError.BackendError({ reason: new BackendError.Unavailable({ message: "connection refused" }) })
       const { authorization, origin } = yield* serveAndSignIn({ begin: Effect.fail(unavailable) })
       for (const path of QUERY_PATHS.filter((route) => route !== "about")) {
         const response = yield* Effect.forkChild(httpRequest(origin, `/api/${path}`, { headers: { authorization } }))
@@ -349,7 +349,7 @@ describe("the gate of a dashboard", () => {
     }).pipe(Effect.scoped, Effect.provide(Tenant.layer(["shop"]).pipe(Layer.provide(MemoryBackend.layer)))))
 
   test(
-    "ends with its scope, and says when its port is taken",
+    "the dashboard fails with ServeFailed if its port is in use, and frees the port when its scope closes",
     Effect.gen(function*() {
       const scope = yield* Scope.fork(yield* Effect.scope)
       const { origin } = yield* Effect.provideService(serve(), Scope.Scope, scope)
@@ -366,7 +366,7 @@ describe("the gate of a dashboard", () => {
 
 describe("Dashboard.layer", () => {
   test(
-    "asks authorize about each request, with tenant, server, jobs and operation",
+    "Dashboard.layer calls authorize for each request with the tenant, server, job and operation",
     Effect.gen(function*() {
       yield* seedStaticData
       const seen: Array<Dashboard.Access> = []
@@ -412,7 +412,7 @@ describe("Dashboard.layer", () => {
   )
 
   test(
-    "takes an authorize that fails, dies, or answers anything else for a no",
+    "Dashboard.layer denies a request when authorize fails, dies or returns anything but true",
     Effect.gen(function*() {
       const authorizers: ReadonlyArray<() => Effect.Effect<any, unknown>> = [
         () => Effect.fail("no"),
@@ -433,7 +433,7 @@ describe("Dashboard.layer", () => {
   )
 
   test(
-    "gives authorize what it requires, and the request",
+    "Dashboard.layer provides the HTTP request to authorize as a service",
     Effect.gen(function*() {
       const fetchApp = yield* mountDashboard({
         path: "/admin/dgen/",
@@ -446,7 +446,7 @@ describe("Dashboard.layer", () => {
   )
 
   test(
-    "asks authorize in the span of its request, not in that of the layer's building",
+    "authorize runs in the request's span, not in the span that built the layer",
     Effect.gen(function*() {
       const spans: Array<string> = []
       const authorize = () => Effect.map(Effect.currentSpan, ({ name }) => spans.push(name) > 0)
@@ -457,7 +457,7 @@ describe("Dashboard.layer", () => {
   )
 
   test(
-    "keeps readOnly, other origins and other hosts out, whatever authorize says",
+    "Dashboard.layer enforces readOnly and the origin and host checks even when authorize allows a request",
     Effect.gen(function*() {
       yield* seedStaticData
       const fetchApp = yield* mountDashboard({ authorize: () => Effect.succeed(true), readOnly: true, hosts: ["Shop.example"] })
@@ -472,7 +472,7 @@ describe("Dashboard.layer", () => {
       assert.strictEqual((yield* listServers({})).status, 200)
       assert.strictEqual((yield* listServers({ host: "rebound.example" })).status, 403)
       assert.strictEqual((yield* listServers({ origin: "http://shop.example" })).status, 200)
-      // the way in by a link from elsewhere is the page alone
+      // A cross-site link can open the page, but not the API.
       const link = { "sec-fetch-site": "cross-site", "sec-fetch-mode": "navigate" }
       assert.strictEqual((yield* fetchApp("/dgen/", { headers: link })).status, 200)
       assert.strictEqual((yield* listServers(link)).status, 403)

@@ -1,4 +1,7 @@
-/** What the overview is measured from, on virtual time: rounds while somebody looks, and nothing while nobody does. */
+/**
+ * Tests the sampler behind the dashboard's overview, on virtual time. It samples only while the overview is being
+ * requested.
+ */
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Fiber, Layer, Logger, Schema } from "effect"
 import { BackendError, DgenServer, DgenQueue, MemoryBackend, Tenant } from "effect-dgen"
@@ -8,7 +11,7 @@ import * as Sampler from "../../src/internal/tools/dashboard/sampler.ts"
 import { idle } from "../support/idle.ts"
 import { Cart, Letters } from "./support.ts"
 
-/** Not hosted: only the queues of started servers count their consumed messages. */
+/** A started server, because only the queues of started servers count their consumed messages. */
 class Scanner extends DgenServer.Service<Scanner>()("Scanner", {
   state: Schema.Struct({}),
   messages: { Scan: DgenServer.cast() }
@@ -19,7 +22,7 @@ const scannerBehaviour = Scanner.behaviour({
   handlers: { Scan: (_, state) => DgenServer.noReply(state) }
 })
 
-/** The measuring of a tenant whose transactions are counted, and fail while `failure` is set. */
+/** Creates a sampler whose transactions are counted, and fail while `store.failure` is set. */
 const instrumentedSampler = Effect.gen(function*() {
   const tenant = yield* CurrentTenant
   const store = { transactions: 0, failure: undefined as BackendError.BackendError | undefined }
@@ -34,7 +37,7 @@ const instrumentedSampler = Effect.gen(function*() {
   return { measuring: sampler, store }
 })
 
-/** Time passes, a second at a time, with all that has to be done in it. */
+/** Advances the test clock one second at a time, and runs all pending work after each step. */
 const advanceSeconds = (seconds: number) =>
   Effect.forEach(
     Array.from({ length: seconds }),
@@ -50,9 +53,9 @@ const test = (title: string, body: Effect.Effect<void, unknown, any>) =>
       Effect.provide(Logger.layer([]))
     ) as Effect.Effect<void, unknown>)
 
-describe("the measuring of a dashboard", () => {
+describe("the dashboard's sampler", () => {
   test(
-    "reads nothing before somebody looks, and some time after the last look nothing any more",
+    "the sampler reads nothing before the first request, and stops some time after the last request",
     Effect.gen(function*() {
       const { measuring: sampler, store } = yield* instrumentedSampler
       yield* advanceSeconds(120)
@@ -65,7 +68,7 @@ describe("the measuring of a dashboard", () => {
       const countWhenIdle = store.transactions
       yield* advanceSeconds(600)
       assert.strictEqual(store.transactions, countWhenIdle)
-      // and begins again, with a fresh round
+      // The next request restarts sampling and gets a fresh sample.
       const { now } = yield* sampler.overview
       assert.isAbove(store.transactions, countWhenIdle)
       const { history } = yield* sampler.overview
@@ -74,7 +77,7 @@ describe("the measuring of a dashboard", () => {
   )
 
   test(
-    "is the same work however many look",
+    "concurrent overview requests cause no additional transactions",
     Effect.gen(function*() {
       const { measuring: sampler, store } = yield* instrumentedSampler
       yield* sampler.overview
@@ -85,7 +88,7 @@ describe("the measuring of a dashboard", () => {
   )
 
   test(
-    "says what waits, how old it is, and how fast it is taken",
+    "the overview reports the number of queued messages, their age and the throughput",
     Effect.gen(function*() {
       const { measuring: sampler } = yield* instrumentedSampler
       yield* TestClock.setTime(1_000_000)
@@ -110,7 +113,7 @@ describe("the measuring of a dashboard", () => {
         until: ({ history }) => history.at.length > before,
         times: 10
       })
-      // two taken off the queue of a started one in two seconds
+      // Two messages were consumed from a started server's queue in two seconds.
       assert.strictEqual(second.history.perSecond.at(-1), 1)
       assert.strictEqual(second.history.waiting.at(-1), 2)
       assert.strictEqual(second.history.jobsPerSecond.at(-1), 0.5)
@@ -119,7 +122,7 @@ describe("the measuring of a dashboard", () => {
   )
 
   test(
-    "looks at many servers page by page, and says of how many its figures are",
+    "the sampler scans many servers page by page and reports how many it has scanned",
     Effect.gen(function*() {
       const serverCount = 2_500
       yield* TestClock.setTime(1_000_000)
@@ -140,7 +143,7 @@ describe("the measuring of a dashboard", () => {
       })
       assert.strictEqual(complete.scanned, serverCount)
       assert.strictEqual(complete.definitions[0]!.waiting, serverCount)
-      // bounded, whatever there is
+      // The list of stuck servers is bounded, however many are stuck.
       const { stuck, stuckCount } = yield* Effect.repeat(Effect.andThen(advanceSeconds(1), sampler.overview), {
         until: ({ stuckCount }) => stuckCount === serverCount,
         times: 200
@@ -151,7 +154,7 @@ describe("the measuring of a dashboard", () => {
   )
 
   test(
-    "tells of a round that failed, and goes on",
+    "the sampler reports a failed sample and then continues sampling",
     Effect.gen(function*() {
       const { measuring: sampler, store } = yield* instrumentedSampler
       yield* sampler.overview
@@ -166,7 +169,7 @@ describe("the measuring of a dashboard", () => {
   )
 
   test(
-    "keeps ten minutes of measurements",
+    "the sampler retains ten minutes of history",
     Effect.gen(function*() {
       const { measuring: sampler } = yield* instrumentedSampler
       const poller = yield* Effect.forkChild(

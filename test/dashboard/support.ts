@@ -1,6 +1,6 @@
 /**
- * What the tests of the dashboard share: a shop of carts, with letters as jobs, a dashboard that is served for it, and
- * requests exactly as they are written, `Host` included.
+ * Shared fixtures for the dashboard tests: a `Cart` server, a `letters` job type, helpers that serve a dashboard for
+ * them, and an HTTP client that sends requests verbatim, including the `Host` header.
  */
 import { it } from "@effect/vitest"
 import { DateTime, Effect, Layer, Logger, Redacted, Schedule, Schema, type Scope } from "effect"
@@ -20,9 +20,9 @@ export class Cart extends DgenServer.Service<Cart>()("Cart", {
   state: CartState,
   messages: {
     Add: DgenServer.cast({ payload }),
-    /** Dies until a test mends it. */
+    /** Crashes unless `paymentGateway.isUp` is set. */
     Pay: DgenServer.cast({ payload }),
-    /** Takes the lock, and keeps it. */
+    /** Takes the lock and never releases it. */
     Check: DgenServer.cast({ payload, locks: true })
   }
 }) {}
@@ -41,7 +41,9 @@ const behaviour = Cart.behaviour({
   }
 })
 
-/** Hosts the carts: three attempts, and a lock that is kept. */
+/**
+ * Hosts the carts. A message is dead-lettered after two failed delivery attempts, and the locked handler never returns.
+ */
 export const cartHostLayer = Cart.layerHost(behaviour, {
   deadLetterThreshold: 2,
   lockTimeout: "1 hour",
@@ -51,7 +53,7 @@ export const cartHostLayer = Cart.layerHost(behaviour, {
 
 export const Letters = Jobs.make("letters", { data: Schema.Struct({ text: Schema.String }), maxAttempts: 1 })
 
-/** What makes trouble for a page that takes it for markup. */
+/** A string that runs scripts and injects elements if a page renders it as HTML. */
 export const XSS_PAYLOAD =
   `<img src=x onerror="window.injected=1"><script>window.injected=2</script><b id="injected">"'&lt;\u202e</b>{{constructor}}`
 
@@ -64,7 +66,7 @@ export type DashboardTestServices = Tenant.Tenant | Backend.Backend | Scope.Scop
 
 let tenantCount = 0
 
-/** Makes tests, each on a store of its own in memory, or in a tenant of its own on the given store. */
+/** Defines a test that runs on a new in-memory store, or in a new tenant of `backend` if one is given. */
 export const test = (
   title: string,
   body: Effect.Effect<void, unknown, DashboardTestServices>,
@@ -85,7 +87,7 @@ export interface ServeOptions {
   readonly readOnly?: boolean
   readonly values?: boolean
   readonly port?: number
-  /** How its transactions begin, in place of the store's own way. */
+  /** Replaces the backend's `begin` for the dashboard's transactions. */
   readonly begin?: Backend.Backend["Service"]["begin"]
 }
 
@@ -114,7 +116,7 @@ export interface TestResponse {
   readonly json: any
 }
 
-/** A request as it is written, whatever a browser would make of it. */
+/** Sends an HTTP request verbatim, including headers and paths that a browser would reject or normalize. */
 export const httpRequest = (origin: string, path: string, { body, headers, method = "GET" }: TestRequestOptions = {}) =>
   Effect.promise(() =>
     new Promise<TestResponse>((resolve, reject) => {
@@ -138,7 +140,7 @@ export const httpRequest = (origin: string, path: string, { body, headers, metho
     })
   )
 
-/** Offers a token to a dashboard, as its page does. */
+/** Exchanges a token for a session secret, as the dashboard's page does. */
 export const exchangeToken = (origin: string, token: string) =>
   httpRequest(origin, "/api/session", { method: "POST", headers: { ...MUTATION_HEADERS, authorization: `Bearer ${token}` } })
 
@@ -149,7 +151,7 @@ export const signIn = (url: string) => Effect.map(exchangeToken(url, extractToke
 
 export const MUTATION_HEADERS = { "content-type": "application/json", "x-effect-dgen": "dashboard" }
 
-/** A dashboard that somebody has opened. */
+/** Serves a dashboard and signs in. Succeeds with functions that send authenticated queries and mutations. */
 export const serveAndSignIn = (options: ServeOptions = {}) =>
   Effect.gen(function*() {
     const { origin, url } = yield* serve(options)
@@ -187,10 +189,10 @@ export const mountDashboard = <E, R>(options: Dashboard.Options<E, R>) =>
       )
   })
 
-/** A tuid as the page names it. */
+/** Encodes a tuid as a query parameter. */
 export const tuidParam = (...tuid: ReadonlyArray<unknown>) => encodeURIComponent(JSON.stringify(tuid))
 
-/** A cart with a dead letter, and one with a lock, each with what hosts it. */
+/** Starts the cart host and sends messages that leave cart 1 with a dead letter and cart 2 locked. */
 export const seedStuckCarts = (note = "first") =>
   Effect.gen(function*() {
     paymentGateway.isUp = false
@@ -201,7 +203,7 @@ export const seedStuckCarts = (note = "first") =>
     yield* cast("Add", note, ["cart", 2])
   })
 
-/** Jobs in each state, and a schedule. */
+/** Creates a dead, a finished and a pending job. */
 export const seedJobs = (note = "first") =>
   Effect.gen(function*() {
     yield* Tenant.transact(Effect.gen(function*() {
