@@ -114,7 +114,7 @@ const check = Command.make(
     else if (out.isTTY !== true) yield* writeNote(summary)
     else yield* writeLine(summary)
     if (problems > 0) {
-      return yield* new CheckFailed({ message: `problems found: ${problems}. See docs/OPERATING.md for how to repair them` })
+      return yield* new CheckFailed({ message: `problems found: ${problems}. See docs/TROUBLESHOOTING.md for how to repair them` })
     }
     if (!options.json) yield* writeLine("no problems found")
   })
