@@ -6,6 +6,7 @@ import * as path from "node:path"
 import { promisify } from "node:util"
 import { afterAll, assert, beforeAll, describe, it } from "vitest"
 import { temporaryFolder } from "../support/temporary.ts"
+import { anchorLinks, headingAnchors } from "./anchors.ts"
 import {
   type Block,
   comparing,
@@ -241,4 +242,28 @@ describe("links", () => {
       assert.deepStrictEqual(missing, [])
     })
   }
+})
+
+describe("link anchors", () => {
+  for (const file of markdown) {
+    it(`every anchor that ${file} links to matches a heading`, () => {
+      const broken = anchorLinks(read(file)).filter(({ anchor, target }) => {
+        const targetFile = target === "" ? file : path.join(path.dirname(file), target)
+        return !fs.existsSync(path.join(root, targetFile)) || !headingAnchors(read(targetFile)).includes(anchor)
+      })
+      assert.deepStrictEqual(broken.map(({ anchor, target }) => `${target}#${anchor}`), [])
+    })
+  }
+
+  it("heading anchors follow GitHub's rules", () => {
+    const document = "# 1. Use `max_size`, _not_ [this](a.md)!\n## A & B\n```sh\n# comment\n```\n## Setup\n### Setup\n"
+    assert.deepStrictEqual(headingAnchors(document), ["1-use-max_size-not-this", "a--b", "setup", "setup-1"])
+  })
+
+  it("anchor links are found within and between documents, but not in external URLs", () => {
+    assert.deepStrictEqual(anchorLinks("[a](#one) [b](../B.md#two) [c](https://example.com/C.md#three) [d](D.md)"), [
+      { target: "", anchor: "one" },
+      { target: "../B.md", anchor: "two" }
+    ])
+  })
 })
