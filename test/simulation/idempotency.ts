@@ -236,7 +236,7 @@ export const settle = (world: World, observed: Observations, isHosted: boolean) 
       }
       const read = (kind: string) => Tenant.transact(Transaction.getRange([kind]))
       const [effects, requested] = yield* Effect.all([read("effect"), read("requested")])
-      const storedResults: Array<readonly [key: string, answer: string]> = []
+      const storedResults: Array<readonly [key: string, reply: string]> = []
       for (const key of observed.replies.keys()) {
         const i = Number(key.split("-")[1])
         const result = yield* (yield* makeClient(isHosted, i % ACCOUNT_COUNT)).result(key)
@@ -257,7 +257,7 @@ export const settle = (world: World, observed: Observations, isHosted: boolean) 
         counts: yield* counts,
         effects: effects.flatMap(({ key, value }) => Array.from({ length: decodeInt32(value) }, () => key[1] as string)),
         requested: new Map(requested.map(({ key, value }) => [`account ${key[1]}`, decodeInt32(value)])),
-        kept: storedResults,
+        storedResults,
         left: outboxRows.length
       }
     }).pipe(Effect.provide(tenant))
@@ -275,7 +275,7 @@ export const check = (observed: Observations, final: Effect.Success<ReturnType<t
     if (!effects.has(key)) problems.push(`${key} was acknowledged but had no effect`)
   }
   for (const key of effects) if (key.startsWith("Poison")) problems.push(`${key} took effect although its handler always crashes`)
-  for (const [key, reply] of final.kept) {
+  for (const [key, reply] of final.storedResults) {
     if (!observed.replies.get(key)!.has(reply)) problems.push(`the stored result of ${key} is ${reply}, which no caller received`)
   }
   const { dead, pending, running } = final.counts
