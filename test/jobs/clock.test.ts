@@ -20,11 +20,11 @@ const timed = (
 ) =>
   it.effect(title, () =>
     Effect.flatMap(Clock.Clock, (clock) => {
-      const { set, shown } = setClock(clock)
+      const { set, offsetClock } = setClock(clock)
       return test(set).pipe(
         Effect.scoped,
         Effect.provide(Tenant.layer(["clock"]).pipe(Layer.provideMerge(backend))),
-        Effect.provideService(Clock.Clock, shown)
+        Effect.provideService(Clock.Clock, offsetClock)
       )
     }).pipe(Effect.provide(Logger.layer([]))))
 

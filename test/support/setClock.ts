@@ -14,9 +14,9 @@ export const setClock = (clock: Clock.Clock, set = { aheadMillis: 0 }) => {
     currentTimeNanosUnsafe: nanos,
     currentTimeNanos: Effect.sync(nanos)
   }
-  return { set, shown: offsetClock }
+  return { set, offsetClock }
 }
 
 /** Runs a program with a wall clock that is ahead by the current value of `offset.aheadMillis`. */
 export const withClockOffset = <A, E, R>(offset: { aheadMillis: number }, program: Effect.Effect<A, E, R>) =>
-  Effect.flatMap(Clock.Clock, (clock) => Effect.provideService(program, Clock.Clock, setClock(clock, offset).shown))
+  Effect.flatMap(Clock.Clock, (clock) => Effect.provideService(program, Clock.Clock, setClock(clock, offset).offsetClock))

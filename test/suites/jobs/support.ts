@@ -55,8 +55,8 @@ export const harness = (backend: BackendLayer) => {
     ) =>
       it.live(title, () =>
         Clock.clockWith((clock) => {
-          const { set, shown } = setClock(clock)
-          return Effect.provideService(run(test(set)), Clock.Clock, shown)
+          const { set, offsetClock } = setClock(clock)
+          return Effect.provideService(run(test(set)), Clock.Clock, offsetClock)
         }).pipe(withManualTime(startMillis)))
   }
 }
