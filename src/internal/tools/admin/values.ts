@@ -31,7 +31,7 @@ export type Value =
 export const REDACTED = "<redacted>"
 
 /** The reason given for hiding a value whose definition has no manifest. */
-export const NO_MANIFEST = "its definition has no manifest, so it may contain secrets. Set the values option to show it"
+export const NO_MANIFEST = "its definition has no manifest, so it may contain secrets. Pass the values option (--values) to show it"
 
 const NOT_DESCRIBED = "the manifest of its definition does not describe it. Run the application version that wrote it"
 

@@ -127,7 +127,7 @@ const jobSelection = {
   ...Arguments.tenantFlags,
   type: Arguments.type,
   id: Argument.String("id").pipe(Argument.withDescription("Id of a job"), Argument.optional),
-  all: Arguments.flag("all", "All jobs of the type"),
+  all: Arguments.flag("all", "Select all dead jobs (requeue-job) or all jobs (remove-job) of the type"),
   state
 }
 
@@ -234,6 +234,8 @@ const SCHEDULE_OPERATIONS = {
   remove: Admin.schedules.remove
 } as const
 
+const SCHEDULE_RESULTS = { reset: "reset", pause: "paused", resume: "resumed", run: "run requested", remove: "removed" }
+
 const isScheduleOperation = (word: string): word is keyof typeof SCHEDULE_OPERATIONS => Object.hasOwn(SCHEDULE_OPERATIONS, word)
 
 const schedules = Command.make(
@@ -261,7 +263,7 @@ const schedules = Command.make(
         : `Reset ${schedule}, and drop its missed occurrences and requested runs?`
       const deletes = word === "remove" || word === "reset"
       yield* inTenant(options, deletes ? deleteWithConfirmation(question, options.yes, change) : Tenant.transact(change))
-      return yield* printResult(options.json, `${word}: ${name}`, { [word]: name })
+      return yield* printResult(options.json, `${schedule}: ${SCHEDULE_RESULTS[word]}`, { [word]: name })
     }
     const typeFilter = word === "list" ? type : word
     if (options.words.length > (word === "list" ? 2 : 1)) return yield* failUsage("schedules takes at most one job type")
