@@ -35,10 +35,10 @@ class Money {
   }
 }
 
-const converted = <A, B>(from: Schema.Codec<A, any>, to: Schema.Codec<B>, decode: (a: A) => B, encode: (b: B) => A) =>
+const transformSchema = <A, B>(from: Schema.Codec<A, any>, to: Schema.Codec<B>, decode: (a: A) => B, encode: (b: B) => A) =>
   from.pipe(Schema.decodeTo(to, SchemaTransformation.transform({ decode, encode })))
 
-const Cents = converted(Schema.Int, Schema.instanceOf(Money), (cents) => new Money(cents), (money) => money.toCents())
+const Cents = transformSchema(Schema.Int, Schema.instanceOf(Money), (cents) => new Money(cents), (money) => money.toCents())
 
 /** A schema, and a generator of its values. The values are few, so that equal ones are frequent. */
 interface Generated {
@@ -117,7 +117,7 @@ describe("idempotency fingerprints", () => {
             const isEqual = Equal.equals(a.value, b.value)
             pairs[isEqual ? "equal" : "different"]++
             if (isEqual === (a.fingerprint === b.fingerprint)) continue
-            const shown = [a, b].map((one) => JSON.stringify(getCodec(schema).encode(one.value)))
+            const shown = [a, b].map((item) => JSON.stringify(getCodec(schema).encode(item.value)))
             assert.fail(`${isEqual ? "two fingerprints for equal" : "one fingerprint for different"} values: ${shown}`)
           }
         }
@@ -125,7 +125,7 @@ describe("idempotency fingerprints", () => {
       assert.isAbove(Math.min(pairs.equal, pairs.different), 1_000)
     }).pipe(Random.withSeed(seed)))
 
-  const SetFromArray = converted(
+  const SetFromArray = transformSchema(
     Schema.Array(Schema.String),
     Schema.ReadonlySet(Schema.String),
     (items) => new Set(items),
@@ -134,25 +134,25 @@ describe("idempotency fingerprints", () => {
   const WithDefault = Schema.Struct({ n: Schema.Int.pipe(Schema.withDecodingDefaultKey(Effect.succeed(1))) })
   const Wallet = Schema.Struct({ money: Cents, tags: Schema.ReadonlySet(Schema.String) })
   /** Only the enclosing struct can encode the instance. */
-  const Wrapped = converted(
+  const Wrapped = transformSchema(
     Schema.Int,
     Schema.Struct({ money: Schema.instanceOf(Money) }),
     (cents) => ({ money: new Money(cents) }),
     ({ money }) => money.toCents()
   )
-  const Cyclic = converted(Schema.Int, Schema.Unknown, (n) => {
+  const Cyclic = transformSchema(Schema.Int, Schema.Unknown, (n) => {
     const node: Record<string, unknown> = { n }
     return Object.assign(node, { self: node })
   }, (node: any) => node.n)
-  const Lossy = converted(Schema.Int, Schema.Int, (n) => n, () => 0)
+  const Lossy = transformSchema(Schema.Int, Schema.Int, (n) => n, () => 0)
   const subclass = (Base: new() => object) => {
     class Labelled extends Base {
       label = ""
     }
     const decode = (label: string) => Object.assign(new Labelled(), { label })
-    return converted(Schema.String, Schema.instanceOf(Labelled), decode, ({ label }) => label)
+    return transformSchema(Schema.String, Schema.instanceOf(Labelled), decode, ({ label }) => label)
   }
-  const marked = (value: number) => ({ "~effect/data/Option": "~effect/data/Option", "~effect/Option": 1, value })
+  const fakeOption = (value: number) => ({ "~effect/data/Option": "~effect/data/Option", "~effect/Option": 1, value })
 
   const cases: Record<string, readonly [schema: AnySchema, data: unknown, same: unknown, other: unknown]> = {
     "a number in a string": [Schema.FiniteFromString, "1", "1.0", "1.5"],
@@ -172,10 +172,10 @@ describe("idempotency fingerprints", () => {
     "a cyclic value": [Cyclic, 1, 1, 2],
     "a schema whose encoding loses information": [Lossy, 1, 1, 2],
     "a secret that must not be encoded": [Schema.Redacted(Schema.String, { disallowJsonEncode: true }), "a", "a", "b"],
-    "data that imitates an Effect type": [Schema.Json, marked(1), marked(1), marked(2)]
+    "data that imitates an Effect type": [Schema.Json, fakeOption(1), fakeOption(1), fakeOption(2)]
   }
-  for (const [what, [schema, data, same, other]] of Object.entries(cases)) {
-    it(`the fingerprint of ${what} follows the decoded value`, () => {
+  for (const [label, [schema, data, same, other]] of Object.entries(cases)) {
+    it(`the fingerprint of ${label} follows the decoded value`, () => {
       const { fingerprint } = receive(schema, data)
       assert.strictEqual(receive(schema, same).fingerprint, fingerprint)
       assert.notStrictEqual(receive(schema, other).fingerprint, fingerprint)
@@ -187,8 +187,8 @@ describe("idempotency fingerprints", () => {
 
   it("the most deeply nested payload that can be sent has a fingerprint", () => {
     const nested = (leaf: number) => Array.from({ length: 498 }).reduce<unknown>((inner) => ({ a: inner }), leaf)
-    const [one, two] = [1, 2].map((leaf) => receive(Schema.Any, nested(leaf)).fingerprint)
-    assert.notStrictEqual(one, two)
+    const [item, two] = [1, 2].map((leaf) => receive(Schema.Any, nested(leaf)).fingerprint)
+    assert.notStrictEqual(item, two)
   })
 })
 

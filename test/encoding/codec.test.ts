@@ -6,7 +6,7 @@ import { getCodec } from "../../src/internal/encoding/codec.ts"
 const Form = Schema.Union([Schema.Struct({ a: Schema.Int }), Schema.Struct({ a: Schema.Int, b: Schema.Int })])
 const form = { a: 1, b: 2 }
 
-const places = {
+const positions = {
   "at the top": [Form, form],
   "in an array": [Schema.Array(Form), [form]],
   "in a tuple": [Schema.Tuple([Form]), [form]],
@@ -14,7 +14,7 @@ const places = {
   "in a record": [Schema.Record(Schema.String, Form), { form }]
 } as const
 
-for (const [where, [schema, value]] of Object.entries(places)) {
+for (const [where, [schema, value]] of Object.entries(positions)) {
   it(`the wider member of a union is encoded whole ${where}`, () =>
     assert.deepStrictEqual(Result.getOrThrow(getCodec(schema).encode(value)), value))
 }

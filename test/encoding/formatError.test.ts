@@ -27,9 +27,9 @@ describe("what was thrown", () => {
       const texts: Array<string> = []
       const formats = [Logger.formatJson, Logger.formatLogFmt, Logger.formatSimple]
       const loggers = formats.map((format) => Logger.map(format, (text: string) => void texts.push(text)))
-      const own = Logger.make(({ cause }) => void texts.push(JSON.stringify(cause), String(cause), Cause.pretty(cause)))
+      const customLogger = Logger.make(({ cause }) => void texts.push(JSON.stringify(cause), String(cause), Cause.pretty(cause)))
       return Effect.logError("it crashed", sanitizeCause(Cause.die(make()))).pipe(
-        Effect.provide(Logger.layer([...loggers, own])),
+        Effect.provide(Logger.layer([...loggers, customLogger])),
         Effect.map(() => assert.strictEqual(texts.length, 6))
       )
     })
@@ -45,8 +45,8 @@ describe("what was thrown", () => {
     assert.include(text, "Overdrawn: no money\n")
     assert.include(text, "[cause]: Error: the bank is closed")
     assert.include(text, "formatError.test.ts")
-    const tame: any = Cause.squash(sanitizeCause(Cause.die(error)))
-    assert.deepInclude({ ...tame }, { _tag: "Overdrawn", code: 42 })
+    const sanitized: any = Cause.squash(sanitizeCause(Cause.die(error)))
+    assert.deepInclude({ ...sanitized }, { _tag: "Overdrawn", code: 42 })
     assert.strictEqual(formatThrownMessage(error), "no money")
   })
   it("names every error of several", () => {

@@ -51,13 +51,13 @@ const schemas: Readonly<Record<string, readonly [Schema.Codec<any, any>, unknown
 const printed = (value: unknown) => util.inspect(value, { depth: 20 }) + JSON.stringify(value) + String(value)
 
 describe("what a schema redacts", () => {
-  for (const [where, [schema, value, seen]] of Object.entries(schemas)) {
+  for (const [where, [schema, value, visibleText]] of Object.entries(schemas)) {
     it(`is hidden in plain data, and everything else is seen: ${where}`, () => {
       const data = Result.getOrThrow(getCodec(schema).encode(value))
       assert.include(printed(data), SECRET)
       const shown = printed(redact(getMask(schema), data))
       assert.notInclude(shown, SECRET)
-      assert.include(shown, seen)
+      assert.include(shown, visibleText)
     })
     it(`is hidden in data that does not fit: ${where}`, () => {
       for (const data of [SECRET, [SECRET], { card: { deep: SECRET } }, { number: [SECRET] }, { Ada: [SECRET] }]) {
@@ -70,7 +70,7 @@ describe("what a schema redacts", () => {
     assert.strictEqual(redact(getMask(Schema.Struct({ a: Schema.String, b: Schema.Array(Schema.Date) })), data), data)
   })
 
-  const telling = Schema.String.check(
+  const leakingCheck = Schema.String.check(
     Schema.makeFilter((text: string) => text.length > 100 || `too short: ${text}`)
   )
   const throwing = Schema.String.pipe(Schema.decodeTo(Schema.String, {
@@ -82,9 +82,9 @@ describe("what a schema redacts", () => {
     })
   }))
   for (
-    const [what, inner] of [["a check that tells the value", telling], ["a step that throws it", throwing]] as const
+    const [label, inner] of [["a check that tells the value", leakingCheck], ["a step that throws it", throwing]] as const
   ) {
-    it(`is hidden in what is said of it: ${what}`, () => {
+    it(`is hidden in what is said of it: ${label}`, () => {
       const schema = Schema.Struct({ card: Schema.Redacted(inner), n: Schema.Int })
       for (
         const result of [
@@ -96,7 +96,7 @@ describe("what a schema redacts", () => {
         assert.notInclude(JSON.stringify(result), SECRET)
       }
       const other = getCodec(schema).decode({ card: "x".repeat(200), n: "none" })
-      if (what.includes("check")) assert.include(JSON.stringify(other), "Expected number")
+      if (label.includes("check")) assert.include(JSON.stringify(other), "Expected number")
     })
   }
 })

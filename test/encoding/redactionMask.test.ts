@@ -12,7 +12,7 @@ const seed = Arbitrary.schema(Schema.Int.check(Schema.isBetween({ minimum: 0, ma
 const options = { arbitrary: { runs: 100 } }
 
 const stored = (mask: Mask) => decodeMask(encodeMask(mask))
-const dataOf = ({ schema, value }: Sample) => Result.getOrThrow(getCodec(schema).encode(value))
+const encodeSample = ({ schema, value }: Sample) => Result.getOrThrow(getCodec(schema).encode(value))
 const shown = (mask: Mask, data: unknown) => JSON.stringify(toDisplayValue(data, 0, { mask: stored(mask), values: true }))
 
 const Password = Schema.Redacted(Schema.String)
@@ -20,7 +20,7 @@ const Password = Schema.Redacted(Schema.String)
 describe("redaction masks", () => {
   it.prop("a mask hides every secret of a generated schema and shows its other fields", { seed }, ({ seed }) => {
     const sample = generateSample(seed)
-    const [mask, data] = [getMask(sample.schema), dataOf(sample)]
+    const [mask, data] = [getMask(sample.schema), encodeSample(sample)]
     for (const text of [shown(mask, data), JSON.stringify(redact(mask, data))]) {
       assert.notInclude(text, SECRET)
       for (const visible of sample.visible) assert.include(text, visible)
@@ -31,7 +31,7 @@ describe("redaction masks", () => {
     const samples = [generateSample(seed, 2), generateSample(seed + 1, 2)]
     const merged = samples.reduce((before: Mask, { schema }) => stored(union(before, getMask(schema))), [])
     for (const sample of samples) {
-      assert.notInclude(shown(merged, dataOf(sample)), SECRET)
+      assert.notInclude(shown(merged, encodeSample(sample)), SECRET)
       assert.deepStrictEqual(encodeMask(union(merged, getMask(sample.schema))), encodeMask(merged))
     }
   }, options)

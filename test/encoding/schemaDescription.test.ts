@@ -14,10 +14,10 @@ const Tree: Schema.Codec<Tree> = Schema.Struct({
   children: Schema.Array(Schema.suspend(() => Tree))
 })
 
-const endless = (): AnySchema =>
+const infiniteSchema = (): AnySchema =>
   Schema.Struct({
-    left: Schema.NullOr(Schema.suspend(endless)),
-    right: Schema.NullOr(Schema.suspend(endless)),
+    left: Schema.NullOr(Schema.suspend(infiniteSchema)),
+    right: Schema.NullOr(Schema.suspend(infiniteSchema)),
     size: Schema.Int
   })
 
@@ -74,7 +74,7 @@ const cases: Record<string, readonly [AnySchema, ReadonlyArray<unknown>, Readonl
   "a recursive schema": [Tree, [{ size: 1, children: [{ size: 2, children: [] }] }], [
     [{ size: 1, children: [{ size: 2, children: [{ size: 0.5, children: [] }] }] }, "children.0.children.0.size"]
   ]],
-  "a schema that generates schemas without end": [endless(), [{ left: null, right: null, size: 1 }], [
+  "a schema that generates schemas without end": [infiniteSchema(), [{ left: null, right: null, size: 1 }], [
     [{ left: null, right: { left: null, right: null, size: "" }, size: 1 }, "right.size"]
   ]],
   "a class": [Person, [{ name: "a", born: DAY }], [[{ name: "", born: DAY }, "name"], [

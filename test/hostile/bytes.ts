@@ -4,23 +4,23 @@ import { SeededRandom } from "../../src/internal/simulation/random.ts"
 /** Repeat a run with `HOSTILE_SEED=<seed>`; it is in the names of the tests. */
 export const seed = Number(process.env.HOSTILE_SEED ?? Date.now() % 1_000_000)
 
-export const randomOf = (stream: number): SeededRandom => new SeededRandom(seed, stream)
+export const makeRandom = (stream: number): SeededRandom => new SeededRandom(seed, stream)
 
 /** Bytes that mean something in one of the formats, and the ends of ranges. */
-const TELLING = Buffer.from(
+const SIGNIFICANT_BYTES = Buffer.from(
   "000102051415161c202130337f80818f9091929fa0a1bfc0c1c2c3c4c5c6c7cacbcccfd2d3d9dbdcdddedfe0ff",
   "hex"
 )
 
 const byte = (random: SeededRandom): number =>
-  random.chance(0.5) ? TELLING[random.between(0, TELLING.length - 1)]! : random.between(0, 255)
+  random.chance(0.5) ? SIGNIFICANT_BYTES[random.between(0, SIGNIFICANT_BYTES.length - 1)]! : random.between(0, 255)
 
-export const randomBytes = (random: SeededRandom, most: number): Uint8Array =>
-  Uint8Array.from({ length: random.between(0, most) }, () => byte(random))
+export const randomBytes = (random: SeededRandom, maximum: number): Uint8Array =>
+  Uint8Array.from({ length: random.between(0, maximum) }, () => byte(random))
 
 /** Good bytes with one to four changes: bytes replaced, put in, taken out, doubled, or the end cut off. */
-export const changed = (random: SeededRandom, good: Uint8Array): Uint8Array => {
-  let bytes = Array.from(good)
+export const mutateBytes = (random: SeededRandom, valid: Uint8Array): Uint8Array => {
+  let bytes = Array.from(valid)
   for (let left = random.between(1, 4); left > 0; left--) {
     const at = random.between(0, bytes.length)
     const length = random.between(1, 4)
@@ -56,18 +56,18 @@ const TEXTS = ["", "a", "call", "cast", "x".repeat(300), "\0", "💩", "__proto_
 const SCALARS: ReadonlyArray<unknown> = [null, true, false, ...NUMBERS, ...TEXTS]
 
 /** Plain data of any shape: what decodes, and is not what was asked for. */
-export const plain = (random: SeededRandom, depth = 0): unknown => {
+export const randomValue = (random: SeededRandom, depth = 0): unknown => {
   const length = random.between(0, 4)
   switch (random.between(0, depth < 4 ? 5 : 3)) {
     case 0:
       return random.bytes(length === 4 ? 300 : length * 10)
     case 4:
-      return Array.from({ length }, () => plain(random, depth + 1))
+      return Array.from({ length }, () => randomValue(random, depth + 1))
     case 5:
       return Object.fromEntries(
         Array.from(
           { length },
-          () => [NAMES[random.between(0, NAMES.length - 1)]!, plain(random, depth + 1)] as const
+          () => [NAMES[random.between(0, NAMES.length - 1)]!, randomValue(random, depth + 1)] as const
         ).filter(([name]) => name !== "__proto__")
       )
     default:
@@ -76,14 +76,14 @@ export const plain = (random: SeededRandom, depth = 0): unknown => {
 }
 
 /** A list with one to three of its parts replaced by something else, or taken out, or one more. */
-export const reshaped = (random: SeededRandom, good: ReadonlyArray<unknown>): ReadonlyArray<unknown> => {
-  const parts = [...good]
+export const mutateList = (random: SeededRandom, valid: ReadonlyArray<unknown>): ReadonlyArray<unknown> => {
+  const parts = [...valid]
   for (let left = random.between(1, 3); left > 0; left--) {
     const at = random.between(0, parts.length)
     const part = parts[at]
     if (random.chance(0.15)) parts.splice(at, 1)
-    else if (Array.isArray(part) && part.length > 0 && random.chance(0.6)) parts[at] = reshaped(random, part)
-    else parts[at] = plain(random)
+    else if (Array.isArray(part) && part.length > 0 && random.chance(0.6)) parts[at] = mutateList(random, part)
+    else parts[at] = randomValue(random)
   }
   return parts
 }

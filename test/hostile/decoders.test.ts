@@ -3,37 +3,37 @@ import { assert, describe, it } from "@effect/vitest"
 import { Effect, Exit, Result, Schema } from "effect"
 import { Tuple } from "effect-dgen"
 import { packValue, unpackValue } from "../../src/internal/encoding/codec.ts"
-import * as Pieces from "../../src/internal/queue/chunks.ts"
+import * as Chunks from "../../src/internal/queue/chunks.ts"
 import * as Envelopes from "../../src/internal/queue/envelope.ts"
 import * as Replies from "../../src/internal/server/client/replyCodec.ts"
 import type { Definition, Message } from "../../src/internal/server/definition/model.ts"
 import * as Header from "../../src/internal/server/storage/header.ts"
 import type { SeededRandom } from "../../src/internal/simulation/random.ts"
 import { byTier } from "../support/tier.ts"
-import { changed, plain, randomBytes, randomOf, reshaped, seed } from "./bytes.ts"
+import { mutateBytes, randomValue, randomBytes, makeRandom, mutateList, seed } from "./bytes.ts"
 
 const RUNS = byTier({ quick: 2_000, full: 20_000 })
 
-const hostile = (
+const fuzzDecoder = (
   title: string,
   stream: number,
-  goods: ReadonlyArray<Uint8Array>,
+  validInputs: ReadonlyArray<Uint8Array>,
   shapes: ReadonlyArray<ReadonlyArray<unknown>>,
   check: (bytes: Uint8Array) => boolean
 ) =>
   it(`${title} (seed ${seed})`, () => {
-    const random = randomOf(stream)
-    const one = <A>(list: ReadonlyArray<A>): A => list[random.between(0, list.length - 1)]!
-    const ways: ReadonlyArray<(random: SeededRandom) => Uint8Array> = [
+    const random = makeRandom(stream)
+    const pick = <A>(list: ReadonlyArray<A>): A => list[random.between(0, list.length - 1)]!
+    const generators: ReadonlyArray<(random: SeededRandom) => Uint8Array> = [
       () => randomBytes(random, 60),
-      () => changed(random, one(goods)),
-      () => packValue(shapes.length === 0 ? plain(random) : reshaped(random, one(shapes))),
-      () => packValue(plain(random))
+      () => mutateBytes(random, pick(validInputs)),
+      () => packValue(shapes.length === 0 ? randomValue(random) : mutateList(random, pick(shapes))),
+      () => packValue(randomValue(random))
     ]
     let accepted = 0
-    for (const good of goods) assert.isTrue(check(good))
+    for (const valid of validInputs) assert.isTrue(check(valid))
     for (let run = 0; run < RUNS; run++) {
-      const bytes = one(ways)(random)
+      const bytes = pick(generators)(random)
       try {
         if (check(bytes)) accepted++
       } catch (cause) {
@@ -57,7 +57,7 @@ describe("hostile bytes", () => {
     ["text\0ä💩", Uint8Array.of(0, 255), 1, -70_000, 2n ** 80n, -(2n ** 80n), null, true, 0.5, [null, ["x"], []]],
     [stamp, 0, 1, Tuple.Uuid.fromString("6e7af6ad-ac22-4f5c-a302-6f5d1c0bd4a1"), new Tuple.Float(1.5)]
   ]
-  hostile("are a tuple or none", 1, tuples.map((tuple) => Tuple.pack(tuple)), [], (bytes) => {
+  fuzzDecoder("are a tuple or none", 1, tuples.map((tuple) => Tuple.pack(tuple)), [], (bytes) => {
     const read = Tuple.unpackResult(bytes)
     if (Result.isFailure(read)) return false
     const written = hasIncomplete(read.success)
@@ -68,7 +68,7 @@ describe("hostile bytes", () => {
   })
 
   const data = [null, [1, -1, 0.5, "text", { a: [true], b: {} }], Uint8Array.of(1, 2)]
-  hostile("are plain data or none", 2, data.map(packValue), [data], (bytes) => {
+  fuzzDecoder("are plain data or none", 2, data.map(packValue), [data], (bytes) => {
     const read = unpackValue(bytes)
     if (Result.isFailure(read)) return false
     assert.deepStrictEqual(Result.getOrThrow(unpackValue(packValue(read.success))), read.success)
@@ -100,7 +100,7 @@ describe("hostile bytes", () => {
     [1, "Add", { by: 1 }, [caller.instance, 12, 13], ["t", "s", true], 5, "id"],
     [1, "Add", null, null, null, 5, null]
   ]
-  hostile("are a message or none", 3, envelopes.map(Envelopes.encode), envelopeShapes, (bytes) => {
+  fuzzDecoder("are a message or none", 3, envelopes.map(Envelopes.encode), envelopeShapes, (bytes) => {
     const read = Envelopes.decode(bytes)
     // whoever moves a message gives it an id, whatever it is
     const moved = Envelopes.decode(Envelopes.withId(bytes, "moved"))
@@ -114,7 +114,7 @@ describe("hostile bytes", () => {
   const token = new Uint8Array(20).fill(9)
   const version = "v".repeat(22)
   const lock: Header.ServerLock = { token, millis: 5, tag: "Slow", kind: "call", attempts: 0 }
-  const heads: ReadonlyArray<Header.ServerHeader> = [
+  const headers: ReadonlyArray<Header.ServerHeader> = [
     { version, lock: undefined, stateVersion: 1, hasIdempotencyRecords: false },
     { version, lock, stateVersion: 1, hasIdempotencyRecords: false },
     {
@@ -124,8 +124,8 @@ describe("hostile bytes", () => {
       hasIdempotencyRecords: true
     }
   ]
-  const headShapes = [[1, false, [token, 5, "Slow", "call", null]], [3, true, null]]
-  const readsHead = (bytes: Uint8Array): boolean => {
+  const headerShapes = [[1, false, [token, 5, "Slow", "call", null]], [3, true, null]]
+  const checkHeader = (bytes: Uint8Array): boolean => {
     const read = Header.decode(bytes)
     if (Result.isFailure(read)) return false
     assert.deepStrictEqual(Result.getOrThrow(Header.decode(Header.encode(read.success))), read.success)
@@ -134,13 +134,13 @@ describe("hostile bytes", () => {
     assert.isTrue(attempts === undefined || (Number.isSafeInteger(attempts) && attempts >= 0))
     return true
   }
-  hostile("are a head or none", 4, heads.map(Header.encode), [], readsHead)
-  hostile(
+  fuzzDecoder("are a head or none", 4, headers.map(Header.encode), [], checkHeader)
+  fuzzDecoder(
     "behind a version are a head or none",
     5,
-    [packValue(headShapes[0])],
-    headShapes,
-    (bytes) => readsHead(Buffer.concat([Buffer.from(version), bytes]))
+    [packValue(headerShapes[0])],
+    headerShapes,
+    (bytes) => checkHeader(Buffer.concat([Buffer.from(version), bytes]))
   )
 
   const definition: Definition = {
@@ -157,25 +157,25 @@ describe("hostile bytes", () => {
     actions: new Map()
   }
   const message: Message = {
-    tag: "Look",
+    tag: "Read",
     kind: "call",
     locks: false,
     payload: undefined,
     success: Schema.Struct({ at: Schema.Date, items: Schema.Array(Schema.Union([Schema.Int, Schema.String])) }),
     error: Schema.Union([Schema.Literal("no"), Schema.Uint8Array])
   }
-  const answers = [
+  const replies = [
     Replies.encode(message, Exit.succeed({ at: new Date(0), items: [1, "a"] })),
     Replies.encode(message, Exit.fail("no")),
-    Replies.crashed("why"),
-    Replies.stopped("why"),
-    Replies.deadLettered(3, "why"),
+    Replies.crashed("reason"),
+    Replies.stopped("reason"),
+    Replies.deadLettered(3, "reason"),
     Replies.killed,
     Replies.keyReused("k"),
     Replies.tooManyKeys(3)
   ]
-  const answerShapes = answers.map((bytes) => Result.getOrThrow(unpackValue(bytes)) as ReadonlyArray<unknown>)
-  hostile("are an answer, or one that says that they are none", 6, answers, answerShapes, (bytes) => {
+  const replyShapes = replies.map((bytes) => Result.getOrThrow(unpackValue(bytes)) as ReadonlyArray<unknown>)
+  fuzzDecoder("are an answer, or one that says that they are none", 6, replies, replyShapes, (bytes) => {
     const read = Replies.decode({ definition, keys: { tuid: ["Vault"] } }, message, bytes)
     if (Exit.isSuccess(read)) {
       const again = Replies.decode({ definition, keys: { tuid: ["Vault"] } }, message, Replies.encode(message, read))
@@ -200,33 +200,33 @@ describe("hostile bytes", () => {
 describe("hostile values", () => {
   it("are packed as what they hold, and show nothing of what was packed before or meanwhile", () => {
     packValue("the secret of somebody else ".repeat(50))
-    const boastful = Object.defineProperty(Uint8Array.of(1, 2), "length", { value: 500 })
-    assert.deepStrictEqual(packValue([boastful]), packValue([Uint8Array.of(1, 2)]))
-    assert.deepStrictEqual(Tuple.pack([1], boastful), Tuple.pack([1], Uint8Array.of(1, 2)))
-    const meddling = {
+    const fakeLength = Object.defineProperty(Uint8Array.of(1, 2), "length", { value: 500 })
+    assert.deepStrictEqual(packValue([fakeLength]), packValue([Uint8Array.of(1, 2)]))
+    assert.deepStrictEqual(Tuple.pack([1], fakeLength), Tuple.pack([1], Uint8Array.of(1, 2)))
+    const reentrant = {
       get a() {
         packValue("meanwhile")
         return 1
       }
     }
-    assert.deepStrictEqual(packValue([meddling, "after"]), packValue([{ a: 1 }, "after"]))
+    assert.deepStrictEqual(packValue([reentrant, "after"]), packValue([{ a: 1 }, "after"]))
   })
 })
 
 describe("hostile rows of byte strings in pieces", () => {
   it(`are each taken once, and never without a key (seed ${seed})`, () => {
-    const random = randomOf(7)
+    const random = makeRandom(7)
     const prefix = Tuple.pack(["q"])
     const numbers = [0, 1, 2, 3, -1, 0.5, 1.5, 1e300, 2 ** 40, NaN, Infinity, "1", null]
-    const one = () => numbers[random.between(0, random.chance(0.7) ? 3 : numbers.length - 1)]!
+    const pick = () => numbers[random.between(0, random.chance(0.7) ? 3 : numbers.length - 1)]!
     for (let run = 0; run < RUNS / 4; run++) {
       const rows = Array.from({ length: random.between(0, 8) }, () => {
         const at = new Tuple.Versionstamp(Uint8Array.of(0, 0, 0, 0, 0, 0, 0, 0, 0, random.between(0, 2)), 0)
-        const good = Tuple.pack([at, one(), one()], prefix)
-        const key = random.chance(0.3) ? Buffer.concat([prefix, changed(random, good.subarray(prefix.length))]) : good
+        const valid = Tuple.pack([at, pick(), pick()], prefix)
+        const key = random.chance(0.3) ? Buffer.concat([prefix, mutateBytes(random, valid.subarray(prefix.length))]) : valid
         return { key: new Uint8Array(key), value: random.bytes(3) }
       }).sort((a, b) => Tuple.compareBytes(a.key, b.key))
-      const whole = Pieces.assemble(prefix, rows, Infinity, true)
+      const whole = Chunks.assemble(prefix, rows, Infinity, true)
       assert.deepStrictEqual(whole.flatMap(({ keys }) => keys), rows.map(({ key }) => key))
       for (const { bytes, keys } of whole) {
         assert.isAbove(keys.length, 0)

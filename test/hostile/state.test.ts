@@ -5,9 +5,9 @@ import { StateCodec, Tuple } from "effect-dgen"
 import { packValue } from "../../src/internal/encoding/codec.ts"
 import type { SeededRandom } from "../../src/internal/simulation/random.ts"
 import { CurrentAttempt } from "../../src/internal/transaction/service.ts"
-import { testLayer, within } from "../state/support.ts"
+import { testLayer, transactOnState } from "../state/support.ts"
 import { byTier } from "../support/tier.ts"
-import { changed, plain, randomOf, seed } from "./bytes.ts"
+import { mutateBytes, randomValue, makeRandom, seed } from "./bytes.ts"
 
 const RUNS = byTier({ quick: 500, full: 3_000 })
 const LIMIT_MILLIS = 60_000
@@ -29,7 +29,7 @@ const State = Schema.Struct({
 
 const codec = StateCodec.make(State)
 
-const good: (typeof State)["Type"] = {
+const valid: (typeof State)["Type"] = {
   list: [{ id: "1", _tag: "a", n: 1 }, { id: "2", _tag: "b", at: new Date(0) }],
   byName: { x: { text: "long", data: Uint8Array.of(1, 2) }, toString: { text: "", data: new Uint8Array(0) } },
   nested: { items: [{ id: "a" }, { id: "b" }], json: { a: [1, null] } },
@@ -41,7 +41,7 @@ interface Row {
   readonly value: Uint8Array
 }
 
-const rowsBelow = (prefix: Uint8Array) =>
+const readRows = (prefix: Uint8Array) =>
   Effect.flatMap(CurrentAttempt, (tx) => {
     const { begin, end } = Tuple.range([], prefix)
     return Effect.map(
@@ -57,7 +57,7 @@ const replace = (prefix: Uint8Array, rows: ReadonlyArray<Row>) =>
     for (const { key, value } of rows) tx.set(new Uint8Array(Buffer.concat([prefix, key])), value)
   })
 
-const hostile = (random: SeededRandom, rows: ReadonlyArray<Row>): ReadonlyArray<Row> => {
+const corruptRows = (random: SeededRandom, rows: ReadonlyArray<Row>): ReadonlyArray<Row> => {
   const out = [...rows]
   for (let left = random.between(1, 3); left > 0; left--) {
     const at = random.between(0, out.length - 1)
@@ -68,16 +68,16 @@ const hostile = (random: SeededRandom, rows: ReadonlyArray<Row>): ReadonlyArray<
         out.splice(at, 1)
         break
       case 1:
-        out[at] = { key: row.key, value: changed(random, row.value) }
+        out[at] = { key: row.key, value: mutateBytes(random, row.value) }
         break
       case 2:
-        out[at] = { key: row.key, value: packValue(plain(random)) }
+        out[at] = { key: row.key, value: packValue(randomValue(random)) }
         break
       case 3:
-        out[at] = { key: changed(random, row.key), value: row.value }
+        out[at] = { key: mutateBytes(random, row.key), value: row.value }
         break
       case 4:
-        out.push({ key: changed(random, row.key), value: out[random.between(0, out.length - 1)]!.value })
+        out.push({ key: mutateBytes(random, row.key), value: out[random.between(0, out.length - 1)]!.value })
     }
   }
   return out
@@ -86,32 +86,32 @@ const hostile = (random: SeededRandom, rows: ReadonlyArray<Row>): ReadonlyArray<
 describe("hostile rows of a state", () => {
   it.effect(`are a state or none (seed ${seed})`, () =>
     Effect.gen(function*() {
-      const random = randomOf(8)
-      yield* within((prefix) => codec.write(prefix, undefined, good))
-      const rows = yield* within(rowsBelow)
+      const random = makeRandom(8)
+      yield* transactOnState((prefix) => codec.write(prefix, undefined, valid))
+      const rows = yield* transactOnState(readRows)
       let accepted = 0
       for (let run = 0; run < RUNS; run++) {
-        const changedRows = hostile(random, rows)
-        const shown = () =>
+        const changedRows = corruptRows(random, rows)
+        const formatRun = () =>
           `run ${run}: ${
             changedRows.map(({ key, value }) =>
               `${Buffer.from(key).toString("hex")}=${Buffer.from(value).toString("hex")}`
             ).join(" ")
           }`
         const read = yield* Effect.result(
-          within((prefix) => Effect.andThen(replace(prefix, changedRows), codec.read(prefix)))
+          transactOnState((prefix) => Effect.andThen(replace(prefix, changedRows), codec.read(prefix)))
         )
         if (Result.isFailure(read)) {
-          assert.strictEqual(read.failure._tag, "StateError", shown())
+          assert.strictEqual(read.failure._tag, "StateError", formatRun())
           continue
         }
         if (read.success === undefined) continue
         accepted++
         const { value } = read.success
-        const again = yield* within((prefix) =>
+        const again = yield* transactOnState((prefix) =>
           Effect.andThen(codec.write(prefix, undefined, value), codec.read(prefix))
         )
-        assert.deepStrictEqual(again!.value, value, shown())
+        assert.deepStrictEqual(again!.value, value, formatRun())
       }
       assert.isAbove(accepted, 0)
     }).pipe(Effect.provide(testLayer)), LIMIT_MILLIS)

@@ -21,7 +21,7 @@ import {
 } from "../suites/server/support.ts"
 import { itVirtual } from "../support/itVirtual.ts"
 import { byTier } from "../support/tier.ts"
-import { changed, plain, randomBytes, randomOf, reshaped, seed } from "./bytes.ts"
+import { mutateBytes, randomValue, randomBytes, makeRandom, mutateList, seed } from "./bytes.ts"
 
 class Log extends DgenServer.Service<Log>()("Log", {
   state: Schema.Array(Schema.String),
@@ -44,8 +44,8 @@ const options = { tuid: ["Log"], deadLetterThreshold: 1, undecodableGrace: 0, ..
 const ROUNDS = byTier({ quick: 12, full: 60 })
 const ROWS = 25
 
-const world = (stream: number, run: (random: SeededRandom) => Effect.Effect<void, unknown, TestServices>) =>
-  Effect.suspend(() => run(randomOf(stream))).pipe(
+const runInFreshStore = (stream: number, run: (random: SeededRandom) => Effect.Effect<void, unknown, TestServices>) =>
+  Effect.suspend(() => run(makeRandom(stream))).pipe(
     Effect.scoped,
     Effect.provide(Tenant.layer(["hostile"]).pipe(Layer.provideMerge(Layer.fresh(MemoryBackend.layer)))),
     Effect.provide(Logger.layer([])),
@@ -53,7 +53,7 @@ const world = (stream: number, run: (random: SeededRandom) => Effect.Effect<void
   )
 
 /** A test in so many stores, each with other rows. */
-const worlds = (
+const testInFreshStores = (
   title: string,
   from: number,
   count: number,
@@ -62,7 +62,7 @@ const worlds = (
   itVirtual(
     title,
     () =>
-      Effect.forEach(Array.from({ length: count }, (_, i) => from + i), (stream) => world(stream, run), {
+      Effect.forEach(Array.from({ length: count }, (_, i) => from + i), (stream) => runInFreshStore(stream, run), {
         discard: true
       })
   )
@@ -77,52 +77,52 @@ const envelope = Envelopes.encode({
 })
 
 const shape = [1, "Note", { item: "x" }, [new Uint8Array(INSTANCE_BYTES), 1, 1], null, 1, null]
-const deadShape = [1, 3, 1_700_000_000_000, "why", envelope]
+const deadShape = [1, 3, 1_700_000_000_000, "reason", envelope]
 
 const sharedShape = [Uint8Array.of(0x91, 5), [7, "x", 1e9, -1]]
 
 const oneOf = <A>(random: SeededRandom, list: ReadonlyArray<A>): A => list[random.between(0, list.length - 1)]!
 
-const valueOf = (random: SeededRandom, list: ReadonlyArray<unknown>, header: number): Uint8Array => {
+const randomRowValue = (random: SeededRandom, list: ReadonlyArray<unknown>, header: number): Uint8Array => {
   const bytes = oneOf(random, [
-    () => packValue(reshaped(random, list)),
-    () => changed(random, packValue(list)),
-    () => packValue(plain(random)),
+    () => packValue(mutateList(random, list)),
+    () => mutateBytes(random, packValue(list)),
+    () => packValue(randomValue(random)),
     () => randomBytes(random, 40)
   ])()
   return random.chance(0.8) ? new Uint8Array(Buffer.concat([new Uint8Array(header), bytes])) : bytes
 }
 
 /** A key below a prefix, as it should be or changed; whatever it is, it begins like that of a tuple. */
-const keyBelow = (random: SeededRandom, prefix: Uint8Array, tuple: Tuple.Tuple): Uint8Array => {
-  const good = Tuple.pack(tuple, prefix)
-  if (random.chance(0.7)) return good
-  const other = changed(random, good.subarray(prefix.length))
-  return other.length === 0 || other[0] === 0xff ? good : new Uint8Array(Buffer.concat([prefix, other]))
+const randomKeyUnder = (random: SeededRandom, prefix: Uint8Array, tuple: Tuple.Tuple): Uint8Array => {
+  const valid = Tuple.pack(tuple, prefix)
+  if (random.chance(0.7)) return valid
+  const other = mutateBytes(random, valid.subarray(prefix.length))
+  return other.length === 0 || other[0] === 0xff ? valid : new Uint8Array(Buffer.concat([prefix, other]))
 }
 
 const number = (random: SeededRandom): Tuple.Element => oneOf(random, [0, 0, 1, 1, 2, 3, 0.5, -1, 1e300, "x", null])
 
 /** A key of a byte string in pieces, which lies before all of this run, or something like one. */
-const keyOf = (random: SeededRandom, prefix: Uint8Array): Uint8Array => {
+const randomChunkKey = (random: SeededRandom, prefix: Uint8Array): Uint8Array => {
   const stamp = new Tuple.Versionstamp(Uint8Array.of(0, 0, 0, 0, 0, 0, 0, 0, 0, random.between(0, 5)), 0)
-  return keyBelow(random, prefix, [stamp, number(random), number(random)])
+  return randomKeyUnder(random, prefix, [stamp, number(random), number(random)])
 }
 
 const put = (rows: ReadonlyArray<readonly [Uint8Array, Uint8Array]>) =>
   overwrite(rows.map(([key, value]) => ({ op: "set", key, value })))
 
-const several = <A>(make: () => A): Array<A> => Array.from({ length: ROWS }, make)
+const makeRows = <A>(make: () => A): Array<A> => Array.from({ length: ROWS }, make)
 
 const peek = (limit: number, after?: string) =>
   Effect.map(Tenant.transact(DgenQueue.peekDeadLetters(Log.queue(), { limit, cursor: after })), (page) => page.items)
 
 /** All dead letters, page by page; more pages than rows are pages without end. */
-const listed = (random: SeededRandom, most: number) =>
+const listDeadLetters = (random: SeededRandom, maximum: number) =>
   Effect.gen(function*() {
     const found: Array<DgenQueue.DeadLetter> = []
     for (let after: string | undefined, pages = 0;; pages++) {
-      assert.isAtMost(pages, most)
+      assert.isAtMost(pages, maximum)
       const page = yield* peek(random.between(1, 5), after)
       if (page.length === 0) return found
       found.push(...page)
@@ -130,14 +130,14 @@ const listed = (random: SeededRandom, most: number) =>
     }
   })
 
-const emptied = (random: SeededRandom) =>
+const drainDeadLetters = (random: SeededRandom) =>
   Effect.gen(function*() {
     const { dead } = yield* serverKeys(["Log"])
     for (let left = (yield* rowsUnder(dead)).length; left > 0;) {
       for (const { id } of yield* peek(100)) {
         // rows of one commit can share a name: each call takes one of them
-        const taking = random.chance(0.5) ? DgenQueue.remove : DgenQueue.requeue
-        const taken = yield* Effect.result(Tenant.transact(taking(Log.queue(), id)))
+        const operation = random.chance(0.5) ? DgenQueue.remove : DgenQueue.requeue
+        const taken = yield* Effect.result(Tenant.transact(operation(Log.queue(), id)))
         assert.isTrue(Result.isSuccess(taken), id)
         assert.strictEqual(
           (yield* Effect.flip(Tenant.transact(DgenQueue.remove(Log.queue(), `${id}0`))))._tag,
@@ -151,12 +151,12 @@ const emptied = (random: SeededRandom) =>
   })
 
 describe(`hostile rows (seed ${seed})`, () => {
-  worlds("among dead letters are listed, requeued and deleted", 0, ROUNDS, (random) =>
+  testInFreshStores("among dead letters are listed, requeued and deleted", 0, ROUNDS, (random) =>
     Effect.gen(function*() {
       const { dead } = yield* serverKeys(["Log"])
-      yield* put(several(() => [keyOf(random, dead), valueOf(random, deadShape, 0)]))
+      yield* put(makeRows(() => [randomChunkKey(random, dead), randomRowValue(random, deadShape, 0)]))
       const rows = yield* rowsUnder(dead)
-      const letters = yield* listed(random, rows.length)
+      const letters = yield* listDeadLetters(random, rows.length)
       assert.isAbove(letters.length, 0)
       for (const { deadLetteredAt, attempts, bytes, cause } of letters) {
         assert.isTrue(Number.isSafeInteger(attempts) && attempts >= 0)
@@ -164,27 +164,27 @@ describe(`hostile rows (seed ${seed})`, () => {
         assert.instanceOf(bytes, Uint8Array)
         assert.isFalse(Number.isNaN(deadLetteredAt.epochMilliseconds))
       }
-      yield* emptied(random)
+      yield* drainDeadLetters(random)
       assert.deepStrictEqual(yield* peek(10), [])
       yield* Tenant.transact(DgenQueue.removeAll(Log.queue()))
     }))
 
   itVirtual("names that are none are refused", () =>
-    world(0, () =>
+    runInFreshStore(0, () =>
       Effect.gen(function*() {
         for (
           const after of ["", "no", "key-", "key-0", "f".repeat(24), "0".repeat(23), 5, null, {}, ["0".repeat(24)]]
         ) {
           const error = yield* Effect.flip(peek(1, after as any)) as Effect.Effect<BackendError.BackendError>
           assert.strictEqual(error.reason._tag, "InvalidArgument")
-          for (const taking of [DgenQueue.remove, DgenQueue.requeue]) {
-            const missing = yield* Effect.flip(Tenant.transact(taking(Log.queue(), after as any)))
+          for (const operation of [DgenQueue.remove, DgenQueue.requeue]) {
+            const missing = yield* Effect.flip(Tenant.transact(operation(Log.queue(), after as any)))
             assert.strictEqual(missing._tag, "DeadLetterNotFound")
           }
         }
       })))
 
-  worlds(
+  testInFreshStores(
     "in a queue become dead letters, and hold up no message",
     1_000,
     ROUNDS / 2,
@@ -192,9 +192,9 @@ describe(`hostile rows (seed ${seed})`, () => {
       Effect.gen(function*() {
         const { dead, items, prefix } = yield* serverKeys(["Log"])
         const client = yield* Log.client()
-        yield* put(several(() => [keyOf(random, items), valueOf(random, shape, 4)]))
+        yield* put(makeRows(() => [randomChunkKey(random, items), randomRowValue(random, shape, 4)]))
         yield* client.cast("Note", { item: "first" })
-        yield* put(several(() => [keyOf(random, items), valueOf(random, shape, 4)]))
+        yield* put(makeRows(() => [randomChunkKey(random, items), randomRowValue(random, shape, 4)]))
         yield* client.cast("Note", { item: "last" })
         const log = yield* Log.start(behaviour, { ...options, consumeK: random.between(1, 10) })
         const read = yield* log.call("Read", undefined, { timeout: "20 seconds" })
@@ -203,39 +203,39 @@ describe(`hostile rows (seed ${seed})`, () => {
         assert.isAbove((yield* rowsUnder(dead)).length, 0)
         // without the consumer, which would bury again what is requeued
         yield* log.stop()
-        yield* emptied(random)
+        yield* drainDeadLetters(random)
         yield* log.kill
         assert.deepStrictEqual(yield* rowsUnder(prefix), [])
         assert.deepStrictEqual(yield* scan(["Log"]), [])
       })
   )
 
-  worlds("where answers and layers lie hold up no call", 2_000, ROUNDS / 2, (random) =>
+  testInFreshStores("where answers and layers lie hold up no call", 2_000, ROUNDS / 2, (random) =>
     Effect.gen(function*() {
       const caller: Context.Context<Tenant.Tenant> = yield* otherTenantLayer
       const { instance, prefix } = yield* inTenant(caller)(CurrentTenant)
-      const answers = Tuple.pack(["reply"], processPrefix(prefix, instance))
-      const layers = Tuple.pack(["p"], libraryPrefix(prefix))
-      const lies = several(() =>
+      const replies = Tuple.pack(["reply"], processPrefix(prefix, instance))
+      const registrations = Tuple.pack(["p"], libraryPrefix(prefix))
+      const corruptRows = makeRows(() =>
         [
-          keyBelow(random, answers, [oneOf(random, [number(random), "shared"]), number(random), number(random)]),
-          oneOf(random, [randomBytes(random, 20), valueOf(random, sharedShape, 0)])
+          randomKeyUnder(random, replies, [oneOf(random, [number(random), "shared"]), number(random), number(random)]),
+          oneOf(random, [randomBytes(random, 20), randomRowValue(random, sharedShape, 0)])
         ] as const
       )
       yield* put([
-        ...lies,
-        ...several(() => [keyBelow(random, layers, [random.bytes(20), "heartbeat"]), randomBytes(random, 9)] as const)
+        ...corruptRows,
+        ...makeRows(() => [randomKeyUnder(random, registrations, [random.bytes(20), "heartbeat"]), randomBytes(random, 9)] as const)
       ])
       const client = yield* inTenant(caller)(Log.client())
       const calling = yield* Effect.forkChild(client.call("Read", undefined, { timeout: "20 seconds" }))
       yield* Log.start(behaviour, options)
       // answered, or told at once that what came under the call's number is no answer
-      const answer = yield* Effect.result(Fiber.join(calling))
-      if (Result.isSuccess(answer)) assert.deepStrictEqual(answer.success, [])
-      else assert.notStrictEqual(answer.failure._tag, "CallTimeout")
+      const result = yield* Effect.result(Fiber.join(calling))
+      if (Result.isSuccess(result)) assert.deepStrictEqual(result.success, [])
+      else assert.notStrictEqual(result.failure._tag, "CallTimeout")
       // they are told before they are taken away, and the true answer may come after the call has ended by one of them
-      const isLie = (row: Backend.KeyValue) =>
-        lies.some(([key, value]) => Buffer.compare(key, row.key) === 0 && Buffer.compare(value, row.value) === 0)
-      yield* until(rowsUnder(answers), (rows) => !rows.some(isLie))
+      const isCorruptRow = (row: Backend.KeyValue) =>
+        corruptRows.some(([key, value]) => Buffer.compare(key, row.key) === 0 && Buffer.compare(value, row.value) === 0)
+      yield* until(rowsUnder(replies), (rows) => !rows.some(isCorruptRow))
     }))
 })

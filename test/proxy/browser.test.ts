@@ -7,7 +7,7 @@ import * as path from "node:path"
 import { build } from "vite"
 import { inChromium, startBrowser } from "../support/chromium.ts"
 import { Url } from "./support.ts"
-import { served } from "./support.ts"
+import { layerTestServer } from "./support.ts"
 
 const root = path.join(import.meta.dirname, "../..")
 
@@ -27,7 +27,7 @@ const bundle = async (entry: string): Promise<{ readonly code: string; readonly 
   return { code: (first as { output: ReadonlyArray<{ code: string }> }).output[0]!.code, modules }
 }
 
-const isOfNode = (id: string): boolean =>
+const isNodeModule = (id: string): boolean =>
   id.startsWith("node:") || id.includes("__vite-browser-external") || builtinModules.includes(id)
 
 const page = path.join(import.meta.dirname, "page.ts")
@@ -35,19 +35,19 @@ const page = path.join(import.meta.dirname, "page.ts")
 describe("a definition in a browser", () => {
   it("is bundled by Vite with nothing of Node, and nothing of what runs servers", async () => {
     const { code, modules } = await bundle(page)
-    assert.deepStrictEqual(modules.filter(isOfNode), [])
+    assert.deepStrictEqual(modules.filter(isNodeModule), [])
     assert.notMatch(code.replaceAll(/\/\*[\s\S]*?\*\/|\/\/.*$/gm, ""), /\bBuffer\.|\bprocess\.\w|\brequire\(/)
-    const own = modules.filter((id) => id.startsWith(path.join(root, "src")))
+    const libraryModules = modules.filter((id) => id.startsWith(path.join(root, "src")))
       .map((id) => path.relative(path.join(root, "src"), id))
-    assert.includeMembers(own, ["Protocol.ts", "DgenProxy.ts"])
-    const needless = own.filter((id) =>
+    assert.includeMembers(libraryModules, ["Protocol.ts", "DgenProxy.ts"])
+    const unexpected = libraryModules.filter((id) =>
       !/^(?:Protocol|DgenProxy)\.ts$|^internal\/(?:data|proxy\/definition|server\/definition)\//.test(id)
     )
-    assert.deepStrictEqual(needless, [])
+    assert.deepStrictEqual(unexpected, [])
   })
 
   inChromium("calls a server from a page", () => {
-    layer(served(), { excludeTestServices: true })((it) => {
+    layer(layerTestServer(), { excludeTestServices: true })((it) => {
       it.effect("calls a server from a page", () =>
         Effect.gen(function*() {
           const url = yield* Url

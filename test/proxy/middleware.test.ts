@@ -9,31 +9,31 @@ import { RpcMiddleware, RpcSerialization, RpcServer } from "effect/rpc"
 import { createServer } from "node:http"
 import { until } from "../support/until.ts"
 import { post } from "./requests.ts"
-import { Lines, Url } from "./support.ts"
+import { LogLines, Url } from "./support.ts"
 
-class User extends Context.Service<User, string>()("test/who/User") {}
+class User extends Context.Service<User, string>()("test/auth/User") {}
 
-class Tally extends DgenServer.Service<Tally>()("Tally", {
+class Counter extends DgenServer.Service<Counter>()("Counter", {
   hosted: true,
   state: Schema.Int,
   messages: { Add: DgenServer.call({ payload: { by: Schema.Int }, success: Schema.Int }) }
 }) {}
 
-class Login extends HttpApiMiddleware.Service<Login, { provides: User }>()("test/who/Login") {}
-class RpcLogin extends RpcMiddleware.Service<RpcLogin, { provides: User }>()("test/who/RpcLogin") {}
+class Login extends HttpApiMiddleware.Service<Login, { provides: User }>()("test/auth/Login") {}
+class RpcLogin extends RpcMiddleware.Service<RpcLogin, { provides: User }>()("test/auth/RpcLogin") {}
 
 /** Who decides: one dies, one never ends, one says that it is somebody. */
-const decided = (authorization: string | undefined) => {
+const authorize = (authorization: string | undefined) => {
   const [, user = ""] = /^Bearer token-of-(\w+)$/.exec(authorization ?? "") ?? []
   return user === "dies"
-    ? Effect.die(new Error("a secret of the inside"))
+    ? Effect.die(new Error("an internal secret"))
     : user === "hangs"
-    ? asked
+    ? hangForever
     : Effect.succeed(user)
 }
 
 const hanging = { now: 0 }
-const asked = Effect.acquireUseRelease(
+const hangForever = Effect.acquireUseRelease(
   Effect.sync(() => void hanging.now++),
   () => Effect.never,
   () => Effect.sync(() => void hanging.now--)
@@ -45,16 +45,16 @@ const options = {
   idempotencyKey: DgenProxy.idempotencyKeyFromHeader(User)
 } as const
 
-class Api extends HttpApi.make("who").add(
-  DgenProxy.toHttpApiGroup("tallies", Tally, { ...options, authorization: Login }).prefix("/tallies")
+class Api extends HttpApi.make("auth").add(
+  DgenProxy.toHttpApiGroup("counters", Counter, { ...options, authorization: Login }).prefix("/counters")
 ) {}
-class Rpcs extends DgenProxy.toRpcGroup(Tally, { ...options, authorization: RpcLogin }) {}
+class Rpcs extends DgenProxy.toRpcGroup(Counter, { ...options, authorization: RpcLogin }) {}
 
 const Handlers = Layer.merge(
-  HttpApiBuilder.layer(Api).pipe(Layer.provide(DgenProxyServer.layerHttpApi(Api, "tallies", Tally))),
+  HttpApiBuilder.layer(Api).pipe(Layer.provide(DgenProxyServer.layerHttpApi(Api, "counters", Counter))),
   RpcServer.layer(Rpcs).pipe(
     Layer.provide(RpcServer.layerProtocolHttp({ path: "/rpc" })),
-    Layer.provide(DgenProxyServer.layerRpcHandlers(Tally)),
+    Layer.provide(DgenProxyServer.layerRpcHandlers(Counter)),
     Layer.provide(RpcSerialization.layerNdjson)
   )
 ).pipe(Layer.provide([
@@ -64,13 +64,13 @@ const Handlers = Layer.merge(
       Effect.flatMap(
         HttpServerRequest.HttpServerRequest,
         ({ headers }) =>
-          Effect.flatMap(decided(headers["authorization"]), (user) => Effect.provideService(handler, User, user))
+          Effect.flatMap(authorize(headers["authorization"]), (user) => Effect.provideService(handler, User, user))
       )
   ),
   Layer.succeed(
     RpcLogin,
     (handler, { headers }) =>
-      Effect.flatMap(decided(headers["authorization"]), (user) => Effect.provideService(handler, User, user))
+      Effect.flatMap(authorize(headers["authorization"]), (user) => Effect.provideService(handler, User, user))
   )
 ]))
 
@@ -79,20 +79,20 @@ const logger = Logger.make(({ cause, message }) => {
   lines.push([message, cause].flat().map((part) => Cause.isCause(part) ? Cause.pretty(part) : String(part)).join(" "))
 })
 
-const Front = Layer.effect(Url, HttpServer.addressFormattedWith(Effect.succeed)).pipe(
+const HttpFrontend = Layer.effect(Url, HttpServer.addressFormattedWith(Effect.succeed)).pipe(
   Layer.merge(HttpRouter.serve(Handlers, { disableLogger: true, disableListenLog: true })),
   Layer.provide(
     NodeHttpServer.layer(createServer, { port: 0, host: "127.0.0.1", gracefulShutdownTimeout: "1 second" })
   ),
-  Layer.provide(Tally.layerHost(Tally.behaviour({
+  Layer.provide(Counter.layerHost(Counter.behaviour({
     init: Effect.succeed(0),
     handlers: { Add: ({ by }, sum) => DgenServer.reply(sum + by, sum + by) }
   }))),
-  Layer.provideMerge(Tenant.layer(["who"]).pipe(Layer.provide(MemoryBackend.layer))),
-  Layer.provideMerge(Layer.merge(Layer.succeed(Lines, lines), Logger.layer([logger])))
+  Layer.provideMerge(Tenant.layer(["auth"]).pipe(Layer.provide(MemoryBackend.layer))),
+  Layer.provideMerge(Layer.merge(Layer.succeed(LogLines, lines), Logger.layer([logger])))
 )
 
-const add = (user: string, more: object = {}) => post("/tallies/add/one", { user, json: { by: 1 }, ...more })
+const add = (user: string, more: object = {}) => post("/counters/add/one", { user, json: { by: 1 }, ...more })
 
 const rpc = (user: string) =>
   post("/rpc", {
@@ -103,17 +103,17 @@ const rpc = (user: string) =>
       JSON.stringify({
         _tag: "Request",
         id: "1",
-        tag: "Tally.Add",
+        tag: "Counter.Add",
         payload: { tuid: "one", payload: { by: 1 } },
         headers: [["authorization", `Bearer token-of-${user}`]]
       })
     }\n`
   })
 
-const isHanging = (count: number) => until(Effect.sync(() => hanging.now), (now) => now === count)
+const untilHanging = (count: number) => until(Effect.sync(() => hanging.now), (now) => now === count)
 
-layer(Front, { excludeTestServices: true })("an authorization", (it) => {
-  const sumOf = (user: string) => Effect.flatMap(Tally.client({ tuid: [user, "one"] }), (tally) => tally.state)
+layer(HttpFrontend, { excludeTestServices: true })("an authorization", (it) => {
+  const getSum = (user: string) => Effect.flatMap(Counter.client({ tuid: [user, "one"] }), (counter) => counter.state)
 
   describe("that dies", () => {
     it.effect("lets nobody through, and tells nothing over HTTP", () =>
@@ -121,7 +121,7 @@ layer(Front, { excludeTestServices: true })("an authorization", (it) => {
         const { status, text } = yield* add("dies")
         assert.strictEqual(status, 500)
         assert.notInclude(text, "secret")
-        assert.isUndefined(yield* sumOf("dies"))
+        assert.isUndefined(yield* getSum("dies"))
       }))
     it.effect("lets nobody through as a procedure", () =>
       Effect.gen(function*() {
@@ -130,8 +130,8 @@ layer(Front, { excludeTestServices: true })("an authorization", (it) => {
         assert.notInclude(text, "secret")
         const [, id] = /"id":"(\w{18})"/.exec(text)!
         assert.include(text, "\"InternalError\"")
-        assert.include((yield* Lines).find((line) => line.includes(id!)), "a secret of the inside")
-        assert.isUndefined(yield* sumOf("dies"))
+        assert.include((yield* LogLines).find((line) => line.includes(id!)), "an internal secret")
+        assert.isUndefined(yield* getSum("dies"))
       }))
   })
 
@@ -142,11 +142,11 @@ layer(Front, { excludeTestServices: true })("an authorization", (it) => {
           const waiting = yield* Effect.forkChild(
             Effect.all(Array.from({ length: 10 }, () => ask("hangs")), { concurrency: "unbounded" })
           )
-          yield* isHanging(10)
+          yield* untilHanging(10)
           assert.include((yield* ask(`other${name.length}`)).text, "1")
           yield* Fiber.interrupt(waiting)
-          yield* isHanging(0)
-          assert.isUndefined(yield* sumOf("hangs"))
+          yield* untilHanging(0)
+          assert.isUndefined(yield* getSum("hangs"))
         }))
     }
   })
@@ -155,12 +155,12 @@ layer(Front, { excludeTestServices: true })("an authorization", (it) => {
     it.effect("makes one header two keys of two users, also of requests at the same time", () =>
       Effect.gen(function*() {
         const users = ["eve", "mallory"]
-        const answers = yield* Effect.all(
+        const responses = yield* Effect.all(
           Array.from({ length: 20 }, (_, n) => add(users[n % 2]!, { key: "the same" })),
           { concurrency: "unbounded" }
         )
-        for (const { status, text } of answers) assert.deepStrictEqual([status, text], [200, "1"])
-        for (const user of users) assert.strictEqual(yield* sumOf(user), 1)
+        for (const { status, text } of responses) assert.deepStrictEqual([status, text], [200, "1"])
+        for (const user of users) assert.strictEqual(yield* getSum(user), 1)
       }))
   })
 })

@@ -3,9 +3,9 @@ import { assert, describe, layer } from "@effect/vitest"
 import { Validator } from "@seriousme/openapi-schema-validator"
 import { Effect } from "effect"
 import { post } from "./requests.ts"
-import { served } from "./support.ts"
+import { layerTestServer } from "./support.ts"
 
-layer(served(), { excludeTestServices: true })("the OpenAPI document", (it) => {
+layer(layerTestServer(), { excludeTestServices: true })("the OpenAPI document", (it) => {
   describe("of servers behind HTTP", () => {
     it.effect("is valid", () =>
       Effect.gen(function*() {
@@ -16,28 +16,28 @@ layer(served(), { excludeTestServices: true })("the OpenAPI document", (it) => {
     it.effect("has the messages that are shown, with their statuses, and no other", () =>
       Effect.gen(function*() {
         const { body } = yield* post("/openapi.json", { method: "GET" })
-        const desks = Object.keys(body.paths).filter((path) => path.startsWith("/desks/"))
-        const shown = ["put", "notes", "draw", "freeze", "say", "crash", "lie", "stop", "wait", "wipe"]
-        assert.deepStrictEqual(desks, shown.map((tag) => `/desks/${tag}/{tuid}`))
+        const accounts = Object.keys(body.paths).filter((path) => path.startsWith("/accounts/"))
+        const exposed = ["put", "notes", "withdraw", "freeze", "echo", "crash", "badreply", "stop", "wait", "wipe"]
+        assert.deepStrictEqual(accounts, exposed.map((tag) => `/accounts/${tag}/{tuid}`))
         const statuses = (path: string) => Object.keys(body.paths[path].post.responses)
-        assert.deepStrictEqual(statuses("/desks/put/{tuid}"), ["202", "400", "401", "408", "413", "429", "500", "503"])
-        assert.deepStrictEqual(statuses("/desks/freeze/{tuid}").slice(0, 2), ["204", "400"])
-        const { post: draw } = body.paths["/desks/draw/{tuid}"]
+        assert.deepStrictEqual(statuses("/accounts/put/{tuid}"), ["202", "400", "401", "408", "413", "429", "500", "503"])
+        assert.deepStrictEqual(statuses("/accounts/freeze/{tuid}").slice(0, 2), ["204", "400"])
+        const { post: withdraw } = body.paths["/accounts/withdraw/{tuid}"]
         const all = ["200", "400", "401", "402", "408", "409", "410", "413", "422", "423", "429", "500", "503", "504"]
-        assert.deepStrictEqual(Object.keys(draw.responses), all)
-        assert.property(draw.responses["429"].headers, "Retry-After")
-        assert.include(draw.responses["400"].description, "The payload does not match its schema.")
-        assert.deepStrictEqual(draw.security, [{ bearer: [] }])
-        assert.deepStrictEqual(draw.parameters.map((each: { readonly name: string }) => each.name), [
+        assert.deepStrictEqual(Object.keys(withdraw.responses), all)
+        assert.property(withdraw.responses["429"].headers, "Retry-After")
+        assert.include(withdraw.responses["400"].description, "The payload does not match its schema.")
+        assert.deepStrictEqual(withdraw.security, [{ bearer: [] }])
+        assert.deepStrictEqual(withdraw.parameters.map((each: { readonly name: string }) => each.name), [
           "tuid",
           "idempotency-key"
         ])
-        assert.deepStrictEqual(draw.requestBody.content["application/json"].schema.required, ["amount"])
+        assert.deepStrictEqual(withdraw.requestBody.content["application/json"].schema.required, ["amount"])
       }))
     it.effect("asks for no key where none is read", () =>
       Effect.gen(function*() {
         const { body } = yield* post("/openapi.json", { method: "GET" })
-        const { parameters, security } = body.paths["/quick/say/{tuid}"].post
+        const { parameters, security } = body.paths["/quick/echo/{tuid}"].post
         assert.deepStrictEqual([parameters.map((each: { readonly name: string }) => each.name), security], [
           ["tuid"],
           []

@@ -20,7 +20,7 @@ class Other
 {}
 class Auth extends HttpApiMiddleware.Service<Auth>()("test/Auth") {}
 
-const good = {
+const validOptions = {
   messages: ["Add"],
   tuid: { schema: Schema.String, toTuid: (name: string) => [name] },
   authorization: "public"
@@ -33,62 +33,62 @@ const toHttpApiGroup = DgenProxy.toHttpApiGroup as unknown as (
   options?: unknown
 ) => unknown
 
-const refusals: ReadonlyArray<readonly [title: string, options: unknown, problem: RegExp]> = [
+const invalidOptions: ReadonlyArray<readonly [title: string, options: unknown, problem: RegExp]> = [
   ["none", undefined, /Cart: the options must be an object, not undefined/],
-  ["without an authorization", { ...good, authorization: undefined }, /Cart: authorization must be a class created with Rpc/],
-  ["with a word for it", { ...good, authorization: "everybody" }, /or "public", not everybody/],
-  ["with true for it", { ...good, authorization: true }, /authorization must be/],
+  ["without an authorization", { ...validOptions, authorization: undefined }, /Cart: authorization must be a class created with Rpc/],
+  ["with a word for it", { ...validOptions, authorization: "everybody" }, /or "public", not everybody/],
+  ["with true for it", { ...validOptions, authorization: true }, /authorization must be/],
   [
     "with a middleware of another kind",
-    { ...good, authorization: Auth },
+    { ...validOptions, authorization: Auth },
     /authorization must be a class created with RpcMiddleware/
   ],
-  ["without messages", { ...good, messages: undefined }, /messages must be an array of tags, not undefined/],
-  ["with a text of messages", { ...good, messages: "Add" }, /messages must be an array of tags, not Add/],
-  ["with a message that is none", { ...good, messages: ["Added"] }, /Added is not a call or cast of this server/],
+  ["without messages", { ...validOptions, messages: undefined }, /messages must be an array of tags, not undefined/],
+  ["with a text of messages", { ...validOptions, messages: "Add" }, /messages must be an array of tags, not Add/],
+  ["with a message that is none", { ...validOptions, messages: ["Added"] }, /Added is not a call or cast of this server/],
   [
     "with a message of every object",
-    { ...good, messages: ["constructor"] },
+    { ...validOptions, messages: ["constructor"] },
     /constructor is not a call or cast of this server/
   ],
-  ["with an info message", { ...good, messages: ["Tick"] }, /Tick is not a call or cast of this server/],
-  ["without an address", { ...good, tuid: undefined }, /tuid must be an object with a schema and a toTuid function/],
+  ["with an info message", { ...validOptions, messages: ["Tick"] }, /Tick is not a call or cast of this server/],
+  ["without an address", { ...validOptions, tuid: undefined }, /tuid must be an object with a schema and a toTuid function/],
   [
     "with an address without a function",
-    { ...good, tuid: { schema: Schema.String } },
+    { ...validOptions, tuid: { schema: Schema.String } },
     /tuid must be an object with a schema and a toTuid function/
   ],
-  ["with a key that is no function", { ...good, idempotencyKey: "header" }, /idempotencyKey must be a function, not header/],
-  ["with a timeout that is none", { ...good, timeout: -1 }, /timeout must be a positive duration, not -1/],
-  ["with a body of no length", { ...good, maxBodyBytes: 0 }, /maxBodyBytes must be a positive integer, not 0/],
-  ["with no time for a body", { ...good, bodyTimeout: "soon" }, /bodyTimeout must be a positive duration, not soon/]
+  ["with a key that is no function", { ...validOptions, idempotencyKey: "header" }, /idempotencyKey must be a function, not header/],
+  ["with a timeout that is none", { ...validOptions, timeout: -1 }, /timeout must be a positive duration, not -1/],
+  ["with a body of no length", { ...validOptions, maxBodyBytes: 0 }, /maxBodyBytes must be a positive integer, not 0/],
+  ["with no time for a body", { ...validOptions, bodyTimeout: "soon" }, /bodyTimeout must be a positive duration, not soon/]
 ]
 
 describe("options of a group", () => {
-  for (const [title, options, problem] of refusals) {
+  for (const [title, options, problem] of invalidOptions) {
     it(`are refused: ${title}`, () => assert.throws(() => toRpcGroup(Cart, options), problem))
   }
   it("are refused for HTTP where a tag cannot stand in a path, or two would stand in one", () => {
     assert.throws(
-      () => toHttpApiGroup("carts", Cart, { ...good, messages: ["a/b"] }),
+      () => toHttpApiGroup("carts", Cart, { ...validOptions, messages: ["a/b"] }),
       /the tag "a\/b" is not a valid path segment/
     )
     assert.throws(
-      () => toHttpApiGroup("carts", Cart, { ...good, messages: ["Add", "add"] }),
+      () => toHttpApiGroup("carts", Cart, { ...validOptions, messages: ["Add", "add"] }),
       /two messages have the path \/add/
     )
     assert.throws(
-      () => toHttpApiGroup("carts", Cart, { ...good, authorization: undefined }),
+      () => toHttpApiGroup("carts", Cart, { ...validOptions, authorization: undefined }),
       /HttpApiMiddleware.Service/
     )
   })
   it("are of a definition", () => {
     for (const definition of [undefined, null, {}, "Cart", class Cart {}]) {
-      assert.throws(() => toRpcGroup(definition, good), /is not a server definition or protocol/)
+      assert.throws(() => toRpcGroup(definition, validOptions), /is not a server definition or protocol/)
     }
   })
   it("may name a message twice", () => {
-    assert.strictEqual(toRpcGroup(Cart, { ...good, messages: ["Add", "Add"] }).requests.size, 1)
+    assert.strictEqual(toRpcGroup(Cart, { ...validOptions, messages: ["Add", "Add"] }).requests.size, 1)
   })
 })
 
@@ -128,14 +128,14 @@ describe("declared errors", () => {
 
 describe("what is served", () => {
   const Store = Tenant.layer(["options"]).pipe(Layer.provide(MemoryBackend.layer))
-  const defectOf = (exit: Exit.Exit<unknown, unknown>) => Exit.isFailure(exit) ? String(Cause.squash(exit.cause)) : ""
+  const formatDefect = (exit: Exit.Exit<unknown, unknown>) => Exit.isFailure(exit) ? String(Cause.squash(exit.cause)) : ""
 
   it.live("is a group that was made of the server, and no other", () =>
     Effect.gen(function*() {
       const group = HttpApiGroup.make("carts").add(HttpApiEndpoint.post("Add", "/add"))
       const foreign = HttpApi.make("api").add(group)
       const none = yield* Effect.exit(Layer.build(DgenProxyServer.layerHttpApi(foreign, "carts", Cart)))
-      assert.include(defectOf(none), "Add of carts was not created by DgenProxy.toHttpApiGroup for Cart")
+      assert.include(formatDefect(none), "Add of carts was not created by DgenProxy.toHttpApiGroup for Cart")
       const api = HttpApi.make("api").add(
         DgenProxy.toHttpApiGroup("carts", Cart, {
           messages: ["Add"],
@@ -144,13 +144,13 @@ describe("what is served", () => {
         })
       )
       const wrong = yield* Effect.exit(Layer.build(DgenProxyServer.layerHttpApi(api, "carts", Other)))
-      assert.include(defectOf(wrong), "Add of carts was not created by DgenProxy.toHttpApiGroup for Other")
+      assert.include(formatDefect(wrong), "Add of carts was not created by DgenProxy.toHttpApiGroup for Other")
     }).pipe(Effect.scoped, Effect.provide(Store)))
   it.live("is a procedure that was made of the server, and no other of its name", () =>
     Effect.gen(function*() {
       const group = RpcGroup.make(Rpc.make("Cart.Add", { payload: { tuid: Schema.String } }))
       const client = yield* RpcTest.makeClient(group).pipe(Effect.provide(DgenProxyServer.layerRpcHandlers(Cart)))
       const exit = yield* Effect.exit(client["Cart.Add"]({ tuid: "a" }))
-      assert.include(defectOf(exit), "Cart.Add was not created by DgenProxy.toRpcGroup")
+      assert.include(formatDefect(exit), "Cart.Add was not created by DgenProxy.toRpcGroup")
     }).pipe(Effect.scoped, Effect.provide(Store)))
 })

@@ -4,16 +4,16 @@ import * as FetchHttpClient from "effect/http/FetchHttpClient"
 import * as Layer from "effect/Layer"
 import * as RpcClient from "effect/rpc/RpcClient"
 import * as RpcSerialization from "effect/rpc/RpcSerialization"
-import { PublicDesk } from "./protocols.ts"
+import { PublicAccountRpcs } from "./protocols.ts"
 
 const program = Effect.gen(function*() {
-  const client = yield* RpcClient.make(PublicDesk)
-  yield* client["Desk.Put"]({ tuid: "browser", payload: { note: "from a page" } })
-  const drawn = yield* client["Desk.Draw"]({ tuid: "browser", payload: { amount: 30 } })
-  const error = yield* Effect.flip(client["Desk.Draw"]({ tuid: "browser", payload: { amount: 1_000 } }))
+  const client = yield* RpcClient.make(PublicAccountRpcs)
+  yield* client["Account.Put"]({ tuid: "browser", payload: { note: "from a page" } })
+  const withdrawn = yield* client["Account.Withdraw"]({ tuid: "browser", payload: { amount: 30 } })
+  const error = yield* Effect.flip(client["Account.Withdraw"]({ tuid: "browser", payload: { amount: 1_000 } }))
   return {
-    notes: yield* client["Desk.Notes"]({ tuid: "browser" }),
-    balance: drawn.balance,
+    notes: yield* client["Account.Notes"]({ tuid: "browser" }),
+    balance: withdrawn.balance,
     error: { tag: error._tag, balance: error._tag === "Overdrawn" ? error.balance : undefined }
   }
 }).pipe(

@@ -12,19 +12,19 @@ export class Overdrawn extends Schema.TaggedError<Overdrawn>()(
 export class Frozen extends Schema.TaggedError<Frozen>()("Frozen", { since: Schema.DateTimeUtcFromString }) {}
 
 /** A desk: notes are put on it, and an account is kept. */
-export const DeskProtocol = Protocol.make("Desk", {
+export const AccountProtocol = Protocol.make("Account", {
   messages: {
     Put: Protocol.cast({ payload: { note: Schema.String } }),
     Notes: Protocol.call({ success: Schema.Array(Schema.String) }),
-    Draw: Protocol.call({
+    Withdraw: Protocol.call({
       payload: { amount: Schema.Int, at: Schema.optionalKey(Schema.DateTimeUtcFromString) },
       success: Schema.Struct({ balance: Schema.Int, by: Schema.String }),
       error: Schema.Union([Overdrawn, Frozen])
     }),
     Freeze: Protocol.call(),
-    Say: Protocol.call({ payload: Schema.String, success: Schema.String }),
+    Echo: Protocol.call({ payload: Schema.String, success: Schema.String }),
     Crash: Protocol.call(),
-    Lie: Protocol.call({ success: Schema.Int }),
+    BadReply: Protocol.call({ success: Schema.Int }),
     Stop: Protocol.call(),
     Wait: Protocol.call({ success: Schema.String }),
     Secret: Protocol.call({ success: Schema.String }),
@@ -34,11 +34,11 @@ export const DeskProtocol = Protocol.make("Desk", {
 })
 
 /** The address of a desk is a name. */
-export const deskAddress = { schema: Schema.String, toTuid: (name: string) => ["desk", name] }
+export const accountAddress = { schema: Schema.String, toTuid: (name: string) => ["account", name] }
 
 /** What a browser may do: it needs the middleware's name alone, so this group is public. */
-export class PublicDesk extends DgenProxy.toRpcGroup(DeskProtocol, {
-  messages: ["Put", "Notes", "Draw"],
-  tuid: deskAddress,
+export class PublicAccountRpcs extends DgenProxy.toRpcGroup(AccountProtocol, {
+  messages: ["Put", "Notes", "Withdraw"],
+  tuid: accountAddress,
   authorization: "public"
 }) {}

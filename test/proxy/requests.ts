@@ -3,7 +3,7 @@ import { Effect } from "effect"
 import * as net from "node:net"
 import { Url } from "./support.ts"
 
-export interface Answer {
+export interface TestResponse {
   readonly status: number
   readonly headers: Headers
   readonly text: string
@@ -11,7 +11,7 @@ export interface Answer {
   readonly body: any
 }
 
-export interface Asked extends Omit<RequestInit, "body" | "headers"> {
+export interface RequestOptions extends Omit<RequestInit, "body" | "headers"> {
   readonly user?: string
   readonly key?: string
   readonly json?: unknown
@@ -19,7 +19,7 @@ export interface Asked extends Omit<RequestInit, "body" | "headers"> {
   readonly headers?: Record<string, string>
 }
 
-const parsed = (text: string): unknown => {
+const tryParseJson = (text: string): unknown => {
   try {
     return JSON.parse(text)
   } catch {
@@ -28,9 +28,9 @@ const parsed = (text: string): unknown => {
 }
 
 /** Posts to the server, as ada if it does not say who. */
-export const post = (path: string, { headers, json, key, user = "ada", ...init }: Asked = {}) =>
+export const post = (path: string, { headers, json, key, user = "ada", ...init }: RequestOptions = {}) =>
   Effect.flatMap(Url, (url) =>
-    Effect.promise(async (signal): Promise<Answer> => {
+    Effect.promise(async (signal): Promise<TestResponse> => {
       const response = await fetch(`${url}${path}`, {
         method: "POST",
         signal,
@@ -44,11 +44,11 @@ export const post = (path: string, { headers, json, key, user = "ada", ...init }
         ...(json === undefined ? {} : { body: JSON.stringify(json) })
       })
       const text = await response.text()
-      return { status: response.status, headers: response.headers, text, body: parsed(text) }
+      return { status: response.status, headers: response.headers, text, body: tryParseJson(text) }
     }))
 
 /** Writes to a socket, and reads what comes back until it closes, or until there is a whole head of an answer. */
-export const raw = (...parts: ReadonlyArray<string>) =>
+export const sendRaw = (...parts: ReadonlyArray<string>) =>
   Effect.flatMap(Url, (url) =>
     Effect.callback<string>((resume) => {
       const { hostname, port } = new URL(url)
@@ -66,7 +66,7 @@ export const raw = (...parts: ReadonlyArray<string>) =>
     }).pipe(Effect.scoped))
 
 /** Writes to a socket, and is gone. */
-export const writtenAndGone = (...parts: ReadonlyArray<string>) =>
+export const writeAndDisconnect = (...parts: ReadonlyArray<string>) =>
   Effect.flatMap(Url, (url) =>
     Effect.callback<void>((resume) => {
       const { hostname, port } = new URL(url)

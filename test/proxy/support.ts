@@ -10,12 +10,12 @@ import { ServerKeys } from "../../src/internal/server/storage/layout.ts"
 import { CurrentAttempt } from "../../src/internal/transaction/service.ts"
 import { CurrentTenant } from "../../src/internal/tenant/service.ts"
 import { until } from "../support/until.ts"
-import { deskAddress, DeskProtocol, Frozen, Overdrawn, PublicDesk } from "./protocols.ts"
+import { accountAddress, AccountProtocol, Frozen, Overdrawn, PublicAccountRpcs } from "./protocols.ts"
 
 /** Who asks: a token is the user's name behind "token of ". */
 export class CurrentUser extends Context.Service<CurrentUser, string>()("test/CurrentUser") {}
 
-const userOf = (token: string): string | undefined => /^token-of-(\w+)$/.exec(token)?.[1]
+const parseToken = (token: string): string | undefined => /^token-of-(\w+)$/.exec(token)?.[1]
 
 export class Bearer extends HttpApiMiddleware.Service<Bearer, { provides: CurrentUser }>()("test/Bearer", {
   error: HttpApiError.UnauthorizedNoContent,
@@ -24,7 +24,7 @@ export class Bearer extends HttpApiMiddleware.Service<Bearer, { provides: Curren
 
 export const BearerLive = Layer.succeed(Bearer, {
   bearer: (handler, { credential }) => {
-    const user = userOf(Redacted.value(credential))
+    const user = parseToken(Redacted.value(credential))
     return user === undefined
       ? Effect.fail(new HttpApiError.Unauthorized())
       : Effect.provideService(handler, CurrentUser, user)
@@ -38,11 +38,11 @@ export class RpcBearer extends RpcMiddleware.Service<RpcBearer, { provides: Curr
 }) {}
 
 export const RpcBearerLive = Layer.succeed(RpcBearer, (handler, { headers }) => {
-  const user = userOf((headers["authorization"] ?? "").replace("Bearer ", ""))
+  const user = parseToken((headers["authorization"] ?? "").replace("Bearer ", ""))
   return user === undefined ? Effect.fail(new Denied()) : Effect.provideService(handler, CurrentUser, user)
 })
 
-export class Desk extends DgenServer.Service<Desk>()(DeskProtocol, {
+export class Account extends DgenServer.Service<Account>()(AccountProtocol, {
   hosted: true,
   state: Schema.Struct({
     notes: Schema.Array(Schema.String),
@@ -54,13 +54,13 @@ export class Desk extends DgenServer.Service<Desk>()(DeskProtocol, {
 
 const SINCE = DateTime.makeUnsafe("2026-01-01T00:00:00Z")
 
-/** How often `Draw` was handled. */
-export class Seen extends Context.Service<Seen, { draws: number }>()("test/Seen") {}
+/** How often `Withdraw` was handled. */
+export class HandlerCounts extends Context.Service<HandlerCounts, { withdrawals: number }>()("test/HandlerCounts") {}
 
 /** What waits for an answer: calls of the process, and what is kept of them under a desk. */
-export const waiting = Effect.fnUntraced(function*(tuid: Tuple.Tuple) {
+export const countWaiting = Effect.fnUntraced(function*(tuid: Tuple.Tuple) {
   const tenant = yield* CurrentTenant
-  const keys = new ServerKeys(tenant.prefix, tuid, { name: "Desk", hosted: true } as never)
+  const keys = new ServerKeys(tenant.prefix, tuid, { name: "Account", hosted: true } as never)
   const { begin, end } = Tuple.range([], keys.waiting)
   const rows = yield* Tenant.transact(
     Effect.flatMap(CurrentAttempt, (tx) => tx.getRange(begin, end, { limit: 100 }))
@@ -71,26 +71,26 @@ export const waiting = Effect.fnUntraced(function*(tuid: Tuple.Tuple) {
 
 /** Looks until so many calls wait at a desk. */
 export const untilWaiting = (tuid: Tuple.Tuple, count: number) =>
-  until(waiting(tuid), ({ calls, rows }) => calls === count && rows === count)
+  until(countWaiting(tuid), ({ calls, rows }) => calls === count && rows === count)
 
-const behaviourOf = (seen: Seen["Service"]) =>
-  Desk.behaviour({
+const makeBehaviour = (counts: HandlerCounts["Service"]) =>
+  Account.behaviour({
     init: Effect.succeed({ notes: [], balance: 100 }),
     handlers: {
       Put: ({ note }, state) => DgenServer.noReply({ ...state, notes: [...state.notes, note] }),
       Notes: (_, state) => DgenServer.reply(state.notes, state),
-      Draw: Effect.fnUntraced(function*({ amount }, state) {
-        seen.draws++
+      Withdraw: Effect.fnUntraced(function*({ amount }, state) {
+        counts.withdrawals++
         if (state.frozen !== undefined) return yield* new Frozen({ since: state.frozen })
         if (amount > state.balance) return yield* new Overdrawn({ balance: state.balance })
         const balance = state.balance - amount
-        return DgenServer.reply({ balance, by: "desk" }, { ...state, balance })
+        return DgenServer.reply({ balance, by: "account" }, { ...state, balance })
       }),
       Freeze: (_, state) => DgenServer.reply(undefined, { ...state, frozen: SINCE }),
-      Say: (text, state) => DgenServer.reply(text, state),
-      Crash: () => Effect.die(new Error("a secret of the inside")),
-      Lie: (_, state) => DgenServer.reply("no number" as never, state),
-      Stop: (_, state) => DgenServer.stop("a secret of the inside", state),
+      Echo: (text, state) => DgenServer.reply(text, state),
+      Crash: () => Effect.die(new Error("an internal secret")),
+      BadReply: (_, state) => DgenServer.reply("no number" as never, state),
+      Stop: (_, state) => DgenServer.stop("an internal secret", state),
       Wait: (_, state) => DgenServer.noReply(state),
       Secret: (_, state) => DgenServer.reply("the secret", state),
       Wipe: () => DgenServer.noReply(DgenServer.terminate),
@@ -106,8 +106,8 @@ export class Full extends DgenServer.Service<Full>()("Full", {
   maxQueueLength: 1
 }) {}
 
-/** Another definition, whose servers have the tuids of desks. */
-export class Stranger extends DgenServer.Service<Stranger>()("Stranger", {
+/** Another definition, whose servers have the tuids of accounts. */
+export class Sibling extends DgenServer.Service<Sibling>()("Sibling", {
   hosted: true,
   state: Schema.Int,
   messages: { Ask: DgenServer.call() }
@@ -115,17 +115,17 @@ export class Stranger extends DgenServer.Service<Stranger>()("Stranger", {
 
 const idempotencyKey = DgenProxy.idempotencyKeyFromHeader(CurrentUser)
 
-export class Api extends HttpApi.make("desks").add(
-  DgenProxy.toHttpApiGroup("desks", Desk, {
-    messages: ["Put", "Notes", "Draw", "Freeze", "Say", "Crash", "Lie", "Stop", "Wait", "Wipe"],
-    tuid: deskAddress,
+export class Api extends HttpApi.make("accounts").add(
+  DgenProxy.toHttpApiGroup("accounts", Account, {
+    messages: ["Put", "Notes", "Withdraw", "Freeze", "Echo", "Crash", "BadReply", "Stop", "Wait", "Wipe"],
+    tuid: accountAddress,
     authorization: Bearer,
     idempotencyKey,
     timeout: "10 minutes"
-  }).prefix("/desks"),
+  }).prefix("/accounts"),
   // in a hurry: small bodies, little time
-  DgenProxy.toHttpApiGroup("quick", Desk, {
-    messages: ["Say", "Wait", "Put"],
+  DgenProxy.toHttpApiGroup("quick", Account, {
+    messages: ["Echo", "Wait", "Put"],
     tuid: { schema: Schema.Int, toTuid: (n) => ["quick", n] },
     authorization: "public",
     timeout: "100 millis",
@@ -133,8 +133,8 @@ export class Api extends HttpApi.make("desks").add(
     bodyTimeout: "200 millis"
   }).prefix("/quick"),
   // the same size limit without the short timeouts
-  DgenProxy.toHttpApiGroup("small", Desk, {
-    messages: ["Say"],
+  DgenProxy.toHttpApiGroup("small", Account, {
+    messages: ["Echo"],
     tuid: { schema: Schema.Int, toTuid: (n) => ["small", n] },
     authorization: "public",
     timeout: "10 minutes",
@@ -147,66 +147,66 @@ export class Api extends HttpApi.make("desks").add(
     authorization: "public"
   }).prefix("/full"),
   // a tuid that another definition has
-  DgenProxy.toHttpApiGroup("strangers", Stranger, {
+  DgenProxy.toHttpApiGroup("siblings", Sibling, {
     messages: ["Ask"],
-    tuid: deskAddress,
+    tuid: accountAddress,
     authorization: "public"
-  }).prefix("/strangers")
+  }).prefix("/siblings")
 ) {}
 
 const throws = (): never => {
-  throw new Error("a secret of the inside")
+  throw new Error("an internal secret")
 }
 
-export class DeskRpcs extends DgenProxy.toRpcGroup(Desk, {
-  messages: ["Put", "Notes", "Draw", "Crash", "Lie", "Wait", "Say"],
-  tuid: deskAddress,
+export class AccountRpcs extends DgenProxy.toRpcGroup(Account, {
+  messages: ["Put", "Notes", "Withdraw", "Crash", "BadReply", "Wait", "Echo"],
+  tuid: accountAddress,
   authorization: RpcBearer,
   idempotencyKey,
   timeout: "10 minutes"
 }) {}
 
 /** The lines that were logged. */
-export class Lines extends Context.Service<Lines, Array<string>>()("test/Lines") {}
+export class LogLines extends Context.Service<LogLines, Array<string>>()("test/LogLines") {}
 
 /** The address of the server. */
 export class Url extends Context.Service<Url, string>()("test/Url") {}
 
 const Handlers = Layer.mergeAll(
   HttpApiBuilder.layer(Api, { openapiPath: "/openapi.json" }).pipe(
-    Layer.provide(DgenProxyServer.layerHttpApi(Api, "desks", Desk)),
-    Layer.provide(DgenProxyServer.layerHttpApi(Api, "quick", Desk)),
-    Layer.provide(DgenProxyServer.layerHttpApi(Api, "small", Desk)),
+    Layer.provide(DgenProxyServer.layerHttpApi(Api, "accounts", Account)),
+    Layer.provide(DgenProxyServer.layerHttpApi(Api, "quick", Account)),
+    Layer.provide(DgenProxyServer.layerHttpApi(Api, "small", Account)),
     Layer.provide(DgenProxyServer.layerHttpApi(Api, "full", Full)),
-    Layer.provide(DgenProxyServer.layerHttpApi(Api, "strangers", Stranger))
+    Layer.provide(DgenProxyServer.layerHttpApi(Api, "siblings", Sibling))
   ),
-  RpcServer.layer(DeskRpcs).pipe(Layer.provide(RpcServer.layerProtocolHttp({ path: "/rpc" }))),
-  RpcServer.layer(DeskRpcs).pipe(Layer.provide(RpcServer.layerProtocolWebsocket({ path: "/ws" }))),
-  RpcServer.layer(PublicDesk).pipe(Layer.provide(RpcServer.layerProtocolHttp({ path: "/public" })))
+  RpcServer.layer(AccountRpcs).pipe(Layer.provide(RpcServer.layerProtocolHttp({ path: "/rpc" }))),
+  RpcServer.layer(AccountRpcs).pipe(Layer.provide(RpcServer.layerProtocolWebsocket({ path: "/ws" }))),
+  RpcServer.layer(PublicAccountRpcs).pipe(Layer.provide(RpcServer.layerProtocolHttp({ path: "/public" })))
 ).pipe(
-  Layer.provide(DgenProxyServer.layerRpcHandlers(Desk)),
+  Layer.provide(DgenProxyServer.layerRpcHandlers(Account)),
   Layer.provide(RpcSerialization.layerNdjson),
   Layer.provide([BearerLive, RpcBearerLive])
 )
 
 /** Everything, on a store. */
-export const served = (
+export const layerTestServer = (
   backend: Layer.Layer<Backend.Backend, BackendError.BackendError> = MemoryBackend.layer
 ) => {
   const lines: Array<string> = []
-  const seen = { draws: 0 }
+  const counts = { withdrawals: 0 }
   const logger = Logger.make(({ cause, message }) => {
     const parts = Array.isArray(message) ? message : [message]
     lines.push([...parts, cause].map((part) => Cause.isCause(part) ? Cause.pretty(part) : String(part)).join(" "))
   })
   const Host = Layer.merge(
-    Desk.layerHost(behaviourOf(seen), { deadLetterThreshold: 1 }),
-    Stranger.layerHost(Stranger.behaviour({
+    Account.layerHost(makeBehaviour(counts), { deadLetterThreshold: 1 }),
+    Sibling.layerHost(Sibling.behaviour({
       init: Effect.succeed(0),
       handlers: { Ask: (_, state) => DgenServer.reply(undefined, state) }
     }))
   )
-  const Front = Layer.effect(Url, HttpServer.addressFormattedWith(Effect.succeed)).pipe(
+  const HttpFrontend = Layer.effect(Url, HttpServer.addressFormattedWith(Effect.succeed)).pipe(
     Layer.merge(HttpRouter.serve(Handlers, {
       disableLogger: true,
       disableListenLog: true,
@@ -217,9 +217,9 @@ export const served = (
       NodeHttpServer.layer(createServer, { port: 0, host: "127.0.0.1", gracefulShutdownTimeout: "1 second" })
     )
   )
-  return Front.pipe(
+  return HttpFrontend.pipe(
     Layer.provide(Host),
     Layer.provideMerge(Tenant.layer(["proxy"]).pipe(Layer.provide(backend))),
-    Layer.provideMerge(Layer.mergeAll(Layer.succeed(Lines, lines), Layer.succeed(Seen, seen), Logger.layer([logger])))
+    Layer.provideMerge(Layer.mergeAll(Layer.succeed(LogLines, lines), Layer.succeed(HandlerCounts, counts), Logger.layer([logger])))
   )
 }

@@ -4,7 +4,7 @@ import { Effect, Fiber } from "effect"
 import * as crypto from "node:crypto"
 import * as net from "node:net"
 import { until } from "../support/until.ts"
-import { Desk, Lines, served, untilWaiting, Url, waiting } from "./support.ts"
+import { Account, LogLines, layerTestServer, untilWaiting, Url, countWaiting } from "./support.ts"
 
 const bearer = [["authorization", "Bearer token-of-ada"]]
 
@@ -23,44 +23,44 @@ const frame = (data: Buffer, opcode: number): Buffer => {
 
 const text = (data: string) => frame(Buffer.from(data), 1)
 
-interface Opened {
+interface Connection {
   readonly socket: net.Socket
-  readonly said: () => string
+  readonly received: () => string
 }
 
 /** A socket that has become a WebSocket. With `reads: false` it takes nothing that comes after. */
 const open = (reads = true) =>
   Effect.acquireRelease(
     Effect.flatMap(Url, (url) =>
-      Effect.callback<Opened>((resume) => {
+      Effect.callback<Connection>((resume) => {
         const { hostname, port } = new URL(url)
         const socket = net.connect(Number(port), hostname, () =>
           socket.write(
             "GET /ws HTTP/1.1\r\nHost: localhost\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n" +
               "Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: MDEyMzQ1Njc4OWFiY2RlZg==\r\n\r\n"
           ))
-        let said = ""
+        let received = ""
         socket.on("error", () => {})
         socket.on("data", (chunk) => {
-          said += chunk.toString("latin1")
-          if (!said.includes("\r\n\r\n")) return
+          received += chunk.toString("latin1")
+          if (!received.includes("\r\n\r\n")) return
           if (!reads) socket.pause()
-          resume(Effect.succeed({ socket, said: () => said }))
+          resume(Effect.succeed({ socket, said: () => received }))
         })
       })),
     ({ socket }) => Effect.sync(() => socket.destroy())
   )
 
 /** Waits until what was said has a text, or the socket has closed. */
-const untilSaid = ({ said, socket }: Opened, wanted: string) =>
-  until(Effect.sync(() => said().includes(wanted) || socket.closed), (is) => is)
+const untilReceived = ({ received, socket }: Connection, wanted: string) =>
+  until(Effect.sync(() => received().includes(wanted) || socket.closed), (is) => is)
 
 /** Somebody else, who asks for something and gets it. */
-const isServed = Effect.scoped(Effect.gen(function*() {
+const assertOtherClientIsServed = Effect.scoped(Effect.gen(function*() {
   const other = yield* open()
-  other.socket.write(text(`${request("1", "Desk.Say", { tuid: "other", payload: "it lives" })}\n`))
-  yield* untilSaid(other, "it lives")
-  assert.include(other.said(), "\"Success\"")
+  other.socket.write(text(`${request("1", "Account.Echo", { tuid: "other", payload: "it lives" })}\n`))
+  yield* untilReceived(other, "it lives")
+  assert.include(other.received(), "\"Success\"")
 }))
 
 const GARBAGE: ReadonlyArray<readonly [string, Buffer]> = [
@@ -79,17 +79,17 @@ const GARBAGE: ReadonlyArray<readonly [string, Buffer]> = [
   ["a stack of arrays", text(`${"[".repeat(100_000)}\n`)],
   [
     "an id that is none",
-    text(`${JSON.stringify({ _tag: "Request", id: {}, tag: "Desk.Notes", payload: {}, headers: [] })}\n`)
+    text(`${JSON.stringify({ _tag: "Request", id: {}, tag: "Account.Notes", payload: {}, headers: [] })}\n`)
   ],
   ["a tag of an object's own", text(`${request("1", "__proto__", {})}\n`)],
-  ["a message that is not shown", text(`${request("1", "Desk.Secret", { tuid: "a" })}\n`)],
-  ["headers that are none", text(`${request("1", "Desk.Notes", { tuid: "a" }, null)}\n`)],
-  ["headers of no texts", text(`${request("1", "Desk.Notes", { tuid: "a" }, [["authorization", {}], [], 7])}\n`)],
+  ["a message that is not shown", text(`${request("1", "Account.Secret", { tuid: "a" })}\n`)],
+  ["headers that are none", text(`${request("1", "Account.Notes", { tuid: "a" }, null)}\n`)],
+  ["headers of no texts", text(`${request("1", "Account.Notes", { tuid: "a" }, [["authorization", {}], [], 7])}\n`)],
   [
     "a payload with __proto__",
     text(
       `${
-        request("1", "Desk.Put", {}).replace("{}", "{\"__proto__\":{\"tuid\":\"ws\",\"payload\":{\"note\":\"a\"}}}")
+        request("1", "Account.Put", {}).replace("{}", "{\"__proto__\":{\"tuid\":\"ws\",\"payload\":{\"note\":\"a\"}}}")
       }\n`
     )
   ],
@@ -97,25 +97,25 @@ const GARBAGE: ReadonlyArray<readonly [string, Buffer]> = [
   ["an end", text("{\"_tag\":\"Eof\"}\n")]
 ]
 
-layer(served(), { excludeTestServices: true })("a WebSocket", (it) => {
+layer(layerTestServer(), { excludeTestServices: true })("a WebSocket", (it) => {
   describe("on which comes what is no request", () => {
     for (const [name, bytes] of GARBAGE) {
       it.effect(`${name}: the others are answered`, () =>
         Effect.gen(function*() {
-          const stranger = yield* open()
-          stranger.socket.write(bytes)
-          yield* isServed
-          stranger.socket.write(bytes)
-          yield* isServed
-          assert.notInclude(stranger.said(), "secret")
-          assert.notInclude(stranger.said(), "node_modules")
-          assert.notInclude(stranger.said(), "/src/")
+          const attacker = yield* open()
+          attacker.socket.write(bytes)
+          yield* assertOtherClientIsServed
+          attacker.socket.write(bytes)
+          yield* assertOtherClientIsServed
+          assert.notInclude(attacker.received(), "secret")
+          assert.notInclude(attacker.received(), "node_modules")
+          assert.notInclude(attacker.received(), "/src/")
         }).pipe(Effect.scoped))
     }
     it.effect("nothing was handled", () =>
       Effect.gen(function*() {
-        const desk = yield* Desk.client({ tuid: ["desk", "ws"] })
-        assert.isUndefined(yield* desk.state)
+        const account = yield* Account.client({ tuid: ["account", "ws"] })
+        assert.isUndefined(yield* account.state)
         assert.isUndefined(({} as Record<string, unknown>)["tuid"])
       }))
   })
@@ -123,42 +123,42 @@ layer(served(), { excludeTestServices: true })("a WebSocket", (it) => {
   describe("that is never read", () => {
     it.effect("holds up nobody else, and leaves nothing when it goes", () =>
       Effect.gen(function*() {
-        const tuid = ["desk", "deaf"]
+        const tuid = ["account", "stalled"]
         const long = "x".repeat(100_000)
-        const deaf = yield* Effect.forkChild(Effect.scoped(Effect.gen(function*() {
+        const stalledClient = yield* Effect.forkChild(Effect.scoped(Effect.gen(function*() {
           const { socket } = yield* open(false)
           // more answers than any buffer between the two takes
           for (let n = 0; n < 100; n++) {
-            socket.write(text(`${request(`${n}`, "Desk.Say", { tuid: "deaf", payload: long })}\n`))
+            socket.write(text(`${request(`${n}`, "Account.Echo", { tuid: "stalled", payload: long })}\n`))
           }
-          for (let n = 0; n < 5; n++) socket.write(text(`${request(`w${n}`, "Desk.Wait", { tuid: "deaf" })}\n`))
+          for (let n = 0; n < 5; n++) socket.write(text(`${request(`w${n}`, "Account.Wait", { tuid: "stalled" })}\n`))
           return yield* Effect.never
         })))
         yield* untilWaiting(tuid, 5)
-        yield* isServed
-        yield* Fiber.interrupt(deaf)
+        yield* assertOtherClientIsServed
+        yield* Fiber.interrupt(stalledClient)
         yield* untilWaiting(tuid, 0)
-        assert.deepStrictEqual(yield* waiting(tuid), { calls: 0, rows: 0 })
+        assert.deepStrictEqual(yield* countWaiting(tuid), { calls: 0, rows: 0 })
       }))
   })
 
   describe("that closes in the middle of a frame", () => {
     it.effect("has sent nothing", () =>
       Effect.gen(function*() {
-        const whole = text(`${request("1", "Desk.Put", { tuid: "cut", payload: { note: "a" } })}\n`)
+        const whole = text(`${request("1", "Account.Put", { tuid: "cut", payload: { note: "a" } })}\n`)
         yield* Effect.scoped(Effect.flatMap(open(), ({ socket }) =>
           Effect.callback<void>((resume) =>
             void socket.write(whole.subarray(0, whole.length - 5), () =>
               resume(Effect.void))
           )))
-        yield* isServed
-        const desk = yield* Desk.client({ tuid: ["desk", "cut"] })
-        assert.isUndefined(yield* desk.state)
+        yield* assertOtherClientIsServed
+        const account = yield* Account.client({ tuid: ["account", "cut"] })
+        assert.isUndefined(yield* account.state)
       }))
   })
 
   it.effect("has seen nothing of the inside", () =>
     Effect.gen(function*() {
-      assert.deepStrictEqual((yield* Lines).filter((line) => line.includes("proxied message")), [])
+      assert.deepStrictEqual((yield* LogLines).filter((line) => line.includes("proxied message")), [])
     }))
 })

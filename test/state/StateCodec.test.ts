@@ -3,7 +3,7 @@ import { assert, describe, it } from "@effect/vitest"
 import { Effect, Schema } from "effect"
 import { StateCodec } from "effect-dgen"
 import { byTier } from "../support/tier.ts"
-import { cell, rows, take, testLayer, within } from "./support.ts"
+import { makeTestState, rows, takeMutations, testLayer, transactOnState } from "./support.ts"
 
 const MANY = byTier({ quick: 5_000, full: 100_000 })
 
@@ -19,14 +19,14 @@ const items = (...ids: ReadonlyArray<string>) => ids.map((id) => ({ id, n: 0 }))
 const test = (title: string, body: Effect.Effect<unknown, unknown, any>) =>
   it.effect(title, () => Effect.provide(body, testLayer) as Effect.Effect<unknown, unknown>)
 
-const failure = <A>(schema: any, value: A) => Effect.flip(cell(schema).write(value))
+const failure = <A>(schema: any, value: A) => Effect.flip(makeTestState(schema).write(value))
 
 describe("StateCodec", () => {
   describe("where a state lies", () => {
     test(
       "a key an entry, and two an item",
       Effect.gen(function*() {
-        yield* cell(State).write({ a: 1, list: items("x"), record: { k: 2 } })
+        yield* makeTestState(State).write({ a: 1, list: items("x"), record: { k: 2 } })
         assert.deepStrictEqual((yield* rows).map((row) => row.key), [
           [1],
           [1, "a", 0, 0],
@@ -47,7 +47,7 @@ describe("StateCodec", () => {
           many: Schema.Record(Schema.String, Schema.Struct({ x: Schema.Int })),
           splits: Schema.Array(Split)
         })
-        yield* cell(schema).write({
+        yield* makeTestState(schema).write({
           one: { x: 1 },
           many: { k: { x: 1 } },
           splits: [{ id: "s", inner: { tags: items("t") } }]
@@ -80,7 +80,7 @@ describe("StateCodec", () => {
           id: Schema.String,
           children: Schema.Array(Schema.suspend((): Schema.Codec<Tree> => Tree))
         })
-        yield* cell(Tree).write({ id: "r", children: [{ id: "c", children: [{ id: "d", children: [] }] }] })
+        yield* makeTestState(Tree).write({ id: "r", children: [{ id: "c", children: [{ id: "d", children: [] }] }] })
         assert.deepStrictEqual((yield* rows).map((row) => row.key), [
           [1],
           [1, "children", 2],
@@ -98,7 +98,7 @@ describe("StateCodec", () => {
           list: Schema.Array(StateCodec.assigns(Item)),
           sure: Schema.optionalKey(StateCodec.components(Schema.Array(Item).check(Schema.isMaxLength(9))))
         })
-        yield* cell(schema).write({
+        yield* makeTestState(schema).write({
           whole: { a: 1, list: [], record: {} },
           list: items("x"),
           sure: items("y")
@@ -121,7 +121,7 @@ describe("StateCodec", () => {
       "the last annotation counts, on whichever side of a check",
       Effect.gen(function*() {
         const list = StateCodec.components(Schema.Array(Item)).check(Schema.isMaxLength(9))
-        yield* cell(
+        yield* makeTestState(
           Schema.Struct({ a: list, b: StateCodec.term(list), c: StateCodec.components(StateCodec.term(list)) })
         )
           .write({ a: [], b: [], c: [] })
@@ -146,14 +146,14 @@ describe("StateCodec", () => {
           list: Schema.optional(Schema.Array(Item)),
           inner: Schema.NullOr(Schema.Struct({ x: Schema.Int }))
         })
-        const state = cell(schema)
+        const state = makeTestState(schema)
         yield* state.write({ list: items("a", "b"), inner: { x: 1 } })
-        assert.lengthOf(yield* state.cost({ ...state.value, list: [state.value.list![0]!, { id: "b", n: 2 }] }), 1)
-        yield* state.checkForms
+        assert.lengthOf(yield* state.writeAndRecord({ ...state.value, list: [state.value.list![0]!, { id: "b", n: 2 }] }), 1)
+        yield* state.checkShape
         for (const value of [{ list: undefined, inner: null }, { inner: { x: 2 } }, { list: [], inner: null }]) {
           assert.deepStrictEqual(yield* state.write(value), value)
           yield* state.check
-          yield* state.checkForms
+          yield* state.checkShape
         }
       })
     )
@@ -165,13 +165,13 @@ describe("StateCodec", () => {
       test(
         title,
         Effect.gen(function*() {
-          const state = cell(State)
+          const state = makeTestState(State)
           yield* state.write(first)
           const next = change(state.value)
-          assert.deepStrictEqual((yield* state.cost(next)).sort(), expected.sort())
+          assert.deepStrictEqual((yield* state.writeAndRecord(next)).sort(), expected.sort())
           assert.deepStrictEqual(state.value, next)
           yield* state.check
-          yield* state.checkForms
+          yield* state.checkShape
         })
       )
     // a key below the state: 0x15 0x01 is the tag of assigns, 0x15 0x02 that of components, 0x14 0x14 a term's piece 0
@@ -223,7 +223,7 @@ describe("StateCodec", () => {
             return undefined
           })
         )
-        const state = cell(Schema.Struct({ list: Schema.Array(Watched), count: Schema.Int }))
+        const state = makeTestState(Schema.Struct({ list: Schema.Array(Watched), count: Schema.Int }))
         yield* state.write({ list: ["a", "b", "c"].map((id) => ({ id, text: id })), count: 0 })
         encoded.length = 0
         yield* state.write({ ...state.value, count: 1 })
@@ -237,22 +237,22 @@ describe("StateCodec", () => {
     test(
       "keeps the objects that did not change, and the whole when nothing did",
       Effect.gen(function*() {
-        const state = cell(State)
+        const state = makeTestState(State)
         yield* state.write(first)
         const before = state.value
         yield* state.write({ ...before, list: before.list.with(0, { id: "w", n: 9 }) })
         assert.strictEqual(state.value.record, before.record)
         assert.strictEqual(state.value.list[3], before.list[3])
-        const kept = state.value
-        yield* state.write({ ...kept })
-        assert.strictEqual(state.value, kept)
+        const previous = state.value
+        yield* state.write({ ...previous })
+        assert.strictEqual(state.value, previous)
       })
     )
     test(
       `of one item writes as much among 10 as among ${MANY.toLocaleString("en")}`,
       Effect.gen(function*() {
         const change = Effect.fnUntraced(function*(count: number) {
-          const state = cell(Schema.Array(Item))
+          const state = makeTestState(Schema.Array(Item))
           const all = Array.from({ length: count }, (_, n) => ({ id: `item ${n}`, n }))
           yield* state.write([])
           for (let to = 10; to < count; to += 10_000) {
@@ -260,21 +260,21 @@ describe("StateCodec", () => {
           }
           yield* state.write([...state.value, ...all.slice(state.value.length)])
           const middle = count >> 1
-          const update = yield* state.cost(state.value.with(middle, { id: `item ${middle}`, n: -1 }))
-          const move = yield* state.cost(state.value.with(middle, state.value[0]!).with(0, state.value[middle]!))
-          const insert = yield* state.cost(state.value.toSpliced(middle, 0, { id: "new", n: 0 }))
+          const update = yield* state.writeAndRecord(state.value.with(middle, { id: `item ${middle}`, n: -1 }))
+          const move = yield* state.writeAndRecord(state.value.with(middle, state.value[0]!).with(0, state.value[middle]!))
+          const insert = yield* state.writeAndRecord(state.value.toSpliced(middle, 0, { id: "new", n: 0 }))
           yield* state.check
           return [update.length, move.length, insert.length]
         })
         assert.deepStrictEqual(yield* change(10), [1, 2, 2])
-        yield* within((prefix) => StateCodec.make(Schema.Null).write(prefix, undefined, null))
+        yield* transactOnState((prefix) => StateCodec.make(Schema.Null).write(prefix, undefined, null))
         assert.deepStrictEqual(yield* change(MANY), [1, 2, 2])
       })
     )
   })
 
   describe("refuses", () => {
-    const refused = (title: string, schema: any, value: unknown, field: string, problem: string) =>
+    const testRejection = (title: string, schema: any, value: unknown, field: string, problem: string) =>
       test(
         title,
         Effect.gen(function*() {
@@ -284,64 +284,64 @@ describe("StateCodec", () => {
           assert.strictEqual(error.field, field)
           assert.include(error.problem, problem)
           assert.deepStrictEqual(yield* rows, [])
-          assert.deepStrictEqual((yield* take).filter((mutation: any) => mutation.op !== "clearRange"), [])
+          assert.deepStrictEqual((yield* takeMutations).filter((mutation: any) => mutation.op !== "clearRange"), [])
         })
       )
-    const fine = { a: 1, list: [], record: {} }
-    refused("two items with one id", State, { ...fine, list: items("x", "y", "x") }, "list", "duplicate item id \"x\"")
-    refused("an item without an id", State, { ...fine, list: [{ n: 1 }] }, "list.0.id", "Missing")
-    refused("a list that is none", State, { ...fine, list: "list" }, "list", "array")
-    refused("a missing entry", State, { list: [], record: {} }, "a", "Missing")
-    refused("a wrong entry", State, { ...fine, a: "1" }, "a", "number")
-    refused("a key that the schema has not", State, { ...fine, c: 1 }, "c", "does not declare this key")
-    refused("a symbol as a key", State, { ...fine, [Symbol.for("s")]: 1 }, "Symbol(s)", "does not declare this key")
-    refused("a key that an item has not", State, { ...fine, list: [{ id: "x", n: 1, m: 1 }] }, "list.x.m", "excess")
-    refused(
+    const valid = { a: 1, list: [], record: {} }
+    testRejection("two items with one id", State, { ...valid, list: items("x", "y", "x") }, "list", "duplicate item id \"x\"")
+    testRejection("an item without an id", State, { ...valid, list: [{ n: 1 }] }, "list.0.id", "Missing")
+    testRejection("a list that is none", State, { ...valid, list: "list" }, "list", "array")
+    testRejection("a missing entry", State, { list: [], record: {} }, "a", "Missing")
+    testRejection("a wrong entry", State, { ...valid, a: "1" }, "a", "number")
+    testRejection("a key that the schema has not", State, { ...valid, c: 1 }, "c", "does not declare this key")
+    testRejection("a symbol as a key", State, { ...valid, [Symbol.for("s")]: 1 }, "Symbol(s)", "does not declare this key")
+    testRejection("a key that an item has not", State, { ...valid, list: [{ id: "x", n: 1, m: 1 }] }, "list.x.m", "excess")
+    testRejection(
       "a lone surrogate as a name",
       State,
-      { ...fine, record: { "\ud800": 1 } },
+      { ...valid, record: { "\ud800": 1 } },
       "record.\ufffd",
       "a string with a lone surrogate at index"
     )
-    refused(
+    testRejection(
       "a lone surrogate as an id",
       State,
-      { ...fine, list: items("\udc00") },
+      { ...valid, list: items("\udc00") },
       "list.\ufffd",
       "a string with a lone surrogate at index"
     )
-    refused("a lone surrogate in a text", State, { ...fine, b: "a\ud800b" }, "b", "lone surrogate")
-    refused(
+    testRejection("a lone surrogate in a text", State, { ...valid, b: "a\ud800b" }, "b", "lone surrogate")
+    testRejection(
       "a name that no key can hold",
       State,
-      { ...fine, record: { ["n".repeat(10_000)]: 1 } },
+      { ...valid, record: { ["n".repeat(10_000)]: 1 } },
       `record.${"n".repeat(60)}…`,
       "StateCodec.term"
     )
-    refused(
+    testRejection(
       "a name that is longer than all keys",
       State,
-      { ...fine, record: { ["n".repeat(11_000_000)]: 1 } },
+      { ...valid, record: { ["n".repeat(11_000_000)]: 1 } },
       `record.${"n".repeat(60)}…`,
       "key"
     )
-    refused(
+    testRejection(
       "an item that is in the list twice",
       State,
-      { ...fine, list: [items("x")[0], items("y")[0], items("x")[0]] },
+      { ...valid, list: [items("x")[0], items("y")[0], items("x")[0]] },
       "list",
       "duplicate item id \"x\""
     )
-    refused("a state that is no object", State, null, "", "object")
-    refused(
+    testRejection("a state that is no object", State, null, "", "object")
+    testRejection(
       "what is not plain data",
       Schema.Struct({ any: Schema.Any }),
       { any: { at: new Map() } },
       "any.at",
       "[object Map]"
     )
-    refused("too few items", Schema.NonEmptyArray(Item), [], "0", "Missing")
-    refused(
+    testRejection("too few items", Schema.NonEmptyArray(Item), [], "0", "Missing")
+    testRejection(
       "what a check of the whole list refuses",
       Schema.Struct({ list: Schema.Array(Item).check(Schema.isMaxLength(1)) }),
       { list: items("x", "y") },
@@ -351,8 +351,8 @@ describe("StateCodec", () => {
     test(
       "an item whose id is that of an item which did not change, and changes nothing",
       Effect.gen(function*() {
-        const state = cell(State)
-        yield* state.write({ ...fine, list: items("w", "x", "y", "z") })
+        const state = makeTestState(State)
+        yield* state.write({ ...valid, list: items("w", "x", "y", "z") })
         const before = yield* rows
         for (const at of [0, 2, 4]) {
           const error = yield* Effect.flip(
@@ -363,8 +363,8 @@ describe("StateCodec", () => {
           assert.include((yield* Effect.flip(state.write({ ...state.value, list: same }))).message, "duplicate item id \"x\"")
         }
         // whoever catches the error commits nothing of the refused state either
-        yield* within((prefix) =>
-          Effect.ignore(StateCodec.make(State).write(prefix, undefined, { ...fine, list: items("q", "q") }))
+        yield* transactOnState((prefix) =>
+          Effect.ignore(StateCodec.make(State).write(prefix, undefined, { ...valid, list: items("q", "q") }))
         )
         assert.deepStrictEqual(yield* rows, before)
       })
@@ -375,12 +375,12 @@ describe("StateCodec", () => {
         const schema = Schema.Struct({ least: Schema.Int, most: Schema.Int }).check(
           Schema.makeFilter(({ least, most }) => least <= most ? undefined : "least is over most")
         )
-        const state = cell(schema)
+        const state = makeTestState(schema)
         yield* state.write({ least: 1, most: 2 })
         const error = yield* Effect.flip(state.write({ ...state.value, least: 3 }))
         assert.include(error.message, "least is over most")
         // the store can have what the schema refuses by now
-        yield* cell(Schema.Struct({ least: Schema.Int, most: Schema.Int })).write({ least: 3, most: 2 })
+        yield* makeTestState(Schema.Struct({ least: Schema.Int, most: Schema.Int })).write({ least: 3, most: 2 })
         const stored = yield* Effect.flip(state.read)
         assert.include(stored.message, "least is over most")
       })

@@ -5,7 +5,7 @@ import { DgenServer, StateCodec, Tuple } from "effect-dgen"
 import { CurrentAttempt } from "../../src/internal/transaction/service.ts"
 import { countWork } from "../support/countWork.ts"
 import { byTier } from "../support/tier.ts"
-import { cell, rows, testLayer, within } from "./support.ts"
+import { makeTestState, rows, testLayer, transactOnState } from "./support.ts"
 
 const Sub = Schema.Struct({ id: Schema.String, n: Schema.Int })
 const Item = Schema.Struct({ id: Schema.String, text: Schema.String })
@@ -22,35 +22,35 @@ const State = Schema.Struct({
 type State = typeof State.Type
 
 const names = ["a", "b", "", "10", "9", "__proto__", "\uffff", "\u{10000}", "c", "d", "e", "f"]
-const nameOf = (n: number) => names[n % names.length]!
+const pickName = (n: number) => names[n % names.length]!
 
 /** A change of a list: insert, remove, move, change, swap, shuffle, empty. */
 const changeList = <I extends { readonly id: string }>(
   list: ReadonlyArray<I>,
   make: (id: string, n: number) => I,
-  what: number,
+  operation: number,
   at: number,
   n: number
 ): ReadonlyArray<I> => {
-  const place = list.length === 0 ? 0 : at % list.length
-  switch (what % 8) {
+  const index = list.length === 0 ? 0 : at % list.length
+  switch (operation % 8) {
     case 0:
     case 1:
     case 2: {
-      const id = nameOf(n)
+      const id = pickName(n)
       const found = list.findIndex((item) => item.id === id)
       return found === -1 ? list.toSpliced(at % (list.length + 1), 0, make(id, n)) : list.with(found, make(id, n))
     }
     case 3:
-      return list.toSpliced(place, 1)
+      return list.toSpliced(index, 1)
     case 4:
-      return list.length === 0 ? list : list.toSpliced(place, 1).toSpliced(n % list.length, 0, list[place]!)
+      return list.length === 0 ? list : list.toSpliced(index, 1).toSpliced(n % list.length, 0, list[index]!)
     case 5:
       return list.toSorted((a, b) => (a.id + n > b.id + at ? 1 : -1))
     case 6:
       return list.toReversed()
     default:
-      return n % 3 === 0 ? [] : list.slice(place)
+      return n % 3 === 0 ? [] : list.slice(index)
   }
 }
 
@@ -62,32 +62,32 @@ const drop = <V>(record: { readonly [k: string]: V }, name: string): { readonly 
 const makeItem = (id: string, n: number) => ({ id, text: `text ${n}` })
 const makeSub = (id: string, n: number) => ({ id, n })
 
-const change = (state: State, [kind, what, at, n]: readonly [number, number, number, number]): State => {
+const change = (state: State, [kind, operation, at, n]: readonly [number, number, number, number]): State => {
   switch (kind % 8) {
     case 0:
       return { ...state, count: n }
     case 1: {
       const { name: _, ...others } = state
-      return n % 2 === 0 ? others : { ...others, name: nameOf(at) }
+      return n % 2 === 0 ? others : { ...others, name: pickName(at) }
     }
     case 2:
-      return { ...state, list: changeList(state.list, makeItem, what, at, n) }
+      return { ...state, list: changeList(state.list, makeItem, operation, at, n) }
     case 3:
-      return { ...state, boxes: changeList(state.boxes, (id) => ({ id, subs: [makeSub("s", n)] }), what, at, n) }
+      return { ...state, boxes: changeList(state.boxes, (id) => ({ id, subs: [makeSub("s", n)] }), operation, at, n) }
     case 4: {
       const box = state.boxes[at % Math.max(1, state.boxes.length)]
       if (box === undefined) return state
-      const next = { ...box, subs: changeList(box.subs, makeSub, what, n, at) }
+      const next = { ...box, subs: changeList(box.subs, makeSub, operation, n, at) }
       return { ...state, boxes: state.boxes.with(state.boxes.indexOf(box), next) }
     }
     case 5:
-      return { ...state, record: what % 3 === 0 ? drop(state.record, nameOf(n)) : put(state.record, nameOf(n), { n }) }
+      return { ...state, record: operation % 3 === 0 ? drop(state.record, pickName(n)) : put(state.record, pickName(n), { n }) }
     case 6: {
-      const name = nameOf(at)
+      const name = pickName(at)
       const subs = Object.hasOwn(state.lists, name) ? state.lists[name]! : []
-      const lists = what % 5 === 0
+      const lists = operation % 5 === 0
         ? drop(state.lists, name)
-        : put(state.lists, name, changeList(subs, makeSub, what, at, n))
+        : put(state.lists, name, changeList(subs, makeSub, operation, at, n))
       return { ...state, lists }
     }
     default:
@@ -108,22 +108,22 @@ describe("StateCodec", () => {
     { steps },
     ({ steps }) =>
       Effect.gen(function*() {
-        const state = cell(State)
+        const state = makeTestState(State)
         yield* state.write(empty)
         for (const [index, step] of steps.entries()) {
           // every third write starts from what a cold read gives
           if (index % 3 === 2) yield* state.load
           // a try that fails leaves the cache as good as it was
-          yield* state.lose(step.reduceRight((value, one) => change(value, one as any), state.value))
-          const next = step.reduce((value, one) => change(value, one as any), state.value)
+          yield* state.writeAndAbort(step.reduceRight((value, edit) => change(value, edit as any), state.value))
+          const next = step.reduce((value, edit) => change(value, edit as any), state.value)
           assert.deepStrictEqual(yield* state.write(next), next)
           yield* state.check
-          yield* state.checkForms
+          yield* state.checkShape
         }
         // nothing that was removed is left
         yield* state.write(empty)
         const left = (yield* rows).length
-        yield* cell(State).write(empty)
+        yield* makeTestState(State).write(empty)
         assert.strictEqual(left, (yield* rows).length)
       }).pipe(Effect.provide(testLayer)),
     { arbitrary: { runs: byTier({ quick: 25, full: 150 }) } }
@@ -137,10 +137,10 @@ describe("StateCodec", () => {
     }) =>
       Effect.gen(function*() {
         const ids = [...new Set(numbers)]
-        const state = cell(Schema.Array(Item))
+        const state = makeTestState(Schema.Array(Item))
         yield* state.write(ids.map((n) => makeItem(String(n), n)))
         const next = state.value.toSorted((a, b) => Number(a.id) - Number(b.id))
-        const cost = yield* state.cost(next)
+        const cost = yield* state.writeAndRecord(next)
         assert.lengthOf(cost, ids.length - longestRun(ids))
         assert.deepStrictEqual(yield* state.check, next)
       }).pipe(Effect.provide(testLayer)),
@@ -155,7 +155,7 @@ describe("StateCodec", () => {
         (list) => list.push(makeItem("pushed", 0))
       ]
       for (const misuse of misuses) {
-        const state = cell(Schema.mutable(Schema.Array(Item)))
+        const state = makeTestState(Schema.mutable(Schema.Array(Item)))
         misuse(yield* state.write(["a", "b", "c"].map(makeItem)))
         const error = yield* Effect.flip(state.write([...state.value, makeItem("d", 0)]))
         assert.include(error.message, "mutated in place")
@@ -174,7 +174,7 @@ describe("StateCodec", () => {
       ])
       const lengths: Array<number> = []
       for (const [misuse, edit] of edits.flatMap((a) => edits.map((b) => [a, b] as const))) {
-        const state = cell(Schema.mutable(Schema.Array(Item)))
+        const state = makeTestState(Schema.mutable(Schema.Array(Item)))
         misuse(yield* state.write(["a", "b", "c"].map(makeItem)), "x")
         const next = [...state.value]
         edit(next, "y")
@@ -186,11 +186,11 @@ describe("StateCodec", () => {
 
   it.effect("a server whose list was changed in place goes on with what the store has", () =>
     Effect.gen(function*() {
-      class Line extends DgenServer.Service<Line>()("Line", {
+      class ItemList extends DgenServer.Service<ItemList>()("ItemList", {
         state: Schema.mutable(Schema.Array(Item)),
         messages: { Add: DgenServer.call({ payload: Schema.String, success: Schema.Int }) }
       }) {}
-      const behaviour = Line.behaviour({
+      const behaviour = ItemList.behaviour({
         init: Effect.succeed([]),
         handlers: {
           Add: (id, list) => {
@@ -199,7 +199,7 @@ describe("StateCodec", () => {
           }
         }
       })
-      const server = yield* Line.start(behaviour, { tuid: ["line"] })
+      const server = yield* ItemList.start(behaviour, { tuid: ["list"] })
       yield* server.priorityCall("Add", "a")
       assert.strictEqual((yield* Effect.exit(server.priorityCall("Add", "in place")))._tag, "Failure")
       assert.strictEqual(yield* server.priorityCall("Add", "b"), 1)
@@ -207,17 +207,17 @@ describe("StateCodec", () => {
 
   it.effect("an item goes before one that has the first of all places", () =>
     Effect.gen(function*() {
-      const state = cell(Schema.Array(Item))
+      const state = makeTestState(Schema.Array(Item))
       yield* state.write([makeItem("a", 0)])
       const first = Buffer.from(`A${"0".repeat(25)}1`)
-      yield* within((at) => Effect.map(CurrentAttempt, (one) => one.set(Tuple.pack([2, "a"], at), first)))
+      yield* transactOnState((at) => Effect.map(CurrentAttempt, (edit) => edit.set(Tuple.pack([2, "a"], at), first)))
       yield* state.write([makeItem("b", 0), ...yield* state.load])
       yield* state.check
     }).pipe(Effect.provide(testLayer)))
 
   it.effect("removing 15,000 items takes no more work than writing them did", () =>
     Effect.gen(function*() {
-      const state = cell(Schema.Array(Item))
+      const state = makeTestState(Schema.Array(Item))
       const written = yield* countWork(state.write(Array.from({ length: 15_000 }, (_, n) => makeItem(`${n}`, n))))
       const removed = yield* countWork(state.write(state.value.slice(0, 1)))
       assert.isAbove(removed, 15_000)
@@ -240,14 +240,14 @@ describe("StateCodec", () => {
       if (from === to) continue
       it.effect(`a list stored as ${from} is read, changed and read back as ${to}`, () =>
         Effect.gen(function*() {
-          const old = cell(Schema.Struct({ boxes: before, other: Schema.Int }))
-          const state = cell(Schema.Struct({ boxes: after, other: Schema.Int }))
-          const fresh = cell(Schema.Struct({ boxes: after, other: Schema.Int }))
+          const old = makeTestState(Schema.Struct({ boxes: before, other: Schema.Int }))
+          const state = makeTestState(Schema.Struct({ boxes: after, other: Schema.Int }))
+          const fresh = makeTestState(Schema.Struct({ boxes: after, other: Schema.Int }))
           const first = { boxes, other: 1 }
           yield* old.write(first)
           assert.deepStrictEqual(yield* state.load, first)
           // what does not change stays as it is stored
-          assert.lengthOf(yield* state.cost({ ...state.value, other: 2 }), 1)
+          assert.lengthOf(yield* state.writeAndRecord({ ...state.value, other: 2 }), 1)
           assert.deepStrictEqual(yield* state.check, { boxes, other: 2 })
           const next = [
             ...state.value.boxes.map((box) => ({ ...box, subs: [...box.subs, makeSub("new", 0)] })),
@@ -256,7 +256,7 @@ describe("StateCodec", () => {
           const changed = { boxes: next.map(({ id, subs }, i) => ({ id: `${id}${i}`, subs })), other: 3 }
           yield* state.write(changed)
           assert.deepStrictEqual(yield* state.check, changed)
-          yield* state.checkForms
+          yield* state.checkShape
           const found = yield* rows
           yield* fresh.write(changed)
           assert.deepStrictEqual(found.map((row) => row.key), (yield* rows).map((row) => row.key))
@@ -269,12 +269,12 @@ describe("StateCodec", () => {
 
   it.effect("fields come and go with the schema; what it does not know any more stays as it is", () =>
     Effect.gen(function*() {
-      const old = cell(Schema.Struct({ a: Schema.Int, gone: Schema.Array(Item) }))
+      const old = makeTestState(Schema.Struct({ a: Schema.Int, gone: Schema.Array(Item) }))
       yield* old.write({ a: 1, gone: [makeItem("x", 1)] })
-      const state = cell(Schema.Struct({ a: Schema.Int, fresh: Schema.optionalKey(Schema.Int) }))
+      const state = makeTestState(Schema.Struct({ a: Schema.Int, fresh: Schema.optionalKey(Schema.Int) }))
       assert.deepStrictEqual(yield* state.load, { a: 1 })
       yield* state.write({ a: 1, fresh: 2 })
-      yield* state.checkForms
+      yield* state.checkShape
       assert.deepStrictEqual((yield* rows).map((row) => row.key), [
         [1],
         [1, "a", 0, 0],
@@ -284,11 +284,11 @@ describe("StateCodec", () => {
         [1, "gone", 2, "x", 0, 0]
       ])
       assert.deepStrictEqual(yield* old.load, { a: 1, gone: [makeItem("x", 1)] })
-      const strict = cell(Schema.Struct({ a: Schema.String }))
+      const strict = makeTestState(Schema.Struct({ a: Schema.String }))
       const error = yield* Effect.flip(strict.read)
       assert.strictEqual(error._tag, "StateError")
       assert.strictEqual((error as StateCodec.StateError).field, "a")
-      const defaulted = cell(
+      const defaulted = makeTestState(
         Schema.Struct({ a: Schema.Int, more: Schema.Int.pipe(Schema.withDecodingDefaultKey(Effect.succeed(7))) })
       )
       assert.deepStrictEqual(yield* defaulted.load, { a: 1, more: 7 })

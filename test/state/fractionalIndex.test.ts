@@ -13,7 +13,7 @@ import {
 const fill = (keys: Array<string | undefined>, open = [...keys.keys()].filter((at) => keys[at] === undefined)): void =>
   assignOrderKeys(keys.length, open, (at) => keys[at]).forEach((key, at) => keys[at] = key)
 
-const ascends = (keys: ReadonlyArray<string | undefined>): boolean =>
+const isAscending = (keys: ReadonlyArray<string | undefined>): boolean =>
   keys.every((key, i) => key !== undefined && isOrderKey(key) && (i === 0 || keys[i - 1]! < key))
 
 /** Inserts `count` times where `where` says, and gives the keys that were written. */
@@ -31,7 +31,7 @@ const insert = (count: number, where: (length: number, i: number) => number) => 
       }
     }
   }
-  assert.isTrue(ascends(keys))
+  assert.isTrue(isAscending(keys))
   return { longest: Math.max(...keys.map((key) => key!.length)), written }
 }
 
@@ -66,14 +66,14 @@ describe("order keys", () => {
       Effect.sync(() => {
         let keys: Array<string | undefined> = []
         for (const move of moves) {
-          const kept = keys.filter((_, i) => (i * 31 + move) % 7 !== 0)
-          const at = move % (kept.length + 1)
+          const remaining = keys.filter((_, i) => (i * 31 + move) % 7 !== 0)
+          const at = move % (remaining.length + 1)
           const added = Array.from({ length: 1 + (move % 4) }, () => undefined)
-          keys = [...kept.slice(0, at), ...added, ...kept.slice(at)].map((key, i) =>
+          keys = [...remaining.slice(0, at), ...added, ...remaining.slice(at)].map((key, i) =>
             (i * 13 + move) % 11 === 0 ? undefined : key
           )
           fill(keys)
-          assert.isTrue(ascends(keys))
+          assert.isTrue(isAscending(keys))
         }
       })
   )

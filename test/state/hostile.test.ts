@@ -7,7 +7,7 @@ import { CodecError } from "../../src/internal/encoding/codecError.ts"
 import { encodeMsgpack, decodeMsgpack } from "../../src/internal/encoding/msgpack.ts"
 import { CurrentAttempt } from "../../src/internal/transaction/service.ts"
 import { byTier } from "../support/tier.ts"
-import { cell, rows, testLayer, within } from "./support.ts"
+import { makeTestState, rows, testLayer, transactOnState } from "./support.ts"
 
 const Item = Schema.Struct({ id: Schema.String, n: Schema.Int })
 const State = Schema.Struct({ a: Schema.Int, list: Schema.Array(Item) })
@@ -19,7 +19,7 @@ const pack = (value: unknown) => encodeMsgpack(value, [])
 
 /** Reads a state that these rows are. */
 const readRows = (all: ReadonlyArray<Row>) =>
-  within((prefix) =>
+  transactOnState((prefix) =>
     Effect.flatMap(CurrentAttempt, (tx) => {
       const { begin, end } = Tuple.range([], prefix)
       tx.clearRange(begin, end)
@@ -31,7 +31,7 @@ const readRows = (all: ReadonlyArray<Row>) =>
     })
   )
 
-const good: ReadonlyArray<Row> = [
+const validRows: ReadonlyArray<Row> = [
   [[1], ""],
   [[1, "a", 0, 0], pack(1)],
   [[1, "list", 2], ""],
@@ -40,13 +40,13 @@ const good: ReadonlyArray<Row> = [
   [[1, "list", 2, "y"], "a1"],
   [[1, "list", 2, "y", 0, 0], pack({ id: "y", n: 2 })]
 ]
-const without = (index: number) => good.filter((_, i) => i !== index)
+const without = (index: number) => validRows.filter((_, i) => i !== index)
 const replaced = (index: number, value: Uint8Array | string): ReadonlyArray<Row> =>
-  good.map((row, i) => i === index ? [row[0], value] : row)
+  validRows.map((row, i) => i === index ? [row[0], value] : row)
 
 const deepEntry = Array.from({ length: 200 }, () => [1, "d"]).flat()
 
-const hostile: Record<string, readonly [ReadonlyArray<Row>, string]> = {
+const corruptCases: Record<string, readonly [ReadonlyArray<Row>, string]> = {
   "entries without a head": [without(0), ""],
   "a head with something in it": [replaced(0, "1"), ""],
   "a missing entry": [without(1), "a"],
@@ -60,29 +60,29 @@ const hostile: Record<string, readonly [ReadonlyArray<Row>, string]> = {
   "an item of another type": [replaced(6, pack({ id: "y", n: "2" })), "list.1.n"],
   "an empty term": [replaced(1, ""), "a"],
   "half a term": [replaced(4, pack({ id: "x", n: 1 }).subarray(0, 5)), "list.x"],
-  "two encodings": [[...good, [[2], ""]], ""],
+  "two encodings": [[...validRows, [[2], ""]], ""],
   "an unknown encoding": [[[[3], ""]], ""],
-  "a head and an unknown encoding": [[...good, [[1, "list", 7], ""]], "list"],
-  "no encoding": [[...good, [[1, "b"], ""]], "b"],
-  "an entry whose name is no text": [[...good, [[1, 5, 0, 0], ""]], ""],
-  "an item whose id is no text": [[...good, [[1, "list", 2, null], ""]], "list"],
-  "a piece that is missing": [[...good, [[1, "a", 0, 2], ""]], "a"],
-  "a piece that is no number": [[...good, [[1, "a", 0, "1"], ""]], "a"],
-  "a piece below a piece": [[...good, [[1, "a", 0, 1, 1], ""]], "a"],
-  "a key that is no tuple": [[...good, [Uint8Array.of(0x15, 0x02, 0xfe), ""]], ""],
-  "entries that have no end": [[...good, [[...deepEntry, 0, 0], pack(1)]], Array(65).fill("d").join(".")]
+  "a head and an unknown encoding": [[...validRows, [[1, "list", 7], ""]], "list"],
+  "no encoding": [[...validRows, [[1, "b"], ""]], "b"],
+  "an entry whose name is no text": [[...validRows, [[1, 5, 0, 0], ""]], ""],
+  "an item whose id is no text": [[...validRows, [[1, "list", 2, null], ""]], "list"],
+  "a piece that is missing": [[...validRows, [[1, "a", 0, 2], ""]], "a"],
+  "a piece that is no number": [[...validRows, [[1, "a", 0, "1"], ""]], "a"],
+  "a piece below a piece": [[...validRows, [[1, "a", 0, 1, 1], ""]], "a"],
+  "a key that is no tuple": [[...validRows, [Uint8Array.of(0x15, 0x02, 0xfe), ""]], ""],
+  "entries that have no end": [[...validRows, [[...deepEntry, 0, 0], pack(1)]], Array(65).fill("d").join(".")]
 }
 
 describe("StateCodec", () => {
   it.effect("reads the rows that the hostile ones are made from", () =>
     Effect.gen(function*() {
-      assert.deepStrictEqual((yield* readRows(good))!.value, { a: 1, list: [{ id: "x", n: 1 }, { id: "y", n: 2 }] })
+      assert.deepStrictEqual((yield* readRows(validRows))!.value, { a: 1, list: [{ id: "x", n: 1 }, { id: "y", n: 2 }] })
     }).pipe(Effect.provide(testLayer)))
 
-  for (const [title, [all, field]] of Object.entries(hostile)) {
+  for (const [title, [all, field]] of Object.entries(corruptCases)) {
     it.effect(`refuses ${title}`, () =>
       Effect.gen(function*() {
-        yield* cell(State).write({ a: 5, list: [] })
+        yield* makeTestState(State).write({ a: 5, list: [] })
         const before = yield* rows
         const error = yield* Effect.flip(readRows(all)) as Effect.Effect<StateCodec.StateError, unknown, any>
         assert.strictEqual(error._tag, "StateError")
@@ -99,27 +99,27 @@ describe("StateCodec", () => {
     how: byte
   }, ({
     at,
-    how,
+    how: mode,
     patch
   }) =>
     Effect.gen(function*() {
-      const [key, value] = good[at % good.length]!
-      const target = how % 2 === 0 ? Buffer.from(bytes(value)) : Buffer.from(Tuple.pack(key as Tuple.Tuple))
-      const from = how % (target.length + 1)
+      const [key, value] = validRows[at % validRows.length]!
+      const target = mode % 2 === 0 ? Buffer.from(bytes(value)) : Buffer.from(Tuple.pack(key as Tuple.Tuple))
+      const from = mode % (target.length + 1)
       const changed = Buffer.concat([
         target.subarray(0, from),
         Uint8Array.from(patch),
-        target.subarray(from + (how % 3))
+        target.subarray(from + (mode % 3))
       ])
-      const row: Row = how % 2 === 0 ? [key, changed] : [changed, value]
-      const result = yield* Effect.result(readRows(without(at % good.length).concat([row])))
+      const row: Row = mode % 2 === 0 ? [key, changed] : [changed, value]
+      const result = yield* Effect.result(readRows(without(at % validRows.length).concat([row])))
       if (result._tag === "Success") {
         // what is believed can be written over, and read again
         const read = result.success
         if (read === undefined) return
         const next = { a: 9, list: [{ id: "new", n: 1 }, ...read.value.list.filter(({ id }) => id !== "new")] }
-        yield* within((prefix) => codec.write(prefix, read, next))
-        assert.deepStrictEqual((yield* within((prefix) => codec.read(prefix)))!.value, next)
+        yield* transactOnState((prefix) => codec.write(prefix, read, next))
+        assert.deepStrictEqual((yield* transactOnState((prefix) => codec.read(prefix)))!.value, next)
       } else {
         assert.strictEqual((result.failure as { readonly _tag: string })._tag, "StateError")
       }
@@ -130,20 +130,20 @@ describe("StateCodec", () => {
       const schema = Schema.Struct({ json: Schema.Json })
       let deep: Schema.Json = 1
       for (let i = 0; i < 100_000; i++) deep = [deep]
-      const error = yield* Effect.flip(cell(schema).write({ json: deep }))
+      const error = yield* Effect.flip(makeTestState(schema).write({ json: deep }))
       assert.strictEqual(error._tag, "StateError")
       const json = Buffer.alloc(90_000, 0x91)
-      yield* within((prefix) =>
+      yield* transactOnState((prefix) =>
         Effect.flatMap(CurrentAttempt, (tx) => {
           tx.set(Tuple.pack([1], prefix), new Uint8Array(0))
           return Effect.sync(() => tx.set(Tuple.pack([1, "json", 0, 0], prefix), new Uint8Array(json)))
         })
       )
-      assert.strictEqual((yield* Effect.flip(cell(schema).read))._tag, "StateError")
+      assert.strictEqual((yield* Effect.flip(makeTestState(schema).read))._tag, "StateError")
     }).pipe(Effect.provide(testLayer)))
 })
 
-const refuses = (data: Uint8Array, problem: string) => {
+const assertDecodeFails = (data: Uint8Array, problem: string) => {
   try {
     decodeMsgpack(data, ["here"])
   } catch (cause) {
@@ -241,23 +241,23 @@ describe("plain data", () => {
     assert.deepStrictEqual(decodeMsgpack(pack(value), []), value)
   })
   it("refuses everything else", () => {
-    refuses(Uint8Array.of(), "unexpected end of input")
-    refuses(Uint8Array.of(0xdd, 0xff, 0xff, 0xff, 0xff), "unexpected end of input")
-    refuses(Uint8Array.of(0xdf, 0xff, 0xff, 0xff, 0xff), "unexpected end of input")
-    refuses(Uint8Array.of(0xdb, 0xff, 0xff, 0xff, 0xff), "unexpected end of input")
-    refuses(Uint8Array.of(0xcb, 0), "unexpected end of input")
-    refuses(Uint8Array.of(1, 1), "trailing bytes")
-    refuses(Uint8Array.of(0xa2, 0xc3, 0x28), "UTF-8")
-    refuses(Uint8Array.of(0xa3, 0xed, 0xa0, 0x80), "UTF-8")
-    refuses(Uint8Array.of(0xd9, 30, ...Array(30).fill(0xff)), "UTF-8")
-    refuses(Uint8Array.of(0x81, 1, 1), "not a string")
-    refuses(Uint8Array.of(0x82, 0xa1, 97, 1, 0xa1, 97, 1), "duplicate map key")
-    refuses(Uint8Array.of(0xc1), "0xc1")
-    refuses(Uint8Array.of(0xc6, 0xff, 0xff, 0xff, 0xff), "unexpected end of input")
-    refuses(Uint8Array.of(0xd6, 0xff, 0, 0, 0, 0), "0xd6")
-    refuses(Uint8Array.of(0xcf, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff), "outside the safe range")
-    refuses(Uint8Array.of(0xcb, 0x7f, 0xf8, 0, 0, 0, 0, 0, 0), "not finite")
-    refuses(new Uint8Array(5_000).fill(0x91), "levels deep")
+    assertDecodeFails(Uint8Array.of(), "unexpected end of input")
+    assertDecodeFails(Uint8Array.of(0xdd, 0xff, 0xff, 0xff, 0xff), "unexpected end of input")
+    assertDecodeFails(Uint8Array.of(0xdf, 0xff, 0xff, 0xff, 0xff), "unexpected end of input")
+    assertDecodeFails(Uint8Array.of(0xdb, 0xff, 0xff, 0xff, 0xff), "unexpected end of input")
+    assertDecodeFails(Uint8Array.of(0xcb, 0), "unexpected end of input")
+    assertDecodeFails(Uint8Array.of(1, 1), "trailing bytes")
+    assertDecodeFails(Uint8Array.of(0xa2, 0xc3, 0x28), "UTF-8")
+    assertDecodeFails(Uint8Array.of(0xa3, 0xed, 0xa0, 0x80), "UTF-8")
+    assertDecodeFails(Uint8Array.of(0xd9, 30, ...Array(30).fill(0xff)), "UTF-8")
+    assertDecodeFails(Uint8Array.of(0x81, 1, 1), "not a string")
+    assertDecodeFails(Uint8Array.of(0x82, 0xa1, 97, 1, 0xa1, 97, 1), "duplicate map key")
+    assertDecodeFails(Uint8Array.of(0xc1), "0xc1")
+    assertDecodeFails(Uint8Array.of(0xc6, 0xff, 0xff, 0xff, 0xff), "unexpected end of input")
+    assertDecodeFails(Uint8Array.of(0xd6, 0xff, 0, 0, 0, 0), "0xd6")
+    assertDecodeFails(Uint8Array.of(0xcf, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff), "outside the safe range")
+    assertDecodeFails(Uint8Array.of(0xcb, 0x7f, 0xf8, 0, 0, 0, 0, 0, 0), "not finite")
+    assertDecodeFails(new Uint8Array(5_000).fill(0x91), "levels deep")
   })
   it("refuses to write what it cannot keep, with the place", () => {
     const cyclic: Array<unknown> = []

@@ -3,7 +3,7 @@ import { assert, describe, it } from "@effect/vitest"
 import { Arbitrary, DateTime, Effect, HashMap, HashSet, Option, Schema, SchemaGetter } from "effect"
 import { StateCodec } from "effect-dgen"
 import { byTier } from "../support/tier.ts"
-import { cell, rows, testLayer } from "./support.ts"
+import { makeTestState, rows, testLayer } from "./support.ts"
 
 class Point extends Schema.Class<Point>("Point")({ x: Schema.Finite, y: Schema.Finite }) {
   get sum() {
@@ -166,7 +166,7 @@ describe("StateCodec", () => {
   for (const [title, [schema, values]] of Object.entries(cases)) {
     it.effect(`keeps values: ${title}`, () =>
       Effect.gen(function*() {
-        const state = cell(schema as Schema.Codec<any, any, never, never>)
+        const state = makeTestState(schema as Schema.Codec<any, any, never, never>)
         for (const value of values) {
           assert.deepStrictEqual(yield* state.write(value), value)
           const cold = yield* state.check
@@ -184,7 +184,7 @@ describe("StateCodec", () => {
   it.effect("an empty list, an empty struct and nothing are three things", () =>
     Effect.gen(function*() {
       const Item = Schema.Struct({ id: Schema.String })
-      const state = cell(Schema.Struct({
+      const state = makeTestState(Schema.Struct({
         list: Schema.optionalKey(Schema.Array(Item)),
         struct: Schema.optionalKey(Schema.Struct({ a: Schema.optionalKey(Schema.Int) }))
       }))
@@ -192,7 +192,7 @@ describe("StateCodec", () => {
       for (const value of [{}, { list: [] }, { struct: {} }, { list: [], struct: {} }, {}]) {
         yield* state.write(value)
         assert.deepStrictEqual(yield* state.check, value)
-        yield* state.checkForms
+        yield* state.checkShape
       }
     }).pipe(Effect.provide(testLayer)))
 
@@ -211,17 +211,17 @@ describe("StateCodec", () => {
           o: Schema.Option(Schema.BigInt)
         })
         const list = Schema.Array(At).check(Schema.isMaxLength(2)).pipe(withDefault(Effect.succeed([])))
-        yield* cell(Schema.Struct({ a: Schema.Int })).write({ a: 1 })
-        const state = cell<any>(Schema.Struct({ a: Schema.Int, list, record: withRecord }) as Schema.Codec<any, any>)
+        yield* makeTestState(Schema.Struct({ a: Schema.Int })).write({ a: 1 })
+        const state = makeTestState<any>(Schema.Struct({ a: Schema.Int, list, record: withRecord }) as Schema.Codec<any, any>)
         assert.deepStrictEqual(yield* state.load, { a: 1, list: [], record: { x: 1 } })
-        const one = { id: "x", at: DateTime.makeUnsafe(5), o: Option.some(1n) }
-        yield* state.write({ a: 1, list: [one], record: {} })
-        assert.deepStrictEqual(yield* state.check, { a: 1, list: [one], record: {} })
-        yield* state.checkForms
+        const item = { id: "x", at: DateTime.makeUnsafe(5), o: Option.some(1n) }
+        yield* state.write({ a: 1, list: [item], record: {} })
+        assert.deepStrictEqual(yield* state.check, { a: 1, list: [item], record: {} })
+        yield* state.checkShape
         assert.includeDeepMembers((yield* rows).map((row) => row.key), [[1, "list", 2, "x"], [1, "record", 1]])
-        assert.lengthOf(yield* state.cost({ ...state.value, list: [...state.value.list, { ...one, id: "y" }] }), 2)
+        assert.lengthOf(yield* state.writeAndRecord({ ...state.value, list: [...state.value.list, { ...item, id: "y" }] }), 2)
         assert.lengthOf((yield* state.check).list, 2)
-        const over = [...state.value.list, { ...one, id: "z" }]
+        const over = [...state.value.list, { ...item, id: "z" }]
         assert.strictEqual((yield* Effect.flip(state.write({ ...state.value, list: over })))._tag, "StateError")
       }).pipe(Effect.provide(testLayer)))
   }
@@ -242,21 +242,21 @@ describe("StateCodec", () => {
         })
       )
       for (const schema of [list, swapped]) {
-        const state = cell<any>(Schema.Struct({ list: schema }))
+        const state = makeTestState<any>(Schema.Struct({ list: schema }))
         const written = yield* Effect.result(state.write({ list: [{ id: "x", n: 1 }] }))
         if (written._tag === "Success") yield* state.check
       }
-      yield* cell<any>(Schema.Struct({ list })).write({ list: [{ id: "x", n: 1 }] })
-      assert.deepStrictEqual(yield* cell<any>(Schema.Struct({ list })).load, { list: [{ id: "x", n: 1 }] })
+      yield* makeTestState<any>(Schema.Struct({ list })).write({ list: [{ id: "x", n: 1 }] })
+      assert.deepStrictEqual(yield* makeTestState<any>(Schema.Struct({ list })).load, { list: [{ id: "x", n: 1 }] })
     }).pipe(Effect.provide(testLayer)))
 
-  const isNot = (refused: number) =>
-    Schema.makeFilter((value: { readonly n: number }) => value.n === refused ? `not ${refused}` : undefined)
+  const isNot = (rejected: number) =>
+    Schema.makeFilter((value: { readonly n: number }) => value.n === rejected ? `not ${rejected}` : undefined)
   class Odd extends Schema.Class<Odd>("Odd")(Schema.Struct({ n: Rounded }).check(isNot(1.4))) {}
   class Even extends Schema.Class<Even>("Even")(Schema.Struct({ n: Rounded }).check(isNot(1))) {}
-  const listIsNot = (refused: number) =>
+  const listIsNot = (rejected: number) =>
     Schema.Array(Schema.Struct({ id: Schema.String, n: Rounded })).check(
-      Schema.makeFilter((items) => items.some(({ n }) => n === refused) ? `not ${refused}` : undefined)
+      Schema.makeFilter((items) => items.some(({ n }) => n === rejected) ? `not ${rejected}` : undefined)
     )
   const checked: Record<string, readonly [Schema.Codec<any, any>, unknown]> = {
     "the given struct": [Schema.Struct({ n: Rounded }).check(isNot(1.4)), { n: 1.4 }],
@@ -273,7 +273,7 @@ describe("StateCodec", () => {
   for (const [title, [schema, value]] of Object.entries(checked)) {
     it.effect(`checks ${title}`, () =>
       Effect.gen(function*() {
-        assert.strictEqual((yield* Effect.flip(cell(schema).write(value)))._tag, "StateError")
+        assert.strictEqual((yield* Effect.flip(makeTestState(schema).write(value)))._tag, "StateError")
         assert.deepStrictEqual(yield* rows, [])
       }).pipe(Effect.provide(testLayer)))
   }
@@ -289,7 +289,7 @@ describe("StateCodec", () => {
 
   it.effect("an instance that a check of its class refuses is not written", () =>
     Effect.gen(function*() {
-      const state = cell(Board)
+      const state = makeTestState(Board)
       const full = new Board({ tasks: [task("a")], size: 1 })
       yield* state.write(full)
       const over = Object.assign(Object.create(Board.prototype), { ...state.value, size: 0 })
@@ -300,7 +300,7 @@ describe("StateCodec", () => {
 
   it.effect("what encoding does not give back is cached as a read gives it", () =>
     Effect.gen(function*() {
-      const state = cell(
+      const state = makeTestState(
         Schema.Struct({ n: Rounded, list: Schema.Array(Schema.Struct({ id: Schema.String, n: Rounded })) })
       )
       yield* state.write({ n: 1.4, list: [{ id: "x", n: 2.6 }] })
@@ -310,12 +310,12 @@ describe("StateCodec", () => {
   for (const bytes of [0, 89_990, 90_000, 100_000, 250_000, 5_000_000]) {
     it.effect(`a term of ${bytes} bytes, and back to a small one`, () =>
       Effect.gen(function*() {
-        const state = cell(Schema.Struct({ text: Schema.String }))
+        const state = makeTestState(Schema.Struct({ text: Schema.String }))
         const texts = ["é".repeat(bytes / 2), "x".repeat(bytes), "small", "y".repeat(bytes)]
         for (const text of texts) {
           yield* state.write({ text })
           assert.strictEqual((yield* state.read)!.value.text, text)
-          yield* state.checkForms
+          yield* state.checkShape
           for (const row of yield* rows) assert.isAtMost(row.value.length, 100_000)
         }
       }).pipe(Effect.provide(testLayer)))
@@ -335,7 +335,7 @@ describe("StateCodec", () => {
     const states = Arbitrary.array(Arbitrary.schema(schema), { minLength: 2, maxLength: 5 })
     it.effect.prop(`generated values over each other: ${title}`, { states }, ({ states }) =>
       Effect.gen(function*() {
-        const state = cell(schema as Schema.Codec<any, any, never, never>)
+        const state = makeTestState(schema as Schema.Codec<any, any, never, never>)
         for (const value of states) {
           const wellFormed = !/\\ud[89a-f]/i.test(JSON.stringify(value, (_, v) => typeof v === "bigint" ? `${v}` : v))
           const ids = idsDiffer(value)

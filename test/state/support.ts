@@ -35,18 +35,18 @@ export const testLayer: Layer.Layer<Tenant.Tenant | Recorder> = Tenant.layer(["s
   Layer.orDie
 )
 
-export const prefixIn = (state: { readonly prefix: Uint8Array }): Uint8Array => Tuple.pack(["test"], state.prefix)
+export const getStatePrefix = (state: { readonly prefix: Uint8Array }): Uint8Array => Tuple.pack(["test"], state.prefix)
 
 /** One transaction on the state's prefix. */
-export const within = <A, E>(body: (prefix: Uint8Array) => Effect.Effect<A, E, Transaction.Transaction>) =>
-  Tenant.transact(Effect.flatMap(CurrentAttempt, (tx) => body(prefixIn(tx))))
+export const transactOnState = <A, E>(body: (prefix: Uint8Array) => Effect.Effect<A, E, Transaction.Transaction>) =>
+  Tenant.transact(Effect.flatMap(CurrentAttempt, (tx) => body(getStatePrefix(tx))))
 
 /** What the transactions since the last call wrote and cleared. */
-export const take = Effect.map(Recorder, ({ mutations }) => mutations.splice(0))
+export const takeMutations = Effect.map(Recorder, ({ mutations }) => mutations.splice(0))
 
 /** All rows of the state. */
 export const rows = Tenant.transact(Effect.flatMap(CurrentAttempt, (tx) => {
-  const prefix = prefixIn(tx)
+  const prefix = getStatePrefix(tx)
   const { begin, end } = Tuple.range([], prefix)
   return Effect.map(
     tx.getRange(begin, end),
@@ -54,15 +54,15 @@ export const rows = Tenant.transact(Effect.flatMap(CurrentAttempt, (tx) => {
   )
 }))
 
-export type Pure<A> = Parameters<typeof StateCodec.make<A, any>>[0]
+export type StateSchema<A> = Parameters<typeof StateCodec.make<A, any>>[0]
 
 /** A state that is written over itself, as a server does: from its cache. */
-export const cell = <A>(schema: Pure<A>) => {
+export const makeTestState = <A>(schema: StateSchema<A>) => {
   const codec = StateCodec.make(schema)
   let stored: StateCodec.Stored<A> | undefined
-  const read = within((prefix) => codec.read(prefix))
+  const read = transactOnState((prefix) => codec.read(prefix))
   const write = (value: A) =>
-    Effect.map(within((prefix) => codec.write(prefix, stored, value)), (next) => {
+    Effect.map(transactOnState((prefix) => codec.write(prefix, stored, value)), (next) => {
       stored = next
       return next.value
     })
@@ -70,9 +70,9 @@ export const cell = <A>(schema: Pure<A>) => {
     read,
     write,
     /** Writes in a transaction that fails. */
-    lose: (value: A) =>
+    writeAndAbort: (value: A) =>
       Effect.flip(
-        within((prefix) => Effect.andThen(Effect.orDie(codec.write(prefix, stored, value)), Effect.fail("lost")))
+        transactOnState((prefix) => Effect.andThen(Effect.orDie(codec.write(prefix, stored, value)), Effect.fail("lost")))
       ),
     /** What the store has becomes the cache. */
     load: Effect.map(read, (found) => {
@@ -83,11 +83,11 @@ export const cell = <A>(schema: Pure<A>) => {
       return stored!.value
     },
     /** Writes, and gives the mutations that took, as `[operation, key below the state]`. */
-    cost: (value: A) =>
+    writeAndRecord: (value: A) =>
       Effect.gen(function*() {
-        yield* take
+        yield* takeMutations
         yield* write(value)
-        return (yield* take).map(shown)
+        return (yield* takeMutations).map(formatMutation)
       }),
     /** A cold read gives what the cache has: the value, and the order of its keys. */
     check: Effect.gen(function*() {
@@ -97,32 +97,32 @@ export const cell = <A>(schema: Pure<A>) => {
       return cold!.value
     }),
     /** A cold read knows of the store what the cache knows. */
-    checkForms: Effect.map(read, (cold) => assert.deepStrictEqual(known(cold), known(stored)))
+    checkShape: Effect.map(read, (cold) => assert.deepStrictEqual(normalizeShape(cold), normalizeShape(stored)))
   }
 }
 
 /** What forms say of the store, without what they keep to be quick. */
-const known = (part: unknown): unknown => {
+const normalizeShape = (part: unknown): unknown => {
   if (typeof part !== "object" || part === null) return part
   if ("root" in part) {
     const leaves = [part.root].flat(10) as Array<Map<string, unknown> | undefined>
-    return known(new Map(leaves.flatMap((leaf) => [...leaf ?? []]).sort(([a], [b]) => a < b ? -1 : 1)))
+    return normalizeShape(new Map(leaves.flatMap((leaf) => [...leaf ?? []]).sort(([a], [b]) => a < b ? -1 : 1)))
   }
-  if (part instanceof Map) return Array.from(part, known)
+  if (part instanceof Map) return Array.from(part, normalizeShape)
   return Object.fromEntries(
     Object.entries(part).filter(([name]) => name !== "keys" && name !== "last").map((
       [name, inner]
-    ) => [name, name === "value" || name === "unknown" ? inner : known(inner)])
+    ) => [name, name === "value" || name === "unknown" ? inner : normalizeShape(inner)])
   )
 }
 
-const shown = (mutation: Backend.Mutation): string => {
+const formatMutation = (mutation: Backend.Mutation): string => {
   const key = "key" in mutation ? mutation.key : mutation.begin
   const text = Buffer.from(key).toString("latin1")
-  const from = text.indexOf(MARK)
-  return `${mutation.op} ${JSON.stringify(text.slice(from + MARK.length))}`
+  const from = text.indexOf(PREFIX_MARKER)
+  return `${mutation.op} ${JSON.stringify(text.slice(from + PREFIX_MARKER.length))}`
 }
-const MARK = Buffer.from(Tuple.pack(["test"])).toString("latin1")
+const PREFIX_MARKER = Buffer.from(Tuple.pack(["test"])).toString("latin1")
 
 /** The order of keys in objects counts too: it is what a handler sees that walks over them. */
 const keyOrder = (value: unknown): string =>

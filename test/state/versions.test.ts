@@ -6,7 +6,7 @@ import { assert, describe, it } from "@effect/vitest"
 import { Effect, Schema } from "effect"
 import { StateCodec } from "effect-dgen"
 import { byTier } from "../support/tier.ts"
-import { cell, rows, testLayer } from "./support.ts"
+import { makeTestState, rows, testLayer } from "./support.ts"
 
 const optional = Schema.optionalKey
 
@@ -17,7 +17,7 @@ const Old = Schema.Struct({
   items: Schema.Array(OldItem),
   parts: Schema.Array(OldItem),
   boxes: Schema.Record(Schema.String, Schema.Struct({ size: Schema.Int })),
-  place: Schema.Struct({ street: Schema.String, at: Schema.Struct({ x: Schema.Int }) }),
+  address: Schema.Struct({ street: Schema.String, at: Schema.Struct({ x: Schema.Int }) }),
   whole: StateCodec.term(Schema.Struct({ size: Schema.Int, at: Schema.Struct({ x: Schema.Int }) })),
   form: Schema.Union([
     Schema.TaggedStruct("Disc", { r: Schema.Int }),
@@ -39,7 +39,7 @@ const New = Schema.Struct({
     Schema.Struct({ ...NewItem, votes: optional(Schema.Record(Schema.String, Schema.Int)) })
   ),
   boxes: Schema.Record(Schema.String, Schema.Struct({ size: Schema.Int, colour: optional(Schema.String) })),
-  place: Schema.Struct({
+  address: Schema.Struct({
     street: Schema.String,
     town: optional(Schema.String),
     at: Schema.Struct({ x: Schema.Int, y: optional(Schema.Int) })
@@ -68,21 +68,21 @@ const full: State = {
   items: [{ id: "x", title: "X", done: true }, { id: "y", title: "Y", done: false }],
   parts: [{ id: "x", title: "X", votes: { ada: 1 } }, { id: "y", title: "Y", done: true, votes: {} }],
   boxes: { a: { size: 1, colour: "red" }, b: { size: 2, colour: "blue" } },
-  place: { street: "Main", town: "Ulm", at: { x: 1, y: 2 } },
+  address: { street: "Main", town: "Ulm", at: { x: 1, y: 2 } },
   whole: { size: 1, unit: "m", at: { x: 1, y: 2 } },
   form: { _tag: "Disc", r: 1, fill: "red" },
   lines: [{ text: "one", bold: true }, { text: "two" }, { text: "three", bold: false }],
   prices: new Map([["a", { cents: 1, currency: "EUR" }], ["b", { cents: 2 }]])
 }
 
-const replaced = <A>(list: ReadonlyArray<A>, at: number, by: (item: A) => A): ReadonlyArray<A> =>
+const replaceItem = <A>(list: ReadonlyArray<A>, at: number, by: (item: A) => A): ReadonlyArray<A> =>
   list.length === 0 ? list : list.with(at % list.length, by(list[at % list.length]!))
 
-const titled = <I extends { readonly title: string }>(list: ReadonlyArray<I>, what: number): ReadonlyArray<I> =>
-  what % 2 === 0
-    ? replaced(list, what >> 2, (item) => ({ ...item, title: `${item.title}${what}` }))
+const changeTitles = <I extends { readonly title: string }>(list: ReadonlyArray<I>, variant: number): ReadonlyArray<I> =>
+  variant % 2 === 0
+    ? replaceItem(list, variant >> 2, (item) => ({ ...item, title: `${item.title}${variant}` }))
     : list.length > 1
-    ? list.toSpliced(what % list.length, 1).toReversed()
+    ? list.toSpliced(variant % list.length, 1).toReversed()
     : [...list, { id: `new${list.length}`, title: "new" } as unknown as I]
 
 const omit = <O extends object, K extends keyof O>(object: O, key: K): Omit<O, K> => {
@@ -90,45 +90,45 @@ const omit = <O extends object, K extends keyof O>(object: O, key: K): Omit<O, K
   return others
 }
 
-const relined = (lines: State["lines"], what: number): State["lines"] => {
-  const text = `line ${what}`
+const changeLines = (lines: State["lines"], variant: number): State["lines"] => {
+  const text = `line ${variant}`
   if (lines.some((line) => line.text === text)) return lines
-  if (what % 3 === 0) return replaced(lines, what, (line) => ({ ...line, text }))
-  return lines.toSpliced(what % 5, what % 3 - 1, ...(what % 3 === 1 ? [{ text }] : []))
+  if (variant % 3 === 0) return replaceItem(lines, variant, (line) => ({ ...line, text }))
+  return lines.toSpliced(variant % 5, variant % 3 - 1, ...(variant % 3 === 1 ? [{ text }] : []))
 }
 
 /** Changes that code of both versions would make alike: they touch what the old one knows, and keep the rest. */
-const changes: ReadonlyArray<(state: State, what: number) => State> = [
+const changes: ReadonlyArray<(state: State, variant: number) => State> = [
   (state) => ({ ...state, n: state.n + 1 }),
   (state) => state.name === undefined ? { ...state, name: "eva" } : omit(state, "name"),
-  (state, what) => ({ ...state, items: titled(state.items, what) }),
-  (state, what) => ({ ...state, parts: titled(state.parts, what) }),
-  (state, what) => {
-    const name = what % 2 === 0 ? "a" : "c"
+  (state, variant) => ({ ...state, items: changeTitles(state.items, variant) }),
+  (state, variant) => ({ ...state, parts: changeTitles(state.parts, variant) }),
+  (state, variant) => {
+    const name = variant % 2 === 0 ? "a" : "c"
     return {
       ...state,
-      boxes: what % 3 === 0 ? omit(state.boxes, "a") : { ...state.boxes, [name]: { ...state.boxes[name], size: what } }
+      boxes: variant % 3 === 0 ? omit(state.boxes, "a") : { ...state.boxes, [name]: { ...state.boxes[name], size: variant } }
     }
   },
-  (state, what) => ({ ...state, place: { ...state.place, at: { ...state.place.at, x: what } } }),
-  (state, what) => ({ ...state, whole: { ...state.whole, at: { ...state.whole.at, x: what } } }),
-  (state, what) => ({
+  (state, variant) => ({ ...state, address: { ...state.address, at: { ...state.address.at, x: variant } } }),
+  (state, variant) => ({ ...state, whole: { ...state.whole, at: { ...state.whole.at, x: variant } } }),
+  (state, variant) => ({
     ...state,
-    form: state.form._tag === "Disc" ? { ...state.form, r: what } : { ...state.form, a: what }
+    form: state.form._tag === "Disc" ? { ...state.form, r: variant } : { ...state.form, a: variant }
   }),
-  (state, what) => ({
+  (state, variant) => ({
     ...state,
-    form: state.form._tag === "Disc" ? { _tag: "Square", a: what } : { _tag: "Disc", r: what }
+    form: state.form._tag === "Disc" ? { _tag: "Square", a: variant } : { _tag: "Disc", r: variant }
   }),
-  (state, what) => ({ ...state, lines: relined(state.lines, what) }),
-  (state, what) => {
-    const name = what % 2 === 0 ? "a" : "c"
-    return { ...state, prices: new Map(state.prices).set(name, { ...state.prices.get(name), cents: what }) }
+  (state, variant) => ({ ...state, lines: changeLines(state.lines, variant) }),
+  (state, variant) => {
+    const name = variant % 2 === 0 ? "a" : "c"
+    return { ...state, prices: new Map(state.prices).set(name, { ...state.prices.get(name), cents: variant }) }
   }
 ]
 
-const run = (state: State, step: { readonly at: number; readonly what: number }): State =>
-  changes[step.at % changes.length]!(state, step.what)
+const run = (state: State, step: { readonly at: number; readonly variant: number }): State =>
+  changes[step.at % changes.length]!(state, step.variant)
 
 describe("an old schema beside a new one", () => {
   const cases: Record<string, readonly [Schema.Codec<any, any>, Schema.Codec<any, any>, any, (state: any) => any]> = {
@@ -189,15 +189,15 @@ describe("an old schema beside a new one", () => {
   for (const [title, [Before, After, stored, change]] of Object.entries(cases)) {
     it.effect(`keeps ${title}`, () =>
       Effect.gen(function*() {
-        const next = cell(After)
+        const next = makeTestState(After)
         yield* next.write(stored)
-        const old = cell(Before)
+        const old = makeTestState(Before)
         const value = yield* old.load
         yield* old.write(change(value))
-        yield* old.checkForms
+        yield* old.checkShape
         // also of what it has written itself, and of its cache
         yield* old.write(change(change(old.value)))
-        yield* old.checkForms
+        yield* old.checkShape
         const expected = change(change(change(stored)))
         assert.deepStrictEqual(JSON.parse(JSON.stringify(yield* next.load)), JSON.parse(JSON.stringify(expected)))
       }).pipe(Effect.provide(testLayer)))
@@ -205,9 +205,9 @@ describe("an old schema beside a new one", () => {
 
   it.effect("lets go of what is taken out on purpose: a field that it knows, an item, an entry of a record", () =>
     Effect.gen(function*() {
-      const next = cell(New)
+      const next = makeTestState(New)
       yield* next.write(full)
-      const old = cell(Old)
+      const old = makeTestState(Old)
       const state = yield* old.load
       yield* old.write({ ...omit(state, "name"), items: [state.items[1]!], boxes: { b: state.boxes.b! }, lines: [] })
       assert.deepStrictEqual(yield* next.load, {
@@ -223,9 +223,9 @@ describe("an old schema beside a new one", () => {
     Effect.gen(function*() {
       const V1 = Schema.Struct({ lines: Schema.Array(Schema.String) })
       const V2 = Schema.Struct({ items: Schema.Array(Schema.String) })
-      const old = cell(Schema.Struct({ cart: StateCodec.term(V1) }))
+      const old = makeTestState(Schema.Struct({ cart: StateCodec.term(V1) }))
       yield* old.write({ cart: { lines: ["a"] } })
-      const both = cell(Schema.Struct({ cart: Schema.Union([V1, V2]) }))
+      const both = makeTestState(Schema.Struct({ cart: Schema.Union([V1, V2]) }))
       yield* both.load
       yield* both.write({ cart: { items: ["b"] } })
       assert.deepStrictEqual(yield* both.load, { cart: { items: ["b"] } })
@@ -233,12 +233,12 @@ describe("an old schema beside a new one", () => {
 
   it.effect("does not know what it does not write: unchanged parts cost nothing", () =>
     Effect.gen(function*() {
-      const next = cell(New)
+      const next = makeTestState(New)
       yield* next.write(full)
-      const old = cell(Old)
+      const old = makeTestState(Old)
       const state = yield* old.load
-      assert.strictEqual((yield* old.cost({ ...state, n: 1 })).length, 1)
-      assert.strictEqual((yield* old.cost({ ...old.value })).length, 0)
+      assert.strictEqual((yield* old.writeAndRecord({ ...state, n: 1 })).length, 1)
+      assert.strictEqual((yield* old.writeAndRecord({ ...old.value })).length, 0)
     }).pipe(Effect.provide(testLayer)))
 
   const number = Schema.Int.check(Schema.isBetween({ minimum: 0, maximum: 1_000 }))
@@ -246,14 +246,14 @@ describe("an old schema beside a new one", () => {
 
   it.effect.prop("comes to what the new one alone would come to", { steps }, ({ steps }) =>
     Effect.gen(function*() {
-      const [old, next] = [cell(Old), cell(New)]
+      const [old, next] = [makeTestState(Old), makeTestState(New)]
       yield* next.write(full)
       let expected: State = full
       for (const step of steps) {
         const side = step.old ? old : next
         const state = (yield* side.load) as State
         yield* (side as typeof next).write(run(state, step))
-        yield* side.checkForms
+        yield* side.checkShape
         expected = run(expected, step)
       }
       assert.deepStrictEqual(yield* next.load, expected)

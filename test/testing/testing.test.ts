@@ -20,8 +20,8 @@ describe("Check.exactlyOnce", () => {
 
 describe("Check.idempotency", () => {
   it("allows one effect and one answer, and finds two of either, and an answer without an effect", () => {
-    const found = (answers: ReadonlyArray<string>, effects: ReadonlyArray<string>) =>
-      Check.idempotency({ replies: new Map([["k", answers]]), effects }).length
+    const found = (replies: ReadonlyArray<string>, effects: ReadonlyArray<string>) =>
+      Check.idempotency({ replies: new Map([["k", replies]]), effects }).length
     assert.strictEqual(found(["1", "1"], ["k", "other"]), 0)
     assert.strictEqual(found([], []), 0)
     assert.strictEqual(found(["1", "2"], ["k"]), 1)
@@ -84,7 +84,7 @@ const store = Tenant.layer(["testing"]).pipe(Layer.provide(MemoryBackend.layer))
 
 class Point extends Schema.Class<Point>("Point")({ x: Schema.Int }) {}
 
-class Shelf extends DgenServer.Service<Shelf>()("Shelf", {
+class Inventory extends DgenServer.Service<Inventory>()("Inventory", {
   state: Schema.Struct({
     n: Schema.Int,
     list: Schema.Array(Schema.Struct({ id: Schema.String })),
@@ -103,7 +103,7 @@ class Shelf extends DgenServer.Service<Shelf>()("Shelf", {
 }) {}
 
 /** What changes a state in place, though its type says that nobody can. */
-const changes: { readonly [what: string]: (state: any) => unknown } = {
+const mutations: { readonly [mutation: string]: (state: any) => unknown } = {
   "a field": (state) => state.n++,
   "a new field": (state) => {
     state.more = 1
@@ -119,7 +119,7 @@ const changes: { readonly [what: string]: (state: any) => unknown } = {
   "an entry of a map": (state) => state.map.set("a", 7)
 }
 
-const shelf = Shelf.behaviour({
+const inventory = Inventory.behaviour({
   init: Effect.sync(() => ({
     n: 0,
     list: [{ id: "a" }],
@@ -128,33 +128,33 @@ const shelf = Shelf.behaviour({
     at: DateTime.makeUnsafe(0)
   })),
   handlers: {
-    Do: (what, state) => {
+    Do: (mutation, state) => {
       // what is lazy in a value may be made: that changes nothing
       DateTime.toPartsUtc(state.at)
-      changes[what]?.(state)
+      mutations[mutation]?.(state)
       return DgenServer.reply(undefined, { ...state, n: state.n + 1 })
     },
-    DoCast: (what, state) => {
-      changes[what]?.(state)
+    DoCast: (mutation, state) => {
+      mutations[mutation]?.(state)
       return DgenServer.noReply(state)
     },
     Work: (_, state) => DgenServer.lock(state),
     Update: (_, state) => DgenServer.lock(state),
-    Act: (what, state) => DgenServer.noReply(state, [Shelf.action("Act", what)])
+    Act: (mutation, state) => DgenServer.noReply(state, [Inventory.action("Act", mutation)])
   }
 })
 
-const startShelf = Shelf.start(shelf, { tuid: ["shelf"], deadLetterThreshold: 1, lockTimeout: "1 minute" }).pipe(
+const startInventory = Inventory.start(inventory, { tuid: ["inventory"], deadLetterThreshold: 1, lockTimeout: "1 minute" }).pipe(
   Effect.provide(Layer.merge(
-    Shelf.layerActions({ Act: (what, state) => Effect.sync(() => void changes[what]?.(state)) }),
-    Shelf.layerLocked({
-      Work: (what, state) => {
-        changes[what]?.(state)
+    Inventory.layerActions({ Act: (mutation, state) => Effect.sync(() => void mutations[mutation]?.(state)) }),
+    Inventory.layerLocked({
+      Work: (mutation, state) => {
+        mutations[mutation]?.(state)
         return DgenServer.reply(undefined, state)
       },
-      Update: (what) =>
+      Update: (mutation) =>
         DgenServer.update((fresh) => {
-          changes[what]?.(fresh)
+          mutations[mutation]?.(fresh)
           return DgenServer.reply(undefined, fresh)
         })
     })
@@ -162,7 +162,7 @@ const startShelf = Shelf.start(shelf, { tuid: ["shelf"], deadLetterThreshold: 1,
 )
 
 describe("StrictMode and states", () => {
-  const strictly = <A, E>(
+  const runInStrictMode = <A, E>(
     body: (lines: ReadonlyArray<string>) => Effect.Effect<A, E, Tenant.Tenant | Scope.Scope>
   ) => {
     const lines: Array<string> = []
@@ -177,32 +177,32 @@ describe("StrictMode and states", () => {
     )
   }
 
-  for (const [what, _] of Object.entries(changes)) {
-    it.live(`a handler, an action or a locked handler that changes one in place is told so: ${what}`, () =>
-      strictly((lines) =>
+  for (const [mutation, _] of Object.entries(mutations)) {
+    it.live(`a handler, an action or a locked handler that changes one in place is told so: ${mutation}`, () =>
+      runInStrictMode((lines) =>
         Effect.gen(function*() {
-          const server = yield* startShelf
-          const told = (error: { readonly message: string }, who: string) =>
+          const server = yield* startInventory
+          const assertMutationError = (error: { readonly message: string }, recipient: string) =>
             assert.match(
               error.message,
-              new RegExp(`Shelf \\["shelf"\\]: the state passed to .*${who} was mutated in place`)
+              new RegExp(`Inventory \\["inventory"\\]: the state passed to .*${recipient} was mutated in place`)
             )
-          yield* server.priorityCast("Act", what)
-          const isTold = () => lines.some((line) => line.includes("passed to the action \"Act\" was mutated in place"))
-          yield* until(Effect.sync(isTold), Boolean)
-          told(yield* Effect.flip(server.call("Do", what)), "the handler of \"Do\"")
-          told(yield* Effect.flip(server.priorityCall("Do", what)), "the handler of \"Do\"")
-          told(yield* Effect.flip(server.priorityCast("DoCast", what)), "the handler of \"DoCast\"")
-          told(yield* Effect.flip(server.call("Work", what)), "handler of \"Work\"")
-          told(yield* Effect.flip(server.call("Update", what)), "the handler of \"Update\"")
+          yield* server.priorityCast("Act", mutation)
+          const isLogged = () => lines.some((line) => line.includes("passed to the action \"Act\" was mutated in place"))
+          yield* until(Effect.sync(isLogged), Boolean)
+          assertMutationError(yield* Effect.flip(server.call("Do", mutation)), "the handler of \"Do\"")
+          assertMutationError(yield* Effect.flip(server.priorityCall("Do", mutation)), "the handler of \"Do\"")
+          assertMutationError(yield* Effect.flip(server.priorityCast("DoCast", mutation)), "the handler of \"DoCast\"")
+          assertMutationError(yield* Effect.flip(server.call("Work", mutation)), "handler of \"Work\"")
+          assertMutationError(yield* Effect.flip(server.call("Update", mutation)), "the handler of \"Update\"")
         })
       ))
   }
 
   it.live("those that are left alone are not told anything", () =>
-    strictly((lines) =>
+    runInStrictMode((lines) =>
       Effect.gen(function*() {
-        const server = yield* startShelf
+        const server = yield* startInventory
         yield* server.call("Do", "nothing")
         yield* server.call("Work", "nothing")
         yield* server.call("Update", "nothing")
@@ -276,14 +276,14 @@ describe("StrictMode", () => {
 })
 
 describe("MemoryBackend.layerSimulation", () => {
-  const bump = Effect.gen(function*() {
+  const increment = Effect.gen(function*() {
     const value = (yield* Transaction.get(["n"]))?.[0] ?? 0
     yield* Transaction.set(["n"], Uint8Array.of(value + 1))
   })
   for (let seed = 1; seed <= 5; seed++) {
     it.live(`fails as the seed says, and transact applies once all the same (seed ${seed})`, () =>
       Effect.gen(function*() {
-        yield* Effect.repeat(Tenant.transact(bump), { times: 49 })
+        yield* Effect.repeat(Tenant.transact(increment), { times: 49 })
         assert.strictEqual((yield* Tenant.transact(Transaction.get(["n"])))?.[0], 50)
       }).pipe(Effect.provide(
         Tenant.layer(["testing"]).pipe(
@@ -310,11 +310,11 @@ describe("Simulation", () => {
         (world) =>
           Effect.gen(function*() {
             const clocks: Array<number> = []
-            const look = Effect.andThen(
+            const recordClock = Effect.andThen(
               Effect.sleep("1 hour"),
               Effect.clockWith((clock) => Effect.sync(() => void clocks.push(clock.currentTimeMillisUnsafe())))
             )
-            const processes = yield* Effect.forEach(["a", "b"], (name) => world.spawn(name, look))
+            const processes = yield* Effect.forEach(["a", "b"], (name) => world.spawn(name, recordClock))
             yield* Effect.forEach(processes, (process) => process.exit)
             return clocks
           })
@@ -331,12 +331,12 @@ describe("Simulation", () => {
           let finalized = false
           const body = Effect.gen(function*() {
             yield* Effect.addFinalizer(() => Effect.sync(() => void (finalized = true)))
-            yield* Tenant.transact(Transaction.set(["kept"], Uint8Array.of(1)))
+            yield* Tenant.transact(Transaction.set(["committed"], Uint8Array.of(1)))
             yield* Effect.never
           }).pipe(Effect.provide(Tenant.layer(["dying"])))
           const process = yield* world.spawn("one", body)
-          const kept = Tenant.transact(Transaction.get(["kept"])).pipe(Effect.provide(Tenant.layer(["dying"])))
-          yield* Effect.repeat(Effect.andThen(Effect.sleep(10), kept), { until: (value) => value !== undefined })
+          const readStored = Tenant.transact(Transaction.get(["committed"])).pipe(Effect.provide(Tenant.layer(["dying"])))
+          yield* Effect.repeat(Effect.andThen(Effect.sleep(10), readStored), { until: (value) => value !== undefined })
           yield* process.kill
           yield* Effect.sleep("1 minute")
           return { finalized, exit: (yield* process.exit)._tag }

@@ -3,7 +3,7 @@ import { Arbitrary, Effect, Equal } from "effect"
 import * as Subspace from "../../src/Subspace.ts"
 import * as Tuple from "../../src/Tuple.ts"
 import { byte, tuple } from "./arbitrary.ts"
-import { hex, refusal, runs } from "./support.ts"
+import { hex, catchTupleError, runs } from "./support.ts"
 
 describe("Subspace", () => {
   it.effect.prop(
@@ -63,10 +63,10 @@ describe("Subspace", () => {
 
   it("a subspace does not contain the keys of a name that continues its own with a NUL byte or a null", () => {
     const pairs = [["a", "a\0"], [["org", 1], ["org", 1, null]], [Uint8Array.of(1), Uint8Array.of(1, 0)]] as const
-    for (const [own, other] of pairs) {
+    for (const [name, other] of pairs) {
       const key = Tuple.pack([other, "field"])
-      assert.isFalse(Subspace.make([own]).contains(key))
-      assert.strictEqual(refusal(() => Subspace.make([own]).unpack(key)).reason, "OutsideSubspace")
+      assert.isFalse(Subspace.make([name]).contains(key))
+      assert.strictEqual(catchTupleError(() => Subspace.make([name]).unpack(key)).reason, "OutsideSubspace")
     }
   })
 
@@ -79,15 +79,15 @@ describe("Subspace", () => {
   it("refuses keys that are not in it, and keys that hold no tuple", () => {
     const subspace = Subspace.make(["a"])
     for (const key of [Subspace.make(["b"]).pack([1]), new Uint8Array(0), Uint8Array.of(2, 0x61)]) {
-      const error = refusal(() => subspace.unpack(key))
+      const error = catchTupleError(() => subspace.unpack(key))
       assert.strictEqual(error.reason, "OutsideSubspace")
       assert.match(error.message, /does not begin with the subspace's prefix/)
     }
-    const malformed = refusal(() => subspace.unpack(Uint8Array.of(...subspace.prefix, 0xfe)))
+    const malformed = catchTupleError(() => subspace.unpack(Uint8Array.of(...subspace.prefix, 0xfe)))
     assert.strictEqual(malformed.reason, "MalformedBytes")
     assert.strictEqual(malformed.offset, 3)
-    assert.strictEqual(refusal(() => subspace.contains("a" as never)).reason, "InvalidArgument")
-    assert.strictEqual(refusal(() => subspace.unpack(undefined as never)).reason, "InvalidArgument")
+    assert.strictEqual(catchTupleError(() => subspace.contains("a" as never)).reason, "InvalidArgument")
+    assert.strictEqual(catchTupleError(() => subspace.unpack(undefined as never)).reason, "InvalidArgument")
   })
 
   it("packs incomplete versionstamps with their place in the whole key", () => {
@@ -97,9 +97,9 @@ describe("Subspace", () => {
   })
 
   it("refuses prefixes and elements that cannot be packed", () => {
-    assert.strictEqual(refusal(() => Subspace.make("a" as never)).reason, "InvalidArgument")
-    assert.strictEqual(refusal(() => Subspace.make([Tuple.Versionstamp.incomplete()])).reason, "IncompleteVersionstamp")
-    const error = refusal(() => Subspace.make().sub("a", undefined as never))
+    assert.strictEqual(catchTupleError(() => Subspace.make("a" as never)).reason, "InvalidArgument")
+    assert.strictEqual(catchTupleError(() => Subspace.make([Tuple.Versionstamp.incomplete()])).reason, "IncompleteVersionstamp")
+    const error = catchTupleError(() => Subspace.make().sub("a", undefined as never))
     assert.strictEqual(error.reason, "UnsupportedElement")
     assert.deepStrictEqual(error.path, [1])
   })

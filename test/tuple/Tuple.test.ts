@@ -3,11 +3,11 @@ import { Arbitrary, Effect, Equal, Schema } from "effect"
 import * as fdbTuple from "fdb-tuple"
 import * as Tuple from "../../src/Tuple.ts"
 import { byte, plainTuple, tuple, tuplePair } from "./arbitrary.ts"
-import { concat, fromHex, hex, loneSurrogate, refusal, runs, unpacked } from "./support.ts"
+import { concat, fromHex, hex, loneSurrogate, catchTupleError, runs, normalize } from "./support.ts"
 import { stampBytes, uuid, vectors } from "./vectors.ts"
 
 /** The same element for `fdb-tuple`. */
-const foreign = (element: Tuple.Element): fdbTuple.TupleItem => {
+const toFdbTuple = (element: Tuple.Element): fdbTuple.TupleItem => {
   if (element instanceof Uint8Array) return Buffer.from(element)
   if (element instanceof Tuple.Float) return { type: "float", value: element.value }
   if (element instanceof Tuple.Double) return { type: "double", value: element.value }
@@ -16,13 +16,13 @@ const foreign = (element: Tuple.Element): fdbTuple.TupleItem => {
     const user = Buffer.from([element.userVersion >> 8, element.userVersion & 0xff])
     return { type: "versionstamp", value: Buffer.concat([element.bytes, user]) }
   }
-  return Array.isArray(element) ? element.map(foreign) : element as fdbTuple.TupleItem
+  return Array.isArray(element) ? element.map(toFdbTuple) : element as fdbTuple.TupleItem
 }
 
 describe("the encoding", () => {
   it.each(vectors)("%s has the published bytes", (_name, elements, bytes) => {
     assert.strictEqual(hex(Tuple.pack(elements)), bytes.replaceAll(" ", ""))
-    assert.deepStrictEqual(Tuple.unpack(fromHex(bytes)), elements.map(unpacked))
+    assert.deepStrictEqual(Tuple.unpack(fromHex(bytes)), elements.map(normalize))
   })
 
   it("writes the longest integers, and refuses longer ones", () => {
@@ -31,7 +31,7 @@ describe("the encoding", () => {
     assert.strictEqual(hex(Tuple.pack([-largest])), "0b00" + "00".repeat(255))
     assert.deepStrictEqual(Tuple.unpack(Tuple.pack([largest, -largest])), [largest, -largest])
     for (const tooLarge of [largest + 1n, -largest - 1n, 2n ** 100_000n]) {
-      const error = refusal(() => Tuple.pack(["a", [tooLarge]]))
+      const error = catchTupleError(() => Tuple.pack(["a", [tooLarge]]))
       assert.strictEqual(error.reason, "IntegerTooLarge")
       assert.deepStrictEqual(error.path, [1, 0])
     }
@@ -51,7 +51,7 @@ describe("the encoding", () => {
 
   it.effect.prop("gives back what was packed", { tuple }, ({ tuple }) =>
     Effect.sync(() => {
-      assert.deepStrictEqual(Tuple.unpack(Tuple.pack(tuple)), tuple.map(unpacked))
+      assert.deepStrictEqual(Tuple.unpack(Tuple.pack(tuple)), tuple.map(normalize))
     }), runs(2000))
 
   it.effect.prop("gives equal bytes for what was unpacked", { tuple }, ({ tuple }) =>
@@ -68,9 +68,9 @@ describe("the encoding", () => {
 
   it.effect.prop("writes the same bytes as fdb-tuple", { tuple: plainTuple }, ({ tuple }) =>
     Effect.sync(() => {
-      const theirs = fdbTuple.pack(tuple.map(foreign))
-      assert.strictEqual(hex(Tuple.pack(tuple)), hex(theirs))
-      assert.deepStrictEqual(Tuple.unpack(theirs), tuple.map(unpacked))
+      const reference = fdbTuple.pack(tuple.map(toFdbTuple))
+      assert.strictEqual(hex(Tuple.pack(tuple)), hex(reference))
+      assert.deepStrictEqual(Tuple.unpack(reference), tuple.map(normalize))
     }), runs(2000))
 
   it.effect.prop("agrees with fdb-tuple on any text and any number", [Schema.String, Schema.Number, Schema.Int], (
@@ -177,11 +177,11 @@ describe("the order", () => {
   })
 
   it("refuses to compare what no tuple can hold", () => {
-    assert.strictEqual(refusal(() => Tuple.compare([undefined as never], [1])).reason, "UnsupportedElement")
-    assert.strictEqual(refusal(() => Tuple.compare("a" as never, ["a"])).reason, "InvalidArgument")
-    const endless: Array<Tuple.Element> = []
-    endless.push(endless)
-    assert.strictEqual(refusal(() => Tuple.compare(endless, endless)).reason, "NestedTooDeep")
+    assert.strictEqual(catchTupleError(() => Tuple.compare([undefined as never], [1])).reason, "UnsupportedElement")
+    assert.strictEqual(catchTupleError(() => Tuple.compare("a" as never, ["a"])).reason, "InvalidArgument")
+    const cyclic: Array<Tuple.Element> = []
+    cyclic.push(cyclic)
+    assert.strictEqual(catchTupleError(() => Tuple.compare(cyclic, cyclic)).reason, "NestedTooDeep")
   })
 })
 
@@ -197,7 +197,7 @@ describe("the buffer behind pack", () => {
   it("survives large tuples, refusals, and a tuple packed in the middle of another", () => {
     const large = "x".repeat(300_000)
     assert.lengthOf(Tuple.pack([large, large]), 600_004)
-    refusal(() => Tuple.pack(["left behind", undefined as never]))
+    catchTupleError(() => Tuple.pack(["left behind", undefined as never]))
     const tricky: Array<Tuple.Element> = ["outer"]
     Object.defineProperty(tricky, 1, { get: () => hex(Tuple.pack(["inner", 1])), enumerable: true })
     assert.deepStrictEqual(Tuple.unpack(Tuple.pack(tricky)), ["outer", "02696e6e6572001501"])
@@ -221,12 +221,12 @@ describe("the buffer behind pack", () => {
       [null, [null]]
     ]
     for (const element of elements) {
-      const alone = hex(Tuple.pack([element]))
+      const withoutPrefix = hex(Tuple.pack([element]))
       for (let size = 700; size < 1030; size++) {
         // a refusal drops the buffer, and the next one is new and small
-        refusal(() => Tuple.pack([undefined as never]))
+        catchTupleError(() => Tuple.pack([undefined as never]))
         const prefix = new Uint8Array(size)
-        if (hex(Tuple.pack([element], prefix)) !== hex(prefix) + alone) assert.fail(`${String(element)} behind ${size}`)
+        if (hex(Tuple.pack([element], prefix)) !== hex(prefix) + withoutPrefix) assert.fail(`${String(element)} behind ${size}`)
       }
     }
   })
@@ -239,7 +239,7 @@ describe("the buffer behind pack", () => {
         const bytes = Uint8Array.from(prefix)
         const key = Tuple.pack(tuple, bytes)
         assert.strictEqual(hex(key), hex(bytes) + hex(Tuple.pack(tuple)))
-        assert.deepStrictEqual(Tuple.unpack(key, bytes.length), tuple.map(unpacked))
+        assert.deepStrictEqual(Tuple.unpack(key, bytes.length), tuple.map(normalize))
       }),
     runs(300)
   )
@@ -260,22 +260,22 @@ describe("incomplete versionstamps", () => {
     { before, after, user }
   ) =>
     Effect.sync(() => {
-      const keyOf = (stamp: Tuple.Versionstamp): Tuple.Tuple => [...before, [...after, stamp], ...after]
-      const { bytes, position } = Tuple.packVersionstamped(keyOf(Tuple.Versionstamp.incomplete(user)))
+      const makeKey = (stamp: Tuple.Versionstamp): Tuple.Tuple => [...before, [...after, stamp], ...after]
+      const { bytes, position } = Tuple.packVersionstamped(makeKey(Tuple.Versionstamp.incomplete(user)))
       assert.strictEqual(hex(bytes.slice(position, position + 10)), "ff".repeat(10))
       bytes.set(stampBytes, position)
-      assert.strictEqual(hex(bytes), hex(Tuple.pack(keyOf(new Tuple.Versionstamp(stampBytes, user)))))
+      assert.strictEqual(hex(bytes), hex(Tuple.pack(makeKey(new Tuple.Versionstamp(stampBytes, user)))))
     }), runs(300))
 
   it("are refused by pack, and by packVersionstamped when there is none or more than one", () => {
     const stamp = Tuple.Versionstamp.incomplete()
-    const first = refusal(() => Tuple.pack(["a", [stamp]]))
+    const first = catchTupleError(() => Tuple.pack(["a", [stamp]]))
     assert.strictEqual(first.reason, "IncompleteVersionstamp")
     assert.deepStrictEqual(first.path, [1, 0])
     assert.match(first.message, /packVersionstamped/)
-    const none = refusal(() => Tuple.packVersionstamped(["a", new Tuple.Versionstamp(stampBytes)]))
+    const none = catchTupleError(() => Tuple.packVersionstamped(["a", new Tuple.Versionstamp(stampBytes)]))
     assert.strictEqual(none.reason, "IncompleteVersionstamp")
-    const second = refusal(() => Tuple.packVersionstamped([stamp, [1, stamp]]))
+    const second = catchTupleError(() => Tuple.packVersionstamped([stamp, [1, stamp]]))
     assert.strictEqual(second.reason, "IncompleteVersionstamp")
     assert.deepStrictEqual(second.path, [1, 1])
   })
@@ -322,9 +322,9 @@ describe("ranges", () => {
     Tuple.strinc(prefix)
     assert.strictEqual(hex(prefix), "01ff")
     for (const last of ["", "ff", "ffff"]) {
-      assert.strictEqual(refusal(() => Tuple.strinc(fromHex(last))).reason, "NoSuccessor")
+      assert.strictEqual(catchTupleError(() => Tuple.strinc(fromHex(last))).reason, "NoSuccessor")
     }
-    assert.strictEqual(refusal(() => Tuple.strinc("a" as never)).reason, "InvalidArgument")
+    assert.strictEqual(catchTupleError(() => Tuple.strinc("a" as never)).reason, "InvalidArgument")
   })
 
   it.effect.prop("end behind a prefix: every key with it, and no other, is before", {
@@ -365,7 +365,7 @@ describe("element classes", () => {
       () => new Tuple.Versionstamp(new Uint8Array(10), -1),
       () => Tuple.Versionstamp.incomplete(0.5)
     ]
-    for (const run of wrong) assert.strictEqual(refusal(run).reason, "InvalidArgument")
+    for (const run of wrong) assert.strictEqual(catchTupleError(run).reason, "InvalidArgument")
   })
 
   it("keep their bytes when the original changes", () => {

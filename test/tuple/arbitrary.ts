@@ -20,7 +20,7 @@ const nanBits32 = [0xffc00000, 0x7fc00001, 0x7f800001, 0xffffffff, 0x7fffffff, 0
 
 const nanBits64 = [0xfff8000000000000n, 0x7ff8000000000001n, 0x7ff0000000000001n, 0xffffffffffffffffn]
 
-const letters = [
+const characters = [
   "a",
   "b",
   "\0",
@@ -41,7 +41,7 @@ const letters = [
   "\u{10ffff}"
 ]
 
-const bytesOf = [0x00, 0xff, 0x01, 0x05, 0x61, 0x80]
+const edgeBytes = [0x00, 0xff, 0x01, 0x05, 0x61, 0x80]
 
 const uuids = [
   "00000000-0000-0000-0000-000000000000",
@@ -51,15 +51,15 @@ const uuids = [
 
 interface Cursor {
   readonly numbers: ReadonlyArray<number>
-  at: number
+  position: number
   readonly withNanBits: boolean
 }
 
-const next = (cursor: Cursor): number => cursor.numbers[cursor.at++] ?? 0
+const next = (cursor: Cursor): number => cursor.numbers[cursor.position++] ?? 0
 
 const pick = <A>(cursor: Cursor, values: ReadonlyArray<A>): A => values[next(cursor) % values.length]!
 
-const several = <A>(cursor: Cursor, values: ReadonlyArray<A>): Array<A> =>
+const pickSeveral = <A>(cursor: Cursor, values: ReadonlyArray<A>): Array<A> =>
   Array.from({ length: next(cursor) % 5 }, () => pick(cursor, values))
 
 // a power of two, a little more, or a little less, of either sign
@@ -69,7 +69,7 @@ const integer = (cursor: Cursor, maximumBits: number): bigint => {
   return next(cursor) % 2 === 0 ? magnitude : -magnitude
 }
 
-const doubleOf = (cursor: Cursor): number => {
+const randomDouble = (cursor: Cursor): number => {
   const view = new DataView(new ArrayBuffer(8))
   for (let i = 0; i < 8; i++) view.setUint8(i, next(cursor))
   const value = view.getFloat64(0)
@@ -95,16 +95,16 @@ const element = (cursor: Cursor, depth: number): Tuple.Element => {
     case 7:
       return pick(cursor, doubles)
     case 8:
-      return doubleOf(cursor)
+      return randomDouble(cursor)
     case 9:
       return new Tuple.Double(pick(cursor, wrappedDoubles))
     case 10:
       return new Tuple.Float(pick(cursor, floats))
     case 11:
     case 12:
-      return several(cursor, letters).join("")
+      return pickSeveral(cursor, characters).join("")
     case 13:
-      return Uint8Array.from(several(cursor, bytesOf))
+      return Uint8Array.from(pickSeveral(cursor, edgeBytes))
     case 14:
       return Tuple.Uuid.fromString(pick(cursor, uuids))
     case 15:
@@ -114,7 +114,7 @@ const element = (cursor: Cursor, depth: number): Tuple.Element => {
           : Tuple.Double.fromBits(pick(cursor, nanBits64))
       }
       return new Tuple.Versionstamp(
-        Uint8Array.from([...Array.from({ length: 9 }, () => pick(cursor, bytesOf)), 0]),
+        Uint8Array.from([...Array.from({ length: 9 }, () => pick(cursor, edgeBytes)), 0]),
         next(cursor) * 257
       )
     default:
@@ -122,25 +122,25 @@ const element = (cursor: Cursor, depth: number): Tuple.Element => {
   }
 }
 
-export const tupleOf = (numbers: ReadonlyArray<number>, withNanBits = true): Tuple.Tuple => {
-  const cursor: Cursor = { numbers, at: 0, withNanBits }
+export const buildTuple = (numbers: ReadonlyArray<number>, withNanBits = true): Tuple.Tuple => {
+  const cursor: Cursor = { numbers, position: 0, withNanBits }
   const elements: Array<Tuple.Element> = []
-  while (cursor.at < numbers.length) elements.push(element(cursor, 0))
+  while (cursor.position < numbers.length) elements.push(element(cursor, 0))
   return elements
 }
 
 /** Any tuple without an incomplete versionstamp. */
-export const tuple = Arbitrary.map(recipe, (numbers) => tupleOf(numbers))
+export const tuple = Arbitrary.map(recipe, (numbers) => buildTuple(numbers))
 
 /** The same without NaNs that carry bits of their own, which some other encoders cannot express. */
-export const plainTuple = Arbitrary.map(recipe, (numbers) => tupleOf(numbers, false))
+export const plainTuple = Arbitrary.map(recipe, (numbers) => buildTuple(numbers, false))
 
 /** Two tuples that begin alike more often than not. */
 export const tuplePair = Arbitrary.map(
   Arbitrary.all([recipe, recipe, byte, byte]),
   ([numbers, others, cut, skip]) =>
     [
-      tupleOf(numbers),
-      tupleOf([...numbers.slice(0, cut % (numbers.length + 1)), ...others.slice(skip % (others.length + 1))])
+      buildTuple(numbers),
+      buildTuple([...numbers.slice(0, cut % (numbers.length + 1)), ...others.slice(skip % (others.length + 1))])
     ] as const
 )

@@ -15,7 +15,7 @@ export const runs = (count: number) => ({
   arbitrary: { runs: byTier({ quick: Math.ceil(count / 10), full: count }), size: 60 }
 })
 
-export const refusal = (run: () => unknown): Tuple.TupleError => {
+export const catchTupleError = (run: () => unknown): Tuple.TupleError => {
   try {
     run()
   } catch (error) {
@@ -30,7 +30,7 @@ export const loneSurrogate = /\p{Surrogate}/u
 const isCanonicalNan = (element: Tuple.Double): boolean => Number.isNaN(element.value) && element.nanBits === undefined
 
 /** What a packed element comes back as. */
-export const unpacked = (element: Tuple.Element): Tuple.Element => {
+export const normalize = (element: Tuple.Element): Tuple.Element => {
   if (typeof element === "bigint") {
     const fits = element >= BigInt(Number.MIN_SAFE_INTEGER) && element <= BigInt(Number.MAX_SAFE_INTEGER)
     return fits ? Number(element) : element
@@ -40,5 +40,5 @@ export const unpacked = (element: Tuple.Element): Tuple.Element => {
       (Number.isNaN(element.value) && !isCanonicalNan(element))
     return staysWrapped ? element : element.value
   }
-  return Array.isArray(element) ? element.map(unpacked) : element
+  return Array.isArray(element) ? element.map(normalize) : element
 }

@@ -3,8 +3,8 @@ import { Arbitrary, Effect, Result, Schema } from "effect"
 import * as fdbTuple from "fdb-tuple"
 import * as Tuple from "../../src/Tuple.ts"
 import { byTier } from "../support/tier.ts"
-import { byte, recipe, tupleOf } from "./arbitrary.ts"
-import { concat, fromHex, hex, loneSurrogate, refusal, runs } from "./support.ts"
+import { byte, recipe, buildTuple } from "./arbitrary.ts"
+import { concat, fromHex, hex, loneSurrogate, catchTupleError, runs } from "./support.ts"
 import { stampBytes, uuid } from "./vectors.ts"
 
 const nested = (depth: number): Tuple.Tuple => {
@@ -27,7 +27,7 @@ describe("bad tuples", () => {
   ]
 
   it.each(cases)("refuses %s, and tells where it is", (_name, elements, path, message) => {
-    const error = refusal(() => Tuple.pack(elements as Tuple.Tuple))
+    const error = catchTupleError(() => Tuple.pack(elements as Tuple.Tuple))
     assert.strictEqual(error.reason, "UnsupportedElement")
     assert.deepStrictEqual(error.path, path)
     assert.match(error.message, message)
@@ -40,7 +40,7 @@ describe("bad tuples", () => {
     ["two high ones", "\ud83d\ud83d\udca9", 0],
     ["a high one before a letter", "a\udbffb", 1]
   ])("refuses a lone surrogate: %s", (_name, text, index) => {
-    const error = refusal(() => Tuple.pack([1, text]))
+    const error = catchTupleError(() => Tuple.pack([1, text]))
     assert.strictEqual(error.reason, "LoneSurrogate")
     assert.deepStrictEqual(error.path, [1])
     assert.include(error.message, `at index ${index}`)
@@ -65,12 +65,12 @@ describe("bad tuples", () => {
 
   it("refuses what is no tuple, and a prefix that is no bytes", () => {
     for (const wrong of [undefined, null, "a", 1, {}, new Uint8Array(1)]) {
-      const error = refusal(() => Tuple.pack(wrong as never))
+      const error = catchTupleError(() => Tuple.pack(wrong as never))
       assert.strictEqual(error.reason, "InvalidArgument")
       assert.match(error.message, /must be an array/)
     }
     assert.match(
-      refusal(() => Tuple.pack([], "a" as never)).message,
+      catchTupleError(() => Tuple.pack([], "a" as never)).message,
       /the prefix must be a Uint8Array, got a string/
     )
   })
@@ -79,12 +79,12 @@ describe("bad tuples", () => {
     const deepest = nested(100)
     assert.deepStrictEqual(Tuple.unpack(Tuple.pack(deepest)), deepest)
     assert.strictEqual(Tuple.compare(deepest, nested(100)), 0)
-    const error = refusal(() => Tuple.pack(nested(101)))
+    const error = catchTupleError(() => Tuple.pack(nested(101)))
     assert.strictEqual(error.reason, "NestedTooDeep")
     assert.lengthOf(error.path, 101)
-    const endless: Array<Tuple.Element> = ["a"]
-    endless.push(endless)
-    assert.strictEqual(refusal(() => Tuple.pack(endless)).reason, "NestedTooDeep")
+    const cyclic: Array<Tuple.Element> = ["a"]
+    cyclic.push(cyclic)
+    assert.strictEqual(catchTupleError(() => Tuple.pack(cyclic)).reason, "NestedTooDeep")
   })
 
   it("refuses what no transaction can hold", () => {
@@ -97,13 +97,13 @@ describe("bad tuples", () => {
       () => Tuple.pack([], new Uint8Array(10_000_001)),
       () => Tuple.pack(Array.from({ length: 100_000 }, () => megabyte))
     ]
-    for (const run of wrong) assert.strictEqual(refusal(run).reason, "TooLarge")
+    for (const run of wrong) assert.strictEqual(catchTupleError(run).reason, "TooLarge")
   })
 
   it("gives the refusal as a value on request, and other people's exceptions as they are", () => {
     assert.deepStrictEqual(Tuple.packResult(["a"]), Result.succeed(fromHex("026100")))
-    const refused = Tuple.packResult([undefined as never])
-    assert.isTrue(Result.isFailure(refused) && refused.failure.reason === "UnsupportedElement")
+    const rejected = Tuple.packResult([undefined as never])
+    assert.isTrue(Result.isFailure(rejected) && rejected.failure.reason === "UnsupportedElement")
     const thrower: Array<Tuple.Element> = []
     Object.defineProperty(thrower, 0, {
       get: () => {
@@ -116,12 +116,12 @@ describe("bad tuples", () => {
 
 describe("bytes from anywhere", () => {
   // read, and packed again, they are the same bytes; or else they are refused
-  const readsOrRefuses = (bytes: Uint8Array): "read" | "refused" => {
+  const checkRoundTripOrRejection = (bytes: Uint8Array): "read" | "rejected" => {
     const result = Tuple.unpackResult(bytes)
     if (Result.isFailure(result)) {
       assert.match(result.failure.message, /^invalid packed tuple: .+ at offset \d+$/)
       assert.isAtMost(result.failure.offset!, bytes.length)
-      return "refused"
+      return "rejected"
     }
     const packed = Tuple.packResult(result.success)
     const again = Result.isSuccess(packed) ? packed.success : Tuple.packVersionstamped(result.success).bytes
@@ -166,7 +166,7 @@ describe("bytes from anywhere", () => {
     { numbers: Arbitrary.array(byte) },
     ({ numbers }) =>
       Effect.sync(() => {
-        readsOrRefuses(Uint8Array.from(numbers))
+        checkRoundTripOrRejection(Uint8Array.from(numbers))
       }),
     runs(3000)
   )
@@ -176,7 +176,7 @@ describe("bytes from anywhere", () => {
     { numbers: recipe },
     ({ numbers }) =>
       Effect.sync(() => {
-        readsOrRefuses(Uint8Array.from(numbers, (number) => codes[number % codes.length]!))
+        checkRoundTripOrRejection(Uint8Array.from(numbers, (number) => codes[number % codes.length]!))
       }),
     runs(6000)
   )
@@ -186,16 +186,16 @@ describe("bytes from anywhere", () => {
     { numbers: recipe, at: Schema.Int.check(Schema.isBetween({ minimum: 0, maximum: 1000 })), value: byte, kind: byte },
     ({ numbers, at, value, kind }) =>
       Effect.sync(() => {
-        const bytes = Tuple.pack(tupleOf(numbers))
-        const place = at % (bytes.length + 1)
-        const before = bytes.slice(0, place)
-        const after = bytes.slice(place)
+        const bytes = Tuple.pack(buildTuple(numbers))
+        const position = at % (bytes.length + 1)
+        const before = bytes.slice(0, position)
+        const after = bytes.slice(position)
         const put = Uint8Array.of(kind < 128 ? value : codes[value % codes.length]!)
-        readsOrRefuses(before)
-        readsOrRefuses(concat(before, put, after))
-        readsOrRefuses(concat(before, put, after.slice(1)))
-        readsOrRefuses(concat(before, after.slice(1)))
-        readsOrRefuses(concat(after, before))
+        checkRoundTripOrRejection(before)
+        checkRoundTripOrRejection(concat(before, put, after))
+        checkRoundTripOrRejection(concat(before, put, after.slice(1)))
+        checkRoundTripOrRejection(concat(before, after.slice(1)))
+        checkRoundTripOrRejection(concat(after, before))
       }),
     runs(3000)
   )
@@ -219,7 +219,7 @@ describe("bytes from anywhere", () => {
       return all
     }, [0])
     for (let length = 0; length <= bytes.length; length++) {
-      assert.strictEqual(readsOrRefuses(bytes.slice(0, length)), ends.includes(length) ? "read" : "refused")
+      assert.strictEqual(checkRoundTripOrRejection(bytes.slice(0, length)), ends.includes(length) ? "read" : "rejected")
     }
   })
 
@@ -261,13 +261,13 @@ describe("bytes from anywhere", () => {
     ["the true of the first days", "25", 0],
     ["an unknown code", "14 ff", 1]
   ])("are refused: %s", (_name, bytes, offset) => {
-    const error = refusal(() => Tuple.unpack(fromHex(bytes)))
+    const error = catchTupleError(() => Tuple.unpack(fromHex(bytes)))
     assert.strictEqual(error.reason, "MalformedBytes")
     assert.strictEqual(error.offset, offset)
   })
 
   it("cannot choose the depth of the stack", () => {
-    const error = refusal(() => Tuple.unpack(new Uint8Array(1_000_000).fill(0x05)))
+    const error = catchTupleError(() => Tuple.unpack(new Uint8Array(1_000_000).fill(0x05)))
     assert.strictEqual(error.reason, "NestedTooDeep")
     assert.strictEqual(error.offset, 100)
   })
@@ -282,9 +282,9 @@ describe("bytes from anywhere", () => {
     assert.deepStrictEqual(Tuple.unpack(whole.subarray(0, whole.length - 1), 1), ["a", 1])
     assert.deepStrictEqual(Tuple.unpack(whole, whole.length), [])
     for (const offset of [-1, 0.5, whole.length + 1, NaN]) {
-      assert.strictEqual(refusal(() => Tuple.unpack(whole, offset)).reason, "InvalidArgument")
+      assert.strictEqual(catchTupleError(() => Tuple.unpack(whole, offset)).reason, "InvalidArgument")
     }
-    assert.strictEqual(refusal(() => Tuple.unpack("a" as never)).reason, "InvalidArgument")
+    assert.strictEqual(catchTupleError(() => Tuple.unpack("a" as never)).reason, "InvalidArgument")
   })
 
   it("are not shared with the elements", () => {
