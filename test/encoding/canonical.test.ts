@@ -24,7 +24,7 @@ const send = (schema: AnySchema, value: unknown) => receive(schema, Result.getOr
 
 class Box extends Schema.Class<Box>("Box")({ tags: Schema.ReadonlySet(Schema.String) }) {}
 
-/** `Equal.equals` takes all instances for equal, since it cannot see the amount. */
+/** `Equal.equals` considers all instances equal, because the amount is a private field. */
 class Money {
   readonly #cents: number
   constructor(cents: number) {
@@ -40,7 +40,7 @@ const transformSchema = <A, B>(from: Schema.Codec<A, any>, to: Schema.Codec<B>, 
 
 const Cents = transformSchema(Schema.Int, Schema.instanceOf(Money), (cents) => new Money(cents), (money) => money.toCents())
 
-/** A schema, and a generator of its values. The values are few, so that equal ones are frequent. */
+/** A schema and a generator of its values. The set of values is small, so that equal pairs are frequent. */
 interface Generated {
   readonly schema: AnySchema
   readonly value: () => unknown
@@ -164,7 +164,7 @@ describe("idempotency fingerprints", () => {
       money: 2,
       tags: ["a", "b"]
     }],
-    "a class without an encoding of its own": [Wrapped, 1, 1, 2],
+    "a class that only its parent can encode": [Wrapped, 1, 1, 2],
     "a subclass of Array": [subclass(Array), "a", "a", "b"],
     "a subclass of Map": [subclass(Map), "a", "a", "b"],
     "a subclass of Set": [subclass(Set), "a", "a", "b"],
@@ -255,7 +255,7 @@ describe("equality of decoded values", () => {
       assert.isTrue(Option.isNone(yield* codec.merge(state(1), state(2), state(3))))
     }))
 
-  it("Check.linearizable tells sets with different members apart", () => {
+  it("Check.linearizable distinguishes sets with different members", () => {
     const model: Check.Model<ReadonlySet<number>, number, ReadonlySet<number>> = {
       initial: new Set(),
       apply: (state, n) => ({ state: new Set([...state, n]), output: new Set([...state, n]) })

@@ -1,4 +1,4 @@
-/** The codec of what is sent leaves out no property that tells the members of a union apart, wherever the union lies. */
+/** Tests that the payload codec keeps the properties that distinguish union members, at any position in a schema. */
 import { assert, it } from "@effect/vitest"
 import { Result, Schema } from "effect"
 import { getCodec } from "../../src/internal/encoding/codec.ts"
@@ -7,7 +7,7 @@ const Form = Schema.Union([Schema.Struct({ a: Schema.Int }), Schema.Struct({ a: 
 const form = { a: 1, b: 2 }
 
 const positions = {
-  "at the top": [Form, form],
+  "at the top level": [Form, form],
   "in an array": [Schema.Array(Form), [form]],
   "in a tuple": [Schema.Tuple([Form]), [form]],
   "in a struct": [Schema.Struct({ form: Form }), { form }],
@@ -15,6 +15,6 @@ const positions = {
 } as const
 
 for (const [where, [schema, value]] of Object.entries(positions)) {
-  it(`the wider member of a union is encoded whole ${where}`, () =>
+  it(`the wider member of a union keeps all its properties when encoded ${where}`, () =>
     assert.deepStrictEqual(Result.getOrThrow(getCodec(schema).encode(value)), value))
 }

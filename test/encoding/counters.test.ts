@@ -27,13 +27,13 @@ const edges = [
 ]
 
 describe("counters", () => {
-  it.each(edges)("hold %s in eight bytes, signed and little-endian", (value) => {
+  it.each(edges)("the counter value %s is stored as a signed little-endian 64-bit integer", (value) => {
     assert.deepStrictEqual(Counters.encode(Number(value)), stored(value))
     assert.strictEqual(Counters.decode(stored(value)), Number(value))
     assert.strictEqual(Counters.decodeBigInt(stored(value)), value)
   })
 
-  it.prop("read as the number nearest to what is stored", {
+  it.prop("a counter decodes to the number nearest to its stored value", {
     bytes: Arbitrary.array(byte, { minLength: 8, maxLength: 8 })
   }, ({ bytes }) => {
     const value = Uint8Array.from(bytes)
@@ -43,7 +43,7 @@ describe("counters", () => {
     if (Number.isSafeInteger(number)) assert.deepStrictEqual(Counters.encode(number), value)
   })
 
-  it("are zero where there is none", () => {
+  it("a counter that is missing or has the wrong length decodes to zero", () => {
     for (const bytes of [undefined, new Uint8Array(0), new Uint8Array(7).fill(1), new Uint8Array(9).fill(1)]) {
       assert.strictEqual(Counters.decode(bytes), 0)
     }

@@ -1,4 +1,4 @@
-/** Whatever was thrown becomes text that can be kept and shown, and a cause that a logger can be given. */
+/** Tests that any thrown value can be converted to printable text and to a cause that is safe to log. */
 import { assert, describe, it } from "@effect/vitest"
 import { Cause, Effect, Logger, Redacted } from "effect"
 import { formatThrownMessage, sanitizeCause, formatCause, formatThrown } from "../../src/internal/diagnostics/formatError.ts"
@@ -6,9 +6,9 @@ import { formatValue } from "../../src/internal/diagnostics/formatValue.ts"
 import { sanitizeText } from "../../src/internal/diagnostics/sanitize.ts"
 import { hostileValues, isPresentable } from "../support/hostileValues.ts"
 
-describe("what was thrown", () => {
+describe("formatting of thrown values", () => {
   for (const [name, make] of Object.entries(hostileValues)) {
-    it(`is text: ${name}`, () => {
+    it(`a thrown value is formatted as printable text: ${name}`, () => {
       for (
         const text of [
           formatThrown(make()),
@@ -23,7 +23,7 @@ describe("what was thrown", () => {
         assert.isTrue(isPresentable(text), JSON.stringify(text).slice(0, 200))
       }
     })
-    it.effect(`can be given to any logger: ${name}`, () => {
+    it.effect(`a sanitized cause is accepted by every logger: ${name}`, () => {
       const texts: Array<string> = []
       const formats = [Logger.formatJson, Logger.formatLogFmt, Logger.formatSimple]
       const loggers = formats.map((format) => Logger.map(format, (text: string) => void texts.push(text)))
@@ -34,7 +34,7 @@ describe("what was thrown", () => {
       )
     })
   }
-  it("keeps what an error says: name, message, stack, fields and causes", () => {
+  it("a formatted error keeps its name, message, stack, fields and causes", () => {
     class Overdrawn extends Error {
       override readonly name = "Overdrawn"
       readonly _tag = "Overdrawn"
@@ -49,15 +49,15 @@ describe("what was thrown", () => {
     assert.deepInclude({ ...sanitized }, { _tag: "Overdrawn", code: 42 })
     assert.strictEqual(formatThrownMessage(error), "no money")
   })
-  it("names every error of several", () => {
+  it("a formatted AggregateError includes all its errors", () => {
     const text = formatCause(Cause.die(new AggregateError([new Error("left"), "right"], "both")))
     for (const part of ["both", "Error: left", "right"]) assert.include(text, part)
   })
-  it("tells interruptions from failures", () => {
+  it("an interruption is formatted and sanitized as an interruption", () => {
     assert.include(formatCause(Cause.interrupt(1)), "interrupted")
     assert.isTrue(Cause.hasInterruptsOnly(sanitizeCause(Cause.interrupt(1))))
   })
-  it("hides what is redacted", () => {
+  it("formatting hides Redacted values", () => {
     for (const value of [Redacted.make("4111"), { card: Redacted.make("4111") }, [Redacted.make("4111")]]) {
       assert.notInclude(formatValue(value), "4111")
       assert.notInclude(formatThrown(value), "4111")
@@ -66,8 +66,8 @@ describe("what was thrown", () => {
   })
 })
 
-describe("text", () => {
-  it("is cut within its limit, and never through a character", () => {
+describe("sanitizeText", () => {
+  it("sanitizeText truncates to the limit without splitting a character", () => {
     for (const limit of [1, 2, 3, 10, 11]) {
       const text = sanitizeText("😀".repeat(20), limit)
       assert.isAtMost(text.length, limit)
@@ -75,7 +75,7 @@ describe("text", () => {
     }
     assert.strictEqual(sanitizeText("short", 5), "short")
   })
-  it("shows control characters as what they are, and keeps lines", () => {
+  it("sanitizeText escapes control characters and keeps tabs and line breaks", () => {
     assert.strictEqual(sanitizeText("a\tb\nc\r\nd\0"), "a\tb\nc\nd\\u0000")
   })
 })

@@ -1,4 +1,4 @@
-/** What a schema redacts is hidden wherever plain data of it is shown, and in what is said of it. */
+/** Tests that the redacted parts of a schema are hidden in encoded data and in schema errors. */
 import { assert, describe, it } from "@effect/vitest"
 import { Redacted, Result, Schema, SchemaGetter } from "effect"
 import * as util from "node:util"
@@ -21,10 +21,10 @@ const Tree: Schema.Codec<Tree, any> = Schema.Struct({
 
 const secret = Redacted.make(SECRET)
 
-/** Schemas, with a value that holds the secret, and what stays to be seen. */
+/** Each case has a schema, a value that contains the secret, and a string that must stay visible. */
 const schemas: Readonly<Record<string, readonly [Schema.Codec<any, any>, unknown, string]>> = {
-  "the whole": [Schema.Redacted(Schema.String), secret, "redacted"],
-  "from a value": [Schema.RedactedFromValue(Schema.String), secret, "redacted"],
+  "the whole value": [Schema.Redacted(Schema.String), secret, "redacted"],
+  "a RedactedFromValue": [Schema.RedactedFromValue(Schema.String), secret, "redacted"],
   "a type that the application declares": [
     Schema.String.pipe(Schema.decodeTo(Schema.declare(Redacted.isRedacted), {
       decode: SchemaGetter.transform((text: string) => Redacted.make(text)),
@@ -38,34 +38,34 @@ const schemas: Readonly<Record<string, readonly [Schema.Codec<any, any>, unknown
     name: "Ada"
   }, "Ada"],
   "an item of a list": [Schema.Array(Schema.Redacted(Schema.String)), [secret, secret], "redacted"],
-  "a part of a tuple": [Schema.Tuple([Schema.String, Schema.Redacted(Schema.String)]), ["Ada", secret], "Ada"],
+  "an element of a tuple": [Schema.Tuple([Schema.String, Schema.Redacted(Schema.String)]), ["Ada", secret], "Ada"],
   "a value of a record": [Schema.Record(Schema.String, Schema.Redacted(Schema.String)), { Ada: secret }, "Ada"],
   "a member of a union": [Schema.Union([Schema.Int, Schema.Redacted(Schema.String)]), secret, "redacted"],
   "an optional field": [Schema.Struct({ card: Schema.optionalKey(Schema.Redacted(Schema.String)) }), {
     card: secret
   }, "card"],
   "a field of a class": [Card, new Card({ number: secret, name: "Ada" }), "Ada"],
-  "within a tree": [Tree, { key: secret, within: [{ key: secret, within: [] }] }, "within"]
+  "a field of a recursive schema": [Tree, { key: secret, within: [{ key: secret, within: [] }] }, "within"]
 }
 
 const printed = (value: unknown) => util.inspect(value, { depth: 20 }) + JSON.stringify(value) + String(value)
 
-describe("what a schema redacts", () => {
+describe("schema redaction", () => {
   for (const [where, [schema, value, visibleText]] of Object.entries(schemas)) {
-    it(`is hidden in plain data, and everything else is seen: ${where}`, () => {
+    it(`redact hides a secret that is ${where} and shows the rest`, () => {
       const data = Result.getOrThrow(getCodec(schema).encode(value))
       assert.include(printed(data), SECRET)
       const shown = printed(redact(getMask(schema), data))
       assert.notInclude(shown, SECRET)
       assert.include(shown, visibleText)
     })
-    it(`is hidden in data that does not fit: ${where}`, () => {
+    it(`decoding errors do not reveal a secret that is ${where}`, () => {
       for (const data of [SECRET, [SECRET], { card: { deep: SECRET } }, { number: [SECRET] }, { Ada: [SECRET] }]) {
         assert.notInclude(JSON.stringify(getCodec(schema).decode(data)), SECRET)
       }
     })
   }
-  it("is nothing where nothing is redacted", () => {
+  it("redact returns the data unchanged when the schema has no secrets", () => {
     const data = { a: "a", b: ["2020-01-01T00:00:00.000Z"] }
     assert.strictEqual(redact(getMask(Schema.Struct({ a: Schema.String, b: Schema.Array(Schema.Date) })), data), data)
   })
@@ -82,9 +82,9 @@ describe("what a schema redacts", () => {
     })
   }))
   for (
-    const [label, inner] of [["a check that tells the value", leakingCheck], ["a step that throws it", throwing]] as const
+    const [label, inner] of [["a check includes it in its message", leakingCheck], ["a transformation includes it in an exception", throwing]] as const
   ) {
-    it(`is hidden in what is said of it: ${label}`, () => {
+    it(`schema errors hide a secret when ${label}`, () => {
       const schema = Schema.Struct({ card: Schema.Redacted(inner), n: Schema.Int })
       for (
         const result of [

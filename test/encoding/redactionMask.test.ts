@@ -60,7 +60,7 @@ describe("redaction masks", () => {
     assert.notInclude(shown(mask, SECRET), SECRET)
   })
 
-  it("a mask of an infinite schema is bounded, and hides what lies beyond its limits", () => {
+  it("a mask of an infinite schema is bounded, and hides data beyond its limits", () => {
     const tree = (): Schema.Codec<any, any> =>
       Schema.Struct({
         left: Schema.optionalKey(Schema.suspend(tree)),

@@ -1,4 +1,7 @@
-/** A stored description accepts what its schema accepts, and rejects what can be rejected without user code. */
+/**
+ * Tests that a stored schema description accepts every value that its schema accepts, and rejects the invalid values
+ * that can be detected without application code.
+ */
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Result, Schema, SchemaGetter, SchemaTransformation } from "effect"
 import { describeSchema, findMismatches } from "../../src/internal/encoding/schemaDescription.ts"
@@ -74,7 +77,7 @@ const cases: Record<string, readonly [AnySchema, ReadonlyArray<unknown>, Readonl
   "a recursive schema": [Tree, [{ size: 1, children: [{ size: 2, children: [] }] }], [
     [{ size: 1, children: [{ size: 2, children: [{ size: 0.5, children: [] }] }] }, "children.0.children.0.size"]
   ]],
-  "a schema that generates schemas without end": [infiniteSchema(), [{ left: null, right: null, size: 1 }], [
+  "an infinitely expanding schema": [infiniteSchema(), [{ left: null, right: null, size: 1 }], [
     [{ left: null, right: { left: null, right: null, size: "" }, size: 1 }, "right.size"]
   ]],
   "a class": [Person, [{ name: "a", born: DAY }], [[{ name: "", born: DAY }, "name"], [
@@ -125,7 +128,7 @@ const cases: Record<string, readonly [AnySchema, ReadonlyArray<unknown>, Readonl
   "a value that becomes redacted": [Schema.RedactedFromValue(Schema.Int), [1], [["", ""]]],
   "any JSON": [Schema.Struct({ a: Schema.Unknown, b: Schema.Json }), [{ a: [1], b: null }], [[{ a: 1 }, "b"]]],
   "a custom transformation": [Schema.Array(Length), [["ab"]], [[[2], "0"]]],
-  "built-in filters beside a custom one": [Even, [2], [[0, ""], [2.5, ""]]]
+  "built-in filters combined with a custom filter": [Even, [2], [[0, ""], [2.5, ""]]]
 }
 
 describe("schema descriptions", () => {

@@ -1,12 +1,12 @@
-/** Bytes that nobody wrote on purpose: random ones, and good ones with changes, all from a seed. */
+/** Seeded generators of fuzz input: random bytes and mutations of valid data. */
 import { SeededRandom } from "../../src/internal/simulation/random.ts"
 
-/** Repeat a run with `HOSTILE_SEED=<seed>`; it is in the names of the tests. */
+/** The seed, which appears in test titles. Set `HOSTILE_SEED=<seed>` to replay a run. */
 export const seed = Number(process.env.HOSTILE_SEED ?? Date.now() % 1_000_000)
 
 export const makeRandom = (stream: number): SeededRandom => new SeededRandom(seed, stream)
 
-/** Bytes that mean something in one of the formats, and the ends of ranges. */
+/** Type codes and range boundaries of the tuple and MessagePack formats. */
 const SIGNIFICANT_BYTES = Buffer.from(
   "000102051415161c202130337f80818f9091929fa0a1bfc0c1c2c3c4c5c6c7cacbcccfd2d3d9dbdcdddedfe0ff",
   "hex"
@@ -18,7 +18,7 @@ const byte = (random: SeededRandom): number =>
 export const randomBytes = (random: SeededRandom, maximum: number): Uint8Array =>
   Uint8Array.from({ length: random.between(0, maximum) }, () => byte(random))
 
-/** Good bytes with one to four changes: bytes replaced, put in, taken out, doubled, or the end cut off. */
+/** Applies one to four mutations to valid bytes: replace, flip a bit, insert, delete, duplicate or truncate. */
 export const mutateBytes = (random: SeededRandom, valid: Uint8Array): Uint8Array => {
   let bytes = Array.from(valid)
   for (let left = random.between(1, 4); left > 0; left--) {
@@ -55,7 +55,7 @@ const TEXTS = ["", "a", "call", "cast", "x".repeat(300), "\0", "💩", "__proto_
 
 const SCALARS: ReadonlyArray<unknown> = [null, true, false, ...NUMBERS, ...TEXTS]
 
-/** Plain data of any shape: what decodes, and is not what was asked for. */
+/** Returns a serializable value of random shape. It decodes as MessagePack but rarely has the expected structure. */
 export const randomValue = (random: SeededRandom, depth = 0): unknown => {
   const length = random.between(0, 4)
   switch (random.between(0, depth < 4 ? 5 : 3)) {
@@ -75,7 +75,7 @@ export const randomValue = (random: SeededRandom, depth = 0): unknown => {
   }
 }
 
-/** A list with one to three of its parts replaced by something else, or taken out, or one more. */
+/** Returns a copy of a list with one to three elements replaced, removed or appended. */
 export const mutateList = (random: SeededRandom, valid: ReadonlyArray<unknown>): ReadonlyArray<unknown> => {
   const parts = [...valid]
   for (let left = random.between(1, 3); left > 0; left--) {

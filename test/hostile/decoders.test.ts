@@ -1,4 +1,4 @@
-/** Decoders that read hostile bytes: they refuse, or what they accept is a value that is written and read again as it is. */
+/** Fuzzes the decoders. Each must either reject its input or return a value that round-trips. */
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Exit, Result, Schema } from "effect"
 import { Tuple } from "effect-dgen"
@@ -40,7 +40,7 @@ const fuzzDecoder = (
         throw new Error(`run ${run}, bytes ${Buffer.from(bytes).toString("hex")}`, { cause })
       }
     }
-    // otherwise nothing was tested but the refusals
+    // If no input was accepted, the run tested only rejections.
     assert.isAbove(accepted, 0)
   })
 
@@ -51,13 +51,13 @@ const hasIncomplete = (element: Tuple.Element): boolean =>
 
 const stamp = new Tuple.Versionstamp(Uint8Array.of(0, 0, 0, 0, 0, 0, 1, 0, 0, 7), 3)
 
-describe("hostile bytes", () => {
+describe("decoder fuzzing", () => {
   const tuples: ReadonlyArray<Tuple.Tuple> = [
     [],
     ["text\0ä💩", Uint8Array.of(0, 255), 1, -70_000, 2n ** 80n, -(2n ** 80n), null, true, 0.5, [null, ["x"], []]],
     [stamp, 0, 1, Tuple.Uuid.fromString("6e7af6ad-ac22-4f5c-a302-6f5d1c0bd4a1"), new Tuple.Float(1.5)]
   ]
-  fuzzDecoder("are a tuple or none", 1, tuples.map((tuple) => Tuple.pack(tuple)), [], (bytes) => {
+  fuzzDecoder("fuzzed bytes either decode to a tuple that round-trips or are rejected", 1, tuples.map((tuple) => Tuple.pack(tuple)), [], (bytes) => {
     const read = Tuple.unpackResult(bytes)
     if (Result.isFailure(read)) return false
     const written = hasIncomplete(read.success)
@@ -68,14 +68,14 @@ describe("hostile bytes", () => {
   })
 
   const data = [null, [1, -1, 0.5, "text", { a: [true], b: {} }], Uint8Array.of(1, 2)]
-  fuzzDecoder("are plain data or none", 2, data.map(packValue), [data], (bytes) => {
+  fuzzDecoder("fuzzed bytes either decode to a MessagePack value that round-trips or are rejected", 2, data.map(packValue), [data], (bytes) => {
     const read = unpackValue(bytes)
     if (Result.isFailure(read)) return false
     assert.deepStrictEqual(Result.getOrThrow(unpackValue(packValue(read.success))), read.success)
     return true
   })
 
-  it("are plain data exactly as deep as plain data is written", () => {
+  it("packValue and unpackValue have the same depth limit", () => {
     const deep = (depth: number) => {
       let value: unknown = []
       for (let i = 1; i < depth; i++) value = i % 2 === 0 ? [value] : { a: value }
@@ -100,9 +100,9 @@ describe("hostile bytes", () => {
     [1, "Add", { by: 1 }, [caller.instance, 12, 13], ["t", "s", true], 5, "id"],
     [1, "Add", null, null, null, 5, null]
   ]
-  fuzzDecoder("are a message or none", 3, envelopes.map(Envelopes.encode), envelopeShapes, (bytes) => {
+  fuzzDecoder("fuzzed bytes either decode to an envelope that round-trips or are rejected", 3, envelopes.map(Envelopes.encode), envelopeShapes, (bytes) => {
     const read = Envelopes.decode(bytes)
-    // whoever moves a message gives it an id, whatever it is
+    // Moving a message assigns it an id, so `withId` must accept any bytes.
     const moved = Envelopes.decode(Envelopes.withId(bytes, "moved"))
     assert.strictEqual(Result.isSuccess(moved), Result.isSuccess(read))
     if (Result.isFailure(read) || Result.isFailure(moved)) return false
@@ -134,9 +134,9 @@ describe("hostile bytes", () => {
     assert.isTrue(attempts === undefined || (Number.isSafeInteger(attempts) && attempts >= 0))
     return true
   }
-  fuzzDecoder("are a head or none", 4, headers.map(Header.encode), [], checkHeader)
+  fuzzDecoder("fuzzed bytes either decode to a header that round-trips or are rejected", 4, headers.map(Header.encode), [], checkHeader)
   fuzzDecoder(
-    "behind a version are a head or none",
+    "fuzzed bytes after a valid version either decode to a header or are rejected",
     5,
     [packValue(headerShapes[0])],
     headerShapes,
@@ -175,7 +175,7 @@ describe("hostile bytes", () => {
     Replies.tooManyKeys(3)
   ]
   const replyShapes = replies.map((bytes) => Result.getOrThrow(unpackValue(bytes)) as ReadonlyArray<unknown>)
-  fuzzDecoder("are an answer, or one that says that they are none", 6, replies, replyShapes, (bytes) => {
+  fuzzDecoder("fuzzed bytes decode to either a valid reply or a known error", 6, replies, replyShapes, (bytes) => {
     const read = Replies.decode({ definition, keys: { tuid: ["Vault"] } }, message, bytes)
     if (Exit.isSuccess(read)) {
       const again = Replies.decode({ definition, keys: { tuid: ["Vault"] } }, message, Replies.encode(message, read))
@@ -198,8 +198,8 @@ describe("hostile bytes", () => {
 })
 
 describe("hostile values", () => {
-  it("are packed as what they hold, and show nothing of what was packed before or meanwhile", () => {
-    packValue("the secret of somebody else ".repeat(50))
+  it("packing a hostile value does not leak bytes from earlier or re-entrant calls", () => {
+    packValue("a secret of another caller ".repeat(50))
     const fakeLength = Object.defineProperty(Uint8Array.of(1, 2), "length", { value: 500 })
     assert.deepStrictEqual(packValue([fakeLength]), packValue([Uint8Array.of(1, 2)]))
     assert.deepStrictEqual(Tuple.pack([1], fakeLength), Tuple.pack([1], Uint8Array.of(1, 2)))
@@ -213,8 +213,8 @@ describe("hostile values", () => {
   })
 })
 
-describe("hostile rows of byte strings in pieces", () => {
-  it(`are each taken once, and never without a key (seed ${seed})`, () => {
+describe("corrupt chunk rows", () => {
+  it(`assembling corrupt chunks uses each row once and returns no value without a key (seed ${seed})`, () => {
     const random = makeRandom(7)
     const prefix = Tuple.pack(["q"])
     const numbers = [0, 1, 2, 3, -1, 0.5, 1.5, 1e300, 2 ** 40, NaN, Infinity, "1", null]

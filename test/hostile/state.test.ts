@@ -1,4 +1,4 @@
-/** States whose rows were changed, taken away or multiplied: refused, or a value that is written and read again as it is. */
+/** Fuzzes the rows of a state by changing, removing and adding rows. The result must be rejected or round-trip. */
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Result, Schema } from "effect"
 import { StateCodec, Tuple } from "effect-dgen"
@@ -83,8 +83,8 @@ const corruptRows = (random: SeededRandom, rows: ReadonlyArray<Row>): ReadonlyAr
   return out
 }
 
-describe("hostile rows of a state", () => {
-  it.effect(`are a state or none (seed ${seed})`, () =>
+describe("corrupt state rows", () => {
+  it.effect(`fuzzed rows either decode to a state that round-trips or are rejected (seed ${seed})`, () =>
     Effect.gen(function*() {
       const random = makeRandom(8)
       yield* transactOnState((prefix) => codec.write(prefix, undefined, valid))

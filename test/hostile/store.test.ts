@@ -1,4 +1,4 @@
-/** Rows in the store that nobody wrote on purpose: a server, its callers and its operators go on beside them. */
+/** Tests that a server, its callers and its operators keep working when the store contains corrupt rows. */
 import { assert, describe } from "@effect/vitest"
 import { type Context, Effect, Fiber, Layer, Logger, Result, Schema } from "effect"
 import { type Backend, type BackendError, DgenServer, DgenQueue, MemoryBackend, Tenant, Tuple } from "effect-dgen"
@@ -52,7 +52,7 @@ const runInFreshStore = (stream: number, run: (random: SeededRandom) => Effect.E
     Effect.mapError((cause) => new Error(`stream ${stream}`, { cause }))
   )
 
-/** A test in so many stores, each with other rows. */
+/** Defines a test that runs in `count` fresh stores, each with its own random stream. */
 const testInFreshStores = (
   title: string,
   from: number,
@@ -93,7 +93,7 @@ const randomRowValue = (random: SeededRandom, list: ReadonlyArray<unknown>, head
   return random.chance(0.8) ? new Uint8Array(Buffer.concat([new Uint8Array(header), bytes])) : bytes
 }
 
-/** A key below a prefix, as it should be or changed; whatever it is, it begins like that of a tuple. */
+/** Returns a valid or mutated key under a prefix. The key is always inside the tuple range of the prefix. */
 const randomKeyUnder = (random: SeededRandom, prefix: Uint8Array, tuple: Tuple.Tuple): Uint8Array => {
   const valid = Tuple.pack(tuple, prefix)
   if (random.chance(0.7)) return valid
@@ -103,7 +103,7 @@ const randomKeyUnder = (random: SeededRandom, prefix: Uint8Array, tuple: Tuple.T
 
 const number = (random: SeededRandom): Tuple.Element => oneOf(random, [0, 0, 1, 1, 2, 3, 0.5, -1, 1e300, "x", null])
 
-/** A key of a byte string in pieces, which lies before all of this run, or something like one. */
+/** Returns a valid or corrupt chunk key. Its versionstamp sorts before all commits of this run. */
 const randomChunkKey = (random: SeededRandom, prefix: Uint8Array): Uint8Array => {
   const stamp = new Tuple.Versionstamp(Uint8Array.of(0, 0, 0, 0, 0, 0, 0, 0, 0, random.between(0, 5)), 0)
   return randomKeyUnder(random, prefix, [stamp, number(random), number(random)])
@@ -117,7 +117,7 @@ const makeRows = <A>(make: () => A): Array<A> => Array.from({ length: ROWS }, ma
 const peek = (limit: number, after?: string) =>
   Effect.map(Tenant.transact(DgenQueue.peekDeadLetters(Log.queue(), { limit, cursor: after })), (page) => page.items)
 
-/** All dead letters, page by page; more pages than rows are pages without end. */
+/** Lists all dead letters page by page. More pages than rows means that pagination does not terminate. */
 const listDeadLetters = (random: SeededRandom, maximum: number) =>
   Effect.gen(function*() {
     const found: Array<DgenQueue.DeadLetter> = []
@@ -135,7 +135,7 @@ const drainDeadLetters = (random: SeededRandom) =>
     const { dead } = yield* serverKeys(["Log"])
     for (let left = (yield* rowsUnder(dead)).length; left > 0;) {
       for (const { id } of yield* peek(100)) {
-        // rows of one commit can share a name: each call takes one of them
+        // Rows of one commit can share an id. Each call removes one of them.
         const operation = random.chance(0.5) ? DgenQueue.remove : DgenQueue.requeue
         const taken = yield* Effect.result(Tenant.transact(operation(Log.queue(), id)))
         assert.isTrue(Result.isSuccess(taken), id)
@@ -150,8 +150,8 @@ const drainDeadLetters = (random: SeededRandom) =>
     }
   })
 
-describe(`hostile rows (seed ${seed})`, () => {
-  testInFreshStores("among dead letters are listed, requeued and deleted", 0, ROUNDS, (random) =>
+describe(`corrupt rows (seed ${seed})`, () => {
+  testInFreshStores("corrupt dead letters can be listed, requeued and removed", 0, ROUNDS, (random) =>
     Effect.gen(function*() {
       const { dead } = yield* serverKeys(["Log"])
       yield* put(makeRows(() => [randomChunkKey(random, dead), randomRowValue(random, deadShape, 0)]))
@@ -169,7 +169,7 @@ describe(`hostile rows (seed ${seed})`, () => {
       yield* Tenant.transact(DgenQueue.removeAll(Log.queue()))
     }))
 
-  itVirtual("names that are none are refused", () =>
+  itVirtual("malformed dead letter ids and cursors are rejected", () =>
     runInFreshStore(0, () =>
       Effect.gen(function*() {
         for (
@@ -185,7 +185,7 @@ describe(`hostile rows (seed ${seed})`, () => {
       })))
 
   testInFreshStores(
-    "in a queue become dead letters, and hold up no message",
+    "corrupt queue rows become dead letters and do not block other messages",
     1_000,
     ROUNDS / 2,
     (random) =>
@@ -201,7 +201,7 @@ describe(`hostile rows (seed ${seed})`, () => {
         assert.deepStrictEqual(read.filter((item) => item === "first" || item === "last"), ["first", "last"])
         yield* until(rowsUnder(items), (rows) => rows.length === 0)
         assert.isAbove((yield* rowsUnder(dead)).length, 0)
-        // without the consumer, which would bury again what is requeued
+        // Stop the consumer, which would dead-letter the requeued rows again.
         yield* log.stop()
         yield* drainDeadLetters(random)
         yield* log.kill
@@ -210,7 +210,7 @@ describe(`hostile rows (seed ${seed})`, () => {
       })
   )
 
-  testInFreshStores("where answers and layers lie hold up no call", 2_000, ROUNDS / 2, (random) =>
+  testInFreshStores("corrupt reply and heartbeat rows do not block a call", 2_000, ROUNDS / 2, (random) =>
     Effect.gen(function*() {
       const caller: Context.Context<Tenant.Tenant> = yield* otherTenantLayer
       const { instance, prefix } = yield* inTenant(caller)(CurrentTenant)
@@ -229,11 +229,12 @@ describe(`hostile rows (seed ${seed})`, () => {
       const client = yield* inTenant(caller)(Log.client())
       const calling = yield* Effect.forkChild(client.call("Read", undefined, { timeout: "20 seconds" }))
       yield* Log.start(behaviour, options)
-      // answered, or told at once that what came under the call's number is no answer
+      // The call either gets its reply, or fails immediately because a corrupt row has its call id.
       const result = yield* Effect.result(Fiber.join(calling))
       if (Result.isSuccess(result)) assert.deepStrictEqual(result.success, [])
       else assert.notStrictEqual(result.failure._tag, "CallTimeout")
-      // they are told before they are taken away, and the true answer may come after the call has ended by one of them
+      // Replies are delivered before their rows are deleted. The real reply can also arrive after a corrupt row has
+      // ended the call, so wait only for the corrupt rows to disappear.
       const isCorruptRow = (row: Backend.KeyValue) =>
         corruptRows.some(([key, value]) => Buffer.compare(key, row.key) === 0 && Buffer.compare(value, row.value) === 0)
       yield* until(rowsUnder(replies), (rows) => !rows.some(isCorruptRow))

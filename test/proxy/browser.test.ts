@@ -1,5 +1,8 @@
 // @module-tag slow
-/** A browser makes its client of the server's own definition: bundled, with nothing of Node, and in a real page. */
+/**
+ * Tests that a browser can create a client from the server's protocol: the bundle has no Node.js dependencies and works
+ * in a real page.
+ */
 import { assert, describe, it, layer } from "@effect/vitest"
 import { Effect } from "effect"
 import { builtinModules } from "node:module"
@@ -11,7 +14,7 @@ import { layerTestServer } from "./support.ts"
 
 const root = path.join(import.meta.dirname, "../..")
 
-/** The bundle of a module, and all modules that were looked at for it, used or not. */
+/** Bundles a module. Returns the code and all modules that were parsed, including tree-shaken ones. */
 const bundle = async (entry: string): Promise<{ readonly code: string; readonly modules: ReadonlyArray<string> }> => {
   const modules: Array<string> = []
   const built = await build({
@@ -20,7 +23,7 @@ const bundle = async (entry: string): Promise<{ readonly code: string; readonly 
     logLevel: "silent",
     resolve: { conditions: ["effect-dgen-source"] },
     build: { write: false, lib: { entry, formats: ["es"], fileName: "page" } },
-    plugins: [{ name: "looked at", moduleParsed: ({ id }) => void modules.push(id) }]
+    plugins: [{ name: "record-modules", moduleParsed: ({ id }) => void modules.push(id) }]
   })
   const [first] = [built].flat()
   assert.isTrue(first !== undefined && "output" in first)
@@ -33,7 +36,7 @@ const isNodeModule = (id: string): boolean =>
 const page = path.join(import.meta.dirname, "page.ts")
 
 describe("a definition in a browser", () => {
-  it("is bundled by Vite with nothing of Node, and nothing of what runs servers", async () => {
+  it("a Vite bundle of a client contains no Node.js modules and no server runtime", async () => {
     const { code, modules } = await bundle(page)
     assert.deepStrictEqual(modules.filter(isNodeModule), [])
     assert.notMatch(code.replaceAll(/\/\*[\s\S]*?\*\/|\/\/.*$/gm, ""), /\bBuffer\.|\bprocess\.\w|\brequire\(/)
@@ -41,21 +44,21 @@ describe("a definition in a browser", () => {
       .map((id) => path.relative(path.join(root, "src"), id))
     assert.includeMembers(libraryModules, ["Protocol.ts", "DgenProxy.ts"])
     const unexpected = libraryModules.filter((id) =>
-      !/^(?:Protocol|DgenProxy)\.ts$|^internal\/(?:data|proxy\/definition|server\/definition)\//.test(id)
+      !/^(?:Protocol|DgenProxy)\.ts$|^internal\/(?:encoding|diagnostics|proxy\/definition|server\/definition)\//.test(id)
     )
     assert.deepStrictEqual(unexpected, [])
   })
 
-  inChromium("calls a server from a page", () => {
+  inChromium("a client in Chromium", () => {
     layer(layerTestServer(), { excludeTestServices: true })((it) => {
-      it.effect("calls a server from a page", () =>
+      it.effect("a page in a browser can call a server", () =>
         Effect.gen(function*() {
           const url = yield* Url
           const result = yield* Effect.promise(async () => {
             const { code } = await bundle(page)
             const browser = await startBrowser()
             const tab = await browser.newPage()
-            // the page comes from the server's own origin; what it asks goes over the network
+            // The page is mocked on the server's origin. Its requests go over the network.
             await tab.route(`${url}/page`, (route) =>
               route.fulfill({ contentType: "text/html", body: `<script type="module">${code}</script>` }))
             await tab.goto(`${url}/page`)

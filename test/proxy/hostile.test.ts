@@ -1,4 +1,7 @@
-/** What strangers send to servers behind HTTP: nothing of it is handled, nothing goes on waiting, and the server lives. */
+/**
+ * Tests malicious HTTP requests. Invalid requests are not handled, no call is left waiting, and the HTTP server stays
+ * available.
+ */
 import { assert, describe, layer } from "@effect/vitest"
 import { Effect, Fiber } from "effect"
 import { until } from "../support/until.ts"
@@ -7,7 +10,7 @@ import { Account, LogLines, HandlerCounts, layerTestServer, untilWaiting, countW
 
 const bearer = "Authorization: Bearer token-of-ada\r\n"
 
-/** The head of a request for a desk. */
+/** Returns the request line and headers of an authenticated POST request. */
 const requestHead = (path: string, ...lines: ReadonlyArray<string>) =>
   `POST ${path} HTTP/1.1\r\nHost: localhost\r\n${bearer}${lines.map((line) => `${line}\r\n`).join("")}\r\n`
 
@@ -18,11 +21,11 @@ const parseStatus = (response: string) => Number(/^HTTP\/1\.1 (\d+)/.exec(respon
 const parseJsonBody = (response: string) =>
   JSON.parse(response.slice(response.indexOf("\r\n\r\n") + 4).replace(/^[0-9a-f]+\r\n|\r\n0\r\n\r\n$/g, ""))
 
-layer(layerTestServer(), { excludeTestServices: true })("siblings", (it) => {
+layer(layerTestServer(), { excludeTestServices: true })("hostile HTTP clients", (it) => {
   const getState = (name: string) => Effect.flatMap(Account.client({ tuid: ["account", name] }), (account) => account.state)
 
   describe("bodies", () => {
-    it.effect("that are too large are refused with 413, with or without a length", () =>
+    it.effect("an oversized body gets 413, with or without Content-Length", () =>
       Effect.gen(function*() {
         const long = "a".repeat(200)
         const withLength = yield* post("/small/echo/1", { json: long })
@@ -35,7 +38,7 @@ layer(layerTestServer(), { excludeTestServices: true })("siblings", (it) => {
         assert.strictEqual(parseStatus(unknown), 413)
         assert.strictEqual((yield* post("/small/echo/1", { json: "a".repeat(98) })).status, 200)
       }))
-    it.effect("that are slow are refused with 408, and the answer has its own time", () =>
+    it.effect("a body that arrives too slowly gets 408", () =>
       Effect.gen(function*() {
         const slow = yield* sendRaw(requestHead("/quick/echo/1", JSON_TYPE, "Content-Length: 10"), "\"abc")
         assert.strictEqual(parseStatus(slow), 408)
@@ -43,13 +46,13 @@ layer(layerTestServer(), { excludeTestServices: true })("siblings", (it) => {
         const endless = yield* sendRaw(requestHead("/quick/echo/1", JSON_TYPE, "Transfer-Encoding: chunked"), "1\r\n\"\r\n")
         assert.strictEqual(parseStatus(endless), 408)
       }))
-    it.effect("for a message that takes none are not read", () =>
+    it.effect("the body is not read for a message without a payload", () =>
       Effect.gen(function*() {
-        // a body of a gigabyte is announced, and does not come
+        // The request announces a 1 GB body and never sends it.
         const response = yield* sendRaw(requestHead("/accounts/notes/unread", JSON_TYPE, "Content-Length: 1000000000"), "[")
         assert.strictEqual(parseStatus(response), 200)
       }))
-    it.effect("that are no JSON, or another one, are refused with 400", () =>
+    it.effect("a body that is not JSON or does not match the schema gets 400", () =>
       Effect.gen(function*() {
         const bodies = [
           "",
@@ -72,7 +75,7 @@ layer(layerTestServer(), { excludeTestServices: true })("siblings", (it) => {
         }
         assert.isUndefined(yield* getState("bodies"))
       }))
-    it.effect("with properties that nobody knows are taken without them, and __proto__ is one of those", () =>
+    it.effect("unknown properties of a body, including __proto__, are ignored", () =>
       Effect.gen(function*() {
         const body =
           "{\"note\":\"a\",\"__proto__\":{\"note\":\"b\",\"admin\":true},\"constructor\":{\"prototype\":{}},\"more\":1}"
@@ -87,7 +90,7 @@ layer(layerTestServer(), { excludeTestServices: true })("siblings", (it) => {
         })
         assert.strictEqual(inherited.status, 400)
       }))
-    it.effect("with numbers that are none for a program are refused", () =>
+    it.effect("a number that is not a safe integer gets 400 in an integer field", () =>
       Effect.gen(function*() {
         for (const number of ["1e400", "-1e400", "1e308", "9007199254740993", "1.5", "-0.1", "\"1\"", "1e999999"]) {
           const response = yield* post("/accounts/withdraw/numbers", {
@@ -98,20 +101,20 @@ layer(layerTestServer(), { excludeTestServices: true })("siblings", (it) => {
         }
         assert.isUndefined(yield* getState("numbers"))
       }))
-    it.effect("keep their text, whatever it is of", () =>
+    it.effect("any well-formed string in a body is preserved", () =>
       Effect.gen(function*() {
         for (const text of ["\u0000", "é\u0301", "\u{1f600}", "\u202etxt", "</script>", "a".repeat(10_000), "\ufeff"]) {
           const response = yield* post("/accounts/echo/texts", { json: text })
           assert.deepStrictEqual([response.status, response.body], [200, text])
         }
-        // half of a pair is no text
+        // A lone surrogate is not well-formed.
         const half = yield* post("/accounts/echo/texts", {
           body: "\"\\ud800\"",
           headers: { "content-type": "application/json" }
         })
         assert.deepStrictEqual([half.status, half.body._tag], [400, "InvalidPayload"])
       }))
-    it.effect("as deep as a stack are refused, and the server lives", () =>
+    it.effect("a deeply nested body gets 400, and later requests succeed", () =>
       Effect.gen(function*() {
         const depth = 200_000
         const body = "[".repeat(depth) + "]".repeat(depth)
@@ -122,21 +125,21 @@ layer(layerTestServer(), { excludeTestServices: true })("siblings", (it) => {
   })
 
   describe("paths", () => {
-    it.effect("say an address as it was encoded, and no other one", () =>
+    it.effect("a percent-encoded path segment addresses exactly the server that it encodes", () =>
       Effect.gen(function*() {
         for (
           const name of ["a/b", "..", "a b", "ü", "\u{1f600}", "%2F", "a?b=c#d", "a;b", "*", ":tuid", "a\u0000b", "-"]
         ) {
           const path = encodeURIComponent(name).replace(/^\.\.$/, "%2E%2E")
           const { status } = yield* post(`/accounts/put/${path}`, { json: { note: name } })
-          // a client takes .. out of a path by itself, however it is written
+          // `fetch` removes `..` from a path, even when it is percent-encoded.
           if (name === "..") continue
           assert.strictEqual(status, 202, name)
           yield* until(getState(name), (state) => state !== undefined)
           assert.deepStrictEqual((yield* getState(name))!.notes, [name])
         }
       }))
-    it.effect("that are no text are refused, and with nothing where an address would be, too", () =>
+    it.effect("a path with a malformed or missing address gets 400 or 404", () =>
       Effect.gen(function*() {
         for (const path of ["%", "%ZZ", "%C0%AF", "%ff", "%ED%A0%80"]) {
           const response = yield* sendRaw(requestHead(`/accounts/notes/${path}`, "Content-Length: 0"))
@@ -147,7 +150,7 @@ layer(layerTestServer(), { excludeTestServices: true })("siblings", (it) => {
           assert.oneOf(parseStatus(response), [400, 404], path)
         }
       }))
-    it.effect("are for POST alone", () =>
+    it.effect("endpoints accept only POST", () =>
       Effect.gen(function*() {
         for (const method of ["GET", "PUT", "DELETE", "PATCH", "HEAD", "OPTIONS", "TRACE"]) {
           const response = yield* sendRaw(requestHead("/accounts/notes/methods", "Content-Length: 0").replace("POST", method))
@@ -158,7 +161,7 @@ layer(layerTestServer(), { excludeTestServices: true })("siblings", (it) => {
   })
 
   describe("headers", () => {
-    it.effect("that say a key twice, or one that is no text, make no key of another one", () =>
+    it.effect("a repeated or non-ASCII Idempotency-Key header does not collide with another key", () =>
       Effect.gen(function*() {
         const counts = yield* HandlerCounts
         const withdraw = (...lines: ReadonlyArray<string>) =>
@@ -177,7 +180,7 @@ layer(layerTestServer(), { excludeTestServices: true })("siblings", (it) => {
         assert.deepStrictEqual(yield* withdraw("Idempotency-Key: \u00fc\u00df"), [200, 97])
         assert.strictEqual(counts.withdrawals, before + 3)
       }))
-    it.effect("that say two things of a body, or of who asks, hide no request in another one, and are nobody else", () =>
+    it.effect("conflicting length or Authorization headers cannot smuggle a request or change the user", () =>
       Effect.gen(function*() {
         const inner = requestHead("/accounts/put/smuggled", JSON_TYPE, "Content-Length: 12") + "{\"note\":\"a\"}"
         const bodies = [
@@ -201,13 +204,13 @@ layer(layerTestServer(), { excludeTestServices: true })("siblings", (it) => {
           bearer.trim().replace("ada", "bob")
         )
         assert.strictEqual(parseJsonBody(yield* sendRaw(twice, "{\"amount\":1}")).balance, 99)
-        // it was ada's key, whom the first one names
+        // The idempotency key belongs to ada, the user in the first Authorization header.
         const again = yield* post("/accounts/withdraw/two", { json: { amount: 1 }, key: "k", user: "ada" })
         assert.strictEqual(again.body.balance, 99)
         const other = yield* post("/accounts/withdraw/two", { json: { amount: 1 }, key: "k", user: "bob" })
         assert.strictEqual(other.body.balance, 98)
       }))
-    it.effect("that are of another language are read as what they are", () =>
+    it.effect("Content-Type is parsed leniently, and types other than JSON get 415", () =>
       Effect.gen(function*() {
         const types = [
           ["application/json; charset=utf-8", 202],
@@ -225,9 +228,9 @@ layer(layerTestServer(), { excludeTestServices: true })("siblings", (it) => {
           assert.strictEqual(response.status, status, type)
         }
       }))
-    it.effect("of somebody else's user name no keys of that user", () =>
+    it.effect("a crafted idempotency key or user name does not collide with another user's key", () =>
       Effect.gen(function*() {
-        // together the texts are the same, if one only writes them one behind the other
+        // These pairs try to collide in a naive concatenation of user and key.
         const withdraw = (user: string, key: string) => post("/accounts/withdraw/scopes", { json: { amount: 1 }, user, key })
         assert.strictEqual((yield* withdraw("ada", "\",\"1")).body.balance, 99)
         assert.strictEqual((yield* withdraw("ada", "1")).body.balance, 98)
@@ -235,10 +238,10 @@ layer(layerTestServer(), { excludeTestServices: true })("siblings", (it) => {
       }))
   })
 
-  describe("who goes away", () => {
+  describe("disconnecting clients", () => {
     const tuid = ["account", "leaving"]
 
-    it.effect("in the middle of a call leaves nothing waiting", () =>
+    it.effect("an HTTP client that aborts a call leaves no waiting call behind", () =>
       Effect.gen(function*() {
         const calls = yield* Effect.forkChild(
           Effect.all(Array.from({ length: 20 }, () => post("/accounts/wait/leaving")), { concurrency: "unbounded" })
@@ -248,7 +251,7 @@ layer(layerTestServer(), { excludeTestServices: true })("siblings", (it) => {
         yield* untilWaiting(tuid, 0)
         assert.deepStrictEqual(yield* countWaiting(tuid), { calls: 0, rows: 0 })
       }))
-    it.effect("without saying so leaves nothing waiting either", () =>
+    it.effect("a socket that is destroyed during a call leaves no waiting call behind", () =>
       Effect.gen(function*() {
         const sockets = yield* Effect.forkChild(
           Effect.all(
@@ -257,11 +260,11 @@ layer(layerTestServer(), { excludeTestServices: true })("siblings", (it) => {
           )
         )
         yield* untilWaiting(tuid, 5)
-        // the sockets are destroyed
+        // Interrupting the fiber destroys the sockets.
         yield* Fiber.interrupt(sockets)
         yield* untilWaiting(tuid, 0)
       }))
-    it.effect("in the middle of a body has sent nothing", () =>
+    it.effect("no message is sent when a client disconnects in the middle of a body", () =>
       Effect.gen(function*() {
         yield* writeAndDisconnect(requestHead("/accounts/put/leaving", JSON_TYPE, "Content-Length: 100"), "{\"note\":")
         const notes = yield* post("/accounts/notes/leaving")
@@ -269,19 +272,19 @@ layer(layerTestServer(), { excludeTestServices: true })("siblings", (it) => {
       }))
   })
 
-  describe("procedures", () => {
+  describe("RPC requests", () => {
     const rpc = (body: string) => post("/rpc", { body, headers: { "content-type": "application/ndjson" } })
     const request = (fields: object) =>
       JSON.stringify({ _tag: "Request", id: "1", tag: "Account.Notes", payload: { tuid: "rpc" }, headers: [], ...fields })
 
-    it.effect("that are not shown are not there, and names of an object's own are none", () =>
+    it.effect("an RPC tag that is not exposed or names an Object.prototype member is unknown", () =>
       Effect.gen(function*() {
         for (const tag of ["Account.Secret", "Account.Tick", "Secret", "__proto__", "constructor", "toString", ""]) {
           const { text } = yield* rpc(`${request({ tag })}\n`)
           assert.include(text, "Unknown request tag", tag)
         }
       }))
-    it.effect("with payloads that do not fit are refused, and handled is nothing", () =>
+    it.effect("an RPC request with an invalid payload fails and is not handled", () =>
       Effect.gen(function*() {
         for (
           const payload of [
@@ -299,11 +302,11 @@ layer(layerTestServer(), { excludeTestServices: true })("siblings", (it) => {
         }
         assert.isUndefined(yield* getState("rpc"))
       }))
-    it.effect("with addresses and headers that are none are refused, and the others go on", () =>
+    it.effect("an RPC request with an invalid address or headers fails without affecting others", () =>
       Effect.gen(function*() {
         const half = yield* rpc(`${request({ payload: { tuid: "\ud800" } })}\n`)
         assert.include(half.text, "\"InvalidTuid\"")
-        // headers of procedures are part of the body, and can be anything: none of it is a key
+        // RPC headers are part of the body and can be any JSON value. None of these is a valid idempotency key.
         for (const key of [7, {}, null, ["a"], true, ""]) {
           const { text } = yield* rpc(`${request({ headers: [["idempotency-key", key]] })}\n`)
           assert.include(text, "\"InvalidOption\"", JSON.stringify(key))
@@ -316,7 +319,7 @@ layer(layerTestServer(), { excludeTestServices: true })("siblings", (it) => {
         const { text } = yield* rpc(`${request({})}\n`)
         assert.include(text, "\"Success\"")
       }))
-    it.effect("in what is no request at all end nothing but themselves", () =>
+    it.effect("a malformed RPC body does not affect other requests", () =>
       Effect.gen(function*() {
         const bodies = [
           "",
@@ -335,7 +338,7 @@ layer(layerTestServer(), { excludeTestServices: true })("siblings", (it) => {
       }))
   })
 
-  it.effect("have seen nothing of the inside, and broken nothing", () =>
+  it.effect("hostile HTTP requests cause no internal errors", () =>
     Effect.gen(function*() {
       assert.deepStrictEqual((yield* LogLines).filter((line) => line.includes("proxied message")), [])
     }))

@@ -1,4 +1,4 @@
-/** Where servers run that are shown to the outside: started, in another process than the front, nowhere yet. */
+/** Tests proxied servers that are started, hosted in another process, or not running yet. */
 import { NodeHttpServer } from "@effect/platform-node"
 import { assert, describe, it } from "@effect/vitest"
 import { ByteSize, Context, Effect, Fiber, Layer, Schema } from "effect"
@@ -50,8 +50,8 @@ const HttpFrontend = HttpRouter.serve(
   { disableLogger: true, disableListenLog: true }
 ).pipe(Layer.provideMerge(NodeHttpServer.layerTest))
 
-describe("a server that is shown", () => {
-  it.live("may be one that was started", () =>
+describe("proxied servers", () => {
+  it.live("a started server can be proxied", () =>
     Effect.gen(function*() {
       const { started } = yield* HttpApiClient.make(Api)
       assert.strictEqual(yield* started.Add({ params: { tuid: "started" }, payload: { by: 2 } }), 102)
@@ -63,7 +63,7 @@ describe("a server that is shown", () => {
       )
     )))
 
-  it.live("may run in another process than the front, or nowhere yet: a key finds out what became of a call", () =>
+  it.live("a call that timed out without a host is applied once when retried with its idempotency key", () =>
     Effect.gen(function*() {
       const { counters } = yield* HttpApiClient.make(Api)
       const add = (by: number, key: string) =>
@@ -71,7 +71,7 @@ describe("a server that is shown", () => {
       const late = yield* Effect.flip(add(2, "first"))
       assert.deepInclude(late, { _tag: "CallTimeout", tuid: "one", timeoutMillis: 200 })
       const tenant = yield* CurrentTenant
-      // a layer of its own on the same store, as another process has it
+      // A separate tenant layer on the same store simulates another process.
       const host = yield* Effect.forkChild(
         Effect.scoped(Effect.andThen(
           Layer.build(CounterHost.pipe(Layer.provide(Layer.fresh(Tenant.layer(tenant.path))))),
@@ -91,7 +91,7 @@ describe("a server that is shown", () => {
       )
     )))
 
-  it.live("is sent no longer bodies than its process takes, whatever the group allows", () =>
+  it.live("the HTTP server's MaxBodySize applies even when the group allows larger bodies", () =>
     Effect.gen(function*() {
       const { started } = yield* HttpApiClient.make(Api)
       const error = yield* Effect.flip(started.Add({ params: { tuid: "started" }, payload: { by: 12_345 } }))
@@ -104,7 +104,7 @@ describe("a server that is shown", () => {
       )
     )))
 
-  it.live("may be reached by procedures without a network", () =>
+  it.live("a server can be called through RPC without a network", () =>
     Effect.gen(function*() {
       const group = DgenProxy.toRpcGroup(Counter, {
         messages: ["Add"],

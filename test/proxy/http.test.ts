@@ -1,4 +1,4 @@
-/** Servers behind HTTP endpoints, asked with `fetch`: what happened is told by the status. */
+/** Tests the status codes and bodies of the HTTP endpoints, using `fetch`. */
 import { assert, describe, layer } from "@effect/vitest"
 import { Effect, Fiber } from "effect"
 import { BackendError } from "effect-dgen"
@@ -8,7 +8,7 @@ import { Account, LogLines, HandlerCounts, layerTestServer, untilWaiting } from 
 
 const failing = { enabled: false }
 
-/** A store that is away when the test says so. */
+/** A store whose commits fail while `failing.enabled` is set. */
 const store = memoryWithCommitHook((_, commit) =>
   failing.enabled
     ? Effect.fail(
@@ -17,11 +17,11 @@ const store = memoryWithCommitHook((_, commit) =>
     : commit
 )
 
-/** The line of the log that has an id. */
+/** Returns the log line that contains an error id. */
 const findLogLine = (id: string) => Effect.map(LogLines, (lines) => lines.find((line) => line.includes(id)))
 
-layer(layerTestServer(store), { excludeTestServices: true })("servers behind HTTP", (it) => {
-  describe("what a message comes to", () => {
+layer(layerTestServer(store), { excludeTestServices: true })("the HTTP proxy", (it) => {
+  describe("message results", () => {
     it.effect("a cast is accepted with 202, and is handled", () =>
       Effect.gen(function*() {
         const put = yield* post("/accounts/put/casts", { json: { note: "a" } })
@@ -29,14 +29,14 @@ layer(layerTestServer(store), { excludeTestServices: true })("servers behind HTT
         const notes = yield* post("/accounts/notes/casts")
         assert.deepStrictEqual([notes.status, notes.body], [200, ["a"]])
       }))
-    it.effect("a call is answered with 200, and with 204 where its answer is nothing", () =>
+    it.effect("a call returns 200, or 204 when its reply is void", () =>
       Effect.gen(function*() {
         const withdrawn = yield* post("/accounts/withdraw/calls", { json: { amount: 1 } })
         assert.deepStrictEqual([withdrawn.status, withdrawn.body], [200, { balance: 99, by: "account" }])
         const frozen = yield* post("/accounts/freeze/calls")
         assert.deepStrictEqual([frozen.status, frozen.text], [204, ""])
       }))
-    it.effect("a declared error has the status of its annotation, and 409 without one", () =>
+    it.effect("a declared error has the status of its annotation, or 409 by default", () =>
       Effect.gen(function*() {
         const overdrawn = yield* post("/accounts/withdraw/errors", { json: { amount: 1_000 } })
         assert.deepStrictEqual([overdrawn.status, overdrawn.body], [402, { _tag: "Overdrawn", balance: 100 }])
@@ -49,8 +49,8 @@ layer(layerTestServer(store), { excludeTestServices: true })("servers behind HTT
       }))
   })
 
-  describe("what was wrong with the request", () => {
-    it.effect("a payload that does not fit is refused with 400 and its field", () =>
+  describe("client errors", () => {
+    it.effect("an invalid payload gets 400 with the name of the field", () =>
       Effect.gen(function*() {
         const { body, status } = yield* post("/accounts/withdraw/wrong", { json: { amount: "much" } })
         assert.strictEqual(status, 400)
@@ -62,14 +62,14 @@ layer(layerTestServer(store), { excludeTestServices: true })("servers behind HTT
           undefined
         )
       }))
-    it.effect("an address that does not fit, or that no server can have, is refused with 400", () =>
+    it.effect("an address that fails its schema or is not a valid tuid gets 400", () =>
       Effect.gen(function*() {
         const letters = yield* post("/quick/wait/abc")
         assert.deepStrictEqual([letters.status, letters.body._tag, letters.body.server], [400, "InvalidTuid", "Account"])
         const long = yield* post(`/accounts/notes/${"a".repeat(2_100)}`)
         assert.deepStrictEqual([long.status, long.body._tag], [400, "InvalidTuid"])
       }))
-    it.effect("who does not say who he is gets 401, whatever he asks", () =>
+    it.effect("an unauthenticated request gets 401 regardless of its payload", () =>
       Effect.gen(function*() {
         assert.strictEqual((yield* post("/accounts/notes/alien", { user: "" })).status, 401)
         assert.strictEqual((yield* post("/accounts/withdraw/alien", { user: "", json: { amount: "much" } })).status, 401)
@@ -91,7 +91,7 @@ layer(layerTestServer(store), { excludeTestServices: true })("servers behind HTT
           }
         }
       }))
-    it.effect("what is not shown is not there", () =>
+    it.effect("a message that is not exposed gets 404", () =>
       Effect.gen(function*() {
         for (
           const path of ["/accounts/secret/one", "/accounts/tick/one", "/quick/notes/1", "/accounts/notes", "/accounts/notes/a/b"]
@@ -99,7 +99,7 @@ layer(layerTestServer(store), { excludeTestServices: true })("servers behind HTT
           assert.strictEqual((yield* post(path)).status, 404, path)
         }
       }))
-    it.effect("another kind of body is refused with 415", () =>
+    it.effect("a body that is not JSON gets 415", () =>
       Effect.gen(function*() {
         const { status } = yield* post("/accounts/put/kinds", {
           body: "note=a",
@@ -107,15 +107,15 @@ layer(layerTestServer(store), { excludeTestServices: true })("servers behind HTT
         })
         assert.strictEqual(status, 415)
       }))
-    it.effect("a message that is too large for the store is refused with 413", () =>
+    it.effect("a message that is too large for the store gets 413", () =>
       Effect.gen(function*() {
         const { body, status } = yield* post("/accounts/put/large", { json: { note: "a".repeat(6_000_000) } })
         assert.deepStrictEqual([status, body._tag, body.tuid], [413, "PayloadTooLarge", "large"])
       }))
   })
 
-  describe("what was wrong with the server", () => {
-    it.effect("a full queue is 429, and says when to ask again", () =>
+  describe("server errors", () => {
+    it.effect("a request to a full queue gets 429 with Retry-After", () =>
       Effect.gen(function*() {
         assert.strictEqual((yield* post("/full/push/one")).status, 202)
         const { body, headers, status } = yield* post("/full/push/one")
@@ -124,13 +124,13 @@ layer(layerTestServer(store), { excludeTestServices: true })("servers behind HTT
         const call = yield* post("/full/ask/one", { json: { n: 1 } })
         assert.deepStrictEqual([call.status, call.headers.get("retry-after")], [429, "1"])
       }))
-    it.effect("no answer in time is 504", () =>
+    it.effect("a call that times out gets 504", () =>
       Effect.gen(function*() {
         const { body, status } = yield* post("/quick/wait/1")
         const expected = { _tag: "CallTimeout", server: "Account", tuid: "1", tag: "Wait", timeoutMillis: 100 }
         assert.deepStrictEqual([status, body], [504, expected])
       }))
-    it.effect("a server that ends while a call waits is 410", () =>
+    it.effect("a waiting call gets 410 when its server terminates", () =>
       Effect.gen(function*() {
         const call = yield* Effect.forkChild(post("/accounts/wait/ended"))
         yield* untilWaiting(["account", "ended"], 1)
@@ -138,7 +138,7 @@ layer(layerTestServer(store), { excludeTestServices: true })("servers behind HTT
         const { body, status } = yield* Fiber.join(call)
         assert.deepStrictEqual([status, body], [410, { _tag: "ServerKilled", server: "Account", tuid: "ended" }])
       }))
-    it.effect("a server that stops is 503, and its reason stays inside", () =>
+    it.effect("a call gets 503 when its server stops, and the reason is only logged", () =>
       Effect.gen(function*() {
         const { body, headers, status, text } = yield* post("/accounts/stop/stopped")
         assert.deepStrictEqual([status, body._tag, headers.get("retry-after")], [503, "ServerStopped", "1"])
@@ -147,10 +147,10 @@ layer(layerTestServer(store), { excludeTestServices: true })("servers behind HTT
       }))
   })
 
-  describe("what went wrong inside leaves as an id, and lies with it in the log", () => {
+  describe("error sanitising", () => {
     const causes = [
-      ["a handler that crashes", "/accounts/crash/one", "DeadLettered", "an internal secret"],
-      ["an answer that does not fit", "/accounts/badreply/one", "HandlerCrashed", "Expected number"]
+      ["a handler crash gets 500 with an error id, and the cause is only logged", "/accounts/crash/one", "DeadLettered", "an internal secret"],
+      ["an invalid reply gets 500 with an error id, and the cause is only logged", "/accounts/badreply/one", "HandlerCrashed", "Expected number"]
     ] as const
     for (const [title, path, tag, secret] of causes) {
       it.effect(title, () =>
@@ -161,14 +161,14 @@ layer(layerTestServer(store), { excludeTestServices: true })("servers behind HTT
           assert.include(yield* findLogLine(/^see the log for (\w+)$/.exec(body.cause)![1]!), secret)
         }))
     }
-    it.effect("an address whose function throws", () =>
+    it.effect("an exception in toTuid gets 500 with an error id, and the cause is only logged", () =>
       Effect.gen(function*() {
         const { body, status, text } = yield* post("/full/push/throws")
         assert.deepStrictEqual([status, body._tag, body.server, body.tag], [500, "InternalError", "Full", "Push"])
         assert.notInclude(text, "secret")
         assert.include(yield* findLogLine(body.id), "an internal secret")
       }))
-    it.effect("a store that is away", () =>
+    it.effect("an unavailable store gets 503 with an error id, and the cause is only logged", () =>
       Effect.gen(function*() {
         failing.enabled = true
         const { body, headers, status, text } = yield* Effect.ensuring(
@@ -179,7 +179,7 @@ layer(layerTestServer(store), { excludeTestServices: true })("servers behind HTT
         assert.notInclude(text, "secret")
         assert.include(yield* findLogLine(body.id), "a store secret")
       }))
-    it.effect("each has an id of its own", () =>
+    it.effect("each internal error has a unique id", () =>
       Effect.gen(function*() {
         const ids = yield* Effect.replicateEffect(Effect.map(post("/full/push/throws"), ({ body }) => body.id), 20)
         assert.strictEqual(new Set(ids).size, 20)
@@ -195,10 +195,10 @@ layer(layerTestServer(store), { excludeTestServices: true })("servers behind HTT
       assert.deepStrictEqual(after, before)
     }))
 
-  describe("the header Idempotency-Key", () => {
+  describe("the Idempotency-Key header", () => {
     const withdrawals = Effect.map(HandlerCounts, ({ withdrawals }) => withdrawals)
 
-    it.effect("gets one answer however often it is sent, and the message is handled once", () =>
+    it.effect("requests with the same Idempotency-Key get the same reply and are handled once", () =>
       Effect.gen(function*() {
         const withdraw = post("/accounts/withdraw/keys", { json: { amount: 10 }, key: "order-1" })
         const before = yield* withdrawals
@@ -211,34 +211,34 @@ layer(layerTestServer(store), { excludeTestServices: true })("servers behind HTT
         const without = yield* post("/accounts/withdraw/keys", { json: { amount: 10 } })
         assert.strictEqual(without.body.balance, 80)
       }))
-    it.effect("gets the same declared error, too", () =>
+    it.effect("a retry with the same Idempotency-Key gets the same declared error", () =>
       Effect.gen(function*() {
         const withdraw = post("/accounts/withdraw/keyedErrors", { json: { amount: 200 }, key: "order-1" })
         assert.deepStrictEqual((yield* withdraw).body, { _tag: "Overdrawn", balance: 100 })
         yield* post("/accounts/withdraw/keyedErrors", { json: { amount: 50 } })
         assert.deepStrictEqual((yield* withdraw).body, { _tag: "Overdrawn", balance: 100 })
       }))
-    it.effect("of another user is another key", () =>
+    it.effect("an Idempotency-Key is scoped to its user", () =>
       Effect.gen(function*() {
         const withdraw = (user: string) => post("/accounts/withdraw/users", { json: { amount: 10 }, key: "order-1", user })
         assert.strictEqual((yield* withdraw("ada")).body.balance, 90)
         assert.strictEqual((yield* withdraw("bob")).body.balance, 80)
         assert.strictEqual((yield* withdraw("ada")).body.balance, 90)
       }))
-    it.effect("makes a cast take effect once", () =>
+    it.effect("a cast with an Idempotency-Key takes effect once", () =>
       Effect.gen(function*() {
         const put = post("/accounts/put/keyedCasts", { json: { note: "a" }, key: "note-1" })
         for (const { status } of [yield* put, yield* put]) assert.strictEqual(status, 202)
         assert.deepStrictEqual((yield* post("/accounts/notes/keyedCasts")).body, ["a"])
       }))
-    it.effect("with another payload is refused with 422, and shows the key as it was sent", () =>
+    it.effect("an Idempotency-Key reused with another payload gets 422 with the key as it was sent", () =>
       Effect.gen(function*() {
         yield* post("/accounts/withdraw/reused", { json: { amount: 10 }, key: "order-1" })
         const { body, status } = yield* post("/accounts/withdraw/reused", { json: { amount: 20 }, key: "order-1" })
         const expected = { _tag: "IdempotencyKeyReused", server: "Account", tuid: "reused", tag: "Withdraw", idempotencyKey: "order-1" }
         assert.deepStrictEqual([status, body], [422, expected])
       }))
-    it.effect("that is empty or too long is refused with 400, and nothing is handled", () =>
+    it.effect("an empty or overlong Idempotency-Key gets 400, and the message is not handled", () =>
       Effect.gen(function*() {
         const before = yield* withdrawals
         for (const key of ["", "k".repeat(300)]) {
@@ -247,7 +247,7 @@ layer(layerTestServer(store), { excludeTestServices: true })("servers behind HTT
         }
         assert.strictEqual(yield* withdrawals, before)
       }))
-    it.effect("beyond what a server keeps is 503", () =>
+    it.effect("a new Idempotency-Key gets 503 when the server has reached maxIdempotencyKeys", () =>
       Effect.gen(function*() {
         const withdraw = (key: string) => post("/accounts/withdraw/many", { json: { amount: 1 }, key })
         for (const key of ["1", "2", "3"]) assert.strictEqual((yield* withdraw(key)).status, 200)

@@ -1,4 +1,4 @@
-/** A middleware that dies, or that never decides: nobody gets through, and nothing is told of the inside. */
+/** Tests authorization middleware that dies or hangs. The request is not handled, and no internal details leak. */
 import { NodeHttpServer } from "@effect/platform-node"
 import { assert, describe, layer } from "@effect/vitest"
 import { Cause, Context, Effect, Fiber, Layer, Logger, Schema } from "effect"
@@ -22,7 +22,7 @@ class Counter extends DgenServer.Service<Counter>()("Counter", {
 class Login extends HttpApiMiddleware.Service<Login, { provides: User }>()("test/auth/Login") {}
 class RpcLogin extends RpcMiddleware.Service<RpcLogin, { provides: User }>()("test/auth/RpcLogin") {}
 
-/** Who decides: one dies, one never ends, one says that it is somebody. */
+/** Dies for the user `dies`, hangs for the user `hangs`, and accepts all other users. */
 const authorize = (authorization: string | undefined) => {
   const [, user = ""] = /^Bearer token-of-(\w+)$/.exec(authorization ?? "") ?? []
   return user === "dies"
@@ -96,7 +96,7 @@ const add = (user: string, more: object = {}) => post("/counters/add/one", { use
 
 const rpc = (user: string) =>
   post("/rpc", {
-    // effect/rpc would join a header of the HTTP request with the procedure's header of the same name
+    // effect/rpc would merge an HTTP header with the RPC header of the same name.
     user: "",
     headers: { "content-type": "application/ndjson" },
     body: `${
@@ -112,18 +112,18 @@ const rpc = (user: string) =>
 
 const untilHanging = (count: number) => until(Effect.sync(() => hanging.now), (now) => now === count)
 
-layer(HttpFrontend, { excludeTestServices: true })("an authorization", (it) => {
+layer(HttpFrontend, { excludeTestServices: true })("authorization middleware", (it) => {
   const getSum = (user: string) => Effect.flatMap(Counter.client({ tuid: [user, "one"] }), (counter) => counter.state)
 
-  describe("that dies", () => {
-    it.effect("lets nobody through, and tells nothing over HTTP", () =>
+  describe("defects", () => {
+    it.effect("a defect in HTTP middleware rejects the request with 500 and leaks no details", () =>
       Effect.gen(function*() {
         const { status, text } = yield* add("dies")
         assert.strictEqual(status, 500)
         assert.notInclude(text, "secret")
         assert.isUndefined(yield* getSum("dies"))
       }))
-    it.effect("lets nobody through as a procedure", () =>
+    it.effect("a defect in RPC middleware rejects the request with InternalError and leaks no details", () =>
       Effect.gen(function*() {
         const { text } = yield* rpc("dies")
         assert.notInclude(text, "\"Success\"")
@@ -135,9 +135,9 @@ layer(HttpFrontend, { excludeTestServices: true })("an authorization", (it) => {
       }))
   })
 
-  describe("that never decides", () => {
-    for (const [name, ask] of [["over HTTP", add], ["as a procedure", rpc]] as const) {
-      it.effect(`is given up with its request, ${name}, and holds up nobody else`, () =>
+  describe("hangs", () => {
+    for (const [name, ask] of [["over HTTP", add], ["over RPC", rpc]] as const) {
+      it.effect(`middleware that hangs ${name} is interrupted with its request and blocks no other request`, () =>
         Effect.gen(function*() {
           const waiting = yield* Effect.forkChild(
             Effect.all(Array.from({ length: 10 }, () => ask("hangs")), { concurrency: "unbounded" })
@@ -151,12 +151,12 @@ layer(HttpFrontend, { excludeTestServices: true })("an authorization", (it) => {
     }
   })
 
-  describe("that says who asks", () => {
-    it.effect("makes one header two keys of two users, also of requests at the same time", () =>
+  describe("user identity", () => {
+    it.effect("concurrent requests of two users with the same Idempotency-Key do not share a result", () =>
       Effect.gen(function*() {
         const users = ["eve", "mallory"]
         const responses = yield* Effect.all(
-          Array.from({ length: 20 }, (_, n) => add(users[n % 2]!, { key: "the same" })),
+          Array.from({ length: 20 }, (_, n) => add(users[n % 2]!, { key: "shared key" })),
           { concurrency: "unbounded" }
         )
         for (const { status, text } of responses) assert.deepStrictEqual([status, text], [200, "1"])

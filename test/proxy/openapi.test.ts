@@ -1,4 +1,4 @@
-/** The document that describes the endpoints is one, and says what they answer. */
+/** Tests that the OpenAPI document is valid and describes the responses of the endpoints. */
 import { assert, describe, layer } from "@effect/vitest"
 import { Validator } from "@seriousme/openapi-schema-validator"
 import { Effect } from "effect"
@@ -6,14 +6,14 @@ import { post } from "./requests.ts"
 import { layerTestServer } from "./support.ts"
 
 layer(layerTestServer(), { excludeTestServices: true })("the OpenAPI document", (it) => {
-  describe("of servers behind HTTP", () => {
-    it.effect("is valid", () =>
+  describe("proxied endpoints", () => {
+    it.effect("the OpenAPI document is valid", () =>
       Effect.gen(function*() {
         const { body } = yield* post("/openapi.json", { method: "GET" })
         const { errors, valid } = yield* Effect.promise(() => new Validator().validate(body))
         assert.isTrue(valid, JSON.stringify(errors))
       }))
-    it.effect("has the messages that are shown, with their statuses, and no other", () =>
+    it.effect("the OpenAPI document lists exactly the exposed messages, with their statuses", () =>
       Effect.gen(function*() {
         const { body } = yield* post("/openapi.json", { method: "GET" })
         const accounts = Object.keys(body.paths).filter((path) => path.startsWith("/accounts/"))
@@ -34,7 +34,7 @@ layer(layerTestServer(), { excludeTestServices: true })("the OpenAPI document", 
         ])
         assert.deepStrictEqual(withdraw.requestBody.content["application/json"].schema.required, ["amount"])
       }))
-    it.effect("asks for no key where none is read", () =>
+    it.effect("the OpenAPI document omits Idempotency-Key for a group that does not read it", () =>
       Effect.gen(function*() {
         const { body } = yield* post("/openapi.json", { method: "GET" })
         const { parameters, security } = body.paths["/quick/echo/{tuid}"].post

@@ -1,4 +1,4 @@
-/** What programs without types get wrong where they show a server: refused when the group is made, or served. */
+/** Tests the runtime validation of proxy options for untyped callers, when a group is created or served. */
 import { assert, describe, it } from "@effect/vitest"
 import { Cause, Effect, Exit, Layer, Schema, SchemaAST } from "effect"
 import { DgenProxy, DgenProxyServer, DgenServer, MemoryBackend, Tenant } from "effect-dgen"
@@ -34,41 +34,41 @@ const toHttpApiGroup = DgenProxy.toHttpApiGroup as unknown as (
 ) => unknown
 
 const invalidOptions: ReadonlyArray<readonly [title: string, options: unknown, problem: RegExp]> = [
-  ["none", undefined, /Cart: the options must be an object, not undefined/],
-  ["without an authorization", { ...validOptions, authorization: undefined }, /Cart: authorization must be a class created with Rpc/],
-  ["with a word for it", { ...validOptions, authorization: "everybody" }, /or "public", not everybody/],
-  ["with true for it", { ...validOptions, authorization: true }, /authorization must be/],
+  ["missing options", undefined, /Cart: the options must be an object, not undefined/],
+  ["a missing authorization", { ...validOptions, authorization: undefined }, /Cart: authorization must be a class created with Rpc/],
+  ["an unknown string as authorization", { ...validOptions, authorization: "anonymous" }, /or "public", not anonymous/],
+  ["true as authorization", { ...validOptions, authorization: true }, /authorization must be/],
   [
-    "with a middleware of another kind",
+    "HTTP middleware as authorization",
     { ...validOptions, authorization: Auth },
     /authorization must be a class created with RpcMiddleware/
   ],
-  ["without messages", { ...validOptions, messages: undefined }, /messages must be an array of tags, not undefined/],
-  ["with a text of messages", { ...validOptions, messages: "Add" }, /messages must be an array of tags, not Add/],
-  ["with a message that is none", { ...validOptions, messages: ["Added"] }, /Added is not a call or cast of this server/],
+  ["missing messages", { ...validOptions, messages: undefined }, /messages must be an array of tags, not undefined/],
+  ["a string as messages", { ...validOptions, messages: "Add" }, /messages must be an array of tags, not Add/],
+  ["an unknown message tag", { ...validOptions, messages: ["Added"] }, /Added is not a call or cast of this server/],
   [
-    "with a message of every object",
+    "an Object.prototype member as a message tag",
     { ...validOptions, messages: ["constructor"] },
     /constructor is not a call or cast of this server/
   ],
-  ["with an info message", { ...validOptions, messages: ["Tick"] }, /Tick is not a call or cast of this server/],
-  ["without an address", { ...validOptions, tuid: undefined }, /tuid must be an object with a schema and a toTuid function/],
+  ["an info message", { ...validOptions, messages: ["Tick"] }, /Tick is not a call or cast of this server/],
+  ["a missing tuid", { ...validOptions, tuid: undefined }, /tuid must be an object with a schema and a toTuid function/],
   [
-    "with an address without a function",
+    "a tuid without toTuid",
     { ...validOptions, tuid: { schema: Schema.String } },
     /tuid must be an object with a schema and a toTuid function/
   ],
-  ["with a key that is no function", { ...validOptions, idempotencyKey: "header" }, /idempotencyKey must be a function, not header/],
-  ["with a timeout that is none", { ...validOptions, timeout: -1 }, /timeout must be a positive duration, not -1/],
-  ["with a body of no length", { ...validOptions, maxBodyBytes: 0 }, /maxBodyBytes must be a positive integer, not 0/],
-  ["with no time for a body", { ...validOptions, bodyTimeout: "soon" }, /bodyTimeout must be a positive duration, not soon/]
+  ["an idempotencyKey that is not a function", { ...validOptions, idempotencyKey: "header" }, /idempotencyKey must be a function, not header/],
+  ["a negative timeout", { ...validOptions, timeout: -1 }, /timeout must be a positive duration, not -1/],
+  ["a maxBodyBytes of zero", { ...validOptions, maxBodyBytes: 0 }, /maxBodyBytes must be a positive integer, not 0/],
+  ["a bodyTimeout that is not a duration", { ...validOptions, bodyTimeout: "soon" }, /bodyTimeout must be a positive duration, not soon/]
 ]
 
-describe("options of a group", () => {
+describe("group options", () => {
   for (const [title, options, problem] of invalidOptions) {
-    it(`are refused: ${title}`, () => assert.throws(() => toRpcGroup(Cart, options), problem))
+    it(`toRpcGroup rejects ${title}`, () => assert.throws(() => toRpcGroup(Cart, options), problem))
   }
-  it("are refused for HTTP where a tag cannot stand in a path, or two would stand in one", () => {
+  it("toHttpApiGroup rejects invalid or colliding path segments and a missing authorization", () => {
     assert.throws(
       () => toHttpApiGroup("carts", Cart, { ...validOptions, messages: ["a/b"] }),
       /the tag "a\/b" is not a valid path segment/
@@ -82,24 +82,24 @@ describe("options of a group", () => {
       /HttpApiMiddleware.Service/
     )
   })
-  it("are of a definition", () => {
+  it("toRpcGroup rejects a value that is not a definition or protocol", () => {
     for (const definition of [undefined, null, {}, "Cart", class Cart {}]) {
       assert.throws(() => toRpcGroup(definition, validOptions), /is not a server definition or protocol/)
     }
   })
-  it("may name a message twice", () => {
+  it("a group may list a message twice", () => {
     assert.strictEqual(toRpcGroup(Cart, { ...validOptions, messages: ["Add", "Add"] }).requests.size, 1)
   })
 })
 
-describe("a protocol", () => {
-  it("has a name and messages", () => {
+describe("protocols", () => {
+  it("Protocol.make requires a name and valid messages", () => {
     const make = Protocol.make as (name: unknown, options?: unknown) => unknown
     assert.throws(() => make("", { messages }), /Protocol.make: the name must be a non-empty string/)
     assert.throws(() => make("Cart"), /Cart: the definition must be an object/)
     assert.throws(() => make("Cart", { messages: { Add: {} } }), /"Add" must be defined with/)
   })
-  it("has the messages alone: a server that is made of it has no others", () => {
+  it("a server defined from a protocol requires options and cannot declare its own messages", () => {
     const CartProtocol = Protocol.make("Cart", { messages })
     const service = DgenServer.Service<never>() as (protocol: unknown, options?: unknown) => unknown
     assert.throws(() => service(CartProtocol, { state: Schema.Int, messages }), /the protocol already defines the messages/)
@@ -114,7 +114,7 @@ describe("declared errors", () => {
   const statuses = (error: Schema.Top) =>
     declaredErrors(error).map((each) => SchemaAST.resolveAt<number>("httpApiStatus")(each.ast))
 
-  it("have the status that is nearest, and 409 where nobody says one", () => {
+  it("a declared error uses the outermost status annotation, or 409 if it has none", () => {
     assert.deepStrictEqual(statuses(Schema.Never), [])
     assert.deepStrictEqual(statuses(Busy), [409])
     assert.deepStrictEqual(statuses(Paid), [402])
@@ -126,11 +126,11 @@ describe("declared errors", () => {
   })
 })
 
-describe("what is served", () => {
+describe("handler layers", () => {
   const Store = Tenant.layer(["options"]).pipe(Layer.provide(MemoryBackend.layer))
   const formatDefect = (exit: Exit.Exit<unknown, unknown>) => Exit.isFailure(exit) ? String(Cause.squash(exit.cause)) : ""
 
-  it.live("is a group that was made of the server, and no other", () =>
+  it.live("layerHttpApi rejects a group that was not created for its server", () =>
     Effect.gen(function*() {
       const group = HttpApiGroup.make("carts").add(HttpApiEndpoint.post("Add", "/add"))
       const foreign = HttpApi.make("api").add(group)
@@ -146,7 +146,7 @@ describe("what is served", () => {
       const wrong = yield* Effect.exit(Layer.build(DgenProxyServer.layerHttpApi(api, "carts", Other)))
       assert.include(formatDefect(wrong), "Add of carts was not created by DgenProxy.toHttpApiGroup for Other")
     }).pipe(Effect.scoped, Effect.provide(Store)))
-  it.live("is a procedure that was made of the server, and no other of its name", () =>
+  it.live("layerRpcHandlers rejects an RPC with a matching name that toRpcGroup did not create", () =>
     Effect.gen(function*() {
       const group = RpcGroup.make(Rpc.make("Cart.Add", { payload: { tuid: Schema.String } }))
       const client = yield* RpcTest.makeClient(group).pipe(Effect.provide(DgenProxyServer.layerRpcHandlers(Cart)))

@@ -1,4 +1,4 @@
-/** What the page of the browser test runs: a client of the same group as the server's. */
+/** The script of the browser test's page. It creates a client from the RPC group that the server also uses. */
 import * as Effect from "effect/Effect"
 import * as FetchHttpClient from "effect/http/FetchHttpClient"
 import * as Layer from "effect/Layer"

@@ -1,9 +1,9 @@
-/** What the servers of these tests can be told: a file that a browser reads, too. */
+/** The protocol of the test server. The browser test also bundles this file. */
 import * as DgenProxy from "effect-dgen/DgenProxy"
 import * as Protocol from "effect-dgen/Protocol"
 import * as Schema from "effect/Schema"
 
-/** A declared error with a status, and one without. */
+/** A declared error with a status annotation. `Frozen` has none. */
 export class Overdrawn extends Schema.TaggedError<Overdrawn>()(
   "Overdrawn",
   { balance: Schema.Int },
@@ -11,7 +11,7 @@ export class Overdrawn extends Schema.TaggedError<Overdrawn>()(
 ) {}
 export class Frozen extends Schema.TaggedError<Frozen>()("Frozen", { since: Schema.DateTimeUtcFromString }) {}
 
-/** A desk: notes are put on it, and an account is kept. */
+/** An account with a balance and a list of notes. */
 export const AccountProtocol = Protocol.make("Account", {
   messages: {
     Put: Protocol.cast({ payload: { note: Schema.String } }),
@@ -33,10 +33,10 @@ export const AccountProtocol = Protocol.make("Account", {
   }
 })
 
-/** The address of a desk is a name. */
+/** An account is addressed by its name. */
 export const accountAddress = { schema: Schema.String, toTuid: (name: string) => ["account", name] }
 
-/** What a browser may do: it needs the middleware's name alone, so this group is public. */
+/** The RPCs that the browser test calls. The group is public, so the page needs no middleware. */
 export class PublicAccountRpcs extends DgenProxy.toRpcGroup(AccountProtocol, {
   messages: ["Put", "Notes", "Withdraw"],
   tuid: accountAddress,

@@ -1,4 +1,4 @@
-/** What tests ask a server with: `fetch`, and bytes on a socket. */
+/** Helpers that send test requests with `fetch` or over a raw socket. */
 import { Effect } from "effect"
 import * as net from "node:net"
 import { Url } from "./support.ts"
@@ -7,7 +7,7 @@ export interface TestResponse {
   readonly status: number
   readonly headers: Headers
   readonly text: string
-  /** The body as JSON; `undefined` where it is none. */
+  /** The parsed body, or `undefined` if it is not JSON. */
   readonly body: any
 }
 
@@ -27,7 +27,7 @@ const tryParseJson = (text: string): unknown => {
   }
 }
 
-/** Posts to the server, as ada if it does not say who. */
+/** Sends a request to the test server. The default method is POST and the default user is ada. */
 export const post = (path: string, { headers, json, key, user = "ada", ...init }: RequestOptions = {}) =>
   Effect.flatMap(Url, (url) =>
     Effect.promise(async (signal): Promise<TestResponse> => {
@@ -47,7 +47,7 @@ export const post = (path: string, { headers, json, key, user = "ada", ...init }
       return { status: response.status, headers: response.headers, text, body: tryParseJson(text) }
     }))
 
-/** Writes to a socket, and reads what comes back until it closes, or until there is a whole head of an answer. */
+/** Writes to a socket and returns the response once its headers are complete or the socket closes. */
 export const sendRaw = (...parts: ReadonlyArray<string>) =>
   Effect.flatMap(Url, (url) =>
     Effect.callback<string>((resume) => {
@@ -65,7 +65,7 @@ export const sendRaw = (...parts: ReadonlyArray<string>) =>
       return Effect.sync(() => socket.destroy())
     }).pipe(Effect.scoped))
 
-/** Writes to a socket, and is gone. */
+/** Writes to a socket and destroys it without waiting for a response. */
 export const writeAndDisconnect = (...parts: ReadonlyArray<string>) =>
   Effect.flatMap(Url, (url) =>
     Effect.callback<void>((resume) => {

@@ -1,4 +1,4 @@
-/** Servers behind procedures, asked by Effect's own clients over HTTP and over a WebSocket. */
+/** Tests the RPC proxy with Effect's RPC client, over HTTP and over a WebSocket. */
 import { NodeSocket } from "@effect/platform-node"
 import { assert, describe, layer } from "@effect/vitest"
 import { DateTime, Effect, Exit, Fiber, Layer } from "effect"
@@ -26,13 +26,13 @@ const as = (user: string, key?: string) =>
   })
 
 for (const [name, protocol] of [["HTTP", overHttp], ["a WebSocket", overWebSocket]] as const) {
-  layer(layerTestServer(), { excludeTestServices: true })(`servers behind procedures, over ${name}`, (it) => {
+  layer(layerTestServer(), { excludeTestServices: true })(`the RPC proxy over ${name}`, (it) => {
     const withClient = <A, E, R>(
       use: (client: RpcClient.FromGroup<typeof AccountRpcs, RpcClientError.RpcClientError>) => Effect.Effect<A, E, R>
     ) => Effect.scoped(Effect.provide(Effect.flatMap(RpcClient.make(AccountRpcs), use), protocol))
 
-    describe("a client", () => {
-      it.effect("sends what the messages take, and gets what they answer", () =>
+    describe("RPC clients", () => {
+      it.effect("an RPC client sends payloads and receives replies and declared errors", () =>
         withClient((account) =>
           Effect.gen(function*() {
             yield* account["Account.Put"]({ tuid: "a", payload: { note: "ink" } })
@@ -44,13 +44,13 @@ for (const [name, protocol] of [["HTTP", overHttp], ["a WebSocket", overWebSocke
             assert.deepInclude(error, { _tag: "Overdrawn", balance: 70 })
           }).pipe(as("ada"))
         ))
-      it.effect("is told by the middleware that it may not", () =>
+      it.effect("an unauthenticated RPC client gets the middleware's error", () =>
         withClient((account) =>
           Effect.gen(function*() {
             assert.strictEqual((yield* Effect.flip(account["Account.Notes"]({ tuid: "a" })))._tag, "Denied")
           })
         ))
-      it.effect("gets one answer to a key, and another one to another user's", () =>
+      it.effect("an RPC idempotency key deduplicates calls and is scoped to its user", () =>
         withClient((account) =>
           Effect.gen(function*() {
             const counts = yield* HandlerCounts
@@ -68,7 +68,7 @@ for (const [name, protocol] of [["HTTP", overHttp], ["a WebSocket", overWebSocke
             assert.deepInclude(bad, { _tag: "InvalidOption", option: "idempotencyKey" })
           })
         ))
-      it.effect("hears of what went wrong inside by an id alone", () =>
+      it.effect("an RPC client receives only an error id for an internal failure", () =>
         withClient((account) =>
           Effect.gen(function*() {
             const error = yield* Effect.flip(account["Account.Crash"]({ tuid: "b" }))
@@ -78,11 +78,11 @@ for (const [name, protocol] of [["HTTP", overHttp], ["a WebSocket", overWebSocke
             assert.include((yield* LogLines).find((line) => line.includes(id)), "an internal secret")
             const badReply = yield* Effect.flip(account["Account.BadReply"]({ tuid: "b" }))
             assert.strictEqual(badReply._tag, "HandlerCrashed")
-            // what went wrong with one request is no matter of the others
+            // The failure of one request does not affect the others.
             assert.deepStrictEqual(yield* account["Account.Notes"]({ tuid: "b" }), [])
           }).pipe(as("ada"))
         ))
-      it.effect("that goes away leaves nothing waiting", () =>
+      it.effect("an RPC client that disconnects leaves no waiting call behind", () =>
         Effect.gen(function*() {
           const tuid = ["account", "left"]
           const client = yield* Effect.forkChild(
@@ -98,7 +98,7 @@ for (const [name, protocol] of [["HTTP", overHttp], ["a WebSocket", overWebSocke
           yield* untilWaiting(tuid, 0)
           assert.deepStrictEqual(yield* countWaiting(tuid), { calls: 0, rows: 0 })
         }))
-      it.effect("that goes on, but does not want one answer any more, leaves nothing waiting", () =>
+      it.effect("interrupting one RPC call leaves no waiting call behind and keeps the client usable", () =>
         withClient((account) =>
           Effect.gen(function*() {
             const tuid = ["account", "interrupted"]
@@ -109,7 +109,7 @@ for (const [name, protocol] of [["HTTP", overHttp], ["a WebSocket", overWebSocke
             assert.deepStrictEqual(yield* account["Account.Notes"]({ tuid: "interrupted" }), [])
           }).pipe(as("ada"))
         ))
-      it.effect("does not reach what is not shown, nor with a payload that does not fit", () =>
+      it.effect("an RPC client cannot send an unexposed message or an invalid payload", () =>
         withClient((account) =>
           Effect.gen(function*() {
             const untyped = account as unknown as Record<string, unknown>

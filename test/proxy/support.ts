@@ -1,4 +1,4 @@
-/** Servers behind HTTP, procedures over HTTP and WebSocket, on loopback, and what asks them. */
+/** A loopback test server that exposes servers as HTTP endpoints and as RPCs over HTTP and WebSocket. */
 import { NodeHttpServer } from "@effect/platform-node"
 import { Cause, Context, DateTime, Effect, Layer, Logger, Redacted, Schema } from "effect"
 import { type Backend, type BackendError, DgenProxy, DgenProxyServer, DgenServer, MemoryBackend, Tenant, Tuple } from "effect-dgen"
@@ -12,7 +12,7 @@ import { CurrentTenant } from "../../src/internal/tenant/service.ts"
 import { until } from "../support/until.ts"
 import { accountAddress, AccountProtocol, Frozen, Overdrawn, PublicAccountRpcs } from "./protocols.ts"
 
-/** Who asks: a token is the user's name behind "token of ". */
+/** The name of the authenticated user. A token has the form `token-of-<name>`. */
 export class CurrentUser extends Context.Service<CurrentUser, string>()("test/CurrentUser") {}
 
 const parseToken = (token: string): string | undefined => /^token-of-(\w+)$/.exec(token)?.[1]
@@ -54,10 +54,10 @@ export class Account extends DgenServer.Service<Account>()(AccountProtocol, {
 
 const SINCE = DateTime.makeUnsafe("2026-01-01T00:00:00Z")
 
-/** How often `Withdraw` was handled. */
+/** The number of times that the `Withdraw` handler ran. */
 export class HandlerCounts extends Context.Service<HandlerCounts, { withdrawals: number }>()("test/HandlerCounts") {}
 
-/** What waits for an answer: calls of the process, and what is kept of them under a desk. */
+/** Counts the pending calls of this process and the waiting markers of an account. */
 export const countWaiting = Effect.fnUntraced(function*(tuid: Tuple.Tuple) {
   const tenant = yield* CurrentTenant
   const keys = new ServerKeys(tenant.prefix, tuid, { name: "Account", hosted: true } as never)
@@ -69,7 +69,7 @@ export const countWaiting = Effect.fnUntraced(function*(tuid: Tuple.Tuple) {
   return { calls: calls.length, rows: rows.length }
 })
 
-/** Looks until so many calls wait at a desk. */
+/** Polls until exactly `count` calls are waiting for an account. */
 export const untilWaiting = (tuid: Tuple.Tuple, count: number) =>
   until(countWaiting(tuid), ({ calls, rows }) => calls === count && rows === count)
 
@@ -89,7 +89,7 @@ const makeBehaviour = (counts: HandlerCounts["Service"]) =>
       Freeze: (_, state) => DgenServer.reply(undefined, { ...state, frozen: SINCE }),
       Echo: (text, state) => DgenServer.reply(text, state),
       Crash: () => Effect.die(new Error("an internal secret")),
-      BadReply: (_, state) => DgenServer.reply("no number" as never, state),
+      BadReply: (_, state) => DgenServer.reply("not a number" as never, state),
       Stop: (_, state) => DgenServer.stop("an internal secret", state),
       Wait: (_, state) => DgenServer.noReply(state),
       Secret: (_, state) => DgenServer.reply("the secret", state),
@@ -98,7 +98,7 @@ const makeBehaviour = (counts: HandlerCounts["Service"]) =>
     }
   })
 
-/** A server whose queue is soon full, and that nobody runs. */
+/** A server with a queue limit of 1 and no host. */
 export class Full extends DgenServer.Service<Full>()("Full", {
   hosted: true,
   state: Schema.Int,
@@ -106,7 +106,7 @@ export class Full extends DgenServer.Service<Full>()("Full", {
   maxQueueLength: 1
 }) {}
 
-/** Another definition, whose servers have the tuids of accounts. */
+/** A second definition whose servers have the same tuids as accounts. */
 export class Sibling extends DgenServer.Service<Sibling>()("Sibling", {
   hosted: true,
   state: Schema.Int,
@@ -123,7 +123,7 @@ export class Api extends HttpApi.make("accounts").add(
     idempotencyKey,
     timeout: "10 minutes"
   }).prefix("/accounts"),
-  // in a hurry: small bodies, little time
+  // A small body limit and short timeouts.
   DgenProxy.toHttpApiGroup("quick", Account, {
     messages: ["Echo", "Wait", "Put"],
     tuid: { schema: Schema.Int, toTuid: (n) => ["quick", n] },
@@ -132,7 +132,7 @@ export class Api extends HttpApi.make("accounts").add(
     maxBodyBytes: 100,
     bodyTimeout: "200 millis"
   }).prefix("/quick"),
-  // the same size limit without the short timeouts
+  // The same body limit without the short timeouts.
   DgenProxy.toHttpApiGroup("small", Account, {
     messages: ["Echo"],
     tuid: { schema: Schema.Int, toTuid: (n) => ["small", n] },
@@ -146,7 +146,7 @@ export class Api extends HttpApi.make("accounts").add(
     tuid: { schema: Schema.String, toTuid: (name) => name === "throws" ? throws() : ["full", name] },
     authorization: "public"
   }).prefix("/full"),
-  // a tuid that another definition has
+  // The same tuids as the `accounts` group, but another definition.
   DgenProxy.toHttpApiGroup("siblings", Sibling, {
     messages: ["Ask"],
     tuid: accountAddress,
@@ -166,10 +166,10 @@ export class AccountRpcs extends DgenProxy.toRpcGroup(Account, {
   timeout: "10 minutes"
 }) {}
 
-/** The lines that were logged. */
+/** The captured log lines. */
 export class LogLines extends Context.Service<LogLines, Array<string>>()("test/LogLines") {}
 
-/** The address of the server. */
+/** The base URL of the HTTP server. */
 export class Url extends Context.Service<Url, string>()("test/Url") {}
 
 const Handlers = Layer.mergeAll(
@@ -189,7 +189,7 @@ const Handlers = Layer.mergeAll(
   Layer.provide([BearerLive, RpcBearerLive])
 )
 
-/** Everything, on a store. */
+/** Returns a layer with the HTTP server, the hosts and a tenant on the given backend. */
 export const layerTestServer = (
   backend: Layer.Layer<Backend.Backend, BackendError.BackendError> = MemoryBackend.layer
 ) => {
@@ -210,7 +210,7 @@ export const layerTestServer = (
     Layer.merge(HttpRouter.serve(Handlers, {
       disableLogger: true,
       disableListenLog: true,
-      // a router takes 100 characters by itself
+      // The router's default limit is 100 characters.
       routerConfig: { maxParamLength: 3_000 }
     })),
     Layer.provide(

@@ -1,4 +1,7 @@
-/** What strangers do with a WebSocket: nothing of it is handled, nothing goes on waiting, and the others are answered. */
+/**
+ * Tests malicious WebSocket clients. Invalid requests are not handled, no call is left waiting, and other clients are
+ * still served.
+ */
 import { assert, describe, layer } from "@effect/vitest"
 import { Effect, Fiber } from "effect"
 import * as crypto from "node:crypto"
@@ -11,7 +14,7 @@ const bearer = [["authorization", "Bearer token-of-ada"]]
 const request = (id: string, tag: string, payload: object, headers: unknown = bearer) =>
   JSON.stringify({ _tag: "Request", id, tag, payload, headers })
 
-/** A frame as a client masks it. */
+/** Builds a masked client frame. */
 const frame = (data: Buffer, opcode: number): Buffer => {
   const head = data.length < 126
     ? Buffer.from([0x80 | opcode, 0x80 | data.length])
@@ -28,7 +31,7 @@ interface Connection {
   readonly received: () => string
 }
 
-/** A socket that has become a WebSocket. With `reads: false` it takes nothing that comes after. */
+/** Opens a socket and upgrades it to a WebSocket. If `reads` is false, the socket stops reading after the handshake. */
 const open = (reads = true) =>
   Effect.acquireRelease(
     Effect.flatMap(Url, (url) =>
@@ -45,46 +48,46 @@ const open = (reads = true) =>
           received += chunk.toString("latin1")
           if (!received.includes("\r\n\r\n")) return
           if (!reads) socket.pause()
-          resume(Effect.succeed({ socket, said: () => received }))
+          resume(Effect.succeed({ socket, received: () => received }))
         })
       })),
     ({ socket }) => Effect.sync(() => socket.destroy())
   )
 
-/** Waits until what was said has a text, or the socket has closed. */
+/** Waits until the received data contains `wanted` or the socket has closed. */
 const untilReceived = ({ received, socket }: Connection, wanted: string) =>
   until(Effect.sync(() => received().includes(wanted) || socket.closed), (is) => is)
 
-/** Somebody else, who asks for something and gets it. */
+/** Asserts that a request on a new connection succeeds. */
 const assertOtherClientIsServed = Effect.scoped(Effect.gen(function*() {
   const other = yield* open()
-  other.socket.write(text(`${request("1", "Account.Echo", { tuid: "other", payload: "it lives" })}\n`))
-  yield* untilReceived(other, "it lives")
+  other.socket.write(text(`${request("1", "Account.Echo", { tuid: "other", payload: "still alive" })}\n`))
+  yield* untilReceived(other, "still alive")
   assert.include(other.received(), "\"Success\"")
 }))
 
 const GARBAGE: ReadonlyArray<readonly [string, Buffer]> = [
-  ["nothing", text("")],
-  ["no JSON", text("{\n")],
+  ["an empty frame", text("")],
+  ["invalid JSON", text("{\n")],
   ["null", text("null\n")],
   ["an array", text("[]\n")],
   ["a number", text("1\n")],
   ["an object", text("{}\n")],
-  ["half a pair", text("\"\\ud800\"\n")],
-  ["bytes", frame(crypto.randomBytes(1_000), 2)],
-  ["bytes that are no text", frame(Buffer.from([0xff, 0xfe, 0xfd, 0x0a]), 1)],
-  ["a frame of no kind", frame(Buffer.from("x"), 7)],
+  ["a lone surrogate", text("\"\\ud800\"\n")],
+  ["random bytes", frame(crypto.randomBytes(1_000), 2)],
+  ["a text frame with invalid UTF-8", frame(Buffer.from([0xff, 0xfe, 0xfd, 0x0a]), 1)],
+  ["a frame with a reserved opcode", frame(Buffer.from("x"), 7)],
   ["a frame without a mask", Buffer.from([0x81, 0x01, 0x78])],
-  ["a close that is none", frame(Buffer.from([1]), 8)],
-  ["a stack of arrays", text(`${"[".repeat(100_000)}\n`)],
+  ["a malformed close frame", frame(Buffer.from([1]), 8)],
+  ["deeply nested arrays", text(`${"[".repeat(100_000)}\n`)],
   [
-    "an id that is none",
+    "an invalid request id",
     text(`${JSON.stringify({ _tag: "Request", id: {}, tag: "Account.Notes", payload: {}, headers: [] })}\n`)
   ],
-  ["a tag of an object's own", text(`${request("1", "__proto__", {})}\n`)],
-  ["a message that is not shown", text(`${request("1", "Account.Secret", { tuid: "a" })}\n`)],
-  ["headers that are none", text(`${request("1", "Account.Notes", { tuid: "a" }, null)}\n`)],
-  ["headers of no texts", text(`${request("1", "Account.Notes", { tuid: "a" }, [["authorization", {}], [], 7])}\n`)],
+  ["the tag __proto__", text(`${request("1", "__proto__", {})}\n`)],
+  ["a message that is not exposed", text(`${request("1", "Account.Secret", { tuid: "a" })}\n`)],
+  ["null headers", text(`${request("1", "Account.Notes", { tuid: "a" }, null)}\n`)],
+  ["headers that are not strings", text(`${request("1", "Account.Notes", { tuid: "a" }, [["authorization", {}], [], 7])}\n`)],
   [
     "a payload with __proto__",
     text(
@@ -93,14 +96,14 @@ const GARBAGE: ReadonlyArray<readonly [string, Buffer]> = [
       }\n`
     )
   ],
-  ["an interrupt of nobody", text("{\"_tag\":\"Interrupt\",\"requestId\":\"9\",\"interruptors\":[]}\n")],
-  ["an end", text("{\"_tag\":\"Eof\"}\n")]
+  ["an interrupt for an unknown request", text("{\"_tag\":\"Interrupt\",\"requestId\":\"9\",\"interruptors\":[]}\n")],
+  ["an Eof message", text("{\"_tag\":\"Eof\"}\n")]
 ]
 
-layer(layerTestServer(), { excludeTestServices: true })("a WebSocket", (it) => {
-  describe("on which comes what is no request", () => {
+layer(layerTestServer(), { excludeTestServices: true })("hostile WebSocket clients", (it) => {
+  describe("malformed input", () => {
     for (const [name, bytes] of GARBAGE) {
-      it.effect(`${name}: the others are answered`, () =>
+      it.effect(`other clients are still served after a WebSocket client sends ${name}`, () =>
         Effect.gen(function*() {
           const attacker = yield* open()
           attacker.socket.write(bytes)
@@ -112,7 +115,7 @@ layer(layerTestServer(), { excludeTestServices: true })("a WebSocket", (it) => {
           assert.notInclude(attacker.received(), "/src/")
         }).pipe(Effect.scoped))
     }
-    it.effect("nothing was handled", () =>
+    it.effect("malformed WebSocket input is never handled as a message", () =>
       Effect.gen(function*() {
         const account = yield* Account.client({ tuid: ["account", "ws"] })
         assert.isUndefined(yield* account.state)
@@ -120,14 +123,14 @@ layer(layerTestServer(), { excludeTestServices: true })("a WebSocket", (it) => {
       }))
   })
 
-  describe("that is never read", () => {
-    it.effect("holds up nobody else, and leaves nothing when it goes", () =>
+  describe("a client that never reads", () => {
+    it.effect("a WebSocket client that never reads blocks no other client and leaves no waiting call behind", () =>
       Effect.gen(function*() {
         const tuid = ["account", "stalled"]
         const long = "x".repeat(100_000)
         const stalledClient = yield* Effect.forkChild(Effect.scoped(Effect.gen(function*() {
           const { socket } = yield* open(false)
-          // more answers than any buffer between the two takes
+          // The responses exceed all buffers between the server and the client.
           for (let n = 0; n < 100; n++) {
             socket.write(text(`${request(`${n}`, "Account.Echo", { tuid: "stalled", payload: long })}\n`))
           }
@@ -142,8 +145,8 @@ layer(layerTestServer(), { excludeTestServices: true })("a WebSocket", (it) => {
       }))
   })
 
-  describe("that closes in the middle of a frame", () => {
-    it.effect("has sent nothing", () =>
+  describe("a truncated frame", () => {
+    it.effect("no message is sent when a WebSocket closes in the middle of a frame", () =>
       Effect.gen(function*() {
         const whole = text(`${request("1", "Account.Put", { tuid: "cut", payload: { note: "a" } })}\n`)
         yield* Effect.scoped(Effect.flatMap(open(), ({ socket }) =>
@@ -157,7 +160,7 @@ layer(layerTestServer(), { excludeTestServices: true })("a WebSocket", (it) => {
       }))
   })
 
-  it.effect("has seen nothing of the inside", () =>
+  it.effect("hostile WebSocket input causes no internal errors", () =>
     Effect.gen(function*() {
       assert.deepStrictEqual((yield* LogLines).filter((line) => line.includes("proxied message")), [])
     }))

@@ -1,4 +1,4 @@
-/** When things recur. */
+/** Tests the occurrences of cron expressions and fixed intervals. */
 import { assert, describe, it } from "@effect/vitest"
 import { Cron, Result } from "effect"
 import { parseCronExpression, type CronExpressionOptions } from "../../src/internal/recurrence/cronExpression.ts"
@@ -20,15 +20,15 @@ const parseRule = (cron: string | Cron.Cron, timeZone?: string, options: Partial
 
 const iso = (millis: number) => new Date(millis).toISOString().replace(":00.000Z", "Z")
 
-/** The ticks from a time on, before another. */
+/** Returns the occurrences from `from` (inclusive) to `to` (exclusive). */
 const between = (occurrences: RecurrenceRule, from: string, to: string) =>
   occurrencesBetween(occurrences, Date.parse(from) - 1, Date.parse(to) - 1, 10_000).map(iso)
 
-// --- the reference: every minute is looked at ---
+// Reference implementation, which checks every minute.
 
 const formats = new Map<string, Intl.DateTimeFormat>()
 
-/** What the wall of a zone shows, as the time at which UTC shows it. */
+/** Returns the wall-clock time in a zone, as the timestamp at which UTC shows the same time. */
 const wallClockAt = (zone: string, millis: number): number => {
   let format = formats.get(zone)
   if (format === undefined) {
@@ -49,7 +49,7 @@ const sampleEveryMinute = (zone: string, from: number, to: number): ReadonlyArra
   return all
 }
 
-/** The ticks of an expression without seconds, by looking at every minute. */
+/** Returns the occurrences of an expression without a seconds field by checking every minute. */
 const bruteForceOccurrences = (text: string, all: ReadonlyArray<ClockSample>): ReadonlyArray<number> => {
   const cron = Cron.parseUnsafe(text, "UTC")
   const hasWildcardHour = text.split(" ")[1]!.startsWith("*")
@@ -68,7 +68,7 @@ const bruteForceOccurrences = (text: string, all: ReadonlyArray<ClockSample>): R
   return Array.from(occurrences).sort((a, b) => a - b)
 }
 
-/** When the clocks of a zone are changed in a year. */
+/** Returns the times in a year at which the UTC offset of a zone changes. */
 const findOffsetTransitions = (zone: string, year: number): ReadonlyArray<number> => {
   const changes: Array<number> = []
   const offset = (at: number) => wallClockAt(zone, at) - at
@@ -98,14 +98,14 @@ const EXPRESSIONS = [
   "0 3 1-7 * 0"
 ]
 
-describe("ticks of cron expressions", () => {
-  it("of a wildcard hour go on through the repeated hour", () => {
+describe("occurrences of cron expressions", () => {
+  it("an expression with a wildcard hour keeps occurring during a DST overlap", () => {
     const occurrences = between(parseRule("*/15 * * * *", "Europe/Rome"), "2027-10-30T23:00Z", "2027-10-31T03:00Z")
     assert.strictEqual(occurrences.length, 16)
     assert.deepStrictEqual(occurrences, Array.from({ length: 16 }, (_, i) => iso(Date.UTC(2027, 9, 30, 23, 15 * i))))
   })
 
-  it("of a fixed hour come once in the repeated and in the skipped hour, unless another choice is made", () => {
+  it("an expression with a fixed hour occurs once in a DST gap or overlap, unless configured otherwise", () => {
     const spring = ["2027-03-27T12:00Z", "2027-03-28T12:00Z"] as const
     const autumn = ["2027-10-30T12:00Z", "2027-10-31T12:00Z"] as const
     const daily = (options: Partial<CronExpressionOptions>) => parseRule("30 2 * * *", "Europe/Rome", options)
@@ -121,7 +121,7 @@ describe("ticks of cron expressions", () => {
     ])
   })
 
-  it("that the clock skips are one tick, when the clock is put forward", () => {
+  it("all occurrences in a DST gap collapse into one at the end of the gap", () => {
     const expected = ["03-27T23:00Z", "03-27T23:30Z", "03-28T00:00Z", "03-28T00:30Z", "03-28T01:00Z", "03-28T22:00Z"]
     const occurrences = parseRule("*/30 0-2 * * *", "Europe/Rome")
     assert.deepStrictEqual(
@@ -131,15 +131,15 @@ describe("ticks of cron expressions", () => {
     assert.strictEqual(iso(latestOccurrence(occurrences, Date.UTC(2027, 2, 28, 2))!), "2027-03-28T01:00Z")
   })
 
-  it("are those that a look at every minute finds, in all zones whose clocks are changed", () => {
+  it("occurrences match a minute-by-minute search around the offset transitions of time zones", () => {
     const seen = new Set<string>()
     const unusual = ["Europe/Berlin", "America/Santiago", "Australia/Lord_Howe"]
     const zones = [...byTier({ quick: unusual, full: Intl.supportedValuesOf("timeZone") }), "Pacific/Apia"]
     for (const zone of zones) {
-      // in 2011 Apia skipped a day
+      // Apia skipped a day in 2011.
       const year = zone === "Pacific/Apia" ? 2011 : 2027
       for (const change of findOffsetTransitions(zone, year)) {
-        // changes that look the same on the wall are one
+        // Transitions with the same wall-clock time and the same shift are tested only once.
         const before = wallClockAt(zone, change - MINUTE)
         const key = [before % DAY, wallClockAt(zone, change) - before].join()
         if (seen.has(key)) continue
@@ -162,7 +162,7 @@ describe("ticks of cron expressions", () => {
     assert.isAbove(seen.size, 5)
   })
 
-  it("without a change are those of Effect's own", () => {
+  it("occurrences in UTC match those of Effect's Cron", () => {
     const texts = [
       "0 0 29 2 *",
       "0 0 29 2 */2",
@@ -185,7 +185,7 @@ describe("ticks of cron expressions", () => {
     }
   })
 
-  it("of names are those of what the names stand for", () => {
+  it("aliases such as @daily occur at the times of the expressions they stand for", () => {
     const start = Date.UTC(2027, 4, 19, 10, 30)
     const names = {
       "@hourly": "2027-05-19T11:00Z",
@@ -202,7 +202,7 @@ describe("ticks of cron expressions", () => {
     assert.strictEqual(iso(parseRule("@daily", "Asia/Tokyo").next(start)!), "2027-05-19T15:00Z")
   })
 
-  it("of a Cron follow its own zone and its own choice", () => {
+  it("a Cron value uses its own time zone and DST option", () => {
     const cron = Cron.parseUnsafe("30 2 * * *", "Europe/Rome", { onDstOverlap: "later" })
     assert.deepStrictEqual(between(parseRule(cron), "2027-10-30T12:00Z", "2027-10-31T12:00Z"), ["2027-10-31T01:30Z"])
     const hourly = parseRule(Cron.parseUnsafe("0 */2 * * *", "Europe/Rome"))
@@ -211,7 +211,7 @@ describe("ticks of cron expressions", () => {
     assert.strictEqual(iso(parseRule(local).next(Date.UTC(2027, 0))!), "2027-01-01T09:00Z")
   })
 
-  it("that cannot be are refused with what is wrong", () => {
+  it("invalid cron options are rejected with the name of the option", () => {
     const parseError = (options: any) => Result.getOrThrow(Result.flip(parseCronExpression(options)))
     for (
       const cron of ["0 0 31 2 *", "0 0 30 2 *", "0 0 31 4,6,9,11 *", "", "* * * *", "61 * * * *", "@reboot", "@", 5]
@@ -227,7 +227,7 @@ describe("ticks of cron expressions", () => {
     assert.strictEqual(parseError({ cron, onDstOverlap: "both" }).option, "onDstOverlap")
   })
 
-  it("are the same when the expression is written in another way, and only then", () => {
+  it("two cron expressions have the same identity only when they are equivalent", () => {
     const identity = (options: CronExpressionOptions) => Result.getOrThrow(parseCronExpression(options)).identity
     const nine = identity({ cron: "0 9 * * *", timeZone: "Europe/Rome" })
     assert.strictEqual(identity({ cron: "00 09 * * *", timeZone: "Europe/Rome" }), nine)
@@ -243,8 +243,8 @@ describe("ticks of cron expressions", () => {
   })
 })
 
-describe("ticks of a period", () => {
-  it("are counted from its first time, and do not drift", () => {
+describe("occurrences of fixed intervals", () => {
+  it("a fixed interval is counted from its first occurrence and does not drift", () => {
     const occurrences = fixedInterval(1_000_500, 10_000)
     assert.strictEqual(occurrences.next(0), 1_000_500)
     assert.strictEqual(occurrences.next(1_000_500), 1_010_500)
@@ -255,13 +255,13 @@ describe("ticks of a period", () => {
   })
 })
 
-describe("the reach of a schedule", () => {
-  it("is its next tick, and a clock's usual difference", () => {
+describe("the clock-skew guard", () => {
+  it("exceedsClockSkew allows times up to the next occurrence after the tolerated skew", () => {
     const occurrences = parseRule("0 9 * * *")
     const now = Date.UTC(2027, 0, 1, 8)
     assert.isFalse(exceedsClockSkew(occurrences, Date.UTC(2027, 0, 1, 9), now))
     assert.isTrue(exceedsClockSkew(occurrences, Date.UTC(2027, 0, 2, 9), now))
-    // a clock that is some seconds ahead has seen the tick already
+    // A process whose clock is a few seconds ahead has already passed the 9:00 occurrence.
     assert.isFalse(exceedsClockSkew(occurrences, Date.UTC(2027, 0, 2, 9), Date.UTC(2027, 0, 1, 8, 59, 30)))
     assert.isFalse(exceedsClockSkew(fixedInterval(0, 1_000), now + 60_000, now))
     assert.isTrue(exceedsClockSkew(fixedInterval(0, 1_000), now + 3 * MINUTE, now))

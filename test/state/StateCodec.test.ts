@@ -1,4 +1,4 @@
-/** What an update writes, and what is refused. */
+/** Tests the key layout of a state, the writes of an update, and the rejection of invalid states. */
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Schema } from "effect"
 import { StateCodec } from "effect-dgen"
@@ -22,9 +22,9 @@ const test = (title: string, body: Effect.Effect<unknown, unknown, any>) =>
 const failure = <A>(schema: any, value: A) => Effect.flip(makeTestState(schema).write(value))
 
 describe("StateCodec", () => {
-  describe("where a state lies", () => {
+  describe("key layout", () => {
     test(
-      "a key an entry, and two an item",
+      "a state uses one key per entry and two keys per list item",
       Effect.gen(function*() {
         yield* makeTestState(State).write({ a: 1, list: items("x"), record: { k: 2 } })
         assert.deepStrictEqual((yield* rows).map((row) => row.key), [
@@ -39,7 +39,7 @@ describe("StateCodec", () => {
       })
     )
     test(
-      "a struct in a struct is split, one of many is not, unless a list or a record is in it",
+      "a nested struct is split, but a struct in a collection is split only if it contains a collection",
       Effect.gen(function*() {
         const Split = Schema.Struct({ id: Schema.String, inner: Schema.Struct({ tags: Schema.Array(Item) }) })
         const schema = Schema.Struct({
@@ -70,7 +70,7 @@ describe("StateCodec", () => {
       })
     )
     test(
-      "a recursive schema is split until it comes back to itself",
+      "a recursive schema is split down to the point of recursion",
       Effect.gen(function*() {
         interface Tree {
           readonly id: string
@@ -91,7 +91,7 @@ describe("StateCodec", () => {
       })
     )
     test(
-      "annotations override it",
+      "annotations override the default key layout",
       Effect.gen(function*() {
         const schema = Schema.Struct({
           whole: StateCodec.term(State),
@@ -118,7 +118,7 @@ describe("StateCodec", () => {
       })
     )
     test(
-      "the last annotation counts, on whichever side of a check",
+      "the last storage annotation wins, before or after a check",
       Effect.gen(function*() {
         const list = StateCodec.components(Schema.Array(Item)).check(Schema.isMaxLength(9))
         yield* makeTestState(
@@ -128,7 +128,7 @@ describe("StateCodec", () => {
         assert.deepStrictEqual((yield* rows).map((row) => row.key), [[1], [1, "a", 2], [1, "b", 0, 0], [1, "c", 2]])
       })
     )
-    it("an annotation that cannot be followed is refused at once, with its place", () => {
+    it("StateCodec.make rejects an inapplicable annotation and reports its path", () => {
       const renamed = Schema.Struct({ a: Schema.Int }).pipe(Schema.encodeKeys({ a: "b" }))
       assert.throws(
         () => StateCodec.make(Schema.Struct({ x: StateCodec.assigns(renamed) })),
@@ -140,7 +140,7 @@ describe("StateCodec", () => {
       )
     })
     test(
-      "null or undefined beside a list or a struct leaves it split",
+      "a list or struct in a union with null or undefined is still split",
       Effect.gen(function*() {
         const schema = Schema.Struct({
           list: Schema.optional(Schema.Array(Item)),
@@ -159,7 +159,7 @@ describe("StateCodec", () => {
     )
   })
 
-  describe("an update", () => {
+  describe("updates", () => {
     const first = { a: 1, b: "b", list: items("w", "x", "y", "z"), record: { k: 1, l: 2 } }
     const update = (title: string, change: (value: typeof State.Type) => typeof State.Type, expected: Array<string>) =>
       test(
@@ -174,47 +174,48 @@ describe("StateCodec", () => {
           yield* state.checkShape
         })
       )
-    // a key below the state: 0x15 0x01 is the tag of assigns, 0x15 0x02 that of components, 0x14 0x14 a term's piece 0
+    // Key suffixes below the state prefix. 0x15 0x01 is the tag of assigns, 0x15 0x02 is the tag of components, and
+    // 0x14 0x14 is chunk 0 of a term.
     const entry = (...path: ReadonlyArray<string>) => path.map((name) => `\x15\x01\x02${name}\x00`).join("")
     const item = (id: string) => `${entry("list")}\x15\x02\x02${id}\x00`
     const term = "\x14\x14"
     const show = (operation: string, key: string) => `${operation} ${JSON.stringify(key)}`
 
-    update("of nothing writes nothing", (value) => ({ ...value, list: [...value.list] }), [])
-    update("of an entry writes it", (value) => ({ ...value, a: 2 }), [show("set", entry("a") + term)])
-    update("that removes an entry clears it", ({ a, list, record }) => ({ a, list, record }), [
+    update("an update without changes writes nothing", (value) => ({ ...value, list: [...value.list] }), [])
+    update("changing an entry writes only that entry", (value) => ({ ...value, a: 2 }), [show("set", entry("a") + term)])
+    update("removing an entry clears only that entry", ({ a, list, record }) => ({ a, list, record }), [
       show("clear", entry("b") + term)
     ])
-    update("of an item writes it", (value) => ({ ...value, list: value.list.with(1, { id: "x", n: 1 }) }), [
+    update("changing an item writes only that item", (value) => ({ ...value, list: value.list.with(1, { id: "x", n: 1 }) }), [
       show("set", item("x") + term)
     ])
-    update("that removes an item clears it", (value) => ({ ...value, list: value.list.toSpliced(1, 1) }), [
+    update("removing an item clears only that item", (value) => ({ ...value, list: value.list.toSpliced(1, 1) }), [
       show("clearRange", item("x"))
     ])
-    update("that adds an item writes it and its place", (value) => ({
+    update("adding an item writes the item and its order key", (value) => ({
       ...value,
       list: [...value.list, { id: "new", n: 1 }]
     }), [show("set", item("new")), show("set", item("new") + term)])
-    update("that moves an item writes its place", ({ list: [w, ...others], ...value }) => ({
+    update("moving an item writes only its order key", ({ list: [w, ...others], ...value }) => ({
       ...value,
       list: [...others, w!]
     }), [show("set", item("w"))])
-    update("that reverses a list writes all places but one", (value) => ({ ...value, list: value.list.toReversed() }), [
+    update("reversing a list writes all order keys but one", (value) => ({ ...value, list: value.list.toReversed() }), [
       show("set", item("x")),
       show("set", item("y")),
       show("set", item("z"))
     ])
-    update("of a record's entries writes those", (value) => ({ ...value, record: { l: 2, m: 3 } }), [
+    update("changing a record writes only the changed entries", (value) => ({ ...value, record: { l: 2, m: 3 } }), [
       show("clear", entry("record", "k") + term),
       show("set", entry("record", "m") + term)
     ])
-    update("that empties a list clears one range", (value) => ({ ...value, list: [] }), [
+    update("emptying a list clears one range", (value) => ({ ...value, list: [] }), [
       show("clearRange", `${entry("list")}\x00`),
       show("set", `${entry("list")}\x15\x02`)
     ])
 
     test(
-      "neither encodes nor compares what is the same object",
+      "an update does not encode or compare identical objects",
       Effect.gen(function*() {
         const encoded: Array<string> = []
         const Watched = Schema.Struct({ id: Schema.String, text: Schema.String }).check(
@@ -235,7 +236,7 @@ describe("StateCodec", () => {
       })
     )
     test(
-      "keeps the objects that did not change, and the whole when nothing did",
+      "an update preserves the identity of unchanged parts and of an unchanged state",
       Effect.gen(function*() {
         const state = makeTestState(State)
         yield* state.write(first)
@@ -249,7 +250,7 @@ describe("StateCodec", () => {
       })
     )
     test(
-      `of one item writes as much among 10 as among ${MANY.toLocaleString("en")}`,
+      `changing one item takes as many writes in a list of 10 as in a list of ${MANY.toLocaleString("en")}`,
       Effect.gen(function*() {
         const change = Effect.fnUntraced(function*(count: number) {
           const state = makeTestState(Schema.Array(Item))
@@ -273,7 +274,7 @@ describe("StateCodec", () => {
     )
   })
 
-  describe("refuses", () => {
+  describe("invalid states", () => {
     const testRejection = (title: string, schema: any, value: unknown, field: string, problem: string) =>
       test(
         title,
@@ -288,68 +289,68 @@ describe("StateCodec", () => {
         })
       )
     const valid = { a: 1, list: [], record: {} }
-    testRejection("two items with one id", State, { ...valid, list: items("x", "y", "x") }, "list", "duplicate item id \"x\"")
-    testRejection("an item without an id", State, { ...valid, list: [{ n: 1 }] }, "list.0.id", "Missing")
-    testRejection("a list that is none", State, { ...valid, list: "list" }, "list", "array")
-    testRejection("a missing entry", State, { list: [], record: {} }, "a", "Missing")
-    testRejection("a wrong entry", State, { ...valid, a: "1" }, "a", "number")
-    testRejection("a key that the schema has not", State, { ...valid, c: 1 }, "c", "does not declare this key")
-    testRejection("a symbol as a key", State, { ...valid, [Symbol.for("s")]: 1 }, "Symbol(s)", "does not declare this key")
-    testRejection("a key that an item has not", State, { ...valid, list: [{ id: "x", n: 1, m: 1 }] }, "list.x.m", "excess")
+    testRejection("a write rejects two items with the same id", State, { ...valid, list: items("x", "y", "x") }, "list", "duplicate item id \"x\"")
+    testRejection("a write rejects an item without an id", State, { ...valid, list: [{ n: 1 }] }, "list.0.id", "Missing")
+    testRejection("a write rejects a list that is not an array", State, { ...valid, list: "list" }, "list", "array")
+    testRejection("a write rejects a missing entry", State, { list: [], record: {} }, "a", "Missing")
+    testRejection("a write rejects an entry of the wrong type", State, { ...valid, a: "1" }, "a", "number")
+    testRejection("a write rejects a key that the schema does not declare", State, { ...valid, c: 1 }, "c", "does not declare this key")
+    testRejection("a write rejects a symbol key", State, { ...valid, [Symbol.for("s")]: 1 }, "Symbol(s)", "does not declare this key")
+    testRejection("a write rejects an excess property of an item", State, { ...valid, list: [{ id: "x", n: 1, m: 1 }] }, "list.x.m", "excess")
     testRejection(
-      "a lone surrogate as a name",
+      "a write rejects a lone surrogate in a record key",
       State,
       { ...valid, record: { "\ud800": 1 } },
       "record.\ufffd",
       "a string with a lone surrogate at index"
     )
     testRejection(
-      "a lone surrogate as an id",
+      "a write rejects a lone surrogate in an item id",
       State,
       { ...valid, list: items("\udc00") },
       "list.\ufffd",
       "a string with a lone surrogate at index"
     )
-    testRejection("a lone surrogate in a text", State, { ...valid, b: "a\ud800b" }, "b", "lone surrogate")
+    testRejection("a write rejects a lone surrogate in a string value", State, { ...valid, b: "a\ud800b" }, "b", "lone surrogate")
     testRejection(
-      "a name that no key can hold",
+      "a write rejects a record key that exceeds the key size limit",
       State,
       { ...valid, record: { ["n".repeat(10_000)]: 1 } },
       `record.${"n".repeat(60)}…`,
       "StateCodec.term"
     )
     testRejection(
-      "a name that is longer than all keys",
+      "a write rejects a record key that exceeds the tuple size limit",
       State,
       { ...valid, record: { ["n".repeat(11_000_000)]: 1 } },
       `record.${"n".repeat(60)}…`,
       "key"
     )
     testRejection(
-      "an item that is in the list twice",
+      "a write rejects an item that occurs twice in a list",
       State,
       { ...valid, list: [items("x")[0], items("y")[0], items("x")[0]] },
       "list",
       "duplicate item id \"x\""
     )
-    testRejection("a state that is no object", State, null, "", "object")
+    testRejection("a write rejects a state that is not an object", State, null, "", "object")
     testRejection(
-      "what is not plain data",
+      "a write rejects a value that cannot be serialized",
       Schema.Struct({ any: Schema.Any }),
       { any: { at: new Map() } },
       "any.at",
       "[object Map]"
     )
-    testRejection("too few items", Schema.NonEmptyArray(Item), [], "0", "Missing")
+    testRejection("a write rejects a list with too few items", Schema.NonEmptyArray(Item), [], "0", "Missing")
     testRejection(
-      "what a check of the whole list refuses",
+      "a write rejects a list that fails a check on the whole list",
       Schema.Struct({ list: Schema.Array(Item).check(Schema.isMaxLength(1)) }),
       { list: items("x", "y") },
       "list",
       "at most 1"
     )
     test(
-      "an item whose id is that of an item which did not change, and changes nothing",
+      "a write rejects a new item with the id of an unchanged item, and stores nothing",
       Effect.gen(function*() {
         const state = makeTestState(State)
         yield* state.write({ ...valid, list: items("w", "x", "y", "z") })
@@ -362,7 +363,7 @@ describe("StateCodec", () => {
           const same = state.value.list.toSpliced(at, 0, state.value.list[1]!)
           assert.include((yield* Effect.flip(state.write({ ...state.value, list: same }))).message, "duplicate item id \"x\"")
         }
-        // whoever catches the error commits nothing of the refused state either
+        // A transaction that catches the error commits no part of the rejected state either.
         yield* transactOnState((prefix) =>
           Effect.ignore(StateCodec.make(State).write(prefix, undefined, { ...valid, list: items("q", "q") }))
         )
@@ -370,7 +371,7 @@ describe("StateCodec", () => {
       })
     )
     test(
-      "an update that a check of the whole refuses",
+      "a state that fails a check on the whole struct is rejected on write and on read",
       Effect.gen(function*() {
         const schema = Schema.Struct({ least: Schema.Int, most: Schema.Int }).check(
           Schema.makeFilter(({ least, most }) => least <= most ? undefined : "least is over most")
@@ -379,7 +380,7 @@ describe("StateCodec", () => {
         yield* state.write({ least: 1, most: 2 })
         const error = yield* Effect.flip(state.write({ ...state.value, least: 3 }))
         assert.include(error.message, "least is over most")
-        // the store can have what the schema refuses by now
+        // The store can contain a state that the current schema rejects.
         yield* makeTestState(Schema.Struct({ least: Schema.Int, most: Schema.Int })).write({ least: 3, most: 2 })
         const stored = yield* Effect.flip(state.read)
         assert.include(stored.message, "least is over most")

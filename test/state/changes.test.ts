@@ -1,4 +1,4 @@
-/** Random changes read back equal, and states live through changes of their schema. */
+/** Tests that states read back correctly after random changes and after schema changes. */
 import { assert, describe, it } from "@effect/vitest"
 import { Arbitrary, Effect, Schema } from "effect"
 import { DgenServer, StateCodec, Tuple } from "effect-dgen"
@@ -24,7 +24,7 @@ type State = typeof State.Type
 const names = ["a", "b", "", "10", "9", "__proto__", "\uffff", "\u{10000}", "c", "d", "e", "f"]
 const pickName = (n: number) => names[n % names.length]!
 
-/** A change of a list: insert, remove, move, change, swap, shuffle, empty. */
+/** Applies one change to a list: insert or replace, remove, move, shuffle, reverse, or truncate. */
 const changeList = <I extends { readonly id: string }>(
   list: ReadonlyArray<I>,
   make: (id: string, n: number) => I,
@@ -104,23 +104,23 @@ const empty: State = { count: 0, list: [], boxes: [], record: {}, lists: {}, who
 
 describe("StateCodec", () => {
   it.effect.prop(
-    "random changes read back equal, from the cache and cold",
+    "a randomly changed state reads back equal from the cache and from the store",
     { steps },
     ({ steps }) =>
       Effect.gen(function*() {
         const state = makeTestState(State)
         yield* state.write(empty)
         for (const [index, step] of steps.entries()) {
-          // every third write starts from what a cold read gives
+          // Every third write starts from a cold read.
           if (index % 3 === 2) yield* state.load
-          // a try that fails leaves the cache as good as it was
+          // An aborted transaction attempt must leave the cache valid.
           yield* state.writeAndAbort(step.reduceRight((value, edit) => change(value, edit as any), state.value))
           const next = step.reduce((value, edit) => change(value, edit as any), state.value)
           assert.deepStrictEqual(yield* state.write(next), next)
           yield* state.check
           yield* state.checkShape
         }
-        // nothing that was removed is left
+        // Removed data must leave no rows behind.
         yield* state.write(empty)
         const left = (yield* rows).length
         yield* makeTestState(State).write(empty)
@@ -130,7 +130,7 @@ describe("StateCodec", () => {
   )
 
   it.effect.prop(
-    "a list in any other order writes no more places than must move",
+    "reordering a list writes the minimum number of order keys",
     { numbers: Arbitrary.array(byte) },
     ({
       numbers
@@ -147,7 +147,7 @@ describe("StateCodec", () => {
     { arbitrary: { runs: byTier({ quick: 25, full: 150 }) } }
   )
 
-  it.effect("a list that was changed in place never leaves what cannot be read", () =>
+  it.effect("writing a list that was mutated in place fails and leaves the stored state readable", () =>
     Effect.gen(function*() {
       const misuses: Array<(list: Array<typeof Item.Type>) => unknown> = [
         (list) => list.reverse(),
@@ -163,7 +163,7 @@ describe("StateCodec", () => {
       }
     }).pipe(Effect.provide(testLayer)))
 
-  it.effect("whatever was done in place, and then to a copy, the store has a list as long as the cached one", () =>
+  it.effect("the stored and cached lists have equal lengths after any in-place mutation and later edit", () =>
     Effect.gen(function*() {
       const edits: Array<(list: Array<typeof Item.Type>, id: string) => unknown> = [0, 1, 2].flatMap((at) => [
         (list) => list.splice(at, 1),
@@ -184,7 +184,7 @@ describe("StateCodec", () => {
       assert.isEmpty(lengths.filter((more) => more !== 0))
     }).pipe(Effect.provide(testLayer)))
 
-  it.effect("a server whose list was changed in place goes on with what the store has", () =>
+  it.effect("a server continues from the stored state after a handler mutates its list in place", () =>
     Effect.gen(function*() {
       class ItemList extends DgenServer.Service<ItemList>()("ItemList", {
         state: Schema.mutable(Schema.Array(Item)),
@@ -205,7 +205,7 @@ describe("StateCodec", () => {
       assert.strictEqual(yield* server.priorityCall("Add", "b"), 1)
     }).pipe(Effect.scoped, Effect.provide(testLayer)))
 
-  it.effect("an item goes before one that has the first of all places", () =>
+  it.effect("an item can be inserted before an item that has the smallest order key", () =>
     Effect.gen(function*() {
       const state = makeTestState(Schema.Array(Item))
       yield* state.write([makeItem("a", 0)])
@@ -215,14 +215,14 @@ describe("StateCodec", () => {
       yield* state.check
     }).pipe(Effect.provide(testLayer)))
 
-  it.effect("removing 15,000 items takes no more work than writing them did", () =>
+  it.effect("removing 15,000 items takes less work than writing them", () =>
     Effect.gen(function*() {
       const state = makeTestState(Schema.Array(Item))
       const written = yield* countWork(state.write(Array.from({ length: 15_000 }, (_, n) => makeItem(`${n}`, n))))
       const removed = yield* countWork(state.write(state.value.slice(0, 1)))
       assert.isAbove(removed, 15_000)
       assert.isBelow(removed, written)
-      // quadratic work would be thousands of steps per item
+      // Quadratic work would take thousands of steps per item.
       assert.isBelow(written / 15_000, 1_000)
       assert.lengthOf(yield* state.check, 1)
     }).pipe(Effect.provide(testLayer)))
@@ -246,7 +246,7 @@ describe("StateCodec", () => {
           const first = { boxes, other: 1 }
           yield* old.write(first)
           assert.deepStrictEqual(yield* state.load, first)
-          // what does not change stays as it is stored
+          // Unchanged parts keep their stored layout.
           assert.lengthOf(yield* state.writeAndRecord({ ...state.value, other: 2 }), 1)
           assert.deepStrictEqual(yield* state.check, { boxes, other: 2 })
           const next = [
@@ -267,7 +267,7 @@ describe("StateCodec", () => {
     }
   }
 
-  it.effect("fields come and go with the schema; what it does not know any more stays as it is", () =>
+  it.effect("a schema can add and remove fields, and the rows of removed fields are preserved", () =>
     Effect.gen(function*() {
       const old = makeTestState(Schema.Struct({ a: Schema.Int, gone: Schema.Array(Item) }))
       yield* old.write({ a: 1, gone: [makeItem("x", 1)] })
@@ -297,7 +297,7 @@ describe("StateCodec", () => {
     }).pipe(Effect.provide(testLayer)))
 })
 
-/** By trying all: the length of the longest run of numbers that only grows. */
+/** Returns the length of the longest increasing subsequence, using the simple quadratic algorithm. */
 const longestRun = (numbers: ReadonlyArray<number>): number => {
   const best: Array<number> = []
   numbers.forEach((n, i) => best.push(1 + Math.max(0, ...best.filter((_, j) => j < i && numbers[j]! < n))))

@@ -1,4 +1,4 @@
-/** The order keys of components, without a store. */
+/** Tests the order keys of components, without a store. */
 import { assert, describe, it } from "@effect/vitest"
 import { Arbitrary, Effect, Schema } from "effect"
 import { generateKeyBetween } from "fractional-indexing"
@@ -9,14 +9,17 @@ import {
   MAX_ORDER_KEY_BYTES
 } from "../../src/internal/state/fractionalIndex.ts"
 
-/** Gives keys to the places that have none. */
+/** Assigns order keys to the positions that have none. */
 const fill = (keys: Array<string | undefined>, open = [...keys.keys()].filter((at) => keys[at] === undefined)): void =>
   assignOrderKeys(keys.length, open, (at) => keys[at]).forEach((key, at) => keys[at] = key)
 
 const isAscending = (keys: ReadonlyArray<string | undefined>): boolean =>
   keys.every((key, i) => key !== undefined && isOrderKey(key) && (i === 0 || keys[i - 1]! < key))
 
-/** Inserts `count` times where `where` says, and gives the keys that were written. */
+/**
+ * Inserts `count` items at the positions that `where` returns. Returns the length of the longest key and the number of
+ * keys written.
+ */
 const insert = (count: number, where: (length: number, i: number) => number) => {
   let keys: Array<string | undefined> = ["a0", "a1"]
   let written = 0
@@ -36,7 +39,7 @@ const insert = (count: number, where: (length: number, i: number) => number) => 
 }
 
 describe("order keys", () => {
-  it("appending and prepending count on", () => {
+  it("appending or prepending writes one short order key per item", () => {
     for (const where of [(length: number) => length, () => 0]) {
       const { longest, written } = insert(10_000, where)
       assert.isAtMost(longest, 5)
@@ -44,13 +47,13 @@ describe("order keys", () => {
     }
   })
   const gaps: Record<string, (length: number, i: number) => number> = {
-    "after the first": () => 1,
-    "before the last": (length) => length - 1,
+    "after the first item": () => 1,
+    "before the last item": (length) => length - 1,
     "in the middle": (length) => length >> 1,
-    "to and fro": (length, i) => (length >> 1) + (i % 2)
+    "on alternating sides of the middle": (length, i) => (length >> 1) + (i % 2)
   }
   for (const [title, where] of Object.entries(gaps)) {
-    it(`5,000 insertions into one gap leave keys short and write few: ${title}`, () => {
+    it(`5,000 insertions ${title} keep order keys short and rewrite few of them`, () => {
       const { longest, written } = insert(5_000, where)
       assert.isAtMost(longest, MAX_ORDER_KEY_BYTES)
       assert.isAtMost(written, 4 * 5_000)
@@ -58,7 +61,7 @@ describe("order keys", () => {
   }
   const byte = Arbitrary.schema(Schema.Int.check(Schema.isBetween({ minimum: 0, maximum: 255 })))
   it.effect.prop(
-    "any places are filled in order",
+    "order keys assigned to arbitrary positions are ascending",
     { moves: Arbitrary.array(byte, { minLength: 1, maxLength: 200 }) },
     ({
       moves
@@ -77,7 +80,7 @@ describe("order keys", () => {
         }
       })
   )
-  it("knows the keys that others can be made next to", () => {
+  it("isOrderKey accepts only keys before and after which new keys can be generated", () => {
     for (const key of ["a0", "Zz", "a0V", "zzzzzzzzzzzzzzzzzzzzzzzzzzz", `A${"0".repeat(25)}1`]) {
       assert.isTrue(isOrderKey(key), key)
       assert.isTrue(generateKeyBetween(null, key) < key)
@@ -89,7 +92,7 @@ describe("order keys", () => {
       assert.isFalse(isOrderKey(key), key)
     }
   })
-  it("finds a longest increasing run", () => {
+  it("longestIncreasing finds a longest increasing subsequence", () => {
     assert.deepStrictEqual([...longestIncreasing([])], [])
     assert.lengthOf([...longestIncreasing([3, 2, 1])], 1)
     assert.deepStrictEqual([...longestIncreasing([5, 1, 2, 9, 3, 4])].sort(), [1, 2, 3, 4])

@@ -1,4 +1,4 @@
-/** Maps that are kept an entry apart. */
+/** Tests `HashMap` states that are stored entry by entry. */
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Hash, HashMap, Option, Random, Schema } from "effect"
 import { DgenServer, StateCodec, Tuple } from "effect-dgen"
@@ -25,7 +25,7 @@ const unusualKeys = [...colliding, "", "__proto__", "\0", "\u{10000}"]
 
 const randomBelow = (limit: number) => Effect.map(Random.next, (part) => Math.floor(part * limit))
 
-/** Some changes of a map, and the same of its model. */
+/** Applies the same random changes to a map and to its model. */
 const applyRandomChanges = Effect.fnUntraced(function*(map: ComponentMap, model: Map<string, { n: number }>, removals: number) {
   const mode = yield* randomBelow(4)
   let next = mode === 0 ? HashMap.beginMutation(map) : map
@@ -41,7 +41,7 @@ const applyRandomChanges = Effect.fnUntraced(function*(map: ComponentMap, model:
 })
 
 describe("a HashMap as components", () => {
-  it.effect(`is its model, cached and read in one order, whoever writes and whatever fails (seed ${seed})`, () =>
+  it.effect(`a HashMap matches its model and keeps its order across codecs and aborted writes (seed ${seed})`, () =>
     Effect.gen(function*() {
       assert.isAbove(colliding.length, 2)
       const [componentCodec, termCodec] = [StateCodec.make(ComponentMap), StateCodec.make(TermMap)]
@@ -63,7 +63,7 @@ describe("a HashMap as components", () => {
       }
     }).pipe(Random.withSeed(seed), Effect.provide(testLayer)))
 
-  it.effect.each([10, 10_000])("encodes and writes what changed, among %i", (size) =>
+  it.effect.each([10, 10_000])("an update of a HashMap with %i entries encodes and writes only the changed entries", (size) =>
     Effect.gen(function*() {
       let visits = 0
       const n = Schema.Int.check(Schema.makeFilter(() => ++visits > 0))
@@ -76,11 +76,11 @@ describe("a HashMap as components", () => {
       assert.lengthOf(yield* state.writeAndRecord(HashMap.remove(state.value, "4")), 1)
       assert.lengthOf(yield* state.writeAndRecord(HashMap.fromIterable(state.value)), 0)
       assert.lengthOf(yield* state.writeAndRecord(HashMap.empty()), 2)
-      // two entries, encoded and decoded
+      // Two entries are each encoded and decoded once.
       assert.strictEqual(visits, 4)
     }).pipe(Effect.provide(testLayer)))
 
-  it("looks at few entries to find a change", () => {
+  it("diffEntries visits few entries to find a change", () => {
     const old = makeMapOfSize(10_000)
     let visits = 0
     const watch = (node: any): void => {
@@ -95,7 +95,7 @@ describe("a HashMap as components", () => {
   })
 
   it.each([undefined, { _tag: "Other" }, { _tag: "LeafNode" }, { _tag: "ArrayNode", children: [] }])(
-    "compares all entries where the root is %j",
+    "diffEntries compares all entries when the root node is the unrecognised %j",
     (root) => {
       const old = makeMapOfSize(50)
       const next = HashMap.remove(HashMap.set(old, "1", { n: 0 }), "2")
@@ -107,7 +107,7 @@ describe("a HashMap as components", () => {
     }
   )
 
-  it.effect("keeps what a newer version of the application has in its values, however each of them stores it", () =>
+  it.effect("a HashMap preserves value fields of a newer application version in either layout", () =>
     Effect.gen(function*() {
       const Newer = Schema.HashMap(Schema.String, Schema.Struct({ n: Schema.Int, more: Schema.String }))
       for (const newer of [makeTestState(Newer), makeTestState(StateCodec.components(Newer))]) {
@@ -123,7 +123,7 @@ describe("a HashMap as components", () => {
       }
     }).pipe(Effect.provide(testLayer)))
 
-  it.effect("refuses what does not fit: the whole, a key, a value", () =>
+  it.effect("a write rejects a HashMap that fails a check or has an invalid key or value", () =>
     Effect.gen(function*() {
       const few = Schema.makeFilter((map: ComponentMap) => HashMap.size(map) < 3)
       const state = makeTestState(StateCodec.components(Schema.HashMap(Schema.NonEmptyString, Value).check(few)))
@@ -136,7 +136,7 @@ describe("a HashMap as components", () => {
       assert.throws(() => StateCodec.make(StateCodec.components(Schema.HashMap(Schema.Int, Value))), /string keys/)
     }).pipe(Effect.provide(testLayer)))
 
-  it.effect("is split where it is optional, or has a default", () =>
+  it.effect("a HashMap is still split when it is optional or has a default", () =>
     Effect.gen(function*() {
       const state = makeTestState(Schema.Struct({
         a: Schema.optional(ComponentMap),
@@ -149,7 +149,7 @@ describe("a HashMap as components", () => {
       yield* state.checkShape
     }).pipe(Effect.provide(testLayer)))
 
-  it.effect("refuses rows that no map has", () =>
+  it.effect("corrupt rows of a HashMap cause a StateError", () =>
     Effect.gen(function*() {
       const put = (key: Tuple.Tuple, value: Uint8Array) =>
         transactOnState((at) => Effect.map(CurrentAttempt, (tx) => tx.set(Tuple.pack(key, at), value)))
@@ -165,7 +165,7 @@ describe("a HashMap as components", () => {
       assert.instanceOf(yield* Effect.flip(state.write(next)), StateCodec.StateError)
     }).pipe(Effect.provide(testLayer)))
 
-  it.effect("merges changes of different entries", () =>
+  it.effect("changes to different entries of a HashMap are merged", () =>
     Effect.gen(function*() {
       const merge = (mine: ComponentMap) =>
         StateCodec.make(ComponentMap).merge(makeMap({ a: 1, b: 1 }), mine, makeMap({ a: 2, b: 1, c: 1 }))
@@ -175,7 +175,7 @@ describe("a HashMap as components", () => {
       assert.isTrue(Option.isNone(yield* merge(makeMap({ b: 1 }))))
     }))
 
-  it.effect("is a server's state in strict mode", () =>
+  it.effect("a HashMap can be the state of a server in strict mode", () =>
     Effect.gen(function*() {
       class Stock extends DgenServer.Service<Stock>()("Stock", {
         state: ComponentMap,

@@ -1,4 +1,4 @@
-/** Bytes in the store that no codec wrote: refused with a place, never thrown, never believed. */
+/** Tests that corrupt rows are rejected with an error that names the field, and never cause a defect. */
 import { assert, describe, it } from "@effect/vitest"
 import { Arbitrary, Effect, Schema } from "effect"
 import { StateCodec, Tuple } from "effect-dgen"
@@ -17,7 +17,7 @@ type Row = readonly [Tuple.Tuple | Uint8Array, Uint8Array | string]
 const bytes = (value: Uint8Array | string) => typeof value === "string" ? Buffer.from(value, "latin1") : value
 const pack = (value: unknown) => encodeMsgpack(value, [])
 
-/** Reads a state that these rows are. */
+/** Replaces the rows of the state with the given rows and reads the state. */
 const readRows = (all: ReadonlyArray<Row>) =>
   transactOnState((prefix) =>
     Effect.flatMap(CurrentAttempt, (tx) => {
@@ -47,40 +47,40 @@ const replaced = (index: number, value: Uint8Array | string): ReadonlyArray<Row>
 const deepEntry = Array.from({ length: 200 }, () => [1, "d"]).flat()
 
 const corruptCases: Record<string, readonly [ReadonlyArray<Row>, string]> = {
-  "entries without a head": [without(0), ""],
-  "a head with something in it": [replaced(0, "1"), ""],
+  "entries without a marker key": [without(0), ""],
+  "a marker key that is not empty": [replaced(0, "1"), ""],
   "a missing entry": [without(1), "a"],
-  "items without a head": [without(2), "list"],
-  "an item without a place": [without(3), "list.x"],
-  "a place without an item": [without(4), "list.x"],
-  "two items in one place": [replaced(5, "a0"), "list"],
-  "a place that is no order key": [replaced(5, "a"), "list.y"],
-  "a place that is longer than any": [replaced(5, `a0${"1".repeat(5_000)}`), "list.y"],
-  "an item with another id": [replaced(6, pack({ id: "z", n: 2 })), "list.y"],
-  "an item of another type": [replaced(6, pack({ id: "y", n: "2" })), "list.1.n"],
+  "items without a marker key": [without(2), "list"],
+  "an item without an order key": [without(3), "list.x"],
+  "an order key without an item": [without(4), "list.x"],
+  "two items with the same order key": [replaced(5, "a0"), "list"],
+  "a malformed order key": [replaced(5, "a"), "list.y"],
+  "an order key that is too long": [replaced(5, `a0${"1".repeat(5_000)}`), "list.y"],
+  "an item whose id differs from its key": [replaced(6, pack({ id: "z", n: 2 })), "list.y"],
+  "an item of the wrong type": [replaced(6, pack({ id: "y", n: "2" })), "list.1.n"],
   "an empty term": [replaced(1, ""), "a"],
-  "half a term": [replaced(4, pack({ id: "x", n: 1 }).subarray(0, 5)), "list.x"],
-  "two encodings": [[...validRows, [[2], ""]], ""],
+  "a truncated term": [replaced(4, pack({ id: "x", n: 1 }).subarray(0, 5)), "list.x"],
+  "a part with two encodings": [[...validRows, [[2], ""]], ""],
   "an unknown encoding": [[[[3], ""]], ""],
-  "a head and an unknown encoding": [[...validRows, [[1, "list", 7], ""]], "list"],
-  "no encoding": [[...validRows, [[1, "b"], ""]], "b"],
-  "an entry whose name is no text": [[...validRows, [[1, 5, 0, 0], ""]], ""],
-  "an item whose id is no text": [[...validRows, [[1, "list", 2, null], ""]], "list"],
-  "a piece that is missing": [[...validRows, [[1, "a", 0, 2], ""]], "a"],
-  "a piece that is no number": [[...validRows, [[1, "a", 0, "1"], ""]], "a"],
-  "a piece below a piece": [[...validRows, [[1, "a", 0, 1, 1], ""]], "a"],
-  "a key that is no tuple": [[...validRows, [Uint8Array.of(0x15, 0x02, 0xfe), ""]], ""],
-  "entries that have no end": [[...validRows, [[...deepEntry, 0, 0], pack(1)]], Array(65).fill("d").join(".")]
+  "a marker key followed by an unknown encoding": [[...validRows, [[1, "list", 7], ""]], "list"],
+  "an entry without an encoding": [[...validRows, [[1, "b"], ""]], "b"],
+  "an entry whose name is not a string": [[...validRows, [[1, 5, 0, 0], ""]], ""],
+  "an item whose id is not a string": [[...validRows, [[1, "list", 2, null], ""]], "list"],
+  "a term with a missing chunk": [[...validRows, [[1, "a", 0, 2], ""]], "a"],
+  "a chunk index that is not a number": [[...validRows, [[1, "a", 0, "1"], ""]], "a"],
+  "a key below a chunk": [[...validRows, [[1, "a", 0, 1, 1], ""]], "a"],
+  "a key that is not a tuple": [[...validRows, [Uint8Array.of(0x15, 0x02, 0xfe), ""]], ""],
+  "entries that are nested too deeply": [[...validRows, [[...deepEntry, 0, 0], pack(1)]], Array(65).fill("d").join(".")]
 }
 
 describe("StateCodec", () => {
-  it.effect("reads the rows that the hostile ones are made from", () =>
+  it.effect("the valid rows from which the corrupt cases are derived can be read", () =>
     Effect.gen(function*() {
       assert.deepStrictEqual((yield* readRows(validRows))!.value, { a: 1, list: [{ id: "x", n: 1 }, { id: "y", n: 2 }] })
     }).pipe(Effect.provide(testLayer)))
 
   for (const [title, [all, field]] of Object.entries(corruptCases)) {
-    it.effect(`refuses ${title}`, () =>
+    it.effect(`reading a state rejects ${title}`, () =>
       Effect.gen(function*() {
         yield* makeTestState(State).write({ a: 5, list: [] })
         const before = yield* rows
@@ -93,7 +93,7 @@ describe("StateCodec", () => {
   }
 
   const byte = Arbitrary.schema(Schema.Int.check(Schema.isBetween({ minimum: 0, maximum: 255 })))
-  it.effect.prop("survives any change of any row", {
+  it.effect.prop("a state with a randomly corrupted row is either usable or fails with StateError", {
     at: byte,
     patch: Arbitrary.array(byte, { maxLength: 8 }),
     how: byte
@@ -114,7 +114,7 @@ describe("StateCodec", () => {
       const row: Row = mode % 2 === 0 ? [key, changed] : [changed, value]
       const result = yield* Effect.result(readRows(without(at % validRows.length).concat([row])))
       if (result._tag === "Success") {
-        // what is believed can be written over, and read again
+        // An accepted state must support a further write and read.
         const read = result.success
         if (read === undefined) return
         const next = { a: 9, list: [{ id: "new", n: 1 }, ...read.value.list.filter(({ id }) => id !== "new")] }
@@ -125,7 +125,7 @@ describe("StateCodec", () => {
       }
     }).pipe(Effect.provide(testLayer)), { arbitrary: { runs: byTier({ quick: 60, full: 500 }) } })
 
-  it.effect("a term that is nested too deep is refused both ways, and no stack runs over", () =>
+  it.effect("a term that is nested too deeply is rejected on write and on read without a stack overflow", () =>
     Effect.gen(function*() {
       const schema = Schema.Struct({ json: Schema.Json })
       let deep: Schema.Json = 1
@@ -152,10 +152,10 @@ const assertDecodeFails = (data: Uint8Array, problem: string) => {
     assert.include(cause.problem, problem)
     return
   }
-  assert.fail("it was not refused")
+  assert.fail("expected a CodecError, but nothing was thrown")
 }
 
-describe("plain data", () => {
+describe("MessagePack encoding", () => {
   const packr = new Packr({ useRecords: false, moreTypes: false, variableMapSize: true })
   const values = [
     null,
@@ -200,20 +200,20 @@ describe("plain data", () => {
     Object.fromEntries(Array.from({ length: 70_000 }, (_, i) => [`k${i}`, i])),
     { a: [{ b: null }] }
   ]
-  it("comes back as it was, and another reader of MessagePack agrees", () => {
+  it("values round-trip through MessagePack, and msgpackr decodes them identically", () => {
     for (const value of values) {
       assert.deepStrictEqual(decodeMsgpack(pack(value), []), value)
       assert.deepStrictEqual(packr.unpack(Buffer.from(pack(value))), value)
     }
   })
-  it("reads what another writer makes of it", () => {
+  it("decodeMsgpack reads the output of msgpackr", () => {
     for (const value of values) {
       if (Object.is(value, -0)) continue
       assert.deepStrictEqual(decodeMsgpack(new Uint8Array(packr.pack(value)), []), value)
     }
   })
   it.effect.prop(
-    "any JSON comes back as it was",
+    "any JSON value round-trips through MessagePack",
     { json: Arbitrary.schema(Schema.Json) },
     ({ json }) =>
       Effect.sync(() => {
@@ -230,17 +230,17 @@ describe("plain data", () => {
       }),
     { arbitrary: { runs: byTier({ quick: 60, full: 300 }) } }
   )
-  it("keeps the order of keys, and __proto__ as one of them", () => {
+  it("MessagePack encoding preserves key order and treats __proto__ as an ordinary key", () => {
     const value: unknown = JSON.parse("{\"b\": 1, \"__proto__\": {\"x\": 1}, \"a\": 2}")
     const back = decodeMsgpack(pack(value), []) as object
     assert.deepStrictEqual(Object.keys(back), ["b", "__proto__", "a"])
     assert.strictEqual(Object.getPrototypeOf(back), Object.prototype)
   })
-  it("keeps bytes, and reads them as a copy", () => {
+  it("byte arrays round-trip through MessagePack", () => {
     const value = [Uint8Array.of(1, 2, 3), new Uint8Array(300), new Uint8Array(70_000)]
     assert.deepStrictEqual(decodeMsgpack(pack(value), []), value)
   })
-  it("refuses everything else", () => {
+  it("decodeMsgpack rejects malformed and unsupported input", () => {
     assertDecodeFails(Uint8Array.of(), "unexpected end of input")
     assertDecodeFails(Uint8Array.of(0xdd, 0xff, 0xff, 0xff, 0xff), "unexpected end of input")
     assertDecodeFails(Uint8Array.of(0xdf, 0xff, 0xff, 0xff, 0xff), "unexpected end of input")
@@ -259,7 +259,7 @@ describe("plain data", () => {
     assertDecodeFails(Uint8Array.of(0xcb, 0x7f, 0xf8, 0, 0, 0, 0, 0, 0), "not finite")
     assertDecodeFails(new Uint8Array(5_000).fill(0x91), "levels deep")
   })
-  it("refuses to write what it cannot keep, with the place", () => {
+  it("encodeMsgpack rejects unsupported values and reports their path", () => {
     const cyclic: Array<unknown> = []
     cyclic.push(cyclic)
     for (
@@ -278,7 +278,7 @@ describe("plain data", () => {
     ) {
       try {
         encodeMsgpack({ a: [value] }, ["top"])
-        assert.fail("it was not refused")
+        assert.fail("expected a CodecError, but nothing was thrown")
       } catch (cause) {
         assert.instanceOf(cause, CodecError)
         assert.strictEqual(cause.field.slice(0, 3), "top")

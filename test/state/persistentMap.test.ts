@@ -2,7 +2,7 @@ import { assert, it } from "@effect/vitest"
 import { Effect, Random } from "effect"
 import * as PersistentMap from "../../src/internal/state/persistentMap.ts"
 
-it.effect("things by their ids are their model, whatever is made of them later", () =>
+it.effect("every version of a persistent map matches its model after later updates", () =>
   Effect.gen(function*() {
     const ids = Array.from({ length: 3_000 }, (_, n) => `${n}`)
     const versions: Array<readonly [PersistentMap.PersistentMap<number>, ReadonlyMap<string, number>]> = [[PersistentMap.empty, new Map()]]

@@ -1,4 +1,7 @@
-/** Values of all kinds of schemas come back equal, from the cache and from the store, and over each other. */
+/**
+ * Tests that values of many kinds of schema read back equal, from the cache and from the store, also after overwriting
+ * each other.
+ */
 import { assert, describe, it } from "@effect/vitest"
 import { Arbitrary, DateTime, Effect, HashMap, HashSet, Option, Schema, SchemaGetter } from "effect"
 import { StateCodec } from "effect-dgen"
@@ -50,7 +53,7 @@ const Nested = Schema.Struct({
   )
 })
 
-/** Each value is written over the one before it. */
+/** Each value overwrites the previous one. */
 const cases: Record<string, readonly [Schema.Codec<any, any>, ReadonlyArray<unknown>]> = {
   class: [Point, [new Point({ x: 1, y: 2 }), new Point({ x: 1, y: -0 })]],
   "class with a list of classes": [Board, [
@@ -96,7 +99,7 @@ const cases: Record<string, readonly [Schema.Codec<any, any>, ReadonlyArray<unkn
     { id: "root", children: [{ id: "c", children: [] }, { id: "a", children: [] }] }
   ]],
   "recursive struct": [Chain, [nested(0), nested(3), nested(100), nested(1)]],
-  "union at the top": [Schema.Union([Schema.Int, Schema.Struct({ a: Schema.Int }), Schema.Null]), [1, { a: 1 }, null]],
+  "top-level union": [Schema.Union([Schema.Int, Schema.Struct({ a: Schema.Int }), Schema.Null]), [1, { a: 1 }, null]],
   "tagged union": [
     Schema.Struct({
       shape: Schema.Union([
@@ -115,13 +118,13 @@ const cases: Record<string, readonly [Schema.Codec<any, any>, ReadonlyArray<unkn
     Schema.Struct({ key: Schema.optionalKey(Schema.Int), value: Schema.optional(Schema.Int) }),
     [{}, { value: undefined }, { key: 1, value: 2 }, { key: 1 }, { value: undefined, key: 2 }]
   ],
-  "odd keys": [Schema.Record(Schema.String, Schema.Int), [
+  "unusual keys": [Schema.Record(Schema.String, Schema.Int), [
     {},
     JSON.parse("{\"\": 1, \"__proto__\": 2, \"constructor\": 3, \"10\": 4, \"9\": 5, \"\\u0000\": 6, \".\": 7}"),
     JSON.parse("{\"__proto__\": 3, \"\": 1, \"\uffff\": 1, \"\u{10000}\": 2, \"a\": 1}"),
     JSON.parse("{\"\u{10000}\": 2, \"b\": 1, \"\uffff\": 1}")
   ]],
-  "odd keys in a term": [StateCodec.term(Schema.Record(Schema.String, Schema.Int)), [
+  "unusual keys in a term": [StateCodec.term(Schema.Record(Schema.String, Schema.Int)), [
     {},
     JSON.parse("{\"\": 1, \"__proto__\": 2, \"10\": 4, \"9\": 5}")
   ]],
@@ -148,12 +151,12 @@ const cases: Record<string, readonly [Schema.Codec<any, any>, ReadonlyArray<unkn
   ]],
   "empty struct": [Schema.Struct({}), [{}, {}]],
   "empty list": [Schema.Array(Schema.Struct({ id: Schema.String })), [[], [{ id: "" }], []]],
-  "nothing in a record": [Schema.Record(Schema.String, Schema.UndefinedOr(Schema.Array(Task))), [
+  "undefined values in a record": [Schema.Record(Schema.String, Schema.UndefinedOr(Schema.Array(Task))), [
     { a: undefined, b: [] },
     { a: [task("x")], b: undefined },
     { a: [task("y"), task("x")], c: undefined }
   ]],
-  "overrides of classes": [Schema.Struct({ p: StateCodec.term(Point), t: Schema.Array(StateCodec.assigns(Task)) }), [
+  "classes with storage annotations": [Schema.Struct({ p: StateCodec.term(Point), t: Schema.Array(StateCodec.assigns(Task)) }), [
     { p: new Point({ x: 1, y: 1 }), t: [task("a", 0, 1)] },
     { p: new Point({ x: 1, y: 2 }), t: [task("b"), task("a", 0, 2)] }
   ]],
@@ -164,7 +167,7 @@ const cases: Record<string, readonly [Schema.Codec<any, any>, ReadonlyArray<unkn
 
 describe("StateCodec", () => {
   for (const [title, [schema, values]] of Object.entries(cases)) {
-    it.effect(`keeps values: ${title}`, () =>
+    it.effect(`states round-trip through the store: ${title}`, () =>
       Effect.gen(function*() {
         const state = makeTestState(schema as Schema.Codec<any, any, never, never>)
         for (const value of values) {
@@ -172,7 +175,7 @@ describe("StateCodec", () => {
           const cold = yield* state.check
           assert.strictEqual(cold?.constructor, (value as object | null | undefined)?.constructor)
         }
-        // what a cold reader knows is enough to go back
+        // A cold read must provide enough information to write the earlier values again.
         for (const value of values.toReversed()) {
           yield* state.load
           yield* state.write(value)
@@ -181,7 +184,7 @@ describe("StateCodec", () => {
       }).pipe(Effect.provide(testLayer)))
   }
 
-  it.effect("an empty list, an empty struct and nothing are three things", () =>
+  it.effect("an empty list, an empty struct and an absent field are stored differently", () =>
     Effect.gen(function*() {
       const Item = Schema.Struct({ id: Schema.String })
       const state = makeTestState(Schema.Struct({
@@ -203,7 +206,7 @@ describe("StateCodec", () => {
     "type and value": Schema.withDecodingDefaultType
   }
   for (const [title, withDefault] of Object.entries(defaults)) {
-    it.effect(`a default leaves a list split: ${title}`, () =>
+    it.effect(`a list with a decoding default (${title}) is still split`, () =>
       Effect.gen(function*() {
         const At = Schema.Struct({
           id: Schema.String,
@@ -228,7 +231,7 @@ describe("StateCodec", () => {
   const withRecord = Schema.Record(Schema.String, Schema.Int).pipe(
     Schema.withDecodingDefaultKey(Effect.succeed({ x: 1 }))
   )
-  it.effect("a conversion of a whole list does not pass as a default", () =>
+  it.effect("a transformation of a whole list is not mistaken for a default", () =>
     Effect.gen(function*() {
       const Encoded = Schema.Array(Schema.Struct({ id: Schema.String, n: Schema.FiniteFromString }))
       const list = Encoded.pipe(Schema.decodeTo(Schema.Array(Schema.Struct({ id: Schema.String, n: Schema.Finite })), {
@@ -259,26 +262,26 @@ describe("StateCodec", () => {
       Schema.makeFilter((items) => items.some(({ n }) => n === rejected) ? `not ${rejected}` : undefined)
     )
   const checked: Record<string, readonly [Schema.Codec<any, any>, unknown]> = {
-    "the given struct": [Schema.Struct({ n: Rounded }).check(isNot(1.4)), { n: 1.4 }],
-    "the struct that a read would give": [Schema.Struct({ n: Rounded }).check(isNot(1)), { n: 1.4 }],
-    "the given instance": [Odd, Object.assign(Object.create(Odd.prototype), { n: 1.4 })],
-    "the instance that a read would give": [Even, new Even({ n: 1.4 })],
-    "the given list": [listIsNot(1.4), [{ id: "x", n: 1.4 }]],
-    "the list that a read would give": [listIsNot(1), [{ id: "x", n: 1.4 }]],
+    "a struct before encoding": [Schema.Struct({ n: Rounded }).check(isNot(1.4)), { n: 1.4 }],
+    "a struct after a round trip": [Schema.Struct({ n: Rounded }).check(isNot(1)), { n: 1.4 }],
+    "a class instance before encoding": [Odd, Object.assign(Object.create(Odd.prototype), { n: 1.4 })],
+    "a class instance after a round trip": [Even, new Even({ n: 1.4 })],
+    "a list before encoding": [listIsNot(1.4), [{ id: "x", n: 1.4 }]],
+    "a list after a round trip": [listIsNot(1), [{ id: "x", n: 1.4 }]],
     "a key of a record of records": [
       Schema.Record(Schema.TemplateLiteral(["user-", Schema.Int]), Schema.Record(Schema.String, Schema.Int)),
       { "user-x": {} }
     ]
   }
   for (const [title, [schema, value]] of Object.entries(checked)) {
-    it.effect(`checks ${title}`, () =>
+    it.effect(`a write runs the schema's checks on ${title}`, () =>
       Effect.gen(function*() {
         assert.strictEqual((yield* Effect.flip(makeTestState(schema).write(value)))._tag, "StateError")
         assert.deepStrictEqual(yield* rows, [])
       }).pipe(Effect.provide(testLayer)))
   }
 
-  it("types that refer to each other in all ways are planned in no time", () => {
+  it("StateCodec.make finishes quickly for 14 mutually recursive types", () => {
     const types: Array<any> = []
     const fields = Object.fromEntries(
       Array.from({ length: 14 }, (_, i) => [`f${i}`, Schema.optionalKey(Schema.suspend((): any => types[i]))])
@@ -287,7 +290,7 @@ describe("StateCodec", () => {
     StateCodec.make(types[0])
   })
 
-  it.effect("an instance that a check of its class refuses is not written", () =>
+  it.effect("an instance that fails a check of its class is not written", () =>
     Effect.gen(function*() {
       const state = makeTestState(Board)
       const full = new Board({ tasks: [task("a")], size: 1 })
@@ -298,7 +301,7 @@ describe("StateCodec", () => {
       assert.deepStrictEqual(yield* state.check, full)
     }).pipe(Effect.provide(testLayer)))
 
-  it.effect("what encoding does not give back is cached as a read gives it", () =>
+  it.effect("after a lossy encoding, the cache contains the value that a read would return", () =>
     Effect.gen(function*() {
       const state = makeTestState(
         Schema.Struct({ n: Rounded, list: Schema.Array(Schema.Struct({ id: Schema.String, n: Rounded })) })
@@ -308,7 +311,7 @@ describe("StateCodec", () => {
     }).pipe(Effect.provide(testLayer)))
 
   for (const bytes of [0, 89_990, 90_000, 100_000, 250_000, 5_000_000]) {
-    it.effect(`a term of ${bytes} bytes, and back to a small one`, () =>
+    it.effect(`a term of ${bytes} bytes can be written and replaced by a small one`, () =>
       Effect.gen(function*() {
         const state = makeTestState(Schema.Struct({ text: Schema.String }))
         const texts = ["é".repeat(bytes / 2), "x".repeat(bytes), "small", "y".repeat(bytes)]
@@ -333,7 +336,7 @@ describe("StateCodec", () => {
   }
   for (const [title, schema] of Object.entries(generated)) {
     const states = Arbitrary.array(Arbitrary.schema(schema), { minLength: 2, maxLength: 5 })
-    it.effect.prop(`generated values over each other: ${title}`, { states }, ({ states }) =>
+    it.effect.prop(`generated ${title} states round-trip when they overwrite each other`, { states }, ({ states }) =>
       Effect.gen(function*() {
         const state = makeTestState(schema as Schema.Codec<any, any, never, never>)
         for (const value of states) {

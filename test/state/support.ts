@@ -1,15 +1,15 @@
-/** A state in a tenant of its own, with every key that its commits write. */
+/** Helpers that store a state in its own tenant and record the mutations of every commit. */
 import { assert } from "@effect/vitest"
 import { Context, Effect, Layer } from "effect"
 import { Backend, MemoryBackend, StateCodec, Tenant, Transaction, Tuple } from "effect-dgen"
 import { CurrentAttempt } from "../../src/internal/transaction/service.ts"
 
-/** What the commits since the last `take` asked the store to do. */
+/** The mutations sent to the store since the last `takeMutations`. */
 export class Recorder extends Context.Service<Recorder, {
   readonly mutations: Array<Backend.Mutation>
 }>()("test/Recorder") {}
 
-/** A memory backend that keeps what is committed. */
+/** A memory backend that records the mutations of each commit. */
 const recording: Layer.Layer<Backend.Backend | Recorder> = Layer.effectContext(Effect.gen(function*() {
   const backend = yield* Backend.Backend
   const mutations: Array<Backend.Mutation> = []
@@ -29,7 +29,7 @@ const recording: Layer.Layer<Backend.Backend | Recorder> = Layer.effectContext(E
   )
 })).pipe(Layer.provide(MemoryBackend.layer))
 
-/** Where a test's state lies. */
+/** A tenant on the recording backend. */
 export const testLayer: Layer.Layer<Tenant.Tenant | Recorder> = Tenant.layer(["state"]).pipe(
   Layer.provideMerge(recording),
   Layer.orDie
@@ -37,11 +37,11 @@ export const testLayer: Layer.Layer<Tenant.Tenant | Recorder> = Tenant.layer(["s
 
 export const getStatePrefix = (state: { readonly prefix: Uint8Array }): Uint8Array => Tuple.pack(["test"], state.prefix)
 
-/** One transaction on the state's prefix. */
+/** Runs a transaction and passes it the key prefix of the state. */
 export const transactOnState = <A, E>(body: (prefix: Uint8Array) => Effect.Effect<A, E, Transaction.Transaction>) =>
   Tenant.transact(Effect.flatMap(CurrentAttempt, (tx) => body(getStatePrefix(tx))))
 
-/** What the transactions since the last call wrote and cleared. */
+/** Returns the recorded mutations and resets the recording. */
 export const takeMutations = Effect.map(Recorder, ({ mutations }) => mutations.splice(0))
 
 /** All rows of the state. */
@@ -56,7 +56,7 @@ export const rows = Tenant.transact(Effect.flatMap(CurrentAttempt, (tx) => {
 
 export type StateSchema<A> = Parameters<typeof StateCodec.make<A, any>>[0]
 
-/** A state that is written over itself, as a server does: from its cache. */
+/** Creates a state whose writes are diffed against a cached copy, as in a server. */
 export const makeTestState = <A>(schema: StateSchema<A>) => {
   const codec = StateCodec.make(schema)
   let stored: StateCodec.Stored<A> | undefined
@@ -69,12 +69,12 @@ export const makeTestState = <A>(schema: StateSchema<A>) => {
   return {
     read,
     write,
-    /** Writes in a transaction that fails. */
+    /** Writes the value in a transaction that then fails. */
     writeAndAbort: (value: A) =>
       Effect.flip(
         transactOnState((prefix) => Effect.andThen(Effect.orDie(codec.write(prefix, stored, value)), Effect.fail("lost")))
       ),
-    /** What the store has becomes the cache. */
+    /** Reloads the cache from the store. */
     load: Effect.map(read, (found) => {
       stored = found
       return found!.value
@@ -82,26 +82,26 @@ export const makeTestState = <A>(schema: StateSchema<A>) => {
     get value() {
       return stored!.value
     },
-    /** Writes, and gives the mutations that took, as `[operation, key below the state]`. */
+    /** Writes the value and returns the mutations, each as its operation and its key relative to the state. */
     writeAndRecord: (value: A) =>
       Effect.gen(function*() {
         yield* takeMutations
         yield* write(value)
         return (yield* takeMutations).map(formatMutation)
       }),
-    /** A cold read gives what the cache has: the value, and the order of its keys. */
+    /** Asserts that a cold read returns the cached value, with the same key order. */
     check: Effect.gen(function*() {
       const cold = yield* read
       assert.deepStrictEqual(cold!.value, stored!.value)
       assert.strictEqual(keyOrder(cold!.value), keyOrder(stored!.value))
       return cold!.value
     }),
-    /** A cold read knows of the store what the cache knows. */
+    /** Asserts that a cold read returns the same stored shape as the cache. */
     checkShape: Effect.map(read, (cold) => assert.deepStrictEqual(normalizeShape(cold), normalizeShape(stored)))
   }
 }
 
-/** What forms say of the store, without what they keep to be quick. */
+/** Converts a stored shape to a comparable value, without the fields that are only optimisations. */
 const normalizeShape = (part: unknown): unknown => {
   if (typeof part !== "object" || part === null) return part
   if ("root" in part) {
@@ -110,9 +110,9 @@ const normalizeShape = (part: unknown): unknown => {
   }
   if (part instanceof Map) return Array.from(part, normalizeShape)
   return Object.fromEntries(
-    Object.entries(part).filter(([name]) => name !== "keys" && name !== "last").map((
+    Object.entries(part).filter(([name]) => name !== "keys" && name !== "lastOrderKey").map((
       [name, inner]
-    ) => [name, name === "value" || name === "unknown" ? inner : normalizeShape(inner)])
+    ) => [name, name === "value" || name === "unknownData" ? inner : normalizeShape(inner)])
   )
 }
 
@@ -124,6 +124,6 @@ const formatMutation = (mutation: Backend.Mutation): string => {
 }
 const PREFIX_MARKER = Buffer.from(Tuple.pack(["test"])).toString("latin1")
 
-/** The order of keys in objects counts too: it is what a handler sees that walks over them. */
+/** Serializes a value with its key order, which is visible to handlers that iterate over an object. */
 const keyOrder = (value: unknown): string =>
   JSON.stringify(value, (_, part) => typeof part === "bigint" ? `${part}n` : part)

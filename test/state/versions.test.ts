@@ -1,6 +1,7 @@
 /**
- * Old and new code side by side: what an old schema does not know of a state survives what it writes. Where both would
- * do the same to the state, the store has in the end what the new code alone would have written.
+ * Tests two application versions that share a state. Writes with the old schema preserve the fields that only the new
+ * schema declares. If both versions make the same changes, the final state equals the state that the new version alone
+ * would have written.
  */
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Schema } from "effect"
@@ -27,7 +28,7 @@ const Old = Schema.Struct({
   prices: Schema.ReadonlyMap(Schema.String, Schema.Struct({ cents: Schema.Int }))
 })
 
-/** The next version of the application: it has more of everything, and one list is split in another way because of that. */
+/** The next application version adds fields at every level. As a result, one list has a different storage layout. */
 const NewItem = { id: Schema.String, title: Schema.String, done: optional(Schema.Boolean) }
 const New = Schema.Struct({
   n: Schema.Int,
@@ -97,7 +98,7 @@ const changeLines = (lines: State["lines"], variant: number): State["lines"] => 
   return lines.toSpliced(variant % 5, variant % 3 - 1, ...(variant % 3 === 1 ? [{ text }] : []))
 }
 
-/** Changes that code of both versions would make alike: they touch what the old one knows, and keep the rest. */
+/** Changes that both versions make identically. Each modifies only fields of the old schema and keeps the rest. */
 const changes: ReadonlyArray<(state: State, variant: number) => State> = [
   (state) => ({ ...state, n: state.n + 1 }),
   (state) => state.name === undefined ? { ...state, name: "eva" } : omit(state, "name"),
@@ -130,9 +131,9 @@ const changes: ReadonlyArray<(state: State, variant: number) => State> = [
 const run = (state: State, step: { readonly at: number; readonly variant: number }): State =>
   changes[step.at % changes.length]!(state, step.variant)
 
-describe("an old schema beside a new one", () => {
+describe("old and new schemas on one state", () => {
   const cases: Record<string, readonly [Schema.Codec<any, any>, Schema.Codec<any, any>, any, (state: any) => any]> = {
-    "entries": [
+    "top-level entries": [
       Schema.Struct({ n: Schema.Int }),
       Schema.Struct({
         n: Schema.Int,
@@ -142,13 +143,13 @@ describe("an old schema beside a new one", () => {
       { n: 0, log: ["a"], byUser: { ada: 1 } },
       (state) => ({ ...state, n: 1 })
     ],
-    "a class's entries": [
+    "a class": [
       Schema.Struct({ at: Schema.Class<any>("At")({ x: Schema.Int }) }),
       Schema.Struct({ at: Schema.Struct({ x: Schema.Int, y: Schema.Int }) }),
       { at: { x: 1, y: 2 } },
       ({ at }) => ({ at: Object.assign(Object.create(Object.getPrototypeOf(at)), at, { x: 7 }) })
     ],
-    "what is nested in a whole that becomes entries": [
+    "a nested term that it splits into entries": [
       Schema.Struct({ at: Schema.Struct({ x: Schema.Int, in: Schema.Struct({ a: Schema.Int }) }) }),
       Schema.Struct({
         at: StateCodec.term(
@@ -158,7 +159,7 @@ describe("an old schema beside a new one", () => {
       { at: { x: 1, y: 2, in: { a: 1, b: 2 } } },
       ({ at }) => ({ at: { ...at, x: 7, in: { ...at.in, a: 7 } } })
     ],
-    "what is nested in entries that become a whole": [
+    "nested entries that it stores as a term": [
       Schema.Struct({ at: StateCodec.term(Schema.Struct({ x: Schema.Int, in: Schema.Struct({ a: Schema.Int }) })) }),
       Schema.Struct({
         at: Schema.Struct({ x: Schema.Int, y: Schema.Int, in: Schema.Struct({ a: Schema.Int, b: Schema.Int }) })
@@ -166,7 +167,7 @@ describe("an old schema beside a new one", () => {
       { at: { x: 1, y: 2, in: { a: 1, b: 2 } } },
       ({ at }) => ({ at: { ...at, x: 7, in: { ...at.in, a: 7 } } })
     ],
-    "items of a list that is kept whole, and is split now": [
+    "the items of a term that it splits into components": [
       Schema.Struct({ list: Schema.Array(OldItem) }),
       Schema.Struct({ list: StateCodec.term(Schema.Array(Schema.Struct({ ...NewItem, more: Schema.Int }))) }),
       { list: [{ id: "a", title: "A", more: 1 }, { id: "b", title: "B", more: 2, done: true }] },
@@ -178,7 +179,7 @@ describe("an old schema beside a new one", () => {
       { tree: { name: "a", more: 1, below: [{ name: "b", more: 2, below: [{ name: "c", more: 3, below: [] }] }] } },
       ({ tree }) => ({ tree: { ...tree, name: "A", below: [{ ...tree.below[0], name: "B" }] } })
     ],
-    "a state that is one whole": [
+    "a state that is a single term": [
       StateCodec.term(Schema.Struct({ n: Schema.Int })),
       StateCodec.term(Schema.Struct({ n: Schema.Int, more: Schema.Int })),
       { n: 1, more: 2 },
@@ -187,7 +188,7 @@ describe("an old schema beside a new one", () => {
   }
 
   for (const [title, [Before, After, stored, change]] of Object.entries(cases)) {
-    it.effect(`keeps ${title}`, () =>
+    it.effect(`an old schema preserves unknown fields in ${title}`, () =>
       Effect.gen(function*() {
         const next = makeTestState(After)
         yield* next.write(stored)
@@ -195,7 +196,7 @@ describe("an old schema beside a new one", () => {
         const value = yield* old.load
         yield* old.write(change(value))
         yield* old.checkShape
-        // also of what it has written itself, and of its cache
+        // Unknown fields also survive a second write, which starts from the cache.
         yield* old.write(change(change(old.value)))
         yield* old.checkShape
         const expected = change(change(change(stored)))
@@ -203,7 +204,7 @@ describe("an old schema beside a new one", () => {
       }).pipe(Effect.provide(testLayer)))
   }
 
-  it.effect("lets go of what is taken out on purpose: a field that it knows, an item, an entry of a record", () =>
+  it.effect("removing a field, item or record entry with an old schema also removes its unknown fields", () =>
     Effect.gen(function*() {
       const next = makeTestState(New)
       yield* next.write(full)
@@ -219,7 +220,7 @@ describe("an old schema beside a new one", () => {
       assert.deepStrictEqual((yield* rows).filter(({ key }) => key.includes("a") || key.includes("name")), [])
     }).pipe(Effect.provide(testLayer)))
 
-  it.effect("takes nothing of one member of a union to another, nor of an old form to the new one", () =>
+  it.effect("unknown fields are not carried over from one union member to another", () =>
     Effect.gen(function*() {
       const V1 = Schema.Struct({ lines: Schema.Array(Schema.String) })
       const V2 = Schema.Struct({ items: Schema.Array(Schema.String) })
@@ -231,7 +232,7 @@ describe("an old schema beside a new one", () => {
       assert.deepStrictEqual(yield* both.load, { cart: { items: ["b"] } })
     }).pipe(Effect.provide(testLayer)))
 
-  it.effect("does not know what it does not write: unchanged parts cost nothing", () =>
+  it.effect("an old schema does not rewrite unchanged parts that have unknown fields", () =>
     Effect.gen(function*() {
       const next = makeTestState(New)
       yield* next.write(full)
@@ -242,9 +243,9 @@ describe("an old schema beside a new one", () => {
     }).pipe(Effect.provide(testLayer)))
 
   const number = Schema.Int.check(Schema.isBetween({ minimum: 0, maximum: 1_000 }))
-  const steps = Schema.Array(Schema.Struct({ old: Schema.Boolean, at: number, what: number }))
+  const steps = Schema.Array(Schema.Struct({ old: Schema.Boolean, at: number, variant: number }))
 
-  it.effect.prop("comes to what the new one alone would come to", { steps }, ({ steps }) =>
+  it.effect.prop("interleaved writes by old and new schemas produce the same state as the new schema alone", { steps }, ({ steps }) =>
     Effect.gen(function*() {
       const [old, next] = [makeTestState(Old), makeTestState(New)]
       yield* next.write(full)

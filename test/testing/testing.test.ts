@@ -1,4 +1,4 @@
-/** The tools for tests: checks, strict mode, and a store that fails. */
+/** Tests the testing utilities: `Check`, `StrictMode` and the fault-injecting simulation. */
 import { assert, describe, it } from "@effect/vitest"
 import { Cause, DateTime, Effect, Exit, Layer, Logger, Random, Schedule, Schema, type Scope } from "effect"
 import { DgenServer, MemoryBackend, Tenant, Transaction } from "effect-dgen"
@@ -7,10 +7,10 @@ import { until } from "../suites/server/support.ts"
 
 describe("Check.exactlyOnce", () => {
   const sent = { acknowledged: new Map([["a", ["a1", "a2"]], ["b", ["b1"]]]), rejected: ["a3"] }
-  it("finds nothing where all holds, also with messages whose fate nobody knows", () => {
+  it("Check.exactlyOnce accepts a correct history, including messages with an unknown outcome", () => {
     assert.deepStrictEqual(Check.exactlyOnce(sent, ["b1", "a1", "x9", "a2"]), [])
   })
-  it("finds what is lost, doubled, swapped, and applied though it was refused", () => {
+  it("Check.exactlyOnce reports lost, duplicated, reordered and rejected but applied messages", () => {
     assert.lengthOf(Check.exactlyOnce(sent, ["a1", "b1"]), 1)
     assert.lengthOf(Check.exactlyOnce(sent, ["a1", "a1", "a2", "b1"]), 1)
     assert.lengthOf(Check.exactlyOnce(sent, ["a2", "a1", "b1"]), 1)
@@ -19,7 +19,7 @@ describe("Check.exactlyOnce", () => {
 })
 
 describe("Check.idempotency", () => {
-  it("allows one effect and one answer, and finds two of either, and an answer without an effect", () => {
+  it("Check.idempotency reports duplicate effects, differing replies and replies without an effect", () => {
     const found = (replies: ReadonlyArray<string>, effects: ReadonlyArray<string>) =>
       Check.idempotency({ replies: new Map([["k", replies]]), effects }).length
     assert.strictEqual(found(["1", "1"], ["k", "other"]), 0)
@@ -31,11 +31,11 @@ describe("Check.idempotency", () => {
 })
 
 describe("Check.durableActions", () => {
-  it("allows runs again, and finds those out of their order, lost, invented, or with another id", () => {
+  it("Check.durableActions allows repeats and reports reordered, lost or extra runs and changed ids", () => {
     const run = (number: number, id = `${number}`) => ({ server: "s", number, id })
     const found = (runs: ReadonlyArray<Check.DurableRun>, count: number) =>
       Check.durableActions(runs, new Map([["s", count]])).length
-    // a process that stood still runs its action once more, late
+    // A process that was paused runs its action again, late.
     assert.strictEqual(found([run(1), run(1), run(2), run(1), run(3)], 3), 0)
     assert.strictEqual(found([run(2), run(1)], 2), 1)
     assert.strictEqual(found([run(1)], 2), 1)
@@ -64,18 +64,18 @@ describe("Check.linearizable", () => {
     input: undefined,
     output: { value }
   })
-  it("accepts what some order explains", () => {
+  it("Check.linearizable accepts a history that has a valid sequential order", () => {
     assert.isTrue(Check.linearizable(queue, [put(0, 1, 1), put(0, 1, 2), take(2, 3, 2), take(4, 5, 1)]))
     assert.isTrue(Check.linearizable(queue, [put(0, 1, 1, false), take(9, 10, 1)]))
     assert.isTrue(Check.linearizable(queue, [put(0, 1, 1, false), take(9, 10, null)]))
   })
-  it("refuses what no order explains", () => {
+  it("Check.linearizable rejects a history that has no valid sequential order", () => {
     assert.isFalse(Check.linearizable(queue, [put(0, 1, 1), put(2, 3, 2), take(4, 5, 2)]))
     assert.isFalse(Check.linearizable(queue, [put(0, 1, 1), take(2, 3, null)]))
     assert.isFalse(Check.linearizable(queue, [put(0, 1, 1), take(2, 3, 1), take(4, 5, 1)]))
     assert.isFalse(Check.linearizable(queue, [take(0, 1, 1), put(2, 3, 1, false)]))
   })
-  it("refuses histories that are too long", () => {
+  it("Check.linearizable throws on a history of more than 24 operations", () => {
     assert.throws(() => Check.linearizable(queue, Array.from({ length: 25 }, (_, i) => put(i, i + 1, i))), /24/)
   })
 })
@@ -102,21 +102,21 @@ class Inventory extends DgenServer.Service<Inventory>()("Inventory", {
   actions: { Act: Schema.String }
 }) {}
 
-/** What changes a state in place, though its type says that nobody can. */
+/** In-place mutations of a state, which bypass its readonly type. */
 const mutations: { readonly [mutation: string]: (state: any) => unknown } = {
-  "a field": (state) => state.n++,
-  "a new field": (state) => {
+  "changing a field": (state) => state.n++,
+  "adding a field": (state) => {
     state.more = 1
   },
-  "a deletion": (state) => delete state.n,
-  "a push": (state) => state.list.push({ id: "b" }),
-  "a field of an item": (state) => {
+  "deleting a field": (state) => delete state.n,
+  "pushing to an array": (state) => state.list.push({ id: "b" }),
+  "changing a field of an item": (state) => {
     state.list[0].id = "c"
   },
-  "a field of an instance": (state) => {
+  "changing a field of an instance": (state) => {
     state.point.x = 7
   },
-  "an entry of a map": (state) => state.map.set("a", 7)
+  "setting an entry of a map": (state) => state.map.set("a", 7)
 }
 
 const inventory = Inventory.behaviour({
@@ -129,7 +129,7 @@ const inventory = Inventory.behaviour({
   })),
   handlers: {
     Do: (mutation, state) => {
-      // what is lazy in a value may be made: that changes nothing
+      // Filling a lazy cache inside a value does not count as a mutation.
       DateTime.toPartsUtc(state.at)
       mutations[mutation]?.(state)
       return DgenServer.reply(undefined, { ...state, n: state.n + 1 })
@@ -161,7 +161,7 @@ const startInventory = Inventory.start(inventory, { tuid: ["inventory"], deadLet
   ))
 )
 
-describe("StrictMode and states", () => {
+describe("StrictMode state checks", () => {
   const runInStrictMode = <A, E>(
     body: (lines: ReadonlyArray<string>) => Effect.Effect<A, E, Tenant.Tenant | Scope.Scope>
   ) => {
@@ -178,7 +178,7 @@ describe("StrictMode and states", () => {
   }
 
   for (const [mutation, _] of Object.entries(mutations)) {
-    it.live(`a handler, an action or a locked handler that changes one in place is told so: ${mutation}`, () =>
+    it.live(`StrictMode reports a handler, action or locked handler that mutates the state by ${mutation}`, () =>
       runInStrictMode((lines) =>
         Effect.gen(function*() {
           const server = yield* startInventory
@@ -199,7 +199,7 @@ describe("StrictMode and states", () => {
       ))
   }
 
-  it.live("those that are left alone are not told anything", () =>
+  it.live("StrictMode reports nothing when the state is not mutated", () =>
     runInStrictMode((lines) =>
       Effect.gen(function*() {
         const server = yield* startInventory
@@ -218,7 +218,7 @@ describe("StrictMode", () => {
   const run = <A, E>(effect: Effect.Effect<A, E, Tenant.Tenant>) =>
     Effect.exit(effect).pipe(Effect.provide(store), Effect.provide(StrictMode.layer))
 
-  it.live("leaves pure bodies alone, with their clock and random numbers", () =>
+  it.live("StrictMode accepts pure transaction bodies", () =>
     Effect.gen(function*() {
       const pure = Effect.gen(function*() {
         const value = (yield* Transaction.get(["n"]))?.[0] ?? 0
@@ -230,7 +230,7 @@ describe("StrictMode", () => {
       assert.deepStrictEqual(yield* run(both), Exit.succeed(2))
     }))
 
-  it.live("ends a body that writes something else the second time, and says what; nothing is written", () =>
+  it.live("StrictMode aborts a body whose second run writes a different value, and names the key", () =>
     Effect.gen(function*() {
       let runs = 0
       const impure = Effect.suspend(() => Transaction.set(["runs"], Uint8Array.of(++runs)))
@@ -260,7 +260,7 @@ describe("StrictMode", () => {
     }
   })
 
-  it.live("finds handlers of servers that roll their own dice", () =>
+  it.live("StrictMode accepts Effect's Random in a handler and detects Math.random", () =>
     Effect.gen(function*() {
       const server = yield* Dice.start(dice, { tuid: ["dice"], deadLetterThreshold: 1, restart: Schedule.forever })
       assert.isNumber(yield* server.call("Fair"))
@@ -281,7 +281,7 @@ describe("MemoryBackend.layerSimulation", () => {
     yield* Transaction.set(["n"], Uint8Array.of(value + 1))
   })
   for (let seed = 1; seed <= 5; seed++) {
-    it.live(`fails as the seed says, and transact applies once all the same (seed ${seed})`, () =>
+    it.live(`transact applies each transaction once despite injected faults (seed ${seed})`, () =>
       Effect.gen(function*() {
         yield* Effect.repeat(Tenant.transact(increment), { times: 49 })
         assert.strictEqual((yield* Tenant.transact(Transaction.get(["n"])))?.[0], 50)
@@ -296,14 +296,14 @@ describe("MemoryBackend.layerSimulation", () => {
 })
 
 describe("Simulation", () => {
-  it.live("says that a program waits for what never comes", () =>
+  it.live("a simulation that waits forever fails with SimulationStuck", () =>
     Effect.gen(function*() {
       const stuck = yield* Effect.flip(Simulation.run({ seed: 1 }, () => Effect.never))
       assert.strictEqual(stuck._tag, "SimulationStuck")
       assert.include(stuck.message, "seed 1")
     }))
 
-  it.live("moves its own clock, and skews that of each process", () =>
+  it.live("a simulation advances virtual time and skews the clock of each process", () =>
     Effect.gen(function*() {
       const { simulatedMillis, value } = yield* Simulation.run(
         { seed: 3, faults: { clockSkewMillis: 60_000 } },
@@ -324,7 +324,7 @@ describe("Simulation", () => {
       assert.notStrictEqual(value[0], value[1])
     }))
 
-  it.live("ends a process where it is: no finalizer runs, and the store has what was committed", () =>
+  it.live("killing a simulated process runs no finalizers and keeps its committed writes", () =>
     Effect.gen(function*() {
       const { history, value } = yield* Simulation.run({ seed: 5 }, (world) =>
         Effect.gen(function*() {

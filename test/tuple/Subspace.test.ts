@@ -7,7 +7,7 @@ import { hex, catchTupleError, runs } from "./support.ts"
 
 describe("Subspace", () => {
   it.effect.prop(
-    "packs behind its prefix and unpacks again",
+    "a subspace packs a tuple after its prefix and unpacks it again",
     { prefix: tuple, key: tuple },
     ({ prefix, key }) =>
       Effect.sync(() => {
@@ -21,7 +21,7 @@ describe("Subspace", () => {
     runs(500)
   )
 
-  it.effect.prop("contains the keys that begin with its prefix, and no others", {
+  it.effect.prop("a subspace contains exactly the keys that begin with its prefix", {
     prefix: Arbitrary.array(byte, { maxLength: 4 }),
     key: Arbitrary.array(byte, { maxLength: 6 })
   }, ({ prefix, key }) =>
@@ -37,7 +37,7 @@ describe("Subspace", () => {
       }
     }), runs(500))
 
-  it("takes a prefix of bytes, and keeps it when the original changes", () => {
+  it("a subspace copies a byte prefix, so later changes to the original have no effect", () => {
     const bytes = Buffer.from([1, 2])
     const subspace = Subspace.make(bytes)
     bytes.fill(9)
@@ -45,13 +45,13 @@ describe("Subspace", () => {
     assert.strictEqual(hex(subspace.pack([true])), "010227")
   })
 
-  it("is the subspace of all keys without a prefix", () => {
+  it("a subspace without a prefix contains all keys", () => {
     assert.lengthOf(Subspace.make().prefix, 0)
     assert.isTrue(Subspace.make().contains(new Uint8Array(0)))
     assert.deepStrictEqual(Subspace.make().range(), Tuple.range([]))
   })
 
-  it("has subspaces, which it contains, and which do not change it", () => {
+  it("a subspace contains its nested subspaces and is not changed by creating them", () => {
     const users = Subspace.make(["users"])
     const ann = users.sub("ann", 1)
     assert.deepStrictEqual(ann.prefix, Tuple.pack(["users", "ann", 1]))
@@ -70,13 +70,13 @@ describe("Subspace", () => {
     }
   })
 
-  it("has ranges of everything in it, or of everything behind a tuple", () => {
+  it("a subspace returns the range of all its keys, or of the keys under a tuple", () => {
     const users = Subspace.make(["users"])
     assert.deepStrictEqual(users.range(), Tuple.range(["users"]))
     assert.deepStrictEqual(users.range(["ann", 1]), Tuple.range(["users", "ann", 1]))
   })
 
-  it("refuses keys that are not in it, and keys that hold no tuple", () => {
+  it("unpack rejects keys outside the subspace and keys that are not packed tuples", () => {
     const subspace = Subspace.make(["a"])
     for (const key of [Subspace.make(["b"]).pack([1]), new Uint8Array(0), Uint8Array.of(2, 0x61)]) {
       const error = catchTupleError(() => subspace.unpack(key))
@@ -90,13 +90,13 @@ describe("Subspace", () => {
     assert.strictEqual(catchTupleError(() => subspace.unpack(undefined as never)).reason, "InvalidArgument")
   })
 
-  it("packs incomplete versionstamps with their place in the whole key", () => {
+  it("packVersionstamped returns the position of the versionstamp in the whole key", () => {
     const { bytes, position } = Subspace.make(["q"]).packVersionstamped([Tuple.Versionstamp.incomplete(1)])
     assert.strictEqual(hex(bytes), "027100" + "33" + "ff".repeat(10) + "0001")
     assert.strictEqual(position, 4)
   })
 
-  it("refuses prefixes and elements that cannot be packed", () => {
+  it("a subspace rejects prefixes and elements that cannot be packed", () => {
     assert.strictEqual(catchTupleError(() => Subspace.make("a" as never)).reason, "InvalidArgument")
     assert.strictEqual(catchTupleError(() => Subspace.make([Tuple.Versionstamp.incomplete()])).reason, "IncompleteVersionstamp")
     const error = catchTupleError(() => Subspace.make().sub("a", undefined as never))
@@ -104,7 +104,7 @@ describe("Subspace", () => {
     assert.deepStrictEqual(error.path, [1])
   })
 
-  it("is a value", () => {
+  it("subspaces are compared by value and recognised by isSubspace", () => {
     assert.isTrue(Equal.equals(Subspace.make(["a"]), Subspace.make().sub("a")))
     assert.isFalse(Equal.equals(Subspace.make(["a"]), Subspace.make(["b"])))
     assert.isTrue(Subspace.isSubspace(Subspace.make()))

@@ -6,7 +6,7 @@ import { byte, plainTuple, tuple, tuplePair } from "./arbitrary.ts"
 import { concat, fromHex, hex, loneSurrogate, catchTupleError, runs, normalize } from "./support.ts"
 import { stampBytes, uuid, vectors } from "./vectors.ts"
 
-/** The same element for `fdb-tuple`. */
+/** Converts an element to its representation in `fdb-tuple`. */
 const toFdbTuple = (element: Tuple.Element): fdbTuple.TupleItem => {
   if (element instanceof Uint8Array) return Buffer.from(element)
   if (element instanceof Tuple.Float) return { type: "float", value: element.value }
@@ -19,13 +19,13 @@ const toFdbTuple = (element: Tuple.Element): fdbTuple.TupleItem => {
   return Array.isArray(element) ? element.map(toFdbTuple) : element as fdbTuple.TupleItem
 }
 
-describe("the encoding", () => {
-  it.each(vectors)("%s has the published bytes", (_name, elements, bytes) => {
+describe("tuple encoding", () => {
+  it.each(vectors)("%s encodes to the published bytes", (_name, elements, bytes) => {
     assert.strictEqual(hex(Tuple.pack(elements)), bytes.replaceAll(" ", ""))
     assert.deepStrictEqual(Tuple.unpack(fromHex(bytes)), elements.map(normalize))
   })
 
-  it("writes the longest integers, and refuses longer ones", () => {
+  it("pack encodes integers of up to 255 bytes and rejects longer ones", () => {
     const largest = 2n ** 2040n - 1n
     assert.strictEqual(hex(Tuple.pack([largest])), "1dff" + "ff".repeat(255))
     assert.strictEqual(hex(Tuple.pack([-largest])), "0b00" + "00".repeat(255))
@@ -37,43 +37,43 @@ describe("the encoding", () => {
     }
   })
 
-  it("writes the usual NaN whatever bits the number happens to have", () => {
+  it("pack writes the canonical NaN regardless of the bits of the number", () => {
     const odd = new Float64Array(new BigUint64Array([0xfff8000000000001n]).buffer)[0]!
     assert.strictEqual(hex(Tuple.pack([odd])), "21fff8000000000000")
     assert.strictEqual(hex(Tuple.pack([new Tuple.Double(odd)])), "21fff8000000000000")
     assert.strictEqual(hex(Tuple.pack([new Tuple.Float(odd)])), "20ffc00000")
   })
 
-  it("packs 1 and 1n to the same bytes", () => {
+  it("1 and 1n pack to the same bytes", () => {
     assert.deepStrictEqual(Tuple.pack([1]), Tuple.pack([1n]))
     assert.strictEqual(Tuple.compare([1], [1n]), 0)
   })
 
-  it.effect.prop("gives back what was packed", { tuple }, ({ tuple }) =>
+  it.effect.prop("unpack returns the tuple that was packed", { tuple }, ({ tuple }) =>
     Effect.sync(() => {
       assert.deepStrictEqual(Tuple.unpack(Tuple.pack(tuple)), tuple.map(normalize))
     }), runs(2000))
 
-  it.effect.prop("gives equal bytes for what was unpacked", { tuple }, ({ tuple }) =>
+  it.effect.prop("packing an unpacked tuple returns the original bytes", { tuple }, ({ tuple }) =>
     Effect.sync(() => {
       const bytes = Tuple.pack(tuple)
       assert.strictEqual(hex(Tuple.pack(Tuple.unpack(bytes))), hex(bytes))
     }), runs(2000))
 
-  it.effect.prop("sorts bytes as it compares tuples", { pair: tuplePair }, ({ pair: [a, b] }) =>
+  it.effect.prop("packed tuples sort in the same order as the tuples", { pair: tuplePair }, ({ pair: [a, b] }) =>
     Effect.sync(() => {
       assert.strictEqual(Tuple.compareBytes(Tuple.pack(a), Tuple.pack(b)), Tuple.compare(a, b))
       assert.strictEqual(Tuple.compare(b, a), 0 - Tuple.compare(a, b))
     }), runs(4000))
 
-  it.effect.prop("writes the same bytes as fdb-tuple", { tuple: plainTuple }, ({ tuple }) =>
+  it.effect.prop("pack writes the same bytes as fdb-tuple", { tuple: plainTuple }, ({ tuple }) =>
     Effect.sync(() => {
       const reference = fdbTuple.pack(tuple.map(toFdbTuple))
       assert.strictEqual(hex(Tuple.pack(tuple)), hex(reference))
       assert.deepStrictEqual(Tuple.unpack(reference), tuple.map(normalize))
     }), runs(2000))
 
-  it.effect.prop("agrees with fdb-tuple on any text and any number", [Schema.String, Schema.Number, Schema.Int], (
+  it.effect.prop("pack agrees with fdb-tuple on any string and any number", [Schema.String, Schema.Number, Schema.Int], (
     [text, number, integer]
   ) =>
     Effect.sync(() => {
@@ -83,8 +83,8 @@ describe("the encoding", () => {
     }), runs(1000))
 })
 
-describe("the order", () => {
-  it("is the order of the values, kind by kind", () => {
+describe("tuple order", () => {
+  it("tuples are ordered by element type and then by value", () => {
     const stamp = (last: number, user: number) => new Tuple.Versionstamp(fromHex("0000000000000000000" + last), user)
     const ascending: ReadonlyArray<Tuple.Element> = [
       null,
@@ -166,7 +166,7 @@ describe("the order", () => {
     }
   })
 
-  it("compares keys byte by byte, the shorter first", () => {
+  it("compareBytes compares byte by byte and orders a prefix first", () => {
     assert.strictEqual(Tuple.compareBytes(fromHex("01ff"), fromHex("02")), -1)
     assert.strictEqual(Tuple.compareBytes(fromHex("7f"), fromHex("80")), -1)
     assert.strictEqual(Tuple.compareBytes(fromHex("0100"), fromHex("01")), 1)
@@ -176,7 +176,7 @@ describe("the order", () => {
     assert.isFalse(Tuple.equalsBytes(fromHex("01"), fromHex("0100")))
   })
 
-  it("refuses to compare what no tuple can hold", () => {
+  it("compare rejects values that are not valid tuples", () => {
     assert.strictEqual(catchTupleError(() => Tuple.compare([undefined as never], [1])).reason, "UnsupportedElement")
     assert.strictEqual(catchTupleError(() => Tuple.compare("a" as never, ["a"])).reason, "InvalidArgument")
     const cyclic: Array<Tuple.Element> = []
@@ -185,8 +185,8 @@ describe("the order", () => {
   })
 })
 
-describe("the buffer behind pack", () => {
-  it("is not shared by results", () => {
+describe("the shared pack buffer", () => {
+  it("results of pack do not share a buffer", () => {
     const first = Tuple.pack(["first"])
     const copy = first.slice()
     Tuple.pack(["something else"])
@@ -194,7 +194,7 @@ describe("the buffer behind pack", () => {
     assert.strictEqual(first.buffer.byteLength, first.length)
   })
 
-  it("survives large tuples, refusals, and a tuple packed in the middle of another", () => {
+  it("pack stays correct after large tuples, errors and re-entrant calls", () => {
     const large = "x".repeat(300_000)
     assert.lengthOf(Tuple.pack([large, large]), 600_004)
     catchTupleError(() => Tuple.pack(["left behind", undefined as never]))
@@ -204,7 +204,7 @@ describe("the buffer behind pack", () => {
     assert.deepStrictEqual(Tuple.unpack(Tuple.pack(["small"])), ["small"])
   })
 
-  it("has room for every element, wherever in the buffer it begins", () => {
+  it("the pack buffer grows to fit every element type at any offset", () => {
     const elements: Tuple.Tuple = [
       null,
       true,
@@ -223,16 +223,16 @@ describe("the buffer behind pack", () => {
     for (const element of elements) {
       const withoutPrefix = hex(Tuple.pack([element]))
       for (let size = 700; size < 1030; size++) {
-        // a refusal drops the buffer, and the next one is new and small
+        // An error discards the buffer, so the next call starts with a new, small one.
         catchTupleError(() => Tuple.pack([undefined as never]))
         const prefix = new Uint8Array(size)
-        if (hex(Tuple.pack([element], prefix)) !== hex(prefix) + withoutPrefix) assert.fail(`${String(element)} behind ${size}`)
+        if (hex(Tuple.pack([element], prefix)) !== hex(prefix) + withoutPrefix) assert.fail(`${String(element)} at offset ${size}`)
       }
     }
   })
 
   it.effect.prop(
-    "puts the prefix in front",
+    "pack prepends the prefix",
     { prefix: Arbitrary.array(byte), tuple },
     ({ prefix, tuple }) =>
       Effect.sync(() => {
@@ -246,7 +246,7 @@ describe("the buffer behind pack", () => {
 })
 
 describe("incomplete versionstamps", () => {
-  it("are packed with the place to fill in, at any depth and behind any prefix", () => {
+  it("packVersionstamped returns the versionstamp position at any depth and after any prefix", () => {
     const prefix = fromHex("0102")
     const template = Tuple.packVersionstamped(["q", [1, Tuple.Versionstamp.incomplete(0x0102)], "x"], prefix)
     assert.strictEqual(
@@ -256,7 +256,7 @@ describe("incomplete versionstamps", () => {
     assert.strictEqual(template.position, 9)
   })
 
-  it.effect.prop("become the complete key when they are filled in", { before: tuple, after: tuple, user: byte }, (
+  it.effect.prop("filling in an incomplete versionstamp produces the complete key", { before: tuple, after: tuple, user: byte }, (
     { before, after, user }
   ) =>
     Effect.sync(() => {
@@ -267,7 +267,7 @@ describe("incomplete versionstamps", () => {
       assert.strictEqual(hex(bytes), hex(Tuple.pack(makeKey(new Tuple.Versionstamp(stampBytes, user)))))
     }), runs(300))
 
-  it("are refused by pack, and by packVersionstamped when there is none or more than one", () => {
+  it("pack rejects incomplete versionstamps, and packVersionstamped requires exactly one", () => {
     const stamp = Tuple.Versionstamp.incomplete()
     const first = catchTupleError(() => Tuple.pack(["a", [stamp]]))
     assert.strictEqual(first.reason, "IncompleteVersionstamp")
@@ -280,7 +280,7 @@ describe("incomplete versionstamps", () => {
     assert.deepStrictEqual(second.path, [1, 1])
   })
 
-  it("come back as incomplete ones", () => {
+  it("an incomplete versionstamp unpacks as incomplete", () => {
     const stamp = Tuple.Versionstamp.incomplete(7)
     assert.isFalse(stamp.isComplete)
     assert.isTrue(new Tuple.Versionstamp(fromHex("ffffffffffffffffff00")).isComplete)
@@ -289,8 +289,8 @@ describe("incomplete versionstamps", () => {
   })
 })
 
-describe("ranges", () => {
-  it("hold all longer tuples, and neither the tuple itself nor its neighbours", () => {
+describe("tuple ranges", () => {
+  it("the range of a tuple contains its extensions, but not the tuple or its neighbours", () => {
     const { begin, end } = Tuple.range(["a", 1], fromHex("07"))
     assert.strictEqual(hex(begin), "07026100150100")
     assert.strictEqual(hex(end), "070261001501ff")
@@ -299,7 +299,7 @@ describe("ranges", () => {
     assert.strictEqual(hex(whole.end), "ff")
   })
 
-  it.effect.prop("hold a tuple exactly if it is a longer one", { pair: tuplePair, more: tuple }, (
+  it.effect.prop("the range of a tuple contains another tuple exactly when that tuple extends it", { pair: tuplePair, more: tuple }, (
     { pair: [a, b], more }
   ) =>
     Effect.sync(() => {
@@ -313,7 +313,7 @@ describe("ranges", () => {
       assert.strictEqual(holds(b), b.length > a.length && Tuple.compare(b.slice(0, a.length), a) === 0)
     }), runs(1000))
 
-  it("end behind a prefix at strinc", () => {
+  it("strinc returns the first key after all keys with a prefix", () => {
     assert.strictEqual(hex(Tuple.strinc(fromHex("01"))), "02")
     assert.strictEqual(hex(Tuple.strinc(fromHex("01ff"))), "02")
     assert.strictEqual(hex(Tuple.strinc(fromHex("01feffff"))), "01ff")
@@ -327,7 +327,7 @@ describe("ranges", () => {
     assert.strictEqual(catchTupleError(() => Tuple.strinc("a" as never)).reason, "InvalidArgument")
   })
 
-  it.effect.prop("end behind a prefix: every key with it, and no other, is before", {
+  it.effect.prop("the keys between a prefix and its strinc are exactly the keys with that prefix", {
     prefix: Arbitrary.array(byte),
     key: Arbitrary.array(byte)
   }, (
@@ -346,7 +346,7 @@ describe("ranges", () => {
 })
 
 describe("element classes", () => {
-  it("refuse what they cannot hold", () => {
+  it("element constructors reject invalid arguments", () => {
     const wrong: ReadonlyArray<() => unknown> = [
       () => new Tuple.Float("1" as never),
       () => new Tuple.Float(1e39),
@@ -368,7 +368,7 @@ describe("element classes", () => {
     for (const run of wrong) assert.strictEqual(catchTupleError(run).reason, "InvalidArgument")
   })
 
-  it("keep their bytes when the original changes", () => {
+  it("Uuid and Versionstamp copy their bytes", () => {
     const bytes = Buffer.alloc(16, 1)
     const id = new Tuple.Uuid(bytes)
     const stamp = new Tuple.Versionstamp(bytes.subarray(0, 10))
@@ -377,7 +377,7 @@ describe("element classes", () => {
     assert.deepStrictEqual(stamp.bytes, new Uint8Array(10).fill(1))
   })
 
-  it("show themselves", () => {
+  it("element classes have readable string representations", () => {
     assert.strictEqual(
       String(Tuple.Uuid.fromString("1100AABB-ccdd-eeff-1100-aabbccddeeff")),
       "1100aabb-ccdd-eeff-1100-aabbccddeeff"
@@ -388,7 +388,7 @@ describe("element classes", () => {
     assert.strictEqual(String(new Tuple.Double(1)), "Double(1)")
   })
 
-  it("are equal by value", () => {
+  it("element classes are compared by value", () => {
     assert.isTrue(Equal.equals(new Tuple.Uuid(uuid.bytes), uuid))
     assert.isTrue(Equal.equals(new Tuple.Versionstamp(stampBytes, 1), new Tuple.Versionstamp(stampBytes, 1)))
     assert.isFalse(Equal.equals(new Tuple.Versionstamp(stampBytes, 1), new Tuple.Versionstamp(stampBytes, 2)))
@@ -396,7 +396,7 @@ describe("element classes", () => {
     assert.isFalse(Equal.equals(new Tuple.Double(1), new Tuple.Float(1)))
   })
 
-  it("round a float to 32 bits", () => {
+  it("Float rounds its value to 32 bits", () => {
     assert.strictEqual(new Tuple.Float(0.1).value, Math.fround(0.1))
     assert.deepStrictEqual(Tuple.Float.fromBits(0x3f800000), new Tuple.Float(1))
     assert.deepStrictEqual(Tuple.Double.fromBits(0x3ff0000000000000n), new Tuple.Double(1))

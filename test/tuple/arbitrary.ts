@@ -1,7 +1,7 @@
 /**
- * Generated tuples. A list of small numbers is read as a recipe for a tuple. That puts the awkward values (limits of
- * sizes, escapes, surrogate pairs, zeros, NaNs) where chance would seldom hit, shrinks as lists shrink, and makes two
- * tuples that share a beginning out of two recipes that share one.
+ * Tuple generators for property tests. A list of bytes is interpreted as a recipe for a tuple. Recipes produce edge
+ * cases (size limits, escapes, surrogate pairs, zeros, NaNs) more often than uniform sampling, and they shrink like any
+ * list. Two recipes with a common prefix produce two tuples with a common prefix.
  */
 import { Arbitrary, Schema } from "effect"
 import * as Tuple from "../../src/Tuple.ts"
@@ -62,7 +62,7 @@ const pick = <A>(cursor: Cursor, values: ReadonlyArray<A>): A => values[next(cur
 const pickSeveral = <A>(cursor: Cursor, values: ReadonlyArray<A>): Array<A> =>
   Array.from({ length: next(cursor) % 5 }, () => pick(cursor, values))
 
-// a power of two, a little more, or a little less, of either sign
+// Returns an integer of either sign whose magnitude is within 2 of a power of two.
 const integer = (cursor: Cursor, maximumBits: number): bigint => {
   const power = 1n << BigInt(Math.min(maximumBits - 1, Math.floor(next(cursor) * maximumBits / 256)))
   const magnitude = power + BigInt(next(cursor) % 5) - 2n
@@ -132,10 +132,10 @@ export const buildTuple = (numbers: ReadonlyArray<number>, withNanBits = true): 
 /** Any tuple without an incomplete versionstamp. */
 export const tuple = Arbitrary.map(recipe, (numbers) => buildTuple(numbers))
 
-/** The same without NaNs that carry bits of their own, which some other encoders cannot express. */
+/** Like `tuple`, but without non-canonical NaNs, which some other encoders cannot represent. */
 export const plainTuple = Arbitrary.map(recipe, (numbers) => buildTuple(numbers, false))
 
-/** Two tuples that begin alike more often than not. */
+/** Two tuples that usually have a common prefix. */
 export const tuplePair = Arbitrary.map(
   Arbitrary.all([recipe, recipe, byte, byte]),
   ([numbers, others, cut, skip]) =>

@@ -1,6 +1,4 @@
-/**
- * What the tests of keys share: bytes as text, what a refusal is, and what an element comes back as.
- */
+/** Helpers for the tuple and subspace tests. */
 import { assert } from "@effect/vitest"
 import * as Tuple from "../../src/Tuple.ts"
 import { byTier } from "../support/tier.ts"
@@ -22,14 +20,14 @@ export const catchTupleError = (run: () => unknown): Tuple.TupleError => {
     assert.instanceOf(error, Tuple.TupleError)
     return error
   }
-  return assert.fail("nothing was refused")
+  return assert.fail("expected a TupleError, but nothing was thrown")
 }
 
 export const loneSurrogate = /\p{Surrogate}/u
 
 const isCanonicalNan = (element: Tuple.Double): boolean => Number.isNaN(element.value) && element.nanBits === undefined
 
-/** What a packed element comes back as. */
+/** Returns the value that an element has after a round trip through `pack` and `unpack`. */
 export const normalize = (element: Tuple.Element): Tuple.Element => {
   if (typeof element === "bigint") {
     const fits = element >= BigInt(Number.MIN_SAFE_INTEGER) && element <= BigInt(Number.MAX_SAFE_INTEGER)

@@ -13,7 +13,7 @@ const nested = (depth: number): Tuple.Tuple => {
   return result
 }
 
-describe("bad tuples", () => {
+describe("invalid tuples", () => {
   const cases: ReadonlyArray<readonly [string, unknown, ReadonlyArray<number>, RegExp]> = [
     ["undefined", ["a", undefined], [1], /\[1\] is undefined/],
     ["a hole", Object.assign([], { length: 2 }), [0], /\[0\] is undefined/],
@@ -23,10 +23,10 @@ describe("bad tuples", () => {
     ["an object without a prototype", [Object.create(null)], [0], /is a plain object/],
     ["a Date", [new Date(0)], [0], /is an instance of Date/],
     ["another typed array", [new Uint16Array(1)], [0], /is an instance of Uint16Array/],
-    ["an element behind a nested one", [["a", ["b"], 1n, undefined]], [0, 3], /\[0, 3\] is undefined/]
+    ["undefined after a nested tuple", [["a", ["b"], 1n, undefined]], [0, 3], /\[0, 3\] is undefined/]
   ]
 
-  it.each(cases)("refuses %s, and tells where it is", (_name, elements, path, message) => {
+  it.each(cases)("pack rejects %s and reports its path", (_name, elements, path, message) => {
     const error = catchTupleError(() => Tuple.pack(elements as Tuple.Tuple))
     assert.strictEqual(error.reason, "UnsupportedElement")
     assert.deepStrictEqual(error.path, path)
@@ -35,11 +35,11 @@ describe("bad tuples", () => {
   })
 
   it.each([
-    ["a high one at the end", "ab\ud800", 2],
-    ["a low one at the start", "\udc00ab", 0],
-    ["two high ones", "\ud83d\ud83d\udca9", 0],
-    ["a high one before a letter", "a\udbffb", 1]
-  ])("refuses a lone surrogate: %s", (_name, text, index) => {
+    ["high surrogate at the end", "ab\ud800", 2],
+    ["low surrogate at the start", "\udc00ab", 0],
+    ["high surrogate before another high surrogate", "\ud83d\ud83d\udca9", 0],
+    ["high surrogate before a letter", "a\udbffb", 1]
+  ])("pack rejects a lone %s", (_name, text, index) => {
     const error = catchTupleError(() => Tuple.pack([1, text]))
     assert.strictEqual(error.reason, "LoneSurrogate")
     assert.deepStrictEqual(error.path, [1])
@@ -48,7 +48,7 @@ describe("bad tuples", () => {
 
   const units = [0x61, 0x00, 0x7f, 0xd7ff, 0xd800, 0xd83d, 0xdbff, 0xdc00, 0xdca9, 0xdfff, 0xe000, 0xffff]
 
-  it.effect.prop("refuses a string exactly if a surrogate is alone in it", { numbers: Arbitrary.array(byte) }, (
+  it.effect.prop("pack rejects a string exactly when it contains a lone surrogate", { numbers: Arbitrary.array(byte) }, (
     { numbers }
   ) =>
     Effect.sync(() => {
@@ -63,7 +63,7 @@ describe("bad tuples", () => {
       }
     }), { arbitrary: { runs: byTier({ quick: 200, full: 2000 }), size: 8 } })
 
-  it("refuses what is no tuple, and a prefix that is no bytes", () => {
+  it("pack rejects a tuple that is not an array and a prefix that is not a Uint8Array", () => {
     for (const wrong of [undefined, null, "a", 1, {}, new Uint8Array(1)]) {
       const error = catchTupleError(() => Tuple.pack(wrong as never))
       assert.strictEqual(error.reason, "InvalidArgument")
@@ -75,7 +75,7 @@ describe("bad tuples", () => {
     )
   })
 
-  it("packs and unpacks 100 tuples inside each other, and no more", () => {
+  it("tuples can be nested at most 100 levels deep", () => {
     const deepest = nested(100)
     assert.deepStrictEqual(Tuple.unpack(Tuple.pack(deepest)), deepest)
     assert.strictEqual(Tuple.compare(deepest, nested(100)), 0)
@@ -87,7 +87,7 @@ describe("bad tuples", () => {
     assert.strictEqual(catchTupleError(() => Tuple.pack(cyclic)).reason, "NestedTooDeep")
   })
 
-  it("refuses what no transaction can hold", () => {
+  it("pack rejects a tuple that exceeds the transaction size limit", () => {
     const megabyte = "x".repeat(1_000_000)
     assert.lengthOf(Tuple.pack(["x".repeat(9_999_998)]), 10_000_000)
     const wrong: ReadonlyArray<() => unknown> = [
@@ -100,7 +100,7 @@ describe("bad tuples", () => {
     for (const run of wrong) assert.strictEqual(catchTupleError(run).reason, "TooLarge")
   })
 
-  it("gives the refusal as a value on request, and other people's exceptions as they are", () => {
+  it("packResult returns a TupleError as a failure and rethrows other exceptions", () => {
     assert.deepStrictEqual(Tuple.packResult(["a"]), Result.succeed(fromHex("026100")))
     const rejected = Tuple.packResult([undefined as never])
     assert.isTrue(Result.isFailure(rejected) && rejected.failure.reason === "UnsupportedElement")
@@ -114,8 +114,8 @@ describe("bad tuples", () => {
   })
 })
 
-describe("bytes from anywhere", () => {
-  // read, and packed again, they are the same bytes; or else they are refused
+describe("untrusted bytes", () => {
+  // Asserts that the bytes are either rejected or unpack to a tuple that packs to the same bytes.
   const checkRoundTripOrRejection = (bytes: Uint8Array): "read" | "rejected" => {
     const result = Tuple.unpackResult(bytes)
     if (Result.isFailure(result)) {
@@ -162,7 +162,7 @@ describe("bytes from anywhere", () => {
   ]
 
   it.effect.prop(
-    "are read exactly or refused: any bytes",
+    "random bytes either round-trip exactly or are rejected",
     { numbers: Arbitrary.array(byte) },
     ({ numbers }) =>
       Effect.sync(() => {
@@ -172,7 +172,7 @@ describe("bytes from anywhere", () => {
   )
 
   it.effect.prop(
-    "are read exactly or refused: bytes of the encoding",
+    "random sequences of type codes either round-trip exactly or are rejected",
     { numbers: recipe },
     ({ numbers }) =>
       Effect.sync(() => {
@@ -182,7 +182,7 @@ describe("bytes from anywhere", () => {
   )
 
   it.effect.prop(
-    "are read exactly or refused: packed tuples with a change",
+    "mutated packed tuples either round-trip exactly or are rejected",
     { numbers: recipe, at: Schema.Int.check(Schema.isBetween({ minimum: 0, maximum: 1000 })), value: byte, kind: byte },
     ({ numbers, at, value, kind }) =>
       Effect.sync(() => {
@@ -200,8 +200,8 @@ describe("bytes from anywhere", () => {
     runs(3000)
   )
 
-  it("are refused where an element is cut off", () => {
-    // without a null in text or bytes: cut in the middle of its escape, they look finished
+  it("unpack rejects bytes that end in the middle of an element", () => {
+    // The string and the bytes contain no NUL: truncated inside its escape sequence, an element looks complete.
     const bytes = Tuple.pack([
       "text",
       fromHex("0201"),
@@ -224,58 +224,58 @@ describe("bytes from anywhere", () => {
   })
 
   it.each([
-    ["bytes without an end", "01 deadc0de", 0],
-    ["bytes that end in an escape", "01 dead00ff", 0],
-    ["a string without an end", "02 68656c6c6f", 0],
-    ["a continuation byte alone", "02 75 80 00", 0],
-    ["a letter of two bytes without the second", "02 75 c3 00", 0],
-    ["an overlong null", "02 c080 00", 0],
-    ["an overlong letter of three bytes", "02 e08080 00", 0],
-    ["an overlong letter of four bytes", "02 f08fbfbf 00", 0],
-    ["a code point beyond the last", "02 f4908080 00", 0],
-    ["a lead byte of five", "02 f888808080 00", 0],
-    ["a lead byte that no letter has", "02 f9908080 00", 0],
-    ["half of a surrogate pair", "02 eda0bd 00", 0],
-    ["a surrogate pair as two letters", "02 eda0bdedb4a5 00", 0],
-    ["a nested tuple without an end", "14 05 0268656c6c6f00", 1],
+    ["an unterminated byte string", "01 deadc0de", 0],
+    ["a byte string that ends in an escape sequence", "01 dead00ff", 0],
+    ["an unterminated string", "02 68656c6c6f", 0],
+    ["a lone continuation byte", "02 75 80 00", 0],
+    ["a truncated two-byte character", "02 75 c3 00", 0],
+    ["an overlong NUL", "02 c080 00", 0],
+    ["an overlong three-byte character", "02 e08080 00", 0],
+    ["an overlong four-byte character", "02 f08fbfbf 00", 0],
+    ["a code point above U+10FFFF", "02 f4908080 00", 0],
+    ["a five-byte UTF-8 sequence", "02 f888808080 00", 0],
+    ["an invalid lead byte", "02 f9908080 00", 0],
+    ["a lone surrogate", "02 eda0bd 00", 0],
+    ["a surrogate pair encoded as two characters", "02 eda0bdedb4a5 00", 0],
+    ["an unterminated nested tuple", "14 05 0268656c6c6f00", 1],
     ["a nested tuple that ends in a null", "05 0268656c6c6f00 00ff", 0],
-    ["an integer that is cut off", "16 01", 0],
-    ["a negative integer that is cut off", "12 01", 0],
-    ["a large integer that is cut off", "1d 09 0102030405060708", 0],
+    ["a truncated integer", "16 01", 0],
+    ["a truncated negative integer", "12 01", 0],
+    ["a truncated large integer", "1d 09 0102030405060708", 0],
     ["a large integer without its length", "1d", 0],
-    ["an integer with a zero in front", "16 0001", 0],
-    ["a negative integer with a zero in front", "12 fffe", 0],
-    ["zero with a byte", "15 00", 0],
+    ["an integer with a leading zero", "16 0001", 0],
+    ["a negative integer with a leading zero", "12 fffe", 0],
+    ["zero encoded with a payload byte", "15 00", 0],
     ["a large integer that fits into 8 bytes", "1d 08 ffffffffffffffff", 0],
     ["a large negative integer that fits into 8 bytes", "0b f7 0000000000000000", 0],
-    ["a large integer with a zero in front", "1d 0a 00010000000000000000", 0],
-    ["a large negative integer with a zero in front", "0b f5 fffeffffffffffffffff", 0],
-    ["a large integer without bytes", "1d 00", 0],
-    ["a float that is cut off", "20 010203", 0],
-    ["a double that is cut off", "21 01020304050607", 0],
-    ["a UUID that is cut off", "30 0102030405060708090a0b0c0d0e0f", 0],
-    ["a versionstamp that is cut off", "33 0102030405060708090a0b", 0],
+    ["a large integer with a leading zero", "1d 0a 00010000000000000000", 0],
+    ["a large negative integer with a leading zero", "0b f5 fffeffffffffffffffff", 0],
+    ["a large integer of length zero", "1d 00", 0],
+    ["a truncated float", "20 010203", 0],
+    ["a truncated double", "21 01020304050607", 0],
+    ["a truncated UUID", "30 0102030405060708090a0b0c0d0e0f", 0],
+    ["a truncated versionstamp", "33 0102030405060708090a0b", 0],
     ["two incomplete versionstamps", "33 ffffffffffffffffffff0000 33 ffffffffffffffffffff0001", 13],
-    ["the nesting of the first days", "03 04", 0],
-    ["a reserved code", "22 00000000000000000000", 0],
-    ["the true of the first days", "25", 0],
-    ["an unknown code", "14 ff", 1]
-  ])("are refused: %s", (_name, bytes, offset) => {
+    ["the deprecated type codes for nested tuples", "03 04", 0],
+    ["a reserved type code", "22 00000000000000000000", 0],
+    ["the deprecated type code for true", "25", 0],
+    ["an unknown type code", "14 ff", 1]
+  ])("unpack rejects %s", (_name, bytes, offset) => {
     const error = catchTupleError(() => Tuple.unpack(fromHex(bytes)))
     assert.strictEqual(error.reason, "MalformedBytes")
     assert.strictEqual(error.offset, offset)
   })
 
-  it("cannot choose the depth of the stack", () => {
+  it("deeply nested input cannot overflow the stack of unpack", () => {
     const error = catchTupleError(() => Tuple.unpack(new Uint8Array(1_000_000).fill(0x05)))
     assert.strictEqual(error.reason, "NestedTooDeep")
     assert.strictEqual(error.offset, 100)
   })
 
-  it("are not read beyond their end, nor before the offset", () => {
+  it("unpack reads nothing before the offset or past the end of its input", () => {
     const whole = concat(fromHex("ff"), Tuple.pack(["a", 1]), fromHex("ff"))
     assert.deepStrictEqual(Tuple.unpack(whole.subarray(1, whole.length - 1)), ["a", 1])
-    // an escape byte just behind the end is no part of the string
+    // An escape byte directly after the end of the input is not part of the string.
     assert.deepStrictEqual(Tuple.unpack(fromHex("026100ff").subarray(0, 3)), ["a"])
     assert.deepStrictEqual(Tuple.unpack(fromHex("016100ff").subarray(0, 3)), [fromHex("61")])
     assert.deepStrictEqual(Tuple.unpack(fromHex("0500ff").subarray(0, 2)), [[]])
@@ -287,7 +287,7 @@ describe("bytes from anywhere", () => {
     assert.strictEqual(catchTupleError(() => Tuple.unpack("a" as never)).reason, "InvalidArgument")
   })
 
-  it("are not shared with the elements", () => {
+  it("unpacked elements do not share memory with the input", () => {
     const bytes = Buffer.from(Tuple.pack([fromHex("6162"), uuid, new Tuple.Versionstamp(stampBytes)]))
     const elements = Tuple.unpack(bytes)
     bytes.fill(0)

@@ -1,6 +1,4 @@
-/**
- * Tuples with their bytes, as the encoding's specification and the tests of FoundationDB's bindings give them.
- */
+/** Test vectors from the tuple specification and from the tests of FoundationDB's bindings. */
 import * as Tuple from "../../src/Tuple.ts"
 import { fromHex } from "./support.ts"
 
@@ -12,16 +10,16 @@ export const vectors: ReadonlyArray<readonly [string, Tuple.Tuple, string]> = [
   ["null", [null], "00"],
   ["false", [false], "26"],
   ["true", [true], "27"],
-  ["bytes with a null", [fromHex("666f6f00626172")], "01 666f6f00ff626172 00"],
-  ["no bytes", [new Uint8Array(0)], "01 00"],
-  ["bytes of nulls", [fromHex("00000004")], "01 00ff00ff00ff04 00"],
-  ["bytes of 0xff", [fromHex("ff00ff")], "01 ff00ffff 00"],
-  ["a string with a null", ["F\u00d4O\u0000bar"], "02 46c3944f00ff626172 00"],
+  ["a byte string with a NUL", [fromHex("666f6f00626172")], "01 666f6f00ff626172 00"],
+  ["the empty byte string", [new Uint8Array(0)], "01 00"],
+  ["a byte string with consecutive NULs", [fromHex("00000004")], "01 00ff00ff00ff04 00"],
+  ["a byte string with 0xff", [fromHex("ff00ff")], "01 ff00ffff 00"],
+  ["a string with a NUL", ["F\u00d4O\u0000bar"], "02 46c3944f00ff626172 00"],
   ["the empty string", [""], "02 00"],
-  ["three bytes a letter", ["\u4e2d\u6587"], "02 e4b8ade69687 00"],
-  ["two bytes a letter", ["\u03bc\u03ac\u03b8\u03b7\u03bc\u03b1"], "02 cebcceacceb8ceb7cebcceb1 00"],
-  ["four bytes a letter", ["\u{1f525}"], "02 f09f94a5 00"],
-  ["the last code point", ["\u{10ffff}"], "02 f48fbfbf 00"],
+  ["a string of three-byte characters", ["\u4e2d\u6587"], "02 e4b8ade69687 00"],
+  ["a string of two-byte characters", ["\u03bc\u03ac\u03b8\u03b7\u03bc\u03b1"], "02 cebcceacceb8ceb7cebcceb1 00"],
+  ["a four-byte character", ["\u{1f525}"], "02 f09f94a5 00"],
+  ["the highest code point", ["\u{10ffff}"], "02 f48fbfbf 00"],
   ["0", [0], "14"],
   ["0n", [0n], "14"],
   ["1", [1], "15 01"],
@@ -61,8 +59,8 @@ export const vectors: ReadonlyArray<readonly [string, Tuple.Tuple, string]> = [
   ["the largest NaN", [Tuple.Double.fromBits(0x7fffffffffffffffn)], "21 ffffffffffffffff"],
   ["the smallest NaN", [Tuple.Double.fromBits(0xffffffffffffffffn)], "21 0000000000000000"],
   ["nested", [[fromHex("666f6f00626172"), null, []]], "05 01666f6f00ff62617200 00ff 0500 00"],
-  ["null and a string, nested", [[null, "hell\0"]], "05 00ff 0268656c6c00ff00 00"],
-  ["null, nested", [[null], "hello"], "05 00ff 00 0268656c6c6f00"],
+  ["a nested tuple of null and a string", [[null, "hell\0"]], "05 00ff 0268656c6c00ff00 00"],
+  ["a nested null", [[null], "hello"], "05 00ff 00 0268656c6c6f00"],
   ["a UUID", [uuid, "foobarbaz", 1234, null], "30 1100aabbccddeeff1100aabbccddeeff 02666f6f62617262617a00 1604d2 00"],
   ["a versionstamp", [new Tuple.Versionstamp(stampBytes)], "33 aabbccddeeff00010203 0000"],
   [
