@@ -117,15 +117,15 @@ class ClaimScan {
   readonly runtime: JobTypeRuntime
   readonly isBusy: boolean
   /** The pending keys that this transaction has reserved. */
-  readonly reserved: Array<string>
+  readonly reservedKeys: Array<string>
   /** Number of candidates still to bypass at the start of the scan. */
   startOffset: number
 
-  constructor(jobScope: JobScope, runtime: JobTypeRuntime, isBusy: boolean, reserved: Array<string>, startOffset: number) {
+  constructor(jobScope: JobScope, runtime: JobTypeRuntime, isBusy: boolean, reservedKeys: Array<string>, startOffset: number) {
     this.jobScope = jobScope
     this.runtime = runtime
     this.isBusy = isBusy
-    this.reserved = reserved
+    this.reservedKeys = reservedKeys
     this.startOffset = startOffset
   }
 
@@ -257,17 +257,17 @@ const scanQueue = Effect.fnUntraced(function*(scan: ClaimScan, limit: number, cu
 const reserveAndClaim = (scan: ClaimScan, key: Uint8Array, id: Tuple.Element): Effect.Effect<void> => {
   const mapKey = Bytes.toLatin1(key)
   scan.runtime.reservations.add(mapKey)
-  scan.reserved.push(mapKey)
+  scan.reservedKeys.push(mapKey)
   return tryClaim(scan, key, id)
 }
 
-/** Claims jobs within a transaction. The caller that runs the transaction must clear the keys added to `reserved`. */
+/** Claims jobs within a transaction. The caller that runs the transaction must clear the keys added to `reservedKeys`. */
 export const claimJobs = Effect.fnUntraced(function*(
   runtime: JobTypeRuntime,
   model: JobTypeModel,
   tx: Attempt,
   request: ClaimRequest,
-  reserved: Array<string>
+  reservedKeys: Array<string>
 ): Effect.fn.Return<ClaimResult> {
   const jobScope: JobScope = { model, tx, keys: runtime.keys }
   const observe = runtime.pendingWatch.beginRead()
@@ -296,7 +296,7 @@ export const claimJobs = Effect.fnUntraced(function*(
   const rate = rateLimit === undefined ? UNLIMITED : yield* Rates.readAllowance(jobScope, rateLimit)
   if (rate.jobs === 0) return { ...empty, nextDueAt: rate.nextAt }
   const startOffset = runtime.claimSpread === 0 ? 0 : yield* Random.nextIntBetween(0, runtime.claimSpread)
-  const scan = new ClaimScan(jobScope, runtime, request.isBusy === true, reserved, startOffset)
+  const scan = new ClaimScan(jobScope, runtime, request.isBusy === true, reservedKeys, startOffset)
   if (request.suspect !== undefined) {
     const { id, pendingKey } = request.suspect
     if (!runtime.reservations.has(Bytes.toLatin1(pendingKey))) yield* reserveAndClaim(scan, pendingKey, id)
@@ -323,25 +323,25 @@ const recordClaims = Effect.fnUntraced(function*({ jobs, jobScope, rateLogWrites
 })
 
 /** Clears reservations. If the jobs were not claimed, wakes the waiting fibers, which may have skipped them. */
-export const clearReservations = (runtime: JobTypeRuntime, reserved: Array<string>, wereClaimed: boolean): void => {
-  if (reserved.length === 0) return
-  for (const mapKey of reserved) runtime.reservations.delete(mapKey)
-  reserved.length = 0
+export const clearReservations = (runtime: JobTypeRuntime, reservedKeys: Array<string>, wereClaimed: boolean): void => {
+  if (reservedKeys.length === 0) return
+  for (const mapKey of reservedKeys) runtime.reservations.delete(mapKey)
+  reservedKeys.length = 0
   if (!wereClaimed) runtime.pendingWatch.wakeAll()
 }
 
 /** Runs a transaction whose `body` claims jobs. Clears its reservations and adjusts the claim spread. */
 export const transactClaim = <A>(
   runtime: JobTypeRuntime,
-  body: (tx: Attempt, reserved: Array<string>) => Effect.Effect<A>,
+  body: (tx: Attempt, reservedKeys: Array<string>) => Effect.Effect<A>,
   onPreCommitted: (value: A) => void
 ): Effect.Effect<A, BackendError> =>
   Effect.suspend(() => {
-    const reserved: Array<string> = []
+    const reservedKeys: Array<string> = []
     let wasRetried = false
     const run = Effect.flatMap(CurrentAttempt, (tx) => {
-      clearReservations(runtime, reserved, true)
-      return body(tx, reserved)
+      clearReservations(runtime, reservedKeys, true)
+      return body(tx, reservedKeys)
     })
     return Effect.onExit(
       transact(runtime.tenant, run, {
@@ -354,7 +354,7 @@ export const transactClaim = <A>(
       }),
       (exit) =>
         Effect.sync(() => {
-          clearReservations(runtime, reserved, exit._tag === "Success")
+          clearReservations(runtime, reservedKeys, exit._tag === "Success")
           if (exit._tag === "Success" && !wasRetried) runtime.recordUncontendedClaim()
         })
     )
@@ -377,7 +377,7 @@ const claimOne = (
     return Effect.onInterrupt(
       transactClaim(
         runtime,
-        (tx, reserved) => claimJobs(runtime, model, tx, { limit: 1, maxScheduledTime }, reserved),
+        (tx, reservedKeys) => claimJobs(runtime, model, tx, { limit: 1, maxScheduledTime }, reservedKeys),
         (value) => {
           jobs = value.jobs
         }

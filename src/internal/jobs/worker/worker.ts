@@ -98,7 +98,7 @@ export class Worker<E> implements IsolationMember {
   #prefetched: Array<LeasedJob> = []
   #completions: Array<Completion> = []
   #activeHandlers = 0
-  #isStarting = false
+  #isStartingHandlers = false
   readonly #prefetch: PrefetchController
   readonly #gauges: QueueGauges
   #isDraining = false
@@ -192,17 +192,17 @@ export class Worker<E> implements IsolationMember {
     return Effect.suspend(() => {
       this.#wakeup.closeUnsafe()
       for (const leased of this.#prefetch.removeOverdue(this.#prefetched, this.#now)) this.#abandon(leased)
-      const batch = this.#nextBatch()
+      const batch = this.#takeCompletions()
       if (batch.length === 0) this.#completionBatchSize.reset()
       const { untilMillis, request } = this.#nextClaimRequest(batch.length)
       if (batch.length === 0 && request === undefined) return Effect.succeed(this.#awaitWork(Effect.never, untilMillis))
       let txStartMillis = 0
-      const body = (tx: Attempt, reserved: Array<string>) =>
+      const body = (tx: Attempt, reservedKeys: Array<string>) =>
         Effect.flatMap(monotonicTimeMillis, (now) => {
           txStartMillis = now
           return Effect.andThen(
             completeJobs({ model: this.#model, tx, keys: this.#runtime.keys }, batch),
-            request === undefined ? Effect.undefined : claimJobs(this.#runtime, this.#model, tx, request, reserved)
+            request === undefined ? Effect.undefined : claimJobs(this.#runtime, this.#model, tx, request, reservedKeys)
           )
         })
       return Effect.matchCauseEffect(transactClaim(this.#runtime, body, () => {}), {
@@ -251,7 +251,7 @@ export class Worker<E> implements IsolationMember {
   }
 
   /** Dequeues the completions for one transaction. */
-  #nextBatch(): Array<Completion> {
+  #takeCompletions(): Array<Completion> {
     let bytes = 0
     let count = 0
     for (const completion of this.#completions) {
@@ -341,8 +341,8 @@ export class Worker<E> implements IsolationMember {
    * Starts handlers while there is free capacity. If a handler ends synchronously, the same loop starts the next one.
    */
   #startHandlers(): void {
-    if (this.#isStarting) return
-    this.#isStarting = true
+    if (this.#isStartingHandlers) return
+    this.#isStartingHandlers = true
     while (this.#activeHandlers < this.#capacity.jobs() && this.#prefetched.length > 0) {
       const leased = this.#prefetched.shift()!
       if (leased.isDone) continue
@@ -366,7 +366,7 @@ export class Worker<E> implements IsolationMember {
         this.#startHandlers()
       })
     }
-    this.#isStarting = false
+    this.#isStartingHandlers = false
   }
 
   #makeSignals(leased: LeasedJob): HandlerSignals {

@@ -71,10 +71,10 @@ type DirectFailure = BackendError | ServerKilled | ServerStopped | HandlerCrashe
 
 const ENQUEUE_AFTER_ATTEMPT: MessageProgress = { _tag: "Enqueue", attempts: 0, wasAttempted: true }
 
-const transactionBody = (server: ServerInstance, direct: DirectMessage, isInline: boolean, logHolder: AttemptLogs) =>
+const transactionBody = (server: ServerInstance, direct: DirectMessage, isInline: boolean, attemptLogs: AttemptLogs) =>
   withAttempt((tx, context) => {
     const runner = new PureRunner(server, tx, context)
-    logHolder.logs = runner.logs
+    attemptLogs.logs = runner.logs
     return handleDirect(tx, runner, server, direct, isInline)
   })
 
@@ -254,9 +254,9 @@ const rejectAfterStop = (server: ServerInstance): Effect.Effect<MessageProgress,
     : Effect.flatMap(Deferred.await(server.ended), (end) => Effect.fail(toStopError(server, end)))
 
 /** Converts a backend error that the message caused into a crash of that message. */
-const toCrashIfMessageError = (direct: DirectMessage, logHolder: AttemptLogs) => (error: BackendError | HandlerCrash | UnreadableState | ServerKilled | Locked) =>
+const toCrashIfMessageError = (direct: DirectMessage, attemptLogs: AttemptLogs) => (error: BackendError | HandlerCrash | UnreadableState | ServerKilled | Locked) =>
   error._tag === "BackendError" && isCausedByMessage(error)
-    ? new HandlerCrash([direct.message.tag], Cause.die(error), logHolder.logs, undefined)
+    ? new HandlerCrash([direct.message.tag], Cause.die(error), attemptLogs.logs, undefined)
     : error
 
 /**
@@ -266,14 +266,14 @@ const toCrashIfMessageError = (direct: DirectMessage, logHolder: AttemptLogs) =>
 const catchAsCrash = <A>(
   run: Effect.Effect<A, BackendError | HandlerCrash | UnreadableState | ServerKilled | Locked>,
   direct: DirectMessage,
-  logHolder: AttemptLogs
+  attemptLogs: AttemptLogs
 ) =>
   Effect.catchDefect(
-    Effect.mapError(run, toCrashIfMessageError(direct, logHolder)),
+    Effect.mapError(run, toCrashIfMessageError(direct, attemptLogs)),
     (defect) =>
       isInstanceOf(defect, ImpureTransaction)
         ? Effect.die(defect)
-        : Effect.fail(new HandlerCrash([direct.message.tag], Cause.die(defect), logHolder.logs, undefined))
+        : Effect.fail(new HandlerCrash([direct.message.tag], Cause.die(defect), attemptLogs.logs, undefined))
   )
 
 /**
@@ -302,15 +302,15 @@ export const runInline = (
       holdsPermit = false
       leaveWaitQueue(server, waiter)
     }
-    const logHolder: AttemptLogs = { logs: LogBuffer.none }
-    const run = transact(server.tenant, transactionBody(server, direct, true, logHolder), {
+    const attemptLogs: AttemptLogs = { logs: LogBuffer.none }
+    const run = transact(server.tenant, transactionBody(server, direct, true, attemptLogs), {
       maxAttempts: 1,
       // A stop takes effect only when the commit is durable. Keep the permit until then, so that the next call sees it.
       onPreCommitted: (result) => result !== undefined && "handled" in result && result.handled.stopped ? undefined : release()
     })
     const attempt = Effect.catchCause(run, (cause) =>
       Effect.catch(
-        catchAsCrash(Effect.failCause(cause), direct, logHolder),
+        catchAsCrash(Effect.failCause(cause), direct, attemptLogs),
         (error): Effect.Effect<MessageProgress | HandlerCrash, DirectFailure> => {
           if (error._tag === "Crash") return Effect.succeed(error)
           if (error._tag !== "BackendError" || !error.isRetryable) {
@@ -379,11 +379,11 @@ export const runPriority = (
   direct: DirectMessage,
   progress: (progress: MessageProgress) => void
 ): Effect.Effect<void, DirectFailure> => {
-  const logHolder: AttemptLogs = { logs: LogBuffer.none }
-  const run = transact(server.tenant, transactionBody(server, direct, false, logHolder), { onRetry: (error) => recordRetry(server, error) })
+  const attemptLogs: AttemptLogs = { logs: LogBuffer.none }
+  const run = transact(server.tenant, transactionBody(server, direct, false, attemptLogs), { onRetry: (error) => recordRetry(server, error) })
   return Effect.flatMap(
     Effect.catch(
-      catchAsCrash(run, direct, logHolder),
+      catchAsCrash(run, direct, attemptLogs),
       (error): Effect.Effect<never, DirectFailure> =>
         error._tag === "Crash" ? handlePriorityCrash(server, direct, error) : failServerError(server, error)
     ),

@@ -102,7 +102,7 @@ export interface LockedRun {
   readonly state: unknown
   readonly version: string
   readonly isLast: boolean
-  readonly logHolder: AttemptLogs
+  readonly attemptLogs: AttemptLogs
 }
 
 /**
@@ -141,7 +141,7 @@ export const finishLockedRun = (
       }
       if (error._tag === "Unreadable") return Effect.fail(error)
       if (error._tag !== "StateError" && !exceedsStoreLimits(error)) return Effect.fail(error)
-      run.logHolder.logs.flush()
+      run.attemptLogs.logs.flush()
       return releaseAfterCrash(Cause.die(error))
     }),
     (defect) => releaseAfterCrash(Cause.die(defect))
@@ -225,7 +225,7 @@ const releaseBody = Effect.fnUntraced(function*(
     return { _tag: "Rerun", state: loaded.state, version: loaded.header.version }
   }
   const { tag } = acquired.input.message
-  const { durable, ordinary } = yield* prepareActions(server, handled, { tag, logs: run.logHolder.logs, index: undefined })
+  const { durable, ordinary } = yield* prepareActions(server, handled, { tag, logs: run.attemptLogs.logs, index: undefined })
   const recordResult = updateIdempotencyRecord(server, tx, acquired.input, handled, encodeResultReply(acquired.input.message, handled))
   let committedState = handled.state
   let result: LockedSectionResult
@@ -332,7 +332,7 @@ const applyOutcome = Effect.fnUntraced(function*(
   }
   const outcome = run.exit.value
   const runner = new PureRunner(server, tx, yield* Effect.context<never>())
-  const logs = run.logHolder.logs = runner.logs
+  const logs = run.attemptLogs.logs = runner.logs
   const problem = validateLockedOutcome(server, input.message, outcome)
   if (problem !== undefined) {
     return yield* Effect.fail(new HandlerCrash([input.message.tag], Cause.die(new TypeError(problem)), logs, undefined))

@@ -35,7 +35,7 @@ import { awaitWatch, watchKey } from "../../transaction/watch.ts"
 import type { LockedOutcome } from "../definition/model.ts"
 import { runActions } from "../dispatch/actions.ts"
 import { findQueueFull } from "../dispatch/backpressure.ts"
-import { guardState } from "../dispatch/freezeState.ts"
+import { detectStateMutation } from "../dispatch/freezeState.ts"
 import { stopKilled, type ServerInstance, stopUnreadable, type UnreadableState } from "../dispatch/instance.ts"
 import { makeHandlerContext, type IncomingMessage } from "../dispatch/invoke.ts"
 import { record } from "../dispatch/metrics.ts"
@@ -85,7 +85,7 @@ const runSection = Effect.fnUntraced(function*(server: ServerInstance, acquired:
       state,
       version,
       isLast: reruns >= MAX_RERUNS,
-      logHolder: { logs: LogBuffer.none }
+      attemptLogs: { logs: LogBuffer.none }
     })
     if (release._tag === "Rerun") {
       state = release.state
@@ -131,7 +131,7 @@ const runHandler = (
     const result = handler(input.payload, state, { ...makeHandlerContext(server, input), kind: lock.kind })
     return (Effect.isEffect(result) ? result : Effect.succeed(result)) as Effect.Effect<LockedOutcome, unknown>
   })
-  const run = guardState(server, `the locked handler of "${input.message.tag}"`, state, handling)
+  const run = detectStateMutation(server, `the locked handler of "${input.message.tag}"`, state, handling)
   const bounds = { blocksQueue: true, abandonWhen: awaitLockLoss(server, lock) }
   return Effect.map(runSideEffect(server, run, bounds), ({ cancelReason, exit }) => {
     const hasOwnExit = exit !== undefined && !(Exit.isFailure(exit) && Cause.hasInterruptsOnly(exit.cause))

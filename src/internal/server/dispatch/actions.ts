@@ -13,7 +13,7 @@ import { ActionTimeout } from "../definition/errors.ts"
 import type { ActionRequest } from "../definition/model.ts"
 import { isHalt } from "../definition/outcome.ts"
 import { serverIdentity } from "../storage/layout.ts"
-import { guardState } from "./freezeState.ts"
+import { detectStateMutation } from "./freezeState.ts"
 import type { ServerInstance } from "./instance.ts"
 import { type SideEffectResult, runSideEffect } from "./sideEffectRunner.ts"
 
@@ -87,7 +87,7 @@ const runMessageActions = Effect.fnUntraced(function*(server: ServerInstance, { 
     const exit = yield* runAfterCommit(
       server,
       `the action "${request.tag}"`,
-      guardState(
+      detectStateMutation(
         server,
         `the action "${request.tag}"`,
         state,

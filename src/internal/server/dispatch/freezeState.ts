@@ -18,7 +18,7 @@ import type { ServerInstance } from "./instance.ts"
  * Runs a handler that receives `state`. In strict mode, dies with `StateChanged` if this handler or an earlier one
  * mutated the state in place.
  */
-export const guardState = <A, E, R>(
+export const detectStateMutation = <A, E, R>(
   server: ServerInstance,
   handler: string,
   state: unknown,

@@ -44,7 +44,7 @@ import type {
 import { isTerminate } from "../definition/outcome.ts"
 import { serverIdentity } from "../storage/layout.ts"
 import { findQueueFull, isBackpressure } from "./backpressure.ts"
-import { guardState } from "./freezeState.ts"
+import { detectStateMutation } from "./freezeState.ts"
 import type { ServerInstance } from "./instance.ts"
 import { record } from "./metrics.ts"
 import type { LogBuffer, PureRunner } from "./purity.ts"
@@ -237,7 +237,7 @@ export const runHandler = (
 ): Effect.Effect<HandlerResult, HandlerCrash> => {
   const { message } = input
   const { logs } = runner
-  const pure = runner.isStrict ? guardState(server, `the handler of "${message.tag}"`, state, handlerEffect) : handlerEffect
+  const pure = runner.isStrict ? detectStateMutation(server, `the handler of "${message.tag}"`, state, handlerEffect) : handlerEffect
   const rollback = runner.savepoint()
   const discardLogs = logs.savepoint()
   let span: Tracer.AnySpan | undefined
