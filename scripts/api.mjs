@@ -20,7 +20,10 @@ const listExports = (module) =>
     .map((symbol) => ({ name: symbol.name, symbol: resolveAlias(symbol) }))
     .sort((a, b) => compare(a.name, b.name))
 
-/** Returns the statements in dist that declare a symbol. Members, type parameters and dependencies have none. */
+/**
+ * Returns the top-level statements in dist that declare a symbol. The result is empty for a member, a type parameter or
+ * a symbol of another package.
+ */
 const findStatements = (symbol) =>
   (symbol.declarations ?? [])
     .map((node) => ts.isVariableDeclaration(node) ? node.parent.parent : node)

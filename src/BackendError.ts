@@ -409,6 +409,7 @@ export class BackendError extends Schema.TaggedError<BackendError>("effect-dgen/
  * import { Effect, Layer } from "effect"
  * import { BackendError, SqliteBackend, Tenant, Transaction } from "effect-dgen"
  *
+ * // SqliteBackend rejects ":memory:" with the reason InvalidArgument.
  * const program = Tenant.transact(Transaction.get(["k"])).pipe(
  *   Effect.provide(Tenant.layer(["docs"]).pipe(Layer.provide(SqliteBackend.layer({ filename: ":memory:" })))),
  *   Effect.catchReason("BackendError", "InvalidArgument", (reason) => Effect.succeed(reason._tag))

@@ -7,9 +7,9 @@
  * Access is denied by default: a message is exposed only if its tag is in `messages`, and only to requests that pass
  * `authorization`. Internal errors of the server or the store are logged, and the client receives only a log id.
  *
- * If clients must not reach every server, check the address in `authorization`, or derive the tuid from the
- * authenticated caller in `toTuid`. Provide `idempotencyKey` for messages that must not take effect twice, because
- * clients retry requests whose responses were lost.
+ * To restrict a client to certain servers, check the address in `authorization`, or derive the server's id (its tuid)
+ * from the authenticated caller in `toTuid`. Provide `idempotencyKey` for messages that must not take effect twice,
+ * because clients retry requests whose responses were lost.
  *
  * @stability unstable
  * @since 0.1.0
@@ -268,8 +268,8 @@ export const idempotencyKeyFromHeader = <R>(callerId: Effect.Effect<string, neve
 const isString = (header: unknown): boolean => typeof header === "string"
 
 /**
- * The middleware of each endpoint, which runs after `authorization`. It limits the size and duration of the request
- * body, and converts schema failures to typed errors. `DgenProxyServer.layerHttpApi` provides it.
+ * The middleware of each endpoint, which runs after `authorization`. It enforces `maxBodyBytes` and `bodyTimeout`, and
+ * converts schema failures to typed errors. `DgenProxyServer.layerHttpApi` provides it.
  *
  * @since 0.1.0
  * @category models

@@ -90,9 +90,9 @@ export * as Dashboard from "./Dashboard.ts"
  * Access is denied by default: a message is exposed only if its tag is in `messages`, and only to requests that pass
  * `authorization`. Internal errors of the server or the store are logged, and the client receives only a log id.
  *
- * If clients must not reach every server, check the address in `authorization`, or derive the tuid from the
- * authenticated caller in `toTuid`. Provide `idempotencyKey` for messages that must not take effect twice, because
- * clients retry requests whose responses were lost.
+ * To restrict a client to certain servers, check the address in `authorization`, or derive the server's id (its tuid)
+ * from the authenticated caller in `toTuid`. Provide `idempotencyKey` for messages that must not take effect twice,
+ * because clients retry requests whose responses were lost.
  *
  * @stability unstable
  * @since 0.1.0

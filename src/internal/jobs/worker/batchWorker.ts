@@ -1,10 +1,10 @@
 /**
- * Batch handlers, built on the single-job worker. The run of each job joins a batch, waits for it and ends with that
- * job's result. Leases, attempts, retries, dead jobs and shutdown therefore still work per job.
+ * Batch handlers, built on the single-job worker. The worker's per-job handler adds the job to a batch, waits for the
+ * batch and returns that job's result. Leases, attempts, retries, dead jobs and shutdown therefore still work per job.
  *
- * Owner: one batcher per layer. A batch runs in its own fiber until it ends or all its jobs have left it. The same
- * holds when the layer's scope closes, but the worker does not wait indefinitely for a handler that ignores
- * interruption.
+ * Owner: one batcher per layer. A batch runs in its own fiber until it ends or all its jobs have left it. Closing
+ * the layer's scope interrupts a batch only by interrupting its jobs. The worker does not wait indefinitely for a
+ * handler that ignores interruption.
  *
  * 1. A batch starts when it has `maxJobs` jobs, when `maxWait` has passed since its first job joined, or when the
  *    worker shuts down. At most `maxBatches` batches run concurrently. The worker claims jobs only for batches that can

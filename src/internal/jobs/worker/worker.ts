@@ -5,22 +5,22 @@
  * uninterruptible handler cannot block the layer's shutdown.
  *
  * 1. A job's lease is renewed from its claim until its completion commits. At most `concurrency` handlers run.
- *    Additional claimed jobs wait in claim order, and exist only if handlers are faster than a commit (`prefetch.ts`).
- *    They are released if they wait too long or the type is paused.
+ *    If handlers are faster than a commit, the worker prefetches more jobs (`prefetch.ts`). Prefetched jobs wait in
+ *    claim order, and are released if they wait too long or the job type is paused.
  * 2. A single loop completes and claims jobs. Each iteration is one transaction that writes the results since the
  *    previous iteration and claims jobs for the free capacity. Iterations are uninterruptible, so the worker never
  *    loses track of a claimed job.
- * 3. An iteration completes only as many jobs as fit well within a transaction, counting the data that is rewritten
- *    with each row. After a failure it is retried with a smaller batch and without claiming, and batches grow again
- *    while they succeed. If completing a single job fails with a non-retryable error, the job is dropped and its lease
- *    expires.
- * 4. A handler whose lease is lost is interrupted immediately, and nothing is written for its job. The "revoked" watch
- *    key signals removal and expiry. Any other loss is detected when a heartbeat or a completion finds a different
- *    fencing token.
+ * 3. An iteration's completions stay well below the transaction size limit. Their size includes the job data, which is
+ *    rewritten with each row. A failed iteration is retried with a smaller batch and without claiming, and batches grow
+ *    again while they succeed. If completing a single job fails with a non-retryable error, the job is dropped and its
+ *    lease expires.
+ * 4. A handler whose lease is lost is interrupted immediately, and nothing is written for its job. A watch on the
+ *    "revoked" key detects that a job was removed or that its lease expired. Any other loss is detected when a
+ *    heartbeat or a completion finds a different fencing token.
  * 5. When the scope closes, the worker stops claiming. Handlers get the grace period, with their leases still renewed,
  *    and are then interrupted. Jobs that are not completed by then are released without counting the attempt (rule J6).
- * 6. While any worker of the tenant layer waits to run a suspect, or runs one, no other job is claimed
- *    (`poisonIsolation.ts`).
+ * 6. A suspect is a job that may have crashed earlier processes. While any worker of the tenant layer runs a suspect or
+ *    waits to run one, no other job is claimed (`poisonIsolation.ts`).
  */
 import type * as Cause from "effect/Cause"
 import * as Clock from "effect/Clock"
@@ -361,7 +361,7 @@ export class Worker<E> implements IsolationMember {
         recordMetricSync(this.#metrics.runMillis, runMillis, this.#services)
         this.#queueCompletion(leased, toHandlerOutcome(this.#model, leased, exit))
         leased.fiber = undefined
-        // A batch whose leases were lost frees its capacity only now, so wake the loop.
+        // A batch handler occupies capacity until it ends, even if its leases were lost, so wake the loop.
         this.#wakeup.openUnsafe()
         this.#startHandlers()
       })

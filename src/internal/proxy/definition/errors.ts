@@ -9,8 +9,9 @@ import * as Errors from "../../server/definition/errors.ts"
 const loggedErrorFields = { server: Schema.String, tag: Schema.String, id: Schema.String }
 
 /**
- * An unexpected failure whose details are hidden from the client, such as a defect or a mismatched definition. The
- * process that served the request logs the cause with the same `id`. The message may or may not have been processed.
+ * An unexpected failure whose details are hidden from the client, such as a defect, or a server definition that differs
+ * between processes. The process that served the request logs the cause with the same `id`. The message may or may not
+ * have been processed.
  *
  * @since 0.1.0
  * @category errors

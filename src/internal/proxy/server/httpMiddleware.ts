@@ -2,7 +2,8 @@
  * The HTTP middleware of proxy endpoints. It first reads the whole request body, with size and time limits, and it
  * converts schema failures to typed errors.
  *
- * 1. The body is read here and cached for later readers. The body timeout therefore does not apply to the reply.
+ * 1. The body is read here and cached for later readers. `bodyTimeout` therefore covers only this read, and not the
+ *    wait for the server's reply.
  * 2. Any downstream failure that is not an error of the endpoint is a defect. The client receives only its log id.
  */
 import * as ByteSize from "effect/ByteSize"

@@ -79,7 +79,7 @@ export type LockedSectionResult =
   | { readonly _tag: "Fenced"; readonly requeued: boolean }
   /** The locked handler crashed, and the message was requeued or dead-lettered (invariant 4). */
   | { readonly _tag: "Crashed"; readonly cause: Cause.Cause<unknown> }
-  /** The handle stopped. The message was requeued if it was stored with the lock. */
+  /** The server stopped in this process. The message was requeued, unless it was an out-of-band message. */
   | { readonly _tag: "Interrupted" }
   | { readonly _tag: "Killed" }
 

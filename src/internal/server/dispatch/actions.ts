@@ -1,7 +1,8 @@
 /**
- * Runs actions: the side effects that handlers request, after their commit (rule R22). Actions run in order, and each
- * receives the state at the end of its batch. If an action crashes, exceeds `actionTimeout` or returns `halt`, the
- * remaining actions of its message are skipped. Other messages are not affected. A crash is logged and not retried.
+ * Runs actions. An action is a side effect that a handler requests, and it runs after the handler's transaction commits
+ * (rule R22). Actions run in order, and each receives the state at the end of its batch. If an action crashes, exceeds
+ * `actionTimeout` or returns `halt`, the remaining actions of its message are skipped. Other messages are not affected.
+ * A crash is logged and not retried.
  */
 import * as Cause from "effect/Cause"
 import * as Effect from "effect/Effect"

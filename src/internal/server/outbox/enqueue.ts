@@ -26,6 +26,7 @@ export type PreparedDurableAction = Omit<OutboxEntry, "id">
 /** The actions of one message, ready for the commit. */
 export interface PreparedActions {
   readonly durable: ReadonlyArray<PreparedDurableAction>
+  /** The actions that are not durable. They run after the commit, at most once. */
   readonly ordinary: ReadonlyArray<ActionRequest>
 }
 

@@ -1,7 +1,8 @@
 /**
  * Runs a definition's durable actions in this process: one job worker per tag, plus the janitor.
  *
- * Owner: a started server, a host or `layerDurable`. Servers and hosts with the same handlers share one worker.
+ * Owner: the started server, host or `layerDurable` layer that starts the worker. Servers and hosts with the same
+ * handlers share one worker.
  *
  * 1. A worker runs the actions of all servers of the definition in its tenant, whichever process requested them.
  * 2. A shared worker runs until its last user releases it. It then stops claiming jobs, gives running handlers the

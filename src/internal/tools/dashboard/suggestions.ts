@@ -8,7 +8,7 @@ import { type Access, type AccessPolicy, RequestError } from "./authorization.ts
 
 type Kind = NonNullable<RequestError["suggestions"]>["kind"]
 
-/** Returns the read access that would reveal a suggested name, based on the request that misspelt it. */
+/** Returns the read access that a requester needs to see the suggested `name`. */
 const toReadAccess = (access: Access, kind: Kind, name: Tuple.Element): Access => {
   const read = { ...access, isWrite: false, tag: undefined, deadLetter: undefined, schedule: undefined }
   switch (kind) {

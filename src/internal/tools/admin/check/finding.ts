@@ -6,7 +6,7 @@
  * - `unreadable`: a value cannot be decoded.
  * - `chunks`: a chunked value is incomplete.
  * - `counter`: a counter does not match the actual count.
- * - `orphan`: a row's owner no longer exists, such as the message of a lock that is not held.
+ * - `orphan`: a row's owner no longer exists, such as a locked message that remains after its lock was released.
  * - `missing`: a required row is absent, such as a server's entry in its definition's server list.
  * - `unknown`: a key is not one that the library writes.
  * - `skipped`: no damage was found, but the subject was too large or too busy to be checked completely.
