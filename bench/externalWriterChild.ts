@@ -2,10 +2,10 @@
 import { Effect, Layer, Schedule } from "effect"
 import { SqliteBackend, Tenant, Transaction } from "effect-dgen"
 
-const [filename, aSecond] = process.argv.slice(2)
-const store = Tenant.layer(["foreign"]).pipe(Layer.provide(SqliteBackend.layer({ filename: filename! })))
+const [filename, commitsPerSecond] = process.argv.slice(2)
+const store = Tenant.layer(["external"]).pipe(Layer.provide(SqliteBackend.layer({ filename: filename! })))
 
 const commit = Tenant.transact(Transaction.set(["tick"], Uint8Array.of(1)))
-const program = Effect.repeat(commit, Schedule.fixed(1_000 / Number(aSecond)))
+const program = Effect.repeat(commit, Schedule.fixed(1_000 / Number(commitsPerSecond)))
 console.log("ready")
 await Effect.runPromise(Effect.provide(program, store))

@@ -20,7 +20,7 @@ const CALLS = 500
 const CALLERS = 64
 const CASTS = 10_000
 const PROCESSES = 2
-const CALLS_A_PROCESS = 640
+const CALLS_PER_PROCESS = 640
 
 class Counter extends DgenServer.Service<Counter>()("Counter", {
   state: Schema.Struct({ count: Schema.Int }),
@@ -50,7 +50,7 @@ const row = (name: string, ...columns: ReadonlyArray<string>) =>
   console.log(name.padEnd(58) + columns.map((column) => ` ${column}`.padStart(18)).join(""))
 
 /** Counts the conflicts of all transactions of a backend. */
-const counting = (backend: Backend.Backend["Service"], counted: { conflicts: number }): Backend.Backend["Service"] => ({
+const countConflicts = (backend: Backend.Backend["Service"], counters: { conflicts: number }): Backend.Backend["Service"] => ({
   ...backend,
   begin: Effect.map(backend.begin, (driver): Backend.DriverTransaction => ({
     readVersion: driver.readVersion,
@@ -59,28 +59,28 @@ const counting = (backend: Backend.Backend["Service"], counted: { conflicts: num
     commit: (request, accepted) =>
       Effect.tapError(driver.commit(request, accepted), (error: BackendError.BackendError) =>
         Effect.sync(() => {
-          if (error.reason._tag === "Conflict") counted.conflicts++
+          if (error.reason._tag === "Conflict") counters.conflicts++
         })),
     close: () => driver.close(),
     speculativeReads: driver.speculativeReads
   }))
 })
 
-const counted = { conflicts: 0 }
+const counters = { conflicts: 0 }
 
-const tenantOn = (clusterFile: string, path: ReadonlyArray<string>) =>
+const tenantLayer = (clusterFile: string, path: ReadonlyArray<string>) =>
   Tenant.layer(path).pipe(
     Layer.provide(Layer.effect(
       Backend.Backend,
       Effect.map(
         Layer.build(FoundationDbBackend.layer({ clusterFile })),
-        (context) => counting(Context.get(context, Backend.Backend), counted)
+        (context) => countConflicts(Context.get(context, Backend.Backend), counters)
       )
     ))
   )
 
 /** Succeeds with a round of transactions that read and write one key, by the package alone. */
-const bare = Effect.fnUntraced(function*(clusterFile: string) {
+const makeBareRound = Effect.fnUntraced(function*(clusterFile: string) {
   const fdb = (yield* Effect.promise(importFoundationDb)) as FdbModule & {
     readonly open: (clusterFile: string) => {
       readonly doTn: (body: (transaction: FdbTransaction) => Promise<void>) => Promise<void>
@@ -103,7 +103,7 @@ const bare = Effect.fnUntraced(function*(clusterFile: string) {
 })
 
 /** Many callers at once; succeeds with the time of the longest call. */
-const many = (server: Counter["Service"]) =>
+const callConcurrently = (server: Counter["Service"]) =>
   Effect.gen(function*() {
     let longest = 0
     const call = Effect.map(time(server.call("Add", { by: 1 })), (millis) => {
@@ -116,24 +116,24 @@ const many = (server: Counter["Service"]) =>
     return longest
   })
 
-const single = (clusterFile: string) =>
+const runSingleProcess = (clusterFile: string) =>
   Effect.gen(function*() {
     const inline = yield* Counter.start(behaviour, { tuid: ["inline"] })
     const queued = yield* Counter.start(behaviour, { tuid: ["queued"], consumeK: 100 })
     const calls = (server: Counter["Service"]) =>
       time(Effect.replicateEffect(server.call("Add", { by: 1 }), ROUND_CALLS, { discard: true }))
-    const round = Effect.all([time(yield* bare(clusterFile)), calls(inline), calls(queued)])
+    const round = Effect.all([time(yield* makeBareRound(clusterFile)), calls(inline), calls(queued)])
     const rounds = (yield* Effect.replicateEffect(round, WARM_ROUNDS + ROUNDS)).slice(WARM_ROUNDS)
-    const millisOf = (at: number) => median(rounds.map((times) => times[at]!)) / ROUND_CALLS
-    const [base, one, two] = [millisOf(0), millisOf(1), millisOf(2)]
+    const medianMillis = (index: number) => median(rounds.map((times) => times[index]!)) / ROUND_CALLS
+    const [base, inlineMillis, queuedMillis] = [medianMillis(0), medianMillis(1), medianMillis(2)]
     row("", "ms", "")
     row("bare transaction: one read, one write", base.toFixed(3))
-    row("call, inline", one.toFixed(3), `${(one / base).toFixed(2)} x bare`)
-    row("call, through the queue", two.toFixed(3), `${(two / base).toFixed(2)} x bare`)
+    row("call, inline", inlineMillis.toFixed(3), `${(inlineMillis / base).toFixed(2)} x bare`)
+    row("call, through the queue", queuedMillis.toFixed(3), `${(queuedMillis / base).toFixed(2)} x bare`)
     const total = CALLERS * CALLS / 10
-    for (const [title, server, alone] of [["consumeK 1", inline, one], ["consumeK 100", queued, two]] as const) {
+    for (const [title, server, sequentialMillis] of [["consumeK 1", inline, inlineMillis], ["consumeK 100", queued, queuedMillis]] as const) {
       let longest = 0
-      const millis = yield* time(Effect.map(many(server as Counter["Service"]), (found) => {
+      const millis = yield* time(Effect.map(callConcurrently(server as Counter["Service"]), (found) => {
         longest = found
       }))
       row(
@@ -141,7 +141,7 @@ const single = (clusterFile: string) =>
         (millis / total).toFixed(3),
         `${(total / millis * 1000).toFixed(0)}/s`,
         `${(base * total / millis).toFixed(1)} x bare`,
-        `${(alone * total / millis).toFixed(1)} x one`,
+        `${(sequentialMillis * total / millis).toFixed(1)} x one`,
         `longest ${longest.toFixed(0)} ms`
       )
     }
@@ -159,7 +159,7 @@ const single = (clusterFile: string) =>
       `${(CASTS / drain * 1000).toFixed(0)}/s`,
       `${(base * CASTS / drain).toFixed(1)} x bare`
     )
-  }).pipe(Effect.scoped, Effect.provide(tenantOn(clusterFile, ["bench", "single"])))
+  }).pipe(Effect.scoped, Effect.provide(tenantLayer(clusterFile, ["bench", "single"])))
 
 /** One of several processes that all run and call the same servers. Reports its time and its conflicts. */
 const worker = (clusterFile: string, servers: number) =>
@@ -171,19 +171,19 @@ const worker = (clusterFile: string, servers: number) =>
     const started = new Promise((resolve) => process.once("message", resolve))
     process.send?.("ready")
     yield* Effect.promise(() => started)
-    counted.conflicts = 0
+    counters.conflicts = 0
     const millis = yield* time(Effect.all(
       Array.from({ length: CALLERS / PROCESSES }, (_, i) =>
         Effect.repeat(all[i % servers]!.call("Add", { by: 1 }, { timeout: "60 seconds" }), {
-          times: CALLS_A_PROCESS / (CALLERS / PROCESSES) - 1
+          times: CALLS_PER_PROCESS / (CALLERS / PROCESSES) - 1
         })),
       { concurrency: "unbounded" }
     ))
-    process.send?.({ millis, conflicts: counted.conflicts })
+    process.send?.({ millis, conflicts: counters.conflicts })
     process.disconnect()
-  }).pipe(Effect.scoped, Effect.provide(tenantOn(clusterFile, ["bench", `shared ${servers}`])))
+  }).pipe(Effect.scoped, Effect.provide(tenantLayer(clusterFile, ["bench", `shared ${servers}`])))
 
-const together = async (clusterFile: string, servers: number) => {
+const runMultiProcess = async (clusterFile: string, servers: number) => {
   const children = Array.from(
     { length: PROCESSES },
     () => fork(import.meta.filename, [clusterFile, String(servers)], { execArgv: ["--conditions=effect-dgen-source"] })
@@ -191,11 +191,11 @@ const together = async (clusterFile: string, servers: number) => {
   const next = () => Promise.all(children.map((child) => new Promise<any>((resolve) => child.once("message", resolve))))
   const exits = children.map((child) => once(child, "exit"))
   await next()
-  const ended = next()
+  const pendingReports = next()
   for (const child of children) child.send("go")
-  const reports = await ended
+  const reports = await pendingReports
   await Promise.all(exits)
-  const calls = PROCESSES * CALLS_A_PROCESS
+  const calls = PROCESSES * CALLS_PER_PROCESS
   const millis = Math.max(...reports.map((report) => report.millis))
   const conflicts = reports.reduce((sum, report) => sum + report.conflicts, 0)
   row(
@@ -206,16 +206,16 @@ const together = async (clusterFile: string, servers: number) => {
 }
 
 const [clusterFile, servers] = process.argv.slice(2)
-const why = whySkipped()
+const skipReason = whySkipped()
 if (servers !== undefined) await Effect.runPromise(worker(clusterFile!, Number(servers)))
-else if (why !== undefined) console.log(`no FoundationDB: ${why}`)
+else if (skipReason !== undefined) console.log(`no FoundationDB: ${skipReason}`)
 else {
   const found = findFoundationDb()
   const cluster = found.clusterFile === undefined
     ? await startCluster(found)
     : { clusterFile: found.clusterFile, stop: () => {} }
-  await Effect.runPromise(single(cluster.clusterFile))
-  for (const count of [1, 4, 16]) await together(cluster.clusterFile, count)
+  await Effect.runPromise(runSingleProcess(cluster.clusterFile))
+  for (const count of [1, 4, 16]) await runMultiProcess(cluster.clusterFile, count)
   await Effect.runPromise(
     Effect.scoped(
       Effect.provide(Tenant.remove(["bench"]), FoundationDbBackend.layer({ clusterFile: cluster.clusterFile }))

@@ -5,18 +5,18 @@ import { Simulation } from "effect-dgen/testing"
 import * as path from "node:path"
 import * as Ranges from "../src/internal/encoding/tuple/ranges.ts"
 import { CurrentAttempt } from "../src/internal/transaction/service.ts"
-import { among } from "./hosting.ts"
-import { behaviour, Counter, folder, handled, measure, options, times, together } from "./support.ts"
+import { makeActivationRound } from "./hosting.ts"
+import { behaviour, Counter, folder, awaitNotes, measure, options, times, concurrently } from "./support.ts"
 
 const ROUNDS = 3
 const MESSAGES = 1_000
-const AT_ONCE = 1_000
+const BATCH_SIZE = 1_000
 const CALLS = 10_000
 
 const tuid = ["growing"]
 
 /** Makes ready for a size, and succeeds with a round of `count` messages. */
-interface Growing {
+interface GrowthCase {
   readonly sizes: readonly [smallest: number, largest: number]
   readonly count: number
   readonly make: (
@@ -24,13 +24,13 @@ interface Growing {
   ) => Effect.Effect<Effect.Effect<unknown, unknown, Tenant.Tenant>, unknown, Tenant.Tenant | Scope.Scope>
 }
 
-const waiting: Growing["make"] = Effect.fnUntraced(function*(size) {
+const withBacklog: GrowthCase["make"] = Effect.fnUntraced(function*(size) {
   const idle = yield* Counter.start(behaviour, { tuid, consume: false })
-  const push = idle.castAll(Array.from({ length: AT_ONCE }, () => ["Note", { by: 1 }] as const))
-  yield* times(size / AT_ONCE, push)
+  const push = idle.castAll(Array.from({ length: BATCH_SIZE }, () => ["Note", { by: 1 }] as const))
+  yield* times(size / BATCH_SIZE, push)
   return Effect.scoped(Effect.gen(function*() {
     yield* push
-    const end = yield* Effect.forkChild(handled(MESSAGES), { startImmediately: true })
+    const end = yield* Effect.forkChild(awaitNotes(MESSAGES), { startImmediately: true })
     yield* Counter.start(behaviour, { tuid })
     yield* Fiber.join(end)
   }))
@@ -39,7 +39,7 @@ const waiting: Growing["make"] = Effect.fnUntraced(function*(size) {
 const Item = Schema.Struct({ id: Schema.String, count: Schema.Int })
 type Item = typeof Item.Type
 
-class Shelf extends DgenServer.Service<Shelf>()("Shelf", {
+class Inventory extends DgenServer.Service<Inventory>()("Inventory", {
   state: Schema.Struct({
     count: Schema.Int,
     list: Schema.Array(Item),
@@ -55,31 +55,31 @@ class Shelf extends DgenServer.Service<Shelf>()("Shelf", {
   }
 }) {}
 
-const touched = ({ count, id }: Item): Item => ({ id, count: count + 1 })
+const incrementItem = ({ count, id }: Item): Item => ({ id, count: count + 1 })
 
-const withTouched = (list: ReadonlyArray<Item>) => list.with(0, touched(list[0]!))
+const incrementFirst = (list: ReadonlyArray<Item>) => list.with(0, incrementItem(list[0]!))
 
-const shelf = Shelf.behaviour({
+const inventory = Inventory.behaviour({
   init: Effect.succeed({ count: 0, list: [], map: HashMap.empty() }),
   handlers: {
     FillList: (more, state) => DgenServer.reply(undefined, { ...state, list: state.list.concat(more) }),
     FillMap: (more, state) =>
       DgenServer.reply(undefined, { ...state, map: HashMap.setMany(state.map, more.map((item) => [item.id, item])) }),
-    TouchList: (_, state) => DgenServer.reply(undefined, { ...state, list: withTouched(state.list) }),
+    TouchList: (_, state) => DgenServer.reply(undefined, { ...state, list: incrementFirst(state.list) }),
     // the handler's share of `TouchList`: the same copy, which the library never sees
     CopyList: (_, state) =>
-      DgenServer.reply(undefined, { ...state, count: state.count + withTouched(state.list)[0]!.count }),
-    TouchMap: (_, state) => DgenServer.reply(undefined, { ...state, map: HashMap.modify(state.map, "0", touched) }),
+      DgenServer.reply(undefined, { ...state, count: state.count + incrementFirst(state.list)[0]!.count }),
+    TouchMap: (_, state) => DgenServer.reply(undefined, { ...state, map: HashMap.modify(state.map, "0", incrementItem) }),
     Count: (_, state) => DgenServer.reply(undefined, { ...state, count: state.count + 1 })
   }
 })
 
-const items = (fill: "FillList" | "FillMap", change: "TouchList" | "CopyList" | "TouchMap" | "Count"): Growing => ({
+const items = (fill: "FillList" | "FillMap", change: "TouchList" | "CopyList" | "TouchMap" | "Count"): GrowthCase => ({
   sizes: [10, 100_000],
   count: MESSAGES,
   make: Effect.fnUntraced(function*(size) {
-    const server = yield* Shelf.start(shelf, { tuid })
-    const length = Math.min(size, AT_ONCE)
+    const server = yield* Inventory.start(inventory, { tuid })
+    const length = Math.min(size, BATCH_SIZE)
     for (let from = 0; from < size; from += length) {
       yield* server.call(fill, Array.from({ length }, (_, i) => ({ id: `${from + i}`, count: 0 })))
     }
@@ -87,30 +87,30 @@ const items = (fill: "FillList" | "FillMap", change: "TouchList" | "CopyList" | 
   })
 })
 
-const open = (consumeK: number): Growing["make"] => (size) =>
+const withConcurrentCalls = (consumeK: number): GrowthCase["make"] => (size) =>
   Effect.map(
     Counter.start(behaviour, { tuid, consumeK }),
     (server) =>
-      together(
+      concurrently(
         Array.from({ length: size }, () => times(CALLS / size, server.call("Add", { by: 1 }, { timeout: "1 minute" })))
       )
   )
 
-const growing: Readonly<Record<string, Growing>> = {
-  "messages waiting": { sizes: [1_000, Number(options.messages)], count: MESSAGES, make: waiting },
-  "servers": { sizes: [MESSAGES, Number(options.existing)], count: MESSAGES, make: (size) => among(size, MESSAGES) },
+const growthCases: Readonly<Record<string, GrowthCase>> = {
+  "messages waiting": { sizes: [1_000, Number(options.messages)], count: MESSAGES, make: withBacklog },
+  "servers": { sizes: [MESSAGES, Number(options.existing)], count: MESSAGES, make: (size) => makeActivationRound(size, MESSAGES) },
   "items in an array": items("FillList", "TouchList"),
   "items in an array, handler alone": items("FillList", "CopyList"),
   "items in an untouched array": items("FillList", "Count"),
   "items in a HashMap": items("FillMap", "TouchMap"),
-  "open calls, inline": { sizes: [100, CALLS], count: CALLS, make: open(1) },
-  "open calls, queued": { sizes: [100, CALLS], count: CALLS, make: open(100) },
+  "open calls, inline": { sizes: [100, CALLS], count: CALLS, make: withConcurrentCalls(1) },
+  "open calls, queued": { sizes: [100, CALLS], count: CALLS, make: withConcurrentCalls(100) },
   // the calls of a single batch are taken before they reach the file
-  "open calls, of several batches": { sizes: [1_000, CALLS], count: CALLS, make: open(100) }
+  "open calls, of several batches": { sizes: [1_000, CALLS], count: CALLS, make: withConcurrentCalls(100) }
 }
 
 /** The best round, in a file of its own. */
-const millisWith = (name: string, { count, make }: Growing, size: number) =>
+const bestMillis = (name: string, { count, make }: GrowthCase, size: number) =>
   Effect.flatMap(make(size), (round) => Effect.replicateEffect(measure(count, round), ROUNDS)).pipe(
     Effect.map((rounds) => Math.min(...rounds.map(({ millis }) => millis))),
     Effect.scoped,
@@ -122,19 +122,19 @@ const millisWith = (name: string, { count, make }: Growing, size: number) =>
     )
   )
 
-const line = (name: string, ...columns: ReadonlyArray<string>) =>
+const printLine = (name: string, ...columns: ReadonlyArray<string>) =>
   console.log(name.padEnd(56) + columns.map((column) => column.padStart(14)).join(""))
 
-const say = (name: string, smallest: number, largest: number) =>
-  line(name, smallest.toPrecision(5), largest.toPrecision(5), `${(largest / smallest).toFixed(2)} x`)
+const printRatio = (name: string, smallest: number, largest: number) =>
+  printLine(name, smallest.toPrecision(5), largest.toPrecision(5), `${(largest / smallest).toFixed(2)} x`)
 
 // --- a day ---
 
 const HOURS = 24
-const VISITS_AN_HOUR = 600
+const VISITS_PER_HOUR = 600
 
 /** Each comes again when all of his last visit has gone but the name of his server, which stays. */
-const VISITORS = 2 * VISITS_AN_HOUR
+const VISITORS = 2 * VISITS_PER_HOUR
 
 /** By then all that is kept for an hour has begun to go. */
 const FIRST_HOUR = 3
@@ -145,13 +145,13 @@ class Visit extends DgenServer.Service<Visit>()("Visit", {
   state: Schema.Int,
   hosted: true,
   idempotencyRetention: "1 hour",
-  messages: { Come: DgenServer.call({ payload: Schema.Int }), Leave: DgenServer.cast() }
+  messages: { Arrive: DgenServer.call({ payload: Schema.Int }), Leave: DgenServer.cast() }
 }) {}
 
 const visit = Visit.behaviour({
   init: Effect.succeed(0),
   handlers: {
-    Come: (n) =>
+    Arrive: (n) =>
       Effect.as(
         Effect.orDie(
           Effect.andThen(Mails.add(n, n), Visit.castLaterSelfTx("Leave", undefined, { delay: "10 minutes" }))
@@ -163,42 +163,42 @@ const visit = Visit.behaviour({
 })
 
 const rows = Tenant.transact(
-  Effect.flatMap(CurrentAttempt, (state) => state.getRange(state.prefix, Ranges.endOf(state.prefix)))
+  Effect.flatMap(CurrentAttempt, (tx) => tx.getRange(tx.prefix, Ranges.endOf(tx.prefix)))
 )
 
 /** Each visit is a life of a server, with a call that has a key, a job, a timer and an end. */
 const day = Effect.gen(function*() {
   yield* Layer.build(Layer.merge(Visit.layerHost(visit), Mails.layerWorker(() => Effect.void)))
   let visits = 0
-  const come = Effect.suspend(() =>
+  const nextVisit = Effect.suspend(() =>
     Effect.flatMap(
       Visit.client({ tuid: [++visits % VISITORS] }),
-      (one) => one.call("Come", visits, { idempotencyKey: `${visits}` })
+      (client) => client.call("Arrive", visits, { idempotencyKey: `${visits}` })
     )
   )
   const hours: Array<Record<string, number>> = []
   while (hours.length < HOURS) {
     const { millis } = yield* measure(
-      VISITS_AN_HOUR,
-      times(VISITS_AN_HOUR, Effect.delay(come, 3_600_000 / VISITS_AN_HOUR))
+      VISITS_PER_HOUR,
+      times(VISITS_PER_HOUR, Effect.delay(nextVisit, 3_600_000 / VISITS_PER_HOUR))
     )
     globalThis.gc?.()
     hours.push({ "ms a visit": millis, "MB of heap": process.memoryUsage().heapUsed / 1e6, rows: (yield* rows).length })
   }
   for (const [name, first] of Object.entries(hours[FIRST_HOUR - 1]!)) {
-    say(`a simulated day, hours ${FIRST_HOUR} and ${HOURS}: ${name}`, first, hours.at(-1)![name]!)
+    printRatio(`a simulated day, hours ${FIRST_HOUR} and ${HOURS}: ${name}`, first, hours.at(-1)![name]!)
   }
 }).pipe(Effect.scoped, Effect.provide(Tenant.layer(["day"])))
 
 export const growth = Effect.gen(function*() {
   console.log()
-  line("Growth, in ms a message", "smallest", "largest", "ratio")
-  for (const [name, one] of Object.entries(growing)) {
+  printLine("Growth, in ms a message", "smallest", "largest", "ratio")
+  for (const [name, growthCase] of Object.entries(growthCases)) {
     if (!name.includes(options.part ?? "")) continue
-    const [smallest, largest] = one.sizes
+    const [smallest, largest] = growthCase.sizes
     // the largest first: the compiler's work is not counted to the smallest
-    const most = yield* millisWith(name, one, largest)
-    say(`${name}, ${smallest} and ${largest}`, yield* millisWith(name, one, smallest), most)
+    const largestMillis = yield* bestMillis(name, growthCase, largest)
+    printRatio(`${name}, ${smallest} and ${largest}`, yield* bestMillis(name, growthCase, smallest), largestMillis)
   }
   if ("day".includes(options.part ?? "")) yield* Simulation.run({ seed: 1 }, () => day)
 })

@@ -3,7 +3,7 @@ import { Effect } from "effect"
 import { spawn } from "node:child_process"
 import * as path from "node:path"
 import { monitorEventLoopDelay } from "node:perf_hooks"
-import { behaviour, Counter, folder, head, measure, options, row } from "./support.ts"
+import { behaviour, Counter, folder, printHeader, measure, options, printRow } from "./support.ts"
 
 const SERVERS = Number(options.servers)
 
@@ -11,9 +11,9 @@ const SERVERS = Number(options.servers)
 const WATCH_MILLIS = 35_000
 
 const CALLS = 500
-const FOREIGN_COMMITS_A_SECOND = 50
+const EXTERNAL_COMMITS_PER_SECOND = 50
 
-const collect = Effect.promise(async () => {
+const heapAfterGc = Effect.promise(async () => {
   for (let i = 0; i < 3; i++) {
     globalThis.gc?.()
     await new Promise((resolve) => setImmediate(resolve))
@@ -22,7 +22,7 @@ const collect = Effect.promise(async () => {
 })
 
 /** Watches the event loop while an effect runs: the longest pause, and how much of a core was used. */
-export const watched = <A, E, R>(effect: Effect.Effect<A, E, R>) =>
+export const monitorLoop = <A, E, R>(effect: Effect.Effect<A, E, R>) =>
   Effect.suspend(() => {
     const delays = monitorEventLoopDelay({ resolution: 5 })
     delays.enable()
@@ -40,9 +40,9 @@ export const watched = <A, E, R>(effect: Effect.Effect<A, E, R>) =>
  * Watches the event loop of a process that rests for some time, and then what it takes of a core for as long: who measures
  * delays wakes it two hundred times a second, and would be most of that.
  */
-export const rested = (millis: number) =>
+export const monitorIdle = (millis: number) =>
   Effect.gen(function*() {
-    const { pauseMillis } = yield* watched(Effect.sleep(millis))
+    const { pauseMillis } = yield* monitorLoop(Effect.sleep(millis))
     const cpu = process.cpuUsage()
     yield* Effect.sleep(millis)
     const { system, user } = process.cpuUsage(cpu)
@@ -50,9 +50,9 @@ export const rested = (millis: number) =>
   })
 
 /** One line for what was seen of the event loop. */
-export const pauses = (name: string, seen: { readonly pauseMillis: number; readonly core: number }) =>
+export const printLoopStats = (name: string, stats: { readonly pauseMillis: number; readonly core: number }) =>
   console.log(
-    `${name.padEnd(56)}longest pause ${seen.pauseMillis.toFixed(1)} ms, ${(100 * seen.core).toFixed(2)} % of a core`
+    `${name.padEnd(56)}longest pause ${stats.pauseMillis.toFixed(1)} ms, ${(100 * stats.core).toFixed(2)} % of a core`
   )
 
 /** The times of calls with pauses between them, in order. */
@@ -71,14 +71,14 @@ const callTimes = (server: Effect.Success<ReturnType<typeof Counter.start>>) =>
     (times) => times.sort((a, b) => a - b)
   )
 
-const at = (times: ReadonlyArray<number>, part: number) => times[Math.floor(part * (times.length - 1))]!
+const quantile = (times: ReadonlyArray<number>, fraction: number) => times[Math.floor(fraction * (times.length - 1))]!
 
-const foreign = Effect.acquireRelease(
+const externalWriter = Effect.acquireRelease(
   Effect.callback<ReturnType<typeof spawn>>((resume) => {
     const script = path.join(import.meta.dirname, "externalWriterChild.ts")
     const child = spawn(
       process.execPath,
-      ["--conditions=effect-dgen-source", script, path.join(folder, "bench.db"), String(FOREIGN_COMMITS_A_SECOND)],
+      ["--conditions=effect-dgen-source", script, path.join(folder, "bench.db"), String(EXTERNAL_COMMITS_PER_SECOND)],
       { stdio: ["ignore", "pipe", "inherit"] }
     )
     child.stdout!.once("data", () => resume(Effect.succeed(child)))
@@ -87,7 +87,7 @@ const foreign = Effect.acquireRelease(
 )
 
 export const idle = Effect.gen(function*() {
-  head(`${SERVERS} idle servers`)
+  printHeader(`${SERVERS} idle servers`)
   const start = (name: string, count: number) =>
     Effect.forEach(
       Array.from({ length: count }, (_, i) => i),
@@ -95,27 +95,27 @@ export const idle = Effect.gen(function*() {
       { concurrency: 32 }
     )
   yield* start("warm idle", 1_000)
-  const own = yield* Counter.start(behaviour, { tuid: ["own"] })
-  yield* callTimes(own)
-  const alone = yield* callTimes(own)
-  const before = yield* collect
-  const started = yield* watched(measure(SERVERS, start("idle", SERVERS)))
-  const after = yield* collect
-  row("a start", started.value, `${((after - before) / SERVERS).toFixed(0)} B each`)
-  const quiet = yield* rested(WATCH_MILLIS)
-  pauses("alone", quiet)
-  const among = yield* callTimes(own)
+  const localServer = yield* Counter.start(behaviour, { tuid: ["local"] })
+  yield* callTimes(localServer)
+  const baseline = yield* callTimes(localServer)
+  const before = yield* heapAfterGc
+  const started = yield* monitorLoop(measure(SERVERS, start("idle", SERVERS)))
+  const after = yield* heapAfterGc
+  printRow("a start", started.value, `${((after - before) / SERVERS).toFixed(0)} B each`)
+  const quiet = yield* monitorIdle(WATCH_MILLIS)
+  printLoopStats("alone", quiet)
+  const withIdleServers = yield* callTimes(localServer)
   yield* Effect.scoped(Effect.gen(function*() {
-    yield* foreign
+    yield* externalWriter
     yield* Effect.sleep(1_000)
-    const beside = yield* rested(WATCH_MILLIS)
-    pauses(`beside ${FOREIGN_COMMITS_A_SECOND} commits a second by another process`, beside)
-    const calls = yield* callTimes(own)
-    for (const part of [0.5, 0.99]) {
-      const ratios = [at(among, part) / at(alone, part), at(calls, part) / at(among, part)]
+    const withExternalWriter = yield* monitorIdle(WATCH_MILLIS)
+    printLoopStats(`beside ${EXTERNAL_COMMITS_PER_SECOND} commits a second by another process`, withExternalWriter)
+    const calls = yield* callTimes(localServer)
+    for (const fraction of [0.5, 0.99]) {
+      const ratios = [quantile(withIdleServers, fraction) / quantile(baseline, fraction), quantile(calls, fraction) / quantile(withIdleServers, fraction)]
       console.log(
-        `an own call, p${100 * part}`.padEnd(56) +
-          `${at(calls, part).toFixed(2)} ms: ${ratios[1]!.toFixed(2)} x without the other process, ` +
+        `an own call, p${100 * fraction}`.padEnd(56) +
+          `${quantile(calls, fraction).toFixed(2)} ms: ${ratios[1]!.toFixed(2)} x without the other process, ` +
           `without it ${ratios[0]!.toFixed(2)} x without the servers`
       )
     }

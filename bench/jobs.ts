@@ -10,9 +10,9 @@
  * PostgreSQL and Redis are started in a temporary folder and ended again; where one is missing, its line says so.
  */
 import { parseArgs } from "node:util"
-import { jobContenders, started } from "./jobsContenders.ts"
+import { jobContenders, startContenders } from "./jobsContenders.ts"
 import { compare } from "./jobsMeasures.ts"
 
 const { against, only } = parseArgs({ options: { only: { type: "string" }, against: { type: "string" } } }).values
 
-await compare(await started(jobContenders, against), only)
+await compare(await startContenders(jobContenders, against), only)

@@ -20,7 +20,7 @@ export interface Queue {
   readonly work: (workers: number) => Promise<void>
   /** How many jobs are finished, durably. Where counting would hold up the workers, 0 until all have been handled. */
   readonly finished: () => Promise<number>
-  readonly end: () => Promise<void>
+  readonly close: () => Promise<void>
 }
 
 export interface Contender {
@@ -34,12 +34,12 @@ export interface Contender {
 const PG_BOSS_BATCH = 50
 
 /** A store of its own for each queue, and what takes it away. */
-export interface OwnStore {
+export interface BenchStore {
   readonly backend: Layer.Layer<Backend.Backend, unknown>
   readonly remove: () => void
 }
 
-export const onSqlite = (): OwnStore => {
+export const makeSqliteStore = (): BenchStore => {
   const folder = fs.mkdtempSync(path.join(os.tmpdir(), "bench-sqlite-"))
   return {
     backend: SqliteBackend.layer({ filename: path.join(folder, "jobs.db") }),
@@ -47,7 +47,7 @@ export const onSqlite = (): OwnStore => {
   }
 }
 
-export const effectDgen = (note: string, store: () => OwnStore): Contender => {
+export const effectDgen = (note: string, store: () => BenchStore): Contender => {
   const Work = Jobs.make("work", { data: Schema.Struct({ n: Schema.Number, text: Schema.String }) })
   return {
     name: "effect-dgen",
@@ -64,7 +64,7 @@ export const effectDgen = (note: string, store: () => OwnStore): Contender => {
           await workers.context()
         },
         finished: async () => (await runtime.runPromise(Tenant.transact(Work.counts))).finished,
-        end: async () => {
+        close: async () => {
           await workers?.dispose()
           await runtime.dispose()
           remove()
@@ -108,7 +108,7 @@ export const pgBoss = async (server: Postgres): Promise<Contender> => {
           const text = "SELECT count(*) FROM pgboss.job WHERE name = $1 AND state = 'completed'"
           return Number((await pool.query(text, [name])).rows[0].count)
         },
-        end: async () => {
+        close: async () => {
           await boss.stop({ graceful: false })
           await pool.end()
         }
@@ -158,7 +158,7 @@ export const graphileWorker = async (server: Postgres): Promise<Contender> => {
           const { rows } = await pgPool.query("SELECT count(*) FROM graphile_worker._private_jobs")
           return added - Number(rows[0].count)
         },
-        end: async () => {
+        close: async () => {
           await runner?.stop()
           await utils.release()
           await pgPool.end()
@@ -189,7 +189,7 @@ export const bullmq = async (): Promise<Contender> => {
           await worker.waitUntilReady()
         },
         finished: () => queue.getCompletedCount(),
-        end: async () => {
+        close: async () => {
           await close?.()
           await queue.obliterate({ force: true })
           await queue.close()
@@ -204,14 +204,14 @@ export const SQLITE_NOTE = "SQLite, its log synced before each answer"
 
 /** How each of them is started. */
 export const jobContenders = {
-  effectDgen: () => Promise.resolve(effectDgen(SQLITE_NOTE, onSqlite)),
+  effectDgen: () => Promise.resolve(effectDgen(SQLITE_NOTE, makeSqliteStore)),
   pgBoss: async () => pgBoss(await startPostgres()),
   graphileWorker: async () => graphileWorker(await startPostgres()),
   bullmq
 }
 
 /** Starts contenders, or this library and one of them; of one that does not start a line says why. */
-export const started = async <A>(starts: Readonly<Record<string, () => Promise<A>>>, against: string | undefined) => {
+export const startContenders = async <A>(starts: Readonly<Record<string, () => Promise<A>>>, against: string | undefined) => {
   const contenders: Array<A> = []
   for (const [name, start] of Object.entries(starts)) {
     if (against !== undefined && name !== "effectDgen" && name !== against) continue

@@ -12,18 +12,18 @@ let added = 0
 
 /** Adds so many jobs, so many at once. */
 const addAll = async (queue: Queue, count: number, inFlight: number) => {
-  let left = count
+  let remaining = count
   const adder = async () => {
-    while (left-- > 0) await queue.add({ n: added++, text: TEXT })
+    while (remaining-- > 0) await queue.add({ n: added++, text: TEXT })
   }
   await Promise.all(Array.from({ length: inFlight }, adder))
 }
 
 /** How many a second. */
 const rate = async (count: number, run: () => Promise<void>) => {
-  const begun = performance.now()
+  const start = performance.now()
   await run()
-  return count / (performance.now() - begun) * 1_000
+  return count / (performance.now() - start) * 1_000
 }
 
 const untilFinished = async (queue: Queue, count: number) => {
@@ -31,14 +31,14 @@ const untilFinished = async (queue: Queue, count: number) => {
 }
 
 /** A row: so many jobs a round, added so many at once, and finished if there are workers. */
-interface Measure {
+interface Scenario {
   readonly title: string
   readonly jobs: number
   readonly inFlight: number
   readonly workers?: number
 }
 
-const measures: ReadonlyArray<Measure> = [
+const scenarios: ReadonlyArray<Scenario> = [
   { title: "add, one after another", jobs: 1_500, inFlight: 1 },
   { title: "add, 16 in flight", jobs: 6_000, inFlight: 16 },
   { title: "add to finished, 1 worker", jobs: 2_000, inFlight: 16, workers: 1 },
@@ -46,7 +46,7 @@ const measures: ReadonlyArray<Measure> = [
 ]
 
 /** What runs a round on a queue, and gives its rate. */
-const warmed = async (queue: Queue, { inFlight, jobs, workers }: Measure) => {
+const warmUp = async (queue: Queue, { inFlight, jobs, workers }: Scenario) => {
   let total = 0
   const round = () =>
     rate(jobs, async () => {
@@ -59,18 +59,18 @@ const warmed = async (queue: Queue, { inFlight, jobs, workers }: Measure) => {
 }
 
 /** The middle one of rounds that take turns: what disturbs one library for a while disturbs the others, too. */
-const ratesOf = async (contenders: ReadonlyArray<Contender>, measure: Measure) => {
+const medianRates = async (contenders: ReadonlyArray<Contender>, scenario: Scenario) => {
   const queues: Array<Queue> = []
   try {
     const running = []
     for (const { name, open } of contenders) {
       queues.push(await open())
-      running.push({ name, round: await warmed(queues.at(-1)!, measure), rates: [] as Array<number> })
+      running.push({ name, round: await warmUp(queues.at(-1)!, scenario), rates: [] as Array<number> })
     }
     for (let i = 0; i < ROUNDS; i++) for (const { rates, round } of running) rates.push(await round())
     return new Map(running.map(({ name, rates }) => [name, median(rates)]))
   } finally {
-    for (const queue of queues) await queue.end()
+    for (const queue of queues) await queue.close()
   }
 }
 
@@ -78,8 +78,8 @@ const ratesOf = async (contenders: ReadonlyArray<Contender>, measure: Measure) =
 export const jobRates = async (contenders: ReadonlyArray<Contender>, only = ""): Promise<Rates> => {
   const results = new Map<string, ReadonlyMap<string, number>>()
   try {
-    for (const measure of measures) {
-      if (measure.title.includes(only)) results.set(measure.title, await ratesOf(contenders, measure))
+    for (const scenario of scenarios) {
+      if (scenario.title.includes(only)) results.set(scenario.title, await medianRates(contenders, scenario))
     }
   } finally {
     for (const contender of contenders) await contender.stop()
@@ -91,7 +91,7 @@ export const jobRates = async (contenders: ReadonlyArray<Contender>, only = ""):
 export type Rates = ReadonlyMap<string, ReadonlyMap<string, number>>
 
 /** A table, with what the first contender is to the best of the others. */
-export const showRates = (
+export const printRates = (
   unit: string,
   contenders: ReadonlyArray<Pick<Contender, "name" | "note">>,
   results: Rates
@@ -110,4 +110,4 @@ export const showRates = (
 
 /** Measures, and shows. */
 export const compare = async (contenders: ReadonlyArray<Contender>, only = "") =>
-  showRates("jobs a second", contenders, await jobRates(contenders, only))
+  printRates("jobs a second", contenders, await jobRates(contenders, only))

@@ -21,7 +21,7 @@ export interface Postgres {
   readonly stop: () => Promise<void>
 }
 
-const connects = (socket: string) =>
+const canConnect = (socket: string) =>
   new Promise<boolean>((resolve) => {
     const connection = net.connect(socket)
     connection.once("connect", () => {
@@ -32,22 +32,22 @@ const connects = (socket: string) =>
   })
 
 /** Waits until a server answers; one that does not is ended. */
-export const answering = async (child: ChildProcess, folder: string, answers: () => Promise<boolean>) => {
+export const waitUntilReady = async (child: ChildProcess, folder: string, isReady: () => Promise<boolean>) => {
   for (let i = 0; i < 300; i++) {
-    if (await answers()) return
+    if (await isReady()) return
     if (child.exitCode !== null) break
     await new Promise((resolve) => setTimeout(resolve, 50))
   }
-  await stopping(child, folder)()
+  await makeStop(child, folder)()
   throw new Error(`${child.spawnfile} did not start`)
 }
 
 /** What ends a server, and takes its folder away. */
-export const stopping = (child: ChildProcess, folder: string) => async () => {
+export const makeStop = (child: ChildProcess, folder: string) => async () => {
   if (child.exitCode === null) {
-    const ended = new Promise((resolve) => child.once("exit", resolve))
+    const exited = new Promise((resolve) => child.once("exit", resolve))
     child.kill("SIGINT")
-    await ended
+    await exited
   }
   fs.rmSync(folder, { recursive: true, force: true })
 }
@@ -56,11 +56,11 @@ export const stopping = (child: ChildProcess, folder: string) => async () => {
 export const startPostgres = async (): Promise<Postgres> => {
   // on a disk: in memory a sync costs nothing
   const server = await startServer(["max_connections=200"], os.tmpdir())
-  return { ...connectionOf(server.port), stop: () => Promise.resolve(server.stop()) }
+  return { ...pgConnection(server.port), stop: () => Promise.resolve(server.stop()) }
 }
 
 /** How clients of `pg` reach a server of the tests. */
-export const connectionOf = (port: number) => ({
+export const pgConnection = (port: number) => ({
   connection: { host: "127.0.0.1", port, user: "postgres", database: "postgres" }
 })
 
@@ -76,6 +76,6 @@ export const startRedis = async (): Promise<Server> => {
     child.once("spawn", resolve)
     child.once("error", () => reject(new Error("there is no redis-server")))
   })
-  await answering(child, folder, () => connects(socket))
-  return { socket, stop: stopping(child, folder) }
+  await waitUntilReady(child, folder, () => canConnect(socket))
+  return { socket, stop: makeStop(child, folder) }
 }

@@ -1,7 +1,7 @@
 /** Durable counters of each library, behind one face: the same work for all, with their handlers in this process. */
 import { Effect, Layer, Logger, ManagedRuntime, Schema } from "effect"
 import { DgenServer, Tenant } from "effect-dgen"
-import { onSqlite, SQLITE_NOTE } from "./jobsContenders.ts"
+import { makeSqliteStore, SQLITE_NOTE } from "./jobsContenders.ts"
 import { startPostgres } from "./jobsServers.ts"
 import { startRestate } from "./peersRestate.ts"
 import { clusterAddTo, clusterLayer } from "./postgresCluster.ts"
@@ -12,7 +12,7 @@ export interface Counters {
   /** Counts one, and answers the count when it is durable. */
   readonly add: (id: string) => Promise<number>
   /** No counter is in memory afterwards, as far as the library can be told so. */
-  readonly putToSleep: () => Promise<void>
+  readonly passivateAll: () => Promise<void>
   readonly stop: () => Promise<void>
 }
 
@@ -28,21 +28,21 @@ const behaviour = Counter.behaviour({
 })
 
 /** Counters that live in a layer: they sleep when it is built anew. */
-const inLayer = async <R, E>(
+const countersFromLayer = async <R, E>(
   layer: Layer.Layer<R, E>,
-  adder: Effect.Effect<(id: string) => Effect.Effect<number, unknown, R>, never, R>,
+  makeAdd: Effect.Effect<(id: string) => Effect.Effect<number, unknown, R>, never, R>,
   remove: () => void | Promise<void>
 ) => {
   const build = async () => {
     const runtime = ManagedRuntime.make(layer)
-    const add = await runtime.runPromise(adder)
+    const add = await runtime.runPromise(makeAdd)
     await runtime.runPromise(add("first"))
     return { runtime, add }
   }
   let built = await build()
   return {
     add: (id: string) => built.runtime.runPromise(built.add(id)),
-    putToSleep: async () => {
+    passivateAll: async () => {
       await built.runtime.dispose()
       built = await build()
     },
@@ -56,21 +56,21 @@ const inLayer = async <R, E>(
 /** How each of them is started. */
 export const counterContenders: Readonly<Record<string, () => Promise<Counters>>> = {
   effectDgen: async () => {
-    const { backend, remove } = onSqlite()
+    const { backend, remove } = makeSqliteStore()
     const layer = Counter.layerHost(behaviour).pipe(Layer.provideMerge(Tenant.layer(["bench"])), Layer.provide(backend))
-    const add = (id: string) => Effect.flatMap(Counter.client({ tuid: [id] }), (one) => one.call("Add", { by: 1 }))
-    return { name: "effect-dgen", note: SQLITE_NOTE, ...await inLayer(layer, Effect.succeed(add), remove) }
+    const add = (id: string) => Effect.flatMap(Counter.client({ tuid: [id] }), (client) => client.call("Add", { by: 1 }))
+    return { name: "effect-dgen", note: SQLITE_NOTE, ...await countersFromLayer(layer, Effect.succeed(add), remove) }
   },
   restate: async () => ({
     name: "Restate",
     note: "virtual objects, one node, its log synced (rocksdb-disable-wal-fsync = false), called over HTTP",
-    putToSleep: async () => {},
+    passivateAll: async () => {},
     ...await startRestate()
   }),
   cluster: async () => {
     const { connection: { database, host, port, user }, stop } = await startPostgres()
     const layer = Layer.provide(clusterLayer(`postgres://${user}@${host}:${port}/${database}`), Logger.layer([]))
     const note = "persisted entities, PostgreSQL, synchronous_commit on"
-    return { name: "Effect Cluster", note, ...await inLayer(layer, clusterAddTo, stop) }
+    return { name: "Effect Cluster", note, ...await countersFromLayer(layer, clusterAddTo, stop) }
   }
 }

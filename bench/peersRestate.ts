@@ -12,13 +12,13 @@ import type { AddressInfo } from "node:net"
 import * as os from "node:os"
 import * as path from "node:path"
 import { text } from "node:stream/consumers"
-import { answering, stopping } from "./jobsServers.ts"
+import { waitUntilReady, makeStop } from "./jobsServers.ts"
 
 const PACKAGES = ["@restatedev/restate-server@1.8", "@restatedev/restate-sdk@1.17"]
 
-const home = path.join(import.meta.dirname, "..", "node_modules", ".cache", "restate")
-const program = path.join(
-  home,
+const installDir = path.join(import.meta.dirname, "..", "node_modules", ".cache", "restate")
+const serverBinary = path.join(
+  installDir,
   `node_modules/@restatedev/restate-server-${os.platform()}-${os.arch()}/bin/restate-server`
 )
 
@@ -30,7 +30,7 @@ interface ObjectContext {
 /** The handlers, which the server calls. */
 const serve = async (): Promise<http2.Http2Server> => {
   process.env.RESTATE_LOGGING = "ERROR"
-  const sdk = createRequire(path.join(home, "package.json"))("@restatedev/restate-sdk")
+  const sdk = createRequire(path.join(installDir, "package.json"))("@restatedev/restate-sdk")
   const add = async (context: ObjectContext, { by }: { readonly by: number }) => {
     const count = (await context.get("count") ?? 0) + by
     context.set("count", count)
@@ -42,37 +42,37 @@ const serve = async (): Promise<http2.Http2Server> => {
   return endpoint
 }
 
-const post = async (socketPath: string, to: string, body: object): Promise<string> => {
+const post = async (socketPath: string, requestPath: string, body: object): Promise<string> => {
   const request = http.request({
     socketPath,
-    path: to,
+    path: requestPath,
     method: "POST",
     headers: { "content-type": "application/json" }
   })
   const [response] = await once(request.end(JSON.stringify(body)), "response") as [http.IncomingMessage]
-  const answer = await text(response)
-  if (response.statusCode! >= 300) throw new Error(`Restate answered ${response.statusCode}: ${answer}`)
-  return answer
+  const responseBody = await text(response)
+  if (response.statusCode! >= 300) throw new Error(`Restate answered ${response.statusCode}: ${responseBody}`)
+  return responseBody
 }
 
 /** Restate as it comes, but that it listens on sockets in its folder, and reports to nobody. */
 export const startRestate = async () => {
-  if (!fs.existsSync(program)) {
-    execFileSync("npm", ["install", "--prefix", home, "--ignore-scripts", "--no-audit", "--no-fund", ...PACKAGES])
+  if (!fs.existsSync(serverBinary)) {
+    execFileSync("npm", ["install", "--prefix", installDir, "--ignore-scripts", "--no-audit", "--no-fund", ...PACKAGES])
   }
   const endpoint = await serve()
   const folder = fs.mkdtempSync(path.join(os.tmpdir(), "bench-restate-"))
-  const child = spawn(program, ["--base-dir", folder, "--node-name", "one", "--listen-mode", "unix"], {
+  const child = spawn(serverBinary, ["--base-dir", folder, "--node-name", "one", "--listen-mode", "unix"], {
     env: { ...process.env, RESTATE_DISABLE_TELEMETRY: "true" },
     stdio: "ignore"
   })
   const socket = (name: string) => path.join(folder, "one", `${name}.sock`)
   const add = async (id: string) => Number(await post(socket("ingress"), `/Counter/${id}/add`, { by: 1 }))
   const uri = `http://127.0.0.1:${(endpoint.address() as AddressInfo).port}`
-  await answering(
+  await waitUntilReady(
     child,
     folder,
     () => post(socket("admin"), "/deployments", { uri }).then(() => add("first")).then(() => true, () => false)
   )
-  return { add, stop: () => stopping(child, folder)().then(() => void endpoint.close()) }
+  return { add, stop: () => makeStop(child, folder)().then(() => void endpoint.close()) }
 }

@@ -17,7 +17,7 @@ import { Client } from "pg"
 import { startServer } from "../test/postgres/throwawayServer.ts"
 import { effectDgen, graphileWorker, pgBoss } from "./jobsContenders.ts"
 import { compare } from "./jobsMeasures.ts"
-import { connectionOf } from "./jobsServers.ts"
+import { pgConnection } from "./jobsServers.ts"
 import { median } from "./median.ts"
 import { clusterAdd, clusterLayer } from "./postgresCluster.ts"
 
@@ -42,10 +42,10 @@ const CALLERS = 64
 const BATCH = 500
 
 /** So often the sizes are shown on the way. */
-const LOOKS = 5
+const SAMPLES = 5
 
 /** Beside the open transaction a batch is sent so often. */
-const PACE_MILLIS = 500
+const BATCH_INTERVAL_MILLIS = 500
 
 class Counter extends DgenServer.Service<Counter>()("Counter", {
   state: Schema.Struct({ count: Schema.Int }),
@@ -64,7 +64,7 @@ const behaviour = Counter.behaviour({
 })
 
 /** Milliseconds for each run of an effect that so many callers repeat for a while. */
-const each = (effect: Effect.Effect<unknown, unknown>, callers: number, millis: number) =>
+const millisPerRun = (effect: Effect.Effect<unknown, unknown>, callers: number, millis: number) =>
   Effect.gen(function*() {
     const start = performance.now()
     let count = 0
@@ -94,22 +94,22 @@ const calls = Effect.gen(function*() {
   const clustered = yield* clusterAdd
   const round = (millis: number) =>
     Effect.all({
-      bare: each(bare, 1, millis),
-      one: each(add, 1, millis),
-      many: each(add, CALLERS, millis),
-      theirOne: each(clustered, 1, millis),
-      theirMany: each(clustered, CALLERS, millis)
+      bare: millisPerRun(bare, 1, millis),
+      sequential: millisPerRun(add, 1, millis),
+      concurrent: millisPerRun(add, CALLERS, millis),
+      clusterSequential: millisPerRun(clustered, 1, millis),
+      clusterConcurrent: millisPerRun(clustered, CALLERS, millis)
     })
   yield* Effect.all([add, clustered, round(WARM_MILLIS)])
   const rounds = yield* Effect.replicateEffect(round(ROUND_MILLIS), ROUNDS)
   type Name = keyof typeof rounds[number]
-  const millis = (name: Name) => median(rounds.map((one) => one[name]))
+  const millis = (name: Name) => median(rounds.map((result) => result[name]))
   const times = (name: Name, other: Name) => `${(millis(name) / millis(other)).toFixed(2)} times`
   row("a bare UPDATE after another", millis("bare"), "1")
-  row("a call after another", millis("one"), `${times("one", "bare")} a bare one`)
-  row(`a call of ${CALLERS} callers`, millis("many"), `${times("one", "many")} as many`)
-  row("a call of Effect Cluster after another", millis("theirOne"), `${times("theirOne", "one")} ours`)
-  row(`a call of Effect Cluster of ${CALLERS} callers`, millis("theirMany"), `${times("theirMany", "many")} ours`)
+  row("a call after another", millis("sequential"), `${times("sequential", "bare")} a bare one`)
+  row(`a call of ${CALLERS} callers`, millis("concurrent"), `${times("sequential", "concurrent")} as many`)
+  row("a call of Effect Cluster after another", millis("clusterSequential"), `${times("clusterSequential", "sequential")} ours`)
+  row(`a call of Effect Cluster of ${CALLERS} callers`, millis("clusterConcurrent"), `${times("clusterConcurrent", "concurrent")} ours`)
 }).pipe(Effect.provide(clusterLayer(server.url)))
 
 const size = (table: string): Promise<string> =>
@@ -126,21 +126,21 @@ const sizes = Effect.gen(function*() {
   const batch = Effect.andThen(counter.castAll(Array.from({ length: BATCH }, () => ["Bump"] as const)), add)
   const start = performance.now()
   const show = Effect.fnUntraced(function*(when: string) {
-    const call = yield* each(counter.call("Add", { by: 1 }), 1, ROUND_MILLIS)
+    const call = yield* millisPerRun(counter.call("Add", { by: 1 }), 1, ROUND_MILLIS)
     const tables = yield* Effect.promise(() => Promise.all(["conflict_log", "data"].map(size)))
     const seconds = ((performance.now() - start) / 1_000).toFixed(0)
     console.log(`${seconds} s, ${when}: ${tables.join(", ")}, a queued call ${call.toFixed(1)} ms`)
   })
-  const batches = Math.ceil(Number(options.messages) / BATCH / LOOKS)
-  for (let look = 1; look <= LOOKS; look++) {
+  const batches = Math.ceil(Number(options.messages) / BATCH / SAMPLES)
+  for (let sample = 1; sample <= SAMPLES; sample++) {
     yield* Effect.replicateEffect(batch, batches, { discard: true })
-    yield* show(`after ${look * batches * BATCH} messages`)
+    yield* show(`after ${sample * batches * BATCH} messages`)
   }
   yield* Effect.promise(() => client.query("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT count(*) FROM bare"))
-  const paced = Math.ceil(Number(options.open) * 1_000 / PACE_MILLIS / LOOKS)
-  for (let look = 1; look <= LOOKS; look++) {
-    yield* Effect.replicateEffect(Effect.all([batch, Effect.sleep(PACE_MILLIS)], { concurrency: 2 }), paced)
-    yield* show(`after ${look * paced * BATCH} beside an open transaction`)
+  const paced = Math.ceil(Number(options.open) * 1_000 / BATCH_INTERVAL_MILLIS / SAMPLES)
+  for (let sample = 1; sample <= SAMPLES; sample++) {
+    yield* Effect.replicateEffect(Effect.all([batch, Effect.sleep(BATCH_INTERVAL_MILLIS)], { concurrency: 2 }), paced)
+    yield* show(`after ${sample * paced * BATCH} beside an open transaction`)
   }
   yield* Effect.promise(() => client.query("COMMIT"))
   yield* show("when it has ended")
@@ -150,14 +150,14 @@ const sizes = Effect.gen(function*() {
 
 const jobs = Effect.promise(async () => {
   let queues = 0
-  const place = { ...connectionOf(server.port), stop: () => Promise.resolve() }
+  const postgres = { ...pgConnection(server.port), stop: () => Promise.resolve() }
   await compare([
     effectDgen("PostgreSQL", () => ({
       backend: PostgresBackend.layer({ url: server.url, schema: `jobs_${++queues}` }),
       remove: () => {}
     })),
-    await pgBoss(place),
-    await graphileWorker(place)
+    await pgBoss(postgres),
+    await graphileWorker(postgres)
   ])
 })
 

@@ -7,61 +7,61 @@ import { Tenant } from "effect-dgen"
 import { type ChildProcess, fork } from "node:child_process"
 import * as path from "node:path"
 import { nowMillis, Pickups, Tally } from "./processesChild.ts"
-import { bareCommit, folder, head, type Measured, row, times } from "./support.ts"
+import { bareCommit, folder, printHeader, type Measured, printRow, times } from "./support.ts"
 
 const CALLS = 200
 const WARM_UP = 20
 const IDLE_MILLIS = 3_000
 /** The caller is somewhere else in its own work when it calls. */
-const PAUSE_MOST_MILLIS = 20
+const MAX_PAUSE_MILLIS = 20
 
-const said = <A>(child: ChildProcess, word?: string) =>
+const nextMessage = <A>(child: ChildProcess, request?: string) =>
   Effect.callback<A>((resume) => {
     child.once("message", (message) => resume(Effect.succeed(message as A)))
-    if (word !== undefined) child.send(word)
+    if (request !== undefined) child.send(request)
   })
 
-const measured = (millis: number): Measured => ({ millis, cpuMillis: NaN, flushMillis: NaN, perFlush: NaN })
+const fromMillis = (millis: number): Measured => ({ millis, cpuMillis: NaN, flushMillis: NaN, perFlush: NaN })
 
 const sorted = (values: ReadonlyArray<number>) => values.toSorted((a, b) => a - b)
 
-const report = (name: string, all: ReadonlyArray<number>, two: Measured) => {
+const report = (name: string, all: ReadonlyArray<number>, twoCommits: Measured) => {
   const values = sorted(all.slice(WARM_UP))
-  for (const [which, part] of [["p50", 0.5], ["p99", 0.99]] as const) {
-    const millis = values[Math.floor(values.length * part)]!
-    const over = (millis - two.millis).toFixed(1)
-    const aim = which === "p50" ? " (aim: + 5)" : ""
-    row(
-      `${name}, ${which}: two commits + ${over} ms${aim}`,
-      measured(millis),
-      `${(millis / two.millis).toFixed(2)} x two`
+  for (const [label, fraction] of [["p50", 0.5], ["p99", 0.99]] as const) {
+    const millis = values[Math.floor(values.length * fraction)]!
+    const overhead = (millis - twoCommits.millis).toFixed(1)
+    const target = label === "p50" ? " (aim: + 5)" : ""
+    printRow(
+      `${name}, ${label}: two commits + ${overhead} ms${target}`,
+      fromMillis(millis),
+      `${(millis / twoCommits.millis).toFixed(2)} x two`
     )
   }
 }
 
-const pause = Effect.suspend(() => Effect.sleep(Math.random() * PAUSE_MOST_MILLIS))
+const pause = Effect.suspend(() => Effect.sleep(Math.random() * MAX_PAUSE_MILLIS))
 
-const cpuOf = ({ system, user }: NodeJS.CpuUsage) => (system + user) / 1_000
+const toCpuMillis = ({ system, user }: NodeJS.CpuUsage) => (system + user) / 1_000
 
 /** What both processes compute in a second in which nothing happens. */
 const idle = (child: ChildProcess) =>
   Effect.gen(function*() {
-    const [before, own] = [yield* said<NodeJS.CpuUsage>(child, "cpu"), process.cpuUsage()]
+    const [before, localBefore] = [yield* nextMessage<NodeJS.CpuUsage>(child, "cpu"), process.cpuUsage()]
     yield* Effect.sleep(IDLE_MILLIS)
-    const [after, ownCpu] = [yield* said<NodeJS.CpuUsage>(child, "cpu"), process.cpuUsage(own)]
-    return [cpuOf(after) - cpuOf(before), cpuOf(ownCpu)].map((millis) => (1_000 * millis) / IDLE_MILLIS)
+    const [after, localCpu] = [yield* nextMessage<NodeJS.CpuUsage>(child, "cpu"), process.cpuUsage(localBefore)]
+    return [toCpuMillis(after) - toCpuMillis(before), toCpuMillis(localCpu)].map((millis) => (1_000 * millis) / IDLE_MILLIS)
   })
 
 export const processes = Effect.gen(function*() {
-  head("Two processes on one file")
+  printHeader("Two processes on one file")
   const bare = bareCommit()
-  const two = measured(2 * bare.millis)
-  row("two bare commits", two, "")
+  const twoCommits = fromMillis(2 * bare.millis)
+  printRow("two bare commits", twoCommits, "")
   const child = yield* Effect.acquireRelease(
     Effect.sync(() => fork(path.join(import.meta.dirname, "processesChild.ts"), [path.join(folder, "bench.db")])),
     (running) => Effect.sync(() => running.kill())
   )
-  yield* said(child)
+  yield* nextMessage(child)
   const tally = yield* Tally.client({ tuid: ["processes"] })
   const calls: Array<number> = []
   yield* times(
@@ -73,16 +73,16 @@ export const processes = Effect.gen(function*() {
       calls.push(performance.now() - start)
     })
   )
-  report("a call to the other process", calls, two)
+  report("a call to the other process", calls, twoCommits)
   const pickups: Array<number> = []
   for (let i = 0; i < CALLS + WARM_UP; i++) {
     yield* pause
-    const picked = yield* Effect.forkChild(said<number>(child), { startImmediately: true })
+    const picked = yield* Effect.forkChild(nextMessage<number>(child), { startImmediately: true })
     yield* Tenant.transact(Pickups.add(`job ${i}`, { at: nowMillis() }))
     pickups.push(yield* Fiber.join(picked))
   }
-  report("a job's pickup in the other process", pickups, two)
-  const [theirs, ours] = yield* idle(child)
-  row("idle, the other process: cpu ms a second", { ...measured(NaN), cpuMillis: theirs! }, "")
-  row("idle, this process: cpu ms a second", { ...measured(NaN), cpuMillis: ours! }, "")
+  report("a job's pickup in the other process", pickups, twoCommits)
+  const [childCpu, parentCpu] = yield* idle(child)
+  printRow("idle, the other process: cpu ms a second", { ...fromMillis(NaN), cpuMillis: childCpu! }, "")
+  printRow("idle, this process: cpu ms a second", { ...fromMillis(NaN), cpuMillis: parentCpu! }, "")
 })

@@ -4,7 +4,7 @@
 #include <stdlib.h>
 #include <time.h>
 
-static int slowly(const char *name, int fd) {
+static int delayed_sync(const char *name, int fd) {
   const char *micros = getenv("SLOW_SYNC_MICROS");
   long wait = micros == NULL ? 0 : atol(micros);
   struct timespec time = {wait / 1000000, wait % 1000000 * 1000};
@@ -12,5 +12,5 @@ static int slowly(const char *name, int fd) {
   return ((int (*)(int))dlsym(RTLD_NEXT, name))(fd);
 }
 
-int fsync(int fd) { return slowly("fsync", fd); }
-int fdatasync(int fd) { return slowly("fdatasync", fd); }
+int fsync(int fd) { return delayed_sync("fsync", fd); }
+int fdatasync(int fd) { return delayed_sync("fdatasync", fd); }

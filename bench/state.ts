@@ -4,14 +4,14 @@
  */
 import { Effect, Schema } from "effect"
 import { DgenServer } from "effect-dgen"
-import { bareCommits, countOf, head, measure, row, times, timesAsLong } from "./support.ts"
+import { bareCommits, runCount, printHeader, measure, printRow, times, formatTimeRatio } from "./support.ts"
 
 class Blob extends DgenServer.Service<Blob>()("Blob", {
   state: Schema.Tuple([Schema.Int, Schema.String]),
   messages: { Touch: DgenServer.call({ success: Schema.Int }) }
 }) {}
 
-const blobOf = (bytes: number) =>
+const blobBehaviour = (bytes: number) =>
   Blob.behaviour({
     init: Effect.succeed([0, "x".repeat(bytes)] as const),
     handlers: { Touch: (_, [count, text]) => DgenServer.reply(count, [count + 1, text]) }
@@ -19,13 +19,13 @@ const blobOf = (bytes: number) =>
 
 const Item = Schema.Struct({ id: Schema.String, count: Schema.Int })
 
-class Shelf extends DgenServer.Service<Shelf>()("Shelf", {
+class Inventory extends DgenServer.Service<Inventory>()("Inventory", {
   state: Schema.Struct({ items: Schema.Array(Item) }),
   messages: { Touch: DgenServer.call({ success: Schema.Int }) }
 }) {}
 
-const shelfOf = (length: number) =>
-  Shelf.behaviour({
+const inventoryBehaviour = (length: number) =>
+  Inventory.behaviour({
     init: Effect.succeed({ items: Array.from({ length }, (_, i) => ({ id: `item ${i}`, count: 0 })) }),
     handlers: {
       Touch: (_, { items }) => {
@@ -36,30 +36,30 @@ const shelfOf = (length: number) =>
   })
 
 const lists = Effect.gen(function*() {
-  head("State with a list, of which one item changes")
-  const bare = bareCommits(countOf(bareCommits(200).millis))
-  row("bare SQLite commit", bare, "")
+  printHeader("State with a list, of which one item changes")
+  const bare = bareCommits(runCount(bareCommits(200).millis))
+  printRow("bare SQLite commit", bare, "")
   for (const length of [10, 100, 1_000, 10_000]) {
-    const server = yield* Shelf.start(shelfOf(length), { tuid: ["shelf", length] })
+    const server = yield* Inventory.start(inventoryBehaviour(length), { tuid: ["inventory", length] })
     const touch = server.call("Touch")
     yield* times(100, touch)
-    const count = countOf(bare.millis)
+    const count = runCount(bare.millis)
     const touched = yield* measure(count, times(count, touch))
-    row(`${length} items: durable call`, touched, timesAsLong(bare, touched))
+    printRow(`${length} items: durable call`, touched, formatTimeRatio(bare, touched))
   }
 })
 
 export const states = Effect.gen(function*() {
-  head("State of one term")
+  printHeader("State of one term")
   for (const bytes of [1_000, 10_000, 100_000]) {
-    const count = countOf(bareCommits(200, bytes).millis)
+    const count = runCount(bareCommits(200, bytes).millis)
     const bare = bareCommits(count, bytes)
-    row(`${bytes / 1_000} kB: bare SQLite commit`, bare, "")
-    const server = yield* Blob.start(blobOf(bytes), { tuid: ["blob", bytes] })
+    printRow(`${bytes / 1_000} kB: bare SQLite commit`, bare, "")
+    const server = yield* Blob.start(blobBehaviour(bytes), { tuid: ["blob", bytes] })
     const touch = server.call("Touch")
     yield* times(100, touch)
     const touched = yield* measure(count, times(count, touch))
-    row(`${bytes / 1_000} kB: durable call`, touched, timesAsLong(bare, touched))
+    printRow(`${bytes / 1_000} kB: durable call`, touched, formatTimeRatio(bare, touched))
   }
   yield* lists
 })

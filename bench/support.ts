@@ -12,8 +12,8 @@ import { SqliteFile } from "../src/internal/backend/sqlite/database.ts"
 
 /** Every measurement takes about this long, whatever a flush costs. */
 const MEASURE_MILLIS = 2_000
-const COUNT_LEAST = 200
-const COUNT_MOST = 20_000
+const MIN_RUNS = 200
+const MAX_RUNS = 20_000
 
 export const options = parseArgs({
   options: {
@@ -47,7 +47,7 @@ export class Counter extends DgenServer.Service<Counter>()("Counter", {
 }) {}
 
 /** Called for every note, so that a benchmark knows how far a consumer is. */
-export const noted = { count: 0, at: Infinity, reached: () => {} }
+export const noteProgress = { count: 0, target: Infinity, reached: () => {} }
 
 export const behaviour = Counter.behaviour({
   init: Effect.succeed({ count: 0 }),
@@ -55,18 +55,18 @@ export const behaviour = Counter.behaviour({
     Add: ({ by }, state) => DgenServer.reply(state.count + by, { count: state.count + by }),
     Value: (_, state) => DgenServer.reply(state.count, state),
     Note: ({ by }, state) => {
-      if (++noted.count === noted.at) noted.reached()
+      if (++noteProgress.count === noteProgress.target) noteProgress.reached()
       return DgenServer.noReply({ count: state.count + by })
     }
   }
 })
 
 /** Ends when a consumer has handled so many notes from now on. */
-export const handled = (count: number): Effect.Effect<void> =>
+export const awaitNotes = (count: number): Effect.Effect<void> =>
   Effect.callback((resume) => {
-    noted.at = noted.count + count
+    noteProgress.target = noteProgress.count + count
     // after the batch's commit
-    noted.reached = () => resume(Effect.yieldNow)
+    noteProgress.reached = () => resume(Effect.yieldNow)
   })
 
 /** Runs an effect again and again, with nothing of a schedule between the runs. */
@@ -77,7 +77,7 @@ export const times = <A, E, R>(count: number, effect: Effect.Effect<A, E, R>): E
   })
 
 /** Runs effects side by side. */
-export const together = <A, E, R>(effects: ReadonlyArray<Effect.Effect<A, E, R>>): Effect.Effect<void, E, R> =>
+export const concurrently = <A, E, R>(effects: ReadonlyArray<Effect.Effect<A, E, R>>): Effect.Effect<void, E, R> =>
   Effect.all(effects, { concurrency: "unbounded", discard: true })
 
 const flushes = { count: 0, millis: 0 }
@@ -85,7 +85,7 @@ const flushes = { count: 0, millis: 0 }
 const { execute, sync, syncBlocking } = SqliteFile.prototype
 
 /** Adds the time since then to that of flushes. */
-const spent = (start: number, isFlush: boolean) => {
+const recordFlushTime = (start: number, isFlush: boolean) => {
   if (isFlush) flushes.count++
   flushes.millis += performance.now() - start
 }
@@ -94,13 +94,13 @@ SqliteFile.prototype.execute = function(this: SqliteFile, sql) {
   if (sql !== "COMMIT") return execute.call(this, sql)
   const start = performance.now()
   execute.call(this, sql)
-  spent(start, !this.defersSync)
+  recordFlushTime(start, !this.defersSync)
 }
 
 SqliteFile.prototype.sync = function(this: SqliteFile, done) {
   const start = performance.now()
   sync.call(this, (failure) => {
-    spent(start, true)
+    recordFlushTime(start, true)
     done(failure)
   })
 }
@@ -108,7 +108,7 @@ SqliteFile.prototype.sync = function(this: SqliteFile, done) {
 SqliteFile.prototype.syncBlocking = function(this: SqliteFile) {
   const start = performance.now()
   syncBlocking.call(this)
-  spent(start, true)
+  recordFlushTime(start, true)
 }
 
 export interface Measured {
@@ -149,13 +149,13 @@ export const bareCommits = (count: number, stateBytes = 8): Measured => {
   db.exec("CREATE TABLE kv (k BLOB PRIMARY KEY, v BLOB NOT NULL) WITHOUT ROWID")
   const set = db.prepare("INSERT INTO kv (k, v) VALUES (?, ?) ON CONFLICT (k) DO UPDATE SET v = excluded.v")
   const [begin, commit] = [db.prepare("BEGIN IMMEDIATE"), db.prepare("COMMIT")]
-  const [head, state, version] = [Buffer.alloc(24, 1), Buffer.alloc(26, 2), Buffer.alloc(8, 3)]
+  const [header, state, version] = [Buffer.alloc(24, 1), Buffer.alloc(26, 2), Buffer.alloc(8, 3)]
   let flushMillis = 0
   const cpu = process.cpuUsage()
   const start = performance.now()
   for (let i = 0; i < count; i++) {
     begin.run()
-    set.run(head, Buffer.alloc(22, i % 256))
+    set.run(header, Buffer.alloc(22, i % 256))
     set.run(state, Buffer.alloc(stateBytes, i % 256))
     set.run(version, Buffer.alloc(8, i % 256))
     const flush = performance.now()
@@ -169,27 +169,27 @@ export const bareCommits = (count: number, stateBytes = 8): Measured => {
   return { millis: millis / count, cpuMillis: cpuMillis / count, flushMillis: flushMillis / count, perFlush: 1 }
 }
 
-bareCommits(COUNT_LEAST)
+bareCommits(MIN_RUNS)
 
 /** How many commits take the time of a measurement. */
-export const countOf = (millis: number): number =>
-  Math.min(COUNT_MOST, Math.max(COUNT_LEAST, Math.round(MEASURE_MILLIS / millis)))
+export const runCount = (millis: number): number =>
+  Math.min(MAX_RUNS, Math.max(MIN_RUNS, Math.round(MEASURE_MILLIS / millis)))
 
 /** The yardstick of all ratios; measured anew for each part, because machines are not steady. */
 export const bareCommit = (): Measured => {
-  const bare = bareCommits(countOf(bareCommits(COUNT_LEAST).millis))
-  row("bare SQLite commit of the same bytes", bare, "")
+  const bare = bareCommits(runCount(bareCommits(MIN_RUNS).millis))
+  printRow("bare SQLite commit of the same bytes", bare, "")
   return bare
 }
 
-export const head = (title: string) =>
+export const printHeader = (title: string) =>
   console.log(
     `\n${title.padEnd(56)}${
       ["ms", "ratio", "cpu ms", "flush ms", "per flush"].map((name) => name.padStart(14)).join("")
     }`
   )
 
-export const row = (name: string, measured: Measured, ratio: string) => {
+export const printRow = (name: string, measured: Measured, ratio: string) => {
   const flush = Number.isFinite(measured.perFlush)
     ? [measured.flushMillis.toFixed(4), measured.perFlush.toFixed(1)]
     : ["-", "-"]
@@ -198,11 +198,11 @@ export const row = (name: string, measured: Measured, ratio: string) => {
 }
 
 /** How many times the rate of bare commits, one after another. */
-export const timesTheRate = (bare: Measured, measured: Measured): string =>
+export const formatRateRatio = (bare: Measured, measured: Measured): string =>
   `${(bare.millis / measured.millis).toFixed(2)} x rate`
 
 /** How many times as long as a bare commit. */
-export const timesAsLong = (bare: Measured, measured: Measured): string =>
+export const formatTimeRatio = (bare: Measured, measured: Measured): string =>
   `${(measured.millis / bare.millis).toFixed(2)} x bare`
 
 export const store = Tenant.layer(["bench"]).pipe(
@@ -214,6 +214,6 @@ export const warmUp = Effect.gen(function*() {
   const server = yield* Counter.start(behaviour, { tuid: ["warm"] })
   const batches = yield* Counter.start(behaviour, { tuid: ["warm", "batches"], consumeK: 10 })
   yield* times(5_000, server.call("Add", { by: 1 }))
-  yield* together(Array.from({ length: 64 }, () => times(40, batches.call("Add", { by: 1 }))))
+  yield* concurrently(Array.from({ length: 64 }, () => times(40, batches.call("Add", { by: 1 }))))
   yield* times(500, batches.cast("Note", { by: 1 }))
 }).pipe(Effect.scoped, Effect.provide(Tenant.layer(["warm"]).pipe(Layer.provide(MemoryBackend.layer))))

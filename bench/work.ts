@@ -1,7 +1,7 @@
 /** What one thread computes for a call, a cast and a job: in memory, where nothing waits for a disk. */
 import { Effect, Fiber, Layer, Schema } from "effect"
 import { Jobs, MemoryBackend, Tenant, Transaction } from "effect-dgen"
-import { behaviour, Counter, handled, head, measure, type Measured, options, row, times, together } from "./support.ts"
+import { behaviour, Counter, awaitNotes, printHeader, measure, type Measured, options, printRow, times, concurrently } from "./support.ts"
 
 const RUNS = 4_096
 const CALLERS = 64
@@ -16,32 +16,32 @@ const text = "x".repeat(200)
 let added = 0
 const addJob = Effect.suspend(() => Tenant.transact(Work.add(++added, { n: added, text })))
 
-const shared = <A, E, R>(fibers: number, effect: Effect.Effect<A, E, R>) =>
-  together(Array.from({ length: fibers }, () => times(RUNS / fibers, effect)))
+const splitAcross = <A, E, R>(fibers: number, effect: Effect.Effect<A, E, R>) =>
+  concurrently(Array.from({ length: fibers }, () => times(RUNS / fibers, effect)))
 
-const started = (consumeK: number) => Counter.start(behaviour, { tuid: ["work"], consumeK })
+const startCounter = (consumeK: number) => Counter.start(behaviour, { tuid: ["work"], consumeK })
 
 /** Each makes ready, and succeeds with a round of `RUNS`. */
 const parts = {
   transaction: Effect.succeed(
     times(RUNS, Tenant.transact(Effect.andThen(Transaction.get(["key"]), Transaction.set(["key"], Uint8Array.of(1)))))
   ),
-  "inline call": Effect.map(started(1), (server) => times(RUNS, Effect.suspend(() => server.call("Add", { by: 1 })))),
-  "queued call": Effect.map(started(2), (server) => times(RUNS, Effect.suspend(() => server.call("Add", { by: 1 })))),
+  "inline call": Effect.map(startCounter(1), (server) => times(RUNS, Effect.suspend(() => server.call("Add", { by: 1 })))),
+  "queued call": Effect.map(startCounter(2), (server) => times(RUNS, Effect.suspend(() => server.call("Add", { by: 1 })))),
   "batched call": Effect.map(
-    started(100),
-    (server) => shared(CALLERS, Effect.suspend(() => server.call("Add", { by: 1 })))
+    startCounter(100),
+    (server) => splitAcross(CALLERS, Effect.suspend(() => server.call("Add", { by: 1 })))
   ),
-  "cast, sent and handled": Effect.map(started(100), (server) =>
+  "cast, sent and handled": Effect.map(startCounter(100), (server) =>
     Effect.flatMap(
-      Effect.forkChild(handled(RUNS), { startImmediately: true }),
-      (end) => Effect.andThen(shared(CALLERS, Effect.suspend(() => server.cast("Note", { by: 1 }))), Fiber.join(end))
+      Effect.forkChild(awaitNotes(RUNS), { startImmediately: true }),
+      (allHandled) => Effect.andThen(splitAcross(CALLERS, Effect.suspend(() => server.cast("Note", { by: 1 }))), Fiber.join(allHandled))
     )),
   "job, added": Effect.succeed(times(RUNS, addJob)),
   "job, from end to end": Effect.as(
     Layer.build(Work.layerWorker(() => Effect.void, { concurrency: WORKERS })),
     Effect.andThen(
-      shared(WORKERS, addJob),
+      splitAcross(WORKERS, addJob),
       Effect.repeat(Effect.delay(Tenant.transact(Work.counts), 1), {
         until: ({ pending, running }) => pending + running === 0
       })
@@ -56,7 +56,7 @@ const best = <E, R>(round: Effect.Effect<unknown, E, R>) =>
   )
 
 export const work = Effect.gen(function*() {
-  head("One thread's work, as multiples of the first")
+  printHeader("One thread's work, as multiples of the first")
   let first: Measured | undefined
   for (const [name, part] of Object.entries(parts)) {
     if (!name.includes(options.part ?? "")) continue
@@ -65,6 +65,6 @@ export const work = Effect.gen(function*() {
       Effect.provide(Layer.provide(Tenant.layer(["work"]), MemoryBackend.layer))
     )
     first ??= measured
-    row(name, measured, `${(measured.millis / first.millis).toFixed(1)} x`)
+    printRow(name, measured, `${(measured.millis / first.millis).toFixed(1)} x`)
   }
 })

@@ -8,7 +8,7 @@ import { temporaryTenant } from "./temporaryStore.ts"
 
 const Message = Schema.Struct({ id: Schema.String, author: Schema.String, text: Schema.String })
 
-class NotYours extends Schema.TaggedError<NotYours>()("NotYours", { id: Schema.String }) {}
+class NotAuthor extends Schema.TaggedError<NotAuthor>()("NotAuthor", { id: Schema.String }) {}
 
 class Room extends DgenServer.Service<Room>()("Room", {
   state: Schema.Struct({ topic: Schema.String, messages: Schema.Array(Message) }),
@@ -16,7 +16,7 @@ class Room extends DgenServer.Service<Room>()("Room", {
     Say: DgenServer.call({ payload: { author: Schema.String, text: Schema.String }, success: Schema.String }),
     Edit: DgenServer.call({
       payload: { id: Schema.String, author: Schema.String, text: Schema.String },
-      error: NotYours
+      error: NotAuthor
     }),
     Pin: DgenServer.cast({ payload: { id: Schema.String } }),
     Read: DgenServer.call({ success: Schema.Array(Message) })
@@ -34,7 +34,7 @@ const behaviour = Room.behaviour({
     },
     Edit: Effect.fnUntraced(function*({ author, id, text }, state) {
       const found = state.messages.find((message) => message.id === id)
-      if (found?.author !== author) return yield* new NotYours({ id })
+      if (found?.author !== author) return yield* new NotAuthor({ id })
       const messages = state.messages.map((message) => message === found ? { ...found, text } : message)
       return DgenServer.reply(undefined, { ...state, messages })
     }),
@@ -52,19 +52,19 @@ const behaviour = Room.behaviour({
 
 const RoomActions = Room.layerActions({ Notify: ({ text }) => Console.log(`  everybody is told: ${text}`) })
 
-const visit = Effect.gen(function*() {
+const program = Effect.gen(function*() {
   // one of many rooms: each has a state and a queue of its own
   const room = yield* Room.start(behaviour, { tuid: ["room", "lunch"] })
   const first = yield* room.call("Say", { author: "ada", text: "soup?" })
   const second = yield* room.call("Say", { author: "bob", text: "pizza!" })
   yield* room.call("Edit", { id: first, author: "ada", text: "soup or salad?" })
-  const refused = yield* Effect.flip(room.call("Edit", { id: second, author: "ada", text: "salad!" }))
-  yield* Console.log(`ada edits what bob said: ${refused._tag}`)
+  const error = yield* Effect.flip(room.call("Edit", { id: second, author: "ada", text: "salad!" }))
+  yield* Console.log(`ada edits what bob said: ${error._tag}`)
   yield* room.cast("Pin", { id: second })
   for (const { author, id, text } of yield* room.call("Read")) yield* Console.log(`${id} ${author}: ${text}`)
 })
 
-await Effect.runPromise(visit.pipe(
+await Effect.runPromise(program.pipe(
   Effect.scoped,
   Effect.provide(RoomActions),
   Effect.provide(temporaryTenant("chat"))

@@ -13,7 +13,7 @@ const HEIGHT = 360
 /** The colour at a point: both coordinates from 0 to 1, three channels from 0 to 1. */
 type Picture = (x: number, y: number) => readonly [number, number, number]
 
-const mix = (a: number, b: number, share: number) => a + (b - a) * Math.min(1, Math.max(0, share))
+const mix = (a: number, b: number, fraction: number) => a + (b - a) * Math.min(1, Math.max(0, fraction))
 
 /** A sun behind three ranges of hills. */
 const hills: Picture = (x, y) => {
@@ -33,8 +33,8 @@ const mandelbrot: Picture = (x, y) => {
     ;[zr, zi] = [zr * zr - zi * zi + cr, 2 * zr * zi + ci]
     steps++
   }
-  const share = Math.floor(steps / 3) / 20
-  return steps === 60 ? [0.05, 0.05, 0.12] : [share, share * share, mix(0.4, 0.1, share)]
+  const fraction = Math.floor(steps / 3) / 20
+  return steps === 60 ? [0.05, 0.05, 0.12] : [fraction, fraction * fraction, mix(0.4, 0.1, fraction)]
 }
 
 /** Rings of two stones in a pond. */

@@ -16,7 +16,7 @@ const PaymentsTest = Layer.sync(Payments, () => {
   }
 })
 
-const shop = Effect.gen(function*() {
+const program = Effect.gen(function*() {
   const order = yield* Order.start(behaviour, { tuid: ["order", 1], lockTimeout: "30 seconds" })
   yield* order.castAll([["Add", { cents: 1_500 }], ["Add", { cents: 250 }]])
   yield* Console.log(`before: ${yield* order.call("Status")}`)
@@ -32,7 +32,7 @@ const shop = Effect.gen(function*() {
   yield* Console.log(`the large order is declined: ${declined._tag === "Declined" ? declined.reason : declined._tag}`)
 })
 
-await Effect.runPromise(shop.pipe(
+await Effect.runPromise(program.pipe(
   Effect.scoped,
   Effect.provide(OrderLocked.pipe(Layer.provide(PaymentsTest))),
   Effect.provide(temporaryTenant("payment"))

@@ -57,10 +57,10 @@ export const OrderLocked = Order.layerLocked({
       onSuccess: (receipt) => DgenServer.reply(receipt, { ...state, status: "paid" as const, receipt }),
       // a locked handler that fails leaves the state as the lock's commit left it: this one has to change it
       onFailure: (declined) =>
-        DgenServer.update((now: OrderState) =>
+        DgenServer.update((current: OrderState) =>
           Effect.as(
             Order.replyTo(from, Exit.fail(declined)),
-            DgenServer.noReply({ ...now, status: "open" as const })
+            DgenServer.noReply({ ...current, status: "open" as const })
           )
         )
     })

@@ -36,33 +36,33 @@ const behaviour = Semaphore.behaviour({
 
 const program = Effect.gen(function*() {
   // the clients of one process, and a server that lives for a while
-  const clients = yield* Semaphore.client()
-  const serve = Effect.gen(function*() {
+  const client = yield* Semaphore.client()
+  const startServer = Effect.gen(function*() {
     const scope = yield* Scope.make()
     yield* Semaphore.start(behaviour, { tuid: ["Semaphore"] }).pipe(Scope.provide(scope))
     return Scope.close(scope, Exit.void)
   })
-  const waitUntil = (waiting: number) =>
-    Effect.repeat(clients.state, { until: (state) => state?.waiting.length === waiting })
+  const awaitWaiters = (waiting: number) =>
+    Effect.repeat(client.state, { until: (state) => state?.waiting.length === waiting })
 
-  const stopFirst = yield* serve
-  yield* clients.call("Acquire")
+  const stopFirst = yield* startServer
+  yield* client.call("Acquire")
   yield* Console.log("one has the permit")
-  const others = yield* Effect.forEach(["two", "three"], (name) =>
+  const waiters = yield* Effect.forEach(["two", "three"], (name) =>
     Effect.forkChild(
-      clients.call("Acquire", undefined, { timeout: "1 minute" }).pipe(
+      client.call("Acquire", undefined, { timeout: "1 minute" }).pipe(
         Effect.andThen(Console.log(`${name} has the permit`))
       )
-    ).pipe(Effect.tap(() => waitUntil(name === "two" ? 1 : 2))))
+    ).pipe(Effect.tap(() => awaitWaiters(name === "two" ? 1 : 2))))
   yield* Console.log("two and three wait, and the server stops")
   yield* stopFirst
 
-  const stopSecond = yield* serve
+  const stopSecond = yield* startServer
   yield* Console.log("the server runs again, and one gives the permit back")
-  yield* clients.cast("Release")
-  yield* Fiber.join(others[0]!)
-  yield* clients.cast("Release")
-  yield* Fiber.join(others[1]!)
+  yield* client.cast("Release")
+  yield* Fiber.join(waiters[0]!)
+  yield* client.cast("Release")
+  yield* Fiber.join(waiters[1]!)
   yield* stopSecond
 })
 

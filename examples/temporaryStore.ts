@@ -10,7 +10,7 @@ export const temporaryTenant = (name: string) =>
   Layer.unwrap(Effect.gen(function*() {
     const folder = yield* Effect.acquireRelease(
       Effect.sync(() => fs.mkdtempSync(path.join(os.tmpdir(), `${name}-`))),
-      (made) => Effect.sync(() => fs.rmSync(made, { recursive: true }))
+      (created) => Effect.sync(() => fs.rmSync(created, { recursive: true }))
     )
     return Tenant.layer(["demo", name]).pipe(
       Layer.provide(SqliteBackend.layer({ filename: path.join(folder, `${name}.db`) }))

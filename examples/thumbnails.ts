@@ -73,8 +73,8 @@ const program = Effect.gen(function*() {
     )
   yield* Effect.all(names.map(follow), { concurrency: "unbounded" }).pipe(Effect.provide(ThumbnailsWorker))
   display.end()
-  const made = fs.readdirSync(folder).filter((name) => name.endsWith(".png"))
-  yield* Console.log(`${made.length} thumbnails made`)
+  const thumbnails = fs.readdirSync(folder).filter((name) => name.endsWith(".png"))
+  yield* Console.log(`${thumbnails.length} thumbnails made`)
 })
 
 fs.mkdirSync(".data", { recursive: true })

@@ -6,13 +6,13 @@ import { Console, Effect, Schema } from "effect"
 import { DgenServer, Tenant } from "effect-dgen"
 import { temporaryTenant } from "./temporaryStore.ts"
 
-class Insufficient extends Schema.TaggedError<Insufficient>()("Insufficient", { missing: Schema.Int }) {}
+class InsufficientFunds extends Schema.TaggedError<InsufficientFunds>()("InsufficientFunds", { missing: Schema.Int }) {}
 
 class Account extends DgenServer.Service<Account>()("Account", {
   state: Schema.Struct({ balance: Schema.Int }),
   messages: {
     Deposit: DgenServer.cast({ payload: { amount: Schema.Int } }),
-    Send: DgenServer.call({ payload: { to: Schema.String, amount: Schema.Int }, error: Insufficient }),
+    Send: DgenServer.call({ payload: { to: Schema.String, amount: Schema.Int }, error: InsufficientFunds }),
     Balance: DgenServer.call({ success: Schema.Int })
   }
 }) {}
@@ -22,7 +22,7 @@ const behaviour = Account.behaviour({
   handlers: {
     Deposit: ({ amount }, state) => DgenServer.noReply({ balance: state.balance + amount }),
     Send: Effect.fnUntraced(function*({ amount, to }, state) {
-      if (amount > state.balance) return yield* new Insufficient({ missing: amount - state.balance })
+      if (amount > state.balance) return yield* new InsufficientFunds({ missing: amount - state.balance })
       yield* Effect.orDie(Account.castTx("Deposit", { amount }, { tuid: ["account", to] }))
       return DgenServer.reply(undefined, { balance: state.balance - amount })
     }),
@@ -30,7 +30,7 @@ const behaviour = Account.behaviour({
   }
 })
 
-const bank = Effect.gen(function*() {
+const program = Effect.gen(function*() {
   const ada = yield* Account.start(behaviour, { tuid: ["account", "ada"] })
   const bob = yield* Account.start(behaviour, { tuid: ["account", "bob"] })
   const balances = Effect.gen(function*() {
@@ -40,8 +40,8 @@ const bank = Effect.gen(function*() {
   yield* Console.log(`before: ${yield* balances}`)
   yield* ada.call("Send", { to: "bob", amount: 30 })
   yield* Console.log(`ada sends 30: ${yield* balances}`)
-  const refused = yield* Effect.flip(ada.call("Send", { to: "bob", amount: 1_000 }))
-  yield* Console.log(`ada sends 1000: ${refused._tag}, ${yield* balances}`)
+  const error = yield* Effect.flip(ada.call("Send", { to: "bob", amount: 1_000 }))
+  yield* Console.log(`ada sends 1000: ${error._tag}, ${yield* balances}`)
 
   // a transaction of one's own can cast to several servers at once
   yield* Tenant.transact(Effect.gen(function*() {
@@ -51,4 +51,4 @@ const bank = Effect.gen(function*() {
   yield* Console.log(`a gift of 1 to each: ${yield* balances}`)
 })
 
-await Effect.runPromise(bank.pipe(Effect.scoped, Effect.provide(temporaryTenant("transfer"))))
+await Effect.runPromise(program.pipe(Effect.scoped, Effect.provide(temporaryTenant("transfer"))))

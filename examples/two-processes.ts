@@ -12,7 +12,7 @@ import { behaviour, Counter } from "./counterServer.ts"
 
 const MESSAGES = 200
 
-const storeAt = (filename: string) =>
+const tenantLayer = (filename: string) =>
   Tenant.layer(["demo", "counter"]).pipe(Layer.provide(SqliteBackend.layer({ filename })))
 
 /** A child: runs the server until the parent says it is over, and reports how much it handled. */
@@ -21,7 +21,7 @@ const consumer = (filename: string) =>
     let handled = 0
     const live = Counter.layer(behaviour).pipe(
       Layer.provide(Counter.layerActions({ Announce: () => Effect.sync(() => void handled++) })),
-      Layer.provide(storeAt(filename))
+      Layer.provide(tenantLayer(filename))
     )
     yield* Effect.callback<void>((resume) => {
       process.once("message", () => resume(Effect.void))
@@ -67,7 +67,7 @@ const publisher = Effect.gen(function*() {
     )
     yield* Console.log(`${MESSAGES} calls from this process, the count is ${(yield* counter.state)?.count}`)
     yield* Console.log(`messages that still wait: ${yield* counter.queueLength}`)
-  }).pipe(Effect.provide(storeAt(filename)))
+  }).pipe(Effect.provide(tenantLayer(filename)))
   const handled = yield* Effect.promise(() => Promise.all(children.map((child) => child.finish())))
   yield* Console.log(`handled by the two consumers together: ${handled[0]! + handled[1]!}`)
   fs.rmSync(folder, { recursive: true })

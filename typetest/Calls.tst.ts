@@ -213,18 +213,18 @@ describe("what a server lets one look at", () => {
 })
 
 describe("a server without messages of a kind", () => {
-  class Silent extends DgenServer.Service<Silent>()("Silent", { state: Schema.Int, messages: {} }) {}
-  const silent = {} as Silent["Service"]
+  class NoMessages extends DgenServer.Service<NoMessages>()("NoMessages", { state: Schema.Int, messages: {} }) {}
+  const noMessages = {} as NoMessages["Service"]
 
   it("takes none", () => {
     // @ts-expect-error Argument of type '"Value"' is not assignable to parameter of type 'never'
-    silent.call("Value")
+    noMessages.call("Value")
     // @ts-expect-error Argument of type '"Value"' is not assignable to parameter of type 'never'
-    silent.cast("Value")
+    noMessages.cast("Value")
     // @ts-expect-error Argument of type '"Value"' is not assignable to parameter of type 'never'
-    silent.info("Value")
+    noMessages.info("Value")
     // @ts-expect-error Argument of type '"Value"' is not assignable to parameter of type 'never'
-    Silent.action("Value")
+    NoMessages.action("Value")
   })
 })
 

@@ -10,7 +10,7 @@ class Plain extends DgenServer.Service<Plain>()("Plain", { state: Schema.Int, me
 
 class Empty extends DgenServer.Service<Empty>()("Empty", { state: Schema.Int, messages, actions: {} }) {}
 
-class Acting extends DgenServer.Service<Acting>()("Acting", {
+class WithActions extends DgenServer.Service<WithActions>()("WithActions", {
   state: Schema.Int,
   messages,
   actions: { Beep: Schema.Void }
@@ -24,7 +24,7 @@ class Locking extends DgenServer.Service<Locking>()("Locking", {
 declare const tenant: Layer.Layer<Tenant.Tenant>
 declare const plain: DgenServer.Behaviour<Plain, never>
 declare const empty: DgenServer.Behaviour<Empty, never>
-declare const acting: DgenServer.Behaviour<Acting, never>
+declare const withActions: DgenServer.Behaviour<WithActions, never>
 declare const locking: DgenServer.Behaviour<Locking, never>
 declare const other: DgenServer.Behaviour<Other, never>
 
@@ -35,8 +35,8 @@ describe("layer requires", () => {
   })
 
   it("the action handlers where there are actions", () => {
-    expect(Acting.layer(acting)).type.toBe<
-      Layer.Layer<Acting, DgenServer.StartError, Tenant.Tenant | DgenServer.ActionsOf<"Acting">>
+    expect(WithActions.layer(withActions)).type.toBe<
+      Layer.Layer<WithActions, DgenServer.StartError, Tenant.Tenant | DgenServer.ActionsOf<"WithActions">>
     >()
   })
 
@@ -75,20 +75,20 @@ describe("where a layer is missing", () => {
   const run = <A, E>(program: Layer.Layer<A, E>) => Effect.runPromise(Layer.launch(program))
 
   it("the error says which, and of what server", () => {
-    // @ts-expect-error 'ActionsOf<"Acting", "provide the layerActions of Acting">' is not assignable to type 'never'
-    void run(Layer.provide(Acting.layer(acting), tenant))
+    // @ts-expect-error 'ActionsOf<"WithActions", "provide the layerActions of WithActions">' is not assignable to type 'never'
+    void run(Layer.provide(WithActions.layer(withActions), tenant))
     // @ts-expect-error 'LockedOf<"Locking", "provide the layerLocked of Locking">' is not assignable to type 'never'
     void run(Layer.provide(Locking.layer(locking), tenant))
     // @ts-expect-error Type 'Tenant' is not assignable to type 'never'
     void run(Plain.layer(plain))
-    // @ts-expect-error "provide the layerActions of Acting"> | LockedOf<"Locking", "provide the layerLocked of Locking">
-    void run(Layer.provide(Layer.merge(Acting.layer(acting), Locking.layer(locking)), tenant))
+    // @ts-expect-error "provide the layerActions of WithActions"> | LockedOf<"Locking", "provide the layerLocked of Locking">
+    void run(Layer.provide(Layer.merge(WithActions.layer(withActions), Locking.layer(locking)), tenant))
   })
 
   it("another server's layer does not do", () => {
     const others = Other.layerActions({ Shout: () => Effect.void })
-    // @ts-expect-error 'ActionsOf<"Acting", "provide the layerActions of Acting">' is not assignable to type 'never'
-    void run(Acting.layer(acting).pipe(Layer.provide(others), Layer.provide(tenant)))
+    // @ts-expect-error 'ActionsOf<"WithActions", "provide the layerActions of WithActions">' is not assignable to type 'never'
+    void run(WithActions.layer(withActions).pipe(Layer.provide(others), Layer.provide(tenant)))
   })
 })
 
@@ -116,8 +116,8 @@ describe("start", () => {
     expect(Plain.start(plain, { tuid: ["plain", 1] })).type.toBe<
       Effect.Effect<Plain["Service"], DgenServer.StartError, Scope.Scope | Tenant.Tenant>
     >()
-    const acts = Acting.start(acting, { tuid: ["acting", 1] })
-    expect<Effect.Services<typeof acts>>().type.toBe<Scope.Scope | Tenant.Tenant | DgenServer.ActionsOf<"Acting">>()
+    const acts = WithActions.start(withActions, { tuid: ["withActions", 1] })
+    expect<Effect.Services<typeof acts>>().type.toBe<Scope.Scope | Tenant.Tenant | DgenServer.ActionsOf<"WithActions">>()
     const locks = Locking.start(locking, { tuid: ["locking", 1] })
     expect<Effect.Services<typeof locks>>().type.toBe<Scope.Scope | Tenant.Tenant | DgenServer.LockedOf<"Locking">>()
     const both = Counter.start(behaviour, { tuid: ["counter", 1] })
@@ -187,9 +187,9 @@ describe("options", () => {
   })
 
   it("have a schedule that needs no service", () => {
-    const needy = null! as Schedule.Schedule<unknown, unknown, never, Other>
+    const withService = null! as Schedule.Schedule<unknown, unknown, never, Other>
     // @ts-expect-error Type 'Other' is not assignable to type 'never'
-    Counter.layer(behaviour, { restart: needy })
+    Counter.layer(behaviour, { restart: withService })
   })
 })
 

@@ -13,7 +13,7 @@ class Cart extends DgenServer.Service<Cart>()("Cart", {
   }
 }) {}
 
-class Lone extends DgenServer.Service<Lone>()("Lone", {
+class Started extends DgenServer.Service<Started>()("Started", {
   state: Schema.Int,
   messages: { Add: DgenServer.cast({ payload: { by: Schema.Int } }) }
 }) {}
@@ -66,8 +66,8 @@ describe("a hosted definition", () => {
 
 describe("a definition that is started", () => {
   test("has no host, and says why", () => {
-    expect(Lone.layerHost).type.toBe<"define Lone with hosted: true">()
-    expect(Lone.hosted).type.toBe<"define Lone with hosted: true">()
+    expect(Started.layerHost).type.toBe<"define Started with hosted: true">()
+    expect(Started.hosted).type.toBe<"define Started with hosted: true">()
   })
 })
 
@@ -91,9 +91,9 @@ describe("gone", () => {
 
 describe("timers", () => {
   test("have one time, and casts alone", () => {
-    expect(Lone.castLaterTx).type.toBeCallableWith("Add", { by: 1 }, { every: "1 hour", missed: "skip" })
-    expect(Lone.castLaterTx).type.not.toBeCallableWith("Add", { by: 1 }, {})
-    expect(Lone.castLaterTx).type.not.toBeCallableWith("Add", { by: 1 }, { every: "1 hour", missed: "all" })
+    expect(Started.castLaterTx).type.toBeCallableWith("Add", { by: 1 }, { every: "1 hour", missed: "skip" })
+    expect(Started.castLaterTx).type.not.toBeCallableWith("Add", { by: 1 }, {})
+    expect(Started.castLaterTx).type.not.toBeCallableWith("Add", { by: 1 }, { every: "1 hour", missed: "all" })
     expect(Cart.castLaterSelfTx).type.not.toBeCallableWith("Items", { delay: "1 hour" })
   })
 })

@@ -39,14 +39,14 @@ describe("a class tells the types of its definition:", () => {
 const Wait = DgenServer.call({ success: Schema.String })
 const Take = DgenServer.call({ success: Schema.Int, error: Schema.Boolean })
 
-class Bell extends DgenServer.Service<Bell>()("Bell", {
+class Latch extends DgenServer.Service<Latch>()("Latch", {
   state: Schema.Struct({ waiting: Schema.Array(DgenServer.fromOf(Wait)), any: Schema.optionalKey(DgenServer.From) }),
-  messages: { Wait, Take, Ring: DgenServer.cast() }
+  messages: { Wait, Take, Open: DgenServer.cast() }
 }) {}
 
 describe("a caller", () => {
   it("of one call is kept where the state has that call's callers, and nowhere else", () => {
-    Bell.behaviour({
+    Latch.behaviour({
       init: Effect.succeed({ waiting: [] }),
       handlers: {
         Wait: (_, state, { from }) => {
@@ -55,7 +55,7 @@ describe("a caller", () => {
         },
         // @ts-expect-error is not assignable to type
         Take: (_, state, { from }) => DgenServer.noReply({ ...state, waiting: [...state.waiting, from] }),
-        Ring: (_, state, { from }) => {
+        Open: (_, state, { from }) => {
           expect(from).type.toBe<undefined>()
           return DgenServer.noReply(state)
         }
@@ -66,37 +66,37 @@ describe("a caller", () => {
   it("of any call takes every call's", () => {
     const take = (
       _: void,
-      state: DgenServer.State<typeof Bell>,
+      state: DgenServer.State<typeof Latch>,
       { from }: DgenServer.HandlerContext<DgenServer.From>
     ) => DgenServer.noReply({ ...state, any: from })
-    Bell.behaviour({
+    Latch.behaviour({
       init: Effect.succeed({ waiting: [] }),
-      handlers: { Wait: take, Take: take, Ring: (_, state) => DgenServer.noReply(state) }
+      handlers: { Wait: take, Take: take, Open: (_, state) => DgenServer.noReply(state) }
     })
   })
 
   it("gets the answers of its call alone", () => {
     const waits = {} as DgenServer.From<typeof Wait>
-    Bell.replyTo(waits, Exit.succeed("it rang"))
-    Bell.replyTo(waits, Exit.die("broken"))
+    Latch.replyTo(waits, Exit.succeed("it rang"))
+    Latch.replyTo(waits, Exit.die("broken"))
     // @ts-expect-error Type 'number' is not assignable to type 'string'
-    Bell.replyTo(waits, Exit.succeed(1))
+    Latch.replyTo(waits, Exit.succeed(1))
     // @ts-expect-error Type 'boolean' is not assignable to type 'never'
-    Bell.replyTo(waits, Exit.fail(true))
+    Latch.replyTo(waits, Exit.fail(true))
     const takes = {} as DgenServer.From<typeof Take>
-    Bell.replyTo(takes, Exit.succeed(1))
-    Bell.replyTo(takes, Exit.fail(true))
+    Latch.replyTo(takes, Exit.succeed(1))
+    Latch.replyTo(takes, Exit.fail(true))
     // @ts-expect-error Type 'string' is not assignable to type 'number'
-    Bell.replyTo(takes, Exit.succeed("it rang"))
+    Latch.replyTo(takes, Exit.succeed("it rang"))
   })
 
   it("of some call gets the answer of any", () => {
     const some = {} as DgenServer.From
-    Bell.replyTo(some, Exit.succeed("it rang"))
-    Bell.replyTo(some, Exit.succeed(1))
-    Bell.replyTo(some, Exit.fail(false))
+    Latch.replyTo(some, Exit.succeed("it rang"))
+    Latch.replyTo(some, Exit.succeed(1))
+    Latch.replyTo(some, Exit.fail(false))
     // @ts-expect-error Type 'null' is not assignable to type
-    Bell.replyTo(some, Exit.succeed(null))
+    Latch.replyTo(some, Exit.succeed(null))
   })
 
   it("is one of a call", () => {

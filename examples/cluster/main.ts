@@ -12,13 +12,13 @@ import { type ChildProcess, fork } from "node:child_process"
 import * as fs from "node:fs"
 import * as os from "node:os"
 import { join } from "node:path"
-import { path, storeOf, Tally } from "./tally.ts"
+import { path, backendLayer, Tally } from "./tally.ts"
 
 const MESSAGES = 300
 const PUBLISHERS = ["anna", "bert"]
 const CONSUMERS = 3
 const KILLS = 6
-const LOOK_MILLIS = 20
+const POLL_MILLIS = 20
 
 const folder = fs.mkdtempSync(join(os.tmpdir(), "cluster-"))
 const store = process.argv[2] ??
@@ -28,19 +28,19 @@ const store = process.argv[2] ??
 const seed = process.argv[3] === undefined ? Math.floor(Math.random() * 2 ** 31) : Number(process.argv[3])
 
 let state = seed
-const random = (below: number): number => {
+const random = (limit: number): number => {
   state = (Math.imul(state, 1_103_515_245) + 12_345) & 0x7fffffff
-  return (state >> 8) % below
+  return (state >> 8) % limit
 }
 
 /** A process that is started anew when it is killed. */
-interface Slot {
+interface WorkerProcess {
   readonly title: string
   readonly args: ReadonlyArray<string>
   child: ChildProcess
 }
 
-const start = (args: ReadonlyArray<string>): ChildProcess => {
+const forkWorker = (args: ReadonlyArray<string>): ChildProcess => {
   const child = fork(join(import.meta.dirname, "worker.ts"), [store, ...args], {
     execArgv: ["--conditions=effect-dgen-source", "--disable-warning=ExperimentalWarning"]
   })
@@ -51,53 +51,53 @@ const start = (args: ReadonlyArray<string>): ChildProcess => {
   return child
 }
 
-const slotOf = (title: string, args: ReadonlyArray<string>): Slot => ({ title, args, child: start(args) })
+const startWorker = (title: string, args: ReadonlyArray<string>): WorkerProcess => ({ title, args, child: forkWorker(args) })
 
-const finish = (slot: Slot): Promise<void> =>
+const finish = (worker: WorkerProcess): Promise<void> =>
   new Promise((resolve, reject) => {
-    slot.child.once("exit", (code) => code === 0 ? resolve() : reject(new Error(`${slot.title} ended with ${code}`)))
-    slot.child.send("finish")
+    worker.child.once("exit", (code) => code === 0 ? resolve() : reject(new Error(`${worker.title} ended with ${code}`)))
+    worker.child.send("finish")
   })
 
-const kill = (slot: Slot): Promise<void> =>
+const killAndRestart = (worker: WorkerProcess): Promise<void> =>
   new Promise((resolve) => {
-    slot.child.once("exit", () => {
-      slot.child = start(slot.args)
+    worker.child.once("exit", () => {
+      worker.child = forkWorker(worker.args)
       resolve()
     })
-    slot.child.kill("SIGKILL")
+    worker.child.kill("SIGKILL")
   })
 
 const program = Effect.gen(function*() {
   const tally = yield* Tally.client()
   yield* Console.log(`${store}, seed ${seed}`)
-  const slots = [
-    ...Array.from({ length: CONSUMERS }, (_, i) => slotOf(`consumer ${i + 1}`, ["consumer"])),
-    ...PUBLISHERS.map((name) => slotOf(`publisher ${name}`, ["publisher", name, String(MESSAGES)]))
+  const workers = [
+    ...Array.from({ length: CONSUMERS }, (_, i) => startWorker(`consumer ${i + 1}`, ["consumer"])),
+    ...PUBLISHERS.map((name) => startWorker(`publisher ${name}`, ["publisher", name, String(MESSAGES)]))
   ]
   const total = MESSAGES * PUBLISHERS.length
-  const counted = Effect.map(tally.state, (seen) => Object.values(seen?.last ?? {}).reduce((a, b) => a + b, 0))
+  const counted = Effect.map(tally.state, (tallyState) => Object.values(tallyState?.last ?? {}).reduce((a, b) => a + b, 0))
   // the moments are numbers of counted messages, not times: fast and slow machines kill as often
   for (let i = 1; i <= KILLS; i++) {
-    const moment = Math.floor((total * (i - 1)) / KILLS) + random(Math.floor(total / KILLS))
-    yield* Effect.repeat(Effect.delay(counted, LOOK_MILLIS), { while: (now) => now < moment })
-    const slot = slots[random(slots.length)]!
-    yield* Console.log(`  ${slot.title} is killed, ${yield* counted} of ${total} messages are counted`)
-    yield* Effect.promise(() => kill(slot))
+    const threshold = Math.floor((total * (i - 1)) / KILLS) + random(Math.floor(total / KILLS))
+    yield* Effect.repeat(Effect.delay(counted, POLL_MILLIS), { while: (count) => count < threshold })
+    const worker = workers[random(workers.length)]!
+    yield* Console.log(`  ${worker.title} is killed, ${yield* counted} of ${total} messages are counted`)
+    yield* Effect.promise(() => killAndRestart(worker))
   }
-  yield* Effect.repeat(Effect.delay(counted, LOOK_MILLIS), { while: (now) => now < total })
-  yield* Effect.promise(() => Promise.all(slots.map(finish)))
-  const end = yield* tally.state
-  const left = yield* tally.queueLength
-  yield* Console.log(`counted in the end: ${JSON.stringify(end?.last)}, left in the queue: ${left}`)
-  const faults = end?.faults ?? []
+  yield* Effect.repeat(Effect.delay(counted, POLL_MILLIS), { while: (count) => count < total })
+  yield* Effect.promise(() => Promise.all(workers.map(finish)))
+  const finalState = yield* tally.state
+  const queueLength = yield* tally.queueLength
+  yield* Console.log(`counted in the end: ${JSON.stringify(finalState?.last)}, left in the queue: ${queueLength}`)
+  const faults = finalState?.faults ?? []
   yield* Console.log(faults.length === 0 ? "nothing lost, nothing doubled, order kept" : faults.join("\n"))
-  return faults.length === 0 && left === 0
+  return faults.length === 0 && queueLength === 0
 }).pipe(Effect.provide(Tenant.layer(path)))
 
 const ok = await Effect.runPromise(
   Effect.ensuring(program, Effect.ignore(Tenant.remove(path))).pipe(
-    Effect.provide(Layer.fresh(storeOf(store)))
+    Effect.provide(Layer.fresh(backendLayer(store)))
   )
 )
 fs.rmSync(folder, { recursive: true })

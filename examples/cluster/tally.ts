@@ -18,10 +18,10 @@ export const behaviour = Tally.behaviour({
   init: Effect.succeed({ last: {}, faults: [] }),
   handlers: {
     Count: ({ number, publisher }, state) => {
-      const before = state.last[publisher] ?? 0
-      const faults = number === before + 1
+      const previous = state.last[publisher] ?? 0
+      const faults = number === previous + 1
         ? state.faults
-        : [...state.faults, `${publisher}: ${number} came after ${before}`]
+        : [...state.faults, `${publisher}: ${number} came after ${previous}`]
       return DgenServer.noReply({ last: { ...state.last, [publisher]: number }, faults })
     }
   }
@@ -30,10 +30,10 @@ export const behaviour = Tally.behaviour({
 export const path = ["demo", "cluster"]
 
 /** A store as the command line names it: `sqlite:FILE`, or `foundationdb:CLUSTERFILE`. */
-export const storeOf = (name: string) => {
-  const at = name.indexOf(":")
-  const file = name.slice(at + 1)
-  return name.slice(0, at) === "sqlite"
+export const backendLayer = (name: string) => {
+  const separator = name.indexOf(":")
+  const file = name.slice(separator + 1)
+  return name.slice(0, separator) === "sqlite"
     ? SqliteBackend.layer({ filename: file })
     : FoundationDbBackend.layer(file === "" ? {} : { clusterFile: file })
 }

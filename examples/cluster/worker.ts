@@ -4,18 +4,18 @@
  */
 import { Deferred, Effect, Exit, Layer } from "effect"
 import { Tenant, Transaction } from "effect-dgen"
-import { behaviour, path, storeOf, Tally } from "./tally.ts"
+import { behaviour, path, backendLayer, Tally } from "./tally.ts"
 
 const [store, role, name, count] = process.argv.slice(2) as [string, string, string, string]
 
 // heard from the first moment on: the parent may say that it is over before anything has begun
-const over = Deferred.makeUnsafe<void>()
-process.once("message", () => Deferred.doneUnsafe(over, Exit.void))
-process.once("disconnect", () => Deferred.isDoneUnsafe(over) || process.exit(1))
+const shutdown = Deferred.makeUnsafe<void>()
+process.once("message", () => Deferred.doneUnsafe(shutdown, Exit.void))
+process.once("disconnect", () => Deferred.isDoneUnsafe(shutdown) || process.exit(1))
 
-const told = Deferred.await(over)
+const awaitShutdown = Deferred.await(shutdown)
 
-const consume = told.pipe(Effect.provide(Tally.layer(behaviour, { consumeK: 10 })))
+const consume = awaitShutdown.pipe(Effect.provide(Tally.layer(behaviour, { consumeK: 10 })))
 
 // the message and how far this publisher is are one commit: whoever takes over after a crash goes on exactly there
 const publishNext = Tenant.transact(Effect.gen(function*() {
@@ -29,9 +29,9 @@ const publishNext = Tenant.transact(Effect.gen(function*() {
   return true
 }))
 
-const publish = Effect.andThen(Effect.repeat(publishNext, { while: (more) => more }), told)
+const publish = Effect.andThen(Effect.repeat(publishNext, { while: (more) => more }), awaitShutdown)
 
 const work: Effect.Effect<void, unknown, Tenant.Tenant> = role === "consumer" ? consume : publish
 
-await Effect.runPromise(Effect.provide(work, Tenant.layer(path).pipe(Layer.provide(storeOf(store)))))
+await Effect.runPromise(Effect.provide(work, Tenant.layer(path).pipe(Layer.provide(backendLayer(store)))))
 process.disconnect()

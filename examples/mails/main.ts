@@ -9,7 +9,7 @@ import { type ChildProcess, fork } from "node:child_process"
 import * as fs from "node:fs"
 import * as os from "node:os"
 import * as path from "node:path"
-import { Customer, tenantIn } from "./shop.ts"
+import { Customer, tenantLayer } from "./shop.ts"
 
 interface Mail {
   readonly id: string
@@ -20,48 +20,48 @@ interface Mail {
 const folder = fs.mkdtempSync(path.join(os.tmpdir(), "mails-"))
 const filename = path.join(folder, "mails.db")
 
-interface Said {
+interface WorkerEvent {
   readonly ready?: true
-  readonly begun?: Mail
+  readonly sending?: Mail
   readonly sent?: Mail
 }
 
 /** A process, and what it says, in its order. */
-const start = (pace: "slow" | "quick") =>
-  Effect.map(Queue.unbounded<Said>(), (said) => {
-    const child = fork(path.join(import.meta.dirname, "worker.ts"), [filename, pace], {
+const startWorker = (mode: "hang" | "send") =>
+  Effect.map(Queue.unbounded<WorkerEvent>(), (events) => {
+    const child = fork(path.join(import.meta.dirname, "worker.ts"), [filename, mode], {
       execArgv: ["--conditions=effect-dgen-source", "--disable-warning=ExperimentalWarning"]
     })
-    child.on("message", (message) => void Queue.offerUnsafe(said, message as Said))
-    return { child, said: Queue.take(said) }
+    child.on("message", (message) => void Queue.offerUnsafe(events, message as WorkerEvent))
+    return { child, nextEvent: Queue.take(events) }
   })
 
-const ended = (child: ChildProcess) =>
+const awaitExit = (child: ChildProcess) =>
   Effect.callback<void>((resume) => void child.once("exit", () => resume(Effect.void)))
 
 const ITEMS = ["a pen", "ink", "paper"]
 
 const program = Effect.gen(function*() {
-  const first = yield* start("slow")
-  yield* first.said
+  const first = yield* startWorker("hang")
+  yield* first.nextEvent
   const ada = yield* Customer.client({ tuid: ["customer", "ada"] })
   for (const item of ITEMS) yield* Console.log(`ada orders ${item}: order ${yield* ada.call("Order", { item })}`)
-  const { begun } = yield* first.said
-  yield* Console.log(`a process is about to send "${begun!.text}", and is killed`)
-  const end = yield* Effect.forkChild(ended(first.child), { startImmediately: true })
+  const { sending } = yield* first.nextEvent
+  yield* Console.log(`a process is about to send "${sending!.text}", and is killed`)
+  const exited = yield* Effect.forkChild(awaitExit(first.child), { startImmediately: true })
   first.child.kill("SIGKILL")
-  yield* Fiber.join(end)
+  yield* Fiber.join(exited)
 
-  const second = yield* start("quick")
-  yield* second.said
+  const second = yield* startWorker("send")
+  yield* second.nextEvent
   for (const [index] of ITEMS.entries()) {
-    const { sent } = yield* second.said
-    const note = index > 0 ? "" : sent!.id === begun!.id ? ", with the id that it had before" : ", with another id"
+    const { sent } = yield* second.nextEvent
+    const note = index > 0 ? "" : sent!.id === sending!.id ? ", with the id that it had before" : ", with another id"
     yield* Console.log(`  to ${sent!.to}: ${sent!.text}${note}`)
   }
   second.child.send("finish")
-  yield* ended(second.child)
-}).pipe(Effect.provide(tenantIn(filename)))
+  yield* awaitExit(second.child)
+}).pipe(Effect.provide(tenantLayer(filename)))
 
 await Effect.runPromise(program)
 fs.rmSync(folder, { recursive: true })

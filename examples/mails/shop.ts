@@ -7,9 +7,9 @@ import { Context, Effect, Layer, Schema } from "effect"
 import { DgenServer, SqliteBackend, Tenant } from "effect-dgen"
 
 /** Whoever sends mails: once for each id. */
-export class Mails extends Context.Service<Mails, {
+export class Mailer extends Context.Service<Mailer, {
   readonly send: (mail: { readonly id: string; readonly to: string; readonly text: string }) => Effect.Effect<void>
-}>()("examples/Mails") {}
+}>()("examples/Mailer") {}
 
 export class Customer extends DgenServer.Service<Customer>()("Customer", {
   hosted: true,
@@ -36,13 +36,13 @@ const behaviour = Customer.behaviour({
 
 const CustomerActions = Customer.layerActions({
   Confirm: Effect.fnUntraced(function*({ item, order }, { id, tuid }) {
-    const mails = yield* Mails
-    yield* mails.send({ id, to: String(tuid[1]), text: `order ${order}: ${item}` })
+    const mailer = yield* Mailer
+    yield* mailer.send({ id, to: String(tuid[1]), text: `order ${order}: ${item}` })
   })
 })
 
 /** Runs whatever customer has something to do, and sends the mails of all of them. */
 export const CustomerHost = Customer.layerHost(behaviour).pipe(Layer.provide(CustomerActions))
 
-export const tenantIn = (filename: string) =>
+export const tenantLayer = (filename: string) =>
   Tenant.layer(["demo", "mails"]).pipe(Layer.provide(SqliteBackend.layer({ filename })))

@@ -3,25 +3,25 @@
  * says that it begins, and never comes to send.
  */
 import { Effect, Layer, References } from "effect"
-import { CustomerHost, Mails, tenantIn } from "./shop.ts"
+import { CustomerHost, Mailer, tenantLayer } from "./shop.ts"
 
-const [filename, pace] = process.argv.slice(2) as [string, "slow" | "quick"]
+const [filename, mode] = process.argv.slice(2) as [string, "hang" | "send"]
 
-const tell = (message: object) => Effect.sync(() => void process.send!(message))
+const notifyParent = (message: object) => Effect.sync(() => void process.send!(message))
 
-const MailsLive = Layer.succeed(Mails, {
-  send: (mail) => pace === "slow" ? Effect.andThen(tell({ begun: mail }), Effect.never) : tell({ sent: mail })
+const MailerLive = Layer.succeed(Mailer, {
+  send: (mail) => mode === "hang" ? Effect.andThen(notifyParent({ sending: mail }), Effect.never) : notifyParent({ sent: mail })
 })
 
-const untilTold = Effect.callback<void>((resume) => {
+const awaitShutdown = Effect.callback<void>((resume) => {
   process.once("message", () => resume(Effect.void))
   process.send!({ ready: true })
 })
 
 await Effect.runPromise(
-  untilTold.pipe(
-    Effect.provide(CustomerHost.pipe(Layer.provide(MailsLive))),
-    Effect.provide(tenantIn(filename)),
+  awaitShutdown.pipe(
+    Effect.provide(CustomerHost.pipe(Layer.provide(MailerLive))),
+    Effect.provide(tenantLayer(filename)),
     // that the other process has gone silent is told as a warning
     Effect.provideService(References.MinimumLogLevel, "Error")
   )

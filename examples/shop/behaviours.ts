@@ -4,9 +4,9 @@
  */
 import { Effect, Exit } from "effect"
 import { DgenServer } from "effect-dgen"
-import { CANCEL_AFTER, costOf, Mails, Order, type OrderState, REMIND_AFTER, Stock } from "./definitions.ts"
+import { CANCEL_AFTER, totalCents, Mails, Order, type OrderState, REMIND_AFTER, Stock } from "./definitions.ts"
 import { Bank } from "./externalServices.ts"
-import { NotPayable, orderOf, stockOf } from "./protocols.ts"
+import { NotPayable, orderAddress, stockAddress } from "./protocols.ts"
 
 export const stock = Stock.behaviour({
   init: Effect.succeed({ left: 0, kept: {} }),
@@ -14,7 +14,7 @@ export const stock = Stock.behaviour({
     Deliver: ({ pieces }, state) => DgenServer.noReply({ ...state, left: state.left + pieces }),
     Keep: Effect.fnUntraced(function*({ order, pieces }, state) {
       const enough = pieces <= state.left
-      yield* Effect.orDie(Order.castTx("Answer", { enough }, orderOf(order)))
+      yield* Effect.orDie(Order.castTx("Answer", { enough }, orderAddress(order)))
       return DgenServer.noReply(
         enough ? { left: state.left - pieces, kept: { ...state.kept, [order]: pieces } } : state
       )
@@ -42,23 +42,23 @@ export const order = Order.behaviour({
     Effect.succeed({ number: String(tuid[1]), status: "new", article: "", pieces: 0, mail: "", waiting: [] }),
   handlers: {
     // whoever asks again, because no answer came, hears how it stands and orders nothing more
-    Place: Effect.fnUntraced(function*(wanted, state, { from }) {
+    Place: Effect.fnUntraced(function*(request, state, { from }) {
       if (state.status !== "new" && state.status !== "asking") return DgenServer.reply(state.status, state)
       if (state.status === "new") {
-        const { article, pieces } = wanted
-        yield* Effect.orDie(Stock.castTx("Keep", { order: state.number, pieces }, stockOf(article)))
+        const { article, pieces } = request
+        yield* Effect.orDie(Stock.castTx("Keep", { order: state.number, pieces }, stockAddress(article)))
       }
-      const placed = state.status === "new" ? { ...state, ...wanted, status: "asking" as const } : state
+      const placed = state.status === "new" ? { ...state, ...request, status: "asking" as const } : state
       return DgenServer.noReply({ ...placed, waiting: [...state.waiting, from] })
     }),
     Look: (_, state) => DgenServer.reply(state.status, state),
     Answer: Effect.fnUntraced(function*({ enough }, state) {
       const status = enough ? "kept" : "soldOut"
       for (const from of state.waiting) yield* Order.replyTo(from, Exit.succeed(status))
-      const answered = { ...state, status, waiting: [] } as const
-      if (!enough) return DgenServer.noReply(answered)
+      const nextState = { ...state, status, waiting: [] } as const
+      if (!enough) return DgenServer.noReply(nextState)
       yield* Effect.orDie(Order.castLaterSelfTx("Remind", { delay: REMIND_AFTER, id: "remind" }))
-      return yield* cancelLater(answered)
+      return yield* cancelLater(nextState)
     }),
     // the first of two commits: the order says that the bank is asked. While it is, the order is locked; but if the worker
     // dies, the payment begins again behind the messages that came meanwhile, and they have to know
@@ -71,7 +71,7 @@ export const order = Order.behaviour({
     Cancel: Effect.fnUntraced(function*(_, state) {
       // the bank may have the money already
       if (state.status === "paying") return yield* cancelLater(state)
-      yield* Effect.orDie(Stock.castTx("GiveBack", { order: state.number }, stockOf(state.article)))
+      yield* Effect.orDie(Stock.castTx("GiveBack", { order: state.number }, stockAddress(state.article)))
       yield* mail(state, "end", "it was not paid, and is cancelled")
       return DgenServer.noReply({ ...state, status: "cancelled" as const })
     })
@@ -82,21 +82,21 @@ export const order = Order.behaviour({
 export const orderLocked = Order.layerLocked({
   Pay: Effect.fnUntraced(function*({ card }, state, { from }) {
     const bank = yield* Bank
-    return yield* Effect.match(bank.charge(state.number, costOf(state), card), {
-      onSuccess: (receipt) => DgenServer.update((now: OrderState) => paid(now, receipt)),
+    return yield* Effect.match(bank.charge(state.number, totalCents(state), card), {
+      onSuccess: (receipt) => DgenServer.update((current: OrderState) => markPaid(current, receipt)),
       // the error is answered here, since a locked handler that fails leaves the state as the first commit left it
       onFailure: (declined) =>
-        DgenServer.update((now: OrderState) =>
+        DgenServer.update((current: OrderState) =>
           Effect.as(
             Order.replyTo(from, Exit.fail(declined)),
-            DgenServer.noReply({ ...now, status: "kept" as const })
+            DgenServer.noReply({ ...current, status: "kept" as const })
           )
         )
     })
   })
 })
 
-const paid = Effect.fnUntraced(function*(order: OrderState, receipt: string) {
+const markPaid = Effect.fnUntraced(function*(order: OrderState, receipt: string) {
   yield* Effect.orDie(Order.cancelTimerSelfTx("remind"))
   yield* Effect.orDie(Order.cancelTimerSelfTx("cancel"))
   yield* mail(order, "end", `it is paid, ${receipt}`)

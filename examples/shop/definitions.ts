@@ -32,7 +32,7 @@ export class Order extends DgenServer.Service<Order>()(OrderProtocol, {
 export type OrderState = DgenServer.State<typeof Order>
 
 /** What an order costs, in cents. */
-export const costOf = ({ article, pieces }: Pick<OrderState, "article" | "pieces">): number =>
+export const totalCents = ({ article, pieces }: Pick<OrderState, "article" | "pieces">): number =>
   (PRICES[article] ?? 0) * pieces
 
 /** A mail: its id is its order and its kind, so that no mail is written twice. */

@@ -12,16 +12,16 @@ export class Bank extends Context.Service<Bank, {
   readonly charge: (key: string, cents: number, card: string) => Effect.Effect<string, Declined>
 }>()("examples/shop/Bank") {}
 
-export class Post extends Context.Service<Post, {
+export class Mailer extends Context.Service<Mailer, {
   /** Sends a mail once for each key. */
   readonly send: (key: string, to: string, text: string) => Effect.Effect<void>
-}>()("examples/shop/Post") {}
+}>()("examples/shop/Mailer") {}
 
 /** How long the bank thinks: long enough to be interrupted. */
-const THINKING = "20 millis"
+const BANK_LATENCY = "20 millis"
 
 /** Keeps a text under a name, unless there is one already: another process may be at it at the same time. */
-const keepOnce = (folder: string, name: string, text: string) =>
+const writeOnce = (folder: string, name: string, text: string) =>
   Effect.sync(() => {
     fs.mkdirSync(folder, { recursive: true })
     const draft = path.join(folder, `.${name}.${process.pid}`)
@@ -35,7 +35,7 @@ const keepOnce = (folder: string, name: string, text: string) =>
   })
 
 /** What is kept in a folder, by name. */
-const kept = (folder: string): ReadonlyMap<string, string> =>
+const readFiles = (folder: string): ReadonlyMap<string, string> =>
   new Map(
     fs.existsSync(folder)
       ? fs.readdirSync(folder).filter((name) => !name.startsWith("."))
@@ -43,21 +43,21 @@ const kept = (folder: string): ReadonlyMap<string, string> =>
       : []
   )
 
-export const bankIn = (folder: string) =>
+export const bankLayer = (folder: string) =>
   Layer.succeed(Bank, {
     charge: Effect.fnUntraced(function*(key, cents, card) {
-      yield* Effect.sleep(THINKING)
-      const isNew = !takenIn(folder).has(key)
+      yield* Effect.sleep(BANK_LATENCY)
+      const isNew = !readCharges(folder).has(key)
       if (isNew && card === "stolen") return yield* new Declined({ reason: "the card is stolen" })
-      yield* keepOnce(path.join(folder, "bank"), key, String(cents))
+      yield* writeOnce(path.join(folder, "bank"), key, String(cents))
       return `receipt ${key} over ${cents} cents`
     })
   })
 
-export const postIn = (folder: string) =>
-  Layer.succeed(Post, { send: (key, to, text) => keepOnce(path.join(folder, "post"), key, `${to}: ${text}`) })
+export const mailerLayer = (folder: string) =>
+  Layer.succeed(Mailer, { send: (key, to, text) => writeOnce(path.join(folder, "mails"), key, `${to}: ${text}`) })
 
 /** What the bank took, in cents by key, and the mails that were sent, by key. */
-export const takenIn = (folder: string): ReadonlyMap<string, number> =>
-  new Map([...kept(path.join(folder, "bank"))].map(([key, cents]) => [key, Number(cents)]))
-export const mailsIn = (folder: string): ReadonlyMap<string, string> => kept(path.join(folder, "post"))
+export const readCharges = (folder: string): ReadonlyMap<string, number> =>
+  new Map([...readFiles(path.join(folder, "bank"))].map(([key, cents]) => [key, Number(cents)]))
+export const readMails = (folder: string): ReadonlyMap<string, string> => readFiles(path.join(folder, "mails"))

@@ -10,11 +10,11 @@ import { HttpApiBuilder, HttpApiError } from "effect/http-api"
 import { PrometheusMetrics } from "effect/observability"
 import { createServer } from "node:http"
 import { Order, Stock } from "./definitions.ts"
-import { isSuppliers, Shop, Supplier } from "./protocols.ts"
-import { folder, storeIn } from "./store.ts"
+import { isSupplierToken, Shop, Supplier } from "./protocols.ts"
+import { folder, tenantLayer } from "./store.ts"
 
 const SupplierLive = Layer.succeed(Supplier, {
-  bearer: (handler, { credential }) => isSuppliers(credential) ? handler : Effect.fail(new HttpApiError.Unauthorized())
+  bearer: (handler, { credential }) => isSupplierToken(credential) ? handler : Effect.fail(new HttpApiError.Unauthorized())
 })
 
 const ShopLive = HttpApiBuilder.layer(Shop, { openapiPath: "/openapi.json" }).pipe(
@@ -36,14 +36,14 @@ const Health = HttpRouter.add(
 const Routes = Layer.mergeAll(ShopLive, Health, PrometheusMetrics.layerHttp())
 
 // the process that started this one, if any, is told where it listens
-const tellParent = Layer.effectDiscard(
+const notifyParent = Layer.effectDiscard(
   HttpServer.addressFormattedWith((address) => Effect.sync(() => process.send?.(address)))
 )
 process.once("disconnect", () => process.exit(1))
 
-const Front = Layer.merge(HttpRouter.serve(Routes, { disableLogger: true, disableListenLog: true }), tellParent).pipe(
+const HttpLive = Layer.merge(HttpRouter.serve(Routes, { disableLogger: true, disableListenLog: true }), notifyParent).pipe(
   Layer.provide(NodeHttpServer.layer(createServer, { port: Number(process.env["PORT"] ?? 0) })),
-  Layer.provide(storeIn(folder))
+  Layer.provide(tenantLayer(folder))
 )
 
-NodeRuntime.runMain(Layer.launch(Front))
+NodeRuntime.runMain(Layer.launch(HttpLive))

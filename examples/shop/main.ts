@@ -20,13 +20,13 @@ import { join } from "node:path"
 import { check } from "./check.ts"
 import { buy, type Customer, deliver } from "./customers.ts"
 import { Mails, Stock } from "./definitions.ts"
-import { mailsIn, takenIn } from "./externalServices.ts"
-import { stockOf } from "./protocols.ts"
-import { backendIn, storeIn, tenantPath } from "./store.ts"
+import { readMails, readCharges } from "./externalServices.ts"
+import { stockAddress } from "./protocols.ts"
+import { backendLayer, tenantLayer, tenantPath } from "./store.ts"
 
 const KILLS = Number(process.argv[2] ?? 0)
 const CUSTOMERS = 60
-const AT_A_TIME = 6
+const CONCURRENCY = 6
 const DELIVERIES = new Map([["ink", 40], ["paper", 60], ["pen", 5]])
 
 const folder = fs.mkdtempSync(join(os.tmpdir(), "shop-"))
@@ -40,79 +40,79 @@ const customers: ReadonlyArray<Customer> = Array.from({ length: CUSTOMERS }, (_,
 }))
 
 /** A process of the shop, and what it says when it is there. */
-interface Started {
+interface ShopProcess {
   readonly child: ChildProcess
-  readonly there: Promise<string>
+  readonly ready: Promise<string>
 }
 
-const start = (file: string): Started => {
+const start = (file: string): ShopProcess => {
   const child = fork(join(import.meta.dirname, file), {
     env: { ...process.env, SHOP_FOLDER: folder },
     execArgv: ["--conditions=effect-dgen-source", "--disable-warning=ExperimentalWarning"]
   })
-  return { child, there: new Promise((resolve) => child.once("message", (said) => resolve(String(said)))) }
+  return { child, ready: new Promise((resolve) => child.once("message", (message) => resolve(String(message)))) }
 }
 
 const workers = [start("worker.ts"), start("worker.ts")]
 
 /** Ends a process; succeeds with its exit code, or the signal that ended it. */
-const end = ({ child }: Started, signal: "SIGTERM" | "SIGKILL"): Promise<number | string> =>
+const sendSignal = ({ child }: ShopProcess, signal: "SIGTERM" | "SIGKILL"): Promise<number | string> =>
   new Promise((resolve) => {
     child.once("exit", (code, killedBy) => resolve(code ?? killedBy!))
     child.kill(signal)
   })
 
 /** Tells a process to end, which it hears from when it is there. */
-const finish = (started: Started): Promise<number | string> => started.there.then(() => end(started, "SIGTERM"))
+const shutDown = (shopProcess: ShopProcess): Promise<number | string> => shopProcess.ready.then(() => sendSignal(shopProcess, "SIGTERM"))
 
 /** A worker dies, without any warning, and another one is started in its place. */
-const kill = Effect.fnUntraced(function*(which: number, served: number) {
-  yield* Effect.promise(() => end(workers[which]!, "SIGKILL"))
-  workers[which] = start("worker.ts")
-  yield* Console.log(`  worker ${which + 1} is killed, ${served} of ${CUSTOMERS} customers have been served`)
+const killAndRestart = Effect.fnUntraced(function*(index: number, served: number) {
+  yield* Effect.promise(() => sendSignal(workers[index]!, "SIGKILL"))
+  workers[index] = start("worker.ts")
+  yield* Console.log(`  worker ${index + 1} is killed, ${served} of ${CUSTOMERS} customers have been served`)
 })
 
 /** How many mails are still to be sent, and how many messages the stock has not handled: orders that end write both. */
-const underWay = Effect.gen(function*() {
+const pendingWork = Effect.gen(function*() {
   const { pending, running } = yield* Tenant.transact(Mails.counts)
   const waiting = yield* Effect.forEach(
     DELIVERIES.keys(),
-    (article) => Effect.flatMap(Stock.client(stockOf(article)), ({ queueLength }) => queueLength)
+    (article) => Effect.flatMap(Stock.client(stockAddress(article)), ({ queueLength }) => queueLength)
   )
   return waiting.reduce((sum, length) => sum + length, pending + running)
 })
 
-const day = Effect.gen(function*() {
-  const front = start("httpServer.ts")
-  const shop = yield* Effect.promise(() => front.there)
+const serveCustomers = Effect.gen(function*() {
+  const httpServer = start("httpServer.ts")
+  const shop = yield* Effect.promise(() => httpServer.ready)
   yield* Console.log("the shop is open")
   yield* Effect.forEach(DELIVERIES, ([article, pieces]) => deliver(shop, article, pieces))
-  const ended: Record<string, number> = { paid: 0, cancelled: 0, soldOut: 0 }
+  const outcomes: Record<string, number> = { paid: 0, cancelled: 0, soldOut: 0 }
   let served = 0
   let kills = 0
   yield* Effect.forEach(customers, (customer) =>
     Effect.gen(function*() {
       const status = yield* buy(shop, customer)
-      ended[status] = (ended[status] ?? 0) + 1
+      outcomes[status] = (outcomes[status] ?? 0) + 1
       served++
       // the moments are numbers of customers, not times: fast and slow machines kill as often
-      if (kills < KILLS && served >= ((kills + 1) * CUSTOMERS) / (KILLS + 1)) yield* kill(kills++ % 2, served)
-    }), { concurrency: AT_A_TIME, discard: true })
-  yield* Console.log(`orders: ${ended.paid} paid, ${ended.cancelled} cancelled, ${ended.soldOut} sold out`)
-  yield* Effect.repeat(underWay, { schedule: Schedule.spaced("50 millis"), until: (count) => count === 0 })
-  const codes = yield* Effect.promise(() => Promise.all([front, ...workers].map(finish)))
+      if (kills < KILLS && served >= ((kills + 1) * CUSTOMERS) / (KILLS + 1)) yield* killAndRestart(kills++ % 2, served)
+    }), { concurrency: CONCURRENCY, discard: true })
+  yield* Console.log(`orders: ${outcomes.paid} paid, ${outcomes.cancelled} cancelled, ${outcomes.soldOut} sold out`)
+  yield* Effect.repeat(pendingWork, { schedule: Schedule.spaced("50 millis"), until: (count) => count === 0 })
+  const codes = yield* Effect.promise(() => Promise.all([httpServer, ...workers].map(shutDown)))
   yield* Console.log(`front and workers have ended: ${codes.join(", ")}`)
 })
 
-const evening = Effect.gen(function*() {
-  const faults = yield* check({ delivered: DELIVERIES, taken: takenIn(folder), mails: mailsIn(folder) })
+const checkConsistency = Effect.gen(function*() {
+  const faults = yield* check({ delivered: DELIVERIES, charges: readCharges(folder), mails: readMails(folder) })
   yield* Console.log(faults.length === 0 ? "stock, payments, orders and mails agree" : faults.join("\n"))
   return faults.length === 0
 })
 
-const program = Effect.andThen(day, evening).pipe(
-  Effect.provide(Layer.merge(storeIn(folder), FetchHttpClient.layer)),
-  Effect.ensuring(Effect.ignore(Effect.provide(Tenant.remove(tenantPath), Layer.fresh(backendIn(folder)))))
+const program = Effect.andThen(serveCustomers, checkConsistency).pipe(
+  Effect.provide(Layer.merge(tenantLayer(folder), FetchHttpClient.layer)),
+  Effect.ensuring(Effect.ignore(Effect.provide(Tenant.remove(tenantPath), Layer.fresh(backendLayer(folder)))))
 )
 
 process.exitCode = await Effect.runPromise(program) ? 0 : 1

@@ -57,8 +57,8 @@ export const OrderProtocol = Protocol.make("Order", {
 })
 
 /** The keys of the servers. */
-export const stockOf = (article: string) => ({ tuid: ["stock", article] })
-export const orderOf = (number: string) => ({ tuid: ["order", number] })
+export const stockAddress = (article: string) => ({ tuid: ["stock", article] })
+export const orderAddress = (number: string) => ({ tuid: ["order", number] })
 
 /** Lets suppliers in. */
 export class Supplier extends HttpApiMiddleware.Service<Supplier>()("examples/shop/Supplier", {
@@ -67,14 +67,14 @@ export class Supplier extends HttpApiMiddleware.Service<Supplier>()("examples/sh
 }) {}
 
 /** Whether a token is the supplier's; a shop keeps it to itself. */
-export const SUPPLIERS_TOKEN = "supplier"
-export const isSuppliers = (token: Redacted.Redacted) => Redacted.value(token) === SUPPLIERS_TOKEN
+export const SUPPLIER_TOKEN = "supplier"
+export const isSupplierToken = (token: Redacted.Redacted) => Redacted.value(token) === SUPPLIER_TOKEN
 
 /** The front: nobody outside can answer for the stock, or cancel somebody's order. */
 export class Shop extends HttpApi.make("shop").add(
   DgenProxy.toHttpApiGroup("stock", StockProtocol, {
     messages: ["Deliver"],
-    tuid: { schema: Article, toTuid: (article) => stockOf(article).tuid },
+    tuid: { schema: Article, toTuid: (article) => stockAddress(article).tuid },
     authorization: Supplier,
     // a delivery that is reported twice, because no answer came, is one
     idempotencyKey: DgenProxy.idempotencyKeyFromHeader(Effect.succeed("supplier"))
@@ -83,7 +83,7 @@ export class Shop extends HttpApi.make("shop").add(
     messages: ["Place", "Look", "Pay"],
     tuid: {
       schema: Schema.String.check(Schema.isPattern(/^[\w-]{1,40}$/)),
-      toTuid: (number) => orderOf(number).tuid
+      toTuid: (number) => orderAddress(number).tuid
     },
     authorization: "public"
   }).prefix("/orders")

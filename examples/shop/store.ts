@@ -12,7 +12,7 @@ export const folder = process.env["SHOP_FOLDER"] ?? ".data"
 
 export const tenantPath = ["demo", "shop"]
 
-export const backendIn = (folder: string) => {
+export const backendLayer = (folder: string) => {
   const store = process.env["SHOP_STORE"] ?? ""
   if (/^postgres(ql)?:/.test(store)) return PostgresBackend.layer({ url: store })
   return store.startsWith(FOUNDATIONDB)
@@ -20,4 +20,4 @@ export const backendIn = (folder: string) => {
     : SqliteBackend.layer({ filename: join(folder, "shop.db") })
 }
 
-export const storeIn = (folder: string) => Tenant.layer(tenantPath).pipe(Layer.provide(backendIn(folder)))
+export const tenantLayer = (folder: string) => Tenant.layer(tenantPath).pipe(Layer.provide(backendLayer(folder)))

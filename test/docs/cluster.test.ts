@@ -9,27 +9,27 @@ import { temporaryFolder } from "../support/temporary.ts"
 const folder = temporaryFolder()
 
 /** Runs the example on a store; succeeds with what it said. */
-const run = (store: string): Effect.Effect<{ readonly code: number | null; readonly said: string }> =>
+const run = (store: string): Effect.Effect<{ readonly code: number | null; readonly output: string }> =>
   Effect.callback((resume) => {
     const main = path.join(import.meta.dirname, "../../examples/cluster/main.ts")
     const child = spawn(process.execPath, [main, store], {
       stdio: ["ignore", "pipe", "pipe"]
     })
-    let said = ""
-    child.stdout.on("data", (chunk) => said += chunk)
-    child.stderr.on("data", (chunk) => said += chunk)
-    child.on("close", (code) => resume(Effect.succeed({ code, said })))
+    let output = ""
+    child.stdout.on("data", (chunk) => output += chunk)
+    child.stderr.on("data", (chunk) => output += chunk)
+    child.on("close", (code) => resume(Effect.succeed({ code, said: output })))
     return Effect.sync(() => child.kill("SIGKILL"))
   })
 
 const test = (title: string, store: string) =>
   it.live(title, () =>
     Effect.gen(function*() {
-      const { code, said } = yield* run(store)
-      assert.include(said, "nothing lost, nothing doubled, order kept")
-      assert.match(said, /"anna":300,"bert":300|"bert":300,"anna":300/)
-      assert.strictEqual(said.match(/is killed/g)?.length, 6)
-      assert.strictEqual(code, 0, said)
+      const { code, output } = yield* run(store)
+      assert.include(output, "nothing lost, nothing doubled, order kept")
+      assert.match(output, /"anna":300,"bert":300|"bert":300,"anna":300/)
+      assert.strictEqual(output.match(/is killed/g)?.length, 6)
+      assert.strictEqual(code, 0, output)
     }), 120_000)
 
 describe("the cluster example keeps its promise while its processes are killed", () => {

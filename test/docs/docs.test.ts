@@ -9,7 +9,7 @@ import { temporaryFolder } from "../support/temporary.ts"
 import { anchorLinks, headingAnchors } from "./anchors.ts"
 import {
   type Block,
-  comparing,
+  withAssertions,
   docstringBlocks,
   markdown,
   markdownBlocks,
@@ -22,7 +22,7 @@ import {
 /** In the project, so that the blocks find its packages and itself; ignored by git. */
 const folder = path.join(root, ".data", `docs-${process.pid}`)
 
-const isRun = (block: Block) => block.language === "ts" && block.info === "import.meta.vitest"
+const isRunnable = (block: Block) => block.language === "ts" && block.info === "import.meta.vitest"
 const examples = sources.flatMap(docstringBlocks)
 const documents = markdown.flatMap(markdownBlocks)
 
@@ -31,17 +31,17 @@ const named = (language: string, info: string): ReadonlyArray<Block> =>
 
 /** A block that is one of a program's has its name; one that uses a program comes after all of it. */
 const USES = "uses "
-const isOfProgram = (block: Block) =>
+const isProgramPart = (block: Block) =>
   block.language === "ts" && !["", "refused", "import.meta.vitest"].includes(block.info) &&
   !block.info.startsWith(USES)
 
 /** The names of the programs of the documents. */
-const programs = [...new Set(documents.filter(isOfProgram).map((block) => block.info))]
+const programs = [...new Set(documents.filter(isProgramPart).map((block) => block.info))]
 
-const programOf = (name: string): string => named("ts", name).map((block) => block.code).join("\n")
+const programSource = (name: string): string => named("ts", name).map((block) => block.code).join("\n")
 
-const fileOf = (block: Block, kind: string): string =>
-  path.join(folder, kind, `${block.where.replace(/[^\w]+/g, "-")}.ts`)
+const blockFile = (block: Block, kind: string): string =>
+  path.join(folder, kind, `${block.location.replace(/[^\w]+/g, "-")}.ts`)
 
 const write = (file: string, code: string): string => {
   fs.mkdirSync(path.dirname(file), { recursive: true })
@@ -55,17 +55,17 @@ beforeAll(() => fs.mkdirSync(folder, { recursive: true }))
 afterAll(() => fs.rmSync(folder, { recursive: true, force: true }))
 
 describe("examples in docstrings", () => {
-  for (const block of examples.filter(isRun)) {
-    it(block.where, async () => {
-      const { code, comparisons } = comparing(block)
+  for (const block of examples.filter(isRunnable)) {
+    it(block.location, async () => {
+      const { code, comparisons } = withAssertions(block)
       assert.isAbove(comparisons, 0, "the example promises nothing: add a line // => value")
-      await import(/* @vite-ignore */ write(fileOf(block, "run"), code))
+      await import(/* @vite-ignore */ write(blockFile(block, "run"), code))
     })
   }
 })
 
 describe("a promise of an example", () => {
-  const example = (code: string) => comparing({ language: "ts", info: "", code, where: "nowhere" })
+  const example = (code: string) => withAssertions({ language: "ts", info: "", code, location: "nowhere" })
   const runs = (name: string, code: string) =>
     import(/* @vite-ignore */ write(path.join(folder, "run", `${name}.ts`), example(code).code))
 
@@ -108,13 +108,13 @@ describe("programs", () => {
       }
     }
     write(path.join(folder, "types", "tsconfig.json"), JSON.stringify(config))
-    for (const name of programs) write(path.join(folder, "types", `${name}.ts`), programOf(name))
+    for (const name of programs) write(path.join(folder, "types", `${name}.ts`), programSource(name))
     for (const block of [...examples, ...documents]) {
-      if (block.language !== "ts" || isOfProgram(block)) continue
+      if (block.language !== "ts" || isProgramPart(block)) continue
       const used = block.info.startsWith(USES) ? block.info.slice(USES.length) : undefined
-      assert.isTrue(used === undefined || programs.includes(used), `${block.where}: there is no program ${used}`)
-      const before = used === undefined ? "" : programOf(used)
-      write(fileOf(block, "types"), `${before}\n${block.code}\nexport {}\n`)
+      assert.isTrue(used === undefined || programs.includes(used), `${block.location}: there is no program ${used}`)
+      const before = used === undefined ? "" : programSource(used)
+      write(blockFile(block, "types"), `${before}\n${block.code}\nexport {}\n`)
     }
     const manifest = createRequire(import.meta.url).resolve("typescript/package.json")
     const { bin } = JSON.parse(fs.readFileSync(manifest, "utf8"))
@@ -125,22 +125,22 @@ describe("programs", () => {
 
   /** What the compiler says, an entry each error. */
   const errors = () => output.split(/^(?=\S)/m).filter((text) => text.trim() !== "")
-  const refused = named("ts", "refused")
-  const nameOf = (block: Block) => path.basename(fileOf(block, "types"))
+  const rejected = named("ts", "refused")
+  const blockFileName = (block: Block) => path.basename(blockFile(block, "types"))
 
   it("compile", () => {
-    const unexpected = errors().filter((text) => !refused.some((block) => text.includes(nameOf(block))))
+    const unexpected = errors().filter((text) => !rejected.some((block) => text.includes(blockFileName(block))))
     assert.deepStrictEqual(unexpected, [])
   })
 
   it("that are refused are refused with the sentence that is shown", () => {
-    const sentences = named("text", "refused")
-    assert.isAbove(refused.length, 0)
-    assert.strictEqual(sentences.length, refused.length)
-    refused.forEach((block, index) => {
-      const said = errors().filter((text) => text.includes(nameOf(block)))
-      assert.strictEqual(said.length, 1, block.where)
-      assert.include(said[0], sentences[index]!.code.trim())
+    const messages = named("text", "refused")
+    assert.isAbove(rejected.length, 0)
+    assert.strictEqual(messages.length, rejected.length)
+    rejected.forEach((block, index) => {
+      const blockErrors = errors().filter((text) => text.includes(blockFileName(block)))
+      assert.strictEqual(blockErrors.length, 1, block.location)
+      assert.include(blockErrors[0], messages[index]!.code.trim())
     })
   })
 })
@@ -148,7 +148,7 @@ describe("programs", () => {
 describe("what a program prints is shown", () => {
   for (const name of programs) {
     it(name, async () => {
-      const file = write(path.join(folder, "run", `${name}.ts`), programOf(name))
+      const file = write(path.join(folder, "run", `${name}.ts`), programSource(name))
       const { stderr, stdout } = await run(process.execPath, [file], {
         cwd: temporaryFolder()
       })
@@ -159,17 +159,17 @@ describe("what a program prints is shown", () => {
 })
 
 /** Where a document names tests: a file, and titles as they stand in it. */
-const namedTests = (file: string): ReadonlyArray<{ readonly source: string; readonly title: string }> =>
+const citedTests = (file: string): ReadonlyArray<{ readonly source: string; readonly title: string }> =>
   [...read(file).replaceAll(/\s+/g, " ").matchAll(/`(test\/[\w./]+\.ts)`(?: \([^)]*\))?: ((?:"[^"]+"(?:; )?)+)/g)]
     .flatMap((match) => [...match[2]!.matchAll(/"([^"]+)"/g)].map((title) => ({ source: match[1]!, title: title[1]! })))
 
-const holds = ({ source, title }: { readonly source: string; readonly title: string }): boolean =>
+const testExists = ({ source, title }: { readonly source: string; readonly title: string }): boolean =>
   fs.existsSync(path.join(root, source)) && [`"${title}"`, `\`${title}\``].some((text) => read(source).includes(text))
 
 describe("tests that are named", () => {
   for (const file of markdown) {
     it(`in ${file} exist`, () => {
-      const missing = namedTests(file).filter((test) => !holds(test))
+      const missing = citedTests(file).filter((test) => !testExists(test))
       assert.deepStrictEqual(missing, [])
     })
   }
@@ -177,7 +177,7 @@ describe("tests that are named", () => {
     const guarantees = path.join("docs", "GUARANTEES.md")
     const quoted = read(guarantees).match(/"/g)!.length / 2
     assert.isAbove(quoted, 0)
-    assert.strictEqual(namedTests(guarantees).length, quoted)
+    assert.strictEqual(citedTests(guarantees).length, quoted)
   })
 })
 
@@ -202,15 +202,15 @@ describe("rules that are named", () => {
       match[1]!
     )
   )
-  const NAMED = /\brules? ((?:[A-Z]\d+(?:, | and | to )?)+)/g
-  const namedIn = (file: string): ReadonlyArray<string> =>
-    [...read(file).matchAll(NAMED)].flatMap((match) => match[1]!.match(/[A-Z]\d+/g)!)
+  const RULE_CITATION = /\brules? ((?:[A-Z]\d+(?:, | and | to )?)+)/g
+  const citedRules = (file: string): ReadonlyArray<string> =>
+    [...read(file).matchAll(RULE_CITATION)].flatMap((match) => match[1]!.match(/[A-Z]\d+/g)!)
 
   it("are rules", () => {
     const unknown = [...sources, ...suites].flatMap((file) =>
-      namedIn(file).filter((rule) => !rules.has(rule)).map((rule) => `${file}: ${rule}`)
+      citedRules(file).filter((rule) => !rules.has(rule)).map((rule) => `${file}: ${rule}`)
     )
-    assert.isAbove(sources.flatMap(namedIn).length, 0)
+    assert.isAbove(sources.flatMap(citedRules).length, 0)
     assert.deepStrictEqual(unknown, [])
   })
   it("in the listing of the suites are rules", () => {
@@ -224,9 +224,9 @@ describe("what the guide says can be observed", () => {
   const code = sources.map(read).join("\n")
 
   for (
-    const [what, row] of [["spans", /^\| `(DgenServer\.\w+)` /gm], ["metrics", /^\| `(effect_dgen_\w+)` /gm]] as const
+    const [kind, row] of [["spans", /^\| `(DgenServer\.\w+)` /gm], ["metrics", /^\| `(effect_dgen_\w+)` /gm]] as const
   ) {
-    it(`are ${what} that exist`, () => {
+    it(`are ${kind} that exist`, () => {
       const names = named(row)
       assert.isAbove(names.length, 0)
       assert.deepStrictEqual(names.filter((name) => !code.includes(`"${name}"`)), [])

@@ -31,19 +31,19 @@ const declarations = (file: string): ReadonlyArray<Exported> =>
   }))
 
 /** What stands in the braces of an export, from a module or of a name of this one. */
-const lists = (file: string): ReadonlyArray<Exported> =>
+const exportLists = (file: string): ReadonlyArray<Exported> =>
   [...read(file).matchAll(/^export (type )?\{([\s\S]*?)\n?\}(?: from "(.*)")?/gm)].flatMap((list) => {
     const [, type, names, from] = list
-    const known = from === undefined ? [] : declarations(path.join(path.dirname(file), from))
+    const sourceDeclarations = from === undefined ? [] : declarations(path.join(path.dirname(file), from))
     const specifier = new RegExp(`${DOCSTRING}(?<type>type )?(?<source>\\w+)(?: as (?<name>\\w+))?\\s*(?:,|$)`, "g")
     return [...names!.trim().matchAll(specifier)].map(({ groups }) => ({
       name: groups!.name ?? groups!.source!,
       isType: type !== undefined || groups!.type !== undefined,
-      docstring: groups!.docstring ?? known.find((other) => other.name === groups!.source)?.docstring ?? ""
+      docstring: groups!.docstring ?? sourceDeclarations.find((other) => other.name === groups!.source)?.docstring ?? ""
     }))
   })
 
-const exportsOf = (name: string) => [...declarations(`src/${name}.ts`), ...lists(`src/${name}.ts`)]
+const moduleExports = (name: string) => [...declarations(`src/${name}.ts`), ...exportLists(`src/${name}.ts`)]
 
 const isDocumented = ({ docstring }: Exported): boolean =>
   /^\s*(?:\/\*)?\* [^@\s]/m.test(docstring) && / @since \d+\.\d+\.\d+\n/.test(docstring)
@@ -51,7 +51,7 @@ const isDocumented = ({ docstring }: Exported): boolean =>
 describe("docstrings", () => {
   for (const name of modules) {
     it(`of ${name}`, async () => {
-      const found = exportsOf(name)
+      const found = moduleExports(name)
       assert.deepStrictEqual(found.filter((entry) => !isDocumented(entry)).map((entry) => entry.name), [])
       // nothing was overlooked
       const values = found.filter((entry) => !entry.isType).map((entry) => entry.name)

@@ -8,7 +8,7 @@ import { SLOW } from "../support/tier.ts"
 import { markdownBlocks, root } from "./documents.ts"
 
 /** Runs an example to its end, with the Node that runs the tests. */
-const example = async (name: string, ...args: ReadonlyArray<string>): Promise<ReadonlyArray<string>> => {
+const runExample = async (name: string, ...args: ReadonlyArray<string>): Promise<ReadonlyArray<string>> => {
   const file = path.join("examples", name)
   const { stderr, stdout } = await promisify(execFile)(
     process.execPath,
@@ -19,11 +19,11 @@ const example = async (name: string, ...args: ReadonlyArray<string>): Promise<Re
   return stdout.trimEnd().split("\n")
 }
 
-const shown = (info: string): ReadonlyArray<string> =>
+const readmeOutput = (info: string): ReadonlyArray<string> =>
   markdownBlocks("README.md").find((block) => block.info === info)!.code.trimEnd().split("\n")
 
 /** What one run of the counter prints that finds a count in its file. */
-const counterRun = (count: number, filename: string): ReadonlyArray<string> => [
+const counterOutput = (count: number, filename: string): ReadonlyArray<string> => [
   `started: the count is ${count}`,
   "a call to add 1000001 fails with Overflow",
   "a cast adds 40, then a call adds 2",
@@ -36,17 +36,17 @@ const counterRun = (count: number, filename: string): ReadonlyArray<string> => [
 describe("examples/counter.ts", () => {
   it("counts on where its last run ended, as the README shows", async () => {
     const filename = path.join(temporaryFolder(), "data", "counter.db")
-    assert.deepStrictEqual(await example("counter.ts", filename), counterRun(0, filename))
-    assert.deepStrictEqual(await example("counter.ts", filename), counterRun(42, filename))
-    const own = path.join(".data", "counter.db")
-    assert.deepStrictEqual(shown("start"), counterRun(0, own))
-    assert.deepStrictEqual(shown("again"), counterRun(42, own))
+    assert.deepStrictEqual(await runExample("counter.ts", filename), counterOutput(0, filename))
+    assert.deepStrictEqual(await runExample("counter.ts", filename), counterOutput(42, filename))
+    const defaultFilename = path.join(".data", "counter.db")
+    assert.deepStrictEqual(readmeOutput("start"), counterOutput(0, defaultFilename))
+    assert.deepStrictEqual(readmeOutput("again"), counterOutput(42, defaultFilename))
   })
 })
 
 describe("examples/two-processes.ts", () => {
   it("handles each message once, whichever process takes it", SLOW, async () => {
-    assert.deepStrictEqual(await example("two-processes.ts"), [
+    assert.deepStrictEqual(await runExample("two-processes.ts"), [
       "200 calls from this process, the count is 200",
       "messages that still wait: 0",
       "handled by the two consumers together: 200"
@@ -56,7 +56,7 @@ describe("examples/two-processes.ts", () => {
 
 describe("examples/mails/main.ts", () => {
   it("sends each mail, in order, although a process is killed between the commit and the first one", SLOW, async () => {
-    assert.deepStrictEqual(await example(path.join("mails", "main.ts")), [
+    assert.deepStrictEqual(await runExample(path.join("mails", "main.ts")), [
       "ada orders a pen: order 1",
       "ada orders ink: order 2",
       "ada orders paper: order 3",
@@ -69,7 +69,7 @@ describe("examples/mails/main.ts", () => {
 })
 
 /** What the examples print that begin from nothing. */
-const printed: Readonly<Record<string, ReadonlyArray<string>>> = {
+const expectedOutput: Readonly<Record<string, ReadonlyArray<string>>> = {
   semaphore: [
     "one has the permit",
     "two and three wait, and the server stops",
@@ -98,10 +98,10 @@ const printed: Readonly<Record<string, ReadonlyArray<string>>> = {
   ]
 }
 
-for (const [name, lines] of Object.entries(printed)) {
+for (const [name, lines] of Object.entries(expectedOutput)) {
   describe(`examples/${name}.ts`, () => {
     it("prints what it says", async () => {
-      assert.deepStrictEqual(await example(`${name}.ts`), lines)
+      assert.deepStrictEqual(await runExample(`${name}.ts`), lines)
     })
   })
 }

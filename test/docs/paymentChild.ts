@@ -6,20 +6,20 @@ import * as path from "node:path"
 import { behaviour, Order, OrderLocked, Payments } from "../../examples/paymentServer.ts"
 
 /** Where it stops for ever, if anywhere: before the bank has charged, or after it. */
-const [filename, folder, stops] = process.argv.slice(2) as [string, string, "before" | "after" | "never"]
+const [filename, folder, hangAt] = process.argv.slice(2) as [string, string, "before" | "after" | "never"]
 
-const hangs = (when: typeof stops) =>
-  when === stops
+const maybeHang = (when: typeof hangAt) =>
+  when === hangAt
     ? Effect.andThen(Effect.sync(() => process.send!("hangs")), Effect.never)
     : Effect.void
 
 const Bank = Layer.succeed(Payments, {
   charge: Effect.fnUntraced(function*(key, cents) {
     fs.appendFileSync(path.join(folder, "requests"), `${key}\n`)
-    yield* hangs("before")
+    yield* maybeHang("before")
     const charged = path.join(folder, `charged ${key}`)
     if (!fs.existsSync(charged)) fs.writeFileSync(charged, String(cents), { flag: "wx" })
-    yield* hangs("after")
+    yield* maybeHang("after")
     return `receipt for ${fs.readFileSync(charged, "utf8")}`
   })
 })
