@@ -1,6 +1,6 @@
 /**
- * A chat room: its messages are a list of structs with an `id`, so that each is a key of its own in the store, and a new
- * one costs the same whether the room has ten or ten thousand.
+ * A chat room. Its messages are a list of structs with an `id`, so each message is stored under its own key. Adding a
+ * message writes the same amount of data whether the room has ten messages or ten thousand.
  */
 import { Console, Effect, Schema } from "effect"
 import { DgenServer } from "effect-dgen"
@@ -38,7 +38,7 @@ const behaviour = Room.behaviour({
       const messages = state.messages.map((message) => message === found ? { ...found, text } : message)
       return DgenServer.reply(undefined, { ...state, messages })
     }),
-    // moving one item to the front writes that item's place, and nothing else
+    // Moving an item to the front writes only that item's position.
     Pin: ({ id }, state) => {
       const pinned = state.messages.filter((message) => message.id === id)
       return DgenServer.noReply({
@@ -50,16 +50,16 @@ const behaviour = Room.behaviour({
   }
 })
 
-const RoomActions = Room.layerActions({ Notify: ({ text }) => Console.log(`  everybody is told: ${text}`) })
+const RoomActions = Room.layerActions({ Notify: ({ text }) => Console.log(`  notification: ${text}`) })
 
 const program = Effect.gen(function*() {
-  // one of many rooms: each has a state and a queue of its own
+  // The tuid selects the room. Each room has its own state and queue.
   const room = yield* Room.start(behaviour, { tuid: ["room", "lunch"] })
   const first = yield* room.call("Say", { author: "ada", text: "soup?" })
   const second = yield* room.call("Say", { author: "bob", text: "pizza!" })
   yield* room.call("Edit", { id: first, author: "ada", text: "soup or salad?" })
   const error = yield* Effect.flip(room.call("Edit", { id: second, author: "ada", text: "salad!" }))
-  yield* Console.log(`ada edits what bob said: ${error._tag}`)
+  yield* Console.log(`ada edits bob's message: ${error._tag}`)
   yield* room.cast("Pin", { id: second })
   for (const { author, id, text } of yield* room.call("Read")) yield* Console.log(`${id} ${author}: ${text}`)
 })

@@ -1,7 +1,7 @@
 /**
- * Draws the pictures in `examples/data`: each pixel by a formula, so nobody else's picture is needed.
+ * Generates the images in `examples/data`. Each pixel is computed from a formula, so no third-party images are needed.
  *
- *   node examples/drawImages.ts
+ * Run it with `node examples/drawImages.ts`.
  */
 import * as fs from "node:fs"
 import * as path from "node:path"
@@ -10,7 +10,7 @@ import sharp from "sharp"
 const WIDTH = 480
 const HEIGHT = 360
 
-/** The colour at a point: both coordinates from 0 to 1, three channels from 0 to 1. */
+/** Returns the RGB colour at a point. Coordinates and channels range from 0 to 1. */
 type Picture = (x: number, y: number) => readonly [number, number, number]
 
 const mix = (a: number, b: number, fraction: number) => a + (b - a) * Math.min(1, Math.max(0, fraction))
@@ -25,7 +25,7 @@ const hills: Picture = (x, y) => {
   return [mix(0.35, 1, y * 1.5), mix(0.45, 0.7, y * 1.5), mix(0.75, 0.5, y * 1.5)]
 }
 
-/** How long a point takes to leave: the Mandelbrot set. */
+/** The Mandelbrot set, coloured by escape time. */
 const mandelbrot: Picture = (x, y) => {
   const [cr, ci] = [x * 3 - 2.15, (y - 0.5) * 2.25]
   let [zr, zi, steps] = [0, 0, 0]
@@ -37,7 +37,7 @@ const mandelbrot: Picture = (x, y) => {
   return steps === 60 ? [0.05, 0.05, 0.12] : [fraction, fraction * fraction, mix(0.4, 0.1, fraction)]
 }
 
-/** Rings of two stones in a pond. */
+/** Ripples from two stones dropped in a pond. */
 const pond: Picture = (x, y) => {
   const ring = (cx: number, cy: number) => Math.cos(Math.hypot((x - cx) * 4 / 3, y - cy) * 70)
   const light = Math.round((ring(0.3, 0.4) + ring(0.75, 0.6) + 2) * 4) / 16

@@ -1,4 +1,4 @@
-/** Orders that are paid through a service of somebody else, once each: their server is in paymentServer.ts. */
+/** Pays orders through an external payment service and charges each order once. The server is in `paymentServer.ts`. */
 import { Console, Effect, Layer } from "effect"
 import { behaviour, Declined, Order, OrderLocked, Payments } from "./paymentServer.ts"
 import { temporaryTenant } from "./temporaryStore.ts"
@@ -9,7 +9,7 @@ const PaymentsTest = Layer.sync(Payments, () => {
     charge: (key, cents) =>
       Effect.gen(function*() {
         if (cents > 10_000) return yield* new Declined({ reason: "over the card's limit" })
-        const receipt = receipts.get(key) ?? `receipt ${receipts.size + 1} over ${cents} cents`
+        const receipt = receipts.get(key) ?? `receipt ${receipts.size + 1} for ${cents} cents`
         receipts.set(key, receipt)
         return receipt
       })
@@ -20,7 +20,7 @@ const program = Effect.gen(function*() {
   const order = yield* Order.start(behaviour, { tuid: ["order", 1], lockTimeout: "30 seconds" })
   yield* order.castAll([["Add", { cents: 1_500 }], ["Add", { cents: 250 }]])
   yield* Console.log(`before: ${yield* order.call("Status")}`)
-  // a person who clicks twice: both clicks have the key that the page was made with
+  // The user clicks twice. Both calls carry the idempotency key that was generated with the checkout page.
   const click = order.call("Pay", { idempotencyKey: "checkout 4711" })
   const [receipt] = yield* Effect.all([click, click], { concurrency: "unbounded" })
   yield* Console.log(`paid: ${receipt}`)

@@ -1,14 +1,17 @@
 /**
- * An order that is paid through a service of somebody else. The call to the service cannot be part of a transaction, so it
- * happens under the order's lock: between the commit that says "paying" and the one that says how it ended. The payment
- * is charged once, whatever happens between the two. Whoever pays sends a key with the message: two messages with one key
- * are one payment, with one answer, though a person clicks twice, a call times out, a process dies or is deployed anew. The
- * service is told the same key, so that it knows a second request for what it is.
+ * An order that is paid through an external payment service.
+ *
+ * The request to the service cannot be part of a transaction, so it runs in a locked handler, between two commits. The
+ * first commit sets the status to "paying", and the second records the result.
+ *
+ * The caller sends an idempotency key with the message. Messages with the same key result in one payment and get the
+ * same reply, even after a double click, a timeout, a crash or a deployment. The handler passes the key on to the
+ * service, so the service can deduplicate repeated requests.
  */
 import { Context, Effect, Exit, Schema } from "effect"
 import { DgenServer } from "effect-dgen"
 
-/** The payment service: charges once for each key, however often it is asked. */
+/** The external payment service. It charges at most once per idempotency key. */
 export class Payments extends Context.Service<Payments, {
   readonly charge: (key: string, cents: number) => Effect.Effect<string, Declined>
 }>()("examples/Payments") {}
@@ -35,10 +38,11 @@ export class Order extends DgenServer.Service<Order>()("Order", {
 export const behaviour = Order.behaviour({
   init: ({ tuid }) => Effect.succeed({ number: tuid.join("-"), status: "open", cents: 0 }),
   handlers: {
-    // what is being paid does not change
+    // The total cannot change once payment has started.
     Add: ({ cents }, state) =>
       DgenServer.noReply(state.status === "open" ? { ...state, cents: state.cents + cents } : state),
-    // the first commit: the order is locked, and says so; one that is paid is not paid again
+    // The first commit locks the order and sets its status. If the order is already paid, the handler returns the
+    // receipt.
     Pay: (_, state) =>
       state.receipt === undefined
         ? DgenServer.lock({ ...state, status: "paying" as const })
@@ -47,15 +51,15 @@ export const behaviour = Order.behaviour({
   }
 })
 
-// between the commits: any service may be used here, and the handler may run twice. The key is the caller's own, from the
-// first click on; an order that is paid without one has its number
+// The locked handler runs between the two commits. It can use any service, and it may run more than once. It passes the
+// caller's idempotency key to the payment service, or the order number if the caller sent no key.
 export const OrderLocked = Order.layerLocked({
   Pay: Effect.fnUntraced(function*(_, state, { from }) {
     const payments = yield* Payments
-    // the second commit: state, answer and the end of the lock
+    // The second commit writes the state and the reply, and releases the lock.
     return yield* Effect.match(payments.charge(from?.idempotencyKey ?? state.number, state.cents), {
       onSuccess: (receipt) => DgenServer.reply(receipt, { ...state, status: "paid" as const, receipt }),
-      // a locked handler that fails leaves the state as the lock's commit left it: this one has to change it
+      // Failing here would leave the status at "paying", so reopen the order and send the error as the reply.
       onFailure: (declined) =>
         DgenServer.update((current: OrderState) =>
           Effect.as(

@@ -1,6 +1,6 @@
 /**
- * A semaphore that survives its process: whoever asks for a permit is answered when there is one. Who waits lies in the
- * state, so a waiting caller is answered even if the server was stopped and started meanwhile.
+ * A durable semaphore. `Acquire` replies when a permit is available. Waiting callers are stored in the state, so they
+ * get their replies even if the server restarts in the meantime.
  */
 import { Console, Effect, Exit, Fiber, Schema, Scope } from "effect"
 import { DgenServer } from "effect-dgen"
@@ -20,7 +20,7 @@ class Semaphore extends DgenServer.Service<Semaphore>()("Semaphore", {
 const behaviour = Semaphore.behaviour({
   init: Effect.succeed({ free: 1, waiting: [] }),
   handlers: {
-    // a free permit is given at once; who finds none is remembered, and answered by a later `Release`
+    // If a permit is free, reply immediately. Otherwise store the caller, so that a later `Release` can reply.
     Acquire: (_, state, { from }) =>
       state.free > 0
         ? DgenServer.reply(undefined, { ...state, free: state.free - 1 })
@@ -35,7 +35,7 @@ const behaviour = Semaphore.behaviour({
 })
 
 const program = Effect.gen(function*() {
-  // the clients of one process, and a server that lives for a while
+  // The client does not depend on a running server, so its calls keep waiting across the restart.
   const client = yield* Semaphore.client()
   const startServer = Effect.gen(function*() {
     const scope = yield* Scope.make()
@@ -47,18 +47,18 @@ const program = Effect.gen(function*() {
 
   const stopFirst = yield* startServer
   yield* client.call("Acquire")
-  yield* Console.log("one has the permit")
-  const waiters = yield* Effect.forEach(["two", "three"], (name) =>
+  yield* Console.log("caller 1 has the permit")
+  const waiters = yield* Effect.forEach([2, 3], (caller) =>
     Effect.forkChild(
       client.call("Acquire", undefined, { timeout: "1 minute" }).pipe(
-        Effect.andThen(Console.log(`${name} has the permit`))
+        Effect.andThen(Console.log(`caller ${caller} has the permit`))
       )
-    ).pipe(Effect.tap(() => awaitWaiters(name === "two" ? 1 : 2))))
-  yield* Console.log("two and three wait, and the server stops")
+    ).pipe(Effect.tap(() => awaitWaiters(caller - 1))))
+  yield* Console.log("callers 2 and 3 are waiting, and the server stops")
   yield* stopFirst
 
   const stopSecond = yield* startServer
-  yield* Console.log("the server runs again, and one gives the permit back")
+  yield* Console.log("the server restarts, and caller 1 releases the permit")
   yield* client.cast("Release")
   yield* Fiber.join(waiters[0]!)
   yield* client.cast("Release")

@@ -1,11 +1,11 @@
-/** A store in a temporary file, for examples that begin from nothing. */
+/** A temporary SQLite store, for examples that start with no data. */
 import { Effect, Layer } from "effect"
 import { SqliteBackend, Tenant } from "effect-dgen"
 import * as fs from "node:fs"
 import * as os from "node:os"
 import * as path from "node:path"
 
-/** A tenant in a file of its own, which goes when the layer does. */
+/** Returns a tenant layer on a new SQLite file. The file is deleted when the layer's scope closes. */
 export const temporaryTenant = (name: string) =>
   Layer.unwrap(Effect.gen(function*() {
     const folder = yield* Effect.acquireRelease(

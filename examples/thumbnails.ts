@@ -1,7 +1,10 @@
 /**
- * Thumbnails: a job a picture, a worker that makes three sizes of each, and a progress bar that follows the jobs.
+ * Creates thumbnails with background jobs. Each image is one job, a worker resizes it to three widths, and progress
+ * bars follow the jobs' changes.
  *
- *   node --conditions=effect-dgen-source examples/thumbnails.ts [folder for the results]
+ * ```sh
+ * node --conditions=effect-dgen-source examples/thumbnails.ts [output folder]
+ * ```
  */
 import { Console, Effect, Layer, Schema, Stream } from "effect"
 import { Jobs, SqliteBackend, Tenant } from "effect-dgen"
@@ -17,7 +20,7 @@ const Thumbnails = Jobs.make("thumbnails", {
   maxAttempts: 3
 })
 
-/** Making a file twice gives the same file: a job can be run again after a crash. */
+/** Writes one thumbnail. This is idempotent, so a job can safely run again after a crash. */
 const resize = (source: string, target: string, width: number) =>
   Effect.tryPromise(() => sharp(source).resize({ width }).toFile(target))
 
@@ -34,7 +37,10 @@ const bar = (done: number) => `[${"#".repeat(Math.round(done * 20)).padEnd(20, "
 const line = (name: string, state: string, done: number) =>
   `${name.padEnd(16)} ${bar(done)} ${String(Math.round(done * 100)).padStart(3)} %  ${state}`
 
-/** The lines of all jobs: on a terminal redrawn with each change, elsewhere printed once at the end. */
+/**
+ * Creates a display with one line per job. A terminal is redrawn on every change; other output is written once at the
+ * end.
+ */
 const makeDisplay = (names: ReadonlyArray<string>) => {
   const lines = names.map((name) => line(name, "pending", 0))
   const draw = () => process.stdout.write(`${lines.join("\n")}\n`)
@@ -55,9 +61,9 @@ const program = Effect.gen(function*() {
   const folder = path.resolve(process.argv[2] ?? ".data/thumbnails")
   fs.mkdirSync(folder, { recursive: true })
   const names = fs.readdirSync(data).filter((name) => name.endsWith(".png")).sort()
-  yield* Console.log(`${names.length} pictures, ${WIDTHS.length} thumbnails each`)
+  yield* Console.log(`${names.length} images, ${WIDTHS.length} thumbnails each`)
 
-  // all jobs or none: one commit
+  // One transaction adds all jobs atomically.
   yield* Tenant.transact(
     Effect.forEach(
       names,
@@ -74,7 +80,7 @@ const program = Effect.gen(function*() {
   yield* Effect.all(names.map(follow), { concurrency: "unbounded" }).pipe(Effect.provide(ThumbnailsWorker))
   display.end()
   const thumbnails = fs.readdirSync(folder).filter((name) => name.endsWith(".png"))
-  yield* Console.log(`${thumbnails.length} thumbnails made`)
+  yield* Console.log(`${thumbnails.length} thumbnails created`)
 })
 
 fs.mkdirSync(".data", { recursive: true })

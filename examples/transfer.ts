@@ -1,6 +1,6 @@
 /**
- * Two servers and one transaction: an account sends money to another one by casting to it within its own handler. The
- * cast is committed with the account's new state, or not at all, so no money is lost and none is made.
+ * Transfers money between two servers. The sender's handler casts a deposit to the recipient. The cast and the sender's
+ * new balance are committed atomically, so money is never lost or duplicated.
  */
 import { Console, Effect, Schema } from "effect"
 import { DgenServer, Tenant } from "effect-dgen"
@@ -43,12 +43,12 @@ const program = Effect.gen(function*() {
   const error = yield* Effect.flip(ada.call("Send", { to: "bob", amount: 1_000 }))
   yield* Console.log(`ada sends 1000: ${error._tag}, ${yield* balances}`)
 
-  // a transaction of one's own can cast to several servers at once
+  // The application can also cast to several servers in one transaction.
   yield* Tenant.transact(Effect.gen(function*() {
     yield* Account.castTx("Deposit", { amount: 1 }, { tuid: ["account", "ada"] })
     yield* Account.castTx("Deposit", { amount: 1 }, { tuid: ["account", "bob"] })
   }))
-  yield* Console.log(`a gift of 1 to each: ${yield* balances}`)
+  yield* Console.log(`both receive 1: ${yield* balances}`)
 })
 
 await Effect.runPromise(program.pipe(Effect.scoped, Effect.provide(temporaryTenant("transfer"))))

@@ -1,6 +1,6 @@
 /**
- * One server, three processes on one file: this one publishes, two children consume. Each message is handled once,
- * whoever takes it, and a call is answered from whichever process ran it.
+ * Runs one server in two child processes and calls it from the parent, all on one SQLite file. Each message is handled
+ * exactly once, by either child, and the reply reaches the caller in the parent.
  */
 import { Console, Effect, Layer } from "effect"
 import { SqliteBackend, Tenant } from "effect-dgen"
@@ -15,7 +15,9 @@ const MESSAGES = 200
 const tenantLayer = (filename: string) =>
   Tenant.layer(["demo", "counter"]).pipe(Layer.provide(SqliteBackend.layer({ filename })))
 
-/** A child: runs the server until the parent says it is over, and reports how much it handled. */
+/**
+ * Runs the server in a child until the parent requests a shutdown, then reports how many messages the child handled.
+ */
 const consumer = (filename: string) =>
   Effect.gen(function*() {
     let handled = 0
@@ -41,7 +43,7 @@ const startChild = (filename: string): Child => {
   const next = () =>
     new Promise<any>((resolve, reject) => {
       child.once("message", resolve)
-      child.once("exit", (code) => reject(new Error(`a child ended early, with ${code}`)))
+      child.once("exit", (code) => reject(new Error(`a child process exited early with code ${code}`)))
     })
   return {
     ready: next(),
@@ -66,10 +68,10 @@ const publisher = Effect.gen(function*() {
       { concurrency: 8, discard: true }
     )
     yield* Console.log(`${MESSAGES} calls from this process, the count is ${(yield* counter.state)?.count}`)
-    yield* Console.log(`messages that still wait: ${yield* counter.queueLength}`)
+    yield* Console.log(`messages left in the queue: ${yield* counter.queueLength}`)
   }).pipe(Effect.provide(tenantLayer(filename)))
   const handled = yield* Effect.promise(() => Promise.all(children.map((child) => child.finish())))
-  yield* Console.log(`handled by the two consumers together: ${handled[0]! + handled[1]!}`)
+  yield* Console.log(`messages handled by the two consumers: ${handled[0]! + handled[1]!}`)
   fs.rmSync(folder, { recursive: true })
 })
 

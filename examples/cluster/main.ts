@@ -1,10 +1,16 @@
 /**
- * One server, three processes that consume and two that publish; again and again one of them is killed at random and
- * started anew. In the end nothing is lost, nothing is doubled, and each publisher's order is kept.
+ * Runs one server with three consumer processes and two publisher processes, and repeatedly kills and restarts a random
+ * process. Then checks that no message was lost or duplicated, and that each publisher's messages were handled in
+ * order.
  *
- *   npm run example:cluster                                       on FDB_CLUSTER_FILE's cluster, else on a SQLite file
- *   npm run example:cluster -- foundationdb:/etc/foundationdb/fdb.cluster
- *   npm run example:cluster -- sqlite:/tmp/cluster.db 42          with the seed of the killing
+ * By default the example uses the FoundationDB cluster in `FDB_CLUSTER_FILE`, or a temporary SQLite file if that
+ * variable is not set. The optional arguments are a store and a seed for the random kills:
+ *
+ * ```sh
+ * npm run example:cluster
+ * npm run example:cluster -- foundationdb:/etc/foundationdb/fdb.cluster
+ * npm run example:cluster -- sqlite:/tmp/cluster.db 42
+ * ```
  */
 import { Console, Effect, Layer } from "effect"
 import { Tenant } from "effect-dgen"
@@ -33,7 +39,7 @@ const random = (limit: number): number => {
   return (state >> 8) % limit
 }
 
-/** A process that is started anew when it is killed. */
+/** A child process that is restarted after it is killed. */
 interface WorkerProcess {
   readonly title: string
   readonly args: ReadonlyArray<string>
@@ -44,7 +50,7 @@ const forkWorker = (args: ReadonlyArray<string>): ChildProcess => {
   const child = fork(join(import.meta.dirname, "worker.ts"), [store, ...args], {
     execArgv: ["--conditions=effect-dgen-source", "--disable-warning=ExperimentalWarning"]
   })
-  // one that nobody killed says why on its own
+  // A child that fails without being killed has already printed its error.
   child.once("exit", (code) => {
     if (code !== null && code !== 0) process.exit(1)
   })
@@ -55,7 +61,7 @@ const startWorker = (title: string, args: ReadonlyArray<string>): WorkerProcess 
 
 const finish = (worker: WorkerProcess): Promise<void> =>
   new Promise((resolve, reject) => {
-    worker.child.once("exit", (code) => code === 0 ? resolve() : reject(new Error(`${worker.title} ended with ${code}`)))
+    worker.child.once("exit", (code) => code === 0 ? resolve() : reject(new Error(`${worker.title} exited with code ${code}`)))
     worker.child.send("finish")
   })
 
@@ -77,21 +83,21 @@ const program = Effect.gen(function*() {
   ]
   const total = MESSAGES * PUBLISHERS.length
   const counted = Effect.map(tally.state, (tallyState) => Object.values(tallyState?.last ?? {}).reduce((a, b) => a + b, 0))
-  // the moments are numbers of counted messages, not times: fast and slow machines kill as often
+  // Kills are triggered by message counts instead of times, so fast and slow machines see the same number of kills.
   for (let i = 1; i <= KILLS; i++) {
     const threshold = Math.floor((total * (i - 1)) / KILLS) + random(Math.floor(total / KILLS))
     yield* Effect.repeat(Effect.delay(counted, POLL_MILLIS), { while: (count) => count < threshold })
     const worker = workers[random(workers.length)]!
-    yield* Console.log(`  ${worker.title} is killed, ${yield* counted} of ${total} messages are counted`)
+    yield* Console.log(`  killed ${worker.title} after ${yield* counted} of ${total} messages`)
     yield* Effect.promise(() => killAndRestart(worker))
   }
   yield* Effect.repeat(Effect.delay(counted, POLL_MILLIS), { while: (count) => count < total })
   yield* Effect.promise(() => Promise.all(workers.map(finish)))
   const finalState = yield* tally.state
   const queueLength = yield* tally.queueLength
-  yield* Console.log(`counted in the end: ${JSON.stringify(finalState?.last)}, left in the queue: ${queueLength}`)
+  yield* Console.log(`final counts: ${JSON.stringify(finalState?.last)}, queue length: ${queueLength}`)
   const faults = finalState?.faults ?? []
-  yield* Console.log(faults.length === 0 ? "nothing lost, nothing doubled, order kept" : faults.join("\n"))
+  yield* Console.log(faults.length === 0 ? "no messages were lost, duplicated or reordered" : faults.join("\n"))
   return faults.length === 0 && queueLength === 0
 }).pipe(Effect.provide(Tenant.layer(path)))
 

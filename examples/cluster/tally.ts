@@ -1,12 +1,12 @@
-/** The server of the example: it checks that each publisher's numbers come in order, each once. */
+/** A server that checks that each publisher's sequence numbers arrive in order and exactly once. */
 import { Effect, Schema } from "effect"
 import { DgenServer, FoundationDbBackend, SqliteBackend } from "effect-dgen"
 
 export class Tally extends DgenServer.Service<Tally>()("Tally", {
   state: Schema.Struct({
-    /** The last number of each publisher. */
+    /** Last sequence number received from each publisher. */
     last: Schema.Record(Schema.String, Schema.Int),
-    /** What came twice, or not after its predecessor. */
+    /** Descriptions of messages that were duplicated or out of order. */
     faults: Schema.Array(Schema.String)
   }),
   messages: {
@@ -29,7 +29,7 @@ export const behaviour = Tally.behaviour({
 
 export const path = ["demo", "cluster"]
 
-/** A store as the command line names it: `sqlite:FILE`, or `foundationdb:CLUSTERFILE`. */
+/** Returns the backend for a command-line argument: `sqlite:FILE` or `foundationdb:CLUSTERFILE`. */
 export const backendLayer = (name: string) => {
   const separator = name.indexOf(":")
   const file = name.slice(separator + 1)

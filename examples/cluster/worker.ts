@@ -1,6 +1,6 @@
 /**
- * One process of the example: `worker.ts <store> consumer`, or `worker.ts <store> publisher <name> <count>`. It runs
- * until its parent says that it is over, and does not outlive it.
+ * A child process of the cluster example: `worker.ts <store> consumer` or `worker.ts <store> publisher <name> <count>`.
+ * It runs until the parent requests a shutdown or exits.
  */
 import { Deferred, Effect, Exit, Layer } from "effect"
 import { Tenant, Transaction } from "effect-dgen"
@@ -8,7 +8,7 @@ import { behaviour, path, backendLayer, Tally } from "./tally.ts"
 
 const [store, role, name, count] = process.argv.slice(2) as [string, string, string, string]
 
-// heard from the first moment on: the parent may say that it is over before anything has begun
+// Listen immediately, because the parent may request a shutdown before startup has finished.
 const shutdown = Deferred.makeUnsafe<void>()
 process.once("message", () => Deferred.doneUnsafe(shutdown, Exit.void))
 process.once("disconnect", () => Deferred.isDoneUnsafe(shutdown) || process.exit(1))
@@ -17,7 +17,8 @@ const awaitShutdown = Deferred.await(shutdown)
 
 const consume = awaitShutdown.pipe(Effect.provide(Tally.layer(behaviour, { consumeK: 10 })))
 
-// the message and how far this publisher is are one commit: whoever takes over after a crash goes on exactly there
+// The message and the publisher's progress are committed together, so a restarted publisher resumes at exactly the next
+// message.
 const publishNext = Tenant.transact(Effect.gen(function*() {
   const published = yield* Transaction.get(["published", name])
   const number = (published === undefined ? 0 : Buffer.from(published).readInt32BE()) + 1

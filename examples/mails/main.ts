@@ -1,8 +1,10 @@
 /**
- * Mails that arrive: a process is killed between the commit that places an order and the mail that confirms it, and another
- * process sends the mail, and those that stand behind it, in their order.
+ * Shows that durable actions survive a crash. A worker is killed after an order is committed but before its
+ * confirmation email is sent. A second worker then sends that email and the later ones, in order.
  *
- *   node --conditions=effect-dgen-source examples/mails/main.ts
+ * ```sh
+ * node --conditions=effect-dgen-source examples/mails/main.ts
+ * ```
  */
 import { Console, Effect, Fiber, Queue } from "effect"
 import { type ChildProcess, fork } from "node:child_process"
@@ -26,7 +28,7 @@ interface WorkerEvent {
   readonly sent?: Mail
 }
 
-/** A process, and what it says, in its order. */
+/** Starts a worker process. `nextEvent` waits for the next message from that process. */
 const startWorker = (mode: "hang" | "send") =>
   Effect.map(Queue.unbounded<WorkerEvent>(), (events) => {
     const child = fork(path.join(import.meta.dirname, "worker.ts"), [filename, mode], {
@@ -47,7 +49,7 @@ const program = Effect.gen(function*() {
   const ada = yield* Customer.client({ tuid: ["customer", "ada"] })
   for (const item of ITEMS) yield* Console.log(`ada orders ${item}: order ${yield* ada.call("Order", { item })}`)
   const { sending } = yield* first.nextEvent
-  yield* Console.log(`a process is about to send "${sending!.text}", and is killed`)
+  yield* Console.log(`the worker is killed just before it sends "${sending!.text}"`)
   const exited = yield* Effect.forkChild(awaitExit(first.child), { startImmediately: true })
   first.child.kill("SIGKILL")
   yield* Fiber.join(exited)
@@ -56,7 +58,7 @@ const program = Effect.gen(function*() {
   yield* second.nextEvent
   for (const [index] of ITEMS.entries()) {
     const { sent } = yield* second.nextEvent
-    const note = index > 0 ? "" : sent!.id === sending!.id ? ", with the id that it had before" : ", with another id"
+    const note = index > 0 ? "" : sent!.id === sending!.id ? " (retried with the same id)" : " (retried with a different id)"
     yield* Console.log(`  to ${sent!.to}: ${sent!.text}${note}`)
   }
   second.child.send("finish")

@@ -1,12 +1,12 @@
 /**
- * A shop that confirms each order by mail. The mail is a durable action: the commit that places the order writes it down, and
- * it stays until it has been sent, whatever becomes of the process. It is sent at least once, always with the same id, and
- * the mail service sends what has one id once.
+ * A shop that confirms each order by email. The email is a durable action: the transaction that places the order also
+ * writes the action to the outbox, where it stays until it succeeds, even if the process crashes. The action runs at
+ * least once, always with the same id, so the email service can deduplicate it.
  */
 import { Context, Effect, Layer, Schema } from "effect"
 import { DgenServer, SqliteBackend, Tenant } from "effect-dgen"
 
-/** Whoever sends mails: once for each id. */
+/** The email service. It sends at most one email per id. */
 export class Mailer extends Context.Service<Mailer, {
   readonly send: (mail: { readonly id: string; readonly to: string; readonly text: string }) => Effect.Effect<void>
 }>()("examples/Mailer") {}
@@ -18,7 +18,7 @@ export class Customer extends DgenServer.Service<Customer>()("Customer", {
   actions: {
     Confirm: DgenServer.durable({
       payload: { order: Schema.Int, item: Schema.String },
-      // a process that gives no sign of life for so long is taken for dead
+      // If the worker sends no heartbeat for this long, another worker retries the action.
       leaseTimeout: "500 millis"
     })
   }
@@ -41,7 +41,7 @@ const CustomerActions = Customer.layerActions({
   })
 })
 
-/** Runs whatever customer has something to do, and sends the mails of all of them. */
+/** Hosts all customers and runs their durable actions. */
 export const CustomerHost = Customer.layerHost(behaviour).pipe(Layer.provide(CustomerActions))
 
 export const tenantLayer = (filename: string) =>

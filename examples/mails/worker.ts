@@ -1,6 +1,6 @@
 /**
- * A process of the shop. Its mail service tells the process that started it of each mail; the one that is told to be `slow`
- * says that it begins, and never comes to send.
+ * A worker process of the shop. Its fake email service reports each email to the parent process. In `hang` mode it
+ * reports that it is about to send the first email, and then hangs.
  */
 import { Effect, Layer, References } from "effect"
 import { CustomerHost, Mailer, tenantLayer } from "./shop.ts"
@@ -22,7 +22,7 @@ await Effect.runPromise(
   awaitShutdown.pipe(
     Effect.provide(CustomerHost.pipe(Layer.provide(MailerLive))),
     Effect.provide(tenantLayer(filename)),
-    // that the other process has gone silent is told as a warning
+    // Hide the warning that the killed worker's lease has expired.
     Effect.provideService(References.MinimumLogLevel, "Error")
   )
 )

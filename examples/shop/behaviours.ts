@@ -1,6 +1,7 @@
 /**
- * What the servers of the shop do. Order and stock talk to each other by casts, which are sent by the commit that asks for
- * them: an order never waits for stock that was not asked, and stock is never kept for an order that does not know of it.
+ * The handlers of the shop's servers. `Order` and `Stock` communicate through casts that are committed together with
+ * the sender's state. An order therefore never waits for a reservation that was not requested, and stock is never
+ * reserved for an order that has no record of it.
  */
 import { Effect, Exit } from "effect"
 import { DgenServer } from "effect-dgen"
@@ -26,11 +27,11 @@ export const stock = Stock.behaviour({
   }
 })
 
-/** Writes a mail, in the transaction that runs. */
+/** Adds an email job in the current transaction. */
 const mail = ({ mail, number }: OrderState, kind: string, text: string) =>
   Effect.orDie(Mails.add([number, kind], { to: mail, text: `Order ${number}: ${text}` }, { ifExists: "ignore" }))
 
-/** Keeps the state, and sets the timer that cancels the order: one that is set already is replaced. */
+/** Sets or replaces the timer that cancels the order, and returns `noReply(state)`. */
 const cancelLater = (state: OrderState) =>
   Effect.as(
     Effect.orDie(Order.castLaterSelfTx("Cancel", { delay: CANCEL_AFTER, id: "cancel" })),
@@ -41,7 +42,7 @@ export const order = Order.behaviour({
   init: ({ tuid }) =>
     Effect.succeed({ number: String(tuid[1]), status: "new", article: "", pieces: 0, mail: "", waiting: [] }),
   handlers: {
-    // whoever asks again, because no answer came, hears how it stands and orders nothing more
+    // `Place` is idempotent: a caller that retries gets the order's status and reserves nothing more.
     Place: Effect.fnUntraced(function*(request, state, { from }) {
       if (state.status !== "new" && state.status !== "asking") return DgenServer.reply(state.status, state)
       if (state.status === "new") {
@@ -60,31 +61,32 @@ export const order = Order.behaviour({
       yield* Effect.orDie(Order.castLaterSelfTx("Remind", { delay: REMIND_AFTER, id: "remind" }))
       return yield* cancelLater(nextState)
     }),
-    // the first of two commits: the order says that the bank is asked. While it is, the order is locked; but if the worker
-    // dies, the payment begins again behind the messages that came meanwhile, and they have to know
+    // The first of two commits locks the order and sets the status to "paying". If the worker crashes, the payment is
+    // requeued behind any messages that arrived in the meantime. The status tells their handlers that a payment is in
+    // progress.
     Pay: Effect.fnUntraced(function*(_, state) {
       if (state.receipt !== undefined) return DgenServer.reply(state.receipt, state)
       if (state.status !== "kept" && state.status !== "paying") return yield* new NotPayable({ status: state.status })
       return DgenServer.lock({ ...state, status: "paying" as const })
     }),
-    Remind: (_, state) => Effect.as(mail(state, "reminder", "please pay it"), DgenServer.noReply(state)),
+    Remind: (_, state) => Effect.as(mail(state, "reminder", "payment is due"), DgenServer.noReply(state)),
     Cancel: Effect.fnUntraced(function*(_, state) {
-      // the bank may have the money already
+      // The bank may already have charged the card, so postpone the cancellation.
       if (state.status === "paying") return yield* cancelLater(state)
       yield* Effect.orDie(Stock.castTx("GiveBack", { order: state.number }, stockAddress(state.article)))
-      yield* mail(state, "end", "it was not paid, and is cancelled")
+      yield* mail(state, "end", "cancelled because it was not paid")
       return DgenServer.noReply({ ...state, status: "cancelled" as const })
     })
   }
 })
 
-// between the two commits: the bank may be asked twice, and knows by the order's number that it was asked before
+// The locked handler runs between the two commits and may run more than once. The bank deduplicates by order number.
 export const orderLocked = Order.layerLocked({
   Pay: Effect.fnUntraced(function*({ card }, state, { from }) {
     const bank = yield* Bank
     return yield* Effect.match(bank.charge(state.number, totalCents(state), card), {
       onSuccess: (receipt) => DgenServer.update((current: OrderState) => markPaid(current, receipt)),
-      // the error is answered here, since a locked handler that fails leaves the state as the first commit left it
+      // Failing here would leave the status at "paying", so reset the status and send the error as the reply.
       onFailure: (declined) =>
         DgenServer.update((current: OrderState) =>
           Effect.as(
@@ -99,6 +101,6 @@ export const orderLocked = Order.layerLocked({
 const markPaid = Effect.fnUntraced(function*(order: OrderState, receipt: string) {
   yield* Effect.orDie(Order.cancelTimerSelfTx("remind"))
   yield* Effect.orDie(Order.cancelTimerSelfTx("cancel"))
-  yield* mail(order, "end", `it is paid, ${receipt}`)
+  yield* mail(order, "end", `paid, ${receipt}`)
   return DgenServer.reply(receipt, { ...order, status: "paid" as const, receipt })
 })

@@ -1,16 +1,19 @@
-/** Whether the books agree: what was delivered, what is left, kept and paid, what the bank took, and what was mailed. */
+/** Checks that deliveries, stock, orders, charges and emails are consistent. */
 import { Effect } from "effect"
 import { type DgenServer, Tenant, type Tuple } from "effect-dgen"
 import { totalCents, Mails, Order, type OrderState, Stock } from "./definitions.ts"
 
-/** What the world outside knows: pieces by article, cents by order, texts by order and kind. */
+/**
+ * Records from outside the store: delivered quantity by article, charged cents by order, and email text by order and
+ * kind.
+ */
 export interface ExternalRecords {
   readonly delivered: ReadonlyMap<string, number>
   readonly charges: ReadonlyMap<string, number>
   readonly mails: ReadonlyMap<string, string>
 }
 
-/** The keys of all servers of a definition, page by page. */
+/** Returns the tuids of all servers of a definition, reading one page at a time. */
 const listTuids = Effect.fnUntraced(function*({ list }: Pick<typeof Order, "list">) {
   const tuids: Array<Tuple.Tuple> = []
   let cursor: Tuple.Tuple | undefined
@@ -22,7 +25,7 @@ const listTuids = Effect.fnUntraced(function*({ list }: Pick<typeof Order, "list
   return tuids
 })
 
-/** What is wrong with an order, if anything is. */
+/** Returns the inconsistencies of one order. */
 const checkOrder = (order: OrderState, { mails, charges }: ExternalRecords): ReadonlyArray<string> => {
   const { number, status } = order
   const isFinal = ["paid", "cancelled", "soldOut"].includes(status)
@@ -30,13 +33,13 @@ const checkOrder = (order: OrderState, { mails, charges }: ExternalRecords): Rea
   const expectedCharge = status === "paid" ? totalCents(order) : undefined
   const isNotified = status === "soldOut" || mails.has(`${number}-end`)
   return [
-    ...isFinal ? [] : [`order ${number} is not over, but ${status}`],
-    ...charged === expectedCharge ? [] : [`order ${number} is ${status}, and the bank took ${charged} cents, not ${expectedCharge}`],
-    ...isNotified ? [] : [`order ${number} is ${status}, and nobody was told`]
+    ...isFinal ? [] : [`order ${number} is still ${status}`],
+    ...charged === expectedCharge ? [] : [`order ${number} is ${status}, but was charged ${charged} cents instead of ${expectedCharge}`],
+    ...isNotified ? [] : [`order ${number} is ${status}, but no email was sent`]
   ]
 }
 
-/** All that does not agree; nothing, if the shop is as good as its word. */
+/** Returns a description of each inconsistency. The result is empty if all data is consistent. */
 export const check = Effect.fnUntraced(function*(records: ExternalRecords) {
   const faults: Array<string> = []
   const paid = new Map<string, OrderState>()
@@ -45,28 +48,28 @@ export const check = Effect.fnUntraced(function*(records: ExternalRecords) {
     const order = (yield* client.state)!
     if (order.status === "paid") paid.set(order.number, order)
     faults.push(...checkOrder(order, records))
-    if ((yield* client.queueLength) > 0) faults.push(`order ${order.number} has messages that nobody handled`)
+    if ((yield* client.queueLength) > 0) faults.push(`order ${order.number} has unhandled messages`)
   }
   for (const number of records.charges.keys()) {
-    if (!paid.has(number)) faults.push(`the bank took money for order ${number}, which is not paid`)
+    if (!paid.has(number)) faults.push(`order ${number} was charged, but is not paid`)
   }
   for (const tuid of yield* listTuids(Stock)) {
     const [, article] = tuid as [string, string]
     const client = yield* Stock.client({ tuid })
     const { kept, left } = (yield* client.state)!
-    if ((yield* client.queueLength) > 0) faults.push(`the stock of ${article} has messages that nobody handled`)
+    if ((yield* client.queueLength) > 0) faults.push(`the stock of ${article} has unhandled messages`)
     const delivered = records.delivered.get(article) ?? 0
     const sold = [...paid.values()].filter((order) => order.article === article)
     if (left + sold.reduce((sum, { pieces }) => sum + pieces, 0) !== delivered) {
       faults.push(
-        `of ${article} ${delivered} pieces were delivered, but ${left} are left and ${sold.length} orders paid`
+        `${article}: ${delivered} were delivered, which does not match ${left} in stock and ${sold.length} paid orders`
       )
     }
     const expected = Object.fromEntries(sold.map(({ number, pieces }) => [number, pieces]))
-    if (!recordsEqual(kept, expected)) faults.push(`of ${article} pieces are kept for other orders than those that are paid`)
+    if (!recordsEqual(kept, expected)) faults.push(`${article}: the reservations do not match the paid orders`)
   }
   const mails = yield* Tenant.transact(Mails.counts)
-  if (mails.pending + mails.running + mails.dead > 0) faults.push("mails were written and not sent")
+  if (mails.pending + mails.running + mails.dead > 0) faults.push("some emails were not sent")
   return faults
 })
 

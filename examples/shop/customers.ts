@@ -1,10 +1,10 @@
-/** The customers of the shop: they come through HTTP, want what the shop has, and ask again until they know. */
+/** Simulated customers. They order over HTTP and retry each request until its outcome is known. */
 import { Effect, Option, Schedule } from "effect"
 import { HttpClient, HttpClientRequest } from "effect/http"
 import { HttpApiClient } from "effect/http-api"
 import { Shop, SUPPLIER_TOKEN } from "./protocols.ts"
 
-/** One who orders, and pays with a card, or not at all. */
+/** A customer with one order. A customer without a card never pays. */
 export interface Customer {
   readonly number: string
   readonly article: string
@@ -12,34 +12,36 @@ export interface Customer {
   readonly card: string | undefined
 }
 
-/** Errors that are answers: the others say that nobody knows yet. */
+/** Errors that are final. After any other error the outcome of the request is unknown. */
 const BUSINESS_ERRORS: ReadonlySet<string> = new Set(["Declined", "NotPayable"])
 
-/** Asks until there is an answer: the shop does nothing twice. None is a refusal. */
+/**
+ * Retries a request until it succeeds or fails with a business error, which yields `None`. All requests are idempotent.
+ */
 const withRetry = <A, E extends { readonly _tag: string }, R>(request: Effect.Effect<A, E, R>) =>
   request.pipe(
     Effect.retry({ schedule: Schedule.spaced("100 millis"), while: ({ _tag }) => !BUSINESS_ERRORS.has(_tag) }),
     Effect.option
   )
 
-/** The shop, as a supplier comes to it. */
+/** Creates an HTTP client that authenticates as a supplier. */
 const supplierClient = (url: string) =>
   HttpApiClient.make(Shop, {
     baseUrl: url,
     transformClient: HttpClient.mapRequest(HttpClientRequest.bearerToken(SUPPLIER_TOKEN))
   })
 
-/** Delivers pieces, once, however often it is reported. */
+/** Reports a delivery. The idempotency key ensures that it is counted once, even if the request is retried. */
 export const deliver = Effect.fnUntraced(function*(url: string, article: string, pieces: number) {
   const shop = yield* supplierClient(url)
   const headers = { "idempotency-key": `delivery-${article}` }
   yield* withRetry(shop.stock.Deliver({ params: { tuid: article }, headers, payload: { pieces } }))
 })
 
-/** Whether an order will stay as it is. */
+/** Returns whether an order status is final. */
 const isFinal = (status: string) => ["paid", "cancelled", "soldOut"].includes(status)
 
-/** Buys, with a card or without one that is good; succeeds with how the order ended. */
+/** Places an order, tries to pay if the customer has a card, and returns the order's final status. */
 export const buy = Effect.fnUntraced(function*(url: string, { article, card, number, pieces }: Customer) {
   const { orders } = yield* HttpApiClient.make(Shop, { baseUrl: url })
   const params = { tuid: number }

@@ -1,22 +1,24 @@
 /**
- * What the shop is made of: a server for each article, a server for each order, and mails. Nobody starts these servers: a
- * message wakes the one that it is for, in whichever worker works on it.
+ * The shop's definitions: one server per article, one server per order, and a job type for emails. The servers are
+ * hosted, so the application never starts them. A worker activates a server when it receives a message.
  */
 import { Schema } from "effect"
 import { DgenServer, Jobs } from "effect-dgen"
 import { OrderProtocol, Place, PRICES, Status, StockProtocol } from "./protocols.ts"
 
-/** How long an order waits to be paid before its buyer is reminded, and before it is cancelled: short, for an example. */
+/**
+ * Time until an unpaid order triggers a reminder, and until it is cancelled. Both are short to keep the example fast.
+ */
 export const REMIND_AFTER = "500 millis"
 export const CANCEL_AFTER = "1500 millis"
 
-/** An article: what is left of it, and what is kept for which order. */
+/** The stock of one article: the available quantity, and the quantity reserved for each order. */
 export class Stock extends DgenServer.Service<Stock>()(StockProtocol, {
   hosted: true,
   state: Schema.Struct({ left: Schema.Int, kept: Schema.Record(Schema.String, Schema.Int) })
 }) {}
 
-/** An order: what is wanted, where it stands, and who waits to hear whether there is enough. */
+/** An order: its contents, its status, and the callers that are waiting for the result of the reservation. */
 export class Order extends DgenServer.Service<Order>()(OrderProtocol, {
   hosted: true,
   state: Schema.Struct({
@@ -31,11 +33,11 @@ export class Order extends DgenServer.Service<Order>()(OrderProtocol, {
 }) {}
 export type OrderState = DgenServer.State<typeof Order>
 
-/** What an order costs, in cents. */
+/** Returns the total price of an order, in cents. */
 export const totalCents = ({ article, pieces }: Pick<OrderState, "article" | "pieces">): number =>
   (PRICES[article] ?? 0) * pieces
 
-/** A mail: its id is its order and its kind, so that no mail is written twice. */
+/** Email jobs. A job's id consists of the order number and the kind of email, so no email is added twice. */
 export const Mails = Jobs.make("mails", {
   data: Schema.Struct({ to: Schema.String, text: Schema.String }),
   leaseTimeout: "2 seconds"

@@ -1,6 +1,6 @@
 /**
- * The world outside of the shop, for an example: a bank and a post office that keep what they did as files in a folder. Both
- * are asked at least once, and sometimes twice, for the same thing; so both take a key, and do it once for each.
+ * Fake external services: a bank and an email service that record their work as files in a folder. The shop may repeat
+ * a request, so both services deduplicate by idempotency key.
  */
 import { Context, Effect, Layer } from "effect"
 import * as fs from "node:fs"
@@ -8,19 +8,19 @@ import * as path from "node:path"
 import { Declined } from "./protocols.ts"
 
 export class Bank extends Context.Service<Bank, {
-  /** Takes money once for each key. Succeeds with a receipt. */
+  /** Charges a card at most once per key, and returns a receipt. */
   readonly charge: (key: string, cents: number, card: string) => Effect.Effect<string, Declined>
 }>()("examples/shop/Bank") {}
 
 export class Mailer extends Context.Service<Mailer, {
-  /** Sends a mail once for each key. */
+  /** Sends an email at most once per key. */
   readonly send: (key: string, to: string, text: string) => Effect.Effect<void>
 }>()("examples/shop/Mailer") {}
 
-/** How long the bank thinks: long enough to be interrupted. */
+/** Duration of a charge. It is long enough for a worker to be killed during a payment. */
 const BANK_LATENCY = "20 millis"
 
-/** Keeps a text under a name, unless there is one already: another process may be at it at the same time. */
+/** Creates a file unless it already exists. The hard link makes this atomic across processes. */
 const writeOnce = (folder: string, name: string, text: string) =>
   Effect.sync(() => {
     fs.mkdirSync(folder, { recursive: true })
@@ -34,7 +34,7 @@ const writeOnce = (folder: string, name: string, text: string) =>
     fs.unlinkSync(draft)
   })
 
-/** What is kept in a folder, by name. */
+/** Returns the contents of the files in a folder, by file name. */
 const readFiles = (folder: string): ReadonlyMap<string, string> =>
   new Map(
     fs.existsSync(folder)
@@ -50,14 +50,16 @@ export const bankLayer = (folder: string) =>
       const isNew = !readCharges(folder).has(key)
       if (isNew && card === "stolen") return yield* new Declined({ reason: "the card is stolen" })
       yield* writeOnce(path.join(folder, "bank"), key, String(cents))
-      return `receipt ${key} over ${cents} cents`
+      return `receipt ${key} for ${cents} cents`
     })
   })
 
 export const mailerLayer = (folder: string) =>
   Layer.succeed(Mailer, { send: (key, to, text) => writeOnce(path.join(folder, "mails"), key, `${to}: ${text}`) })
 
-/** What the bank took, in cents by key, and the mails that were sent, by key. */
+/** Returns the charged amounts in cents, by idempotency key. */
 export const readCharges = (folder: string): ReadonlyMap<string, number> =>
   new Map([...readFiles(path.join(folder, "bank"))].map(([key, cents]) => [key, Number(cents)]))
+
+/** Returns the sent emails, by idempotency key. */
 export const readMails = (folder: string): ReadonlyMap<string, string> => readFiles(path.join(folder, "mails"))

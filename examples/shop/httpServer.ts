@@ -1,6 +1,6 @@
 /**
- * The front of the shop: HTTP outside, messages inside. It runs no server: it sends, and waits for answers. A status above 500
- * means that nobody knows yet: ask again, nothing happens twice.
+ * The shop's HTTP front end. It hosts no servers: it turns requests into messages and waits for the replies. A status
+ * above 500 means that the outcome is unknown. Clients can safely retry, because every request is idempotent.
  */
 import { NodeHttpServer, NodeRuntime } from "@effect/platform-node"
 import { Effect, Layer } from "effect"
@@ -23,7 +23,7 @@ const ShopLive = HttpApiBuilder.layer(Shop, { openapiPath: "/openapi.json" }).pi
   Layer.provide(SupplierLive)
 )
 
-// whether this process can work: whether the store answers
+// The process is healthy if it can read from the store.
 const Health = HttpRouter.add(
   "GET",
   "/health",
@@ -35,7 +35,7 @@ const Health = HttpRouter.add(
 
 const Routes = Layer.mergeAll(ShopLive, Health, PrometheusMetrics.layerHttp())
 
-// the process that started this one, if any, is told where it listens
+// Send the listening address to the parent process, if there is one.
 const notifyParent = Layer.effectDiscard(
   HttpServer.addressFormattedWith((address) => Effect.sync(() => process.send?.(address)))
 )

@@ -1,14 +1,16 @@
 /**
- * A day in the shop: a front and two workers, each a process of its own, and customers who come to the front. In the evening
- * all processes are told to end, and the books are checked.
+ * Runs the shop as three processes, an HTTP front end and two workers, and simulates its customers. Then shuts the
+ * processes down and checks that the data is consistent.
  *
- *   npm run example:shop               a quiet day
- *   npm run example:shop -- 4          a worker is killed four times (kill -9), and another one is started in its place
+ * ```sh
+ * npm run example:shop        # no failures
+ * npm run example:shop -- 4   # kills a worker with SIGKILL and restarts it, four times
+ * ```
  *
- * The front is made of `protocols.ts`, and so are the clients of its customers.
+ * The HTTP API and its clients are both derived from `protocols.ts`.
  *
- * It runs on a SQLite file; with SHOP_STORE=postgres://USER:PASSWORD@HOST/DATABASE on a PostgreSQL server, and with
- * SHOP_STORE=foundationdb:/etc/foundationdb/fdb.cluster on a FoundationDB cluster.
+ * The default store is a SQLite file. Set `SHOP_STORE=postgres://USER:PASSWORD@HOST/DATABASE` for PostgreSQL, or
+ * `SHOP_STORE=foundationdb:/etc/foundationdb/fdb.cluster` for FoundationDB.
  */
 import { Console, Effect, Layer, Schedule } from "effect"
 import { Tenant } from "effect-dgen"
@@ -31,7 +33,7 @@ const DELIVERIES = new Map([["ink", 40], ["paper", 60], ["pen", 5]])
 
 const folder = fs.mkdtempSync(join(os.tmpdir(), "shop-"))
 
-/** Every third pays with a stolen card or not at all; there are too few pens. */
+/** Two in five customers have a stolen card or no card. There are not enough pens for all orders. */
 const customers: ReadonlyArray<Customer> = Array.from({ length: CUSTOMERS }, (_, i) => ({
   number: `${i + 1}`,
   article: [...DELIVERIES.keys()][i % 3]!,
@@ -39,7 +41,7 @@ const customers: ReadonlyArray<Customer> = Array.from({ length: CUSTOMERS }, (_,
   card: [undefined, "stolen", "good", "good", "good"][i % 5]
 }))
 
-/** A process of the shop, and what it says when it is there. */
+/** A child process. `ready` resolves with the message that the process sends when it has started. */
 interface ShopProcess {
   readonly child: ChildProcess
   readonly ready: Promise<string>
@@ -55,24 +57,26 @@ const start = (file: string): ShopProcess => {
 
 const workers = [start("worker.ts"), start("worker.ts")]
 
-/** Ends a process; succeeds with its exit code, or the signal that ended it. */
+/** Sends a signal to a process. Resolves with the exit code, or with the signal that terminated the process. */
 const sendSignal = ({ child }: ShopProcess, signal: "SIGTERM" | "SIGKILL"): Promise<number | string> =>
   new Promise((resolve) => {
     child.once("exit", (code, killedBy) => resolve(code ?? killedBy!))
     child.kill(signal)
   })
 
-/** Tells a process to end, which it hears from when it is there. */
+/** Shuts a process down gracefully. Waits for startup first, because the process cannot handle SIGTERM before then. */
 const shutDown = (shopProcess: ShopProcess): Promise<number | string> => shopProcess.ready.then(() => sendSignal(shopProcess, "SIGTERM"))
 
-/** A worker dies, without any warning, and another one is started in its place. */
+/** Kills a worker with SIGKILL and starts a replacement. */
 const killAndRestart = Effect.fnUntraced(function*(index: number, served: number) {
   yield* Effect.promise(() => sendSignal(workers[index]!, "SIGKILL"))
   workers[index] = start("worker.ts")
-  yield* Console.log(`  worker ${index + 1} is killed, ${served} of ${CUSTOMERS} customers have been served`)
+  yield* Console.log(`  killed worker ${index + 1} after ${served} of ${CUSTOMERS} customers`)
 })
 
-/** How many mails are still to be sent, and how many messages the stock has not handled: orders that end write both. */
+/**
+ * Number of unsent emails plus unhandled stock messages. An order can produce both when it reaches its final status.
+ */
 const pendingWork = Effect.gen(function*() {
   const { pending, running } = yield* Tenant.transact(Mails.counts)
   const waiting = yield* Effect.forEach(
@@ -95,18 +99,19 @@ const serveCustomers = Effect.gen(function*() {
       const status = yield* buy(shop, customer)
       outcomes[status] = (outcomes[status] ?? 0) + 1
       served++
-      // the moments are numbers of customers, not times: fast and slow machines kill as often
+      // Kills are triggered by customer counts instead of times, so fast and slow machines see the same number of
+      // kills.
       if (kills < KILLS && served >= ((kills + 1) * CUSTOMERS) / (KILLS + 1)) yield* killAndRestart(kills++ % 2, served)
     }), { concurrency: CONCURRENCY, discard: true })
   yield* Console.log(`orders: ${outcomes.paid} paid, ${outcomes.cancelled} cancelled, ${outcomes.soldOut} sold out`)
   yield* Effect.repeat(pendingWork, { schedule: Schedule.spaced("50 millis"), until: (count) => count === 0 })
   const codes = yield* Effect.promise(() => Promise.all([httpServer, ...workers].map(shutDown)))
-  yield* Console.log(`front and workers have ended: ${codes.join(", ")}`)
+  yield* Console.log(`exit codes of the HTTP server and workers: ${codes.join(", ")}`)
 })
 
 const checkConsistency = Effect.gen(function*() {
   const faults = yield* check({ delivered: DELIVERIES, charges: readCharges(folder), mails: readMails(folder) })
-  yield* Console.log(faults.length === 0 ? "stock, payments, orders and mails agree" : faults.join("\n"))
+  yield* Console.log(faults.length === 0 ? "stock, payments, orders and emails are consistent" : faults.join("\n"))
   return faults.length === 0
 })
 

@@ -1,5 +1,5 @@
 /**
- * What may be known of the shop outside: what its servers can be told, which of it anybody may say, and where. A browser can
+ * The shop's public contract: the messages of its servers, and the HTTP API that exposes some of them. A browser can
  * import this file.
  */
 import { Effect, Redacted, Schema } from "effect"
@@ -7,7 +7,7 @@ import * as DgenProxy from "effect-dgen/DgenProxy"
 import * as Protocol from "effect-dgen/Protocol"
 import { HttpApi, HttpApiError, HttpApiMiddleware, HttpApiSecurity } from "effect/http-api"
 
-/** What the shop sells, and for how many cents a piece. */
+/** Unit price of each article, in cents. */
 export const PRICES: Readonly<Record<string, number>> = { ink: 350, paper: 120, pen: 900 }
 
 const Pieces = Schema.Int.check(Schema.isBetween({ minimum: 1, maximum: 1_000 }))
@@ -21,20 +21,20 @@ export const StockProtocol = Protocol.make("Stock", {
   }
 })
 
-/** Where an order can stand. The last three are the end of it. */
+/** The status of an order. The last three values are final. */
 export const Status = Schema.Literals(["new", "asking", "kept", "paying", "paid", "cancelled", "soldOut"])
 
-/** The bank says no. */
+/** The bank declined the charge. */
 export class Declined extends Schema.TaggedError<Declined>()(
   "Declined",
   { reason: Schema.String },
   { httpApiStatus: 402 }
 ) {}
 
-/** Only what is kept for an order can be paid. */
+/** The order cannot be paid because no stock is reserved for it. */
 export class NotPayable extends Schema.TaggedError<NotPayable>()("NotPayable", { status: Status }) {}
 
-/** Succeeds when it is known whether there is enough. */
+/** Places an order. Replies once the stock is reserved or known to be sold out. */
 export const Place = Protocol.call({
   payload: { article: Article, pieces: Pieces, mail: Schema.String },
   success: Status
@@ -56,27 +56,27 @@ export const OrderProtocol = Protocol.make("Order", {
   }
 })
 
-/** The keys of the servers. */
+/** The addresses of the servers. */
 export const stockAddress = (article: string) => ({ tuid: ["stock", article] })
 export const orderAddress = (number: string) => ({ tuid: ["order", number] })
 
-/** Lets suppliers in. */
+/** Middleware that authenticates suppliers. */
 export class Supplier extends HttpApiMiddleware.Service<Supplier>()("examples/shop/Supplier", {
   security: { bearer: HttpApiSecurity.bearer },
   error: HttpApiError.UnauthorizedNoContent
 }) {}
 
-/** Whether a token is the supplier's; a shop keeps it to itself. */
+/** The supplier's bearer token. A real application would keep it secret. */
 export const SUPPLIER_TOKEN = "supplier"
 export const isSupplierToken = (token: Redacted.Redacted) => Redacted.value(token) === SUPPLIER_TOKEN
 
-/** The front: nobody outside can answer for the stock, or cancel somebody's order. */
+/** The HTTP API. It exposes only the listed messages, so a client cannot fake a reservation or cancel an order. */
 export class Shop extends HttpApi.make("shop").add(
   DgenProxy.toHttpApiGroup("stock", StockProtocol, {
     messages: ["Deliver"],
     tuid: { schema: Article, toTuid: (article) => stockAddress(article).tuid },
     authorization: Supplier,
-    // a delivery that is reported twice, because no answer came, is one
+    // A delivery that is retried with the same `Idempotency-Key` header is counted once.
     idempotencyKey: DgenProxy.idempotencyKeyFromHeader(Effect.succeed("supplier"))
   }).prefix("/stock"),
   DgenProxy.toHttpApiGroup("orders", OrderProtocol, {

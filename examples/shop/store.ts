@@ -1,6 +1,9 @@
 /**
- * What all processes of the shop share: a store, as `SHOP_STORE` names it (`postgres://USER:PASSWORD@HOST/DATABASE`,
- * `foundationdb:CLUSTERFILE`, else a SQLite file in the shop's folder), and the folder of the world outside, `SHOP_FOLDER`.
+ * Configuration shared by all processes of the shop.
+ *
+ * - `SHOP_STORE` selects the store: `postgres://USER:PASSWORD@HOST/DATABASE` or `foundationdb:CLUSTERFILE`. The default
+ *   is a SQLite file in the shop's folder.
+ * - `SHOP_FOLDER` is the shop's folder, where the fake external services write their files.
  */
 import { Layer } from "effect"
 import { FoundationDbBackend, PostgresBackend, SqliteBackend, Tenant } from "effect-dgen"

@@ -1,7 +1,7 @@
 /**
- * A process that works: it hosts articles and orders and sends mails, beside as many others as there are. Together they
- * share what there is to do; whoever dies, the others take over. SIGTERM ends it: it takes nothing more, ends what it has
- * begun, and leaves the rest to the others.
+ * A worker process. It hosts the `Stock` and `Order` servers and sends emails. Any number of workers can share the
+ * load, and if one crashes, the others take over. On SIGTERM the worker stops accepting work, finishes the work in
+ * progress and exits.
  */
 import { NodeRuntime } from "@effect/platform-node"
 import { Effect, Layer } from "effect"
@@ -12,7 +12,7 @@ import { folder, tenantLayer } from "./store.ts"
 
 const StockHost = Stock.layerHost(behaviours.stock, { deadLetterThreshold: 10 })
 
-// a worker that died with a payment under way is given up after so long, and the payment is begun again
+// If a worker crashes during a payment, its lock is broken after `lockTimeout` and the payment is retried.
 const OrderHost = Order.layerHost(behaviours.order, { deadLetterThreshold: 10, lockTimeout: "2 seconds" }).pipe(
   Layer.provide(behaviours.orderLocked),
   Layer.provide(bankLayer(folder))
@@ -30,6 +30,6 @@ const Worker = Layer.mergeAll(StockHost, OrderHost, MailWorker).pipe(Layer.provi
 
 NodeRuntime.runMain(Layer.launch(Worker))
 
-// the process that started this one, if any, is told that it is there; this one does not outlive it
+// If there is a parent process, exit when it exits and report that this worker is ready.
 process.once("disconnect", () => process.exit(1))
 process.send?.("ready")

@@ -8,7 +8,7 @@ import { temporaryFolder } from "../support/temporary.ts"
 
 const folder = temporaryFolder()
 
-/** Runs the example on a store; succeeds with what it said. */
+/** Runs the example on a store, and returns its exit code and output. */
 const run = (store: string): Effect.Effect<{ readonly code: number | null; readonly output: string }> =>
   Effect.callback((resume) => {
     const main = path.join(import.meta.dirname, "../../examples/cluster/main.ts")
@@ -26,16 +26,16 @@ const test = (title: string, store: string) =>
   it.live(title, () =>
     Effect.gen(function*() {
       const { code, output } = yield* run(store)
-      assert.include(output, "nothing lost, nothing doubled, order kept")
+      assert.include(output, "no messages were lost, duplicated or reordered")
       assert.match(output, /"anna":300,"bert":300|"bert":300,"anna":300/)
-      assert.strictEqual(output.match(/is killed/g)?.length, 6)
+      assert.strictEqual(output.match(/^ {2}killed /gm)?.length, 6)
       assert.strictEqual(code, 0, output)
     }), 120_000)
 
-describe("the cluster example keeps its promise while its processes are killed", () => {
-  test("on a SQLite file", `sqlite:${path.join(folder, "cluster.db")}`)
+describe("the cluster example", () => {
+  test("the cluster example handles every message once and in order on SQLite while processes are killed", `sqlite:${path.join(folder, "cluster.db")}`)
   onFoundationDb(
-    "on a FoundationDB cluster",
-    (_, clusterFile) => test("on a FoundationDB cluster", `foundationdb:${clusterFile}`)
+    "the cluster example on FoundationDB",
+    (_, clusterFile) => test("the cluster example handles every message once and in order on FoundationDB while processes are killed", `foundationdb:${clusterFile}`)
   )
 })

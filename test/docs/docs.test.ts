@@ -1,4 +1,4 @@
-/** What the documentation shows is so: its examples run, its programs compile, and what is refused is refused. */
+/** Checks the documentation: examples run, programs compile, and invalid code fails with the documented error. */
 import { execFile } from "node:child_process"
 import * as fs from "node:fs"
 import { createRequire } from "node:module"
@@ -19,7 +19,7 @@ import {
   suites
 } from "./documents.ts"
 
-/** In the project, so that the blocks find its packages and itself; ignored by git. */
+/** A git-ignored folder inside the project, so that code blocks can import the package and its dependencies. */
 const folder = path.join(root, ".data", `docs-${process.pid}`)
 
 const isRunnable = (block: Block) => block.language === "ts" && block.info === "import.meta.vitest"
@@ -29,13 +29,16 @@ const documents = markdown.flatMap(markdownBlocks)
 const named = (language: string, info: string): ReadonlyArray<Block> =>
   documents.filter((block) => block.language === language && block.info === info)
 
-/** A block that is one of a program's has its name; one that uses a program comes after all of it. */
+/**
+ * Info string prefix of a block that is appended to a program: `uses <name>`. Blocks of the program itself have only
+ * `<name>`.
+ */
 const USES = "uses "
 const isProgramPart = (block: Block) =>
   block.language === "ts" && !["", "refused", "import.meta.vitest"].includes(block.info) &&
   !block.info.startsWith(USES)
 
-/** The names of the programs of the documents. */
+/** Names of the programs in the Markdown documents. */
 const programs = [...new Set(documents.filter(isProgramPart).map((block) => block.info))]
 
 const programSource = (name: string): string => named("ts", name).map((block) => block.code).join("\n")
@@ -56,26 +59,26 @@ afterAll(() => fs.rmSync(folder, { recursive: true, force: true }))
 
 describe("examples in docstrings", () => {
   for (const block of examples.filter(isRunnable)) {
-    it(block.location, async () => {
+    it(`the example at ${block.location} returns the documented values`, async () => {
       const { code, comparisons } = withAssertions(block)
-      assert.isAbove(comparisons, 0, "the example promises nothing: add a line // => value")
+      assert.isAbove(comparisons, 0, "the example has no assertion: add a line // => value")
       await import(/* @vite-ignore */ write(blockFile(block, "run"), code))
     })
   }
 })
 
-describe("a promise of an example", () => {
+describe("assertions in docstring examples", () => {
   const example = (code: string) => withAssertions({ language: "ts", info: "", code, location: "nowhere" })
   const runs = (name: string, code: string) =>
     import(/* @vite-ignore */ write(path.join(folder, "run", `${name}.ts`), example(code).code))
 
-  it("is kept by the value of a statement over several lines, or of a constant", async () => {
+  it("a // => assertion checks the value of a multi-line statement or of a constant", async () => {
     await runs(
       "kept",
       "const a = [1].map(\n  (x) => x + 1\n)\n// => [2]\na.concat(\n  3\n)\n// => [2, 3]\n1 + 1 // => 2\n"
     )
   })
-  it("is broken by another value", async () => {
+  it("a // => assertion fails if the value differs", async () => {
     for (
       const [index, code] of ["1 + 1\n// => 3\n", "1 + 1 // => 3", "const a = { b: 1 }\n// => { b: 2 }\n"].entries()
     ) {
@@ -83,13 +86,13 @@ describe("a promise of an example", () => {
       assert.match(String(error), /nowhere: \/\/ => /)
     }
   })
-  it("belongs to a statement", () => {
+  it("a // => assertion without a preceding expression is rejected", () => {
     assert.throws(() => example("// => 1\n"), /nothing to compare/)
     assert.throws(() => example("if (a) {\n}\n// => 1\n"), /nothing to compare/)
   })
 })
 
-describe("programs", () => {
+describe("type checking of code blocks", () => {
   let output: string
 
   beforeAll(async () => {
@@ -123,17 +126,17 @@ describe("programs", () => {
       .then(({ stdout }) => stdout, (failed: { readonly stdout: string }) => failed.stdout)
   })
 
-  /** What the compiler says, an entry each error. */
+  /** Splits the compiler output into one entry per error. */
   const errors = () => output.split(/^(?=\S)/m).filter((text) => text.trim() !== "")
   const rejected = named("ts", "refused")
   const blockFileName = (block: Block) => path.basename(blockFile(block, "types"))
 
-  it("compile", () => {
+  it("all TypeScript blocks in the documentation compile, except those marked as invalid", () => {
     const unexpected = errors().filter((text) => !rejected.some((block) => text.includes(blockFileName(block))))
     assert.deepStrictEqual(unexpected, [])
   })
 
-  it("that are refused are refused with the sentence that is shown", () => {
+  it("each block marked as invalid fails to compile with the documented message", () => {
     const messages = named("text", "refused")
     assert.isAbove(rejected.length, 0)
     assert.strictEqual(messages.length, rejected.length)
@@ -145,9 +148,9 @@ describe("programs", () => {
   })
 })
 
-describe("what a program prints is shown", () => {
+describe("output of documented programs", () => {
   for (const name of programs) {
-    it(name, async () => {
+    it(`the program ${name} prints the documented output`, async () => {
       const file = write(path.join(folder, "run", `${name}.ts`), programSource(name))
       const { stderr, stdout } = await run(process.execPath, [file], {
         cwd: temporaryFolder()
@@ -158,7 +161,7 @@ describe("what a program prints is shown", () => {
   }
 })
 
-/** Where a document names tests: a file, and titles as they stand in it. */
+/** Returns the tests that a document cites, as pairs of test file and verbatim title. */
 const citedTests = (file: string): ReadonlyArray<{ readonly source: string; readonly title: string }> =>
   [...read(file).replaceAll(/\s+/g, " ").matchAll(/`(test\/[\w./]+\.ts)`(?: \([^)]*\))?: ((?:"[^"]+"(?:; )?)+)/g)]
     .flatMap((match) => [...match[2]!.matchAll(/"([^"]+)"/g)].map((title) => ({ source: match[1]!, title: title[1]! })))
@@ -166,14 +169,14 @@ const citedTests = (file: string): ReadonlyArray<{ readonly source: string; read
 const testExists = ({ source, title }: { readonly source: string; readonly title: string }): boolean =>
   fs.existsSync(path.join(root, source)) && [`"${title}"`, `\`${title}\``].some((text) => read(source).includes(text))
 
-describe("tests that are named", () => {
+describe("tests cited in documents", () => {
   for (const file of markdown) {
-    it(`in ${file} exist`, () => {
+    it(`every test cited in ${file} exists`, () => {
       const missing = citedTests(file).filter((test) => !testExists(test))
       assert.deepStrictEqual(missing, [])
     })
   }
-  it("are found in the guarantees", () => {
+  it("every quoted string in GUARANTEES.md is recognized as a test citation", () => {
     const guarantees = path.join("docs", "GUARANTEES.md")
     const quoted = read(guarantees).match(/"/g)!.length / 2
     assert.isAbove(quoted, 0)
@@ -181,22 +184,22 @@ describe("tests that are named", () => {
   })
 })
 
-describe("the listing of the suites", () => {
+describe("the index of test suites", () => {
   const listing = path.join("test", "suites", "README.md")
   const named = new Set([...read(listing).matchAll(/`(\w[\w/.]*\.ts)`/g)].map((match) => match[1]!))
 
-  it("has each suite, and what suites share", () => {
+  it("test/suites/README.md lists every suite and shared helper", () => {
     const missing = suites.map((file) => path.relative(path.dirname(listing), file))
       .filter((file) => !named.has(file) && !named.has(path.basename(file)))
     assert.deepStrictEqual(missing, [])
   })
-  it("has no suite that is gone", () => {
+  it("test/suites/README.md lists only files that exist", () => {
     const names = new Set(suites.flatMap((file) => [path.relative(path.dirname(listing), file), path.basename(file)]))
     assert.deepStrictEqual([...named].filter((name) => !names.has(name)), [])
   })
 })
 
-describe("rules that are named", () => {
+describe("rule citations", () => {
   const rules = new Set(
     [...read(path.join("docs", "decisions", "0000-rules.md")).matchAll(/^- \*\*([A-Z]\d+)\*\*/gm)].map((match) =>
       match[1]!
@@ -206,27 +209,27 @@ describe("rules that are named", () => {
   const citedRules = (file: string): ReadonlyArray<string> =>
     [...read(file).matchAll(RULE_CITATION)].flatMap((match) => match[1]!.match(/[A-Z]\d+/g)!)
 
-  it("are rules", () => {
+  it("every rule cited in the sources and suites exists", () => {
     const unknown = [...sources, ...suites].flatMap((file) =>
       citedRules(file).filter((rule) => !rules.has(rule)).map((rule) => `${file}: ${rule}`)
     )
     assert.isAbove(sources.flatMap(citedRules).length, 0)
     assert.deepStrictEqual(unknown, [])
   })
-  it("in the listing of the suites are rules", () => {
+  it("every rule cited in test/suites/README.md exists", () => {
     const listed = read(path.join("test", "suites", "README.md")).match(/\b[A-Z]\d+\b/g)!
     assert.deepStrictEqual(listed.filter((rule) => !rules.has(rule)), [])
   })
 })
 
-describe("what the guide says can be observed", () => {
+describe("telemetry names in the guide", () => {
   const named = (row: RegExp) => [...read(path.join("docs", "GUIDE.md")).matchAll(row)].map((match) => match[1]!)
   const code = sources.map(read).join("\n")
 
   for (
     const [kind, row] of [["spans", /^\| `(DgenServer\.\w+)` /gm], ["metrics", /^\| `(effect_dgen_\w+)` /gm]] as const
   ) {
-    it(`are ${kind} that exist`, () => {
+    it(`all ${kind} listed in the guide exist in the sources`, () => {
       const names = named(row)
       assert.isAbove(names.length, 0)
       assert.deepStrictEqual(names.filter((name) => !code.includes(`"${name}"`)), [])
@@ -236,7 +239,7 @@ describe("what the guide says can be observed", () => {
 
 describe("links", () => {
   for (const file of markdown) {
-    it(`of ${file} lead somewhere`, () => {
+    it(`every relative link in ${file} points to an existing file`, () => {
       const targets = [...read(file).matchAll(/\]\((?!https?:)([^)#]+)[^)]*\)/g)].map((match) => match[1]!)
       const missing = targets.filter((target) => !fs.existsSync(path.resolve(root, path.dirname(file), target)))
       assert.deepStrictEqual(missing, [])

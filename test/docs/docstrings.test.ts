@@ -1,12 +1,12 @@
-/** Everything that a module exports says what it is, and since when. */
+/** Checks that every public export has a description and a since tag. */
 import * as path from "node:path"
 import { assert, describe, it } from "vitest"
 import { read, sources } from "./documents.ts"
 
-/** The modules of the package. */
+/** Names of the public modules. */
 const modules = sources.filter((file) => /^src.[A-Z]\w*\.ts$/.test(file)).map((file) => path.basename(file, ".ts"))
 
-/** What is exported, and the docstring in front of it. */
+/** An export and its docstring. */
 interface Exported {
   readonly name: string
   readonly isType: boolean
@@ -30,7 +30,7 @@ const declarations = (file: string): ReadonlyArray<Exported> =>
     docstring: groups!.docstring ?? ""
   }))
 
-/** What stands in the braces of an export, from a module or of a name of this one. */
+/** Returns the exports in `export { ... }` lists, both re-exports and local names. */
 const exportLists = (file: string): ReadonlyArray<Exported> =>
   [...read(file).matchAll(/^export (type )?\{([\s\S]*?)\n?\}(?: from "(.*)")?/gm)].flatMap((list) => {
     const [, type, names, from] = list
@@ -50,10 +50,10 @@ const isDocumented = ({ docstring }: Exported): boolean =>
 
 describe("docstrings", () => {
   for (const name of modules) {
-    it(`of ${name}`, async () => {
+    it(`every export of ${name} has a docstring`, async () => {
       const found = moduleExports(name)
       assert.deepStrictEqual(found.filter((entry) => !isDocumented(entry)).map((entry) => entry.name), [])
-      // nothing was overlooked
+      // Verify that the regular expressions found every runtime export.
       const values = found.filter((entry) => !entry.isType).map((entry) => entry.name)
       const module: object = await import(`../../src/${name}.ts`)
       assert.deepStrictEqual([...new Set(values)].sort(), Object.keys(module).sort())

@@ -1,10 +1,10 @@
-/** The code in the documentation: the fenced blocks of docstrings and of Markdown files, and what they promise. */
+/** Extracts fenced code blocks from docstrings and Markdown files, and turns their `// =>` comments into assertions. */
 import * as fs from "node:fs"
 import * as path from "node:path"
 
 export const root = path.dirname(path.dirname(import.meta.dirname))
 
-/** A fenced block: `info` is what follows the language, `where` its file and line. */
+/** A fenced code block. `info` is the text after the language, and `location` is the file and line. */
 export interface Block {
   readonly language: string
   readonly info: string
@@ -27,7 +27,7 @@ export const markdown = [
 
 export const read = (file: string): string => fs.readFileSync(path.join(root, file), "utf8")
 
-/** The blocks of a text whose first line has the number `line` in its file. */
+/** Returns the fenced blocks in `text`, which starts at line number `line` of `file`. */
 const parseBlocks = (file: string, text: string, line = 1): ReadonlyArray<Block> =>
   [...text.matchAll(/^```(\w+)[ \t]*(.*)\n([\s\S]*?)^```$/gm)].map((match) => ({
     language: match[1]!,
@@ -38,7 +38,7 @@ const parseBlocks = (file: string, text: string, line = 1): ReadonlyArray<Block>
 
 export const markdownBlocks = (file: string): ReadonlyArray<Block> => parseBlocks(file, read(file))
 
-/** The blocks of the docstrings of a source file. */
+/** Returns the fenced blocks in the docstrings of a source file. */
 export const docstringBlocks = (file: string): ReadonlyArray<Block> => {
   const text = read(file)
   return [...text.matchAll(/^[ \t]*\/\*\*\n[\s\S]*?\*\//gm)].flatMap((comment) =>
@@ -51,8 +51,8 @@ export const docstringBlocks = (file: string): ReadonlyArray<Block> => {
 }
 
 /**
- * The program of a block that compares: after each statement with `// => value`, at its end or on the next line, what
- * it gave must equal the value. A statement begins at the start of a line.
+ * Returns the block's code with an assertion for each `// => value` comment. The comment follows a statement, on the
+ * same line or the next. The statement must start in the first column.
  */
 export const withAssertions = (block: Block): { readonly code: string; readonly comparisons: number } => {
   const out: Array<string> = []

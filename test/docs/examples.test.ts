@@ -1,4 +1,4 @@
-/** The examples print what they say, and the README shows what they print. */
+/** Checks the output of the examples, and that the README shows the same output. */
 import { execFile } from "node:child_process"
 import * as path from "node:path"
 import { promisify } from "node:util"
@@ -7,7 +7,7 @@ import { temporaryFolder } from "../support/temporary.ts"
 import { SLOW } from "../support/tier.ts"
 import { markdownBlocks, root } from "./documents.ts"
 
-/** Runs an example to its end, with the Node that runs the tests. */
+/** Runs an example with the current Node.js executable, and returns its output lines. */
 const runExample = async (name: string, ...args: ReadonlyArray<string>): Promise<ReadonlyArray<string>> => {
   const file = path.join("examples", name)
   const { stderr, stdout } = await promisify(execFile)(
@@ -22,7 +22,7 @@ const runExample = async (name: string, ...args: ReadonlyArray<string>): Promise
 const readmeOutput = (info: string): ReadonlyArray<string> =>
   markdownBlocks("README.md").find((block) => block.info === info)!.code.trimEnd().split("\n")
 
-/** What one run of the counter prints that finds a count in its file. */
+/** Returns the expected output of a counter run that starts from `count`. */
 const counterOutput = (count: number, filename: string): ReadonlyArray<string> => [
   `started: the count is ${count}`,
   "a call to add 1000001 fails with Overflow",
@@ -34,7 +34,7 @@ const counterOutput = (count: number, filename: string): ReadonlyArray<string> =
 ]
 
 describe("examples/counter.ts", () => {
-  it("counts on where its last run ended, as the README shows", async () => {
+  it("the counter example resumes from its previous run, as the README shows", async () => {
     const filename = path.join(temporaryFolder(), "data", "counter.db")
     assert.deepStrictEqual(await runExample("counter.ts", filename), counterOutput(0, filename))
     assert.deepStrictEqual(await runExample("counter.ts", filename), counterOutput(42, filename))
@@ -45,62 +45,62 @@ describe("examples/counter.ts", () => {
 })
 
 describe("examples/two-processes.ts", () => {
-  it("handles each message once, whichever process takes it", SLOW, async () => {
+  it("the two-processes example handles each message exactly once across both consumers", SLOW, async () => {
     assert.deepStrictEqual(await runExample("two-processes.ts"), [
       "200 calls from this process, the count is 200",
-      "messages that still wait: 0",
-      "handled by the two consumers together: 200"
+      "messages left in the queue: 0",
+      "messages handled by the two consumers: 200"
     ])
   })
 })
 
 describe("examples/mails/main.ts", () => {
-  it("sends each mail, in order, although a process is killed between the commit and the first one", SLOW, async () => {
+  it("the mails example sends every email in order when a worker is killed before the first one", SLOW, async () => {
     assert.deepStrictEqual(await runExample(path.join("mails", "main.ts")), [
       "ada orders a pen: order 1",
       "ada orders ink: order 2",
       "ada orders paper: order 3",
-      "a process is about to send \"order 1: a pen\", and is killed",
-      "  to ada: order 1: a pen, with the id that it had before",
+      "the worker is killed just before it sends \"order 1: a pen\"",
+      "  to ada: order 1: a pen (retried with the same id)",
       "  to ada: order 2: ink",
       "  to ada: order 3: paper"
     ])
   })
 })
 
-/** What the examples print that begin from nothing. */
+/** Expected output of the examples that use a temporary store. */
 const expectedOutput: Readonly<Record<string, ReadonlyArray<string>>> = {
   semaphore: [
-    "one has the permit",
-    "two and three wait, and the server stops",
-    "the server runs again, and one gives the permit back",
-    "two has the permit",
-    "three has the permit"
+    "caller 1 has the permit",
+    "callers 2 and 3 are waiting, and the server stops",
+    "the server restarts, and caller 1 releases the permit",
+    "caller 2 has the permit",
+    "caller 3 has the permit"
   ],
   chat: [
-    "  everybody is told: ada: soup?",
-    "  everybody is told: bob: pizza!",
-    "ada edits what bob said: NotYours",
+    "  notification: ada: soup?",
+    "  notification: bob: pizza!",
+    "ada edits bob's message: NotAuthor",
     "m2 bob: pizza!",
     "m1 ada: soup or salad?"
   ],
   payment: [
     "before: open, 1750 cents",
-    "paid: receipt 1 over 1750 cents",
+    "paid: receipt 1 for 1750 cents",
     "after: paid, 1750 cents",
     "the large order is declined: over the card's limit"
   ],
   transfer: [
     "before: ada 100, bob 0",
     "ada sends 30: ada 70, bob 30",
-    "ada sends 1000: Insufficient, ada 70, bob 30",
-    "a gift of 1 to each: ada 71, bob 31"
+    "ada sends 1000: InsufficientFunds, ada 70, bob 30",
+    "both receive 1: ada 71, bob 31"
   ]
 }
 
 for (const [name, lines] of Object.entries(expectedOutput)) {
   describe(`examples/${name}.ts`, () => {
-    it("prints what it says", async () => {
+    it(`the ${name} example prints the expected output`, async () => {
       assert.deepStrictEqual(await runExample(`${name}.ts`), lines)
     })
   })

@@ -1,4 +1,4 @@
-/** The payment of examples/paymentServer.ts charges once, whatever happens while it runs. */
+/** Checks that `examples/paymentServer.ts` charges an order once despite retries, timeouts and crashes. */
 import { assert, describe, it } from "@effect/vitest"
 import { Deferred, Effect, Exit, Fiber, Layer, Logger, Scope } from "effect"
 import { MemoryBackend, SqliteBackend, Tenant } from "effect-dgen"
@@ -11,7 +11,7 @@ import { temporaryFolder } from "../support/temporary.ts"
 import { SLOW } from "../support/tier.ts"
 import { until } from "../support/until.ts"
 
-/** A service that charges once for each key. It does not answer its first request, and says when that has come. */
+/** A payment service that charges once per key. Its first request completes `requested` and then hangs. */
 const bank = Effect.gen(function*() {
   const charged = new Map<string, number>()
   const requested = yield* Deferred.make<void>()
@@ -28,7 +28,7 @@ const bank = Effect.gen(function*() {
   return { charged, requested: Deferred.await(requested), layer, requests: () => requests }
 })
 
-/** A service that charges once for each key, and answers when it is told to. */
+/** A payment service that charges once per key, and blocks every request until the test runs `respond`. */
 const controlledBank = Effect.gen(function*() {
   const charged = new Map<string, number>()
   const requested = yield* Deferred.make<void>()
@@ -53,7 +53,7 @@ const controlledBank = Effect.gen(function*() {
   }
 })
 
-/** A process that runs the order; it ends with the test. */
+/** Starts a child process that runs the order server. The process is killed when the scope closes. */
 const startChild = (filename: string, folder: string, hangAt: "before" | "after" | "never") =>
   Effect.acquireRelease(
     Effect.sync(() =>
@@ -67,7 +67,7 @@ const startChild = (filename: string, folder: string, hangAt: "before" | "after"
 const awaitExit = (child: ChildProcess) =>
   Effect.callback<void>((resume) => void child.once("exit", () => resume(Effect.void)))
 
-/** Waits until a process says so; one that ends instead is an error. */
+/** Waits for a message from the child process. Dies if the process exits first. */
 const awaitMessage = (child: ChildProcess, expected: string) =>
   Effect.raceFirst(
     Effect.callback<void>((resume) => {
@@ -75,7 +75,7 @@ const awaitMessage = (child: ChildProcess, expected: string) =>
       child.on("message", onMessage)
       return Effect.sync(() => child.off("message", onMessage))
     }),
-    Effect.andThen(awaitExit(child), Effect.die(new Error(`the process ended before it was ${expected}`)))
+    Effect.andThen(awaitExit(child), Effect.die(new Error(`the child process exited before it sent ${expected}`)))
   )
 
 const startOrder = (layer: Layer.Layer<Payments>) =>
@@ -85,7 +85,7 @@ const startOrder = (layer: Layer.Layer<Payments>) =>
 
 describe("examples/paymentServer.ts", () => {
   itVirtual(
-    "charges once when its scope closes during the payment, and the caller asks again",
+    "an order is charged once when its server stops during the payment and the caller retries",
     () =>
       Effect.gen(function*() {
         const { requested, charged, layer, requests } = yield* bank
@@ -113,12 +113,14 @@ describe("examples/paymentServer.ts", () => {
   const key = "checkout 4711"
   const receipt = "receipt for 1750"
 
-  /** Pays an order of which one message is sent with the key as often as `pay` says: it is charged once, under that key. */
+  /**
+   * Defines a test in which `pay` sends `Pay` with one idempotency key. The order must be charged once, under that key.
+   */
   const paysOnce = (
     title: string,
     pay: (bank: Effect.Success<typeof controlledBank>) => Effect.Effect<void, unknown, Tenant.Tenant | Scope.Scope>
   ) =>
-    itVirtual(`pays once: ${title}`, () =>
+    itVirtual(`an order is charged once when ${title}`, () =>
       Effect.gen(function*() {
         const service = yield* controlledBank
         yield* Effect.flatMap(Order.client({ tuid: ["order", 1] }), (order) => order.cast("Add", { cents: 1_750 }))
@@ -133,7 +135,7 @@ describe("examples/paymentServer.ts", () => {
         Effect.provide([Tenant.layer(["payment", title]).pipe(Layer.provide(MemoryBackend.layer)), Logger.layer([])])
       ))
 
-  paysOnce("a person who clicks twice", ({ respond, layer, requests }) =>
+  paysOnce("the user clicks twice", ({ respond, layer, requests }) =>
     Effect.gen(function*() {
       const order = yield* startOrder(layer)
       const clicks = yield* Effect.forEach([1, 2], () => Effect.forkChild(order.call("Pay", { idempotencyKey: key })))
@@ -142,7 +144,7 @@ describe("examples/paymentServer.ts", () => {
       assert.strictEqual(requests(), 1)
     }))
 
-  paysOnce("a caller whose call timed out", ({ respond, layer, requests }) =>
+  paysOnce("the caller retries after a timeout", ({ respond, layer, requests }) =>
     Effect.gen(function*() {
       const order = yield* startOrder(layer)
       assert.strictEqual((yield* Effect.flip(order.call("Pay", { idempotencyKey: key, timeout: "20 millis" })))._tag, "CallTimeout")
@@ -152,9 +154,9 @@ describe("examples/paymentServer.ts", () => {
       assert.strictEqual(requests(), 1)
     }))
 
-  paysOnce("a process that stands still", ({ respond, requested, layer, requests }) =>
+  paysOnce("the lock owner stalls", ({ respond, requested, layer, requests }) =>
     Effect.gen(function*() {
-      // this one never comes back from its first request
+      // This server stays blocked in its first request until its lock has been broken.
       const stalled = yield* startOrder(layer)
       const paying = yield* Effect.forkChild(Effect.exit(stalled.call("Pay", { idempotencyKey: key })))
       yield* requested
@@ -168,7 +170,7 @@ describe("examples/paymentServer.ts", () => {
       assert.strictEqual(yield* client.call("Pay", { idempotencyKey: key }), receipt)
     }))
 
-  paysOnce("a deploy", ({ respond, requested, layer, requests }) =>
+  paysOnce("a deployment restarts the server", ({ respond, requested, layer, requests }) =>
     Effect.gen(function*() {
       const scope = yield* Scope.fork(yield* Effect.scope)
       const order = yield* startOrder(layer).pipe(Effect.provideService(Scope.Scope, scope))
@@ -183,7 +185,7 @@ describe("examples/paymentServer.ts", () => {
     }))
 
   for (const killAt of ["before", "after"] as const) {
-    it.live(`pays once: a process that is killed ${killAt} the bank has charged`, () =>
+    it.live(`an order is charged once when the process is killed ${killAt} the charge`, () =>
       Effect.gen(function*() {
         const folder = temporaryFolder()
         const filename = path.join(folder, "orders.db")
@@ -200,7 +202,7 @@ describe("examples/paymentServer.ts", () => {
           first.kill("SIGKILL")
           yield* Fiber.join(exited)
           yield* startChild(filename, folder, "never")
-          // who waited is answered, and so is who asks again
+          // Both the waiting caller and a retry get the receipt.
           assert.strictEqual(yield* Fiber.join(paying), receipt)
           assert.strictEqual(yield* order.call("Pay", { idempotencyKey: key }), receipt)
           assert.strictEqual((yield* order.state)?.status, "paid")

@@ -1,11 +1,13 @@
-/** A process that runs the order of examples/paymentServer.ts, with a bank whose books are files in a folder. */
+/**
+ * A child process that runs the order server of `examples/paymentServer.ts`. Its fake bank records charges as files.
+ */
 import { Effect, Layer, References } from "effect"
 import { SqliteBackend, Tenant } from "effect-dgen"
 import * as fs from "node:fs"
 import * as path from "node:path"
 import { behaviour, Order, OrderLocked, Payments } from "../../examples/paymentServer.ts"
 
-/** Where it stops for ever, if anywhere: before the bank has charged, or after it. */
+/** `hangAt` selects where the process hangs: before the charge, after it, or never. */
 const [filename, folder, hangAt] = process.argv.slice(2) as [string, string, "before" | "after" | "never"]
 
 const maybeHang = (when: typeof hangAt) =>

@@ -1,5 +1,5 @@
 // @module-tag slow
-/** The shop of examples/shop keeps its books, whatever becomes of its workers: each is a process of its own. */
+/** Checks that the data of `examples/shop` stays consistent, even when its worker processes are killed. */
 import { assert, describe, it } from "@effect/vitest"
 import { Effect } from "effect"
 import { Backend } from "effect-dgen"
@@ -15,7 +15,7 @@ interface RunResult {
   readonly lines: ReadonlyArray<string>
 }
 
-/** A day in the shop; succeeds with what it said. */
+/** Runs the shop example, and returns its exit code and output lines. */
 const runShop = (store: string, kills: number): Effect.Effect<RunResult> =>
   Effect.callback((resume) => {
     const main = path.join(import.meta.dirname, "../../examples/shop/main.ts")
@@ -32,9 +32,9 @@ const runShop = (store: string, kills: number): Effect.Effect<RunResult> =>
 
 const assertConsistent = ({ code, lines }: RunResult) => {
   const output = lines.join("\n")
-  assert.include(lines, "stock, payments, orders and mails agree", output)
-  // 130 is how NodeRuntime.runMain ends when a signal asked for it: all three have closed their scopes
-  assert.include(lines, "front and workers have ended: 130, 130, 130", output)
+  assert.include(lines, "stock, payments, orders and emails are consistent", output)
+  // `NodeRuntime.runMain` exits with 130 after a signal, so all three processes closed their scopes.
+  assert.include(lines, "exit codes of the HTTP server and workers: 130, 130, 130", output)
   const [, ...counts] = lines.map((line) => /^orders: (\d+) paid, (\d+) cancelled, (\d+) sold out$/.exec(line))
     .find((match) => match !== null) ?? []
   assert.strictEqual(counts.reduce((sum, count) => sum + Number(count), 0), 60, output)
@@ -44,31 +44,31 @@ const assertConsistent = ({ code, lines }: RunResult) => {
 }
 
 const tests = (title: string, store: string) => {
-  it.live(`${title}: on a quiet day`, () => Effect.map(runShop(store, 0), assertConsistent), 120_000)
-  it.live(`${title}: when workers are killed in the middle of it`, () =>
+  it.live(`the shop example stays consistent ${title} without failures`, () => Effect.map(runShop(store, 0), assertConsistent), 120_000)
+  it.live(`the shop example stays consistent ${title} when workers are killed`, () =>
     Effect.map(runShop(store, 4), (result) => {
       assertConsistent(result)
-      assert.strictEqual(result.lines.filter((line) => / worker \d is killed, /.test(line)).length, 4)
+      assert.strictEqual(result.lines.filter((line) => / killed worker \d after /.test(line)).length, 4)
     }), 240_000)
 }
 
 const server = await startServer()
 afterAll(() => server.stop())
 
-it.live("the shop takes a url that begins with postgresql: for one of PostgreSQL, too", () =>
+it.live("the shop example accepts a postgresql: URL as a PostgreSQL store", () =>
   Effect.gen(function*() {
     vi.stubEnv("SHOP_STORE", server.url.replace("postgres:", "postgresql:"))
     const layer = backendLayer(server.folder)
     vi.unstubAllEnvs()
-    // not so on a file
+    // This flag is false on SQLite.
     assert.isTrue((yield* Effect.provide(Backend.Backend, layer)).commitCanBeUnknown)
   }))
 
-describe("the shop keeps its books", () => {
+describe("the shop example", () => {
   tests("on a SQLite file", "sqlite")
   tests("on a PostgreSQL server", server.url)
   onFoundationDb(
-    "on a FoundationDB cluster",
+    "the shop example on FoundationDB",
     (_, clusterFile) => tests("on a FoundationDB cluster", `foundationdb:${clusterFile}`)
   )
 })

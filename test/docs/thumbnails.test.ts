@@ -1,5 +1,5 @@
 // @module-tag slow
-/** The example of background jobs, run as a reader would run it. */
+/** Runs the background jobs example from the command line, as a user would. */
 import { execFileSync } from "node:child_process"
 import * as fs from "node:fs"
 import * as path from "node:path"
@@ -10,7 +10,7 @@ import { temporaryFolder } from "../support/temporary.ts"
 const root = path.dirname(path.dirname(import.meta.dirname))
 const pictures = ["hills", "mandelbrot", "pond", "tiles"]
 
-test("thumbnails of all pictures are made, and the progress bars end full", async () => {
+test("the thumbnails example resizes every image and ends with full progress bars", async () => {
   const folder = temporaryFolder()
   const run = () =>
     execFileSync(process.execPath, [
@@ -19,9 +19,9 @@ test("thumbnails of all pictures are made, and the progress bars end full", asyn
       path.join(folder, "jobs.db")
     ], { cwd: root, encoding: "utf8" })
   const expected = [
-    "4 pictures, 3 thumbnails each",
+    "4 images, 3 thumbnails each",
     ...pictures.map((name) => `${`${name}.png`.padEnd(16)} [####################] 100 %  finished`),
-    "12 thumbnails made",
+    "12 thumbnails created",
     ""
   ].join("\n")
   assert.strictEqual(run(), expected)
@@ -31,7 +31,7 @@ test("thumbnails of all pictures are made, and the progress bars end full", asyn
       assert.deepStrictEqual([format, found, height], ["png", width, width * 3 / 4])
     }
   }
-  // once more, on the same store: the jobs are there, and are run again
+  // A second run on the same store resubmits the existing jobs.
   fs.rmSync(path.join(folder, "out"), { recursive: true })
   assert.strictEqual(run(), expected)
 })
