@@ -21,7 +21,7 @@ import { join } from "node:path"
 import { path, backendLayer, Tally } from "./tally.ts"
 
 const MESSAGES = 300
-const PUBLISHERS = ["anna", "bert"]
+const PUBLISHERS = ["ada", "bob"]
 const CONSUMERS = 3
 const KILLS = 6
 const POLL_MILLIS = 20

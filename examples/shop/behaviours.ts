@@ -10,26 +10,26 @@ import { Bank } from "./externalServices.ts"
 import { NotPayable, orderAddress, stockAddress } from "./protocols.ts"
 
 export const stock = Stock.behaviour({
-  init: Effect.succeed({ left: 0, kept: {} }),
+  init: Effect.succeed({ available: 0, reserved: {} }),
   handlers: {
-    Deliver: ({ pieces }, state) => DgenServer.noReply({ ...state, left: state.left + pieces }),
-    Keep: Effect.fnUntraced(function*({ order, pieces }, state) {
-      const enough = pieces <= state.left
-      yield* Effect.orDie(Order.castTx("Answer", { enough }, orderAddress(order)))
+    Deliver: ({ quantity }, state) => DgenServer.noReply({ ...state, available: state.available + quantity }),
+    Reserve: Effect.fnUntraced(function*({ order, quantity }, state) {
+      const inStock = quantity <= state.available
+      yield* Effect.orDie(Order.castTx("ReservationResult", { inStock }, orderAddress(order)))
       return DgenServer.noReply(
-        enough ? { left: state.left - pieces, kept: { ...state.kept, [order]: pieces } } : state
+        inStock ? { available: state.available - quantity, reserved: { ...state.reserved, [order]: quantity } } : state
       )
     }),
-    GiveBack: ({ order }, state) => {
-      const { [order]: pieces = 0, ...kept } = state.kept
-      return DgenServer.noReply({ left: state.left + pieces, kept })
+    Release: ({ order }, state) => {
+      const { [order]: quantity = 0, ...reserved } = state.reserved
+      return DgenServer.noReply({ available: state.available + quantity, reserved })
     }
   }
 })
 
 /** Adds an email job in the current transaction. */
-const mail = ({ mail, number }: OrderState, kind: string, text: string) =>
-  Effect.orDie(Mails.add([number, kind], { to: mail, text: `Order ${number}: ${text}` }, { ifExists: "ignore" }))
+const addEmail = ({ email, number }: OrderState, kind: string, text: string) =>
+  Effect.orDie(Mails.add([number, kind], { to: email, text: `Order ${number}: ${text}` }, { ifExists: "ignore" }))
 
 /** Sets or replaces the timer that cancels the order, and returns `noReply(state)`. */
 const cancelLater = (state: OrderState) =>
@@ -40,24 +40,24 @@ const cancelLater = (state: OrderState) =>
 
 export const order = Order.behaviour({
   init: ({ tuid }) =>
-    Effect.succeed({ number: String(tuid[1]), status: "new", article: "", pieces: 0, mail: "", waiting: [] }),
+    Effect.succeed({ number: String(tuid[1]), status: "new", article: "", quantity: 0, email: "", waiting: [] }),
   handlers: {
     // `Place` is idempotent: a caller that retries gets the order's status and reserves nothing more.
     Place: Effect.fnUntraced(function*(request, state, { from }) {
-      if (state.status !== "new" && state.status !== "asking") return DgenServer.reply(state.status, state)
+      if (state.status !== "new" && state.status !== "reserving") return DgenServer.reply(state.status, state)
       if (state.status === "new") {
-        const { article, pieces } = request
-        yield* Effect.orDie(Stock.castTx("Keep", { order: state.number, pieces }, stockAddress(article)))
+        const { article, quantity } = request
+        yield* Effect.orDie(Stock.castTx("Reserve", { order: state.number, quantity }, stockAddress(article)))
       }
-      const placed = state.status === "new" ? { ...state, ...request, status: "asking" as const } : state
+      const placed = state.status === "new" ? { ...state, ...request, status: "reserving" as const } : state
       return DgenServer.noReply({ ...placed, waiting: [...state.waiting, from] })
     }),
-    Look: (_, state) => DgenServer.reply(state.status, state),
-    Answer: Effect.fnUntraced(function*({ enough }, state) {
-      const status = enough ? "kept" : "soldOut"
+    GetStatus: (_, state) => DgenServer.reply(state.status, state),
+    ReservationResult: Effect.fnUntraced(function*({ inStock }, state) {
+      const status = inStock ? "reserved" : "soldOut"
       for (const from of state.waiting) yield* Order.replyTo(from, Exit.succeed(status))
       const nextState = { ...state, status, waiting: [] } as const
-      if (!enough) return DgenServer.noReply(nextState)
+      if (!inStock) return DgenServer.noReply(nextState)
       yield* Effect.orDie(Order.castLaterSelfTx("Remind", { delay: REMIND_AFTER, id: "remind" }))
       return yield* cancelLater(nextState)
     }),
@@ -66,15 +66,15 @@ export const order = Order.behaviour({
     // progress.
     Pay: Effect.fnUntraced(function*(_, state) {
       if (state.receipt !== undefined) return DgenServer.reply(state.receipt, state)
-      if (state.status !== "kept" && state.status !== "paying") return yield* new NotPayable({ status: state.status })
+      if (state.status !== "reserved" && state.status !== "paying") return yield* new NotPayable({ status: state.status })
       return DgenServer.lock({ ...state, status: "paying" as const })
     }),
-    Remind: (_, state) => Effect.as(mail(state, "reminder", "payment is due"), DgenServer.noReply(state)),
+    Remind: (_, state) => Effect.as(addEmail(state, "reminder", "payment is due"), DgenServer.noReply(state)),
     Cancel: Effect.fnUntraced(function*(_, state) {
       // The bank may already have charged the card, so postpone the cancellation.
       if (state.status === "paying") return yield* cancelLater(state)
-      yield* Effect.orDie(Stock.castTx("GiveBack", { order: state.number }, stockAddress(state.article)))
-      yield* mail(state, "end", "cancelled because it was not paid")
+      yield* Effect.orDie(Stock.castTx("Release", { order: state.number }, stockAddress(state.article)))
+      yield* addEmail(state, "end", "cancelled because it was not paid")
       return DgenServer.noReply({ ...state, status: "cancelled" as const })
     })
   }
@@ -91,7 +91,7 @@ export const orderLocked = Order.layerLocked({
         DgenServer.update((current: OrderState) =>
           Effect.as(
             Order.replyTo(from, Exit.fail(declined)),
-            DgenServer.noReply({ ...current, status: "kept" as const })
+            DgenServer.noReply({ ...current, status: "reserved" as const })
           )
         )
     })
@@ -101,6 +101,6 @@ export const orderLocked = Order.layerLocked({
 const markPaid = Effect.fnUntraced(function*(order: OrderState, receipt: string) {
   yield* Effect.orDie(Order.cancelTimerSelfTx("remind"))
   yield* Effect.orDie(Order.cancelTimerSelfTx("cancel"))
-  yield* mail(order, "end", `paid, ${receipt}`)
+  yield* addEmail(order, "end", `paid, ${receipt}`)
   return DgenServer.reply(receipt, { ...order, status: "paid" as const, receipt })
 })

@@ -56,17 +56,17 @@ export const check = Effect.fnUntraced(function*(records: ExternalRecords) {
   for (const tuid of yield* listTuids(Stock)) {
     const [, article] = tuid as [string, string]
     const client = yield* Stock.client({ tuid })
-    const { kept, left } = (yield* client.state)!
+    const { reserved, available } = (yield* client.state)!
     if ((yield* client.queueLength) > 0) faults.push(`the stock of ${article} has unhandled messages`)
     const delivered = records.delivered.get(article) ?? 0
     const sold = [...paid.values()].filter((order) => order.article === article)
-    if (left + sold.reduce((sum, { pieces }) => sum + pieces, 0) !== delivered) {
+    if (available + sold.reduce((sum, { quantity }) => sum + quantity, 0) !== delivered) {
       faults.push(
-        `${article}: ${delivered} were delivered, which does not match ${left} in stock and ${sold.length} paid orders`
+        `${article}: ${delivered} were delivered, which does not match ${available} in stock and ${sold.length} paid orders`
       )
     }
-    const expected = Object.fromEntries(sold.map(({ number, pieces }) => [number, pieces]))
-    if (!recordsEqual(kept, expected)) faults.push(`${article}: the reservations do not match the paid orders`)
+    const expected = Object.fromEntries(sold.map(({ number, quantity }) => [number, quantity]))
+    if (!recordsEqual(reserved, expected)) faults.push(`${article}: the reservations do not match the paid orders`)
   }
   const mails = yield* Tenant.transact(Mails.counts)
   if (mails.pending + mails.running + mails.dead > 0) faults.push("some emails were not sent")

@@ -8,7 +8,7 @@ import { Shop, SUPPLIER_TOKEN } from "./protocols.ts"
 export interface Customer {
   readonly number: string
   readonly article: string
-  readonly pieces: number
+  readonly quantity: number
   readonly card: string | undefined
 }
 
@@ -32,21 +32,21 @@ const supplierClient = (url: string) =>
   })
 
 /** Reports a delivery. The idempotency key ensures that it is counted once, even if the request is retried. */
-export const deliver = Effect.fnUntraced(function*(url: string, article: string, pieces: number) {
+export const deliver = Effect.fnUntraced(function*(url: string, article: string, quantity: number) {
   const shop = yield* supplierClient(url)
   const headers = { "idempotency-key": `delivery-${article}` }
-  yield* withRetry(shop.stock.Deliver({ params: { tuid: article }, headers, payload: { pieces } }))
+  yield* withRetry(shop.stock.Deliver({ params: { tuid: article }, headers, payload: { quantity } }))
 })
 
 /** Returns whether an order status is final. */
 const isFinal = (status: string) => ["paid", "cancelled", "soldOut"].includes(status)
 
 /** Places an order, tries to pay if the customer has a card, and returns the order's final status. */
-export const buy = Effect.fnUntraced(function*(url: string, { article, card, number, pieces }: Customer) {
+export const buy = Effect.fnUntraced(function*(url: string, { article, card, number, quantity }: Customer) {
   const { orders } = yield* HttpApiClient.make(Shop, { baseUrl: url })
   const params = { tuid: number }
-  yield* withRetry(orders.Place({ params, payload: { article, pieces, mail: `${number}@example.org` } }))
+  yield* withRetry(orders.Place({ params, payload: { article, quantity, email: `${number}@example.org` } }))
   if (card !== undefined) yield* withRetry(orders.Pay({ params, payload: { card } }))
-  const status = Effect.map(withRetry(orders.Look({ params })), Option.getOrThrow)
+  const status = Effect.map(withRetry(orders.GetStatus({ params })), Option.getOrThrow)
   return yield* Effect.repeat(status, { schedule: Schedule.spaced("50 millis"), until: isFinal })
 })

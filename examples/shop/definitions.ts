@@ -15,7 +15,7 @@ export const CANCEL_AFTER = "1500 millis"
 /** The stock of one article: the available quantity, and the quantity reserved for each order. */
 export class Stock extends DgenServer.Service<Stock>()(StockProtocol, {
   hosted: true,
-  state: Schema.Struct({ left: Schema.Int, kept: Schema.Record(Schema.String, Schema.Int) })
+  state: Schema.Struct({ available: Schema.Int, reserved: Schema.Record(Schema.String, Schema.Int) })
 }) {}
 
 /** An order: its contents, its status, and the callers that are waiting for the result of the reservation. */
@@ -25,8 +25,8 @@ export class Order extends DgenServer.Service<Order>()(OrderProtocol, {
     number: Schema.String,
     status: Status,
     article: Schema.String,
-    pieces: Schema.Int,
-    mail: Schema.String,
+    quantity: Schema.Int,
+    email: Schema.String,
     receipt: Schema.optionalKey(Schema.String),
     waiting: Schema.Array(DgenServer.fromOf(Place))
   })
@@ -34,8 +34,8 @@ export class Order extends DgenServer.Service<Order>()(OrderProtocol, {
 export type OrderState = DgenServer.State<typeof Order>
 
 /** Returns the total price of an order, in cents. */
-export const totalCents = ({ article, pieces }: Pick<OrderState, "article" | "pieces">): number =>
-  (PRICES[article] ?? 0) * pieces
+export const totalCents = ({ article, quantity }: Pick<OrderState, "article" | "quantity">): number =>
+  (PRICES[article] ?? 0) * quantity
 
 /** Email jobs. A job's id consists of the order number and the kind of email, so no email is added twice. */
 export const Mails = Jobs.make("mails", {

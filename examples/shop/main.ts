@@ -37,7 +37,7 @@ const folder = fs.mkdtempSync(join(os.tmpdir(), "shop-"))
 const customers: ReadonlyArray<Customer> = Array.from({ length: CUSTOMERS }, (_, i) => ({
   number: `${i + 1}`,
   article: [...DELIVERIES.keys()][i % 3]!,
-  pieces: 1 + i % 2,
+  quantity: 1 + i % 2,
   card: [undefined, "stolen", "good", "good", "good"][i % 5]
 }))
 
@@ -90,7 +90,7 @@ const serveCustomers = Effect.gen(function*() {
   const httpServer = start("httpServer.ts")
   const shop = yield* Effect.promise(() => httpServer.ready)
   yield* Console.log("the shop is open")
-  yield* Effect.forEach(DELIVERIES, ([article, pieces]) => deliver(shop, article, pieces))
+  yield* Effect.forEach(DELIVERIES, ([article, quantity]) => deliver(shop, article, quantity))
   const outcomes: Record<string, number> = { paid: 0, cancelled: 0, soldOut: 0 }
   let served = 0
   let kills = 0

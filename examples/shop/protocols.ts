@@ -10,19 +10,19 @@ import { HttpApi, HttpApiError, HttpApiMiddleware, HttpApiSecurity } from "effec
 /** Unit price of each article, in cents. */
 export const PRICES: Readonly<Record<string, number>> = { ink: 350, paper: 120, pen: 900 }
 
-const Pieces = Schema.Int.check(Schema.isBetween({ minimum: 1, maximum: 1_000 }))
+const Quantity = Schema.Int.check(Schema.isBetween({ minimum: 1, maximum: 1_000 }))
 const Article = Schema.Literals(Object.keys(PRICES))
 
 export const StockProtocol = Protocol.make("Stock", {
   messages: {
-    Deliver: Protocol.cast({ payload: { pieces: Pieces } }),
-    Keep: Protocol.cast({ payload: { order: Schema.String, pieces: Schema.Int } }),
-    GiveBack: Protocol.cast({ payload: { order: Schema.String } })
+    Deliver: Protocol.cast({ payload: { quantity: Quantity } }),
+    Reserve: Protocol.cast({ payload: { order: Schema.String, quantity: Schema.Int } }),
+    Release: Protocol.cast({ payload: { order: Schema.String } })
   }
 })
 
 /** The status of an order. The last three values are final. */
-export const Status = Schema.Literals(["new", "asking", "kept", "paying", "paid", "cancelled", "soldOut"])
+export const Status = Schema.Literals(["new", "reserving", "reserved", "paying", "paid", "cancelled", "soldOut"])
 
 /** The bank declined the charge. */
 export class Declined extends Schema.TaggedError<Declined>()(
@@ -36,21 +36,21 @@ export class NotPayable extends Schema.TaggedError<NotPayable>()("NotPayable", {
 
 /** Places an order. Replies once the stock is reserved or known to be sold out. */
 export const Place = Protocol.call({
-  payload: { article: Article, pieces: Pieces, mail: Schema.String },
+  payload: { article: Article, quantity: Quantity, email: Schema.String },
   success: Status
 })
 
 export const OrderProtocol = Protocol.make("Order", {
   messages: {
     Place,
-    Look: Protocol.call({ success: Status }),
+    GetStatus: Protocol.call({ success: Status }),
     Pay: Protocol.call({
       payload: { card: Schema.String },
       success: Schema.String,
       error: Schema.Union([Declined, NotPayable]),
       locks: true
     }),
-    Answer: Protocol.cast({ payload: { enough: Schema.Boolean } }),
+    ReservationResult: Protocol.cast({ payload: { inStock: Schema.Boolean } }),
     Remind: Protocol.cast(),
     Cancel: Protocol.cast()
   }
@@ -80,7 +80,7 @@ export class Shop extends HttpApi.make("shop").add(
     idempotencyKey: DgenProxy.idempotencyKeyFromHeader(Effect.succeed("supplier"))
   }).prefix("/stock"),
   DgenProxy.toHttpApiGroup("orders", OrderProtocol, {
-    messages: ["Place", "Look", "Pay"],
+    messages: ["Place", "GetStatus", "Pay"],
     tuid: {
       schema: Schema.String.check(Schema.isPattern(/^[\w-]{1,40}$/)),
       toTuid: (number) => orderAddress(number).tuid

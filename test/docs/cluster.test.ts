@@ -27,7 +27,7 @@ const test = (title: string, store: string) =>
     Effect.gen(function*() {
       const { code, output } = yield* run(store)
       assert.include(output, "no messages were lost, duplicated or reordered")
-      assert.match(output, /"anna":300,"bert":300|"bert":300,"anna":300/)
+      assert.match(output, /"ada":300,"bob":300|"bob":300,"ada":300/)
       assert.strictEqual(output.match(/^ {2}killed /gm)?.length, 6)
       assert.strictEqual(code, 0, output)
     }), 120_000)
