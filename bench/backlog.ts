@@ -1,13 +1,13 @@
-/** What waits in a queue must not slow down what is in front of it. */
+/** Checks that the cost of a message does not grow with the length of the queue. */
 import { Effect, Fiber } from "effect"
 import { bareCommit, behaviour, Counter, awaitNotes, printHeader, measure, options, printRow, times, formatTimeRatio } from "./support.ts"
 
 const MESSAGES = 300
 const CASTS_PER_BATCH = 1_000
 
-/** Priority calls, casts and the consumer's turns by how many messages wait. */
+/** Measures priority calls, casts and consumer turns for several queue lengths. */
 export const backlog = Effect.gen(function*() {
-  printHeader("With messages waiting (must not grow)")
+  printHeader("Cost by queue length (must not grow)")
   const bare = bareCommit()
   const sizes = [0, 1_000, 100_000, ...(options.backlog === undefined ? [] : [Number(options.backlog)])]
   for (const size of sizes) {
@@ -17,9 +17,9 @@ export const backlog = Effect.gen(function*() {
       yield* idle.castAll(Array.from({ length: CASTS_PER_BATCH }, () => ["Note", { by: 1 }] as const))
     }
     const called = yield* measure(MESSAGES, times(MESSAGES, idle.priorityCall("Add", { by: 1 })))
-    printRow(`${size} waiting: priority call`, called, formatTimeRatio(bare, called))
+    printRow(`${size} queued: priority call`, called, formatTimeRatio(bare, called))
     const cast = yield* measure(MESSAGES, times(MESSAGES, idle.cast("Note", { by: 1 })))
-    printRow(`${size} waiting: cast`, cast, formatTimeRatio(bare, cast))
+    printRow(`${size} queued: cast`, cast, formatTimeRatio(bare, cast))
     const consumed = yield* measure(
       MESSAGES,
       Effect.scoped(Effect.gen(function*() {
@@ -29,6 +29,6 @@ export const backlog = Effect.gen(function*() {
         yield* server.stop()
       }))
     )
-    printRow(`${size} waiting: message taken by the consumer`, consumed, formatTimeRatio(bare, consumed))
+    printRow(`${size} queued: consume a message`, consumed, formatTimeRatio(bare, consumed))
   }
 })

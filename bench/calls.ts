@@ -1,4 +1,4 @@
-/** One caller, and many callers, by how many messages a batch takes. */
+/** Measures call latency and throughput for one and many callers, and for several batch sizes. */
 import { Effect, Fiber } from "effect"
 import {
   bareCommit,
@@ -24,7 +24,7 @@ const measureCallers = (count: number, call: (caller: number) => Effect.Effect<u
     concurrently(Array.from({ length: CALLERS }, (_, i) => times(Math.ceil(count / CALLERS), call(i))))
   )
 
-/** Latency of one caller, and what many callers of one server share. */
+/** Measures the latency of sequential calls and the gain from concurrent callers on one server. */
 export const calls = Effect.gen(function*() {
   printHeader("Calls")
   const bare = bareCommit()
@@ -33,22 +33,22 @@ export const calls = Effect.gen(function*() {
   const add = server.call("Add", { by: 1 })
   yield* times(200, add)
   const sequential = yield* measure(count, times(count, add))
-  printRow("durable call, one after another (aim: 1.3)", sequential, formatTimeRatio(bare, sequential))
+  printRow("durable call, sequential (target: 1.3)", sequential, formatTimeRatio(bare, sequential))
   const read = yield* measure(count, times(count, server.call("Value")))
-  printRow("call that changes nothing", read, formatTimeRatio(bare, read))
+  printRow("read-only call", read, formatTimeRatio(bare, read))
   const concurrent = yield* measureCallers(4 * count, () => add)
-  printRow(`durable call, ${CALLERS} callers (aim: 8)`, concurrent, `${(sequential.millis / concurrent.millis).toFixed(2)} x one`)
+  printRow(`durable call, ${CALLERS} callers (target: 8)`, concurrent, `${(sequential.millis / concurrent.millis).toFixed(2)} x seq.`)
 })
 
-/** Messages a second. */
+/** Measures messages per second. */
 export const throughput = Effect.gen(function*() {
-  printHeader("Throughput, as multiples of bare commits one after another")
+  printHeader("Throughput, relative to sequential bare commits")
   const bare = bareCommit()
   const count = 2 * runCount(bare.millis)
   for (const consumeK of [1, 10, 100, 1_000]) {
     const server = yield* Counter.start(behaviour, { tuid: ["throughput", consumeK], consumeK })
     const called = yield* measureCallers(count, () => server.call("Add", { by: 1 }))
-    const target = consumeK === 100 ? " (aim: 4)" : ""
+    const target = consumeK === 100 ? " (target: 4)" : ""
     printRow(`consumeK ${consumeK}: ${CALLERS} callers on one server${target}`, called, formatRateRatio(bare, called))
   }
   for (const consumeK of [1, 10, 100, 1_000]) {
@@ -68,7 +68,7 @@ export const throughput = Effect.gen(function*() {
         yield* server.stop()
       }))
     )
-    const target = consumeK === 1_000 ? " (aim: 10)" : ""
+    const target = consumeK === 1_000 ? " (target: 10)" : ""
     printRow(`consumeK ${consumeK}: casts drained${target}`, drained, formatRateRatio(bare, drained))
   }
   const servers = yield* Effect.forEach(
@@ -76,5 +76,5 @@ export const throughput = Effect.gen(function*() {
     (i) => Counter.start(behaviour, { tuid: ["wide", i] })
   )
   const wide = yield* measureCallers(count, (i) => servers[i]!.call("Add", { by: 1 }))
-  printRow(`${CALLERS} callers on ${CALLERS} servers (aim: 5)`, wide, formatRateRatio(bare, wide))
+  printRow(`${CALLERS} callers on ${CALLERS} servers (target: 5)`, wide, formatRateRatio(bare, wide))
 })

@@ -1,4 +1,4 @@
-/** The end of a server with very many messages: what the process notices of it. */
+/** Measures event loop delay and memory use when a server with a very long queue is killed. */
 import { Effect } from "effect"
 import { printLoopStats, monitorLoop } from "./idle.ts"
 import { behaviour, Counter, printHeader, options, printRow } from "./support.ts"
@@ -6,7 +6,7 @@ import { behaviour, Counter, printHeader, options, printRow } from "./support.ts
 const MESSAGES = Number(options.messages)
 const CASTS_PER_BATCH = 1_000
 
-/** A row is deleted in some microseconds. */
+/** Time allowed for the background deletion, in milliseconds. Deleting one row takes a few microseconds. */
 const SWEEP_MILLIS = 20_000
 
 export const clearing = Effect.gen(function*() {
@@ -20,6 +20,6 @@ export const clearing = Effect.gen(function*() {
   printRow("kill", { millis: killed.millis, cpuMillis: NaN, flushMillis: NaN, perFlush: NaN }, "")
   printLoopStats("kill", killed)
   const swept = yield* monitorLoop(Effect.sleep(SWEEP_MILLIS))
-  printLoopStats(`the ${SWEEP_MILLIS / 1_000} s after it, in which the rows are deleted`, swept)
+  printLoopStats(`background deletion (next ${SWEEP_MILLIS / 1_000} s)`, swept)
   console.log(`${"memory".padEnd(56)}${((process.memoryUsage().rss - before) / 1e6).toFixed(0)} MB more`)
 })

@@ -1,7 +1,8 @@
 /**
- * A busy server on a store whose dashboard is open, against the same without: the dashboard in another process on the file,
- * and in this one, beside the server. A view is asked for every two seconds, the overview mostly, by another process again. With and
- * without take turns, so that a machine that changes its mind does so for both.
+ * Compares the throughput of a busy server with and without an open dashboard. The dashboard runs first in another
+ * process on the same file, then in the server's process. In both cases a child process requests a view every two
+ * seconds, most often the overview. Rounds with and without the dashboard alternate, so that changes in machine load
+ * affect both equally.
  */
 import { Effect, type Scope } from "effect"
 import { Tenant } from "effect-dgen"
@@ -11,7 +12,7 @@ import { serve } from "../src/internal/tools/dashboard/httpServer.ts"
 import * as Source from "../src/internal/tools/dashboard/source.ts"
 import { behaviour, Counter, folder, printHeader, measure, type Measured, printRow, concurrently } from "./support.ts"
 
-/** Servers that lie there, each with a message. */
+/** Number of stored servers that are not running. Each has one queued message. */
 const SERVERS = 10_000
 const SERVERS_PER_TRANSACTION = 1_000
 
@@ -28,7 +29,7 @@ const nextMessage = (child: ChildProcess, request?: object) =>
     if (request !== undefined) child.send(request)
   })
 
-/** The other process: it asks a dashboard that it is told, or serves one itself. */
+/** Starts a child process that polls a given dashboard, or serves and polls its own. */
 const startChild = (...args: ReadonlyArray<string>): Effect.Effect<ChildProcess, never, Scope.Scope> =>
   Effect.tap(
     Effect.acquireRelease(
@@ -38,10 +39,10 @@ const startChild = (...args: ReadonlyArray<string>): Effect.Effect<ChildProcess,
     (child) => nextMessage(child)
   )
 
-/** How a dashboard is open, for as long as a scope is. */
+/** Opens a dashboard and keeps it open until the scope closes. */
 type OpenDashboard = Effect.Effect<unknown, unknown, Scope.Scope | Tenant.Tenant>
 
-/** How much of a core a dashboard's own process has used, in each round: steady on a busy machine, too. */
+/** Fraction of a core that the dashboard process used in each round. This figure is stable even on a busy machine. */
 const cpuFractions: Array<number> = []
 
 const sendCommand = (child: ChildProcess, request: object) =>
@@ -50,12 +51,12 @@ const sendCommand = (child: ChildProcess, request: object) =>
     return { cpuMillis: (system + user) / 1_000, at: performance.now() }
   })
 
-/** A process that serves and asks; between rounds it does neither. */
+/** A child process serves and polls the dashboard. It does neither between rounds. */
 const inOtherProcess = Effect.map(
   startChild("serve", path.join(folder, "bench.db")),
   (child): OpenDashboard =>
     Effect.acquireRelease(
-      sendCommand(child, { address: "its own" }),
+      sendCommand(child, { address: "self" }),
       (before) =>
         Effect.map(sendCommand(child, {}), ({ at, cpuMillis }) => {
           cpuFractions.push((cpuMillis - before.cpuMillis) / (at - before.at))
@@ -63,7 +64,7 @@ const inOtherProcess = Effect.map(
     )
 )
 
-/** Served by this process, and asked by another one. */
+/** This process serves the dashboard, and a child process polls it. */
 const inThisProcess = Effect.map(
   startChild("poll", path.join(folder, "bench.db")),
   (child): OpenDashboard =>
@@ -74,7 +75,7 @@ const inThisProcess = Effect.map(
     })
 )
 
-/** One round of calls, by what one of them took. */
+/** Runs one round of calls and returns the cost per call. */
 const runRound = (server: Effect.Success<ReturnType<typeof Counter.start>>) =>
   Effect.suspend(() => {
     const until = performance.now() + ROUND_MILLIS
@@ -101,23 +102,23 @@ const medianRound = (rounds: ReadonlyArray<Measured>): Measured => ({
   cpuMillis: median(rounds.map(({ cpuMillis }) => cpuMillis))
 })
 
-/** The middle of what each round with it came to against the one beside it, and how far the middle half of them lies. */
+/** Formats the median and interquartile range of the throughput ratios of paired rounds. */
 const formatRatios = (withDashboard: ReadonlyArray<Measured>, without: ReadonlyArray<Measured>, metric: "millis" | "cpuMillis") => {
   const all = withDashboard.map((sample, round) => without[round]![metric] / sample[metric]).toSorted((a, b) => a - b)
   const quantile = (fraction: number) => all[Math.floor(fraction * (all.length - 1))]!.toFixed(2)
   return `${median(all).toFixed(2)} (${quantile(0.25)}-${quantile(0.75)})`
 }
 
-/** By time, and by what this process computed: where others use the machine, the second is the steadier one. */
+/** Prints the ratios by elapsed time and by CPU time. CPU time is more stable on a shared machine. */
 const report = (name: string, withDashboard: ReadonlyArray<Measured>, without: ReadonlyArray<Measured>) => {
-  printRow("calls, 64 at a time", medianRound(without), "")
-  printRow(`the same, dashboard ${name}`, medianRound(withDashboard), "")
+  printRow("64 callers, no dashboard", medianRound(without), "")
+  printRow(`64 callers, dashboard ${name}`, medianRound(withDashboard), "")
   const [time, cpuTime] = [formatRatios(withDashboard, without, "millis"), formatRatios(withDashboard, without, "cpuMillis")]
-  console.log(`  of the rate without it (aim: 0.95) ${time}, by what this process computed ${cpuTime}`)
+  console.log(`  relative throughput (target: 0.95): ${time} by elapsed time, ${cpuTime} by CPU time`)
 }
 
 export const dashboard = Effect.gen(function*() {
-  printHeader("A busy server, with the dashboard open")
+  printHeader("Busy server with an open dashboard")
   for (let from = 0; from < SERVERS; from += SERVERS_PER_TRANSACTION) {
     yield* Tenant.transact(
       Effect.forEach(
@@ -131,18 +132,18 @@ export const dashboard = Effect.gen(function*() {
   yield* runRound(server)
   const variants = [["in another process", yield* inOtherProcess], ["in this process", yield* inThisProcess]] as const
   for (const [name, open] of variants) {
-    // a dashboard that begins is no dashboard that is open
+    // Exclude the dashboard's startup from the measurement.
     const withDashboard = Effect.scoped(open.pipe(Effect.andThen(Effect.sleep(SETTLE_MILLIS)), Effect.andThen(runRound(server))))
     const without = Effect.andThen(Effect.sleep(SETTLE_MILLIS), runRound(server))
     yield* withDashboard
     const rounds = { with: [] as Array<Measured>, without: [] as Array<Measured> }
     for (let round = 0; round < ROUNDS; round++) {
-      // who comes first takes turns, so that a machine that becomes slower or faster does so for both
+      // Alternate the order, so that drift in machine speed affects both variants equally.
       if (round % 2 === 0) rounds.without.push(yield* without)
       rounds.with.push(yield* withDashboard)
       if (round % 2 === 1) rounds.without.push(yield* without)
     }
     report(name, rounds.with, rounds.without)
   }
-  console.log(`the dashboard's own process: ${(100 * median(cpuFractions)).toFixed(1)} % of a core`)
+  console.log(`dashboard process: ${(100 * median(cpuFractions)).toFixed(1)} % of a core`)
 })

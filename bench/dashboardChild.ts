@@ -1,15 +1,15 @@
-/** The other process of `dashboard.ts`: `node dashboardChild.ts serve <filename>` or `ask <filename>`, until its parent goes. */
+/** Child process of `dashboard.ts`: `node dashboardChild.ts serve|poll <filename>`. It runs until the parent exits. */
 import { Effect, Fiber, Layer } from "effect"
 import { SqliteBackend, Tenant } from "effect-dgen"
 import { serve } from "../src/internal/tools/dashboard/httpServer.ts"
 import * as Source from "../src/internal/tools/dashboard/source.ts"
 
-/** As the page does. */
+/** Polling parameters that match the dashboard page. */
 const POLL_MILLIS = 2_000
 const MAX_POLL_MILLIS = 10_000
 const PAUSE_FACTOR = 50
 
-/** What a page asks for that is the overview half of the time. */
+/** API paths that are requested in rotation. Half of the requests are for the overview. */
 const API_PATHS = [
   "overview",
   "servers",
@@ -23,7 +23,7 @@ const API_PATHS = [
 
 const sleep = (millis: number) => new Promise((resolve) => setTimeout(resolve, millis))
 
-/** Asks for a view again and again. */
+/** Polls the dashboard at `address` until interrupted. */
 const poll = (address: string) =>
   Effect.promise(async (signal) => {
     const { hash, origin } = new URL(address)
@@ -40,7 +40,7 @@ const poll = (address: string) =>
     }
   })
 
-/** A dashboard of its own, and who looks at it. */
+/** Serves a dashboard in this process and polls it. */
 const serveAndPoll = Effect.scoped(Effect.gen(function*() {
   const source = yield* Source.make({ values: false, store: "" })
   const { url } = yield* serve({ port: 0, readOnly: true, source })
@@ -50,7 +50,10 @@ const serveAndPoll = Effect.scoped(Effect.gen(function*() {
 process.once("disconnect", () => process.exit())
 const [mode, filename] = process.argv.slice(2)
 
-/** Begins with what it is told, ends what it began before, and says what it has computed so far. */
+/**
+ * Handles each command by stopping the current task, starting one if the command has an address, and reporting CPU
+ * usage.
+ */
 const handleCommands = Effect.gen(function*() {
   const context = yield* Effect.context<Tenant.Tenant>()
   let running: Fiber.Fiber<unknown, unknown> | undefined

@@ -1,4 +1,4 @@
-/** Another process on the file of a benchmark: commits to a tenant of its own, so often a second, until it is ended. */
+/** Child process that commits to a separate tenant in the benchmark's file, at a fixed rate, until it is killed. */
 import { Effect, Layer, Schedule } from "effect"
 import { SqliteBackend, Tenant, Transaction } from "effect-dgen"
 

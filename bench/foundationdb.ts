@@ -1,7 +1,8 @@
 /**
- * Durable calls on a FoundationDB cluster against the package's own transactions on it, as ratios within one run.
+ * Compares durable calls on a FoundationDB cluster with bare transactions of the `foundationdb` package. All ratios
+ * come from one run.
  *
- *   npm run bench:foundationdb
+ * Run it with `npm run bench:foundationdb`.
  */
 import { Context, Effect, Layer, Schema } from "effect"
 import { Backend, type BackendError, DgenServer, FoundationDbBackend, Tenant } from "effect-dgen"
@@ -12,7 +13,10 @@ import { type FdbModule, type FdbTransaction, importFoundationDb } from "../src/
 import { startCluster } from "../test/foundationdb/throwawayCluster.ts"
 import { median } from "./median.ts"
 
-/** Rounds are short and take turns, and the one in the middle counts; the first ones are the compiler's. */
+/**
+ * Number of measured rounds. Short rounds alternate between the variants after a JIT warm-up, and the median is
+ * reported.
+ */
 const ROUNDS = 41
 const WARM_ROUNDS = 30
 const ROUND_CALLS = 100
@@ -38,7 +42,7 @@ const behaviour = Counter.behaviour({
   }
 })
 
-/** Milliseconds a run. */
+/** Returns the duration of an effect in milliseconds. */
 const time = <A, E, R>(effect: Effect.Effect<A, E, R>) =>
   Effect.gen(function*() {
     const start = performance.now()
@@ -79,7 +83,7 @@ const tenantLayer = (clusterFile: string, path: ReadonlyArray<string>) =>
     ))
   )
 
-/** Succeeds with a round of transactions that read and write one key, by the package alone. */
+/** Returns a round of transactions that read and write one key, using only the `foundationdb` package. */
 const makeBareRound = Effect.fnUntraced(function*(clusterFile: string) {
   const fdb = (yield* Effect.promise(importFoundationDb)) as FdbModule & {
     readonly open: (clusterFile: string) => {
@@ -102,7 +106,7 @@ const makeBareRound = Effect.fnUntraced(function*(clusterFile: string) {
   })
 })
 
-/** Many callers at once; succeeds with the time of the longest call. */
+/** Runs concurrent callers and returns the latency of the slowest call. */
 const callConcurrently = (server: Counter["Service"]) =>
   Effect.gen(function*() {
     let longest = 0
@@ -129,7 +133,7 @@ const runSingleProcess = (clusterFile: string) =>
     row("", "ms", "")
     row("bare transaction: one read, one write", base.toFixed(3))
     row("call, inline", inlineMillis.toFixed(3), `${(inlineMillis / base).toFixed(2)} x bare`)
-    row("call, through the queue", queuedMillis.toFixed(3), `${(queuedMillis / base).toFixed(2)} x bare`)
+    row("call, queued", queuedMillis.toFixed(3), `${(queuedMillis / base).toFixed(2)} x bare`)
     const total = CALLERS * CALLS / 10
     for (const [title, server, sequentialMillis] of [["consumeK 1", inline, inlineMillis], ["consumeK 100", queued, queuedMillis]] as const) {
       let longest = 0
@@ -141,7 +145,7 @@ const runSingleProcess = (clusterFile: string) =>
         (millis / total).toFixed(3),
         `${(total / millis * 1000).toFixed(0)}/s`,
         `${(base * total / millis).toFixed(1)} x bare`,
-        `${(sequentialMillis * total / millis).toFixed(1)} x one`,
+        `${(sequentialMillis * total / millis).toFixed(1)} x seq.`,
         `longest ${longest.toFixed(0)} ms`
       )
     }
@@ -161,7 +165,7 @@ const runSingleProcess = (clusterFile: string) =>
     )
   }).pipe(Effect.scoped, Effect.provide(tenantLayer(clusterFile, ["bench", "single"])))
 
-/** One of several processes that all run and call the same servers. Reports its time and its conflicts. */
+/** Runs one of several processes that all start and call the same servers. Reports its duration and conflict count. */
 const worker = (clusterFile: string, servers: number) =>
   Effect.gen(function*() {
     const all = yield* Effect.forEach(
@@ -201,14 +205,14 @@ const runMultiProcess = async (clusterFile: string, servers: number) => {
   row(
     `${servers} servers, each in ${PROCESSES} processes, ${CALLERS} callers`,
     `${(calls / millis * 1000).toFixed(0)}/s`,
-    `${(conflicts / calls).toFixed(2)} conflicts a call`
+    `${(conflicts / calls).toFixed(2)} conflicts per call`
   )
 }
 
 const [clusterFile, servers] = process.argv.slice(2)
 const skipReason = whySkipped()
 if (servers !== undefined) await Effect.runPromise(worker(clusterFile!, Number(servers)))
-else if (skipReason !== undefined) console.log(`no FoundationDB: ${skipReason}`)
+else if (skipReason !== undefined) console.log(`FoundationDB is not available: ${skipReason}`)
 else {
   const found = findFoundationDb()
   const cluster = found.clusterFile === undefined

@@ -1,4 +1,4 @@
-/** What must not grow: the cost of one message with the largest of something, as a multiple of that with the smallest. */
+/** Checks that the cost of a message does not grow with data size, by comparing the largest size with the smallest. */
 import { Effect, Fiber, HashMap, Layer, Schema, type Scope } from "effect"
 import { DgenServer, Jobs, SqliteBackend, StateCodec, Tenant } from "effect-dgen"
 import { Simulation } from "effect-dgen/testing"
@@ -15,7 +15,7 @@ const CALLS = 10_000
 
 const tuid = ["growing"]
 
-/** Makes ready for a size, and succeeds with a round of `count` messages. */
+/** A scenario. `make` sets up the given size and returns a round of `count` messages. */
 interface GrowthCase {
   readonly sizes: readonly [smallest: number, largest: number]
   readonly count: number
@@ -66,7 +66,7 @@ const inventory = Inventory.behaviour({
     FillMap: (more, state) =>
       DgenServer.reply(undefined, { ...state, map: HashMap.setMany(state.map, more.map((item) => [item.id, item])) }),
     TouchList: (_, state) => DgenServer.reply(undefined, { ...state, list: incrementFirst(state.list) }),
-    // the handler's share of `TouchList`: the same copy, which the library never sees
+    // Isolates the handler's own cost in `TouchList`: it makes the same copy, but does not store it.
     CopyList: (_, state) =>
       DgenServer.reply(undefined, { ...state, count: state.count + incrementFirst(state.list)[0]!.count }),
     TouchMap: (_, state) => DgenServer.reply(undefined, { ...state, map: HashMap.modify(state.map, "0", incrementItem) }),
@@ -97,19 +97,19 @@ const withConcurrentCalls = (consumeK: number): GrowthCase["make"] => (size) =>
   )
 
 const growthCases: Readonly<Record<string, GrowthCase>> = {
-  "messages waiting": { sizes: [1_000, Number(options.messages)], count: MESSAGES, make: withBacklog },
+  "queued messages": { sizes: [1_000, Number(options.messages)], count: MESSAGES, make: withBacklog },
   "servers": { sizes: [MESSAGES, Number(options.existing)], count: MESSAGES, make: (size) => makeActivationRound(size, MESSAGES) },
   "items in an array": items("FillList", "TouchList"),
-  "items in an array, handler alone": items("FillList", "CopyList"),
-  "items in an untouched array": items("FillList", "Count"),
+  "items in an array, handler only": items("FillList", "CopyList"),
+  "items in an unchanged array": items("FillList", "Count"),
   "items in a HashMap": items("FillMap", "TouchMap"),
-  "open calls, inline": { sizes: [100, CALLS], count: CALLS, make: withConcurrentCalls(1) },
-  "open calls, queued": { sizes: [100, CALLS], count: CALLS, make: withConcurrentCalls(100) },
-  // the calls of a single batch are taken before they reach the file
-  "open calls, of several batches": { sizes: [1_000, CALLS], count: CALLS, make: withConcurrentCalls(100) }
+  "concurrent calls, inline": { sizes: [100, CALLS], count: CALLS, make: withConcurrentCalls(1) },
+  "concurrent calls, queued": { sizes: [100, CALLS], count: CALLS, make: withConcurrentCalls(100) },
+  // Calls that fit in one batch are consumed before they are written to the file.
+  "concurrent calls, several batches": { sizes: [1_000, CALLS], count: CALLS, make: withConcurrentCalls(100) }
 }
 
-/** The best round, in a file of its own. */
+/** Returns the time per message in the fastest round. Each size uses a new database file. */
 const bestMillis = (name: string, { count, make }: GrowthCase, size: number) =>
   Effect.flatMap(make(size), (round) => Effect.replicateEffect(measure(count, round), ROUNDS)).pipe(
     Effect.map((rounds) => Math.min(...rounds.map(({ millis }) => millis))),
@@ -128,15 +128,18 @@ const printLine = (name: string, ...columns: ReadonlyArray<string>) =>
 const printRatio = (name: string, smallest: number, largest: number) =>
   printLine(name, smallest.toPrecision(5), largest.toPrecision(5), `${(largest / smallest).toFixed(2)} x`)
 
-// --- a day ---
+// --- A simulated day ---
 
 const HOURS = 24
 const VISITS_PER_HOUR = 600
 
-/** Each comes again when all of his last visit has gone but the name of his server, which stays. */
+/**
+ * Number of visitors. A visitor returns after all data of the previous visit is deleted, except the server's list
+ * entry.
+ */
 const VISITORS = 2 * VISITS_PER_HOUR
 
-/** By then all that is kept for an hour has begun to go. */
+/** Baseline hour. By then, data with a retention of one hour has started to expire. */
 const FIRST_HOUR = 3
 
 const Mails = Jobs.make("mails", { data: Schema.Int, retention: "1 hour" })
@@ -166,7 +169,7 @@ const rows = Tenant.transact(
   Effect.flatMap(CurrentAttempt, (tx) => tx.getRange(tx.prefix, Ranges.endOf(tx.prefix)))
 )
 
-/** Each visit is a life of a server, with a call that has a key, a job, a timer and an end. */
+/** Simulates a day. Each visit is one incarnation of a server: an idempotent call, a job, a timer and a termination. */
 const day = Effect.gen(function*() {
   yield* Layer.build(Layer.merge(Visit.layerHost(visit), Mails.layerWorker(() => Effect.void)))
   let visits = 0
@@ -183,7 +186,7 @@ const day = Effect.gen(function*() {
       times(VISITS_PER_HOUR, Effect.delay(nextVisit, 3_600_000 / VISITS_PER_HOUR))
     )
     globalThis.gc?.()
-    hours.push({ "ms a visit": millis, "MB of heap": process.memoryUsage().heapUsed / 1e6, rows: (yield* rows).length })
+    hours.push({ "ms per visit": millis, "MB of heap": process.memoryUsage().heapUsed / 1e6, rows: (yield* rows).length })
   }
   for (const [name, first] of Object.entries(hours[FIRST_HOUR - 1]!)) {
     printRatio(`a simulated day, hours ${FIRST_HOUR} and ${HOURS}: ${name}`, first, hours.at(-1)![name]!)
@@ -192,11 +195,11 @@ const day = Effect.gen(function*() {
 
 export const growth = Effect.gen(function*() {
   console.log()
-  printLine("Growth, in ms a message", "smallest", "largest", "ratio")
+  printLine("Growth, in ms per message", "smallest", "largest", "ratio")
   for (const [name, growthCase] of Object.entries(growthCases)) {
     if (!name.includes(options.part ?? "")) continue
     const [smallest, largest] = growthCase.sizes
-    // the largest first: the compiler's work is not counted to the smallest
+    // Run the largest size first, so that JIT warm-up does not inflate the cost of the smallest.
     const largestMillis = yield* bestMillis(name, growthCase, largest)
     printRatio(`${name}, ${smallest} and ${largest}`, yield* bestMillis(name, growthCase, smallest), largestMillis)
   }

@@ -1,4 +1,4 @@
-/** Hosted servers: what very many that sleep cost, what waking them costs, and whether those that never rest leave a place. */
+/** Measures hosted servers: the cost of many inactive servers, activation, timers and scheduling fairness. */
 import { Effect, Layer, Logger, Schema } from "effect"
 import { DgenServer, Tenant } from "effect-dgen"
 import { ServerKeys } from "../src/internal/server/storage/layout.ts"
@@ -10,10 +10,10 @@ import { options } from "./support.ts"
 const MANY = 10_000
 const HOT = 64
 
-/** Servers that exist before the host starts. */
+/** Number of servers that exist before the host starts. */
 const EXISTING = Number(options.existing)
 
-/** Servers that one transaction writes. */
+/** Number of servers written per transaction. */
 const SERVERS_PER_TRANSACTION = 2_000
 
 const IDLE_MILLIS = 20_000
@@ -24,12 +24,12 @@ class Target extends DgenServer.Service<Target>()("Target", {
   messages: {
     Note: DgenServer.cast({ payload: Schema.String }),
     Crash: DgenServer.cast(),
-    /** Sends itself another one, as long as it may. */
+    /** Casts another `Spin` to the same server while `progress.spinning` is set. */
     Spin: DgenServer.cast()
   }
 }) {}
 
-/** What was handled, by what was sent, and who waits for it. */
+/** Counts the handled notes of the current kind. `reached` is called when `count` reaches `target`. */
 const progress = { kind: "", count: 0, target: Infinity, early: 0, due: 0, reached: () => {}, spinning: false }
 
 const behaviour = Target.behaviour({
@@ -57,7 +57,7 @@ const makeTuid = (group: string, i: number) => [group, i]
 const clients = (group: string, count: number) =>
   Effect.forEach(Array.from({ length: count }, (_, i) => i), (i) => Target.client({ tuid: makeTuid(group, i) }))
 
-/** Runs what sends `count` notes of a kind, and ends when they are handled; in milliseconds. */
+/** Runs `send` and returns the time in milliseconds until `count` notes of the given kind are handled. */
 const timeUntilHandled = <A, E, R>(kind: string, count: number, send: Effect.Effect<A, E, R>, due = 0) =>
   Effect.gen(function*() {
     const done = Effect.callback<void>((resume) => {
@@ -68,7 +68,7 @@ const timeUntilHandled = <A, E, R>(kind: string, count: number, send: Effect.Eff
     return performance.now() - start
   })
 
-/** A note to each of many servers, or so many to few. */
+/** Sends `count` notes round-robin to `servers` servers, and returns the time until all are handled. */
 const sendNotes = (group: string, servers: number, kind: string, count = MANY) =>
   Effect.gen(function*() {
     const all = yield* clients(group, servers)
@@ -84,7 +84,7 @@ const sendNotes = (group: string, servers: number, kind: string, count = MANY) =
 
 const printLine = (name: string, text: string) => console.log(`${name.padEnd(56)}${text}`)
 
-/** Writes servers as they are at rest, with the rows of one that is. */
+/** Creates `count` inactive servers by copying the rows of one model server. */
 const writeServers = (count: number) =>
   Effect.gen(function*() {
     const { prefix } = yield* CurrentTenant
@@ -110,7 +110,7 @@ const writeServers = (count: number) =>
     return model
   })
 
-/** Writes so many servers, and succeeds with what has a new host wake some that are spread among them. */
+/** Creates `count` servers. Returns a round in which a new host activates an evenly spaced subset of them. */
 export const makeActivationRound = (count: number, activated: number) =>
   Effect.gen(function*() {
     yield* writeServers(count)
@@ -118,8 +118,8 @@ export const makeActivationRound = (count: number, activated: number) =>
       Array.from({ length: activated }, (_, i) => Math.floor(i * count / activated)),
       (i) => Target.client({ tuid: makeTuid("existing", i) })
     )
-    const send = Effect.forEach(all, (client) => client.cast("Note", "among"), { concurrency: 256, discard: true })
-    return Effect.scoped(Effect.andThen(host, timeUntilHandled("among", activated, send)))
+    const send = Effect.forEach(all, (client) => client.cast("Note", "activate"), { concurrency: 256, discard: true })
+    return Effect.scoped(Effect.andThen(host, timeUntilHandled("activate", activated, send)))
   })
 
 const memory = Effect.sync(() => {
@@ -127,7 +127,7 @@ const memory = Effect.sync(() => {
   return process.memoryUsage().rss / 1e6
 })
 
-/** A host among very many servers. */
+/** Measures host startup and idle cost with a large number of stored servers. */
 const existing = Effect.gen(function*() {
   const start = performance.now()
   yield* writeServers(EXISTING)
@@ -135,29 +135,29 @@ const existing = Effect.gen(function*() {
   const before = yield* memory
   const hostStart = performance.now()
   yield* host
-  yield* sendNotes("awake", 1, "first", 1)
-  printLine("a host starts, and handles a message", `${(performance.now() - hostStart).toFixed(0)} ms`)
-  printLine("memory taken by it", `${((yield* memory) - before).toFixed(0)} MB`)
+  yield* sendNotes("active", 1, "first", 1)
+  printLine("host startup and first message", `${(performance.now() - hostStart).toFixed(0)} ms`)
+  printLine("memory used by the host", `${((yield* memory) - before).toFixed(0)} MB`)
   yield* Effect.sleep(1_000)
   printLoopStats("idle", yield* monitorIdle(IDLE_MILLIS))
 })
 
-/** Waking many, against sending as much to few that are awake. */
+/** Compares activating many servers with sending the same number of casts to a few active servers. */
 const activation = Effect.gen(function*() {
   yield* host
   yield* sendNotes("hot", HOT, "warm", 2_000)
-  const active = yield* monitorLoop(sendNotes("hot", HOT, "awake"))
-  const inactive = yield* monitorLoop(sendNotes("sleeping", MANY, "sleeping"))
-  // what a process computed is steadier than the time where others use the machine
+  const active = yield* monitorLoop(sendNotes("hot", HOT, "active"))
+  const inactive = yield* monitorLoop(sendNotes("inactive", MANY, "inactive"))
+  // CPU time is more stable than elapsed time on a shared machine.
   const [activeCpu, inactiveCpu] = [active, inactive].map(({ core, millis }) => core * millis)
   printLine(
-    `${MANY} casts to ${HOT} awake servers`,
-    `${active.value.toFixed(0)} ms, ${activeCpu!.toFixed(0)} of them computing`
+    `${MANY} casts to ${HOT} active servers`,
+    `${active.value.toFixed(0)} ms, ${activeCpu!.toFixed(0)} ms CPU`
   )
   printLine(
-    `one each to ${MANY} sleeping ones`,
-    `${inactive.value.toFixed(0)} ms, ${inactiveCpu!.toFixed(0)} computing: ` +
-      `${(active.value / inactive.value).toFixed(2)} x the rate, by computing ${(activeCpu! / inactiveCpu!).toFixed(2)} x`
+    `one cast each to ${MANY} inactive servers`,
+    `${inactive.value.toFixed(0)} ms, ${inactiveCpu!.toFixed(0)} ms CPU: ` +
+      `${(active.value / inactive.value).toFixed(2)} x rate by elapsed time, ${(activeCpu! / inactiveCpu!).toFixed(2)} x by CPU time`
   )
   printLoopStats("", inactive)
 })
@@ -173,8 +173,8 @@ const timers = Effect.gen(function*() {
   yield* Effect.sleep(Math.max(0, due - 200 - Date.now()))
   const fired = yield* monitorLoop(timeUntilHandled("timed", MANY, Effect.void, due))
   printLine(
-    `timers of ${MANY} servers, due in one second`,
-    `after the first: all handled ${((Date.now() - due) / 1_000).toFixed(2)} s, ` +
+    `timers of ${MANY} servers, due within one second`,
+    `all handled ${((Date.now() - due) / 1_000).toFixed(2)} s after the first was due, ` +
       `${progress.early} early`
   )
   printLoopStats("", fired)
@@ -182,19 +182,19 @@ const timers = Effect.gen(function*() {
 
 const fairness = Effect.gen(function*() {
   yield* host
-  const baseline = yield* sendNotes("fair", MANY, "alone")
+  const baseline = yield* sendNotes("fair", MANY, "baseline")
   progress.spinning = true
   yield* Effect.forEach(yield* clients("spinning", HOT), (client) => client.cast("Spin"), { discard: true })
-  const contended = yield* sendNotes("fair", MANY, "beside")
+  const contended = yield* sendNotes("fair", MANY, "contended")
   progress.spinning = false
-  printLine(`${MANY} servers with a message each, alone`, `${baseline.toFixed(0)} ms`)
-  printLine(`beside ${HOT} that never rest`, `${contended.toFixed(0)} ms: ${(contended / baseline).toFixed(2)} x`)
+  printLine(`${MANY} servers with one message each`, `${baseline.toFixed(0)} ms`)
+  printLine(`the same with ${HOT} always-busy servers`, `${contended.toFixed(0)} ms: ${(contended / baseline).toFixed(2)} x`)
   yield* Effect.forEach(yield* clients("crashing", MANY), (client) => client.cast("Crash"), {
     concurrency: 256,
     discard: true
   })
-  const afterCrashes = yield* sendNotes("fair", 1_000, "behind", 1_000)
-  printLine(`1,000 casts behind ${MANY} servers that crash`, `${afterCrashes.toFixed(0)} ms`)
+  const afterCrashes = yield* sendNotes("fair", 1_000, "afterCrashes", 1_000)
+  printLine(`1,000 casts after ${MANY} crashing servers`, `${afterCrashes.toFixed(0)} ms`)
 })
 
 export const hosting = Effect.gen(function*() {

@@ -1,4 +1,6 @@
-/** What a key costs a call, what a durable action costs it, and how a process bears that very many keys end at one moment. */
+/**
+ * Measures the overhead of idempotency keys and durable actions, and event loop delay when many keys expire together.
+ */
 import { Effect, Schema } from "effect"
 import { Admin, DgenServer, Tenant } from "effect-dgen"
 import { printLoopStats, monitorLoop } from "./idle.ts"
@@ -7,7 +9,7 @@ import { bareCommit, behaviour, Counter, runCount, printHeader, measure, printRo
 const KEYS = 100_000
 const CASTS_PER_BATCH = 1_000
 
-/** Longer than it takes to handle them all, so that they end while nothing else happens. */
+/** Retention of the keys. It exceeds the time to handle all messages, so the keys expire while the process is idle. */
 const RETENTION_MILLIS = 60_000
 
 class Keyed extends DgenServer.Service<Keyed>()("Keyed", {
@@ -44,11 +46,11 @@ const expire = Effect.gen(function*() {
   yield* Effect.repeat(Effect.delay(server.state, 100), { until: (count) => count === KEYS })
   const isExpired = Effect.map(server.result(`${KEYS - 1}`), ({ _tag }) => _tag === "Unknown")
   const expiry = yield* monitorLoop(Effect.repeat(Effect.delay(isExpired, 1_000), { until: (expired) => expired }))
-  printLoopStats(`${KEYS} keys end (aim: 50 ms at the most)`, expiry)
+  printLoopStats(`${KEYS} keys expire (target: at most 50 ms)`, expiry)
 })
 
 export const keys = Effect.gen(function*() {
-  printHeader("Keys and durable actions")
+  printHeader("Idempotency keys and durable actions")
   const bare = bareCommit()
   const count = runCount(bare.millis)
   const server = yield* Counter.start(behaviour, { tuid: ["with keys"] })
@@ -60,7 +62,7 @@ export const keys = Effect.gen(function*() {
   const without = yield* measure(count, times(count, add))
   printRow("call without a key", without, formatTimeRatio(bare, without))
   const withKey = yield* measure(count, times(count, keyed))
-  printRow("call with a key (aim: 1.3 of the one without)", withKey, `${(withKey.millis / without.millis).toFixed(2)} x one`)
+  printRow("call with a key (target: 1.3)", withKey, `${(withKey.millis / without.millis).toFixed(2)} x plain`)
   const done = { count: 0 }
   yield* Effect.scoped(Effect.gen(function*() {
     const outboxServer = yield* WithOutbox.start(outboxBehaviour, { tuid: ["outbox"] }).pipe(
@@ -68,13 +70,13 @@ export const keys = Effect.gen(function*() {
     )
     yield* times(100, outboxServer.call("Add"))
     const withAction = yield* measure(count, times(count, outboxServer.call("Add")))
-    printRow("call that asks for a durable action", withAction, `${(withAction.millis / without.millis).toFixed(2)} x one`)
+    printRow("call that requests a durable action", withAction, `${(withAction.millis / without.millis).toFixed(2)} x plain`)
     const remaining = Effect.map(Tenant.transact(Admin.durableActions.counts(WithOutbox)), ({ pending, running }) => pending + running)
     const before = done.count
     const drained = yield* measure(1, Effect.repeat(Effect.delay(remaining, 50), { until: (count) => count === 0 }))
     const millisPerAction = drained.millis / Math.max(1, done.count - before)
     const perAction = { millis: millisPerAction, cpuMillis: NaN, flushMillis: NaN, perFlush: NaN }
-    printRow("each of those of one server that wait, when nobody calls", perAction, formatTimeRatio(bare, perAction))
+    printRow("draining one server's outbox, per action", perAction, formatTimeRatio(bare, perAction))
   }))
   yield* expire
 })

@@ -1,4 +1,4 @@
-/** Servers that have nothing to do: what they cost alone, and beside a process that commits to another tenant. */
+/** Measures the cost of idle servers, with and without another process that commits to a different tenant. */
 import { Effect } from "effect"
 import { spawn } from "node:child_process"
 import * as path from "node:path"
@@ -7,7 +7,7 @@ import { behaviour, Counter, folder, printHeader, measure, options, printRow } f
 
 const SERVERS = Number(options.servers)
 
-/** Longer than any timer that all servers could share. */
+/** Observation time in milliseconds. It exceeds the period of any timer that all servers could share. */
 const WATCH_MILLIS = 35_000
 
 const CALLS = 500
@@ -21,7 +21,7 @@ const heapAfterGc = Effect.promise(async () => {
   return process.memoryUsage().heapUsed
 })
 
-/** Watches the event loop while an effect runs: the longest pause, and how much of a core was used. */
+/** Runs an effect and returns its duration, the longest event loop delay and the fraction of a core used. */
 export const monitorLoop = <A, E, R>(effect: Effect.Effect<A, E, R>) =>
   Effect.suspend(() => {
     const delays = monitorEventLoopDelay({ resolution: 5 })
@@ -37,8 +37,8 @@ export const monitorLoop = <A, E, R>(effect: Effect.Effect<A, E, R>) =>
   })
 
 /**
- * Watches the event loop of a process that rests for some time, and then what it takes of a core for as long: who measures
- * delays wakes it two hundred times a second, and would be most of that.
+ * Measures the event loop delay of an idle process for `millis`, then its CPU use for the same time. The phases are
+ * separate because the delay monitor wakes the process 200 times per second and would dominate the CPU figure.
  */
 export const monitorIdle = (millis: number) =>
   Effect.gen(function*() {
@@ -49,13 +49,13 @@ export const monitorIdle = (millis: number) =>
     return { pauseMillis, core: (system + user) / 1_000 / millis }
   })
 
-/** One line for what was seen of the event loop. */
+/** Prints the longest event loop delay and the CPU use. */
 export const printLoopStats = (name: string, stats: { readonly pauseMillis: number; readonly core: number }) =>
   console.log(
     `${name.padEnd(56)}longest pause ${stats.pauseMillis.toFixed(1)} ms, ${(100 * stats.core).toFixed(2)} % of a core`
   )
 
-/** The times of calls with pauses between them, in order. */
+/** Returns the sorted latencies of calls that are separated by short pauses. */
 const callTimes = (server: Effect.Success<ReturnType<typeof Counter.start>>) =>
   Effect.map(
     Effect.replicateEffect(
@@ -101,22 +101,22 @@ export const idle = Effect.gen(function*() {
   const before = yield* heapAfterGc
   const started = yield* monitorLoop(measure(SERVERS, start("idle", SERVERS)))
   const after = yield* heapAfterGc
-  printRow("a start", started.value, `${((after - before) / SERVERS).toFixed(0)} B each`)
+  printRow("start a server", started.value, `${((after - before) / SERVERS).toFixed(0)} B each`)
   const quiet = yield* monitorIdle(WATCH_MILLIS)
-  printLoopStats("alone", quiet)
+  printLoopStats("no external commits", quiet)
   const withIdleServers = yield* callTimes(localServer)
   yield* Effect.scoped(Effect.gen(function*() {
     yield* externalWriter
     yield* Effect.sleep(1_000)
     const withExternalWriter = yield* monitorIdle(WATCH_MILLIS)
-    printLoopStats(`beside ${EXTERNAL_COMMITS_PER_SECOND} commits a second by another process`, withExternalWriter)
+    printLoopStats(`with ${EXTERNAL_COMMITS_PER_SECOND} external commits per second`, withExternalWriter)
     const calls = yield* callTimes(localServer)
     for (const fraction of [0.5, 0.99]) {
       const ratios = [quantile(withIdleServers, fraction) / quantile(baseline, fraction), quantile(calls, fraction) / quantile(withIdleServers, fraction)]
       console.log(
-        `an own call, p${100 * fraction}`.padEnd(56) +
-          `${quantile(calls, fraction).toFixed(2)} ms: ${ratios[1]!.toFixed(2)} x without the other process, ` +
-          `without it ${ratios[0]!.toFixed(2)} x without the servers`
+        `local call, p${100 * fraction}`.padEnd(56) +
+          `${quantile(calls, fraction).toFixed(2)} ms: external commits cost ${ratios[1]!.toFixed(2)} x, ` +
+          `idle servers cost ${ratios[0]!.toFixed(2)} x`
       )
     }
   }))

@@ -1,13 +1,16 @@
 /**
- * Background jobs next to those of other libraries: adding, and adding to finished, in jobs a second and as ratios
- * within one run. All of them keep what they have answered when the power fails, and do the same work: a payload of
- * some hundred bytes, and a handler that does nothing.
+ * Compares background jobs with other libraries, in jobs per second and as ratios within one run. It measures adding
+ * jobs, and adding and finishing them. Every library is configured so that acknowledged writes survive a power failure.
+ * Each gets a payload of a few hundred bytes and an empty handler.
  *
- *   npm run bench:jobs
- *   npm run bench:jobs -- --only "16 workers" --against bullmq
+ * ```sh
+ * npm run bench:jobs
+ * npm run bench:jobs -- --only "16 workers" --against bullmq
+ * ```
  *
- * `--only` measures the rows whose title has these words, `--against` next to one contender: bullmq, pgBoss or graphileWorker.
- * PostgreSQL and Redis are started in a temporary folder and ended again; where one is missing, its line says so.
+ * `--only` selects the rows whose title contains the given text. `--against` selects one library to compare with:
+ * bullmq, pgBoss or graphileWorker. PostgreSQL and Redis run in temporary folders. If one is not installed, the
+ * libraries that need it are reported as skipped.
  */
 import { parseArgs } from "node:util"
 import { jobContenders, startContenders } from "./jobsContenders.ts"

@@ -1,4 +1,4 @@
-/** One queue of each library, behind one face: the same work for all. */
+/** Adapts each job library to a common interface, so that all run the same workload. */
 import { Effect, Layer, ManagedRuntime, Schema } from "effect"
 import { type Backend, Jobs, SqliteBackend, Tenant } from "effect-dgen"
 import * as fs from "node:fs"
@@ -12,13 +12,16 @@ export interface Payload {
   readonly text: string
 }
 
-/** An empty queue of a library. */
+/** A job queue that starts empty. */
 export interface Queue {
-  /** Adds a job: durable when it is answered. */
+  /** Adds a job. The job is durable when the promise resolves. */
   readonly add: (payload: Payload) => Promise<unknown>
-  /** Starts workers, so many handlers at once. */
+  /** Starts workers with the given total concurrency. */
   readonly work: (workers: number) => Promise<void>
-  /** How many jobs are finished, durably. Where counting would hold up the workers, 0 until all have been handled. */
+  /**
+   * Returns the number of durably finished jobs. If counting would slow the workers, returns 0 until all jobs are
+   * handled.
+   */
   readonly finished: () => Promise<number>
   readonly close: () => Promise<void>
 }
@@ -30,10 +33,10 @@ export interface Contender {
   readonly stop: () => Promise<void>
 }
 
-/** Jobs that pg-boss fetches and completes together: one at a time, it waits for half a second between two. */
+/** Number of jobs that pg-boss fetches and completes together. Without batching it waits half a second between jobs. */
 const PG_BOSS_BATCH = 50
 
-/** A store of its own for each queue, and what takes it away. */
+/** A separate store for one queue, and a function that deletes it. */
 export interface BenchStore {
   readonly backend: Layer.Layer<Backend.Backend, unknown>
   readonly remove: () => void
@@ -127,7 +130,7 @@ export const graphileWorker = async (server: Postgres): Promise<Contender> => {
     note: "PostgreSQL, synchronous_commit on, local queue",
     open: async () => {
       const pgPool = new Pool({ ...server.connection, max: 20 })
-      // it asks for handlers, and warns where there are none
+      // graphile-worker logs a warning if the pool has no error handlers.
       pgPool.on("error", () => {})
       pgPool.on("connect", (client) => client.on("error", () => {}))
       const utils = await makeWorkerUtils({ pgPool, logger })
@@ -200,9 +203,9 @@ export const bullmq = async (): Promise<Contender> => {
   }
 }
 
-export const SQLITE_NOTE = "SQLite, its log synced before each answer"
+export const SQLITE_NOTE = "SQLite, WAL synced before each reply"
 
-/** How each of them is started. */
+/** Start functions by library name. */
 export const jobContenders = {
   effectDgen: () => Promise.resolve(effectDgen(SQLITE_NOTE, makeSqliteStore)),
   pgBoss: async () => pgBoss(await startPostgres()),
@@ -210,7 +213,7 @@ export const jobContenders = {
   bullmq
 }
 
-/** Starts contenders, or this library and one of them; of one that does not start a line says why. */
+/** Starts all contenders, or only effect-dgen and `against`. Logs and skips any contender that fails to start. */
 export const startContenders = async <A>(starts: Readonly<Record<string, () => Promise<A>>>, against: string | undefined) => {
   const contenders: Array<A> = []
   for (const [name, start] of Object.entries(starts)) {
@@ -218,7 +221,7 @@ export const startContenders = async <A>(starts: Readonly<Record<string, () => P
     try {
       contenders.push(await start())
     } catch (cause) {
-      console.log(`${name} is left out: ${cause instanceof Error ? cause.message : String(cause)}`)
+      console.log(`${name} is skipped: ${cause instanceof Error ? cause.message : String(cause)}`)
     }
   }
   return contenders

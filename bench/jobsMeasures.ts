@@ -1,16 +1,18 @@
-/** What is measured of queues of jobs, in jobs a second and as ratios within one run. */
+/** Measures the throughput of job queues, in jobs per second and as ratios within one run. */
 import type { Contender, Queue } from "./jobsContenders.ts"
 import { median } from "./median.ts"
 
 const ROUNDS = 9
-/** For so long each does the work of a row before it is measured: a new file, or code that the compiler is still at, is not. */
+/**
+ * Warm-up time per library and scenario, in milliseconds. It excludes the effects of a new file and of JIT compilation.
+ */
 const WARM_MILLIS = 4_000
 const TEXT = "x".repeat(200)
 
-/** Numbers all jobs, so that none is there already. */
+/** Counter that gives every job a unique id. */
 let added = 0
 
-/** Adds so many jobs, so many at once. */
+/** Adds `count` jobs with `inFlight` concurrent requests. */
 const addAll = async (queue: Queue, count: number, inFlight: number) => {
   let remaining = count
   const adder = async () => {
@@ -19,7 +21,7 @@ const addAll = async (queue: Queue, count: number, inFlight: number) => {
   await Promise.all(Array.from({ length: inFlight }, adder))
 }
 
-/** How many a second. */
+/** Times `run`, which performs `count` operations, and returns operations per second. */
 const rate = async (count: number, run: () => Promise<void>) => {
   const start = performance.now()
   await run()
@@ -30,7 +32,9 @@ const untilFinished = async (queue: Queue, count: number) => {
   while (await queue.finished() < count) await new Promise((resolve) => setTimeout(resolve, 2))
 }
 
-/** A row: so many jobs a round, added so many at once, and finished if there are workers. */
+/**
+ * One table row. Each round adds `jobs` jobs, `inFlight` at a time, and waits for them to finish if `workers` is set.
+ */
 interface Scenario {
   readonly title: string
   readonly jobs: number
@@ -39,13 +43,13 @@ interface Scenario {
 }
 
 const scenarios: ReadonlyArray<Scenario> = [
-  { title: "add, one after another", jobs: 1_500, inFlight: 1 },
+  { title: "add, sequential", jobs: 1_500, inFlight: 1 },
   { title: "add, 16 in flight", jobs: 6_000, inFlight: 16 },
-  { title: "add to finished, 1 worker", jobs: 2_000, inFlight: 16, workers: 1 },
-  { title: "add to finished, 16 workers", jobs: 6_000, inFlight: 16, workers: 16 }
+  { title: "add and finish, 1 worker", jobs: 2_000, inFlight: 16, workers: 1 },
+  { title: "add and finish, 16 workers", jobs: 6_000, inFlight: 16, workers: 16 }
 ]
 
-/** What runs a round on a queue, and gives its rate. */
+/** Warms up a queue. Returns a function that runs one round and returns its rate. */
 const warmUp = async (queue: Queue, { inFlight, jobs, workers }: Scenario) => {
   let total = 0
   const round = () =>
@@ -58,7 +62,9 @@ const warmUp = async (queue: Queue, { inFlight, jobs, workers }: Scenario) => {
   return round
 }
 
-/** The middle one of rounds that take turns: what disturbs one library for a while disturbs the others, too. */
+/**
+ * Returns the median rate of each contender. Rounds alternate, so that temporary load affects all contenders equally.
+ */
 const medianRates = async (contenders: ReadonlyArray<Contender>, scenario: Scenario) => {
   const queues: Array<Queue> = []
   try {
@@ -74,7 +80,7 @@ const medianRates = async (contenders: ReadonlyArray<Contender>, scenario: Scena
   }
 }
 
-/** Measures all of them, or the rows whose title has these words, and stops them. */
+/** Measures the scenarios whose title contains `only`, then stops the contenders. */
 export const jobRates = async (contenders: ReadonlyArray<Contender>, only = ""): Promise<Rates> => {
   const results = new Map<string, ReadonlyMap<string, number>>()
   try {
@@ -87,10 +93,10 @@ export const jobRates = async (contenders: ReadonlyArray<Contender>, only = ""):
   return results
 }
 
-/** By row and by contender. */
+/** Rates by scenario title and contender name. */
 export type Rates = ReadonlyMap<string, ReadonlyMap<string, number>>
 
-/** A table, with what the first contender is to the best of the others. */
+/** Prints a table of rates, with the ratio of the first contender to the best of the others. */
 export const printRates = (
   unit: string,
   contenders: ReadonlyArray<Pick<Contender, "name" | "note">>,
@@ -108,6 +114,6 @@ export const printRates = (
   }
 }
 
-/** Measures, and shows. */
+/** Measures the contenders and prints the results. */
 export const compare = async (contenders: ReadonlyArray<Contender>, only = "") =>
-  printRates("jobs a second", contenders, await jobRates(contenders, only))
+  printRates("jobs per second", contenders, await jobRates(contenders, only))

@@ -1,4 +1,4 @@
-/** The servers that other libraries need: started in a temporary folder, ended with the benchmark. */
+/** Runs the database servers that other libraries need, in temporary folders, for the duration of a benchmark. */
 import { type ChildProcess, spawn } from "node:child_process"
 import * as fs from "node:fs"
 import * as net from "node:net"
@@ -31,7 +31,7 @@ const canConnect = (socket: string) =>
     connection.once("error", () => resolve(false))
   })
 
-/** Waits until a server answers; one that does not is ended. */
+/** Waits until a server process is ready. Stops the process and throws if it does not become ready. */
 export const waitUntilReady = async (child: ChildProcess, folder: string, isReady: () => Promise<boolean>) => {
   for (let i = 0; i < 300; i++) {
     if (await isReady()) return
@@ -42,7 +42,7 @@ export const waitUntilReady = async (child: ChildProcess, folder: string, isRead
   throw new Error(`${child.spawnfile} did not start`)
 }
 
-/** What ends a server, and takes its folder away. */
+/** Returns a function that stops a server process and deletes its folder. */
 export const makeStop = (child: ChildProcess, folder: string) => async () => {
   if (child.exitCode === null) {
     const exited = new Promise((resolve) => child.once("exit", resolve))
@@ -52,19 +52,19 @@ export const makeStop = (child: ChildProcess, folder: string) => async () => {
   fs.rmSync(folder, { recursive: true, force: true })
 }
 
-/** PostgreSQL as it comes: a commit is on the disk when it is answered. */
+/** Starts PostgreSQL with its default durability: a commit is on disk before it is acknowledged. */
 export const startPostgres = async (): Promise<Postgres> => {
-  // on a disk: in memory a sync costs nothing
+  // Use a real disk, because a sync is free on an in-memory file system.
   const server = await startServer(["max_connections=200"], os.tmpdir())
   return { ...pgConnection(server.port), stop: () => Promise.resolve(server.stop()) }
 }
 
-/** How clients of `pg` reach a server of the tests. */
+/** Returns the `pg` connection options for a test server. */
 export const pgConnection = (port: number) => ({
   connection: { host: "127.0.0.1", port, user: "postgres", database: "postgres" }
 })
 
-/** Redis with every write on the disk before it is answered. */
+/** Starts Redis, configured to sync every write before acknowledging it. */
 export const startRedis = async (): Promise<Server> => {
   const folder = fs.mkdtempSync(path.join(os.tmpdir(), "bench-redis-"))
   const socket = path.join(folder, "redis.sock")
@@ -74,7 +74,7 @@ export const startRedis = async (): Promise<Server> => {
   })
   await new Promise((resolve, reject) => {
     child.once("spawn", resolve)
-    child.once("error", () => reject(new Error("there is no redis-server")))
+    child.once("error", () => reject(new Error("redis-server was not found on the PATH")))
   })
   await waitUntilReady(child, folder, () => canConnect(socket))
   return { socket, stop: makeStop(child, folder) }

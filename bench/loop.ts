@@ -1,6 +1,6 @@
 /**
- * How late timers are while 64 callers call in a loop, where each sync of the disk takes 5 ms. A C compiler makes what slows
- * the syncs down (`slowSync.c`); without one they take what they take.
+ * Measures timer delay while 64 callers call in a loop and each disk sync takes an extra 5 ms. The slowdown comes from
+ * `slowSync.c`. Without a C compiler, syncs run at their normal speed.
  */
 import { Effect } from "effect"
 import { execFileSync, spawnSync } from "node:child_process"
@@ -14,7 +14,7 @@ const SYNC_MICROS = 5_000
 
 const PERCENTILES = [50, 99, 100] as const
 
-/** How late a timer of a millisecond is, again and again. */
+/** Records the delay of a repeating 1 ms timer. Returns a function that stops recording and returns the percentiles. */
 const monitorTimerDelay = () => {
   const delays = createHistogram()
   let last = performance.now()
@@ -37,18 +37,18 @@ const measureCalls = (name: string, makeCall: (caller: number) => Effect.Effect<
     const stopMonitor = monitorTimerDelay()
     const result = yield* measure(CALLERS * CALLS_PER_CALLER, calls(CALLS_PER_CALLER))
     const [p50, p99, max] = stopMonitor()
-    printRow(`${name}: ${(1_000 / result.millis).toFixed(0)} calls a second`, result, "")
-    console.log(`  timers are late by ${p50} ms (p50), ${p99} ms (p99; aim: 5), ${max} ms at the most`)
+    printRow(`${name}: ${(1_000 / result.millis).toFixed(0)} calls per second`, result, "")
+    console.log(`  timer delay: ${p50} ms (p50), ${p99} ms (p99; target: 5), ${max} ms (max)`)
   })
 
-/** Runs this part again, in a process whose syncs are slow; whether it could. */
+/** Runs this benchmark in a child process with slow syncs. Returns whether that succeeded. */
 const rerunWithSlowSync = (): boolean => {
   if (process.platform !== "linux" || process.env.SLOW_SYNC_MICROS !== undefined) return false
   const library = path.join(folder, "slowSync.so")
   try {
     execFileSync("cc", ["-shared", "-fPIC", "-o", library, path.join(import.meta.dirname, "slowSync.c"), "-ldl"])
   } catch {
-    console.log("\nthere is no C compiler: syncs take what they take")
+    console.log("\nslowSync.c could not be compiled: syncs run at their normal speed")
     return false
   }
   const args = [...process.execArgv, process.argv[1]!, "--only", "loop", "--folder", options.folder]
@@ -59,7 +59,7 @@ const rerunWithSlowSync = (): boolean => {
 export const loop = Effect.gen(function*() {
   if (rerunWithSlowSync()) return
   const micros = process.env.SLOW_SYNC_MICROS
-  printHeader(`The event loop under ${CALLERS} callers${micros === undefined ? "" : `, each sync slower by ${micros} us`}`)
+  printHeader(`Event loop with ${CALLERS} callers${micros === undefined ? "" : `, each sync slower by ${micros} us`}`)
   const server = yield* Counter.start(behaviour, { tuid: ["loop"] })
   yield* measureCalls("on one server", () => server.call("Add", { by: 1 }))
   const servers = yield* Effect.forEach(

@@ -1,20 +1,23 @@
 /**
- * Durable servers against bare SQLite commits of the same bytes in the same file system, as ratios within one run.
+ * Compares durable servers with bare SQLite commits of the same size on the same file system. All ratios come from one
+ * run.
  *
- *   npm run bench
- *   npm run bench -- --only calls --folder /dev/shm
- *   npm run bench -- --only backlog --backlog 1000000
- *   npm run bench -- --only idle --servers 10000
- *   npm run bench -- --only hosting --existing 1000000
- *   npm run bench -- --only hosting --part timers
- *   npm run bench -- --only clearing --messages 1000000
- *   npm run bench -- --only keys
- *   npm run bench -- --only work --part inline
- *   npm run bench -- --only growth --existing 1000000
- *   npm run bench -- --only dashboard
+ * ```sh
+ * npm run bench
+ * npm run bench -- --only calls --folder /dev/shm
+ * npm run bench -- --only backlog --backlog 1000000
+ * npm run bench -- --only idle --servers 10000
+ * npm run bench -- --only hosting --existing 1000000
+ * npm run bench -- --only hosting --part timers
+ * npm run bench -- --only clearing --messages 1000000
+ * npm run bench -- --only keys
+ * npm run bench -- --only work --part inline
+ * npm run bench -- --only growth --existing 1000000
+ * npm run bench -- --only dashboard
+ * ```
  *
- * `flush ms` is what one commit of SQLite took, its sync included: on a disk mostly that, so that ratios of different disks
- * can be told apart. `per flush` is how many runs shared one sync.
+ * `flush ms` is the duration of one SQLite commit, including its sync. On a disk the sync dominates, so this column
+ * helps to compare results from different disks. `per flush` is the number of operations that shared one sync.
  */
 import { Effect } from "effect"
 import * as fs from "node:fs"

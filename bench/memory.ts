@@ -1,15 +1,15 @@
-/** What a server leaves behind in memory when it stops, and what it holds after very many messages. */
+/** Measures the memory that remains after a server stops, and the memory that a server retains after many messages. */
 import { Effect, Fiber } from "effect"
 import { behaviour, Counter, awaitNotes, printHeader, measure, printRow, times } from "./support.ts"
 
 const SERVERS = 10_000
 const WARM_SERVERS = 2_000
 
-/** After the first so many messages the machine is warm, and what is held then is what a server needs. */
+/** Number of warm-up messages. Heap use after them is the baseline. */
 const WARM_MESSAGES = 10_000
 const MESSAGES = 1_000_000
 
-/** Messages that are sent in one transaction, and taken in another. */
+/** Number of messages that are sent in one transaction and consumed in another. */
 const BATCH = 500
 
 export const memory = Effect.gen(function*() {
@@ -44,9 +44,9 @@ export const memory = Effect.gen(function*() {
   const warm = yield* heapAfterGc
   const many = yield* measure(MESSAGES, times(MESSAGES / BATCH, batch))
   const retained = yield* heapAfterGc
-  printRow(`${MESSAGES} messages of one server`, many, formatGrowth(warm, retained))
+  printRow(`${MESSAGES} messages on one server`, many, formatGrowth(warm, retained))
 })
 
-/** What is held more, where it can be told. */
+/** Formats the heap growth. The measurement requires `--expose-gc`. */
 const formatGrowth = (before: number, after: number): string =>
   globalThis.gc === undefined ? "--expose-gc" : `${((after - before) / 1_024).toFixed(0)} kB more`

@@ -1,12 +1,15 @@
 /**
- * What users would pick instead, in one run and one table: calls of durable counters against Restate and Effect Cluster, jobs
- * against pg-boss, graphile-worker and BullMQ. All of them keep what they have answered when the power fails.
+ * Compares effect-dgen with its alternatives in one run and one table. Calls to durable counters are compared with
+ * Restate and Effect Cluster, and jobs with pg-boss, graphile-worker and BullMQ. Every library is configured so that
+ * acknowledged writes survive a power failure.
  *
- *   npm run bench:peers
- *   npm run bench:peers -- --only calls --against restate
+ * ```sh
+ * npm run bench:peers
+ * npm run bench:peers -- --only calls --against restate
+ * ```
  *
- * `--only` measures the rows whose title has these words, `--against` next to one contender: restate, cluster, bullmq, pgBoss
- * or graphileWorker. Restate's server (250 MB) is installed from npm at the first run.
+ * `--only` selects the rows whose title contains the given text. `--against` selects one library to compare with:
+ * restate, cluster, bullmq, pgBoss or graphileWorker. The first run installs the Restate server (250 MB) from npm.
  */
 import * as fs from "node:fs"
 import * as os from "node:os"
@@ -23,10 +26,10 @@ const CALLERS = 64
 const MEASURE_MILLIS = 2_000
 const SYNCS = 500
 
-/** Servers that are called once each in a round; no process has them in memory then. */
+/** Number of servers that are each called once per round, while they are not in memory. */
 const INACTIVE_SERVERS = 2_000
 
-/** Calls a second of so many callers, for as long as they have a counter to call. Each answer is checked. */
+/** Returns calls per second. Each caller continues until `next` returns no id. Throws if a counter repeats a value. */
 const measureCallRate = async (counters: Counters, callers: number, next: (caller: number) => string | undefined) => {
   const start = performance.now()
   const replies = new Set<string>()
@@ -36,31 +39,31 @@ const measureCallRate = async (counters: Counters, callers: number, next: (calle
       replies.add(`${id} ${await counters.add(id)}`)
     }
   }))
-  if (replies.size !== calls) throw new Error(`${counters.name} gave a count twice`)
+  if (replies.size !== calls) throw new Error(`${counters.name} returned the same count twice`)
   return calls / (performance.now() - start) * 1_000
 }
 
 const callForDuration = (callers: number, servers: number) => (counters: Counters) => {
   const end = performance.now() + MEASURE_MILLIS
-  return measureCallRate(counters, callers, (caller) => performance.now() < end ? `awake-${caller % servers}` : undefined)
+  return measureCallRate(counters, callers, (caller) => performance.now() < end ? `active-${caller % servers}` : undefined)
 }
 
 const callEachOnce = (counters: Counters) => {
   let called = 0
-  return measureCallRate(counters, CALLERS, () => called < INACTIVE_SERVERS ? `sleeping-${called++}` : undefined)
+  return measureCallRate(counters, CALLERS, () => called < INACTIVE_SERVERS ? `inactive-${called++}` : undefined)
 }
 
 const scenarios = Object.entries({
-  "calls, one after another": callForDuration(1, 1),
-  [`calls, ${CALLERS} on one`]: callForDuration(CALLERS, 1),
-  [`calls, ${CALLERS} on ${CALLERS}`]: callForDuration(CALLERS, CALLERS),
-  [`calls, ${CALLERS} on sleeping ones`]: async (counters: Counters) => {
+  "calls, sequential": callForDuration(1, 1),
+  [`calls, ${CALLERS} on 1 server`]: callForDuration(CALLERS, 1),
+  [`calls, ${CALLERS} on ${CALLERS} servers`]: callForDuration(CALLERS, CALLERS),
+  [`calls, ${CALLERS} on inactive servers`]: async (counters: Counters) => {
     await counters.passivateAll()
     return callEachOnce(counters)
   }
 }).filter(([title]) => title.includes(only))
 
-/** The best of the rounds, in which the contenders take turns. */
+/** Returns each contender's best rate. The contenders alternate within each round. */
 const callRates = async (contenders: ReadonlyArray<Counters>): Promise<Rates> => {
   const results = new Map(scenarios.map(([title]) => [title, new Map<string, number>()]))
   try {
@@ -77,7 +80,7 @@ const callRates = async (contenders: ReadonlyArray<Counters>): Promise<Rates> =>
   return results
 }
 
-/** What the disk takes to keep a page at the end of a file. */
+/** Returns the time in milliseconds to append one page to a file and sync it. */
 const bareSyncMillis = (): number => {
   const folder = fs.mkdtempSync(path.join(os.tmpdir(), "bench-sync-"))
   const fd = fs.openSync(path.join(folder, "log"), "w")
@@ -98,6 +101,6 @@ const calls = await callRates(servers)
 const queues = await startContenders(jobContenders, against)
 const jobs = await jobRates(queues, only)
 const all = new Map([...servers, ...queues].map((contender) => [contender.name, contender]))
-printRates("a second", [...all.values()], new Map([...calls, ...jobs]))
+printRates("per second", [...all.values()], new Map([...calls, ...jobs]))
 const sync = bareSyncMillis()
-console.log(`a bare sync of this disk: ${sync.toFixed(3)} ms, ${(1_000 / sync).toFixed(0)} a second`)
+console.log(`bare sync on this disk: ${sync.toFixed(3)} ms, ${(1_000 / sync).toFixed(0)} per second`)

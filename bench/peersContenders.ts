@@ -1,4 +1,4 @@
-/** Durable counters of each library, behind one face: the same work for all, with their handlers in this process. */
+/** Implements a durable counter with each library behind a common interface. All handlers run in this process. */
 import { Effect, Layer, Logger, ManagedRuntime, Schema } from "effect"
 import { DgenServer, Tenant } from "effect-dgen"
 import { makeSqliteStore, SQLITE_NOTE } from "./jobsContenders.ts"
@@ -9,9 +9,9 @@ import { clusterAddTo, clusterLayer } from "./postgresCluster.ts"
 export interface Counters {
   readonly name: string
   readonly note: string
-  /** Counts one, and answers the count when it is durable. */
+  /** Increments a counter and returns the new count once it is durable. */
   readonly add: (id: string) => Promise<number>
-  /** No counter is in memory afterwards, as far as the library can be told so. */
+  /** Drops all counters from memory, if the library supports it. */
   readonly passivateAll: () => Promise<void>
   readonly stop: () => Promise<void>
 }
@@ -27,7 +27,7 @@ const behaviour = Counter.behaviour({
   handlers: { Add: ({ by }, { count }) => DgenServer.reply(count + by, { count: count + by }) }
 })
 
-/** Counters that live in a layer: they sleep when it is built anew. */
+/** Runs counters in a layer. Rebuilding the layer passivates them. */
 const countersFromLayer = async <R, E>(
   layer: Layer.Layer<R, E>,
   makeAdd: Effect.Effect<(id: string) => Effect.Effect<number, unknown, R>, never, R>,
@@ -53,7 +53,7 @@ const countersFromLayer = async <R, E>(
   }
 }
 
-/** How each of them is started. */
+/** Start functions by library name. */
 export const counterContenders: Readonly<Record<string, () => Promise<Counters>>> = {
   effectDgen: async () => {
     const { backend, remove } = makeSqliteStore()
@@ -63,7 +63,7 @@ export const counterContenders: Readonly<Record<string, () => Promise<Counters>>
   },
   restate: async () => ({
     name: "Restate",
-    note: "virtual objects, one node, its log synced (rocksdb-disable-wal-fsync = false), called over HTTP",
+    note: "virtual objects, one node, WAL synced (rocksdb-disable-wal-fsync = false), called over HTTP",
     passivateAll: async () => {},
     ...await startRestate()
   }),

@@ -1,6 +1,6 @@
 /**
- * A counter of Restate, a virtual object, as its users would write it. The server is large and has a licence of its own, so it
- * is no dependency of this project: it is installed beside those when it is first measured.
+ * An idiomatic Restate counter, implemented as a virtual object. The Restate server is large and has its own licence,
+ * so it is not a dependency of this project. It is installed into `node_modules/.cache` on first use.
  */
 import { execFileSync, spawn } from "node:child_process"
 import { once } from "node:events"
@@ -27,7 +27,7 @@ interface ObjectContext {
   readonly set: (name: string, value: number) => void
 }
 
-/** The handlers, which the server calls. */
+/** Serves the handlers that the Restate server invokes. */
 const serve = async (): Promise<http2.Http2Server> => {
   process.env.RESTATE_LOGGING = "ERROR"
   const sdk = createRequire(path.join(installDir, "package.json"))("@restatedev/restate-sdk")
@@ -51,11 +51,11 @@ const post = async (socketPath: string, requestPath: string, body: object): Prom
   })
   const [response] = await once(request.end(JSON.stringify(body)), "response") as [http.IncomingMessage]
   const responseBody = await text(response)
-  if (response.statusCode! >= 300) throw new Error(`Restate answered ${response.statusCode}: ${responseBody}`)
+  if (response.statusCode! >= 300) throw new Error(`Restate responded with status ${response.statusCode}: ${responseBody}`)
   return responseBody
 }
 
-/** Restate as it comes, but that it listens on sockets in its folder, and reports to nobody. */
+/** Starts Restate with default settings, except that it listens on Unix sockets and telemetry is disabled. */
 export const startRestate = async () => {
   if (!fs.existsSync(serverBinary)) {
     execFileSync("npm", ["install", "--prefix", installDir, "--ignore-scripts", "--no-audit", "--no-fund", ...PACKAGES])

@@ -1,13 +1,18 @@
 /**
- * Durable calls on a PostgreSQL server against a bare `UPDATE` in its own transaction on it and against persisted entities of
- * Effect Cluster, jobs against pg-boss and graphile-worker, all on one server and as ratios within one run; and what the
- * store's tables take, also beside a transaction of somebody else's that stays open.
+ * Runs three benchmarks on one PostgreSQL server. All ratios come from one run.
  *
- *   npm run bench:postgres
- *   npm run bench:postgres -- --only sizes --messages 1000000 --open 180
+ * - `calls` compares durable calls with a bare `UPDATE` in its own transaction, and with persisted entities of Effect
+ *   Cluster.
+ * - `jobs` compares jobs with pg-boss and graphile-worker.
+ * - `sizes` reports the sizes of the store's tables, with and without an unrelated long-running transaction.
  *
- * `--only` is calls, jobs or sizes; `--messages` says after how many the sizes are taken, `--open` for how many seconds the
- * other transaction stays open.
+ * ```sh
+ * npm run bench:postgres
+ * npm run bench:postgres -- --only sizes --messages 1000000 --open 180
+ * ```
+ *
+ * `--only` selects one benchmark. For `sizes`, `--messages` is the number of messages to send, and `--open` is the
+ * duration of the long-running transaction in seconds.
  */
 import { Effect, Layer, Schema } from "effect"
 import { DgenServer, PostgresBackend, Tenant } from "effect-dgen"
@@ -29,22 +34,22 @@ const options = parseArgs({
   }
 }).values
 
-/** Rounds are short and take turns, and the one in the middle counts: a disk's speed changes from second to second. */
+/** Number of rounds. Disk speed varies from second to second, so short rounds alternate and the median is reported. */
 const ROUNDS = 31
 const ROUND_MILLIS = 200
 
-/** So long each runs before it is measured: the compiler works on a call's code for its first ten thousand runs and more. */
+/** Warm-up time per variant, in milliseconds. The JIT compiler keeps optimizing for more than 10,000 calls. */
 const WARM_MILLIS = 10_000
 
 const CALLERS = 64
 
-/** So many messages are sent, and handled, in one transaction. */
+/** Number of messages that are sent, and handled, per transaction. */
 const BATCH = 500
 
-/** So often the sizes are shown on the way. */
+/** Number of times the table sizes are printed in each phase. */
 const SAMPLES = 5
 
-/** Beside the open transaction a batch is sent so often. */
+/** Interval between batches while the long-running transaction is open, in milliseconds. */
 const BATCH_INTERVAL_MILLIS = 500
 
 class Counter extends DgenServer.Service<Counter>()("Counter", {
@@ -63,7 +68,7 @@ const behaviour = Counter.behaviour({
   }
 })
 
-/** Milliseconds for each run of an effect that so many callers repeat for a while. */
+/** Repeats an effect in `callers` fibers for `millis`, and returns the elapsed milliseconds per run. */
 const millisPerRun = (effect: Effect.Effect<unknown, unknown>, callers: number, millis: number) =>
   Effect.gen(function*() {
     const start = performance.now()
@@ -80,7 +85,7 @@ const millisPerRun = (effect: Effect.Effect<unknown, unknown>, callers: number, 
 const row = (name: string, millis: number, ratio: string) =>
   console.log(name.padEnd(56) + `${millis.toFixed(3)} ms`.padStart(12) + ratio.padStart(24))
 
-// on a disk: in memory a sync costs nothing, and what is compared is the processor alone
+// Use a real disk. On an in-memory file system a sync is free, and the benchmark would compare only CPU cost.
 const server = await startServer(["max_connections=200"], os.tmpdir())
 const client = new Client({ connectionString: server.url })
 await client.connect()
@@ -104,12 +109,12 @@ const calls = Effect.gen(function*() {
   const rounds = yield* Effect.replicateEffect(round(ROUND_MILLIS), ROUNDS)
   type Name = keyof typeof rounds[number]
   const millis = (name: Name) => median(rounds.map((result) => result[name]))
-  const times = (name: Name, other: Name) => `${(millis(name) / millis(other)).toFixed(2)} times`
-  row("a bare UPDATE after another", millis("bare"), "1")
-  row("a call after another", millis("sequential"), `${times("sequential", "bare")} a bare one`)
-  row(`a call of ${CALLERS} callers`, millis("concurrent"), `${times("sequential", "concurrent")} as many`)
-  row("a call of Effect Cluster after another", millis("clusterSequential"), `${times("clusterSequential", "sequential")} ours`)
-  row(`a call of Effect Cluster of ${CALLERS} callers`, millis("clusterConcurrent"), `${times("clusterConcurrent", "concurrent")} ours`)
+  const times = (name: Name, other: Name) => `${(millis(name) / millis(other)).toFixed(2)} x`
+  row("bare UPDATE, sequential", millis("bare"), "1")
+  row("call, sequential", millis("sequential"), `${times("sequential", "bare")} bare`)
+  row(`call, ${CALLERS} callers`, millis("concurrent"), `${times("sequential", "concurrent")} sequential rate`)
+  row("Effect Cluster call, sequential", millis("clusterSequential"), `${times("clusterSequential", "sequential")} effect-dgen`)
+  row(`Effect Cluster call, ${CALLERS} callers`, millis("clusterConcurrent"), `${times("clusterConcurrent", "concurrent")} effect-dgen`)
 }).pipe(Effect.provide(clusterLayer(server.url)))
 
 const size = (table: string): Promise<string> =>
@@ -122,7 +127,7 @@ const size = (table: string): Promise<string> =>
 const sizes = Effect.gen(function*() {
   const counter = yield* Counter.start(behaviour, { tuid: ["cast"], consumeK: BATCH })
   const add = counter.call("Add", { by: 0 }, { timeout: "60 seconds" })
-  // the call is answered when all before it are handled
+  // The call returns once all earlier casts are handled.
   const batch = Effect.andThen(counter.castAll(Array.from({ length: BATCH }, () => ["Bump"] as const)), add)
   const start = performance.now()
   const show = Effect.fnUntraced(function*(when: string) {
@@ -140,12 +145,12 @@ const sizes = Effect.gen(function*() {
   const paced = Math.ceil(Number(options.open) * 1_000 / BATCH_INTERVAL_MILLIS / SAMPLES)
   for (let sample = 1; sample <= SAMPLES; sample++) {
     yield* Effect.replicateEffect(Effect.all([batch, Effect.sleep(BATCH_INTERVAL_MILLIS)], { concurrency: 2 }), paced)
-    yield* show(`after ${sample * paced * BATCH} beside an open transaction`)
+    yield* show(`after ${sample * paced * BATCH} messages with an open transaction`)
   }
   yield* Effect.promise(() => client.query("COMMIT"))
-  yield* show("when it has ended")
+  yield* show("after the transaction commits")
   yield* PostgresBackend.vacuum({ url: server.url })
-  yield* show("and vacuum has passed")
+  yield* show("after vacuum")
 })
 
 const jobs = Effect.promise(async () => {

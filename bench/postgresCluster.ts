@@ -1,6 +1,6 @@
 /**
- * A counter of Effect Cluster whose messages are persisted on a PostgreSQL server, and whose state is a row on it: what its
- * users would write. One process does all the work, and nothing goes over a network but its statements.
+ * An idiomatic Effect Cluster counter. Its messages are persisted in PostgreSQL, and its state is a row in the same
+ * database. One process does all the work, so only SQL statements cross the network.
  */
 import { NodeCrypto } from "@effect/platform-node"
 import { PgClient } from "@effect/sql-pg"
@@ -31,7 +31,7 @@ const table = Layer.effectDiscard(Effect.gen(function*() {
   yield* sql`CREATE TABLE IF NOT EXISTS cluster_counter (id text PRIMARY KEY, count int NOT NULL)`
 }))
 
-/** The cluster on a server, with its counter. */
+/** Returns a layer that runs the cluster and the counter entity on the PostgreSQL server at `url`. */
 export const clusterLayer = (url: string) =>
   entity.pipe(
     Layer.provideMerge(SingleRunner.layer()),
@@ -40,8 +40,8 @@ export const clusterLayer = (url: string) =>
     Layer.provide(NodeCrypto.layerDigest)
   )
 
-/** A call of any counter. */
+/** Provides a function that increments the counter with a given id. */
 export const clusterAddTo = Effect.map(Counter.client, (clientFor) => (id: string) => clientFor(id).Add({ by: 1 }))
 
-/** A call of one. */
+/** Provides an effect that increments one fixed counter. */
 export const clusterAdd = Effect.map(clusterAddTo, (addTo) => addTo("one"))

@@ -1,6 +1,6 @@
 /**
- * Work in another process on the same file: calls that it answers and jobs that it picks up, as multiples of two bare
- * commits (the caller's and the other's), and what both processes compute while nothing happens.
+ * Measures call latency and job pickup latency across two processes on one file, and the CPU use of both while idle.
+ * Latencies are relative to two bare commits, one per process.
  */
 import { Effect, Fiber } from "effect"
 import { Tenant } from "effect-dgen"
@@ -12,7 +12,9 @@ import { bareCommit, folder, printHeader, type Measured, printRow, times } from 
 const CALLS = 200
 const WARM_UP = 20
 const IDLE_MILLIS = 3_000
-/** The caller is somewhere else in its own work when it calls. */
+/**
+ * Maximum random pause before each call, in milliseconds. It varies the timing of calls relative to background work.
+ */
 const MAX_PAUSE_MILLIS = 20
 
 const nextMessage = <A>(child: ChildProcess, request?: string) =>
@@ -30,7 +32,7 @@ const report = (name: string, all: ReadonlyArray<number>, twoCommits: Measured) 
   for (const [label, fraction] of [["p50", 0.5], ["p99", 0.99]] as const) {
     const millis = values[Math.floor(values.length * fraction)]!
     const overhead = (millis - twoCommits.millis).toFixed(1)
-    const target = label === "p50" ? " (aim: + 5)" : ""
+    const target = label === "p50" ? " (target: + 5)" : ""
     printRow(
       `${name}, ${label}: two commits + ${overhead} ms${target}`,
       fromMillis(millis),
@@ -73,7 +75,7 @@ export const processes = Effect.gen(function*() {
       calls.push(performance.now() - start)
     })
   )
-  report("a call to the other process", calls, twoCommits)
+  report("cross-process call", calls, twoCommits)
   const pickups: Array<number> = []
   for (let i = 0; i < CALLS + WARM_UP; i++) {
     yield* pause
@@ -81,8 +83,8 @@ export const processes = Effect.gen(function*() {
     yield* Tenant.transact(Pickups.add(`job ${i}`, { at: nowMillis() }))
     pickups.push(yield* Fiber.join(picked))
   }
-  report("a job's pickup in the other process", pickups, twoCommits)
+  report("cross-process job pickup", pickups, twoCommits)
   const [childCpu, parentCpu] = yield* idle(child)
-  printRow("idle, the other process: cpu ms a second", { ...fromMillis(NaN), cpuMillis: childCpu! }, "")
-  printRow("idle, this process: cpu ms a second", { ...fromMillis(NaN), cpuMillis: parentCpu! }, "")
+  printRow("idle child process: CPU ms per second", { ...fromMillis(NaN), cpuMillis: childCpu! }, "")
+  printRow("idle parent process: CPU ms per second", { ...fromMillis(NaN), cpuMillis: parentCpu! }, "")
 })

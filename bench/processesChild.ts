@@ -1,4 +1,7 @@
-/** The other process of `processes.ts`: `node processesChild.ts <filename>` runs a server and a worker until its parent goes. */
+/**
+ * Child process of `processes.ts`: `node processesChild.ts <filename>`. It runs a server and a worker until the parent
+ * exits.
+ */
 import { Effect, Layer, Schema } from "effect"
 import { DgenServer, Jobs, SqliteBackend, Tenant } from "effect-dgen"
 
@@ -14,7 +17,7 @@ const behaviour = Tally.behaviour({
   handlers: { Add: ({ by }, state) => DgenServer.reply(state.count + by, { count: state.count + by }) }
 })
 
-/** By the clock that all processes of a machine share. */
+/** Returns the time in milliseconds on the monotonic clock that all processes on a machine share. */
 export const nowMillis = () => Number(process.hrtime.bigint()) / 1e6
 
 const worker = Pickups.layerWorker(({ data }) =>

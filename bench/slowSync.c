@@ -1,4 +1,4 @@
-/* Makes each sync of a process take so many microseconds longer: LD_PRELOAD=slowSync.so SLOW_SYNC_MICROS=5000 node ... */
+/* Delays every fsync and fdatasync by SLOW_SYNC_MICROS: LD_PRELOAD=slowSync.so SLOW_SYNC_MICROS=5000 node ... */
 #define _GNU_SOURCE
 #include <dlfcn.h>
 #include <stdlib.h>

@@ -1,6 +1,6 @@
 /**
- * What a call costs by the size of a state that is kept whole, against bare commits of as many bytes, and by the length of
- * a list of which it changes one item.
+ * Measures the cost of a call by state size. A state stored as one term is compared with bare commits of the same size.
+ * A list is measured at several lengths, with one item changed per call.
  */
 import { Effect, Schema } from "effect"
 import { DgenServer } from "effect-dgen"
@@ -36,7 +36,7 @@ const inventoryBehaviour = (length: number) =>
   })
 
 const lists = Effect.gen(function*() {
-  printHeader("State with a list, of which one item changes")
+  printHeader("List state, one item changed per call")
   const bare = bareCommits(runCount(bareCommits(200).millis))
   printRow("bare SQLite commit", bare, "")
   for (const length of [10, 100, 1_000, 10_000]) {
@@ -50,7 +50,7 @@ const lists = Effect.gen(function*() {
 })
 
 export const states = Effect.gen(function*() {
-  printHeader("State of one term")
+  printHeader("State stored as one term")
   for (const bytes of [1_000, 10_000, 100_000]) {
     const count = runCount(bareCommits(200, bytes).millis)
     const bare = bareCommits(count, bytes)

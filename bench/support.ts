@@ -1,6 +1,6 @@
 /**
- * What the benchmarks share: a folder, the clock, bare SQLite commits to compare with, and the flushes of the file under
- * test. All ratios are within one run on one file system.
+ * Shared benchmark helpers: the data folder, timing, bare SQLite commits as a baseline, and flush statistics for the
+ * file under test. All ratios come from one run on one file system.
  */
 import { Effect, Layer, Schema } from "effect"
 import { DgenServer, MemoryBackend, SqliteBackend, Tenant } from "effect-dgen"
@@ -10,26 +10,29 @@ import { DatabaseSync } from "node:sqlite"
 import { parseArgs } from "node:util"
 import { SqliteFile } from "../src/internal/backend/sqlite/database.ts"
 
-/** Every measurement takes about this long, whatever a flush costs. */
+/** Target duration of a measurement in milliseconds, regardless of the cost of a flush. */
 const MEASURE_MILLIS = 2_000
 const MIN_RUNS = 200
 const MAX_RUNS = 20_000
 
 export const options = parseArgs({
   options: {
-    /** The file system to measure. */
+    /** Folder on the file system to measure. */
     folder: { type: "string", default: ".data" },
-    /** One more size of backlog, such as 1000000. */
+    /** Additional queue length for `backlog`, such as 1000000. */
     backlog: { type: "string" },
-    /** How many servers are idle. */
+    /** Number of servers for `idle`. */
     servers: { type: "string", default: "10000" },
-    /** How many hosted servers exist before a host starts. */
+    /** Number of hosted servers that exist before a host starts. */
     existing: { type: "string", default: "100000" },
-    /** How many messages are killed with their server, and wait at the most where growth is measured. */
+    /** Queue length for `clearing`, and the largest queue length for `growth`. */
     messages: { type: "string", default: "1000000" },
-    /** One part alone. */
+    /** Name of the only benchmark to run. */
     only: { type: "string" },
-    /** Of that one piece alone: existing, waking, timers or fairness of hosting; a word of its row of work and growth. */
+    /**
+     * Part to run. For `hosting`: existing, activation, timers or fairness. For `work` and `growth`: text in a row
+     * title.
+     */
     part: { type: "string" }
   }
 }).values
@@ -46,7 +49,7 @@ export class Counter extends DgenServer.Service<Counter>()("Counter", {
   }
 }) {}
 
-/** Called for every note, so that a benchmark knows how far a consumer is. */
+/** Counts handled notes, so that a benchmark can wait for a consumer's progress. */
 export const noteProgress = { count: 0, target: Infinity, reached: () => {} }
 
 export const behaviour = Counter.behaviour({
@@ -61,22 +64,21 @@ export const behaviour = Counter.behaviour({
   }
 })
 
-/** Ends when a consumer has handled so many notes from now on. */
+/** Waits until `count` more notes have been handled. */
 export const awaitNotes = (count: number): Effect.Effect<void> =>
   Effect.callback((resume) => {
     noteProgress.target = noteProgress.count + count
-    // after the batch's commit
+    // Yield, so that the waiter resumes after the batch's commit.
     noteProgress.reached = () => resume(Effect.yieldNow)
   })
 
-/** Runs an effect again and again, with nothing of a schedule between the runs. */
+/** Runs an effect `count` times, without the overhead of a `Schedule`. */
 export const times = <A, E, R>(count: number, effect: Effect.Effect<A, E, R>): Effect.Effect<void, E, R> =>
   Effect.suspend(() => {
     let done = 0
     return Effect.whileLoop({ while: () => done++ < count, body: () => effect, step: () => {} })
   })
 
-/** Runs effects side by side. */
 export const concurrently = <A, E, R>(effects: ReadonlyArray<Effect.Effect<A, E, R>>): Effect.Effect<void, E, R> =>
   Effect.all(effects, { concurrency: "unbounded", discard: true })
 
@@ -84,7 +86,7 @@ const flushes = { count: 0, millis: 0 }
 
 const { execute, sync, syncBlocking } = SqliteFile.prototype
 
-/** Adds the time since then to that of flushes. */
+/** Adds the time since `start` to the total flush time. */
 const recordFlushTime = (start: number, isFlush: boolean) => {
   if (isFlush) flushes.count++
   flushes.millis += performance.now() - start
@@ -112,13 +114,13 @@ SqliteFile.prototype.syncBlocking = function(this: SqliteFile) {
 }
 
 export interface Measured {
-  /** Of one run. */
+  /** Elapsed time per run. */
   readonly millis: number
-  /** What this process computed for one run: steadier than the time where others use the machine. */
+  /** CPU time of this process per run. It is more stable than elapsed time on a shared machine. */
   readonly cpuMillis: number
-  /** Of one flush: mostly the disk's sync. */
+  /** Time per flush, which is mostly the disk sync. */
   readonly flushMillis: number
-  /** How many runs shared a flush. */
+  /** Number of runs per flush. */
   readonly perFlush: number
 }
 
@@ -127,7 +129,7 @@ const cpuSince = (before: NodeJS.CpuUsage): number => {
   return (system + user) / 1_000
 }
 
-/** Measures an effect that does something `count` times. */
+/** Measures an effect that performs `count` runs, and returns the cost per run. */
 export const measure = <A, E, R>(count: number, effect: Effect.Effect<A, E, R>): Effect.Effect<Measured, E, R> =>
   Effect.suspend(() => {
     const before = { ...flushes }
@@ -141,7 +143,7 @@ export const measure = <A, E, R>(count: number, effect: Effect.Effect<A, E, R>):
     })
   })
 
-/** Commits of three rows, one after another, as a program without this library makes them. */
+/** Measures sequential three-row commits that use SQLite directly. */
 export const bareCommits = (count: number, stateBytes = 8): Measured => {
   const file = path.join(folder, "bare.db")
   const db = new DatabaseSync(file)
@@ -171,14 +173,14 @@ export const bareCommits = (count: number, stateBytes = 8): Measured => {
 
 bareCommits(MIN_RUNS)
 
-/** How many commits take the time of a measurement. */
+/** Returns the number of runs of `millis` each that fill one measurement. */
 export const runCount = (millis: number): number =>
   Math.min(MAX_RUNS, Math.max(MIN_RUNS, Math.round(MEASURE_MILLIS / millis)))
 
-/** The yardstick of all ratios; measured anew for each part, because machines are not steady. */
+/** Measures and prints the baseline for all ratios. Each benchmark measures it again, because machine speed varies. */
 export const bareCommit = (): Measured => {
   const bare = bareCommits(runCount(bareCommits(MIN_RUNS).millis))
-  printRow("bare SQLite commit of the same bytes", bare, "")
+  printRow("bare SQLite commit of the same size", bare, "")
   return bare
 }
 
@@ -197,11 +199,11 @@ export const printRow = (name: string, measured: Measured, ratio: string) => {
   console.log(name.padEnd(56) + columns.map((column) => column.padStart(14)).join(""))
 }
 
-/** How many times the rate of bare commits, one after another. */
+/** Formats throughput as a multiple of sequential bare commits. */
 export const formatRateRatio = (bare: Measured, measured: Measured): string =>
   `${(bare.millis / measured.millis).toFixed(2)} x rate`
 
-/** How many times as long as a bare commit. */
+/** Formats latency as a multiple of a bare commit. */
 export const formatTimeRatio = (bare: Measured, measured: Measured): string =>
   `${(measured.millis / bare.millis).toFixed(2)} x bare`
 
@@ -209,7 +211,7 @@ export const store = Tenant.layer(["bench"]).pipe(
   Layer.provide(SqliteBackend.layer({ filename: path.join(folder, "bench.db") }))
 )
 
-/** Enough calls for the compiler of the machine, on no disk. */
+/** Warms up the JIT compiler with calls on the memory backend. */
 export const warmUp = Effect.gen(function*() {
   const server = yield* Counter.start(behaviour, { tuid: ["warm"] })
   const batches = yield* Counter.start(behaviour, { tuid: ["warm", "batches"], consumeK: 10 })

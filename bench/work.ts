@@ -1,4 +1,4 @@
-/** What one thread computes for a call, a cast and a job: in memory, where nothing waits for a disk. */
+/** Measures the CPU cost of calls, casts and jobs on the memory backend, which has no disk waits. */
 import { Effect, Fiber, Layer, Schema } from "effect"
 import { Jobs, MemoryBackend, Tenant, Transaction } from "effect-dgen"
 import { behaviour, Counter, awaitNotes, printHeader, measure, type Measured, options, printRow, times, concurrently } from "./support.ts"
@@ -7,7 +7,7 @@ const RUNS = 4_096
 const CALLERS = 64
 const WORKERS = 16
 
-/** The best of so many counts: the first ones are the compiler's. */
+/** Number of rounds. The fastest is reported, because early rounds include JIT compilation. */
 const ROUNDS = 7
 
 const Work = Jobs.make("work", { data: Schema.Struct({ n: Schema.Number, text: Schema.String }) })
@@ -21,7 +21,7 @@ const splitAcross = <A, E, R>(fibers: number, effect: Effect.Effect<A, E, R>) =>
 
 const startCounter = (consumeK: number) => Counter.start(behaviour, { tuid: ["work"], consumeK })
 
-/** Each makes ready, and succeeds with a round of `RUNS`. */
+/** Scenarios. Each performs its setup and returns a round of `RUNS` operations. */
 const parts = {
   transaction: Effect.succeed(
     times(RUNS, Tenant.transact(Effect.andThen(Transaction.get(["key"]), Transaction.set(["key"], Uint8Array.of(1)))))
@@ -38,7 +38,7 @@ const parts = {
       (allHandled) => Effect.andThen(splitAcross(CALLERS, Effect.suspend(() => server.cast("Note", { by: 1 }))), Fiber.join(allHandled))
     )),
   "job, added": Effect.succeed(times(RUNS, addJob)),
-  "job, from end to end": Effect.as(
+  "job, end to end": Effect.as(
     Layer.build(Work.layerWorker(() => Effect.void, { concurrency: WORKERS })),
     Effect.andThen(
       splitAcross(WORKERS, addJob),
@@ -56,11 +56,11 @@ const best = <E, R>(round: Effect.Effect<unknown, E, R>) =>
   )
 
 export const work = Effect.gen(function*() {
-  printHeader("One thread's work, as multiples of the first")
+  printHeader("CPU cost, relative to the first row")
   let first: Measured | undefined
   for (const [name, part] of Object.entries(parts)) {
     if (!name.includes(options.part ?? "")) continue
-    const measured = yield* Effect.flatMap(part as typeof parts["job, from end to end"], best).pipe(
+    const measured = yield* Effect.flatMap(part as typeof parts["job, end to end"], best).pipe(
       Effect.scoped,
       Effect.provide(Layer.provide(Tenant.layer(["work"]), MemoryBackend.layer))
     )

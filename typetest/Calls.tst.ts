@@ -1,4 +1,4 @@
-/** What can be sent to a server, and what `call` gives back: exactly what the message declares, and never `any`. */
+/** Type tests for sending messages. `call` has exactly the declared success and error types, never `any`. */
 import { type Effect, Schema } from "effect"
 import { type BackendError, DgenServer, type StateCodec, type Tuple } from "effect-dgen"
 import { describe, expect, it } from "tstyche"
@@ -11,37 +11,37 @@ const reset = counter.call("Reset")
 const increment = counter.call("Increment", { by: 1 })
 
 describe("call", () => {
-  it("succeeds with what the message declares", () => {
+  it("call succeeds with the declared success type", () => {
     expect<Effect.Success<typeof value>>().type.toBe<number>()
     expect<Effect.Success<typeof increment>>().type.toBe<number>()
   })
 
-  it("succeeds with void where no success is declared", () => {
+  it("call succeeds with void if the message declares no success type", () => {
     expect<Effect.Success<typeof reset>>().type.toBe<void>()
   })
 
-  it("fails with the errors of calls alone where no error is declared", () => {
+  it("call fails only with CallError if the message declares no error", () => {
     expect<Effect.Error<typeof value>>().type.toBe<DgenServer.CallError>()
     expect<Effect.Error<typeof reset>>().type.toBe<DgenServer.CallError>()
     expect<Effect.Error<typeof value>>().type.not.toBe<any>()
   })
 
-  it("fails with the declared error besides", () => {
+  it("call fails with the declared error or CallError", () => {
     expect<Effect.Error<typeof increment>>().type.toBe<Overflow | DgenServer.CallError>()
   })
 
-  it("requires nothing", () => {
+  it("call requires no services", () => {
     expect<Effect.Services<typeof value>>().type.toBe<never>()
     expect<Effect.Services<typeof reset>>().type.toBe<never>()
     expect<Effect.Services<typeof increment>>().type.toBe<never>()
   })
 
-  it("takes a time limit after the payload", () => {
+  it("call accepts a timeout after the payload", () => {
     counter.call("Increment", { by: 1 }, { timeout: "1 minute" })
     counter.call("Value", undefined, { timeout: 100 })
   })
 
-  it("takes a time limit in the payload's place where there is no payload", () => {
+  it("call accepts options as its second argument if the message has no payload", () => {
     expect(counter.call("Value", { timeout: "1 minute" })).type.toBe<typeof value>()
     counter.call("Reset", {})
     expect<typeof counter.priorityCall>().type.toBe<typeof counter.call>()
@@ -51,14 +51,14 @@ describe("call", () => {
     counter.call("Increment", { timeout: "1 minute" })
   })
 
-  it("refuses other options", () => {
+  it("call rejects invalid and unknown options", () => {
     // @ts-expect-error Type '"a while"' is not assignable to type
     counter.call("Value", undefined, { timeout: "a while" })
     // @ts-expect-error 'timeuot' does not exist in type
     counter.call("Value", undefined, { timeuot: "1 minute" })
   })
 
-  it("is for calls", () => {
+  it("call accepts only the tags of calls", () => {
     // @ts-expect-error Argument of type '"Add"' is not assignable to parameter of type '"Increment" | "Value" | "Reset" | "Import"'
     counter.call("Add", { by: 1 })
     // @ts-expect-error Argument of type '"Tick"' is not assignable to parameter of type '"Increment" | "Value" | "Reset" | "Import"'
@@ -67,7 +67,7 @@ describe("call", () => {
     counter.call("Nothing")
   })
 
-  it("takes the payload that is declared", () => {
+  it("call accepts only the declared payload", () => {
     // @ts-expect-error Type 'string' is not assignable to type 'number'
     counter.call("Increment", { by: "1" })
     // @ts-expect-error 'more' does not exist in type
@@ -80,15 +80,15 @@ describe("call", () => {
     counter.call("Value", { by: 1 })
   })
 
-  it("succeeds and fails with unions for a tag that is not known", () => {
+  it("call returns union types for a union of tags", () => {
     const some = counter.call(null! as "Value" | "Reset")
     expect<Effect.Success<typeof some>>().type.toBe<number | void>()
     expect<Effect.Error<typeof some>>().type.toBe<DgenServer.CallError>()
   })
 })
 
-describe("an error of a call", () => {
-  it("is one of those that are named", () => {
+describe("CallError", () => {
+  it("CallError is the union of the documented errors", () => {
     expect<Exclude<DgenServer.CallError, BackendError.BackendError>>().type.toBe<
       | DgenServer.CallTimeout
       | DgenServer.DeadLettered
@@ -109,7 +109,7 @@ describe("an error of a call", () => {
     expect<BackendError.BackendError>().type.toBeAssignableTo<DgenServer.CallError>()
   })
 
-  it("has a tag", () => {
+  it("CallError is discriminated by its tag", () => {
     expect<DgenServer.CallError["_tag"]>().type.not.toBeAssignableFrom<string>()
     expect<Extract<DgenServer.CallError, { readonly _tag: "DeadLettered" }>["attempts"]>().type.toBe<number>()
     expect<Extract<DgenServer.CallError, { readonly _tag: "LockFenced" }>["requeued"]>().type.toBe<boolean>()
@@ -117,12 +117,12 @@ describe("an error of a call", () => {
 })
 
 describe("cast", () => {
-  it("succeeds with nothing and fails with what can go wrong before it is durable", () => {
+  it("cast succeeds with void and fails with CastError", () => {
     expect(counter.cast("Add", { by: 1 })).type.toBe<Effect.Effect<void, DgenServer.CastError>>()
     expect(counter.cast("Clear")).type.toBe<Effect.Effect<void, DgenServer.CastError>>()
   })
 
-  it("is for casts", () => {
+  it("cast accepts only the tags of casts", () => {
     // @ts-expect-error Argument of type '"Increment"' is not assignable to parameter of type '"Add" | "Clear" | "Sync"'
     counter.cast("Increment", { by: 1 })
     // @ts-expect-error Argument of type '"Tick"' is not assignable to parameter of type '"Add" | "Clear" | "Sync"'
@@ -131,7 +131,7 @@ describe("cast", () => {
     counter.cast("Nothing")
   })
 
-  it("takes the payload that is declared", () => {
+  it("cast accepts only the declared payload", () => {
     // @ts-expect-error Type 'string' is not assignable to type 'number'
     counter.cast("Add", { by: "1" })
     // @ts-expect-error 'more' does not exist in type
@@ -146,7 +146,7 @@ describe("cast", () => {
 })
 
 describe("castAll", () => {
-  it("takes tags with their payloads", () => {
+  it("castAll accepts tuples of tag and payload", () => {
     expect(counter.castAll([["Add", { by: 1 }], ["Clear"], ["Sync", "now"]])).type.toBe<
       Effect.Effect<void, DgenServer.CastError>
     >()
@@ -157,7 +157,7 @@ describe("castAll", () => {
     >()
   })
 
-  it("refuses others", () => {
+  it("castAll rejects wrong payloads and tags that are not casts", () => {
     // @ts-expect-error Type 'string' is not assignable to type 'number'
     counter.castAll([["Add", { by: "1" }]])
     // @ts-expect-error is not assignable to type
@@ -171,8 +171,8 @@ describe("castAll", () => {
   })
 })
 
-describe("past the queue", () => {
-  it("priorityCall is call, and priorityCast is cast with more that can go wrong", () => {
+describe("out-of-band messages", () => {
+  it("priorityCall has the type of call, and priorityCast fails with PriorityError", () => {
     expect<typeof counter.priorityCall>().type.toBe<typeof counter.call>()
     expect(counter.priorityCast("Add", { by: 1 })).type.toBe<Effect.Effect<void, DgenServer.PriorityError>>()
     // @ts-expect-error Argument of type '"Value"' is not assignable to parameter of type '"Add" | "Clear" | "Sync"'
@@ -181,7 +181,7 @@ describe("past the queue", () => {
     counter.priorityCall("Add", { by: 1 })
   })
 
-  it("info is for info messages", () => {
+  it("info accepts only info messages with their declared payloads", () => {
     expect(counter.info("Tick")).type.toBe<Effect.Effect<void, DgenServer.PriorityError>>()
     expect(counter.info("Note", { text: "hello" })).type.toBe<Effect.Effect<void, DgenServer.PriorityError>>()
     // @ts-expect-error Argument of type '"Value"' is not assignable to parameter of type '"Tick" | "Note"'
@@ -199,8 +199,8 @@ describe("past the queue", () => {
   })
 })
 
-describe("what a server lets one look at", () => {
-  it("is typed", () => {
+describe("inspection and lifecycle members of a handle", () => {
+  it("tuid, queueLength, locked, state, stop and kill have exact types", () => {
     expect(counter.tuid).type.toBe<Tuple.Tuple>()
     expect(counter.queueLength).type.toBe<Effect.Effect<number, BackendError.BackendError>>()
     expect(counter.locked).type.toBe<Effect.Effect<boolean, StateCodec.StateError | BackendError.BackendError>>()
@@ -212,11 +212,11 @@ describe("what a server lets one look at", () => {
   })
 })
 
-describe("a server without messages of a kind", () => {
+describe("a server without messages", () => {
   class NoMessages extends DgenServer.Service<NoMessages>()("NoMessages", { state: Schema.Int, messages: {} }) {}
   const noMessages = {} as NoMessages["Service"]
 
-  it("takes none", () => {
+  it("a server without messages or actions rejects every tag", () => {
     // @ts-expect-error Argument of type '"Value"' is not assignable to parameter of type 'never'
     noMessages.call("Value")
     // @ts-expect-error Argument of type '"Value"' is not assignable to parameter of type 'never'
@@ -228,8 +228,8 @@ describe("a server without messages of a kind", () => {
   })
 })
 
-describe("a key", () => {
-  it("goes with calls and casts", () => {
+describe("idempotency keys", () => {
+  it("calls and casts accept a string as idempotencyKey", () => {
     counter.call("Increment", { by: 1 }, { idempotencyKey: "order-17", timeout: "1 second" })
     counter.call("Value", { idempotencyKey: "order-17" })
     counter.cast("Add", { by: 1 }, { idempotencyKey: "order-17" })
@@ -245,7 +245,7 @@ describe("a key", () => {
     counter.castAll([["Add", { by: 1 }, { idempotencyKey: 17 }]])
   })
 
-  it("does not go past the queue, nor with a timer that comes again", () => {
+  it("out-of-band messages and repeating timers reject idempotencyKey", () => {
     // @ts-expect-error 'idempotencyKey' does not exist in type 'PriorityCallOptions'
     counter.priorityCall("Increment", { by: 1 }, { idempotencyKey: "order-17" })
     // @ts-expect-error Expected 2 arguments, but got 3
@@ -254,7 +254,7 @@ describe("a key", () => {
     counter.castLater("Add", { by: 1 }, { every: "1 minute", idempotencyKey: "order-17" })
   })
 
-  it("is looked up with what its message came to", () => {
+  it("result returns an IdempotencyResult with the success and error types of the calls", () => {
     expect(counter.result("order-17")).type.toBe<
       Effect.Effect<
         DgenServer.IdempotencyResult<number | void, Overflow>,

@@ -1,4 +1,4 @@
-/** What a definition may consist of, and that its schemas need no service. */
+/** Type tests for server definitions. Their schemas must not require services. */
 import { Effect, Schema } from "effect"
 import { DgenServer } from "effect-dgen"
 import { describe, expect, it } from "tstyche"
@@ -7,8 +7,8 @@ import { type HttpClient, Overflow } from "./counter.ts"
 declare const decodes: Schema.Codec<string, string, HttpClient, never>
 declare const encodes: Schema.Codec<string, string, never, HttpClient>
 
-describe("a message", () => {
-  it("has the types of what it declares, and nothing where it declares nothing", () => {
+describe("message definitions", () => {
+  it("a message has its declared types, and defaults for omitted ones", () => {
     expect(DgenServer.call()).type.toBe<DgenServer.Call<undefined, Schema.Void, Schema.Never, false>>()
     expect(DgenServer.call({ success: Schema.Int, error: Overflow, locks: true })).type.toBe<
       DgenServer.Call<undefined, typeof Schema.Int, typeof Overflow, true>
@@ -26,7 +26,7 @@ describe("a message", () => {
     >()
   })
 
-  it("has no option that its kind does not have", () => {
+  it("a message rejects invalid options and options of other message kinds", () => {
     // @ts-expect-error 'success' does not exist in type
     DgenServer.cast({ success: Schema.Int })
     // @ts-expect-error 'error' does not exist in type
@@ -43,7 +43,7 @@ describe("a message", () => {
     DgenServer.call({ success: { by: Schema.Int } })
   })
 
-  it("has schemas that need no service", () => {
+  it("a message rejects schemas that require services", () => {
     // @ts-expect-error Type 'HttpClient' is not assignable to type 'never'
     DgenServer.call({ payload: decodes })
     // @ts-expect-error Type 'HttpClient' is not assignable to type 'never'
@@ -67,29 +67,29 @@ describe("a message", () => {
   })
 })
 
-describe("a server", () => {
-  it("has a state whose schema needs no service", () => {
+describe("server definitions", () => {
+  it("a definition rejects a state schema that requires services", () => {
     // @ts-expect-error Type 'HttpClient' is not assignable to type 'never'
     DgenServer.Service<object>()("Bad", { state: decodes, messages: {} })
     // @ts-expect-error Type 'HttpClient' is not assignable to type 'never'
     DgenServer.Service<object>()("Bad", { state: Schema.Struct({ name: encodes }), messages: {} })
   })
 
-  it("has actions whose schemas need no service", () => {
+  it("a definition rejects action schemas that require services", () => {
     // @ts-expect-error Type 'HttpClient' is not assignable to type 'never'
     DgenServer.Service<object>()("Bad", { state: Schema.Int, messages: {}, actions: { Tell: decodes } })
     // @ts-expect-error Type 'HttpClient' is not assignable to type 'never'
     DgenServer.Service<object>()("Bad", { state: Schema.Int, messages: {}, actions: { Tell: { name: encodes } } })
   })
 
-  it("has messages that the constructors made", () => {
+  it("a definition accepts only messages created by call, cast or info", () => {
     // @ts-expect-error is missing in type '{}' but required in type 'AnyMessage'
     DgenServer.Service<object>()("Bad", { state: Schema.Int, messages: { Value: {} } })
     // @ts-expect-error is missing in type 'Int' but required in type 'AnyMessage'
     DgenServer.Service<object>()("Bad", { state: Schema.Int, messages: { Value: Schema.Int } })
   })
 
-  it("has a name, a state and messages", () => {
+  it("a definition requires a name, a state and messages", () => {
     // @ts-expect-error Property 'state' is missing in type
     DgenServer.Service<object>()("Bad", { messages: {} })
     // @ts-expect-error Property 'messages' is missing in type
@@ -101,7 +101,7 @@ describe("a server", () => {
   })
 })
 
-describe("schemas of all shapes", () => {
+describe("class, optional, void and unknown schemas", () => {
   class Item extends Schema.Class<Item>("Item")({ id: Schema.String, at: Schema.DateTimeUtc }) {}
 
   class Shapes extends DgenServer.Service<Shapes>()("Shapes", {
@@ -119,7 +119,7 @@ describe("schemas of all shapes", () => {
 
   const shapes = {} as Shapes["Service"]
 
-  it("are the types of handlers", () => {
+  it("handler parameters are inferred from class and struct schemas", () => {
     const handlers = {} as Parameters<typeof Shapes.behaviour>[0]["handlers"]
     Shapes.behaviour({
       init: Effect.succeed([]),
@@ -144,7 +144,7 @@ describe("schemas of all shapes", () => {
     })
   })
 
-  it("are the types of payloads", () => {
+  it("the payload argument is required unless its schema is Void", () => {
     shapes.call("Find", { id: "a" })
     shapes.call("Find", { id: "a", limit: 1 })
     shapes.call("Nothing")

@@ -1,4 +1,4 @@
-/** Durable actions: what a definition declares, what its handlers get, and what a program can ask of them. */
+/** Type tests for durable actions: their definitions, handlers and admin operations. */
 import { Effect, type Layer, type Result, Schedule, Schema } from "effect"
 import { Admin, type BackendError, DgenServer, type Tenant, type Transaction } from "effect-dgen"
 import { describe, expect, it } from "tstyche"
@@ -24,7 +24,7 @@ const handlers = {
 }
 
 describe("durable", () => {
-  it("takes a payload as every action does, and options", () => {
+  it("durable accepts a payload schema and retry options", () => {
     expect(DgenServer.durable()).type.toBe<DgenServer.Durable<undefined>>()
     expect(DgenServer.durable({ payload: Schema.Int })).type.toBe<DgenServer.Durable<Schema.Int>>()
     // @ts-expect-error Type 'string' is not assignable to type 'number'
@@ -35,7 +35,7 @@ describe("durable", () => {
     DgenServer.durable({ payload: 1 })
   })
 
-  it("is asked for like every action", () => {
+  it("a durable action is requested like any other action", () => {
     expect(Shop.action("Charge", { cents: 1 })).type.toBe<DgenServer.ActionRequest<"Shop">>()
     expect(Shop.action("Wake")).type.toBe<DgenServer.ActionRequest<"Shop">>()
     expect(Shop.action("Note", 1)).type.toBe<DgenServer.ActionRequest<"Shop">>()
@@ -49,7 +49,7 @@ describe("durable", () => {
 })
 
 describe("layerActions", () => {
-  it("gives handlers of durable actions their payload and context, and no state", () => {
+  it("a durable action handler receives the payload and a context, but no state", () => {
     Shop.layerActions({
       ...handlers,
       Charge: ({ cents }, context) => {
@@ -66,7 +66,7 @@ describe("layerActions", () => {
     })
   })
 
-  it("has durable ones that may fail, and others that may not", () => {
+  it("only the handlers of durable actions can fail", () => {
     const layer = Shop.layerActions({ ...handlers, Charge: () => Effect.fail("declined"), Wake: () => mail })
     expect<Layer.Services<typeof layer>>().type.toBe<Effect.Services<typeof mail>>()
     expect<Layer.Error<typeof layer>>().type.toBe<never>()
@@ -77,8 +77,8 @@ describe("layerActions", () => {
   })
 })
 
-describe("what runs them, and what is asked of them", () => {
-  it("is there where an action is durable", () => {
+describe("layerDurable and Admin.durableActions", () => {
+  it("layerDurable and Admin.durableActions require a definition with a durable action", () => {
     expect(Shop.layerDurable()).type.toBe<
       Layer.Layer<never, DgenServer.InvalidOption, Tenant.Tenant | DgenServer.ActionsOf<"Shop">>
     >()
@@ -96,7 +96,7 @@ describe("what runs them, and what is asked of them", () => {
     expect(Other.layerDurable).type.toBe<"declare an action of Other with DgenServer.durable">()
   })
 
-  it("lists actions with the payload of their tag", () => {
+  it("Admin.durableActions.list narrows the payload by tag", () => {
     Effect.map(Admin.durableActions.list(Shop, { state: "dead", limit: 10 }), ({ cursor, items: [action] }) => {
       expect(cursor).type.toBe<string | undefined>()
       if (action?.tag === "Charge") {

@@ -1,4 +1,7 @@
-/** The handlers with side effects: what they get, what they return, and that their layers require their services. */
+/**
+ * Type tests for handlers with side effects: their parameters, their results and the services that their layers
+ * require.
+ */
 import { Effect, type Layer } from "effect"
 import { DgenServer, Tenant, Transaction } from "effect-dgen"
 import { describe, expect, it } from "tstyche"
@@ -7,7 +10,7 @@ import { Counter, download, mail, Other, Overflow, type State } from "./counter.
 declare const Sync: () => DgenServer.NoReply<State>
 
 describe("layerActions", () => {
-  it("gives the handlers their types", () => {
+  it("layerActions infers the parameter types of its handlers", () => {
     Counter.layerActions({
       Announce: ({ total }, state) => {
         expect(total).type.toBe<number>()
@@ -22,7 +25,7 @@ describe("layerActions", () => {
     })
   })
 
-  it("requires what all handlers require", () => {
+  it("layerActions requires the services of all its handlers", () => {
     const none = Counter.layerActions({ Announce: () => Effect.void, Beep: () => Effect.void })
     expect<Layer.Services<typeof none>>().type.toBe<never>()
     expect<Layer.Success<typeof none>>().type.toBe<DgenServer.ActionsOf<"Counter">>()
@@ -58,7 +61,7 @@ describe("layerActions", () => {
     >()
   })
 
-  it("has handlers that succeed with nothing or halt, and do not fail", () => {
+  it("an action handler returns void or halt, and cannot fail", () => {
     Counter.layerActions({
       Announce: ({ total }) => total > 1 ? Effect.succeed(DgenServer.halt) : Effect.void,
       Beep: () => Effect.succeed(DgenServer.halt)
@@ -73,7 +76,7 @@ describe("layerActions", () => {
     Counter.layerActions({ Announce: (_, state) => DgenServer.noReply(state), Beep: () => Effect.void })
   })
 
-  it("has the handlers of the declared actions, and no others", () => {
+  it("layerActions requires exactly the handlers of the declared actions", () => {
     // @ts-expect-error Property 'Beep' is missing in type
     Counter.layerActions({ Announce: () => Effect.void })
     // @ts-expect-error is not assignable to type '"the server declares no such handler"'
@@ -84,7 +87,7 @@ describe("layerActions", () => {
 })
 
 describe("layerLocked", () => {
-  it("gives the handlers their types", () => {
+  it("layerLocked infers the parameter types of its handlers", () => {
     Counter.layerLocked({
       Import: ({ url }, state, context) => {
         expect(url).type.toBe<string>()
@@ -103,7 +106,7 @@ describe("layerLocked", () => {
     })
   })
 
-  it("requires what all handlers require", () => {
+  it("layerLocked requires the services of all its handlers", () => {
     const none = Counter.layerLocked({ Import: (_, state) => DgenServer.reply(1, state), Sync })
     expect<Layer.Services<typeof none>>().type.toBe<never>()
     expect<Layer.Success<typeof none>>().type.toBe<DgenServer.LockedOf<"Counter">>()
@@ -127,7 +130,7 @@ describe("layerLocked", () => {
     expect<Layer.Services<typeof transacting>>().type.toBe<Tenant.Tenant>()
   })
 
-  it("has handlers that reply, do not, stop or update, plainly or as an effect", () => {
+  it("a locked handler can return reply, noReply, stop or update, directly or as an effect", () => {
     Counter.layerLocked({ Sync, Import: (_, state) => DgenServer.reply(1, state, [Counter.action("Beep")]) })
     Counter.layerLocked({ Sync, Import: (_, state) => DgenServer.noReply(state) })
     Counter.layerLocked({ Sync, Import: (_, state) => DgenServer.stop("done", state) })
@@ -138,7 +141,7 @@ describe("layerLocked", () => {
     Counter.layerLocked({ Sync, Import: () => Effect.fail(new Overflow({ max: 1 })) })
   })
 
-  it("has an update whose function knows the state, also within an effect", () => {
+  it("update infers the state type, even inside an effect", () => {
     Counter.layerLocked({
       Import: ({ url }) =>
         DgenServer.update((fresh) => {
@@ -155,7 +158,7 @@ describe("layerLocked", () => {
     })
   })
 
-  it("has no handler that locks again", () => {
+  it("a locked handler cannot return lock", () => {
     // @ts-expect-error Type 'Lock<{ readonly count: number; }>' is
     Counter.layerLocked({ Sync, Import: (_, state) => DgenServer.lock(state) })
     // @ts-expect-error Type 'Lock<{ readonly count: number; }>' is
@@ -164,7 +167,7 @@ describe("layerLocked", () => {
     Counter.layerLocked({ Sync, Import: () => DgenServer.update((fresh) => DgenServer.lock(fresh)) })
   })
 
-  it("has no handler that returns what its message does not declare", () => {
+  it("a locked handler cannot return an undeclared reply, state, error or action", () => {
     // @ts-expect-error Type 'string' is not assignable to type 'number'
     Counter.layerLocked({ Sync, Import: (_, state) => DgenServer.reply("1", state) })
     // @ts-expect-error Type 'string' is not assignable to type 'number'
@@ -184,7 +187,7 @@ describe("layerLocked", () => {
     Counter.layerLocked({ Sync, Import: () => DgenServer.update((fresh) => DgenServer.noReply(fresh, [shout])) })
   })
 
-  it("requires the transaction that a handler uses, which nobody can provide", () => {
+  it("layerLocked requires Transaction if a handler uses it outside a transaction", () => {
     const needs = Counter.layerLocked({
       Sync,
       Import: (_, state) => Effect.as(Transaction.get(["key"]), DgenServer.reply(1, state))
@@ -192,12 +195,12 @@ describe("layerLocked", () => {
     expect<Layer.Services<typeof needs>>().type.toBe<Transaction.Transaction>()
   })
 
-  it("has no reply of a cast", () => {
+  it("the locked handler of a cast cannot reply", () => {
     // @ts-expect-error 'Reply<
     Counter.layerLocked({ Import: (_, state) => DgenServer.noReply(state), Sync: (_, s) => DgenServer.reply(1, s) })
   })
 
-  it("has the handlers of the messages that lock, and no others", () => {
+  it("layerLocked requires exactly the handlers of the messages that lock", () => {
     // @ts-expect-error Property 'Sync' is missing in type
     Counter.layerLocked({ Import: (_, state) => DgenServer.noReply(state) })
     // @ts-expect-error is not assignable to type '"the server declares no such handler"'
@@ -206,7 +209,7 @@ describe("layerLocked", () => {
 })
 
 describe("layerDeadLetter", () => {
-  it("gives the handler a letter with a payload of unknown type", () => {
+  it("a dead-letter handler receives a payload of type unknown", () => {
     Counter.layerDeadLetter((letter) => {
       expect(letter.payload).type.toBe<unknown>()
       expect(letter.tag).type.toBe<string>()
@@ -218,7 +221,7 @@ describe("layerDeadLetter", () => {
     })
   })
 
-  it("requires what the handler requires", () => {
+  it("layerDeadLetter requires the services of its handler", () => {
     expect(Counter.layerDeadLetter(() => Effect.void)).type.toBe<
       Layer.Layer<DgenServer.DeadLettersOf<"Counter">, never, never>
     >()
@@ -228,7 +231,7 @@ describe("layerDeadLetter", () => {
     >()
   })
 
-  it("has a handler that does not fail", () => {
+  it("a dead-letter handler cannot fail", () => {
     // @ts-expect-error Type 'string' is not assignable to type 'never'
     Counter.layerDeadLetter(() => Effect.fail("lost"))
   })

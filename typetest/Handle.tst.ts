@@ -1,4 +1,4 @@
-/** What running a server requires, its options, its clients, and its operations within transactions. */
+/** Type tests for starting a server: required services, options, clients and transactional operations. */
 import { Effect, Exit, Layer, type Option, Schedule, Schema, type Scope } from "effect"
 import { Admin, type BackendError, DgenServer, DgenQueue, Tenant, type Transaction } from "effect-dgen"
 import { describe, expect, it } from "tstyche"
@@ -28,25 +28,25 @@ declare const withActions: DgenServer.Behaviour<WithActions, never>
 declare const locking: DgenServer.Behaviour<Locking, never>
 declare const other: DgenServer.Behaviour<Other, never>
 
-describe("layer requires", () => {
-  it("the tenant alone without actions and locks", () => {
+describe("requirements of layer", () => {
+  it("layer requires only a tenant if the definition has no actions or locks", () => {
     expect(Plain.layer(plain)).type.toBe<Layer.Layer<Plain, DgenServer.StartError, Tenant.Tenant>>()
     expect(Empty.layer(empty)).type.toBe<Layer.Layer<Empty, DgenServer.StartError, Tenant.Tenant>>()
   })
 
-  it("the action handlers where there are actions", () => {
+  it("layer requires the action handlers if the definition has actions", () => {
     expect(WithActions.layer(withActions)).type.toBe<
       Layer.Layer<WithActions, DgenServer.StartError, Tenant.Tenant | DgenServer.ActionsOf<"WithActions">>
     >()
   })
 
-  it("the locked handlers where a message locks", () => {
+  it("layer requires the locked handlers if a message locks", () => {
     expect(Locking.layer(locking)).type.toBe<
       Layer.Layer<Locking, DgenServer.StartError, Tenant.Tenant | DgenServer.LockedOf<"Locking">>
     >()
   })
 
-  it("both where there are both", () => {
+  it("layer requires both kinds of handler if the definition has actions and locks", () => {
     expect(Counter.layer(behaviour)).type.toBe<
       Layer.Layer<
         Counter,
@@ -56,7 +56,7 @@ describe("layer requires", () => {
     >()
   })
 
-  it("nothing more when they are provided", () => {
+  it("layer has no requirements once the handlers and the tenant are provided", () => {
     const live = Counter.layer(behaviour).pipe(
       Layer.provide([
         Counter.layerActions({ Announce: () => Effect.void, Beep: () => Effect.void }),
@@ -71,10 +71,10 @@ describe("layer requires", () => {
   })
 })
 
-describe("where a layer is missing", () => {
+describe("missing layers", () => {
   const run = <A, E>(program: Layer.Layer<A, E>) => Effect.runPromise(Layer.launch(program))
 
-  it("the error says which, and of what server", () => {
+  it("the compiler error names the missing layer and its definition", () => {
     // @ts-expect-error 'ActionsOf<"WithActions", "provide the layerActions of WithActions">' is not assignable to type 'never'
     void run(Layer.provide(WithActions.layer(withActions), tenant))
     // @ts-expect-error 'LockedOf<"Locking", "provide the layerLocked of Locking">' is not assignable to type 'never'
@@ -85,7 +85,7 @@ describe("where a layer is missing", () => {
     void run(Layer.provide(Layer.merge(WithActions.layer(withActions), Locking.layer(locking)), tenant))
   })
 
-  it("another server's layer does not do", () => {
+  it("the action layer of another definition does not satisfy the requirement", () => {
     const others = Other.layerActions({ Shout: () => Effect.void })
     // @ts-expect-error 'ActionsOf<"WithActions", "provide the layerActions of WithActions">' is not assignable to type 'never'
     void run(WithActions.layer(withActions).pipe(Layer.provide(others), Layer.provide(tenant)))
@@ -93,7 +93,7 @@ describe("where a layer is missing", () => {
 })
 
 describe("a behaviour", () => {
-  it("is of the server that it is for", () => {
+  it("layer and start accept only a behaviour of the same definition", () => {
     // @ts-expect-error Argument of type 'Behaviour<Other, never>' is not assignable to parameter of type
     Counter.layer(other)
     // @ts-expect-error Argument of type 'Behaviour<Other, never>' is not assignable to parameter of type
@@ -102,7 +102,7 @@ describe("a behaviour", () => {
     Counter.layer({ init, handlers })
   })
 
-  it("adds the error of its init to that of the start", () => {
+  it("layer and start fail with the error of init or with StartError", () => {
     const failing = Counter.behaviour({ init: Effect.fail(new Overflow({ max: 1 })), handlers })
     const layer = Counter.layer(failing)
     const start = Counter.start(failing, { tuid: ["counter"] })
@@ -112,7 +112,7 @@ describe("a behaviour", () => {
 })
 
 describe("start", () => {
-  it("requires what the layer requires, and a scope", () => {
+  it("start requires the same services as layer, and a scope", () => {
     expect(Plain.start(plain, { tuid: ["plain", 1] })).type.toBe<
       Effect.Effect<Plain["Service"], DgenServer.StartError, Scope.Scope | Tenant.Tenant>
     >()
@@ -126,14 +126,14 @@ describe("start", () => {
     >()
   })
 
-  it("gives what the service is", () => {
+  it("start returns the service type of the definition", () => {
     const start = Counter.start(behaviour, { tuid: ["counter"] })
     expect<Effect.Success<typeof start>>().type.toBe<Counter["Service"]>()
     expect<Effect.Success<typeof Counter>>().type.toBe<Counter["Service"]>()
     expect<Effect.Services<typeof Counter>>().type.toBe<Counter>()
   })
 
-  it("needs a tuid", () => {
+  it("start requires a valid tuid, and layer accepts none", () => {
     // @ts-expect-error Expected 2 arguments, but got 1
     Counter.start(behaviour)
     // @ts-expect-error Property 'tuid' is missing in type '{}'
@@ -148,7 +148,7 @@ describe("start", () => {
 })
 
 describe("options", () => {
-  it("are these", () => {
+  it("layer accepts all documented options", () => {
     Counter.layer(behaviour, {
       consume: true,
       reset: false,
@@ -163,7 +163,7 @@ describe("options", () => {
     Counter.layer(behaviour, { lockTimeout: Infinity, restart: Schedule.recurs(3), consumeK: undefined })
   })
 
-  it("have their types", () => {
+  it("layer and start reject unknown options and options of the wrong type", () => {
     // @ts-expect-error Type 'string' is not assignable to type 'boolean | undefined'
     Counter.layer(behaviour, { consume: "no" })
     // @ts-expect-error Type 'number' is not assignable to type 'boolean | undefined'
@@ -186,7 +186,7 @@ describe("options", () => {
     Counter.layer(behaviour, { consumeN: 1 })
   })
 
-  it("have a schedule that needs no service", () => {
+  it("the restart schedule cannot require services", () => {
     const withService = null! as Schedule.Schedule<unknown, unknown, never, Other>
     // @ts-expect-error Type 'Other' is not assignable to type 'never'
     Counter.layer(behaviour, { restart: withService })
@@ -194,7 +194,7 @@ describe("options", () => {
 })
 
 describe("client", () => {
-  it("needs a tenant and no behaviour", () => {
+  it("client requires a tenant but no behaviour", () => {
     const client = Counter.client()
     expect<Effect.Services<typeof client>>().type.toBe<Tenant.Tenant>()
     expect<Effect.Error<typeof client>>().type.toBe<DgenServer.InvalidTuid>()
@@ -203,7 +203,7 @@ describe("client", () => {
     Counter.client({ tuid: "counter" })
   })
 
-  it("calls, casts, sets timers and looks, and no more", () => {
+  it("a client has only the members for calls, casts, timers and inspection", () => {
     const client = {} as Effect.Success<ReturnType<typeof Counter.client>>
     const service = {} as Counter["Service"]
     expect<typeof client.call>().type.toBe<typeof service.call>()
@@ -227,7 +227,7 @@ describe("client", () => {
 })
 
 describe("castTx and castAllTx", () => {
-  it("are transaction effects", () => {
+  it("castTx and castAllTx are transaction effects", () => {
     expect(Counter.castTx("Add", { by: 1 })).type.toBe<
       Effect.Effect<void, DgenServer.CastTxError, Transaction.Transaction>
     >()
@@ -247,7 +247,7 @@ describe("castTx and castAllTx", () => {
     >()
   })
 
-  it("name the server after the payload", () => {
+  it("castTx and castAllTx take the tuid after the payload", () => {
     Counter.castTx("Add", { by: 1 }, { tuid: ["counter", 1] })
     Counter.castTx("Clear", undefined, { tuid: ["counter", 1] })
     // @ts-expect-error Argument of type '{ tuid: (string | number)[]; }' is not assignable to parameter of type 'undefined'
@@ -256,7 +256,7 @@ describe("castTx and castAllTx", () => {
     Counter.castAllTx([["Clear"]], { tuid: "counter" })
   })
 
-  it("take the payloads that are declared", () => {
+  it("castTx and castAllTx accept only casts with their declared payloads", () => {
     // @ts-expect-error Type 'string' is not assignable to type 'number'
     Counter.castTx("Add", { by: "1" })
     // @ts-expect-error 'more' does not exist in type
@@ -277,11 +277,11 @@ describe("castTx and castAllTx", () => {
 describe("replyTo", () => {
   const from = {} as DgenServer.From
 
-  it("is a transaction effect that does not fail", () => {
+  it("replyTo is a transaction effect that cannot fail", () => {
     expect(Counter.replyTo(from, Exit.succeed(1))).type.toBe<Effect.Effect<void, never, Transaction.Transaction>>()
   })
 
-  it("takes an exit of the types of the server's calls", () => {
+  it("replyTo accepts only an Exit with the types of the server's calls", () => {
     Counter.replyTo(from, Exit.succeed(1))
     Counter.replyTo(from, Exit.void)
     Counter.replyTo(from, Exit.fail(new Overflow({ max: 1 })))
@@ -297,14 +297,14 @@ describe("replyTo", () => {
   })
 })
 
-describe("for operators", () => {
-  it("queue is a queue", () => {
+describe("admin operations", () => {
+  it("queue returns a DgenQueue", () => {
     expect(Counter.queue()).type.toBe<DgenQueue.DgenQueue>()
     expect(Counter.queue({ tuid: ["counter", 1] })).type.toBe<DgenQueue.DgenQueue>()
     expect(DgenQueue.length(Counter.queue())).type.toBe<Effect.Effect<number, never, Transaction.Transaction>>()
   })
 
-  it("lock and unlock are transaction effects", () => {
+  it("Admin.servers.lock and unlock are transaction effects", () => {
     expect(Admin.servers.lock("Counter", ["Counter"])).type.toBe<
       Effect.Effect<Option.Option<Admin.LockInfo>, Admin.InvalidOption | Admin.NameNotFound | Admin.ServerNotFound, Transaction.Transaction>
     >()
@@ -318,10 +318,10 @@ describe("for operators", () => {
   })
 })
 
-describe("the outcomes", () => {
+describe("outcome constructors", () => {
   const state = {} as State
 
-  it("have the types of their parts", () => {
+  it("an outcome's type is inferred from its arguments", () => {
     expect(DgenServer.reply(1, state)).type.toBe<DgenServer.Reply<1, State, never>>()
     expect(DgenServer.noReply(state)).type.toBe<DgenServer.NoReply<State, never>>()
     expect(DgenServer.noReply(state, [Counter.action("Beep")])).type.toBe<DgenServer.NoReply<State, "Counter">>()
@@ -337,7 +337,7 @@ describe("the outcomes", () => {
     >()
   })
 
-  it("have their arguments", () => {
+  it("outcome constructors reject missing and invalid arguments", () => {
     // @ts-expect-error Expected 2-3 arguments, but got 1
     DgenServer.reply(1)
     // @ts-expect-error Expected 2-3 arguments, but got 1

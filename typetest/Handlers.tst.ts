@@ -1,11 +1,11 @@
-/** What handlers get without annotations, and what they may return. */
+/** Type tests for the inferred parameters and the allowed results of message handlers. */
 import { Effect } from "effect"
 import { DgenServer, type Tuple } from "effect-dgen"
 import { describe, expect, it } from "tstyche"
 import { Counter, handle, handlers, init, Other, Overflow, type State } from "./counter.ts"
 
-describe("a handler knows, without annotations", () => {
-  it("its payload, state and context as an arrow function", () => {
+describe("handler parameter inference", () => {
+  it("an arrow function handler infers its payload, state and context", () => {
     Counter.behaviour({
       init,
       handlers: {
@@ -30,7 +30,7 @@ describe("a handler knows, without annotations", () => {
     })
   })
 
-  it("its payload, state and context as a generator", () => {
+  it("a generator handler infers its payload, state and context", () => {
     Counter.behaviour({
       init,
       handlers: {
@@ -57,8 +57,8 @@ describe("a handler knows, without annotations", () => {
   })
 })
 
-describe("a handler may return", () => {
-  it("reply, noReply or stop in a call", () => {
+describe("valid handler results", () => {
+  it("a call handler can return reply, noReply or stop", () => {
     handle({ Value: (_, state) => DgenServer.reply(state.count, state) })
     handle({ Value: (_, state) => DgenServer.noReply(state) })
     handle({ Value: (_, state) => DgenServer.stop("done", state) })
@@ -69,26 +69,26 @@ describe("a handler may return", () => {
     handle({ Reset: () => DgenServer.reply(undefined, { count: 0 }) })
   })
 
-  it("noReply or stop in a cast or an info message", () => {
+  it("a cast or info handler can return noReply or stop", () => {
     handle({ Add: (_, state) => DgenServer.noReply(state, [Counter.action("Beep")]) })
     handle({ Add: (_, state) => DgenServer.stop("done", state) })
     handle({ Tick: (_, state) => DgenServer.noReply(state) })
     handle({ Tick: (_, state) => DgenServer.stop("done", state) })
   })
 
-  it("lock where the message locks", () => {
+  it("a handler can return lock if its message has locks: true", () => {
     handle({ Import: (_, state) => DgenServer.lock(state) })
     handle({ Import: (_, state) => Effect.succeed(DgenServer.lock(state)) })
     handle({ Sync: (_, state) => state.count > 1 ? DgenServer.lock(state) : DgenServer.noReply(state) })
   })
 
-  it("the failure that the message declares", () => {
+  it("a handler can fail with the declared error", () => {
     handle({ Increment: () => Effect.fail(new Overflow({ max: 1 })) })
   })
 })
 
-describe("a handler may not return", () => {
-  it("a reply of another type", () => {
+describe("invalid handler results", () => {
+  it("a handler cannot return a reply of the wrong type", () => {
     // @ts-expect-error Type 'string' is not assignable to type 'number'
     handle({ Value: (_, state) => DgenServer.reply("1", state) })
     // @ts-expect-error Type 'string' is not assignable to type 'number'
@@ -99,7 +99,7 @@ describe("a handler may not return", () => {
     handle({ Value: (_, state) => DgenServer.reply(undefined, state) })
   })
 
-  it("a state of another type", () => {
+  it("a handler cannot return a state of the wrong type", () => {
     // @ts-expect-error Type 'string' is not assignable to type 'number'
     handle({ Value: () => DgenServer.reply(1, { count: "1" }) })
     // @ts-expect-error Type '{}' is not assignable to type '{ readonly count: number; } | Terminate'
@@ -112,7 +112,7 @@ describe("a handler may not return", () => {
     handle({ Import: () => DgenServer.lock({ count: "1" }) })
   })
 
-  it("a state alone, or nothing", () => {
+  it("a handler cannot return a bare state or undefined", () => {
     // @ts-expect-error a handler must return an outcome such as DgenServer.noReply(state), not the state
     handle({ Add: (_, state) => state })
     // @ts-expect-error a handler must return an outcome such as DgenServer.noReply(state), not the state
@@ -125,7 +125,7 @@ describe("a handler may not return", () => {
     handle({ Add: () => Effect.void })
   })
 
-  it("a reply in a cast or an info message", () => {
+  it("a cast or info handler cannot return reply", () => {
     // @ts-expect-error Property '"only a call can reply: return noReply"' is missing in type 'Reply<
     handle({ Add: (_, state) => DgenServer.reply(1, state) })
     // @ts-expect-error only a call can reply: return noReply
@@ -134,7 +134,7 @@ describe("a handler may not return", () => {
     handle({ Tick: (_, state) => DgenServer.reply(undefined, state) })
   })
 
-  it("lock where the message does not lock", () => {
+  it("a handler cannot return lock unless its message has locks: true", () => {
     // @ts-expect-error only a message that is defined with locks: true may lock
     handle({ Value: (_, state) => DgenServer.lock(state) })
     // @ts-expect-error only a message that is defined with locks: true may lock
@@ -145,12 +145,12 @@ describe("a handler may not return", () => {
     handle({ Tick: (_, state) => DgenServer.lock(state) })
   })
 
-  it("update, which is for locked handlers", () => {
+  it("only a locked handler can return update", () => {
     // @ts-expect-error only a locked handler may return update
     handle({ Add: () => DgenServer.update((fresh: State) => DgenServer.noReply(fresh)) })
   })
 
-  it("a failure that the message does not declare", () => {
+  it("a handler cannot fail with an undeclared error", () => {
     // @ts-expect-error Type 'Overflow' is not assignable to type 'never'
     handle({ Value: () => Effect.fail(new Overflow({ max: 1 })) })
     // @ts-expect-error Type 'string' is not assignable to type 'Overflow'
@@ -161,7 +161,7 @@ describe("a handler may not return", () => {
     handle({ Value: (_, state) => Effect.as(Counter.castTx("Clear"), DgenServer.reply(1, state)) })
   })
 
-  it("another server's action", () => {
+  it("a handler cannot request an action of another definition", () => {
     // @ts-expect-error Type '"Other"' is not assignable to type '"Counter"'
     handle({ Value: (_, state) => DgenServer.reply(1, state, [Other.action("Shout", { text: "hello" })]) })
     // @ts-expect-error Type '"Other"' is not assignable to type '"Counter"'
@@ -174,8 +174,8 @@ describe("a handler may not return", () => {
   })
 })
 
-describe("an action", () => {
-  it("has the payload that is declared", () => {
+describe("action requests", () => {
+  it("action accepts only the declared payload", () => {
     expect(Counter.action("Announce", { total: 1 })).type.toBe<DgenServer.ActionRequest<"Counter">>()
     expect(Counter.action("Beep")).type.toBe<DgenServer.ActionRequest<"Counter">>()
     expect(Counter.action("Beep").server).type.toBe<"Counter">()
@@ -189,14 +189,14 @@ describe("an action", () => {
     Counter.action("Beep", {})
   })
 
-  it("is declared", () => {
+  it("action rejects an undeclared tag", () => {
     // @ts-expect-error Argument of type '"Shout"' is not assignable to parameter of type '"Announce" | "Beep"'
     Counter.action("Shout", { text: "hello" })
   })
 })
 
-describe("the handlers are those of the messages", () => {
-  it("all of them", () => {
+describe("the handlers of a behaviour", () => {
+  it("a behaviour requires init and a handler for every message", () => {
     const { Tick: _, ...others } = handlers
     // @ts-expect-error Property 'Tick' is missing in type
     Counter.behaviour({ init, handlers: others })
@@ -206,13 +206,13 @@ describe("the handlers are those of the messages", () => {
     Counter.behaviour({ handlers })
   })
 
-  it("and no others", () => {
+  it("a behaviour rejects a handler for an undeclared message", () => {
     const unknown = () => DgenServer.noReply({ count: 0 })
     // @ts-expect-error 'Unknown' does not exist in type
     Counter.behaviour({ init, handlers: { ...handlers, Unknown: unknown } })
   })
 
-  it("with the declared payload", () => {
+  it("a handler must accept the declared payload", () => {
     // @ts-expect-error Property 'amount' does not exist on type '{ readonly by: number; }'
     handle({ Add: ({ amount }, state) => DgenServer.noReply({ count: state.count + amount }) })
     // @ts-expect-error Type 'number' is not assignable to type 'string'
@@ -221,7 +221,7 @@ describe("the handlers are those of the messages", () => {
 })
 
 describe("init", () => {
-  it("is an effect, or a function of the tuid to one", () => {
+  it("init is an effect or a function from the tuid to an effect", () => {
     expect(Counter.behaviour({ init: Effect.succeed({ count: 0 }), handlers })).type.toBe<
       DgenServer.Behaviour<Counter, never>
     >()
@@ -237,7 +237,7 @@ describe("init", () => {
     })
   })
 
-  it("may choose the tuid", () => {
+  it("init can choose the tuid with DgenServer.at", () => {
     expect(DgenServer.at(["cart", 1], { count: 0 })).type.toBeAssignableTo<DgenServer.At<State>>()
     Counter.behaviour({ handlers, init: Effect.succeed(DgenServer.at(["cart", 1], { count: 0 })) })
     Counter.behaviour({ handlers, init: ({ tuid }) => Effect.succeed(DgenServer.at([...tuid, 1], { count: 0 })) })
@@ -245,13 +245,13 @@ describe("init", () => {
     Counter.behaviour({ handlers, init: Effect.succeed(DgenServer.at("cart", { count: 0 })) })
   })
 
-  it("may fail, and the behaviour says with what", () => {
+  it("the error of init appears in the Behaviour type", () => {
     expect(Counter.behaviour({ init: Effect.fail(new Overflow({ max: 1 })), handlers })).type.toBe<
       DgenServer.Behaviour<Counter, Overflow>
     >()
   })
 
-  it("makes the declared state", () => {
+  it("init must return the declared state type", () => {
     // @ts-expect-error Type 'string' is not assignable to type 'number'
     Counter.behaviour({ handlers, init: Effect.succeed({ count: "0" }) })
     // @ts-expect-error Type 'string' is not assignable to type 'number'

@@ -1,4 +1,4 @@
-/** What a hosted definition asks for, and what it refuses. */
+/** Type tests for hosted definitions, `terminate` and timers. */
 import { Effect, type Layer, Schema } from "effect"
 import { Admin, DgenServer, type Tenant, type Transaction } from "effect-dgen"
 import { describe, expect, test } from "tstyche"
@@ -28,13 +28,13 @@ const handlers = {
 }
 
 describe("a hosted definition", () => {
-  test("is hosted by a layer that needs its tenant", () => {
+  test("layerHost requires a tenant and provides Hosted", () => {
     expect(Cart.layerHost(behaviour)).type.toBe<
       Layer.Layer<DgenServer.Hosted<"Cart">, DgenServer.StartError, Tenant.Tenant>
     >()
   })
 
-  test("has no init that can fail, or that chooses its tuid", () => {
+  test("the init of a hosted server cannot fail or choose its tuid", () => {
     expect(Cart.layerHost).type.not.toBeCallableWith(failing)
     expect(Cart.behaviour).type.toBeCallableWith({ init: Effect.succeed({ items: [] }), handlers })
     expect(Cart.behaviour).type.not.toBeCallableWith({
@@ -43,7 +43,7 @@ describe("a hosted definition", () => {
     })
   })
 
-  test("asks for a tuid wherever a server is meant", () => {
+  test("a hosted definition requires a tuid in every operation that addresses a server", () => {
     expect(Cart.client).type.not.toBeCallableWith()
     expect(Cart.client).type.toBeCallableWith({ tuid: ["cart", 7] })
     expect(Cart.castTx).type.not.toBeCallableWith("Add", { sku: "ink" })
@@ -56,7 +56,7 @@ describe("a hosted definition", () => {
     expect(Admin.servers.unlock).type.not.toBeCallableWith("Cart")
   })
 
-  test("has clients past the queue where it is hosted, and lists its servers", () => {
+  test("a hosted definition offers out-of-band clients on its host, and lists its servers", () => {
     expect(Cart.hosted({ tuid: ["cart", 7] })).type.toBeAssignableTo<
       Effect.Effect<{ readonly kill: unknown; readonly priorityCast: unknown }, unknown, DgenServer.Hosted<"Cart">>
     >()
@@ -64,15 +64,15 @@ describe("a hosted definition", () => {
   })
 })
 
-describe("a definition that is started", () => {
-  test("has no host, and says why", () => {
+describe("a definition that is not hosted", () => {
+  test("layerHost and hosted are error messages on a definition that is not hosted", () => {
     expect(Started.layerHost).type.toBe<"define Started with hosted: true">()
     expect(Started.hosted).type.toBe<"define Started with hosted: true">()
   })
 })
 
-describe("gone", () => {
-  test("stands for the next state of a reply or none, and of nothing else", () => {
+describe("terminate", () => {
+  test("terminate is a valid state in reply and noReply, but not in stop", () => {
     const init = Effect.succeed({ items: [] })
     expect(Cart.behaviour).type.toBeCallableWith({
       init,
@@ -90,7 +90,7 @@ describe("gone", () => {
 })
 
 describe("timers", () => {
-  test("have one time, and casts alone", () => {
+  test("a timer requires valid timing options and accepts only casts", () => {
     expect(Started.castLaterTx).type.toBeCallableWith("Add", { by: 1 }, { every: "1 hour", missed: "skip" })
     expect(Started.castLaterTx).type.not.toBeCallableWith("Add", { by: 1 }, {})
     expect(Started.castLaterTx).type.not.toBeCallableWith("Add", { by: 1 }, { every: "1 hour", missed: "all" })

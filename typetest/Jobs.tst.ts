@@ -1,4 +1,6 @@
-/** Jobs: transaction effects that require nothing but the transaction, data of exactly the schema's type. */
+/**
+ * Type tests for jobs. Transactional operations require only `Transaction`, and job data has exactly the schema's type.
+ */
 import {
   Context,
   type DateTime,
@@ -26,8 +28,8 @@ const accept = Work.accept()
 const subscribe = Work.subscribe("id")
 const changes = Work.changes("id")
 
-describe("creation", () => {
-  it("is a transaction effect with typed errors", () => {
+describe("adding jobs", () => {
+  it("add is a transaction effect with typed errors", () => {
     expect<Effect.Services<typeof add>>().type.toBe<Transaction.Transaction>()
     expect<Effect.Error<typeof add>>().type.toBe<
       Jobs.JobExists | Jobs.ParentNotFound | Jobs.InvalidData | Jobs.InvalidId | Jobs.InvalidOption | Jobs.JobTooLarge
@@ -35,7 +37,7 @@ describe("creation", () => {
     expect<Effect.Success<typeof add>>().type.toBe<Jobs.AddResult>()
   })
 
-  it("takes data of its schema, ids of any tuple element, times of any kind", () => {
+  it("add accepts data of the schema's type, any tuple element as id, and a DateTime or number as time", () => {
     expect(Work.add).type.not.toBeCallableWith("id", { url: "" })
     expect(Work.add).type.not.toBeCallableWith("id", { url: "", done: "0" })
     expect(Work.add).type.not.toBeCallableWith({}, { url: "", done: 0 })
@@ -44,7 +46,7 @@ describe("creation", () => {
     expect(Work.add).type.not.toBeCallableWith("id", { url: "", done: 0 }, { ifExists: "replace" })
   })
 
-  it("takes jobs of any definition to wait for, and gives what they left as their definition has it", () => {
+  it("dependsOn accepts jobs of any type, and results has the data type of the dependency", () => {
     const data = { url: "", done: 0 }
     const Other = Jobs.make("other", { data: Schema.String })
     expect(Work.add).type.toBeCallableWith("id", data, { dependsOn: { job: Other, id: 1 }, onParentFailure: "run" })
@@ -64,19 +66,19 @@ describe("creation", () => {
     )
   })
 
-  it("reads data of its schema", () => {
+  it("getData returns data of the schema's type", () => {
     const get = Work.getData("id")
     expect<Effect.Success<typeof get>>().type.toBe<Data>()
   })
 })
 
-describe("definition", () => {
-  it("takes an aging", () => {
+describe("job type options", () => {
+  it("Jobs.make accepts a duration as aging", () => {
     expect(Jobs.make).type.toBeCallableWith("a", { data: Schema.Number, aging: "1 hour" })
     expect(Jobs.make).type.not.toBeCallableWith("a", { data: Schema.Number, aging: true })
   })
 
-  it("takes rates of a limit and a window", () => {
+  it("a rate limit requires a limit and a window", () => {
     const data = Schema.Number
     expect(Jobs.make).type.toBeCallableWith("a", { data, rateLimit: { limit: 1, window: "1 second" } })
     expect(Jobs.make).type.toBeCallableWith("a", { data, rateLimitPerConcurrencyKey: { limit: 1, window: 5 } })
@@ -86,23 +88,23 @@ describe("definition", () => {
 })
 
 describe("processing", () => {
-  it("writes of a holder can halt, and require the transaction alone", () => {
+  it("finish fails with LeaseError and requires only Transaction", () => {
     expect<Effect.Error<typeof finish>>().type.toBe<Jobs.LeaseError>()
     expect<Effect.Services<typeof finish>>().type.toBe<Transaction.Transaction>()
   })
 
-  it("accept needs a tenant and gives a job of its data", () => {
+  it("accept requires a tenant and returns a job with typed data", () => {
     expect<Effect.Success<typeof accept>>().type.toBe<Option.Option<Jobs.Job<Data>>>()
     expect<Effect.Error<typeof accept>>().type.toBe<Jobs.InvalidOption | BackendError.BackendError>()
     expect<Effect.Services<typeof accept>>().type.toBe<Tenant.Tenant>()
   })
 
-  it("progress is computed from the data to the data", () => {
+  it("updateProgress takes a function from data to data", () => {
     expect(Work.updateProgress).type.toBeCallableWith(job, (data: Data) => data)
     expect(Work.updateProgress).type.not.toBeCallableWith(job, (data: Data) => data.done)
   })
 
-  it("a worker of batches gets jobs of its data, and answers with a result for each, or nothing", () => {
+  it("a batch handler receives typed jobs and returns one result per job, or void", () => {
     const layer = Work.layerBatchWorker((jobs, { stopping }) =>
       Effect.gen(function*() {
         expect(jobs).type.toBe<ReadonlyArray<Jobs.Job<Data>>>()
@@ -117,7 +119,7 @@ describe("processing", () => {
     expect(Work.layerBatchWorker).type.not.toBeCallableWith(() => Effect.succeed(5))
   })
 
-  it("who is told of dead jobs gets their data, and may need services, but not fail", () => {
+  it("a dead-job handler receives typed data and can require services, but cannot fail", () => {
     const layer = Work.layerDeadJob((dead) =>
       Effect.gen(function*() {
         expect(dead.data).type.toBe<Data | undefined>()
@@ -128,7 +130,7 @@ describe("processing", () => {
     expect(Work.layerDeadJob).type.not.toBeCallableWith(() => Effect.fail("no"))
   })
 
-  it("a worker asks for the services of its handler, and its result is data or nothing", () => {
+  it("layerWorker requires the services of its handler, which returns data or void", () => {
     const worker = Work.layerWorker((job) => Effect.as(Effect.flatMap(Mailer, ({ send }) => send), job.data))
     expect(worker).type.toBe<Layer.Layer<never, Jobs.InvalidOption, Tenant.Tenant | Mailer>>()
     expect(Work.layerWorker).type.not.toBeCallableWith(() => Effect.succeed(5))
@@ -137,12 +139,12 @@ describe("processing", () => {
 })
 
 describe("subscriptions", () => {
-  it("live in a scope", () => {
+  it("subscribe requires a scope, and changes does not", () => {
     expect<Effect.Services<typeof subscribe>>().type.toBe<Scope.Scope | Tenant.Tenant>()
     expect<Stream.Services<typeof changes>>().type.toBe<Tenant.Tenant>()
   })
 
-  it("give the state with the data, and none after the removal", () => {
+  it("a change has typed data unless the job was removed", () => {
     const check = (change: Jobs.Change<Data>) => {
       if (change.state === "removed") expect(change.data).type.toBe<undefined>()
       else expect(change.data).type.toBe<Data>()
@@ -168,8 +170,8 @@ describe("results and errors", () => {
   })
 })
 
-describe("definitions", () => {
-  it("refuse a schema that needs a service", () => {
+describe("job schemas", () => {
+  it("Jobs.make rejects a schema that requires services", () => {
     type Served = Schema.Codec<string, string, Mailer, never>
     expect(Jobs.make).type.not.toBeCallableWith("work", { data: Schema.String as unknown as Served })
   })

@@ -1,4 +1,7 @@
-/** What is shown of a server: a client's call has the payload, the answer and the errors of its message, and no other is there. */
+/**
+ * Type tests for RPC and HTTP proxies. A client has only the exposed messages, with their payload, reply and error
+ * types.
+ */
 import { Context, Effect, Layer, Schema } from "effect"
 import { DgenProxy, DgenProxyServer, DgenServer, type Tenant } from "effect-dgen"
 import * as Protocol from "effect-dgen/Protocol"
@@ -39,8 +42,8 @@ const makeApi = () => HttpApiClient.make(Api)
 
 type ErrorOf<E> = E extends Effect.Effect<any, infer Error, any> ? Error : never
 
-describe("a client of procedures", () => {
-  test("has the payload and the answer of a message", () => {
+describe("RPC clients", () => {
+  test("an RPC client has the payload and reply types of each message", () => {
     expect(rpcs["Counter.Increment"]({ tuid: 1, payload: { by: 2 } })).type.toBeAssignableTo<
       Effect.Effect<number, unknown>
     >()
@@ -51,7 +54,7 @@ describe("a client of procedures", () => {
     expect(rpcs["Counter.Increment"]).type.not.toBeCallableWith({ tuid: "one", payload: { by: 2 } })
     expect(rpcs["Counter.Increment"]).type.not.toBeCallableWith({ payload: { by: 2 } })
   })
-  test("has the errors of a message, and those of the proxy", () => {
+  test("an RPC client fails with the errors of the message and the proxy", () => {
     const increment = rpcs["Counter.Increment"]({ tuid: 1, payload: { by: 2 } })
     expect<Overflow | DgenProxy.CallError>().type.toBeAssignableTo<ErrorOf<typeof increment>>()
     const add = rpcs["Counter.Add"]({ tuid: 1, payload: { by: 2 } })
@@ -60,7 +63,7 @@ describe("a client of procedures", () => {
     expect<DgenServer.CallTimeout>().type.not.toBeAssignableTo<ErrorOf<typeof add>>()
     expect<ErrorOf<typeof add>>().type.not.toBe<any>()
   })
-  test("has no message that was not asked for", () => {
+  test("an RPC client has only the exposed messages", () => {
     expect(rpcs).type.toHaveProperty("Counter.Value")
     expect(rpcs).type.not.toHaveProperty("Counter.Reset")
     expect(rpcs).type.not.toHaveProperty("Counter.Import")
@@ -68,11 +71,11 @@ describe("a client of procedures", () => {
   })
 })
 
-describe("a client of endpoints", () => {
+describe("HTTP clients", () => {
   const params = { tuid: 1 }
   const headers = {}
 
-  test("has the payload, the key and the answer of a message", () => {
+  test("an HTTP client has the payload, idempotency header and reply types of each message", () => {
     expect(api.counters.Increment({ params, headers, payload: { by: 2 } })).type.toBeAssignableTo<
       Effect.Effect<number, unknown>
     >()
@@ -87,22 +90,22 @@ describe("a client of endpoints", () => {
     expect(api.counters.Increment).type.not.toBeCallableWith({ params, headers, payload: { by: "2" } })
     expect(api.counters.Increment).type.not.toBeCallableWith({ params: { tuid: "one" }, headers, payload: { by: 2 } })
   })
-  test("has the errors of a message, and those of the proxy and of bodies", () => {
+  test("an HTTP client fails with the errors of the message and the proxy, or with BodyTooLarge", () => {
     const increment = api.counters.Increment({ params, headers, payload: { by: 2 } })
     expect<Overflow | DgenProxy.CallError | DgenProxy.BodyTooLarge>().type.toBeAssignableTo<ErrorOf<typeof increment>>()
     const add = api.counters.Add({ params, headers, payload: { by: 2 } })
     expect<DgenProxy.CastError>().type.toBeAssignableTo<ErrorOf<typeof add>>()
     expect<Overflow>().type.not.toBeAssignableTo<ErrorOf<typeof add>>()
   })
-  test("has no message that was not asked for", () => {
+  test("an HTTP client has only the exposed messages", () => {
     expect(api.counters).type.toHaveProperty("Reset")
     expect(api.counters).type.not.toHaveProperty("Import")
     expect(api.open).type.not.toHaveProperty("Reset")
   })
 })
 
-describe("what is shown", () => {
-  test("is calls and casts of the server", () => {
+describe("proxy options", () => {
+  test("a proxy can expose only declared calls and casts", () => {
     expect(DgenProxy.toRpcGroup).type.toBeCallableWith(Counter, {
       messages: ["Value"],
       tuid,
@@ -113,7 +116,7 @@ describe("what is shown", () => {
     // @ts-expect-error is not assignable to type
     DgenProxy.toHttpApiGroup("counters", Counter, { messages: ["Valeu"], tuid, authorization: "public" })
   })
-  test("says who may ask", () => {
+  test("a proxy requires an authorization option that matches its transport", () => {
     // @ts-expect-error Property 'authorization' is missing in type
     DgenProxy.toRpcGroup(Counter, { messages: ["Value"], tuid })
     // @ts-expect-error Property 'authorization' is missing in type
@@ -127,7 +130,7 @@ describe("what is shown", () => {
     // @ts-expect-error is not assignable to type
     DgenProxy.toHttpApiGroup("counters", Counter, { messages: ["Value"], tuid, authorization: RpcAuth })
   })
-  test("says how an address becomes a tuid", () => {
+  test("a proxy requires a mapping from the address to a tuid", () => {
     // @ts-expect-error Property 'tuid' is missing in type
     DgenProxy.toRpcGroup(Counter, { messages: ["Value"], authorization: "public" })
     DgenProxy.toRpcGroup(Counter, {
@@ -137,7 +140,7 @@ describe("what is shown", () => {
       authorization: "public"
     })
   })
-  test("asks for nothing that the middleware does not provide", () => {
+  test("proxy callbacks can require only services that the middleware provides", () => {
     DgenProxy.toRpcGroup(Counter, {
       messages: ["Value"],
       tuid: { schema: Schema.Int, toTuid: (n) => Effect.map(User, ({ id }) => ["counter", id, n]) },
@@ -160,7 +163,7 @@ describe("what is shown", () => {
     // @ts-expect-error Type 'User' is not assignable to type 'never'
     DgenProxy.toHttpApiGroup("counters", Counter, { messages: ["Value"], tuid, authorization: "public", idempotencyKey })
   })
-  test("may be a protocol's, without the server behind it", () => {
+  test("a proxy can be derived from a protocol without a server definition", () => {
     const CounterProtocol = Protocol.make("Counter", {
       messages: { Add: Protocol.cast({ payload: { by: Schema.Int } }), Tick: Protocol.info() }
     })
@@ -173,8 +176,8 @@ describe("what is shown", () => {
   })
 })
 
-describe("a layer that serves", () => {
-  test("requires a tenant, and the middleware", () => {
+describe("proxy server layers", () => {
+  test("a proxy server layer requires a tenant and the authorization middleware", () => {
     expect(DgenProxyServer.layerRpcHandlers(Counter)).type.toBeAssignableTo<Layer.Layer<any, never, Tenant.Tenant>>()
     expect(DgenProxyServer.layerHttpApi(Api, "open", Counter)).type.toBeAssignableTo<
       Layer.Layer<any, never, Tenant.Tenant>
@@ -189,7 +192,7 @@ describe("a layer that serves", () => {
     expect(rpcServer).type.toBeAssignableTo<Layer.Layer<never, never, RpcServer.Protocol | Tenant.Tenant | RpcAuth>>()
     expect(rpcServer).type.not.toBeAssignableTo<Layer.Layer<never, never, RpcServer.Protocol | Tenant.Tenant>>()
   })
-  test("serves all of an API", () => {
+  test("layerHttpApi serves each group of an API and rejects an unknown group", () => {
     const served = HttpApiBuilder.layer(Api).pipe(
       Layer.provide(DgenProxyServer.layerHttpApi(Api, "open", Counter)),
       Layer.provide(DgenProxyServer.layerHttpApi(Api, "counters", Counter))

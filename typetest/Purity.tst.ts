@@ -1,4 +1,7 @@
-/** What runs in a transaction may require `Transaction` and nothing else, and the error says so. */
+/**
+ * Type tests for code that runs in a transaction. It can require only `Transaction`, and the compiler error explains
+ * why.
+ */
 import { Effect, Scope } from "effect"
 import { DgenServer, Tenant, Transaction } from "effect-dgen"
 import { describe, expect, it } from "tstyche"
@@ -6,8 +9,8 @@ import { Counter, download, handle, handlers, HttpClient, init, Other, type Stat
 
 const scoped = Effect.addFinalizer(() => Effect.void)
 
-describe("a handler of a call", () => {
-  it("has no HTTP client", () => {
+describe("call handlers", () => {
+  it("a call handler cannot require an HTTP client", () => {
     Counter.behaviour({
       init,
       handlers: {
@@ -30,7 +33,7 @@ describe("a handler of a call", () => {
     })
   })
 
-  it("has no scope", () => {
+  it("a call handler cannot require a scope", () => {
     // @ts-expect-error a transaction body may require only Transaction: it can run many times
     handle({ Value: (_, state) => Effect.as(scoped, DgenServer.reply(1, state)) })
     // @ts-expect-error a transaction body may require only Transaction: it can run many times
@@ -38,7 +41,7 @@ describe("a handler of a call", () => {
     handle({ Value: (_, state) => Effect.scoped(Effect.as(scoped, DgenServer.reply(1, state))) })
   })
 
-  it("has no server, neither another nor its own", () => {
+  it("a call handler cannot require its own server or another server", () => {
     // @ts-expect-error is missing in type 'Other' but required in type 'Transaction<
     handle({ Value: (_, state) => Effect.as(Other, DgenServer.reply(1, state)) })
     // @ts-expect-error a transaction body may require only Transaction: it can run many times
@@ -47,19 +50,19 @@ describe("a handler of a call", () => {
     handle({ Value: (_, state) => Effect.map(Counter, () => DgenServer.reply(1, state)) })
   })
 
-  it("has no tenant, so no transaction of its own", () => {
+  it("a call handler cannot require a tenant to start another transaction", () => {
     const own = Effect.orDie(Tenant.transact(Effect.void))
     // @ts-expect-error a transaction body may require only Transaction: it can run many times
     handle({ Value: (_, state) => Effect.as(own, DgenServer.reply(1, state)) })
   })
 
-  it("has no other service beside the transaction", () => {
+  it("a call handler cannot require a service in addition to Transaction", () => {
     const both = Effect.andThen(Transaction.get(["key"]), download)
     // @ts-expect-error a transaction body may require only Transaction: it can run many times
     handle({ Value: (_, state) => Effect.as(both, DgenServer.reply(1, state)) })
   })
 
-  it("has the transaction", () => {
+  it("a call handler can require Transaction", () => {
     handle({ Value: (_, state) => Effect.as(Transaction.get(["key"]), DgenServer.reply(1, state)) })
     handle({
       Value: Effect.fnUntraced(function*(_, state) {
@@ -70,14 +73,14 @@ describe("a handler of a call", () => {
     })
   })
 
-  it("is no promise", () => {
+  it("a call handler cannot return a promise", () => {
     // @ts-expect-error Type 'Promise<
     handle({ Value: async (_, state) => DgenServer.reply(1, state) })
   })
 })
 
-describe("a handler of a cast", () => {
-  it("has no service", () => {
+describe("cast handlers", () => {
+  it("a cast handler cannot require services", () => {
     // @ts-expect-error a transaction body may require only Transaction: it can run many times
     handle({ Add: (_, state) => Effect.as(download, DgenServer.noReply(state)) })
     // @ts-expect-error a transaction body may require only Transaction: it can run many times
@@ -87,8 +90,8 @@ describe("a handler of a cast", () => {
   })
 })
 
-describe("a handler of an info message", () => {
-  it("has no service", () => {
+describe("info handlers", () => {
+  it("an info handler cannot require services", () => {
     // @ts-expect-error a transaction body may require only Transaction: it can run many times
     handle({ Tick: (_, state) => Effect.as(download, DgenServer.noReply(state)) })
     // @ts-expect-error a transaction body may require only Transaction: it can run many times
@@ -98,15 +101,15 @@ describe("a handler of an info message", () => {
   })
 })
 
-describe("a handler that asks for the lock", () => {
-  it("has no service either: its locked handler has", () => {
+describe("handlers that return lock", () => {
+  it("a handler that returns lock cannot require services", () => {
     // @ts-expect-error a transaction body may require only Transaction: it can run many times
     handle({ Import: (_, state) => Effect.as(download, DgenServer.lock(state)) })
   })
 })
 
 describe("init", () => {
-  it("has no service", () => {
+  it("init cannot require services", () => {
     // @ts-expect-error a transaction body may require only Transaction: it can run many times
     Counter.behaviour({ handlers, init: Effect.map(download, (count) => ({ count })) })
     // @ts-expect-error a transaction body may require only Transaction: it can run many times
@@ -119,13 +122,13 @@ describe("init", () => {
     Counter.behaviour({ handlers, init: ({ tuid }) => Effect.as(download, DgenServer.at(tuid, { count: 0 })) })
   })
 
-  it("has the transaction", () => {
+  it("init can require Transaction", () => {
     Counter.behaviour({ handlers, init: Effect.as(Transaction.get(["key"]), { count: 0 }) })
   })
 })
 
 describe("Tenant.transact", () => {
-  it("runs no effect that needs a service", () => {
+  it("Tenant.transact rejects an effect that requires services", () => {
     // @ts-expect-error a transaction body may require only Transaction: it can run many times
     Tenant.transact(download)
     // @ts-expect-error a transaction body may require only Transaction: it can run many times
@@ -138,14 +141,14 @@ describe("Tenant.transact", () => {
     Tenant.transact(Tenant.transact(Transaction.get(["key"])))
   })
 
-  it("gives back what the effect gives, with the errors of the store and the tenant", () => {
+  it("Tenant.transact preserves the result and errors of its body, and requires a tenant", () => {
     const run = Tenant.transact(Counter.castTx("Clear"))
     expect<Effect.Success<typeof run>>().type.toBe<void>()
     expect<Effect.Services<typeof run>>().type.toBe<Tenant.Tenant>()
     expect<DgenServer.CastTxError>().type.toBeAssignableTo<Effect.Error<typeof run>>()
   })
 
-  it("is the only way to run a transaction effect", () => {
+  it("a transaction effect cannot run outside a transaction", () => {
     // @ts-expect-error Type 'Transaction<"run it with Tenant.transact, or in a handler">' is not assignable to type 'never'
     void Effect.runPromise(Transaction.get(["key"]))
     // @ts-expect-error Type 'Transaction<"run it with Tenant.transact, or in a handler">' is not assignable to type 'never'
@@ -155,8 +158,8 @@ describe("Tenant.transact", () => {
   })
 })
 
-describe("the function of DgenServer.update", () => {
-  it("has no service", () => {
+describe("DgenServer.update", () => {
+  it("an update function cannot require services", () => {
     const fresh = (state: State) => Effect.map(download, (count) => DgenServer.noReply({ count: state.count + count }))
     // @ts-expect-error a transaction body may require only Transaction: it can run many times
     DgenServer.update(fresh)
@@ -166,7 +169,7 @@ describe("the function of DgenServer.update", () => {
     DgenServer.update((state: State) => Effect.as(Other, DgenServer.noReply(state)))
   })
 
-  it("has no service in a locked handler, which has any itself", () => {
+  it("an update function cannot require services even though its locked handler can", () => {
     Counter.layerLocked({
       // @ts-expect-error a transaction body may require only Transaction: it can run many times
       Import: () => DgenServer.update((fresh) => Effect.as(download, DgenServer.reply(1, fresh))),
@@ -174,7 +177,7 @@ describe("the function of DgenServer.update", () => {
     })
   })
 
-  it("has the transaction", () => {
+  it("an update function can require Transaction", () => {
     Counter.layerLocked({
       Import: () => DgenServer.update((fresh) => Effect.as(Transaction.get(["key"]), DgenServer.reply(1, fresh))),
       Sync: () => DgenServer.update((fresh) => DgenServer.noReply(fresh))

@@ -6,7 +6,7 @@ import { expect, it } from "tstyche"
 class Point extends Schema.Class<Point>("Point")({ x: Schema.Finite }) {}
 const Item = Schema.Struct({ id: Schema.String, point: Point })
 
-it("an annotated schema has the type that it had", () => {
+it("a StateCodec annotation preserves the type of its schema", () => {
   const State = Schema.Struct({
     point: StateCodec.term(Point),
     optional: Schema.optionalKey(StateCodec.term(Item)),
@@ -20,7 +20,7 @@ it("an annotated schema has the type that it had", () => {
   expect(StateCodec.term(Item).fields).type.toBe<typeof Item.fields>()
 })
 
-it("a codec reads and writes what its schema decodes to", () => {
+it("a codec reads and writes the decoded type of its schema", () => {
   const codec = StateCodec.make(Item)
   expect(codec).type.toBe<StateCodec.StateCodec<{ readonly id: string; readonly point: Point }>>()
   expect(codec.read(new Uint8Array())).type.toBe<

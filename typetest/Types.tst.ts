@@ -1,34 +1,34 @@
-/** The types of a definition by its class, and callers that are typed by their call. */
+/** Type tests for the helper types of a definition, and for `From` values that are typed by their call. */
 import { Effect, Exit, Schema } from "effect"
 import { DgenServer } from "effect-dgen"
 import { describe, expect, it } from "tstyche"
 import type { Counter, Overflow, State } from "./counter.ts"
 
-describe("a class tells the types of its definition:", () => {
-  it("the state", () => {
+describe("helper types of a definition", () => {
+  it("State extracts the state type", () => {
     expect<DgenServer.State<typeof Counter>>().type.toBe<State>()
   })
 
-  it("the payload of a message, nothing where there is none", () => {
+  it("Payload extracts the payload type of a message, or void if it has none", () => {
     expect<DgenServer.Payload<typeof Counter, "Increment">>().type.toBe<{ readonly by: number }>()
     expect<DgenServer.Payload<typeof Counter, "Sync">>().type.toBe<string>()
     expect<DgenServer.Payload<typeof Counter, "Note">>().type.toBe<{ readonly text: string }>()
     expect<DgenServer.Payload<typeof Counter, "Value">>().type.toBe<void>()
   })
 
-  it("what a call succeeds and fails with", () => {
+  it("Success and Error extract the result types of a call", () => {
     expect<DgenServer.Success<typeof Counter, "Increment">>().type.toBe<number>()
     expect<DgenServer.Success<typeof Counter, "Reset">>().type.toBe<void>()
     expect<DgenServer.Error<typeof Counter, "Increment">>().type.toBe<Overflow>()
     expect<DgenServer.Error<typeof Counter, "Value">>().type.toBe<never>()
   })
 
-  it("the payload of an action", () => {
+  it("ActionPayload extracts the payload type of an action", () => {
     expect<DgenServer.ActionPayload<typeof Counter, "Announce">>().type.toBe<{ readonly total: number }>()
     expect<DgenServer.ActionPayload<typeof Counter, "Beep">>().type.toBe<void>()
   })
 
-  it("and of nothing else", () => {
+  it("Payload rejects an unknown tag, and Success rejects a cast", () => {
     // @ts-expect-error Type '"Nothing"' does not satisfy the constraint
     expect<DgenServer.Payload<typeof Counter, "Nothing">>().type.toBe<never>()
     // @ts-expect-error Type '"Add"' does not satisfy the constraint
@@ -44,8 +44,8 @@ class Latch extends DgenServer.Service<Latch>()("Latch", {
   messages: { Wait, Take, Open: DgenServer.cast() }
 }) {}
 
-describe("a caller", () => {
-  it("of one call is kept where the state has that call's callers, and nowhere else", () => {
+describe("From", () => {
+  it("a state field declared with fromOf accepts only callers of that call", () => {
     Latch.behaviour({
       init: Effect.succeed({ waiting: [] }),
       handlers: {
@@ -63,7 +63,7 @@ describe("a caller", () => {
     })
   })
 
-  it("of any call takes every call's", () => {
+  it("an untyped From accepts the caller of any call", () => {
     const take = (
       _: void,
       state: DgenServer.State<typeof Latch>,
@@ -75,9 +75,9 @@ describe("a caller", () => {
     })
   })
 
-  it("gets the answers of its call alone", () => {
+  it("replyTo with a typed From accepts only the replies of that call", () => {
     const waits = {} as DgenServer.From<typeof Wait>
-    Latch.replyTo(waits, Exit.succeed("it rang"))
+    Latch.replyTo(waits, Exit.succeed("opened"))
     Latch.replyTo(waits, Exit.die("broken"))
     // @ts-expect-error Type 'number' is not assignable to type 'string'
     Latch.replyTo(waits, Exit.succeed(1))
@@ -87,19 +87,19 @@ describe("a caller", () => {
     Latch.replyTo(takes, Exit.succeed(1))
     Latch.replyTo(takes, Exit.fail(true))
     // @ts-expect-error Type 'string' is not assignable to type 'number'
-    Latch.replyTo(takes, Exit.succeed("it rang"))
+    Latch.replyTo(takes, Exit.succeed("opened"))
   })
 
-  it("of some call gets the answer of any", () => {
+  it("replyTo with an untyped From accepts the reply of any call", () => {
     const some = {} as DgenServer.From
-    Latch.replyTo(some, Exit.succeed("it rang"))
+    Latch.replyTo(some, Exit.succeed("opened"))
     Latch.replyTo(some, Exit.succeed(1))
     Latch.replyTo(some, Exit.fail(false))
     // @ts-expect-error Type 'null' is not assignable to type
     Latch.replyTo(some, Exit.succeed(null))
   })
 
-  it("is one of a call", () => {
+  it("fromOf accepts only a call", () => {
     // @ts-expect-error is not assignable to parameter of type 'Call<
     DgenServer.fromOf(DgenServer.cast())
   })

@@ -1,4 +1,4 @@
-/** The servers and the services that the type tests work with. */
+/** Server definitions and services shared by the type tests. */
 import { Context, Effect, Schema } from "effect"
 import { DgenServer } from "effect-dgen"
 
@@ -25,29 +25,29 @@ export type State = { readonly count: number }
 
 export type Handlers = Parameters<typeof Counter.behaviour>[0]["handlers"]
 
-/** All handlers but those that a test writes. */
+/** A complete set of handlers. Tests override individual ones. */
 export declare const handlers: Handlers
 
-/** Takes some of the handlers, for tests of one. */
+/** Type-checks a subset of the handlers. */
 export declare const handle: (some: Partial<Handlers>) => void
 
 export const init = Effect.succeed({ count: 0 })
 
 export const behaviour = Counter.behaviour({ init, handlers })
 
-/** Another server, whose actions and service are not the counter's. */
+/** A second server, with different actions and a different service type. */
 export class Other extends DgenServer.Service<Other>()("Other", {
   state: Schema.Int,
   messages: { Ping: DgenServer.call() },
   actions: { Shout: { text: Schema.String } }
 }) {}
 
-/** A service that touches the world. */
+/** A service with side effects. */
 export class HttpClient extends Context.Service<HttpClient, {
   readonly get: (url: string) => Effect.Effect<number>
 }>()("test/HttpClient") {}
 
-/** Another one. */
+/** A second service with side effects. */
 export class Mailer extends Context.Service<Mailer, {
   readonly send: (text: string) => Effect.Effect<void>
 }>()("test/Mailer") {}
