@@ -30,9 +30,9 @@ const withBacklog: GrowthCase["make"] = Effect.fnUntraced(function*(size) {
   yield* times(size / BATCH_SIZE, push)
   return Effect.scoped(Effect.gen(function*() {
     yield* push
-    const end = yield* Effect.forkChild(awaitNotes(MESSAGES), { startImmediately: true })
+    const allHandled = yield* Effect.forkChild(awaitNotes(MESSAGES), { startImmediately: true })
     yield* Counter.start(behaviour, { tuid })
-    yield* Fiber.join(end)
+    yield* Fiber.join(allHandled)
   }))
 })
 

@@ -199,7 +199,7 @@ const fairness = Effect.gen(function*() {
 
 export const hosting = Effect.gen(function*() {
   console.log("\nhosted servers")
-  for (const [name, part] of Object.entries({ existing, waking: activation, timers, fairness })) {
+  for (const [name, part] of Object.entries({ existing, activation, timers, fairness })) {
     if (options.part === undefined || options.part === name) yield* Effect.scoped(part as typeof timers)
   }
 }).pipe(Effect.provide(Logger.layer([])))

@@ -45,7 +45,7 @@ const pause = Effect.suspend(() => Effect.sleep(Math.random() * MAX_PAUSE_MILLIS
 
 const toCpuMillis = ({ system, user }: NodeJS.CpuUsage) => (system + user) / 1_000
 
-/** What both processes compute in a second in which nothing happens. */
+/** Returns the CPU milliseconds per second that each process uses while idle. */
 const idle = (child: ChildProcess) =>
   Effect.gen(function*() {
     const [before, localBefore] = [yield* nextMessage<NodeJS.CpuUsage>(child, "cpu"), process.cpuUsage()]

@@ -124,7 +124,7 @@ describe("proxy options", () => {
     // @ts-expect-error is not assignable to type
     DgenProxy.toRpcGroup(Counter, { messages: ["Value"], tuid, authorization: undefined })
     // @ts-expect-error is not assignable to type
-    DgenProxy.toRpcGroup(Counter, { messages: ["Value"], tuid, authorization: "everybody" })
+    DgenProxy.toRpcGroup(Counter, { messages: ["Value"], tuid, authorization: "all" })
     // @ts-expect-error is not assignable to type
     DgenProxy.toRpcGroup(Counter, { messages: ["Value"], tuid, authorization: Auth })
     // @ts-expect-error is not assignable to type

@@ -18,7 +18,7 @@ const run = (store: string): Effect.Effect<{ readonly code: number | null; reado
     let output = ""
     child.stdout.on("data", (chunk) => output += chunk)
     child.stderr.on("data", (chunk) => output += chunk)
-    child.on("close", (code) => resume(Effect.succeed({ code, said: output })))
+    child.on("close", (code) => resume(Effect.succeed({ code, output })))
     return Effect.sync(() => child.kill("SIGKILL"))
   })
 

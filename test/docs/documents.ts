@@ -33,7 +33,7 @@ const parseBlocks = (file: string, text: string, line = 1): ReadonlyArray<Block>
     language: match[1]!,
     info: match[2]!.trim(),
     code: match[3]!,
-    where: `${file}:${line + text.slice(0, match.index).split("\n").length - 1}`
+    location: `${file}:${line + text.slice(0, match.index).split("\n").length - 1}`
   }))
 
 export const markdownBlocks = (file: string): ReadonlyArray<Block> => parseBlocks(file, read(file))
