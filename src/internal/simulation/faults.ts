@@ -69,7 +69,7 @@ const failure = {
   conflict: () =>
     new BackendError({ reason: new Conflict({ message: "simulated fault: another transaction changed a key that this transaction read" }) }),
   tooOld: () => new BackendError({ reason: new TransactionTooOld({ message: "simulated fault: the snapshot is too old" }) }),
-  unknown: () =>
+  commitUnknown: () =>
     new BackendError({ reason: new CommitUnknown({ message: "simulated fault: the response to the commit was lost" }) }),
   unavailable: () => new BackendError({ reason: new Unavailable({ message: "simulated fault: the store is unavailable" }) })
 }
@@ -109,8 +109,8 @@ export const withFaults = (
         readVersion: read(opened.readVersion),
         get: (key) => read(opened.get(key)),
         getRange: (from, to, options) => read(opened.getRange(from, to, options)),
-        commit: (request, accepted) =>
-          Effect.andThen(contactStore("commit"), Effect.suspend(() => commit(environment, driver, request, accepted))),
+        commit: (request, onPreCommit) =>
+          Effect.andThen(contactStore("commit"), Effect.suspend(() => commit(environment, driver, request, onPreCommit))),
         close: () => driver.close()
       }
     })
@@ -155,25 +155,25 @@ const commit = (
   { callback, detach, faults, random, step }: FaultEnvironment,
   driver: LateCommitDriver,
   original: CommitRequest,
-  accepted: () => void
+  onPreCommit: () => void
 ): Effect.Effect<Uint8Array, BackendError> => {
   if (random.chance(faults.tooOld)) return Effect.fail(failure.tooOld())
   const request = {
     ...original,
     watches: original.watches.map((watch) => simulatedWatch(watch, random, faults, detach, callback))
   }
-  const run = Effect.tap(driver.commit(request, accepted), () => step("applied"))
+  const run = Effect.tap(driver.commit(request, onPreCommit), () => step("applied"))
   if (request.mutations.length === 0) return run
   if (random.chance(faults.conflict)) return Effect.fail(failure.conflict())
   if (random.chance(faults.commitUnknown)) {
     switch (random.between(0, 2)) {
       case 0:
-        return Effect.fail(failure.unknown())
+        return Effect.fail(failure.commitUnknown())
       case 1:
-        return Effect.andThen(Effect.ignore(driver.commit(request, () => {})), Effect.fail(failure.unknown()))
+        return Effect.andThen(Effect.ignore(driver.commit(request, () => {})), Effect.fail(failure.commitUnknown()))
       default:
         detach(driver.commitLate(request, random.between(1, LATE_COMMIT_MILLIS)))
-        return Effect.fail(failure.unknown())
+        return Effect.fail(failure.commitUnknown())
     }
   }
   if (!random.chance(faults.slowCommit)) return run

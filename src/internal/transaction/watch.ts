@@ -113,15 +113,15 @@ const pollDelayMillis = (watch: KeyWatch): number => {
 export const awaitWatch = (
   target: Pick<Keyspace, "backend">,
   watch: KeyWatch,
-  dueMillis = Infinity
+  timeoutMillis = Infinity
 ): Effect.Effect<void, BackendError> =>
   withFinalizer((setFinalizer, { context }) => {
     const clock = Context.get(context, Clock.Clock)
     const pollMillis = pollDelayMillis(watch)
     const stopListening = target.backend.notifier.listen(watch.keyString, watch.wake)
-    const isDue = dueMillis < pollMillis
-    const cancelTimer = isDue
-      ? setSharedTimeout(clock, context, Math.max(1, dueMillis), EXACT, watch.wake)
+    const isTimeoutFirst = timeoutMillis < pollMillis
+    const cancelTimer = isTimeoutFirst
+      ? setSharedTimeout(clock, context, Math.max(1, timeoutMillis), EXACT, watch.wake)
       : setSharedTimeout(clock, context, pollMillis, TIMER_RESOLUTION_MILLIS, () => {
         recordMetricSync(fallbacks, 1, context)
         watch.wake()
