@@ -10,7 +10,8 @@
 export const MAX_TEXT_CHARS = 10_000
 
 /**
- * Control characters except tab and line feed, Unicode line separators, bidirectional controls and the byte order mark.
+ * Matches control characters (but not tab or line feed), Unicode line separators, bidirectional controls and the byte
+ * order mark.
  */
 // oxlint-disable-next-line no-control-regex
 const UNPRINTABLE = /[\u0000-\u0008\u000b-\u001f\u007f-\u009f\u2028-\u202e\u2066-\u2069\ufeff]/g

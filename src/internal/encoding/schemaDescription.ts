@@ -59,8 +59,8 @@ const REVIVERS = [
 const REVIVER_IDS: ReadonlySet<unknown> = new Set(REVIVERS.map(({ id }) => id))
 
 /**
- * Returns whether a transformation only parses JSON. Each call of `fromJsonString` creates a new object, so it is
- * recognised by its representation instead of by identity.
+ * Returns whether a transformation only parses JSON. It compares representations, because `fromJsonString` returns a
+ * new object on each call.
  */
 const parsesJson = (transformation: Transformation): boolean => {
   const { ast } = Schema.decodeTo(Schema.Unknown, transformation)(Schema.String)
@@ -114,7 +114,7 @@ const represent = (ast: SchemaAST.AST, traversal: Traversal): Representation => 
   return result
 }
 
-/** Represents an application-declared type by its declared JSON form. */
+/** Represents a custom type (`Schema.declare`) by the schema of its JSON encoding. */
 const representJsonForm = (ast: SchemaAST.AST, traversal: Traversal): Representation => {
   const json = Schema.toCodecJson(Schema.make<AnySchema>(ast)).ast.encoding?.at(-1)?.to
   return json === undefined ? ANY : represent(json, traversal)

@@ -29,15 +29,15 @@ export interface Envelope {
   /** The original id of a message that was requeued. */
   readonly id?: string | undefined
   /**
-   * The timer that sent the message, and its due time. `generation` identifies the setting of the timer, and is cleared
-   * once handling has begun.
+   * The timer that sent the message, and its due time. `generation` changes each time the timer is set. It is cleared
+   * once handling of the message has begun.
    */
   readonly timer?: { readonly id: string; readonly due: number; readonly generation: Uint8Array | undefined } | undefined
   /** The idempotency key. */
   readonly key?: string | undefined
   /**
-   * For a message that was cast without its definition: the checksum of the schema description that validated the
-   * payload.
+   * The checksum of the schema description that validated the payload. Only admin casts set it, because they run
+   * without the server's definition.
    */
   readonly checkedWith?: number | undefined
 }

@@ -11,12 +11,13 @@ export interface QueueKeys {
   /** Counters of enqueued and dequeued messages. */
   readonly push: Uint8Array
   readonly pop: Uint8Array
-  /** Prefix of the dead letters, whose keys have the same form as those of items, and their counter. */
+  /** Prefix of the dead letters. Their keys have the same form as item keys. */
   readonly dead: Uint8Array
+  /** Counter of dead letters. */
   readonly deadCount: Uint8Array
   /**
-   * Counts messages that were dequeued but still belong to the queue, such as that of a locked handler. Uses a snapshot
-   * read. Absent if the queue never has such messages.
+   * Counts messages that were dequeued but still belong to the queue, such as a message that is being handled outside a
+   * transaction while its server is locked. Uses a snapshot read. Absent if the queue never has such messages.
    */
   readonly countDetached?: (tx: Attempt) => Effect.Effect<number>
   /** Runs after messages were dequeued by code other than the queue's consumer. */

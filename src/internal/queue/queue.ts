@@ -126,7 +126,7 @@ export const take = (tx: Attempt, keys: QueueKeys, items: ReadonlyArray<Item>): 
   tx.add(keys.pop, Counters.encode(items.length))
 }
 
-/** Clears a value that was read by snapshot, and adds read conflicts so that only one transaction can clear it. */
+/** Clears a value that came from a snapshot read. Adds read conflicts so that only one transaction can clear it. */
 export const clearChunked = (tx: Attempt, value: Chunks.ChunkedValue): void => {
   for (const key of value.keys) {
     tx.addReadConflict(Bytes.singleKeyRange(key))
@@ -146,8 +146,8 @@ export const length = (tx: Attempt, keys: QueueKeys): Effect.Effect<number> =>
   )
 
 /**
- * Deletes the counters if the queue is empty. A concurrent enqueue conflicts only in that case, so a stream of enqueues
- * cannot starve the transaction.
+ * Deletes the counters if the queue is empty. The transaction conflicts with a concurrent enqueue only if it deletes
+ * them, so a stream of enqueues cannot starve the transaction.
  */
 export const clearCountersIfEmpty = (tx: Attempt, keys: QueueKeys): Effect.Effect<void> =>
   Effect.map(allReads([tx.get(keys.push, true), tx.get(keys.pop)]), ([pushed, popped]) => {

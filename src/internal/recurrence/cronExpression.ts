@@ -46,8 +46,8 @@ const ALIASES: Readonly<Record<string, string>> = {
 const ALL_HOURS = 24
 
 /**
- * Minimum number of hours that is treated as a stepped wildcard when the source text is unknown. Fewer hours are
- * treated as a list.
+ * Minimum number of evenly spaced hours that count as a stepped wildcard and not as a list. It applies only to a `Cron`
+ * object, which has no source text.
  */
 const MIN_STEPPED_HOURS = 3
 

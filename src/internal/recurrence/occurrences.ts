@@ -92,8 +92,8 @@ export const cronRecurrence = (fields: CronFields, offsetAt: ZoneOffset, dstPoli
 })
 
 /**
- * Maximum time to search backwards. It exceeds the longest gap between occurrences, that of 29 February on a given
- * weekday.
+ * Maximum time to search backwards. It exceeds the longest gap between occurrences: 29 February on a given weekday can
+ * take 40 years to recur.
  */
 const MAX_LOOKBACK_MILLIS = 41 * 366 * DAY_MILLIS
 

@@ -10,8 +10,8 @@ import * as Effect from "effect/Effect"
 const CLOCK_POLL_MILLIS = 60_000
 
 /**
- * Monotonic time in whole milliseconds since an arbitrary origin. The resolution matches that of timers, so a caller
- * that sleeps for a remaining duration always observes progress.
+ * Monotonic time in whole milliseconds since an arbitrary origin. Timers have the same resolution, so a caller that
+ * sleeps for a remaining duration always observes progress.
  */
 export const monotonicTimeMillis: Effect.Effect<number> = Effect.map(
   Clock.monotonicTimeNanos,

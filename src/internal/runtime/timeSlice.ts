@@ -16,8 +16,8 @@ import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 
 /**
- * Length of a time slice. With one more handler, its commits and a garbage collection, a stall stays below a noticeable
- * 50 ms.
+ * Length of a time slice. The event loop should never stall for 50 ms, and a slice can overrun by one handler, its
+ * commits and a garbage collection.
  */
 const TIME_SLICE_MILLIS = 10
 

@@ -3,10 +3,11 @@
  *
  * 1. Each fault is chosen before its operation, from the simulated process's own random generator, so a seed always
  *    produces the same history.
- * 2. Only faults that a real store can produce are injected. A commit is atomic, even if its response is lost. A
- *    reported success is always true. A commit whose response was lost may still be applied later, unless it conflicts.
- * 3. Delays use the calling fiber's `Clock`, except for reads, which use the process's clock. Handlers also read, and
- *    their clock is frozen.
+ * 2. Only faults that a real store can produce are injected. A commit is atomic, even if its response is lost. A commit
+ *    that reports success was applied. A commit whose response was lost may still be applied later, unless it
+ *    conflicts.
+ * 3. Delays use the calling fiber's `Clock`, except for read delays. A read can run inside a handler, whose clock is
+ *    frozen, so read delays use the process's clock.
  */
 import type * as Clock from "effect/Clock"
 import * as Duration from "effect/Duration"

@@ -1,10 +1,10 @@
 /**
- * Lets lists, maps and structs with a decoding default (`Schema.withDecodingDefaultKey` and its variants) be split over
- * keys. The default is a transformation, but its encoder is a passthrough, so it can be ignored for writing. Reads
- * decode the whole state and apply the default then.
+ * Removes the decoding default (`Schema.withDecodingDefaultKey` and its variants) from the schema of a list, map or
+ * struct, so that the value can be split across several keys. The default is a transformation, but its encoder is a
+ * passthrough, so it can be ignored for writing. Reads decode the whole state and apply the default then.
  *
- * Such a schema is a chain of containers joined by passthrough links. One container can replace the chain for writing
- * if all containers before it are its type side and all containers after it are its encoded side.
+ * Such a schema is a chain of containers joined by passthrough links. Writes use a single container `C` from the chain
+ * instead. Every container before `C` must equal `toType(C)`, and every container after `C` must equal `toEncoded(C)`.
  */
 import * as SchemaAST from "effect/SchemaAST"
 
@@ -18,7 +18,10 @@ export const isHashMap = (ast: SchemaAST.AST): ast is SchemaAST.Declaration =>
 const isContainer = (ast: SchemaAST.AST): ast is Container =>
   SchemaAST.isArrays(ast) || SchemaAST.isObjects(ast) || isHashMap(ast)
 
-/** Returns the container that encodes like a schema with a decoding default. Returns any other schema unchanged. */
+/**
+ * Removes the decoding default from a container schema. The result encodes values in the same way. Any other schema is
+ * returned unchanged.
+ */
 export const withoutDefault = (ast: SchemaAST.AST): SchemaAST.AST => {
   if (!isContainer(ast) || ast.encoding === undefined) return ast
   const chain = [withoutEncoding(ast)]

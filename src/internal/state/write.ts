@@ -1,14 +1,18 @@
 /**
  * Writes the difference between a new state and the stored state.
  *
+ * Each part of a state has one of three layouts: a term is one encoded value, assigns are stored field by field, and
+ * components are stored item by item. The plan (`storagePlan.ts`) gives the layout that a part should have. The stored
+ * shape (`storedShape.ts`) gives its current layout and value.
+ *
  * 1. A part that is the same object as before (`Object.is`) is neither encoded nor compared. The cost of a write is the
  *    changed parts, plus one pass over the references in each changed struct, record or array.
  * 2. Writes are buffered, and applied to the transaction only after the whole state is encoded. A rejected state writes
  *    nothing.
  * 3. A changed part whose stored layout differs from the plan is cleared and rewritten in full.
  * 4. A write returns the value that a subsequent read would return, and reuses the objects of unchanged parts.
- * 5. Unknown fields are preserved. Unknown entries are left untouched in the store. Unknown fields inside a replaced
- *    part are copied to its replacement, even if the layout changes.
+ * 5. Fields that the schema does not declare (unknown fields) are preserved. An unknown field with its own key is left
+ *    untouched. An unknown field inside a replaced part is copied to its replacement, even if the layout changes.
  */
 import * as Result from "effect/Result"
 import * as Tuple from "../../Tuple.ts"
@@ -182,7 +186,7 @@ const writeAssigns = (
 
 const EMPTY = new Uint8Array(0)
 
-/** Returns the unknown top-level entries of a JSON value that is now being split (invariant 5). */
+/** Returns the unknown top-level fields of a part whose layout is changing to assigns (invariant 5). */
 const unknownEntries = (plan: AssignsPlan, unknownData: unknown): ReadonlyArray<readonly [string, unknown]> => {
   const preserved = preserveUnknownFields(plan.shape, unknownData, {})
   return Object.entries(preserved as Record<string, unknown>)
@@ -309,7 +313,7 @@ const writeComponents = (
   return { kind: "components", value: out, items, lastOrderKey: diff.lastOrderKey, usedOrderKeys: diff.usedOrderKeys }
 }
 
-/** Indexes by id the items of a JSON list that is now being split (invariant 5). */
+/** Returns the old items, keyed by id, of a list whose layout is changing to components (invariant 5). */
 const itemsById = (plan: ComponentsPlan, unknownData: unknown): Record<string, unknown> => {
   const items: Record<string, unknown> = {}
   for (const item of Array.isArray(unknownData) ? unknownData : []) {

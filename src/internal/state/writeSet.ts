@@ -40,8 +40,8 @@ export class StateWriteSet {
   }
 
   /**
-   * Replaces `rows` with the buffered rows, skipping those that are unchanged. Returns `false` and writes nothing if
-   * the difference exceeds `limitBytes`.
+   * Writes only the difference between the stored `rows` and the buffered rows. Returns `false` and writes nothing if
+   * that would add more than `limitBytes` to the transaction's size.
    */
   replace(tx: Attempt, rows: ReadonlyArray<KeyValue>, limitBytes: number): boolean {
     const staleKeys: Array<Uint8Array> = []
@@ -53,6 +53,7 @@ export class StateWriteSet {
       if (next === undefined) staleKeys.push(key)
       else if (Tuple.equalsBytes(next.value, value)) toWrite.delete(latin1)
     }
+    // Keys count several times towards the transaction's size, as in `Attempt.clear` and `Attempt.set`.
     let bytes = staleKeys.reduce((sum, key) => sum + 4 * key.length, 0)
     for (const { key, value } of toWrite.values()) bytes += 3 * key.length + value.length
     if (bytes > limitBytes) return false

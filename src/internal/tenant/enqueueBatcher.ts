@@ -25,7 +25,8 @@ import { type TransactionTarget, transact } from "../transaction/retryLoop.ts"
 import { withAttempt } from "../transaction/service.ts"
 
 /**
- * Maximum number of enqueues per transaction. It keeps latency low and stays below the limit of two-byte user versions.
+ * Maximum number of enqueues per transaction. The limit keeps latency low. Each enqueue also needs its own user
+ * version, and a versionstamp has only two bytes for it.
  */
 const MAX_BATCH_SIZE = 1_000
 

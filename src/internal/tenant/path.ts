@@ -6,8 +6,8 @@ import * as Tuple from "../../Tuple.ts"
 import { isPathName } from "./layout.ts"
 
 /**
- * Maximum size in bytes of a packed path. The path is part of a store key, and the remainder is reserved for the
- * store's prefix.
+ * Maximum size in bytes of a packed path. The path is stored inside a key, so it must leave room for the store's
+ * prefix.
  */
 const MAX_PATH_BYTES = KEY_LIMIT_BYTES - 2 * KEY_PREFIX_ALLOWANCE_BYTES
 

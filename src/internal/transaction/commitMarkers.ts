@@ -3,9 +3,9 @@
  *
  * Owner: each tenant layer owns a pool of markers. A transaction owns one marker from its first attempt until it ends.
  *
- * 1. A marker is created in the store before a transaction first uses it, so a missing marker means that another
- *    process considered this one dead and deleted it. The creating commit has a read conflict on the marker. If that
- *    commit is delayed until the marker is in use, it conflicts instead of emptying the marker.
+ * 1. A marker is created in the store before a transaction first uses it. A missing marker therefore means that this
+ *    process's registration expired and another process deleted the marker. The creating commit has a read conflict on
+ *    the marker. If that commit is delayed until the marker is in use, it conflicts instead of emptying the marker.
  * 2. Every attempt that writes adds a read conflict on the marker and sets it to the transaction id and attempt number.
  *    At most one attempt of a transaction is therefore applied, and a later attempt can tell which.
  * 3. Only the owner writes a marker. If a transaction ends with an unknown commit result, its marker is never reused,
@@ -36,6 +36,7 @@ const CREATE_RETRY_DELAY_MILLIS = 100
 export class CommitMarker {
   readonly key: Uint8Array
   writtenMillis = -Infinity
+  /** Whether the marker must never be reused, because its transaction gave up after a failed commit (invariant 3). */
   retired = false
   /** Whether a commit had an unknown result and the marker has not been written since (invariant 3). */
   hasUnknownCommit = false
@@ -61,8 +62,8 @@ export class CommitMarker {
   }
 
   /**
-   * Returns the number of the earlier attempt that was applied, or 0 if none was. The body may run again only in the
-   * second case.
+   * Returns the number of the earlier attempt that was applied, or 0 if none was. The body may run again only if the
+   * result is 0.
    */
   readAppliedAttempt(tx: Attempt, attemptId: Uint8Array): Effect.Effect<number, never> {
     return Effect.map(tx.get(this.key), (value) => {

@@ -67,7 +67,7 @@ export class Overlay {
   set(entry: OverlayEntry): void {
     const { text } = entry
     const savepoint = this.#savepoint
-    // Once a full copy exists, it has the old entry. A range clear may have removed that entry from `entries`.
+    // After a range clear, `entries` may no longer have the old entry, so rollback takes it from `fullCopy`.
     if (savepoint !== undefined && savepoint.fullCopy === undefined && !savepoint.previous.has(text)) {
       savepoint.previous.set(text, this.entries.get(text))
     }

@@ -4,8 +4,8 @@
  *
  * Owner: the waiting fiber. The watch is cancelled when the wait ends.
  *
- * 1. A wait is a single `Deferred`, which the watch, a local notification, the timer or the owner completes. There can
- *    be many idle servers, and a fiber per wake-up source would cost more than the server itself.
+ * 1. A wait is a single `Deferred`, which the watch, a local notification, the timer or the owner completes. A fiber
+ *    for each of these would cost more than an idle server does, and there can be many idle servers.
  * 2. Fallback deadlines are jittered, and nearby deadlines share a timer (`../runtime/sharedTimers.ts`).
  */
 import * as Clock from "effect/Clock"
@@ -90,7 +90,7 @@ export const toPublicWatch = (watch: KeyWatch): Watch => ({
   changed: Effect.onInterrupt(Deferred.await(watch.deferred), () => Effect.sync(watch.cancel))
 })
 
-/** Notifies this process's waiters on `key` as soon as the attempt is pre-committed. */
+/** Notifies this process's waiters on `key` as soon as the attempt is pre-committed: visible, but not yet durable. */
 export const signalKey = (target: Pick<Keyspace, "backend">, tx: Attempt, key: Uint8Array): void => {
   const keyString = Bytes.toLatin1(key)
   tx.onPreCommitted.push(() => target.backend.notifier.notify(keyString))
@@ -107,8 +107,8 @@ const pollDelayMillis = (watch: KeyWatch): number => {
 }
 
 /**
- * Completes when the watch fires or is woken, this process signals the key, or `dueMillis` or the fallback delay has
- * elapsed.
+ * Waits until the watch fires, `watch.wake` is called, or this process notifies the key. The wait lasts at most
+ * `timeoutMillis` or the fallback delay, whichever is shorter.
  */
 export const awaitWatch = (
   target: Pick<Keyspace, "backend">,

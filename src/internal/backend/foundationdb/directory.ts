@@ -2,8 +2,8 @@
  * Maps tenants to directories of FoundationDB's directory layer. It uses the npm package's implementation of that
  * layer, so other bindings can open the same directories.
  *
- * 1. Opening is idempotent, so a commit with an unknown result is retried. The retry of a removal that was already
- *    applied finds nothing, so `remove` returns true if any attempt found the directory.
+ * 1. Opening is idempotent, so a commit with an unknown result is retried. A retried removal finds no directory if the
+ *    earlier attempt was applied. `remove` therefore returns true if any attempt found the directory.
  * 2. Directories are created without a layer name and are opened whatever their layer name is. A directory partition
  *    cannot contain keys of its own and is rejected.
  */

@@ -2,7 +2,7 @@
  * A worker thread that checkpoints and restarts the WAL. Both operations sync to disk and take milliseconds.
  *
  * Owner: `checkpointPolicy.ts`. Each store starts one thread on demand. The thread has its own connection, which
- * behaves like that of another process.
+ * behaves like a connection from another process.
  *
  * 1. SQLite orders the syncs: it syncs the WAL before a checkpoint, and the database before a WAL restart.
  * 2. The thread triggers the restart with its own commit, which only increments a counter (SQLite does not write

@@ -7,8 +7,8 @@
  *    deferring its own closes.
  * 2. The first read uses an `immutable` connection, which does not lock, write or open the WAL. Another application's
  *    database and its directory therefore stay untouched.
- * 3. The WAL is validated through a read-only connection, because the database may have no other connection. The last
- *    writable connection to close checkpoints and deletes the WAL. A read-only connection does neither.
+ * 3. The WAL is validated through a read-only connection. If a writable connection were the last to close, SQLite would
+ *    checkpoint and delete the WAL of a rejected file.
  */
 import * as fs from "node:fs"
 import { DatabaseSync, type StatementSync } from "node:sqlite"
@@ -78,7 +78,10 @@ const checkPath = (filename: string, stat: fs.BigIntStats): void => {
 
 const isEmpty = (file: string): boolean => (fs.statSync(file, { throwIfNoEntry: false })?.size ?? 0) === 0
 
-/** Rejects a file that belongs to another application, is truncated, or is missing although it had commits. */
+/**
+ * Rejects a file that belongs to another application, is truncated, or is missing although it had commits. `minVersion`
+ * is the commit version recorded in the version file (`versionFile.ts`).
+ */
 export const checkFile = (filename: string, minVersion: number): void => {
   const stat = statIfExists(filename)
   if (stat !== undefined) checkPath(filename, stat)
@@ -153,8 +156,8 @@ export const readVersion = (filename: string, statement: StatementSync): number 
 
 /**
  * Creates the tables of a new database in one transaction, so other processes see either an empty file or a valid
- * database. The transaction starts without a lock, because taking one creates the first page and `auto_vacuum` must be
- * set before that. Incremental vacuum lets operators reclaim free pages (see docs/OPERATING.md).
+ * database. `auto_vacuum` must be set before the first page exists. Taking the write lock creates that page, so the
+ * transaction starts without the lock. Incremental vacuum lets operators reclaim free pages (see docs/OPERATING.md).
  */
 export const ensureTables = (filename: string, db: DatabaseSync): void => {
   if (pragma(db, "page_count") === 0) {
