@@ -30,7 +30,7 @@ export const credentials = (): Record<string, string> => {
   return session === null ? {} : { authorization: `Bearer ${session}` }
 }
 
-/** Exchanges the token in the URL, if there is one, and removes it from the address bar. */
+/** If the URL has a token, exchanges it for a session secret and removes it from the address bar. */
 export const signIn = async (): Promise<void> => {
   // Pasting the URL into an open tab changes only the fragment, which does not reload the page.
   addEventListener("hashchange", () => tokenInUrl() !== undefined && location.reload())

@@ -21,8 +21,9 @@ const findFile = (folders, name) => folders.map((folder) => join(folder, name)).
 const splitPath = (value) => (value ?? "").split(delimiter).filter((folder) => folder !== "")
 
 /**
- * Returns either `clusterFile`, or `fdbserver` and `fdbcli`, or the reason why FoundationDB is `missing`. `library` is a
- * folder to add to the loader's search path. `needsPackage` is true if the npm package is not installed.
+ * Locates FoundationDB. The result has `clusterFile` for an existing cluster, or the paths `fdbserver` and `fdbcli` for
+ * starting one. If neither is available, `missing` gives the reason. `library` is a folder to add to the loader's
+ * search path. `needsPackage` is true if the npm package is not installed.
  */
 export const findFoundationDb = (env = process.env) => {
   const homes = env.FDB_HOME === undefined ? HOMES : [env.FDB_HOME]

@@ -91,7 +91,10 @@ const layerOf = (file) => {
 const RELATIVE_IMPORT = /(?:\bfrom|\bimport)\s*\(?\s*"(\.{1,2}\/[^"]+)"/g
 /** Importing the package by its own name would bypass the layer check. */
 const SELF_IMPORT = /(?:\bfrom|\bimport)\s*\(?\s*"(effect-dgen(?:\/[^"]*)?)"/g
-/** A byte prefix of a packed name also matches other names (see internal/encoding/tuple/ranges.ts). */
+/**
+ * Matches the helpers that treat a key prefix as raw bytes. They are restricted because one packed name can be a byte
+ * prefix of another (see internal/encoding/tuple/ranges.ts).
+ */
 const RAW_PREFIX = /\b(?:strinc|endOfRawPrefix|hasRawPrefix)\b/
 /** The modules that may use raw prefixes, because they handle directory prefixes or a user's raw bytes. */
 const RAW_PREFIX_USERS = new Set([

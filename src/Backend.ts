@@ -151,7 +151,8 @@ export interface CommitRequest {
 }
 
 /**
- * An optional capability of networked drivers that saves the round trip for a read with a predictable result.
+ * An optional capability of networked drivers. When the library can predict the result of a read, the driver assumes
+ * that result and validates it later, which saves a round trip.
  *
  * If an assumption is wrong, the transaction fails with `Conflict` at its first read from the store or at its commit,
  * even if it is read-only.
@@ -185,9 +186,9 @@ export interface DriverTransaction {
   /**
    * Commits the transaction and returns the 10-byte versionstamp once the commit is durable.
    *
-   * A driver that orders commits in this process before they are durable calls `onPreCommit` as soon as the writes are
-   * visible to later transactions of this process. The commit can still fail after that, and the transactions that read
-   * its writes then fail too.
+   * Some drivers make a commit's writes visible to later transactions of this process before the commit is durable.
+   * Such a driver calls `onPreCommit` as soon as the writes are visible. The commit can still fail after that, and the
+   * transactions that read its writes then fail too.
    *
    * A read-only commit never conflicts. It succeeds once everything that the transaction read is durable, which is
    * usually immediately.

@@ -41,13 +41,13 @@ export type Operation = ApiTypes.Operation
  * The input of `authorize`: the tenant's path, the operation, whether it is a write (`isWrite`), its subject, and the
  * HTTP request with its headers and cookies.
  *
- * The subject is exactly the set of values that the operation uses: a server's `definition` and `tuid`, the `tag` of a
- * cast, `deadLetter`, `job` and `schedule`. A field that is `undefined` does not narrow the operation: `servers`
- * without a `definition` lists all servers, and `job` without an `id` means all jobs of a type.
+ * The subject identifies the objects that the operation reads or changes. Its fields are `definition` and `tuid` (a
+ * server), `tag` (the message to cast), `deadLetter`, `job` and `schedule`. Only the fields that the operation uses are
+ * set. A field that is `undefined` does not narrow the operation: `servers` without a `definition` lists all servers,
+ * and `job` without an `id` means all jobs of a type.
  *
- * A malformed request has no subject, and the subject of a body larger than 64 KiB is unknown until the body has been
- * read. In both cases, `authorize` is called for the `page` operation before the dashboard reports the error or reads
- * further.
+ * Sometimes the dashboard must act before it knows the subject: to report that a request is malformed, or to read more
+ * than 64 KiB of a request body. In both cases, it first calls `authorize` for the `page` operation.
  *
  * @since 0.1.0
  * @category models
@@ -68,8 +68,8 @@ export interface Options<E, R> {
   /** Rejects all mutations. Default: `false`. */
   readonly readOnly?: boolean | undefined
   /**
-   * Also shows values that have no redaction mask: the states and messages of definitions without a stored manifest.
-   * Default: `false`.
+   * Shows states and messages even if the store has no manifest for their definition. The manifest says which fields
+   * are secret, so these values are shown without redaction. Default: `false`.
    */
   readonly values?: boolean | undefined
   /** The allowed values of the `Host` header, such as `admin.example.com`. Default: any host. */

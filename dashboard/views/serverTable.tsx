@@ -30,7 +30,7 @@ export const ServerTable = (props: {
       { title: "Oldest message", alignEnd: true },
       { title: "Locked for", alignEnd: true },
       { title: "Dead letters", alignEnd: true },
-      { title: "State" }
+      { title: "Health" }
     ]}
     rows={props.rows.map((row) => ({
       key: JSON.stringify([row.definition, row.tuid]),

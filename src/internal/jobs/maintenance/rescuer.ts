@@ -7,15 +7,16 @@
  * 1. Clocks of different processes are never compared. The rescuer records a checkpoint: the newest heartbeat key and
  *    the local monotonic time at which it was seen. One lease timeout later, every heartbeat key up to the checkpoint
  *    belongs to an expired lease, because a heartbeat would have replaced the key. A lease owner that has sent no
- *    heartbeat since the stored timeout changed may not know the new timeout. For that owner the new timeout starts
- *    `TIMEOUT_PROPAGATION_MILLIS` after the rescuer saw the change.
+ *    heartbeat since the stored timeout changed may not know the new timeout. The rescuer allows such an owner
+ *    `TIMEOUT_PROPAGATION_MILLIS` to learn it, counted from when the rescuer saw the change. Only then does the new
+ *    timeout start to run for that lease.
  * 2. A checkpoint is recorded every quarter of the timeout, so a crashed owner is detected within about 1.5 timeouts.
  *    While no job is running, the loop waits for a change.
  * 3. Each batch is bounded in jobs and bytes. A failed batch is retried with a smaller size, and batches grow again
  *    while they succeed. A checkpoint is dropped only after a batch finds no more heartbeat keys up to it. Unreadable
  *    rows are skipped.
- * 4. A batch reads each job's row and lease key, so a heartbeat that commits first causes a conflict and keeps its
- *    lease.
+ * 4. A batch reads each job's row and lease key, so it conflicts with a heartbeat that commits first. The owner that
+ *    sent the heartbeat keeps its lease.
  * 5. The loop ends when this process no longer uses the type, no job is running, and no job awaits removal under an
  *    explicitly configured retention.
  * 6. Each iteration also checks for unresolved outcome records, and starts the background resolver if it finds any

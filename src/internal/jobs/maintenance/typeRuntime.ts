@@ -6,9 +6,9 @@
  *
  * 1. Each job type has one runtime, however many definitions and workers exist and however often their layers are
  *    built. Retained resources therefore do not grow with those numbers.
- * 2. The maintenance loop uses the options of one model, the active model. It is the model of the running worker that
- *    started last. Without a worker, it is the definition that last claimed jobs, or else the first definition that was
- *    used.
+ * 2. The maintenance loop uses the options of one model, the active model. This is the model of the most recently
+ *    started worker that is still running. Without a worker, it is the model of the definition that last claimed jobs,
+ *    or else of the first definition that was used.
  * 3. The runtime is reference-counted. It is disposed when it has no users and its maintenance loop is not needed.
  */
 import * as Effect from "effect/Effect"

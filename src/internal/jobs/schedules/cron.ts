@@ -6,13 +6,13 @@
  *
  * 1. The transaction that adds the jobs also reads and writes the row, so each occurrence is handled at most once
  *    across all processes.
- * 2. A schedule restarts from the current time, without catching up, if it has no row, if the row was written for
- *    another expression or time zone, if no process ran it for `catchUpWindow`, or if the stored next occurrence is
- *    impossibly far ahead, which means that a clock was wrong.
+ * 2. A schedule restarts from the current time, without catching up, in four cases: it has no row; the row was written
+ *    for another expression or time zone; no process ran the schedule for `catchUpWindow`; or a wrong clock stored a
+ *    next occurrence that is impossibly far ahead.
  * 3. A process that is already running the schedule continues from its own watermark if the row is damaged, or was
- *    written for another expression or with a wrong clock. During a rolling deploy both expressions therefore fire, and
- *    a process with a wrong clock does not suppress the occurrences of the others. An occurrence that the row records
- *    as handled gets no second job.
+ *    written for another expression or with a wrong clock. During a rolling deploy that changes the expression, the old
+ *    and the new expression therefore both fire, and a process with a wrong clock does not suppress the occurrences of
+ *    the others. An occurrence that the row records as handled gets no second job.
  * 4. An occurrence is missed if it was not handled before the next occurrence or within `MAX_LATENESS_MILLIS`. The
  *    `missed` option decides whether it gets a job.
  * 5. If the data for an occurrence cannot be produced, the failure is logged and that occurrence gets no job. Other

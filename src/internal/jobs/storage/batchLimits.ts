@@ -50,7 +50,10 @@ export class AdaptiveBatchSize {
     this.jobs = Math.max(1, Math.floor(jobs / 2))
   }
 
-  /** Restores the maximum size. Call it when no work from a failed batch remains. */
+  /**
+   * Restores the maximum size. Call it once the backlog is empty, because the jobs that made a batch fail are then
+   * gone.
+   */
   reset(): void {
     this.jobs = MAX_BATCH_JOBS
   }

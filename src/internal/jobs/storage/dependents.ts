@@ -1,8 +1,8 @@
 /**
  * Job dependencies. A dependent, or child, waits until its parents have ended. The parents can be of other job types. A
  * job becomes a dependent when it is added, or when it is requeued after it was dead. The transaction that ends a
- * parent resolves its dependents: it records the outcome in each one, and makes due those that have no other parent to
- * wait for.
+ * parent resolves its dependents: it records the outcome in each one, and a dependent that has no other parent to wait
+ * for becomes due.
  *
  * 1. A job starts waiting only when it is new or has ended, and at those moments no other job waits for it. Cycles are
  *    therefore impossible. A job can wait only for jobs that exist.
@@ -11,7 +11,8 @@
  * 3. The transaction that ends a parent resolves as many dependents as fit. If some remain, it stores an outcome
  *    record, and a background resolver handles the rest in bounded transactions. The resolver runs in the committing
  *    process, or in any process that uses the parent's type.
- * 4. A dependent is resolved once per parent. Its parent row holds the `DependentsId` under which it is registered.
+ * 4. A dependent is resolved once per parent. For each parent, the dependent has a parent row (`parents.ts`). That row
+ *    holds the `DependentsId` of the set of dependents in which it is registered.
  * 5. The `DependentsId` is stored in the parent's job row. A library version that does not know the field treats the
  *    row as damaged and does not modify it.
  * 6. A damaged dependent entry blocks nothing. If its key identifies no job, the entry is cleared. If its key

@@ -1,9 +1,11 @@
 /**
- * Reports failed attempts to the log, the metrics and the dead job listeners, once the commit is durable.
+ * Reports failed job attempts to the log, the metrics and the dead job listeners, once the commit is durable.
  *
- * Owner: each `layerDeadJob` layer owns its listener. A transaction holds only the events that its commit will emit.
+ * Owner: each `layerDeadJob` layer owns its listener. Each event is held by the transaction attempt that produced it,
+ * until that attempt commits or is discarded.
  *
- * 1. A transaction attempt that does not commit emits no events. An attempt that commits emits each event once.
+ * 1. A transaction attempt that does not commit emits no events. A transaction attempt that commits emits each event
+ *    once.
  * 2. An event reaches only the listeners in the process that marked the job dead, and only if they were listening when
  *    the transaction ran.
  */

@@ -11,8 +11,8 @@
  *    of that key returns to the queue. A claim parks it again if the key is still at its limit. The transaction that
  *    ends a key's last running job clears the key's running count.
  * 4. An index entry is an orphan if its job row is missing or implies a different entry. The transaction that finds an
- *    orphan clears it and counts a transition out of the entry's state. Orphans result only from damaged rows and their
- *    removal.
+ *    orphan clears it and updates the counters as if a job had left the entry's state. Orphans result only from damaged
+ *    rows and their removal.
  * 5. The "pending" watch key is notified when a job enters the queue or capacity becomes free. "changed" is notified
  *    when a subscriber could see a difference. "revoked" is notified when a lease is revoked.
  */

@@ -5,8 +5,8 @@
  *    window therefore contains more starts than the limit, as measured by the clocks of the claiming processes.
  * 2. When a key is at its limit, its job reserves the next free slot and is rescheduled for that time, so claims do not
  *    scan it before then. Later jobs of the key get later slots, which preserves their order.
- * 3. Claims clear the logs of keys whose window has passed. There can be as many keys as jobs, so each claim may clear
- *    more logs than it writes.
+ * 3. Claims delete the rate logs of concurrency keys whose window has passed. Every job can have a different key, so a
+ *    claim is allowed to delete more logs than it writes. Expired logs therefore do not accumulate.
  * 4. Entries written by a clock that is more than one window ahead are ignored, because one of the two clocks is wrong.
  */
 import * as Effect from "effect/Effect"

@@ -7,9 +7,10 @@
  * 1. There is one watch per job type. When the "changed" watch key changes, one pass reads the rows of all subscribed
  *    jobs.
  * 2. A subscriber is registered before its initial read, and accepts updates only from passes that began after that
- *    read. It therefore never goes back in time. If a pass began in between, another pass is requested. A pass reads
- *    the watch key, which fixes its read version, before it collects the subscribed ids, so no change is lost between
- *    the initial read and the passes.
+ *    read. It therefore never receives a state older than the one it read. A pass that overlaps the initial read is
+ *    ignored but may have seen a newer state, so the subscriber then requests another pass. A pass reads the watch key,
+ *    which fixes its read version, before it collects the subscribed ids, so no change is lost between the initial read
+ *    and the passes.
  * 3. A row's version consists of its revision and the time at which the job was added. Intermediate states can be
  *    missed, but the latest state and the removal cannot. No update follows a removal.
  * 4. When the tenant layer closes, pending waits fail, because nothing would wake them.

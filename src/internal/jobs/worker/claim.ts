@@ -6,7 +6,8 @@
  * 1. Candidates are found with snapshot reads, but the row of each claimed job is read with a read conflict. Two
  *    transactions that claim the same job conflict and one of them retries, so a job never has two lease owners.
  * 2. Due jobs are claimed by priority, highest first, and then by due time. Fibers of one process skip the candidates
- *    that other fibers have reserved. When processes conflict, each starts at a random offset of up to `claimSpread`.
+ *    that other fibers have reserved. After a conflict with another process, a claim skips a random number of
+ *    candidates, up to `claimSpread`, so that the processes choose different jobs.
  * 3. A job whose concurrency key is at its limit is parked, so that later scans do not see it again
  *    (`storage/indexes.ts`, invariant 3).
  * 4. A job with undecodable data is postponed and eventually becomes dead, so it does not block the queue. A job with a

@@ -7,11 +7,11 @@
  * 1. A lease's age is measured in monotonic time from the start of the transaction that claimed the job or last renewed
  *    it. Once the age exceeds the timeout, the lease is lost regardless of the stored state. Other jobs' leases are not
  *    affected.
- * 2. One heartbeat renews all leases when the oldest is a third of the timeout old, so a slow store does not make their
- *    renewal times drift apart. A job whose handler has ended is renewed until its completion commits, so a slow store
- *    does not waste the run. Such a job is never reported as lost, because it has no handler to interrupt. When the
- *    timeout is shortened, leases renewed under the longer timeout are renewed immediately and then use the shorter
- *    one.
+ * 2. When the age of the oldest lease reaches a third of the timeout, one heartbeat renews all leases. Their renewal
+ *    times therefore do not drift apart on a slow store. After a handler has ended, its job's lease is renewed until
+ *    the completion commits, so that a slow commit does not make the job run again. Such a job is never reported as
+ *    lost, because it has no handler to interrupt. When the timeout is shortened, leases renewed under the longer
+ *    timeout are renewed immediately and then use the shorter one.
  * 3. The heartbeat and expiry timers are woken when the timeout is shortened, and when a job is added whose lease is
  *    older than all others, as happens after a slow claim.
  */

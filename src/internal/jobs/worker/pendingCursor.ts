@@ -2,11 +2,12 @@
  * A cursor over the due jobs of the pending queue, in claim order. It merges two indexes by priority and due time:
  * immediate jobs, which are stored in commit order, and scheduled jobs, which are stored by due time.
  *
- * Immediate jobs are always due, so clocks affect only how the two indexes interleave. An immediate job counts as due
- * no later than the jobs committed after it. A producer whose clock is ahead therefore delays neither its own job nor
- * the jobs behind it.
+ * Immediate jobs are always due, so clocks affect only how the two indexes interleave. If an immediate job has a later
+ * due time than a job of the same priority that was committed after it, the cursor uses the earlier time for both. A
+ * producer whose clock is ahead therefore delays neither its own job nor the jobs behind it.
  *
- * With aging, each priority is read as a separate range, and the ranges are merged by aged priority.
+ * With aging, a job's effective priority rises while it waits. Each priority is then read as a separate range, and the
+ * ranges are merged by effective priority.
  *
  * Owner: one scan, which discards the cursor when its transaction ends.
  */

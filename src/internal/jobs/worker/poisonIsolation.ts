@@ -8,13 +8,15 @@
  * 1. A job is a suspect if its last two leases expired, or if its last lease expired and its next attempt is the final
  *    one. A single expiry is more often caused by a deployment than by a poison job, so it does not justify serializing
  *    jobs.
- * 2. One worker at a time requests isolation for a suspect. No worker of the tenant layer claims jobs until all have
- *    completed their current jobs. The suspect is then claimed, and normal claiming resumes when it ends.
+ * 2. One worker at a time requests isolation for a suspect. The workers of the tenant layer then drain: none claims a
+ *    job until all have completed their current jobs. The suspect is then claimed, and normal claiming resumes when it
+ *    ends.
  * 3. Every wait is bounded, because handlers can be slow or can wait for a job that the isolation blocks. The drain
  *    times out after one lease timeout. Workers then run normally for a cooldown, and the next drain may take twice as
- *    long. A suspect runs alone for at most `ISOLATION_LEASE_TIMEOUTS` lease timeouts. After that other jobs may run
- *    beside it, but other suspects may not, so it cannot use up the last attempt of a job that is allowed more than
- *    one.
+ *    long. A suspect runs alone for at most `ISOLATION_LEASE_TIMEOUTS` lease timeouts. After that, other jobs may run
+ *    beside it, but other suspects may not. A crash can then expire the leases of those jobs, but each of them becomes
+ *    a suspect before its final attempt (invariant 1). The crash can therefore use up a final attempt only if the job
+ *    is limited to one attempt.
  */
 import * as Effect from "effect/Effect"
 import type * as Tuple from "../../../Tuple.ts"

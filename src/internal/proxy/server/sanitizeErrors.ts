@@ -1,6 +1,6 @@
 /**
- * Sanitizes errors before they are sent to a client. Details about the request are preserved, with the client's address
- * in place of the tuid. Internal details are logged and replaced by a log id.
+ * Sanitizes errors before they are sent to a client. Details about the request are preserved, but the tuid is replaced
+ * by the server address that the client sent. Internal details are logged and replaced by a log id.
  */
 import * as Cause from "effect/Cause"
 import * as Effect from "effect/Effect"

@@ -1,7 +1,7 @@
 /**
  * Tracks the calls that a handle is enqueueing to its own server.
  *
- * A caller often sends its next call as soon as it gets a reply. On a network store, the consumer's next poll would
+ * A caller often sends its next call as soon as it gets a reply. On a networked store, the consumer's next poll would
  * overtake that enqueue, find the queue empty and register a watch, which takes longer than the enqueue itself. The
  * consumer therefore waits for in-flight enqueues before it polls. It also reads the waiting markers of these calls
  * together with the queue, which saves a round trip.

@@ -5,8 +5,8 @@
  *    messages commit together (rule R2).
  * 2. No message is taken while the server is locked. An expired lock is broken, and its message is requeued in the same
  *    commit (rules R18, R19).
- * 3. A message with a failed delivery attempt runs in its own batch. The preceding batch ends before it, so that it
- *    cannot delay earlier messages (rule R12).
+ * 3. A message with a failed delivery attempt runs in its own batch. The messages ahead of it commit first, so another
+ *    crash of that message cannot delay them (rule R12).
  * 4. A message that acquires the lock is the last of its batch.
  * 5. A batch also ends before an undecodable message (`undecodable.ts`). While that message waits for a compatible
  *    version of the application, it blocks the queue.

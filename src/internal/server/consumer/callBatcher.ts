@@ -5,18 +5,21 @@
  * arrive during a commit are therefore handled together: each handler receives the state from the previous one, and the
  * batch commits once.
  *
- * Owner: the server's inline calls. They wait in a FIFO wait queue. The first call holds the permit and also handles
- * the calls behind it. Each of those finds its result when it receives the permit.
+ * Owner: the server's inline calls. They wait in a FIFO wait queue. The call at the head of that queue holds the
+ * permit, which is the exclusive right to run. It runs its own handler and those of the calls behind it. When the
+ * permit passes to one of those calls, its result is already recorded.
  *
- * 1. A batch commits only if no call has an idempotency key and every handler replies immediately, without locking,
- *    stopping or terminating the server. Otherwise the transaction writes nothing, and each call runs unbatched.
- * 2. A call is handled once. The results of a batch, or the error of an unknown commit, are recorded before the permit
- *    is passed on. A call that runs unbatched is marked before it starts, and leaves the wait queue when it releases
- *    the permit.
- * 3. If the precheck finds queued messages or a lock, every call of the batch is enqueued.
- * 4. A slow handler is the last of its batch. The remaining calls go into the next one.
+ * 1. A call never joins a batch if it has an idempotency key or its message is declared with `locks`. A batch commits
+ *    only if every handler replies immediately, without locking, stopping or terminating the server. Otherwise the
+ *    transaction writes nothing, and each call runs unbatched.
+ * 2. A call is handled once. Before the permit is passed on, each call of a batch is given its result, or an error if
+ *    it is unknown whether the batch committed. A call that runs unbatched has `isUnbatched` set before it starts, so
+ *    no batch includes it. It leaves the wait queue when it releases the permit.
+ * 3. If the server has queued messages or is locked (`inlinePrecheck.ts`), every call of the batch is enqueued.
+ * 4. A batch starts no further handler after `MAX_BATCH_NANOS`. The remaining calls go into the next batch.
  * 5. Each handler runs in its own call's context and span, with its own random number generator.
- * 6. Calls are not batched on a store that exposes pre-committed writes, because its group commit has the same effect.
+ * 6. Calls are batched only on networked stores (`commitCanBeUnknown`). On the other stores, the next call can start
+ *    before the previous commit is durable, so group commit has the same effect.
  */
 import * as Clock from "effect/Clock"
 import type * as Context from "effect/Context"

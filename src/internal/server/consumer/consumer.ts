@@ -9,11 +9,11 @@
  *    message (`recovery/attempts.ts`, `batch.ts`).
  * 2. A batch that is too large or too slow to commit is halved. If a single message still fails, it gets a failed
  *    delivery attempt. A batch that repeatedly conflicts with out-of-band messages is also halved, because shorter
- *    batches conflict less, but no attempt is recorded.
+ *    batches conflict less, but no failed delivery attempt is recorded.
  * 3. After a crash, the consumer restarts according to its restart schedule, which is reset by each commit. When the
  *    schedule is exhausted, the handle stops and an error is logged (rule R13). A crash of a locked handler also causes
- *    a restart, after its message has been requeued (`lockedHandler.ts`). So does a handler that casts to a full queue,
- *    but no attempt is recorded for it.
+ *    a restart, after its message has been requeued (`lockedHandler.ts`). A handler that casts to a full queue causes a
+ *    restart too, but no failed delivery attempt is recorded.
  * 4. The handle stops if the state is unreadable (rule R16), the state was deleted (rule R26), or the store is closed.
  * 5. The consumer never ends silently. Any other failure is logged, is counted as an internal error, and stops the
  *    handle.

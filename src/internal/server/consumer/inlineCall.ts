@@ -13,8 +13,8 @@
  * 3. A priority message that crashes is lost, and its sender receives an error. A priority message that requests the
  *    lock while the server is locked writes nothing (rule R21).
  * 4. A call whose handler defers its reply or acquires the lock waits like a queued call, and any process can reply to
- *    it. The message of an inline call is stored with the lock. If it is requeued, any consumer can handle it again
- *    (`lockedHandler.ts`).
+ *    it. If an inline call acquires the lock, its message is stored with the lock. If that message is requeued, any
+ *    consumer can handle it again (`lockedHandler.ts`).
  * 5. Waiting inline calls may share a transaction (`callBatcher.ts`). The work after the commit remains separate for
  *    each call.
  */

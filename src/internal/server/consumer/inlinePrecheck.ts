@@ -4,8 +4,8 @@
  * 1. A hit is a call that finds the cached state version, no lock and an empty queue. After a streak of hits, the next
  *    call assumes the same result with a speculative read, if the backend supports it (`transaction/speculation.ts`).
  *    This saves a round trip.
- * 2. Any other result resets the streak. A failed speculation costs an extra run of the handler, so it can only follow
- *    many hits.
+ * 2. Any other result resets the streak. A wrong assumption costs an extra run of the handler, so a call speculates
+ *    only after `MIN_HIT_STREAK` consecutive hits.
  */
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"

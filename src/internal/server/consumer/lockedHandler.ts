@@ -12,12 +12,12 @@
  *    error instead.
  * 3. Changes that other transactions make while the lock is held are preserved. The handler's changes are merged with
  *    them entry by entry. If both changed the same entry, the lock is renewed and the handler runs again on the current
- *    state. After `MAX_RERUNS` reruns, the section ends as fenced (rule R20).
+ *    state. After `MAX_RERUNS` reruns, the section gives up and does not commit the handler's changes (rule R20).
  * 4. A crash of the handler releases the lock. With a `deadLetterThreshold`, the same commit records a failed delivery
  *    attempt and requeues or dead-letters the message. Without one, the message is not retried, and its caller receives
  *    an error. If the handler cast to a full queue, the message is requeued without a delivery attempt.
- * 5. An unreadable state is not attributed to a message. The lock is released as if the scope had closed, and the
- *    handle stops (rule R16).
+ * 5. An unreadable state does not count as a failed delivery attempt of the message. The lock is released as if the
+ *    scope had closed, and the handle stops (rule R16).
  */
 import * as Cause from "effect/Cause"
 import * as Effect from "effect/Effect"

@@ -7,10 +7,12 @@
  * 1. Once shutdown starts, no message is taken and no call on the handle keeps waiting. A transaction in flight
  *    completes and runs its actions (rule R25).
  * 2. Running actions, locked handlers and dead-letter handlers share one grace period of `shutdownGrace`, however often
- *    shutdown is requested. Then `graceExpired` completes, they are interrupted, and a locked message is requeued.
- * 3. Work that is still running `ABANDON_AFTER_MILLIS` later is abandoned. That limit covers an interruption and a
- *    transaction, so only an unresponsive store exceeds it.
- * 4. Code that the server itself runs does not wait for the shutdown, which would deadlock.
+ *    shutdown is requested. When the grace period ends, `graceExpired` completes and they are interrupted. The message
+ *    of an interrupted locked handler is requeued.
+ * 3. Work that is still running `ABANDON_AFTER_MILLIS` after the grace period is abandoned. That is enough time to
+ *    interrupt a handler and run one transaction, so only an unresponsive store exceeds it.
+ * 4. If the server's own code, such as an action, requests the shutdown, the request returns without waiting. The
+ *    shutdown waits for that code, so waiting would deadlock.
  */
 import * as Deferred from "effect/Deferred"
 import * as Effect from "effect/Effect"

@@ -55,7 +55,7 @@ export interface ServerInstance extends ShutdownSignal {
   readonly keys: ServerKeys
   readonly codec: StateCodec.StateCodec<unknown>
   readonly inFlight: InFlightWork
-  /** Set only for a started server on a network store. */
+  /** Set only for a started server on a networked store. */
   readonly inFlightEnqueues: InFlightEnqueues | undefined
   /** The context in which the server was started, used for metrics. */
   readonly context: Context.Context<never>

@@ -6,8 +6,8 @@
  * Owner: the transaction attempt. The handler's fiber and its children end before the attempt continues.
  *
  * 1. A suspended handler is pure if it has a pending read or a pending scheduler task. Otherwise it is impure.
- * 2. This is checked after the handler starts, after each read and after each task, so no polling is needed. The check
- *    runs before an already resolved promise could resume the handler.
+ * 2. The sandbox checks invariant 1 after the handler starts, after each read and after each task, so no polling is
+ *    needed. The check runs before an already resolved promise could resume the handler.
  * 3. Log lines are written once. The lines of a discarded attempt are dropped.
  * 4. A handler that is still running when its transaction's time limit is nearly reached dies with `HandlerTimeout`,
  *    because it could never commit. It is interrupted, may run `MAX_FINALIZER_TASKS` more tasks for its finalizers, and

@@ -6,8 +6,9 @@
  *
  * 1. A side effect runs until it completes, the handle's shutdown grace period expires, its timeout elapses, or
  *    `abandonWhen` completes.
- * 2. In the last three cases it is interrupted. Its finalizers get `INTERRUPT_TIMEOUT_MILLIS`, except after
- *    `abandonWhen`, when the caller does not wait at all. The fiber is then abandoned, and its result is ignored.
+ * 2. A side effect that has not completed by then is interrupted. The caller waits up to `INTERRUPT_TIMEOUT_MILLIS` for
+ *    its finalizers, or not at all if `abandonWhen` caused the interruption. A fiber that is still running after that
+ *    is abandoned, and its result is ignored.
  */
 import * as Clock from "effect/Clock"
 import * as Context from "effect/Context"

@@ -31,9 +31,11 @@ export interface Activation {
 export interface ResidentServer {
   readonly server: ServerInstance
   readonly consumer: ConsumerState
+  /** Advances the restart schedule after a crash. A successful turn resets it to `undefined`. */
   restartStep: ((input: unknown) => Effect.Effect<unknown, unknown>) | undefined
-  /** The restart schedule for crashes of locked handlers. It is reset when a locked section completes. */
+  /** Like `restartStep`, but for crashes of locked handlers. It is reset when a locked section completes. */
   lockRestartStep: ((input: unknown) => Effect.Effect<unknown, unknown>) | undefined
+  /** Delay before the next retry if the stored state is unreadable. It doubles with each failure. */
   unreadablePauseMillis: number
   lastUsedMillis: number
 }

@@ -1,6 +1,6 @@
 /**
  * Fires due alarms: enqueues the messages of due timers and deletes expired idempotency records. Each alarm is read
- * with a conflict range, so only one host fires it.
+ * with a read conflict, so only one host fires it.
  */
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"

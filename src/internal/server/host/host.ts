@@ -10,7 +10,8 @@
  *    of the run queue. Activations that resume after a crash wait in a separate queue (rule H5, `runQueue.ts`).
  *    Suspended activations do not count towards `concurrency`.
  * 3. A suspended activation remembers its ready marker, and resumes when the marker changes or its delay elapses (rule
- *    H2). A notification for a running activation is remembered until its batch ends.
+ *    H2). If a new ready marker arrives while the activation is running, the host records that in `wasNotified` and
+ *    acts on it when the batch ends.
  * 4. The run queue is bounded. A server that does not fit keeps its ready marker, and the watcher offers it again when
  *    there is capacity.
  * 5. At most `maxLocked` locked sections run at a time. If no lock permit is free, a batch ends before a message that

@@ -5,8 +5,9 @@
  *
  * 1. A permit is acquired before a message that may lock is handled, because many transactions run concurrently and
  *    each could acquire a lock. The permit is released if the message did not lock, or when its locked handler ends.
- * 2. Every `release` admits the next waiter if a permit is free, even if the caller never acquired one. The caller may
- *    have been admitted for a message that no longer exists.
+ * 2. Every `release` wakes the next waiting server if a permit is free, even if the releasing server never acquired
+ *    one. A woken server does not use the free permit if its message no longer exists, and the other servers would
+ *    otherwise keep waiting.
  */
 import type { LockPermit } from "../dispatch/instance.ts"
 

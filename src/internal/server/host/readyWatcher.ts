@@ -9,11 +9,12 @@
  *
  * 1. All counters are read and watched in one read-only transaction (rule R8). If a counter grew by more than this
  *    process incremented it, the shard is scanned page by page. If this process's in-flight commits could account for
- *    the difference, the scan is delayed by up to `MAX_AMBIGUOUS_MILLIS`. A local increment that was pre-committed and
- *    then dropped no longer counts as local.
+ *    the difference, the scan is delayed by up to `MAX_AMBIGUOUS_MILLIS`. An increment counts as this process's own
+ *    once it is pre-committed. If its commit then fails, the increment is subtracted and the counters are read again,
+ *    because it may have hidden an increment by another process.
  * 2. A scan that stopped because the run queue was full resumes at its cursor, and shards take turns, so no ready
- *    server starves (rule H5). A scan that is requested during another scan of the same shard may concern a marker
- *    before the cursor, so the shard is scanned again from the start afterwards.
+ *    server starves (rule H5). If a shard is notified while it is being scanned, the new ready marker may lie before
+ *    the cursor. The shard is therefore scanned again from the start when the current scan ends.
  * 3. The watcher does not poll. The timeout on the watches only recovers from a lost watch, and is randomized so that
  *    hosts do not wake together.
  */

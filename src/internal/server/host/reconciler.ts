@@ -1,13 +1,15 @@
 /**
  * A slow background scan for work that no notification would reveal: servers with pending work but no ready marker,
- * servers with a timer but no alarm, and alarms that a skewed clock set later than their timer's recurrence allows.
+ * servers with a timer but no alarm, and skewed alarms. An alarm is skewed if a process whose clock was ahead set a
+ * repeating timer further into the future than its interval or cron expression allows.
  *
  * Owner: one fiber per tenant layer. It starts with the layer's first host, runs in the layer's scope and survives
  * store failures.
  *
- * 1. A pass costs a few reads regardless of the number of servers, and need not be punctual. It keeps scanning alarms
- *    while it finds skewed ones, and scans all alarms if this process's clock was set back.
- * 2. The cursor of the server scan is stored and is read with a conflict range. Only one process advances it at a time,
+ * 1. A pass normally costs a few reads, regardless of the number of servers, and need not run on time. It reads more in
+ *    two cases. If a page of alarms contains a skewed alarm, the pass also reads the next page. If this process's clock
+ *    was set back, the pass reads all alarms.
+ * 2. The cursor of the server scan is stored and is read with a read conflict. Only one process advances it at a time,
  *    and every server is eventually checked (rule H10).
  * 3. The reconciler only marks servers ready. The host then finds the actual work. Marking a server that has no work
  *    costs one empty batch.
@@ -36,8 +38,8 @@ import { markReady, getIndexKeys, decodeIndexTuid } from "../storage/readyIndex.
 import { findSkewedTimers, readFirstTimer } from "../timers/fire.ts"
 
 /**
- * Interval between a process's passes. Up to 50% jitter is added, so a skewed clock delays a timer by about a minute
- * (rule T2).
+ * Interval between a process's passes, before up to 50% jitter is added. A timer with a skewed alarm is therefore found
+ * after about a minute (rule T2).
  */
 const PASS_INTERVAL_MILLIS = 50_000
 
@@ -125,15 +127,15 @@ const reconcileServer = Effect.fnUntraced(function*(tx: Attempt, { name, tuid }:
   if (!hasAlarm) fireAlarm(tx, keys, alarmKey)
 })
 
-/** Returns whether the header has a lock with a stored message. */
+/** Returns whether the server is locked by a message that is stored for requeuing. Out-of-band messages are not. */
 const hasLockedMessage = (bytes: Uint8Array | undefined): boolean => {
   const header = bytes === undefined ? undefined : Result.getOrUndefined(Header.decode(bytes))
   return header !== undefined && Header.countLockedMessages(header) > 0
 }
 
 /**
- * Marks servers ready whose timers were set too far ahead by a skewed clock. Scans backwards from the latest alarm, and
- * then from the cursor of the previous pass.
+ * Finds skewed alarms and marks their servers ready. It runs two backward scans of the alarm index. The first starts at
+ * the latest alarm, where skewed alarms are most likely. The second continues where the previous pass stopped.
  */
 const reconcileAlarms = Effect.fnUntraced(
   function*(tenant: TenantRuntime, name: string, cursors: AlarmCursors, isFullScan: boolean) {
@@ -168,7 +170,7 @@ const reconcileAlarmPage = Effect.fnUntraced(function*(name: string, until: Uint
     const keys = new ServerKeys(tx.prefix, tuid, { name, hosted: true })
     if ((yield* findSkewedTimers(tx, keys)).length === 0) continue
     foundSkewed = true
-    // Read the alarm with a conflict range. It no longer exists if the server was killed or another process fired it.
+    // Read the alarm with a read conflict. It no longer exists if the server was killed or another process fired it.
     if ((yield* tx.get(key)) !== undefined) fireAlarm(tx, keys, key)
   }
   return { foundSkewed, next: rows.length < ALARMS_PER_PAGE ? undefined : rows.at(-1)!.key }

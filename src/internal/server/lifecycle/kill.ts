@@ -4,13 +4,15 @@
  *
  * 1. That commit clears the server's whole prefix and replies to all waiting calls. The kill is therefore atomic, and a
  *    process crash cannot leave it half done.
- * 2. A concurrent batch, inline call or locked handler has read the header. Its commit either conflicts or finds no
- *    header, and writes nothing.
+ * 2. Every batch, inline call and lock release reads the header. If the kill commits after that read, the reader's
+ *    commit conflicts. If the kill commits before it, the reader finds no header. In both cases the reader writes
+ *    nothing.
  * 3. The waiting markers are read with a read conflict. A concurrent call either gets `ServerKilled` too, or waits for
  *    the next incarnation.
- * 4. A steady stream of calls could therefore starve that commit. After `MAX_ATTEMPTS` failures, a transaction without
- *    reads, which cannot conflict, deletes the server first. New callers then find no server, and the commit of
- *    invariant 1 deletes the rest.
+ * 4. Each new call writes a waiting marker, so a steady stream of calls could make the kill conflict forever. After
+ *    `MAX_ATTEMPTS` failures, the kill therefore takes two transactions. The first has no reads and cannot conflict. It
+ *    deletes all of the server's keys except the alarm and the waiting markers, so new callers find no server. The
+ *    second is the commit of invariant 1, which deletes the remaining keys.
  */
 import * as Effect from "effect/Effect"
 import type { BackendError } from "../../../BackendError.ts"

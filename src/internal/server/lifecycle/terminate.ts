@@ -4,7 +4,8 @@
  * 1. A call that awaits a deferred reply can no longer get one. It fails with `ServerKilled`, and its idempotency
  *    record is freed.
  * 2. Queued messages, dead letters, durable actions and idempotency records remain for the next incarnation. Their
- *    counters and index entries are deleted along with them, so no key outlives the last of them (rule H8).
+ *    counters and index entries remain too, but only as long as the items themselves. Once the last item is gone, the
+ *    server has no keys left (rule H8).
  */
 import * as Effect from "effect/Effect"
 import type { Transaction } from "../../../Transaction.ts"

@@ -4,9 +4,10 @@
  *
  * Owner: one fiber per worker. Several processes may run a janitor; the repairs are idempotent.
  *
- * 1. Jobs with a tag that this version does not declare are left to a version that does. The janitor marks the due jobs
- *    of such a tag dead once it has seen, for `UNKNOWN_TAG_GRACE_MILLIS` on its own clock, that a job is due and that
- *    none was claimed or is running. The actions behind them then proceed, and the dead ones can be requeued.
+ * 1. Jobs with a tag that this version does not declare are left to a version that does. Such a tag is stalled while it
+ *    has a due job but none of its jobs is running or being claimed. When a tag has been stalled for
+ *    `UNKNOWN_TAG_GRACE_MILLIS` on the janitor's own clock, the janitor marks its due jobs dead. The later actions in
+ *    those outboxes then proceed, and the dead actions can be requeued.
  * 2. A head whose job is missing or has ended is skipped: the next row becomes the head.
  * 3. Each transaction does a bounded amount of work, and each page continues where the previous one stopped.
  */

@@ -12,9 +12,9 @@
  *
  * 1. At most one action per server is an active job: the head. Actions therefore run one at a time in order of sequence
  *    number, which is the commit order of the transactions that requested them.
- * 2. The transaction that ends that job (finished, dead or removed) turns the first row into a job, or deletes the
- *    "head" and "next" keys if there is no row. It reads only up to that row, so it does not conflict with appends
- *    behind the row.
+ * 2. When the head's job finishes, becomes dead or is removed, the same transaction turns the first row into a job, or
+ *    deletes the "head" and "next" keys if there is no row. It reads only up to that row, so it does not conflict with
+ *    appends behind the row.
  * 3. A transaction that appends actions reads the "next" key with a read conflict. If the key is absent, the first
  *    action becomes a job immediately.
  * 4. The outbox is stored outside the server's prefix, so it survives when the server terminates or is killed.

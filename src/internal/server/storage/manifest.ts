@@ -10,8 +10,9 @@
  *    differs.
  * 2. A manifest keeps the redactions of the manifest that it replaces. A value that one application version marks as
  *    secret therefore stays redacted in tools, even if another version does not mark it.
- * 3. A sender can be newer than every host, or run before any host. If its payloads contain secrets, the sender adds
- *    them to the manifest, or writes the first manifest.
+ * 3. A sender can run a newer application version than every host, or start before any host. If its payload schemas
+ *    have redacted fields, the sender therefore adds those redactions to the manifest, and creates the manifest if none
+ *    exists.
  */
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"

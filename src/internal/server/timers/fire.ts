@@ -7,8 +7,8 @@
  *    bounded (rule T4).
  * 3. After missed occurrences, a timer fires for the latest one or for none (rule T5). A repeating timer that is due
  *    further ahead than its schedule allows was set by a skewed clock and is rescheduled. A consumer or host
- *    reschedules at most once a minute. Otherwise a process whose clock is still ahead would fire the timer again
- *    immediately, and the two processes would alternate in a busy loop.
+ *    reschedules at most once a minute. The process whose clock is ahead sees a rescheduled timer as due, fires it and
+ *    sets it too far ahead again. Without the limit, the two processes would repeat this in a busy loop.
  */
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
@@ -197,7 +197,7 @@ const selectOccurrence = (timer: TimerStorage.StoredTimer, occurrences: Recurren
 const enqueueTimerMessage = (tx: Attempt, keys: ServerKeys, timer: TimerStorage.StoredTimer, due: number): void => {
   const source = { id: timer.id, due, generation: timer.generation }
   const message = Result.match(Envelopes.decode(timer.message), {
-    // // Enqueue it unchanged, so that it is treated like any other undecodable message.
+    // Enqueue it unchanged, so that it is treated like any other undecodable message.
     onFailure: () => timer.message,
     onSuccess: (envelope) => Envelopes.encode({ ...envelope, timer: source, millis: tx.timeMillis })
   })

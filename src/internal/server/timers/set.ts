@@ -3,8 +3,8 @@
  *
  * 1. There is at most one timer per id. Setting an id again deletes the earlier timer and invalidates any of its
  *    messages that are still in the queue (rule T3).
- * 2. The transaction that sets a timer notifies the server if the timer is due before the time that the server waits
- *    for. It moves the alarm of a hosted server, and changes the watch key of a started server.
+ * 2. The transaction that sets a timer notifies the server if the new timer is due before the server would otherwise
+ *    wake up. For a hosted server, the transaction moves the alarm. For a started server, it changes the watch key.
  */
 import * as Effect from "effect/Effect"
 import type { Transaction } from "../../../Transaction.ts"

@@ -1,4 +1,4 @@
-/** Deletions that require confirmation. A misspelt name is reported before the prompt. */
+/** Deletions that require confirmation. If the target does not exist, the command fails without prompting. */
 import * as Effect from "effect/Effect"
 import type { BackendError } from "../../../BackendError.ts"
 import * as Tenant from "../../../Tenant.ts"

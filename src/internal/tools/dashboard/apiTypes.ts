@@ -38,6 +38,7 @@ export interface About {
 export interface ServerRow {
   readonly tuid: string
   readonly definition: string
+  /** Number of queued messages. */
   readonly waiting: number
   /** The time at which the oldest queued message was sent, if known. */
   readonly oldestAt: number | undefined
@@ -82,7 +83,7 @@ export interface Timer {
   readonly recurrence: string
 }
 
-/** The paginated lists of a server. The query parameter with a list's name carries that list's cursor. */
+/** The paginated lists of a server. Each name is also the query parameter for that list's cursor. */
 export type ServerList = "queue" | "dead" | "timers"
 
 export interface ServerPage {
@@ -173,7 +174,7 @@ export interface DefinitionRow {
   /** Number of hosted servers with pending work. */
   readonly ready: Count
   readonly hosts: number
-  /** Recent rate at which hosted servers were marked ready. Absent for started servers. */
+  /** Recent rate at which hosted servers were marked ready. Absent if the definition is not hosted. */
   readonly notificationsPerSecond: number | undefined
   /** Number of servers scanned. The following fields cover only those servers. */
   readonly scanned: number
