@@ -6,11 +6,11 @@ const KEY = "effect-dgen-session"
 const tokenInUrl = (): string | undefined => /^#token=([\w-]+)$/.exec(location.hash)?.[1]
 
 /** Holds the secret for this tab if the browser denies access to storage. */
-let unstored: string | null = null
+let fallbackSecret: string | null = null
 
 const secret = (): string | null => {
   try {
-    return unstored ?? localStorage.getItem(KEY)
+    return fallbackSecret ?? localStorage.getItem(KEY)
   } catch {
     return null
   }
@@ -20,7 +20,7 @@ const store = (session: string): void => {
   try {
     localStorage.setItem(KEY, session)
   } catch {
-    unstored = session
+    fallbackSecret = session
   }
 }
 

@@ -77,7 +77,7 @@ const sampleKeys = (prefix: Uint8Array, definition: Definition) => new ServerKey
 
 const hex = (bytes: Uint8Array): string => Buffer.from(bytes).toString("hex")
 
-const io = <A>(file: string, run: () => Promise<A>): Effect.Effect<A, SampleError> =>
+const tryFileOperation = <A>(file: string, run: () => Promise<A>): Effect.Effect<A, SampleError> =>
   Effect.tryPromise({ try: run, catch: (thrown) => new SampleError({ file, problem: formatThrownMessage(thrown) }) })
 
 /**
@@ -107,8 +107,8 @@ export const write = (
       })
     )
     const text = `${JSON.stringify({ server: definition.name, version, rows }, undefined, 2)}\n`
-    yield* io(file, () => mkdir(options.folder, { recursive: true }))
-    yield* io(file, () => writeFile(file, text))
+    yield* tryFileOperation(file, () => mkdir(options.folder, { recursive: true }))
+    yield* tryFileOperation(file, () => writeFile(file, text))
     return file
   })
 
@@ -126,7 +126,7 @@ export const check = (
   Effect.gen(function*() {
     const definition = getDefinition(service)
     const { folder } = options
-    const names = yield* io(folder, () => readdir(folder))
+    const names = yield* tryFileOperation(folder, () => readdir(folder))
     const samples: Array<Sample> = []
     for (const name of names.filter((fileName) => fileName.endsWith(".json"))) {
       samples.push(yield* read(definition, join(folder, name)))
@@ -143,7 +143,7 @@ export const check = (
 const read = (definition: Definition, file: string): Effect.Effect<Sample, SampleError> =>
   Effect.gen(function*() {
     const toSampleError = (error: { readonly message: string }) => new SampleError({ file, problem: error.message })
-    const text = yield* io(file, () => readFile(file, "utf8"))
+    const text = yield* tryFileOperation(file, () => readFile(file, "utf8"))
     const parsed = Result.try({ try: () => JSON.parse(text) as unknown, catch: (thrown) => thrown as Error })
     const { rows, version } = yield* Effect.mapError(
       Effect.flatMap(Effect.fromResult(parsed), Schema.decodeUnknownEffect(File)),

@@ -77,32 +77,32 @@ export const listenForDeadJobs = (
 }
 
 /** Formats the log message for a failed attempt. */
-const formatFailure = ({ model, tx }: JobScope, id: Tuple.Element, row: StoredJobRow, after: StoredJobRow): string => {
+const formatFailure = ({ model, tx }: JobScope, id: Tuple.Element, row: StoredJobRow, newRow: StoredJobRow): string => {
   const prefix = `jobs of type ${render(model.type)}: job ${render(id)}`
-  if (after.state === "dead") {
+  if (newRow.state === "dead") {
     // A pending job can become dead without an attempt, because of a failed parent or undecodable data.
     return row.state === "running" ? `${prefix} is dead after attempt ${row.attempts}` : `${prefix} is dead`
   }
-  const millis = Math.max(0, after.scheduledAt - tx.timeMillis)
+  const millis = Math.max(0, newRow.scheduledAt - tx.timeMillis)
   return `${prefix} failed on attempt ${row.attempts} and will be retried ${millis === 0 ? "immediately" : `in ${millis} ms`}`
 }
 
-/** Reports a failed attempt once the transaction is durable (invariant 1). `after` is the job's new row. */
+/** Reports a failed attempt once the transaction is durable (invariant 1). `newRow` is the job's new row. */
 export const reportFailure = (
   jobScope: JobScope,
   id: Tuple.Element,
   row: StoredJobRow,
-  after: StoredJobRow,
+  newRow: StoredJobRow,
   error: string
 ): Effect.Effect<void> => {
   const { keys, model, tx } = jobScope
-  const isDead = after.state === "dead"
+  const isDead = newRow.state === "dead"
   const typeListeners = isDead ? getListeners(tx.keyspace, model.type) : undefined
-  const data = typeListeners === undefined ? Effect.undefined : readData(tx, keys, id, after)
+  const data = typeListeners === undefined ? Effect.undefined : readData(tx, keys, id, newRow)
   return Effect.flatMap(data, (stored) =>
     Effect.withFiber(({ context }) => {
       const metrics = getJobMetrics(model.type)
-      const log = (isDead ? logError : logWarning)(formatFailure(jobScope, id, row, after), error)
+      const log = (isDead ? logError : logWarning)(formatFailure(jobScope, id, row, newRow), error)
       const annotated = Effect.annotateLogs(log, {
         job: render(id),
         jobType: render(model.type),
@@ -117,7 +117,7 @@ export const reportFailure = (
         if (stored === undefined) return
         // Copy the data, because it may be a view into a much larger buffer.
         const encodedData = stored.data.slice()
-        const event = { type: model.type, id, attempts: row.attempts, error, endedAt: toDateTime(after.endedAt), encodedData }
+        const event = { type: model.type, id, attempts: row.attempts, error, endedAt: toDateTime(newRow.endedAt), encodedData }
         for (const { onDead } of typeListeners!) onDead(event)
       })
       return Effect.void

@@ -58,17 +58,17 @@ const copyError = (type: ErrorClass, error: unknown, values: object): unknown =>
   })
 
 /** Errors that indicate a bug in the serving application. */
-const INTERNAL: ReadonlyArray<ErrorClass> = [Errors.UnknownMessage, Errors.WouldDeadlock]
+const INTERNAL_ERRORS: ReadonlyArray<ErrorClass> = [Errors.UnknownMessage, Errors.WouldDeadlock]
 
 /** Errors with a field that contains internal details. */
-const WITH_CAUSE: ReadonlyArray<readonly [ErrorClass, field: string]> = [
+const ERRORS_WITH_CAUSE: ReadonlyArray<readonly [ErrorClass, field: string]> = [
   [Errors.HandlerCrashed, "cause"],
   [Errors.DeadLettered, "cause"],
   [Errors.ServerStopped, "reason"]
 ]
 
 /** Errors whose only internal detail is the tuid. */
-const WITH_TUID: ReadonlyArray<ErrorClass> = [
+const ERRORS_WITH_TUID: ReadonlyArray<ErrorClass> = [
   Errors.CallTimeout,
   Errors.InvalidPayload,
   Errors.IdempotencyKeyReused,
@@ -83,8 +83,8 @@ const WITH_TUID: ReadonlyArray<ErrorClass> = [
 const sanitizeError = (request: FailedRequest, error: unknown, cause: Cause.Cause<unknown>): Effect.Effect<unknown> => {
   const tuid = formatValue(request.address)
   if (isInstanceOf(error, BackendError)) return logWithId(request, cause, (id) => new StoreUnavailable({ ...identify(request), id }))
-  if (INTERNAL.some((type) => isInstanceOf(error, type))) return toInternalError(request, cause)
-  const withCause = WITH_CAUSE.find(([type]) => isInstanceOf(error, type))
+  if (INTERNAL_ERRORS.some((type) => isInstanceOf(error, type))) return toInternalError(request, cause)
+  const withCause = ERRORS_WITH_CAUSE.find(([type]) => isInstanceOf(error, type))
   if (withCause !== undefined) {
     return logWithId(request, cause, (id) => copyError(withCause[0], error, { tuid, [withCause[1]]: `see the log for ${id}` }))
   }
@@ -97,7 +97,7 @@ const sanitizeError = (request: FailedRequest, error: unknown, cause: Cause.Caus
       ? Effect.succeed(new Errors.InvalidOption({ server: request.server, option: "idempotencyKey", problem: BAD_KEY }))
       : toInternalError(request, cause)
   }
-  const type = WITH_TUID.find((type) => isInstanceOf(error, type))
+  const type = ERRORS_WITH_TUID.find((type) => isInstanceOf(error, type))
   // Any other error is one that the message declares.
   if (type === undefined) return Effect.succeed(error)
   return Effect.succeed(copyError(type, error, type === Errors.IdempotencyKeyReused ? { tuid, idempotencyKey: request.key ?? "" } : { tuid }))

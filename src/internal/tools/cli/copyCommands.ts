@@ -48,8 +48,8 @@ const copyCommand = Command.make(
       const restart = options.restart &&
         { confirm: Effect.provideService(confirm(question, options.yes), CurrentOutput, output) }
       const display = Progress.make(options.quiet ? { write: () => {} } : output.err)
-      const sum = yield* Effect.ensuring(copy(source, target, { restart, progress: display.show }), display.end)
-      yield* write(`copied and verified ${sum.rows} rows, ${sum.bytes} bytes, sha256 ${sum.checksum}\n`)
+      const summary = yield* Effect.ensuring(copy(source, target, { restart, progress: display.show }), display.end)
+      yield* write(`copied and verified ${summary.rows} rows, ${summary.bytes} bytes, sha256 ${summary.checksum}\n`)
     }))
 ).pipe(
   Command.withDescription(
