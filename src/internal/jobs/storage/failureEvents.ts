@@ -87,7 +87,7 @@ const formatFailure = ({ model, tx }: JobScope, id: Tuple.Element, row: StoredJo
   return `${prefix} failed on attempt ${row.attempts} and will be retried ${millis === 0 ? "immediately" : `in ${millis} ms`}`
 }
 
-/** Reports a failed attempt once the transaction is durable (invariant 1). `newRow` is the job's new row. */
+/** Reports a failed attempt once the transaction is durable (invariant 1). */
 export const reportFailure = (
   jobScope: JobScope,
   id: Tuple.Element,
