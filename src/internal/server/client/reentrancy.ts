@@ -29,7 +29,7 @@ export interface ServerExecution {
 }
 
 /** The server execution that the current fiber belongs to, if any. */
-export const CurrentExecution = Context.Reference<ServerExecution | undefined>("effect-dgen/server/RunsIn", {
+export const CurrentExecution = Context.Reference<ServerExecution | undefined>("effect-dgen/server/CurrentExecution", {
   defaultValue: () => undefined
 })
 
