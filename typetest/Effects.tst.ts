@@ -188,11 +188,11 @@ describe("layerLocked", () => {
   })
 
   it("layerLocked requires Transaction if a handler uses it outside a transaction", () => {
-    const needs = Counter.layerLocked({
+    const layer = Counter.layerLocked({
       Sync,
       Import: (_, state) => Effect.as(Transaction.get(["key"]), DgenServer.reply(1, state))
     })
-    expect<Layer.Services<typeof needs>>().type.toBe<Transaction.Transaction>()
+    expect<Layer.Services<typeof layer>>().type.toBe<Transaction.Transaction>()
   })
 
   it("the locked handler of a cast cannot reply", () => {

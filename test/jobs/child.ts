@@ -2,8 +2,8 @@
 import { Effect, Layer, Schema } from "effect"
 import { Jobs, SqliteBackend, Tenant, Transaction } from "effect-dgen"
 
-/** The first attempt of a job with `held` never ends, so that its worker is killed while the job runs. */
-const Data = Schema.Struct({ n: Schema.Number, held: Schema.Boolean })
+/** The first attempt of a job with `hangs` never ends, so that its worker is killed while the job runs. */
+const Data = Schema.Struct({ n: Schema.Number, hangs: Schema.Boolean })
 
 /** `maxAttempts` is high because any number of leases can expire on a slow machine. */
 export const Work = Jobs.make("work", { data: Data, leaseTimeout: "500 millis", maxAttempts: 1_000 })
@@ -17,7 +17,7 @@ export const layerStore = (filename: string) =>
 /** Finishes each job and increments its counter in one transaction. */
 export const Worker = Work.layerWorker((job) =>
   Effect.andThen(
-    job.data.held && job.attempt === 1 ? Effect.never : Effect.sleep(job.data.n % 20),
+    job.data.hangs && job.attempt === 1 ? Effect.never : Effect.sleep(job.data.n % 20),
     Tenant.transact(Effect.andThen(Work.finish(job), Transaction.add(finishCountKey(job.data.n), 1)))
   ), { concurrency: 5 })
 

@@ -29,8 +29,8 @@ it.live(
     const filename = path.join(temporaryFolder(), "killed.db")
     return Effect.gen(function*() {
       let added = 0
-      const add = (count: number, held = false) =>
-        transact(Effect.forEach(Array.from({ length: count }, () => added++), (n) => Work.add(n, { n, held })))
+      const add = (count: number, hangs = false) =>
+        transact(Effect.forEach(Array.from({ length: count }, () => added++), (n) => Work.add(n, { n, hangs })))
       for (let kill = 0; kill < KILLS; kill++) {
         const worker = start(filename)
         yield* ready(worker)
