@@ -51,7 +51,7 @@ const sendCommand = (child: ChildProcess, request: object) =>
     return { cpuMillis: (system + user) / 1_000, at: performance.now() }
   })
 
-/** A child process serves and polls the dashboard. It does neither between rounds. */
+/** A child process serves and polls the dashboard. The process is idle between rounds. */
 const inOtherProcess = Effect.map(
   startChild("serve", path.join(folder, "bench.db")),
   (child): OpenDashboard =>

@@ -7,11 +7,12 @@ import { CurrentTenant } from "../src/internal/tenant/service.ts"
 import { printLoopStats, monitorIdle, monitorLoop } from "./idle.ts"
 import { options } from "./support.ts"
 
-const MANY = 10_000
-const HOT = 64
+/** Number of casts, servers or timers in one measurement. */
+const LOAD_SIZE = 10_000
+const ACTIVE_SERVERS = 64
 
 /** Number of servers that exist before the host starts. */
-const EXISTING = Number(options.existing)
+const EXISTING_SERVERS = Number(options.existing)
 
 /** Number of servers written per transaction. */
 const SERVERS_PER_TRANSACTION = 2_000
@@ -50,11 +51,11 @@ const behaviour = Target.behaviour({
   }
 })
 
-const host = Layer.build(Layer.fresh(Target.layerHost(behaviour, { concurrency: HOT })))
+const host = Layer.build(Layer.fresh(Target.layerHost(behaviour, { concurrency: ACTIVE_SERVERS })))
 
 const makeTuid = (group: string, i: number) => [group, i]
 
-const clients = (group: string, count: number) =>
+const makeClients = (group: string, count: number) =>
   Effect.forEach(Array.from({ length: count }, (_, i) => i), (i) => Target.client({ tuid: makeTuid(group, i) }))
 
 /** Runs `send` and returns the time in milliseconds until `count` notes of the given kind are handled. */
@@ -69,9 +70,9 @@ const timeUntilHandled = <A, E, R>(kind: string, count: number, send: Effect.Eff
   })
 
 /** Sends `count` notes round-robin to `servers` servers, and returns the time until all are handled. */
-const sendNotes = (group: string, servers: number, kind: string, count = MANY) =>
+const sendNotes = (group: string, servers: number, kind: string, count = LOAD_SIZE) =>
   Effect.gen(function*() {
-    const all = yield* clients(group, servers)
+    const all = yield* makeClients(group, servers)
     return yield* timeUntilHandled(
       kind,
       count,
@@ -88,7 +89,7 @@ const printLine = (name: string, text: string) => console.log(`${name.padEnd(56)
 const writeServers = (count: number) =>
   Effect.gen(function*() {
     const { prefix } = yield* CurrentTenant
-    const [model] = yield* clients("model", 1)
+    const [model] = yield* makeClients("model", 1)
     yield* Effect.scoped(Effect.andThen(host, Effect.andThen(sendNotes("model", 1, "model", 1), Effect.sleep(500))))
     const existingKeys = (i: number) => new ServerKeys(prefix, makeTuid("existing", i), { name: "Target", hosted: true })
     const modelKeys = new ServerKeys(prefix, makeTuid("model", 0), { name: "Target", hosted: true })
@@ -110,7 +111,7 @@ const writeServers = (count: number) =>
     return model
   })
 
-/** Creates `count` servers. Returns a round in which a new host activates an evenly spaced subset of them. */
+/** Creates `count` servers. Returns an effect that times how long a new host takes to activate `activated` of them. */
 export const makeActivationRound = (count: number, activated: number) =>
   Effect.gen(function*() {
     yield* writeServers(count)
@@ -122,7 +123,7 @@ export const makeActivationRound = (count: number, activated: number) =>
     return Effect.scoped(Effect.andThen(host, timeUntilHandled("activate", activated, send)))
   })
 
-const memory = Effect.sync(() => {
+const measureMemoryMb = Effect.sync(() => {
   globalThis.gc?.()
   return process.memoryUsage().rss / 1e6
 })
@@ -130,14 +131,14 @@ const memory = Effect.sync(() => {
 /** Measures host startup and idle cost with a large number of stored servers. */
 const existing = Effect.gen(function*() {
   const start = performance.now()
-  yield* writeServers(EXISTING)
-  printLine(`${EXISTING} servers written`, `${((performance.now() - start) / 1_000).toFixed(0)} s`)
-  const before = yield* memory
+  yield* writeServers(EXISTING_SERVERS)
+  printLine(`${EXISTING_SERVERS} servers written`, `${((performance.now() - start) / 1_000).toFixed(0)} s`)
+  const before = yield* measureMemoryMb
   const hostStart = performance.now()
   yield* host
   yield* sendNotes("active", 1, "first", 1)
   printLine("host startup and first message", `${(performance.now() - hostStart).toFixed(0)} ms`)
-  printLine("memory used by the host", `${((yield* memory) - before).toFixed(0)} MB`)
+  printLine("memory used by the host", `${((yield* measureMemoryMb) - before).toFixed(0)} MB`)
   yield* Effect.sleep(1_000)
   printLoopStats("idle", yield* monitorIdle(IDLE_MILLIS))
 })
@@ -145,17 +146,17 @@ const existing = Effect.gen(function*() {
 /** Compares activating many servers with sending the same number of casts to a few active servers. */
 const activation = Effect.gen(function*() {
   yield* host
-  yield* sendNotes("hot", HOT, "warm", 2_000)
-  const active = yield* monitorLoop(sendNotes("hot", HOT, "active"))
-  const inactive = yield* monitorLoop(sendNotes("inactive", MANY, "inactive"))
+  yield* sendNotes("hot", ACTIVE_SERVERS, "warm", 2_000)
+  const active = yield* monitorLoop(sendNotes("hot", ACTIVE_SERVERS, "active"))
+  const inactive = yield* monitorLoop(sendNotes("inactive", LOAD_SIZE, "inactive"))
   // CPU time is more stable than elapsed time on a shared machine.
   const [activeCpu, inactiveCpu] = [active, inactive].map(({ core, millis }) => core * millis)
   printLine(
-    `${MANY} casts to ${HOT} active servers`,
+    `${LOAD_SIZE} casts to ${ACTIVE_SERVERS} active servers`,
     `${active.value.toFixed(0)} ms, ${activeCpu!.toFixed(0)} ms CPU`
   )
   printLine(
-    `one cast each to ${MANY} inactive servers`,
+    `one cast each to ${LOAD_SIZE} inactive servers`,
     `${inactive.value.toFixed(0)} ms, ${inactiveCpu!.toFixed(0)} ms CPU: ` +
       `${(active.value / inactive.value).toFixed(2)} x rate by elapsed time, ${(activeCpu! / inactiveCpu!).toFixed(2)} x by CPU time`
   )
@@ -164,16 +165,16 @@ const activation = Effect.gen(function*() {
 
 const timers = Effect.gen(function*() {
   yield* host
-  const all = yield* clients("timed", MANY)
+  const all = yield* makeClients("timed", LOAD_SIZE)
   const due = Math.ceil(Date.now() / 1_000) * 1_000 + 8_000
   yield* Effect.forEach(all, (client, i) => client.castLater("Note", "timed", { at: due + (i * 7_919) % 1_000 }), {
     concurrency: 256,
     discard: true
   })
   yield* Effect.sleep(Math.max(0, due - 200 - Date.now()))
-  const fired = yield* monitorLoop(timeUntilHandled("timed", MANY, Effect.void, due))
+  const fired = yield* monitorLoop(timeUntilHandled("timed", LOAD_SIZE, Effect.void, due))
   printLine(
-    `timers of ${MANY} servers, due within one second`,
+    `timers of ${LOAD_SIZE} servers, due within one second`,
     `all handled ${((Date.now() - due) / 1_000).toFixed(2)} s after the first was due, ` +
       `${progress.early} early`
   )
@@ -182,19 +183,19 @@ const timers = Effect.gen(function*() {
 
 const fairness = Effect.gen(function*() {
   yield* host
-  const baseline = yield* sendNotes("fair", MANY, "baseline")
+  const baseline = yield* sendNotes("fair", LOAD_SIZE, "baseline")
   progress.spinning = true
-  yield* Effect.forEach(yield* clients("spinning", HOT), (client) => client.cast("Spin"), { discard: true })
-  const contended = yield* sendNotes("fair", MANY, "contended")
+  yield* Effect.forEach(yield* makeClients("spinning", ACTIVE_SERVERS), (client) => client.cast("Spin"), { discard: true })
+  const contended = yield* sendNotes("fair", LOAD_SIZE, "contended")
   progress.spinning = false
-  printLine(`${MANY} servers with one message each`, `${baseline.toFixed(0)} ms`)
-  printLine(`the same with ${HOT} always-busy servers`, `${contended.toFixed(0)} ms: ${(contended / baseline).toFixed(2)} x`)
-  yield* Effect.forEach(yield* clients("crashing", MANY), (client) => client.cast("Crash"), {
+  printLine(`${LOAD_SIZE} servers with one message each`, `${baseline.toFixed(0)} ms`)
+  printLine(`the same with ${ACTIVE_SERVERS} always-busy servers`, `${contended.toFixed(0)} ms: ${(contended / baseline).toFixed(2)} x`)
+  yield* Effect.forEach(yield* makeClients("crashing", LOAD_SIZE), (client) => client.cast("Crash"), {
     concurrency: 256,
     discard: true
   })
   const afterCrashes = yield* sendNotes("fair", 1_000, "afterCrashes", 1_000)
-  printLine(`1,000 casts after ${MANY} crashing servers`, `${afterCrashes.toFixed(0)} ms`)
+  printLine(`1,000 casts after ${LOAD_SIZE} crashing servers`, `${afterCrashes.toFixed(0)} ms`)
 })
 
 export const hosting = Effect.gen(function*() {

@@ -38,8 +38,8 @@ const line = (name: string, state: string, done: number) =>
   `${name.padEnd(16)} ${bar(done)} ${String(Math.round(done * 100)).padStart(3)} %  ${state}`
 
 /**
- * Creates a display with one line per job. A terminal is redrawn on every change; other output is written once at the
- * end.
+ * Creates a display with one line per job. On a terminal, it is redrawn on every change. Otherwise it is printed once,
+ * at the end.
  */
 const makeDisplay = (names: ReadonlyArray<string>) => {
   const lines = names.map((name) => line(name, "pending", 0))

@@ -46,7 +46,7 @@ describe("adding jobs", () => {
     expect(Work.add).type.not.toBeCallableWith("id", { url: "", done: 0 }, { ifExists: "replace" })
   })
 
-  it("dependsOn accepts jobs of any type, and results has the data type of the dependency", () => {
+  it("dependsOn accepts jobs of any type, and each dependency's result is typed by its job type", () => {
     const data = { url: "", done: 0 }
     const Other = Jobs.make("other", { data: Schema.String })
     expect(Work.add).type.toBeCallableWith("id", data, { dependsOn: { job: Other, id: 1 }, onParentFailure: "run" })
@@ -172,7 +172,7 @@ describe("results and errors", () => {
 
 describe("job schemas", () => {
   it("Jobs.make rejects a schema that requires services", () => {
-    type Served = Schema.Codec<string, string, Mailer, never>
-    expect(Jobs.make).type.not.toBeCallableWith("work", { data: Schema.String as unknown as Served })
+    type CodecWithServices = Schema.Codec<string, string, Mailer, never>
+    expect(Jobs.make).type.not.toBeCallableWith("work", { data: Schema.String as unknown as CodecWithServices })
   })
 })
