@@ -135,7 +135,7 @@ storeSuite((store, backend) => {
     test("Admin.tenants.list pages through nested tenants and returns each path once", () =>
       Effect.gen(function*() {
         const paths = [["a"], ["a", "x"], ["a", "y"], ["b"], ["c"]].map((path) => ["paged", ...path])
-        for (const path of paths) yield* Layer.build(Tenant.layer(path))
+        for (const path of [["paged"], ...paths]) yield* Layer.build(Tenant.layer(path))
         for (const limit of [1, 2, 5]) {
           const listed: Array<ReadonlyArray<string>> = []
           let cursor: string | undefined
