@@ -1,6 +1,7 @@
 /**
  * A redaction mask is an allowlist of the parts of a JSON value that may be shown. A part is shown only if the mask
- * describes it and no alternative marks it as secret. Fields, union members and types that the mask does not describe
+ * describes it and does not mark it as secret. A mask lists the alternatives for one position, such as the members of a
+ * union, and one secret alternative hides the position. Fields, union members and types that the mask does not describe
  * are hidden. `redaction.ts` derives masks from schemas, and `storedMask.ts` serializes them.
  */
 import * as Predicate from "effect/Predicate"

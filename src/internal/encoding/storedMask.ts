@@ -2,15 +2,18 @@
  * Serializes redaction masks for tools that do not have the schema. A stored mask is a table of nodes that refer to
  * each other by index, with the root first.
  *
- * The table is minimal and canonical. Merging a mask with its own stored form therefore changes nothing, and processes
- * that run different application versions converge on the same table.
+ * The table is minimal and canonical. Encoding the union of a mask and its decoded table therefore yields the same
+ * table, and processes that run different application versions converge on the same table.
  */
 import * as Option from "effect/Option"
 import * as Predicate from "effect/Predicate"
 import * as Schema from "effect/Schema"
 import { child, type Container, isContainer, type Mask, type Scalar, SECRET, union } from "./redactionMask.ts"
 
-/** Traversal limits, needed because a schema can build a new schema at each level. Parts beyond them are secret. */
+/**
+ * Traversal limits, needed because a schema can build a new schema at each level. Parts of a value that exceed the
+ * limits are treated as secret.
+ */
 const MAX_NODES = 2_000
 const MAX_DEPTH = 32
 
@@ -50,7 +53,7 @@ export const encodeMask = (mask: Mask): ReadonlyArray<unknown> => minimize(tabul
 /** Returns whether a mask marks any part as secret. */
 export const marksSecret = (mask: Mask): boolean => tabulate(mask).some(([scalars]) => scalars.includes("secret"))
 
-/** Builds the table by breadth-first subset construction, with one node per reachable set of alternatives. */
+/** Builds the table by breadth-first subset construction, with one node per distinct reachable `Mask`. */
 const tabulate = (root: Mask): ReadonlyArray<Node> => {
   const ids = new Map<Mask[number], number>()
   const idOf = (alternative: Mask[number]) => ids.get(alternative) ?? ids.set(alternative, ids.size).size - 1

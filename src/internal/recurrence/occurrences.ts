@@ -8,7 +8,7 @@
  * 1. An expression with wildcard hours (`*`, a stepped `*`, or all 24 hours) occurs whenever the wall clock matches. It
  *    occurs twice in a repeated hour and never in a skipped hour.
  * 2. An expression with fixed hours occurs once per matching wall-clock time. A repeated time uses its first instance,
- *    unless `onOverlap` overrides this. All times in a gap become a single occurrence at the transition, unless `onGap`
+ *    unless `onOverlap` overrides this. All skipped times become a single occurrence at the transition, unless `onGap`
  *    overrides this.
  */
 import * as Effect from "effect/Effect"
@@ -139,8 +139,9 @@ export const occurrencesBetween = (
 const STEPS_PER_YIELD = 200
 
 /**
- * Returns the exclusive start of a catch-up that covers at most the latest `limit` occurrences up to `upToMillis`. The
- * result is `afterMillis` if no more than `limit` were missed, and otherwise the last occurrence to skip.
+ * Returns the time after which missed occurrences should run, so that at most the latest `limit` of them run. An
+ * occurrence was missed if it is after `afterMillis` and at or before `upToMillis`. The result is `afterMillis` if all
+ * of them can run, and otherwise the last occurrence to skip.
  */
 export const catchUpStart = Effect.fnUntraced(function*(
   recurrence: RecurrenceRule,

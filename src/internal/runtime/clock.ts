@@ -1,7 +1,7 @@
 /**
  * Monotonic time and wall-clock time. Durations, such as leases and timeouts, use monotonic time, which cannot be
- * adjusted. Due times use the wall clock, which can be adjusted and keeps running while the machine is suspended,
- * unlike timers.
+ * adjusted. Due times use the wall clock, which can be adjusted. The wall clock also keeps running while the machine is
+ * suspended, whereas timers stop.
  */
 import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"

@@ -1,7 +1,7 @@
 /**
  * Eager evaluation of synchronous effects, such as reads from an in-process store and handler calls. An eager effect
- * behaves like any other effect. Code that receives one unwrapped can also evaluate it directly and bypass the fiber's
- * run loop.
+ * behaves like any other effect. `evaluateEager` can also run it directly, without the fiber's run loop, unless a
+ * combinator has wrapped it.
  */
 import * as Effect from "effect/Effect"
 import * as Effectable from "effect/Effectable"

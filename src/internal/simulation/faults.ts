@@ -17,7 +17,8 @@ import { BackendError, CommitUnknown, Conflict, TransactionTooOld, Unavailable }
 import type { SeededRandom } from "./random.ts"
 
 /**
- * The fault rates of a simulated store, as probabilities from 0 to 1 per operation, commit or watch.
+ * The fault rates of a simulated store. Each rate is the probability, from 0 to 1, that the fault affects one
+ * operation.
  *
  * @since 0.1.0
  * @category models

@@ -1,8 +1,9 @@
 /**
  * Three-way merge of two concurrent changes to a state (rule R20).
  *
- * The units of merging are a term, an entry of assigns, an item of components, and the order of a list. The merge fails
- * if both sides changed the same unit, even to the same value: two increments from 5 to 6 should have produced 7.
+ * The units of merging follow the storage plan (`storagePlan.ts`): a part that is stored as one value (a term), one
+ * field of a struct or record (assigns), one item of a list or map (components), and the order of a list. The merge
+ * fails if both sides changed the same unit, even to the same value: two increments from 5 to 6 should have produced 7.
  */
 import * as Equal from "effect/Equal"
 import * as HashMap from "effect/HashMap"

@@ -1,6 +1,7 @@
 /**
- * Defines the key layout of a state and parses its rows. The tag in a key determines how the keys under it are parsed,
- * so a state is read as it was written, even if the schema has changed since.
+ * Defines the key layout of a state and parses its rows. Each part of a state is stored as a term (one encoded value),
+ * as assigns (field by field) or as components (item by item). Its keys contain the tag 0, 1 or 2 to record which. A
+ * state is therefore read as it was written, even if the schema has changed since.
  *
  * ```
  * <prefix> 0 <n>              term: chunk n of its MessagePack encoding
@@ -27,8 +28,8 @@ const ASSIGNS = 1
 const COMPONENTS = 2
 
 /**
- * Maximum nesting depth of stored keys. It is far above the depth of any plan, and keeps corrupt data from overflowing
- * the stack.
+ * Maximum nesting depth of stored keys. It is far above the depth of any storage plan, and keeps corrupt data from
+ * overflowing the stack.
  */
 const MAX_DEPTH = 64
 

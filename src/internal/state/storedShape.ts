@@ -2,8 +2,8 @@
  * A stored shape records how each part of a state is stored and which value it decodes to. The next write is diffed
  * against it. A read or a write creates it, it reflects only the stored data at that time, and it is immutable.
  *
- * 1. `value` is the decoded value of the part, and is the same object that the whole state contains. A part of a new
- *    state that is identical to it is therefore already stored.
+ * 1. `value` is the decoded value of the part, and is the same object that the whole state contains. If a new state
+ *    contains this same object, the part is already stored and is not written.
  * 2. `unknownData` is the JSON form of the part if it has fields that the schema does not declare. A write that
  *    replaces the part preserves those fields. An undeclared entry of assigns is left untouched in the store.
  */

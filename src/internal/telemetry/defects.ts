@@ -47,8 +47,8 @@ export const runInChildFiber = <A, E, R>(effect: Effect.Effect<A, E, R>): Effect
 
 /**
  * Calls an application function and dies with a `TypeError` unless it returns an effect. Untyped code can return other
- * values, typically promises. Some values throw on property access, which would bypass all error handlers inside the
- * fiber's run loop.
+ * values, typically promises. The check runs here because a value can throw on property access, and an exception in the
+ * fiber's run loop would bypass all error handlers.
  */
 export const suspendUserEffect = <A, E, R>(run: () => Effect.Effect<A, E, R>): Effect.Effect<A, E, R> =>
   Effect.suspend(() => {

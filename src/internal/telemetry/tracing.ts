@@ -15,8 +15,8 @@ const defaultTracer = Context.get(Context.empty(), Tracer.Tracer)
 export const isTraced = (context: Context.Context<never>): boolean => Context.get(context, Tracer.Tracer) !== defaultTracer
 
 /**
- * Runs `effect` in a span if a tracer is installed, and passes the span to `onStart`. The effect runs with the guarded
- * tracer.
+ * Runs `effect` in a span if a tracer is installed, and passes the span to `onStart`. Exceptions from the tracer cannot
+ * fail the effect (see `guardedTracer`).
  */
 export const traced = <A, E>(
   effect: Effect.Effect<A, E>,

@@ -10,8 +10,8 @@
  *    individually.
  * 4. An interrupted enqueue that has not joined a batch is dropped. If it has joined one, the interruption waits for
  *    the commit.
- * 5. A failed precheck rejects only its own enqueue. Prechecks run in order, and each sees the writes of earlier
- *    enqueues.
+ * 5. An enqueue can have a precheck, which runs in the transaction before the enqueue's writes. A failed precheck
+ *    rejects only its own enqueue. Prechecks run in order, and each sees the writes of earlier enqueues.
  * 6. When the layer's scope closes, waiting and later enqueues fail with `Closed`.
  */
 import * as Effect from "effect/Effect"

@@ -1,5 +1,6 @@
 /**
- * Remembers which manifests a tenant layer has already brought up to date, so that it reads each manifest only once.
+ * Records which manifests (the stored descriptions of server definitions and job types) a tenant layer has already
+ * checked or updated, so that the layer reads each manifest only once.
  */
 import type { Attempt } from "../transaction/attempt.ts"
 
@@ -10,7 +11,10 @@ export class ManifestCache {
     return this.#done.get(tx.keyspace)?.has(subject) === true
   }
 
-  /** Marks `subject` as up to date when the transaction commits. */
+  /**
+   * Marks a manifest as up to date when the transaction commits. `subject` is the object that the manifest is derived
+   * from: a server definition, or the redaction mask of a job type.
+   */
   markDone(tx: Attempt, subject: object): void {
     const { keyspace } = tx
     tx.onCommit.push(() => this.#done.set(keyspace, (this.#done.get(keyspace) ?? new WeakSet()).add(subject)))

@@ -79,7 +79,7 @@ export const writeSharedReply = (
   const prefix = replyPrefix(tx.prefix, instance)
   for (let from = MAX_INDIVIDUAL_REPLIES; from < ids.length; from += MAX_CALLS_PER_SHARED_ROW) {
     const sharedIds = ids.slice(from, from + MAX_CALLS_PER_SHARED_ROW)
-    // A call has only one reply, so its id makes the row's key unique.
+    // The first call id is a unique key for the row, because each call gets only one reply.
     tx.set(Tuple.pack([SHARED, sharedIds[0]!], prefix), packValue([reply, sharedIds]))
   }
 }
@@ -144,7 +144,7 @@ export class PendingReplies {
     }
   }
 
-  /** Returns whether `instance` is this layer and its call `id` is still waiting. */
+  /** Returns whether `instance` is the id of this tenant layer and the call `id` is still waiting. */
   has(instance: Uint8Array, id: number): boolean {
     return this.#waiting.has(id) && Tuple.equalsBytes(instance, this.#instance)
   }

@@ -1,15 +1,16 @@
 /**
- * The process registration of a tenant layer, and the cleanup of the layer's own keys (commit markers and undelivered
- * replies). A layer deletes its keys when its scope closes. If its process crashes, any other layer of the tenant
- * deletes them.
+ * The heartbeat of a tenant layer, and the cleanup of the layer's keys. A tenant layer is one running `Tenant.layer`,
+ * identified by the unique id `instance`. It stores commit markers and undelivered replies under its own key prefix,
+ * and deletes them when its scope closes. If its process crashes, its heartbeat (the process registration) expires and
+ * another layer of the tenant deletes the keys.
  *
  * Owner: the tenant layer. The sweep fiber is interrupted when the layer's scope closes.
  *
  * 1. Every key under a layer's prefix is accompanied by the layer's heartbeat, written in the same commit or an earlier
  *    one.
- * 2. Such a write renews the heartbeat if it is older than `HEARTBEAT_INTERVAL_MILLIS`. A layer is swept only when its
- *    heartbeat is older than `EXPIRY_MILLIS`. That exceeds the maximum call timeout, so no caller is waiting for a
- *    swept reply (rule R9).
+ * 2. A layer renews its heartbeat when it causes a write under its prefix and the heartbeat is older than
+ *    `HEARTBEAT_INTERVAL_MILLIS`. Other layers delete its keys only when the heartbeat is older than `EXPIRY_MILLIS`.
+ *    This exceeds the maximum call timeout, so no caller is still waiting for a deleted reply (rule R9).
  * 3. Each heartbeat triggers one sweep for expired layers: a bounded transaction that resumes where the previous sweep
  *    stopped. There is no timer, so a layer that writes nothing costs nothing.
  */
@@ -151,8 +152,8 @@ export class ProcessHeartbeat {
   }
 
   /**
-   * Deletes the keys of an expired layer. A layer without a heartbeat is given one, so that it expires unless it renews
-   * it.
+   * Deletes the keys of an expired layer. If the layer has no heartbeat, writes one, so that the layer can expire
+   * later.
    */
   #removeIfExpired(tx: Attempt, instance: Uint8Array): Effect.Effect<void> {
     const key = heartbeatKey(tx.prefix, instance)

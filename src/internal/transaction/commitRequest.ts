@@ -1,5 +1,5 @@
 /**
- * The request that an attempt passes to the driver's `commit`.
+ * The request that a transaction attempt passes to the driver's `commit`.
  *
  * Owner: the attempt. The driver reads the request once.
  */

@@ -13,9 +13,9 @@
  * 4. On stores where a commit result can be unknown, every attempt after the first reads the commit marker before it
  *    runs the body (rule R1, `commitMarkers.ts`).
  * 5. The loop ends on success, on a non-retryable error, or when it has spent `RETRY_BUDGET_MILLIS`. After an unknown
- *    commit result it ignores the observer's `maxAttempts`. If it has to end while the commit status is still unknown,
- *    it fails with the unknown-commit error. Time during which the process was paused does not use up the budget, so a
- *    resumed process continues and determines the commit status.
+ *    commit result it ignores `TransactionObserver.maxAttempts`. If it has to end while the commit status is still
+ *    unknown, it fails with the unknown-commit error. Time during which the process was paused does not use up the
+ *    budget, so a resumed process continues and determines the commit status.
  * 6. Before an attempt starts, the fiber yields if the time slice is over, so that timers and sockets are served
  *    (`../runtime/timeSlice.ts`), or if the stack is deep (`../runtime/stackDepth.ts`).
  */

@@ -8,8 +8,8 @@
  *    process wakes it immediately, and an external commit wakes it through the store's watch. A change between the
  *    listener's read and its registration is not missed.
  * 2. If a listener's value differs from the value at which the watch was armed, either read may be the newer one, so
- *    the fiber polls again. Waking the listener instead would make it spin for as long as the fiber waits on a lost
- *    watch.
+ *    the polling fiber reads the key again. Waking the listener instead could cause a busy loop: if the watch was lost,
+ *    its value stays outdated, and the listener would be woken each time it registered.
  * 3. A wake-up is only a hint. When the store fails, all listeners are woken and see the failure in their own reads.
  */
 import * as Cause from "effect/Cause"

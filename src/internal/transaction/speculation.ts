@@ -3,9 +3,10 @@
  * prediction with the attempt's next request (see the driver interface in `Backend.ts`).
  *
  * 1. Only the first attempt of a transaction speculates, and never in strict mode.
- * 2. If an attempt that speculated fails for any reason except an unknown commit result, it is neither counted nor
- *    reported. The attempt is repeated without speculation, so a wrong prediction never causes a visible error.
- * 3. A caller speculates only after its prediction would have been correct many times in a row.
+ * 2. If an attempt that speculated fails for any reason except an unknown commit result, the failure does not count as
+ *    an attempt and is not reported. The attempt is repeated without speculation, so a wrong prediction never causes a
+ *    visible error.
+ * 3. A caller speculates only after its prediction has matched the real read at least `MIN_HIT_STREAK` times in a row.
  */
 import type { KeyRange } from "../../Backend.ts"
 import type { Attempt } from "./attempt.ts"

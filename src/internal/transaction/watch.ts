@@ -4,8 +4,8 @@
  *
  * Owner: the waiting fiber. The watch is cancelled when the wait ends.
  *
- * 1. A wait is a single `Deferred`, which the watch, a local notification, the timer or the owner completes. A fiber
- *    for each of these would cost more than an idle server does, and there can be many idle servers.
+ * 1. A wait is a single `Deferred`. It is completed by the watch, a local notification, the timer or a call to `wake`.
+ *    Racing one fiber per source would cost more than the rest of an idle server, and there can be many idle servers.
  * 2. Fallback deadlines are jittered, and nearby deadlines share a timer (`../runtime/sharedTimers.ts`).
  */
 import * as Clock from "effect/Clock"

@@ -6,17 +6,19 @@
  * needed. `BaseStore` contains the applied commits. `#versionStore` contains the pending writes and the old values that
  * active transactions may read. `#conflictLog` contains the commits that active transactions may conflict with.
  *
- * 1. A commit is pre-committed or rejected immediately. It is rejected if a commit after its snapshot wrote to one of
- *    its read conflict ranges. Later transactions see pre-committed writes.
+ * 1. A commit is checked for conflicts immediately. It is rejected if a commit after its snapshot wrote to one of its
+ *    read conflict ranges. Otherwise it is pre-committed: later transactions see its writes, although they are not
+ *    durable yet.
  * 2. A transaction reads from its snapshot, regardless of later commits.
  * 3. A pre-committed transaction is acknowledged when it is durable, or it fails. A read-only transaction is
  *    acknowledged when its snapshot is durable. If pending commits are dropped, every transaction that could have read
  *    them becomes stale, and its next operation fails with `TransactionTooOld`.
  * 4. Even when other processes write to the base store, a transaction sees only one state of it, and never a state from
- *    before the transaction began. A check for external commits runs before the first read and after every unconfirmed
- *    read. If the check finds one, all transactions that have already read become stale.
- * 5. A large range is cleared as a whole, without reading or retaining its rows. A transaction that began before such a
- *    commit was durable, and then reads in the range, fails with `TransactionTooOld`.
+ *    before the transaction began. A check for external commits runs before the first read, and again after any read
+ *    that may have seen a newer state (`BaseStore.hasUnconfirmedReads`). If the check finds an external commit, all
+ *    transactions that have already read become stale.
+ * 5. A large range is cleared as a whole, without reading or retaining its rows. Older snapshots therefore cannot be
+ *    served: a read in that range fails with `TransactionTooOld` if its transaction began before the clear was durable.
  * 6. A transaction expires `TRANSACTION_LIMIT_MILLIS` after its first read. Old values and commits are retained only
  *    while an active transaction may need them.
  */
@@ -411,7 +413,7 @@ export class OptimisticStore {
       const found = isCleared ? undefined : expected[index]
       this.#watches.arm(watch, writeSet?.writes.has(key) ? writeSet.writes.get(key) : found)
     })
-    // The expected values may already include a concurrent external commit, so the watches must fire if there was one.
+    // If another process has just committed, `expected` may contain its values and hide the change. Fire the watches.
     if (!this.pollExternal()) return
     for (const watch of request.watches) fireWatch(watch)
   }

@@ -6,8 +6,8 @@
  * Owner: the layer's session.
  *
  * 1. The cached version is at least the version of every commit that the layer has acknowledged.
- * 2. The cached version implies nothing about the stored data. Other clients may have committed after this layer under
- *    the same version.
+ * 2. The data at the cached version can differ from the data that this layer wrote. FoundationDB gives one version to a
+ *    whole batch of commits, so another client's commit may follow this layer's commit and have the same version.
  * 3. An overloaded or locked cluster throttles clients by withholding read versions. The cache is therefore valid only
  *    for `READ_VERSION_TTL_MILLIS` after a commit that got its read version from the cluster, and a failed commit
  *    invalidates it.

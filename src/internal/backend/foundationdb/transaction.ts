@@ -14,8 +14,8 @@
  * 6. Speculative reads are accepted until the first real read. They are validated concurrently with that read, or
  *    before the commit. No real read or commit succeeds unless all of them were correct.
  * 7. A transaction that writes, arms no watch and has not read uses the cached read version (`readVersionCache.ts`).
- *    Its speculative reads are then validated at a past version, so all of them become read conflicts, including those
- *    made as snapshot reads.
+ *    Its speculative reads are then validated at a past version, and the keys may have changed since. The commit
+ *    therefore adds a read conflict for every speculative read, even for a snapshot read.
  */
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"

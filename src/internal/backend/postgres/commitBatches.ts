@@ -6,8 +6,9 @@
  *    sub-batch. Atomic adds to the same key may share a sub-batch, because they commute.
  * 2. No other request can know the final value of a versionstamped key, so only a range that contains the key can
  *    conflict with it.
- * 3. A sub-batch qualifies for the fast path if it writes no long key and, for each key, all add operands have the same
- *    length. If all its requests are applied, the adds to each key are applied as a single sum.
+ * 3. The SQL function `commit` has a fast path, which applies the atomic adds to each key as a single sum if no request
+ *    of the sub-batch is rejected. A sub-batch qualifies if it writes no key longer than `MAX_INDEXED_KEY_BYTES` and,
+ *    for each key, all add operands have the same length.
  */
 import type { KeyRange } from "../../../Backend.ts"
 import * as Bytes from "../../encoding/bytes.ts"

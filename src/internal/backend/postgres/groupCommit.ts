@@ -9,8 +9,9 @@
  * 2. Each request completes exactly once. After the group's COMMIT, it gets its version or a conflict. If the
  *    connection is lost, it fails with `CommitUnknown`. If a PostgreSQL error rolls back the group, each request is
  *    retried alone, so that only the request that caused the error fails with it.
- * 3. A request with read conflicts has a read version from before it was sent, even if its transaction read nothing. A
- *    delayed message that arrives after the request was retried must conflict with the commits in between.
+ * 3. A request with read conflicts gets its read version before it is sent, even if its transaction read nothing. The
+ *    network can delay the request until after its transaction was retried. The early read version makes the delayed
+ *    request conflict with the commits made in the meantime.
  * 4. After a group has committed, or may have committed, other processes are notified (`notifier.ts`).
  */
 import { randomBytes } from "node:crypto"

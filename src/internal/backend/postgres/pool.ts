@@ -4,8 +4,8 @@
  * Owner: the layer.
  *
  * 1. Every acquired connection is released exactly once. A lost connection is never reused.
- * 2. Waiters are served in FIFO order. If no connection remains to be released, the pool opens one for the first waiter
- *    and rejects that waiter if the attempt fails.
+ * 2. Waiters are served in FIFO order. If opening a connection fails, the first waiter is rejected. If the pool then
+ *    has no connections, no release can serve the remaining waiters, so it tries to open another connection.
  * 3. A transaction left open by the previous user is rolled back before the next user's first statement, or after a
  *    short delay if the connection stays idle. An open snapshot blocks vacuum on all tables.
  */

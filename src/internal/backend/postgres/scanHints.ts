@@ -4,11 +4,11 @@
  *
  * Owner: the layer's `SnapshotManager`.
  *
- * 1. A hint records that the snapshot of a given commit found no key between the beginning of the range and the hint's
- *    key.
- * 2. If a later snapshot has a key in that gap, the key was written after that commit and is therefore in the conflict
+ * 1. A hint records that a read found no key between the beginning of the range and the hint's key. It also records the
+ *    newest commit in that read's snapshot (`commitId`).
+ * 2. If a later snapshot has a key in that gap, the key was written after `commitId` and is therefore in the conflict
  *    log. The scan starts at the lowest such key, or otherwise at the hint. The hint is used only if the snapshot's
- *    conflict log contains that exact commit, and therefore all later ones. If it does not, the scan starts at the
+ *    conflict log contains `commitId`, and therefore all later commits. If it does not, the scan starts at the
  *    beginning of the range. A read returns the same rows with and without a hint.
  * 3. Only ranges that PostgreSQL reported as slow get hints, because checking the conflict log has a cost. Periodically
  *    a range is read without its hint, and the hint is dropped if that read is fast.

@@ -6,9 +6,9 @@
  *    savepoint therefore undoes the later calls. The read conflicts of each call are stored separately, with the
  *    version of that call's snapshot. The writes of all calls are merged.
  * 2. A deferred trigger commits the rows during the application's COMMIT. Only then are the partition locks acquired:
- *    all of them, in sorted order, before the first row is committed. Each call defers the trigger, whatever the
- *    application's constraint mode is. If the application later makes constraints immediate, the trigger runs and the
- *    staged writes become final. No further call is allowed after that.
+ *    all of them, in sorted order, before the first row is committed. Each `transactWith` call defers the trigger, even
+ *    if the application has run `SET CONSTRAINTS ALL IMMEDIATE`. If the application later makes constraints immediate,
+ *    the trigger runs and the staged writes become final. No further call is allowed after that.
  * 3. A conflict, or a snapshot that is too old, raises a serialization failure. The application must retry its
  *    transaction.
  * 4. The trigger sends the notification inside the transaction, because no library code runs after the commit.

@@ -8,8 +8,9 @@
  * 2. Speculative reads are accepted until the transaction has a snapshot. The first real read validates them, and no
  *    real read succeeds unless all of them were correct. A transaction body therefore never sees a wrong speculative
  *    value together with real data.
- * 3. Speculative reads that are still unvalidated are sent with the commit, which uses a read version from before it is
- *    sent. A commit that writes nothing or arms a watch validates them with a read first.
+ * 3. Speculative reads that are still unvalidated are sent with the commit, and PostgreSQL validates them. The commit's
+ *    read version is chosen before the commit is sent (invariant 4). A commit that writes nothing or arms a watch
+ *    instead validates the speculative reads with a separate read first.
  * 4. A commit that has read conflicts but no snapshot uses the cached version of the partition, or reads the version
  *    first.
  * 5. A commit without writes is not sent. The data that it read is durable, because PostgreSQL makes only durable

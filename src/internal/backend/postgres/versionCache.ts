@@ -1,8 +1,8 @@
 /**
  * Caches the newest version of each partition that the layer has seen in its own reads and commits.
  *
- * 1. The partition has reached the cached version, and the cached version is at least the version of every commit that
- *    this layer has acknowledged.
+ * 1. The cached version is never newer than the partition's current version, and never older than a commit to that
+ *    partition that this layer has acknowledged.
  */
 import type { Partition } from "./partitions.ts"
 

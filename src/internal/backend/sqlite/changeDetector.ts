@@ -10,8 +10,8 @@
  *    backoff, for as long as a sync may take.
  * 3. A poll timer is the fallback. It covers a process that crashed between its commit and the version file write, file
  *    systems without events, and files that are deleted and recreated. Nothing else runs while the store is idle.
- * 4. Local commits also produce events. After several such events in a row, the detector polls instead of watching,
- *    until this process stops committing.
+ * 4. Local commits also produce events. After several such events in a row, the detector ignores file system events and
+ *    polls, until this process stops committing.
  */
 import * as fs from "node:fs"
 import type { SqliteFile } from "./database.ts"

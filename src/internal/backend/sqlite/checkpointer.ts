@@ -5,9 +5,9 @@
  * behaves like a connection from another process.
  *
  * 1. SQLite orders the syncs: it syncs the WAL before a checkpoint, and the database before a WAL restart.
- * 2. The thread triggers the restart with its own commit, which only increments a counter (SQLite does not write
- *    unchanged pages). The new WAL header must be on disk before any frame that follows it, and this commit keeps that
- *    sync out of the store's next commit.
+ * 2. The first commit after a complete checkpoint restarts the WAL, and must sync the new WAL header. The thread makes
+ *    that commit itself, so that the store's next commit does not wait for the sync. The commit increments a counter,
+ *    because SQLite writes nothing if no page has changed.
  * 3. The thread opens only the file that the store has open, and never creates a database.
  * 4. An idle thread does not keep the process alive. The thread stops before the store closes its connection, so the
  *    store's connection is the last to close.

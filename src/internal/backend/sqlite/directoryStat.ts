@@ -5,8 +5,8 @@
  * Owner: `fileIdentity.ts`, which checks the individual files whenever `isUnchanged` returns false.
  *
  * 1. Two changes within one kernel clock tick produce the same ctime. A ctime is therefore trusted only after it has
- *    been stable for `SETTLE_MILLIS` and any change in progress has finished. `isUnchanged` returns false once more at
- *    that point.
+ *    been stable for `SETTLE_MILLIS` and any change in progress has finished. At that point `isUnchanged` returns false
+ *    one last time, so that the caller finds any change that the ctime did not show.
  * 2. `isUnchanged` always returns false unless the file system is known to maintain directory ctimes with sub-second
  *    precision.
  */

@@ -5,18 +5,21 @@
  *
  * Owner: `database.ts`, which runs the check before and after every commit, and periodically for reads.
  *
- * 1. A commit is acknowledged only if the database, the WAL and the `-shm` file were in place after it.
+ * 1. A commit is acknowledged only if a check after the commit shows that the files now at the database paths contain
+ *    it.
  * 2. A detected failure is permanent: all operations fail until the database is reopened. When a connection to replaced
  *    files closes, SQLite does not touch the files that are now at those paths.
  * 3. Only SQLite opens the files (see `openChecks.ts`). This module uses `stat`, and reads through a separate SQLite
- *    connection when `stat` shows something unusual.
- * 4. There are no false positives. A checkpoint by any process can grow or shrink the database, but it updates the
- *    header to match, and the version in the main file never decreases.
- * 5. A deleted WAL is checkpointed immediately to preserve acknowledged commits, provided that no other process can
- *    have written a new WAL. Another process that uses the same `-shm` file cannot have done so: the index lists frames
- *    that its empty WAL lacks, so it fails.
+ *    connection when `stat` shows that the database was modified or that the WAL has shrunk.
+ * 4. Intact files never fail the check. A checkpoint by any process can grow or shrink the database file. Unlike a
+ *    truncation or an overwrite, it updates the size in the header to match, and never lowers the stored version.
+ * 5. A deleted WAL is still readable through this connection, and is checkpointed immediately to preserve acknowledged
+ *    commits. This is safe only if no other process has written a new WAL, so it is skipped if the database or the
+ *    `-shm` file was replaced. A process that shares the original `-shm` file cannot write a new WAL: the WAL index in
+ *    that file lists frames that the new, empty WAL lacks, so the process gets an error.
  * 6. The WAL is not passed to `stat` while the directory entries, the database and the WAL size are unchanged. After a
- *    file's timestamp is queried, Linux updates it on the next write, which gives some file systems more to sync.
+ *    `stat`, Linux updates the file's timestamp on the next write, and some file systems must then sync that metadata
+ *    too.
  */
 import { type BigIntStats, fstatSync, readSync, statSync } from "node:fs"
 import { dirname } from "node:path"

@@ -14,8 +14,8 @@ import { type ResolvedWrites, containsKey, type OptionalValue } from "../embedde
 import { SortedMap } from "../embedded/sortedMap.ts"
 
 /**
- * Maximum number of keys in each of the two generations. It covers the concurrently busy servers in a few megabytes at
- * most.
+ * Maximum number of keys in each of the two generations. This is enough for the servers that are busy at one time, and
+ * limits the cache to a few megabytes.
  */
 const GENERATION_KEYS = 1_024
 

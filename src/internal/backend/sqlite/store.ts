@@ -1,5 +1,6 @@
 /**
- * The in-process store for one SQLite file. It implements group commit and handles external commits.
+ * The in-process store for one SQLite file. It implements group commit and handles external commits, which are commits
+ * made by other processes.
  *
  * Owner: the process has one store per file, shared by all layers for that file and closed with the last of them. Only
  * this module uses the connection. No SQLite transaction stays open across event loop iterations.
@@ -8,22 +9,23 @@
  *    `groupCommit.ts`). A flush writes them in one SQLite transaction, and they are acknowledged after the next WAL
  *    sync. Concurrent commits share a sync, and later commits are written while it runs.
  * 2. After an external commit, the flush revalidates the pending commits in order by repeating their reads. A commit
- *    whose reads have changed fails with a conflict, and the others get new versions. The flush takes the group only
- *    after it has the write lock, so no remaining pending commit depends on a rejected one.
+ *    whose reads have changed fails with a conflict, and the others get new versions. The flush acquires the write lock
+ *    first and then takes all pending commits at once. A commit that read the writes of a rejected commit is therefore
+ *    revalidated in the same flush.
  * 3. If another process holds the write lock, the flush retries on a timer for up to `LOCK_TIMEOUT_MILLIS` and never
  *    blocks. It uses system timers, because other processes run in real time regardless of this process's `Clock`.
  * 4. A failed flush writes nothing, and every transaction that read its writes becomes stale. After a successful flush
  *    and sync, the version is written to the version file before the commits are acknowledged. This makes a later loss
  *    detectable and shows other processes that the version is durable (see `versionFile.ts`).
- * 5. `#baseVersion` is the database version after the latest local flush, or after the latest external commit that was
- *    detected while nothing was pending. Pending commits skip revalidation (invariant 2) only if the database is still
- *    at this version.
+ * 5. `#baseVersion` is the database version on which the pending commits are based. A local flush advances it. An
+ *    external commit advances it only if no commit is pending. A flush skips revalidation (invariant 2) only if the
+ *    database is still at this version.
  * 6. `#cache` reflects the database as of the last check for external commits, and is emptied when a check or a flush
  *    finds one. It saves queries but not checks: every transaction checks before its first read (see
  *    `backend/embedded/optimisticStore.ts`).
- * 7. `#latestVersion` is the newest version read from or written to the database, and watches are up to date with it.
- *    Each flush appends its changes to the change log, and a check reads the changes since `#latestVersion` (see
- *    `changeLog.ts`).
+ * 7. `#latestVersion` is the newest version read from or written to the database. Watches have been checked against all
+ *    changes up to this version. Each flush appends its changes to the change log, and a check reads the changes since
+ *    `#latestVersion` (see `changeLog.ts`).
  * 8. When the paths no longer refer to the open files, commits fail immediately and reads fail shortly afterwards (see
  *    `fileIdentity.ts`).
  * 9. A commit by any process can be visible before it is durable. The database is durable up to `#durableVersion`. A
@@ -73,8 +75,8 @@ const READ_RETRY_MILLIS = 5
 const IDENTITY_CHECK_MILLIS = 250
 
 /**
- * Interval at which an external commit triggers a recheck of all watched keys, as a safety net for the change log
- * (invariant 7).
+ * Interval between rechecks of all watched keys, which are a safety net for the change log (invariant 7). The first
+ * external commit after the interval triggers the recheck.
  */
 const FULL_RECHECK_MILLIS = 30_000
 

@@ -4,8 +4,8 @@
  * consistent, only older.
  *
  * 1. Only synced versions are written, and the version file itself is not synced. It survives process crashes. After a
- *    power loss it may be too low but never too high, so there are no false positives. Every commit up to the recorded
- *    version is therefore durable.
+ *    power loss it may be too low but never too high, so an intact database is never reported as having lost commits.
+ *    Every commit up to the recorded version is therefore durable.
  * 2. Processes write the file without a lock. Overwriting a newer version with an older one only weakens the check
  *    until the next commit.
  * 3. The file is read before the database. A commit between the two reads can only make the database newer.
