@@ -469,7 +469,7 @@ export interface JobType<in out A> {
    */
   layerDeadJob<R>(
     handler: (dead: FailureEvents.DeadJob<A>) => Effect.Effect<unknown, never, R>
-  ): Layer.Layer<never, InvalidOption, Tenant | Exclude<R, Scope.Scope>>
+  ): Layer.Layer<never, never, Tenant | Exclude<R, Scope.Scope>>
 
   /**
    * Runs the schedule `name`, which adds a job at each occurrence of a cron expression. The job's id is `[name,

@@ -126,7 +126,7 @@ describe("processing", () => {
         yield* (yield* Mailer).send
       })
     )
-    expect(layer).type.toBe<Layer.Layer<never, Jobs.InvalidOption, Tenant.Tenant | Mailer>>()
+    expect(layer).type.toBe<Layer.Layer<never, never, Tenant.Tenant | Mailer>>()
     expect(Work.layerDeadJob).type.not.toBeCallableWith(() => Effect.fail("no"))
   })
 

@@ -38,11 +38,11 @@ export interface HandlerContext<in out A> {
   /** Completes when the worker starts to shut down. */
   readonly stopping: Effect.Effect<void>
   /** Replaces the job's data in a separate transaction. Subscribers see the change. */
-  readonly update: (data: A) => Effect.Effect<void, Halt | InvalidOption | InvalidData | JobTooLarge | BackendError>
+  readonly update: (data: A) => Effect.Effect<void, Halt | InvalidData | JobTooLarge | BackendError>
   /** Like `update`, but computes the new data from the stored data. */
   readonly updateProgress: (
     change: (data: A) => A
-  ) => Effect.Effect<void, Halt | InvalidOption | InvalidData | JobTooLarge | UndecodableData | BackendError>
+  ) => Effect.Effect<void, Halt | InvalidData | JobTooLarge | UndecodableData | BackendError>
   /** Reads the job's parents and their outcomes. */
   readonly parents: Effect.Effect<
     ReadonlyArray<Dependencies.Parent>,
@@ -94,8 +94,10 @@ export const makeHandlerContext = <A>(
 ): HandlerContext<A> => {
   const context: Omit<HandlerContext<A>, "signal" | "stopSignal"> & HasSignals = {
     stopping,
-    update: (data) => Effect.asVoid(transact(tenant, update(model, job, data))),
-    updateProgress: (change) => Effect.asVoid(transact(tenant, updateProgress(model, job, change))),
+    // The worker supplies the job, so only a caller that bypasses the types can cause `InvalidOption`.
+    update: (data) => transact(tenant, update(model, job, data)).pipe(Effect.catchTag("InvalidOption", Effect.die), Effect.asVoid),
+    updateProgress: (change) =>
+      transact(tenant, updateProgress(model, job, change)).pipe(Effect.catchTag("InvalidOption", Effect.die), Effect.asVoid),
     parents: Effect.suspend(() => transact(tenant, Dependencies.parents(model, job.id))),
     results: (definition) => transact(tenant, Dependencies.results(model, job.id, definition)),
     [SignalsKey]: signals

@@ -53,10 +53,10 @@ const runDetached = <A, E, R>(effect: Effect.Effect<A, E, R>): Effect.Effect<A, 
 export const layerDeadJob = <A, R>(
   model: JobTypeModel,
   handler: (dead: DeadJob<A>) => Effect.Effect<unknown, never, R>
-): Layer.Layer<never, InvalidOption, Tenant | Exclude<R, Scope.Scope>> =>
+): Layer.Layer<never, never, Tenant | Exclude<R, Scope.Scope>> =>
   Layer.effectDiscard(Effect.gen(function*() {
     if (typeof handler !== "function") {
-      return yield* new InvalidOption({ type: model.type, option: "handler", problem: "must be a function" })
+      return yield* Effect.die(new InvalidOption({ type: model.type, option: "handler", problem: "must be a function" }))
     }
     const tenant = yield* CurrentTenant
     const buffer: Array<DeadJobEvent> = []
