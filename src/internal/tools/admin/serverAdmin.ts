@@ -37,8 +37,8 @@ import * as Pagination from "./pagination.ts"
 import { serverKeysFor, validateAddress, findServer, readManifest, type LockInfo, toLockInfo } from "./serverList.ts"
 import { formatElement } from "./tupleSyntax.ts"
 
-/** Number of dead letters that are requeued per transaction, or read for suggestions. */
-const DEAD_LETTER_BATCH_SIZE = 100
+/** Number of dead letters that are read for suggestions. */
+const MAX_SUGGESTION_CANDIDATES = 100
 
 /** The manifest of a server's definition, and keys that can notify the server. */
 interface ResolvedServer {
@@ -71,7 +71,7 @@ const deadLetterNotFound = (
   keys: ServerKeys,
   id: string
 ): Effect.Effect<never, DeadLetterNotFound> =>
-  Effect.flatMap(DeadLetters.peek(tx, keys, DEAD_LETTER_BATCH_SIZE, undefined), (rows) => {
+  Effect.flatMap(DeadLetters.peek(tx, keys, MAX_SUGGESTION_CANDIDATES, undefined), (rows) => {
     const suggestions = closestNames(formatValue(id), rows.map((row) => formatElement(row.id)))
     return Effect.fail(new DeadLetterNotFound({ id: formatValue(id), suggestions }))
   })
@@ -85,9 +85,6 @@ export const requeueDeadLetter = Effect.fnUntraced(function*(
   if (!(yield* DeadLetters.requeue(tx, keys, id))) return yield* deadLetterNotFound(tx, keys, id)
 })
 
-/** Returns the commit version in a dead letter's id, or -1 if the id is not a versionstamp. */
-const commitVersionOf = (id: string): bigint => /^[0-9a-f]{24}$/.test(id) ? BigInt(`0x${id.slice(0, 16)}`) : -1n
-
 export const requeueAllDeadLetters = Effect.fnUntraced(function*(
   name: string,
   tuid: Tuple.Tuple
@@ -99,15 +96,7 @@ export const requeueAllDeadLetters = Effect.fnUntraced(function*(
   )
   const requeueBatch = Effect.flatMap(
     resolveServer(address),
-    ({ keys, tx }) =>
-      Effect.flatMap(DeadLetters.peek(tx, keys, DEAD_LETTER_BATCH_SIZE, undefined), (rows) => {
-        // Skip messages that were dead-lettered again after the operation started, so that the loop ends.
-        const eligible = rows.filter(({ id }) => commitVersionOf(id) <= startVersion)
-        return Effect.as(
-          Effect.forEach(eligible, ({ id }) => DeadLetters.requeue(tx, keys, id), { discard: true }),
-          eligible.length
-        )
-      })
+    ({ keys, tx }) => DeadLetters.requeueBatch(tx, keys, startVersion)
   )
   let total = 0
   for (;;) {
