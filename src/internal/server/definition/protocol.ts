@@ -186,7 +186,7 @@ export interface CallOptions extends IdempotencyOptions {
 
 /** The arguments of a call after its tag. If the call has no payload, the options can come first. */
 export type CallArgs<P, Options = CallOptions> = HasNoPayload<P> extends true ?
-  [options?: Options | undefined, behind?: Options]
+  [optionsOrPayload?: Options | undefined, options?: Options]
   : [payload: P, options?: Options]
 
 /** Whether `P` is the type of an absent payload. `any` counts as a payload. */

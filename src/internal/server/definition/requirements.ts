@@ -36,7 +36,7 @@ export interface LockedOf<in out Name extends string, out Hint extends string = 
  * @category models
  */
 export interface DeadLettersOf<in out Name extends string> {
-  readonly "the handler of the server's dead letters": Name
+  readonly deadLettersOf: Name
 }
 
 /**
@@ -58,5 +58,5 @@ export type Requirements<M, A, Name extends string> = [keyof A] extends [never]
  * @category models
  */
 export interface Hosted<in out Name extends string> {
-  readonly "the host of the servers of": Name
+  readonly hosted: Name
 }

@@ -111,14 +111,14 @@ const job = Command.make(
       ["state", `${detail.state}${detail.isResubmitted ? ", resubmitted" : ""}`],
       ["attempts", String(detail.attempts)],
       ["priority", String(detail.priority)],
-      ["key", detail.concurrencyKey?.text ?? ""],
+      ["concurrency key", detail.concurrencyKey?.text ?? ""],
       ["added", formatTime(detail.addedAt)],
       ["due", formatTime(detail.scheduledAt)],
       ["ended", formatTime(detail.endedAt)],
       ["parents", String(detail.remainingParents)],
       ["error", detail.error]
     ]
-    for (const [title, text] of lines) yield* writeLine(`${title.padEnd(10)} ${text}`)
+    for (const [title, text] of lines) yield* writeLine(`${title.padEnd(15)} ${text}`)
     yield* write(`${formatValueBlock(detail.data)}\n`)
   })
 ).pipe(Command.withDescription("Show one job"))

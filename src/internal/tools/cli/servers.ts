@@ -152,7 +152,7 @@ const detailLines = (detail: Admin.ServerDetail, now: number): ReadonlyArray<rea
     : [["locked", `${detail.lockedMessage.tag} ${formatValueInline(detail.lockedMessage.payload)}`] as const]),
   ["dead", String(detail.deadLetters)],
   ["timers", `${detail.timers}${detail.alarmAt === undefined ? "" : `, next alarm at ${formatTime(detail.alarmAt)}`}`],
-  ["keys", String(detail.idempotencyKeys)],
+  ["idempotency", `${detail.idempotencyKeys} keys`],
   ["calls", `${detail.waitingCalls} waiting for a reply`],
   ["stuck", detail.stuck.join(", ") || "no"],
   ...detail.problems.map((problem) => ["problem", problem] as const),
