@@ -525,6 +525,16 @@ export const durableActions: {
     id: string
   ) => Effect.Effect<boolean, InvalidOption, Transaction>
 
+  /**
+   * Requeues all dead actions and returns their number. Runs its own transactions.
+   *
+   * Actions are requeued one tag after another, so actions with different tags can run in a different order than they
+   * were requested in. Use `requeue` to control the order.
+   */
+  readonly requeueAll: <Actions>(
+    definition: DefinitionWithDurableActions<Actions>
+  ) => Effect.Effect<number, InvalidOption | BackendError, Tenant>
+
   /** Deletes a dead action. Returns `false` if no dead action has this id. */
   readonly remove: <Actions>(
     definition: DefinitionWithDurableActions<Actions>,
@@ -545,6 +555,7 @@ export const durableActions: {
   counts: OutboxAdmin.counts,
   list: OutboxAdmin.list as never,
   requeue: OutboxAdmin.requeue,
+  requeueAll: OutboxAdmin.requeueAll,
   remove: OutboxAdmin.remove,
   removeAll: OutboxAdmin.removeAll
 }

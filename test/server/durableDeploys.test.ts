@@ -221,6 +221,8 @@ describe("corrupt outbox data", () => {
       assert.strictEqual((yield* counts).dead, 1)
       // The job data does not identify its server, so there is no outbox to requeue it to.
       assert.isFalse(yield* Tenant.transact(Admin.durableActions.requeue(Old, "corrupt")))
+      assert.strictEqual(yield* Admin.jobs.requeueAll(actionJobType("Orders", "Send")), 0)
+      assert.strictEqual(yield* Admin.durableActions.requeueAll(Old), 0)
     })
   )
   itWithTestClock(

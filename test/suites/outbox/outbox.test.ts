@@ -125,6 +125,24 @@ storeSuite((name, backend) => {
         })
       )
       live(
+        "requeueAll runs each dead durable action once more, even if it fails again",
+        Effect.gen(function*() {
+          let isFixed = false
+          const recorder = makeRecorder(({ item }) => item === "bad" && !isFixed ? Effect.fail("no") : Effect.void)
+          const mailer = yield* run(recorder)
+          yield* mailer.call("Submit", { item: "good+bad+bad+bad" })
+          yield* untilDrained(definition)
+          assert.strictEqual(yield* Admin.durableActions.requeueAll(definition), 3)
+          yield* untilDrained(definition)
+          assert.deepStrictEqual(yield* actionCounts(definition), { pending: 0, running: 0, finished: 1, dead: 3 })
+          isFixed = true
+          assert.strictEqual(yield* Admin.durableActions.requeueAll(definition), 3)
+          yield* untilDrained(definition)
+          assert.deepStrictEqual(yield* actionCounts(definition), { pending: 0, running: 0, finished: 4, dead: 0 })
+          assert.strictEqual(yield* Admin.durableActions.requeueAll(definition), 0)
+        })
+      )
+      live(
         "remove and removeAll delete only dead durable actions",
         Effect.gen(function*() {
           const recorder = makeRecorder(({ item }) => item === "bad" ? Effect.fail("no") : Effect.void)

@@ -79,9 +79,9 @@ const runPass = (
             if (
               row === undefined || row === "unreadable" || (state !== undefined && row.state !== job.row.state)
             ) continue
-            yield* apply(jobScope, job.id, row)
+            const result = yield* apply(jobScope, job.id, row)
             budget.recordJob(row.parents?.count ?? 0)
-            count++
+            if (result !== false) count++
           }
           return { count, next: cursor }
         }))
@@ -128,7 +128,7 @@ export const removeAll = (
   options: BulkOptions<any> & ProgressOptions = {}
 ): Effect.Effect<number, BulkError, Tenant> => applyToAll(model, options, undefined, STATES, removeJob)
 
-/** Returns a finished or dead job to pending. */
+/** Returns a finished or dead job to pending. A result of `false` means that the job was left unchanged. */
 export type RequeueJob = (jobScope: JobScope, id: Tuple.Element, row: StoredJobRow) => Effect.Effect<unknown>
 
 const requeueNow: RequeueJob = (jobScope, id, row) => resubmit(jobScope, id, row, { scheduledAt: undefined, data: undefined })

@@ -18,6 +18,7 @@ import { validateFilterOptions } from "../../encoding/filterOptions.ts"
 import type { Page } from "../../encoding/page.ts"
 import { isState } from "../../jobs/definition/layout.ts"
 import { type JobScope, getJobKeys } from "../../jobs/definition/model.ts"
+import * as Bulk from "../../jobs/operations/bulk.ts"
 import * as Listing from "../../jobs/operations/list.ts"
 import { tryLoad } from "../../jobs/storage/indexes.ts"
 import { removeJob } from "../../jobs/storage/removal.ts"
@@ -402,6 +403,24 @@ export const removeAll = Effect.fnUntraced(function*(
     const count = yield* transact(tenant, removeDeadBatch(definition, Math.min(limit - total, Listing.PAGE_LIMIT)))
     if (count === 0) break
     total += count
+  }
+  return total
+})
+
+/** Requeues the dead actions of a definition, one tag after another, and returns their number. */
+export const requeueAll = Effect.fnUntraced(function*(
+  service: unknown
+): Effect.fn.Return<number, InvalidOption | BackendError, Tenant> {
+  const definition = yield* resolveDefinition(service)
+  const tenant = yield* CurrentTenant
+  const tags = yield* transact(tenant, Effect.flatMap(CurrentAttempt, (tx) => readStoredTags(tx, definition.name)))
+  let total = 0
+  for (const tag of tags) {
+    total += yield* Bulk.requeueAll(
+      getActionJobModel(definition, tag),
+      {},
+      (jobScope, id, row) => requeueAction(jobScope, definition.name, tag, String(id), row)
+    )
   }
   return total
 })
