@@ -38,8 +38,8 @@ export const append = (tx: Attempt, prefix: Uint8Array, bytes: Uint8Array): void
 
 /**
  * Reassembles at most `limit` values from rows. `isEnd` means that no more rows follow, so an incomplete value can
- * never be completed. Each chunk of such a value, and each row with an invalid key, is returned as a separate value,
- * which the caller will fail to decode.
+ * never be completed. Each chunk of such a value is returned as a separate value, and so is each row with an invalid
+ * key. The caller will fail to decode these values.
  */
 export const assemble = (
   prefix: Uint8Array,

@@ -108,8 +108,8 @@ export const remove = (
     if (value === undefined) return Effect.undefined
     for (const key of value.keys) tx.clear(key)
     const { begin, end } = Tuple.range([], keys.dead)
-    // Delete the counter with the last dead letter. Reading the counter instead would conflict with every new dead
-    // letter.
+    // Delete the counter together with the last dead letter. The range read detects that case, because reading the
+    // counter would conflict with every transaction that adds a dead letter.
     return Effect.map(tx.getRange(begin, end, { limit: 1 }), (others) => {
       if (others.length === 0) tx.clear(keys.deadCount)
       else tx.add(keys.deadCount, Counters.MINUS_ONE)
@@ -133,8 +133,8 @@ const REQUEUE_BATCH_SIZE = 100
 const commitVersion = (id: string): bigint => /^[0-9a-f]{24}$/.test(id) ? BigInt(`0x${id.slice(0, 16)}`) : -1n
 
 /**
- * Requeues one batch of the dead letters written at or before `maxVersion`, and returns their number. The bound excludes
- * messages that are dead-lettered again, so that a loop over batches terminates.
+ * Requeues up to `REQUEUE_BATCH_SIZE` dead letters that were written at or before `maxVersion`, and returns their
+ * number. `maxVersion` excludes messages that are dead-lettered again, so that a loop over this function terminates.
  */
 export const requeueBatch = (tx: Attempt, keys: QueueKeys, maxVersion: bigint): Effect.Effect<number> =>
   Effect.flatMap(peek(tx, keys, REQUEUE_BATCH_SIZE, undefined), (rows) => {

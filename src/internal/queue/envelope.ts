@@ -29,8 +29,8 @@ export interface Envelope {
   /** The original id of a message that was requeued. */
   readonly id?: string | undefined
   /**
-   * The timer that sent the message, and its due time. `generation` changes each time the timer is set. It is cleared
-   * once handling of the message has begun.
+   * The timer that sent the message, and its due time. `generation` changes each time the timer is set. The message's
+   * `generation` is cleared once its handling has begun (see `detachFromTimer`).
    */
   readonly timer?: { readonly id: string; readonly due: number; readonly generation: Uint8Array | undefined } | undefined
   /** The idempotency key. */
@@ -71,8 +71,8 @@ export const tryEncode = (envelope: Envelope): Result.Result<Uint8Array, CodecPr
 export const encode = (envelope: Envelope): Uint8Array => packValue(toArray(envelope))
 
 /**
- * Stores `id` in the envelope unless it already has one, so that the message keeps its id after it leaves its queue
- * position.
+ * Stores `id` in the envelope unless the envelope already has an id. A message's id normally derives from its queue
+ * key, so storing it preserves the id when the message leaves that key.
  */
 export const withId = (bytes: Uint8Array, id: string): Uint8Array =>
   Result.match(decode(bytes), {
@@ -134,7 +134,7 @@ const decodeTimer = (data: unknown): Envelope["timer"] => {
 
 /**
  * Clears the timer generation of a message whose handling has begun. Cancelling or resetting the timer then no longer
- * discards it.
+ * discards the message.
  */
 export const detachFromTimer = (bytes: Uint8Array): Uint8Array => {
   const envelope = Result.getOrUndefined(decode(bytes))

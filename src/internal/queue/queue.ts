@@ -21,7 +21,10 @@ import type { Attempt } from "../transaction/attempt.ts"
 import * as Chunks from "./chunks.ts"
 import type { QueueKeys } from "./layout.ts"
 
-/** Size in bytes of the attempt count. If its highest bit is set, an 8-byte `firstSeenMillis` follows. */
+/**
+ * Size in bytes of an item's count of failed delivery attempts. If the count's highest bit is set, an 8-byte
+ * `firstSeenMillis` follows.
+ */
 const HEADER_BYTES = 4
 
 const FIRST_SEEN_FLAG = 0x8000_0000
@@ -201,6 +204,6 @@ export const remove = (tx: Attempt, keys: QueueKeys): void => {
   for (const key of [keys.push, keys.pop, keys.deadCount]) tx.clear(key)
 }
 
-/** Dies if the attempt has failed and can no longer commit. */
+/** Dies if the transaction attempt has failed and can no longer commit. */
 export const dieIfAborted = (tx: Attempt): Effect.Effect<void, never, Transaction> =>
   tx.failure === undefined ? Effect.void : Effect.die(tx.failure)

@@ -7,7 +7,10 @@ import * as Effect from "effect/Effect"
 import * as Effectable from "effect/Effectable"
 import type * as Exit from "effect/Exit"
 
-/** A separate class, because adding a field to one of Effect's own objects costs more than running the thunk. */
+/**
+ * An effect with a thunk that can be run directly. It is a separate class, because adding a field to one of Effect's
+ * own objects costs more than running the thunk.
+ */
 class EagerEffect<A, E, R> extends Effectable.Class<A, E, R> {
   readonly #thunk: () => Effect.Effect<A, E, R>
 

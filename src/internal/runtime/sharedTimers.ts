@@ -51,11 +51,13 @@ const startTimer = (
     // A callback that throws must not prevent the others from running.
     for (const callback of callbacks) tryOr(callback, undefined)
   }
-  // Most timeouts are cancelled almost immediately, and a fiber would cost more than the call that they guard.
+  // Under the system clock, use a plain timer. Most timeouts are cancelled almost immediately, and a fiber would cost
+  // more than the operation that the timeout limits.
   if (clock === systemClock && millis <= MAX_TIMEOUT_MILLIS) {
     // @effect-diagnostics-next-line globalTimers:off
     const timer = setTimeout(fire, millis)
-    // If the last timer of a duration is unreferenced, Node keeps its internal timer list, which the next call reuses.
+    // Node has one internal list of timers per duration, and deletes the list when its last timer is cleared. Calling
+    // `unref` first prevents the deletion, so the next timeout reuses the list.
     return { callbacks, cancel: () => clearTimeout(timer.unref()) }
   }
   const fiber = Effect.runForkWith(context)(Effect.map(clock.sleep(Duration.millis(millis)), fire))

@@ -26,7 +26,7 @@ import { withAttempt } from "../transaction/service.ts"
 
 /**
  * Maximum number of enqueues per transaction. The limit keeps latency low. Each enqueue also needs its own user
- * version, and a versionstamp has only two bytes for it.
+ * version, and a transaction has only 65,535 of them.
  */
 const MAX_BATCH_SIZE = 1_000
 

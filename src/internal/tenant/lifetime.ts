@@ -21,8 +21,8 @@ export const withTenantScope = <A, E, R>(
 ): Effect.Effect<A, E, R | Scope.Scope> => Effect.flatMap(forkTenantScope(tenant), (scope) => Scope.provide(effect, scope))
 
 /**
- * Returns whether the store is permanently closed. A `Closed` error does not prove that, because it can refer to one
- * transaction.
+ * Returns whether the store is permanently closed, by trying to begin a transaction. A `Closed` error from another
+ * operation is not proof, because it can also mean that a single transaction has ended.
  */
 export const isClosed = (backend: Backend["Service"]): Effect.Effect<boolean> =>
   Effect.match(backend.begin, {

@@ -8,23 +8,27 @@ import * as Context from "effect/Context"
 import type * as Effect from "effect/Effect"
 import type * as Tuple from "../../Tuple.ts"
 
-/** Tracks one attempt's increment of a notification shard's watch key. */
+/** Tracks one transaction attempt's increment of a notification shard's watch key. */
 export interface ShardNotification {
   /**
-   * Called when the increment is visible in this process. The commit can still lose to an external commit and be
-   * dropped.
+   * Called when the increment is visible in this process. The commit can still fail, for example if it conflicts with
+   * an external commit.
    */
   readonly onPreCommitted: () => void
   /** Called when the increment is durable. */
   readonly onCommit: () => void
-  /** Called when the attempt ends. If its commit result is unknown, it may still turn out to be committed. */
+  /**
+   * Called when the transaction attempt ends. If the commit result is unknown, the increment may still have been
+   * applied.
+   */
   readonly onEnd: () => void
 }
 
 /** The interface that a host offers to senders in the same process. */
 export interface LocalHost {
   /**
-   * Announces that a local attempt will notify a shard, so that the host can tell local from external notifications.
+   * Tells the host that a transaction attempt in this process will notify a shard. The host uses this to distinguish
+   * local from external notifications.
    */
   readonly beginNotification: (shard: number) => ShardNotification
   /** Reports that a local commit wrote a server's ready marker. Returns whether this is the server's preferred host. */

@@ -84,7 +84,8 @@ export class ProcessHeartbeat {
     fork: (effect: Effect.Effect<void>) => Fiber.Fiber<void>
   ) {
     this.#fork = fork
-    // These transactions are idempotent, so they need no commit marker. They must not leave one behind either.
+    // The sweep and the deregistration are idempotent, so they need no commit marker. A marker would also leave a key
+    // under the prefix that the deregistration deletes.
     this.#target = { ...target, commitMarkers: undefined }
     this.#prefix = processPrefix(target.prefix, instance)
     this.key = heartbeatKey(target.prefix, instance)
@@ -118,8 +119,8 @@ export class ProcessHeartbeat {
   }
 
   /**
-   * Starts a sweep unless one is running (invariant 3). A failure is only logged, because the next heartbeat starts
-   * another.
+   * Starts a sweep unless a sweep is already running (invariant 3). A failure is only logged, because the next
+   * heartbeat starts a new sweep.
    */
   #startSweep(): void {
     if (this.#sweepFiber !== undefined && this.#sweepFiber.pollUnsafe() === undefined) return

@@ -51,7 +51,10 @@ const MAX_STAMP = "\xff".repeat(STAMP_BYTES)
 /** FoundationDB appends the versionstamp's offset to the value, and these bytes count towards the value limit. */
 const STAMP_POSITION_BYTES = 4
 
-/** Captures a module's attempt-local state and returns a function that restores it. */
+/**
+ * A module that buffers writes outside the overlay. Calling it captures the buffer and returns a function that restores
+ * the buffer.
+ */
 type SavepointParticipant = () => () => void
 
 /**
@@ -219,8 +222,8 @@ export class Attempt {
 
   /**
    * Reads several keys concurrently and caches them for later `get` calls, which saves round trips to a remote store.
-   * Does nothing on an in-process store, which is recognised by `commitCanBeUnknown` being false. Adds no read
-   * conflicts: the later `get` does.
+   * Does nothing on an in-process store, which is recognised by `commitCanBeUnknown` being false. The read conflict on
+   * a key is added by the later `get`, not here.
    */
   prefetch(keys: () => ReadonlyArray<Uint8Array>): Effect.Effect<void> {
     if (!this.keyspace.backend.commitCanBeUnknown) return Effect.void
@@ -467,7 +470,7 @@ export class Attempt {
     const from = reverse ? bound : low
     const to = reverse ? high : bound
     const keys = overlay.keysBetween(from, to)
-    // Each written key can hide at most one stored row.
+    // Each written key can hide at most one stored row, so fetch one extra row per written key.
     const fetchLimit = limit === Infinity ? Infinity : limit + keys.length
     const rows = new Map<string, Uint8Array>()
     const parts = overlay.uncleared(from, to)

@@ -103,8 +103,8 @@ export class CommitMarkerPool {
   }
 
   /**
-   * Runs `use` with a marker. The marker returns to the pool unless its creation failed or a commit is outstanding
-   * (invariant 3).
+   * Runs `use` with a marker. Afterwards the marker returns to the pool, unless its creation failed or a commit that
+   * writes it may still reach the store (invariant 3).
    */
   withMarker<A, E>(
     keyspace: Keyspace,
@@ -153,7 +153,8 @@ const createMarker = (
     backend.begin,
     (driver) =>
       Effect.ensuring(
-        // Use the result, not the callback: a driver whose commits are durable immediately need not call it.
+        // Call `onWritten` when the commit succeeds. The pre-commit callback is not used, because a driver whose
+        // commits are durable immediately may never call it.
         Effect.map(driver.commit(request, () => {}), () => heartbeat.onWritten(nowMillis)),
         Effect.sync(() => driver.close())
       )

@@ -26,7 +26,10 @@ interface StringRange {
   readonly end: string
 }
 
-/** The undo log of a savepoint. Range clears are rare, so the first one simply copies the whole overlay. */
+/**
+ * The undo log of a savepoint. `previous` has the old entry of each written key. Range clears are rare, so the first
+ * range clear after the savepoint copies the whole overlay to `fullCopy`.
+ */
 export interface OverlaySavepoint {
   readonly previous: Map<string, OverlayEntry | undefined>
   fullCopy: { readonly entries: ReadonlyMap<string, OverlayEntry>; readonly cleared: ReadonlyArray<StringRange> } | undefined

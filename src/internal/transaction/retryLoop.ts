@@ -42,7 +42,10 @@ import { compareWrites, dryRun, StrictMode, formatWrites } from "./strictMode.ts
 /** Total time for retries. It is longer than any store's own timeout, but short enough for an interactive caller. */
 const RETRY_BUDGET_MILLIS = 30_000
 
-/** Maximum time that one attempt counts against the budget. A longer attempt means that the process was paused. */
+/**
+ * Maximum time that one attempt counts against `RETRY_BUDGET_MILLIS`. A longer attempt means that the process was
+ * paused.
+ */
 const MAX_ATTEMPT_MILLIS = 2 * TRANSACTION_LIMIT_MILLIS
 
 /**
@@ -145,7 +148,10 @@ interface RetryState<A, E> {
   /** The error of an attempt that may have been applied. Cleared when a later attempt has checked the commit marker. */
   unknownCommitError: BackendError | undefined
   hadUnknownCommit: boolean
-  /** Whether the latest attempt used a speculative read, and whether the next one may (`speculation.ts`). */
+  /**
+   * `hasSpeculated` is whether the latest attempt used a speculative read. `maySpeculate` is whether the next attempt
+   * may use speculative reads (`speculation.ts`).
+   */
   hasSpeculated: boolean
   maySpeculate: boolean
 }
@@ -182,7 +188,8 @@ const retryOrFail = <A, E>(
     (!state.hadUnknownCommit && attempts >= (observer.maxAttempts ?? Infinity))
   const retryable = error.isRetryable || (error.isMaybeCommitted && marker !== undefined && inCommit)
   if (isExhausted || !retryable) {
-    // If an attempt may have been applied, do not fail with an error that implies it was not.
+    // The marker is not reused, because a failed commit may still reach the store. If an attempt may have been applied,
+    // the transaction fails with that attempt's unknown-commit error instead of the latest error.
     if (marker !== undefined && inCommit) marker.retire()
     return Effect.fail(state.unknownCommitError ?? error)
   }
@@ -358,9 +365,9 @@ const reportHookErrors = <A, E>(hookErrors: ReadonlyArray<unknown>, outcome: Att
   )
 
 /**
- * Ends an attempt whose body failed. The failure depends on what the body read, so it is returned only after those
- * reads are durable. The attempt's writes are discarded, and an earlier attempt with an unknown result is fenced off
- * (invariant 4).
+ * Ends an attempt whose body failed, and discards its writes. The failure depends on what the body read, so it is
+ * returned only after that data is durable. If an earlier commit had an unknown result, this writes the commit marker,
+ * so that the earlier commit can no longer be applied (invariant 4).
  */
 const finishFailedBody = <A, E>(
   tx: Attempt,

@@ -59,7 +59,10 @@ export class SharedWatch {
     this.#key = key
   }
 
-  /** Call this before reading the key. The returned function converts the value read into an `ObservedValue`. */
+  /**
+   * Starts a read of the key, and must be called before that read. The returned function converts the value read into
+   * an `ObservedValue`.
+   */
   beginRead(): (value: Uint8Array | undefined) => ObservedValue {
     const epoch = this.#epoch
     return (value) => ({ value: valueToString(value), epoch })

@@ -53,7 +53,10 @@ import { fireWatch, WatchRegistry } from "./watches.ts"
 
 /** The underlying storage. Its reads are synchronous and may throw `BackendError` or `BaseStoreBusy`. */
 export interface BaseStore extends CurrentReader {
-  /** Returns whether a read since the last `checkExternal` may have seen a different state than earlier reads. */
+  /**
+   * Returns whether a read since the last `checkExternal` is unconfirmed: it may have seen an external commit that
+   * earlier reads did not see.
+   */
   readonly hasUnconfirmedReads: () => boolean
   /** Returns the external changes since the last call, or `undefined` if there were none. */
   readonly checkExternal: () => ExternalChanges | undefined
@@ -81,7 +84,10 @@ export class BaseStoreBusy {
 /** Maximum number of retries before the error of a busy base store is returned. */
 const MAX_BUSY_RETRIES = 50
 
-/** Maximum number of attempts at a transaction's first read, which restarts after a concurrent external commit. */
+/**
+ * Maximum number of times that a transaction's first read is tried. The read is repeated if another process commits
+ * while it runs.
+ */
 const MAX_FIRST_READ_ATTEMPTS = 10
 
 /** One layer's access to a store. */
@@ -215,7 +221,8 @@ export class OptimisticStore {
   }
 
   /**
-   * Discards the pending writes after a failed or revalidated flush (invariant 3), and handles any external changes.
+   * Discards the pending writes (invariant 3) and handles any external changes. Called when the backend failed to write
+   * the pending commits, or wrote them with new versions after revalidation.
    */
   reset({ changes, version }: ExternalChanges): void {
     const dropped = this.#versionStore.dropPending()
@@ -272,7 +279,8 @@ export class OptimisticStore {
     try {
       external = this.#base.checkExternal()
     } catch {
-      // The changes are unknown. A watch whose key cannot be read fires, and its owner's next read reports the error.
+      // The changes are unknown, so re-read all watched keys. If a key cannot be read, its watch fires, and the woken
+      // fiber gets the error from its own read.
       this.#watches.recheckAll()
       return true
     }
@@ -281,8 +289,8 @@ export class OptimisticStore {
   }
 
   /**
-   * Marks all current readers stale after an external commit (invariant 4). Pending commits are revalidated when they
-   * are flushed.
+   * Marks all current readers stale after an external commit (invariant 4). Pending commits stay pending, because the
+   * backend revalidates their reads before it writes them.
    */
   #handleExternal({ changes, version }: ExternalChanges): void {
     this.version = Math.max(this.version, version)
@@ -385,8 +393,8 @@ export class OptimisticStore {
       }
     }
     this.#onPreCommit(commit)
-    // The callbacks below run synchronously and may commit, so this commit must be submitted first to preserve the
-    // order.
+    // The callbacks below run synchronously and may commit other transactions. This commit was passed to the backend
+    // first, so that the backend receives commits in version order.
     onPreCommitted()
     trackStackDepth(() => {
       for (const range of fields.clears) this.#watches.notifyClear(range, fields.writes)

@@ -89,7 +89,8 @@ export const resolveMutations = (
     out.set(toVersionstamp(version), position)
     return out
   }
-  // Range clears usually come first and can be numerous, so skip the scan of `writes` until it may contain a value.
+  // A range clear must also clear the keys that earlier mutations wrote, which needs a scan of `writes`. Range clears
+  // usually come first and can be numerous, so the scan is skipped until another kind of mutation is seen.
   let hasValues = false
   const clearRange = (range: StringRange) => {
     if (hasValues) { for (const key of writes.keys()) if (containsKey(range, key)) writes.set(key, undefined) }

@@ -15,8 +15,8 @@ import { lowerBound } from "../../encoding/bytes.ts"
 const MAX_CHUNK_KEYS = 128
 
 /**
- * Minimum number of keys that a split moves to the new chunk. Without it, descending inserts could create one chunk per
- * key.
+ * Minimum number of keys that a split moves to the new chunk. Without this minimum, descending inserts could create one
+ * chunk per key.
  */
 const MIN_SPLIT_KEYS = 8
 

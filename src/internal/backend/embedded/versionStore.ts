@@ -24,7 +24,7 @@ export interface CurrentReader {
   readonly range: (begin: string, end: string, limit: number, reverse: boolean) => ReadonlyArray<KvRow>
 }
 
-/** A value that an applied commit replaced. Transactions with a snapshot before `until` read it. */
+/** A value that the commit with version `until` replaced. Transactions with an older snapshot read this value. */
 interface OldVersion {
   readonly until: number
   readonly value: OptionalValue
@@ -113,7 +113,7 @@ export class VersionStore {
       : this.#pendingBetween(begin, end)
     const clears = isOld ? [] : this.#clears.filter((clear) => clear.version <= version)
     if (changed.length === 0 && clears.length === 0) return this.#base.range(begin, end, limit, reverse)
-    // Each changed key can hide at most one row of the base store.
+    // Each changed key can hide at most one row of the base store, so fetch one extra row per changed key.
     const fetchLimit = limit + changed.length
     const found = this.#readBaseRanges(subtractRanges({ begin, end }, clears), fetchLimit, reverse)
     const last = found.length >= fetchLimit ? found[found.length - 1]![0] : undefined

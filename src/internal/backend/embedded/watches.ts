@@ -153,7 +153,7 @@ export class WatchRegistry {
     try {
       this.notifyKey(key, this.#read(key))
     } catch {
-      // Fire the watches, so that their owners read the key and receive the error.
+      // Fire the watches. The woken fibers read the key themselves and receive the error.
       for (const entry of entries) fireWatch(entry.request)
     }
   }

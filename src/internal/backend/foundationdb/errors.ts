@@ -20,8 +20,8 @@ const TOO_MANY_WATCHES = 1032
 const DATABASE_LOCKED = 1038
 
 /**
- * Codes that leave a commit's result unknown: a lost response (without or with an idempotency id), a timeout, and a
- * cluster upgrade.
+ * Codes that leave a commit's result unknown: a lost response (1021, or 1022 with an idempotency id), a timeout, and a
+ * cluster upgrade (1039).
  */
 const COMMIT_UNKNOWN_CODES = new Set([1021, 1022, TIMED_OUT, 1039])
 

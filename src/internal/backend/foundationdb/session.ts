@@ -39,9 +39,9 @@ const CLIENT_GRACE_MILLIS = 2_000
 const CONNECTION_STRING = Buffer.from("\xff\xff/connection_string", "latin1")
 
 /**
- * Maximum number of in-flight operations with which the client's network thread can be stopped safely. The package's
- * callback queue holds 16 entries, a commit uses two, and the remainder is reserved for an operation that has just
- * failed. If the queue were full, the thread would block forever.
+ * Maximum number of in-flight operations with which the client's network thread can be stopped safely. The thread
+ * blocks forever if the package's callback queue is full. The queue holds 16 entries and a commit uses two. This limit
+ * leaves two entries for an operation that has just failed.
  */
 const MAX_OPERATIONS_FOR_SAFE_STOP = 7
 
@@ -95,7 +95,8 @@ export class FoundationDbSession {
   /** Runs a client operation and counts it until it settles (invariant 1). */
   run<A>(operation: () => Promise<A>, kind: FdbOperationKind, elapsedMillis: () => number): Effect.Effect<A, BackendError> {
     return Effect.callback((resume) => {
-      // Measure the age now, so that it excludes the time spent waiting for an unresponsive cluster.
+      // Measure the transaction's age before the operation starts. A timeout caused by an unresponsive cluster is then
+      // not reported as a transaction that ran too long.
       const ageMillis = elapsedMillis()
       const failed = (cause: unknown) =>
         resume(Effect.fail(
@@ -204,9 +205,9 @@ const clusterName = (connectionString: Uint8Array | undefined, clusterFile: stri
 /**
  * Opens a connection and guards the package's `exit` listener.
  *
- * On the first connection, the package registers an `exit` listener that stops and joins the network thread, so that
- * the thread does not use resources that the process is tearing down. With many operations in flight, that thread waits
- * for the event loop, which no longer runs, and the process would hang. In that case the listener is skipped, and the
+ * On the first connection, the package registers an `exit` listener that stops and joins the network thread. This keeps
+ * the thread from using resources that the process is tearing down. With many operations in flight, the thread waits
+ * for the event loop, which no longer runs, so the join would hang. In that case the guard skips the listener, and the
  * process may terminate with a signal.
  */
 const open = (fdb: FdbModule, settings: FoundationDbSettings): FdbDatabase => {

@@ -206,8 +206,8 @@ class FoundationDbTransaction implements DriverTransaction, SpeculativeReads {
   }
 
   /**
-   * Sets the cached read version if the transaction has not read yet (invariant 7). Returns whether the version was
-   * set.
+   * Uses the cached read version as the transaction's read version, unless the transaction has already read (invariant
+   * 7). Returns whether the cached version was used.
    */
   #tryUseCachedVersion(): boolean {
     const version = this.#startedMillis === undefined ? this.#session.readVersionCache.version : undefined

@@ -63,7 +63,8 @@ export class Connection {
   /** The `reject` functions of the queries in flight. */
   readonly #pendingRejects = new Set<(error: Error) => void>()
   /**
-   * Restarted when a query is sent on an idle connection. The timer does not keep the process alive; the socket does.
+   * The query timeout. It restarts when a query is sent on an idle connection. The timer is unreferenced, because the
+   * socket already keeps the process alive.
    */
   readonly #queryTimer = setTimeout(() => {
     if (this.#pendingRejects.size > 0) {

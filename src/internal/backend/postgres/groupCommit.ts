@@ -104,8 +104,9 @@ export class GroupCommitter {
   }
 
   /**
-   * Identifies this layer's rows in the conflict log. The id changes after each commit with an unknown result, so that
-   * the layer treats that commit's row as an external commit.
+   * Identifies this layer's rows in the conflict log, which the layer skips when it polls for external commits. A
+   * commit with an unknown result is not reported to local watches, so polling must find it. The id therefore changes
+   * after each such commit.
    */
   get writerId(): bigint {
     return this.#writerId

@@ -39,7 +39,7 @@ export interface PostgresSettings {
   readonly migrate: boolean
 }
 
-/** The commit pool gets one in this many of `maxConnections`. */
+/** The size of the commit pool is `maxConnections` divided by this number. */
 const CONNECTIONS_PER_COMMITTER = 4
 
 /** The local notifiers of this process by store id, with their reference counts (invariant 2). */

@@ -42,8 +42,8 @@ export class CommitNotifier {
   }
 
   notify(lockId: bigint, writerId: bigint): void {
-    // Keep the earlier writer id. If that id is no longer the layer's current one, this layer must also act on the
-    // notification and poll the conflict log.
+    // A layer ignores notifications that carry its current writer id. The id changes after a commit with an unknown
+    // result, and this layer must then poll the conflict log too. Keeping the earlier id ensures that it does.
     if (!this.#pending.has(lockId)) this.#pending.set(lockId, writerId)
     this.#sending ??= this.#sendPending()
   }

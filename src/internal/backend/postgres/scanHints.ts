@@ -22,8 +22,9 @@ import { isWithinPartition, type Partition, partitionOf } from "./partitions.ts"
 const MAX_HINTS = 1_000
 
 /**
- * Maximum number of reads that use a hint before one read goes without it (invariant 3). A hint's budget starts at 1
- * and is multiplied by `BUDGET_GROWTH_FACTOR` each time the unhinted read is still slow.
+ * Upper limit of a hint's budget, which is the number of reads that use the hint before one read runs without it
+ * (invariant 3). The budget starts at 1. It is multiplied by `BUDGET_GROWTH_FACTOR` each time the read without the hint
+ * is still slow.
  */
 const MAX_HINTED_READS = 500
 const BUDGET_GROWTH_FACTOR = 4
@@ -32,8 +33,8 @@ const BUDGET_GROWTH_FACTOR = 4
 const MAX_LOG_ROWS = 1_000
 
 /**
- * Identifies a commit. The version alone is not unique, because a standby that was promoted while lagging reuses
- * versions.
+ * Identifies a commit by its version and commit time. The version alone is not unique: if a lagging standby is
+ * promoted, it assigns the versions of the lost commits again.
  */
 export interface CommitId {
   readonly version: bigint
@@ -43,7 +44,7 @@ export interface CommitId {
 interface ScanHint {
   readonly key: Uint8Array
   readonly commitId: CommitId
-  /** Number of reads that have used the hint since the last slow read. `readBudget` is the maximum. */
+  /** Number of reads that have used the hint since the last read without it. `readBudget` is the maximum. */
   readonly reads: number
   readonly readBudget: number
 }
@@ -107,7 +108,8 @@ export class ScanHints {
     }
   ): void {
     const beginKey = Bytes.toLatin1(range.begin)
-    // The end of an inverted range would become a hint below the range's beginning.
+    // An empty read uses the range's end as the hint. For an inverted range, that hint would be below the range's
+    // beginning.
     if (Bytes.toLatin1(range.end) < beginKey) return
     const previous = this.#hints.get(beginKey)
     const reads = usedHint ? (previous?.reads ?? 0) + 1 : 0

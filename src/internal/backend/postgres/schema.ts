@@ -187,8 +187,8 @@ END $$`
 }
 
 /**
- * Defines `trim_log`, which deletes all expired rows of a partition's conflict log except the newest, and returns the
- * oldest retained version (invariant 2). The caller must hold the partition's lock.
+ * Defines `trim_log`, which deletes the expired rows of a partition's conflict log and returns the oldest retained
+ * version (invariant 2). The newest expired row is retained. The caller must hold the partition's lock.
  */
 const trimLogFunction = (s: string): string => `
 CREATE FUNCTION ${s}.trim_log(a_partition bytea, a_oldest bigint, a_next bigint) RETURNS bigint LANGUAGE plpgsql VOLATILE
@@ -230,8 +230,8 @@ const readNewestLogRow = (s: string, partition: string): string => `
   END IF;`
 
 /**
- * Builds the part of `commit` that rejects conflicting and too old requests. The check is skipped if all requests read
- * the newest version.
+ * Builds the part of `commit` that rejects requests that conflict or whose snapshot is too old. The check is skipped if
+ * all requests read the newest version.
  */
 const checkConflicts = (s: string): string => `
   IF last_version <> ANY (a_versions) THEN
@@ -366,9 +366,9 @@ BEGIN ${validateSpeculativeReads(s)}
 END $$`
 
 /**
- * Defines `changes_since`, which returns the commits of other writers in a partition after a given version. The first
- * row has the newest version and whether the conflict log still covers the whole interval. Each further row is one
- * sub-batch.
+ * Defines `changes_since`, which returns the commits of other writers in a partition after version `a_since`. The first
+ * row has the newest version, and whether the conflict log still contains all commits after `a_since`. Each further row
+ * is one sub-batch.
  */
 const changesSinceFunction = (s: string): string => `
 CREATE FUNCTION ${s}.changes_since(a_partition bytea, a_since bigint, a_writer_id bigint)
@@ -386,8 +386,9 @@ BEGIN
 END $$`
 
 /**
- * Builds a SQL condition that is true if a schema contains a store. It queries the catalog tables, because the
- * session's name cache may predate the acquisition of the creation lock.
+ * Builds a SQL condition that is true if a schema contains a store. It queries the catalog tables instead of resolving
+ * the table's name. The session's name cache could miss a store that was created while the session waited for the
+ * creation lock.
  */
 export const storeExistsSql = (schema: string): string =>
   "EXISTS (SELECT FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace " +

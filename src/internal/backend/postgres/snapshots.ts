@@ -31,8 +31,8 @@ const BEGIN = "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY"
 const MAX_ATTEMPTS_PER_SNAPSHOT = 32
 
 /**
- * Duration in milliseconds for which sharing is suspended (invariant 4). It matches the retry time limit of a
- * transaction.
+ * Duration in milliseconds for which attempts do not share snapshots after a failure (invariant 4). It matches the
+ * retry time limit of a transaction.
  */
 const SHARING_SUSPENSION_MILLIS = 30_000
 
@@ -100,8 +100,8 @@ export class SnapshotManager {
   }
 
   /**
-   * Returns a snapshot that has not been taken yet. The caller must request a read immediately and must call `leave`
-   * exactly once.
+   * Returns a snapshot whose PostgreSQL transaction has not begun yet. The caller must request a read immediately and
+   * must call `leave` exactly once.
    */
   join(partition: Partition): Snapshot {
     let snapshot = this.joinable.get(partition)

@@ -76,7 +76,8 @@ export class PostgresTransaction implements DriverTransaction, SpeculativeReads 
   }
 
   assume(range: KeyRange, value: Uint8Array | undefined): boolean {
-    // Validation in `commit` uses no scan hints, so it would scan the dead rows that a real read skips.
+    // Do not speculate on a slow range. The SQL function `commit` validates speculative reads without scan hints, so it
+    // would scan the dead index entries that a real read skips.
     if (this.#context.snapshots.scanHints.isSlow(range)) return false
     const keyString = Bytes.toLatin1(range.begin)
     if (keyString.length >= MAX_INDEXED_KEY_BYTES || this.#speculativeReads?.has(keyString) || !this.#trySpeculate(partitionOf(range.begin))) return false
@@ -86,8 +87,9 @@ export class PostgresTransaction implements DriverTransaction, SpeculativeReads 
   }
 
   /**
-   * Returns whether a speculative read in the partition is allowed (invariant 2), and starts speculation if so. Without
-   * a cached version, speculation saves nothing, because the commit would need a read anyway (invariant 4).
+   * Returns whether a speculative read in the partition is allowed (invariant 2), and starts speculation if so.
+   * Speculation needs a cached version. Without a cached version, the commit must read the version anyway (invariant
+   * 4), so no round trip is saved.
    */
   #trySpeculate(partition: Partition): boolean {
     if (this.#snapshot !== undefined || this.#hasReadVersion || (this.#partition ?? partition) !== partition) return false
@@ -147,8 +149,8 @@ export class PostgresTransaction implements DriverTransaction, SpeculativeReads 
   }
 
   /**
-   * Returns whether the commit must wait for speculative reads to be validated (invariant 3). This includes a
-   * validation that is still in flight for a read that the body abandoned.
+   * Returns whether the commit must wait for speculative reads to be validated (invariant 3). A validation can also
+   * still be in flight, if the body started a real read and did not wait for its result.
    */
   #needsValidation({ mutations, watches }: CommitRequest): boolean {
     return this.#speculativeReads === undefined
@@ -210,8 +212,8 @@ export class PostgresTransaction implements DriverTransaction, SpeculativeReads 
   }
 
   /**
-   * Completes a commit without writes (invariant 5). Watches need a base version, so this may read the snapshot's
-   * version.
+   * Completes a commit without writes (invariant 5). A watch fires on commits after a base version, so the snapshot's
+   * version is read if the request has watches.
    */
   #commitReadOnly({ watches }: CommitRequest): Effect.Effect<Uint8Array, BackendError> {
     const emptyVersionstamp = new Uint8Array(VERSIONSTAMP_BYTES)
@@ -280,8 +282,8 @@ export class PostgresTransaction implements DriverTransaction, SpeculativeReads 
   }
 
   /**
-   * Arms a watch. Its base version is the commit version if this commit wrote the key, and otherwise the snapshot's
-   * version if there is one.
+   * Arms a watch, which fires on commits after its base version. If this commit wrote the key or the transaction has no
+   * snapshot, the base version is the commit version. Otherwise it is the snapshot's version.
    */
   #arm(watch: WatchRequest, rwSet: ReadWriteSet, { version }: CommitResult): void {
     const keyString = Bytes.toLatin1(watch.key)

@@ -10,8 +10,9 @@ const DATABASE = String.raw`(?:/[^\s?#@=:]*)?`
 const URL_SYNTAX = new RegExp(String.raw`^//${USER_INFO}${HOST}${DATABASE}(?:\?(?<query>[^#]*))?$`, "iu")
 
 /**
- * Matches a valid query parameter. Parameters whose values never appear in errors may contain anything. In other
- * parameters, `=` or `@` indicates a wrong separator.
+ * Matches a valid query parameter. A password or `options` may contain anything, because errors never show these
+ * values. In another value, `=` suggests a wrong separator and is rejected. So is `@`, except in `user`,
+ * `application_name` and the SSL parameters.
  */
 const PARAMETER = /^(?:(?:password|sslpassword|options)=.*|(?:user|application_name|ssl\w+)=[^=]*|\w+=[^=@]*|)$/s
 

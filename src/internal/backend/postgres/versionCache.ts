@@ -8,7 +8,7 @@ import type { Partition } from "./partitions.ts"
 
 /**
  * Time to live of a cached version, in milliseconds. A commit that uses the version is checked against all later
- * conflict log rows while it holds the partition's lock, so an old version is expensive.
+ * conflict log rows. The check holds the partition's lock, so an old version delays other commits.
  */
 const VERSION_TTL_MILLIS = 1_000
 

@@ -17,7 +17,8 @@ import type { StringRange } from "../embedded/pendingCommit.ts"
 const MAX_ENTRY_BYTES = 2_048
 
 /**
- * Maximum size of the newer segment. At this size it shares a page with the version row and needs no extra page write.
+ * Maximum size of the newer segment. Up to this size, the segment shares a database page with the version row, which
+ * every commit writes anyway.
  */
 const MAX_NEWER_BYTES = 470
 

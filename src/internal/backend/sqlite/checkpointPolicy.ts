@@ -16,8 +16,8 @@ import { Checkpointer, isSyncFailure, type CheckpointResult } from "./checkpoint
 import { WAL_SIZE_LIMIT_BYTES, type SqliteFile } from "./database.ts"
 
 /**
- * Maximum number of frames that a passive checkpoint may leave for the restart. Concurrent commits always leave a few.
- * More than this means that a reader has an open snapshot.
+ * Maximum number of WAL frames that may remain after a passive checkpoint if a restart is to follow. Concurrent commits
+ * always leave a few frames. More than this means that a reader has an open snapshot.
  */
 const MAX_REMAINING_FRAMES = 1_000
 
@@ -50,7 +50,7 @@ const FORCE_RETRY_MAX_MILLIS = 600_000
 export interface CheckpointHooks {
   /** Called when commits may resume. */
   readonly onUnblocked: () => void
-  /** Called after a WAL restart, whose commit changed no data. */
+  /** Called after a WAL restart. The worker thread's commit that triggered the restart changed no keys. */
   readonly onWalRestarted: () => void
   /** Called when a sync failed during a checkpoint. */
   readonly onSyncFailed: (cause: unknown) => void

@@ -29,8 +29,9 @@ import { checkFile, ensureTables, checkVersion, checkWal, prepareVersionQuery, r
 import { VersionFile, versionFilePath } from "./versionFile.ts"
 
 /**
- * Size to which an oversized WAL is truncated once it has no readers. Between checkpoints the WAL grows only slightly
- * beyond `CHECKPOINT_THRESHOLD_BYTES`, so in normal operation it is never truncated and never has to grow again.
+ * Size to which an oversized WAL is truncated once it has no readers. In normal operation the WAL grows only slightly
+ * beyond `CHECKPOINT_THRESHOLD_BYTES` and stays below this limit. The file is then reused without shrinking and
+ * growing.
  */
 export const WAL_SIZE_LIMIT_BYTES = 8_388_608
 
@@ -189,7 +190,8 @@ export class SqliteFile {
     fs.readSync(this.#walFd, header, 0, WAL_HEADER_BYTES, 0)
     const frameBytes = FRAME_HEADER_BYTES + header.readUInt32BE(PAGE_SIZE_OFFSET)
     const offset = WAL_HEADER_BYTES + Math.floor(CHECKPOINT_THRESHOLD_BYTES / frameBytes) * frameBytes + FRAME_SALT_OFFSET
-    // Frames left over from before the last WAL restart have a different salt.
+    // Check whether a frame exists at the threshold offset. A frame with a different salt than the header is left over
+    // from before the last WAL restart, and does not count.
     return fs.readSync(this.#walFd, salt, 0, SALT_BYTES, offset) === SALT_BYTES &&
       salt.equals(header.subarray(SALT_OFFSET, SALT_OFFSET + SALT_BYTES))
   }
@@ -220,8 +222,8 @@ export class SqliteFile {
       try {
         return this.#advanceFrom(version, next)
       } catch {
-        // Another connection is writing or has committed since the snapshot (invariant 3). Any other error recurs
-        // below.
+        // Another connection is writing or has committed since the snapshot (invariant 3), so begin a new transaction.
+        // If the error had another cause, the code below throws it again.
       }
     }
     this.execute("BEGIN IMMEDIATE")
@@ -279,7 +281,7 @@ export class SqliteFile {
       this.#task = undefined
       this.#isReleaseScheduled = false
       task?.()
-      // A caller that the task resumed may already be reading from a new snapshot.
+      // The task may have resumed a fiber that took a new snapshot. That snapshot has its own scheduled release.
       if (!this.#isReleaseScheduled) this.releaseSnapshot()
     })
   }
@@ -388,7 +390,7 @@ export class SqliteFile {
   /**
    * Records a durable version in the version file. Must be called before the commit is acknowledged. Throws if the
    * commit went to files that are no longer at their paths, because the next process to open the database would not see
-   * it.
+   * the commit.
    */
   recordDurableVersion(version: number): void {
     this.mapErrors(() => this.#fileIdentity?.checkCommitted(() => this.#salvageWal()))
@@ -413,7 +415,7 @@ export class SqliteFile {
       this.checkIdentity(0)
       this.#versionFile.open()
     } catch {
-      // The database is gone too, so there is nothing to protect.
+      // The database is gone too, so no version file is needed.
     }
   }
 

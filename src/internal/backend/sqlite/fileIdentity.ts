@@ -70,15 +70,18 @@ export class FileIdentity {
     return `${this.#databaseStat.dev}:${this.#databaseStat.ino}`
   }
 
-  /** Returns whether `fd` refers to the WAL, and if so uses it for size checks. The caller must still close it. */
+  /**
+   * Returns whether `fd` refers to the WAL. If so, later size checks use `fd`. The caller must still close the
+   * descriptor.
+   */
   attachWal(fd: number): boolean {
     if (isSameFile(fstatSync(fd, { bigint: true }), this.#walStat)) this.#walFd = fd
     return this.#walFd === fd
   }
 
   /**
-   * Records that a commit grew the WAL. Otherwise a truncation to the old size during the sync would go undetected
-   * (invariant 1).
+   * Records the WAL's size after a commit (invariant 1). Otherwise the WAL could be truncated to its old size during
+   * the sync, and the next check would see no change.
    */
   afterCommit(): void {
     try {
@@ -104,8 +107,8 @@ export class FileIdentity {
   }
 
   /**
-   * Checks the files and records any failure. Returns whether all commits are safe, which can be true even if a file is
-   * missing.
+   * Checks the files and records any failure. Returns whether the next process to open the database will see all
+   * commits. That can be true after a failure, for example if a deleted WAL was checkpointed in time.
    */
   #verify(salvageWal: () => boolean): boolean {
     this.#lastCheckMillis = performance.now()
@@ -113,7 +116,8 @@ export class FileIdentity {
       return this.#isUnchanged() || this.#compareFiles(salvageWal)
     } catch {
       this.#directory.invalidate()
-      // A process that dropped its privileges cannot stat the files, but still has them open (invariant 4).
+      // `stat` failed, for example because the process dropped its privileges. That does not show that the files
+      // changed, so report no failure (invariant 4).
       return true
     }
   }
@@ -138,7 +142,7 @@ export class FileIdentity {
     const problem = databaseProblem ??
       (isSameFile(walStat, this.#walStat) ? this.#findWalTruncation(walStat) : `${name}-wal was ${walStat === undefined ? "removed" : "replaced"}`) ??
       (isSameFile(shmStat, this.#shmStat) ? undefined : `${name}-shm was ${shmStat === undefined ? "removed" : "replaced"}`)
-    // A WAL truncation is visible to only one check, so an earlier failure still applies (invariant 2).
+    // Only the first check after a WAL truncation detects it, so an earlier failure still applies (invariant 2).
     if (problem === undefined) return this.#failure === undefined
     this.#failure = filesChangedError(name, problem)
     // Another process may already be writing through the replacement file.
@@ -172,7 +176,8 @@ export class FileIdentity {
       this.#checkpointedVersion = version
       this.#databaseStat = stat
     } catch (cause) {
-      // If the file did not shrink, a write is in progress and the next check decides.
+      // The file cannot be read. If it did not shrink, assume that a checkpoint is writing it. The next check inspects
+      // it again.
       if (isShorter && isContentError(cause)) return `${this.#filename} was truncated`
     }
     return undefined

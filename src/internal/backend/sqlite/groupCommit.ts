@@ -13,15 +13,18 @@
 import type { WalSync } from "./walSync.ts"
 
 /**
- * Number of consecutive single-commit groups that enables eager flushes. Concurrent callers rarely produce such a
- * streak.
+ * Number of consecutive single-commit groups after which flushes are eager: they run in a microtask, without waiting
+ * for more commits. Concurrent callers rarely produce such a streak.
  */
 export const SINGLE_WRITER_STREAK = 8
 
 /** Maximum duration of a run of eager flushes. It equals the resolution of timers. */
 export const EAGER_WINDOW_MILLIS = 1
 
-/** Maximum number of consecutive eager flushes. It is more than fit into `EAGER_WINDOW_MILLIS` of real time. */
+/**
+ * Maximum number of consecutive eager flushes. Under a real clock, `EAGER_WINDOW_MILLIS` ends the run before this limit
+ * is reached.
+ */
 export const MAX_EAGER_FLUSHES = 64
 
 /** Callbacks to the store. */

@@ -57,8 +57,8 @@ const decodeKey = (key: unknown): string => Bytes.toLatin1(key as Uint8Array)
 const SCRATCH_BYTES = 128
 
 /**
- * Returns a view for each length over one off-heap buffer. The views can be reused because SQLite copies bound
- * parameters.
+ * Returns one view for each length below `SCRATCH_BYTES`, all over the same off-heap buffer. The views can be reused
+ * because SQLite copies bound parameters.
  */
 const makeScratchViews = (): ReadonlyArray<Uint8Array> => {
   const buffer = new ArrayBuffer(SCRATCH_BYTES)
@@ -102,7 +102,10 @@ export class KvTable {
     return this.#tombstones === undefined || this.#tombstones.length > 0
   }
 
-  /** Updates the cached tombstones after a read of the version, whose sign gives `hasTombstones`. */
+  /**
+   * Updates the cached tombstones after a read of the version. `hasTombstones` is true if the stored version is
+   * negative (invariant 3).
+   */
   refreshTombstones(hasTombstones: boolean): void {
     this.#tombstones = hasTombstones ? this.#loadTombstones() : []
   }

@@ -67,7 +67,8 @@ const checkPath = (filename: string, stat: fs.BigIntStats): void => {
   if (stat.isDirectory()) throw invalidPathError(filename, "is a directory. Choose another filename")
   // Opening a pipe would block until another process writes to it.
   if (!stat.isFile()) throw invalidPathError(filename, "is a device or a pipe. Choose the path of a regular file")
-  // The WAL path derives from the database path, so opening another hard link would miss the latest commits.
+  // The WAL path derives from the database path, so a connection through another hard link would miss the latest
+  // commits. A missing version file shows that the database was never opened under this name.
   if (stat.size > 0n && stat.nlink > 1n && !fs.existsSync(versionFilePath(filename))) {
     throw invalidPathError(
       filename,

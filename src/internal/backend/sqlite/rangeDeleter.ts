@@ -16,7 +16,10 @@ const PASS_MILLIS = 8
 const INITIAL_PASS_ROWS = 64
 const MAX_PASS_ROWS = 10_000
 
-/** Minimum delay that leaves the work to another process, which cleared the range or is already deleting its rows. */
+/**
+ * Minimum delay before a pass after a failure, or after finding tombstones that this process did not just write.
+ * Another process is probably deleting the rows already.
+ */
 const BACKOFF_MILLIS = 1_000
 
 export class RangeDeleter {

@@ -89,7 +89,8 @@ export class ReadCache {
       if (!isCacheable(key, value)) {
         this.#young.delete(key)
         this.#old.delete(key)
-        // Deleted keys are rarely read again, and index entries (empty values) are read as ranges, so neither is added.
+        // Deleted keys are rarely read again, and index entries (empty values) are read as ranges. Such keys are
+        // updated only if they are already cached.
       } else if ((value !== undefined && value.length > 0) || this.has(key)) this.#put(key, value)
       if (value === undefined) return
       const range = this.#emptyRanges.floor(key)

@@ -196,8 +196,8 @@ export class SqliteStore {
   }
 
   /**
-   * Converts an error. If the files were deleted or replaced, returns that failure instead, as it is the root cause
-   * (invariant 8).
+   * Converts a thrown value to a `BackendError`. If the files were deleted or replaced, returns the error for that root
+   * cause instead (invariant 8).
    */
   #diagnose(cause: unknown): BackendError {
     try {
@@ -366,13 +366,16 @@ export class SqliteStore {
     return version <= this.#durableVersion
   }
 
-  /** Keeps a WAL restart from counting as an external commit, since it changes no data. */
+  /**
+   * Records SQLite's new `data_version` after a WAL restart, so that the restart does not count as an external commit.
+   * The restart changes no keys.
+   */
   #handleWalRestart(): void {
     try {
       const dataVersion = this.#file.dataVersion()
       if (this.#file.version() === this.#baseVersion) this.#dataVersion = dataVersion
     } catch {
-      // The next check for external commits handles it.
+      // The next check then treats the restart as an external commit, which is harmless.
     }
   }
 

@@ -26,20 +26,20 @@ type Waiter = (failure: BackendError | undefined) => void
 const NOTIFY_SLICE_MILLIS = 1
 
 /**
- * Maximum delay as a multiple of the last sync's duration. Up to a point, one delayed sync is cheaper than two
- * half-full ones.
+ * Maximum time for which a flush or sync waits for more commits, as a multiple of the last sync's duration. A short
+ * wait is cheaper than a second sync.
  */
 const DELAY_FACTOR = 3
 
-/** Lower bound of the delay limit. Even on a fast disk, a flush costs as much as several commits. */
+/** Lower bound of that maximum wait. Even on a fast disk, a flush costs as much as several commits. */
 const MIN_DELAY_MILLIS = 10
 
-/** Upper bound of the delay limit, so that callers do not notice the delay even on a slow disk. */
+/** Upper bound of that maximum wait, so that callers do not notice it even on a slow disk. */
 const MAX_DELAY_MILLIS = 50
 
 /**
- * Mean duration up to which syncs count as fast. It is less than one handler run and a few times the cost of waking a
- * thread.
+ * Mean sync duration up to which syncs run on the calling thread (invariant 5). It is shorter than a handler run, and
+ * only a few times the cost of waking a thread.
  */
 const FAST_SYNC_MILLIS = 0.5
 const MEAN_WINDOW_SYNCS = 8
