@@ -240,9 +240,12 @@ export const servers: {
    * The server must exist, so that a misspelt tuid creates nothing. With `create: true`, a server of a hosted
    * definition is created if needed. Fails with `DefinitionUnknown` if the definition has no manifest.
    *
-   * The tag and the payload are validated against the manifest. A mismatch, an excess property or a missing schema
-   * description fails with `InvalidMessage`, which names the fields but not their values. The manifest does not include
-   * custom filters and transformations: a payload that only they reject is sent and is dead-lettered immediately.
+   * The tag and the payload are validated against the manifest. The cast fails with `InvalidMessage` if the payload
+   * does not match, has an excess property, or has no schema description in the manifest. The error names the fields
+   * but not their values.
+   *
+   * The manifest does not include a schema's custom filters and transformations, so this operation cannot check them. A
+   * payload that fails such a check is sent, and the server then dead-letters it without a retry.
    */
   readonly cast: (
     definition: string,
@@ -450,8 +453,8 @@ export const schedules: {
   readonly resume: ScheduleOperation<void>
 
   /**
-   * Restarts a schedule from the current time, and discards its missed occurrences and requested runs. Use it after a
-   * wrong clock has moved the schedule into the future.
+   * Restarts a schedule from the current time, and discards its missed occurrences and the requests made with `run`.
+   * Use it after a wrong clock has moved the schedule's next occurrence far into the future.
    */
   readonly reset: ScheduleOperation<void>
 
@@ -507,8 +510,8 @@ export const durableActions: {
   /**
    * Returns a page of durable actions.
    *
-   * Actions that have ended or are at the head of an outbox come first, grouped by tag. The actions that wait behind a
-   * head follow, grouped by server, in the order in which they will run.
+   * The list starts with the actions that have ended or are at the head of an outbox, grouped by tag. It continues with
+   * the other actions in the outboxes, grouped by server, in the order in which they will run.
    */
   readonly list: <Actions>(
     definition: DefinitionWithDurableActions<Actions>,

@@ -28,8 +28,8 @@ import type { BackendError } from "./BackendError.ts"
 export const KEY_LIMIT_BYTES = 10_000
 
 /**
- * Number of bytes of every key that are reserved for the tenant's prefix. The allowance is the same whatever the actual
- * prefix length, so that a key that fits in one store fits in all.
+ * Number of bytes of every key that are reserved for the tenant's prefix. The actual prefix length varies between
+ * stores, but the allowance is fixed. A key that fits in one store therefore fits in all.
  *
  * @since 0.1.0
  * @category limits
@@ -89,9 +89,9 @@ export interface KeyRange {
  * `add` is a little-endian addition that wraps on overflow. A missing value counts as zero, and the result has the
  * length of the operand.
  *
- * `versionstampedKey` and `versionstampedValue` replace the 10 bytes at `position` with the commit's versionstamp: an
- * 8-byte commit version and a 2-byte order, both big-endian. The versionstamp is greater than that of every earlier
- * commit and than every earlier read version.
+ * `versionstampedKey` and `versionstampedValue` replace the 10 bytes at `position` with the commit's versionstamp. The
+ * versionstamp is an 8-byte commit version followed by 2 bytes that order the commits of one version, both big-endian.
+ * It is greater than every earlier versionstamp and every earlier read version.
  *
  * @since 0.1.0
  * @category models
@@ -130,15 +130,15 @@ export interface WatchRequest {
   readonly fail: (error: BackendError) => void
   onCancel: (() => void) | undefined
   /**
-   * The driver sets this to `true` if the watch cannot be lost unless the whole store fails. Waiters then poll less
-   * often.
+   * The driver sets this to `true` if the watch cannot be lost unless the whole store fails. The library also polls a
+   * watched key in case its watch is lost, and polls less often if the watch is reliable.
    */
   isReliable?: boolean
 }
 
 /**
- * The writes, conflict ranges and watches of a commit. `writeConflicts` covers all mutations except those with a
- * versionstamped key, because only the driver knows their final key.
+ * The writes, conflict ranges and watches of a commit. `writeConflicts` covers all mutations except `versionstampedKey`
+ * mutations, whose final keys only the driver knows.
  *
  * @since 0.1.0
  * @category models

@@ -46,8 +46,8 @@ export type Operation = ApiTypes.Operation
  * set. A field that is `undefined` does not narrow the operation: `servers` without a `definition` lists all servers,
  * and `job` without an `id` means all jobs of a type.
  *
- * Sometimes the dashboard must act before it knows the subject: to report that a request is malformed, or to read more
- * than 64 KiB of a request body. In both cases, it first calls `authorize` for the `page` operation.
+ * The subject is known only once the request has been read and parsed. Before the dashboard reports a malformed
+ * request, or reads more than 64 KiB of a body, it therefore calls `authorize` for the `page` operation.
  *
  * @since 0.1.0
  * @category models
@@ -68,8 +68,8 @@ export interface Options<E, R> {
   /** Rejects all mutations. Default: `false`. */
   readonly readOnly?: boolean | undefined
   /**
-   * Shows states and messages even if the store has no manifest for their definition. The manifest says which fields
-   * are secret, so these values are shown without redaction. Default: `false`.
+   * Shows states and messages even if the store has no manifest for their definition. Only the manifest says which
+   * fields are secret, so such values are shown without redaction. Default: `false`.
    */
   readonly values?: boolean | undefined
   /** The allowed values of the `Host` header, such as `admin.example.com`. Default: any host. */

@@ -260,16 +260,20 @@ const IdempotencyKeyHeaders: IdempotencyKeyHeaders = Schema.Struct({ "idempotenc
 export const idempotencyKeyFromHeader = <R>(callerId: Effect.Effect<string, never, R>): IdempotencyKeyFn<any, R> => ({ headers }) => {
   const header = headers["idempotency-key"]
   if (header === undefined) return undefined
-  // JSON encoding keeps distinct pairs distinct, which concatenation would not.
+  // Concatenation would give `("a", "bc")` and `("ab", "c")` the same key, so the pair is encoded as JSON. An invalid
+  // header yields an empty key, which the server's client rejects.
   return Effect.map(callerId, (caller) => isString(header) && header !== "" ? JSON.stringify([caller, header]) : "")
 }
 
-/** RPC headers are part of the request message, so a client can send values of any type. */
+/**
+ * Returns whether a header is a string. RPC headers are part of the request message, so a client can send values of any
+ * type.
+ */
 const isString = (header: unknown): boolean => typeof header === "string"
 
 /**
  * The middleware of each endpoint, which runs after `authorization`. It enforces `maxBodyBytes` and `bodyTimeout`, and
- * converts schema failures to typed errors. `DgenProxyServer.layerHttpApi` provides it.
+ * converts schema failures to typed errors. `DgenProxyServer.layerHttpApi` provides this middleware.
  *
  * @since 0.1.0
  * @category models

@@ -121,7 +121,7 @@ const failInvalidArgument = (tx: Attempt, problem: string, operation = ""): Effe
   return Effect.die(tx.failure)
 }
 
-/** Runs a write-only operation on a queue, and aborts the attempt if the operation has failed it. */
+/** Runs a write-only operation on a queue. Stops the transaction attempt if a write has failed. */
 const writeToQueue = (
   queue: DgenQueue,
   use: (tx: Attempt, keys: QueueKeys) => void
@@ -194,7 +194,8 @@ export const length = (queue: DgenQueue): Effect.Effect<number, never, Transacti
  * Creates a watch that fires when an item is pushed. The watch becomes active when the transaction commits; await its
  * `changed` effect after that.
  *
- * A watch adds a read conflict, so create it in a read-only transaction.
+ * Create the watch in a read-only transaction. The watch counts as a read, so a concurrent push would make a writing
+ * transaction conflict.
  *
  * @since 0.1.0
  * @category reading
@@ -288,7 +289,8 @@ const toDeadLetter = (row: DeadLetters.DeadLetterRow, redactPayload: RedactPaylo
     deadLetteredAt: DateTime.makeUnsafe(row.millis),
     cause: row.cause
   }
-  // `bytes` contains redacted values in clear text. It is not enumerable in that case, so that logging omits it.
+  // `bytes` contains any secrets in clear text. If the payload has redacted parts, the property is therefore not
+  // enumerable, so that logging omits it.
   const bytes = { value: row.message, enumerable: envelope !== undefined && payload === envelope.payload }
   return Object.defineProperty(letter, "bytes", bytes) as DeadLetter
 }

@@ -392,8 +392,8 @@ export const stop = <const State, Server extends string = never>(
 
 /**
  * Creates an outcome that stores `state` and acquires the server's lock. The message's locked handler then runs outside
- * any transaction, and no other queued message is handled until it finishes. The message must be defined with `locks:
- * true`.
+ * any transaction, and no other queued message is handled until the locked handler finishes. The message must be
+ * defined with `locks: true`.
  *
  * **Example** (A side effect between two commits)
  *
@@ -437,9 +437,9 @@ export const stop = <const State, Server extends string = never>(
 export const lock = <const State>(state: State): Lock<State> => ({ _tag: "Lock", state })
 
 /**
- * Creates a result for a locked handler that computes the outcome from the latest state. Use it when priority or info
- * messages can change the state while the lock is held. `apply` must be pure: it runs in the transaction that releases
- * the lock.
+ * Creates a result for a locked handler. `apply` receives the latest state and returns the handler's outcome. Use
+ * `update` when priority or info messages can change the state while the lock is held. `apply` must be pure, because it
+ * runs in the transaction that releases the lock.
  *
  * **Example** (Adding to the latest total)
  *

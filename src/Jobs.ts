@@ -137,8 +137,10 @@ export interface Options<S extends Schema.Codec<any, any, never, never>> {
   /**
    * How long finished and dead jobs stay in the store. A single duration applies to finished jobs only. The defaults
    * are 7 days for finished jobs and 90 days for dead jobs. `Infinity` retains jobs until they are removed, and 0
-   * removes a finished job as it finishes. Expired jobs are removed only while some process runs a worker, calls
-   * `accept` or has a subscription for the type.
+   * removes a finished job as it finishes.
+   *
+   * A background loop removes the expired jobs. It runs only in processes that run a worker, call `accept` or have a
+   * subscription for this job type.
    */
   readonly retention?:
     | Duration.Input
@@ -230,8 +232,10 @@ export interface JobType<in out A> {
 
   /**
    * Removes a job in any state. If the job is running, its handler is interrupted and the lease owner's next write
-   * fails with `Halt`. A job with a damaged row can be removed too. It remains in `counts` until a later scan finds and
-   * clears its index entries.
+   * fails with `Halt`.
+   *
+   * A job with a damaged row can be removed too. Its index entries cannot be derived from the row, so the job remains
+   * in `counts` until a later scan finds and clears them.
    */
   remove(id: Tuple.Element): Effect.Effect<void, JobNotFound | InvalidId, Transaction>
 
@@ -320,14 +324,17 @@ export interface JobType<in out A> {
   /**
    * Returns one page of jobs. The order depends on `state`:
    *
-   * - `"pending"`: jobs that were due immediately and then scheduled jobs, each in claim order, followed by parked jobs
-   *   and jobs that wait for dependencies.
+   * - `"pending"`: first the jobs that were due immediately, then the jobs scheduled for a later time, both in claim
+   *   order. Jobs whose concurrency key is at its limit and jobs that wait for dependencies come last.
    * - `"finished"` and `"dead"`: by end time.
    * - `"running"` or no state: by id.
    */
   list(options?: Listing.ListOptions): Effect.Effect<Page<Listing.ListedJob<A>>, InvalidOption, Transaction>
 
-  /** Returns a job's parents and their states, in the order of `dependsOn`. */
+  /**
+   * Returns a job's parents, which are the jobs in its `dependsOn`, with their states. The order is the same as in
+   * `dependsOn`.
+   */
   parents(
     id: Tuple.Element
   ): Effect.Effect<ReadonlyArray<Dependencies.Parent>, JobNotFound | InvalidId, Transaction>
@@ -461,8 +468,9 @@ export interface JobType<in out A> {
 
   /**
    * Calls `handler` for each job of this type that becomes dead, one job at a time and after the commit. Only the
-   * process that marked the job dead is notified: the process that ran the job, or the one that found its lease
-   * expired. Provide this layer in every process that claims or subscribes to jobs of the type.
+   * process that marked the job dead is notified. That process either ran the job or found that its lease had expired.
+   * Any process that claims or subscribes to jobs of the type checks for expired leases, so provide this layer in all
+   * of them.
    *
    * Delivery is at most once. Notifications are buffered in memory, up to 32 MB, and are lost if the process crashes or
    * the buffer is full. A full buffer is logged. `list({ state: "dead" })` returns all dead jobs.
@@ -557,10 +565,12 @@ export const make = <S extends Schema.Codec<any, any, never, never>>(
  * the subscription started, or since the previous `wait`, is returned immediately. Returns `Option.none()` when
  * `timeout` passes or when no further change is possible.
  *
- * With `state`, waits until the job is in that state. A job that is already in that state is returned immediately,
- * unless an earlier `wait` returned it. The wait also ends when the job is finished or dead (unless `state` is
- * `"removed"`), because such a job does not run again by itself. Check the `state` of the result. A removal is always
- * returned and is the last change.
+ * With `state`, waits until the job is in that state. If the job is already in that state, the result is immediate,
+ * unless an earlier `wait` has returned the same change.
+ *
+ * The job may never reach `state`, so check the `state` of the result. A finished or dead job does not run again by
+ * itself and therefore ends the wait, unless you wait for `"removed"`. A removal always ends the wait and is the last
+ * change.
  *
  * Fails with `BackendError` if the tenant layer has closed, with `UndecodableData` if the job's data cannot be decoded,
  * and with `InvalidOption` if a subscription or an option is invalid.

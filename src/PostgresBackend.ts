@@ -39,7 +39,7 @@ const DEFAULT_SCHEMA = "effect_dgen"
 /** Default maximum number of connections of a layer. */
 const DEFAULT_MAX_CONNECTIONS = 10
 
-/** Default time to wait for a server that is not responding, in milliseconds. */
+/** Default time to wait for a PostgreSQL server that is not responding, in milliseconds. */
 const DEFAULT_CONNECT_TIMEOUT_MILLIS = 10_000
 
 const MIN_POOL_SIZE = 3
@@ -76,7 +76,7 @@ export interface Options {
    * transactions that started reading at the same time.
    */
   readonly maxConnections?: number | undefined
-  /** How long to wait for a server that is not responding. Default: 10 seconds. */
+  /** How long to wait for a PostgreSQL server that is not responding. Default: 10 seconds. */
   readonly connectTimeout?: Duration.Input | undefined
   /** A direct connection for `LISTEN`. Set it if `url` points to a pooler in transaction mode. */
   readonly listen?: { readonly url: string | Redacted.Redacted } | undefined
@@ -107,11 +107,13 @@ const toPgConfig = (options: Options, timeoutMillis: number, url: unknown): PgCo
 })
 
 /**
- * The options that `pg` and the server echo in error messages, each with the environment variable that is its default.
+ * The options whose values appear in error messages of `pg` and the PostgreSQL server. Each is paired with the
+ * environment variable that provides its default.
  */
 const ECHOED_OPTIONS = [["host", "PGHOST"], ["database", "PGDATABASE"], ["user", "PGUSER"]] as const
 
-// `pg` reads `process.env` directly and ignores the `ConfigProvider`.
+// Finds an option that contains a connection string by mistake, so that no error message reveals the password. The
+// defaults are read from `process.env`, because `pg` ignores Effect's `ConfigProvider`.
 const findMisplacedUrl = (options: Options) =>
   // @effect-diagnostics-next-line processEnv:off
   ECHOED_OPTIONS.find(([option, variable]) => mayContainCredentials(options[option] ?? process.env[variable] ?? ""))

@@ -219,8 +219,8 @@ const tryCodec = <A>(operation: "encode" | "decode", evaluate: () => A): Effect.
 
 const toStateError = (operation: "encode" | "decode", cause: unknown): StateError => {
   if (isInstanceOf(cause, CodecError)) return new StateError({ operation, field: cause.field, problem: cause.problem })
-  // Decoding only touches the library's own data, so any other exception is a bug. Encoding reads the application's
-  // objects, whose getters can throw.
+  // Decoding touches only the library's own data, so an exception other than `CodecError` is a bug. Encoding reads the
+  // application's objects, whose getters can throw.
   if (operation === "decode") throw cause
   return new StateError({ operation, field: "", problem: `reading the value threw an exception: ${formatThrownMessage(cause)}` })
 }

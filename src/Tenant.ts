@@ -32,7 +32,7 @@ import * as Tuple from "./Tuple.ts"
 
 export { Tenant } from "./internal/tenant/service.ts"
 
-/** The next layer number for each backend's `processId`. */
+/** The sequence number of the next tenant layer, for each backend's `processId`. */
 const instanceCounters = new WeakMap<object, { next: number }>()
 
 /**

@@ -65,7 +65,7 @@ export type {
   Watch
 }
 
-/** Calls `use` with the current attempt and the packed key. An invalid key aborts the attempt. */
+/** Calls `use` with the current transaction attempt and the packed key. An invalid key aborts the attempt. */
 const withKey = <A>(
   operation: string,
   key: Tuple.Tuple,
@@ -77,7 +77,8 @@ const withKey = <A>(
   })
 
 /**
- * Stops an attempt that has already failed. The retry loop reports `tx.failure`, even if the body catches the defect.
+ * Stops a transaction attempt that has already failed, by dying with its failure. The retry loop reports `tx.failure`
+ * even if the transaction body catches this defect.
  */
 const abortAttempt = (tx: Attempt): Effect.Effect<never> => Effect.die(tx.failure)
 

@@ -209,7 +209,10 @@ export interface Operation<Input, Output> {
 export interface Model<State, Input, Output> {
   readonly initial: State
   readonly apply: (state: State, input: Input) => { readonly state: State; readonly output: Output }
-  /** Returns a string that identifies a state or an output. Default: its structure, with class instances as JSON. */
+  /**
+   * Returns a string that identifies a state or an output. Two values count as equal if their strings are equal. The
+   * default compares values structurally, and class instances by their JSON.
+   */
   readonly key?: ((value: State | Output) => string) | undefined
 }
 
@@ -258,7 +261,8 @@ export const linearizable = <State, Input, Output>(
     if ((done & completed) === completed) return true
     const name = `${done} ${key(state)}`
     if (failed.has(name)) return false
-    // An operation that ended before another one began must be ordered first.
+    // The next operation must have begun before any remaining operation ended. Operations without an output have no
+    // known end.
     const firstEnd = Math.min(
       ...history.map((operation, i) => done & (1 << i) || operation.output === undefined ? Infinity : operation.end)
     )

@@ -32,7 +32,8 @@ import { SeededRandom } from "../internal/simulation/random.ts"
 import { ProcessRuntime, VirtualTime } from "../internal/simulation/virtualTime.ts"
 
 /**
- * The fault rates, as probabilities from 0 to 1. Each applies per step of a process, unless stated otherwise.
+ * The fault rates, as probabilities from 0 to 1. Unless stated otherwise, a rate applies to each step of a process,
+ * such as a read or a commit.
  *
  * @since 0.1.0
  * @category models
@@ -72,7 +73,8 @@ const MAX_PAUSE_MILLIS = 60_000
 const MAX_RESTART_MILLIS = 5_000
 
 /**
- * Maximum number of scheduler rounds. Tests with a few thousand messages need fewer, so reaching it means a livelock.
+ * Maximum number of scheduler rounds. A test with a few thousand messages needs fewer rounds, so reaching the limit
+ * indicates a livelock.
  */
 const MAX_ROUNDS = 5_000_000
 
@@ -225,7 +227,7 @@ const runIncarnation = <A, E>(
   const backend = Effect.map(makeBackend(world.store), (instance) =>
     withFaults(instance, {
       random,
-      // Read at every step, because `stopFaults` replaces the faults.
+      // A getter, because `stopFaults` replaces `world.faults` while the process runs.
       get faults() {
         return world.faults
       },

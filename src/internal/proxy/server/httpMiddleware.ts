@@ -49,8 +49,9 @@ const retryAfter = (error: unknown): number | undefined => {
 }
 
 /**
- * Reads the whole request body (invariant 1). The read runs in a fiber of the request's scope, because interrupting it
- * would destroy the socket before the error response is sent.
+ * Reads the whole request body (invariant 1). Interrupting the read would destroy the socket, and the client would
+ * never receive the timeout error. The read therefore runs in a separate fiber, which lives until the request's scope
+ * closes.
  */
 const readBody = Effect.fnUntraced(function*(exposure: Exposure, tuid: string) {
   const { bodyTimeoutMillis, server, tag } = exposure
@@ -73,7 +74,10 @@ const readBody = Effect.fnUntraced(function*(exposure: Exposure, tuid: string) {
   )
 })
 
-/** Converts a request's schema failure to an error of the endpoint. Returns `undefined` for other schema failures. */
+/**
+ * Converts a schema failure in the request to an error of the endpoint. Returns `undefined` if the failure is in the
+ * response.
+ */
 const fromSchemaError = ({ server, tag }: Exposure, tuid: string, error: HttpApiSchemaError): unknown => {
   const { field, problem } = schemaErrorToProblem(error.cause)
   switch (error.kind) {

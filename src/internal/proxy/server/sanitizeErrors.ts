@@ -92,13 +92,14 @@ const sanitizeError = (request: FailedRequest, error: unknown, cause: Cause.Caus
     return Effect.succeed(new Errors.InvalidTuid({ server: request.server, problem: BAD_ADDRESS }))
   }
   if (isInstanceOf(error, Errors.InvalidOption)) {
-    // The idempotency key is the only option that comes from the client.
+    // The idempotency key is the only option that comes from the client. Any other invalid option is a bug in the
+    // serving application.
     return error.option === "idempotencyKey"
       ? Effect.succeed(new Errors.InvalidOption({ server: request.server, option: "idempotencyKey", problem: BAD_KEY }))
       : toInternalError(request, cause)
   }
   const type = ERRORS_WITH_TUID.find((type) => isInstanceOf(error, type))
-  // Any other error is one that the message declares.
+  // Any other error is a declared error of the call, and is sent unchanged.
   if (type === undefined) return Effect.succeed(error)
   return Effect.succeed(copyError(type, error, type === Errors.IdempotencyKeyReused ? { tuid, idempotencyKey: request.key ?? "" } : { tuid }))
 }

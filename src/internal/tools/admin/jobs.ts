@@ -161,8 +161,11 @@ export interface ScheduleRow {
 /**
  * Builds the model of a job type without its definition.
  *
- * The type may have a concurrency limit, so the model assumes one: freeing a slot then always notifies the workers.
- * When the job of a durable action ends, its outbox advances, as it would with the definition.
+ * Without the definition, it is unknown whether the type has a concurrency limit. Workers of a limited type must be
+ * notified when a running job ends or is removed, so the model always sets `maxRunning`, to a value that is never
+ * reached.
+ *
+ * When the job of a durable action ends, the action's outbox advances, as it would with the definition.
  */
 const makeAdminModel = (type: Tuple.Element): JobTypeModel => {
   const owner = parseActionJobType(type)
@@ -231,7 +234,7 @@ const runBulkOperation = (
 // --- types ---
 
 /**
- * Parses a key into its job type and the remaining elements. `rest` is `undefined` if the key ends with a raw
+ * Parses a key into its job type and the remaining elements (`rest`). `rest` is `undefined` if the key ends with a raw
  * versionstamp. Returns `undefined` for a damaged key.
  */
 export const parseJobTypeKey = (
@@ -249,7 +252,10 @@ export const parseJobTypeKey = (
   return isInSubtree ? { type: typeBeforeStamp, rest: undefined } : undefined
 }
 
-/** Skip-scans the stored job types from the key `from`, with at most `limit` reads. */
+/**
+ * Lists the stored job types, starting at the key `from`. Reads one key per type and skips the type's other keys. Makes
+ * at most `limit` reads.
+ */
 export const scanJobTypes = Effect.fnUntraced(function*(tx: Attempt, from: Uint8Array, limit: number) {
   const prefix = jobTypesPrefix(tx.prefix)
   const { end } = Tuple.range([], prefix)
@@ -293,7 +299,9 @@ export const readJobTypeRow = Effect.fnUntraced(function*(
   }
 })
 
-/** Reads the due time of the first pending job. */
+/**
+ * Reads the first job that was due immediately and the first scheduled job, and returns the earlier due time.
+ */
 const readOldestDueAt = (model: JobTypeModel) =>
   withJobScope(model, ({ keys, tx }) => {
     const readFirst = (prefix: Uint8Array) => {

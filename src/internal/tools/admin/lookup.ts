@@ -16,7 +16,10 @@ import type { Attempt } from "../../transaction/attempt.ts"
 import { NameNotFound, ServerNotFound } from "./errors.ts"
 import { formatElement } from "./tupleSyntax.ts"
 
-/** Limits of the scan for suggestions, in each direction from the missing name. It finds up to 512 names. */
+/**
+ * Limits of the scan for suggestions. The scan runs in both directions from the missing name, and finds up to 512 names
+ * in each.
+ */
 const MAX_SCAN_READS = 64
 const ROWS_PER_READ = 8
 const MAX_SCAN_BYTES = 4_000_000
@@ -37,7 +40,10 @@ const unpackElements = (key: Uint8Array, prefix: Uint8Array): Tuple.Tuple =>
 const parseName = (key: Uint8Array, prefix: Uint8Array): Tuple.Element | undefined =>
   [...unpackElements(key, prefix), ...unpackElements(key.subarray(0, -STAMP_BYTES), prefix)][0]
 
-/** Skip-scans the names under a prefix, from one end of a range. */
+/**
+ * Collects the names in a key range, starting at one end. A name is the first key element after `prefix`. Each read
+ * skips the remaining keys of the last name found.
+ */
 const scanNames = Effect.fnUntraced(function*(
   tx: Attempt,
   prefix: Uint8Array,
@@ -60,7 +66,10 @@ const scanNames = Effect.fnUntraced(function*(
   return [...names]
 })
 
-/** Returns the existing names closest to `missing`, chosen from its neighbours in key order under each prefix. */
+/**
+ * Returns the existing names that are most similar to `missing`. The candidates are the names that sort near `missing`
+ * under each prefix.
+ */
 export const suggestNames = Effect.fnUntraced(function*(
   tx: Attempt,
   missing: Tuple.Element,

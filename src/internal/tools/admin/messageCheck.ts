@@ -25,7 +25,10 @@ export const explainInvalidTag = ({ messages }: ServerManifest, tag: string): st
   return `${problem}. The definition's casts are: ${sanitizeText(casts.join(", ")) || "none"}${closest}`
 }
 
-/** Formats a mismatch. The path stops at a redacted or unknown part, because the keys inside it may also be secret. */
+/**
+ * Formats a mismatch. Its path is cut off at the first part that is redacted or that the mask does not describe,
+ * because the property names inside such a part may also be secret.
+ */
 export const formatMismatch = (root: Mask, { path, problem }: Mismatch): string => {
   const names: Array<string> = []
   let mask = root

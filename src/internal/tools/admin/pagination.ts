@@ -82,7 +82,7 @@ export const decodeCursorBytes = (cursor: unknown): Effect.Effect<Uint8Array | u
 export const invalidCursor = (cursor: unknown): Effect.Effect<never, InvalidOption> =>
   invalidOption("cursor", `must be the cursor of a previous page, not ${formatValue(cursor)}`)
 
-/** Maximum size of a decoded cursor in bytes: the longest key plus one. */
+/** Maximum size of a decoded cursor in bytes. A cursor can be a key of maximum length followed by a zero byte. */
 const MAX_CURSOR_BYTES = 10_001
 
 /** Returns the cursor of the page that begins at `key`. */

@@ -85,14 +85,14 @@ export type PageReader<Row, E> = (
   scanLimit: number
 ) => Effect.Effect<ScanPage<Row>, E, Transaction>
 
-/** The limits of a scan. It stops at the first one that it reaches. */
+/** The limits of a scan. The scan stops as soon as it reaches any of them. */
 export interface ScanBounds {
   readonly limit: number
   readonly scanLimit: number
   readonly timeLimitMillis: number
 }
 
-/** Reads pages and merges them into one, until the list ends or one of the bounds is reached. */
+/** Reads pages and merges them into a single page, until the list ends or one of the bounds is reached. */
 export const collectPages = Effect.fnUntraced(function*<Row, E>(
   tenant: TenantRuntime,
   pageSize: AdaptivePageSize,

@@ -40,7 +40,10 @@ import { formatElement } from "./tupleSyntax.ts"
 /** Number of dead letters that are read for suggestions. */
 const MAX_SUGGESTION_CANDIDATES = 100
 
-/** The manifest of a server's definition, and keys that can notify the server. */
+/**
+ * The manifest of a server's definition, and the server's keys. The keys are built with the manifest's `hosted` flag,
+ * so they can be used to notify the server.
+ */
 interface ResolvedServer {
   readonly tx: Attempt
   readonly keys: ServerKeys
@@ -128,7 +131,9 @@ export const removeAllDeadLetters = Effect.fnUntraced(function*(
   return count
 })
 
-/** Returns the lock of a server, if it is held. Unlike the other queries, it is not a snapshot read. */
+/**
+ * Returns the lock of a server, or `None` if it is not locked. Unlike the other queries, this is not a snapshot read.
+ */
 export const lock = Effect.fnUntraced(function*(
   name: string,
   tuid: Tuple.Tuple
@@ -151,7 +156,8 @@ export const kill = Effect.fnUntraced(function*(
 ): Effect.fn.Return<void, ServerLookupError | BackendError, Tenant> {
   const tenant = yield* CurrentTenant
   yield* transact(tenant, Effect.flatMap(CurrentAttempt, (tx) => findServer(tx, name, tuid)))
-  // Treating every server as hosted also clears any index entries, so the manifest is not needed.
+  // Deleting a hosted server also clears its index entries, which is harmless for a started server. Every server is
+  // therefore treated as hosted, and the manifest is not needed.
   const definition = { name, hosted: true }
   yield* remove({ definition, tenant, keys: new ServerKeys(tenant.prefix, tuid, definition) })
 })

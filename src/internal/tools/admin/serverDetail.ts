@@ -90,7 +90,7 @@ export interface MessageRow {
   readonly timer: string | undefined
   /** When a consumer first failed to decode the message. */
   readonly undecodableSince: DateTime.Utc | undefined
-  /** The stored size of the message. */
+  /** The stored size of the message in bytes. */
   readonly bytes: number
   /** Why the message cannot be decoded, if it is damaged. */
   readonly problem: string | undefined
@@ -264,7 +264,10 @@ const decodeMessageCursor = (prefix: Uint8Array, cursor: unknown): Effect.Effect
   return range === undefined ? Pagination.invalidOption("cursor", "must be the cursor of a previous page") : Effect.succeed(range.end)
 }
 
-/** Validates page options whose cursor is a message id. It runs before the server is looked up. */
+/**
+ * Validates page options whose cursor is a message id. The server has not been looked up yet, so the cursor is decoded
+ * with an empty key prefix.
+ */
 const validateMessagePageOptions = (input: PageOptions | undefined) =>
   Effect.tap(validatePageOptions(input), ({ cursor }) => decodeMessageCursor(new Uint8Array(), cursor))
 
@@ -406,7 +409,8 @@ const readState = Effect.fnUntraced(function*(
   }
   if (bytes > MAX_STATE_BYTES) return { _tag: "TooLarge", bytes }
   if (rows.length === 0) return { _tag: "Unreadable", problem: "the state is missing", bytes }
-  // A field that a later state version redacts is already a secret before the state is migrated.
+  // A later state version may redact a field that the stored version does not. The field must be hidden even before the
+  // state is migrated, so the mask combines the stored version and all later versions.
   const mask = manifest && union(...manifest.states.slice(header.stateVersion - 1))
   if (mask === undefined && !values) return { _tag: "Hidden", reason: NO_MANIFEST, bytes }
   const decoded = Result.try({

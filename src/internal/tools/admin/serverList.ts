@@ -39,13 +39,16 @@ const DEFAULT_PAGE_SIZE = 100
  */
 const MAX_SCANNED_SERVERS = 1_000
 
-/** Maximum duration of a page's scan. Without it, a transaction that was too slow would be too slow on every retry. */
+/**
+ * Maximum duration of a page's scan, in milliseconds. On a slow store, a scan that is limited only by count could
+ * exceed the transaction time limit on every retry.
+ */
 const MAX_SCAN_MILLIS = 2_000
 
 /** Number of servers that are read concurrently. */
 const READ_CONCURRENCY = 16
 
-/** A page ends early once the messages at the heads of its queues total this many bytes. */
+/** Maximum number of message bytes read for one page. The scan reads the first message in each server's queue. */
 const MAX_PAGE_BYTES = 5_000_000
 
 /** Default age after which a message or a lock marks its server as stuck. */
@@ -83,8 +86,8 @@ export interface ServerRow {
   /** The number of queued messages, including a queued message that holds the lock. */
   readonly queueLength: number
   /**
-   * The numbers of messages enqueued and dequeued since the server was created. For a hosted server, both restart when
-   * it becomes idle.
+   * The numbers of messages enqueued and dequeued since the server was created. For a hosted server, both counters are
+   * reset when the server becomes idle.
    */
   readonly enqueued: number
   readonly dequeued: number
@@ -167,7 +170,10 @@ export const readManifest = (
   })
 }
 
-/** Returns the keys of a server, for operations that do not notify it and so need not know whether it is hosted. */
+/**
+ * Returns the keys of a server without reading its manifest. Do not use these keys to notify the server, because they
+ * assume that it is not hosted.
+ */
 export const serverKeysFor = (tx: Attempt, { name, tuid }: Address): ServerKeys =>
   new ServerKeys(tx.prefix, tuid, { name, hosted: false })
 
@@ -187,7 +193,7 @@ export const findServer = (
 ): Effect.Effect<Address, ServerLookupError> =>
   Effect.tap(validateAddress(name, tuid), (address) => requireServer(tx, address))
 
-/** A server's row, and the size in bytes of the message that was read for it. */
+/** A server's summary, and the size in bytes of the first message in its queue. */
 interface ServerSummary {
   readonly row: ServerRow
   readonly bytes: number
@@ -275,7 +281,7 @@ const findStuckReasons = (row: ServerRow, cutoffMillis: number): ReadonlyArray<S
   return reasons.flatMap(([reason, applies]) => applies ? [reason] : [])
 }
 
-/** A batch of addresses, and the key at which the scan continues. */
+/** The addresses that one call of `scanAddresses` found, and the key at which the scan continues. */
 interface AddressBatch {
   readonly addresses: ReadonlyArray<Address>
   readonly scanned: number
@@ -283,8 +289,8 @@ interface AddressBatch {
 }
 
 /**
- * Scans a range for servers in at most `limit` steps. Within each definition, it seeks to the tuids that start with
- * `prefix`.
+ * Scans a key range for servers whose tuid starts with `prefix`. Each step either reads one server or skips past
+ * servers that do not match. Takes at most `limit` steps.
  */
 const scanAddresses = Effect.fnUntraced(function*(
   tx: Attempt,
@@ -309,7 +315,10 @@ const scanAddresses = Effect.fnUntraced(function*(
   return { addresses, scanned, next: position }
 })
 
-/** Returns the key to seek to if the tuid in `key` does not start with `prefix`, and `undefined` if it does. */
+/**
+ * Returns `undefined` if the tuid in `key` starts with `prefix`. Otherwise returns the key at which the scan continues:
+ * the start of the definition's matching tuids, or the end of the definition if `key` is past them.
+ */
 const seekToPrefix = (key: Uint8Array, definition: Uint8Array, prefix: Tuple.Tuple): Uint8Array | undefined => {
   const { begin, end } = Ranges.nestedSubtree(prefix, definition)
   if (Tuple.compareBytes(key, begin) < 0) return begin

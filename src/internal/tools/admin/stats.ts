@@ -54,7 +54,7 @@ export interface DefinitionRow {
   readonly servers: Count
   /** The number of hosted servers that have pending work. */
   readonly ready: Count
-  /** The total number of notifications that a hosted server became ready. Sample it twice to compute a rate. */
+  /** The total number of times that hosts were notified of a ready server. Sample it twice to compute a rate. */
   readonly notifications: number
   /** The number of hosted servers that have an alarm. */
   readonly alarms: Count
@@ -87,7 +87,10 @@ export interface Stats {
  */
 export interface HostRow {
   readonly id: string
-  /** A counter that the process increments every few seconds. If it stops, the process has died or is stalled. */
+  /**
+   * A counter that the process increments every few seconds. If the counter stops changing, the process has died or is
+   * stalled.
+   */
   readonly heartbeat: number
   /** The names of the definitions that the process hosts. */
   readonly definitions: ReadonlyArray<string>
@@ -120,7 +123,10 @@ const readHosts = (tx: Attempt): Effect.Effect<ReadonlyArray<HostRow>> => {
   )
 }
 
-/** Skip-scans the names of the stored definitions from the key `from`. */
+/**
+ * Lists the names of the stored definitions, starting at the key `from`. Reads one key per definition and skips the
+ * definition's other keys.
+ */
 const scanDefinitionNames = Effect.fnUntraced(function*(tx: Attempt, from: Uint8Array) {
   const prefix = definitionsPrefix(tx.prefix)
   const { end } = Tuple.range([], prefix)

@@ -47,7 +47,8 @@ const descendants = (
   )
 
 /**
- * Timeout of the search for suggestions. A count alone cannot bound it, because a directory lists all children at once.
+ * Timeout of the search for suggestions, in milliseconds. Limiting the number of candidates is not enough, because
+ * listing a directory reads all its children at once.
  */
 const SUGGESTION_TIMEOUT_MILLIS = 2_000
 

@@ -52,7 +52,8 @@ export const formatElement = (element: Tuple.Element): string => {
   if (typeof element === "string") return quote(element)
   if (typeof element === "bigint") return String(element)
   if (typeof element === "number") {
-    // A whole number outside the safe range is stored as a double, but its digits would be parsed as an integer.
+    // A whole number outside the safe range is stored as a double. Its plain digits would be parsed back as an integer,
+    // so it is written as `double(...)`.
     return Number.isSafeInteger(element) || (Number.isFinite(element) && !Number.isInteger(element))
       ? formatNumber(element)
       : `double(${formatNumber(element)})`
@@ -167,8 +168,10 @@ export const parseElement = (text: string): Result.Result<Tuple.Element, string>
   })
 
 /**
- * Parses a command-line argument as an element. Input that does not parse is taken as a string. So is a number that
- * `formatElement` would write differently, because otherwise the id `1.0` would refer to the job `1`.
+ * Parses a command-line argument as an element. Input that does not parse is taken as a string.
+ *
+ * Numeric input is also taken as a string unless it is spelled exactly as `formatElement` writes that number. Otherwise
+ * the argument `1.0` would refer to the job with the id `1`.
  */
 export const parseElementArgument = (text: string): Tuple.Element => {
   const element = Result.getOrElse(parseElement(text), () => text)

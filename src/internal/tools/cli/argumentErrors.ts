@@ -45,8 +45,9 @@ const possibleStoreStrings = (args: ReadonlyArray<string>): ReadonlyArray<string
   )
 
 /**
- * Fails with a command's error. If an argument looks like a store string, the whole error is replaced, because its
- * message and fields may contain that argument in an escaped or shortened form.
+ * Fails with a command's error, unless the error could reveal a password. An error's message and fields can quote an
+ * argument, possibly escaped or shortened, so removing the password from them is not reliable. If an argument looks
+ * like a store string, the whole error is therefore replaced.
  */
 export const withoutCredentials = <E extends { readonly _tag: string }>(
   error: E,

@@ -8,7 +8,10 @@ import { confirm, type Output } from "./output.ts"
 
 const ROLLBACK = Symbol("effect-dgen/cli/rollback")
 
-/** Runs the deletion as a dry run that is rolled back, prompts for confirmation, and then runs and commits it. */
+/**
+ * Runs the deletion as a dry run that is rolled back, so that a missing target fails before the prompt. Then prompts
+ * for confirmation, and runs and commits the deletion.
+ */
 export const deleteWithConfirmation = <A, E>(
   question: string,
   yes: boolean,

@@ -102,9 +102,11 @@ export const openSource = Effect.fnUntraced(function*(from: CopyEndpoint): Effec
 /**
  * Returns whether the source and target are in the same store and one path starts with the other.
  *
- * Many store strings can name the same store (links, host aliases, poolers). The test therefore writes a random key
- * through one connection and reads it through the other. The key is a process key, which is not part of a tenant's
- * contents and is cleaned up if this process crashes.
+ * Comparing store strings is not enough, because links, host aliases and poolers give one store many names. This
+ * function writes a random key through the target's connection and reads it through the source's connection.
+ *
+ * The random key is in the range of per-process keys. It is therefore not part of the tenant's contents, and is cleaned
+ * up if this process crashes.
  */
 const overlaps = Effect.fnUntraced(function*(source: OpenEndpoint, to: CopyEndpoint): Effect.fn.Return<boolean, BackendError> {
   if (source.path.slice(0, to.path.length).some((name, index) => name !== to.path[index])) return false
@@ -131,7 +133,7 @@ const inspectTarget = Effect.fnUntraced(
   }
 )
 
-/** The position of a copy. `lastKey` has no tenant prefix. */
+/** The progress of a copy: the rows and bytes copied so far, and the last copied key without its tenant prefix. */
 interface CopyPosition {
   readonly rows: number
   readonly bytes: number
@@ -184,7 +186,7 @@ const clear = (target: OpenEndpoint): Effect.Effect<void, BackendError> => {
   return commit(target, [...ranges, { op: "clear", key }], key)
 }
 
-/** Writes the remaining batches, each with a checkpoint (invariant 2). */
+/** Copies the rows after `start` in batches. Each batch is committed together with a checkpoint (invariant 2). */
 const writeBatches = (
   source: OpenEndpoint,
   target: OpenEndpoint,

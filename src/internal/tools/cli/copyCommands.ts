@@ -37,7 +37,7 @@ const copyCommand = Command.make(
           buildBackend(store),
           (backend) => ({ backend, path: names, name: `${store.name} ${JSON.stringify(names)}` })
         )
-      // The source is checked first, because opening the target store creates it.
+      // Opening the target store creates it. The source is checked first, so that an invalid source creates nothing.
       const source = yield* openEndpoint(from, path).pipe(
         Effect.tap(({ backend }) => findTenant(backend, path)),
         Effect.flatMap(openSource)

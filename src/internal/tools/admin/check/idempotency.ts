@@ -9,7 +9,7 @@ const keyAt = (row: ParsedRow, position: number): string => {
   return typeof key === "string" ? key : ""
 }
 
-/** The other rows that refer to idempotency keys. */
+/** The rows, other than idempotency records, that refer to a server's idempotency keys. */
 interface RelatedRows {
   readonly expiries: ReadonlySet<string>
   readonly open: ReadonlySet<string>

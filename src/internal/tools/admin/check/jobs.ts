@@ -44,7 +44,7 @@ const UNCHECKED_KINDS: ReadonlySet<unknown> = new Set([
   "outcome"
 ])
 
-/** Kinds of keys that belong to the job whose id follows the kind. */
+/** Kinds of keys whose next element is the id of the job that owns the key. */
 const AUXILIARY_KINDS: ReadonlySet<unknown> = new Set(["parent", "parent-data", "dependents-id"])
 
 const INDEX_KINDS: ReadonlySet<unknown> = new Set([
@@ -87,7 +87,8 @@ const checkRow = Effect.fnUntraced(function*(
   const { rest, type } = found
   const context = { tx, type, keys: getJobKeys(tx.prefix, type), findings: new Findings("jobs", formatElement(type)) }
   const heartbeatPrefix = context.keys.heartbeats
-  // Match heartbeat keys by prefix and length, because their raw suffix can look like a tuple element.
+  // A heartbeat key ends with a raw versionstamp, which can unpack as tuple elements by chance. Such keys are therefore
+  // matched by prefix and length.
   const isHeartbeat = row.key.length === heartbeatPrefix.length + STAMP_BYTES &&
     Ranges.inSubtree(row.key, heartbeatPrefix)
   if (isHeartbeat) yield* checkHeartbeat(context, row)
@@ -191,7 +192,7 @@ const checkAuxiliaryRow = (context: JobCheckContext, kind: string, id: Tuple.Ele
     if (row === undefined) context.findings.add("orphan", `a "${kind}" row belongs to job ${formatElement(id)}, which does not exist`)
   })
 
-/** Checks that a dependent job exists. It can be of another type. */
+/** Checks that a dependent job exists. The dependent can have a different job type from its dependency. */
 const checkDependent = ({ findings, tx }: JobCheckContext, type: Tuple.Element, id: Tuple.Element) =>
   Effect.map(tx.get(getJobKeys(tx.prefix, type).job(id), true), (bytes) => {
     if (bytes === undefined) findings.add("orphan", `the dependent job ${formatElement(id)} of type ${formatElement(type)} does not exist`)

@@ -24,7 +24,7 @@ import { type Finding, Findings } from "./finding.ts"
 /** Maximum number of rows counted in one transaction. */
 const MAX_COUNTED_ROWS = 100_000
 
-/** Maximum number of chunks read per action. The largest action has fewer. */
+/** Maximum number of chunks read per durable action. Even an action of maximum size has fewer chunks. */
 const MAX_CHUNKS = 1_000
 
 /** The definition whose outboxes are being checked. */
@@ -139,7 +139,10 @@ const checkNextSequence = Effect.fnUntraced(function*(
   }
 })
 
-/** Checks a chunk of a waiting action. The action as a whole is checked at its first chunk. */
+/**
+ * Checks one chunk of a durable action that waits behind the outbox head. For the first chunk, checks the whole action.
+ * For a later chunk, checks only that the first chunk exists.
+ */
 const checkWaiting = Effect.fnUntraced(function*(
   { keys, tx }: OutboxCheckContext,
   tuid: Tuple.Tuple,
@@ -195,7 +198,7 @@ export const checkJobIsOutboxHead = Effect.fnUntraced(function*(
   }
 })
 
-/** Returns a step that runs `check` on the next definition that has outbox keys. */
+/** Returns a step of the consistency check that runs `check` on the next definition that has outbox keys. */
 export const atNextOutbox = (
   check: (tx: Attempt, name: string) => Effect.Effect<ReadonlyArray<Finding>>
 ) =>

@@ -108,7 +108,10 @@ const checkChunkedMessages = (
     return []
   })
 
-/** Checks that the lock's message is stored under the header's lock token, and that no other lock message exists. */
+/**
+ * Checks that the message that holds the lock is stored under the header's lock token, and that no message is stored
+ * under another token.
+ */
 const checkLock = (
   rows: ReadonlyArray<ParsedRow>,
   header: Header.ServerHeader | undefined,
@@ -168,7 +171,7 @@ const checkState = ({ findings, header, keys, rowsOfKind }: ServerSnapshot): voi
   if (Result.isFailure(read)) findings.add("unreadable", `the state cannot be decoded: ${read.failure}`)
 }
 
-/** Checks the shape of the waiting markers, whose keys identify the caller's process. */
+/** Checks that the keys of the waiting markers have the expected number and types of elements. */
 const checkWaiting = ({ findings, rowsOfKind }: ServerSnapshot): void => {
   const isCall = ({ elements }: ParsedRow) =>
     elements?.length === 4 && typeof elements[1] === "number" && elements[2] instanceof Uint8Array &&

@@ -50,12 +50,18 @@ type Step = (
 const PAGE_ROWS = 200
 
 /**
- * Maximum number of transaction attempts to read a subject in one snapshot while other transactions write to it. With
- * backoff, the attempts take a few seconds.
+ * Maximum number of transaction attempts for a step that needs a single snapshot, such as the check of one server.
+ * Concurrent writes can make the snapshot expire. With backoff, the attempts take a few seconds.
  */
 const MAX_SNAPSHOT_ATTEMPTS = 40
 
-/** A phase of the check. If `step` needs a single snapshot and cannot complete one, `skip` runs instead. */
+/**
+ * A phase of the check. `step` checks the next part of the tenant in one transaction and is repeated until the phase is
+ * complete.
+ *
+ * `skip` is set if `step` must read a whole server, job type or definition in one snapshot. If that snapshot keeps
+ * expiring, `skip` reports the object as skipped and moves past it.
+ */
 interface Phase {
   readonly step: Step
   readonly skip?: Step
@@ -175,7 +181,10 @@ const PHASES: ReadonlyArray<Phase> = [
   }
 ]
 
-/** Runs one step of a phase. Paged steps adapt their page size to fit in a transaction. */
+/**
+ * Runs one step of a phase. A phase without `skip` reads pages, and reduces the page size until a page fits in one
+ * transaction.
+ */
 const runStep = (tenant: TenantRuntime, pageSize: AdaptivePageSize, { skip, step }: Phase, from: Uint8Array | undefined) => {
   const page = (rows: number, pageStep: Step) => Effect.flatMap(CurrentAttempt, (tx) => pageStep(tx, from, rows))
   if (skip === undefined) return readAdaptively(tenant, pageSize, (rows) => page(rows, step))
