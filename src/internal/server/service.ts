@@ -63,8 +63,8 @@ const makeHandlerServices = (definition: Model.Definition) => {
 }
 
 /**
- * Captures the current services for handlers that run later. It omits `RunsIn`, so that handlers whose layer is built
- * inside another server's handler are not attributed to that server.
+ * Captures the current services for handlers that run later. `CurrentExecution` is omitted. Otherwise, handlers whose
+ * layer is built inside another server's handler would be attributed to that server.
  */
 const captureServices = Effect.map(
   Effect.context<any>(),

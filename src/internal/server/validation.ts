@@ -89,7 +89,7 @@ export const checkStartOptions = (server: string, options: StartOptions): Effect
 /** Default limits of a host: running servers, running locked handlers and cached idle servers. */
 const HOST_DEFAULTS = { concurrency: 64, maxLocked: 1_000, maxResident: 10_000 }
 
-/** Maximum value of each host limit. Every unit costs a fiber or a cached state, so a larger value is a mistake. */
+/** Maximum value of each host limit. The limits count fibers or cached states, so a larger value is a mistake. */
 const MAX_HOST_OPTION = 1_000_000
 
 const DEFAULT_IDLE_TIME_TO_LIVE = Duration.minutes(5)
@@ -197,9 +197,9 @@ export const resolveTuid = (
 }
 
 /**
- * Like `resolveTuid`, but without validation. A malformed address must not select the default server. For a non-object,
- * a misspelled option or an undefined tuid of a hosted server, this returns an invalid tuid, which is rejected when it
- * is used.
+ * Like `resolveTuid`, but without validation. A malformed address must not select the default server, so this function
+ * returns an invalid tuid for it, and the tuid is rejected when it is used. An address is malformed if it is not an
+ * object, or if it has no tuid but has an unknown option. For a hosted server, `tuid: undefined` is also malformed.
  */
 export const resolveTuidUnchecked = ({ hosted, name }: Model.Definition, address: Address | undefined): Tuple.Tuple => {
   if (address === undefined) return [name]

@@ -136,8 +136,8 @@ export const awaitReply = (
   )
 
 /**
- * Enqueues a call and waits for its encoded reply. A call that was already attempted inline is exempt from the queue
- * length limit.
+ * Enqueues a call and waits for its encoded reply. `attempts` is the call's number of failed delivery attempts. If
+ * `wasAttempted` is true, the call already ran inline and is exempt from `maxQueueLength`.
  */
 export const queuedCall = (target: ClientTarget, checked: CheckedMessage, call: RegisteredCall, attempts = 0, wasAttempted = false) =>
   Effect.withFiber((fiber): Effect.Effect<Uint8Array, QueuedCallError> => {
@@ -229,7 +229,8 @@ export const make = (target: ClientTarget, call: Client["call"]): Client => {
 }
 
 /**
- * Creates a client that does not run the server. Calls go through the queue, unless a host in this process takes them.
+ * Creates a client that does not run the server. Calls go through the queue. If this process is the server's preferred
+ * host, calls are passed to that host instead, which may run them inline.
  */
 export const makeQueuedClient = (target: ClientTarget): Client => {
   const { definition, keys: { tuid }, tenant } = target

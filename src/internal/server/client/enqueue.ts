@@ -139,9 +139,9 @@ export const push = (
 }
 
 /**
- * Fails with `QueueFull` if `count` more messages would exceed `maxQueueLength`. Reads nothing if the queue is
- * unlimited, and otherwise uses snapshot reads, so enqueues never conflict. A handler that casts to its own server is
- * exempt, because it would wait for itself.
+ * Fails with `QueueFull` if `count` more messages would exceed `maxQueueLength`. The length is read with snapshot
+ * reads, so enqueues never conflict, and an unlimited queue needs no read. A handler that casts to its own server is
+ * exempt, because that queue cannot shrink until the handler succeeds.
  */
 const checkCapacity = (
   tx: Attempt,

@@ -21,7 +21,10 @@ import { withFinalizer } from "../../runtime/withFinalizer.ts"
  */
 const MAX_WAIT_MILLIS = 10
 
-/** Maximum number of completed enqueues to remember. The consumer may be stalled or disabled. */
+/**
+ * Maximum number of completed enqueues to remember. Without a limit, the list would grow while the consumer is stalled
+ * or disabled.
+ */
 const MAX_TRACKED_CALLS = 100
 
 export class InFlightEnqueues {
@@ -49,8 +52,8 @@ export class InFlightEnqueues {
   }
 
   /**
-   * Waits up to `MAX_WAIT_MILLIS` for an in-flight enqueue to end. Returns immediately if none is in flight, if one has
-   * already ended, or under a test clock.
+   * Waits up to `MAX_WAIT_MILLIS` for an in-flight enqueue to end. Returns immediately if no enqueue is in flight, if
+   * an enqueue has ended since the last poll, or under a test clock.
    */
   get awaitNext(): Effect.Effect<void> {
     if (this.#inFlightCount === 0 || this.#completed.length > 0) return Effect.void

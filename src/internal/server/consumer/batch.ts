@@ -63,8 +63,8 @@ import { acquireLock, type AcquiredLock } from "./lockedHandler.ts"
 import { remainingGraceMillis, type UndecodableWait, nextPauseMillis, decodeItem } from "./undecodable.ts"
 
 /**
- * Interval between measurements of the queue length. Each costs two reads, and once per second is enough for
- * dashboards.
+ * Interval between measurements of the queue length. A measurement costs two reads, and one measurement per second is
+ * enough for dashboards.
  */
 const QUEUE_LENGTH_INTERVAL_MILLIS = 1_000
 
@@ -127,8 +127,8 @@ export interface ConsumerState extends AttemptLogs {
   /** The time at which the next timer is due, and the time of the last timer check. */
   timers: { readonly dueMillis: number; readonly checkedMillis: number }
   /**
-   * The messages of the current transaction attempt. Empty until handling starts, so that an earlier failure is not
-   * attributed to a message.
+   * The messages of the current transaction attempt. The array is empty until handling starts, so that a failure before
+   * that point is not attributed to a message.
    */
   items: ReadonlyArray<Queue.Item>
   /** Index in `items` of the message that is being handled. */
@@ -137,7 +137,10 @@ export interface ConsumerState extends AttemptLogs {
   queueMeasuredMillis: number
   /** The wait for the undecodable message at the head of the queue (invariant 5). */
   undecodableWait: UndecodableWait | undefined
-  /** The current lock, and the monotonic time at which this consumer first saw it (invariant 2). */
+  /**
+   * The id of the server's current lock, and the monotonic time at which this consumer first saw that lock (invariant
+   * 2).
+   */
   observedLock: { readonly lock: string; readonly millis: number } | undefined
 }
 
@@ -185,8 +188,8 @@ const runBatch = Effect.fnUntracedEager(function*(
   const items = isolateFailedItem(peeked.slice(0, consumer.batchLimit))
   return yield* Effect.catchDefect(
     processItems(server, tx, new PureRunner(server, tx, context), consumer, header, items, peeked.length),
-    // Treat any other defect as a crash of the whole batch. The batch is then halved until the failure can be
-    // attributed to one message.
+    // The defect did not come from a handler, so it counts as a crash of the whole batch. The batch is then halved
+    // until the failure can be attributed to one message.
     (defect) => {
       const tags = items.flatMap((item) => envelopeTags(Envelopes.decode(item.message)))
       return Effect.fail(new HandlerCrash(tags, Cause.die(defect), consumer.logs, undefined))
@@ -203,8 +206,8 @@ const millisUntilNextTimer = ({ timers }: ConsumerState, nowMillis: number): num
   timers.dueMillis === Infinity ? Infinity : Math.min(MAX_SLEEP_MILLIS, Math.max(1, timers.dueMillis - nowMillis))
 
 /**
- * Returns the time until the next check for expired idempotency records. Expiry need not be punctual. The wait is
- * capped because other transactions also complete records.
+ * Returns the time until the next check for expired idempotency records. The wait is capped, because other transactions
+ * can complete records whose expiry this consumer does not know. A late check only delays their deletion.
  */
 const millisUntilNextExpiry = ({ nextExpiryMillis }: ServerInstance, header: ServerHeader | undefined, nowMillis: number): number => {
   if (nextExpiryMillis === Infinity) return header?.hasIdempotencyRecords === true ? EXPIRY_CHECK_INTERVAL_MILLIS : Infinity
@@ -223,8 +226,8 @@ const measureQueueLength = (server: ServerInstance, tx: Attempt, consumer: Consu
   })
 
 /**
- * Breaks the lock if it has expired (invariant 2). Otherwise returns an `Idle` result that waits for its release or
- * expiry.
+ * Breaks the lock if it has expired (invariant 2). Otherwise returns an `Idle` result, which makes the consumer wait
+ * until the lock is released or expires.
  */
 const awaitOrBreakLock = (
   server: ServerInstance,
@@ -259,8 +262,9 @@ const breakLock = (
 }
 
 /**
- * Returns the time until the lock expires. It expires `lockTimeout` after its stored timestamp or after this consumer
- * first saw it, whichever is earlier.
+ * Returns the time until the lock expires. The `lockTimeout` counts from the lock's stored timestamp or from when this
+ * consumer first saw the lock, whichever is earlier. A timestamp from a clock that is ahead therefore cannot prolong
+ * the lock.
  */
 const remainingLockMillis = (server: ServerInstance, consumer: ConsumerState, lock: ServerLock, monotonicMillis: number, nowMillis: number): number => {
   const lockId = `${Buffer.from(lock.token).toString("hex")} ${lock.millis}`
@@ -273,8 +277,8 @@ const remainingLockMillis = (server: ServerInstance, consumer: ConsumerState, lo
 }
 
 /**
- * Returns the items before the first one with a failed delivery attempt, or only that item if it comes first (invariant
- * 3).
+ * Returns the items that precede the first item with a failed delivery attempt. If that item is at the head of the
+ * queue, returns it alone (invariant 3).
  */
 const isolateFailedItem = (items: ReadonlyArray<Queue.Item>): ReadonlyArray<Queue.Item> => {
   const failedIndex = items.findIndex((item) => item.attempts > 0)
@@ -307,7 +311,7 @@ const processItems = Effect.fnUntracedEager(function*(
   let state = loaded.state
   let takenCount = 0
   let hasIdempotencyKeys = false
-  // A deferred reply requires the server to be stored, even if its state is unchanged.
+  // A deferred reply requires a stored server. A new server is therefore stored even if it still has its initial state.
   let hasDeferredReply = false
   let last: { readonly handled: HandlerResult; readonly item: Queue.Item; readonly input: AcquiredLock["input"] } | undefined
   for (const [index, item] of items.entries()) {
@@ -401,8 +405,8 @@ const processItems = Effect.fnUntracedEager(function*(
   tx.onCommit.push(() => {
     for (const outcome of outcomes) record(server, server.metrics.outcome(outcome), 1)
   })
-  // These hooks run before replies are delivered, so that a caller with a reply finds the logs written and the handle
-  // stopped.
+  // These hooks run before replies are delivered. When a caller receives its reply, the logs are therefore already
+  // written, and a requested stop has taken effect.
   tx.onCommit.unshift(() => logs.flush())
   if (last?.handled.terminates === true && !server.isHosted) tx.onCommit.unshift(() => stopKilled(server))
   if (last?.handled.stopped) tx.onCommit.unshift(() => stop(server, formatValue(last.handled.stopReason)))
@@ -493,8 +497,8 @@ const tryClearReadyMarker = (
   const { keys } = server
   const queueRange = keys.allItems
   tx.addReadConflict({ begin: last === undefined ? queueRange.begin : Bytes.keyAfter(last.keys.at(-1)!), end: queueRange.end })
-  // A due alarm keeps the marker until its timers have fired. A concurrent change of the alarm conflicts with this
-  // read.
+  // While the alarm is due, the ready marker must stay, so that a later turn fires the timers. A concurrent change of
+  // the alarm conflicts with this read.
   const readIsAlarmDue = Effect.map(tx.get(keys.alarm), (bytes) => (decodeAlarm(bytes) ?? Infinity) <= tx.timeMillis)
   return Effect.flatMap(
     readIsAlarmDue,

@@ -42,7 +42,10 @@ import { decodeHeader } from "../storage/state.ts"
 import { readHeaderAndQueueHead } from "./inlinePrecheck.ts"
 import { type DirectMessage, type MessageProgress, type DirectResult, ENQUEUE } from "./outOfBand.ts"
 
-/** Maximum number of calls in a batch. One unbatchable call makes all of them run again. */
+/**
+ * Maximum number of calls in a batch. It limits wasted work: if one call turns out to be unbatchable, all calls of the
+ * batch run again.
+ */
 const MAX_BATCH_CALLS = 100
 
 /** Time after which a batch starts no further handler (invariant 4). It bounds the delay of the first call's reply. */
@@ -75,7 +78,7 @@ interface WaitQueue {
 
 /**
  * Maximum number of synchronous permit handoffs before yielding. The call that started the handoffs gets its reply only
- * after they end, and callers that call again immediately could extend them forever.
+ * after the last handoff. Without a limit, callers that immediately call again could delay that reply forever.
  */
 const MAX_SYNC_HANDOFFS = 256
 
@@ -196,8 +199,8 @@ interface BatchedCall {
 }
 
 /**
- * Returns the message id of a batched call: the transaction id followed by the call's index. It cannot collide with the
- * id of an unbatched message, which is the transaction id alone.
+ * Returns the message id of a batched call: the transaction id followed by the call's index. The id of an unbatched
+ * message is the transaction id alone, so the two kinds of id cannot collide.
  */
 const makeMessageId = (attemptId: Uint8Array, index: number): Buffer => {
   const id = Buffer.alloc(TRANSACTION_ID_BYTES + 2)

@@ -75,8 +75,9 @@ class LockedHandlerCrash {
 type RunLockedSection<E> = (acquired: AcquiredLock) => Effect.Effect<void, BackendError | UnreadableState | E>
 
 /**
- * Returns the initial consumer state for a server. A host relies on alarms for timers and measures only queues that
- * stay busy, so a hosted server that is activated for one message needs no reads for either.
+ * Returns the initial consumer state for a server. For a hosted server, the first timer check and the first queue
+ * length measurement are postponed: alarms report its due timers, and only queues that stay busy are measured. A server
+ * that is activated for one message therefore skips those reads.
  */
 export const makeConsumerState = (server: ServerInstance, nowMillis = 0): ConsumerState => ({
   batchLimit: server.options.consumeK,
@@ -152,8 +153,9 @@ const afterBatch = <E>(
 const halveBatchLimit = (consumer: ConsumerState): number => Math.max(1, Math.floor(consumer.items.length / 2))
 
 /**
- * Records a failed delivery attempt if one message caused the batch to fail, and halves the batch limit if the batch
- * was too large or the message is unknown (invariants 1, 2).
+ * Handles a failed batch (invariants 1, 2). If one message caused the failure, records a failed delivery attempt for
+ * that message. Halves the batch limit if the batch was too large or too slow, or if a crash cannot be attributed to
+ * one message.
  */
 const recordFailure = (server: ServerInstance, consumer: ConsumerState, error: HandlerCrash | BackendError): Effect.Effect<void, BackendError> => {
   const [first] = consumer.items

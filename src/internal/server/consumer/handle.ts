@@ -44,8 +44,8 @@ import { shutDown } from "./shutdown.ts"
 const NO_SEND_METADATA: SendMetadata = { trace: undefined, millis: 0 }
 
 /**
- * Builds the handler's input for a message that bypasses the queue. The message is encoded and decoded like a queued
- * one, so the same size limits and schema conversions apply.
+ * Builds the handler's input for a direct message. The message is encoded and decoded like a queued message, so the
+ * same size limits and schema conversions apply.
  */
 const toDirectMessage = (
   server: ServerInstance,
@@ -124,8 +124,9 @@ const onServerEnd = (server: ServerInstance): CancelSignal<ServerStopped | Serve
 const cancelOnEnd = <A, E>(server: ServerInstance, effect: Effect.Effect<A, E>) => withCancellation(effect, onServerEnd(server))
 
 /**
- * Races a call that may lock against its reply, which can arrive before the lock is released. An "in progress" reply
- * for an idempotency key is ignored here, because only the queued route handles it.
+ * Races `effect` against the call's reply if the call may lock, because that reply can arrive before the lock is
+ * released. An interim "in progress" reply is ignored here, because `queuedCall` handles it by waiting for the original
+ * message's reply.
  */
 const raceWithEarlyReply = <E>(
   server: ServerInstance,
@@ -209,7 +210,8 @@ const priorityRoute: CallRoute = (server, checked, call) =>
 const makeCallMethod = (server: ServerInstance, operation: string, route: CallRoute): Client["call"] => (tag, payload, timeoutMillis, idempotencyKey) => {
   const run = Clients.runCall(server, route, checkMessage(server, ["call"], operation, tag, payload, idempotencyKey))
   const timeout = Clients.timeoutSignal(server, tag, timeoutMillis)
-  // The inline and priority routes let a running handler finish, and subscribe to the handle's stop only afterwards.
+  // Only the queued route is cancelled as soon as the handle stops. The inline and priority routes let a running
+  // handler finish, and subscribe to the handle's stop afterwards.
   const cancellable = withCancellation<unknown, unknown, unknown>(run, route === Clients.queuedCall ? eitherSignal(timeout, onServerEnd(server)) : timeout)
   const call = traced(cancellable, "DgenServer.call", () => ({ attributes: { ...serverIdentity(server), tag } }))
   return failIfEnded(server, detectKillOnTimeout(server, call))

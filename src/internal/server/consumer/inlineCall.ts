@@ -130,7 +130,7 @@ const handleDirect = Effect.fnUntracedEager(function*(
     logs.flush()
     record(server, server.metrics.outcome(handled.outcome), 1)
   })
-  // Stop before the reply is delivered, so that a caller with a reply finds the handle stopped.
+  // Stop the handle before the reply is delivered, so that the handle has already stopped when the caller resumes.
   if (handled.stopped) tx.onCommit.push(() => stop(server, formatValue(handled.stopReason)))
   if (handled.terminates === true && !server.isHosted) tx.onCommit.push(() => stopKilled(server))
   if (isReplyPending) markWaiting(tx, server.keys, input.caller, lock === undefined)
@@ -144,7 +144,8 @@ const handleDirect = Effect.fnUntracedEager(function*(
 })
 
 /**
- * Returns the progress of a call that is not handled because its idempotency key is a duplicate or exceeds the limit.
+ * Returns the progress of a call whose handler does not run, because the call is a duplicate or the server has reached
+ * `maxIdempotencyKeys`.
  */
 const lookupToProgress = ({ definition }: ServerInstance, lookup: Exclude<DeduplicationResult, { readonly _tag: "Fresh" }>): MessageProgress => {
   if (lookup._tag === "TooManyKeys") return { _tag: "Handled", reply: Replies.tooManyKeys(definition.maxIdempotencyKeys) }
@@ -173,8 +174,8 @@ const afterCommit = (
     ? Effect.void
     : runActions(server, [{ id: result.id, span: handled.span, requests }], handled.state)
   if (requests.length > 0 && result.progress._tag === "Handled") {
-    // The caller resumes synchronously. Start the actions first, so that the actions of its next call cannot overtake
-    // them.
+    // Reporting progress resumes the caller synchronously, and the caller may call again at once. Start this call's
+    // actions first, so that the next call's actions cannot overtake them.
     return Effect.flatMap(Effect.forkChild(followUp, { startImmediately: true, uninterruptible: true }), (actions) => {
       progress(result.progress)
       return Fiber.join(actions)
@@ -245,8 +246,8 @@ const failServerError = (
 }
 
 /**
- * Fails a call that got the permit after the handle stopped. If the server's host is still running, the call is
- * enqueued instead, and the host activates the server again.
+ * Fails an inline call that reached the head of the wait queue after the handle stopped. If the server's host is still
+ * running, the call is enqueued instead, and the host activates the server again.
  */
 const rejectAfterStop = (server: ServerInstance): Effect.Effect<MessageProgress, DirectFailure> =>
   server.host !== undefined && !Deferred.isDoneUnsafe(server.host.ended)
@@ -277,8 +278,8 @@ const catchAsCrash = <A>(
   )
 
 /**
- * Requests that a call be enqueued after a retryable error. Fails instead if the server no longer exists, because the
- * conflict may have been with a kill.
+ * Requests that a call be enqueued after its transaction failed with a retryable error. That error may have been a
+ * conflict with a kill, so the call fails with `ServerKilled` instead if the server no longer exists.
  */
 const enqueueUnlessKilled = (server: ServerInstance): Effect.Effect<MessageProgress, DirectFailure> =>
   Effect.flatMap(
@@ -305,7 +306,8 @@ export const runInline = (
     const attemptLogs: AttemptLogs = { logs: LogBuffer.none }
     const run = transact(server.tenant, transactionBody(server, direct, true, attemptLogs), {
       maxAttempts: 1,
-      // A stop takes effect only when the commit is durable. Keep the permit until then, so that the next call sees it.
+      // A stop takes effect only when the commit is durable. If the handler requested a stop, keep the permit until
+      // then, so that the next call finds the handle stopped.
       onPreCommitted: (result) => result !== undefined && "handled" in result && result.handled.stopped ? undefined : release()
     })
     const attempt = Effect.catchCause(run, (cause) =>

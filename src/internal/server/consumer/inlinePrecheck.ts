@@ -19,7 +19,7 @@ import * as Header from "../storage/header.ts"
 
 type PrecheckResult = readonly [head: Uint8Array | undefined, queued: ReadonlyArray<Queue.Item>]
 
-/** The number of consecutive hits per server, and the header that the last hit read. */
+/** For each server, the number of consecutive hits (invariant 1) and the header that the last hit read. */
 const hitStreaks = new WeakMap<ServerInstance, { readonly hits: number; readonly header: Header.ServerHeader }>()
 
 /** Reads a server's header and first queued message, speculatively if possible (invariant 1). */

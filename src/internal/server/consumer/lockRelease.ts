@@ -114,7 +114,8 @@ export const finishLockedRun = (
   acquired: AcquiredLock,
   run: LockedRun
 ): Effect.Effect<ReleaseResult, BackendError | UnreadableState> => {
-  // Retry while the store is unavailable, because no other process breaks a lock that has no timeout.
+  // Retry while the store is unavailable. Without a `lockTimeout`, no other process would break the lock, so giving up
+  // would block the queue.
   const attempt = (exit: LockedRun["exit"]) =>
     Effect.retry(transact(server.tenant, releaseBody(server, acquired, { ...run, exit })), {
       while: (error) => error._tag === "BackendError" && isTransientFailure(error) && !Deferred.isDoneUnsafe(server.graceExpired),
@@ -179,7 +180,10 @@ const toCrashCause = (message: Message, cause: Cause.Cause<unknown>): Cause.Caus
   return Cause.hasInterruptsOnly(cause) ? undefined : cause
 }
 
-/** Returns whether the message of a crashed handler is retried until it reaches `deadLetterThreshold` (invariant 4). */
+/**
+ * Returns whether a message is retried after its locked handler crashed. That requires a stored message and a finite
+ * `deadLetterThreshold` (invariant 4).
+ */
 const isRetriedAfterCrash = ({ options }: ServerInstance, { attempts }: ServerLock): boolean =>
   attempts !== undefined && options.deadLetterThreshold < Infinity
 
@@ -231,7 +235,8 @@ const releaseBody = Effect.fnUntraced(function*(
   let result: LockedSectionResult
   if (handled.terminates === true) {
     keys.notify(tx)
-    // Record the result and reply first, because termination fails all pending idempotency records and calls.
+    // Complete the idempotency record and send the reply first. Termination frees all open records and fails all calls
+    // that await a deferred reply.
     yield* recordResult
     result = yield* sendReply(server, tx, acquired, handled)
     yield* terminate(server, tx, handled.state)

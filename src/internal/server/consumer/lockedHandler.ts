@@ -52,8 +52,8 @@ import { type AcquiredLock, type LockedSectionResult, finishLockedRun, STORE_RET
 export type { AcquiredLock } from "./lockRelease.ts"
 
 /**
- * Creates a lock in the current transaction. `queued` is the message to store with it, and its number of failed
- * delivery attempts (invariant 2).
+ * Creates a lock in the current transaction. `queued` holds the message to store under the lock and that message's
+ * number of failed delivery attempts. It is `undefined` for an out-of-band message (invariant 2).
  */
 export const acquireLock = (
   server: ServerInstance,
@@ -64,7 +64,8 @@ export const acquireLock = (
   const token = tx.attemptId.slice(0, TRANSACTION_ID_BYTES)
   if (queued !== undefined) storeLockedMessage(tx, server.keys, token, detachFromTimer(withId(queued.message, input.id)))
   const { kind, tag } = input.message
-  // A locked server keeps its ready marker, so that a host that takes it over finds the lock and breaks it on expiry.
+  // A locked server keeps its ready marker. If this host crashes, the next host then runs the server, finds the lock
+  // and breaks it when it expires.
   if (server.definition.hosted) markReady(tx, server.keys.ref)
   return { token, millis: tx.timeMillis, tag, kind, attempts: queued?.attempts }
 }

@@ -3,7 +3,7 @@ import type * as Envelopes from "../../queue/envelope.ts"
 import type { HandlerResult, IncomingMessage } from "../dispatch/invoke.ts"
 import type { AcquiredLock } from "./lockedHandler.ts"
 
-/** A message before its transaction has assigned it an id. `data` is the encoded payload. */
+/** A direct message, which has no id until its transaction assigns one. `data` is the encoded payload. */
 export type DirectMessage = Omit<IncomingMessage, "id"> & { readonly data: unknown }
 
 /** The status of a direct message, as reported to its sender. */
@@ -15,8 +15,8 @@ export type MessageProgress =
   /** An earlier message with the same idempotency key is in progress. This call receives that message's reply. */
   | { readonly _tag: "Duplicate" }
   /**
-   * The call must be enqueued with `attempts` failed delivery attempts. If `wasAttempted` is true, its handler may have
-   * run, and the queue accepts it even when full.
+   * The call must be enqueued with `attempts` failed delivery attempts. If `wasAttempted` is true, the call's handler
+   * may already have run inline, and the call is exempt from `maxQueueLength`.
    */
   | { readonly _tag: "Enqueue"; readonly attempts: number; readonly wasAttempted: boolean }
 

@@ -83,8 +83,8 @@ const writeInitialState = (
   })
 
 /**
- * Takes over the expiry of a previous incarnation's idempotency records from `lifecycle/expiry.ts`. Returns whether
- * such records exist.
+ * Deletes the alarm that a previous incarnation left for the expiry of its idempotency records (`lifecycle/expiry.ts`).
+ * From now on, the server's consumer deletes expired records. Returns whether such an alarm existed.
  */
 const adoptIdempotencyRecords = (tx: Attempt, keys: ServerKeys): Effect.Effect<boolean> =>
   keys.isHosted ? Effect.succeed(false) : Effect.map(tx.get(keys.alarm), (bytes) => {

@@ -23,7 +23,10 @@ export interface UndecodableWait {
   pauseMillis: number
 }
 
-/** Initial delay before an undecodable message is read again. A watch detects changes to the message sooner. */
+/**
+ * Initial delay before an undecodable message is read again. If the message is changed or removed, a watch ends the
+ * delay early.
+ */
 const INITIAL_PAUSE_MILLIS = 1_000
 const MAX_PAUSE_MILLIS = 30_000
 
@@ -37,7 +40,10 @@ export const decodeItem = (
     ? decodeIncoming(server, envelope.success, item.attempts + 1, envelope.success.id ?? formatStamp(item.stamp))
     : Result.fail({ tag: undefined, problem: envelope.failure, mayBeOtherVersion: false })
 
-/** Returns the remaining grace period of an undecodable message, and stores its start if necessary (invariant 1). */
+/**
+ * Returns the remaining grace period of an undecodable message. If no consumer has seen the message before, stores the
+ * start of the period in the queue item (invariant 1).
+ */
 export const remainingGraceMillis = (
   server: ServerInstance,
   tx: Attempt,

@@ -329,9 +329,10 @@ export interface ServiceClass<Self, Name extends string, State, M, A, IsHosted e
     ...args: ProtocolTypes.PayloadArgs<ProtocolTypes.ActionPayload<A[T]>>
   ) => ActionRequest<Name>
   /**
-   * Provides the action handlers, which can require any services. A regular handler receives `(payload, state, { id,
-   * tuid })`. A durable action's handler receives `(payload, { id, tuid, attempt })` and may fail, which counts as a
-   * failed attempt.
+   * Provides the action handlers, which can require any services. The handler of an ordinary action receives `(payload,
+   * state, context)`, where the context has `id` and `tuid`. The handler of a durable action receives `(payload,
+   * context)`, where the context also has `attempt`. A durable action's handler may fail, which counts as a failed
+   * attempt.
    */
   readonly layerActions: <H extends ProtocolTypes.ActionHandlers<A, State, any>>(
     handlers: H & ProtocolTypes.ActionHandlers<A, State, any> & ProtocolTypes.NoExtraKeys<H, keyof A>

@@ -86,7 +86,7 @@ export class LockFenced extends Schema.TaggedError<LockFenced>("effect-dgen/Dgen
 }
 
 /**
- * An out-of-band message requested the lock while the server was already locked. Nothing was written.
+ * An out-of-band message requested the lock, or returned `terminate`, while the server was locked. Nothing was written.
  *
  * @since 0.1.0
  * @category errors

@@ -32,7 +32,7 @@ export interface Message {
 export interface Action {
   readonly tag: string
   readonly payload: AnyCodec | undefined
-  /** The options of a durable action, or `undefined` for a regular action. */
+  /** The options of a durable action, or `undefined` for an ordinary action. */
   readonly durable: DurableOptions | undefined
 }
 
@@ -83,7 +83,7 @@ export type FinalOutcome =
     readonly actions: ReadonlyArray<ActionRequest>
   }
 
-/** The result of a locked handler: an outcome, or a function that computes one from the latest state. */
+/** The result of a locked handler: an outcome, or a function that computes the outcome from the latest state. */
 export type LockedOutcome =
   | FinalOutcome
   | { readonly _tag: "Update"; readonly apply: (state: unknown) => FinalOutcome | PureEffect<FinalOutcome> }

@@ -91,8 +91,8 @@ export interface Info<Payload, Locks extends boolean = false> {
 }
 
 /**
- * Any message definition. It deliberately omits the schema types: if this constraint contained `any`, an omitted
- * `error` would be inferred as `any` instead of `never`.
+ * Any message definition. The schema types are deliberately omitted. If this constraint declared them as `any`,
+ * TypeScript would infer `any` instead of `never` for a call without an `error` option.
  */
 export interface AnyMessage {
   readonly [MessageTypeId]: "call" | "cast" | "info"

@@ -10,7 +10,7 @@ import { getValidator } from "../../encoding/codec.ts"
 import { QueueFull } from "../definition/errors.ts"
 import type { Message } from "../definition/model.ts"
 
-/** Maximum nesting depth to search. It also ends the search in cyclic causes. */
+/** Maximum nesting depth to search. The limit also ends the search if the causes form a cycle. */
 const MAX_CAUSE_DEPTH = 10
 
 /** Maximum number of entries to search in the `errors` array of an aggregate error. */

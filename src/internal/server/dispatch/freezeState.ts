@@ -15,7 +15,7 @@ import { serverIdentity } from "../storage/layout.ts"
 import type { ServerInstance } from "./instance.ts"
 
 /**
- * Runs a handler that receives `state`. In strict mode, dies with `StateChanged` if this handler or an earlier one
+ * Runs a handler that receives `state`. In strict mode, dies with `StateChanged` if this handler or an earlier handler
  * mutated the state in place.
  */
 export const detectStateMutation = <A, E, R>(

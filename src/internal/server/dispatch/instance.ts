@@ -61,7 +61,7 @@ export interface ServerInstance extends ShutdownSignal {
   readonly context: Context.Context<never>
   /** Whether a host runs this instance. */
   readonly isHosted: boolean
-  /** The services of that host. */
+  /** The services of the host that runs this instance, if any. */
   readonly host?: HostServices | undefined
   readonly metrics: ServerMetrics
   readonly graceExpired: Deferred.Deferred<void>
@@ -74,9 +74,9 @@ export interface ServerInstance extends ShutdownSignal {
   wakeIdle: (() => void) | undefined
 }
 
-/** A claim on one of a host's permits for locked handlers. */
+/** A request for one of a host's lock permits, which limit the number of concurrent locked handlers. */
 export interface LockPermit {
-  /** Returns whether the claim holds a permit, and takes a free permit if it holds none yet. */
+  /** Takes a free permit, unless this request already holds a permit. Returns whether it holds a permit afterwards. */
   readonly tryAcquire: () => boolean
   readonly release: () => void
 }
@@ -96,8 +96,8 @@ export const signalShutdown = (signal: ShutdownSignal, info: StopInfo): boolean 
 }
 
 /**
- * The services that a host provides to its servers. Calls wait on the host's shutdown signal instead of the server's,
- * because the host reloads a server that stops.
+ * The services that a host provides to its servers. A waiting call is cancelled by the host's shutdown signal and not
+ * by the server's. When a hosted server stops, the host activates it again, so the call can still get its reply.
  */
 export interface HostServices extends ShutdownSignal {
   /** Returns a lock permit for an inline call, if one is free. */
@@ -111,9 +111,9 @@ export interface StopInfo {
 }
 
 /**
- * Counts a handle's running work: its consumer and its out-of-band messages. Shutdown waits on this counter instead of
- * on scoped fibers for two reasons. The wait must be bounded. Also, a fiber is attached to its scope only after its
- * first step returns, and that step may be the one that closes the scope.
+ * Counts a handle's running work: its consumer and its direct messages. Shutdown waits on this counter instead of on
+ * scoped fibers, for two reasons. First, the wait must be bounded. Second, a fiber is attached to its scope only after
+ * it first suspends, and the fiber may close the scope before then.
  */
 class InFlightWork {
   #count = 0
@@ -186,16 +186,13 @@ const end = (server: ServerInstance, info: StopInfo): void => {
   server.wakeIdle?.()
 }
 
-/** Stops a server's handle. Later calls have no effect (invariant 3). */
+/** Stops a server's handle. Has no effect if the handle has already stopped (invariant 3). */
 export const stop = (server: ServerInstance, reason: string): void => end(server, { reason, killed: false })
 
-/** Stops the handle of a server that was killed. Later calls have no effect (invariant 3). */
+/** Stops the handle of a server that was killed. Has no effect if the handle has already stopped (invariant 3). */
 export const stopKilled = (server: ServerInstance): void => end(server, { reason: "the server was killed", killed: true })
 
-/**
- * Stops the handle of a server whose state cannot be read. No message is charged with a failed delivery attempt (rule
- * R16).
- */
+/** Stops the handle of a server whose state cannot be read. No failed delivery attempt is recorded (rule R16). */
 export const stopUnreadable = (server: ServerInstance, { error }: UnreadableState): Effect.Effect<void> =>
   Effect.andThen(
     logError(`${server.name}: stopping, because the state cannot be read`, error),
@@ -268,8 +265,10 @@ export interface SavedState {
 
 /**
  * Writes a changed state under a new version. The state is cached at pre-commit, when it becomes visible to other
- * transactions of this process (invariant 1). A new server is stored only if its state differs from the result of
- * `init`, or if `mustCreate` is set because the transaction stores other data for it.
+ * transactions of this process (invariant 1).
+ *
+ * A new server whose state is still the result of `init` is normally not stored. `mustCreate` stores it anyway, for a
+ * transaction that writes other data for the server.
  */
 export const save = (
   server: ServerInstance,
@@ -302,9 +301,9 @@ export const save = (
 }
 
 /**
- * Returns a function that converts each intermediate state of a batch to the value that would be read back after a
- * commit, so that batching does not change what handlers see. A state that does not match the schema is returned
- * unchanged, and `save` rejects it.
+ * Returns a function that normalizes the state between two messages of a batch. The function returns the value that
+ * would be read back if the state were committed, so batching does not change what handlers see. A state that does not
+ * match the schema is returned unchanged, and `save` rejects it.
  */
 export const makeStateNormalizer = ({ codec, keys }: ServerInstance, loaded: LoadedState): (state: unknown) => unknown => {
   let stored = loaded.stored instanceof OutdatedState ? undefined : loaded.stored
@@ -318,8 +317,8 @@ export const makeStateNormalizer = ({ codec, keys }: ServerInstance, loaded: Loa
 }
 
 /**
- * Writes the difference between `stored` and `state`. If the cached state was mutated in place, the cache is dropped,
- * because every later write against it would fail too (invariant 1).
+ * Writes the difference between `stored` and `state`. The write fails if the cached state was mutated in place. The
+ * cache is then dropped, because every later write would fail in the same way (invariant 1).
  */
 const writeState = (server: ServerInstance, tx: Attempt, stored: Stored | undefined, state: unknown) => {
   const written = server.codec.writeIn(tx, server.keys.state, stored, state)

@@ -117,10 +117,10 @@ export interface IncomingMessage {
   readonly key: string | undefined
 }
 
-/** The placeholder caller of a call whose envelope has none. */
+/** The placeholder caller for a call whose envelope names no caller. */
 const NO_CALLER: Caller = { instance: new Uint8Array(INSTANCE_BYTES), id: 0, millis: 0 }
 
-/** Builds the `from` that a handler receives. Only calls have one. */
+/** Builds the `from` that a handler receives. Returns `undefined` if the message is not a call. */
 const makeFrom = (
   server: string,
   tuid: Tuple.Tuple,
@@ -152,8 +152,8 @@ export interface DecodeFailure {
   /** Whether another application version might be able to decode the message. */
   readonly mayBeOtherVersion: boolean
   /**
-   * Whether an operator's cast was validated against this version's schema description and still fails to decode. No
-   * retry can succeed.
+   * Whether no version of the application is expected to decode the message. This is true for an operator's cast whose
+   * payload was validated against the description of this version's schema, but does not decode with the schema itself.
    */
   readonly isInvalid?: boolean
 }
@@ -186,7 +186,8 @@ export const decodeIncoming = (
   if (Result.isFailure(decoded)) {
     const { field, problem, threw } = decoded.failure
     const location = field === "" ? "" : ` at "${field}"`
-    // A payload that was validated against this version's schema description was not meant for another version.
+    // `checkedWith` is the checksum of the schema description against which an operator's cast was validated. If it
+    // matches this version's schema, the cast was not meant for another version.
     const { checkedWith } = envelope
     const isInvalid = checkedWith !== undefined && checkedWith === descriptionChecksum(describeSchema(message.payload))
     return Result.fail({
@@ -250,7 +251,8 @@ export const runHandler = (
       if (failure === undefined || message.kind !== "call" || isBackpressure(message, cause)) {
         const crash = new HandlerCrash([message.tag], cause, logs, runner.isLastHandlerAtFault ? index : undefined)
         if (crash.queueFull !== undefined && index !== undefined && index > 0) {
-          // The earlier messages of the batch are committed without this message.
+          // The target queue is full. The earlier messages of the batch will still commit, so discard this message's
+          // writes and log lines.
           rollback()
           discardLogs()
         }

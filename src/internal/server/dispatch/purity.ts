@@ -36,7 +36,7 @@ import { StrictMode } from "../../transaction/strictMode.ts"
 import { HandlerTimeout, ImpureHandler } from "../definition/errors.ts"
 import { type AddressedServer, serverIdentity } from "../storage/layout.ts"
 
-/** Buffers the log lines of handlers until the attempt's result is known (invariant 3). */
+/** Buffers the log lines of handlers until the result of the transaction attempt is known (invariant 3). */
 export class LogBuffer {
   readonly #lines: Array<Logger.Options<unknown>> = []
   /** The context whose loggers receive the lines. */
@@ -70,7 +70,10 @@ export class LogBuffer {
   }
 }
 
-/** Holds the log buffer of the current attempt, so that the code that handles a backend error can still flush it. */
+/**
+ * Holds the log buffer of the current transaction attempt, so that the buffer can still be flushed after a backend
+ * error.
+ */
 export interface AttemptLogs {
   logs: LogBuffer
 }
@@ -109,7 +112,10 @@ class FrozenClock implements Clock.Clock {
     return this.currentTimeNanos
   }
 
-  /** A sleep of zero duration is allowed and yields, because a `Schedule` without delays sleeps that way. */
+  /**
+   * Dies with `ImpureHandler`, unless the duration is zero. A zero sleep only yields. It is allowed because a
+   * `Schedule` without delays sleeps for zero time between steps.
+   */
   sleep(duration: Duration.Duration): Effect.Effect<void> {
     return Duration.toMillis(duration) === 0 ? Effect.yieldNow : Effect.suspend(() => Effect.die(this.#impureError()))
   }
@@ -147,7 +153,7 @@ class SeededRandom {
 const SAFE_INTEGER_COUNT = Number.MAX_SAFE_INTEGER - Number.MIN_SAFE_INTEGER + 1
 
 /**
- * Time limit for the handlers of one attempt, in milliseconds. It is below the transaction limit, so that
+ * Time limit for all handlers of one transaction attempt, in milliseconds. It is below the transaction limit, so that
  * `HandlerTimeout` is reported before the transaction expires.
  */
 const HANDLER_TIMEOUT_MILLIS = TRANSACTION_LIMIT_MILLIS - 500
@@ -203,8 +209,8 @@ export class PureRunner {
   readonly isStrict: boolean
   readonly isTraced: boolean
   /**
-   * The times at which the attempt's first handler and the current handler first suspended. Time limits are measured
-   * from there.
+   * `#firstWaitMillis` is the time of the first timeout check in this transaction attempt, and the time limit counts
+   * from it. `#handlerStartMillis` is the time at which the current handler first suspended.
    */
   #firstWaitMillis: number | undefined
   #handlerStartMillis = 0
@@ -213,7 +219,10 @@ export class PureRunner {
   #context: Context.Context<Transaction> | undefined
   #tag = ""
 
-  /** `outer` is the context of the attempt's fiber. If an attempt has several runners, each needs its own `seed`. */
+  /**
+   * `outer` is the context of the transaction's fiber. `seed` seeds the random generator and defaults to the
+   * transaction id. If a transaction has several runners, each runner needs its own seed.
+   */
   constructor(server: AddressedServer, tx: Attempt, outer: Context.Context<never>, seed?: Uint8Array) {
     this.#server = server
     this.#tx = tx
@@ -282,14 +291,17 @@ export class PureRunner {
   }
 
   /**
-   * Whether the last handler is responsible for its failure. It is `false` after a timeout for which earlier handlers
-   * of the batch used most of the time (invariant 4).
+   * Whether the last handler is responsible for its failure. It is `false` if the handler timed out after running for
+   * less than half the limit, because earlier handlers of the batch then used most of the time (invariant 4).
    */
   get isLastHandlerAtFault(): boolean {
     return this.#timeoutError === undefined || this.#timeoutError.elapsedMillis >= this.#timeoutError.limitMillis / 2
   }
 
-  /** Returns a `HandlerTimeout` if the attempt's handlers have exceeded their time limit (invariant 4). */
+  /**
+   * Returns a `HandlerTimeout` if the handlers of this transaction attempt have exceeded their time limit (invariant
+   * 4).
+   */
   #checkTimeout(): HandlerTimeout | undefined {
     const now = this.#nowMillis()
     return now - (this.#firstWaitMillis ??= now) < HANDLER_TIMEOUT_MILLIS ? undefined : new HandlerTimeout({

@@ -47,8 +47,8 @@ export interface SideEffectResult<A, E> {
 
 export interface SideEffectOptions {
   /**
-   * Whether the server's queue is blocked until the side effect ends. It is also inherited from the calling execution,
-   * such as the consumer.
+   * Whether the server's queue is blocked until the side effect ends. The queue also counts as blocked if the code that
+   * runs the side effect blocks it, as the consumer does.
    */
   readonly blocksQueue?: boolean
   readonly timeoutMillis?: number

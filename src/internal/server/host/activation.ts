@@ -9,7 +9,7 @@ import type { ServerInstance } from "../dispatch/instance.ts"
 
 type ActivationStatus = "queued" | "running" | "suspended" | "idle"
 
-/** A server that has work on this host or whose state is cached here. */
+/** The host's record of a server that has work on this host or whose state is cached here. */
 export interface Activation {
   readonly id: string
   readonly tuid: Tuple.Tuple

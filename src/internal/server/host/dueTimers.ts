@@ -50,8 +50,8 @@ export const fireDueAlarms = Effect.fnUntraced(function*(
       tx.clear(alarmKey)
       const fired = yield* fireDueTimers({ definition, keys, name: definition.name }, tx, false)
       bytes += fired.bytes
-      // More timers are due than were fired, or the clock was set back. Mark the server ready with an overdue alarm, so
-      // that its next turn writes the next alarm.
+      // Either more timers are due than were fired, or nothing fired because the clock was set back. Mark the server
+      // ready and make its alarm overdue, so that its next turn checks the timers and writes the next alarm.
       const dueMillis = Math.min(fired.dueMillis, fired.keysDueMillis)
       if (dueMillis <= tx.timeMillis || fired.processedCount === 0 && dueMillis < Infinity) {
         fireAlarm(tx, keys, indexes.alarmKey(dueMillis, keys.tuid))

@@ -73,8 +73,7 @@ import { ReadyWatcher } from "./readyWatcher.ts"
 import { RunQueue } from "./runQueue.ts"
 
 /**
- * Maximum size of the run queue. It is large enough to saturate any `concurrency` while the next page of ready markers
- * is read.
+ * Maximum size of the run queue. It is large enough to keep the host busy while the next page of ready markers is read.
  */
 const MAX_RUN_QUEUE_SIZE = 4_096
 
@@ -210,8 +209,8 @@ export class Host implements LocalHost {
   }
 
   /**
-   * Passivates idle activations that are now placed on another host, and rescans the ready index for newly placed
-   * servers.
+   * Passivates idle activations that are now placed on another host, and rescans the ready index for servers that are
+   * now placed on this host.
    */
   #onMembershipChange(): void {
     for (const activation of this.#idleCache.activations) {
@@ -260,7 +259,7 @@ export class Host implements LocalHost {
     trackStackDepth(() => Effect.runForkWith(this.#config.context)(run))
   }
 
-  /** Runs one batch of a server, and then requeues, suspends or idles its activation. */
+  /** Runs one batch of a server. The activation then returns to the run queue, is suspended, or becomes idle. */
   #runTurn(activation: Activation): Effect.Effect<void> {
     return Effect.suspend(() => {
       const resident = this.#getResident(activation)
@@ -492,11 +491,13 @@ export class Host implements LocalHost {
         if (resident.server.inFlight.isIdle) stop(resident.server, CLOSED_REASON)
         else busy.push(resident.server)
       }
-      // If one of this host's servers closes the host, waiting for all tasks would deadlock.
+      // If code of one of this host's servers closes the host, that code may itself be one of the host's tasks. Waiting
+      // for all tasks would then deadlock.
       const isReentrant = Effect.map(Effect.forEach(busy, isInsideServer), (reentrant) => reentrant.includes(true))
       const ended = Effect.flatMap(isReentrant, (reentrant) =>
         Effect.all([
-          // Each shutdown is bounded. Any remaining task waits for at most one transaction.
+          // Each server's shutdown ends in bounded time. A task that remains after that waits for at most one
+          // transaction.
           Effect.forEach(busy, (server) => shutDown(server, CLOSED_REASON), { concurrency: "unbounded", discard: true }),
           reentrant ? Effect.void : completesWithin(this.#noTasks.await, TRANSACTION_LIMIT_MILLIS)
         ], { discard: true }))

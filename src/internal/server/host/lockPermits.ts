@@ -23,7 +23,10 @@ export class LockPermits<A> {
     this.#admit = admit
   }
 
-  /** Creates a permit, not yet acquired, for one turn or one inline call (invariant 1). */
+  /**
+   * Creates a request for a permit, for one turn or one inline call. The request holds no permit until `tryAcquire`
+   * succeeds (invariant 1).
+   */
   makePermit(): LockPermit {
     let isAcquired = false
     return {

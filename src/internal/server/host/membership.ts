@@ -38,7 +38,7 @@ export const LEASE_MILLIS = 10_000
 
 const STALE_ROW_MILLIS = 10 * LEASE_MILLIS
 
-/** Maximum number of heartbeat rows to read, and therefore of processes that host one tenant. */
+/** Maximum number of heartbeat rows to read. This also limits the number of processes that can host one tenant. */
 const MAX_ROWS = 10_000
 
 /** Timeout for deleting the heartbeat row, so that an unresponsive store cannot block shutdown. */
@@ -68,11 +68,12 @@ export class Membership {
   readonly #peers = new Map<string, Peer>()
   /** Callbacks for membership changes, keyed by the names of the definitions that this layer hosts. */
   readonly #listeners = new Map<string, () => void>()
-  /** Cached hash seeds of each definition's live hosts, including this one. */
+  /** For each definition, the cached rendezvous hash seeds of its live hosts, including this layer's host. */
   readonly #seeds = new Map<string, ReadonlyArray<readonly [layer: string, seed: number]>>()
   readonly #selfId: string
   /**
-   * Serializes writes to the heartbeat row, so that a late heartbeat cannot recreate it after deletion (invariant 1).
+   * Serializes writes to the heartbeat row, so that a late heartbeat cannot recreate the row after `leave` has deleted
+   * it (invariant 1).
    */
   readonly #writeLock = Semaphore.makeUnsafe(1)
   #sequence = 0

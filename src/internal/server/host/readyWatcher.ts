@@ -73,11 +73,13 @@ export interface ReadyWatcherHost {
   readonly fireAlarms: (keys: ReadonlyArray<Uint8Array>) => Effect.Effect<void, never, Transaction>
 }
 
-/** The counts that separate local from external increments of one shard's counter. */
+/**
+ * The counts that tell local increments of one shard's counter from external increments, which other processes make.
+ */
 interface ShardCounts {
   /**
-   * Number of increments that this process has pre-committed. `inFlight` counts those of its unfinished transaction
-   * attempts.
+   * `local` is the number of increments that this process has pre-committed. `inFlight` is the number of increments in
+   * this process's unfinished transaction attempts.
    */
   local: number
   inFlight: number
@@ -134,7 +136,8 @@ export class ReadyWatcher {
       if (isCounted) return
       isCounted = true
       counts.local++
-      // The commit result was unknown when the attempt ended, so the increment was counted as external.
+      // The transaction attempt ended with an unknown commit result, so its increment was counted as external. The
+      // commit is now known to have succeeded.
       if (hasEnded && counts.external !== undefined) counts.external--
     }
     return {
@@ -147,8 +150,8 @@ export class ReadyWatcher {
         hasEnded = true
         counts.inFlight--
         if (!isCounted || isDurable) return
-        // The pre-committed increment was dropped. Counting it as local may have hidden an external increment, so read
-        // the counters again.
+        // The commit failed after it was pre-committed. Its increment was counted as local, which may have hidden an
+        // external increment, so read the counters again.
         isCounted = false
         counts.local--
         this.wake()
@@ -198,7 +201,10 @@ export class ReadyWatcher {
       const [shard, scan] = next.value
       // Remove the shard and append it again later, so that other shards are scanned before its next page.
       this.#pendingScans.delete(shard)
-      /** Requeues the scan at `cursor`. A scan that was requested during this page becomes a rescan (invariant 2). */
+      /**
+       * Schedules the rest of the scan, from `cursor`. If another scan of the shard was requested while this page was
+       * read, the shard is rescanned afterwards (invariant 2).
+       */
       const continueAt = (cursor: Uint8Array | undefined) =>
         this.#pendingScans.set(shard, { cursor, needsRescan: cursor !== undefined && (scan.needsRescan || this.#pendingScans.has(shard)) })
       return Effect.flatMap(
@@ -260,8 +266,9 @@ export class ReadyWatcher {
   }
 
   /**
-   * Requests a scan of each shard that has external increments. Returns whether any scan was requested, and the delay
-   * until an ambiguous counter must be checked again.
+   * Requests a scan of each shard that has new external increments. A counter is ambiguous if its growth could also
+   * come from this process's in-flight commits. Returns whether any scan was requested, and the delay until an
+   * ambiguous counter must be checked again.
    */
   #compareCounters(snapshot: CounterSnapshot, nowMillis: number): { readonly needsScan: boolean; readonly recheckMillis: number } {
     let needsScan = false
@@ -329,7 +336,10 @@ export class ReadyWatcher {
     })
   }
 
-  /** Fires due alarms. The preferred hosts of their servers are notified in the same way as for any other message. */
+  /**
+   * Fires due alarms, including alarms of servers that are placed on other hosts. Enqueuing a timer's message notifies
+   * the server's preferred host, like any other enqueue.
+   */
   #fireDueAlarms(firstAlarm: Uint8Array): Effect.Effect<void, BackendError> {
     const { fireAlarms, indexes, tenant } = this.#host
     const readDueAlarms = Effect.flatMap(CurrentAttempt, (tx) => {

@@ -127,7 +127,10 @@ const reconcileServer = Effect.fnUntraced(function*(tx: Attempt, { name, tuid }:
   if (!hasAlarm) fireAlarm(tx, keys, alarmKey)
 })
 
-/** Returns whether the server is locked by a message that is stored for requeuing. Out-of-band messages are not. */
+/**
+ * Returns whether the server is locked and the lock's message is stored for requeuing. An out-of-band message is never
+ * stored.
+ */
 const hasLockedMessage = (bytes: Uint8Array | undefined): boolean => {
   const header = bytes === undefined ? undefined : Result.getOrUndefined(Header.decode(bytes))
   return header !== undefined && Header.countLockedMessages(header) > 0

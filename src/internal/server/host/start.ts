@@ -67,7 +67,8 @@ export const startHost = Effect.fnUntraced(function*(behaviour: Behaviour, effec
   yield* Effect.uninterruptibleMask((restore) =>
     Effect.flatMap(acquireOutboxWorker(definition, effects.actions, options.shutdownGraceMillis), (releaseWorker) => {
       const shutdown = Effect.all([host.close, releaseWorker], { concurrency: "unbounded", discard: true })
-      // Finalizers run in reverse order. Adding this one last stops new turns as soon as the scope closes.
+      // Finalizers run in reverse order. The shutdown is added last and therefore runs first, so that no new turn
+      // starts once the scope begins to close.
       return Effect.ensuring(restore(Scope.provide(host.open, parent)), Scope.addFinalizer(parent, shutdown))
     })
   )

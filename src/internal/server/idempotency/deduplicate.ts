@@ -51,8 +51,8 @@ export const deduplicate = Effect.fnUntraced(function*(
   const { key, message } = input
   const record = yield* IdempotencyRecords.read(tx, keys, key)
   const fingerprint = computeFingerprint(message, input.payload, encodedPayload)
-  // This is the same message, redelivered after its lock was broken. Its handling never finished, even if it already
-  // got a reply.
+  // The record belongs to this very message, which was requeued from a lock. Its locked handler never committed, so the
+  // message must be handled again, even if its caller already got a reply.
   if (record !== undefined && record._tag !== "Free" && record.messageId === id) return FRESH
   const isLive = record?._tag === "Open" || record?._tag === "Done" && record.expiryMillis > tx.timeMillis
   if (isLive) {

@@ -10,9 +10,10 @@ import { toCanonicalString, decodedToCanonicalString } from "../../encoding/cano
 import type { Message } from "../definition/model.ts"
 
 /**
- * Returns the fallback input for a decoded payload that has no canonical text. Equal encoded data decodes to equal
- * values, so different payloads still never share a fingerprint. If the encoded data has no canonical text either (a
- * priority call can carry any object), the result is random and matches nothing.
+ * Returns the text to hash when a decoded payload has no canonical string. The text is derived from the encoded payload
+ * instead. This is safe because equal encoded payloads decode to equal values, so different payloads still get
+ * different fingerprints. If the encoded payload has no canonical string either, the text is random and matches
+ * nothing.
  */
 const undecodedText = (encodedPayload: unknown): string => `undecoded ${decodedToCanonicalString(Schema.Never, encodedPayload) ?? randomUUID()}`
 

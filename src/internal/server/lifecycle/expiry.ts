@@ -64,7 +64,10 @@ const loop = Effect.fnUntraced(function*(tenant: TenantRuntime, name: string, la
   }
 })
 
-/** Processes one batch of due alarms. Returns the delay until the next alarm is due, in milliseconds. */
+/**
+ * Processes up to `MAX_SERVERS_PER_BATCH` due alarms. Returns the delay in milliseconds before the alarm index should
+ * be read again.
+ */
 const expireBatch = Effect.fnUntraced(function*(name: string): Effect.fn.Return<number, never, Transaction> {
   const tx = yield* CurrentAttempt
   const { alarms } = getIndexKeys(tx.prefix, name)
@@ -87,7 +90,8 @@ const expire = Effect.fnUntraced(function*(tx: Attempt, keys: ServerKeys) {
   const alarmMillis = decodeAlarm(yield* tx.get(keys.alarm))
   if (alarmMillis === undefined) return
   const { sweptCount, dueMillis } = yield* sweep(tx, keys)
-  // A damaged index entry can stay overdue forever. The delay keeps it from causing a busy loop.
+  // A damaged entry in the expiry index can stay overdue forever. If nothing was deleted, delay the next alarm to avoid
+  // a busy loop.
   const earliest = tx.timeMillis + (sweptCount === 0 ? POLL_INTERVAL_MILLIS : 0)
   moveAlarm(tx, keys, alarmMillis, dueMillis === Infinity ? undefined : Math.max(dueMillis, earliest))
 })

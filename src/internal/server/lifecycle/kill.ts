@@ -41,8 +41,8 @@ interface KillTarget {
 const PAGE_SIZE = 1_000
 
 /**
- * Maximum number of attempts before the blind delete (invariant 4). A few concurrent callers are unlikely to cause this
- * many conflicts in a row, and the attempts take only milliseconds on every store.
+ * Maximum number of transaction attempts before the kill falls back to `blindDelete` (invariant 4). A few concurrent
+ * callers are unlikely to cause this many conflicts in a row, and each attempt takes only milliseconds.
  */
 const MAX_ATTEMPTS = 16
 
@@ -63,7 +63,8 @@ export const remove = (server: KillTarget): Effect.Effect<void, BackendError> =>
 
 /**
  * Deletes all keys of a server except its alarm and its waiting markers, which `deleteServer` must read. Performs no
- * reads (invariant 4). The ranges rely on the alarm key sorting before the waiting markers.
+ * reads, so it cannot conflict (invariant 4). The cleared ranges assume that the alarm key sorts before the waiting
+ * markers.
  */
 const blindDelete = (server: KillTarget): Effect.Effect<void, never, Transaction> =>
   Effect.map(CurrentAttempt, (tx) => {

@@ -39,7 +39,8 @@ const DEFAULT_PAGE_SIZE = 100
 const MAX_TAGS = 10_000
 
 /**
- * Maximum number of outbox chunks read per page. It is more than the largest action has, and fits in one transaction.
+ * Maximum number of outbox chunks that are read per page. A page can hold all chunks of the largest action, and can
+ * still be read in one transaction.
  */
 const MAX_CHUNKS_PER_PAGE = 100
 
@@ -162,7 +163,10 @@ export const counts = (service: unknown): Effect.Effect<DurableCounts, InvalidOp
     return sums
   })
 
-/** The start of a page: after a job of one tag, or after a key among the outbox rows. `null` means the first entry. */
+/**
+ * The start of a page. A listing has two parts: the actions that are jobs, ordered by tag, and then the waiting outbox
+ * rows. `after` is the position of the last listed entry, or `null` for the start of the tag or of the rows.
+ */
 type Cursor = readonly [part: "jobs", tag: string, after: string | null] | readonly [part: "rows", after: string | null]
 
 const START: Cursor = ["jobs", "", null]

@@ -37,7 +37,8 @@ import { getActionJobModel, getActionJobModels } from "./jobs.ts"
 import { OutboxKeys, DAMAGED_TAG, decodeOutboxHead, promoteNextAction, actionJobType } from "./storage.ts"
 
 /**
- * Time in milliseconds before an unclaimed action with an unknown tag is marked dead. Messages and jobs use the same.
+ * Time in milliseconds before an unclaimed action with an undeclared tag is marked dead. It equals the default
+ * `undecodableGrace` of messages.
  */
 export const UNKNOWN_TAG_GRACE_MILLIS = 10 * 60_000
 
@@ -50,7 +51,10 @@ const HEADS_PER_PAGE = 100
 /** Maximum number of jobs marked dead per transaction. */
 const MAX_DEAD_PER_TRANSACTION = 50
 
-/** An undeclared tag whose jobs are not being claimed: its total claim count, and when that count was first seen. */
+/**
+ * An undeclared tag that is stalled (invariant 1). `claimCount` is the total number of claims of the tag's jobs, and
+ * `sinceMillis` is the time at which the janitor first saw that count.
+ */
 interface StalledTag {
   readonly claimCount: number
   readonly sinceMillis: number
@@ -72,7 +76,10 @@ const readDueJobIds = (
     ({ items }) => items.filter(({ scheduledAt }) => scheduledAt.epochMilliseconds <= tx.timeMillis).map(({ id }) => id)
   )
 
-/** Returns the tag's total claim count if a job is due and none is running, and `undefined` otherwise. */
+/**
+ * Returns how many times the tag's jobs have been claimed, if one of its jobs is due and no job is running. Otherwise
+ * returns `undefined`.
+ */
 const readClaimCountIfStalled = Effect.fnUntraced(
   function*(jobScope: JobScope): Effect.fn.Return<number | undefined, never, Transaction> {
     const { keys, tx } = jobScope
@@ -162,8 +169,8 @@ const decodeHeadKey = (keys: OutboxKeys, key: Uint8Array): Tuple.Tuple | undefin
 }
 
 /**
- * Skips a head whose job is missing or has ended, and returns whether it did. Such heads are rare, so the first check
- * uses snapshot reads.
+ * Skips a head whose job is missing or has ended, and returns whether the head was skipped. Such heads are rare, so the
+ * head is first checked with snapshot reads. Only a dangling head is checked again with read conflicts.
  */
 const skipHeadIfDangling = Effect.fnUntraced(function*(
   tx: Attempt,

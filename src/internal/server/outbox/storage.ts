@@ -157,8 +157,9 @@ const readFirstRow = Effect.fnUntraced(
 )
 
 /**
- * Joins ordered chunks, which may belong to several servers, into outbox entries. An incomplete last row is omitted
- * unless `isEnd` says that no more chunks follow, in which case it is returned as it is.
+ * Joins ordered chunks, which may belong to several servers, into outbox entries. `isEnd` says that no more chunks
+ * follow. If it is false, an incomplete last row is omitted. If it is true, that row is returned without an `entry`,
+ * because it cannot be decoded.
  */
 export const assembleOutboxRows = (
   keys: OutboxKeys,
@@ -270,7 +271,8 @@ export const advanceOutbox =
   (name: string, tag: string) => (jobScope: JobScope, id: Tuple.Element, data: Uint8Array): Effect.Effect<void> => {
     const { tx } = jobScope
     const tuid = decodeActionTuid(Result.getOrUndefined(unpackZeroCopy(data)))
-    // The server is unknown. The janitor will find the dangling head.
+    // The job's data is damaged and does not identify the server. The janitor will find that the head's job has ended,
+    // and will promote the next action.
     if (tuid === undefined) return Effect.void
     return Effect.flatMap(tx.get(new OutboxKeys(tx.prefix, name).head(tuid)), (bytes) => {
       const head = decodeOutboxHead(bytes)

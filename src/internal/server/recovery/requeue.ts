@@ -29,7 +29,7 @@ export interface NewDeadLetter {
   readonly cause: string
 }
 
-/** Stores a message under the lock that it is acquiring. */
+/** Stores a message under the lock that its handler has requested. */
 export const storeLockedMessage = (tx: Attempt, keys: ServerKeys, token: Uint8Array, message: Uint8Array): void => {
   const prefix = keys.lockMessage(token)
   for (let i = 0; i * CHUNK_BYTES < message.length; i++) {
@@ -56,8 +56,8 @@ export interface RequeueOptions {
 export const LOCK_BROKEN_CAUSE = "the lock was broken before the locked handler finished"
 
 /**
- * Moves the message stored under a lock to the tail of the queue. If its attempts have reached the threshold,
- * dead-letters it instead and returns the dead letter.
+ * Moves the message stored under a lock to the tail of the queue. If the message has reached `threshold` failed
+ * delivery attempts, dead-letters it instead and returns the dead letter.
  */
 export const requeue = (
   tx: Attempt,
@@ -72,7 +72,8 @@ export const requeue = (
     const message = Bytes.concatAll(rows.map((row) => row.value))
     if (attempts < threshold) {
       Queue.push(tx, keys, message, attempts)
-      // The message was counted as dequeued when it acquired the lock, so it is counted as enqueued again.
+      // `Queue.push` counts the message as enqueued a second time. The queue length stays correct, because the message
+      // was counted as dequeued when it acquired the lock.
       keys.notify(tx)
       return Effect.undefined
     }

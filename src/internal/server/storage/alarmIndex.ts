@@ -53,7 +53,7 @@ const encodeAlarm = (millis: number): Uint8Array => {
 
 /**
  * Replaces the alarm index entry of a hosted server with a ready marker. The server's alarm key is set to time 0, which
- * is overdue on any clock, so its next turn checks its timers and schedules the next alarm.
+ * is overdue on any clock. The server's next turn therefore checks its timers and sets the next alarm.
  */
 export const fireAlarm = (
   tx: Attempt,

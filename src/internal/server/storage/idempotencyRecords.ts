@@ -39,15 +39,18 @@ const DONE = 1
 const FREE = 2
 
 /**
- * Retention of a free record, in milliseconds. It must exceed any process pause, so that waiting callers can still read
- * the error.
+ * Retention of a free record, in milliseconds. It must be longer than a process can be paused, so that a waiting caller
+ * in that process can still read the error.
  */
 const FREE_RETENTION_MILLIS = 10 * 60_000
 
 /** Maximum number of records that one sweep deletes. It is small so that a sweep does not delay timers and I/O. */
 const MAX_RECORDS_PER_SWEEP = 100
 
-/** Maximum number of open records that are freed when a server terminates. It matches the limit for deferred calls. */
+/**
+ * Maximum number of open records that are freed when a server terminates. It equals `MAX_WAITING_MARKERS` in
+ * `client/replyDelivery.ts`.
+ */
 const MAX_OPEN_RECORDS = 20_000
 
 /** The stored record of an idempotency key (invariant 1). */
@@ -301,7 +304,8 @@ export const sweep = Effect.fnUntraced(function*(
   }
   if (deletedCount > 0) tx.add(keys.idempotency.count, Counters.encode(-deletedCount))
   const dueMillis = yield* nextExpiry(tx, keys)
-  // Delete the counter with the last record. The read conflict protects a concurrent increment from being lost.
+  // Delete the counter together with the last record. The counter is read with a read conflict, so the deletion cannot
+  // overwrite a concurrent increment.
   if (dueMillis === Infinity && Counters.decode(yield* tx.get(keys.idempotency.count)) === 0) tx.clear(keys.idempotency.count)
   return { sweptCount: due.length, dueMillis }
 })

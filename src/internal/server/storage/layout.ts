@@ -233,7 +233,10 @@ export class ServerKeys implements QueueKeys {
     if (this.#definition.hosted) markReady(tx, this.ref)
   }
 
-  /** Deletes the counters of an empty queue if the server has no state, because no consumer exists to delete them. */
+  /**
+   * Deletes the counters of an empty queue if the server has no state. Such a server has no consumer that would delete
+   * them later.
+   */
   afterConsume(tx: Attempt): Effect.Effect<void> {
     return Effect.flatMap(
       tx.get(this.header),

@@ -71,8 +71,9 @@ const DESCRIPTION_HEADER_BYTES = 5
 const withoutDescription = (message: MessageManifest): MessageManifest => ({ ...message, description: undefined })
 
 /**
- * Encodes a manifest. If it exceeds the chunk size, descriptions are dropped first. If it is still too large, all
- * values are redacted.
+ * Encodes a manifest so that it fits in one chunk. Schema descriptions that do not fit are dropped. If the manifest is
+ * still too large, every mask is replaced by a mask that hides the whole value. As a last resort, the messages and
+ * states are omitted.
  */
 const encode = ({ hosted, messages, states }: ServerManifest): Uint8Array => {
   let freeBytes = CHUNK_BYTES - packValue(toStoredForm({ hosted, messages: messages.map(withoutDescription), states })).length
@@ -147,8 +148,8 @@ const buildManifest = (definition: Definition): ServerManifest => {
 }
 
 /**
- * Returns the messages of `current` with the redactions of `other` added, followed by the messages with secrets that
- * only `other` has.
+ * Merges the messages of two manifests. Each message of `current` gains the redactions that `other` has for the same
+ * tag. A message that exists only in `other` is appended if it has a secret.
  */
 const mergeSecrets = (current: ServerManifest, other: ServerManifest): ServerManifest["messages"] => {
   const masks = new Map(other.messages.map((message) => [message.tag, message.mask]))

@@ -25,8 +25,9 @@ import { CurrentLocalHosts } from "../../tenant/localHosts.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 
 /**
- * Number of notification shards per definition. It is small, so a host can watch all shards and read their watch keys
- * in one range read. A notification from another process makes the host scan only one shard.
+ * Number of notification shards per definition. With shards, a notification from another process makes a host scan only
+ * part of the ready index. The number is small, so that a host can watch all shards and read their watch keys in one
+ * range read.
  */
 export const SHARD_COUNT = 16
 

@@ -43,7 +43,9 @@ export class OutdatedState {
   }
 }
 
-/** A decoded state, with the stored form that the next write is compared with. */
+/**
+ * A decoded state and its stored form. The next write compares the new state with the stored form to find the changes.
+ */
 export interface StateReadResult {
   readonly state: unknown
   readonly stored: StateCodec.Stored<unknown> | OutdatedState

@@ -33,10 +33,10 @@ const MAX_BYTES_PER_TRANSACTION = 1_000_000
 /** Estimated transaction size in bytes of deleting one expired idempotency record. */
 const BYTES_PER_SWEPT_RECORD = 2_000
 
-/** Number of rows in the first read. Most servers have fewer timers, so they need no second read. */
+/** Number of timer rows that are read first. Most servers have fewer timers than this, so they need no second read. */
 const INITIAL_READ_ROWS = 4
 
-/** Maximum number of rows in the second read. */
+/** Maximum number of timer rows in the second read, which fetches the due timers. */
 const PAGE_ROWS = 600
 
 /** Delay in milliseconds after which an occurrence counts as missed, for timers with `missed: "skip"`. */
@@ -73,7 +73,7 @@ export const readFirstTimer = (tx: Attempt, keys: ServerKeys): Effect.Effect<Tim
 const readFirstDueMillis = (tx: Attempt, keys: ServerKeys): Effect.Effect<number> =>
   Effect.map(readFirstTimer(tx, keys), (row) => row === undefined ? Infinity : row.due)
 
-/** The earliest timers of a server. `isComplete` is true if the server has no others. */
+/** The earliest timers of a server. `isComplete` is true if the server has no other timers. */
 interface EarliestTimers {
   readonly rows: ReadonlyArray<TimerStorage.TimerRow>
   readonly isComplete: boolean
@@ -88,9 +88,11 @@ const readEarliestTimers = (tx: Attempt, keys: ServerKeys): Effect.Effect<Earlie
 }
 
 /**
- * Fires the due timers and returns the next due time. Also deletes expired idempotency records. A started server does
- * so if its header says that it has had such records (`hasIdempotencyRecords`). A hosted server does so if it has an
- * alarm, unless the alarm only marks a timer that is not yet due.
+ * Fires the due timers, deletes expired idempotency records, and returns the next due time.
+ *
+ * A started server looks for expired records only if `hasIdempotencyRecords`, the flag from its header, is true. A
+ * hosted server's alarm covers both timers and records. The server therefore skips the records if it has no alarm, or
+ * if no timer fired and the alarm is set to the next timer.
  */
 export const fireDueTimers = Effect.fnUntraced(function*(
   server: Pick<ServerInstance, "definition" | "keys" | "name">,
@@ -197,7 +199,7 @@ const selectOccurrence = (timer: TimerStorage.StoredTimer, occurrences: Recurren
 const enqueueTimerMessage = (tx: Attempt, keys: ServerKeys, timer: TimerStorage.StoredTimer, due: number): void => {
   const source = { id: timer.id, due, generation: timer.generation }
   const message = Result.match(Envelopes.decode(timer.message), {
-    // Enqueue it unchanged, so that it is treated like any other undecodable message.
+    // Enqueue the undecodable message unchanged, so that the consumer treats it like any other undecodable message.
     onFailure: () => timer.message,
     onSuccess: (envelope) => Envelopes.encode({ ...envelope, timer: source, millis: tx.timeMillis })
   })
@@ -259,7 +261,8 @@ const rescheduleSkewedTimers = Effect.fnUntraced(function*(
   if (Math.abs(now - rescheduleState.rescheduledMillis) < RESCHEDULE_INTERVAL_MILLIS) return false
   let count = 0
   let bytes = 0
-  // Rescheduled timers leave the end of the range, so the next scan finds others.
+  // `findSkewedTimers` reads only the timers with the latest due times. Rescheduling moves a timer to an earlier time,
+  // so each iteration can find further timers.
   for (let previousCount = -1; previousCount < count && count < MAX_TIMERS_PER_TRANSACTION && bytes <= MAX_BYTES_PER_TRANSACTION;) {
     previousCount = count
     for (const { occurrences, timer } of yield* findSkewedTimers(tx, keys)) {
@@ -291,7 +294,8 @@ export const acceptTimerMessage = (
   keys: ServerKeys,
   { id, generation }: NonNullable<Envelopes.Envelope["timer"]>
 ): Effect.Effect<boolean> => {
-  // The message was accepted earlier and has been under a lock. It stays valid.
+  // The message passed this check earlier, then acquired the lock and was requeued. Acquiring the lock removed its
+  // generation, so that the message stays valid.
   if (generation === undefined) return Effect.succeed(true)
   const key = TimerStorage.idKey(keys, id)
   return Effect.map(tx.get(key), (bytes) => {

@@ -102,7 +102,8 @@ const parseEvery = (
   fields: Readonly<Record<string, unknown>>,
   missed: MissedOccurrencePolicy
 ): ParseResult => {
-  // Due times must be integers, because floats sort elsewhere in the tuple encoding.
+  // Due times must be integers. The tuple encoding sorts all floats after all integers, so a fraction would break the
+  // order of the timer keys.
   const period = Math.round(durationToMillis(fields["every"]))
   if (!(period >= MIN_PERIOD_MILLIS) || period > MAX_DELAY_MILLIS) {
     return invalid("every", `must be a duration from 1 second to 10,000 years, not ${formatValue(fields["every"])}`)
@@ -115,9 +116,10 @@ const parseEvery = (
     id,
     resolve: (now) => {
       const start = Math.ceil(first ?? now + period)
-      // A start time in the past only determines the phase of the occurrences.
+      // If `start` is in the past, the timer is first due at the next whole number of periods after `start`.
       const due = fixedInterval(start, period).next(now - 1)!
-      // Without an explicit `first`, store only the phase, because the current clock may be skewed.
+      // Without an explicit `first`, `start` comes from this process's clock, which may be far ahead. Store only its
+      // offset within the period, so that the timer can be rescheduled to an earlier time.
       return { due, recurrence: { every: period, first: first === undefined ? start % period : start, missed } }
     }
   })

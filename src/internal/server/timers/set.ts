@@ -97,7 +97,8 @@ export const cancelTimer = Effect.fnUntraced(function*(
   if (idRecord.position === undefined) return true
   TimerStorage.clear(tx, keys, idRecord.position, idRecord.generation)
   tx.add(keys.timerCount, Counters.MINUS_ONE)
-  // If a server without a state loses its last timer, delete the other keys that `setTimer` wrote.
+  // A server without a state may never run, so nothing else would clean up after its last timer. Delete the counters
+  // and the alarm that `setTimer` wrote, unless they are still needed.
   if (header === undefined && (yield* readFirstTimer(tx, keys)) === undefined) {
     tx.clear(keys.timerCount)
     yield* Queue.clearCountersIfEmpty(tx, keys)

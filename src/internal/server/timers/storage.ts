@@ -111,8 +111,8 @@ const isSameTimer = (a: TimerKey, b: TimerKey | undefined): boolean =>
   b !== undefined && a.due === b.due && a.index === b.index && Tuple.equalsBytes(a.generation, b.generation)
 
 /**
- * Joins ordered chunks into timers. Unless `isEnd` is set, the last of several timers is omitted, because more of its
- * chunks may follow.
+ * Joins ordered chunks into timers. `isEnd` says that no more chunks follow. If it is false, the last timer may be
+ * incomplete and is omitted, unless it is the only timer.
  */
 export const assemble = (keys: ServerKeys, rows: ReadonlyArray<KeyValue>, isEnd: boolean): ReadonlyArray<TimerRow> => {
   const timers: Array<TimerRow> = []
