@@ -5,10 +5,10 @@
 import type { Attempt } from "../transaction/attempt.ts"
 
 export class ManifestCache {
-  readonly #done = new WeakMap<object, WeakSet<object>>()
+  readonly #upToDate = new WeakMap<object, WeakSet<object>>()
 
   isDone(tx: Attempt, subject: object): boolean {
-    return this.#done.get(tx.keyspace)?.has(subject) === true
+    return this.#upToDate.get(tx.keyspace)?.has(subject) === true
   }
 
   /**
@@ -17,6 +17,6 @@ export class ManifestCache {
    */
   markDone(tx: Attempt, subject: object): void {
     const { keyspace } = tx
-    tx.onCommit.push(() => this.#done.set(keyspace, (this.#done.get(keyspace) ?? new WeakSet()).add(subject)))
+    tx.onCommit.push(() => this.#upToDate.set(keyspace, (this.#upToDate.get(keyspace) ?? new WeakSet()).add(subject)))
   }
 }

@@ -56,12 +56,12 @@ export class Overlay {
     this.#savepoint = undefined
     if (fullCopy !== undefined) {
       this.entries.clear()
-      for (const [text, entry] of fullCopy.entries) this.entries.set(text, entry)
+      for (const [keyString, entry] of fullCopy.entries) this.entries.set(keyString, entry)
       this.#cleared = [...fullCopy.cleared]
     }
-    for (const [text, entry] of previous) {
-      if (entry === undefined) this.entries.delete(text)
-      else this.entries.set(text, entry)
+    for (const [keyString, entry] of previous) {
+      if (entry === undefined) this.entries.delete(keyString)
+      else this.entries.set(keyString, entry)
     }
     this.#sorted = []
     this.#unsorted = [...this.entries.keys()]

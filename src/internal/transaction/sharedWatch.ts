@@ -49,7 +49,7 @@ export class SharedWatch {
   readonly #hasListeners = Latch.makeUnsafe(false)
   /** The key's value when the current watch was armed, and a function that triggers another poll. */
   #armed: { readonly value: string; readonly poll: () => void } | undefined
-  #stopSignals: (() => void) | undefined
+  #stopListening: (() => void) | undefined
   #fiber: Fiber.Fiber<never> | undefined
   #epoch = 0
 
@@ -77,7 +77,7 @@ export class SharedWatch {
         if (this.#epoch !== observed.epoch) return resume(Effect.void)
         const listener: Listener = { observed, wake: () => resume(Effect.void) }
         this.#listeners.add(listener)
-        this.#stopSignals ??= this.#target.backend.notifier.listen(Bytes.toLatin1(this.#key), () => this.wakeAll())
+        this.#stopListening ??= this.#target.backend.notifier.listen(Bytes.toLatin1(this.#key), () => this.wakeAll())
         this.#hasListeners.openUnsafe()
         if (this.#armed !== undefined && this.#armed.value !== observed.value) this.#armed.poll()
         return Effect.sync(() => this.#removeListener(listener))
@@ -108,8 +108,8 @@ export class SharedWatch {
     this.#listeners.delete(listener)
     if (this.#listeners.size > 0) return
     this.#hasListeners.closeUnsafe()
-    this.#stopSignals?.()
-    this.#stopSignals = undefined
+    this.#stopListening?.()
+    this.#stopListening = undefined
   }
 
   get #start(): Effect.Effect<void> {

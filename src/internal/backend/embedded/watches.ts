@@ -37,15 +37,15 @@ export class WatchRegistry {
   readonly #recheckQueue = new Set<string>()
   #isSliceScheduled = false
   readonly #read: (key: string) => OptionalValue
-  readonly #onWatchingChange: (some: boolean) => void
+  readonly #onWatchingChange: (hasWatches: boolean) => void
 
   /**
    * `read` returns the current value of a key. `onWatchingChange` is called when the first watch is added and when the
    * last one is removed.
    */
-  constructor(read: (key: string) => OptionalValue, some: (some: boolean) => void) {
+  constructor(read: (key: string) => OptionalValue, onWatchingChange: (hasWatches: boolean) => void) {
     this.#read = read
-    this.#onWatchingChange = some
+    this.#onWatchingChange = onWatchingChange
   }
 
   /** Arms a watch that fires as soon as the key's value differs from `expected`. */

@@ -16,20 +16,20 @@ import { connect, type FoundationDbSettings } from "./session.ts"
 import { begin } from "./transaction.ts"
 
 /** The local notifiers of this process by cluster name, with their reference counts (invariant 2). */
-const localNotifiers = new Map<string, { readonly signals: LocalNotifier; layers: number }>()
+const localNotifiers = new Map<string, { readonly notifier: LocalNotifier; layers: number }>()
 
 const acquireLocalNotifier = (cluster: string): Effect.Effect<LocalNotifier, never, Scope.Scope> =>
   Effect.map(
     Effect.acquireRelease(
       Effect.sync(() => {
-        const entry = localNotifiers.get(cluster) ?? { signals: new LocalNotifier(), layers: 0 }
+        const entry = localNotifiers.get(cluster) ?? { notifier: new LocalNotifier(), layers: 0 }
         entry.layers++
         localNotifiers.set(cluster, entry)
         return entry
       }),
       (entry) => Effect.sync(() => --entry.layers === 0 && localNotifiers.delete(cluster))
     ),
-    (entry) => entry.signals
+    (entry) => entry.notifier
   )
 
 /** Loads the package, connects, and returns a backend that is valid until the scope closes. */

@@ -56,7 +56,7 @@ class WriteTracker {
       if (!isAdd) orderAfter(this.#adds.get(keyString))
       for (const range of this.#ranges) if (range.begin <= keyString && keyString < range.end) orderAfter(range.subBatch)
     }
-    const range = (keyRange: KeyRange) => {
+    const visitRange = (keyRange: KeyRange) => {
       const { begin, end } = toWrittenRange(keyRange, 0)
       for (const writtenRange of this.#ranges) if (writtenRange.begin < end && begin < writtenRange.end) orderAfter(writtenRange.subBatch)
       for (const [keyString, index] of this.#sets) if (begin <= keyString && keyString < end) orderAfter(index)
@@ -65,8 +65,8 @@ class WriteTracker {
     for (const keyString of readKeys) visitKey(keyString, false)
     for (const [keyString, point] of points) visitKey(keyString, point.op === "add")
     for (const mutation of versionstamped) if (mutation.op === "versionstampedValue") visitKey(Bytes.toLatin1(mutation.key), false)
-    for (const keyRange of readRanges) range(keyRange)
-    for (const keyRange of clears) range(keyRange)
+    for (const keyRange of readRanges) visitRange(keyRange)
+    for (const keyRange of clears) visitRange(keyRange)
     return subBatch
   }
 

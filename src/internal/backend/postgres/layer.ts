@@ -43,20 +43,20 @@ export interface PostgresSettings {
 const CONNECTIONS_PER_COMMITTER = 4
 
 /** The local notifiers of this process by store id, with their reference counts (invariant 2). */
-const localNotifiers = new Map<string, { readonly signals: LocalNotifier; layers: number }>()
+const localNotifiers = new Map<string, { readonly notifier: LocalNotifier; layers: number }>()
 
 const acquireLocalNotifier = (storeId: string): Effect.Effect<LocalNotifier, never, Scope.Scope> =>
   Effect.map(
     Effect.acquireRelease(
       Effect.sync(() => {
-        const entry = localNotifiers.get(storeId) ?? { signals: new LocalNotifier(), layers: 0 }
+        const entry = localNotifiers.get(storeId) ?? { notifier: new LocalNotifier(), layers: 0 }
         entry.layers++
         localNotifiers.set(storeId, entry)
         return entry
       }),
       (entry) => Effect.sync(() => --entry.layers === 0 && localNotifiers.delete(storeId))
     ),
-    (entry) => entry.signals
+    (entry) => entry.notifier
   )
 
 /** The internals of a PostgreSQL backend that `transactWith` needs. */

@@ -56,8 +56,8 @@ class RecentCommits {
   readonly events: Array<CommitEvent> = []
   completeAbove: bigint
 
-  constructor(floor: bigint) {
-    this.completeAbove = floor
+  constructor(completeAbove: bigint) {
+    this.completeAbove = completeAbove
   }
 
   add(event: CommitEvent): void {

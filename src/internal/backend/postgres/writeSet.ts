@@ -122,11 +122,11 @@ export const toReadWriteSet = (request: CommitRequest): ReadWriteSet => {
     partitions.add(partitionOfRange(range))
     size += range.begin.length + range.end.length
   }
-  const count = (mutation: PointMutation | VersionstampedMutation) => {
+  const recordWrite = (mutation: PointMutation | VersionstampedMutation) => {
     partitions.add(partitionOf(mutation.key))
     size += mutationSize(mutation)
   }
-  points.forEach(count)
-  versionstamped.forEach(count)
+  points.forEach(recordWrite)
+  versionstamped.forEach(recordWrite)
   return { clears, points, versionstamped, readKeys, readRanges, partitions: [...partitions], estimatedSqlBytes: 2 * size }
 }

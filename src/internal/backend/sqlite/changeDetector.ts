@@ -47,10 +47,10 @@ export class ChangeDetector {
    * `check` returns whether it found an external commit. `currentVersion` returns the newest version known to this
    * process.
    */
-  constructor(file: SqliteFile, check: () => boolean, known: () => number) {
+  constructor(file: SqliteFile, check: () => boolean, currentVersion: () => number) {
     this.#file = file
     this.#check = check
-    this.#currentVersion = known
+    this.#currentVersion = currentVersion
   }
 
   start(): void {

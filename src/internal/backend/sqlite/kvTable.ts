@@ -164,12 +164,12 @@ export class KvTable {
     const [begin, end] = [encodeKey(first.begin), encodeKey(first.end)]
     const ends = [this.#kv, staged].map((table) => table.keyAtOffset.get(begin, end, maxRows)?.k)
       .flatMap((key) => key === undefined ? [] : [decodeKey(key)])
-    const batchEnd = ends.reduce((least, key) => key < least ? key : least, first.end)
-    this.#kv.deleteRange.run(begin, encodeKey(batchEnd))
-    this.#db.prepare("INSERT INTO kv SELECT k, v FROM kv_staged WHERE k >= ? AND k < ?").run(begin, encodeKey(batchEnd))
-    staged.deleteRange.run(begin, encodeKey(batchEnd))
-    if (batchEnd === first.end) this.#db.prepare("DELETE FROM range_tombstones WHERE begin_key = ?").run(begin)
-    else this.#db.prepare("UPDATE range_tombstones SET begin_key = ? WHERE begin_key = ?").run(encodeKey(batchEnd), begin)
+    const passEnd = ends.reduce((least, key) => key < least ? key : least, first.end)
+    this.#kv.deleteRange.run(begin, encodeKey(passEnd))
+    this.#db.prepare("INSERT INTO kv SELECT k, v FROM kv_staged WHERE k >= ? AND k < ?").run(begin, encodeKey(passEnd))
+    staged.deleteRange.run(begin, encodeKey(passEnd))
+    if (passEnd === first.end) this.#db.prepare("DELETE FROM range_tombstones WHERE begin_key = ?").run(begin)
+    else this.#db.prepare("UPDATE range_tombstones SET begin_key = ? WHERE begin_key = ?").run(encodeKey(passEnd), begin)
     this.#tombstones = this.#loadTombstones()
   }
 

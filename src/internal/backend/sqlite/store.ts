@@ -190,7 +190,7 @@ export class SqliteStore {
     } catch (cause) {
       this.#file.releaseSnapshot()
       this.#cache.clear()
-      const error = this.#diagnose(cause)
+      const error = this.#toRootCauseError(cause)
       throw isBusy(error) ? new BaseStoreBusy(error, sleepRealTime(READ_RETRY_MILLIS)) : error
     }
   }
@@ -199,7 +199,7 @@ export class SqliteStore {
    * Converts a thrown value to a `BackendError`. If the files were deleted or replaced, returns the error for that root
    * cause instead (invariant 8).
    */
-  #diagnose(cause: unknown): BackendError {
+  #toRootCauseError(cause: unknown): BackendError {
     try {
       this.#file.checkIdentity(0)
       return toBackendError(this.#file.filename, cause)
@@ -272,7 +272,7 @@ export class SqliteStore {
       this.#file.checkIdentity(0)
       isUnchanged = this.#file.beginWrite(this.#baseVersion, this.store.version)
     } catch (cause) {
-      return this.#handleBeginFailure(this.#diagnose(cause))
+      return this.#handleBeginFailure(this.#toRootCauseError(cause))
     }
     this.#lockWaitStartMillis = undefined
     this.#lockAttempts = 0
@@ -283,7 +283,7 @@ export class SqliteStore {
       if (version === this.#baseVersion) this.#writeAll(commits)
       else this.#revalidate(commits, version)
     } catch (cause) {
-      this.#failCommits(commits, this.#diagnose(cause))
+      this.#failCommits(commits, this.#toRootCauseError(cause))
     }
     this.#checkpoints.checkpointIfNeeded()
     this.#notifyDrained()
