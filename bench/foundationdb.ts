@@ -20,6 +20,7 @@ import { median } from "./median.ts"
 const ROUNDS = 41
 const WARM_ROUNDS = 30
 const ROUND_CALLS = 100
+/** Each concurrent caller makes a tenth of this number of calls. */
 const CALLS = 500
 const CALLERS = 64
 const CASTS = 10_000
@@ -83,7 +84,7 @@ const tenantLayer = (clusterFile: string, path: ReadonlyArray<string>) =>
     ))
   )
 
-/** Returns a round of transactions that read and write one key, using only the `foundationdb` package. */
+/** Returns an effect that runs one round of transactions on the bare `foundationdb` package. Each increments one key. */
 const makeBareRound = Effect.fnUntraced(function*(clusterFile: string) {
   const fdb = (yield* Effect.promise(importFoundationDb)) as FdbModule & {
     readonly open: (clusterFile: string) => {

@@ -1,4 +1,4 @@
-/** Measures the throughput of job queues, in jobs per second and as ratios within one run. */
+/** Measures the throughput of job queues in jobs per second, and compares the queues within one run. */
 import type { Contender, Queue } from "./jobsContenders.ts"
 import { median } from "./median.ts"
 

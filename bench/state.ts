@@ -35,6 +35,7 @@ const inventoryBehaviour = (length: number) =>
     }
   })
 
+/** Measures calls that change one item of a list. */
 const lists = Effect.gen(function*() {
   printHeader("List state, one item changed per call")
   const bare = bareCommits(runCount(bareCommits(200).millis))
@@ -49,6 +50,7 @@ const lists = Effect.gen(function*() {
   }
 })
 
+/** Measures calls that rewrite a whole state, and then runs the list benchmark. */
 export const states = Effect.gen(function*() {
   printHeader("State stored as one term")
   for (const bytes of [1_000, 10_000, 100_000]) {

@@ -33,6 +33,7 @@ export interface Fake {
   onRead: <A>(read: () => Promise<A>) => Promise<A>
   /** Maximum number of rows in one batch of a range read. */
   rowsPerBatch: number
+  /** Number of times a connection was closed. */
   closed: number
 }
 
@@ -53,13 +54,15 @@ export const makeFake = (): Fake => {
       cancel = () => reject(fdbError(1025))
     })
     cancelled.catch(() => {})
+    /** Resolves the promise of `getVersionstamp`. */
     let stamp: (bytes: Uint8Array) => void = () => {}
     let rejectStamp: (cause: unknown) => void = () => {}
     const read = <A>(name: string, effect: Effect.Effect<A, BackendError.BackendError>) => {
       fake.calls.push(name)
       return Promise.race([cancelled, fake.onRead(() => runOnStore(effect))])
     }
-    const position = (bytes: Uint8Array) =>
+    /** Decodes the versionstamp's offset from the last four bytes of a key or operand. */
+    const position =  (bytes: Uint8Array) =>
       new DataView(bytes.buffer, bytes.byteOffset).getUint32(bytes.length - 4, true)
     const write = (mutation: Backend.Mutation) => {
       fake.calls.push(mutation.op)
@@ -123,7 +126,8 @@ export const makeFake = (): Fake => {
       },
       addReadConflictRange: (from, to) => {
         fake.calls.push("readConflict")
-        // The real client drops conflict ranges that earlier writes cover.
+        // The real client drops the parts of a conflict range that earlier writes cover. The fake is stricter: it drops
+        // every range that is added after a write.
         if (mutations.length === 0) reads.push({ begin: from, end: to })
       },
       watch: (key): FdbWatch => {
