@@ -15,7 +15,7 @@ import { CurrentTenant } from "../tenant/service.ts"
 import { dieIfInHandler } from "../transaction/handlerGuard.ts"
 import * as Clients from "./client/client.ts"
 import { replyTo } from "./client/deferredReply.ts"
-import { checkIdempotencyKey, self } from "./client/enqueue.ts"
+import { checkIdempotencyKey, currentServerTuid } from "./client/enqueue.ts"
 import { CurrentExecution } from "./client/reentrancy.ts"
 import * as Runtime from "./consumer/start.ts"
 import { isProtocol, compileDefinition, resolveNameAndOptions, compileProtocol } from "./definition/compile.ts"
@@ -109,14 +109,14 @@ const addressFromTimerOptions = (options: unknown): Address | undefined =>
 const makeClient = (definition: Model.Definition, tuid: Tuple.Tuple) =>
   Effect.flatMap(CurrentTenant, (tenant) =>
     Effect.mapEager(Clients.makeServerKeys(definition, tenant, tuid), (keys) => {
-      const located = { definition, tenant, keys }
-      const client = Object.assign(toPublicClient(definition, Clients.makeQueuedClient(located)), makeTimerClient(located))
-      return definition.hosted ? Object.assign(client, { kill: Effect.suspend(() => remove(located)) }) : client
+      const target = { definition, tenant, keys }
+      const client = Object.assign(toPublicClient(definition, Clients.makeQueuedClient(target)), makeTimerClient(target))
+      return definition.hosted ? Object.assign(client, { kill: Effect.suspend(() => remove(target)) }) : client
     }))
 
 /** Returns a function that builds the keys of the server whose handler is running. */
 const selfKeys = (definition: Model.Definition, operation: string) =>
-  Effect.map(self(definition, operation), (tuid) => (prefix: Uint8Array) => new ServerKeys(prefix, tuid, definition))
+  Effect.map(currentServerTuid(definition, operation), (tuid) => (prefix: Uint8Array) => new ServerKeys(prefix, tuid, definition))
 
 /** Implements `DgenServer.Service`. Throws a `TypeError` if the definition is invalid. */
 export const define = (nameOrProtocol: string | Protocol<string, Messages>, options: unknown): object => {

@@ -268,7 +268,7 @@ const isCurrentServer = (tx: Attempt, { definition, keys }: Recipient): boolean 
 }
 
 /** Returns the tuid of the server whose handler is running. Dies outside a handler of `definition`. */
-export const self = (
+export const currentServerTuid = (
   definition: Definition,
   operation: string
 ): Effect.Effect<Tuple.Tuple, never, Transaction> =>
@@ -285,4 +285,4 @@ export const castSelfTx = (
   operation: string,
   messages: ReadonlyArray<CastInput>
 ): Effect.Effect<void, MessageValidationError | PayloadTooLarge | QueueFull, Transaction> =>
-  Effect.flatMap(self(definition, operation), (tuid) => castAllTx(definition, tuid, operation, messages))
+  Effect.flatMap(currentServerTuid(definition, operation), (tuid) => castAllTx(definition, tuid, operation, messages))

@@ -310,7 +310,7 @@ export const runInline = (
       // then, so that the next call finds the handle stopped.
       onPreCommitted: (result) => result !== undefined && "handled" in result && result.handled.stopped ? undefined : release()
     })
-    const attempt = Effect.catchCause(run, (cause) =>
+    const runUnbatched = Effect.catchCause(run, (cause) =>
       Effect.catch(
         catchAsCrash(Effect.failCause(cause), direct, attemptLogs),
         (error): Effect.Effect<MessageProgress | HandlerCrash, DirectFailure> => {
@@ -322,12 +322,12 @@ export const runInline = (
           return enqueueUnlessKilled(server)
         }
       ))
-    const resolveCall = Effect.suspend((): typeof attempt => {
+    const resolveCall = Effect.suspend((): typeof runUnbatched => {
       if (waiter.failure !== undefined) return failServerError(server, waiter.failure)
       if (waiter.result !== undefined) return Effect.succeed(waiter.result)
       waiter.isUnbatched = true
       // The previous call may have stopped the handle.
-      return isEnded(server) ? rejectAfterStop(server) : attempt
+      return isEnded(server) ? rejectAfterStop(server) : runUnbatched
     })
     const withPermit = waiter.permit === undefined
       ? resolveCall

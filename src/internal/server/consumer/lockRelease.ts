@@ -116,7 +116,7 @@ export const finishLockedRun = (
 ): Effect.Effect<ReleaseResult, BackendError | UnreadableState> => {
   // Retry while the store is unavailable. Without a `lockTimeout`, no other process would break the lock, so giving up
   // would block the queue.
-  const attempt = (exit: LockedRun["exit"]) =>
+  const commitRelease = (exit: LockedRun["exit"]) =>
     Effect.retry(transact(server.tenant, releaseBody(server, acquired, { ...run, exit })), {
       while: (error) => error._tag === "BackendError" && isTransientFailure(error) && !Deferred.isDoneUnsafe(server.graceExpired),
       schedule: Schedule.spaced(STORE_RETRY_MILLIS)
@@ -125,7 +125,7 @@ export const finishLockedRun = (
     Effect.andThen(
       logCrash(server, acquired, cause),
       Effect.catchIf(
-        attempt(Exit.failCause(cause)),
+        commitRelease(Exit.failCause(cause)),
         (error) => error._tag === "Crash" || error._tag === "StateError",
         (error) => Effect.die(error)
       )
@@ -135,7 +135,7 @@ export const finishLockedRun = (
     if (crash !== undefined) return releaseAfterCrash(crash)
   }
   return Effect.catchDefect(
-    Effect.catch(attempt(run.exit), (error) => {
+    Effect.catch(commitRelease(run.exit), (error) => {
       if (error._tag === "Crash") {
         error.logs.flush()
         return releaseAfterCrash(error.cause)

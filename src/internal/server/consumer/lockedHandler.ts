@@ -133,8 +133,8 @@ const runHandler = (
     return (Effect.isEffect(result) ? result : Effect.succeed(result)) as Effect.Effect<LockedOutcome, unknown>
   })
   const run = detectStateMutation(server, `the locked handler of "${input.message.tag}"`, state, handling)
-  const bounds = { blocksQueue: true, abandonWhen: awaitLockLoss(server, lock) }
-  return Effect.map(runSideEffect(server, run, bounds), ({ cancelReason, exit }) => {
+  const sideEffectOptions = { blocksQueue: true, abandonWhen: awaitLockLoss(server, lock) }
+  return Effect.map(runSideEffect(server, run, sideEffectOptions), ({ cancelReason, exit }) => {
     const hasOwnExit = exit !== undefined && !(Exit.isFailure(exit) && Cause.hasInterruptsOnly(exit.cause))
     if (hasOwnExit) return exit
     return cancelReason === undefined ? Exit.die(new Error("the locked handler interrupted itself")) : Exit.interrupt()

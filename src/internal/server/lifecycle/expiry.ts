@@ -44,7 +44,7 @@ export const startExpiry = (tenant: TenantRuntime, name: string): Effect.Effect<
     if (byName.has(name)) return Effect.void
     const latch = Latch.makeUnsafe(false)
     byName.set(name, latch)
-    const run = keepRunning("expiry", `${name}: the expiry of idempotency records`, loop(tenant, name, latch))
+    const run = keepRunning("expiry", `${name}: the expiry of idempotency records`, expiryLoop(tenant, name, latch))
     return Effect.asVoid(Effect.forkIn(Effect.interruptible(run), tenant.scope))
   })
 
@@ -52,11 +52,11 @@ export const startExpiry = (tenant: TenantRuntime, name: string): Effect.Effect<
 export const notifyExpiry = (tenant: TenantRuntime, name: string): void =>
   void latches.get(tenant)?.get(name)?.openUnsafe()
 
-const loop = Effect.fnUntraced(function*(tenant: TenantRuntime, name: string, latch: Latch.Latch) {
+const expiryLoop = Effect.fnUntraced(function*(tenant: TenantRuntime, name: string, latch: Latch.Latch) {
   for (;;) {
     latch.closeUnsafe()
     const waitMillis = yield* Effect.catch(
-      transact(tenant, expireBatch(name)),
+      transact(tenant, processDueAlarms(name)),
       (error) =>
         Effect.as(logWarning(`${name}: failed to delete expired idempotency records; will retry`, error), Infinity)
     )
@@ -68,7 +68,7 @@ const loop = Effect.fnUntraced(function*(tenant: TenantRuntime, name: string, la
  * Processes up to `MAX_SERVERS_PER_BATCH` due alarms. Returns the delay in milliseconds before the alarm index should
  * be read again.
  */
-const expireBatch = Effect.fnUntraced(function*(name: string): Effect.fn.Return<number, never, Transaction> {
+const processDueAlarms = Effect.fnUntraced(function*(name: string): Effect.fn.Return<number, never, Transaction> {
   const tx = yield* CurrentAttempt
   const { alarms } = getIndexKeys(tx.prefix, name)
   const { begin, end } = Tuple.range([], alarms)
@@ -80,13 +80,13 @@ const expireBatch = Effect.fnUntraced(function*(name: string): Effect.fn.Return<
     if (typeof millis === "number" && millis > tx.timeMillis) return index === 0 ? millis - tx.timeMillis : 0
     tx.clear(key)
     const tuid = decodeIndexTuid(key, alarms, 1)
-    if (tuid !== undefined) yield* expire(tx, new ServerKeys(tx.prefix, tuid, { name, hosted: false }))
+    if (tuid !== undefined) yield* expireServerRecords(tx, new ServerKeys(tx.prefix, tuid, { name, hosted: false }))
   }
   return 0
 })
 
 /** Deletes expired records of one server, and moves its alarm to the next expiry (invariant 1). */
-const expire = Effect.fnUntraced(function*(tx: Attempt, keys: ServerKeys) {
+const expireServerRecords = Effect.fnUntraced(function*(tx: Attempt, keys: ServerKeys) {
   const alarmMillis = decodeAlarm(yield* tx.get(keys.alarm))
   if (alarmMillis === undefined) return
   const { sweptCount, dueMillis } = yield* sweep(tx, keys)

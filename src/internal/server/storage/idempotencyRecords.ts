@@ -213,12 +213,12 @@ const finish = Effect.fnUntraced(function*(
   if (record.isIndexed) tx.clear(openIndexKey(keys, key))
   tx.set(expiryKey(keys, expiryMillis, key), new Uint8Array(0))
   if (kind === FREE) tx.add(keys.idempotency.count, Counters.MINUS_ONE)
-  if (keys.isHosted) yield* advanceAlarm(tx, keys, expiryMillis)
+  if (keys.isHosted) yield* ensureAlarmDueBy(tx, keys, expiryMillis)
   return expiryMillis
 })
 
 /** Ensures that a hosted server's alarm is due no later than `expiryMillis` (invariant 5). */
-const advanceAlarm = (tx: Attempt, keys: ServerKeys, expiryMillis: number): Effect.Effect<void> =>
+const ensureAlarmDueBy = (tx: Attempt, keys: ServerKeys, expiryMillis: number): Effect.Effect<void> =>
   Effect.map(tx.get(keys.alarm), (bytes) => {
     const alarmMillis = decodeAlarm(bytes)
     if (alarmMillis === undefined || expiryMillis < alarmMillis) moveAlarm(tx, keys, alarmMillis, expiryMillis)

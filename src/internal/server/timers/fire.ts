@@ -134,7 +134,7 @@ const readDueTimers = (tx: Attempt, keys: ServerKeys, { isComplete, rows }: Earl
   const until = Tuple.pack([Math.floor(now) + 1], keys.timers)
   return Effect.map(
     tx.getRange(begin, until, { limit: PAGE_ROWS }),
-    (found) => TimerStorage.assemble(keys, found, found.length < PAGE_ROWS)
+    (chunks) => TimerStorage.assemble(keys, chunks, chunks.length < PAGE_ROWS)
   )
 }
 
@@ -241,8 +241,8 @@ export const findSkewedTimers = (
   const { begin, end } = Tuple.range([], keys.timers)
   return Effect.map(
     tx.getRange(begin, end, { limit: SKEW_SCAN_ROWS, reverse: true, snapshot: true }),
-    (found) =>
-      TimerStorage.assemble(keys, found.toReversed(), true).flatMap(({ timer }) => {
+    (chunks) =>
+      TimerStorage.assemble(keys, chunks.toReversed(), true).flatMap(({ timer }) => {
         const occurrences = timer?.recurrence && toOccurrences(timer.recurrence)
         const isSkewed = occurrences !== undefined && exceedsClockSkew(occurrences, timer!.due, tx.timeMillis)
         return isSkewed ? [{ timer: timer!, occurrences }] : []

@@ -121,9 +121,9 @@ export const readTimerPage = (
 > =>
   Effect.flatMap(CurrentAttempt, (tx) => {
     const { begin, end } = Tuple.range([], keys.timers)
-    return Effect.map(tx.getRange(from ?? begin, end, { limit: PAGE_ROWS, snapshot: true }), (found) => {
-      const isEnd = found.length < PAGE_ROWS
-      const rows = TimerStorage.assemble(keys, found, isEnd)
+    return Effect.map(tx.getRange(from ?? begin, end, { limit: PAGE_ROWS, snapshot: true }), (chunks) => {
+      const isEnd = chunks.length < PAGE_ROWS
+      const rows = TimerStorage.assemble(keys, chunks, isEnd)
       const last = rows.at(-1)?.keys.at(-1)
       return { rows, next: isEnd || last === undefined ? undefined : Bytes.keyAfter(last) }
     })
