@@ -255,25 +255,25 @@ export const linearizable = <State, Input, Output>(
     )
   }
   const key = model.key ?? ((value: unknown) => toCanonicalString(value, (instance) => [JSON.stringify(instance)]))
-  const completed = history.reduce((bits, operation, i) => operation.output === undefined ? bits : bits | (1 << i), 0)
-  const failed = new Set<string>()
-  const search = (state: State, done: number): boolean => {
-    if ((done & completed) === completed) return true
-    const name = `${done} ${key(state)}`
-    if (failed.has(name)) return false
+  const completedMask = history.reduce((bits, operation, i) => operation.output === undefined ? bits : bits | (1 << i), 0)
+  const deadEnds = new Set<string>()
+  const search = (state: State, orderedMask: number): boolean => {
+    if ((orderedMask & completedMask) === completedMask) return true
+    const searchKey = `${orderedMask} ${key(state)}`
+    if (deadEnds.has(searchKey)) return false
     // The next operation must have begun before any remaining operation ended. Operations without an output have no
     // known end.
     const firstEnd = Math.min(
-      ...history.map((operation, i) => done & (1 << i) || operation.output === undefined ? Infinity : operation.end)
+      ...history.map((operation, i) => orderedMask & (1 << i) || operation.output === undefined ? Infinity : operation.end)
     )
     for (let i = 0; i < history.length; i++) {
       const operation = history[i]!
-      if (done & (1 << i) || operation.begin > firstEnd) continue
+      if (orderedMask & (1 << i) || operation.begin > firstEnd) continue
       const next = model.apply(state, operation.input)
       const matches = operation.output === undefined || key(next.output) === key(operation.output.value)
-      if (matches && search(next.state, done | (1 << i))) return true
+      if (matches && search(next.state, orderedMask | (1 << i))) return true
     }
-    failed.add(name)
+    deadEnds.add(searchKey)
     return false
   }
   return search(model.initial, 0)

@@ -193,7 +193,7 @@ class SimulationState {
 }
 
 /** Runs a process's program once, until it exits or the process crashes. */
-const runIncarnation = <A, E>(
+const runProgramOnce = <A, E>(
   world: SimulationState,
   name: string,
   program: Effect.Effect<A, E, Backend | Scope.Scope>,
@@ -261,10 +261,10 @@ const spawn = <A, E>(
     exit = ended
     for (const notify of waiting.splice(0)) notify()
   }
-  let incarnations = 0
+  let startCount = 0
   const start = (): ProcessRuntime => {
-    world.record(`${name} starts${incarnations++ === 0 ? "" : " again"}`)
-    return runIncarnation(world, name, program, end, () => {
+    world.record(`${name} starts${startCount++ === 0 ? "" : " again"}`)
+    return runProgramOnce(world, name, program, end, () => {
       if (!restart) return end(Exit.die("the process crashed"))
       world.time.setTimer(world.random.between(1, MAX_RESTART_MILLIS), () => {
         runtime = start()
@@ -322,11 +322,11 @@ export const run = <A, E>(
     const main = Effect.scoped(
       Effect.flatMap(makeBackend(state.store), (backend) => Effect.provideService(program(world), Backend, backend))
     )
-    return drive(state, Effect.runForkWith(state.makeContext(runtime, state.random))(main))
+    return runScheduler(state, Effect.runForkWith(state.makeContext(runtime, state.random))(main))
   })
 
 /** Runs scheduler rounds until the main program exits. */
-const drive = <A, E>(
+const runScheduler = <A, E>(
   world: SimulationState,
   fiber: Fiber.Fiber<A, E>
 ): Effect.Effect<Result<A>, E | SimulationStuck> =>

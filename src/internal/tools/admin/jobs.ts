@@ -308,8 +308,8 @@ const readOldestDueAt = (model: JobTypeModel) =>
       const { begin, end } = Tuple.range([], prefix)
       return tx.getRange(begin, end, { limit: 1, snapshot: true })
     }
-    return Effect.map(Effect.zip(readFirst(keys.immediate), readFirst(keys.pending)), ([[now], [pending]]) => {
-      const times = [now && keys.decodeImmediateKey(now.key), pending && keys.decodePendingKey(pending.key)].flatMap((position) =>
+    return Effect.map(Effect.zip(readFirst(keys.immediate), readFirst(keys.pending)), ([[firstImmediate], [firstScheduled]]) => {
+      const times = [firstImmediate && keys.decodeImmediateKey(firstImmediate.key), firstScheduled && keys.decodePendingKey(firstScheduled.key)].flatMap((position) =>
         position === undefined ? [] : [position.scheduledAt]
       )
       return times.length === 0 ? undefined : toDateTime(Math.min(...times))

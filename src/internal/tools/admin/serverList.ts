@@ -248,9 +248,9 @@ type BaseFields = Pick<
   "tuid" | "server" | "hosted" | "hasState" | "enqueued" | "dequeued" | "deadLetters" | "timers" | "idempotencyKeys"
 >
 
-const toServerRow = (base: BaseFields, bytes: Uint8Array | undefined, firstMessage: Queue.Item | undefined): ServerRow => {
+const toServerRow = (base: BaseFields, headerBytes: Uint8Array | undefined, firstMessage: Queue.Item | undefined): ServerRow => {
   const problems: Array<string> = []
-  const decoded = bytes === undefined ? undefined : Header.decode(bytes)
+  const decoded = headerBytes === undefined ? undefined : Header.decode(headerBytes)
   if (decoded !== undefined && Result.isFailure(decoded)) problems.push(decoded.failure)
   const header = decoded && Result.getOrUndefined(decoded)
   const envelope = firstMessage && Envelopes.decode(firstMessage.message)
@@ -319,10 +319,10 @@ const scanAddresses = Effect.fnUntraced(function*(
  * Returns `undefined` if the tuid in `key` starts with `prefix`. Otherwise returns the key at which the scan continues:
  * the start of the definition's matching tuids, or the end of the definition if `key` is past them.
  */
-const seekToPrefix = (key: Uint8Array, definition: Uint8Array, prefix: Tuple.Tuple): Uint8Array | undefined => {
-  const { begin, end } = Ranges.nestedSubtree(prefix, definition)
+const seekToPrefix = (key: Uint8Array, definitionPrefix: Uint8Array, prefix: Tuple.Tuple): Uint8Array | undefined => {
+  const { begin, end } = Ranges.nestedSubtree(prefix, definitionPrefix)
   if (Tuple.compareBytes(key, begin) < 0) return begin
-  return Tuple.compareBytes(key, end) < 0 ? undefined : Ranges.endOf(definition)
+  return Tuple.compareBytes(key, end) < 0 ? undefined : Ranges.endOf(definitionPrefix)
 }
 
 interface ValidatedListOptions {

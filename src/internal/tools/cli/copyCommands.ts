@@ -8,7 +8,7 @@ import { copy, openSource } from "./copy.ts"
 import { failUsage } from "./errors.ts"
 import { confirm, CurrentOutput, progress, writeLine, write, writeJson } from "./output.ts"
 import * as Progress from "./progress.ts"
-import { buildBackend, selectedStore, findTenant, parseTenantPath, type StoreSpec, parseStore } from "./stores.ts"
+import { buildBackend, selectedStore, requireExistingTenant, parseTenantPath, type StoreSpec, parseStore } from "./stores.ts"
 import { vacuum } from "./vacuum.ts"
 
 const copyCommand = Command.make(
@@ -39,7 +39,7 @@ const copyCommand = Command.make(
         )
       // Opening the target store creates it. The source is checked first, so that an invalid source creates nothing.
       const source = yield* openEndpoint(from, path).pipe(
-        Effect.tap(({ backend }) => findTenant(backend, path)),
+        Effect.tap(({ backend }) => requireExistingTenant(backend, path)),
         Effect.flatMap(openSource)
       )
       const target = yield* openEndpoint(to, toPath)

@@ -58,13 +58,13 @@ export const printPages = Effect.fnUntraced(function*<Row, E>(options: {
   let shown = 0
   do {
     const bounds = { limit: Math.min(remaining, options.pageLimit), scanLimit: Infinity, timeLimitMillis: FLUSH_INTERVAL_MILLIS, cursor }
-    const table: ScanPage<Row> = yield* collectPages(tenant, pageSize, options.page, bounds)
-    scanned += table.scanned
-    remaining -= table.items.length
-    cursor = table.cursor
-    if (table.items.length > 0) yield* bar.end
-    yield* writeRows(table.items, options.columns, options.json)
-    shown += table.items.length
+    const page: ScanPage<Row> = yield* collectPages(tenant, pageSize, options.page, bounds)
+    scanned += page.scanned
+    remaining -= page.items.length
+    cursor = page.cursor
+    if (page.items.length > 0) yield* bar.end
+    yield* writeRows(page.items, options.columns, options.json)
+    shown += page.items.length
     bar.show(`scanned ${scanned.toLocaleString("en")}, found ${shown.toLocaleString("en")}`)
   } while (cursor !== undefined && remaining > 0)
   yield* bar.end

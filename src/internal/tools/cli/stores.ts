@@ -62,9 +62,9 @@ const isPath = (text: string): boolean => fs.existsSync(text) || !/[=?;:]/.test(
 const AUXILIARY_SUFFIX = /-(wal|shm|journal|version)$/
 
 const parseSqliteStore = (source: string, filename: string, mustExist: boolean): Effect.Effect<StoreSpec, UsageError> => {
-  const owner = filename.replace(AUXILIARY_SUFFIX, "")
-  if (owner !== filename && tryOr(() => fs.statSync(owner).isFile(), false)) {
-    return failUsage(`${source}: the file ${filename} belongs to the store ${owner}: pass that store or another file`)
+  const databaseFile = filename.replace(AUXILIARY_SUFFIX, "")
+  if (databaseFile !== filename && tryOr(() => fs.statSync(databaseFile).isFile(), false)) {
+    return failUsage(`${source}: the file ${filename} belongs to the store ${databaseFile}: pass that store or another file`)
   }
   // Opening a missing or empty file would create a store in it.
   const size = tryOr(() => fs.statSync(filename).size, undefined)
@@ -154,7 +154,7 @@ export const openStore = (
   Effect.flatMap(selectedStore(selection), buildBackend)
 
 /** Fails unless the tenant exists. The error shows paths in the syntax of `--tenant`. */
-export const findTenant = (
+export const requireExistingTenant = (
   backend: Backend["Service"],
   path: ReadonlyArray<string>
 ): Effect.Effect<void, BackendError | NameNotFound> =>
@@ -180,7 +180,7 @@ export const inTenant = <A, E, R>(
       yield* flagOrEnv(selection.tenant, "tenant", TENANT_VARIABLE)
     )
     const backend = yield* openStore(selection)
-    yield* findTenant(backend, path)
+    yield* requireExistingTenant(backend, path)
     const layer = Layer.provide(Tenant.layer(path), Layer.succeed(Backend, backend))
     return yield* Effect.provide(use, layer)
   }))

@@ -29,15 +29,15 @@ export interface Session {
 
 export const make = (): Session => {
   const token = randomSecret()
-  const session = randomSecret()
-  let isUsed = false
+  const sessionSecret = randomSecret()
+  let isTokenUsed = false
   return {
     token,
     exchange: (request) => {
-      if (isUsed || !hasBearerToken(request, token)) return undefined
-      isUsed = true
-      return session
+      if (isTokenUsed || !hasBearerToken(request, token)) return undefined
+      isTokenUsed = true
+      return sessionSecret
     },
-    isSignedIn: (request) => hasBearerToken(request, session)
+    isSignedIn: (request) => hasBearerToken(request, sessionSecret)
   }
 }

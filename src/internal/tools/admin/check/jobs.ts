@@ -120,7 +120,7 @@ const checkKind = (context: JobCheckContext, row: KeyValue, [kind, ...rest]: Tup
   })
 }
 
-const load = ({ keys, tx }: JobCheckContext, id: Tuple.Element): Effect.Effect<StoredJobRow | undefined | "unreadable"> =>
+const loadJob = ({ keys, tx }: JobCheckContext, id: Tuple.Element): Effect.Effect<StoredJobRow | undefined | "unreadable"> =>
   Effect.map(
     tx.get(keys.job(id), true),
     (bytes) => bytes === undefined ? undefined : decodeRow(bytes) ?? "unreadable"
@@ -151,14 +151,14 @@ const checkJob = Effect.fnUntraced(function*(context: JobCheckContext, id: Tuple
 })
 
 const checkChunk = (context: JobCheckContext, id: Tuple.Element) =>
-  Effect.map(load(context, id), (row) => {
+  Effect.map(loadJob(context, id), (row) => {
     if (row === undefined || (row !== "unreadable" && row.body.bytes !== undefined)) {
       context.findings.add("orphan", `a data chunk belongs to job ${formatElement(id)}, which does not exist or is not chunked`)
     }
   })
 
 const checkLease = (context: JobCheckContext, id: Tuple.Element, stamp: Uint8Array) =>
-  Effect.map(load(context, id), (row) => {
+  Effect.map(loadJob(context, id), (row) => {
     if (stamp.length !== STAMP_BYTES) context.findings.add("unreadable", `the lease of job ${formatElement(id)} cannot be decoded`)
     else if (row === undefined || (row !== "unreadable" && row.state !== "running")) {
       context.findings.add("orphan", `job ${formatElement(id)} has a lease, but is not running`)
@@ -181,14 +181,14 @@ const checkHeartbeat = (context: JobCheckContext, { key, value }: KeyValue) => {
 }
 
 const checkIndexEntry = (context: JobCheckContext, id: Tuple.Element, entry: Uint8Array) =>
-  Effect.map(load(context, id), (row) => {
+  Effect.map(loadJob(context, id), (row) => {
     if (row !== "unreadable" && !isCurrentIndexKey(context.keys, id, row, entry)) {
       context.findings.add("orphan", `an index entry of job ${formatElement(id)} is outdated, or the job does not exist`)
     }
   })
 
 const checkAuxiliaryRow = (context: JobCheckContext, kind: string, id: Tuple.Element) =>
-  Effect.map(load(context, id), (row) => {
+  Effect.map(loadJob(context, id), (row) => {
     if (row === undefined) context.findings.add("orphan", `a "${kind}" row belongs to job ${formatElement(id)}, which does not exist`)
   })
 
@@ -236,7 +236,7 @@ const checkConcurrencyCounters = Effect.fnUntraced(function*(context: JobCheckCo
   if (running.length === MAX_RUNNING_JOBS) {
     return findings.add("skipped", "too many running jobs to count by concurrency key")
   }
-  const rows = yield* Effect.forEach(running, ({ key }) => load(context, keys.lastElement(key, keys.leases) ?? null), {
+  const rows = yield* Effect.forEach(running, ({ key }) => loadJob(context, keys.lastElement(key, keys.leases) ?? null), {
     concurrency: 16
   })
   const byKey = new Map<string, number>()

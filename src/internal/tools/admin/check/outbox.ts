@@ -83,7 +83,7 @@ const checkRow = (
     : kind === "next" && rest.length === 0
     ? checkNextSequence(context, tuid, value, findings)
     : kind === "row" && rest.length === 3
-    ? checkWaiting(context, tuid, rest, findings)
+    ? checkWaitingAction(context, tuid, rest, findings)
     : Effect.sync(() => findings.add("unknown", "unknown key among the outbox keys"))
   return Effect.as(check, findings.all)
 }
@@ -143,7 +143,7 @@ const checkNextSequence = Effect.fnUntraced(function*(
  * Checks one chunk of a durable action that waits behind the outbox head. For the first chunk, checks the whole action.
  * For a later chunk, checks only that the first chunk exists.
  */
-const checkWaiting = Effect.fnUntraced(function*(
+const checkWaitingAction = Effect.fnUntraced(function*(
   { keys, tx }: OutboxCheckContext,
   tuid: Tuple.Tuple,
   [sequence, index, chunkCount]: Tuple.Tuple,

@@ -72,7 +72,7 @@ export const checkServer = Effect.fnUntraced(function*(
   const snapshot: ServerSnapshot = { keys, rowsOfKind, findings, header, messages }
   checkCounters(snapshot)
   checkState(snapshot)
-  checkWaiting(snapshot)
+  checkWaitingMarkers(snapshot)
   checkIdempotencyRecords(snapshot)
   checkTimers(snapshot)
   yield* checkIndexes(tx, snapshot)
@@ -172,11 +172,11 @@ const checkState = ({ findings, header, keys, rowsOfKind }: ServerSnapshot): voi
 }
 
 /** Checks that the keys of the waiting markers have the expected number and types of elements. */
-const checkWaiting = ({ findings, rowsOfKind }: ServerSnapshot): void => {
-  const isCall = ({ elements }: ParsedRow) =>
+const checkWaitingMarkers = ({ findings, rowsOfKind }: ServerSnapshot): void => {
+  const isWellFormed = ({ elements }: ParsedRow) =>
     elements?.length === 4 && typeof elements[1] === "number" && elements[2] instanceof Uint8Array &&
     typeof elements[3] === "number"
-  const malformedCount = rowsOfKind("wait").filter((row) => !isCall(row)).length
+  const malformedCount = rowsOfKind("wait").filter((row) => !isWellFormed(row)).length
   if (malformedCount > 0) findings.add("unknown", `${malformedCount} waiting markers are malformed`)
 }
 

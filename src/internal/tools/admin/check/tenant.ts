@@ -40,7 +40,7 @@ const PROCESSES_PER_PAGE = 100
 /** Maximum number of reads in the search for unknown top-level keys. */
 const MAX_TOP_LEVEL_READS = 100
 
-type Step = (
+type CheckStep = (
   tx: Attempt,
   from: Uint8Array | undefined,
   limit: number
@@ -63,8 +63,8 @@ const MAX_SNAPSHOT_ATTEMPTS = 40
  * expiring, `skip` reports the object as skipped and moves past it.
  */
 interface Phase {
-  readonly step: Step
-  readonly skip?: Step
+  readonly step: CheckStep
+  readonly skip?: CheckStep
   /** The progress counter that this phase increments. */
   readonly progressField?: keyof CheckProgress
 }
@@ -149,7 +149,7 @@ const atNextServer = (inspect: (tx: Attempt, address: Address) => Effect.Effect<
   )
 
 /** Returns a step that runs `inspect` on the next job type. */
-const atNextType = (inspect: (type: Tuple.Element) => Effect.Effect<ReadonlyArray<Finding>, never, Transaction>) =>
+const atNextJobType = (inspect: (type: Tuple.Element) => Effect.Effect<ReadonlyArray<Finding>, never, Transaction>) =>
   Effect.fnUntraced(
     function*(tx: Attempt, from: Uint8Array | undefined): Effect.fn.Return<CheckPage, never, Transaction> {
       const { begin } = Tuple.range([], Tuple.pack(["j"], libraryPrefix(tx.prefix)))
@@ -171,8 +171,8 @@ const PHASES: ReadonlyArray<Phase> = [
   { step: checkDefinitions, progressField: "definitions" },
   { step: checkJobs, progressField: "jobs" },
   {
-    step: atNextType(checkJobCounters),
-    skip: atNextType((type) => Effect.succeed(tooBusyFinding("jobs", formatElement(type))))
+    step: atNextJobType(checkJobCounters),
+    skip: atNextJobType((type) => Effect.succeed(tooBusyFinding("jobs", formatElement(type))))
   },
   { step: checkOutboxes, progressField: "definitions" },
   {
@@ -186,7 +186,7 @@ const PHASES: ReadonlyArray<Phase> = [
  * transaction.
  */
 const runStep = (tenant: TenantRuntime, pageSize: AdaptivePageSize, { skip, step }: Phase, from: Uint8Array | undefined) => {
-  const page = (rows: number, pageStep: Step) => Effect.flatMap(CurrentAttempt, (tx) => pageStep(tx, from, rows))
+  const page = (rows: number, pageStep: CheckStep) => Effect.flatMap(CurrentAttempt, (tx) => pageStep(tx, from, rows))
   if (skip === undefined) return readAdaptively(tenant, pageSize, (rows) => page(rows, step))
   return Effect.catchIf(
     transact(tenant, page(1, step), { maxAttempts: MAX_SNAPSHOT_ATTEMPTS }),
