@@ -75,9 +75,9 @@ const ERA_OFFSET_DAYS = 719_468
 
 /** Converts days since the Unix epoch to a calendar date. */
 const toCivilDate = (dayNumber: number): CivilDate => {
-  const number = dayNumber + ERA_OFFSET_DAYS
-  const era = Math.floor(number / ERA_DAYS)
-  const dayOfEra = number - era * ERA_DAYS
+  const daysSinceYearZero = dayNumber + ERA_OFFSET_DAYS
+  const era = Math.floor(daysSinceYearZero / ERA_DAYS)
+  const dayOfEra = daysSinceYearZero - era * ERA_DAYS
   const yearOfEra = Math.floor(
     (dayOfEra - Math.floor(dayOfEra / 1_460) + Math.floor(dayOfEra / 36_524) - Math.floor(dayOfEra / 146_096)) / 365
   )

@@ -28,9 +28,9 @@ const makeNamedZoneOffset = (id: string): ZoneOffset => {
     second: numeric
   })
   return (utcMillis) => {
-    const seconds = Math.floor(utcMillis / 1_000) * 1_000
-    const [month, day, year, hour, minute, second] = format.format(seconds).match(NUMBERS)!.map(Number)
-    return Date.UTC(year!, month! - 1, day, hour, minute, second) - seconds
+    const truncatedMillis = Math.floor(utcMillis / 1_000) * 1_000
+    const [month, day, year, hour, minute, second] = format.format(truncatedMillis).match(NUMBERS)!.map(Number)
+    return Date.UTC(year!, month! - 1, day, hour, minute, second) - truncatedMillis
   }
 }
 

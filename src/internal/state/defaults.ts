@@ -32,10 +32,10 @@ export const withoutDefault = (ast: SchemaAST.AST): SchemaAST.AST => {
     if (next.checks?.some((check) => !ast.checks?.includes(check))) return ast
     chain.push(next)
   }
-  const found = chain.findIndex((part, index) =>
+  const containerIndex = chain.findIndex((part, index) =>
     chain.every((other, i) => i === index || allChildrenRelate(other, part, i < index ? isTypeOf : isEncodedOf))
   )
-  return found <= 0 ? chain[found] ?? ast : withoutEncoding(chain[found]!, ast.checks)
+  return containerIndex <= 0 ? chain[containerIndex] ?? ast : withoutEncoding(chain[containerIndex]!, ast.checks)
 }
 
 /** Returns a copy of a container without its encoding links. */

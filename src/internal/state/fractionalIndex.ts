@@ -30,9 +30,9 @@ const SMALLEST = `A${"0".repeat(26)}`
 export const isOrderKey = (key: string): boolean => {
   if (key.length > MAX_ORDER_KEY_BYTES || !INTEGER_HEAD.test(key) || !DIGITS.test(key)) return false
   const head = key.charCodeAt(0)
-  const integer = head >= 97 ? head - 97 + 2 : 90 - head + 2
-  if (key.length < integer || key === SMALLEST) return false
-  return key.length === integer || !key.endsWith("0")
+  const integerLength = head >= 97 ? head - 97 + 2 : 90 - head + 2
+  if (key.length < integerLength || key === SMALLEST) return false
+  return key.length === integerLength || !key.endsWith("0")
 }
 
 /** Returns an order key after `last`, or the first key if the list is empty (invariant 2). */

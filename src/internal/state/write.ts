@@ -163,7 +163,7 @@ const writeAssigns = (
   })
   for (const name of entryNames(plan, input, path)) {
     const stored = entries.get(name)
-    const isSame = has(input, name)
+    const isSame = hasProperty(input, name)
       ? stored !== undefined && Object.is(stored.value, input[name])
       : stored === undefined && previous !== undefined
     if (isSame) continue
@@ -193,7 +193,7 @@ const unknownEntries = (plan: AssignsPlan, unknownData: unknown): ReadonlyArray<
 }
 
 /** Tests for a property in the same way as `Schema` does. */
-const has = (value: object, name: string): boolean => name === "__proto__" ? Object.hasOwn(value, name) : name in value
+const hasProperty = (value: object, name: string): boolean => name === "__proto__" ? Object.hasOwn(value, name) : name in value
 
 const isEnumerable = (value: object, name: PropertyKey): boolean => Object.prototype.propertyIsEnumerable.call(value, name)
 
@@ -232,7 +232,7 @@ const writeEntry = (
   const entry = plan.fields.get(name) ?? plan.rest!
   const path = [...parentPath, name]
   const childPrefix = (previous?.kind === "term" ? previous.keys?.prefix : undefined) ?? Layout.entryPrefix(prefix, name, path)
-  const isPresent = has(input, name)
+  const isPresent = hasProperty(input, name)
   if (isPresent && (entry.isStandalone || resolvePlan(entry.plan, input[name]).kind !== "term")) {
     if (entry === plan.rest) plan.checkKey?.(name, parentPath)
     return writeValue(writes, entry.plan, childPrefix, previous, input[name], path)
@@ -290,7 +290,7 @@ const writeComponents = (
     clearSubtree(writes, prefix)
     return writeComponents(writes, plan, prefix, undefined, undefined, value, path)
   }
-  const moved = itemsById(plan, unknownData)
+  const oldItemsById = itemsById(plan, unknownData)
   const decoded: Array<unknown> = []
   const items = PersistentMap.update(before, (put) => {
     for (const id of diff.removed) {
@@ -303,7 +303,7 @@ const writeComponents = (
       const itemPath = [...path, id]
       const childPrefix = Layout.itemPrefix(prefix, id, itemPath)
       if (order !== undefined && order !== old?.order) writes.set(childPrefix, Bytes.fromLatin1(order), itemPath)
-      const shape = writeValue(writes, plan.item, childPrefix, old?.shape ?? movedShape(moved, id), value, itemPath)
+      const shape = writeValue(writes, plan.item, childPrefix, old?.shape ?? movedShape(oldItemsById, id), value, itemPath)
       if (order !== undefined || shape !== old!.shape) put(id, { order: order ?? old!.order, shape })
       decoded.push(shape.value)
     }

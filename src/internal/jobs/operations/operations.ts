@@ -327,7 +327,7 @@ export const getData = (
   withJobScope(model, (jobScope) => Effect.flatMap(requireRow(jobScope, id), (row) => readDecoded(jobScope, id, row)))
 
 /** A job whose lease has been verified, with its stored row and fencing token. */
-interface LeasedJob {
+interface VerifiedLease {
   readonly jobScope: JobScope
   readonly job: Job<unknown>
   readonly row: StoredJobRow
@@ -341,7 +341,7 @@ interface LeasedJob {
 const withLease = <A, E>(
   model: JobTypeModel,
   job: Job<unknown>,
-  use: (leased: LeasedJob) => Effect.Effect<A, E>
+  use: (leased: VerifiedLease) => Effect.Effect<A, E>
 ): Effect.Effect<A, E | Halt | InvalidOption, Transaction> =>
   withJobScope(model, (jobScope): Effect.Effect<A, E | Halt | InvalidOption> => {
     const token = getFencingToken(job)
@@ -356,7 +356,7 @@ const withLease = <A, E>(
 const withEndingLease = <A, E>(
   model: JobTypeModel,
   job: Job<unknown>,
-  use: (leased: LeasedJob) => Effect.Effect<A, E>
+  use: (leased: VerifiedLease) => Effect.Effect<A, E>
 ): Effect.Effect<A, E | Halt | InvalidOption, Transaction> =>
   withLease(model, job, (leased) =>
     Effect.tap(use(leased), () => {
@@ -372,7 +372,7 @@ export const update = (
   data?: unknown
 ): Effect.Effect<Job<any>, LeaseError, Transaction> =>
   withLease(model, job, (leased) =>
-    data !== undefined ? renewWith(leased, data) : Effect.map(
+    data !== undefined ? renewWithData(leased, data) : Effect.map(
       StateMachine.renew(leased.jobScope, job.id, leased.row, undefined),
       (updated) => makeJob(model.type, job.id, leased.token, updated, job.data)
     ))
@@ -385,18 +385,18 @@ export const updateProgress = (
   withLease(model, job, (leased) => changeData(leased, change))
 
 const changeData = Effect.fnUntraced(function*(
-  leased: LeasedJob,
+  leased: VerifiedLease,
   change: (data: any) => unknown
 ): Effect.fn.Return<Job<any>, LeaseError | UndecodableData> {
   const { job, jobScope, row } = leased
   const { model } = jobScope
   if (typeof change !== "function") return yield* invalid(model, "change", "must be a function")
-  return yield* renewWith(leased, change(yield* readDecoded(jobScope, job.id, row)))
+  return yield* renewWithData(leased, change(yield* readDecoded(jobScope, job.id, row)))
 })
 
 /** Renews a lease and stores new data. The returned job has the data as decoded from its stored form. */
-const renewWith = Effect.fnUntraced(function*(
-  { job, token, jobScope, row }: LeasedJob,
+const renewWithData = Effect.fnUntraced(function*(
+  { job, token, jobScope, row }: VerifiedLease,
   data: unknown
 ): Effect.fn.Return<Job<any>, LeaseError> {
   const { model } = jobScope
@@ -433,7 +433,7 @@ export const resubmitJob = (
   withLease(model, job, (leased) => resubmitLeased(leased, input))
 
 const resubmitLeased = Effect.fnUntraced(function*(
-  { job, token, jobScope, row }: LeasedJob,
+  { job, token, jobScope, row }: VerifiedLease,
   input: Pick<ResubmitOptions, "scheduledAt"> | undefined
 ): Effect.fn.Return<Job<any>, InvalidOption> {
   const { model } = jobScope

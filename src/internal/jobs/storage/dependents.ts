@@ -447,7 +447,7 @@ const resolveStoredOutcomes = Effect.fnUntraced(function*(tenant: TenantRuntime,
         },
         onFailure: (cause) => {
           const error = cause.reasons.find((reason) => reason._tag === "Fail")?.error
-          const isStuck = batchSize.jobs === 1 && error?.isRetryable !== true
+          const shouldSkipDependent = batchSize.jobs === 1 && error?.isRetryable !== true
           batchSize.recordFailure(batchSize.jobs)
           return Effect.as(
             Effect.andThen(
@@ -457,7 +457,7 @@ const resolveStoredOutcomes = Effect.fnUntraced(function*(tenant: TenantRuntime,
               ),
               Effect.sleep(RETRY_DELAY_MILLIS)
             ),
-            isStuck ? { ...current, skip: current.skip + 1 } : current
+            shouldSkipDependent ? { ...current, skip: current.skip + 1 } : current
           )
         }
       }
@@ -483,8 +483,8 @@ const resolveNextBatch = (type: Tuple.Element, { after, skip }: ResolverCursor, 
     }))
 
 /** Decodes an outcome record. Returns `undefined` if it is malformed. */
-const decodeOutcomeRecord = (type: Tuple.Element, packedFamily: Uint8Array, value: Uint8Array): EndedParent | undefined => {
-  const dependentsId = Result.getOrUndefined(Tuple.unpackResult(packedFamily))
+const decodeOutcomeRecord = (type: Tuple.Element, packedDependentsId: Uint8Array, value: Uint8Array): EndedParent | undefined => {
+  const dependentsId = Result.getOrUndefined(Tuple.unpackResult(packedDependentsId))
   const fields = Result.getOrUndefined(unpackZeroCopy(value))
   if (!isDependentsId(dependentsId) || !Array.isArray(fields) || !(fields[0] instanceof Uint8Array)) return undefined
   const [packedId, state, error, data] = fields

@@ -184,7 +184,7 @@ const encodeRow = (row: StoredJobRow): Uint8Array =>
 const isBytes = (value: unknown): value is Uint8Array => value instanceof Uint8Array
 export const isIntegerAtLeast = (value: unknown, min: number): value is number =>
   Number.isSafeInteger(value) && (value as number) >= min
-const isTime = (value: unknown): boolean => value === null || isNumber(value)
+const isNumberOrNull = (value: unknown): boolean => value === null || isNumber(value)
 
 /** Validators for the fixed fields of a row, in stored order. */
 const FIELD_VALIDATORS: ReadonlyArray<(value: any) => boolean> = [
@@ -194,7 +194,7 @@ const FIELD_VALIDATORS: ReadonlyArray<(value: any) => boolean> = [
   (priority) => Number.isSafeInteger(priority),
   isNumber,
   (isParked) => typeof isParked === "boolean",
-  (resubmit) => resubmit === null || (Array.isArray(resubmit) && resubmit.length === 1 && isTime(resubmit[0])),
+  (resubmit) => resubmit === null || (Array.isArray(resubmit) && resubmit.length === 1 && isNumberOrNull(resubmit[0])),
   (attempts) => isIntegerAtLeast(attempts, 0),
   (key) => key === null || (isBytes(key) && decodeConcurrencyKey(key) !== undefined),
   isNumber,

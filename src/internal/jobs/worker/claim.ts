@@ -294,8 +294,8 @@ export const claimJobs = Effect.fnUntraced(function*(
   const capacity = maxRunning === Infinity ? request.limit : Math.min(request.limit, maxRunning - (yield* countRunning(jobScope)))
   if (capacity <= 0) return empty
   const { rateLimit } = model
-  const rate = rateLimit === undefined ? UNLIMITED : yield* Rates.readAllowance(jobScope, rateLimit)
-  if (rate.jobs === 0) return { ...empty, nextDueAt: rate.nextAt }
+  const allowance = rateLimit === undefined ? UNLIMITED : yield* Rates.readAllowance(jobScope, rateLimit)
+  if (allowance.jobs === 0) return { ...empty, nextDueAt: allowance.nextAt }
   const startOffset = runtime.claimSpread === 0 ? 0 : yield* Random.nextIntBetween(0, runtime.claimSpread)
   const scan = new ClaimScan(jobScope, runtime, request.isBusy === true, reservedKeys, startOffset)
   if (request.suspect !== undefined) {
@@ -304,12 +304,12 @@ export const claimJobs = Effect.fnUntraced(function*(
     yield* recordClaims(scan)
     return { ...empty, jobs: scan.jobs, rows: scan.rows, hasMore: true, isIsolated: scan.isIsolated }
   }
-  const isFixed = request.maxScheduledTime !== undefined
-  const cursor = new PendingCursor(jobScope, request.maxScheduledTime ?? tx.timeMillis, isFixed)
-  const isFull = yield* scanQueue(scan, Math.min(capacity, rate.jobs), cursor)
+  const hasFixedDueTime = request.maxScheduledTime !== undefined
+  const cursor = new PendingCursor(jobScope, request.maxScheduledTime ?? tx.timeMillis, hasFixedDueTime)
+  const isFull = yield* scanQueue(scan, Math.min(capacity, allowance.jobs), cursor)
   const hasMore = isFull && scan.skipped < MAX_SKIPPED
   // A fixed `maxScheduledTime` does not advance with the clock, so later jobs never become due.
-  const nextDueAt = isFixed ? NEVER : cursor.nextDueAt
+  const nextDueAt = hasFixedDueTime ? NEVER : cursor.nextDueAt
   const { isIsolated, jobs, rows, suspect } = scan
   yield* recordClaims(scan)
   return { ...empty, jobs, rows, nextDueAt, hasMore, suspect, isIsolated }

@@ -60,10 +60,10 @@ const completeJob = (jobScope: JobScope, { leased: { job }, outcome }: Completio
 }
 
 /** Completes a batch of jobs. Jobs whose lease was lost are skipped. */
-export const completeJobs = Effect.fnUntraced(function*(jobScope: JobScope, batch: ReadonlyArray<Completion>) {
-  yield* prefetchRows(jobScope, () => batch.map(({ leased }) => leased.job.id), true)
+export const completeJobs = Effect.fnUntraced(function*(jobScope: JobScope, completions: ReadonlyArray<Completion>) {
+  yield* prefetchRows(jobScope, () => completions.map(({ leased }) => leased.job.id), true)
   let finished = 0
-  for (const completion of batch) {
+  for (const completion of completions) {
     const row = yield* tryLoad(jobScope, completion.leased.job.id)
     if (!isLeasedWith(row, completion.leased.token)) continue
     yield* completeJob(jobScope, completion, row)

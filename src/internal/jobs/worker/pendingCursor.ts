@@ -63,7 +63,7 @@ export class PendingCursor {
   nextDueAt = Infinity
   readonly #jobScope: JobScope
   readonly #dueAt: number
-  readonly #isFixed: boolean
+  readonly #hasFixedDueTime: boolean
   readonly #compare: (a: Position, b: Position) => number
   /** With aging, this is `undefined` until the first `fill` has found the priorities in use. */
   #ranges: ReadonlyArray<SortedRange> | undefined
@@ -72,11 +72,11 @@ export class PendingCursor {
    * Creates a cursor over the jobs due by `dueAt`. If `isFixed`, the caller chose `dueAt` and it also applies to
    * immediate jobs. Otherwise it is the current time.
    */
-  constructor(jobScope: JobScope, dueAt: number, isFixed: boolean) {
+  constructor(jobScope: JobScope, dueAt: number, hasFixedDueTime: boolean) {
     const { keys, model } = jobScope
     this.#jobScope = jobScope
     this.#dueAt = dueAt
-    this.#isFixed = isFixed
+    this.#hasFixedDueTime = hasFixedDueTime
     this.#compare = compareClaimOrder(model)
     if (model.agingMillis !== Infinity) return
     this.#ranges = [[keys.immediate, false], [keys.pending, true]].map(([prefix, isScheduled]) => {
@@ -164,7 +164,7 @@ export class PendingCursor {
     for (const { key } of page) {
       const position = isScheduled ? keys.decodePendingKey(key) : keys.decodeImmediateKey(key)
       if (position === undefined) continue
-      if (position.scheduledAt <= this.#dueAt || (!isScheduled && !this.#isFixed)) {
+      if (position.scheduledAt <= this.#dueAt || (!isScheduled && !this.#hasFixedDueTime)) {
         range.entries.push({ key, position })
       } else if (isScheduled) {
         this.nextDueAt = Math.min(this.nextDueAt, position.scheduledAt)

@@ -192,30 +192,30 @@ export class Worker<E> implements IsolationMember {
     return Effect.suspend(() => {
       this.#wakeup.closeUnsafe()
       for (const leased of this.#prefetch.removeOverdue(this.#prefetched, this.#now)) this.#abandon(leased)
-      const batch = this.#takeCompletions()
-      if (batch.length === 0) this.#completionBatchSize.reset()
-      const { untilMillis, request } = this.#nextClaimRequest(batch.length)
-      if (batch.length === 0 && request === undefined) return Effect.succeed(this.#awaitWork(Effect.never, untilMillis))
+      const completions = this.#takeCompletions()
+      if (completions.length === 0) this.#completionBatchSize.reset()
+      const { untilMillis, request } = this.#nextClaimRequest(completions.length)
+      if (completions.length === 0 && request === undefined) return Effect.succeed(this.#awaitWork(Effect.never, untilMillis))
       let txStartMillis = 0
       const body = (tx: Attempt, reservedKeys: Array<string>) =>
         Effect.flatMap(monotonicTimeMillis, (now) => {
           txStartMillis = now
           return Effect.andThen(
-            completeJobs({ model: this.#model, tx, keys: this.#runtime.keys }, batch),
+            completeJobs({ model: this.#model, tx, keys: this.#runtime.keys }, completions),
             request === undefined ? Effect.undefined : claimJobs(this.#runtime, this.#model, tx, request, reservedKeys)
           )
         })
       return Effect.matchCauseEffect(transactClaim(this.#runtime, body, () => {}), {
         onFailure: (cause) => {
-          this.#completions.unshift(...batch)
-          return this.#onIterationFailed(batch, cause)
+          this.#completions.unshift(...completions)
+          return this.#onIterationFailed(completions, cause)
         },
         onSuccess: (result) => {
-          const wasStarved = result !== undefined && batch.length > 0 && this.#activeHandlers === 0 &&
+          const wasStarved = result !== undefined && completions.length > 0 && this.#activeHandlers === 0 &&
             request!.limit > 0 && result.jobs.length === request!.limit
           this.#prefetch.recordCommit(this.#now - txStartMillis, { wasStarved, hasBacklog: this.#prefetched.length > 0 })
           if (request?.suspect !== undefined && !result!.isIsolated) this.#isolator.onSuspectGone()
-          return this.#onIterationCommitted(batch, result, txStartMillis)
+          return this.#onIterationCommitted(completions, result, txStartMillis)
         }
       })
     })
@@ -264,29 +264,29 @@ export class Worker<E> implements IsolationMember {
 
   /** Halves the batch size, so that a completion that always fails ends up alone and can be dropped (invariant 3). */
   #onIterationFailed(
-    batch: ReadonlyArray<Completion>,
+    completions: ReadonlyArray<Completion>,
     cause: Cause.Cause<BackendError>
   ): Effect.Effect<never, BackendError> {
     const error = cause.reasons.find((reason) => reason._tag === "Fail")?.error
     const isTransient = error !== undefined && error.isRetryable
-    if (!isTransient && batch.length === 1 && this.#lastIterationFailed) {
+    if (!isTransient && completions.length === 1 && this.#lastIterationFailed) {
       this.#completions.shift()
-      this.#removeJob(batch[0]!.leased)
+      this.#removeJob(completions[0]!.leased)
     }
     this.#lastIterationFailed = true
-    if (batch.length > 0) this.#completionBatchSize.recordFailure(batch.length)
+    if (completions.length > 0) this.#completionBatchSize.recordFailure(completions.length)
     return Effect.failCause(cause)
   }
 
   /** Starts the claimed jobs and returns the effect to wait for before the next iteration. */
   #onIterationCommitted(
-    batch: ReadonlyArray<Completion>,
+    completions: ReadonlyArray<Completion>,
     result: ClaimResult | undefined,
     txStartMillis: number
   ): Effect.Effect<Effect.Effect<void>> {
     this.#lastIterationFailed = false
     this.#completionBatchSize.recordSuccess()
-    for (const { leased } of batch) this.#removeJob(leased)
+    for (const { leased } of completions) this.#removeJob(leased)
     this.#gauges.requestSample()
     if (result === undefined) return Effect.succeed(Effect.void)
     this.#leases.setTimeout(result.leaseTimeoutMillis, this.#now)
