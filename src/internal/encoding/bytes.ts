@@ -21,8 +21,8 @@ const { latin1Write } = Buffer.prototype as unknown as Record<
 >
 
 /**
- * Maximum size of a typed array that V8 stores on its heap. Passing such an array to a native function, creating a view
- * of it or reading its `buffer` moves it off the heap, which costs more than a copy.
+ * Maximum size of a typed array that V8 stores on its heap. V8 moves such an array off the heap when code passes it to
+ * a native function, creates a view of it or reads its `buffer`. The move costs more than copying the array.
  */
 const MAX_ON_HEAP_BYTES = 64
 

@@ -26,8 +26,8 @@ import * as Bytes from "./bytes.ts"
 import { type Codec, getStrictCodec } from "./codec.ts"
 
 /**
- * Maximum recursion depth. Stored data nests at most 500 deep and a property counts twice here, so a deeper value is
- * almost certainly cyclic.
+ * Maximum recursion depth. Stored data nests at most 500 levels deep. Each object level takes two levels here, one for
+ * the object and one for the key-value pair. A value that exceeds this limit is therefore almost certainly cyclic.
  */
 const MAX_DEPTH = 1_200
 

@@ -101,8 +101,8 @@ export const getStrictCodec = (schema: AnySchema): Codec => {
 }
 
 /**
- * Returns the cached codec for a message schema. Encoding drops excess properties, which is Effect's default, but still
- * uses them to select the member of a union.
+ * Returns the cached codec for a message schema. Encoding drops excess properties, which is Effect's default. For a
+ * union, it first tries the strict codec, so that a member that declares all of the value's properties is preferred.
  */
 export const getCodec = (schema: AnySchema): Codec => {
   let codec = lenientCodecs.get(schema)
@@ -167,7 +167,7 @@ export const getValidator = (
 
 /**
  * Wraps `run` so that schema failures and exceptions become `CodecProblem`s. A schema runs application code, which can
- * throw or quote a secret.
+ * throw an exception or put a secret in its error message. Such messages are hidden if the schema has redacted fields.
  */
 export const catchProblems =
   (schema: AnySchema, run: (value: unknown) => Result.Result<unknown, Schema.SchemaError>) =>
@@ -204,7 +204,8 @@ const redactedProblem = (root: Mask, error: Schema.SchemaError): CodecProblem =>
 }
 
 /**
- * Issues whose message depends only on the schema. Checks and transformations can include the value in their messages.
+ * The kinds of issue whose message depends only on the schema and so cannot reveal a secret. Other issues come from
+ * checks and transformations, which can include the value in their messages.
  */
 const STRUCTURAL_ISSUES: ReadonlySet<SchemaIssue.Issue["_tag"]> = new Set([
   "AnyOf",

@@ -28,7 +28,8 @@ const MAX_SHORT_STRING_BYTES = 24
 const utf8 = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true })
 
 /**
- * The reusable buffer, or `undefined` while a writer uses it. A getter on the encoded value can re-enter the encoder.
+ * The reusable buffer, or `undefined` while a writer uses it. A getter on the value being encoded can call the encoder
+ * again, and that nested call must allocate its own buffer.
  */
 let pooledBuffer: Buffer | undefined
 

@@ -1,5 +1,5 @@
 /**
- * One page of a list. To read the next page, pass `cursor` to the operation that returned this one.
+ * One page of a list. To read the next page, pass `cursor` to the operation that returned this page.
  *
  * @since 0.1.0
  * @category models

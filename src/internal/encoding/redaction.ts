@@ -43,7 +43,8 @@ const declaresRedacted = (ast: SchemaAST.AST): boolean => {
 
 /**
  * Returns the link from a declaration to its JSON form, built from the original type parameters. `Schema.toCodecJson`
- * uses the encoded type parameters, in which `RedactedFromValue` is no longer visible.
+ * cannot be used for this. It builds the link from the encoded type parameters, in which a `RedactedFromValue` no
+ * longer shows as a secret.
  */
 const getJsonLink = ({ annotations, typeParameters }: SchemaAST.Declaration): SchemaAST.Link | undefined => {
   const getLink = annotations?.["toCodecJson"] ?? annotations?.["toCodec"]
@@ -167,8 +168,9 @@ const deriveUntransformed = (ast: SchemaAST.AST, suspends: number): Mask => {
 const toLiteral = ({ literal: value }: SchemaAST.Literal) => literal(Predicate.isBigInt(value) ? String(value) : value)
 
 /**
- * Derives the mask of a declared type. Classes and Effect's built-in declarations store a type parameter only where
- * their JSON form refers to it. Any other declaration with a secret type parameter is entirely secret.
+ * Derives the mask of a declared type. For classes and Effect's built-in declarations, the JSON form shows where the
+ * values of each type parameter are stored. Any other declaration could store them anywhere, so it is entirely secret
+ * if a type parameter contains a secret.
  */
 const deriveDeclaration = (ast: SchemaAST.Declaration, suspends: number): Mask => {
   const link = getJsonLink(ast)

@@ -101,7 +101,8 @@ const represent = (ast: SchemaAST.AST, traversal: Traversal): Representation => 
   if (traversal.nodes++ > MAX_NODES || canRecover(ast)) return ANY
   let result = representNode(encodedNode(ast), traversal) ?? representJsonForm(encodedNode(ast), traversal)
   for (const [link, into] of decodingSteps(ast)) {
-    // Only transformations of primitives are kept. A container with omitted parts could decode to a different value.
+    // Only transformations of primitives are kept. The description of a container may omit parts, so transforming the
+    // container could produce a different value than the real schema does.
     const name = PRIMITIVES.has(link.to._tag) ? transformationName(link) : undefined
     if (name === undefined) break
     result = {
@@ -160,7 +161,8 @@ const representNode = (ast: SchemaAST.AST, traversal: Traversal): Representation
           parameter: child(parameter),
           type: child(type)
         })),
-        // Filters run on the decoded object, to which a transformation may have added a property.
+        // Drop the filters if a field has a transformation. Filters run on the decoded object, and an omitted
+        // transformation may add a property that they require.
         checks: ast.propertySignatures.some(({ type }) => type.encoding !== undefined) ? [] : checks
       }
     case "Arrays":

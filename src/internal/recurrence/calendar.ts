@@ -24,8 +24,9 @@ const sortedOrAll = (values: ReadonlySet<number>, from: number, to: number): Rea
   values.size === 0 ? range(from, to) : Array.from(values).sort((a, b) => a - b)
 
 /**
- * Expands the fields of a parsed expression. If both day of month and weekday are restricted, either may match, as in
- * standard cron. If one of them is a stepped wildcard, both must match.
+ * Expands the fields of a parsed expression. If both day of month and weekday are restricted, a date needs to match
+ * only one of them, as in standard cron. The exception is a stepped wildcard (`*` with a step) in either field, in
+ * which case a date must match both.
  */
 export const toCronFields = (cron: Cron.Cron): CronFields => {
   const { days, weekdays } = cron

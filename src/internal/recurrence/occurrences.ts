@@ -77,7 +77,8 @@ export const cronRecurrence = (fields: CronFields, offsetAt: ZoneOffset, dstPoli
         from = resumeAt
         since = resumeAt
       } else if (transition !== undefined) {
-        // The offset changes before the candidate. A time that falls in the gap occurs at the transition.
+        // The offset changes before the candidate. If the transition skips the candidate's wall-clock time and `onGap`
+        // is "run", the occurrence moves to the transition.
         if (dstPolicy?.onGap === "run" && wallTime < transition + offsetAt(transition)) return transition
         from = transition
         since = transition

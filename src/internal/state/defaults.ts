@@ -73,7 +73,10 @@ const childNodes = (ast: Container): Children =>
 
 type Relation = (ast: SchemaAST.AST, other: SchemaAST.AST) => boolean
 
-/** Tests whether `ast` is the type side of `other`. `toEncoded` can return a different node for an equivalent type. */
+/**
+ * Tests whether `ast` is the decoded type of `other`, as returned by `toType`. The `toEncoded` form of that type also
+ * counts, because it can be a different node for an equivalent type.
+ */
 const isTypeOf: Relation = (ast, other) => {
   const type = SchemaAST.toType(other)
   return ast === type || ast === SchemaAST.toEncoded(type)

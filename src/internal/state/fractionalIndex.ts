@@ -13,7 +13,8 @@ import { generateKeyBetween, generateNKeysBetween } from "fractional-indexing"
 export const MAX_ORDER_KEY_BYTES = 64
 
 /**
- * Maximum key length after a rebalance. It leaves space for hundreds of insertions before the next one (invariant 2).
+ * Maximum key length after a rebalance. It leaves space for hundreds of insertions before the next rebalance (invariant
+ * 2).
  */
 const MAX_REBALANCED_KEY_BYTES = 24
 

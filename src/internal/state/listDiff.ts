@@ -38,7 +38,8 @@ export const diffList = (
     hasMoved ? indexesToReorder(differing[0]!, differing.at(-1)!, orderAt) : added,
     orderAt
   )
-  // After a move, most differing items have only shifted to another index.
+  // After a move, most differing items have only shifted to another index, so exclude the items whose stored value is
+  // unchanged.
   const changedIndexes = hasMoved ? differing.filter((index) => PersistentMap.get(storedItems, list[index].id)?.shape.value !== list[index]) : differing
   const indexes = orders.size === 0 ? changedIndexes : [...new Set([...changedIndexes, ...orders.keys()])]
   const items = indexes.map((index) => ({ id: list[index].id, order: orders.get(index), value: list[index] }))
@@ -86,7 +87,10 @@ const usedOrderKeysAfter = (
     for (const { order } of reordered) put(order!, true)
   })
 
-/** Compares both lists in one pass. A skipped old item counts as removed, unless it appears later in the new list. */
+/**
+ * Compares the old and the new list in one pass. An old item that the pass skips counts as removed, unless it appears
+ * later in the new list, in which case it has moved.
+ */
 const compare = (plan: ComponentsPlan, old: List, storedItems: PersistentMap.PersistentMap<ItemShape>, list: List, path: Path) => {
   const differing: Array<number> = []
   const added = new Map<string, number>()
@@ -117,7 +121,7 @@ const compare = (plan: ComponentsPlan, old: List, storedItems: PersistentMap.Per
 const countSame = (old: List, oldIndex: number, list: List, index: number): number => {
   const maxCount = Math.min(old.length - oldIndex, list.length - index)
   let count = 0
-  // `===` would dereference each item to check whether it is a number.
+  // `Object.is` is faster here than `===`, which would dereference each item to check whether it is a number.
   while (count < maxCount && Object.is(old[oldIndex + count], list[index + count])) count++
   return count
 }

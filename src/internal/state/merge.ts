@@ -47,8 +47,8 @@ export const merge = (
 }
 
 /**
- * Tests for equality. `Equal.equals` finds most differences cheaply, but it cannot see private fields, and a missed
- * change would be lost.
+ * Tests for equality. `Equal.equals` finds most differences cheaply, but it cannot see private fields. A change that it
+ * missed would be lost in the merge, so `isSameDecoded` confirms each match.
  */
 const isSame = (schema: Schema.Constraint, a: unknown, b: unknown): boolean =>
   a === b || (a !== MISSING && b !== MISSING && Equal.equals(a, b) && isSameDecoded(schema, a, b))

@@ -42,7 +42,10 @@ export interface TermPlan {
   /** The structure of the JSON form, used to detect unknown fields. */
   readonly shape: SchemaShape
   readonly codec: Codec
-  /** Whether the term is outside all records and lists. The schema bounds the number of such terms. */
+  /**
+   * Whether the term is outside all records and lists. The schema bounds the number of such terms, so their packed keys
+   * can be cached.
+   */
   readonly isSingleton: boolean
   /**
    * Whether the schema is a string, number or boolean without a transformation. Such a value need not be decoded after
@@ -52,13 +55,16 @@ export interface TermPlan {
 }
 
 /**
- * The plan for one entry of assigns. `codec` encodes a term or an absent entry as an object with that single property.
- * Split entries are written with `plan` alone.
+ * The plan for one entry of assigns. An entry that is a term, or is absent, is wrapped in an object with at most that
+ * one property and encoded with `codec`. An entry that is itself split across keys is written with `plan` alone.
  */
 export interface EntryPlan {
   readonly plan: StoragePlan
   readonly codec: Codec
-  /** Whether a term can bypass `codec`, because no index signature checks it and no transformation can omit its key. */
+  /**
+   * Whether the entry's value can be encoded directly with `plan`, without the wrapper object of `codec`. This is safe
+   * if no index signature checks the value and no transformation can omit its key.
+   */
   readonly isStandalone: boolean
 }
 
@@ -228,7 +234,8 @@ const planAssigns = (ast: SchemaAST.AST, context: PlanContext, forced: boolean):
   const fields = new Map(struct.propertySignatures.map((field): [string, EntryPlan] => {
     const name = field.name as string
     return [name, {
-      // An index signature also applies to declared fields. It can only be checked if the field is a term.
+      // An index signature also applies to declared fields. Checking a field against it needs the field's whole value,
+      // so the field must be a term.
       plan: indexes.length > 0 ? planTerm(field.type, context) : planAst(field.type, childContext(context, ast, name, false)),
       codec: getStrictCodec(toSchema(new SchemaAST.Objects([field], indexes))),
       isStandalone: indexes.length === 0 && isPrimitive(field.type)
@@ -280,8 +287,8 @@ const structConverters = (struct: SchemaAST.Objects): Pick<AssignsPlan, "toEntri
 }
 
 /**
- * Converts between class instances and entries, using the class's own schema with its field types replaced by
- * `Unknown`.
+ * Returns the functions that convert between class instances and entries. They use the class's own schema with the
+ * field types replaced by `Unknown`, because each field is encoded separately.
  */
 const classConverters = (ast: SchemaAST.Declaration, struct: SchemaAST.Objects): Pick<AssignsPlan, "toEntries" | "fromEntries"> => {
   const optional = new SchemaAST.Unknown(undefined, undefined, undefined, new SchemaAST.Context(true, false))
@@ -316,7 +323,7 @@ const classConverters = (ast: SchemaAST.Declaration, struct: SchemaAST.Objects):
 /** Returns a function that runs only the checks on the whole value. The parts are validated separately. */
 const makeCheck = (ast: SchemaAST.AST): (value: unknown, path: Path) => void => {
   if (ast.checks === undefined) return () => {}
-  // Pass the full schema, which is needed to redact secrets that a check may quote.
+  // `catchProblems` gets the full schema, which it needs to redact any secret that a check quotes in its message.
   const check = catchProblems(toSchema(ast), Schema.decodeUnknownResult(toSchema(new SchemaAST.Any(undefined, ast.checks))))
   return (value, path) => void runOrThrow(check, value, path)
 }

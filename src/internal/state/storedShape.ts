@@ -31,7 +31,10 @@ export interface TermShape {
   readonly value: unknown
   readonly chunkCount: number
   readonly unknownData: unknown
-  /** The packed keys, cached for a singleton term that has changed once and is likely to change again. */
+  /**
+   * The packed keys. They are cached only for a term outside all records and lists, and only after it has changed once,
+   * because it is then likely to change again.
+   */
   readonly keys: TermKeys | undefined
 }
 
@@ -41,7 +44,7 @@ export interface TermKeys {
   readonly firstChunk: Uint8Array
 }
 
-/** The shape of assigns. `entries` is in the store's key order. */
+/** The stored shape of assigns. `entries` is in the store's key order. */
 export interface AssignsShape {
   readonly kind: "assigns"
   readonly value: unknown
@@ -74,7 +77,7 @@ export interface ComponentsDiff {
   readonly buildValue: (decoded: ReadonlyArray<unknown>) => unknown
 }
 
-/** A part whose stored layout differs from the current plan. It is rewritten in full when it changes. */
+/** A part whose stored layout differs from the current storage plan. The part is rewritten in full when it changes. */
 export interface MismatchedShape {
   readonly kind: "other"
   readonly value: unknown
@@ -87,7 +90,10 @@ export interface AbsentShape {
   readonly value: unknown
 }
 
-/** A part that has no rows yet, because it was stored inside a parent that is now being split. */
+/**
+ * A part that has no rows of its own yet. It was stored inside its parent's value, and the parent is now being split
+ * across keys.
+ */
 export interface MovedShape {
   readonly kind: "moved"
   readonly value: typeof OMITTED
@@ -97,7 +103,7 @@ export interface MovedShape {
 /** The placeholder value of an entry that decoding omits, for example because the schema no longer declares it. */
 export const OMITTED = Symbol("omitted")
 
-/** Builds the shape of a stored node, given its decoded value. */
+/** Builds the stored shape of a parsed node, given its decoded value. */
 export const toStoredShape = (plan: StoragePlan, stored: StoredNode, value: unknown, path: Path): StoredShape => {
   const target = resolvePlan(plan, value)
   if (isTerm(stored)) {
@@ -115,15 +121,16 @@ export const toStoredShape = (plan: StoragePlan, stored: StoredNode, value: unkn
 export const retainIfUnknown = (shape: SchemaShape, data: unknown): unknown =>
   typeof data === "object" && hasUnknownFields(shape, data) ? data : undefined
 
-/** Returns the `unknownData` of a shape, if it has any (invariant 2). */
+/** Returns the `unknownData` of a stored shape, if it has any (invariant 2). */
 export const getUnknownData = (shape: StoredShape | undefined): unknown =>
   shape !== undefined && "unknownData" in shape ? shape.unknownData : undefined
 
-/** The shape of an entry that the schema does not declare (invariant 2). */
+/** The stored shape of an entry that the schema does not declare (invariant 2). */
 export const UNKNOWN_ENTRY: MismatchedShape = { kind: "other", value: OMITTED, unknownData: undefined }
 
 /**
- * Returns the shape of the part `name` of a parent that is being split, or `undefined` if the parent had no such part.
+ * Returns the stored shape of the part `name` of a parent that is being split across keys. `parent` is the parent's old
+ * JSON value. Returns `undefined` if that value has no such part.
  */
 export const movedShape = (parent: unknown, name: string): MovedShape | undefined =>
   typeof parent === "object" && parent !== null && Object.hasOwn(parent, name)

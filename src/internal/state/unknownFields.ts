@@ -23,7 +23,7 @@ export type SchemaShape = () => StructShape | ListShape | UnionShape | undefined
 interface StructShape {
   readonly kind: "struct"
   readonly fields: ReadonlyMap<string, SchemaShape>
-  /** The index signature of a record: which other keys it accepts, and the shape of their values. */
+  /** The index signature of a record: which other keys it accepts, and the schema shape of their values. */
   readonly rest: { readonly acceptsKey: (key: string) => boolean; readonly valueShape: SchemaShape } | undefined
 }
 
@@ -40,7 +40,10 @@ interface UnionShape {
 
 interface Member {
   readonly shape: SchemaShape
-  /** Fields with a single literal value. They identify the member of most unions without a full validation. */
+  /**
+   * Fields with a single literal value. In most unions, these fields identify the matching member without a full
+   * validation.
+   */
   readonly discriminants: ReadonlyArray<readonly [field: string, value: unknown]>
   readonly matches: (data: unknown) => boolean
 }
@@ -136,7 +139,7 @@ const fieldEquals = (data: object, field: string, value: unknown): boolean => (d
 
 const elementShape = (shape: ListShape, index: number): SchemaShape => shape.elements[index] ?? shape.rest
 
-/** Returns the shape of a field, or `undefined` if the field is unknown (invariant 1). */
+/** Returns the schema shape of a field, or `undefined` if the field is unknown (invariant 1). */
 const fieldShape = (shape: StructShape, key: string): SchemaShape | undefined =>
   shape.fields.get(key) ?? (shape.rest?.acceptsKey(key) === true ? shape.rest.valueShape : undefined)
 
@@ -153,7 +156,7 @@ export const hasUnknownFields = (shape: SchemaShape, data: unknown): boolean => 
   })
 }
 
-/** Returns `next` with the unknown fields of `old`, the value that it replaces. */
+/** Returns `next` with the unknown fields of `old` added. `old` is the stored value that `next` replaces. */
 export const preserveUnknownFields = (shape: SchemaShape, old: unknown, next: unknown): unknown => {
   const target = resolveShape(shape, old)
   if (target === undefined || resolveShape(shape, next) !== target) return next

@@ -57,7 +57,7 @@ const clearStored = (writes: StateWriteSet, prefix: Uint8Array, shape: StoredSha
   else clearSubtree(writes, prefix)
 }
 
-/** Writes a value under `prefix`, replacing `previous`, and returns the new shape. */
+/** Writes a value under `prefix`, replacing `previous`, and returns the new stored shape. */
 export const writeValue = (
   writes: StateWriteSet,
   plan: StoragePlan,
@@ -217,8 +217,8 @@ const unexpectedKeyError = (name: PropertyKey, path: Path): CodecError =>
   new CodecError([...path, String(name)], "the schema does not declare this key")
 
 /**
- * Writes one entry and returns its shape. For an absent entry, it checks that the schema allows this and applies any
- * default.
+ * Writes one entry and returns its stored shape. If the entry is absent, checks that the schema allows its absence and
+ * applies any default.
  */
 const writeEntry = (
   writes: StateWriteSet,
@@ -253,7 +253,10 @@ const writeEntry = (
   return { kind: "term", value, chunkCount, unknownData: retainIfUnknown(term.shape, storedData), keys }
 }
 
-/** Builds the value as a read would: declared fields in schema order, then other keys in store order (invariant 4). */
+/**
+ * Builds the stored shape of assigns. Its value has the property order that a read would produce: declared fields in
+ * schema order, then other keys in store order (invariant 4).
+ */
 const makeAssignsShape = (plan: AssignsPlan, entries: ReadonlyMap<string, StoredShape>, path: Path): AssignsShape => {
   const out: Record<string, unknown> = {}
   for (const name of plan.names) putEntry(out, name, entries.get(name))

@@ -98,7 +98,8 @@ const typeCode = (element: unknown): number => {
   })
 }
 
-// UTF-8 sorts by code point and JavaScript by UTF-16 code unit. They disagree on surrogates versus units above 0xdfff.
+// UTF-8 sorts by code point, and JavaScript by UTF-16 code unit. The two orders differ only when a surrogate is
+// compared with a unit above 0xdfff, so `orderedUnit` moves the surrogates above all other units.
 const compareStrings = (a: string, b: string): Ordering => {
   const shared = Math.min(a.length, b.length)
   for (let i = 0; i < shared; i++) {

@@ -22,7 +22,8 @@ const append = (key: Uint8Array, byte: number): Uint8Array => {
 }
 
 /**
- * Returns the exclusive end key of a packed tuple and all tuples that extend it. A skip scan continues from this key.
+ * Returns the exclusive end key of a packed tuple and all tuples that extend it. A scan can continue from this key to
+ * skip all of those tuples.
  */
 export const endOf = (packed: Uint8Array): Uint8Array => append(packed, escapeByte)
 
@@ -53,8 +54,9 @@ export const inSubtree = (key: Uint8Array, packed: Uint8Array): boolean =>
   key[packed.length] !== escapeByte && hasRawPrefix(key, packed)
 
 /**
- * Returns the exclusive end of all keys that start with `prefix` (FoundationDB's `strinc`). Use it only for a directory
- * prefix, which can be followed by arbitrary bytes and is never a prefix of another directory's prefix.
+ * Returns the exclusive end of all keys that start with `prefix` (FoundationDB's `strinc`). Use this function only for
+ * a directory prefix. Unlike a packed tuple, a directory prefix can be followed by arbitrary bytes, and no other
+ * directory's prefix starts with it.
  */
 export const endOfRawPrefix = (prefix: Uint8Array): Uint8Array => {
   assertBytes(prefix, "the prefix")

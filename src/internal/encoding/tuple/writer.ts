@@ -126,7 +126,8 @@ const writeAll = (writer: Writer, tuple: unknown, prefix: Uint8Array | undefined
   }
   for (let i = 0; i < tuple.length; i++) {
     writer.path[0] = i
-    // With `tuple[i]`, V8 would first convert arrays of numbers to a more general elements kind.
+    // `at` avoids a V8 side effect: with `tuple[i]`, V8 would first convert each array of numbers to a more general
+    // internal representation (elements kind).
     writeElement(writer, tuple.at(i), 0)
   }
 }

@@ -57,8 +57,9 @@ export type State = (typeof STATES)[number]
 export const isState = (value: unknown): value is State => STATES.includes(value as State)
 
 /**
- * A position in the pending queue, which is sorted in claim order. Keys negate the priority with `0 - priority`,
- * because `-0` and `0` are different tuple elements.
+ * A position in the pending queue, which is sorted in claim order. Keys store the negated priority, so that higher
+ * priorities sort first. The negation is written `0 - priority`, because `-priority` would turn `0` into `-0`, which is
+ * a different tuple element.
  */
 export interface Position {
   readonly priority: number
@@ -75,9 +76,9 @@ export interface ImmediatePosition extends Position {
 }
 
 /**
- * Identifies the set of dependents of one incarnation of a job. A job that is added again with the same id gets a new
- * `DependentsId`. It consists of the read version of the creating transaction and a nonce that is unique for that
- * version.
+ * Identifies the set of jobs that wait for one job. If that job is removed and added again with the same id, it gets a
+ * new `DependentsId`. The two parts are the read version of the transaction that registered the first dependent, and a
+ * nonce that is unique for that version.
  */
 export type DependentsId = readonly [version: number, nonce: number]
 

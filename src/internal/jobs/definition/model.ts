@@ -28,8 +28,8 @@ import { JobKeys } from "./layout.ts"
 export const DATA_LIMIT_BYTES = 4_000_000
 
 /**
- * Maximum size of a packed id or concurrency key, in bytes. Both must fit in one store key, together with the type and
- * two numbers.
+ * Maximum size of a packed id or concurrency key, in bytes. The store key of a parked job contains an id, a concurrency
+ * key, the type and several numbers, and must stay within the key size limit.
  */
 export const ID_LIMIT_BYTES = 4_000
 
@@ -42,16 +42,19 @@ export const MIN_LEASE_TIMEOUT_MILLIS = 100
 /** Maximum absolute value of a priority. A claim may have to scan every priority that is in use. */
 export const MAX_PRIORITY = 100
 
-/** Maximum number of retry `Schedule` steps to replay. Later attempts reuse the delay of the last step. */
+/** Maximum number of retry `Schedule` steps to replay. Later job attempts reuse the delay of the last replayed step. */
 const MAX_REPLAY_STEPS = 1_000
 
-/** A validated rate limit: at most `limit` attempts start in any `windowMillis`. */
+/** A validated rate limit: at most `limit` job attempts start in any `windowMillis`. */
 export interface Rate {
   readonly limit: number
   readonly windowMillis: number
 }
 
-/** Maximum `limit` of a rate limit. The start time of every attempt in the window is stored. */
+/**
+ * Maximum `limit` of a rate limit. The limit is bounded because one value stores the start time of every job attempt in
+ * the window.
+ */
 export const MAX_RUNS_PER_WINDOW = 1_000
 
 /** Maximum window of a rate limit, in milliseconds. Longer periods call for a schedule. */
@@ -71,11 +74,13 @@ export interface JobTypeModel {
   /** Retention of dead jobs, in milliseconds. */
   readonly deadRetentionMillis: number
   /**
-   * Whether the definition sets `retention`. If not, a process that no longer uses the type does not keep running its
-   * cleaner.
+   * Whether the definition sets `retention`. Only in that case does a process keep the cleaner running after it has
+   * stopped using the type.
    */
   readonly hasExplicitRetention: boolean
-  /** How long a job with undecodable data waits for a version that can decode it, in milliseconds. */
+  /**
+   * How long a job with undecodable data waits for an application version that can decode the data, in milliseconds.
+   */
   readonly undecodableGraceMillis: number
   readonly maxRunning: number
   readonly maxRunningPerConcurrencyKey: number
@@ -141,8 +146,8 @@ interface RetentionByState {
 }
 
 /**
- * Applies the retention defaults. A duration can be an object too, so only an object with `finished` or `dead` is per
- * state. Any other value is the retention of finished jobs.
+ * Applies the retention defaults. An object with a `finished` or `dead` property sets the retention per state. Any
+ * other value, including a duration in object form, is the retention of finished jobs.
  */
 const resolveRetention = (retention: Retention | undefined): RetentionByState => {
   const isByState = typeof retention === "object" && retention !== null &&
@@ -313,8 +318,10 @@ export const parseWaitTimeout = (
 }
 
 /**
- * Returns a `Map` key for a tuple element. Two elements get the same string if they pack to the same bytes. Strings and
- * integers, the common cases, skip packing: no packed element starts with their prefix letter.
+ * Returns a `Map` key for a tuple element. Two elements get the same string if they pack to the same bytes.
+ *
+ * Strings and integers are the common cases, so they skip packing and get the prefix `s` or `n`. These keys cannot
+ * collide with packed elements, which never start with either letter.
  */
 export const elementToMapKey = (element: Tuple.Element): string => {
   if (typeof element === "string") return `s${element}`
@@ -354,8 +361,8 @@ export interface JobScope {
 }
 
 /**
- * Runs an operation in the current transaction. If the attempt rejected one of its writes, the operation dies with that
- * failure.
+ * Runs an operation in the current transaction. If the transaction attempt has rejected a write, the operation dies
+ * with the reason for the rejection.
  */
 export const withJobScope = <A, E>(
   model: JobTypeModel,
@@ -444,10 +451,10 @@ const replaySchedule = Effect.fnUntraced(function*(
 })
 
 /**
- * Returns the delay in milliseconds before the next attempt, or `undefined` if the job must not be retried. That is the
- * case when `maxAttempts` is reached, when the `Schedule` ends or dies, and when the delay ends after
- * `MAX_TIME_MILLIS`. Only the attempt count is stored, so the `Schedule` is replayed from its start, and every process
- * computes the same delay.
+ * Returns the delay in milliseconds before the job's next attempt. Returns `undefined` if the job must not be retried:
+ * `maxAttempts` is reached, the `Schedule` ends or dies, or the retry would be later than `MAX_TIME_MILLIS`.
+ *
+ * The state of the `Schedule` is not stored. Any process can reconstruct it by replaying one step for each attempt.
  */
 export const retryDelay = (
   model: JobTypeModel,

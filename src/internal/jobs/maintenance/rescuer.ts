@@ -57,15 +57,18 @@ const RETRY_DELAY_MILLIS = 250
 const CHECKPOINTS_PER_TIMEOUT = 4
 
 /**
- * Time within which every live process learns of a timeout change, in milliseconds. A watch notifies them, so this only
- * has to cover busy processes.
+ * Time within which every live process learns of a change of the lease timeout, in milliseconds. A watch notifies the
+ * processes promptly, so this time only has to allow for a busy process that reacts late.
  */
 const TIMEOUT_PROPAGATION_MILLIS = 3_000
 
-/** Minimum delay before a change triggers an iteration while this process does not use the type, in milliseconds. */
+/**
+ * Delay between a job change and the iteration that it triggers, in milliseconds. It applies only while this process
+ * does not use the type.
+ */
 const UNUSED_DEBOUNCE_MILLIS = 50
 
-/** Maximum number of checkpoints. They accumulate when the lease timeout is increased. */
+/** Maximum number of checkpoints (invariant 1). Checkpoints accumulate when the lease timeout is increased. */
 const MAX_CHECKPOINTS = 1_000
 
 interface Checkpoint {
@@ -87,7 +90,10 @@ interface MaintenanceStatus {
   readonly leaseTimeoutMillis: number
   /** The versionstamp of the newest heartbeat key, or `undefined` if no job is running. */
   readonly newestStamp: Uint8Array | undefined
-  /** The versionstamp of the last timeout change, if some running job has had no heartbeat since. */
+  /**
+   * The versionstamp of the last change of the lease timeout. It is `undefined` if every running job has had a
+   * heartbeat since that change.
+   */
   readonly timeoutChangeStamp: Uint8Array | undefined
   /** The time at which the next ended job's retention expires, or `Infinity` if there is none. */
   readonly nextRemovalAt: number
@@ -161,7 +167,10 @@ interface SweepProgress {
 
 const NO_PROGRESS: SweepProgress = { processed: 0, unreadable: 0 }
 
-/** One batch of a sweep. It processes up to `limit` entries of a range, after skipping the first `skip`. */
+/**
+ * One transaction of a sweep, which is a scan of the heartbeat keys or the ended jobs. It processes up to `limit`
+ * entries of the range, after skipping the first `skip`.
+ */
 type SweepBatch = (jobScope: JobScope, limit: number, skip: number) => Effect.Effect<SweepProgress>
 
 /** An index entry and its job id. The id is `undefined` if the entry is malformed. */
@@ -229,8 +238,8 @@ const cleanBatch = (runtime: JobTypeRuntime, state: EndedState): SweepBatch => (
 }
 
 /**
- * Runs batches until one finds no entries (invariant 3). An entry that fails permanently is skipped, so that it does
- * not block the others.
+ * Runs batches until a batch finds no entries (invariant 3). If processing an entry fails permanently, that entry is
+ * skipped so that it does not block the others.
  */
 const sweep = Effect.fnUntraced(function*(runtime: JobTypeRuntime, model: JobTypeModel, runBatch: SweepBatch) {
   const batchSize = new AdaptiveBatchSize()
@@ -293,7 +302,8 @@ const runIteration = Effect.fnUntraced(function*(
   const interval = (yield* Random.nextBetween(0.8, 1)) * leaseTimeoutMillis / CHECKPOINTS_PER_TIMEOUT
   const oldest = checkpoints[0]
   const delay = oldest === undefined ? interval : Math.min(interval, Math.max(0, expiresAt(oldest) - monotonicNow))
-  // A timeout change notifies both watch keys.
+  // Wake up when the lease timeout changes. Such a change notifies both "revoked" and "changed", so either watch is
+  // sufficient.
   const notification = runtime.isUsed
     ? runtime.revokedWatch.awaitChange(observedRevoked)
     : Effect.delay(runtime.changedWatch.awaitChange(observedChanged), UNUSED_DEBOUNCE_MILLIS)

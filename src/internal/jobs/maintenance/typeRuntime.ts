@@ -29,7 +29,8 @@ import { elementToMapKey, type JobTypeModel, getJobKeys } from "../definition/mo
 const MAX_CLAIM_SPREAD = 64
 
 /**
- * Maximum number of unreadable jobs to log. More than this indicates a single fault, which needs no further log lines.
+ * Maximum number of unreadable jobs to log. Beyond this number, the jobs almost certainly share one cause, and further
+ * log lines add nothing.
  */
 const MAX_UNREADABLE_WARNINGS = 1_000
 
@@ -44,11 +45,14 @@ export class JobTypeRuntime {
   readonly revokedWatch: SharedWatch
   /** All shared watches of the type. They are stopped when the runtime is disposed. */
   readonly watches: Array<SharedWatch>
-  /** The pending keys that transactions in this process are about to claim. Other fibers skip them. */
+  /**
+   * The keys of the queue entries that transactions in this process are about to claim. Other fibers skip these
+   * entries.
+   */
   readonly reservations = new Set<string>()
   /**
-   * Upper bound of the random offset at which a claim starts. It doubles after a conflict and halves after a claim
-   * without one.
+   * Upper bound of the random number of due jobs that a claim bypasses, so that processes choose different jobs. The
+   * bound doubles after a claim conflicts, and halves after a claim commits without a conflict.
    */
   claimSpread = 0
   readonly #warnedIds = new Set<string>()
@@ -82,8 +86,8 @@ export class JobTypeRuntime {
   }
 
   /**
-   * Returns a function that reports whether the runtime has been unused ever since this call. A user in that period may
-   * have claimed a job that a concurrent read did not see.
+   * Returns a function that reports whether the runtime has been unused ever since this call. The maintenance loop
+   * checks this before it stops, because a brief user may have claimed a job that the loop's read did not see.
    */
   trackUsage(): () => boolean {
     const acquires = this.isUsed ? -1 : this.#totalAcquires
@@ -153,7 +157,7 @@ export class JobTypeRuntime {
     this.claimSpread = Math.floor(this.claimSpread / 2)
   }
 
-  /** Logs a warning, once per job, that its row or data cannot be decoded. */
+  /** Logs a warning that a job's row or data cannot be decoded. Each job is reported only once. */
   warnUnreadable(id: Tuple.Element, message = damagedRowError(this.type, id).message): Effect.Effect<void> {
     return Effect.suspend(() => {
       const mapKey = elementToMapKey(id)
@@ -221,7 +225,10 @@ export const getTypeRuntime = (model: JobTypeModel): Effect.Effect<JobTypeRuntim
     return Effect.succeed(runtime)
   })
 
-/** Returns a type's runtime in the current tenant, and counts as its user until the scope closes (invariant 3). */
+/**
+ * Returns a type's runtime in the current tenant, and registers the caller as a user until the scope closes (invariant
+ * 3).
+ */
 export const acquireTypeRuntime = (model: JobTypeModel): Effect.Effect<JobTypeRuntime, never, Tenant | Scope.Scope> =>
   Effect.acquireRelease(
     Effect.tap(getTypeRuntime(model), (runtime) => Effect.sync(() => runtime.acquire())),

@@ -74,8 +74,8 @@ const runPass = (
               return yield* new InvalidOption({ type: model.type, option: "where", problem })
             }
             const row = yield* tryLoad(jobScope, job.id)
-            // The page is a snapshot read, and removing an earlier job can change its dependents, so check the row
-            // again.
+            // Check the row again. The page came from a snapshot read, and removing an earlier job in this pass may
+            // have changed the state of its dependents.
             if (
               row === undefined || row === "unreadable" || (state !== undefined && row.state !== job.row.state)
             ) continue

@@ -57,7 +57,7 @@ export const counts = (model: JobTypeModel): Effect.Effect<Counts, never, Transa
     })
   })
 
-/** Returns the total number of attempts that have ever started for the type. */
+/** Returns the total number of job attempts that have ever started for the type. */
 export const runs = (model: JobTypeModel): Effect.Effect<number, never, Transaction> =>
   withJobScope(model, ({ keys, tx }) => {
     const { begin, end } = Tuple.range([], keys.runTransitions)

@@ -138,7 +138,10 @@ const checkAddOptions = Effect.fnUntraced(
   }
 )
 
-/** The result of `checkAddOptions` for an `add` without options, which is the common case and skips validation. */
+/**
+ * The result of `checkAddOptions` for an `add` without options. This common case uses the constant and skips option
+ * validation.
+ */
 const DEFAULT_ADD_OPTIONS: Effect.Success<ReturnType<typeof checkAddOptions>> = {
   ifExists: "error",
   priority: 0,
@@ -149,8 +152,8 @@ const DEFAULT_ADD_OPTIONS: Effect.Success<ReturnType<typeof checkAddOptions>> = 
 }
 
 /**
- * Encodes data for storage and adds its redaction mask to the manifest, because this process may run a newer version
- * than any worker.
+ * Encodes data for storage and adds the type's redaction mask to the manifest. Workers also write the mask, but this
+ * process may run a newer application version that redacts more fields.
  */
 const encodeToStore = ({ model, tx }: JobScope, id: Tuple.Element, data: unknown) =>
   Effect.flatMapEager(
@@ -170,7 +173,8 @@ export const add = (
   withJobScope(model, (jobScope, context) => addInScope(jobScope, id, data, input, context))
 
 /**
- * Adds a job in an existing scope. `context` is the calling fiber's context, which supplies the trace. Runs eagerly.
+ * Adds a job within an existing `JobScope`. `context` is the calling fiber's context, which supplies the trace. The
+ * effect starts eagerly.
  */
 export const addInScope = Effect.fnUntracedEager(function*(
   jobScope: JobScope,
@@ -352,7 +356,10 @@ const withLease = <A, E>(
     return Effect.flatMap(Indexes.loadLeased(jobScope, job.id, token), (row) => use({ jobScope, job, row, token }))
   })
 
-/** Like `withLease`, for an operation that ends the attempt. Records that this process ended the lease itself. */
+/**
+ * Like `withLease`, for an operation that ends the job attempt. Records that this process ended the lease itself, so
+ * that the worker does not treat the lease as lost.
+ */
 const withEndingLease = <A, E>(
   model: JobTypeModel,
   job: Job<unknown>,

@@ -12,8 +12,8 @@ import { tryLoad } from "../storage/indexes.ts"
 import * as Row from "./row.ts"
 
 /**
- * Maximum number of requested runs that have not been added yet. Reaching it suggests that no process runs the
- * schedule.
+ * Maximum number of requested runs whose jobs have not been added yet. Reaching the limit suggests that no process runs
+ * the schedule.
  */
 const MAX_PENDING_RUNS = 100
 
@@ -105,8 +105,8 @@ export const run = (
   })
 
 /**
- * Returns the first time from now that is free for the id of a requested run: it is after all earlier requests, is not
- * the next occurrence and has no job.
+ * Returns the time to use in the job id of a requested run. It is the first millisecond, starting from now, that meets
+ * three conditions: it is later than all earlier requests, it is not the next occurrence, and no job has it in its id.
  */
 const nextFreeRunTime = Effect.fnUntraced(function*(jobScope: JobScope, name: string, { nextMillis, requestedRuns }: Row.Row) {
   let millis = Math.max(jobScope.tx.timeMillis, 1 + (requestedRuns.at(-1) ?? -Infinity))

@@ -48,8 +48,8 @@ import { type CronOptions, type CronSchedule, parseCronOptions } from "./options
 import * as Row from "./row.ts"
 
 /**
- * Delay in milliseconds after which an occurrence counts as missed. It is longer than a restart and shorter than the
- * interval of most schedules.
+ * Delay in milliseconds after which an occurrence counts as missed. It is longer than a process restart takes, and
+ * shorter than the interval of most schedules.
  */
 const MAX_LATENESS_MILLIS = 60_000
 
@@ -74,7 +74,10 @@ const heartbeatInterval = ({ catchUpWindowMillis }: CronSchedule): number =>
 interface SchedulerState {
   /** The watermark of this process. It is `undefined` before the first iteration. */
   readonly watermarkMillis: number | undefined
-  /** Whether the last iteration left occurrences unhandled. `missedLimit` is not applied to them again. */
+  /**
+   * Whether the last iteration left occurrences unhandled. `missedLimit` was already applied when the catch-up began,
+   * so the next iteration does not apply it again.
+   */
   readonly isCatchingUp: boolean
 }
 
@@ -119,12 +122,14 @@ const resolveStart = (
     const problem = `its stored next occurrence ${formatTime(furthest)} is too far ahead of the current time ${formatTime(now)}`
     return { from: localWatermark, warning: `was restarted because a clock was wrong: ${problem}` }
   }
-  // This also applies to a process that never stopped the schedule: its machine may have slept, or its clock jumped.
+  // The catch-up window also applies to a process that has been running the schedule all along, because its machine may
+  // have slept or its clock may have jumped.
   const minGapMillis = watermarkMillis === undefined ? 0 : MAX_MISSED_HEARTBEATS * heartbeatInterval(schedule)
   if (now - row.heartbeatMillis > Math.max(minGapMillis, effectiveCatchUpWindow(schedule, row))) {
     return { from: now, warning: `was restarted because no process has run it since ${formatTime(row.heartbeatMillis)}` }
   }
-  // The schedule may have been restarted by a process whose clock is behind.
+  // A process whose clock is behind may have restarted the schedule and stored a watermark in the past. Such a
+  // watermark must not trigger a catch-up.
   const wasRestarted = row.nextMillis === undefined && watermarkMillis !== undefined
   return { from: wasRestarted && now - row.watermarkMillis > MAX_CLOCK_SKEW_MILLIS ? now : row.watermarkMillis }
 }

@@ -32,8 +32,8 @@ export interface CronOptions<A> {
   readonly timeZone?: string | undefined
   /**
    * The policy for a local time that occurs twice when daylight saving time ends: run at the `"earlier"` time (the
-   * default), at the `"later"` time, or at `"both"`. Expressions whose hour field starts with `*` always run through
-   * both hours. Cannot be combined with a `Cron` value, which has its own policy.
+   * default), at the `"later"` time, or at `"both"`. An expression whose hour field starts with `*` always runs at both
+   * times. Cannot be combined with a `Cron` value, which has its own policy.
    */
   readonly onDstOverlap?: Cron.DstOverlapPolicy | undefined
   /**

@@ -12,7 +12,10 @@ import type { JobScope } from "../definition/model.ts"
 const FORMAT = 1
 
 export interface Row {
-  /** Identifies the expression that wrote the row. A different expression restarts the schedule. */
+  /**
+   * The normalized cron expression for which the row was written. A process that starts with a different expression
+   * restarts the schedule.
+   */
   readonly identity: string
   readonly expression: string
   readonly timeZone: string
@@ -27,7 +30,7 @@ export interface Row {
   /** The last heartbeat of a process that runs the schedule. It is written at least every 12 hours. */
   readonly heartbeatMillis: number
   readonly isPaused: boolean
-  /** The runs that an operator requested, each as the time in the id of its future job. */
+  /** The runs that an operator requested. Each entry is the time that will be part of the id of the run's job. */
   readonly requestedRuns: ReadonlyArray<number>
 }
 

@@ -30,7 +30,10 @@ export class BatchBudget {
   }
 }
 
-/** Number of successful batches after which a reduced batch size doubles. Slow growth keeps oversized batches rare. */
+/**
+ * Number of successful batches after which a reduced batch size doubles. Growing slowly keeps it rare that a batch is
+ * too large and fails again.
+ */
 const SUCCESSES_PER_DOUBLING = 4
 
 /** A batch size that halves after a failure and grows again while batches succeed. */
@@ -51,8 +54,8 @@ export class AdaptiveBatchSize {
   }
 
   /**
-   * Restores the maximum size. Call it once the backlog is empty, because the jobs that made a batch fail are then
-   * gone.
+   * Restores the maximum size. Call this method once the backlog is empty, because the jobs that made a batch fail are
+   * then gone.
    */
   reset(): void {
     this.jobs = MAX_BATCH_JOBS

@@ -106,7 +106,7 @@ export class DeferredWrites {
 
 const DEFERRED_WRITES = Symbol("effect-dgen/jobs/touched")
 
-/** Returns the attempt's buffer, creating it on first use. */
+/** Returns the transaction attempt's buffer, creating the buffer on first use. */
 export const deferredWrites = (tx: Attempt): DeferredWrites => {
   let writes = tx.getLocal<DeferredWrites>(DEFERRED_WRITES)
   if (writes === undefined) {

@@ -99,8 +99,8 @@ const registerDependent = Effect.fnUntraced(
 )
 
 /**
- * Links a job to a parent. If the parent has ended, copies its outcome to the job and returns it. Otherwise registers
- * the job as a dependent and returns `undefined`.
+ * Links a job to a parent. If the parent has ended, copies the parent's outcome to the job and returns that outcome.
+ * Otherwise registers the job as a dependent and returns `undefined`.
  */
 const linkToParent = Effect.fnUntraced(function*(child: JobScope, id: Tuple.Element, index: number, parent: ParentRef, row: StoredJobRow) {
   if (!hasEnded(row.state)) {
@@ -153,8 +153,9 @@ export const addDependentJob = Effect.fnUntraced(function*(
 })
 
 /**
- * Relinks an ended job to its parents when it is resubmitted or requeued. The job waits again for each parent that had
- * not finished and is now pending or running. Parents that had finished or no longer exist keep their recorded outcome.
+ * Relinks an ended job to its parents when the job is resubmitted or requeued. If the job's recorded outcome for a
+ * parent is not `"finished"`, and that parent is now pending or running, the job waits for the parent again. The
+ * recorded outcome is kept for a parent that had finished or no longer exists.
  */
 export const relinkParents = Effect.fnUntraced(function*(
   child: JobScope,
@@ -190,8 +191,8 @@ export const clearParentLinks = Effect.fnUntraced(function*(child: JobScope, id:
 })
 
 /**
- * Runs the type's `onEnded` hook for a job that has ended, and then resolves its dependents. `row` is the job's row
- * before it ended or was removed.
+ * Runs the type's `onEnded` hook for a job that has ended, and then resolves the job's dependents. `row` is the row
+ * from before the job ended or was removed.
  */
 export const propagateOutcome = (
   jobScope: JobScope,
@@ -224,7 +225,10 @@ const resolveDependents = (
   )
 }
 
-/** Resolves the dependents of a removed job whose row is damaged. The `DependentsId` is read from its separate key. */
+/**
+ * Resolves the dependents of a removed job whose row is damaged. The row cannot supply the `DependentsId`, so the copy
+ * under the "dependents-id" key is used.
+ */
 export const resolveDependentsOfDamaged = (jobScope: JobScope, id: Tuple.Element): Effect.Effect<void> => {
   const { keys, model: { type }, tx } = jobScope
   return Effect.flatMap(tx.get(keys.dependentsId(id)), (bytes) => {
@@ -235,8 +239,8 @@ export const resolveDependentsOfDamaged = (jobScope: JobScope, id: Tuple.Element
 }
 
 /**
- * Resolves the dependents of a job and, transitively, of the dependents that become dead as a result. Work that does
- * not fit in this transaction is deferred (invariant 3).
+ * Resolves the dependents of a job. If a dependent becomes dead as a result, its own dependents are resolved too. Work
+ * that does not fit in this transaction is left to the background resolver (invariant 3).
  */
 const resolveCascade = Effect.fnUntraced(function*(tx: Attempt, first: EndedParent) {
   const worklist = [first]
@@ -290,8 +294,9 @@ const resolveBatch = Effect.fnUntraced(function*(
 })
 
 /**
- * Decodes a dependent entry into the child job and the parent's index among that child's parents. Either is `undefined`
- * if it is damaged (invariant 6).
+ * Decodes a dependent entry into the dependent job (`child`) and the parent's position among that job's parents
+ * (`index`). `child` is `undefined` if the key is damaged, and `index` is `undefined` if the value is damaged
+ * (invariant 6).
  */
 const decodeDependentEntry = (tx: Attempt, keys: JobKeys, { key, value }: KeyValue) => {
   const elements = Result.getOrElse(Tuple.unpackResult(key, keys.prefix.length), () => [])
@@ -323,7 +328,7 @@ const resolveDependent = Effect.fnUntraced(function*(
   const index = storedIndex ?? (yield* readParents(jobScope, id)).find((parent) => sameDependentsId(parent.dependentsId, dependentsId))?.index
   if (index === undefined) return undefined
   const stored = yield* readParent(jobScope, id, index)
-  // Skip a child that was already resolved, or was removed and added again (invariant 4).
+  // Skip a dependent that was already resolved, or was removed and added again (invariant 4).
   const isWaiting = stored === "damaged" || (stored?.state === "waiting" && sameDependentsId(stored.dependentsId, dependentsId))
   if (!isWaiting) return undefined
   writeParentOutcome(jobScope, id, index, { type, id: parentId, dependentsId, state: "waiting", error: "" }, outcome)
@@ -348,7 +353,7 @@ const makeDue = (jobScope: JobScope, row: StoredJobRow): Effect.Effect<StoredJob
 
 const formatParentFailure = ({ id, type }: ParentRef, { error, state }: JobOutcome): string => {
   const prefix = `parent job ${render(id)} of type ${render(type)}`
-  // In a chain of dependents each error includes the previous one, so truncate it to bound its length.
+  // In a chain of dependents, each error quotes the parent's error. Truncate the result to bound its length.
   return state === "removed" ? `${prefix} was removed` : truncateError(`${prefix} is dead: ${error}`)
 }
 
@@ -394,7 +399,10 @@ export const hasUnresolvedOutcomes = ({ keys, tx }: Pick<JobScope, "keys" | "tx"
 /** The resolvers running in this process, by tenant layer and job type. `needsRerun` requests one more pass. */
 const activeResolvers = new WeakMap<object, Map<string, { needsRerun: boolean }>>()
 
-/** Starts the background resolver for a type's outcome records. If it is already running, it makes one more pass. */
+/**
+ * Starts the background resolver for a type's outcome records. If the resolver is already running, requests one more
+ * pass instead.
+ */
 export const startResolver = (
   tenant: TenantRuntime,
   type: Tuple.Element,
@@ -423,15 +431,18 @@ export const startResolver = (
   Effect.runForkWith(context)(Effect.forkIn(Effect.interruptible(loop), tenant.scope))
 }
 
-/** The resolver's position: the first outcome record after the key `after`, without its first `skip` dependents. */
+/**
+ * The resolver's position. It continues with the first outcome record after the key `after`, and skips the first `skip`
+ * dependents of that record.
+ */
 interface ResolverCursor {
   readonly after: Uint8Array
   readonly skip: number
 }
 
 /**
- * Processes all outcome records of a type. A dependent that fails permanently is skipped, so that it does not block the
- * others.
+ * Processes all outcome records of a type. If resolving a dependent fails permanently, that dependent is skipped so
+ * that it does not block the others.
  */
 const resolveStoredOutcomes = Effect.fnUntraced(function*(tenant: TenantRuntime, type: Tuple.Element) {
   const batchSize = new AdaptiveBatchSize()

@@ -76,7 +76,7 @@ export const listenForDeadJobs = (
   )
 }
 
-/** Formats the log message for a failed attempt. */
+/** Formats the log message for a failed job attempt. */
 const formatFailure = ({ model, tx }: JobScope, id: Tuple.Element, row: StoredJobRow, newRow: StoredJobRow): string => {
   const prefix = `jobs of type ${render(model.type)}: job ${render(id)}`
   if (newRow.state === "dead") {
@@ -87,7 +87,7 @@ const formatFailure = ({ model, tx }: JobScope, id: Tuple.Element, row: StoredJo
   return `${prefix} failed on attempt ${row.attempts} and will be retried ${millis === 0 ? "immediately" : `in ${millis} ms`}`
 }
 
-/** Reports a failed attempt once the transaction is durable (invariant 1). */
+/** Reports a failed job attempt once the transaction is durable (invariant 1). */
 export const reportFailure = (
   jobScope: JobScope,
   id: Tuple.Element,

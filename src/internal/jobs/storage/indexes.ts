@@ -126,8 +126,8 @@ export const isCurrentIndexKey = (keys: JobKeys, id: Tuple.Element, row: StoredJ
 }
 
 /**
- * Clears an orphaned index entry (invariant 4). The entry is read first, so that concurrent transactions count the
- * transition only once.
+ * Clears an orphaned index entry (invariant 4). The entry is read first, so that two transactions that clear it
+ * concurrently conflict and only one of them updates the counter.
  */
 export const clearOrphan = ({ keys, tx }: JobScope, entry: Uint8Array, from: State): Effect.Effect<void> =>
   Effect.map(tx.get(entry), (found) => {
@@ -173,8 +173,11 @@ export const writeJobAndUnpark = (
 }
 
 /**
- * Clears the running count of a concurrency key if it is zero, because there can be as many keys as jobs. The read must
- * cause conflicts. Otherwise, if two transactions ended the last two jobs concurrently, neither would clear the count.
+ * Clears the running count of a concurrency key if the count is zero. Every job can have a different key, so unused
+ * counts would otherwise accumulate.
+ *
+ * The read must not be a snapshot read. If two transactions ended a key's last two jobs concurrently, each would then
+ * see a count of one, and neither would clear it.
  */
 export const clearZeroRunningCount = ({ keys, tx }: JobScope, concurrencyKey: Tuple.Element): Effect.Effect<void> => {
   const counterKey = keys.runningCount(concurrencyKey)
@@ -188,8 +191,10 @@ const parkedRanges = (keys: JobKeys, concurrencyKey: Tuple.Element): ReadonlyArr
 ]
 
 /**
- * Moves the first parked job of a concurrency key back to the pending queue, skipping unreadable rows. Immediate jobs
- * are sorted by commit order and scheduled jobs by due time. Clocks decide only between the heads of these two ranges.
+ * Moves the first parked job of a concurrency key back to the pending queue, skipping unreadable rows.
+ *
+ * Parked jobs are stored in two ranges: immediate jobs in commit order, and scheduled jobs by due time. Timestamps from
+ * the two ranges are compared only to choose between their first entries.
  */
 export const unpark = Effect.fnUntraced(function*(jobScope: JobScope, concurrencyKey: Tuple.Element) {
   const { keys, model, tx } = jobScope
@@ -217,8 +222,8 @@ export const unpark = Effect.fnUntraced(function*(jobScope: JobScope, concurrenc
 })
 
 /**
- * Returns the sort order for a job that is due immediately, which is the transaction's read version. Jobs committed
- * before this transaction began have a lower order, and jobs of transactions that begin after its commit have a higher
- * one, regardless of clocks.
+ * Returns the sort order for a job that is due immediately. The order is the transaction's read version, so it does not
+ * depend on clocks. A job that was committed before this transaction began has a lower order. A job whose transaction
+ * begins after this transaction commits has a higher order.
  */
 export const currentOrder = ({ tx }: JobScope): Effect.Effect<number> => Effect.mapEager(tx.readVersion, Number)

@@ -27,7 +27,7 @@ export interface Job<out A> {
   readonly priority: number
   /** The time at which the job became due. */
   readonly scheduledAt: DateTime.Utc
-  /** Whether the job had been resubmitted during this run when this value was created. */
+  /** Whether another run of the job had been requested at the time this `Job` value was created. */
   readonly isResubmitted: boolean
 }
 
@@ -44,8 +44,8 @@ export const makeJob = <A>(type: Tuple.Element, id: Tuple.Element, token: Uint8A
 })
 
 /**
- * Fencing tokens of attempts that their lease owner in this process has completed. These leases have ended, but they
- * must not be treated as lost.
+ * Fencing tokens of the job attempts that a lease owner in this process has completed itself. These leases have ended,
+ * but they must not be treated as lost.
  */
 const locallyCompleted = new WeakSet<Uint8Array>()
 
@@ -69,8 +69,8 @@ export const trackLocalCompletion = (tx: Attempt, token: Uint8Array): void => {
 }
 
 /**
- * Returns whether the lease owner has completed the attempt. `token` is compared by identity, so it must be the object
- * that the `Job` carries.
+ * Returns whether the lease owner has completed the job attempt. `token` is compared by identity, so it must be the
+ * object that the `Job` carries.
  */
 export const wasCompletedLocally = (token: Uint8Array): boolean => locallyCompleted.has(token)
 

@@ -13,8 +13,8 @@ import { tryLoad } from "./indexes.ts"
 import { type JobBody, isDependentsId, isIntegerAtLeast, readData, type StoredJobRow } from "./row.ts"
 
 /**
- * Maximum size, in bytes, of a result that is copied to each dependent. A job can have 1,000 parents or 10,000
- * dependents.
+ * Maximum size, in bytes, of a result that is copied to each dependent. The limit is low because copies multiply: a job
+ * can have 1,000 parents, or 10,000 dependents.
  */
 const MAX_COPIED_RESULT_BYTES = 60_000
 
@@ -30,7 +30,10 @@ export interface JobOutcome {
 export interface ParentRow {
   readonly type: Tuple.Element
   readonly id: Tuple.Element
-  /** Identifies the incarnation of the parent that the dependent is waiting for. */
+  /**
+   * Identifies the parent's set of dependents in which this job is registered. It is `undefined` once the parent's
+   * outcome is recorded.
+   */
   readonly dependentsId: DependentsId | undefined
   readonly state: "waiting" | JobOutcome["state"]
   readonly error: string
@@ -69,7 +72,7 @@ export const writeParent = ({ keys, tx }: JobScope, id: Tuple.Element, index: nu
     packValue([Tuple.pack([row.type, row.id]), row.dependentsId ?? null, row.state, row.error])
   )
 
-/** Records a parent's outcome, and its result if there is one, in a dependent. */
+/** Records a parent's outcome in a dependent. Also stores a copy of the parent's result, if the outcome includes it. */
 export const writeParentOutcome = (jobScope: JobScope, id: Tuple.Element, index: number, row: ParentRow, outcome: JobOutcome): void => {
   writeParent(jobScope, id, index, { ...row, dependentsId: undefined, state: outcome.state, error: outcome.error })
   if (outcome.data !== undefined) jobScope.tx.set(jobScope.keys.parentData(id, index), outcome.data)

@@ -24,7 +24,7 @@ const EMPTY = new Uint8Array(0)
 interface RateLog {
   /** Start times within the window, oldest first. */
   readonly starts: ReadonlyArray<number>
-  /** The most recently reserved slots, all in the future. */
+  /** The most recently reserved slots. A slot is a future time at which a rescheduled job may start (invariant 2). */
   readonly slots: ReadonlyArray<number>
 }
 
@@ -83,7 +83,8 @@ export const startOrReserveSlot = (
       writeLog(jobScope, rate, concurrencyKey, logKey, { starts: [...starts, now], slots })
       return undefined
     }
-    // A job that missed its slot or was released goes ahead of the jobs with reserved slots.
+    // A job that already had a slot has missed it or was released. It goes ahead of the other jobs with reserved slots,
+    // so only actual starts can delay it.
     const occupied = hasSlot ? starts : [...starts, ...slots].sort((a, b) => a - b)
     const slot = Math.max(now + 1, occupied.length < rate.limit ? slots.at(-1) ?? 0 : nextFreeTime(occupied, rate))
     if (!hasSlot) writeLog(jobScope, rate, concurrencyKey, logKey, { starts, slots: [...slots, slot].slice(-rate.limit) })

@@ -37,8 +37,9 @@ export const removeEnded = (
   isCurrentIndexKey(jobScope.keys, id, row, entry) ? removeJob(jobScope, id, row!) : clearOrphan(jobScope, entry, state)
 
 /**
- * Removes a job whose row is damaged, with its data and its heartbeat key. If the concurrency key can still be read,
- * its running count is corrected. Other index entries become orphans and are cleared later (`indexes.ts`, invariant 4).
+ * Removes a job whose row is damaged, with its data and its heartbeat key. If the row's concurrency key can still be
+ * read, that key's running count is corrected. Other index entries become orphans and are cleared later (`indexes.ts`,
+ * invariant 4).
  */
 export const removeDamaged = Effect.fnUntraced(function*(jobScope: JobScope, id: Tuple.Element, bytes: Uint8Array) {
   const { keys, model, tx } = jobScope
@@ -62,6 +63,7 @@ export const removeDamaged = Effect.fnUntraced(function*(jobScope: JobScope, id:
       yield* clearZeroRunningCount(jobScope, concurrencyKey)
     }
   }
-  // Parked jobs of the key may be waiting behind this job, whatever its state was.
+  // Whatever state this job was in, parked jobs with the same concurrency key may depend on it to be unparked
+  // (`indexes.ts`, invariant 3).
   if (concurrencyKey !== undefined) yield* unpark(jobScope, concurrencyKey)
 })

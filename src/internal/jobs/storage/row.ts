@@ -79,11 +79,20 @@ export interface StoredJobRow {
   readonly order: number | undefined
   /** The span in which the job was added. */
   readonly trace: TraceContext | undefined
-  /** The time at which a claim first failed to decode the data. It is cleared when the data is decoded or replaced. */
+  /**
+   * The time at which a claim first failed to decode the data. The field is cleared when the data is decoded or
+   * replaced.
+   */
   readonly undecodableSince: number | undefined
-  /** Number of consecutive attempts, ending with the latest, whose lease expired. */
+  /**
+   * Number of the job's most recent attempts that ended in a lease expiry, counted back to the last attempt that did
+   * not.
+   */
   readonly expiredLeases: number
-  /** Whether the job has a reserved rate limit slot, in which case it was already due before `scheduledAt`. */
+  /**
+   * Whether the job has reserved a slot under the rate limit of its concurrency key (`rateLimits.ts`, invariant 2).
+   * Such a job goes ahead of jobs without a slot.
+   */
   readonly hasSlot: boolean
   readonly parents: ParentSummary | undefined
   /** Identifies the job's dependents. It is `undefined` if the job has none. */

@@ -61,8 +61,8 @@ export const setLeaseTimeout = (
 const STAMP_PLACEHOLDER = new Uint8Array(STAMP_BYTES)
 
 /**
- * Notifies lease owners that the timeout changed. It also stores the versionstamp of the change, from which the rescuer
- * can tell which owners have sent a heartbeat since and therefore know the new timeout.
+ * Notifies lease owners that the timeout changed, and stores the versionstamp of the change. The rescuer compares
+ * heartbeats with that versionstamp: an owner that has sent a later heartbeat knows the new timeout.
  */
 const notifyTimeoutChange = ({ keys, tx }: JobScope): void => {
   tx.setVersionstampedValue(keys.timeoutChanged, STAMP_PLACEHOLDER, 0)

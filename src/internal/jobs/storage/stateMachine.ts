@@ -108,7 +108,7 @@ const resubmittedRow = (jobScope: JobScope, id: Tuple.Element, row: StoredJobRow
     })
   )
 
-/** Completes a successful attempt. The caller is responsible for updating the `finished` metric. */
+/** Completes a successful job attempt. The caller is responsible for updating the `finished` metric. */
 export const finish = (
   jobScope: JobScope,
   id: Tuple.Element,
@@ -138,7 +138,7 @@ export const finish = (
   return Effect.flatMapEager(propagate, () => Effect.flatMapEager(clearLinks, () => write))
 }
 
-/** Describes a failed attempt. */
+/** Describes a failed job attempt. */
 export interface AttemptFailure {
   readonly error: string
   /** The time of the next attempt, or `undefined` if the job is not retried. */
@@ -147,7 +147,7 @@ export interface AttemptFailure {
   readonly isLeaseExpired?: boolean
 }
 
-/** Completes a failed attempt and returns the new state: pending if the job will run again, and otherwise dead. */
+/** Completes a failed job attempt and returns the new state: pending if the job will run again, and otherwise dead. */
 export const failAttempt = (jobScope: JobScope, id: Tuple.Element, row: StoredJobRow, failure: AttemptFailure): Effect.Effect<State> => {
   const { error, isLeaseExpired = false, retryAt } = failure
   const expiredLeases = isLeaseExpired ? row.expiredLeases + 1 : 0
@@ -183,8 +183,9 @@ const MIN_UNDECODABLE_DELAY_MILLIS = 1_000
 const MAX_UNDECODABLE_DELAY_MILLIS = 30_000
 
 /**
- * Postpones a pending job whose data this version of the application cannot decode, because another version may be able
- * to. The delay grows each time. The job becomes dead once `undecodableGrace` has passed since the first failure.
+ * Postpones a pending job whose data this version of the application cannot decode, so that another version has time to
+ * claim the job. The delay grows each time. The job becomes dead once `undecodableGrace` has passed since the first
+ * failure.
  */
 export const postponeUndecodable = (jobScope: JobScope, id: Tuple.Element, row: StoredJobRow, error: string): Effect.Effect<unknown> => {
   const { model, tx: { timeMillis } } = jobScope
@@ -207,7 +208,10 @@ export const release = (jobScope: JobScope, id: Tuple.Element, row: StoredJobRow
     hasSlot: row.concurrencyKey !== undefined && jobScope.model.rateLimitPerConcurrencyKey !== undefined
   })
 
-/** Revokes an expired lease. The attempt counts. If `canRetry`, the job is pending again with no retry delay. */
+/**
+ * Revokes an expired lease and records the job attempt as failed. If `canRetry`, the job is pending again with no retry
+ * delay.
+ */
 export const expire = (jobScope: JobScope, id: Tuple.Element, row: StoredJobRow, canRetry: boolean): Effect.Effect<State> => {
   deferredWrites(jobScope.tx).notify(jobScope.keys.revokedWatchKey)
   const error = `the lease expired: no heartbeat within the lease timeout (attempt ${row.attempts})`
@@ -229,7 +233,8 @@ export const reposition = (
     isParked: row.isParked && isSameKey,
     hasSlot: row.hasSlot && isSameKey
   }
-  // The job may have been the one that was unparked for its old key, so unpark another.
+  // This job may have been unparked to use the free capacity of its old concurrency key. Unpark another job of that key
+  // to take its place.
   return writeJobAndUnpark(jobScope, id, row, after)
 }
 
@@ -292,7 +297,7 @@ const applyResubmit = (jobScope: JobScope, id: Tuple.Element, row: StoredJobRow,
     )
   }
   const isPending = row.state === "pending"
-  // New data ends the wait for a version that can decode the old data.
+  // If undecodable data is replaced, the job no longer needs to wait for an application version that can decode it.
   const replacesUndecodable = data !== undefined && row.undecodableSince !== undefined
   const keepsTime = isPending && !replacesUndecodable && (scheduledAt ?? row.scheduledAt) === row.scheduledAt
   const order = keepsTime

@@ -53,9 +53,11 @@ export class JobSubscriber {
   latest: JobSnapshot = REMOVED
   /** The number of the last pass that began before the initial read ended. Passes up to this number are ignored. */
   initialPass = Infinity
-  /** The version that the last wait returned, or initially the version at subscription time. */
+  /**
+   * The job version that the last wait returned. Before the first wait, it is the version that the initial read found.
+   */
   deliveredVersion = ""
-  /** The version that the last wait for a specific state returned. */
+  /** The job version that was last returned by a wait with the `state` option. */
   stateWaitVersion = ""
   isOpen = true
   failure: BackendError | undefined
@@ -75,7 +77,10 @@ export class JobSubscriber {
     this.#wakeAll()
   }
 
-  /** Applies a snapshot whose read began while `version` was the latest, unless a pass has delivered another since. */
+  /**
+   * Applies a snapshot from `refresh`. `version` is the job version that the subscriber had when the read began. If a
+   * pass has delivered another version since, the snapshot may be older and is ignored.
+   */
   updateIfUnchanged(version: string, snapshot: JobSnapshot): void {
     if (this.latest.version === version) this.update(Infinity, snapshot)
   }

@@ -34,9 +34,10 @@ export const toChange = (subscriber: JobSubscriber, snapshot: JobSnapshot): Resu
 const isTerminal = (state: State | "removed"): boolean => state === "finished" || state === "dead"
 
 /**
- * Returns whether a subscriber has a change to deliver. Without `state`, any new version counts. With `state`, the job
- * must be in that state, possibly since the subscription began, or have ended or been removed so that it cannot reach
- * that state.
+ * Returns whether a subscriber has a change to deliver. Without `state`, any new version counts.
+ *
+ * With `state`, a job in that state counts, even if it has been in that state since the subscription began. A job that
+ * has ended or been removed also counts, because it can no longer reach that state.
  */
 const hasUndeliveredChange = ({ latest, deliveredVersion, stateWaitVersion }: JobSubscriber, state: State | "removed" | undefined): boolean =>
   state === undefined || latest.state === "removed"
@@ -48,13 +49,14 @@ const takeChange = Effect.fnUntraced(function*(
   subscriber: JobSubscriber,
   state: State | "removed" | undefined
 ): Effect.fn.Return<JobSnapshot | undefined, BackendError> {
-  // Before reporting an unrequested terminal state, read the job again. It may have been resubmitted since the last
-  // pass.
+  // If the job seems to have ended in a state other than the requested one, read it again first. The job may have been
+  // resubmitted since the notifier's last pass.
   if (hasUndeliveredChange(subscriber, state) && state !== undefined && subscriber.latest.state !== state) yield* subscriber.refresh
   if (!hasUndeliveredChange(subscriber, state)) return undefined
   const { latest } = subscriber
   subscriber.deliveredVersion = latest.version
-  // Track state waits separately, so that a caller that has seen every change can still wait for the final state.
+  // Track waits with `state` separately. A caller that has already received the job's last change can then still wait
+  // for that state and get a result.
   if (state !== undefined) subscriber.stateWaitVersion = latest.version
   return latest
 })

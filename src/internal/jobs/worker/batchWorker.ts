@@ -96,8 +96,8 @@ export class JobBatcher<A, E> {
   }
 
   /**
-   * Forks the batch's fiber. This happens synchronously when the first job joins, because that job could be interrupted
-   * before its next step, after other jobs have joined.
+   * Forks the batch's fiber. The fork must happen synchronously when the first job joins. Otherwise that job could be
+   * interrupted before it forks, and the jobs that had joined meanwhile would never run.
    */
   #forkBatch(batch: Batch<A, E>, context: Context.Context<never>): Fiber.Fiber<unknown> {
     const isReady = Effect.raceAllFirst([batch.full.await, this.#stopping, Effect.sleep(this.#limits.maxWaitMillis)])
@@ -149,7 +149,7 @@ const toJobExit = <A, E>(
   count: number
 ): Exit.Exit<A | void, E> => {
   if (Exit.isFailure(exit)) {
-    // A handler that interrupts itself has failed.
+    // A batch handler that interrupts itself counts as failed, so the interruption becomes a defect.
     return Exit.failCause(
       Cause.hasInterruptsOnly(exit.cause) ? Cause.die(new Error("the batch was interrupted")) : exit.cause
     )

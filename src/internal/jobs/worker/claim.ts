@@ -57,13 +57,22 @@ const MIN_PAGE_ROWS = 16
 /** Maximum number of entries that one transaction parks, postpones or clears. The next scan continues the work. */
 const MAX_DEQUEUED_UNCLAIMED = 200
 
-/** Maximum number of jobs that one scan skips. After skipping a suspect, the worker waits until it can run it alone. */
+/**
+ * Maximum number of jobs that one scan skips. If the scan skipped a suspect (invariant 6), the worker then requests
+ * isolation for that job.
+ */
 const MAX_SKIPPED = 200
 
-/** Maximum job data that one transaction claims, in bytes, so that the reads fit in its five-second limit. */
+/**
+ * Maximum job data that one transaction claims, in bytes, so that reading the data fits in the five-second transaction
+ * limit.
+ */
 const MAX_CLAIM_DATA_BYTES = 8_000_000
 
-/** Transaction size, in bytes, at which claiming stops. It is well below the size limit even with long ids and keys. */
+/**
+ * Transaction size, in bytes, at which claiming stops. One more claim then still fits well within the transaction size
+ * limit, even with a long id and concurrency key.
+ */
 const MAX_CLAIM_WRITE_BYTES = 4_000_000
 
 /** A due time that is never reached. */
@@ -117,9 +126,15 @@ class ClaimScan {
   readonly jobScope: JobScope
   readonly runtime: JobTypeRuntime
   readonly isBusy: boolean
-  /** The pending keys that this transaction has reserved. */
+  /**
+   * The keys of the queue entries that this transaction has reserved, so that other fibers in this process skip them
+   * (invariant 2).
+   */
   readonly reservedKeys: Array<string>
-  /** Number of candidates still to bypass at the start of the scan. */
+  /**
+   * Number of candidates that the scan must still bypass before it starts to claim. This random offset spreads the
+   * claims of conflicting processes (invariant 2).
+   */
   startOffset: number
 
   constructor(jobScope: JobScope, runtime: JobTypeRuntime, isBusy: boolean, reservedKeys: Array<string>, startOffset: number) {
@@ -323,7 +338,10 @@ const recordClaims = Effect.fnUntraced(function*({ jobs, jobScope, rateLogWrites
   if (rateLimitPerConcurrencyKey !== undefined) yield* Rates.clearExpiredLogs(jobScope, rateLimitPerConcurrencyKey, rateLogWrites)
 })
 
-/** Clears reservations. If the jobs were not claimed, wakes the waiting fibers, which may have skipped them. */
+/**
+ * Clears a transaction's reservations. If the reserved jobs were not claimed, also wakes the fibers that wait for a
+ * job, because those fibers may have skipped the reserved jobs.
+ */
 export const clearReservations = (runtime: JobTypeRuntime, reservedKeys: Array<string>, wereClaimed: boolean): void => {
   if (reservedKeys.length === 0) return
   for (const mapKey of reservedKeys) runtime.reservations.delete(mapKey)
@@ -331,7 +349,10 @@ export const clearReservations = (runtime: JobTypeRuntime, reservedKeys: Array<s
   if (!wereClaimed) runtime.pendingWatch.wakeAll()
 }
 
-/** Runs a transaction whose `body` claims jobs. Clears its reservations and adjusts the claim spread. */
+/**
+ * Runs a transaction whose `body` claims jobs. Clears the reservations before each retry and at the end, and adjusts
+ * `claimSpread` according to whether the transaction conflicted.
+ */
 export const transactClaim = <A>(
   runtime: JobTypeRuntime,
   body: (tx: Attempt, reservedKeys: Array<string>) => Effect.Effect<A>,

@@ -59,7 +59,7 @@ const completeJob = (jobScope: JobScope, { leased: { job }, outcome }: Completio
   }
 }
 
-/** Completes a batch of jobs. Jobs whose lease was lost are skipped. */
+/** Writes the outcome of each completion. Jobs whose lease was lost are skipped. */
 export const completeJobs = Effect.fnUntraced(function*(jobScope: JobScope, completions: ReadonlyArray<Completion>) {
   yield* prefetchRows(jobScope, () => completions.map(({ leased }) => leased.job.id), true)
   let finished = 0

@@ -32,7 +32,7 @@ export interface HandlerContext<in out A> {
   readonly signal: AbortSignal
   /**
    * Aborted when the worker starts to shut down. The handler then has `shutdownGrace` to save its progress or end early
-   * before it is interrupted. This is the equivalent of `stopping` for non-Effect code.
+   * before it is interrupted. Non-Effect code can use this signal in place of `stopping`.
    */
   readonly stopSignal: AbortSignal
   /** Completes when the worker starts to shut down. */

@@ -92,13 +92,14 @@ interface LeaseTimer {
 }
 
 /**
- * Estimates the data bytes that a completion rewrites: all inline data, or only the next run's data if it is chunked.
+ * Estimates the stored data bytes that a completion rewrites. Inline data is part of the row, so all of it is
+ * rewritten. Of chunked data, only the data of a resubmitted run is rewritten.
  */
 export const estimateRewriteBytes = ({ body }: StoredJobRow): number => body.bytes?.length ?? Math.max(0, body.nextBytes)
 
 export const estimateIdBytes = ({ job }: LeasedJob): number => ID_WRITES_PER_JOB * Tuple.pack([job.id]).length
 
-/** Splits jobs into batches that each fit in one transaction. */
+/** Splits jobs into batches whose leases can each be checked or renewed in one transaction. */
 const splitIntoBatches = (jobs: ReadonlyArray<LeasedJob>): ReadonlyArray<ReadonlyArray<LeasedJob>> => {
   const batches: Array<Array<LeasedJob>> = []
   let bytes = 0
@@ -164,7 +165,8 @@ export class LeaseManager {
   delete(leased: LeasedJob): void {
     this.#jobs.delete(leased)
     if (this.#jobs.size > 0) return
-    // Replace the set. The old tables of a long-lived `Set` keep removed jobs alive through V8's minor collections.
+    // Replace the empty set. A long-lived `Set` leaves its old hash tables in V8's old generation, where they keep
+    // removed jobs alive during minor garbage collections.
     this.#jobs = new Set()
     this.#busy.closeUnsafe()
     this.#idle.openUnsafe()
@@ -205,7 +207,8 @@ export class LeaseManager {
         if (canBeLost(leased) && this.#expiresAt(leased.heartbeatAtMillis) <= now) this.#callbacks.onLost(leased)
       }
       const oldest = this.#armTimer(this.#expiryTimer, canBeLost)
-      // Cap the wait, because a locally completed job has a lease again if its commit fails.
+      // Cap the wait. A job that its handler completed is excluded from `oldest`, but its lease can expire again if the
+      // completion fails to commit.
       return this.#wait(this.#expiryTimer, Math.min(this.#expiresAt(oldest) - now, this.#timeoutMillis / HEARTBEATS_PER_TIMEOUT))
     })
     return Effect.forever(Effect.andThen(this.#busy.await, step))
@@ -234,7 +237,10 @@ export class LeaseManager {
       : Math.min(heartbeatAtMillis + this.#previousTimeoutMillis, this.#shortenedAtMillis + this.#timeoutMillis)
   }
 
-  /** Wakes each timer whose oldest known heartbeat is newer than the given one (invariant 3). */
+  /**
+   * Wakes each timer that was armed for a heartbeat later than `heartbeatAtMillis`, because that timer would fire too
+   * late (invariant 3).
+   */
   #wakeTimers(heartbeatAtMillis: number): void {
     for (const timer of [this.#heartbeatTimer, this.#expiryTimer]) {
       if (heartbeatAtMillis < timer.oldestMillis) timer.latch.openUnsafe()
@@ -284,7 +290,8 @@ export class LeaseManager {
         const row = rows[index]
         if (row !== undefined) leased.rewriteBytes = estimateRewriteBytes(row)
         else if (canBeLost(leased)) this.#callbacks.onLost(leased)
-        // Advance the time of a lost lease too, so that it is checked with the next regular heartbeat.
+        // Advance the time even if the lease was lost. Otherwise the lease would stay the oldest and trigger another
+        // heartbeat immediately.
         if (renewal !== undefined) leased.heartbeatAtMillis = txStartMillis
       }
     }

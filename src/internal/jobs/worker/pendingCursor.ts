@@ -45,7 +45,10 @@ const makeRange = (begin: Uint8Array, end: Uint8Array, isScheduled: boolean): So
   isDone: false
 })
 
-/** Lowers the due times of immediate jobs so that none is later than that of a following job with the same priority. */
+/**
+ * Lowers the due times of immediate jobs, so that no job is due later than a job of the same priority that follows it
+ * in the queue.
+ */
 const clampDueTimes = (entries: ReadonlyArray<PendingEntry>): Array<PendingEntry> => {
   const corrected = [...entries]
   for (let i = corrected.length - 2; i >= 0; i--) {
@@ -69,8 +72,8 @@ export class PendingCursor {
   #ranges: ReadonlyArray<SortedRange> | undefined
 
   /**
-   * Creates a cursor over the jobs due by `dueAt`. If `isFixed`, the caller chose `dueAt` and it also applies to
-   * immediate jobs. Otherwise it is the current time.
+   * Creates a cursor over the jobs that are due by `dueAt`. Normally `dueAt` is the current time and filters only
+   * scheduled jobs. If `hasFixedDueTime` is set, the caller chose `dueAt`, and it filters immediate jobs too.
    */
   constructor(jobScope: JobScope, dueAt: number, hasFixedDueTime: boolean) {
     const { keys, model } = jobScope

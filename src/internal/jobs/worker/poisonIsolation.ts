@@ -66,7 +66,7 @@ const ANY: ClaimPermit = { _tag: "Any" }
 
 interface Isolation {
   readonly worker: IsolationMember
-  /** The suspect to claim once the workers have drained. It is absent while the suspect runs. */
+  /** The suspect to claim once the workers have drained. The field is absent after the suspect has been claimed. */
   readonly suspect?: PoisonSuspect
   readonly untilMillis: number
 }

@@ -23,7 +23,7 @@ export class PrefetchController {
   count = 0
   readonly #limit: number
   #commitMillis = 0
-  /** The duration of the longest run that ended since the last iteration. */
+  /** The duration of the longest handler run that ended since the worker's last iteration. */
   #longestRunMillis = 0
 
   constructor(limit: number) {

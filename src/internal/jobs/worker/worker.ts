@@ -67,7 +67,7 @@ export interface HandlerSignals {
 /** Runs the handler for one job. The effect requires no services. */
 export type RunHandler<E> = (job: Job<any>, trace: TraceContext | undefined, signals: HandlerSignals) => Effect.Effect<unknown, E>
 
-/** The number of jobs that a worker can currently run, and whether it runs them in batches. */
+/** The number of jobs that a worker can currently run, and whether it passes them to a batch handler. */
 export interface WorkerCapacity {
   readonly jobs: () => number
   readonly isBatched: boolean
@@ -91,7 +91,8 @@ export class Worker<E> implements IsolationMember {
   readonly #isolator: PoisonIsolator
   readonly #clock: Clock.Clock
   /**
-   * The latest run of each leased job. A handler that completed its own job may still be running beside the next run.
+   * The latest run of each leased job, by job id. A job can have two runs at once: a handler can complete its own job
+   * and keep running while the job is claimed again.
    */
   #latestById = new Map<string, LeasedJob>()
   /** Claimed jobs that are waiting for a free handler. */
@@ -121,7 +122,9 @@ export class Worker<E> implements IsolationMember {
     this.#metrics = getJobMetrics(model.type)
     this.#clock = Context.get(services, Clock.Clock)
     this.#isolator = getPoisonIsolator(runtime)
-    // A prefetched job uses capacity that another process could use, and loses an attempt if this process crashes.
+    // Limit prefetching. A prefetched job counts towards limits that are shared with other processes, so a type with
+    // such limits does not prefetch. A prefetched job also loses an attempt if this process crashes, so a type with
+    // `maxAttempts` prefetches at most one job per handler.
     const isLimited = maxRunning !== Infinity || maxRunningPerConcurrencyKey !== Infinity || rateLimit !== undefined ||
       rateLimitPerConcurrencyKey !== undefined || capacity.isBatched
     this.#prefetch = new PrefetchController(isLimited ? 0 : maxAttempts === Infinity ? Infinity : capacity.jobs())
@@ -227,7 +230,8 @@ export class Worker<E> implements IsolationMember {
    */
   #nextClaimRequest(completing: number): { readonly request: ClaimRequest | undefined; readonly untilMillis: number } {
     const none = { request: undefined, untilMillis: Infinity }
-    // After a failure, complete without claiming, to find out which part fails.
+    // After a failed iteration, complete jobs without claiming. Another failure can then be attributed to the
+    // completions.
     if (this.#isDraining || (this.#lastIterationFailed && completing > 0)) return none
     const permit = this.#isolator.permit(this, completing, this.#now)
     if (permit._tag === "Blocked") return { request: undefined, untilMillis: permit.untilMillis }
@@ -262,7 +266,10 @@ export class Worker<E> implements IsolationMember {
     return this.#completions.splice(0, count)
   }
 
-  /** Halves the batch size, so that a completion that always fails ends up alone and can be dropped (invariant 3). */
+  /**
+   * Halves the number of completions per iteration. A completion that always fails therefore ends up alone in its
+   * transaction and can be dropped (invariant 3).
+   */
   #onIterationFailed(
     completions: ReadonlyArray<Completion>,
     cause: Cause.Cause<BackendError>
@@ -338,7 +345,8 @@ export class Worker<E> implements IsolationMember {
   }
 
   /**
-   * Starts handlers while there is free capacity. If a handler ends synchronously, the same loop starts the next one.
+   * Starts handlers while there is free capacity. A handler that ends synchronously calls this method again. The nested
+   * call returns immediately, and the outer loop starts the next handler.
    */
   #startHandlers(): void {
     if (this.#isStartingHandlers) return
@@ -361,7 +369,8 @@ export class Worker<E> implements IsolationMember {
         recordMetricSync(this.#metrics.runMillis, runMillis, this.#services)
         this.#queueCompletion(leased, toHandlerOutcome(this.#model, leased, exit))
         leased.fiber = undefined
-        // A batch handler occupies capacity until it ends, even if its leases were lost, so wake the loop.
+        // Wake the main loop even if no completion was queued. A batch handler whose leases were lost frees its
+        // capacity only when it ends.
         this.#wakeup.openUnsafe()
         this.#startHandlers()
       })
