@@ -1,6 +1,6 @@
 /**
- * Compares durable servers with bare SQLite commits of the same size on the same file system. All ratios come from one
- * run.
+ * Compares durable servers with bare SQLite commits of the same size on the same file system. Each ratio compares two
+ * measurements of the same run.
  *
  * ```sh
  * npm run bench

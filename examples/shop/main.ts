@@ -75,7 +75,7 @@ const killAndRestart = Effect.fnUntraced(function*(index: number, served: number
 })
 
 /**
- * Number of unsent emails plus unhandled stock messages. An order can produce both when it reaches its final status.
+ * Number of unsent emails plus unhandled stock messages. An order can leave such work behind when it ends.
  */
 const pendingWork = Effect.gen(function*() {
   const { pending, running } = yield* Tenant.transact(Mails.counts)

@@ -44,7 +44,7 @@ const countHandlers = Effect.gen(function*() {
   }
 })
 
-/** Two handlers fit in a time slice, and one iteration can end a slice and begin others. */
+/** Two handlers fit in a time slice. The limit is higher because one event loop iteration can span several slices. */
 const MAX_HANDLERS_PER_ITERATION = 6
 
 storeSuite((name, backend) => {
