@@ -5,8 +5,6 @@ import { formatElement } from "../../diagnostics/formatElement.ts"
 
 export { InvalidOption } from "../../diagnostics/invalidOption.ts"
 
-export { formatElement as render }
-
 const jobFields = { type: Schema.Unknown, id: Schema.Unknown }
 
 const formatJob = (error: { readonly type: unknown; readonly id: unknown }): string =>

@@ -9,6 +9,7 @@ import * as Schedule from "effect/Schedule"
 import * as Schema from "effect/Schema"
 import type { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"
+import { formatElement } from "../../diagnostics/formatElement.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import { type Codec, getCodec, tryPackValue, unpackValue } from "../../encoding/codec.ts"
 import { getMask } from "../../encoding/redaction.ts"
@@ -18,7 +19,7 @@ import { isResolved } from "../../runtime/eager.ts"
 import { logError } from "../../telemetry/logging.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { withAttempt } from "../../transaction/service.ts"
-import { InvalidData, InvalidId, InvalidOption, JobTooLarge, render, UndecodableData } from "./errors.ts"
+import { InvalidData, InvalidId, InvalidOption, JobTooLarge, UndecodableData } from "./errors.ts"
 import { JobKeys } from "./layout.ts"
 
 /**
@@ -264,7 +265,7 @@ export const make = (type: Tuple.Element, input: JobTypeOptions): JobTypeModel =
   const options: JobTypeOptions = typeof input === "object" && input !== null ? input : { data: undefined as any }
   const invalid = validateDefinition(type, options)
   if (invalid !== undefined) {
-    const name = invalid.option === "type" ? "Jobs.make" : `Jobs.make(${render(type)})`
+    const name = invalid.option === "type" ? "Jobs.make" : `Jobs.make(${formatElement(type)})`
     throw new TypeError(`${name}: ${invalid.option} ${invalid.problem}`)
   }
   const schema = options.data
@@ -468,7 +469,7 @@ export const retryDelay = (
     Cause.hasDies(cause)
       ? Effect.as(
         logError(
-          `jobs of type ${render(model.type)}: the retry Schedule threw a defect, so the job will not be retried`,
+          `jobs of type ${formatElement(model.type)}: the retry Schedule threw a defect, so the job will not be retried`,
           cause
         ),
         undefined

@@ -30,6 +30,7 @@ import * as Exit from "effect/Exit"
 import * as Random from "effect/Random"
 import type { BackendError } from "../../../BackendError.ts"
 import * as Tuple from "../../../Tuple.ts"
+import { formatElement } from "../../diagnostics/formatElement.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import * as Ranges from "../../encoding/tuple/ranges.ts"
 import { sleepUntil, monotonicTimeMillis } from "../../runtime/clock.ts"
@@ -38,7 +39,6 @@ import type { Attempt } from "../../transaction/attempt.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
 import type { ObservedValue } from "../../transaction/sharedWatch.ts"
-import { render } from "../definition/errors.ts"
 import { type JobKeys, STAMP_BYTES } from "../definition/layout.ts"
 import { type JobScope, type JobTypeModel, retryDelay } from "../definition/model.ts"
 import { AdaptiveBatchSize, BatchBudget } from "../storage/batchLimits.ts"
@@ -213,7 +213,7 @@ const rescueBatch = (runtime: JobTypeRuntime, upTo: Uint8Array): SweepBatch => (
     const stored = deferredWrites(tx).storedStamp(keys, id)
     const isCurrent = stored !== undefined && Tuple.equalsBytes(stored, entry.subarray(entry.length - STAMP_BYTES))
     if (row?.state !== "running" || !isCurrent) return Effect.sync(() => tx.clear(entry))
-    const error = new Error(`job ${render(id)}: the lease expired`)
+    const error = new Error(`job ${formatElement(id)}: the lease expired`)
     return Effect.flatMap(
       retryDelay(model, row.attempts, tx.timeMillis, error),
       (delay) => expire(jobScope, id, row, delay !== undefined)
@@ -261,7 +261,7 @@ const sweep = Effect.fnUntraced(function*(runtime: JobTypeRuntime, model: JobTyp
     if (batchSize.jobs === 1 && error?.isRetryable !== true) skip++
     batchSize.recordFailure(batchSize.jobs)
     yield* logWarning(
-      `jobs of type ${render(runtime.type)}: a maintenance batch failed, retrying with ${batchSize.jobs} jobs`,
+      `jobs of type ${formatElement(runtime.type)}: a maintenance batch failed, retrying with ${batchSize.jobs} jobs`,
       exit.cause
     )
     yield* Effect.sleep(RETRY_DELAY_MILLIS)
@@ -333,7 +333,7 @@ export const startMaintenance = (runtime: JobTypeRuntime): Effect.Effect<void> =
     const step = Effect.catchCause(runIteration(runtime, state), (cause) =>
       Effect.as(
         Effect.andThen(
-          logWarning(`jobs of type ${render(runtime.type)}: the maintenance loop failed, retrying`, cause),
+          logWarning(`jobs of type ${formatElement(runtime.type)}: the maintenance loop failed, retrying`, cause),
           Effect.sleep(RETRY_DELAY_MILLIS)
         ),
         "continue" as const

@@ -17,11 +17,12 @@ import * as Latch from "effect/Latch"
 import type * as Scope from "effect/Scope"
 import type { Tenant } from "../../../Tenant.ts"
 import type * as Tuple from "../../../Tuple.ts"
+import { formatElement } from "../../diagnostics/formatElement.ts"
 import { keepRunning } from "../../runtime/backgroundLoop.ts"
 import { logWarning } from "../../telemetry/logging.ts"
 import { CurrentTenant, type TenantRuntime } from "../../tenant/service.ts"
 import { SharedWatch } from "../../transaction/sharedWatch.ts"
-import { render, damagedRowError } from "../definition/errors.ts"
+import { damagedRowError } from "../definition/errors.ts"
 import type { JobKeys } from "../definition/layout.ts"
 import { elementToMapKey, type JobTypeModel, getJobKeys } from "../definition/model.ts"
 
@@ -192,7 +193,7 @@ export class JobTypeRuntime {
   forkOnce(name: string, effect: Effect.Effect<unknown>, onExit?: () => void): Effect.Effect<void> {
     return Effect.suspend(() => {
       if (this.#fibers.has(name)) return Effect.void
-      const loopName = `jobs of type ${render(this.type)}: the ${name}`
+      const loopName = `jobs of type ${formatElement(this.type)}: the ${name}`
       const forked = Effect.forkIn(Effect.interruptible(keepRunning("jobs", loopName, effect)), this.tenant.scope)
       return Effect.map(forked, (fiber) => {
         this.#fibers.set(name, fiber)

@@ -26,6 +26,7 @@ import * as Effect from "effect/Effect"
 import * as Layer from "effect/Layer"
 import * as Result from "effect/Result"
 import type { Tenant } from "../../../Tenant.ts"
+import { formatElement } from "../../diagnostics/formatElement.ts"
 import {
   MAX_CLOCK_SKEW_MILLIS,
   exceedsClockSkew,
@@ -40,7 +41,7 @@ import { forkTenantScope } from "../../tenant/lifetime.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
 import { SharedWatch, type ObservedValue } from "../../transaction/sharedWatch.ts"
-import { type InvalidOption, render } from "../definition/errors.ts"
+import { type InvalidOption } from "../definition/errors.ts"
 import { type JobScope, type JobTypeModel, requireOptions } from "../definition/model.ts"
 import { type JobTypeRuntime, acquireTypeRuntime } from "../maintenance/typeRuntime.ts"
 import { addInScope } from "../operations/operations.ts"
@@ -252,7 +253,7 @@ const getScheduleWatch = (runtime: JobTypeRuntime): SharedWatch => {
 /** Runs a schedule until it is interrupted. */
 const runCron = (runtime: JobTypeRuntime, model: JobTypeModel, schedule: CronSchedule): Effect.Effect<never> => {
   const watch = getScheduleWatch(runtime)
-  const label = `jobs of type ${render(model.type)}: the schedule ${render(schedule.name)}`
+  const label = `jobs of type ${formatElement(model.type)}: the schedule ${formatElement(schedule.name)}`
   let state: SchedulerState = { watermarkMillis: undefined, isCatchingUp: false }
   const log = ({ cause, isError, message }: LogEntry) => (isError === true ? logError : logWarning)(`${label} ${message}`, cause)
   const step = Effect.suspend(() => {
@@ -287,7 +288,7 @@ export const layerCron = (
     const runtime = yield* acquireTypeRuntime(model)
     const options = yield* requireOptions(model, input)
     const schedule = yield* Effect.fromResult(parseCronOptions(model, name, options))
-    const label = `jobs of type ${render(model.type)}: the schedule ${render(name)}`
+    const label = `jobs of type ${formatElement(model.type)}: the schedule ${formatElement(name)}`
     const run = Effect.interruptible(keepRunning("jobs", label, runCron(runtime, model, schedule)))
     yield* Effect.forkIn(run, yield* forkTenantScope(runtime.tenant))
   }))

@@ -24,6 +24,7 @@ import * as Result from "effect/Result"
 import { hash } from "node:crypto"
 import type { KeyValue } from "../../../Backend.ts"
 import * as Tuple from "../../../Tuple.ts"
+import { formatElement } from "../../diagnostics/formatElement.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import { packValue, unpackZeroCopy } from "../../encoding/codec.ts"
 import { logWarning } from "../../telemetry/logging.ts"
@@ -31,7 +32,7 @@ import type { TenantRuntime } from "../../tenant/service.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
-import { ParentNotFound, render } from "../definition/errors.ts"
+import { ParentNotFound } from "../definition/errors.ts"
 import type { DependentsId, JobKeys } from "../definition/layout.ts"
 import { elementToMapKey, type JobScope } from "../definition/model.ts"
 import { MAX_BATCH_BYTES, AdaptiveBatchSize } from "./batchLimits.ts"
@@ -352,7 +353,7 @@ const makeDue = (jobScope: JobScope, row: StoredJobRow): Effect.Effect<StoredJob
 }
 
 const formatParentFailure = ({ id, type }: ParentRef, { error, state }: JobOutcome): string => {
-  const prefix = `parent job ${render(id)} of type ${render(type)}`
+  const prefix = `parent job ${formatElement(id)} of type ${formatElement(type)}`
   // In a chain of dependents, each error quotes the parent's error. Truncate the result to bound its length.
   return state === "removed" ? `${prefix} was removed` : truncateError(`${prefix} is dead: ${error}`)
 }
@@ -463,7 +464,7 @@ const resolveStoredOutcomes = Effect.fnUntraced(function*(tenant: TenantRuntime,
           return Effect.as(
             Effect.andThen(
               logWarning(
-                `jobs of type ${render(type)}: resolving dependents failed, retrying`,
+                `jobs of type ${formatElement(type)}: resolving dependents failed, retrying`,
                 cause
               ),
               Effect.sleep(RETRY_DELAY_MILLIS)

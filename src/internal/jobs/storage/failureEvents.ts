@@ -13,9 +13,9 @@ import type * as DateTime from "effect/DateTime"
 import * as Effect from "effect/Effect"
 import type * as Scope from "effect/Scope"
 import type * as Tuple from "../../../Tuple.ts"
+import { formatElement } from "../../diagnostics/formatElement.ts"
 import { logError, logWarning } from "../../telemetry/logging.ts"
 import { recordMetricSync } from "../../telemetry/metrics.ts"
-import { render } from "../definition/errors.ts"
 import { elementToMapKey, type JobScope, toDateTime } from "../definition/model.ts"
 import { getJobMetrics } from "./metrics.ts"
 import { readData, type StoredJobRow } from "./row.ts"
@@ -78,7 +78,7 @@ export const listenForDeadJobs = (
 
 /** Formats the log message for a failed job attempt. */
 const formatFailure = ({ model, tx }: JobScope, id: Tuple.Element, row: StoredJobRow, newRow: StoredJobRow): string => {
-  const prefix = `jobs of type ${render(model.type)}: job ${render(id)}`
+  const prefix = `jobs of type ${formatElement(model.type)}: job ${formatElement(id)}`
   if (newRow.state === "dead") {
     // A pending job can become dead without an attempt, because of a failed parent or undecodable data.
     return row.state === "running" ? `${prefix} is dead after attempt ${row.attempts}` : `${prefix} is dead`
@@ -104,8 +104,8 @@ export const reportFailure = (
       const metrics = getJobMetrics(model.type)
       const log = (isDead ? logError : logWarning)(formatFailure(jobScope, id, row, newRow), error)
       const annotated = Effect.annotateLogs(log, {
-        job: render(id),
-        jobType: render(model.type),
+        job: formatElement(id),
+        jobType: formatElement(model.type),
         attempt: row.attempts
       })
       tx.onCommit.push(() => {

@@ -2,9 +2,9 @@
 import * as Effect from "effect/Effect"
 import * as Metric from "effect/Metric"
 import type * as Tuple from "../../../Tuple.ts"
+import { formatElement } from "../../diagnostics/formatElement.ts"
 import { counter, recordMetricSync, series } from "../../telemetry/metrics.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
-import { render } from "../definition/errors.ts"
 import { elementToMapKey } from "../definition/model.ts"
 
 /** Maximum number of distinct `type` labels per process. Further types share one label, to limit cardinality. */
@@ -72,7 +72,7 @@ export const getJobMetrics = (type: Tuple.Element): JobMetrics => {
   const metrics = metricsByType.get(mapKey)
   if (metrics !== undefined) return metrics
   if (metricsByType.size >= MAX_TYPE_LABELS) return overflowMetrics
-  const created = make(render(type).slice(0, MAX_TYPE_LABEL_LENGTH).toWellFormed())
+  const created = make(formatElement(type).slice(0, MAX_TYPE_LABEL_LENGTH).toWellFormed())
   metricsByType.set(mapKey, created)
   return created
 }

@@ -20,12 +20,13 @@ import * as Latch from "effect/Latch"
 import type * as Scope from "effect/Scope"
 import { BackendError, Closed } from "../../../BackendError.ts"
 import type * as Tuple from "../../../Tuple.ts"
+import { formatElement } from "../../diagnostics/formatElement.ts"
 import { logWarning } from "../../telemetry/logging.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
 import type { ObservedValue } from "../../transaction/sharedWatch.ts"
-import { type InvalidId, JobNotFound, render, damagedRowError } from "../definition/errors.ts"
+import { type InvalidId, JobNotFound, damagedRowError } from "../definition/errors.ts"
 import type { State } from "../definition/layout.ts"
 import { checkId, elementToMapKey, type JobTypeModel } from "../definition/model.ts"
 import type { JobTypeRuntime } from "../maintenance/typeRuntime.ts"
@@ -176,7 +177,7 @@ class Notifier {
     const stepWithRetry = Effect.catchCause(step, (cause) =>
       Effect.andThen(
         logWarning(
-          `jobs of type ${render(this.#runtime.type)}: reading changes for subscribers failed, retrying`,
+          `jobs of type ${formatElement(this.#runtime.type)}: reading changes for subscribers failed, retrying`,
           cause
         ),
         Effect.sleep(RETRY_DELAY_MILLIS)

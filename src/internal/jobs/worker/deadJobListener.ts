@@ -15,12 +15,13 @@ import * as Layer from "effect/Layer"
 import * as Result from "effect/Result"
 import type * as Scope from "effect/Scope"
 import type { Tenant } from "../../../Tenant.ts"
+import { formatElement } from "../../diagnostics/formatElement.ts"
 import { keepRunning } from "../../runtime/backgroundLoop.ts"
 import { suspendUserEffect } from "../../telemetry/defects.ts"
 import { logError } from "../../telemetry/logging.ts"
 import { withGuardedContext } from "../../telemetry/userContext.ts"
 import { CurrentTenant } from "../../tenant/service.ts"
-import { InvalidOption, render } from "../definition/errors.ts"
+import { InvalidOption } from "../definition/errors.ts"
 import { decodeData, type JobTypeModel } from "../definition/model.ts"
 import { type DeadJob, type DeadJobEvent, listenForDeadJobs } from "../storage/failureEvents.ts"
 import { INTERRUPT_TIMEOUT_MILLIS } from "./worker.ts"
@@ -62,7 +63,7 @@ export const layerDeadJob = <A, R>(
     const buffer: Array<DeadJobEvent> = []
     let bufferedBytes = 0
     let dropped = 0
-    const logPrefix = `jobs of type ${render(model.type)}: the dead job handler`
+    const logPrefix = `jobs of type ${formatElement(model.type)}: the dead job handler`
     const nonEmpty = Latch.makeUnsafe(false)
     const empty = Latch.makeUnsafe(true)
     const deliver = ({ encodedData, ...dead }: DeadJobEvent) =>
@@ -72,7 +73,7 @@ export const layerDeadJob = <A, R>(
             suspendUserEffect(() => handler({ ...dead, data: Result.getOrUndefined(decodeData(model, dead.id, encodedData)) }))
           )
         ),
-        (cause) => logError(`${logPrefix} failed on job ${render(dead.id)}`, cause)
+        (cause) => logError(`${logPrefix} failed on job ${formatElement(dead.id)}`, cause)
       )
     const step = Effect.gen(function*() {
       yield* nonEmpty.await
@@ -86,7 +87,7 @@ export const layerDeadJob = <A, R>(
       dropped = 0
       yield* logError(message)
     })
-    const loopName = `jobs of type ${render(model.type)}: the dead job listener`
+    const loopName = `jobs of type ${formatElement(model.type)}: the dead job listener`
     const loop = withGuardedContext(Effect.forever(step))
     yield* Effect.forkScoped(Effect.interruptible(keepRunning("jobs", loopName, loop)))
     yield* Effect.addFinalizer(() => Effect.timeoutOption(empty.await, SHUTDOWN_GRACE_MILLIS))

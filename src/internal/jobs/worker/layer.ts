@@ -7,6 +7,7 @@ import * as Schedule from "effect/Schedule"
 import type * as Scope from "effect/Scope"
 import * as Tracer from "effect/Tracer"
 import type { Tenant } from "../../../Tenant.ts"
+import { formatElement } from "../../diagnostics/formatElement.ts"
 import { keepRunning } from "../../runtime/backgroundLoop.ts"
 import { suspendUserEffect } from "../../telemetry/defects.ts"
 import { logWarning } from "../../telemetry/logging.ts"
@@ -14,7 +15,7 @@ import { traced } from "../../telemetry/tracing.ts"
 import { captureContext, guardContext } from "../../telemetry/userContext.ts"
 import { withTenantScope } from "../../tenant/lifetime.ts"
 import { transact } from "../../transaction/retryLoop.ts"
-import { InvalidOption, render } from "../definition/errors.ts"
+import { InvalidOption } from "../definition/errors.ts"
 import { isCount, type JobTypeModel, parseDurationMillis, requireOptions } from "../definition/model.ts"
 import { startMaintenance } from "../maintenance/rescuer.ts"
 import { type JobTypeRuntime, acquireTypeRuntime } from "../maintenance/typeRuntime.ts"
@@ -116,7 +117,7 @@ const tryWriteManifest = (runtime: JobTypeRuntime, model: JobTypeModel): Effect.
     Cause.hasInterruptsOnly(cause)
       ? Effect.void
       : logWarning(
-        `jobs of type ${render(model.type)}: writing the manifest failed, so admin tools may hide the job data`,
+        `jobs of type ${formatElement(model.type)}: writing the manifest failed, so admin tools may hide the job data`,
         cause
       ))
 
@@ -132,11 +133,11 @@ const startWorker = Effect.fnUntraced(function*<E, R>(
   makeRun: (stopping: Effect.Effect<void>) => (job: Job<any>, signals: HandlerSignals) => Effect.Effect<unknown, E, R>
 ) {
   const workerModel = config.model
-  const jobType = render(workerModel.type)
+  const jobType = formatElement(workerModel.type)
   // Fork the write, so that an unresponsive store does not delay the worker's start.
   yield* Effect.forkScoped(Effect.interruptible(tryWriteManifest(runtime, workerModel)))
   const run: RunHandler<E> = (job, trace, signals) => {
-    const id = render(job.id)
+    const id = formatElement(job.id)
     const logged = Effect.annotateLogs(runOne(job, signals) as Effect.Effect<unknown, E>, { job: id, jobType })
     return traced(logged, "Jobs/run", () => ({
       attributes: { type: jobType, id, attempt: job.attempt },
@@ -195,7 +196,7 @@ export const layerBatchWorker = <A, E, R>(
       Effect.annotateLogs(
         Effect.scoped(suspendUserEffect(() => handler(jobs, { stopping }))),
         // The batch inherits the log annotations of its first job, so override `job`.
-        { job: jobs.length === 1 ? render(jobs[0]!.id) : `${render(jobs[0]!.id)} and ${jobs.length - 1} more` }
+        { job: jobs.length === 1 ? formatElement(jobs[0]!.id) : `${formatElement(jobs[0]!.id)} and ${jobs.length - 1} more` }
       ) as Effect.Effect<ReadonlyArray<BatchResult<A>> | void, E>
     const batcher = new JobBatcher(run, limits, Effect.suspend(() => stopping))
     yield* startWorker(runtime, model, config, { jobs: () => batcher.capacity, isBatched: true }, (workerStopping) => {

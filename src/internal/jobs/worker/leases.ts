@@ -22,12 +22,12 @@ import type * as Fiber from "effect/Fiber"
 import * as Latch from "effect/Latch"
 import type { BackendError } from "../../../BackendError.ts"
 import * as Tuple from "../../../Tuple.ts"
+import { formatElement } from "../../diagnostics/formatElement.ts"
 import { monotonicTimeMillis } from "../../runtime/clock.ts"
 import { logWarning } from "../../telemetry/logging.ts"
 import type { TraceContext } from "../../telemetry/traceContext.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
-import { render } from "../definition/errors.ts"
 import type { JobScope, JobTypeModel } from "../definition/model.ts"
 import type { JobTypeRuntime } from "../maintenance/typeRuntime.ts"
 import { MAX_BATCH_BYTES, MAX_BATCH_JOBS } from "../storage/batchLimits.ts"
@@ -185,7 +185,7 @@ export class LeaseManager {
 
   logAndBackOff(operation: string, cause: Cause.Cause<unknown>): Effect.Effect<void> {
     return Effect.andThen(
-      logWarning(`jobs of type ${render(this.#model.type)}: ${operation} failed, retrying`, cause),
+      logWarning(`jobs of type ${formatElement(this.#model.type)}: ${operation} failed, retrying`, cause),
       Effect.suspend(() => Effect.sleep(Math.min(MAX_RETRY_DELAY_MILLIS, this.#timeoutMillis / 6)))
     )
   }

@@ -43,9 +43,9 @@ export const sanitizeCause = (request: FailedRequest, cause: Cause.Cause<unknown
 }
 
 const toInternalError = (request: FailedRequest, cause: Cause.Cause<unknown>): Effect.Effect<unknown> =>
-  logWithId(request, cause, (id) => new InternalError({ ...identify(request), id }))
+  logWithId(request, cause, (id) => new InternalError({ ...serverAndTag(request), id }))
 
-const identify = ({ server, tag }: FailedRequest) => ({ server, tag })
+const serverAndTag = ({ server, tag }: FailedRequest) => ({ server, tag })
 
 /** The part of an error class that `copyError` uses. */
 type ErrorClass = (new(fields: any) => object) & { readonly fields: object }
@@ -82,7 +82,7 @@ const ERRORS_WITH_TUID: ReadonlyArray<ErrorClass> = [
 
 const sanitizeError = (request: FailedRequest, error: unknown, cause: Cause.Cause<unknown>): Effect.Effect<unknown> => {
   const tuid = formatValue(request.address)
-  if (isInstanceOf(error, BackendError)) return logWithId(request, cause, (id) => new StoreUnavailable({ ...identify(request), id }))
+  if (isInstanceOf(error, BackendError)) return logWithId(request, cause, (id) => new StoreUnavailable({ ...serverAndTag(request), id }))
   if (INTERNAL_ERRORS.some((type) => isInstanceOf(error, type))) return toInternalError(request, cause)
   const withCause = ERRORS_WITH_CAUSE.find(([type]) => isInstanceOf(error, type))
   if (withCause !== undefined) {

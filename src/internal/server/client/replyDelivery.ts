@@ -111,26 +111,26 @@ const notifyProcess = (tx: Attempt, instance: Uint8Array): void =>
   signalKey(tx.keyspace, tx, Tuple.pack(["watch"], processPrefix(tx.prefix, instance)))
 
 /** The ids of the calls from one tenant layer. */
-interface ProcessCalls {
+interface TenantLayerCalls {
   readonly instance: Uint8Array
   readonly ids: Array<number>
 }
 
 /** A set of callers, grouped by tenant layer to save memory. */
 export class CallerSet {
-  readonly #byProcess = new Map<string, ProcessCalls>()
+  readonly #byTenantLayer = new Map<string, TenantLayerCalls>()
 
   add({ id, instance }: Pick<Caller, "instance" | "id">): void {
     const key = Bytes.toLatin1(instance)
-    const existing = this.#byProcess.get(key)
-    if (existing === undefined) this.#byProcess.set(key, { instance, ids: [id] })
+    const existing = this.#byTenantLayer.get(key)
+    if (existing === undefined) this.#byTenantLayer.set(key, { instance, ids: [id] })
     else existing.ids.push(id)
   }
 
   /** Sends the same short reply to every caller, like `sendReply`. Any number of callers fits in one transaction. */
   send(tx: Attempt, reply: Uint8Array): void {
     const pendingReplies = Context.get(tx.keyspace.services, CurrentPendingReplies)
-    for (const { ids, instance } of this.#byProcess.values()) {
+    for (const { ids, instance } of this.#byTenantLayer.values()) {
       const remoteIds = pendingReplies === undefined ? ids : ids.filter((id) => !pendingReplies.has(instance, id))
       if (pendingReplies !== undefined && remoteIds.length < ids.length) {
         tx.onCommit.push(() => {

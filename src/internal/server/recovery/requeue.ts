@@ -17,7 +17,7 @@ import { CHUNK_BYTES } from "../../tenant/limits.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import * as Replies from "../client/replyCodec.ts"
 import { replyIfWaiting } from "../client/replyDelivery.ts"
-import { free } from "../storage/idempotencyRecords.ts"
+import * as IdempotencyRecords from "../storage/idempotencyRecords.ts"
 import type { ServerKeys } from "../storage/layout.ts"
 
 /** A message that is being dead-lettered. */
@@ -98,5 +98,5 @@ export const writeDeadLetter = (
   const delivered = caller === undefined ? Effect.void : replyIfWaiting(keys, tx, caller, reply)
   return key === undefined
     ? delivered
-    : Effect.andThen(delivered, free(tx, keys, { key, messageId: deadLetter.id, tag, reply }))
+    : Effect.andThen(delivered, IdempotencyRecords.free(tx, keys, { key, messageId: deadLetter.id, tag, reply }))
 }
