@@ -324,8 +324,8 @@ export interface JobType<in out A> {
   /**
    * Returns one page of jobs. The order depends on `state`:
    *
-   * - `"pending"`: first the jobs that were due immediately, then the jobs scheduled for a later time, both in claim
-   *   order. Jobs whose concurrency key is at its limit and jobs that wait for dependencies come last.
+   * - `"pending"`: jobs without a delay come first, then scheduled jobs. Each of the two groups is in claim order.
+   *   Jobs whose concurrency key is at its limit come next, and jobs that wait for dependencies come last.
    * - `"finished"` and `"dead"`: by end time.
    * - `"running"` or no state: by id.
    */
@@ -469,8 +469,8 @@ export interface JobType<in out A> {
   /**
    * Calls `handler` for each job of this type that becomes dead, one job at a time and after the commit. Only the
    * process that marked the job dead is notified. That process either ran the job or found that its lease had expired.
-   * Any process that claims or subscribes to jobs of the type checks for expired leases, so provide this layer in all
-   * of them.
+   * Provide this layer in every process that claims or subscribes to jobs of the type, because each of these processes
+   * checks for expired leases.
    *
    * Delivery is at most once. Notifications are buffered in memory, up to 32 MB, and are lost if the process crashes or
    * the buffer is full. A full buffer is logged. `list({ state: "dead" })` returns all dead jobs.
@@ -565,12 +565,11 @@ export const make = <S extends Schema.Codec<any, any, never, never>>(
  * the subscription started, or since the previous `wait`, is returned immediately. Returns `Option.none()` when
  * `timeout` passes or when no further change is possible.
  *
- * With `state`, waits until the job is in that state. If the job is already in that state, the result is immediate,
- * unless an earlier `wait` has returned the same change.
+ * With `state`, waits until the job is in that state. If the job is already in that state, returns immediately. Waits
+ * with `state` return each change only once, so a second such wait blocks until the job changes again.
  *
- * The job may never reach `state`, so check the `state` of the result. A finished or dead job does not run again by
- * itself and therefore ends the wait, unless you wait for `"removed"`. A removal always ends the wait and is the last
- * change.
+ * The job may never reach `state`, so check the `state` of the result. The wait also ends when the job is finished or
+ * dead, except if `state` is `"removed"`. A removal ends every wait and is the last change.
  *
  * Fails with `BackendError` if the tenant layer has closed, with `UndecodableData` if the job's data cannot be decoded,
  * and with `InvalidOption` if a subscription or an option is invalid.

@@ -112,8 +112,9 @@ const toPgConfig = (options: Options, timeoutMillis: number, url: unknown): PgCo
  */
 const ECHOED_OPTIONS = [["host", "PGHOST"], ["database", "PGDATABASE"], ["user", "PGUSER"]] as const
 
-// Finds an option that contains a connection string by mistake, so that no error message reveals the password. The
-// defaults are read from `process.env`, because `pg` ignores Effect's `ConfigProvider`.
+// Finds an option that was set to a connection string by mistake. The option must be rejected before connecting, or a
+// connection error would reveal the password. The defaults are read from `process.env`, because `pg` ignores Effect's
+// `ConfigProvider`.
 const findMisplacedUrl = (options: Options) =>
   // @effect-diagnostics-next-line processEnv:off
   ECHOED_OPTIONS.find(([option, variable]) => mayContainCredentials(options[option] ?? process.env[variable] ?? ""))
@@ -126,8 +127,8 @@ const validateSchemaName = (schema: unknown): string | undefined =>
     ? misplacedUrlMessage("schema")
     : typeof schema !== "string" || schema === "" || Buffer.byteLength(schema) > MAX_IDENTIFIER_BYTES ||
         /[\0\\]|\$\w*\$|^pg_/.test(schema)
-    ? `schema must be a name of 1 to ${MAX_IDENTIFIER_BYTES} bytes without backslashes or dollar quotes ($$) that does not begin ` +
-      `with pg_, not ${JSON.stringify(schema)}`
+    ? `schema must be a name of 1 to ${MAX_IDENTIFIER_BYTES} bytes, with no pg_ prefix, backslashes or dollar quotes ($$). ` +
+      `Received ${JSON.stringify(schema)}`
     : undefined
 
 const parseOptions = Effect.fnUntraced(function*(options: Options): Effect.fn.Return<PostgresSettings, BackendError> {

@@ -88,7 +88,7 @@ export * as Dashboard from "./Dashboard.ts"
  * build its client from the same group.
  *
  * Access is denied by default: a message is exposed only if its tag is in `messages`, and only to requests that pass
- * `authorization`. Internal errors of the server or the store are logged, and the client receives only a log id.
+ * `authorization`. Internal errors of the server or the store are logged, and the client receives only an error id.
  *
  * To restrict a client to certain servers, check the address in `authorization`, or derive the server's id (its tuid)
  * from the authenticated caller in `toTuid`. Provide `idempotencyKey` for messages that must not take effect twice,

@@ -44,8 +44,8 @@ export const makeJob = <A>(type: Tuple.Element, id: Tuple.Element, token: Uint8A
 })
 
 /**
- * Fencing tokens of the job attempts that a lease owner in this process has completed itself. These leases have ended,
- * but they must not be treated as lost.
+ * Fencing tokens of the job attempts that were completed in this process. Their leases ended normally and must not be
+ * treated as lost.
  */
 const locallyCompleted = new WeakSet<Uint8Array>()
 

@@ -4,8 +4,8 @@
  * Owner: the layer. The buffer and the delivery fiber live in the layer's scope.
  *
  * 1. Events are delivered one at a time. A handler failure is logged, and delivery continues with the next event.
- * 2. When the scope closes, buffered events are still delivered during a grace period. A handler that cannot be
- *    interrupted after that is abandoned.
+ * 2. When the scope closes, buffered events are still delivered during a grace period. The running handler is then
+ *    interrupted, and is abandoned if it does not stop in time.
  * 3. The buffer is bounded in bytes. Events that do not fit are dropped, and their number is logged.
  */
 import * as Effect from "effect/Effect"

@@ -4,7 +4,7 @@
  *
  * 1. The body is read here and cached for later readers. `bodyTimeout` therefore covers only this read, and not the
  *    wait for the server's reply.
- * 2. Any downstream failure that is not an error of the endpoint is a defect. The client receives only its log id.
+ * 2. Any downstream failure that is not an error of the endpoint is a defect. The client receives only its error id.
  */
 import * as ByteSize from "effect/ByteSize"
 import * as Cause from "effect/Cause"

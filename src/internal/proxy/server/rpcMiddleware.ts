@@ -1,6 +1,6 @@
 /**
  * The outermost middleware of proxy procedures. If another middleware dies, `effect/rpc` would send its defect to the
- * client. This middleware logs such a defect and replaces it with an `InternalError` that has the log id.
+ * client. This middleware logs such a defect and replaces it with an `InternalError` that has the error id.
  */
 import * as Cause from "effect/Cause"
 import * as Context from "effect/Context"

@@ -1,6 +1,7 @@
 /**
- * Sanitizes errors before they are sent to a client. Details about the request are preserved, but the tuid is replaced
- * by the server address that the client sent. Internal details are logged and replaced by a log id.
+ * Sanitizes errors before they are sent to a client. Internal details are logged, and the client receives an error id
+ * that identifies the log entry. Where an error names the server's id (its tuid), the client sees the address from its
+ * own request instead.
  */
 import * as Cause from "effect/Cause"
 import * as Effect from "effect/Effect"
@@ -19,7 +20,7 @@ export interface FailedRequest {
   readonly key: string | undefined
 }
 
-/** Length of a log id in bytes: too long to guess, but short enough to quote in a support request. */
+/** Length of an error id in bytes: too long to guess, but short enough to quote in a support request. */
 const ID_BYTES = 9
 
 const newId = (): string =>

@@ -3,7 +3,7 @@
  * For any other caller, the reply is stored under the prefix of its process, and that process is notified.
  *
  * 1. A call gets at most one reply, because the transaction that replies clears the call's waiting marker (rule R9).
- * 2. An inline call has no waiting marker while its handler runs. A reply to it from its own transaction is held in
+ * 2. An inline call has no waiting marker while its handler runs. If that handler replies, the reply is held in
  *    transaction-local state.
  */
 import * as Context from "effect/Context"

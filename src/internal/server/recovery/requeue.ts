@@ -29,7 +29,7 @@ export interface NewDeadLetter {
   readonly cause: string
 }
 
-/** Stores a message under the lock that its handler has requested. */
+/** Stores a message under the lock token while its locked handler runs. */
 export const storeLockedMessage = (tx: Attempt, keys: ServerKeys, token: Uint8Array, message: Uint8Array): void => {
   const prefix = keys.lockMessage(token)
   for (let i = 0; i * CHUNK_BYTES < message.length; i++) {
@@ -73,7 +73,7 @@ export const requeue = (
     if (attempts < threshold) {
       Queue.push(tx, keys, message, attempts)
       // `Queue.push` counts the message as enqueued a second time. The queue length stays correct, because the message
-      // was counted as dequeued when it acquired the lock.
+      // was counted as dequeued when the lock was acquired.
       keys.notify(tx)
       return Effect.undefined
     }

@@ -5,7 +5,7 @@
  * <server> "timer" <due> <version> <index> <generation> <chunk>   a timer, split into chunks if it is large
  *          "timerId" <id>                                         the id record: generation and position of the timer
  *          "timerCount"                                           the number of timers
- *          "alarm"                                                hosted servers only: the time in the alarm index
+ *          "alarm"                                                due time of a hosted server's alarm
  * ```
  *
  * 1. `version` is the read version of the transaction that set the timer, and `index` is the timer's number within that
@@ -52,7 +52,7 @@ export interface StoredTimer extends TimerPosition {
 
 /** A timer and the keys of its chunks. */
 export interface TimerRow {
-  /** `undefined` if the row cannot be decoded. Firing deletes such a row and logs a warning. */
+  /** `undefined` if the row cannot be decoded. Such a row is deleted with a warning when it is due. */
   readonly timer: StoredTimer | undefined
   readonly due: number
   readonly keys: ReadonlyArray<Uint8Array>

@@ -68,7 +68,7 @@ const takeBatch = (rows: ReadonlyArray<KeyValue>): ReadonlyArray<KeyValue> => {
   return index === -1 ? rows : rows.slice(0, Math.max(1, index))
 }
 
-/** Passes the rows after `after`, up to and including `upTo`, to `use` in batches. All keys omit the tenant prefix. */
+/** Calls `use` with each batch of rows in the key range `(after, upTo]`. All keys omit the tenant prefix. */
 export const forEachBatch = <E>(
   backend: Backend["Service"],
   prefix: Uint8Array,

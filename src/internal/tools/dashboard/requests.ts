@@ -143,7 +143,7 @@ export const parseMutation = Effect.fnUntraced(function*(body: unknown): Effect.
   return { ...jobBody, jobType: yield* parseElementField("type", jobBody.type), jobId }
 })
 
-/** The subject of the HTML page. All other subjects extend it. */
+/** The input of `authorize` for a request for the HTML page. `toSubject` uses its fields as defaults. */
 export const PAGE_SUBJECT: Subject = {
   operation: "page",
   isWrite: false,
