@@ -18,7 +18,7 @@ import { BackendError, InvalidArgument } from "./BackendError.ts"
 import { formatValue } from "./internal/diagnostics/formatValue.ts"
 import { EnqueueBatcher } from "./internal/tenant/enqueueBatcher.ts"
 import { processPrefix, userPrefix } from "./internal/tenant/layout.ts"
-import { INSTANCE_BYTES } from "./internal/tenant/limits.ts"
+import { INSTANCE_ID_BYTES } from "./internal/tenant/limits.ts"
 import { CurrentLocalHosts } from "./internal/tenant/localHosts.ts"
 import { checkPath } from "./internal/tenant/path.ts"
 import { PendingReplies, CurrentPendingReplies } from "./internal/tenant/pendingReplies.ts"
@@ -42,7 +42,7 @@ const instanceCounters = new WeakMap<object, { next: number }>()
 const makeInstanceId = (backend: Backend["Service"]): Uint8Array => {
   let counter = instanceCounters.get(backend.processId)
   if (counter === undefined) instanceCounters.set(backend.processId, counter = { next: 0 })
-  const instance = new Uint8Array(INSTANCE_BYTES)
+  const instance = new Uint8Array(INSTANCE_ID_BYTES)
   instance.set(backend.processId.subarray(0, 16))
   new DataView(instance.buffer).setUint32(16, counter.next++)
   return instance

@@ -6,7 +6,7 @@ import { packValue } from "../../src/internal/encoding/codec.ts"
 import * as Envelopes from "../../src/internal/queue/envelope.ts"
 import type { SeededRandom } from "../../src/internal/simulation/random.ts"
 import { libraryPrefix, processPrefix } from "../../src/internal/tenant/layout.ts"
-import { INSTANCE_BYTES } from "../../src/internal/tenant/limits.ts"
+import { INSTANCE_ID_BYTES } from "../../src/internal/tenant/limits.ts"
 import { CurrentTenant } from "../../src/internal/tenant/service.ts"
 import {
   otherTenantLayer,
@@ -70,13 +70,13 @@ const testInFreshStores = (
 const envelope = Envelopes.encode({
   tag: "Note",
   payload: { item: "x" },
-  caller: { instance: new Uint8Array(INSTANCE_BYTES), id: 1, millis: 1 },
+  caller: { instance: new Uint8Array(INSTANCE_ID_BYTES), id: 1, millis: 1 },
   trace: undefined,
   millis: 1,
   id: undefined
 })
 
-const shape = [1, "Note", { item: "x" }, [new Uint8Array(INSTANCE_BYTES), 1, 1], null, 1, null]
+const shape = [1, "Note", { item: "x" }, [new Uint8Array(INSTANCE_ID_BYTES), 1, 1], null, 1, null]
 const deadShape = [1, 3, 1_700_000_000_000, "reason", envelope]
 
 const sharedShape = [Uint8Array.of(0x91, 5), [7, "x", 1e9, -1]]

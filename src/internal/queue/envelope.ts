@@ -6,7 +6,7 @@
 import * as Result from "effect/Result"
 import { tryPackValue, packValue, type CodecProblem, unpackValue } from "../encoding/codec.ts"
 import { encodeTraceContext, decodeTraceContext, type TraceContext } from "../telemetry/traceContext.ts"
-import { INSTANCE_BYTES, isTime } from "../tenant/limits.ts"
+import { INSTANCE_ID_BYTES, isTime } from "../tenant/limits.ts"
 
 const FORMAT = 1
 
@@ -109,7 +109,7 @@ export const decode = (bytes: Uint8Array): Result.Result<Envelope, string> =>
     if (!Array.isArray(caller)) return Result.fail("the message has an invalid caller")
     const [instance, callId, callMillis] = caller as Array<unknown>
     // An oversized layer id would not fit in a reply key.
-    const isInstance = instance instanceof Uint8Array && instance.length === INSTANCE_BYTES
+    const isInstance = instance instanceof Uint8Array && instance.length === INSTANCE_ID_BYTES
     if (!isInstance || !isSafeInteger(callId) || !isSafeInteger(callMillis)) {
       return Result.fail("the message has an invalid caller")
     }

@@ -20,7 +20,7 @@ interface SharedTimer {
 }
 
 /** The resolution that disables rounding: only timeouts that are due in the same millisecond share a timer. */
-export const EXACT = 1
+export const EXACT_RESOLUTION = 1
 
 /** Maximum delay that Node's `setTimeout` accepts. */
 const MAX_TIMEOUT_MILLIS = 2 ** 31 - 1
@@ -34,7 +34,7 @@ const timersByClock = new WeakMap<Clock.Clock, TimersByDeadline>()
 
 /** Returns the deadline, rounded down to a multiple of `resolutionMillis` but not earlier than now. */
 const toDeadline = (nowMillis: number, delayMillis: number, resolutionMillis: number): number =>
-  resolutionMillis <= EXACT
+  resolutionMillis <= EXACT_RESOLUTION
     ? nowMillis + delayMillis
     : Math.max(nowMillis, Math.floor((nowMillis + delayMillis) / resolutionMillis) * resolutionMillis)
 

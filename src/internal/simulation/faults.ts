@@ -49,7 +49,7 @@ const SLOW_COMMIT_MILLIS = 1_000
 const SLOW_READ_MILLIS = 100
 const OUTAGE_MILLIS = 2_000
 const LATE_COMMIT_MILLIS = 3_000
-const SPURIOUS_MILLIS = 1_000
+const SPURIOUS_WATCH_MILLIS = 1_000
 
 /** The parts of the simulation that fault injection needs. */
 export interface FaultEnvironment {
@@ -201,7 +201,7 @@ const simulatedWatch = (
   }
   watch.onCancel = () => request.onCancel?.()
   if (random.chance(faults.spuriousWatch)) {
-    detach(Effect.andThen(Effect.sleep(random.between(1, SPURIOUS_MILLIS)), Effect.sync(() => callback(watch.fire))))
+    detach(Effect.andThen(Effect.sleep(random.between(1, SPURIOUS_WATCH_MILLIS)), Effect.sync(() => callback(watch.fire))))
   }
   return request
 }

@@ -4,7 +4,7 @@
 export const MAX_CALL_TIMEOUT_MILLIS = 24 * 60 * 60 * 1000
 
 /** Length in bytes of a tenant layer's unique id: a 16-byte process id and a 4-byte counter. */
-export const INSTANCE_BYTES = 20
+export const INSTANCE_ID_BYTES = 20
 
 /** Size in bytes of one chunk of a large value. It leaves space for a header below the value limit. */
 export const CHUNK_BYTES = 90_000

@@ -27,7 +27,7 @@ import type { Attempt, Keyspace } from "../transaction/attempt.ts"
 import { transact } from "../transaction/retryLoop.ts"
 import { CurrentAttempt } from "../transaction/service.ts"
 import { libraryPrefix, processPrefix } from "./layout.ts"
-import { MAX_CALL_TIMEOUT_MILLIS, INSTANCE_BYTES } from "./limits.ts"
+import { MAX_CALL_TIMEOUT_MILLIS, INSTANCE_ID_BYTES } from "./limits.ts"
 
 const HEARTBEAT_INTERVAL_MILLIS = 10 * 60_000
 
@@ -60,7 +60,7 @@ export const heartbeatKey = (tenant: Uint8Array, instance: Uint8Array): Uint8Arr
  */
 const decodeInstance = (key: Uint8Array, offset: number): Uint8Array | undefined => {
   const [, instance] = Result.getOrElse(Tuple.unpackResult(key, offset), () => [])
-  return instance instanceof Uint8Array && instance.length <= INSTANCE_BYTES ? instance : undefined
+  return instance instanceof Uint8Array && instance.length <= INSTANCE_ID_BYTES ? instance : undefined
 }
 
 /** The heartbeat of the current transaction's tenant layer. */

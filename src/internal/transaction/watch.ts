@@ -17,7 +17,7 @@ import * as Metric from "effect/Metric"
 import type { WatchRequest } from "../../Backend.ts"
 import type { BackendError } from "../../BackendError.ts"
 import * as Bytes from "../encoding/bytes.ts"
-import { EXACT, setSharedTimeout } from "../runtime/sharedTimers.ts"
+import { EXACT_RESOLUTION, setSharedTimeout } from "../runtime/sharedTimers.ts"
 import { withFinalizer } from "../runtime/withFinalizer.ts"
 import { recordMetricSync } from "../telemetry/metrics.ts"
 import type { Attempt, Keyspace } from "./attempt.ts"
@@ -121,7 +121,7 @@ export const awaitWatch = (
     const stopListening = target.backend.notifier.listen(watch.keyString, watch.wake)
     const isTimeoutFirst = timeoutMillis < pollMillis
     const cancelTimer = isTimeoutFirst
-      ? setSharedTimeout(clock, context, Math.max(1, timeoutMillis), EXACT, watch.wake)
+      ? setSharedTimeout(clock, context, Math.max(1, timeoutMillis), EXACT_RESOLUTION, watch.wake)
       : setSharedTimeout(clock, context, pollMillis, TIMER_RESOLUTION_MILLIS, () => {
         recordMetricSync(fallbacks, 1, context)
         watch.wake()

@@ -34,7 +34,7 @@ const UNAVAILABLE_RETRY_DELAY_MILLIS = 100
 
 const pathKey = (path: ReadonlyArray<string>): Uint8Array => Tuple.pack(["path", ...path], ROOT)
 
-interface Plan<A> {
+interface PreparedCommit<A> {
   readonly value: A
   readonly mutations: ReadonlyArray<Mutation>
   readonly reads: ReadonlyArray<KeyRange>
@@ -43,17 +43,17 @@ interface Plan<A> {
 const writeRange = (mutation: Mutation): KeyRange =>
   mutation.op === "clearRange" ? { begin: mutation.begin, end: mutation.end } : Bytes.singleKeyRange(mutation.key)
 
-/** Runs `plan` and commits the mutations that it returns in one driver transaction, with retries. */
+/** Runs `prepare` and commits the mutations that it returns in one driver transaction, with retries. */
 export const runDriverTransaction = <A>(
   begin: Effect.Effect<DriverTransaction, BackendError>,
-  plan: (driver: DriverTransaction) => Effect.Effect<Plan<A>, BackendError>
+  prepare: (driver: DriverTransaction) => Effect.Effect<PreparedCommit<A>, BackendError>
 ): Effect.Effect<A, BackendError> =>
   Effect.retry(
     Effect.tapError(
       Effect.acquireUseRelease(
         begin,
         (driver) =>
-          Effect.flatMap(plan(driver), ({ mutations, reads, value }) =>
+          Effect.flatMap(prepare(driver), ({ mutations, reads, value }) =>
             Effect.as(
               driver.commit(
                 { mutations, readConflicts: reads, writeConflicts: mutations.map(writeRange), watches: [] },

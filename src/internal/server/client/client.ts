@@ -17,7 +17,7 @@ import type * as Tuple from "../../../Tuple.ts"
 import { isInstanceOf } from "../../diagnostics/formatValue.ts"
 import type { Caller } from "../../queue/envelope.ts"
 import * as Queue from "../../queue/queue.ts"
-import { EXACT, setSharedTimeout } from "../../runtime/sharedTimers.ts"
+import { EXACT_RESOLUTION, setSharedTimeout } from "../../runtime/sharedTimers.ts"
 import { withFinalizer } from "../../runtime/withFinalizer.ts"
 import { CurrentLocalHosts } from "../../tenant/localHosts.ts"
 import type { TenantRuntime } from "../../tenant/service.ts"
@@ -63,7 +63,7 @@ export const timeoutSignal = (server: AddressedServer, tag: string, timeoutMilli
     Context.get(context, Clock.Clock),
     context,
     timeoutMillis,
-    EXACT,
+    EXACT_RESOLUTION,
     () => cancel(Effect.succeed(new CallTimeout({ ...serverIdentity(server), tag, timeoutMillis })))
   )
 

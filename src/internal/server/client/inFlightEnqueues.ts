@@ -11,7 +11,7 @@
 import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
 import type { Caller } from "../../queue/envelope.ts"
-import { EXACT, setSharedTimeout } from "../../runtime/sharedTimers.ts"
+import { EXACT_RESOLUTION, setSharedTimeout } from "../../runtime/sharedTimers.ts"
 import { systemClock } from "../../runtime/timeSlice.ts"
 import { withFinalizer } from "../../runtime/withFinalizer.ts"
 
@@ -64,7 +64,7 @@ export class InFlightEnqueues {
           this.#onCompleted = undefined
           resume(Effect.void)
         }
-        const cancel = setSharedTimeout(systemClock, fiber.context, MAX_WAIT_MILLIS, EXACT, wake)
+        const cancel = setSharedTimeout(systemClock, fiber.context, MAX_WAIT_MILLIS, EXACT_RESOLUTION, wake)
       })
     )
   }

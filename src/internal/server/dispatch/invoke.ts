@@ -28,7 +28,7 @@ import { suspendEager, isResolved } from "../../runtime/eager.ts"
 import { monotonicMillis } from "../../runtime/timeSlice.ts"
 import type { TraceContext } from "../../telemetry/traceContext.ts"
 import { traced } from "../../telemetry/tracing.ts"
-import { INSTANCE_BYTES } from "../../tenant/limits.ts"
+import { INSTANCE_ID_BYTES } from "../../tenant/limits.ts"
 import * as Replies from "../client/replyCodec.ts"
 import type { QueueFull } from "../definition/errors.ts"
 import type {
@@ -118,7 +118,7 @@ export interface IncomingMessage {
 }
 
 /** The placeholder caller for a call whose envelope names no caller. */
-const NO_CALLER: Caller = { instance: new Uint8Array(INSTANCE_BYTES), id: 0, millis: 0 }
+const NO_CALLER: Caller = { instance: new Uint8Array(INSTANCE_ID_BYTES), id: 0, millis: 0 }
 
 /** Builds the `from` that a handler receives. Returns `undefined` if the message is not a call. */
 const makeFrom = (

@@ -24,7 +24,7 @@ import { packValue, unpackValue } from "../../encoding/codec.ts"
 import { keepRunning } from "../../runtime/backgroundLoop.ts"
 import { logDebug } from "../../telemetry/logging.ts"
 import { libraryPrefix } from "../../tenant/layout.ts"
-import { INSTANCE_BYTES } from "../../tenant/limits.ts"
+import { INSTANCE_ID_BYTES } from "../../tenant/limits.ts"
 import type { TenantRuntime } from "../../tenant/service.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
@@ -187,7 +187,7 @@ export class Membership {
           const instance =
             Result.getOrElse(Tuple.unpackResult(key, heartbeatPrefix(this.#tenant.prefix).length), () => [])[0]
           const row = decodeHeartbeat(value)
-          if (!(instance instanceof Uint8Array) || instance.length !== INSTANCE_BYTES || row === undefined) continue
+          if (!(instance instanceof Uint8Array) || instance.length !== INSTANCE_ID_BYTES || row === undefined) continue
           const instanceId = Bytes.toLatin1(instance)
           if (instanceId === this.#selfId) continue
           seen.add(instanceId)

@@ -21,7 +21,7 @@ import type { BackendError } from "../../../BackendError.ts"
 import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import { copyKey, processPrefix } from "../../tenant/layout.ts"
-import { INSTANCE_BYTES } from "../../tenant/limits.ts"
+import { INSTANCE_ID_BYTES } from "../../tenant/limits.ts"
 import { AttemptCommitRequest } from "../../transaction/commitRequest.ts"
 import { contentRanges, forEachBatch, inTransaction, isEmpty, type TenantDigest, digestTenant } from "./tenantScan.ts"
 
@@ -112,7 +112,7 @@ const overlaps = Effect.fnUntraced(function*(source: OpenEndpoint, to: CopyEndpo
   if (source.path.slice(0, to.path.length).some((name, index) => name !== to.path[index])) return false
   const sourceViaTarget = yield* openIfExists({ ...to, path: source.path })
   if (sourceViaTarget === undefined || !Tuple.equalsBytes(sourceViaTarget.prefix, source.prefix)) return false
-  const key = processPrefix(sourceViaTarget.prefix, randomBytes(INSTANCE_BYTES))
+  const key = processPrefix(sourceViaTarget.prefix, randomBytes(INSTANCE_ID_BYTES))
   return yield* Effect.ensuring(
     Effect.andThen(
       commit(sourceViaTarget, [{ op: "set", key, value: Uint8Array.of(1) }], key),
