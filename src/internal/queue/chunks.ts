@@ -17,7 +17,7 @@ const MAX_CHUNKS = 1_000
 
 /** A reassembled value and the keys of its chunks. */
 export interface ChunkedValue {
-  /** An all-zero placeholder if the key is invalid. */
+  /** The versionstamp in the value's keys, or an all-zero placeholder if the key is invalid. */
   readonly stamp: Tuple.Versionstamp
   readonly keys: ReadonlyArray<Uint8Array>
   readonly bytes: Uint8Array

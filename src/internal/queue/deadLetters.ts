@@ -24,6 +24,7 @@ export interface DeadLetterRow {
   /** Unique within the queue. */
   readonly id: string
   readonly attempts: number
+  /** Time at which the message was dead-lettered, in epoch milliseconds. */
   readonly millis: number
   readonly cause: string
   readonly message: Uint8Array
@@ -108,8 +109,8 @@ export const remove = (
     if (value === undefined) return Effect.undefined
     for (const key of value.keys) tx.clear(key)
     const { begin, end } = Tuple.range([], keys.dead)
-    // Delete the counter together with the last dead letter. The range read detects that case, because reading the
-    // counter would conflict with every transaction that adds a dead letter.
+    // Delete the counter together with the last dead letter. Look for a remaining dead letter instead of reading the
+    // counter, because that read would conflict with every transaction that adds a dead letter.
     return Effect.map(tx.getRange(begin, end, { limit: 1 }), (others) => {
       if (others.length === 0) tx.clear(keys.deadCount)
       else tx.add(keys.deadCount, Counters.MINUS_ONE)

@@ -16,8 +16,8 @@ export interface QueueKeys {
   /** Counter of dead letters. */
   readonly deadCount: Uint8Array
   /**
-   * Counts messages that were dequeued but still belong to the queue, such as a message that is being handled outside a
-   * transaction while its server is locked. Uses a snapshot read. Absent if the queue never has such messages.
+   * Counts the dequeued messages that the queue length still includes, such as the message of a running locked
+   * handler. Uses a snapshot read. Absent if the queue never has such messages.
    */
   readonly countDetached?: (tx: Attempt) => Effect.Effect<number>
   /** Runs after messages were dequeued by code other than the queue's consumer. */

@@ -68,13 +68,14 @@ interface CivilDate {
   readonly day: number
 }
 
-/**
- * Number of days in a 400-year Gregorian era. In `toCivilDate`, years start in March so that the leap day comes last.
- */
+/** Number of days in a 400-year Gregorian era. */
 const ERA_DAYS = 146_097
 const ERA_OFFSET_DAYS = 719_468
 
-/** Converts days since the Unix epoch to a calendar date. */
+/**
+ * Converts days since the Unix epoch to a calendar date. The calculation starts each year in March, so that the leap
+ * day comes last.
+ */
 const toCivilDate = (dayNumber: number): CivilDate => {
   const daysSinceYearZero = dayNumber + ERA_OFFSET_DAYS
   const era = Math.floor(daysSinceYearZero / ERA_DAYS)

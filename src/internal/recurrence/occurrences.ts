@@ -140,9 +140,9 @@ export const occurrencesBetween = (
 const STEPS_PER_YIELD = 200
 
 /**
- * Returns the time after which missed occurrences should run, so that at most the latest `limit` of them run. An
- * occurrence was missed if it is after `afterMillis` and at or before `upToMillis`. The result is `afterMillis` if all
- * of them can run, and otherwise the last occurrence to skip.
+ * Returns the exclusive start time for catching up on the latest `limit` missed occurrences. An occurrence was missed
+ * if it is after `afterMillis` and at or before `upToMillis`. The result is `afterMillis` if at most `limit` were
+ * missed, and otherwise the last occurrence to skip.
  */
 export const catchUpStart = Effect.fnUntraced(function*(
   recurrence: RecurrenceRule,

@@ -56,8 +56,8 @@ const startTimer = (
   if (clock === systemClock && millis <= MAX_TIMEOUT_MILLIS) {
     // @effect-diagnostics-next-line globalTimers:off
     const timer = setTimeout(fire, millis)
-    // Node has one internal list of timers per duration, and deletes the list when its last timer is cleared. Calling
-    // `unref` first prevents the deletion, so the next timeout reuses the list.
+    // `unref` is an optimization. Node keeps one list of timers per duration, and deletes the list when its last timer
+    // is cleared, unless that timer is unreferenced. The next timeout can then reuse the list.
     return { callbacks, cancel: () => clearTimeout(timer.unref()) }
   }
   const fiber = Effect.runForkWith(context)(Effect.map(clock.sleep(Duration.millis(millis)), fire))

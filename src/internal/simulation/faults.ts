@@ -1,8 +1,8 @@
 /**
  * Seeded fault injection. Wraps a reliable backend so that it fails in the ways that real stores do.
  *
- * 1. Each fault is chosen before its operation, from the simulated process's own random generator, so a seed always
- *    produces the same history.
+ * 1. Before an operation runs, the simulated process's own random generator decides which faults affect it. A seed
+ *    therefore always produces the same history.
  * 2. Only faults that a real store can produce are injected. A commit is atomic, even if its response is lost. A commit
  *    that reports success was applied. A commit whose response was lost may still be applied later, unless it
  *    conflicts.

@@ -5,8 +5,8 @@
  * 1. An updated map shares all nodes with the original except those on the paths to changed entries, so only unshared
  *    nodes are visited. Nodes are internal to Effect. If their structure is unexpected, all entries are compared
  *    instead.
- * 2. A map iterates over keys with the same hash in insertion order. A new entry is therefore appended in the store and
- *    inserted last in the cached map, so the cached map has the same order as one read from the store.
+ * 2. The cached map iterates in the same order as a map read from the store. Keys with the same hash iterate in
+ *    insertion order, so a new entry is added last both in the store and in the cached map.
  */
 import * as HashMap from "effect/HashMap"
 import { type Path, CodecError } from "../encoding/codecError.ts"

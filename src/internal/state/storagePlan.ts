@@ -1,11 +1,13 @@
 /**
  * Derives a storage plan from a schema. The plan decides which parts of a state get their own keys, and which codecs
- * encode them. It applies only to writes; reads follow the stored layout (`read.ts`).
+ * encode them. It applies only to writes; reads follow the stored layout (`read.ts`). Each part has one of three
+ * layouts: a term is one encoded value, assigns are stored field by field, and components are stored item by item.
  *
- * 1. A record with string keys is stored as assigns, and so is a struct or class without a transformation. An array of
- *    structs with a string `id` is stored as components, and so is an annotated `HashMap` with string keys. A union of
- *    one of these with `null` or `undefined` is split in the same way. Everything else is a term.
- * 2. A struct that is a record entry or a list item is a term, unless it contains a record or a list or is annotated.
+ * 1. Structs, classes and records with string keys are stored as assigns. Arrays of structs with a string `id`, and
+ *    annotated `HashMap`s with string keys, are stored as components. Adding `null` or `undefined` to such a schema
+ *    does not change the layout of its other values. Everything else is a term.
+ * 2. As an exception, a struct is a term when it is a record entry or a list item. It is still split if it is
+ *    annotated, or if it contains a record or a list.
  * 3. A schema with a transformation of the whole value, such as a rename or a conversion, is a term, because its stored
  *    parts do not correspond to the parts of its value. A decoding default does not count (`defaults.ts`). Checks on
  *    the whole value do not prevent a split. They run whenever a part changes, and on every read.
@@ -55,8 +57,8 @@ export interface TermPlan {
 }
 
 /**
- * The plan for one entry of assigns. An entry that is a term, or is absent, is wrapped in an object with at most that
- * one property and encoded with `codec`. An entry that is itself split across keys is written with `plan` alone.
+ * The plan for one entry of assigns. `codec` encodes a term entry as `{ [name]: value }`, and an absent entry as `{}`.
+ * An entry that is itself split across keys is written with `plan` alone.
  */
 export interface EntryPlan {
   readonly plan: StoragePlan

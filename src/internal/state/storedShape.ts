@@ -1,6 +1,7 @@
 /**
  * A stored shape records how each part of a state is stored and which value it decodes to. The next write is diffed
- * against it. A read or a write creates it, it reflects only the stored data at that time, and it is immutable.
+ * against it. A stored shape is an immutable snapshot, taken by a read or a write. It differs from a `SchemaShape`,
+ * which describes a schema.
  *
  * 1. `value` is the decoded value of the part, and is the same object that the whole state contains. If a new state
  *    contains this same object, the part is already stored and is not written.

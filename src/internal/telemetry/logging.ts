@@ -1,6 +1,6 @@
 /**
  * The library's logging functions, and the guarded loggers that it provides to application code. Loggers are
- * application code too. If a logger throws, only that log entry is lost.
+ * application code too. An exception from a logger never reaches the caller. At worst, the log entry is lost.
  *
  * 1. All of the library's log entries are written here. Errors are sanitized before a logger receives them.
  * 2. If a logger throws on an entry with structured content, the entry is retried once with that content formatted as

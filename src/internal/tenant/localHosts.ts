@@ -8,7 +8,10 @@ import * as Context from "effect/Context"
 import type * as Effect from "effect/Effect"
 import type * as Tuple from "../../Tuple.ts"
 
-/** Tracks one transaction attempt's increment of a notification shard's watch key. */
+/**
+ * A transaction attempt notifies a shard by incrementing the shard's watch key. These callbacks tell the host how far
+ * that increment has progressed.
+ */
 export interface ShardNotification {
   /**
    * Called when the increment is visible in this process. The commit can still fail, for example if it conflicts with

@@ -4,18 +4,20 @@
  *
  * Owner: the calling fiber owns its attempt. The driver's transaction is closed on every exit path.
  *
- * 1. An attempt with a store failure commits nothing, even if the body caught the failure (rule R3).
- * 2. A commit is uninterruptible once it has started. The fiber that learns that the commit was applied runs its hooks.
+ * 1. An attempt with a store failure commits nothing, even if the body caught the failure (rule R3 in
+ *    `docs/decisions/0000-rules.md`).
+ * 2. A commit is uninterruptible once it has started. The calling fiber therefore waits for the result, and runs the
+ *    hooks if the commit was applied.
  * 3. `onPreCommitted` hooks run once, when the writes become visible to later transactions of this process. `onCommit`
  *    hooks run once, when the commit is durable. A read-only attempt also commits, so the data it read is durable when
  *    it succeeds. A hook that throws is reported as an internal error, and affects neither the other hooks nor the
  *    transaction.
  * 4. On stores where a commit result can be unknown, every attempt after the first reads the commit marker before it
  *    runs the body (rule R1, `commitMarkers.ts`).
- * 5. The loop ends on success, on a non-retryable error, or when it has spent `RETRY_BUDGET_MILLIS`. After an unknown
- *    commit result it ignores `TransactionObserver.maxAttempts`. If it has to end while the commit status is still
- *    unknown, it fails with the unknown-commit error. Time during which the process was paused does not use up the
- *    budget, so a resumed process continues and determines the commit status.
+ * 5. The loop ends on success, on a non-retryable error, or when it has spent `RETRY_BUDGET_MILLIS`.
+ *    `TransactionObserver.maxAttempts` also ends it, unless a commit has had an unknown result. If that result is still
+ *    unknown when the loop ends, the transaction fails with the unknown-commit error. One attempt spends at most
+ *    `MAX_ATTEMPT_MILLIS` of the budget, so a long pause of the process does not by itself end the loop.
  * 6. Before an attempt starts, the fiber yields if the time slice is over, so that timers and sockets are served
  *    (`../runtime/timeSlice.ts`), or if the stack is deep (`../runtime/stackDepth.ts`).
  */
@@ -43,7 +45,7 @@ import { compareWrites, dryRun, StrictMode, formatWrites } from "./strictMode.ts
 const RETRY_BUDGET_MILLIS = 30_000
 
 /**
- * Maximum time that one attempt counts against `RETRY_BUDGET_MILLIS`. A longer attempt means that the process was
+ * Maximum amount of `RETRY_BUDGET_MILLIS` that one attempt can spend. A longer attempt means that the process was
  * paused.
  */
 const MAX_ATTEMPT_MILLIS = 2 * TRANSACTION_LIMIT_MILLIS
@@ -72,7 +74,7 @@ export interface TransactionObserver<A> {
   readonly maxAttempts?: number
 }
 
-/** Transaction counters by process id. Each backend instance has a unique process id. */
+/** The next transaction number of each backend instance, keyed by its unique `processId`. */
 const transactionCounters = new WeakMap<object, { next: number }>()
 
 const nextTransactionNumber = (processId: Uint8Array): number => {
@@ -91,7 +93,7 @@ const makeAttemptId = (processId: Uint8Array, transactionNumber: number, attempt
   return id
 }
 
-/** Runs `body` as one transaction. Dies if it is called from a pure callback. */
+/** Runs `body` as one transaction. Dies if it is called from a handler or another pure callback (`handlerGuard.ts`). */
 export const transact = <A, E>(
   target: TransactionTarget,
   body: Effect.Effect<A, E, Transaction>,

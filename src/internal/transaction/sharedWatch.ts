@@ -7,9 +7,9 @@
  * 1. A listener passes the value that it observed, and is woken when the key has a different value. A commit of this
  *    process wakes it immediately, and an external commit wakes it through the store's watch. A change between the
  *    listener's read and its registration is not missed.
- * 2. If a listener's value differs from the value at which the watch was armed, either read may be the newer one, so
- *    the polling fiber reads the key again. Waking the listener instead could cause a busy loop: if the watch was lost,
- *    its value stays outdated, and the listener would be woken each time it registered.
+ * 2. If a new listener and the polling fiber have read different values, either value may be the newer one, so the
+ *    polling fiber reads the key again. Waking the listener instead could cause a busy loop. After a lost watch, the
+ *    polling fiber's value stays outdated, so every registration would wake the listener.
  * 3. A wake-up is only a hint. When the store fails, all listeners are woken and see the failure in their own reads.
  */
 import * as Cause from "effect/Cause"

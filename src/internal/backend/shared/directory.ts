@@ -28,7 +28,7 @@ const COUNTER_KEY = Tuple.pack(["next"], ROOT)
 const MAX_RETRIES = 100
 
 /**
- * Delay in milliseconds before a retry when the store is unavailable. With `MAX_RETRIES`, this allows for ten seconds.
+ * Delay in milliseconds before a retry when the store is unavailable. `MAX_RETRIES` such delays total ten seconds.
  */
 const UNAVAILABLE_RETRY_DELAY_MILLIS = 100
 
