@@ -92,12 +92,13 @@ export type { BatchContext, BatchWorkerOptions, WorkerOptions } from "./internal
 export type JobState = State
 
 /**
- * The errors of a lease owner's write, such as `update` or `finish`. The failed operation wrote nothing.
+ * The errors of a lease owner's write, such as `update` or `finish`. The failed operation wrote nothing. Passing a job
+ * of another type, or an object that did not come from `accept` or a worker, is a defect.
  *
  * @since 0.1.0
  * @category errors
  */
-export type LeaseError = Halt | InvalidOption | InvalidData | JobTooLarge
+export type LeaseError = Halt | InvalidData | JobTooLarge
 
 /**
  * Allows at most `limit` attempts (1 to 1,000) to start in any `window` (1 ms to one year).
@@ -305,16 +306,16 @@ export interface JobType<in out A> {
   ): Effect.Effect<Job<A>, Halt | InvalidOption, Transaction>
 
   /** Returns whether another run has been requested. Returns `false` if the lease is lost. */
-  isResubmitted(job: Job<A>): Effect.Effect<boolean, InvalidOption, Transaction>
+  isResubmitted(job: Job<A>): Effect.Effect<boolean, never, Transaction>
 
   /**
    * Completes the attempt as failed and returns the job's new state. The job is pending again after the `retry` delay,
    * or dead if it has no attempts left.
    */
-  fail(job: Job<A>, error: unknown): Effect.Effect<JobState, Halt | InvalidOption, Transaction>
+  fail(job: Job<A>, error: unknown): Effect.Effect<JobState, Halt, Transaction>
 
   /** Returns the job to pending immediately, without counting the attempt. */
-  release(job: Job<A>): Effect.Effect<void, Halt | InvalidOption, Transaction>
+  release(job: Job<A>): Effect.Effect<void, Halt, Transaction>
 
   // --- queries and dead jobs (transaction effects) ---
 
@@ -345,7 +346,7 @@ export interface JobType<in out A> {
     parentType: JobType<B>
   ): Effect.Effect<
     ReadonlyArray<Dependencies.ParentResult<B>>,
-    JobNotFound | UndecodableData | InvalidId | InvalidOption,
+    JobNotFound | UndecodableData | InvalidId,
     Transaction
   >
 

@@ -156,6 +156,8 @@ describe("subscriptions", () => {
 describe("results and errors", () => {
   it("operations without options cannot fail with InvalidOption", () => {
     const remove = Work.remove("id")
+    expect<Effect.Error<typeof finish>>().type.toBe<Jobs.Halt | Jobs.InvalidData | Jobs.JobTooLarge>()
+    expect<Effect.Error<ReturnType<typeof Work.release>>>().type.toBe<Jobs.Halt>()
     expect<Effect.Error<typeof Work.counts>>().type.toBe<never>()
     expect<Effect.Error<typeof Work.pause>>().type.toBe<never>()
     expect<Effect.Error<typeof remove>>().type.toBe<Jobs.JobNotFound | Jobs.InvalidId>()

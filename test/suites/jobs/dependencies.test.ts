@@ -358,8 +358,8 @@ const limitTests = ({ live }: Harness) => {
       assert.strictEqual((policyError as Jobs.InvalidOption).option, "onParentFailure")
       assert.strictEqual((yield* Effect.flip(transact(Children.parents("s"))))._tag, "JobNotFound")
       yield* transact(Children.add("s", { of: "" }, { dependsOn: [] }))
-      const none = yield* Effect.flip(transact(untyped(Children).results!("s", {})))
-      assert.strictEqual((none as Jobs.InvalidOption).option, "parentType")
+      const defect = yield* Effect.catchDefect(transact(untyped(Children).results!("s", {})), Effect.succeed)
+      assert.deepInclude(defect, { _tag: "InvalidOption", option: "parentType" })
     })
   )
 }

@@ -241,12 +241,12 @@ jobsSuite("lifecycle", ({ live, timed }) => {
       // The lease expires without a heartbeat, and another process claims the job.
       const owner = yield* inOtherProcess(accepted(ShortLease))
       assert.deepStrictEqual([owner.id, owner.attempt], ["one", 2])
-      const writes = [ShortLease.update(late, data(8)), ShortLease.finish(late, data(9)), ShortLease.resubmitJob(late)] as const
+      const writes: Array<Effect.Effect<unknown, unknown, Transaction.Transaction>> = [ShortLease.update(late, data(8)), ShortLease.finish(late, data(9)), ShortLease.resubmitJob(late)]
       for (const write of writes) {
         const error = yield* Effect.flip(
           transact(Effect.andThen(Transaction.set(["mine"], Uint8Array.of(1)), Effect.asVoid(write)))
         )
-        assert.deepStrictEqual([error._tag, (error as Jobs.Halt).id], ["Halt", "one"])
+        assert.deepInclude(error, { _tag: "Halt", id: "one" })
       }
       assert.isUndefined(yield* transact(Transaction.get(["mine"])))
       assert.isFalse(yield* transact(ShortLease.isResubmitted(late)))

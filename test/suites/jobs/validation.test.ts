@@ -159,22 +159,23 @@ jobsSuite("validation", ({ live, timed }) => {
   )
 
   live(
-    "finish rejects a job of another type",
+    "finish dies on a job of another type and leaves that job running",
     Effect.gen(function*() {
       yield* transact(Other.add("one", data(1)))
       const job = Option.getOrThrow(yield* Other.accept())
-      assert.strictEqual((yield* Effect.flip(transact(Work.finish(job))))._tag, "InvalidOption")
+      const defect = yield* Effect.catchDefect(transact(Work.finish(job)), Effect.succeed)
+      assert.deepInclude(defect, { _tag: "InvalidOption", option: "job" })
       assert.strictEqual(yield* transact(Other.getState("one")), "running")
     })
   )
 
   live(
-    "updateProgress rejects a non-function, and the job stays leased",
+    "updateProgress dies on a non-function, and the job stays leased",
     Effect.gen(function*() {
       yield* transact(Work.add("one", data(1)))
       const job = (yield* acceptNow(Work))!
-      const error = yield* Effect.flip(transact(Work.updateProgress(job, 5 as any)))
-      assert.deepStrictEqual([error._tag, (error as Jobs.InvalidOption).option], ["InvalidOption", "change"])
+      const defect = yield* Effect.catchDefect(transact(Work.updateProgress(job, 5 as any)), Effect.succeed)
+      assert.deepInclude(defect, { _tag: "InvalidOption", option: "change" })
       yield* transact(Work.finish(job))
     })
   )

@@ -154,11 +154,11 @@ export const results = <B>(
   model: JobTypeModel,
   id: Tuple.Element,
   parentType: TypedDefinition<B>
-): Effect.Effect<ReadonlyArray<ParentResult<B>>, LookupError | InvalidOption | UndecodableData, Transaction> =>
+): Effect.Effect<ReadonlyArray<ParentResult<B>>, LookupError | UndecodableData, Transaction> =>
   withJobScope(model, (jobScope) =>
     Effect.gen(function*() {
       const parent = getModel(parentType)
-      if (parent === undefined) return yield* invalid(model, "parentType", "must be a definition from Jobs.make")
+      if (parent === undefined) return yield* Effect.orDie(invalid(model, "parentType", "must be a definition from Jobs.make"))
       const rows = (yield* loadParents(jobScope, id)).filter(({ type }) => sameElement(type, parent.type))
       return yield* Effect.forEach(rows, (row) => readParentResult<B>(jobScope, id, parent, row))
     }))

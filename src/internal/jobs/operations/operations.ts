@@ -339,19 +339,18 @@ interface VerifiedLease {
 }
 
 /**
- * Runs a lease owner's operation. Fails with `InvalidOption` if the job is not of this type, and with `Halt` if the
- * lease is lost.
+ * Runs a lease owner's operation. Fails with `Halt` if the lease is lost. A job of another type is a defect.
  */
 const withLease = <A, E>(
   model: JobTypeModel,
   job: Job<unknown>,
   use: (leased: VerifiedLease) => Effect.Effect<A, E>
-): Effect.Effect<A, E | Halt | InvalidOption, Transaction> =>
-  withJobScope(model, (jobScope): Effect.Effect<A, E | Halt | InvalidOption> => {
+): Effect.Effect<A, E | Halt, Transaction> =>
+  withJobScope(model, (jobScope): Effect.Effect<A, E | Halt> => {
     const token = getFencingToken(job)
     // A type can be an array, so compare the packed values.
     if (token === undefined || !sameElement(job.type, model.type)) {
-      return invalid(model, "job", "must be a job of this type that was returned by accept or passed to a handler")
+      return Effect.orDie(invalid(model, "job", "must be a job of this type that was returned by accept or passed to a handler"))
     }
     return Effect.flatMap(Indexes.loadLeased(jobScope, job.id, token), (row) => use({ jobScope, job, row, token }))
   })
@@ -364,14 +363,14 @@ const withEndingLease = <A, E>(
   model: JobTypeModel,
   job: Job<unknown>,
   use: (leased: VerifiedLease) => Effect.Effect<A, E>
-): Effect.Effect<A, E | Halt | InvalidOption, Transaction> =>
+): Effect.Effect<A, E | Halt, Transaction> =>
   withLease(model, job, (leased) =>
     Effect.tap(use(leased), () => {
       trackLocalCompletion(leased.jobScope.tx, leased.token)
       return Effect.void
     }))
 
-type LeaseError = Halt | InvalidOption | InvalidData | JobTooLarge
+type LeaseError = Halt | InvalidData | JobTooLarge
 
 export const update = (
   model: JobTypeModel,
@@ -397,7 +396,7 @@ const changeData = Effect.fnUntraced(function*(
 ): Effect.fn.Return<Job<any>, LeaseError | UndecodableData> {
   const { job, jobScope, row } = leased
   const { model } = jobScope
-  if (typeof change !== "function") return yield* invalid(model, "change", "must be a function")
+  if (typeof change !== "function") return yield* Effect.orDie(invalid(model, "change", "must be a function"))
   return yield* renewWithData(leased, change(yield* readDecoded(jobScope, job.id, row)))
 })
 
@@ -454,7 +453,7 @@ const resubmitLeased = Effect.fnUntraced(function*(
 export const isResubmitted = (
   model: JobTypeModel,
   job: Job<unknown>
-): Effect.Effect<boolean, InvalidOption, Transaction> =>
+): Effect.Effect<boolean, never, Transaction> =>
   Effect.catchIf(
     withLease(model, job, ({ row }) => Effect.succeed(row.resubmit !== undefined)),
     (error): error is Halt => error._tag === "Halt",
@@ -465,7 +464,7 @@ export const fail = (
   model: JobTypeModel,
   job: Job<unknown>,
   error: unknown
-): Effect.Effect<State, Halt | InvalidOption, Transaction> =>
+): Effect.Effect<State, Halt, Transaction> =>
   withEndingLease(model, job, ({ jobScope, row }) =>
     Effect.flatMap(
       retryDelay(model, row.attempts, jobScope.tx.timeMillis, error),
@@ -479,5 +478,5 @@ export const fail = (
 export const release = (
   model: JobTypeModel,
   job: Job<unknown>
-): Effect.Effect<void, Halt | InvalidOption, Transaction> =>
+): Effect.Effect<void, Halt, Transaction> =>
   withEndingLease(model, job, ({ jobScope, row }) => StateMachine.release(jobScope, job.id, row))

@@ -6,7 +6,6 @@ import type {
   Halt,
   InvalidData,
   InvalidId,
-  InvalidOption,
   JobNotFound,
   JobTooLarge,
   UndecodableData
@@ -53,7 +52,7 @@ export interface HandlerContext<in out A> {
     definition: Dependencies.TypedDefinition<B>
   ) => Effect.Effect<
     ReadonlyArray<Dependencies.ParentResult<B>>,
-    JobNotFound | UndecodableData | InvalidId | InvalidOption | BackendError
+    JobNotFound | UndecodableData | InvalidId | BackendError
   >
 }
 
@@ -94,10 +93,9 @@ export const makeHandlerContext = <A>(
 ): HandlerContext<A> => {
   const context: Omit<HandlerContext<A>, "signal" | "stopSignal"> & HasSignals = {
     stopping,
-    // The worker supplies the job, so only a caller that bypasses the types can cause `InvalidOption`.
-    update: (data) => transact(tenant, update(model, job, data)).pipe(Effect.catchTag("InvalidOption", Effect.die), Effect.asVoid),
+    update: (data) => transact(tenant, update(model, job, data)).pipe(Effect.asVoid),
     updateProgress: (change) =>
-      transact(tenant, updateProgress(model, job, change)).pipe(Effect.catchTag("InvalidOption", Effect.die), Effect.asVoid),
+      transact(tenant, updateProgress(model, job, change)).pipe(Effect.asVoid),
     parents: Effect.suspend(() => transact(tenant, Dependencies.parents(model, job.id))),
     results: (definition) => transact(tenant, Dependencies.results(model, job.id, definition)),
     [SignalsKey]: signals
