@@ -133,7 +133,7 @@ describe("start", () => {
     expect<Effect.Services<typeof Counter>>().type.toBe<Counter>()
   })
 
-  it("start requires a valid tuid, and layer accepts none", () => {
+  it("start requires a valid tuid, and layer does not take a tuid", () => {
     // @ts-expect-error Expected 2 arguments, but got 1
     Counter.start(behaviour)
     // @ts-expect-error Property 'tuid' is missing in type '{}'

@@ -6,7 +6,7 @@
  * <library> "j" <type>
  *   "job" <id>                                    the job row (storage/row.ts)
  *   "chunk" <id> <n>                              data that is too large for the row
- *   "now" <-priority> <order> <ms> <id>           pending jobs that were due immediately, in commit order
+ *   "now" <-priority> <order> <ms> <id>           pending jobs that were due immediately, by read version
  *   "pending" <-priority> <ms> <id>               scheduled jobs, in order of due time
  *   "pending-parked" <key> <-priority> <ms> <id>  scheduled jobs whose concurrency key is at its limit
  *   "pending-parked-now" <key> <-priority> <order> <ms> <id>

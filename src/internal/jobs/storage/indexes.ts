@@ -193,7 +193,7 @@ const parkedRanges = (keys: JobKeys, concurrencyKey: Tuple.Element): ReadonlyArr
 /**
  * Moves the first parked job of a concurrency key back to the pending queue, skipping unreadable rows.
  *
- * Parked jobs are stored in two ranges: immediate jobs in commit order, and scheduled jobs by due time. Timestamps from
+ * Parked jobs are stored in two ranges: immediate jobs by read version, and scheduled jobs by due time. Timestamps from
  * the two ranges are compared only to choose between their first entries.
  */
 export const unpark = Effect.fnUntraced(function*(jobScope: JobScope, concurrencyKey: Tuple.Element) {

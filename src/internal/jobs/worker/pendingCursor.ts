@@ -1,6 +1,6 @@
 /**
  * A cursor over the due jobs of the pending queue, in claim order. It merges two indexes by priority and due time:
- * immediate jobs, which are stored in commit order, and scheduled jobs, which are stored by due time.
+ * immediate jobs, which are stored by read version, and scheduled jobs, which are stored by due time.
  *
  * Immediate jobs are always due, so clocks affect only how the two indexes interleave. If an immediate job has a later
  * due time than a job of the same priority that was committed after it, the cursor uses the earlier time for both. A

@@ -97,7 +97,7 @@ export class Locked extends Schema.TaggedError<Locked>("effect-dgen/DgenServer/L
   tag: Schema.String
 }) {
   override get message(): string {
-    return `${this.server} ${this.tuid}: "${this.tag}" requested the lock, but the server is already locked. Send it through the queue, or retry later`
+    return `${this.server} ${this.tuid}: "${this.tag}" tried to lock or terminate the server while it is locked. Send it through the queue, or retry later`
   }
 }
 
