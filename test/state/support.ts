@@ -1,7 +1,7 @@
 /** Helpers that store a state in its own tenant and record the mutations of every commit. */
 import { assert } from "@effect/vitest"
 import { Context, Effect, Layer } from "effect"
-import { Backend, MemoryBackend, StateCodec, Tenant, Transaction, Tuple } from "effect-dgen"
+import { Backend, MemoryBackend, StateCodec, Tenant, type Transaction, Tuple } from "effect-dgen"
 import { CurrentAttempt } from "../../src/internal/transaction/service.ts"
 
 /** The mutations sent to the store since the last `takeMutations`. */

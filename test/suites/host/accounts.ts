@@ -3,7 +3,7 @@
  * behind.
  */
 import { Context, type Duration, Effect, Layer, Schema } from "effect"
-import { DgenServer, Tenant, Tuple } from "effect-dgen"
+import { DgenServer, type Tenant, Tuple } from "effect-dgen"
 import { inSubtree } from "../../../src/internal/encoding/tuple/ranges.ts"
 import { libraryPrefix, processesPrefix } from "../../../src/internal/tenant/layout.ts"
 import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
