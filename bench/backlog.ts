@@ -1,6 +1,17 @@
 /** Checks that the cost of a message does not grow with the length of the queue. */
 import { Effect, Fiber } from "effect"
-import { bareCommit, behaviour, Counter, awaitNotes, printHeader, measure, options, printRow, times, formatTimeRatio } from "./support.ts"
+import {
+  awaitNotes,
+  bareCommit,
+  behaviour,
+  Counter,
+  formatTimeRatio,
+  measure,
+  options,
+  printHeader,
+  printRow,
+  times
+} from "./support.ts"
 
 const MESSAGES = 300
 const CASTS_PER_BATCH = 1_000

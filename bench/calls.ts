@@ -1,18 +1,18 @@
 /** Measures call latency and throughput for one and many callers, and for several batch sizes. */
 import { Effect, Fiber } from "effect"
 import {
+  awaitNotes,
   bareCommit,
   behaviour,
+  concurrently,
   Counter,
-  runCount,
-  awaitNotes,
-  printHeader,
-  measure,
-  printRow,
-  times,
-  formatTimeRatio,
   formatRateRatio,
-  concurrently
+  formatTimeRatio,
+  measure,
+  printHeader,
+  printRow,
+  runCount,
+  times
 } from "./support.ts"
 
 const CALLERS = 64
@@ -37,7 +37,11 @@ export const calls = Effect.gen(function*() {
   const read = yield* measure(count, times(count, server.call("Value")))
   printRow("read-only call", read, formatTimeRatio(bare, read))
   const concurrent = yield* measureCallers(4 * count, () => add)
-  printRow(`durable call, ${CALLERS} callers (target: 8)`, concurrent, `${(sequential.millis / concurrent.millis).toFixed(2)} x seq.`)
+  printRow(
+    `durable call, ${CALLERS} callers (target: 8)`,
+    concurrent,
+    `${(sequential.millis / concurrent.millis).toFixed(2)} x seq.`
+  )
 })
 
 /** Measures messages per second. */

@@ -1,7 +1,7 @@
 /** Measures event loop delay and memory use when a server with a very long queue is killed. */
 import { Effect } from "effect"
-import { printLoopStats, monitorLoop } from "./idle.ts"
-import { behaviour, Counter, printHeader, options, printRow } from "./support.ts"
+import { monitorLoop, printLoopStats } from "./idle.ts"
+import { behaviour, Counter, options, printHeader, printRow } from "./support.ts"
 
 const MESSAGES = Number(options.messages)
 const CASTS_PER_BATCH = 1_000

@@ -10,7 +10,7 @@ import { type ChildProcess, fork } from "node:child_process"
 import * as path from "node:path"
 import { serve } from "../src/internal/tools/dashboard/httpServer.ts"
 import * as Source from "../src/internal/tools/dashboard/source.ts"
-import { behaviour, Counter, folder, printHeader, measure, type Measured, printRow, concurrently } from "./support.ts"
+import { behaviour, concurrently, Counter, folder, measure, type Measured, printHeader, printRow } from "./support.ts"
 
 /** Number of stored servers that are not running. Each has one queued message. */
 const SERVERS = 10_000
@@ -103,7 +103,11 @@ const medianRound = (rounds: ReadonlyArray<Measured>): Measured => ({
 })
 
 /** Formats the median and interquartile range of the throughput ratios of paired rounds. */
-const formatRatios = (withDashboard: ReadonlyArray<Measured>, without: ReadonlyArray<Measured>, metric: "millis" | "cpuMillis") => {
+const formatRatios = (
+  withDashboard: ReadonlyArray<Measured>,
+  without: ReadonlyArray<Measured>,
+  metric: "millis" | "cpuMillis"
+) => {
   const all = withDashboard.map((sample, round) => without[round]![metric] / sample[metric]).toSorted((a, b) => a - b)
   const quantile = (fraction: number) => all[Math.floor(fraction * (all.length - 1))]!.toFixed(2)
   return `${median(all).toFixed(2)} (${quantile(0.25)}-${quantile(0.75)})`
@@ -113,7 +117,10 @@ const formatRatios = (withDashboard: ReadonlyArray<Measured>, without: ReadonlyA
 const report = (name: string, withDashboard: ReadonlyArray<Measured>, without: ReadonlyArray<Measured>) => {
   printRow("64 callers, no dashboard", medianRound(without), "")
   printRow(`64 callers, dashboard ${name}`, medianRound(withDashboard), "")
-  const [time, cpuTime] = [formatRatios(withDashboard, without, "millis"), formatRatios(withDashboard, without, "cpuMillis")]
+  const [time, cpuTime] = [
+    formatRatios(withDashboard, without, "millis"),
+    formatRatios(withDashboard, without, "cpuMillis")
+  ]
   console.log(`  relative throughput (target: 0.95): ${time} by elapsed time, ${cpuTime} by CPU time`)
 }
 
@@ -133,7 +140,9 @@ export const dashboard = Effect.gen(function*() {
   const variants = [["in another process", yield* inOtherProcess], ["in this process", yield* inThisProcess]] as const
   for (const [name, open] of variants) {
     // Exclude the dashboard's startup from the measurement.
-    const withDashboard = Effect.scoped(open.pipe(Effect.andThen(Effect.sleep(SETTLE_MILLIS)), Effect.andThen(runRound(server))))
+    const withDashboard = Effect.scoped(
+      open.pipe(Effect.andThen(Effect.sleep(SETTLE_MILLIS)), Effect.andThen(runRound(server)))
+    )
     const without = Effect.andThen(Effect.sleep(SETTLE_MILLIS), runRound(server))
     yield* withDashboard
     const rounds = { with: [] as Array<Measured>, without: [] as Array<Measured> }

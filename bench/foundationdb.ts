@@ -9,7 +9,11 @@ import { Backend, type BackendError, DgenServer, FoundationDbBackend, Tenant } f
 import { fork } from "node:child_process"
 import { once } from "node:events"
 import { findFoundationDb, whySkipped } from "../scripts/foundationDb.mjs"
-import { type FdbModule, type FdbTransaction, importFoundationDb } from "../src/internal/backend/foundationdb/fdbModule.ts"
+import {
+  type FdbModule,
+  type FdbTransaction,
+  importFoundationDb
+} from "../src/internal/backend/foundationdb/fdbModule.ts"
 import { startCluster } from "../test/foundationdb/throwawayCluster.ts"
 import { median } from "./median.ts"
 
@@ -55,7 +59,10 @@ const row = (name: string, ...columns: ReadonlyArray<string>) =>
   console.log(name.padEnd(58) + columns.map((column) => ` ${column}`.padStart(18)).join(""))
 
 /** Counts the conflicts of all transactions of a backend. */
-const countConflicts = (backend: Backend.Backend["Service"], counters: { conflicts: number }): Backend.Backend["Service"] => ({
+const countConflicts = (
+  backend: Backend.Backend["Service"],
+  counters: { conflicts: number }
+): Backend.Backend["Service"] => ({
   ...backend,
   begin: Effect.map(backend.begin, (driver): Backend.DriverTransaction => ({
     readVersion: driver.readVersion,
@@ -136,7 +143,13 @@ const runSingleProcess = (clusterFile: string) =>
     row("call, inline", inlineMillis.toFixed(3), `${(inlineMillis / base).toFixed(2)} x bare`)
     row("call, queued", queuedMillis.toFixed(3), `${(queuedMillis / base).toFixed(2)} x bare`)
     const total = CALLERS * CALLS / 10
-    for (const [title, server, sequentialMillis] of [["consumeK 1", inline, inlineMillis], ["consumeK 100", queued, queuedMillis]] as const) {
+    for (
+      const [title, server, sequentialMillis] of [["consumeK 1", inline, inlineMillis], [
+        "consumeK 100",
+        queued,
+        queuedMillis
+      ]] as const
+    ) {
       let longest = 0
       const millis = yield* time(Effect.map(callConcurrently(server as Counter["Service"]), (found) => {
         longest = found

@@ -6,7 +6,7 @@ import * as path from "node:path"
 import * as Ranges from "../src/internal/encoding/tuple/ranges.ts"
 import { CurrentAttempt } from "../src/internal/transaction/service.ts"
 import { makeActivationRound } from "./hosting.ts"
-import { behaviour, Counter, folder, awaitNotes, measure, options, times, concurrently } from "./support.ts"
+import { awaitNotes, behaviour, concurrently, Counter, folder, measure, options, times } from "./support.ts"
 
 const ROUNDS = 3
 const MESSAGES = 1_000
@@ -69,7 +69,8 @@ const inventory = Inventory.behaviour({
     // Isolates the handler's own cost in `TouchList`: it makes the same copy, but does not store it.
     CopyList: (_, state) =>
       DgenServer.reply(undefined, { ...state, count: state.count + incrementFirst(state.list)[0]!.count }),
-    TouchMap: (_, state) => DgenServer.reply(undefined, { ...state, map: HashMap.modify(state.map, "0", incrementItem) }),
+    TouchMap: (_, state) =>
+      DgenServer.reply(undefined, { ...state, map: HashMap.modify(state.map, "0", incrementItem) }),
     Count: (_, state) => DgenServer.reply(undefined, { ...state, count: state.count + 1 })
   }
 })
@@ -98,7 +99,11 @@ const withConcurrentCalls = (consumeK: number): GrowthCase["make"] => (size) =>
 
 const growthCases: Readonly<Record<string, GrowthCase>> = {
   "queued messages": { sizes: [1_000, Number(options.messages)], count: MESSAGES, make: withBacklog },
-  "servers": { sizes: [MESSAGES, Number(options.existing)], count: MESSAGES, make: (size) => makeActivationRound(size, MESSAGES) },
+  "servers": {
+    sizes: [MESSAGES, Number(options.existing)],
+    count: MESSAGES,
+    make: (size) => makeActivationRound(size, MESSAGES)
+  },
   "items in an array": items("FillList", "TouchList"),
   "items in an array, handler only": items("FillList", "CopyList"),
   "items in an unchanged array": items("FillList", "Count"),
@@ -186,7 +191,11 @@ const day = Effect.gen(function*() {
       times(VISITS_PER_HOUR, Effect.delay(nextVisit, 3_600_000 / VISITS_PER_HOUR))
     )
     globalThis.gc?.()
-    hours.push({ "ms per visit": millis, "MB of heap": process.memoryUsage().heapUsed / 1e6, rows: (yield* rows).length })
+    hours.push({
+      "ms per visit": millis,
+      "MB of heap": process.memoryUsage().heapUsed / 1e6,
+      rows: (yield* rows).length
+    })
   }
   for (const [name, first] of Object.entries(hours[FIRST_HOUR - 1]!)) {
     printRatio(`a simulated day, hours ${FIRST_HOUR} and ${HOURS}: ${name}`, first, hours.at(-1)![name]!)

@@ -2,9 +2,9 @@
 import { Effect, Layer, Logger, Schema } from "effect"
 import { DgenServer, Tenant } from "effect-dgen"
 import { ServerKeys } from "../src/internal/server/storage/layout.ts"
-import { CurrentAttempt } from "../src/internal/transaction/service.ts"
 import { CurrentTenant } from "../src/internal/tenant/service.ts"
-import { printLoopStats, monitorIdle, monitorLoop } from "./idle.ts"
+import { CurrentAttempt } from "../src/internal/transaction/service.ts"
+import { monitorIdle, monitorLoop, printLoopStats } from "./idle.ts"
 import { options } from "./support.ts"
 
 /** Number of casts, servers or timers in one measurement. */
@@ -91,11 +91,14 @@ const writeServers = (count: number) =>
     const { prefix } = yield* CurrentTenant
     const [model] = yield* makeClients("model", 1)
     yield* Effect.scoped(Effect.andThen(host, Effect.andThen(sendNotes("model", 1, "model", 1), Effect.sleep(500))))
-    const existingKeys = (i: number) => new ServerKeys(prefix, makeTuid("existing", i), { name: "Target", hosted: true })
+    const existingKeys = (i: number) =>
+      new ServerKeys(prefix, makeTuid("existing", i), { name: "Target", hosted: true })
     const modelKeys = new ServerKeys(prefix, makeTuid("model", 0), { name: "Target", hosted: true })
     const rows = yield* Tenant.transact(
-      Effect.flatMap(CurrentAttempt, (tx) =>
-        tx.getRange(modelKeys.prefix, Buffer.concat([modelKeys.prefix, Uint8Array.of(255)])))
+      Effect.flatMap(
+        CurrentAttempt,
+        (tx) => tx.getRange(modelKeys.prefix, Buffer.concat([modelKeys.prefix, Uint8Array.of(255)]))
+      )
     )
     for (let from = 0; from < count; from += SERVERS_PER_TRANSACTION) {
       yield* Tenant.transact(Effect.map(CurrentAttempt, (tx) => {
@@ -158,7 +161,9 @@ const activation = Effect.gen(function*() {
   printLine(
     `one cast each to ${LOAD_SIZE} inactive servers`,
     `${inactive.value.toFixed(0)} ms, ${inactiveCpu!.toFixed(0)} ms CPU: ` +
-      `${(active.value / inactive.value).toFixed(2)} x rate by elapsed time, ${(activeCpu! / inactiveCpu!).toFixed(2)} x by CPU time`
+      `${(active.value / inactive.value).toFixed(2)} x rate by elapsed time, ${
+        (activeCpu! / inactiveCpu!).toFixed(2)
+      } x by CPU time`
   )
   printLoopStats("", inactive)
 })
@@ -185,11 +190,16 @@ const fairness = Effect.gen(function*() {
   yield* host
   const baseline = yield* sendNotes("fair", LOAD_SIZE, "baseline")
   progress.spinning = true
-  yield* Effect.forEach(yield* makeClients("spinning", ACTIVE_SERVERS), (client) => client.cast("Spin"), { discard: true })
+  yield* Effect.forEach(yield* makeClients("spinning", ACTIVE_SERVERS), (client) => client.cast("Spin"), {
+    discard: true
+  })
   const contended = yield* sendNotes("fair", LOAD_SIZE, "contended")
   progress.spinning = false
   printLine(`${LOAD_SIZE} servers with one message each`, `${baseline.toFixed(0)} ms`)
-  printLine(`the same with ${ACTIVE_SERVERS} always-busy servers`, `${contended.toFixed(0)} ms: ${(contended / baseline).toFixed(2)} x`)
+  printLine(
+    `the same with ${ACTIVE_SERVERS} always-busy servers`,
+    `${contended.toFixed(0)} ms: ${(contended / baseline).toFixed(2)} x`
+  )
   yield* Effect.forEach(yield* makeClients("crashing", LOAD_SIZE), (client) => client.cast("Crash"), {
     concurrency: 256,
     discard: true

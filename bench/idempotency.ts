@@ -3,8 +3,18 @@
  */
 import { Effect, Schema } from "effect"
 import { Admin, DgenServer, Tenant } from "effect-dgen"
-import { printLoopStats, monitorLoop } from "./idle.ts"
-import { bareCommit, behaviour, Counter, runCount, printHeader, measure, printRow, times, formatTimeRatio } from "./support.ts"
+import { monitorLoop, printLoopStats } from "./idle.ts"
+import {
+  bareCommit,
+  behaviour,
+  Counter,
+  formatTimeRatio,
+  measure,
+  printHeader,
+  printRow,
+  runCount,
+  times
+} from "./support.ts"
 
 const KEYS = 100_000
 const CASTS_PER_BATCH = 1_000
@@ -40,7 +50,10 @@ const outboxBehaviour = WithOutbox.behaviour({
 const expire = Effect.gen(function*() {
   const server = yield* Keyed.start(keyedBehaviour, { tuid: ["keys"], consumeK: CASTS_PER_BATCH })
   for (let pushed = 0; pushed < KEYS; pushed += CASTS_PER_BATCH) {
-    const casts = Array.from({ length: CASTS_PER_BATCH }, (_, i) => ["Note", undefined, { idempotencyKey: `${pushed + i}` }] as const)
+    const casts = Array.from(
+      { length: CASTS_PER_BATCH },
+      (_, i) => ["Note", undefined, { idempotencyKey: `${pushed + i}` }] as const
+    )
     yield* server.castAll(casts)
   }
   yield* Effect.repeat(Effect.delay(server.state, 100), { until: (count) => count === KEYS })
@@ -70,8 +83,15 @@ export const keys = Effect.gen(function*() {
     )
     yield* times(100, outboxServer.call("Add"))
     const withAction = yield* measure(count, times(count, outboxServer.call("Add")))
-    printRow("call that requests a durable action", withAction, `${(withAction.millis / without.millis).toFixed(2)} x plain`)
-    const remaining = Effect.map(Tenant.transact(Admin.durableActions.counts(WithOutbox)), ({ pending, running }) => pending + running)
+    printRow(
+      "call that requests a durable action",
+      withAction,
+      `${(withAction.millis / without.millis).toFixed(2)} x plain`
+    )
+    const remaining = Effect.map(
+      Tenant.transact(Admin.durableActions.counts(WithOutbox)),
+      ({ pending, running }) => pending + running
+    )
     const before = done.count
     const drained = yield* measure(1, Effect.repeat(Effect.delay(remaining, 50), { until: (count) => count === 0 }))
     const millisPerAction = drained.millis / Math.max(1, done.count - before)

@@ -3,7 +3,7 @@ import { Effect } from "effect"
 import { spawn } from "node:child_process"
 import * as path from "node:path"
 import { monitorEventLoopDelay } from "node:perf_hooks"
-import { behaviour, Counter, folder, printHeader, measure, options, printRow } from "./support.ts"
+import { behaviour, Counter, folder, measure, options, printHeader, printRow } from "./support.ts"
 
 const SERVERS = Number(options.servers)
 
@@ -112,7 +112,10 @@ export const idle = Effect.gen(function*() {
     printLoopStats(`with ${EXTERNAL_COMMITS_PER_SECOND} external commits per second`, withExternalWriter)
     const calls = yield* callTimes(localServer)
     for (const fraction of [0.5, 0.99]) {
-      const ratios = [quantile(withIdleServers, fraction) / quantile(baseline, fraction), quantile(calls, fraction) / quantile(withIdleServers, fraction)]
+      const ratios = [
+        quantile(withIdleServers, fraction) / quantile(baseline, fraction),
+        quantile(calls, fraction) / quantile(withIdleServers, fraction)
+      ]
       console.log(
         `local call, p${100 * fraction}`.padEnd(56) +
           `${quantile(calls, fraction).toFixed(2)} ms: external commits cost ${ratios[1]!.toFixed(2)} x, ` +

@@ -214,7 +214,10 @@ export const jobContenders = {
 }
 
 /** Starts all contenders, or only effect-dgen and `against`. Logs and skips any contender that fails to start. */
-export const startContenders = async <A>(starts: Readonly<Record<string, () => Promise<A>>>, against: string | undefined) => {
+export const startContenders = async <A>(
+  starts: Readonly<Record<string, () => Promise<A>>>,
+  against: string | undefined
+) => {
   const contenders: Array<A> = []
   for (const [name, start] of Object.entries(starts)) {
     if (against !== undefined && name !== "effectDgen" && name !== against) continue

@@ -6,7 +6,7 @@ import { Effect } from "effect"
 import { execFileSync, spawnSync } from "node:child_process"
 import * as path from "node:path"
 import { createHistogram } from "node:perf_hooks"
-import { behaviour, Counter, folder, printHeader, measure, options, printRow, times, concurrently } from "./support.ts"
+import { behaviour, concurrently, Counter, folder, measure, options, printHeader, printRow, times } from "./support.ts"
 
 const CALLERS = 64
 const CALLS_PER_CALLER = 300

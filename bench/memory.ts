@@ -1,6 +1,6 @@
 /** Measures the memory that remains after a server stops, and the memory that a server retains after many messages. */
 import { Effect, Fiber } from "effect"
-import { behaviour, Counter, awaitNotes, printHeader, measure, printRow, times } from "./support.ts"
+import { awaitNotes, behaviour, Counter, measure, printHeader, printRow, times } from "./support.ts"
 
 const SERVERS = 10_000
 const WARM_SERVERS = 2_000

@@ -16,7 +16,7 @@ import * as os from "node:os"
 import * as path from "node:path"
 import { parseArgs } from "node:util"
 import { jobContenders, startContenders } from "./jobsContenders.ts"
-import { jobRates, type Rates, printRates } from "./jobsMeasures.ts"
+import { jobRates, printRates, type Rates } from "./jobsMeasures.ts"
 import { counterContenders, type Counters } from "./peersContenders.ts"
 
 const { against, only = "" } = parseArgs({ options: { only: { type: "string" }, against: { type: "string" } } }).values
@@ -45,7 +45,11 @@ const measureCallRate = async (counters: Counters, callers: number, next: (calle
 
 const callForDuration = (callers: number, servers: number) => (counters: Counters) => {
   const end = performance.now() + MEASURE_MILLIS
-  return measureCallRate(counters, callers, (caller) => performance.now() < end ? `active-${caller % servers}` : undefined)
+  return measureCallRate(
+    counters,
+    callers,
+    (caller) => performance.now() < end ? `active-${caller % servers}` : undefined
+  )
 }
 
 const callEachOnce = (counters: Counters) => {
@@ -71,7 +75,9 @@ const callRates = async (contenders: ReadonlyArray<Counters>): Promise<Rates> =>
     for (let round = 0; round < ROUNDS; round++) {
       for (const [title, measure] of scenarios) {
         const best = results.get(title)!
-        for (const contender of contenders) best.set(contender.name, Math.max(best.get(contender.name) ?? 0, await measure(contender)))
+        for (const contender of contenders) {
+          best.set(contender.name, Math.max(best.get(contender.name) ?? 0, await measure(contender)))
+        }
       }
     }
   } finally {

@@ -58,7 +58,8 @@ export const counterContenders: Readonly<Record<string, () => Promise<Counters>>
   effectDgen: async () => {
     const { backend, remove } = makeSqliteStore()
     const layer = Counter.layerHost(behaviour).pipe(Layer.provideMerge(Tenant.layer(["bench"])), Layer.provide(backend))
-    const add = (id: string) => Effect.flatMap(Counter.client({ tuid: [id] }), (client) => client.call("Add", { by: 1 }))
+    const add = (id: string) =>
+      Effect.flatMap(Counter.client({ tuid: [id] }), (client) => client.call("Add", { by: 1 }))
     return { name: "effect-dgen", note: SQLITE_NOTE, ...await countersFromLayer(layer, Effect.succeed(add), remove) }
   },
   restate: async () => ({

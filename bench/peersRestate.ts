@@ -12,7 +12,7 @@ import type { AddressInfo } from "node:net"
 import * as os from "node:os"
 import * as path from "node:path"
 import { text } from "node:stream/consumers"
-import { waitUntilReady, makeStop } from "./jobsServers.ts"
+import { makeStop, waitUntilReady } from "./jobsServers.ts"
 
 const PACKAGES = ["@restatedev/restate-server@1.8", "@restatedev/restate-sdk@1.17"]
 
@@ -51,7 +51,9 @@ const post = async (socketPath: string, requestPath: string, body: object): Prom
   })
   const [response] = await once(request.end(JSON.stringify(body)), "response") as [http.IncomingMessage]
   const responseBody = await text(response)
-  if (response.statusCode! >= 300) throw new Error(`Restate responded with status ${response.statusCode}: ${responseBody}`)
+  if (response.statusCode! >= 300) {
+    throw new Error(`Restate responded with status ${response.statusCode}: ${responseBody}`)
+  }
   return responseBody
 }
 

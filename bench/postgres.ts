@@ -113,8 +113,16 @@ const calls = Effect.gen(function*() {
   row("bare UPDATE, sequential", millis("bare"), "1")
   row("call, sequential", millis("sequential"), `${times("sequential", "bare")} bare`)
   row(`call, ${CALLERS} callers`, millis("concurrent"), `${times("sequential", "concurrent")} sequential rate`)
-  row("Effect Cluster call, sequential", millis("clusterSequential"), `${times("clusterSequential", "sequential")} effect-dgen`)
-  row(`Effect Cluster call, ${CALLERS} callers`, millis("clusterConcurrent"), `${times("clusterConcurrent", "concurrent")} effect-dgen`)
+  row(
+    "Effect Cluster call, sequential",
+    millis("clusterSequential"),
+    `${times("clusterSequential", "sequential")} effect-dgen`
+  )
+  row(
+    `Effect Cluster call, ${CALLERS} callers`,
+    millis("clusterConcurrent"),
+    `${times("clusterConcurrent", "concurrent")} effect-dgen`
+  )
 }).pipe(Effect.provide(clusterLayer(server.url)))
 
 const size = (table: string): Promise<string> =>

@@ -7,7 +7,7 @@ import { Tenant } from "effect-dgen"
 import { type ChildProcess, fork } from "node:child_process"
 import * as path from "node:path"
 import { nowMillis, Pickups, Tally } from "./processesChild.ts"
-import { bareCommit, folder, printHeader, type Measured, printRow, times } from "./support.ts"
+import { bareCommit, folder, type Measured, printHeader, printRow, times } from "./support.ts"
 
 const CALLS = 200
 const WARM_UP = 20
@@ -51,7 +51,9 @@ const idle = (child: ChildProcess) =>
     const [before, localBefore] = [yield* nextMessage<NodeJS.CpuUsage>(child, "cpu"), process.cpuUsage()]
     yield* Effect.sleep(IDLE_MILLIS)
     const [after, localCpu] = [yield* nextMessage<NodeJS.CpuUsage>(child, "cpu"), process.cpuUsage(localBefore)]
-    return [toCpuMillis(after) - toCpuMillis(before), toCpuMillis(localCpu)].map((millis) => (1_000 * millis) / IDLE_MILLIS)
+    return [toCpuMillis(after) - toCpuMillis(before), toCpuMillis(localCpu)].map((millis) =>
+      (1_000 * millis) / IDLE_MILLIS
+    )
   })
 
 export const processes = Effect.gen(function*() {

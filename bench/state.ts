@@ -4,7 +4,7 @@
  */
 import { Effect, Schema } from "effect"
 import { DgenServer } from "effect-dgen"
-import { bareCommits, runCount, printHeader, measure, printRow, times, formatTimeRatio } from "./support.ts"
+import { bareCommits, formatTimeRatio, measure, printHeader, printRow, runCount, times } from "./support.ts"
 
 class Blob extends DgenServer.Service<Blob>()("Blob", {
   state: Schema.Tuple([Schema.Int, Schema.String]),

@@ -1,7 +1,18 @@
 /** Measures the CPU cost of calls, casts and jobs on the memory backend, which has no disk waits. */
 import { Effect, Fiber, Layer, Schema } from "effect"
 import { Jobs, MemoryBackend, Tenant, Transaction } from "effect-dgen"
-import { behaviour, Counter, awaitNotes, printHeader, measure, type Measured, options, printRow, times, concurrently } from "./support.ts"
+import {
+  awaitNotes,
+  behaviour,
+  concurrently,
+  Counter,
+  measure,
+  type Measured,
+  options,
+  printHeader,
+  printRow,
+  times
+} from "./support.ts"
 
 const RUNS = 4_096
 const CALLERS = 64
@@ -26,8 +37,14 @@ const parts = {
   transaction: Effect.succeed(
     times(RUNS, Tenant.transact(Effect.andThen(Transaction.get(["key"]), Transaction.set(["key"], Uint8Array.of(1)))))
   ),
-  "inline call": Effect.map(startCounter(1), (server) => times(RUNS, Effect.suspend(() => server.call("Add", { by: 1 })))),
-  "queued call": Effect.map(startCounter(2), (server) => times(RUNS, Effect.suspend(() => server.call("Add", { by: 1 })))),
+  "inline call": Effect.map(
+    startCounter(1),
+    (server) => times(RUNS, Effect.suspend(() => server.call("Add", { by: 1 })))
+  ),
+  "queued call": Effect.map(
+    startCounter(2),
+    (server) => times(RUNS, Effect.suspend(() => server.call("Add", { by: 1 })))
+  ),
   "batched call": Effect.map(
     startCounter(100),
     (server) => splitAcross(CALLERS, Effect.suspend(() => server.call("Add", { by: 1 })))
@@ -35,7 +52,11 @@ const parts = {
   "cast, sent and handled": Effect.map(startCounter(100), (server) =>
     Effect.flatMap(
       Effect.forkChild(awaitNotes(RUNS), { startImmediately: true }),
-      (allHandled) => Effect.andThen(splitAcross(CALLERS, Effect.suspend(() => server.cast("Note", { by: 1 }))), Fiber.join(allHandled))
+      (allHandled) =>
+        Effect.andThen(
+          splitAcross(CALLERS, Effect.suspend(() => server.cast("Note", { by: 1 }))),
+          Fiber.join(allHandled)
+        )
     )),
   "job, added": Effect.succeed(times(RUNS, addJob)),
   "job, end to end": Effect.as(

@@ -42,7 +42,10 @@ const request = async <A>(path: string, init: RequestInit, timeout: number, sign
   }
   if (response.ok) return body as A
   const message = (body as { message?: unknown } | undefined)?.message
-  throw new RequestFailed(response.status, typeof message === "string" ? message : `The server responded with status ${response.status}.`)
+  throw new RequestFailed(
+    response.status,
+    typeof message === "string" ? message : `The server responded with status ${response.status}.`
+  )
 }
 
 /** Builds the path of a query. Undefined and empty parameters are omitted. */

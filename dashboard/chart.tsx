@@ -105,7 +105,9 @@ export const Chart = (props: {
       <figcaption>
         <span id={id} class="chart-title">{props.title}</span>
         <span class="chart-value" aria-hidden="true">
-          {hoveredAt === undefined ? null : <span class="muted">{new Date(hoveredAt).toLocaleTimeString("en-GB")}</span>}
+          {hoveredAt === undefined
+            ? null
+            : <span class="muted">{new Date(hoveredAt).toLocaleTimeString("en-GB")}</span>}
           <strong>{shown === undefined ? "–" : props.format(shown)}</strong>
         </span>
         <span class="visually-hidden">

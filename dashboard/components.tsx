@@ -2,7 +2,7 @@
 import type { ComponentChildren } from "preact"
 import { useEffect, useId, useRef } from "preact/hooks"
 import type { RequestFailed } from "./api.ts"
-import { age, exact, absoluteTime, number, relative } from "./format.ts"
+import { absoluteTime, age, exact, number, relative } from "./format.ts"
 
 export const Page = (props: {
   readonly title: string
@@ -97,12 +97,20 @@ export const None = () => <span class="zero">–</span>
 export const RelativeTime = (props: { readonly at: number | undefined; readonly now: number }) =>
   props.at === undefined
     ? <None />
-    : <time dateTime={new Date(props.at).toISOString()} title={absoluteTime(props.at)}>{relative(props.at, props.now)}</time>
+    : (
+      <time dateTime={new Date(props.at).toISOString()} title={absoluteTime(props.at)}>
+        {relative(props.at, props.now)}
+      </time>
+    )
 
 export const Age = (props: { readonly at: number | undefined; readonly now: number }) =>
   props.at === undefined
     ? <None />
-    : <time dateTime={new Date(props.at).toISOString()} title={absoluteTime(props.at)}>{age(props.now - props.at)}</time>
+    : (
+      <time dateTime={new Date(props.at).toISOString()} title={absoluteTime(props.at)}>
+        {age(props.now - props.at)}
+      </time>
+    )
 
 export interface Column {
   readonly title: string
@@ -177,7 +185,9 @@ export const Loading = (props: { readonly failed: RequestFailed | undefined }) =
 
 /** The error that a view shows while it still displays earlier data. */
 export const StaleWarning = (props: { readonly failed: RequestFailed | undefined }) =>
-  props.failed === undefined ? null : <p class="problem" role="alert">{props.failed.message} The data shown may be out of date.</p>
+  props.failed === undefined
+    ? null
+    : <p class="problem" role="alert">{props.failed.message} The data shown may be out of date.</p>
 
 /**
  * Links to the first and next pages. Cursors only go forwards, so the previous page is reached with the browser's back

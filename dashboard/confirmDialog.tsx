@@ -2,7 +2,7 @@
 // modal `<dialog>`, which traps the keyboard focus and cancels on Escape.
 import type { ComponentChildren } from "preact"
 import { useEffect, useLayoutEffect, useRef, useState } from "preact/hooks"
-import { RequestFailed, mutate } from "./api.ts"
+import { mutate, RequestFailed } from "./api.ts"
 import { createSignal } from "./signal.ts"
 
 interface Confirmation {
@@ -20,11 +20,14 @@ interface Confirmation {
 /** The open dialog. Each opening gets a new id, so that the component's state is reset. */
 const openDialog = createSignal<{ readonly confirmation: Confirmation; readonly id: number } | undefined>(undefined)
 let lastDialogId = 0
-const toast = createSignal<{ readonly text: string; readonly isError: boolean; readonly id: number } | undefined>(undefined)
+const toast = createSignal<{ readonly text: string; readonly isError: boolean; readonly id: number } | undefined>(
+  undefined
+)
 let lastToastId = 0
 
 /** Opens a confirmation dialog, and sends the mutation if the user confirms. */
-export const confirmMutation = (confirmation: Confirmation): void => openDialog.set({ confirmation, id: ++lastDialogId })
+export const confirmMutation = (confirmation: Confirmation): void =>
+  openDialog.set({ confirmation, id: ++lastDialogId })
 
 const showToast = (text: string, isError: boolean) => toast.set({ text, isError, id: ++lastToastId })
 

@@ -50,4 +50,5 @@ export const relative = (at: number, now: number): string => {
 
 export const absoluteTime = (at: number): string => time.format(at)
 
-export const plural = (n: number, singular: string, pluralForm = `${singular}s`): string => `${exact(n)} ${n === 1 ? singular : pluralForm}`
+export const plural = (n: number, singular: string, pluralForm = `${singular}s`): string =>
+  `${exact(n)} ${n === 1 ? singular : pluralForm}`

@@ -68,12 +68,7 @@ export type { Page } from "./internal/encoding/page.ts"
 export { ScheduleNotFound } from "./internal/jobs/definition/errors.ts"
 export type { DurableAction, DurableCounts, DurableListOptions, DurableState } from "./internal/server/outbox/admin.ts"
 export type { CheckProgress, Finding } from "./internal/tools/admin/check/finding.ts"
-export {
-  DefinitionUnknown,
-  InvalidMessage,
-  NameNotFound,
-  ServerNotFound
-} from "./internal/tools/admin/errors.ts"
+export { DefinitionUnknown, InvalidMessage, NameNotFound, ServerNotFound } from "./internal/tools/admin/errors.ts"
 export type {
   BulkJobOptions,
   ElementRow,
@@ -89,9 +84,9 @@ export type {
   DeadLetterRow,
   DefinitionInfo,
   IdempotencyKeyRow,
-  ReadOptions,
   MessageRow,
   PageOptions,
+  ReadOptions,
   ServerDetail,
   TimerRow
 } from "./internal/tools/admin/serverDetail.ts"
@@ -100,7 +95,6 @@ export type { Count, DefinitionRow, HostRow, Stats } from "./internal/tools/admi
 export type { TenantListOptions } from "./internal/tools/admin/tenants.ts"
 export type { Tuid } from "./internal/tools/admin/tupleSyntax.ts"
 export type { Value } from "./internal/tools/admin/values.ts"
-
 
 /**
  * Parses a tuid in the format of `formatTuid`: a JSON array, with extra literals for elements that JSON cannot
@@ -141,7 +135,8 @@ export const formatTuid = (tuid: Tuple.Tuple): string => TupleSyntax.formatEleme
 export const parseElement = (text: string): Result.Result<Tuple.Element, InvalidOption> =>
   Result.mapError(
     TupleSyntax.parseElement(text),
-    (problem) => new InvalidOption({ option: "text", problem: `must be a tuple element such as "mail" or 7: ${problem}` })
+    (problem) =>
+      new InvalidOption({ option: "text", problem: `must be a tuple element such as "mail" or 7: ${problem}` })
   )
 
 type ScheduleOperation<A> = (

@@ -28,11 +28,18 @@ import * as RpcMiddleware from "effect/rpc/RpcMiddleware"
 import * as Schema from "effect/Schema"
 import * as SchemaAST from "effect/SchemaAST"
 import { bodyErrors, callErrors, castErrors, declaredErrors } from "./internal/proxy/definition/errors.ts"
-import { Exposed, resolveExposedMessages, type UntypedProxyOptions, PUBLIC, type Request, type ExposedMessage } from "./internal/proxy/definition/options.ts"
+import {
+  Exposed,
+  type ExposedMessage,
+  PUBLIC,
+  type Request,
+  resolveExposedMessages,
+  type UntypedProxyOptions
+} from "./internal/proxy/definition/options.ts"
 import type * as D from "./internal/server/definition/protocol.ts"
 import type * as Tuple from "./Tuple.ts"
 
-export { BodyTimeout, BodyTooLarge, StoreUnavailable, InternalError } from "./internal/proxy/definition/errors.ts"
+export { BodyTimeout, BodyTooLarge, InternalError, StoreUnavailable } from "./internal/proxy/definition/errors.ts"
 
 /**
  * The errors of a proxied cast.
@@ -224,7 +231,12 @@ export const toRpcGroup = <
     IdempotencyKeyFn<Address["Type"], RpcMiddleware.Provides<IdOf<A>>>
   >
 ): RpcGroup.RpcGroup<ConvertRpcs<Name, M, ExposedTags[number], Address, A>> => {
-  const { server, exposedMessages } = resolveExposedMessages("toRpcGroup", RpcMiddleware.TypeId, definition as never, options as UntypedProxyOptions)
+  const { server, exposedMessages } = resolveExposedMessages(
+    "toRpcGroup",
+    RpcMiddleware.TypeId,
+    definition as never,
+    options as UntypedProxyOptions
+  )
   const rpcs = exposedMessages.map(({ error, exposure, payload, success }) => {
     const rpc = Rpc.make(`${server}.${exposure.tag}`, {
       payload: { tuid: options.tuid.schema, ...(payload === undefined ? {} : { payload }) },
@@ -247,7 +259,9 @@ export interface IdempotencyKeyHeaders
   extends Schema.Struct<{ readonly "idempotency-key": Schema.optionalKey<typeof Schema.String> }>
 {}
 
-const IdempotencyKeyHeaders: IdempotencyKeyHeaders = Schema.Struct({ "idempotency-key": Schema.optionalKey(Schema.String) })
+const IdempotencyKeyHeaders: IdempotencyKeyHeaders = Schema.Struct({
+  "idempotency-key": Schema.optionalKey(Schema.String)
+})
 
 /**
  * Returns an `IdempotencyKeyFn` that reads the `Idempotency-Key` header and scopes it to the caller, so that different
@@ -257,13 +271,14 @@ const IdempotencyKeyHeaders: IdempotencyKeyHeaders = Schema.Struct({ "idempotenc
  * @since 0.1.0
  * @category constructors
  */
-export const idempotencyKeyFromHeader = <R>(callerId: Effect.Effect<string, never, R>): IdempotencyKeyFn<any, R> => ({ headers }) => {
-  const header = headers["idempotency-key"]
-  if (header === undefined) return undefined
-  // Concatenation would give `("a", "bc")` and `("ab", "c")` the same key, so the pair is encoded as JSON. An invalid
-  // header yields an empty key, which the server's client rejects.
-  return Effect.map(callerId, (caller) => isString(header) && header !== "" ? JSON.stringify([caller, header]) : "")
-}
+export const idempotencyKeyFromHeader =
+  <R>(callerId: Effect.Effect<string, never, R>): IdempotencyKeyFn<any, R> => ({ headers }) => {
+    const header = headers["idempotency-key"]
+    if (header === undefined) return undefined
+    // Concatenation would give `("a", "bc")` and `("ab", "c")` the same key, so the pair is encoded as JSON. An invalid
+    // header yields an empty key, which the server's client rejects.
+    return Effect.map(callerId, (caller) => isString(header) && header !== "" ? JSON.stringify([caller, header]) : "")
+  }
 
 /**
  * Returns whether a header is a string. RPC headers are part of the request message, so a client can send values of any
@@ -383,7 +398,12 @@ export const toHttpApiGroup = <
     (request: Request<Address["Type"]>) => K
   >
 ): HttpApiGroup.HttpApiGroup<Group, ConvertHttpApi<M, ExposedTags[number], Address, A, K>> => {
-  const { server, exposedMessages } = resolveExposedMessages("toHttpApiGroup", HTTP_MIDDLEWARE, definition as never, options as UntypedProxyOptions)
+  const { server, exposedMessages } = resolveExposedMessages(
+    "toHttpApiGroup",
+    HTTP_MIDDLEWARE,
+    definition as never,
+    options as UntypedProxyOptions
+  )
   const paths = new Set<string>()
   let group: any = HttpApiGroup.make(name)
   for (const message of exposedMessages) {
@@ -412,7 +432,11 @@ const makePath = (server: string, tag: string): `/${string}` => {
   return `/${tag.toLowerCase()}/:tuid`
 }
 
-const makeEndpoint = (path: `/${string}`, { error, exposure, payload, success }: ExposedMessage, options: UntypedProxyOptions): any => {
+const makeEndpoint = (
+  path: `/${string}`,
+  { error, exposure, payload, success }: ExposedMessage,
+  options: UntypedProxyOptions
+): any => {
   const isCall = exposure.kind === "call"
   const isEmpty = SchemaAST.isVoid(success.ast)
   return HttpApiEndpoint.post(exposure.tag, path, {
@@ -435,7 +459,9 @@ const withRetryAfter = (operation: Record<string, any>): Record<string, any> => 
   const responses = { ...operation["responses"] }
   for (const status of RETRY_AFTER_STATUSES) {
     if (responses[status] === undefined) continue
-    const headers = { "Retry-After": { description: "The number of seconds to wait before retrying.", schema: { type: "integer" } } }
+    const headers = {
+      "Retry-After": { description: "The number of seconds to wait before retrying.", schema: { type: "integer" } }
+    }
     responses[status] = { ...responses[status], headers }
   }
   return { ...operation, responses }

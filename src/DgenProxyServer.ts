@@ -27,8 +27,8 @@ import { httpMiddleware } from "./internal/proxy/server/httpMiddleware.ts"
 import { rpcMiddleware } from "./internal/proxy/server/rpcMiddleware.ts"
 import type { Protocol } from "./internal/server/definition/protocol.ts"
 import { ProtocolTypeId } from "./internal/server/definition/protocol.ts"
-import type { Tenant } from "./Tenant.ts"
 import { CurrentTenant } from "./internal/tenant/service.ts"
+import type { Tenant } from "./Tenant.ts"
 
 /**
  * The handlers of a server's procedures, as services.

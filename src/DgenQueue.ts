@@ -17,14 +17,21 @@ import * as Predicate from "effect/Predicate"
 import * as Result from "effect/Result"
 import * as Schema from "effect/Schema"
 import { type BackendError, InvalidArgument } from "./BackendError.ts"
-import { Suggestions, formatSuggestion } from "./internal/diagnostics/closestNames.ts"
+import { formatSuggestion, Suggestions } from "./internal/diagnostics/closestNames.ts"
 import { formatThrownMessage } from "./internal/diagnostics/formatError.ts"
 import { formatValue } from "./internal/diagnostics/formatValue.ts"
 import type { Page } from "./internal/encoding/page.ts"
 import * as Chunks from "./internal/queue/chunks.ts"
 import * as DeadLetters from "./internal/queue/deadLetters.ts"
 import * as Envelopes from "./internal/queue/envelope.ts"
-import { isQueueRef, queueKeys, type QueueRef, type QueueKeys, type RedactPayload, payloadRedactor } from "./internal/queue/layout.ts"
+import {
+  isQueueRef,
+  payloadRedactor,
+  type QueueKeys,
+  queueKeys,
+  type QueueRef,
+  type RedactPayload
+} from "./internal/queue/layout.ts"
 import * as Queue from "./internal/queue/queue.ts"
 import type { Attempt } from "./internal/transaction/attempt.ts"
 import { CurrentAttempt } from "./internal/transaction/service.ts"
@@ -266,7 +273,10 @@ export const peekDeadLetters = (
       const rows = yield* DeadLetters.peek(tx, keys, limit, cursor)
       const last = rows.at(-1)
       const hasMore = last !== undefined && (yield* DeadLetters.peek(tx, keys, 1, last.id)).length > 0
-      return { items: rows.map((row) => toDeadLetter(row, payloadRedactor(queue))), cursor: hasMore ? last.id : undefined }
+      return {
+        items: rows.map((row) => toDeadLetter(row, payloadRedactor(queue))),
+        cursor: hasMore ? last.id : undefined
+      }
     })
   })
 

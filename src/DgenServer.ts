@@ -44,11 +44,11 @@ export type {
   CastLaterError,
   CastTxError,
   Client,
+  Handle,
   HostedClient,
   IdempotencyResult,
   KillableClient,
   PriorityError,
-  Handle,
   ServiceClass,
   StartError,
   TimerInfo
@@ -61,14 +61,14 @@ export type {
 } from "./internal/server/definition/durable.ts"
 export {
   ActionTimeout,
-  HandlerTimeout,
   CallTimeout,
   DeadLettered,
   HandlerCrashed,
+  HandlerTimeout,
+  IdempotencyKeyReused,
   ImpureHandler,
   InvalidPayload,
   InvalidTuid,
-  IdempotencyKeyReused,
   Locked,
   LockFenced,
   PayloadTooLarge,
@@ -80,17 +80,23 @@ export {
   UnknownMessage,
   WouldDeadlock
 } from "./internal/server/definition/errors.ts"
-export type { HostOptions, Options, TimerOptions, Address, HostedAddress } from "./internal/server/definition/options.ts"
-export { terminate, halt } from "./internal/server/definition/outcome.ts"
+export type {
+  Address,
+  HostedAddress,
+  HostOptions,
+  Options,
+  TimerOptions
+} from "./internal/server/definition/options.ts"
+export { halt, terminate } from "./internal/server/definition/outcome.ts"
 export type {
   ActionRequest,
   At,
-  Terminate,
   Halt,
   Lock,
   NoReply,
   Reply,
   Stop,
+  Terminate,
   Update
 } from "./internal/server/definition/outcome.ts"
 export type {
@@ -101,7 +107,13 @@ export type {
   Info,
   LockedContext
 } from "./internal/server/definition/protocol.ts"
-export type { ActionsOf, DeadLettersOf, Hosted, LockedOf, Requirements } from "./internal/server/definition/requirements.ts"
+export type {
+  ActionsOf,
+  DeadLettersOf,
+  Hosted,
+  LockedOf,
+  Requirements
+} from "./internal/server/definition/requirements.ts"
 
 export type { StateVersions } from "./internal/server/definition/versions.ts"
 export { call, cast, info } from "./Protocol.ts"
@@ -149,7 +161,10 @@ export type State<C extends ProtocolTypes.HasServerTypes> = ProtocolTypes.Server
  * @since 0.1.0
  * @category types
  */
-export type Payload<C extends ProtocolTypes.HasServerTypes, Tag extends keyof ProtocolTypes.ServerTypesOf<C>["messages"]> = ProtocolTypes.PayloadOf<
+export type Payload<
+  C extends ProtocolTypes.HasServerTypes,
+  Tag extends keyof ProtocolTypes.ServerTypesOf<C>["messages"]
+> = ProtocolTypes.PayloadOf<
   ProtocolTypes.ServerTypesOf<C>["messages"][Tag]
 >
 
@@ -159,7 +174,10 @@ export type Payload<C extends ProtocolTypes.HasServerTypes, Tag extends keyof Pr
  * @since 0.1.0
  * @category types
  */
-export type Success<C extends ProtocolTypes.HasServerTypes, Tag extends ProtocolTypes.CallTag<ProtocolTypes.ServerTypesOf<C>["messages"]>> = ProtocolTypes.SuccessOf<
+export type Success<
+  C extends ProtocolTypes.HasServerTypes,
+  Tag extends ProtocolTypes.CallTag<ProtocolTypes.ServerTypesOf<C>["messages"]>
+> = ProtocolTypes.SuccessOf<
   ProtocolTypes.ServerTypesOf<C>["messages"][Tag]
 >
 
@@ -169,7 +187,10 @@ export type Success<C extends ProtocolTypes.HasServerTypes, Tag extends Protocol
  * @since 0.1.0
  * @category types
  */
-export type Error<C extends ProtocolTypes.HasServerTypes, Tag extends ProtocolTypes.CallTag<ProtocolTypes.ServerTypesOf<C>["messages"]>> = ProtocolTypes.ErrorOf<
+export type Error<
+  C extends ProtocolTypes.HasServerTypes,
+  Tag extends ProtocolTypes.CallTag<ProtocolTypes.ServerTypesOf<C>["messages"]>
+> = ProtocolTypes.ErrorOf<
   ProtocolTypes.ServerTypesOf<C>["messages"][Tag]
 >
 
@@ -179,7 +200,10 @@ export type Error<C extends ProtocolTypes.HasServerTypes, Tag extends ProtocolTy
  * @since 0.1.0
  * @category types
  */
-export type ActionPayload<C extends ProtocolTypes.HasServerTypes, Tag extends keyof ProtocolTypes.ServerTypesOf<C>["actions"]> = ProtocolTypes.ActionPayload<
+export type ActionPayload<
+  C extends ProtocolTypes.HasServerTypes,
+  Tag extends keyof ProtocolTypes.ServerTypesOf<C>["actions"]
+> = ProtocolTypes.ActionPayload<
   ProtocolTypes.ServerTypesOf<C>["actions"][Tag]
 >
 
@@ -655,7 +679,10 @@ export const Service = <Self>(): {
     const M extends ProtocolTypes.Messages,
     const A extends ProtocolTypes.Actions = {},
     const H extends boolean = false
-  >(protocol: ProtocolTypes.Protocol<Name, M>, options: DefinitionOptions<S, A, H>): ServiceClass<Self, Name, ProtocolTypes.StateType<S>, M, A, H>
+  >(
+    protocol: ProtocolTypes.Protocol<Name, M>,
+    options: DefinitionOptions<S, A, H>
+  ): ServiceClass<Self, Name, ProtocolTypes.StateType<S>, M, A, H>
   <
     const Name extends string,
     S extends ProtocolTypes.PureSchema | StateVersions<any>,
@@ -667,7 +694,8 @@ export const Service = <Self>(): {
     options: DefinitionOptions<S, A, H> & { readonly messages: M }
   ): ServiceClass<Self, Name, ProtocolTypes.StateType<S>, M, A, H>
 } =>
-(nameOrProtocol: string | ProtocolTypes.Protocol<string, ProtocolTypes.Messages>, options: unknown): any => Services.define(nameOrProtocol, options)
+(nameOrProtocol: string | ProtocolTypes.Protocol<string, ProtocolTypes.Messages>, options: unknown): any =>
+  Services.define(nameOrProtocol, options)
 
 /** The part of a definition that is not in its protocol: everything except the name and the messages. */
 interface DefinitionOptions<S, A, H> {

@@ -79,33 +79,43 @@ const parseTimeout = (name: string, input: Duration.Input | undefined, fallback:
     : failInvalidOption(`${name} must be a duration of 1 ms to ${MAX_CLIENT_TIMEOUT_MILLIS} ms, not ${String(input)}`)
 }
 
-const parseOptions = Effect.fnUntraced(function*(options: Options): Effect.fn.Return<FoundationDbSettings, BackendError> {
-  const clusterFile: unknown = options.clusterFile
-  if (clusterFile !== undefined && (typeof clusterFile !== "string" || clusterFile === "")) {
-    return yield* failInvalidOption(`clusterFile must be the path of a file, not ${JSON.stringify(clusterFile)}`)
+const parseOptions = Effect.fnUntraced(
+  function*(options: Options): Effect.fn.Return<FoundationDbSettings, BackendError> {
+    const clusterFile: unknown = options.clusterFile
+    if (clusterFile !== undefined && (typeof clusterFile !== "string" || clusterFile === "")) {
+      return yield* failInvalidOption(`clusterFile must be the path of a file, not ${JSON.stringify(clusterFile)}`)
+    }
+    if (typeof clusterFile === "string" && !fs.existsSync(clusterFile)) {
+      const displayPath = mayContainCredentials(clusterFile)
+        ? "(not shown: it may contain a password)"
+        : path.resolve(clusterFile)
+      return yield* failInvalidOption(
+        `the cluster file ${displayPath} does not exist. Copy it from a server of the cluster, often ` +
+          "/etc/foundationdb/fdb.cluster"
+      )
+    }
+    const maxWatches = options.maxWatches ?? DEFAULT_MAX_WATCHES
+    if (!Number.isInteger(maxWatches) || maxWatches < 1 || maxWatches > MAX_CLIENT_WATCHES) {
+      return yield* failInvalidOption(
+        `maxWatches must be an integer from 1 to ${MAX_CLIENT_WATCHES}, not ${String(maxWatches)}`
+      )
+    }
+    return {
+      clusterFile,
+      connectTimeoutMillis: yield* parseTimeout(
+        "connectTimeout",
+        options.connectTimeout,
+        DEFAULT_CONNECT_TIMEOUT_MILLIS
+      ),
+      transactionTimeoutMillis: yield* parseTimeout(
+        "transactionTimeout",
+        options.transactionTimeout,
+        DEFAULT_TRANSACTION_TIMEOUT_MILLIS
+      ),
+      maxWatches
+    }
   }
-  if (typeof clusterFile === "string" && !fs.existsSync(clusterFile)) {
-    const displayPath = mayContainCredentials(clusterFile) ? "(not shown: it may contain a password)" : path.resolve(clusterFile)
-    return yield* failInvalidOption(
-      `the cluster file ${displayPath} does not exist. Copy it from a server of the cluster, often ` +
-        "/etc/foundationdb/fdb.cluster"
-    )
-  }
-  const maxWatches = options.maxWatches ?? DEFAULT_MAX_WATCHES
-  if (!Number.isInteger(maxWatches) || maxWatches < 1 || maxWatches > MAX_CLIENT_WATCHES) {
-    return yield* failInvalidOption(`maxWatches must be an integer from 1 to ${MAX_CLIENT_WATCHES}, not ${String(maxWatches)}`)
-  }
-  return {
-    clusterFile,
-    connectTimeoutMillis: yield* parseTimeout("connectTimeout", options.connectTimeout, DEFAULT_CONNECT_TIMEOUT_MILLIS),
-    transactionTimeoutMillis: yield* parseTimeout(
-      "transactionTimeout",
-      options.transactionTimeout,
-      DEFAULT_TRANSACTION_TIMEOUT_MILLIS
-    ),
-    maxWatches
-  }
-})
+)
 
 /**
  * Provides the backend for a FoundationDB cluster.

@@ -72,7 +72,7 @@ export {
 export type { BulkOptions } from "./internal/jobs/operations/bulk.ts"
 export type { Parent, ParentInput, ParentResult } from "./internal/jobs/operations/dependencies.ts"
 export type { Counts, ListedJob, ListOptions } from "./internal/jobs/operations/list.ts"
-export type { AddResult, AddOptions } from "./internal/jobs/operations/operations.ts"
+export type { AddOptions, AddResult } from "./internal/jobs/operations/operations.ts"
 export type { CronOptions } from "./internal/jobs/schedules/options.ts"
 export type { DeadJob } from "./internal/jobs/storage/failureEvents.ts"
 export type { Job } from "./internal/jobs/storage/job.ts"
@@ -557,7 +557,7 @@ export const make = <S extends Schema.Codec<any, any, never, never>>(
     layerWorker: (handler, options) => WorkerLayer.layerWorker(model, handler, options),
     layerBatchWorker: (handler, options) => WorkerLayer.layerBatchWorker(model, handler, options),
     layerDeadJob: (handler) => DeadJobListener.layerDeadJob(model, handler),
-    layerCron: (name, options) => Cron.layerCron(model, name, options),
+    layerCron: (name, options) => Cron.layerCron(model, name, options)
   }, model)
 }
 

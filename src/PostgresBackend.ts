@@ -135,7 +135,9 @@ const parseOptions = Effect.fnUntraced(function*(options: Options): Effect.fn.Re
   const url = revealSecret(options.url)
   const listen = options.listen === undefined ? url : revealSecret(options.listen.url)
   if (url !== undefined && !isConnectionUrl(url)) return yield* failInvalidOption(`url ${URL_ADVICE}`)
-  if (options.listen !== undefined && !isConnectionUrl(listen)) return yield* failInvalidOption(`listen.url ${URL_ADVICE}`)
+  if (options.listen !== undefined && !isConnectionUrl(listen)) {
+    return yield* failInvalidOption(`listen.url ${URL_ADVICE}`)
+  }
   const [option, variable] = (url === undefined ? findMisplacedUrl(options) : undefined) ?? []
   if (option !== undefined) return yield* failInvalidOption(misplacedUrlMessage(`${option} (or ${variable})`))
   const schema = options.schema ?? DEFAULT_SCHEMA
@@ -147,9 +149,14 @@ const parseOptions = Effect.fnUntraced(function*(options: Options): Effect.fn.Re
       `maxConnections must be an integer from ${MIN_POOL_SIZE} to ${MAX_POOL_SIZE}, not ${String(maxConnections)}`
     )
   }
-  const timeoutMillis = Option.map(Duration.fromInput(options.connectTimeout ?? DEFAULT_CONNECT_TIMEOUT_MILLIS), Duration.toMillis)
+  const timeoutMillis = Option.map(
+    Duration.fromInput(options.connectTimeout ?? DEFAULT_CONNECT_TIMEOUT_MILLIS),
+    Duration.toMillis
+  )
   if (Option.isNone(timeoutMillis) || !(timeoutMillis.value >= 1) || timeoutMillis.value > 2 ** 31 - 1) {
-    return yield* failInvalidOption(`connectTimeout must be a duration of 1 ms or more, not ${String(options.connectTimeout)}`)
+    return yield* failInvalidOption(
+      `connectTimeout must be a duration of 1 ms or more, not ${String(options.connectTimeout)}`
+    )
   }
   return {
     connection: toPgConfig(options, timeoutMillis.value, url),

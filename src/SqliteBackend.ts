@@ -31,7 +31,7 @@ import { BackendError, InvalidArgument, isBackendError } from "./BackendError.ts
 import * as Directory from "./internal/backend/shared/directory.ts"
 import { SqliteFile } from "./internal/backend/sqlite/database.ts"
 import { isBusy, toBackendError } from "./internal/backend/sqlite/errors.ts"
-import { openDatabases, fileId, realPath, type OpenDatabase } from "./internal/backend/sqlite/openDatabases.ts"
+import { fileId, type OpenDatabase, openDatabases, realPath } from "./internal/backend/sqlite/openDatabases.ts"
 import { sleepRealTime, SqliteStore } from "./internal/backend/sqlite/store.ts"
 import { mayContainCredentials } from "./internal/diagnostics/credentials.ts"
 

@@ -40,14 +40,14 @@ import { getStrictCodec } from "./internal/encoding/codec.ts"
 import { CodecError } from "./internal/encoding/codecError.ts"
 import { merge } from "./internal/state/merge.ts"
 import { parseRows, toJson } from "./internal/state/read.ts"
-import { ANNOTATION, decode, type Override, makeStoragePlan } from "./internal/state/storagePlan.ts"
+import { ANNOTATION, decode, makeStoragePlan, type Override } from "./internal/state/storagePlan.ts"
 import { type StoredShape, toStoredShape } from "./internal/state/storedShape.ts"
 import { writeValue } from "./internal/state/write.ts"
 import { clearSubtree, StateWriteSet } from "./internal/state/writeSet.ts"
 import type { Attempt } from "./internal/transaction/attempt.ts"
+import { CurrentAttempt } from "./internal/transaction/service.ts"
 import type { Transaction } from "./Transaction.ts"
 import * as Tuple from "./Tuple.ts"
-import { CurrentAttempt } from "./internal/transaction/service.ts"
 
 const TypeId = "~effect-dgen/StateCodec/Stored"
 
@@ -196,7 +196,10 @@ const compile = <A, I>(schema: Schema.Codec<A, I, never, never>): StateCodec<A> 
     writeIn,
     preview: (prefix, previous, value) => {
       const previousShape = previous?.[TypeId] as StoredShape | undefined
-      return tryOr(() => toStored<A>(writeValue(new StateWriteSet(prefix), plan, prefix, previousShape, value, [])), undefined)
+      return tryOr(
+        () => toStored<A>(writeValue(new StateWriteSet(prefix), plan, prefix, previousShape, value, [])),
+        undefined
+      )
     },
     replace: (prefix, value) =>
       Effect.flatMap(CurrentAttempt, (tx) => {
@@ -208,7 +211,8 @@ const compile = <A, I>(schema: Schema.Codec<A, I, never, never>): StateCodec<A> 
             return writes.replace(tx, rows, MAX_REPLACE_BYTES) ? toStored<A>(shape) : undefined
           }))
       }),
-    merge: (base, ours, theirs) => tryCodec("encode", () => merge(schema, plan, base, ours, theirs, []) as Option.Option<A>)
+    merge: (base, ours, theirs) =>
+      tryCodec("encode", () => merge(schema, plan, base, ours, theirs, []) as Option.Option<A>)
   }
 }
 
@@ -222,7 +226,11 @@ const toStateError = (operation: "encode" | "decode", cause: unknown): StateErro
   // Decoding touches only the library's own data, so an exception other than `CodecError` is a bug. Encoding reads the
   // application's objects, whose getters can throw.
   if (operation === "decode") throw cause
-  return new StateError({ operation, field: "", problem: `reading the value threw an exception: ${formatThrownMessage(cause)}` })
+  return new StateError({
+    operation,
+    field: "",
+    problem: `reading the value threw an exception: ${formatThrownMessage(cause)}`
+  })
 }
 
 const annotateStorage = (kind: Override) => <S extends Schema.Top>(schema: S): S["Rebuild"] =>

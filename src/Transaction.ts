@@ -20,7 +20,13 @@ import { Corrupt, InvalidArgument } from "./BackendError.ts"
 import { encode } from "./internal/encoding/counters.ts"
 import type { Attempt } from "./internal/transaction/attempt.ts"
 import { CurrentAttempt, Transaction } from "./internal/transaction/service.ts"
-import { checkReadOptions, checkValue, packKey, packRange, packVersionstamped } from "./internal/transaction/validation.ts"
+import {
+  checkReadOptions,
+  checkValue,
+  packKey,
+  packRange,
+  packVersionstamped
+} from "./internal/transaction/validation.ts"
 import { toPublicWatch, type Watch, watchKey } from "./internal/transaction/watch.ts"
 import * as Tuple from "./Tuple.ts"
 

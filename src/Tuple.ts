@@ -26,14 +26,7 @@ import { compareByteArrays, compareTuples } from "./internal/encoding/tuple/orde
 import { unpackTuple } from "./internal/encoding/tuple/reader.ts"
 import { packStampedTuple, packTuple } from "./internal/encoding/tuple/writer.ts"
 
-export {
-  Double,
-  type Element,
-  Float,
-  TupleError,
-  Uuid,
-  Versionstamp
-} from "./internal/encoding/tuple/element.ts"
+export { Double, type Element, Float, TupleError, Uuid, Versionstamp } from "./internal/encoding/tuple/element.ts"
 import * as Ranges from "./internal/encoding/tuple/ranges.ts"
 
 /**
@@ -256,4 +249,5 @@ export const compareBytes = (a: Uint8Array, b: Uint8Array): -1 | 0 | 1 => compar
  * @since 0.1.0
  * @category ordering
  */
-export const equalsBytes = (a: Uint8Array, b: Uint8Array): boolean => a.length === b.length && compareByteArrays(a, b) === 0
+export const equalsBytes = (a: Uint8Array, b: Uint8Array): boolean =>
+  a.length === b.length && compareByteArrays(a, b) === 0

@@ -151,7 +151,11 @@ describe("castAll", () => {
       Effect.Effect<void, DgenServer.CastError>
     >()
     expect<Parameters<typeof counter.castAll>[0][number]>().type.toBe<
-      | readonly [tag: "Add", payload: { readonly by: number }, options?: { readonly idempotencyKey?: string | undefined }]
+      | readonly [
+        tag: "Add",
+        payload: { readonly by: number },
+        options?: { readonly idempotencyKey?: string | undefined }
+      ]
       | readonly [tag: "Clear", payload?: undefined, options?: { readonly idempotencyKey?: string | undefined }]
       | readonly [tag: "Sync", payload: string, options?: { readonly idempotencyKey?: string | undefined }]
     >()
@@ -234,7 +238,9 @@ describe("idempotency keys", () => {
     counter.call("Value", { idempotencyKey: "order-17" })
     counter.cast("Add", { by: 1 }, { idempotencyKey: "order-17" })
     counter.cast("Clear", undefined, { idempotencyKey: "order-17" })
-    counter.castAll([["Add", { by: 1 }, { idempotencyKey: "order-17" }], ["Clear", undefined, { idempotencyKey: "order-18" }], ["Clear"]])
+    counter.castAll([["Add", { by: 1 }, { idempotencyKey: "order-17" }], ["Clear", undefined, {
+      idempotencyKey: "order-18"
+    }], ["Clear"]])
     counter.castLater("Add", { by: 1 }, { delay: "1 minute", idempotencyKey: "order-17" })
     Counter.castTx("Add", { by: 1 }, { tuid: ["counter", 1], idempotencyKey: "order-17" })
     // @ts-expect-error Type 'number' is not assignable to type 'string'

@@ -1,6 +1,6 @@
 /** Type tests for starting a server: required services, options, clients and transactional operations. */
 import { Effect, Exit, Layer, type Option, Schedule, Schema, type Scope } from "effect"
-import { Admin, type BackendError, DgenServer, DgenQueue, Tenant, type Transaction } from "effect-dgen"
+import { Admin, type BackendError, DgenQueue, DgenServer, Tenant, type Transaction } from "effect-dgen"
 import { describe, expect, it } from "tstyche"
 import { behaviour, Counter, handlers, init, Other, Overflow, type State } from "./counter.ts"
 
@@ -117,7 +117,9 @@ describe("start", () => {
       Effect.Effect<Plain["Service"], DgenServer.StartError, Scope.Scope | Tenant.Tenant>
     >()
     const acts = WithActions.start(withActions, { tuid: ["withActions", 1] })
-    expect<Effect.Services<typeof acts>>().type.toBe<Scope.Scope | Tenant.Tenant | DgenServer.ActionsOf<"WithActions">>()
+    expect<Effect.Services<typeof acts>>().type.toBe<
+      Scope.Scope | Tenant.Tenant | DgenServer.ActionsOf<"WithActions">
+    >()
     const locks = Locking.start(locking, { tuid: ["locking", 1] })
     expect<Effect.Services<typeof locks>>().type.toBe<Scope.Scope | Tenant.Tenant | DgenServer.LockedOf<"Locking">>()
     const both = Counter.start(behaviour, { tuid: ["counter", 1] })
@@ -306,14 +308,30 @@ describe("admin operations", () => {
 
   it("Admin.servers.lock and unlock are transaction effects", () => {
     expect(Admin.servers.lock("Counter", ["Counter"])).type.toBe<
-      Effect.Effect<Option.Option<Admin.LockInfo>, Admin.InvalidOption | Admin.NameNotFound | Admin.ServerNotFound, Transaction.Transaction>
+      Effect.Effect<
+        Option.Option<Admin.LockInfo>,
+        Admin.InvalidOption | Admin.NameNotFound | Admin.ServerNotFound,
+        Transaction.Transaction
+      >
     >()
     expect(Admin.servers.unlock("Counter", ["counter", 1])).type.toBe<
-      Effect.Effect<boolean, Admin.InvalidOption | Admin.NameNotFound | Admin.ServerNotFound | Admin.DefinitionUnknown, Transaction.Transaction>
+      Effect.Effect<
+        boolean,
+        Admin.InvalidOption | Admin.NameNotFound | Admin.ServerNotFound | Admin.DefinitionUnknown,
+        Transaction.Transaction
+      >
     >()
     const run = Tenant.transact(Admin.servers.unlock("Counter", ["Counter"]))
     expect<typeof run>().type.toBe<
-      Effect.Effect<boolean, Admin.InvalidOption | Admin.NameNotFound | Admin.ServerNotFound | Admin.DefinitionUnknown | BackendError.BackendError, Tenant.Tenant>
+      Effect.Effect<
+        boolean,
+        | Admin.InvalidOption
+        | Admin.NameNotFound
+        | Admin.ServerNotFound
+        | Admin.DefinitionUnknown
+        | BackendError.BackendError,
+        Tenant.Tenant
+      >
     >()
   })
 })

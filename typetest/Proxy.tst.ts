@@ -156,12 +156,22 @@ describe("proxy options", () => {
       }
     })
     expect(own.endpoints.Value["~Headers"].Type).type.toBe<{ readonly "idempotency-key"?: string }>()
-    // @ts-expect-error Type 'number' is not assignable to type
-    DgenProxy.toHttpApiGroup("counters", Counter, { messages: ["Value"], tuid, authorization: Auth, idempotencyKey: () => 1 })
+    DgenProxy.toHttpApiGroup("counters", Counter, {
+      messages: ["Value"],
+      tuid,
+      authorization: Auth,
+      // @ts-expect-error Type 'number' is not assignable to type
+      idempotencyKey: () => 1
+    })
     // @ts-expect-error Type 'User' is not assignable to type 'never'
     DgenProxy.toRpcGroup(Counter, { messages: ["Value"], tuid, authorization: "public", idempotencyKey })
-    // @ts-expect-error Type 'User' is not assignable to type 'never'
-    DgenProxy.toHttpApiGroup("counters", Counter, { messages: ["Value"], tuid, authorization: "public", idempotencyKey })
+    DgenProxy.toHttpApiGroup("counters", Counter, {
+      messages: ["Value"],
+      tuid,
+      authorization: "public",
+      // @ts-expect-error Type 'User' is not assignable to type 'never'
+      idempotencyKey
+    })
   })
   test("a proxy can be derived from a protocol without a server definition", () => {
     const CounterProtocol = Protocol.make("Counter", {

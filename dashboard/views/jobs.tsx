@@ -1,7 +1,18 @@
 // The jobs view: jobs by type and state, with controls to requeue, remove and pause them.
 import type { JobRow, JobsPage, JobState, JobTypeRow } from "../../src/internal/tools/dashboard/apiTypes.ts"
 import { queryPath, usePolled } from "../api.ts"
-import { Badge, Button, Card, Page, Pager, StaleWarning, StoredText, Table, Loading, RelativeTime } from "../components.tsx"
+import {
+  Badge,
+  Button,
+  Card,
+  Loading,
+  Page,
+  Pager,
+  RelativeTime,
+  StaleWarning,
+  StoredText,
+  Table
+} from "../components.tsx"
 import { confirmMutation } from "../confirmDialog.tsx"
 import { exact } from "../format.ts"
 import { type Route, routeUrl } from "../route.ts"
@@ -166,7 +177,8 @@ const BulkActions = ({ refresh, state, type }: {
         ? (
           <Button
             small
-            onPress={() => confirmAll("requeue-job", `Requeue all ${state} jobs?`, "Requeue all", "will return to pending.")}
+            onPress={() =>
+              confirmAll("requeue-job", `Requeue all ${state} jobs?`, "Requeue all", "will return to pending.")}
           >
             Requeue {countLabel} …
           </Button>
@@ -175,7 +187,8 @@ const BulkActions = ({ refresh, state, type }: {
       <Button
         small
         tone="danger"
-        onPress={() => confirmAll("remove-job", `Remove all ${state} jobs?`, "Remove all", "will be permanently deleted.")}
+        onPress={() =>
+          confirmAll("remove-job", `Remove all ${state} jobs?`, "Remove all", "will be permanently deleted.")}
       >
         Remove {countLabel} …
       </Button>
@@ -194,7 +207,9 @@ const Details = ({ job }: { readonly job: JobRow }) => (
   </details>
 )
 
-const JobActions = ({ refresh, job, type }: { readonly job: JobRow; readonly type: string; readonly refresh: () => void }) => (
+const JobActions = (
+  { refresh, job, type }: { readonly job: JobRow; readonly type: string; readonly refresh: () => void }
+) => (
   <span class="actions end">
     {job.state === "dead" || job.state === "finished"
       ? (
@@ -227,7 +242,8 @@ const JobActions = ({ refresh, job, type }: { readonly job: JobRow; readonly typ
           title: "Remove this job?",
           text: (
             <p>
-              <code>{job.id}</code> will be permanently deleted.{job.state === "running" ? " Its handler will be interrupted." : ""}
+              <code>{job.id}</code>{" "}
+              will be permanently deleted.{job.state === "running" ? " Its handler will be interrupted." : ""}
             </p>
           ),
           confirmLabel: "Remove",

@@ -2,7 +2,7 @@
 import type { Count as BoundedCount, Overview as Data } from "../../src/internal/tools/dashboard/apiTypes.ts"
 import { usePolled } from "../api.ts"
 import { Chart } from "../chart.tsx"
-import { Age, Card, Count, None, Page, StaleWarning, Table, Tile, Loading } from "../components.tsx"
+import { Age, Card, Count, Loading, None, Page, StaleWarning, Table, Tile } from "../components.tsx"
 import { age, number, plural, rate, shortAge } from "../format.ts"
 import { routeUrl } from "../route.ts"
 import { JobTypes } from "./jobTypes.tsx"

@@ -1,7 +1,7 @@
 // The schedules view: the last and next occurrence of each schedule.
 import type { ScheduleRow, SchedulesPage } from "../../src/internal/tools/dashboard/apiTypes.ts"
 import { usePolled } from "../api.ts"
-import { Badge, Button, Card, Page, StaleWarning, Table, Loading, RelativeTime } from "../components.tsx"
+import { Badge, Button, Card, Loading, Page, RelativeTime, StaleWarning, Table } from "../components.tsx"
 import { confirmMutation } from "../confirmDialog.tsx"
 
 export const Schedules = ({ canWrite }: { readonly canWrite: boolean }) => {

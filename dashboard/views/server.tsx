@@ -3,7 +3,19 @@ import type { ComponentChildren } from "preact"
 import { useRef, useState } from "preact/hooks"
 import type { DeadLetter, Message, ServerList, ServerPage } from "../../src/internal/tools/dashboard/apiTypes.ts"
 import { queryPath, usePolled } from "../api.ts"
-import { Age, Badge, Button, Card, Page, Pager, StaleWarning, StoredText, Table, Loading, RelativeTime } from "../components.tsx"
+import {
+  Age,
+  Badge,
+  Button,
+  Card,
+  Loading,
+  Page,
+  Pager,
+  RelativeTime,
+  StaleWarning,
+  StoredText,
+  Table
+} from "../components.tsx"
 import { confirmMutation } from "../confirmDialog.tsx"
 import { exact, plural } from "../format.ts"
 import { type Route, routeUrl } from "../route.ts"
@@ -41,8 +53,7 @@ export const Server = ({ canWrite, route }: { readonly route: Route; readonly ca
       subtitle={
         <>
           {data.server.definition}
-          {data.hosted === undefined ? "" : data.hosted ? " · hosted" : " · started"} ·{" "}
-          <Problems row={data.server} />
+          {data.hosted === undefined ? "" : data.hosted ? " · hosted" : " · started"} · <Problems row={data.server} />
         </>
       }
       actions={canWrite ? <Actions {...viewProps} /> : undefined}
@@ -202,7 +213,9 @@ const Summary = ({ data }: ServerViewProps) => (
       <SummaryItem name="Timers">{exact(data.server.timers)}</SummaryItem>
       <SummaryItem name="Idempotency keys">{exact(data.idempotencyKeys)}</SummaryItem>
       <SummaryItem name="Waiting calls">{exact(data.waitingCalls)}</SummaryItem>
-      {data.stateVersion === undefined ? null : <SummaryItem name="State version">{exact(data.stateVersion)}</SummaryItem>}
+      {data.stateVersion === undefined
+        ? null
+        : <SummaryItem name="State version">{exact(data.stateVersion)}</SummaryItem>}
       {data.alarmAt === undefined ? null : (
         <SummaryItem name="Next alarm">
           <RelativeTime at={data.alarmAt} now={data.now} />
@@ -321,7 +334,8 @@ const DeadLetters = ({ refresh, canWrite, data, params }: ServerViewProps) => {
       title: "Remove this dead letter?",
       text: (
         <p>
-          <code>{letter.tag ?? "an unreadable message"}</code> of <code>{definition} {tuid}</code> will be permanently deleted.
+          <code>{letter.tag ?? "an unreadable message"}</code> of <code>{definition} {tuid}</code>{" "}
+          will be permanently deleted.
         </p>
       ),
       confirmLabel: "Remove",
@@ -371,7 +385,11 @@ const DeadLetters = ({ refresh, canWrite, data, params }: ServerViewProps) => {
                   {canWrite
                     ? (
                       <span class="actions">
-                        <Button small label={`Requeue ${letter.tag ?? "message"}`} onPress={() => confirmRequeue(letter)}>
+                        <Button
+                          small
+                          label={`Requeue ${letter.tag ?? "message"}`}
+                          onPress={() => confirmRequeue(letter)}
+                        >
                           Requeue …
                         </Button>
                         <Button

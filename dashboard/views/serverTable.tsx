@@ -35,7 +35,9 @@ export const ServerTable = (props: {
     rows={props.rows.map((row) => ({
       key: JSON.stringify([row.definition, row.tuid]),
       cells: [
-        <a key="server" class="mono" href={routeUrl("server", { definition: row.definition, tuid: row.tuid })}>{row.tuid}</a>,
+        <a key="server" class="mono" href={routeUrl("server", { definition: row.definition, tuid: row.tuid })}>
+          {row.tuid}
+        </a>,
         row.definition,
         <Count key="waiting" value={row.waiting} />,
         <Age key="oldest" at={row.oldestAt} now={props.page.now} />,

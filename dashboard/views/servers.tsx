@@ -2,7 +2,7 @@
 import { useEffect, useRef, useState } from "preact/hooks"
 import type { ServersPage } from "../../src/internal/tools/dashboard/apiTypes.ts"
 import { queryPath, usePolled } from "../api.ts"
-import { Card, Page, Pager, StaleWarning, Loading } from "../components.tsx"
+import { Card, Loading, Page, Pager, StaleWarning } from "../components.tsx"
 import { plural } from "../format.ts"
 import { navigate, type Route, routeUrl } from "../route.ts"
 import { ServerTable } from "./serverTable.tsx"

@@ -18,7 +18,7 @@ import { type ChildProcess, fork } from "node:child_process"
 import * as fs from "node:fs"
 import * as os from "node:os"
 import { join } from "node:path"
-import { path, backendLayer, Tally } from "./tally.ts"
+import { backendLayer, path, Tally } from "./tally.ts"
 
 const MESSAGES = 300
 const PUBLISHERS = ["ada", "bob"]
@@ -57,11 +57,16 @@ const forkWorker = (args: ReadonlyArray<string>): ChildProcess => {
   return child
 }
 
-const startWorker = (title: string, args: ReadonlyArray<string>): WorkerProcess => ({ title, args, child: forkWorker(args) })
+const startWorker = (title: string, args: ReadonlyArray<string>): WorkerProcess => ({
+  title,
+  args,
+  child: forkWorker(args)
+})
 
 const finish = (worker: WorkerProcess): Promise<void> =>
   new Promise((resolve, reject) => {
-    worker.child.once("exit", (code) => code === 0 ? resolve() : reject(new Error(`${worker.title} exited with code ${code}`)))
+    worker.child.once("exit", (code) =>
+      code === 0 ? resolve() : reject(new Error(`${worker.title} exited with code ${code}`)))
     worker.child.send("finish")
   })
 
@@ -82,7 +87,10 @@ const program = Effect.gen(function*() {
     ...PUBLISHERS.map((name) => startWorker(`publisher ${name}`, ["publisher", name, String(MESSAGES)]))
   ]
   const total = MESSAGES * PUBLISHERS.length
-  const counted = Effect.map(tally.state, (tallyState) => Object.values(tallyState?.last ?? {}).reduce((a, b) => a + b, 0))
+  const counted = Effect.map(
+    tally.state,
+    (tallyState) => Object.values(tallyState?.last ?? {}).reduce((a, b) => a + b, 0)
+  )
   // Kills are triggered by message counts instead of times, so fast and slow machines see the same number of kills.
   for (let i = 1; i <= KILLS; i++) {
     const threshold = Math.floor((total * (i - 1)) / KILLS) + random(Math.floor(total / KILLS))

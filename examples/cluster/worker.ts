@@ -4,7 +4,7 @@
  */
 import { Deferred, Effect, Exit, Layer } from "effect"
 import { Tenant, Transaction } from "effect-dgen"
-import { behaviour, path, backendLayer, Tally } from "./tally.ts"
+import { backendLayer, behaviour, path, Tally } from "./tally.ts"
 
 const [store, role, name, count] = process.argv.slice(2) as [string, string, string, string]
 

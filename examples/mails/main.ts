@@ -58,7 +58,11 @@ const program = Effect.gen(function*() {
   yield* second.nextEvent
   for (const [index] of ITEMS.entries()) {
     const { sent } = yield* second.nextEvent
-    const note = index > 0 ? "" : sent!.id === sending!.id ? " (retried with the same id)" : " (retried with a different id)"
+    const note = index > 0
+      ? ""
+      : sent!.id === sending!.id
+      ? " (retried with the same id)"
+      : " (retried with a different id)"
     yield* Console.log(`  to ${sent!.to}: ${sent!.text}${note}`)
   }
   second.child.send("finish")

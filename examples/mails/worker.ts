@@ -10,7 +10,8 @@ const [filename, mode] = process.argv.slice(2) as [string, "hang" | "send"]
 const notifyParent = (message: object) => Effect.sync(() => void process.send!(message))
 
 const MailerLive = Layer.succeed(Mailer, {
-  send: (mail) => mode === "hang" ? Effect.andThen(notifyParent({ sending: mail }), Effect.never) : notifyParent({ sent: mail })
+  send: (mail) =>
+    mode === "hang" ? Effect.andThen(notifyParent({ sending: mail }), Effect.never) : notifyParent({ sent: mail })
 })
 
 const awaitShutdown = Effect.callback<void>((resume) => {

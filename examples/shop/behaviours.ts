@@ -5,7 +5,7 @@
  */
 import { Effect, Exit } from "effect"
 import { DgenServer } from "effect-dgen"
-import { CANCEL_AFTER, totalCents, Mails, Order, type OrderState, REMIND_AFTER, Stock } from "./definitions.ts"
+import { CANCEL_AFTER, Mails, Order, type OrderState, REMIND_AFTER, Stock, totalCents } from "./definitions.ts"
 import { Bank } from "./externalServices.ts"
 import { NotPayable, orderAddress, stockAddress } from "./protocols.ts"
 
@@ -66,7 +66,9 @@ export const order = Order.behaviour({
     // progress.
     Pay: Effect.fnUntraced(function*(_, state) {
       if (state.receipt !== undefined) return DgenServer.reply(state.receipt, state)
-      if (state.status !== "reserved" && state.status !== "paying") return yield* new NotPayable({ status: state.status })
+      if (state.status !== "reserved" && state.status !== "paying") {
+        return yield* new NotPayable({ status: state.status })
+      }
       return DgenServer.lock({ ...state, status: "paying" as const })
     }),
     Remind: (_, state) => Effect.as(addEmail(state, "reminder", "payment is due"), DgenServer.noReply(state)),

@@ -1,7 +1,7 @@
 /** Checks that deliveries, stock, orders, charges and emails are consistent. */
 import { Effect } from "effect"
 import { type DgenServer, Tenant, type Tuple } from "effect-dgen"
-import { totalCents, Mails, Order, type OrderState, Stock } from "./definitions.ts"
+import { Mails, Order, type OrderState, Stock, totalCents } from "./definitions.ts"
 
 /**
  * Records from outside the store: delivered quantity by article, charged cents by order, and email text by order and
@@ -34,7 +34,9 @@ const checkOrder = (order: OrderState, { mails, charges }: ExternalRecords): Rea
   const isNotified = status === "soldOut" || mails.has(`${number}-end`)
   return [
     ...isFinal ? [] : [`order ${number} is still ${status}`],
-    ...charged === expectedCharge ? [] : [`order ${number} is ${status}, but was charged ${charged} cents instead of ${expectedCharge}`],
+    ...charged === expectedCharge
+      ? []
+      : [`order ${number} is ${status}, but was charged ${charged} cents instead of ${expectedCharge}`],
     ...isNotified ? [] : [`order ${number} is ${status}, but no email was sent`]
   ]
 }

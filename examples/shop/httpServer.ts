@@ -14,7 +14,8 @@ import { isSupplierToken, Shop, Supplier } from "./protocols.ts"
 import { folder, tenantLayer } from "./store.ts"
 
 const SupplierLive = Layer.succeed(Supplier, {
-  bearer: (handler, { credential }) => isSupplierToken(credential) ? handler : Effect.fail(new HttpApiError.Unauthorized())
+  bearer: (handler, { credential }) =>
+    isSupplierToken(credential) ? handler : Effect.fail(new HttpApiError.Unauthorized())
 })
 
 const ShopLive = HttpApiBuilder.layer(Shop, { openapiPath: "/openapi.json" }).pipe(
@@ -41,9 +42,10 @@ const notifyParent = Layer.effectDiscard(
 )
 process.once("disconnect", () => process.exit(1))
 
-const HttpLive = Layer.merge(HttpRouter.serve(Routes, { disableLogger: true, disableListenLog: true }), notifyParent).pipe(
-  Layer.provide(NodeHttpServer.layer(createServer, { port: Number(process.env["PORT"] ?? 0) })),
-  Layer.provide(tenantLayer(folder))
-)
+const HttpLive = Layer.merge(HttpRouter.serve(Routes, { disableLogger: true, disableListenLog: true }), notifyParent)
+  .pipe(
+    Layer.provide(NodeHttpServer.layer(createServer, { port: Number(process.env["PORT"] ?? 0) })),
+    Layer.provide(tenantLayer(folder))
+  )
 
 NodeRuntime.runMain(Layer.launch(HttpLive))

@@ -22,7 +22,7 @@ import { join } from "node:path"
 import { check } from "./check.ts"
 import { buy, type Customer, deliver } from "./customers.ts"
 import { Mails, Stock } from "./definitions.ts"
-import { readMails, readCharges } from "./externalServices.ts"
+import { readCharges, readMails } from "./externalServices.ts"
 import { stockAddress } from "./protocols.ts"
 import { backendLayer, tenantLayer, tenantPath } from "./store.ts"
 
@@ -65,7 +65,8 @@ const sendSignal = ({ child }: ShopProcess, signal: "SIGTERM" | "SIGKILL"): Prom
   })
 
 /** Shuts a process down gracefully. Waits for startup first, because the process cannot handle SIGTERM before then. */
-const shutDown = (shopProcess: ShopProcess): Promise<number | string> => shopProcess.ready.then(() => sendSignal(shopProcess, "SIGTERM"))
+const shutDown = (shopProcess: ShopProcess): Promise<number | string> =>
+  shopProcess.ready.then(() => sendSignal(shopProcess, "SIGTERM"))
 
 /** Kills a worker with SIGKILL and starts a replacement. */
 const killAndRestart = Effect.fnUntraced(function*(index: number, served: number) {

@@ -42,16 +42,18 @@ export const exactlyOnce = (sent: Sent, applied: ReadonlyArray<string>): Readonl
   const problems: Array<string> = []
   const positions = new Map<string, number>()
   applied.forEach((message, position) => {
-    if (positions.has(message)) problems.push(`${message} was applied twice, at ${positions.get(message)} and ${position}`)
-    else positions.set(message, position)
+    if (positions.has(message)) {
+      problems.push(`${message} was applied twice, at ${positions.get(message)} and ${position}`)
+    } else positions.set(message, position)
   })
   for (const [sender, messages] of sent.acknowledged) {
     let last = -1
     for (const message of messages) {
       const position = positions.get(message)
       if (position === undefined) problems.push(`${message} was acknowledged but not applied`)
-      else if (position < last) problems.push(`${message} of ${sender} was applied before a message that was sent earlier`)
-      else last = position
+      else if (position < last) {
+        problems.push(`${message} of ${sender} was applied before a message that was sent earlier`)
+      } else last = position
     }
   }
   for (const message of sent.rejected ?? []) {
@@ -255,7 +257,10 @@ export const linearizable = <State, Input, Output>(
     )
   }
   const key = model.key ?? ((value: unknown) => toCanonicalString(value, (instance) => [JSON.stringify(instance)]))
-  const completedMask = history.reduce((bits, operation, i) => operation.output === undefined ? bits : bits | (1 << i), 0)
+  const completedMask = history.reduce(
+    (bits, operation, i) => operation.output === undefined ? bits : bits | (1 << i),
+    0
+  )
   const deadEnds = new Set<string>()
   const search = (state: State, orderedMask: number): boolean => {
     if ((orderedMask & completedMask) === completedMask) return true
@@ -264,7 +269,9 @@ export const linearizable = <State, Input, Output>(
     // The next operation must have begun before any remaining operation ended. Operations without an output have no
     // known end.
     const firstEnd = Math.min(
-      ...history.map((operation, i) => orderedMask & (1 << i) || operation.output === undefined ? Infinity : operation.end)
+      ...history.map((operation, i) =>
+        orderedMask & (1 << i) || operation.output === undefined ? Infinity : operation.end
+      )
     )
     for (let i = 0; i < history.length; i++) {
       const operation = history[i]!

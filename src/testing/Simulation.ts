@@ -208,7 +208,9 @@ const runProgramOnce = <A, E>(
   const step = (stepName: string): Effect.Effect<void> =>
     Effect.suspend(() => {
       if (runtime.state === "dead") return Effect.never
-      if (runtime.state === "paused") return Effect.callback<void>((resume) => runtime.dispatch(() => resume(Effect.void)))
+      if (runtime.state === "paused") {
+        return Effect.callback<void>((resume) => runtime.dispatch(() => resume(Effect.void)))
+      }
       if (random.chance(world.faults.death)) {
         world.record(`${name} crashes at ${stepName}`)
         runtime.kill()

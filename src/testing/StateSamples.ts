@@ -19,12 +19,12 @@ import { type Definition, DefinitionKey } from "../internal/server/definition/mo
 import * as Header from "../internal/server/storage/header.ts"
 import { ServerKeys } from "../internal/server/storage/layout.ts"
 import { readState } from "../internal/server/storage/state.ts"
+import { CurrentAttempt } from "../internal/transaction/service.ts"
 import * as MemoryBackend from "../MemoryBackend.ts"
 import * as StateCodec from "../StateCodec.ts"
 import * as Tenant from "../Tenant.ts"
 import type { Transaction } from "../Transaction.ts"
 import * as Tuple from "../Tuple.ts"
-import { CurrentAttempt } from "../internal/transaction/service.ts"
 
 /**
  * A sample cannot be written, or the current definition cannot read it.
@@ -59,7 +59,9 @@ interface Service {
 
 const getDefinition = (service: unknown): Definition => {
   const definition = (service as Service | undefined)?.[DefinitionKey]
-  if (definition === undefined) throw new TypeError("StateSamples: the first argument must be a class created with DgenServer.Service")
+  if (definition === undefined) {
+    throw new TypeError("StateSamples: the first argument must be a class created with DgenServer.Service")
+  }
   return definition
 }
 
@@ -134,7 +136,10 @@ export const check = (
     samples.sort((a, b) => a.version - b.version)
     for (let version = 1; version <= Header.latestStateVersion(definition); version++) {
       if (!samples.some((sample) => sample.version === version)) {
-        return yield* new SampleError({ file: folder, problem: `there is no sample of version ${version}; create one with StateSamples.write` })
+        return yield* new SampleError({
+          file: folder,
+          problem: `there is no sample of version ${version}; create one with StateSamples.write`
+        })
       }
     }
     return samples

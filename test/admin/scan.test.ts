@@ -3,7 +3,7 @@ import { assert, describe } from "@effect/vitest"
 import { Effect, Layer } from "effect"
 import { type Backend, BackendError, MemoryBackend, Tenant } from "effect-dgen"
 import { CurrentTenant } from "../../src/internal/tenant/service.ts"
-import { collectPages, AdaptivePageSize } from "../../src/internal/tools/admin/scan.ts"
+import { AdaptivePageSize, collectPages } from "../../src/internal/tools/admin/scan.ts"
 import { serverPageReader } from "../../src/internal/tools/admin/serverList.ts"
 import { itVirtual } from "../support/itVirtual.ts"
 import { Journal } from "./busyServer.ts"
@@ -11,7 +11,9 @@ import { Journal } from "./busyServer.ts"
 const SERVERS = 500
 
 const tooOld = Effect.fail(
-  new BackendError.BackendError({ reason: new BackendError.TransactionTooOld({ message: "the read version is too old" }) })
+  new BackendError.BackendError({
+    reason: new BackendError.TransactionTooOld({ message: "the read version is too old" })
+  })
 )
 
 /**
@@ -62,7 +64,11 @@ describe("server scans", () => {
       const seen: Array<string> = []
       let cursor: string | undefined
       do {
-        const page = yield* collectPages(tenant, new AdaptivePageSize(100), serverPageReader(), { ...all, limit: 30, cursor })
+        const page = yield* collectPages(tenant, new AdaptivePageSize(100), serverPageReader(), {
+          ...all,
+          limit: 30,
+          cursor
+        })
         assert.isAtMost(page.items.length, 30)
         seen.push(...page.items.map(({ tuid }) => tuid.text))
         cursor = page.cursor
@@ -75,7 +81,10 @@ describe("server scans", () => {
     Effect.gen(function*() {
       const { store, tenant } = yield* instrumentedTenant
       store.reads = 50
-      const { items } = yield* collectPages(tenant, new AdaptivePageSize(1_000), serverPageReader(), { ...all, limit: Infinity })
+      const { items } = yield* collectPages(tenant, new AdaptivePageSize(1_000), serverPageReader(), {
+        ...all,
+        limit: Infinity
+      })
       assert.strictEqual(items.length, SERVERS)
       assert.strictEqual(new Set(items.map(({ tuid }) => tuid.text)).size, SERVERS)
       // Each successful transaction reads a few servers, and an oversized page is attempted three times.

@@ -4,7 +4,7 @@ import { Effect, Layer } from "effect"
 import { SqliteBackend, Tenant } from "effect-dgen"
 import * as path from "node:path"
 import { run } from "../../src/internal/tools/cli/command.ts"
-import { tuidParam, serveAndSignIn, test } from "../dashboard/support.ts"
+import { serveAndSignIn, test, tuidParam } from "../dashboard/support.ts"
 import { accounts } from "../suites/host/accounts.ts"
 import { temporaryFolder } from "../support/temporary.ts"
 

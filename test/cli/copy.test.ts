@@ -17,7 +17,11 @@ const folder = temporaryFolder()
 const build = (layer: Layer.Layer<Backend.Backend, BackendError.BackendError>) =>
   Effect.map(Layer.build(Layer.fresh(layer)), (context) => Context.get(context, Backend.Backend))
 
-const endpoint = (backend: Backend.Backend["Service"], name: string, ...names: ReadonlyArray<string>): CopyEndpoint => ({
+const endpoint = (
+  backend: Backend.Backend["Service"],
+  name: string,
+  ...names: ReadonlyArray<string>
+): CopyEndpoint => ({
   backend,
   path: names,
   name
@@ -26,7 +30,9 @@ const endpoint = (backend: Backend.Backend["Service"], name: string, ...names: R
 /** Runs an effect in the tenant of a copy endpoint. */
 const inTenant = <A, E>(location: CopyEndpoint, effect: Effect.Effect<A, E, Tenant.Tenant | Scope.Scope>) =>
   Effect.scoped(effect).pipe(
-    Effect.provide(Layer.fresh(Tenant.layer(location.path)).pipe(Layer.provide(Layer.succeed(Backend.Backend, location.backend))))
+    Effect.provide(
+      Layer.fresh(Tenant.layer(location.path)).pipe(Layer.provide(Layer.succeed(Backend.Backend, location.backend)))
+    )
   )
 
 /** Writes `rows` rows with a mix of short and long values. Large counts span several copy batches. */
@@ -142,7 +148,10 @@ describe("copy", () => {
       const from = endpoint(yield* build(SqliteBackend.layer({ filename })), "source", "a")
       const to = endpoint(yield* build(SqliteBackend.layer({ filename })), "alias", "a")
       yield* fill(from, 10)
-      assert.match(yield* failureMessage(copy(from, to, { ...defaultOptions, restart: { confirm: Effect.void } })), /overlap/)
+      assert.match(
+        yield* failureMessage(copy(from, to, { ...defaultOptions, restart: { confirm: Effect.void } })),
+        /overlap/
+      )
       assert.strictEqual((yield* readRows(from)).length, 10)
     }).pipe(Effect.scoped))
 
@@ -195,12 +204,13 @@ describe("copy", () => {
           )
         )
       const queued = Array.from({ length: 20 }, (_, i) => `old ${i}`)
-      yield* serve(from, false, (server) =>
-        Effect.forEach(queued, (item) =>
-          server.cast("Record", { item }), { discard: true }))
+      yield* serve(
+        from,
+        false,
+        (server) => Effect.forEach(queued, (item) => server.cast("Record", { item }), { discard: true })
+      )
       yield* copy(from, to, defaultOptions)
-      yield* serve(to, false, (server) =>
-        server.cast("Record", { item: "new" }))
+      yield* serve(to, false, (server) => server.cast("Record", { item: "new" }))
       const items = yield* serve(to, true, (server) => server.call("Items"))
       assert.deepStrictEqual(items, [...queued, "new"])
     }).pipe(Effect.scoped))
@@ -255,32 +265,36 @@ describe("the effect-dgen executable", () => {
       return Effect.sync(() => child.kill("SIGKILL"))
     })
 
-  it.live("a copy between SQLite files that is killed midway completes when it is run again", () =>
-    Effect.gen(function*() {
-      const [source, target] = [path.join(folder, "source.db"), path.join(folder, "target.db")]
-      const behaviour = Note.behaviour({
-        init: Effect.succeed({ text: "saved" }),
-        handlers: { Read: (_, state) => DgenServer.reply(state.text, state) }
-      })
-      const from = yield* build(SqliteBackend.layer({ filename: source }))
-      const location = endpoint(from, "source", "my-app", "notes")
-      yield* inTenant(location, Note.start(behaviour, { tuid: ["note"] }))
-      yield* fill(location, 20_000)
-      const args = ["copy", "--from", `sqlite:${source}`, "--to", `sqlite:${target}`, "--tenant", "my-app/notes"]
-      const killed = yield* spawnCli(args, (stderr) => /copying .*\d0 %/.test(stderr))
-      assert.strictEqual(killed.code, null)
-      assert.match(killed.err, /copying/)
-      const again = yield* spawnCli(args)
-      assert.strictEqual(again.code, 0, again.err)
-      assert.match(again.out, /^copied and verified 2\d{4} rows, \d+ bytes, sha256 [0-9a-f]{64}\n$/)
-      const to = endpoint(yield* build(SqliteBackend.layer({ filename: target })), "target", "my-app", "notes")
-      assert.deepStrictEqual(yield* readRows(to), yield* readRows(location))
-      const text = yield* inTenant(
-        to,
-        Effect.flatMap(Note.start(behaviour, { tuid: ["note"] }), (server) => server.call("Read"))
-      )
-      assert.strictEqual(text, "saved")
-    }).pipe(Effect.scoped), { ...SLOW, timeout: 120_000 })
+  it.live(
+    "a copy between SQLite files that is killed midway completes when it is run again",
+    () =>
+      Effect.gen(function*() {
+        const [source, target] = [path.join(folder, "source.db"), path.join(folder, "target.db")]
+        const behaviour = Note.behaviour({
+          init: Effect.succeed({ text: "saved" }),
+          handlers: { Read: (_, state) => DgenServer.reply(state.text, state) }
+        })
+        const from = yield* build(SqliteBackend.layer({ filename: source }))
+        const location = endpoint(from, "source", "my-app", "notes")
+        yield* inTenant(location, Note.start(behaviour, { tuid: ["note"] }))
+        yield* fill(location, 20_000)
+        const args = ["copy", "--from", `sqlite:${source}`, "--to", `sqlite:${target}`, "--tenant", "my-app/notes"]
+        const killed = yield* spawnCli(args, (stderr) => /copying .*\d0 %/.test(stderr))
+        assert.strictEqual(killed.code, null)
+        assert.match(killed.err, /copying/)
+        const again = yield* spawnCli(args)
+        assert.strictEqual(again.code, 0, again.err)
+        assert.match(again.out, /^copied and verified 2\d{4} rows, \d+ bytes, sha256 [0-9a-f]{64}\n$/)
+        const to = endpoint(yield* build(SqliteBackend.layer({ filename: target })), "target", "my-app", "notes")
+        assert.deepStrictEqual(yield* readRows(to), yield* readRows(location))
+        const text = yield* inTenant(
+          to,
+          Effect.flatMap(Note.start(behaviour, { tuid: ["note"] }), (server) => server.call("Read"))
+        )
+        assert.strictEqual(text, "saved")
+      }).pipe(Effect.scoped),
+    { ...SLOW, timeout: 120_000 }
+  )
 
   for (
     const [title, args, expectedError] of [

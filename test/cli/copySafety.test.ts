@@ -80,7 +80,10 @@ describe("effect-dgen copy", () => {
     Effect.gen(function*() {
       const store = yield* Effect.scoped(storeWith("app"))
       for (const suffix of ["-wal", "-shm", "-journal", "-version"]) {
-        assert.match(yield* failureMessage(command(store.url, store.url + suffix, "--tenant app")), /belongs to the store/)
+        assert.match(
+          yield* failureMessage(command(store.url, store.url + suffix, "--tenant app")),
+          /belongs to the store/
+        )
       }
       yield* command(store.url, `${store.url}.copy-wal`, "--tenant app")
     }))
@@ -123,7 +126,10 @@ describe("effect-dgen copy", () => {
     Effect.gen(function*() {
       const [from, to] = [yield* storeWith("app"), yield* storeWith()]
       const empty = Effect.forEach([from, to], (store) => store.transact("app", Transaction.clearRange([])))
-      assert.match(yield* failureMessage(copy(from.at("app"), to.at("app"), afterFirstBatch(empty))), /another process wrote/)
+      assert.match(
+        yield* failureMessage(copy(from.at("app"), to.at("app"), afterFirstBatch(empty))),
+        /another process wrote/
+      )
     }))
 
   it.live("copy does not resume after its source was changed or replaced, or its target was used", () =>
@@ -142,7 +148,10 @@ describe("effect-dgen copy", () => {
     Effect.gen(function*() {
       const store = yield* storeWith("first")
       yield* Effect.exit(copy(store.at("first"), store.at("second"), afterFirstBatch(Effect.interrupt)))
-      assert.match(yield* failureMessage(copy(store.at("second"), store.at("third"), defaultOptions)), /unfinished copy/)
+      assert.match(
+        yield* failureMessage(copy(store.at("second"), store.at("third"), defaultOptions)),
+        /unfinished copy/
+      )
     }))
 
   it.live("copy --restart does not clear a target whose version is behind the source and cannot be advanced", () =>

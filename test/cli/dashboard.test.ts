@@ -4,7 +4,7 @@ import { Effect, Layer, Logger } from "effect"
 import { SqliteBackend, Tenant } from "effect-dgen"
 import { type ChildProcess, spawn } from "node:child_process"
 import * as path from "node:path"
-import { httpRequest, cast, signIn } from "../dashboard/support.ts"
+import { cast, httpRequest, signIn } from "../dashboard/support.ts"
 import { temporaryFolder } from "../support/temporary.ts"
 import { SLOW } from "../support/tier.ts"
 
@@ -62,15 +62,19 @@ describe("effect-dgen dashboard", () => {
       assert.notInclude(dashboard.err(), "interrupted")
     }).pipe(Effect.scoped, Effect.provide(Logger.layer([]))))
 
-  it.live("the dashboard command prints its URL as JSON, and reports a port that is in use or out of range", () =>
-    Effect.gen(function*() {
-      const dashboard = yield* startDashboard(...storeArgs, "--json")
-      const { origin, url } = JSON.parse(dashboard.out())
-      assert.isTrue(url.startsWith(`${origin}/#token=`))
-      const portInUse = yield* startDashboard(...storeArgs, "--port", new URL(url).port)
-      assert.strictEqual(portInUse.out(), "")
-      assert.include(portInUse.err(), `cannot listen on port ${new URL(url).port}`)
-      const invalidPort = yield* startDashboard(...storeArgs, "--port", "70000")
-      assert.include(invalidPort.err(), "--port must be from 0 to 65535")
-    }).pipe(Effect.scoped, Effect.provide(Logger.layer([]))), SLOW)
+  it.live(
+    "the dashboard command prints its URL as JSON, and reports a port that is in use or out of range",
+    () =>
+      Effect.gen(function*() {
+        const dashboard = yield* startDashboard(...storeArgs, "--json")
+        const { origin, url } = JSON.parse(dashboard.out())
+        assert.isTrue(url.startsWith(`${origin}/#token=`))
+        const portInUse = yield* startDashboard(...storeArgs, "--port", new URL(url).port)
+        assert.strictEqual(portInUse.out(), "")
+        assert.include(portInUse.err(), `cannot listen on port ${new URL(url).port}`)
+        const invalidPort = yield* startDashboard(...storeArgs, "--port", "70000")
+        assert.include(invalidPort.err(), "--port must be from 0 to 65535")
+      }).pipe(Effect.scoped, Effect.provide(Logger.layer([]))),
+    SLOW
+  )
 })

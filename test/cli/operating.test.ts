@@ -119,136 +119,147 @@ const startApplication = Effect.gen(function*() {
 const quiet = Effect.provide(Logger.layer([]))
 
 describe("the CLI on a store in use", () => {
-  it.live("the CLI lists and shows servers, requeues dead letters, casts, unlocks and kills", () =>
-    Effect.gen(function*() {
-      const context = yield* startApplication
-      const inApplication = Effect.provideContext(context as Context.Context<any>) as <A, E>(
-        effect: Effect.Effect<A, E, any>
-      ) => Effect.Effect<A, E>
-      const cart = (id: number) => inApplication(Cart.client({ tuid: ["cart", id] }))
-      const row = (id: number) =>
-        inApplication(Effect.map(
-          Tenant.transact(Admin.servers.list({ prefix: ["cart", id] })),
-          ({ items }) => items[0]
+  it.live(
+    "the CLI lists and shows servers, requeues dead letters, casts, unlocks and kills",
+    () =>
+      Effect.gen(function*() {
+        const context = yield* startApplication
+        const inApplication = Effect.provideContext(context as Context.Context<any>) as <A, E>(
+          effect: Effect.Effect<A, E, any>
+        ) => Effect.Effect<A, E>
+        const cart = (id: number) => inApplication(Cart.client({ tuid: ["cart", id] }))
+        const row = (id: number) =>
+          inApplication(Effect.map(
+            Tenant.transact(Admin.servers.list({ prefix: ["cart", id] })),
+            ({ items }) => items[0]
+          ))
+        const seven = yield* cart(7)
+        yield* seven.cast("Add", { text: "\u001b]0;pwned\u0007 'x'; DROP TABLE data; --", pin: Redacted.make("1234") })
+        yield* seven.cast("Fail", { text: "y".repeat(200_000), pin: Redacted.make("1234") })
+        yield* (yield* cart(8)).cast("Work", { text: "w" })
+        yield* until(row(7), (found) => found?.deadLetters === 1 && found.queueLength === 0)
+        yield* until(row(8), (found) => found?.lock !== undefined)
+
+        const listed = yield* runCommand("servers")
+        assertSanitized(listed)
+        assert.match(listed.out, /^DEFINITION +TUID +QUEUE/)
+        assert.match(listed.out, /Cart +\["cart",7\] +0 .* 1 +0 +deadLetters/)
+        assert.match(listed.out, /Cart +\["cart",8\] +1 .*Work \d+s/)
+        const stuck = parseJsonLines(yield* runCommand("servers", "--stuck", "--json", "--name", "Cart"))
+        assert.deepStrictEqual(stuck.map(({ tuid }) => tuid?.text), ["[\"cart\",7]", undefined])
+        assert.deepInclude(stuck.at(-1), { scanned: 2, cursor: null })
+
+        const server = yield* runCommand("server", "Cart", "[\"cart\",7]")
+        assertSanitized(server)
+        assert.include(server.out, "server      Cart (hosted)")
+        assert.include(server.out, "\\u001b]0;pwned\\u0007 'x'; DROP TABLE data; --")
+        assert.include((yield* runCommand("server", "Cart", "[\"cart\",8]")).out, "lock        Work (cast)")
+
+        const dead = yield* runCommand("dead", "Cart", "[\"cart\",7]")
+        assertSanitized(dead)
+        assert.include(dead.out, "Error: \\u001b[31mred")
+        assert.isBelow(dead.out.length, 50_000)
+        const [letter] = parseJsonLines(yield* runCommand("dead", "Cart", "[\"cart\",7]", "--json"))
+        assert.deepInclude(letter.payload.value, { pin: "<redacted>" })
+        assert.isTrue(letter.payload.isTruncated)
+
+        failHandler.isFixed = true
+        const requeued = yield* runCommand("requeue", "Cart", "[\"cart\",7]", letter.id)
+        assert.strictEqual(requeued.code, 0, requeued.err)
+        yield* until(seven.state, (state) => (state as any)?.lines.length === 2)
+        assert.strictEqual((yield* runCommand("requeue", "Cart", "[\"cart\",7]", letter.id)).code, 3)
+
+        const cast = yield* runCommand("cast", "Cart", "[\"cart\",9]", "Add", "{\"text\":\"by hand\"}", "--create")
+        assert.strictEqual(cast.code, 0, cast.err)
+        const nine = yield* cart(9)
+        yield* until(nine.state, (state) => (state as any)?.lines[0] === "by hand")
+        assert.strictEqual((yield* runCommand("cast", "Cart", "[\"cart\",9]", "Gone", "{}")).code, 2)
+        assert.strictEqual((yield* runCommand("cast", "Cart", "[\"cart\",9]", "Add", "{text}")).code, 2)
+
+        const unlocked = yield* runCommand("unlock", "Cart", "[\"cart\",8]")
+        assert.strictEqual(unlocked.code, 0, unlocked.err)
+        yield* until(row(8), (found) => found?.lock?.attempts === 1)
+
+        // The CLI cannot prompt for confirmation without a terminal.
+        const refused = yield* runCommand("kill", "Cart", "[\"cart\",8]")
+        assert.deepStrictEqual([refused.code, refused.out], [4, ""])
+        assert.include(refused.err, "pass --yes")
+        assert.isDefined(yield* row(8))
+        assert.strictEqual((yield* runCommand("kill", "Cart", "[\"cart\",8]", "--yes")).code, 0)
+        yield* until(row(8), (found) => found === undefined)
+        for (const command of ["server", "unlock"]) {
+          assert.strictEqual((yield* runCommand(command, "Cart", "[\"cart\",8]")).code, 3)
+        }
+        assert.strictEqual((yield* runCommand("kill", "Cart", "[\"cart\",8]", "--yes")).code, 3)
+
+        const checked = yield* runCommand("check")
+        assert.deepStrictEqual([checked.code, checked.out], [0, "no problems found\n"], checked.err)
+        assert.include((yield* runCommand("stats")).out, "Cart")
+        assert.strictEqual((yield* spawnCli(["tenants", "--store", store])).out, "shop/carts\n")
+      }).pipe(Effect.scoped, quiet),
+    240_000
+  )
+
+  it.live(
+    "the CLI lists, pauses, requeues and removes jobs, and pauses and resets schedules",
+    () =>
+      Effect.gen(function*() {
+        const layer = Tenant.layer(["shop", "mail"]).pipe(Layer.provide(SqliteBackend.layer({ filename })))
+        const context = yield* Layer.build(Layer.fresh(layer))
+        const inApplication = <A, E>(effect: Effect.Effect<A, E, Tenant.Tenant>) =>
+          Effect.provideContext(effect, context)
+        const storeArgs = ["--store", store, "--tenant", "shop/mail"]
+        const runCommand = (command: string, ...args: ReadonlyArray<string>) => run([command, ...args, ...storeArgs])
+        yield* inApplication(
+          Effect.forEach(
+            ["a", "b", "c"],
+            (id) => Tenant.transact(Mail.add(id, { to: "\u001b[1mx", code: Redacted.make("1234") }))
+          )
+        )
+        const failingWorker = Mail.layerWorker(() => Effect.die(new Error("send failed\nsecond line")))
+        yield* Effect.scoped(inApplication(
+          Effect.andThen(
+            Layer.build(failingWorker),
+            until(Tenant.transact(Mail.counts), ({ dead }) => dead === 3)
+          ) as any
         ))
-      const seven = yield* cart(7)
-      yield* seven.cast("Add", { text: "\u001b]0;pwned\u0007 'x'; DROP TABLE data; --", pin: Redacted.make("1234") })
-      yield* seven.cast("Fail", { text: "y".repeat(200_000), pin: Redacted.make("1234") })
-      yield* (yield* cart(8)).cast("Work", { text: "w" })
-      yield* until(row(7), (found) => found?.deadLetters === 1 && found.queueLength === 0)
-      yield* until(row(8), (found) => found?.lock !== undefined)
-
-      const listed = yield* runCommand("servers")
-      assertSanitized(listed)
-      assert.match(listed.out, /^DEFINITION +TUID +QUEUE/)
-      assert.match(listed.out, /Cart +\["cart",7\] +0 .* 1 +0 +deadLetters/)
-      assert.match(listed.out, /Cart +\["cart",8\] +1 .*Work \d+s/)
-      const stuck = parseJsonLines(yield* runCommand("servers", "--stuck", "--json", "--name", "Cart"))
-      assert.deepStrictEqual(stuck.map(({ tuid }) => tuid?.text), ["[\"cart\",7]", undefined])
-      assert.deepInclude(stuck.at(-1), { scanned: 2, cursor: null })
-
-      const server = yield* runCommand("server", "Cart", "[\"cart\",7]")
-      assertSanitized(server)
-      assert.include(server.out, "server      Cart (hosted)")
-      assert.include(server.out, "\\u001b]0;pwned\\u0007 'x'; DROP TABLE data; --")
-      assert.include((yield* runCommand("server", "Cart", "[\"cart\",8]")).out, "lock        Work (cast)")
-
-      const dead = yield* runCommand("dead", "Cart", "[\"cart\",7]")
-      assertSanitized(dead)
-      assert.include(dead.out, "Error: \\u001b[31mred")
-      assert.isBelow(dead.out.length, 50_000)
-      const [letter] = parseJsonLines(yield* runCommand("dead", "Cart", "[\"cart\",7]", "--json"))
-      assert.deepInclude(letter.payload.value, { pin: "<redacted>" })
-      assert.isTrue(letter.payload.isTruncated)
-
-      failHandler.isFixed = true
-      const requeued = yield* runCommand("requeue", "Cart", "[\"cart\",7]", letter.id)
-      assert.strictEqual(requeued.code, 0, requeued.err)
-      yield* until(seven.state, (state) => (state as any)?.lines.length === 2)
-      assert.strictEqual((yield* runCommand("requeue", "Cart", "[\"cart\",7]", letter.id)).code, 3)
-
-      const cast = yield* runCommand("cast", "Cart", "[\"cart\",9]", "Add", "{\"text\":\"by hand\"}", "--create")
-      assert.strictEqual(cast.code, 0, cast.err)
-      const nine = yield* cart(9)
-      yield* until(nine.state, (state) => (state as any)?.lines[0] === "by hand")
-      assert.strictEqual((yield* runCommand("cast", "Cart", "[\"cart\",9]", "Gone", "{}")).code, 2)
-      assert.strictEqual((yield* runCommand("cast", "Cart", "[\"cart\",9]", "Add", "{text}")).code, 2)
-
-      const unlocked = yield* runCommand("unlock", "Cart", "[\"cart\",8]")
-      assert.strictEqual(unlocked.code, 0, unlocked.err)
-      yield* until(row(8), (found) => found?.lock?.attempts === 1)
-
-      // The CLI cannot prompt for confirmation without a terminal.
-      const refused = yield* runCommand("kill", "Cart", "[\"cart\",8]")
-      assert.deepStrictEqual([refused.code, refused.out], [4, ""])
-      assert.include(refused.err, "pass --yes")
-      assert.isDefined(yield* row(8))
-      assert.strictEqual((yield* runCommand("kill", "Cart", "[\"cart\",8]", "--yes")).code, 0)
-      yield* until(row(8), (found) => found === undefined)
-      for (const command of ["server", "unlock"]) {
-        assert.strictEqual((yield* runCommand(command, "Cart", "[\"cart\",8]")).code, 3)
-      }
-      assert.strictEqual((yield* runCommand("kill", "Cart", "[\"cart\",8]", "--yes")).code, 3)
-
-      const checked = yield* runCommand("check")
-      assert.deepStrictEqual([checked.code, checked.out], [0, "no problems found\n"], checked.err)
-      assert.include((yield* runCommand("stats")).out, "Cart")
-      assert.strictEqual((yield* spawnCli(["tenants", "--store", store])).out, "shop/carts\n")
-    }).pipe(Effect.scoped, quiet), 240_000)
-
-  it.live("the CLI lists, pauses, requeues and removes jobs, and pauses and resets schedules", () =>
-    Effect.gen(function*() {
-      const layer = Tenant.layer(["shop", "mail"]).pipe(Layer.provide(SqliteBackend.layer({ filename })))
-      const context = yield* Layer.build(Layer.fresh(layer))
-      const inApplication = <A, E>(effect: Effect.Effect<A, E, Tenant.Tenant>) => Effect.provideContext(effect, context)
-      const storeArgs = ["--store", store, "--tenant", "shop/mail"]
-      const runCommand = (command: string, ...args: ReadonlyArray<string>) => run([command, ...args, ...storeArgs])
-      yield* inApplication(Effect.forEach(["a", "b", "c"], (id) =>
-        Tenant.transact(Mail.add(id, { to: "\u001b[1mx", code: Redacted.make("1234") }))))
-      const failingWorker = Mail.layerWorker(() =>
-        Effect.die(new Error("send failed\nsecond line"))
-      )
-      yield* Effect.scoped(inApplication(
-        Effect.andThen(
-          Layer.build(failingWorker),
-          until(Tenant.transact(Mail.counts), ({ dead }) => dead === 3)
-        ) as any
-      ))
-      const types = yield* runCommand("jobs")
-      assert.match(types.out, /"mail" +0 +0 +0 +3/)
-      const listed = yield* runCommand("jobs", "mail", "--state", "dead")
-      assertSanitized(listed)
-      assert.match(listed.out, /"a" +dead +1 .*Error: send failed +.*<redacted>/)
-      const shown = yield* runCommand("job", "mail", "a")
-      assertSanitized(shown)
-      assert.include(shown.out, "Error: send failed\\nsecond line")
-      assert.strictEqual((yield* runCommand("job", "mail", "none")).code, 3)
-      assert.strictEqual((yield* runCommand("pause", "mail")).out, "paused\n")
-      assert.include((yield* runCommand("jobs")).out, "paused")
-      assert.strictEqual((yield* runCommand("requeue-job", "mail", "a")).out, "1 requeued\n")
-      assert.strictEqual((yield* runCommand("requeue-job", "mail")).code, 2)
-      assert.strictEqual((yield* runCommand("requeue-job", "mail", "--all")).out, "2 requeued\n")
-      assert.strictEqual((yield* runCommand("remove-job", "mail", "a")).code, 4)
-      assert.strictEqual((yield* runCommand("remove-job", "mail", "a", "--yes")).out, "1 removed\n")
-      assert.strictEqual((yield* runCommand("remove-job", "mail", "--state", "pending", "--yes")).out, "2 removed\n")
-      assert.strictEqual((yield* runCommand("resume", "mail")).out, "resumed\n")
-      const cron = Mail.layerCron("nightly", {
-        cron: "0 3 * * *",
-        data: () => ({ to: "all", code: Redacted.make("1234") })
-      })
-      const scheduleStored = Effect.andThen(
-        Layer.build(cron),
-        until(Tenant.transact(Admin.schedules.list("mail")), ({ items }) => items.length === 1)
-      )
-      yield* Effect.scoped(inApplication(scheduleStored as any))
-      assert.match((yield* runCommand("schedules")).out, /"mail" +nightly +0 3 \* \* \*/)
-      assert.strictEqual((yield* runCommand("schedules", "pause", "mail", "nightly")).code, 0)
-      assert.include((yield* runCommand("schedules", "list", "mail")).out, "paused")
-      assert.strictEqual((yield* runCommand("schedules", "reset", "mail", "nightly")).code, 4)
-      assert.strictEqual((yield* runCommand("schedules", "reset", "mail", "nightly", "--yes")).code, 0)
-      assert.strictEqual((yield* runCommand("schedules", "reset", "mail", "none")).code, 3)
-      assert.strictEqual((yield* runCommand("schedules", "reset", "mail")).code, 2)
-    }).pipe(Effect.scoped, quiet), 240_000)
+        const types = yield* runCommand("jobs")
+        assert.match(types.out, /"mail" +0 +0 +0 +3/)
+        const listed = yield* runCommand("jobs", "mail", "--state", "dead")
+        assertSanitized(listed)
+        assert.match(listed.out, /"a" +dead +1 .*Error: send failed +.*<redacted>/)
+        const shown = yield* runCommand("job", "mail", "a")
+        assertSanitized(shown)
+        assert.include(shown.out, "Error: send failed\\nsecond line")
+        assert.strictEqual((yield* runCommand("job", "mail", "none")).code, 3)
+        assert.strictEqual((yield* runCommand("pause", "mail")).out, "paused\n")
+        assert.include((yield* runCommand("jobs")).out, "paused")
+        assert.strictEqual((yield* runCommand("requeue-job", "mail", "a")).out, "1 requeued\n")
+        assert.strictEqual((yield* runCommand("requeue-job", "mail")).code, 2)
+        assert.strictEqual((yield* runCommand("requeue-job", "mail", "--all")).out, "2 requeued\n")
+        assert.strictEqual((yield* runCommand("remove-job", "mail", "a")).code, 4)
+        assert.strictEqual((yield* runCommand("remove-job", "mail", "a", "--yes")).out, "1 removed\n")
+        assert.strictEqual((yield* runCommand("remove-job", "mail", "--state", "pending", "--yes")).out, "2 removed\n")
+        assert.strictEqual((yield* runCommand("resume", "mail")).out, "resumed\n")
+        const cron = Mail.layerCron("nightly", {
+          cron: "0 3 * * *",
+          data: () => ({ to: "all", code: Redacted.make("1234") })
+        })
+        const scheduleStored = Effect.andThen(
+          Layer.build(cron),
+          until(Tenant.transact(Admin.schedules.list("mail")), ({ items }) => items.length === 1)
+        )
+        yield* Effect.scoped(inApplication(scheduleStored as any))
+        assert.match((yield* runCommand("schedules")).out, /"mail" +nightly +0 3 \* \* \*/)
+        assert.strictEqual((yield* runCommand("schedules", "pause", "mail", "nightly")).code, 0)
+        assert.include((yield* runCommand("schedules", "list", "mail")).out, "paused")
+        assert.strictEqual((yield* runCommand("schedules", "reset", "mail", "nightly")).code, 4)
+        assert.strictEqual((yield* runCommand("schedules", "reset", "mail", "nightly", "--yes")).code, 0)
+        assert.strictEqual((yield* runCommand("schedules", "reset", "mail", "none")).code, 3)
+        assert.strictEqual((yield* runCommand("schedules", "reset", "mail")).code, 2)
+      }).pipe(Effect.scoped, quiet),
+    240_000
+  )
 
   it.live("the check command prints its findings and exits with code 5", () =>
     Effect.gen(function*() {
@@ -316,8 +327,18 @@ describe("CLI arguments", () => {
     ["an empty tuid", ["server", "Cart", "[]", ...storeArgs], 2, /at least one element/],
     ["an invalid duration", ["servers", "--older-than", "soon", ...storeArgs], 2, /must be a duration/],
     ["an invalid limit", ["servers", "--limit", "many", ...storeArgs], 2, /limit/],
-    ["an invalid cursor", ["servers", "--cursor", "$(reboot)", ...storeArgs], 2, /must be the cursor of a previous page/],
-    ["a store string without a scheme", ["servers", "--store", "me:hunter2@host", "--tenant", "a"], 2, /--store must be/],
+    [
+      "an invalid cursor",
+      ["servers", "--cursor", "$(reboot)", ...storeArgs],
+      2,
+      /must be the cursor of a previous page/
+    ],
+    [
+      "a store string without a scheme",
+      ["servers", "--store", "me:hunter2@host", "--tenant", "a"],
+      2,
+      /--store must be/
+    ],
     ["an unreachable PostgreSQL server", ["tenants", "--store", secret], 1, /effect-dgen: /]
   ]
   for (const [title, args, code, expectedError] of cases) {

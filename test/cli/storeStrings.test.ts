@@ -70,7 +70,9 @@ describe("store strings", () => {
     Effect.gen(function*() {
       yield* createStore
       const files = fs.readdirSync(folder)
-      for (const text of [...INVALID_STORE_STRINGS, "hunter2", "redis:hunter2", `sqlite:${folder}/other.db?key=hunter2`]) {
+      for (
+        const text of [...INVALID_STORE_STRINGS, "hunter2", "redis:hunter2", `sqlite:${folder}/other.db?key=hunter2`]
+      ) {
         const outputs = yield* Effect.all([
           failureOutput(["tenants"], { EFFECT_DGEN_STORE: text }),
           failureOutput(["stats", "--json", "--tenant", "app", "--store", text]),

@@ -11,10 +11,15 @@ import { allRows, populate } from "../suites/admin/populated.ts"
 import { temporaryFolder } from "../support/temporary.ts"
 
 const runFailing = (args: ReadonlyArray<string>) =>
-  Effect.map(Effect.flip(run(args, { write: () => {} })), (error) => ({ code: exitCodeFor(error), message: error.message }))
+  Effect.map(
+    Effect.flip(run(args, { write: () => {} })),
+    (error) => ({ code: exitCodeFor(error), message: error.message })
+  )
 
 const serverCommands = (address: string) => [
-  ...["server", "queue", "dead", "timers", "idempotency-keys", "unlock", "kill"].map((command) => `${command} ${address}`),
+  ...["server", "queue", "dead", "timers", "idempotency-keys", "unlock", "kill"].map((command) =>
+    `${command} ${address}`
+  ),
   ...["requeue", "remove"].flatMap((command) => [`${command} ${address} --all`, `${command} ${address} 0`]),
   `cancel-timer ${address} reminder`
 ]
@@ -90,10 +95,17 @@ describe("unknown names on the command line", () => {
       otherDatabase.close()
       const files = () => fs.readdirSync(folder).map((name) => [name, fs.readFileSync(inFolder(name), "hex")])
       const before = files()
-      const messages = { "ohter.db": `is ${inFolder("other.db")}`, "empty.db": "is empty", "other.db": "another application" }
+      const messages = {
+        "ohter.db": `is ${inFolder("other.db")}`,
+        "empty.db": "is empty",
+        "other.db": "another application"
+      }
       for (const [name, message] of Object.entries(messages)) {
         for (const command of ["tenants", "vacuum", "stats --tenant app"]) {
-          assert.include((yield* runFailing([...command.split(" "), "--store", `sqlite:${inFolder(name)}`])).message, message)
+          assert.include(
+            (yield* runFailing([...command.split(" "), "--store", `sqlite:${inFolder(name)}`])).message,
+            message
+          )
         }
       }
       assert.deepStrictEqual(files(), before)

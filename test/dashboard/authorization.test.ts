@@ -3,7 +3,7 @@ import { assert, describe, it } from "@effect/vitest"
 import { Arbitrary, Effect, Layer, Logger, Schema } from "effect"
 import { type Dashboard, DgenServer, Jobs, MemoryBackend, Tenant } from "effect-dgen"
 import { CurrentTenant } from "../../src/internal/tenant/service.ts"
-import { tuidParam, cast, seedJobs, mountDashboard, test, MUTATION_HEADERS } from "./support.ts"
+import { cast, mountDashboard, MUTATION_HEADERS, seedJobs, test, tuidParam } from "./support.ts"
 
 const allowLettersOnly = ({ job }: Dashboard.Access) => Effect.succeed(job?.type === "letters")
 const LETTERS = "type=%22letters%22"
@@ -31,7 +31,11 @@ describe("dashboard authorization", () => {
       }
       const kill = { operation: "kill", definition: "Cart", tuid: "[\"cart\",1]" }
       for (const body of [kill, { ...kill, type: "\"letters\"" }]) {
-        const response = yield* byJob(`/dgen/api/mutate?${LETTERS}`, { method: "POST", headers: MUTATION_HEADERS, body })
+        const response = yield* byJob(`/dgen/api/mutate?${LETTERS}`, {
+          method: "POST",
+          headers: MUTATION_HEADERS,
+          body
+        })
         assert.strictEqual(response.status, 401)
       }
       assert.strictEqual((yield* byJob(`/dgen/api/jobs?type=%22other%22&${LETTERS}`)).status, 401)
@@ -84,13 +88,19 @@ describe("dashboard authorization", () => {
   test(
     "a large request body is read only if the requester is authorized to open the page",
     Effect.gen(function*() {
-      const fetchApp = yield* mountDashboard({ authorize: ({ request }) => Effect.succeed(request.headers["x-user"] === "me") })
+      const fetchApp = yield* mountDashboard({
+        authorize: ({ request }) => Effect.succeed(request.headers["x-user"] === "me")
+      })
       const send = Effect.fnUntraced(function*(user: string) {
         let chunks = 0
         const body = new ReadableStream({
           pull: (controller) => (chunks++, controller.enqueue(new Uint8Array(16_384)))
         })
-        const { status } = yield* fetchApp("/dgen/api/mutate", { method: "POST", headers: { ...MUTATION_HEADERS, "x-user": user }, body })
+        const { status } = yield* fetchApp("/dgen/api/mutate", {
+          method: "POST",
+          headers: { ...MUTATION_HEADERS, "x-user": user },
+          body
+        })
         return { status, chunks }
       })
       const unauthorized = yield* send("anonymous")
@@ -109,7 +119,9 @@ describe("dashboard authorization", () => {
   const names = ["definition", "tuid", "type", "id", "state", "cursor", "prefix", "name", "tag", "queue"]
   const request = {
     method: Arbitrary.schema(Schema.Literals(["GET", "GET", "POST", "POST", "HEAD", "PUT", "OPTIONS"])),
-    path: Arbitrary.schema(Schema.Literals(["about", "overview", "servers", "server", "jobs", "mutate", "%zz", "../x"])),
+    path: Arbitrary.schema(
+      Schema.Literals(["about", "overview", "servers", "server", "jobs", "mutate", "%zz", "../x"])
+    ),
     operation: Arbitrary.schema(
       Schema.Literals(["kill", "cast", "remove", "pause", "remove-job", "run-schedule", ""])
     ),

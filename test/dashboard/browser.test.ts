@@ -8,7 +8,21 @@ import * as http from "node:http"
 import type { AddressInfo } from "node:net"
 import type { Page } from "playwright-core"
 import { browse, browserTest, newPage, openPage, useBrowser } from "./browser.ts"
-import { httpRequest, tuidParam, Cart, cast, cartHostLayer, XSS_PAYLOAD, Letters, seedJobs, paymentGateway, serve, seedStuckCarts, until, MUTATION_HEADERS } from "./support.ts"
+import {
+  Cart,
+  cartHostLayer,
+  cast,
+  httpRequest,
+  Letters,
+  MUTATION_HEADERS,
+  paymentGateway,
+  seedJobs,
+  seedStuckCarts,
+  serve,
+  tuidParam,
+  until,
+  XSS_PAYLOAD
+} from "./support.ts"
 
 useBrowser()
 
@@ -45,7 +59,8 @@ const waitForView = async (page: Page) => {
 }
 
 /** Clicks a button in the open dialog. */
-const clickDialogButton = (page: Page, name: string) => page.getByRole("dialog").getByRole("button", { name, exact: true }).click()
+const clickDialogButton = (page: Page, name: string) =>
+  page.getByRole("dialog").getByRole("button", { name, exact: true }).click()
 
 describe("the dashboard in a browser", () => {
   browserTest(
@@ -128,10 +143,15 @@ describe("the dashboard in a browser", () => {
       yield* browse(async () => {
         const list = (name: string) => page.getByRole("region", { name, exact: true })
         for (
-          const [name, listName, text] of [["Queue", "queue", "waits"], ["Dead letters", "dead letters", "dead"]] as const
+          const [name, listName, text] of [["Queue", "queue", "waits"], [
+            "Dead letters",
+            "dead letters",
+            "dead"
+          ]] as const
         ) {
           const pages = page.getByRole("navigation", { name: `Pages of the ${listName}` })
-          const waitForMessage = (n: number) => list(name).getByText(`"${text} ${n}"`).first().waitFor({ state: "attached" })
+          const waitForMessage = (n: number) =>
+            list(name).getByText(`"${text} ${n}"`).first().waitFor({ state: "attached" })
           await waitForMessage(0)
           for (const first of [25, 50]) {
             await pages.getByRole("link", { name: "Next page" }).focus()
@@ -431,7 +451,9 @@ describe("the dashboard in a browser", () => {
       yield* Layer.build(cartHostLayer)
       paymentGateway.isUp = false
       const HostileJobs = Jobs.make(XSS_PAYLOAD, { data: Schema.Struct({ text: Schema.String }) })
-      yield* Tenant.transact(Effect.andThen(HostileJobs.add(XSS_PAYLOAD, { text: XSS_PAYLOAD }), Letters.add("x", { text: XSS_PAYLOAD })))
+      yield* Tenant.transact(
+        Effect.andThen(HostileJobs.add(XSS_PAYLOAD, { text: XSS_PAYLOAD }), Letters.add("x", { text: XSS_PAYLOAD }))
+      )
       yield* cast("Add", XSS_PAYLOAD, ["cart", XSS_PAYLOAD])
       yield* cast("Pay", XSS_PAYLOAD, ["cart", XSS_PAYLOAD])
       yield* cast("Check", XSS_PAYLOAD, ["cart", XSS_PAYLOAD])
@@ -509,7 +531,9 @@ describe("the dashboard in a browser", () => {
       const results = yield* browse(async () => {
         await page.goto(`http://127.0.0.1:${(server.address() as AddressInfo).port}/`)
         page.on("response", (response) => {
-          if (response.url().endsWith("/api/mutate")) Deferred.doneUnsafe(mutateStatus, Effect.succeed(response.status()))
+          if (response.url().endsWith("/api/mutate")) {
+            Deferred.doneUnsafe(mutateStatus, Effect.succeed(response.status()))
+          }
         })
         const fetched = await page.evaluate(
           async ([origin, body]) => {

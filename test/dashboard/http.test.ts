@@ -7,23 +7,30 @@ import { TestClock } from "effect/testing"
 import { setImmediate } from "node:timers/promises"
 import { CurrentTenant } from "../../src/internal/tenant/service.ts"
 import {
-  httpRequest,
-  tuidParam,
   cast,
-  signIn,
   exchangeToken,
-  seedJobs,
-  mountDashboard,
-  serveAndSignIn,
-  serve,
-  test,
   extractToken,
+  httpRequest,
+  mountDashboard,
+  MUTATION_HEADERS,
+  seedJobs,
   seedStuckCarts,
-  until,
-  MUTATION_HEADERS
+  serve,
+  serveAndSignIn,
+  signIn,
+  test,
+  tuidParam,
+  until
 } from "./support.ts"
 
-const QUERY_PATHS = ["about", "overview", "servers", `server?definition=Cart&tuid=${tuidParam("cart", 1)}`, "jobs", "schedules"]
+const QUERY_PATHS = [
+  "about",
+  "overview",
+  "servers",
+  `server?definition=Cart&tuid=${tuidParam("cart", 1)}`,
+  "jobs",
+  "schedules"
+]
 const ASSET_PATHS = ["", "index.html", "app.js", "style.css", "icon.svg"]
 
 /** Request bodies for the dashboard's mutations. */
@@ -134,7 +141,9 @@ describe("the dashboard's HTTP server", () => {
         "/api/session",
         "/?%"
       ]
-      const headers = [MUTATION_HEADERS, { ...MUTATION_HEADERS, cookie: "=;%;\u00ff", authorization: "\u00ff" }, { origin: "http://[" }]
+      const headers = [MUTATION_HEADERS, { ...MUTATION_HEADERS, cookie: "=;%;\u00ff", authorization: "\u00ff" }, {
+        origin: "http://["
+      }]
       for (const method of ["GET", "HEAD", "POST", "DELETE", "OPTIONS", "TRACE"]) {
         for (const path of paths) {
           for (const requestHeaders of headers) {
@@ -172,7 +181,10 @@ describe("the dashboard's HTTP server", () => {
         assert.strictEqual((yield* httpRequest(origin, "/api/mutate", { method: "POST", body, headers })).status, 403)
       }
       // An absolute URL as the request target, as sent to a proxy.
-      assert.strictEqual((yield* httpRequest(origin, `${origin}/api/about`, { headers: { authorization } })).status, 400)
+      assert.strictEqual(
+        (yield* httpRequest(origin, `${origin}/api/about`, { headers: { authorization } })).status,
+        400
+      )
       assert.strictEqual((yield* httpRequest(origin, "/api/about", { headers: { authorization } })).status, 200)
     })
   )
@@ -215,7 +227,10 @@ describe("the dashboard's HTTP server", () => {
           403
         )
       }
-      assert.notStrictEqual((yield* httpRequest(origin, "/api/mutate", { headers: { authorization, ...MUTATION_HEADERS } })).status, 200)
+      assert.notStrictEqual(
+        (yield* httpRequest(origin, "/api/mutate", { headers: { authorization, ...MUTATION_HEADERS } })).status,
+        200
+      )
       assert.deepStrictEqual(yield* tenantSnapshot, before)
     })
   )
@@ -337,7 +352,9 @@ describe("the dashboard's HTTP server", () => {
 
   it.effect("the dashboard responds with 504 when the store stays unavailable", () =>
     Effect.gen(function*() {
-      const unavailable = new BackendError.BackendError({ reason: new BackendError.Unavailable({ message: "connection refused" }) })
+      const unavailable = new BackendError.BackendError({
+        reason: new BackendError.Unavailable({ message: "connection refused" })
+      })
       const { authorization, origin } = yield* serveAndSignIn({ begin: Effect.fail(unavailable) })
       for (const path of QUERY_PATHS.filter((route) => route !== "about")) {
         const response = yield* Effect.forkChild(httpRequest(origin, `/api/${path}`, { headers: { authorization } }))
@@ -460,7 +477,11 @@ describe("Dashboard.layer", () => {
     "Dashboard.layer enforces readOnly and the origin and host checks even when authorize allows a request",
     Effect.gen(function*() {
       yield* seedStaticData
-      const fetchApp = yield* mountDashboard({ authorize: () => Effect.succeed(true), readOnly: true, hosts: ["Shop.example"] })
+      const fetchApp = yield* mountDashboard({
+        authorize: () => Effect.succeed(true),
+        readOnly: true,
+        hosts: ["Shop.example"]
+      })
       const body = { operation: "kill", definition: "Cart", tuid: "[\"cart\",1]" }
       const write = (headers: Record<string, string>) =>
         fetchApp("/dgen/api/mutate", { method: "POST", body, headers: { ...MUTATION_HEADERS, ...headers } })

@@ -4,7 +4,7 @@
  */
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Fiber, Layer, Logger, Schema } from "effect"
-import { BackendError, DgenServer, DgenQueue, MemoryBackend, Tenant } from "effect-dgen"
+import { BackendError, DgenQueue, DgenServer, MemoryBackend, Tenant } from "effect-dgen"
 import { TestClock } from "effect/testing"
 import { CurrentTenant } from "../../src/internal/tenant/service.ts"
 import * as Sampler from "../../src/internal/tools/dashboard/sampler.ts"
@@ -101,7 +101,13 @@ describe("the dashboard's sampler", () => {
       yield* scan(2)
       const first = yield* sampler.overview
       assert.isTrue(first.isComplete)
-      assert.deepInclude(first.definitions[0], { name: "Scanner", scanned: 2, waiting: 4, oldestAt: 1_000_000, dead: 0 })
+      assert.deepInclude(first.definitions[0], {
+        name: "Scanner",
+        scanned: 2,
+        waiting: 4,
+        oldestAt: 1_000_000,
+        dead: 0
+      })
       assert.strictEqual(first.history.oldestMillis.at(-1), 10_000)
       yield* Tenant.transact(Effect.gen(function*() {
         yield* DgenQueue.consume(Scanner.queue({ tuid: ["scanner", 1] }), 2)

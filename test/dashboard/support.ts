@@ -36,7 +36,9 @@ const behaviour = Cart.behaviour({
   handlers: {
     Add: ({ note }, state) => DgenServer.noReply(withNote(state, note)),
     Pay: ({ note }, state) =>
-      paymentGateway.isUp ? DgenServer.noReply(withNote(state, note)) : Effect.die(new Error(`the gateway refused ${note}`)),
+      paymentGateway.isUp
+        ? DgenServer.noReply(withNote(state, note))
+        : Effect.die(new Error(`the gateway refused ${note}`)),
     Check: (_, state) => DgenServer.lock(state)
   }
 })
@@ -142,12 +144,16 @@ export const httpRequest = (origin: string, path: string, { body, headers, metho
 
 /** Exchanges a token for a session secret, as the dashboard's page does. */
 export const exchangeToken = (origin: string, token: string) =>
-  httpRequest(origin, "/api/session", { method: "POST", headers: { ...MUTATION_HEADERS, authorization: `Bearer ${token}` } })
+  httpRequest(origin, "/api/session", {
+    method: "POST",
+    headers: { ...MUTATION_HEADERS, authorization: `Bearer ${token}` }
+  })
 
 export const extractToken = (url: string) => new URL(url).hash.replace("#token=", "")
 
 /** Signs in to a dashboard with its token. Succeeds with the `Authorization` header of the session. */
-export const signIn = (url: string) => Effect.map(exchangeToken(url, extractToken(url)), ({ json }) => `Bearer ${json.session}`)
+export const signIn = (url: string) =>
+  Effect.map(exchangeToken(url, extractToken(url)), ({ json }) => `Bearer ${json.session}`)
 
 export const MUTATION_HEADERS = { "content-type": "application/json", "x-effect-dgen": "dashboard" }
 
@@ -163,7 +169,11 @@ export const serveAndSignIn = (options: ServeOptions = {}) =>
       query: (path: string, headers: Readonly<Record<string, string>> = {}) =>
         httpRequest(origin, `/api/${path}`, { headers: { authorization, ...headers } }),
       mutate: (body: unknown, headers: Readonly<Record<string, string>> = {}) =>
-        httpRequest(origin, "/api/mutate", { method: "POST", body, headers: { authorization, ...MUTATION_HEADERS, ...headers } })
+        httpRequest(origin, "/api/mutate", {
+          method: "POST",
+          body,
+          headers: { authorization, ...MUTATION_HEADERS, ...headers }
+        })
     }
   })
 

@@ -33,9 +33,16 @@ const test = (title: string, store: string) =>
     }), 120_000)
 
 describe("the cluster example", () => {
-  test("the cluster example handles every message once and in order on SQLite while processes are killed", `sqlite:${path.join(folder, "cluster.db")}`)
+  test(
+    "the cluster example handles every message once and in order on SQLite while processes are killed",
+    `sqlite:${path.join(folder, "cluster.db")}`
+  )
   onFoundationDb(
     "the cluster example on FoundationDB",
-    (_, clusterFile) => test("the cluster example handles every message once and in order on FoundationDB while processes are killed", `foundationdb:${clusterFile}`)
+    (_, clusterFile) =>
+      test(
+        "the cluster example handles every message once and in order on FoundationDB while processes are killed",
+        `foundationdb:${clusterFile}`
+      )
   )
 })

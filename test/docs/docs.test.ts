@@ -9,14 +9,14 @@ import { temporaryFolder } from "../support/temporary.ts"
 import { anchorLinks, headingAnchors } from "./anchors.ts"
 import {
   type Block,
-  withAssertions,
   docstringBlocks,
   markdown,
   markdownBlocks,
   read,
   root,
   sources,
-  suites
+  suites,
+  withAssertions
 } from "./documents.ts"
 
 /** A git-ignored folder inside the project, so that code blocks can import the package and its dependencies. */

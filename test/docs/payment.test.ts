@@ -147,7 +147,10 @@ describe("examples/paymentServer.ts", () => {
   paysOnce("the caller retries after a timeout", ({ respond, layer, requests }) =>
     Effect.gen(function*() {
       const order = yield* startOrder(layer)
-      assert.strictEqual((yield* Effect.flip(order.call("Pay", { idempotencyKey: key, timeout: "20 millis" })))._tag, "CallTimeout")
+      assert.strictEqual(
+        (yield* Effect.flip(order.call("Pay", { idempotencyKey: key, timeout: "20 millis" })))._tag,
+        "CallTimeout"
+      )
       const again = yield* Effect.forkChild(order.call("Pay", { idempotencyKey: key }))
       yield* respond
       assert.strictEqual(yield* Fiber.join(again), receipt)

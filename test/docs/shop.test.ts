@@ -44,12 +44,20 @@ const assertConsistent = ({ code, lines }: RunResult) => {
 }
 
 const tests = (title: string, store: string) => {
-  it.live(`the shop example stays consistent ${title} without failures`, () => Effect.map(runShop(store, 0), assertConsistent), 120_000)
-  it.live(`the shop example stays consistent ${title} when workers are killed`, () =>
-    Effect.map(runShop(store, 4), (result) => {
-      assertConsistent(result)
-      assert.strictEqual(result.lines.filter((line) => / killed worker \d after /.test(line)).length, 4)
-    }), 240_000)
+  it.live(
+    `the shop example stays consistent ${title} without failures`,
+    () => Effect.map(runShop(store, 0), assertConsistent),
+    120_000
+  )
+  it.live(
+    `the shop example stays consistent ${title} when workers are killed`,
+    () =>
+      Effect.map(runShop(store, 4), (result) => {
+        assertConsistent(result)
+        assert.strictEqual(result.lines.filter((line) => / killed worker \d after /.test(line)).length, 4)
+      }),
+    240_000
+  )
 }
 
 const server = await startServer()

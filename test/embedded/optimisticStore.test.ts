@@ -33,7 +33,9 @@ const seededRandom = (from: number) => {
 
 it("a version store returns each of several pending commits that were added with no read in between", () => {
   const versions = new VersionStore({ get: () => undefined, range: () => [] }, 0)
-  for (const version of [1, 2]) versions.addPending(version, { writes: new Map([["a", bytes(`${version}`)]]), clears: [] })
+  for (const version of [1, 2]) {
+    versions.addPending(version, { writes: new Map([["a", bytes(`${version}`)]]), clears: [] })
+  }
   assert.deepStrictEqual([0, 1, 2].map((version) => text(versions.get("a", version))), [undefined, "1", "2"])
 })
 
@@ -123,9 +125,20 @@ describe("OptimisticStore", () => {
       ["a key inside the range that it read", [between("a", "c")], [put("b", "2")], "Conflict"],
       ["the exclusive end key of the range that it read", [between("a", "c")], [put("c", "2")], "success"],
       ["the first key of the range that it read", [between("a", "c")], [put("a", "2")], "Conflict"],
-      ["a range that contains the key that it read", [point("b")], [{ op: "clearRange" as const, ...between("a", "c") }], "Conflict"],
-      ["a range that ends at the key that it read", [point("c")], [{ op: "clearRange" as const, ...between("a", "c") }], "success"],
-      ["a range that overlaps the range that it read", [between("a", "c")], [{ op: "clearRange" as const, ...between("b", "d") }], "Conflict"],
+      ["a range that contains the key that it read", [point("b")], [{
+        op: "clearRange" as const,
+        ...between("a", "c")
+      }], "Conflict"],
+      [
+        "a range that ends at the key that it read",
+        [point("c")],
+        [{ op: "clearRange" as const, ...between("a", "c") }],
+        "success"
+      ],
+      ["a range that overlaps the range that it read", [between("a", "c")], [{
+        op: "clearRange" as const,
+        ...between("b", "d")
+      }], "Conflict"],
       ["the same value to the key that it read", [point("a")], [put("a", "1")], "Conflict"],
       ["a key that it read without declaring a read conflict", [], [put("a", "2")], "success"]
     ] as const

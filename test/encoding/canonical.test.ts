@@ -35,10 +35,19 @@ class Money {
   }
 }
 
-const transformSchema = <A, B>(from: Schema.Codec<A, any>, to: Schema.Codec<B>, decode: (a: A) => B, encode: (b: B) => A) =>
-  from.pipe(Schema.decodeTo(to, SchemaTransformation.transform({ decode, encode })))
+const transformSchema = <A, B>(
+  from: Schema.Codec<A, any>,
+  to: Schema.Codec<B>,
+  decode: (a: A) => B,
+  encode: (b: B) => A
+) => from.pipe(Schema.decodeTo(to, SchemaTransformation.transform({ decode, encode })))
 
-const Cents = transformSchema(Schema.Int, Schema.instanceOf(Money), (cents) => new Money(cents), (money) => money.toCents())
+const Cents = transformSchema(
+  Schema.Int,
+  Schema.instanceOf(Money),
+  (cents) => new Money(cents),
+  (money) => money.toCents()
+)
 
 /** A schema and a generator of its values. The set of values is small, so that equal pairs are frequent. */
 interface Generated {
@@ -209,7 +218,10 @@ describe("equality of decoded values", () => {
     Effect.gen(function*() {
       const importer = yield* Importer.start(importing, { tuid: ["one"] })
       assert.strictEqual(yield* importer.call("Import", { a: 1 }, { idempotencyKey: "k" }), 1)
-      assert.strictEqual((yield* Effect.flip(importer.call("Import", [["a", 1]], { idempotencyKey: "k" })))._tag, "IdempotencyKeyReused")
+      assert.strictEqual(
+        (yield* Effect.flip(importer.call("Import", [["a", 1]], { idempotencyKey: "k" })))._tag,
+        "IdempotencyKeyReused"
+      )
     }).pipe(Effect.scoped, Effect.provide(InMemory)))
 
   it.effect("a queued retry whose set has another order gets the reply of the first, inline call", () =>
@@ -237,7 +249,10 @@ describe("equality of decoded values", () => {
 
   it.effect("moving a job to an equal tuple key keeps its slot under the key's rate limit", () =>
     Effect.gen(function*() {
-      const Work = Jobs.make("work", { data: Schema.Int, rateLimitPerConcurrencyKey: { limit: 1, window: "10 seconds" } })
+      const Work = Jobs.make("work", {
+        data: Schema.Int,
+        rateLimitPerConcurrencyKey: { limit: 1, window: "10 seconds" }
+      })
       const next = Effect.map(Work.accept({ timeout: 0 }), (job) => Option.getOrUndefined(job)?.id)
       for (const id of [1, 2, 3]) yield* Tenant.transact(Work.add(id, id, { concurrencyKey: ["host", 1] }))
       assert.deepStrictEqual([yield* next, yield* next], [1, undefined])

@@ -1,7 +1,12 @@
 /** Tests that any thrown value can be converted to printable text and to a cause that is safe to log. */
 import { assert, describe, it } from "@effect/vitest"
 import { Cause, Effect, Logger, Redacted } from "effect"
-import { formatThrownMessage, sanitizeCause, formatCause, formatThrown } from "../../src/internal/diagnostics/formatError.ts"
+import {
+  formatCause,
+  formatThrown,
+  formatThrownMessage,
+  sanitizeCause
+} from "../../src/internal/diagnostics/formatError.ts"
 import { formatValue } from "../../src/internal/diagnostics/formatValue.ts"
 import { sanitizeText } from "../../src/internal/diagnostics/sanitize.ts"
 import { hostileValues, isPresentable } from "../support/hostileValues.ts"
@@ -27,7 +32,9 @@ describe("formatting of thrown values", () => {
       const texts: Array<string> = []
       const formats = [Logger.formatJson, Logger.formatLogFmt, Logger.formatSimple]
       const loggers = formats.map((format) => Logger.map(format, (text: string) => void texts.push(text)))
-      const customLogger = Logger.make(({ cause }) => void texts.push(JSON.stringify(cause), String(cause), Cause.pretty(cause)))
+      const customLogger = Logger.make(({ cause }) =>
+        void texts.push(JSON.stringify(cause), String(cause), Cause.pretty(cause))
+      )
       return Effect.logError("it crashed", sanitizeCause(Cause.die(make()))).pipe(
         Effect.provide(Logger.layer([...loggers, customLogger])),
         Effect.map(() => assert.strictEqual(texts.length, 6))

@@ -2,7 +2,7 @@
 import { assert, describe, it } from "@effect/vitest"
 import { Redacted, Result, Schema, SchemaGetter } from "effect"
 import * as util from "node:util"
-import { getValidator, getCodec } from "../../src/internal/encoding/codec.ts"
+import { getCodec, getValidator } from "../../src/internal/encoding/codec.ts"
 import { getMask } from "../../src/internal/encoding/redaction.ts"
 import { redact } from "../../src/internal/encoding/redactionMask.ts"
 
@@ -82,7 +82,10 @@ describe("schema redaction", () => {
     })
   }))
   for (
-    const [label, inner] of [["a check includes it in its message", leakingCheck], ["a transformation includes it in an exception", throwing]] as const
+    const [label, inner] of [["a check includes it in its message", leakingCheck], [
+      "a transformation includes it in an exception",
+      throwing
+    ]] as const
   ) {
     it(`schema errors hide a secret when ${label}`, () => {
       const schema = Schema.Struct({ card: Schema.Redacted(inner), n: Schema.Int })

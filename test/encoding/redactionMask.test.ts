@@ -6,14 +6,15 @@ import { getMask } from "../../src/internal/encoding/redaction.ts"
 import { type Mask, redact, union } from "../../src/internal/encoding/redactionMask.ts"
 import { decodeMask, encodeMask } from "../../src/internal/encoding/storedMask.ts"
 import { toDisplayValue } from "../../src/internal/tools/admin/values.ts"
-import { type Sample, generateSample, SECRET } from "../support/secretSchemas.ts"
+import { generateSample, type Sample, SECRET } from "../support/secretSchemas.ts"
 
 const seed = Arbitrary.schema(Schema.Int.check(Schema.isBetween({ minimum: 0, maximum: 2 ** 31 })))
 const options = { arbitrary: { runs: 100 } }
 
 const stored = (mask: Mask) => decodeMask(encodeMask(mask))
 const encodeSample = ({ schema, value }: Sample) => Result.getOrThrow(getCodec(schema).encode(value))
-const shown = (mask: Mask, data: unknown) => JSON.stringify(toDisplayValue(data, 0, { mask: stored(mask), values: true }))
+const shown = (mask: Mask, data: unknown) =>
+  JSON.stringify(toDisplayValue(data, 0, { mask: stored(mask), values: true }))
 
 const Password = Schema.Redacted(Schema.String)
 

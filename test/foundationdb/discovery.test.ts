@@ -31,7 +31,11 @@ describe("FoundationDB discovery", () => {
   })
 
   it("discovery uses the cluster in FDB_CLUSTER_FILE instead of starting a server", () => {
-    const env = { FDB_HOME: makeInstallation("client", `lib/${library}`), FDB_CLUSTER_FILE: "/some/fdb.cluster", PATH: "" }
+    const env = {
+      FDB_HOME: makeInstallation("client", `lib/${library}`),
+      FDB_CLUSTER_FILE: "/some/fdb.cluster",
+      PATH: ""
+    }
     const found = findFoundationDb(env)
     assert.strictEqual(found.clusterFile, "/some/fdb.cluster")
     assert.strictEqual(found.fdbserver, undefined)

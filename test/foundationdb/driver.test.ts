@@ -182,7 +182,8 @@ describe("the FoundationDB driver", () => {
         Effect.gen(function*() {
           const events: Array<string> = []
           fake.onCommit = () => Promise.reject(fdbError(1020))
-          const run = withDriver(backend, (driver) => commit(driver, [put("a", "1")], { watches: [recordingWatch(events)] }))
+          const run = withDriver(backend, (driver) =>
+            commit(driver, [put("a", "1")], { watches: [recordingWatch(events)] }))
           assert.strictEqual(yield* outcome(run), "Conflict")
           yield* idle
           assert.deepStrictEqual(events, [])
@@ -361,35 +362,39 @@ describe("the FoundationDB driver", () => {
         }))
     }
 
-    it.live("no message is lost or duplicated under random unknown commit results, conflicts and other faults", () =>
-      Effect.gen(function*() {
-        const seed = Math.floor(Math.random() * 2 ** 31)
-        let at = seed
-        const random = (below: number) => {
-          at = (Math.imul(at, 1_103_515_245) + 12_345) & 0x7fffffff
-          return (at >> 8) % below
-        }
-        const fake = makeFake()
-        const faults = [1020, 1021, 1009, 1031, 1037, 1039]
-        yield* Effect.gen(function*() {
-          const server = yield* Ledger.start(ledger(), { tuid: ["Ledger"], restart: Schedule.forever }).pipe(
-            Effect.provide(ledgerActions())
-          )
-          fake.onRead = (run) => random(20) === 0 ? Promise.reject(fdbError([1007, 1009, 1037][random(3)]!)) : run()
-          fake.onCommit = (run) => {
-            if (random(4) > 0) return run()
-            const code = faults[random(faults.length)]!
-            const isApplied = [1021, 1031, 1039].includes(code) && random(2) === 0
-            return (isApplied ? run() : Promise.resolve()).then(() => Promise.reject(fdbError(code)))
+    it.live(
+      "no message is lost or duplicated under random unknown commit results, conflicts and other faults",
+      () =>
+        Effect.gen(function*() {
+          const seed = Math.floor(Math.random() * 2 ** 31)
+          let at = seed
+          const random = (below: number) => {
+            at = (Math.imul(at, 1_103_515_245) + 12_345) & 0x7fffffff
+            return (at >> 8) % below
           }
-          const items = Array.from({ length: 120 }, (_, i) => `item ${i}`)
-          yield* Effect.forEach(items, (item, i) =>
-            i % 3 === 0
-              ? server.cast("Record", { item })
-              : server.call("Append", { item }, { timeout: "60 seconds" }), { concurrency: 8, discard: true })
-          const recorded = yield* server.call("Items", undefined, { timeout: "60 seconds" })
-          assert.deepStrictEqual([...recorded].sort(), [...items].sort(), `seed ${seed}`)
-        }).pipe(Effect.scoped, Effect.provide(Tenant.layer(["random"]).pipe(Layer.provide(fakeLayer(fake)))))
-      }).pipe(Effect.provide(Logger.layer([]))), 120_000)
+          const fake = makeFake()
+          const faults = [1020, 1021, 1009, 1031, 1037, 1039]
+          yield* Effect.gen(function*() {
+            const server = yield* Ledger.start(ledger(), { tuid: ["Ledger"], restart: Schedule.forever }).pipe(
+              Effect.provide(ledgerActions())
+            )
+            fake.onRead = (run) => random(20) === 0 ? Promise.reject(fdbError([1007, 1009, 1037][random(3)]!)) : run()
+            fake.onCommit = (run) => {
+              if (random(4) > 0) return run()
+              const code = faults[random(faults.length)]!
+              const isApplied = [1021, 1031, 1039].includes(code) && random(2) === 0
+              return (isApplied ? run() : Promise.resolve()).then(() => Promise.reject(fdbError(code)))
+            }
+            const items = Array.from({ length: 120 }, (_, i) => `item ${i}`)
+            yield* Effect.forEach(items, (item, i) =>
+              i % 3 === 0
+                ? server.cast("Record", { item })
+                : server.call("Append", { item }, { timeout: "60 seconds" }), { concurrency: 8, discard: true })
+            const recorded = yield* server.call("Items", undefined, { timeout: "60 seconds" })
+            assert.deepStrictEqual([...recorded].sort(), [...items].sort(), `seed ${seed}`)
+          }).pipe(Effect.scoped, Effect.provide(Tenant.layer(["random"]).pipe(Layer.provide(fakeLayer(fake)))))
+        }).pipe(Effect.provide(Logger.layer([]))),
+      120_000
+    )
   })
 })

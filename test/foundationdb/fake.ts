@@ -9,8 +9,7 @@ import type { FdbModule, FdbTransaction, FdbWatch } from "../../src/internal/bac
 import * as Directory from "../../src/internal/backend/shared/directory.ts"
 import * as Bytes from "../../src/internal/encoding/bytes.ts"
 
-export const fdbError = (code: number, message = "cluster error") =>
-  Object.assign(new Error(message), { code })
+export const fdbError = (code: number, message = "cluster error") => Object.assign(new Error(message), { code })
 
 const codes: Partial<Record<BackendError.Reason["_tag"], number>> = {
   Conflict: 1020,
@@ -62,7 +61,7 @@ export const makeFake = (): Fake => {
       return Promise.race([cancelled, fake.onRead(() => runOnStore(effect))])
     }
     /** Decodes the versionstamp's offset from the last four bytes of a key or operand. */
-    const position =  (bytes: Uint8Array) =>
+    const position = (bytes: Uint8Array) =>
       new DataView(bytes.buffer, bytes.byteOffset).getUint32(bytes.length - 4, true)
     const write = (mutation: Backend.Mutation) => {
       fake.calls.push(mutation.op)
@@ -182,7 +181,8 @@ export const makeFake = (): Fake => {
           runOnStore(directories.open(path)).then((prefix) => ({ getSubspace: () => ({ prefix }) })),
         removeIfExists: (_, path) => runOnStore(directories.remove(path)),
         exists: (_, path) => runOnStore(directories.exists!(path)),
-        listAll: (_, path) => runOnStore(directories.list!(path)).then((names) => names.map((name) => Buffer.from(name)))
+        listAll: (_, path) =>
+          runOnStore(directories.list!(path)).then((names) => names.map((name) => Buffer.from(name)))
       },
       keySelector: {
         firstGreaterOrEqual: (key) => ({ key, orEqual: false, offset: 1, _isKeySelector: true })

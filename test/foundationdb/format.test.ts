@@ -8,7 +8,12 @@ import { copy } from "../../src/internal/tools/cli/copy.ts"
 import { overwrite, rowsUnder } from "../suites/server/support.ts"
 import { makeFake } from "./fake.ts"
 
-const settings = { clusterFile: undefined, connectTimeoutMillis: 1_000, transactionTimeoutMillis: 1_000, maxWatches: 100 }
+const settings = {
+  clusterFile: undefined,
+  connectTimeoutMillis: 1_000,
+  transactionTimeoutMillis: 1_000,
+  maxWatches: 100
+}
 
 const cluster = () => {
   const { fdb } = makeFake()

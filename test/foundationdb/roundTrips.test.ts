@@ -42,7 +42,10 @@ const remoteTenant = (log: RoundTripLog) =>
   Tenant.layer(["round trips"]).pipe(
     Layer.provide(Layer.effect(
       Backend.Backend,
-      Effect.map(Layer.build(MemoryBackend.layer), (context) => remoteBackend(Context.get(context, Backend.Backend), log))
+      Effect.map(
+        Layer.build(MemoryBackend.layer),
+        (context) => remoteBackend(Context.get(context, Backend.Backend), log)
+      )
     ))
   )
 

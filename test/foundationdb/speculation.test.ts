@@ -9,9 +9,9 @@ import { findFoundationDb, whySkipped } from "../../scripts/foundationDb.mjs"
 import { type FdbModule, importFoundationDb } from "../../src/internal/backend/foundationdb/fdbModule.ts"
 import { make } from "../../src/internal/backend/foundationdb/layer.ts"
 import { READ_VERSION_TTL_MILLIS } from "../../src/internal/backend/foundationdb/readVersionCache.ts"
-import { withSpeculativeReads, commitWrite, misspeculationTests } from "../suites/backend/speculation.ts"
+import { commitWrite, misspeculationTests, withSpeculativeReads } from "../suites/backend/speculation.ts"
 import { clear, commit, get, outcome, put, withDriver, write } from "../support/driver.ts"
-import { itFrozen, freezeTime } from "../support/frozenTime.ts"
+import { freezeTime, itFrozen } from "../support/frozenTime.ts"
 import { fdbError, makeFake } from "./fake.ts"
 import { startCluster } from "./throwawayCluster.ts"
 
@@ -32,7 +32,9 @@ it.live("a transaction without reads uses a cached read version until it expires
       Effect.map(outcome(effect), () => fake.calls.splice(0).includes("setReadVersion"))
     assert.deepStrictEqual([yield* usesCachedVersion(), yield* usesCachedVersion()], [false, true])
     assert.isFalse(
-      yield* usesCachedVersion(withDriver(local, (driver) => Effect.andThen(get(driver, "a"), commit(driver, [put("a", "")]))))
+      yield* usesCachedVersion(
+        withDriver(local, (driver) => Effect.andThen(get(driver, "a"), commit(driver, [put("a", "")])))
+      )
     )
     advance(0.6 * READ_VERSION_TTL_MILLIS)
     assert.isTrue(yield* usesCachedVersion())
@@ -54,18 +56,24 @@ else {
   describe("speculative reads on FoundationDB", () => {
     misspeculationTests(itFrozen, twoBackends)
     for (const [key, expected] of [["a", "Conflict"], ["q1", "Conflict"], ["z", "success"]] as const) {
-      itFrozen(`a speculative commit at a cached read version ends with ${expected} when key ${key} was written since`, function*() {
+      itFrozen(
+        `a speculative commit at a cached read version ends with ${expected} when key ${key} was written since`,
+        function*() {
+          const [local, other] = yield* twoBackends
+          yield* write(local!, put("a", "1"), clear("q1"))
+          yield* write(other!, put(key, "2"))
+          assert.strictEqual(yield* withSpeculativeReads(local!, commitWrite), expected)
+        }
+      )
+    }
+    itFrozen(
+      "a read-only transaction does not validate its speculative reads against a stale cached read version",
+      function*() {
         const [local, other] = yield* twoBackends
         yield* write(local!, put("a", "1"), clear("q1"))
-        yield* write(other!, put(key, "2"))
-        assert.strictEqual(yield* withSpeculativeReads(local!, commitWrite), expected)
-      })
-    }
-    itFrozen("a read-only transaction does not validate its speculative reads against a stale cached read version", function*() {
-      const [local, other] = yield* twoBackends
-      yield* write(local!, put("a", "1"), clear("q1"))
-      yield* write(other!, put("a", "2"))
-      assert.strictEqual(yield* withSpeculativeReads(local!, (driver) => outcome(commit(driver, []))), "Conflict")
-    })
+        yield* write(other!, put("a", "2"))
+        assert.strictEqual(yield* withSpeculativeReads(local!, (driver) => outcome(commit(driver, []))), "Conflict")
+      }
+    )
   })
 }

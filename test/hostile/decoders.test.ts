@@ -10,7 +10,7 @@ import type { Definition, Message } from "../../src/internal/server/definition/m
 import * as Header from "../../src/internal/server/storage/header.ts"
 import type { SeededRandom } from "../../src/internal/simulation/random.ts"
 import { byTier } from "../support/tier.ts"
-import { mutateBytes, randomValue, randomBytes, makeRandom, mutateList, seed } from "./bytes.ts"
+import { makeRandom, mutateBytes, mutateList, randomBytes, randomValue, seed } from "./bytes.ts"
 
 const RUNS = byTier({ quick: 2_000, full: 20_000 })
 
@@ -57,23 +57,35 @@ describe("decoder fuzzing", () => {
     ["text\0ä💩", Uint8Array.of(0, 255), 1, -70_000, 2n ** 80n, -(2n ** 80n), null, true, 0.5, [null, ["x"], []]],
     [stamp, 0, 1, Tuple.Uuid.fromString("6e7af6ad-ac22-4f5c-a302-6f5d1c0bd4a1"), new Tuple.Float(1.5)]
   ]
-  fuzzDecoder("fuzzed bytes either decode to a tuple that round-trips or are rejected", 1, tuples.map((tuple) => Tuple.pack(tuple)), [], (bytes) => {
-    const read = Tuple.unpackResult(bytes)
-    if (Result.isFailure(read)) return false
-    const written = hasIncomplete(read.success)
-      ? Tuple.packVersionstamped(read.success).bytes
-      : Tuple.pack(read.success)
-    assert.deepStrictEqual(Buffer.from(written), Buffer.from(bytes))
-    return true
-  })
+  fuzzDecoder(
+    "fuzzed bytes either decode to a tuple that round-trips or are rejected",
+    1,
+    tuples.map((tuple) => Tuple.pack(tuple)),
+    [],
+    (bytes) => {
+      const read = Tuple.unpackResult(bytes)
+      if (Result.isFailure(read)) return false
+      const written = hasIncomplete(read.success)
+        ? Tuple.packVersionstamped(read.success).bytes
+        : Tuple.pack(read.success)
+      assert.deepStrictEqual(Buffer.from(written), Buffer.from(bytes))
+      return true
+    }
+  )
 
   const data = [null, [1, -1, 0.5, "text", { a: [true], b: {} }], Uint8Array.of(1, 2)]
-  fuzzDecoder("fuzzed bytes either decode to a MessagePack value that round-trips or are rejected", 2, data.map(packValue), [data], (bytes) => {
-    const read = unpackValue(bytes)
-    if (Result.isFailure(read)) return false
-    assert.deepStrictEqual(Result.getOrThrow(unpackValue(packValue(read.success))), read.success)
-    return true
-  })
+  fuzzDecoder(
+    "fuzzed bytes either decode to a MessagePack value that round-trips or are rejected",
+    2,
+    data.map(packValue),
+    [data],
+    (bytes) => {
+      const read = unpackValue(bytes)
+      if (Result.isFailure(read)) return false
+      assert.deepStrictEqual(Result.getOrThrow(unpackValue(packValue(read.success))), read.success)
+      return true
+    }
+  )
 
   it("packValue and unpackValue have the same depth limit", () => {
     const deep = (depth: number) => {
@@ -100,16 +112,22 @@ describe("decoder fuzzing", () => {
     [1, "Add", { by: 1 }, [caller.instance, 12, 13], ["t", "s", true], 5, "id"],
     [1, "Add", null, null, null, 5, null]
   ]
-  fuzzDecoder("fuzzed bytes either decode to an envelope that round-trips or are rejected", 3, envelopes.map(Envelopes.encode), envelopeShapes, (bytes) => {
-    const read = Envelopes.decode(bytes)
-    // Moving a message assigns it an id, so `withId` must accept any bytes.
-    const moved = Envelopes.decode(Envelopes.withId(bytes, "moved"))
-    assert.strictEqual(Result.isSuccess(moved), Result.isSuccess(read))
-    if (Result.isFailure(read) || Result.isFailure(moved)) return false
-    assert.deepStrictEqual(Result.getOrThrow(Envelopes.decode(Envelopes.encode(read.success))), read.success)
-    assert.deepStrictEqual(moved.success, { ...read.success, id: read.success.id ?? "moved" })
-    return true
-  })
+  fuzzDecoder(
+    "fuzzed bytes either decode to an envelope that round-trips or are rejected",
+    3,
+    envelopes.map(Envelopes.encode),
+    envelopeShapes,
+    (bytes) => {
+      const read = Envelopes.decode(bytes)
+      // Moving a message assigns it an id, so `withId` must accept any bytes.
+      const moved = Envelopes.decode(Envelopes.withId(bytes, "moved"))
+      assert.strictEqual(Result.isSuccess(moved), Result.isSuccess(read))
+      if (Result.isFailure(read) || Result.isFailure(moved)) return false
+      assert.deepStrictEqual(Result.getOrThrow(Envelopes.decode(Envelopes.encode(read.success))), read.success)
+      assert.deepStrictEqual(moved.success, { ...read.success, id: read.success.id ?? "moved" })
+      return true
+    }
+  )
 
   const token = new Uint8Array(20).fill(9)
   const version = "v".repeat(22)
@@ -134,7 +152,13 @@ describe("decoder fuzzing", () => {
     assert.isTrue(attempts === undefined || (Number.isSafeInteger(attempts) && attempts >= 0))
     return true
   }
-  fuzzDecoder("fuzzed bytes either decode to a header that round-trips or are rejected", 4, headers.map(Header.encode), [], checkHeader)
+  fuzzDecoder(
+    "fuzzed bytes either decode to a header that round-trips or are rejected",
+    4,
+    headers.map(Header.encode),
+    [],
+    checkHeader
+  )
   fuzzDecoder(
     "fuzzed bytes after a valid version either decode to a header or are rejected",
     5,
@@ -223,7 +247,9 @@ describe("corrupt chunk rows", () => {
       const rows = Array.from({ length: random.between(0, 8) }, () => {
         const at = new Tuple.Versionstamp(Uint8Array.of(0, 0, 0, 0, 0, 0, 0, 0, 0, random.between(0, 2)), 0)
         const valid = Tuple.pack([at, pick(), pick()], prefix)
-        const key = random.chance(0.3) ? Buffer.concat([prefix, mutateBytes(random, valid.subarray(prefix.length))]) : valid
+        const key = random.chance(0.3)
+          ? Buffer.concat([prefix, mutateBytes(random, valid.subarray(prefix.length))])
+          : valid
         return { key: new Uint8Array(key), value: random.bytes(3) }
       }).sort((a, b) => Tuple.compareBytes(a.key, b.key))
       const whole = Chunks.assemble(prefix, rows, Infinity, true)

@@ -7,7 +7,7 @@ import type { SeededRandom } from "../../src/internal/simulation/random.ts"
 import { CurrentAttempt } from "../../src/internal/transaction/service.ts"
 import { testLayer, transactOnState } from "../state/support.ts"
 import { byTier } from "../support/tier.ts"
-import { mutateBytes, randomValue, makeRandom, seed } from "./bytes.ts"
+import { makeRandom, mutateBytes, randomValue, seed } from "./bytes.ts"
 
 const RUNS = byTier({ quick: 500, full: 3_000 })
 const LIMIT_MILLIS = 60_000
@@ -84,35 +84,39 @@ const corruptRows = (random: SeededRandom, rows: ReadonlyArray<Row>): ReadonlyAr
 }
 
 describe("corrupt state rows", () => {
-  it.effect(`fuzzed rows either decode to a state that round-trips or are rejected (seed ${seed})`, () =>
-    Effect.gen(function*() {
-      const random = makeRandom(8)
-      yield* transactOnState((prefix) => codec.write(prefix, undefined, valid))
-      const rows = yield* transactOnState(readRows)
-      let accepted = 0
-      for (let run = 0; run < RUNS; run++) {
-        const changedRows = corruptRows(random, rows)
-        const formatRun = () =>
-          `run ${run}: ${
-            changedRows.map(({ key, value }) =>
-              `${Buffer.from(key).toString("hex")}=${Buffer.from(value).toString("hex")}`
-            ).join(" ")
-          }`
-        const read = yield* Effect.result(
-          transactOnState((prefix) => Effect.andThen(replace(prefix, changedRows), codec.read(prefix)))
-        )
-        if (Result.isFailure(read)) {
-          assert.strictEqual(read.failure._tag, "StateError", formatRun())
-          continue
+  it.effect(
+    `fuzzed rows either decode to a state that round-trips or are rejected (seed ${seed})`,
+    () =>
+      Effect.gen(function*() {
+        const random = makeRandom(8)
+        yield* transactOnState((prefix) => codec.write(prefix, undefined, valid))
+        const rows = yield* transactOnState(readRows)
+        let accepted = 0
+        for (let run = 0; run < RUNS; run++) {
+          const changedRows = corruptRows(random, rows)
+          const formatRun = () =>
+            `run ${run}: ${
+              changedRows.map(({ key, value }) =>
+                `${Buffer.from(key).toString("hex")}=${Buffer.from(value).toString("hex")}`
+              ).join(" ")
+            }`
+          const read = yield* Effect.result(
+            transactOnState((prefix) => Effect.andThen(replace(prefix, changedRows), codec.read(prefix)))
+          )
+          if (Result.isFailure(read)) {
+            assert.strictEqual(read.failure._tag, "StateError", formatRun())
+            continue
+          }
+          if (read.success === undefined) continue
+          accepted++
+          const { value } = read.success
+          const again = yield* transactOnState((prefix) =>
+            Effect.andThen(codec.write(prefix, undefined, value), codec.read(prefix))
+          )
+          assert.deepStrictEqual(again!.value, value, formatRun())
         }
-        if (read.success === undefined) continue
-        accepted++
-        const { value } = read.success
-        const again = yield* transactOnState((prefix) =>
-          Effect.andThen(codec.write(prefix, undefined, value), codec.read(prefix))
-        )
-        assert.deepStrictEqual(again!.value, value, formatRun())
-      }
-      assert.isAbove(accepted, 0)
-    }).pipe(Effect.provide(testLayer)), LIMIT_MILLIS)
+        assert.isAbove(accepted, 0)
+      }).pipe(Effect.provide(testLayer)),
+    LIMIT_MILLIS
+  )
 })

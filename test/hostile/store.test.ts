@@ -1,7 +1,7 @@
 /** Tests that a server, its callers and its operators keep working when the store contains corrupt rows. */
 import { assert, describe } from "@effect/vitest"
 import { type Context, Effect, Fiber, Layer, Logger, Result, Schema } from "effect"
-import { type Backend, type BackendError, DgenServer, DgenQueue, MemoryBackend, Tenant, Tuple } from "effect-dgen"
+import { type Backend, type BackendError, DgenQueue, DgenServer, MemoryBackend, Tenant, Tuple } from "effect-dgen"
 import { packValue } from "../../src/internal/encoding/codec.ts"
 import * as Envelopes from "../../src/internal/queue/envelope.ts"
 import type { SeededRandom } from "../../src/internal/simulation/random.ts"
@@ -9,19 +9,19 @@ import { libraryPrefix, processPrefix } from "../../src/internal/tenant/layout.t
 import { INSTANCE_ID_BYTES } from "../../src/internal/tenant/limits.ts"
 import { CurrentTenant } from "../../src/internal/tenant/service.ts"
 import {
-  otherTenantLayer,
   fastRestart,
   inTenant,
-  serverKeys,
-  type TestServices,
+  otherTenantLayer,
   overwrite,
   rowsUnder,
   scan,
+  serverKeys,
+  type TestServices,
   until
 } from "../suites/server/support.ts"
 import { itVirtual } from "../support/itVirtual.ts"
 import { byTier } from "../support/tier.ts"
-import { mutateBytes, randomValue, randomBytes, makeRandom, mutateList, seed } from "./bytes.ts"
+import { makeRandom, mutateBytes, mutateList, randomBytes, randomValue, seed } from "./bytes.ts"
 
 class Log extends DgenServer.Service<Log>()("Log", {
   state: Schema.Array(Schema.String),
@@ -151,38 +151,46 @@ const drainDeadLetters = (random: SeededRandom) =>
   })
 
 describe(`corrupt rows (seed ${seed})`, () => {
-  testInFreshStores("corrupt dead letters can be listed, requeued and removed", 0, ROUNDS, (random) =>
-    Effect.gen(function*() {
-      const { dead } = yield* serverKeys(["Log"])
-      yield* put(makeRows(() => [randomChunkKey(random, dead), randomRowValue(random, deadShape, 0)]))
-      const rows = yield* rowsUnder(dead)
-      const letters = yield* listDeadLetters(random, rows.length)
-      assert.isAbove(letters.length, 0)
-      for (const { deadLetteredAt, attempts, bytes, cause } of letters) {
-        assert.isTrue(Number.isSafeInteger(attempts) && attempts >= 0)
-        assert.strictEqual(typeof cause, "string")
-        assert.instanceOf(bytes, Uint8Array)
-        assert.isFalse(Number.isNaN(deadLetteredAt.epochMilliseconds))
-      }
-      yield* drainDeadLetters(random)
-      assert.deepStrictEqual(yield* peek(10), [])
-      yield* Tenant.transact(DgenQueue.removeAll(Log.queue()))
-    }))
-
-  itVirtual("malformed dead letter ids and cursors are rejected", () =>
-    runInFreshStore(0, () =>
+  testInFreshStores(
+    "corrupt dead letters can be listed, requeued and removed",
+    0,
+    ROUNDS,
+    (random) =>
       Effect.gen(function*() {
-        for (
-          const after of ["", "no", "key-", "key-0", "f".repeat(24), "0".repeat(23), 5, null, {}, ["0".repeat(24)]]
-        ) {
-          const error = yield* Effect.flip(peek(1, after as any)) as Effect.Effect<BackendError.BackendError>
-          assert.strictEqual(error.reason._tag, "InvalidArgument")
-          for (const operation of [DgenQueue.remove, DgenQueue.requeue]) {
-            const missing = yield* Effect.flip(Tenant.transact(operation(Log.queue(), after as any)))
-            assert.strictEqual(missing._tag, "DeadLetterNotFound")
-          }
+        const { dead } = yield* serverKeys(["Log"])
+        yield* put(makeRows(() => [randomChunkKey(random, dead), randomRowValue(random, deadShape, 0)]))
+        const rows = yield* rowsUnder(dead)
+        const letters = yield* listDeadLetters(random, rows.length)
+        assert.isAbove(letters.length, 0)
+        for (const { deadLetteredAt, attempts, bytes, cause } of letters) {
+          assert.isTrue(Number.isSafeInteger(attempts) && attempts >= 0)
+          assert.strictEqual(typeof cause, "string")
+          assert.instanceOf(bytes, Uint8Array)
+          assert.isFalse(Number.isNaN(deadLetteredAt.epochMilliseconds))
         }
-      })))
+        yield* drainDeadLetters(random)
+        assert.deepStrictEqual(yield* peek(10), [])
+        yield* Tenant.transact(DgenQueue.removeAll(Log.queue()))
+      })
+  )
+
+  itVirtual(
+    "malformed dead letter ids and cursors are rejected",
+    () =>
+      runInFreshStore(0, () =>
+        Effect.gen(function*() {
+          for (
+            const after of ["", "no", "key-", "key-0", "f".repeat(24), "0".repeat(23), 5, null, {}, ["0".repeat(24)]]
+          ) {
+            const error = yield* Effect.flip(peek(1, after as any)) as Effect.Effect<BackendError.BackendError>
+            assert.strictEqual(error.reason._tag, "InvalidArgument")
+            for (const operation of [DgenQueue.remove, DgenQueue.requeue]) {
+              const missing = yield* Effect.flip(Tenant.transact(operation(Log.queue(), after as any)))
+              assert.strictEqual(missing._tag, "DeadLetterNotFound")
+            }
+          }
+        }))
+  )
 
   testInFreshStores(
     "corrupt queue rows become dead letters and do not block other messages",
@@ -210,33 +218,46 @@ describe(`corrupt rows (seed ${seed})`, () => {
       })
   )
 
-  testInFreshStores("corrupt reply and heartbeat rows do not block a call", 2_000, ROUNDS / 2, (random) =>
-    Effect.gen(function*() {
-      const caller: Context.Context<Tenant.Tenant> = yield* otherTenantLayer
-      const { instance, prefix } = yield* inTenant(caller)(CurrentTenant)
-      const replies = Tuple.pack(["reply"], processPrefix(prefix, instance))
-      const registrations = Tuple.pack(["p"], libraryPrefix(prefix))
-      const corruptRows = makeRows(() =>
-        [
-          randomKeyUnder(random, replies, [oneOf(random, [number(random), "shared"]), number(random), number(random)]),
-          oneOf(random, [randomBytes(random, 20), randomRowValue(random, sharedShape, 0)])
-        ] as const
-      )
-      yield* put([
-        ...corruptRows,
-        ...makeRows(() => [randomKeyUnder(random, registrations, [random.bytes(20), "heartbeat"]), randomBytes(random, 9)] as const)
-      ])
-      const client = yield* inTenant(caller)(Log.client())
-      const calling = yield* Effect.forkChild(client.call("Read", undefined, { timeout: "20 seconds" }))
-      yield* Log.start(behaviour, options)
-      // The call either gets its reply, or fails immediately because a corrupt row has its call id.
-      const result = yield* Effect.result(Fiber.join(calling))
-      if (Result.isSuccess(result)) assert.deepStrictEqual(result.success, [])
-      else assert.notStrictEqual(result.failure._tag, "CallTimeout")
-      // Replies are delivered before their rows are deleted. The real reply can also arrive after a corrupt row has
-      // ended the call, so wait only for the corrupt rows to disappear.
-      const isCorruptRow = (row: Backend.KeyValue) =>
-        corruptRows.some(([key, value]) => Buffer.compare(key, row.key) === 0 && Buffer.compare(value, row.value) === 0)
-      yield* until(rowsUnder(replies), (rows) => !rows.some(isCorruptRow))
-    }))
+  testInFreshStores(
+    "corrupt reply and heartbeat rows do not block a call",
+    2_000,
+    ROUNDS / 2,
+    (random) =>
+      Effect.gen(function*() {
+        const caller: Context.Context<Tenant.Tenant> = yield* otherTenantLayer
+        const { instance, prefix } = yield* inTenant(caller)(CurrentTenant)
+        const replies = Tuple.pack(["reply"], processPrefix(prefix, instance))
+        const registrations = Tuple.pack(["p"], libraryPrefix(prefix))
+        const corruptRows = makeRows(() =>
+          [
+            randomKeyUnder(random, replies, [
+              oneOf(random, [number(random), "shared"]),
+              number(random),
+              number(random)
+            ]),
+            oneOf(random, [randomBytes(random, 20), randomRowValue(random, sharedShape, 0)])
+          ] as const
+        )
+        yield* put([
+          ...corruptRows,
+          ...makeRows(() =>
+            [randomKeyUnder(random, registrations, [random.bytes(20), "heartbeat"]), randomBytes(random, 9)] as const
+          )
+        ])
+        const client = yield* inTenant(caller)(Log.client())
+        const calling = yield* Effect.forkChild(client.call("Read", undefined, { timeout: "20 seconds" }))
+        yield* Log.start(behaviour, options)
+        // The call either gets its reply, or fails immediately because a corrupt row has its call id.
+        const result = yield* Effect.result(Fiber.join(calling))
+        if (Result.isSuccess(result)) assert.deepStrictEqual(result.success, [])
+        else assert.notStrictEqual(result.failure._tag, "CallTimeout")
+        // Replies are delivered before their rows are deleted. The real reply can also arrive after a corrupt row has
+        // ended the call, so wait only for the corrupt rows to disappear.
+        const isCorruptRow = (row: Backend.KeyValue) =>
+          corruptRows.some(([key, value]) =>
+            Buffer.compare(key, row.key) === 0 && Buffer.compare(value, row.value) === 0
+          )
+        yield* until(rowsUnder(replies), (rows) => !rows.some(isCorruptRow))
+      })
+  )
 })

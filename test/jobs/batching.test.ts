@@ -31,7 +31,11 @@ describe("interruption of a job in a batch", () => {
 
   it.effect("a job that is interrupted at any point does not block the other jobs of its batch", () =>
     Effect.gen(function*() {
-      const batches = new JobBatcher(() => Effect.void, { maxJobs: 2, maxWaitMillis: 1_000, maxBatches: 1 }, Effect.void)
+      const batches = new JobBatcher(
+        () => Effect.void,
+        { maxJobs: 2, maxWaitMillis: 1_000, maxBatches: 1 },
+        Effect.void
+      )
       for (let operations = 1; operations < 20; operations++) {
         let left = operations
         const scheduler = Object.assign(new Scheduler.MixedScheduler(), { shouldYield: () => --left === 0 })

@@ -286,7 +286,9 @@ describe("leases", () => {
         const Failing = Jobs.make("dies", { data: Data, maxAttempts: 1 })
         const started = yield* Deferred.make<void>()
         const uninterruptible = Effect.uninterruptible(Effect.never)
-        const close = yield* openLayer(Failing.layerDeadJob(() => Effect.andThen(Deferred.succeed(started, undefined), uninterruptible)))
+        const close = yield* openLayer(
+          Failing.layerDeadJob(() => Effect.andThen(Deferred.succeed(started, undefined), uninterruptible))
+        )
         yield* transact(Failing.add("one", { n: 1 }))
         yield* transact(Failing.fail((yield* acceptNow(Failing))!, "no"))
         yield* Deferred.await(started)

@@ -5,7 +5,7 @@ import { BackendError, Jobs, Tenant } from "effect-dgen"
 import { describe } from "vitest"
 import * as Model from "../../src/internal/jobs/definition/model.ts"
 import { getTypeRuntime } from "../../src/internal/jobs/maintenance/typeRuntime.ts"
-import { transactClaim, claimJobs } from "../../src/internal/jobs/worker/claim.ts"
+import { claimJobs, transactClaim } from "../../src/internal/jobs/worker/claim.ts"
 import { memoryWithCommitHook } from "../support/driver.ts"
 import { itVirtual } from "../support/itVirtual.ts"
 import { byTier } from "../support/tier.ts"
@@ -92,7 +92,9 @@ describe("jobs on a failing store", () => {
       faults,
       Effect.scoped(Effect.gen(function*() {
         for (let first = 0; first < COUNT; first += 500) {
-          yield* transact(Effect.forEach(Array.from({ length: 500 }, (_, i) => first + i), (n) => ShortLease.add(n, { n })))
+          yield* transact(
+            Effect.forEach(Array.from({ length: 500 }, (_, i) => first + i), (n) => ShortLease.add(n, { n }))
+          )
         }
         const model = Model.make("short lease", options)
         const runtime = yield* getTypeRuntime(model)

@@ -3,7 +3,7 @@
 import { assert, describe } from "@effect/vitest"
 import { Context, Deferred, Effect, Layer, Logger, Option, Schedule, Schema } from "effect"
 import { Backend, Jobs, MemoryBackend, Tenant } from "effect-dgen"
-import { countingBackend, countingFibers, retainedBytes, type OpenResources } from "../leaks/measure.ts"
+import { countingBackend, countingFibers, type OpenResources, retainedBytes } from "../leaks/measure.ts"
 import { idle } from "../support/idle.ts"
 import { itVirtual } from "../support/itVirtual.ts"
 import { until } from "../support/until.ts"
@@ -31,15 +31,17 @@ const TYPE_LIMIT_BYTES = 4_000
 const Work = Jobs.make("work", { data: Data })
 
 /** Builds a worker layer, runs one job, waits for the job through a subscription, and closes the layer. */
-const runWorkerOnce = Effect.fnUntraced(function*(makeLayer: (run: () => Effect.Effect<void>) => Layer.Layer<never, any, any>) {
-  const done = yield* Deferred.make<void>()
-  yield* Effect.gen(function*() {
-    yield* transact(Work.add("one", { n: 1 }, { ifExists: "resubmit" }))
-    yield* Deferred.await(done)
-    const subscription = yield* Work.subscribe("one")
-    yield* Jobs.wait(subscription, { state: "finished" })
-  }).pipe(Effect.scoped, Effect.provide(makeLayer(() => Effect.asVoid(Deferred.succeed(done, undefined)))))
-})
+const runWorkerOnce = Effect.fnUntraced(
+  function*(makeLayer: (run: () => Effect.Effect<void>) => Layer.Layer<never, any, any>) {
+    const done = yield* Deferred.make<void>()
+    yield* Effect.gen(function*() {
+      yield* transact(Work.add("one", { n: 1 }, { ifExists: "resubmit" }))
+      yield* Deferred.await(done)
+      const subscription = yield* Work.subscribe("one")
+      yield* Jobs.wait(subscription, { state: "finished" })
+    }).pipe(Effect.scoped, Effect.provide(makeLayer(() => Effect.asVoid(Deferred.succeed(done, undefined)))))
+  }
+)
 
 const layers: { readonly [name: string]: (run: () => Effect.Effect<void>) => Layer.Layer<never, any, any> } = {
   "that share a definition": (run) => Work.layerWorker(run),

@@ -52,7 +52,10 @@ describe("batch workers", () => {
     "a stopping batch worker does not wait for a batch to fill",
     0,
     Effect.gen(function*() {
-      const { begun: started, close } = yield* startBatchWorker(Effect.void, { maxWait: "1 minute", shutdownGrace: "10 seconds" })
+      const { begun: started, close } = yield* startBatchWorker(Effect.void, {
+        maxWait: "1 minute",
+        shutdownGrace: "10 seconds"
+      })
       yield* Effect.all([add(1), Effect.forkChild(close), passSeconds(12)])
       assert.deepStrictEqual(started, [[1]])
     })

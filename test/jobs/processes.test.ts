@@ -48,7 +48,9 @@ it.live(
       yield* Effect.provide(
         Effect.gen(function*() {
           for (let n = 0; n < added; n++) {
-            yield* Effect.scoped(Effect.flatMap(Work.subscribe(n), (subscription) => Jobs.wait(subscription, { state: "finished" })))
+            yield* Effect.scoped(
+              Effect.flatMap(Work.subscribe(n), (subscription) => Jobs.wait(subscription, { state: "finished" }))
+            )
           }
         }),
         Worker

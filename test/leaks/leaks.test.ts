@@ -6,9 +6,9 @@ import { Backend, DgenServer, MemoryBackend, Tenant, Tuple } from "effect-dgen"
 import { TestClock } from "effect/testing"
 import { processPrefix } from "../../src/internal/tenant/layout.ts"
 import { CurrentTenant } from "../../src/internal/tenant/service.ts"
-import { otherTenantLayer, inTenant, rowsUnder, scan, until, waitingCalls } from "../suites/server/support.ts"
+import { inTenant, otherTenantLayer, rowsUnder, scan, until, waitingCalls } from "../suites/server/support.ts"
 import { idle } from "../support/idle.ts"
-import { countingBackend, countingFibers, retainedBytes, type OpenResources } from "./measure.ts"
+import { countingBackend, countingFibers, type OpenResources, retainedBytes } from "./measure.ts"
 
 class Counter extends DgenServer.Service<Counter>()("Counter", {
   state: Schema.Struct({ count: Schema.Int }),
@@ -56,7 +56,8 @@ const withResourceCounts = (open: OpenResources) => {
 /** Counts the pending replies of the current tenant layer, over all call ids that a test can use. */
 const pendingReplyCount = Effect.map(
   CurrentTenant,
-  ({ pendingReplies, instance }) => Array.from({ length: 30_000 }, (_, id) => pendingReplies.has(instance, id)).filter(Boolean).length
+  ({ pendingReplies, instance }) =>
+    Array.from({ length: 30_000 }, (_, id) => pendingReplies.has(instance, id)).filter(Boolean).length
 )
 
 const storedReplies = Effect.flatMap(
@@ -117,7 +118,11 @@ const assertCallsLeakNothing = (count: number, route: "queue" | "handle") => {
     assert.isBelow(open.fibers - before.fibers, 10)
     assert.isBelow(open.watches - before.watches, 5)
     assert.isBelow(open.listeners - before.listeners, 5)
-  }).pipe(Effect.scoped, withResourceCounts(open), Effect.andThen(Effect.sync(() => assert.deepStrictEqual(open, makeOpenResources()))))
+  }).pipe(
+    Effect.scoped,
+    withResourceCounts(open),
+    Effect.andThen(Effect.sync(() => assert.deepStrictEqual(open, makeOpenResources())))
+  )
 }
 
 describe("resources of waiting calls", () => {
@@ -126,7 +131,11 @@ describe("resources of waiting calls", () => {
     () => assertCallsLeakNothing(10_000, "queue"),
     120_000
   )
-  it.effect("1,000 calls through a handle leak no fiber, watch, listener or key", () => assertCallsLeakNothing(1_000, "handle"), 120_000)
+  it.effect(
+    "1,000 calls through a handle leak no fiber, watch, listener or key",
+    () => assertCallsLeakNothing(1_000, "handle"),
+    120_000
+  )
 })
 
 /** Size in bytes of a reference plus the smallest object. Less growth per message is warm-up, not a leak. */

@@ -61,7 +61,10 @@ const countWatch = (open: OpenResources, watch: WatchRequest): WatchRequest => {
 }
 
 /** Counts the watches and listeners of a backend. */
-export const countingBackend = (open: OpenResources, backend: Backend.Backend["Service"]): Backend.Backend["Service"] => ({
+export const countingBackend = (
+  open: OpenResources,
+  backend: Backend.Backend["Service"]
+): Backend.Backend["Service"] => ({
   ...backend,
   notifier: new CountingNotifier(open),
   begin: Effect.map(backend.begin, (driver): Backend.DriverTransaction => ({

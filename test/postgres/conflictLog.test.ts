@@ -6,12 +6,15 @@ import { type Backend, PostgresBackend, Tenant, Transaction } from "effect-dgen"
 import { bytes, commit, get, point, put, withDriver, write } from "../support/driver.ts"
 import { backends, freshSchema, run, server, session, untilRows } from "./support.ts"
 
-const ageConflictLog = (schema: string) => run(`UPDATE ${schema}.conflict_log SET committed_at = committed_at - interval '1 minute'`)
+const ageConflictLog = (schema: string) =>
+  run(`UPDATE ${schema}.conflict_log SET committed_at = committed_at - interval '1 minute'`)
 
 /** Counts the conflict log rows of the partition with the latest commit. */
 const countLogRows = (schema: string) =>
   Effect.map(
-    run(`SELECT FROM ${schema}.conflict_log WHERE partition = (SELECT partition FROM ${schema}.conflict_log ORDER BY version DESC LIMIT 1)`),
+    run(
+      `SELECT FROM ${schema}.conflict_log WHERE partition = (SELECT partition FROM ${schema}.conflict_log ORDER BY version DESC LIMIT 1)`
+    ),
     (rows) => rows.length
   )
 
@@ -35,7 +38,10 @@ describe("the PostgreSQL conflict log", () => {
     return Effect.gen(function*() {
       const userSession = yield* session
       const set = PostgresBackend.transactWith(userSession.client, Transaction.set(["a"], bytes("1")))
-      yield* Effect.replicateEffect(Effect.all([ageConflictLog(schema), userSession("BEGIN"), set, userSession("COMMIT")]), 4)
+      yield* Effect.replicateEffect(
+        Effect.all([ageConflictLog(schema), userSession("BEGIN"), set, userSession("COMMIT")]),
+        4
+      )
       assert.strictEqual(yield* countLogRows(schema), 2)
     }).pipe(Effect.provide(Layer.provide(Tenant.layer(["log"]), PostgresBackend.layer({ url: server.url, schema }))))
   })

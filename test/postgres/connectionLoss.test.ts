@@ -60,7 +60,10 @@ const commitPhases: ReadonlyArray<readonly [title: string, prepare: (schema: str
   [
     "is writing after the conflict check",
     (schema) =>
-      blockingTrigger(schema, `CREATE TRIGGER gate AFTER INSERT OR UPDATE ON ${schema}.data EXECUTE FUNCTION ${schema}.gate()`)
+      blockingTrigger(
+        schema,
+        `CREATE TRIGGER gate AFTER INSERT OR UPDATE ON ${schema}.data EXECUTE FUNCTION ${schema}.gate()`
+      )
   ],
   ["is finishing after its writes", (schema) =>
     blockingTrigger(
@@ -100,7 +103,10 @@ describe("a transaction whose session is terminated", () => {
       )
     })
 
-  live("a transaction is applied once when its session is terminated before it begins", () => Effect.andThen(terminate("true"), increment()))
+  live(
+    "a transaction is applied once when its session is terminated before it begins",
+    () => Effect.andThen(terminate("true"), increment())
+  )
 
   live("a transaction is applied once when its session is terminated between its reads", () => {
     let attempts = 0
@@ -111,23 +117,30 @@ describe("a transaction whose session is terminated", () => {
   })
 
   for (const [title, prepare] of commitPhases) {
-    live(`a transaction is applied once when its session is terminated while its commit ${title}`, (schema) =>
-      Effect.gen(function*() {
-        const [{ store }] = yield* run(`SELECT store::text FROM ${schema}.meta`)
-        const [{ partition }] = yield* run(`SELECT partition FROM ${schema}.conflict_log ORDER BY version DESC LIMIT 1`)
-        const lock = partitionLockId(store, (partition as Buffer).toString("latin1"))
-        const [row] = yield* run(prepare(schema, lock))
-        const gate: bigint | string | number = row?.gate ?? BLOCKING_LOCK_ID
-        const blocker = yield* session
-        yield* blocker(`BEGIN; SELECT pg_advisory_xact_lock(${gate})`)
-        const incrementing = yield* Effect.forkChild(increment())
-        yield* untilRows(`SELECT 1 FROM pg_stat_activity WHERE ${LIBRARY_SESSIONS} AND wait_event = 'advisory'`)
-        yield* terminate("wait_event = 'advisory'")
-        yield* run(`DROP TRIGGER IF EXISTS gate ON ${schema}.data; DROP TRIGGER IF EXISTS gate ON ${schema}.conflict_log`).pipe(
-          Effect.forkChild
-        )
-        yield* blocker("COMMIT")
-        yield* Fiber.join(incrementing)
-      }).pipe(Effect.scoped))
+    live(
+      `a transaction is applied once when its session is terminated while its commit ${title}`,
+      (schema) =>
+        Effect.gen(function*() {
+          const [{ store }] = yield* run(`SELECT store::text FROM ${schema}.meta`)
+          const [{ partition }] = yield* run(
+            `SELECT partition FROM ${schema}.conflict_log ORDER BY version DESC LIMIT 1`
+          )
+          const lock = partitionLockId(store, (partition as Buffer).toString("latin1"))
+          const [row] = yield* run(prepare(schema, lock))
+          const gate: bigint | string | number = row?.gate ?? BLOCKING_LOCK_ID
+          const blocker = yield* session
+          yield* blocker(`BEGIN; SELECT pg_advisory_xact_lock(${gate})`)
+          const incrementing = yield* Effect.forkChild(increment())
+          yield* untilRows(`SELECT 1 FROM pg_stat_activity WHERE ${LIBRARY_SESSIONS} AND wait_event = 'advisory'`)
+          yield* terminate("wait_event = 'advisory'")
+          yield* run(
+            `DROP TRIGGER IF EXISTS gate ON ${schema}.data; DROP TRIGGER IF EXISTS gate ON ${schema}.conflict_log`
+          ).pipe(
+            Effect.forkChild
+          )
+          yield* blocker("COMMIT")
+          yield* Fiber.join(incrementing)
+        }).pipe(Effect.scoped)
+    )
   }
 })

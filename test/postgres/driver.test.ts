@@ -90,9 +90,13 @@ describe("the PostgreSQL driver", () => {
     Effect.gen(function*() {
       const [backendA, backendB] = yield* backends(2)
       const add: Backend.Mutation = { op: "add", key: bytes("n"), operand: Uint8Array.of(1, 0) }
-      yield* Effect.forEach(Array.from({ length: 300 }, (_, i) => i), (i) => write(i % 2 === 0 ? backendA! : backendB!, add), {
-        concurrency: "unbounded"
-      })
+      yield* Effect.forEach(
+        Array.from({ length: 300 }, (_, i) => i),
+        (i) => write(i % 2 === 0 ? backendA! : backendB!, add),
+        {
+          concurrency: "unbounded"
+        }
+      )
       const value = yield* withDriver(backendA!, (driver) => driver.get(bytes("n")))
       assert.deepStrictEqual([...value!], [300 & 0xff, 300 >> 8])
     })
@@ -177,7 +181,9 @@ describe("the PostgreSQL driver", () => {
         Effect.gen(function*() {
           yield* get(driver, "a")
           yield* write(backendA!, put("b", "1"))
-          yield* run(`DELETE FROM ${schema}.conflict_log WHERE version < (SELECT max(version) FROM ${schema}.conflict_log)`)
+          yield* run(
+            `DELETE FROM ${schema}.conflict_log WHERE version < (SELECT max(version) FROM ${schema}.conflict_log)`
+          )
           assert.strictEqual(
             yield* outcome(commit(driver, [put("c", "1")], { reads: [point("a")] })),
             "TransactionTooOld"
@@ -231,7 +237,8 @@ describe("the PostgreSQL driver", () => {
           fail: () => {},
           onCancel: undefined
         }
-        yield* withDriver(backend, (driver) => Effect.andThen(get(driver, key), commit(driver, [], { watches: [request] })))
+        yield* withDriver(backend, (driver) =>
+          Effect.andThen(get(driver, key), commit(driver, [], { watches: [request] })))
         return fired
       })
     live(

@@ -34,42 +34,69 @@ const testBuildFailure = (
 
 describe("PostgresBackend.layer", () => {
   const { url } = server
-  testBuildFailure("the PostgreSQL layer fails with Unavailable when no server is listening", "Unavailable", "ECONNREFUSED", () => ({
-    url: "postgres://127.0.0.1:1/x",
-    connectTimeout: "300 millis"
-  }))
+  testBuildFailure(
+    "the PostgreSQL layer fails with Unavailable when no server is listening",
+    "Unavailable",
+    "ECONNREFUSED",
+    () => ({
+      url: "postgres://127.0.0.1:1/x",
+      connectTimeout: "300 millis"
+    })
+  )
   testBuildFailure(
     "the PostgreSQL layer fails when the database does not exist",
     "InvalidArgument",
     "does not exist",
     () => ({ url: url.replace(/postgres$/, "nowhere") })
   )
-  testBuildFailure("the PostgreSQL layer rejects an invalid url", "InvalidArgument", "postgres://", () => ({ url: "localhost" }))
-  testBuildFailure("the PostgreSQL layer rejects a reserved schema name", "InvalidArgument", "schema", () => ({ url, schema: "pg_mine" }))
+  testBuildFailure(
+    "the PostgreSQL layer rejects an invalid url",
+    "InvalidArgument",
+    "postgres://",
+    () => ({ url: "localhost" })
+  )
+  testBuildFailure(
+    "the PostgreSQL layer rejects a reserved schema name",
+    "InvalidArgument",
+    "schema",
+    () => ({ url, schema: "pg_mine" })
+  )
   testBuildFailure(
     "the PostgreSQL layer rejects a schema name that contains a dollar quote",
     "InvalidArgument",
     "schema must",
     () => ({ url, schema: "a$$b" })
   )
-  testBuildFailure("the PostgreSQL layer rejects a maxConnections that is too low", "InvalidArgument", "maxConnections", () => ({ url, maxConnections: 1 }))
+  testBuildFailure(
+    "the PostgreSQL layer rejects a maxConnections that is too low",
+    "InvalidArgument",
+    "maxConnections",
+    () => ({ url, maxConnections: 1 })
+  )
   testBuildFailure(
     "the PostgreSQL layer rejects a connectTimeout of zero",
     "InvalidArgument",
     "connectTimeout",
     () => ({ url, connectTimeout: "0 millis" })
   )
-  testBuildFailure("the PostgreSQL layer fails when there is no store and migrate is false", "InvalidArgument", "migrate is false", () => ({
-    url,
-    schema: freshSchema(),
-    migrate: false
-  }))
+  testBuildFailure(
+    "the PostgreSQL layer fails when there is no store and migrate is false",
+    "InvalidArgument",
+    "migrate is false",
+    () => ({
+      url,
+      schema: freshSchema(),
+      migrate: false
+    })
+  )
   for (const format of [FORMAT_VERSION - 1, FORMAT_VERSION + 1]) {
     it.live(`a PostgreSQL store of format version ${format} is rejected and not modified`, () =>
       Effect.gen(function*() {
         const schema = freshSchema()
         yield* run(
-          `${PostgresBackend.sql(schema)} DROP FUNCTION ${schema}.changes_since; UPDATE ${schema}.meta SET format = ${format}`
+          `${
+            PostgresBackend.sql(schema)
+          } DROP FUNCTION ${schema}.changes_since; UPDATE ${schema}.meta SET format = ${format}`
         )
         const contents = run(
           `SELECT m.*, (SELECT count(*) FROM pg_proc WHERE pronamespace = '${schema}'::regnamespace) FROM ${schema}.meta m`

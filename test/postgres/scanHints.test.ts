@@ -23,7 +23,10 @@ const withDeadRows = Effect.fnUntraced(function*(schema = freshSchema()) {
     `INSERT INTO ${schema}.data SELECT 'qa' || int4send(n), '' FROM generate_series(1, ${DEAD_ROWS}) n; DELETE FROM ${schema}.data`
   )
   yield* write(other!, put("qz", ""))
-  const firstKeys = withDriver(hinted!, (driver) => Effect.map(range(driver, "q", "r", 2), (rows) => rows.map(([key]) => key)))
+  const firstKeys = withDriver(
+    hinted!,
+    (driver) => Effect.map(range(driver, "q", "r", 2), (rows) => rows.map(([key]) => key))
+  )
   for (let n = 0; n < WARM_UP_READS; n++) assert.deepStrictEqual(yield* firstKeys, ["qz"])
   return { hinted: hinted!, other: other!, firstKeys, schema }
 })
@@ -79,7 +82,10 @@ describe("a range that starts with dead rows", () => {
     Effect.gen(function*() {
       const { firstKeys, hinted, other } = yield* withDeadRows()
       yield* write(other, { op: "versionstampedKey", key: bytes("qb0123456789"), value: bytes(""), position: 2 })
-      const backwards = withDriver(hinted, (driver) => driver.getRange(bytes("q"), bytes("r"), { limit: 3, reverse: true }))
+      const backwards = withDriver(
+        hinted,
+        (driver) => driver.getRange(bytes("q"), bytes("r"), { limit: 3, reverse: true })
+      )
       assert.lengthOf(yield* backwards, 2)
       assert.lengthOf(yield* firstKeys, 2)
     }))

@@ -11,10 +11,14 @@ const MILLIS = 5_000
 const seed = Date.now() % 1_000_000
 
 describe("PostgresBackend under SIGKILL", () => {
-  it.live(`killing processes on PostgreSQL loses nothing and duplicates nothing (seed ${seed})`, () =>
-    Effect.gen(function*() {
-      const report = yield* soak({ store: server.url, folder: temporaryFolder(), millis: MILLIS, seed })
-      assert.deepStrictEqual(report.problems, [])
-      assert.isAbove(report.kills, 0)
-    }).pipe(Effect.provide(Logger.layer([]))), 180_000)
+  it.live(
+    `killing processes on PostgreSQL loses nothing and duplicates nothing (seed ${seed})`,
+    () =>
+      Effect.gen(function*() {
+        const report = yield* soak({ store: server.url, folder: temporaryFolder(), millis: MILLIS, seed })
+        assert.deepStrictEqual(report.problems, [])
+        assert.isAbove(report.kills, 0)
+      }).pipe(Effect.provide(Logger.layer([]))),
+    180_000
+  )
 })

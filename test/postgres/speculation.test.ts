@@ -4,10 +4,16 @@ import { assert, describe } from "@effect/vitest"
 import { Cause, Deferred, Effect, Exit, Fiber, Layer, Schema } from "effect"
 import { type Backend, DgenServer, PostgresBackend, Tenant, Transaction } from "effect-dgen"
 import { MIN_HIT_STREAK } from "../../src/internal/transaction/speculation.ts"
-import { speculateAbsent, withSpeculativeReads, stored, commitWrite, misspeculationTests } from "../suites/backend/speculation.ts"
+import {
+  commitWrite,
+  misspeculationTests,
+  speculateAbsent,
+  stored,
+  withSpeculativeReads
+} from "../suites/backend/speculation.ts"
 import { bytes, commit, outcome, point, put, write } from "../support/driver.ts"
 import { itFrozen } from "../support/frozenTime.ts"
-import { backends, freshSchema, run, server, session, holdPartitionLock, untilRows } from "./support.ts"
+import { backends, freshSchema, holdPartitionLock, run, server, session, untilRows } from "./support.ts"
 
 /** Repeats a call often enough that the next one reads speculatively. */
 const warmUp = <E, R>(effect: (index: number) => Effect.Effect<unknown, E, R>) =>
@@ -17,29 +23,39 @@ describe("speculative reads on PostgreSQL", () => {
   misspeculationTests(itFrozen, Effect.suspend(() => backends(2)))
 
   for (const [key, expected] of [["a", "Conflict"], ["q1", "success"]] as const) {
-    itFrozen(`a speculative commit that waits for the partition lock while key ${key} is written ends with ${expected}`, function*() {
-      const schema = freshSchema()
-      const [backendA, backendB] = yield* backends(2, schema)
-      yield* write(backendA!, put("a", "1"))
-      const releaseLock = yield* holdPartitionLock(schema)
-      const waiting = (count: number) => untilRows(`SELECT FROM pg_locks WHERE NOT granted HAVING count(*) = ${count}`)
-      yield* Effect.andThen(Effect.forkChild(write(backendB!, put(key, "2"))), waiting(1))
-      const speculated = yield* Effect.forkChild(withSpeculativeReads(backendA!, commitWrite))
-      yield* Effect.andThen(waiting(2), releaseLock)
-      assert.strictEqual(yield* Fiber.join(speculated), expected)
-    })
+    itFrozen(
+      `a speculative commit that waits for the partition lock while key ${key} is written ends with ${expected}`,
+      function*() {
+        const schema = freshSchema()
+        const [backendA, backendB] = yield* backends(2, schema)
+        yield* write(backendA!, put("a", "1"))
+        const releaseLock = yield* holdPartitionLock(schema)
+        const waiting = (count: number) =>
+          untilRows(`SELECT FROM pg_locks WHERE NOT granted HAVING count(*) = ${count}`)
+        yield* Effect.andThen(Effect.forkChild(write(backendB!, put(key, "2"))), waiting(1))
+        const speculated = yield* Effect.forkChild(withSpeculativeReads(backendA!, commitWrite))
+        yield* Effect.andThen(waiting(2), releaseLock)
+        assert.strictEqual(yield* Fiber.join(speculated), expected)
+      }
+    )
   }
 
-  itFrozen("a group commit applies only the valid speculative commits, and no atomic addition of the others", function*() {
-    const [backendA] = yield* backends(1)
-    yield* write(backendA!, put("a", "1"))
-    const add: Backend.Mutation = { op: "add", key: bytes("n"), operand: Uint8Array.of(1) }
-    const take = withSpeculativeReads(backendA!, (driver) => outcome(commit(driver, [put("a", "2"), add], { reads: [point("a")] })))
-    const all = Effect.all([take, take, outcome(write(backendA!, add))], { concurrency: "unbounded" })
-    assert.deepStrictEqual(yield* all, ["success", "Conflict", "success"])
-    assert.deepStrictEqual(yield* all, ["Conflict", "Conflict", "success"])
-    assert.strictEqual(yield* stored(backendA!, "n"), "\x03")
-  })
+  itFrozen(
+    "a group commit applies only the valid speculative commits, and no atomic addition of the others",
+    function*() {
+      const [backendA] = yield* backends(1)
+      yield* write(backendA!, put("a", "1"))
+      const add: Backend.Mutation = { op: "add", key: bytes("n"), operand: Uint8Array.of(1) }
+      const take = withSpeculativeReads(
+        backendA!,
+        (driver) => outcome(commit(driver, [put("a", "2"), add], { reads: [point("a")] }))
+      )
+      const all = Effect.all([take, take, outcome(write(backendA!, add))], { concurrency: "unbounded" })
+      assert.deepStrictEqual(yield* all, ["success", "Conflict", "success"])
+      assert.deepStrictEqual(yield* all, ["Conflict", "Conflict", "success"])
+      assert.strictEqual(yield* stored(backendA!, "n"), "\x03")
+    }
+  )
 })
 
 /** Builds two layers on one tenant, and returns a function for each that runs an effect in it. */
@@ -88,17 +104,20 @@ const LONG_TIMEOUT = { timeout: "60 seconds" } as const
 
 describe("a call with speculative reads", () => {
   for (const mode of ["replies", "writes", "fails", "dies", "interrupts itself", "stops", "writes too much"]) {
-    itFrozen(`a call whose handler ${mode} on a stale speculative state gets its reply from the current state`, function*() {
-      const { local, remote } = yield* twoLayers
-      const seen: Array<number> = []
-      const localHandle = yield* local(Counter.start(counter(seen), { tuid: ["Counter"], deadLetterThreshold: 1 }))
-      const remoteHandle = yield* remote(Counter.start(counter(), { tuid: ["Counter"] }))
-      yield* warmUp(() => localHandle.call("Add", 0, LONG_TIMEOUT))
-      yield* remoteHandle.call("Add", 100, LONG_TIMEOUT)
-      assert.strictEqual(yield* localHandle.call("Check", mode, LONG_TIMEOUT), 100)
-      assert.deepStrictEqual(seen, [0, 100])
-      assert.strictEqual(yield* localHandle.call("Add", 1, LONG_TIMEOUT), 101)
-    })
+    itFrozen(
+      `a call whose handler ${mode} on a stale speculative state gets its reply from the current state`,
+      function*() {
+        const { local, remote } = yield* twoLayers
+        const seen: Array<number> = []
+        const localHandle = yield* local(Counter.start(counter(seen), { tuid: ["Counter"], deadLetterThreshold: 1 }))
+        const remoteHandle = yield* remote(Counter.start(counter(), { tuid: ["Counter"] }))
+        yield* warmUp(() => localHandle.call("Add", 0, LONG_TIMEOUT))
+        yield* remoteHandle.call("Add", 100, LONG_TIMEOUT)
+        assert.strictEqual(yield* localHandle.call("Check", mode, LONG_TIMEOUT), 100)
+        assert.deepStrictEqual(seen, [0, 100])
+        assert.strictEqual(yield* localHandle.call("Add", 1, LONG_TIMEOUT), 101)
+      }
+    )
   }
 
   itFrozen("a speculative call does not overtake an earlier cast, whether or not it is batched", function*() {

@@ -81,31 +81,34 @@ describe("PostgresBackend.transactWith", () => {
       assert.deepStrictEqual(yield* Effect.all([stored("a"), stored("b"), stored("c")]), [1, undefined, 1])
     }))
 
-  live("a cast in a caller-managed transaction wakes an idle server in another layer when it commits", (schema) =>
-    Effect.gen(function*() {
-      yield* withoutFallbackTimers
-      const { pg, run } = yield* client
-      const done = yield* Deferred.make<void>()
-      class Waiter extends DgenServer.Service<Waiter>()("Waiter", {
-        state: Schema.Struct({ count: Schema.Int }),
-        messages: { Ping: DgenServer.cast() },
-        actions: { Done: Schema.Struct({}) }
-      }) {}
-      const behaviour = Waiter.behaviour({
-        init: Effect.succeed({ count: 0 }),
-        handlers: {
-          Ping: (_, { count }) => DgenServer.noReply({ count: count + 1 }, [Waiter.action("Done", {})])
-        }
+  live(
+    "a cast in a caller-managed transaction wakes an idle server in another layer when it commits",
+    (schema) =>
+      Effect.gen(function*() {
+        yield* withoutFallbackTimers
+        const { pg, run } = yield* client
+        const done = yield* Deferred.make<void>()
+        class Waiter extends DgenServer.Service<Waiter>()("Waiter", {
+          state: Schema.Struct({ count: Schema.Int }),
+          messages: { Ping: DgenServer.cast() },
+          actions: { Done: Schema.Struct({}) }
+        }) {}
+        const behaviour = Waiter.behaviour({
+          init: Effect.succeed({ count: 0 }),
+          handlers: {
+            Ping: (_, { count }) => DgenServer.noReply({ count: count + 1 }, [Waiter.action("Done", {})])
+          }
+        })
+        const actions = Waiter.layerActions({ Done: () => Effect.asVoid(Deferred.succeed(done, undefined)) })
+        const remote = yield* Layer.build(tenantLayer(schema))
+        yield* Waiter.start(behaviour, { tuid: ["remote"] }).pipe(Effect.provide(actions), Effect.provide(remote))
+        yield* run("BEGIN")
+        yield* transactWith(pg, Waiter.castTx("Ping", undefined, { tuid: ["remote"] }))
+        assert.isFalse(yield* Deferred.isDone(done))
+        yield* run("COMMIT")
+        yield* Deferred.await(done)
       })
-      const actions = Waiter.layerActions({ Done: () => Effect.asVoid(Deferred.succeed(done, undefined)) })
-      const remote = yield* Layer.build(tenantLayer(schema))
-      yield* Waiter.start(behaviour, { tuid: ["remote"] }).pipe(Effect.provide(actions), Effect.provide(remote))
-      yield* run("BEGIN")
-      yield* transactWith(pg, Waiter.castTx("Ping", undefined, { tuid: ["remote"] }))
-      assert.isFalse(yield* Deferred.isDone(done))
-      yield* run("COMMIT")
-      yield* Deferred.await(done)
-    }))
+  )
 
   live(
     "a caller-managed transaction fails with a serialization failure after a conflict, and succeeds when retried",
@@ -131,16 +134,19 @@ describe("PostgresBackend.transactWith", () => {
       })
   )
 
-  live("two caller-managed transactions that each read what the other writes do not both commit", () =>
-    Effect.gen(function*() {
-      const [clientA, clientB] = [yield* client, yield* client]
-      for (const { run } of [clientA, clientB]) yield* run("BEGIN")
-      const either = Effect.zipWith(get("x"), get("y"), (x, y) => x ?? y)
-      assert.isUndefined(yield* transactWith(clientA.pg, Effect.tap(either, () => set("x", 1))))
-      assert.isUndefined(yield* transactWith(clientB.pg, Effect.tap(either, () => set("y", 1))))
-      const codes = [yield* clientA.code("COMMIT"), yield* clientB.code("COMMIT")]
-      assert.deepStrictEqual(codes, ["none", "40001"])
-    }))
+  live(
+    "two caller-managed transactions that each read what the other writes do not both commit",
+    () =>
+      Effect.gen(function*() {
+        const [clientA, clientB] = [yield* client, yield* client]
+        for (const { run } of [clientA, clientB]) yield* run("BEGIN")
+        const either = Effect.zipWith(get("x"), get("y"), (x, y) => x ?? y)
+        assert.isUndefined(yield* transactWith(clientA.pg, Effect.tap(either, () => set("x", 1))))
+        assert.isUndefined(yield* transactWith(clientB.pg, Effect.tap(either, () => set("y", 1))))
+        const codes = [yield* clientA.code("COMMIT"), yield* clientB.code("COMMIT")]
+        assert.deepStrictEqual(codes, ["none", "40001"])
+      })
+  )
 
   live(
     "transactWith calls see the writes of earlier calls in order, except those rolled back to a savepoint",
@@ -196,58 +202,67 @@ describe("PostgresBackend.transactWith", () => {
       assert.deepStrictEqual([yield* stored("kept"), yield* orders], [1, ["a"]])
     }))
 
-  live("jobs are added, changed and rolled back in a caller-managed transaction, and run after it commits", () =>
-    Effect.gen(function*() {
-      yield* withoutFallbackTimers
-      const { pg, run } = yield* client
-      const Mails = Jobs.make("mails", { data: Schema.Struct({ to: Schema.String }) })
-      const ran: Array<string> = []
-      const all = yield* Deferred.make<void>()
-      yield* Layer.build(Mails.layerWorker((job) =>
-        Effect.andThen(
-          Effect.sync(() => ran.push(job.data.to)),
-          job.id === 2 ? Effect.asVoid(Deferred.succeed(all, undefined)) : Effect.void
-        ), { concurrency: 1 }))
-      yield* run("BEGIN")
-      yield* transactWith(pg, Mails.add(1, { to: "a" }))
-      assert.deepStrictEqual(yield* transactWith(pg, Mails.getData(1)), { to: "a" })
-      yield* transactWith(pg, Mails.resubmit(1, { data: { to: "b" } }))
-      yield* run("SAVEPOINT here")
-      yield* transactWith(pg, Mails.add(3, { to: "rolled back" }))
-      yield* run("ROLLBACK TO SAVEPOINT here")
-      yield* transactWith(pg, Mails.add(2, { to: "c" }))
-      assert.strictEqual(yield* Tenant.transact(Effect.map(Mails.counts, ({ pending }) => pending)), 0)
-      yield* run("COMMIT")
-      yield* Deferred.await(all)
-      assert.deepStrictEqual(ran, ["b", "c"])
-    }))
+  live(
+    "jobs are added, changed and rolled back in a caller-managed transaction, and run after it commits",
+    () =>
+      Effect.gen(function*() {
+        yield* withoutFallbackTimers
+        const { pg, run } = yield* client
+        const Mails = Jobs.make("mails", { data: Schema.Struct({ to: Schema.String }) })
+        const ran: Array<string> = []
+        const all = yield* Deferred.make<void>()
+        yield* Layer.build(Mails.layerWorker((job) =>
+          Effect.andThen(
+            Effect.sync(() => ran.push(job.data.to)),
+            job.id === 2 ? Effect.asVoid(Deferred.succeed(all, undefined)) : Effect.void
+          ), { concurrency: 1 }))
+        yield* run("BEGIN")
+        yield* transactWith(pg, Mails.add(1, { to: "a" }))
+        assert.deepStrictEqual(yield* transactWith(pg, Mails.getData(1)), { to: "a" })
+        yield* transactWith(pg, Mails.resubmit(1, { data: { to: "b" } }))
+        yield* run("SAVEPOINT here")
+        yield* transactWith(pg, Mails.add(3, { to: "rolled back" }))
+        yield* run("ROLLBACK TO SAVEPOINT here")
+        yield* transactWith(pg, Mails.add(2, { to: "c" }))
+        assert.strictEqual(yield* Tenant.transact(Effect.map(Mails.counts, ({ pending }) => pending)), 0)
+        yield* run("COMMIT")
+        yield* Deferred.await(all)
+        assert.deepStrictEqual(ran, ["b", "c"])
+      })
+  )
 
-  live("a deferred reply in a caller-managed transaction is delivered only when it commits", () =>
-    Effect.gen(function*() {
-      const { pg, run } = yield* client
-      class Deferrer extends DgenServer.Service<Deferrer>()("Deferrer", {
-        state: Schema.Struct({ from: Schema.NullOr(DgenServer.From) }),
-        messages: { Wait: DgenServer.call({ success: Schema.Int }), GetCaller: DgenServer.call({ success: DgenServer.From }) }
-      }) {}
-      const deferrer = yield* Deferrer.start(
-        Deferrer.behaviour({
-          init: Effect.succeed({ from: null }),
-          handlers: {
-            Wait: (_, _state, { from }) => DgenServer.noReply({ from: from! }),
-            GetCaller: (_, state) => DgenServer.reply(state.from!, state)
+  live(
+    "a deferred reply in a caller-managed transaction is delivered only when it commits",
+    () =>
+      Effect.gen(function*() {
+        const { pg, run } = yield* client
+        class Deferrer extends DgenServer.Service<Deferrer>()("Deferrer", {
+          state: Schema.Struct({ from: Schema.NullOr(DgenServer.From) }),
+          messages: {
+            Wait: DgenServer.call({ success: Schema.Int }),
+            GetCaller: DgenServer.call({ success: DgenServer.From })
           }
-        }),
-        { tuid: ["Deferrer"] }
-      )
-      const waiting = yield* Effect.forkChild(deferrer.call("Wait", undefined, { timeout: "10 minutes" }))
-      yield* until(deferrer.state, (state) => state?.from !== null)
-      const from = yield* deferrer.call("GetCaller")
-      yield* run("BEGIN")
-      yield* transactWith(pg, Deferrer.replyTo(from, Exit.succeed(7)))
-      assert.isUndefined(waiting.pollUnsafe())
-      yield* run("COMMIT")
-      assert.strictEqual(yield* Fiber.join(waiting), 7)
-    }))
+        }) {}
+        const deferrer = yield* Deferrer.start(
+          Deferrer.behaviour({
+            init: Effect.succeed({ from: null }),
+            handlers: {
+              Wait: (_, _state, { from }) => DgenServer.noReply({ from: from! }),
+              GetCaller: (_, state) => DgenServer.reply(state.from!, state)
+            }
+          }),
+          { tuid: ["Deferrer"] }
+        )
+        const waiting = yield* Effect.forkChild(deferrer.call("Wait", undefined, { timeout: "10 minutes" }))
+        yield* until(deferrer.state, (state) => state?.from !== null)
+        const from = yield* deferrer.call("GetCaller")
+        yield* run("BEGIN")
+        yield* transactWith(pg, Deferrer.replyTo(from, Exit.succeed(7)))
+        assert.isUndefined(waiting.pollUnsafe())
+        yield* run("COMMIT")
+        assert.strictEqual(yield* Fiber.join(waiting), 7)
+      })
+  )
 
   live(
     "two caller-managed transactions that write to two tenants in opposite order both commit",
@@ -263,45 +278,55 @@ describe("PostgresBackend.transactWith", () => {
           yield* remote(clientB.pg)
           yield* remote(clientA.pg)
           yield* local(clientB.pg)
-          const codes = yield* Effect.all([clientA.code("COMMIT"), clientB.code("COMMIT")], { concurrency: "unbounded" })
+          const codes = yield* Effect.all([clientA.code("COMMIT"), clientB.code("COMMIT")], {
+            concurrency: "unbounded"
+          })
           assert.deepStrictEqual(codes, ["none", "none"])
         }
         assert.deepStrictEqual([yield* stored("n"), yield* Effect.provide(stored("n"), second)], [40, 40])
       })
   )
 
-  live("versionstamps increase in commit order across caller-managed and library transactions", (schema) =>
-    Effect.gen(function*() {
-      const secondLayer = yield* Layer.build(tenantLayer(schema))
-      const push = Transaction.setVersionstampedKey(["q", Tuple.Versionstamp.incomplete()], Uint8Array.of(1))
-      const keys = Tenant.transact(
-        Effect.map(
-          Transaction.getRange(["q"], { snapshot: true }),
-          (rows) => rows.map(({ key }) => JSON.stringify(key))
+  live(
+    "versionstamps increase in commit order across caller-managed and library transactions",
+    (schema) =>
+      Effect.gen(function*() {
+        const secondLayer = yield* Layer.build(tenantLayer(schema))
+        const push = Transaction.setVersionstampedKey(["q", Tuple.Versionstamp.incomplete()], Uint8Array.of(1))
+        const keys = Tenant.transact(
+          Effect.map(
+            Transaction.getRange(["q"], { snapshot: true }),
+            (rows) => rows.map(({ key }) => JSON.stringify(key))
+          )
         )
-      )
-      const userTransactions = Effect.scoped(Effect.flatMap(client, ({ pg, run }) =>
-        Effect.repeat(
-          Effect.andThen(run("BEGIN"), Effect.andThen(transactWith(pg, push), run("COMMIT"))),
-          { times: 29 }
-        )))
-      const end = { isDone: false }
-      const reader = yield* Effect.forkChild(Effect.gen(function*() {
-        let seen: ReadonlyArray<string> = []
-        while (!end.isDone) {
-          const now = yield* keys
-          assert.deepStrictEqual(now.slice(0, seen.length), seen)
-          seen = now
-        }
-      }))
-      const others = Effect.provide(Effect.repeat(Tenant.transact(push), { times: 29 }), secondLayer)
-      yield* Effect.all([userTransactions, userTransactions, others, Effect.repeat(Tenant.transact(push), { times: 29 })], {
-        concurrency: "unbounded"
+        const userTransactions = Effect.scoped(Effect.flatMap(client, ({ pg, run }) =>
+          Effect.repeat(
+            Effect.andThen(run("BEGIN"), Effect.andThen(transactWith(pg, push), run("COMMIT"))),
+            { times: 29 }
+          )))
+        const end = { isDone: false }
+        const reader = yield* Effect.forkChild(Effect.gen(function*() {
+          let seen: ReadonlyArray<string> = []
+          while (!end.isDone) {
+            const now = yield* keys
+            assert.deepStrictEqual(now.slice(0, seen.length), seen)
+            seen = now
+          }
+        }))
+        const others = Effect.provide(Effect.repeat(Tenant.transact(push), { times: 29 }), secondLayer)
+        yield* Effect.all([
+          userTransactions,
+          userTransactions,
+          others,
+          Effect.repeat(Tenant.transact(push), { times: 29 })
+        ], {
+          concurrency: "unbounded"
+        })
+        end.isDone = true
+        yield* Fiber.join(reader)
+        assert.strictEqual((yield* keys).length, 120)
       })
-      end.isDone = true
-      yield* Fiber.join(reader)
-      assert.strictEqual((yield* keys).length, 120)
-    }))
+  )
 
   live(
     "a caller-managed transaction that outlives the conflict log commits only if it has read nothing",
@@ -343,24 +368,59 @@ describe("PostgresBackend.transactWith", () => {
           assert.isUndefined(yield* stored("n"))
         }))
     const write = (pg: Client) => transactWith(pg, set("n", 1))
-    testRejection("transactWith rejects a client that has no open transaction", "begin a transaction", "SELECT 1", write)
-    testRejection("transactWith rejects a REPEATABLE READ transaction", "READ COMMITTED", "BEGIN ISOLATION LEVEL REPEATABLE READ", write)
-    testRejection("transactWith rejects a SERIALIZABLE transaction", "READ COMMITTED", "BEGIN ISOLATION LEVEL SERIALIZABLE", write)
+    testRejection(
+      "transactWith rejects a client that has no open transaction",
+      "begin a transaction",
+      "SELECT 1",
+      write
+    )
+    testRejection(
+      "transactWith rejects a REPEATABLE READ transaction",
+      "READ COMMITTED",
+      "BEGIN ISOLATION LEVEL REPEATABLE READ",
+      write
+    )
+    testRejection(
+      "transactWith rejects a SERIALIZABLE transaction",
+      "READ COMMITTED",
+      "BEGIN ISOLATION LEVEL SERIALIZABLE",
+      write
+    )
     testRejection("transactWith rejects a READ ONLY transaction", "READ ONLY", "BEGIN READ ONLY", write)
-    testRejection("transactWith rejects a watch", "watches are not supported", "BEGIN", (pg) => transactWith(pg, Transaction.watch(["n"])))
-    testRejection("transactWith rejects an argument that is not a client", "expected a pg client", "BEGIN", () => transactWith({} as any, set("n", 1)))
-    testRejection("transactWith rejects an argument that is not an Effect", "must be an Effect", "BEGIN", (pg) => transactWith(pg, 1 as any))
+    testRejection(
+      "transactWith rejects a watch",
+      "watches are not supported",
+      "BEGIN",
+      (pg) => transactWith(pg, Transaction.watch(["n"]))
+    )
+    testRejection(
+      "transactWith rejects an argument that is not a client",
+      "expected a pg client",
+      "BEGIN",
+      () => transactWith({} as any, set("n", 1))
+    )
+    testRejection(
+      "transactWith rejects an argument that is not an Effect",
+      "must be an Effect",
+      "BEGIN",
+      (pg) => transactWith(pg, 1 as any)
+    )
     testRejection(
       "transactWith rejects concurrent calls on one client",
       "before starting the next",
       "BEGIN",
       (pg) => Effect.all([write(pg), write(pg)], { concurrency: "unbounded" })
     )
-    testRejection("transactWith rejects a call after SET CONSTRAINTS has applied the staged writes", "SET CONSTRAINTS", "BEGIN", (pg) =>
-      write(pg).pipe(
-        Effect.andThen(Effect.promise(() => pg.query("SET CONSTRAINTS ALL IMMEDIATE"))),
-        Effect.andThen(write(pg))
-      ))
+    testRejection(
+      "transactWith rejects a call after SET CONSTRAINTS has applied the staged writes",
+      "SET CONSTRAINTS",
+      "BEGIN",
+      (pg) =>
+        write(pg).pipe(
+          Effect.andThen(Effect.promise(() => pg.query("SET CONSTRAINTS ALL IMMEDIATE"))),
+          Effect.andThen(write(pg))
+        )
+    )
     testRejection(
       "transactWith rejects a transaction that has already failed",
       "Roll it back",

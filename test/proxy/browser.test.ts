@@ -44,7 +44,9 @@ describe("a definition in a browser", () => {
       .map((id) => path.relative(path.join(root, "src"), id))
     assert.includeMembers(libraryModules, ["Protocol.ts", "DgenProxy.ts"])
     const unexpected = libraryModules.filter((id) =>
-      !/^(?:Protocol|DgenProxy)\.ts$|^internal\/(?:encoding|diagnostics|proxy\/definition|server\/definition)\//.test(id)
+      !/^(?:Protocol|DgenProxy)\.ts$|^internal\/(?:encoding|diagnostics|proxy\/definition|server\/definition)\//.test(
+        id
+      )
     )
     assert.deepStrictEqual(unexpected, [])
   })

@@ -6,7 +6,7 @@ import { assert, describe, layer } from "@effect/vitest"
 import { Effect, Fiber } from "effect"
 import { until } from "../support/until.ts"
 import { post, sendRaw, writeAndDisconnect } from "./requests.ts"
-import { Account, LogLines, HandlerCounts, layerTestServer, untilWaiting, countWaiting } from "./support.ts"
+import { Account, countWaiting, HandlerCounts, layerTestServer, LogLines, untilWaiting } from "./support.ts"
 
 const bearer = "Authorization: Bearer token-of-ada\r\n"
 
@@ -22,7 +22,8 @@ const parseJsonBody = (response: string) =>
   JSON.parse(response.slice(response.indexOf("\r\n\r\n") + 4).replace(/^[0-9a-f]+\r\n|\r\n0\r\n\r\n$/g, ""))
 
 layer(layerTestServer(), { excludeTestServices: true })("hostile HTTP clients", (it) => {
-  const getState = (name: string) => Effect.flatMap(Account.client({ tuid: ["account", name] }), (account) => account.state)
+  const getState = (name: string) =>
+    Effect.flatMap(Account.client({ tuid: ["account", name] }), (account) => account.state)
 
   describe("bodies", () => {
     it.effect("an oversized body gets 413, with or without Content-Length", () =>
@@ -34,7 +35,10 @@ layer(layerTestServer(), { excludeTestServices: true })("hostile HTTP clients", 
           { _tag: "BodyTooLarge", server: "Account", tag: "Echo", limitBytes: 100 }
         ])
         const chunk = `c8\r\n${long}\r\n`
-        const unknown = yield* sendRaw(requestHead("/small/echo/1", JSON_TYPE, "Transfer-Encoding: chunked"), chunk.repeat(50))
+        const unknown = yield* sendRaw(
+          requestHead("/small/echo/1", JSON_TYPE, "Transfer-Encoding: chunked"),
+          chunk.repeat(50)
+        )
         assert.strictEqual(parseStatus(unknown), 413)
         assert.strictEqual((yield* post("/small/echo/1", { json: "a".repeat(98) })).status, 200)
       }))
@@ -43,13 +47,19 @@ layer(layerTestServer(), { excludeTestServices: true })("hostile HTTP clients", 
         const slow = yield* sendRaw(requestHead("/quick/echo/1", JSON_TYPE, "Content-Length: 10"), "\"abc")
         assert.strictEqual(parseStatus(slow), 408)
         assert.include(slow, "BodyTimeout")
-        const endless = yield* sendRaw(requestHead("/quick/echo/1", JSON_TYPE, "Transfer-Encoding: chunked"), "1\r\n\"\r\n")
+        const endless = yield* sendRaw(
+          requestHead("/quick/echo/1", JSON_TYPE, "Transfer-Encoding: chunked"),
+          "1\r\n\"\r\n"
+        )
         assert.strictEqual(parseStatus(endless), 408)
       }))
     it.effect("the body is not read for a message without a payload", () =>
       Effect.gen(function*() {
         // The request announces a 1 GB body and never sends it.
-        const response = yield* sendRaw(requestHead("/accounts/notes/unread", JSON_TYPE, "Content-Length: 1000000000"), "[")
+        const response = yield* sendRaw(
+          requestHead("/accounts/notes/unread", JSON_TYPE, "Content-Length: 1000000000"),
+          "["
+        )
         assert.strictEqual(parseStatus(response), 200)
       }))
     it.effect("a body that is not JSON or does not match the schema gets 400", () =>
@@ -70,7 +80,10 @@ layer(layerTestServer(), { excludeTestServices: true })("hostile HTTP clients", 
           "'a'"
         ]
         for (const body of bodies) {
-          const response = yield* post("/accounts/put/bodies", { body, headers: { "content-type": "application/json" } })
+          const response = yield* post("/accounts/put/bodies", {
+            body,
+            headers: { "content-type": "application/json" }
+          })
           assert.deepStrictEqual([response.status, response.body?._tag], [400, "InvalidPayload"], body)
         }
         assert.isUndefined(yield* getState("bodies"))
@@ -79,7 +92,10 @@ layer(layerTestServer(), { excludeTestServices: true })("hostile HTTP clients", 
       Effect.gen(function*() {
         const body =
           "{\"note\":\"a\",\"__proto__\":{\"note\":\"b\",\"admin\":true},\"constructor\":{\"prototype\":{}},\"more\":1}"
-        const { status } = yield* post("/accounts/put/excess", { body, headers: { "content-type": "application/json" } })
+        const { status } = yield* post("/accounts/put/excess", {
+          body,
+          headers: { "content-type": "application/json" }
+        })
         assert.strictEqual(status, 202)
         assert.deepStrictEqual((yield* post("/accounts/notes/excess")).body, ["a"])
         assert.isUndefined(({} as Record<string, unknown>)["admin"])
@@ -145,7 +161,9 @@ layer(layerTestServer(), { excludeTestServices: true })("hostile HTTP clients", 
           const response = yield* sendRaw(requestHead(`/accounts/notes/${path}`, "Content-Length: 0"))
           assert.oneOf(parseStatus(response), [400, 404], path)
         }
-        for (const path of ["/accounts/notes/", "/accounts/notes//", "//accounts//notes//", "/accounts/notes/../secret/a"]) {
+        for (
+          const path of ["/accounts/notes/", "/accounts/notes//", "//accounts//notes//", "/accounts/notes/../secret/a"]
+        ) {
           const response = yield* sendRaw(requestHead(path, "Content-Length: 0"))
           assert.oneOf(parseStatus(response), [400, 404], path)
         }
@@ -153,7 +171,9 @@ layer(layerTestServer(), { excludeTestServices: true })("hostile HTTP clients", 
     it.effect("endpoints accept only POST", () =>
       Effect.gen(function*() {
         for (const method of ["GET", "PUT", "DELETE", "PATCH", "HEAD", "OPTIONS", "TRACE"]) {
-          const response = yield* sendRaw(requestHead("/accounts/notes/methods", "Content-Length: 0").replace("POST", method))
+          const response = yield* sendRaw(
+            requestHead("/accounts/notes/methods", "Content-Length: 0").replace("POST", method)
+          )
           assert.oneOf(parseStatus(response), [404, 405], method)
         }
         assert.isUndefined(yield* getState("methods"))
@@ -231,7 +251,8 @@ layer(layerTestServer(), { excludeTestServices: true })("hostile HTTP clients", 
     it.effect("a crafted idempotency key or user name does not collide with another user's key", () =>
       Effect.gen(function*() {
         // These pairs try to collide in a naive concatenation of user and key.
-        const withdraw = (user: string, key: string) => post("/accounts/withdraw/scopes", { json: { amount: 1 }, user, key })
+        const withdraw = (user: string, key: string) =>
+          post("/accounts/withdraw/scopes", { json: { amount: 1 }, user, key })
         assert.strictEqual((yield* withdraw("ada", "\",\"1")).body.balance, 99)
         assert.strictEqual((yield* withdraw("ada", "1")).body.balance, 98)
         assert.strictEqual((yield* withdraw("adax", "1")).body.balance, 97)
@@ -275,7 +296,14 @@ layer(layerTestServer(), { excludeTestServices: true })("hostile HTTP clients", 
   describe("RPC requests", () => {
     const rpc = (body: string) => post("/rpc", { body, headers: { "content-type": "application/ndjson" } })
     const request = (fields: object) =>
-      JSON.stringify({ _tag: "Request", id: "1", tag: "Account.Notes", payload: { tuid: "rpc" }, headers: [], ...fields })
+      JSON.stringify({
+        _tag: "Request",
+        id: "1",
+        tag: "Account.Notes",
+        payload: { tuid: "rpc" },
+        headers: [],
+        ...fields
+      })
 
     it.effect("an RPC tag that is not exposed or names an Object.prototype member is unknown", () =>
       Effect.gen(function*() {

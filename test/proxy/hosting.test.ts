@@ -81,7 +81,10 @@ describe("proxied servers", () => {
       const response = yield* Effect.retry(add(2, "first"), { while: ({ _tag }) => _tag === "CallTimeout" })
       assert.strictEqual(response, 2)
       assert.strictEqual(yield* Effect.retry(add(3, "second"), { while: ({ _tag }) => _tag === "CallTimeout" }), 5)
-      const state = yield* Effect.flatMap(Counter.client({ tuid: ["counter", "ada", "one"] }), (counter) => counter.state)
+      const state = yield* Effect.flatMap(
+        Counter.client({ tuid: ["counter", "ada", "one"] }),
+        (counter) => counter.state
+      )
       assert.strictEqual(state, 5)
       yield* Fiber.interrupt(host)
     }).pipe(Effect.provide(

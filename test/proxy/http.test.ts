@@ -4,7 +4,7 @@ import { Effect, Fiber } from "effect"
 import { BackendError } from "effect-dgen"
 import { memoryWithCommitHook } from "../support/driver.ts"
 import { post } from "./requests.ts"
-import { Account, LogLines, HandlerCounts, layerTestServer, untilWaiting } from "./support.ts"
+import { Account, HandlerCounts, layerTestServer, LogLines, untilWaiting } from "./support.ts"
 
 const failing = { enabled: false }
 
@@ -54,9 +54,18 @@ layer(layerTestServer(store), { excludeTestServices: true })("the HTTP proxy", (
       Effect.gen(function*() {
         const { body, status } = yield* post("/accounts/withdraw/wrong", { json: { amount: "much" } })
         assert.strictEqual(status, 400)
-        assert.include(body, { _tag: "InvalidPayload", server: "Account", tuid: "wrong", tag: "Withdraw", field: "amount" })
+        assert.include(body, {
+          _tag: "InvalidPayload",
+          server: "Account",
+          tuid: "wrong",
+          tag: "Withdraw",
+          field: "amount"
+        })
         assert.strictEqual((yield* post("/accounts/withdraw/wrong", { json: {} })).body.field, "amount")
-        assert.strictEqual((yield* post("/accounts/withdraw/wrong", { json: { amount: 1, at: "then" } })).body.field, "at")
+        assert.strictEqual(
+          (yield* post("/accounts/withdraw/wrong", { json: { amount: 1, at: "then" } })).body.field,
+          "at"
+        )
         assert.deepStrictEqual(
           yield* Effect.flatMap(Account.client({ tuid: ["account", "wrong"] }), (account) => account.state),
           undefined
@@ -65,15 +74,25 @@ layer(layerTestServer(store), { excludeTestServices: true })("the HTTP proxy", (
     it.effect("an address that fails its schema or is not a valid tuid gets 400", () =>
       Effect.gen(function*() {
         const letters = yield* post("/quick/wait/abc")
-        assert.deepStrictEqual([letters.status, letters.body._tag, letters.body.server], [400, "InvalidTuid", "Account"])
+        assert.deepStrictEqual([letters.status, letters.body._tag, letters.body.server], [
+          400,
+          "InvalidTuid",
+          "Account"
+        ])
         const long = yield* post(`/accounts/notes/${"a".repeat(2_100)}`)
         assert.deepStrictEqual([long.status, long.body._tag], [400, "InvalidTuid"])
       }))
     it.effect("an unauthenticated request gets 401 regardless of its payload", () =>
       Effect.gen(function*() {
         assert.strictEqual((yield* post("/accounts/notes/alien", { user: "" })).status, 401)
-        assert.strictEqual((yield* post("/accounts/withdraw/alien", { user: "", json: { amount: "much" } })).status, 401)
-        assert.strictEqual((yield* post("/accounts/notes/alien", { headers: { authorization: "Bearer x" } })).status, 401)
+        assert.strictEqual(
+          (yield* post("/accounts/withdraw/alien", { user: "", json: { amount: "much" } })).status,
+          401
+        )
+        assert.strictEqual(
+          (yield* post("/accounts/notes/alien", { headers: { authorization: "Bearer x" } })).status,
+          401
+        )
       }))
     it.effect("a requester without credentials gets 401 or 404 for a malformed address, query or body", () =>
       Effect.gen(function*() {
@@ -94,7 +113,13 @@ layer(layerTestServer(store), { excludeTestServices: true })("the HTTP proxy", (
     it.effect("a message that is not exposed gets 404", () =>
       Effect.gen(function*() {
         for (
-          const path of ["/accounts/secret/one", "/accounts/tick/one", "/quick/notes/1", "/accounts/notes", "/accounts/notes/a/b"]
+          const path of [
+            "/accounts/secret/one",
+            "/accounts/tick/one",
+            "/quick/notes/1",
+            "/accounts/notes",
+            "/accounts/notes/a/b"
+          ]
         ) {
           assert.strictEqual((yield* post(path)).status, 404, path)
         }
@@ -149,8 +174,18 @@ layer(layerTestServer(store), { excludeTestServices: true })("the HTTP proxy", (
 
   describe("error sanitising", () => {
     const causes = [
-      ["a handler crash gets 500 with an error id, and the cause is only logged", "/accounts/crash/one", "DeadLettered", "an internal secret"],
-      ["an invalid reply gets 500 with an error id, and the cause is only logged", "/accounts/badreply/one", "HandlerCrashed", "Expected number"]
+      [
+        "a handler crash gets 500 with an error id, and the cause is only logged",
+        "/accounts/crash/one",
+        "DeadLettered",
+        "an internal secret"
+      ],
+      [
+        "an invalid reply gets 500 with an error id, and the cause is only logged",
+        "/accounts/badreply/one",
+        "HandlerCrashed",
+        "Expected number"
+      ]
     ] as const
     for (const [title, path, tag, secret] of causes) {
       it.effect(title, () =>
@@ -220,7 +255,8 @@ layer(layerTestServer(store), { excludeTestServices: true })("the HTTP proxy", (
       }))
     it.effect("an Idempotency-Key is scoped to its user", () =>
       Effect.gen(function*() {
-        const withdraw = (user: string) => post("/accounts/withdraw/users", { json: { amount: 10 }, key: "order-1", user })
+        const withdraw = (user: string) =>
+          post("/accounts/withdraw/users", { json: { amount: 10 }, key: "order-1", user })
         assert.strictEqual((yield* withdraw("ada")).body.balance, 90)
         assert.strictEqual((yield* withdraw("bob")).body.balance, 80)
         assert.strictEqual((yield* withdraw("ada")).body.balance, 90)
@@ -235,7 +271,13 @@ layer(layerTestServer(store), { excludeTestServices: true })("the HTTP proxy", (
       Effect.gen(function*() {
         yield* post("/accounts/withdraw/reused", { json: { amount: 10 }, key: "order-1" })
         const { body, status } = yield* post("/accounts/withdraw/reused", { json: { amount: 20 }, key: "order-1" })
-        const expected = { _tag: "IdempotencyKeyReused", server: "Account", tuid: "reused", tag: "Withdraw", idempotencyKey: "order-1" }
+        const expected = {
+          _tag: "IdempotencyKeyReused",
+          server: "Account",
+          tuid: "reused",
+          tag: "Withdraw",
+          idempotencyKey: "order-1"
+        }
         assert.deepStrictEqual([status, body], [422, expected])
       }))
     it.effect("an empty or overlong Idempotency-Key gets 400, and the message is not handled", () =>

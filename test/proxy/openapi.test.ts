@@ -20,7 +20,16 @@ layer(layerTestServer(), { excludeTestServices: true })("the OpenAPI document", 
         const exposed = ["put", "notes", "withdraw", "freeze", "echo", "crash", "badreply", "stop", "wait", "wipe"]
         assert.deepStrictEqual(accounts, exposed.map((tag) => `/accounts/${tag}/{tuid}`))
         const statuses = (path: string) => Object.keys(body.paths[path].post.responses)
-        assert.deepStrictEqual(statuses("/accounts/put/{tuid}"), ["202", "400", "401", "408", "413", "429", "500", "503"])
+        assert.deepStrictEqual(statuses("/accounts/put/{tuid}"), [
+          "202",
+          "400",
+          "401",
+          "408",
+          "413",
+          "429",
+          "500",
+          "503"
+        ])
         assert.deepStrictEqual(statuses("/accounts/freeze/{tuid}").slice(0, 2), ["204", "400"])
         const { post: withdraw } = body.paths["/accounts/withdraw/{tuid}"]
         const all = ["200", "400", "401", "402", "408", "409", "410", "413", "422", "423", "429", "500", "503", "504"]

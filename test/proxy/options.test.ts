@@ -35,7 +35,11 @@ const toHttpApiGroup = DgenProxy.toHttpApiGroup as unknown as (
 
 const invalidOptions: ReadonlyArray<readonly [title: string, options: unknown, problem: RegExp]> = [
   ["missing options", undefined, /Cart: the options must be an object, not undefined/],
-  ["a missing authorization", { ...validOptions, authorization: undefined }, /Cart: authorization must be a class created with Rpc/],
+  [
+    "a missing authorization",
+    { ...validOptions, authorization: undefined },
+    /Cart: authorization must be a class created with Rpc/
+  ],
   ["an unknown string as authorization", { ...validOptions, authorization: "anonymous" }, /or "public", not anonymous/],
   ["true as authorization", { ...validOptions, authorization: true }, /authorization must be/],
   [
@@ -52,16 +56,28 @@ const invalidOptions: ReadonlyArray<readonly [title: string, options: unknown, p
     /constructor is not a call or cast of this server/
   ],
   ["an info message", { ...validOptions, messages: ["Tick"] }, /Tick is not a call or cast of this server/],
-  ["a missing tuid", { ...validOptions, tuid: undefined }, /tuid must be an object with a schema and a toTuid function/],
+  [
+    "a missing tuid",
+    { ...validOptions, tuid: undefined },
+    /tuid must be an object with a schema and a toTuid function/
+  ],
   [
     "a tuid without toTuid",
     { ...validOptions, tuid: { schema: Schema.String } },
     /tuid must be an object with a schema and a toTuid function/
   ],
-  ["an idempotencyKey that is not a function", { ...validOptions, idempotencyKey: "header" }, /idempotencyKey must be a function, not header/],
+  [
+    "an idempotencyKey that is not a function",
+    { ...validOptions, idempotencyKey: "header" },
+    /idempotencyKey must be a function, not header/
+  ],
   ["a negative timeout", { ...validOptions, timeout: -1 }, /timeout must be a positive duration, not -1/],
   ["a maxBodyBytes of zero", { ...validOptions, maxBodyBytes: 0 }, /maxBodyBytes must be a positive integer, not 0/],
-  ["a bodyTimeout that is not a duration", { ...validOptions, bodyTimeout: "soon" }, /bodyTimeout must be a positive duration, not soon/]
+  [
+    "a bodyTimeout that is not a duration",
+    { ...validOptions, bodyTimeout: "soon" },
+    /bodyTimeout must be a positive duration, not soon/
+  ]
 ]
 
 describe("group options", () => {
@@ -102,7 +118,10 @@ describe("protocols", () => {
   it("a server defined from a protocol requires options and cannot declare its own messages", () => {
     const CartProtocol = Protocol.make("Cart", { messages })
     const service = DgenServer.Service<never>() as (protocol: unknown, options?: unknown) => unknown
-    assert.throws(() => service(CartProtocol, { state: Schema.Int, messages }), /the protocol already defines the messages/)
+    assert.throws(
+      () => service(CartProtocol, { state: Schema.Int, messages }),
+      /the protocol already defines the messages/
+    )
     assert.throws(() => service(CartProtocol), /Cart: the definition must be an object/)
   })
 })
@@ -128,7 +147,8 @@ describe("declared errors", () => {
 
 describe("handler layers", () => {
   const Store = Tenant.layer(["options"]).pipe(Layer.provide(MemoryBackend.layer))
-  const formatDefect = (exit: Exit.Exit<unknown, unknown>) => Exit.isFailure(exit) ? String(Cause.squash(exit.cause)) : ""
+  const formatDefect = (exit: Exit.Exit<unknown, unknown>) =>
+    Exit.isFailure(exit) ? String(Cause.squash(exit.cause)) : ""
 
   it.live("layerHttpApi rejects a group that was not created for its server", () =>
     Effect.gen(function*() {

@@ -4,7 +4,7 @@ import { assert, describe, layer } from "@effect/vitest"
 import { DateTime, Effect, Exit, Fiber, Layer } from "effect"
 import { FetchHttpClient } from "effect/http"
 import { RpcClient, type RpcClientError, RpcSerialization } from "effect/rpc"
-import { AccountRpcs, LogLines, HandlerCounts, layerTestServer, untilWaiting, Url, countWaiting } from "./support.ts"
+import { AccountRpcs, countWaiting, HandlerCounts, layerTestServer, LogLines, untilWaiting, Url } from "./support.ts"
 
 const overHttp = Layer.unwrap(
   Effect.map(Url, (url) =>

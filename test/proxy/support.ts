@@ -1,14 +1,23 @@
 /** A loopback test server that exposes servers as HTTP endpoints and as RPCs over HTTP and WebSocket. */
 import { NodeHttpServer } from "@effect/platform-node"
 import { Cause, Context, DateTime, Effect, Layer, Logger, Redacted, Schema } from "effect"
-import { type Backend, type BackendError, DgenProxy, DgenProxyServer, DgenServer, MemoryBackend, Tenant, Tuple } from "effect-dgen"
+import {
+  type Backend,
+  type BackendError,
+  DgenProxy,
+  DgenProxyServer,
+  DgenServer,
+  MemoryBackend,
+  Tenant,
+  Tuple
+} from "effect-dgen"
 import { HttpRouter, HttpServer } from "effect/http"
 import { HttpApi, HttpApiBuilder, HttpApiError, HttpApiMiddleware, HttpApiSecurity } from "effect/http-api"
 import { RpcMiddleware, RpcSerialization, RpcServer } from "effect/rpc"
 import { createServer } from "node:http"
 import { ServerKeys } from "../../src/internal/server/storage/layout.ts"
-import { CurrentAttempt } from "../../src/internal/transaction/service.ts"
 import { CurrentTenant } from "../../src/internal/tenant/service.ts"
+import { CurrentAttempt } from "../../src/internal/transaction/service.ts"
 import { until } from "../support/until.ts"
 import { accountAddress, AccountProtocol, Frozen, Overdrawn, PublicAccountRpcs } from "./protocols.ts"
 
@@ -65,7 +74,9 @@ export const countWaiting = Effect.fnUntraced(function*(tuid: Tuple.Tuple) {
   const rows = yield* Tenant.transact(
     Effect.flatMap(CurrentAttempt, (tx) => tx.getRange(begin, end, { limit: 100 }))
   )
-  const calls = Array.from({ length: 10_000 }, (_, id) => id).filter((id) => tenant.pendingReplies.has(tenant.instance, id))
+  const calls = Array.from({ length: 10_000 }, (_, id) => id).filter((id) =>
+    tenant.pendingReplies.has(tenant.instance, id)
+  )
   return { calls: calls.length, rows: rows.length }
 })
 
@@ -220,6 +231,8 @@ export const layerTestServer = (
   return HttpFrontend.pipe(
     Layer.provide(Host),
     Layer.provideMerge(Tenant.layer(["proxy"]).pipe(Layer.provide(backend))),
-    Layer.provideMerge(Layer.mergeAll(Layer.succeed(LogLines, lines), Layer.succeed(HandlerCounts, counts), Logger.layer([logger])))
+    Layer.provideMerge(
+      Layer.mergeAll(Layer.succeed(LogLines, lines), Layer.succeed(HandlerCounts, counts), Logger.layer([logger]))
+    )
   )
 }

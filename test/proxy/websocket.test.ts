@@ -7,7 +7,7 @@ import { Effect, Fiber } from "effect"
 import * as crypto from "node:crypto"
 import * as net from "node:net"
 import { until } from "../support/until.ts"
-import { Account, LogLines, layerTestServer, untilWaiting, Url, countWaiting } from "./support.ts"
+import { Account, countWaiting, layerTestServer, LogLines, untilWaiting, Url } from "./support.ts"
 
 const bearer = [["authorization", "Bearer token-of-ada"]]
 
@@ -87,7 +87,10 @@ const GARBAGE: ReadonlyArray<readonly [string, Buffer]> = [
   ["the tag __proto__", text(`${request("1", "__proto__", {})}\n`)],
   ["a message that is not exposed", text(`${request("1", "Account.Secret", { tuid: "a" })}\n`)],
   ["null headers", text(`${request("1", "Account.Notes", { tuid: "a" }, null)}\n`)],
-  ["headers that are not strings", text(`${request("1", "Account.Notes", { tuid: "a" }, [["authorization", {}], [], 7])}\n`)],
+  [
+    "headers that are not strings",
+    text(`${request("1", "Account.Notes", { tuid: "a" }, [["authorization", {}], [], 7])}\n`)
+  ],
   [
     "a payload with __proto__",
     text(

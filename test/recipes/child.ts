@@ -23,7 +23,10 @@ const program = Effect.gen(function*() {
       Effect.exit(client[method](tag, ...args) as Effect.Effect<unknown>),
       (exit) =>
         Effect.sync(() =>
-          process.send!({ requestId, ...(Exit.isSuccess(exit) ? { value: exit.value } : { failed: String(exit.cause) }) })
+          process.send!({
+            requestId,
+            ...(Exit.isSuccess(exit) ? { value: exit.value } : { failed: String(exit.cause) })
+          })
         )
     )
   const run = yield* Effect.context<never>()

@@ -66,7 +66,11 @@ const read = ({ send }: AppProcess): Promise<any> => send("call", "Read", longTi
 const write = ({ send }: AppProcess, text: string): Promise<any> => send("cast", "Add", { text })
 
 const recipe = (name: string, test: (filename: string) => Promise<void>) =>
-  it(`${name} works during a rolling deploy and after a rollback`, () => test(path.join(temporaryFolder(), "recipes.db")), 120_000)
+  it(
+    `${name} works during a rolling deploy and after a rollback`,
+    () => test(path.join(temporaryFolder(), "recipes.db")),
+    120_000
+  )
 
 /**
  * Expected state of each recipe after the old version, the new version and the old version again have each added a

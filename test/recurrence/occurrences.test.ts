@@ -1,13 +1,13 @@
 /** Tests the occurrences of cron expressions and fixed intervals. */
 import { assert, describe, it } from "@effect/vitest"
 import { Cron, Result } from "effect"
-import { parseCronExpression, type CronExpressionOptions } from "../../src/internal/recurrence/cronExpression.ts"
+import { type CronExpressionOptions, parseCronExpression } from "../../src/internal/recurrence/cronExpression.ts"
 import {
-  fixedInterval,
   exceedsClockSkew,
+  fixedInterval,
   latestOccurrence,
-  type RecurrenceRule,
-  occurrencesBetween
+  occurrencesBetween,
+  type RecurrenceRule
 } from "../../src/internal/recurrence/occurrences.ts"
 import { byTier } from "../support/tier.ts"
 
@@ -15,8 +15,11 @@ const MINUTE = 60_000
 const HOUR = 60 * MINUTE
 const DAY = 24 * HOUR
 
-const parseRule = (cron: string | Cron.Cron, timeZone?: string, options: Partial<CronExpressionOptions> = {}): RecurrenceRule =>
-  Result.getOrThrow(parseCronExpression({ cron, timeZone, ...options })).recurrence
+const parseRule = (
+  cron: string | Cron.Cron,
+  timeZone?: string,
+  options: Partial<CronExpressionOptions> = {}
+): RecurrenceRule => Result.getOrThrow(parseCronExpression({ cron, timeZone, ...options })).recurrence
 
 const iso = (millis: number) => new Date(millis).toISOString().replace(":00.000Z", "Z")
 
@@ -154,7 +157,9 @@ describe("occurrences of cron expressions", () => {
           assert.deepStrictEqual(occurrencesBetween(occurrences, from, to - 1, 10_000).map(iso), slow.map(iso), label)
           for (let at = from; at < to; at += 37 * MINUTE) {
             const latest = slow.findLast((occurrence) => occurrence <= at)
-            if (latest !== undefined) assert.strictEqual(iso(latestOccurrence(occurrences, at)!), iso(latest), `${label} ${iso(at)}`)
+            if (latest !== undefined) {
+              assert.strictEqual(iso(latestOccurrence(occurrences, at)!), iso(latest), `${label} ${iso(at)}`)
+            }
           }
         }
       }

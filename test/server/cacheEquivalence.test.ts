@@ -7,7 +7,7 @@ import { assert, describe, it } from "@effect/vitest"
 import { Arbitrary, DateTime, Effect, Exit, Layer, Logger, Option, Schema, SchemaGetter, Scope } from "effect"
 import { DgenServer, MemoryBackend, StateCodec, Tenant } from "effect-dgen"
 import { inspect } from "node:util"
-import { otherTenantLayer, fastRestart, inTenant, serverKeys, rowsUnder, until } from "../suites/server/support.ts"
+import { fastRestart, inTenant, otherTenantLayer, rowsUnder, serverKeys, until } from "../suites/server/support.ts"
 import { byTier } from "../support/tier.ts"
 
 const Item = Schema.Struct({ id: Schema.String, n: Schema.Int })
@@ -107,8 +107,16 @@ const change = (state: State, field: number, n: number): State => {
 
 class Rejected extends Schema.TaggedError<Rejected>()("Rejected", {}) {}
 
-const payload = { field: Schema.Int, n: Schema.Int, outcome: Schema.Literals(["success", "rejected", "crash", "invalidState"]) }
-type Payload = { readonly field: number; readonly n: number; readonly outcome: "success" | "rejected" | "crash" | "invalidState" }
+const payload = {
+  field: Schema.Int,
+  n: Schema.Int,
+  outcome: Schema.Literals(["success", "rejected", "crash", "invalidState"])
+}
+type Payload = {
+  readonly field: number
+  readonly n: number
+  readonly outcome: "success" | "rejected" | "crash" | "invalidState"
+}
 
 class Subject extends DgenServer.Service<Subject>()("Subject", {
   state: State,
@@ -135,7 +143,9 @@ const makeStarter = (handlerStates: Array<string>, actionStates: Array<string>) 
     const next = change(state, field, n)
     if (outcome === "rejected") return yield* new Rejected()
     if (outcome === "crash" && attempt === 1) throw new Error("crash")
-    return outcome === "invalidState" && attempt === 1 ? { ...next, list: [{ id: "x", n: 1 }, { id: "x", n: 2 }] } : next
+    return outcome === "invalidState" && attempt === 1
+      ? { ...next, list: [{ id: "x", n: 1 }, { id: "x", n: 2 }] }
+      : next
   })
   const actions = [Subject.action("Notify", 1)]
   const behaviour = Subject.behaviour({
@@ -170,7 +180,9 @@ const makeStarter = (handlerStates: Array<string>, actionStates: Array<string>) 
     })
   )
   return (options: DgenServer.Options) =>
-    Subject.start(behaviour, { ...fastRestart, tuid: ["Subject"], deadLetterThreshold: 3, ...options }).pipe(Effect.provide(layer))
+    Subject.start(behaviour, { ...fastRestart, tuid: ["Subject"], deadLetterThreshold: 3, ...options }).pipe(
+      Effect.provide(layer)
+    )
 }
 
 const steps = Arbitrary.array(
@@ -197,7 +209,8 @@ const run = (steps: Steps, options: DgenServer.Options) =>
     const open = Effect.suspend(() => Effect.provideService(start(options), Scope.Scope, opened.scope))
     let server = yield* open
     // This handle never consumes the queue. It writes only through priority calls.
-    const other = yield* Effect.flatMap(otherTenantLayer, (context) => inTenant(context)(start({ ...options, consume: false })))
+    const other = yield* Effect.flatMap(otherTenantLayer, (context) =>
+      inTenant(context)(start({ ...options, consume: false })))
     const results: Array<string> = []
     const recordResult = (effect: Effect.Effect<unknown, { readonly _tag: string }>) =>
       Effect.map(Effect.exit(effect), (exit) => {
@@ -216,7 +229,9 @@ const run = (steps: Steps, options: DgenServer.Options) =>
           yield* recordResult(server.cast("Put", payload))
           break
         case "Puts":
-          yield* recordResult(server.castAll([0, 1, 2, 3].map((i) => ["Put", { ...payload, n: payload.n + i }] as const)))
+          yield* recordResult(server.castAll([0, 1, 2, 3].map((i) =>
+            ["Put", { ...payload, n: payload.n + i }] as const
+          )))
           break
         case "priority":
           yield* recordResult(server.priorityCall("Ask", payload))
@@ -240,7 +255,13 @@ const run = (steps: Steps, options: DgenServer.Options) =>
     const rows = (yield* rowsUnder(state)).map(({ key, value }) =>
       `${Buffer.from(key).subarray(state.length).toString("latin1")} = ${Buffer.from(value).toString("latin1")}`
     )
-    return { seen: handlerStates, acted: actionStates.sort(), heard: results, rows, state: formatState(yield* other.state) }
+    return {
+      seen: handlerStates,
+      acted: actionStates.sort(),
+      heard: results,
+      rows,
+      state: formatState(yield* other.state)
+    }
   }).pipe(
     Effect.scoped,
     Effect.provide(Tenant.layer(["cache"]).pipe(Layer.provideMerge(MemoryBackend.layer))),

@@ -37,7 +37,10 @@ const remoteBackend = (memory: Backend.Backend["Service"], remote: RemoteStore):
         const applied = driver.commit(request, () => {})
         return outcome === "committed"
           ? applied
-          : Effect.andThen(applied, failing(new BackendError.CommitUnknown({ message: "the commit response was lost" })))
+          : Effect.andThen(
+            applied,
+            failing(new BackendError.CommitUnknown({ message: "the commit response was lost" }))
+          )
       })
       return Effect.andThen(remote.gate.await, commit)
     },

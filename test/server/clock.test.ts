@@ -8,22 +8,37 @@ import { type Backend, MemoryBackend, Tenant, Tuple } from "effect-dgen"
 import { TestClock } from "effect/testing"
 import * as Header from "../../src/internal/server/storage/header.ts"
 import { MAX_CALL_TIMEOUT_MILLIS } from "../../src/internal/tenant/limits.ts"
-import { submitMessages, FailureServer, failureBehaviour, type Run, startFailureServer } from "../suites/server/failureServer.ts"
-import { LockServer, finishWork, makeBlockingHandler, type LockedHandler, startLockServer } from "../suites/server/lockServer.ts"
 import {
-  otherTenantLayer,
+  failureBehaviour,
+  FailureServer,
+  type Run,
+  startFailureServer,
+  submitMessages
+} from "../suites/server/failureServer.ts"
+import {
+  finishWork,
+  type LockedHandler,
+  LockServer,
+  makeBlockingHandler,
+  startLockServer
+} from "../suites/server/lockServer.ts"
+import {
   failureOf,
   inTenant,
-  serverKeys,
+  interceptedTenant,
+  otherTenantLayer,
   overwrite,
   rowsUnder,
-  interceptedTenant,
+  serverKeys,
   waitingCalls
 } from "../suites/server/support.ts"
 import { idle } from "../support/idle.ts"
 import { pass } from "../support/virtualTime.ts"
 
-const itWithTestClock = (title: string, test: Effect.Effect<void, unknown, Tenant.Tenant | Backend.Backend | Scope.Scope>) =>
+const itWithTestClock = (
+  title: string,
+  test: Effect.Effect<void, unknown, Tenant.Tenant | Backend.Backend | Scope.Scope>
+) =>
   it.effect(title, () =>
     test.pipe(
       Effect.provide(Tenant.layer(["clock"]).pipe(Layer.provideMerge(MemoryBackend.layer))),
@@ -200,7 +215,9 @@ describe("fallback polls", () => {
       let polls = 0
       const countingTenant = yield* interceptedTenant({ watched: () => Effect.sync(() => void polls++) })
       const count = 200
-      for (let i = 0; i < count; i++) yield* inTenant(countingTenant)(FailureServer.start(failureBehaviour(), { tuid: ["idle", i] }))
+      for (let i = 0; i < count; i++) {
+        yield* inTenant(countingTenant)(FailureServer.start(failureBehaviour(), { tuid: ["idle", i] }))
+      }
       yield* idle
       polls = 0
       const pollsPerMinute: Array<number> = []

@@ -7,7 +7,7 @@ import { Deferred, Effect, Layer, Logger, Schema, type Scope } from "effect"
 import { type Backend, DgenServer, MemoryBackend, Tenant, Tuple } from "effect-dgen"
 import { getIndexKeys } from "../../src/internal/server/storage/readyIndex.ts"
 import { CurrentTenant } from "../../src/internal/tenant/service.ts"
-import { inTenant, serverKeys, interceptedTenant } from "../suites/server/support.ts"
+import { inTenant, interceptedTenant, serverKeys } from "../suites/server/support.ts"
 import { itVirtual } from "../support/itVirtual.ts"
 
 const messages = {
@@ -138,7 +138,12 @@ describe("the store cost of a definition without optional features", () => {
         yield* firstIdle
         yield* plain.call("Count")
         assert.deepStrictEqual(yield* costs(plain.call("Read")), ["get header", "range item"])
-        assert.deepStrictEqual(yield* costs(plain.call("Count")), ["get header", "range item", "set header", "set state"])
+        assert.deepStrictEqual(yield* costs(plain.call("Count")), [
+          "get header",
+          "range item",
+          "set header",
+          "set state"
+        ])
         // The consumer handles the cast and polls once more before it waits.
         const waiting = splitList("get header, range item, range timer")
         assert.deepStrictEqual(yield* costsUntilIdle(plain.cast("Add")), [...CAST, "add pop", ...waiting].sort())
@@ -155,29 +160,37 @@ describe("the store cost of a definition without optional features", () => {
       }))
   )
 
-  itVirtual("a hosted server makes no reads or writes for features that it does not use", () =>
-    inMemory(Effect.gen(function*() {
-      const { context, costs, costsUntilIdle } = yield* recordKeyAccess("Hosted", ["hosted"])
-      const host = Hosted.layerHost(hostedBehaviour).pipe(
-        Layer.provide(Hosted.layerActions({ Notify: () => Effect.void }))
-      )
-      const hosting = <A, E, R>(run: Effect.Effect<A, E, R>) =>
-        Effect.andThen(Layer.build(host), run).pipe(Effect.scoped, inTenant(context))
-      const client = yield* Hosted.client({ tuid: ["hosted"] }).pipe(inTenant(context))
-      yield* hosting(Effect.gen(function*() {
-        const creation = splitList("clearRange state, set listed")
-        assert.deepStrictEqual(yield* costsUntilIdle(client.cast("Add")), [...CAST, ...HOSTED, ...creation].sort())
-        assert.deepStrictEqual(yield* costsUntilIdle(client.cast("Add")), [...CAST, ...HOSTED].sort())
-        assert.deepStrictEqual(yield* costs(client.call("Read")), ["get header", "range item"])
-        assert.deepStrictEqual(yield* costs(client.call("Count")), ["get header", "range item", "set header", "set state"])
+  itVirtual(
+    "a hosted server makes no reads or writes for features that it does not use",
+    () =>
+      inMemory(Effect.gen(function*() {
+        const { context, costs, costsUntilIdle } = yield* recordKeyAccess("Hosted", ["hosted"])
+        const host = Hosted.layerHost(hostedBehaviour).pipe(
+          Layer.provide(Hosted.layerActions({ Notify: () => Effect.void }))
+        )
+        const hosting = <A, E, R>(run: Effect.Effect<A, E, R>) =>
+          Effect.andThen(Layer.build(host), run).pipe(Effect.scoped, inTenant(context))
+        const client = yield* Hosted.client({ tuid: ["hosted"] }).pipe(inTenant(context))
+        yield* hosting(Effect.gen(function*() {
+          const creation = splitList("clearRange state, set listed")
+          assert.deepStrictEqual(yield* costsUntilIdle(client.cast("Add")), [...CAST, ...HOSTED, ...creation].sort())
+          assert.deepStrictEqual(yield* costsUntilIdle(client.cast("Add")), [...CAST, ...HOSTED].sort())
+          assert.deepStrictEqual(yield* costs(client.call("Read")), ["get header", "range item"])
+          assert.deepStrictEqual(yield* costs(client.call("Count")), [
+            "get header",
+            "range item",
+            "set header",
+            "set state"
+          ])
+        }))
+        // A new host has to load the state.
+        const loaded = splitList("range state")
+        assert.deepStrictEqual(
+          yield* hosting(costsUntilIdle(client.cast("Add"))),
+          [...CAST, ...HOSTED, ...loaded].sort()
+        )
       }))
-      // A new host has to load the state.
-      const loaded = splitList("range state")
-      assert.deepStrictEqual(
-        yield* hosting(costsUntilIdle(client.cast("Add"))),
-        [...CAST, ...HOSTED, ...loaded].sort()
-      )
-    })))
+  )
 })
 
 /** Returns whether a key belongs to one of the tenant's outboxes. */

@@ -8,7 +8,7 @@ import { Admin, type Backend, DgenServer, MemoryBackend, Tenant, Tuple } from "e
 import { packValue } from "../../src/internal/encoding/codec.ts"
 import * as Ranges from "../../src/internal/encoding/tuple/ranges.ts"
 import { getJobKeys } from "../../src/internal/jobs/definition/model.ts"
-import { OutboxKeys, actionJobType } from "../../src/internal/server/outbox/storage.ts"
+import { actionJobType, OutboxKeys } from "../../src/internal/server/outbox/storage.ts"
 import { CurrentTenant } from "../../src/internal/tenant/service.ts"
 import { pass } from "../suites/jobs/support.ts"
 import { captureLogs, overwrite, rowsUnder } from "../suites/server/support.ts"
@@ -50,7 +50,11 @@ const makeBehaviour = (definition: any) =>
 type Services = Tenant.Tenant | Backend.Backend | Scope.Scope
 
 /** Starts the server as a separate process running the given version. Its actions are recorded in `done`. */
-const deploy = (definition: any, done: Array<string>, options: DgenServer.Options = {}): Effect.Effect<any, any, Services> =>
+const deploy = (
+  definition: any,
+  done: Array<string>,
+  options: DgenServer.Options = {}
+): Effect.Effect<any, any, Services> =>
   Effect.gen(function*() {
     const { path } = yield* CurrentTenant
     const tenant = yield* Layer.build(Layer.fresh(Tenant.layer(path)))
@@ -58,7 +62,10 @@ const deploy = (definition: any, done: Array<string>, options: DgenServer.Option
       Send: ({ n }: { readonly n: number }) => Effect.sync(() => void done.push(`Send ${n}`)),
       Ship: ({ n }: { readonly n: number }) => Effect.sync(() => void done.push(`Ship ${n}`))
     })
-    const started: Effect.Effect<any, any, any> = definition.start(makeBehaviour(definition), { tuid: ["orders"], ...options })
+    const started: Effect.Effect<any, any, any> = definition.start(makeBehaviour(definition), {
+      tuid: ["orders"],
+      ...options
+    })
     return yield* started.pipe(Effect.provide(actions), Effect.provideContext(tenant)) as Effect.Effect<
       any,
       any,
@@ -79,7 +86,10 @@ const itWithTestClock = (title: string, test: Effect.Effect<void, unknown, Servi
 const outboxKeys = Effect.map(CurrentTenant, ({ prefix }) => new OutboxKeys(prefix, "Orders"))
 
 /** Writes durable actions to the outbox from a process that does not run them. */
-const enqueueActions = (definition: any, ...tags: ReadonlyArray<string>): Effect.Effect<unknown, any, Tenant.Tenant | Backend.Backend> =>
+const enqueueActions = (
+  definition: any,
+  ...tags: ReadonlyArray<string>
+): Effect.Effect<unknown, any, Tenant.Tenant | Backend.Backend> =>
   Effect.scoped(
     Effect.flatMap(
       deploy(definition, [], { consume: false }),
@@ -203,7 +213,10 @@ describe("corrupt outbox data", () => {
         yield* pass("15 minutes")
         assert.deepStrictEqual(done, ["Send 0", "Send 2"])
         assert.strictEqual((yield* counts).dead, 1)
-        assert.strictEqual((yield* Tenant.transact(Admin.durableActions.list(Old, { state: "dead" }))).items[0]!.tag as string, "")
+        assert.strictEqual(
+          (yield* Tenant.transact(Admin.durableActions.list(Old, { state: "dead" }))).items[0]!.tag as string,
+          ""
+        )
         assert.strictEqual(yield* Admin.durableActions.removeAll(Old), 1)
       })
     )

@@ -154,8 +154,11 @@ describe("stack safety", () => {
       })
       const [gate, all] = [yield* Latch.make(), yield* Latch.make()]
       let notified = 0
-      const Notify = () => gate.whenOpen(Effect.suspend(() => ++notified === LINKS ? Effect.asVoid(all.open) : Effect.void))
-      yield* Layer.build(Layer.provide(Greeter.layerHost(greeterBehaviour, { concurrency: 1 }), Greeter.layerActions({ Notify })))
+      const Notify = () =>
+        gate.whenOpen(Effect.suspend(() => ++notified === LINKS ? Effect.asVoid(all.open) : Effect.void))
+      yield* Layer.build(
+        Layer.provide(Greeter.layerHost(greeterBehaviour, { concurrency: 1 }), Greeter.layerActions({ Notify }))
+      )
       for (const n of numbers(LINKS)) yield* Tenant.transact(Greeter.castTx("Greet", undefined, { tuid: [n] }))
       yield* gate.open
       yield* all.await

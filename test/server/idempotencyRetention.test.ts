@@ -3,7 +3,7 @@ import { assert, describe, it } from "@effect/vitest"
 import { Effect, Exit, Layer, Logger, Schema } from "effect"
 import { DgenServer, MemoryBackend, Tenant } from "effect-dgen"
 import { keyRows, kinds, tuid } from "../suites/idempotency/support.ts"
-import { serverKeys, interceptedTenant, until } from "../suites/server/support.ts"
+import { interceptedTenant, serverKeys, until } from "../suites/server/support.ts"
 import { pass } from "../support/virtualTime.ts"
 
 const inMemory = <A, E>(effect: Effect.Effect<A, E, any>): Effect.Effect<A, E> =>

@@ -7,8 +7,8 @@ import type { LocalNotifier } from "../../src/internal/backend/shared/localNotif
 import { LinkedList } from "../../src/internal/runtime/linkedList.ts"
 import { Host } from "../../src/internal/server/host/host.ts"
 import { PendingReplies } from "../../src/internal/tenant/pendingReplies.ts"
-import { CurrentAttempt } from "../../src/internal/transaction/service.ts"
 import { CurrentTenant } from "../../src/internal/tenant/service.ts"
+import { CurrentAttempt } from "../../src/internal/transaction/service.ts"
 import { awaitWatch, watchKey } from "../../src/internal/transaction/watch.ts"
 import { interruptAtEveryStep } from "../support/interrupting.ts"
 
@@ -100,7 +100,8 @@ describe("interruption at every step", () => {
       watch.wake()
       yield* interruptAtEveryStep(
         awaitWatch(tenant, watch),
-        () => Effect.sync(() => assert.strictEqual((tenant.backend.notifier as LocalNotifier).count(watch.keyString), 0))
+        () =>
+          Effect.sync(() => assert.strictEqual((tenant.backend.notifier as LocalNotifier).count(watch.keyString), 0))
       )
     }).pipe(Effect.provide(Layer.provide(Tenant.layer(["interruptions"]), store))))
 })

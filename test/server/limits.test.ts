@@ -51,7 +51,12 @@ const makeHandlers = (endless: Effect.Effect<never>, act: Effect.Effect<void> = 
   )
 
 const start = (endless: Effect.Effect<never>, options: DgenServer.Options = {}, act?: Effect.Effect<void>) =>
-  Busy.start(makeBehaviour(endless), { tuid: ["busy", 7], restart: Schedule.forever, lockTimeout: "1 hour", ...options })
+  Busy.start(makeBehaviour(endless), {
+    tuid: ["busy", 7],
+    restart: Schedule.forever,
+    lockTimeout: "1 hour",
+    ...options
+  })
     .pipe(Effect.provide(makeHandlers(endless, act)))
 
 /** Advances the clock one second at a time until the effect completes. */
@@ -87,7 +92,9 @@ describe("handler timeouts", () => {
             info: [server.info("DoInfo", "endless"), "HandlerCrashed"]
           } as const
           for (const [method, [send, tag]] of Object.entries(senders)) {
-            const error: any = yield* advanceUntilDone(Effect.flip(send as Effect.Effect<unknown, DgenServer.CallError>))
+            const error: any = yield* advanceUntilDone(
+              Effect.flip(send as Effect.Effect<unknown, DgenServer.CallError>)
+            )
             assert.strictEqual(error._tag, tag, method)
             assert.include(error.message, "HandlerTimeout", method)
             assert.include(error.message, "Do less work per message", method)
@@ -100,7 +107,9 @@ describe("handler timeouts", () => {
   it.effect("an init that exceeds the time limit fails with HandlerTimeout, and the server is not created", () =>
     inMemory(Effect.gen(function*() {
       const run = endless["yields forever"]!
-      const starting = Busy.start(makeBehaviour(run, run), { tuid: ["busy", 7] }).pipe(Effect.provide(makeHandlers(run)))
+      const starting = Busy.start(makeBehaviour(run, run), { tuid: ["busy", 7] }).pipe(
+        Effect.provide(makeHandlers(run))
+      )
       const exit: any = yield* advanceUntilDone(Effect.provide(Effect.exit(starting), yield* Effect.context<any>()))
       assert.strictEqual(exit.cause.reasons[0].defect._tag, "HandlerTimeout")
       assert.strictEqual(exit.cause.reasons[0].defect.tag, "init")

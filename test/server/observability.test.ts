@@ -80,21 +80,24 @@ const parentSpanId = (span: Tracer.Span | undefined): string | undefined =>
   span?.parent._tag === "Some" ? span.parent.value.spanId : undefined
 
 describe("spans", () => {
-  itVirtual("the span of a job attempt is the parent of its handler's spans", () =>
-    traced((spans) =>
-      Effect.gen(function*() {
-        const Work = Jobs.make("work", { data: Schema.Int })
-        yield* Layer.build(Work.layerWorker(() => Effect.withSpan(Effect.void, "inside")))
-        yield* Tenant.transact(Work.add("one", 1))
-        yield* Jobs.wait(yield* Work.subscribe("one"), { state: "finished" })
-        const run = spans.find((span) => span.name === "Jobs/run")
-        assert.deepStrictEqual(
-          [...run!.attributes],
-          [["type", "\"work\""], ["id", "\"one\""], ["attempt", 1]]
-        )
-        assert.strictEqual(parentSpanId(spans.find((span) => span.name === "inside")), run!.spanId)
-      })
-    ).pipe(Effect.scoped, inMemory))
+  itVirtual(
+    "the span of a job attempt is the parent of its handler's spans",
+    () =>
+      traced((spans) =>
+        Effect.gen(function*() {
+          const Work = Jobs.make("work", { data: Schema.Int })
+          yield* Layer.build(Work.layerWorker(() => Effect.withSpan(Effect.void, "inside")))
+          yield* Tenant.transact(Work.add("one", 1))
+          yield* Jobs.wait(yield* Work.subscribe("one"), { state: "finished" })
+          const run = spans.find((span) => span.name === "Jobs/run")
+          assert.deepStrictEqual(
+            [...run!.attributes],
+            [["type", "\"work\""], ["id", "\"one\""], ["attempt", 1]]
+          )
+          assert.strictEqual(parentSpanId(spans.find((span) => span.name === "inside")), run!.spanId)
+        })
+      ).pipe(Effect.scoped, inMemory)
+  )
 
   itVirtual(
     "the span of each job attempt links to the span that added the job, even in another process",
@@ -153,15 +156,18 @@ describe("spans", () => {
     )
   }
 
-  itVirtual("the span of a locked handler names its server and message", () =>
-    traced((spans) =>
-      Effect.gen(function*() {
-        const { server } = yield* setup({})
-        yield* server.call("Slow")
-        const locked = spans.find((span) => span.name === "DgenServer.locked")
-        assert.deepInclude(Object.fromEntries(locked!.attributes), { server: "Watched", tag: "Slow" })
-      }).pipe(Effect.scoped, inMemory)
-    ))
+  itVirtual(
+    "the span of a locked handler names its server and message",
+    () =>
+      traced((spans) =>
+        Effect.gen(function*() {
+          const { server } = yield* setup({})
+          yield* server.call("Slow")
+          const locked = spans.find((span) => span.name === "DgenServer.locked")
+          assert.deepInclude(Object.fromEntries(locked!.attributes), { server: "Watched", tag: "Slow" })
+        }).pipe(Effect.scoped, inMemory)
+      )
+  )
 })
 
 describe("spans of actions, locked handlers and dead-letter handlers", () => {
@@ -189,7 +195,10 @@ describe("spans of actions, locked handlers and dead-letter handlers", () => {
                   Slow: (_, state) => Effect.as(inside("locked"), DgenServer.reply(undefined, state))
                 }),
                 Watched.layerDeadLetter(() =>
-                  Effect.andThen(inside("dead letter"), Effect.sync(() => void Deferred.doneUnsafe(deadLetterSeen, Exit.void)))
+                  Effect.andThen(
+                    inside("dead letter"),
+                    Effect.sync(() => void Deferred.doneUnsafe(deadLetterSeen, Exit.void))
+                  )
                 )
               ]),
               Effect.withSpan("start")
@@ -211,8 +220,18 @@ describe("spans of actions, locked handlers and dead-letter handlers", () => {
               return names
             }
             const above = ["DgenServer.handler", "DgenServer.call"]
-            assert.deepStrictEqual(ancestry("inside action"), ["inside action", "DgenServer.actions", ...above, "adding"])
-            assert.deepStrictEqual(ancestry("inside locked"), ["inside locked", "DgenServer.locked", ...above, "locking"])
+            assert.deepStrictEqual(ancestry("inside action"), [
+              "inside action",
+              "DgenServer.actions",
+              ...above,
+              "adding"
+            ])
+            assert.deepStrictEqual(ancestry("inside locked"), [
+              "inside locked",
+              "DgenServer.locked",
+              ...above,
+              "locking"
+            ])
             assert.deepStrictEqual(ancestry("inside dead letter").at(-1), "poisoning")
             for (const { attributes, name } of spans) {
               if (name.startsWith("DgenServer.")) assert.strictEqual(attributes.get("tuid"), "[\"Watched\",7]", name)
@@ -339,50 +358,56 @@ describe("gauges", () => {
 })
 
 describe("metrics", () => {
-  itVirtual("metrics record messages by outcome, dead letters, batch sizes and handler durations", () =>
-    Effect.gen(function*() {
-      const { deadLettered, server } = yield* setup({ consumeK: 5, deadLetterThreshold: 2 })
-      const count = (outcome: string) =>
-        Effect.map(metric("effect_dgen_messages", { outcome }), (state): number => state?.count ?? 0)
-      const counts = Effect.all({
-        reply: count("reply"),
-        error: count("error"),
-        lock: count("lock"),
-        noReply: count("noReply"),
-        crash: count("crash")
-      })
-      // Metrics are shared by the process, so other tests also increment them.
-      const before = yield* counts
-      yield* server.call("Add", 1)
-      yield* Effect.exit(server.call("Reject"))
-      yield* server.call("Slow")
-      yield* server.cast("Note")
-      assert.strictEqual((yield* Effect.flip(server.call("Poison")))._tag, "DeadLettered")
-      yield* deadLettered
-      const after = yield* counts
-      const added = Object.entries(after).map(([name, value]) => [name, value - before[name as keyof typeof before]])
-      // The reply of the locked handler also counts.
-      assert.deepStrictEqual(Object.fromEntries(added), { reply: 2, error: 1, lock: 1, noReply: 1, crash: 2 })
-      assert.strictEqual((yield* metric("effect_dgen_dead_letters", {})).count, 1)
-      assert.isAbove((yield* metric("effect_dgen_batch_size", {})).count, 3)
-      assert.isAbove((yield* metric("effect_dgen_handler_millis", {})).count, 3)
-      assert.isDefined(yield* metric("effect_dgen_queue_length", {}))
-      assert.isDefined(yield* metric("effect_dgen_oldest_message_age_millis", {}))
-    }).pipe(Effect.scoped, inMemory, Effect.provide(Logger.layer([]))))
+  itVirtual(
+    "metrics record messages by outcome, dead letters, batch sizes and handler durations",
+    () =>
+      Effect.gen(function*() {
+        const { deadLettered, server } = yield* setup({ consumeK: 5, deadLetterThreshold: 2 })
+        const count = (outcome: string) =>
+          Effect.map(metric("effect_dgen_messages", { outcome }), (state): number => state?.count ?? 0)
+        const counts = Effect.all({
+          reply: count("reply"),
+          error: count("error"),
+          lock: count("lock"),
+          noReply: count("noReply"),
+          crash: count("crash")
+        })
+        // Metrics are shared by the process, so other tests also increment them.
+        const before = yield* counts
+        yield* server.call("Add", 1)
+        yield* Effect.exit(server.call("Reject"))
+        yield* server.call("Slow")
+        yield* server.cast("Note")
+        assert.strictEqual((yield* Effect.flip(server.call("Poison")))._tag, "DeadLettered")
+        yield* deadLettered
+        const after = yield* counts
+        const added = Object.entries(after).map(([name, value]) => [name, value - before[name as keyof typeof before]])
+        // The reply of the locked handler also counts.
+        assert.deepStrictEqual(Object.fromEntries(added), { reply: 2, error: 1, lock: 1, noReply: 1, crash: 2 })
+        assert.strictEqual((yield* metric("effect_dgen_dead_letters", {})).count, 1)
+        assert.isAbove((yield* metric("effect_dgen_batch_size", {})).count, 3)
+        assert.isAbove((yield* metric("effect_dgen_handler_millis", {})).count, 3)
+        assert.isDefined(yield* metric("effect_dgen_queue_length", {}))
+        assert.isDefined(yield* metric("effect_dgen_oldest_message_age_millis", {}))
+      }).pipe(Effect.scoped, inMemory, Effect.provide(Logger.layer([])))
+  )
 })
 
 describe("logging in job handlers", () => {
   for (const kind of ["layerWorker", "layerBatchWorker"] as const) {
-    itVirtual(`a job handler's logs have both the job's and the application's annotations (${kind})`, () =>
-      Effect.gen(function*() {
-        const Mails = Jobs.make("mails", { data: Schema.Int })
-        const seen = yield* Deferred.make<unknown>()
-        const handler = () => Effect.asVoid(Deferred.complete(seen, References.CurrentLogAnnotations))
-        const worker = kind === "layerWorker" ? Mails.layerWorker(handler) : Mails.layerBatchWorker(handler)
-        yield* Effect.annotateLogs(Layer.build(worker), { region: "north" })
-        yield* Tenant.transact(Mails.add(7, 0))
-        assert.deepStrictEqual(yield* Deferred.await(seen), { region: "north", job: "7", jobType: "\"mails\"" })
-      }).pipe(Effect.scoped, Effect.provide(Layer.provide(Tenant.layer(["lines"]), MemoryBackend.layer))))
+    itVirtual(
+      `a job handler's logs have both the job's and the application's annotations (${kind})`,
+      () =>
+        Effect.gen(function*() {
+          const Mails = Jobs.make("mails", { data: Schema.Int })
+          const seen = yield* Deferred.make<unknown>()
+          const handler = () => Effect.asVoid(Deferred.complete(seen, References.CurrentLogAnnotations))
+          const worker = kind === "layerWorker" ? Mails.layerWorker(handler) : Mails.layerBatchWorker(handler)
+          yield* Effect.annotateLogs(Layer.build(worker), { region: "north" })
+          yield* Tenant.transact(Mails.add(7, 0))
+          assert.deepStrictEqual(yield* Deferred.await(seen), { region: "north", job: "7", jobType: "\"mails\"" })
+        }).pipe(Effect.scoped, Effect.provide(Layer.provide(Tenant.layer(["lines"]), MemoryBackend.layer)))
+    )
   }
 
   itVirtual("a job handler does not fail when Effect's default logger throws", () =>

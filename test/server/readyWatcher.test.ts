@@ -4,7 +4,7 @@ import { Deferred, Effect, Layer } from "effect"
 import { MemoryBackend, Tenant, Tuple } from "effect-dgen"
 import * as Counters from "../../src/internal/encoding/counters.ts"
 import { ReadyWatcher } from "../../src/internal/server/host/readyWatcher.ts"
-import { shardOf, getIndexKeys } from "../../src/internal/server/storage/readyIndex.ts"
+import { getIndexKeys, shardOf } from "../../src/internal/server/storage/readyIndex.ts"
 import { CurrentTenant } from "../../src/internal/tenant/service.ts"
 import { CurrentAttempt } from "../../src/internal/transaction/service.ts"
 import { itVirtual } from "../support/itVirtual.ts"
@@ -71,37 +71,40 @@ describe("a host with a full run queue", () => {
 
 describe("a host's own notifications", () => {
   for (const [outcome, drops] of [["dropped", true], ["committed", false]] as const) {
-    itVirtual(`a host receives another process's notification after its own notification was ${outcome}`, () =>
-      Effect.gen(function*() {
-        const tenant = yield* CurrentTenant
-        const indexes = getIndexKeys(tenant.prefix, "Counter")
-        const [first, second] = tuids
-        const offered = new Map([first!, second!].map((tuid) => [JSON.stringify(tuid), Deferred.makeUnsafe<void>()]))
-        const watcher = new ReadyWatcher({
-          tenant,
-          indexes,
-          fireAlarms: () => Effect.void,
-          offer: (tuid) => {
-            Deferred.doneUnsafe(offered.get(JSON.stringify(tuid))!, Effect.void)
-            return true
-          }
-        })
-        const notify = Tenant.transact(
-          Effect.map(CurrentAttempt, (tx) => tx.add(indexes.watchKey(SHARD), Counters.PLUS_ONE))
+    itVirtual(
+      `a host receives another process's notification after its own notification was ${outcome}`,
+      () =>
+        Effect.gen(function*() {
+          const tenant = yield* CurrentTenant
+          const indexes = getIndexKeys(tenant.prefix, "Counter")
+          const [first, second] = tuids
+          const offered = new Map([first!, second!].map((tuid) => [JSON.stringify(tuid), Deferred.makeUnsafe<void>()]))
+          const watcher = new ReadyWatcher({
+            tenant,
+            indexes,
+            fireAlarms: () => Effect.void,
+            offer: (tuid) => {
+              Deferred.doneUnsafe(offered.get(JSON.stringify(tuid))!, Effect.void)
+              return true
+            }
+          })
+          const notify = Tenant.transact(
+            Effect.map(CurrentAttempt, (tx) => tx.add(indexes.watchKey(SHARD), Counters.PLUS_ONE))
+          )
+          yield* Effect.andThen(markReady([first!]), notify)
+          yield* Effect.forkScoped(watcher.listen)
+          yield* Deferred.await(offered.get(JSON.stringify(first))!)
+          const notification = watcher.beginNotification(SHARD)
+          if (!drops) yield* notify
+          notification.onPreCommitted()
+          if (!drops) notification.onCommit()
+          notification.onEnd()
+          yield* Effect.andThen(markReady([second!]), notify)
+          yield* Deferred.await(offered.get(JSON.stringify(second))!)
+        }).pipe(
+          Effect.scoped,
+          Effect.provide(Tenant.layer(["watcher"]).pipe(Layer.provideMerge(MemoryBackend.layer)))
         )
-        yield* Effect.andThen(markReady([first!]), notify)
-        yield* Effect.forkScoped(watcher.listen)
-        yield* Deferred.await(offered.get(JSON.stringify(first))!)
-        const notification = watcher.beginNotification(SHARD)
-        if (!drops) yield* notify
-        notification.onPreCommitted()
-        if (!drops) notification.onCommit()
-        notification.onEnd()
-        yield* Effect.andThen(markReady([second!]), notify)
-        yield* Deferred.await(offered.get(JSON.stringify(second))!)
-      }).pipe(
-        Effect.scoped,
-        Effect.provide(Tenant.layer(["watcher"]).pipe(Layer.provideMerge(MemoryBackend.layer)))
-      ))
+    )
   }
 })

@@ -33,7 +33,10 @@ for (const [kind, hosted] of [["started", false], ["hosted", true]] as const) {
     for (const [how, terminate] of Object.entries(terminations)) {
       simulated(
         `a ${kind} server that terminates ${how} leaves no row`,
-        Effect.andThen(Effect.suspend(() => terminate(accounts("Account", hosted, { idempotencyRetention }), [1])), leavesNoRow)
+        Effect.andThen(
+          Effect.suspend(() => terminate(accounts("Account", hosted, { idempotencyRetention }), [1])),
+          leavesNoRow
+        )
       )
     }
 

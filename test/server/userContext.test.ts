@@ -67,11 +67,14 @@ describe("the context of layer-provided handlers", () => {
     )
   }
 
-  itVirtual("a handler whose layer was built in another server's action logs its own tuid", () =>
-    Effect.gen(function*() {
-      const seen = yield* inHandler("outer", "Action", inHandler("inner", "Action", References.CurrentLogAnnotations))
-      assert.include(String(seen.tuid), "inner")
-    }).pipe(inMemory))
+  itVirtual(
+    "a handler whose layer was built in another server's action logs its own tuid",
+    () =>
+      Effect.gen(function*() {
+        const seen = yield* inHandler("outer", "Action", inHandler("inner", "Action", References.CurrentLogAnnotations))
+        assert.include(String(seen.tuid), "inner")
+      }).pipe(inMemory)
+  )
 
   itVirtual(
     "a locked handler built in another server's action gets WouldDeadlock when it calls its own server",

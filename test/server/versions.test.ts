@@ -4,13 +4,16 @@
  */
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Exit, Fiber, Layer, Logger, Schema, Scope } from "effect"
-import { type Backend, DgenServer, DgenQueue, MemoryBackend, Tenant } from "effect-dgen"
-import { otherTenantLayer, fastRestart, inTenant, captureLogs } from "../suites/server/support.ts"
+import { type Backend, DgenQueue, DgenServer, MemoryBackend, Tenant } from "effect-dgen"
+import { captureLogs, fastRestart, inTenant, otherTenantLayer } from "../suites/server/support.ts"
 import { idle } from "../support/idle.ts"
 import { byTier } from "../support/tier.ts"
 import { pass } from "../support/virtualTime.ts"
 
-const itWithTestClock = (title: string, test: Effect.Effect<void, unknown, Tenant.Tenant | Backend.Backend | Scope.Scope>) =>
+const itWithTestClock = (
+  title: string,
+  test: Effect.Effect<void, unknown, Tenant.Tenant | Backend.Backend | Scope.Scope>
+) =>
   it.effect(title, () =>
     test.pipe(
       Effect.scoped,
@@ -77,9 +80,14 @@ const startOld = (options: DgenServer.Options = {}) =>
 const deadLetters = Effect.map(Tenant.transact(DgenQueue.peekDeadLetters(Old.queue())), (page) => page.items)
 
 /** Effects that send a message which the old version cannot decode. */
-const undecodableMessages: { readonly [description: string]: Effect.Effect<unknown, any, Tenant.Tenant | Backend.Backend> } = {
+const undecodableMessages: {
+  readonly [description: string]: Effect.Effect<unknown, any, Tenant.Tenant | Backend.Backend>
+} = {
   "a message with an unknown tag": Effect.flatMap(New.client(), (client) => client.cast("Extra", { item: "x" })),
-  "a message with an incompatible payload": Effect.flatMap(New.client(), (client) => client.cast("Add", { item: { sku: 1 } }))
+  "a message with an incompatible payload": Effect.flatMap(
+    New.client(),
+    (client) => client.cast("Add", { item: { sku: 1 } })
+  )
 }
 
 describe("undecodable messages", () => {

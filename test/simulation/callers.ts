@@ -7,8 +7,8 @@ import { DgenServer, Tenant, Tuple } from "effect-dgen"
 import * as Ranges from "../../src/internal/encoding/tuple/ranges.ts"
 import { ServerKeys } from "../../src/internal/server/storage/layout.ts"
 import { libraryPrefix, processesPrefix } from "../../src/internal/tenant/layout.ts"
-import { CurrentAttempt } from "../../src/internal/transaction/service.ts"
 import { CurrentTenant } from "../../src/internal/tenant/service.ts"
+import { CurrentAttempt } from "../../src/internal/transaction/service.ts"
 import type { World } from "../../src/testing/Simulation.ts"
 import { awaitDrained } from "./journal.ts"
 import { retryOnBackendError } from "./retry.ts"
@@ -80,7 +80,9 @@ export const call = (observed: Observations, name: string, count: number) =>
       )
       observed.calls--
       const took = (yield* nowMillis) - begin
-      if (took > timeout + MAX_OVERRUN_MILLIS) observed.problems.push(`a call from ${name} took ${took} ms with a timeout of ${timeout} ms`)
+      if (took > timeout + MAX_OVERRUN_MILLIS) {
+        observed.problems.push(`a call from ${name} took ${took} ms with a timeout of ${timeout} ms`)
+      }
     })
     yield* Effect.forEach(Array.from({ length: count }, (_, i) => i), callOnce, { concurrency: 4, discard: true })
   }).pipe(Effect.provide(tenant))
@@ -151,7 +153,9 @@ export const check = (
   const problems = [...observed.problems]
   if (!final.isDone) problems.push("the queue was not drained within an hour")
   if (options.all && observed.calls > 0) problems.push(`${observed.calls} calls did not end`)
-  if (options.all && final.soon.waits > 0) problems.push(`${final.soon.waits} calls that timed out left their waiting markers`)
+  if (options.all && final.soon.waits > 0) {
+    problems.push(`${final.soon.waits} calls that timed out left their waiting markers`)
+  }
   if (final.late.waits > 0) problems.push(`${final.late.waits} orphaned waiting markers were not deleted`)
   if (final.late.processes > LIVE_PROCESSES) {
     problems.push(`${final.late.processes} processes have keys in the store, but only ${LIVE_PROCESSES} are running`)

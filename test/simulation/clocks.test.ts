@@ -11,7 +11,10 @@ const TWO_YEARS_MILLIS = 2 * 365 * 24 * HOUR_MILLIS
 /** Time within which hosts repair timers that a wrong clock has scheduled. */
 const RECONCILE_TIME = "80 seconds"
 
-class StartedCounter extends DgenServer.Service<StartedCounter>()("StartedCounter", { state: Schema.Int, messages: { Increment: DgenServer.cast() } }) {}
+class StartedCounter extends DgenServer.Service<StartedCounter>()("StartedCounter", {
+  state: Schema.Int,
+  messages: { Increment: DgenServer.cast() }
+}) {}
 
 const behaviour = StartedCounter.behaviour({
   init: Effect.succeed(0),
@@ -77,8 +80,14 @@ for (const [kind, { client, runs }] of Object.entries({ started, hosted })) {
     test("a repeating timer set by a clock years ahead still fires, and an explicit first time is respected", (world) =>
       Effect.gen(function*() {
         const counter = yield* client
-        yield* withClockOffset({ aheadMillis: TWO_YEARS_MILLIS }, counter.castLater("Increment", { every: "2 minutes" }))
-        yield* counter.castLater("Increment", { every: "1 second", first: (yield* Clock.currentTimeMillis) + HOUR_MILLIS })
+        yield* withClockOffset(
+          { aheadMillis: TWO_YEARS_MILLIS },
+          counter.castLater("Increment", { every: "2 minutes" })
+        )
+        yield* counter.castLater("Increment", {
+          every: "1 second",
+          first: (yield* Clock.currentTimeMillis) + HOUR_MILLIS
+        })
         yield* world.spawn("server", runs)
         yield* Effect.sleep("5 minutes")
         assert.strictEqual(yield* getCount(counter), 2)
@@ -122,7 +131,9 @@ describe("timers of many hosted servers", () => {
         if (recovery === "is replaced") yield* Effect.andThen(wrong.kill, world.spawn("next host", host))
         yield* Effect.sleep(RECONCILE_TIME)
         const now = yield* Clock.currentTimeMillis
-        for (const counter of counters) assert.isAtMost((yield* counter.timers)[0]!.due.epochMilliseconds - now, HOUR_MILLIS)
+        for (const counter of counters) {
+          assert.isAtMost((yield* counter.timers)[0]!.due.epochMilliseconds - now, HOUR_MILLIS)
+        }
       }))
   }
 

@@ -4,7 +4,7 @@
  */
 import { Effect, Random } from "effect"
 import { Backend, type BackendError, Tenant } from "effect-dgen"
-import { Journal, serve, type Observations } from "./journal.ts"
+import { Journal, type Observations, serve } from "./journal.ts"
 
 /** Number of conflicts, by process name. */
 export type Conflicts = Map<string, number>

@@ -8,9 +8,9 @@
 import { DateTime, Effect, Exit, Layer, Option, Random, Result, Schema } from "effect"
 import { BackendError, DgenServer, Tenant, Transaction, Tuple } from "effect-dgen"
 import * as Ranges from "../../src/internal/encoding/tuple/ranges.ts"
+import { decodeAlarm } from "../../src/internal/server/storage/alarmIndex.ts"
 import * as Header from "../../src/internal/server/storage/header.ts"
 import { ServerKeys, serversPrefix } from "../../src/internal/server/storage/layout.ts"
-import { decodeAlarm } from "../../src/internal/server/storage/alarmIndex.ts"
 import { IndexKeys } from "../../src/internal/server/storage/readyIndex.ts"
 import { CurrentAttempt } from "../../src/internal/transaction/service.ts"
 import type { World } from "../../src/testing/Simulation.ts"
@@ -79,7 +79,8 @@ const makeBehaviour = (observed: Observations) =>
   Ledger.behaviour({
     init: Effect.succeed({ entries: [], ticks: 0 }),
     handlers: {
-      Append: (id, state) => Effect.as(recordHandled(observed, id), DgenServer.reply(state.entries.length + 1, added(state, id))),
+      Append: (id, state) =>
+        Effect.as(recordHandled(observed, id), DgenServer.reply(state.entries.length + 1, added(state, id))),
       Record: (id, state) => Effect.as(recordHandled(observed, id), DgenServer.noReply(added(state, id))),
       Later: (id, state) => Effect.as(Effect.orDie(Ledger.castSelfTx("Record", id)), DgenServer.noReply(state)),
       Pass: ({ id, to }, state) =>
@@ -98,14 +99,18 @@ const makeLockedHandlers = (observed: Observations) =>
   Ledger.layerLocked({
     Work: Effect.fnUntraced(function*(id) {
       yield* Effect.sleep((yield* Random.next) * 3_000)
-      return DgenServer.update((fresh: State) => Effect.as(recordHandled(observed, id), DgenServer.noReply(added(fresh, id))))
+      return DgenServer.update((fresh: State) =>
+        Effect.as(recordHandled(observed, id), DgenServer.noReply(added(fresh, id)))
+      )
     })
   })
 
 export const tenant = Tenant.layer(["ledger"])
 
 export const hostLayer = (observed: Observations, options: DgenServer.HostOptions) =>
-  Ledger.layerHost(makeBehaviour(observed), { lockTimeout: "5 seconds", ...options }).pipe(Layer.provide(makeLockedHandlers(observed)))
+  Ledger.layerHost(makeBehaviour(observed), { lockTimeout: "5 seconds", ...options }).pipe(
+    Layer.provide(makeLockedHandlers(observed))
+  )
 
 /** Runs a host. It also makes calls, which are handled inline if this host activates the server first. */
 export const host = (observed: Observations, options: DgenServer.HostOptions, calls = 3) =>
@@ -296,7 +301,9 @@ const findLeftoverIndexRows = (snapshot: Snapshot): ReadonlyArray<string> => {
   const indexed = withAlarm.filter((status) => hasAlarm(snapshot, status))
   if (snapshot.due.size !== indexed.length) problems.push(`${snapshot.due.size - indexed.length} alarms are left over`)
   if (snapshot.entries.size > 1) problems.push(`${snapshot.entries.size} ready markers are left over`)
-  for (const status of withAlarm) if (status.firstTimer === undefined) problems.push("a server without timers has an alarm")
+  for (const status of withAlarm) {
+    if (status.firstTimer === undefined) problems.push("a server without timers has an alarm")
+  }
   return problems
 }
 

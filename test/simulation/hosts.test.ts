@@ -33,7 +33,11 @@ describe("maxLocked", () => {
         const layer = hostLayer({ maxLocked: 3 }, wait)
         if (where === "another process") yield* inTenant(yield* slowTenant)(Layer.build(layer))
         else yield* Layer.build(layer)
-        yield* Effect.forEach(yield* makeClients(100), (counter) => counter.call("Wait", true, longTimeout), concurrently)
+        yield* Effect.forEach(
+          yield* makeClients(100),
+          (counter) => counter.call("Wait", true, longTimeout),
+          concurrently
+        )
         assert.strictEqual(seen.max, 3)
       }))
   }
@@ -78,7 +82,11 @@ describe("a host", () => {
       yield* Effect.sleep("30 seconds")
       yield* Effect.forkChild(Scope.close(scope, Exit.void), { startImmediately: true })
       yield* Effect.sleep(1)
-      yield* Effect.forEach(others, (counter) => counter.call("Count", undefined, { timeout: "4 seconds" }), concurrently)
+      yield* Effect.forEach(
+        others,
+        (counter) => counter.call("Count", undefined, { timeout: "4 seconds" }),
+        concurrently
+      )
     }))
 
   test("a host uses one shutdownGrace for all of its durable action types", () =>
@@ -95,7 +103,9 @@ describe("a host", () => {
       })).pipe(Layer.provide(Sender.layerActions({ Email: () => Effect.never, Sms: () => Effect.never })))
       const scope = yield* Scope.fork(yield* Effect.scope)
       yield* Layer.buildWithScope(layer, scope)
-      for (const isEmail of [true, false]) yield* (yield* Sender.client({ tuid: ["sender", isEmail] })).cast("Go", isEmail)
+      for (const isEmail of [true, false]) {
+        yield* (yield* Sender.client({ tuid: ["sender", isEmail] })).cast("Go", isEmail)
+      }
       yield* Effect.sleep("1 second")
       const [took] = yield* Effect.timed(Scope.close(scope, Exit.void))
       assert.approximately(Duration.toSeconds(took), 10, 1)
@@ -103,7 +113,11 @@ describe("a host", () => {
 
   test("only one of two hosts of a definition that are built concurrently in a process starts", () =>
     Effect.gen(function*() {
-      const exits = yield* Effect.forEach([hostLayer(), hostLayer()], (layer) => Effect.exit(Layer.build(layer)), concurrently)
+      const exits = yield* Effect.forEach(
+        [hostLayer(), hostLayer()],
+        (layer) => Effect.exit(Layer.build(layer)),
+        concurrently
+      )
       assert.lengthOf(exits.filter(Exit.isSuccess), 1)
     }))
 })

@@ -8,8 +8,8 @@
 import { Effect, Exit, Fiber, Layer, Option, Random, Schedule, Schema } from "effect"
 import { Admin, DgenServer, Tenant, Transaction } from "effect-dgen"
 import { OutboxKeys } from "../../src/internal/server/outbox/storage.ts"
-import { CurrentAttempt } from "../../src/internal/transaction/service.ts"
 import { CurrentTenant } from "../../src/internal/tenant/service.ts"
+import { CurrentAttempt } from "../../src/internal/transaction/service.ts"
 import * as Check from "../../src/testing/Check.ts"
 import type { World } from "../../src/testing/Simulation.ts"
 import { retryOnBackendError } from "./retry.ts"
@@ -90,7 +90,10 @@ const paid = (state: State): State => ({ ...state, paid: state.paid + 1 })
 
 const makeHandlers = (definition: typeof Account): any => ({
   Pay: (key: string, state: State, { id, tuid }: DgenServer.HandlerContext) =>
-    Effect.map(recordEffect(definition, key, tuid), (actions) => DgenServer.reply(`${key} by ${id}`, paid(state), actions)),
+    Effect.map(
+      recordEffect(definition, key, tuid),
+      (actions) => DgenServer.reply(`${key} by ${id}`, paid(state), actions)
+    ),
   Note: (key: string, state: State, { tuid }: DgenServer.HandlerContext) =>
     Effect.map(recordEffect(definition, key, tuid), (actions) => DgenServer.noReply(paid(state), actions)),
   Work: (_: string, state: State) => DgenServer.lock(state),
@@ -114,9 +117,13 @@ const makeSideEffectHandlers = (definition: typeof Account, observed: Observatio
   Layer.merge(
     definition.layerActions({
       Applied: Effect.fnUntraced(function*({ number, account }, { id, tuid }) {
-        if (tuid[1] !== account) observed.problems.add(`an action of account ${account} was run with tuid ${tuid.join()}`)
+        if (tuid[1] !== account) {
+          observed.problems.add(`an action of account ${account} was run with tuid ${tuid.join()}`)
+        }
         if (number > 1 && !observed.done.has(`${account} ${number - 1}`)) {
-          observed.problems.add(`action ${number} of account ${account} started before the previous action had finished`)
+          observed.problems.add(
+            `action ${number} of account ${account} started before the previous action had finished`
+          )
         }
         observed.runs.push({ server: `account ${account}`, number, id })
         // Take long enough for other actions to queue up behind this one.
@@ -129,7 +136,10 @@ const makeSideEffectHandlers = (definition: typeof Account, observed: Observatio
       Work: Effect.fnUntraced(function*(key, _state, { id, tuid }) {
         yield* Effect.sleep((yield* Random.next) * 2_000)
         return DgenServer.update((fresh: State) =>
-          Effect.map(recordEffect(definition, key, tuid), (actions) => DgenServer.reply(`${key} by ${id}`, paid(fresh), actions))
+          Effect.map(
+            recordEffect(definition, key, tuid),
+            (actions) => DgenServer.reply(`${key} by ${id}`, paid(fresh), actions)
+          )
         )
       }) as any
     })
@@ -148,7 +158,11 @@ export const serve = (observed: Observations, isHosted: boolean, options: { read
       }).pipe(Layer.provide(makeSideEffectHandlers(HostedAccount as any, observed)))
     )).pipe(Effect.andThen(Effect.never), Effect.scoped, Effect.retry(retryOnBackendError), Effect.provide(tenant))
     : Effect.forEach(Array.from({ length: ACCOUNT_COUNT }, (_, account) => account), (account) =>
-      Account.start(Account.behaviour({ init, handlers: makeHandlers(Account) }), { ...running, ...options, tuid: makeTuid(account) }))
+      Account.start(Account.behaviour({ init, handlers: makeHandlers(Account) }), {
+        ...running,
+        ...options,
+        tuid: makeTuid(account)
+      }))
       .pipe(
         Effect.andThen(Effect.never),
         Effect.scoped,
@@ -158,9 +172,11 @@ export const serve = (observed: Observations, isHosted: boolean, options: { read
       )
 
 const makeClient = (isHosted: boolean, account: number) =>
-  (isHosted ? HostedAccount.client({ tuid: makeTuid(account) }) : Account.client({ tuid: makeTuid(account) })) as ReturnType<
-    typeof Account.client
-  >
+  (isHosted
+    ? HostedAccount.client({ tuid: makeTuid(account) })
+    : Account.client({ tuid: makeTuid(account) })) as ReturnType<
+      typeof Account.client
+    >
 
 const kinds = ["Pay", "Work", "Note", "Later", "Poison", "Terminate"] as const
 
@@ -180,7 +196,10 @@ export const send = (observed: Observations, isHosted: boolean, count: number) =
       // Only hosted servers terminate, because terminating a started server would also end its handle.
       if (kind === "Terminate" && (!isHosted || account === PERMANENT_ACCOUNT)) continue
       const client = yield* makeClient(isHosted, account)
-      const settled = yield* Effect.repeat(sendOnce(observed, client, kind, key), { until: (hasResult) => hasResult, times: MAX_RETRIES })
+      const settled = yield* Effect.repeat(sendOnce(observed, client, kind, key), {
+        until: (hasResult) => hasResult,
+        times: MAX_RETRIES
+      })
       if (!settled) observed.problems.add(`${key} was sent ${MAX_RETRIES} times without a final result`)
       yield* Effect.sleep((yield* Random.next) * 1_000)
     }
@@ -210,7 +229,9 @@ const sendOnce = (
       return true
     }
     const error = Option.getOrUndefined(Exit.findErrorOption(exit))
-    if (error !== undefined && error._tag === "IdempotencyKeyReused") observed.problems.add(`${key} was rejected with IdempotencyKeyReused`)
+    if (error !== undefined && error._tag === "IdempotencyKeyReused") {
+      observed.problems.add(`${key} was rejected with IdempotencyKeyReused`)
+    }
     yield* Effect.sleep("100 millis")
     return error !== undefined && isFinal(error._tag)
   })
@@ -225,13 +246,17 @@ export const settle = (world: World, observed: Observations, isHosted: boolean) 
     return yield* Effect.gen(function*() {
       const definition = isHosted ? HostedAccount as unknown as typeof Account : Account
       // Send all outstanding deferred replies.
-      for (let account = 0; account < ACCOUNT_COUNT; account++) yield* (yield* makeClient(isHosted, account)).cast("SendReplies")
+      for (let account = 0; account < ACCOUNT_COUNT; account++) {
+        yield* (yield* makeClient(isHosted, account)).cast("SendReplies")
+      }
       const counts = Tenant.transact(Admin.durableActions.counts(definition))
       for (let waited = 0; waited < SETTLING_MILLIS; waited += 5_000) {
         yield* Effect.sleep("5 seconds")
         const { pending, running } = yield* counts
         let waits = pending + running
-        for (let account = 0; account < ACCOUNT_COUNT; account++) waits += yield* (yield* makeClient(isHosted, account)).queueLength
+        for (let account = 0; account < ACCOUNT_COUNT; account++) {
+          waits += yield* (yield* makeClient(isHosted, account)).queueLength
+        }
         if (waits === 0 && waited > 30_000) break
       }
       const read = (kind: string) => Tenant.transact(Transaction.getRange([kind]))
@@ -255,7 +280,9 @@ export const settle = (world: World, observed: Observations, isHosted: boolean) 
       )
       return {
         counts: yield* counts,
-        effects: effects.flatMap(({ key, value }) => Array.from({ length: decodeInt32(value) }, () => key[1] as string)),
+        effects: effects.flatMap(({ key, value }) =>
+          Array.from({ length: decodeInt32(value) }, () => key[1] as string)
+        ),
         requested: new Map(requested.map(({ key, value }) => [`account ${key[1]}`, decodeInt32(value)])),
         storedResults,
         left: outboxRows.length
@@ -264,7 +291,10 @@ export const settle = (world: World, observed: Observations, isHosted: boolean) 
   })
 
 /** Returns the violated invariants. */
-export const check = (observed: Observations, final: Effect.Success<ReturnType<typeof settle>>): ReadonlyArray<string> => {
+export const check = (
+  observed: Observations,
+  final: Effect.Success<ReturnType<typeof settle>>
+): ReadonlyArray<string> => {
   const effects = new Set(final.effects)
   const problems = [
     ...observed.problems,
@@ -274,9 +304,13 @@ export const check = (observed: Observations, final: Effect.Success<ReturnType<t
   for (const key of observed.acknowledged) {
     if (!effects.has(key)) problems.push(`${key} was acknowledged but had no effect`)
   }
-  for (const key of effects) if (key.startsWith("Poison")) problems.push(`${key} took effect although its handler always crashes`)
+  for (const key of effects) {
+    if (key.startsWith("Poison")) problems.push(`${key} took effect although its handler always crashes`)
+  }
   for (const [key, reply] of final.storedResults) {
-    if (!observed.replies.get(key)!.has(reply)) problems.push(`the stored result of ${key} is ${reply}, which no caller received`)
+    if (!observed.replies.get(key)!.has(reply)) {
+      problems.push(`the stored result of ${key} is ${reply}, which no caller received`)
+    }
   }
   const { dead, pending, running } = final.counts
   if (pending + running + dead > 0) problems.push(`durable actions are left over: ${JSON.stringify(final.counts)}`)

@@ -295,7 +295,9 @@ export const check = (
     if (!final.tallies.has(id)) problems.push(`${id} was acknowledged but not counted`)
   }
   for (const [id, times] of final.tallies) if (times !== 1) problems.push(`${id} was counted ${times} times`)
-  if (final.applied !== counted) problems.push(`the applied counter is ${final.applied}, but there are ${counted} entries`)
+  if (final.applied !== counted) {
+    problems.push(`the applied counter is ${final.applied}, but there are ${counted} entries`)
+  }
   if (state.notes !== noted) problems.push(`the state has ${state.notes} notes, but ${noted} were written`)
   return problems
 }
@@ -313,7 +315,11 @@ const checkOrder = (observed: Observations, ids: ReadonlyArray<string>): Readonl
 }
 
 /** Checks that actions run in order, each with the state as of the end of its batch (rule R22). */
-const checkActions = (observed: Observations, state: State, positions: ReadonlyMap<string, number>): ReadonlyArray<string> => {
+const checkActions = (
+  observed: Observations,
+  state: State,
+  positions: ReadonlyMap<string, number>
+): ReadonlyArray<string> => {
   const last = new Map<number, number>()
   const sizeOf = (entries: State["entries"], batch: number) => entries.filter((entry) => entry.batch === batch).length
   return observed.actions.flatMap((action) => {

@@ -3,8 +3,8 @@ import { Effect, Exit, Fiber, Random, Schema } from "effect"
 import { DgenServer, Tenant, Tuple } from "effect-dgen"
 import * as Ranges from "../../src/internal/encoding/tuple/ranges.ts"
 import { ServerKeys } from "../../src/internal/server/storage/layout.ts"
-import { CurrentAttempt } from "../../src/internal/transaction/service.ts"
 import { CurrentTenant } from "../../src/internal/tenant/service.ts"
+import { CurrentAttempt } from "../../src/internal/transaction/service.ts"
 import type { World } from "../../src/testing/Simulation.ts"
 import { retryOnBackendError } from "./retry.ts"
 
@@ -125,9 +125,14 @@ const MAX_ENQUEUE_MILLIS = 5_000
 const MAX_REPLY_DELAY_MILLIS = 45_000
 
 /** Returns the violated invariants. */
-export const check = (observed: Observations, final: Effect.Success<ReturnType<typeof settle>>): ReadonlyArray<string> => {
+export const check = (
+  observed: Observations,
+  final: Effect.Success<ReturnType<typeof settle>>
+): ReadonlyArray<string> => {
   const problems: Array<string> = []
-  for (const name of final.recreated) if (!CLIENT_KEY_NAMES.has(name)) problems.push(`key "${name}" was written again after the kill`)
+  for (const name of final.recreated) {
+    if (!CLIENT_KEY_NAMES.has(name)) problems.push(`key "${name}" was written again after the kill`)
+  }
   for (const name of final.left) problems.push(`key "${name}" remained under the prefix of a killed server`)
   for (const { begin, end, outcome } of observed.waits) {
     if (begin > observed.killBegin - MAX_ENQUEUE_MILLIS || end < observed.killBegin) continue

@@ -3,7 +3,7 @@
  * each.
  */
 import { Effect, Exit, Schema } from "effect"
-import { DgenServer, DgenQueue, Tenant } from "effect-dgen"
+import { DgenQueue, DgenServer, Tenant } from "effect-dgen"
 import { CurrentAttempt } from "../../src/internal/transaction/service.ts"
 import * as Check from "../../src/testing/Check.ts"
 import type { World } from "../../src/testing/Simulation.ts"
@@ -47,7 +47,9 @@ const recordAttempt = (observed: Observations) =>
     const transaction = yield* CurrentAttempt
     const before = observed.handled.get(transaction) ?? 0
     observed.handled.set(transaction, before + 1)
-    if (attempt > 1 && before > 0) observed.problems.push(`attempt ${attempt} of ${id} ran in a batch after other messages`)
+    if (attempt > 1 && before > 0) {
+      observed.problems.push(`attempt ${attempt} of ${id} ran in a batch after other messages`)
+    }
     if (!isPoison(id)) return
     observed.attempts.set(id, (observed.attempts.get(id) ?? new Set()).add(attempt))
     return yield* Effect.die(new Error(`${id} cannot be handled`))
@@ -57,8 +59,10 @@ const makeBehaviour = (observed: Observations) =>
   Processor.behaviour({
     init: Effect.succeed([]),
     handlers: {
-      Process: (id, state, { attempt }) => Effect.as(recordAttempt(observed)(id, attempt), DgenServer.noReply([...state, id])),
-      Ask: (id, state, { attempt }) => Effect.as(recordAttempt(observed)(id, attempt), DgenServer.reply(undefined, [...state, id]))
+      Process: (id, state, { attempt }) =>
+        Effect.as(recordAttempt(observed)(id, attempt), DgenServer.noReply([...state, id])),
+      Ask: (id, state, { attempt }) =>
+        Effect.as(recordAttempt(observed)(id, attempt), DgenServer.reply(undefined, [...state, id]))
     }
   })
 
@@ -130,11 +134,15 @@ export const check = (
   const problems = [...observed.problems, ...Check.exactlyOnce({ acknowledged: observed.acknowledged }, final.state)]
   if (!final.isDone) problems.push("the queue was not drained within an hour")
   const dead = final.letters.map((letter) => letter.id)
-  for (const problem of Check.exactlyOnce({ acknowledged: new Map([...observed.poison].map((id) => [id, [id]])) }, dead)) {
+  for (
+    const problem of Check.exactlyOnce({ acknowledged: new Map([...observed.poison].map((id) => [id, [id]])) }, dead)
+  ) {
     problems.push(`dead letters: ${problem}`)
   }
   for (const problem of Check.actions(observed.letters, dead, { all: !died })) problems.push(`dead letters: ${problem}`)
-  if (final.count !== dead.length) problems.push(`there are ${dead.length} dead letters, but the counter is ${final.count}`)
+  if (final.count !== dead.length) {
+    problems.push(`there are ${dead.length} dead letters, but the counter is ${final.count}`)
+  }
   for (const { attempts, id } of final.letters) {
     if (!isPoison(id)) problems.push(`${id} is in the dead letters but is not a poison message`)
     const seen = [...observed.attempts.get(id) ?? []].sort((a, b) => a - b)

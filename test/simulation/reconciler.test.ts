@@ -2,12 +2,12 @@
 import { assert, describe } from "@effect/vitest"
 import { Effect } from "effect"
 import { Tenant } from "effect-dgen"
-import { ServerKeys } from "../../src/internal/server/storage/layout.ts"
 import { moveAlarm } from "../../src/internal/server/storage/alarmIndex.ts"
+import { ServerKeys } from "../../src/internal/server/storage/layout.ts"
 import * as Rows from "../../src/internal/server/timers/storage.ts"
-import { CurrentAttempt } from "../../src/internal/transaction/service.ts"
 import { CurrentTenant } from "../../src/internal/tenant/service.ts"
-import { Counter, host, test, makeTuid } from "./counters.ts"
+import { CurrentAttempt } from "../../src/internal/transaction/service.ts"
+import { Counter, host, makeTuid, test } from "./counters.ts"
 
 const serverKeys = (tuid: ReadonlyArray<string | number>) =>
   Effect.map(CurrentTenant, ({ prefix }) => new ServerKeys(prefix, tuid, { name: "Counter", hosted: true }))

@@ -246,7 +246,8 @@ const hosting = (name: string, faults: Faults, host = Hosting.host): Scenario =>
     tenant: "ledger",
     faults,
     makeObservations: Hosting.makeObservations,
-    check: (observed: Hosting.Observations, found: Effect.Success<ReturnType<typeof Hosting.settle>>) => Hosting.check(observed, found),
+    check: (observed: Hosting.Observations, found: Effect.Success<ReturnType<typeof Hosting.settle>>) =>
+      Hosting.check(observed, found),
     program: Effect.fnUntraced(function*(world, observed) {
       const clock = yield* Clock.Clock
       observed.now = () => clock.currentTimeMillisUnsafe()
@@ -272,7 +273,8 @@ const idempotency = (name: string, faults: Faults, isHosted: boolean): Scenario 
     tenant: "accounts",
     faults,
     makeObservations: Idempotency.makeObservations,
-    check: (observed: Idempotency.Observations, found: Effect.Success<ReturnType<typeof Idempotency.settle>>) => Idempotency.check(observed, found),
+    check: (observed: Idempotency.Observations, found: Effect.Success<ReturnType<typeof Idempotency.settle>>) =>
+      Idempotency.check(observed, found),
     program: Effect.fnUntraced(function*(world, observed) {
       yield* world.spawn("server one", Idempotency.serve(observed, isHosted, { consumeK: 1 }), RESTART)
       yield* world.spawn("server two", Idempotency.serve(observed, isHosted, { consumeK: 5 }), RESTART)

@@ -15,10 +15,14 @@ const MILLIS = 5_000
 const seed = Date.now() % 1_000_000
 
 describe("SqliteBackend under SIGKILL", () => {
-  it.live(`nothing is lost and nothing happens twice when SQLite processes are killed (seed ${seed})`, () =>
-    Effect.gen(function*() {
-      const report = yield* soak({ store: path.join(folder, "soak.db"), folder, millis: MILLIS, seed })
-      assert.deepStrictEqual(report.problems, [])
-      assert.isAbove(report.kills, 0)
-    }).pipe(Effect.provide(Logger.layer([]))), 120_000)
+  it.live(
+    `nothing is lost and nothing happens twice when SQLite processes are killed (seed ${seed})`,
+    () =>
+      Effect.gen(function*() {
+        const report = yield* soak({ store: path.join(folder, "soak.db"), folder, millis: MILLIS, seed })
+        assert.deepStrictEqual(report.problems, [])
+        assert.isAbove(report.kills, 0)
+      }).pipe(Effect.provide(Logger.layer([]))),
+    120_000
+  )
 })

@@ -4,7 +4,7 @@
  * dead-lettered and are requeued. One server is killed repeatedly.
  */
 import { Cause, Effect, Exit, Schema } from "effect"
-import { Admin, DgenServer, DgenQueue, Tenant } from "effect-dgen"
+import { Admin, DgenQueue, DgenServer, Tenant } from "effect-dgen"
 
 export const ACCOUNTS = [0, 1, 2]
 
@@ -197,7 +197,9 @@ export const checkBank = (observed: BankObservations, states: ReadonlyArray<Stat
   if (total !== expected) problems.push(`the total balance is ${total}, expected ${expected}`)
   const applied = states.flatMap((state) => state.applied)
   const distinct = new Set(applied)
-  if (distinct.size !== applied.length) problems.push(`${applied.length - distinct.size} fragile messages were applied twice`)
+  if (distinct.size !== applied.length) {
+    problems.push(`${applied.length - distinct.size} fragile messages were applied twice`)
+  }
   for (const id of observed.accepted) if (!distinct.has(id)) problems.push(`${id} was accepted but lost`)
   if (new Set(observed.tickets).size !== observed.tickets.length) problems.push("two callers received the same ticket")
   return problems

@@ -7,8 +7,8 @@ import { Tenant } from "effect-dgen"
 import { flushCompileCache } from "node:module"
 import { type BankObservations, operate, sendBank } from "./bank.ts"
 import { count } from "./externalProcesses.ts"
-import { send, serve, type Observations } from "./journal.ts"
-import { LOCK_TIMEOUT, type ChildEvent, type Assignment, consumeKByRole } from "./protocol.ts"
+import { type Observations, send, serve } from "./journal.ts"
+import { type Assignment, type ChildEvent, consumeKByRole, LOCK_TIMEOUT } from "./protocol.ts"
 import { backendLayer } from "./store.ts"
 
 /** More messages than a process can send before it is killed. */

@@ -26,8 +26,7 @@ const { values } = parseArgs({
  */
 const ROUND_MILLIS = 20_000
 
-const CHECKED =
-  "acknowledged messages were applied once, in sending order, and match their replies; " +
+const CHECKED = "acknowledged messages were applied once, in sending order, and match their replies; " +
   "no rejected message was applied; actions ran at most once; the queue is empty and unlocked; " +
   "no key is left over; the total balance is unchanged; account messages were applied once; " +
   "tickets are unique; the counts of external processes are stored"

@@ -19,12 +19,12 @@ import * as Header from "../../src/internal/server/storage/header.ts"
 import { ServerKeys } from "../../src/internal/server/storage/layout.ts"
 import { SeededRandom } from "../../src/internal/simulation/random.ts"
 import { processPrefix } from "../../src/internal/tenant/layout.ts"
-import { CurrentAttempt } from "../../src/internal/transaction/service.ts"
 import { CurrentTenant } from "../../src/internal/tenant/service.ts"
-import { type BankObservations, checkBank, wakeConsumers, serveBank, settleBank } from "./bank.ts"
+import { CurrentAttempt } from "../../src/internal/transaction/service.ts"
+import { type BankObservations, checkBank, serveBank, settleBank, wakeConsumers } from "./bank.ts"
 import { checkExternalCounts } from "./externalProcesses.ts"
-import { check, Journal, makeObservations, send, serve, type Observations } from "./journal.ts"
-import { LOCK_TIMEOUT, type ChildEvent, type Assignment, type Role } from "./protocol.ts"
+import { check, Journal, makeObservations, type Observations, send, serve } from "./journal.ts"
+import { type Assignment, type ChildEvent, LOCK_TIMEOUT, type Role } from "./protocol.ts"
 import { backendLayer } from "./store.ts"
 
 /** The role of each process slot. */
@@ -196,7 +196,9 @@ class Processes {
   /** Kills or pauses a random worker, if a replacement is ready. */
   kill(random: SeededRandom): void {
     if (this.#ready.length === 0) return
-    const candidates = [...this.#workers.values()].filter(({ hasWorked }) => hasWorked || !random.chance(SKIP_STARTING_PROBABILITY))
+    const candidates = [...this.#workers.values()].filter(({ hasWorked }) =>
+      hasWorked || !random.chance(SKIP_STARTING_PROBABILITY)
+    )
     if (candidates.length === 0) return
     const { child } = candidates[random.between(0, candidates.length - 1)]!
     if (random.chance(STOP_PROBABILITY)) return this.#stop(child, random.between(MIN_STOP_MILLIS, MAX_STOP_MILLIS))
@@ -285,7 +287,8 @@ const findLeftovers = Effect.map(
       // A definition also has a server list and a manifest.
       area !== 0 &&
       !(area === 1 &&
-        (kind === "s" && IDLE_SERVER_KEYS.has(String(part)) || kind === "d" && (index === "list" || index === "manifest")))
+        (kind === "s" && IDLE_SERVER_KEYS.has(String(part)) ||
+          kind === "d" && (index === "list" || index === "manifest")))
     )
 )
 
@@ -373,7 +376,9 @@ const inspect = (processes: Processes): Effect.Effect<Report, unknown, Backend.B
       ...(yield* checkTenant)
     ]
     if (counts.acknowledged < kills) {
-      problems.push(`only ${counts.acknowledged} messages were acknowledged for ${kills} kills, so the run tested nothing`)
+      problems.push(
+        `only ${counts.acknowledged} messages were acknowledged for ${kills} kills, so the run tested nothing`
+      )
     }
     if (length !== 0) problems.push(`the queue is empty, but its reported length is ${length}`)
     for (const key of (yield* finalLeftovers).slice(0, 5)) problems.push(`orphaned key: ${formatKey(key)}`)

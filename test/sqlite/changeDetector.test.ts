@@ -80,7 +80,9 @@ describe.skipIf(process.platform !== "linux")("SqliteBackend change detection be
           for (let i = 1; i < 4; i++) yield* awaitExternalWrite(backend, child, i)
           assert.isTrue(fs.existsSync(`${filename}-version`))
           // The child also has a watch, so it has detected the deletion by now.
-          yield* withoutTimer(Effect.forEach([4, 5, 6], (i) => awaitExternalWrite(backend, child, i), { discard: true }))
+          yield* withoutTimer(
+            Effect.forEach([4, 5, 6], (i) => awaitExternalWrite(backend, child, i), { discard: true })
+          )
         }).pipe(Effect.scoped))
     }))
 

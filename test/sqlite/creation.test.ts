@@ -9,7 +9,10 @@ import { temporaryFolder } from "../support/temporary.ts"
 import { withBackend } from "./support.ts"
 
 /** Runs `use` and copies the database directory after each SQL statement. Returns the paths of the copied databases. */
-const copyAfterEachStatement = async (filename: string, use: () => Promise<unknown>): Promise<ReadonlyArray<string>> => {
+const copyAfterEachStatement = async (
+  filename: string,
+  use: () => Promise<unknown>
+): Promise<ReadonlyArray<string>> => {
   const copies: Array<string> = []
   const { exec } = DatabaseSync.prototype
   DatabaseSync.prototype.exec = function(sql) {

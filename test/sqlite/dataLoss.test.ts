@@ -78,13 +78,21 @@ const assertOpenFails = (filename: string, pattern: RegExp) =>
     }
   })
 
-const ALL_COMMITS_LOST = new RegExp(`about ${COMMITS} of its latest commits: it is at version 1 but had reached version ${COMMITS + 1}\\.`)
+const ALL_COMMITS_LOST = new RegExp(
+  `about ${COMMITS} of its latest commits: it is at version 1 but had reached version ${COMMITS + 1}\\.`
+)
 
 const damages: Record<string, { readonly damage: (wal: string, size: number) => void; readonly pattern: RegExp }> = {
   removed: { damage: (wal) => fs.rmSync(wal), pattern: ALL_COMMITS_LOST },
   emptied: { damage: (wal) => fs.truncateSync(wal), pattern: ALL_COMMITS_LOST },
-  truncated: { damage: (wal, size) => fs.truncateSync(wal, size / 2), pattern: /about \d+ of its latest commits: it is at version \d\d but/ },
-  "filled with garbage": { damage: (wal, size) => fs.writeFileSync(wal, new Uint8Array(size).fill(0xa5)), pattern: ALL_COMMITS_LOST }
+  truncated: {
+    damage: (wal, size) => fs.truncateSync(wal, size / 2),
+    pattern: /about \d+ of its latest commits: it is at version \d\d but/
+  },
+  "filled with garbage": {
+    damage: (wal, size) => fs.writeFileSync(wal, new Uint8Array(size).fill(0xa5)),
+    pattern: ALL_COMMITS_LOST
+  }
 }
 
 describe("SqliteBackend with a damaged WAL", () => {
@@ -186,25 +194,29 @@ describe("SqliteBackend with an intact database", () => {
       yield* assertKeyCount(filename, COMMITS)
     }))
 
-  it.live("a database opens after two processes wrote to it in turns and one of them was killed each time", () =>
-    Effect.gen(function*() {
-      const filename = makeDatabasePath("turns")
-      let keys = 0
-      for (let turn = 0; turn < 2; turn++) {
-        yield* withBackend(filename, (backend) =>
-          Effect.gen(function*() {
-            yield* writeKeys(backend, keys, 5)
-            const child = yield* startWriter(filename, keys + 5, 5)
-            // This commit follows the child's commits.
-            yield* writeKeys(backend, keys + 10, 5)
-            yield* awaitExit(child, true)
-          }))
-        keys += 15
-        yield* awaitExit(yield* startWriter(filename, keys, 5), true)
-        keys += 5
-        yield* assertKeyCount(filename, keys)
-      }
-    }), 120_000)
+  it.live(
+    "a database opens after two processes wrote to it in turns and one of them was killed each time",
+    () =>
+      Effect.gen(function*() {
+        const filename = makeDatabasePath("turns")
+        let keys = 0
+        for (let turn = 0; turn < 2; turn++) {
+          yield* withBackend(filename, (backend) =>
+            Effect.gen(function*() {
+              yield* writeKeys(backend, keys, 5)
+              const child = yield* startWriter(filename, keys + 5, 5)
+              // This commit follows the child's commits.
+              yield* writeKeys(backend, keys + 10, 5)
+              yield* awaitExit(child, true)
+            }))
+          keys += 15
+          yield* awaitExit(yield* startWriter(filename, keys, 5), true)
+          keys += 5
+          yield* assertKeyCount(filename, keys)
+        }
+      }),
+    120_000
+  )
 
   it.live("a database opens when its version file is behind its commits, as after a power loss", () =>
     Effect.gen(function*() {

@@ -8,7 +8,7 @@ import * as path from "node:path"
 import { afterAll } from "vitest"
 import { get, outcome, put, range, withDriver, write } from "../support/driver.ts"
 import { temporaryFolder } from "../support/temporary.ts"
-import { keyAt, countKeyPrefix, valueAt, withBackend } from "./support.ts"
+import { countKeyPrefix, keyAt, valueAt, withBackend } from "./support.ts"
 
 const folder = temporaryFolder()
 
@@ -179,8 +179,19 @@ describe("SqliteBackend with a damaged file", () => {
         const original = fs.readFileSync(filename)
         const pages = Array.from({ length: original.length / 4_096 }, (_, i) => i * 4_096)
         assert.isAbove(pages.length, 5)
-        const lengths = [1, 16, 50, 99, 100, 101, 512, ...pages.slice(1).flatMap((at) => [at - 1, at, at + 1, at + 2_048])]
-        for (const length of [...lengths, original.length - 1, original.length - 100].filter((at) => at < original.length)) {
+        const lengths = [
+          1,
+          16,
+          50,
+          99,
+          100,
+          101,
+          512,
+          ...pages.slice(1).flatMap((at) => [at - 1, at, at + 1, at + 2_048])
+        ]
+        for (
+          const length of [...lengths, original.length - 1, original.length - 100].filter((at) => at < original.length)
+        ) {
           fs.writeFileSync(filename, original.subarray(0, length))
           for (const suffix of ["-wal", "-shm"]) fs.rmSync(filename + suffix, { force: true })
           const result = yield* outcome(

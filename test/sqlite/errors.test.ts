@@ -323,9 +323,10 @@ describe("SqliteBackend errors", () => {
           const rejected = () => execute.mock.results.filter(({ type }) => type === "throw").length
           const waiting = yield* Effect.forkChild(write(backend, put("a", "1")))
           // Reads succeed while the writer retries.
-          yield* until(Effect.map(withDriver(backend, (driver) => get(driver, "b")), rejected), (count) => count >= 5).pipe(
-            Effect.ensuring(Effect.sync(() => execute.mockRestore()))
-          )
+          yield* until(Effect.map(withDriver(backend, (driver) => get(driver, "b")), rejected), (count) => count >= 5)
+            .pipe(
+              Effect.ensuring(Effect.sync(() => execute.mockRestore()))
+            )
           assert.strictEqual(waiting.pollUnsafe(), undefined)
           other.exec("COMMIT")
           yield* Fiber.join(waiting)

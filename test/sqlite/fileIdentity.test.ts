@@ -51,7 +51,11 @@ const remove = (...suffixes: ReadonlyArray<string>) => (filename: string) => {
 
 const tamperings: Record<string, Tampering> = {
   "the database is deleted": { tamper: remove(""), pattern: /app\.db was removed/, preservesCommits: false },
-  "all files are deleted": { tamper: remove("", "-wal", "-shm", "-version"), pattern: /app\.db was removed/, preservesCommits: false },
+  "all files are deleted": {
+    tamper: remove("", "-wal", "-shm", "-version"),
+    pattern: /app\.db was removed/,
+    preservesCommits: false
+  },
   "the directory is moved": {
     tamper: (filename) => fs.renameSync(path.dirname(filename), `${path.dirname(filename)} moved`),
     pattern: /app\.db was removed/,
@@ -84,7 +88,11 @@ const tamperings: Record<string, Tampering> = {
     preservesCommits: false
   },
   "the WAL is deleted": { tamper: remove("-wal"), pattern: /app\.db-wal was removed/, preservesCommits: true },
-  "the WAL and the -shm file are deleted": { tamper: remove("-wal", "-shm"), pattern: /app\.db-wal was removed/, preservesCommits: true },
+  "the WAL and the -shm file are deleted": {
+    tamper: remove("-wal", "-shm"),
+    pattern: /app\.db-wal was removed/,
+    preservesCommits: true
+  },
   "the -shm file is deleted": { tamper: remove("-shm"), pattern: /app\.db-shm was removed/, preservesCommits: true },
   "the WAL is replaced by an empty file": {
     tamper: (filename) => {
@@ -258,56 +266,59 @@ describe.skipIf(process.platform === "win32")("SqliteBackend with files that cha
     }))
 })
 
-describe.skipIf(process.platform === "win32")("file identity checks in a directory that has not changed recently", () => {
-  /** Repeats the identity check until it relies on the directory's timestamp. Returns whether that happened. */
-  const settleDirectory = (file: SqliteFile): boolean => {
-    const spy = vi.spyOn(DirectoryStat.prototype, "isUnchanged")
-    const isSettled = () => spy.mock.results.at(-1)?.value === true
-    // The kernel's clock must tick between checks. Counting checks instead of time keeps a stall from ending the loop early.
-    for (let checks = 0; checks < 20 && !isSettled(); checks++) {
-      Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, SETTLE_MILLIS / 2)
-      file.checkIdentity(0)
+describe.skipIf(process.platform === "win32")(
+  "file identity checks in a directory that has not changed recently",
+  () => {
+    /** Repeats the identity check until it relies on the directory's timestamp. Returns whether that happened. */
+    const settleDirectory = (file: SqliteFile): boolean => {
+      const spy = vi.spyOn(DirectoryStat.prototype, "isUnchanged")
+      const isSettled = () => spy.mock.results.at(-1)?.value === true
+      // The kernel's clock must tick between checks. Counting checks instead of time keeps a stall from ending the loop early.
+      for (let checks = 0; checks < 20 && !isSettled(); checks++) {
+        Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, SETTLE_MILLIS / 2)
+        file.checkIdentity(0)
+      }
+      const settled = isSettled()
+      spy.mockRestore()
+      return settled
     }
-    const settled = isSettled()
-    spy.mockRestore()
-    return settled
-  }
 
-  for (const [name, { preservesCommits, pattern, tamper }] of Object.entries(tamperings)) {
-    it(`the next identity check in a settled directory detects that ${name}`, ({ onTestFinished, skip }) => {
-      const file = SqliteFile.open(makeDatabasePath(`settled, ${name}`))
+    for (const [name, { preservesCommits, pattern, tamper }] of Object.entries(tamperings)) {
+      it(`the next identity check in a settled directory detects that ${name}`, ({ onTestFinished, skip }) => {
+        const file = SqliteFile.open(makeDatabasePath(`settled, ${name}`))
+        onTestFinished(() => file.close())
+        for (let version = 2; version < 20; version++) file.setVersion(version)
+        skip(!settleDirectory(file), "directory timestamps are not trusted on this file system")
+        tamper(file.filename)
+        assert.throws(() => file.checkIdentity(0), pattern)
+        if (!preservesCommits) assert.throws(() => file.recordDurableVersion(19), pattern)
+      })
+    }
+
+    it("the next identity check detects that the database was overwritten with an older copy of the same size", ({ onTestFinished }) => {
+      const filename = makeDatabasePath("settled, overwritten")
+      SqliteFile.open(filename).close()
+      const older = fs.readFileSync(filename)
+      const before = SqliteFile.open(filename)
+      before.setVersion(2)
+      before.close()
+      const file = SqliteFile.open(filename)
       onTestFinished(() => file.close())
-      for (let version = 2; version < 20; version++) file.setVersion(version)
-      skip(!settleDirectory(file), "directory timestamps are not trusted on this file system")
-      tamper(file.filename)
-      assert.throws(() => file.checkIdentity(0), pattern)
-      if (!preservesCommits) assert.throws(() => file.recordDurableVersion(19), pattern)
+      file.setVersion(3)
+      settleDirectory(file)
+      assert.strictEqual(fs.statSync(filename).size, older.length)
+      fs.writeFileSync(filename, older)
+      assert.throws(() => file.checkIdentity(0), /overwritten with an older copy/)
+    })
+
+    it("a directory's timestamp is not trusted while another change could produce the same timestamp", ({ onTestFinished }) => {
+      const now = vi.spyOn(performance, "now").mockReturnValue(0)
+      onTestFinished(() => now.mockRestore())
+      const directory = new DirectoryStat(path.dirname(makeDatabasePath("recent")))
+      for (const millis of [0, 0, 1, SETTLE_MILLIS - 1, SETTLE_MILLIS - 1, SETTLE_MILLIS]) {
+        now.mockReturnValue(millis)
+        assert.isFalse(directory.isUnchanged())
+      }
     })
   }
-
-  it("the next identity check detects that the database was overwritten with an older copy of the same size", ({ onTestFinished }) => {
-    const filename = makeDatabasePath("settled, overwritten")
-    SqliteFile.open(filename).close()
-    const older = fs.readFileSync(filename)
-    const before = SqliteFile.open(filename)
-    before.setVersion(2)
-    before.close()
-    const file = SqliteFile.open(filename)
-    onTestFinished(() => file.close())
-    file.setVersion(3)
-    settleDirectory(file)
-    assert.strictEqual(fs.statSync(filename).size, older.length)
-    fs.writeFileSync(filename, older)
-    assert.throws(() => file.checkIdentity(0), /overwritten with an older copy/)
-  })
-
-  it("a directory's timestamp is not trusted while another change could produce the same timestamp", ({ onTestFinished }) => {
-    const now = vi.spyOn(performance, "now").mockReturnValue(0)
-    onTestFinished(() => now.mockRestore())
-    const directory = new DirectoryStat(path.dirname(makeDatabasePath("recent")))
-    for (const millis of [0, 0, 1, SETTLE_MILLIS - 1, SETTLE_MILLIS - 1, SETTLE_MILLIS]) {
-      now.mockReturnValue(millis)
-      assert.isFalse(directory.isUnchanged())
-    }
-  })
-})
+)

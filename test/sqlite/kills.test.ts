@@ -62,49 +62,56 @@ const overlaps = (sections: ReadonlyArray<Interval>) => {
 }
 
 describe("SqliteBackend under SIGKILL", () => {
-  it.live(`${KILLS} process kills lose no message, duplicate none, and never let two locked handlers overlap`, () =>
-    Effect.gen(function*() {
-      const filename = path.join(temporaryFolder(), "kills.db")
-      const { kill, sections, start } = makeProcessPool(filename)
-      yield* Effect.addFinalizer(() => Effect.forEach([0, 1], kill, { discard: true }))
-      const observed = makeObservations()
-      return yield* Effect.gen(function*() {
-        for (const slot of [0, 1]) start(slot)
-        const sending = yield* Effect.forkChild(
-          Effect.forEach(SENDERS, (sender) => send(observed, sender, MESSAGES), { concurrency: "unbounded" })
-        )
-        let killed = 0
-        // Kills alternate between waiting for a running locked handler and waiting for new acknowledgements.
-        for (; killed < KILLS && sending.pollUnsafe() === undefined; killed++) {
-          const runningSection = () => sections.find((section) => section.end === undefined)
-          const before = observed.acknowledged.size
-          yield* untilTrue(() =>
-            sending.pollUnsafe() !== undefined ||
-            (killed % 2 === 0 ? runningSection() !== undefined : observed.acknowledged.size > before + 3)
+  it.live(
+    `${KILLS} process kills lose no message, duplicate none, and never let two locked handlers overlap`,
+    () =>
+      Effect.gen(function*() {
+        const filename = path.join(temporaryFolder(), "kills.db")
+        const { kill, sections, start } = makeProcessPool(filename)
+        yield* Effect.addFinalizer(() => Effect.forEach([0, 1], kill, { discard: true }))
+        const observed = makeObservations()
+        return yield* Effect.gen(function*() {
+          for (const slot of [0, 1]) start(slot)
+          const sending = yield* Effect.forkChild(
+            Effect.forEach(SENDERS, (sender) => send(observed, sender, MESSAGES), { concurrency: "unbounded" })
           )
-          const slot = killed % 2
-          yield* kill(slot)
-          start(slot)
-        }
-        yield* untilTrue(() => sending.pollUnsafe() !== undefined)
-        const journal = yield* Journal.client()
-        // A duplicate would be in the queue, or in a locked handler and requeued when the lock is broken.
-        const progress = Effect.all([journal.state, journal.queueLength, journal.locked, journal.queueLength])
-        yield* until(progress, ([state, before, locked, after]) =>
-          (state?.entries.length ?? 0) >= SENDERS.length * MESSAGES && before + after === 0 && !locked)
-        const applied = yield* Tenant.transact(Transaction.get(["applied"]))
-        const result = {
-          state: (yield* journal.state)!,
-          applied: applied === undefined ? 0 : new DataView(applied.buffer).getInt32(0, true)
-        }
-        assert.deepStrictEqual(check(observed, result, true), [])
-        assert.lengthOf(result.state.entries, SENDERS.length * MESSAGES)
-        assert.deepStrictEqual(overlaps(sections), [])
-        assert.isAtLeast(killed, 5)
-        assert.isAtLeast(sections.length, SENDERS.length * MESSAGES / 5)
-      }).pipe(
-        Effect.provide(Tenant.layer(["journal"]).pipe(Layer.provideMerge(SqliteBackend.layer({ filename })))),
-        Effect.provide(Logger.layer([]))
-      )
-    }).pipe(Effect.scoped), 120_000)
+          let killed = 0
+          // Kills alternate between waiting for a running locked handler and waiting for new acknowledgements.
+          for (; killed < KILLS && sending.pollUnsafe() === undefined; killed++) {
+            const runningSection = () => sections.find((section) => section.end === undefined)
+            const before = observed.acknowledged.size
+            yield* untilTrue(() =>
+              sending.pollUnsafe() !== undefined ||
+              (killed % 2 === 0 ? runningSection() !== undefined : observed.acknowledged.size > before + 3)
+            )
+            const slot = killed % 2
+            yield* kill(slot)
+            start(slot)
+          }
+          yield* untilTrue(() => sending.pollUnsafe() !== undefined)
+          const journal = yield* Journal.client()
+          // A duplicate would be in the queue, or in a locked handler and requeued when the lock is broken.
+          const progress = Effect.all([journal.state, journal.queueLength, journal.locked, journal.queueLength])
+          yield* until(
+            progress,
+            ([state, before, locked, after]) =>
+              (state?.entries.length ?? 0) >= SENDERS.length * MESSAGES && before + after === 0 && !locked
+          )
+          const applied = yield* Tenant.transact(Transaction.get(["applied"]))
+          const result = {
+            state: (yield* journal.state)!,
+            applied: applied === undefined ? 0 : new DataView(applied.buffer).getInt32(0, true)
+          }
+          assert.deepStrictEqual(check(observed, result, true), [])
+          assert.lengthOf(result.state.entries, SENDERS.length * MESSAGES)
+          assert.deepStrictEqual(overlaps(sections), [])
+          assert.isAtLeast(killed, 5)
+          assert.isAtLeast(sections.length, SENDERS.length * MESSAGES / 5)
+        }).pipe(
+          Effect.provide(Tenant.layer(["journal"]).pipe(Layer.provideMerge(SqliteBackend.layer({ filename })))),
+          Effect.provide(Logger.layer([]))
+        )
+      }).pipe(Effect.scoped),
+    120_000
+  )
 })

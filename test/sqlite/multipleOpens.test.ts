@@ -60,7 +60,9 @@ describe("SqliteBackend with a database that is open twice in one process", () =
         const child = fork(path.join(import.meta.dirname, "multipleOpensChild.ts"), [filename, method, copy])
         yield* awaitMessage(child, "open")
         // The last connection to close deletes the WAL, so this process must detect that the child still has it open.
-        for (let i = 0; i < 3; i++) yield* withBackend(filename, (backend) => withDriver(backend, (d) => get(d, "first")))
+        for (let i = 0; i < 3; i++) {
+          yield* withBackend(filename, (backend) => withDriver(backend, (d) => get(d, "first")))
+        }
         assert.isTrue(fs.existsSync(`${filename}-wal`))
         const written = yield* Effect.forkChild(awaitMessage(child, "written"), { startImmediately: true })
         child.send("go")

@@ -112,7 +112,9 @@ const pickCrashPoints = (events: ReadonlyArray<DiskEvent>): ReadonlySet<number> 
   const first = events.findIndex(({ _tag }) => _tag === "Acknowledged")
   const crashPoints = new Set<number>()
   events.forEach((event, i) => {
-    if (i >= first && random() < (event._tag === "Truncate" ? 1 : event._tag === "Write" ? 0.005 : 0.25)) crashPoints.add(i)
+    if (i >= first && random() < (event._tag === "Truncate" ? 1 : event._tag === "Write" ? 0.005 : 0.25)) {
+      crashPoints.add(i)
+    }
   })
   return crashPoints
 }
@@ -143,7 +145,9 @@ describe("SqliteBackend after a power loss", () => {
       })
       assert.strictEqual(acknowledged, COMMITS)
       // The checkpointer thread restarted the WAL during the run, and not only at its end.
-      const walRestarts = events.filter((event) => event._tag === "Write" && event.file.endsWith("-wal") && event.offset === 0)
+      const walRestarts = events.filter((event) =>
+        event._tag === "Write" && event.file.endsWith("-wal") && event.offset === 0
+      )
       assert.isAbove(walRestarts.length, 1)
       assert.isAbove(withLoss, 50)
       console.log(`opened ${opened} disk states at ${crashPoints.size} crash points`)

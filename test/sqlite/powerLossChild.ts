@@ -49,7 +49,10 @@ const writeConcurrently = (backend: Backend.Backend["Service"]) =>
     const delayedCommit = Effect.suspend(() =>
       Effect.andThen(awaitRestart(next), Effect.delay(commitNext, Math.random() * MAX_DELAY_MILLIS))
     )
-    yield* Effect.all(Array.from({ length: Number(commits) }, () => delayedCommit), { concurrency: CONCURRENCY, discard: true })
+    yield* Effect.all(Array.from({ length: Number(commits) }, () => delayedCommit), {
+      concurrency: CONCURRENCY,
+      discard: true
+    })
   })
 
 /**
@@ -63,7 +66,8 @@ const writeSequentially = (backend: Backend.Backend["Service"]) =>
     const awaitRestart = awaitingRestart(walSalt())
     for (let i = 0; i < Number(commits); i++, now += 0.2) {
       yield* awaitRestart(i)
-      yield* withDriver(backend, (driver) => Effect.andThen(get(driver, "a"), commit(driver, [put(keyAt(i), valueAt(i))])))
+      yield* withDriver(backend, (driver) =>
+        Effect.andThen(get(driver, "a"), commit(driver, [put(keyAt(i), valueAt(i))])))
       acknowledge(i + 1)
     }
   })

@@ -203,33 +203,37 @@ describe("SqliteBackend with other processes", () => {
         }))
     }))
 
-  it.live("concurrent processes and fibers lose no update and never see a partial transfer", () =>
-    Effect.gen(function*() {
-      const filename = path.join(folder, "contended.db")
-      yield* withBackend(filename, (backend) =>
-        Effect.gen(function*() {
-          yield* write(backend, put("left", "100"), put("right", "100"))
-          let ended = false
-          const readers = Effect.whileLoop({
-            while: () => !ended,
-            step: () => {},
-            body: () =>
-              withRetry(withDriver(backend, (driver) =>
-                Effect.gen(function*() {
-                  const left = Number(yield* get(driver, "left"))
-                  yield* Effect.sleep(1)
-                  const right = Number(yield* get(driver, "right"))
-                  assert.strictEqual(left + right, 200)
-                  yield* commit(driver, [])
-                })))
-          })
-          const children = Effect.ensuring(
-            Effect.all([runChild(filename, 200, 100), runChild(filename, 200, 100)], { concurrency: "unbounded" }),
-            Effect.sync(() => (ended = true))
-          )
-          const own = Effect.all(Array.from({ length: 100 }, () => increment(backend, "sum")), { concurrency: 5 })
-          yield* Effect.all([children, own, readers], { concurrency: "unbounded" })
-          assert.strictEqual(yield* withDriver(backend, (driver) => get(driver, "sum")), "300")
-        }))
-    }), SLOW)
+  it.live(
+    "concurrent processes and fibers lose no update and never see a partial transfer",
+    () =>
+      Effect.gen(function*() {
+        const filename = path.join(folder, "contended.db")
+        yield* withBackend(filename, (backend) =>
+          Effect.gen(function*() {
+            yield* write(backend, put("left", "100"), put("right", "100"))
+            let ended = false
+            const readers = Effect.whileLoop({
+              while: () => !ended,
+              step: () => {},
+              body: () =>
+                withRetry(withDriver(backend, (driver) =>
+                  Effect.gen(function*() {
+                    const left = Number(yield* get(driver, "left"))
+                    yield* Effect.sleep(1)
+                    const right = Number(yield* get(driver, "right"))
+                    assert.strictEqual(left + right, 200)
+                    yield* commit(driver, [])
+                  })))
+            })
+            const children = Effect.ensuring(
+              Effect.all([runChild(filename, 200, 100), runChild(filename, 200, 100)], { concurrency: "unbounded" }),
+              Effect.sync(() => (ended = true))
+            )
+            const own = Effect.all(Array.from({ length: 100 }, () => increment(backend, "sum")), { concurrency: 5 })
+            yield* Effect.all([children, own, readers], { concurrency: "unbounded" })
+            assert.strictEqual(yield* withDriver(backend, (driver) => get(driver, "sum")), "300")
+          }))
+      }),
+    SLOW
+  )
 })

@@ -50,7 +50,9 @@ export const parseTrace = (trace: string, files: ReadonlyArray<string>, ackFile:
     if (name === "pwrite64") {
       const [, bytes, length, at] = WRITE.exec(rest!)!
       const written = unescape(bytes!)
-      if (written.length !== Number(length)) throw new Error(`the trace contains a truncated write: ${line.slice(0, 100)}`)
+      if (written.length !== Number(length)) {
+        throw new Error(`the trace contains a truncated write: ${line.slice(0, 100)}`)
+      }
       events.push({ _tag: "Write", file, offset: Number(at), bytes: written })
     } else if (name === "ftruncate") events.push({ _tag: "Truncate", file, size: Number(rest) })
     else if (name.endsWith("sync")) {
@@ -149,7 +151,9 @@ export class RecordedDisk {
     const { changes, durable } = this.#file(name)
     const ends = changes.map((change) => change._tag === "Write" ? change.offset + change.bytes.length : change.size)
     const content = new FileContent(durable.bytes, Math.max(0, ...ends))
-    changes.forEach((change, i) => content.change(change, () => survives(i, changes.length, change._tag === "Truncate")))
+    changes.forEach((change, i) =>
+      content.change(change, () => survives(i, changes.length, change._tag === "Truncate"))
+    )
     return content.bytes
   }
 }

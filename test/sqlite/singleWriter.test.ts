@@ -11,11 +11,16 @@ import * as path from "node:path"
 import { DatabaseSync } from "node:sqlite"
 import { vi } from "vitest"
 import { SqliteFile } from "../../src/internal/backend/sqlite/database.ts"
-import { MAX_EAGER_FLUSHES, SINGLE_WRITER_STREAK, EAGER_WINDOW_MILLIS, GroupCommitWindow } from "../../src/internal/backend/sqlite/groupCommit.ts"
+import {
+  EAGER_WINDOW_MILLIS,
+  GroupCommitWindow,
+  MAX_EAGER_FLUSHES,
+  SINGLE_WRITER_STREAK
+} from "../../src/internal/backend/sqlite/groupCommit.ts"
 import { between, bytes, commit, get, outcome, point, put, withDriver, write } from "../support/driver.ts"
 import { freezeTime } from "../support/frozenTime.ts"
 import { temporaryFolder } from "../support/temporary.ts"
-import { readFromFile, keyAt, commitUnsynced, withBackend, writeKeys } from "./support.ts"
+import { commitUnsynced, keyAt, readFromFile, withBackend, writeKeys } from "./support.ts"
 
 const folder = temporaryFolder()
 let files = 0
@@ -41,7 +46,10 @@ interface SingleWriterFixture {
   readonly change: (value: string, afterRead?: () => void) => Effect.Effect<string>
 }
 
-const singleWriterTest = (title: string, test: (fixture: SingleWriterFixture) => Effect.gen.Return<void, unknown, Scope.Scope>) =>
+const singleWriterTest = (
+  title: string,
+  test: (fixture: SingleWriterFixture) => Effect.gen.Return<void, unknown, Scope.Scope>
+) =>
   it.live(title, () =>
     Effect.flatMap(freezeTime, (advance) => {
       const filename = path.join(folder, `${files++}.db`)
@@ -88,17 +96,23 @@ const clearLargeRange = (backend: SingleWriterFixture["backend"]) =>
   )
 
 describe.skipIf(process.platform !== "linux")("SqliteBackend with a single writer", () => {
-  singleWriterTest("a single writer's commit is acknowledged only after its writes are synced", function*({ change, filename }) {
-    const synced: Array<string | undefined> = []
-    yield* mockSync(() => synced.push(readFromFile(filename, "a")))
-    yield* change("2")
-    yield* change("3")
-    assert.deepStrictEqual(synced, ["2", "3"])
-  })
+  singleWriterTest(
+    "a single writer's commit is acknowledged only after its writes are synced",
+    function*({ change, filename }) {
+      const synced: Array<string | undefined> = []
+      yield* mockSync(() => synced.push(readFromFile(filename, "a")))
+      yield* change("2")
+      yield* change("3")
+      assert.deepStrictEqual(synced, ["2", "3"])
+    }
+  )
 
   singleWriterTest("a single writer yields to the event loop after one millisecond", function*({ change, advance }) {
     advance(2 * EAGER_WINDOW_MILLIS)
-    assert.deepStrictEqual([yield* yieldsToEventLoop(change("2")), yield* yieldsToEventLoop(change("3"))], [true, false])
+    assert.deepStrictEqual([yield* yieldsToEventLoop(change("2")), yield* yieldsToEventLoop(change("3"))], [
+      true,
+      false
+    ])
   })
 
   singleWriterTest("a single writer yields to the event loop even when the clock is frozen", function*({ backend }) {
@@ -112,27 +126,36 @@ describe.skipIf(process.platform !== "linux")("SqliteBackend with a single write
     assert.deepStrictEqual(execute.mock.calls, [["COMMIT"]])
   })
 
-  singleWriterTest("a single writer waits for group commits again after a concurrent commit", function*({ backend, change, advance }) {
-    advance(2 * EAGER_WINDOW_MILLIS)
-    yield* Effect.all([change("2"), write(backend, put("b", "1"))], { concurrency: 2 })
-    for (let i = 0; i < SINGLE_WRITER_STREAK; i++) assert.isTrue(yield* yieldsToEventLoop(change("3")))
-    assert.isFalse(yield* yieldsToEventLoop(change("4")))
-  })
+  singleWriterTest(
+    "a single writer waits for group commits again after a concurrent commit",
+    function*({ backend, change, advance }) {
+      advance(2 * EAGER_WINDOW_MILLIS)
+      yield* Effect.all([change("2"), write(backend, put("b", "1"))], { concurrency: 2 })
+      for (let i = 0; i < SINGLE_WRITER_STREAK; i++) assert.isTrue(yield* yieldsToEventLoop(change("3")))
+      assert.isFalse(yield* yieldsToEventLoop(change("4")))
+    }
+  )
 
-  singleWriterTest("a single writer conflicts with an external commit only if that commit changed a key that it read", function*({ change, filename }) {
-    assert.strictEqual(yield* change("2", () => commitUnsynced(filename, "a", "theirs")), "Conflict")
-    assert.strictEqual(readFromFile(filename, "a"), "theirs")
-    assert.strictEqual(yield* change("3", () => commitUnsynced(filename, "b", "theirs")), "success")
-    assert.deepStrictEqual([readFromFile(filename, "a"), readFromFile(filename, "b")], ["3", "theirs"])
-  })
+  singleWriterTest(
+    "a single writer conflicts with an external commit only if that commit changed a key that it read",
+    function*({ change, filename }) {
+      assert.strictEqual(yield* change("2", () => commitUnsynced(filename, "a", "theirs")), "Conflict")
+      assert.strictEqual(readFromFile(filename, "a"), "theirs")
+      assert.strictEqual(yield* change("3", () => commitUnsynced(filename, "b", "theirs")), "success")
+      assert.deepStrictEqual([readFromFile(filename, "a"), readFromFile(filename, "b")], ["3", "theirs"])
+    }
+  )
 
-  singleWriterTest("a single writer conflicts with an external commit that a later read has already seen", function*({ backend, change, filename }) {
-    const changing = yield* Effect.forkChild(change("2"), { startImmediately: true })
-    commitUnsynced(filename, "a", "theirs")
-    yield* withDriver(backend, (driver) => get(driver, "b"))
-    assert.strictEqual(yield* Fiber.join(changing), "Conflict")
-    assert.strictEqual(readFromFile(filename, "a"), "theirs")
-  })
+  singleWriterTest(
+    "a single writer conflicts with an external commit that a later read has already seen",
+    function*({ backend, change, filename }) {
+      const changing = yield* Effect.forkChild(change("2"), { startImmediately: true })
+      commitUnsynced(filename, "a", "theirs")
+      yield* withDriver(backend, (driver) => get(driver, "b"))
+      assert.strictEqual(yield* Fiber.join(changing), "Conflict")
+      assert.strictEqual(readFromFile(filename, "a"), "theirs")
+    }
+  )
 
   singleWriterTest("a single writer waits for another process's write lock", function*({ change, filename }) {
     const other = yield* connection(filename)
@@ -158,22 +181,28 @@ describe.skipIf(process.platform !== "linux")("SqliteBackend with a single write
     assert.isFalse(file.inTransaction)
   })
 
-  singleWriterTest("a single writer does not see the rows of a large range that it has cleared", function*({ backend, change }) {
-    yield* clearLargeRange(backend)
-    yield* change("2")
-    assert.isUndefined(yield* withDriver(backend, (driver) => driver.get(bytes(keyAt(1_999)))))
-  })
+  singleWriterTest(
+    "a single writer does not see the rows of a large range that it has cleared",
+    function*({ backend, change }) {
+      yield* clearLargeRange(backend)
+      yield* change("2")
+      assert.isUndefined(yield* withDriver(backend, (driver) => driver.get(bytes(keyAt(1_999)))))
+    }
+  )
 
-  singleWriterTest("a single writer's write survives in a cleared range whose dead rows another process has just deleted", function*({ backend, filename }) {
-    yield* clearLargeRange(backend)
-    const other = yield* openFile(filename)
-    other.execute("BEGIN IMMEDIATE")
-    other.deleteDeadRows(10_000)
-    other.setVersion(other.version())
-    other.execute("COMMIT")
-    yield* write(backend, put(keyAt(1), "2"))
-    assert.strictEqual(readFromFile(filename, keyAt(1)), "2")
-  })
+  singleWriterTest(
+    "a single writer's write survives in a cleared range whose dead rows another process has just deleted",
+    function*({ backend, filename }) {
+      yield* clearLargeRange(backend)
+      const other = yield* openFile(filename)
+      other.execute("BEGIN IMMEDIATE")
+      other.deleteDeadRows(10_000)
+      other.setVersion(other.version())
+      other.execute("COMMIT")
+      yield* write(backend, put(keyAt(1), "2"))
+      assert.strictEqual(readFromFile(filename, keyAt(1)), "2")
+    }
+  )
 
   singleWriterTest("a range tombstone is removed once its dead rows are deleted", function*({ backend, filename }) {
     yield* clearLargeRange(backend)
@@ -193,7 +222,10 @@ describe.skipIf(process.platform !== "linux")("SqliteBackend with a single write
       }
     })))
 
-  singleWriterTest("a single writer's commit fails when the database is deleted after its read", function*({ change, filename }) {
-    assert.strictEqual(yield* change("2", () => nodeFs.rmSync(filename)), "Corrupt")
-  })
+  singleWriterTest(
+    "a single writer's commit fails when the database is deleted after its read",
+    function*({ change, filename }) {
+      assert.strictEqual(yield* change("2", () => nodeFs.rmSync(filename)), "Corrupt")
+    }
+  )
 })

@@ -11,7 +11,7 @@ import { Checkpointer } from "../../src/internal/backend/sqlite/checkpointer.ts"
 import { commit, get, outcome, put, withDriver, write } from "../support/driver.ts"
 import { temporaryFolder } from "../support/temporary.ts"
 import { until, untilTrue } from "../support/until.ts"
-import { readFromFile, commitUnsynced, withBackend, writeKeys } from "./support.ts"
+import { commitUnsynced, readFromFile, withBackend, writeKeys } from "./support.ts"
 
 type Service = Backend.Backend["Service"]
 
@@ -97,7 +97,11 @@ describe.skipIf(process.platform !== "linux")("SqliteBackend WAL syncs", () => {
               yield* untilTrue(() => readFromFile(filename, "b") === "1")
               assert.strictEqual(readFromFile(filename, "a"), "1")
               assert.strictEqual(yield* withDriver(backend, (driver) => get(driver, "b")), "1")
-              assert.deepStrictEqual([first.pollUnsafe(), second.pollUnsafe(), syncs.started], [undefined, undefined, 1])
+              assert.deepStrictEqual([first.pollUnsafe(), second.pollUnsafe(), syncs.started], [
+                undefined,
+                undefined,
+                1
+              ])
               yield* syncs.releaseNext
               yield* Fiber.join(first)
               yield* syncs.awaitStarted(2)
@@ -235,7 +239,11 @@ describe("SqliteBackend without a checkpointer thread", () => {
 })
 
 describe.skipIf(process.platform !== "linux")("a WAL that is truncated during a sync", () => {
-  const truncateDuringSync = (name: string, commitsBefore: number, afterTruncate: (backend: Service) => Effect.Effect<unknown>) =>
+  const truncateDuringSync = (
+    name: string,
+    commitsBefore: number,
+    afterTruncate: (backend: Service) => Effect.Effect<unknown>
+  ) =>
     withBackend(
       databasePath(name),
       (backend) =>
@@ -254,7 +262,8 @@ describe.skipIf(process.platform !== "linux")("a WAL that is truncated during a 
         )
     )
 
-  it.live("a commit fails when the WAL is truncated to its previous size during the sync", () => truncateDuringSync("truncated to previous size", 0, () => Effect.void))
+  it.live("a commit fails when the WAL is truncated to its previous size during the sync", () =>
+    truncateDuringSync("truncated to previous size", 0, () => Effect.void))
 
   it.live("a commit fails when the WAL is truncated during the sync and a reader detects it first", () =>
     truncateDuringSync(

@@ -148,7 +148,10 @@ describe("StateCodec", () => {
         })
         const state = makeTestState(schema)
         yield* state.write({ list: items("a", "b"), inner: { x: 1 } })
-        assert.lengthOf(yield* state.writeAndRecord({ ...state.value, list: [state.value.list![0]!, { id: "b", n: 2 }] }), 1)
+        assert.lengthOf(
+          yield* state.writeAndRecord({ ...state.value, list: [state.value.list![0]!, { id: "b", n: 2 }] }),
+          1
+        )
         yield* state.checkShape
         for (const value of [{ list: undefined, inner: null }, { inner: { x: 2 } }, { list: [], inner: null }]) {
           assert.deepStrictEqual(yield* state.write(value), value)
@@ -182,13 +185,19 @@ describe("StateCodec", () => {
     const show = (operation: string, key: string) => `${operation} ${JSON.stringify(key)}`
 
     update("an update without changes writes nothing", (value) => ({ ...value, list: [...value.list] }), [])
-    update("changing an entry writes only that entry", (value) => ({ ...value, a: 2 }), [show("set", entry("a") + term)])
+    update("changing an entry writes only that entry", (value) => ({ ...value, a: 2 }), [
+      show("set", entry("a") + term)
+    ])
     update("removing an entry clears only that entry", ({ a, list, record }) => ({ a, list, record }), [
       show("clear", entry("b") + term)
     ])
-    update("changing an item writes only that item", (value) => ({ ...value, list: value.list.with(1, { id: "x", n: 1 }) }), [
-      show("set", item("x") + term)
-    ])
+    update(
+      "changing an item writes only that item",
+      (value) => ({ ...value, list: value.list.with(1, { id: "x", n: 1 }) }),
+      [
+        show("set", item("x") + term)
+      ]
+    )
     update("removing an item clears only that item", (value) => ({ ...value, list: value.list.toSpliced(1, 1) }), [
       show("clearRange", item("x"))
     ])
@@ -262,7 +271,9 @@ describe("StateCodec", () => {
           yield* state.write([...state.value, ...all.slice(state.value.length)])
           const middle = count >> 1
           const update = yield* state.writeAndRecord(state.value.with(middle, { id: `item ${middle}`, n: -1 }))
-          const move = yield* state.writeAndRecord(state.value.with(middle, state.value[0]!).with(0, state.value[middle]!))
+          const move = yield* state.writeAndRecord(
+            state.value.with(middle, state.value[0]!).with(0, state.value[middle]!)
+          )
           const insert = yield* state.writeAndRecord(state.value.toSpliced(middle, 0, { id: "new", n: 0 }))
           yield* state.check
           return [update.length, move.length, insert.length]
@@ -289,14 +300,44 @@ describe("StateCodec", () => {
         })
       )
     const valid = { a: 1, list: [], record: {} }
-    testRejection("a write rejects two items with the same id", State, { ...valid, list: items("x", "y", "x") }, "list", "duplicate item id \"x\"")
-    testRejection("a write rejects an item without an id", State, { ...valid, list: [{ n: 1 }] }, "list.0.id", "Missing")
+    testRejection(
+      "a write rejects two items with the same id",
+      State,
+      { ...valid, list: items("x", "y", "x") },
+      "list",
+      "duplicate item id \"x\""
+    )
+    testRejection(
+      "a write rejects an item without an id",
+      State,
+      { ...valid, list: [{ n: 1 }] },
+      "list.0.id",
+      "Missing"
+    )
     testRejection("a write rejects a list that is not an array", State, { ...valid, list: "list" }, "list", "array")
     testRejection("a write rejects a missing entry", State, { list: [], record: {} }, "a", "Missing")
     testRejection("a write rejects an entry of the wrong type", State, { ...valid, a: "1" }, "a", "number")
-    testRejection("a write rejects a key that the schema does not declare", State, { ...valid, c: 1 }, "c", "does not declare this key")
-    testRejection("a write rejects a symbol key", State, { ...valid, [Symbol.for("s")]: 1 }, "Symbol(s)", "does not declare this key")
-    testRejection("a write rejects an excess property of an item", State, { ...valid, list: [{ id: "x", n: 1, m: 1 }] }, "list.x.m", "excess")
+    testRejection(
+      "a write rejects a key that the schema does not declare",
+      State,
+      { ...valid, c: 1 },
+      "c",
+      "does not declare this key"
+    )
+    testRejection(
+      "a write rejects a symbol key",
+      State,
+      { ...valid, [Symbol.for("s")]: 1 },
+      "Symbol(s)",
+      "does not declare this key"
+    )
+    testRejection(
+      "a write rejects an excess property of an item",
+      State,
+      { ...valid, list: [{ id: "x", n: 1, m: 1 }] },
+      "list.x.m",
+      "excess"
+    )
     testRejection(
       "a write rejects a lone surrogate in a record key",
       State,
@@ -311,7 +352,13 @@ describe("StateCodec", () => {
       "list.\ufffd",
       "a string with a lone surrogate at index"
     )
-    testRejection("a write rejects a lone surrogate in a string value", State, { ...valid, b: "a\ud800b" }, "b", "lone surrogate")
+    testRejection(
+      "a write rejects a lone surrogate in a string value",
+      State,
+      { ...valid, b: "a\ud800b" },
+      "b",
+      "lone surrogate"
+    )
     testRejection(
       "a write rejects a record key that exceeds the key size limit",
       State,
@@ -361,7 +408,10 @@ describe("StateCodec", () => {
           )
           assert.include(error.message, "duplicate item id \"x\"")
           const same = state.value.list.toSpliced(at, 0, state.value.list[1]!)
-          assert.include((yield* Effect.flip(state.write({ ...state.value, list: same }))).message, "duplicate item id \"x\"")
+          assert.include(
+            (yield* Effect.flip(state.write({ ...state.value, list: same }))).message,
+            "duplicate item id \"x\""
+          )
         }
         // A transaction that catches the error commits no part of the rejected state either.
         yield* transactOnState((prefix) =>

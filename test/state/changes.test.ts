@@ -81,7 +81,10 @@ const change = (state: State, [kind, operation, at, n]: readonly [number, number
       return { ...state, boxes: state.boxes.with(state.boxes.indexOf(box), next) }
     }
     case 5:
-      return { ...state, record: operation % 3 === 0 ? drop(state.record, pickName(n)) : put(state.record, pickName(n), { n }) }
+      return {
+        ...state,
+        record: operation % 3 === 0 ? drop(state.record, pickName(n)) : put(state.record, pickName(n), { n })
+      }
     case 6: {
       const name = pickName(at)
       const subs = Object.hasOwn(state.lists, name) ? state.lists[name]! : []

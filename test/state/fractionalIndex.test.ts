@@ -3,9 +3,9 @@ import { assert, describe, it } from "@effect/vitest"
 import { Arbitrary, Effect, Schema } from "effect"
 import { generateKeyBetween } from "fractional-indexing"
 import {
+  assignOrderKeys,
   isOrderKey,
   longestIncreasing,
-  assignOrderKeys,
   MAX_ORDER_KEY_BYTES
 } from "../../src/internal/state/fractionalIndex.ts"
 

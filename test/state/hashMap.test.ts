@@ -17,7 +17,8 @@ type ComponentMap = typeof ComponentMap.Type
 
 const makeMap = (numbers: Record<string, number>): ComponentMap =>
   HashMap.fromIterable(Object.entries(numbers).map(([key, n]) => [key, { n }]))
-const makeMapOfSize = (length: number): ComponentMap => HashMap.fromIterable(Array.from({ length }, (_, n) => [`${n}`, { n }]))
+const makeMapOfSize = (length: number): ComponentMap =>
+  HashMap.fromIterable(Array.from({ length }, (_, n) => [`${n}`, { n }]))
 
 const letters = Array.from({ length: 256 }, (_, code) => String.fromCharCode(code))
 const colliding = letters.flatMap((a) => letters.map((b) => a + b)).filter((key) => Hash.hash(key) === Hash.hash("aa"))
@@ -26,19 +27,21 @@ const unusualKeys = [...colliding, "", "__proto__", "\0", "\u{10000}"]
 const randomBelow = (limit: number) => Effect.map(Random.next, (part) => Math.floor(part * limit))
 
 /** Applies the same random changes to a map and to its model. */
-const applyRandomChanges = Effect.fnUntraced(function*(map: ComponentMap, model: Map<string, { n: number }>, removals: number) {
-  const mode = yield* randomBelow(4)
-  let next = mode === 0 ? HashMap.beginMutation(map) : map
-  for (let left = yield* randomBelow(30); left > 0; left--) {
-    const n = yield* randomBelow(150)
-    const key = n % 3 === 0 ? unusualKeys[yield* randomBelow(unusualKeys.length)]! : `key ${n}`
-    const value = (yield* Random.next) < removals ? undefined : { n: n + left }
-    next = HashMap.modifyAt(next, key, () => Option.fromUndefinedOr(value))
-    if (value === undefined) model.delete(key)
-    else model.set(key, value)
+const applyRandomChanges = Effect.fnUntraced(
+  function*(map: ComponentMap, model: Map<string, { n: number }>, removals: number) {
+    const mode = yield* randomBelow(4)
+    let next = mode === 0 ? HashMap.beginMutation(map) : map
+    for (let left = yield* randomBelow(30); left > 0; left--) {
+      const n = yield* randomBelow(150)
+      const key = n % 3 === 0 ? unusualKeys[yield* randomBelow(unusualKeys.length)]! : `key ${n}`
+      const value = (yield* Random.next) < removals ? undefined : { n: n + left }
+      next = HashMap.modifyAt(next, key, () => Option.fromUndefinedOr(value))
+      if (value === undefined) model.delete(key)
+      else model.set(key, value)
+    }
+    return mode === 0 ? HashMap.endMutation(next) : mode === 1 ? HashMap.fromIterable([...next].reverse()) : next
   }
-  return mode === 0 ? HashMap.endMutation(next) : mode === 1 ? HashMap.fromIterable([...next].reverse()) : next
-})
+)
 
 describe("a HashMap as components", () => {
   it.effect(`a HashMap matches its model and keeps its order across codecs and aborted writes (seed ${seed})`, () =>
@@ -49,7 +52,9 @@ describe("a HashMap as components", () => {
       let stored = yield* transactOnState((at) => componentCodec.write(at, undefined, HashMap.empty()))
       for (let step = 0; step < 400; step++) {
         const aborted = yield* applyRandomChanges(stored.value, new Map(), 0.5)
-        yield* Effect.flip(transactOnState((at) => Effect.andThen(componentCodec.write(at, stored, aborted), Effect.fail("no"))))
+        yield* Effect.flip(
+          transactOnState((at) => Effect.andThen(componentCodec.write(at, stored, aborted), Effect.fail("no")))
+        )
         const mode = yield* randomBelow(10)
         const codec = mode === 0 ? termCodec : componentCodec
         if (mode < 2) stored = (yield* transactOnState(codec.read))!
@@ -63,22 +68,25 @@ describe("a HashMap as components", () => {
       }
     }).pipe(Random.withSeed(seed), Effect.provide(testLayer)))
 
-  it.effect.each([10, 10_000])("an update of a HashMap with %i entries encodes and writes only the changed entries", (size) =>
-    Effect.gen(function*() {
-      let visits = 0
-      const n = Schema.Int.check(Schema.makeFilter(() => ++visits > 0))
-      const state = makeTestState(StateCodec.components(Schema.HashMap(Schema.String, Schema.Struct({ n }))))
-      yield* state.write(makeMapOfSize(size))
-      yield* state.load
-      visits = 0
-      assert.lengthOf(yield* state.writeAndRecord(HashMap.set(state.value, "3", { n: -1 })), 1)
-      assert.lengthOf(yield* state.writeAndRecord(HashMap.set(state.value, "new", { n: -1 })), 2)
-      assert.lengthOf(yield* state.writeAndRecord(HashMap.remove(state.value, "4")), 1)
-      assert.lengthOf(yield* state.writeAndRecord(HashMap.fromIterable(state.value)), 0)
-      assert.lengthOf(yield* state.writeAndRecord(HashMap.empty()), 2)
-      // Two entries are each encoded and decoded once.
-      assert.strictEqual(visits, 4)
-    }).pipe(Effect.provide(testLayer)))
+  it.effect.each([10, 10_000])(
+    "an update of a HashMap with %i entries encodes and writes only the changed entries",
+    (size) =>
+      Effect.gen(function*() {
+        let visits = 0
+        const n = Schema.Int.check(Schema.makeFilter(() => ++visits > 0))
+        const state = makeTestState(StateCodec.components(Schema.HashMap(Schema.String, Schema.Struct({ n }))))
+        yield* state.write(makeMapOfSize(size))
+        yield* state.load
+        visits = 0
+        assert.lengthOf(yield* state.writeAndRecord(HashMap.set(state.value, "3", { n: -1 })), 1)
+        assert.lengthOf(yield* state.writeAndRecord(HashMap.set(state.value, "new", { n: -1 })), 2)
+        assert.lengthOf(yield* state.writeAndRecord(HashMap.remove(state.value, "4")), 1)
+        assert.lengthOf(yield* state.writeAndRecord(HashMap.fromIterable(state.value)), 0)
+        assert.lengthOf(yield* state.writeAndRecord(HashMap.empty()), 2)
+        // Two entries are each encoded and decoded once.
+        assert.strictEqual(visits, 4)
+      }).pipe(Effect.provide(testLayer))
+  )
 
   it("diffEntries visits few entries to find a change", () => {
     const old = makeMapOfSize(10_000)

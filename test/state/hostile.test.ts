@@ -4,7 +4,7 @@ import { Arbitrary, Effect, Schema } from "effect"
 import { StateCodec, Tuple } from "effect-dgen"
 import { Packr } from "msgpackr"
 import { CodecError } from "../../src/internal/encoding/codecError.ts"
-import { encodeMsgpack, decodeMsgpack } from "../../src/internal/encoding/msgpack.ts"
+import { decodeMsgpack, encodeMsgpack } from "../../src/internal/encoding/msgpack.ts"
 import { CurrentAttempt } from "../../src/internal/transaction/service.ts"
 import { byTier } from "../support/tier.ts"
 import { makeTestState, rows, testLayer, transactOnState } from "./support.ts"
@@ -76,7 +76,10 @@ const corruptCases: Record<string, readonly [ReadonlyArray<Row>, string]> = {
 describe("StateCodec", () => {
   it.effect("the valid rows from which the corrupt cases are derived can be read", () =>
     Effect.gen(function*() {
-      assert.deepStrictEqual((yield* readRows(validRows))!.value, { a: 1, list: [{ id: "x", n: 1 }, { id: "y", n: 2 }] })
+      assert.deepStrictEqual((yield* readRows(validRows))!.value, {
+        a: 1,
+        list: [{ id: "x", n: 1 }, { id: "y", n: 2 }]
+      })
     }).pipe(Effect.provide(testLayer)))
 
   for (const [title, [all, field]] of Object.entries(corruptCases)) {

@@ -40,13 +40,24 @@ const testConflicts = (title: string, mine: Partial<State>, fresh: Partial<State
   it.effect(title, () => Effect.map(merge(mine, fresh), (merged) => assert.isTrue(Option.isNone(merged))))
 
 describe("compatible changes", () => {
-  testMerges("a merge keeps the stored change when the local state is unchanged", {}, { title: "fresh" }, { title: "fresh" })
-  testMerges("a merge keeps the local change when the stored state is unchanged", { title: "mine" }, {}, { title: "mine" })
-  testMerges("changes to different fields are merged", { title: "mine" }, { note: "fresh" }, { title: "mine", note: "fresh" })
-  testMerges("changes to different fields of a class are merged", { position: new Position({ x: 5, y: 1 }) }, { position: new Position({ x: 1, y: 6 }) }, {
+  testMerges("a merge keeps the stored change when the local state is unchanged", {}, { title: "fresh" }, {
+    title: "fresh"
+  })
+  testMerges("a merge keeps the local change when the stored state is unchanged", { title: "mine" }, {}, {
+    title: "mine"
+  })
+  testMerges("changes to different fields are merged", { title: "mine" }, { note: "fresh" }, {
+    title: "mine",
+    note: "fresh"
+  })
+  testMerges("changes to different fields of a class are merged", { position: new Position({ x: 5, y: 1 }) }, {
+    position: new Position({ x: 1, y: 6 })
+  }, {
     position: new Position({ x: 5, y: 6 })
   })
-  testMerges("changes to different record entries, including a removal, are merged", { counts: { b: 2, c: 3 } }, { counts: { a: 1, b: 9 } }, {
+  testMerges("changes to different record entries, including a removal, are merged", { counts: { b: 2, c: 3 } }, {
+    counts: { a: 1, b: 9 }
+  }, {
     counts: { b: 9, c: 3 }
   })
   testMerges(
@@ -61,19 +72,27 @@ describe("compatible changes", () => {
     { items: [base.items[2]!, base.items[0]!, base.items[1]!] },
     { items: [base.items[2]!, { id: "one", n: 10 }, base.items[1]!] }
   )
-  testMerges("a change to an item is merged with the removal of another item", { items: [{ id: "one", n: 10 }, ...base.items.slice(1)] }, {
+  testMerges("a change to an item is merged with the removal of another item", {
+    items: [{ id: "one", n: 10 }, ...base.items.slice(1)]
+  }, {
     items: base.items.slice(0, 2)
   }, { items: [{ id: "one", n: 10 }, base.items[1]!] })
 })
 
 describe("conflicting changes", () => {
   testConflicts("different changes to the same field conflict", { title: "mine" }, { title: "fresh" })
-  testConflicts("identical changes to an entry conflict, because each may be an increment", { counts: { a: 2, b: 2 } }, {
-    counts: { a: 2, b: 2 }
-  })
+  testConflicts(
+    "identical changes to an entry conflict, because each may be an increment",
+    { counts: { a: 2, b: 2 } },
+    {
+      counts: { a: 2, b: 2 }
+    }
+  )
   testConflicts("two removals of the same entry conflict", { counts: { a: 1 } }, { counts: { a: 1 } })
   testConflicts("changes to different parts of a term conflict", { point: { x: 2, y: 1 } }, { point: { x: 1, y: 2 } })
-  testConflicts("different changes to the same item conflict", { items: [{ id: "one", n: 10 }, ...base.items.slice(1)] }, {
+  testConflicts("different changes to the same item conflict", {
+    items: [{ id: "one", n: 10 }, ...base.items.slice(1)]
+  }, {
     items: [{ id: "one", n: 11 }, ...base.items.slice(1)]
   })
   testConflicts("two changes to the order of a list conflict", { items: [...base.items, { id: "mine", n: 0 }] }, {

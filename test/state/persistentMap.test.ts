@@ -5,7 +5,10 @@ import * as PersistentMap from "../../src/internal/state/persistentMap.ts"
 it.effect("every version of a persistent map matches its model after later updates", () =>
   Effect.gen(function*() {
     const ids = Array.from({ length: 3_000 }, (_, n) => `${n}`)
-    const versions: Array<readonly [PersistentMap.PersistentMap<number>, ReadonlyMap<string, number>]> = [[PersistentMap.empty, new Map()]]
+    const versions: Array<readonly [PersistentMap.PersistentMap<number>, ReadonlyMap<string, number>]> = [[
+      PersistentMap.empty,
+      new Map()
+    ]]
     for (let step = 0; step < 100; step++) {
       const [old, before] = versions[yield* Random.nextIntBetween(step >> 1, step)]!
       const some = Effect.map(Random.shuffle(ids), (all) => all.slice(0, 5 ** (Number(all[0]) % 6)))

@@ -156,10 +156,13 @@ const cases: Record<string, readonly [Schema.Codec<any, any>, ReadonlyArray<unkn
     { a: [task("x")], b: undefined },
     { a: [task("y"), task("x")], c: undefined }
   ]],
-  "classes with storage annotations": [Schema.Struct({ p: StateCodec.term(Point), t: Schema.Array(StateCodec.assigns(Task)) }), [
-    { p: new Point({ x: 1, y: 1 }), t: [task("a", 0, 1)] },
-    { p: new Point({ x: 1, y: 2 }), t: [task("b"), task("a", 0, 2)] }
-  ]],
+  "classes with storage annotations": [
+    Schema.Struct({ p: StateCodec.term(Point), t: Schema.Array(StateCodec.assigns(Task)) }),
+    [
+      { p: new Point({ x: 1, y: 1 }), t: [task("a", 0, 1)] },
+      { p: new Point({ x: 1, y: 2 }), t: [task("b"), task("a", 0, 2)] }
+    ]
+  ],
   null: [Schema.Null, [null, null]],
   undefined: [Schema.UndefinedOr(Schema.Int), [undefined, 1, undefined]],
   "json": [Schema.Struct({ json: Schema.Json }), [{ json: null }, { json: [{ a: [true, -0, "é", 1e300] }] }]]
@@ -215,14 +218,19 @@ describe("StateCodec", () => {
         })
         const list = Schema.Array(At).check(Schema.isMaxLength(2)).pipe(withDefault(Effect.succeed([])))
         yield* makeTestState(Schema.Struct({ a: Schema.Int })).write({ a: 1 })
-        const state = makeTestState<any>(Schema.Struct({ a: Schema.Int, list, record: withRecord }) as Schema.Codec<any, any>)
+        const state = makeTestState<any>(
+          Schema.Struct({ a: Schema.Int, list, record: withRecord }) as Schema.Codec<any, any>
+        )
         assert.deepStrictEqual(yield* state.load, { a: 1, list: [], record: { x: 1 } })
         const item = { id: "x", at: DateTime.makeUnsafe(5), o: Option.some(1n) }
         yield* state.write({ a: 1, list: [item], record: {} })
         assert.deepStrictEqual(yield* state.check, { a: 1, list: [item], record: {} })
         yield* state.checkShape
         assert.includeDeepMembers((yield* rows).map((row) => row.key), [[1, "list", 2, "x"], [1, "record", 1]])
-        assert.lengthOf(yield* state.writeAndRecord({ ...state.value, list: [...state.value.list, { ...item, id: "y" }] }), 2)
+        assert.lengthOf(
+          yield* state.writeAndRecord({ ...state.value, list: [...state.value.list, { ...item, id: "y" }] }),
+          2
+        )
         assert.lengthOf((yield* state.check).list, 2)
         const over = [...state.value.list, { ...item, id: "z" }]
         assert.strictEqual((yield* Effect.flip(state.write({ ...state.value, list: over })))._tag, "StateError")
@@ -336,22 +344,27 @@ describe("StateCodec", () => {
   }
   for (const [title, schema] of Object.entries(generated)) {
     const states = Arbitrary.array(Arbitrary.schema(schema), { minLength: 2, maxLength: 5 })
-    it.effect.prop(`generated ${title} states round-trip when they overwrite each other`, { states }, ({ states }) =>
-      Effect.gen(function*() {
-        const state = makeTestState(schema as Schema.Codec<any, any, never, never>)
-        for (const value of states) {
-          const wellFormed = !/\\ud[89a-f]/i.test(JSON.stringify(value, (_, v) => typeof v === "bigint" ? `${v}` : v))
-          const ids = idsDiffer(value)
-          const written = yield* Effect.result(state.write(value))
-          if (!wellFormed || !ids) {
-            assert.strictEqual(written._tag, "Failure")
-            continue
+    it.effect.prop(
+      `generated ${title} states round-trip when they overwrite each other`,
+      { states },
+      ({ states }) =>
+        Effect.gen(function*() {
+          const state = makeTestState(schema as Schema.Codec<any, any, never, never>)
+          for (const value of states) {
+            const wellFormed = !/\\ud[89a-f]/i.test(JSON.stringify(value, (_, v) => typeof v === "bigint" ? `${v}` : v))
+            const ids = idsDiffer(value)
+            const written = yield* Effect.result(state.write(value))
+            if (!wellFormed || !ids) {
+              assert.strictEqual(written._tag, "Failure")
+              continue
+            }
+            assert.strictEqual(written._tag, "Success")
+            assert.deepStrictEqual(state.value, value)
+            yield* state.check
           }
-          assert.strictEqual(written._tag, "Success")
-          assert.deepStrictEqual(state.value, value)
-          yield* state.check
-        }
-      }).pipe(Effect.provide(testLayer)), { arbitrary: { runs: byTier({ quick: 25, full: 200 }) } })
+        }).pipe(Effect.provide(testLayer)),
+      { arbitrary: { runs: byTier({ quick: 25, full: 200 }) } }
+    )
   }
 })
 

@@ -72,7 +72,9 @@ export const makeTestState = <A>(schema: StateSchema<A>) => {
     /** Writes the value in a transaction that then fails. */
     writeAndAbort: (value: A) =>
       Effect.flip(
-        transactOnState((prefix) => Effect.andThen(Effect.orDie(codec.write(prefix, stored, value)), Effect.fail("lost")))
+        transactOnState((prefix) =>
+          Effect.andThen(Effect.orDie(codec.write(prefix, stored, value)), Effect.fail("lost"))
+        )
       ),
     /** Reloads the cache from the store. */
     load: Effect.map(read, (found) => {

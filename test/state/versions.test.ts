@@ -79,7 +79,10 @@ const full: State = {
 const replaceItem = <A>(list: ReadonlyArray<A>, at: number, by: (item: A) => A): ReadonlyArray<A> =>
   list.length === 0 ? list : list.with(at % list.length, by(list[at % list.length]!))
 
-const changeTitles = <I extends { readonly title: string }>(list: ReadonlyArray<I>, variant: number): ReadonlyArray<I> =>
+const changeTitles = <I extends { readonly title: string }>(
+  list: ReadonlyArray<I>,
+  variant: number
+): ReadonlyArray<I> =>
   variant % 2 === 0
     ? replaceItem(list, variant >> 2, (item) => ({ ...item, title: `${item.title}${variant}` }))
     : list.length > 1
@@ -108,7 +111,9 @@ const changes: ReadonlyArray<(state: State, variant: number) => State> = [
     const name = variant % 2 === 0 ? "a" : "c"
     return {
       ...state,
-      boxes: variant % 3 === 0 ? omit(state.boxes, "a") : { ...state.boxes, [name]: { ...state.boxes[name], size: variant } }
+      boxes: variant % 3 === 0
+        ? omit(state.boxes, "a")
+        : { ...state.boxes, [name]: { ...state.boxes[name], size: variant } }
     }
   },
   (state, variant) => ({ ...state, address: { ...state.address, at: { ...state.address.at, x: variant } } }),
@@ -245,20 +250,25 @@ describe("old and new schemas on one state", () => {
   const number = Schema.Int.check(Schema.isBetween({ minimum: 0, maximum: 1_000 }))
   const steps = Schema.Array(Schema.Struct({ old: Schema.Boolean, at: number, variant: number }))
 
-  it.effect.prop("interleaved writes by old and new schemas produce the same state as the new schema alone", { steps }, ({ steps }) =>
-    Effect.gen(function*() {
-      const [old, next] = [makeTestState(Old), makeTestState(New)]
-      yield* next.write(full)
-      let expected: State = full
-      for (const step of steps) {
-        const side = step.old ? old : next
-        const state = (yield* side.load) as State
-        yield* (side as typeof next).write(run(state, step))
-        yield* side.checkShape
-        expected = run(expected, step)
-      }
-      assert.deepStrictEqual(yield* next.load, expected)
-    }).pipe(Effect.provide(testLayer)), { arbitrary: { runs: byTier({ quick: 25, full: 200 }) } })
+  it.effect.prop(
+    "interleaved writes by old and new schemas produce the same state as the new schema alone",
+    { steps },
+    ({ steps }) =>
+      Effect.gen(function*() {
+        const [old, next] = [makeTestState(Old), makeTestState(New)]
+        yield* next.write(full)
+        let expected: State = full
+        for (const step of steps) {
+          const side = step.old ? old : next
+          const state = (yield* side.load) as State
+          yield* (side as typeof next).write(run(state, step))
+          yield* side.checkShape
+          expected = run(expected, step)
+        }
+        assert.deepStrictEqual(yield* next.load, expected)
+      }).pipe(Effect.provide(testLayer)),
+    { arbitrary: { runs: byTier({ quick: 25, full: 200 }) } }
+  )
 })
 
 interface Tree {

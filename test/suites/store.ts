@@ -7,8 +7,8 @@ import { afterAll, inject, type ProvidedContext } from "vitest"
 import { make } from "../../src/internal/backend/foundationdb/layer.ts"
 import { makeFake } from "../foundationdb/fake.ts"
 import { pretendPlatform } from "../support/platform.ts"
-import { temporaryFolder } from "../support/temporary.ts"
 import { withRootDirectory } from "../support/rootDirectory.ts"
+import { temporaryFolder } from "../support/temporary.ts"
 import type { Store } from "./server/support.ts"
 
 declare module "vitest" {
@@ -71,7 +71,10 @@ const stores: Record<ProvidedContext["store"], (root: string) => SuiteStore> = {
     const clusterFile = inject("clusterFile")
     const cluster = FoundationDbBackend.layer({ clusterFile })
     afterAll(() => Effect.runPromise(Effect.scoped(Effect.provide(Tenant.remove([root]), cluster))))
-    const rooted = Effect.map(Layer.build(cluster), (context) => withRootDirectory([root], Context.get(context, Backend.Backend)))
+    const rooted = Effect.map(
+      Layer.build(cluster),
+      (context) => withRootDirectory([root], Context.get(context, Backend.Backend))
+    )
     return {
       name: "FoundationDbBackend",
       backend: Layer.effect(Backend.Backend, rooted),

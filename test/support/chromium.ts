@@ -22,7 +22,9 @@ const FLAGS = [
 ]
 
 const executablePath = process.env["CHROMIUM"] ??
-  EXECUTABLE_NAMES.flatMap((name) => (process.env["PATH"] ?? "").split(path.delimiter).map((folder) => path.join(folder, name)))
+  EXECUTABLE_NAMES.flatMap((name) =>
+    (process.env["PATH"] ?? "").split(path.delimiter).map((folder) => path.join(folder, name))
+  )
     .find((file) => fs.existsSync(file))
 
 /** The reason why browser tests are skipped, or `undefined` if Chromium was found. */

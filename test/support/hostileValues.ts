@@ -64,7 +64,8 @@ export const hostileValues: Readonly<Record<string, () => unknown>> = {
   "an error whose toString throws": () => withThrowingGetter("toString"),
   "an error whose toJSON throws": () => withThrowingGetter("toJSON"),
   "an error with a field that throws": () => withThrowingGetter("detail"),
-  "an object that cannot be converted to a string": () => withThrowingGetter(Symbol.toPrimitive as never, withThrowingGetter("toString", {})),
+  "an object that cannot be converted to a string": () =>
+    withThrowingGetter(Symbol.toPrimitive as never, withThrowingGetter("toString", {})),
   "an error whose message throws another hostile error": nestedThrowingGetter,
   "an error whose message, stack and name are not strings": () =>
     Object.assign(new Error("plain"), { message: { a: 1n }, stack: 7, name: Symbol("name") }),
@@ -81,7 +82,9 @@ export const hostileValues: Readonly<Record<string, () => unknown>> = {
   "a string with a lone surrogate": () => "😀".slice(1),
   "an error with control characters": () => new Error("zero \0 and \u001b[31mred"),
   "an error with a message of several megabytes": () => new Error("😀".repeat(2_000_000)),
-  "an object with megabytes of nested data": () => ({ many: Array.from({ length: 100_000 }, (_, i) => ({ text: "x".repeat(100), i })) }),
+  "an object with megabytes of nested data": () => ({
+    many: Array.from({ length: 100_000 }, (_, i) => ({ text: "x".repeat(100), i }))
+  }),
   "an error with bigint fields": () => Object.assign(new Error("plain"), { total: 1n, deep: { total: 2n } }),
   "an infinite iterable": () => ({
     *[Symbol.iterator]() {
@@ -90,7 +93,8 @@ export const hostileValues: Readonly<Record<string, () => unknown>> = {
   }),
   "an object without a prototype": () => Object.create(null),
   "a Cause that contains a hostile error": () => Cause.fail(withThrowingGetter("message")),
-  "an AggregateError of hostile errors": () => new AggregateError([withThrowingGetter("message"), revokedProxy(), "half \ud800"], "several"),
+  "an AggregateError of hostile errors": () =>
+    new AggregateError([withThrowingGetter("message"), revokedProxy(), "half \ud800"], "several"),
   "an AggregateError whose errors getter throws": () => withThrowingGetter("errors", new AggregateError([], "several")),
   "a schema error": schemaError
 }

@@ -19,4 +19,7 @@ export const setClock = (clock: Clock.Clock, set = { aheadMillis: 0 }) => {
 
 /** Runs a program with a wall clock that is ahead by the current value of `offset.aheadMillis`. */
 export const withClockOffset = <A, E, R>(offset: { aheadMillis: number }, program: Effect.Effect<A, E, R>) =>
-  Effect.flatMap(Clock.Clock, (clock) => Effect.provideService(program, Clock.Clock, setClock(clock, offset).offsetClock))
+  Effect.flatMap(
+    Clock.Clock,
+    (clock) => Effect.provideService(program, Clock.Clock, setClock(clock, offset).offsetClock)
+  )

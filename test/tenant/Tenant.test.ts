@@ -6,8 +6,8 @@ import { TestClock } from "effect/testing"
 import { EnqueueBatcher } from "../../src/internal/tenant/enqueueBatcher.ts"
 import { libraryPrefix, processPrefix } from "../../src/internal/tenant/layout.ts"
 import { heartbeatKey } from "../../src/internal/tenant/processHeartbeat.ts"
-import * as Tuple from "../../src/Tuple.ts"
 import { CurrentTenant } from "../../src/internal/tenant/service.ts"
+import * as Tuple from "../../src/Tuple.ts"
 import { itVirtual } from "../support/itVirtual.ts"
 import { until } from "../support/until.ts"
 
@@ -85,30 +85,33 @@ describe("enqueue batching", () => {
       driver.close()
     }).pipe(Effect.scoped, inTenant(countingBackend({ count: 0 }))))
 
-  itVirtual("waiting enqueues fail with Closed and write nothing when the layer's scope closes", () =>
-    Effect.gen(function*() {
-      const { backend, prefix } = yield* CurrentTenant
-      const scope = yield* Scope.fork(yield* Effect.scope)
-      const batcher = yield* EnqueueBatcher.make({
-        backend,
-        prefix,
-        userPrefix: prefix,
-        services: Context.empty(),
-        commitMarkers: undefined
-      }).pipe(Scope.provide(scope))
-      const key = Tuple.pack(["late"], prefix)
-      const first = yield* Effect.forkChild(batcher.enqueue(1, () => {}), { startImmediately: true })
-      const late = yield* Effect.forkChild(Effect.flip(batcher.enqueue(1, (tx) => tx.set(key, new Uint8Array(1)))), {
-        startImmediately: true
-      })
-      yield* Scope.close(scope, Exit.void)
-      yield* Fiber.join(first)
-      assert.strictEqual((yield* Fiber.join(late)).reason._tag, "Closed")
-      assert.strictEqual((yield* Effect.flip(batcher.enqueue(1, () => {}))).reason._tag, "Closed")
-      const driver = yield* backend.begin
-      assert.isUndefined(yield* driver.get(key))
-      driver.close()
-    }).pipe(Effect.scoped, inTenant(countingBackend({ count: 0 }))))
+  itVirtual(
+    "waiting enqueues fail with Closed and write nothing when the layer's scope closes",
+    () =>
+      Effect.gen(function*() {
+        const { backend, prefix } = yield* CurrentTenant
+        const scope = yield* Scope.fork(yield* Effect.scope)
+        const batcher = yield* EnqueueBatcher.make({
+          backend,
+          prefix,
+          userPrefix: prefix,
+          services: Context.empty(),
+          commitMarkers: undefined
+        }).pipe(Scope.provide(scope))
+        const key = Tuple.pack(["late"], prefix)
+        const first = yield* Effect.forkChild(batcher.enqueue(1, () => {}), { startImmediately: true })
+        const late = yield* Effect.forkChild(Effect.flip(batcher.enqueue(1, (tx) => tx.set(key, new Uint8Array(1)))), {
+          startImmediately: true
+        })
+        yield* Scope.close(scope, Exit.void)
+        yield* Fiber.join(first)
+        assert.strictEqual((yield* Fiber.join(late)).reason._tag, "Closed")
+        assert.strictEqual((yield* Effect.flip(batcher.enqueue(1, () => {}))).reason._tag, "Closed")
+        const driver = yield* backend.begin
+        assert.isUndefined(yield* driver.get(key))
+        driver.close()
+      }).pipe(Effect.scoped, inTenant(countingBackend({ count: 0 })))
+  )
 })
 
 const DAY_MILLIS = 24 * 60 * 60_000
@@ -177,33 +180,39 @@ describe("process registration", () => {
       assert.deepStrictEqual([...new Set(later)], [Buffer.from(instance).toString("hex")])
     }).pipe(Effect.scoped, inTenant(MemoryBackend.layer)))
 
-  itVirtual("a tenant layer keeps its process keys while it is open and deletes them when it closes", () =>
-    Effect.gen(function*() {
-      const client = yield* Log.client()
-      const inner = yield* Scope.fork(yield* Effect.scope)
-      const { path } = yield* CurrentTenant
-      const layer = yield* Layer.build(Layer.fresh(Tenant.layer(path))).pipe(Scope.provide(inner))
-      const other = yield* Effect.provideContext(Log.client(), layer)
-      const waiting = yield* Effect.forkChild(Effect.exit(other.call("Count")))
-      yield* until(client.queueLength, (length) => length === 1)
-      assert.lengthOf(yield* processRows, 1)
-      yield* Scope.close(inner, Exit.void)
-      assert.isTrue(Exit.isFailure(yield* Fiber.join(waiting)))
-      assert.lengthOf(yield* processRows, 0)
-    }).pipe(Effect.scoped, inTenant(MemoryBackend.layer)))
+  itVirtual(
+    "a tenant layer keeps its process keys while it is open and deletes them when it closes",
+    () =>
+      Effect.gen(function*() {
+        const client = yield* Log.client()
+        const inner = yield* Scope.fork(yield* Effect.scope)
+        const { path } = yield* CurrentTenant
+        const layer = yield* Layer.build(Layer.fresh(Tenant.layer(path))).pipe(Scope.provide(inner))
+        const other = yield* Effect.provideContext(Log.client(), layer)
+        const waiting = yield* Effect.forkChild(Effect.exit(other.call("Count")))
+        yield* until(client.queueLength, (length) => length === 1)
+        assert.lengthOf(yield* processRows, 1)
+        yield* Scope.close(inner, Exit.void)
+        assert.isTrue(Exit.isFailure(yield* Fiber.join(waiting)))
+        assert.lengthOf(yield* processRows, 0)
+      }).pipe(Effect.scoped, inTenant(MemoryBackend.layer))
+  )
 })
 
 describe("tenant path validation", () => {
-  itVirtual("an empty or invalid tenant path fails with an InvalidArgument that names Tenant.layer", () =>
-    Effect.gen(function*() {
-      for (const path of [[], [""], "text", [7], ["\ud800"]]) {
-        const error = yield* Effect.flip(
-          Tenant.transact(Transaction.get(["a"])).pipe(
-            Effect.provide(Tenant.layer(path as any).pipe(Layer.provide(MemoryBackend.layer)))
+  itVirtual(
+    "an empty or invalid tenant path fails with an InvalidArgument that names Tenant.layer",
+    () =>
+      Effect.gen(function*() {
+        for (const path of [[], [""], "text", [7], ["\ud800"]]) {
+          const error = yield* Effect.flip(
+            Tenant.transact(Transaction.get(["a"])).pipe(
+              Effect.provide(Tenant.layer(path as any).pipe(Layer.provide(MemoryBackend.layer)))
+            )
           )
-        )
-        assert.strictEqual(error.reason._tag, "InvalidArgument")
-        assert.include(error.message, "Tenant.layer")
-      }
-    }))
+          assert.strictEqual(error.reason._tag, "InvalidArgument")
+          assert.include(error.message, "Tenant.layer")
+        }
+      })
+  )
 })

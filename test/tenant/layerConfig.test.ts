@@ -1,7 +1,14 @@
 /** Tests the backends' `layerConfig` in the cases that need no database server. */
 import { assert, describe, it } from "@effect/vitest"
 import { Config, ConfigProvider, Effect, Layer } from "effect"
-import { type BackendError, FoundationDbBackend, PostgresBackend, SqliteBackend, Tenant, Transaction } from "effect-dgen"
+import {
+  type BackendError,
+  FoundationDbBackend,
+  PostgresBackend,
+  SqliteBackend,
+  Tenant,
+  Transaction
+} from "effect-dgen"
 import * as fs from "node:fs"
 import * as os from "node:os"
 import * as path from "node:path"

@@ -6,7 +6,9 @@ import { hostLayer } from "../simulation/counters.ts"
 import { pass } from "../suites/jobs/support.ts"
 import { captureLogs } from "../suites/server/support.ts"
 
-class Pinger extends DgenServer.Service<Pinger>()("Pinger", { state: Schema.Int, messages: { Ping: DgenServer.call() } }) {}
+class Pinger
+  extends DgenServer.Service<Pinger>()("Pinger", { state: Schema.Int, messages: { Ping: DgenServer.call() } })
+{}
 
 const behaviour = Pinger.behaviour({
   init: Effect.succeed(0),

@@ -144,7 +144,11 @@ const inventory = Inventory.behaviour({
   }
 })
 
-const startInventory = Inventory.start(inventory, { tuid: ["inventory"], deadLetterThreshold: 1, lockTimeout: "1 minute" }).pipe(
+const startInventory = Inventory.start(inventory, {
+  tuid: ["inventory"],
+  deadLetterThreshold: 1,
+  lockTimeout: "1 minute"
+}).pipe(
   Effect.provide(Layer.merge(
     Inventory.layerActions({ Act: (mutation, state) => Effect.sync(() => void mutations[mutation]?.(state)) }),
     Inventory.layerLocked({
@@ -188,7 +192,8 @@ describe("StrictMode state checks", () => {
               new RegExp(`Inventory \\["inventory"\\]: the state passed to .*${recipient} was mutated in place`)
             )
           yield* server.priorityCast("Act", mutation)
-          const isLogged = () => lines.some((line) => line.includes("passed to the action \"Act\" was mutated in place"))
+          const isLogged = () =>
+            lines.some((line) => line.includes("passed to the action \"Act\" was mutated in place"))
           yield* until(Effect.sync(isLogged), Boolean)
           assertMutationError(yield* Effect.flip(server.call("Do", mutation)), "the handler of \"Do\"")
           assertMutationError(yield* Effect.flip(server.priorityCall("Do", mutation)), "the handler of \"Do\"")
@@ -335,7 +340,9 @@ describe("Simulation", () => {
             yield* Effect.never
           }).pipe(Effect.provide(Tenant.layer(["dying"])))
           const process = yield* world.spawn("one", body)
-          const readStored = Tenant.transact(Transaction.get(["committed"])).pipe(Effect.provide(Tenant.layer(["dying"])))
+          const readStored = Tenant.transact(Transaction.get(["committed"])).pipe(
+            Effect.provide(Tenant.layer(["dying"]))
+          )
           yield* Effect.repeat(Effect.andThen(Effect.sleep(10), readStored), { until: (value) => value !== undefined })
           yield* process.kill
           yield* Effect.sleep("1 minute")

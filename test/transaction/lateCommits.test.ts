@@ -77,20 +77,23 @@ const onTenant = (backend: Service, path: string) =>
   Effect.provide(Layer.fresh(Tenant.layer([path])).pipe(Layer.provide(Layer.succeed(Backend.Backend, backend))))
 
 describe("late commits", () => {
-  itVirtual("a late commit does not erase the record that an earlier transaction attempt was applied", () =>
-    Effect.gen(function*() {
-      const late = yield* makeLateBackend
-      yield* Effect.gen(function*() {
-        // A layer's first transaction creates the commit marker that its retries read, and then commits.
-        const deliveries: Array<Delivery> = ["late", "acknowledged", "unacknowledged"]
-        yield* CurrentTenant
-        late.delivery = inOrder(deliveries)
-        yield* Tenant.transact(Transaction.add(["count"], 1))
-        assert.deepStrictEqual(deliveries, [])
-        const count = yield* Tenant.transact(Transaction.get(["count"]))
-        assert.strictEqual(count![0], 1)
-      }).pipe(onTenant(late.backend, "late"))
-    }).pipe(Effect.scoped))
+  itVirtual(
+    "a late commit does not erase the record that an earlier transaction attempt was applied",
+    () =>
+      Effect.gen(function*() {
+        const late = yield* makeLateBackend
+        yield* Effect.gen(function*() {
+          // A layer's first transaction creates the commit marker that its retries read, and then commits.
+          const deliveries: Array<Delivery> = ["late", "acknowledged", "unacknowledged"]
+          yield* CurrentTenant
+          late.delivery = inOrder(deliveries)
+          yield* Tenant.transact(Transaction.add(["count"], 1))
+          assert.deepStrictEqual(deliveries, [])
+          const count = yield* Tenant.transact(Transaction.get(["count"]))
+          assert.strictEqual(count![0], 1)
+        }).pipe(onTenant(late.backend, "late"))
+      }).pipe(Effect.scoped)
+  )
 
   for (
     const [description, end] of [
@@ -98,47 +101,53 @@ describe("late commits", () => {
       ["only read", Transaction.get(["balance"])]
     ] as const
   ) {
-    itVirtual(`a late commit is not applied after a later attempt of its transaction has ${description}`, () =>
-      Effect.gen(function*() {
-        const late = yield* makeLateBackend
-        yield* Effect.gen(function*() {
-          yield* Tenant.transact(Transaction.set(["balance"], Uint8Array.of(0)))
-          late.delivery = inOrder(["late"])
-          let attempts = 0
-          const pay = Effect.suspend(() => ++attempts === 1 ? Transaction.set(["paid"], Uint8Array.of(1)) : end)
-          assert.strictEqual(
-            Exit.isFailure(yield* Effect.exit(Tenant.transact<unknown, string>(pay))),
-            description === "failed"
-          )
-          assert.strictEqual(attempts, 2)
-          yield* late.arrive
-          assert.isUndefined(yield* Tenant.transact(Transaction.get(["paid"])))
-          // The next transaction works normally.
-          yield* Tenant.transact(Transaction.set(["paid"], Uint8Array.of(2)))
-          assert.deepStrictEqual(yield* Tenant.transact(Transaction.get(["paid"])), Uint8Array.of(2))
-        }).pipe(onTenant(late.backend, "fenced"))
-      }).pipe(Effect.scoped))
+    itVirtual(
+      `a late commit is not applied after a later attempt of its transaction has ${description}`,
+      () =>
+        Effect.gen(function*() {
+          const late = yield* makeLateBackend
+          yield* Effect.gen(function*() {
+            yield* Tenant.transact(Transaction.set(["balance"], Uint8Array.of(0)))
+            late.delivery = inOrder(["late"])
+            let attempts = 0
+            const pay = Effect.suspend(() => ++attempts === 1 ? Transaction.set(["paid"], Uint8Array.of(1)) : end)
+            assert.strictEqual(
+              Exit.isFailure(yield* Effect.exit(Tenant.transact<unknown, string>(pay))),
+              description === "failed"
+            )
+            assert.strictEqual(attempts, 2)
+            yield* late.arrive
+            assert.isUndefined(yield* Tenant.transact(Transaction.get(["paid"])))
+            // The next transaction works normally.
+            yield* Tenant.transact(Transaction.set(["paid"], Uint8Array.of(2)))
+            assert.deepStrictEqual(yield* Tenant.transact(Transaction.get(["paid"])), Uint8Array.of(2))
+          }).pipe(onTenant(late.backend, "fenced"))
+        }).pipe(Effect.scoped)
+    )
   }
 
-  itVirtual("a late commit of a tenant copy does not overwrite later writes to the target", () =>
-    Effect.gen(function*() {
-      const from = { backend: (yield* makeLateBackend).backend, path: ["from"], name: "from" }
-      yield* onTenant(from.backend, "from")(Tenant.transact(Transaction.set(["row"], new Uint8Array([1]))))
-      const late = yield* makeLateBackend
-      const to = { backend: late.backend, path: ["to"], name: "to" }
-      let parts = 0
-      const row = Buffer.from("row")
-      late.delivery = ({ mutations }) =>
-        mutations.some(({ op, ...rest }) => op === "set" && Buffer.from((rest as any).key).includes(row)) &&
-          parts++ === 0
-          ? "late"
-          : "acknowledged"
-      yield* copy(from, to, { restart: false, progress: () => Effect.void })
-      assert.strictEqual(parts, 2)
-      yield* onTenant(to.backend, "to")(Effect.gen(function*() {
-        yield* Tenant.transact(Transaction.set(["row"], new Uint8Array([2])))
-        yield* late.arrive
-        assert.deepStrictEqual(yield* Tenant.transact(Transaction.get(["row"])), new Uint8Array([2]))
-      }))
-    }).pipe(Effect.scoped))
+  itVirtual(
+    "a late commit of a tenant copy does not overwrite later writes to the target",
+    () =>
+      Effect.gen(function*() {
+        const from = { backend: (yield* makeLateBackend).backend, path: ["from"], name: "from" }
+        yield* onTenant(from.backend, "from")(Tenant.transact(Transaction.set(["row"], new Uint8Array([1]))))
+        const late = yield* makeLateBackend
+        const to = { backend: late.backend, path: ["to"], name: "to" }
+        let parts = 0
+        const row = Buffer.from("row")
+        late.delivery = ({ mutations }) =>
+          mutations.some(({ op, ...rest }) => op === "set" && Buffer.from((rest as any).key).includes(row)) &&
+            parts++ === 0
+            ? "late"
+            : "acknowledged"
+        yield* copy(from, to, { restart: false, progress: () => Effect.void })
+        assert.strictEqual(parts, 2)
+        yield* onTenant(to.backend, "to")(Effect.gen(function*() {
+          yield* Tenant.transact(Transaction.set(["row"], new Uint8Array([2])))
+          yield* late.arrive
+          assert.deepStrictEqual(yield* Tenant.transact(Transaction.get(["row"])), new Uint8Array([2]))
+        }))
+      }).pipe(Effect.scoped)
+  )
 })

@@ -3,7 +3,7 @@ import { Arbitrary, Effect, Equal } from "effect"
 import * as Subspace from "../../src/Subspace.ts"
 import * as Tuple from "../../src/Tuple.ts"
 import { byte, tuple } from "./arbitrary.ts"
-import { hex, catchTupleError, runs } from "./support.ts"
+import { catchTupleError, hex, runs } from "./support.ts"
 
 describe("Subspace", () => {
   it.effect.prop(
@@ -98,7 +98,10 @@ describe("Subspace", () => {
 
   it("a subspace rejects prefixes and elements that cannot be packed", () => {
     assert.strictEqual(catchTupleError(() => Subspace.make("a" as never)).reason, "InvalidArgument")
-    assert.strictEqual(catchTupleError(() => Subspace.make([Tuple.Versionstamp.incomplete()])).reason, "IncompleteVersionstamp")
+    assert.strictEqual(
+      catchTupleError(() => Subspace.make([Tuple.Versionstamp.incomplete()])).reason,
+      "IncompleteVersionstamp"
+    )
     const error = catchTupleError(() => Subspace.make().sub("a", undefined as never))
     assert.strictEqual(error.reason, "UnsupportedElement")
     assert.deepStrictEqual(error.path, [1])

@@ -3,7 +3,7 @@ import { Arbitrary, Effect, Equal, Schema } from "effect"
 import * as fdbTuple from "fdb-tuple"
 import * as Tuple from "../../src/Tuple.ts"
 import { byte, plainTuple, tuple, tuplePair } from "./arbitrary.ts"
-import { concat, fromHex, hex, loneSurrogate, catchTupleError, runs, normalize } from "./support.ts"
+import { catchTupleError, concat, fromHex, hex, loneSurrogate, normalize, runs } from "./support.ts"
 import { stampBytes, uuid, vectors } from "./vectors.ts"
 
 /** Converts an element to its representation in `fdb-tuple`. */
@@ -60,11 +60,16 @@ describe("tuple encoding", () => {
       assert.strictEqual(hex(Tuple.pack(Tuple.unpack(bytes))), hex(bytes))
     }), runs(2000))
 
-  it.effect.prop("packed tuples sort in the same order as the tuples", { pair: tuplePair }, ({ pair: [a, b] }) =>
-    Effect.sync(() => {
-      assert.strictEqual(Tuple.compareBytes(Tuple.pack(a), Tuple.pack(b)), Tuple.compare(a, b))
-      assert.strictEqual(Tuple.compare(b, a), 0 - Tuple.compare(a, b))
-    }), runs(4000))
+  it.effect.prop(
+    "packed tuples sort in the same order as the tuples",
+    { pair: tuplePair },
+    ({ pair: [a, b] }) =>
+      Effect.sync(() => {
+        assert.strictEqual(Tuple.compareBytes(Tuple.pack(a), Tuple.pack(b)), Tuple.compare(a, b))
+        assert.strictEqual(Tuple.compare(b, a), 0 - Tuple.compare(a, b))
+      }),
+    runs(4000)
+  )
 
   it.effect.prop("pack writes the same bytes as fdb-tuple", { tuple: plainTuple }, ({ tuple }) =>
     Effect.sync(() => {
@@ -73,14 +78,19 @@ describe("tuple encoding", () => {
       assert.deepStrictEqual(Tuple.unpack(reference), tuple.map(normalize))
     }), runs(2000))
 
-  it.effect.prop("pack agrees with fdb-tuple on any string and any number", [Schema.String, Schema.Number, Schema.Int], (
-    [text, number, integer]
-  ) =>
-    Effect.sync(() => {
-      if (loneSurrogate.test(text)) return
-      const elements = [text, number, integer, -integer]
-      assert.strictEqual(hex(Tuple.pack(elements)), hex(fdbTuple.pack(elements)))
-    }), runs(1000))
+  it.effect.prop(
+    "pack agrees with fdb-tuple on any string and any number",
+    [Schema.String, Schema.Number, Schema.Int],
+    (
+      [text, number, integer]
+    ) =>
+      Effect.sync(() => {
+        if (loneSurrogate.test(text)) return
+        const elements = [text, number, integer, -integer]
+        assert.strictEqual(hex(Tuple.pack(elements)), hex(fdbTuple.pack(elements)))
+      }),
+    runs(1000)
+  )
 })
 
 describe("tuple order", () => {
@@ -226,7 +236,9 @@ describe("the shared pack buffer", () => {
         // An error discards the buffer, so the next call starts with a new, small one.
         catchTupleError(() => Tuple.pack([undefined as never]))
         const prefix = new Uint8Array(size)
-        if (hex(Tuple.pack([element], prefix)) !== hex(prefix) + withoutPrefix) assert.fail(`${String(element)} at offset ${size}`)
+        if (hex(Tuple.pack([element], prefix)) !== hex(prefix) + withoutPrefix) {
+          assert.fail(`${String(element)} at offset ${size}`)
+        }
       }
     }
   })
@@ -256,7 +268,11 @@ describe("incomplete versionstamps", () => {
     assert.strictEqual(template.position, 9)
   })
 
-  it.effect.prop("filling in an incomplete versionstamp produces the complete key", { before: tuple, after: tuple, user: byte }, (
+  it.effect.prop("filling in an incomplete versionstamp produces the complete key", {
+    before: tuple,
+    after: tuple,
+    user: byte
+  }, (
     { before, after, user }
   ) =>
     Effect.sync(() => {
@@ -299,7 +315,10 @@ describe("tuple ranges", () => {
     assert.strictEqual(hex(whole.end), "ff")
   })
 
-  it.effect.prop("the range of a tuple contains another tuple exactly when that tuple extends it", { pair: tuplePair, more: tuple }, (
+  it.effect.prop("the range of a tuple contains another tuple exactly when that tuple extends it", {
+    pair: tuplePair,
+    more: tuple
+  }, (
     { pair: [a, b], more }
   ) =>
     Effect.sync(() => {

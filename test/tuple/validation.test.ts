@@ -3,8 +3,8 @@ import { Arbitrary, Effect, Result, Schema } from "effect"
 import * as fdbTuple from "fdb-tuple"
 import * as Tuple from "../../src/Tuple.ts"
 import { byTier } from "../support/tier.ts"
-import { byte, recipe, buildTuple } from "./arbitrary.ts"
-import { concat, fromHex, hex, loneSurrogate, catchTupleError, runs } from "./support.ts"
+import { buildTuple, byte, recipe } from "./arbitrary.ts"
+import { catchTupleError, concat, fromHex, hex, loneSurrogate, runs } from "./support.ts"
 import { stampBytes, uuid } from "./vectors.ts"
 
 const nested = (depth: number): Tuple.Tuple => {
@@ -48,20 +48,25 @@ describe("invalid tuples", () => {
 
   const units = [0x61, 0x00, 0x7f, 0xd7ff, 0xd800, 0xd83d, 0xdbff, 0xdc00, 0xdca9, 0xdfff, 0xe000, 0xffff]
 
-  it.effect.prop("pack rejects a string exactly when it contains a lone surrogate", { numbers: Arbitrary.array(byte) }, (
-    { numbers }
-  ) =>
-    Effect.sync(() => {
-      const text = String.fromCharCode(...numbers.map((number) => units[number % units.length]!))
-      const result = Tuple.packResult([text])
-      assert.strictEqual(Result.isFailure(result), loneSurrogate.test(text))
-      if (Result.isSuccess(result)) {
-        assert.strictEqual(hex(result.success), hex(fdbTuple.pack([text])))
-        assert.deepStrictEqual(Tuple.unpack(result.success), [text])
-      } else {
-        assert.strictEqual(result.failure.reason, "LoneSurrogate")
-      }
-    }), { arbitrary: { runs: byTier({ quick: 200, full: 2000 }), size: 8 } })
+  it.effect.prop(
+    "pack rejects a string exactly when it contains a lone surrogate",
+    { numbers: Arbitrary.array(byte) },
+    (
+      { numbers }
+    ) =>
+      Effect.sync(() => {
+        const text = String.fromCharCode(...numbers.map((number) => units[number % units.length]!))
+        const result = Tuple.packResult([text])
+        assert.strictEqual(Result.isFailure(result), loneSurrogate.test(text))
+        if (Result.isSuccess(result)) {
+          assert.strictEqual(hex(result.success), hex(fdbTuple.pack([text])))
+          assert.deepStrictEqual(Tuple.unpack(result.success), [text])
+        } else {
+          assert.strictEqual(result.failure.reason, "LoneSurrogate")
+        }
+      }),
+    { arbitrary: { runs: byTier({ quick: 200, full: 2000 }), size: 8 } }
+  )
 
   it("pack rejects a tuple that is not an array and a prefix that is not a Uint8Array", () => {
     for (const wrong of [undefined, null, "a", 1, {}, new Uint8Array(1)]) {

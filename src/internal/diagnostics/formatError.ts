@@ -5,7 +5,7 @@
  */
 import * as Cause from "effect/Cause"
 import * as Context from "effect/Context"
-import { tryOr, formatValue } from "./formatValue.ts"
+import { formatValue, tryOr } from "./formatValue.ts"
 import { sanitizeText } from "./sanitize.ts"
 
 /** Maximum nesting depth of `cause` chains and `AggregateError`s. */
@@ -117,7 +117,11 @@ const makeError = (name: string, message: string, nestedErrors: string, thrownSt
   const header = formatHeader(name, message)
   const stack = typeof thrownStack === "string" ? sanitizeText(thrownStack) : header
   defineHidden(error, "name", name)
-  defineHidden(error, "stack", stack.startsWith(header) ? header + nestedErrors + stack.slice(header.length) : stack + nestedErrors)
+  defineHidden(
+    error,
+    "stack",
+    stack.startsWith(header) ? header + nestedErrors + stack.slice(header.length) : stack + nestedErrors
+  )
   return error
 }
 
@@ -136,6 +140,8 @@ const formatNestedErrors = (errors: unknown, depth: number): string => {
   const firstErrors = tryOr(() => (errors as ReadonlyArray<unknown>).slice(0, MAX_PARTS), [UNREADABLE])
   return firstErrors.map((error) => {
     const sanitized = sanitizeThrown(error, depth + 1)
-    return `\n  [errors]: ${sanitizeText(sanitized instanceof Error ? sanitized.stack! : formatValue(sanitized), MAX_PART_CHARS)}`
+    return `\n  [errors]: ${
+      sanitizeText(sanitized instanceof Error ? sanitized.stack! : formatValue(sanitized), MAX_PART_CHARS)
+    }`
   }).join("")
 }

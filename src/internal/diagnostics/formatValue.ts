@@ -71,7 +71,9 @@ class ValueFormatter {
     if (Array.isArray(value)) return `[${this.#formatItems(value, depth)}]`
     if (value instanceof Date) return tryOr(() => value.toISOString(), "Invalid Date")
     if (value instanceof Uint8Array) return `${value.constructor.name}(${value.length} bytes)`
-    if (value instanceof Map || value instanceof Set) return this.#withClassName(value, `[${this.#formatItems(value, depth)}]`)
+    if (value instanceof Map || value instanceof Set) {
+      return this.#withClassName(value, `[${this.#formatItems(value, depth)}]`)
+    }
     const toString: unknown = value.toString
     if (typeof toString === "function" && toString !== Object.prototype.toString) {
       return tryOr(() => checkToStringResult(value.toString()), "[toString threw]")

@@ -23,6 +23,8 @@ export const sanitizeText = (text: string, limit: number = MAX_TEXT_CHARS): stri
   // Truncate before escaping, because the input can be megabytes long.
   const prefix = text.length > limit ? text.slice(0, limit) : text
   const escapedText = prefix.replaceAll("\r\n", "\n").replace(UNPRINTABLE, escapeCharacter)
-  const truncated = text.length > limit || escapedText.length > limit ? `${escapedText.slice(0, limit - 1)}…` : escapedText
+  const truncated = text.length > limit || escapedText.length > limit
+    ? `${escapedText.slice(0, limit - 1)}…`
+    : escapedText
   return truncated.toWellFormed()
 }

@@ -170,7 +170,9 @@ const NO_BYTES = new Uint8Array(0)
 /** Converts a value to a form that does not keep a larger backing buffer alive. */
 export const toCompact = (bytes: Uint8Array): CompactValue => {
   if (bytes.length === 0) return NO_BYTES
-  return bytes.length > MAX_ON_HEAP_BYTES && bytes.length <= MAX_COMPACT_STRING_BYTES ? prefixToLatin1(bytes, bytes.length) : detach(bytes)
+  return bytes.length > MAX_ON_HEAP_BYTES && bytes.length <= MAX_COMPACT_STRING_BYTES
+    ? prefixToLatin1(bytes, bytes.length)
+    : detach(bytes)
 }
 
 /** Converts a compact value back to bytes. The result may be pooled memory (see `allocUnsafe`). */

@@ -102,8 +102,12 @@ const serialize = (value: unknown, encodeInstance: InstanceEncoder, depth: numbe
   if (depth > MAX_DEPTH) throw new RangeError("the value is cyclic or nested too deeply")
   const container = toContainer(value)
   const serialized: Array<string> = []
-  for (const member of container?.members ?? encodeInstance(value)) serialized.push(serialize(member, encodeInstance, depth + 1))
-  if (container !== undefined) return `${container.type}(${(container.isOrdered ? serialized : serialized.sort()).join()})`
+  for (const member of container?.members ?? encodeInstance(value)) {
+    serialized.push(serialize(member, encodeInstance, depth + 1))
+  }
+  if (container !== undefined) {
+    return `${container.type}(${(container.isOrdered ? serialized : serialized.sort()).join()})`
+  }
   if (serialized.length === 0) throw new TypeError("the value contains a class instance that has no encoding")
   return `Encoded(${[...new Set(serialized)].sort().join()})`
 }

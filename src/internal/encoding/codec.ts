@@ -13,8 +13,8 @@ import { formatThrownMessage } from "../diagnostics/formatError.ts"
 import { isInstanceOf, tryOr } from "../diagnostics/formatValue.ts"
 import { sanitizeText } from "../diagnostics/sanitize.ts"
 import { CodecError } from "./codecError.ts"
-import { encodeMsgpack, decodeMsgpack } from "./msgpack.ts"
-import { hasSecret, getMask } from "./redaction.ts"
+import { decodeMsgpack, encodeMsgpack } from "./msgpack.ts"
+import { getMask, hasSecret } from "./redaction.ts"
 import { child, type Mask } from "./redactionMask.ts"
 import { marksSecret } from "./storedMask.ts"
 
@@ -110,7 +110,9 @@ export const getCodec = (schema: AnySchema): Codec => {
     const { decode, encode } = getStrictCodec(schema)
     const encodeIgnoringExcess = catchProblems(schema, Schema.encodeUnknownResult(Schema.toCodecJson(schema)))
     codec = {
-      encode: hasNoObjectUnions(schema.ast) ? encodeIgnoringExcess : (value) => Result.orElse(encode(value), () => encodeIgnoringExcess(value)),
+      encode: hasNoObjectUnions(schema.ast)
+        ? encodeIgnoringExcess
+        : (value) => Result.orElse(encode(value), () => encodeIgnoringExcess(value)),
       decode
     }
     lenientCodecs.set(schema, codec)
@@ -199,7 +201,9 @@ const redactedProblem = (root: Mask, error: Schema.SchemaError): CodecProblem =>
   const isSafe = STRUCTURAL_ISSUES.has(issue._tag) || (mask.length > 0 && !marksSecret(mask))
   return {
     field: sanitizeText(visible.join("."), MAX_PROBLEM_CHARS),
-    problem: isSafe ? schemaErrorToProblem(new Schema.SchemaError(issue)).problem : "the redacted value does not match its schema"
+    problem: isSafe
+      ? schemaErrorToProblem(new Schema.SchemaError(issue)).problem
+      : "the redacted value does not match its schema"
   }
 }
 
@@ -232,5 +236,8 @@ const MAX_PROBLEM_CHARS = 1_000
 export const schemaErrorToProblem = (error: { readonly message: string }): CodecProblem => {
   const pathMatch = /\n\s+at (.*)$/.exec(error.message)
   const path = pathMatch?.[1]?.replace(/^\[|\]$/g, "").replaceAll("][", ".").replaceAll("\"", "")
-  return { field: sanitizeText(path ?? "", MAX_PROBLEM_CHARS), problem: sanitizeText(error.message.split("\n")[0]!, MAX_PROBLEM_CHARS) }
+  return {
+    field: sanitizeText(path ?? "", MAX_PROBLEM_CHARS),
+    problem: sanitizeText(error.message.split("\n")[0]!, MAX_PROBLEM_CHARS)
+  }
 }

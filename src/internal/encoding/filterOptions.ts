@@ -12,9 +12,13 @@ export const validateFilterOptions = (
   options: unknown,
   allowedNames: ReadonlyArray<string>
 ): { readonly option: string; readonly problem: string } | undefined => {
-  if (!isPlainObject(options)) return { option: "options", problem: `must be a plain object, not ${formatValue(options)}` }
+  if (!isPlainObject(options)) {
+    return { option: "options", problem: `must be a plain object, not ${formatValue(options)}` }
+  }
   const option = Object.keys(options).find((name) => !allowedNames.includes(name))
-  return option === undefined ? undefined : { option, problem: `is not a known option. Valid options are ${allowedNames.join(", ")}` }
+  return option === undefined
+    ? undefined
+    : { option, problem: `is not a known option. Valid options are ${allowedNames.join(", ")}` }
 }
 
 const isPlainObject = (value: unknown): value is object => {

@@ -7,7 +7,7 @@
  * against the remaining input before it allocates.
  */
 import * as Bytes from "./bytes.ts"
-import { type Path, CodecError } from "./codecError.ts"
+import { CodecError, type Path } from "./codecError.ts"
 import { intrinsicLength } from "./tuple/element.ts"
 
 /**
@@ -145,7 +145,10 @@ class Writer {
       case "object":
         if (value === null) return this.byte(0xc0)
         if (this.relativePath.length >= MAX_DEPTH) {
-          throw new CodecError(this.basePath, `the value is nested more than ${MAX_DEPTH} levels deep. Flatten the state`)
+          throw new CodecError(
+            this.basePath,
+            `the value is nested more than ${MAX_DEPTH} levels deep. Flatten the state`
+          )
         }
         if (Array.isArray(value)) return this.array(value)
         if (value instanceof Uint8Array) return this.bytes(value)
@@ -220,7 +223,9 @@ class Reader {
 
   length(width: 1 | 2 | 4): number {
     let length = 0
-    for (let position = this.advance(width); position < this.offset; position++) length = length * 256 + this.bytes[position]!
+    for (let position = this.advance(width); position < this.offset; position++) {
+      length = length * 256 + this.bytes[position]!
+    }
     return length
   }
 

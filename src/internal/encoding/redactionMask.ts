@@ -62,7 +62,10 @@ export const match = (mask: Mask, data: unknown): Mask | undefined => {
 }
 
 const describes = (alternative: Mask[number], data: {}): boolean => {
-  if (!isContainer(alternative)) return alternative === "any" || alternative === typeof data || (alternative[0] === "=" && isLiteral(alternative, data))
+  if (!isContainer(alternative)) {
+    return alternative === "any" || alternative === typeof data ||
+      (alternative[0] === "=" && isLiteral(alternative, data))
+  }
   return isNested(data) && alternative.isArray === Array.isArray(data) &&
     alternative.discriminants.every(([name, value]) => isLiteral(value, data[name]))
 }

@@ -77,7 +77,11 @@ const transformationName = ({ transformation }: SchemaAST.Link): string | undefi
 
 /** Returns the decoding steps of a schema in order. Each step decodes from `link.to` to `into`. */
 const decodingSteps = (ast: SchemaAST.AST): ReadonlyArray<readonly [link: SchemaAST.Link, into: SchemaAST.AST]> =>
-  (ast.encoding ?? []).map((link, index, links) => [...decodingSteps(link.to), [link, links[index - 1]?.to ?? ast] as const])
+  (ast.encoding ?? []).map((
+    link,
+    index,
+    links
+  ) => [...decodingSteps(link.to), [link, links[index - 1]?.to ?? ast] as const])
     .toReversed().flat()
 
 const encodedNode = (ast: SchemaAST.AST): SchemaAST.AST => decodingSteps(ast)[0]?.[0].to ?? ast
@@ -121,7 +125,10 @@ const representJsonForm = (ast: SchemaAST.AST, traversal: Traversal): Representa
   return json === undefined ? ANY : represent(json, traversal)
 }
 
-const representChecks = (checks: SchemaAST.Checks | undefined, traversal: Traversal): Array<SchemaRepresentation.Check> =>
+const representChecks = (
+  checks: SchemaAST.Checks | undefined,
+  traversal: Traversal
+): Array<SchemaRepresentation.Check> =>
   (checks ?? []).flatMap((check): Array<SchemaRepresentation.Check> => {
     if (check._tag === "FilterGroup") return representChecks(check.checks, traversal)
     const representation = check.annotations?.representation
@@ -145,7 +152,9 @@ const representNode = (ast: SchemaAST.AST, traversal: Traversal): Representation
     case "Suspend": {
       const target = ast.thunk()
       const { size } = traversal.suspended
-      if (!traversal.suspended.has(target) && size < MAX_REFERENCES) traversal.suspended.set(target, `nested value ${size + 1}`)
+      if (!traversal.suspended.has(target) && size < MAX_REFERENCES) {
+        traversal.suspended.set(target, `nested value ${size + 1}`)
+      }
       const $ref = traversal.suspended.get(target)
       return $ref === undefined ? ANY : { _tag: ast._tag, thunk: { _tag: "Reference", $ref }, checks: [] }
     }
@@ -203,7 +212,8 @@ const describe = (schema: AnySchema): Uint8Array => {
 /**
  * Returns the checksum of a description, which is used to detect that two application versions have different schemas.
  */
-export const descriptionChecksum = (description: Uint8Array | undefined): number | undefined => description && crc32(description)
+export const descriptionChecksum = (description: Uint8Array | undefined): number | undefined =>
+  description && crc32(description)
 
 /** A validation failure of a value against a description. */
 export interface Mismatch {

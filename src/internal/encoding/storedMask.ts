@@ -80,7 +80,10 @@ const sortedDiscriminants = ({ discriminants }: Container) => discriminants.toSo
 
 /** Groups the containers of a mask by the values that they match. */
 const groupContainers = (mask: Mask): ReadonlyArray<ReadonlyArray<Container>> => {
-  const groups = Map.groupBy(mask.filter(isContainer), (alternative) => JSON.stringify([alternative.isArray, sortedDiscriminants(alternative)]))
+  const groups = Map.groupBy(
+    mask.filter(isContainer),
+    (alternative) => JSON.stringify([alternative.isArray, sortedDiscriminants(alternative)])
+  )
   return [...groups.keys()].sort().map((key) => groups.get(key)!)
 }
 

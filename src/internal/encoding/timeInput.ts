@@ -44,6 +44,7 @@ export const durationToMillis = (input: unknown): number =>
 /** Converts a time to epoch milliseconds. Returns `NaN` for invalid input. */
 export const timeToMillis = (input: unknown): number =>
   tryOr(
-    () => isTimeInput(input) ? DateTime.toEpochMillis(DateTime.makeUnsafe(input as DateTime.DateTime.Input)) : Number.NaN,
+    () =>
+      isTimeInput(input) ? DateTime.toEpochMillis(DateTime.makeUnsafe(input as DateTime.DateTime.Input)) : Number.NaN,
     Number.NaN
   )

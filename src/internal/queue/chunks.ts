@@ -32,7 +32,11 @@ export const append = (tx: Attempt, prefix: Uint8Array, bytes: Uint8Array): void
   const count = Math.max(1, Math.ceil(bytes.length / CHUNK_BYTES))
   for (let i = 0; i < count; i++) {
     const packed = Tuple.packVersionstamped([stamp, i, count], prefix)
-    tx.setVersionstampedKey(packed.bytes, packed.position, Bytes.readonlySlice(bytes, i * CHUNK_BYTES, (i + 1) * CHUNK_BYTES))
+    tx.setVersionstampedKey(
+      packed.bytes,
+      packed.position,
+      Bytes.readonlySlice(bytes, i * CHUNK_BYTES, (i + 1) * CHUNK_BYTES)
+    )
   }
 }
 
@@ -51,7 +55,9 @@ export const assemble = (
   for (let offset = 0; offset < rows.length && values.length < limit;) {
     const { index, count, stamp } = decodeKey(prefix, rows[offset]!.key)
     if (index === 0 && count > 1 && offset + count > rows.length && !isEnd) break
-    const chunkRows = index === 0 && hasAllChunks(prefix, rows, offset, count) ? rows.slice(offset, offset + count) : [rows[offset]!]
+    const chunkRows = index === 0 && hasAllChunks(prefix, rows, offset, count)
+      ? rows.slice(offset, offset + count)
+      : [rows[offset]!]
     values.push({
       stamp,
       keys: chunkRows.map((row) => row.key),
@@ -91,7 +97,9 @@ const hasAllChunks = (prefix: Uint8Array, rows: ReadonlyArray<KeyValue>, offset:
   const first = decodeKey(prefix, rows[offset]!.key)
   for (let i = 1; i < count; i++) {
     const chunk = decodeKey(prefix, rows[offset + i]!.key)
-    if (chunk.index !== i || chunk.count !== count || formatStamp(chunk.stamp) !== formatStamp(first.stamp)) return false
+    if (chunk.index !== i || chunk.count !== count || formatStamp(chunk.stamp) !== formatStamp(first.stamp)) {
+      return false
+    }
   }
   return true
 }
@@ -121,7 +129,9 @@ export const formatId = (prefix: Uint8Array, { keys, stamp }: ChunkedValue): str
 export const rangeForId = (prefix: Uint8Array, id: string): Tuple.KeyRange | undefined => {
   if (id.startsWith(INVALID_KEY_ID_PREFIX)) {
     const hex = id.slice(INVALID_KEY_ID_PREFIX.length)
-    return /^([0-9a-f]{2})+$/.test(hex) ? Bytes.singleKeyRange(Bytes.concat(prefix, Buffer.from(hex, "hex"))) : undefined
+    return /^([0-9a-f]{2})+$/.test(hex)
+      ? Bytes.singleKeyRange(Bytes.concat(prefix, Buffer.from(hex, "hex")))
+      : undefined
   }
   const stamp = parseStamp(id)
   if (stamp === undefined) return undefined

@@ -4,8 +4,8 @@
  * throwing.
  */
 import * as Result from "effect/Result"
-import { tryPackValue, packValue, type CodecProblem, unpackValue } from "../encoding/codec.ts"
-import { encodeTraceContext, decodeTraceContext, type TraceContext } from "../telemetry/traceContext.ts"
+import { type CodecProblem, packValue, tryPackValue, unpackValue } from "../encoding/codec.ts"
+import { decodeTraceContext, encodeTraceContext, type TraceContext } from "../telemetry/traceContext.ts"
 import { INSTANCE_ID_BYTES, isTime } from "../tenant/limits.ts"
 
 const FORMAT = 1
@@ -32,7 +32,9 @@ export interface Envelope {
    * The timer that sent the message, and its due time. `generation` changes each time the timer is set. The message's
    * `generation` is cleared once its handling has begun (see `detachFromTimer`).
    */
-  readonly timer?: { readonly id: string; readonly due: number; readonly generation: Uint8Array | undefined } | undefined
+  readonly timer?:
+    | { readonly id: string; readonly due: number; readonly generation: Uint8Array | undefined }
+    | undefined
   /** The idempotency key. */
   readonly key?: string | undefined
   /**
@@ -46,7 +48,8 @@ export interface Envelope {
 export const MAX_IDEMPOTENCY_KEY_BYTES = 256
 
 export const isIdempotencyKey = (value: unknown): value is string =>
-  typeof value === "string" && value !== "" && value.isWellFormed() && Buffer.byteLength(value) <= MAX_IDEMPOTENCY_KEY_BYTES
+  typeof value === "string" && value !== "" && value.isWellFormed() &&
+  Buffer.byteLength(value) <= MAX_IDEMPOTENCY_KEY_BYTES
 
 const toArray = (
   { caller, checkedWith, id, key, millis, payload, tag, timer, trace }: Envelope
@@ -65,7 +68,10 @@ const toArray = (
 
 /** Encodes a message. Fails with the path and the reason if part of the payload cannot be stored. */
 export const tryEncode = (envelope: Envelope): Result.Result<Uint8Array, CodecProblem> =>
-  Result.mapError(tryPackValue(toArray(envelope)), ({ field, problem }) => ({ field: field.replace(/^2\.?/, ""), problem }))
+  Result.mapError(
+    tryPackValue(toArray(envelope)),
+    ({ field, problem }) => ({ field: field.replace(/^2\.?/, ""), problem })
+  )
 
 /** Encodes a message whose payload is known to be storable. */
 export const encode = (envelope: Envelope): Uint8Array => packValue(toArray(envelope))
@@ -138,7 +144,9 @@ const decodeTimer = (data: unknown): Envelope["timer"] => {
  */
 export const detachFromTimer = (bytes: Uint8Array): Uint8Array => {
   const envelope = Result.getOrUndefined(decode(bytes))
-  return envelope?.timer === undefined ? bytes : encode({ ...envelope, timer: { ...envelope.timer, generation: undefined } })
+  return envelope?.timer === undefined
+    ? bytes
+    : encode({ ...envelope, timer: { ...envelope.timer, generation: undefined } })
 }
 
 const isSafeInteger = (value: unknown): value is number => Number.isSafeInteger(value)

@@ -55,7 +55,11 @@ const decodeHeader = (bytes: Uint8Array): Header => {
   if (first < FIRST_SEEN_FLAG) return { attempts: first, firstSeenMillis: undefined, bytes: HEADER_BYTES }
   if (bytes.length < EXTENDED_HEADER_BYTES) return { attempts: 0, firstSeenMillis: undefined, bytes: 0 }
   const millis = new DataView(bytes.buffer, bytes.byteOffset).getFloat64(HEADER_BYTES)
-  return { attempts: first - FIRST_SEEN_FLAG, firstSeenMillis: isTime(millis) ? millis : undefined, bytes: EXTENDED_HEADER_BYTES }
+  return {
+    attempts: first - FIRST_SEEN_FLAG,
+    firstSeenMillis: isTime(millis) ? millis : undefined,
+    bytes: EXTENDED_HEADER_BYTES
+  }
 }
 
 const withHeader = (message: Uint8Array, attempts: number, firstSeenMillis: number | undefined): Uint8Array => {
@@ -63,7 +67,9 @@ const withHeader = (message: Uint8Array, attempts: number, firstSeenMillis: numb
   const bytes = Bytes.allocUnsafe(length + intrinsicLength(message))
   const cappedAttempts = Math.min(MAX_ATTEMPTS, attempts)
   Bytes.writeUint32(bytes, 0, firstSeenMillis === undefined ? cappedAttempts : cappedAttempts + FIRST_SEEN_FLAG)
-  if (firstSeenMillis !== undefined) new DataView(bytes.buffer, bytes.byteOffset).setFloat64(HEADER_BYTES, firstSeenMillis)
+  if (firstSeenMillis !== undefined) {
+    new DataView(bytes.buffer, bytes.byteOffset).setFloat64(HEADER_BYTES, firstSeenMillis)
+  }
   bytes.set(message, length)
   return bytes
 }
@@ -175,7 +181,8 @@ export const recordFailedAttempt = (tx: Attempt, item: Item): Effect.Effect<bool
  * Records the current time as `firstSeenMillis` of an undecodable item, if the stored item is unchanged since it was
  * read.
  */
-export const recordFirstSeen = (tx: Attempt, item: Item): Effect.Effect<boolean> => rewriteHeader(tx, item, item.attempts, tx.timeMillis)
+export const recordFirstSeen = (tx: Attempt, item: Item): Effect.Effect<boolean> =>
+  rewriteHeader(tx, item, item.attempts, tx.timeMillis)
 
 /** Replaces an item's header, if the stored item is unchanged since it was read. Returns whether it was updated. */
 const rewriteHeader = (

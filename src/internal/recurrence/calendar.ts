@@ -35,7 +35,9 @@ export const toCronFields = (cron: Cron.Cron): CronFields => {
   const matchesDay = (day: number, weekday: number): boolean => {
     const matchesDayOfMonth = days.size === 0 || days.has(day)
     const matchesWeekday = weekdays.size === 0 || weekdays.has(weekday)
-    return needsBoth || days.size === 0 || weekdays.size === 0 ? matchesDayOfMonth && matchesWeekday : matchesDayOfMonth || matchesWeekday
+    return needsBoth || days.size === 0 || weekdays.size === 0
+      ? matchesDayOfMonth && matchesWeekday
+      : matchesDayOfMonth || matchesWeekday
   }
   return {
     seconds: sortedOrAll(cron.seconds, 0, 60),

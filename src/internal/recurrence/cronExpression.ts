@@ -7,8 +7,8 @@ import * as DateTime from "effect/DateTime"
 import * as Option from "effect/Option"
 import * as Result from "effect/Result"
 import { toCronFields } from "./calendar.ts"
-import { type DstPolicy, cronRecurrence, type RecurrenceRule } from "./occurrences.ts"
-import { UTC, getZoneOffset } from "./timeZone.ts"
+import { cronRecurrence, type DstPolicy, type RecurrenceRule } from "./occurrences.ts"
+import { getZoneOffset, UTC } from "./timeZone.ts"
 
 export interface CronExpressionOptions {
   readonly cron: string | Cron.Cron
@@ -115,7 +115,8 @@ const computeIdentity = (cron: Cron.Cron, timeZone: string, dstPolicy: DstPolicy
 
 /** Parses and validates a cron expression and its options. */
 export const parseCronExpression = (options: CronExpressionOptions): Result.Result<CronExpression, CronProblem> => {
-  const problem = validateChoice("onDstOverlap", options.onDstOverlap, OVERLAP_POLICIES) ?? validateChoice("onDstGap", options.onDstGap, GAP_POLICIES)
+  const problem = validateChoice("onDstOverlap", options.onDstOverlap, OVERLAP_POLICIES) ??
+    validateChoice("onDstGap", options.onDstGap, GAP_POLICIES)
   if (problem !== undefined) return Result.fail(problem)
   return Result.flatMap(parse(options), ({ cron, hasWildcardHours, text }) => {
     const zone = Option.getOrUndefined(cron.tz)
@@ -123,7 +124,10 @@ export const parseCronExpression = (options: CronExpressionOptions): Result.Resu
     const dstPolicy = hasWildcardHours ? undefined : { onOverlap: cron.onDstOverlap, onGap: options.onDstGap ?? "run" }
     const recurrence = cronRecurrence(toCronFields(cron), zone === undefined ? UTC : getZoneOffset(zone), dstPolicy)
     return recurrence.next(0) === undefined
-      ? Result.fail({ option: "cron", problem: `must have at least one occurrence, but no date matches ${JSON.stringify(text)}` })
+      ? Result.fail({
+        option: "cron",
+        problem: `must have at least one occurrence, but no date matches ${JSON.stringify(text)}`
+      })
       : Result.succeed({ recurrence, text, timeZone, identity: computeIdentity(cron, timeZone, dstPolicy) })
   })
 }

@@ -58,7 +58,11 @@ const skipRepeatedTime = (
 }
 
 /** Returns the rule for a cron expression. `dstPolicy` is defined only if the expression has fixed hours. */
-export const cronRecurrence = (fields: CronFields, offsetAt: ZoneOffset, dstPolicy: DstPolicy | undefined): RecurrenceRule => ({
+export const cronRecurrence = (
+  fields: CronFields,
+  offsetAt: ZoneOffset,
+  dstPolicy: DstPolicy | undefined
+): RecurrenceRule => ({
   next: (afterMillis) => {
     // `from` is the earliest possible occurrence, and `since` is the time at which the offset is sampled. `since`
     // starts one second earlier, so that a transition exactly at `from` is detected.
@@ -72,7 +76,9 @@ export const cronRecurrence = (fields: CronFields, offsetAt: ZoneOffset, dstPoli
       const until = since + STEP_MILLIS
       const transition = findTransition(offsetAt, since, until)
       if (occurrence < (transition ?? until)) {
-        const resumeAt = dstPolicy === undefined ? undefined : skipRepeatedTime(offsetAt, dstPolicy.onOverlap, occurrence, offset)
+        const resumeAt = dstPolicy === undefined
+          ? undefined
+          : skipRepeatedTime(offsetAt, dstPolicy.onOverlap, occurrence, offset)
         if (resumeAt === undefined) return occurrence
         from = resumeAt
         since = resumeAt
@@ -102,8 +108,13 @@ const MAX_LOOKBACK_MILLIS = 41 * 366 * DAY_MILLIS
  * Returns the latest occurrence at or before `upToMillis`, or `undefined` if there is none. The search is fastest if
  * the occurrence is about `guessMillis` earlier.
  */
-export const latestOccurrence = ({ next }: RecurrenceRule, upToMillis: number, guessMillis = 1_000): number | undefined => {
-  const isPast = (occurrence: number | undefined): occurrence is number => occurrence !== undefined && occurrence <= upToMillis
+export const latestOccurrence = (
+  { next }: RecurrenceRule,
+  upToMillis: number,
+  guessMillis = 1_000
+): number | undefined => {
+  const isPast = (occurrence: number | undefined): occurrence is number =>
+    occurrence !== undefined && occurrence <= upToMillis
   let lookback = guessMillis
   while (!isPast(next(upToMillis - lookback))) {
     if (lookback > MAX_LOOKBACK_MILLIS) return undefined

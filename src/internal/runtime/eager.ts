@@ -25,7 +25,8 @@ class EagerEffect<A, E, R> extends Effectable.Class<A, E, R> {
 }
 
 /** Like `Effect.suspend`, but `evaluateEager` can run the thunk outside a fiber. */
-export const suspendEager = <A, E, R>(thunk: () => Effect.Effect<A, E, R>): Effect.Effect<A, E, R> => new EagerEffect(thunk)
+export const suspendEager = <A, E, R>(thunk: () => Effect.Effect<A, E, R>): Effect.Effect<A, E, R> =>
+  new EagerEffect(thunk)
 
 /** Runs the thunk of an eager effect and returns its result, usually an `Exit`. Returns any other effect unchanged. */
 export const evaluateEager = <A, E, R>(effect: Effect.Effect<A, E, R>): Effect.Effect<A, E, R> =>

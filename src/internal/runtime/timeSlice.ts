@@ -81,4 +81,6 @@ export const isTimeSliceOver = (clock: Clock.Clock): boolean => clock === system
 /** Completes in a later event loop iteration, after all earlier waiters have resumed. */
 export const nextTimeSlice: Effect.Effect<void> = slicer.next
 
-export const yieldIfTimeSliceOver: Effect.Effect<void> = Clock.clockWith((clock) => isTimeSliceOver(clock) ? slicer.next : Effect.void)
+export const yieldIfTimeSliceOver: Effect.Effect<void> = Clock.clockWith((clock) =>
+  isTimeSliceOver(clock) ? slicer.next : Effect.void
+)

@@ -14,7 +14,10 @@ type Finalizer = (exit: Exit.Exit<unknown, unknown>) => Effect.Effect<void> | un
  * starts.
  */
 export const withFinalizer = <A, E, R>(
-  acquire: (setFinalizer: (finalizer: Finalizer) => void, fiber: Fiber.Fiber<unknown, unknown>) => Effect.Effect<A, E, R>
+  acquire: (
+    setFinalizer: (finalizer: Finalizer) => void,
+    fiber: Fiber.Fiber<unknown, unknown>
+  ) => Effect.Effect<A, E, R>
 ): Effect.Effect<A, E, R> =>
   Effect.suspend(() => {
     let finalizer: Finalizer | undefined

@@ -18,29 +18,29 @@ import { replyTo } from "./client/deferredReply.ts"
 import { checkIdempotencyKey, currentServerTuid } from "./client/enqueue.ts"
 import { CurrentExecution } from "./client/reentrancy.ts"
 import * as Runtime from "./consumer/start.ts"
-import { isProtocol, compileDefinition, resolveNameAndOptions, compileProtocol } from "./definition/compile.ts"
+import { compileDefinition, compileProtocol, isProtocol, resolveNameAndOptions } from "./definition/compile.ts"
 import type { DurableWorkerOptions } from "./definition/durable.ts"
 import { InvalidOption, type InvalidTuid } from "./definition/errors.ts"
 import * as Model from "./definition/model.ts"
-import type { HostOptions, Options, Address } from "./definition/options.ts"
+import type { Address, HostOptions, Options } from "./definition/options.ts"
 import type { CallOptions, IdempotencyOptions, Messages, Protocol } from "./definition/protocol.ts"
 import type { Host } from "./host/host.ts"
-import { startHost, makeHostedClient } from "./host/start.ts"
+import { makeHostedClient, startHost } from "./host/start.ts"
 import { remove } from "./lifecycle/kill.ts"
 import { list } from "./lifecycle/list.ts"
 import { startOutboxWorker } from "./outbox/worker.ts"
-import { serverQueueRef, ServerKeys } from "./storage/layout.ts"
-import { splitCastArguments, cancelTimerTx, castLaterTx, makeTimerClient } from "./timers/client.ts"
+import { ServerKeys, serverQueueRef } from "./storage/layout.ts"
+import { cancelTimerTx, castLaterTx, makeTimerClient, splitCastArguments } from "./timers/client.ts"
 import {
   checkBehaviour,
+  checkCallTimeout,
   checkDurableWorkerOptions,
   checkHandlers,
   checkHostOptions,
   checkListOptions,
   checkStartOptions,
-  checkCallTimeout,
-  resolveTuidUnchecked,
-  resolveTuid
+  resolveTuid,
+  resolveTuidUnchecked
 } from "./validation.ts"
 
 type StartOptions = Options & { readonly tuid: Tuple.Tuple }
@@ -107,22 +107,34 @@ const addressFromTimerOptions = (options: unknown): Address | undefined =>
 
 /** Creates a client, including its timer methods. The client of a hosted server also has `kill`. */
 const makeClient = (definition: Model.Definition, tuid: Tuple.Tuple) =>
-  Effect.flatMap(CurrentTenant, (tenant) =>
-    Effect.mapEager(Clients.makeServerKeys(definition, tenant, tuid), (keys) => {
-      const target = { definition, tenant, keys }
-      const client = Object.assign(toPublicClient(definition, Clients.makeQueuedClient(target)), makeTimerClient(target))
-      return definition.hosted ? Object.assign(client, { kill: Effect.suspend(() => remove(target)) }) : client
-    }))
+  Effect.flatMap(
+    CurrentTenant,
+    (tenant) =>
+      Effect.mapEager(Clients.makeServerKeys(definition, tenant, tuid), (keys) => {
+        const target = { definition, tenant, keys }
+        const client = Object.assign(
+          toPublicClient(definition, Clients.makeQueuedClient(target)),
+          makeTimerClient(target)
+        )
+        return definition.hosted ? Object.assign(client, { kill: Effect.suspend(() => remove(target)) }) : client
+      })
+  )
 
 /** Returns a function that builds the keys of the server whose handler is running. */
 const selfKeys = (definition: Model.Definition, operation: string) =>
-  Effect.map(currentServerTuid(definition, operation), (tuid) => (prefix: Uint8Array) => new ServerKeys(prefix, tuid, definition))
+  Effect.map(
+    currentServerTuid(definition, operation),
+    (tuid) => (prefix: Uint8Array) => new ServerKeys(prefix, tuid, definition)
+  )
 
 /** Implements `DgenServer.Service`. Throws a `TypeError` if the definition is invalid. */
 export const define = (nameOrProtocol: string | Protocol<string, Messages>, options: unknown): object => {
   const [name, definitionOptions] = resolveNameAndOptions(nameOrProtocol, options)
   const definition = compileDefinition(name, definitionOptions)
-  return Object.assign(make(definition), isProtocol(nameOrProtocol) ? nameOrProtocol : compileProtocol(name, definitionOptions))
+  return Object.assign(
+    make(definition),
+    isProtocol(nameOrProtocol) ? nameOrProtocol : compileProtocol(name, definitionOptions)
+  )
 }
 
 /** Creates the untyped service class. */
@@ -168,7 +180,8 @@ const make = (definition: Model.Definition): object => {
         layerDurable: (options?: DurableWorkerOptions) =>
           Layer.effectDiscard(
             Effect.flatMap(checkDurableWorkerOptions(name, options), (validated) =>
-              Effect.flatMap(Effect.service(Actions), (handlers) => startOutboxWorker(definition, handlers, validated)))
+              Effect.flatMap(Effect.service(Actions), (handlers) =>
+                startOutboxWorker(definition, handlers, validated)))
           )
       }
       : {}),
@@ -230,14 +243,18 @@ const makeBehaviour = (
   definition: Model.Definition,
   input: { readonly init: any; readonly handlers: Record<string, Model.Handler> }
 ): Model.Behaviour => {
-  if (!Predicate.isObject(input)) throw new TypeError(`${definition.name}: a behaviour must be an object with init and handlers`)
+  if (!Predicate.isObject(input)) {
+    throw new TypeError(`${definition.name}: a behaviour must be an object with init and handlers`)
+  }
   checkHandlers(definition.name, "handler", definition.messages.keys(), input.handlers)
   if (!Effect.isEffect(input.init) && !Predicate.isFunction(input.init)) {
     throw new TypeError(`${definition.name}: init must be an Effect, or a function that returns one`)
   }
   const init = (options: { readonly tuid: Tuple.Tuple }): Effect.Effect<Model.InitialState, unknown, Transaction> => {
     const effect: unknown = Predicate.isFunction(input.init) ? input.init(options) : input.init
-    if (!Effect.isEffect(effect)) throw new TypeError(`${definition.name}: init must return an Effect, not ${formatValue(effect)}`)
+    if (!Effect.isEffect(effect)) {
+      throw new TypeError(`${definition.name}: init must return an Effect, not ${formatValue(effect)}`)
+    }
     return Effect.mapEager(
       effect as Effect.Effect<any, unknown, Transaction>,
       (initial: any) => Predicate.isTagged(initial, "At") ? initial as any : { tuid: undefined, state: initial }
@@ -268,14 +285,21 @@ const withCallOptions = (
     : rejectIdempotencyKey(definition, operation, options)
   return Effect.withFiber((fiber) =>
     dieIfInHandler(fiber, operation) ??
-      Effect.flatMapEager(timeout, (millis) => Effect.flatMapEager(idempotencyKey, (key) => run(tag, payload, millis, key)))
+      Effect.flatMapEager(timeout, (millis) =>
+        Effect.flatMapEager(idempotencyKey, (key) => run(tag, payload, millis, key)))
   )
 }
 
 /** Fails if the options contain an idempotency key, which out-of-band messages do not support. */
 const rejectIdempotencyKey = ({ name }: Model.Definition, operation: string, options: unknown) =>
   Predicate.isObject(options) && (options as CallOptions).idempotencyKey !== undefined
-    ? Effect.fail(new InvalidOption({ server: name, option: "idempotencyKey", problem: `is not supported by ${operation}; use call instead` }))
+    ? Effect.fail(
+      new InvalidOption({
+        server: name,
+        option: "idempotencyKey",
+        problem: `is not supported by ${operation}; use call instead`
+      })
+    )
     : Effect.undefined
 
 /** Returns whether `value` contains only call options. A call without a payload can pass its options first. */

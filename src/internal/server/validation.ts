@@ -14,7 +14,7 @@ import { MAX_CALL_TIMEOUT_MILLIS } from "../tenant/limits.ts"
 import type { DurableWorkerOptions } from "./definition/durable.ts"
 import { InvalidOption, InvalidTuid } from "./definition/errors.ts"
 import type * as Model from "./definition/model.ts"
-import type { HostOptions, Options, Address } from "./definition/options.ts"
+import type { Address, HostOptions, Options } from "./definition/options.ts"
 import type { ListQuery } from "./lifecycle/list.ts"
 import { validateTuid } from "./storage/layout.ts"
 
@@ -36,7 +36,10 @@ const invalid = (server: string, option: string, problem: string) =>
   Effect.fail(new InvalidOption({ server, option, problem }))
 
 /** Validates the options of `start` and `layer`, and applies the defaults. */
-export const checkStartOptions = (server: string, options: StartOptions): Effect.Effect<Model.Options, InvalidOption> => {
+export const checkStartOptions = (
+  server: string,
+  options: StartOptions
+): Effect.Effect<Model.Options, InvalidOption> => {
   if (!Predicate.isObject(options)) return invalid(server, "options", `must be an object, not ${formatValue(options)}`)
   const { consumeK = 1, deadLetterThreshold = Infinity, lockTimeout = Duration.infinity } = options
   if (!Number.isInteger(consumeK) || consumeK < 1 || consumeK > CONSUME_K_LIMIT) {
@@ -52,7 +55,9 @@ export const checkStartOptions = (server: string, options: StartOptions): Effect
   }
   const { actionTimeout = Duration.infinity, shutdownGrace = DEFAULT_SHUTDOWN_GRACE } = options
   const shutdownGraceMillis = durationToMillis(shutdownGrace)
-  if (!(shutdownGraceMillis >= 0)) return invalid(server, "shutdownGrace", `must be a duration, not ${formatValue(shutdownGrace)}`)
+  if (!(shutdownGraceMillis >= 0)) {
+    return invalid(server, "shutdownGrace", `must be a duration, not ${formatValue(shutdownGrace)}`)
+  }
   const actionTimeoutMillis = durationToMillis(actionTimeout)
   if (!(actionTimeoutMillis > 0)) {
     return invalid(server, "actionTimeout", `must be a positive duration, not ${formatValue(actionTimeout)}`)
@@ -100,7 +105,9 @@ export const checkHostOptions = (
   input: HostOptions | undefined
 ): Effect.Effect<Model.HostOptions, InvalidOption> => {
   const options: HostOptions = input ?? {}
-  if (!Predicate.isObject(input ?? {})) return invalid(server, "options", `must be an object, not ${formatValue(input)}`)
+  if (!Predicate.isObject(input ?? {})) {
+    return invalid(server, "options", `must be an object, not ${formatValue(input)}`)
+  }
   const limits = { ...HOST_DEFAULTS }
   for (const option of ["concurrency", "maxLocked", "maxResident"] as const) {
     const value = options[option] ?? HOST_DEFAULTS[option]
@@ -136,12 +143,15 @@ export const checkDurableWorkerOptions = (
   options: DurableWorkerOptions | undefined = {}
 ): Effect.Effect<Required<DurableWorkerOptions>, InvalidOption> => {
   if (!Predicate.isObject(options)) return invalid(server, "options", `must be an object, not ${formatValue(options)}`)
-  const { concurrency = DEFAULT_DURABLE_CONCURRENCY, shutdownGrace = DEFAULT_SHUTDOWN_GRACE }: DurableWorkerOptions = options
+  const { concurrency = DEFAULT_DURABLE_CONCURRENCY, shutdownGrace = DEFAULT_SHUTDOWN_GRACE }: DurableWorkerOptions =
+    options
   if (!Number.isInteger(concurrency) || concurrency < 1 || concurrency > MAX_DURABLE_CONCURRENCY) {
     const range = `from 1 to ${MAX_DURABLE_CONCURRENCY}`
     return invalid(server, "concurrency", `must be an integer ${range}, not ${formatValue(concurrency)}`)
   }
-  if (!(durationToMillis(shutdownGrace) >= 0)) return invalid(server, "shutdownGrace", `must be a duration, not ${formatValue(shutdownGrace)}`)
+  if (!(durationToMillis(shutdownGrace) >= 0)) {
+    return invalid(server, "shutdownGrace", `must be a duration, not ${formatValue(shutdownGrace)}`)
+  }
   return Effect.succeed({ concurrency, shutdownGrace })
 }
 
@@ -177,7 +187,9 @@ export const checkCallTimeout = (
   server: string,
   options: { readonly timeout?: Duration.Input | undefined }
 ): Effect.Effect<number, InvalidOption> => {
-  if (!Predicate.isObject(options)) return invalid(server, "timeout", `must be passed in an options object, not as ${formatValue(options)}`)
+  if (!Predicate.isObject(options)) {
+    return invalid(server, "timeout", `must be passed in an options object, not as ${formatValue(options)}`)
+  }
   const { timeout = DEFAULT_CALL_TIMEOUT } = options
   const millis = durationToMillis(timeout)
   return millis > 0 && millis <= MAX_CALL_TIMEOUT_MILLIS
@@ -204,7 +216,9 @@ export const resolveTuid = (
 export const resolveTuidUnchecked = ({ hosted, name }: Model.Definition, address: Address | undefined): Tuple.Tuple => {
   if (address === undefined) return [name]
   if (Predicate.isObject(address) && address.tuid !== undefined) return address.tuid as Tuple.Tuple
-  return validateFilterOptions(address, hosted ? ["idempotencyKey"] : ["idempotencyKey", "tuid"]) === undefined ? [name] : undefined as never
+  return validateFilterOptions(address, hosted ? ["idempotencyKey"] : ["idempotencyKey", "tuid"]) === undefined
+    ? [name]
+    : undefined as never
 }
 
 /** Throws a `TypeError` unless `handlers` has a function for every tag. */

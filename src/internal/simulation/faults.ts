@@ -69,11 +69,17 @@ export interface FaultEnvironment {
 
 const failure = {
   conflict: () =>
-    new BackendError({ reason: new Conflict({ message: "simulated fault: another transaction changed a key that this transaction read" }) }),
-  tooOld: () => new BackendError({ reason: new TransactionTooOld({ message: "simulated fault: the snapshot is too old" }) }),
+    new BackendError({
+      reason: new Conflict({ message: "simulated fault: another transaction changed a key that this transaction read" })
+    }),
+  tooOld: () =>
+    new BackendError({ reason: new TransactionTooOld({ message: "simulated fault: the snapshot is too old" }) }),
   commitUnknown: () =>
-    new BackendError({ reason: new CommitUnknown({ message: "simulated fault: the response to the commit was lost" }) }),
-  unavailable: () => new BackendError({ reason: new Unavailable({ message: "simulated fault: the store is unavailable" }) })
+    new BackendError({
+      reason: new CommitUnknown({ message: "simulated fault: the response to the commit was lost" })
+    }),
+  unavailable: () =>
+    new BackendError({ reason: new Unavailable({ message: "simulated fault: the store is unavailable" }) })
 }
 
 /** Wraps `backend` with fault injection. */
@@ -112,7 +118,10 @@ export const withFaults = (
         get: (key) => read(opened.get(key)),
         getRange: (from, to, options) => read(opened.getRange(from, to, options)),
         commit: (request, onPreCommit) =>
-          Effect.andThen(contactStore("commit"), Effect.suspend(() => commit(environment, driver, request, onPreCommit))),
+          Effect.andThen(
+            contactStore("commit"),
+            Effect.suspend(() => commit(environment, driver, request, onPreCommit))
+          ),
         close: () => driver.close()
       }
     })
@@ -201,7 +210,9 @@ const simulatedWatch = (
   }
   watch.onCancel = () => request.onCancel?.()
   if (random.chance(faults.spuriousWatch)) {
-    detach(Effect.andThen(Effect.sleep(random.between(1, SPURIOUS_WATCH_MILLIS)), Effect.sync(() => callback(watch.fire))))
+    detach(
+      Effect.andThen(Effect.sleep(random.between(1, SPURIOUS_WATCH_MILLIS)), Effect.sync(() => callback(watch.fire)))
+    )
   }
   return request
 }

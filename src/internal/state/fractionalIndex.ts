@@ -50,7 +50,10 @@ export const assignOrderKeys = (
 ): ReadonlyMap<number, string | undefined> => {
   const assigned = new Map<number, string | undefined>()
   for (const index of unassigned) assigned.set(index, undefined)
-  const orders: OrderKeys = { length, get: (index) => index < 0 || index >= length || assigned.has(index) ? assigned.get(index) : orderAt(index) }
+  const orders: OrderKeys = {
+    length,
+    get: (index) => index < 0 || index >= length || assigned.has(index) ? assigned.get(index) : orderAt(index)
+  }
   for (const index of unassigned) {
     if (assigned.get(index) !== undefined) continue
     const runEnd = unassignedRunEnd(orders, index)

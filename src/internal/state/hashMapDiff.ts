@@ -9,7 +9,7 @@
  *    insertion order, so a new entry is added last both in the store and in the cached map.
  */
 import * as HashMap from "effect/HashMap"
-import { type Path, CodecError } from "../encoding/codecError.ts"
+import { CodecError, type Path } from "../encoding/codecError.ts"
 import { isOrderKey, orderKeyAfter } from "./fractionalIndex.ts"
 import * as PersistentMap from "./persistentMap.ts"
 import { type ComponentsPlan, schemaMismatchError } from "./storagePlan.ts"
@@ -39,9 +39,13 @@ export const diffMap = (
   const items = set.map((pair) => {
     const id = pair[0]
     if (typeof id !== "string") throw schemaMismatchError(plan.codec, value, path)
-    if (PersistentMap.get(previous?.items ?? PersistentMap.empty, id) !== undefined) return { id, order: undefined, value: pair }
+    if (PersistentMap.get(previous?.items ?? PersistentMap.empty, id) !== undefined) {
+      return { id, order: undefined, value: pair }
+    }
     lastOrderKey = orderKeyAfter(lastOrderKey)
-    if (!isOrderKey(lastOrderKey)) throw new CodecError([...path, id], "no order key is available after the last stored entry")
+    if (!isOrderKey(lastOrderKey)) {
+      throw new CodecError([...path, id], "no order key is available after the last stored entry")
+    }
     return { id, order: lastOrderKey, value: pair }
   })
   return {
@@ -82,14 +86,19 @@ type Level = ReadonlyArray<Node | undefined>
  * Returns the entries of both maps, skipping shared subtrees. Returns `undefined` if the node structure is unexpected
  * (invariant 1).
  */
-const unsharedEntries = (old: StringHashMap, next: StringHashMap): readonly [ReadonlyArray<Pair>, ReadonlyArray<Pair>] | undefined => {
+const unsharedEntries = (
+  old: StringHashMap,
+  next: StringHashMap
+): readonly [ReadonlyArray<Pair>, ReadonlyArray<Pair>] | undefined => {
   const oldPairs: Array<Pair> = []
   const nextPairs: Array<Pair> = []
   let a = rootLevel(old)
   let b = rootLevel(next)
   while (a !== undefined && b !== undefined) {
     if (a.length + b.length === 0) {
-      return HashMap.size(old) - oldPairs.length === HashMap.size(next) - nextPairs.length ? [oldPairs, nextPairs] : undefined
+      return HashMap.size(old) - oldPairs.length === HashMap.size(next) - nextPairs.length
+        ? [oldPairs, nextPairs]
+        : undefined
     }
     const [onlyA, onlyB] = withoutShared(a, b)
     a = descend(onlyA, oldPairs)

@@ -6,8 +6,8 @@
  *    detected, but the written state is always readable: it has as many items as the list, each with a unique order
  *    key.
  */
-import { type Path, CodecError } from "../encoding/codecError.ts"
-import { longestIncreasing, assignOrderKeys } from "./fractionalIndex.ts"
+import { CodecError, type Path } from "../encoding/codecError.ts"
+import { assignOrderKeys, longestIncreasing } from "./fractionalIndex.ts"
 import * as PersistentMap from "./persistentMap.ts"
 import { type ComponentsPlan, schemaMismatchError } from "./storagePlan.ts"
 import type { ComponentsDiff, ComponentsShape, ItemShape } from "./storedShape.ts"
@@ -40,7 +40,9 @@ export const diffList = (
   )
   // After a move, most differing items have only shifted to another index, so exclude the items whose stored value is
   // unchanged.
-  const changedIndexes = hasMoved ? differing.filter((index) => PersistentMap.get(storedItems, list[index].id)?.shape.value !== list[index]) : differing
+  const changedIndexes = hasMoved
+    ? differing.filter((index) => PersistentMap.get(storedItems, list[index].id)?.shape.value !== list[index])
+    : differing
   const indexes = orders.size === 0 ? changedIndexes : [...new Set([...changedIndexes, ...orders.keys()])]
   const items = indexes.map((index) => ({ id: list[index].id, order: orders.get(index), value: list[index] }))
   const usedOrderKeys = usedOrderKeysAfter(previous, removed, items)
@@ -91,7 +93,13 @@ const usedOrderKeysAfter = (
  * Compares the old and the new list in one pass. An old item that the pass skips counts as removed, unless it appears
  * later in the new list, in which case it has moved.
  */
-const compare = (plan: ComponentsPlan, old: List, storedItems: PersistentMap.PersistentMap<ItemShape>, list: List, path: Path) => {
+const compare = (
+  plan: ComponentsPlan,
+  old: List,
+  storedItems: PersistentMap.PersistentMap<ItemShape>,
+  list: List,
+  path: Path
+) => {
   const differing: Array<number> = []
   const added = new Map<string, number>()
   const skipped = new Set<string>()
@@ -130,7 +138,11 @@ const duplicateIdError = (id: string, path: Path): CodecError =>
   new CodecError(path, `duplicate item id ${JSON.stringify(id)}. Ids must be unique within a list`)
 
 /** Returns the smallest set of indexes from `first` to `last` that need a new order key. */
-const indexesToReorder = (first: number, last: number, orderAt: (index: number) => string | undefined): ReadonlyArray<number> => {
+const indexesToReorder = (
+  first: number,
+  last: number,
+  orderAt: (index: number) => string | undefined
+): ReadonlyArray<number> => {
   const orders = Array.from({ length: last - first + 1 }, (_, i) => orderAt(first + i))
   const unmoved = longestIncreasing(orders.filter((order) => order !== undefined))
   return orders.flatMap((order, i) => order !== undefined && unmoved.has(order) ? [] : first + i)

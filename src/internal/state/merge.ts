@@ -12,7 +12,7 @@ import type * as Schema from "effect/Schema"
 import { isSameDecoded } from "../encoding/canonical.ts"
 import type { Path } from "../encoding/codecError.ts"
 import { diffEntries, type StringHashMap, validateMap } from "./hashMapDiff.ts"
-import { type AssignsPlan, type ComponentsPlan, type StoragePlan, resolvePlan } from "./storagePlan.ts"
+import { type AssignsPlan, type ComponentsPlan, resolvePlan, type StoragePlan } from "./storagePlan.ts"
 
 /** Represents an absent entry. */
 const MISSING = Symbol("missing")
@@ -62,11 +62,21 @@ const mergeEntries = (
   path: Path
 ): Option.Option<unknown> => {
   const [baseEntries, ourEntries, theirEntries] = [base, ours, theirs].map((value) => plan.toEntries(value, path))
-  const lookup = (entries: Record<string, unknown>, name: string) => Object.hasOwn(entries, name) ? entries[name] : MISSING
+  const lookup = (entries: Record<string, unknown>, name: string) =>
+    Object.hasOwn(entries, name) ? entries[name] : MISSING
   const merged: Array<readonly [string, unknown]> = []
-  for (const name of new Set([...Object.keys(theirEntries!), ...Object.keys(ourEntries!), ...Object.keys(baseEntries!)])) {
+  for (
+    const name of new Set([...Object.keys(theirEntries!), ...Object.keys(ourEntries!), ...Object.keys(baseEntries!)])
+  ) {
     const entry = plan.fields.get(name) ?? plan.rest
-    const value = merge(schema, entry?.plan, lookup(baseEntries!, name), lookup(ourEntries!, name), lookup(theirEntries!, name), [...path, name])
+    const value = merge(
+      schema,
+      entry?.plan,
+      lookup(baseEntries!, name),
+      lookup(ourEntries!, name),
+      lookup(theirEntries!, name),
+      [...path, name]
+    )
     if (Option.isNone(value)) return value
     if (value.value !== MISSING) merged.push([name, value.value])
   }

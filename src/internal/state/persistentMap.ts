@@ -36,7 +36,10 @@ export const get = <A>(map: PersistentMap<A>, id: string): A | undefined => {
 }
 
 /** Returns a map with the changes that `mutate` makes through `put`. Putting `undefined` deletes an entry. */
-export const update = <A>(map: PersistentMap<A>, mutate: (put: (id: string, value: A | undefined) => void) => void): PersistentMap<A> => {
+export const update = <A>(
+  map: PersistentMap<A>,
+  mutate: (put: (id: string, value: A | undefined) => void) => void
+): PersistentMap<A> => {
   let { root, size } = map
   // `old` is the node at the same position in the original map. Any other node belongs to this update and can be
   // mutated.

@@ -19,8 +19,8 @@ import * as Result from "effect/Result"
 import type { KeyValue } from "../../Backend.ts"
 import * as Tuple from "../../Tuple.ts"
 import * as Bytes from "../encoding/bytes.ts"
-import { type Path, CodecError } from "../encoding/codecError.ts"
-import { setOwnProperty, decodeMsgpack } from "../encoding/msgpack.ts"
+import { CodecError, type Path } from "../encoding/codecError.ts"
+import { decodeMsgpack, setOwnProperty } from "../encoding/msgpack.ts"
 import { isOrderKey } from "./fractionalIndex.ts"
 
 const TERM = 0
@@ -49,7 +49,9 @@ export const itemPrefix = (prefix: Uint8Array, id: string, path: Path): Uint8Arr
 
 const childPrefix = (prefix: Uint8Array, tag: number, name: string, path: Path): Uint8Array => {
   const packed = Tuple.packResult([tag, name], prefix)
-  if (Result.isFailure(packed)) throw new CodecError(path, `the name cannot be used in a key: ${packed.failure.message}`)
+  if (Result.isFailure(packed)) {
+    throw new CodecError(path, `the name cannot be used in a key: ${packed.failure.message}`)
+  }
   return packed.success
 }
 
@@ -160,7 +162,9 @@ export const itemsInOrder = (
   })
   items.sort((a, b) => a.order < b.order ? -1 : 1)
   for (let i = 1; i < items.length; i++) {
-    if (items[i]!.order === items[i - 1]!.order) throw new CodecError([...path, items[i]!.id], "two items have the same order key")
+    if (items[i]!.order === items[i - 1]!.order) {
+      throw new CodecError([...path, items[i]!.id], "two items have the same order key")
+    }
   }
   return items
 }

@@ -18,10 +18,10 @@ import * as Result from "effect/Result"
 import * as Schema from "effect/Schema"
 import * as SchemaAST from "effect/SchemaAST"
 import { isInstanceOf } from "../diagnostics/formatValue.ts"
-import { type Codec, catchProblems, formatSchemaDefect, getStrictCodec } from "../encoding/codec.ts"
-import { type Path, CodecError } from "../encoding/codecError.ts"
+import { catchProblems, type Codec, formatSchemaDefect, getStrictCodec } from "../encoding/codec.ts"
+import { CodecError, type Path } from "../encoding/codecError.ts"
 import { isHashMap, withoutDefault } from "./defaults.ts"
-import { type SchemaShape, getSchemaShape } from "./unknownFields.ts"
+import { getSchemaShape, type SchemaShape } from "./unknownFields.ts"
 
 /** The schema annotation that overrides the default storage layout. */
 export const ANNOTATION = "effect-dgen/StateCodec"
@@ -173,7 +173,9 @@ const planAst = (ast: SchemaAST.AST, parent: PlanContext): StoragePlan => {
         : `StateCodec.components: ${location} is not an array of structs with a string "id" or a HashMap with string keys, or it has a transformation`
     )
   }
-  if (plan === undefined || context.inCollection && plan.kind === "assigns" && !plan.alwaysSplit) return planTerm(ast, context)
+  if (plan === undefined || context.inCollection && plan.kind === "assigns" && !plan.alwaysSplit) {
+    return planTerm(ast, context)
+  }
   return plan
 }
 
@@ -238,7 +240,9 @@ const planAssigns = (ast: SchemaAST.AST, context: PlanContext, forced: boolean):
     return [name, {
       // An index signature also applies to declared fields. Checking a field against it needs the field's whole value,
       // so the field must be a term.
-      plan: indexes.length > 0 ? planTerm(field.type, context) : planAst(field.type, childContext(context, ast, name, false)),
+      plan: indexes.length > 0
+        ? planTerm(field.type, context)
+        : planAst(field.type, childContext(context, ast, name, false)),
       codec: getStrictCodec(toSchema(new SchemaAST.Objects([field], indexes))),
       isStandalone: indexes.length === 0 && isPrimitive(field.type)
     }]
@@ -292,7 +296,10 @@ const structConverters = (struct: SchemaAST.Objects): Pick<AssignsPlan, "toEntri
  * Returns the functions that convert between class instances and entries. They use the class's own schema with the
  * field types replaced by `Unknown`, because each field is encoded separately.
  */
-const classConverters = (ast: SchemaAST.Declaration, struct: SchemaAST.Objects): Pick<AssignsPlan, "toEntries" | "fromEntries"> => {
+const classConverters = (
+  ast: SchemaAST.Declaration,
+  struct: SchemaAST.Objects
+): Pick<AssignsPlan, "toEntries" | "fromEntries"> => {
   const optional = new SchemaAST.Unknown(undefined, undefined, undefined, new SchemaAST.Context(true, false))
   const fields = new SchemaAST.Objects(
     struct.propertySignatures.map((field) =>
@@ -326,7 +333,10 @@ const classConverters = (ast: SchemaAST.Declaration, struct: SchemaAST.Objects):
 const makeCheck = (ast: SchemaAST.AST): (value: unknown, path: Path) => void => {
   if (ast.checks === undefined) return () => {}
   // `catchProblems` gets the full schema, which it needs to redact any secret that a check quotes in its message.
-  const check = catchProblems(toSchema(ast), Schema.decodeUnknownResult(toSchema(new SchemaAST.Any(undefined, ast.checks))))
+  const check = catchProblems(
+    toSchema(ast),
+    Schema.decodeUnknownResult(toSchema(new SchemaAST.Any(undefined, ast.checks)))
+  )
   return (value, path) => void runOrThrow(check, value, path)
 }
 
@@ -337,7 +347,8 @@ const hasId = (ast: SchemaAST.AST, ancestors: ReadonlyArray<SchemaAST.AST>): boo
   if (ancestors.includes(ast) || ancestors.length >= MAX_NESTING) return false
   if (SchemaAST.isSuspend(ast)) return ast.encoding === undefined && hasId(ast.thunk(), [...ancestors, ast])
   if (SchemaAST.isUnion(ast)) {
-    return ast.encoding === undefined && ast.types.length > 0 && ast.types.every((type) => hasId(type, [...ancestors, ast]))
+    return ast.encoding === undefined && ast.types.length > 0 &&
+      ast.types.every((type) => hasId(type, [...ancestors, ast]))
   }
   const id = (isStruct(ast) ? ast : classStruct(ast))?.propertySignatures.find((field) => field.name === "id")?.type
   return id !== undefined && isPlainString(id) && !SchemaAST.isOptional(id)
@@ -377,7 +388,9 @@ const planNullable = (ast: SchemaAST.AST, context: PlanContext): NullablePlan | 
   const types = ast.types.filter((type) => !SchemaAST.isNull(type) && !SchemaAST.isUndefined(type))
   if (types.length !== 1 || ast.checks !== undefined || ast.types.length === 1) return undefined
   const some = planAst(types[0]!, context)
-  return some.kind === "term" || some.kind === "maybe" ? undefined : { kind: "maybe", some, none: planTerm(ast, context) }
+  return some.kind === "term" || some.kind === "maybe"
+    ? undefined
+    : { kind: "maybe", some, none: planTerm(ast, context) }
 }
 
 // --- codecs ---

@@ -9,16 +9,16 @@
  *    replaces the part preserves those fields. An undeclared entry of assigns is left untouched in the store.
  */
 import * as HashMap from "effect/HashMap"
-import { type Path, CodecError } from "../encoding/codecError.ts"
+import { CodecError, type Path } from "../encoding/codecError.ts"
 import * as PersistentMap from "./persistentMap.ts"
 import {
   isAssigns,
   isTerm,
   itemsInOrder,
-  toJson,
-  type StoredNode,
   type StoredAssigns,
-  type StoredComponents
+  type StoredComponents,
+  type StoredNode,
+  toJson
 } from "./read.ts"
 import type { AssignsPlan, ComponentsPlan, StoragePlan } from "./storagePlan.ts"
 import { resolvePlan } from "./storagePlan.ts"
@@ -160,17 +160,32 @@ const toAssignsShape = (plan: AssignsPlan, stored: StoredAssigns, value: unknown
 const matchesItems = ({ isMap }: ComponentsPlan, { items }: StoredComponents, value: unknown): boolean =>
   isMap ? HashMap.isHashMap(value) : Array.isArray(value) && value.length === items.size
 
-const toComponentsShape = (plan: ComponentsPlan, stored: StoredComponents, value: unknown, path: Path): ComponentsShape => {
+const toComponentsShape = (
+  plan: ComponentsPlan,
+  stored: StoredComponents,
+  value: unknown,
+  path: Path
+): ComponentsShape => {
   const inOrder = itemsInOrder(stored, path)
-  const items = PersistentMap.update<ItemShape>(PersistentMap.empty, (put) =>
-    inOrder.forEach(({ id, order, stored }, index) => {
-      const itemPath = [...path, id]
-      const item = plan.isMap ? getPair(value, getItemId(plan, toJson(stored, itemPath))) : (value as ReadonlyArray<unknown>)[index]
-      if (getItemId(plan, item) !== id) throw new CodecError(itemPath, "the item's id differs from the id in its key")
-      put(id, { order, shape: toStoredShape(plan.item, stored, item, itemPath) })
-    }))
-  if (plan.isMap) return { kind: "components", value, items, lastOrderKey: inOrder.at(-1)?.order, usedOrderKeys: undefined }
-  const usedOrderKeys = PersistentMap.update<true>(PersistentMap.empty, (put) => inOrder.forEach(({ order }) => put(order, true)))
+  const items = PersistentMap.update<ItemShape>(
+    PersistentMap.empty,
+    (put) =>
+      inOrder.forEach(({ id, order, stored }, index) => {
+        const itemPath = [...path, id]
+        const item = plan.isMap
+          ? getPair(value, getItemId(plan, toJson(stored, itemPath)))
+          : (value as ReadonlyArray<unknown>)[index]
+        if (getItemId(plan, item) !== id) throw new CodecError(itemPath, "the item's id differs from the id in its key")
+        put(id, { order, shape: toStoredShape(plan.item, stored, item, itemPath) })
+      })
+  )
+  if (plan.isMap) {
+    return { kind: "components", value, items, lastOrderKey: inOrder.at(-1)?.order, usedOrderKeys: undefined }
+  }
+  const usedOrderKeys = PersistentMap.update<true>(
+    PersistentMap.empty,
+    (put) => inOrder.forEach(({ order }) => put(order, true))
+  )
   return { kind: "components", value, items, lastOrderKey: undefined, usedOrderKeys }
 }
 

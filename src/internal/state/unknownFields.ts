@@ -127,7 +127,9 @@ const resolveShape = (shape: SchemaShape, data: unknown): StructShape | ListShap
       return Array.isArray(data) ? found : undefined
     case "union": {
       if (!isJsonObject(data) && !Array.isArray(data)) return undefined
-      const candidates = found.members.filter(({ discriminants }) => discriminants.every(([field, value]) => fieldEquals(data, field, value)))
+      const candidates = found.members.filter(({ discriminants }) =>
+        discriminants.every(([field, value]) => fieldEquals(data, field, value))
+      )
       const member = candidates.length === 1 ? candidates[0] : candidates.find(({ matches }) => matches(data))
       return member === undefined ? undefined : resolveShape(member.shape, data)
     }
@@ -185,7 +187,9 @@ const preserveInList = (
   const oldIndexes = matchItems(shape, old, next)
   return next.map((item, index) => {
     const oldIndex = index < shape.elements.length ? index : oldIndexes[index]
-    return oldIndex === undefined || oldIndex >= old.length ? item : preserveUnknownFields(elementShape(shape, index), old[oldIndex], item)
+    return oldIndex === undefined || oldIndex >= old.length
+      ? item
+      : preserveUnknownFields(elementShape(shape, index), old[oldIndex], item)
   })
 }
 
@@ -205,7 +209,9 @@ const matchItems = (
   const found = next.map((item) => indexesByIdentity.get(itemIdentity(item))?.shift())
   if (old.length !== next.length) return found
   const taken = new Set(found)
-  return found.map((oldIndex, index) => oldIndex ?? (taken.has(index) || hasIdOrKey(next[index]) || hasIdOrKey(old[index]) ? undefined : index))
+  return found.map((oldIndex, index) =>
+    oldIndex ?? (taken.has(index) || hasIdOrKey(next[index]) || hasIdOrKey(old[index]) ? undefined : index)
+  )
 }
 
 /** Returns a string that identifies a list item: its `id`, its key if it is a pair, or otherwise its whole content. */
@@ -216,7 +222,9 @@ const itemIdentity = (item: unknown): string => {
 }
 
 const hasIdOrKey = (item: unknown): boolean =>
-  isJsonObject(item) ? typeof item.id === "string" : Array.isArray(item) && ["string", "number"].includes(typeof item[0])
+  isJsonObject(item)
+    ? typeof item.id === "string"
+    : Array.isArray(item) && ["string", "number"].includes(typeof item[0])
 
 /**
  * A `JSON.stringify` replacer that sorts keys, because two versions of a struct can order the same fields differently.
@@ -228,7 +236,9 @@ const sortKeys = (_: string, value: unknown): unknown =>
 const stripUnknownFields = (shape: SchemaShape, data: unknown): unknown => {
   const target = resolveShape(shape, data)
   if (target === undefined) return data
-  if (target.kind === "list") return (data as Array<unknown>).map((item, index) => stripUnknownFields(elementShape(target, index), item))
+  if (target.kind === "list") {
+    return (data as Array<unknown>).map((item, index) => stripUnknownFields(elementShape(target, index), item))
+  }
   const out: JsonObject = {}
   for (const [key, value] of Object.entries(data as JsonObject)) {
     const part = fieldShape(target, key)

@@ -17,8 +17,8 @@
 import * as Result from "effect/Result"
 import * as Tuple from "../../Tuple.ts"
 import * as Bytes from "../encoding/bytes.ts"
-import { type Path, CodecError } from "../encoding/codecError.ts"
-import { setOwnProperty, encodeMsgpack } from "../encoding/msgpack.ts"
+import { CodecError, type Path } from "../encoding/codecError.ts"
+import { encodeMsgpack, setOwnProperty } from "../encoding/msgpack.ts"
 import * as Ranges from "../encoding/tuple/ranges.ts"
 import { CHUNK_BYTES } from "../tenant/limits.ts"
 import { diffMap } from "./hashMapDiff.ts"
@@ -30,23 +30,23 @@ import {
   type ComponentsPlan,
   decode,
   encode,
-  type StoragePlan,
   resolvePlan,
+  type StoragePlan,
   type TermPlan
 } from "./storagePlan.ts"
 import {
   type AssignsShape,
   type ComponentsShape,
-  type StoredShape,
   getItemId,
+  getUnknownData,
   type ItemShape,
-  UNKNOWN_ENTRY,
-  OMITTED,
   movedShape,
-  type TermShape,
-  type TermKeys,
+  OMITTED,
   retainIfUnknown,
-  getUnknownData
+  type StoredShape,
+  type TermKeys,
+  type TermShape,
+  UNKNOWN_ENTRY
 } from "./storedShape.ts"
 import { preserveUnknownFields } from "./unknownFields.ts"
 import { clearSubtree, type StateWriteSet } from "./writeSet.ts"
@@ -106,7 +106,8 @@ const writeTerm = (
 const cachedKeys = (plan: TermPlan, prefix: Uint8Array, previous: TermShape | undefined): TermKeys | undefined =>
   previous === undefined || !plan.isSingleton
     ? undefined
-    : previous.keys ?? { prefix: Bytes.detach(prefix), firstChunk: Bytes.intern(Bytes.detach(Layout.chunkKey(prefix, 0))) }
+    : previous.keys ??
+      { prefix: Bytes.detach(prefix), firstChunk: Bytes.intern(Bytes.detach(Layout.chunkKey(prefix, 0))) }
 
 /**
  * Returns `data` with the unknown fields of the part that it replaces (invariant 5). The fields are dropped if they
@@ -117,7 +118,9 @@ const withUnknownFields = (plan: TermPlan, unknownData: unknown, data: unknown, 
   const preserved = preserveUnknownFields(plan.shape, unknownData, data)
   const reencoded = Result.flatMap(plan.codec.decode(preserved), plan.codec.encode)
   if (Result.isFailure(reencoded)) return data
-  return Bytes.toLatin1(encodeMsgpack(reencoded.success, path)) === Bytes.toLatin1(encodeMsgpack(data, path)) ? preserved : data
+  return Bytes.toLatin1(encodeMsgpack(reencoded.success, path)) === Bytes.toLatin1(encodeMsgpack(data, path))
+    ? preserved
+    : data
 }
 
 const writeData = (
@@ -135,7 +138,10 @@ const writeData = (
     writes.set(i === 0 && keys !== undefined ? keys.firstChunk : Layout.chunkKey(prefix, i), chunk, path)
   }
   if (previous !== undefined && previous.chunkCount > chunkCount) {
-    writes.clearRange(Layout.chunkKey(prefix, chunkCount), Ranges.endOf(Layout.chunkKey(prefix, previous.chunkCount - 1)))
+    writes.clearRange(
+      Layout.chunkKey(prefix, chunkCount),
+      Ranges.endOf(Layout.chunkKey(prefix, previous.chunkCount - 1))
+    )
   }
   return chunkCount
 }
@@ -157,7 +163,9 @@ const writeAssigns = (
   let changed = previous === undefined
   let isInOrder = true
   previous?.entries.forEach((shape, name) => {
-    if (plan.fields.has(name) || shape.value === OMITTED || isEnumerable(input, name)) return void entries.set(name, shape)
+    if (plan.fields.has(name) || shape.value === OMITTED || isEnumerable(input, name)) {
+      return void entries.set(name, shape)
+    }
     clearStored(writes, Layout.entryPrefix(prefix, name, path), shape)
     changed = true
   })
@@ -193,16 +201,20 @@ const unknownEntries = (plan: AssignsPlan, unknownData: unknown): ReadonlyArray<
 }
 
 /** Tests for a property in the same way as `Schema` does. */
-const hasProperty = (value: object, name: string): boolean => name === "__proto__" ? Object.hasOwn(value, name) : name in value
+const hasProperty = (value: object, name: string): boolean =>
+  name === "__proto__" ? Object.hasOwn(value, name) : name in value
 
-const isEnumerable = (value: object, name: PropertyKey): boolean => Object.prototype.propertyIsEnumerable.call(value, name)
+const isEnumerable = (value: object, name: PropertyKey): boolean =>
+  Object.prototype.propertyIsEnumerable.call(value, name)
 
 /**
  * Returns all declared field names, present or not, followed by the other keys of `input`. Throws `CodecError` for a
  * key that the schema does not allow.
  */
 const entryNames = (plan: AssignsPlan, input: object, path: Path): ReadonlyArray<string> => {
-  for (const name of Object.getOwnPropertySymbols(input)) if (isEnumerable(input, name)) throw unexpectedKeyError(name, path)
+  for (const name of Object.getOwnPropertySymbols(input)) {
+    if (isEnumerable(input, name)) throw unexpectedKeyError(name, path)
+  }
   let names: Array<string> | undefined
   for (const name of Object.keys(input)) {
     if (plan.fields.has(name)) continue
@@ -231,7 +243,8 @@ const writeEntry = (
 ): StoredShape | undefined => {
   const entry = plan.fields.get(name) ?? plan.rest!
   const path = [...parentPath, name]
-  const childPrefix = (previous?.kind === "term" ? previous.keys?.prefix : undefined) ?? Layout.entryPrefix(prefix, name, path)
+  const childPrefix = (previous?.kind === "term" ? previous.keys?.prefix : undefined) ??
+    Layout.entryPrefix(prefix, name, path)
   const isPresent = hasProperty(input, name)
   if (isPresent && (entry.isStandalone || resolvePlan(entry.plan, input[name]).kind !== "term")) {
     if (entry === plan.rest) plan.checkKey?.(name, parentPath)
@@ -306,7 +319,14 @@ const writeComponents = (
       const itemPath = [...path, id]
       const childPrefix = Layout.itemPrefix(prefix, id, itemPath)
       if (order !== undefined && order !== old?.order) writes.set(childPrefix, Bytes.fromLatin1(order), itemPath)
-      const shape = writeValue(writes, plan.item, childPrefix, old?.shape ?? movedShape(oldItemsById, id), value, itemPath)
+      const shape = writeValue(
+        writes,
+        plan.item,
+        childPrefix,
+        old?.shape ?? movedShape(oldItemsById, id),
+        value,
+        itemPath
+      )
       if (order !== undefined || shape !== old!.shape) put(id, { order: order ?? old!.order, shape })
       decoded.push(shape.value)
     }

@@ -2,7 +2,7 @@
 import { KEY_LIMIT_BYTES, KEY_PREFIX_ALLOWANCE_BYTES, type KeyValue } from "../../Backend.ts"
 import * as Tuple from "../../Tuple.ts"
 import * as Bytes from "../encoding/bytes.ts"
-import { type Path, CodecError } from "../encoding/codecError.ts"
+import { CodecError, type Path } from "../encoding/codecError.ts"
 import type { Attempt } from "../transaction/attempt.ts"
 
 type Write =

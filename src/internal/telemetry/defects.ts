@@ -31,7 +31,11 @@ export const recordMetric = <A>(metric: Metric.Metric<A, unknown>, value: A): Ef
   Effect.withFiber((fiber) => Effect.sync(() => recordMetricSync(metric, value, fiber.context)))
 
 /** Logs an internal error and increments the internal error counter. */
-export const reportInternalError = (component: InternalErrorSource, message: string, detail: unknown): Effect.Effect<void> =>
+export const reportInternalError = (
+  component: InternalErrorSource,
+  message: string,
+  detail: unknown
+): Effect.Effect<void> =>
   Effect.andThen(recordMetric(Metric.withAttributes(counter, { component }), 1), logError(message, detail))
 
 /**

@@ -11,7 +11,7 @@ import * as Effect from "effect/Effect"
 import * as Logger from "effect/Logger"
 import * as Predicate from "effect/Predicate"
 import { sanitizeCause } from "../diagnostics/formatError.ts"
-import { tryOr, formatValue } from "../diagnostics/formatValue.ts"
+import { formatValue, tryOr } from "../diagnostics/formatValue.ts"
 import { sanitizeText } from "../diagnostics/sanitize.ts"
 
 type Loggers = ReadonlySet<Logger.Logger<unknown, unknown>>
@@ -20,7 +20,8 @@ type LogEntry = Logger.Options<unknown>
 
 /** These functions log a message with an optional detail: a string, an error or a `Cause`. */
 export const logError = (text: string, detail?: unknown): Effect.Effect<void> => writeLog(Effect.logError, text, detail)
-export const logWarning = (text: string, detail?: unknown): Effect.Effect<void> => writeLog(Effect.logWarning, text, detail)
+export const logWarning = (text: string, detail?: unknown): Effect.Effect<void> =>
+  writeLog(Effect.logWarning, text, detail)
 export const logDebug = (text: string, detail?: unknown): Effect.Effect<void> => writeLog(Effect.logDebug, text, detail)
 
 const writeLog = (

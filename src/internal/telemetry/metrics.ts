@@ -4,8 +4,11 @@ import * as Metric from "effect/Metric"
 import { tryOr } from "../diagnostics/formatValue.ts"
 
 /** Updates a metric synchronously. Exceptions from the metric registry are ignored. */
-export const recordMetricSync = <A>(metric: Metric.Metric<A, unknown>, value: A, context: Context.Context<never>): void =>
-  tryOr(() => metric.updateUnsafe(value, context), undefined)
+export const recordMetricSync = <A>(
+  metric: Metric.Metric<A, unknown>,
+  value: A,
+  context: Context.Context<never>
+): void => tryOr(() => metric.updateUnsafe(value, context), undefined)
 
 /**
  * Creates one labelled series from its own `Metric` instance. An instance caches only the key of its most recent

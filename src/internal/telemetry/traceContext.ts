@@ -23,7 +23,8 @@ const toTraceContext = ({ sampled, spanId, traceId }: Tracer.AnySpan): TraceCont
     : undefined
 
 /** Returns the trace context of a span, or `undefined` if its ids are invalid or reading them throws. */
-export const spanTraceContext = (span: Tracer.AnySpan): TraceContext | undefined => tryOr(() => toTraceContext(span), undefined)
+export const spanTraceContext = (span: Tracer.AnySpan): TraceContext | undefined =>
+  tryOr(() => toTraceContext(span), undefined)
 
 /** Returns the trace context of the current span in `context`, if there is one. */
 export const currentTraceContext = (context: Context.Context<never>): TraceContext | undefined => {
@@ -31,7 +32,9 @@ export const currentTraceContext = (context: Context.Context<never>): TraceConte
   return span && spanTraceContext(span)
 }
 
-export const encodeTraceContext = ({ sampled, spanId, traceId }: TraceContext): ReadonlyArray<unknown> => [traceId, spanId, sampled]
+export const encodeTraceContext = (
+  { sampled, spanId, traceId }: TraceContext
+): ReadonlyArray<unknown> => [traceId, spanId, sampled]
 
 /**
  * Decodes a stored trace context. Tracing is only diagnostic, so invalid data yields `undefined` instead of an error.

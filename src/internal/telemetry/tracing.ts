@@ -12,7 +12,8 @@ import { tryOr } from "../diagnostics/formatValue.ts"
 const defaultTracer = Context.get(Context.empty(), Tracer.Tracer)
 
 /** Returns whether the application has installed a tracer. */
-export const isTraced = (context: Context.Context<never>): boolean => Context.get(context, Tracer.Tracer) !== defaultTracer
+export const isTraced = (context: Context.Context<never>): boolean =>
+  Context.get(context, Tracer.Tracer) !== defaultTracer
 
 /**
  * Runs `effect` in a span if a tracer is installed, and passes the span to `onStart`. Exceptions from the tracer cannot

@@ -14,7 +14,11 @@ import { guardedTracer } from "./tracing.ts"
 export const guardContext = <R>(context: Context.Context<R>): Context.Context<R> =>
   guardReference(guardReference(context, Logger.CurrentLoggers, guardedLoggers), Tracer.Tracer, guardedTracer)
 
-const guardReference = <R, A>(context: Context.Context<R>, reference: Context.Reference<A>, guard: (original: A) => A) => {
+const guardReference = <R, A>(
+  context: Context.Context<R>,
+  reference: Context.Reference<A>,
+  guard: (original: A) => A
+) => {
   const original = Context.get(context, reference)
   const wrapped = guard(original)
   return wrapped === original ? context : Context.add(context, reference, wrapped)

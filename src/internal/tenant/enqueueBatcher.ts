@@ -21,7 +21,7 @@ import { BackendError, Closed } from "../../BackendError.ts"
 import { withFinalizer } from "../runtime/withFinalizer.ts"
 import { reportInternalError } from "../telemetry/defects.ts"
 import type { Attempt } from "../transaction/attempt.ts"
-import { type TransactionTarget, transact } from "../transaction/retryLoop.ts"
+import { transact, type TransactionTarget } from "../transaction/retryLoop.ts"
 import { withAttempt } from "../transaction/service.ts"
 
 /**
@@ -141,7 +141,9 @@ export class EnqueueBatcher {
       // Fail the remaining waiters. `done` has no effect on a waiter that has already completed.
       if (Exit.isFailure(exit)) { for (const waiter of batch) waiter.done(exit) }
       this.#startNextBatch()
-      return Exit.isSuccess(exit) ? Effect.void : reportInternalError("enqueue", "failed to enqueue a batch of messages", exit.cause)
+      return Exit.isSuccess(exit)
+        ? Effect.void
+        : reportInternalError("enqueue", "failed to enqueue a batch of messages", exit.cause)
     }))
   }
 

@@ -8,7 +8,9 @@ import * as Scope from "effect/Scope"
 import type { Backend } from "../../Backend.ts"
 
 /** Creates a scope that closes when either the current scope or the tenant layer closes. */
-export const forkTenantScope = (tenant: { readonly scope: Scope.Scope }): Effect.Effect<Scope.Scope, never, Scope.Scope> =>
+export const forkTenantScope = (
+  tenant: { readonly scope: Scope.Scope }
+): Effect.Effect<Scope.Scope, never, Scope.Scope> =>
   Effect.flatMap(Scope.Scope, (parent) => {
     const scope = Scope.forkUnsafe(tenant.scope)
     return Effect.as(Scope.addFinalizerExit(parent, (exit) => Scope.close(scope, exit)), scope)
@@ -18,7 +20,8 @@ export const forkTenantScope = (tenant: { readonly scope: Scope.Scope }): Effect
 export const withTenantScope = <A, E, R>(
   tenant: { readonly scope: Scope.Scope },
   effect: Effect.Effect<A, E, R>
-): Effect.Effect<A, E, R | Scope.Scope> => Effect.flatMap(forkTenantScope(tenant), (scope) => Scope.provide(effect, scope))
+): Effect.Effect<A, E, R | Scope.Scope> =>
+  Effect.flatMap(forkTenantScope(tenant), (scope) => Scope.provide(effect, scope))
 
 /**
  * Returns whether the store is permanently closed, by trying to begin a transaction. A `Closed` error from another

@@ -25,5 +25,7 @@ export const checkPath = (operation: string, path: ReadonlyArray<string>): Effec
   const bytes = Tuple.pack(path).length
   return bytes <= MAX_PATH_BYTES
     ? Effect.void
-    : failInvalid(`${operation}: a path of ${bytes} bytes exceeds the limit of ${MAX_PATH_BYTES} bytes. Use shorter names`)
+    : failInvalid(
+      `${operation}: a path of ${bytes} bytes exceeds the limit of ${MAX_PATH_BYTES} bytes. Use shorter names`
+    )
 }

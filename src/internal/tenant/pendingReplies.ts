@@ -30,9 +30,9 @@ import * as Counters from "../encoding/counters.ts"
 import { keepRunning } from "../runtime/backgroundLoop.ts"
 import { logWarning } from "../telemetry/logging.ts"
 import type { Attempt } from "../transaction/attempt.ts"
-import { type TransactionTarget, transact } from "../transaction/retryLoop.ts"
+import { transact, type TransactionTarget } from "../transaction/retryLoop.ts"
 import { CurrentAttempt } from "../transaction/service.ts"
-import { type KeyWatch, awaitWatch, watchKey } from "../transaction/watch.ts"
+import { awaitWatch, type KeyWatch, watchKey } from "../transaction/watch.ts"
 import { processPrefix } from "./layout.ts"
 import { CHUNK_BYTES } from "./limits.ts"
 
@@ -94,9 +94,12 @@ const decodeSharedRow = (value: Uint8Array): ReadonlyArray<readonly [id: number,
 }
 
 /** The pending replies of the current transaction's tenant layer. */
-export const CurrentPendingReplies = Context.Reference<PendingReplies | undefined>("effect-dgen/tenant/PendingReplies", {
-  defaultValue: () => undefined
-})
+export const CurrentPendingReplies = Context.Reference<PendingReplies | undefined>(
+  "effect-dgen/tenant/PendingReplies",
+  {
+    defaultValue: () => undefined
+  }
+)
 
 interface PollResult {
   readonly rowsToClear: ReadonlyArray<KeyValue>
@@ -126,7 +129,11 @@ export class PendingReplies {
   }
 
   /** Registers a call. The caller awaits `reply` and must then call `unregister`. */
-  register(): { readonly id: number; readonly reply: Effect.Effect<Uint8Array, "stopped">; readonly unregister: () => void } {
+  register(): {
+    readonly id: number
+    readonly reply: Effect.Effect<Uint8Array, "stopped">
+    readonly unregister: () => void
+  } {
     const id = this.#nextId++
     const deferred = Deferred.makeUnsafe<Uint8Array, "stopped">()
     this.#waiting.set(id, deferred)
@@ -225,7 +232,8 @@ export class PendingReplies {
       else reply.chunkRows.push(row)
     }
     for (const [id, { chunkCount, chunkRows }] of replies) {
-      const isTruncated = id === lastId && rows.length === MAX_ROWS_PER_POLL && chunkRows.length < Math.min(chunkCount, MAX_ROWS_PER_POLL)
+      const isTruncated = id === lastId && rows.length === MAX_ROWS_PER_POLL &&
+        chunkRows.length < Math.min(chunkCount, MAX_ROWS_PER_POLL)
       if (isTruncated) continue
       rowsToClear.push(...chunkRows)
       complete.push([id, Bytes.concatAll(chunkRows.map((row) => row.value))])

@@ -27,7 +27,7 @@ import type { Attempt, Keyspace } from "../transaction/attempt.ts"
 import { transact } from "../transaction/retryLoop.ts"
 import { CurrentAttempt } from "../transaction/service.ts"
 import { libraryPrefix, processPrefix } from "./layout.ts"
-import { MAX_CALL_TIMEOUT_MILLIS, INSTANCE_ID_BYTES } from "./limits.ts"
+import { INSTANCE_ID_BYTES, MAX_CALL_TIMEOUT_MILLIS } from "./limits.ts"
 
 const HEARTBEAT_INTERVAL_MILLIS = 10 * 60_000
 
@@ -64,9 +64,12 @@ const decodeInstance = (key: Uint8Array, offset: number): Uint8Array | undefined
 }
 
 /** The heartbeat of the current transaction's tenant layer. */
-export const CurrentProcessHeartbeat = Context.Reference<ProcessHeartbeat | undefined>("effect-dgen/tenant/ProcessHeartbeat", {
-  defaultValue: () => undefined
-})
+export const CurrentProcessHeartbeat = Context.Reference<ProcessHeartbeat | undefined>(
+  "effect-dgen/tenant/ProcessHeartbeat",
+  {
+    defaultValue: () => undefined
+  }
+)
 
 /** The heartbeat of one tenant layer. */
 export class ProcessHeartbeat {
@@ -174,7 +177,9 @@ export class ProcessHeartbeat {
         this.#target,
         Effect.map(CurrentAttempt, (tx) => tx.clearRange(this.#prefix, Ranges.endOf(this.#prefix)))
       )
-      return Effect.ignore(Effect.timeoutOption(Effect.interruptible(Effect.andThen(stopSweep, clear)), DEREGISTRATION_TIMEOUT_MILLIS))
+      return Effect.ignore(
+        Effect.timeoutOption(Effect.interruptible(Effect.andThen(stopSweep, clear)), DEREGISTRATION_TIMEOUT_MILLIS)
+      )
     })
   }
 }

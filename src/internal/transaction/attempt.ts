@@ -32,7 +32,7 @@ import {
 import * as BackendError from "../../BackendError.ts"
 import * as Bytes from "../encoding/bytes.ts"
 import { addBytes } from "../encoding/counters.ts"
-import { allReads, isResolved, evaluateEager } from "../runtime/eager.ts"
+import { allReads, evaluateEager, isResolved } from "../runtime/eager.ts"
 import { AttemptCommitRequest } from "./commitRequest.ts"
 import { Overlay } from "./overlay.ts"
 
@@ -188,7 +188,11 @@ export class Attempt {
   /** Creates a savepoint. The returned function rolls back the writes, commit hooks and watches added since. */
   savepoint(): () => void {
     const overlaySavepoint = this.#overlay.savepoint()
-    const [versionstampedCount, preCommittedHookCount, commitHookCount] = [this.#versionstampedKeys.length, this.onPreCommitted.length, this.onCommit.length]
+    const [versionstampedCount, preCommittedHookCount, commitHookCount] = [
+      this.#versionstampedKeys.length,
+      this.onPreCommitted.length,
+      this.onCommit.length
+    ]
     const watchCount = this.#watches.length
     const rollbacks = this.#participantRollbacks = this.#participants.map((participant) => participant())
     return () => {
@@ -255,7 +259,10 @@ export class Attempt {
     const high = Bytes.toLatin1(end)
     if (limit <= 0 || low >= high) return Effect.succeed([])
     const snapshot = options.snapshot ?? false
-    if (!this.#overlay.touches(low, high) && !this.#unreadableRanges.some((range) => range.begin < high && low < range.end)) {
+    if (
+      !this.#overlay.touches(low, high) &&
+      !this.#unreadableRanges.some((range) => range.begin < high && low < range.end)
+    ) {
       return Effect.mapEager(this.#trackRead(this.driver.getRange(begin, end, { limit, reverse })), (rows) => {
         if (!snapshot) this.#addRangeConflict(begin, end, rows, limit, reverse)
         return rows
@@ -372,7 +379,9 @@ export class Attempt {
 
   /** Returns whether the attempt has failed or ended. Records a `Closed` failure if it has ended. */
   isAborted(): boolean {
-    if (this.#closed) this.fail(new BackendError.Closed({ message: "the transaction has ended and can no longer be used" }))
+    if (this.#closed) {
+      this.fail(new BackendError.Closed({ message: "the transaction has ended and can no longer be used" }))
+    }
     return this.failure !== undefined
   }
 
@@ -416,7 +425,9 @@ export class Attempt {
     if (length <= KEY_LIMIT_BYTES) return true
     this.fail(
       new BackendError.KeyTooLarge({
-        message: `a key of ${length - KEY_PREFIX_ALLOWANCE_BYTES} bytes exceeds the limit of ${KEY_LIMIT_BYTES - KEY_PREFIX_ALLOWANCE_BYTES} bytes. Shorten its elements`
+        message: `a key of ${length - KEY_PREFIX_ALLOWANCE_BYTES} bytes exceeds the limit of ${
+          KEY_LIMIT_BYTES - KEY_PREFIX_ALLOWANCE_BYTES
+        } bytes. Shorten its elements`
       })
     )
     return false
@@ -439,7 +450,8 @@ export class Attempt {
     if (this.size > TRANSACTION_LIMIT_BYTES) {
       this.fail(
         new BackendError.TransactionTooLarge({
-          message: `the transaction exceeds the limit of ${TRANSACTION_LIMIT_BYTES} bytes. Split the work into several transactions`
+          message:
+            `the transaction exceeds the limit of ${TRANSACTION_LIMIT_BYTES} bytes. Split the work into several transactions`
         })
       )
     }
@@ -533,5 +545,6 @@ const keySize = (tx: Attempt, key: Uint8Array): number =>
 
 const unreadableError = (operation: string) =>
   new BackendError.AccessedUnreadable({
-    message: `cannot ${operation} a key that this transaction writes with a versionstamp. The versionstamp is known only after the commit`
+    message:
+      `cannot ${operation} a key that this transaction writes with a versionstamp. The versionstamp is known only after the commit`
   })

@@ -69,7 +69,11 @@ export class CommitMarker {
   readAppliedAttempt(tx: Attempt, attemptId: Uint8Array): Effect.Effect<number, never> {
     return Effect.map(tx.get(this.key), (value) => {
       if (value === undefined) {
-        tx.fail(new CommitUnknown({ message: "the commit result is unknown: this process's registration expired during the commit" }))
+        tx.fail(
+          new CommitUnknown({
+            message: "the commit result is unknown: this process's registration expired during the commit"
+          })
+        )
         return 0
       }
       if (value.length !== attemptId.length) return 0

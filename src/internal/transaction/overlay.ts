@@ -32,7 +32,9 @@ interface StringRange {
  */
 export interface OverlaySavepoint {
   readonly previous: Map<string, OverlayEntry | undefined>
-  fullCopy: { readonly entries: ReadonlyMap<string, OverlayEntry>; readonly cleared: ReadonlyArray<StringRange> } | undefined
+  fullCopy:
+    | { readonly entries: ReadonlyMap<string, OverlayEntry>; readonly cleared: ReadonlyArray<StringRange> }
+    | undefined
 }
 
 export class Overlay {
@@ -92,7 +94,9 @@ export class Overlay {
 
   clearRange(begin: string, end: string): void {
     if (begin >= end) return
-    if (this.#savepoint !== undefined) this.#savepoint.fullCopy ??= { entries: new Map(this.entries), cleared: [...this.#cleared] }
+    if (this.#savepoint !== undefined) {
+      this.#savepoint.fullCopy ??= { entries: new Map(this.entries), cleared: [...this.#cleared] }
+    }
     for (const key of this.keysBetween(begin, end)) this.entries.delete(key)
     const from = lowerBound(this.#sorted, begin)
     this.#sorted.splice(from, lowerBound(this.#sorted, end) - from)

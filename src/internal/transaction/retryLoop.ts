@@ -31,7 +31,7 @@ import { type CommitRequest, type DriverTransaction, TRANSACTION_LIMIT_MILLIS } 
 import type { BackendError } from "../../BackendError.ts"
 import { speculationConflictError } from "../backend/shared/speculation.ts"
 import * as Bytes from "../encoding/bytes.ts"
-import { isResolved, evaluateEager } from "../runtime/eager.ts"
+import { evaluateEager, isResolved } from "../runtime/eager.ts"
 import { isStackDeep, trackStackDepth } from "../runtime/stackDepth.ts"
 import { isTimeSliceOver, nextTimeSlice } from "../runtime/timeSlice.ts"
 import { reportInternalError } from "../telemetry/defects.ts"
@@ -39,7 +39,7 @@ import { Attempt, type Keyspace } from "./attempt.ts"
 import type { CommitMarker, CommitMarkerPool } from "./commitMarkers.ts"
 import { dieIfInHandler } from "./handlerGuard.ts"
 import { CurrentAttempt, type Transaction } from "./service.ts"
-import { compareWrites, dryRun, StrictMode, formatWrites } from "./strictMode.ts"
+import { compareWrites, dryRun, formatWrites, StrictMode } from "./strictMode.ts"
 
 /** Total time for retries. It is longer than any store's own timeout, but short enough for an interactive caller. */
 const RETRY_BUDGET_MILLIS = 30_000
@@ -99,7 +99,9 @@ export const transact = <A, E>(
   body: Effect.Effect<A, E, Transaction>,
   observer: TransactionObserver<A> = {}
 ): Effect.Effect<A, E | BackendError> =>
-  Effect.withFiber((fiber) => dieIfInHandler(fiber, "a separate transaction") ?? transactIn(fiber, target, body, observer))
+  Effect.withFiber((fiber) =>
+    dieIfInHandler(fiber, "a separate transaction") ?? transactIn(fiber, target, body, observer)
+  )
 
 /**
  * Like `transact`, for a caller that already has the current fiber and has checked that it is not in a pure callback.
@@ -254,10 +256,13 @@ const runWithDriver = <A, E>(
   const tx = new Attempt(driver, options)
   tx.maySpeculate = state.maySpeculate && !isStrict
   const attemptBody = provideAttempt(body, tx)
-  const run = Effect.matchCauseEffect(restore(isStrict ? runTwiceAndCompare(driver, options, tx, body, attemptBody) : attemptBody), {
-    onSuccess: (value) => commitAttempt(tx, value, state),
-    onFailure: (cause) => finishFailedBody<A, E>(tx, cause, marker)
-  })
+  const run = Effect.matchCauseEffect(
+    restore(isStrict ? runTwiceAndCompare(driver, options, tx, body, attemptBody) : attemptBody),
+    {
+      onSuccess: (value) => commitAttempt(tx, value, state),
+      onFailure: (cause) => finishFailedBody<A, E>(tx, cause, marker)
+    }
+  )
   return Effect.onExitPrimitive(
     marker === undefined || attempts === 1
       ? run
@@ -288,7 +293,9 @@ export const runOnce = <A, E>(
       const options = { keyspace: target, attemptId: id, attemptNumber: 1, timeMillis }
       const tx = new Attempt(driver, options)
       const attemptBody = provideAttempt(body, tx)
-      const run = Effect.exit(restore(isStrict ? runTwiceAndCompare(driver, options, tx, body, attemptBody) : attemptBody))
+      const run = Effect.exit(
+        restore(isStrict ? runTwiceAndCompare(driver, options, tx, body, attemptBody) : attemptBody)
+      )
       const finished = Effect.flatMap(run, (exit): Effect.Effect<A, E | BackendError> => {
         if (tx.failure !== undefined) return Effect.fail(tx.failure)
         if (Exit.isFailure(exit)) return exit
@@ -340,7 +347,11 @@ const recoverOrRun = <A, E>(
     return reportHookErrors(hookErrors, { _tag: "Done", exit: Exit.succeed(result.value) })
   })
 
-const runPreCommittedHooks = <A>(result: BodyResult<A>, observer: TransactionObserver<A>, hookErrors: Array<unknown>): void => {
+const runPreCommittedHooks = <A>(
+  result: BodyResult<A>,
+  observer: TransactionObserver<A>,
+  hookErrors: Array<unknown>
+): void => {
   // Run the hooks first, so that fibers woken by the observer see the updated caches.
   for (const hook of result.tx.onPreCommitted) runHook(hook, hookErrors)
   if (observer.onPreCommitted !== undefined) runHook(() => observer.onPreCommitted!(result.value), hookErrors)
@@ -360,9 +371,13 @@ const runHook = (hook: () => void, hookErrors: Array<unknown>): void => {
 }
 
 /** Reports the exceptions of hooks as internal errors, then returns `outcome`. */
-const reportHookErrors = <A, E>(hookErrors: ReadonlyArray<unknown>, outcome: AttemptOutcome<A, E>): Effect.Effect<AttemptOutcome<A, E>> =>
+const reportHookErrors = <A, E>(
+  hookErrors: ReadonlyArray<unknown>,
+  outcome: AttemptOutcome<A, E>
+): Effect.Effect<AttemptOutcome<A, E>> =>
   hookErrors.length === 0 ? Effect.succeed(outcome) : Effect.as(
-    Effect.forEach(hookErrors, (error) => reportInternalError("commit_hook", "a commit hook threw an exception", Cause.die(error)), { discard: true }),
+    Effect.forEach(hookErrors, (error) =>
+      reportInternalError("commit_hook", "a commit hook threw an exception", Cause.die(error)), { discard: true }),
     outcome
   )
 

@@ -18,9 +18,10 @@ export interface Transaction<out Hint extends string = "run it with Tenant.trans
   readonly "a transaction body may require only Transaction: it can run many times": { readonly hint: Hint }
 }
 
-export const Transaction: Context.Service<Transaction, { readonly "~effect-dgen/Transaction": never }> = Context.Service(
-  "effect-dgen/Transaction"
-)
+export const Transaction: Context.Service<Transaction, { readonly "~effect-dgen/Transaction": never }> = Context
+  .Service(
+    "effect-dgen/Transaction"
+  )
 
 /** The key of the `Transaction` service for use inside the library. It resolves to the running attempt. */
 export const CurrentAttempt: Context.Service<Transaction, Attempt> = Context.Service(Transaction.key)

@@ -20,7 +20,7 @@ import type * as Scope from "effect/Scope"
 import type { BackendError } from "../../BackendError.ts"
 import * as Bytes from "../encoding/bytes.ts"
 import { reportInternalError } from "../telemetry/defects.ts"
-import { type TransactionTarget, transact } from "./retryLoop.ts"
+import { transact, type TransactionTarget } from "./retryLoop.ts"
 import { CurrentAttempt } from "./service.ts"
 import { awaitWatch, watchKey } from "./watch.ts"
 
@@ -126,7 +126,9 @@ export class SharedWatch {
     return Effect.forever(
       Effect.catchCause(step, (cause) =>
         Effect.andThen(
-          Cause.hasDies(cause) ? reportInternalError("jobs", "a job watch failed and will be retried", cause) : Effect.void,
+          Cause.hasDies(cause)
+            ? reportInternalError("jobs", "a job watch failed and will be retried", cause)
+            : Effect.void,
           Effect.andThen(Effect.sync(() => this.wakeAll()), Effect.sleep(RETRY_DELAY_MILLIS))
         ))
     )

@@ -80,8 +80,13 @@ export const compareWrites = (
 ): ImpureTransaction | undefined => {
   if (first === undefined || second === undefined) return undefined
   const [firstSet, secondSet] = [new Set(first), new Set(second)]
-  const [onlyFirst, onlySecond] = [first.filter((line) => !secondSet.has(line)), second.filter((line) => !firstSet.has(line))]
-  return onlyFirst.length + onlySecond.length > 0 ? new ImpureTransaction({ first: onlyFirst, second: onlySecond }) : undefined
+  const [onlyFirst, onlySecond] = [
+    first.filter((line) => !secondSet.has(line)),
+    second.filter((line) => !firstSet.has(line))
+  ]
+  return onlyFirst.length + onlySecond.length > 0
+    ? new ImpureTransaction({ first: onlyFirst, second: onlySecond })
+    : undefined
 }
 
 const formatMutation = (prefix: Uint8Array, mutation: Mutation): string => {

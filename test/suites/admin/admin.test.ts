@@ -4,7 +4,16 @@ import { Deferred, Effect, Layer, Redacted, Schema, Stream } from "effect"
 import { Admin, DgenServer, Jobs, Tenant, type Transaction, Tuple } from "effect-dgen"
 import { manifestKey } from "../../../src/internal/server/storage/manifest.ts"
 import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
-import { otherTenantLayer, fastRestart, inTenant, overwrite, rowsUnder, scan, makeTests, until } from "../server/support.ts"
+import {
+  fastRestart,
+  inTenant,
+  makeTests,
+  otherTenantLayer,
+  overwrite,
+  rowsUnder,
+  scan,
+  until
+} from "../server/support.ts"
 import { storeSuite } from "../store.ts"
 import { tenantRows } from "./populated.ts"
 
@@ -66,17 +75,26 @@ const kinds = {
   hosted: {
     name: "HostedJournal",
     run: (options: DgenServer.Options = {}) => {
-      const { consume: _, ...host } = { lockTimeout: "1 hour" as const, shutdownGrace: 0, ...fastRestart, ...options } as any
+      const { consume: _, ...host } = {
+        lockTimeout: "1 hour" as const,
+        shutdownGrace: 0,
+        ...fastRestart,
+        ...options
+      } as any
       return Effect.asVoid(Layer.build(Layer.fresh(
-        HostedJournal.layerHost(behaviours.hosted, host).pipe(Layer.provide(HostedJournal.layerLocked(blockingHandlers)))
+        HostedJournal.layerHost(behaviours.hosted, host).pipe(
+          Layer.provide(HostedJournal.layerLocked(blockingHandlers))
+        )
       )))
     },
-    client: HostedJournal.client({ tuid }) as unknown as typeof Journal.client extends (...args: any) => infer R ? R : never
+    client: HostedJournal.client({ tuid }) as unknown as typeof Journal.client extends (...args: any) => infer R ? R
+      : never
   }
 }
 
 const transact = <A, E>(effect: Effect.Effect<A, E, Transaction.Transaction>) => Tenant.transact(effect)
-const firstServer = (filter: Admin.ServerListOptions = {}) => Effect.map(transact(Admin.servers.list(filter)), ({ items }) => items[0])
+const firstServer = (filter: Admin.ServerListOptions = {}) =>
+  Effect.map(transact(Admin.servers.list(filter)), ({ items }) => items[0])
 const assertSerializable = <A>(value: A): A => {
   assert.deepStrictEqual(JSON.parse(JSON.stringify(value)), JSON.parse(JSON.stringify(value)))
   return value
@@ -127,7 +145,10 @@ storeSuite((store, backend) => {
           }
           assert.deepStrictEqual((yield* transact(Admin.servers.list({ server: name }))).items, [listed!])
           assert.deepStrictEqual((yield* transact(Admin.servers.list({ prefix: ["journal"] }))).items, [listed!])
-          assert.strictEqual((yield* Effect.flip(transact(Admin.servers.list({ server: "Other" }))))._tag, "NameNotFound")
+          assert.strictEqual(
+            (yield* Effect.flip(transact(Admin.servers.list({ server: "Other" }))))._tag,
+            "NameNotFound"
+          )
           for (const none of [{ prefix: ["journal", 8] }, { stuck: true }]) {
             assert.deepStrictEqual((yield* transact(Admin.servers.list(none))).items, [])
           }
@@ -174,7 +195,9 @@ storeSuite((store, backend) => {
           const found: Array<Admin.MessageRow> = []
           let cursor: string | undefined
           do {
-            const page: Admin.Page<Admin.MessageRow> = yield* transact(Admin.servers.queue(name, tuid, { limit: 4, cursor }))
+            const page: Admin.Page<Admin.MessageRow> = yield* transact(
+              Admin.servers.queue(name, tuid, { limit: 4, cursor })
+            )
             assert.isAtMost(page.items.length, 4)
             found.push(...page.items)
             cursor = page.cursor
@@ -205,7 +228,10 @@ storeSuite((store, backend) => {
             const rest = yield* transact(Admin.deadLetters.list(name, tuid, { limit: 3, cursor: first.cursor }))
             const deadLetters = [...first.items, ...rest.items]
             assert.strictEqual(rest.cursor, undefined)
-            assert.deepStrictEqual(deadLetters.map(({ attempts, tag }) => `${tag} ${attempts}`), Array(4).fill("Fail 1"))
+            assert.deepStrictEqual(
+              deadLetters.map(({ attempts, tag }) => `${tag} ${attempts}`),
+              Array(4).fill("Fail 1")
+            )
             assert.deepStrictEqual(
               deadLetters.map(({ payload }) => payload._tag === "Shown" && payload.value),
               ["a", "b", "c", "d"].map((text) => ({ text, pin: "<redacted>" }))
@@ -268,10 +294,16 @@ storeSuite((store, backend) => {
           const journal = yield* client
           const other = yield* otherTenantLayer
           if (kind === "started") yield* until(firstServer(), (found) => found !== undefined)
-          yield* inTenant(other)(transact(Admin.servers.cast(name, tuid, "Write", { text: "manual" }, { create: true })))
+          yield* inTenant(other)(
+            transact(Admin.servers.cast(name, tuid, "Write", { text: "manual" }, { create: true }))
+          )
           yield* until(journal.call("Read"), (lines) => lines.includes("manual"))
-          yield* inTenant(other)(transact(Admin.servers.cast(name, tuid, "Bare", undefined, { idempotencyKey: "once" })))
-          yield* inTenant(other)(transact(Admin.servers.cast(name, tuid, "Bare", undefined, { idempotencyKey: "once" })))
+          yield* inTenant(other)(
+            transact(Admin.servers.cast(name, tuid, "Bare", undefined, { idempotencyKey: "once" }))
+          )
+          yield* inTenant(other)(
+            transact(Admin.servers.cast(name, tuid, "Bare", undefined, { idempotencyKey: "once" }))
+          )
           yield* until(firstServer(), (found) => found?.queueLength === 0)
           assert.deepStrictEqual(yield* journal.call("Read"), ["manual", "bare"])
           const [key] = (yield* transact(Admin.servers.idempotencyKeys(name, tuid))).items
@@ -293,7 +325,11 @@ storeSuite((store, backend) => {
           yield* inTenant(other)(Admin.servers.kill(name, tuid))
           assert.deepStrictEqual(yield* scan(tuid), [])
           for (
-            const none of [transact(Admin.servers.get(name, tuid)), transact(Admin.servers.unlock(name, tuid)), Admin.servers.kill(name, tuid)]
+            const none of [
+              transact(Admin.servers.get(name, tuid)),
+              transact(Admin.servers.unlock(name, tuid)),
+              Admin.servers.kill(name, tuid)
+            ]
           ) {
             assert.strictEqual((yield* Effect.flip(none as Effect.Effect<unknown, any>))._tag, "ServerNotFound")
           }
@@ -315,7 +351,10 @@ storeSuite((store, backend) => {
           assert.strictEqual(second.cursor, undefined)
           assert.strictEqual((yield* firstServer())?.timers, 2)
           yield* transact(Admin.servers.cancelTimer(name, tuid, "one"))
-          assert.strictEqual((yield* Effect.flip(transact(Admin.servers.cancelTimer(name, tuid, "one"))))._tag, "NameNotFound")
+          assert.strictEqual(
+            (yield* Effect.flip(transact(Admin.servers.cancelTimer(name, tuid, "one"))))._tag,
+            "NameNotFound"
+          )
           assert.strictEqual((yield* journal.timers).length, 1)
         })
       )
@@ -336,13 +375,17 @@ storeSuite((store, backend) => {
           { concurrency: 8 }
         )
         for (
-          const filter of [{}, { server: "Journal" }, { prefix: ["many"] }] satisfies ReadonlyArray<Admin.ServerListOptions>
+          const filter of [{}, { server: "Journal" }, { prefix: ["many"] }] satisfies ReadonlyArray<
+            Admin.ServerListOptions
+          >
         ) {
           let scanned = 0
           const found: Array<string> = []
           let cursor: string | undefined
           do {
-            const page: Admin.ScanPage<Admin.ServerRow> = yield* transact(Admin.servers.list({ ...filter, limit: 7, cursor }))
+            const page: Admin.ScanPage<Admin.ServerRow> = yield* transact(
+              Admin.servers.list({ ...filter, limit: 7, cursor })
+            )
             assert.isAtMost(page.items.length, 7)
             scanned += page.scanned
             found.push(...page.items.map(({ tuid }) => tuid.text))
@@ -419,7 +462,10 @@ storeSuite((store, backend) => {
         assert.strictEqual(detail.state, undefined)
         const { items: messages } = yield* transact(Admin.servers.queue("Journal", tuid, { values: true }))
         assert.deepStrictEqual(messages.map(({ payload }) => payload._tag), ["Unreadable", "Shown"])
-        assert.strictEqual((yield* transact(Admin.deadLetters.list("Journal", tuid))).items[0]?.payload._tag, "Unreadable")
+        assert.strictEqual(
+          (yield* transact(Admin.deadLetters.list("Journal", tuid))).items[0]?.payload._tag,
+          "Unreadable"
+        )
         assert.isDefined((yield* transact(Admin.servers.timers("Journal", tuid))).items[0]?.problem)
         assert.strictEqual((yield* transact(Admin.servers.idempotencyKeys("Journal", tuid))).items[0]?.state, "damaged")
         const { items: deadLetters } = yield* transact(Admin.deadLetters.list("Journal", tuid))
@@ -479,7 +525,10 @@ storeSuite((store, backend) => {
         assert.strictEqual((yield* transact(Admin.jobs.types())).items[0]?.isPaused, true)
         assert.strictEqual(yield* transact(Admin.jobs.requeue("emails", "a")), "pending")
         const progress: Array<number> = []
-        assert.strictEqual(yield* Admin.jobs.requeueAll("emails", { onProgress: (count) => void progress.push(count) }), 2)
+        assert.strictEqual(
+          yield* Admin.jobs.requeueAll("emails", { onProgress: (count) => void progress.push(count) }),
+          2
+        )
         assert.deepStrictEqual(progress, [2])
         const sent = yield* Deferred.make<string>()
         yield* Layer.build(Emails.layerWorker((job) => Effect.asVoid(Deferred.succeed(sent, String(job.id)))))
@@ -523,7 +572,11 @@ storeSuite((store, backend) => {
         }))
         yield* until(transact(Admin.jobs.types()), ({ items }) => items[0]?.schedules === 1)
         const [schedule] = (yield* transact(Admin.schedules.list("emails"))).items
-        assert.deepInclude(assertSerializable(schedule), { name: "nightly", cron: "0 3 * * *", timeZone: "Europe/Berlin" })
+        assert.deepInclude(assertSerializable(schedule), {
+          name: "nightly",
+          cron: "0 3 * * *",
+          timeZone: "Europe/Berlin"
+        })
         yield* transact(Admin.schedules.pause("emails", "nightly"))
         assert.isTrue((yield* transact(Admin.schedules.list("emails"))).items[0]?.isPaused)
         yield* transact(Admin.schedules.resume("emails", "nightly"))

@@ -8,7 +8,7 @@ import { Admin, type Backend, DgenServer, Jobs, Tenant, Tuple } from "effect-dge
 import { packValue } from "../../../src/internal/encoding/codec.ts"
 import * as Ranges from "../../../src/internal/encoding/tuple/ranges.ts"
 import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
-import { fastRestart, overwrite, rowsUnder, makeTests, until } from "../server/support.ts"
+import { fastRestart, makeTests, overwrite, rowsUnder, until } from "../server/support.ts"
 import { storeSuite } from "../store.ts"
 
 const payload = { text: Schema.String }
@@ -51,17 +51,25 @@ const tuid = ["journal", 7] as const
 
 const kinds = {
   started: {
-    run: Effect.asVoid(Journal.start(behaviours.started, { ...fastRestart, shutdownGrace: 0, tuid, deadLetterThreshold: 1 })).pipe(
+    run: Effect.asVoid(
+      Journal.start(behaviours.started, { ...fastRestart, shutdownGrace: 0, tuid, deadLetterThreshold: 1 })
+    ).pipe(
       Effect.provide(Journal.layerLocked(blockingHandlers))
     ),
     client: Journal.client({ tuid })
   },
   hosted: {
     run: Effect.asVoid(Layer.build(Layer.fresh(
-      HostedJournal.layerHost(behaviours.hosted, { ...fastRestart, shutdownGrace: 0, lockTimeout: "1 hour", deadLetterThreshold: 1 })
+      HostedJournal.layerHost(behaviours.hosted, {
+        ...fastRestart,
+        shutdownGrace: 0,
+        lockTimeout: "1 hour",
+        deadLetterThreshold: 1
+      })
         .pipe(Layer.provide(HostedJournal.layerLocked(blockingHandlers)))
     ))),
-    client: HostedJournal.client({ tuid }) as unknown as typeof Journal.client extends (...args: any) => infer R ? R : never
+    client: HostedJournal.client({ tuid }) as unknown as typeof Journal.client extends (...args: any) => infer R ? R
+      : never
   }
 }
 
@@ -116,7 +124,10 @@ const assertDetected = (
       const { key } = mutation as any
       return row === undefined ? { op: "clear", key } : { op: "set", ...row }
     }))
-    assert.isTrue(found.some((finding) => finding.includes(expected)), `${description}: "${expected}" is not in ${found.join("; ")}`)
+    assert.isTrue(
+      found.some((finding) => finding.includes(expected)),
+      `${description}: "${expected}" is not in ${found.join("; ")}`
+    )
     yield* assertHealthy
   }) as Effect.Effect<void, unknown, any>
 
@@ -200,7 +211,10 @@ storeSuite((store, backend) => {
               "the manifest cannot be decoded",
               Effect.succeed(set(Tuple.pack(["d", definitionName(kind), "manifest"], base), junk))
             ],
-            ["unknown key in the definition's indexes", Effect.succeed(set(Tuple.pack(["d", definitionName(kind), "other"], base), junk))],
+            [
+              "unknown key in the definition's indexes",
+              Effect.succeed(set(Tuple.pack(["d", definitionName(kind), "other"], base), junk))
+            ],
             ["unknown key in the library's keyspace", Effect.succeed(set(Tuple.pack(["other"], base), junk))],
             ["unknown key among the server keys", Effect.succeed(set(Tuple.pack(["s", 7], base), junk))],
             [
@@ -284,7 +298,10 @@ storeSuite((store, backend) => {
           ["job \"dead\" is dead, but has no index entry", cleared(first("ended", "dead"))],
           ["finished jobs, but found 2", added("ended", "finished", 7, "none")],
           ["job \"later\" is pending, but has no index entry", cleared(first("pending"))],
-          ["job \"parked\" is pending, but has no index entry", cleared(Effect.map(findParkedRow(type), (row) => row!))],
+          [
+            "job \"parked\" is pending, but has no index entry",
+            cleared(Effect.map(findParkedRow(type), (row) => row!))
+          ],
           ["is running without a heartbeat", cleared(first("lease"))],
           ["is running without a heartbeat", cleared(first("heartbeat"))],
           ["does not match the job's lease", Effect.succeed(set(heartbeatKey(type), Tuple.pack(["none"])))],
@@ -294,7 +311,9 @@ storeSuite((store, backend) => {
           ["schedule \"yearly\" cannot be decoded", corrupted(first("cron", "yearly"))],
           [
             "concurrency key \"k\" has 1 running jobs",
-            cleared(first("concurrency", "k")).pipe(Effect.as(set(Tuple.pack(["concurrency", "k"], type), encodeInt64(3))))
+            cleared(first("concurrency", "k")).pipe(
+              Effect.as(set(Tuple.pack(["concurrency", "k"], type), encodeInt64(3)))
+            )
           ],
           ["a concurrency key has 1 running jobs, but no counter", cleared(first("concurrency", "k"))],
           ["pending jobs, but found", Effect.map(first("count"), ({ key }) => set(key, encodeInt64(77)))],
@@ -334,14 +353,20 @@ storeSuite((store, backend) => {
           const Actions = Mailer.layerActions({
             Send: () => Effect.andThen(Deferred.succeed(started, undefined), Effect.never)
           })
-          const mailer = yield* Effect.provide(Mailer.start(behaviour, { ...fastRestart, shutdownGrace: 0, tuid }), Actions) as any
+          const mailer = yield* Effect.provide(
+            Mailer.start(behaviour, { ...fastRestart, shutdownGrace: 0, tuid }),
+            Actions
+          ) as any
           yield* mailer.call("Echo", { texts: ["first", long, "last"] })
           yield* Deferred.await(started)
           yield* assertHealthy
         }) as Effect.Effect<void, unknown, any>)
         const first = (...elements: Tuple.Tuple) => Effect.map(requireRows(outbox, ...elements), (rows) => rows[0]!)
         const last = (...elements: Tuple.Tuple) => Effect.map(requireRows(outbox, ...elements), (rows) => rows.at(-1)!)
-        const job = Effect.map(requireRows(base, "j", ["effect-dgen/durable", "Mailer", "Send"], "job"), ([row]) => row!)
+        const job = Effect.map(
+          requireRows(base, "j", ["effect-dgen/durable", "Mailer", "Send"], "job"),
+          ([row]) => row!
+        )
         const cleared = (row: Effect.Effect<Backend.KeyValue, unknown, any>) => Effect.map(row, ({ key }) => clear(key))
         const corrupted = (row: Effect.Effect<Backend.KeyValue, unknown, any>) =>
           Effect.map(row, ({ key }) => set(key, junk))
@@ -356,7 +381,10 @@ storeSuite((store, backend) => {
           ["durable action 0 waits in an outbox without a head", cleared(first("head"))],
           ["the outbox has a next sequence number but no head", cleared(first("head"))],
           ["is a durable action of [\"journal\",7], but not the outbox head", cleared(first("head"))],
-          ["server counter: durable action 1 is not below the next sequence number, 1", setTo(first("next"), packValue(1))],
+          [
+            "server counter: durable action 1 is not below the next sequence number, 1",
+            setTo(first("next"), packValue(1))
+          ],
           ["server unreadable: durable action 1", corrupted(last("row"))],
           ["server chunks: durable action 0 is missing its first chunk", cleared(first("row"))],
           [

@@ -2,7 +2,18 @@
 import { assert, describe } from "@effect/vitest"
 import { Effect, Layer } from "effect"
 import { Admin, Tenant } from "effect-dgen"
-import { tuidParam, Cart, cast, Letters, seedJobs, paymentGateway, serveAndSignIn, test, seedStuckCarts, until } from "../../dashboard/support.ts"
+import {
+  Cart,
+  cast,
+  Letters,
+  paymentGateway,
+  seedJobs,
+  seedStuckCarts,
+  serveAndSignIn,
+  test,
+  tuidParam,
+  until
+} from "../../dashboard/support.ts"
 import { storeSuite } from "../store.ts"
 
 const rowOf = (n: number) =>
@@ -35,8 +46,9 @@ storeSuite((store, backend) => {
         const seen: Array<string> = []
         let next: string | undefined = ""
         do {
-          const page: any =
-            (yield* query(`server?definition=Cart&tuid=${tuidParam("cart", 2)}&queue=${encodeURIComponent(next ?? "")}`)).json
+          const page: any = (yield* query(
+            `server?definition=Cart&tuid=${tuidParam("cart", 2)}&queue=${encodeURIComponent(next ?? "")}`
+          )).json
           seen.push(...page.queue.map(({ payload }: any) => JSON.parse(payload).note))
           next = page.cursor.queue
         } while (next !== undefined)

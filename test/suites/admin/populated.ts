@@ -11,7 +11,9 @@ export class Cart extends DgenServer.Service<Cart>()("Cart", {
   messages: { Add: DgenServer.cast(), Crash: DgenServer.cast() }
 }) {}
 
-class Counter extends DgenServer.Service<Counter>()("Counter", { state: Schema.Int, messages: { Add: DgenServer.cast() } }) {}
+class Counter
+  extends DgenServer.Service<Counter>()("Counter", { state: Schema.Int, messages: { Add: DgenServer.cast() } })
+{}
 
 const Add = (_: void, count: number) => DgenServer.noReply(count + 1)
 

@@ -3,10 +3,10 @@
  */
 import { assert, describe } from "@effect/vitest"
 import { Effect, Layer, Redacted, Schema } from "effect"
-import { Admin, DgenServer, DgenQueue, Jobs, Tenant } from "effect-dgen"
+import { Admin, DgenQueue, DgenServer, Jobs, Tenant } from "effect-dgen"
 import * as util from "node:util"
 import { SECRET } from "../../support/secretSchemas.ts"
-import { otherTenantLayer, fastRestart, makeTests, until } from "../server/support.ts"
+import { fastRestart, makeTests, otherTenantLayer, until } from "../server/support.ts"
 import { storeSuite } from "../store.ts"
 
 const Password = Schema.Redacted(Schema.String)
@@ -82,7 +82,10 @@ storeSuite((store, backend) => {
         for (const view of [views.state, views.queue, views.timers]) assertRedacted(yield* view, "Grace")
         yield* account.start({ deadLetterThreshold: 1 })
         assertRedacted(yield* until(views.deadLetters, (text) => text.includes("crash")), "Grace")
-        assertRedacted(yield* printed(Effect.map(Tenant.transact(DgenQueue.peekDeadLetters(account.queue)), (page) => page.items)), "Grace")
+        assertRedacted(
+          yield* printed(Effect.map(Tenant.transact(DgenQueue.peekDeadLetters(account.queue)), (page) => page.items)),
+          "Grace"
+        )
 
         const Signups = Jobs.make("signups", { data: User })
         yield* writeJobManifest(User)
@@ -217,7 +220,11 @@ storeSuite((store, backend) => {
             init: Effect.succeed(makeState("Ada")),
             handlers: { Rename: () => DgenServer.noReply(makeState("Grace")) }
           })
-          const server = yield* Account.start(behaviour, { ...fastRestart, tuid, deadLetterThreshold: 1 }) as Effect.Effect<
+          const server = yield* Account.start(behaviour, {
+            ...fastRestart,
+            tuid,
+            deadLetterThreshold: 1
+          }) as Effect.Effect<
             any
           >
           yield* server.cast("Rename") as Effect.Effect<void>

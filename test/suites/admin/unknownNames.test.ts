@@ -62,7 +62,10 @@ const unknownNameCases = (deadLetterId: string): ReadonlyArray<readonly [string,
     transact(Admin.servers.list({ server: "Crat" })),
     Stream.runDrain(Admin.servers.listAll({ server: "cart" }))
   ]],
-  ["ServerNotFound", `["ada"]`, [...serverOperations("Cart", ["aad"]), transact(Admin.servers.cast("Cart", ["aad"], "Add"))]],
+  ["ServerNotFound", `["ada"]`, [
+    ...serverOperations("Cart", ["aad"]),
+    transact(Admin.servers.cast("Cart", ["aad"], "Add"))
+  ]],
   ["ServerNotFound", `["page views"]`, [
     transact(Admin.servers.cast("Counter", ["page-views"], "Add")),
     transact(Admin.servers.cast("Counter", ["page-views"], "Add", undefined, { create: true }))
@@ -101,7 +104,8 @@ storeSuite((store, backend) => {
   ) =>
     it.live(title, () => {
       const path = ["names", `shop ${++tenants}`]
-      return Effect.flatMap(populate(path), (deadLetterId) => Effect.provide(Effect.scoped(body(deadLetterId)), Tenant.layer(path)))
+      return Effect.flatMap(populate(path), (deadLetterId) =>
+        Effect.provide(Effect.scoped(body(deadLetterId)), Tenant.layer(path)))
         .pipe(Effect.provide([backend, Logger.layer([])]))
     })
 
@@ -126,7 +130,12 @@ storeSuite((store, backend) => {
     test("Admin.tenants.exists and Admin.tenants.listAll reject a path that Tenant.layer rejects", () =>
       Effect.gen(function*() {
         for (const path of [["\ud800"], ["names", ""], [1], "names", ["x".repeat(100_000)]] as Array<Array<string>>) {
-          for (const read of [Effect.asVoid(Admin.tenants.exists(path)), Stream.runDrain(Admin.tenants.listAll({ under: path }))]) {
+          for (
+            const read of [
+              Effect.asVoid(Admin.tenants.exists(path)),
+              Stream.runDrain(Admin.tenants.listAll({ under: path }))
+            ]
+          ) {
             assert.match((yield* Effect.flip(read)).message, /the path must be|a path of \d+ bytes exceeds/)
           }
         }
@@ -140,7 +149,11 @@ storeSuite((store, backend) => {
           const listed: Array<ReadonlyArray<string>> = []
           let cursor: string | undefined
           do {
-            const page: Admin.Page<ReadonlyArray<string>> = yield* Admin.tenants.list({ under: ["paged"], limit, cursor })
+            const page: Admin.Page<ReadonlyArray<string>> = yield* Admin.tenants.list({
+              under: ["paged"],
+              limit,
+              cursor
+            })
             assert.isAtMost(page.items.length, limit)
             listed.push(...page.items)
             cursor = page.cursor

@@ -247,7 +247,12 @@ storeSuite((name, backend) => {
         ],
         ["a read and a concurrent write of another key", 1, Transaction.get(["k"]), Transaction.set(["l"], bytes(9))],
         ["two blind writes of the same key", 1, Effect.void, Transaction.set(["elsewhere"], bytes(9))],
-        ["a range read and a concurrent insert into the range", 2, Transaction.getRange(["r"]), Transaction.set(["r", 5], bytes(9))],
+        [
+          "a range read and a concurrent insert into the range",
+          2,
+          Transaction.getRange(["r"]),
+          Transaction.set(["r", 5], bytes(9))
+        ],
         [
           "a limited range read and a concurrent insert after its last row",
           1,
@@ -260,9 +265,19 @@ storeSuite((name, backend) => {
           Transaction.getRange(["r"], { snapshot: true }),
           Transaction.set(["r", 5], bytes(9))
         ],
-        ["a read and a concurrent clear of a range that contains the key", 2, Transaction.get(["k", 1]), Transaction.clearRange(["k"])],
+        [
+          "a read and a concurrent clear of a range that contains the key",
+          2,
+          Transaction.get(["k", 1]),
+          Transaction.clearRange(["k"])
+        ],
         ["two atomic additions to the same key", 1, Transaction.add(["c"], 1), Transaction.add(["c"], 1)],
-        ["a read and a concurrent atomic addition to the same key", 2, Transaction.get(["c"]), Transaction.add(["c"], 1)]
+        [
+          "a read and a concurrent atomic addition to the same key",
+          2,
+          Transaction.get(["c"]),
+          Transaction.add(["c"], 1)
+        ]
       ]
       for (const [title, expected, read, other] of cases) {
         live(
@@ -403,7 +418,10 @@ storeSuite((name, backend) => {
           // The tenant's user prefix takes one byte, and the encoding of a string takes two more.
           const key = (length: number) => ["k".repeat(length - 3)]
           yield* Tenant.transact(Transaction.set(key(9_936), bytes(1)))
-          assert.strictEqual(yield* failureReason(Tenant.transact(Transaction.set(key(9_937), bytes(1)))), "KeyTooLarge")
+          assert.strictEqual(
+            yield* failureReason(Tenant.transact(Transaction.set(key(9_937), bytes(1)))),
+            "KeyTooLarge"
+          )
         })
       )
       live(
@@ -446,7 +464,10 @@ storeSuite((name, backend) => {
       live(
         "a value that is not a byte array fails with InvalidArgument",
         Effect.gen(function*() {
-          assert.strictEqual(yield* failureReason(Tenant.transact(Transaction.set(["k"], "text" as any))), "InvalidArgument")
+          assert.strictEqual(
+            yield* failureReason(Tenant.transact(Transaction.set(["k"], "text" as any))),
+            "InvalidArgument"
+          )
         })
       )
       live(
@@ -494,7 +515,9 @@ storeSuite((name, backend) => {
 
     it.live("tenant layers with the same path on one backend layer see each other's commits", () =>
       Effect.gen(function*() {
-        const incrementShared = Tenant.transact(increment(["shared"])).pipe(Effect.provide(Layer.fresh(Tenant.layer(["shared", name]))))
+        const incrementShared = Tenant.transact(increment(["shared"])).pipe(
+          Effect.provide(Layer.fresh(Tenant.layer(["shared", name])))
+        )
         assert.strictEqual(yield* incrementShared, 1)
         assert.strictEqual(yield* incrementShared, 2)
       }).pipe(Effect.provide(backend)))

@@ -28,7 +28,8 @@ const fill = (from = 0) =>
 const readRowNumbers = (options?: { readonly limit?: number; readonly reverse?: boolean }) =>
   Effect.map(Transaction.getRange(["row"], options), (rows) => rows.map(({ key }) => key[1]))
 
-const storedRowNumbers = (options?: { readonly limit?: number; readonly reverse?: boolean }) => Tenant.transact(readRowNumbers(options))
+const storedRowNumbers = (options?: { readonly limit?: number; readonly reverse?: boolean }) =>
+  Tenant.transact(readRowNumbers(options))
 
 storeSuite((name, backend) => {
   let paths = 0

@@ -55,15 +55,18 @@ export const misspeculationTests = (
   }
   const empty: Backend.Mutation = { op: "clearRange", begin: bytes("a"), end: bytes("z") }
   for (const [title, end] of Object.entries(ends)) {
-    live(`a transaction that reads speculatively and then ${title} conflicts unless the speculation was correct`, function*() {
-      const [first, second] = yield* twoBackends
-      for (const change of [put("a", "2"), empty, put("q1", ""), put("q".repeat(3_000), ""), undefined]) {
-        yield* write(second!, empty, put("a", "1"), change ?? put("r", ""))
-        // This write gives the backend a version after the change, so an ordinary conflict cannot reveal the change.
-        yield* write(first!, put("b", ""))
-        assert.strictEqual(yield* withSpeculativeReads(first!, end), change === undefined ? "success" : "Conflict")
-        if (change !== undefined) assert.isUndefined(yield* stored(second!, "out"))
+    live(
+      `a transaction that reads speculatively and then ${title} conflicts unless the speculation was correct`,
+      function*() {
+        const [first, second] = yield* twoBackends
+        for (const change of [put("a", "2"), empty, put("q1", ""), put("q".repeat(3_000), ""), undefined]) {
+          yield* write(second!, empty, put("a", "1"), change ?? put("r", ""))
+          // This write gives the backend a version after the change, so an ordinary conflict cannot reveal the change.
+          yield* write(first!, put("b", ""))
+          assert.strictEqual(yield* withSpeculativeReads(first!, end), change === undefined ? "success" : "Conflict")
+          if (change !== undefined) assert.isUndefined(yield* stored(second!, "out"))
+        }
       }
-    })
+    )
   }
 }

@@ -4,16 +4,7 @@
  */
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Exit, Layer, Schema } from "effect"
-import {
-  type Backend,
-  type BackendError,
-  DgenServer,
-  DgenQueue,
-  Jobs,
-  Tenant,
-  Transaction,
-  Tuple
-} from "effect-dgen"
+import { type Backend, type BackendError, DgenQueue, DgenServer, Jobs, Tenant, Transaction, Tuple } from "effect-dgen"
 import { userPrefix } from "../../../src/internal/tenant/layout.ts"
 import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
 import { CurrentAttempt } from "../../../src/internal/transaction/service.ts"
@@ -128,10 +119,16 @@ storeSuite((name, backend) => {
         }
         for (const options of [null, { snapshot: "yes" }]) {
           for (const operation of ["get", "getRange"]) {
-            assert.strictEqual((yield* rejectionReason(untypedTransaction[operation](["a"], options)))._tag, "InvalidArgument")
+            assert.strictEqual(
+              (yield* rejectionReason(untypedTransaction[operation](["a"], options)))._tag,
+              "InvalidArgument"
+            )
           }
         }
-        assert.strictEqual((yield* rejectionReason(untypedTransaction.getRange(["a"], { reverse: 1 })))._tag, "InvalidArgument")
+        assert.strictEqual(
+          (yield* rejectionReason(untypedTransaction.getRange(["a"], { reverse: 1 })))._tag,
+          "InvalidArgument"
+        )
       })
     )
     live(

@@ -45,7 +45,9 @@ export interface Settings {
 export const accounts = (name: string, hosted: boolean, settings: Settings = {}) => {
   const { idempotencyRetention = "1 day", locked = Effect.void, send = () => Effect.void } = settings
   // The class is always typed as hosted, because both kinds support every operation that the tests use.
-  class Account extends DgenServer.Service<Account>()(name, { ...options, idempotencyRetention, hosted: hosted as true }) {}
+  class Account
+    extends DgenServer.Service<Account>()(name, { ...options, idempotencyRetention, hosted: hosted as true })
+  {}
   const behaviour = Account.behaviour({
     init: Effect.succeed([]),
     handlers: {
@@ -67,7 +69,9 @@ export const accounts = (name: string, hosted: boolean, settings: Settings = {})
     Account.layerLocked({
       Work: (_, lines) => Effect.as(locked, DgenServer.reply(undefined, [...lines, "worked"])),
       CloseLocked: ({ replies }) =>
-        Effect.succeed(replies ? DgenServer.reply(undefined, DgenServer.terminate) : DgenServer.noReply(DgenServer.terminate))
+        Effect.succeed(
+          replies ? DgenServer.reply(undefined, DgenServer.terminate) : DgenServer.noReply(DgenServer.terminate)
+        )
     })
   )
   const common = { ...fastRestart, shutdownGrace: 0, deadLetterThreshold: 1, lockTimeout: "1 hour" } as const

@@ -5,7 +5,7 @@
 import { assert, describe } from "@effect/vitest"
 import { Deferred, Effect, Fiber, Stream } from "effect"
 import { Admin, Tenant, type Tuple } from "effect-dgen"
-import { otherTenantLayer, makeTests, until } from "../server/support.ts"
+import { makeTests, otherTenantLayer, until } from "../server/support.ts"
 import { storeSuite } from "../store.ts"
 import { accounts, serverRows } from "./accounts.ts"
 import { terminations } from "./terminations.ts"

@@ -3,8 +3,8 @@
  */
 import { assert, describe } from "@effect/vitest"
 import { Effect, Layer, Schema } from "effect"
-import { DgenServer, DgenQueue, Tenant } from "effect-dgen"
-import { otherTenantLayer, inTenant, makeTests, until } from "../server/support.ts"
+import { DgenQueue, DgenServer, Tenant } from "effect-dgen"
+import { inTenant, makeTests, otherTenantLayer, until } from "../server/support.ts"
 import { storeSuite } from "../store.ts"
 
 const state = Schema.Struct({ items: Schema.Array(Schema.String) })

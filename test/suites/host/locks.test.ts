@@ -3,10 +3,10 @@
  */
 import { assert, describe } from "@effect/vitest"
 import { Deferred, Effect, Exit, Fiber, Layer, Option, Schedule, Schema, Scope } from "effect"
-import { Admin, DgenServer, DgenQueue, Tenant } from "effect-dgen"
+import { Admin, DgenQueue, DgenServer, Tenant } from "effect-dgen"
 import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
 import { idle } from "../../support/idle.ts"
-import { otherTenantLayer, inTenant, makeTests, until } from "../server/support.ts"
+import { inTenant, makeTests, otherTenantLayer, until } from "../server/support.ts"
 import { storeSuite } from "../store.ts"
 
 class Journal extends DgenServer.Service<Journal>()("Journal", {
@@ -40,7 +40,12 @@ interface Work {
 const host = (work: Work, options: DgenServer.HostOptions = {}) =>
   Effect.gen(function*() {
     const run = (attempt: number) => work.locked?.(attempt) ?? Effect.void
-    const layer = Journal.layerHost(behaviour, { lockTimeout: "1 minute", shutdownGrace: 30, restart: undefined, ...options })
+    const layer = Journal.layerHost(behaviour, {
+      lockTimeout: "1 minute",
+      shutdownGrace: 30,
+      restart: undefined,
+      ...options
+    })
       .pipe(
         Layer.provide([
           Journal.layerLocked({
@@ -77,7 +82,9 @@ storeSuite((name, backend) => {
             const started = yield* Deferred.make<void>()
             const first = yield* host({ locked: () => Effect.andThen(Deferred.succeed(started, undefined), run) })
             const sender = path === "inline" ? undefined : yield* otherTenantLayer
-            const journal = yield* sender === undefined ? Journal.client(address) : inTenant(sender)(Journal.client(address))
+            const journal = yield* sender === undefined
+              ? Journal.client(address)
+              : inTenant(sender)(Journal.client(address))
             const call = yield* Effect.forkChild(journal.call("Work", undefined, { timeout: "20 seconds" }))
             yield* Deferred.await(started)
             assert.strictEqual(yield* journal.queueLength, 1)
@@ -206,7 +213,9 @@ storeSuite((name, backend) => {
           }).pipe(Effect.provideService(CurrentTenant, hostTenant), Effect.orDie)
           yield* host({ locked: () => reenter, notify: (line) => line === "reenter" ? reenter : Effect.void })
           const journal = yield* inTenant(tenant)(Journal.client(address))
-          yield* from === "an action" ? journal.castAll([["Append", "reenter"], ["Append", "b"]]) : journal.cast("WorkCast")
+          yield* from === "an action"
+            ? journal.castAll([["Append", "reenter"], ["Append", "b"]])
+            : journal.cast("WorkCast")
           const tag = yield* Deferred.await(outcome)
           assert.strictEqual(tag, "WouldDeadlock")
         })

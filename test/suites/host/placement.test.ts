@@ -6,15 +6,15 @@ import * as Ranges from "../../../src/internal/encoding/tuple/ranges.ts"
 import { IndexKeys } from "../../../src/internal/server/storage/readyIndex.ts"
 import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
 import {
-  otherTenantLayer,
   failureOf,
   inTenant,
-  serverKeys,
+  interceptedTenant,
+  makeTests,
+  otherTenantLayer,
   overwrite,
   rowsUnder,
   scan,
-  interceptedTenant,
-  makeTests,
+  serverKeys,
   until
 } from "../server/support.ts"
 import { storeSuite } from "../store.ts"
@@ -307,7 +307,10 @@ storeSuite((name, backend) => {
         const keys = yield* serverKeys(address.tuid, "Cart")
         const { ready } = new IndexKeys(prefix, "Cart")
         const locked = yield* Deferred.make<void>()
-        const crashingHost = yield* host({ shutdownGrace: 1 }, Effect.andThen(Deferred.succeed(locked, undefined), Effect.never))
+        const crashingHost = yield* host(
+          { shutdownGrace: 1 },
+          Effect.andThen(Deferred.succeed(locked, undefined), Effect.never)
+        )
         const caller = yield* inTenant(yield* otherTenantLayer)(Cart.client(address))
         const payment = yield* Effect.forkChild(caller.call("Pay", undefined, { timeout: "1 minute" }))
         yield* Deferred.await(locked)
@@ -333,7 +336,9 @@ storeSuite((name, backend) => {
         const payment = yield* Effect.forkChild(cart.priorityCall("Pay"))
         yield* until(cart.locked, (isLocked) => isLocked)
         yield* cart.cast("Add", { sku: "ink" })
-        assert.isTrue(yield* inTenant(yield* otherTenantLayer)(Tenant.transact(Admin.servers.unlock("Cart", address.tuid))))
+        assert.isTrue(
+          yield* inTenant(yield* otherTenantLayer)(Tenant.transact(Admin.servers.unlock("Cart", address.tuid)))
+        )
         yield* until(cart.state, (state) => state?.items.includes("ink") === true)
         assert.strictEqual((yield* failureOf(payment))._tag, "LockFenced")
         yield* untilIdle

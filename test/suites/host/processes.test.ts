@@ -8,7 +8,7 @@ import { once } from "node:events"
 import * as path from "node:path"
 import { libraryPrefix } from "../../../src/internal/tenant/layout.ts"
 import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
-import { check, readFinalState, makeObservations, send, setTick, tenant } from "../../simulation/hosting.ts"
+import { check, makeObservations, readFinalState, send, setTick, tenant } from "../../simulation/hosting.ts"
 import { rowsUnder } from "../server/support.ts"
 import { storeSuite } from "../store.ts"
 import { backendOf, Probe } from "./shared.ts"
@@ -49,8 +49,14 @@ const makePlacementWaiter = Effect.gen(function*() {
   let before = ""
   return (hosts: ReadonlyArray<{ readonly pid: number }>) =>
     Effect.gen(function*() {
-      const replies = yield* Effect.forEach(servers, (server) => server.call("Identify", { timeout: "90 seconds" }), unbounded)
-      assert.deepStrictEqual(new Set(replies.map(({ count }) => count)), new Set([++rounds]))
+      const replies = yield* Effect.forEach(servers, (server) =>
+        server.call("Identify", { timeout: "90 seconds" }), unbounded)
+      assert.deepStrictEqual(
+        new Set(replies.map(({ count }) =>
+          count
+        )),
+        new Set([++rounds])
+      )
       const pids = replies.map(({ pid }) => pid)
       const isSteady = before === pids.join()
       before = pids.join()
@@ -94,7 +100,8 @@ const testKillAndSuspend = Effect.fnUntraced(function*(store: string, root: stri
   yield* awaitPlacement([suspended, ...victims])
   const all = yield* Effect.repeat(readFinalState(told), {
     schedule: POLL_SCHEDULE,
-    until: ({ handled, isDone, ticks }) => isDone && ticks.size >= 2 && [...told.acknowledged].every((id) => handled.has(id))
+    until: ({ handled, isDone, ticks }) =>
+      isDone && ticks.size >= 2 && [...told.acknowledged].every((id) => handled.has(id))
   })
   assert.deepStrictEqual(check(told, { ...all, left: [] }, 2), [])
 })
@@ -102,7 +109,8 @@ const testKillAndSuspend = Effect.fnUntraced(function*(store: string, root: stri
 storeSuite((name, _, { location: store, root }) => {
   const tests = {
     "host processes divide the servers, hand them over on shutdown, and take over from a killed process": testHandover,
-    "killing and suspending host processes loses and duplicates no message, and each timer fires once": testKillAndSuspend
+    "killing and suspending host processes loses and duplicates no message, and each timer fires once":
+      testKillAndSuspend
   }
   describe(`${name}: hosts in several processes`, () => {
     for (const [index, [title, test]] of Object.entries(tests).entries()) {

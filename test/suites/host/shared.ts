@@ -15,7 +15,10 @@ const CLUSTER = "foundationdb:"
  */
 export const backendOf = (store: string, root: string) =>
   Layer.provide(
-    Layer.effect(Backend.Backend, Effect.map(Backend.Backend, (backend) => withRootDirectory(root.split("/"), backend))),
+    Layer.effect(
+      Backend.Backend,
+      Effect.map(Backend.Backend, (backend) => withRootDirectory(root.split("/"), backend))
+    ),
     store.startsWith(CLUSTER)
       ? FoundationDbBackend.layer({ clusterFile: store.slice(CLUSTER.length) })
       : Stores.backendLayer(store)

@@ -4,7 +4,16 @@ import { Effect, Fiber, Latch, Layer, Schema } from "effect"
 import { DgenServer } from "effect-dgen"
 import { IndexKeys } from "../../../src/internal/server/storage/readyIndex.ts"
 import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
-import { otherTenantLayer, failureOf, inTenant, rowsUnder, scan, makeTests, until, waitingCalls } from "../server/support.ts"
+import {
+  failureOf,
+  inTenant,
+  makeTests,
+  otherTenantLayer,
+  rowsUnder,
+  scan,
+  until,
+  waitingCalls
+} from "../server/support.ts"
 import { storeSuite } from "../store.ts"
 
 const messages = {

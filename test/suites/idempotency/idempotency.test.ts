@@ -4,10 +4,10 @@
  */
 import { assert, describe } from "@effect/vitest"
 import { Cause, Effect, Exit, Fiber, Scope } from "effect"
-import { type DgenServer, DgenQueue, Tenant } from "effect-dgen"
-import { otherTenantLayer, failureOf, inTenant, makeTests, until } from "../server/support.ts"
+import { DgenQueue, type DgenServer, Tenant } from "effect-dgen"
+import { failureOf, inTenant, makeTests, otherTenantLayer, until } from "../server/support.ts"
 import { storeSuite } from "../store.ts"
-import { gate, keyRows, kinds, poison, observeWaiter } from "./support.ts"
+import { gate, keyRows, kinds, observeWaiter, poison } from "./support.ts"
 
 const key = "order-17"
 const pay = { item: "pay" }
@@ -34,7 +34,10 @@ storeSuite((name, backend) => {
             const local = yield* client
             const remote = yield* inTenant(other)(client)
             const replies = yield* Effect.all(
-              Array.from({ length: 20 }, (_, i) => (i % 2 === 0 ? local : remote).call("Pay", pay, { idempotencyKey: key })),
+              Array.from(
+                { length: 20 },
+                (_, i) => (i % 2 === 0 ? local : remote).call("Pay", pay, { idempotencyKey: key })
+              ),
               { concurrency: "unbounded" }
             )
             assert.deepStrictEqual([...new Set(replies)], ["pay 1"])
@@ -51,9 +54,15 @@ storeSuite((name, backend) => {
             const checkout = yield* client
             for (const item of ["a", "no", "long"]) {
               const first = yield* replyOrErrorTag(checkout.call("Pay", { item }, { idempotencyKey: item }))
-              assert.strictEqual(yield* replyOrErrorTag(checkout.call("Pay", { item }, { idempotencyKey: item })), first)
+              assert.strictEqual(
+                yield* replyOrErrorTag(checkout.call("Pay", { item }, { idempotencyKey: item })),
+                first
+              )
               const stored = yield* checkout.result(item)
-              assert.strictEqual(stored._tag === "Done" ? yield* replyOrErrorTag(stored.exit as any) : stored._tag, first)
+              assert.strictEqual(
+                stored._tag === "Done" ? yield* replyOrErrorTag(stored.exit as any) : stored._tag,
+                first
+              )
             }
             assert.deepStrictEqual(yield* done, ["a", "long"])
           })
@@ -64,7 +73,9 @@ storeSuite((name, backend) => {
             const checkout = yield* client
             yield* checkout.cast("Note", { item: "a", times: 1 }, { idempotencyKey: key })
             yield* castTx("a", key)
-            yield* checkout.castAll([["Note", { item: "a", times: 1 }, { idempotencyKey: key }], ["Bare", undefined, { idempotencyKey: "bare" }]])
+            yield* checkout.castAll([["Note", { item: "a", times: 1 }, { idempotencyKey: key }], ["Bare", undefined, {
+              idempotencyKey: "bare"
+            }]])
             yield* checkout.castLater("Note", { item: "a", times: 1 }, { delay: 0, idempotencyKey: key })
             yield* checkout.cast("Bare", undefined, { idempotencyKey: "bare" })
             yield* start()
@@ -84,8 +95,16 @@ storeSuite((name, backend) => {
             const checkout = yield* client
             yield* checkout.call("Pay", pay, { idempotencyKey: key })
             const error = yield* Effect.flip(checkout.call("Pay", { item: "other" }, { idempotencyKey: key }))
-            assert.deepInclude(error, { _tag: "IdempotencyKeyReused", idempotencyKey: key, tag: "Pay", tuid: "[\"checkout\",1]" })
-            assert.strictEqual(yield* replyOrErrorTag(checkout.call("Later", pay, { idempotencyKey: key })), "IdempotencyKeyReused")
+            assert.deepInclude(error, {
+              _tag: "IdempotencyKeyReused",
+              idempotencyKey: key,
+              tag: "Pay",
+              tuid: "[\"checkout\",1]"
+            })
+            assert.strictEqual(
+              yield* replyOrErrorTag(checkout.call("Later", pay, { idempotencyKey: key })),
+              "IdempotencyKeyReused"
+            )
             yield* checkout.cast("Note", { item: "pay", times: 2 }, { idempotencyKey: key })
             yield* checkout.cast("Note", { item: "b", times: 1 }, { idempotencyKey: "b" })
             // Simulates an older sender whose schema lacks the field with the default.
@@ -123,13 +142,22 @@ storeSuite((name, backend) => {
             const interrupted = yield* Effect.forkChild(checkout.call("Later", pay, { idempotencyKey: key }))
             yield* until(checkout.result(key), (result) => result._tag === "Waiting")
             yield* Fiber.interrupt(interrupted)
-            const waiting = yield* Effect.forEach([1, 2, 3], () => Effect.forkChild(checkout.call("Later", pay, { idempotencyKey: key })))
+            const waiting = yield* Effect.forEach(
+              [1, 2, 3],
+              () => Effect.forkChild(checkout.call("Later", pay, { idempotencyKey: key }))
+            )
             yield* until(checkout.queueLength, (length) => length === 0)
             yield* checkout.call("Reply", { item: "yes" })
             for (const call of waiting) assert.strictEqual(yield* Fiber.join(call), "yes")
             assert.strictEqual(yield* checkout.call("Later", pay, { idempotencyKey: key }), "yes")
-            assert.strictEqual(yield* checkout.call("Later", { item: "immediate" }, { idempotencyKey: "b" }), "immediate")
-            assert.strictEqual(yield* checkout.call("Later", { item: "immediate" }, { idempotencyKey: "b" }), "immediate")
+            assert.strictEqual(
+              yield* checkout.call("Later", { item: "immediate" }, { idempotencyKey: "b" }),
+              "immediate"
+            )
+            assert.strictEqual(
+              yield* checkout.call("Later", { item: "immediate" }, { idempotencyKey: "b" }),
+              "immediate"
+            )
             assert.deepStrictEqual(yield* done, ["pay", "immediate"])
           })
         )
@@ -153,7 +181,10 @@ storeSuite((name, backend) => {
             yield* start({ deadLetterThreshold: 2 })
             const checkout = yield* client
             const poisoned = { item: "die" }
-            assert.strictEqual(yield* replyOrErrorTag(checkout.call("Pay", poisoned, { idempotencyKey: key })), "DeadLettered")
+            assert.strictEqual(
+              yield* replyOrErrorTag(checkout.call("Pay", poisoned, { idempotencyKey: key })),
+              "DeadLettered"
+            )
             assert.deepStrictEqual(yield* checkout.result(key), { _tag: "Unknown" })
             poison.isFixed = true
             assert.strictEqual(yield* checkout.call("Pay", poisoned, { idempotencyKey: key }), "die 1")
@@ -171,7 +202,10 @@ storeSuite((name, backend) => {
             poison.isFixed = false
             yield* start({ deadLetterThreshold: 1 })
             const checkout = yield* client
-            assert.strictEqual(yield* replyOrErrorTag(checkout.call("Pay", { item: "die" }, { idempotencyKey: key })), "DeadLettered")
+            assert.strictEqual(
+              yield* replyOrErrorTag(checkout.call("Pay", { item: "die" }, { idempotencyKey: key })),
+              "DeadLettered"
+            )
             poison.isFixed = true
             const [letter] = (yield* Tenant.transact(DgenQueue.peekDeadLetters(queue))).items
             yield* Tenant.transact(DgenQueue.requeue(queue, letter!.id))

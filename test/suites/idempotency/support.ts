@@ -4,7 +4,7 @@ import { Admin, DgenServer, Tenant } from "effect-dgen"
 import { recordKey } from "../../../src/internal/server/storage/idempotencyRecords.ts"
 import { ServerKeys } from "../../../src/internal/server/storage/layout.ts"
 import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
-import { fastRestart, scan, interceptedTenant } from "../server/support.ts"
+import { fastRestart, interceptedTenant, scan } from "../server/support.ts"
 
 export class Rejected extends Schema.TaggedError<Rejected>()("Rejected", { item: Schema.String }) {}
 
@@ -30,7 +30,9 @@ type State = typeof state.Type
 const options = { state, messages, idempotencyRetention: "1 hour", maxIdempotencyKeys: 3 } as const
 
 export class Checkout extends DgenServer.Service<Checkout>()("Checkout", options) {}
-export class HostedCheckout extends DgenServer.Service<HostedCheckout>()("HostedCheckout", { ...options, hosted: true }) {}
+export class HostedCheckout
+  extends DgenServer.Service<HostedCheckout>()("HostedCheckout", { ...options, hosted: true })
+{}
 
 const record = (state: State, item: string): State => ({ ...state, done: [...state.done, item] })
 
@@ -123,7 +125,9 @@ export const kinds = {
     kill: Effect.scoped(Effect.flatMap(Effect.suspend(() => startCheckout), (running) => running.kill)),
     unlock: Admin.servers.unlock("Checkout", tuid),
     castTx: (item: string, key?: string) =>
-      Tenant.transact(Checkout.castTx("Note", { item, times: 1 }, { tuid, ...(key === undefined ? {} : { idempotencyKey: key }) })),
+      Tenant.transact(
+        Checkout.castTx("Note", { item, times: 1 }, { tuid, ...(key === undefined ? {} : { idempotencyKey: key }) })
+      ),
     queue: Checkout.queue({ tuid })
   },
   hosted: {
@@ -136,9 +140,15 @@ export const kinds = {
     },
     kill: Effect.flatMap(HostedCheckout.client({ tuid }), (checkout) => checkout.kill),
     unlock: Admin.servers.unlock("HostedCheckout", tuid),
-    client: HostedCheckout.client({ tuid }) as unknown as typeof Checkout.client extends (...args: any) => infer R ? R : never,
+    client: HostedCheckout.client({ tuid }) as unknown as typeof Checkout.client extends (...args: any) => infer R ? R
+      : never,
     castTx: (item: string, key?: string) =>
-      Tenant.transact(HostedCheckout.castTx("Note", { item, times: 1 }, { tuid, ...(key === undefined ? {} : { idempotencyKey: key }) })),
+      Tenant.transact(
+        HostedCheckout.castTx("Note", { item, times: 1 }, {
+          tuid,
+          ...(key === undefined ? {} : { idempotencyKey: key })
+        })
+      ),
     queue: HostedCheckout.queue({ tuid })
   }
 }
@@ -163,7 +173,10 @@ export const observeWaiter = (key: string) =>
 /** Returns the number of stored rows in each of the five idempotency keyspaces. */
 export const keyRows = Effect.map(
   scan(tuid),
-  (rows) => ["idem", "idemChunk", "idemExpiry", "idemOpen", "idemCount"].map((part) => rows.filter(([area]) => area === part).length)
+  (rows) =>
+    ["idem", "idemChunk", "idemExpiry", "idemOpen", "idemCount"].map((part) =>
+      rows.filter(([area]) => area === part).length
+    )
 )
 
 /** Starts another handle of the started server, without a consumer. */

@@ -26,7 +26,9 @@ jobsSuite("aging", ({ live, timed }) => {
 
   for (const order of ["aged", "plain"] as const) {
     timed(
-      `due jobs are claimed by priority${order === "aged" ? ", which grows with aging while they wait" : " alone when aging is off"}`,
+      `due jobs are claimed by priority${
+        order === "aged" ? ", which grows with aging while they wait" : " alone when aging is off"
+      }`,
       10 * HOUR,
       Effect.gen(function*() {
         const type = types(order)[order]

@@ -14,7 +14,8 @@ const addAll = <A>(type: Jobs.JobType<A>, count: number, data: (n: number) => A)
     Effect.forEach(Array.from({ length: count }, (_, i) => i), (i) => type.add(i, data(i), { scheduledAt: 1 + i }))
   )
 
-const untilCounts = <A>(type: Jobs.JobType<A>, predicate: (counts: Jobs.Counts) => boolean) => until(transact(type.counts), predicate)
+const untilCounts = <A>(type: Jobs.JobType<A>, predicate: (counts: Jobs.Counts) => boolean) =>
+  until(transact(type.counts), predicate)
 
 jobsSuite("batch workers and shutdown", ({ live }) => {
   live(
@@ -197,7 +198,9 @@ jobsSuite("batch workers and shutdown", ({ live }) => {
       for (const [index, handler] of handlers.entries()) {
         const Malformed = Jobs.make(["odd", index], { data: Data, maxAttempts: 1 })
         yield* addAll(Malformed, 2, data)
-        const close = yield* openLayer(Malformed.layerBatchWorker(handler as () => Effect.Effect<void>, { maxJobs: 2, maxWait: 0 }))
+        const close = yield* openLayer(
+          Malformed.layerBatchWorker(handler as () => Effect.Effect<void>, { maxJobs: 2, maxWait: 0 })
+        )
         const { dead } = yield* untilCounts(Malformed, ({ dead, finished }) => dead + finished === 2)
         assert.isAbove(dead, 0, String(handler))
         yield* close

@@ -113,7 +113,12 @@ jobsSuite("claim order, concurrency limits and timing", ({ live, timed }) => {
         yield* Fiber.interrupt(fiber)
         if (fiber.pollUnsafe()?._tag === "Success") claimed++
       }
-      assert.deepStrictEqual(yield* transact(Work.counts), { pending: 20 - claimed, running: claimed, finished: 0, dead: 0 })
+      assert.deepStrictEqual(yield* transact(Work.counts), {
+        pending: 20 - claimed,
+        running: claimed,
+        finished: 0,
+        dead: 0
+      })
     })
   )
 
@@ -218,7 +223,8 @@ jobsSuite("claim order, concurrency limits and timing", ({ live, timed }) => {
     ahead,
     Effect.gen(function*() {
       const Keyed = Jobs.make("keyed", { data: Data, maxRunningPerConcurrencyKey: 1, leaseTimeout: "1 hour" })
-      const add = (id: string, options?: Jobs.AddOptions) => transact(Keyed.add(id, data(1), { concurrencyKey: "k", ...options }))
+      const add = (id: string, options?: Jobs.AddOptions) =>
+        transact(Keyed.add(id, data(1), { concurrencyKey: "k", ...options }))
       yield* add("first")
       const first = (yield* acceptNow(Keyed))!
       yield* add("z, ahead")
@@ -358,7 +364,9 @@ jobsSuite("claim order, concurrency limits and timing", ({ live, timed }) => {
     "a parked job is unparked when the job before it leaves the queue without running",
     Effect.gen(function*() {
       const Keyed = Jobs.make("keyed", { data: Data, maxRunningPerConcurrencyKey: 1, leaseTimeout: SHORT_LEASE })
-      yield* transact(Effect.forEach(["a", "b", "c", "d"], (id) => Keyed.add(id, data(1), { concurrencyKey: 5, scheduledAt: 1 })))
+      yield* transact(
+        Effect.forEach(["a", "b", "c", "d"], (id) => Keyed.add(id, data(1), { concurrencyKey: 5, scheduledAt: 1 }))
+      )
       const [a] = yield* drain(Keyed)
       yield* transact(Keyed.finish(a!))
       // Job b has been unparked, and is removed before it runs.

@@ -133,7 +133,9 @@ jobsSuite("schedules", ({ timed }) => {
   ] as const
   for (const [missed, lateMillis, expected] of policies) {
     timed(
-      `a schedule applies the missed policy (${missed ?? "default"}) when it restarts ${lateMillis / MINUTE} minutes after an occurrence`,
+      `a schedule applies the missed policy (${missed ?? "default"}) when it restarts ${
+        lateMillis / MINUTE
+      } minutes after an occurrence`,
       START,
       Effect.gen(function*() {
         const close = yield* started({ ...everyHour, missed })
@@ -279,7 +281,7 @@ jobsSuite("schedules", ({ timed }) => {
       yield* inOtherProcess(Effect.gen(function*() {
         yield* openLayer(Later)
         yield* untilSchedule((schedule) => schedule?.cron === "30 * * * *")
-        for (const  hourOfDay of[12.5, 13, 13.5, 14, 14.5, 15]) {
+        for (const hourOfDay of [12.5, 13, 13.5, 14, 14.5, 15]) {
           yield* TestClock.setTime(START + (hourOfDay - 12) * HOUR)
           assert.strictEqual(yield* runNextOccurrence, Date.UTC(2030, 0, 15) + hourOfDay * HOUR)
         }
@@ -402,7 +404,9 @@ jobsSuite("schedules", ({ timed }) => {
       yield* started(everyHour)
       for (const isPaused of [false, true]) {
         if (isPaused) yield* transact(Admin.schedules.pause("work", "c"))
-        const [first, second] = yield* transact(Effect.all([Admin.schedules.run("work", "c"), Admin.schedules.run("work", "c")]))
+        const [first, second] = yield* transact(
+          Effect.all([Admin.schedules.run("work", "c"), Admin.schedules.run("work", "c")])
+        )
         assert.notDeepEqual(first, second)
         assert.strictEqual(yield* runNextOccurrence, first[1])
         assert.strictEqual(yield* runNextOccurrence, second[1])

@@ -5,7 +5,7 @@ import { Jobs, Tenant, Transaction } from "effect-dgen"
 import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
 import { until, untilTrue } from "../../support/until.ts"
 import { jobsSuite } from "./suite.ts"
-import { acceptNow, allKeys, Data, data, inOtherProcess, type Harness, openLayer, pass, untyped } from "./support.ts"
+import { acceptNow, allKeys, Data, data, type Harness, inOtherProcess, openLayer, pass, untyped } from "./support.ts"
 
 const { transact } = Tenant
 
@@ -57,7 +57,11 @@ const concurrentAddTests = ({ live }: Harness) =>
       const added = [Latch.makeUnsafe(), Latch.makeUnsafe()]
       // Neither transaction commits before both have read.
       const add = (id: number) =>
-        Effect.all([Children.add(id, { of: "x" }, { dependsOn: parentRefs(Parents, [id]) }), added[id]!.open, added[1 - id]!.await])
+        Effect.all([
+          Children.add(id, { of: "x" }, { dependsOn: parentRefs(Parents, [id]) }),
+          added[id]!.open,
+          added[1 - id]!.await
+        ])
       yield* Effect.forEach(range(2), (id) => transact(add(id)), { concurrency: 2 })
       for (const id of range(2)) {
         assert.strictEqual(yield* finishNext(Parents), id)
@@ -234,7 +238,10 @@ const parentFailureTests = ({ live }: Harness) => {
       yield* finishNext(Parents, data(3))
       yield* transact(Parents.remove(1))
       assert.strictEqual((yield* acceptNow(Children))!.id, "b")
-      assert.deepStrictEqual((yield* transact(Children.parents("b"))).map(({ state }) => state), ["removed", "finished"])
+      assert.deepStrictEqual((yield* transact(Children.parents("b"))).map(({ state }) => state), [
+        "removed",
+        "finished"
+      ])
       assert.strictEqual((yield* transact(Children.results("b", Parents)))[1]!.data?.done, 3)
     })
   )
@@ -278,7 +285,10 @@ const parentFailureTests = ({ live }: Harness) => {
       yield* finishNext(Parents, data(4))
       assert.strictEqual((yield* acceptNow(Children))!.id, "s")
       const parentResults = yield* transact(Children.results("s", Parents))
-      assert.deepStrictEqual(parentResults.map(({ data, state }) => [state, data?.done]), [["finished", 4], ["dead", undefined]])
+      assert.deepStrictEqual(parentResults.map(({ data, state }) => [state, data?.done]), [["finished", 4], [
+        "dead",
+        undefined
+      ]])
     })
   )
 }
@@ -309,7 +319,9 @@ const limitTests = ({ live }: Harness) => {
     Effect.gen(function*() {
       const { Parts: Parents, Sums: Children } = definitions("cycles")
       const before = yield* allKeys
-      const missing = yield* Effect.flip(transact(Children.add("s", { of: "" }, { dependsOn: { job: Parents, id: 7 } })))
+      const missing = yield* Effect.flip(
+        transact(Children.add("s", { of: "" }, { dependsOn: { job: Parents, id: 7 } }))
+      )
       assert.strictEqual((missing as Jobs.ParentNotFound)._tag, "ParentNotFound")
       assert.deepInclude(missing as Jobs.ParentNotFound, { id: "s", parentType: "cycles parents", parentId: 7 })
       const self = yield* Effect.flip(transact(Parents.add(1, data(0), { dependsOn: { job: Parents, id: 1 } })))
@@ -354,7 +366,9 @@ const limitTests = ({ live }: Harness) => {
         const error = yield* Effect.flip(transact(untyped(Children).add!("s", { of: "" }, { dependsOn })))
         assert.strictEqual((error as Jobs.InvalidOption)._tag, "InvalidOption", String(dependsOn))
       }
-      const policyError = yield* Effect.flip(transact(untyped(Children).add!("s", { of: "" }, { onParentFailure: "unknown" })))
+      const policyError = yield* Effect.flip(
+        transact(untyped(Children).add!("s", { of: "" }, { onParentFailure: "unknown" }))
+      )
       assert.strictEqual((policyError as Jobs.InvalidOption).option, "onParentFailure")
       assert.strictEqual((yield* Effect.flip(transact(Children.parents("s"))))._tag, "JobNotFound")
       yield* transact(Children.add("s", { of: "" }, { dependsOn: [] }))
@@ -413,7 +427,9 @@ const dependentTests = ({ live }: Harness) => {
     Effect.gen(function*() {
       const { Parts: Parents, Sums: Children } = definitions("ended process")
       yield* transact(Parents.add(0, data(0)))
-      yield* transact(Effect.forEach(range(1_000), (id) => Children.add(id, { of: "" }, { dependsOn: parentRefs(Parents, [0]) })))
+      yield* transact(
+        Effect.forEach(range(1_000), (id) => Children.add(id, { of: "" }, { dependsOn: parentRefs(Parents, [0]) }))
+      )
       yield* inOtherProcess(finishNext(Parents))
       assert.isAbove(yield* countWaiting, 0)
       yield* Parents.accept({ timeout: 0 })

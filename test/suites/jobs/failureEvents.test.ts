@@ -109,7 +109,11 @@ jobsSuite("failure events and metrics", ({ live }) => {
       const all = yield* Deferred.make<void>()
       const listen = (dead: Jobs.DeadJob<unknown>) => {
         notified.push(dead.id)
-        return notified.length === 3 ? Deferred.succeed(all, undefined) : notified.length === 1 ? undefined : Promise.resolve()
+        return notified.length === 3
+          ? Deferred.succeed(all, undefined)
+          : notified.length === 1
+          ? undefined
+          : Promise.resolve()
       }
       yield* openLayer(Once.layerDeadJob(listen as (dead: Jobs.DeadJob<unknown>) => Effect.Effect<unknown>))
       for (const id of [1, 2, 3]) {
@@ -193,7 +197,9 @@ jobsSuite("failure events and metrics", ({ live }) => {
           })
         for (let id = 0; id < 10; id++) yield* kill(id)
         yield* Deferred.succeed(gate, undefined)
-        yield* untilTrue(() => lines.some(({ level, text }) => level === "Error" && text.includes("notifications dropped: 2")))
+        yield* untilTrue(() =>
+          lines.some(({ level, text }) => level === "Error" && text.includes("notifications dropped: 2"))
+        )
         assert.deepStrictEqual(notified, Array.from({ length: 8 }, (_, id) => [id, 3_900_000]))
         yield* kill(10)
         yield* untilTrue(() => notified.length === 9)

@@ -44,7 +44,9 @@ jobsSuite("filters", ({ live }) => {
   live(
     "removeAll and requeueAll reject an undefined, null or malformed filter and change nothing",
     rejectsAll(
-      filters.flatMap((filter) => [Once.removeAll(filter), Once.requeueAll(filter), Admin.jobs.removeAll("once", filter)])
+      filters.flatMap((
+        filter
+      ) => [Once.removeAll(filter), Once.requeueAll(filter), Admin.jobs.removeAll("once", filter)])
     )
   )
 

@@ -11,7 +11,12 @@ import { jobsSuite } from "./suite.ts"
 import { acceptNow, allKeys, Data, data, openLayer, removeOldestDead, SHORT_LEASE } from "./support.ts"
 
 const { transact } = Tenant
-const Work = Jobs.make("work", { data: Data, leaseTimeout: SHORT_LEASE, maxRunningPerConcurrencyKey: 1, retention: "1 milli" })
+const Work = Jobs.make("work", {
+  data: Data,
+  leaseTimeout: SHORT_LEASE,
+  maxRunningPerConcurrencyKey: 1,
+  retention: "1 milli"
+})
 
 const keys = Effect.map(CurrentTenant, ({ prefix }) => new JobKeys(prefix, "work"))
 const EMPTY = new Uint8Array(0)
@@ -286,7 +291,9 @@ jobsSuite("corrupt data", ({ live }) => {
     "the stale parked entry of a removed job blocks no job of its concurrency key, and stops being counted",
     Effect.gen(function*() {
       const One = Jobs.make("work", { data: Data, maxRunningPerConcurrencyKey: 1 })
-      yield* transact(Effect.forEach(["a", "b", "c"], (id) => One.add(id, data(1), { concurrencyKey: "k", scheduledAt: 1 })))
+      yield* transact(
+        Effect.forEach(["a", "b", "c"], (id) => One.add(id, data(1), { concurrencyKey: "k", scheduledAt: 1 }))
+      )
       const first = (yield* acceptNow(One))!
       assert.isUndefined(yield* acceptNow(One))
       yield* put((keys) => keys.job("b"), EMPTY)
@@ -302,7 +309,9 @@ jobsSuite("corrupt data", ({ live }) => {
     "removing a corrupt running job notifies its subscribers, halts its lease owner and frees its capacity",
     Effect.gen(function*() {
       const One = Jobs.make("work", { data: Data, maxRunning: 1, maxRunningPerConcurrencyKey: 1 })
-      yield* transact(Effect.forEach(["a", "b", "c"], (id) => One.add(id, data(1), { concurrencyKey: "k", scheduledAt: 1 })))
+      yield* transact(
+        Effect.forEach(["a", "b", "c"], (id) => One.add(id, data(1), { concurrencyKey: "k", scheduledAt: 1 }))
+      )
       const first = (yield* acceptNow(One))!
       const subscription = yield* One.subscribe("a")
       yield* put((keys) => keys.job("a"), row({ 1: 9, 8: Tuple.pack(["k"]) }))

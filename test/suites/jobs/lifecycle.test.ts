@@ -12,7 +12,8 @@ const Work = Jobs.make("work", { data: Data })
 const ShortLease = Jobs.make("short lease", { data: Data, leaseTimeout: SHORT_LEASE })
 
 const accepted = <A>(type: Jobs.JobType<A>) => Effect.map(type.accept(), Option.getOrThrow)
-const stateAndData = <A>(type: Jobs.JobType<A>, id: string) => transact(Effect.all([type.getState(id), type.getData(id)]))
+const stateAndData = <A>(type: Jobs.JobType<A>, id: string) =>
+  transact(Effect.all([type.getState(id), type.getData(id)]))
 
 /** Adds a job with `data(1)` and moves it to `state`. Returns the claimed job, or undefined if the state is pending. */
 const addInState = Effect.fnUntraced(function*(id: string, state: Jobs.JobState) {
@@ -241,7 +242,11 @@ jobsSuite("lifecycle", ({ live, timed }) => {
       // The lease expires without a heartbeat, and another process claims the job.
       const owner = yield* inOtherProcess(accepted(ShortLease))
       assert.deepStrictEqual([owner.id, owner.attempt], ["one", 2])
-      const writes: Array<Effect.Effect<unknown, unknown, Transaction.Transaction>> = [ShortLease.update(late, data(8)), ShortLease.finish(late, data(9)), ShortLease.resubmitJob(late)]
+      const writes: Array<Effect.Effect<unknown, unknown, Transaction.Transaction>> = [
+        ShortLease.update(late, data(8)),
+        ShortLease.finish(late, data(9)),
+        ShortLease.resubmitJob(late)
+      ]
       for (const write of writes) {
         const error = yield* Effect.flip(
           transact(Effect.andThen(Transaction.set(["mine"], Uint8Array.of(1)), Effect.asVoid(write)))
@@ -339,7 +344,8 @@ jobsSuite("lifecycle", ({ live, timed }) => {
       const all = Array.from({ length: 450 }, (_, i) => i)
       yield* transact(Effect.forEach(all, (i) => Once.add(i, data(i))))
       yield* transact(Effect.forEach(yield* Effect.replicateEffect(accepted(Once), 420), (job) => Once.fail(job, "no")))
-      const isSelected = (job: Jobs.ListedJob<typeof Data.Type>) => Result.isSuccess(job.data) && job.data.success.done >= 10
+      const isSelected = (job: Jobs.ListedJob<typeof Data.Type>) =>
+        Result.isSuccess(job.data) && job.data.success.done >= 10
       assert.strictEqual(yield* Once.requeueAll({ where: isSelected }), 410)
       assert.deepStrictEqual(yield* transact(Once.counts), { pending: 440, running: 0, finished: 0, dead: 10 })
       assert.strictEqual(yield* Once.removeAll({ state: "pending", where: ({ id }) => id !== 440 }), 439)

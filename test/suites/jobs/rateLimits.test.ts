@@ -2,8 +2,8 @@
 import { assert } from "@effect/vitest"
 import { Clock, Effect, Fiber, Layer, Schedule } from "effect"
 import { Jobs, Tenant } from "effect-dgen"
-import { CurrentAttempt } from "../../../src/internal/transaction/service.ts"
 import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
+import { CurrentAttempt } from "../../../src/internal/transaction/service.ts"
 import { idle } from "../../support/idle.ts"
 import { hasRemoteWatches } from "../time.ts"
 import { jobsSuite } from "./suite.ts"
@@ -71,7 +71,10 @@ jobsSuite("rate limits", ({ live, timed: byClock }) => {
     "a concurrency key's rate limit bounds its job starts, preserves their order and blocks no other keys",
     100_000,
     Effect.gen(function*() {
-      const Rated = Jobs.make("rated keys", { data: Data, rateLimitPerConcurrencyKey: { limit: LIMIT, window: WINDOW } })
+      const Rated = Jobs.make("rated keys", {
+        data: Data,
+        rateLimitPerConcurrencyKey: { limit: LIMIT, window: WINDOW }
+      })
       const starts: Array<Start> = []
       yield* add(Rated, range(8), "busy")
       yield* add(Rated, [100, 101], "calm")
@@ -174,7 +177,9 @@ jobsSuite("rate limits", ({ live, timed: byClock }) => {
       yield* openLayer(Rated.layerWorker(() => Effect.void, { concurrency: 200 }))
       const logs: Array<number> = []
       for (const round of range(6)) {
-        yield* transact(Effect.forEach(range(150), (i) => Rated.add(i, data(i), { concurrencyKey: `of round ${round}/${i}` })))
+        yield* transact(
+          Effect.forEach(range(150), (i) => Rated.add(i, data(i), { concurrencyKey: `of round ${round}/${i}` }))
+        )
         yield* Effect.repeat(Effect.andThen(pass(1), transact(Rated.counts)), {
           until: ({ pending, running }) => pending + running === 0
         })

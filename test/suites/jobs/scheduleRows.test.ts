@@ -43,7 +43,8 @@ const write = (value: Uint8Array) => Effect.flatMap(rowKey, (key) => overwrite([
 
 const next = Effect.map(listSchedules("work"), ([schedule]) => schedule?.nextMillis)
 
-const untilNext = (occurrence: number) => Effect.repeat(Effect.andThen(pass(1), next), { until: (found) => found === occurrence })
+const untilNext = (occurrence: number) =>
+  Effect.repeat(Effect.andThen(pass(1), next), { until: (found) => found === occurrence })
 
 /**
  * Starts a worker and returns the occurrences that it has run. The jobs themselves are removed as soon as they finish.
@@ -52,7 +53,9 @@ const processed = Effect.map(
   Effect.suspend(() => {
     const occurrences: Array<number> = []
     return Effect.as(
-      openLayer(Work.layerWorker(({ id }) => Effect.sync(() => void occurrences.push((id as readonly [string, number])[1])))),
+      openLayer(
+        Work.layerWorker(({ id }) => Effect.sync(() => void occurrences.push((id as readonly [string, number])[1])))
+      ),
       occurrences
     )
   }),
@@ -61,7 +64,9 @@ const processed = Effect.map(
 
 /** Advances the clock until `count` occurrences have run. */
 const untilProcessed = (occurrences: ReadonlyArray<number>, count: number) =>
-  Effect.repeat(Effect.andThen(pass(1), Effect.sync(() => occurrences.length)), { until: (processed) => processed >= count })
+  Effect.repeat(Effect.andThen(pass(1), Effect.sync(() => occurrences.length)), {
+    until: (processed) => processed >= count
+  })
 
 const withLog = <A, E, R>(use: (lines: ReadonlyArray<string>) => Effect.Effect<A, E, R>) =>
   Effect.suspend(() => {
@@ -103,7 +108,7 @@ jobsSuite("schedule rows", ({ dated, timed }) => {
       const occurrences = yield* processed
       yield* openLayer(Work.layerCron("c", everyHour()))
       yield* untilNext(hour(13))
-      for (const  hourOfDay of[13, 14]) {
+      for (const hourOfDay of [13, 14]) {
         // Simulates the write of the process with the wrong clock before each occurrence.
         const fields = [...(yield* stored) as Array<unknown>]
         fields[4] = hour(hourOfDay) + 730 * DAY

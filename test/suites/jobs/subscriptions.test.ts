@@ -22,7 +22,9 @@ const next = (
 
 jobsSuite("subscriptions", ({ live }) => {
   for (const where of ["the same process", "another process"] as const) {
-    const inProcess = where === "the same process" ? <A, E, R>(effect: Effect.Effect<A, E, R>) => effect : inOtherProcess
+    const inProcess = where === "the same process"
+      ? <A, E, R>(effect: Effect.Effect<A, E, R>) => effect
+      : inOtherProcess
     live(
       `a subscriber sees each state change and data change made by ${where}`,
       Effect.gen(function*() {
@@ -234,7 +236,9 @@ jobsSuite("subscriptions", ({ live }) => {
       yield* transact(Effect.forEach(ids, (id) => Work.add(id, data(0), { delay: "1 day" })))
       const subscriptions = yield* Effect.forEach(ids, (id) => Work.subscribe(id), { concurrency: 50 })
       yield* inOtherProcess(transact(Effect.forEach(ids, (id) => Work.remove(id))))
-      const changes = yield* Effect.forEach(subscriptions, (subscription) => next(subscription), { concurrency: "unbounded" })
+      const changes = yield* Effect.forEach(subscriptions, (subscription) => next(subscription), {
+        concurrency: "unbounded"
+      })
       assert.isTrue(changes.every(([state]) => state === "removed"))
     })
   )

@@ -25,7 +25,12 @@ const badCalls: ReadonlyArray<readonly [string, () => Effect.Effect<any, any, an
   ["a scheduledAt of NaN", () => raw.add!("a", data(1), { scheduledAt: NaN }), "InvalidOption", "scheduledAt"],
   ["an out-of-range scheduledAt", () => raw.add!("a", data(1), { scheduledAt: 1e300 }), "InvalidOption", "scheduledAt"],
   ["an unparsable delay", () => raw.add!("a", data(1), { delay: "soon" }), "InvalidOption", "delay"],
-  ["a duration as scheduledAt", () => raw.add!("a", data(1), { scheduledAt: { days: 1 } }), "InvalidOption", "scheduledAt"],
+  [
+    "a duration as scheduledAt",
+    () => raw.add!("a", data(1), { scheduledAt: { days: 1 } }),
+    "InvalidOption",
+    "scheduledAt"
+  ],
   ["a date as delay", () => raw.add!("a", data(1), { delay: new Date() }), "InvalidOption", "delay"],
   ["a delay of NaN", () => raw.add!("a", data(1), { delay: NaN }), "InvalidOption", "delay"],
   ["an infinite delay", () => raw.add!("a", data(1), { delay: "Infinity" }), "InvalidOption", "delay"],
@@ -33,7 +38,12 @@ const badCalls: ReadonlyArray<readonly [string, () => Effect.Effect<any, any, an
   ["a fractional priority", () => raw.add!("a", data(1), { priority: 0.5 }), "InvalidOption", "priority"],
   ["an out-of-range priority", () => raw.add!("a", data(1), { priority: 101 }), "InvalidOption", "priority"],
   ["an unknown ifExists", () => raw.add!("a", data(1), { ifExists: "replace" }), "InvalidOption", "ifExists"],
-  ["an invalid concurrencyKey", () => raw.add!("a", data(1), { concurrencyKey: {} }), "InvalidOption", "concurrencyKey"],
+  [
+    "an invalid concurrencyKey",
+    () => raw.add!("a", data(1), { concurrencyKey: {} }),
+    "InvalidOption",
+    "concurrencyKey"
+  ],
   ["add options that are not an object", () => raw.add!("a", data(1), 5), "InvalidOption", "options"],
   ["an unparsable lease timeout", () => raw.setLeaseTimeout!("never"), "InvalidOption", "leaseTimeout"],
   ["an infinite lease timeout", () => raw.setLeaseTimeout!("Infinity"), "InvalidOption", "leaseTimeout"],
@@ -43,7 +53,12 @@ const badCalls: ReadonlyArray<readonly [string, () => Effect.Effect<any, any, an
   ["a list limit of 0", () => raw.list!({ limit: 0 }), "InvalidOption", "limit"],
   ["an invalid cursor", () => raw.list!({ cursor: "x" }), "InvalidOption", "cursor"],
   ["list options that are not an object", () => raw.list!(null), "InvalidOption", "options"],
-  ["removeOldestDead options that are not an object", () => removeOldestDead(Work, null as any), "InvalidOption", "options"],
+  [
+    "removeOldestDead options that are not an object",
+    () => removeOldestDead(Work, null as any),
+    "InvalidOption",
+    "options"
+  ],
   ["an unknown state", () => raw.list!({ state: "lost" }), "InvalidOption", "state"]
 ]
 

@@ -6,11 +6,11 @@ import { TestClock } from "effect/testing"
 import * as Ranges from "../../../src/internal/encoding/tuple/ranges.ts"
 import { JobKeys } from "../../../src/internal/jobs/definition/layout.ts"
 import * as Model from "../../../src/internal/jobs/definition/model.ts"
-import { getTypeRuntime } from "../../../src/internal/jobs/maintenance/typeRuntime.ts"
-import { transactClaim, claimJobs } from "../../../src/internal/jobs/worker/claim.ts"
-import { CurrentAttempt } from "../../../src/internal/transaction/service.ts"
-import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
 import { ID_LIMIT_BYTES } from "../../../src/internal/jobs/definition/model.ts"
+import { getTypeRuntime } from "../../../src/internal/jobs/maintenance/typeRuntime.ts"
+import { claimJobs, transactClaim } from "../../../src/internal/jobs/worker/claim.ts"
+import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
+import { CurrentAttempt } from "../../../src/internal/transaction/service.ts"
 import { jobsSuite } from "./suite.ts"
 import { acceptNow, Data, data, inOtherProcess, openLayer, SHORT_LEASE } from "./support.ts"
 
@@ -236,7 +236,10 @@ jobsSuite("workers", ({ live, timed }) => {
       const concurrencyKey = "k".repeat(ID_LIMIT_BYTES - 20)
       for (let first = 0; first < COUNT; first += 50) {
         yield* transact(
-          Effect.forEach(Array.from({ length: 50 }, (_, i) => first + i), (n) => Long.add(longId(n), data(n), { concurrencyKey }))
+          Effect.forEach(
+            Array.from({ length: 50 }, (_, i) => first + i),
+            (n) => Long.add(longId(n), data(n), { concurrencyKey })
+          )
         )
       }
       let running = 0

@@ -9,7 +9,7 @@ import { libraryPrefix } from "../../../src/internal/tenant/layout.ts"
 import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
 import * as Neighbours from "../../support/similarNames.ts"
 import { listSchedules } from "../jobs/schedules.ts"
-import { overwrite, makeTests, until } from "../server/support.ts"
+import { makeTests, overwrite, until } from "../server/support.ts"
 import { storeSuite } from "../store.ts"
 
 const { transact } = Tenant
@@ -109,9 +109,10 @@ const servers = forEachSeed(Effect.fnUntraced(function*(random) {
     Neighbours.tuples(random),
     (tuid, at) => Effect.map(Box.client({ tuid }), (client) => ({ tuid, client, label: `label ${at}` }))
   )
-  yield* Effect.forEach(left, ({ client, label }) => client.call("Put", { name: "n", label }, { idempotencyKey: "k" })).pipe(
-    Effect.provide(host)
-  )
+  yield* Effect.forEach(left, ({ client, label }) => client.call("Put", { name: "n", label }, { idempotencyKey: "k" }))
+    .pipe(
+      Effect.provide(host)
+    )
   for (const { client, label } of left) {
     yield* client.cast("Note", { label })
     yield* client.castLater("Note", { label }, { delay: "1 day", id: label })
@@ -242,7 +243,11 @@ const jobIds = isolated(Neighbours.elements, {
 const concurrencyKeys = forEachSeed(Effect.fnUntraced(function*(random) {
   // `null` is a valid concurrency key. Only `undefined` means that the job has no key.
   const keys = Neighbours.elements(random)
-  for (const round of [1, 2]) for (const concurrencyKey of keys) yield* transact(Work.add([round, concurrencyKey], identity(concurrencyKey), { concurrencyKey }))
+  for (const round of [1, 2]) {
+    for (const concurrencyKey of keys) {
+      yield* transact(Work.add([round, concurrencyKey], identity(concurrencyKey), { concurrencyKey }))
+    }
+  }
   const running = yield* Effect.forEach(keys, () => accept(Work))
   assert.sameMembers(running.map((job) => job?.data), keys.map(identity))
   for (const job of running) {
@@ -289,7 +294,10 @@ const tenants = isolated(Neighbours.strings, {
   expected: (label) => [{ key: [label], value: encoded(label) }],
   destroy: (name) => Effect.flatMap(CurrentTenant, ({ path }) => Tenant.remove([...path, name])),
   listings: [
-    Effect.flatMap(CurrentTenant, ({ path }) => Stream.runCollect(Stream.map(Admin.tenants.listAll({ under: path }), (p) => p.at(-1)!)))
+    Effect.flatMap(
+      CurrentTenant,
+      ({ path }) => Stream.runCollect(Stream.map(Admin.tenants.listAll({ under: path }), (p) => p.at(-1)!))
+    )
   ]
 })
 

@@ -2,9 +2,9 @@
 import { assert, describe } from "@effect/vitest"
 import { Deferred, Effect, Exit, Scope } from "effect"
 import { Admin, type DgenServer, Tenant } from "effect-dgen"
-import { otherTenantLayer, inTenant, captureLogs, scan, makeTests, until } from "../server/support.ts"
+import { captureLogs, inTenant, makeTests, otherTenantLayer, scan, until } from "../server/support.ts"
 import { storeSuite } from "../store.ts"
-import { actionCounts, kinds, definitionName, makeRecorder, readHeartbeat, tuid, startWorker } from "./support.ts"
+import { actionCounts, definitionName, kinds, makeRecorder, readHeartbeat, startWorker, tuid } from "./support.ts"
 
 const untilDrained = (definition: typeof kinds.started.definition) =>
   until(actionCounts(definition), ({ pending, running }) => pending + running === 0)
@@ -98,7 +98,9 @@ storeSuite((name, backend) => {
           const mailer = yield* run(recorder)
           yield* mailer.call("Submit", { item: "bad+bad" })
           yield* untilDrained(definition)
-          const ids = (yield* Tenant.transact(Admin.durableActions.list(definition, { state: "dead" }))).items.map(({ id }) => id)
+          const ids = (yield* Tenant.transact(Admin.durableActions.list(definition, { state: "dead" }))).items.map((
+            { id }
+          ) => id)
           assert.strictEqual(ids.length, 2)
           yield* mailer.call("Submit", { item: "wait+last" })
           isFixed = true
@@ -151,7 +153,11 @@ storeSuite((name, backend) => {
           yield* untilDrained(definition)
           const remove = (id: string) => Tenant.transact(Admin.durableActions.remove(definition, id))
           const [good, bad] = recorder.runs
-          assert.deepStrictEqual([yield* remove(good!.id), yield* remove(bad!.id), yield* remove(bad!.id)], [false, true, false])
+          assert.deepStrictEqual([yield* remove(good!.id), yield* remove(bad!.id), yield* remove(bad!.id)], [
+            false,
+            true,
+            false
+          ])
           assert.strictEqual(yield* Admin.durableActions.removeAll(definition, { limit: 1 }), 1)
           assert.strictEqual(yield* Admin.durableActions.removeAll(definition), 2)
           assert.deepStrictEqual(yield* actionCounts(definition), { pending: 0, running: 0, finished: 1, dead: 0 })
@@ -184,7 +190,10 @@ storeSuite((name, backend) => {
           assert.deepStrictEqual(yield* scan(tuid), [])
           yield* Deferred.succeed(gate, undefined)
           yield* untilDrained(definition)
-          assert.deepStrictEqual(recordedItems(recorder), kind === "hosted" ? ["first", "bye", "again"] : ["first", "bye"])
+          assert.deepStrictEqual(
+            recordedItems(recorder),
+            kind === "hosted" ? ["first", "bye", "again"] : ["first", "bye"]
+          )
         })
       )
       live(
@@ -216,7 +225,9 @@ storeSuite((name, backend) => {
             yield* sender.priorityCall("Submit", { item: "a" })
             assert.strictEqual((yield* actionCounts(definition)).pending, 1)
             const remote = makeRecorder()
-            yield* inTenant(yield* otherTenantLayer)(startWorker(definition, remote, { concurrency: 1, shutdownGrace: "1 second" }))
+            yield* inTenant(yield* otherTenantLayer)(
+              startWorker(definition, remote, { concurrency: 1, shutdownGrace: "1 second" })
+            )
             yield* untilDrained(definition)
             assert.deepStrictEqual([recordedItems(local), recordedItems(remote)], [[], ["a"]])
           }
@@ -314,7 +325,9 @@ storeSuite((name, backend) => {
           const items: Array<unknown> = []
           let cursor: string | undefined
           do {
-            const page: Admin.Page<any> = yield* Tenant.transact(Admin.durableActions.list(definition, { limit: 2, cursor }))
+            const page: Admin.Page<any> = yield* Tenant.transact(
+              Admin.durableActions.list(definition, { limit: 2, cursor })
+            )
             assert.isAtMost(page.items.length, 2)
             items.push(
               ...page.items.map(({ payload, state, tag, tuid }) => [tag, state, payload.success?.item, tuid])
@@ -370,15 +383,26 @@ storeSuite((name, backend) => {
         Effect.gen(function*() {
           const rejection = (operation: Effect.Effect<unknown, DgenServer.InvalidOption, any>) =>
             Effect.map(
-              Effect.flip(Tenant.transact(operation) as Effect.Effect<unknown, DgenServer.InvalidOption, Tenant.Tenant>),
+              Effect.flip(
+                Tenant.transact(operation) as Effect.Effect<unknown, DgenServer.InvalidOption, Tenant.Tenant>
+              ),
               ({ _tag, option }) => [_tag, option]
             )
           const rejectedRemoveAll = (options: any) =>
-            Effect.map(Effect.flip(Admin.durableActions.removeAll(definition, options)), (error: any) => [error._tag, error.option])
+            Effect.map(
+              Effect.flip(Admin.durableActions.removeAll(definition, options)),
+              (error: any) => [error._tag, error.option]
+            )
           const durable: any = Admin.durableActions
           assert.deepStrictEqual(yield* rejection(durable.list(definition, { limit: 0 })), ["InvalidOption", "limit"])
-          assert.deepStrictEqual(yield* rejection(durable.list(definition, { state: "lost" })), ["InvalidOption", "state"])
-          assert.deepStrictEqual(yield* rejection(durable.list(definition, { cursor: "\u0000" })), ["InvalidOption", "cursor"])
+          assert.deepStrictEqual(yield* rejection(durable.list(definition, { state: "lost" })), [
+            "InvalidOption",
+            "state"
+          ])
+          assert.deepStrictEqual(yield* rejection(durable.list(definition, { cursor: "\u0000" })), [
+            "InvalidOption",
+            "cursor"
+          ])
           assert.deepStrictEqual(yield* rejection(durable.list(definition, 7)), ["InvalidOption", "options"])
           assert.deepStrictEqual(yield* rejection(durable.requeue(definition, 7)), ["InvalidOption", "id"])
           assert.deepStrictEqual(yield* rejection(durable.requeue(definition, "\ud800")), ["InvalidOption", "id"])
@@ -386,7 +410,10 @@ storeSuite((name, backend) => {
           assert.deepStrictEqual(yield* rejectedRemoveAll({ tuid: ["one"] }), ["InvalidOption", "tuid"])
           assert.deepStrictEqual(yield* rejectedRemoveAll(null), ["InvalidOption", "options"])
           assert.deepStrictEqual(yield* rejection(durable.remove(definition, 7)), ["InvalidOption", "id"])
-          assert.deepStrictEqual(yield* rejection(durable.list(definitionName(definition))), ["InvalidOption", "definition"])
+          assert.deepStrictEqual(yield* rejection(durable.list(definitionName(definition))), [
+            "InvalidOption",
+            "definition"
+          ])
           const layer = (options: any) => Effect.flip(Effect.scoped(startWorker(definition, makeRecorder(), options)))
           assert.strictEqual((yield* layer({ concurrency: 0 })).option, "concurrency")
           assert.strictEqual((yield* layer({ shutdownGrace: "soon" })).option, "shutdownGrace")

@@ -37,7 +37,9 @@ export class HostedMailer
 /** Returns the actions that a message with this item requests. */
 const actionsFor = (definition: typeof Mailer, item: string): Array<any> => {
   if (item === "none") return []
-  if (item === "halt") return [definition.action("Halt", {}), definition.action("Notify", { item }), definition.action("Send", { item })]
+  if (item === "halt") {
+    return [definition.action("Halt", {}), definition.action("Notify", { item }), definition.action("Send", { item })]
+  }
   if (item.startsWith("bill")) {
     return [definition.action("Bill", { item, secret: Redacted.make("hunter2") })]
   }
@@ -54,12 +56,15 @@ const handlers = (definition: typeof Mailer): any => ({
     if (item === "poison" && attempt < 3) throw new Error("poison")
     return DgenServer.noReply([...state, item], actionsFor(definition, item))
   },
-  SubmitInfo: ({ item }: { readonly item: string }, state: State) => DgenServer.noReply([...state, item], actionsFor(definition, item)),
+  SubmitInfo: ({ item }: { readonly item: string }, state: State) =>
+    DgenServer.noReply([...state, item], actionsFor(definition, item)),
   Work: (_: unknown, state: State) => DgenServer.lock(state),
   Stop: ({ item }: { readonly item: string }, state: State) =>
     DgenServer.stop("stop requested", [...state, item], actionsFor(definition, item)),
-  End: ({ item }: { readonly item: string }) => DgenServer.reply(undefined, DgenServer.terminate, actionsFor(definition, item)),
-  Invalid: (_: unknown, state: State) => DgenServer.reply(undefined, state, [definition.action("Send", { item: 1 } as any)]),
+  End: ({ item }: { readonly item: string }) =>
+    DgenServer.reply(undefined, DgenServer.terminate, actionsFor(definition, item)),
+  Invalid: (_: unknown, state: State) =>
+    DgenServer.reply(undefined, state, [definition.action("Send", { item: 1 } as any)]),
   Long: ({ chars }: { readonly chars: number }, state: State) =>
     DgenServer.reply(undefined, state, [definition.action("Send", { item: "x".repeat(chars) })])
 })
@@ -88,7 +93,11 @@ export interface Recorder {
   onRun: (run: Run) => Effect.Effect<unknown, unknown>
 }
 
-export const makeRecorder = (onRun: Recorder["onRun"] = () => Effect.void): Recorder => ({ runs: [], notified: [], onRun })
+export const makeRecorder = (onRun: Recorder["onRun"] = () => Effect.void): Recorder => ({
+  runs: [],
+  notified: [],
+  onRun
+})
 
 /** Returns the layers of the action handlers, which record each run, and of the locked handler. */
 const handlerLayers = (definition: typeof Mailer, recorder: Recorder): any => {
@@ -127,7 +136,9 @@ interface Variant {
 }
 
 const startMailer = (recorder: Recorder, options: Options = {}) =>
-  Mailer.start(behaviours.started, { ...fastRestart, tuid, ...options }).pipe(Effect.provide(handlerLayers(Mailer, recorder))) as any
+  Mailer.start(behaviours.started, { ...fastRestart, tuid, ...options }).pipe(
+    Effect.provide(handlerLayers(Mailer, recorder))
+  ) as any
 
 export const kinds: { readonly started: Variant; readonly hosted: Variant } = {
   started: {
@@ -159,7 +170,9 @@ export const startWorker = (
   recorder: Recorder,
   options?: DgenServer.DurableWorkerOptions
 ): Effect.Effect<unknown, DgenServer.InvalidOption, Tenant.Tenant | Scope.Scope> =>
-  Layer.build(Layer.fresh(definition.layerDurable(options).pipe(Layer.provide(handlerLayers(definition, recorder))))) as any
+  Layer.build(
+    Layer.fresh(definition.layerDurable(options).pipe(Layer.provide(handlerLayers(definition, recorder))))
+  ) as any
 
 /**
  * Returns the latest heartbeat of the running action with this tag, or an empty string if no such action is running.

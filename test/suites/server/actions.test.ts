@@ -5,15 +5,15 @@ import { type Tenant } from "effect-dgen"
 import { storeSuite } from "../store.ts"
 import * as DgenServer from "./hostable.ts"
 import {
+  captureLogs,
   conflict,
-  otherTenantLayer,
   failureOf,
   fastRestart,
   inTenant,
-  captureLogs,
-  serverKeys,
   interceptedTenant,
   makeTests,
+  otherTenantLayer,
+  serverKeys,
   touches,
   until
 } from "./support.ts"
@@ -94,7 +94,9 @@ const makeFixture = (beforeWrite: (line: string) => Effect.Effect<void> = () => 
   return {
     lines,
     start: (options) =>
-      ActionServer.start(behaviour, { ...fastRestart, tuid: ["ActionServer"], ...options }).pipe(Effect.provide(Layer.merge(actions, locked)))
+      ActionServer.start(behaviour, { ...fastRestart, tuid: ["ActionServer"], ...options }).pipe(
+        Effect.provide(Layer.merge(actions, locked))
+      )
   }
 }
 
@@ -276,7 +278,9 @@ storeSuite((name, backend) => {
         for (const mode of ["queued", "inline"] as const) {
           const begun = yield* Deferred.make<void>()
           const go = yield* Deferred.make<void>()
-          const { lines, start } = makeFixture(() => Effect.andThen(Deferred.succeed(begun, undefined), Deferred.await(go)))
+          const { lines, start } = makeFixture(() =>
+            Effect.andThen(Deferred.succeed(begun, undefined), Deferred.await(go))
+          )
           const scope = yield* Scope.fork(yield* Effect.scope)
           const server = yield* start().pipe(Effect.provideService(Scope.Scope, scope))
           yield* Effect.forkChild(
@@ -293,7 +297,9 @@ storeSuite((name, backend) => {
           assert.include(yield* Effect.map(server.state, (state) => state!.items), mode)
           assert.notInclude(yield* Effect.map(server.state, (state) => state!.items), `after ${mode}`)
           assert.strictEqual(yield* server.queueLength, 1)
-          yield* Effect.scoped(Effect.flatMap(makeFixture().start(), (again) => until(again.queueLength, (n) => n === 0)))
+          yield* Effect.scoped(
+            Effect.flatMap(makeFixture().start(), (again) => until(again.queueLength, (n) => n === 0))
+          )
         }
       })
     )
@@ -304,7 +310,9 @@ storeSuite((name, backend) => {
           for (const mode of ["inline", "queued"] as const) {
             const handle = yield* Deferred.make<ActionServer["Service"]>()
             const { lines, start } = makeFixture(() =>
-              Effect.orDie(Effect.flatMap(Deferred.await(handle), (server) => (end === "stop" ? server.stop() : server.kill)))
+              Effect.orDie(
+                Effect.flatMap(Deferred.await(handle), (server) => (end === "stop" ? server.stop() : server.kill))
+              )
             )
             const scope = yield* Scope.fork(yield* Effect.scope)
             const server = yield* start(mode === "inline" ? {} : { consumeK: 2 }).pipe(
@@ -328,7 +336,9 @@ storeSuite((name, backend) => {
       Effect.gen(function*() {
         const begun = yield* Deferred.make<void>()
         const go = yield* Deferred.make<void>()
-        const { lines, start } = makeFixture(() => Effect.andThen(Deferred.succeed(begun, undefined), Deferred.await(go)))
+        const { lines, start } = makeFixture(() =>
+          Effect.andThen(Deferred.succeed(begun, undefined), Deferred.await(go))
+        )
         const server = yield* start()
         assert.strictEqual(yield* server.call("Do", { item: "a" }), 1)
         yield* Deferred.await(begun)

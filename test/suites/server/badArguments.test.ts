@@ -6,7 +6,7 @@ import { Effect, Exit, Layer, Schema, SchemaGetter } from "effect"
 import { Admin, DgenQueue, Tenant } from "effect-dgen"
 import { storeSuite } from "../store.ts"
 import * as DgenServer from "./hostable.ts"
-import { defectOf, fastRestart, scan, type Tests, makeTests } from "./support.ts"
+import { defectOf, fastRestart, makeTests, scan, type Tests } from "./support.ts"
 
 /** A schema that cannot decode the values that it encodes. */
 const OneWay = Schema.String.pipe(
@@ -116,33 +116,43 @@ storeSuite((name, backend) => {
           })
       )
     }
-    testWritesNothing("a payload that cannot be stored is rejected with the server and message", (server) =>
-      Effect.gen(function*() {
-        const deep = Array.from({ length: 1_000 }).reduce<unknown>((inside) => [inside], 1)
-        for (const payload of [cycle, deep, { a: NaN }, { a: "\ud800" }, { a: new Map() }, 5n, () => 1, throwing]) {
-          const error: any = yield* Effect.flip(server.cast("Keep", payload))
-          assert.deepStrictEqual(summarize(error, "tag"), ["InvalidPayload", "Account", "Keep"])
-        }
-      }))
+    testWritesNothing(
+      "a payload that cannot be stored is rejected with the server and message",
+      (server) =>
+        Effect.gen(function*() {
+          const deep = Array.from({ length: 1_000 }).reduce<unknown>((inside) => [inside], 1)
+          for (const payload of [cycle, deep, { a: NaN }, { a: "\ud800" }, { a: new Map() }, 5n, () => 1, throwing]) {
+            const error: any = yield* Effect.flip(server.cast("Keep", payload))
+            assert.deepStrictEqual(summarize(error, "tag"), ["InvalidPayload", "Account", "Keep"])
+          }
+        })
+    )
     live(
       "a handle rejects a payload that its schema encodes but cannot decode",
       Effect.gen(function*() {
         const server = yield* start({ tuid })
         for (const call of [server.call, server.priorityCall]) {
-          assert.deepStrictEqual(summarize(yield* Effect.flip(call("Asymmetric", 5)), "tag"), ["InvalidPayload", "Account", "Asymmetric"])
+          assert.deepStrictEqual(summarize(yield* Effect.flip(call("Asymmetric", 5)), "tag"), [
+            "InvalidPayload",
+            "Account",
+            "Asymmetric"
+          ])
         }
       })
     )
-    testWritesNothing("an invalid message tag fails with UnknownMessage, which names the operation", (server) =>
-      Effect.gen(function*() {
-        for (const tag of [undefined, null, 5, bare, Symbol("x"), "__proto__", "constructor", ["Note"]]) {
-          for (const operation of ["call", "cast", "priorityCall", "priorityCast", "info"]) {
-            const error: any = yield* Effect.flip(server[operation](tag, {}))
-            assert.deepStrictEqual(summarize(error), ["UnknownMessage", "Account"])
-            assert.include(error.message, operation)
+    testWritesNothing(
+      "an invalid message tag fails with UnknownMessage, which names the operation",
+      (server) =>
+        Effect.gen(function*() {
+          for (const tag of [undefined, null, 5, bare, Symbol("x"), "__proto__", "constructor", ["Note"]]) {
+            for (const operation of ["call", "cast", "priorityCall", "priorityCast", "info"]) {
+              const error: any = yield* Effect.flip(server[operation](tag, {}))
+              assert.deepStrictEqual(summarize(error), ["UnknownMessage", "Account"])
+              assert.include(error.message, operation)
+            }
           }
-        }
-      }))
+        })
+    )
     testWritesNothing("castAll rejects an argument that is not a list of messages", (server) =>
       Effect.gen(function*() {
         for (const messages of [undefined, null, "Note", 5, { length: 1 }, [null], [5], ["Note"], [[]]]) {
@@ -262,7 +272,9 @@ storeSuite((name, backend) => {
           ...items.map((all) => operations.pushAll(queue, all)),
           ...[undefined, null, "5", 0, 1.5, bare].map((limit) => operations.consume(queue, limit)),
           ...[null, 5, { cursor: 5 }, { cursor: "x" }, { limit: "5" }].map((o) => operations.peekDeadLetters(queue, o)),
-          ...["length", "watchPush", "delete", "deadLetterCount", "removeAll"].map((operation) => operations[operation](bare))
+          ...["length", "watchPush", "delete", "deadLetterCount", "removeAll"].map((operation) =>
+            operations[operation](bare)
+          )
         ]
         for (const transaction of invalid) {
           const error: any = yield* Effect.flip(Tenant.transact(transaction))
@@ -303,10 +315,16 @@ const badDefinitions = () => {
     "an error type that is not a schema": [() => parts.call({ error: "x" }), /DgenServer.call: error/],
     "a locks option that is not a boolean": [() => parts.call({ locks: "yes" }), /DgenServer.call: locks/],
     "a missing behaviour": [() => untyped.behaviour(undefined), /Account: a behaviour/],
-    "a behaviour without handlers": [() => untyped.behaviour({ init: Effect.succeed({ total: 0 }) }), /Account: missing handler/],
+    "a behaviour without handlers": [
+      () => untyped.behaviour({ init: Effect.succeed({ total: 0 }) }),
+      /Account: missing handler/
+    ],
     "a behaviour without init": [() => untyped.behaviour({ handlers }), /Account: init/],
     "a missing action handler": [() => untyped.layerActions(undefined), /Account: missing action handler for Print/],
-    "a dead-letter handler that is not a function": [() => untyped.layerDeadLetter(5), /Account: the dead-letter handler/]
+    "a dead-letter handler that is not a function": [
+      () => untyped.layerDeadLetter(5),
+      /Account: the dead-letter handler/
+    ]
   }
   describe("invalid definitions", () => {
     for (const [label, [make, pattern]] of Object.entries(cases)) {

@@ -18,7 +18,9 @@ const fast = { restart: Schedule.forever }
 storeSuite((name, backend) => {
   const live = makeTests(backend, "server")
 
-  const start = (options: DgenServer.Options & { readonly runs?: (item: string) => void; readonly onAction?: any } = {}) =>
+  const start = (
+    options: DgenServer.Options & { readonly runs?: (item: string) => void; readonly onAction?: any } = {}
+  ) =>
     Ledger.start(ledger(options.runs), { ...fast, tuid: ["Ledger"], ...options }).pipe(
       Effect.provide(ledgerActions(options.onAction))
     )

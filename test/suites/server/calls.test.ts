@@ -7,14 +7,14 @@ import * as DgenServer from "./hostable.ts"
 import {
   conflict,
   defectOf,
-  otherTenantLayer,
   failureOf,
   fastRestart,
   inTenant,
-  serverKeys,
-  scan,
   interceptedTenant,
   makeTests,
+  otherTenantLayer,
+  scan,
+  serverKeys,
   touches,
   until,
   waitingCalls
@@ -89,7 +89,8 @@ const board = Board.behaviour({
 })
 
 const startGate = (options: DgenServer.Options = {}) => Gate.start(gate, { ...fastRestart, tuid: ["Gate"], ...options })
-const startBoard = (options: DgenServer.Options = {}) => Board.start(board, { ...fastRestart, tuid: ["Board"], ...options })
+const startBoard = (options: DgenServer.Options = {}) =>
+  Board.start(board, { ...fastRestart, tuid: ["Board"], ...options })
 
 /**
  * Creates a tenant layer that counts the commits that write to `Gate`, that dequeue its messages and that enqueue them.

@@ -7,7 +7,7 @@ import { type Backend, StateCodec, Tenant } from "effect-dgen"
 import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
 import { storeSuite } from "../store.ts"
 import * as DgenServer from "./hostable.ts"
-import { fastRestart, inTenant, serverKeys, rowsUnder, interceptedTenant, makeTests, touches } from "./support.ts"
+import { fastRestart, inTenant, interceptedTenant, makeTests, rowsUnder, serverKeys, touches } from "./support.ts"
 
 const Item = Schema.Struct({ id: Schema.String, n: Schema.Int })
 type Items = ReadonlyArray<typeof Item.Type>
@@ -59,7 +59,9 @@ const startMeasured = (list: Items, options: DgenServer.Options) =>
   Effect.gen(function*() {
     const { header, prefix, state } = yield* serverKeys(["Shelf"])
     const requested: Array<Backend.Mutation> = []
-    const tenant = yield* interceptedTenant({ before: ({ mutations }) => Effect.sync(() => void requested.push(...mutations)) })
+    const tenant = yield* interceptedTenant({
+      before: ({ mutations }) => Effect.sync(() => void requested.push(...mutations))
+    })
     const isUnder = (key: Uint8Array) => (mutation: Backend.Mutation) =>
       mutation.op === "clearRange"
         ? Buffer.from(mutation.begin).subarray(0, key.length).equals(Buffer.from(key))

@@ -35,7 +35,10 @@ export const crashBehaviour = CrashServer.behaviour({
     CrashInfo: throwHostileValue,
     CrashLocked: (_, state) => DgenServer.lock(state),
     CrashAction: (name, { handled }) =>
-      DgenServer.reply(undefined, { handled: handled + 1 }, [CrashServer.action("Done", name), CrashServer.action("Throw", name)]),
+      DgenServer.reply(undefined, { handled: handled + 1 }, [
+        CrashServer.action("Done", name),
+        CrashServer.action("Throw", name)
+      ]),
     Stop: (name, state) => DgenServer.stop(hostileValues[name]!(), state),
     Ping: (_, { handled }) => DgenServer.reply(handled + 1, { handled: handled + 1 })
   }

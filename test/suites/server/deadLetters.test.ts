@@ -4,10 +4,10 @@
  */
 import { assert, describe } from "@effect/vitest"
 import { Context, DateTime, Effect, Layer } from "effect"
-import { type DgenServer, DgenQueue, Tenant } from "effect-dgen"
+import { DgenQueue, type DgenServer, Tenant } from "effect-dgen"
 import { storeSuite } from "../store.ts"
-import { submitMessages, FailureServer, type Run, startFailureServer } from "./failureServer.ts"
-import { otherTenantLayer, failureOf, inTenant, captureLogs, scan, makeTests, until, waitingCalls } from "./support.ts"
+import { FailureServer, type Run, startFailureServer, submitMessages } from "./failureServer.ts"
+import { captureLogs, failureOf, inTenant, makeTests, otherTenantLayer, scan, until, waitingCalls } from "./support.ts"
 
 const queue = FailureServer.queue()
 const peek = (options?: Parameters<typeof DgenQueue.peekDeadLetters>[1]) =>
@@ -15,7 +15,10 @@ const peek = (options?: Parameters<typeof DgenQueue.peekDeadLetters>[1]) =>
 const count = Tenant.transact(DgenQueue.deadLetterCount(queue))
 const requeue = (id: string) => Tenant.transact(DgenQueue.requeue(queue, id))
 const remove = (id: string) => Tenant.transact(DgenQueue.remove(queue, id))
-const readLog = Effect.map(Effect.flatMap(FailureServer.client(), (client) => client.state), (state) => state?.log ?? [])
+const readLog = Effect.map(
+  Effect.flatMap(FailureServer.client(), (client) => client.state),
+  (state) => state?.log ?? []
+)
 
 const names = (letters: ReadonlyArray<DgenQueue.DeadLetter>) =>
   letters.map(({ payload }) => (payload as { readonly item: string }).item)
@@ -45,7 +48,9 @@ storeSuite((name, backend) => {
         Effect.gen(function*() {
           const runs: Array<Run> = []
           const logs = captureLogs()
-          const server = yield* startFailureServer({ deadLetterThreshold: threshold }, runs).pipe(Effect.provide(logs.layer))
+          const server = yield* startFailureServer({ deadLetterThreshold: threshold }, runs).pipe(
+            Effect.provide(logs.layer)
+          )
           const local = yield* FailureServer.client()
           const remote = yield* Effect.flatMap(otherTenantLayer, (context) => inTenant(context)(FailureServer.client()))
           for (const [item, caller] of [["inline", server], ["queued", local], ["elsewhere", remote]] as const) {
@@ -102,7 +107,9 @@ storeSuite((name, backend) => {
         "the dead-letter handler receives the message and its handler context",
         Effect.gen(function*() {
           const letters: Array<DgenServer.DeadLetter> = []
-          const server = yield* startFailureServer({ deadLetterThreshold: 2 }).pipe(Effect.provide(layerRecording(letters)))
+          const server = yield* startFailureServer({ deadLetterThreshold: 2 }).pipe(
+            Effect.provide(layerRecording(letters))
+          )
           yield* server.castAll(submitMessages(["a", "crash"], ["b", "crash"]))
           yield* Effect.flip(server.call("Ask", { item: "c", does: "crash" }))
           yield* until(Effect.sync(() => letters.length), (length) => length === 3)
@@ -120,7 +127,15 @@ storeSuite((name, backend) => {
               ["a", "Submit", "cast", undefined],
               ["b", "Submit", "cast", undefined],
               ["c", "Ask", "call", "Ask"]
-            ].map(([item, tag, kind, from]) => ({ attempt: 2, attempts: 2, from, item, kind, tag, tuid: ["FailureServer"] }))
+            ].map(([item, tag, kind, from]) => ({
+              attempt: 2,
+              attempts: 2,
+              from,
+              item,
+              kind,
+              tag,
+              tuid: ["FailureServer"]
+            }))
           )
           assert.include(letters[0]!.cause, "a is poison")
           assert.strictEqual(new Set(letters.map(({ id }) => id)).size, 3)

@@ -3,14 +3,28 @@ import { assert, describe } from "@effect/vitest"
 import { Deferred, Effect, Fiber, Redacted, Schedule, Schema } from "effect"
 import { DgenQueue, Tenant } from "effect-dgen"
 import { storeSuite } from "../store.ts"
-import { submitMessages, FailureServer, type Run, startFailureServer } from "./failureServer.ts"
+import { FailureServer, type Run, startFailureServer, submitMessages } from "./failureServer.ts"
 import * as DgenServer from "./hostable.ts"
-import { otherTenantLayer, failureOf, fastRestart, inTenant, captureLogs, serverKeys, interceptedTenant, makeTests, touches, until } from "./support.ts"
+import {
+  captureLogs,
+  failureOf,
+  fastRestart,
+  inTenant,
+  interceptedTenant,
+  makeTests,
+  otherTenantLayer,
+  serverKeys,
+  touches,
+  until
+} from "./support.ts"
 
 const deadLetters = Effect.map(Tenant.transact(DgenQueue.peekDeadLetters(FailureServer.queue())), (page) => page.items)
 
 /** Reads the log from the stored state. */
-const readLog = Effect.map(Effect.flatMap(FailureServer.client(), (client) => client.state), (state) => state?.log ?? [])
+const readLog = Effect.map(
+  Effect.flatMap(FailureServer.client(), (client) => client.state),
+  (state) => state?.log ?? []
+)
 
 storeSuite((name, backend) => {
   const live = makeTests(backend, "failures")
@@ -72,7 +86,10 @@ storeSuite((name, backend) => {
               })
               : Effect.void
         }
-        const one = yield* Effect.flatMap(interceptedTenant(hooks), (tenant) => inTenant(tenant)(startFailureServer({}, runs)))
+        const one = yield* Effect.flatMap(
+          interceptedTenant(hooks),
+          (tenant) => inTenant(tenant)(startFailureServer({}, runs))
+        )
         yield* Effect.flatMap(interceptedTenant(hooks), (tenant) => inTenant(tenant)(startFailureServer({}, runs)))
         yield* one.castAll(submitMessages(["a", "crash 1"]))
         yield* until(readLog, (log) => log.length === 1)
@@ -234,7 +251,12 @@ storeSuite((name, backend) => {
             Log: (_, state) => DgenServer.reply(state.log, state)
           }
         })
-        const server = yield* FailureServer.start(behaviour, { ...fastRestart, tuid: ["FailureServer"], deadLetterThreshold: 1, consumeK: 10 })
+        const server = yield* FailureServer.start(behaviour, {
+          ...fastRestart,
+          tuid: ["FailureServer"],
+          deadLetterThreshold: 1,
+          consumeK: 10
+        })
         for (const does of Object.keys(outcomes)) {
           const error = yield* Effect.flip(server.priorityCast("Submit", { item: "a", does }))
           assert.strictEqual(error._tag, "HandlerCrashed")
@@ -289,7 +311,9 @@ storeSuite((name, backend) => {
         Effect.gen(function*() {
           for (const end of ["stop", "kill"] as const) {
             const logs = captureLogs()
-            const server = yield* startFailureServer({ restart: Schedule.spaced("1 hour") }).pipe(Effect.provide(logs.layer))
+            const server = yield* startFailureServer({ restart: Schedule.spaced("1 hour") }).pipe(
+              Effect.provide(logs.layer)
+            )
             yield* server.castAll(submitMessages(["a", "crash"]))
             yield* until(Effect.sync(() => logs.count("crashed")), (count) => count === 1)
             yield* (end === "stop" ? server.stop() : server.kill)
@@ -312,7 +336,9 @@ storeSuite((name, backend) => {
         "messages with corrupt bytes are dead-lettered, and the consumer continues",
         Effect.gen(function*() {
           const logs = captureLogs()
-          const server = yield* startFailureServer({ consumeK: 3, deadLetterThreshold: 2 }).pipe(Effect.provide(logs.layer))
+          const server = yield* startFailureServer({ consumeK: 3, deadLetterThreshold: 2 }).pipe(
+            Effect.provide(logs.layer)
+          )
           const garbage = [new Uint8Array(0), Uint8Array.of(1, 2, 3), Uint8Array.of(0xc1), new Uint8Array(300_000)]
           yield* Tenant.transact(DgenQueue.pushAll(FailureServer.queue(), garbage))
           yield* server.castAll(submitMessages("a"))

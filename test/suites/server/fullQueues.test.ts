@@ -4,7 +4,18 @@ import { Effect, Fiber, Latch, Schema } from "effect"
 import { Tenant } from "effect-dgen"
 import { storeSuite } from "../store.ts"
 import * as DgenServer from "./hostable.ts"
-import { otherTenantLayer, fastRestart, inTenant, captureLogs, serverKeys, rowsUnder, scan, interceptedTenant, makeTests, until } from "./support.ts"
+import {
+  captureLogs,
+  fastRestart,
+  inTenant,
+  interceptedTenant,
+  makeTests,
+  otherTenantLayer,
+  rowsUnder,
+  scan,
+  serverKeys,
+  until
+} from "./support.ts"
 
 const messages = {
   Keep: DgenServer.cast({ payload: { item: Schema.String } }),
@@ -229,9 +240,10 @@ storeSuite((name, backend) => {
       Effect.gen(function*() {
         const waiting = yield* Small.client({ tuid })
         yield* waiting.castAll([["Keep", { item: "x" }], ["Keep", { item: "y" }]])
-        const server = yield* Sender.start(sender([]), { ...fastRestart, tuid: ["sender"], deadLetterThreshold: 1 }).pipe(
-          Effect.provide(noLock)
-        )
+        const server = yield* Sender.start(sender([]), { ...fastRestart, tuid: ["sender"], deadLetterThreshold: 1 })
+          .pipe(
+            Effect.provide(noLock)
+          )
         assert.strictEqual((yield* Effect.flip(server.call("Declared")))._tag, "QueueFull")
         const call = yield* Effect.forkChild(server.call("SendCall", { item: "a" }))
         yield* until(server.queueLength, (length) => length === 1)
@@ -252,7 +264,9 @@ storeSuite((name, backend) => {
             return DgenServer.reply("sent", [...items, "locked"])
           })
         })
-        const server = yield* Sender.start(sender([]), { ...fastRestart, tuid: ["sender"] }).pipe(Effect.provide(locked))
+        const server = yield* Sender.start(sender([]), { ...fastRestart, tuid: ["sender"] }).pipe(
+          Effect.provide(locked)
+        )
         const call = yield* Effect.forkChild(server.call("Locked"))
         yield* until(Effect.sync(() => attempts.length), (count) => count >= 3)
         yield* startSmall(true)

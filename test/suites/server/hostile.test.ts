@@ -39,7 +39,8 @@ const behaviour = ThrowingSchemas.behaviour({
   }
 })
 
-const startServer = (options: DgenServer.Options = {}) => ThrowingSchemas.start(behaviour, { ...fastRestart, tuid: ["ThrowingSchemas"], ...options })
+const startServer = (options: DgenServer.Options = {}) =>
+  ThrowingSchemas.start(behaviour, { ...fastRestart, tuid: ["ThrowingSchemas"], ...options })
 
 storeSuite((name, backend) => {
   const live = makeTests(backend, "hostile")

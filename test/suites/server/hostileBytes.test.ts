@@ -9,7 +9,7 @@ import { processPrefix } from "../../../src/internal/tenant/layout.ts"
 import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
 import { storeSuite } from "../store.ts"
 import * as DgenServer from "./hostable.ts"
-import { otherTenantLayer, fastRestart, inTenant, serverKeys, overwrite, scan, makeTests, until } from "./support.ts"
+import { fastRestart, inTenant, makeTests, otherTenantLayer, overwrite, scan, serverKeys, until } from "./support.ts"
 
 class Ledger extends DgenServer.Service<Ledger>()("Ledger", {
   state: Schema.Array(Schema.Int),

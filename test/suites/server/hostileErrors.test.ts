@@ -149,7 +149,10 @@ storeSuite((name, backend) => {
             }),
             handlers: counterHandlers
           })
-          assert.isTrue(Exit.isFailure(yield* Effect.exit(Effect.scoped(Counter.start(crashing, { tuid: ["Counter"] })))), kind)
+          assert.isTrue(
+            Exit.isFailure(yield* Effect.exit(Effect.scoped(Counter.start(crashing, { tuid: ["Counter"] })))),
+            kind
+          )
         }
         const server = yield* Counter.start(counterBehaviour, { tuid: ["Counter"] })
         assert.strictEqual(yield* server.call("Log"), 0)
@@ -186,7 +189,10 @@ storeSuite((name, backend) => {
         const error: any = yield* Effect.flip(server.call("Ping"))
         assert.strictEqual(error._tag, "ServerStopped")
         assert.include(error.reason, "no schedule")
-        assert.strictEqual(log.count("CrashServer [\\\"CrashServer\\\"]: the consumer failed with an internal error"), 1)
+        assert.strictEqual(
+          log.count("CrashServer [\\\"CrashServer\\\"]: the consumer failed with an internal error"),
+          1
+        )
         assert.strictEqual((yield* internalErrors) - before, 1)
       })
     )
@@ -280,7 +286,12 @@ storeSuite((name, backend) => {
           const log = inspectingLogger()
           const sender = yield* Counter.start(counterBehaviour, { tuid: ["Counter", 7], consume: false })
           yield* sender.castAll([["Increment"], ["BadState"], ["Increment"]])
-          const server = yield* Counter.start(counterBehaviour, { tuid: ["Counter", 7], consumeK, deadLetterThreshold: 2, ...fastRestart })
+          const server = yield* Counter.start(counterBehaviour, {
+            tuid: ["Counter", 7],
+            consumeK,
+            deadLetterThreshold: 2,
+            ...fastRestart
+          })
             .pipe(Effect.provide(log.layer))
           assert.strictEqual(yield* server.call("Log"), 2)
           assert.strictEqual(log.count("handling \\\"BadState\\\" crashed"), 2)
@@ -293,7 +304,9 @@ storeSuite((name, backend) => {
       "the crash log identifies an undecodable message",
       Effect.gen(function*() {
         const log = inspectingLogger()
-        yield* Counter.start(counterBehaviour, { tuid: ["Counter"], deadLetterThreshold: 1, ...fastRestart }).pipe(Effect.provide(log.layer))
+        yield* Counter.start(counterBehaviour, { tuid: ["Counter"], deadLetterThreshold: 1, ...fastRestart }).pipe(
+          Effect.provide(log.layer)
+        )
         yield* Tenant.transact(DgenQueue.pushAll(Counter.queue(), [Uint8Array.of(0xc1)]))
         yield* until(
           Effect.sync(() => log.count("handling an undecodable message crashed")),

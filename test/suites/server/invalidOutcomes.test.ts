@@ -60,11 +60,17 @@ const outcomes: { readonly [name: string]: readonly [UntypedHandler, string] } =
     "at \"copies\""
   ],
   "an action without its payload": [(state) => DgenServer.noReply(state, [action("Ship")]), "\"Ship\""],
-  "an object with a throwing getter": [() => Object.defineProperty({}, "_tag", { get: throwing }), "throws when it is read"],
+  "an object with a throwing getter": [
+    () => Object.defineProperty({}, "_tag", { get: throwing }),
+    "throws when it is read"
+  ],
   "an undeclared failure": [() => Effect.fail("torn"), "torn"]
 }
 
-const letters = Effect.map(Tenant.transact(DgenQueue.peekDeadLetters(Printer.queue({ tuid: ["Printer"] }))), (page) => page.items)
+const letters = Effect.map(
+  Tenant.transact(DgenQueue.peekDeadLetters(Printer.queue({ tuid: ["Printer"] }))),
+  (page) => page.items
+)
 
 storeSuite((name, backend) => {
   const live = makeTests(backend, "outcomes")

@@ -40,7 +40,10 @@ export const ledger = (onRun: (item: string) => void = () => {}) =>
           ])
         }
         if (item === "halt") {
-          return DgenServer.reply(items.length, { items }, [Ledger.action("Halt", {}), Ledger.action("Notify", { item })])
+          return DgenServer.reply(items.length, { items }, [
+            Ledger.action("Halt", {}),
+            Ledger.action("Notify", { item })
+          ])
         }
         return DgenServer.reply(items.length, { items }, [Ledger.action("Notify", { item })])
       }),

@@ -5,19 +5,19 @@ import { Admin, DgenQueue, Tenant, Transaction, Tuple } from "effect-dgen"
 import { libraryPrefix } from "../../../src/internal/tenant/layout.ts"
 import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
 import { storeSuite } from "../store.ts"
-import { submitMessages, FailureServer, type Run, startFailureServer } from "./failureServer.ts"
+import { FailureServer, type Run, startFailureServer, submitMessages } from "./failureServer.ts"
 import * as DgenServer from "./hostable.ts"
 import { LockServer, makeBlockingHandler, startLockServer } from "./lockServer.ts"
 import {
   defectOf,
-  otherTenantLayer,
   failureOf,
   inTenant,
-  serverKeys,
-  rowsUnder,
-  scan,
   interceptedTenant,
   makeTests,
+  otherTenantLayer,
+  rowsUnder,
+  scan,
+  serverKeys,
   touches,
   until
 } from "./support.ts"
@@ -39,7 +39,9 @@ const written = Effect.gen(function*() {
   const { prefix } = yield* CurrentTenant
   const processesPrefix = Tuple.pack(["p"], libraryPrefix(prefix))
   const rows = yield* rowsUnder(prefix)
-  return rows.filter(({ key }) => key.length > prefix.length && Buffer.compare(key.subarray(0, processesPrefix.length), processesPrefix) !== 0)
+  return rows.filter(({ key }) =>
+    key.length > prefix.length && Buffer.compare(key.subarray(0, processesPrefix.length), processesPrefix) !== 0
+  )
 })
 
 storeSuite((name, backend) => {
@@ -124,7 +126,10 @@ storeSuite((name, backend) => {
         yield* owner.priorityCall("Count", { by: 7 })
         yield* client.cast("Note", { item: "queued" })
         const lock = yield* Tenant.transact(Admin.servers.lock("LockServer", ["LockServer"]))
-        const reset = yield* Effect.flatMap(otherTenantLayer, (context) => inTenant(context)(startLockServer(locked, { reset: true })))
+        const reset = yield* Effect.flatMap(
+          otherTenantLayer,
+          (context) => inTenant(context)(startLockServer(locked, { reset: true }))
+        )
         assert.deepStrictEqual(yield* reset.state, { log: [], count: 0 })
         assert.isTrue(yield* reset.locked)
         assert.deepStrictEqual(yield* Tenant.transact(Admin.servers.lock("LockServer", ["LockServer"])), lock)
@@ -194,9 +199,10 @@ storeSuite((name, backend) => {
       Effect.gen(function*() {
         yield* startFailureServer({ consume: false })
         const scope = yield* Scope.fork(yield* Effect.scope)
-        const client = yield* Effect.flatMap(otherTenantLayer, (context) => inTenant(context)(FailureServer.client())).pipe(
-          Effect.provideService(Scope.Scope, scope)
-        )
+        const client = yield* Effect.flatMap(otherTenantLayer, (context) => inTenant(context)(FailureServer.client()))
+          .pipe(
+            Effect.provideService(Scope.Scope, scope)
+          )
         const call = yield* Effect.forkChild(client.call("Log"))
         yield* until(client.queueLength, (length) => length === 1)
         yield* Scope.close(scope, Exit.void)
@@ -252,7 +258,10 @@ storeSuite((name, backend) => {
         yield* Deferred.await(committing)
         // Add waiting callers: handles and clients, in this tenant layer and in others.
         const server = yield* startLockServer(locked, { consumeK: 3 })
-        const idle = yield* Effect.flatMap(otherTenantLayer, (context) => inTenant(context)(startLockServer(locked, { consumeK: 2 })))
+        const idle = yield* Effect.flatMap(
+          otherTenantLayer,
+          (context) => inTenant(context)(startLockServer(locked, { consumeK: 2 }))
+        )
         const waiting = yield* Effect.forEach(
           [server.call, local.call, remote.call, idle.call],
           (call) => Effect.forkChild(call("Count", { by: 1 }))
@@ -337,7 +346,10 @@ storeSuite((name, backend) => {
       "a handle detects a kill on its next priority message and stops",
       Effect.gen(function*() {
         const server = yield* startFailureServer({ consume: false })
-        const other = yield* Effect.flatMap(otherTenantLayer, (context) => inTenant(context)(startFailureServer({ consume: false })))
+        const other = yield* Effect.flatMap(
+          otherTenantLayer,
+          (context) => inTenant(context)(startFailureServer({ consume: false }))
+        )
         yield* server.kill
         yield* server.kill
         assert.strictEqual((yield* Effect.flip(other.priorityCall("Log")))._tag, "ServerKilled")
@@ -350,7 +362,10 @@ storeSuite((name, backend) => {
       "a non-consuming handle detects a kill from another tenant layer when its next call times out",
       Effect.gen(function*() {
         const server = yield* startFailureServer({ consume: false })
-        const sender = yield* Effect.flatMap(otherTenantLayer, (context) => inTenant(context)(startFailureServer({ consume: false })))
+        const sender = yield* Effect.flatMap(
+          otherTenantLayer,
+          (context) => inTenant(context)(startFailureServer({ consume: false }))
+        )
         yield* server.kill
         const error = yield* Effect.flip(sender.call("Log", undefined, { timeout: "50 millis" }))
         assert.strictEqual(error._tag, "ServerKilled")
@@ -380,14 +395,17 @@ storeSuite((name, backend) => {
         const stalling = yield* interceptedTenant({ before: () => commits++ < 1 ? Effect.void : Deferred.await(seen) })
         const killer = yield* inTenant(stalling)(startFailureServer({ consume: false }))
         const count = 1_500
-        const callsByLayer = yield* Effect.forEach([otherTenantLayer, otherTenantLayer], (other) =>
-          Effect.gen(function*() {
-            const client = yield* inTenant(yield* other)(FailureServer.client())
-            return yield* Effect.forEach(
-              Array.from({ length: count }, (_, i) => i),
-              () => Effect.forkChild(Effect.flip(client.call("Log", undefined, { timeout: "1 minute" })))
-            )
-          }))
+        const callsByLayer = yield* Effect.forEach(
+          [otherTenantLayer, otherTenantLayer],
+          (other) =>
+            Effect.gen(function*() {
+              const client = yield* inTenant(yield* other)(FailureServer.client())
+              return yield* Effect.forEach(
+                Array.from({ length: count }, (_, i) => i),
+                () => Effect.forkChild(Effect.flip(client.call("Log", undefined, { timeout: "1 minute" })))
+              )
+            })
+        )
         yield* until(killer.queueLength, (length) => length === callsByLayer.length * count)
         yield* Effect.addFinalizer(() => Deferred.succeed(seen, undefined))
         commits = 0

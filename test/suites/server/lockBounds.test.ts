@@ -3,8 +3,15 @@ import { assert, describe } from "@effect/vitest"
 import { Effect, Fiber, Option } from "effect"
 import { Admin, DgenServer, Tenant, Transaction } from "effect-dgen"
 import { storeSuite } from "../store.ts"
-import { LockServer, finishWork, makeBlockingHandler, type LockedHandler, appendLog, startLockServer } from "./lockServer.ts"
-import { otherTenantLayer, failureOf, inTenant, makeTests, until, waitingCalls } from "./support.ts"
+import {
+  appendLog,
+  finishWork,
+  type LockedHandler,
+  LockServer,
+  makeBlockingHandler,
+  startLockServer
+} from "./lockServer.ts"
+import { failureOf, inTenant, makeTests, otherTenantLayer, until, waitingCalls } from "./support.ts"
 
 storeSuite((name, backend) => {
   const live = makeTests(backend, "lock bounds")
@@ -116,7 +123,9 @@ storeSuite((name, backend) => {
         const readLog = Effect.map(client.state, (state) => state!.log)
         const handles = [yield* startLockServer(locked), yield* startLockServer(locked, { consumeK: 5 })]
         for (const options of [{}, { consumeK: 3 }]) {
-          handles.push(yield* Effect.flatMap(otherTenantLayer, (context) => inTenant(context)(startLockServer(locked, options))))
+          handles.push(
+            yield* Effect.flatMap(otherTenantLayer, (context) => inTenant(context)(startLockServer(locked, options)))
+          )
         }
         yield* Effect.forEach(
           Array.from({ length: 24 }, (_, i) => i),

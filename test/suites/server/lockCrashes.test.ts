@@ -3,10 +3,10 @@
  */
 import { assert, describe } from "@effect/vitest"
 import { Deferred, Effect, Fiber, Schedule } from "effect"
-import { Admin, DgenServer, DgenQueue, Tenant } from "effect-dgen"
+import { Admin, DgenQueue, DgenServer, Tenant } from "effect-dgen"
 import { storeSuite } from "../store.ts"
-import { LockServer, finishWork, type LockedHandler, startLockServer } from "./lockServer.ts"
-import { captureLogs, scan, makeTests, until } from "./support.ts"
+import { finishWork, type LockedHandler, LockServer, startLockServer } from "./lockServer.ts"
+import { captureLogs, makeTests, scan, until } from "./support.ts"
 
 /** Creates a locked handler that crashes on its first `times` attempts. */
 const crashingHandler = (times: number, die: Effect.Effect<never> = Effect.die(new Error("connection reset"))) => {

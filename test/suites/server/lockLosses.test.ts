@@ -4,11 +4,22 @@
  */
 import { assert, describe } from "@effect/vitest"
 import { Clock, Deferred, Effect, Exit, Fiber, Option, Scope } from "effect"
-import { Admin, type DgenServer, DgenQueue, Tenant } from "effect-dgen"
+import { Admin, DgenQueue, type DgenServer, Tenant } from "effect-dgen"
 import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
 import { storeSuite } from "../store.ts"
-import { LockServer, finishWork, makeBlockingHandler, type LockedHandler, startLockServer } from "./lockServer.ts"
-import { otherTenantLayer, failureOf, inTenant, captureLogs, serverKeys, scan, interceptedTenant, makeTests, touches, until } from "./support.ts"
+import { finishWork, type LockedHandler, LockServer, makeBlockingHandler, startLockServer } from "./lockServer.ts"
+import {
+  captureLogs,
+  failureOf,
+  inTenant,
+  interceptedTenant,
+  makeTests,
+  otherTenantLayer,
+  scan,
+  serverKeys,
+  touches,
+  until
+} from "./support.ts"
 
 /**
  * Short enough to keep the tests fast, but longer than the lock owner's commit takes on a busy disk. The clock keeps
@@ -75,7 +86,9 @@ storeSuite((name, backend) => {
         yield* startInOtherLayer(locked)
         const { locked: other } = immediateHandler()
         const server = yield* startLockServer(other, { lockTimeout, consumeK: 3 })
-        yield* Effect.forkChild(LockServer.client().pipe(Effect.flatMap((client) => client.cast("WorkCast", { item: "a" }))))
+        yield* Effect.forkChild(
+          LockServer.client().pipe(Effect.flatMap((client) => client.cast("WorkCast", { item: "a" })))
+        )
         yield* Effect.raceFirst(begun, until(server.priorityCall("Log"), (log) => log.includes("done a")))
         yield* server.castAll([["Note", { item: "1" }], ["Note", { item: "2" }]])
         const log = yield* until(server.priorityCall("Log"), (log) => log.includes("done a") && log.includes("2"))
@@ -221,7 +234,9 @@ storeSuite((name, backend) => {
         Effect.gen(function*() {
           const { begun, locked } = yield* makeBlockingHandler
           const scope = yield* Scope.fork(yield* Effect.scope)
-          const server = yield* startLockServer(locked, { shutdownGrace: 0 }).pipe(Effect.provideService(Scope.Scope, scope))
+          const server = yield* startLockServer(locked, { shutdownGrace: 0 }).pipe(
+            Effect.provideService(Scope.Scope, scope)
+          )
           const call = yield* Effect.forkChild(server.call("Work", { item: "a" }))
           const { id } = yield* begun
           yield* server.cast("Note", { item: "queued" })
@@ -248,7 +263,9 @@ storeSuite((name, backend) => {
     }
     for (const inline of [true, false]) {
       live(
-        `when an operator breaks a lock, the message is requeued and the owner is interrupted (${inline ? "inline" : "queued"} call)`,
+        `when an operator breaks a lock, the message is requeued and the owner is interrupted (${
+          inline ? "inline" : "queued"
+        } call)`,
         Effect.gen(function*() {
           const runs: Array<string> = []
           const begun = yield* Deferred.make<void>()
@@ -277,7 +294,9 @@ storeSuite((name, backend) => {
       Effect.gen(function*() {
         yield* startLockServer(() => Effect.never)
         for (const operation of [Admin.servers.lock, Admin.servers.unlock]) {
-          const error = yield* Effect.flip(Tenant.transact<unknown, { readonly _tag: string }>(operation("LockServer", ["missing"])))
+          const error = yield* Effect.flip(
+            Tenant.transact<unknown, { readonly _tag: string }>(operation("LockServer", ["missing"]))
+          )
           assert.strictEqual(error._tag, "ServerNotFound")
         }
         assert.deepStrictEqual(yield* scan(["missing"]), [])

@@ -93,7 +93,9 @@ export const lockServerHandlers = (
 }
 
 export const startLockServer = (locked: LockedHandler, options: DgenServer.Options = {}) =>
-  LockServer.start(lockBehaviour, { ...fastRestart, tuid: ["LockServer"], ...options }).pipe(Effect.provide(lockServerHandlers(locked)))
+  LockServer.start(lockBehaviour, { ...fastRestart, tuid: ["LockServer"], ...options }).pipe(
+    Effect.provide(lockServerHandlers(locked))
+  )
 
 /** Creates a locked handler that completes `begun` when it starts and then blocks until `go` is run. */
 export const makeBlockingHandler = Effect.gen(function*() {

@@ -1,11 +1,11 @@
 /** Tests the effects of a held lock and its normal release (rules R18, R20, R21). */
 import { assert, describe } from "@effect/vitest"
 import { Clock, Effect, Exit, Fiber, Option } from "effect"
-import { Admin, DgenServer, DgenQueue, Tenant, Transaction } from "effect-dgen"
+import { Admin, DgenQueue, DgenServer, Tenant, Transaction } from "effect-dgen"
 import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
 import { storeSuite } from "../store.ts"
-import { LockServer, finishWork, makeBlockingHandler, appendLog, Refused, startLockServer } from "./lockServer.ts"
-import { scan, makeTests, until, waitingCalls } from "./support.ts"
+import { appendLog, finishWork, LockServer, makeBlockingHandler, Refused, startLockServer } from "./lockServer.ts"
+import { makeTests, scan, until, waitingCalls } from "./support.ts"
 
 /** The kinds of call that can take the lock. */
 const modes = {
@@ -117,7 +117,9 @@ storeSuite((name, backend) => {
             const server = yield* startLockServer((item, state, context) =>
               Effect.as(
                 locked(item, state, context),
-                DgenServer.update((fresh) => finishWork(item, appendLog(fresh, "of", String(fresh.log.length)), context) as any)
+                DgenServer.update((fresh) =>
+                  finishWork(item, appendLog(fresh, "of", String(fresh.log.length)), context) as any
+                )
               ), options)
             const call = yield* Effect.forkChild(server[operation]("Work", { item: "a" }))
             yield* begun

@@ -5,7 +5,7 @@ import { CONSUME_K_LIMIT } from "../../../src/internal/server/validation.ts"
 import { MAX_CALL_TIMEOUT_MILLIS } from "../../../src/internal/tenant/limits.ts"
 import { storeSuite } from "../store.ts"
 import * as DgenServer from "./hostable.ts"
-import { inTenant, captureLogs, serverKeys, scan, interceptedTenant, makeTests, touches, until } from "./support.ts"
+import { captureLogs, inTenant, interceptedTenant, makeTests, scan, serverKeys, touches, until } from "./support.ts"
 
 class Plain extends DgenServer.Service<Plain>()("Plain", {
   state: Schema.Struct({ items: Schema.Array(Schema.String) }),
@@ -66,7 +66,8 @@ storeSuite((name, backend) => {
       "shutdownGrace accepts zero and infinite durations",
       Effect.forEach(
         [0, "0 seconds", "0 millis", { seconds: 0 }, Duration.zero, Duration.infinity] as const,
-        (grace) => Effect.scoped(Effect.flatMap(start({ shutdownGrace: grace }), (server) => server.call("Add", { item: "a" }))),
+        (grace) =>
+          Effect.scoped(Effect.flatMap(start({ shutdownGrace: grace }), (server) => server.call("Add", { item: "a" }))),
         { discard: true }
       )
     )
@@ -139,7 +140,9 @@ storeSuite((name, backend) => {
     )
     for (const cache of [undefined, true, false]) {
       live(
-        `with cache ${cache}, the state is ${cache === false ? "" : "not "}read again when no other handle has changed it`,
+        `with cache ${cache}, the state is ${
+          cache === false ? "" : "not "
+        }read again when no other handle has changed it`,
         Effect.gen(function*() {
           const { state } = yield* serverKeys(["Plain"])
           let reads = 0

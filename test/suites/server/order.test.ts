@@ -4,7 +4,17 @@ import { Deferred, Effect, Fiber, Schema } from "effect"
 import { type Backend, Tenant, Transaction } from "effect-dgen"
 import { storeSuite } from "../store.ts"
 import * as DgenServer from "./hostable.ts"
-import { conflict, otherTenantLayer, fastRestart, inTenant, serverKeys, interceptedTenant, makeTests, touches, until } from "./support.ts"
+import {
+  conflict,
+  fastRestart,
+  inTenant,
+  interceptedTenant,
+  makeTests,
+  otherTenantLayer,
+  serverKeys,
+  touches,
+  until
+} from "./support.ts"
 
 const ONE = Uint8Array.of(1, 0, 0, 0, 0, 0, 0, 0)
 
@@ -106,7 +116,10 @@ storeSuite((name, backend) => {
       "messages enqueued while a batch commits do not make the batch run again",
       Effect.gen(function*() {
         const runs: Array<string> = []
-        const { begun, control, go, tenant } = yield* Effect.flatMap(serverKeys(["Book"]), ({ pop }) => blockingTenant(pop))
+        const { begun, control, go, tenant } = yield* Effect.flatMap(
+          serverKeys(["Book"]),
+          ({ pop }) => blockingTenant(pop)
+        )
         const sender = yield* Book.client()
         yield* inTenant(tenant)(start({ consumeK: 2 }, runs))
         control.hold = true
@@ -123,7 +136,10 @@ storeSuite((name, backend) => {
       "messages enqueued while an inline call commits do not make the call run again, and are handled after it",
       Effect.gen(function*() {
         const runs: Array<string> = []
-        const { begun, control, go, tenant } = yield* Effect.flatMap(serverKeys(["Book"]), ({ header }) => blockingTenant(header))
+        const { begun, control, go, tenant } = yield* Effect.flatMap(
+          serverKeys(["Book"]),
+          ({ header }) => blockingTenant(header)
+        )
         const server = yield* inTenant(tenant)(start({}, runs))
         const sender = yield* Book.client()
         control.hold = true

@@ -2,12 +2,22 @@
 import { assert, describe } from "@effect/vitest"
 import { Clock, Context, DateTime, Deferred, Effect, Fiber, Layer, Option, Random, Schema } from "effect"
 import { Tenant, Transaction, type Tuple } from "effect-dgen"
-import { CurrentAttempt } from "../../../src/internal/transaction/service.ts"
 import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
+import { CurrentAttempt } from "../../../src/internal/transaction/service.ts"
 import { withClockOffset } from "../../support/setClock.ts"
 import { storeSuite } from "../store.ts"
 import * as DgenServer from "./hostable.ts"
-import { conflict, fastRestart, inTenant, captureLogs, serverKeys, interceptedTenant, makeTests, touches, until } from "./support.ts"
+import {
+  captureLogs,
+  conflict,
+  fastRestart,
+  inTenant,
+  interceptedTenant,
+  makeTests,
+  serverKeys,
+  touches,
+  until
+} from "./support.ts"
 
 type Body = Effect.Effect<unknown, never, Transaction.Transaction>
 
@@ -42,9 +52,10 @@ const start = (bodies: { readonly [label: string]: Body }, options: Options = {}
         )
       )
   })
-  return PurityServer.start(behaviour, { ...fastRestart, tuid: ["PurityServer"], deadLetterThreshold: 2, ...options }).pipe(
-    Effect.provide(locked)
-  )
+  return PurityServer.start(behaviour, { ...fastRestart, tuid: ["PurityServer"], deadLetterThreshold: 2, ...options })
+    .pipe(
+      Effect.provide(locked)
+    )
 }
 
 class ExternalService extends Context.Service<ExternalService, { readonly value: number }>()("ExternalService") {}
@@ -92,7 +103,11 @@ storeSuite((name, backend) => {
         `a handler that awaits an external effect (${label}) dies with ImpureHandler`,
         Effect.gen(function*() {
           const server = yield* start({ [label]: body })
-          const assertImpure = (error: { readonly _tag: string; readonly message: string }, tag: string, expected: string) => {
+          const assertImpure = (
+            error: { readonly _tag: string; readonly message: string },
+            tag: string,
+            expected: string
+          ) => {
             assert.strictEqual(error._tag, tag)
             assert.include(error.message, "PurityServer")
             assert.include(error.message, `"${expected}" waited for something outside its transaction`)
@@ -185,7 +200,9 @@ storeSuite((name, backend) => {
         let conflicts = 0
         const tenant = yield* interceptedTenant({
           before: ({ mutations }) =>
-            Effect.suspend(() => mutations.some(touches(header)) && conflicts-- > 0 ? Effect.fail(conflict) : Effect.void)
+            Effect.suspend(() =>
+              mutations.some(touches(header)) && conflicts-- > 0 ? Effect.fail(conflict) : Effect.void
+            )
         })
         const attempts: Array<ReadonlyArray<number>> = []
         // The outer clock advances while the handler runs.
@@ -274,7 +291,10 @@ storeSuite((name, backend) => {
         Effect.gen(function*() {
           const logs = captureLogs()
           const unused = { Do: Effect.die, DoCast: Effect.die, Work: Effect.die }
-          const failing = PurityServer.behaviour({ init: Effect.andThen(logTwoLines, Effect.fail("no")), handlers: unused })
+          const failing = PurityServer.behaviour({
+            init: Effect.andThen(logTwoLines, Effect.fail("no")),
+            handlers: unused
+          })
           const handlers = Layer.mergeAll(PurityServer.layerLocked({ Work: () => Effect.die("unused") }), logs.layer)
           assert.strictEqual(
             yield* Effect.flip(PurityServer.start(failing, { tuid: ["PurityServer"] }).pipe(Effect.provide(handlers))),

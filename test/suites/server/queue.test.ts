@@ -4,7 +4,7 @@ import { Effect, Exit, Fiber } from "effect"
 import { DgenQueue, Tenant } from "effect-dgen"
 import { storeSuite } from "../store.ts"
 import { FailureServer } from "./failureServer.ts"
-import { otherTenantLayer, inTenant, scan, makeTests } from "./support.ts"
+import { inTenant, makeTests, otherTenantLayer, scan } from "./support.ts"
 
 const queue = FailureServer.queue({ tuid: ["queue"] })
 const bytes = (...numbers: ReadonlyArray<number>) => numbers.map((number) => Uint8Array.of(number))

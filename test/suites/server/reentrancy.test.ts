@@ -1,10 +1,10 @@
 /** Tests calls from actions, locked handlers and dead-letter handlers to their own server. */
 import { assert, describe } from "@effect/vitest"
 import { Deferred, Effect, Exit, Fiber } from "effect"
-import { DgenServer, DgenQueue, Tenant } from "effect-dgen"
+import { DgenQueue, DgenServer, Tenant } from "effect-dgen"
 import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
 import { storeSuite } from "../store.ts"
-import { LockServer, lockServerHandlers, finishWork, type LockedHandler, appendLog } from "./lockServer.ts"
+import { appendLog, finishWork, type LockedHandler, LockServer, lockServerHandlers } from "./lockServer.ts"
 import { fastRestart, makeTests, until } from "./support.ts"
 
 const behaviour = LockServer.behaviour({
@@ -14,9 +14,13 @@ const behaviour = LockServer.behaviour({
     WorkCast: (_, state) => DgenServer.lock(state),
     WorkInfo: (_, state) => DgenServer.lock(state),
     Note: ({ item }, state) =>
-      DgenServer.noReply(appendLog(state, item), item.startsWith("tell") ? [LockServer.action("Notify", { item })] : []),
+      DgenServer.noReply(
+        appendLog(state, item),
+        item.startsWith("tell") ? [LockServer.action("Notify", { item })] : []
+      ),
     NoteInfo: (_, state) => DgenServer.noReply(state, [LockServer.action("Notify", { item: "tell" })]),
-    Count: ({ by }, state) => DgenServer.reply(by, state, by > 1 ? [LockServer.action("Notify", { item: "tell" })] : []),
+    Count: ({ by }, state) =>
+      DgenServer.reply(by, state, by > 1 ? [LockServer.action("Notify", { item: "tell" })] : []),
     Log: (_, state) => DgenServer.reply(state.log, state)
   }
 })
@@ -37,7 +41,10 @@ const make = (request: Request, options: DgenServer.Options = {}) =>
       ))
     const locked: LockedHandler = (item, state, context) => Effect.as(runRequest, finishWork(item, state, context))
     const server = yield* LockServer.start(behaviour, { ...fastRestart, tuid: ["LockServer"], ...options }).pipe(
-      Effect.provide([lockServerHandlers(locked, () => Effect.asVoid(runRequest)), LockServer.layerDeadLetter(() => Effect.asVoid(runRequest))])
+      Effect.provide([
+        lockServerHandlers(locked, () => Effect.asVoid(runRequest)),
+        LockServer.layerDeadLetter(() => Effect.asVoid(runRequest))
+      ])
     )
     yield* Deferred.succeed(handle, server)
     return { server, requestExit: Deferred.await(requestExit) }
@@ -46,7 +53,8 @@ const make = (request: Request, options: DgenServer.Options = {}) =>
 /** Longer than the test timeout, so that a deadlock fails the test instead of timing out the call. */
 const longTimeout = { timeout: "5 minutes" } as const
 
-const viaClient: Request = () => Effect.flatMap(LockServer.client(), (client) => client.call("Log", undefined, longTimeout))
+const viaClient: Request = () =>
+  Effect.flatMap(LockServer.client(), (client) => client.call("Log", undefined, longTimeout))
 
 /** The ways to make a queued call to the same server. */
 const callers: { readonly [label: string]: Request } = {

@@ -51,7 +51,8 @@ const start = Effect.fnUntraced(function*(options: DgenServer.Options = {}) {
       Durable: (payload) => Effect.asVoid(Queue.offer(seen, { payload }))
     }),
     Greeter.layerLocked({
-      AskLocked: () => Effect.succeed(DgenServer.reply(undefined, { name: "BOB" }, [Greeter.action("Ordinary", greeting)]))
+      AskLocked: () =>
+        Effect.succeed(DgenServer.reply(undefined, { name: "BOB" }, [Greeter.action("Ordinary", greeting)]))
     })
   )
   const server = yield* Effect.provideContext(

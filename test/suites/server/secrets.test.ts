@@ -44,7 +44,11 @@ storeSuite((name, backend) => {
           Logger.make(({ cause, message }) => void lines.push(printed(message) + printed(cause) + Cause.pretty(cause)))
         ])
         let isBroken = true
-        const server = yield* Account.start(makeBehaviour(() => isBroken), { ...fastRestart, tuid: ["Account"], deadLetterThreshold: 2 })
+        const server = yield* Account.start(makeBehaviour(() => isBroken), {
+          ...fastRestart,
+          tuid: ["Account"],
+          deadLetterThreshold: 2
+        })
           .pipe(
             Effect.provide([log, Account.layerDeadLetter((letter) => Effect.sync(() => void letters.push(letter)))])
           )

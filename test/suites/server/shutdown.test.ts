@@ -4,10 +4,19 @@
  */
 import { assert, describe } from "@effect/vitest"
 import { Deferred, Effect, Exit, Fiber, Scope } from "effect"
-import { DgenServer, DgenQueue, Tenant } from "effect-dgen"
+import { DgenQueue, DgenServer, Tenant } from "effect-dgen"
 import { storeSuite } from "../store.ts"
-import { LockServer, lockBehaviour, lockServerHandlers, finishWork, makeBlockingHandler, type LockedHandler, appendLog, startLockServer } from "./lockServer.ts"
-import { failureOf, fastRestart, captureLogs, makeTests, until } from "./support.ts"
+import {
+  appendLog,
+  finishWork,
+  lockBehaviour,
+  type LockedHandler,
+  LockServer,
+  lockServerHandlers,
+  makeBlockingHandler,
+  startLockServer
+} from "./lockServer.ts"
+import { captureLogs, failureOf, fastRestart, makeTests, until } from "./support.ts"
 
 /** Handler bodies that never finish. */
 const endlessEffects: { readonly [how: string]: Effect.Effect<never> } = {
@@ -68,7 +77,9 @@ storeSuite((name, backend) => {
             if (mode === "cast") yield* server.cast("Note", { item: "a" })
             if (mode === "call") yield* server.call("Count", { by: 1 })
             if (mode === "info") yield* Effect.forkChild(server.info("NoteInfo", { item: "a" }))
-            if (mode === "dead letter") yield* Tenant.transact(DgenQueue.pushAll(LockServer.queue(), [Uint8Array.of(0xc1)]))
+            if (mode === "dead letter") {
+              yield* Tenant.transact(DgenQueue.pushAll(LockServer.queue(), [Uint8Array.of(0xc1)]))
+            }
             yield* Deferred.await(begun)
             yield* close
             // The next handle handles later messages.
@@ -83,7 +94,9 @@ storeSuite((name, backend) => {
           Effect.gen(function*() {
             const begun = yield* Deferred.make<void>()
             const locked: LockedHandler = () => Effect.andThen(Deferred.succeed(begun, undefined), run)
-            const { close, server } = yield* inScope(startLockServer(locked, { shutdownGrace: 30, deadLetterThreshold: 1 }))
+            const { close, server } = yield* inScope(
+              startLockServer(locked, { shutdownGrace: 30, deadLetterThreshold: 1 })
+            )
             const client = yield* LockServer.client()
             const call = yield* Effect.forkChild(
               mode === "queued"
@@ -165,7 +178,10 @@ storeSuite((name, backend) => {
             WorkCast: (_, state) => DgenServer.lock(state),
             WorkInfo: (_, state) => DgenServer.lock(state),
             Note: (_, state) =>
-              DgenServer.noReply(state, [LockServer.action("Notify", { item: "one" }), LockServer.action("Notify", { item: "two" })]),
+              DgenServer.noReply(state, [
+                LockServer.action("Notify", { item: "one" }),
+                LockServer.action("Notify", { item: "two" })
+              ]),
             NoteInfo: (_, state) => DgenServer.noReply(state),
             Count: (_, state) => DgenServer.reply(0, state),
             Log: (_, state) => DgenServer.reply(state.log, state)

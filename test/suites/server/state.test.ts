@@ -5,7 +5,17 @@ import { packValue } from "../../../src/internal/encoding/codec.ts"
 import * as Header from "../../../src/internal/server/storage/header.ts"
 import { storeSuite } from "../store.ts"
 import * as DgenServer from "./hostable.ts"
-import { otherTenantLayer, fastRestart, inTenant, captureLogs, serverKeys, overwrite, rowsUnder, makeTests, until } from "./support.ts"
+import {
+  captureLogs,
+  fastRestart,
+  inTenant,
+  makeTests,
+  otherTenantLayer,
+  overwrite,
+  rowsUnder,
+  serverKeys,
+  until
+} from "./support.ts"
 
 const messages = {
   Add: DgenServer.call({ payload: { by: Schema.Int }, success: Schema.Int }),
@@ -50,7 +60,11 @@ const corruptState = (garbage: Uint8Array) =>
     const keys = yield* serverKeys(["Count"])
     const state = yield* rowsUnder(keys.state)
     yield* overwrite([
-      { op: "set", key: keys.header, value: Header.encode({ ...Header.initialHeader({ previousVersions: [] }), version: "v".repeat(22) }) },
+      {
+        op: "set",
+        key: keys.header,
+        value: Header.encode({ ...Header.initialHeader({ previousVersions: [] }), version: "v".repeat(22) })
+      },
       ...state.filter((row) => row.value.length > 0).map((row) => ({
         op: "set" as const,
         key: row.key,

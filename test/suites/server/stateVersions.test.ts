@@ -4,7 +4,17 @@ import { Cause, Effect, Exit, Layer, Schema } from "effect"
 import { DgenServer } from "effect-dgen"
 import { storeSuite } from "../store.ts"
 import { toV2, toV3, V1, V2, V3 } from "./cart.ts"
-import { defectOf, otherTenantLayer, inTenant, captureLogs, serverKeys, rowsUnder, scan, makeTests, until } from "./support.ts"
+import {
+  captureLogs,
+  defectOf,
+  inTenant,
+  makeTests,
+  otherTenantLayer,
+  rowsUnder,
+  scan,
+  serverKeys,
+  until
+} from "./support.ts"
 
 const messages = {
   Get: DgenServer.call({ success: Schema.String }),
@@ -100,7 +110,9 @@ storeSuite((name, backend) => {
       "a state written by an intermediate version is migrated from that version",
       Effect.gen(function*() {
         yield* createV1
-        yield* inOtherLayer(Effect.flatMap(CartV2.start(behaviourV2, { tuid }), (cart) => cart.call("Add", { id: "nib" })))
+        yield* inOtherLayer(
+          Effect.flatMap(CartV2.start(behaviourV2, { tuid }), (cart) => cart.call("Add", { id: "nib" }))
+        )
         const cart = yield* CartV3.start(behaviourV3, { tuid })
         assert.deepStrictEqual(yield* cart.state, { items: { ink: 1, pen: 1, nib: 1 }, total: 3, owner: null })
       })
@@ -110,7 +122,9 @@ storeSuite((name, backend) => {
       "start rejects a state written by a newer version",
       Effect.gen(function*() {
         yield* createV1
-        yield* inOtherLayer(Effect.flatMap(CartV3.start(behaviourV3, { tuid }), (cart) => cart.call("Add", { id: "nib" })))
+        yield* inOtherLayer(
+          Effect.flatMap(CartV3.start(behaviourV3, { tuid }), (cart) => cart.call("Add", { id: "nib" }))
+        )
         for (
           const error of [
             yield* Effect.flip(inOtherLayer(CartV2.start(behaviourV2, { tuid }))),
@@ -129,7 +143,9 @@ storeSuite((name, backend) => {
       "a state written by a newer version stops a running handle of an older version",
       Effect.gen(function*() {
         const old = yield* CartV1.start(behaviourV1, { tuid })
-        yield* inOtherLayer(Effect.flatMap(CartV3.start(behaviourV3, { tuid }), (cart) => cart.call("Add", { id: "nib" })))
+        yield* inOtherLayer(
+          Effect.flatMap(CartV3.start(behaviourV3, { tuid }), (cart) => cart.call("Add", { id: "nib" }))
+        )
         const error = yield* Effect.flip(old.call("Get"))
         assert.strictEqual(error._tag, "ServerStopped")
         assert.include(error.message, "version 3")

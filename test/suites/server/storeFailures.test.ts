@@ -3,19 +3,19 @@ import { assert, describe } from "@effect/vitest"
 import { Deferred, Effect, Exit, Fiber, Schema, Scope } from "effect"
 import { BackendError, Jobs, Tenant } from "effect-dgen"
 import { storeSuite } from "../store.ts"
-import { submitMessages, type Run, startFailureServer } from "./failureServer.ts"
+import { type Run, startFailureServer, submitMessages } from "./failureServer.ts"
 import * as DgenServer from "./hostable.ts"
 import { LockServer, makeBlockingHandler, startLockServer } from "./lockServer.ts"
 import {
   conflict,
-  otherTenantLayer,
   fastRestart,
   inTenant,
-  serverKeys,
-  overwrite,
-  scan,
   interceptedTenant,
   makeTests,
+  otherTenantLayer,
+  overwrite,
+  scan,
+  serverKeys,
   touches,
   until
 } from "./support.ts"
@@ -185,7 +185,10 @@ storeSuite((name, backend) => {
       "kill completes under constant calls from two handles, and all calls fail with ServerKilled",
       Effect.gen(function*() {
         const server = yield* startFailureServer({ consumeK: 10 })
-        const other = yield* Effect.flatMap(otherTenantLayer, (context) => inTenant(context)(startFailureServer({ consumeK: 3 })))
+        const other = yield* Effect.flatMap(
+          otherTenantLayer,
+          (context) => inTenant(context)(startFailureServer({ consumeK: 3 }))
+        )
         const callers = yield* Effect.forEach(
           Array.from({ length: 64 }, (_, i) => i),
           (i) =>

@@ -4,7 +4,7 @@ import { Context, Effect, Layer, Logger, Metric, Schema, Tracer } from "effect"
 import { DgenQueue, Jobs, Tenant } from "effect-dgen"
 import { storeSuite } from "../store.ts"
 import * as DgenServer from "./hostable.ts"
-import { type TestServices, makeTests, until } from "./support.ts"
+import { makeTests, type TestServices, until } from "./support.ts"
 import { fastRestart } from "./support.ts"
 
 const fails = (): never => {
@@ -45,11 +45,20 @@ const behaviour = Observed.behaviour({
 const exerciseServer = Effect.fnUntraced(function*(consumeK: number) {
   const actionRuns: Array<number> = []
   const deadLettered: Array<string | undefined> = []
-  const server = yield* Observed.start(behaviour, { ...fastRestart, tuid: ["Observed"], consumeK, deadLetterThreshold: 2 }).pipe(
+  const server = yield* Observed.start(behaviour, {
+    ...fastRestart,
+    tuid: ["Observed"],
+    consumeK,
+    deadLetterThreshold: 2
+  }).pipe(
     Effect.provide([
-      Observed.layerActions({ Notify: (n) => Effect.andThen(emitTelemetry, Effect.sync(() => void actionRuns.push(n))) }),
+      Observed.layerActions({
+        Notify: (n) => Effect.andThen(emitTelemetry, Effect.sync(() => void actionRuns.push(n)))
+      }),
       Observed.layerLocked({ Hold: (_, n) => Effect.as(emitTelemetry, DgenServer.reply(n + 1, n + 1)) }),
-      Observed.layerDeadLetter(({ tag }) => Effect.andThen(emitTelemetry, Effect.sync(() => void deadLettered.push(tag))))
+      Observed.layerDeadLetter(({ tag }) =>
+        Effect.andThen(emitTelemetry, Effect.sync(() => void deadLettered.push(tag)))
+      )
     ])
   )
   assert.strictEqual(yield* server.call("Add"), 1)
@@ -59,7 +68,10 @@ const exerciseServer = Effect.fnUntraced(function*(consumeK: number) {
   yield* server.info("Note")
   assert.strictEqual(yield* server.priorityCall("Hold"), 4)
   assert.strictEqual(yield* server.call("Add"), 5)
-  yield* until(Effect.sync(() => [actionRuns.length, deadLettered.length]), ([actions, letters]) => actions === 2 && letters === 1)
+  yield* until(
+    Effect.sync(() => [actionRuns.length, deadLettered.length]),
+    ([actions, letters]) => actions === 2 && letters === 1
+  )
   assert.deepStrictEqual(actionRuns, [1, 5])
   assert.isFalse(yield* server.locked)
   assert.strictEqual(yield* server.queueLength, 0)
@@ -129,7 +141,10 @@ storeSuite((name, backend) => {
   describe(`${name}: throwing observers`, () => {
     for (const [label, logger] of Object.entries(loggers)) testObserver(`logger ${label}`, Logger.layer([logger]))
     for (const [label, tracer] of Object.entries(tracers)) {
-      testObserver(`tracer ${label}`, Layer.merge(Layer.succeed(Tracer.Tracer, tracer), Logger.layer([Logger.tracerLogger])))
+      testObserver(
+        `tracer ${label}`,
+        Layer.merge(Layer.succeed(Tracer.Tracer, tracer), Logger.layer([Logger.tracerLogger]))
+      )
     }
     testObserver(
       "metric registry that throws",

@@ -6,7 +6,7 @@ import { assert, describe } from "@effect/vitest"
 import { Effect, Schema } from "effect"
 import { storeSuite } from "../store.ts"
 import * as DgenServer from "./hostable.ts"
-import { otherTenantLayer, fastRestart, inTenant, makeTests, until } from "./support.ts"
+import { fastRestart, inTenant, makeTests, otherTenantLayer, until } from "./support.ts"
 
 const item = { id: Schema.String, title: Schema.String }
 

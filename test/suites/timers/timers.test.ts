@@ -6,7 +6,7 @@ import { Clock, DateTime, Effect, Layer, Schema } from "effect"
 import { DgenServer } from "effect-dgen"
 import { ServerKeys } from "../../../src/internal/server/storage/layout.ts"
 import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
-import { otherTenantLayer, inTenant, rowsUnder, interceptedTenant, makeTests, until } from "../server/support.ts"
+import { inTenant, interceptedTenant, makeTests, otherTenantLayer, rowsUnder, until } from "../server/support.ts"
 import { storeSuite } from "../store.ts"
 
 const definition = {
@@ -153,7 +153,9 @@ storeSuite((name, backend) => {
           yield* run
           const reminder = yield* client
           yield* reminder.castLater("Tick", { delay: "1 hour" })
-          yield* inTenant(yield* otherTenantLayer)(Effect.flatMap(client, (other) => other.castLater("Tick", { delay: 10 })))
+          yield* inTenant(yield* otherTenantLayer)(
+            Effect.flatMap(client, (other) => other.castLater("Tick", { delay: 10 }))
+          )
           yield* until(reminder.state, (state) => state?.log.length === 1)
           assert.lengthOf(yield* reminder.timers, 1)
         })

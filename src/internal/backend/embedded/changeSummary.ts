@@ -3,7 +3,7 @@
  * which watched keys to re-read. A summary may include unchanged keys, but never omits a changed key.
  */
 import * as Bytes from "../../encoding/bytes.ts"
-import type { StringRange, OptionalValue } from "./pendingCommit.ts"
+import type { OptionalValue, StringRange } from "./pendingCommit.ts"
 
 /** Hashes of changed keys, and ranges that may contain changed keys. */
 export interface ChangeSummary {
@@ -21,9 +21,14 @@ const MAX_RANGES = 12
 const MAX_BOUND_BYTES = 64
 
 /** Summarizes the writes and range clears of one or more commits. */
-export const summarizeChanges = (writes: ReadonlyMap<string, OptionalValue>, clears: ReadonlyArray<StringRange>): ChangeSummary => {
+export const summarizeChanges = (
+  writes: ReadonlyMap<string, OptionalValue>,
+  clears: ReadonlyArray<StringRange>
+): ChangeSummary => {
   const ranges = clears.map(truncateBounds)
-  if (writes.size > MAX_HASHES) return { hashes: [], ranges: capRanges([...ranges, ...coveringRanges([...writes.keys()])]) }
+  if (writes.size > MAX_HASHES) {
+    return { hashes: [], ranges: capRanges([...ranges, ...coveringRanges([...writes.keys()])]) }
+  }
   const hashes: Array<number> = []
   for (const key of writes.keys()) hashes.push(Bytes.hash(key))
   return { hashes, ranges: capRanges(ranges) }
@@ -35,10 +40,14 @@ export const summarizeChanges = (writes: ReadonlyMap<string, OptionalValue>, cle
 const coveringRanges = (keys: Array<string>): ReadonlyArray<StringRange> => {
   keys.sort()
   const splits: Array<readonly [at: number, common: number]> = []
-  for (let index = 1; index < keys.length; index++) splits.push([index, commonPrefixLength(keys[index - 1]!, keys[index]!)])
+  for (let index = 1; index < keys.length; index++) {
+    splits.push([index, commonPrefixLength(keys[index - 1]!, keys[index]!)])
+  }
   splits.sort((a, b) => a[1] - b[1])
   const begins = [0, ...splits.slice(0, MAX_RANGES - 1).map(([index]) => index)].sort((a, b) => a - b)
-  return begins.map((begin, i) => truncateBounds({ begin: keys[begin]!, end: `${keys[(begins[i + 1] ?? keys.length) - 1]!}\0` }))
+  return begins.map((begin, i) =>
+    truncateBounds({ begin: keys[begin]!, end: `${keys[(begins[i + 1] ?? keys.length) - 1]!}\0` })
+  )
 }
 
 const commonPrefixLength = (a: string, b: string): number => {

@@ -5,7 +5,7 @@
  */
 import type { CommitRequest, KeyRange } from "../../../Backend.ts"
 import * as Bytes from "../../encoding/bytes.ts"
-import type { StringRange, OptionalValue } from "./pendingCommit.ts"
+import type { OptionalValue, StringRange } from "./pendingCommit.ts"
 
 /** The write set of one pre-committed transaction. */
 export interface LoggedCommit {
@@ -42,7 +42,9 @@ export class ConflictLog {
   /** Returns whether a commit after `version` wrote to any of the ranges in `reads`. */
   conflicts(reads: ReadonlyArray<StringRange>, version: number): boolean {
     if (reads.length === 0 || this.#commits.length === 0) return false
-    if (reads.some((read) => (this.#lastWriteVersions.get(read.begin) ?? version) > version && read.begin < read.end)) return true
+    if (reads.some((read) => (this.#lastWriteVersions.get(read.begin) ?? version) > version && read.begin < read.end)) {
+      return true
+    }
     const multiKeyReads = reads.filter((read) => read.end > `${read.begin}\0`)
     for (let i = this.#commits.length - 1; i >= 0; i--) {
       const commit = this.#commits[i]!
@@ -66,7 +68,9 @@ export class ConflictLog {
     if (count === 0) return []
     const removed = this.#commits.splice(0, count)
     for (const commit of removed) {
-      for (const key of commit.keys) if (this.#lastWriteVersions.get(key) === commit.version) this.#lastWriteVersions.delete(key)
+      for (const key of commit.keys) {
+        if (this.#lastWriteVersions.get(key) === commit.version) this.#lastWriteVersions.delete(key)
+      }
     }
     return removed
   }

@@ -38,17 +38,17 @@ import { trackStackDepth } from "../../runtime/stackDepth.ts"
 import type { ChangeSummary } from "./changeSummary.ts"
 import { ConflictLog, toStringRange } from "./conflictLog.ts"
 import {
+  containsKey,
+  type ObservedRange,
+  type OptionalValue,
   type PendingCommit,
   type ResolvedWrites,
-  containsKey,
-  type StringRange,
-  scannedRange,
   resolveMutations,
-  type ObservedRange,
-  toVersionstamp,
-  type OptionalValue
+  scannedRange,
+  type StringRange,
+  toVersionstamp
 } from "./pendingCommit.ts"
-import { VersionStore, type CurrentReader, tooOldError } from "./versionStore.ts"
+import { type CurrentReader, tooOldError, VersionStore } from "./versionStore.ts"
 import { fireWatch, WatchRegistry } from "./watches.ts"
 
 /** The underlying storage. Its reads are synchronous and may throw `BackendError` or `BaseStoreBusy`. */
@@ -99,7 +99,8 @@ export interface StoreSession {
 const error = (reason: Reason) => new BackendError({ reason })
 
 /** Returns the error for operations on a closed store. */
-export const closedError = (): BackendError => error(new Closed({ message: "the store is closed because its scope has ended" }))
+export const closedError = (): BackendError =>
+  error(new Closed({ message: "the store is closed because its scope has ended" }))
 
 /** The store's record of an open transaction. */
 class ActiveTransaction {
@@ -149,7 +150,10 @@ export class OptimisticStore {
     this.#versionStore = new VersionStore(options.base, options.version)
     this.#shared = options.shared
     this.#onPreCommit = options.onPreCommit
-    this.#watches = new WatchRegistry((key) => this.#versionStore.get(key, this.version), options.onWatchingChange ?? (() => {}))
+    this.#watches = new WatchRegistry(
+      (key) => this.#versionStore.get(key, this.version),
+      options.onWatchingChange ?? (() => {})
+    )
   }
 
   /** Number of old values and commits retained for active transactions. */
@@ -178,7 +182,8 @@ export class OptimisticStore {
     return Clock.clockWith((clock) => {
       if (this.closed || !isOpen()) return Effect.fail(closedError())
       const transaction = new ActiveTransaction(clock)
-      const runRead = <A>(read: (version: number) => A) => retryBusy(() => Effect.succeed(this.#read(transaction, read)))
+      const runRead = <A>(read: (version: number) => A) =>
+        retryBusy(() => Effect.succeed(this.#read(transaction, read)))
       return Effect.succeed<DriverTransaction>({
         readVersion: runRead((version) => BigInt(version)),
         get: (key) =>
@@ -186,7 +191,11 @@ export class OptimisticStore {
             const keyString = Bytes.toLatin1(key)
             const value = this.#versionStore.get(keyString, version)
             if (this.#shared) {
-              transaction.observed.push({ begin: keyString, end: `${keyString}\0`, rows: value === undefined ? [] : [[keyString, value]] })
+              transaction.observed.push({
+                begin: keyString,
+                end: `${keyString}\0`,
+                rows: value === undefined ? [] : [[keyString, value]]
+              })
             }
             return value
           }),
@@ -326,19 +335,27 @@ export class OptimisticStore {
     if (request.mutations.length === 0) return this.#commitReadOnly(transaction, request, version)
     const reads = request.readConflicts.map(toStringRange)
     if (this.#conflictLog.conflicts(reads, version)) {
-      throw error(new Conflict({ message: "another transaction changed a key that this transaction read. Retry the transaction" }))
+      throw error(
+        new Conflict({ message: "another transaction changed a key that this transaction read. Retry the transaction" })
+      )
     }
     return this.#commitWrite(transaction, request, reads, onPreCommitted)
   }
 
   /** Completes a read-only transaction once its snapshot is durable (invariant 3). */
-  #commitReadOnly(transaction: ActiveTransaction, request: CommitRequest, version: number): Effect.Effect<Uint8Array, BackendError> {
+  #commitReadOnly(
+    transaction: ActiveTransaction,
+    request: CommitRequest,
+    version: number
+  ): Effect.Effect<Uint8Array, BackendError> {
     this.#armWatches(request, this.#readWatchedValues(request, version))
     this.#readers.remove(transaction.readerNode)
     if (version <= this.#versionStore.appliedVersion) {
       this.#trim()
       const durable = this.#base.awaitDurable(version)
-      return durable === undefined ? Effect.succeed(toVersionstamp(version)) : Effect.as(durable, toVersionstamp(version))
+      return durable === undefined
+        ? Effect.succeed(toVersionstamp(version))
+        : Effect.as(durable, toVersionstamp(version))
     }
     const observed = transaction.observed
     return this.#submit(
@@ -370,7 +387,10 @@ export class OptimisticStore {
     if (this.#readers.first !== undefined) this.#conflictLog.add(version, request, writeSet.writes)
     this.#armWatches(request, expected, writeSet)
     const { clears, writes } = writeSet
-    return this.#submit({ version, request, writes, clears, reads, observed: transaction.observed, isReadOnly: false }, onPreCommitted)
+    return this.#submit(
+      { version, request, writes, clears, reads, observed: transaction.observed, isReadOnly: false },
+      onPreCommitted
+    )
   }
 
   /** Passes a pending commit to the backend, and waits until it is durable or has failed. */

@@ -186,7 +186,10 @@ export const validateReads = (
 }
 
 /** Returns the rows observed in `read`, or `undefined` if part of the range was not observed. */
-const observedRows = (read: StringRange, observed: ReadonlyArray<ObservedRange>): ReadonlyMap<string, Uint8Array> | undefined => {
+const observedRows = (
+  read: StringRange,
+  observed: ReadonlyArray<ObservedRange>
+): ReadonlyMap<string, Uint8Array> | undefined => {
   const rows = new Map<string, Uint8Array>()
   let covered = read.begin
   for (const part of observed) {

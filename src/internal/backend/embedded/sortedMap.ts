@@ -185,7 +185,8 @@ export class SortedMap<V> {
     const { keys } = this.#chunks[index]!
     if (offset >= keys.length) return false
     if (keys[offset] === key) return true
-    return keys[offset]! < key && (offset + 1 < keys.length ? key < keys[offset + 1]! : this.#isBelowChunk(index + 1, key))
+    return keys[offset]! < key &&
+      (offset + 1 < keys.length ? key < keys[offset + 1]! : this.#isBelowChunk(index + 1, key))
   }
 
   #isInChunk(index: number, key: string): boolean {

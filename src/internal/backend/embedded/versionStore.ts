@@ -15,7 +15,14 @@
 import { BackendError, TransactionTooOld } from "../../../BackendError.ts"
 import { type ChangeSummary, summarizeChanges } from "./changeSummary.ts"
 import type { LoggedCommit } from "./conflictLog.ts"
-import { type ResolvedWrites, containsKey, type StringRange, type KvRow, type OptionalValue, subtractRanges } from "./pendingCommit.ts"
+import {
+  containsKey,
+  type KvRow,
+  type OptionalValue,
+  type ResolvedWrites,
+  type StringRange,
+  subtractRanges
+} from "./pendingCommit.ts"
 import { SortedMap } from "./sortedMap.ts"
 
 /** Reads the current values of the base store. */
@@ -89,7 +96,9 @@ export class VersionStore {
 
   get(key: string, version: number): OptionalValue {
     if (version < this.appliedVersion) {
-      if (this.#appliedClears.some((clear) => version < clear.version && containsKey(clear, key))) throw tooOldError(CLEARED_RANGE_REASON)
+      if (this.#appliedClears.some((clear) => version < clear.version && containsKey(clear, key))) {
+        throw tooOldError(CLEARED_RANGE_REASON)
+      }
       const older = this.#oldVersions.get(key)?.find((entry) => version < entry.until)
       return older === undefined ? this.#base.get(key) : older.value
     }
@@ -105,7 +114,9 @@ export class VersionStore {
 
   range(begin: string, end: string, limit: number, reverse: boolean, version: number): ReadonlyArray<KvRow> {
     const isOld = version < this.appliedVersion
-    if (isOld && this.#appliedClears.some((clear) => version < clear.version && clear.begin < end && begin < clear.end)) {
+    if (
+      isOld && this.#appliedClears.some((clear) => version < clear.version && clear.begin < end && begin < clear.end)
+    ) {
       throw tooOldError(CLEARED_RANGE_REASON)
     }
     const changed: ReadonlyArray<readonly [string, unknown]> = isOld
@@ -231,7 +242,9 @@ export class VersionStore {
    * Discards the old values that only snapshots before `version` need. `commits` are the commits up to that version.
    */
   prune(version: number, commits: ReadonlyArray<LoggedCommit>): void {
-    if (this.#appliedClears.length > 0) this.#appliedClears = this.#appliedClears.filter((clear) => clear.version > version)
+    if (this.#appliedClears.length > 0) {
+      this.#appliedClears = this.#appliedClears.filter((clear) => clear.version > version)
+    }
     for (const commit of commits) {
       for (const key of commit.keys) {
         const older = this.#oldVersions.get(key)

@@ -13,7 +13,7 @@ import type { WatchRequest } from "../../../Backend.ts"
 import type { BackendError } from "../../../BackendError.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import type { ChangeSummary } from "./changeSummary.ts"
-import { type StringRange, sameValue, type OptionalValue } from "./pendingCommit.ts"
+import { type OptionalValue, sameValue, type StringRange } from "./pendingCommit.ts"
 
 /** Maximum time for which a recheck blocks the event loop. One read takes a few microseconds. */
 const SLICE_MILLIS = 5
@@ -85,7 +85,9 @@ export class WatchRegistry {
 
   /** Re-reads the watched keys that `changes` may include. */
   recheck(changes: ChangeSummary): void {
-    for (const hash of changes.hashes) for (const entry of this.#entries.get(hash) ?? NONE) this.#recheckQueue.add(entry.key)
+    for (const hash of changes.hashes) {
+      for (const entry of this.#entries.get(hash) ?? NONE) this.#recheckQueue.add(entry.key)
+    }
     for (const range of changes.ranges) for (const key of this.#keysInRange(range)) this.#recheckQueue.add(key)
     this.#recheckSlice(FIRST_SLICE_KEYS)
   }

@@ -37,7 +37,10 @@ const isFdbError = (cause: unknown): cause is FdbError =>
   cause instanceof Error && typeof (cause as { readonly code?: unknown }).code === "number"
 
 const commitUnknownReason = (fields: { readonly code: number; readonly cause: unknown }, text: string) =>
-  new BackendError.CommitUnknown({ ...fields, message: `${text}: the commit may have been applied. Check before you retry it` })
+  new BackendError.CommitUnknown({
+    ...fields,
+    message: `${text}: the commit may have been applied. Check before you retry it`
+  })
 
 const toReason = (cause: FdbError, kind: FdbOperationKind, elapsedMillis: number): BackendError.Reason => {
   const { code } = cause
@@ -51,10 +54,18 @@ const toReason = (cause: FdbError, kind: FdbOperationKind, elapsedMillis: number
   if (code === TOO_OLD || (code === TIMED_OUT && elapsedMillis > TRANSACTION_LIMIT_MILLIS)) {
     return new BackendError.TransactionTooOld({
       ...fields,
-      message: formatMessage(cause, `the transaction exceeded its limit of ${TRANSACTION_LIMIT_MILLIS} ms. Retry it or make it shorter`)
+      message: formatMessage(
+        cause,
+        `the transaction exceeded its limit of ${TRANSACTION_LIMIT_MILLIS} ms. Retry it or make it shorter`
+      )
     })
   }
-  if (CANCELLED_CODES.has(code)) return new BackendError.Closed({ ...fields, message: formatMessage(cause, "the transaction or the layer is closed") })
+  if (CANCELLED_CODES.has(code)) {
+    return new BackendError.Closed({
+      ...fields,
+      message: formatMessage(cause, "the transaction or the layer is closed")
+    })
+  }
   switch (code) {
     case 1036:
       return new BackendError.AccessedUnreadable({
@@ -62,13 +73,22 @@ const toReason = (cause: FdbError, kind: FdbOperationKind, elapsedMillis: number
         message: formatMessage(cause, "a versionstamped key or value cannot be read before the commit")
       })
     case 2101:
-      return new BackendError.TransactionTooLarge({ ...fields, message: formatMessage(cause, "split the work into several transactions") })
+      return new BackendError.TransactionTooLarge({
+        ...fields,
+        message: formatMessage(cause, "split the work into several transactions")
+      })
     case 2102:
       return new BackendError.KeyTooLarge({ ...fields, message: formatMessage(cause, "shorten the key's elements") })
     case 2103:
-      return new BackendError.ValueTooLarge({ ...fields, message: formatMessage(cause, "split the value across several keys") })
+      return new BackendError.ValueTooLarge({
+        ...fields,
+        message: formatMessage(cause, "split the value across several keys")
+      })
     case TOO_MANY_WATCHES:
-      return new BackendError.Unavailable({ ...fields, message: formatMessage(cause, "raise the layer's maxWatches option") })
+      return new BackendError.Unavailable({
+        ...fields,
+        message: formatMessage(cause, "raise the layer's maxWatches option")
+      })
     case DATABASE_LOCKED:
       return new BackendError.Unavailable({
         ...fields,
@@ -76,7 +96,10 @@ const toReason = (cause: FdbError, kind: FdbOperationKind, elapsedMillis: number
       })
   }
   if (isClientError(code)) {
-    return new BackendError.InvalidArgument({ ...fields, message: formatMessage(cause, "the cluster rejected the request as invalid") })
+    return new BackendError.InvalidArgument({
+      ...fields,
+      message: formatMessage(cause, "the cluster rejected the request as invalid")
+    })
   }
   return new BackendError.Unavailable({
     ...fields,
@@ -88,7 +111,11 @@ const toReason = (cause: FdbError, kind: FdbOperationKind, elapsedMillis: number
  * Converts any thrown value to a `BackendError`. `elapsedMillis` is the time from the transaction's first read to the
  * start of the failed operation.
  */
-export const toBackendError = (cause: unknown, kind: FdbOperationKind, elapsedMillis = 0): BackendError.BackendError => {
+export const toBackendError = (
+  cause: unknown,
+  kind: FdbOperationKind,
+  elapsedMillis = 0
+): BackendError.BackendError => {
   if (BackendError.isBackendError(cause)) return cause
   if (isFdbError(cause)) return new BackendError.BackendError({ reason: toReason(cause, kind, elapsedMillis) })
   return new BackendError.BackendError({

@@ -126,7 +126,10 @@ const loadError = (cause: unknown): BackendError => {
       cause
     )
   }
-  return clientMissingError(`FoundationDB's client library cannot be loaded: ${text.split("\n")[0]}. ${INSTALL_LIBRARY_HINT}`, cause)
+  return clientMissingError(
+    `FoundationDB's client library cannot be loaded: ${text.split("\n")[0]}. ${INSTALL_LIBRARY_HINT}`,
+    cause
+  )
 }
 
 /** Selects the API version, unless the application has already selected one. A process can select only one version. */

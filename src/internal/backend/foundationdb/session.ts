@@ -93,7 +93,11 @@ export class FoundationDbSession {
   }
 
   /** Runs a client operation and counts it until it settles (invariant 1). */
-  run<A>(operation: () => Promise<A>, kind: FdbOperationKind, elapsedMillis: () => number): Effect.Effect<A, BackendError> {
+  run<A>(
+    operation: () => Promise<A>,
+    kind: FdbOperationKind,
+    elapsedMillis: () => number
+  ): Effect.Effect<A, BackendError> {
     return Effect.callback((resume) => {
       // Measure the transaction's age before the operation starts. A timeout caused by an unresponsive cluster is then
       // not reported as a transaction that ran too long.
@@ -257,7 +261,10 @@ export const connect = (
         processInFlight--
         clearTimeout(timer)
       })
-      settled.then((connectionString) => resume(Effect.succeed({ session, cluster: clusterName(connectionString, clusterFile) })), failed)
+      settled.then(
+        (connectionString) => resume(Effect.succeed({ session, cluster: clusterName(connectionString, clusterFile) })),
+        failed
+      )
       return Effect.sync(() => clearTimeout(timer))
     })
     return Effect.onError(awaitCluster, () => {

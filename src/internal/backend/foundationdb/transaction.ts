@@ -22,16 +22,21 @@ import * as Exit from "effect/Exit"
 import type {
   CommitRequest,
   DriverTransaction,
-  SpeculativeReads,
   KeyRange,
   KeyValue,
   Mutation,
+  SpeculativeReads,
   WatchRequest
 } from "../../../Backend.ts"
 import type { BackendError } from "../../../BackendError.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import { sameValue } from "../embedded/pendingCommit.ts"
-import { speculationConflictError, type SpeculativeRead, findSpeculativeRead, isAssumedEmpty } from "../shared/speculation.ts"
+import {
+  findSpeculativeRead,
+  isAssumedEmpty,
+  speculationConflictError,
+  type SpeculativeRead
+} from "../shared/speculation.ts"
 import { toBackendError } from "./errors.ts"
 import type { FdbModule, FdbRows, FdbTransaction } from "./fdbModule.ts"
 import type { FoundationDbSession } from "./session.ts"
@@ -176,7 +181,9 @@ class FoundationDbTransaction implements DriverTransaction, SpeculativeReads {
       const hasWrites = request.mutations.length > 0
       const usesCachedVersion = hasWrites && request.watches.length === 0 && this.#tryUseCachedVersion()
       const commit = () => hasWrites ? this.#commitWrite(request, usesCachedVersion) : this.#commitReadOnly(request)
-      return this.#speculativeReads === undefined ? commit() : Effect.flatMap(this.#read(() => Promise.resolve()), commit)
+      return this.#speculativeReads === undefined
+        ? commit()
+        : Effect.flatMap(this.#read(() => Promise.resolve()), commit)
     })
   }
 
@@ -190,7 +197,9 @@ class FoundationDbTransaction implements DriverTransaction, SpeculativeReads {
       const speculativeReads = this.#speculativeReads
       if (speculativeReads === undefined) return this.#session.run(operation, "read", this.#elapsedMillis)
       const validateAndRead = () => {
-        this.#validation ??= allAfterSettled(Array.from(speculativeReads.values(), (speculativeRead) => this.#validate(speculativeRead)))
+        this.#validation ??= allAfterSettled(
+          Array.from(speculativeReads.values(), (speculativeRead) => this.#validate(speculativeRead))
+        )
         return allAfterSettled([this.#validation, Promise.resolve().then(operation)]).then(([, value]) => value as A)
       }
       return this.#session.run(validateAndRead, "read", this.#elapsedMillis)
@@ -215,7 +224,13 @@ class FoundationDbTransaction implements DriverTransaction, SpeculativeReads {
     return version !== undefined
   }
 
-  #readRangeBatch(begin: Uint8Array, end: Uint8Array, limit: number, reverse: boolean, iteration: number): Promise<FdbRows> {
+  #readRangeBatch(
+    begin: Uint8Array,
+    end: Uint8Array,
+    limit: number,
+    reverse: boolean,
+    iteration: number
+  ): Promise<FdbRows> {
     const { StreamingMode, keySelector } = this.#session.fdb
     return this.#snapshot.getRangeNative(
       keySelector.firstGreaterOrEqual(begin),
@@ -261,9 +276,13 @@ class FoundationDbTransaction implements DriverTransaction, SpeculativeReads {
   #commitWrite(request: CommitRequest, usesCachedVersion: boolean): Effect.Effect<Uint8Array, BackendError> {
     const transaction = this.#transaction
     const { readVersionCache } = this.#session
-    const speculatedRanges = usesCachedVersion ? Array.from(this.#speculativeReads?.values() ?? [], ({ range }) => range) : []
+    const speculatedRanges = usesCachedVersion
+      ? Array.from(this.#speculativeReads?.values() ?? [], ({ range }) => range)
+      : []
     try {
-      for (const { begin, end } of [...request.readConflicts, ...speculatedRanges]) transaction.addReadConflictRange(begin, end)
+      for (const { begin, end } of [...request.readConflicts, ...speculatedRanges]) {
+        transaction.addReadConflictRange(begin, end)
+      }
       for (const mutation of request.mutations) applyMutation(this.#session.fdb, transaction, mutation)
     } catch (cause) {
       return Effect.fail(toBackendError(cause, "read", this.#elapsedMillis()))
@@ -278,7 +297,10 @@ class FoundationDbTransaction implements DriverTransaction, SpeculativeReads {
       }
       return Effect.onExitPrimitive(
         Effect.map(this.#session.run(commit, "commit", this.#elapsedMillis), toUint8Array),
-        (exit) => void (Exit.isSuccess(exit) ? readVersionCache.recordCommit(exit.value, usesCachedVersion) : readVersionCache.invalidate())
+        (exit) =>
+          void (Exit.isSuccess(exit)
+            ? readVersionCache.recordCommit(exit.value, usesCachedVersion)
+            : readVersionCache.invalidate())
       )
     })
   }

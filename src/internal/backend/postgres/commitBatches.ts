@@ -54,17 +54,23 @@ class WriteTracker {
     const visitKey = (keyString: string, isAdd: boolean) => {
       orderAfter(this.#sets.get(keyString))
       if (!isAdd) orderAfter(this.#adds.get(keyString))
-      for (const range of this.#ranges) if (range.begin <= keyString && keyString < range.end) orderAfter(range.subBatch)
+      for (const range of this.#ranges) {
+        if (range.begin <= keyString && keyString < range.end) orderAfter(range.subBatch)
+      }
     }
     const visitRange = (keyRange: KeyRange) => {
       const { begin, end } = toWrittenRange(keyRange, 0)
-      for (const writtenRange of this.#ranges) if (writtenRange.begin < end && begin < writtenRange.end) orderAfter(writtenRange.subBatch)
+      for (const writtenRange of this.#ranges) {
+        if (writtenRange.begin < end && begin < writtenRange.end) orderAfter(writtenRange.subBatch)
+      }
       for (const [keyString, index] of this.#sets) if (begin <= keyString && keyString < end) orderAfter(index)
       for (const [keyString, index] of this.#adds) if (begin <= keyString && keyString < end) orderAfter(index)
     }
     for (const keyString of readKeys) visitKey(keyString, false)
     for (const [keyString, point] of points) visitKey(keyString, point.op === "add")
-    for (const mutation of versionstamped) if (mutation.op === "versionstampedValue") visitKey(Bytes.toLatin1(mutation.key), false)
+    for (const mutation of versionstamped) {
+      if (mutation.op === "versionstampedValue") visitKey(Bytes.toLatin1(mutation.key), false)
+    }
     for (const keyRange of readRanges) visitRange(keyRange)
     for (const keyRange of clears) visitRange(keyRange)
     return subBatch
@@ -84,7 +90,9 @@ class WriteTracker {
 }
 
 /** Splits requests into sub-batches, in commit order. */
-export const splitIntoSubBatches = <A extends CommitInput>(requests: ReadonlyArray<A>): ReadonlyArray<ReadonlyArray<A>> => {
+export const splitIntoSubBatches = <A extends CommitInput>(
+  requests: ReadonlyArray<A>
+): ReadonlyArray<ReadonlyArray<A>> => {
   if (requests.length === 1) return [requests]
   const tracker = new WriteTracker()
   const subBatches: Array<Array<A>> = []
@@ -111,7 +119,10 @@ interface CommitTarget {
  * Concatenates the selected items of all requests. Returns a SQL array with the 1-based request number of each item,
  * and the items.
  */
-const flattenByRequest = <A>(subBatch: ReadonlyArray<CommitInput>, select: (request: CommitInput) => Iterable<A>): readonly [string, Array<A>] => {
+const flattenByRequest = <A>(
+  subBatch: ReadonlyArray<CommitInput>,
+  select: (request: CommitInput) => Iterable<A>
+): readonly [string, Array<A>] => {
   const requestNumbers: Array<number> = []
   const items: Array<A> = []
   subBatch.forEach((request, index) => {
@@ -137,7 +148,10 @@ export const requestArguments = (subBatch: ReadonlyArray<CommitInput>): Readonly
     subBatch,
     ({ rwSet }) => [...rwSet.points.values()].filter((mutation) => mutation.op !== "add")
   )
-  const [addRequests, adds] = flattenByRequest(subBatch, ({ rwSet }) => [...rwSet.points.values()].filter((mutation) => mutation.op === "add"))
+  const [addRequests, adds] = flattenByRequest(
+    subBatch,
+    ({ rwSet }) => [...rwSet.points.values()].filter((mutation) => mutation.op === "add")
+  )
   const [stampRequests, stamped] = flattenByRequest(subBatch, ({ rwSet }) => rwSet.versionstamped)
   return [
     bigints(subBatch.map(({ readVersion }) => readVersion)),
@@ -166,7 +180,12 @@ export const requestArguments = (subBatch: ReadonlyArray<CommitInput>): Readonly
 const speculationArguments = (subBatch: ReadonlyArray<CommitInput>): ReadonlyArray<string> => {
   const [speculativeRequests, items] = flattenByRequest(subBatch, ({ speculativeReads }) => speculativeReads ?? [])
   const ranges = items.map(({ range }) => range)
-  return [speculativeRequests, beginsLiteral(ranges), endsLiteral(ranges), Literals.byteas(items.map(({ value }) => value))]
+  return [
+    speculativeRequests,
+    beginsLiteral(ranges),
+    endsLiteral(ranges),
+    Literals.byteas(items.map(({ value }) => value))
+  ]
 }
 
 /**

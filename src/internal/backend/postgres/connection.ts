@@ -9,7 +9,7 @@
  *    timeout has the same effect.
  */
 import { ConnectionLost, isConnectionLost } from "./errors.ts"
-import type { PgCallback, PgClient, PgConfig, PgNotification, PgModule, PgResult, PgSubmittable } from "./pgModule.ts"
+import type { PgCallback, PgClient, PgConfig, PgModule, PgNotification, PgResult, PgSubmittable } from "./pgModule.ts"
 
 /**
  * Query timeout in milliseconds. It exceeds both the transaction time limit and the time that a commit waits for its

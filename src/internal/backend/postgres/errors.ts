@@ -44,8 +44,7 @@ const HINTS: Readonly<Record<string, string>> = {
   "28P01": "check the user name and password",
   "28000": "check the user name and the rules in pg_hba.conf",
   "3D000": "the database does not exist. Create it or correct its name",
-  "42501":
-    "the role lacks a privilege. It needs USAGE on the schema, ALL on its tables and sequence, and EXECUTE " +
+  "42501": "the role lacks a privilege. It needs USAGE on the schema, ALL on its tables and sequence, and EXECUTE " +
     "on its functions. To create these objects, it needs CREATE on the database",
   "42P01": "a table of the store is missing. Build the layer with migrate, or run the schema creation script",
   "42883": "a function of the store is missing. Build the layer with migrate, or run the schema creation script",
@@ -113,5 +112,7 @@ export const transactionTimeoutError = (): BackendError.BackendError =>
 /** Creates the error for a transaction attempt whose reads, including speculative reads, are out of date. */
 export const conflictError = (): BackendError.BackendError =>
   new BackendError.BackendError({
-    reason: new BackendError.Conflict({ message: "another transaction changed a key that this transaction read. Retry it" })
+    reason: new BackendError.Conflict({
+      message: "another transaction changed a key that this transaction read. Retry it"
+    })
   })

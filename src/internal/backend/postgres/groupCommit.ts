@@ -19,7 +19,7 @@ import type { BackendError } from "../../../BackendError.ts"
 import { TransactionTooOld } from "../../../BackendError.ts"
 import * as Errors from "../../../BackendError.ts"
 import * as Bytes from "../../encoding/bytes.ts"
-import { type CommitInput, splitIntoSubBatches, commitSql } from "./commitBatches.ts"
+import { type CommitInput, commitSql, splitIntoSubBatches } from "./commitBatches.ts"
 import type { TextColumn } from "./connection.ts"
 import { conflictError, isConnectionLost, toBackendError } from "./errors.ts"
 import { CommitNotifier } from "./notifier.ts"
@@ -119,7 +119,9 @@ export class GroupCommitter {
     const queueKey = partitions.length === 1 ? partitions[0]! : partitions.join("\n")
     let queue = this.#queues.get(queueKey)
     if (queue === undefined) {
-      const lockIds = partitions.map((partition) => partitionLockId(this.#storeId, partition)).sort((a, b) => a < b ? -1 : a > b ? 1 : 0)
+      const lockIds = partitions.map((partition) => partitionLockId(this.#storeId, partition)).sort((a, b) =>
+        a < b ? -1 : a > b ? 1 : 0
+      )
       queue = { waiting: [], isBusy: false, unbatchedCount: 0, partitions, lockIds }
       this.#queues.set(queueKey, queue)
     }
@@ -157,7 +159,12 @@ export class GroupCommitter {
   async #commit(queue: CommitQueue): Promise<void> {
     const group = this.#takeGroup(queue)
     const subBatches = splitIntoSubBatches(group)
-    const target = { schema: this.#schema, writerId: this.#writerId, partitions: queue.partitions, lockIds: queue.lockIds }
+    const target = {
+      schema: this.#schema,
+      writerId: this.#writerId,
+      partitions: queue.partitions,
+      lockIds: queue.lockIds
+    }
     const calls = subBatches.map((subBatch) => commitSql(target, subBatch))
     const sql = `BEGIN ISOLATION LEVEL READ COMMITTED READ WRITE; ${calls.join("; ")}; COMMIT`
     let checkout: Checkout | undefined

@@ -68,7 +68,8 @@ export interface PostgresInternals {
 const internalsByBackend = new WeakMap<Backend["Service"], PostgresInternals>()
 
 /** Returns the internals of a backend, or `undefined` if it is not a PostgreSQL backend. */
-export const getInternals = (backend: Backend["Service"]): PostgresInternals | undefined => internalsByBackend.get(backend)
+export const getInternals = (backend: Backend["Service"]): PostgresInternals | undefined =>
+  internalsByBackend.get(backend)
 
 /** Delay in milliseconds between attempts to open the first connection. */
 const CONNECT_RETRY_DELAY_MILLIS = 100
@@ -105,12 +106,15 @@ interface LayerResources {
 }
 
 const makeChangeReader =
-  (readPool: Pool, schema: string, writerId: () => bigint) => async (partition: Partition, since: bigint): Promise<ExternalChanges> => {
+  (readPool: Pool, schema: string, writerId: () => bigint) =>
+  async (partition: Partition, since: bigint): Promise<ExternalChanges> => {
     const { connection, preamble } = await readPool.acquire()
     try {
       const results = await connection.query(
         `${preamble}SELECT version, is_complete, keys, begins, ends FROM ` +
-          `${schema}.changes_since(${Literals.bytea(Bytes.fromLatin1(partition))}, ${since}::bigint, ${writerId()}::bigint)`
+          `${schema}.changes_since(${
+            Literals.bytea(Bytes.fromLatin1(partition))
+          }, ${since}::bigint, ${writerId()}::bigint)`
       )
       const [summary, ...rows] = results[0] as unknown as [[string, boolean], ...Array<ChangeRow>]
       return {

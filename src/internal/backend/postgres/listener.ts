@@ -158,6 +158,8 @@ export class NotificationListener {
     }
     const [lockId, writerId] = payload.split(" ")
     const subscription = this.#subscriptions.get(lockId ?? "")
-    if (subscription !== undefined && writerId !== String(this.#options.writerId())) this.#options.onNotification(subscription.partition)
+    if (subscription !== undefined && writerId !== String(this.#options.writerId())) {
+      this.#options.onNotification(subscription.partition)
+    }
   }
 }

@@ -25,7 +25,9 @@ type Notification = readonly [channel: string, payload: string]
 export const sendNotifications = async (pool: Pool, notifications: ReadonlyArray<Notification>): Promise<void> => {
   const { connection, preamble } = await pool.acquire()
   try {
-    await connection.queryColumn(preamble + notifications.map(([channel, payload]) => `NOTIFY ${channel}, '${payload}'`).join("; "))
+    await connection.queryColumn(
+      preamble + notifications.map(([channel, payload]) => `NOTIFY ${channel}, '${payload}'`).join("; ")
+    )
   } finally {
     pool.release(connection, false)
   }
@@ -55,7 +57,10 @@ export class CommitNotifier {
 
   async #sendPending(): Promise<void> {
     while (this.#pending.size > 0) {
-      const notifications = Array.from(this.#pending, ([lockId, writerId]): Notification => [channelName(lockId), formatPayload(lockId, writerId)])
+      const notifications = Array.from(
+        this.#pending,
+        ([lockId, writerId]): Notification => [channelName(lockId), formatPayload(lockId, writerId)]
+      )
       this.#pending.clear()
       // A failed NOTIFY only delays watchers, because they also poll on a timer.
       await sendNotifications(this.#pool, notifications).catch(() => {})

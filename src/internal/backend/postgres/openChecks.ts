@@ -3,7 +3,7 @@
  * version. A missing store is created. An existing store is never altered.
  */
 import { BackendError, InvalidArgument, ReadOnly } from "../../../BackendError.ts"
-import { MAX_CANDIDATES, closestNames, formatSuggestion } from "../../diagnostics/closestNames.ts"
+import { closestNames, formatSuggestion, MAX_CANDIDATES } from "../../diagnostics/closestNames.ts"
 import { FORMAT_VERSION, formatMismatch } from "../shared/format.ts"
 import type { Connection } from "./connection.ts"
 import * as Literals from "./literals.ts"
@@ -23,7 +23,9 @@ const checkServer = async (connection: Connection, schema: string): Promise<bool
       storeExistsSql(schema)
   )
   const [versionNumber, version, isStandby, exists] = rows![0] as [number, string, boolean, boolean]
-  if (versionNumber < MIN_SERVER_VERSION) return throwInvalidArgument(`the server runs PostgreSQL ${version}, but version 14 or newer is required`)
+  if (versionNumber < MIN_SERVER_VERSION) {
+    return throwInvalidArgument(`the server runs PostgreSQL ${version}, but version 14 or newer is required`)
+  }
   if (!isStandby) return exists
   throw new BackendError({
     reason: new ReadOnly({
@@ -36,7 +38,9 @@ const readStoreId = async (connection: Connection, schema: string): Promise<stri
   const [rows] = await connection.query(`SELECT format, store::text FROM ${Literals.identifier(schema)}.meta`)
   const row = rows![0] as [number, string] | undefined
   if (row === undefined) {
-    return throwInvalidArgument(`schema ${schema} has a table "meta" that effect-dgen did not create. Choose another schema`)
+    return throwInvalidArgument(
+      `schema ${schema} has a table "meta" that effect-dgen did not create. Choose another schema`
+    )
   }
   const [format, id] = row
   if (format !== FORMAT_VERSION) throw formatMismatch(`The store in schema ${schema}`, format)
@@ -59,7 +63,9 @@ export const openStore = async (connection: Connection, schema: string, mayCreat
     if (!mayCreate) {
       return throwInvalidArgument(
         `there is no store in schema ${schema}, and migrate is false. Correct the schema name, or run the output of ` +
-          `npx effect-dgen sql as a role that can create tables${formatSuggestion(await closestStores(connection, schema))}`
+          `npx effect-dgen sql as a role that can create tables${
+            formatSuggestion(await closestStores(connection, schema))
+          }`
       )
     }
     // Under another isolation level the script would not see a store that was created while it waited for its lock.

@@ -44,7 +44,9 @@ export const partitionOf = (key: Uint8Array): Partition => {
 
 /** Returns whether a range that begins in the partition also ends in it. */
 export const isWithinPartition = (partition: Partition, { begin, end }: KeyRange): boolean => {
-  if (partitionOf(end) === partition) return partition !== "" || !((begin[0] ?? 0) < MIN_INTEGER_TYPE_CODE && (end[0] ?? 0) > MAX_INTEGER_TYPE_CODE)
+  if (partitionOf(end) === partition) {
+    return partition !== "" || !((begin[0] ?? 0) < MIN_INTEGER_TYPE_CODE && (end[0] ?? 0) > MAX_INTEGER_TYPE_CODE)
+  }
   return partition !== "" && Tuple.equalsBytes(end, Ranges.endOfRawPrefix(Bytes.fromLatin1(partition)))
 }
 

@@ -83,7 +83,10 @@ export class Pool {
       this.#removeIdle(connection)
       connection.query(ROLLBACK).then(() => this.release(connection, false), () => this.#discard(connection))
     }
-    this.#idle.push({ connection, rollbackTimer: inTransaction ? setTimeout(rollBack, ROLLBACK_DELAY_MILLIS) : undefined })
+    this.#idle.push({
+      connection,
+      rollbackTimer: inTransaction ? setTimeout(rollBack, ROLLBACK_DELAY_MILLIS) : undefined
+    })
   }
 
   /** Closes all connections. Connections in use are closed when they are released or lost. */

@@ -114,7 +114,11 @@ export class ScanHints {
     const previous = this.#hints.get(beginKey)
     const reads = usedHint ? (previous?.reads ?? 0) + 1 : 0
     // Start with a budget of 1, because a single slow read may only mean that the machine was busy.
-    const readBudget = previous === undefined ? 1 : usedHint ? previous.readBudget : Math.min(MAX_HINTED_READS, BUDGET_GROWTH_FACTOR * previous.readBudget)
+    const readBudget = previous === undefined
+      ? 1
+      : usedHint
+      ? previous.readBudget
+      : Math.min(MAX_HINTED_READS, BUDGET_GROWTH_FACTOR * previous.readBudget)
     this.#hints.delete(beginKey)
     if (!(usedHint || isSlow) || partitionOf(range.begin) !== partition || !isWithinPartition(partition, range)) return
     this.#hints.set(beginKey, { key: new Uint8Array(firstKey ?? range.end), commitId, reads, readBudget })

@@ -18,11 +18,11 @@ import { type KeyRange, type KeyValue, TRANSACTION_LIMIT_MILLIS } from "../../..
 import type { BackendError } from "../../../BackendError.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import type { Connection } from "./connection.ts"
-import { closedError, isConnectionLost, transactionTimeoutError, toBackendError } from "./errors.ts"
+import { closedError, isConnectionLost, toBackendError, transactionTimeoutError } from "./errors.ts"
 import * as Literals from "./literals.ts"
 import type { Partition } from "./partitions.ts"
 import type { Pool } from "./pool.ts"
-import { ScanHints, type CommitId } from "./scanHints.ts"
+import { type CommitId, ScanHints } from "./scanHints.ts"
 import type { VersionCache } from "./versionCache.ts"
 
 const BEGIN = "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY"
@@ -66,9 +66,16 @@ type ScanStarts = ReadonlyMap<SnapshotReadRequest, string | undefined>
  * Builds the statement that performs the requested reads. If `partition` is given, the statement also reads its
  * version.
  */
-const readSql = (schema: string, requests: ReadonlyArray<SnapshotReadRequest>, scanStarts: ScanStarts, partition: Partition | undefined): string => {
+const readSql = (
+  schema: string,
+  requests: ReadonlyArray<SnapshotReadRequest>,
+  scanStarts: ScanStarts,
+  partition: Partition | undefined
+): string => {
   const keys = requests.flatMap(({ key }) => key === undefined ? [] : [key])
-  const ranges = requests.filter((request): request is SnapshotReadRequest & { readonly range: KeyRange } => request.range !== undefined)
+  const ranges = requests.filter((request): request is SnapshotReadRequest & { readonly range: KeyRange } =>
+    request.range !== undefined
+  )
   const args = [
     Literals.byteas(keys),
     scanStarts.size === 0
@@ -105,7 +112,10 @@ export class SnapshotManager {
    */
   join(partition: Partition): Snapshot {
     let snapshot = this.joinable.get(partition)
-    if (snapshot === undefined || snapshot.joinedCount >= MAX_ATTEMPTS_PER_SNAPSHOT || performance.now() < this.sharingResumesAtMillis) {
+    if (
+      snapshot === undefined || snapshot.joinedCount >= MAX_ATTEMPTS_PER_SNAPSHOT ||
+      performance.now() < this.sharingResumesAtMillis
+    ) {
       this.joinable.set(partition, snapshot = new Snapshot(this, partition))
     }
     snapshot.joinedCount++
@@ -163,7 +173,12 @@ export class Snapshot {
         if (this.#failure !== undefined || this.#leftCount === this.joinedCount) throw this.#failure ?? closedError()
         requests = this.#pendingReads.splice(0)
         const scanStarts = this.#scanStarts(requests)
-        const sql = readSql(this.#manager.schema, requests, scanStarts, this.version === undefined ? this.#partition : undefined)
+        const sql = readSql(
+          this.#manager.schema,
+          requests,
+          scanStarts,
+          this.version === undefined ? this.#partition : undefined
+        )
         const [rows] = await this.#connection!.query(preamble + sql)
         preamble = ""
         this.#deliverRows(requests, scanStarts, rows as unknown as ReadonlyArray<ReadRow>)
@@ -195,12 +210,21 @@ export class Snapshot {
   #scanStarts(requests: ReadonlyArray<SnapshotReadRequest>): ScanStarts {
     const { scanHints } = this.#manager
     return new Map(
-      requests.filter(({ range }) => range && scanHints.has(range)).map((request) => [request, scanHints.scanStartSql(request.range!)])
+      requests.filter(({ range }) => range && scanHints.has(range)).map((
+        request
+      ) => [request, scanHints.scanStartSql(request.range!)])
     )
   }
 
-  #deliverRows(requests: ReadonlyArray<SnapshotReadRequest>, scanStarts: ScanStarts, rows: ReadonlyArray<ReadRow>): void {
-    const order = [...requests.filter(({ key }) => key !== undefined), ...requests.filter(({ range }) => range !== undefined)]
+  #deliverRows(
+    requests: ReadonlyArray<SnapshotReadRequest>,
+    scanStarts: ScanStarts,
+    rows: ReadonlyArray<ReadRow>
+  ): void {
+    const order = [
+      ...requests.filter(({ key }) => key !== undefined),
+      ...requests.filter(({ range }) => range !== undefined)
+    ]
     const rowsByRequest = new Map<SnapshotReadRequest, Array<KeyValue>>(order.map((request) => [request, []]))
     const slow = new Set<SnapshotReadRequest>()
     for (const [index, key, value] of rows) {
@@ -217,7 +241,11 @@ export class Snapshot {
     }
     for (const request of new Set([...slow, ...scanStarts.keys()])) {
       if (request.reverse || request.limit === 0 || this.#commitId === undefined) continue
-      const outcome = { firstKey: rowsByRequest.get(request)![0]?.key, usedHint: scanStarts.get(request) !== undefined, isSlow: slow.has(request) }
+      const outcome = {
+        firstKey: rowsByRequest.get(request)![0]?.key,
+        usedHint: scanStarts.get(request) !== undefined,
+        isSlow: slow.has(request)
+      }
       this.#manager.scanHints.recordRead(this.#partition, this.#commitId, request.range!, outcome)
     }
     for (const request of requests) request.onSuccess(rowsByRequest.get(request) ?? [])

@@ -16,7 +16,7 @@
  */
 import * as Bytes from "../../encoding/bytes.ts"
 import { type CommitInput, requestArguments } from "./commitBatches.ts"
-import { CHANNEL_PREFIX, CHANNEL_COUNT } from "./listener.ts"
+import { CHANNEL_COUNT, CHANNEL_PREFIX } from "./listener.ts"
 import * as Literals from "./literals.ts"
 import type { Partition } from "./partitions.ts"
 import { partitionLockId } from "./partitions.ts"
@@ -103,7 +103,9 @@ BEGIN
     PERFORM pg_advisory_xact_lock(l);
   END LOOP;
   FOR h IN SELECT * FROM ${s}.staged_writes r WHERE r.xact = pg_current_xact_id() ORDER BY r.lock_id LOOP
-    result := ${s}.commit(ARRAY[h.lock_id], ARRAY[h.partition], 0, ${COLUMN_NAMES.map((name) => `h.${name}`).join(", ")},
+    result := ${s}.commit(ARRAY[h.lock_id], ARRAY[h.partition], 0, ${
+  COLUMN_NAMES.map((name) => `h.${name}`).join(", ")
+},
       NULL, NULL, NULL, NULL, false, NULL, NULL);
     IF 0 <> ANY (result[2:]) THEN
       RAISE EXCEPTION 'effect-dgen: another transaction may have changed a key that this transaction read. Retry it'
@@ -160,7 +162,14 @@ type StagedRow =
     readonly [Name in Exclude<typeof COLUMN_NAMES[number], "versions">]: ReadonlyArray<any>
   }
 
-const NO_STAGED_WRITES: StagedWrites = { reads: [], clears: [], writes: [], adds: [], versionstamped: [], userVersions: 0 }
+const NO_STAGED_WRITES: StagedWrites = {
+  reads: [],
+  clears: [],
+  writes: [],
+  adds: [],
+  versionstamped: [],
+  userVersions: 0
+}
 
 const decodeBytea = (hex: string): Uint8Array => new Uint8Array(Buffer.from(hex.slice(2), "hex"))
 
@@ -173,7 +182,8 @@ export const decodeStagedWrites = ({ staged }: UserTransactionInfo, partition: P
   const row = staged.find((candidate) => Bytes.toLatin1(decodeBytea(candidate.partition)) === partition)
   if (row === undefined) return NO_STAGED_WRITES
   const reads = row.versions.map((version, index): CommitInput => {
-    const forRequest = <A>(requestNumbers: ReadonlyArray<number>, values: ReadonlyArray<A>) => values.filter((_, i) => requestNumbers[i] === index + 1)
+    const forRequest = <A>(requestNumbers: ReadonlyArray<number>, values: ReadonlyArray<A>) =>
+      values.filter((_, i) => requestNumbers[i] === index + 1)
     const ends = forRequest(row.range_requests, row.ends)
     return {
       rwSet: {

@@ -17,16 +17,23 @@
  *    commits visible.
  */
 import * as Effect from "effect/Effect"
-import type { CommitRequest, DriverTransaction, SpeculativeReads, KeyRange, KeyValue, WatchRequest } from "../../../Backend.ts"
+import type {
+  CommitRequest,
+  DriverTransaction,
+  KeyRange,
+  KeyValue,
+  SpeculativeReads,
+  WatchRequest
+} from "../../../Backend.ts"
 import { TRANSACTION_LIMIT_MILLIS } from "../../../Backend.ts"
 import { BackendError, InvalidArgument } from "../../../BackendError.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import { suspendEager } from "../../runtime/eager.ts"
 import { sameValue } from "../embedded/pendingCommit.ts"
-import { type SpeculativeRead, findSpeculativeRead, isAssumedEmpty } from "../shared/speculation.ts"
+import { findSpeculativeRead, isAssumedEmpty, type SpeculativeRead } from "../shared/speculation.ts"
 import type { CommitInput } from "./commitBatches.ts"
-import { closedError, conflictError, transactionTimeoutError, toBackendError } from "./errors.ts"
-import type { GroupCommitter, CommitResult } from "./groupCommit.ts"
+import { closedError, conflictError, toBackendError, transactionTimeoutError } from "./errors.ts"
+import type { CommitResult, GroupCommitter } from "./groupCommit.ts"
 import { MAX_INDEXED_KEY_BYTES, type Partition, partitionOf } from "./partitions.ts"
 import type { Pool } from "./pool.ts"
 import type { Snapshot, SnapshotManager } from "./snapshots.ts"
@@ -50,7 +57,9 @@ export interface PostgresContext {
 
 const multipleDirectoriesError = (): BackendError =>
   new BackendError({
-    reason: new InvalidArgument({ message: "the transaction reads keys from several directories. Use one transaction per directory" })
+    reason: new InvalidArgument({
+      message: "the transaction reads keys from several directories. Use one transaction per directory"
+    })
   })
 
 export class PostgresTransaction implements DriverTransaction, SpeculativeReads {
@@ -80,7 +89,10 @@ export class PostgresTransaction implements DriverTransaction, SpeculativeReads 
     // would scan the dead index entries that a real read skips.
     if (this.#context.snapshots.scanHints.isSlow(range)) return false
     const keyString = Bytes.toLatin1(range.begin)
-    if (keyString.length >= MAX_INDEXED_KEY_BYTES || this.#speculativeReads?.has(keyString) || !this.#trySpeculate(partitionOf(range.begin))) return false
+    if (
+      keyString.length >= MAX_INDEXED_KEY_BYTES || this.#speculativeReads?.has(keyString) ||
+      !this.#trySpeculate(partitionOf(range.begin))
+    ) return false
     this.#speculativeReads ??= new Map()
     this.#speculativeReads.set(keyString, { range, value })
     return true
@@ -92,7 +104,9 @@ export class PostgresTransaction implements DriverTransaction, SpeculativeReads 
    * 4), so no round trip is saved.
    */
   #trySpeculate(partition: Partition): boolean {
-    if (this.#snapshot !== undefined || this.#hasReadVersion || (this.#partition ?? partition) !== partition) return false
+    if (this.#snapshot !== undefined || this.#hasReadVersion || (this.#partition ?? partition) !== partition) {
+      return false
+    }
     if (this.#speculationStartMillis !== Infinity) return true
     if (this.#context.versionCache.get(partition) === undefined) return false
     this.#partition = partition
@@ -138,7 +152,9 @@ export class PostgresTransaction implements DriverTransaction, SpeculativeReads 
     return suspendEager(() => {
       const failure = this.#failure()
       if (failure !== undefined) return Effect.fail(failure)
-      if (this.#needsValidation(request)) return Effect.flatMap(this.#read(undefined, undefined), () => this.commit(request))
+      if (this.#needsValidation(request)) {
+        return Effect.flatMap(this.#read(undefined, undefined), () => this.commit(request))
+      }
       return request.mutations.length === 0 ? this.#commitReadOnly(request) : this.#commitWrite(request)
     })
   }
@@ -162,7 +178,9 @@ export class PostgresTransaction implements DriverTransaction, SpeculativeReads 
   #failure(): BackendError | undefined {
     if (this.#context.isClosed) return closedError()
     if (this.#speculationFailed) return conflictError()
-    return performance.now() - this.#speculationStartMillis > TRANSACTION_LIMIT_MILLIS ? transactionTimeoutError() : this.#snapshot?.failure()
+    return performance.now() - this.#speculationStartMillis > TRANSACTION_LIMIT_MILLIS
+      ? transactionTimeoutError()
+      : this.#snapshot?.failure()
   }
 
   #read(
@@ -177,7 +195,8 @@ export class PostgresTransaction implements DriverTransaction, SpeculativeReads 
       if (failure !== undefined) return onFailure(failure)
       this.#partition ??= partitionOf(key ?? range!.begin)
       this.#snapshot ??= this.#join(this.#partition)
-      const onSuccess = (rows: ReadonlyArray<KeyValue>) => this.#speculationFailed ? onFailure(conflictError()) : resume(Effect.succeed(rows))
+      const onSuccess = (rows: ReadonlyArray<KeyValue>) =>
+        this.#speculationFailed ? onFailure(conflictError()) : resume(Effect.succeed(rows))
       this.#snapshot.read({ key, range, limit, reverse, onSuccess, onFailure })
     })
   }
@@ -246,7 +265,9 @@ export class PostgresTransaction implements DriverTransaction, SpeculativeReads 
     }
     const failure = this.#failure()
     if (failure !== undefined) return Effect.fail(failure)
-    if (this.#speculationStartMillis !== Infinity && rwSet.partitions[0] !== this.#partition) return Effect.fail(multipleDirectoriesError())
+    if (this.#speculationStartMillis !== Infinity && rwSet.partitions[0] !== this.#partition) {
+      return Effect.fail(multipleDirectoriesError())
+    }
     if (rwSet.readKeys.length + rwSet.readRanges.length === 0) {
       return Effect.succeed({ rwSet, readVersion: undefined })
     }
@@ -289,7 +310,9 @@ export class PostgresTransaction implements DriverTransaction, SpeculativeReads 
     const keyString = Bytes.toLatin1(watch.key)
     const isWritten = rwSet.points.has(keyString) ||
       rwSet.clears.some(({ begin, end }) => Bytes.toLatin1(begin) <= keyString && keyString < Bytes.toLatin1(end)) ||
-      rwSet.versionstamped.some((mutation) => mutation.op === "versionstampedValue" && Bytes.toLatin1(mutation.key) === keyString)
+      rwSet.versionstamped.some((mutation) =>
+        mutation.op === "versionstampedValue" && Bytes.toLatin1(mutation.key) === keyString
+      )
     this.#context.watches.arm(watch, isWritten ? version : this.#version ?? version)
   }
 }

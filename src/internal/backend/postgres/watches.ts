@@ -67,7 +67,8 @@ class RecentCommits {
 
   /** Returns whether the key was, or may have been, written after `baseVersion`. */
   mayHaveWritten(key: string, baseVersion: bigint): boolean {
-    return baseVersion < this.completeAbove || this.events.some((event) => event.version > baseVersion && writesKey(event, key))
+    return baseVersion < this.completeAbove ||
+      this.events.some((event) => event.version > baseVersion && writesKey(event, key))
   }
 }
 
@@ -119,7 +120,9 @@ export class WatchRegistry {
       state.polledVersion = baseVersion
       state.external = new RecentCommits(baseVersion)
     }
-    if (state.local.mayHaveWritten(key, baseVersion) || state.external.mayHaveWritten(key, baseVersion)) return request.fire()
+    if (state.local.mayHaveWritten(key, baseVersion) || state.external.mayHaveWritten(key, baseVersion)) {
+      return request.fire()
+    }
     const entry: ArmedWatch = { request, baseVersion }
     const entries = state.entries.get(key)
     if (entries === undefined) state.entries.set(key, new Set([entry]))
@@ -139,7 +142,9 @@ export class WatchRegistry {
     const ranges: Array<StringRange> = []
     for (const { clears, points, versionstamped } of rwSets) {
       for (const key of points.keys()) keys.push(key)
-      for (const mutation of versionstamped) if (mutation.op === "versionstampedValue") keys.push(Bytes.toLatin1(mutation.key))
+      for (const mutation of versionstamped) {
+        if (mutation.op === "versionstampedValue") keys.push(Bytes.toLatin1(mutation.key))
+      }
       for (const { begin, end } of clears) ranges.push({ begin: Bytes.toLatin1(begin), end: Bytes.toLatin1(end) })
     }
     const event = { version, keys, ranges }

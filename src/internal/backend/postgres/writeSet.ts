@@ -31,9 +31,14 @@ const throwInvalidArgument = (message: string): never => {
 const VERSIONSTAMP_BYTES = 10
 
 /** Returns the range of all keys that a versionstamped key can become. */
-export const versionstampedKeyRange = (mutation: Extract<VersionstampedMutation, { readonly op: "versionstampedKey" }>): KeyRange => {
+export const versionstampedKeyRange = (
+  mutation: Extract<VersionstampedMutation, { readonly op: "versionstampedKey" }>
+): KeyRange => {
   const begin = mutation.key.slice().fill(0, mutation.position, mutation.position + VERSIONSTAMP_BYTES)
-  return { begin, end: Bytes.keyAfter(mutation.key.slice().fill(0xff, mutation.position, mutation.position + VERSIONSTAMP_BYTES)) }
+  return {
+    begin,
+    end: Bytes.keyAfter(mutation.key.slice().fill(0xff, mutation.position, mutation.position + VERSIONSTAMP_BYTES))
+  }
 }
 
 class WriteSetBuilder {
@@ -65,7 +70,9 @@ class WriteSetBuilder {
 
   #removeVersionstampedValue(keyString: string): void {
     if (this.versionstamped.length === 0) return
-    this.versionstamped = this.versionstamped.filter((mutation) => mutation.op === "versionstampedKey" || Bytes.toLatin1(mutation.key) !== keyString)
+    this.versionstamped = this.versionstamped.filter((mutation) =>
+      mutation.op === "versionstampedKey" || Bytes.toLatin1(mutation.key) !== keyString
+    )
   }
 
   #clearRange(range: KeyRange): void {
@@ -73,31 +80,44 @@ class WriteSetBuilder {
     const end = Bytes.toLatin1(range.end)
     for (const keyString of this.points.keys()) if (begin <= keyString && keyString < end) this.points.delete(keyString)
     this.versionstamped = this.versionstamped.filter((mutation) => {
-      const keys = mutation.op === "versionstampedKey" ? versionstampedKeyRange(mutation) : Bytes.singleKeyRange(mutation.key)
+      const keys = mutation.op === "versionstampedKey"
+        ? versionstampedKeyRange(mutation)
+        : Bytes.singleKeyRange(mutation.key)
       const [first, last] = [Bytes.toLatin1(keys.begin), Bytes.toLatin1(keys.end)]
       if (last <= begin || end <= first) return true
       if (begin <= first && last <= end) return false
-      return throwInvalidArgument("cannot clear a range that may contain a versionstamped key written in the same transaction")
+      return throwInvalidArgument(
+        "cannot clear a range that may contain a versionstamped key written in the same transaction"
+      )
     })
     this.clears.push({ begin: range.begin, end: range.end })
   }
 
   #add(key: Uint8Array, operand: Uint8Array): void {
     const keyString = Bytes.toLatin1(key)
-    if (this.versionstamped.some((mutation) => mutation.op === "versionstampedValue" && Bytes.toLatin1(mutation.key) === keyString)) {
+    if (
+      this.versionstamped.some((mutation) =>
+        mutation.op === "versionstampedValue" && Bytes.toLatin1(mutation.key) === keyString
+      )
+    ) {
       return throwInvalidArgument("cannot add to a versionstamped value in the transaction that wrote it")
     }
     const previous = this.points.get(keyString)
     if (previous?.op === "add") {
       this.points.set(keyString, { op: "add", key, operand: addBytes(previous.operand, operand) })
     } else if (previous !== undefined) {
-      this.points.set(keyString, { op: "set", key, value: addBytes(previous.op === "set" ? previous.value : undefined, operand) })
+      this.points.set(keyString, {
+        op: "set",
+        key,
+        value: addBytes(previous.op === "set" ? previous.value : undefined, operand)
+      })
     } else this.points.set(keyString, { op: "add", key, operand })
   }
 }
 
 const mutationSize = (mutation: PointMutation | VersionstampedMutation): number =>
-  mutation.key.length + ("value" in mutation ? mutation.value.length : "operand" in mutation ? mutation.operand.length : 0)
+  mutation.key.length +
+  ("value" in mutation ? mutation.value.length : "operand" in mutation ? mutation.operand.length : 0)
 
 /**
  * Computes the read-write set of a request. Throws a `BackendError` if its operations cannot be combined in one commit.
@@ -110,12 +130,17 @@ export const toReadWriteSet = (request: CommitRequest): ReadWriteSet => {
   let size = 0
   for (const range of request.readConflicts) {
     partitions.add(partitionOfRange(range))
-    const isKey = range instanceof Bytes.SingleKeyRange || Bytes.toLatin1(range.end) === `${Bytes.toLatin1(range.begin)}\0`
+    const isKey = range instanceof Bytes.SingleKeyRange ||
+      Bytes.toLatin1(range.end) === `${Bytes.toLatin1(range.begin)}\0`
     if (isKey) readKeys.push(Bytes.toLatin1(range.begin))
     else readRanges.push(range)
     size += range.begin.length + (isKey ? 0 : range.end.length)
   }
-  if (partitions.size > 1) return throwInvalidArgument("the transaction reads keys from several directories. Use one transaction per directory")
+  if (partitions.size > 1) {
+    return throwInvalidArgument(
+      "the transaction reads keys from several directories. Use one transaction per directory"
+    )
+  }
   for (const mutation of request.mutations) writes.apply(mutation)
   const { clears, points, versionstamped } = writes
   for (const range of clears) {
@@ -128,5 +153,13 @@ export const toReadWriteSet = (request: CommitRequest): ReadWriteSet => {
   }
   points.forEach(recordWrite)
   versionstamped.forEach(recordWrite)
-  return { clears, points, versionstamped, readKeys, readRanges, partitions: [...partitions], estimatedSqlBytes: 2 * size }
+  return {
+    clears,
+    points,
+    versionstamped,
+    readKeys,
+    readRanges,
+    partitions: [...partitions],
+    estimatedSqlBytes: 2 * size
+  }
 }

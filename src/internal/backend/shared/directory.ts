@@ -109,10 +109,16 @@ export const make = (begin: Effect.Effect<DriverTransaction, BackendError>): Dir
     runDriverTransaction(
       begin,
       (driver) =>
-        Effect.map(driver.get(pathKey(path)), (existing) => ({ value: existing !== undefined, mutations: [], reads: [] }))
+        Effect.map(
+          driver.get(pathKey(path)),
+          (existing) => ({ value: existing !== undefined, mutations: [], reads: [] })
+        )
     ),
   list: (path) =>
-    runDriverTransaction(begin, (driver) => Effect.map(listChildren(driver, path), (value) => ({ value, mutations: [], reads: [] }))),
+    runDriverTransaction(
+      begin,
+      (driver) => Effect.map(listChildren(driver, path), (value) => ({ value, mutations: [], reads: [] }))
+    ),
   remove: (path) =>
     Effect.suspend(() => {
       let found = false

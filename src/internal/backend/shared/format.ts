@@ -16,7 +16,8 @@ export const FORMAT_VERSION = 6
  */
 export const formatMismatch = (store: string, found: number | undefined): BackendError => {
   const description = found === undefined ? "data of an unknown format" : `format version ${found}`
-  const message = `${store} has ${description}, but effect-dgen requires format version ${FORMAT_VERSION}. It was not changed. ` +
+  const message =
+    `${store} has ${description}, but effect-dgen requires format version ${FORMAT_VERSION}. It was not changed. ` +
     "Open it with the software that wrote it, or use a new store"
   return new BackendError({ reason: new FormatMismatch({ message }) })
 }

@@ -18,8 +18,10 @@ export interface SpeculativeRead {
 type SpeculativeReadsByKey = ReadonlyMap<string, SpeculativeRead>
 
 /** Returns the speculative read whose range begins at `key`, if there is one. */
-export const findSpeculativeRead = (reads: SpeculativeReadsByKey | undefined, key: Uint8Array): SpeculativeRead | undefined =>
-  reads?.get(Bytes.toLatin1(key))
+export const findSpeculativeRead = (
+  reads: SpeculativeReadsByKey | undefined,
+  key: Uint8Array
+): SpeculativeRead | undefined => reads?.get(Bytes.toLatin1(key))
 
 /** Returns whether exactly this range is assumed to be empty. */
 export const isAssumedEmpty = (reads: SpeculativeReadsByKey | undefined, { begin, end }: KeyRange): boolean => {
@@ -29,4 +31,8 @@ export const isAssumedEmpty = (reads: SpeculativeReadsByKey | undefined, { begin
 
 /** Creates the conflict error for an attempt whose speculative read was wrong or was not validated. */
 export const speculationConflictError = (): BackendError =>
-  new BackendError({ reason: new Conflict({ message: "a speculative read of this transaction attempt may be wrong. Retry the transaction" }) })
+  new BackendError({
+    reason: new Conflict({
+      message: "a speculative read of this transaction attempt may be wrong. Retry the transaction"
+    })
+  })

@@ -34,7 +34,13 @@ export interface Segments {
 const HEADER_BYTES = 24
 
 /** Encodes an entry into the last `bytes` bytes of `value`. */
-const writeEntry = (value: Buffer, bytes: number, since: number, version: number, { hashes, ranges }: ChangeSummary) => {
+const writeEntry = (
+  value: Buffer,
+  bytes: number,
+  since: number,
+  version: number,
+  { hashes, ranges }: ChangeSummary
+) => {
   let offset = value.writeUInt32LE(bytes, value.length - bytes)
   offset = value.writeDoubleLE(since, offset)
   offset = value.writeDoubleLE(version, offset)
@@ -51,14 +57,23 @@ const writeEntry = (value: Buffer, bytes: number, since: number, version: number
 
 /** Returns the entries of `newer`, preceded by as many of the latest entries of `older` as fit. */
 const mergeSegments = (older: Buffer, newer: Buffer): Buffer => {
-  for (let offset = 0; offset + HEADER_BYTES <= older.length; offset += Math.max(HEADER_BYTES, older.readUInt32LE(offset))) {
+  for (
+    let offset = 0;
+    offset + HEADER_BYTES <= older.length;
+    offset += Math.max(HEADER_BYTES, older.readUInt32LE(offset))
+  ) {
     if (older.length - offset + newer.length <= MAX_OLDER_BYTES) return Buffer.concat([older.subarray(offset), newer])
   }
   return newer
 }
 
 /** Returns the log with one entry appended. */
-export const append = ({ newer, older }: Segments, since: number, version: number, changes: ChangeSummary): Segments => {
+export const append = (
+  { newer, older }: Segments,
+  since: number,
+  version: number,
+  changes: ChangeSummary
+): Segments => {
   let bytes = HEADER_BYTES + 4 * changes.hashes.length
   for (const { begin, end } of changes.ranges) bytes += 2 + begin.length + 2 + end.length
   if (bytes > MAX_ENTRY_BYTES) return { older, newer }
@@ -73,7 +88,9 @@ const decode = (entry: Buffer): ChangeSummary => {
   const hashes: Array<number> = []
   const bounds: Array<string> = []
   let offset = HEADER_BYTES
-  for (let remaining = entry.readUInt16LE(20); remaining > 0; remaining--, offset += 4) hashes.push(entry.readUInt32LE(offset))
+  for (let remaining = entry.readUInt16LE(20); remaining > 0; remaining--, offset += 4) {
+    hashes.push(entry.readUInt32LE(offset))
+  }
   for (let remaining = 2 * entry.readUInt16LE(22); remaining > 0; remaining--) {
     const length = entry.readUInt16LE(offset)
     bounds.push(entry.toString("latin1", offset + 2, offset + 2 + length))
@@ -85,7 +102,11 @@ const decode = (entry: Buffer): ChangeSummary => {
 }
 
 /** Returns the changes after `since` up to `version`, or `undefined` if the log does not cover that interval. */
-export const changesBetween = ({ newer, older }: Segments, since: number, version: number): ChangeSummary | undefined => {
+export const changesBetween = (
+  { newer, older }: Segments,
+  since: number,
+  version: number
+): ChangeSummary | undefined => {
   const log = Buffer.concat([older, newer])
   const hashes: Array<number> = []
   const ranges: Array<StringRange> = []

@@ -12,8 +12,8 @@
  *    is fully checkpointed.
  * 4. If the worker thread exits or cannot be started, SQLite's automatic checkpoints take over and run inside commits.
  */
-import { Checkpointer, isSyncFailure, type CheckpointResult } from "./checkpointer.ts"
-import { WAL_SIZE_LIMIT_BYTES, type SqliteFile } from "./database.ts"
+import { Checkpointer, type CheckpointResult, isSyncFailure } from "./checkpointer.ts"
+import { type SqliteFile, WAL_SIZE_LIMIT_BYTES } from "./database.ts"
 
 /**
  * Maximum number of WAL frames that may remain after a passive checkpoint if a restart is to follow. Concurrent commits
@@ -123,7 +123,9 @@ export class CheckpointPolicy {
       this.#thread ??= new Checkpointer(this.#file.filename, this.#file.identity, WAL_SIZE_LIMIT_BYTES)
       this.#thread.run({ _tag: "Copy" }, (result) => {
         const hasFailed = result === undefined || result.error !== undefined
-        if (hasFailed || (!isForced && result.remainingFrames > MAX_REMAINING_FRAMES)) return this.#finish(result, isForced)
+        if (hasFailed || (!isForced && result.remainingFrames > MAX_REMAINING_FRAMES)) {
+          return this.#finish(result, isForced)
+        }
         this.#isBlockingCommits = true
         const waitMillis = isForced ? FORCE_TIMEOUT_MILLIS : RESTART_TIMEOUT_MILLIS
         this.#thread!.run({ _tag: "Restart", waitMillis }, (restartResult) => this.#finish(restartResult, isForced))

@@ -22,10 +22,17 @@ import { DatabaseSync, type StatementSync } from "node:sqlite"
 import type { BackendError } from "../../../BackendError.ts"
 import type { StringRange } from "../embedded/pendingCommit.ts"
 import type { Segments } from "./changeLog.ts"
-import { corruptFileError, filesChangedError, toBackendError, syncFailedError, invalidPathError } from "./errors.ts"
+import { corruptFileError, filesChangedError, invalidPathError, syncFailedError, toBackendError } from "./errors.ts"
 import { FileIdentity } from "./fileIdentity.ts"
-import { prepareArrayQuery, type RawRow, KvTable } from "./kvTable.ts"
-import { checkFile, ensureTables, checkVersion, checkWal, prepareVersionQuery, readSignedVersion } from "./openChecks.ts"
+import { KvTable, prepareArrayQuery, type RawRow } from "./kvTable.ts"
+import {
+  checkFile,
+  checkVersion,
+  checkWal,
+  ensureTables,
+  prepareVersionQuery,
+  readSignedVersion
+} from "./openChecks.ts"
 import { VersionFile, versionFilePath } from "./versionFile.ts"
 
 /**
@@ -109,7 +116,12 @@ export class SqliteFile {
   static open(filename: string): SqliteFile {
     try {
       const directory = path.dirname(filename)
-      if (!fs.existsSync(directory)) throw invalidPathError(filename, `cannot be created: the directory ${directory} does not exist. Create it first`)
+      if (!fs.existsSync(directory)) {
+        throw invalidPathError(
+          filename,
+          `cannot be created: the directory ${directory} does not exist. Create it first`
+        )
+      }
       const versionFile = new VersionFile(filename)
       checkFile(filename, versionFile.minVersion)
       const readOnlyConnection = checkWal(filename, versionFile.minVersion)
@@ -189,7 +201,8 @@ export class SqliteFile {
     const salt = Buffer.allocUnsafe(SALT_BYTES)
     fs.readSync(this.#walFd, header, 0, WAL_HEADER_BYTES, 0)
     const frameBytes = FRAME_HEADER_BYTES + header.readUInt32BE(PAGE_SIZE_OFFSET)
-    const offset = WAL_HEADER_BYTES + Math.floor(CHECKPOINT_THRESHOLD_BYTES / frameBytes) * frameBytes + FRAME_SALT_OFFSET
+    const offset = WAL_HEADER_BYTES + Math.floor(CHECKPOINT_THRESHOLD_BYTES / frameBytes) * frameBytes +
+      FRAME_SALT_OFFSET
     // Check whether a frame exists at the threshold offset. A frame with a different salt than the header is left over
     // from before the last WAL restart, and does not count.
     return fs.readSync(this.#walFd, salt, 0, SALT_BYTES, offset) === SALT_BYTES &&

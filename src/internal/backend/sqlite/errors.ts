@@ -40,20 +40,28 @@ export const toBackendError = (filename: string, cause: unknown): BackendError.B
     case SQLITE_BUSY:
     case SQLITE_LOCKED:
       return wrap(
-        new BackendError.Unavailable(fields("another process holds the database lock. Wait for it to finish, or stop it"))
+        new BackendError.Unavailable(
+          fields("another process holds the database lock. Wait for it to finish, or stop it")
+        )
       )
     case SQLITE_READONLY:
     case SQLITE_PERM:
       return wrap(new BackendError.ReadOnly(fields("the file is not writable. Give the process write access")))
     case SQLITE_FULL:
-      return wrap(new BackendError.DiskFull(fields("the disk is full and the commit was not written. Free some disk space")))
+      return wrap(
+        new BackendError.DiskFull(fields("the disk is full and the commit was not written. Free some disk space"))
+      )
     case SQLITE_ERROR:
       // The statements are fixed, so a SQL error means that the schema was altered.
-      return wrap(new BackendError.Corrupt(fields("the tables do not have the expected schema. Restore the file from a backup")))
+      return wrap(
+        new BackendError.Corrupt(fields("the tables do not have the expected schema. Restore the file from a backup"))
+      )
     case SQLITE_CORRUPT:
       return wrap(new BackendError.Corrupt(fields("the file is corrupt. Restore it from a backup")))
     case SQLITE_NOTADB:
-      return wrap(new BackendError.ForeignDatabase(fields("the file is not a SQLite database. Choose another filename")))
+      return wrap(
+        new BackendError.ForeignDatabase(fields("the file is not a SQLite database. Choose another filename"))
+      )
     case SQLITE_IOERR:
       return wrap(new BackendError.Unavailable(fields("reading or writing the file failed. Check the disk")))
     case SQLITE_CANTOPEN:
@@ -68,7 +76,11 @@ export const toBackendError = (filename: string, cause: unknown): BackendError.B
     return wrap(new BackendError.ReadOnly(fields("the file is not writable. Give the process write access")))
   }
   if (code === "EISDIR" || code === "ENOTDIR") {
-    return wrap(new BackendError.InvalidArgument(fields("the path is a directory or has a file as a parent. Choose another filename")))
+    return wrap(
+      new BackendError.InvalidArgument(
+        fields("the path is a directory or has a file as a parent. Choose another filename")
+      )
+    )
   }
   if (code === "ENAMETOOLONG" || code === "ELOOP") {
     return wrap(new BackendError.InvalidArgument(fields("the file cannot be opened. Choose another filename")))
@@ -97,7 +109,9 @@ const isReadOnly = (filename: string): boolean => {
 
 export const foreignDatabaseError = (filename: string, problem: string) =>
   wrap(
-    new BackendError.ForeignDatabase({ message: `${filename} ${problem}. Choose another filename. The file was not changed` })
+    new BackendError.ForeignDatabase({
+      message: `${filename} ${problem}. Choose another filename. The file was not changed`
+    })
   )
 
 export const corruptFileError = (filename: string, problem: string) =>
@@ -126,7 +140,9 @@ export const missingFileError = (filename: string, minVersion: number) =>
   wrap(
     new BackendError.Corrupt({
       message: `${filename} is missing or empty, but it contained commits up to version ${minVersion}. ` +
-        `Put the file back, with its -wal file if it had one, or restore a backup and delete ${versionFilePath(filename)}. ` +
+        `Put the file back, with its -wal file if it had one, or restore a backup and delete ${
+          versionFilePath(filename)
+        }. ` +
         `To start a new database, delete ${versionFilePath(filename)}. Nothing was changed`
     })
   )
@@ -136,7 +152,9 @@ export const lostCommitsError = (filename: string, version: number, minVersion: 
     new BackendError.Corrupt({
       message: `${filename} has lost about ${minVersion - version} of its latest commits: it is at version ` +
         `${version} but had reached version ${minVersion}. Either ${filename}-wal was deleted or corrupted, or the database was ` +
-        `replaced by an older copy. Put the original files back, or restore a backup and delete ${versionFilePath(filename)}. ` +
+        `replaced by an older copy. Put the original files back, or restore a backup and delete ${
+          versionFilePath(filename)
+        }. ` +
         `If the older copy is intended, delete ${versionFilePath(filename)}. The file was not changed`
     })
   )
@@ -154,8 +172,7 @@ export const filesChangedError = (filename: string, problem: string) =>
 export const syncFailedError = (filename: string, cause: unknown) =>
   wrap(
     new BackendError.Corrupt({
-      message:
-        `${filename}: sync failed (${formatThrownMessage(cause)}), so the latest commits may not be on disk. ` +
+      message: `${filename}: sync failed (${formatThrownMessage(cause)}), so the latest commits may not be on disk. ` +
         "All further reads and commits fail. Check the disk and restart the process",
       cause
     })

@@ -26,8 +26,8 @@ import { dirname } from "node:path"
 import { DatabaseSync } from "node:sqlite"
 import type { BackendError } from "../../../BackendError.ts"
 import { DirectoryStat } from "./directoryStat.ts"
-import { isContentError, filesChangedError } from "./errors.ts"
-import { readHeader, withImmutableConnection, prepareVersionQuery, readVersion, statIfExists } from "./openChecks.ts"
+import { filesChangedError, isContentError } from "./errors.ts"
+import { prepareVersionQuery, readHeader, readVersion, statIfExists, withImmutableConnection } from "./openChecks.ts"
 
 const isSameFile = (a: BigIntStats | undefined, b: BigIntStats | undefined): boolean =>
   a?.ino === b?.ino && a?.dev === b?.dev
@@ -97,7 +97,9 @@ export class FileIdentity {
    * (invariant 5).
    */
   check(maxAgeMillis: number, salvageWal: () => boolean): void {
-    if (this.#failure === undefined && performance.now() - this.#lastCheckMillis >= maxAgeMillis) this.#verify(salvageWal)
+    if (this.#failure === undefined && performance.now() - this.#lastCheckMillis >= maxAgeMillis) {
+      this.#verify(salvageWal)
+    }
     if (this.#failure !== undefined) throw this.#failure
   }
 
@@ -140,8 +142,12 @@ export class FileIdentity {
     const shmStat = statIfExists(`${name}-shm`)
     const databaseProblem = this.#findDatabaseProblem()
     const problem = databaseProblem ??
-      (isSameFile(walStat, this.#walStat) ? this.#findWalTruncation(walStat) : `${name}-wal was ${walStat === undefined ? "removed" : "replaced"}`) ??
-      (isSameFile(shmStat, this.#shmStat) ? undefined : `${name}-shm was ${shmStat === undefined ? "removed" : "replaced"}`)
+      (isSameFile(walStat, this.#walStat)
+        ? this.#findWalTruncation(walStat)
+        : `${name}-wal was ${walStat === undefined ? "removed" : "replaced"}`) ??
+      (isSameFile(shmStat, this.#shmStat)
+        ? undefined
+        : `${name}-shm was ${shmStat === undefined ? "removed" : "replaced"}`)
     // Only the first check after a WAL truncation detects it, so an earlier failure still applies (invariant 2).
     if (problem === undefined) return this.#failure === undefined
     this.#failure = filesChangedError(name, problem)

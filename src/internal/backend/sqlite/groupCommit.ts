@@ -53,7 +53,8 @@ export class GroupCommitWindow {
   /** Opens the window for the first commit of a group. Exactly one flush follows. */
   start(): void {
     const now = performance.now()
-    const isSingleWriter = this.#singleCommitStreak >= SINGLE_WRITER_STREAK && now - this.#lastFlushMillis < EAGER_WINDOW_MILLIS
+    const isSingleWriter = this.#singleCommitStreak >= SINGLE_WRITER_STREAK &&
+      now - this.#lastFlushMillis < EAGER_WINDOW_MILLIS
     if (isSingleWriter && this.#syncTiming.isFast && this.#eagerFlushesLeft-- > 0) this.#hooks.flushInMicrotask() // invariant 2
     else this.#wait(now)
   }

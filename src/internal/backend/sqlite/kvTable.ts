@@ -126,7 +126,9 @@ export class KvTable {
       const remaining = limit === Infinity ? -1 : limit - found.length
       if (remaining === 0) break
       const statement = reverse ? table.backward : table.forward
-      for (const row of statement.all(scratchKey(part.begin), encodeKey(part.end), remaining)) found.push([decodeKey(row[0]), row[1]])
+      for (const row of statement.all(scratchKey(part.begin), encodeKey(part.end), remaining)) {
+        found.push([decodeKey(row[0]), row[1]])
+      }
     }
     return found
   }
@@ -150,8 +152,9 @@ export class KvTable {
     const added: Array<StringRange> = []
     for (const part of subtractRanges(range, tombstones)) {
       const [begin, end] = [encodeKey(part.begin), encodeKey(part.end)]
-      if (this.#kv.keyAtOffset.get(begin, end, MAX_INLINE_DELETE_ROWS) === undefined) this.#kv.deleteRange.run(begin, end)
-      else added.push(part)
+      if (this.#kv.keyAtOffset.get(begin, end, MAX_INLINE_DELETE_ROWS) === undefined) {
+        this.#kv.deleteRange.run(begin, end)
+      } else added.push(part)
     }
     if (added.length > 0) this.#addTombstones(added)
   }
@@ -169,12 +172,17 @@ export class KvTable {
     this.#db.prepare("INSERT INTO kv SELECT k, v FROM kv_staged WHERE k >= ? AND k < ?").run(begin, encodeKey(passEnd))
     staged.deleteRange.run(begin, encodeKey(passEnd))
     if (passEnd === first.end) this.#db.prepare("DELETE FROM range_tombstones WHERE begin_key = ?").run(begin)
-    else this.#db.prepare("UPDATE range_tombstones SET begin_key = ? WHERE begin_key = ?").run(encodeKey(passEnd), begin)
+    else {this.#db.prepare("UPDATE range_tombstones SET begin_key = ? WHERE begin_key = ?").run(
+        encodeKey(passEnd),
+        begin
+      )}
     this.#tombstones = this.#loadTombstones()
   }
 
   #addTombstones(ranges: ReadonlyArray<StringRange>): void {
-    this.#db.exec("CREATE TABLE IF NOT EXISTS range_tombstones (begin_key BLOB PRIMARY KEY, end_key BLOB NOT NULL) WITHOUT ROWID")
+    this.#db.exec(
+      "CREATE TABLE IF NOT EXISTS range_tombstones (begin_key BLOB PRIMARY KEY, end_key BLOB NOT NULL) WITHOUT ROWID"
+    )
     this.#db.exec("CREATE TABLE IF NOT EXISTS kv_staged (k BLOB PRIMARY KEY, v BLOB NOT NULL) WITHOUT ROWID")
     const insert = this.#db.prepare("INSERT INTO range_tombstones VALUES (?, ?)")
     for (const { begin, end } of ranges) insert.run(encodeKey(begin), encodeKey(end))
@@ -203,7 +211,9 @@ export class KvTable {
 
   /** Splits a range into ordered parts, each paired with the table that contains its live rows (invariant 1). */
   #splitByTable(range: StringRange): Array<readonly [TableStatements, StringRange]> {
-    const tombstones = this.#getTombstones().filter((tombstone) => tombstone.begin < range.end && range.begin < tombstone.end)
+    const tombstones = this.#getTombstones().filter((tombstone) =>
+      tombstone.begin < range.end && range.begin < tombstone.end
+    )
     if (tombstones.length === 0) return [[this.#kv, range]]
     const parts = subtractRanges(range, tombstones).map((part) => [this.#kv, part] as const)
     for (const tombstone of tombstones) {

@@ -14,7 +14,16 @@ import * as fs from "node:fs"
 import { DatabaseSync, type StatementSync } from "node:sqlite"
 import { pathToFileURL } from "node:url"
 import { FORMAT_VERSION, formatMismatch } from "../shared/format.ts"
-import { creationInProgressError, truncatedFileError, corruptFileError, foreignDatabaseError, missingFileError, isMalformed, lostCommitsError, invalidPathError } from "./errors.ts"
+import {
+  corruptFileError,
+  creationInProgressError,
+  foreignDatabaseError,
+  invalidPathError,
+  isMalformed,
+  lostCommitsError,
+  missingFileError,
+  truncatedFileError
+} from "./errors.ts"
 import { prepareArrayQuery } from "./kvTable.ts"
 import { versionFilePath } from "./versionFile.ts"
 
@@ -141,7 +150,8 @@ export const checkWal = (filename: string, minVersion: number): DatabaseSync | u
   }
 }
 
-export const prepareVersionQuery = (db: DatabaseSync) => prepareArrayQuery(db, "SELECT value FROM meta WHERE name = 'version'")
+export const prepareVersionQuery = (db: DatabaseSync) =>
+  prepareArrayQuery(db, "SELECT value FROM meta WHERE name = 'version'")
 
 /** Reads the stored version, which is negative while range tombstones exist (see `kvTable.ts`). */
 export const readSignedVersion = (filename: string, statement: StatementSync): number => {

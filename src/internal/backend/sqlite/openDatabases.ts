@@ -48,7 +48,9 @@ export const realPath = (filename: string, links = MAX_SYMLINKS): string => {
     if (!fs.existsSync(directory)) return absolute
     const resolved = path.join(fs.realpathSync(directory), path.basename(absolute))
     const target = readLink(resolved)
-    return target === undefined || links === 0 ? resolved : realPath(path.resolve(path.dirname(resolved), target), links - 1)
+    return target === undefined || links === 0
+      ? resolved
+      : realPath(path.resolve(path.dirname(resolved), target), links - 1)
   }
 }
 

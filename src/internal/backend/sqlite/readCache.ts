@@ -9,8 +9,8 @@
  * 2. Reads since that check are unconfirmed. They enter the cache only when another check finds no external commit.
  * 3. Memory use is bounded by the number and size of entries, regardless of the size of the store.
  */
-import { fromCompact, type CompactValue, toCompact } from "../../encoding/bytes.ts"
-import { type ResolvedWrites, containsKey, type OptionalValue } from "../embedded/pendingCommit.ts"
+import { type CompactValue, fromCompact, toCompact } from "../../encoding/bytes.ts"
+import { containsKey, type OptionalValue, type ResolvedWrites } from "../embedded/pendingCommit.ts"
 import { SortedMap } from "../embedded/sortedMap.ts"
 
 /**

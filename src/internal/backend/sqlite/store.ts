@@ -38,13 +38,13 @@ import { BackendError, Conflict, TransactionTooOld } from "../../../BackendError
 import { summarizeChanges } from "../embedded/changeSummary.ts"
 import { BaseStoreBusy, type ExternalChanges, OptimisticStore } from "../embedded/optimisticStore.ts"
 import {
+  type KvRow,
+  mergeWrites,
+  type OptionalValue,
   type PendingCommit,
   type ResolvedWrites,
   resolveMutations,
-  type KvRow,
-  validateReads,
-  mergeWrites,
-  type OptionalValue
+  validateReads
 } from "../embedded/pendingCommit.ts"
 import { LocalNotifier } from "../shared/localNotifier.ts"
 import { ChangeDetector } from "./changeDetector.ts"
@@ -137,7 +137,11 @@ export class SqliteStore {
       },
       onWatchingChange: (hasWatches) => hasWatches ? this.#changeDetector.start() : this.#changeDetector.stop()
     })
-    this.#changeDetector = new ChangeDetector(file, () => !this.store.closed && this.store.pollExternal(), () => this.#baseVersion)
+    this.#changeDetector = new ChangeDetector(
+      file,
+      () => !this.store.closed && this.store.pollExternal(),
+      () => this.#baseVersion
+    )
     this.#walSync = new WalSync({
       sync: (done) => file.sync(done),
       syncBlocking: () => file.syncBlocking(),
@@ -314,7 +318,12 @@ export class SqliteStore {
 
   /** Updates the version and the change log (invariant 7), and commits the SQLite transaction. */
   #commitFlush(since: number, version: number, writeSet: ResolvedWrites): void {
-    const changes = ChangeLog.append(this.#changeLog, since, version, summarizeChanges(writeSet.writes, writeSet.clears))
+    const changes = ChangeLog.append(
+      this.#changeLog,
+      since,
+      version,
+      summarizeChanges(writeSet.writes, writeSet.clears)
+    )
     this.#file.setVersion(version)
     this.#file.writeChangeLog(changes, this.#changeLog)
     this.#file.execute("COMMIT")
@@ -330,7 +339,9 @@ export class SqliteStore {
     if (this.#latestVersion <= this.#durableVersion || (!isLatestLocal && this.#isDurable(this.#latestVersion))) {
       for (const commit of commits) commit.done(undefined)
     } else {
-      const done = commits.map((commit) => (failure?: BackendError) => commit.done(this.#toCommitError(commit, failure)))
+      const done = commits.map((commit) => (failure?: BackendError) =>
+        commit.done(this.#toCommitError(commit, failure))
+      )
       this.#walSync.wait(this.#latestVersion, done)
     }
   }
@@ -453,6 +464,8 @@ export class SqliteStore {
 const revalidationError = (commit: PendingCommit): BackendError =>
   new BackendError({
     reason: commit.isReadOnly
-      ? new TransactionTooOld({ message: "another process invalidated this transaction's snapshot. Retry the transaction" })
+      ? new TransactionTooOld({
+        message: "another process invalidated this transaction's snapshot. Retry the transaction"
+      })
       : new Conflict({ message: "another process changed a key that this transaction read. Retry the transaction" })
   })

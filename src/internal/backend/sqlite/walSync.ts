@@ -76,7 +76,9 @@ export class WalSync {
   /** Waiters for the next sync. */
   #nextWaiters: Array<Waiter> = []
   /** FIFO of waiters to notify, with their results (invariant 4). */
-  readonly #notifyQueue: Array<{ readonly waiters: ReadonlyArray<Waiter>; readonly failure: BackendError | undefined }> = []
+  readonly #notifyQueue: Array<
+    { readonly waiters: ReadonlyArray<Waiter>; readonly failure: BackendError | undefined }
+  > = []
   #notifyIndex = 0
   #isScheduled = false
   #delayLimitMillis = 0
@@ -162,7 +164,9 @@ export class WalSync {
   }
 
   #recordDuration(millis: number): void {
-    this.#meanMillis = millis >= SLOW_SYNC_MILLIS ? SLOW_SYNC_MILLIS : this.#meanMillis + (millis - this.#meanMillis) / MEAN_WINDOW_SYNCS
+    this.#meanMillis = millis >= SLOW_SYNC_MILLIS
+      ? SLOW_SYNC_MILLIS
+      : this.#meanMillis + (millis - this.#meanMillis) / MEAN_WINDOW_SYNCS
     this.#delayLimitMillis = Math.min(MAX_DELAY_MILLIS, Math.max(MIN_DELAY_MILLIS, DELAY_FACTOR * millis))
   }
 

@@ -122,7 +122,9 @@ export class Float {
     if (typeof value !== "number") throw invalidArgument(`a Float requires a number, got ${describeType(value)}`)
     this.value = Math.fround(value)
     if (Number.isFinite(value) && !Number.isFinite(this.value)) {
-      throw invalidArgument(`${value} is too large for a 32-bit Float. Use a plain number, which is stored with 64 bits`)
+      throw invalidArgument(
+        `${value} is too large for a 32-bit Float. Use a plain number, which is stored with 64 bits`
+      )
     }
     this.nanBits = undefined
   }

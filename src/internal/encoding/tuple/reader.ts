@@ -232,11 +232,14 @@ const readLargeInteger = (reader: Reader, start: number, negative: boolean): big
 }
 
 const readSortable32 = (bytes: Uint8Array, position: number, flip: number): number =>
-  (((bytes[position]! << 24) | (bytes[position + 1]! << 16) | (bytes[position + 2]! << 8) | bytes[position + 3]!) ^ flip) >>> 0
+  (((bytes[position]! << 24) | (bytes[position + 1]! << 16) | (bytes[position + 2]! << 8) | bytes[position + 3]!) ^
+    flip) >>> 0
 
 const readFloat = (reader: Reader, start: number): Float => {
   const position = advance(reader, start, 4)
-  return Float.fromBits(readSortable32(reader.bytes, position, reader.bytes[position]! < 0x80 ? 0xffffffff : 0x80000000))
+  return Float.fromBits(
+    readSortable32(reader.bytes, position, reader.bytes[position]! < 0x80 ? 0xffffffff : 0x80000000)
+  )
 }
 
 const readDouble = (reader: Reader, start: number): number | Double => {

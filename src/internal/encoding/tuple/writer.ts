@@ -17,8 +17,8 @@ import {
   Double,
   escapeByte,
   Float,
-  invalidArgument,
   intrinsicLength,
+  invalidArgument,
   maximumDepth,
   maximumIntegerBytes,
   maximumPackedBytes,
@@ -51,7 +51,8 @@ const view = new DataView(new ArrayBuffer(8))
 let pooledWriter: Writer | undefined
 
 const acquireWriter = (stampAllowed: boolean): Writer => {
-  const writer = pooledWriter ?? { bytes: new Uint8Array(INITIAL_BUFFER_BYTES), length: 0, path: [], stampAllowed, stampOffset: -1 }
+  const writer = pooledWriter ??
+    { bytes: new Uint8Array(INITIAL_BUFFER_BYTES), length: 0, path: [], stampAllowed, stampOffset: -1 }
   pooledWriter = undefined // invariant 1
   writer.length = 0
   writer.stampAllowed = stampAllowed
@@ -114,7 +115,9 @@ export const packStampedTuple = (
 
 const writeAll = (writer: Writer, tuple: unknown, prefix: Uint8Array | undefined): void => {
   if (!Array.isArray(tuple)) {
-    throw invalidArgument(`a tuple must be an array of elements, got ${describeType(tuple)}. Wrap the value in an array`)
+    throw invalidArgument(
+      `a tuple must be an array of elements, got ${describeType(tuple)}. Wrap the value in an array`
+    )
   }
   if (prefix !== undefined) {
     assertBytes(prefix, "the prefix")
@@ -167,7 +170,9 @@ const unsupported = (writer: Writer, element: unknown, depth: number): TupleErro
     writer,
     depth,
     "UnsupportedElement",
-    `is ${describeType(element)}. A tuple can contain null, booleans, numbers, bigints, strings, Uint8Arrays, tuples, ` +
+    `is ${
+      describeType(element)
+    }. A tuple can contain null, booleans, numbers, bigints, strings, Uint8Arrays, tuples, ` +
       "Tuple.Float, Tuple.Double, Tuple.Uuid and Tuple.Versionstamp"
   )
 

@@ -1,6 +1,6 @@
 /** The typed errors of job operations. Each message names the job type, the job and any affected field. */
 import * as Schema from "effect/Schema"
-import { Suggestions, formatSuggestion } from "../../diagnostics/closestNames.ts"
+import { formatSuggestion, Suggestions } from "../../diagnostics/closestNames.ts"
 import { formatElement } from "../../diagnostics/formatElement.ts"
 
 export { InvalidOption } from "../../diagnostics/invalidOption.ts"
@@ -57,7 +57,9 @@ export class ParentNotFound
   })
 {
   override get message(): string {
-    return `${formatJob(this)} depends on ${formatJob({ type: this.parentType, id: this.parentId })}, which does not exist. ` +
+    return `${formatJob(this)} depends on ${
+      formatJob({ type: this.parentType, id: this.parentId })
+    }, which does not exist. ` +
       "Add the parent first, or omit it if it has already ended and been removed"
   }
 }
@@ -108,7 +110,9 @@ export class UndecodableData
 {
   override get message(): string {
     const location = this.field === "" ? "" : ` at "${this.field}"`
-    return `${formatJob(this)}: the stored data${location} cannot be decoded: ${this.problem}. Resubmit the job with new data`
+    return `${
+      formatJob(this)
+    }: the stored data${location} cannot be decoded: ${this.problem}. Resubmit the job with new data`
   }
 }
 

@@ -244,7 +244,8 @@ export const validateDefinition = (
       "aging",
       (parseDurationMillis(options.aging ?? Infinity) ?? 0) >= 1 ? undefined : "must be a duration of at least 1 ms"
     ) ??
-    checkRate("rateLimit") ?? checkRate("rateLimitPerConcurrencyKey") ?? checkCount("maxAttempts") ?? checkCount("maxRunning") ??
+    checkRate("rateLimit") ?? checkRate("rateLimitPerConcurrencyKey") ?? checkCount("maxAttempts") ??
+    checkCount("maxRunning") ??
     checkCount("maxRunningPerConcurrencyKey")
 }
 
@@ -469,7 +470,9 @@ export const retryDelay = (
     Cause.hasDies(cause)
       ? Effect.as(
         logError(
-          `jobs of type ${formatElement(model.type)}: the retry Schedule threw a defect, so the job will not be retried`,
+          `jobs of type ${
+            formatElement(model.type)
+          }: the retry Schedule threw a defect, so the job will not be retried`,
           cause
         ),
         undefined

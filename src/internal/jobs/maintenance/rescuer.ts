@@ -33,7 +33,7 @@ import * as Tuple from "../../../Tuple.ts"
 import { formatElement } from "../../diagnostics/formatElement.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import * as Ranges from "../../encoding/tuple/ranges.ts"
-import { sleepUntil, monotonicTimeMillis } from "../../runtime/clock.ts"
+import { monotonicTimeMillis, sleepUntil } from "../../runtime/clock.ts"
 import { logWarning } from "../../telemetry/logging.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { transact } from "../../transaction/retryLoop.ts"
@@ -111,10 +111,14 @@ const fetchStatus = (runtime: JobTypeRuntime): Effect.Effect<MaintenanceStatus, 
   })
 
 /** Returns whether the oldest heartbeat precedes the timeout change. */
-const hasHeartbeatBefore = ({ keys, tx }: Omit<JobScope, "model">, timeoutChangeStamp: Uint8Array): Effect.Effect<boolean> =>
+const hasHeartbeatBefore = (
+  { keys, tx }: Omit<JobScope, "model">,
+  timeoutChangeStamp: Uint8Array
+): Effect.Effect<boolean> =>
   Effect.map(
     tx.getRange(keys.heartbeats, Ranges.endOf(keys.heartbeats), { limit: 1, snapshot: true }),
-    ([oldest]) => oldest !== undefined && Tuple.compareBytes(oldest.key.subarray(keys.heartbeats.length), timeoutChangeStamp) < 0
+    ([oldest]) =>
+      oldest !== undefined && Tuple.compareBytes(oldest.key.subarray(keys.heartbeats.length), timeoutChangeStamp) < 0
   )
 
 const ENDED_STATES = ["finished", "dead"] as const
@@ -137,7 +141,10 @@ const nextRemovalTime = (tx: Attempt, keys: JobKeys, model: JobTypeModel, state:
 const readStatus = Effect.fnUntraced(function*(
   tx: Attempt,
   { activeModel: model, keys }: JobTypeRuntime,
-  [observeChanged, observeRevoked]: readonly [(watchValue: Uint8Array | undefined) => ObservedValue, (watchValue: Uint8Array | undefined) => ObservedValue]
+  [observeChanged, observeRevoked]: readonly [
+    (watchValue: Uint8Array | undefined) => ObservedValue,
+    (watchValue: Uint8Array | undefined) => ObservedValue
+  ]
 ): Effect.fn.Return<MaintenanceStatus> {
   const watchValue = yield* tx.get(keys.changedWatchKey, true)
   const revokedValue = yield* tx.get(keys.revokedWatchKey, true)
@@ -145,12 +152,17 @@ const readStatus = Effect.fnUntraced(function*(
   const timeoutChangeStamp = yield* tx.get(keys.timeoutChanged, true)
   const end = Ranges.endOf(keys.heartbeats)
   const [newest] = yield* tx.getRange(keys.heartbeats, end, { limit: 1, reverse: true, snapshot: true })
-  const removals = yield* Effect.forEach(ENDED_STATES, (end) => nextRemovalTime(tx, keys, model, end), { concurrency: 2 })
+  const removals = yield* Effect.forEach(ENDED_STATES, (end) => nextRemovalTime(tx, keys, model, end), {
+    concurrency: 2
+  })
   return {
     model,
     leaseTimeoutMillis,
     newestStamp: newest?.key.slice(keys.heartbeats.length),
-    timeoutChangeStamp: timeoutChangeStamp !== undefined && (yield* hasHeartbeatBefore({ tx, keys }, timeoutChangeStamp)) ? timeoutChangeStamp : undefined,
+    timeoutChangeStamp:
+      timeoutChangeStamp !== undefined && (yield* hasHeartbeatBefore({ tx, keys }, timeoutChangeStamp))
+        ? timeoutChangeStamp
+        : undefined,
     nextRemovalAt: Math.min(...removals),
     hasUnresolved: yield* hasUnresolvedOutcomes({ tx, keys }),
     observedChanged: observeChanged(watchValue),
@@ -233,7 +245,13 @@ const cleanBatch = (runtime: JobTypeRuntime, state: EndedState): SweepBatch => (
   const end = keys.endedBefore(state, upTo)
   return Effect.flatMap(tx.getRange(begin, end, { limit: skip + limit, snapshot: true }), (rows) => {
     const entries = rows.slice(skip).map(({ key }) => ({ key, id: keys.lastElement(key, keys.ended) }))
-    return processEntries(runtime, jobScope, entries, false, (id, row, entry) => removeEnded(jobScope, id, row, entry, state))
+    return processEntries(
+      runtime,
+      jobScope,
+      entries,
+      false,
+      (id, row, entry) => removeEnded(jobScope, id, row, entry, state)
+    )
   })
 }
 
@@ -274,7 +292,16 @@ const runIteration = Effect.fnUntraced(function*(
   state: RescuerState
 ): Effect.fn.Return<"continue" | "stop", BackendError> {
   const stayedUnused = runtime.trackUsage()
-  const { hasUnresolved, timeoutChangeStamp, model, nextRemovalAt, observedRevoked, observedChanged, newestStamp, leaseTimeoutMillis } = yield* fetchStatus(runtime)
+  const {
+    hasUnresolved,
+    timeoutChangeStamp,
+    model,
+    nextRemovalAt,
+    observedRevoked,
+    observedChanged,
+    newestStamp,
+    leaseTimeoutMillis
+  } = yield* fetchStatus(runtime)
   if (hasUnresolved) startResolver(runtime.tenant, runtime.type, yield* Effect.context<never>())
   const { checkpoints } = state
   const monotonicNow = yield* monotonicTimeMillis
@@ -291,12 +318,22 @@ const runIteration = Effect.fnUntraced(function*(
     yield* sweep(runtime, model, rescueBatch(runtime, checkpoints[expiredCount - 1]!.stamp))
     checkpoints.splice(0, expiredCount)
   }
-  if (nextRemovalAt <= now) yield* Effect.forEach(ENDED_STATES, (endedState) => sweep(runtime, model, cleanBatch(runtime, endedState)))
+  if (nextRemovalAt <= now) {
+    yield* Effect.forEach(ENDED_STATES, (endedState) => sweep(runtime, model, cleanBatch(runtime, endedState)))
+  }
   // No job is running, so no lease can expire until a job changes.
   if (newestStamp === undefined && nextRemovalAt > now) {
     checkpoints.length = 0
-    if (!runtime.isUsed && (nextRemovalAt === Infinity || !model.hasExplicitRetention)) return stayedUnused() ? "stop" : "continue"
-    const change = Effect.raceAllFirst([runtime.changedWatch.awaitChange(observedChanged), runtime.awaitModelChange(model), awaitLastUserGone(runtime)])
+    if (!runtime.isUsed && (nextRemovalAt === Infinity || !model.hasExplicitRetention)) {
+      return stayedUnused()
+        ? "stop"
+        : "continue"
+    }
+    const change = Effect.raceAllFirst([
+      runtime.changedWatch.awaitChange(observedChanged),
+      runtime.awaitModelChange(model),
+      awaitLastUserGone(runtime)
+    ])
     yield* nextRemovalAt === Infinity ? change : Effect.raceFirst(change, sleepUntil(nextRemovalAt))
   }
   const interval = (yield* Random.nextBetween(0.8, 1)) * leaseTimeoutMillis / CHECKPOINTS_PER_TIMEOUT
@@ -324,7 +361,8 @@ const propagationDeadline = (state: RescuerState, stamp: Uint8Array | undefined,
 }
 
 /** Completes when the runtime's last user releases it. Never completes if the runtime is already unused. */
-const awaitLastUserGone = (runtime: JobTypeRuntime): Effect.Effect<void> => Effect.suspend(() => runtime.isUsed ? runtime.awaitUnused : Effect.never)
+const awaitLastUserGone = (runtime: JobTypeRuntime): Effect.Effect<void> =>
+  Effect.suspend(() => runtime.isUsed ? runtime.awaitUnused : Effect.never)
 
 /** Starts a type's maintenance loop unless it is already running. */
 export const startMaintenance = (runtime: JobTypeRuntime): Effect.Effect<void> =>
@@ -339,6 +377,9 @@ export const startMaintenance = (runtime: JobTypeRuntime): Effect.Effect<void> =
         "continue" as const
       ))
     return Effect.forever(
-      Effect.flatMap(step, (result) => result === "stop" ? Effect.andThen(runtime.disposeIfUnused, Effect.yieldNow) : Effect.void)
+      Effect.flatMap(
+        step,
+        (result) => result === "stop" ? Effect.andThen(runtime.disposeIfUnused, Effect.yieldNow) : Effect.void
+      )
     )
   }))

@@ -24,7 +24,7 @@ import { CurrentTenant, type TenantRuntime } from "../../tenant/service.ts"
 import { SharedWatch } from "../../transaction/sharedWatch.ts"
 import { damagedRowError } from "../definition/errors.ts"
 import type { JobKeys } from "../definition/layout.ts"
-import { elementToMapKey, type JobTypeModel, getJobKeys } from "../definition/model.ts"
+import { elementToMapKey, getJobKeys, type JobTypeModel } from "../definition/model.ts"
 
 /** Maximum number of due jobs over which conflicting processes spread their claims. */
 const MAX_CLAIM_SPREAD = 64
@@ -131,7 +131,8 @@ export class JobTypeRuntime {
     const worker = { model }
     return Effect.acquireRelease(
       Effect.sync(() => this.#updateActiveModel(() => void this.#workers.push(worker))),
-      () => Effect.sync(() => this.#updateActiveModel(() => void this.#workers.splice(this.#workers.indexOf(worker), 1)))
+      () =>
+        Effect.sync(() => this.#updateActiveModel(() => void this.#workers.splice(this.#workers.indexOf(worker), 1)))
     )
   }
 

@@ -20,7 +20,7 @@ import { tryLoad } from "../storage/indexes.ts"
 import { removeJob } from "../storage/removal.ts"
 import type { StoredJobRow } from "../storage/row.ts"
 import { resubmit } from "../storage/stateMachine.ts"
-import { encodeCursor, lastCursor, type ListedJob, toListedJob, readPage } from "./list.ts"
+import { encodeCursor, lastCursor, type ListedJob, readPage, toListedJob } from "./list.ts"
 
 /** Maximum number of jobs that one pass scans. */
 const MAX_JOBS_PER_PASS = 200
@@ -131,7 +131,8 @@ export const removeAll = (
 /** Returns a finished or dead job to pending. A result of `false` means that the job was left unchanged. */
 export type RequeueJob = (jobScope: JobScope, id: Tuple.Element, row: StoredJobRow) => Effect.Effect<unknown>
 
-const requeueNow: RequeueJob = (jobScope, id, row) => resubmit(jobScope, id, row, { scheduledAt: undefined, data: undefined })
+const requeueNow: RequeueJob = (jobScope, id, row) =>
+  resubmit(jobScope, id, row, { scheduledAt: undefined, data: undefined })
 
 /** Requeues all matching jobs and returns their number. The default `state` is `"dead"`. */
 export const requeueAll = (

@@ -6,11 +6,11 @@ import { type InvalidId, InvalidOption, JobNotFound, type UndecodableData } from
 import {
   checkId,
   decodeData,
-  validateElement,
   elementToMapKey,
+  getModel,
   type JobScope,
   type JobTypeModel,
-  getModel,
+  validateElement,
   withJobScope
 } from "../definition/model.ts"
 import type { ParentRef } from "../storage/dependents.ts"
@@ -97,7 +97,11 @@ export const checkDependencies = (
   if (onParentFailure !== "fail" && onParentFailure !== "run") {
     return invalid(model, "onParentFailure", "must be \"fail\" or \"run\"")
   }
-  const inputs: ReadonlyArray<unknown> = dependsOn === undefined ? NO_PARENTS : Array.isArray(dependsOn) ? dependsOn : [dependsOn]
+  const inputs: ReadonlyArray<unknown> = dependsOn === undefined
+    ? NO_PARENTS
+    : Array.isArray(dependsOn)
+    ? dependsOn
+    : [dependsOn]
   if (inputs.length > MAX_PARENTS) {
     return invalid(
       model,
@@ -117,7 +121,11 @@ export const checkDependencies = (
     const { id, job } = (typeof input === "object" ? input : undefined) as ParentInput | null | undefined ?? {}
     const parent = getModel(job)
     if (parent === undefined) {
-      return invalid(model, "dependsOn", "must be { job, id } or an array of them, where job is a definition from Jobs.make")
+      return invalid(
+        model,
+        "dependsOn",
+        "must be { job, id } or an array of them, where job is a definition from Jobs.make"
+      )
     }
     const problem = validateElement(id!)
     if (problem !== undefined) return invalid(model, "dependsOn", `contains an invalid id: ${problem}`)
@@ -147,7 +155,8 @@ export const parents = (
   withJobScope(
     model,
     (jobScope) =>
-      Effect.map(loadParents(jobScope, id), (rows) => rows.map(({ error, id, state, type }) => ({ type, id, state, error })))
+      Effect.map(loadParents(jobScope, id), (rows) =>
+        rows.map(({ error, id, state, type }) => ({ type, id, state, error })))
   )
 
 export const results = <B>(
@@ -158,7 +167,9 @@ export const results = <B>(
   withJobScope(model, (jobScope) =>
     Effect.gen(function*() {
       const parent = getModel(parentType)
-      if (parent === undefined) return yield* Effect.orDie(invalid(model, "parentType", "must be a definition from Jobs.make"))
+      if (parent === undefined) {
+        return yield* Effect.orDie(invalid(model, "parentType", "must be a definition from Jobs.make"))
+      }
       const rows = (yield* loadParents(jobScope, id)).filter(({ type }) => sameElement(type, parent.type))
       return yield* Effect.forEach(rows, (row) => readParentResult<B>(jobScope, id, parent, row))
     }))

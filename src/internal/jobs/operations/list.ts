@@ -13,7 +13,14 @@ import { validateFilterOptions } from "../../encoding/filterOptions.ts"
 import type { Page } from "../../encoding/page.ts"
 import { InvalidOption, type UndecodableData } from "../definition/errors.ts"
 import { isState, type State, STATES } from "../definition/layout.ts"
-import { decodeData, type JobScope, type JobTypeModel, requireOptions, toDateTime, withJobScope } from "../definition/model.ts"
+import {
+  decodeData,
+  type JobScope,
+  type JobTypeModel,
+  requireOptions,
+  toDateTime,
+  withJobScope
+} from "../definition/model.ts"
 import { BatchBudget } from "../storage/batchLimits.ts"
 import { isCurrentIndexKey, isWaiting, tryLoad } from "../storage/indexes.ts"
 import { removeEnded } from "../storage/removal.ts"
@@ -119,7 +126,13 @@ const indexRanges = (
     case undefined:
       return [prefixRange(keys.jobs)]
     case "pending":
-      return [prefixRange(keys.immediate), prefixRange(keys.pending), prefixRange(keys.parked), prefixRange(keys.parkedImmediate), prefixRange(keys.waiting)]
+      return [
+        prefixRange(keys.immediate),
+        prefixRange(keys.pending),
+        prefixRange(keys.parked),
+        prefixRange(keys.parkedImmediate),
+        prefixRange(keys.waiting)
+      ]
     case "running":
       return [prefixRange(keys.leases)]
     default:
@@ -128,7 +141,8 @@ const indexRanges = (
 }
 
 const checkOptions = (model: JobTypeModel, options: ListOptions): InvalidOption | undefined => {
-  const problem = (option: string, requirement: string) => new InvalidOption({ type: model.type, option, problem: requirement })
+  const problem = (option: string, requirement: string) =>
+    new InvalidOption({ type: model.type, option, problem: requirement })
   const { cursor, limit = DEFAULT_PAGE_SIZE, state } = options
   if (state !== undefined && !isState(state)) return problem("state", `must be one of ${STATES.join(", ")}`)
   if (!Number.isInteger(limit) || limit < 1 || limit > PAGE_LIMIT) {
@@ -194,10 +208,14 @@ const isCurrentEntry = (
 export const list = (
   model: JobTypeModel,
   input?: BoundedListOptions
-): Effect.Effect<Page<ListedJob<any>>, InvalidOption, Transaction> => withJobScope(model, (jobScope) => listInScope(jobScope, input))
+): Effect.Effect<Page<ListedJob<any>>, InvalidOption, Transaction> =>
+  withJobScope(model, (jobScope) => listInScope(jobScope, input))
 
 const listInScope = Effect.fnUntraced(
-  function*(jobScope: JobScope, input: BoundedListOptions | undefined): Effect.fn.Return<Page<ListedJob<any>>, InvalidOption> {
+  function*(
+    jobScope: JobScope,
+    input: BoundedListOptions | undefined
+  ): Effect.fn.Return<Page<ListedJob<any>>, InvalidOption> {
     const { cursor, rows } = yield* readPageInScope(jobScope, input)
     return { cursor, items: rows.map((job) => toListedJob(jobScope.model, job)) }
   }
@@ -235,7 +253,8 @@ export interface StoredJobPage {
 export const readPage = (
   model: JobTypeModel,
   input?: BoundedListOptions
-): Effect.Effect<StoredJobPage, InvalidOption, Transaction> => withJobScope(model, (jobScope) => readPageInScope(jobScope, input))
+): Effect.Effect<StoredJobPage, InvalidOption, Transaction> =>
+  withJobScope(model, (jobScope) => readPageInScope(jobScope, input))
 
 const readPageInScope = Effect.fnUntraced(
   function*(jobScope: JobScope, input: BoundedListOptions | undefined): Effect.fn.Return<StoredJobPage, InvalidOption> {
@@ -272,7 +291,8 @@ interface RemoveDeadOptions {
 export const removeOldestDead = (
   model: JobTypeModel,
   options: RemoveDeadOptions = {}
-): Effect.Effect<number, InvalidOption, Transaction> => withJobScope(model, (jobScope) => removeOldestDeadInScope(jobScope, options))
+): Effect.Effect<number, InvalidOption, Transaction> =>
+  withJobScope(model, (jobScope) => removeOldestDeadInScope(jobScope, options))
 
 const removeOldestDeadInScope = Effect.fnUntraced(
   function*(jobScope: JobScope, options: RemoveDeadOptions): Effect.fn.Return<number, InvalidOption> {

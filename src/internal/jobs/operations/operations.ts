@@ -11,7 +11,7 @@ import type { Transaction } from "../../../Transaction.ts"
 import type * as Tuple from "../../../Tuple.ts"
 import { formatThrown } from "../../diagnostics/formatError.ts"
 import { timeToMillis } from "../../encoding/timeInput.ts"
-import { type TraceContext, currentTraceContext } from "../../telemetry/traceContext.ts"
+import { currentTraceContext, type TraceContext } from "../../telemetry/traceContext.ts"
 import {
   type Halt,
   InvalidData,
@@ -27,24 +27,24 @@ import type { State } from "../definition/layout.ts"
 import {
   checkId,
   decodeData,
-  validateElement,
   encodeData,
   isPriority,
   type JobScope,
   type JobTypeModel,
+  MAX_PRIORITY,
+  MAX_TIME_MILLIS,
   parseDurationMillis,
   requireOptions,
-  MAX_PRIORITY,
   retryDelay,
-  MAX_TIME_MILLIS,
+  validateElement,
   withJobScope
 } from "../definition/model.ts"
 import { addDependentJob, loadParentRows } from "../storage/dependents.ts"
 import * as Indexes from "../storage/indexes.ts"
-import { type Job, getFencingToken, makeJob, trackLocalCompletion } from "../storage/job.ts"
+import { getFencingToken, type Job, makeJob, trackLocalCompletion } from "../storage/job.ts"
 import { declareSecrets } from "../storage/manifest.ts"
 import { countOnCommit } from "../storage/metrics.ts"
-import { sameElement, sameConcurrencyKey } from "../storage/parents.ts"
+import { sameConcurrencyKey, sameElement } from "../storage/parents.ts"
 import * as Removal from "../storage/removal.ts"
 import { readData, type StoredJobRow } from "../storage/row.ts"
 import * as StateMachine from "../storage/stateMachine.ts"
@@ -350,7 +350,9 @@ const withLease = <A, E>(
     const token = getFencingToken(job)
     // A type can be an array, so compare the packed values.
     if (token === undefined || !sameElement(job.type, model.type)) {
-      return Effect.orDie(invalid(model, "job", "must be a job of this type that was returned by accept or passed to a handler"))
+      return Effect.orDie(
+        invalid(model, "job", "must be a job of this type that was returned by accept or passed to a handler")
+      )
     }
     return Effect.flatMap(Indexes.loadLeased(jobScope, job.id, token), (row) => use({ jobScope, job, row, token }))
   })

@@ -6,7 +6,7 @@ import * as Effect from "effect/Effect"
 import type { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"
 import { InvalidOption, ScheduleNotFound } from "../definition/errors.ts"
-import { validateElement, type JobScope, type JobTypeModel, withJobScope } from "../definition/model.ts"
+import { type JobScope, type JobTypeModel, validateElement, withJobScope } from "../definition/model.ts"
 import { deferredWrites } from "../storage/deferredWrites.ts"
 import { tryLoad } from "../storage/indexes.ts"
 import * as Row from "./row.ts"
@@ -77,7 +77,8 @@ const restartAt = (row: Row.Row, nowMillis: number): Row.Row => ({
   heartbeatMillis: nowMillis
 })
 
-export const pause = (model: JobTypeModel, name: string) => updateRow(model, name, (row) => ({ ...row, isPaused: true }))
+export const pause = (model: JobTypeModel, name: string) =>
+  updateRow(model, name, (row) => ({ ...row, isPaused: true }))
 
 export const resume = (model: JobTypeModel, name: string) =>
   updateRow(model, name, (row, now) => row.isPaused ? { ...restartAt(row, now), isPaused: false } : row)
@@ -108,8 +109,10 @@ export const run = (
  * Returns the time to use in the job id of a requested run. It is the first millisecond, starting from now, that meets
  * three conditions: it is later than all earlier requests, it is not the next occurrence, and no job has it in its id.
  */
-const nextFreeRunTime = Effect.fnUntraced(function*(jobScope: JobScope, name: string, { nextMillis, requestedRuns }: Row.Row) {
-  let millis = Math.max(jobScope.tx.timeMillis, 1 + (requestedRuns.at(-1) ?? -Infinity))
-  while (millis === nextMillis || (yield* tryLoad(jobScope, [name, millis])) !== undefined) millis++
-  return millis
-})
+const nextFreeRunTime = Effect.fnUntraced(
+  function*(jobScope: JobScope, name: string, { nextMillis, requestedRuns }: Row.Row) {
+    let millis = Math.max(jobScope.tx.timeMillis, 1 + (requestedRuns.at(-1) ?? -Infinity))
+    while (millis === nextMillis || (yield* tryLoad(jobScope, [name, millis])) !== undefined) millis++
+    return millis
+  }
+)

@@ -28,10 +28,10 @@ import * as Result from "effect/Result"
 import type { Tenant } from "../../../Tenant.ts"
 import { formatElement } from "../../diagnostics/formatElement.ts"
 import {
-  MAX_CLOCK_SKEW_MILLIS,
+  catchUpStart,
   exceedsClockSkew,
   latestOccurrence,
-  catchUpStart,
+  MAX_CLOCK_SKEW_MILLIS,
   occurrencesBetween
 } from "../../recurrence/occurrences.ts"
 import { keepRunning } from "../../runtime/backgroundLoop.ts"
@@ -40,10 +40,10 @@ import { logError, logWarning } from "../../telemetry/logging.ts"
 import { forkTenantScope } from "../../tenant/lifetime.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
-import { SharedWatch, type ObservedValue } from "../../transaction/sharedWatch.ts"
+import { type ObservedValue, SharedWatch } from "../../transaction/sharedWatch.ts"
 import { type InvalidOption } from "../definition/errors.ts"
 import { type JobScope, type JobTypeModel, requireOptions } from "../definition/model.ts"
-import { type JobTypeRuntime, acquireTypeRuntime } from "../maintenance/typeRuntime.ts"
+import { acquireTypeRuntime, type JobTypeRuntime } from "../maintenance/typeRuntime.ts"
 import { addInScope } from "../operations/operations.ts"
 import { type CronOptions, type CronSchedule, parseCronOptions } from "./options.ts"
 import * as Row from "./row.ts"
@@ -69,7 +69,10 @@ const MIN_HEARTBEAT_INTERVAL_MILLIS = 60_000
 const MAX_MISSED_HEARTBEATS = 2
 
 const heartbeatInterval = ({ catchUpWindowMillis }: CronSchedule): number =>
-  Math.max(MIN_HEARTBEAT_INTERVAL_MILLIS, Math.min(MAX_HEARTBEAT_INTERVAL_MILLIS, catchUpWindowMillis / HEARTBEATS_PER_WINDOW))
+  Math.max(
+    MIN_HEARTBEAT_INTERVAL_MILLIS,
+    Math.min(MAX_HEARTBEAT_INTERVAL_MILLIS, catchUpWindowMillis / HEARTBEATS_PER_WINDOW)
+  )
 
 /** The state that a schedule's fiber carries from one iteration to the next. */
 interface SchedulerState {
@@ -120,14 +123,19 @@ const resolveStart = (
   if (row.isPaused) return { from: now }
   const furthest = Math.max(row.watermarkMillis, row.nextMillis ?? -Infinity)
   if (exceedsClockSkew(schedule.recurrence, furthest, now)) {
-    const problem = `its stored next occurrence ${formatTime(furthest)} is too far ahead of the current time ${formatTime(now)}`
+    const problem = `its stored next occurrence ${formatTime(furthest)} is too far ahead of the current time ${
+      formatTime(now)
+    }`
     return { from: localWatermark, warning: `was restarted because a clock was wrong: ${problem}` }
   }
   // The catch-up window also applies to a process that has been running the schedule all along, because its machine may
   // have slept or its clock may have jumped.
   const minGapMillis = watermarkMillis === undefined ? 0 : MAX_MISSED_HEARTBEATS * heartbeatInterval(schedule)
   if (now - row.heartbeatMillis > Math.max(minGapMillis, effectiveCatchUpWindow(schedule, row))) {
-    return { from: now, warning: `was restarted because no process has run it since ${formatTime(row.heartbeatMillis)}` }
+    return {
+      from: now,
+      warning: `was restarted because no process has run it since ${formatTime(row.heartbeatMillis)}`
+    }
   }
   // A process whose clock is behind may have restarted the schedule and stored a watermark in the past. Such a
   // watermark must not trigger a catch-up.
@@ -135,7 +143,10 @@ const resolveStart = (
   return { from: wasRestarted && now - row.watermarkMillis > MAX_CLOCK_SKEW_MILLIS ? now : row.watermarkMillis }
 }
 
-const effectiveCatchUpWindow = ({ catchUpWindowMillis, recurrence }: CronSchedule, { watermarkMillis }: Row.Row): number => {
+const effectiveCatchUpWindow = (
+  { catchUpWindowMillis, recurrence }: CronSchedule,
+  { watermarkMillis }: Row.Row
+): number => {
   const first = recurrence.next(watermarkMillis)
   const second = first === undefined ? undefined : recurrence.next(first)
   return Math.max(catchUpWindowMillis, second === undefined ? 0 : 2 * (second - first!))
@@ -174,63 +185,88 @@ const selectOccurrences = Effect.fnUntraced(function*(
 })
 
 /** Adds the job for an occurrence. Returns a log entry if that fails (invariant 5). */
-const addJob = (jobScope: JobScope, schedule: CronSchedule, occurrence: number): Effect.Effect<LogEntry | undefined> => {
+const addJob = (
+  jobScope: JobScope,
+  schedule: CronSchedule,
+  occurrence: number
+): Effect.Effect<LogEntry | undefined> => {
   const toLogEntry = (cause: Cause.Cause<unknown>): LogEntry => ({
-    message: `added no job for occurrence ${occurrence} (${formatTime(occurrence)}) because its data could not be produced`,
+    message: `added no job for occurrence ${occurrence} (${
+      formatTime(occurrence)
+    }) because its data could not be produced`,
     cause,
     isError: true
   })
   const data = Result.try({ try: () => schedule.makeData(occurrence), catch: (defect) => defect })
   if (Result.isFailure(data)) return Effect.succeed(toLogEntry(Cause.die(data.failure)))
   const added = Effect.withFiber(({ context }) =>
-    addInScope(jobScope, [schedule.name, occurrence], data.success, { priority: schedule.priority, ifExists: "ignore" }, context)
+    addInScope(
+      jobScope,
+      [schedule.name, occurrence],
+      data.success,
+      { priority: schedule.priority, ifExists: "ignore" },
+      context
+    )
   )
   return Effect.match(added, { onFailure: (error) => toLogEntry(Cause.fail(error)), onSuccess: () => undefined })
 }
 
 /** Handles the due occurrences and the requested runs in one transaction. */
-const runIteration = Effect.fnUntraced(function*(jobScope: JobScope, schedule: CronSchedule, state: SchedulerState, observed: ObservedValue) {
-  const now = jobScope.tx.timeMillis
-  const stored = yield* Row.read(jobScope, schedule.name)
-  const isFirst = state.watermarkMillis === undefined
-  // A missing row means that the schedule was removed (invariant 6).
-  if (stored === undefined && !isFirst) return { ...state, wakeAtMillis: now + heartbeatInterval(schedule), logEntries: [], observed }
-  const { from, warning } = resolveStart(schedule, stored, state, now)
-  const row = stored === "damaged" ? undefined : stored
-  const isPaused = row?.isPaused === true
-  const due: DueOccurrences = isPaused
-    ? { occurrences: [], watermarkMillis: from, hasMore: false }
-    : yield* selectOccurrences(schedule, from, now, state.isCatchingUp)
-  const logEntries: Array<LogEntry> = [warning, due.warning].flatMap((message) => message === undefined ? [] : [{ message }])
-  const requests = row?.requestedRuns ?? []
-  const isHandled = (occurrence: number) => occurrence === row?.lastMillis && occurrence <= row.watermarkMillis
-  for (const occurrence of [...requests, ...due.occurrences.filter((occurrence) => !isHandled(occurrence))]) {
-    const failure = yield* addJob(jobScope, schedule, occurrence)
-    if (failure !== undefined) logEntries.push(failure)
+const runIteration = Effect.fnUntraced(
+  function*(jobScope: JobScope, schedule: CronSchedule, state: SchedulerState, observed: ObservedValue) {
+    const now = jobScope.tx.timeMillis
+    const stored = yield* Row.read(jobScope, schedule.name)
+    const isFirst = state.watermarkMillis === undefined
+    // A missing row means that the schedule was removed (invariant 6).
+    if (stored === undefined && !isFirst) {
+      return { ...state, wakeAtMillis: now + heartbeatInterval(schedule), logEntries: [], observed }
+    }
+    const { from, warning } = resolveStart(schedule, stored, state, now)
+    const row = stored === "damaged" ? undefined : stored
+    const isPaused = row?.isPaused === true
+    const due: DueOccurrences = isPaused
+      ? { occurrences: [], watermarkMillis: from, hasMore: false }
+      : yield* selectOccurrences(schedule, from, now, state.isCatchingUp)
+    const logEntries: Array<LogEntry> = [warning, due.warning].flatMap((message) =>
+      message === undefined ? [] : [{ message }]
+    )
+    const requests = row?.requestedRuns ?? []
+    const isHandled = (occurrence: number) => occurrence === row?.lastMillis && occurrence <= row.watermarkMillis
+    for (const occurrence of [...requests, ...due.occurrences.filter((occurrence) => !isHandled(occurrence))]) {
+      const failure = yield* addJob(jobScope, schedule, occurrence)
+      if (failure !== undefined) logEntries.push(failure)
+    }
+    const nextMillis = schedule.recurrence.next(due.hasMore ? due.watermarkMillis : Math.max(due.watermarkMillis, now))
+    if (row === undefined || needsWrite(schedule, row, isFirst, due, from, now)) {
+      Row.write(jobScope, schedule.name, {
+        identity: schedule.identity,
+        expression: schedule.text,
+        timeZone: schedule.timeZone,
+        watermarkMillis: due.watermarkMillis,
+        lastMillis: due.occurrences.at(-1) ?? row?.lastMillis,
+        nextMillis,
+        heartbeatMillis: now,
+        isPaused,
+        requestedRuns: []
+      })
+    }
+    const wakeAtMillis = Math.min(now + heartbeatInterval(schedule), isPaused ? Infinity : nextMillis ?? Infinity)
+    return { watermarkMillis: due.watermarkMillis, isCatchingUp: due.hasMore, wakeAtMillis, logEntries, observed }
   }
-  const nextMillis = schedule.recurrence.next(due.hasMore ? due.watermarkMillis : Math.max(due.watermarkMillis, now))
-  if (row === undefined || needsWrite(schedule, row, isFirst, due, from, now)) {
-    Row.write(jobScope, schedule.name, {
-      identity: schedule.identity,
-      expression: schedule.text,
-      timeZone: schedule.timeZone,
-      watermarkMillis: due.watermarkMillis,
-      lastMillis: due.occurrences.at(-1) ?? row?.lastMillis,
-      nextMillis,
-      heartbeatMillis: now,
-      isPaused,
-      requestedRuns: []
-    })
-  }
-  const wakeAtMillis = Math.min(now + heartbeatInterval(schedule), isPaused ? Infinity : nextMillis ?? Infinity)
-  return { watermarkMillis: due.watermarkMillis, isCatchingUp: due.hasMore, wakeAtMillis, logEntries, observed }
-})
+)
 
 /**
  * Returns whether an iteration must write the row. After the first iteration, a row written for another expression is
  * left unchanged until there is work to record (invariant 3).
  */
-const needsWrite = (schedule: CronSchedule, row: Row.Row, isFirst: boolean, due: DueOccurrences, from: number, now: number): boolean => {
+const needsWrite = (
+  schedule: CronSchedule,
+  row: Row.Row,
+  isFirst: boolean,
+  due: DueOccurrences,
+  from: number,
+  now: number
+): boolean => {
   if (row.requestedRuns.length > 0) return true
   if (row.identity !== schedule.identity) return isFirst || due.watermarkMillis !== from
   if (Math.abs(now - row.heartbeatMillis) >= heartbeatInterval(schedule)) return true
@@ -255,7 +291,8 @@ const runCron = (runtime: JobTypeRuntime, model: JobTypeModel, schedule: CronSch
   const watch = getScheduleWatch(runtime)
   const label = `jobs of type ${formatElement(model.type)}: the schedule ${formatElement(schedule.name)}`
   let state: SchedulerState = { watermarkMillis: undefined, isCatchingUp: false }
-  const log = ({ cause, isError, message }: LogEntry) => (isError === true ? logError : logWarning)(`${label} ${message}`, cause)
+  const log = ({ cause, isError, message }: LogEntry) =>
+    (isError === true ? logError : logWarning)(`${label} ${message}`, cause)
   const step = Effect.suspend(() => {
     const observe = watch.beginRead()
     const body = Effect.flatMap(CurrentAttempt, (tx) =>
@@ -274,7 +311,8 @@ const runCron = (runtime: JobTypeRuntime, model: JobTypeModel, schedule: CronSch
   return Effect.forever(
     Effect.catchCause(
       iteration,
-      (cause) => Effect.andThen(logError(`${label} failed and will be retried`, cause), Effect.sleep(RETRY_DELAY_MILLIS))
+      (cause) =>
+        Effect.andThen(logError(`${label} failed and will be retried`, cause), Effect.sleep(RETRY_DELAY_MILLIS))
     )
   )
 }

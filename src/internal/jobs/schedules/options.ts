@@ -4,7 +4,13 @@ import type * as Duration from "effect/Duration"
 import * as Result from "effect/Result"
 import { type CronExpression, parseCronExpression } from "../../recurrence/cronExpression.ts"
 import { InvalidOption } from "../definition/errors.ts"
-import { validateElement, isPriority, type JobTypeModel, parseDurationMillis, MAX_PRIORITY } from "../definition/model.ts"
+import {
+  isPriority,
+  type JobTypeModel,
+  MAX_PRIORITY,
+  parseDurationMillis,
+  validateElement
+} from "../definition/model.ts"
 
 /** Default and maximum value of `missedLimit`. */
 const DEFAULT_MISSED_LIMIT = 1_000
@@ -115,7 +121,13 @@ export const parseCronOptions = (
   if (problem !== undefined) {
     return Result.fail(new InvalidOption({ type: model.type, option: problem[0], problem: problem[1] }))
   }
-  const { data, missed = "latest", missedLimit = DEFAULT_MISSED_LIMIT, priority = 0, catchUpWindow = DEFAULT_CATCH_UP_WINDOW } = options
+  const {
+    data,
+    missed = "latest",
+    missedLimit = DEFAULT_MISSED_LIMIT,
+    priority = 0,
+    catchUpWindow = DEFAULT_CATCH_UP_WINDOW
+  } = options
   return Result.mapBoth(parseCronExpression(options), {
     onFailure: (problem) => new InvalidOption({ type: model.type, ...problem }),
     onSuccess: (expression) => ({

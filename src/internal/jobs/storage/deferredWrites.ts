@@ -56,7 +56,9 @@ export class DeferredWrites {
     if (this.#leases.has(mapKey)) return Effect.void
     return Effect.mapEager(this.#tx.get(key), (storedStamp) => {
       // Another fiber may have loaded and updated the lease during the read.
-      if (!this.#leases.has(mapKey)) this.#leases.set(mapKey, { keys, id, key, storedStamp, isRunning: true, isDirty: false })
+      if (!this.#leases.has(mapKey)) {
+        this.#leases.set(mapKey, { keys, id, key, storedStamp, isRunning: true, isDirty: false })
+      }
     })
   }
 

@@ -35,12 +35,30 @@ import { CurrentAttempt } from "../../transaction/service.ts"
 import { ParentNotFound } from "../definition/errors.ts"
 import type { DependentsId, JobKeys } from "../definition/layout.ts"
 import { elementToMapKey, type JobScope } from "../definition/model.ts"
-import { MAX_BATCH_BYTES, AdaptiveBatchSize } from "./batchLimits.ts"
+import { AdaptiveBatchSize, MAX_BATCH_BYTES } from "./batchLimits.ts"
 import { deferredWrites } from "./deferredWrites.ts"
 import { reportFailure } from "./failureEvents.ts"
-import { writeJob, load, currentOrder, tryLoad } from "./indexes.ts"
-import { type JobOutcome, loadOutcome, hasEnded, isValidOutcome, genericJobScope, readParent, readParents, writeParentOutcome, writeParent } from "./parents.ts"
-import { type JobBody, isDependentsId, isIntegerAtLeast, truncateError, type ParentSummary, readData, type StoredJobRow } from "./row.ts"
+import { currentOrder, load, tryLoad, writeJob } from "./indexes.ts"
+import {
+  genericJobScope,
+  hasEnded,
+  isValidOutcome,
+  type JobOutcome,
+  loadOutcome,
+  readParent,
+  readParents,
+  writeParent,
+  writeParentOutcome
+} from "./parents.ts"
+import {
+  isDependentsId,
+  isIntegerAtLeast,
+  type JobBody,
+  type ParentSummary,
+  readData,
+  type StoredJobRow,
+  truncateError
+} from "./row.ts"
 
 /** Maximum number of dependents per parent that the transaction ending the parent resolves (invariant 3). */
 const MAX_INLINE_DEPENDENTS = 100
@@ -83,7 +101,8 @@ const newDependentsId = (jobScope: JobScope): Effect.Effect<DependentsId> =>
     return [version, digest.readUIntBE(0, NONCE_BYTES)] as const
   })
 
-const sameDependentsId = (a: DependentsId | undefined, b: DependentsId): boolean => a !== undefined && a[0] === b[0] && a[1] === b[1]
+const sameDependentsId = (a: DependentsId | undefined, b: DependentsId): boolean =>
+  a !== undefined && a[0] === b[0] && a[1] === b[1]
 
 /** Registers a job as a dependent of a parent that has not ended. */
 const registerDependent = Effect.fnUntraced(
@@ -103,16 +122,18 @@ const registerDependent = Effect.fnUntraced(
  * Links a job to a parent. If the parent has ended, copies the parent's outcome to the job and returns that outcome.
  * Otherwise registers the job as a dependent and returns `undefined`.
  */
-const linkToParent = Effect.fnUntraced(function*(child: JobScope, id: Tuple.Element, index: number, parent: ParentRef, row: StoredJobRow) {
-  if (!hasEnded(row.state)) {
-    yield* registerDependent(child, id, index, parent, row)
-    return undefined
+const linkToParent = Effect.fnUntraced(
+  function*(child: JobScope, id: Tuple.Element, index: number, parent: ParentRef, row: StoredJobRow) {
+    if (!hasEnded(row.state)) {
+      yield* registerDependent(child, id, index, parent, row)
+      return undefined
+    }
+    const { body, error, state } = row
+    const outcome = yield* loadOutcome(genericJobScope(child.tx, parent.type), parent.id, row, { state, error, body })
+    writeParentOutcome(child, id, index, { ...parent, dependentsId: undefined, state, error }, outcome)
+    return outcome
   }
-  const { body, error, state } = row
-  const outcome = yield* loadOutcome(genericJobScope(child.tx, parent.type), parent.id, row, { state, error, body })
-  writeParentOutcome(child, id, index, { ...parent, dependentsId: undefined, state, error }, outcome)
-  return outcome
-})
+)
 
 /** Loads the rows of a new job's parents, or fails with `ParentNotFound`. Writes nothing. */
 export const loadParentRows = (
@@ -138,7 +159,11 @@ export const addDependentJob = Effect.fnUntraced(function*(
   child: JobScope,
   id: Tuple.Element,
   row: StoredJobRow,
-  options: { readonly parents: ReadonlyArray<ParentRef>; readonly rows: ReadonlyArray<StoredJobRow>; readonly failsWithParent: boolean }
+  options: {
+    readonly parents: ReadonlyArray<ParentRef>
+    readonly rows: ReadonlyArray<StoredJobRow>
+    readonly failsWithParent: boolean
+  }
 ) {
   const { failsWithParent, parents, rows } = options
   let remaining = 0
@@ -166,10 +191,14 @@ export const relinkParents = Effect.fnUntraced(function*(
   let remaining = 0
   for (const parent of yield* readParents(child, id)) {
     if (parent.state === "finished") continue
-    const row = parent.state === "waiting" ? undefined : yield* tryLoad(genericJobScope(child.tx, parent.type), parent.id)
+    const row = parent.state === "waiting"
+      ? undefined
+      : yield* tryLoad(genericJobScope(child.tx, parent.type), parent.id)
     if (row === "unreadable" || (row === undefined && parent.state !== "waiting")) continue
     const { id: parentId, type } = parent
-    const outcome = row === undefined ? undefined : yield* linkToParent(child, id, parent.index, { type, id: parentId }, row)
+    const outcome = row === undefined
+      ? undefined
+      : yield* linkToParent(child, id, parent.index, { type, id: parentId }, row)
     if (outcome === undefined) remaining++
   }
   return { ...parents, remaining }
@@ -285,7 +314,9 @@ const resolveBatch = Effect.fnUntraced(function*(
   let unreadable = 0
   for (const { child, index, key } of children) {
     if (child === undefined) tx.clear(key)
-    const result = child === undefined ? undefined : yield* resolveDependent(child.jobScope, child.id, index, key, ended)
+    const result = child === undefined
+      ? undefined
+      : yield* resolveDependent(child.jobScope, child.id, index, key, ended)
     if (result === "unreadable") unreadable++
     else resolved++
     if (typeof result === "object") newlyDead.push(result)
@@ -326,11 +357,13 @@ const resolveDependent = Effect.fnUntraced(function*(
   jobScope.tx.clear(entry)
   const { parents } = row ?? {}
   if (row === undefined || parents === undefined) return undefined
-  const index = storedIndex ?? (yield* readParents(jobScope, id)).find((parent) => sameDependentsId(parent.dependentsId, dependentsId))?.index
+  const index = storedIndex ??
+    (yield* readParents(jobScope, id)).find((parent) => sameDependentsId(parent.dependentsId, dependentsId))?.index
   if (index === undefined) return undefined
   const stored = yield* readParent(jobScope, id, index)
   // Skip a dependent that was already resolved, or was removed and added again (invariant 4).
-  const isWaiting = stored === "damaged" || (stored?.state === "waiting" && sameDependentsId(stored.dependentsId, dependentsId))
+  const isWaiting = stored === "damaged" ||
+    (stored?.state === "waiting" && sameDependentsId(stored.dependentsId, dependentsId))
   if (!isWaiting) return undefined
   writeParentOutcome(jobScope, id, index, { type, id: parentId, dependentsId, state: "waiting", error: "" }, outcome)
   if (row.state !== "pending" || parents.remaining === 0) return undefined
@@ -385,7 +418,10 @@ const markDead = Effect.fnUntraced(function*(
 const deferResolution = (tx: Attempt, { outcome, dependentsId, id, type }: EndedParent): Effect.Effect<void> =>
   Effect.withFiber(({ context }) => {
     const { keys } = genericJobScope(tx, type)
-    tx.set(keys.outcome(dependentsId), packValue([Tuple.pack([id]), outcome.state, outcome.error, outcome.data ?? null]))
+    tx.set(
+      keys.outcome(dependentsId),
+      packValue([Tuple.pack([id]), outcome.state, outcome.error, outcome.data ?? null])
+    )
     deferredWrites(tx).notify(keys.changedWatchKey)
     tx.onCommit.push(() => startResolver(tx.keyspace as TenantRuntime, type, context))
     return Effect.void
@@ -495,12 +531,18 @@ const resolveNextBatch = (type: Tuple.Element, { after, skip }: ResolverCursor, 
     }))
 
 /** Decodes an outcome record. Returns `undefined` if it is malformed. */
-const decodeOutcomeRecord = (type: Tuple.Element, packedDependentsId: Uint8Array, value: Uint8Array): EndedParent | undefined => {
+const decodeOutcomeRecord = (
+  type: Tuple.Element,
+  packedDependentsId: Uint8Array,
+  value: Uint8Array
+): EndedParent | undefined => {
   const dependentsId = Result.getOrUndefined(Tuple.unpackResult(packedDependentsId))
   const fields = Result.getOrUndefined(unpackZeroCopy(value))
   if (!isDependentsId(dependentsId) || !Array.isArray(fields) || !(fields[0] instanceof Uint8Array)) return undefined
   const [packedId, state, error, data] = fields
   const id = Result.getOrUndefined(Tuple.unpackResult(packedId))?.[0]
-  if (id === undefined || !isValidOutcome(state, error) || !(data === null || data instanceof Uint8Array)) return undefined
+  if (id === undefined || !isValidOutcome(state, error) || !(data === null || data instanceof Uint8Array)) {
+    return undefined
+  }
   return { type, id, dependentsId, outcome: { state, error, data: data ?? undefined } }
 }

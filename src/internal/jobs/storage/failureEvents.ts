@@ -84,7 +84,9 @@ const formatFailure = ({ model, tx }: JobScope, id: Tuple.Element, row: StoredJo
     return row.state === "running" ? `${prefix} is dead after attempt ${row.attempts}` : `${prefix} is dead`
   }
   const millis = Math.max(0, newRow.scheduledAt - tx.timeMillis)
-  return `${prefix} failed on attempt ${row.attempts} and will be retried ${millis === 0 ? "immediately" : `in ${millis} ms`}`
+  return `${prefix} failed on attempt ${row.attempts} and will be retried ${
+    millis === 0 ? "immediately" : `in ${millis} ms`
+  }`
 }
 
 /** Reports a failed job attempt once the transaction is durable (invariant 1). */
@@ -117,7 +119,14 @@ export const reportFailure = (
         if (stored === undefined) return
         // Copy the data, because it may be a view into a much larger buffer.
         const encodedData = stored.data.slice()
-        const event = { type: model.type, id, attempts: row.attempts, error, endedAt: toDateTime(newRow.endedAt), encodedData }
+        const event = {
+          type: model.type,
+          id,
+          attempts: row.attempts,
+          error,
+          endedAt: toDateTime(newRow.endedAt),
+          encodedData
+        }
         for (const { onDead } of typeListeners!) onDead(event)
       })
       return Effect.void

@@ -21,7 +21,7 @@ import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import * as Counters from "../../encoding/counters.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
-import { Halt, damagedRowError } from "../definition/errors.ts"
+import { damagedRowError, Halt } from "../definition/errors.ts"
 import type { JobKeys, State } from "../definition/layout.ts"
 import { compareClaimOrder, type JobScope } from "../definition/model.ts"
 import { deferredWrites } from "./deferredWrites.ts"
@@ -31,7 +31,10 @@ import { decodeRow, type StoredJobRow, writeRow } from "./row.ts"
  * Loads a job's row, and its lease key if it is running. Returns `"unreadable"` for a damaged row, so that bulk
  * operations can skip the job without modifying it.
  */
-export const tryLoad = ({ keys, tx }: JobScope, id: Tuple.Element): Effect.Effect<StoredJobRow | undefined | "unreadable"> =>
+export const tryLoad = (
+  { keys, tx }: JobScope,
+  id: Tuple.Element
+): Effect.Effect<StoredJobRow | undefined | "unreadable"> =>
   Effect.flatMapEager(tx.get(keys.job(id)), (bytes): Effect.Effect<StoredJobRow | undefined | "unreadable"> => {
     if (bytes === undefined) return Effect.undefined
     const row = decodeRow(bytes)
@@ -64,7 +67,11 @@ export const isLeasedWith = (row: StoredJobRow | undefined | "unreadable", token
   typeof row === "object" && row.state === "running" && row.token !== undefined && Tuple.equalsBytes(row.token, token)
 
 /** Loads a job's row, or fails with `Halt` if the job is not running under the given fencing token. */
-export const loadLeased = (jobScope: JobScope, id: Tuple.Element, token: Uint8Array): Effect.Effect<StoredJobRow, Halt> =>
+export const loadLeased = (
+  jobScope: JobScope,
+  id: Tuple.Element,
+  token: Uint8Array
+): Effect.Effect<StoredJobRow, Halt> =>
   Effect.flatMapEager(
     tryLoad(jobScope, id),
     (row) => isLeasedWith(row, token) ? Effect.succeed(row) : Effect.fail(new Halt({ type: jobScope.model.type, id }))
@@ -120,7 +127,12 @@ export const indexKey = (keys: JobKeys, id: Tuple.Element, row: StoredJobRow): U
 }
 
 /** Returns whether `entry` is the index key that the job's row implies. */
-export const isCurrentIndexKey = (keys: JobKeys, id: Tuple.Element, row: StoredJobRow | undefined, entry: Uint8Array): boolean => {
+export const isCurrentIndexKey = (
+  keys: JobKeys,
+  id: Tuple.Element,
+  row: StoredJobRow | undefined,
+  entry: Uint8Array
+): boolean => {
   const expected = row === undefined ? undefined : indexKey(keys, id, row)
   return expected !== undefined && Tuple.equalsBytes(expected, entry)
 }
@@ -154,7 +166,9 @@ export const writeJob = (
   writeRow(tx, keys, id, before, after)
   // A new job cannot have subscribers yet.
   if (before !== undefined && before.revision !== after?.revision) deferredWrites(tx).notify(keys.changedWatchKey)
-  if (from === "running" && to !== "running" && model.maxRunning !== Infinity) deferredWrites(tx).notify(keys.pendingWatchKey)
+  if (from === "running" && to !== "running" && model.maxRunning !== Infinity) {
+    deferredWrites(tx).notify(keys.pendingWatchKey)
+  }
 }
 
 /** Calls `writeJob`, and then unparks one job of the previous row's concurrency key (invariant 3). */
@@ -214,7 +228,9 @@ export const unpark = Effect.fnUntraced(function*(jobScope: JobScope, concurrenc
     const { position, entry, range } = next
     const row = position === undefined ? "unreadable" : yield* tryLoad(jobScope, position.id)
     if (row !== "unreadable") {
-      if (isCurrentIndexKey(keys, position!.id, row, entry)) return writeJob(jobScope, position!.id, row, { ...row!, isParked: false })
+      if (isCurrentIndexKey(keys, position!.id, row, entry)) {
+        return writeJob(jobScope, position!.id, row, { ...row!, isParked: false })
+      }
       yield* clearOrphan(jobScope, entry, "pending")
     }
     range.begin = Bytes.keyAfter(entry)

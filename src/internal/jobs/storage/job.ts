@@ -31,7 +31,13 @@ export interface Job<out A> {
   readonly isResubmitted: boolean
 }
 
-export const makeJob = <A>(type: Tuple.Element, id: Tuple.Element, token: Uint8Array, row: StoredJobRow, data: A): Job<A> => ({
+export const makeJob = <A>(
+  type: Tuple.Element,
+  id: Tuple.Element,
+  token: Uint8Array,
+  row: StoredJobRow,
+  data: A
+): Job<A> => ({
   type,
   id,
   data,

@@ -17,7 +17,7 @@ import { CHUNK_BYTES } from "../../tenant/limits.ts"
 import { ManifestCache } from "../../tenant/manifestCache.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
-import { type JobTypeModel, getJobKeys } from "../definition/model.ts"
+import { getJobKeys, type JobTypeModel } from "../definition/model.ts"
 
 const FORMAT = 1
 

@@ -8,9 +8,9 @@ import * as Result from "effect/Result"
 import * as Tuple from "../../../Tuple.ts"
 import { packValue, unpackZeroCopy } from "../../encoding/codec.ts"
 import type { DependentsId, State } from "../definition/layout.ts"
-import { genericModel, elementToMapKey, type JobScope, getJobKeys } from "../definition/model.ts"
+import { elementToMapKey, genericModel, getJobKeys, type JobScope } from "../definition/model.ts"
 import { tryLoad } from "./indexes.ts"
-import { type JobBody, isDependentsId, isIntegerAtLeast, readData, type StoredJobRow } from "./row.ts"
+import { isDependentsId, isIntegerAtLeast, type JobBody, readData, type StoredJobRow } from "./row.ts"
 
 /**
  * Maximum size, in bytes, of a result that is copied to each dependent. The limit is low because copies multiply: a job
@@ -46,7 +46,8 @@ export const genericJobScope = (tx: JobScope["tx"], type: Tuple.Element): JobSco
   keys: getJobKeys(tx.prefix, type)
 })
 
-export const sameElement = (a: Tuple.Element, b: Tuple.Element): boolean => a === b || elementToMapKey(a) === elementToMapKey(b)
+export const sameElement = (a: Tuple.Element, b: Tuple.Element): boolean =>
+  a === b || elementToMapKey(a) === elementToMapKey(b)
 
 /** Returns whether two concurrency keys are equal or both absent. */
 export const sameConcurrencyKey = (a: Tuple.Element | undefined, b: Tuple.Element | undefined): boolean =>
@@ -73,7 +74,13 @@ export const writeParent = ({ keys, tx }: JobScope, id: Tuple.Element, index: nu
   )
 
 /** Records a parent's outcome in a dependent. Also stores a copy of the parent's result, if the outcome includes it. */
-export const writeParentOutcome = (jobScope: JobScope, id: Tuple.Element, index: number, row: ParentRow, outcome: JobOutcome): void => {
+export const writeParentOutcome = (
+  jobScope: JobScope,
+  id: Tuple.Element,
+  index: number,
+  row: ParentRow,
+  outcome: JobOutcome
+): void => {
   writeParent(jobScope, id, index, { ...row, dependentsId: undefined, state: outcome.state, error: outcome.error })
   if (outcome.data !== undefined) jobScope.tx.set(jobScope.keys.parentData(id, index), outcome.data)
 }

@@ -87,12 +87,20 @@ export const startOrReserveSlot = (
     // so only actual starts can delay it.
     const occupied = hasSlot ? starts : [...starts, ...slots].sort((a, b) => a - b)
     const slot = Math.max(now + 1, occupied.length < rate.limit ? slots.at(-1) ?? 0 : nextFreeTime(occupied, rate))
-    if (!hasSlot) writeLog(jobScope, rate, concurrencyKey, logKey, { starts, slots: [...slots, slot].slice(-rate.limit) })
+    if (!hasSlot) {
+      writeLog(jobScope, rate, concurrencyKey, logKey, { starts, slots: [...slots, slot].slice(-rate.limit) })
+    }
     return slot
   })
 }
 
-const writeLog = ({ keys, tx }: JobScope, rate: Rate, concurrencyKey: Tuple.Element, logKey: Uint8Array, log: RateLog): void => {
+const writeLog = (
+  { keys, tx }: JobScope,
+  rate: Rate,
+  concurrencyKey: Tuple.Element,
+  logKey: Uint8Array,
+  log: RateLog
+): void => {
   tx.set(logKey, packValue([log.starts, log.slots, tx.timeMillis]))
   const last = Math.max(...log.starts, ...log.slots)
   tx.set(keys.rateExpiry(last + rate.windowMillis, concurrencyKey), EMPTY)

@@ -8,8 +8,8 @@ import * as Counters from "../../encoding/counters.ts"
 import type { State } from "../definition/layout.ts"
 import type { JobScope } from "../definition/model.ts"
 import { deferredWrites } from "./deferredWrites.ts"
-import { clearParentLinks, resolveDependentsOfDamaged, propagateOutcome } from "./dependents.ts"
-import { writeJobAndUnpark, clearZeroRunningCount, clearOrphan, isCurrentIndexKey, unpark } from "./indexes.ts"
+import { clearParentLinks, propagateOutcome, resolveDependentsOfDamaged } from "./dependents.ts"
+import { clearOrphan, clearZeroRunningCount, isCurrentIndexKey, unpark, writeJobAndUnpark } from "./indexes.ts"
 import { hasEnded } from "./parents.ts"
 import { salvageConcurrencyKey, type StoredJobRow } from "./row.ts"
 
@@ -18,7 +18,9 @@ export const removeJob = (jobScope: JobScope, id: Tuple.Element, row: StoredJobR
   if (row.state === "running") deferredWrites(jobScope.tx).notify(jobScope.keys.revokedWatchKey)
   const { body, parents, state } = row
   // An ended job has already propagated its outcome.
-  const propagate = hasEnded(state) ? Effect.void : propagateOutcome(jobScope, id, row, { state: "removed", error: "", body })
+  const propagate = hasEnded(state)
+    ? Effect.void
+    : propagateOutcome(jobScope, id, row, { state: "removed", error: "", body })
   const clearLinks = parents === undefined ? Effect.void : clearParentLinks(jobScope, id)
   return Effect.andThen(Effect.andThen(propagate, clearLinks), writeJobAndUnpark(jobScope, id, row, undefined))
 }

@@ -8,7 +8,7 @@ import * as Result from "effect/Result"
 import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import { packValue, unpackZeroCopy } from "../../encoding/codec.ts"
-import { encodeTraceContext, decodeTraceContext, type TraceContext } from "../../telemetry/traceContext.ts"
+import { decodeTraceContext, encodeTraceContext, type TraceContext } from "../../telemetry/traceContext.ts"
 import { CHUNK_BYTES } from "../../tenant/limits.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { type DependentsId, type JobKeys, type State, STATES } from "../definition/layout.ts"
@@ -139,7 +139,8 @@ const OPTIONAL_FIELDS: {
     isValid: (value) => value === true
   },
   parents: {
-    encode: ({ parents }) => parents === undefined ? undefined : [parents.count, parents.remaining, parents.failsWithParent],
+    encode: ({ parents }) =>
+      parents === undefined ? undefined : [parents.count, parents.remaining, parents.failsWithParent],
     isValid: (value) =>
       Array.isArray(value) && value.length === 3 && isIntegerAtLeast(value[0], 1) && isIntegerAtLeast(value[1], 0) &&
       typeof value[2] === "boolean"
@@ -225,7 +226,9 @@ const decodeOptionalFields = (fields: ReadonlyArray<unknown>): Record<string, an
   if (fields.length !== FIELD_VALIDATORS.length + 1 || !Array.isArray(pairs) || pairs.length % 2 === 1) return undefined
   for (let i = 0; i < pairs.length; i += 2) {
     const name: unknown = pairs[i]
-    if (typeof name !== "string" || !Object.hasOwn(OPTIONAL_FIELDS, name) || !OPTIONAL_FIELDS[name]!.isValid(pairs[i + 1])) return undefined
+    if (
+      typeof name !== "string" || !Object.hasOwn(OPTIONAL_FIELDS, name) || !OPTIONAL_FIELDS[name]!.isValid(pairs[i + 1])
+    ) return undefined
     optional[name] = pairs[i + 1]
   }
   return optional

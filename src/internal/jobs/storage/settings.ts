@@ -6,7 +6,13 @@ import type { Transaction } from "../../../Transaction.ts"
 import { packValue, unpackValue } from "../../encoding/codec.ts"
 import { InvalidOption } from "../definition/errors.ts"
 import { STAMP_BYTES } from "../definition/layout.ts"
-import { type JobScope, type JobTypeModel, parseDurationMillis, validateLeaseTimeout, withJobScope } from "../definition/model.ts"
+import {
+  type JobScope,
+  type JobTypeModel,
+  parseDurationMillis,
+  validateLeaseTimeout,
+  withJobScope
+} from "../definition/model.ts"
 import { deferredWrites } from "./deferredWrites.ts"
 
 export interface JobTypeSettings {
@@ -25,7 +31,8 @@ const readStored = ({ keys, tx }: JobScope): Effect.Effect<StoredSettings> =>
     const fields = unpacked !== undefined && Result.isSuccess(unpacked) ? unpacked.success : undefined
     if (!Array.isArray(fields)) return { leaseTimeoutMillis: null, isPaused: false }
     const [leaseTimeoutMillis, isPaused] = fields
-    const isValidTimeout = typeof leaseTimeoutMillis === "number" && validateLeaseTimeout(leaseTimeoutMillis) === undefined
+    const isValidTimeout = typeof leaseTimeoutMillis === "number" &&
+      validateLeaseTimeout(leaseTimeoutMillis) === undefined
     return { leaseTimeoutMillis: isValidTimeout ? leaseTimeoutMillis : null, isPaused: isPaused === true }
   })
 
@@ -71,7 +78,10 @@ const notifyTimeoutChange = ({ keys, tx }: JobScope): void => {
 }
 
 export const getLeaseTimeout = (model: JobTypeModel): Effect.Effect<Duration.Duration, never, Transaction> =>
-  withJobScope(model, (jobScope) => Effect.map(read(jobScope), ({ leaseTimeoutMillis }) => Duration.millis(leaseTimeoutMillis)))
+  withJobScope(
+    model,
+    (jobScope) => Effect.map(read(jobScope), ({ leaseTimeoutMillis }) => Duration.millis(leaseTimeoutMillis))
+  )
 
 export const pause = (model: JobTypeModel): Effect.Effect<void, never, Transaction> =>
   withJobScope(model, (jobScope) => write(jobScope, (stored) => ({ ...stored, isPaused: true })))

@@ -10,9 +10,9 @@ import type { TraceContext } from "../../telemetry/traceContext.ts"
 import type { State } from "../definition/layout.ts"
 import { decodeData, type JobScope } from "../definition/model.ts"
 import { deferredWrites } from "./deferredWrites.ts"
-import { clearParentLinks, relinkParents, propagateOutcome } from "./dependents.ts"
+import { clearParentLinks, propagateOutcome, relinkParents } from "./dependents.ts"
 import { reportFailure } from "./failureEvents.ts"
-import { writeJob, writeJobAndUnpark, currentOrder } from "./indexes.ts"
+import { currentOrder, writeJob, writeJobAndUnpark } from "./indexes.ts"
 import { sameConcurrencyKey } from "./parents.ts"
 import { makeBody, type ParentSummary, readData, type StoredJobRow } from "./row.ts"
 
@@ -82,17 +82,25 @@ export const renew = (
 ): Effect.Effect<StoredJobRow> => {
   deferredWrites(jobScope.tx).updateLease(jobScope.keys, id, true)
   if (data === undefined) return Effect.succeed(row)
-  return Effect.map(row.body.nextBytes === -1 ? NO_NEXT_DATA : readData(jobScope.tx, jobScope.keys, id, row), (stored) => {
-    const after = { ...row, revision: row.revision + 1, body: makeBody(data, stored.next) }
-    writeJob(jobScope, id, row, after)
-    return after
-  })
+  return Effect.map(
+    row.body.nextBytes === -1 ? NO_NEXT_DATA : readData(jobScope.tx, jobScope.keys, id, row),
+    (stored) => {
+      const after = { ...row, revision: row.revision + 1, body: makeBody(data, stored.next) }
+      writeJob(jobScope, id, row, after)
+      return after
+    }
+  )
 }
 
 const NO_NEXT_DATA = Effect.succeed({ next: undefined as Uint8Array | undefined })
 
 /** Returns the pending row for the next run of a job that was resubmitted while it was running. */
-const resubmittedRow = (jobScope: JobScope, id: Tuple.Element, row: StoredJobRow, data: Uint8Array | undefined): Effect.Effect<StoredJobRow> =>
+const resubmittedRow = (
+  jobScope: JobScope,
+  id: Tuple.Element,
+  row: StoredJobRow,
+  data: Uint8Array | undefined
+): Effect.Effect<StoredJobRow> =>
   Effect.zipWith(
     data !== undefined && row.body.nextBytes === -1 ? NO_NEXT_DATA : readData(jobScope.tx, jobScope.keys, id, row),
     row.resubmit?.scheduledAt === undefined ? currentOrder(jobScope) : Effect.undefined,
@@ -148,13 +156,22 @@ export interface AttemptFailure {
 }
 
 /** Completes a failed job attempt and returns the new state: pending if the job will run again, and otherwise dead. */
-export const failAttempt = (jobScope: JobScope, id: Tuple.Element, row: StoredJobRow, failure: AttemptFailure): Effect.Effect<State> => {
+export const failAttempt = (
+  jobScope: JobScope,
+  id: Tuple.Element,
+  row: StoredJobRow,
+  failure: AttemptFailure
+): Effect.Effect<State> => {
   const { error, isLeaseExpired = false, retryAt } = failure
   const expiredLeases = isLeaseExpired ? row.expiredLeases + 1 : 0
   const nextRow: Effect.Effect<StoredJobRow> = retryAt !== undefined
     ? Effect.map(
       // After a lease expiry the job keeps its position in the queue.
-      isLeaseExpired ? Effect.succeed(row.order) : retryAt <= jobScope.tx.timeMillis ? currentOrder(jobScope) : Effect.undefined,
+      isLeaseExpired
+        ? Effect.succeed(row.order)
+        : retryAt <= jobScope.tx.timeMillis
+        ? currentOrder(jobScope)
+        : Effect.undefined,
       (order) => ({ ...withoutLease(row, "pending"), scheduledAt: retryAt, order, error, expiredLeases })
     )
     // A resubmitted job runs again even if its last attempt failed.
@@ -172,7 +189,9 @@ export const failAttempt = (jobScope: JobScope, id: Tuple.Element, row: StoredJo
     Effect.as(
       Effect.andThen(
         Effect.andThen(reportFailure(jobScope, id, row, after, error), writeJobAndUnpark(jobScope, id, row, after)),
-        after.state === "dead" ? propagateOutcome(jobScope, id, row, { state: "dead", error, body: row.body }) : Effect.void
+        after.state === "dead"
+          ? propagateOutcome(jobScope, id, row, { state: "dead", error, body: row.body })
+          : Effect.void
       ),
       after.state
     ))
@@ -187,7 +206,12 @@ const MAX_UNDECODABLE_DELAY_MILLIS = 30_000
  * claim the job. The delay grows each time. The job becomes dead once `undecodableGrace` has passed since the first
  * failure.
  */
-export const postponeUndecodable = (jobScope: JobScope, id: Tuple.Element, row: StoredJobRow, error: string): Effect.Effect<unknown> => {
+export const postponeUndecodable = (
+  jobScope: JobScope,
+  id: Tuple.Element,
+  row: StoredJobRow,
+  error: string
+): Effect.Effect<unknown> => {
   const { model, tx: { timeMillis } } = jobScope
   const since = row.undecodableSince ?? timeMillis
   const waited = timeMillis - since
@@ -212,10 +236,19 @@ export const release = (jobScope: JobScope, id: Tuple.Element, row: StoredJobRow
  * Revokes an expired lease and records the job attempt as failed. If `canRetry`, the job is pending again with no retry
  * delay.
  */
-export const expire = (jobScope: JobScope, id: Tuple.Element, row: StoredJobRow, canRetry: boolean): Effect.Effect<State> => {
+export const expire = (
+  jobScope: JobScope,
+  id: Tuple.Element,
+  row: StoredJobRow,
+  canRetry: boolean
+): Effect.Effect<State> => {
   deferredWrites(jobScope.tx).notify(jobScope.keys.revokedWatchKey)
   const error = `the lease expired: no heartbeat within the lease timeout (attempt ${row.attempts})`
-  return failAttempt(jobScope, id, row, { error, retryAt: canRetry ? row.scheduledAt : undefined, isLeaseExpired: true })
+  return failAttempt(jobScope, id, row, {
+    error,
+    retryAt: canRetry ? row.scheduledAt : undefined,
+    isLeaseExpired: true
+  })
 }
 
 /** Changes a pending job's priority or concurrency key, and moves its index entry accordingly. */
@@ -274,13 +307,23 @@ const isSameData = ({ model }: JobScope, id: Tuple.Element, a: Uint8Array, b: Ui
  * Requests another run (rule J5). A running job runs again after its current run. Any other job runs immediately or at
  * its scheduled time.
  */
-export const resubmit = (jobScope: JobScope, id: Tuple.Element, row: StoredJobRow, options: ResubmitOptions): Effect.Effect<StoredJobRow> =>
+export const resubmit = (
+  jobScope: JobScope,
+  id: Tuple.Element,
+  row: StoredJobRow,
+  options: ResubmitOptions
+): Effect.Effect<StoredJobRow> =>
   Effect.flatMap(
     isAlreadyRequested(jobScope, id, row, options),
     (isDuplicate) => isDuplicate ? Effect.succeed(row) : applyResubmit(jobScope, id, row, options)
   )
 
-const applyResubmit = (jobScope: JobScope, id: Tuple.Element, row: StoredJobRow, options: ResubmitOptions): Effect.Effect<StoredJobRow> => {
+const applyResubmit = (
+  jobScope: JobScope,
+  id: Tuple.Element,
+  row: StoredJobRow,
+  options: ResubmitOptions
+): Effect.Effect<StoredJobRow> => {
   const { data, scheduledAt } = options
   if (row.state === "running") {
     return Effect.map(

@@ -26,7 +26,7 @@ import type { Attempt } from "../../transaction/attempt.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
 import type { ObservedValue } from "../../transaction/sharedWatch.ts"
-import { type InvalidId, JobNotFound, damagedRowError } from "../definition/errors.ts"
+import { damagedRowError, type InvalidId, JobNotFound } from "../definition/errors.ts"
 import type { State } from "../definition/layout.ts"
 import { checkId, elementToMapKey, type JobTypeModel } from "../definition/model.ts"
 import type { JobTypeRuntime } from "../maintenance/typeRuntime.ts"
@@ -206,7 +206,8 @@ class Notifier {
       const readBatch = (tx: Attempt) =>
         Effect.forEach(
           ids.slice(offset, offset + MAX_JOBS_PER_TRANSACTION),
-          (id) => Effect.map(readSnapshot(this.#runtime, tx, id, this.#sharedSnapshot(id)), (snapshot) => ({ id, snapshot })),
+          (id) =>
+            Effect.map(readSnapshot(this.#runtime, tx, id, this.#sharedSnapshot(id)), (snapshot) => ({ id, snapshot })),
           { concurrency: "unbounded" }
         )
       const readFirstBatch = (tx: Attempt) =>
@@ -232,7 +233,9 @@ class Notifier {
   }
 
   #publish(id: Tuple.Element, snapshot: JobSnapshot): void {
-    for (const subscriber of Array.from(this.#subscribers.get(elementToMapKey(id)) ?? [])) subscriber.update(this.passCount, snapshot)
+    for (const subscriber of Array.from(this.#subscribers.get(elementToMapKey(id)) ?? [])) {
+      subscriber.update(this.passCount, snapshot)
+    }
   }
 
   /** Ends all subscriptions and fails their pending waits (invariant 4). */

@@ -13,7 +13,7 @@ import type { Tenant } from "../../../Tenant.ts"
 import type * as Tuple from "../../../Tuple.ts"
 import { type InvalidId, InvalidOption, type JobNotFound, type UndecodableData } from "../definition/errors.ts"
 import { isState, type State, STATES } from "../definition/layout.ts"
-import { type JobTypeModel, requireOptions, parseWaitTimeout } from "../definition/model.ts"
+import { type JobTypeModel, parseWaitTimeout, requireOptions } from "../definition/model.ts"
 import { startMaintenance } from "../maintenance/rescuer.ts"
 import { acquireTypeRuntime } from "../maintenance/typeRuntime.ts"
 import * as Notifier from "./notifier.ts"
@@ -94,8 +94,10 @@ export const changes = (
       Stream.unfold(false, (isDone) =>
         isDone
           ? Effect.undefined
-          : Effect.map(Wait.wait([(subscription[TypeId] as SubscriptionInternals).subscriber], undefined, Infinity), (change) =>
-            Option.isNone(change) ? undefined : [change.value, change.value.state === "removed"] as const))
+          : Effect.map(
+            Wait.wait([(subscription[TypeId] as SubscriptionInternals).subscriber], undefined, Infinity),
+            (change) => Option.isNone(change) ? undefined : [change.value, change.value.state === "removed"] as const
+          ))
     )
   }))
 

@@ -22,12 +22,18 @@ export type Change<A> = {
 } & ({ readonly state: State; readonly data: A } | { readonly state: "removed"; readonly data: undefined })
 
 /** Decodes a snapshot into a `Change`. */
-export const toChange = (subscriber: JobSubscriber, snapshot: JobSnapshot): Result.Result<Change<any>, UndecodableData> => {
+export const toChange = (
+  subscriber: JobSubscriber,
+  snapshot: JobSnapshot
+): Result.Result<Change<any>, UndecodableData> => {
   const { id, model } = subscriber
   const identity = { type: model.type, id }
   return snapshot.state === "removed" || snapshot.data === undefined
     ? Result.succeed({ ...identity, state: "removed", data: undefined })
-    : Result.map(decodeData(model, id, snapshot.data), (data) => ({ ...identity, state: snapshot.state as State, data }))
+    : Result.map(
+      decodeData(model, id, snapshot.data),
+      (data) => ({ ...identity, state: snapshot.state as State, data })
+    )
 }
 
 /** Returns whether a job stays in this state until it is resubmitted, requeued or removed. */
@@ -39,10 +45,14 @@ const isTerminal = (state: State | "removed"): boolean => state === "finished" |
  * With `state`, a job in that state counts, even if it has been in that state since the subscription began. A job that
  * has ended or been removed also counts, because it can no longer reach that state.
  */
-const hasUndeliveredChange = ({ latest, deliveredVersion, stateWaitVersion }: JobSubscriber, state: State | "removed" | undefined): boolean =>
+const hasUndeliveredChange = (
+  { latest, deliveredVersion, stateWaitVersion }: JobSubscriber,
+  state: State | "removed" | undefined
+): boolean =>
   state === undefined || latest.state === "removed"
     ? latest.version !== deliveredVersion
-    : (latest.state === state || (isTerminal(latest.state) && state !== "removed")) && latest.version !== stateWaitVersion
+    : (latest.state === state || (isTerminal(latest.state) && state !== "removed")) &&
+      latest.version !== stateWaitVersion
 
 /** Returns the subscriber's undelivered change, if there is one, and marks it as delivered. */
 const takeChange = Effect.fnUntraced(function*(
@@ -51,7 +61,9 @@ const takeChange = Effect.fnUntraced(function*(
 ): Effect.fn.Return<JobSnapshot | undefined, BackendError> {
   // If the job seems to have ended in a state other than the requested one, read it again first. The job may have been
   // resubmitted since the notifier's last pass.
-  if (hasUndeliveredChange(subscriber, state) && state !== undefined && subscriber.latest.state !== state) yield* subscriber.refresh
+  if (hasUndeliveredChange(subscriber, state) && state !== undefined && subscriber.latest.state !== state) {
+    yield* subscriber.refresh
+  }
   if (!hasUndeliveredChange(subscriber, state)) return undefined
   const { latest } = subscriber
   subscriber.deliveredVersion = latest.version
@@ -62,7 +74,8 @@ const takeChange = Effect.fnUntraced(function*(
 })
 
 /** Returns whether a subscriber can receive no more changes. */
-const isExhausted = (subscriber: JobSubscriber): boolean => !subscriber.isOpen || subscriber.deliveredVersion === "removed"
+const isExhausted = (subscriber: JobSubscriber): boolean =>
+  !subscriber.isOpen || subscriber.deliveredVersion === "removed"
 
 export const wait = Effect.fnUntraced(function*(
   subscribers: ReadonlyArray<JobSubscriber>,
@@ -79,7 +92,9 @@ export const wait = Effect.fnUntraced(function*(
     const remaining = deadline - (yield* monotonicTimeMillis)
     if (remaining <= 0 || subscribers.every(isExhausted)) return Option.none()
     const nextChange = Effect.raceAllFirst(
-      subscribers.filter((subscriber) => !isExhausted(subscriber)).map((subscriber) => subscriber.awaitChange(subscriber.latest.version))
+      subscribers.filter((subscriber) => !isExhausted(subscriber)).map((subscriber) =>
+        subscriber.awaitChange(subscriber.latest.version)
+      )
     )
     yield* remaining === Infinity ? nextChange : Effect.timeoutOption(nextChange, remaining)
   }

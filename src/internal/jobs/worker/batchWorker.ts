@@ -82,7 +82,8 @@ export class JobBatcher<A, E> {
   run(job: Job<A>): Effect.Effect<A | void, E> {
     return withFinalizer((addFinalizer, { context }) => {
       const member: BatchMember<A, E> = { job, result: Deferred.makeUnsafe(), hasLeft: false }
-      const batch = this.#openBatch ?? { members: [], full: Latch.makeUnsafe(false), isRunning: false, fiber: undefined }
+      const batch = this.#openBatch ??
+        { members: [], full: Latch.makeUnsafe(false), isRunning: false, fiber: undefined }
       batch.members.push(member)
       this.#openBatch = batch
       if (batch.members.length >= this.#limits.maxJobs) {
@@ -102,7 +103,9 @@ export class JobBatcher<A, E> {
   #forkBatch(batch: Batch<A, E>, context: Context.Context<never>): Fiber.Fiber<unknown> {
     const isReady = Effect.raceAllFirst([batch.full.await, this.#stopping, Effect.sleep(this.#limits.maxWaitMillis)])
     // Yield first, so that jobs that were claimed together join the same batch.
-    return Effect.runForkWith(context)(Effect.yieldNow.pipe(Effect.andThen(isReady), Effect.andThen(this.#runBatch(batch))))
+    return Effect.runForkWith(context)(
+      Effect.yieldNow.pipe(Effect.andThen(isReady), Effect.andThen(this.#runBatch(batch)))
+    )
   }
 
   #runBatch(batch: Batch<A, E>): Effect.Effect<unknown> {

@@ -30,25 +30,25 @@ import type { Tenant } from "../../../Tenant.ts"
 import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import * as Counters from "../../encoding/counters.ts"
-import { sleepUntil, monotonicTimeMillis } from "../../runtime/clock.ts"
+import { monotonicTimeMillis, sleepUntil } from "../../runtime/clock.ts"
 import { allReads } from "../../runtime/eager.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
 import type { ObservedValue } from "../../transaction/sharedWatch.ts"
 import type { InvalidOption } from "../definition/errors.ts"
-import { decodeData, type JobScope, type JobTypeModel, requireOptions, parseWaitTimeout } from "../definition/model.ts"
+import { decodeData, type JobScope, type JobTypeModel, parseWaitTimeout, requireOptions } from "../definition/model.ts"
 import { startMaintenance } from "../maintenance/rescuer.ts"
-import { type JobTypeRuntime, acquireTypeRuntime } from "../maintenance/typeRuntime.ts"
-import { release, parseTimeOption } from "../operations/operations.ts"
-import { writeJob, clearOrphan, isCurrentIndexKey, prefetchRows, tryLoad } from "../storage/indexes.ts"
+import { acquireTypeRuntime, type JobTypeRuntime } from "../maintenance/typeRuntime.ts"
+import { parseTimeOption, release } from "../operations/operations.ts"
+import { clearOrphan, isCurrentIndexKey, prefetchRows, tryLoad, writeJob } from "../storage/indexes.ts"
 import { type Job, makeJob } from "../storage/job.ts"
 import { countOnCommit } from "../storage/metrics.ts"
 import * as Rates from "../storage/rateLimits.ts"
 import { readData, type StoredJobRow } from "../storage/row.ts"
 import * as Settings from "../storage/settings.ts"
 import { postponeUndecodable, start } from "../storage/stateMachine.ts"
-import { type PendingEntry, PendingCursor } from "./pendingCursor.ts"
+import { PendingCursor, type PendingEntry } from "./pendingCursor.ts"
 import { isSuspect, type PoisonSuspect } from "./poisonIsolation.ts"
 
 /** Minimum number of queue entries that a scan reads at a time. */
@@ -137,7 +137,13 @@ class ClaimScan {
    */
   startOffset: number
 
-  constructor(jobScope: JobScope, runtime: JobTypeRuntime, isBusy: boolean, reservedKeys: Array<string>, startOffset: number) {
+  constructor(
+    jobScope: JobScope,
+    runtime: JobTypeRuntime,
+    isBusy: boolean,
+    reservedKeys: Array<string>,
+    startOffset: number
+  ) {
     this.jobScope = jobScope
     this.runtime = runtime
     this.isBusy = isBusy
@@ -156,7 +162,10 @@ class ClaimScan {
   hasCapacity(concurrencyKey: Tuple.Element): Effect.Effect<boolean> {
     const limit = this.jobScope.model.maxRunningPerConcurrencyKey
     if (limit === Infinity) return Effect.succeed(true)
-    return Effect.map(this.jobScope.tx.get(this.jobScope.keys.runningCount(concurrencyKey)), (bytes) => Counters.decode(bytes) < limit)
+    return Effect.map(
+      this.jobScope.tx.get(this.jobScope.keys.runningCount(concurrencyKey)),
+      (bytes) => Counters.decode(bytes) < limit
+    )
   }
 }
 
@@ -227,7 +236,10 @@ const tryClaim = Effect.fnUntracedEager(function*(scan: ClaimScan, pendingKey: U
     scan.isIsolated = false
     scan.dequeuedUnclaimed++
     const { message } = decoded.failure
-    yield* scan.runtime.warnUnreadable(id, `${message}. The job is postponed in case another version of the application can decode it`)
+    yield* scan.runtime.warnUnreadable(
+      id,
+      `${message}. The job is postponed in case another version of the application can decode it`
+    )
     yield* postponeUndecodable(jobScope, id, row, message)
     return
   }
@@ -248,7 +260,9 @@ const scanQueue = Effect.fnUntraced(function*(scan: ClaimScan, limit: number, cu
       // Prefetch the rows of the likely candidates.
       const isUnreserved = ({ key }: PendingEntry) => !runtime.reservations.has(Bytes.toLatin1(key))
       const candidates = () =>
-        cursor.upcoming(scan.startOffset + remaining, isUnreserved).slice(scan.startOffset).map(({ position }) => position.id)
+        cursor.upcoming(scan.startOffset + remaining, isUnreserved).slice(scan.startOffset).map(({ position }) =>
+          position.id
+        )
       yield* prefetchRows(scan.jobScope, candidates, false)
     }
     const entry = cursor.shift()
@@ -306,7 +320,9 @@ export const claimJobs = Effect.fnUntraced(function*(
   }
   if (isPaused) return empty
   const { maxRunning } = model
-  const capacity = maxRunning === Infinity ? request.limit : Math.min(request.limit, maxRunning - (yield* countRunning(jobScope)))
+  const capacity = maxRunning === Infinity
+    ? request.limit
+    : Math.min(request.limit, maxRunning - (yield* countRunning(jobScope)))
   if (capacity <= 0) return empty
   const { rateLimit } = model
   const allowance = rateLimit === undefined ? UNLIMITED : yield* Rates.readAllowance(jobScope, rateLimit)
@@ -335,7 +351,9 @@ const recordClaims = Effect.fnUntraced(function*({ jobs, jobScope, rateLogWrites
   const { rateLimit, rateLimitPerConcurrencyKey } = jobScope.model
   yield* countOnCommit(jobScope.tx, jobScope.model.type, "claimed", jobs.length)
   if (rateLimit !== undefined && jobs.length > 0) yield* Rates.recordStarts(jobScope, rateLimit, jobs.length)
-  if (rateLimitPerConcurrencyKey !== undefined) yield* Rates.clearExpiredLogs(jobScope, rateLimitPerConcurrencyKey, rateLogWrites)
+  if (rateLimitPerConcurrencyKey !== undefined) {
+    yield* Rates.clearExpiredLogs(jobScope, rateLimitPerConcurrencyKey, rateLogWrites)
+  }
 })
 
 /**

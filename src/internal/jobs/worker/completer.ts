@@ -7,8 +7,8 @@ import { encodeData, type JobScope, type JobTypeModel, retryDelay } from "../def
 import { isLeasedWith, prefetchRows, tryLoad } from "../storage/indexes.ts"
 import { countOnCommit } from "../storage/metrics.ts"
 import type { StoredJobRow } from "../storage/row.ts"
-import { finish, failAttempt, release } from "../storage/stateMachine.ts"
-import { type LeasedJob, estimateIdBytes } from "./leases.ts"
+import { failAttempt, finish, release } from "../storage/stateMachine.ts"
+import { estimateIdBytes, type LeasedJob } from "./leases.ts"
 
 export type HandlerOutcome =
   | { readonly _tag: "Finish"; readonly data: Uint8Array | undefined }
@@ -28,7 +28,11 @@ export const estimateCompletionBytes = ({ leased, outcome }: Completion): number
 }
 
 /** Converts a handler's exit to an outcome. If the worker interrupted the handler, a failure releases the job. */
-export const toHandlerOutcome = (model: JobTypeModel, leased: LeasedJob, exit: Exit.Exit<unknown, unknown>): HandlerOutcome => {
+export const toHandlerOutcome = (
+  model: JobTypeModel,
+  leased: LeasedJob,
+  exit: Exit.Exit<unknown, unknown>
+): HandlerOutcome => {
   if (Exit.isFailure(exit)) {
     if (leased.interruptReason !== undefined) return { _tag: "Release" }
     return { _tag: "Fail", failure: Cause.squash(exit.cause), message: formatCause(exit.cause) }
@@ -40,7 +44,11 @@ export const toHandlerOutcome = (model: JobTypeModel, leased: LeasedJob, exit: E
   return { _tag: "Fail", failure, message: formatThrown(failure) }
 }
 
-const completeJob = (jobScope: JobScope, { leased: { job }, outcome }: Completion, row: StoredJobRow): Effect.Effect<unknown> => {
+const completeJob = (
+  jobScope: JobScope,
+  { leased: { job }, outcome }: Completion,
+  row: StoredJobRow
+): Effect.Effect<unknown> => {
   const { model, tx } = jobScope
   switch (outcome._tag) {
     case "Finish":

@@ -2,14 +2,7 @@
 import * as Effect from "effect/Effect"
 import type { BackendError } from "../../../BackendError.ts"
 import { transact } from "../../transaction/retryLoop.ts"
-import type {
-  Halt,
-  InvalidData,
-  InvalidId,
-  JobNotFound,
-  JobTooLarge,
-  UndecodableData
-} from "../definition/errors.ts"
+import type { Halt, InvalidData, InvalidId, JobNotFound, JobTooLarge, UndecodableData } from "../definition/errors.ts"
 import type { JobTypeModel } from "../definition/model.ts"
 import type { JobTypeRuntime } from "../maintenance/typeRuntime.ts"
 import * as Dependencies from "../operations/dependencies.ts"
@@ -94,8 +87,7 @@ export const makeHandlerContext = <A>(
   const context: Omit<HandlerContext<A>, "signal" | "stopSignal"> & HasSignals = {
     stopping,
     update: (data) => transact(tenant, update(model, job, data)).pipe(Effect.asVoid),
-    updateProgress: (change) =>
-      transact(tenant, updateProgress(model, job, change)).pipe(Effect.asVoid),
+    updateProgress: (change) => transact(tenant, updateProgress(model, job, change)).pipe(Effect.asVoid),
     parents: Effect.suspend(() => transact(tenant, Dependencies.parents(model, job.id))),
     results: (definition) => transact(tenant, Dependencies.results(model, job.id, definition)),
     [SignalsKey]: signals

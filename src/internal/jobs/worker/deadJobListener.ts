@@ -38,7 +38,8 @@ const MAX_BUFFER_BYTES = 32_000_000
 /** Estimated size of an event without its data and error, in bytes. */
 const OVERHEAD_BYTES = 500
 
-const estimateBytes = ({ error, encodedData }: DeadJobEvent): number => encodedData.length + 2 * error.length + OVERHEAD_BYTES
+const estimateBytes = ({ error, encodedData }: DeadJobEvent): number =>
+  encodedData.length + 2 * error.length + OVERHEAD_BYTES
 
 /**
  * Runs a user effect in a detached fiber. On interruption, waits a limited time for that fiber and then abandons it
@@ -57,7 +58,9 @@ export const layerDeadJob = <A, R>(
 ): Layer.Layer<never, never, Tenant | Exclude<R, Scope.Scope>> =>
   Layer.effectDiscard(Effect.gen(function*() {
     if (typeof handler !== "function") {
-      return yield* Effect.die(new InvalidOption({ type: model.type, option: "handler", problem: "must be a function" }))
+      return yield* Effect.die(
+        new InvalidOption({ type: model.type, option: "handler", problem: "must be a function" })
+      )
     }
     const tenant = yield* CurrentTenant
     const buffer: Array<DeadJobEvent> = []
@@ -70,7 +73,9 @@ export const layerDeadJob = <A, R>(
       Effect.catchCause(
         runDetached(
           Effect.scoped(
-            suspendUserEffect(() => handler({ ...dead, data: Result.getOrUndefined(decodeData(model, dead.id, encodedData)) }))
+            suspendUserEffect(() =>
+              handler({ ...dead, data: Result.getOrUndefined(decodeData(model, dead.id, encodedData)) })
+            )
           )
         ),
         (cause) => logError(`${logPrefix} failed on job ${formatElement(dead.id)}`, cause)
@@ -83,7 +88,8 @@ export const layerDeadJob = <A, R>(
       nonEmpty.closeUnsafe()
       empty.openUnsafe()
       if (dropped === 0) return
-      const message = `${logPrefix} fell behind; notifications dropped: ${dropped}. List the jobs in state "dead" to find them`
+      const message =
+        `${logPrefix} fell behind; notifications dropped: ${dropped}. List the jobs in state "dead" to find them`
       dropped = 0
       yield* logError(message)
     })

@@ -18,12 +18,12 @@ import { transact } from "../../transaction/retryLoop.ts"
 import { InvalidOption } from "../definition/errors.ts"
 import { isCount, type JobTypeModel, parseDurationMillis, requireOptions } from "../definition/model.ts"
 import { startMaintenance } from "../maintenance/rescuer.ts"
-import { type JobTypeRuntime, acquireTypeRuntime } from "../maintenance/typeRuntime.ts"
+import { acquireTypeRuntime, type JobTypeRuntime } from "../maintenance/typeRuntime.ts"
 import type { Job } from "../storage/job.ts"
 import { writeJobManifest } from "../storage/manifest.ts"
-import { JobBatcher, type BatchLimits, type BatchResult } from "./batchWorker.ts"
+import { type BatchLimits, type BatchResult, JobBatcher } from "./batchWorker.ts"
 import { type HandlerContext, makeHandlerContext } from "./context.ts"
-import { type WorkerCapacity, type RunHandler, type HandlerSignals, Worker } from "./worker.ts"
+import { type HandlerSignals, type RunHandler, Worker, type WorkerCapacity } from "./worker.ts"
 
 /** Maximum number of concurrent jobs per worker. Each job has a lease that must be renewed. */
 const MAX_CONCURRENCY = 10_000
@@ -92,10 +92,18 @@ interface WorkerConfig {
   readonly graceMillis: number
 }
 
-const parseWorkerOptions = (model: JobTypeModel, options: WorkerOptions): Effect.Effect<WorkerConfig, InvalidOption> => {
+const parseWorkerOptions = (
+  model: JobTypeModel,
+  options: WorkerOptions
+): Effect.Effect<WorkerConfig, InvalidOption> => {
   const invalid = (option: string, problem: string) =>
     Effect.fail(new InvalidOption({ type: model.type, option, problem }))
-  const { concurrency = 1, shutdownGrace = DEFAULT_SHUTDOWN_GRACE, maxAttempts = model.maxAttempts, retry = model.retry } = options
+  const {
+    concurrency = 1,
+    shutdownGrace = DEFAULT_SHUTDOWN_GRACE,
+    maxAttempts = model.maxAttempts,
+    retry = model.retry
+  } = options
   if (!isCount(concurrency) || concurrency > MAX_CONCURRENCY) {
     return invalid("concurrency", `must be an integer from 1 to ${MAX_CONCURRENCY}`)
   }
@@ -145,7 +153,13 @@ const startWorker = Effect.fnUntraced(function*<E, R>(
       links: trace === undefined ? [] : [{ span: Tracer.externalSpan(trace), attributes: {} }]
     }))
   }
-  const worker = new Worker(runtime, workerModel, run, capacity, guardContext(captureContext(yield* Effect.context<R>())))
+  const worker = new Worker(
+    runtime,
+    workerModel,
+    run,
+    capacity,
+    guardContext(captureContext(yield* Effect.context<R>()))
+  )
   const runOne = makeRun(worker.stopping)
   runtime.setDefaultModel(model)
   yield* runtime.registerWorker(workerModel)
@@ -196,7 +210,11 @@ export const layerBatchWorker = <A, E, R>(
       Effect.annotateLogs(
         Effect.scoped(suspendUserEffect(() => handler(jobs, { stopping }))),
         // The batch inherits the log annotations of its first job, so override `job`.
-        { job: jobs.length === 1 ? formatElement(jobs[0]!.id) : `${formatElement(jobs[0]!.id)} and ${jobs.length - 1} more` }
+        {
+          job: jobs.length === 1
+            ? formatElement(jobs[0]!.id)
+            : `${formatElement(jobs[0]!.id)} and ${jobs.length - 1} more`
+        }
       ) as Effect.Effect<ReadonlyArray<BatchResult<A>> | void, E>
     const batcher = new JobBatcher(run, limits, Effect.suspend(() => stopping))
     yield* startWorker(runtime, model, config, { jobs: () => batcher.capacity, isBatched: true }, (workerStopping) => {

@@ -95,7 +95,8 @@ interface LeaseTimer {
  * Estimates the stored data bytes that a completion rewrites. Inline data is part of the row, so all of it is
  * rewritten. Of chunked data, only the data of a resubmitted run is rewritten.
  */
-export const estimateRewriteBytes = ({ body }: StoredJobRow): number => body.bytes?.length ?? Math.max(0, body.nextBytes)
+export const estimateRewriteBytes = ({ body }: StoredJobRow): number =>
+  body.bytes?.length ?? Math.max(0, body.nextBytes)
 
 export const estimateIdBytes = ({ job }: LeasedJob): number => ID_WRITES_PER_JOB * Tuple.pack([job.id]).length
 
@@ -209,7 +210,10 @@ export class LeaseManager {
       const oldest = this.#armTimer(this.#expiryTimer, canBeLost)
       // Cap the wait. A job that its handler completed is excluded from `oldest`, but its lease can expire again if the
       // completion fails to commit.
-      return this.#wait(this.#expiryTimer, Math.min(this.#expiresAt(oldest) - now, this.#timeoutMillis / HEARTBEATS_PER_TIMEOUT))
+      return this.#wait(
+        this.#expiryTimer,
+        Math.min(this.#expiresAt(oldest) - now, this.#timeoutMillis / HEARTBEATS_PER_TIMEOUT)
+      )
     })
     return Effect.forever(Effect.andThen(this.#busy.await, step))
   }
@@ -224,7 +228,10 @@ export class LeaseManager {
       )
       return Effect.tap(readWatchKey, () => this.#verifyLeases(this.jobs.filter(({ isDone }) => !isDone)))
     })
-    const step = Effect.andThen(this.#busy.await, Effect.flatMap(check, (observed) => this.#runtime.revokedWatch.awaitChange(observed)))
+    const step = Effect.andThen(
+      this.#busy.await,
+      Effect.flatMap(check, (observed) => this.#runtime.revokedWatch.awaitChange(observed))
+    )
     return Effect.forever(Effect.catchCause(step, (cause) => this.logAndBackOff("checking for revoked leases", cause)))
   }
 
@@ -275,12 +282,15 @@ export class LeaseManager {
       const body = Effect.flatMap(Effect.zip(CurrentAttempt, monotonicTimeMillis), ([tx, now]) => {
         txStartMillis = now
         const jobScope: JobScope = { model: this.#model, tx, keys: this.#runtime.keys }
-        const verifyJobs = Effect.forEach(batch, (leased) =>
-          Effect.matchEffect(loadLeased(jobScope, leased.job.id, leased.token), {
-            onFailure: () => Effect.undefined,
-            onSuccess: (row) =>
-              renewal === undefined ? Effect.succeed(row) : Effect.as(renewal(jobScope, leased, row), row)
-          }))
+        const verifyJobs = Effect.forEach(
+          batch,
+          (leased) =>
+            Effect.matchEffect(loadLeased(jobScope, leased.job.id, leased.token), {
+              onFailure: () => Effect.undefined,
+              onSuccess: (row) =>
+                renewal === undefined ? Effect.succeed(row) : Effect.as(renewal(jobScope, leased, row), row)
+            })
+        )
         const rows = prefetchRows(jobScope, () => batch.map((leased) => leased.job.id), true)
         return Effect.zip(Effect.andThen(rows, verifyJobs), Settings.read(jobScope), { concurrent: true })
       })

@@ -115,7 +115,9 @@ export class PendingCursor {
 
   /** Returns the next `limit` buffered entries that match `predicate`, without advancing the cursor. */
   upcoming(limit: number, predicate: (entry: PendingEntry) => boolean): ReadonlyArray<PendingEntry> {
-    const remaining = (this.#ranges ?? []).map(({ offset, entries }) => entries.slice(offset).filter(predicate).slice(0, limit))
+    const remaining = (this.#ranges ?? []).map(({ offset, entries }) =>
+      entries.slice(offset).filter(predicate).slice(0, limit)
+    )
     return remaining.flat().sort((a, b) => this.#compare(a.position, b.position)).slice(0, limit)
   }
 
@@ -149,7 +151,8 @@ export class PendingCursor {
       (page) => {
         range.entries = []
         range.offset = 0
-        range.begin = this.#bufferDueEntries(range, page) ?? (page.length < limit ? range.end : Bytes.keyAfter(page.at(-1)!.key))
+        range.begin = this.#bufferDueEntries(range, page) ??
+          (page.length < limit ? range.end : Bytes.keyAfter(page.at(-1)!.key))
         range.isDone = Tuple.compareBytes(range.begin, range.end) >= 0
         if (!range.isScheduled) range.entries = clampDueTimes(range.entries)
         return isReady() ? Effect.void : Effect.suspend(() => this.#read(range, limit))

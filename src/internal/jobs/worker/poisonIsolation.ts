@@ -88,7 +88,12 @@ export class PoisonIsolator {
   }
 
   /** Starts draining the workers for a suspect, unless an isolation or a cooldown is in progress. */
-  requestIsolation(worker: IsolationMember, suspect: PoisonSuspect, nowMillis: number, leaseTimeoutMillis: number): void {
+  requestIsolation(
+    worker: IsolationMember,
+    suspect: PoisonSuspect,
+    nowMillis: number,
+    leaseTimeoutMillis: number
+  ): void {
     if (this.#isolation !== undefined || nowMillis < this.#cooldownUntilMillis) return
     this.#drainTimeoutMillis = Math.max(leaseTimeoutMillis, this.#drainTimeoutMillis)
     this.#isolation = { worker, suspect, untilMillis: nowMillis + this.#drainTimeoutMillis }

@@ -39,7 +39,11 @@ const earliestDueTimeIn = Effect.fnUntraced(function*({ keys, tx }: JobScope, pr
 })
 
 const earliestDueTime = (jobScope: JobScope) =>
-  Effect.zipWith(earliestDueTimeIn(jobScope, jobScope.keys.immediate), earliestDueTimeIn(jobScope, jobScope.keys.pending), Math.min)
+  Effect.zipWith(
+    earliestDueTimeIn(jobScope, jobScope.keys.immediate),
+    earliestDueTimeIn(jobScope, jobScope.keys.pending),
+    Math.min
+  )
 
 export class QueueGauges {
   readonly #sampleRequested = Latch.makeUnsafe(false)

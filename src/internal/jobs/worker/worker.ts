@@ -36,14 +36,20 @@ import type { TraceContext } from "../../telemetry/traceContext.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { compareClaimOrder, elementToMapKey, type JobTypeModel } from "../definition/model.ts"
 import type { JobTypeRuntime } from "../maintenance/typeRuntime.ts"
-import { MAX_BATCH_BYTES, AdaptiveBatchSize } from "../storage/batchLimits.ts"
-import { type Job, getFencingToken, wasCompletedLocally } from "../storage/job.ts"
-import { type JobMetrics, getJobMetrics } from "../storage/metrics.ts"
+import { AdaptiveBatchSize, MAX_BATCH_BYTES } from "../storage/batchLimits.ts"
+import { getFencingToken, type Job, wasCompletedLocally } from "../storage/job.ts"
+import { getJobMetrics, type JobMetrics } from "../storage/metrics.ts"
 import type { StoredJobRow } from "../storage/row.ts"
-import { transactClaim, claimJobs, type ClaimResult, awaitClaimable, type ClaimRequest } from "./claim.ts"
-import { type Completion, type HandlerOutcome, toHandlerOutcome, completeJobs, estimateCompletionBytes } from "./completer.ts"
-import { type LeasedJob, LeaseManager, estimateRewriteBytes } from "./leases.ts"
-import { type PoisonIsolator, getPoisonIsolator, type IsolationMember } from "./poisonIsolation.ts"
+import { awaitClaimable, claimJobs, type ClaimRequest, type ClaimResult, transactClaim } from "./claim.ts"
+import {
+  completeJobs,
+  type Completion,
+  estimateCompletionBytes,
+  type HandlerOutcome,
+  toHandlerOutcome
+} from "./completer.ts"
+import { estimateRewriteBytes, type LeasedJob, LeaseManager } from "./leases.ts"
+import { getPoisonIsolator, type IsolationMember, type PoisonIsolator } from "./poisonIsolation.ts"
 import { PrefetchController } from "./prefetch.ts"
 import { QueueGauges } from "./queueGauges.ts"
 
@@ -65,7 +71,11 @@ export interface HandlerSignals {
 }
 
 /** Runs the handler for one job. The effect requires no services. */
-export type RunHandler<E> = (job: Job<any>, trace: TraceContext | undefined, signals: HandlerSignals) => Effect.Effect<unknown, E>
+export type RunHandler<E> = (
+  job: Job<any>,
+  trace: TraceContext | undefined,
+  signals: HandlerSignals
+) => Effect.Effect<unknown, E>
 
 /** The number of jobs that a worker can currently run, and whether it passes them to a batch handler. */
 export interface WorkerCapacity {
@@ -112,7 +122,13 @@ export class Worker<E> implements IsolationMember {
   readonly #wakeup = Latch.makeUnsafe(false)
 
   /** Creates a worker whose handlers use the loggers, the tracer and the clock of `services`. */
-  constructor(runtime: JobTypeRuntime, model: JobTypeModel, run: RunHandler<E>, capacity: WorkerCapacity, services: Context.Context<never>) {
+  constructor(
+    runtime: JobTypeRuntime,
+    model: JobTypeModel,
+    run: RunHandler<E>,
+    capacity: WorkerCapacity,
+    services: Context.Context<never>
+  ) {
     const { maxAttempts, maxRunning, maxRunningPerConcurrencyKey, rateLimit, rateLimitPerConcurrencyKey } = model
     this.#runtime = runtime
     this.#model = model
@@ -140,7 +156,13 @@ export class Worker<E> implements IsolationMember {
    * sampler.
    */
   get loops(): ReadonlyArray<Effect.Effect<never>> {
-    return [this.#loop, this.#leases.heartbeatLoop, this.#leases.expiryLoop, this.#leases.revocationLoop, this.#gauges.sampleLoop]
+    return [
+      this.#loop,
+      this.#leases.heartbeatLoop,
+      this.#leases.expiryLoop,
+      this.#leases.revocationLoop,
+      this.#gauges.sampleLoop
+    ]
   }
 
   /** Completes when shutdown starts, which is the beginning of the grace period. */
@@ -186,7 +208,11 @@ export class Worker<E> implements IsolationMember {
   get #loop(): Effect.Effect<never> {
     const step = Effect.uninterruptible(Effect.exit(this.#iteration))
     return Effect.forever(
-      Effect.flatMap(step, (exit) => Exit.isSuccess(exit) ? exit.value : this.#leases.logAndBackOff("completing or claiming jobs", exit.cause))
+      Effect.flatMap(
+        step,
+        (exit) =>
+          Exit.isSuccess(exit) ? exit.value : this.#leases.logAndBackOff("completing or claiming jobs", exit.cause)
+      )
     )
   }
 
@@ -198,7 +224,9 @@ export class Worker<E> implements IsolationMember {
       const completions = this.#takeCompletions()
       if (completions.length === 0) this.#completionBatchSize.reset()
       const { untilMillis, request } = this.#nextClaimRequest(completions.length)
-      if (completions.length === 0 && request === undefined) return Effect.succeed(this.#awaitWork(Effect.never, untilMillis))
+      if (completions.length === 0 && request === undefined) {
+        return Effect.succeed(this.#awaitWork(Effect.never, untilMillis))
+      }
       let txStartMillis = 0
       const body = (tx: Attempt, reservedKeys: Array<string>) =>
         Effect.flatMap(monotonicTimeMillis, (now) => {
@@ -216,7 +244,10 @@ export class Worker<E> implements IsolationMember {
         onSuccess: (result) => {
           const wasStarved = result !== undefined && completions.length > 0 && this.#activeHandlers === 0 &&
             request!.limit > 0 && result.jobs.length === request!.limit
-          this.#prefetch.recordCommit(this.#now - txStartMillis, { wasStarved, hasBacklog: this.#prefetched.length > 0 })
+          this.#prefetch.recordCommit(this.#now - txStartMillis, {
+            wasStarved,
+            hasBacklog: this.#prefetched.length > 0
+          })
           if (request?.suspect !== undefined && !result!.isIsolated) this.#isolator.onSuspectGone()
           return this.#onIterationCommitted(completions, result, txStartMillis)
         }
@@ -236,7 +267,10 @@ export class Worker<E> implements IsolationMember {
     const permit = this.#isolator.permit(this, completing, this.#now)
     if (permit._tag === "Blocked") return { request: undefined, untilMillis: permit.untilMillis }
     const leaseCount = this.#leases.size - completing
-    const free = Math.max(0, Math.min(MAX_CLAIMS_PER_ITERATION, this.#capacity.jobs() + this.#prefetch.count - leaseCount))
+    const free = Math.max(
+      0,
+      Math.min(MAX_CLAIMS_PER_ITERATION, this.#capacity.jobs() + this.#prefetch.count - leaseCount)
+    )
     // A worker with prefetched jobs sends a request even without free capacity, to learn whether the type was paused.
     if (free === 0 && (completing === 0 || this.#prefetched.length === 0)) return none
     const suspect = permit._tag === "SuspectOnly" ? permit.suspect : undefined
@@ -302,7 +336,10 @@ export class Worker<E> implements IsolationMember {
       if (result.isIsolated) this.#isolator.onSuspectClaimed(this, this.#now, result.leaseTimeoutMillis)
       if (this.#isDraining || result.isPaused) this.#releasePrefetched()
       const compare = compareClaimOrder(this.#model)
-      const sortKey = ({ priority, scheduledAt }: Job<any>) => ({ priority, scheduledAt: scheduledAt.epochMilliseconds })
+      const sortKey = ({ priority, scheduledAt }: Job<any>) => ({
+        priority,
+        scheduledAt: scheduledAt.epochMilliseconds
+      })
       this.#prefetched.sort((a, b) => compare(sortKey(a.job), sortKey(b.job)))
       this.#startHandlers()
       if (result.jobs.length > 0 || result.hasMore) return Effect.void

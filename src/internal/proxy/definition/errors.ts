@@ -31,9 +31,10 @@ export class InternalError
  * @since 0.1.0
  * @category errors
  */
-export class StoreUnavailable
-  extends Schema.TaggedError<StoreUnavailable>("effect-dgen/DgenProxy/StoreUnavailable")("StoreUnavailable", loggedErrorFields)
-{
+export class StoreUnavailable extends Schema.TaggedError<StoreUnavailable>("effect-dgen/DgenProxy/StoreUnavailable")(
+  "StoreUnavailable",
+  loggedErrorFields
+) {
   override get message(): string {
     return `${this.server}: message "${this.tag}" failed because the store is unavailable. Retry later. ` +
       `Search the serving process's log for ${this.id}`
@@ -93,7 +94,11 @@ export const castErrors = [
 export const callErrors = [
   ...castErrors,
   withStatus(410, Errors.ServerKilled, "The server was killed while the call was waiting."),
-  withStatus(422, Errors.IdempotencyKeyReused, "The idempotency key was already used for a different message or payload."),
+  withStatus(
+    422,
+    Errors.IdempotencyKeyReused,
+    "The idempotency key was already used for a different message or payload."
+  ),
   withStatus(423, Errors.Locked, "The message requested a lock, but the server is already locked."),
   withStatus(500, Errors.HandlerCrashed, "The handler crashed. The cause is logged with this id."),
   withStatus(500, Errors.DeadLettered, "The message was dead-lettered. The cause is logged with this id."),

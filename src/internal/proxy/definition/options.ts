@@ -84,13 +84,17 @@ export const resolveExposedMessages = (
   definition: Protocol<string, Messages>,
   options: UntypedProxyOptions
 ): { readonly server: string; readonly exposedMessages: ReadonlyArray<ExposedMessage> } => {
-  if (!isProtocol(definition)) throw new TypeError(`DgenProxy.${operation}: ${formatValue(definition)} is not a server definition or protocol`)
+  if (!isProtocol(definition)) {
+    throw new TypeError(`DgenProxy.${operation}: ${formatValue(definition)} is not a server definition or protocol`)
+  }
   const { messages, name } = definition[ProtocolTypeId]
   const invalid = (problem: string) => new TypeError(`DgenProxy.${operation}: ${name}: ${problem}`)
   if (!Predicate.isObject(options)) throw invalid(`the options must be an object, not ${formatValue(options)}`)
   validateAccessOptions(options, middlewareTypeId, invalid)
   const limits = parseLimits(options, invalid)
-  if (!Array.isArray(options.messages)) throw invalid(`messages must be an array of tags, not ${formatValue(options.messages)}`)
+  if (!Array.isArray(options.messages)) {
+    throw invalid(`messages must be an array of tags, not ${formatValue(options.messages)}`)
+  }
   const tags = new Set<string>(options.messages)
   return {
     server: name,
@@ -102,7 +106,12 @@ export const resolveExposedMessages = (
       }
       const { idempotencyKey, timeout, tuid: { toTuid } } = options
       const { error, payload, success } = message
-      return { exposure: { server: name, tag, kind, toTuid, idempotencyKey, timeout, ...limits }, payload, success, error }
+      return {
+        exposure: { server: name, tag, kind, toTuid, idempotencyKey, timeout, ...limits },
+        payload,
+        success,
+        error
+      }
     })
   }
 }
@@ -115,12 +124,16 @@ const validateAccessOptions = (
   // Omitting `authorization` must not make the server public.
   if (authorization !== PUBLIC && !Predicate.hasProperty(authorization, middlewareTypeId)) {
     const name = middlewareTypeId.slice(middlewareTypeId.lastIndexOf("/") + 1)
-    throw invalid(`authorization must be a class created with ${name}.Service, or "${PUBLIC}", not ${formatValue(authorization)}`)
+    throw invalid(
+      `authorization must be a class created with ${name}.Service, or "${PUBLIC}", not ${formatValue(authorization)}`
+    )
   }
   if (!Predicate.isObject(tuid) || !Schema.isSchema(tuid.schema) || !Predicate.isFunction(tuid.toTuid)) {
     throw invalid(`tuid must be an object with a schema and a toTuid function, not ${formatValue(tuid)}`)
   }
-  if (idempotencyKey !== undefined && !Predicate.isFunction(idempotencyKey)) throw invalid(`idempotencyKey must be a function, not ${formatValue(idempotencyKey)}`)
+  if (idempotencyKey !== undefined && !Predicate.isFunction(idempotencyKey)) {
+    throw invalid(`idempotencyKey must be a function, not ${formatValue(idempotencyKey)}`)
+  }
 }
 
 const parseLimits = (
@@ -134,7 +147,9 @@ const parseLimits = (
   if (timeout !== undefined && !isDuration(timeout)) {
     throw invalid(`timeout must be a positive duration, not ${formatValue(timeout)}`)
   }
-  if (!isDuration(bodyTimeout)) throw invalid(`bodyTimeout must be a positive duration, not ${formatValue(bodyTimeout)}`)
+  if (!isDuration(bodyTimeout)) {
+    throw invalid(`bodyTimeout must be a positive duration, not ${formatValue(bodyTimeout)}`)
+  }
   if (!Number.isSafeInteger(maxBodyBytes) || maxBodyBytes < 1) {
     throw invalid(`maxBodyBytes must be a positive integer, not ${formatValue(maxBodyBytes)}`)
   }

@@ -63,7 +63,13 @@ const readBody = Effect.fnUntraced(function*(exposure: Exposure, tuid: string) {
     Effect.mapError((error) =>
       error.reason._tag === "RequestParseError" && error.reason.reason === "BodyTooLarge"
         ? new BodyTooLarge({ server, tag, limitBytes: maxBodyBytes })
-        : new Errors.InvalidPayload({ server, tuid, tag, field: "", problem: "the request body could not be read completely" })
+        : new Errors.InvalidPayload({
+          server,
+          tuid,
+          tag,
+          field: "",
+          problem: "the request body could not be read completely"
+        })
     ),
     Effect.forkScoped({ startImmediately: true }),
     Effect.flatMap(Fiber.join),

@@ -18,7 +18,10 @@ interface RpcRequestInfo {
 }
 
 /** The implementation of `DgenProxy.RpcGuard`. Typed failures and interruptions pass through unchanged. */
-export const rpcMiddleware = <A, E, R>(handler: Effect.Effect<A, E, R>, request: RpcRequestInfo): Effect.Effect<A, any, R> =>
+export const rpcMiddleware = <A, E, R>(
+  handler: Effect.Effect<A, E, R>,
+  request: RpcRequestInfo
+): Effect.Effect<A, any, R> =>
   Effect.catchCause(handler, (cause) => {
     if (!Cause.hasDies(cause)) return Effect.failCause(cause)
     const { server, tag } = Context.getUnsafe(request.rpc.annotations as Context.Context<Exposed>, Exposed)

@@ -6,10 +6,10 @@
 import * as Cause from "effect/Cause"
 import * as Effect from "effect/Effect"
 import { BackendError } from "../../../BackendError.ts"
-import { isInstanceOf, formatValue } from "../../diagnostics/formatValue.ts"
+import { formatValue, isInstanceOf } from "../../diagnostics/formatValue.ts"
 import * as Errors from "../../server/definition/errors.ts"
 import { logError } from "../../telemetry/logging.ts"
-import { StoreUnavailable, InternalError } from "../definition/errors.ts"
+import { InternalError, StoreUnavailable } from "../definition/errors.ts"
 
 export interface FailedRequest {
   readonly server: string
@@ -28,11 +28,17 @@ const newId = (): string =>
     .join("")
 
 /** Logs the cause with a new id, and returns the error that `makeError` builds from that id. */
-const logWithId = (request: FailedRequest, cause: Cause.Cause<unknown>, makeError: (id: string) => unknown): Effect.Effect<unknown> =>
+const logWithId = (
+  request: FailedRequest,
+  cause: Cause.Cause<unknown>,
+  makeError: (id: string) => unknown
+): Effect.Effect<unknown> =>
   Effect.suspend(() => {
     const { address, server, tag } = request
     const id = newId()
-    const text = `${server} ${formatValue(address)}: proxied message "${tag}" failed. The client received the error id ${id}`
+    const text = `${server} ${
+      formatValue(address)
+    }: proxied message "${tag}" failed. The client received the error id ${id}`
     return Effect.as(Effect.annotateLogs(logError(text, cause), { server, tag, id }), makeError(id))
   })
 
@@ -83,11 +89,17 @@ const ERRORS_WITH_TUID: ReadonlyArray<ErrorClass> = [
 
 const sanitizeError = (request: FailedRequest, error: unknown, cause: Cause.Cause<unknown>): Effect.Effect<unknown> => {
   const tuid = formatValue(request.address)
-  if (isInstanceOf(error, BackendError)) return logWithId(request, cause, (id) => new StoreUnavailable({ ...serverAndTag(request), id }))
+  if (isInstanceOf(error, BackendError)) {
+    return logWithId(request, cause, (id) => new StoreUnavailable({ ...serverAndTag(request), id }))
+  }
   if (INTERNAL_ERRORS.some((type) => isInstanceOf(error, type))) return toInternalError(request, cause)
   const withCause = ERRORS_WITH_CAUSE.find(([type]) => isInstanceOf(error, type))
   if (withCause !== undefined) {
-    return logWithId(request, cause, (id) => copyError(withCause[0], error, { tuid, [withCause[1]]: `see the log for ${id}` }))
+    return logWithId(
+      request,
+      cause,
+      (id) => copyError(withCause[0], error, { tuid, [withCause[1]]: `see the log for ${id}` })
+    )
   }
   if (isInstanceOf(error, Errors.InvalidTuid)) {
     return Effect.succeed(new Errors.InvalidTuid({ server: request.server, problem: BAD_ADDRESS }))
@@ -102,7 +114,13 @@ const sanitizeError = (request: FailedRequest, error: unknown, cause: Cause.Caus
   const type = ERRORS_WITH_TUID.find((type) => isInstanceOf(error, type))
   // Any other error is a declared error of the call, and is sent unchanged.
   if (type === undefined) return Effect.succeed(error)
-  return Effect.succeed(copyError(type, error, type === Errors.IdempotencyKeyReused ? { tuid, idempotencyKey: request.key ?? "" } : { tuid }))
+  return Effect.succeed(
+    copyError(
+      type,
+      error,
+      type === Errors.IdempotencyKeyReused ? { tuid, idempotencyKey: request.key ?? "" } : { tuid }
+    )
+  )
 }
 
 const BAD_KEY = "must be 1 to 256 bytes long, including the caller's id"

@@ -11,7 +11,7 @@ import type { BackendError } from "../../../BackendError.ts"
 import type { TenantRuntime } from "../../tenant/service.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
-import { type KeyWatch, awaitWatch, watchKey } from "../../transaction/watch.ts"
+import { awaitWatch, type KeyWatch, watchKey } from "../../transaction/watch.ts"
 import type { Definition, IdempotencyResult } from "../definition/model.ts"
 import * as IdempotencyRecords from "../storage/idempotencyRecords.ts"
 import type { ServerKeys } from "../storage/layout.ts"
@@ -39,10 +39,16 @@ export const awaitResult = ({ keys, tenant }: ResultSource, key: string): Effect
     )
   )
   const step = Effect.uninterruptibleMask((restore) =>
-    Effect.flatMap(readOrWatch, (replyOrWatch): Effect.Effect<Uint8Array | undefined, BackendError> =>
-      replyOrWatch instanceof Uint8Array
-        ? Effect.succeed(replyOrWatch)
-        : Effect.as(Effect.ensuring(restore(awaitWatch(tenant, replyOrWatch)), Effect.sync(replyOrWatch.cancel)), undefined))
+    Effect.flatMap(
+      readOrWatch,
+      (replyOrWatch): Effect.Effect<Uint8Array | undefined, BackendError> =>
+        replyOrWatch instanceof Uint8Array
+          ? Effect.succeed(replyOrWatch)
+          : Effect.as(
+            Effect.ensuring(restore(awaitWatch(tenant, replyOrWatch)), Effect.sync(replyOrWatch.cancel)),
+            undefined
+          )
+    )
   )
   return Effect.map(Effect.repeat(step, { until: (reply) => reply !== undefined }), (reply) => reply!)
 }
@@ -51,19 +57,22 @@ export const awaitResult = ({ keys, tenant }: ResultSource, key: string): Effect
 export const readResult = (server: ResultSource, key: string): Effect.Effect<IdempotencyResult, BackendError> =>
   transact(
     server.tenant,
-    Effect.flatMap(CurrentAttempt, (tx) =>
-      Effect.flatMap(IdempotencyRecords.read(tx, server.keys, key), (record): Effect.Effect<IdempotencyResult> => {
-        if (record?._tag === "Open") {
-          return Effect.succeed({ _tag: "Waiting" })
-        }
-        if (record?._tag !== "Done" || record.expiryMillis <= tx.timeMillis) {
-          return Effect.succeed({ _tag: "Unknown" })
-        }
-        return Effect.map(
-          IdempotencyRecords.readReply(tx, server.keys, key, record),
-          (reply) => ({ _tag: "Done", exit: decodeExit(server, record.tag, reply) })
-        )
-      }))
+    Effect.flatMap(
+      CurrentAttempt,
+      (tx) =>
+        Effect.flatMap(IdempotencyRecords.read(tx, server.keys, key), (record): Effect.Effect<IdempotencyResult> => {
+          if (record?._tag === "Open") {
+            return Effect.succeed({ _tag: "Waiting" })
+          }
+          if (record?._tag !== "Done" || record.expiryMillis <= tx.timeMillis) {
+            return Effect.succeed({ _tag: "Unknown" })
+          }
+          return Effect.map(
+            IdempotencyRecords.readReply(tx, server.keys, key, record),
+            (reply) => ({ _tag: "Done", exit: decodeExit(server, record.tag, reply) })
+          )
+        })
+    )
   )
 
 const decodeExit = (server: ResultSource, tag: string, reply: Uint8Array | undefined) => {

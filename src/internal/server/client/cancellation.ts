@@ -13,20 +13,24 @@ import * as Fiber from "effect/Fiber"
 export type CancelSignal<E> = (cancel: (error: Effect.Effect<E>) => void, context: Context.Context<never>) => () => void
 
 /** Combines two signals into a signal that fires when either does. */
-export const eitherSignal = <A, B>(first: CancelSignal<A>, second: CancelSignal<B>): CancelSignal<A | B> => (cancel, context) => {
-  const unsubscribeFirst = first(cancel, context)
-  const unsubscribeSecond = second(cancel, context)
-  return () => {
-    unsubscribeFirst()
-    unsubscribeSecond()
+export const eitherSignal =
+  <A, B>(first: CancelSignal<A>, second: CancelSignal<B>): CancelSignal<A | B> => (cancel, context) => {
+    const unsubscribeFirst = first(cancel, context)
+    const unsubscribeSecond = second(cancel, context)
+    return () => {
+      unsubscribeFirst()
+      unsubscribeSecond()
+    }
   }
-}
 
 /**
  * Runs an effect and interrupts it when `signal` fires. If the effect completes while the cancellation error is being
  * built, its result is used.
  */
-export const withCancellation = <A, E, CancelError>(effect: Effect.Effect<A, E>, signal: CancelSignal<CancelError>): Effect.Effect<A, E | CancelError> =>
+export const withCancellation = <A, E, CancelError>(
+  effect: Effect.Effect<A, E>,
+  signal: CancelSignal<CancelError>
+): Effect.Effect<A, E | CancelError> =>
   Effect.withFiber(({ context }) => {
     let pendingFiber: Fiber.Fiber<A, E> | undefined
     let unsubscribe: (() => void) | undefined
@@ -36,11 +40,14 @@ export const withCancellation = <A, E, CancelError>(effect: Effect.Effect<A, E>,
       if (exit !== undefined) return resume(exit)
       pendingFiber = fiber
       fiber.addObserver(resume)
-      const exitOrFail = (error: CancelError): Effect.Effect<A, E | CancelError> => fiber.pollUnsafe() ?? Effect.fail(error)
+      const exitOrFail = (error: CancelError): Effect.Effect<A, E | CancelError> =>
+        fiber.pollUnsafe() ?? Effect.fail(error)
       unsubscribe = signal((error) => resume(Effect.flatMap(error, exitOrFail)), context)
     })
     return Effect.onExitPrimitive(run, () => {
       unsubscribe?.()
-      return pendingFiber !== undefined && pendingFiber.pollUnsafe() === undefined ? Fiber.interrupt(pendingFiber) : undefined
+      return pendingFiber !== undefined && pendingFiber.pollUnsafe() === undefined
+        ? Fiber.interrupt(pendingFiber)
+        : undefined
     })
   })

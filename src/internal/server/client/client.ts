@@ -35,11 +35,21 @@ import {
   type WouldDeadlock
 } from "../definition/errors.ts"
 import type { Client, Definition } from "../definition/model.ts"
-import { type AddressedServer, serverIdentity, validateTuid, ServerKeys } from "../storage/layout.ts"
-import { decodeHeader, withServerIdentity, readState } from "../storage/state.ts"
+import { type AddressedServer, serverIdentity, ServerKeys, validateTuid } from "../storage/layout.ts"
+import { decodeHeader, readState, withServerIdentity } from "../storage/state.ts"
 import { awaitResult, readResult } from "./awaitResult.ts"
 import { type CancelSignal, withCancellation } from "./cancellation.ts"
-import { makeBeforePush, checkMessage, type CheckedMessage, checkIdempotencyKey, encodeCasts, push, getSendMetadata, currentSendMetadata, encodeMessage } from "./enqueue.ts"
+import {
+  type CheckedMessage,
+  checkIdempotencyKey,
+  checkMessage,
+  currentSendMetadata,
+  encodeCasts,
+  encodeMessage,
+  getSendMetadata,
+  makeBeforePush,
+  push
+} from "./enqueue.ts"
 import type { InFlightEnqueues } from "./inFlightEnqueues.ts"
 import { detectDeadlock } from "./reentrancy.ts"
 import * as Replies from "./replyCodec.ts"
@@ -58,14 +68,15 @@ export const makeServerKeys = (
 }
 
 /** Returns a signal that cancels a call with `CallTimeout` after `timeoutMillis`. */
-export const timeoutSignal = (server: AddressedServer, tag: string, timeoutMillis: number): CancelSignal<CallTimeout> => (cancel, context) =>
-  setSharedTimeout(
-    Context.get(context, Clock.Clock),
-    context,
-    timeoutMillis,
-    EXACT_RESOLUTION,
-    () => cancel(Effect.succeed(new CallTimeout({ ...serverIdentity(server), tag, timeoutMillis })))
-  )
+export const timeoutSignal =
+  (server: AddressedServer, tag: string, timeoutMillis: number): CancelSignal<CallTimeout> => (cancel, context) =>
+    setSharedTimeout(
+      Context.get(context, Clock.Clock),
+      context,
+      timeoutMillis,
+      EXACT_RESOLUTION,
+      () => cancel(Effect.succeed(new CallTimeout({ ...serverIdentity(server), tag, timeoutMillis })))
+    )
 
 /** The server that a client sends to. */
 export interface ClientTarget {
@@ -94,7 +105,9 @@ const withCall = <A, E>(
     const caller = { instance: tenant.instance, id, millis: Math.floor(clock.currentTimeMillisUnsafe()) }
     addFinalizer((exit) => {
       unregister()
-      return Exit.isSuccess(exit) || wasNeverEnqueued(exit) ? undefined : Effect.ignore(clearWaitingMarker(tenant, keys, caller))
+      return Exit.isSuccess(exit) || wasNeverEnqueued(exit)
+        ? undefined
+        : Effect.ignore(clearWaitingMarker(tenant, keys, caller))
     })
     return use({ caller, reply })
   })
@@ -139,7 +152,13 @@ export const awaitReply = (
  * Enqueues a call and waits for its encoded reply. `attempts` is the call's number of failed delivery attempts. If
  * `wasAttempted` is true, the call already ran inline and is exempt from `maxQueueLength`.
  */
-export const queuedCall = (target: ClientTarget, checked: CheckedMessage, call: RegisteredCall, attempts = 0, wasAttempted = false) =>
+export const queuedCall = (
+  target: ClientTarget,
+  checked: CheckedMessage,
+  call: RegisteredCall,
+  attempts = 0,
+  wasAttempted = false
+) =>
   Effect.withFiber((fiber): Effect.Effect<Uint8Array, QueuedCallError> => {
     const { keys, tenant } = target
     const deadlock = detectDeadlock(fiber, target, checked.message.tag)
@@ -150,7 +169,11 @@ export const queuedCall = (target: ClientTarget, checked: CheckedMessage, call: 
       markWaiting(tx, keys, call.caller)
       push(tx, keys, [item.success], attempts)
     }
-    const enqueued = tenant.enqueueBatcher.enqueue(item.success.length, write, wasAttempted ? undefined : makeBeforePush(target, 1))
+    const enqueued = tenant.enqueueBatcher.enqueue(
+      item.success.length,
+      write,
+      wasAttempted ? undefined : makeBeforePush(target, 1)
+    )
     const reply = Effect.flatMap(
       target.inFlightEnqueues?.track(call.caller, enqueued) ?? enqueued,
       () => awaitReply(target, call)
@@ -164,7 +187,10 @@ export const queuedCall = (target: ClientTarget, checked: CheckedMessage, call: 
 type QueuedCallError = BackendError | InvalidPayload | PayloadTooLarge | QueueFull | ServerStopped | WouldDeadlock
 
 /** Waits for the reply to an earlier message with the same idempotency key. Fails if the tenant layer closes first. */
-export const awaitOriginalReply = (target: ClientTarget, key: string): Effect.Effect<Uint8Array, BackendError | ServerStopped> =>
+export const awaitOriginalReply = (
+  target: ClientTarget,
+  key: string
+): Effect.Effect<Uint8Array, BackendError | ServerStopped> =>
   withFinalizer((addFinalizer) => {
     const { reply, unregister } = target.tenant.pendingReplies.register()
     addFinalizer(() => void unregister())
@@ -183,7 +209,9 @@ const isLocked = (keys: ServerKeys) =>
     Effect.flatMap(
       tx.get(keys.header),
       (bytes) =>
-        bytes === undefined ? Effect.succeed(false) : Effect.map(decodeHeader(bytes), (header) => header.lock !== undefined)
+        bytes === undefined
+          ? Effect.succeed(false)
+          : Effect.map(decodeHeader(bytes), (header) => header.lock !== undefined)
     ))
 
 const readCurrentState = (definition: Definition, keys: ServerKeys) =>
@@ -191,7 +219,10 @@ const readCurrentState = (definition: Definition, keys: ServerKeys) =>
     Effect.flatMap(tx.get(keys.header), (bytes) =>
       bytes === undefined
         ? Effect.undefined
-        : Effect.flatMap(decodeHeader(bytes), (header) => Effect.map(readState(definition, keys, header), (read) => read.state))))
+        : Effect.flatMap(
+          decodeHeader(bytes),
+          (header) => Effect.map(readState(definition, keys, header), (read) => read.state)
+        )))
 
 /** Creates a client that sends its calls with `call`. */
 export const make = (target: ClientTarget, call: Client["call"]): Client => {

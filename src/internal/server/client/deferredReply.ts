@@ -11,7 +11,7 @@ import { CurrentAttempt } from "../../transaction/service.ts"
 import { From as FromSchema } from "../definition/from.ts"
 import type { Definition, From } from "../definition/model.ts"
 import { complete } from "../storage/idempotencyRecords.ts"
-import { validateTuid, ServerKeys } from "../storage/layout.ts"
+import { ServerKeys, validateTuid } from "../storage/layout.ts"
 import * as Replies from "./replyCodec.ts"
 import { replyIfWaiting } from "./replyDelivery.ts"
 
@@ -30,7 +30,9 @@ export const replyTo = (
 ): Effect.Effect<void, never, Transaction> =>
   Effect.flatMap(CurrentAttempt, (tx): Effect.Effect<unknown> => {
     const invalid = (problem: string) => Effect.die(new TypeError(`${definition.name}.replyTo: ${problem}`))
-    if (!isFrom(from)) return invalid(`from must be the value that a call handler receives as context.from, not ${formatValue(from)}`)
+    if (!isFrom(from)) {
+      return invalid(`from must be the value that a call handler receives as context.from, not ${formatValue(from)}`)
+    }
     if (!Exit.isExit(exit)) return invalid(`the reply must be an Exit, not ${formatValue(exit)}`)
     const message = from.server === definition.name ? definition.messages.get(from.tag) : undefined
     if (message === undefined || message.kind !== "call") {
@@ -44,5 +46,8 @@ export const replyTo = (
     const { idempotencyKey, messageId: id } = from
     return idempotencyKey === undefined || id === undefined
       ? delivered
-      : Effect.andThen(delivered, complete(tx, definition, keys, { key: idempotencyKey, messageId: id, tag: from.tag, reply: bytes }))
+      : Effect.andThen(
+        delivered,
+        complete(tx, definition, keys, { key: idempotencyKey, messageId: id, tag: from.tag, reply: bytes })
+      )
   }).pipe(Effect.asVoid)

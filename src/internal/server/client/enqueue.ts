@@ -19,7 +19,7 @@ import { CHUNK_BYTES } from "../../tenant/limits.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
 import { InvalidOption, InvalidPayload, PayloadTooLarge, QueueFull, UnknownMessage } from "../definition/errors.ts"
-import type { CastInput, Definition, MessageKind, Message } from "../definition/model.ts"
+import type { CastInput, Definition, Message, MessageKind } from "../definition/model.ts"
 import { serverIdentity, ServerKeys } from "../storage/layout.ts"
 import { declareSecrets, hasSecretPayloads } from "../storage/manifest.ts"
 
@@ -54,14 +54,20 @@ export interface CheckedMessage {
 type MessageValidationError = InvalidPayload | UnknownMessage | InvalidOption
 
 /** Validates the options of a message and returns their idempotency key, if any. */
-export const checkIdempotencyKey = (server: string, options: unknown): Result.Result<string | undefined, InvalidOption> => {
+export const checkIdempotencyKey = (
+  server: string,
+  options: unknown
+): Result.Result<string | undefined, InvalidOption> => {
   const invalid = (option: string, problem: string) => Result.fail(new InvalidOption({ server, option, problem }))
   if (options === undefined) return Result.succeed(undefined)
   if (!Predicate.isObject(options)) return invalid("options", `must be an object, not ${formatValue(options)}`)
   const { idempotencyKey: key } = options as { readonly idempotencyKey?: unknown }
   return key === undefined || Envelopes.isIdempotencyKey(key)
     ? Result.succeed(key)
-    : invalid("idempotencyKey", `must be a string of 1 to ${Envelopes.MAX_IDEMPOTENCY_KEY_BYTES} bytes, not ${formatValue(key)}`)
+    : invalid(
+      "idempotencyKey",
+      `must be a string of 1 to ${Envelopes.MAX_IDEMPOTENCY_KEY_BYTES} bytes, not ${formatValue(key)}`
+    )
 }
 
 /** Validates a message's tag, kind and payload against the server's definition. */
@@ -76,7 +82,9 @@ export const checkMessage = (
   const { definition } = server
   const message = typeof tag === "string" ? definition.messages.get(tag) : undefined
   if (message === undefined || !kinds.includes(message.kind)) {
-    const acceptedTags = [...definition.messages.values()].filter((other) => kinds.includes(other.kind)).map((m) => m.tag)
+    const acceptedTags = [...definition.messages.values()].filter((other) => kinds.includes(other.kind)).map((m) =>
+      m.tag
+    )
     const problem = message === undefined ? "the definition has no such message" : `it is a ${message.kind}`
     return Result.fail(
       new UnknownMessage({
@@ -94,7 +102,8 @@ export const checkMessage = (
       )
   }
   return Result.match(getCodec(message.payload).encode(payload), {
-    onFailure: ({ field, problem }) => Result.fail(new InvalidPayload({ ...serverIdentity(server), tag, field, problem })),
+    onFailure: ({ field, problem }) =>
+      Result.fail(new InvalidPayload({ ...serverIdentity(server), tag, field, problem })),
     onSuccess: (data) => Result.succeed({ message, data, key })
   })
 }
@@ -179,7 +188,9 @@ export const getSendMetadata = (fiber: Fiber.Fiber<unknown, unknown>): SendMetad
 })
 
 /** The trace context and the current time of the running fiber. */
-export const currentSendMetadata: Effect.Effect<SendMetadata> = Effect.withFiber((fiber) => Effect.succeed(getSendMetadata(fiber)))
+export const currentSendMetadata: Effect.Effect<SendMetadata> = Effect.withFiber((fiber) =>
+  Effect.succeed(getSendMetadata(fiber))
+)
 
 /**
  * Normalizes a cast to `[tag, payload, options]`. A cast without a payload may pass its options in the payload
@@ -191,7 +202,8 @@ const normalizeCast = ({ messages }: Definition, message: CastInput): CastInput 
   return hasNoPayload && options === undefined && hasOnlyIdempotencyKey(payload) ? [tag, undefined, payload] : message
 }
 
-const hasOnlyIdempotencyKey = (value: unknown): boolean => Predicate.isObject(value) && Object.keys(value).join() === "idempotencyKey"
+const hasOnlyIdempotencyKey = (value: unknown): boolean =>
+  Predicate.isObject(value) && Object.keys(value).join() === "idempotencyKey"
 
 /** Validates and encodes casts. Fails as a whole if any cast is invalid. */
 export const encodeCasts = (
@@ -214,17 +226,26 @@ export const encodeCasts = (
     if (!Array.isArray(message)) return invalidMessage(message)
     const [tag, payload, options] = normalizeCast(server.definition, message as unknown as CastInput)
     const bytes = Result.flatMap(
-      checkIdempotencyKey(server.definition.name, options) as Result.Result<string | undefined, MessageValidationError | PayloadTooLarge>,
+      checkIdempotencyKey(server.definition.name, options) as Result.Result<
+        string | undefined,
+        MessageValidationError | PayloadTooLarge
+      >,
       (key) =>
         Result.flatMap(
-          checkMessage(server, ["cast"], operation, tag, payload, key) as Result.Result<CheckedMessage, MessageValidationError | PayloadTooLarge>,
+          checkMessage(server, ["cast"], operation, tag, payload, key) as Result.Result<
+            CheckedMessage,
+            MessageValidationError | PayloadTooLarge
+          >,
           (checked) => encodeMessage(server, checked, undefined, metadata)
         )
     )
     if (Result.isFailure(bytes)) return Result.fail(bytes.failure)
     items.push(bytes.success)
   }
-  const bytes = items.reduce((sum, item) => sum + item.length + CHUNK_OVERHEAD_BYTES * Math.ceil(item.length / CHUNK_BYTES), 0)
+  const bytes = items.reduce(
+    (sum, item) => sum + item.length + CHUNK_OVERHEAD_BYTES * Math.ceil(item.length / CHUNK_BYTES),
+    0
+  )
   return bytes <= MAX_CAST_BATCH_BYTES ? Result.succeed(items) : Result.fail(
     new PayloadTooLarge({ ...serverIdentity(server), tag: operation, bytes, limitBytes: MAX_CAST_BATCH_BYTES })
   )
@@ -276,7 +297,9 @@ export const currentServerTuid = (
     const current = tx.getLocal<CurrentServer>(CURRENT_SERVER)
     return current?.definition === definition
       ? Effect.succeed(current.tuid)
-      : Effect.die(new TypeError(`${definition.name}.${operation} can only be used inside a handler of ${definition.name}`))
+      : Effect.die(
+        new TypeError(`${definition.name}.${operation} can only be used inside a handler of ${definition.name}`)
+      )
   })
 
 /** Enqueues casts to the server whose handler is running. */

@@ -33,7 +33,10 @@ export const CurrentExecution = Context.Reference<ServerExecution | undefined>("
   defaultValue: () => undefined
 })
 
-const belongsTo = (execution: ServerExecution | undefined, { keys, tenant }: ServerLocation): execution is ServerExecution =>
+const belongsTo = (
+  execution: ServerExecution | undefined,
+  { keys, tenant }: ServerLocation
+): execution is ServerExecution =>
   execution !== undefined && !execution.isFinished && execution.server.tenant.backend === tenant.backend &&
   equalsBytes(execution.server.keys.prefix, keys.prefix)
 
@@ -51,7 +54,9 @@ export const detectDeadlock = (
   tag: string
 ): WouldDeadlock | undefined => {
   const execution = fiber.getRef(CurrentExecution)
-  return belongsTo(execution, location) && execution.blocksQueue ? new WouldDeadlock({ ...serverIdentity(location), tag }) : undefined
+  return belongsTo(execution, location) && execution.blocksQueue
+    ? new WouldDeadlock({ ...serverIdentity(location), tag })
+    : undefined
 }
 
 /**
@@ -62,8 +67,15 @@ export const withExecution = <A, E>(execution: ServerExecution, effect: Effect.E
   Effect.updateContext(effect, (context: Context.Context<never>) => executionContext(execution, context))
 
 /** Returns the context in which `withExecution` runs its effect. */
-export const executionContext = (execution: ServerExecution, context: Context.Context<never>): Context.Context<never> => {
+export const executionContext = (
+  execution: ServerExecution,
+  context: Context.Context<never>
+): Context.Context<never> => {
   const { server, tuid } = serverIdentity(execution.server)
   const annotations = { ...Context.get(context, References.CurrentLogAnnotations), server, tuid }
-  return Context.add(Context.add(guardContext(context), References.CurrentLogAnnotations, annotations), CurrentExecution, execution)
+  return Context.add(
+    Context.add(guardContext(context), References.CurrentLogAnnotations, annotations),
+    CurrentExecution,
+    execution
+  )
 }

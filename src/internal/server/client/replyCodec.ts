@@ -7,7 +7,7 @@ import * as Exit from "effect/Exit"
 import * as Result from "effect/Result"
 import { equalsBytes } from "../../../Tuple.ts"
 import { sanitizeText } from "../../diagnostics/sanitize.ts"
-import { getCodec, tryPackValue, packValue, unpackValue } from "../../encoding/codec.ts"
+import { getCodec, packValue, tryPackValue, unpackValue } from "../../encoding/codec.ts"
 import {
   DeadLettered,
   HandlerCrashed,
@@ -16,7 +16,7 @@ import {
   ServerStopped,
   TooManyIdempotencyKeys
 } from "../definition/errors.ts"
-import type { ReplyExit, Message } from "../definition/model.ts"
+import type { Message, ReplyExit } from "../definition/model.ts"
 import { type AddressedServer, serverIdentity } from "../storage/layout.ts"
 
 const SUCCESS = 0
@@ -100,7 +100,8 @@ const encodeWith = (kind: number, label: string, message: Message, value: unknow
 /** Decodes a reply into the result of the call. An undecodable reply becomes `HandlerCrashed`. */
 export const decode = (server: AddressedServer, message: Message, bytes: Uint8Array): ReplyExit => {
   const tag = message.tag
-  const handlerCrashed = (problem: string) => Exit.fail(new HandlerCrashed({ ...serverIdentity(server), tag, cause: problem }))
+  const handlerCrashed = (problem: string) =>
+    Exit.fail(new HandlerCrashed({ ...serverIdentity(server), tag, cause: problem }))
   const data = unpackValue(bytes)
   if (Result.isFailure(data)) return handlerCrashed(`the reply cannot be decoded: ${data.failure}`)
   if (!Array.isArray(data.success)) return handlerCrashed("the reply cannot be decoded")
@@ -109,7 +110,9 @@ export const decode = (server: AddressedServer, message: Message, bytes: Uint8Ar
     case SUCCESS:
     case FAILURE: {
       const decoded = getCodec(kind === SUCCESS ? message.success : message.error).decode(value)
-      if (Result.isFailure(decoded)) return handlerCrashed(`the reply does not match its schema: ${decoded.failure.problem}`)
+      if (Result.isFailure(decoded)) {
+        return handlerCrashed(`the reply does not match its schema: ${decoded.failure.problem}`)
+      }
       return kind === SUCCESS ? Exit.succeed(decoded.success) : Exit.fail(decoded.success)
     }
     case STOPPED:
@@ -121,10 +124,14 @@ export const decode = (server: AddressedServer, message: Message, bytes: Uint8Ar
       }
       break
     case KEY_REUSED:
-      if (typeof value === "string") return Exit.fail(new IdempotencyKeyReused({ ...serverIdentity(server), tag, idempotencyKey: value }))
+      if (typeof value === "string") {
+        return Exit.fail(new IdempotencyKeyReused({ ...serverIdentity(server), tag, idempotencyKey: value }))
+      }
       break
     case TOO_MANY_KEYS:
-      if (typeof value === "number") return Exit.fail(new TooManyIdempotencyKeys({ ...serverIdentity(server), tag, limit: value }))
+      if (typeof value === "number") {
+        return Exit.fail(new TooManyIdempotencyKeys({ ...serverIdentity(server), tag, limit: value }))
+      }
       break
     case KILLED:
       return Exit.fail(new ServerKilled(serverIdentity(server)))

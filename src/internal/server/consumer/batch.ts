@@ -31,36 +31,48 @@ import { withAttempt } from "../../transaction/service.ts"
 import { type KeyWatch, signalKey, watchKey } from "../../transaction/watch.ts"
 import { setCurrentServer } from "../client/enqueue.ts"
 import * as Replies from "../client/replyCodec.ts"
-import { replyIfWaiting, markDeferred } from "../client/replyDelivery.ts"
+import { markDeferred, replyIfWaiting } from "../client/replyDelivery.ts"
 import type { MessageActions } from "../dispatch/actions.ts"
-import { resetGauges, recordGauges, type QueueSample } from "../dispatch/gauges.ts"
+import { type QueueSample, recordGauges, resetGauges } from "../dispatch/gauges.ts"
 import {
-  stopKilled,
+  decodeHeaderOrUnreadable,
   type HeaderChange,
   isEnded,
   loadOrInit,
   type LockPermit,
-  decodeHeaderOrUnreadable,
+  makeStateNormalizer,
   save,
   type ServerInstance,
   stop,
-  makeStateNormalizer,
+  stopKilled,
   UnreadableState
 } from "../dispatch/instance.ts"
-import { encodeResultReply, HandlerCrash, handle, type HandlerResult, type IncomingMessage, type DecodeFailure } from "../dispatch/invoke.ts"
+import {
+  type DecodeFailure,
+  encodeResultReply,
+  handle,
+  HandlerCrash,
+  type HandlerResult,
+  type IncomingMessage
+} from "../dispatch/invoke.ts"
 import { record } from "../dispatch/metrics.ts"
 import { type AttemptLogs, PureRunner } from "../dispatch/purity.ts"
-import { updateIdempotencyRecord, idempotencyHeaderChange, deduplicate, idempotencyPrefetchKeys } from "../idempotency/deduplicate.ts"
+import {
+  deduplicate,
+  idempotencyHeaderChange,
+  idempotencyPrefetchKeys,
+  updateIdempotencyRecord
+} from "../idempotency/deduplicate.ts"
 import { terminate } from "../lifecycle/terminate.ts"
 import { enqueueDurableActions, prepareActions, type PreparedDurableAction } from "../outbox/enqueue.ts"
-import { LOCK_BROKEN_CAUSE, writeDeadLetter, type NewDeadLetter, requeue } from "../recovery/requeue.ts"
-import type { ServerHeader, ServerLock } from "../storage/header.ts"
+import { LOCK_BROKEN_CAUSE, type NewDeadLetter, requeue, writeDeadLetter } from "../recovery/requeue.ts"
 import { decodeAlarm } from "../storage/alarmIndex.ts"
+import type { ServerHeader, ServerLock } from "../storage/header.ts"
 import { clearReady } from "../storage/readyIndex.ts"
 import { writeHeader } from "../storage/state.ts"
 import { acceptTimerMessage, fireDueTimers } from "../timers/fire.ts"
-import { acquireLock, type AcquiredLock } from "./lockedHandler.ts"
-import { remainingGraceMillis, type UndecodableWait, nextPauseMillis, decodeItem } from "./undecodable.ts"
+import { type AcquiredLock, acquireLock } from "./lockedHandler.ts"
+import { decodeItem, nextPauseMillis, remainingGraceMillis, type UndecodableWait } from "./undecodable.ts"
 
 /**
  * Interval between measurements of the queue length. A measurement costs two reads, and one measurement per second is
@@ -145,7 +157,10 @@ export interface ConsumerState extends AttemptLogs {
 }
 
 /** Returns the transaction body of one batch. */
-export const batchBody = (server: ServerInstance, consumer: ConsumerState): Effect.Effect<BatchResult, HandlerCrash | UnreadableState, Transaction> =>
+export const batchBody = (
+  server: ServerInstance,
+  consumer: ConsumerState
+): Effect.Effect<BatchResult, HandlerCrash | UnreadableState, Transaction> =>
   withAttempt((tx, context) => runBatch(server, tx, context, consumer))
 
 const runBatch = Effect.fnUntracedEager(function*(
@@ -167,11 +182,18 @@ const runBatch = Effect.fnUntracedEager(function*(
   if (headerBytes === undefined && !server.isHosted) return { _tag: "Killed" }
   // The server stopped during the reads. Leave the messages for the next consumer.
   if (isEnded(server)) return { _tag: "Continue", deadLetter: undefined }
-  if (tx.timeMillis - consumer.queueMeasuredMillis >= QUEUE_LENGTH_INTERVAL_MILLIS) yield* measureQueueLength(server, tx, consumer)
+  if (tx.timeMillis - consumer.queueMeasuredMillis >= QUEUE_LENGTH_INTERVAL_MILLIS) {
+    yield* measureQueueLength(server, tx, consumer)
+  }
   const header = headerBytes && (yield* decodeHeaderOrUnreadable(headerBytes))
   const isLockedOrEmpty = header?.lock !== undefined || peeked.length === 0
   if (isLockedOrEmpty || shouldCheckTimers(consumer, tx.timeMillis)) {
-    const { processedCount, dueMillis, keysDueMillis } = yield* fireDueTimers(server, tx, header?.hasIdempotencyRecords === true, consumer)
+    const { processedCount, dueMillis, keysDueMillis } = yield* fireDueTimers(
+      server,
+      tx,
+      header?.hasIdempotencyRecords === true,
+      consumer
+    )
     consumer.timers = { dueMillis: processedCount > 0 ? 0 : dueMillis, checkedMillis: tx.timeMillis }
     server.nextExpiryMillis = keysDueMillis
     if (processedCount > 0) return { _tag: "Continue", deadLetter: undefined }
@@ -182,7 +204,10 @@ const runBatch = Effect.fnUntracedEager(function*(
     return { _tag: "Empty", isMarkerCleared: yield* tryClearReadyMarker(server, tx, consumer, undefined) }
   }
   if (peeked.length === 0) {
-    const dueMillis = Math.min(millisUntilNextTimer(consumer, tx.timeMillis), millisUntilNextExpiry(server, header, tx.timeMillis))
+    const dueMillis = Math.min(
+      millisUntilNextTimer(consumer, tx.timeMillis),
+      millisUntilNextExpiry(server, header, tx.timeMillis)
+    )
     return { _tag: "Idle", watch: watchKey(tx, server.keys.push), dueMillis }
   }
   const items = isolateFailedItem(peeked.slice(0, consumer.batchLimit))
@@ -209,8 +234,16 @@ const millisUntilNextTimer = ({ timers }: ConsumerState, nowMillis: number): num
  * Returns the time until the next check for expired idempotency records. The wait is capped, because other transactions
  * can complete records whose expiry this consumer does not know. A late check only delays their deletion.
  */
-const millisUntilNextExpiry = ({ nextExpiryMillis }: ServerInstance, header: ServerHeader | undefined, nowMillis: number): number => {
-  if (nextExpiryMillis === Infinity) return header?.hasIdempotencyRecords === true ? EXPIRY_CHECK_INTERVAL_MILLIS : Infinity
+const millisUntilNextExpiry = (
+  { nextExpiryMillis }: ServerInstance,
+  header: ServerHeader | undefined,
+  nowMillis: number
+): number => {
+  if (nextExpiryMillis === Infinity) {
+    return header?.hasIdempotencyRecords === true
+      ? EXPIRY_CHECK_INTERVAL_MILLIS
+      : Infinity
+  }
   return Math.min(EXPIRY_CHECK_INTERVAL_MILLIS, Math.max(1, nextExpiryMillis - nowMillis))
 }
 
@@ -245,7 +278,10 @@ const awaitOrBreakLock = (
       return Effect.succeed({ _tag: "Idle", watch: watchKey(tx, server.keys.header), extraWatch, dueMillis })
     }
     signalKey(server.tenant, tx, server.keys.header)
-    return Effect.map(breakLock(server, tx, { ...header, lock: undefined }, lock), (deadLetter) => ({ _tag: "Continue", deadLetter }))
+    return Effect.map(
+      breakLock(server, tx, { ...header, lock: undefined }, lock),
+      (deadLetter) => ({ _tag: "Continue", deadLetter })
+    )
   })
 
 /** Writes the header, from which the lock has been removed, and requeues the locked message if one is stored. */
@@ -266,7 +302,13 @@ const breakLock = (
  * consumer first saw the lock, whichever is earlier. A timestamp from a clock that is ahead therefore cannot prolong
  * the lock.
  */
-const remainingLockMillis = (server: ServerInstance, consumer: ConsumerState, lock: ServerLock, monotonicMillis: number, nowMillis: number): number => {
+const remainingLockMillis = (
+  server: ServerInstance,
+  consumer: ConsumerState,
+  lock: ServerLock,
+  monotonicMillis: number,
+  nowMillis: number
+): number => {
   const lockId = `${Buffer.from(lock.token).toString("hex")} ${lock.millis}`
   if (consumer.observedLock?.lock !== lockId) consumer.observedLock = { lock: lockId, millis: monotonicMillis }
   const { lockTimeoutMillis } = server.options
@@ -313,7 +355,9 @@ const processItems = Effect.fnUntracedEager(function*(
   let hasIdempotencyKeys = false
   // A deferred reply requires a stored server. A new server is therefore stored even if it still has its initial state.
   let hasDeferredReply = false
-  let last: { readonly handled: HandlerResult; readonly item: Queue.Item; readonly input: AcquiredLock["input"] } | undefined
+  let last:
+    | { readonly handled: HandlerResult; readonly item: Queue.Item; readonly input: AcquiredLock["input"] }
+    | undefined
   for (const [index, item] of items.entries()) {
     consumer.currentIndex = index
     const envelope = envelopeAt(index)
@@ -422,8 +466,10 @@ const processItems = Effect.fnUntracedEager(function*(
 })
 
 /** Combines a new lock and an idempotency change into one header change. */
-const toHeaderChange = (lock: ServerLock | undefined, idempotencyChange: HeaderChange | undefined): HeaderChange | undefined =>
-  lock === undefined ? idempotencyChange : { lock, ...idempotencyChange }
+const toHeaderChange = (
+  lock: ServerLock | undefined,
+  idempotencyChange: HeaderChange | undefined
+): HeaderChange | undefined => lock === undefined ? idempotencyChange : { lock, ...idempotencyChange }
 
 /**
  * Looks up a message's idempotency key and returns what to do with the message. A skipped call receives its reply here.
@@ -474,10 +520,18 @@ const waitForCompatibleVersion = (
   item: Queue.Item,
   undecodable: DecodeFailure
 ): Effect.Effect<BatchResult | undefined> =>
-  Effect.map(remainingGraceMillis(server, tx, consumer, item), (remainingMillis): BatchResult | undefined =>
-    remainingMillis > 0
-      ? { _tag: "Idle", watch: watchKey(tx, item.keys[0]!), dueMillis: Math.min(remainingMillis, nextPauseMillis(consumer)), undecodable }
-      : undefined)
+  Effect.map(
+    remainingGraceMillis(server, tx, consumer, item),
+    (remainingMillis): BatchResult | undefined =>
+      remainingMillis > 0
+        ? {
+          _tag: "Idle",
+          watch: watchKey(tx, item.keys[0]!),
+          dueMillis: Math.min(remainingMillis, nextPauseMillis(consumer)),
+          undecodable
+        }
+        : undefined
+  )
 
 /** Returns whether the message's handler may acquire the lock. */
 const mayLock = (server: ServerInstance, envelope: Result.Result<Envelopes.Envelope, string>): boolean =>
@@ -496,7 +550,10 @@ const tryClearReadyMarker = (
   if (!server.isHosted || !consumer.mayClearMarker) return Effect.succeed(false)
   const { keys } = server
   const queueRange = keys.allItems
-  tx.addReadConflict({ begin: last === undefined ? queueRange.begin : Bytes.keyAfter(last.keys.at(-1)!), end: queueRange.end })
+  tx.addReadConflict({
+    begin: last === undefined ? queueRange.begin : Bytes.keyAfter(last.keys.at(-1)!),
+    end: queueRange.end
+  })
   // While the alarm is due, the ready marker must stay, so that a later turn fires the timers. A concurrent change of
   // the alarm conflicts with this read.
   const readIsAlarmDue = Effect.map(tx.get(keys.alarm), (bytes) => (decodeAlarm(bytes) ?? Infinity) <= tx.timeMillis)
@@ -549,7 +606,9 @@ const processItem = Effect.fnUntracedEager(function*(
     updateGauges(server, { oldestMillis: Math.max(0, tx.timeMillis - envelope.success.millis) })
   }
   if (Result.isFailure(message)) {
-    return yield* Effect.fail(new HandlerCrash(envelopeTags(envelope), Cause.die(new Error(message.failure.problem)), logs, index))
+    return yield* Effect.fail(
+      new HandlerCrash(envelopeTags(envelope), Cause.die(new Error(message.failure.problem)), logs, index)
+    )
   }
   const input = message.success
   const handled = yield* handle(server, runner, input, state, index)

@@ -33,14 +33,14 @@ import { transact } from "../../transaction/retryLoop.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
 import { setCurrentServer } from "../client/enqueue.ts"
 import { getInlineReply, registerInlineCall } from "../client/replyDelivery.ts"
-import { isEnded, loadState, save, type ServerInstance, makeStateNormalizer } from "../dispatch/instance.ts"
+import { isEnded, loadState, makeStateNormalizer, save, type ServerInstance } from "../dispatch/instance.ts"
 import { encodeResultReply, handle } from "../dispatch/invoke.ts"
 import { record, recordRetry } from "../dispatch/metrics.ts"
 import { type LogBuffer, PureRunner } from "../dispatch/purity.ts"
 import { enqueueDurableActions, prepareActions, type PreparedDurableAction } from "../outbox/enqueue.ts"
 import { decodeHeader } from "../storage/state.ts"
 import { readHeaderAndQueueHead } from "./inlinePrecheck.ts"
-import { type DirectMessage, type MessageProgress, type DirectResult, ENQUEUE } from "./outOfBand.ts"
+import { type DirectMessage, type DirectResult, ENQUEUE, type MessageProgress } from "./outOfBand.ts"
 
 /**
  * Maximum number of calls in a batch. It limits wasted work: if one call turns out to be unbatchable, all calls of the
@@ -85,13 +85,25 @@ const MAX_SYNC_HANDOFFS = 256
 const waitQueues = new WeakMap<ServerInstance, WaitQueue>()
 
 /** Appends a call to the server's wait queue. */
-export const joinWaitQueue = (server: ServerInstance, input: DirectMessage, context: Context.Context<never>): InlineWaiter => {
+export const joinWaitQueue = (
+  server: ServerInstance,
+  input: DirectMessage,
+  context: Context.Context<never>
+): InlineWaiter => {
   const { key, message } = input
   const isBatchable = key === undefined && !message.locks && server.tenant.backend.commitCanBeUnknown
   let queue = waitQueues.get(server)
   if (queue === undefined) waitQueues.set(server, queue = { last: undefined, handoffs: [] })
   const permit = queue.last && Deferred.makeUnsafe<void>()
-  const waiter = { input, context, isUnbatched: !isBatchable, result: undefined, failure: undefined, next: undefined, permit }
+  const waiter = {
+    input,
+    context,
+    isUnbatched: !isBatchable,
+    result: undefined,
+    failure: undefined,
+    next: undefined,
+    permit
+  }
   if (queue.last !== undefined) queue.last.next = waiter
   return queue.last = waiter
 }
@@ -186,7 +198,9 @@ const runCall = Effect.fnUntraced(function*(
   if (handled.stopped || handled.locks || handled.terminates === true || reply === undefined) {
     return yield* Effect.fail(UNBATCHABLE)
   }
-  const { durable, ordinary } = yield* orUnbatchable(prepareActions(server, handled, { tag: message.tag, logs, index: undefined }))
+  const { durable, ordinary } = yield* orUnbatchable(
+    prepareActions(server, handled, { tag: message.tag, logs, index: undefined })
+  )
   const progress = { _tag: "Handled", reply } as const
   const result = { handled: { ...handled, actions: ordinary }, id, progress, acquired: undefined, caller }
   return { logs, prepared: durable, result }
@@ -223,7 +237,9 @@ export const runCallBatch = (server: ServerInstance, first: InlineWaiter): Effec
     return Effect.catchDefect(
       Effect.matchEffect(transact(server.tenant, runCalls(server, calls), { maxAttempts: 1 }), {
         onSuccess: (results) =>
-          Effect.sync(() => calls.forEach((call, index) => call.result = results === undefined ? ENQUEUE : results[index])),
+          Effect.sync(() =>
+            calls.forEach((call, index) => call.result = results === undefined ? ENQUEUE : results[index])
+          ),
         onFailure: (error) => {
           if (error._tag === "Unbatchable") return markUnbatched
           if (error.isMaybeCommitted) return Effect.sync(() => calls.forEach((call) => call.failure = error))
@@ -241,7 +257,11 @@ export const runCallBatch = (server: ServerInstance, first: InlineWaiter): Effec
 /** Returns `first` and the calls behind it, up to the first call that is unbatched or already has a result. */
 const collectBatch = (first: InlineWaiter): ReadonlyArray<InlineWaiter> => {
   const calls: Array<InlineWaiter> = []
-  for (let call: InlineWaiter | undefined = first; call !== undefined && calls.length < MAX_BATCH_CALLS; call = call.next) {
+  for (
+    let call: InlineWaiter | undefined = first;
+    call !== undefined && calls.length < MAX_BATCH_CALLS;
+    call = call.next
+  ) {
     if (call.isUnbatched || (call.result ?? call.failure) !== undefined) break
     calls.push(call)
   }

@@ -35,14 +35,21 @@ import { isClosed } from "../../tenant/lifetime.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { awaitWatch } from "../../transaction/watch.ts"
 import { runActions } from "../dispatch/actions.ts"
-import { stopKilled, isEnded, type ServerInstance, stop, stopUnreadable, UnreadableState } from "../dispatch/instance.ts"
+import {
+  isEnded,
+  type ServerInstance,
+  stop,
+  stopKilled,
+  stopUnreadable,
+  UnreadableState
+} from "../dispatch/instance.ts"
 import { HandlerCrash } from "../dispatch/invoke.ts"
 import { record, recordRetry } from "../dispatch/metrics.ts"
 import { LogBuffer } from "../dispatch/purity.ts"
-import { reportDeadLetter, recordDeliveryFailure, isCausedByMessage } from "../recovery/attempts.ts"
+import { isCausedByMessage, recordDeliveryFailure, reportDeadLetter } from "../recovery/attempts.ts"
 import { sweepStaleCalls } from "../recovery/staleCalls.ts"
 import { serverIdentity } from "../storage/layout.ts"
-import { type BatchResult, batchBody, type ConsumerState } from "./batch.ts"
+import { batchBody, type BatchResult, type ConsumerState } from "./batch.ts"
 import { type AcquiredLock, runLocked } from "./lockedHandler.ts"
 
 /** The default restart schedule: exponential backoff from 50 ms, capped at 30 seconds. */
@@ -106,7 +113,9 @@ export const runTurn = <E = never>(
       // Clearing the ready marker conflicts with concurrent enqueues. Skip it on the retry, so that a busy producer
       // cannot starve the batch.
       if (_tag === "Conflict") consumer.mayClearMarker = false
-      if (_tag === "TransactionTooOld" || _tag === "Conflict" && attempts > MAX_CONFLICTS) consumer.batchLimit = halveBatchLimit(consumer)
+      if (_tag === "TransactionTooOld" || _tag === "Conflict" && attempts > MAX_CONFLICTS) {
+        consumer.batchLimit = halveBatchLimit(consumer)
+      }
       consumer.items = []
       recordRetry(server, error)
     }
@@ -116,7 +125,10 @@ export const runTurn = <E = never>(
     (batch): Effect.Effect<BatchResult, BackendError | UnreadableState | E> => {
       switch (batch._tag) {
         case "Continue":
-          return Effect.as(batch.deadLetter === undefined ? Effect.void : reportDeadLetter(server, batch.deadLetter), batch)
+          return Effect.as(
+            batch.deadLetter === undefined ? Effect.void : reportDeadLetter(server, batch.deadLetter),
+            batch
+          )
         case "Idle":
           return Effect.as(logUndecodableOnce(server, consumer, batch), batch)
         case "Processed":
@@ -130,12 +142,18 @@ export const runTurn = <E = never>(
 }
 
 /** Logs a warning, once per message, when an undecodable message blocks the queue. */
-const logUndecodableOnce = (server: ServerInstance, consumer: ConsumerState, { undecodable }: IdleResult): Effect.Effect<void> => {
+const logUndecodableOnce = (
+  server: ServerInstance,
+  consumer: ConsumerState,
+  { undecodable }: IdleResult
+): Effect.Effect<void> => {
   const { undecodableWait } = consumer
   if (undecodable === undefined || undecodableWait === undefined || undecodableWait.isLogged) return Effect.void
   undecodableWait.isLogged = true
   const subject = undecodable.tag === undefined ? "a message" : `"${undecodable.tag}"`
-  return logWarning(`${server.name}: cannot decode ${subject}. The queue waits for a compatible version of the application: ${undecodable.problem}`)
+  return logWarning(
+    `${server.name}: cannot decode ${subject}. The queue waits for a compatible version of the application: ${undecodable.problem}`
+  )
 }
 
 const afterBatch = <E>(
@@ -157,7 +175,11 @@ const halveBatchLimit = (consumer: ConsumerState): number => Math.max(1, Math.fl
  * that message. Halves the batch limit if the batch was too large or too slow, or if a crash cannot be attributed to
  * one message.
  */
-const recordFailure = (server: ServerInstance, consumer: ConsumerState, error: HandlerCrash | BackendError): Effect.Effect<void, BackendError> => {
+const recordFailure = (
+  server: ServerInstance,
+  consumer: ConsumerState,
+  error: HandlerCrash | BackendError
+): Effect.Effect<void, BackendError> => {
   const [first] = consumer.items
   const onlyItem = consumer.items.length === 1 ? first : undefined
   if (error._tag === "BackendError") {
@@ -181,7 +203,10 @@ const recordFailure = (server: ServerInstance, consumer: ConsumerState, error: H
 }
 
 /** Runs a locked section and turns a crash of its handler into a crash of the consumer (invariant 3). */
-const runLockedSection = (server: ServerInstance, acquired: AcquiredLock): Effect.Effect<void, BackendError | LockedHandlerCrash | UnreadableState> =>
+const runLockedSection = (
+  server: ServerInstance,
+  acquired: AcquiredLock
+): Effect.Effect<void, BackendError | LockedHandlerCrash | UnreadableState> =>
   Effect.flatMap(
     runLocked(server, acquired),
     (result) => result._tag === "Crashed" ? Effect.fail(new LockedHandlerCrash(result.cause)) : Effect.void
@@ -196,7 +221,11 @@ export const cancelWatches = ({ extraWatch, watch }: IdleResult): void => {
  * Runs a turn, and waits if there was no work. The turn's watches are always cancelled, even if the fiber is
  * interrupted before the wait starts.
  */
-const turnAndWait = (server: ServerInstance, consumer: ConsumerState, wait: (batch: IdleResult) => Effect.Effect<void>) =>
+const turnAndWait = (
+  server: ServerInstance,
+  consumer: ConsumerState,
+  wait: (batch: IdleResult) => Effect.Effect<void>
+) =>
   Effect.uninterruptibleMask((restore) =>
     Effect.tap(Effect.exit(runTurn(server, consumer, (acquired) => runLockedSection(server, acquired))), (exit) => {
       if (Exit.isFailure(exit)) return Effect.void
@@ -211,7 +240,11 @@ export const consume = (server: ServerInstance): Effect.Effect<void> =>
   Effect.catchCause(consumerLoop(server), (cause) =>
     Effect.andThen(
       Effect.sync(() => stop(server, `the consumer failed with an internal error: ${formatCause(cause)}`)),
-      reportInternalError("consumer", `${server.name}: the consumer failed with an internal error, and the handle has stopped`, cause)
+      reportInternalError(
+        "consumer",
+        `${server.name}: the consumer failed with an internal error, and the handle has stopped`,
+        cause
+      )
     ))
 
 /** Runs turns until the handle stops, and restarts after crashes (invariant 3). */
@@ -231,7 +264,9 @@ const consumerLoop = Effect.fnUntraced(function*(server: ServerInstance) {
   while (!isEnded(server)) {
     const exit = yield* turnAndWait(server, consumer, onIdle)
     if (Exit.isSuccess(exit)) {
-      if (server.inFlightEnqueues !== undefined && exit.value._tag === "Processed" && exit.value.isDrained) yield* server.inFlightEnqueues.awaitNext
+      if (server.inFlightEnqueues !== undefined && exit.value._tag === "Processed" && exit.value.isDrained) {
+        yield* server.inFlightEnqueues.awaitNext
+      }
       // Reset the schedule only if it has advanced, which avoids an allocation in most turns.
       if (hasRestarted) step = yield* Schedule.toStepWithSleep(restart)
       hasRestarted = false
@@ -293,7 +328,9 @@ const describeFailedOperation = (consumer: ConsumerState, error: HandlerCrash | 
 }
 
 const stopAfterLastRestart = (server: ServerInstance): Effect.Effect<void> =>
-  logError(`${server.name}: the restart schedule is exhausted; stopping the consumer. Fix the cause of the crashes and start the server again`).pipe(
+  logError(
+    `${server.name}: the restart schedule is exhausted; stopping the consumer. Fix the cause of the crashes and start the server again`
+  ).pipe(
     Effect.andThen(Effect.sync(() => {
       record(server, server.metrics.consumersEnded, 1)
       stop(server, "the consumer crashed and its restart schedule is exhausted")

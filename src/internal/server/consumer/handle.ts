@@ -20,9 +20,9 @@ import { trackStackDepth } from "../../runtime/stackDepth.ts"
 import { reportInternalError } from "../../telemetry/defects.ts"
 import { traced } from "../../telemetry/tracing.ts"
 import { forbidInHandler } from "../../transaction/handlerGuard.ts"
-import { eitherSignal, type CancelSignal, withCancellation } from "../client/cancellation.ts"
+import { type CancelSignal, eitherSignal, withCancellation } from "../client/cancellation.ts"
 import * as Clients from "../client/client.ts"
-import { checkMessage, type CheckedMessage, type SendMetadata, encodeMessage } from "../client/enqueue.ts"
+import { type CheckedMessage, checkMessage, encodeMessage, type SendMetadata } from "../client/enqueue.ts"
 import { executionContext, type ServerExecution } from "../client/reentrancy.ts"
 import * as Replies from "../client/replyCodec.ts"
 import {
@@ -32,13 +32,13 @@ import {
   ServerKilled,
   type ServerStopped
 } from "../definition/errors.ts"
-import type { Client, MessageKind, Handle } from "../definition/model.ts"
-import { toStopError, stopKilled, isEnded, type ServerInstance } from "../dispatch/instance.ts"
+import type { Client, Handle, MessageKind } from "../definition/model.ts"
+import { isEnded, type ServerInstance, stopKilled, toStopError } from "../dispatch/instance.ts"
 import { kill } from "../lifecycle/kill.ts"
 import { serverIdentity } from "../storage/layout.ts"
 import { makeTimerClient } from "../timers/client.ts"
 import { runInline, runPriority } from "./inlineCall.ts"
-import { type DirectMessage, type MessageProgress, ENQUEUE } from "./outOfBand.ts"
+import { type DirectMessage, ENQUEUE, type MessageProgress } from "./outOfBand.ts"
 import { shutDown } from "./shutdown.ts"
 
 const NO_SEND_METADATA: SendMetadata = { trace: undefined, millis: 0 }
@@ -83,7 +83,9 @@ const forkInServer = <E>(
     )
     server.inFlight.enter()
     const reentrancy: ServerExecution = { server, blocksQueue: false, isFinished: false }
-    trackStackDepth(() => Effect.runForkWith(executionContext(reentrancy, fiber.context))(work, { uninterruptible: true }))
+    trackStackDepth(() =>
+      Effect.runForkWith(executionContext(reentrancy, fiber.context))(work, { uninterruptible: true })
+    )
     return firstProgress.effect ?? Deferred.await(firstProgress)
   })
 
@@ -94,7 +96,11 @@ const forkInServer = <E>(
 const logLateFailure = (server: ServerInstance, cause: Cause.Cause<unknown>): Effect.Effect<void> =>
   cause.reasons.every((reason) => reason._tag === "Fail" && !(reason.error instanceof BackendError))
     ? Effect.void
-    : reportInternalError("message", `${server.name}: a message was handled, but the work after its commit failed`, cause)
+    : reportInternalError(
+      "message",
+      `${server.name}: a message was handled, but the work after its commit failed`,
+      cause
+    )
 
 /** Runs `effect`, or fails immediately if the handle has stopped. */
 const failIfEnded = <A, E>(
@@ -121,7 +127,8 @@ const onServerEnd = (server: ServerInstance): CancelSignal<ServerStopped | Serve
   return () => listeners.remove(node)
 }
 
-const cancelOnEnd = <A, E>(server: ServerInstance, effect: Effect.Effect<A, E>) => withCancellation(effect, onServerEnd(server))
+const cancelOnEnd = <A, E>(server: ServerInstance, effect: Effect.Effect<A, E>) =>
+  withCancellation(effect, onServerEnd(server))
 
 /**
  * Races `effect` against the call's reply if the call may lock, because that reply can arrive before the lock is
@@ -143,7 +150,11 @@ const raceWithEarlyReply = <E>(
 }
 
 /** A way to deliver a call and obtain its encoded reply: inline, queued or out of band. */
-type CallRoute = (server: ServerInstance, checked: CheckedMessage, call: Clients.RegisteredCall) => Effect.Effect<Uint8Array, unknown>
+type CallRoute = (
+  server: ServerInstance,
+  checked: CheckedMessage,
+  call: Clients.RegisteredCall
+) => Effect.Effect<Uint8Array, unknown>
 
 /** Runs an inline call. On a host, a call that may lock needs a lock permit, and is enqueued if none is free. */
 const runInlineWithPermit: typeof runInline = (server, input, progress) => {
@@ -169,7 +180,10 @@ const inlineRoute: CallRoute = (server, checked, call) =>
           case "ReplyPending":
             return cancelOnEnd(server, Clients.awaitReply(server, call))
           case "Enqueue":
-            return cancelOnEnd(server, Clients.queuedCall(server, checked, call, progress.attempts, progress.wasAttempted))
+            return cancelOnEnd(
+              server,
+              Clients.queuedCall(server, checked, call, progress.attempts, progress.wasAttempted)
+            )
         }
       })
     ))
@@ -178,7 +192,10 @@ const inlineRoute: CallRoute = (server, checked, call) =>
  * Checks whether the server still exists when a call times out. A handle without a consumer has no other way to notice
  * that the server was killed.
  */
-const detectKillOnTimeout = <A, E>(server: ServerInstance, effect: Effect.Effect<A, E>): Effect.Effect<A, E | ServerKilled> =>
+const detectKillOnTimeout = <A, E>(
+  server: ServerInstance,
+  effect: Effect.Effect<A, E>
+): Effect.Effect<A, E | ServerKilled> =>
   server.options.consume ? effect : Effect.catchIf(
     effect,
     (error) => error instanceof CallTimeout,
@@ -207,39 +224,49 @@ const priorityRoute: CallRoute = (server, checked, call) =>
     )
   )
 
-const makeCallMethod = (server: ServerInstance, operation: string, route: CallRoute): Client["call"] => (tag, payload, timeoutMillis, idempotencyKey) => {
-  const run = Clients.runCall(server, route, checkMessage(server, ["call"], operation, tag, payload, idempotencyKey))
-  const timeout = Clients.timeoutSignal(server, tag, timeoutMillis)
-  // Only the queued route is cancelled as soon as the handle stops. The inline and priority routes let a running
-  // handler finish, and subscribe to the handle's stop afterwards.
-  const cancellable = withCancellation<unknown, unknown, unknown>(run, route === Clients.queuedCall ? eitherSignal(timeout, onServerEnd(server)) : timeout)
-  const call = traced(cancellable, "DgenServer.call", () => ({ attributes: { ...serverIdentity(server), tag } }))
-  return failIfEnded(server, detectKillOnTimeout(server, call))
-}
+const makeCallMethod =
+  (server: ServerInstance, operation: string, route: CallRoute): Client["call"] =>
+  (tag, payload, timeoutMillis, idempotencyKey) => {
+    const run = Clients.runCall(server, route, checkMessage(server, ["call"], operation, tag, payload, idempotencyKey))
+    const timeout = Clients.timeoutSignal(server, tag, timeoutMillis)
+    // Only the queued route is cancelled as soon as the handle stops. The inline and priority routes let a running
+    // handler finish, and subscribe to the handle's stop afterwards.
+    const cancellable = withCancellation<unknown, unknown, unknown>(
+      run,
+      route === Clients.queuedCall ? eitherSignal(timeout, onServerEnd(server)) : timeout
+    )
+    const call = traced(cancellable, "DgenServer.call", () => ({ attributes: { ...serverIdentity(server), tag } }))
+    return failIfEnded(server, detectKillOnTimeout(server, call))
+  }
 
 /** Builds `priorityCast` or `info`, which handle a message out of band and return no reply. */
-const makeOneWayMethod = (server: ServerInstance, kinds: ReadonlyArray<MessageKind>, operation: string) => (tag: string, payload: unknown) =>
-  forbidInHandler(
-    operation,
-    failIfEnded(
-      server,
-      Effect.flatMap(
-        Effect.fromResult(checkMessage(server, kinds, operation, tag, payload)),
-        (checked) =>
-          Effect.flatMap(
-            toDirectMessage(server, checked, undefined),
-            (input) => Effect.asVoid(forkInServer(server, (progress) => runPriority(server, input, progress)))
-          )
+const makeOneWayMethod =
+  (server: ServerInstance, kinds: ReadonlyArray<MessageKind>, operation: string) => (tag: string, payload: unknown) =>
+    forbidInHandler(
+      operation,
+      failIfEnded(
+        server,
+        Effect.flatMap(
+          Effect.fromResult(checkMessage(server, kinds, operation, tag, payload)),
+          (checked) =>
+            Effect.flatMap(
+              toDirectMessage(server, checked, undefined),
+              (input) => Effect.asVoid(forkInServer(server, (progress) => runPriority(server, input, progress)))
+            )
+        )
       )
     )
-  )
 
 /**
  * Builds the `call` method. Calls run inline if the handle has a consumer and `consumeK` is 1, and are queued
  * otherwise.
  */
 export const makeCall = (server: ServerInstance): Client["call"] =>
-  makeCallMethod(server, "call", server.options.consume && server.options.consumeK === 1 ? inlineRoute : Clients.queuedCall)
+  makeCallMethod(
+    server,
+    "call",
+    server.options.consume && server.options.consumeK === 1 ? inlineRoute : Clients.queuedCall
+  )
 
 /** Creates the handle of a server. */
 export const make = (server: ServerInstance): Handle & ReturnType<typeof makeTimerClient> => ({
@@ -249,6 +276,7 @@ export const make = (server: ServerInstance): Handle & ReturnType<typeof makeTim
   priorityCall: makeCallMethod(server, "priorityCall", priorityRoute),
   priorityCast: makeOneWayMethod(server, ["cast"], "priorityCast"),
   info: makeOneWayMethod(server, ["info"], "info"),
-  stop: (reason) => forbidInHandler("stop", shutDown(server, reason === undefined ? "stop was called" : formatValue(reason))),
+  stop: (reason) =>
+    forbidInHandler("stop", shutDown(server, reason === undefined ? "stop was called" : formatValue(reason))),
   kill: Effect.suspend(() => Effect.andThen(kill(server), shutDown(server, "the server was killed")))
 })

@@ -26,8 +26,8 @@ import * as Fiber from "effect/Fiber"
 import type { BackendError } from "../../../BackendError.ts"
 import type { StateError } from "../../../StateCodec.ts"
 import type { Transaction } from "../../../Transaction.ts"
-import { formatThrownMessage, formatCause } from "../../diagnostics/formatError.ts"
-import { isInstanceOf, formatValue } from "../../diagnostics/formatValue.ts"
+import { formatCause, formatThrownMessage } from "../../diagnostics/formatError.ts"
+import { formatValue, isInstanceOf } from "../../diagnostics/formatValue.ts"
 import * as Envelopes from "../../queue/envelope.ts"
 import { allReads } from "../../runtime/eager.ts"
 import { logError } from "../../telemetry/logging.ts"
@@ -35,37 +35,43 @@ import type { Attempt } from "../../transaction/attempt.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { withAttempt } from "../../transaction/service.ts"
 import { ImpureTransaction } from "../../transaction/strictMode.ts"
-import { exists, clearWaitingMarker } from "../client/client.ts"
-import { setCurrentServer, currentSendMetadata } from "../client/enqueue.ts"
+import { clearWaitingMarker, exists } from "../client/client.ts"
+import { currentSendMetadata, setCurrentServer } from "../client/enqueue.ts"
 import * as Replies from "../client/replyCodec.ts"
 import { getInlineReply, markWaiting, registerInlineCall } from "../client/replyDelivery.ts"
 import { HandlerCrashed, Locked, LockFenced, ServerKilled, ServerStopped } from "../definition/errors.ts"
 import { runActions } from "../dispatch/actions.ts"
 import {
   cachedState,
-  toStopError,
-  stopKilled,
+  decodeHeaderOrUnreadable,
   isEnded,
   loadOrInit,
-  decodeHeaderOrUnreadable,
   save,
   type ServerInstance,
   stop,
+  stopKilled,
   stopUnreadable,
+  toStopError,
   UnreadableState
 } from "../dispatch/instance.ts"
-import { encodeResultReply, HandlerCrash, handle, type IncomingMessage } from "../dispatch/invoke.ts"
+import { encodeResultReply, handle, HandlerCrash, type IncomingMessage } from "../dispatch/invoke.ts"
 import { record, recordRetry } from "../dispatch/metrics.ts"
 import { type AttemptLogs, LogBuffer, PureRunner } from "../dispatch/purity.ts"
-import { updateIdempotencyRecord, idempotencyHeaderChange, deduplicate, type DeduplicationResult, idempotencyPrefetchKeys } from "../idempotency/deduplicate.ts"
+import {
+  deduplicate,
+  type DeduplicationResult,
+  idempotencyHeaderChange,
+  idempotencyPrefetchKeys,
+  updateIdempotencyRecord
+} from "../idempotency/deduplicate.ts"
 import { terminate } from "../lifecycle/terminate.ts"
 import { enqueueDurableActions, prepareActions } from "../outbox/enqueue.ts"
-import { reportDeadLetter, deadLetterUnqueued, isCausedByMessage } from "../recovery/attempts.ts"
+import { deadLetterUnqueued, isCausedByMessage, reportDeadLetter } from "../recovery/attempts.ts"
 import { serverIdentity } from "../storage/layout.ts"
 import { joinWaitQueue, leaveWaitQueue, runCallBatch } from "./callBatcher.ts"
 import { readHeaderAndQueueHead } from "./inlinePrecheck.ts"
-import { acquireLock, type AcquiredLock, runLocked } from "./lockedHandler.ts"
-import { type DirectMessage, type MessageProgress, type DirectResult, ENQUEUE } from "./outOfBand.ts"
+import { type AcquiredLock, acquireLock, runLocked } from "./lockedHandler.ts"
+import { type DirectMessage, type DirectResult, ENQUEUE, type MessageProgress } from "./outOfBand.ts"
 
 type DirectFailure = BackendError | ServerKilled | ServerStopped | HandlerCrashed | Locked | LockFenced
 
@@ -84,10 +90,16 @@ const handleDirect = Effect.fnUntracedEager(function*(
   server: ServerInstance,
   direct: DirectMessage,
   isInline: boolean
-): Effect.fn.Return<DirectResult | MessageProgress | undefined, HandlerCrash | UnreadableState | ServerKilled | Locked, Transaction> {
+): Effect.fn.Return<
+  DirectResult | MessageProgress | undefined,
+  HandlerCrash | UnreadableState | ServerKilled | Locked,
+  Transaction
+> {
   const { logs } = runner
   const { key } = direct
-  const precheck = isInline ? readHeaderAndQueueHead(server, tx) : allReads([tx.get(server.keys.header), Effect.succeed([])])
+  const precheck = isInline
+    ? readHeaderAndQueueHead(server, tx)
+    : allReads([tx.get(server.keys.header), Effect.succeed([])])
   const [headerBytes, queued] = key === undefined
     ? yield* precheck
     : (yield* allReads([precheck, tx.prefetch(() => idempotencyPrefetchKeys(server, [{ key }]))]))[0]
@@ -112,7 +124,9 @@ const handleDirect = Effect.fnUntracedEager(function*(
   const handled = yield* handle(server, runner, input, loaded.state, undefined)
   if ((handled.locks || handled.terminates) && isLocked) return yield* new Locked({ ...serverIdentity(server), tag })
   const { durable, ordinary } = yield* prepareActions(server, handled, { tag, logs, index: undefined })
-  const lockedMessage = handled.locks && isInline ? { message: yield* encodeAsQueued(direct, tx), attempts: 0 } : undefined
+  const lockedMessage = handled.locks && isInline
+    ? { message: yield* encodeAsQueued(direct, tx), attempts: 0 }
+    : undefined
   const lock = handled.locks ? acquireLock(server, tx, input, lockedMessage) : undefined
   const handlerReply = encodeResultReply(input.message, handled) ?? getInlineReply(tx)
   if (key !== undefined) yield* updateIdempotencyRecord(server, tx, input, handled, handlerReply)
@@ -147,8 +161,13 @@ const handleDirect = Effect.fnUntracedEager(function*(
  * Returns the progress of a call whose handler does not run, because the call is a duplicate or the server has reached
  * `maxIdempotencyKeys`.
  */
-const lookupToProgress = ({ definition }: ServerInstance, lookup: Exclude<DeduplicationResult, { readonly _tag: "Fresh" }>): MessageProgress => {
-  if (lookup._tag === "TooManyKeys") return { _tag: "Handled", reply: Replies.tooManyKeys(definition.maxIdempotencyKeys) }
+const lookupToProgress = (
+  { definition }: ServerInstance,
+  lookup: Exclude<DeduplicationResult, { readonly _tag: "Fresh" }>
+): MessageProgress => {
+  if (lookup._tag === "TooManyKeys") {
+    return { _tag: "Handled", reply: Replies.tooManyKeys(definition.maxIdempotencyKeys) }
+  }
   return Replies.isInProgress(lookup.reply) ? { _tag: "Duplicate" } : { _tag: "Handled", reply: lookup.reply }
 }
 
@@ -182,8 +201,12 @@ const afterCommit = (
     })
   }
   // If the message acquired the lock and has no reply yet, the locked section reports its progress.
-  if (acquired === undefined || result.progress._tag === "Handled" && result.caller !== undefined) progress(result.progress)
-  return result.progress._tag === "ReplyPending" ? Effect.andThen(clearMarkerIfCallerLeft(server, result.caller), followUp) : followUp
+  if (acquired === undefined || result.progress._tag === "Handled" && result.caller !== undefined) {
+    progress(result.progress)
+  }
+  return result.progress._tag === "ReplyPending"
+    ? Effect.andThen(clearMarkerIfCallerLeft(server, result.caller), followUp)
+    : followUp
 }
 
 /** Clears the waiting marker if the caller stopped waiting before the marker was committed. */
@@ -224,7 +247,9 @@ const runLockedSection = (
         case "Killed":
           return Effect.fail(new ServerKilled(errorFields))
         case "Interrupted":
-          return Effect.fail(new ServerStopped({ ...errorFields, reason: "the server stopped while the locked handler ran" }))
+          return Effect.fail(
+            new ServerStopped({ ...errorFields, reason: "the server stopped while the locked handler ran" })
+          )
       }
     }
   )
@@ -255,10 +280,12 @@ const rejectAfterStop = (server: ServerInstance): Effect.Effect<MessageProgress,
     : Effect.flatMap(Deferred.await(server.ended), (end) => Effect.fail(toStopError(server, end)))
 
 /** Converts a backend error that the message caused into a crash of that message. */
-const toCrashIfMessageError = (direct: DirectMessage, attemptLogs: AttemptLogs) => (error: BackendError | HandlerCrash | UnreadableState | ServerKilled | Locked) =>
-  error._tag === "BackendError" && isCausedByMessage(error)
-    ? new HandlerCrash([direct.message.tag], Cause.die(error), attemptLogs.logs, undefined)
-    : error
+const toCrashIfMessageError =
+  (direct: DirectMessage, attemptLogs: AttemptLogs) =>
+  (error: BackendError | HandlerCrash | UnreadableState | ServerKilled | Locked) =>
+    error._tag === "BackendError" && isCausedByMessage(error)
+      ? new HandlerCrash([direct.message.tag], Cause.die(error), attemptLogs.logs, undefined)
+      : error
 
 /**
  * Converts defects, and backend errors that the message caused, into a crash of the message. A strict mode violation
@@ -286,7 +313,9 @@ const enqueueUnlessKilled = (server: ServerInstance): Effect.Effect<MessageProgr
     // A hosted server is created again by its next message.
     server.isHosted ? Effect.succeed(true) : Effect.orElseSucceed(exists(server), () => true),
     (doesExist): Effect.Effect<MessageProgress, DirectFailure> =>
-      doesExist ? Effect.succeed(ENQUEUE_AFTER_ATTEMPT) : failServerError(server, new ServerKilled(serverIdentity(server)))
+      doesExist
+        ? Effect.succeed(ENQUEUE_AFTER_ATTEMPT)
+        : failServerError(server, new ServerKilled(serverIdentity(server)))
   )
 
 /** Runs a call inline, or reports that it must be enqueued (invariant 2). */
@@ -308,7 +337,8 @@ export const runInline = (
       maxAttempts: 1,
       // A stop takes effect only when the commit is durable. If the handler requested a stop, keep the permit until
       // then, so that the next call finds the handle stopped.
-      onPreCommitted: (result) => result !== undefined && "handled" in result && result.handled.stopped ? undefined : release()
+      onPreCommitted: (result) =>
+        result !== undefined && "handled" in result && result.handled.stopped ? undefined : release()
     })
     const runUnbatched = Effect.catchCause(run, (cause) =>
       Effect.catch(
@@ -336,7 +366,9 @@ export const runInline = (
       Effect.onExitPrimitive(withPermit, () => void release()),
       (result = ENQUEUE) => {
         if ("handled" in result) return afterCommit(server, result, progress)
-        return result._tag === "Crash" ? handleInlineCrash(server, direct, result, progress) : Effect.sync(() => progress(result))
+        return result._tag === "Crash"
+          ? handleInlineCrash(server, direct, result, progress)
+          : Effect.sync(() => progress(result))
       }
     )
   })
@@ -355,7 +387,8 @@ const handleInlineCrash = (
   // The handler cast to a full queue. The call waits in its own server's queue until the target has capacity.
   if (error.queueFull !== undefined) return Effect.sync(() => progress(ENQUEUE_AFTER_ATTEMPT))
   record(server, server.metrics.outcome("crash"), 1)
-  const logCrash = (consequence: string) => logError(`${server.name}: ${error.description} inline crashed; ${consequence}`, error.cause)
+  const logCrash = (consequence: string) =>
+    logError(`${server.name}: ${error.description} inline crashed; ${consequence}`, error.cause)
   if (server.options.deadLetterThreshold > 1) {
     return Effect.andThen(
       logCrash("enqueuing the message for another attempt"),
@@ -382,7 +415,9 @@ export const runPriority = (
   progress: (progress: MessageProgress) => void
 ): Effect.Effect<void, DirectFailure> => {
   const attemptLogs: AttemptLogs = { logs: LogBuffer.none }
-  const run = transact(server.tenant, transactionBody(server, direct, false, attemptLogs), { onRetry: (error) => recordRetry(server, error) })
+  const run = transact(server.tenant, transactionBody(server, direct, false, attemptLogs), {
+    onRetry: (error) => recordRetry(server, error)
+  })
   return Effect.flatMap(
     Effect.catch(
       catchAsCrash(run, direct, attemptLogs),
@@ -396,7 +431,11 @@ export const runPriority = (
   )
 }
 
-const handlePriorityCrash = (server: ServerInstance, direct: DirectMessage, crash: HandlerCrash): Effect.Effect<never, HandlerCrashed> => {
+const handlePriorityCrash = (
+  server: ServerInstance,
+  direct: DirectMessage,
+  crash: HandlerCrash
+): Effect.Effect<never, HandlerCrashed> => {
   crash.logs.flush()
   record(server, server.metrics.outcome("crash"), 1)
   return Effect.andThen(

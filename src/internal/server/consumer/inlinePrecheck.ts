@@ -13,7 +13,7 @@ import * as Bytes from "../../encoding/bytes.ts"
 import * as Queue from "../../queue/queue.ts"
 import { allReads } from "../../runtime/eager.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
-import { speculate, MIN_HIT_STREAK } from "../../transaction/speculation.ts"
+import { MIN_HIT_STREAK, speculate } from "../../transaction/speculation.ts"
 import type { ServerInstance } from "../dispatch/instance.ts"
 import * as Header from "../storage/header.ts"
 
@@ -34,7 +34,8 @@ export const readHeaderAndQueueHead = (server: ServerInstance, tx: Attempt): Eff
   }
   return Effect.mapEager(read(), (result) => {
     const header = result[0] && Result.getOrUndefined(Header.decode(result[0]))
-    const isHit = tx.maySpeculate && header?.version === cache.version && header.lock === undefined && result[1].length === 0
+    const isHit = tx.maySpeculate && header?.version === cache.version && header.lock === undefined &&
+      result[1].length === 0
     if (isHit) hitStreaks.set(server, { hits: (streak?.hits ?? 0) + 1, header })
     else hitStreaks.delete(server)
     return result

@@ -23,35 +23,35 @@ import { CurrentAttempt } from "../../transaction/service.ts"
 import { signalKey } from "../../transaction/watch.ts"
 import { setCurrentServer } from "../client/enqueue.ts"
 import * as Replies from "../client/replyCodec.ts"
-import { replyIfWaiting, markDeferred } from "../client/replyDelivery.ts"
-import type { LockedOutcome, Message, FinalOutcome } from "../definition/model.ts"
+import { markDeferred, replyIfWaiting } from "../client/replyDelivery.ts"
+import type { FinalOutcome, LockedOutcome, Message } from "../definition/model.ts"
 import { findQueueFull, isBackpressure } from "../dispatch/backpressure.ts"
 import {
-  stopKilled,
   type HeaderChange,
   type LoadedState,
   loadState,
   save,
   type ServerInstance,
   stop,
+  stopKilled,
   UnreadableState
 } from "../dispatch/instance.ts"
 import {
   encodeResultReply,
   HandlerCrash,
   type HandlerResult,
-  toHandlerResult,
   type IncomingMessage,
+  runHandler,
+  toHandlerResult,
   unchangedResult,
-  validateLockedOutcome,
-  runHandler
+  validateLockedOutcome
 } from "../dispatch/invoke.ts"
 import { type AttemptLogs, PureRunner } from "../dispatch/purity.ts"
 import { updateIdempotencyRecord } from "../idempotency/deduplicate.ts"
 import { terminate } from "../lifecycle/terminate.ts"
 import { enqueueDurableActions, prepareActions } from "../outbox/enqueue.ts"
 import { isCausedByMessage } from "../recovery/attempts.ts"
-import { type NewDeadLetter, clearLockedMessage, requeue } from "../recovery/requeue.ts"
+import { clearLockedMessage, type NewDeadLetter, requeue } from "../recovery/requeue.ts"
 import type { ServerHeader, ServerLock } from "../storage/header.ts"
 import { decodeHeader, writeHeader } from "../storage/state.ts"
 
@@ -118,7 +118,8 @@ export const finishLockedRun = (
   // would block the queue.
   const commitRelease = (exit: LockedRun["exit"]) =>
     Effect.retry(transact(server.tenant, releaseBody(server, acquired, { ...run, exit })), {
-      while: (error) => error._tag === "BackendError" && isTransientFailure(error) && !Deferred.isDoneUnsafe(server.graceExpired),
+      while: (error) =>
+        error._tag === "BackendError" && isTransientFailure(error) && !Deferred.isDoneUnsafe(server.graceExpired),
       schedule: Schedule.spaced(STORE_RETRY_MILLIS)
     })
   const releaseAfterCrash = (cause: Cause.Cause<unknown>) =>
@@ -149,7 +150,11 @@ export const finishLockedRun = (
   )
 }
 
-const logCrash = (server: ServerInstance, { input, lock }: AcquiredLock, cause: Cause.Cause<unknown>): Effect.Effect<void> => {
+const logCrash = (
+  server: ServerInstance,
+  { input, lock }: AcquiredLock,
+  cause: Cause.Cause<unknown>
+): Effect.Effect<void> => {
   const subject = `${server.name}: the locked handler of "${input.message.tag}"`
   const queueFull = lock.attempts === undefined ? undefined : findQueueFull(cause)
   return queueFull === undefined
@@ -161,7 +166,8 @@ const logCrash = (server: ServerInstance, { input, lock }: AcquiredLock, cause: 
 export const STORE_RETRY_MILLIS = 500
 
 /** Returns whether the handler's outcome exceeds a size or time limit of the store. */
-const exceedsStoreLimits = (error: BackendError): boolean => isCausedByMessage(error) || error.reason._tag === "TransactionTooOld"
+const exceedsStoreLimits = (error: BackendError): boolean =>
+  isCausedByMessage(error) || error.reason._tag === "TransactionTooOld"
 
 /**
  * Returns whether the transaction certainly wrote nothing and may succeed once the store is available or has free
@@ -229,8 +235,18 @@ const releaseBody = Effect.fnUntraced(function*(
     return { _tag: "Rerun", state: loaded.state, version: loaded.header.version }
   }
   const { tag } = acquired.input.message
-  const { durable, ordinary } = yield* prepareActions(server, handled, { tag, logs: run.attemptLogs.logs, index: undefined })
-  const recordResult = updateIdempotencyRecord(server, tx, acquired.input, handled, encodeResultReply(acquired.input.message, handled))
+  const { durable, ordinary } = yield* prepareActions(server, handled, {
+    tag,
+    logs: run.attemptLogs.logs,
+    index: undefined
+  })
+  const recordResult = updateIdempotencyRecord(
+    server,
+    tx,
+    acquired.input,
+    handled,
+    encodeResultReply(acquired.input.message, handled)
+  )
   let committedState = handled.state
   let result: LockedSectionResult
   if (handled.terminates === true) {
@@ -276,7 +292,15 @@ const releaseCrashed = (
   cause: Cause.Cause<unknown>
 ) =>
   Effect.map(
-    releaseAndRequeue(server, tx, header, lock, lock.attempts! + 1, formatCause(cause), server.options.deadLetterThreshold),
+    releaseAndRequeue(
+      server,
+      tx,
+      header,
+      lock,
+      lock.attempts! + 1,
+      formatCause(cause),
+      server.options.deadLetterThreshold
+    ),
     (deadLetter) => ({ _tag: "Finished", result: { _tag: "Crashed", cause }, deadLetter } as const)
   )
 
@@ -312,7 +336,13 @@ const releaseAndRequeue = (
 }
 
 /** Writes the state and the header without the lock, and notifies waiting consumers. */
-const saveAndUnlock = (server: ServerInstance, tx: Attempt, loaded: LoadedState, state: unknown, change: HeaderChange = {}) => {
+const saveAndUnlock = (
+  server: ServerInstance,
+  tx: Attempt,
+  loaded: LoadedState,
+  state: unknown,
+  change: HeaderChange = {}
+) => {
   signalKey(server.tenant, tx, server.keys.header)
   server.keys.notify(tx)
   return save(server, tx, loaded, state, { lock: undefined, ...change })
@@ -364,9 +394,16 @@ const applyOutcome = Effect.fnUntraced(function*(
 
 /** Replies to the call that acquired the lock, if any, and returns the result of the locked section. */
 const sendReply = Effect.fnUntraced(
-  function*(server: ServerInstance, tx: Attempt, acquired: AcquiredLock, handled: HandlerResult): Effect.fn.Return<LockedSectionResult> {
+  function*(
+    server: ServerInstance,
+    tx: Attempt,
+    acquired: AcquiredLock,
+    handled: HandlerResult
+  ): Effect.fn.Return<LockedSectionResult> {
     const { input } = acquired
-    const reply = handled.crashCause === undefined ? encodeResultReply(input.message, handled) : Replies.crashed(handled.crashCause)
+    const reply = handled.crashCause === undefined
+      ? encodeResultReply(input.message, handled)
+      : Replies.crashed(handled.crashCause)
     if (handled.stopped) tx.onCommit.unshift(() => stop(server, formatValue(handled.stopReason)))
     if (input.caller !== undefined) {
       yield* reply === undefined
@@ -394,7 +431,9 @@ const releaseAfterLastRerun = Effect.fnUntraced(function*(
     deadLetter: yield* requeue(tx, server.keys, lock.token, {
       attempts: lock.attempts + 1,
       threshold: deadLetterThreshold,
-      cause: `the locked handler's changes conflicted with concurrent changes to the state ${MAX_RERUNS + 1} times in a row`
+      cause: `the locked handler's changes conflicted with concurrent changes to the state ${
+        MAX_RERUNS + 1
+      } times in a row`
     })
   }
 })

@@ -27,7 +27,7 @@ import type { BackendError } from "../../../BackendError.ts"
 import { equalsBytes } from "../../../Tuple.ts"
 import { detachFromTimer, withId } from "../../queue/envelope.ts"
 import { logWarning } from "../../telemetry/logging.ts"
-import { traced, parentOption } from "../../telemetry/tracing.ts"
+import { parentOption, traced } from "../../telemetry/tracing.ts"
 import { type Attempt, TRANSACTION_ID_BYTES } from "../../transaction/attempt.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
@@ -36,8 +36,8 @@ import type { LockedOutcome } from "../definition/model.ts"
 import { runActions } from "../dispatch/actions.ts"
 import { findQueueFull } from "../dispatch/backpressure.ts"
 import { detectStateMutation } from "../dispatch/freezeState.ts"
-import { stopKilled, type ServerInstance, stopUnreadable, type UnreadableState } from "../dispatch/instance.ts"
-import { makeHandlerContext, type IncomingMessage } from "../dispatch/invoke.ts"
+import { type ServerInstance, stopKilled, stopUnreadable, type UnreadableState } from "../dispatch/instance.ts"
+import { type IncomingMessage, makeHandlerContext } from "../dispatch/invoke.ts"
 import { record } from "../dispatch/metrics.ts"
 import { LogBuffer } from "../dispatch/purity.ts"
 import { runSideEffect } from "../dispatch/sideEffectRunner.ts"
@@ -47,7 +47,13 @@ import type { ServerLock } from "../storage/header.ts"
 import * as Header from "../storage/header.ts"
 import { serverIdentity } from "../storage/layout.ts"
 import { markReady } from "../storage/readyIndex.ts"
-import { type AcquiredLock, type LockedSectionResult, finishLockedRun, STORE_RETRY_MILLIS, MAX_RERUNS } from "./lockRelease.ts"
+import {
+  type AcquiredLock,
+  finishLockedRun,
+  type LockedSectionResult,
+  MAX_RERUNS,
+  STORE_RETRY_MILLIS
+} from "./lockRelease.ts"
 
 export type { AcquiredLock } from "./lockRelease.ts"
 
@@ -62,7 +68,9 @@ export const acquireLock = (
   queued: { readonly message: Uint8Array; readonly attempts: number } | undefined
 ): ServerLock => {
   const token = tx.attemptId.slice(0, TRANSACTION_ID_BYTES)
-  if (queued !== undefined) storeLockedMessage(tx, server.keys, token, detachFromTimer(withId(queued.message, input.id)))
+  if (queued !== undefined) {
+    storeLockedMessage(tx, server.keys, token, detachFromTimer(withId(queued.message, input.id)))
+  }
   const { kind, tag } = input.message
   // A locked server keeps its ready marker. If this host crashes, the next host then runs the server, finds the lock
   // and breaks it when it expires.
@@ -71,7 +79,10 @@ export const acquireLock = (
 }
 
 /** Runs the locked handler and releases the lock. */
-export const runLocked = (server: ServerInstance, acquired: AcquiredLock): Effect.Effect<LockedSectionResult, BackendError | UnreadableState> =>
+export const runLocked = (
+  server: ServerInstance,
+  acquired: AcquiredLock
+): Effect.Effect<LockedSectionResult, BackendError | UnreadableState> =>
   traced(runSection(server, acquired), "DgenServer.locked", () => ({
     ...parentOption(acquired.span),
     attributes: { ...serverIdentity(server), tag: acquired.input.message.tag, messageId: acquired.input.id }

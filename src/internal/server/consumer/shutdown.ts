@@ -54,6 +54,8 @@ const awaitInFlight = (server: ServerInstance): Effect.Effect<void> =>
       (isIdle) =>
         isIdle
           ? Effect.void
-          : logWarning(`${server.name}: a transaction was still running when the server stopped, and continues in the background`)
+          : logWarning(
+            `${server.name}: a transaction was still running when the server stopped, and continues in the background`
+          )
     )
   )

@@ -18,18 +18,18 @@ import type { Attempt } from "../../transaction/attempt.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
 import * as Clients from "../client/client.ts"
-import { withExecution, type ServerExecution } from "../client/reentrancy.ts"
+import { type ServerExecution, withExecution } from "../client/reentrancy.ts"
 import { InvalidOption } from "../definition/errors.ts"
-import type { Behaviour, SideEffectHandlers, Options } from "../definition/model.ts"
+import type { Behaviour, Options, SideEffectHandlers } from "../definition/model.ts"
 import { make, type ServerInstance } from "../dispatch/instance.ts"
 import { PureRunner } from "../dispatch/purity.ts"
 import { startExpiry } from "../lifecycle/expiry.ts"
 import { acquireOutboxWorker } from "../outbox/worker.ts"
-import { initialHeader, type ServerHeader, latestStateVersion } from "../storage/header.ts"
+import { decodeAlarm, moveAlarm } from "../storage/alarmIndex.ts"
+import { initialHeader, latestStateVersion, type ServerHeader } from "../storage/header.ts"
 import type { ServerKeys } from "../storage/layout.ts"
 import { writeManifest } from "../storage/manifest.ts"
-import { decodeAlarm, moveAlarm } from "../storage/alarmIndex.ts"
-import { addToList, decodeHeader, withServerIdentity, readState, writeHeader } from "../storage/state.ts"
+import { addToList, decodeHeader, readState, withServerIdentity, writeHeader } from "../storage/state.ts"
 import { consume } from "./consumer.ts"
 import * as ServerHandle from "./handle.ts"
 import { shutDown } from "./shutdown.ts"
@@ -53,7 +53,9 @@ const initialise = Effect.fnUntraced(function*(
   const { logs } = runner
   const init = runner.run("init", Effect.suspend(() => behaviour.init({ tuid: options.tuid })))
   const initial = yield* Effect.tapCause(init, () => Effect.sync(() => logs.flush()))
-  const keys = initial.tuid === undefined ? defaultKeys : yield* Clients.makeServerKeys(definition, tenant, initial.tuid)
+  const keys = initial.tuid === undefined
+    ? defaultKeys
+    : yield* Clients.makeServerKeys(definition, tenant, initial.tuid)
   const bytes = yield* tx.get(keys.header)
   const header = bytes === undefined ? undefined : yield* decodeHeader(bytes)
   if (header === undefined || options.reset) yield* writeInitialState(behaviour, tx, keys, header, initial.state)
@@ -76,7 +78,8 @@ const writeInitialState = (
     yield* StateCodec.make(definition.state).write(keys.state, undefined, initial)
     const version = Bytes.toLatin1(tx.attemptId)
     // A reset also moves the server to the latest state version.
-    const baseHeader = header ?? { ...initialHeader(definition), hasIdempotencyRecords: yield* adoptIdempotencyRecords(tx, keys) }
+    const baseHeader = header ??
+      { ...initialHeader(definition), hasIdempotencyRecords: yield* adoptIdempotencyRecords(tx, keys) }
     writeHeader(tx, keys, { ...baseHeader, version, stateVersion: latestStateVersion(definition) })
     // Create the queue's watch key, so that deleting it on a kill fires the consumers' watches.
     tx.add(keys.push, Counters.encode(0))
@@ -96,7 +99,10 @@ const adoptIdempotencyRecords = (tx: Attempt, keys: ServerKeys): Effect.Effect<b
  * Registers a definition's name in the tenant layer. Fails if another definition has that name, because the two would
  * read each other's messages.
  */
-export const registerDefinition = ({ definition }: Behaviour, tenant: TenantRuntime): Effect.Effect<void, InvalidOption> => {
+export const registerDefinition = (
+  { definition }: Behaviour,
+  tenant: TenantRuntime
+): Effect.Effect<void, InvalidOption> => {
   const registered = tenant.definitions.get(definition.name)
   if (registered !== undefined && registered !== definition) {
     return Effect.fail(
@@ -152,12 +158,15 @@ export const start = Effect.fnUntraced(function*(behaviour: Behaviour, effects: 
     context
   })
   const shutdown = shutDown(server, "the server's scope closed")
-  const worker = options.consume ? acquireOutboxWorker(definition, effects.actions, options.shutdownGraceMillis) : Effect.succeed(Effect.void)
+  const worker = options.consume
+    ? acquireOutboxWorker(definition, effects.actions, options.shutdownGraceMillis)
+    : Effect.succeed(Effect.void)
   // Stop the server and the outbox worker concurrently, so that they share one grace period.
   yield* Effect.uninterruptible(
     Effect.flatMap(
       worker,
-      (releaseWorker) => Scope.addFinalizer(scope, Effect.all([shutdown, releaseWorker], { concurrency: "unbounded", discard: true }))
+      (releaseWorker) =>
+        Scope.addFinalizer(scope, Effect.all([shutdown, releaseWorker], { concurrency: "unbounded", discard: true }))
     )
   )
   if (hasUnboundedLocks(server)) {

@@ -13,7 +13,7 @@ import type * as Envelopes from "../../queue/envelope.ts"
 import * as Queue from "../../queue/queue.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import type { ServerInstance } from "../dispatch/instance.ts"
-import { type IncomingMessage, decodeIncoming, type DecodeFailure } from "../dispatch/invoke.ts"
+import { type DecodeFailure, decodeIncoming, type IncomingMessage } from "../dispatch/invoke.ts"
 
 /** A consumer's wait for an undecodable message. Times are monotonic (invariant 1). */
 export interface UndecodableWait {
@@ -54,14 +54,21 @@ export const remainingGraceMillis = (
     const { undecodableGraceMillis } = server.options
     const now = Number(nanos / 1_000_000n)
     const itemId = formatId(server.keys.items, item)
-    if (consumer.undecodableWait?.itemId !== itemId) consumer.undecodableWait = { itemId, firstSeenMillis: now, isLogged: false, pauseMillis: INITIAL_PAUSE_MILLIS }
+    if (consumer.undecodableWait?.itemId !== itemId) {
+      consumer.undecodableWait = { itemId, firstSeenMillis: now, isLogged: false, pauseMillis: INITIAL_PAUSE_MILLIS }
+    }
     const since = item.firstSeenMillis ?? tx.timeMillis
-    const remainingMillis = undecodableGraceMillis - Math.max(0, tx.timeMillis - since, now - consumer.undecodableWait.firstSeenMillis)
-    return remainingMillis <= 0 || item.firstSeenMillis !== undefined ? Effect.succeed(remainingMillis) : Effect.as(Queue.recordFirstSeen(tx, item), remainingMillis)
+    const remainingMillis = undecodableGraceMillis -
+      Math.max(0, tx.timeMillis - since, now - consumer.undecodableWait.firstSeenMillis)
+    return remainingMillis <= 0 || item.firstSeenMillis !== undefined
+      ? Effect.succeed(remainingMillis)
+      : Effect.as(Queue.recordFirstSeen(tx, item), remainingMillis)
   })
 
 /** Returns the delay before the next read of the message, and doubles the delay up to `MAX_PAUSE_MILLIS`. */
-export const nextPauseMillis = ({ undecodableWait }: { readonly undecodableWait: UndecodableWait | undefined }): number => {
+export const nextPauseMillis = (
+  { undecodableWait }: { readonly undecodableWait: UndecodableWait | undefined }
+): number => {
   const { pauseMillis } = undecodableWait!
   undecodableWait!.pauseMillis = Math.min(MAX_PAUSE_MILLIS, 2 * pauseMillis)
   return pauseMillis

@@ -16,7 +16,7 @@ import type { Page } from "../../encoding/page.ts"
 import type { DurableTag, DurableWorkerOptions } from "./durable.ts"
 import type * as Errors from "./errors.ts"
 import type * as Model from "./model.ts"
-import type { HostOptions, Options, TimerOptions, Address, AddressArgs, HostedAddress } from "./options.ts"
+import type { Address, AddressArgs, HostedAddress, HostOptions, Options, TimerOptions } from "./options.ts"
 import type { ActionRequest } from "./outcome.ts"
 import type * as ProtocolTypes from "./protocol.ts"
 import type { ActionsOf, DeadLettersOf, Hosted, LockedOf, Requirements } from "./requirements.ts"
@@ -198,7 +198,10 @@ export interface Client<M, State> {
   readonly result: (
     idempotencyKey: string
   ) => Effect.Effect<
-    IdempotencyResult<ProtocolTypes.SuccessOf<M[ProtocolTypes.CallTag<M>]>, ProtocolTypes.ErrorOf<M[ProtocolTypes.CallTag<M>]>>,
+    IdempotencyResult<
+      ProtocolTypes.SuccessOf<M[ProtocolTypes.CallTag<M>]>,
+      ProtocolTypes.ErrorOf<M[ProtocolTypes.CallTag<M>]>
+    >,
     Errors.InvalidOption | BackendError
   >
   /**
@@ -313,7 +316,10 @@ export interface Behaviour<Self, E> {
  * @category models
  */
 export interface ServiceClass<Self, Name extends string, State, M, A, IsHosted extends boolean = false>
-  extends Context.ServiceClass<Self, Name, Handle<M, State>>, ProtocolTypes.HasServerTypes<State, M, A>, ProtocolTypes.Protocol<Name, M>
+  extends
+    Context.ServiceClass<Self, Name, Handle<M, State>>,
+    ProtocolTypes.HasServerTypes<State, M, A>,
+    ProtocolTypes.Protocol<Name, M>
 {
   /**
    * Creates a behaviour from `init`, which produces the initial state, and one handler per message. Throws a
@@ -342,7 +348,10 @@ export interface ServiceClass<Self, Name extends string, State, M, A, IsHosted e
    * than once for the same message.
    */
   readonly layerLocked: <H extends ProtocolTypes.LockedHandlers<M, State, Name, any>>(
-    handlers: H & ProtocolTypes.LockedHandlers<M, State, Name, any> & ProtocolTypes.NoExtraKeys<H, ProtocolTypes.LockingTag<M>>
+    handlers:
+      & H
+      & ProtocolTypes.LockedHandlers<M, State, Name, any>
+      & ProtocolTypes.NoExtraKeys<H, ProtocolTypes.LockingTag<M>>
   ) => Layer.Layer<LockedOf<Name>, never, ProtocolTypes.ServicesOf<H>>
   /** Provides an optional handler that is called when a message is dead-lettered. It can require any services. */
   readonly layerDeadLetter: <R>(
@@ -511,7 +520,10 @@ export interface ServiceClass<Self, Name extends string, State, M, A, IsHosted e
   /** Sets a timer in the current transaction and returns its id. The `tuid` option selects the server. */
   readonly castLaterTx: <T extends ProtocolTypes.CastTag<M>>(
     tag: T,
-    ...args: ProtocolTypes.TimerArgs<ProtocolTypes.PayloadOf<M[T]>, TimerOptions & (IsHosted extends true ? HostedAddress : Address)>
+    ...args: ProtocolTypes.TimerArgs<
+      ProtocolTypes.PayloadOf<M[T]>,
+      TimerOptions & (IsHosted extends true ? HostedAddress : Address)
+    >
   ) => Effect.Effect<string, CastLaterError, Transaction>
   /**
    * Sets a timer for the server whose handler is running, and returns its id. Calling it outside a handler is a defect.
@@ -574,7 +586,8 @@ export interface ServiceClass<Self, Name extends string, State, M, A, IsHosted e
   /** Sends a cast in the current transaction. The message is enqueued only if the transaction commits. */
   readonly castTx: <T extends ProtocolTypes.CastTag<M>>(
     tag: T,
-    ...args: IsHosted extends true ? ProtocolTypes.HostedArgs<ProtocolTypes.PayloadOf<M[T]>, HostedAddress & ProtocolTypes.IdempotencyOptions>
+    ...args: IsHosted extends true ?
+      ProtocolTypes.HostedArgs<ProtocolTypes.PayloadOf<M[T]>, HostedAddress & ProtocolTypes.IdempotencyOptions>
       : ProtocolTypes.PayloadArgs<ProtocolTypes.PayloadOf<M[T]>, [address?: Address & ProtocolTypes.IdempotencyOptions]>
   ) => Effect.Effect<void, CastTxError, Transaction>
   /** Sends several casts in the current transaction, in order. */
@@ -587,7 +600,10 @@ export interface ServiceClass<Self, Name extends string, State, M, A, IsHosted e
    * the caller is no longer waiting. A `from` of another definition, or a reply that does not match the call's schemas,
    * is a defect.
    */
-  readonly replyTo: <C = any>(from: ProtocolTypes.From<C>, exit: ProtocolTypes.ReplyExitFor<M, C>) => Effect.Effect<void, never, Transaction>
+  readonly replyTo: <C = any>(
+    from: ProtocolTypes.From<C>,
+    exit: ProtocolTypes.ReplyExitFor<M, C>
+  ) => Effect.Effect<void, never, Transaction>
   /** Returns a server's queue, for use with `DgenQueue`. */
   readonly queue: (...address: AddressArgs<IsHosted>) => DgenQueue
 }

@@ -20,7 +20,7 @@ import {
   ProtocolTypeId,
   type PureSchema
 } from "./protocol.ts"
-import { isStateVersions, getVersionSchemas, type StateVersions } from "./versions.ts"
+import { getVersionSchemas, isStateVersions, type StateVersions } from "./versions.ts"
 
 const isSchema = (value: unknown): value is PureSchema => Schema.isSchema(value)
 
@@ -47,7 +47,9 @@ export const compileMessage = (kind: Model.MessageKind, options: {
   readonly locks?: boolean | undefined
 }): AnyMessage => {
   const name = `DgenServer.${kind}`
-  if (!Predicate.isObject(options)) throw new TypeError(`${name}: the options must be an object, not ${formatValue(options)}`)
+  if (!Predicate.isObject(options)) {
+    throw new TypeError(`${name}: the options must be an object, not ${formatValue(options)}`)
+  }
   const { error = Schema.Never, locks = false, payload, success = Schema.Void } = options
   if (typeof locks !== "boolean") throw new TypeError(`${name}: locks must be true or false, not ${formatValue(locks)}`)
   return {
@@ -102,15 +104,26 @@ interface LimitOptions {
 /** Throws a `TypeError` if a limit is invalid. */
 const checkLimits = (
   name: string,
-  { idempotencyRetention = DEFAULT_IDEMPOTENCY_RETENTION, maxIdempotencyKeys = MAX_IDEMPOTENCY_KEYS, maxQueueLength, maxTimers = MAX_TIMERS }: LimitOptions
+  {
+    idempotencyRetention = DEFAULT_IDEMPOTENCY_RETENTION,
+    maxIdempotencyKeys = MAX_IDEMPOTENCY_KEYS,
+    maxQueueLength,
+    maxTimers = MAX_TIMERS
+  }: LimitOptions
 ): void => {
   if (!isPositiveInteger(maxIdempotencyKeys, MAX_IDEMPOTENCY_KEYS)) {
-    throw new TypeError(`${name}: maxIdempotencyKeys must be an integer from 1 to ${MAX_IDEMPOTENCY_KEYS}, not ${formatValue(maxIdempotencyKeys)}`)
+    throw new TypeError(
+      `${name}: maxIdempotencyKeys must be an integer from 1 to ${MAX_IDEMPOTENCY_KEYS}, not ${
+        formatValue(maxIdempotencyKeys)
+      }`
+    )
   }
   const retentionMillis = durationToMillis(idempotencyRetention)
   if (!(retentionMillis > 0 && retentionMillis <= MAX_IDEMPOTENCY_RETENTION_MILLIS)) {
     throw new TypeError(
-      `${name}: idempotencyRetention must be a positive duration of at most 100 years, not ${formatValue(idempotencyRetention)}`
+      `${name}: idempotencyRetention must be a positive duration of at most 100 years, not ${
+        formatValue(idempotencyRetention)
+      }`
     )
   }
   if (!isPositiveInteger(maxTimers, MAX_TIMERS)) {
@@ -130,7 +143,9 @@ const checkDurableTags = (name: string, actions: object): void => {
     const bytes = utf8Length(tag)
     if (bytes === 0 || bytes > MAX_DURABLE_TAG_BYTES || !tag.isWellFormed()) {
       throw new TypeError(
-        `${name}: the tag of a durable action must be a string of 1 to ${MAX_DURABLE_TAG_BYTES} bytes, not ${formatValue(tag)}`
+        `${name}: the tag of a durable action must be a string of 1 to ${MAX_DURABLE_TAG_BYTES} bytes, not ${
+          formatValue(tag)
+        }`
       )
     }
   }
@@ -142,7 +157,9 @@ const checkProtocol = (label: string, name: unknown, options: { readonly message
   if (problem !== undefined) throw new TypeError(`${label}: the name ${problem}`)
   if (!Predicate.isObject(options)) throw new TypeError(`${name}: the definition must be an object`)
   const { messages } = options
-  if (!Predicate.isObject(messages)) throw new TypeError(`${name}: messages must be an object, not ${formatValue(messages)}`)
+  if (!Predicate.isObject(messages)) {
+    throw new TypeError(`${name}: messages must be an object, not ${formatValue(messages)}`)
+  }
   for (const [tag, definition] of Object.entries(messages)) {
     if (!Predicate.hasProperty(definition, MessageTypeId)) {
       throw new TypeError(`${name}: the message "${tag}" must be defined with DgenServer.call, cast or info`)
@@ -170,7 +187,9 @@ export const resolveNameAndOptions = (
   if (!isProtocol(nameOrProtocol)) return [nameOrProtocol, options]
   const { messages, name } = nameOrProtocol[ProtocolTypeId]
   if (!Predicate.isObject(options)) return [name, options as never]
-  if ("messages" in options) throw new TypeError(`${name}: the protocol already defines the messages; remove the messages option`)
+  if ("messages" in options) {
+    throw new TypeError(`${name}: the protocol already defines the messages; remove the messages option`)
+  }
   return [name, { ...options, messages } as never]
 }
 
@@ -181,7 +200,9 @@ const checkDefinition = (
 ): void => {
   checkProtocol("DgenServer.Service", name, options)
   const { actions = {} } = options
-  if (!Predicate.isObject(actions)) throw new TypeError(`${name}: actions must be an object, not ${formatValue(actions)}`)
+  if (!Predicate.isObject(actions)) {
+    throw new TypeError(`${name}: actions must be an object, not ${formatValue(actions)}`)
+  }
   if (options.hosted !== undefined && typeof options.hosted !== "boolean") {
     throw new TypeError(`${name}: hosted must be true or false, not ${formatValue(options.hosted)}`)
   }
@@ -232,7 +253,9 @@ const buildDefinition = (name: string, options: Parameters<typeof compileDefinit
       return [tag, { tag, kind: definition[MessageTypeId], locks, payload, success, error }]
     })
   ),
-  actions: new Map(Object.entries(options.actions ?? {}).map(([tag, action]) => [tag, compileAction(name, tag, action)])),
+  actions: new Map(
+    Object.entries(options.actions ?? {}).map(([tag, action]) => [tag, compileAction(name, tag, action)])
+  ),
   hasDurableActions: Object.values(options.actions ?? {}).some((action) => getDurableOptions(action) !== undefined)
 })
 

@@ -175,7 +175,9 @@ export class InvalidPayload
   })
 {
   override get message(): string {
-    return `${this.server} ${this.tuid}: the payload of "${this.tag}"${this.field === "" ? "" : ` at "${this.field}"`} does not match its schema: ${this.problem}`
+    return `${this.server} ${this.tuid}: the payload of "${this.tag}"${
+      this.field === "" ? "" : ` at "${this.field}"`
+    } does not match its schema: ${this.problem}`
   }
 }
 
@@ -344,14 +346,21 @@ export class QueueFull extends Schema.TaggedError<QueueFull>("effect-dgen/DgenSe
  * @since 0.1.0
  * @category errors
  */
-export class IdempotencyKeyReused extends Schema.TaggedError<IdempotencyKeyReused>("effect-dgen/DgenServer/IdempotencyKeyReused")("IdempotencyKeyReused", {
-  server: Schema.String,
-  tuid: Schema.String,
-  tag: Schema.String,
-  idempotencyKey: Schema.String
-}) {
+export class IdempotencyKeyReused
+  extends Schema.TaggedError<IdempotencyKeyReused>("effect-dgen/DgenServer/IdempotencyKeyReused")(
+    "IdempotencyKeyReused",
+    {
+      server: Schema.String,
+      tuid: Schema.String,
+      tag: Schema.String,
+      idempotencyKey: Schema.String
+    }
+  )
+{
   override get message(): string {
-    return `${this.server} ${this.tuid}: message "${this.tag}" reuses the idempotency key ${JSON.stringify(this.idempotencyKey)} of a different message or ` +
+    return `${this.server} ${this.tuid}: message "${this.tag}" reuses the idempotency key ${
+      JSON.stringify(this.idempotencyKey)
+    } of a different message or ` +
       "payload. A retry must be identical to the original; a new message needs a new key"
   }
 }
@@ -363,12 +372,17 @@ export class IdempotencyKeyReused extends Schema.TaggedError<IdempotencyKeyReuse
  * @since 0.1.0
  * @category errors
  */
-export class TooManyIdempotencyKeys extends Schema.TaggedError<TooManyIdempotencyKeys>("effect-dgen/DgenServer/TooManyIdempotencyKeys")("TooManyIdempotencyKeys", {
-  server: Schema.String,
-  tuid: Schema.String,
-  tag: Schema.String,
-  limit: Schema.Number
-}) {
+export class TooManyIdempotencyKeys
+  extends Schema.TaggedError<TooManyIdempotencyKeys>("effect-dgen/DgenServer/TooManyIdempotencyKeys")(
+    "TooManyIdempotencyKeys",
+    {
+      server: Schema.String,
+      tuid: Schema.String,
+      tag: Schema.String,
+      limit: Schema.Number
+    }
+  )
+{
   override get message(): string {
     return `${this.server} ${this.tuid}: message "${this.tag}" was rejected because the limit of ${this.limit} idempotency keys is reached. ` +
       "Retry later, or shorten idempotencyRetention"

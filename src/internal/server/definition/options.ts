@@ -99,7 +99,8 @@ export interface HostedAddress {
 }
 
 /** The trailing address argument, which is required for a hosted definition. */
-export type AddressArgs<IsHosted extends boolean> = IsHosted extends true ? [address: HostedAddress] : [address?: Address]
+export type AddressArgs<IsHosted extends boolean> = IsHosted extends true ? [address: HostedAddress]
+  : [address?: Address]
 
 /**
  * Options of a timer. Specify exactly one of:

@@ -13,7 +13,7 @@ import type * as Model from "./model.ts"
 import type {
   ActionRequest,
   At,
-  Terminate,
+  BareStateNotAllowed,
   Halt,
   Lock,
   LockNotAllowed,
@@ -21,8 +21,8 @@ import type {
   Reply,
   ReplyNotAllowed,
   SecondLockNotAllowed,
-  BareStateNotAllowed,
   Stop,
+  Terminate,
   Update,
   UpdateNotAllowed
 } from "./outcome.ts"
@@ -167,7 +167,8 @@ export interface ServerTypes<State, M, A> {
 export interface HasServerTypes<State = any, M = any, A = any> {
   readonly [ServerTypesId]?: ServerTypes<State, M, A>
 }
-export type ServerTypesOf<C> = C extends { readonly [ServerTypesId]?: infer T } ? Extract<T, ServerTypes<any, any, any>> : never
+export type ServerTypesOf<C> = C extends { readonly [ServerTypesId]?: infer T } ? Extract<T, ServerTypes<any, any, any>>
+  : never
 
 /** `idempotencyKey` is a string of 1 to 256 bytes. Messages to one server with the same key take effect once. */
 export interface IdempotencyOptions {

@@ -33,7 +33,9 @@ const make = <S extends PureSchema>(
   migrations: ReadonlyArray<(state: any) => unknown>
 ): StateVersions<S> => {
   if (!Schema.isSchema(schema)) {
-    throw new TypeError(`DgenServer.versions: version ${schemas.length + 1} must be a schema, not ${formatValue(schema)}`)
+    throw new TypeError(
+      `DgenServer.versions: version ${schemas.length + 1} must be a schema, not ${formatValue(schema)}`
+    )
   }
   const allSchemas = [...schemas, schema]
   return {
@@ -43,7 +45,9 @@ const make = <S extends PureSchema>(
     to: (next, migrate) => {
       if (!Predicate.isFunction(migrate)) {
         const range = `from ${allSchemas.length} to ${allSchemas.length + 1}`
-        throw new TypeError(`DgenServer.versions: the migration ${range} must be a function, not ${formatValue(migrate)}`)
+        throw new TypeError(
+          `DgenServer.versions: the migration ${range} must be a function, not ${formatValue(migrate)}`
+        )
       }
       return make(allSchemas, next, [...migrations, migrate])
     }
@@ -53,7 +57,8 @@ const make = <S extends PureSchema>(
 /** Declares version 1 of a state. */
 export const versions = <S extends PureSchema>(schema: S): StateVersions<S> => make([], schema, [])
 
-export const isStateVersions = (value: unknown): value is StateVersions<PureSchema> => Predicate.hasProperty(value, TypeId)
+export const isStateVersions = (value: unknown): value is StateVersions<PureSchema> =>
+  Predicate.hasProperty(value, TypeId)
 
 /** Returns the schemas of all versions, oldest first. */
 export const getVersionSchemas = (value: StateVersions<PureSchema>): ReadonlyArray<PureSchema> => value[TypeId]

@@ -9,14 +9,14 @@ import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
 import type * as Tracer from "effect/Tracer"
 import { logError, logWarning } from "../../telemetry/logging.ts"
-import { traced, parentOption } from "../../telemetry/tracing.ts"
+import { parentOption, traced } from "../../telemetry/tracing.ts"
 import { ActionTimeout } from "../definition/errors.ts"
 import type { ActionRequest } from "../definition/model.ts"
 import { isHalt } from "../definition/outcome.ts"
 import { serverIdentity } from "../storage/layout.ts"
 import { detectStateMutation } from "./freezeState.ts"
 import type { ServerInstance } from "./instance.ts"
-import { type SideEffectResult, runSideEffect } from "./sideEffectRunner.ts"
+import { runSideEffect, type SideEffectResult } from "./sideEffectRunner.ts"
 
 /** Delay before the first warning about a slow action, in milliseconds. The interval doubles after each warning. */
 const SLOW_WARNING_MILLIS = 30_000
@@ -29,7 +29,9 @@ const warnWhileRunning = (server: ServerInstance, description: string): Effect.E
     Effect.flatMap(Effect.sleep(delayMillis), () =>
       Effect.andThen(
         logWarning(
-          `${server.name}: ${description} has been running for ${Math.round(elapsedMillis / 1_000)} s and is blocking subsequent work`
+          `${server.name}: ${description} has been running for ${
+            Math.round(elapsedMillis / 1_000)
+          } s and is blocking subsequent work`
         ),
         Effect.suspend(() => {
           const next = Math.min(MAX_WARNING_INTERVAL_MILLIS, delayMillis * 2)
@@ -50,16 +52,24 @@ export const runAfterCommit = <A>(
   return Effect.map(runSideEffect(server, run, options), (result) => toExit(server, description, result))
 }
 
-const toExit = <A>(server: ServerInstance, description: string, { cancelReason, exit }: SideEffectResult<A, never>): Exit.Exit<A> => {
+const toExit = <A>(
+  server: ServerInstance,
+  description: string,
+  { cancelReason, exit }: SideEffectResult<A, never>
+): Exit.Exit<A> => {
   if (cancelReason === "timeout") {
     const timeoutMillis = server.options.actionTimeoutMillis
     return Exit.die(new ActionTimeout({ ...serverIdentity(server), description, timeoutMillis }))
   }
-  if (exit !== undefined && !(cancelReason !== undefined && Exit.isFailure(exit) && Cause.hasInterruptsOnly(exit.cause))) {
+  if (
+    exit !== undefined && !(cancelReason !== undefined && Exit.isFailure(exit) && Cause.hasInterruptsOnly(exit.cause))
+  ) {
     return exit
   }
   const outcome = exit === undefined ? "could not be interrupted and was abandoned" : "was interrupted"
-  return Exit.die(new Error(`${description} ${outcome}: the server has stopped in this process, and shutdownGrace has elapsed`))
+  return Exit.die(
+    new Error(`${description} ${outcome}: the server has stopped in this process, and shutdownGrace has elapsed`)
+  )
 }
 
 /** The actions that one message requested, with the message's id and the span of its handler. */
@@ -70,35 +80,45 @@ export interface MessageActions {
 }
 
 /** Runs the actions of a batch in message order. */
-export const runActions = (server: ServerInstance, messages: ReadonlyArray<MessageActions>, state: unknown): Effect.Effect<void> => {
+export const runActions = (
+  server: ServerInstance,
+  messages: ReadonlyArray<MessageActions>,
+  state: unknown
+): Effect.Effect<void> => {
   const withActions = messages.filter(({ requests }) => requests.length > 0)
   return withActions.length === 0
     ? Effect.void
-    : Effect.forEach(withActions, (message) =>
-      traced(runMessageActions(server, message, state), "DgenServer.actions", () => ({
-        ...parentOption(message.span),
-        attributes: { ...serverIdentity(server), messageId: message.id }
-      })), { discard: true })
+    : Effect.forEach(
+      withActions,
+      (message) =>
+        traced(runMessageActions(server, message, state), "DgenServer.actions", () => ({
+          ...parentOption(message.span),
+          attributes: { ...serverIdentity(server), messageId: message.id }
+        })),
+      { discard: true }
+    )
 }
 
-const runMessageActions = Effect.fnUntraced(function*(server: ServerInstance, { id, requests }: MessageActions, state: unknown) {
-  const context = { tuid: server.tuid, id }
-  for (const request of requests) {
-    const handler = server.effects.actions.get(request.tag)!
-    const exit = yield* runAfterCommit(
-      server,
-      `the action "${request.tag}"`,
-      detectStateMutation(
+const runMessageActions = Effect.fnUntraced(
+  function*(server: ServerInstance, { id, requests }: MessageActions, state: unknown) {
+    const context = { tuid: server.tuid, id }
+    for (const request of requests) {
+      const handler = server.effects.actions.get(request.tag)!
+      const exit = yield* runAfterCommit(
         server,
         `the action "${request.tag}"`,
-        state,
-        Effect.suspend(() => handler(request.payload, state, context))
+        detectStateMutation(
+          server,
+          `the action "${request.tag}"`,
+          state,
+          Effect.suspend(() => handler(request.payload, state, context))
+        )
       )
-    )
-    if (Exit.isFailure(exit)) {
-      yield* logError(`${server.name}: the action "${request.tag}" crashed`, exit.cause)
-      return
+      if (Exit.isFailure(exit)) {
+        yield* logError(`${server.name}: the action "${request.tag}" crashed`, exit.cause)
+        return
+      }
+      if (isHalt(exit.value)) return
     }
-    if (isHalt(exit.value)) return
   }
-})
+)

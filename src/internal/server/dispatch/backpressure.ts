@@ -23,7 +23,9 @@ const findInError = (value: unknown, depth: number): QueueFull | undefined => {
   const { cause, errors } = value as { readonly cause?: unknown; readonly errors?: unknown }
   const found = findInError(cause, depth + 1)
   if (found !== undefined || !Array.isArray(errors)) return found
-  return errors.slice(0, MAX_NESTED_ERRORS).map((error) => findInError(error, depth + 1)).find((queueFull) => queueFull !== undefined)
+  return errors.slice(0, MAX_NESTED_ERRORS).map((error) => findInError(error, depth + 1)).find((queueFull) =>
+    queueFull !== undefined
+  )
 }
 
 const findInCause = (cause: Cause.Cause<unknown>, depth: number): QueueFull | undefined => {
@@ -39,7 +41,8 @@ const findInCause = (cause: Cause.Cause<unknown>, depth: number): QueueFull | un
 }
 
 /** Finds a `QueueFull` in a cause. Returns `undefined` if inspecting a thrown value itself throws. */
-export const findQueueFull = (cause: Cause.Cause<unknown>): QueueFull | undefined => tryOr(() => findInCause(cause, 0), undefined)
+export const findQueueFull = (cause: Cause.Cause<unknown>): QueueFull | undefined =>
+  tryOr(() => findInCause(cause, 0), undefined)
 
 /**
  * Returns whether a failed handler should be retried once the full queue has capacity. A call whose failure matches its
@@ -48,5 +51,6 @@ export const findQueueFull = (cause: Cause.Cause<unknown>): QueueFull | undefine
 export const isBackpressure = (message: Message, cause: Cause.Cause<unknown>): boolean => {
   if (findQueueFull(cause) === undefined) return false
   const failure = cause.reasons.find((reason) => reason._tag === "Fail")
-  return failure === undefined || message.kind !== "call" || Result.isFailure(getValidator(message.error)(failure.error))
+  return failure === undefined || message.kind !== "call" ||
+    Result.isFailure(getValidator(message.error)(failure.error))
 }

@@ -9,7 +9,7 @@
 import type * as Cause from "effect/Cause"
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
-import { tryPackValue, getStrictCodec } from "../../encoding/codec.ts"
+import { getStrictCodec, tryPackValue } from "../../encoding/codec.ts"
 import { StateChanged, StrictMode } from "../../transaction/strictMode.ts"
 import { serverIdentity } from "../storage/layout.ts"
 import type { ServerInstance } from "./instance.ts"
@@ -72,7 +72,9 @@ const findMutation = (server: ServerInstance, state: unknown): string | undefine
   const snapshot = Result.isSuccess(encoded) ? Buffer.from(encoded.success).toString("latin1") : encoded.failure.problem
   const previous = snapshots.get(state)
   if (previous === undefined) snapshots.set(state, snapshot)
-  return previous === undefined || previous === snapshot ? undefined : "its contents changed after it was first passed to a handler"
+  return previous === undefined || previous === snapshot
+    ? undefined
+    : "its contents changed after it was first passed to a handler"
 }
 
 const frozen = new WeakMap<object, boolean>()

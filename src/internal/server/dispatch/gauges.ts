@@ -27,11 +27,13 @@ interface GaugeSource {
 }
 
 const queueLength = Metric.gauge("effect_dgen_queue_length", {
-  description: "Total number of queued messages of this definition's servers in this process, as of each server's last poll"
+  description:
+    "Total number of queued messages of this definition's servers in this process, as of each server's last poll"
 })
 
 const oldestMillis = Metric.gauge("effect_dgen_oldest_message_age_millis", {
-  description: "Longest queue wait, in milliseconds, of the messages most recently dequeued by this definition's servers; 0 when idle"
+  description:
+    "Longest queue wait, in milliseconds, of the messages most recently dequeued by this definition's servers; 0 when idle"
 })
 
 class GaugeAggregate {

@@ -32,7 +32,7 @@ import type { TenantRuntime } from "../../tenant/service.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { InFlightEnqueues } from "../client/inFlightEnqueues.ts"
 import { ServerKilled, ServerStopped } from "../definition/errors.ts"
-import type { Behaviour, Definition, SideEffectHandlers, Options } from "../definition/model.ts"
+import type { Behaviour, Definition, Options, SideEffectHandlers } from "../definition/model.ts"
 import * as Header from "../storage/header.ts"
 import { serverIdentity, type ServerKeys } from "../storage/layout.ts"
 import { addToList, decodeHeader, OutdatedState, readState, writeHeader } from "../storage/state.ts"
@@ -169,7 +169,9 @@ export const make = (
   name: `${parts.definition.name} ${parts.keys.tuidText}`,
   codec: StateCodec.make(parts.definition.state),
   inFlight: new InFlightWork(),
-  inFlightEnqueues: parts.host === undefined && parts.tenant.backend.commitCanBeUnknown ? new InFlightEnqueues() : undefined,
+  inFlightEnqueues: parts.host === undefined && parts.tenant.backend.commitCanBeUnknown
+    ? new InFlightEnqueues()
+    : undefined,
   onEnd: undefined,
   metrics: getServerMetrics(parts.definition.name),
   ended: Deferred.makeUnsafe<StopInfo>(),
@@ -190,7 +192,8 @@ const end = (server: ServerInstance, info: StopInfo): void => {
 export const stop = (server: ServerInstance, reason: string): void => end(server, { reason, killed: false })
 
 /** Stops the handle of a server that was killed. Has no effect if the handle has already stopped (invariant 3). */
-export const stopKilled = (server: ServerInstance): void => end(server, { reason: "the server was killed", killed: true })
+export const stopKilled = (server: ServerInstance): void =>
+  end(server, { reason: "the server was killed", killed: true })
 
 /** Stops the handle of a server whose state cannot be read. No failed delivery attempt is recorded (rule R16). */
 export const stopUnreadable = (server: ServerInstance, { error }: UnreadableState): Effect.Effect<void> =>
@@ -289,7 +292,8 @@ export const save = (
     loaded.stored instanceof OutdatedState
       ? Effect.flatMap(
         codec.replace(keys.state, state),
-        (stored) => stored === undefined ? Effect.fail(migrationTooLarge(loaded.header, definition)) : Effect.succeed(stored)
+        (stored) =>
+          stored === undefined ? Effect.fail(migrationTooLarge(loaded.header, definition)) : Effect.succeed(stored)
       )
       : writeState(server, tx, loaded.stored, state)
   return Effect.mapEager(written, (stored) => {
@@ -305,7 +309,10 @@ export const save = (
  * would be read back if the state were committed, so batching does not change what handlers see. A state that does not
  * match the schema is returned unchanged, and `save` rejects it.
  */
-export const makeStateNormalizer = ({ codec, keys }: ServerInstance, loaded: LoadedState): (state: unknown) => unknown => {
+export const makeStateNormalizer = (
+  { codec, keys }: ServerInstance,
+  loaded: LoadedState
+): (state: unknown) => unknown => {
   let stored = loaded.stored instanceof OutdatedState ? undefined : loaded.stored
   let latest = loaded.state
   return (state) => {
@@ -335,7 +342,9 @@ const migrationTooLarge = ({ stateVersion }: Header.ServerHeader, definition: De
       operation: "encode",
       field: "",
       problem:
-        `the migration from version ${stateVersion} to ${Header.latestStateVersion(definition)} changes more data than fits in one ` +
+        `the migration from version ${stateVersion} to ${
+          Header.latestStateVersion(definition)
+        } changes more data than fits in one ` +
         "transaction. Add an intermediate version that changes less"
     })
   )

@@ -20,11 +20,11 @@ import * as Tracer from "effect/Tracer"
 import type { Transaction } from "../../../Transaction.ts"
 import type * as Tuple from "../../../Tuple.ts"
 import { formatThrownMessage } from "../../diagnostics/formatError.ts"
-import { tryOr, formatValue } from "../../diagnostics/formatValue.ts"
-import { getValidator, getCodec } from "../../encoding/codec.ts"
-import { descriptionChecksum, describeSchema } from "../../encoding/schemaDescription.ts"
+import { formatValue, tryOr } from "../../diagnostics/formatValue.ts"
+import { getCodec, getValidator } from "../../encoding/codec.ts"
+import { describeSchema, descriptionChecksum } from "../../encoding/schemaDescription.ts"
 import type { Caller, Envelope } from "../../queue/envelope.ts"
-import { suspendEager, isResolved } from "../../runtime/eager.ts"
+import { isResolved, suspendEager } from "../../runtime/eager.ts"
 import { monotonicMillis } from "../../runtime/timeSlice.ts"
 import type { TraceContext } from "../../telemetry/traceContext.ts"
 import { traced } from "../../telemetry/tracing.ts"
@@ -33,13 +33,13 @@ import * as Replies from "../client/replyCodec.ts"
 import type { QueueFull } from "../definition/errors.ts"
 import type {
   ActionRequest,
-  ReplyExit,
+  FinalOutcome,
   From,
   HandlerContext,
   LockedOutcome,
   Message,
   Outcome,
-  FinalOutcome
+  ReplyExit
 } from "../definition/model.ts"
 import { isTerminate } from "../definition/outcome.ts"
 import { serverIdentity } from "../storage/layout.ts"
@@ -127,7 +127,8 @@ const makeFrom = (
   { kind, tag }: Message,
   { id, instance, millis: sentAtMillis }: Caller,
   idempotency: Pick<From, "idempotencyKey" | "messageId"> | undefined
-): From | undefined => kind === "call" ? { server, tag, tuid, process: instance, id, sentAtMillis, ...idempotency } : undefined
+): From | undefined =>
+  kind === "call" ? { server, tag, tuid, process: instance, id, sentAtMillis, ...idempotency } : undefined
 
 /** Builds the context argument of a handler. */
 export const makeHandlerContext = (server: ServerInstance, input: IncomingMessage): HandlerContext => ({
@@ -168,7 +169,11 @@ export const decodeIncoming = (
   const { tag } = envelope
   const message = server.definition.messages.get(envelope.tag)
   if (message === undefined || !server.behaviour.handlers.has(envelope.tag)) {
-    return Result.fail({ tag, problem: `${server.definition.name} has no handler for "${tag}"`, mayBeOtherVersion: true })
+    return Result.fail({
+      tag,
+      problem: `${server.definition.name} has no handler for "${tag}"`,
+      mayBeOtherVersion: true
+    })
   }
   if (message.payload === undefined) {
     return Result.succeed({
@@ -238,7 +243,9 @@ export const runHandler = (
 ): Effect.Effect<HandlerResult, HandlerCrash> => {
   const { message } = input
   const { logs } = runner
-  const pure = runner.isStrict ? detectStateMutation(server, `the handler of "${message.tag}"`, state, handlerEffect) : handlerEffect
+  const pure = runner.isStrict
+    ? detectStateMutation(server, `the handler of "${message.tag}"`, state, handlerEffect)
+    : handlerEffect
   const rollback = runner.savepoint()
   const discardLogs = logs.savepoint()
   let span: Tracer.AnySpan | undefined
@@ -266,7 +273,9 @@ export const runHandler = (
       // The outcome can have getters that throw or return a different value on each access.
       const result = problem === undefined ? tryOr(() => toHandlerResult(outcome, state), undefined) : undefined
       if (result !== undefined) return Effect.succeed(span === undefined ? result : { ...result, span })
-      const defect = new TypeError(problem ?? `the handler of "${message.tag}" returned a value that throws when it is read`)
+      const defect = new TypeError(
+        problem ?? `the handler of "${message.tag}" returned a value that throws when it is read`
+      )
       return Effect.fail(new HandlerCrash([message.tag], Cause.die(defect), logs, index))
     }
   })
@@ -284,7 +293,8 @@ const runInstrumented = <A, E>(
 ): Effect.Effect<A, E> => {
   const timed = (): Effect.Effect<A, E> => {
     const startMillis = monotonicMillis(runner.clock)
-    const recordDuration = () => void record(server, server.metrics.handlerMillis, monotonicMillis(runner.clock) - startMillis)
+    const recordDuration = () =>
+      void record(server, server.metrics.handlerMillis, monotonicMillis(runner.clock) - startMillis)
     const run = runner.run(input.message.tag, handlerEffect)
     if (!isResolved(run)) return Effect.onExitPrimitive(run, recordDuration)
     recordDuration()
@@ -354,7 +364,11 @@ const validateOutcome = (server: ServerInstance, message: Message, outcome: Outc
 }
 
 /** Validates a locked handler's outcome. Returns a description of the problem, if any. */
-export const validateLockedOutcome = (server: ServerInstance, message: Message, outcome: LockedOutcome): string | undefined => {
+export const validateLockedOutcome = (
+  server: ServerInstance,
+  message: Message,
+  outcome: LockedOutcome
+): string | undefined => {
   const name = `the locked handler of "${message.tag}" in ${server.definition.name}`
   return guardValidation(name, () => {
     if ((outcome as LockedOutcome | undefined)?._tag !== "Update") {
@@ -382,7 +396,9 @@ const validateFinalOutcome = (
   outcome: Outcome | LockedOutcome
 ): string | undefined => {
   const tag = (outcome as FinalOutcome | undefined)?._tag
-  if (tag !== "Reply" && tag !== "NoReply" && tag !== "Stop") return `${name} must return an outcome, such as DgenServer.reply or DgenServer.noReply`
+  if (tag !== "Reply" && tag !== "NoReply" && tag !== "Stop") {
+    return `${name} must return an outcome, such as DgenServer.reply or DgenServer.noReply`
+  }
   if (tag === "Reply" && message.kind !== "call") return `${name} must not reply: "${message.tag}" is not a call`
   if (tag === "Stop" && isTerminate((outcome as FinalOutcome).state)) {
     return `${name} must pass a state to stop, not DgenServer.terminate`
@@ -399,15 +415,21 @@ const validateFinalOutcome = (
 const validateAction = ({ definition }: ServerInstance, action: Partial<ActionRequest> | null | undefined) => {
   const declared = action?.server === definition.name ? definition.actions.get(action.tag!) : undefined
   if (declared === undefined) {
-    return `the action "${formatValue(action?.tag)}" of ${formatValue(action?.server)}, which this definition does not declare`
+    return `the action "${formatValue(action?.tag)}" of ${
+      formatValue(action?.server)
+    }, which this definition does not declare`
   }
   if (declared.payload === undefined) {
-    return action!.payload === undefined ? undefined : `the action "${declared.tag}" with a payload, but that action takes none`
+    return action!.payload === undefined
+      ? undefined
+      : `the action "${declared.tag}" with a payload, but that action takes none`
   }
   const checked = getValidator(declared.payload)(action!.payload)
   if (Result.isSuccess(checked)) return undefined
   const { field, problem } = checked.failure
-  return `the action "${declared.tag}" with a payload that does not match its schema${field === "" ? "" : ` at "${field}"`}: ${problem}`
+  return `the action "${declared.tag}" with a payload that does not match its schema${
+    field === "" ? "" : ` at "${field}"`
+  }: ${problem}`
 }
 
 /**

@@ -31,7 +31,10 @@ const conflicts = Metrics.counter("effect_dgen_conflicts", "Transaction retries 
 
 const deadLetters = Metrics.counter("effect_dgen_dead_letters", "Messages that were dead-lettered")
 
-const consumersEnded = Metrics.counter("effect_dgen_consumers_ended", "Consumers that stopped because their restart schedule was exhausted")
+const consumersEnded = Metrics.counter(
+  "effect_dgen_consumers_ended",
+  "Consumers that stopped because their restart schedule was exhausted"
+)
 
 const batchSize = () =>
   Metric.histogram("effect_dgen_batch_size", {

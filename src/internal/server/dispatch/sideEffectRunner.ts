@@ -17,7 +17,7 @@ import * as Duration from "effect/Duration"
 import * as Effect from "effect/Effect"
 import type * as Exit from "effect/Exit"
 import * as Fiber from "effect/Fiber"
-import { withExecution, CurrentExecution, type ServerExecution } from "../client/reentrancy.ts"
+import { CurrentExecution, type ServerExecution, withExecution } from "../client/reentrancy.ts"
 import type { ServerInstance } from "./instance.ts"
 
 /** Maximum time to wait for the finalizers of an interrupted side effect, in milliseconds. */
@@ -33,7 +33,10 @@ export const completesWithin = (effect: Effect.Effect<unknown>, millis: number):
   Effect.clockWith((clock) => {
     const duration = Duration.millis(millis)
     const clocks = clock === liveClock ? [clock] : [clock, liveClock]
-    return Effect.raceAllFirst([Effect.as(effect, true), ...clocks.map((candidate) => Effect.as(candidate.sleep(duration), false))])
+    return Effect.raceAllFirst([
+      Effect.as(effect, true),
+      ...clocks.map((candidate) => Effect.as(candidate.sleep(duration), false))
+    ])
   })
 
 /** The reason why a side effect was interrupted. */
@@ -65,7 +68,11 @@ export const runSideEffect = Effect.fnUntraced(function*<A, E>(
   { monitor, blocksQueue = false, timeoutMillis = Infinity, abandonWhen }: SideEffectOptions
 ): Effect.fn.Return<SideEffectResult<A, E>> {
   const parent = yield* CurrentExecution
-  const execution: ServerExecution = { server, blocksQueue: blocksQueue || parent?.blocksQueue === true, isFinished: false }
+  const execution: ServerExecution = {
+    server,
+    blocksQueue: blocksQueue || parent?.blocksQueue === true,
+    isFinished: false
+  }
   const fiber = yield* Effect.forkDetach(withExecution(execution, run), { startImmediately: true })
   const exit = fiber.pollUnsafe()
   if (exit !== undefined) {

@@ -53,4 +53,5 @@ export const makeActivation = (id: string, tuid: Tuple.Tuple, status: Activation
 })
 
 /** Returns whether the activation has work in progress that prevents its passivation (invariant 6). */
-export const isInUse = ({ pinCount, resident }: Activation): boolean => pinCount > 0 || resident?.server.inFlight.isIdle === false
+export const isInUse = ({ pinCount, resident }: Activation): boolean =>
+  pinCount > 0 || resident?.server.inFlight.isIdle === false

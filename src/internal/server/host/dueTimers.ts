@@ -8,10 +8,10 @@ import type { Transaction } from "../../../Transaction.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
 import type { Behaviour } from "../definition/model.ts"
+import { fireAlarm } from "../storage/alarmIndex.ts"
 import * as Header from "../storage/header.ts"
 import { ServerKeys } from "../storage/layout.ts"
-import { fireAlarm } from "../storage/alarmIndex.ts"
-import { type IndexKeys, decodeIndexTuid } from "../storage/readyIndex.ts"
+import { decodeIndexTuid, type IndexKeys } from "../storage/readyIndex.ts"
 import { fireDueTimers } from "../timers/fire.ts"
 
 /** Number of bytes after which a transaction stops firing timers and only marks the remaining servers ready. */

@@ -44,27 +44,33 @@ import type { LocalHost, ShardNotification } from "../../tenant/localHosts.ts"
 import type { TenantRuntime } from "../../tenant/service.ts"
 import { CurrentExecution, isInsideServer, type ServerExecution } from "../client/reentrancy.ts"
 import type { BatchResult } from "../consumer/batch.ts"
-import { cancelWatches, defaultRestartSchedule, handleTurnFailure, makeConsumerState, runTurn } from "../consumer/consumer.ts"
+import {
+  cancelWatches,
+  defaultRestartSchedule,
+  handleTurnFailure,
+  makeConsumerState,
+  runTurn
+} from "../consumer/consumer.ts"
 import * as ServerHandle from "../consumer/handle.ts"
 import { type AcquiredLock, runLocked } from "../consumer/lockedHandler.ts"
 import { shutDown } from "../consumer/shutdown.ts"
-import type { Behaviour, SideEffectHandlers, HostOptions } from "../definition/model.ts"
+import type { Behaviour, HostOptions, SideEffectHandlers } from "../definition/model.ts"
 import { resetGauges } from "../dispatch/gauges.ts"
 import {
-  isEnded,
   type HostServices,
+  isEnded,
   type LockPermit,
   make,
   type ServerInstance,
-  stop,
   signalShutdown,
+  stop,
   UnreadableState
 } from "../dispatch/instance.ts"
 import type { HandlerCrash } from "../dispatch/invoke.ts"
 import { completesWithin } from "../dispatch/sideEffectRunner.ts"
-import { ServerKeys, formatTuid } from "../storage/layout.ts"
+import { formatTuid, ServerKeys } from "../storage/layout.ts"
 import { getIndexKeys, type IndexKeys } from "../storage/readyIndex.ts"
-import { isInUse, type Activation, makeActivation, type ResidentServer } from "./activation.ts"
+import { type Activation, isInUse, makeActivation, type ResidentServer } from "./activation.ts"
 import { fireDueAlarms } from "./dueTimers.ts"
 import { IdleCache } from "./idleCache.ts"
 import { LockPermits } from "./lockPermits.ts"
@@ -127,7 +133,10 @@ export class Host implements LocalHost {
   readonly #idleCache: IdleCache
   readonly #runQueue = new RunQueue<Activation>()
   readonly #lockPermits: LockPermits<Activation>
-  readonly #hostServices: HostServices = { ended: Deferred.makeUnsafe(), tryAcquireLockPermit: () => this.#lockPermits.tryAcquireSpare() }
+  readonly #hostServices: HostServices = {
+    ended: Deferred.makeUnsafe(),
+    tryAcquireLockPermit: () => this.#lockPermits.tryAcquireSpare()
+  }
   readonly #noTasks = Latch.makeUnsafe(true)
   readonly #closing = Latch.makeUnsafe(false)
   #taskCount = 0
@@ -139,7 +148,10 @@ export class Host implements LocalHost {
     this.#config = { ...config, context: guardContext(config.context) }
     this.#name = behaviour.definition.name
     this.#idleCache = new IdleCache(config.options, (activation) => this.#passivate(activation))
-    this.#lockPermits = new LockPermits(config.options.maxLocked, (activation) => this.#enqueue(activation, activation.readyMarker))
+    this.#lockPermits = new LockPermits(
+      config.options.maxLocked,
+      (activation) => this.#enqueue(activation, activation.readyMarker)
+    )
     this.#membership = Membership.of(tenant)
     this.#indexes = getIndexKeys(tenant.prefix, this.#name)
     this.#watcher = new ReadyWatcher({
@@ -214,7 +226,9 @@ export class Host implements LocalHost {
    */
   #onMembershipChange(): void {
     for (const activation of this.#idleCache.activations) {
-      if (!isInUse(activation) && !this.#membership.isPreferredHost(this.#name, Tuple.pack(activation.tuid))) this.#passivate(activation)
+      if (!isInUse(activation) && !this.#membership.isPreferredHost(this.#name, Tuple.pack(activation.tuid))) {
+        this.#passivate(activation)
+      }
     }
     this.#watcher.rescanAll()
   }
@@ -234,7 +248,13 @@ export class Host implements LocalHost {
           Effect.catchCause(this.#runTurn(activation), (cause) =>
             Effect.andThen(
               Effect.sync(() => this.#suspend(activation, INTERNAL_ERROR_PAUSE_MILLIS)),
-              reportInternalError("hosts", `${this.#name} ${formatTuid(activation.tuid)}: a turn failed with an internal error and will be retried`, cause)
+              reportInternalError(
+                "hosts",
+                `${this.#name} ${
+                  formatTuid(activation.tuid)
+                }: a turn failed with an internal error and will be retried`,
+                cause
+              )
             )),
           Effect.sync(() => {
             this.#runningTurns--
@@ -251,7 +271,15 @@ export class Host implements LocalHost {
     this.#taskCount++
     this.#noTasks.closeUnsafe()
     const run = Effect.ensuring(
-      Effect.catchCause(effect, (cause) => reportInternalError("hosts", `${this.#name}: a background task of the host failed with an internal error`, cause)),
+      Effect.catchCause(
+        effect,
+        (cause) =>
+          reportInternalError(
+            "hosts",
+            `${this.#name}: a background task of the host failed with an internal error`,
+            cause
+          )
+      ),
       Effect.sync(() => {
         if (--this.#taskCount === 0) this.#noTasks.openUnsafe()
       })
@@ -274,7 +302,10 @@ export class Host implements LocalHost {
       })
       const turnAndReschedule = Effect.flatMap(
         Effect.exit(trackInFlight(server, run)),
-        (exit) => Exit.isSuccess(exit) ? this.#reschedule(activation, resident, exit.value) : this.#onTurnFailure(activation, resident, exit)
+        (exit) =>
+          Exit.isSuccess(exit)
+            ? this.#reschedule(activation, resident, exit.value)
+            : this.#onTurnFailure(activation, resident, exit)
       )
       return Effect.ensuring(turnAndReschedule, Effect.sync(() => hasAcquiredLock || permit.release()))
     })
@@ -296,7 +327,9 @@ export class Host implements LocalHost {
         case "Processed":
         case "Empty":
           if (batch._tag === "Processed" && batch.acquired !== undefined) return this.#suspend(activation, Infinity)
-          return batch.isMarkerCleared && !activation.wasNotified ? this.#markIdle(activation) : this.#enqueue(activation, activation.readyMarker)
+          return batch.isMarkerCleared && !activation.wasNotified
+            ? this.#markIdle(activation)
+            : this.#enqueue(activation, activation.readyMarker)
         default:
           return this.#enqueue(activation, activation.readyMarker)
       }
@@ -310,7 +343,9 @@ export class Host implements LocalHost {
     if (millis === Infinity) return
     const { readyMarker } = activation
     this.#sleep(Math.min(millis, MAX_SLEEP_MILLIS), () => {
-      if (activation.status === "suspended" && activation.readyMarker === readyMarker) this.#enqueue(activation, readyMarker)
+      if (activation.status === "suspended" && activation.readyMarker === readyMarker) {
+        this.#enqueue(activation, readyMarker)
+      }
     })
   }
 
@@ -343,7 +378,9 @@ export class Host implements LocalHost {
       activation.status = "suspended"
       yield* trackInFlight(resident.server, handleTurnFailure(resident.server, resident.consumer, exit.cause))
       // Back off in a separate fiber, so that the wait does not count towards `concurrency`.
-      this.#fork(Effect.andThen(this.#backOff(resident, "restartStep", exit.cause), Effect.sync(() => this.#unblock(activation))))
+      this.#fork(
+        Effect.andThen(this.#backOff(resident, "restartStep", exit.cause), Effect.sync(() => this.#unblock(activation)))
+      )
     })
   }
 
@@ -356,7 +393,12 @@ export class Host implements LocalHost {
   /**
    * Forks a server's locked section. It holds a lock permit but does not count towards `concurrency` (invariants 2, 5).
    */
-  #forkLockedSection(activation: Activation, resident: ResidentServer, acquired: AcquiredLock, permit: LockPermit): Effect.Effect<void> {
+  #forkLockedSection(
+    activation: Activation,
+    resident: ResidentServer,
+    acquired: AcquiredLock,
+    permit: LockPermit
+  ): Effect.Effect<void> {
     return Effect.sync(() => {
       const { server } = resident
       activation.pinCount++
@@ -376,9 +418,15 @@ export class Host implements LocalHost {
   }
 
   /** Waits for the next step of the restart schedule after a crash (invariant 7). */
-  #backOff(resident: ResidentServer, stepField: "restartStep" | "lockRestartStep", cause: Cause.Cause<unknown>): Effect.Effect<void> {
+  #backOff(
+    resident: ResidentServer,
+    stepField: "restartStep" | "lockRestartStep",
+    cause: Cause.Cause<unknown>
+  ): Effect.Effect<void> {
     return Effect.gen({ self: this }, function*() {
-      const step = resident[stepField] ??= yield* Schedule.toStepWithSleep(this.#config.options.restart ?? defaultRestartSchedule)
+      const step = resident[stepField] ??= yield* Schedule.toStepWithSleep(
+        this.#config.options.restart ?? defaultRestartSchedule
+      )
       const closing = this.#closing.await
       const exit = yield* Effect.exit(Effect.raceFirst(Effect.exit(step(Cause.squash(cause))), closing))
       const hasEnded = Exit.isFailure(exit) || exit.value !== undefined && Exit.isFailure(exit.value)
@@ -475,7 +523,9 @@ export class Host implements LocalHost {
       yield* this.#membership.join(this.#name, () => this.#onMembershipChange())
       const listen = keepRunning("hosts", `${this.#name}: the host's ready watcher`, this.#watcher.listen)
       yield* Effect.forkScoped(Effect.raceFirst(listen, this.#closing.await))
-      yield* Effect.forkScoped(keepRunning("hosts", `${this.#name}: the host's idle cache eviction`, this.#idleCache.evictionLoop))
+      yield* Effect.forkScoped(
+        keepRunning("hosts", `${this.#name}: the host's idle cache eviction`, this.#idleCache.evictionLoop)
+      )
     })
   }
 
@@ -498,7 +548,10 @@ export class Host implements LocalHost {
         Effect.all([
           // Each server's shutdown ends in bounded time. A task that remains after that waits for at most one
           // transaction.
-          Effect.forEach(busy, (server) => shutDown(server, CLOSED_REASON), { concurrency: "unbounded", discard: true }),
+          Effect.forEach(busy, (server) => shutDown(server, CLOSED_REASON), {
+            concurrency: "unbounded",
+            discard: true
+          }),
           reentrant ? Effect.void : completesWithin(this.#noTasks.await, TRANSACTION_LIMIT_MILLIS)
         ], { discard: true }))
       // Leave the membership concurrently, so that other hosts take over this host's servers during the grace period.

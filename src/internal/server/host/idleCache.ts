@@ -7,7 +7,7 @@ import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
 import * as Latch from "effect/Latch"
 import type { HostOptions } from "../definition/model.ts"
-import { isInUse, type Activation } from "./activation.ts"
+import { type Activation, isInUse } from "./activation.ts"
 
 const monotonicMillis = (clock: Clock.Clock): number => Number(clock.monotonicTimeNanosUnsafe() / 1_000_000n)
 
@@ -19,7 +19,10 @@ export class IdleCache {
   readonly #nonEmpty = Latch.makeUnsafe(false)
 
   /** `passivate` must remove the activation from this cache. */
-  constructor(options: Pick<HostOptions, "idleTimeToLiveMillis" | "maxResident">, passivate: (activation: Activation) => void) {
+  constructor(
+    options: Pick<HostOptions, "idleTimeToLiveMillis" | "maxResident">,
+    passivate: (activation: Activation) => void
+  ) {
     this.#options = options
     this.#passivate = passivate
   }

@@ -55,7 +55,9 @@ interface Peer {
 
 const heartbeatPrefix = (tenant: Uint8Array): Uint8Array => Tuple.pack(["h"], libraryPrefix(tenant))
 
-const decodeHeartbeat = (bytes: Uint8Array): { readonly sequence: number; readonly names: ReadonlySet<string> } | undefined => {
+const decodeHeartbeat = (
+  bytes: Uint8Array
+): { readonly sequence: number; readonly names: ReadonlySet<string> } | undefined => {
   const data = Result.getOrUndefined(unpackValue(bytes))
   if (!Array.isArray(data) || typeof data[0] !== "number" || !Array.isArray(data[1])) return undefined
   return { sequence: data[0], names: new Set(data[1].filter((name) => typeof name === "string")) }
@@ -177,36 +179,46 @@ export class Membership {
       tx.set(this.#key, packValue([++this.#sequence, [...this.#listeners.keys()]]))
       return tx.getRange(begin, end, { limit: MAX_ROWS, snapshot: true })
     })
-    const writeAndRead = Effect.suspend(() => this.#listeners.size === 0 ? Effect.succeed([]) : transact(this.#tenant, body))
-    return this.#writeLock.withPermit(Effect.flatMap(writeAndRead, (rows) =>
-      Effect.flatMap(Clock.monotonicTimeNanos, (nanos) => {
-        const now = Number(nanos / 1_000_000n)
-        const before = this.#snapshot()
-        const seen = new Set<string>()
-        for (const { key, value } of rows) {
-          const instance =
-            Result.getOrElse(Tuple.unpackResult(key, heartbeatPrefix(this.#tenant.prefix).length), () => [])[0]
-          const row = decodeHeartbeat(value)
-          if (!(instance instanceof Uint8Array) || instance.length !== INSTANCE_ID_BYTES || row === undefined) continue
-          const instanceId = Bytes.toLatin1(instance)
-          if (instanceId === this.#selfId) continue
-          seen.add(instanceId)
-          this.#observe(instanceId, row, now)
-        }
-        const stale: Array<Uint8Array> = []
-        for (const [instanceId, peer] of this.#peers) {
-          if (!seen.has(instanceId)) this.#peers.delete(instanceId)
-          else if (now - peer.changedMillis > STALE_ROW_MILLIS) stale.push(Bytes.fromLatin1(instanceId))
-          else if (now - peer.changedMillis > LEASE_MILLIS && peer.isLive) {
-            this.#peers.set(instanceId, { ...peer, isLive: false })
+    const writeAndRead = Effect.suspend(() =>
+      this.#listeners.size === 0 ? Effect.succeed([]) : transact(this.#tenant, body)
+    )
+    return this.#writeLock.withPermit(
+      Effect.flatMap(writeAndRead, (rows) =>
+        Effect.flatMap(Clock.monotonicTimeNanos, (nanos) => {
+          const now = Number(nanos / 1_000_000n)
+          const before = this.#snapshot()
+          const seen = new Set<string>()
+          for (const { key, value } of rows) {
+            const instance =
+              Result.getOrElse(Tuple.unpackResult(key, heartbeatPrefix(this.#tenant.prefix).length), () => [])[0]
+            const row = decodeHeartbeat(value)
+            if (!(instance instanceof Uint8Array) || instance.length !== INSTANCE_ID_BYTES || row === undefined) {
+              continue
+            }
+            const instanceId = Bytes.toLatin1(instance)
+            if (instanceId === this.#selfId) continue
+            seen.add(instanceId)
+            this.#observe(instanceId, row, now)
           }
-        }
-        this.#notifyChanges(before)
-        return this.#clearStaleRows(stale)
-      })))
+          const stale: Array<Uint8Array> = []
+          for (const [instanceId, peer] of this.#peers) {
+            if (!seen.has(instanceId)) this.#peers.delete(instanceId)
+            else if (now - peer.changedMillis > STALE_ROW_MILLIS) stale.push(Bytes.fromLatin1(instanceId))
+            else if (now - peer.changedMillis > LEASE_MILLIS && peer.isLive) {
+              this.#peers.set(instanceId, { ...peer, isLive: false })
+            }
+          }
+          this.#notifyChanges(before)
+          return this.#clearStaleRows(stale)
+        }))
+    )
   }
 
-  #observe(instanceId: string, row: { readonly sequence: number; readonly names: ReadonlySet<string> }, now: number): void {
+  #observe(
+    instanceId: string,
+    row: { readonly sequence: number; readonly names: ReadonlySet<string> },
+    now: number
+  ): void {
     const peer = this.#peers.get(instanceId)
     if (peer === undefined) {
       this.#peers.set(instanceId, { ...row, changedMillis: now, isLive: false })

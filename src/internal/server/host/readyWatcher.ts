@@ -36,7 +36,7 @@ import type { TenantRuntime } from "../../tenant/service.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
 import { type KeyWatch, watchKey } from "../../transaction/watch.ts"
-import { SHARD_COUNT, type IndexKeys, decodeIndexTuid } from "../storage/readyIndex.ts"
+import { decodeIndexTuid, type IndexKeys, SHARD_COUNT } from "../storage/readyIndex.ts"
 
 /** Maximum number of ready markers that one transaction reads. */
 const PAGE_ROWS = 256
@@ -206,7 +206,10 @@ export class ReadyWatcher {
        * read, the shard is rescanned afterwards (invariant 2).
        */
       const continueAt = (cursor: Uint8Array | undefined) =>
-        this.#pendingScans.set(shard, { cursor, needsRescan: cursor !== undefined && (scan.needsRescan || this.#pendingScans.has(shard)) })
+        this.#pendingScans.set(shard, {
+          cursor,
+          needsRescan: cursor !== undefined && (scan.needsRescan || this.#pendingScans.has(shard))
+        })
       return Effect.flatMap(
         Effect.onError(this.#scanPage(shard, scan.cursor), () => Effect.sync(() => continueAt(scan.cursor))),
         (nextPage) => {
@@ -252,15 +255,18 @@ export class ReadyWatcher {
           const { needsScan, recheckMillis } = this.#compareCounters(snapshot, Number(nanos / 1_000_000n))
           if (dueMillis === 0) return Effect.andThen(cancelWatches, this.#fireDueAlarms(firstAlarm[0]!.key))
           if (needsScan) return cancelWatches
-          return Effect.flatMap(Random.nextBetween(WATCH_TIMEOUT_MILLIS, 1.5 * WATCH_TIMEOUT_MILLIS), (timeoutMillis) => {
-            const notified = Effect.raceAllFirst([
-              Deferred.await(this.#wakeSignal),
-              this.#localNotification,
-              Effect.sleep(Math.min(timeoutMillis, dueMillis, recheckMillis)),
-              ...watches.map((watch) => Deferred.await(watch.deferred))
-            ])
-            return Effect.andThen(Effect.ensuring(notified, cancelWatches), Effect.sleep(DEBOUNCE_MILLIS))
-          })
+          return Effect.flatMap(
+            Random.nextBetween(WATCH_TIMEOUT_MILLIS, 1.5 * WATCH_TIMEOUT_MILLIS),
+            (timeoutMillis) => {
+              const notified = Effect.raceAllFirst([
+                Deferred.await(this.#wakeSignal),
+                this.#localNotification,
+                Effect.sleep(Math.min(timeoutMillis, dueMillis, recheckMillis)),
+                ...watches.map((watch) => Deferred.await(watch.deferred))
+              ])
+              return Effect.andThen(Effect.ensuring(notified, cancelWatches), Effect.sleep(DEBOUNCE_MILLIS))
+            }
+          )
         })
     )
   }
@@ -270,7 +276,10 @@ export class ReadyWatcher {
    * come from this process's in-flight commits. Returns whether any scan was requested, and the delay until an
    * ambiguous counter must be checked again.
    */
-  #compareCounters(snapshot: CounterSnapshot, nowMillis: number): { readonly needsScan: boolean; readonly recheckMillis: number } {
+  #compareCounters(
+    snapshot: CounterSnapshot,
+    nowMillis: number
+  ): { readonly needsScan: boolean; readonly recheckMillis: number } {
     let needsScan = false
     let recheckMillis = Infinity
     for (const [shard, counts] of this.#counts.entries()) {

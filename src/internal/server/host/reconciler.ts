@@ -31,10 +31,10 @@ import type { TenantRuntime } from "../../tenant/service.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
+import { decodeAlarm, fireAlarm } from "../storage/alarmIndex.ts"
 import * as Header from "../storage/header.ts"
 import { type Address, firstServer, ServerKeys, serversPrefix } from "../storage/layout.ts"
-import { decodeAlarm, fireAlarm } from "../storage/alarmIndex.ts"
-import { markReady, getIndexKeys, decodeIndexTuid } from "../storage/readyIndex.ts"
+import { decodeIndexTuid, getIndexKeys, markReady } from "../storage/readyIndex.ts"
 import { findSkewedTimers, readFirstTimer } from "../timers/fire.ts"
 
 /**
@@ -74,14 +74,23 @@ const reconcileLoop = Effect.fnUntraced(function*(tenant: TenantRuntime): Effect
     if (hosted.length === 0) return
     const offset = yield* clockOffset
     yield* transact(tenant, reconcileServers(new Set(hosted)))
-    for (const name of hosted) yield* reconcileAlarms(tenant, name, cursors, previousOffset - offset > MAX_CLOCK_SKEW_MILLIS)
+    for (const name of hosted) {
+      yield* reconcileAlarms(tenant, name, cursors, previousOffset - offset > MAX_CLOCK_SKEW_MILLIS)
+    }
     previousOffset = offset
   })
   const loggedPass = Effect.catchCause(
     pass,
-    (cause) => logWarning("the reconciler could not check for missing ready markers and alarms; retrying in the next pass", cause)
+    (cause) =>
+      logWarning(
+        "the reconciler could not check for missing ready markers and alarms; retrying in the next pass",
+        cause
+      )
   )
-  const pause = Effect.flatMap(Random.nextBetween(PASS_INTERVAL_MILLIS, 1.5 * PASS_INTERVAL_MILLIS), (millis) => Effect.sleep(millis))
+  const pause = Effect.flatMap(
+    Random.nextBetween(PASS_INTERVAL_MILLIS, 1.5 * PASS_INTERVAL_MILLIS),
+    (millis) => Effect.sleep(millis)
+  )
   return yield* Effect.forever(Effect.andThen(pause, loggedPass))
 })
 
@@ -123,7 +132,8 @@ const reconcileServer = Effect.fnUntraced(function*(tx: Attempt, { name, tuid }:
   if (timer === undefined) return
   const alarmMillis = decodeAlarm(yield* tx.get(keys.alarm, true))
   const alarmKey = keys.ref.indexes.alarmKey(alarmMillis ?? 0, tuid)
-  const hasAlarm = alarmMillis !== undefined && alarmMillis <= timer.due && (yield* tx.get(alarmKey, true)) !== undefined
+  const hasAlarm = alarmMillis !== undefined && alarmMillis <= timer.due &&
+    (yield* tx.get(alarmKey, true)) !== undefined
   if (!hasAlarm) fireAlarm(tx, keys, alarmKey)
 })
 

@@ -21,7 +21,7 @@ import * as Clients from "../client/client.ts"
 import * as ServerHandle from "../consumer/handle.ts"
 import { registerDefinition } from "../consumer/start.ts"
 import { InvalidOption, ServerStopped } from "../definition/errors.ts"
-import type { Behaviour, Client, SideEffectHandlers, HostOptions, Handle } from "../definition/model.ts"
+import type { Behaviour, Client, Handle, HostOptions, SideEffectHandlers } from "../definition/model.ts"
 import { remove } from "../lifecycle/kill.ts"
 import { acquireOutboxWorker } from "../outbox/worker.ts"
 import { serverIdentity } from "../storage/layout.ts"
@@ -34,46 +34,50 @@ const invalidOption = (server: string, option: string, problem: string): Effect.
   Effect.fail(new InvalidOption({ server, option, problem }))
 
 /** Hosts the servers of a definition until the scope closes. */
-export const startHost = Effect.fnUntraced(function*(behaviour: Behaviour, effects: SideEffectHandlers, options: HostOptions) {
-  const { definition } = behaviour
-  const { name } = definition
-  if (!definition.hosted) return yield* invalidOption(name, "hosted", "must be true in the definition to use layerHost")
-  const hasLockingMessages = [...definition.messages.values()].some((message) => message.locks)
-  if (hasLockingMessages && options.lockTimeoutMillis === Infinity) {
-    return yield* invalidOption(
-      name,
-      "lockTimeout",
-      "must be set because some messages lock, and the locks of a crashed host must expire"
+export const startHost = Effect.fnUntraced(
+  function*(behaviour: Behaviour, effects: SideEffectHandlers, options: HostOptions) {
+    const { definition } = behaviour
+    const { name } = definition
+    if (!definition.hosted) {
+      return yield* invalidOption(name, "hosted", "must be true in the definition to use layerHost")
+    }
+    const hasLockingMessages = [...definition.messages.values()].some((message) => message.locks)
+    if (hasLockingMessages && options.lockTimeoutMillis === Infinity) {
+      return yield* invalidOption(
+        name,
+        "lockTimeout",
+        "must be set because some messages lock, and the locks of a crashed host must expire"
+      )
+    }
+    const tenant = yield* CurrentTenant
+    const hosts = Context.get(tenant.services, CurrentLocalHosts)!
+    yield* registerDefinition(behaviour, tenant)
+    yield* transact(tenant, Effect.flatMap(CurrentAttempt, (tx) => writeManifest(tx, definition)))
+    const context = yield* Effect.context<never>()
+    const parent = yield* forkTenantScope(tenant)
+    if (hosts.has(name)) {
+      return yield* invalidOption(
+        name,
+        "layerHost",
+        "was already built for this tenant layer. Build only one host per definition and process"
+      )
+    }
+    const host = new Host({ tenant, behaviour, effects, options, context })
+    hosts.set(name, host)
+    yield* Scope.addFinalizer(parent, Effect.sync(() => hosts.delete(name)))
+    yield* startReconciler(tenant)
+    // Stop the host and the outbox worker concurrently, so that they share one grace period.
+    yield* Effect.uninterruptibleMask((restore) =>
+      Effect.flatMap(acquireOutboxWorker(definition, effects.actions, options.shutdownGraceMillis), (releaseWorker) => {
+        const shutdown = Effect.all([host.close, releaseWorker], { concurrency: "unbounded", discard: true })
+        // Finalizers run in reverse order. The shutdown is added last and therefore runs first, so that no new turn
+        // starts once the scope begins to close.
+        return Effect.ensuring(restore(Scope.provide(host.open, parent)), Scope.addFinalizer(parent, shutdown))
+      })
     )
+    return host
   }
-  const tenant = yield* CurrentTenant
-  const hosts = Context.get(tenant.services, CurrentLocalHosts)!
-  yield* registerDefinition(behaviour, tenant)
-  yield* transact(tenant, Effect.flatMap(CurrentAttempt, (tx) => writeManifest(tx, definition)))
-  const context = yield* Effect.context<never>()
-  const parent = yield* forkTenantScope(tenant)
-  if (hosts.has(name)) {
-    return yield* invalidOption(
-      name,
-      "layerHost",
-      "was already built for this tenant layer. Build only one host per definition and process"
-    )
-  }
-  const host = new Host({ tenant, behaviour, effects, options, context })
-  hosts.set(name, host)
-  yield* Scope.addFinalizer(parent, Effect.sync(() => hosts.delete(name)))
-  yield* startReconciler(tenant)
-  // Stop the host and the outbox worker concurrently, so that they share one grace period.
-  yield* Effect.uninterruptibleMask((restore) =>
-    Effect.flatMap(acquireOutboxWorker(definition, effects.actions, options.shutdownGraceMillis), (releaseWorker) => {
-      const shutdown = Effect.all([host.close, releaseWorker], { concurrency: "unbounded", discard: true })
-      // Finalizers run in reverse order. The shutdown is added last and therefore runs first, so that no new turn
-      // starts once the scope begins to close.
-      return Effect.ensuring(restore(Scope.provide(host.open, parent)), Scope.addFinalizer(parent, shutdown))
-    })
-  )
-  return host
-})
+)
 
 /** The client of a hosted server in a process that runs its host. */
 type HostedClient = Client & Pick<Handle, "tuid" | "priorityCall" | "priorityCast" | "info"> & {
@@ -85,7 +89,8 @@ export const makeHostedClient = Effect.fnUntraced(function*(host: Host, tuid: Tu
   const { definition, tenant } = host
   const keys = yield* Clients.makeServerKeys(definition, tenant, tuid)
   const client = Clients.makeQueuedClient({ definition, tenant, keys })
-  const stopped = () => new ServerStopped({ ...serverIdentity({ definition, keys }), reason: "the host's scope closed" })
+  const stopped = () =>
+    new ServerStopped({ ...serverIdentity({ definition, keys }), reason: "the host's scope closed" })
   const withPinnedServer = <A extends ReadonlyArray<any>, B>(
     use: (handle: Handle) => (...args: A) => Effect.Effect<B, any>
   ) =>

@@ -59,7 +59,9 @@ export const deduplicate = Effect.fnUntraced(function*(
     if (!Tuple.equalsBytes(record.fingerprint, fingerprint)) {
       if (message.kind !== "call") {
         yield* logWarning(
-          `${server.name}: dropped "${message.tag}", because its idempotency key ${JSON.stringify(key)} was already used for a different message`
+          `${server.name}: dropped "${message.tag}", because its idempotency key ${
+            JSON.stringify(key)
+          } was already used for a different message`
         )
       }
       return { _tag: "Duplicate", reply: Replies.keyReused(key) }
@@ -69,7 +71,9 @@ export const deduplicate = Effect.fnUntraced(function*(
     return { _tag: "Duplicate", reply: reply ?? Replies.keyReused(key) }
   }
   const addsRecord = record?._tag !== "Done"
-  if (addsRecord && (yield* Queue.count(tx, keys.idempotency.count)) >= definition.maxIdempotencyKeys) return { _tag: "TooManyKeys" }
+  if (addsRecord && (yield* Queue.count(tx, keys.idempotency.count)) >= definition.maxIdempotencyKeys) {
+    return { _tag: "TooManyKeys" }
+  }
   IdempotencyRecords.open(tx, keys, key, id, fingerprint, record)
   return FRESH
 })
@@ -124,5 +128,7 @@ export const idempotencyPrefetchKeys = (
   envelopes: ReadonlyArray<Pick<Envelope, "key">>
 ): ReadonlyArray<Uint8Array> => {
   const recordKeys = envelopes.flatMap(({ key }) => key === undefined ? [] : [IdempotencyRecords.recordKey(keys, key)])
-  return recordKeys.length === 0 ? recordKeys : [...recordKeys, keys.idempotency.count, ...(keys.isHosted ? [keys.alarm] : [])]
+  return recordKeys.length === 0
+    ? recordKeys
+    : [...recordKeys, keys.idempotency.count, ...(keys.isHosted ? [keys.alarm] : [])]
 }

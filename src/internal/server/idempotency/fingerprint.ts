@@ -6,7 +6,7 @@
  */
 import * as Schema from "effect/Schema"
 import { hash, randomUUID } from "node:crypto"
-import { toCanonicalString, decodedToCanonicalString } from "../../encoding/canonical.ts"
+import { decodedToCanonicalString, toCanonicalString } from "../../encoding/canonical.ts"
 import type { Message } from "../definition/model.ts"
 
 /**
@@ -15,10 +15,13 @@ import type { Message } from "../definition/model.ts"
  * different fingerprints. If the encoded payload has no canonical string either, the text is random and matches
  * nothing.
  */
-const fallbackText = (encodedPayload: unknown): string => `undecoded ${decodedToCanonicalString(Schema.Never, encodedPayload) ?? randomUUID()}`
+const fallbackText = (encodedPayload: unknown): string =>
+  `undecoded ${decodedToCanonicalString(Schema.Never, encodedPayload) ?? randomUUID()}`
 
 /** Computes the fingerprint of a message. `encodedPayload` is its payload before decoding. */
 export const computeFingerprint = (message: Message, payload: unknown, encodedPayload: unknown): Uint8Array => {
-  const text = message.payload === undefined ? "" : decodedToCanonicalString(message.payload, payload) ?? fallbackText(encodedPayload)
+  const text = message.payload === undefined
+    ? ""
+    : decodedToCanonicalString(message.payload, payload) ?? fallbackText(encodedPayload)
   return new Uint8Array(hash("sha256", `${toCanonicalString(message.tag)} ${text}`, "buffer"))
 }

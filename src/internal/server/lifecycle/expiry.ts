@@ -21,11 +21,11 @@ import type { TenantRuntime } from "../../tenant/service.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
+import { decodeAlarm, moveAlarm } from "../storage/alarmIndex.ts"
 import { sweep } from "../storage/idempotencyRecords.ts"
 import { ServerKeys } from "../storage/layout.ts"
 import * as Manifest from "../storage/manifest.ts"
-import { decodeAlarm, moveAlarm } from "../storage/alarmIndex.ts"
-import { getIndexKeys, decodeIndexTuid } from "../storage/readyIndex.ts"
+import { decodeIndexTuid, getIndexKeys } from "../storage/readyIndex.ts"
 
 /** Interval at which the alarm index is polled for servers that terminated in other processes, in milliseconds. */
 const POLL_INTERVAL_MILLIS = 60_000

@@ -28,7 +28,7 @@ import { CurrentAttempt } from "../../transaction/service.ts"
 import { signalKey } from "../../transaction/watch.ts"
 import * as Replies from "../client/replyCodec.ts"
 import { CallerSet } from "../client/replyDelivery.ts"
-import { stopKilled, type ServerInstance } from "../dispatch/instance.ts"
+import { type ServerInstance, stopKilled } from "../dispatch/instance.ts"
 import type { ServerKeys } from "../storage/layout.ts"
 
 interface KillTarget {

@@ -7,7 +7,7 @@ import type { Page } from "../../encoding/page.ts"
 import * as Ranges from "../../encoding/tuple/ranges.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
 import type { Definition } from "../definition/model.ts"
-import { getIndexKeys, decodeIndexTuid } from "../storage/readyIndex.ts"
+import { decodeIndexTuid, getIndexKeys } from "../storage/readyIndex.ts"
 
 /** The validated options of `list`. */
 export interface ListQuery {

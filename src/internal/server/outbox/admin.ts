@@ -17,7 +17,7 @@ import * as Counters from "../../encoding/counters.ts"
 import { validateFilterOptions } from "../../encoding/filterOptions.ts"
 import type { Page } from "../../encoding/page.ts"
 import { isState } from "../../jobs/definition/layout.ts"
-import { type JobScope, getJobKeys } from "../../jobs/definition/model.ts"
+import { getJobKeys, type JobScope } from "../../jobs/definition/model.ts"
 import * as Bulk from "../../jobs/operations/bulk.ts"
 import * as Listing from "../../jobs/operations/list.ts"
 import { tryLoad } from "../../jobs/storage/indexes.ts"
@@ -31,7 +31,7 @@ import { InvalidOption, InvalidPayload } from "../definition/errors.ts"
 import { type Definition, DefinitionKey } from "../definition/model.ts"
 import { formatTuid } from "../storage/layout.ts"
 import { type DurableActionData, getActionJobModel, getActionJobModels } from "./jobs.ts"
-import { appendToOutbox, OutboxKeys, assembleOutboxRows, decodeActionTuid } from "./storage.ts"
+import { appendToOutbox, assembleOutboxRows, decodeActionTuid, OutboxKeys } from "./storage.ts"
 
 const DEFAULT_PAGE_SIZE = 100
 
@@ -109,7 +109,9 @@ type Action = DurableAction<string, unknown>
 const resolveDefinition = (service: unknown): Effect.Effect<Definition, InvalidOption> =>
   Predicate.hasProperty(service, DefinitionKey)
     ? Effect.succeed(service[DefinitionKey] as Definition)
-    : Effect.fail(new InvalidOption({ option: "definition", problem: "must be a class created with DgenServer.Service" }))
+    : Effect.fail(
+      new InvalidOption({ option: "definition", problem: "must be a class created with DgenServer.Service" })
+    )
 
 /** Reads the tags that have ever had a job, including tags that this version of the application does not declare. */
 export const readStoredTags = (tx: Attempt, name: string): Effect.Effect<ReadonlyArray<string>> => {
@@ -195,7 +197,8 @@ interface ValidatedListOptions {
   readonly cursor: Cursor
 }
 
-const invalidOption = (server: string, option: string, problem: string) => new InvalidOption({ server, option, problem })
+const invalidOption = (server: string, option: string, problem: string) =>
+  new InvalidOption({ server, option, problem })
 
 const validateLimit = (server: string, limit: unknown): InvalidOption | undefined =>
   Number.isInteger(limit) && (limit as number) >= 1 && (limit as number) <= Listing.PAGE_LIMIT
@@ -210,7 +213,9 @@ const validateListOptions = (server: string, options: unknown): Result.Result<Va
   const problem = validateLimit(server, limit)
   if (problem !== undefined) return Result.fail(problem)
   if (state !== undefined && !isState(state)) {
-    return Result.fail(invalidOption(server, "state", `must be pending, running, finished or dead, not ${formatValue(state)}`))
+    return Result.fail(
+      invalidOption(server, "state", `must be pending, running, finished or dead, not ${formatValue(state)}`)
+    )
   }
   const cursor = encodedCursor === undefined ? START : decodeCursor(encodedCursor)
   return cursor === undefined

@@ -11,7 +11,9 @@ import type { PayloadInput } from "../definition/protocol.ts"
 export const durable = (options: DurableOptions & { readonly payload?: PayloadInput | undefined }): AnyDurable => {
   const operation = "DgenServer.durable"
   const input: unknown = options
-  if (!Predicate.isObject(input)) throw new TypeError(`${operation}: the options must be an object, not ${formatValue(input)}`)
+  if (!Predicate.isObject(input)) {
+    throw new TypeError(`${operation}: the options must be an object, not ${formatValue(input)}`)
+  }
   const { maxAttempts, payload, retry, leaseTimeout } = options
   // These are job options, so the job validation applies.
   const problem = Jobs.validateDefinition("", { data: Schema.Unknown, maxAttempts, retry, leaseTimeout })

@@ -6,7 +6,7 @@
 import * as Cause from "effect/Cause"
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
-import { getCodec, type CodecProblem, roundTrip } from "../../encoding/codec.ts"
+import { type CodecProblem, getCodec, roundTrip } from "../../encoding/codec.ts"
 import { DATA_LIMIT_BYTES } from "../../jobs/definition/model.ts"
 import { declareSecrets } from "../../jobs/storage/manifest.ts"
 import { spanTraceContext } from "../../telemetry/traceContext.ts"
@@ -38,7 +38,10 @@ const toInvalidPayload = (server: ServerInstance, tag: string) => ({ field, prob
 const encodeDurable = (server: ServerInstance, { payload, tag }: ActionRequest): Result.Result<Uint8Array, unknown> =>
   Result.flatMap(
     Result.mapError(
-      roundTrip(getActionJobModels(server.definition).get(tag)!.codec, { tuid: server.tuid, payload } satisfies DurableActionData),
+      roundTrip(
+        getActionJobModels(server.definition).get(tag)!.codec,
+        { tuid: server.tuid, payload } satisfies DurableActionData
+      ),
       toInvalidPayload(server, tag)
     ),
     ({ bytes }) =>
@@ -70,7 +73,9 @@ export const prepareActions = (
         Result.map(encodeDurable(server, request), (data): PreparedDurableAction => ({ tag: request.tag, data, trace }))
       )
     ),
-    ordinary: Result.all(actions.filter((request) => !isDurable(request)).map((request) => decodeOrdinary(server, request)))
+    ordinary: Result.all(
+      actions.filter((request) => !isDurable(request)).map((request) => decodeOrdinary(server, request))
+    )
   })
   return Effect.fromResult(
     Result.mapError(prepared, (error) => new HandlerCrash([message.tag], Cause.die(error), message.logs, message.index))
@@ -86,7 +91,10 @@ export const enqueueDurableActions = (
   if (prepared.length === 0) return Effect.void
   const transactionId = tx.transactionId
   const entries = prepared.map((action, index) => ({ ...action, id: `${transactionId}-${index}` }))
-  const models = Array.from(new Set(prepared.map(({ tag }) => tag)), (tag) => getActionJobModels(server.definition).get(tag)!)
+  const models = Array.from(
+    new Set(prepared.map(({ tag }) => tag)),
+    (tag) => getActionJobModels(server.definition).get(tag)!
+  )
   return Effect.flatMap(
     Effect.forEach(models, (model) => declareSecrets(tx, model), { discard: true }),
     () => appendToOutbox(tx, server.definition.name, server.tuid, entries)

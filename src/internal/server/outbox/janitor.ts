@@ -18,7 +18,7 @@ import type { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import * as Counters from "../../encoding/counters.ts"
-import { type JobScope, getJobKeys } from "../../jobs/definition/model.ts"
+import { getJobKeys, type JobScope } from "../../jobs/definition/model.ts"
 import { list } from "../../jobs/operations/list.ts"
 import { tryLoad } from "../../jobs/storage/indexes.ts"
 import { hasEnded } from "../../jobs/storage/parents.ts"
@@ -34,7 +34,7 @@ import type { Definition } from "../definition/model.ts"
 import { formatTuid } from "../storage/layout.ts"
 import { readStoredTags } from "./admin.ts"
 import { getActionJobModel, getActionJobModels } from "./jobs.ts"
-import { OutboxKeys, DAMAGED_TAG, decodeOutboxHead, promoteNextAction, actionJobType } from "./storage.ts"
+import { actionJobType, DAMAGED_TAG, decodeOutboxHead, OutboxKeys, promoteNextAction } from "./storage.ts"
 
 /**
  * Time in milliseconds before an unclaimed action with an undeclared tag is marked dead. It equals the default
@@ -127,7 +127,11 @@ const checkUnknownTags = Effect.fnUntraced(function*(
         Effect.flatMap(readStoredTags(tx, definition.name), (tags) =>
           Effect.forEach(
             tags.filter((tag) => !declared.has(tag)),
-            (tag) => Effect.map(readClaimCountIfStalled(makeJobScope(tx, definition, tag)), (claimCount) => ({ tag, taken: claimCount }))
+            (tag) =>
+              Effect.map(
+                readClaimCountIfStalled(makeJobScope(tx, definition, tag)),
+                (claimCount) => ({ tag, taken: claimCount })
+              )
           ))
     )
   )
@@ -200,7 +204,9 @@ const repairHeads = Effect.fnUntraced(
       const { lost: repaired, next } = yield* transact(tenant, repairHeadsPage(definition, from))
       for (const tuid of repaired) {
         yield* logWarning(
-          `${definition.name} ${formatTuid(tuid)}: a durable action was removed or damaged; continuing with the next one`
+          `${definition.name} ${
+            formatTuid(tuid)
+          }: a durable action was removed or damaged; continuing with the next one`
         )
       }
       from = next

@@ -9,7 +9,7 @@ import { getMask } from "../../encoding/redaction.ts"
 import { ANY, tuple } from "../../encoding/redactionMask.ts"
 import * as Jobs from "../../jobs/definition/model.ts"
 import type { Action, Definition } from "../definition/model.ts"
-import { advanceOutbox, encodeActionData, decodeActionTuid, actionJobType } from "./storage.ts"
+import { actionJobType, advanceOutbox, decodeActionTuid, encodeActionData } from "./storage.ts"
 
 /** Retention of finished actions, so that operators can inspect them. */
 const FINISHED_RETENTION = "1 hour"

@@ -27,11 +27,11 @@ import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import { packValue, unpackZeroCopy } from "../../encoding/codec.ts"
 import * as Counters from "../../encoding/counters.ts"
-import { genericModel, type JobScope, getJobKeys } from "../../jobs/definition/model.ts"
+import { genericModel, getJobKeys, type JobScope } from "../../jobs/definition/model.ts"
 import { addEncoded } from "../../jobs/operations/operations.ts"
-import { encodeTraceContext, decodeTraceContext, type TraceContext } from "../../telemetry/traceContext.ts"
+import { decodeTraceContext, encodeTraceContext, type TraceContext } from "../../telemetry/traceContext.ts"
 import { libraryPrefix } from "../../tenant/layout.ts"
-import { isCount, CHUNK_BYTES } from "../../tenant/limits.ts"
+import { CHUNK_BYTES, isCount } from "../../tenant/limits.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 
 /** The tag given to rows that cannot be decoded. */
@@ -43,7 +43,9 @@ const JOB_TYPE_PREFIX = "effect-dgen/durable"
 export const actionJobType = (name: string, tag: string): Tuple.Element => [JOB_TYPE_PREFIX, name, tag]
 
 /** Returns the definition name and action tag of a job type, or `undefined` if the type is not a durable action. */
-export const parseActionJobType = (type: Tuple.Element): { readonly name: string; readonly tag: string } | undefined => {
+export const parseActionJobType = (
+  type: Tuple.Element
+): { readonly name: string; readonly tag: string } | undefined => {
   if (!Array.isArray(type) || type.length !== 3 || type[0] !== JOB_TYPE_PREFIX) return undefined
   const [, name, tag] = type as Array<unknown>
   return typeof name === "string" && typeof tag === "string" ? { name, tag } : undefined
@@ -103,7 +105,9 @@ const decode = (bytes: Uint8Array): OutboxEntry | undefined => {
 }
 
 /** Decodes the tag and job id of an outbox head. Returns `undefined` if the value is missing or damaged. */
-export const decodeOutboxHead = (bytes: Uint8Array | undefined): { readonly tag: string; readonly id: string } | undefined => {
+export const decodeOutboxHead = (
+  bytes: Uint8Array | undefined
+): { readonly tag: string; readonly id: string } | undefined => {
   const head = bytes && Result.getOrUndefined(unpackZeroCopy(bytes))
   if (!Array.isArray(head) || head.length !== 2) return undefined
   const [tag, id] = head as Array<unknown>
@@ -111,7 +115,10 @@ export const decodeOutboxHead = (bytes: Uint8Array | undefined): { readonly tag:
 }
 
 /** Builds the job data of an action from the server's tuid and the encoded payload. */
-export const encodeActionData = (tuid: Tuple.Tuple, payload: unknown): readonly [tuid: Uint8Array, payload: unknown] => [
+export const encodeActionData = (
+  tuid: Tuple.Tuple,
+  payload: unknown
+): readonly [tuid: Uint8Array, payload: unknown] => [
   Tuple.pack(tuid),
   payload
 ]
@@ -165,7 +172,9 @@ export const assembleOutboxRows = (
   keys: OutboxKeys,
   rows: ReadonlyArray<{ readonly key: Uint8Array; readonly value: Uint8Array }>,
   isEnd: boolean
-): ReadonlyArray<{ readonly tuid: Tuple.Tuple; readonly entry: OutboxEntry | undefined; readonly lastKey: Uint8Array }> => {
+): ReadonlyArray<
+  { readonly tuid: Tuple.Tuple; readonly entry: OutboxEntry | undefined; readonly lastKey: Uint8Array }
+> => {
   const entries: Array<{ tuid: Tuple.Tuple; entry: OutboxEntry | undefined; lastKey: Uint8Array }> = []
   for (let start = 0; start < rows.length;) {
     const { key } = rows[start]!

@@ -94,8 +94,14 @@ export const acquireOutboxWorker = (
     shared.refCount++
     if (existing === undefined) {
       byHandlers.set(handlers, shared)
-      const start = startOutboxWorker(definition, handlers, { concurrency: CONCURRENCY, shutdownGrace: shutdownGraceMillis })
-      yield* Effect.provideContext(start, Context.make(CurrentTenant, tenant).pipe(Context.add(Scope.Scope, shared.scope)))
+      const start = startOutboxWorker(definition, handlers, {
+        concurrency: CONCURRENCY,
+        shutdownGrace: shutdownGraceMillis
+      })
+      yield* Effect.provideContext(
+        start,
+        Context.make(CurrentTenant, tenant).pipe(Context.add(Scope.Scope, shared.scope))
+      )
     }
     return Effect.suspend(() => {
       if (--shared.refCount > 0) return Effect.void

@@ -17,15 +17,15 @@ import { formatStamp } from "../../queue/chunks.ts"
 import * as Envelopes from "../../queue/envelope.ts"
 import * as Queue from "../../queue/queue.ts"
 import { logError, logWarning } from "../../telemetry/logging.ts"
-import { traced, parentOption } from "../../telemetry/tracing.ts"
+import { parentOption, traced } from "../../telemetry/tracing.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
 import { runAfterCommit } from "../dispatch/actions.ts"
 import type { ServerInstance } from "../dispatch/instance.ts"
-import { makeHandlerContext, decodeIncoming } from "../dispatch/invoke.ts"
+import { decodeIncoming, makeHandlerContext } from "../dispatch/invoke.ts"
 import { record } from "../dispatch/metrics.ts"
-import { serverIdentity, redactPayload } from "../storage/layout.ts"
-import { writeDeadLetter, type NewDeadLetter } from "./requeue.ts"
+import { redactPayload, serverIdentity } from "../storage/layout.ts"
+import { type NewDeadLetter, writeDeadLetter } from "./requeue.ts"
 
 /** The backend errors that a single message can cause. */
 const MESSAGE_FAULT_REASONS: ReadonlySet<BackendError["reason"]["_tag"]> = new Set([
@@ -43,7 +43,11 @@ const MESSAGE_FAULT_REASONS: ReadonlySet<BackendError["reason"]["_tag"]> = new S
 export const isCausedByMessage = (error: BackendError): boolean => MESSAGE_FAULT_REASONS.has(error.reason._tag)
 
 /** Counts a failed delivery attempt of a queued message, and dead-letters the message at the threshold. */
-export const recordDeliveryFailure = (server: ServerInstance, item: Queue.Item, cause: string): Effect.Effect<void, BackendError> => {
+export const recordDeliveryFailure = (
+  server: ServerInstance,
+  item: Queue.Item,
+  cause: string
+): Effect.Effect<void, BackendError> => {
   const run = Effect.flatMap(CurrentAttempt, (tx): Effect.Effect<NewDeadLetter | undefined> => {
     return Effect.flatMap(Queue.recordFailedAttempt(tx, item), (counted) => {
       if (!counted) return Effect.undefined
@@ -116,7 +120,11 @@ export const reportDeadLetter = (server: ServerInstance, deadLetter: NewDeadLett
  * Builds the message context for the dead-letter handler. It includes the decoded payload if the message can be
  * decoded.
  */
-const makeDeadLetterContext = (server: ServerInstance, deadLetter: NewDeadLetter, envelope: Envelopes.Envelope | undefined) => {
+const makeDeadLetterContext = (
+  server: ServerInstance,
+  deadLetter: NewDeadLetter,
+  envelope: Envelopes.Envelope | undefined
+) => {
   const input = envelope === undefined
     ? undefined
     : Result.getOrUndefined(decodeIncoming(server, envelope, deadLetter.attempts, deadLetter.id))

@@ -50,6 +50,9 @@ export const unlock = (definition: DefinitionInfo, tuid: Tuple.Tuple): Effect.Ef
       keys.notify(tx)
       return attempts === undefined
         ? Effect.succeed(true)
-        : Effect.as(requeue(tx, keys, token, { attempts: attempts + 1, threshold: Infinity, cause: LOCK_BROKEN_CAUSE }), true)
+        : Effect.as(
+          requeue(tx, keys, token, { attempts: attempts + 1, threshold: Infinity, cause: LOCK_BROKEN_CAUSE }),
+          true
+        )
     })
   })

@@ -78,14 +78,34 @@ export const encode = ({ hasIdempotencyRecords, lock, stateVersion, version }: S
 /** Decodes a header, or fails with a description of the problem. */
 export const decode = (bytes: Uint8Array): Result.Result<ServerHeader, string> => {
   if (bytes.length <= VERSION_BYTES) return Result.fail("the server's header is truncated")
-  return Result.flatMap(unpackValue(Bytes.readonlySlice(bytes, VERSION_BYTES)), (data): Result.Result<ServerHeader, string> => {
-    if (!Array.isArray(data) || typeof data[1] !== "boolean") return Result.fail("the server's header cannot be decoded")
-    const [stateVersion, hasIdempotencyRecords, storedLock] = data as [unknown, boolean, unknown]
-    if (!isCount(stateVersion) || stateVersion < 1) return Result.fail("the state version in the server's header is invalid")
-    const lock = decodeLock(storedLock)
-    if (lock === undefined && storedLock !== null) return Result.fail("the lock in the server's header cannot be decoded")
-    return Result.succeed({ version: Bytes.prefixToLatin1(bytes, VERSION_BYTES), lock, stateVersion, hasIdempotencyRecords })
-  })
+  return Result.flatMap(
+    unpackValue(Bytes.readonlySlice(bytes, VERSION_BYTES)),
+    (data): Result.Result<ServerHeader, string> => {
+      if (!Array.isArray(data) || typeof data[1] !== "boolean") {
+        return Result.fail(
+          "the server's header cannot be decoded"
+        )
+      }
+      const [stateVersion, hasIdempotencyRecords, storedLock] = data as [unknown, boolean, unknown]
+      if (!isCount(stateVersion) || stateVersion < 1) {
+        return Result.fail(
+          "the state version in the server's header is invalid"
+        )
+      }
+      const lock = decodeLock(storedLock)
+      if (lock === undefined && storedLock !== null) {
+        return Result.fail(
+          "the lock in the server's header cannot be decoded"
+        )
+      }
+      return Result.succeed({
+        version: Bytes.prefixToLatin1(bytes, VERSION_BYTES),
+        lock,
+        stateVersion,
+        hasIdempotencyRecords
+      })
+    }
+  )
 }
 
 const isToken = (value: unknown): value is Uint8Array => value instanceof Uint8Array && value.length === TOKEN_BYTES

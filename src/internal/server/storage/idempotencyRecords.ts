@@ -27,11 +27,11 @@ import * as Bytes from "../../encoding/bytes.ts"
 import { packValue, unpackValue } from "../../encoding/codec.ts"
 import * as Counters from "../../encoding/counters.ts"
 import { allReads } from "../../runtime/eager.ts"
-import { isCount, isTime, CHUNK_BYTES } from "../../tenant/limits.ts"
+import { CHUNK_BYTES, isCount, isTime } from "../../tenant/limits.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { signalKey } from "../../transaction/watch.ts"
-import type { ServerKeys } from "./layout.ts"
 import { decodeAlarm, moveAlarm } from "./alarmIndex.ts"
+import type { ServerKeys } from "./layout.ts"
 
 const FORMAT = 1
 const OPEN = 0
@@ -77,7 +77,8 @@ export type IdempotencyRecord =
 
 export const recordKey = (keys: ServerKeys, key: string): Uint8Array => Tuple.pack([key], keys.idempotency.records)
 
-const chunkKey = (keys: ServerKeys, key: string, index: number): Uint8Array => Tuple.pack([key, index], keys.idempotency.chunks)
+const chunkKey = (keys: ServerKeys, key: string, index: number): Uint8Array =>
+  Tuple.pack([key, index], keys.idempotency.chunks)
 
 const expiryKey = (keys: ServerKeys, expiryMillis: number, key: string): Uint8Array =>
   Tuple.pack([expiryMillis, key], keys.idempotency.expiries)
@@ -90,11 +91,15 @@ export const decode = (bytes: Uint8Array | undefined): IdempotencyRecord | undef
   if (!Array.isArray(data) || data[0] !== FORMAT || !(data[2] instanceof Uint8Array)) return undefined
   const [, kind, fingerprint, ...fields] = data as [unknown, unknown, Uint8Array, ...Array<unknown>]
   if (kind === OPEN) {
-    return typeof fields[0] === "string" ? { _tag: "Open", fingerprint, messageId: fields[0], isIndexed: fields[1] === true } : undefined
+    return typeof fields[0] === "string"
+      ? { _tag: "Open", fingerprint, messageId: fields[0], isIndexed: fields[1] === true }
+      : undefined
   }
   if (kind !== DONE && kind !== FREE) return undefined
   const [expiryMillis, tag, reply, extraChunks, messageId] = fields
-  if (!isTime(expiryMillis) || typeof tag !== "string" || !isCount(extraChunks) || typeof messageId !== "string") return undefined
+  if (!isTime(expiryMillis) || typeof tag !== "string" || !isCount(extraChunks) || typeof messageId !== "string") {
+    return undefined
+  }
   return {
     _tag: kind === DONE ? "Done" : "Free",
     fingerprint,
@@ -306,6 +311,8 @@ export const sweep = Effect.fnUntraced(function*(
   const dueMillis = yield* nextExpiry(tx, keys)
   // Delete the counter together with the last record. The counter is read with a read conflict, so the deletion cannot
   // overwrite a concurrent increment.
-  if (dueMillis === Infinity && Counters.decode(yield* tx.get(keys.idempotency.count)) === 0) tx.clear(keys.idempotency.count)
+  if (dueMillis === Infinity && Counters.decode(yield* tx.get(keys.idempotency.count)) === 0) {
+    tx.clear(keys.idempotency.count)
+  }
   return { sweptCount: due.length, dueMillis }
 })

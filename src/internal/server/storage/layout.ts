@@ -26,14 +26,14 @@ import * as Bytes from "../../encoding/bytes.ts"
 import { getMask } from "../../encoding/redaction.ts"
 import { redact } from "../../encoding/redactionMask.ts"
 import * as Ranges from "../../encoding/tuple/ranges.ts"
-import { makeQueueRef, type QueueRef, type QueueKeys } from "../../queue/layout.ts"
+import { makeQueueRef, type QueueKeys, type QueueRef } from "../../queue/layout.ts"
 import { clearCountersIfEmpty } from "../../queue/queue.ts"
 import { libraryPrefix } from "../../tenant/layout.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { signalKey } from "../../transaction/watch.ts"
-import * as Header from "./header.ts"
 import { decodeAlarm, moveAlarm } from "./alarmIndex.ts"
-import { markReady, getIndexKeys, ServerRef } from "./readyIndex.ts"
+import * as Header from "./header.ts"
+import { getIndexKeys, markReady, ServerRef } from "./readyIndex.ts"
 
 /** The parts of a definition that determine a server's keys. */
 interface DefinitionInfo {
@@ -268,7 +268,9 @@ export class ServerKeys implements QueueKeys {
     return Effect.map(
       tx.get(this.header, true),
       (bytes) =>
-        bytes === undefined ? 0 : Result.match(Header.decode(bytes), { onFailure: () => 0, onSuccess: Header.countLockedMessages })
+        bytes === undefined
+          ? 0
+          : Result.match(Header.decode(bytes), { onFailure: () => 0, onSuccess: Header.countLockedMessages })
     )
   }
 

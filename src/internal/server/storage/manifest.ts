@@ -18,7 +18,7 @@ import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import * as Tuple from "../../../Tuple.ts"
 import { packValue, unpackValue } from "../../encoding/codec.ts"
-import { hasSecret, getMask } from "../../encoding/redaction.ts"
+import { getMask, hasSecret } from "../../encoding/redaction.ts"
 import { type Mask, SECRET, union, UNKNOWN } from "../../encoding/redactionMask.ts"
 import { describeSchema } from "../../encoding/schemaDescription.ts"
 import { decodeMask, encodeMask, marksSecret } from "../../encoding/storedMask.ts"
@@ -76,7 +76,8 @@ const withoutDescription = (message: MessageManifest): MessageManifest => ({ ...
  * states are omitted.
  */
 const encode = ({ hosted, messages, states }: ServerManifest): Uint8Array => {
-  let freeBytes = CHUNK_BYTES - packValue(toStoredForm({ hosted, messages: messages.map(withoutDescription), states })).length
+  let freeBytes = CHUNK_BYTES -
+    packValue(toStoredForm({ hosted, messages: messages.map(withoutDescription), states })).length
   if (freeBytes >= 0) {
     const trimmed = messages.map((message) => {
       const bytes = message.description === undefined ? 0 : message.description.length + DESCRIPTION_HEADER_BYTES
@@ -91,7 +92,9 @@ const encode = ({ hosted, messages, states }: ServerManifest): Uint8Array => {
     messages: messages.map((message) => ({ ...withoutDescription(message), mask: SECRET })),
     states: states.map(() => SECRET)
   }))
-  return fullyRedacted.length <= CHUNK_BYTES ? fullyRedacted : packValue(toStoredForm({ hosted, messages: [], states: [] }))
+  return fullyRedacted.length <= CHUNK_BYTES
+    ? fullyRedacted
+    : packValue(toStoredForm({ hosted, messages: [], states: [] }))
 }
 
 /** Decodes a manifest. A damaged manifest is treated as absent. */

@@ -12,7 +12,10 @@ import * as Header from "./header.ts"
 import { type AddressedServer, serverIdentity, type ServerKeys } from "./layout.ts"
 
 /** Adds the server's name and tuid to any `StateError` that `effect` fails with. */
-export const withServerIdentity = <A, E, R>(server: AddressedServer, effect: Effect.Effect<A, E, R>): Effect.Effect<A, E, R> =>
+export const withServerIdentity = <A, E, R>(
+  server: AddressedServer,
+  effect: Effect.Effect<A, E, R>
+): Effect.Effect<A, E, R> =>
   Effect.mapError(
     effect,
     (error) =>
@@ -66,7 +69,9 @@ export const readState = (
   if (stateVersion > previousVersions.length + 1) {
     return Effect.fail(
       decodeError(
-        `the stored state has version ${stateVersion}, but this application only supports versions up to ${previousVersions.length + 1}. Deploy the newer ` +
+        `the stored state has version ${stateVersion}, but this application only supports versions up to ${
+          previousVersions.length + 1
+        }. Deploy the newer ` +
           "application version to this process"
       )
     )
@@ -96,7 +101,8 @@ export const migrateState = (
   let current = value
   for (let from = version; from <= previousVersions.length; from++) {
     const codec = getCodec(previousVersions[from]?.schema ?? state)
-    const migrationError = (problem: string) => decodeError(`the migration from version ${from} to ${from + 1} failed: ${problem}`)
+    const migrationError = (problem: string) =>
+      decodeError(`the migration from version ${from} to ${from + 1} failed: ${problem}`)
     const migrated = Result.try({
       try: () => previousVersions[from - 1]!.step(current),
       catch: (thrown) => migrationError(formatThrownMessage(thrown))
@@ -104,7 +110,8 @@ export const migrateState = (
     const validated = Result.flatMap(migrated, (next) =>
       Result.mapError(
         Result.flatMap(codec.encode(next), (data) => codec.decode(data)),
-        ({ field, problem }) => migrationError(`its result does not match the schema${field === "" ? "" : ` at "${field}"`}: ${problem}`)
+        ({ field, problem }) =>
+          migrationError(`its result does not match the schema${field === "" ? "" : ` at "${field}"`}: ${problem}`)
       ))
     if (Result.isFailure(validated)) return validated
     current = validated.success

@@ -10,7 +10,7 @@ import * as Envelopes from "../../queue/envelope.ts"
 import type { TenantRuntime } from "../../tenant/service.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
-import { checkMessage, checkIdempotencyKey, currentSendMetadata, encodeMessage } from "../client/enqueue.ts"
+import { checkIdempotencyKey, checkMessage, currentSendMetadata, encodeMessage } from "../client/enqueue.ts"
 import { InvalidOption } from "../definition/errors.ts"
 import type { Definition } from "../definition/model.ts"
 import type { ServerKeys } from "../storage/layout.ts"
@@ -43,7 +43,9 @@ export const castLaterTx = (
     const validated = yield* Effect.fromResult(checkMessage(server, ["cast"], operation, tag, payload))
     const timing = yield* Effect.fromResult(parseTimerOptions(definition.name, options))
     const key = yield* Effect.fromResult(checkIdempotencyKey(definition.name, options))
-    const message = yield* Effect.fromResult(encodeMessage(server, { ...validated, key }, undefined, yield* currentSendMetadata))
+    const message = yield* Effect.fromResult(
+      encodeMessage(server, { ...validated, key }, undefined, yield* currentSendMetadata)
+    )
     yield* declareSecrets(tx, definition)
     return yield* setTimer(definition, server.keys, message, timing)
   })
@@ -69,7 +71,11 @@ export const cancelTimerTx = (
     isTimerId(id)
       ? cancelTimer(getServerKeys(tx.prefix), id)
       : Effect.fail(
-        new InvalidOption({ server: definition.name, option: "id", problem: `must be a timer's id, not ${formatValue(id)}` })
+        new InvalidOption({
+          server: definition.name,
+          option: "id",
+          problem: `must be a timer's id, not ${formatValue(id)}`
+        })
       ))
 
 /** Converts a row to its public form. Returns an empty array if the row is damaged. */

@@ -20,9 +20,9 @@ import { exceedsClockSkew, latestOccurrence, type RecurrenceRule } from "../../r
 import { logWarning } from "../../telemetry/logging.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import type { ServerInstance } from "../dispatch/instance.ts"
+import { decodeAlarm, moveAlarm } from "../storage/alarmIndex.ts"
 import { sweep } from "../storage/idempotencyRecords.ts"
 import type { ServerKeys } from "../storage/layout.ts"
-import { decodeAlarm, moveAlarm } from "../storage/alarmIndex.ts"
 import { toOccurrences } from "./options.ts"
 import * as TimerStorage from "./storage.ts"
 
@@ -107,12 +107,15 @@ export const fireDueTimers = Effect.fnUntraced(function*(
   const { bytes, processedCount, dueMillis: nextDueMillis } = earliestDueMillis <= tx.timeMillis
     ? yield* enqueueDueTimers(tx, keys, earliest, warnings)
     : { bytes: 0, processedCount: 0, dueMillis: earliestDueMillis }
-  const wasRescheduled = processedCount === 0 && earliestDueMillis < Infinity && (yield* rescheduleSkewedTimers(server, tx, rescheduleState, warnings))
+  const wasRescheduled = processedCount === 0 && earliestDueMillis < Infinity &&
+    (yield* rescheduleSkewedTimers(server, tx, rescheduleState, warnings))
   const dueMillis = wasRescheduled || nextDueMillis === undefined ? yield* readFirstDueMillis(tx, keys) : nextDueMillis
   if (processedCount > 0 && dueMillis === Infinity) tx.clear(keys.timerCount)
   const { hosted } = server.definition
   const alarmMillis = hosted ? decodeAlarm(yield* tx.get(keys.alarm)) : undefined
-  const shouldSweep = hosted ? alarmMillis !== undefined && (alarmMillis !== dueMillis || processedCount > 0) : hasIdempotencyRecords
+  const shouldSweep = hosted
+    ? alarmMillis !== undefined && (alarmMillis !== dueMillis || processedCount > 0)
+    : hasIdempotencyRecords
   const swept = shouldSweep ? yield* sweep(tx, keys) : { sweptCount: 0, dueMillis: Infinity }
   if (hosted) updateAlarm(tx, keys, alarmMillis, Math.min(dueMillis, swept.dueMillis))
   for (const warning of warnings) {
@@ -190,7 +193,11 @@ const enqueueDueTimers = Effect.fnUntraced(function*(
 })
 
 /** Returns the occurrence for which a due timer fires, or `undefined` if all its missed occurrences are skipped. */
-const selectOccurrence = (timer: TimerStorage.StoredTimer, occurrences: RecurrenceRule | undefined, now: number): number | undefined => {
+const selectOccurrence = (
+  timer: TimerStorage.StoredTimer,
+  occurrences: RecurrenceRule | undefined,
+  now: number
+): number | undefined => {
   if (timer.recurrence === undefined || occurrences === undefined) return timer.due
   const latest = Math.max(timer.due, latestOccurrence(occurrences, now, Math.max(1_000, now - timer.due)) ?? timer.due)
   return timer.recurrence.missed === "skip" && now - latest > MISSED_AFTER_MILLIS ? undefined : latest
@@ -207,7 +214,12 @@ const enqueueTimerMessage = (tx: Attempt, keys: ServerKeys, timer: TimerStorage.
 }
 
 /** Ends a timer after its last firing. If a message was enqueued, the id record stays until that message is handled. */
-const retireTimer = (tx: Attempt, keys: ServerKeys, { id, generation }: TimerStorage.StoredTimer, wasEnqueued: boolean): void => {
+const retireTimer = (
+  tx: Attempt,
+  keys: ServerKeys,
+  { id, generation }: TimerStorage.StoredTimer,
+  wasEnqueued: boolean
+): void => {
   tx.add(keys.timerCount, Counters.MINUS_ONE)
   const key = TimerStorage.idKey(keys, id)
   if (wasEnqueued) tx.set(key, TimerStorage.encodeIdRecord({ generation, position: undefined }))
@@ -263,12 +275,17 @@ const rescheduleSkewedTimers = Effect.fnUntraced(function*(
   let bytes = 0
   // `findSkewedTimers` reads only the timers with the latest due times. Rescheduling moves a timer to an earlier time,
   // so each iteration can find further timers.
-  for (let previousCount = -1; previousCount < count && count < MAX_TIMERS_PER_TRANSACTION && bytes <= MAX_BYTES_PER_TRANSACTION;) {
+  for (
+    let previousCount = -1;
+    previousCount < count && count < MAX_TIMERS_PER_TRANSACTION && bytes <= MAX_BYTES_PER_TRANSACTION;
+  ) {
     previousCount = count
     for (const { occurrences, timer } of yield* findSkewedTimers(tx, keys)) {
       const next = occurrences.next(now)
       const idRecord = TimerStorage.decodeIdRecord(yield* tx.get(TimerStorage.idKey(keys, timer.id)))
-      if (next === undefined || idRecord === undefined || !Tuple.equalsBytes(idRecord.generation, timer.generation)) continue
+      if (next === undefined || idRecord === undefined || !Tuple.equalsBytes(idRecord.generation, timer.generation)) {
+        continue
+      }
       TimerStorage.clear(tx, keys, timer, timer.generation)
       yield* reschedule(tx, keys, timer, next, MAX_TIMERS_PER_TRANSACTION + count++)
       bytes += timer.message.length

@@ -58,7 +58,9 @@ export const parseTimerOptions = (server: string, options: unknown): ParseResult
   const [kind] = kinds
   if (kind === undefined) return invalid("delay", "or one of at, every and cron is required")
   if (kinds.length > 1) return invalid(kinds[1]!, `cannot be used together with ${kind}: specify only one of them`)
-  const unknown = Object.keys(fields).find((name) => fields[name] !== undefined && !OPTIONS_BY_KIND[kind].includes(name))
+  const unknown = Object.keys(fields).find((name) =>
+    fields[name] !== undefined && !OPTIONS_BY_KIND[kind].includes(name)
+  )
   if (unknown !== undefined) return invalid(unknown, `is not an option of a timer that uses ${kind}`)
   const { id } = fields
   if (id !== undefined && !isTimerId(id)) {

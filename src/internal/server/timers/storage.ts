@@ -21,7 +21,7 @@ import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import { packValue, unpackValue } from "../../encoding/codec.ts"
 import * as Ranges from "../../encoding/tuple/ranges.ts"
-import { isTime, CHUNK_BYTES } from "../../tenant/limits.ts"
+import { CHUNK_BYTES, isTime } from "../../tenant/limits.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import type { ServerKeys } from "../storage/layout.ts"
 
@@ -119,7 +119,11 @@ export const assemble = (keys: ServerKeys, rows: ReadonlyArray<KeyValue>, isEnd:
   for (let start = 0; start < rows.length;) {
     const position = decodeTimerKey(keys, rows[start]!.key)
     let end = start + 1
-    if (position !== undefined) { while (end < rows.length && isSameTimer(position, decodeTimerKey(keys, rows[end]!.key))) end++ }
+    if (position !== undefined) {
+      while (end < rows.length && isSameTimer(position, decodeTimerKey(keys, rows[end]!.key))) {
+        end++
+      }
+    }
     if (end === rows.length && !isEnd && start > 0) break
     const chunks = rows.slice(start, end)
     timers.push({
@@ -137,7 +141,9 @@ const decodeTimer = ({ due, index, version }: TimerPosition, bytes: Uint8Array):
   if (!Array.isArray(data) || data[0] !== FORMAT || !isTime(due)) return undefined
   const [, id, generation, encodedRecurrence, message] = data as Array<unknown>
   const recurrence = decodeRecurrence(encodedRecurrence)
-  if (typeof id !== "string" || !(generation instanceof Uint8Array) || !(message instanceof Uint8Array)) return undefined
+  if (typeof id !== "string" || !(generation instanceof Uint8Array) || !(message instanceof Uint8Array)) {
+    return undefined
+  }
   return recurrence === "unknown" ? undefined : { due, version, index, id, generation, recurrence, message }
 }
 

@@ -1,6 +1,6 @@
 /** The errors of admin operations. An operation that fails with one of them has written nothing. */
 import * as Schema from "effect/Schema"
-import { Suggestions, formatSuggestion } from "../../diagnostics/closestNames.ts"
+import { formatSuggestion, Suggestions } from "../../diagnostics/closestNames.ts"
 import { InvalidOption } from "../../diagnostics/invalidOption.ts"
 
 export { InvalidOption }
@@ -25,7 +25,9 @@ export class NameNotFound extends Schema.TaggedError<NameNotFound>("effect-dgen/
   suggestions: Suggestions
 }) {
   override get message(): string {
-    return `there is no ${this.kind} ${this.missing}: ${NOT_FOUND_HINTS[this.kind]}${formatSuggestion(this.suggestions)}`
+    return `there is no ${this.kind} ${this.missing}: ${NOT_FOUND_HINTS[this.kind]}${
+      formatSuggestion(this.suggestions)
+    }`
   }
 }
 
@@ -46,7 +48,9 @@ export class ServerNotFound
   })
 {
   override get message(): string {
-    const advice = this.canCreate === true ? "To create it, cast with --create or { create: true }" : "List the servers to find its address"
+    const advice = this.canCreate === true
+      ? "To create it, cast with --create or { create: true }"
+      : "List the servers to find its address"
     return `there is no server ${this.server} ${this.tuid}: it has terminated, was killed, or has another address. ${advice}` +
       formatSuggestion(this.suggestions)
   }

@@ -11,18 +11,14 @@ import * as Bytes from "../../encoding/bytes.ts"
 import type { Page } from "../../encoding/page.ts"
 import type { Mask } from "../../encoding/redactionMask.ts"
 import * as Ranges from "../../encoding/tuple/ranges.ts"
-import {
-  type InvalidId,
-  JobNotFound,
-  ScheduleNotFound
-} from "../../jobs/definition/errors.ts"
+import { type InvalidId, JobNotFound, ScheduleNotFound } from "../../jobs/definition/errors.ts"
 import { STAMP_BYTES, type State, STATES } from "../../jobs/definition/layout.ts"
 import {
-  genericModel,
   checkId,
+  genericModel,
+  getJobKeys,
   type JobScope,
   type JobTypeModel,
-  getJobKeys,
   MAX_TYPE_BYTES,
   toDateTime,
   withJobScope
@@ -43,12 +39,12 @@ import type { Attempt } from "../../transaction/attempt.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
 import { InvalidOption, type JobTypeLookupError } from "./errors.ts"
-import { requireJobType, suggestNames, jobTypesPrefix } from "./lookup.ts"
+import { jobTypesPrefix, requireJobType, suggestNames } from "./lookup.ts"
 import * as Pagination from "./pagination.ts"
 import { capLimit, type PageReader, type ScanPage, streamPages } from "./scan.ts"
 import type { ReadOptions } from "./serverDetail.ts"
 import { elementToJson, formatElement } from "./tupleSyntax.ts"
-import { type Value, decodeDisplayValue, toOptionalDateTime } from "./values.ts"
+import { decodeDisplayValue, toOptionalDateTime, type Value } from "./values.ts"
 
 /** Maximum and default number of job types in one page. */
 const MAX_TYPES_PER_PAGE = 1_000
@@ -73,7 +69,10 @@ export interface ElementRow {
   readonly json: unknown
 }
 
-const toElementRow = (element: Tuple.Element): ElementRow => ({ text: formatElement(element), json: elementToJson(element) })
+const toElementRow = (element: Tuple.Element): ElementRow => ({
+  text: formatElement(element),
+  json: elementToJson(element)
+})
 
 /**
  * A job type, as returned by `Admin.jobs.types`.
@@ -184,9 +183,14 @@ const outboxRequeueFor = (type: Tuple.Element): Bulk.RequeueJob | undefined => {
 
 const validateJobType = (type: unknown): Effect.Effect<JobTypeModel, InvalidOption> => {
   const packed = type === undefined ? undefined : Tuple.packResult([type as Tuple.Element])
-  if (packed === undefined || Result.isFailure(packed)) return Pagination.invalidOption("type", "must be a tuple element")
+  if (packed === undefined || Result.isFailure(packed)) {
+    return Pagination.invalidOption("type", "must be a tuple element")
+  }
   return packed.success.length > MAX_TYPE_BYTES
-    ? Pagination.invalidOption("type", `has ${packed.success.length} bytes, which exceeds the limit of ${MAX_TYPE_BYTES} bytes`)
+    ? Pagination.invalidOption(
+      "type",
+      `has ${packed.success.length} bytes, which exceeds the limit of ${MAX_TYPE_BYTES} bytes`
+    )
     : Effect.succeed(makeAdminModel(type as Tuple.Element))
 }
 
@@ -194,8 +198,7 @@ const validateJobType = (type: unknown): Effect.Effect<JobTypeModel, InvalidOpti
 const withModel = <A, E, R>(
   type: Tuple.Element,
   use: (model: JobTypeModel) => Effect.Effect<A, E | InvalidOption, R>
-): Effect.Effect<A, E | InvalidOption, R> =>
-  Effect.flatMap(validateJobType(type), use)
+): Effect.Effect<A, E | InvalidOption, R> => Effect.flatMap(validateJobType(type), use)
 
 /** Runs an operation on a type that exists, and adds suggestions to the error for a missing job or schedule. */
 const withExistingType = <A, E>(
@@ -308,12 +311,16 @@ const readOldestDueAt = (model: JobTypeModel) =>
       const { begin, end } = Tuple.range([], prefix)
       return tx.getRange(begin, end, { limit: 1, snapshot: true })
     }
-    return Effect.map(Effect.zip(readFirst(keys.immediate), readFirst(keys.pending)), ([[firstImmediate], [firstScheduled]]) => {
-      const times = [firstImmediate && keys.decodeImmediateKey(firstImmediate.key), firstScheduled && keys.decodePendingKey(firstScheduled.key)].flatMap((position) =>
-        position === undefined ? [] : [position.scheduledAt]
-      )
-      return times.length === 0 ? undefined : toDateTime(Math.min(...times))
-    })
+    return Effect.map(
+      Effect.zip(readFirst(keys.immediate), readFirst(keys.pending)),
+      ([[firstImmediate], [firstScheduled]]) => {
+        const times = [
+          firstImmediate && keys.decodeImmediateKey(firstImmediate.key),
+          firstScheduled && keys.decodePendingKey(firstScheduled.key)
+        ].flatMap((position) => position === undefined ? [] : [position.scheduledAt])
+        return times.length === 0 ? undefined : toDateTime(Math.min(...times))
+      }
+    )
   })
 
 export const listJobTypes = Effect.fnUntraced(function*(
@@ -368,7 +375,9 @@ export const listJobs = Effect.fnUntraced(function*(
       return {
         scanned,
         cursor: next,
-        items: rows.map(({ data, id, row }) => toJobRow(type, id, row, decodeDisplayValue(data, toDisplayOptions(mask, options))))
+        items: rows.map(({ data, id, row }) =>
+          toJobRow(type, id, row, decodeDisplayValue(data, toDisplayOptions(mask, options)))
+        )
       }
     }))
 })
@@ -378,7 +387,8 @@ export const jobPageReader =
   (type: Tuple.Element, input?: JobListOptions): PageReader<JobRow, JobTypeLookupError> => (limit, cursor) =>
     listJobs(type, { ...input, limit: capLimit(input?.limit, limit), cursor: cursor ?? input?.cursor })
 
-export const listAllJobs = (type: Tuple.Element, input?: JobListOptions) => streamPages(STREAM_PAGE_SIZE, jobPageReader(type, input))
+export const listAllJobs = (type: Tuple.Element, input?: JobListOptions) =>
+  streamPages(STREAM_PAGE_SIZE, jobPageReader(type, input))
 
 export const getJob = Effect.fnUntraced(function*(
   type: Tuple.Element,
@@ -396,7 +406,12 @@ export const getJob = Effect.fnUntraced(function*(
       const row = decodeRow(bytes)
       if (row === undefined) return yield* new InvalidOption({ option: "id", problem: DAMAGED_JOB_PROBLEM })
       const { data } = yield* readData(tx, keys, id, row)
-      return toJobRow(type, id, row, decodeDisplayValue(data, toDisplayOptions(yield* readJobManifest(tx, type), options)))
+      return toJobRow(
+        type,
+        id,
+        row,
+        decodeDisplayValue(data, toDisplayOptions(yield* readJobManifest(tx, type), options))
+      )
     }))
 })
 

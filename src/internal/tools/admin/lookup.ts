@@ -96,7 +96,11 @@ export const requireName = Effect.fnUntraced(function*(
   ...prefixes: ReadonlyArray<Uint8Array>
 ): Effect.fn.Return<void, NameNotFound> {
   for (const prefix of prefixes) if (yield* isStored(tx, name, prefix)) return
-  return yield* new NameNotFound({ kind, missing: formatElement(name), suggestions: yield* suggestNames(tx, name, ...prefixes) })
+  return yield* new NameNotFound({
+    kind,
+    missing: formatElement(name),
+    suggestions: yield* suggestNames(tx, name, ...prefixes)
+  })
 })
 
 /** Fails unless the job type exists: a job was added, a worker or a schedule was started, or a setting was changed. */

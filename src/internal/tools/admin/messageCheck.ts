@@ -3,15 +3,16 @@ import { closestNames, formatSuggestion } from "../../diagnostics/closestNames.t
 import { formatValue } from "../../diagnostics/formatValue.ts"
 import { sanitizeText } from "../../diagnostics/sanitize.ts"
 import { child, type Mask } from "../../encoding/redactionMask.ts"
-import { type Mismatch, findMismatches } from "../../encoding/schemaDescription.ts"
-import type { ServerManifest, MessageManifest } from "../../server/storage/manifest.ts"
+import { findMismatches, type Mismatch } from "../../encoding/schemaDescription.ts"
+import type { MessageManifest, ServerManifest } from "../../server/storage/manifest.ts"
 import { formatElement } from "./tupleSyntax.ts"
 
 /** Maximum number of mismatches in one error, and maximum length in characters of each path and problem. */
 const MAX_MISMATCHES = 5
 const MAX_MISMATCH_PART_CHARS = 300
 
-const NO_DESCRIPTION = "the manifest has no usable description of the payload schema, so the payload cannot be validated. Start " +
+const NO_DESCRIPTION =
+  "the manifest has no usable description of the payload schema, so the payload cannot be validated. Start " +
   "an application that declares the message and retry, or send the message from the application"
 
 /** Explains why `tag` is not a cast of the definition, and lists the tags that are. */

@@ -16,8 +16,8 @@ import { BackendError } from "../../../BackendError.ts"
 import type { Tenant } from "../../../Tenant.ts"
 import type { Transaction } from "../../../Transaction.ts"
 import { isInstanceOf } from "../../diagnostics/formatValue.ts"
-import { CurrentTenant, type TenantRuntime } from "../../tenant/service.ts"
 import type { Page } from "../../encoding/page.ts"
+import { CurrentTenant, type TenantRuntime } from "../../tenant/service.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 
 /** Number of transaction attempts before the page size is reduced. */
@@ -113,7 +113,9 @@ export const collectPages = Effect.fnUntraced(function*<Row, E>(
     items.push(...result.items)
     scanned += result.scanned
     cursor = result.cursor
-  } while (cursor !== undefined && items.length < limit && scanned < scanLimit && (yield* Clock.currentTimeMillis) < deadline)
+  } while (
+    cursor !== undefined && items.length < limit && scanned < scanLimit && (yield* Clock.currentTimeMillis) < deadline
+  )
   return { items, scanned, cursor }
 })
 

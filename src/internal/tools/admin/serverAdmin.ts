@@ -19,7 +19,7 @@ import { descriptionChecksum } from "../../encoding/schemaDescription.ts"
 import * as DeadLetters from "../../queue/deadLetters.ts"
 import * as Envelopes from "../../queue/envelope.ts"
 import * as Queue from "../../queue/queue.ts"
-import { MAX_MESSAGE_BYTES, push, currentSendMetadata } from "../../server/client/enqueue.ts"
+import { currentSendMetadata, MAX_MESSAGE_BYTES, push } from "../../server/client/enqueue.ts"
 import { remove } from "../../server/lifecycle/kill.ts"
 import * as LockAdmin from "../../server/recovery/lockAdmin.ts"
 import { type Address, ServerKeys } from "../../server/storage/layout.ts"
@@ -32,9 +32,9 @@ import { transact } from "../../transaction/retryLoop.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
 import { DefinitionUnknown, InvalidMessage, type NameNotFound, type ServerLookupError } from "./errors.ts"
 import { requireDefinition, requireName, requireServer } from "./lookup.ts"
-import { formatMismatch, validatePayload, explainInvalidTag } from "./messageCheck.ts"
+import { explainInvalidTag, formatMismatch, validatePayload } from "./messageCheck.ts"
 import * as Pagination from "./pagination.ts"
-import { serverKeysFor, validateAddress, findServer, readManifest, type LockInfo, toLockInfo } from "./serverList.ts"
+import { findServer, type LockInfo, readManifest, serverKeysFor, toLockInfo, validateAddress } from "./serverList.ts"
 import { formatElement } from "./tupleSyntax.ts"
 
 /** Number of dead letters that are read for suggestions. */
@@ -60,8 +60,7 @@ const resolveServer = Effect.fnUntraced(function*(
     return yield* new DefinitionUnknown({
       server: sanitizeText(name),
       tuid: formatElement(tuid),
-      problem:
-        `the tenant has no manifest for the definition ${formatValue(name)}. Start or host ` +
+      problem: `the tenant has no manifest for the definition ${formatValue(name)}. Start or host ` +
         "one of its servers, which writes the manifest, and retry"
     })
   }
@@ -184,7 +183,10 @@ export const cast = Effect.fnUntraced(function*(
 ): Effect.fn.Return<void, ServerLookupError | DefinitionUnknown | InvalidMessage, Transaction> {
   const { create, idempotencyKey: key } = yield* Pagination.validateOptions(input)
   if (key !== undefined && !Envelopes.isIdempotencyKey(key)) {
-    return yield* Pagination.invalidOption("idempotencyKey", `must be a string of 1 to ${Envelopes.MAX_IDEMPOTENCY_KEY_BYTES} bytes, not ${formatValue(key)}`)
+    return yield* Pagination.invalidOption(
+      "idempotencyKey",
+      `must be a string of 1 to ${Envelopes.MAX_IDEMPOTENCY_KEY_BYTES} bytes, not ${formatValue(key)}`
+    )
   }
   const address = yield* validateAddress(name, tuid)
   const { keys, manifest, tx } = yield* resolveServer(address)
@@ -195,14 +197,23 @@ export const cast = Effect.fnUntraced(function*(
   const message = manifest.messages.find((candidate) => candidate.tag === tag)
   if (message?.kind !== "cast") return yield* invalidMessage(explainInvalidTag(manifest, tag))
   const checkedWith = descriptionChecksum(message.description)
-  const bytes = Envelopes.tryEncode({ tag, payload, caller: undefined, key, checkedWith, ...(yield* currentSendMetadata) })
+  const bytes = Envelopes.tryEncode({
+    tag,
+    payload,
+    caller: undefined,
+    key,
+    checkedWith,
+    ...(yield* currentSendMetadata)
+  })
   if (Result.isFailure(bytes)) {
     const { field, problem } = bytes.failure
     const path = field === "" ? [] : field.split(".")
     return yield* invalidMessage(`the payload cannot be stored: ${formatMismatch(message.mask, { path, problem })}`)
   }
   if (bytes.success.length > MAX_MESSAGE_BYTES) {
-    return yield* invalidMessage(`the message has ${bytes.success.length} bytes, which exceeds the limit of ${MAX_MESSAGE_BYTES} bytes`)
+    return yield* invalidMessage(
+      `the message has ${bytes.success.length} bytes, which exceeds the limit of ${MAX_MESSAGE_BYTES} bytes`
+    )
   }
   const invalid = validatePayload(message, payload)
   if (invalid !== undefined) return yield* invalidMessage(invalid)

@@ -19,11 +19,11 @@ import * as Chunks from "../../queue/chunks.ts"
 import * as DeadLetters from "../../queue/deadLetters.ts"
 import * as Envelopes from "../../queue/envelope.ts"
 import * as Queue from "../../queue/queue.ts"
+import { decodeAlarm } from "../../server/storage/alarmIndex.ts"
 import * as Header from "../../server/storage/header.ts"
 import * as IdempotencyRecords from "../../server/storage/idempotencyRecords.ts"
 import type { Address, ServerKeys } from "../../server/storage/layout.ts"
 import type { ServerManifest } from "../../server/storage/manifest.ts"
-import { decodeAlarm } from "../../server/storage/alarmIndex.ts"
 import type { TimerRecurrence } from "../../server/timers/storage.ts"
 import * as TimerRows from "../../server/timers/storage.ts"
 import { parseRows, toJson } from "../../state/read.ts"
@@ -31,9 +31,9 @@ import type { Attempt } from "../../transaction/attempt.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
 import type { InvalidOption, ServerLookupError } from "./errors.ts"
 import * as Pagination from "./pagination.ts"
-import { serverKeysFor, findServer, readServerSummary, readManifest, type ServerRow } from "./serverList.ts"
+import { findServer, readManifest, readServerSummary, serverKeysFor, type ServerRow } from "./serverList.ts"
 import { formatElement } from "./tupleSyntax.ts"
-import { NO_MANIFEST, type Value, toDisplayValue, toOptionalDateTime } from "./values.ts"
+import { NO_MANIFEST, toDisplayValue, toOptionalDateTime, type Value } from "./values.ts"
 
 /** Maximum number of messages, timers or idempotency records in one page. It is low because each can be large. */
 export const MAX_PAGE_SIZE = 200
@@ -239,7 +239,13 @@ const decodeMessage = ({ manifest, values }: Pick<ReadContext, "manifest" | "val
     })
   })
 
-const UNDECODABLE_MESSAGE = { tag: undefined, sentAt: undefined, isCall: false, idempotencyKey: undefined, timer: undefined }
+const UNDECODABLE_MESSAGE = {
+  tag: undefined,
+  sentAt: undefined,
+  isCall: false,
+  idempotencyKey: undefined,
+  timer: undefined
+}
 
 const toMessageRow = (context: ReadContext, item: Queue.Item): MessageRow => ({
   id: Chunks.formatId(context.keys.items, item),
@@ -258,10 +264,15 @@ const validatePageOptions = Effect.fnUntraced(function*(input: PageOptions | und
 })
 
 /** Returns the key after the message whose id is `cursor`, or `undefined` if there is no cursor. */
-const decodeMessageCursor = (prefix: Uint8Array, cursor: unknown): Effect.Effect<Uint8Array | undefined, InvalidOption> => {
+const decodeMessageCursor = (
+  prefix: Uint8Array,
+  cursor: unknown
+): Effect.Effect<Uint8Array | undefined, InvalidOption> => {
   if (cursor === undefined) return Effect.undefined
   const range = typeof cursor === "string" ? Chunks.rangeForId(prefix, cursor) : undefined
-  return range === undefined ? Pagination.invalidOption("cursor", "must be the cursor of a previous page") : Effect.succeed(range.end)
+  return range === undefined
+    ? Pagination.invalidOption("cursor", "must be the cursor of a previous page")
+    : Effect.succeed(range.end)
 }
 
 /**
@@ -346,7 +357,14 @@ export const listTimers = Effect.fnUntraced(function*(
       if (timer === undefined) {
         const bytes = 0
         const payload: Value = { _tag: "Unreadable", problem: "the stored timer cannot be decoded", bytes }
-        return { id: undefined, due, tag: undefined, payload, recurrence: undefined, problem: "the stored timer cannot be decoded" }
+        return {
+          id: undefined,
+          due,
+          tag: undefined,
+          payload,
+          recurrence: undefined,
+          problem: "the stored timer cannot be decoded"
+        }
       }
       const { payload, problem, tag } = decodeMessage(context, timer.message)
       return { id: timer.id, due, tag, payload, recurrence: toRecurrenceRow(timer.recurrence), problem }
@@ -359,10 +377,14 @@ const toIdempotencyKeyRow = (keys: ServerKeys, { key: storeKey, value }: KeyValu
   const idempotencyKey = Result.getOrUndefined(Tuple.unpackResult(storeKey, keys.idempotency.records.length))?.[0]
   const row = IdempotencyRecords.decode(value)
   if (row === undefined || typeof idempotencyKey !== "string") {
-    const text = typeof idempotencyKey === "string" ? idempotencyKey : formatElement(new Uint8Array(storeKey.subarray(keys.idempotency.records.length)))
+    const text = typeof idempotencyKey === "string"
+      ? idempotencyKey
+      : formatElement(new Uint8Array(storeKey.subarray(keys.idempotency.records.length)))
     return { idempotencyKey: text, state: "damaged", tag: undefined, messageId: undefined, expiresAt: undefined }
   }
-  if (row._tag === "Open") return { idempotencyKey, state: "pending", tag: undefined, messageId: row.messageId, expiresAt: undefined }
+  if (row._tag === "Open") {
+    return { idempotencyKey, state: "pending", tag: undefined, messageId: row.messageId, expiresAt: undefined }
+  }
   return {
     idempotencyKey,
     state: row._tag === "Done" ? "completed" : "released",
@@ -416,7 +438,10 @@ const readState = Effect.fnUntraced(function*(
   const decoded = Result.try({
     try: () => toJson(parseRows(rows, keys.state), []),
     catch: (thrown) =>
-      tryOr(() => sanitizeText(String((thrown as { problem?: unknown }).problem ?? thrown)), "the state cannot be decoded")
+      tryOr(
+        () => sanitizeText(String((thrown as { problem?: unknown }).problem ?? thrown)),
+        "the state cannot be decoded"
+      )
   })
   return Result.match(decoded, {
     onFailure: (problem): Value => ({ _tag: "Unreadable", problem, bytes }),
@@ -425,7 +450,10 @@ const readState = Effect.fnUntraced(function*(
 })
 
 /** Reads the message that holds the lock. */
-const readLockedMessage = (context: ReadContext, { attempts = 0, token }: Header.ServerLock): Effect.Effect<MessageRow | undefined> => {
+const readLockedMessage = (
+  context: ReadContext,
+  { attempts = 0, token }: Header.ServerLock
+): Effect.Effect<MessageRow | undefined> => {
   const { begin, end } = Tuple.range([], context.keys.lockMessage(token))
   return Effect.map(context.tx.getRange(begin, end, { snapshot: true }), (rows) =>
     rows.length === 0 ? undefined : {

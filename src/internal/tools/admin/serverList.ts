@@ -18,15 +18,15 @@ import * as Queue from "../../queue/queue.ts"
 import { validateDefinitionName } from "../../server/definition/compile.ts"
 import type { MessageKind } from "../../server/definition/model.ts"
 import * as Header from "../../server/storage/header.ts"
-import { type Address, firstServer, validateTuid, ServerKeys, serversPrefix } from "../../server/storage/layout.ts"
-import { decode, type ServerManifest, manifestKey } from "../../server/storage/manifest.ts"
+import { type Address, firstServer, ServerKeys, serversPrefix, validateTuid } from "../../server/storage/layout.ts"
+import { decode, manifestKey, type ServerManifest } from "../../server/storage/manifest.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
 import type { InvalidOption, NameNotFound, ServerLookupError } from "./errors.ts"
 import { requireDefinition, requireServer } from "./lookup.ts"
 import * as Pagination from "./pagination.ts"
 import { capLimit, type PageReader, type ScanPage, streamPages } from "./scan.ts"
-import { type Tuid, toTuidRow } from "./tupleSyntax.ts"
+import { toTuidRow, type Tuid } from "./tupleSyntax.ts"
 import { toOptionalDateTime } from "./values.ts"
 
 /** Maximum number of servers in one page. */
@@ -182,7 +182,9 @@ export const validateAddress = (name: string, tuid: Tuple.Tuple): Effect.Effect<
   const nameProblem = validateDefinitionName(name)
   if (nameProblem !== undefined) return Pagination.invalidOption("definition", nameProblem)
   const problem = validateTuid(tuid)
-  return problem === undefined ? Effect.succeed({ name, tuid }) : Pagination.invalidOption("tuid", `is invalid: ${problem}`)
+  return problem === undefined
+    ? Effect.succeed({ name, tuid })
+    : Pagination.invalidOption("tuid", `is invalid: ${problem}`)
 }
 
 /** Validates an address and fails unless the server exists. */
@@ -232,7 +234,10 @@ export const readServerSummary = Effect.fnUntraced(function*(
     header,
     firstMessage
   )
-  return { row: { ...row, stuck: findStuckReasons(row, tx.timeMillis - olderThanMillis) }, bytes: firstMessage?.bytes.length ?? 0 }
+  return {
+    row: { ...row, stuck: findStuckReasons(row, tx.timeMillis - olderThanMillis) },
+    bytes: firstMessage?.bytes.length ?? 0
+  }
 })
 
 export const toLockInfo = ({ attempts, kind, millis, tag, token }: Header.ServerLock): LockInfo => ({
@@ -248,13 +253,19 @@ type BaseFields = Pick<
   "tuid" | "server" | "hosted" | "hasState" | "enqueued" | "dequeued" | "deadLetters" | "timers" | "idempotencyKeys"
 >
 
-const toServerRow = (base: BaseFields, headerBytes: Uint8Array | undefined, firstMessage: Queue.Item | undefined): ServerRow => {
+const toServerRow = (
+  base: BaseFields,
+  headerBytes: Uint8Array | undefined,
+  firstMessage: Queue.Item | undefined
+): ServerRow => {
   const problems: Array<string> = []
   const decoded = headerBytes === undefined ? undefined : Header.decode(headerBytes)
   if (decoded !== undefined && Result.isFailure(decoded)) problems.push(decoded.failure)
   const header = decoded && Result.getOrUndefined(decoded)
   const envelope = firstMessage && Envelopes.decode(firstMessage.message)
-  if (envelope !== undefined && Result.isFailure(envelope)) problems.push(`the message at the head of the queue: ${envelope.failure}`)
+  if (envelope !== undefined && Result.isFailure(envelope)) {
+    problems.push(`the message at the head of the queue: ${envelope.failure}`)
+  }
   const sentMillis = (envelope && Result.getOrUndefined(envelope)?.millis) ?? 0
   const lock = header?.lock
   return {
@@ -335,32 +346,42 @@ interface ValidatedListOptions {
   readonly cursor: string | undefined
 }
 
-const validateListOptions = Effect.fnUntraced(function*(input: ServerListOptions | undefined): Effect.fn.Return<ValidatedListOptions, InvalidOption> {
-  const { cursor, limit, scanLimit, olderThan, prefix, server, stuck = false } = yield* Pagination.validateOptions(input)
-  if (server !== undefined && validateDefinitionName(server) !== undefined) {
-    return yield* Pagination.invalidOption("server", "must be the name of a definition")
-  }
-  if (prefix !== undefined) {
-    const packed = Array.isArray(prefix) ? Tuple.packResult(prefix) : undefined
-    if (packed === undefined || Result.isFailure(packed)) {
-      return yield* Pagination.invalidOption("prefix", "must be an array of leading tuid elements, such as [\"cart\"]")
+const validateListOptions = Effect.fnUntraced(
+  function*(input: ServerListOptions | undefined): Effect.fn.Return<ValidatedListOptions, InvalidOption> {
+    const { cursor, limit, scanLimit, olderThan, prefix, server, stuck = false } = yield* Pagination.validateOptions(
+      input
+    )
+    if (server !== undefined && validateDefinitionName(server) !== undefined) {
+      return yield* Pagination.invalidOption("server", "must be the name of a definition")
+    }
+    if (prefix !== undefined) {
+      const packed = Array.isArray(prefix) ? Tuple.packResult(prefix) : undefined
+      if (packed === undefined || Result.isFailure(packed)) {
+        return yield* Pagination.invalidOption(
+          "prefix",
+          "must be an array of leading tuid elements, such as [\"cart\"]"
+        )
+      }
+    }
+    return {
+      limit: yield* Pagination.validateLimit(limit, DEFAULT_PAGE_SIZE, MAX_PAGE_SIZE),
+      scanLimit: yield* Pagination.validateLimit(scanLimit, MAX_SCANNED_SERVERS, MAX_SCANNED_SERVERS, "scanLimit"),
+      olderThanMillis: yield* Pagination.validateDuration("olderThan", olderThan, DEFAULT_OLDER_THAN_MILLIS),
+      server,
+      prefix,
+      stuck: stuck === true,
+      cursor
     }
   }
-  return {
-    limit: yield* Pagination.validateLimit(limit, DEFAULT_PAGE_SIZE, MAX_PAGE_SIZE),
-    scanLimit: yield* Pagination.validateLimit(scanLimit, MAX_SCANNED_SERVERS, MAX_SCANNED_SERVERS, "scanLimit"),
-    olderThanMillis: yield* Pagination.validateDuration("olderThan", olderThan, DEFAULT_OLDER_THAN_MILLIS),
-    server,
-    prefix,
-    stuck: stuck === true,
-    cursor
-  }
-})
+)
 
 export const listServers = (
   input?: ServerListOptions
 ): Effect.Effect<ScanPage<ServerRow>, InvalidOption | NameNotFound, Transaction> =>
-  Effect.flatMap(CurrentAttempt, (tx) => Effect.flatMap(validateListOptions(input), (options) => readServerPage(tx, options)))
+  Effect.flatMap(
+    CurrentAttempt,
+    (tx) => Effect.flatMap(validateListOptions(input), (options) => readServerPage(tx, options))
+  )
 
 const readServerPage = Effect.fnUntraced(function*(
   tx: Attempt,
@@ -377,13 +398,19 @@ const readServerPage = Effect.fnUntraced(function*(
   let scanned = 0
   let bytes = 0
   const deadline = (yield* Clock.currentTimeMillis) + MAX_SCAN_MILLIS
-  while (position !== undefined && items.length < options.limit && scanned < options.scanLimit && bytes < MAX_PAGE_BYTES) {
+  while (
+    position !== undefined && items.length < options.limit && scanned < options.scanLimit && bytes < MAX_PAGE_BYTES
+  ) {
     if ((yield* Clock.currentTimeMillis) > deadline) break
     const limit = Math.min(READ_CONCURRENCY, options.limit - items.length, options.scanLimit - scanned)
     const batch: AddressBatch = yield* scanAddresses(tx, { begin: position, end: range.end }, prefix, limit)
-    const summaries = yield* Effect.forEach(batch.addresses, (address) => readServerSummary(tx, address, options.olderThanMillis), {
-      concurrency: READ_CONCURRENCY
-    })
+    const summaries = yield* Effect.forEach(
+      batch.addresses,
+      (address) => readServerSummary(tx, address, options.olderThanMillis),
+      {
+        concurrency: READ_CONCURRENCY
+      }
+    )
     for (const summary of summaries) {
       bytes += summary.bytes
       if (!stuck || summary.row.stuck.length > 0) items.push(summary.row)

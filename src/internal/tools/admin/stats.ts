@@ -11,8 +11,8 @@ import * as Bytes from "../../encoding/bytes.ts"
 import { unpackValue } from "../../encoding/codec.ts"
 import * as Counters from "../../encoding/counters.ts"
 import * as Ranges from "../../encoding/tuple/ranges.ts"
-import { SHARD_COUNT, getIndexKeys } from "../../server/storage/readyIndex.ts"
 import { toDateTime } from "../../jobs/definition/model.ts"
+import { getIndexKeys, SHARD_COUNT } from "../../server/storage/readyIndex.ts"
 import { libraryPrefix } from "../../tenant/layout.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
@@ -161,7 +161,8 @@ const readDefinitionRow = Effect.fnUntraced(function*(
     tx.getRange(watchKeyRange.begin, watchKeyRange.end, { limit: SHARD_COUNT, snapshot: true }),
     tx.getRange(alarmRange.begin, alarmRange.end, { limit: 1, snapshot: true })
   ], { concurrency: "unbounded" })
-  const nextAlarmMillis = firstAlarm && Result.getOrUndefined(Tuple.unpackResult(firstAlarm.key, indexes.alarms.length))?.[0]
+  const nextAlarmMillis = firstAlarm &&
+    Result.getOrUndefined(Tuple.unpackResult(firstAlarm.key, indexes.alarms.length))?.[0]
   return {
     name,
     definition: manifest && toDefinitionInfo(name, manifest),

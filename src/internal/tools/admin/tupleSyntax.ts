@@ -175,7 +175,9 @@ export const parseElement = (text: string): Result.Result<Tuple.Element, string>
  */
 export const parseElementArgument = (text: string): Tuple.Element => {
   const element = Result.getOrElse(parseElement(text), () => text)
-  return (typeof element === "number" || typeof element === "bigint") && formatElement(element) !== text ? text : element
+  return (typeof element === "number" || typeof element === "bigint") && formatElement(element) !== text
+    ? text
+    : element
 }
 
 /** Formats the address of a server, such as `Cart ["ada"]`. */

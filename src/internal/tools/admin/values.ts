@@ -31,7 +31,8 @@ export type Value =
 export const REDACTED = "<redacted>"
 
 /** The reason given for hiding a value whose definition has no manifest. */
-export const NO_MANIFEST = "its definition has no manifest, so it may contain secrets. Pass the values option (--values) to show it"
+export const NO_MANIFEST =
+  "its definition has no manifest, so it may contain secrets. Pass the values option (--values) to show it"
 
 const NOT_DESCRIBED = "the manifest of its definition does not describe it. Run the application version that wrote it"
 
@@ -132,7 +133,10 @@ class ValueRenderer {
         entries.push(["…", this.#emitTruncated(`${names.length} entries`)])
         break
       }
-      entries.push([this.#string(name), this.render((data as Record<string, unknown>)[name], child(mask, name), depth + 1)])
+      entries.push([
+        this.#string(name),
+        this.render((data as Record<string, unknown>)[name], child(mask, name), depth + 1)
+      ])
     }
     return Object.fromEntries(entries)
   }

@@ -3,7 +3,7 @@ import type * as CliError from "effect/cli/CliError"
 import * as Effect from "effect/Effect"
 import { mayContainCredentials } from "../../diagnostics/credentials.ts"
 import { exitCodeFor, NotFound, UsageError } from "./errors.ts"
-import { TENANT_VARIABLE, readEnv } from "./stores.ts"
+import { readEnv, TENANT_VARIABLE } from "./stores.ts"
 
 /** Matches a word that could be a misspelt command or flag. Only such words are echoed. */
 const SAFE_TO_ECHO = /^[a-z-]{1,24}$/i
@@ -24,14 +24,17 @@ const formatParserError = (error: CliError.CliError): string => {
       return `too many arguments: ${error.arguments.length} more than the command takes. Pass the store with ` +
         "--store, and quote values that contain spaces"
     case "InvalidValue":
-      return `${error.kind === "flag" ? `--${error.option}` : `<${error.option}>`} has an invalid value: ${error.expected}`
+      return `${
+        error.kind === "flag" ? `--${error.option}` : `<${error.option}>`
+      } has an invalid value: ${error.expected}`
     default:
       return error.message.trim()
   }
 }
 
 /** Converts an error of the argument parser to a `UsageError` that omits the rejected values. */
-export const toUsageError = (error: CliError.CliError): UsageError => new UsageError({ message: formatParserError(error) })
+export const toUsageError = (error: CliError.CliError): UsageError =>
+  new UsageError({ message: formatParserError(error) })
 
 const STORE_FLAG = /^--(?:store|from|to)$/
 
@@ -54,7 +57,9 @@ export const withoutCredentials = <E extends { readonly _tag: string }>(
   args: ReadonlyArray<string>
 ): Effect.Effect<never, E | NotFound | UsageError> =>
   Effect.flatMap(readEnv(TENANT_VARIABLE), (tenant): Effect.Effect<never, E | NotFound | UsageError> => {
-    if (error._tag === "BackendError" || error._tag === "NotConfirmed" || error._tag === "CheckFailed") return Effect.fail(error)
+    if (error._tag === "BackendError" || error._tag === "NotConfirmed" || error._tag === "CheckFailed") {
+      return Effect.fail(error)
+    }
     if (![...possibleStoreStrings(args), tenant].some(mayContainCredentials)) return Effect.fail(error)
     const message = `the command failed with ${error._tag}. Details are not shown, because an argument or ` +
       `${TENANT_VARIABLE} looks like a store string with a password. Pass the store with --store`

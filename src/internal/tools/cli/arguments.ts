@@ -5,7 +5,7 @@ import * as Effect from "effect/Effect"
 import * as Option from "effect/Option"
 import * as Result from "effect/Result"
 import type * as Tuple from "../../../Tuple.ts"
-import { parseElementArgument, parseElement } from "../admin/tupleSyntax.ts"
+import { parseElement, parseElementArgument } from "../admin/tupleSyntax.ts"
 import { failUsage, type UsageError } from "./errors.ts"
 import { STORE_VARIABLE, TENANT_VARIABLE } from "./stores.ts"
 
@@ -44,7 +44,11 @@ export const yes = flag("yes", "Delete without asking for confirmation")
 /** Flags of every command that operates on a tenant. */
 export const tenantFlags = {
   store,
-  tenant: optionalString("tenant", "PATH", `Tenant path, as my-app/carts or a JSON array of names (default: ${TENANT_VARIABLE})`),
+  tenant: optionalString(
+    "tenant",
+    "PATH",
+    `Tenant path, as my-app/carts or a JSON array of names (default: ${TENANT_VARIABLE})`
+  ),
   json
 }
 
@@ -57,13 +61,17 @@ export const paginationFlags = {
 
 /** The address of a server: `DEFINITION TUID`. */
 export const address = {
-  definition: Argument.String("definition").pipe(Argument.withDescription("Name of the server's definition, such as Cart")),
+  definition: Argument.String("definition").pipe(
+    Argument.withDescription("Name of the server's definition, such as Cart")
+  ),
   tuid: Argument.String("tuid").pipe(
     Argument.withDescription("Server id, such as [\"cart\",7]. A plain string is a tuid with one element")
   )
 }
 
-export const type = Argument.String("type").pipe(Argument.withDescription("Job type, such as mail, 7 or [\"mail\",\"de\"]"))
+export const type = Argument.String("type").pipe(
+  Argument.withDescription("Job type, such as mail, 7 or [\"mail\",\"de\"]")
+)
 
 export const id = (subject: string) => Argument.String("id").pipe(Argument.withDescription(`Id of ${subject}`))
 

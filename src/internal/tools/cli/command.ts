@@ -13,7 +13,7 @@ import { dashboardCommands } from "./dashboard.ts"
 import { environment } from "./environment.ts"
 import type { NotFound, UsageError } from "./errors.ts"
 import { jobCommands } from "./jobs.ts"
-import { type Output, CurrentOutput } from "./output.ts"
+import { CurrentOutput, type Output } from "./output.ts"
 import { serverCommands } from "./servers.ts"
 import { tenantCommands } from "./tenants.ts"
 

@@ -23,7 +23,7 @@ import * as Bytes from "../../encoding/bytes.ts"
 import { copyKey, processPrefix } from "../../tenant/layout.ts"
 import { INSTANCE_ID_BYTES } from "../../tenant/limits.ts"
 import { AttemptCommitRequest } from "../../transaction/commitRequest.ts"
-import { contentRanges, forEachBatch, inTransaction, isEmpty, type TenantDigest, digestTenant } from "./tenantScan.ts"
+import { contentRanges, digestTenant, forEachBatch, inTransaction, isEmpty, type TenantDigest } from "./tenantScan.ts"
 
 /** The source or target of a copy: a tenant in a store. `name` identifies it in messages. */
 export interface CopyEndpoint {
@@ -91,7 +91,9 @@ const commit = (
 export const openSource = Effect.fnUntraced(function*(from: CopyEndpoint): Effect.fn.Return<OpenEndpoint, CopyError> {
   const source = yield* openIfExists(from)
   if (source === undefined || (yield* isEmpty(source.backend, source.prefix))) {
-    return yield* failCopy(`${from.name} is empty or does not exist: check the store and the path with \`effect-dgen tenants\``)
+    return yield* failCopy(
+      `${from.name} is empty or does not exist: check the store and the path with \`effect-dgen tenants\``
+    )
   }
   if ((yield* get(source, copyKey(source.prefix))) !== undefined) {
     return yield* failCopy(`${from.name} is an unfinished copy: finish that copy first, or copy its source`)
@@ -108,19 +110,21 @@ export const openSource = Effect.fnUntraced(function*(from: CopyEndpoint): Effec
  * The random key is in the range of per-process keys. It is therefore not part of the tenant's contents, and is cleaned
  * up if this process crashes.
  */
-const overlaps = Effect.fnUntraced(function*(source: OpenEndpoint, to: CopyEndpoint): Effect.fn.Return<boolean, BackendError> {
-  if (source.path.slice(0, to.path.length).some((name, index) => name !== to.path[index])) return false
-  const sourceViaTarget = yield* openIfExists({ ...to, path: source.path })
-  if (sourceViaTarget === undefined || !Tuple.equalsBytes(sourceViaTarget.prefix, source.prefix)) return false
-  const key = processPrefix(sourceViaTarget.prefix, randomBytes(INSTANCE_ID_BYTES))
-  return yield* Effect.ensuring(
-    Effect.andThen(
-      commit(sourceViaTarget, [{ op: "set", key, value: Uint8Array.of(1) }], key),
-      Effect.map(get(source, key), (value) => value !== undefined)
-    ),
-    Effect.ignore(commit(sourceViaTarget, [{ op: "clear", key }], key))
-  )
-})
+const overlaps = Effect.fnUntraced(
+  function*(source: OpenEndpoint, to: CopyEndpoint): Effect.fn.Return<boolean, BackendError> {
+    if (source.path.slice(0, to.path.length).some((name, index) => name !== to.path[index])) return false
+    const sourceViaTarget = yield* openIfExists({ ...to, path: source.path })
+    if (sourceViaTarget === undefined || !Tuple.equalsBytes(sourceViaTarget.prefix, source.prefix)) return false
+    const key = processPrefix(sourceViaTarget.prefix, randomBytes(INSTANCE_ID_BYTES))
+    return yield* Effect.ensuring(
+      Effect.andThen(
+        commit(sourceViaTarget, [{ op: "set", key, value: Uint8Array.of(1) }], key),
+        Effect.map(get(source, key), (value) => value !== undefined)
+      ),
+      Effect.ignore(commit(sourceViaTarget, [{ op: "clear", key }], key))
+    )
+  }
+)
 
 /** Determines whether the target is empty, contains an unfinished copy, or has other contents. */
 const inspectTarget = Effect.fnUntraced(
@@ -234,17 +238,23 @@ export const copy = Effect.fnUntraced(function*<E = never>(
   const targetState = yield* inspectTarget(to)
   const mustClear = restart !== false && targetState !== "empty"
   if (mustClear) yield* restart.confirm
-  else if (targetState === "occupied") return yield* failCopy(`${to.name} is not empty: choose another path, or ${RESTART_ADVICE}`)
+  else if (targetState === "occupied") {
+    return yield* failCopy(`${to.name} is not empty: choose another path, or ${RESTART_ADVICE}`)
+  }
 
   const report = (phase: CopyProgress["phase"], totalRows: number | undefined) => (rows: number, bytes: number) =>
     progress({ phase, rows, bytes, totalRows })
   const expected = yield* digestTenant(source.backend, source.prefix, report("counting", undefined))
   // The source may have been emptied while the confirmation was pending.
-  if (expected.rows === 0) return yield* failCopy(`${from.name} was emptied during the copy: stop all processes that use it`)
+  if (expected.rows === 0) {
+    return yield* failCopy(`${from.name} was emptied during the copy: stop all processes that use it`)
+  }
   yield* advanceTargetVersion(from, to)
   const target = yield* open(to)
   if (mustClear) yield* clear(target)
-  const start = mustClear || typeof targetState === "string" ? START : yield* resume(source, target, targetState, expected)
+  const start = mustClear || typeof targetState === "string"
+    ? START
+    : yield* resume(source, target, targetState, expected)
   yield* writeBatches(source, target, expected, start, report("copying", expected.rows))
 
   for (const [side, phase] of [[source, "reading"], [target, "verifying"]] as const) {

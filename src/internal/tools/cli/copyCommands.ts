@@ -6,9 +6,16 @@ import * as PostgresBackend from "../../../PostgresBackend.ts"
 import * as Arguments from "./arguments.ts"
 import { copy, openSource } from "./copy.ts"
 import { failUsage } from "./errors.ts"
-import { confirm, CurrentOutput, progress, writeLine, write, writeJson } from "./output.ts"
+import { confirm, CurrentOutput, progress, write, writeJson, writeLine } from "./output.ts"
 import * as Progress from "./progress.ts"
-import { buildBackend, selectedStore, requireExistingTenant, parseTenantPath, type StoreSpec, parseStore } from "./stores.ts"
+import {
+  buildBackend,
+  parseStore,
+  parseTenantPath,
+  requireExistingTenant,
+  selectedStore,
+  type StoreSpec
+} from "./stores.ts"
 import { vacuum } from "./vacuum.ts"
 
 const copyCommand = Command.make(

@@ -5,8 +5,8 @@ import { serve } from "../dashboard/httpServer.ts"
 import * as Source from "../dashboard/source.ts"
 import * as Arguments from "./arguments.ts"
 import { failUsage } from "./errors.ts"
-import { CurrentOutput, writeNote, writeLine, writeJson } from "./output.ts"
-import { selectedStore, inTenant } from "./stores.ts"
+import { CurrentOutput, writeJson, writeLine, writeNote } from "./output.ts"
+import { inTenant, selectedStore } from "./stores.ts"
 
 const MAX_PORT = 65_535
 

@@ -14,8 +14,18 @@ import { formatElement } from "../admin/tupleSyntax.ts"
 import * as Arguments from "./arguments.ts"
 import { deleteWithConfirmation } from "./confirmation.ts"
 import { failUsage, type UsageError } from "./errors.ts"
-import { formatAge, type Column, confirm, progress, writeLine, formatTime, write, writeJson, writeRows } from "./output.ts"
-import { printResult, printPages, resolveLimit } from "./servers.ts"
+import {
+  type Column,
+  confirm,
+  formatAge,
+  formatTime,
+  progress,
+  write,
+  writeJson,
+  writeLine,
+  writeRows
+} from "./output.ts"
+import { printPages, printResult, resolveLimit } from "./servers.ts"
 import { inTenant } from "./stores.ts"
 import { formatValueBlock, formatValueInline } from "./values.ts"
 
@@ -36,7 +46,11 @@ const typeColumns = (now: number): ReadonlyArray<Column<Admin.JobTypeRow>> => [
   ["RUNNING", ({ counts }) => counts.running],
   ["FINISHED", ({ counts }) => counts.finished],
   ["DEAD", ({ counts }) => counts.dead],
-  ["OVERDUE", ({ oldestDueAt }) => oldestDueAt === undefined || oldestDueAt.epochMilliseconds > now ? "" : formatAge(oldestDueAt, now)],
+  [
+    "OVERDUE",
+    ({ oldestDueAt }) =>
+      oldestDueAt === undefined || oldestDueAt.epochMilliseconds > now ? "" : formatAge(oldestDueAt, now)
+  ],
   ["SCHEDULES", ({ schedules }) => schedules],
   ["", ({ isPaused }) => isPaused ? "paused" : ""]
 ]
@@ -102,7 +116,9 @@ const job = Command.make(
     const { values } = options
     const detail = yield* inTenant(
       options,
-      Tenant.transact(Admin.jobs.get(Arguments.parseTypeOrId(options.type), Arguments.parseTypeOrId(options.id), { values }))
+      Tenant.transact(
+        Admin.jobs.get(Arguments.parseTypeOrId(options.type), Arguments.parseTypeOrId(options.id), { values })
+      )
     )
     if (options.json) return yield* writeJson(detail)
     const lines: ReadonlyArray<readonly [string, string]> = [
@@ -178,7 +194,9 @@ const removeJob = Command.make(
     const target = id === undefined ? `all ${options.state ?? ""} jobs`.replace("  ", " ") : `job ${formatElement(id)}`
     const question = `Permanently remove ${target} of type ${formatElement(type)}?`
     const removal = Effect.gen(function*() {
-      if (id !== undefined) return yield* Effect.as(deleteWithConfirmation(question, options.yes, Admin.jobs.remove(type, id)), 1)
+      if (id !== undefined) {
+        return yield* Effect.as(deleteWithConfirmation(question, options.yes, Admin.jobs.remove(type, id)), 1)
+      }
       // Fails for a misspelt job type before the prompt.
       yield* Tenant.transact(Admin.jobs.list(type, { limit: 1 }))
       yield* confirm(question, options.yes)
@@ -236,7 +254,8 @@ const SCHEDULE_OPERATIONS = {
 
 const SCHEDULE_RESULTS = { reset: "reset", pause: "paused", resume: "resumed", run: "run requested", remove: "removed" }
 
-const isScheduleOperation = (word: string): word is keyof typeof SCHEDULE_OPERATIONS => Object.hasOwn(SCHEDULE_OPERATIONS, word)
+const isScheduleOperation = (word: string): word is keyof typeof SCHEDULE_OPERATIONS =>
+  Object.hasOwn(SCHEDULE_OPERATIONS, word)
 
 const schedules = Command.make(
   "schedules",
@@ -262,12 +281,20 @@ const schedules = Command.make(
         ? `Remove ${schedule}?`
         : `Reset ${schedule}, and drop its missed occurrences and requested runs?`
       const deletes = word === "remove" || word === "reset"
-      yield* inTenant(options, deletes ? deleteWithConfirmation(question, options.yes, change) : Tenant.transact(change))
+      yield* inTenant(
+        options,
+        deletes ? deleteWithConfirmation(question, options.yes, change) : Tenant.transact(change)
+      )
       return yield* printResult(options.json, `${schedule}: ${SCHEDULE_RESULTS[word]}`, { [word]: name })
     }
     const typeFilter = word === "list" ? type : word
-    if (options.words.length > (word === "list" ? 2 : 1)) return yield* failUsage("schedules takes at most one job type")
-    const rows = yield* inTenant(options, allSchedules(typeFilter === undefined ? undefined : Arguments.parseTypeOrId(typeFilter)))
+    if (options.words.length > (word === "list" ? 2 : 1)) {
+      return yield* failUsage("schedules takes at most one job type")
+    }
+    const rows = yield* inTenant(
+      options,
+      allSchedules(typeFilter === undefined ? undefined : Arguments.parseTypeOrId(typeFilter))
+    )
     yield* writeRows(rows, scheduleColumns, options.json)
   })
 ).pipe(Command.withDescription("List schedules, or reset, pause, resume, run or remove a schedule"))

@@ -119,7 +119,9 @@ export const formatTable = <A>(
   const line = (texts: ReadonlyArray<string>) =>
     texts.map((text, index) => {
       const truncated = truncate(text, widths[index]!)
-      return isNumber[index] ? " ".repeat(Math.max(0, widths[index]! - displayWidth(truncated))) + truncated : padRight(truncated, widths[index]!)
+      return isNumber[index]
+        ? " ".repeat(Math.max(0, widths[index]! - displayWidth(truncated))) + truncated
+        : padRight(truncated, widths[index]!)
     }).join(GAP).trimEnd()
   return [line(titles), ...cells.map(line)]
 }
@@ -171,9 +173,13 @@ export const confirm = (question: string, yes: boolean): Effect.Effect<void, Not
   if (yes) return Effect.void
   return Effect.flatMap(CurrentOutput, ({ err, input }) =>
     input === undefined
-      ? Effect.fail(new NotConfirmed({ message: `${escapeLine(question)} Cannot prompt without a terminal: pass --yes to confirm` }))
+      ? Effect.fail(
+        new NotConfirmed({ message: `${escapeLine(question)} Cannot prompt without a terminal: pass --yes to confirm` })
+      )
       : Effect.flatMap(prompt(input, err, `${escapeLine(question)} [y/N] `), (answer) =>
-        /^\s*(y|yes)\s*$/i.test(answer) ? Effect.void : Effect.fail(new NotConfirmed({ message: "nothing was changed" }))))
+        /^\s*(y|yes)\s*$/i.test(answer)
+          ? Effect.void
+          : Effect.fail(new NotConfirmed({ message: "nothing was changed" }))))
 }
 
 const prompt = (input: NodeJS.ReadableStream, err: OutputStream, question: string): Effect.Effect<string> =>

@@ -4,29 +4,29 @@ import * as Command from "effect/cli/Command"
 import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
 import * as Option from "effect/Option"
-import type { BackendError } from "../../../BackendError.ts"
 import * as Admin from "../../../Admin.ts"
+import type { BackendError } from "../../../BackendError.ts"
 import * as Tenant from "../../../Tenant.ts"
 import type { Transaction } from "../../../Transaction.ts"
 import { CurrentTenant } from "../../tenant/service.ts"
-import { collectPages, AdaptivePageSize, type ScanPage, type PageReader } from "../admin/scan.ts"
-import { serverPageReader } from "../admin/serverList.ts"
 import type { ServerLookupError } from "../admin/errors.ts"
+import { AdaptivePageSize, collectPages, type PageReader, type ScanPage } from "../admin/scan.ts"
+import { serverPageReader } from "../admin/serverList.ts"
 import * as Arguments from "./arguments.ts"
 import { deleteWithConfirmation } from "./confirmation.ts"
 import { failUsage, UsageError } from "./errors.ts"
 import {
-  formatAge,
   type Column,
   confirm,
+  formatAge,
   formatDuration,
+  formatTime,
   type Output,
   progress,
-  writeNote,
-  writeLine,
-  formatTime,
   write,
   writeJson,
+  writeLine,
+  writeNote,
   writeRows
 } from "./output.ts"
 import { inTenant } from "./stores.ts"
@@ -57,7 +57,12 @@ export const printPages = Effect.fnUntraced(function*<Row, E>(options: {
   let scanned = 0
   let shown = 0
   do {
-    const bounds = { limit: Math.min(remaining, options.pageLimit), scanLimit: Infinity, timeLimitMillis: FLUSH_INTERVAL_MILLIS, cursor }
+    const bounds = {
+      limit: Math.min(remaining, options.pageLimit),
+      scanLimit: Infinity,
+      timeLimitMillis: FLUSH_INTERVAL_MILLIS,
+      cursor
+    }
     const page: ScanPage<Row> = yield* collectPages(tenant, pageSize, options.page, bounds)
     scanned += page.scanned
     remaining -= page.items.length
@@ -102,9 +107,20 @@ const servers = Command.make(
     ...Arguments.tenantFlags,
     ...Arguments.paginationFlags,
     name: Arguments.optionalString("name", "NAME", "Only servers of this definition"),
-    prefix: Arguments.optionalString("prefix", "TUID", "Only servers whose tuid starts with this prefix, such as [\"cart\"]"),
-    stuck: Arguments.flag("stuck", "Only servers with old messages, long-held locks, crashes, dead letters or corrupt data"),
-    olderThan: Arguments.optionalString("older-than", "DURATION", "Age at which a message or lock counts as stuck, such as \"5 minutes\" (default: 1 minute)")
+    prefix: Arguments.optionalString(
+      "prefix",
+      "TUID",
+      "Only servers whose tuid starts with this prefix, such as [\"cart\"]"
+    ),
+    stuck: Arguments.flag(
+      "stuck",
+      "Only servers with old messages, long-held locks, crashes, dead letters or corrupt data"
+    ),
+    olderThan: Arguments.optionalString(
+      "older-than",
+      "DURATION",
+      "Age at which a message or lock counts as stuck, such as \"5 minutes\" (default: 1 minute)"
+    )
   },
   Effect.fnUntraced(function*(options) {
     const { json, name, olderThan, stuck } = options
@@ -145,7 +161,9 @@ const detailLines = (detail: Admin.ServerDetail, now: number): ReadonlyArray<rea
     "lock",
     detail.lock === undefined
       ? "free"
-      : `${detail.lock.tag} (${detail.lock.kind}), for ${formatAge(detail.lock.since, now)}, failed attempts: ${detail.lock.attempts ?? 0}`
+      : `${detail.lock.tag} (${detail.lock.kind}), for ${formatAge(detail.lock.since, now)}, failed attempts: ${
+        detail.lock.attempts ?? 0
+      }`
   ],
   ...(detail.lockedMessage === undefined
     ? []
@@ -171,7 +189,9 @@ const server = Command.make(
       Tenant.transact(Admin.servers.get(options.definition, tuid, { values: options.values }))
     )
     if (options.json) return yield* writeJson(detail)
-    for (const [title, text] of detailLines(detail, yield* Clock.currentTimeMillis)) yield* writeLine(`${title.padEnd(11)} ${text}`)
+    for (const [title, text] of detailLines(detail, yield* Clock.currentTimeMillis)) {
+      yield* writeLine(`${title.padEnd(11)} ${text}`)
+    }
     // The formatted value is already escaped for the terminal.
     if (detail.state !== undefined) yield* write(`${formatValueBlock(detail.state)}\n`)
   })
@@ -189,7 +209,10 @@ const messageColumns = (now: number): ReadonlyArray<Column<Admin.MessageRow>> =>
 const deadColumns = (now: number): ReadonlyArray<Column<Admin.DeadLetterRow>> => [
   ["ID", ({ id }) => id],
   ["MESSAGE", ({ tag }) => tag ?? "?"],
-  ["DEAD-LETTERED", ({ deadLetteredAt }) => deadLetteredAt === undefined ? "" : `${formatAge(deadLetteredAt, now)} ago`],
+  [
+    "DEAD-LETTERED",
+    ({ deadLetteredAt }) => deadLetteredAt === undefined ? "" : `${formatAge(deadLetteredAt, now)} ago`
+  ],
   ["ATTEMPTS", ({ attempts }) => attempts],
   ["CAUSE", ({ cause }) => cause.split("\n")[0]],
   ["PAYLOAD", ({ payload }) => formatValueInline(payload)]
@@ -300,7 +323,12 @@ const selectedDeadLetterId = (id: Option.Option<string>, all: boolean): Effect.E
 
 const requeue = Command.make(
   "requeue",
-  { ...Arguments.tenantFlags, ...Arguments.address, id: deadLetterId, all: Arguments.flag("all", "All dead letters of the server") },
+  {
+    ...Arguments.tenantFlags,
+    ...Arguments.address,
+    id: deadLetterId,
+    all: Arguments.flag("all", "All dead letters of the server")
+  },
   Effect.fnUntraced(function*(options) {
     const tuid = yield* Arguments.parseTuid(options.tuid)
     const id = yield* selectedDeadLetterId(options.id, options.all)
@@ -390,7 +418,10 @@ const cast = Command.make(
     const tuid = yield* Arguments.parseTuid(options.tuid)
     const payload = yield* parsePayload(Option.getOrUndefined(options.payload))
     const { create, definition, idempotencyKey, tag } = options
-    yield* inTenant(options, Tenant.transact(Admin.servers.cast(definition, tuid, tag, payload, { create, idempotencyKey })))
+    yield* inTenant(
+      options,
+      Tenant.transact(Admin.servers.cast(definition, tuid, tag, payload, { create, idempotencyKey }))
+    )
     yield* printResult(options.json, "sent", { sent: true })
   })
 ).pipe(Command.withDescription("Send a message to a server"))

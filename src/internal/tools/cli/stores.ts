@@ -61,10 +61,16 @@ const isPath = (text: string): boolean => fs.existsSync(text) || !/[=?;:]/.test(
 /** Suffixes of a SQLite store's auxiliary files. Opening or closing the store overwrites or deletes these files. */
 const AUXILIARY_SUFFIX = /-(wal|shm|journal|version)$/
 
-const parseSqliteStore = (source: string, filename: string, mustExist: boolean): Effect.Effect<StoreSpec, UsageError> => {
+const parseSqliteStore = (
+  source: string,
+  filename: string,
+  mustExist: boolean
+): Effect.Effect<StoreSpec, UsageError> => {
   const databaseFile = filename.replace(AUXILIARY_SUFFIX, "")
   if (databaseFile !== filename && tryOr(() => fs.statSync(databaseFile).isFile(), false)) {
-    return failUsage(`${source}: the file ${filename} belongs to the store ${databaseFile}: pass that store or another file`)
+    return failUsage(
+      `${source}: the file ${filename} belongs to the store ${databaseFile}: pass that store or another file`
+    )
   }
   // Opening a missing or empty file would create a store in it.
   const size = tryOr(() => fs.statSync(filename).size, undefined)
@@ -95,7 +101,9 @@ export const parseStore = (
   }
   if (kind === "postgres" || kind === "postgresql") return parsePostgresStore(source, text!, mustExist)
   const redactionNote = text === undefined ? "" : ". Its value is not shown, because it may contain a password"
-  return failUsage(`${source} must be sqlite:FILE, foundationdb:CLUSTERFILE or postgres://HOST/DATABASE${redactionNote}`)
+  return failUsage(
+    `${source} must be sqlite:FILE, foundationdb:CLUSTERFILE or postgres://HOST/DATABASE${redactionNote}`
+  )
 }
 
 /** Parses a tenant path: names separated by `/`, or a JSON array of names. */

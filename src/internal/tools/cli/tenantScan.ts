@@ -54,8 +54,10 @@ export const contentRanges = (prefix: Uint8Array): ReadonlyArray<KeyRange> => {
 export const isEmpty = (backend: Backend["Service"], prefix: Uint8Array): Effect.Effect<boolean, BackendError> =>
   inTransaction(backend, (driver) =>
     Effect.map(
-      Effect.forEach(contentRanges(prefix), ({ begin, end }) => driver.getRange(begin, end, { limit: 1, reverse: false })),
-      (fetched) => fetched.every((rows) => rows.length === 0)
+      Effect.forEach(contentRanges(prefix), ({ begin, end }) =>
+        driver.getRange(begin, end, { limit: 1, reverse: false })),
+      (fetched) =>
+        fetched.every((rows) => rows.length === 0)
     ))
 
 const totalBytes = (rows: ReadonlyArray<KeyValue>): number =>

@@ -3,13 +3,23 @@ import * as Command from "effect/cli/Command"
 import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
 import * as Stream from "effect/Stream"
-import { Backend } from "../../../Backend.ts"
 import * as Admin from "../../../Admin.ts"
+import { Backend } from "../../../Backend.ts"
 import * as Tenant from "../../../Tenant.ts"
 import * as Arguments from "./arguments.ts"
 import { CheckFailed } from "./errors.ts"
-import { type Column, CurrentOutput, progress, writeNote, writeLine, formatTime, write, writeJson, writeRows } from "./output.ts"
-import { inTenant, openStore, parseTenantPath, formatTenantPath, withFormattedPaths } from "./stores.ts"
+import {
+  type Column,
+  CurrentOutput,
+  formatTime,
+  progress,
+  write,
+  writeJson,
+  writeLine,
+  writeNote,
+  writeRows
+} from "./output.ts"
+import { formatTenantPath, inTenant, openStore, parseTenantPath, withFormattedPaths } from "./stores.ts"
 
 const tenants = Command.make(
   "tenants",
@@ -74,7 +84,9 @@ const stats = Command.make(
       })
     )
     if (options.json) return yield* writeJson({ at, definitions, types, hosts })
-    yield* writeLine(`${hosts.length === 1 ? "1 process hosts" : `${hosts.length} processes host`} servers; ${formatTime(at)}`)
+    yield* writeLine(
+      `${hosts.length === 1 ? "1 process hosts" : `${hosts.length} processes host`} servers; ${formatTime(at)}`
+    )
     if (definitions.length > 0) yield* write("\n")
     yield* writeRows(definitions, definitionColumns, false)
     if (types.length > 0) yield* write("\n")
@@ -114,7 +126,9 @@ const check = Command.make(
     else if (out.isTTY !== true) yield* writeNote(summary)
     else yield* writeLine(summary)
     if (problems > 0) {
-      return yield* new CheckFailed({ message: `problems found: ${problems}. See docs/TROUBLESHOOTING.md for how to repair them` })
+      return yield* new CheckFailed({
+        message: `problems found: ${problems}. See docs/TROUBLESHOOTING.md for how to repair them`
+      })
     }
     if (!options.json) yield* writeLine("no problems found")
   })

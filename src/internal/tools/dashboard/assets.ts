@@ -46,6 +46,8 @@ export const load: Effect.Effect<Readonly<Record<AssetName, Asset>>> = Effect.su
     cache = Object.fromEntries(NAMES.map((name) => [name, read(name)])) as Record<AssetName, Asset>
     return Effect.succeed(cache)
   } catch (cause) {
-    return Effect.die(new Error(`the dashboard's static files are missing from ${FOLDER.pathname}: run npm run build`, { cause }))
+    return Effect.die(
+      new Error(`the dashboard's static files are missing from ${FOLDER.pathname}: run npm run build`, { cause })
+    )
   }
 })

@@ -51,19 +51,24 @@ export interface AccessPolicy {
 }
 
 /** A failed request, with its HTTP status and a message for the user. */
-export class RequestError extends Schema.TaggedError<RequestError>("effect-dgen/Dashboard/RequestError")("RequestError", {
-  status: Schema.Int,
-  message: Schema.String,
-  /**
-   * Existing names that are similar to a missing name. They are not sent without authorization: see `suggestions.ts`.
-   */
-  suggestions: Schema.optionalKey(Schema.Struct({
-    kind: Schema.Literals(["tenant", "definition", "server", "dead letter", "timer", "job type", "job", "schedule"]),
-    names: Schema.Array(Schema.String)
-  }))
-}) {}
+export class RequestError
+  extends Schema.TaggedError<RequestError>("effect-dgen/Dashboard/RequestError")("RequestError", {
+    status: Schema.Int,
+    message: Schema.String,
+    /**
+     * Existing names that are similar to a missing name. They are not sent without authorization: see `suggestions.ts`.
+     */
+    suggestions: Schema.optionalKey(Schema.Struct({
+      kind: Schema.Literals(["tenant", "definition", "server", "dead letter", "timer", "job type", "job", "schedule"]),
+      names: Schema.Array(Schema.String)
+    }))
+  })
+{}
 
-export const DENIED = new RequestError({ status: 401, message: "You are not authorized for this operation, or your session has ended." })
+export const DENIED = new RequestError({
+  status: 401,
+  message: "You are not authorized for this operation, or your session has ended."
+})
 
 const reject = (status: number, message: string) => Effect.fail(new RequestError({ status, message }))
 

@@ -49,7 +49,9 @@ const notFound = (failure: NotFoundFailure): RequestError => {
  * Maps failures to errors that are safe to send. A backend error can contain host and user names, so its details are
  * only logged.
  */
-export const sanitizeErrors = <A, R>(effect: Effect.Effect<A, DashboardFailure | RequestError, R>): Effect.Effect<A, RequestError, R> =>
+export const sanitizeErrors = <A, R>(
+  effect: Effect.Effect<A, DashboardFailure | RequestError, R>
+): Effect.Effect<A, RequestError, R> =>
   Effect.catch(effect, (failure) => {
     if (failure._tag === "RequestError") return Effect.fail(failure)
     if (isNotFound(failure)) return Effect.fail(notFound(failure))

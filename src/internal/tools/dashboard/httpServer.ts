@@ -68,15 +68,14 @@ const listen = (port: number): Effect.Effect<Server, ServeFailed, Scope.Scope> =
     Effect.callback<Server, ServeFailed>((resume) => {
       const server = createServer()
       server.once("error", (cause) =>
-        resume(Effect.fail(new ServeFailed({ message: `cannot listen on port ${port}: ${formatThrownMessage(cause)}` }))))
-      server.listen(port, LOOPBACK, () =>
-        resume(Effect.succeed(server)))
+        resume(
+          Effect.fail(new ServeFailed({ message: `cannot listen on port ${port}: ${formatThrownMessage(cause)}` }))
+        ))
+      server.listen(port, LOOPBACK, () => resume(Effect.succeed(server)))
     }),
     (server) =>
       Effect.callback<void>((resume) => {
-        server.close(() =>
-          resume(Effect.void)
-        )
+        server.close(() => resume(Effect.void))
         server.closeAllConnections()
       })
   )
@@ -114,7 +113,9 @@ const forward = (request: IncomingMessage, response: ServerResponse, host: strin
 
 const toWebHeaders = ({ rawHeaders }: IncomingMessage): Headers => {
   const headers = new Headers()
-  for (let index = 0; index + 1 < rawHeaders.length; index += 2) headers.append(rawHeaders[index]!, rawHeaders[index + 1]!)
+  for (let index = 0; index + 1 < rawHeaders.length; index += 2) {
+    headers.append(rawHeaders[index]!, rawHeaders[index + 1]!)
+  }
   return headers
 }
 

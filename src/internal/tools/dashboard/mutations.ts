@@ -20,14 +20,20 @@ const mutateServer = (mutation: ServerMutation): MutationResult => {
           Admin.deadLetters.requeueAll(definition, parsedTuid),
           (count) => `Requeued ${pluralize(count, "dead letter")} of ${name}.`
         )
-        : Effect.as(transact(Admin.deadLetters.requeue(definition, parsedTuid, mutation.id)), `Requeued a dead letter of ${name}.`)
+        : Effect.as(
+          transact(Admin.deadLetters.requeue(definition, parsedTuid, mutation.id)),
+          `Requeued a dead letter of ${name}.`
+        )
     case "remove":
       return "all" in mutation
         ? Effect.map(
           transact(Admin.deadLetters.removeAll(definition, parsedTuid)),
           (count) => `Removed ${pluralize(count, "dead letter")} of ${name}.`
         )
-        : Effect.as(transact(Admin.deadLetters.remove(definition, parsedTuid, mutation.id)), `Removed a dead letter of ${name}.`)
+        : Effect.as(
+          transact(Admin.deadLetters.remove(definition, parsedTuid, mutation.id)),
+          `Removed a dead letter of ${name}.`
+        )
     case "unlock":
       return Effect.map(
         transact(Admin.servers.unlock(definition, parsedTuid)),
@@ -36,7 +42,10 @@ const mutateServer = (mutation: ServerMutation): MutationResult => {
     case "kill":
       return Effect.as(Admin.servers.kill(definition, parsedTuid), `Killed ${name}.`)
     case "cast":
-      return Effect.as(transact(Admin.servers.cast(definition, parsedTuid, mutation.tag, mutation.payload)), `Cast ${mutation.tag} to ${name}.`)
+      return Effect.as(
+        transact(Admin.servers.cast(definition, parsedTuid, mutation.tag, mutation.payload)),
+        `Cast ${mutation.tag} to ${name}.`
+      )
   }
 }
 
@@ -45,11 +54,17 @@ const mutateJobs = (mutation: JobMutation): MutationResult => {
   switch (mutation.operation) {
     case "requeue-job":
       return "state" in mutation
-        ? Effect.map(Admin.jobs.requeueAll(jobType, { state: mutation.state }), (count) => `Requeued ${pluralize(count, "job")}.`)
+        ? Effect.map(
+          Admin.jobs.requeueAll(jobType, { state: mutation.state }),
+          (count) => `Requeued ${pluralize(count, "job")}.`
+        )
         : Effect.as(transact(Admin.jobs.requeue(jobType, jobId!)), `Requeued the job ${mutation.id}.`)
     case "remove-job":
       return "state" in mutation
-        ? Effect.map(Admin.jobs.removeAll(jobType, { state: mutation.state }), (count) => `Removed ${pluralize(count, "job")}.`)
+        ? Effect.map(
+          Admin.jobs.removeAll(jobType, { state: mutation.state }),
+          (count) => `Removed ${pluralize(count, "job")}.`
+        )
         : Effect.as(transact(Admin.jobs.remove(jobType, jobId!)), `Removed the job ${mutation.id}.`)
     case "pause":
       return Effect.as(transact(Admin.jobs.pause(jobType)), `Paused ${mutation.type}.`)
@@ -58,13 +73,20 @@ const mutateJobs = (mutation: JobMutation): MutationResult => {
     case "pause-schedule":
       return Effect.as(transact(Admin.schedules.pause(jobType, mutation.name)), `Paused the schedule ${mutation.name}.`)
     case "resume-schedule":
-      return Effect.as(transact(Admin.schedules.resume(jobType, mutation.name)), `Resumed the schedule ${mutation.name}.`)
+      return Effect.as(
+        transact(Admin.schedules.resume(jobType, mutation.name)),
+        `Resumed the schedule ${mutation.name}.`
+      )
     case "reset-schedule":
       return Effect.as(transact(Admin.schedules.reset(jobType, mutation.name)), `Reset the schedule ${mutation.name}.`)
     case "run-schedule":
-      return Effect.as(transact(Admin.schedules.run(jobType, mutation.name)), `Requested a run of the schedule ${mutation.name}.`)
+      return Effect.as(
+        transact(Admin.schedules.run(jobType, mutation.name)),
+        `Requested a run of the schedule ${mutation.name}.`
+      )
   }
 }
 
 /** Runs a mutation and returns its confirmation message. */
-export const mutate = (mutation: ServerMutation | JobMutation): MutationResult => "parsedTuid" in mutation ? mutateServer(mutation) : mutateJobs(mutation)
+export const mutate = (mutation: ServerMutation | JobMutation): MutationResult =>
+  "parsedTuid" in mutation ? mutateServer(mutation) : mutateJobs(mutation)

@@ -5,11 +5,12 @@ import * as Result from "effect/Result"
 import * as Admin from "../../../Admin.ts"
 import { type Tenant, transact } from "../../../Tenant.ts"
 import type * as Tuple from "../../../Tuple.ts"
-import { CurrentAttempt } from "../../transaction/service.ts"
 import { CurrentTenant } from "../../tenant/service.ts"
+import { CurrentAttempt } from "../../transaction/service.ts"
 import { readJobTypeRow } from "../admin/jobs.ts"
-import { type ScanBounds, collectPages, AdaptivePageSize, type ScanPage } from "../admin/scan.ts"
+import { AdaptivePageSize, collectPages, type ScanBounds, type ScanPage } from "../admin/scan.ts"
 import { serverPageReader } from "../admin/serverList.ts"
+import type { StuckReason } from "../admin/serverList.ts"
 import type {
   DeadLetter,
   JobRow,
@@ -22,7 +23,6 @@ import type {
   ServerRow,
   ServersPage
 } from "./apiTypes.ts"
-import type { StuckReason } from "../admin/serverList.ts"
 import type { DashboardFailure } from "./errors.ts"
 import type { JobsQuery, ServerQuery, ServersQuery } from "./requests.ts"
 
@@ -84,7 +84,11 @@ const toMessage = (row: Admin.MessageRow): Message => ({
   payload: formatValue(row.payload)
 })
 
-const toDeadLetter = (row: Admin.DeadLetterRow): DeadLetter => ({ ...toMessage(row), at: row.deadLetteredAt?.epochMilliseconds, cause: row.cause })
+const toDeadLetter = (row: Admin.DeadLetterRow): DeadLetter => ({
+  ...toMessage(row),
+  at: row.deadLetteredAt?.epochMilliseconds,
+  cause: row.cause
+})
 
 const SECOND_MILLIS = 1000
 
@@ -123,7 +127,10 @@ export const servers = (
   definitions: ReadonlyArray<string>
 ): Effect.Effect<ServersPage, DashboardFailure, Tenant> =>
   Effect.gen(function*() {
-    const page = yield* scanServers({ server: definition, prefix: parsePrefix(prefix), stuck, cursor }, SERVER_PAGE_BOUNDS)
+    const page = yield* scanServers(
+      { server: definition, prefix: parsePrefix(prefix), stuck, cursor },
+      SERVER_PAGE_BOUNDS
+    )
     return {
       now: yield* Clock.currentTimeMillis,
       rows: page.items.map(toServerRow),
@@ -160,13 +167,24 @@ export const server = (
       hint: definition === undefined ? NO_MANIFEST_HINT : undefined,
       state: state && formatValue(state),
       stateVersion: detail.stateVersion,
-      lock: lock && { at: lock.since.epochMilliseconds, tag: lock.tag, kind: lock.kind, message: lockedMessage && toMessage(lockedMessage) },
+      lock: lock &&
+        {
+          at: lock.since.epochMilliseconds,
+          tag: lock.tag,
+          kind: lock.kind,
+          message: lockedMessage && toMessage(lockedMessage)
+        },
       idempotencyKeys: detail.idempotencyKeys,
       waitingCalls: detail.waitingCalls,
       alarmAt: detail.alarmAt?.epochMilliseconds,
       queue: queue.items.map(toMessage),
       deadLetters: deadLetters.items.map(toDeadLetter),
-      timers: timers.items.map(({ due, id, recurrence, tag }) => ({ id, tag, at: due.epochMilliseconds, recurrence: formatRecurrence(recurrence) })),
+      timers: timers.items.map(({ due, id, recurrence, tag }) => ({
+        id,
+        tag,
+        at: due.epochMilliseconds,
+        recurrence: formatRecurrence(recurrence)
+      })),
       cursor: { queue: queue.cursor, dead: deadLetters.cursor, timers: timers.cursor },
       casts: definition?.messages.filter(({ kind }) => kind === "cast").map(({ tag }) => tag) ?? []
     }

@@ -55,7 +55,10 @@ const JobMutationBody = Schema.Union([
 ])
 
 export type ServerMutation = typeof ServerMutationBody.Type & { readonly parsedTuid: Tuple.Tuple }
-export type JobMutation = typeof JobMutationBody.Type & { readonly jobType: Tuple.Element; readonly jobId: Tuple.Element | undefined }
+export type JobMutation = typeof JobMutationBody.Type & {
+  readonly jobType: Tuple.Element
+  readonly jobId: Tuple.Element | undefined
+}
 
 // Unknown properties are rejected, because an ignored property might have been meant to narrow a deletion.
 const decodeServerMutation = Schema.decodeUnknownResult(ServerMutationBody, { onExcessProperty: "error" })
@@ -66,7 +69,9 @@ const badRequest = (message: string) => new RequestError({ status: 400, message 
 const parseTuidField = (text: string): Effect.Effect<Tuple.Tuple, RequestError> =>
   Effect.flatMap(parseElementField("tuid", text), (tuid) => {
     const problem = validateTuid(tuid)
-    return problem === undefined ? Effect.succeed(tuid as Tuple.Tuple) : Effect.fail(badRequest(`"tuid" is invalid: ${problem}`))
+    return problem === undefined
+      ? Effect.succeed(tuid as Tuple.Tuple)
+      : Effect.fail(badRequest(`"tuid" is invalid: ${problem}`))
   })
 
 /**
@@ -134,14 +139,16 @@ export const parseQuery = Effect.fnUntraced(function*(
 })
 
 /** Parses the body of a mutation. */
-export const parseMutation = Effect.fnUntraced(function*(body: unknown): Effect.fn.Return<ServerMutation | JobMutation, RequestError> {
-  const serverBody = Result.getOrUndefined(decodeServerMutation(body))
-  if (serverBody !== undefined) return { ...serverBody, parsedTuid: yield* parseTuidField(serverBody.tuid) }
-  const jobBody = Result.getOrUndefined(decodeJobMutation(body))
-  if (jobBody === undefined) return yield* badRequest("The body is not a valid operation.")
-  const jobId = "id" in jobBody && jobBody.id !== undefined ? yield* parseElementField("id", jobBody.id) : undefined
-  return { ...jobBody, jobType: yield* parseElementField("type", jobBody.type), jobId }
-})
+export const parseMutation = Effect.fnUntraced(
+  function*(body: unknown): Effect.fn.Return<ServerMutation | JobMutation, RequestError> {
+    const serverBody = Result.getOrUndefined(decodeServerMutation(body))
+    if (serverBody !== undefined) return { ...serverBody, parsedTuid: yield* parseTuidField(serverBody.tuid) }
+    const jobBody = Result.getOrUndefined(decodeJobMutation(body))
+    if (jobBody === undefined) return yield* badRequest("The body is not a valid operation.")
+    const jobId = "id" in jobBody && jobBody.id !== undefined ? yield* parseElementField("id", jobBody.id) : undefined
+    return { ...jobBody, jobType: yield* parseElementField("type", jobBody.type), jobId }
+  }
+)
 
 /** The input of `authorize` for a request for the HTML page. `toSubject` uses its fields as defaults. */
 export const PAGE_SUBJECT: Subject = {
@@ -183,6 +190,10 @@ export const toSubject = (parsed: Query | ServerMutation | JobMutation): Subject
     case "cast":
       return { ...write, definition: parsed.definition, tuid: parsed.parsedTuid, tag: parsed.tag }
     default:
-      return { ...write, job: { type: parsed.jobType, id: parsed.jobId }, schedule: "name" in parsed ? parsed.name : undefined }
+      return {
+        ...write,
+        job: { type: parsed.jobType, id: parsed.jobId },
+        schedule: "name" in parsed ? parsed.name : undefined
+      }
   }
 }

@@ -9,9 +9,17 @@ import * as HttpServerResponse from "effect/http/HttpServerResponse"
 import { logError } from "../../telemetry/logging.ts"
 import type { About } from "./apiTypes.ts"
 import * as Assets from "./assets.ts"
-import { checkAccess, checkOrigin, DENIED, type AccessPolicy, RequestError } from "./authorization.ts"
+import { type AccessPolicy, checkAccess, checkOrigin, DENIED, RequestError } from "./authorization.ts"
 import { readBody } from "./body.ts"
-import { parseMutation, type JobMutation, type ServerMutation, PAGE_SUBJECT, type Query, parseQuery, toSubject } from "./requests.ts"
+import {
+  type JobMutation,
+  PAGE_SUBJECT,
+  parseMutation,
+  parseQuery,
+  type Query,
+  type ServerMutation,
+  toSubject
+} from "./requests.ts"
 import * as Responses from "./responses.ts"
 import type { Session } from "./session.ts"
 import { withSuggestion } from "./suggestions.ts"
@@ -41,13 +49,18 @@ export interface MountOptions {
 
 const QUERY_OPERATIONS = ["overview", "servers", "server", "jobs", "schedules"] as const
 
-const INTERNAL_ERROR = new RequestError({ status: 500, message: "Internal error. See the dashboard server's log for details." })
+const INTERNAL_ERROR = new RequestError({
+  status: 500,
+  message: "Internal error. See the dashboard server's log for details."
+})
 
 const withQueryTimeout = <A>(query: Effect.Effect<A, RequestError>): Effect.Effect<A, RequestError> =>
   Effect.timeoutOrElse(query, {
     duration: QUERY_TIMEOUT_MILLIS,
     orElse: () =>
-      Effect.fail(new RequestError({ status: 504, message: "The store did not respond in time. The page will keep retrying." }))
+      Effect.fail(
+        new RequestError({ status: 504, message: "The store did not respond in time. The page will keep retrying." })
+      )
   })
 
 /** Converts request errors to responses. A defect is logged and becomes a 500. */
@@ -57,59 +70,65 @@ const handleErrors = (
 ): Effect.Effect<HttpServerResponse.HttpServerResponse> =>
   effect.pipe(
     Effect.catchTag("RequestError", (error) => Effect.succeed(toResponse(error))),
-    Effect.catchDefect((defect) => Effect.as(logError("internal error in a dashboard request", defect), toResponse(INTERNAL_ERROR)))
+    Effect.catchDefect((defect) =>
+      Effect.as(logError("internal error in a dashboard request", defect), toResponse(INTERNAL_ERROR))
+    )
   )
 
 /** Adds all routes to a router. */
-export const add = Effect.fnUntraced(function*(router: HttpRouter, policy: AccessPolicy, source: DashboardSource, mount: MountOptions) {
-  const { base, session } = mount
-  const checkPage = (request: HttpServerRequest) => checkAccess(policy, { ...PAGE_SUBJECT, tenant: source.tenant, request })
+export const add = Effect.fnUntraced(
+  function*(router: HttpRouter, policy: AccessPolicy, source: DashboardSource, mount: MountOptions) {
+    const { base, session } = mount
+    const checkPage = (request: HttpServerRequest) =>
+      checkAccess(policy, { ...PAGE_SUBJECT, tenant: source.tenant, request })
 
-  /** Parses a request, authorizes the parsed value, and runs the operation on that same value. */
-  const authorized = Effect.fnUntraced(function*<Parsed extends Query | ServerMutation | JobMutation, A>(
-    request: HttpServerRequest,
-    parse: Effect.Effect<Parsed, RequestError>,
-    run: (parsed: Parsed) => Effect.Effect<A, RequestError>
-  ) {
-    // A malformed request has no subject. Only a requester that may open the page receives the validation error.
-    const parsed = yield* Effect.tapError(parse, (error) => error === DENIED ? Effect.void : checkPage(request))
-    const access = { ...toSubject(parsed), tenant: source.tenant, request }
-    yield* checkAccess(policy, access)
-    return yield* withSuggestion(policy, access, run(parsed))
-  })
+    /** Parses a request, authorizes the parsed value, and runs the operation on that same value. */
+    const authorized = Effect.fnUntraced(function*<Parsed extends Query | ServerMutation | JobMutation, A>(
+      request: HttpServerRequest,
+      parse: Effect.Effect<Parsed, RequestError>,
+      run: (parsed: Parsed) => Effect.Effect<A, RequestError>
+    ) {
+      // A malformed request has no subject. Only a requester that may open the page receives the validation error.
+      const parsed = yield* Effect.tapError(parse, (error) => error === DENIED ? Effect.void : checkPage(request))
+      const access = { ...toSubject(parsed), tenant: source.tenant, request }
+      yield* checkAccess(policy, access)
+      return yield* withSuggestion(policy, access, run(parsed))
+    })
 
-  const api = (
-    kind: "read" | "write",
-    name: string,
-    handler: (request: HttpServerRequest) => Effect.Effect<object, RequestError>
-  ) =>
-    router.add(kind === "read" ? "GET" : "POST", `${base}/api/${name}` as "/", (request) =>
-      handleErrors(
-        Effect.map(Effect.flatMap(checkOrigin(policy, request, kind), () => handler(request)), Responses.json),
-        Responses.jsonError
-      ))
+    const api = (
+      kind: "read" | "write",
+      name: string,
+      handler: (request: HttpServerRequest) => Effect.Effect<object, RequestError>
+    ) =>
+      router.add(kind === "read" ? "GET" : "POST", `${base}/api/${name}` as "/", (request) =>
+        handleErrors(
+          Effect.map(Effect.flatMap(checkOrigin(policy, request, kind), () => handler(request)), Responses.json),
+          Responses.jsonError
+        ))
 
-  yield* addPage(router, policy, base, session === undefined ? checkPage : () => Effect.void)
+    yield* addPage(router, policy, base, session === undefined ? checkPage : () => Effect.void)
 
-  const about: About = { tenant: source.tenant, store: source.store, readOnly: policy.readOnly }
-  yield* api("read", "about", (request) => Effect.as(checkPage(request), about))
-  for (const operation of QUERY_OPERATIONS) {
-    yield* api(
-      "read",
-      operation,
-      (request) => authorized(request, parseQuery(operation, request), (query) => withQueryTimeout(source.query(query)))
-    )
+    const about: About = { tenant: source.tenant, store: source.store, readOnly: policy.readOnly }
+    yield* api("read", "about", (request) => Effect.as(checkPage(request), about))
+    for (const operation of QUERY_OPERATIONS) {
+      yield* api(
+        "read",
+        operation,
+        (request) =>
+          authorized(request, parseQuery(operation, request), (query) => withQueryTimeout(source.query(query)))
+      )
+    }
+    yield* api("write", "mutate", (request) => {
+      const mutation = Effect.flatMap(readBody(request, checkPage(request)), parseMutation)
+      return Effect.map(authorized(request, mutation, source.mutate), (message) => ({ message }))
+    })
+    if (session === undefined) return
+    yield* api("write", "session", (request) => {
+      const secret = session.exchange(request)
+      return secret === undefined ? Effect.fail(DENIED) : Effect.succeed({ session: secret })
+    })
   }
-  yield* api("write", "mutate", (request) => {
-    const mutation = Effect.flatMap(readBody(request, checkPage(request)), parseMutation)
-    return Effect.map(authorized(request, mutation, source.mutate), (message) => ({ message }))
-  })
-  if (session === undefined) return
-  yield* api("write", "session", (request) => {
-    const secret = session.exchange(request)
-    return secret === undefined ? Effect.fail(DENIED) : Effect.succeed({ session: secret })
-  })
-})
+)
 
 /** Adds the routes of the HTML page and its assets. */
 const addPage = Effect.fnUntraced(function*(
@@ -127,11 +146,15 @@ const addPage = Effect.fnUntraced(function*(
   ) => handleErrors(Effect.andThen(checkOrigin(policy, request, "page"), response), Responses.textError)
 
   // The page uses relative URLs for its assets, so its own URL must end with a slash.
-  const redirect = Responses.withSecurityHeaders(HttpServerResponse.redirect(`.${base.slice(base.lastIndexOf("/"))}/`, { status: 308 }))
+  const redirect = Responses.withSecurityHeaders(
+    HttpServerResponse.redirect(`.${base.slice(base.lastIndexOf("/"))}/`, { status: 308 })
+  )
   yield* router.add("GET", `${base}/` as "/", (request) =>
     guarded(
       request,
-      request.url.split("?", 1)[0]!.endsWith("/") ? serveAsset("index.html", request) : Effect.as(check(request), redirect)
+      request.url.split("?", 1)[0]!.endsWith("/")
+        ? serveAsset("index.html", request)
+        : Effect.as(check(request), redirect)
     ))
   for (const name of Assets.NAMES) {
     yield* router.add("GET", `${base}/${name}` as "/", (request) => guarded(request, serveAsset(name, request)))

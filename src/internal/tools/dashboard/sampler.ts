@@ -20,7 +20,7 @@ import { keepRunning } from "../../runtime/backgroundLoop.ts"
 import { AdaptivePageSize } from "../admin/scan.ts"
 import type { DefinitionRow, Overview } from "./apiTypes.ts"
 import type { DashboardFailure } from "./errors.ts"
-import { scanServers, MAX_SERVERS_PER_TRANSACTION, toJobTypeRow } from "./queries.ts"
+import { MAX_SERVERS_PER_TRANSACTION, scanServers, toJobTypeRow } from "./queries.ts"
 import * as Stats from "./stats.ts"
 
 const MIN_PAUSE_MILLIS = 2_000

@@ -22,7 +22,13 @@ export interface DefinitionTotals {
 }
 
 /** The totals of a definition with no scanned servers. */
-export const EMPTY_TOTALS: Readonly<DefinitionTotals> = { scanned: 0, waiting: 0, locked: 0, dead: 0, oldestAt: undefined }
+export const EMPTY_TOTALS: Readonly<DefinitionTotals> = {
+  scanned: 0,
+  waiting: 0,
+  locked: 0,
+  dead: 0,
+  oldestAt: undefined
+}
 
 /** The running totals of one scan of all servers. */
 export class ServerScan {
@@ -50,7 +56,9 @@ export class ServerScan {
     totals.waiting += row.queueLength
     totals.dead += row.deadLetters
     if (row.lock !== undefined) totals.locked++
-    if (row.oldestAt !== undefined) totals.oldestAt = Math.min(totals.oldestAt ?? Infinity, row.oldestAt.epochMilliseconds)
+    if (row.oldestAt !== undefined) {
+      totals.oldestAt = Math.min(totals.oldestAt ?? Infinity, row.oldestAt.epochMilliseconds)
+    }
   }
 
   get waiting(): number {

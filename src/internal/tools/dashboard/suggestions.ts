@@ -44,7 +44,10 @@ export const withSuggestion = <A>(
       if (suggestions === undefined) return yield* error
       for (const text of suggestions.names) {
         const name = parseElement(text)
-        if (Result.isSuccess(name) && (yield* policy.authorize(toReadAccess(access, suggestions.kind, name.success))) === true) {
+        if (
+          Result.isSuccess(name) &&
+          (yield* policy.authorize(toReadAccess(access, suggestions.kind, name.success))) === true
+        ) {
           return yield* new RequestError({ status, message: message + formatSuggestion([text]) })
         }
       }

@@ -22,9 +22,16 @@ import type { TenantRuntime } from "../../../tenant/service.ts"
 import type { Attempt } from "../../../transaction/attempt.ts"
 import { runOnce } from "../../../transaction/retryLoop.ts"
 import { CurrentAttempt } from "../../../transaction/service.ts"
-import { type PostgresInternals, getInternals } from "../layer.ts"
+import { getInternals, type PostgresInternals } from "../layer.ts"
 import { partitionOf } from "../partitions.ts"
-import { type StagedWrites, decodeStagedWrites, stageWritesSql, type UserTransactionInfo, transactionInfoSql, parseTransactionInfo } from "../stagedWrites.ts"
+import {
+  decodeStagedWrites,
+  parseTransactionInfo,
+  type StagedWrites,
+  stageWritesSql,
+  transactionInfoSql,
+  type UserTransactionInfo
+} from "../stagedWrites.ts"
 import { PostgresTransaction } from "../transaction.ts"
 import { queryText, type UserClient } from "./clientAdapter.ts"
 
@@ -33,14 +40,21 @@ const VERSIONSTAMP_BYTES = 10
 const invalidArgument = (message: string): BackendError =>
   new BackendError({ reason: new InvalidArgument({ message: `PostgresBackend.transactWith: ${message}` }) })
 
-const validateTransaction = ({ isFinalized, isolation, readOnly, storeId }: UserTransactionInfo, internals: PostgresInternals): string | undefined => {
-  if (storeId !== internals.storeId) return "the client is connected to a different store than the tenant. Check its database and schema"
+const validateTransaction = (
+  { isFinalized, isolation, readOnly, storeId }: UserTransactionInfo,
+  internals: PostgresInternals
+): string | undefined => {
+  if (storeId !== internals.storeId) {
+    return "the client is connected to a different store than the tenant. Check its database and schema"
+  }
   if (isolation !== "read committed") {
     return `the client's transaction is ${isolation.toUpperCase()}, but must be READ COMMITTED. Begin it with ` +
       "BEGIN ISOLATION LEVEL READ COMMITTED. The effect's reads are still checked for conflicts"
   }
   if (readOnly) return "the client's transaction is READ ONLY"
-  return isFinalized ? "SET CONSTRAINTS has already applied the earlier calls. No further call is allowed in this transaction" : undefined
+  return isFinalized
+    ? "SET CONSTRAINTS has already applied the earlier calls. No further call is allowed in this transaction"
+    : undefined
 }
 
 /** Applies the staged writes of earlier calls to the attempt, so that its reads see them. */
@@ -89,7 +103,9 @@ export const runInUserTransaction = Effect.fnUntraced(function*<A, E>(
   effect: Effect.Effect<A, E, Transaction>
 ): Effect.fn.Return<A, E | BackendError> {
   const internals = getInternals(tenant.backend)
-  if (internals === undefined) return yield* invalidArgument(`the tenant's store is ${tenant.backend.name}, not PostgreSQL`)
+  if (internals === undefined) {
+    return yield* invalidArgument(`the tenant's store is ${tenant.backend.name}, not PostgreSQL`)
+  }
   const { context, storeId } = internals
   const info = yield* Effect.map(queryText(client, transactionInfoSql(context.schema)), parseTransactionInfo)
   const problem = validateTransaction(info, internals)
@@ -105,7 +121,9 @@ export const runInUserTransaction = Effect.fnUntraced(function*<A, E>(
   })
   const stage = Effect.fnUntraced(function*(request: CommitRequest): Effect.fn.Return<void, BackendError> {
     if (request.watches.length > 0) {
-      return yield* invalidArgument("watches are not supported, because the library cannot know whether the client will commit")
+      return yield* invalidArgument(
+        "watches are not supported, because the library cannot know whether the client will commit"
+      )
     }
     if (request.mutations.length + request.readConflicts.length === 0) return
     const input = yield* transaction.toCommitInput(request)

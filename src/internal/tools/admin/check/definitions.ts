@@ -6,10 +6,10 @@ import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import * as Tuple from "../../../../Tuple.ts"
 import * as Bytes from "../../../encoding/bytes.ts"
+import { decodeAlarm } from "../../../server/storage/alarmIndex.ts"
 import { ServerKeys } from "../../../server/storage/layout.ts"
 import { decode, manifestKey } from "../../../server/storage/manifest.ts"
-import { decodeAlarm } from "../../../server/storage/alarmIndex.ts"
-import { getIndexKeys, decodeIndexTuid } from "../../../server/storage/readyIndex.ts"
+import { decodeIndexTuid, getIndexKeys } from "../../../server/storage/readyIndex.ts"
 import { libraryPrefix } from "../../../tenant/layout.ts"
 import type { Attempt } from "../../../transaction/attempt.ts"
 import { formatElement } from "../tupleSyntax.ts"
@@ -72,12 +72,19 @@ const checkEntry = Effect.fnUntraced(function*(
     if (alarmMillis === undefined || Math.floor(alarmMillis) !== millis) {
       findings.add(
         "orphan",
-        `the alarm index entry of ${tuid === undefined ? "an invalid tuid" : formatElement(tuid)} does not match the server's alarm`
+        `the alarm index entry of ${
+          tuid === undefined ? "an invalid tuid" : formatElement(tuid)
+        } does not match the server's alarm`
       )
     }
   } else if (kind === "manifest") {
     const bytes = yield* tx.get(manifestKey(tx.prefix, name), true)
-    if (decode(bytes) === undefined) findings.add("unreadable", "the manifest cannot be decoded, so tools redact the values of this definition's servers")
+    if (decode(bytes) === undefined) {
+      findings.add(
+        "unreadable",
+        "the manifest cannot be decoded, so tools redact the values of this definition's servers"
+      )
+    }
   }
   return findings.all
 })

@@ -57,7 +57,12 @@ export class Findings {
   add(kind: FindingKind, problem: string): void {
     if (this.#remaining-- > 0) this.all.push({ kind, scope: this.#scope, subject: this.#subject, problem })
     else if (this.#remaining === -1) {
-      this.all.push({ kind: "skipped", scope: this.#scope, subject: this.#subject, problem: "further findings were omitted" })
+      this.all.push({
+        kind: "skipped",
+        scope: this.#scope,
+        subject: this.#subject,
+        problem: "further findings were omitted"
+      })
     }
   }
 }

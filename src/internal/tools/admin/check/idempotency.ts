@@ -38,16 +38,24 @@ export const checkIdempotencyRecords = (snapshot: ServerSnapshot): void => {
     messages: new Set(messages.map(({ envelope }) => envelope.key))
   }
   for (const [key, row] of rows) {
-    if (row === undefined || key === "") findings.add("unreadable", `the idempotency record ${JSON.stringify(key)} cannot be decoded`)
-    else checkRecord(snapshot, key, row, related)
+    if (row === undefined || key === "") {
+      findings.add("unreadable", `the idempotency record ${JSON.stringify(key)} cannot be decoded`)
+    } else checkRecord(snapshot, key, row, related)
   }
   checkOrphans(snapshot, rows)
   const actualCount = Array.from(rows.values()).filter((row) => row?._tag === "Open" || row?._tag === "Done").length
   const storedCount = Counters.decode(rowsOfKind("idemCount")[0]?.value)
-  if (storedCount !== actualCount) findings.add("counter", `the counter shows ${storedCount} idempotency keys, but found ${actualCount}`)
+  if (storedCount !== actualCount) {
+    findings.add("counter", `the counter shows ${storedCount} idempotency keys, but found ${actualCount}`)
+  }
 }
 
-const checkRecord = ({ findings }: ServerSnapshot, key: string, row: IdempotencyRecords.IdempotencyRecord, related: RelatedRows): void => {
+const checkRecord = (
+  { findings }: ServerSnapshot,
+  key: string,
+  row: IdempotencyRecords.IdempotencyRecord,
+  related: RelatedRows
+): void => {
   const quotedKey = JSON.stringify(key)
   if (row._tag === "Open") {
     if (row.isIndexed !== related.open.has(key)) {
@@ -76,14 +84,22 @@ const checkOrphans = (
     const row = rows.get(keyAt(relatedRow, 2))
     const hasOwner = row !== undefined && row._tag !== "Open" && row.expiryMillis === relatedRow.elements?.[1]
     if (!hasOwner) {
-      findings.add("orphan", `an expiry entry of idempotency key ${JSON.stringify(keyAt(relatedRow, 2))} has no matching record`)
+      findings.add(
+        "orphan",
+        `an expiry entry of idempotency key ${JSON.stringify(keyAt(relatedRow, 2))} has no matching record`
+      )
     }
   }
   for (const [kind, label] of [["idemChunk", "a reply chunk"], ["idemOpen", "an open-key entry"]] as const) {
     for (const relatedRow of rowsOfKind(kind)) {
       const row = rows.get(keyAt(relatedRow, 1))
       const hasOwner = row !== undefined && (row._tag === "Open") === (kind === "idemOpen")
-      if (!hasOwner) findings.add("orphan", `${label} of idempotency key ${JSON.stringify(keyAt(relatedRow, 1))} has no matching record`)
+      if (!hasOwner) {
+        findings.add(
+          "orphan",
+          `${label} of idempotency key ${JSON.stringify(keyAt(relatedRow, 1))} has no matching record`
+        )
+      }
     }
   }
 }

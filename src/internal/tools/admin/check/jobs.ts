@@ -11,7 +11,7 @@ import * as Bytes from "../../../encoding/bytes.ts"
 import * as Counters from "../../../encoding/counters.ts"
 import * as Ranges from "../../../encoding/tuple/ranges.ts"
 import { STAMP_BYTES } from "../../../jobs/definition/layout.ts"
-import { genericModel, elementToMapKey, getJobKeys } from "../../../jobs/definition/model.ts"
+import { elementToMapKey, genericModel, getJobKeys } from "../../../jobs/definition/model.ts"
 import { counts } from "../../../jobs/operations/list.ts"
 import { decode as decodeSchedule } from "../../../jobs/schedules/row.ts"
 import { indexKey, isCurrentIndexKey } from "../../../jobs/storage/indexes.ts"
@@ -120,47 +120,58 @@ const checkKind = (context: JobCheckContext, row: KeyValue, [kind, ...rest]: Tup
   })
 }
 
-const loadJob = ({ keys, tx }: JobCheckContext, id: Tuple.Element): Effect.Effect<StoredJobRow | undefined | "unreadable"> =>
+const loadJob = (
+  { keys, tx }: JobCheckContext,
+  id: Tuple.Element
+): Effect.Effect<StoredJobRow | undefined | "unreadable"> =>
   Effect.map(
     tx.get(keys.job(id), true),
     (bytes) => bytes === undefined ? undefined : decodeRow(bytes) ?? "unreadable"
   )
 
-const checkJob = Effect.fnUntraced(function*(context: JobCheckContext, id: Tuple.Element, bytes: Uint8Array): Effect.fn.Return<void> {
-  const { findings, keys, tx } = context
-  const row = decodeRow(bytes)
-  const name = `job ${formatElement(id)}`
-  if (row === undefined) return findings.add("unreadable", `${name} cannot be decoded`)
-  const { dataBytes, nextBytes } = row.body
-  if (row.body.bytes === undefined) {
-    const { data, next } = yield* readData(tx, keys, id, row)
-    const isComplete = data.length === dataBytes && (next?.length ?? -1) === nextBytes
-    if (!isComplete) findings.add("chunks", `${name} has missing data chunks`)
-  }
-  yield* checkJobIsOutboxHead(tx, context.type, id, row, findings)
-  const entry = indexKey(keys, id, row)
-  if (entry !== undefined) {
-    if ((yield* tx.get(entry, true)) === undefined) {
-      findings.add("missing", `${name} is ${row.state}, but has no index entry`)
+const checkJob = Effect.fnUntraced(
+  function*(context: JobCheckContext, id: Tuple.Element, bytes: Uint8Array): Effect.fn.Return<void> {
+    const { findings, keys, tx } = context
+    const row = decodeRow(bytes)
+    const name = `job ${formatElement(id)}`
+    if (row === undefined) return findings.add("unreadable", `${name} cannot be decoded`)
+    const { dataBytes, nextBytes } = row.body
+    if (row.body.bytes === undefined) {
+      const { data, next } = yield* readData(tx, keys, id, row)
+      const isComplete = data.length === dataBytes && (next?.length ?? -1) === nextBytes
+      if (!isComplete) findings.add("chunks", `${name} has missing data chunks`)
     }
-    return
+    yield* checkJobIsOutboxHead(tx, context.type, id, row, findings)
+    const entry = indexKey(keys, id, row)
+    if (entry !== undefined) {
+      if ((yield* tx.get(entry, true)) === undefined) {
+        findings.add("missing", `${name} is ${row.state}, but has no index entry`)
+      }
+      return
+    }
+    const stamp = yield* tx.get(keys.lease(id), true)
+    const heartbeat = stamp && (yield* tx.get(keys.heartbeat(stamp), true))
+    if (heartbeat === undefined) {
+      findings.add("missing", `${name} is running without a heartbeat, so its lease cannot expire`)
+    }
   }
-  const stamp = yield* tx.get(keys.lease(id), true)
-  const heartbeat = stamp && (yield* tx.get(keys.heartbeat(stamp), true))
-  if (heartbeat === undefined) findings.add("missing", `${name} is running without a heartbeat, so its lease cannot expire`)
-})
+)
 
 const checkChunk = (context: JobCheckContext, id: Tuple.Element) =>
   Effect.map(loadJob(context, id), (row) => {
     if (row === undefined || (row !== "unreadable" && row.body.bytes !== undefined)) {
-      context.findings.add("orphan", `a data chunk belongs to job ${formatElement(id)}, which does not exist or is not chunked`)
+      context.findings.add(
+        "orphan",
+        `a data chunk belongs to job ${formatElement(id)}, which does not exist or is not chunked`
+      )
     }
   })
 
 const checkLease = (context: JobCheckContext, id: Tuple.Element, stamp: Uint8Array) =>
   Effect.map(loadJob(context, id), (row) => {
-    if (stamp.length !== STAMP_BYTES) context.findings.add("unreadable", `the lease of job ${formatElement(id)} cannot be decoded`)
-    else if (row === undefined || (row !== "unreadable" && row.state !== "running")) {
+    if (stamp.length !== STAMP_BYTES) {
+      context.findings.add("unreadable", `the lease of job ${formatElement(id)} cannot be decoded`)
+    } else if (row === undefined || (row !== "unreadable" && row.state !== "running")) {
       context.findings.add("orphan", `job ${formatElement(id)} has a lease, but is not running`)
     }
   })
@@ -183,19 +194,26 @@ const checkHeartbeat = (context: JobCheckContext, { key, value }: KeyValue) => {
 const checkIndexEntry = (context: JobCheckContext, id: Tuple.Element, entry: Uint8Array) =>
   Effect.map(loadJob(context, id), (row) => {
     if (row !== "unreadable" && !isCurrentIndexKey(context.keys, id, row, entry)) {
-      context.findings.add("orphan", `an index entry of job ${formatElement(id)} is outdated, or the job does not exist`)
+      context.findings.add(
+        "orphan",
+        `an index entry of job ${formatElement(id)} is outdated, or the job does not exist`
+      )
     }
   })
 
 const checkAuxiliaryRow = (context: JobCheckContext, kind: string, id: Tuple.Element) =>
   Effect.map(loadJob(context, id), (row) => {
-    if (row === undefined) context.findings.add("orphan", `a "${kind}" row belongs to job ${formatElement(id)}, which does not exist`)
+    if (row === undefined) {
+      context.findings.add("orphan", `a "${kind}" row belongs to job ${formatElement(id)}, which does not exist`)
+    }
   })
 
 /** Checks that a dependent job exists. The dependent can have a different job type from its dependency. */
 const checkDependent = ({ findings, tx }: JobCheckContext, type: Tuple.Element, id: Tuple.Element) =>
   Effect.map(tx.get(getJobKeys(tx.prefix, type).job(id), true), (bytes) => {
-    if (bytes === undefined) findings.add("orphan", `the dependent job ${formatElement(id)} of type ${formatElement(type)} does not exist`)
+    if (bytes === undefined) {
+      findings.add("orphan", `the dependent job ${formatElement(id)} of type ${formatElement(type)} does not exist`)
+    }
   })
 
 // --- Counters ---
@@ -208,13 +226,21 @@ export const checkJobCounters = (type: Tuple.Element): Effect.Effect<ReadonlyArr
     const keys = getJobKeys(tx.prefix, type)
     const rangeUnder = (prefix: Uint8Array) => Tuple.range([], prefix)
     const ranges = {
-      pending: [rangeUnder(keys.immediate), rangeUnder(keys.pending), rangeUnder(keys.parked), rangeUnder(keys.parkedImmediate), rangeUnder(keys.waiting)],
+      pending: [
+        rangeUnder(keys.immediate),
+        rangeUnder(keys.pending),
+        rangeUnder(keys.parked),
+        rangeUnder(keys.parkedImmediate),
+        rangeUnder(keys.waiting)
+      ],
       running: [rangeUnder(keys.leases)],
       finished: [keys.endedRange("finished")],
       dead: [keys.endedRange("dead")]
     }
     const storedCounts = yield* counts(genericModel(type))
-    for (const [name, stateRanges] of Object.entries(ranges) as Array<[keyof typeof ranges, ReadonlyArray<Tuple.KeyRange>]>) {
+    for (
+      const [name, stateRanges] of Object.entries(ranges) as Array<[keyof typeof ranges, ReadonlyArray<Tuple.KeyRange>]>
+    ) {
       let actualCount = 0
       for (const { begin, end } of stateRanges) {
         actualCount += (yield* tx.getRange(begin, end, { limit: MAX_COUNTED_ROWS, snapshot: true })).length
@@ -236,9 +262,13 @@ const checkConcurrencyCounters = Effect.fnUntraced(function*(context: JobCheckCo
   if (running.length === MAX_RUNNING_JOBS) {
     return findings.add("skipped", "too many running jobs to count by concurrency key")
   }
-  const rows = yield* Effect.forEach(running, ({ key }) => loadJob(context, keys.lastElement(key, keys.leases) ?? null), {
-    concurrency: 16
-  })
+  const rows = yield* Effect.forEach(
+    running,
+    ({ key }) => loadJob(context, keys.lastElement(key, keys.leases) ?? null),
+    {
+      concurrency: 16
+    }
+  )
   const byKey = new Map<string, number>()
   for (const row of rows) {
     if (row === undefined || row === "unreadable" || row.concurrencyKey === undefined) continue
@@ -254,9 +284,13 @@ const checkConcurrencyCounters = Effect.fnUntraced(function*(context: JobCheckCo
     if (Counters.decode(value) !== actualCount) {
       findings.add(
         "counter",
-        `concurrency key ${formatElement(concurrencyKey ?? null)} has ${actualCount} running jobs, but its counter shows ${Counters.decode(value)}`
+        `concurrency key ${
+          formatElement(concurrencyKey ?? null)
+        } has ${actualCount} running jobs, but its counter shows ${Counters.decode(value)}`
       )
     }
   }
-  for (const [, actualCount] of byKey) findings.add("counter", `a concurrency key has ${actualCount} running jobs, but no counter`)
+  for (const [, actualCount] of byKey) {
+    findings.add("counter", `a concurrency key has ${actualCount} running jobs, but no counter`)
+  }
 })

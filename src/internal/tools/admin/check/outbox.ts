@@ -13,11 +13,18 @@ import * as Ranges from "../../../encoding/tuple/ranges.ts"
 import { getJobKeys } from "../../../jobs/definition/model.ts"
 import { hasEnded } from "../../../jobs/storage/parents.ts"
 import { decodeRow, readData, type StoredJobRow } from "../../../jobs/storage/row.ts"
-import { OutboxKeys, parseActionJobType, decodeOutboxHead, assembleOutboxRows, decodeActionTuid, actionJobType } from "../../../server/outbox/storage.ts"
+import {
+  actionJobType,
+  assembleOutboxRows,
+  decodeActionTuid,
+  decodeOutboxHead,
+  OutboxKeys,
+  parseActionJobType
+} from "../../../server/outbox/storage.ts"
 import { libraryPrefix } from "../../../tenant/layout.ts"
 import { isCount } from "../../../tenant/limits.ts"
 import type { Attempt } from "../../../transaction/attempt.ts"
-import { formatElement, formatAddress } from "../tupleSyntax.ts"
+import { formatAddress, formatElement } from "../tupleSyntax.ts"
 import type { CheckPage } from "./definitions.ts"
 import { type Finding, Findings } from "./finding.ts"
 
@@ -88,7 +95,12 @@ const checkRow = (
   return Effect.as(check, findings.all)
 }
 
-const loadJob = ({ tx }: OutboxCheckContext, name: string, tag: string, id: string): Effect.Effect<StoredJobRow | "unreadable" | undefined> =>
+const loadJob = (
+  { tx }: OutboxCheckContext,
+  name: string,
+  tag: string,
+  id: string
+): Effect.Effect<StoredJobRow | "unreadable" | undefined> =>
   Effect.map(
     tx.get(getJobKeys(tx.prefix, actionJobType(name, tag)).job(id), true),
     (bytes) => bytes === undefined ? undefined : decodeRow(bytes) ?? "unreadable"
@@ -111,12 +123,18 @@ const checkHead = Effect.fnUntraced(function*(
   const action = `durable action ${JSON.stringify(head.tag)}`
   if (job === undefined) findings.add("missing", `${action} has no job, so the outbox is blocked`)
   else if (job !== "unreadable") {
-    if (hasEnded(job.state)) findings.add("orphan", `${action} has ended but is still the head, so the outbox is blocked`)
+    if (hasEnded(job.state)) {
+      findings.add("orphan", `${action} has ended but is still the head, so the outbox is blocked`)
+    }
     const data = yield* readData(tx, getJobKeys(tx.prefix, actionJobType(name, head.tag)), head.id, job)
     const owner = decodeActionTuid(Result.getOrUndefined(unpackZeroCopy(data.data)))
-    if (owner === undefined || !isSameTuid(owner, tuid)) findings.add("orphan", `${action} does not belong to this server`)
+    if (owner === undefined || !isSameTuid(owner, tuid)) {
+      findings.add("orphan", `${action} does not belong to this server`)
+    }
   }
-  if (sequence === undefined) findings.add("missing", `${action} is the head of an outbox without a next sequence number`)
+  if (sequence === undefined) {
+    findings.add("missing", `${action} is the head of an outbox without a next sequence number`)
+  }
   if (tag === undefined) findings.add("missing", `${action} is missing from the definition's stored tags`)
 })
 
@@ -133,7 +151,9 @@ const checkNextSequence = Effect.fnUntraced(function*(
   value: Uint8Array,
   findings: Findings
 ): Effect.fn.Return<void> {
-  if (decodeSequence(value) === undefined) findings.add("unreadable", "the outbox's next sequence number cannot be decoded")
+  if (decodeSequence(value) === undefined) {
+    findings.add("unreadable", "the outbox's next sequence number cannot be decoded")
+  }
   if ((yield* tx.get(keys.head(tuid), true)) === undefined) {
     findings.add("orphan", "the outbox has a next sequence number but no head, so no action will run")
   }
@@ -176,7 +196,9 @@ const checkWaitingAction = Effect.fnUntraced(function*(
   }
   if (head === undefined) findings.add("orphan", `${action} waits in an outbox without a head and will not run`)
   const nextSequence = decodeSequence(next)
-  if (nextSequence !== undefined && sequence >= nextSequence) findings.add("counter", `${action} is not below the next sequence number, ${nextSequence}`)
+  if (nextSequence !== undefined && sequence >= nextSequence) {
+    findings.add("counter", `${action} is not below the next sequence number, ${nextSequence}`)
+  }
 })
 
 /** Checks that a durable action's job is the head of its server's outbox, unless the job has ended. */
@@ -191,10 +213,15 @@ export const checkJobIsOutboxHead = Effect.fnUntraced(function*(
   if (owner === undefined || hasEnded(row.state)) return
   const { data } = yield* readData(tx, getJobKeys(tx.prefix, type), id, row)
   const tuid = decodeActionTuid(Result.getOrUndefined(unpackZeroCopy(data)))
-  if (tuid === undefined) return findings.add("unreadable", `job ${formatElement(id)} is a durable action, but does not identify its server`)
+  if (tuid === undefined) {
+    return findings.add("unreadable", `job ${formatElement(id)} is a durable action, but does not identify its server`)
+  }
   const head = decodeOutboxHead(yield* tx.get(new OutboxKeys(tx.prefix, owner.name).head(tuid), true))
   if (head?.id !== id || head.tag !== owner.tag) {
-    findings.add("orphan", `job ${formatElement(id)} is a durable action of ${formatElement(tuid)}, but not the outbox head`)
+    findings.add(
+      "orphan",
+      `job ${formatElement(id)} is a durable action of ${formatElement(tuid)}, but not the outbox head`
+    )
   }
 })
 
@@ -225,8 +252,9 @@ export const checkOutboxCounter = Effect.fnUntraced(
       tx.get(keys.count, true),
       tx.getRange(begin, end, { limit: MAX_COUNTED_ROWS, snapshot: true })
     ], { concurrency: "unbounded" })
-    if (rows.length === MAX_COUNTED_ROWS) findings.add("skipped", "too many waiting durable actions to count in one transaction")
-    else {
+    if (rows.length === MAX_COUNTED_ROWS) {
+      findings.add("skipped", "too many waiting durable actions to count in one transaction")
+    } else {
       const [storedCount, actualCount] = [Counters.decode(counterBytes), assembleOutboxRows(keys, rows, true).length]
       if (storedCount !== actualCount) {
         findings.add("counter", `the counter shows ${storedCount} waiting durable actions, but found ${actualCount}`)

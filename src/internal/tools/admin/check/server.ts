@@ -12,12 +12,12 @@ import * as Chunks from "../../../queue/chunks.ts"
 import * as DeadLetters from "../../../queue/deadLetters.ts"
 import * as Envelopes from "../../../queue/envelope.ts"
 import * as Queue from "../../../queue/queue.ts"
+import { decodeAlarm } from "../../../server/storage/alarmIndex.ts"
 import * as Header from "../../../server/storage/header.ts"
 import type { Address } from "../../../server/storage/layout.ts"
-import { decodeAlarm } from "../../../server/storage/alarmIndex.ts"
 import { parseRows, toJson } from "../../../state/read.ts"
 import type { Attempt } from "../../../transaction/attempt.ts"
-import { serverKeysFor, readManifest } from "../serverList.ts"
+import { readManifest, serverKeysFor } from "../serverList.ts"
 import { formatAddress } from "../tupleSyntax.ts"
 import { type Finding, Findings } from "./finding.ts"
 import { checkIdempotencyRecords } from "./idempotency.ts"
@@ -65,8 +65,20 @@ export const checkServer = Effect.fnUntraced(function*(
   }
   const header = decodeHeader(rowsOfKind("header")[0], findings)
   const messages = [
-    ...checkChunkedMessages(rowsOfKind("item"), keys.items, "message", findings, (value) => Queue.stripHeader(value.bytes)),
-    ...checkChunkedMessages(rowsOfKind("dead"), keys.dead, "dead letter", findings, (value) => DeadLetters.decode(value.bytes)?.message),
+    ...checkChunkedMessages(
+      rowsOfKind("item"),
+      keys.items,
+      "message",
+      findings,
+      (value) => Queue.stripHeader(value.bytes)
+    ),
+    ...checkChunkedMessages(
+      rowsOfKind("dead"),
+      keys.dead,
+      "dead letter",
+      findings,
+      (value) => DeadLetters.decode(value.bytes)?.message
+    ),
     ...checkLock(rowsOfKind("lock"), header, findings)
   ]
   const snapshot: ServerSnapshot = { keys, rowsOfKind, findings, header, messages }
@@ -147,13 +159,18 @@ const checkLock = (
 const checkCounters = ({ findings, keys, rowsOfKind }: ServerSnapshot): void => {
   const counter = (kind: string): bigint => {
     const [row] = rowsOfKind(kind)
-    if (row !== undefined && row.value.length !== 8) findings.add("counter", `the counter "${kind}" is not 8 bytes long`)
+    if (row !== undefined && row.value.length !== 8) {
+      findings.add("counter", `the counter "${kind}" is not 8 bytes long`)
+    }
     return Counters.decodeBigInt(row?.value)
   }
   const compare = (label: string, storedCount: bigint, actualCount: number) => {
-    if (storedCount !== BigInt(actualCount)) findings.add("counter", `the counter shows ${storedCount} ${label}, but found ${actualCount}`)
+    if (storedCount !== BigInt(actualCount)) {
+      findings.add("counter", `the counter shows ${storedCount} ${label}, but found ${actualCount}`)
+    }
   }
-  const countValues = (rows: ReadonlyArray<ParsedRow>, prefix: Uint8Array) => Chunks.assemble(prefix, rows, Infinity, true).length
+  const countValues = (rows: ReadonlyArray<ParsedRow>, prefix: Uint8Array) =>
+    Chunks.assemble(prefix, rows, Infinity, true).length
   compare("messages", counter("push") - counter("pop"), countValues(rowsOfKind("item"), keys.items))
   compare("dead letters", counter("deadCount"), countValues(rowsOfKind("dead"), keys.dead))
 }
@@ -193,7 +210,9 @@ const checkIndexes = Effect.fnUntraced(function*(
   if ((yield* readManifest(tx, name))?.hosted !== true) return
   const hasReadyMarker = yield* has(keys.ref.readyKey)
   const hasMessages = rowsOfKind("item").length > 0 || (header !== undefined && Header.countLockedMessages(header) > 0)
-  if (hasMessages && !hasReadyMarker) findings.add("missing", "the server has messages but no ready marker, so hosts cannot find it")
+  if (hasMessages && !hasReadyMarker) {
+    findings.add("missing", "the server has messages but no ready marker, so hosts cannot find it")
+  }
   const [alarm] = rowsOfKind("alarm")
   const millis = decodeAlarm(alarm?.value)
   if (alarm !== undefined && millis === undefined) findings.add("unreadable", "the alarm cannot be decoded")

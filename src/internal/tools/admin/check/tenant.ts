@@ -23,12 +23,12 @@ import type { Attempt } from "../../../transaction/attempt.ts"
 import { transact } from "../../../transaction/retryLoop.ts"
 import { CurrentAttempt } from "../../../transaction/service.ts"
 import { scanJobTypes } from "../jobs.ts"
-import { isTooOld, AdaptivePageSize, readAdaptively } from "../scan.ts"
-import { formatElement, formatAddress } from "../tupleSyntax.ts"
+import { AdaptivePageSize, isTooOld, readAdaptively } from "../scan.ts"
+import { formatAddress, formatElement } from "../tupleSyntax.ts"
 import { checkDefinitions, type CheckPage } from "./definitions.ts"
 import { type CheckProgress, type Finding, Findings } from "./finding.ts"
 import { checkJobCounters, checkJobs } from "./jobs.ts"
-import { atNextOutbox, checkOutboxes, checkOutboxCounter } from "./outbox.ts"
+import { atNextOutbox, checkOutboxCounter, checkOutboxes } from "./outbox.ts"
 import { checkServer } from "./server.ts"
 
 /** The valid first elements of the library's keys. */
@@ -80,7 +80,11 @@ const checkTopLevelKeys = Effect.fnUntraced(function*(tx: Attempt): Effect.fn.Re
     if (row === undefined) break
     const [kind] = Result.getOrElse(Tuple.unpackResult(row.key, prefix.length), (): Tuple.Tuple => [])
     // Some job keys end in raw bytes and cannot be unpacked as tuples.
-    const knownKind = kind === undefined ? matchKindByPrefix(row.key, prefix) : TOP_LEVEL_KINDS.has(kind) ? kind : undefined
+    const knownKind = kind === undefined
+      ? matchKindByPrefix(row.key, prefix)
+      : TOP_LEVEL_KINDS.has(kind)
+      ? kind
+      : undefined
     if (knownKind === undefined) {
       findings.add(
         "unknown",
@@ -185,7 +189,12 @@ const PHASES: ReadonlyArray<Phase> = [
  * Runs one step of a phase. A phase without `skip` reads pages, and reduces the page size until a page fits in one
  * transaction.
  */
-const runStep = (tenant: TenantRuntime, pageSize: AdaptivePageSize, { skip, step }: Phase, from: Uint8Array | undefined) => {
+const runStep = (
+  tenant: TenantRuntime,
+  pageSize: AdaptivePageSize,
+  { skip, step }: Phase,
+  from: Uint8Array | undefined
+) => {
   const page = (rows: number, pageStep: CheckStep) => Effect.flatMap(CurrentAttempt, (tx) => pageStep(tx, from, rows))
   if (skip === undefined) return readAdaptively(tenant, pageSize, (rows) => page(rows, step))
   return Effect.catchIf(

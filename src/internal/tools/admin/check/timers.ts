@@ -16,7 +16,8 @@ export const checkTimers = ({ findings, keys, rowsOfKind }: ServerSnapshot): voi
     }
     seenIds.add(timer.id)
     const idRecord = TimerStorage.decodeIdRecord(ids.get(timer.id)?.value)
-    const matchesIdRecord = idRecord?.position !== undefined && Tuple.equalsBytes(idRecord.generation, timer.generation) &&
+    const matchesIdRecord = idRecord?.position !== undefined &&
+      Tuple.equalsBytes(idRecord.generation, timer.generation) &&
       idRecord.position.due === timer.due && BigInt(idRecord.position.version) === BigInt(timer.version) &&
       idRecord.position.index === timer.index
     if (!matchesIdRecord) {
@@ -25,11 +26,14 @@ export const checkTimers = ({ findings, keys, rowsOfKind }: ServerSnapshot): voi
   }
   for (const [id, row] of ids) {
     const idRecord = TimerStorage.decodeIdRecord(row.value)
-    if (idRecord === undefined) findings.add("unreadable", `the id record of timer ${JSON.stringify(id)} cannot be decoded`)
-    else if (idRecord.position !== undefined && !seenIds.has(id)) {
+    if (idRecord === undefined) {
+      findings.add("unreadable", `the id record of timer ${JSON.stringify(id)} cannot be decoded`)
+    } else if (idRecord.position !== undefined && !seenIds.has(id)) {
       findings.add("missing", `timer ${JSON.stringify(id)} has an id record but does not exist`)
     }
   }
   const storedCount = Counters.decode(rowsOfKind("timerCount")[0]?.value)
-  if (storedCount !== timers.length) findings.add("counter", `the counter shows ${storedCount} timers, but found ${timers.length}`)
+  if (storedCount !== timers.length) {
+    findings.add("counter", `the counter shows ${storedCount} timers, but found ${timers.length}`)
+  }
 }
