@@ -14,7 +14,7 @@ export interface ChangeSummary {
 /** Maximum number of key hashes. Larger write sets are summarized as ranges. */
 const MAX_HASHES = 256
 
-/** Maximum number of ranges. It is enough for the queues and counters of a few servers. */
+/** Maximum number of ranges. It is enough for the queues and counters of a few servers (actors). */
 const MAX_RANGES = 12
 
 /** Maximum length of a range bound. A range with a longer bound is widened. */

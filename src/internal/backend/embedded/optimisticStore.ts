@@ -90,7 +90,7 @@ const MAX_BUSY_RETRIES = 50
  */
 const MAX_FIRST_READ_ATTEMPTS = 10
 
-/** One layer's access to a store. */
+/** One backend layer's access to a store. */
 export interface StoreSession {
   readonly begin: Effect.Effect<DriverTransaction, BackendError>
   readonly close: () => void
@@ -162,8 +162,8 @@ export class OptimisticStore {
   }
 
   /**
-   * Opens a session for one layer. A closed session cannot begin transactions. Closing the last session fails all
-   * watches.
+   * Opens a session for one backend layer. A closed session cannot begin transactions. Closing the last session fails
+   * all watches.
    */
   open(): StoreSession {
     let open = true

@@ -25,7 +25,7 @@ const DATABASE_LOCKED = 1038
  */
 const COMMIT_UNKNOWN_CODES = new Set([1021, 1022, TIMED_OUT, 1039])
 
-/** Codes for a transaction or operation that was cancelled because the transaction or the layer closed. */
+/** Codes for a transaction or operation that was cancelled because the transaction or the backend layer closed. */
 const CANCELLED_CODES = new Set([1025, 1101])
 
 /** Returns whether the code reports a caller's mistake, such as an invalid key, range or option. */

@@ -1,9 +1,9 @@
 /**
  * Builds the FoundationDB backend for one cluster.
  *
- * 1. Each layer has its own connection and settings. The connection closes with the layer's scope.
- * 2. All layers of a process that use the same cluster share one local notifier, even if their cluster files differ. A
- *    commit through one layer wakes the waiters of the others.
+ * 1. Each backend layer has its own connection and settings. The connection closes with the backend layer's scope.
+ * 2. All backend layers of a process that use the same cluster share one local notifier, even if their cluster files
+ *    differ. A commit through one backend layer wakes the waiters of the others.
  */
 import * as Effect from "effect/Effect"
 import type * as Scope from "effect/Scope"

@@ -1,13 +1,14 @@
 /**
- * Caches the version of the layer's newest commit. A transaction that writes without having read from the cluster uses
- * it as its read version, which saves a round trip. The cluster checks that transaction's read conflicts against all
- * commits since the cached version.
+ * Caches the version of the backend layer's newest commit. A transaction that writes without having read from the
+ * cluster uses it as its read version, which saves a round trip. The cluster checks that transaction's read conflicts
+ * against all commits since the cached version.
  *
- * Owner: the layer's session.
+ * Owner: the backend layer's session.
  *
- * 1. The cached version is at least the version of every commit that the layer has acknowledged.
- * 2. The data at the cached version can differ from the data that this layer wrote. FoundationDB gives one version to a
- *    whole batch of commits, so another client's commit may follow this layer's commit and have the same version.
+ * 1. The cached version is at least the version of every commit that the backend layer has acknowledged.
+ * 2. The data at the cached version can differ from the data that this backend layer wrote. FoundationDB gives one
+ *    version to a whole batch of commits, so another client's commit may follow this backend layer's commit and have
+ *    the same version.
  * 3. An overloaded or locked cluster throttles clients by withholding read versions. The cache is therefore valid only
  *    for `READ_VERSION_TTL_MILLIS` after a commit that got its read version from the cluster, and a failed commit
  *    invalidates it.

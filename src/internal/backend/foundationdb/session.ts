@@ -1,7 +1,8 @@
 /**
- * A layer's connection to a cluster. The session tracks in-flight operations and implements shutdown.
+ * A backend layer's connection to a cluster. The session tracks in-flight operations and implements shutdown.
  *
- * Owner: the layer. The layer's transactions, watches and directory operations belong to the session and end with it.
+ * Owner: the backend layer. The backend layer's transactions, watches and directory operations belong to the session
+ * and end with it.
  *
  * 1. Every client operation is counted until it settles. Each pending operation keeps Node.js alive, so the process can
  *    exit only when none remains. The client invokes callbacks from its own thread, so the connection is closed only
@@ -87,7 +88,7 @@ export class FoundationDbSession {
     if (this.#cancellable.delete(transaction) && !committed) transaction.rawCancel()
   }
 
-  /** Exempts a committing transaction from cancellation when the layer closes (invariant 2). */
+  /** Exempts a committing transaction from cancellation when the backend layer closes (invariant 2). */
   markCommitting(transaction: FdbTransaction): void {
     this.#cancellable.delete(transaction)
   }

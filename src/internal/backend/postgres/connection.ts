@@ -3,7 +3,7 @@
  *
  * Owner: the caller that acquired it from a pool. It has one owner at a time.
  *
- * 1. Each SQL string is sent as one protocol message and relies on no session state from earlier messages. It therefore
+ * 1. Each SQL string is sent as one query and relies on no session state from earlier queries. It therefore
  *    works through a pooler that assigns each transaction a different session.
  * 2. Any error other than a statement error marks the connection as lost and rejects all pending queries. A query
  *    timeout has the same effect.

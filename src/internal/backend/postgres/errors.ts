@@ -97,7 +97,7 @@ const toReason = (cause: unknown, operation: PostgresOperation): BackendError.Re
 export const toBackendError = (cause: unknown, operation: PostgresOperation): BackendError.BackendError =>
   BackendError.isBackendError(cause) ? cause : new BackendError.BackendError({ reason: toReason(cause, operation) })
 
-/** Creates the error for an operation on a closed layer. */
+/** Creates the error for an operation on a closed backend layer. */
 export const closedError = (): BackendError.BackendError =>
   new BackendError.BackendError({ reason: new BackendError.Closed({ message: "the store's scope is closed" }) })
 

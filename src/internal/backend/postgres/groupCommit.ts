@@ -1,10 +1,10 @@
 /**
- * Group commit for one layer.
+ * Group commit for one backend layer.
  *
- * Owner: the layer. Each partition has at most one group in flight. Requests that arrive in the meantime form the next
- * group.
+ * Owner: the backend layer. Each partition has at most one group in flight. Requests that arrive in the meantime form
+ * the next group.
  *
- * 1. A group is sent as one message that contains BEGIN, the sub-batches and COMMIT. A client therefore cannot stall
+ * 1. A group is sent as one query that contains BEGIN, the sub-batches and COMMIT. A client therefore cannot stall
  *    while it holds a partition's lock.
  * 2. Each request completes exactly once. After the group's COMMIT, it gets its version or a conflict. If the
  *    connection is lost, it fails with `CommitUnknown`. If a PostgreSQL error rolls back the group, each request is
@@ -34,7 +34,7 @@ const MAX_GROUP_REQUESTS = 256
 /** Estimated SQL size in bytes at which a group accepts no more requests. */
 const MAX_GROUP_BYTES = 4_000_000
 
-/** A writer id that matches no layer, so that every layer acts on the notification. */
+/** A writer id that matches no backend layer, so that every backend layer acts on the notification. */
 const NO_WRITER_ID = 0n
 
 export interface CommitResult {
@@ -59,7 +59,7 @@ interface CommitQueue {
   readonly lockIds: ReadonlyArray<bigint>
 }
 
-/** Callbacks through which the layer observes its own commits. */
+/** Callbacks through which the backend layer observes its own commits. */
 export interface CommitListeners {
   readonly onCommit: (partition: Partition, version: bigint, rwSets: ReadonlyArray<ReadWriteSet>) => void
 }
@@ -90,7 +90,7 @@ export class GroupCommitter {
   readonly #versionCache: VersionCache
   readonly #notifier: CommitNotifier
   #inFlight = 0
-  /** Set while the layer is closing. Called when no request is in flight. */
+  /** Set while the backend layer is closing. Called when no request is in flight. */
   #onIdle: (() => void) | undefined
   #writerId = randomBytes(8).readBigInt64BE(0)
 
@@ -104,9 +104,9 @@ export class GroupCommitter {
   }
 
   /**
-   * Identifies this layer's rows in the conflict log, which the layer skips when it polls for external commits. A
-   * commit with an unknown result is not reported to local watches, so polling must find it. The id therefore changes
-   * after each such commit.
+   * Identifies this backend layer's rows in the conflict log, which the backend layer skips when it polls for external
+   * commits. A commit with an unknown result is not reported to local watches, so polling must find it. The id
+   * therefore changes after each such commit.
    */
   get writerId(): bigint {
     return this.#writerId

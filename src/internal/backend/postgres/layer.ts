@@ -1,12 +1,13 @@
 /**
  * Builds the PostgreSQL backend for one schema.
  *
- * 1. Each layer has its own connections: a read pool, a commit pool with at least one connection, and a LISTEN
+ * 1. Each backend layer has its own connections: a read pool, a commit pool with at least one connection, and a LISTEN
  *    connection that is opened for the first watch. A transaction holds a read connection while its body runs. The
  *    pools are separate so that a commit never waits for a transaction body.
- * 2. All layers of a process that use the same store share one local notifier, whatever their connection settings.
- * 3. When the scope closes, the layer aborts reads, waits for in-flight commits, fails all watches and then closes its
- *    connections.
+ * 2. All backend layers of a process that use the same store share one local notifier, whatever their connection
+ *    settings.
+ * 3. When the scope closes, the backend layer aborts reads, waits for in-flight commits, fails all watches and then
+ *    closes its connections.
  */
 import * as Effect from "effect/Effect"
 import type * as Scope from "effect/Scope"

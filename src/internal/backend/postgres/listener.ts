@@ -1,12 +1,13 @@
 /**
  * The LISTEN connection, which receives notifications of commits by other processes.
  *
- * Owner: the layer. The connection is opened for the first watch and reopened whenever it is lost.
+ * Owner: the backend layer. The connection is opened for the first watch and reopened whenever it is lost.
  *
- * 1. A partition's subscription becomes active when a probe notification, sent by this layer through another
+ * 1. A partition's subscription becomes active when a probe notification, sent by this backend layer through another
  *    connection, arrives. The probe is needed because a pooler may accept LISTEN and never deliver notifications. An
  *    active subscription misses no notification until the connection is lost.
- * 2. `onNotification` is called once when a subscription becomes active, and for every notification from another layer.
+ * 2. `onNotification` is called once when a subscription becomes active, and for every notification from another
+ *    backend layer.
  */
 import type { Connection } from "./connection.ts"
 import { type Partition, partitionLockId } from "./partitions.ts"

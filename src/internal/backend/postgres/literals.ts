@@ -1,10 +1,10 @@
 /**
  * Formats values as SQL literals. A commit, and the first read of a transaction, send several statements in one
- * message, and such a message cannot have bind parameters.
+ * query, and such a query cannot have bind parameters.
  *
  * Bytes are written in hexadecimal and numbers in decimal, so user data is never parsed as SQL. The `E` prefix gives
- * backslashes the same meaning under every server setting. Array literals are untyped and take the type of the function
- * parameter.
+ * backslashes the same meaning under every PostgreSQL setting. Array literals are untyped and take the type of the
+ * function parameter.
  */
 import * as Bytes from "../../encoding/bytes.ts"
 

@@ -1,17 +1,17 @@
 /**
- * Notifies other processes that a partition has changed. NOTIFY is sent after the commit, in a separate message.
+ * Notifies other processes that a partition has changed. NOTIFY is sent after the commit, in a separate query.
  *
- * Owner: the layer's `GroupCommitter`.
+ * Owner: the backend layer's `GroupCommitter`.
  *
  * 1. The notification for the first commit is sent immediately. Notifications for the commits that follow are coalesced
- *    into one message per interval, for all partitions.
- * 2. All pending notifications are sent before the layer closes.
+ *    into one query per interval, for all partitions.
+ * 2. All pending notifications are sent before the backend layer closes.
  */
 import { channelName, formatPayload } from "./listener.ts"
 import type { Pool } from "./pool.ts"
 
 /**
- * Minimum interval between NOTIFY messages, in milliseconds. A shorter interval wakes watchers sooner, but each message
+ * Minimum interval between NOTIFY queries, in milliseconds. A shorter interval wakes watchers sooner, but each query
  * costs a transaction.
  */
 const NOTIFY_INTERVAL_MILLIS = 3
@@ -19,7 +19,7 @@ const NOTIFY_INTERVAL_MILLIS = 3
 type Notification = readonly [channel: string, payload: string]
 
 /**
- * Sends notifications in one message. Channels and payloads contain only numbers and fixed words, so they need no
+ * Sends notifications in one query. Channels and payloads contain only numbers and fixed words, so they need no
  * escaping.
  */
 export const sendNotifications = async (pool: Pool, notifications: ReadonlyArray<Notification>): Promise<void> => {
@@ -44,8 +44,9 @@ export class CommitNotifier {
   }
 
   notify(lockId: bigint, writerId: bigint): void {
-    // A layer ignores notifications that carry its current writer id. The id changes after a commit with an unknown
-    // result, and this layer must then poll the conflict log too. Keeping the earlier id ensures that it does.
+    // A backend layer ignores notifications that carry its current writer id. The id changes after a commit with an
+    // unknown result, and this backend layer must then poll the conflict log too. Keeping the earlier id ensures that
+    // it does.
     if (!this.#pending.has(lockId)) this.#pending.set(lockId, writerId)
     this.#sending ??= this.#sendPending()
   }

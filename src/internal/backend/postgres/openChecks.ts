@@ -1,6 +1,6 @@
 /**
- * Checks that run before a store is used: the PostgreSQL version, that the server is a primary, and the store's format
- * version. A missing store is created. An existing store is never altered.
+ * Checks that run before a store is used: the PostgreSQL version, that the PostgreSQL server is a primary, and the
+ * store's format version. A missing store is created. An existing store is never altered.
  */
 import { BackendError, InvalidArgument, ReadOnly } from "../../../BackendError.ts"
 import { closestNames, formatSuggestion, MAX_CANDIDATES } from "../../diagnostics/closestNames.ts"

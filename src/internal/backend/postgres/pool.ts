@@ -1,7 +1,7 @@
 /**
  * A connection pool. Connections are opened on demand, and each has one user at a time.
  *
- * Owner: the layer.
+ * Owner: the backend layer.
  *
  * 1. Every acquired connection is released exactly once. A lost connection is never reused.
  * 2. Waiters are served in FIFO order. If opening a connection fails, the first waiter is rejected. If the pool then

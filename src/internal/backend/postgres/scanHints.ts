@@ -2,7 +2,7 @@
  * Scan hints let a range read skip dead index entries. Rows deleted from the head of a queue stay in the index until
  * vacuum removes them, and without a hint every read of the first row scans past all of them.
  *
- * Owner: the layer's `SnapshotManager`.
+ * Owner: the backend layer's `SnapshotManager`.
  *
  * 1. A hint records that a read found no key between the beginning of the range and the hint's key. It also records the
  *    newest commit in that read's snapshot (`commitId`).

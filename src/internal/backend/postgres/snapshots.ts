@@ -6,9 +6,9 @@
  * transaction time limit.
  *
  * 1. Attempts in the same partition that start reading at the same time share a snapshot and its connection. No attempt
- *    can join after the first message is sent. The snapshot is therefore taken after each attempt began, and contains
+ *    can join after the first query is sent. The snapshot is therefore taken after each attempt began, and contains
  *    everything committed before then.
- * 2. Reads that are requested in the same macrotask, or while other reads are in flight, are sent in one message.
+ * 2. Reads that are requested in the same macrotask, or while other reads are in flight, are sent in one query.
  * 3. The version of a snapshot is the version of the newest commit that it sees in the partition.
  * 4. The time limit starts when the snapshot acquires a connection. Attempts that share a snapshot also share its time
  *    limit and its errors. After a shared snapshot times out or one of its statements fails, sharing is suspended for a
@@ -89,7 +89,7 @@ const readSql = (
   return `SELECT i, k, v FROM ${schema}.read(${args.join(",")})`
 }
 
-/** Creates and shares the snapshots of one layer. */
+/** Creates and shares the snapshots of one backend layer. */
 export class SnapshotManager {
   readonly schema: string
   readonly readPool: Pool

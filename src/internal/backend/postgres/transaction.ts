@@ -43,7 +43,7 @@ import { type ReadWriteSet, toReadWriteSet } from "./writeSet.ts"
 
 const VERSIONSTAMP_BYTES = 10
 
-/** The state that all transactions of a layer share. */
+/** The state that all transactions of a backend layer share. */
 export interface PostgresContext {
   /** Schema name, quoted as a SQL identifier. */
   readonly schema: string

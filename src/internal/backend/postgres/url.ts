@@ -1,7 +1,8 @@
 /**
  * Validates connection URLs. Errors from `pg` and PostgreSQL include the host, user and database. A lenient parser
  * moves part of the password into those fields if the password contains an unescaped `/`, `?` or `#`, or follows the
- * wrong separator. An ambiguous URL is therefore rejected before use, with a message that includes no part of it.
+ * wrong separator. An ambiguous URL is therefore rejected before use, with an error message that includes no part of
+ * it.
  */
 
 const USER_INFO = String.raw`(?:(?:(?!%3a)[^\s:/?#=])*(?::[^/?#]*)?@)?`

@@ -2,7 +2,7 @@
  * Caches the newest version of each partition that one backend layer has seen in its own reads and commits.
  *
  * 1. The cached version is never newer than the partition's current version, and never older than a commit to that
- *    partition that this layer has acknowledged.
+ *    partition that this backend layer has acknowledged.
  */
 import type { Partition } from "./partitions.ts"
 

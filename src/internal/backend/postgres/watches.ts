@@ -1,11 +1,11 @@
 /**
- * The watches of one layer.
+ * The watches of one backend layer.
  *
- * Owner: the layer. Each watch has a base version: the version at which its transaction read or wrote the key.
+ * Owner: the backend layer. Each watch has a base version: the version at which its transaction read or wrote the key.
  *
- * 1. A watch fires on the first commit after its base version that wrote its key. The layer reports its own commits
- *    directly when they complete. External commits are found by polling the partition's conflict log, which contains
- *    all commits in order.
+ * 1. A watch fires on the first commit after its base version that wrote its key. The backend layer reports its own
+ *    commits directly when they complete. External commits are found by polling the partition's conflict log, which
+ *    contains all commits in order.
  * 2. Recent local and external commits are retained for watches that are armed with an older base version. If the base
  *    version is older than the retained commits, the watch fires immediately. Spurious firing is allowed.
  * 3. The conflict log is polled when a notification arrives, when a subscription becomes active, and on a timer. In an
@@ -96,7 +96,10 @@ export interface ExternalChanges {
 
 export interface WatchRegistryOptions {
   readonly readChanges: (partition: Partition, since: bigint) => Promise<ExternalChanges>
-  /** Subscribes to a partition's notifications. The layer calls `poll` each time the subscription becomes active. */
+  /**
+   * Subscribes to a partition's notifications. The backend layer calls `poll` each time the subscription becomes
+   * active.
+   */
   readonly subscribe: (partition: Partition) => void
   readonly isListening: (partition: Partition) => boolean
 }
@@ -135,7 +138,7 @@ export class WatchRegistry {
     if (state.entries.size === 1 && this.#options.isListening(partition)) this.poll(partition)
   }
 
-  /** Records a commit of this layer and fires the watches on the keys that it wrote. */
+  /** Records a commit of this backend layer and fires the watches on the keys that it wrote. */
   recordLocalCommit(partition: Partition, version: bigint, rwSets: ReadonlyArray<ReadWriteSet>): void {
     const state = this.#stateFor(partition)
     const keys: Array<string> = []

@@ -52,8 +52,8 @@ const CHECKPOINT_THRESHOLD_BYTES = 6_291_456
 const AUTO_CHECKPOINT_FRAMES = 1_000
 
 /**
- * Maximum size of SQLite's page cache, enough for tens of thousands of small servers. SQLite's default is an eighth of
- * this.
+ * Maximum size of SQLite's page cache, enough for tens of thousands of small servers (actors). SQLite's default is an
+ * eighth of this.
  */
 const CACHE_KIBIBYTES = 16_384
 

@@ -1,6 +1,6 @@
 /**
- * Maps SQLite and file system errors to `BackendError`, and builds the errors for invalid database files. Each message
- * says how to recover.
+ * Maps SQLite and file system errors to `BackendError`, and builds the errors for invalid database files. Each error
+ * message says how to recover.
  */
 import * as fs from "node:fs"
 import * as path from "node:path"

@@ -14,14 +14,14 @@ import { containsKey, type OptionalValue, type ResolvedWrites } from "../embedde
 import { SortedMap } from "../embedded/sortedMap.ts"
 
 /**
- * Maximum number of keys in each of the two generations. This is enough for the servers that are busy at one time, and
- * limits the cache to a few megabytes.
+ * Maximum number of keys in each of the two generations. This is enough for the servers (actors) that are busy at one
+ * time, and limits the cache to a few megabytes.
  */
 const GENERATION_KEYS = 1_024
 
 const MAX_RANGES = 1_024
 
-/** Maximum size of a cached value. Higher layers cache larger values, such as states, in decoded form. */
+/** Maximum size of a cached value. Code above the backend caches larger values, such as states, in decoded form. */
 const MAX_VALUE_BYTES = 1_024
 
 const MAX_KEY_BYTES = 512

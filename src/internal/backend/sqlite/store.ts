@@ -2,8 +2,8 @@
  * The in-process store for one SQLite file. It implements group commit and handles external commits, which are commits
  * made by other processes.
  *
- * Owner: the process has one store per file, shared by all layers for that file and closed with the last of them. Only
- * this module uses the connection. No SQLite transaction stays open across event loop iterations.
+ * Owner: the process has one store per file, shared by all backend layers for that file and closed with the last of
+ * them. Only this module uses the connection. No SQLite transaction stays open across event loop iterations.
  *
  * 1. Pending commits are flushed at the end of the current macrotask, or slightly later if more are arriving (see
  *    `groupCommit.ts`). A flush writes them in one SQLite transaction, and they are acknowledged after the next WAL

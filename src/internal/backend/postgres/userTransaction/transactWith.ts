@@ -3,8 +3,8 @@
  *
  * Owner: the calling fiber. The application owns the PostgreSQL transaction and commits it or rolls it back.
  *
- * 1. The effect reads from one snapshot, through the layer's own connections. It also sees the writes of earlier calls
- *    in the same transaction. Those writes are staged in a row that each call replaces
+ * 1. The effect reads from one snapshot, through the backend layer's own connections. It also sees the writes of
+ *    earlier calls in the same transaction. Those writes are staged in a row that each call replaces
  *    (`backend/postgres/stagedWrites.ts`).
  * 2. No local notifications are sent and nothing is cached, because this code never learns whether the transaction
  *    commits. Replies and notifications arrive through the store, as they do for external commits.
