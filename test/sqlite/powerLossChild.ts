@@ -33,15 +33,23 @@ const walSalt = (): string => {
   return salt.toString("hex")
 }
 
+/** The result of `walSalt` before the first commit has written a header. */
+const EMPTY_WAL_SALT = "00".repeat(8)
+
+let firstSalt = EMPTY_WAL_SALT
+
 /** The trace must contain a WAL restart. The last commits wait for one, however slow the checkpointer thread is. */
-const awaitingRestart = (firstSalt: string) => (started: number) =>
-  started < Number(commits) * 0.9 ? Effect.void : untilTrue(() => walSalt() !== firstSalt)
+const awaitRestart = (started: number) => {
+  if (firstSalt === EMPTY_WAL_SALT) firstSalt = walSalt()
+  return started < Number(commits) * 0.9
+    ? Effect.void
+    : untilTrue(() => ![firstSalt, EMPTY_WAL_SALT].includes(walSalt()))
+}
 
 const writeConcurrently = (backend: Backend.Backend["Service"]) =>
   Effect.gen(function*() {
     let next = 0
     let done = 0
-    const awaitRestart = awaitingRestart(walSalt())
     const commitNext = Effect.suspend(() => {
       const i = next++
       return Effect.map(write(backend, put(keyAt(i), valueAt(i))), () => acknowledge(done = Math.max(done, i + 1)))
@@ -63,7 +71,6 @@ const writeSequentially = (backend: Backend.Backend["Service"]) =>
   Effect.gen(function*() {
     let now = performance.now()
     performance.now = () => now
-    const awaitRestart = awaitingRestart(walSalt())
     for (let i = 0; i < Number(commits); i++, now += 0.2) {
       yield* awaitRestart(i)
       yield* withDriver(backend, (driver) =>
