@@ -48,8 +48,6 @@ const badCalls: ReadonlyArray<readonly [string, () => Effect.Effect<any, any, an
   ["an unparsable lease timeout", () => raw.setLeaseTimeout!("never"), "InvalidOption", "leaseTimeout"],
   ["an infinite lease timeout", () => raw.setLeaseTimeout!("Infinity"), "InvalidOption", "leaseTimeout"],
   ["a lease timeout too short for heartbeats", () => raw.setLeaseTimeout!(1), "InvalidOption", "leaseTimeout"],
-  ["a missing job", () => raw.update!(undefined), "InvalidOption", "job"],
-  ["an object that is not a claimed job", () => raw.finish!({ type: "work", id: "a" }), "InvalidOption", "job"],
   ["a list limit of 0", () => raw.list!({ limit: 0 }), "InvalidOption", "limit"],
   ["an invalid cursor", () => raw.list!({ cursor: "x" }), "InvalidOption", "cursor"],
   ["list options that are not an object", () => raw.list!(null), "InvalidOption", "options"],
@@ -170,6 +168,18 @@ jobsSuite("validation", ({ live, timed }) => {
       assert.deepStrictEqual(yield* transact(Work.getData("one")), data(1))
       assert.deepStrictEqual(yield* transact(Work.getData("two")), data(2))
       assert.deepStrictEqual(yield* transact(Work.counts), { pending: 2, running: 0, finished: 0, dead: 0 })
+    })
+  )
+
+  live(
+    "a lease operation dies on a value that is not a claimed job, and writes nothing",
+    Effect.gen(function*() {
+      const before = yield* allKeys
+      for (const call of [raw.update!(undefined), raw.finish!({ type: "work", id: "a" })]) {
+        const defect = yield* Effect.catchDefect(transact(call), Effect.succeed)
+        assert.deepInclude(defect, { _tag: "InvalidOption", type: "work", option: "job" })
+      }
+      assert.lengthOf(yield* allKeys, before.length)
     })
   )
 
