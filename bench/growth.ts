@@ -88,6 +88,7 @@ const items = (fill: "FillList" | "FillMap", change: "TouchList" | "CopyList" | 
   })
 })
 
+/** Builds a case with `size` concurrent callers. `consumeK` is the maximum number of messages per batch. */
 const withConcurrentCalls = (consumeK: number): GrowthCase["make"] => (size) =>
   Effect.map(
     Counter.start(behaviour, { tuid, consumeK }),
@@ -100,6 +101,7 @@ const withConcurrentCalls = (consumeK: number): GrowthCase["make"] => (size) =>
 const growthCases: Readonly<Record<string, GrowthCase>> = {
   "queued messages": { sizes: [1_000, Number(options.messages)], count: MESSAGES, make: withBacklog },
   "servers": {
+    // `options.existing` is the number of servers that already exist.
     sizes: [MESSAGES, Number(options.existing)],
     count: MESSAGES,
     make: (size) => makeActivationRound(size, MESSAGES)
@@ -110,7 +112,7 @@ const growthCases: Readonly<Record<string, GrowthCase>> = {
   "items in a HashMap": items("FillMap", "TouchMap"),
   "concurrent calls, inline": { sizes: [100, CALLS], count: CALLS, make: withConcurrentCalls(1) },
   "concurrent calls, queued": { sizes: [100, CALLS], count: CALLS, make: withConcurrentCalls(100) },
-  // Calls that fit in one batch are consumed before they are written to the file.
+  // Both sizes exceed one batch, because calls that fit in one batch are consumed before they reach the file.
   "concurrent calls, several batches": { sizes: [1_000, CALLS], count: CALLS, make: withConcurrentCalls(100) }
 }
 
@@ -139,8 +141,7 @@ const HOURS = 24
 const VISITS_PER_HOUR = 600
 
 /**
- * Number of visitors. A visitor returns after all data of the previous visit is deleted, except the server's list
- * entry.
+ * Number of visitors. The data of each visit is deleted before the same visitor returns.
  */
 const VISITORS = 2 * VISITS_PER_HOUR
 

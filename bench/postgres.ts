@@ -133,6 +133,7 @@ const size = (table: string): Promise<string> =>
   ).then(([row]) => `${table} ${row.size} (${row.rows} rows, ${row.dead} dead)`)
 
 const sizes = Effect.gen(function*() {
+  // `consumeK` is the maximum number of messages that one transaction handles.
   const counter = yield* Counter.start(behaviour, { tuid: ["cast"], consumeK: BATCH })
   const add = counter.call("Add", { by: 0 }, { timeout: "60 seconds" })
   // The call returns once all earlier casts are handled.
@@ -150,6 +151,7 @@ const sizes = Effect.gen(function*() {
     yield* show(`after ${sample * batches * BATCH} messages`)
   }
   yield* Effect.promise(() => client.query("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT count(*) FROM bare"))
+  // Number of batches per sample.
   const paced = Math.ceil(Number(options.open) * 1_000 / BATCH_INTERVAL_MILLIS / SAMPLES)
   for (let sample = 1; sample <= SAMPLES; sample++) {
     yield* Effect.replicateEffect(Effect.all([batch, Effect.sleep(BATCH_INTERVAL_MILLIS)], { concurrency: 2 }), paced)

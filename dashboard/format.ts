@@ -16,6 +16,7 @@ const COMPACT_THRESHOLD = 1_000_000
 export const number = (value: number): string =>
   value < COMPACT_THRESHOLD ? count.format(Math.round(value)) : compact.format(value)
 
+/** Formats a number in full, without compact notation. */
 export const exact = (value: number): string => count.format(value)
 
 export const rate = (perSecond: number): string =>

@@ -8,6 +8,7 @@ import { fileURLToPath } from "node:url"
 
 const root = dirname(dirname(fileURLToPath(import.meta.url)))
 const libraryName = process.platform === "darwin" ? "libfdb_c.dylib" : "libfdb_c.so"
+// Name of the environment variable that lists the directories to search for shared libraries.
 const libraryPath = process.platform === "darwin" ? "DYLD_LIBRARY_PATH" : "LD_LIBRARY_PATH"
 
 /** Installation folders to search when FDB_HOME is not set. */

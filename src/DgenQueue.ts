@@ -189,8 +189,8 @@ export const consume = (
   })
 
 /**
- * Returns the number of items in the queue, including a message whose locked handler is running. This is a snapshot
- * read, so it causes no conflicts.
+ * Returns the number of items in the queue, including a message that holds the server's lock while it is handled. This
+ * is a snapshot read, so it causes no conflicts.
  *
  * @since 0.1.0
  * @category reading

@@ -10,9 +10,9 @@
  *   the file releases the process's locks.
  *
  * Three files are stored next to the database. `-wal` is the write-ahead log, which may hold the only copy of the
- * latest commits. `-shm` is memory shared between processes. `-version` records the version that the database must have
- * reached: a database that has lost commits is rejected with `Corrupt`. Delete the `-version` file when you restore a
- * backup.
+ * latest commits. `-shm` is memory shared between processes. `-version` records the version of a recent commit. A
+ * database with an older version has lost commits and is rejected with `Corrupt`. Delete the `-version` file when you
+ * restore a backup.
  *
  * If a file is removed, replaced or truncated while it is open, the backend detects this before it acknowledges the
  * next commit. If a sync fails, the commits that were waiting for it fail with `CommitUnknown`, and all other
@@ -89,7 +89,9 @@ const acquire = (filename: string, retriesLeft = MAX_OPEN_RETRIES): Effect.Effec
     }
   })
 
-/** Waits for pre-committed transactions to finish, then closes the database unless another layer is using it. */
+/**
+ * Waits for commits that are visible but not yet durable, then closes the database unless another layer is using it.
+ */
 const release = (database: OpenDatabase): Effect.Effect<void> =>
   Effect.callback<void>((resume) => {
     database.refCount--

@@ -21,9 +21,9 @@
  * mismatch, and nothing is written.
  *
  * Data that the current schema does not declare is preserved, such as entries, item fields and record entries written
- * by a newer version of the application. Unknown entries are left untouched. Unknown fields inside a rewritten part are
- * copied to the new value, at every depth at which the schema has structs. In a list whose items have no `id`, unknown
- * fields stay with the item that has the same content or, failing that, the same index.
+ * by a newer version of the application. Unknown entries are left untouched. When a part is rewritten, its unknown
+ * fields are copied to the new value. This includes the unknown fields of nested structs. In a list whose items have no
+ * `id`, unknown fields stay with the item that has the same content or, failing that, the same index.
  *
  * Never mutate a state in place. The codec compares parts by reference and treats an identical object as unchanged. To
  * keep writes small, a handler should replace only the parts that change and reuse the other objects.

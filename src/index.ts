@@ -233,9 +233,9 @@ export * as Protocol from "./Protocol.ts"
  *   the file releases the process's locks.
  *
  * Three files are stored next to the database. `-wal` is the write-ahead log, which may hold the only copy of the
- * latest commits. `-shm` is memory shared between processes. `-version` records the version that the database must have
- * reached: a database that has lost commits is rejected with `Corrupt`. Delete the `-version` file when you restore a
- * backup.
+ * latest commits. `-shm` is memory shared between processes. `-version` records the version of a recent commit. A
+ * database with an older version has lost commits and is rejected with `Corrupt`. Delete the `-version` file when you
+ * restore a backup.
  *
  * If a file is removed, replaced or truncated while it is open, the backend detects this before it acknowledges the
  * next commit. If a sync fails, the commits that were waiting for it fail with `CommitUnknown`, and all other
@@ -268,9 +268,9 @@ export * as SqliteBackend from "./SqliteBackend.ts"
  * mismatch, and nothing is written.
  *
  * Data that the current schema does not declare is preserved, such as entries, item fields and record entries written
- * by a newer version of the application. Unknown entries are left untouched. Unknown fields inside a rewritten part are
- * copied to the new value, at every depth at which the schema has structs. In a list whose items have no `id`, unknown
- * fields stay with the item that has the same content or, failing that, the same index.
+ * by a newer version of the application. Unknown entries are left untouched. When a part is rewritten, its unknown
+ * fields are copied to the new value. This includes the unknown fields of nested structs. In a list whose items have no
+ * `id`, unknown fields stay with the item that has the same content or, failing that, the same index.
  *
  * Never mutate a state in place. The codec compares parts by reference and treats an identical object as unchanged. To
  * keep writes small, a handler should replace only the parts that change and reuse the other objects.

@@ -10,6 +10,7 @@ import { byTier } from "../support/tier.ts"
 import { makeRandom, mutateBytes, randomValue, seed } from "./bytes.ts"
 
 const RUNS = byTier({ quick: 500, full: 3_000 })
+/** Test timeout, in milliseconds. */
 const LIMIT_MILLIS = 60_000
 
 const Entry = Schema.Union([

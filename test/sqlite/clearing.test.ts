@@ -16,7 +16,7 @@ import { keyAt, withBackend } from "./support.ts"
 
 const folder = temporaryFolder()
 
-/** Number of rows in a range. It exceeds the number that the clearing commit deletes itself. */
+/** Number of rows in a range. The commit that clears the range cannot delete this many rows by itself. */
 const ROWS = 800
 
 const inTransaction = (file: SqliteFile, run: () => void) => {
@@ -188,7 +188,7 @@ describe("external commits", () => {
     const entries = 400
     for (let version = 1; version <= entries; version++) {
       log = ChangeLog.append(log, version, version + 1, summarizeChanges(new Map([[keyAt(version), undefined]]), []))
-      // This also holds directly after a new segment was started.
+      // The log covers the last 20 versions, even directly after it starts a new segment.
       assert.isDefined(ChangeLog.changesBetween(log, Math.max(1, version - 20), version + 1))
     }
     const changes = ChangeLog.changesBetween(log, entries - 2, entries + 1)

@@ -12,6 +12,7 @@ const FORMAT = 1
 
 /** The reply address of a call: the caller's tenant layer, the call's id in that layer, and the time of the call. */
 export interface Caller {
+  /** The id of the caller's tenant layer. */
   readonly instance: Uint8Array
   readonly id: number
   readonly millis: number
@@ -38,8 +39,8 @@ export interface Envelope {
   /** The idempotency key. */
   readonly key?: string | undefined
   /**
-   * The checksum of the schema description that validated the payload. Only admin casts set it, because they run
-   * without the server's definition.
+   * The payload was validated against a stored description of its schema. This is the checksum of that description.
+   * Only admin casts set it, because they run without the server's definition.
    */
   readonly checkedWith?: number | undefined
 }

@@ -151,9 +151,9 @@ export const occurrencesBetween = (
 const STEPS_PER_YIELD = 200
 
 /**
- * Returns the exclusive start time for catching up on the latest `limit` missed occurrences. An occurrence was missed
- * if it is after `afterMillis` and at or before `upToMillis`. The result is `afterMillis` if at most `limit` were
- * missed, and otherwise the last occurrence to skip.
+ * Returns the time after which catch-up starts, so that only the latest `limit` missed occurrences run. An occurrence
+ * was missed if it is after `afterMillis` and at or before `upToMillis`. The result is `afterMillis` if at most `limit`
+ * were missed, and otherwise the last occurrence to skip.
  */
 export const catchUpStart = Effect.fnUntraced(function*(
   recurrence: RecurrenceRule,

@@ -5,8 +5,8 @@
  * 1. An updated map shares all nodes with the original except those on the paths to changed entries, so only unshared
  *    nodes are visited. Nodes are internal to Effect. If their structure is unexpected, all entries are compared
  *    instead.
- * 2. The cached map iterates in the same order as a map read from the store. Keys with the same hash iterate in
- *    insertion order, so a new entry is added last both in the store and in the cached map.
+ * 2. The map that stays in memory after a write has the same iteration order as a map read from the store. Keys with
+ *    the same hash iterate in insertion order, so a new entry is added last both in the store and in memory.
  */
 import * as HashMap from "effect/HashMap"
 import { CodecError, type Path } from "../encoding/codecError.ts"

@@ -90,8 +90,8 @@ const usedOrderKeysAfter = (
   })
 
 /**
- * Compares the old and the new list in one pass. An old item that the pass skips counts as removed, unless it appears
- * later in the new list, in which case it has moved.
+ * Compares the old and the new list in one pass. The pass can skip old items. A skipped item has moved if it appears
+ * later in the new list. Otherwise it was removed.
  */
 const compare = (
   plan: ComponentsPlan,

@@ -51,8 +51,8 @@ export const runInChildFiber = <A, E, R>(effect: Effect.Effect<A, E, R>): Effect
 
 /**
  * Calls an application function and dies with a `TypeError` unless it returns an effect. Untyped code can return other
- * values, typically promises. The check runs here because a value can throw on property access, and an exception in the
- * fiber's run loop would bypass all error handlers.
+ * values, typically promises. Inspecting such a value can throw. If the fiber's run loop inspected it, the exception
+ * would bypass all error handlers, so this function checks the value first.
  */
 export const suspendUserEffect = <A, E, R>(run: () => Effect.Effect<A, E, R>): Effect.Effect<A, E, R> =>
   Effect.suspend(() => {

@@ -34,7 +34,10 @@ export interface LocalHost {
    * local from external notifications.
    */
   readonly beginNotification: (shard: number) => ShardNotification
-  /** Reports that a local commit wrote a server's ready marker. Returns whether this is the server's preferred host. */
+  /**
+   * Reports that a local commit wrote a server's ready marker, the key that tells hosts to run the server. `tuid` is
+   * the server's encoded tuple id. Returns whether this is the server's preferred host.
+   */
   readonly wake: (tuid: Uint8Array, readyMarker: Uint8Array, shard: number) => boolean
   /** Runs a call inline. Returns `undefined` if the server is placed on another host. */
   readonly call: (

@@ -3,18 +3,18 @@
  *
  * Owner: each tenant layer owns a pool of markers. A transaction owns one marker from its first attempt until it ends.
  *
- * 1. A marker is created in the store before a transaction first uses it. A missing marker therefore means that this
- *    process's registration expired and another process deleted the marker. The commit that creates a marker writes an
- *    empty value and has a read conflict on the marker. If that commit is delayed until the marker is in use, it
- *    conflicts and does not overwrite the marker.
+ * 1. A marker is created in the store before a transaction first uses it. If the marker is missing later, another
+ *    process deleted it because this process's heartbeat had expired. The commit that creates a marker writes an empty
+ *    value and has a read conflict on the marker. If that commit is delayed until the marker is in use, it conflicts
+ *    and does not overwrite the marker.
  * 2. Every attempt that writes adds a read conflict on the marker and sets it to the transaction id and attempt number.
  *    At most one attempt of a transaction is therefore applied, and a later attempt can tell which.
  * 3. Only the transaction that owns a marker writes it. If a transaction ends with an unknown commit result, its marker
  *    is never reused, because the commit may still reach the store. After an attempt with an unknown commit result, the
  *    next attempt writes the marker even if it is read-only or its body fails. The delayed commit then conflicts
  *    (invariant 2), so a transaction that was reported as not applied is never applied later.
- * 4. A marker that is older than `MARKER_REFRESH_MILLIS` is created again before use, long before it could be deleted
- *    as expired.
+ * 4. A marker that is older than `MARKER_REFRESH_MILLIS` is recreated before its next use. This interval is much
+ *    shorter than the time after which a marker expires.
  */
 import type * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"

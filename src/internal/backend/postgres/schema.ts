@@ -17,7 +17,8 @@
  * 5. Query plans are cached per session and must suit tables of any size, so sequential scans and bitmap scans are
  *    disabled.
  * 6. Speculative reads are validated by a single statement, and therefore at a single point in time, before the lock is
- *    acquired. That statement replaces the read that the transaction attempt skipped.
+ *    acquired. The transaction attempt assumed these values without reading them, so only this statement reads them
+ *    from the database.
  */
 import { FORMAT_VERSION } from "../shared/format.ts"
 import * as Literals from "./literals.ts"
@@ -318,8 +319,9 @@ const appendToLog = (s: string): string => `
   END LOOP;`
 
 /**
- * Defines `commit`, which commits one sub-batch (invariant 3). A NULL array counts as empty. Each `*_requests` array
- * holds the 1-based request number for the corresponding elements of the arrays that follow it.
+ * Defines `commit`, which commits one sub-batch (invariant 3). A NULL array counts as empty. The arguments are groups
+ * of parallel arrays. In each group, the first array (`*_requests`) gives the 1-based number of the request that each
+ * element belongs to. `a_fast_path` is true if the sub-batch qualifies for the fast path (invariant 3).
  *
  * The result is the commit version followed by one status per request: 0 if the request was applied, 1 for a conflict
  * or a wrong speculative read, and 2 if its snapshot is too old.

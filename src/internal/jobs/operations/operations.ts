@@ -260,6 +260,7 @@ interface ResubmitOptions {
   readonly data?: unknown
 }
 
+/** Requests another run of the job with the given id. The caller needs no lease. */
 export const resubmit = (
   model: JobTypeModel,
   id: Tuple.Element,
@@ -433,6 +434,7 @@ export const finish = (
         )
     ))
 
+/** Requests another run of a job that the caller has leased, and renews the lease. */
 export const resubmitJob = (
   model: JobTypeModel,
   job: Job<unknown>,

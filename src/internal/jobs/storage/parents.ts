@@ -31,7 +31,7 @@ export interface ParentRow {
   readonly type: Tuple.Element
   readonly id: Tuple.Element
   /**
-   * Identifies the parent's set of dependents in which this job is registered. It is `undefined` once the parent's
+   * The id of the set that lists this job as a dependent of the parent. It is `undefined` once the parent's
    * outcome is recorded.
    */
   readonly dependentsId: DependentsId | undefined

@@ -1,6 +1,6 @@
 /**
- * Converts failures to HTTP errors. The library's own messages are passed on; of a backend error, only the reason's tag
- * is.
+ * Converts failures to HTTP errors. A response includes the message of a library error. For a backend error, it
+ * includes only the tag of the reason.
  */
 import * as Effect from "effect/Effect"
 import type { BackendError } from "../../../BackendError.ts"

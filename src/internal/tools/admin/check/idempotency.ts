@@ -12,6 +12,7 @@ const keyAt = (row: ParsedRow, position: number): string => {
 /** The rows, other than idempotency records, that refer to a server's idempotency keys. */
 interface RelatedRows {
   readonly expiries: ReadonlySet<string>
+  /** The idempotency keys whose message awaits a deferred reply or holds the lock. */
   readonly open: ReadonlySet<string>
   /** The indexes of the reply chunks, by idempotency key. */
   readonly replyChunks: ReadonlyMap<string, ReadonlyArray<unknown>>
