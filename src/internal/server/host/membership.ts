@@ -30,8 +30,8 @@ import { transact } from "../../transaction/retryLoop.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
 import { hash } from "../storage/readyIndex.ts"
 
-/** Interval between heartbeats. Three heartbeats fit in one lease. */
-export const HEARTBEAT_MILLIS = 3_000
+/** Interval between heartbeats. */
+export const HEARTBEAT_MILLIS = 500
 
 /** Time without a heartbeat after which a host is no longer live. */
 export const LEASE_MILLIS = 10_000
