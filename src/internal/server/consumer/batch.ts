@@ -14,13 +14,11 @@
  *    capacity.
  */
 import * as Cause from "effect/Cause"
-import * as Clock from "effect/Clock"
 import type * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import type { Transaction } from "../../../Transaction.ts"
 import { formatValue } from "../../diagnostics/formatValue.ts"
-import * as Bytes from "../../encoding/bytes.ts"
 import { formatStamp } from "../../queue/chunks.ts"
 import * as Envelopes from "../../queue/envelope.ts"
 import * as Queue from "../../queue/queue.ts"
@@ -28,7 +26,7 @@ import { allReads, isResolved } from "../../runtime/eager.ts"
 import { isTimeSliceOver, nextTimeSlice } from "../../runtime/timeSlice.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { withAttempt } from "../../transaction/service.ts"
-import { type KeyWatch, signalKey, watchKey } from "../../transaction/watch.ts"
+import { watchKey } from "../../transaction/watch.ts"
 import { setCurrentServer } from "../client/enqueue.ts"
 import * as Replies from "../client/replyCodec.ts"
 import { markDeferred, replyIfWaiting } from "../client/replyDelivery.ts"
@@ -39,7 +37,6 @@ import {
   type HeaderChange,
   isEnded,
   loadOrInit,
-  type LockPermit,
   makeStateNormalizer,
   save,
   type ServerInstance,
@@ -56,7 +53,7 @@ import {
   type IncomingMessage
 } from "../dispatch/invoke.ts"
 import { record } from "../dispatch/metrics.ts"
-import { type AttemptLogs, PureRunner } from "../dispatch/purity.ts"
+import { PureRunner } from "../dispatch/purity.ts"
 import {
   deduplicate,
   idempotencyHeaderChange,
@@ -65,14 +62,14 @@ import {
 } from "../idempotency/deduplicate.ts"
 import { terminate } from "../lifecycle/terminate.ts"
 import { enqueueDurableActions, prepareActions, type PreparedDurableAction } from "../outbox/enqueue.ts"
-import { LOCK_BROKEN_CAUSE, type NewDeadLetter, requeue, writeDeadLetter } from "../recovery/requeue.ts"
-import { decodeAlarm } from "../storage/alarmIndex.ts"
+import { writeDeadLetter } from "../recovery/requeue.ts"
 import type { ServerHeader, ServerLock } from "../storage/header.ts"
-import { clearReady } from "../storage/readyIndex.ts"
-import { writeHeader } from "../storage/state.ts"
 import { acceptTimerMessage, fireDueTimers } from "../timers/fire.ts"
+import { type BatchResult, type ConsumerState, millisUntilNextTimer } from "./consumerState.ts"
 import { type AcquiredLock, acquireLock } from "./lockedHandler.ts"
-import { decodeItem, nextPauseMillis, remainingGraceMillis, type UndecodableWait } from "./undecodable.ts"
+import { awaitOrBreakLock } from "./lockWait.ts"
+import { tryClearReadyMarker } from "./readyMarker.ts"
+import { decodeItem, nextPauseMillis, remainingGraceMillis } from "./undecodable.ts"
 
 /**
  * Interval between measurements of the queue length. A measurement costs two reads, and one measurement per second is
@@ -85,76 +82,6 @@ const TIMER_CHECK_INTERVAL_MILLIS = 1_000
 
 /** Interval at which an idle consumer checks for idempotency records that other transactions have completed. */
 const EXPIRY_CHECK_INTERVAL_MILLIS = 60 * 60_000
-
-/**
- * Maximum time to sleep before reading the wall clock again. The clock can be adjusted, and the machine can be
- * suspended.
- */
-export const MAX_SLEEP_MILLIS = 60_000
-
-/** The result of a batch transaction. */
-export type BatchResult =
-  /** There is no work until a watch fires or `dueMillis` have elapsed. */
-  | {
-    readonly _tag: "Idle"
-    readonly watch: KeyWatch
-    /** A second watch that also ends the wait. */
-    readonly extraWatch?: KeyWatch
-    readonly dueMillis: number
-    /** The decode failure, if an undecodable message blocks the queue (invariant 5). */
-    readonly undecodable?: DecodeFailure
-  }
-  /** The queue of a hosted server is empty. `isMarkerCleared` is true if the server no longer has a ready marker. */
-  | { readonly _tag: "Empty"; readonly isMarkerCleared: boolean }
-  /** The message at the head of the queue may acquire the lock, and the host has no free lock permit. */
-  | { readonly _tag: "NoLockPermit" }
-  /**
-   * No handler ran, for example because the transaction fired timers or broke a lock. The next batch can start
-   * immediately.
-   */
-  | { readonly _tag: "Continue"; readonly deadLetter: NewDeadLetter | undefined }
-  | { readonly _tag: "Killed" }
-  | {
-    readonly _tag: "Processed"
-    readonly state: unknown
-    readonly actions: ReadonlyArray<MessageActions>
-    readonly acquired: AcquiredLock | undefined
-    readonly count: number
-    /** True if the batch took every queued message and stayed below its limit. */
-    readonly isDrained: boolean
-    /** True if the server has no more work and no longer has a ready marker. */
-    readonly isMarkerCleared: boolean
-  }
-
-/** The mutable state that a consumer or host carries from one batch of a server to the next. */
-export interface ConsumerState extends AttemptLogs {
-  /** Maximum number of messages in the next batch. */
-  batchLimit: number
-  /** Whether a batch that reaches the end of a hosted server's queue may clear the ready marker. */
-  mayClearMarker: boolean
-  /** The permit to acquire before handling a message that may lock. Only hosts limit the number of locks. */
-  lockPermit: LockPermit | undefined
-  /** Time at which this consumer last rescheduled timers that were set under a skewed clock. */
-  rescheduledMillis: number
-  /** The time at which the next timer is due, and the time of the last timer check. */
-  timers: { readonly dueMillis: number; readonly checkedMillis: number }
-  /**
-   * The messages of the current transaction attempt. The array is empty until handling starts, so that a failure before
-   * that point is not attributed to a message.
-   */
-  items: ReadonlyArray<Queue.Item>
-  /** Index in `items` of the message that is being handled. */
-  currentIndex: number
-  /** Time of the last measurement of the queue length. */
-  queueMeasuredMillis: number
-  /** The wait for the undecodable message at the head of the queue (invariant 5). */
-  undecodableWait: UndecodableWait | undefined
-  /**
-   * The id of the server's current lock, and the monotonic time at which this consumer first saw that lock (invariant
-   * 2).
-   */
-  observedLock: { readonly lock: string; readonly millis: number } | undefined
-}
 
 /** Returns the transaction body of one batch. */
 export const batchBody = (
@@ -226,10 +153,6 @@ const runBatch = Effect.fnUntracedEager(function*(
 const shouldCheckTimers = ({ timers }: ConsumerState, nowMillis: number): boolean =>
   nowMillis >= timers.dueMillis || Math.abs(nowMillis - timers.checkedMillis) >= TIMER_CHECK_INTERVAL_MILLIS
 
-/** Returns the time until the next timer, capped at `MAX_SLEEP_MILLIS`, or `Infinity` if there is no timer. */
-const millisUntilNextTimer = ({ timers }: ConsumerState, nowMillis: number): number =>
-  timers.dueMillis === Infinity ? Infinity : Math.min(MAX_SLEEP_MILLIS, Math.max(1, timers.dueMillis - nowMillis))
-
 /**
  * Returns the time until the next check for expired idempotency records. The wait is capped, because other transactions
  * can complete records whose expiry this consumer does not know. A late check only delays their deletion.
@@ -257,66 +180,6 @@ const measureQueueLength = (server: ServerInstance, tx: Attempt, consumer: Consu
     consumer.queueMeasuredMillis = tx.timeMillis
     updateGauges(server, { queueLength: length })
   })
-
-/**
- * Breaks the lock if it has expired (invariant 2). Otherwise returns an `Idle` result, which makes the consumer wait
- * until the lock is released or expires.
- */
-const awaitOrBreakLock = (
-  server: ServerInstance,
-  tx: Attempt,
-  consumer: ConsumerState,
-  header: ServerHeader,
-  lock: ServerLock
-): Effect.Effect<BatchResult> =>
-  Effect.flatMap(Clock.monotonicTimeNanos, (nanos): Effect.Effect<BatchResult> => {
-    const remainingMillis = remainingLockMillis(server, consumer, lock, Number(nanos / 1_000_000n), tx.timeMillis)
-    if (remainingMillis > 0) {
-      // Timers fire even while the server is locked. Setting an earlier timer changes the queue's watch key.
-      const extraWatch = watchKey(tx, server.keys.push)
-      const dueMillis = Math.min(remainingMillis, millisUntilNextTimer(consumer, tx.timeMillis))
-      return Effect.succeed({ _tag: "Idle", watch: watchKey(tx, server.keys.header), extraWatch, dueMillis })
-    }
-    signalKey(server.tenant, tx, server.keys.header)
-    return Effect.map(
-      breakLock(server, tx, { ...header, lock: undefined }, lock),
-      (deadLetter) => ({ _tag: "Continue", deadLetter })
-    )
-  })
-
-/** Writes the header, from which the lock has been removed, and requeues the locked message if one is stored. */
-const breakLock = (
-  server: ServerInstance,
-  tx: Attempt,
-  header: ServerHeader,
-  { attempts, token }: Pick<ServerLock, "token" | "attempts">
-): Effect.Effect<NewDeadLetter | undefined> => {
-  writeHeader(tx, server.keys, header)
-  if (attempts === undefined) return Effect.undefined
-  const threshold = server.options.deadLetterThreshold
-  return requeue(tx, server.keys, token, { attempts: attempts + 1, threshold, cause: LOCK_BROKEN_CAUSE })
-}
-
-/**
- * Returns the time until the lock expires. The `lockTimeout` counts from the lock's stored timestamp or from when this
- * consumer first saw the lock, whichever is earlier. A timestamp from a clock that is ahead therefore cannot prolong
- * the lock.
- */
-const remainingLockMillis = (
-  server: ServerInstance,
-  consumer: ConsumerState,
-  lock: ServerLock,
-  monotonicMillis: number,
-  nowMillis: number
-): number => {
-  const lockId = `${Buffer.from(lock.token).toString("hex")} ${lock.millis}`
-  if (consumer.observedLock?.lock !== lockId) consumer.observedLock = { lock: lockId, millis: monotonicMillis }
-  const { lockTimeoutMillis } = server.options
-  return Math.min(
-    lock.millis + lockTimeoutMillis - nowMillis,
-    consumer.observedLock.millis + lockTimeoutMillis - monotonicMillis
-  )
-}
 
 /**
  * Returns the items that precede the first item with a failed delivery attempt. If that item is at the head of the
@@ -536,39 +399,6 @@ const waitForCompatibleVersion = (
 /** Returns whether the message's handler may acquire the lock. */
 const mayLock = (server: ServerInstance, envelope: Result.Result<Envelopes.Envelope, string>): boolean =>
   Result.isSuccess(envelope) && server.definition.messages.get(envelope.success.tag)?.locks === true
-
-/**
- * Clears the ready marker and the queue counters of a hosted server that has no messages after `last`. A concurrent
- * enqueue makes the transaction conflict. Returns whether the server is left without a marker.
- */
-const tryClearReadyMarker = (
-  server: ServerInstance,
-  tx: Attempt,
-  consumer: ConsumerState,
-  last: Queue.Item | undefined
-): Effect.Effect<boolean> => {
-  if (!server.isHosted || !consumer.mayClearMarker) return Effect.succeed(false)
-  const { keys } = server
-  const queueRange = keys.allItems
-  tx.addReadConflict({
-    begin: last === undefined ? queueRange.begin : Bytes.keyAfter(last.keys.at(-1)!),
-    end: queueRange.end
-  })
-  // While the alarm is due, the ready marker must stay, so that a later turn fires the timers. A concurrent change of
-  // the alarm conflicts with this read.
-  const readIsAlarmDue = Effect.map(tx.get(keys.alarm), (bytes) => (decodeAlarm(bytes) ?? Infinity) <= tx.timeMillis)
-  return Effect.flatMap(
-    readIsAlarmDue,
-    (isAlarmDue) =>
-      isAlarmDue ? Effect.succeed(false) : Effect.map(clearReady(tx, keys.ref), (isCleared) => {
-        if (isCleared) {
-          tx.clear(keys.push)
-          tx.clear(keys.pop)
-        }
-        return isCleared
-      })
-  )
-}
 
 /** Returns the keys of the batch's waiting markers and idempotency records, up to the first message that may lock. */
 const keysToPrefetch = (

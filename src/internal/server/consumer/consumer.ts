@@ -49,7 +49,8 @@ import { LogBuffer } from "../dispatch/purity.ts"
 import { isCausedByMessage, recordDeliveryFailure, reportDeadLetter } from "../recovery/attempts.ts"
 import { sweepStaleCalls } from "../recovery/staleCalls.ts"
 import { serverIdentity } from "../storage/layout.ts"
-import { batchBody, type BatchResult, type ConsumerState } from "./batch.ts"
+import { batchBody } from "./batch.ts"
+import type { BatchResult, ConsumerState } from "./consumerState.ts"
 import { type AcquiredLock, runLocked } from "./lockedHandler.ts"
 
 /** The default restart schedule: exponential backoff from 50 ms, capped at 30 seconds. */

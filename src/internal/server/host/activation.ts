@@ -4,7 +4,7 @@
  */
 import type * as Effect from "effect/Effect"
 import type * as Tuple from "../../../Tuple.ts"
-import type { ConsumerState } from "../consumer/batch.ts"
+import type { ConsumerState } from "../consumer/consumerState.ts"
 import type { ServerInstance } from "../dispatch/instance.ts"
 
 type ActivationStatus = "queued" | "running" | "suspended" | "idle"

@@ -43,7 +43,6 @@ import { guardContext } from "../../telemetry/userContext.ts"
 import type { LocalHost, ShardNotification } from "../../tenant/localHosts.ts"
 import type { TenantRuntime } from "../../tenant/service.ts"
 import { CurrentExecution, isInsideServer, type ServerExecution } from "../client/reentrancy.ts"
-import type { BatchResult } from "../consumer/batch.ts"
 import {
   cancelWatches,
   defaultRestartSchedule,
@@ -51,6 +50,7 @@ import {
   makeConsumerState,
   runTurn
 } from "../consumer/consumer.ts"
+import type { BatchResult } from "../consumer/consumerState.ts"
 import * as ServerHandle from "../consumer/handle.ts"
 import { type AcquiredLock, runLocked } from "../consumer/lockedHandler.ts"
 import { shutDown } from "../consumer/shutdown.ts"

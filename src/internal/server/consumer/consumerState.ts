@@ -1,0 +1,87 @@
+/**
+ * The state that a consumer or host keeps for a server, and the result of a batch. Invariant numbers refer to
+ * `batch.ts`.
+ */
+import type * as Queue from "../../queue/queue.ts"
+import type { KeyWatch } from "../../transaction/watch.ts"
+import type { MessageActions } from "../dispatch/actions.ts"
+import type { LockPermit } from "../dispatch/instance.ts"
+import type { DecodeFailure } from "../dispatch/invoke.ts"
+import type { AttemptLogs } from "../dispatch/purity.ts"
+import type { NewDeadLetter } from "../recovery/requeue.ts"
+import type { AcquiredLock } from "./lockedHandler.ts"
+import type { UndecodableWait } from "./undecodable.ts"
+
+/**
+ * Maximum time to sleep before reading the wall clock again. The clock can be adjusted, and the machine can be
+ * suspended.
+ */
+const MAX_SLEEP_MILLIS = 60_000
+
+/** The result of a batch transaction. */
+export type BatchResult =
+  /** There is no work until a watch fires or `dueMillis` have elapsed. */
+  | {
+    readonly _tag: "Idle"
+    readonly watch: KeyWatch
+    /** A second watch that also ends the wait. */
+    readonly extraWatch?: KeyWatch
+    readonly dueMillis: number
+    /** The decode failure, if an undecodable message blocks the queue (invariant 5). */
+    readonly undecodable?: DecodeFailure
+  }
+  /** The queue of a hosted server is empty. `isMarkerCleared` is true if the server no longer has a ready marker. */
+  | { readonly _tag: "Empty"; readonly isMarkerCleared: boolean }
+  /** The message at the head of the queue may acquire the lock, and the host has no free lock permit. */
+  | { readonly _tag: "NoLockPermit" }
+  /**
+   * No handler ran, for example because the transaction fired timers or broke a lock. The next batch can start
+   * immediately.
+   */
+  | { readonly _tag: "Continue"; readonly deadLetter: NewDeadLetter | undefined }
+  | { readonly _tag: "Killed" }
+  | {
+    readonly _tag: "Processed"
+    readonly state: unknown
+    readonly actions: ReadonlyArray<MessageActions>
+    readonly acquired: AcquiredLock | undefined
+    readonly count: number
+    /** True if the batch took every queued message and stayed below its limit. */
+    readonly isDrained: boolean
+    /** True if the server has no more work and no longer has a ready marker. */
+    readonly isMarkerCleared: boolean
+  }
+
+/** The mutable state that a consumer or host carries from one batch of a server to the next. */
+export interface ConsumerState extends AttemptLogs {
+  /** Maximum number of messages in the next batch. */
+  batchLimit: number
+  /** Whether a batch that reaches the end of a hosted server's queue may clear the ready marker. */
+  mayClearMarker: boolean
+  /** The permit to acquire before handling a message that may lock. Only hosts limit the number of locks. */
+  lockPermit: LockPermit | undefined
+  /** Time at which this consumer last rescheduled timers that were set under a skewed clock. */
+  rescheduledMillis: number
+  /** The time at which the next timer is due, and the time of the last timer check. */
+  timers: { readonly dueMillis: number; readonly checkedMillis: number }
+  /**
+   * The messages of the current transaction attempt. The array is empty until handling starts, so that a failure before
+   * that point is not attributed to a message.
+   */
+  items: ReadonlyArray<Queue.Item>
+  /** Index in `items` of the message that is being handled. */
+  currentIndex: number
+  /** Time of the last measurement of the queue length. */
+  queueMeasuredMillis: number
+  /** The wait for the undecodable message at the head of the queue (invariant 5). */
+  undecodableWait: UndecodableWait | undefined
+  /**
+   * The id of the server's current lock, and the monotonic time at which this consumer first saw that lock (invariant
+   * 2).
+   */
+  observedLock: { readonly lock: string; readonly millis: number } | undefined
+}
+
+/** Returns the time until the next timer, capped at `MAX_SLEEP_MILLIS`, or `Infinity` if there is no timer. */
+export const millisUntilNextTimer = ({ timers }: ConsumerState, nowMillis: number): number =>
+  timers.dueMillis === Infinity ? Infinity : Math.min(MAX_SLEEP_MILLIS, Math.max(1, timers.dueMillis - nowMillis))
