@@ -1,18 +1,87 @@
-/** Supervision of background loops. A loop that fails is reported as an internal error and restarted. */
+/**
+ * The loop that runs all background work, and its retry policy.
+ *
+ * Owner: the fiber that runs the loop. The loop ends only when that fiber is interrupted.
+ *
+ * 1. A typed failure of a step, such as a store error, is logged as a warning. Any other failure is reported as an
+ *    internal error. In both cases the step is retried.
+ * 2. Every retry is delayed, so a step that always fails does not occupy a core. A success resets the backoff.
+ */
+import * as Cause from "effect/Cause"
+import type * as Duration from "effect/Duration"
 import * as Effect from "effect/Effect"
+import * as Schedule from "effect/Schedule"
 import { type InternalErrorSource, reportInternalError } from "../telemetry/defects.ts"
+import { logWarning } from "../telemetry/logging.ts"
 
-/** Delay before a restart, so that a loop that always fails immediately does not occupy a core. */
-const RESTART_DELAY_MILLIS = 500
+/** Exponential backoff from `base`, capped at `max`. The schedule never ends. */
+export const cappedBackoff = (base: Duration.Input, max: Duration.Input): Schedule.Schedule<unknown, unknown> =>
+  Schedule.min([Schedule.exponential(base), Schedule.spaced(max)])
 
-/** Runs `loop` and restarts it after every failure. Ends when the loop succeeds or the fiber is interrupted. */
-export const keepRunning = <A, E, R>(
-  source: InternalErrorSource,
-  description: string,
-  loop: Effect.Effect<A, E, R>
-): Effect.Effect<A, never, R> =>
-  Effect.catchCause(loop, (cause) =>
+const MAX_RETRY_MILLIS = 1_000
+
+const DEFAULT_RETRY = cappedBackoff(100, MAX_RETRY_MILLIS)
+
+export interface RetryOptions {
+  readonly component: InternalErrorSource
+  /** The subject of the log line "<name> failed and will be retried". */
+  readonly name: string
+  /** The delays between consecutive failures. Default: exponential from 100 ms, capped at one second. */
+  readonly retry?: Schedule.Schedule<unknown, unknown> | undefined
+}
+
+export interface BackgroundLoopOptions extends RetryOptions {
+  /**
+   * The delays between steps, and the default for `retry`. Without it, the step itself must wait for work.
+   */
+  readonly pace?: Schedule.Schedule<unknown, unknown> | undefined
+  /** Whether the first delay of `pace` precedes the first step. */
+  readonly startsWithDelay?: boolean | undefined
+}
+
+/** Returns an effect that sleeps for the schedule's next delay each time it runs, even if the schedule has ended. */
+const makePause = (schedule: Schedule.Schedule<unknown, unknown>): Effect.Effect<Effect.Effect<unknown>> =>
+  Effect.map(
+    Schedule.toStepWithSleep(schedule),
+    (step) => Effect.catchCause(Effect.suspend(() => step(undefined)), () => Effect.sleep(MAX_RETRY_MILLIS))
+  )
+
+const report = ({ component, name }: RetryOptions, cause: Cause.Cause<unknown>): Effect.Effect<void> =>
+  Cause.hasFails(cause) && !Cause.hasDies(cause)
+    ? logWarning(`${name} failed and will be retried`, cause)
+    : reportInternalError(component, `${name} failed unexpectedly and will be retried`, cause)
+
+/** Runs `effect` until it succeeds, and reports each failure (invariants 1, 2). */
+export const retryUntilSuccess = <A, E, R>(
+  options: RetryOptions,
+  effect: Effect.Effect<A, E, R>
+): Effect.Effect<A, never, R> => {
+  const retry = (cause: Cause.Cause<E>, pause: Effect.Effect<unknown>): Effect.Effect<A, never, R> =>
     Effect.andThen(
-      reportInternalError(source, `${description} failed unexpectedly and will be restarted`, cause),
-      Effect.andThen(Effect.sleep(RESTART_DELAY_MILLIS), keepRunning(source, description, loop))
-    ))
+      Effect.andThen(report(options, cause), pause),
+      Effect.catchCause(effect, (next) => retry(next, pause))
+    )
+  return Effect.catchCause(
+    effect,
+    (cause) => Effect.flatMap(makePause(options.retry ?? DEFAULT_RETRY), (pause) => retry(cause, pause))
+  )
+}
+
+/** Repeats `step` until the fiber is interrupted. The loop is interruptible even if it is forked during acquisition. */
+export const backgroundLoop = <E, R>(
+  options: BackgroundLoopOptions,
+  step: Effect.Effect<unknown, E, R>
+): Effect.Effect<never, never, R> => {
+  const { pace, retry = pace, startsWithDelay = false } = options
+  const run = retryUntilSuccess({ ...options, retry }, step)
+  return Effect.interruptible(
+    pace === undefined ? Effect.forever(run) : Effect.flatMap(
+      makePause(pace),
+      (pause) => Effect.forever(startsWithDelay ? Effect.andThen(pause, run) : Effect.andThen(run, pause))
+    )
+  )
+}
+
+/** Runs `loop` and restarts it after every failure. */
+export const keepRunning = <A, E, R>(component: InternalErrorSource, name: string, loop: Effect.Effect<A, E, R>) =>
+  retryUntilSuccess({ component, name }, loop)

@@ -12,20 +12,17 @@
  *    polling fiber's value stays outdated, so every registration would wake the listener.
  * 3. A wake-up is only a hint. When the store fails, all listeners are woken and see the failure in their own reads.
  */
-import * as Cause from "effect/Cause"
 import * as Effect from "effect/Effect"
+import * as Exit from "effect/Exit"
 import type * as Fiber from "effect/Fiber"
 import * as Latch from "effect/Latch"
 import type * as Scope from "effect/Scope"
 import type { BackendError } from "../../BackendError.ts"
 import * as Bytes from "../encoding/bytes.ts"
-import { reportInternalError } from "../telemetry/defects.ts"
+import { backgroundLoop } from "../runtime/backgroundLoop.ts"
 import { transact, type TransactionTarget } from "./retryLoop.ts"
 import { CurrentAttempt } from "./service.ts"
-import { awaitWatch, watchKey } from "./watch.ts"
-
-/** Delay before the next poll after a store failure. */
-const RETRY_DELAY_MILLIS = 500
+import { type WatchLoop, withWatchLoop } from "./watchLoop.ts"
 
 interface Listener {
   readonly observed: ObservedValue
@@ -115,46 +112,35 @@ export class SharedWatch {
   get #start(): Effect.Effect<void> {
     return Effect.suspend(() => {
       if (this.#fiber !== undefined) return Effect.void
-      return Effect.map(Effect.forkIn(Effect.interruptible(this.#run), this.#scope), (fiber) => {
+      return Effect.map(Effect.forkIn(this.#run, this.#scope), (fiber) => {
         this.#fiber = fiber
       })
     })
   }
 
   get #run(): Effect.Effect<never> {
-    const step = Effect.flatMap(this.#hasListeners.await, () => this.#poll)
-    return Effect.forever(
-      Effect.catchCause(step, (cause) =>
-        Effect.andThen(
-          Cause.hasDies(cause)
-            ? reportInternalError("jobs", "a job watch failed and will be retried", cause)
-            : Effect.void,
-          Effect.andThen(Effect.sync(() => this.wakeAll()), Effect.sleep(RETRY_DELAY_MILLIS))
-        ))
-    )
-  }
-
-  get #poll(): Effect.Effect<void, BackendError> {
-    const read = Effect.flatMap(
-      CurrentAttempt,
-      (tx) => Effect.map(tx.get(this.#key, true), (value) => ({ value, watch: watchKey(tx, this.#key) }))
-    )
-    return Effect.flatMap(transact(this.#target, read), ({ value, watch }) => {
-      const current = valueToString(value)
-      for (const listener of Array.from(this.#listeners)) {
-        if (listener.observed.value !== current) this.#wake(listener)
-      }
-      if (this.#listeners.size === 0) {
-        watch.cancel()
-        return Effect.void
-      }
-      this.#armed = { value: current, poll: watch.wake }
-      return Effect.ensuring(
-        awaitWatch(this.#target, watch),
+    return withWatchLoop(this.#target, (loop) => {
+      const poll = Effect.onExit(loop.iterate(this.#poll(loop)), (exit) =>
         Effect.sync(() => {
           this.#armed = undefined
-        })
-      )
+          if (Exit.isFailure(exit)) this.wakeAll()
+        }))
+      return backgroundLoop({ component: "jobs", name: "a job watch" }, Effect.andThen(this.#hasListeners.await, poll))
+    })
+  }
+
+  /** Reads and watches the key, and wakes the listeners that observed another value. */
+  #poll(loop: WatchLoop): Effect.Effect<void, BackendError> {
+    const read = Effect.flatMap(CurrentAttempt, (tx) => {
+      loop.watch(tx, this.#key)
+      return tx.get(this.#key, true)
+    })
+    return Effect.map(transact(this.#target, read), (bytes) => {
+      const value = valueToString(bytes)
+      this.#armed = { value, poll: () => loop.wake() }
+      for (const listener of Array.from(this.#listeners)) {
+        if (listener.observed.value !== value) this.#wake(listener)
+      }
     })
   }
 }

@@ -32,9 +32,9 @@ const POLL_INTERVAL_MILLIS = 30_000
 const RELIABLE_POLL_INTERVAL_MILLIS = 30 * 60_000
 
 /** Fallback deadlines are rounded down to a multiple of this interval, so that they share timers. */
-const TIMER_RESOLUTION_MILLIS = 1_000
+export const TIMER_RESOLUTION_MILLIS = 1_000
 
-const fallbacks = Metric.counter("effect_dgen_watch_fallbacks", {
+export const fallbacks = Metric.counter("effect_dgen_watch_fallbacks", {
   description: "Waits that ended on the fallback timer because no watch or local notification fired",
   incremental: true
 })
@@ -100,10 +100,10 @@ export const signalKey = (target: Pick<Keyspace, "backend">, tx: Attempt, key: U
  * Returns the fallback delay: between half and all of the poll interval, chosen by key hash so that waiters do not poll
  * together.
  */
-const pollDelayMillis = (watch: KeyWatch): number => {
-  const interval = watch.isReliable() ? RELIABLE_POLL_INTERVAL_MILLIS : POLL_INTERVAL_MILLIS
+export const pollDelayMillis = (keyString: string, isReliable: boolean): number => {
+  const interval = isReliable ? RELIABLE_POLL_INTERVAL_MILLIS : POLL_INTERVAL_MILLIS
   const half = interval / 2
-  return interval - (Bytes.hash(watch.keyString) % half)
+  return interval - (Bytes.hash(keyString) % half)
 }
 
 /**
@@ -117,7 +117,7 @@ export const awaitWatch = (
 ): Effect.Effect<void, BackendError> =>
   withFinalizer((setFinalizer, { context }) => {
     const clock = Context.get(context, Clock.Clock)
-    const pollMillis = pollDelayMillis(watch)
+    const pollMillis = pollDelayMillis(watch.keyString, watch.isReliable())
     const stopListening = target.backend.notifier.listen(watch.keyString, watch.wake)
     const isTimeoutFirst = timeoutMillis < pollMillis
     const cancelTimer = isTimeoutFirst

@@ -11,7 +11,7 @@ import type { BackendError } from "../../../BackendError.ts"
 import type { TenantRuntime } from "../../tenant/service.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
-import { awaitWatch, type KeyWatch, watchKey } from "../../transaction/watch.ts"
+import { waitUntil } from "../../transaction/watchLoop.ts"
 import type { Definition, IdempotencyResult } from "../definition/model.ts"
 import * as IdempotencyRecords from "../storage/idempotencyRecords.ts"
 import type { ServerKeys } from "../storage/layout.ts"
@@ -24,34 +24,18 @@ interface ResultSource {
 }
 
 /** Waits until the record of an idempotency key is no longer open, and returns the encoded reply (invariant 1). */
-export const awaitResult = ({ keys, tenant }: ResultSource, key: string): Effect.Effect<Uint8Array, BackendError> => {
-  const readOrWatch = transact(
+export const awaitResult = ({ keys, tenant }: ResultSource, key: string): Effect.Effect<Uint8Array, BackendError> =>
+  waitUntil(
     tenant,
-    Effect.flatMap(
-      CurrentAttempt,
-      (tx) =>
-        Effect.flatMap(IdempotencyRecords.read(tx, keys, key), (record): Effect.Effect<Uint8Array | KeyWatch> => {
-          if (record?._tag === "Open") return Effect.sync(() => watchKey(tx, IdempotencyRecords.recordKey(keys, key)))
-          return record === undefined
-            ? Effect.succeed(Replies.killed)
-            : Effect.map(IdempotencyRecords.readReply(tx, keys, key, record), (reply) => reply ?? Replies.killed)
-        })
-    )
+    IdempotencyRecords.recordKey(keys, key),
+    (tx) =>
+      Effect.flatMap(IdempotencyRecords.read(tx, keys, key), (record): Effect.Effect<Uint8Array | undefined> => {
+        if (record?._tag === "Open") return Effect.undefined
+        return record === undefined
+          ? Effect.succeed(Replies.killed)
+          : Effect.map(IdempotencyRecords.readReply(tx, keys, key, record), (reply) => reply ?? Replies.killed)
+      })
   )
-  const step = Effect.uninterruptibleMask((restore) =>
-    Effect.flatMap(
-      readOrWatch,
-      (replyOrWatch): Effect.Effect<Uint8Array | undefined, BackendError> =>
-        replyOrWatch instanceof Uint8Array
-          ? Effect.succeed(replyOrWatch)
-          : Effect.as(
-            Effect.ensuring(restore(awaitWatch(tenant, replyOrWatch)), Effect.sync(replyOrWatch.cancel)),
-            undefined
-          )
-    )
-  )
-  return Effect.map(Effect.repeat(step, { until: (reply) => reply !== undefined }), (reply) => reply!)
-}
 
 /** Reads the current result of an idempotency key without waiting. */
 export const readResult = (server: ResultSource, key: string): Effect.Effect<IdempotencyResult, BackendError> =>

@@ -1,0 +1,267 @@
+/**
+ * The loop that reads the store, watches keys, waits and repeats. A wait ends on a store watch, a local notification, a
+ * deadline, a call to `wake` or the fallback timer. The timer is needed because a watch can be lost with its
+ * connection.
+ *
+ * Owner: the one fiber that calls `iterate`. `withWatchLoop` cancels all watches when that fiber leaves it.
+ *
+ * 1. A key is read and watched in one transaction, so no change is missed (rule R9).
+ * 2. A call to `wake` or a local notification that arrives during an iteration skips that iteration's wait.
+ * 3. A watch that has not fired stays armed for as long as each iteration names its key. All watches are replaced
+ *    after a failed iteration, and at least once per poll interval.
+ * 4. Only the owner cancels watches, and never during a commit, which could arm a watch after its cancellation.
+ * 5. A wait needs no additional fiber, and nearby fallback deadlines share a timer (`../runtime/sharedTimers.ts`),
+ *    because a process can have many idle servers.
+ */
+import * as Clock from "effect/Clock"
+import type * as Context from "effect/Context"
+import * as Effect from "effect/Effect"
+import type { WatchRequest } from "../../Backend.ts"
+import type { BackendError } from "../../BackendError.ts"
+import * as Bytes from "../encoding/bytes.ts"
+import { EXACT_RESOLUTION, setSharedTimeout } from "../runtime/sharedTimers.ts"
+import { withFinalizer } from "../runtime/withFinalizer.ts"
+import { recordMetricSync } from "../telemetry/metrics.ts"
+import type { Attempt, Keyspace } from "./attempt.ts"
+import { transact, type TransactionTarget } from "./retryLoop.ts"
+import { CurrentAttempt, type Transaction } from "./service.ts"
+import { fallbacks, pollDelayMillis, TIMER_RESOLUTION_MILLIS } from "./watch.ts"
+
+/** A key whose local notifications the loop receives, with its store watch. */
+interface WatchedKey {
+  readonly stopListening: () => void
+  request: WatchRequest | undefined
+  /** The attempt that created `request`, until that attempt has committed. */
+  attempt: Attempt | undefined
+  /** Whether the key may have changed since `request` was created. */
+  hasFired: boolean
+  /** Whether the current iteration has named the key. */
+  isNamed: boolean
+}
+
+const cancelWatch = (watched: WatchedKey): void => {
+  const { request } = watched
+  watched.request = watched.attempt = undefined
+  watched.hasFired = false
+  request?.onCancel?.()
+}
+
+export class WatchLoop {
+  readonly #target: Pick<Keyspace, "backend">
+  readonly #context: Context.Context<never>
+  readonly #clock: Clock.Clock
+  readonly #keys = new Map<string, WatchedKey>()
+  #isWoken = false
+  #failure: BackendError | undefined
+  /** The monotonic time that the current iteration has set with `wakeAfter`. */
+  #deadlineMillis: number | undefined
+  /** The monotonic time at which all watches are replaced (invariant 3). */
+  #pollAtMillis = Infinity
+  /** Ends the wait in progress. */
+  #resume: (() => void) | undefined
+
+  constructor(target: Pick<Keyspace, "backend">, context: Context.Context<never>, clock: Clock.Clock) {
+    this.#target = target
+    this.#context = context
+    this.#clock = clock
+  }
+
+  /**
+   * Runs `work`, which contains a transaction and may go on to use its result. Then waits, if `work` has called `watch`
+   * or `wakeAfter`. Fails if `work` fails or the store can no longer watch a key. The effect can be run repeatedly.
+   */
+  iterate<A, E, R>(work: Effect.Effect<A, E, R>): Effect.Effect<A, E | BackendError, R> {
+    return Effect.suspend(() => {
+      this.#beginIteration()
+      return Effect.matchCauseEffect(work, {
+        onSuccess: (value) => Effect.as(this.#wait(), value),
+        onFailure: (cause) => {
+          this.#cancelWatches()
+          return Effect.failCause(cause)
+        }
+      })
+    })
+  }
+
+  /**
+   * Makes the iteration wait for a change of `key`. Returns `false` if the watch from an earlier iteration has not
+   * fired, in which case the body may skip reading the data that the key announces.
+   *
+   * Local notifications for a key are received from the first call of `watch` or `listen`. If that call follows the
+   * transaction's first read, a change in between is reported only by the store's watch, which is slower.
+   */
+  watch(tx: Attempt, key: Uint8Array): boolean {
+    const watched = this.#getWatched(key)
+    watched.isNamed = true
+    if (watched.attempt === tx) return true
+    if (watched.request !== undefined && watched.attempt === undefined && !watched.hasFired) return false
+    cancelWatch(watched)
+    const fire = (failure?: BackendError) => {
+      if (watched.request !== request) return
+      watched.hasFired = true
+      this.#failure ??= failure
+      this.#resume?.()
+    }
+    const request: WatchRequest = { key, fire: () => fire(), fail: fire, onCancel: undefined, isReliable: false }
+    watched.request = request
+    watched.attempt = tx
+    tx.watch(request)
+    this.#armOnCommit(tx, watched)
+    return true
+  }
+
+  /** Starts to receive local notifications for a key that a later call of `watch` will name. */
+  listen(key: Uint8Array): void {
+    this.#getWatched(key)
+  }
+
+  /** Makes the iteration wait, for at most `millis` from now. The earliest deadline of an iteration applies. */
+  wakeAfter(millis: number): void {
+    this.#deadlineMillis = Math.min(this.#deadlineMillis ?? Infinity, this.#now() + millis)
+  }
+
+  /** Ends the current iteration's wait, or skips it if it has not begun. Any fiber may call it. */
+  wake(): void {
+    this.#isWoken = true
+    this.#resume?.()
+  }
+
+  /** Cancels all watches and listeners. */
+  close(): void {
+    for (const [keyString, watched] of this.#keys) this.#remove(keyString, watched)
+  }
+
+  // --- internal ---
+
+  #now(): number {
+    return Number(this.#clock.monotonicTimeNanosUnsafe() / 1_000_000n)
+  }
+
+  #getWatched(key: Uint8Array): WatchedKey {
+    const keyString = Bytes.toLatin1(key)
+    const existing = this.#keys.get(keyString)
+    if (existing !== undefined) return existing
+    const stopListening = this.#target.backend.notifier.listen(keyString, () => {
+      watched.hasFired = true
+      this.wake()
+    })
+    const watched: WatchedKey = {
+      stopListening,
+      request: undefined,
+      attempt: undefined,
+      hasFired: false,
+      isNamed: false
+    }
+    this.#keys.set(keyString, watched)
+    return watched
+  }
+
+  #armOnCommit(tx: Attempt, watched: WatchedKey): void {
+    tx.onCommit.push(() => {
+      // An attempt that has already ended had an unknown commit result, so the driver may have discarded its watches.
+      if (tx.isAborted()) this.wake()
+      else watched.attempt = undefined
+    })
+  }
+
+  #remove(keyString: string, watched: WatchedKey): void {
+    this.#keys.delete(keyString)
+    watched.stopListening()
+    cancelWatch(watched)
+  }
+
+  #cancelWatches(): void {
+    for (const watched of this.#keys.values()) cancelWatch(watched)
+    this.#pollAtMillis = Infinity
+  }
+
+  #beginIteration(): void {
+    this.#isWoken = false
+    this.#failure = this.#deadlineMillis = undefined
+    let keepsWatch = false
+    for (const watched of this.#keys.values()) {
+      watched.isNamed = false
+      if (watched.hasFired) cancelWatch(watched)
+      keepsWatch ||= watched.request !== undefined
+    }
+    if (!keepsWatch || this.#now() >= this.#pollAtMillis) this.#cancelWatches()
+  }
+
+  /** Cancels the watches that the iteration did not name or did not commit, and then waits for the others. */
+  #wait(): Effect.Effect<void, BackendError> {
+    let isArmed = false
+    for (const [keyString, watched] of this.#keys) {
+      if (!watched.isNamed || watched.attempt !== undefined) cancelWatch(watched)
+      if (watched.request === undefined) continue
+      if (this.#pollAtMillis === Infinity) {
+        this.#pollAtMillis = this.#now() + pollDelayMillis(keyString, watched.request.isReliable === true)
+      }
+      isArmed = true
+    }
+    if (!isArmed && this.#deadlineMillis === undefined) return Effect.void
+    // An iteration that does not wait keeps its listeners, because a later iteration is likely to name the same keys.
+    for (const [keyString, watched] of this.#keys) if (!watched.isNamed) this.#remove(keyString, watched)
+    return Effect.callback((resume) => {
+      const finish = () => resume(this.#failure === undefined ? Effect.void : Effect.fail(this.#failure))
+      if (this.#isWoken) return finish()
+      for (const watched of this.#keys.values()) if (watched.hasFired) return finish()
+      const cancelTimer = this.#startTimer()
+      const stopWaiting = () => {
+        this.#resume = undefined
+        cancelTimer?.()
+      }
+      this.#resume = () => {
+        stopWaiting()
+        finish()
+      }
+      return Effect.sync(stopWaiting)
+    })
+  }
+
+  #startTimer(): (() => void) | undefined {
+    const deadlineMillis = this.#deadlineMillis ?? Infinity
+    if (deadlineMillis < this.#pollAtMillis) {
+      const delayMillis = Math.max(1, deadlineMillis - this.#now())
+      return setSharedTimeout(this.#clock, this.#context, delayMillis, EXACT_RESOLUTION, () => this.wake())
+    }
+    if (this.#pollAtMillis === Infinity) return undefined
+    const delayMillis = this.#pollAtMillis - this.#now()
+    return setSharedTimeout(this.#clock, this.#context, delayMillis, TIMER_RESOLUTION_MILLIS, () => {
+      recordMetricSync(fallbacks, 1, this.#context)
+      this.#pollAtMillis = -Infinity
+      this.wake()
+    })
+  }
+}
+
+/** Runs `use` with a new watch loop, and cancels the loop's watches on every exit. */
+export const withWatchLoop = <A, E, R>(
+  target: Pick<Keyspace, "backend">,
+  use: (loop: WatchLoop) => Effect.Effect<A, E, R>
+): Effect.Effect<A, E, R> =>
+  withFinalizer((setFinalizer, fiber) => {
+    const loop = new WatchLoop(target, fiber.context, fiber.getRef(Clock.Clock))
+    setFinalizer(() => void loop.close())
+    return use(loop)
+  })
+
+/** Runs `read` in a transaction, and again after each change of `key`, until it returns a value. */
+export const waitUntil = <A, E>(
+  target: TransactionTarget,
+  key: Uint8Array,
+  read: (tx: Attempt) => Effect.Effect<A | undefined, E, Transaction>
+): Effect.Effect<A, E | BackendError> =>
+  withWatchLoop(target, (loop) => {
+    loop.listen(key)
+    const body = Effect.flatMap(CurrentAttempt, (tx) =>
+      Effect.map(read(tx), (value) => {
+        if (value === undefined) loop.watch(tx, key)
+        return value
+      }))
+    const iteration = loop.iterate(transact(target, body))
+    const run: Effect.Effect<A, E | BackendError> = Effect.flatMap(
+      iteration,
+      (value) => value === undefined ? run : Effect.succeed(value)
+    )
+    return run
+  })
