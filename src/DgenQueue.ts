@@ -21,9 +21,9 @@ import { formatSuggestion, Suggestions } from "./internal/diagnostics/closestNam
 import { formatThrownMessage } from "./internal/diagnostics/formatError.ts"
 import { formatValue } from "./internal/diagnostics/formatValue.ts"
 import type { Page } from "./internal/encoding/page.ts"
-import * as Chunks from "./internal/queue/chunks.ts"
 import * as DeadLetters from "./internal/queue/deadLetters.ts"
 import * as Envelopes from "./internal/queue/envelope.ts"
+import { formatStamp } from "./internal/queue/ids.ts"
 import {
   isQueueRef,
   payloadRedactor,
@@ -180,7 +180,7 @@ export const consume = (
     return Effect.flatMap(Queue.peek(tx, keys, limit), (items) => {
       Queue.take(tx, keys, items)
       const consumed = items.map(({ attempts, message, stamp }): Item => ({
-        id: Chunks.formatStamp(stamp),
+        id: formatStamp(stamp),
         attempts,
         bytes: new Uint8Array(message)
       }))

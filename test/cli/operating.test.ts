@@ -267,7 +267,7 @@ describe("the CLI on a store in use", () => {
         Tenant.layer(["damaged"]).pipe(Layer.provideMerge(SqliteBackend.layer({ filename })))
       ))
       const { backend, prefix } = Context.get(context, CurrentTenant)
-      const key = Tuple.pack(["s", "Cart", ["lost"], "state", 0, 0], Tuple.pack([1], prefix))
+      const key = Tuple.pack(["s", "Cart", ["lost"], "state", 0, 1, 1], Tuple.pack([1], prefix))
       yield* Effect.acquireUseRelease(
         backend.begin,
         (driver) =>

@@ -3,12 +3,12 @@ import { assert, describe, it } from "@effect/vitest"
 import { Effect, Exit, Result, Schema } from "effect"
 import { Tuple } from "effect-dgen"
 import { packValue, unpackValue } from "../../src/internal/encoding/codec.ts"
-import * as Chunks from "../../src/internal/queue/chunks.ts"
 import * as Envelopes from "../../src/internal/queue/envelope.ts"
 import * as Replies from "../../src/internal/server/client/replyCodec.ts"
 import type { Definition, Message } from "../../src/internal/server/definition/model.ts"
 import * as Header from "../../src/internal/server/storage/header.ts"
 import type { SeededRandom } from "../../src/internal/simulation/random.ts"
+import * as Chunks from "../../src/internal/transaction/chunks.ts"
 import { byTier } from "../support/tier.ts"
 import { makeRandom, mutateBytes, mutateList, randomBytes, randomValue, seed } from "./bytes.ts"
 
@@ -252,12 +252,27 @@ describe("corrupt chunk rows", () => {
           : valid
         return { key: new Uint8Array(key), value: random.bytes(3) }
       }).sort((a, b) => Tuple.compareBytes(a.key, b.key))
-      const whole = Chunks.assemble(prefix, rows, Infinity, true)
+      const whole = Chunks.assemble(rows, true)
       assert.deepStrictEqual(whole.flatMap(({ keys }) => keys), rows.map(({ key }) => key))
       for (const { bytes, keys } of whole) {
         assert.isAbove(keys.length, 0)
         assert.strictEqual(bytes.length, keys.length * 3)
       }
+    }
+  })
+
+  it("a value that has lost any of its chunks is one damaged value and does not affect its neighbours", () => {
+    const rows: Array<{ key: Uint8Array; value: Uint8Array }> = []
+    const values = [0, 2 * Chunks.CHUNK_BYTES + 1, Chunks.CHUNK_BYTES].map((length) => new Uint8Array(length).fill(7))
+    values.forEach((bytes, i) => Chunks.split(Tuple.pack([i]), bytes, (key, value) => rows.push({ key, value })))
+    assert.lengthOf(rows, 5)
+    assert.deepStrictEqual(Chunks.assemble(rows, true).map(Chunks.bytesIfIntact), values)
+    assert.lengthOf(Chunks.assemble(rows.slice(0, 3), false), 1)
+    for (const lost of [1, 2, 3]) {
+      assert.deepStrictEqual(
+        Chunks.assemble(rows.toSpliced(lost, 1), true).map(({ problem }) => problem),
+        [undefined, "it has 2 of 3 chunks", undefined]
+      )
     }
   })
 })

@@ -29,12 +29,12 @@ describe("StateCodec", () => {
         yield* makeTestState(State).write({ a: 1, list: items("x"), record: { k: 2 } })
         assert.deepStrictEqual((yield* rows).map((row) => row.key), [
           [1],
-          [1, "a", 0, 0],
+          [1, "a", 0, 1, 1],
           [1, "list", 2],
           [1, "list", 2, "x"],
-          [1, "list", 2, "x", 0, 0],
+          [1, "list", 2, "x", 0, 1, 1],
           [1, "record", 1],
-          [1, "record", 1, "k", 0, 0]
+          [1, "record", 1, "k", 0, 1, 1]
         ])
       })
     )
@@ -55,17 +55,17 @@ describe("StateCodec", () => {
         assert.deepStrictEqual((yield* rows).map((row) => row.key), [
           [1],
           [1, "many", 1],
-          [1, "many", 1, "k", 0, 0],
+          [1, "many", 1, "k", 0, 1, 1],
           [1, "one", 1],
-          [1, "one", 1, "x", 0, 0],
+          [1, "one", 1, "x", 0, 1, 1],
           [1, "splits", 2],
           [1, "splits", 2, "s"],
           [1, "splits", 2, "s", 1],
-          [1, "splits", 2, "s", 1, "id", 0, 0],
+          [1, "splits", 2, "s", 1, "id", 0, 1, 1],
           [1, "splits", 2, "s", 1, "inner", 1],
           [1, "splits", 2, "s", 1, "inner", 1, "tags", 2],
           [1, "splits", 2, "s", 1, "inner", 1, "tags", 2, "t"],
-          [1, "splits", 2, "s", 1, "inner", 1, "tags", 2, "t", 0, 0]
+          [1, "splits", 2, "s", 1, "inner", 1, "tags", 2, "t", 0, 1, 1]
         ])
       })
     )
@@ -85,8 +85,8 @@ describe("StateCodec", () => {
           [1],
           [1, "children", 2],
           [1, "children", 2, "c"],
-          [1, "children", 2, "c", 0, 0],
-          [1, "id", 0, 0]
+          [1, "children", 2, "c", 0, 1, 1],
+          [1, "id", 0, 1, 1]
         ])
       })
     )
@@ -108,12 +108,12 @@ describe("StateCodec", () => {
           [1, "list", 2],
           [1, "list", 2, "x"],
           [1, "list", 2, "x", 1],
-          [1, "list", 2, "x", 1, "id", 0, 0],
-          [1, "list", 2, "x", 1, "n", 0, 0],
+          [1, "list", 2, "x", 1, "id", 0, 1, 1],
+          [1, "list", 2, "x", 1, "n", 0, 1, 1],
           [1, "sure", 2],
           [1, "sure", 2, "y"],
-          [1, "sure", 2, "y", 0, 0],
-          [1, "whole", 0, 0]
+          [1, "sure", 2, "y", 0, 1, 1],
+          [1, "whole", 0, 1, 1]
         ])
       })
     )
@@ -125,7 +125,7 @@ describe("StateCodec", () => {
           Schema.Struct({ a: list, b: StateCodec.term(list), c: StateCodec.components(StateCodec.term(list)) })
         )
           .write({ a: [], b: [], c: [] })
-        assert.deepStrictEqual((yield* rows).map((row) => row.key), [[1], [1, "a", 2], [1, "b", 0, 0], [1, "c", 2]])
+        assert.deepStrictEqual((yield* rows).map((row) => row.key), [[1], [1, "a", 2], [1, "b", 0, 1, 1], [1, "c", 2]])
       })
     )
     it("StateCodec.make rejects an inapplicable annotation and reports its path", () => {
@@ -178,10 +178,10 @@ describe("StateCodec", () => {
         })
       )
     // Key suffixes below the state prefix. 0x15 0x01 is the tag of assigns, 0x15 0x02 is the tag of components, and
-    // 0x14 0x14 is chunk 0 of a term.
+    // 0x14 0x15 0x01 0x15 0x01 is chunk 1 of 1 of a term.
     const entry = (...path: ReadonlyArray<string>) => path.map((name) => `\x15\x01\x02${name}\x00`).join("")
     const item = (id: string) => `${entry("list")}\x15\x02\x02${id}\x00`
-    const term = "\x14\x14"
+    const term = "\x14\x15\x01\x15\x01"
     const show = (operation: string, key: string) => `${operation} ${JSON.stringify(key)}`
 
     update("an update without changes writes nothing", (value) => ({ ...value, list: [...value.list] }), [])

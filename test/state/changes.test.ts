@@ -280,11 +280,11 @@ describe("StateCodec", () => {
       yield* state.checkShape
       assert.deepStrictEqual((yield* rows).map((row) => row.key), [
         [1],
-        [1, "a", 0, 0],
-        [1, "fresh", 0, 0],
+        [1, "a", 0, 1, 1],
+        [1, "fresh", 0, 1, 1],
         [1, "gone", 2],
         [1, "gone", 2, "x"],
-        [1, "gone", 2, "x", 0, 0]
+        [1, "gone", 2, "x", 0, 1, 1]
       ])
       assert.deepStrictEqual(yield* old.load, { a: 1, gone: [makeItem("x", 1)] })
       const strict = makeTestState(Schema.Struct({ a: Schema.String }))

@@ -164,7 +164,7 @@ describe("a HashMap as components", () => {
       const state = makeTestState(ComponentMap)
       for (const data of [["c", { n: 1 }], ["b", { n: 1 }], ["a"], { id: "a", n: 1 }, null]) {
         yield* makeTestState(ComponentMap).write(makeMap({ a: 1, b: 2 }))
-        yield* put([2, "a", 0, 0], encodeMsgpack(data, []))
+        yield* put([2, "a", 0, 1, 1], encodeMsgpack(data, []))
         assert.instanceOf(yield* Effect.flip(state.read), StateCodec.StateError)
       }
       yield* state.write(makeMap({ a: 1 }))

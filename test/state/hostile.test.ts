@@ -33,12 +33,12 @@ const readRows = (all: ReadonlyArray<Row>) =>
 
 const validRows: ReadonlyArray<Row> = [
   [[1], ""],
-  [[1, "a", 0, 0], pack(1)],
+  [[1, "a", 0, 1, 1], pack(1)],
   [[1, "list", 2], ""],
   [[1, "list", 2, "x"], "a0"],
-  [[1, "list", 2, "x", 0, 0], pack({ id: "x", n: 1 })],
+  [[1, "list", 2, "x", 0, 1, 1], pack({ id: "x", n: 1 })],
   [[1, "list", 2, "y"], "a1"],
-  [[1, "list", 2, "y", 0, 0], pack({ id: "y", n: 2 })]
+  [[1, "list", 2, "y", 0, 1, 1], pack({ id: "y", n: 2 })]
 ]
 const without = (index: number) => validRows.filter((_, i) => i !== index)
 const replaced = (index: number, value: Uint8Array | string): ReadonlyArray<Row> =>
@@ -64,13 +64,16 @@ const corruptCases: Record<string, readonly [ReadonlyArray<Row>, string]> = {
   "an unknown encoding": [[[[3], ""]], ""],
   "a marker key followed by an unknown encoding": [[...validRows, [[1, "list", 7], ""]], "list"],
   "an entry without an encoding": [[...validRows, [[1, "b"], ""]], "b"],
-  "an entry whose name is not a string": [[...validRows, [[1, 5, 0, 0], ""]], ""],
+  "an entry whose name is not a string": [[...validRows, [[1, 5, 0, 1, 1], ""]], ""],
   "an item whose id is not a string": [[...validRows, [[1, "list", 2, null], ""]], "list"],
-  "a term with a missing chunk": [[...validRows, [[1, "a", 0, 2], ""]], "a"],
-  "a chunk index that is not a number": [[...validRows, [[1, "a", 0, "1"], ""]], "a"],
-  "a key below a chunk": [[...validRows, [[1, "a", 0, 1, 1], ""]], "a"],
+  "a term with a missing chunk": [[...validRows, [[1, "a", 0, 2, 3], ""]], "a"],
+  "a chunk index that is not a number": [[...validRows, [[1, "a", 0, "1", 1], ""]], "a"],
+  "a key below a chunk": [[...validRows, [[1, "a", 0, 1, 1, 1], ""]], "a"],
   "a key that is not a tuple": [[...validRows, [Uint8Array.of(0x15, 0x02, 0xfe), ""]], ""],
-  "entries that are nested too deeply": [[...validRows, [[...deepEntry, 0, 0], pack(1)]], Array(65).fill("d").join(".")]
+  "entries that are nested too deeply": [
+    [...validRows, [[...deepEntry, 0, 1, 1], pack(1)]],
+    Array(65).fill("d").join(".")
+  ]
 }
 
 describe("StateCodec", () => {
@@ -139,7 +142,7 @@ describe("StateCodec", () => {
       yield* transactOnState((prefix) =>
         Effect.flatMap(CurrentAttempt, (tx) => {
           tx.set(Tuple.pack([1], prefix), new Uint8Array(0))
-          return Effect.sync(() => tx.set(Tuple.pack([1, "json", 0, 0], prefix), new Uint8Array(json)))
+          return Effect.sync(() => tx.set(Tuple.pack([1, "json", 0, 1, 1], prefix), new Uint8Array(json)))
         })
       )
       assert.strictEqual((yield* Effect.flip(makeTestState(schema).read))._tag, "StateError")

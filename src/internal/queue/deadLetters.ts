@@ -13,7 +13,8 @@ import { packValue, unpackValue } from "../encoding/codec.ts"
 import * as Counters from "../encoding/counters.ts"
 import { isCount, isTime } from "../tenant/limits.ts"
 import type { Attempt } from "../transaction/attempt.ts"
-import * as Chunks from "./chunks.ts"
+import * as Chunks from "../transaction/chunks.ts"
+import { formatId, rangeForId } from "./ids.ts"
 import type { QueueKeys } from "./layout.ts"
 import * as Queue from "./queue.ts"
 
@@ -56,8 +57,8 @@ export const decode = (bytes: Uint8Array): Omit<DeadLetterRow, "id"> | undefined
 }
 
 const toRow = (keys: QueueKeys, value: Chunks.ChunkedValue): DeadLetterRow => ({
-  id: Chunks.formatId(keys.dead, value),
-  ...decode(value.bytes) ?? {
+  id: formatId(keys.dead, value),
+  ...decode(Chunks.bytesIfIntact(value)) ?? {
     attempts: 0,
     millis: 0,
     cause: "this dead letter is corrupt and cannot be decoded. Remove it",
@@ -67,7 +68,7 @@ const toRow = (keys: QueueKeys, value: Chunks.ChunkedValue): DeadLetterRow => ({
 
 /** Returns whether a value is a well-formed dead letter id. */
 export const isId = (keys: QueueKeys, id: unknown): id is string =>
-  typeof id === "string" && Chunks.rangeForId(keys.dead, id) !== undefined
+  typeof id === "string" && rangeForId(keys.dead, id) !== undefined
 
 /** Returns at most `limit` dead letters, oldest first, starting after the id `after` if it is given. */
 export const peek = (
@@ -75,27 +76,25 @@ export const peek = (
   keys: QueueKeys,
   limit: number,
   after: string | undefined
-): Effect.Effect<ReadonlyArray<DeadLetterRow>> =>
-  Effect.map(
-    Queue.peekChunked(
-      tx,
-      keys.dead,
-      limit,
-      after === undefined ? undefined : Chunks.rangeForId(keys.dead, after)?.end
-    ),
+): Effect.Effect<ReadonlyArray<DeadLetterRow>> => {
+  const { begin, end } = Tuple.range([], keys.dead)
+  const from = after === undefined ? undefined : rangeForId(keys.dead, after)?.end
+  return Effect.map(
+    Chunks.peek(tx, { begin: from ?? begin, end }, limit),
     (values) => values.map((value) => toRow(keys, value))
   )
+}
 
 const find = (
   tx: Attempt,
   keys: QueueKeys,
   id: string
 ): Effect.Effect<Chunks.ChunkedValue | undefined> => {
-  const range = isId(keys, id) ? Chunks.rangeForId(keys.dead, id) : undefined
+  const range = isId(keys, id) ? rangeForId(keys.dead, id) : undefined
   if (range === undefined) return Effect.undefined
   return Effect.map(
     tx.getRange(range.begin, range.end),
-    (rows) => Chunks.assemble(keys.dead, rows, Infinity, true).find((value) => Chunks.formatId(keys.dead, value) === id)
+    (rows) => Chunks.assemble(rows, true).find((value) => formatId(keys.dead, value) === id)
   )
 }
 

@@ -5,7 +5,7 @@ import type { KeyRange } from "../../Tuple.ts"
 import type { Attempt } from "../transaction/attempt.ts"
 
 export interface QueueKeys {
-  /** Prefix of the items. The rest of a key is `<versionstamp> <chunk index> <chunk count>`. */
+  /** Prefix of the items. Each item is a chunked value under its versionstamp. */
   readonly items: Uint8Array
   readonly allItems: KeyRange
   /** Counters of enqueued and dequeued messages. */

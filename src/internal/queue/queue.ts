@@ -18,7 +18,8 @@ import { intrinsicLength } from "../encoding/tuple/element.ts"
 import { allReads } from "../runtime/eager.ts"
 import { isTime } from "../tenant/limits.ts"
 import type { Attempt } from "../transaction/attempt.ts"
-import * as Chunks from "./chunks.ts"
+import * as Chunks from "../transaction/chunks.ts"
+import { stampOf } from "./ids.ts"
 import type { QueueKeys } from "./layout.ts"
 
 /**
@@ -34,6 +35,8 @@ const MAX_ATTEMPTS = FIRST_SEEN_FLAG - 1
 const EXTENDED_HEADER_BYTES = HEADER_BYTES + 8
 
 export interface Item extends Chunks.ChunkedValue {
+  /** The versionstamp in the item's keys, or all zeros if the key is invalid. */
+  readonly stamp: Tuple.Versionstamp
   /** Number of failed delivery attempts. */
   readonly attempts: number
   /** The time at which a consumer first failed to decode the message, if that has happened. */
@@ -74,10 +77,11 @@ const withHeader = (message: Uint8Array, attempts: number, firstSeenMillis: numb
   return bytes
 }
 
-const toItem = (value: Chunks.ChunkedValue): Item => {
+const toItem = (keys: QueueKeys, value: Chunks.ChunkedValue): Item => {
   const { attempts, bytes, firstSeenMillis } = decodeHeader(value.bytes)
   return {
-    stamp: value.stamp,
+    stamp: stampOf(keys.items, value),
+    problem: value.problem,
     keys: value.keys,
     bytes: value.bytes,
     attempts,
@@ -101,29 +105,10 @@ export const peek = (
   limit: number,
   first?: Uint8Array
 ): Effect.Effect<ReadonlyArray<Item>> =>
-  Effect.mapEager(peekChunked(tx, keys.items, limit, first, keys.allItems), (values) => values.map(toItem))
-
-/**
- * Returns at most `limit` chunked values under `prefix`, starting at the key `first` if it is given. Uses a snapshot
- * read.
- */
-export const peekChunked = (
-  tx: Attempt,
-  prefix: Uint8Array,
-  limit: number,
-  first: Uint8Array | undefined,
-  { begin, end } = Tuple.range([], prefix)
-): Effect.Effect<ReadonlyArray<Chunks.ChunkedValue>> => {
-  const from = first ?? begin
-  const scan = (rowLimit: number): Effect.Effect<ReadonlyArray<Chunks.ChunkedValue>> =>
-    Effect.flatMapEager(tx.getRange(from, end, { limit: rowLimit, snapshot: true }), (rows) => {
-      const isEnd = rows.length < rowLimit
-      const items = Chunks.assemble(prefix, rows, limit, isEnd)
-      // A large item can span more rows than were requested. Retry with twice the limit.
-      return items.length >= Math.min(limit, 1) || isEnd ? Effect.succeed(items) : scan(rowLimit * 2)
-    })
-  return scan(limit)
-}
+  Effect.mapEager(
+    Chunks.peek(tx, first === undefined ? keys.allItems : { begin: first, end: keys.allItems.end }, limit),
+    (values) => values.map((value) => toItem(keys, value))
+  )
 
 /**
  * Dequeues items that `peek` returned in the same transaction. Read conflicts prevent two consumers from taking the
@@ -131,16 +116,8 @@ export const peekChunked = (
  */
 export const take = (tx: Attempt, keys: QueueKeys, items: ReadonlyArray<Item>): void => {
   if (items.length === 0) return
-  for (const item of items) clearChunked(tx, item)
+  for (const item of items) Chunks.take(tx, item)
   tx.add(keys.pop, Counters.encode(items.length))
-}
-
-/** Clears a value that came from a snapshot read. Adds read conflicts so that only one transaction can clear it. */
-export const clearChunked = (tx: Attempt, value: Chunks.ChunkedValue): void => {
-  for (const key of value.keys) {
-    tx.addReadConflict(Bytes.singleKeyRange(key))
-    tx.clear(key)
-  }
 }
 
 /** Returns the number of queued and detached messages, computed from the counters with snapshot reads. */

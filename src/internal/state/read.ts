@@ -4,7 +4,7 @@
  * state is therefore read as it was written, even if the schema has changed since.
  *
  * ```
- * <prefix> 0 <n>              term: chunk n of its MessagePack encoding
+ * <prefix> 0 <i> <n>          term: its MessagePack encoding, as a chunked value
  * <prefix> 1                  assigns: marker, present even without entries
  * <prefix> 1 <key> ...        entry: a term, assigns or components
  * <prefix> 2                  components: marker, present even without items
@@ -21,6 +21,7 @@ import * as Tuple from "../../Tuple.ts"
 import * as Bytes from "../encoding/bytes.ts"
 import { CodecError, type Path } from "../encoding/codecError.ts"
 import { decodeMsgpack, setOwnProperty } from "../encoding/msgpack.ts"
+import * as Chunks from "../transaction/chunks.ts"
 import { isOrderKey } from "./fractionalIndex.ts"
 
 const TERM = 0
@@ -35,7 +36,7 @@ const MAX_DEPTH = 64
 
 // --- keys ---
 
-export const chunkKey = (prefix: Uint8Array, chunk: number): Uint8Array => Tuple.pack([TERM, chunk], prefix)
+export const termKey = (prefix: Uint8Array): Uint8Array => Tuple.pack([TERM], prefix)
 export const assignsKey = (prefix: Uint8Array): Uint8Array => Tuple.pack([ASSIGNS], prefix)
 export const componentsKey = (prefix: Uint8Array): Uint8Array => Tuple.pack([COMPONENTS], prefix)
 
@@ -61,7 +62,7 @@ const childPrefix = (prefix: Uint8Array, tag: number, name: string, path: Path):
 export type StoredNode = StoredTerm | StoredAssigns | StoredComponents
 export interface StoredTerm {
   readonly tag: typeof TERM
-  readonly chunks: Array<Uint8Array>
+  readonly chunks: Array<KeyValue>
   /** The decoded chunks, cached by `toJson`. */
   json: unknown
 }
@@ -90,12 +91,13 @@ export const parseRows = (rows: ReadonlyArray<KeyValue>, prefix: Uint8Array): St
   for (const row of rows) {
     const elements = Tuple.unpackResult(row.key, prefix.length)
     if (Result.isFailure(elements)) throw new CodecError([], "invalid key in the stored state")
-    insertRow(root, elements.success, row.value)
+    insertRow(root, elements.success, row)
   }
   return root.stored!
 }
 
-const insertRow = (root: NodeSlot, elements: ReadonlyArray<Tuple.Element>, value: Uint8Array): void => {
+const insertRow = (root: NodeSlot, elements: ReadonlyArray<Tuple.Element>, row: KeyValue): void => {
+  const { value } = row
   const path: Array<string> = []
   let slot = root
   for (let index = 0; path.length <= MAX_DEPTH; index += 2) {
@@ -105,8 +107,8 @@ const insertRow = (root: NodeSlot, elements: ReadonlyArray<Tuple.Element>, value
     const name = elements[index + 1]
     const isLast = elements.length === index + 2
     if (stored.tag === TERM) {
-      if (!isLast || name !== stored.chunks.length) throw new CodecError(path, "a term has missing or invalid chunks")
-      stored.chunks.push(value)
+      if (elements.length !== index + 3) throw new CodecError(path, "invalid key in the stored state")
+      stored.chunks.push(row)
       return
     }
     if (elements.length === index + 1) {
@@ -172,8 +174,10 @@ export const itemsInOrder = (
 /** Assembles a stored tree into the JSON value that it would have if it were stored as a single term. */
 export const toJson = (stored: StoredNode, path: Path): unknown => {
   if (stored.tag === TERM) {
-    const { chunks } = stored
-    return stored.json ??= decodeMsgpack(Bytes.concatAll(chunks), path)
+    if (stored.json !== undefined) return stored.json
+    const { bytes, problem } = Chunks.join(stored.chunks)
+    if (problem !== undefined) throw new CodecError(path, `the value is damaged: ${problem}`)
+    return stored.json = decodeMsgpack(bytes, path)
   }
   if (!stored.hasMarker) throw new CodecError(path, "entries are stored without their marker key")
   if (stored.tag === COMPONENTS) {

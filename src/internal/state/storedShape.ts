@@ -39,10 +39,10 @@ export interface TermShape {
   readonly keys: TermKeys | undefined
 }
 
-/** The key prefix of a term and the key of its first chunk. */
+/** The key prefix of a term and the key that it has while it fits in one chunk. */
 export interface TermKeys {
   readonly prefix: Uint8Array
-  readonly firstChunk: Uint8Array
+  readonly onlyChunk: Uint8Array
 }
 
 /** The stored shape of assigns. `entries` is in the store's key order. */

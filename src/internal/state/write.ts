@@ -20,7 +20,7 @@ import * as Bytes from "../encoding/bytes.ts"
 import { CodecError, type Path } from "../encoding/codecError.ts"
 import { encodeMsgpack, setOwnProperty } from "../encoding/msgpack.ts"
 import * as Ranges from "../encoding/tuple/ranges.ts"
-import { CHUNK_BYTES } from "../tenant/limits.ts"
+import * as Chunks from "../transaction/chunks.ts"
 import { diffMap } from "./hashMapDiff.ts"
 import { diffList } from "./listDiff.ts"
 import * as PersistentMap from "./persistentMap.ts"
@@ -51,9 +51,11 @@ import {
 import { preserveUnknownFields } from "./unknownFields.ts"
 import { clearSubtree, type StateWriteSet } from "./writeSet.ts"
 
+const onlyChunkKey = (prefix: Uint8Array): Uint8Array => Chunks.chunkKey(Layout.termKey(prefix), 1, 1)
+
 const clearStored = (writes: StateWriteSet, prefix: Uint8Array, shape: StoredShape): void => {
   if (shape.kind === "absent" || shape.kind === "moved") return
-  if (shape.kind === "term" && shape.chunkCount === 1) writes.clear(Layout.chunkKey(prefix, 0))
+  if (shape.kind === "term" && shape.chunkCount === 1) writes.clear(onlyChunkKey(prefix))
   else clearSubtree(writes, prefix)
 }
 
@@ -107,7 +109,7 @@ const cachedKeys = (plan: TermPlan, prefix: Uint8Array, previous: TermShape | un
   previous === undefined || !plan.isSingleton
     ? undefined
     : previous.keys ??
-      { prefix: Bytes.detach(prefix), firstChunk: Bytes.intern(Bytes.detach(Layout.chunkKey(prefix, 0))) }
+      { prefix: Bytes.detach(prefix), onlyChunk: Bytes.intern(Bytes.detach(onlyChunkKey(prefix))) }
 
 /**
  * Returns `data` with the unknown fields of the part that it replaces (invariant 5). The fields are dropped if they
@@ -132,17 +134,10 @@ const writeData = (
   path: Path
 ): number => {
   const bytes = encodeMsgpack(data, path)
-  const chunkCount = Math.ceil(bytes.length / CHUNK_BYTES)
-  for (let i = 0; i < chunkCount; i++) {
-    const chunk = Bytes.readonlySlice(bytes, i * CHUNK_BYTES, (i + 1) * CHUNK_BYTES)
-    writes.set(i === 0 && keys !== undefined ? keys.firstChunk : Layout.chunkKey(prefix, i), chunk, path)
-  }
-  if (previous !== undefined && previous.chunkCount > chunkCount) {
-    writes.clearRange(
-      Layout.chunkKey(prefix, chunkCount),
-      Ranges.endOf(Layout.chunkKey(prefix, previous.chunkCount - 1))
-    )
-  }
+  const chunkCount = Chunks.countChunks(bytes.length)
+  if (previous !== undefined && previous.chunkCount !== chunkCount) clearStored(writes, prefix, previous)
+  if (chunkCount === 1 && keys !== undefined) writes.set(keys.onlyChunk, bytes, path)
+  else Chunks.split(Layout.termKey(prefix), bytes, (key, chunk) => writes.set(key, chunk, path))
   return chunkCount
 }
 

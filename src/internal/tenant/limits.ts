@@ -6,9 +6,6 @@ export const MAX_CALL_TIMEOUT_MILLIS = 24 * 60 * 60 * 1000
 /** Length in bytes of a tenant layer's unique id: a 16-byte process id and a 4-byte counter. */
 export const INSTANCE_ID_BYTES = 20
 
-/** Size in bytes of one chunk of a large value. A chunk and its header together fit within the store's value limit. */
-export const CHUNK_BYTES = 90_000
-
 /** Largest absolute timestamp that `Date` can represent. */
 const MAX_DATE_MILLIS = 8.64e15
 

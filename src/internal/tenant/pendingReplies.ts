@@ -30,11 +30,11 @@ import * as Counters from "../encoding/counters.ts"
 import { keepRunning } from "../runtime/backgroundLoop.ts"
 import { logWarning } from "../telemetry/logging.ts"
 import type { Attempt } from "../transaction/attempt.ts"
+import { CHUNK_BYTES } from "../transaction/chunks.ts"
 import { transact, type TransactionTarget } from "../transaction/retryLoop.ts"
 import { CurrentAttempt } from "../transaction/service.ts"
 import { awaitWatch, type KeyWatch, watchKey } from "../transaction/watch.ts"
 import { processPrefix } from "./layout.ts"
-import { CHUNK_BYTES } from "./limits.ts"
 
 /** Maximum number of reply rows that one poll reads. If there are more, the next poll follows immediately. */
 const MAX_ROWS_PER_POLL = 1_000

@@ -294,7 +294,10 @@ storeSuite((store, backend) => {
           ["an index entry of job \"finished\" is outdated", cleared(first("job", "finished"))],
           ["job \"running\" has a lease, but is not running", cleared(first("job", "running"))],
           ["has missing data chunks", cleared(first("chunk", "later"))],
-          ["a data chunk belongs to job \"dead\", which does not exist or is not chunked", added("chunk", "dead", 0)],
+          [
+            "a data chunk belongs to job \"dead\", which does not exist or is not chunked",
+            added("chunk", "dead", 1, 1)
+          ],
           ["job \"dead\" is dead, but has no index entry", cleared(first("ended", "dead"))],
           ["finished jobs, but found 2", added("ended", "finished", 7, "none")],
           ["job \"later\" is pending, but has no index entry", cleared(first("pending"))],
@@ -386,9 +389,9 @@ storeSuite((store, backend) => {
             setTo(first("next"), packValue(1))
           ],
           ["server unreadable: durable action 1", corrupted(last("row"))],
-          ["server chunks: durable action 0 is missing its first chunk", cleared(first("row"))],
+          ["server chunks: durable action 0: it has 2 of 3 chunks", cleared(first("row"))],
           [
-            "server chunks: durable action 0 has 2 of 3 chunks",
+            "server chunks: durable action 0: it has 2 of 3 chunks",
             cleared(Effect.map(requireRows(outbox, "row"), ([, row]) => row!))
           ],
           ["shows 2 waiting durable actions, but found 1", cleared(last("row"))],

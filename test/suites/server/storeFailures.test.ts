@@ -83,7 +83,7 @@ storeSuite((name, backend) => {
         const { state } = yield* serverKeys(["LockServer"])
         yield* overwrite([{
           op: "set",
-          key: Buffer.concat([state, Buffer.from("\x15\x01\x02count\x00\x14\x14", "latin1")]),
+          key: Buffer.concat([state, Buffer.from("\x15\x01\x02count\x00\x14\x15\x01\x15\x01", "latin1")]),
           value: Uint8Array.of(0xc1)
         }])
         yield* go

@@ -5,7 +5,7 @@
  * ```
  * <library> "j" <type>
  *   "job" <id>                                    the job row (storage/row.ts)
- *   "chunk" <id> <n>                              data that is too large for the row
+ *   "chunk" <id> <i> <n>                          data that is too large for the row
  *   "now" <-priority> <order> <ms> <id>           pending jobs that were due immediately, by read version
  *   "pending" <-priority> <ms> <id>               scheduled jobs, in order of due time
  *   "pending-parked" <key> <-priority> <ms> <id>  scheduled jobs whose concurrency key is at its limit
@@ -175,12 +175,8 @@ export class JobKeys {
     this.#lastJob = this.#lastLease = undefined
   }
 
-  chunk(id: Tuple.Element, index: number): Uint8Array {
-    return Tuple.pack([id, index], this.chunks)
-  }
-
-  chunkRange(id: Tuple.Element): Tuple.KeyRange {
-    return Tuple.range([id], this.chunks)
+  data(id: Tuple.Element): Uint8Array {
+    return Tuple.pack([id], this.chunks)
   }
 
   pendingJob({ id, priority, scheduledAt }: Position): Uint8Array {

@@ -5,6 +5,7 @@
 import * as Effect from "effect/Effect"
 import type * as Tuple from "../../../Tuple.ts"
 import * as Counters from "../../encoding/counters.ts"
+import * as Chunks from "../../transaction/chunks.ts"
 import type { State } from "../definition/layout.ts"
 import type { JobScope } from "../definition/model.ts"
 import { deferredWrites } from "./deferredWrites.ts"
@@ -54,8 +55,7 @@ export const removeDamaged = Effect.fnUntraced(function*(jobScope: JobScope, id:
   yield* resolveDependentsOfDamaged(jobScope, id)
   yield* clearParentLinks(jobScope, id)
   tx.clear(keys.job(id))
-  const chunks = keys.chunkRange(id)
-  tx.clearRange(chunks.begin, chunks.end)
+  Chunks.clear(tx, keys.data(id))
   if (wasRunning) {
     tx.add(keys.transition("running", "none"), Counters.PLUS_ONE)
     writes.notify(keys.revokedWatchKey)

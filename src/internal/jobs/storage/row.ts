@@ -9,8 +9,8 @@ import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import { packValue, unpackZeroCopy } from "../../encoding/codec.ts"
 import { decodeTraceContext, encodeTraceContext, type TraceContext } from "../../telemetry/traceContext.ts"
-import { CHUNK_BYTES } from "../../tenant/limits.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
+import * as Chunks from "../../transaction/chunks.ts"
 import { type DependentsId, type JobKeys, type State, STATES } from "../definition/layout.ts"
 import { ID_LIMIT_BYTES } from "../definition/model.ts"
 
@@ -293,17 +293,10 @@ export const writeRow = (
   before: StoredJobRow | undefined,
   after: StoredJobRow | undefined
 ): void => {
-  if (before !== undefined && before.body !== after?.body && !isInline(before.body)) {
-    const { begin, end } = keys.chunkRange(id)
-    tx.clearRange(begin, end)
-  }
+  if (before !== undefined && before.body !== after?.body && !isInline(before.body)) Chunks.clear(tx, keys.data(id))
   if (after === undefined) return tx.clear(keys.job(id))
   tx.set(keys.job(id), encodeRow(after))
-  if (before?.body === after.body || isInline(after.body)) return
-  const bytes = after.body.bytes!
-  for (let i = 0; i * CHUNK_BYTES < bytes.length; i++) {
-    tx.set(keys.chunk(id, i), Bytes.readonlySlice(bytes, i * CHUNK_BYTES, (i + 1) * CHUNK_BYTES))
-  }
+  if (before?.body !== after.body && !isInline(after.body)) Chunks.write(tx, keys.data(id), after.body.bytes!)
 }
 
 /** The encoded data of a job and, if present, of its next run. */
@@ -325,6 +318,5 @@ export const readData = (
     next: nextBytes === -1 ? undefined : Bytes.readonlySlice(combined, dataBytes, dataBytes + nextBytes)
   })
   if (bytes !== undefined) return Effect.succeed(split(bytes))
-  const { begin, end } = keys.chunkRange(id)
-  return Effect.map(tx.getRange(begin, end), (rows) => split(Bytes.concatAll(rows.map((row) => row.value))))
+  return Effect.map(Chunks.read(tx, keys.data(id)), (value) => split(Chunks.bytesIfIntact(value)))
 }

@@ -15,8 +15,8 @@ import { getCodec } from "../../encoding/codec.ts"
 import * as Envelopes from "../../queue/envelope.ts"
 import * as Queue from "../../queue/queue.ts"
 import { currentTraceContext } from "../../telemetry/traceContext.ts"
-import { CHUNK_BYTES } from "../../tenant/limits.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
+import { countChunks } from "../../transaction/chunks.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
 import { InvalidOption, InvalidPayload, PayloadTooLarge, QueueFull, UnknownMessage } from "../definition/errors.ts"
 import type { CastInput, Definition, Message, MessageKind } from "../definition/model.ts"
@@ -243,7 +243,7 @@ export const encodeCasts = (
     items.push(bytes.success)
   }
   const bytes = items.reduce(
-    (sum, item) => sum + item.length + CHUNK_OVERHEAD_BYTES * Math.ceil(item.length / CHUNK_BYTES),
+    (sum, item) => sum + item.length + CHUNK_OVERHEAD_BYTES * countChunks(item.length),
     0
   )
   return bytes <= MAX_CAST_BATCH_BYTES ? Result.succeed(items) : Result.fail(

@@ -25,13 +25,14 @@ import { removeJob } from "../../jobs/storage/removal.ts"
 import { decodeRow, readData, type StoredJobRow } from "../../jobs/storage/row.ts"
 import { CurrentTenant } from "../../tenant/service.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
+import * as Chunks from "../../transaction/chunks.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
 import { InvalidOption, InvalidPayload } from "../definition/errors.ts"
 import { type Definition, DefinitionKey } from "../definition/model.ts"
 import { formatTuid } from "../storage/layout.ts"
 import { type DurableActionData, getActionJobModel, getActionJobModels } from "./jobs.ts"
-import { appendToOutbox, assembleOutboxRows, decodeActionTuid, OutboxKeys } from "./storage.ts"
+import { appendToOutbox, decodeActionTuid, decodeOutboxRow, OutboxKeys } from "./storage.ts"
 
 const DEFAULT_PAGE_SIZE = 100
 
@@ -287,8 +288,9 @@ const listWaitingActions = Effect.fnUntraced(function*(
   const from = after === null ? begin : Bytes.keyAfter(Bytes.concat(keys.rows, Buffer.from(after, "hex")))
   const rows = yield* tx.getRange(from, end, { limit: MAX_CHUNKS_PER_PAGE, snapshot: true })
   const isLast = rows.length < MAX_CHUNKS_PER_PAGE
-  const entries = assembleOutboxRows(keys, rows, isLast).slice(0, limit)
-  const actions = entries.map(({ entry, tuid }): Action => {
+  const values = Chunks.assemble(rows, isLast, limit)
+  const actions = values.map((value): Action => {
+    const { entry, tuid } = decodeOutboxRow(keys, value)
     const tag = entry?.tag ?? ""
     const unreadable = Result.fail({ field: "", problem: "the outbox row cannot be decoded" })
     const data = entry === undefined ? unreadable : Result.flatMap(
@@ -307,7 +309,7 @@ const listWaitingActions = Effect.fnUntraced(function*(
       endedAt: undefined
     }
   })
-  const last = entries.at(-1)?.lastKey
+  const last = values.at(-1)?.keys.at(-1)
   const isEnd = last === undefined || isLast && last === rows.at(-1)!.key
   return { actions, next: isEnd ? undefined : Buffer.from(last.subarray(keys.rows.length)).toString("hex") }
 })

@@ -31,8 +31,9 @@ import { genericModel, getJobKeys, type JobScope } from "../../jobs/definition/m
 import { addEncoded } from "../../jobs/operations/operations.ts"
 import { decodeTraceContext, encodeTraceContext, type TraceContext } from "../../telemetry/traceContext.ts"
 import { libraryPrefix } from "../../tenant/layout.ts"
-import { CHUNK_BYTES, isCount } from "../../tenant/limits.ts"
+import { isCount } from "../../tenant/limits.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
+import * as Chunks from "../../transaction/chunks.ts"
 
 /** The tag given to rows that cannot be decoded. */
 export const DAMAGED_TAG = ""
@@ -96,8 +97,8 @@ const encode = ({ data, id, tag, trace }: OutboxEntry): Uint8Array =>
   packValue([FORMAT, id, tag, data, trace === undefined ? null : encodeTraceContext(trace)])
 
 /** Returns `undefined` for a damaged row. */
-const decode = (bytes: Uint8Array): OutboxEntry | undefined => {
-  const fields = Result.getOrUndefined(unpackZeroCopy(bytes))
+const decode = (row: Chunks.ChunkedValue): OutboxEntry | undefined => {
+  const fields = Result.getOrUndefined(unpackZeroCopy(Chunks.bytesIfIntact(row)))
   if (!Array.isArray(fields) || fields.length !== 5 || fields[0] !== FORMAT) return undefined
   const [, id, tag, data, trace] = fields as Array<unknown>
   const isEntry = typeof id === "string" && id !== "" && typeof tag === "string" && data instanceof Uint8Array
@@ -129,68 +130,13 @@ export const decodeActionTuid = (data: unknown): Tuple.Tuple | undefined =>
     ? Result.getOrUndefined(Tuple.unpackResult(data[0]))
     : undefined
 
-/** The bytes of a stored row and the keys of its chunks. */
-interface Row {
-  readonly keys: ReadonlyArray<Uint8Array>
-  readonly bytes: Uint8Array
-}
-
-const write = (tx: Attempt, prefix: Uint8Array, sequence: number, bytes: Uint8Array): void => {
-  const chunkCount = Math.max(1, Math.ceil(bytes.length / CHUNK_BYTES))
-  for (let i = 0; i < chunkCount; i++) {
-    tx.set(Tuple.pack([sequence, i, chunkCount], prefix), bytes.subarray(i * CHUNK_BYTES, (i + 1) * CHUNK_BYTES))
-  }
-}
-
-/** Returns the chunk count from the key of a row's first chunk, or 1 for any other key. */
-const decodeChunkCount = (prefix: Uint8Array, key: Uint8Array): number => {
-  const [sequence, index, chunkCount] = Result.getOrElse(Tuple.unpackResult(key, prefix.length), () => [])
-  return isCount(sequence) && index === 0 && isCount(chunkCount) ? chunkCount : 1
-}
-
-/** Reads the first row of an outbox. An incomplete row is returned as it is and later fails to decode. */
-const readFirstRow = Effect.fnUntraced(
-  function*(tx: Attempt, prefix: Uint8Array): Effect.fn.Return<Row | undefined> {
-    const { begin, end } = Tuple.range([], prefix)
-    const [found] = yield* tx.getRange(begin, end, { limit: 1 })
-    if (found === undefined) return undefined
-    const chunkCount = decodeChunkCount(prefix, found.key)
-    if (chunkCount === 1) return { keys: [found.key], bytes: found.value }
-    const [sequence] = Tuple.unpack(found.key, prefix.length)
-    const rowRange = Tuple.range([sequence!], prefix)
-    const rows = yield* tx.getRange(rowRange.begin, rowRange.end, { limit: chunkCount })
-    return { keys: rows.map(({ key }) => key), bytes: Bytes.concatAll(rows.map(({ value }) => value)) }
-  }
-)
-
-/**
- * Joins ordered chunks, which may belong to several servers, into outbox entries. `isEnd` says that no more chunks
- * follow. If it is false, an incomplete last row is omitted. If it is true, that row is returned without an `entry`,
- * because it cannot be decoded.
- */
-export const assembleOutboxRows = (
+/** Decodes a waiting action and the tuid of its server. `entry` is `undefined` if the row is damaged. */
+export const decodeOutboxRow = (
   keys: OutboxKeys,
-  rows: ReadonlyArray<{ readonly key: Uint8Array; readonly value: Uint8Array }>,
-  isEnd: boolean
-): ReadonlyArray<
-  { readonly tuid: Tuple.Tuple; readonly entry: OutboxEntry | undefined; readonly lastKey: Uint8Array }
-> => {
-  const entries: Array<{ tuid: Tuple.Tuple; entry: OutboxEntry | undefined; lastKey: Uint8Array }> = []
-  for (let start = 0; start < rows.length;) {
-    const { key } = rows[start]!
-    const [tuid, , index, chunkCount] = Result.getOrElse(Tuple.unpackResult(key, keys.rows.length), () => [])
-    const expectedChunks = index === 0 && isCount(chunkCount) ? Math.max(1, chunkCount) : 1
-    if (start + expectedChunks > rows.length && !isEnd) break
-    const count = Math.min(expectedChunks, rows.length - start)
-    const chunks = rows.slice(start, start + count)
-    entries.push({
-      tuid: Array.isArray(tuid) ? tuid : [],
-      entry: decode(Bytes.concatAll(chunks.map(({ value }) => value))),
-      lastKey: chunks.at(-1)!.key
-    })
-    start += count
-  }
-  return entries
+  row: Chunks.ChunkedValue
+): { readonly tuid: Tuple.Tuple; readonly entry: OutboxEntry | undefined } => {
+  const [tuid] = Result.getOrElse(Tuple.unpackResult(row.keys[0]!, keys.rows.length), () => [])
+  return { tuid: Array.isArray(tuid) ? tuid : [], entry: decode(row) }
 }
 
 /** Adds the job for an action and records it as the head of the outbox (invariant 1). */
@@ -239,7 +185,7 @@ export const appendToOutbox = Effect.fnUntraced(function*(
       yield* makeHead(tx, name, keys, tuid, entry)
       next = 0
     } else {
-      write(tx, rows, next++, encode(entry))
+      Chunks.write(tx, Tuple.pack([next++], rows), encode(entry))
       tx.add(keys.count, Counters.PLUS_ONE)
     }
   }
@@ -253,8 +199,7 @@ export const promoteNextAction = Effect.fnUntraced(function*(
   tuid: Tuple.Tuple
 ): Effect.fn.Return<void> {
   const keys = new OutboxKeys(tx.prefix, name)
-  const prefix = keys.serverRows(tuid)
-  const row = yield* readFirstRow(tx, prefix)
+  const [row] = yield* Chunks.peek(tx, Tuple.range([], keys.serverRows(tuid)), 1, false)
   if (row === undefined) {
     tx.clear(keys.head(tuid))
     tx.clear(keys.next(tuid))
@@ -269,7 +214,7 @@ export const promoteNextAction = Effect.fnUntraced(function*(
     data: packValue(encodeActionData(tuid, row.bytes)),
     trace: undefined
   }
-  yield* makeHead(tx, name, keys, tuid, decode(row.bytes) ?? damaged)
+  yield* makeHead(tx, name, keys, tuid, decode(row) ?? damaged)
 })
 
 /**

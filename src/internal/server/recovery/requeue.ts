@@ -7,14 +7,12 @@
  */
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
-import * as Tuple from "../../../Tuple.ts"
 import { sanitizeText } from "../../diagnostics/sanitize.ts"
-import * as Bytes from "../../encoding/bytes.ts"
 import * as DeadLetters from "../../queue/deadLetters.ts"
 import * as Envelopes from "../../queue/envelope.ts"
 import * as Queue from "../../queue/queue.ts"
-import { CHUNK_BYTES } from "../../tenant/limits.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
+import * as Chunks from "../../transaction/chunks.ts"
 import * as Replies from "../client/replyCodec.ts"
 import { replyIfWaiting } from "../client/replyDelivery.ts"
 import * as IdempotencyRecords from "../storage/idempotencyRecords.ts"
@@ -30,18 +28,12 @@ export interface NewDeadLetter {
 }
 
 /** Stores a message under the lock token while its locked handler runs. */
-export const storeLockedMessage = (tx: Attempt, keys: ServerKeys, token: Uint8Array, message: Uint8Array): void => {
-  const prefix = keys.lockMessage(token)
-  for (let i = 0; i * CHUNK_BYTES < message.length; i++) {
-    tx.set(Tuple.pack([i], prefix), message.subarray(i * CHUNK_BYTES, (i + 1) * CHUNK_BYTES))
-  }
-}
+export const storeLockedMessage = (tx: Attempt, keys: ServerKeys, token: Uint8Array, message: Uint8Array): void =>
+  Chunks.write(tx, keys.lockMessage(token), message)
 
 /** Deletes the message stored under a lock, after it has been handled. */
-export const clearLockedMessage = (tx: Attempt, keys: ServerKeys, token: Uint8Array): void => {
-  const { begin, end } = Tuple.range([], keys.lockMessage(token))
-  tx.clearRange(begin, end)
-}
+export const clearLockedMessage = (tx: Attempt, keys: ServerKeys, token: Uint8Array): void =>
+  Chunks.clear(tx, keys.lockMessage(token))
 
 export interface RequeueOptions {
   /** The message's new count of failed delivery attempts. */
@@ -64,12 +56,11 @@ export const requeue = (
   keys: ServerKeys,
   token: Uint8Array,
   { attempts, cause, threshold }: RequeueOptions
-): Effect.Effect<NewDeadLetter | undefined> => {
-  const { begin, end } = Tuple.range([], keys.lockMessage(token))
-  return Effect.flatMap(tx.getRange(begin, end), (rows) => {
-    if (rows.length === 0) return Effect.undefined
-    tx.clearRange(begin, end)
-    const message = Bytes.concatAll(rows.map((row) => row.value))
+): Effect.Effect<NewDeadLetter | undefined> =>
+  Effect.flatMap(Chunks.read(tx, keys.lockMessage(token)), (stored) => {
+    if (stored === undefined) return Effect.undefined
+    clearLockedMessage(tx, keys, token)
+    const message = stored.bytes
     if (attempts < threshold) {
       Queue.push(tx, keys, message, attempts)
       // `Queue.push` counts the message as enqueued a second time. The queue length stays correct, because the message
@@ -81,7 +72,6 @@ export const requeue = (
     const deadLetter = { id, message, attempts, cause: sanitizeText(cause) }
     return Effect.as(writeDeadLetter(tx, keys, deadLetter), deadLetter)
   })
-}
 
 /** Writes a dead letter, replies to the message's waiting caller, and frees its idempotency record. */
 export const writeDeadLetter = (

@@ -3,7 +3,7 @@
  *
  * ```
  * <server> "idem" <key>                 the record
- *          "idemChunk" <key> <i>        further chunks of a long reply
+ *          "idemChunk" <key> <i> <n>    a reply that is too long for the record, as a chunked value
  *          "idemExpiry" <millis> <key>  index of done and free records by expiry time
  *          "idemOpen" <key>             index of records whose message awaits a deferred reply or holds the lock
  *          "idemCount"                  number of open and done records
@@ -23,12 +23,12 @@
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import * as Tuple from "../../../Tuple.ts"
-import * as Bytes from "../../encoding/bytes.ts"
 import { packValue, unpackValue } from "../../encoding/codec.ts"
 import * as Counters from "../../encoding/counters.ts"
 import { allReads } from "../../runtime/eager.ts"
-import { CHUNK_BYTES, isCount, isTime } from "../../tenant/limits.ts"
+import { isTime } from "../../tenant/limits.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
+import * as Chunks from "../../transaction/chunks.ts"
 import { signalKey } from "../../transaction/watch.ts"
 import { decodeAlarm, moveAlarm } from "./alarmIndex.ts"
 import type { ServerKeys } from "./layout.ts"
@@ -67,18 +67,15 @@ export type IdempotencyRecord =
     readonly fingerprint: Uint8Array
     readonly tag: string
     readonly expiryMillis: number
-    /** The first chunk of the encoded reply, or `undefined` for a cast. */
-    readonly reply: Uint8Array | undefined
-    /** Number of reply chunks after the first. */
-    readonly extraChunks: number
+    /** The encoded reply, `"chunked"` if it is stored separately, or `undefined` for a cast. */
+    readonly reply: Uint8Array | "chunked" | undefined
     /** The id of the message that opened the record. */
     readonly messageId: string
   }
 
 export const recordKey = (keys: ServerKeys, key: string): Uint8Array => Tuple.pack([key], keys.idempotency.records)
 
-const chunkKey = (keys: ServerKeys, key: string, index: number): Uint8Array =>
-  Tuple.pack([key, index], keys.idempotency.chunks)
+const replyKey = (keys: ServerKeys, key: string): Uint8Array => Tuple.pack([key], keys.idempotency.chunks)
 
 const expiryKey = (keys: ServerKeys, expiryMillis: number, key: string): Uint8Array =>
   Tuple.pack([expiryMillis, key], keys.idempotency.expiries)
@@ -96,17 +93,14 @@ export const decode = (bytes: Uint8Array | undefined): IdempotencyRecord | undef
       : undefined
   }
   if (kind !== DONE && kind !== FREE) return undefined
-  const [expiryMillis, tag, reply, extraChunks, messageId] = fields
-  if (!isTime(expiryMillis) || typeof tag !== "string" || !isCount(extraChunks) || typeof messageId !== "string") {
-    return undefined
-  }
+  const [expiryMillis, tag, reply, messageId] = fields
+  if (!isTime(expiryMillis) || typeof tag !== "string" || typeof messageId !== "string") return undefined
   return {
     _tag: kind === DONE ? "Done" : "Free",
     fingerprint,
     expiryMillis,
     tag,
-    reply: reply instanceof Uint8Array ? reply : undefined,
-    extraChunks,
+    reply: reply instanceof Uint8Array || reply === "chunked" ? reply : undefined,
     messageId
   }
 }
@@ -115,20 +109,16 @@ export const decode = (bytes: Uint8Array | undefined): IdempotencyRecord | undef
 export const read = (tx: Attempt, keys: ServerKeys, key: string): Effect.Effect<IdempotencyRecord | undefined> =>
   Effect.map(tx.get(recordKey(keys, key)), decode)
 
-/** Reads the complete reply of a record, including its extra chunks. */
+/** Returns the reply of a record, reading its chunks if necessary. */
 export const readReply = (
   tx: Attempt,
   keys: ServerKeys,
   key: string,
   record: Extract<IdempotencyRecord, { readonly _tag: "Done" | "Free" }>
-): Effect.Effect<Uint8Array | undefined> => {
-  if (record.reply === undefined || record.extraChunks === 0) return Effect.succeed(record.reply)
-  const { begin, end } = Tuple.range([key], keys.idempotency.chunks)
-  return Effect.map(
-    tx.getRange(begin, end),
-    (rows) => Bytes.concatAll([record.reply!, ...rows.map(({ value }) => value)])
-  )
-}
+): Effect.Effect<Uint8Array | undefined> =>
+  record.reply === "chunked"
+    ? Effect.map(Chunks.read(tx, replyKey(keys, key)), Chunks.bytesIfIntact)
+    : Effect.succeed(record.reply)
 
 const write = (tx: Attempt, keys: ServerKeys, key: string, data: ReadonlyArray<unknown>): void => {
   const storeKey = recordKey(keys, key)
@@ -150,15 +140,15 @@ export const open = (
   tx.set(recordKey(keys, key), packValue([FORMAT, OPEN, fingerprint, messageId]))
 }
 
-/** Deletes the expiry index entry and the extra reply chunks of a done or free record. */
+/** Deletes the expiry index entry and the reply chunks of a done or free record. */
 const clearExpiryAndChunks = (
   tx: Attempt,
   keys: ServerKeys,
   key: string,
-  { expiryMillis, extraChunks }: Extract<IdempotencyRecord, { readonly _tag: "Done" | "Free" }>
+  { expiryMillis, reply }: Extract<IdempotencyRecord, { readonly _tag: "Done" | "Free" }>
 ): void => {
   tx.clear(expiryKey(keys, expiryMillis, key))
-  for (let index = 0; index < extraChunks; index++) tx.clear(chunkKey(keys, key, index))
+  if (reply === "chunked") Chunks.clear(tx, replyKey(keys, key))
 }
 
 /** Keeps a record open after its message's handler has returned. A later transaction completes or frees it. */
@@ -208,13 +198,9 @@ const finish = Effect.fnUntraced(function*(
   const record = yield* read(tx, keys, key)
   if (record?._tag !== "Open" || record.messageId !== messageId) return undefined
   const expiryMillis = Math.ceil(tx.timeMillis + retentionMillis)
-  const bytes = reply ?? new Uint8Array(0)
-  const extraChunks = Math.max(0, Math.ceil(bytes.length / CHUNK_BYTES) - 1)
-  const firstChunk = reply === undefined ? null : Bytes.readonlySlice(bytes, 0, CHUNK_BYTES)
-  write(tx, keys, key, [kind, record.fingerprint, expiryMillis, tag, firstChunk, extraChunks, messageId])
-  for (let i = 0; i < extraChunks; i++) {
-    tx.set(chunkKey(keys, key, i), Bytes.readonlySlice(bytes, (i + 1) * CHUNK_BYTES, (i + 2) * CHUNK_BYTES))
-  }
+  const isChunked = reply !== undefined && reply.length > Chunks.CHUNK_BYTES
+  write(tx, keys, key, [kind, record.fingerprint, expiryMillis, tag, isChunked ? "chunked" : reply ?? null, messageId])
+  if (isChunked) Chunks.write(tx, replyKey(keys, key), reply)
   if (record.isIndexed) tx.clear(openIndexKey(keys, key))
   tx.set(expiryKey(keys, expiryMillis, key), new Uint8Array(0))
   if (kind === FREE) tx.add(keys.idempotency.count, Counters.MINUS_ONE)

@@ -8,7 +8,7 @@
  *                               "item" <versionstamp> <i> <n>  queued messages
  *                               "push" / "pop"                 counters of enqueued and dequeued messages
  *                               "wait" <millis> <caller> <id>  waiting markers of calls
- *                               "lock" <token> <i>             the message that holds the lock, until handled or requeued
+ *                               "lock" <token> <i> <n>         the message that holds the lock, until handled or requeued
  *                               "dead" <versionstamp> <i> <n>  dead letters
  *                               "deadCount"                    number of dead letters
  *                               "idem" / "idemChunk" / ...     idempotency records, see idempotencyRecords.ts

@@ -23,9 +23,9 @@ import { type Mask, SECRET, union, UNKNOWN } from "../../encoding/redactionMask.
 import { describeSchema } from "../../encoding/schemaDescription.ts"
 import { decodeMask, encodeMask, marksSecret } from "../../encoding/storedMask.ts"
 import { libraryPrefix } from "../../tenant/layout.ts"
-import { CHUNK_BYTES } from "../../tenant/limits.ts"
 import { ManifestCache } from "../../tenant/manifestCache.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
+import { CHUNK_BYTES } from "../../transaction/chunks.ts"
 import type { Definition, MessageKind } from "../definition/model.ts"
 
 const FORMAT = 1

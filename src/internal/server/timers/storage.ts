@@ -2,7 +2,7 @@
  * Key layout and encoding of a server's timers.
  *
  * ```
- * <server> "timer" <due> <version> <index> <generation> <chunk>   a timer, split into chunks if it is large
+ * <server> "timer" <due> <version> <index> <generation> <i> <n>   a timer, as a chunked value
  *          "timerId" <id>                                         the id record: generation and position of the timer
  *          "timerCount"                                           the number of timers
  *          "alarm"                                                due time of a hosted server's alarm
@@ -18,11 +18,10 @@
 import * as Result from "effect/Result"
 import type { KeyValue } from "../../../Backend.ts"
 import * as Tuple from "../../../Tuple.ts"
-import * as Bytes from "../../encoding/bytes.ts"
 import { packValue, unpackValue } from "../../encoding/codec.ts"
-import * as Ranges from "../../encoding/tuple/ranges.ts"
-import { CHUNK_BYTES, isTime } from "../../tenant/limits.ts"
+import { isTime } from "../../tenant/limits.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
+import * as Chunks from "../../transaction/chunks.ts"
 import type { ServerKeys } from "../storage/layout.ts"
 
 const FORMAT = 1
@@ -58,7 +57,7 @@ export interface TimerRow {
   readonly keys: ReadonlyArray<Uint8Array>
 }
 
-const timerPrefix = (keys: ServerKeys, { due, index, version }: TimerPosition, generation: Uint8Array): Uint8Array =>
+const timerKey = (keys: ServerKeys, { due, index, version }: TimerPosition, generation: Uint8Array): Uint8Array =>
   Tuple.pack([due, version, index, generation], keys.timers)
 
 const encodeRecurrence = (recurrence: TimerRecurrence | undefined) =>
@@ -81,60 +80,32 @@ const decodeRecurrence = (data: unknown): TimerRecurrence | undefined | "unknown
 export const write = (tx: Attempt, keys: ServerKeys, timer: StoredTimer): void => {
   const { id, generation, message, recurrence } = timer
   const bytes = packValue([FORMAT, id, generation, encodeRecurrence(recurrence), message])
-  const prefix = timerPrefix(keys, timer, generation)
-  for (let chunk = 0; chunk * CHUNK_BYTES < bytes.length; chunk++) {
-    tx.set(Tuple.pack([chunk], prefix), Bytes.readonlySlice(bytes, chunk * CHUNK_BYTES, (chunk + 1) * CHUNK_BYTES))
-  }
+  Chunks.write(tx, timerKey(keys, timer, generation), bytes)
 }
 
 /** Deletes all chunks of a timer. */
-export const clear = (tx: Attempt, keys: ServerKeys, position: TimerPosition, generation: Uint8Array): void => {
-  const begin = timerPrefix(keys, position, generation)
-  tx.clearRange(begin, Ranges.endOf(begin))
-}
-
-/** The decoded key of a timer. */
-interface TimerKey extends TimerPosition {
-  readonly generation: Uint8Array
-}
+export const clear = (tx: Attempt, keys: ServerKeys, position: TimerPosition, generation: Uint8Array): void =>
+  Chunks.clear(tx, timerKey(keys, position, generation))
 
 /** Returns `undefined` for a malformed key. */
-const decodeTimerKey = (keys: ServerKeys, key: Uint8Array): TimerKey | undefined => {
+const decodePosition = (keys: ServerKeys, key: Uint8Array): TimerPosition | undefined => {
   const elements = Result.getOrUndefined(Tuple.unpackResult(key, keys.timers.length))
-  if (elements?.length !== 5) return undefined
+  if (elements?.length !== 4) return undefined
   const [due, version, index, generation] = elements
   if (typeof due !== "number" || typeof index !== "number" || !(generation instanceof Uint8Array)) return undefined
-  return typeof version === "number" || typeof version === "bigint" ? { due, version, index, generation } : undefined
+  return typeof version === "number" || typeof version === "bigint" ? { due, version, index } : undefined
 }
 
-const isSameTimer = (a: TimerKey, b: TimerKey | undefined): boolean =>
-  b !== undefined && a.due === b.due && a.index === b.index && Tuple.equalsBytes(a.generation, b.generation)
-
-/**
- * Joins ordered chunks into timers. `isEnd` says that no more chunks follow. If it is false, the last timer may be
- * incomplete and is omitted, unless it is the only timer.
- */
-export const assemble = (keys: ServerKeys, rows: ReadonlyArray<KeyValue>, isEnd: boolean): ReadonlyArray<TimerRow> => {
-  const timers: Array<TimerRow> = []
-  for (let start = 0; start < rows.length;) {
-    const position = decodeTimerKey(keys, rows[start]!.key)
-    let end = start + 1
-    if (position !== undefined) {
-      while (end < rows.length && isSameTimer(position, decodeTimerKey(keys, rows[end]!.key))) {
-        end++
-      }
-    }
-    if (end === rows.length && !isEnd && start > 0) break
-    const chunks = rows.slice(start, end)
-    timers.push({
-      timer: position && decodeTimer(position, Bytes.concatAll(chunks.map((row) => row.value))),
+/** Joins ordered chunks into timers. See `Chunks.assemble` for `isEnd`. */
+export const assemble = (keys: ServerKeys, rows: ReadonlyArray<KeyValue>, isEnd: boolean): ReadonlyArray<TimerRow> =>
+  Chunks.assemble(rows, isEnd).map((value) => {
+    const position = decodePosition(keys, Chunks.keyOf(value))
+    return {
+      timer: position && decodeTimer(position, Chunks.bytesIfIntact(value)),
       due: position?.due ?? -Infinity,
-      keys: chunks.map((row) => row.key)
-    })
-    start = end
-  }
-  return timers
-}
+      keys: value.keys
+    }
+  })
 
 const decodeTimer = ({ due, index, version }: TimerPosition, bytes: Uint8Array): StoredTimer | undefined => {
   const data = Result.getOrUndefined(unpackValue(bytes))

@@ -15,9 +15,9 @@ import type { Page } from "../../encoding/page.ts"
 import { union, UNKNOWN } from "../../encoding/redactionMask.ts"
 import * as Ranges from "../../encoding/tuple/ranges.ts"
 import { toDateTime } from "../../jobs/definition/model.ts"
-import * as Chunks from "../../queue/chunks.ts"
 import * as DeadLetters from "../../queue/deadLetters.ts"
 import * as Envelopes from "../../queue/envelope.ts"
+import { formatId, rangeForId } from "../../queue/ids.ts"
 import * as Queue from "../../queue/queue.ts"
 import { decodeAlarm } from "../../server/storage/alarmIndex.ts"
 import * as Header from "../../server/storage/header.ts"
@@ -28,6 +28,7 @@ import type { TimerRecurrence } from "../../server/timers/storage.ts"
 import * as TimerRows from "../../server/timers/storage.ts"
 import { parseRows, toJson } from "../../state/read.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
+import * as Chunks from "../../transaction/chunks.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
 import type { InvalidOption, ServerLookupError } from "./errors.ts"
 import * as Pagination from "./pagination.ts"
@@ -248,7 +249,7 @@ const UNDECODABLE_MESSAGE = {
 }
 
 const toMessageRow = (context: ReadContext, item: Queue.Item): MessageRow => ({
-  id: Chunks.formatId(context.keys.items, item),
+  id: formatId(context.keys.items, item),
   ...decodeMessage(context, item.message),
   attempts: item.attempts,
   undecodableSince: toOptionalDateTime(item.firstSeenMillis)
@@ -269,7 +270,7 @@ const decodeMessageCursor = (
   cursor: unknown
 ): Effect.Effect<Uint8Array | undefined, InvalidOption> => {
   if (cursor === undefined) return Effect.undefined
-  const range = typeof cursor === "string" ? Chunks.rangeForId(prefix, cursor) : undefined
+  const range = typeof cursor === "string" ? rangeForId(prefix, cursor) : undefined
   return range === undefined
     ? Pagination.invalidOption("cursor", "must be the cursor of a previous page")
     : Effect.succeed(range.end)
@@ -288,7 +289,7 @@ const nextMessageCursor = (tx: Attempt, prefix: Uint8Array, last: Chunks.Chunked
     ? Effect.undefined
     : Effect.map(
       hasMore(tx, last.keys.at(-1)!, Tuple.range([], prefix).end),
-      (more) => more ? Chunks.formatId(prefix, last) : undefined
+      (more) => more ? formatId(prefix, last) : undefined
     )
 
 export const listQueue = Effect.fnUntraced(function*(
@@ -453,16 +454,14 @@ const readState = Effect.fnUntraced(function*(
 const readLockedMessage = (
   context: ReadContext,
   { attempts = 0, token }: Header.ServerLock
-): Effect.Effect<MessageRow | undefined> => {
-  const { begin, end } = Tuple.range([], context.keys.lockMessage(token))
-  return Effect.map(context.tx.getRange(begin, end, { snapshot: true }), (rows) =>
-    rows.length === 0 ? undefined : {
+): Effect.Effect<MessageRow | undefined> =>
+  Effect.map(Chunks.read(context.tx, context.keys.lockMessage(token), true), (stored) =>
+    stored && {
       id: Buffer.from(token).toString("hex"),
-      ...decodeMessage(context, Bytes.concatAll(rows.map(({ value }) => value))),
+      ...decodeMessage(context, stored.bytes),
       attempts,
       undecodableSince: undefined
     })
-}
 
 export const getServer = Effect.fnUntraced(function*(
   name: string,

@@ -1,6 +1,7 @@
 /** Checks that a server's idempotency records, expiry entries, reply chunks and counter are consistent. */
 import * as Counters from "../../../encoding/counters.ts"
 import * as IdempotencyRecords from "../../../server/storage/idempotencyRecords.ts"
+import * as Chunks from "../../../transaction/chunks.ts"
 import type { ParsedRow } from "./rows.ts"
 import type { ServerSnapshot } from "./serverSnapshot.ts"
 
@@ -14,8 +15,8 @@ interface RelatedRows {
   readonly expiries: ReadonlySet<string>
   /** The idempotency keys whose message awaits a deferred reply or holds the lock. */
   readonly open: ReadonlySet<string>
-  /** The indexes of the reply chunks, by idempotency key. */
-  readonly replyChunks: ReadonlyMap<string, ReadonlyArray<unknown>>
+  /** The reply chunks, by idempotency key. */
+  readonly replyChunks: ReadonlyMap<string, ReadonlyArray<ParsedRow>>
   /** The idempotency keys of all stored messages. */
   readonly messages: ReadonlySet<string | undefined>
 }
@@ -26,16 +27,10 @@ const expiryId = (millis: unknown, key: string): string => `${String(millis)} ${
 export const checkIdempotencyRecords = (snapshot: ServerSnapshot): void => {
   const { findings, messages, rowsOfKind } = snapshot
   const rows = new Map(rowsOfKind("idem").map((row) => [keyAt(row, 1), IdempotencyRecords.decode(row.value)]))
-  const replyChunks = new Map<string, Array<unknown>>()
-  for (const chunk of rowsOfKind("idemChunk")) {
-    const indexes = replyChunks.get(keyAt(chunk, 1))
-    if (indexes === undefined) replyChunks.set(keyAt(chunk, 1), [chunk.elements?.[2]])
-    else indexes.push(chunk.elements?.[2])
-  }
   const related: RelatedRows = {
     expiries: new Set(rowsOfKind("idemExpiry").map((expiry) => expiryId(expiry.elements?.[1], keyAt(expiry, 2)))),
     open: new Set(rowsOfKind("idemOpen").map((relatedRow) => keyAt(relatedRow, 1))),
-    replyChunks,
+    replyChunks: Map.groupBy(rowsOfKind("idemChunk"), (chunk) => keyAt(chunk, 1)),
     messages: new Set(messages.map(({ envelope }) => envelope.key))
   }
   for (const [key, row] of rows) {
@@ -70,8 +65,9 @@ const checkRecord = (
   if (!related.expiries.has(expiryId(row.expiryMillis, key))) {
     findings.add("missing", `idempotency key ${quotedKey} has no expiry entry and will never expire`)
   }
-  const chunkIndexes = related.replyChunks.get(key) ?? []
-  if (chunkIndexes.length !== row.extraChunks || !chunkIndexes.every((index, position) => index === position)) {
+  const chunks = related.replyChunks.get(key)
+  const isIntact = chunks !== undefined && Chunks.join(chunks).problem === undefined
+  if (row.reply === "chunked" ? !isIntact : chunks !== undefined) {
     findings.add("chunks", `the reply for idempotency key ${quotedKey} has missing or extra chunks`)
   }
 }

@@ -106,7 +106,7 @@ interface JobCheckContext {
 
 const checkKind = (context: JobCheckContext, row: KeyValue, [kind, ...rest]: Tuple.Tuple): Effect.Effect<void> => {
   if (kind === "job" && rest.length === 1) return checkJob(context, rest[0]!, row.value)
-  if (kind === "chunk" && rest.length === 2) return checkChunk(context, rest[0]!)
+  if (kind === "chunk" && rest.length === 3) return checkChunk(context, rest[0]!)
   if (kind === "lease" && rest.length === 1) return checkLease(context, rest[0]!, row.value)
   if (INDEX_KINDS.has(kind) && rest.length > 0) return checkIndexEntry(context, rest.at(-1)!, row.key)
   if (AUXILIARY_KINDS.has(kind) && rest.length > 0) return checkAuxiliaryRow(context, String(kind), rest[0]!)

@@ -9,30 +9,29 @@ import * as Tuple from "../../../../Tuple.ts"
 import * as Bytes from "../../../encoding/bytes.ts"
 import { unpackZeroCopy } from "../../../encoding/codec.ts"
 import * as Counters from "../../../encoding/counters.ts"
+import { subtree } from "../../../encoding/tuple/ranges.ts"
 import * as Ranges from "../../../encoding/tuple/ranges.ts"
 import { getJobKeys } from "../../../jobs/definition/model.ts"
 import { hasEnded } from "../../../jobs/storage/parents.ts"
 import { decodeRow, readData, type StoredJobRow } from "../../../jobs/storage/row.ts"
 import {
   actionJobType,
-  assembleOutboxRows,
   decodeActionTuid,
   decodeOutboxHead,
+  decodeOutboxRow,
   OutboxKeys,
   parseActionJobType
 } from "../../../server/outbox/storage.ts"
 import { libraryPrefix } from "../../../tenant/layout.ts"
 import { isCount } from "../../../tenant/limits.ts"
 import type { Attempt } from "../../../transaction/attempt.ts"
+import * as Chunks from "../../../transaction/chunks.ts"
 import { formatAddress, formatElement } from "../tupleSyntax.ts"
 import type { CheckPage } from "./definitions.ts"
 import { type Finding, Findings } from "./finding.ts"
 
 /** Maximum number of rows counted in one transaction. */
 const MAX_COUNTED_ROWS = 100_000
-
-/** Maximum number of chunks read per durable action. Even an action of maximum size has fewer chunks. */
-const MAX_CHUNKS = 1_000
 
 /** The definition whose outboxes are being checked. */
 interface OutboxCheckContext {
@@ -57,7 +56,7 @@ export const checkOutboxes = Effect.fnUntraced(function*(
     ({ key, value }) => {
       const [name, kind, ...rest] = Result.getOrElse(Tuple.unpackResult(key, prefix.length), (): Tuple.Tuple => [])
       if (typeof name !== "string") return Effect.succeed([unknownKeyFinding(formatElement(new Uint8Array(key)))])
-      return checkRow({ tx, name, keys: new OutboxKeys(tx.prefix, name) }, String(kind), rest, value)
+      return checkRow({ tx, name, keys: new OutboxKeys(tx.prefix, name) }, String(kind), rest, key, value)
     },
     { concurrency: 16 }
   )
@@ -79,6 +78,7 @@ const checkRow = (
   context: OutboxCheckContext,
   kind: string,
   [first, ...rest]: Tuple.Tuple,
+  key: Uint8Array,
   value: Uint8Array
 ): Effect.Effect<ReadonlyArray<Finding>> => {
   if (kind === "rows" && first === undefined || kind === "tag" && typeof first === "string") return Effect.succeed([])
@@ -90,7 +90,7 @@ const checkRow = (
     : kind === "next" && rest.length === 0
     ? checkNextSequence(context, tuid, value, findings)
     : kind === "row" && rest.length === 3
-    ? checkWaitingAction(context, tuid, rest, findings)
+    ? checkWaitingAction(context, tuid, key, rest, findings)
     : Effect.sync(() => findings.add("unknown", "unknown key among the outbox keys"))
   return Effect.as(check, findings.all)
 }
@@ -159,37 +159,29 @@ const checkNextSequence = Effect.fnUntraced(function*(
   }
 })
 
-/**
- * Checks one chunk of a durable action that waits behind the outbox head. For the first chunk, checks the whole action.
- * For a later chunk, checks only that the first chunk exists.
- */
+/** Checks a durable action that waits behind the outbox head, when the scan is at the first of its chunks. */
 const checkWaitingAction = Effect.fnUntraced(function*(
   { keys, tx }: OutboxCheckContext,
   tuid: Tuple.Tuple,
-  [sequence, index, chunkCount]: Tuple.Tuple,
+  key: Uint8Array,
+  [sequence]: Tuple.Tuple,
   findings: Findings
 ): Effect.fn.Return<void> {
-  if (!isCount(sequence) || !isCount(index) || !isCount(chunkCount)) {
-    return findings.add("unknown", "unknown key among the outbox keys")
-  }
+  if (!isCount(sequence)) return findings.add("unknown", "unknown key among the outbox keys")
   const action = `durable action ${sequence}`
-  const prefix = keys.serverRows(tuid)
-  if (index > 0) {
-    const first = yield* tx.get(Tuple.pack([sequence, 0, chunkCount], prefix), true)
-    if (first === undefined) findings.add("chunks", `${action} is missing its first chunk`)
-    return
-  }
-  const { begin, end } = Tuple.range([sequence], prefix)
-  const [rows, head, next] = yield* Effect.all([
-    tx.getRange(begin, end, { limit: MAX_CHUNKS, snapshot: true }),
+  const range = subtree(Tuple.pack([sequence], keys.serverRows(tuid)))
+  const [first] = yield* tx.getRange(range.begin, range.end, { limit: 1, snapshot: true })
+  if (!Tuple.equalsBytes(first!.key, key)) return
+  const [row, head, next] = yield* Effect.all([
+    Chunks.read(tx, range.begin, true),
     tx.get(keys.head(tuid), true),
     tx.get(keys.next(tuid), true)
   ], { concurrency: "unbounded" })
-  if (rows.length !== chunkCount) findings.add("chunks", `${action} has ${rows.length} of ${chunkCount} chunks`)
+  if (row!.problem !== undefined) findings.add("chunks", `${action}: ${row!.problem}`)
   else {
-    const [assembled] = assembleOutboxRows(keys, rows, true)
-    const owner = assembled?.entry && decodeActionTuid(Result.getOrUndefined(unpackZeroCopy(assembled.entry.data)))
-    if (assembled?.entry === undefined) findings.add("unreadable", `${action} cannot be decoded`)
+    const { entry } = decodeOutboxRow(keys, row!)
+    const owner = entry && decodeActionTuid(Result.getOrUndefined(unpackZeroCopy(entry.data)))
+    if (entry === undefined) findings.add("unreadable", `${action} cannot be decoded`)
     else if (owner === undefined || !isSameTuid(owner, tuid)) {
       findings.add("orphan", `${action} does not belong to this server`)
     }
@@ -255,7 +247,7 @@ export const checkOutboxCounter = Effect.fnUntraced(
     if (rows.length === MAX_COUNTED_ROWS) {
       findings.add("skipped", "too many waiting durable actions to count in one transaction")
     } else {
-      const [storedCount, actualCount] = [Counters.decode(counterBytes), assembleOutboxRows(keys, rows, true).length]
+      const [storedCount, actualCount] = [Counters.decode(counterBytes), Chunks.assemble(rows, true).length]
       if (storedCount !== actualCount) {
         findings.add("counter", `the counter shows ${storedCount} waiting durable actions, but found ${actualCount}`)
       }

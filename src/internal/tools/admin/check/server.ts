@@ -1,22 +1,23 @@
 /**
  * Checks that the rows of one server are consistent, in a single snapshot. The invariants are defined by the modules
- * that write the rows: `queue/chunks.ts`, `server/storage/header.ts`, `server/storage/idempotencyRecords.ts` and
+ * that write the rows: `queue/queue.ts`, `server/storage/header.ts`, `server/storage/idempotencyRecords.ts` and
  * `server/timers/storage.ts`.
  */
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import { formatThrownMessage } from "../../../diagnostics/formatError.ts"
-import * as Bytes from "../../../encoding/bytes.ts"
 import * as Counters from "../../../encoding/counters.ts"
-import * as Chunks from "../../../queue/chunks.ts"
+import { inSubtree } from "../../../encoding/tuple/ranges.ts"
 import * as DeadLetters from "../../../queue/deadLetters.ts"
 import * as Envelopes from "../../../queue/envelope.ts"
+import { formatId } from "../../../queue/ids.ts"
 import * as Queue from "../../../queue/queue.ts"
 import { decodeAlarm } from "../../../server/storage/alarmIndex.ts"
 import * as Header from "../../../server/storage/header.ts"
-import type { Address } from "../../../server/storage/layout.ts"
+import type { Address, ServerKeys } from "../../../server/storage/layout.ts"
 import { parseRows, toJson } from "../../../state/read.ts"
 import type { Attempt } from "../../../transaction/attempt.ts"
+import * as Chunks from "../../../transaction/chunks.ts"
 import { readManifest, serverKeysFor } from "../serverList.ts"
 import { formatAddress } from "../tupleSyntax.ts"
 import { type Finding, Findings } from "./finding.ts"
@@ -79,7 +80,7 @@ export const checkServer = Effect.fnUntraced(function*(
       findings,
       (value) => DeadLetters.decode(value.bytes)?.message
     ),
-    ...checkLock(rowsOfKind("lock"), header, findings)
+    ...checkLock(rowsOfKind("lock"), keys, header, findings)
   ]
   const snapshot: ServerSnapshot = { keys, rowsOfKind, findings, header, messages }
   checkCounters(snapshot)
@@ -106,11 +107,10 @@ const checkChunkedMessages = (
   findings: Findings,
   extractMessage: (value: Chunks.ChunkedValue) => Uint8Array | undefined
 ): ReadonlyArray<SnapshotMessage> =>
-  Chunks.assemble(prefix, rows, Infinity, true).flatMap((value) => {
-    const name = Chunks.formatId(prefix, value)
-    const problem = Chunks.findProblem(prefix, value)
-    if (problem !== undefined) {
-      findings.add("chunks", `${label} ${name}: ${problem}`)
+  Chunks.assemble(rows, true).flatMap((value) => {
+    const name = formatId(prefix, value)
+    if (value.problem !== undefined) {
+      findings.add("chunks", `${label} ${name}: ${value.problem}`)
       return []
     }
     const bytes = extractMessage(value)
@@ -126,37 +126,27 @@ const checkChunkedMessages = (
  */
 const checkLock = (
   rows: ReadonlyArray<ParsedRow>,
+  keys: ServerKeys,
   header: Header.ServerHeader | undefined,
   findings: Findings
 ): ReadonlyArray<SnapshotMessage> => {
-  const byToken = new Map<string, Array<ParsedRow>>()
-  for (const row of rows) {
-    const token = row.elements?.[1]
-    const tokenString = token instanceof Uint8Array ? Bytes.toLatin1(token) : ""
-    byToken.set(tokenString, [...byToken.get(tokenString) ?? [], row])
-  }
   // A lock taken by an out-of-band message has no stored message.
-  const lock = header?.lock?.attempts === undefined ? undefined : header.lock
-  const currentToken = lock && Bytes.toLatin1(lock.token)
-  if (currentToken !== undefined && !byToken.has(currentToken)) {
-    findings.add("missing", "the lock's message is missing and has been lost")
+  const key = header?.lock?.attempts === undefined ? undefined : keys.lockMessage(header.lock.token)
+  const current = rows.filter((row) => key !== undefined && inSubtree(row.key, key))
+  if (current.length < rows.length) findings.add("orphan", "a message is stored for a lock that is not held")
+  if (current.length === 0) {
+    if (key !== undefined) findings.add("missing", "the lock's message is missing and has been lost")
+    return []
   }
-  return Array.from(byToken, ([token, chunks]): ReadonlyArray<SnapshotMessage> => {
-    if (token !== currentToken) findings.add("orphan", "a message is stored for a lock that is not held")
-    if (!chunks.every(({ elements }, index) => elements?.[2] === index)) {
-      findings.add("chunks", "the lock's message has missing chunks")
-      return []
-    }
-    const envelope = Envelopes.decode(Bytes.concatAll(chunks.map(({ value }) => value)))
-    if (Result.isFailure(envelope)) {
-      findings.add("unreadable", `the lock's message cannot be decoded: ${envelope.failure}`)
-      return []
-    }
-    return [{ id: envelope.success.id ?? "", envelope: envelope.success }]
-  }).flat()
+  const { bytes, problem } = Chunks.join(current)
+  const envelope = Envelopes.decode(bytes)
+  if (problem !== undefined) findings.add("chunks", `the lock's message has missing chunks: ${problem}`)
+  else if (Result.isSuccess(envelope)) return [{ id: envelope.success.id ?? "", envelope: envelope.success }]
+  else findings.add("unreadable", `the lock's message cannot be decoded: ${envelope.failure}`)
+  return []
 }
 
-const checkCounters = ({ findings, keys, rowsOfKind }: ServerSnapshot): void => {
+const checkCounters = ({ findings, rowsOfKind }: ServerSnapshot): void => {
   const counter = (kind: string): bigint => {
     const [row] = rowsOfKind(kind)
     if (row !== undefined && row.value.length !== 8) {
@@ -169,10 +159,8 @@ const checkCounters = ({ findings, keys, rowsOfKind }: ServerSnapshot): void => 
       findings.add("counter", `the counter shows ${storedCount} ${label}, but found ${actualCount}`)
     }
   }
-  const countValues = (rows: ReadonlyArray<ParsedRow>, prefix: Uint8Array) =>
-    Chunks.assemble(prefix, rows, Infinity, true).length
-  compare("messages", counter("push") - counter("pop"), countValues(rowsOfKind("item"), keys.items))
-  compare("dead letters", counter("deadCount"), countValues(rowsOfKind("dead"), keys.dead))
+  compare("messages", counter("push") - counter("pop"), Chunks.assemble(rowsOfKind("item"), true).length)
+  compare("dead letters", counter("deadCount"), Chunks.assemble(rowsOfKind("dead"), true).length)
 }
 
 const checkState = ({ findings, header, keys, rowsOfKind }: ServerSnapshot): void => {

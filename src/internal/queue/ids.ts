@@ -1,0 +1,49 @@
+/** The ids of queued messages and dead letters, which are derived from the versionstamps in their keys. */
+import * as Result from "effect/Result"
+import * as Tuple from "../../Tuple.ts"
+import * as Bytes from "../encoding/bytes.ts"
+import * as Ranges from "../encoding/tuple/ranges.ts"
+import * as Chunks from "../transaction/chunks.ts"
+
+const INVALID_STAMP = new Tuple.Versionstamp(new Uint8Array(10))
+
+/** Returns the versionstamp of a value that was appended under `prefix`, or all zeros if its key is invalid. */
+export const stampOf = (prefix: Uint8Array, value: Chunks.ChunkedValue): Tuple.Versionstamp => {
+  const elements = Result.getOrUndefined(Tuple.unpackResult(value.keys[0]!, prefix.length))
+  const stamp = elements?.[0]
+  const isValid = stamp instanceof Tuple.Versionstamp && stamp.isComplete && elements!.length === 3
+  return isValid && (value.problem === undefined || Chunks.keyOf(value) !== value.keys[0]) ? stamp : INVALID_STAMP
+}
+
+/** Formats a versionstamp as hexadecimal: 20 digits for the commit and 4 for the user version. */
+export const formatStamp = (stamp: Tuple.Versionstamp): string =>
+  Bytes.toHex(stamp.bytes) + stamp.userVersion.toString(16).padStart(4, "0")
+
+const INVALID_KEY_ID_PREFIX = "key-"
+
+/** Returns the id of a value: its formatted versionstamp, or `key-` and the hexadecimal key if the key is invalid. */
+export const formatId = (prefix: Uint8Array, value: Chunks.ChunkedValue): string => {
+  const stamp = stampOf(prefix, value)
+  return stamp === INVALID_STAMP
+    ? INVALID_KEY_ID_PREFIX + Buffer.from(value.keys[0]!.subarray(prefix.length)).toString("hex")
+    : formatStamp(stamp)
+}
+
+/** Returns the key range of the value with this id, or `undefined` if the id is malformed. */
+export const rangeForId = (prefix: Uint8Array, id: string): Tuple.KeyRange | undefined => {
+  if (id.startsWith(INVALID_KEY_ID_PREFIX)) {
+    const hex = id.slice(INVALID_KEY_ID_PREFIX.length)
+    return /^([0-9a-f]{2})+$/.test(hex)
+      ? Bytes.singleKeyRange(Bytes.concat(prefix, Buffer.from(hex, "hex")))
+      : undefined
+  }
+  const stamp = parseStamp(id)
+  if (stamp === undefined) return undefined
+  return Ranges.subtree(Tuple.pack([stamp], prefix))
+}
+
+/** Parses the output of `formatStamp`. Returns `undefined` for malformed input and for an incomplete versionstamp. */
+const parseStamp = (text: string): Tuple.Versionstamp | undefined =>
+  /^(?!f{20})[0-9a-f]{24}$/.test(text)
+    ? new Tuple.Versionstamp(new Uint8Array(Buffer.from(text.slice(0, 20), "hex")), Number.parseInt(text.slice(20), 16))
+    : undefined
