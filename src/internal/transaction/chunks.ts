@@ -91,7 +91,7 @@ export const keyOf = ({ keys: [key] }: ChunkedValue): Uint8Array =>
 
 const isSameValue = (first: Uint8Array, key: Uint8Array): boolean =>
   key.length === first.length && isChunkKey(key) && countOf(key) === countOf(first) &&
-  Ranges.hasRawPrefix(key, first.subarray(0, -SUFFIX_BYTES))
+  Ranges.inSubtree(key, first.subarray(0, -SUFFIX_BYTES))
 
 /**
  * Joins ordered rows into at most `limit` values. Each row belongs to exactly one value, and a row that is not a chunk
