@@ -3,9 +3,9 @@
  * `slowSync.c`. Without a C compiler, syncs run at their normal speed.
  */
 import { Effect } from "effect"
-import { execFileSync, spawnSync } from "node:child_process"
-import * as path from "node:path"
+import { spawnSync } from "node:child_process"
 import { createHistogram } from "node:perf_hooks"
+import { slowSyncEnvironment } from "./slowdowns.ts"
 import { behaviour, concurrently, Counter, folder, measure, options, printHeader, printRow, times } from "./support.ts"
 
 const CALLERS = 64
@@ -44,15 +44,14 @@ const measureCalls = (name: string, makeCall: (caller: number) => Effect.Effect<
 /** Runs this benchmark in a child process with slow syncs. Returns whether that succeeded. */
 const rerunWithSlowSync = (): boolean => {
   if (process.platform !== "linux" || process.env.SLOW_SYNC_MICROS !== undefined) return false
-  const library = path.join(folder, "slowSync.so")
+  let env: NodeJS.ProcessEnv
   try {
-    execFileSync("cc", ["-shared", "-fPIC", "-o", library, path.join(import.meta.dirname, "slowSync.c"), "-ldl"])
+    env = { ...process.env, ...slowSyncEnvironment(folder, SYNC_MICROS) }
   } catch {
     console.log("\nslowSync.c could not be compiled: syncs run at their normal speed")
     return false
   }
   const args = [...process.execArgv, process.argv[1]!, "--only", "loop", "--folder", options.folder]
-  const env = { ...process.env, LD_PRELOAD: path.resolve(library), SLOW_SYNC_MICROS: `${SYNC_MICROS}` }
   return spawnSync(process.execPath, args, { env, stdio: "inherit" }).status === 0
 }
 

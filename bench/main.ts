@@ -31,7 +31,6 @@ import { keys } from "./idempotency.ts"
 import { idle } from "./idle.ts"
 import { loop } from "./loop.ts"
 import { memory } from "./memory.ts"
-import { processes } from "./processes.ts"
 import { states } from "./state.ts"
 import { folder, options, store, warmUp } from "./support.ts"
 import { work } from "./work.ts"
@@ -45,7 +44,6 @@ const parts = {
   backlog,
   states,
   memory,
-  processes,
   idle,
   hosting,
   growth,

@@ -27,16 +27,28 @@ export interface Cluster {
   readonly start: () => void
 }
 
+export interface ClusterOptions {
+  /** Additional environment variables of the server. */
+  readonly variables?: NodeJS.ProcessEnv
+  /** Starts a proxy for the server's port, and returns the port to which clients connect. */
+  readonly proxy?: (port: number) => Promise<number>
+}
+
 /** Starts a single-process cluster. It stops when this process exits, at the latest. */
-export const startCluster = async (found: Found = findFoundationDb()): Promise<Cluster> => {
+export const startCluster = async (
+  found: Found = findFoundationDb(),
+  options: ClusterOptions = {}
+): Promise<Cluster> => {
   const folder = fs.mkdtempSync(path.join(os.tmpdir(), "effect-dgen-fdb-"))
-  const address = `127.0.0.1:${await freePort()}`
+  const port = await freePort()
+  const address = `127.0.0.1:${await options.proxy?.(port) ?? port}`
   const clusterFile = path.join(folder, "fdb.cluster")
   fs.writeFileSync(clusterFile, `test:${path.basename(folder).replace(/\W/g, "")}@${address}`)
-  const where = ["--cluster-file", clusterFile, "--public-address", address, "--listen-address", "public"]
+  const where = ["--cluster-file", clusterFile, "--public-address", address, "--listen-address", `127.0.0.1:${port}`]
   const files = ["--datadir", path.join(folder, "data"), "--logdir", folder]
+  const env = { ...process.env, ...options.variables }
   const start = () =>
-    spawn(found.fdbserver!, where.concat(files, "--parentpid", String(process.pid)), { stdio: "ignore" })
+    spawn(found.fdbserver!, where.concat(files, "--parentpid", String(process.pid)), { stdio: "ignore", env })
   let server = start()
   const stop = () => {
     server.kill("SIGKILL")

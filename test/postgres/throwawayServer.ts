@@ -70,8 +70,15 @@ export interface Server {
   readonly stop: () => void
 }
 
-/** Starts a server. `settings` are additional PostgreSQL settings, such as `max_connections=20`. */
-export const startServer = (settings: ReadonlyArray<string> = [], parentFolder = rootFolder()): Promise<Server> =>
+/**
+ * Starts a server. `settings` are additional PostgreSQL settings, such as `max_connections=20`. `variables` are added
+ * to the server's environment.
+ */
+export const startServer = (
+  settings: ReadonlyArray<string> = [],
+  parentFolder = rootFolder(),
+  variables: NodeJS.ProcessEnv = {}
+): Promise<Server> =>
   startOn(settings, parentFolder, ({ bin, data, folder }) => {
     fs.mkdirSync(data, { mode: 0o700 })
     if ("uid" in asUser) fs.chownSync(data, UNPRIVILEGED_ID, UNPRIVILEGED_ID)
@@ -80,7 +87,7 @@ export const startServer = (settings: ReadonlyArray<string> = [], parentFolder =
       ["-D", data, "-U", "postgres", "-A", "trust", "-E", "UTF8", "--locale=C", "--no-sync"],
       { stdio: "pipe", env: environment, cwd: folder, ...asUser }
     )
-  })
+  }, variables)
 
 /** Starts a synchronous standby of `primary`. The primary is restarted so that its data can be copied. */
 export const startStandby = async (primary: Server): Promise<Server> => {
@@ -110,14 +117,15 @@ interface Folders {
 const startOn = async (
   settings: ReadonlyArray<string>,
   parentFolder: string,
-  prepare: (folders: Folders) => void
+  prepare: (folders: Folders) => void,
+  variables: NodeJS.ProcessEnv = {}
 ): Promise<Server> => {
   const folder = fs.mkdtempSync(path.join(parentFolder, "effect-dgen-pg-"))
   fs.chmodSync(folder, 0o755)
   const bin = await findBinaries(folder)
   const data = path.join(folder, "data")
   prepare({ bin, folder, data })
-  const env = environment
+  const env = { ...environment, ...variables }
   const port = await freePort()
   const url = `postgres://postgres@127.0.0.1:${port}/postgres`
   const options = ["listen_addresses=127.0.0.1", `port=${port}`, "unix_socket_directories=", "shared_buffers=64MB"]
