@@ -14,6 +14,7 @@ const LAYERS = [
   ["internal/diagnostics", "formatting of values and errors as safe, bounded text"],
   ["internal/encoding", "byte helpers, MessagePack, counters, schema codecs and redaction masks"],
   ["internal/recurrence", "occurrences of intervals and cron expressions, time zones"],
+  ["internal/runtime/effectInternals.ts", "values that Effect does not export"],
   ["internal/telemetry", "logs, spans, metrics and internal error reports"],
   ["internal/runtime", "clocks, timers and helpers that depend on how Effect runs fibers"],
   ["BackendError.ts", "public API: store errors"],

@@ -31,9 +31,10 @@ import * as Random from "effect/Random"
 import type { BackendError } from "../../../BackendError.ts"
 import * as Tuple from "../../../Tuple.ts"
 import { formatElement } from "../../diagnostics/formatElement.ts"
+import { toLatin1 } from "../../encoding/bytes.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import * as Ranges from "../../encoding/tuple/ranges.ts"
-import { monotonicTimeMillis, sleepUntil } from "../../runtime/clock.ts"
+import { ChangeTimer, monotonicTimeMillis, sleepUntil } from "../../runtime/clock.ts"
 import { logWarning } from "../../telemetry/logging.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { transact } from "../../transaction/retryLoop.ts"
@@ -51,7 +52,7 @@ import * as Settings from "../storage/settings.ts"
 import { expire } from "../storage/stateMachine.ts"
 import type { JobTypeRuntime } from "./typeRuntime.ts"
 
-/** Delay after a failed batch or iteration, in milliseconds. */
+/** Delay after a failed batch, in milliseconds. */
 const RETRY_DELAY_MILLIS = 250
 
 const CHECKPOINTS_PER_TIMEOUT = 4
@@ -80,8 +81,8 @@ interface Checkpoint {
 /** The state that is carried between iterations. */
 interface RescuerState {
   readonly checkpoints: Array<Checkpoint>
-  /** The versionstamp of the last timeout change, and the monotonic time at which it was seen. */
-  timeoutChange: { readonly stamp: Uint8Array; readonly seenAtMillis: number } | undefined
+  /** Tracks the versionstamp of the last timeout change. */
+  readonly timeoutChange: ChangeTimer
 }
 
 interface MaintenanceStatus {
@@ -352,34 +353,19 @@ const runIteration = Effect.fnUntraced(function*(
  * Returns the time by which all live lease owners know of the last timeout change (invariant 1), or `-Infinity` if they
  * already do.
  */
-const propagationDeadline = (state: RescuerState, stamp: Uint8Array | undefined, monotonicNow: number): number => {
-  if (stamp === undefined) return -Infinity
-  if (state.timeoutChange === undefined || !Tuple.equalsBytes(state.timeoutChange.stamp, stamp)) {
-    state.timeoutChange = { stamp, seenAtMillis: monotonicNow }
-  }
-  return state.timeoutChange.seenAtMillis + TIMEOUT_PROPAGATION_MILLIS
-}
+const propagationDeadline = (state: RescuerState, stamp: Uint8Array | undefined, monotonicNow: number): number =>
+  stamp === undefined
+    ? -Infinity
+    : state.timeoutChange.unchangedSince(toLatin1(stamp), monotonicNow) + TIMEOUT_PROPAGATION_MILLIS
 
 /** Completes when the runtime's last user releases it. Never completes if the runtime is already unused. */
 const awaitLastUserGone = (runtime: JobTypeRuntime): Effect.Effect<void> =>
   Effect.suspend(() => runtime.isUsed ? runtime.awaitUnused : Effect.never)
 
 /** Starts a type's maintenance loop unless it is already running. */
-export const startMaintenance = (runtime: JobTypeRuntime): Effect.Effect<void> =>
-  runtime.forkMaintenance(Effect.suspend(() => {
-    const state: RescuerState = { checkpoints: [], timeoutChange: undefined }
-    const step = Effect.catchCause(runIteration(runtime, state), (cause) =>
-      Effect.as(
-        Effect.andThen(
-          logWarning(`jobs of type ${formatElement(runtime.type)}: the maintenance loop failed, retrying`, cause),
-          Effect.sleep(RETRY_DELAY_MILLIS)
-        ),
-        "continue" as const
-      ))
-    return Effect.forever(
-      Effect.flatMap(
-        step,
-        (result) => result === "stop" ? Effect.andThen(runtime.disposeIfUnused, Effect.yieldNow) : Effect.void
-      )
-    )
-  }))
+export const startMaintenance = (runtime: JobTypeRuntime): Effect.Effect<void> => {
+  const state: RescuerState = { checkpoints: [], timeoutChange: new ChangeTimer() }
+  return runtime.forkMaintenance(
+    Effect.flatMap(runIteration(runtime, state), (result) => result === "stop" ? runtime.disposeIfUnused : Effect.void)
+  )
+}

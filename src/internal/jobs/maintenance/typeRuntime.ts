@@ -18,7 +18,7 @@ import type * as Scope from "effect/Scope"
 import type { Tenant } from "../../../Tenant.ts"
 import type * as Tuple from "../../../Tuple.ts"
 import { formatElement } from "../../diagnostics/formatElement.ts"
-import { keepRunning } from "../../runtime/backgroundLoop.ts"
+import { backgroundLoop } from "../../runtime/backgroundLoop.ts"
 import { logWarning } from "../../telemetry/logging.ts"
 import { CurrentTenant, type TenantRuntime } from "../../tenant/service.ts"
 import { SharedWatch } from "../../transaction/sharedWatch.ts"
@@ -169,9 +169,9 @@ export class JobTypeRuntime {
     })
   }
 
-  /** Forks the maintenance loop unless it is already running. */
-  forkMaintenance(loop: Effect.Effect<void>): Effect.Effect<void> {
-    return this.forkOnce(MAINTENANCE_FIBER, loop)
+  /** Repeats `step` in the maintenance loop, unless that loop is already running. */
+  forkMaintenance(step: Effect.Effect<void, unknown>): Effect.Effect<void> {
+    return this.forkOnce(MAINTENANCE_FIBER, step)
   }
 
   /** Disposes of the runtime unless it has gained a user. The maintenance loop runs this when it has no work left. */
@@ -190,12 +190,12 @@ export class JobTypeRuntime {
     for (const watch of this.watches) watch.stop()
   }
 
-  /** Forks a named fiber in the tenant's scope unless it is already running. Calls `onExit` when the fiber ends. */
-  forkOnce(name: string, effect: Effect.Effect<unknown>, onExit?: () => void): Effect.Effect<void> {
+  /** Repeats `step` in the tenant's scope unless the named loop is already running. Calls `onExit` when it ends. */
+  forkOnce(name: string, step: Effect.Effect<unknown, unknown>, onExit?: () => void): Effect.Effect<void> {
     return Effect.suspend(() => {
       if (this.#fibers.has(name)) return Effect.void
       const loopName = `jobs of type ${formatElement(this.type)}: the ${name}`
-      const forked = Effect.forkIn(Effect.interruptible(keepRunning("jobs", loopName, effect)), this.tenant.scope)
+      const forked = Effect.forkIn(backgroundLoop({ component: "jobs", name: loopName }, step), this.tenant.scope)
       return Effect.map(forked, (fiber) => {
         this.#fibers.set(name, fiber)
         // An observer also fires if the scope closes before the fiber has started.

@@ -34,7 +34,7 @@ import {
   MAX_CLOCK_SKEW_MILLIS,
   occurrencesBetween
 } from "../../recurrence/occurrences.ts"
-import { keepRunning } from "../../runtime/backgroundLoop.ts"
+import { backgroundLoop } from "../../runtime/backgroundLoop.ts"
 import { sleepUntil } from "../../runtime/clock.ts"
 import { logError, logWarning } from "../../telemetry/logging.ts"
 import { forkTenantScope } from "../../tenant/lifetime.ts"
@@ -56,8 +56,6 @@ const MAX_LATENESS_MILLIS = 60_000
 
 /** Maximum number of occurrences that one transaction handles. The next transaction continues with the rest. */
 const MAX_OCCURRENCES_PER_TRANSACTION = 100
-
-const RETRY_DELAY_MILLIS = 1_000
 
 /** Maximum interval between heartbeats in the row, in milliseconds. A short `catchUpWindow` shortens the interval. */
 const MAX_HEARTBEAT_INTERVAL_MILLIS = 12 * 3_600_000
@@ -308,13 +306,7 @@ const runCron = (runtime: JobTypeRuntime, model: JobTypeModel, schedule: CronSch
     state = result
     return Effect.andThen(Effect.forEach(result.logEntries, log, { discard: true }), waitForWork(result))
   })
-  return Effect.forever(
-    Effect.catchCause(
-      iteration,
-      (cause) =>
-        Effect.andThen(logError(`${label} failed and will be retried`, cause), Effect.sleep(RETRY_DELAY_MILLIS))
-    )
-  )
+  return backgroundLoop({ component: "jobs", name: label }, iteration)
 }
 
 export const layerCron = (
@@ -326,7 +318,5 @@ export const layerCron = (
     const runtime = yield* acquireTypeRuntime(model)
     const options = yield* requireOptions(model, input)
     const schedule = yield* Effect.fromResult(parseCronOptions(model, name, options))
-    const label = `jobs of type ${formatElement(model.type)}: the schedule ${formatElement(name)}`
-    const run = Effect.interruptible(keepRunning("jobs", label, runCron(runtime, model, schedule)))
-    yield* Effect.forkIn(run, yield* forkTenantScope(runtime.tenant))
+    yield* Effect.forkIn(runCron(runtime, model, schedule), yield* forkTenantScope(runtime.tenant))
   }))

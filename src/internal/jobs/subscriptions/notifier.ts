@@ -20,8 +20,6 @@ import * as Latch from "effect/Latch"
 import type * as Scope from "effect/Scope"
 import { BackendError, Closed } from "../../../BackendError.ts"
 import type * as Tuple from "../../../Tuple.ts"
-import { formatElement } from "../../diagnostics/formatElement.ts"
-import { logWarning } from "../../telemetry/logging.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
@@ -34,8 +32,6 @@ import { decodeRow, readData } from "../storage/row.ts"
 
 /** Maximum number of rows that one transaction of a pass reads. */
 const MAX_JOBS_PER_TRANSACTION = 500
-
-const RETRY_DELAY_MILLIS = 250
 
 /** The state of a job as a subscriber sees it. */
 export interface JobSnapshot {
@@ -169,20 +165,12 @@ class Notifier {
     if (this.#subscribers.size === 0) this.#hasSubscribers.closeUnsafe()
   }
 
-  get run(): Effect.Effect<never> {
-    const step = Effect.andThen(
+  /** Waits for a subscriber, runs one pass, and waits for the next change. */
+  get step(): Effect.Effect<void, BackendError> {
+    return Effect.andThen(
       this.#hasSubscribers.await,
       Effect.flatMap(this.#runPass, (observed) => this.#runtime.changedWatch.awaitChange(observed))
     )
-    const stepWithRetry = Effect.catchCause(step, (cause) =>
-      Effect.andThen(
-        logWarning(
-          `jobs of type ${formatElement(this.#runtime.type)}: reading changes for subscribers failed, retrying`,
-          cause
-        ),
-        Effect.sleep(RETRY_DELAY_MILLIS)
-      ))
-    return Effect.forever(stepWithRetry)
   }
 
   /** Runs one pass (invariants 1 and 2). */
@@ -259,7 +247,7 @@ const getNotifier = (runtime: JobTypeRuntime): Effect.Effect<Notifier> =>
       notifiers.set(runtime, notifier)
     }
     const current = notifier
-    return Effect.as(runtime.forkOnce("notifier", current.run, () => current.failAll()), current)
+    return Effect.as(runtime.forkOnce("notifier", current.step, () => current.failAll()), current)
   })
 
 /** Ends a subscription. It is idempotent. */

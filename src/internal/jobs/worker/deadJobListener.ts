@@ -16,7 +16,7 @@ import * as Result from "effect/Result"
 import type * as Scope from "effect/Scope"
 import type { Tenant } from "../../../Tenant.ts"
 import { formatElement } from "../../diagnostics/formatElement.ts"
-import { keepRunning } from "../../runtime/backgroundLoop.ts"
+import { backgroundLoop } from "../../runtime/backgroundLoop.ts"
 import { suspendUserEffect } from "../../telemetry/defects.ts"
 import { logError } from "../../telemetry/logging.ts"
 import { withGuardedContext } from "../../telemetry/userContext.ts"
@@ -93,9 +93,8 @@ export const layerDeadJob = <A, R>(
       dropped = 0
       yield* logError(message)
     })
-    const loopName = `jobs of type ${formatElement(model.type)}: the dead job listener`
-    const loop = withGuardedContext(Effect.forever(step))
-    yield* Effect.forkScoped(Effect.interruptible(keepRunning("jobs", loopName, loop)))
+    const name = `jobs of type ${formatElement(model.type)}: the dead job listener`
+    yield* Effect.forkScoped(withGuardedContext(backgroundLoop({ component: "jobs", name }, step)))
     yield* Effect.addFinalizer(() => Effect.timeoutOption(empty.await, SHUTDOWN_GRACE_MILLIS))
     yield* listenForDeadJobs(tenant, model.type, (event) => {
       if (buffer.length > 0 && bufferedBytes + estimateBytes(event) > MAX_BUFFER_BYTES) {

@@ -8,7 +8,6 @@ import type * as Scope from "effect/Scope"
 import * as Tracer from "effect/Tracer"
 import type { Tenant } from "../../../Tenant.ts"
 import { formatElement } from "../../diagnostics/formatElement.ts"
-import { keepRunning } from "../../runtime/backgroundLoop.ts"
 import { suspendUserEffect } from "../../telemetry/defects.ts"
 import { logWarning } from "../../telemetry/logging.ts"
 import { traced } from "../../telemetry/tracing.ts"
@@ -165,9 +164,7 @@ const startWorker = Effect.fnUntraced(function*<E, R>(
   yield* runtime.registerWorker(workerModel)
   yield* startMaintenance(runtime)
   yield* worker.register
-  for (const loop of worker.loops) {
-    yield* Effect.forkScoped(Effect.interruptible(keepRunning("jobs", `jobs of type ${jobType}: the worker`, loop)))
-  }
+  for (const loop of worker.loops) yield* Effect.forkScoped(loop)
   // Finalizers run in reverse order, so the loops keep running until the drain has finished.
   yield* Effect.addFinalizer(() => worker.drain(config.graceMillis))
 }, (effect, runtime) => withTenantScope(runtime.tenant, effect))

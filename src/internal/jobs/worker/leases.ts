@@ -15,16 +15,15 @@
  * 3. The heartbeat and expiry timers are woken when the timeout is shortened, and when a job is added whose lease is
  *    older than all others, as happens after a slow claim.
  */
-import type * as Cause from "effect/Cause"
 import * as Effect from "effect/Effect"
-import * as Exit from "effect/Exit"
 import type * as Fiber from "effect/Fiber"
 import * as Latch from "effect/Latch"
+import * as Schedule from "effect/Schedule"
 import type { BackendError } from "../../../BackendError.ts"
 import * as Tuple from "../../../Tuple.ts"
 import { formatElement } from "../../diagnostics/formatElement.ts"
+import { backgroundLoop, type RetryOptions, retryUntilSuccess } from "../../runtime/backgroundLoop.ts"
 import { monotonicTimeMillis } from "../../runtime/clock.ts"
-import { logWarning } from "../../telemetry/logging.ts"
 import type { TraceContext } from "../../telemetry/traceContext.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
@@ -184,11 +183,11 @@ export class LeaseManager {
     if (isShorter) this.#wakeTimers(-Infinity)
   }
 
-  logAndBackOff(operation: string, cause: Cause.Cause<unknown>): Effect.Effect<void> {
-    return Effect.andThen(
-      logWarning(`jobs of type ${formatElement(this.#model.type)}: ${operation} failed, retrying`, cause),
-      Effect.suspend(() => Effect.sleep(Math.min(MAX_RETRY_DELAY_MILLIS, this.#timeoutMillis / 6)))
-    )
+  /** The retry policy of a worker's loops. The delay is short enough for several retries within a lease. */
+  retryOptions(operation: string): RetryOptions {
+    const delay = Effect.sync(() => Math.min(MAX_RETRY_DELAY_MILLIS, this.#timeoutMillis / 6))
+    const name = `jobs of type ${formatElement(this.#model.type)}: ${operation}`
+    return { component: "jobs", name, retry: Schedule.addDelay(Schedule.forever, () => delay) }
   }
 
   /** The loop that renews the leases (invariant 2). */
@@ -198,7 +197,7 @@ export class LeaseManager {
       const remaining = oldest + this.#timeoutMillis / HEARTBEATS_PER_TIMEOUT - now
       return remaining > 0 ? this.#wait(this.#heartbeatTimer, remaining) : this.#heartbeat
     })
-    return Effect.forever(Effect.andThen(this.#busy.await, step))
+    return backgroundLoop(this.retryOptions("scheduling heartbeats"), Effect.andThen(this.#busy.await, step))
   }
 
   /** The loop that reports expired leases (invariant 1). It runs independently of any heartbeat in progress. */
@@ -215,7 +214,7 @@ export class LeaseManager {
         Math.min(this.#expiresAt(oldest) - now, this.#timeoutMillis / HEARTBEATS_PER_TIMEOUT)
       )
     })
-    return Effect.forever(Effect.andThen(this.#busy.await, step))
+    return backgroundLoop(this.retryOptions("expiring leases"), Effect.andThen(this.#busy.await, step))
   }
 
   /** The loop that checks all leases whenever the "revoked" watch key changes. */
@@ -232,7 +231,7 @@ export class LeaseManager {
       this.#busy.await,
       Effect.flatMap(check, (observed) => this.#runtime.revokedWatch.awaitChange(observed))
     )
-    return Effect.forever(Effect.catchCause(step, (cause) => this.logAndBackOff("checking for revoked leases", cause)))
+    return backgroundLoop(this.retryOptions("checking for revoked leases"), step)
   }
 
   // --- internal ---
@@ -313,13 +312,8 @@ export class LeaseManager {
       this.#verifyLeases(this.jobs, (jobScope, leased, row) => renew(jobScope, leased.job.id, row, undefined))
     )
     this.#callbacks.onHeartbeat()
-    const retryUntilRenewed = Effect.forever(
-      Effect.flatMap(Effect.exit(renewAll), (exit) =>
-        Exit.isSuccess(exit)
-          ? Effect.fail("renewed" as const)
-          : this.logAndBackOff("renewing leases", exit.cause))
-    )
+    const retryUntilRenewed = retryUntilSuccess(this.retryOptions("renewing leases"), renewAll)
     // Time out, so that a stuck heartbeat does not prevent the renewal of jobs that were claimed since.
-    return Effect.ignore(Effect.raceFirst(retryUntilRenewed, Effect.sleep(this.#timeoutMillis)))
+    return Effect.raceFirst(retryUntilRenewed, Effect.sleep(this.#timeoutMillis))
   }
 }

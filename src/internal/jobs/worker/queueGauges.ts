@@ -73,12 +73,11 @@ export class QueueGauges {
     this.#sampleRequested.openUnsafe()
   }
 
-  /** The loop that takes the requested samples. */
-  get sampleLoop(): Effect.Effect<never> {
-    const step = Effect.andThen(
+  /** Waits for a request, takes one sample and pauses. */
+  get sampleOnRequest(): Effect.Effect<void> {
+    return Effect.andThen(
       Effect.andThen(this.#sampleRequested.await, Effect.sync(() => this.#sampleRequested.closeUnsafe())),
       Effect.andThen(this.#sample, Effect.sleep(MIN_SAMPLE_INTERVAL_MILLIS))
     )
-    return Effect.forever(step)
   }
 }

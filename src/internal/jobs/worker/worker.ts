@@ -26,11 +26,11 @@ import type * as Cause from "effect/Cause"
 import * as Clock from "effect/Clock"
 import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
-import * as Exit from "effect/Exit"
 import * as Latch from "effect/Latch"
 import type * as Scope from "effect/Scope"
 import type { BackendError } from "../../../BackendError.ts"
-import { monotonicTimeMillis } from "../../runtime/clock.ts"
+import { backgroundLoop } from "../../runtime/backgroundLoop.ts"
+import { monotonicTimeMillis, preciseMonotonicMillis } from "../../runtime/clock.ts"
 import { recordMetricSync } from "../../telemetry/metrics.ts"
 import type { TraceContext } from "../../telemetry/traceContext.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
@@ -161,7 +161,7 @@ export class Worker<E> implements IsolationMember {
       this.#leases.heartbeatLoop,
       this.#leases.expiryLoop,
       this.#leases.revocationLoop,
-      this.#gauges.sampleLoop
+      backgroundLoop(this.#leases.retryOptions("sampling the queue"), this.#gauges.sampleOnRequest)
     ]
   }
 
@@ -206,14 +206,8 @@ export class Worker<E> implements IsolationMember {
 
   /** The main loop, which completes and claims jobs (invariant 2). */
   get #loop(): Effect.Effect<never> {
-    const step = Effect.uninterruptible(Effect.exit(this.#iteration))
-    return Effect.forever(
-      Effect.flatMap(
-        step,
-        (exit) =>
-          Exit.isSuccess(exit) ? exit.value : this.#leases.logAndBackOff("completing or claiming jobs", exit.cause)
-      )
-    )
+    const step = Effect.flatten(Effect.uninterruptible(this.#iteration))
+    return backgroundLoop(this.#leases.retryOptions("completing or claiming jobs"), step)
   }
 
   /** Runs one iteration and returns the effect to wait for before the next one. */
@@ -354,7 +348,7 @@ export class Worker<E> implements IsolationMember {
 
   /** The monotonic time in fractional milliseconds. */
   get #now(): number {
-    return Number(this.#clock.monotonicTimeNanosUnsafe()) / 1e6
+    return preciseMonotonicMillis(this.#clock)
   }
 
   #addJob(job: Job<any>, row: StoredJobRow, txStartMillis: number): void {

@@ -17,14 +17,14 @@
 import * as Clock from "effect/Clock"
 import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
-import * as Random from "effect/Random"
 import * as Result from "effect/Result"
+import * as Schedule from "effect/Schedule"
 import type { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"
 import * as Queue from "../../queue/queue.ts"
 import { MAX_CLOCK_SKEW_MILLIS } from "../../recurrence/occurrences.ts"
-import { keepRunning } from "../../runtime/backgroundLoop.ts"
-import { logWarning } from "../../telemetry/logging.ts"
+import { backgroundLoop } from "../../runtime/backgroundLoop.ts"
+import { monotonicMillis } from "../../runtime/clock.ts"
 import { libraryPrefix } from "../../tenant/layout.ts"
 import { CurrentLocalHosts } from "../../tenant/localHosts.ts"
 import type { TenantRuntime } from "../../tenant/service.ts"
@@ -37,11 +37,8 @@ import { type Address, firstServer, ServerKeys, serversPrefix } from "../storage
 import { decodeIndexTuid, getIndexKeys, markReady } from "../storage/readyIndex.ts"
 import { findSkewedTimers, readFirstTimer } from "../timers/fire.ts"
 
-/**
- * Interval between a process's passes, before up to 50% jitter is added. A timer with a skewed alarm is therefore found
- * after about a minute (rule T2).
- */
-const PASS_INTERVAL_MILLIS = 50_000
+/** Average interval between a process's passes, and so the time to find a skewed alarm (rule T2). */
+const PASS_INTERVAL_MILLIS = 60_000
 
 /** Number of servers checked in one pass. */
 const SERVERS_PER_PASS = 10
@@ -58,8 +55,7 @@ export const startReconciler = (tenant: TenantRuntime): Effect.Effect<void> =>
   Effect.suspend(() => {
     if (startedTenants.has(tenant)) return Effect.void
     startedTenants.add(tenant)
-    const run = keepRunning("hosts", "the reconciler", reconcileLoop(tenant))
-    return Effect.asVoid(Effect.forkIn(Effect.interruptible(run), tenant.scope))
+    return Effect.asVoid(Effect.forkIn(reconcileLoop(tenant), tenant.scope))
   })
 
 /** The position of the alarm scan, by definition name. */
@@ -79,25 +75,14 @@ const reconcileLoop = Effect.fnUntraced(function*(tenant: TenantRuntime): Effect
     }
     previousOffset = offset
   })
-  const loggedPass = Effect.catchCause(
-    pass,
-    (cause) =>
-      logWarning(
-        "the reconciler could not check for missing ready markers and alarms; retrying in the next pass",
-        cause
-      )
-  )
-  const pause = Effect.flatMap(
-    Random.nextBetween(PASS_INTERVAL_MILLIS, 1.5 * PASS_INTERVAL_MILLIS),
-    (millis) => Effect.sleep(millis)
-  )
-  return yield* Effect.forever(Effect.andThen(pause, loggedPass))
+  const pace = Schedule.jittered(Schedule.spaced(PASS_INTERVAL_MILLIS))
+  return yield* backgroundLoop({ component: "hosts", name: "the reconciler", pace, startsWithDelay: true }, pass)
 })
 
 /** Wall-clock time minus monotonic time. The value changes when the wall clock is adjusted. */
 const clockOffset = Effect.map(
   Clock.Clock,
-  (clock) => clock.currentTimeMillisUnsafe() - Number(clock.monotonicTimeNanosUnsafe() / 1_000_000n)
+  (clock) => clock.currentTimeMillisUnsafe() - monotonicMillis(clock)
 )
 
 const cursorKey = (tenant: Uint8Array): Uint8Array => Tuple.pack(["reconciler"], libraryPrefix(tenant))

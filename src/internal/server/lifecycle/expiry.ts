@@ -15,8 +15,7 @@ import * as Latch from "effect/Latch"
 import * as Result from "effect/Result"
 import type { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"
-import { keepRunning } from "../../runtime/backgroundLoop.ts"
-import { logWarning } from "../../telemetry/logging.ts"
+import { backgroundLoop, cappedBackoff } from "../../runtime/backgroundLoop.ts"
 import type { TenantRuntime } from "../../tenant/service.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { transact } from "../../transaction/retryLoop.ts"
@@ -44,25 +43,26 @@ export const startExpiry = (tenant: TenantRuntime, name: string): Effect.Effect<
     if (byName.has(name)) return Effect.void
     const latch = Latch.makeUnsafe(false)
     byName.set(name, latch)
-    const run = keepRunning("expiry", `${name}: the expiry of idempotency records`, expiryLoop(tenant, name, latch))
-    return Effect.asVoid(Effect.forkIn(Effect.interruptible(run), tenant.scope))
+    return Effect.asVoid(Effect.forkIn(expiryLoop(tenant, name, latch), tenant.scope))
   })
 
 /** Wakes the expiry fiber of a definition after this process has written an alarm. */
 export const notifyExpiry = (tenant: TenantRuntime, name: string): void =>
   void latches.get(tenant)?.get(name)?.openUnsafe()
 
-const expiryLoop = Effect.fnUntraced(function*(tenant: TenantRuntime, name: string, latch: Latch.Latch) {
-  for (;;) {
-    latch.closeUnsafe()
-    const waitMillis = yield* Effect.catch(
-      transact(tenant, processDueAlarms(name)),
-      (error) =>
-        Effect.as(logWarning(`${name}: failed to delete expired idempotency records; will retry`, error), Infinity)
-    )
-    if (waitMillis > 0) yield* Effect.timeoutOption(latch.await, Math.min(waitMillis, POLL_INTERVAL_MILLIS))
-  }
-})
+const expiryLoop = (tenant: TenantRuntime, name: string, latch: Latch.Latch): Effect.Effect<never> =>
+  backgroundLoop(
+    {
+      component: "expiry",
+      name: `${name}: the expiry of idempotency records`,
+      retry: cappedBackoff("1 second", POLL_INTERVAL_MILLIS)
+    },
+    Effect.gen(function*() {
+      latch.closeUnsafe()
+      const waitMillis = yield* transact(tenant, processDueAlarms(name))
+      if (waitMillis > 0) yield* Effect.timeoutOption(latch.await, Math.min(waitMillis, POLL_INTERVAL_MILLIS))
+    })
+  )
 
 /**
  * Processes up to `MAX_SERVERS_PER_BATCH` due alarms. Returns the delay in milliseconds before the alarm index should

@@ -12,7 +12,7 @@
  * 3. Each transaction does a bounded amount of work, and each page continues where the previous one stopped.
  */
 import * as Effect from "effect/Effect"
-import * as Random from "effect/Random"
+import * as Schedule from "effect/Schedule"
 import type { BackendError } from "../../../BackendError.ts"
 import type { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"
@@ -24,7 +24,8 @@ import { tryLoad } from "../../jobs/storage/indexes.ts"
 import { hasEnded } from "../../jobs/storage/parents.ts"
 import { decodeRow } from "../../jobs/storage/row.ts"
 import { failAttempt } from "../../jobs/storage/stateMachine.ts"
-import { monotonicTimeMillis } from "../../runtime/clock.ts"
+import { backgroundLoop } from "../../runtime/backgroundLoop.ts"
+import { ChangeTimer, monotonicTimeMillis } from "../../runtime/clock.ts"
 import { logError, logWarning } from "../../telemetry/logging.ts"
 import type { TenantRuntime } from "../../tenant/service.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
@@ -50,15 +51,6 @@ const HEADS_PER_PAGE = 100
 
 /** Maximum number of jobs marked dead per transaction. */
 const MAX_DEAD_PER_TRANSACTION = 50
-
-/**
- * An undeclared tag that is stalled (invariant 1). `claimCount` is the total number of claims of the tag's jobs, and
- * `sinceMillis` is the time at which the janitor first saw that count.
- */
-interface StalledTag {
-  readonly claimCount: number
-  readonly sinceMillis: number
-}
 
 const makeJobScope = (tx: Attempt, definition: Definition, tag: string): JobScope => ({
   model: getActionJobModel(definition, tag),
@@ -116,7 +108,7 @@ const markDueJobsDead = Effect.fnUntraced(
 const checkUnknownTags = Effect.fnUntraced(function*(
   tenant: TenantRuntime,
   definition: Definition,
-  stalledTags: Map<string, StalledTag>
+  stalledTags: Map<string, ChangeTimer>
 ): Effect.fn.Return<void, BackendError> {
   const declared = getActionJobModels(definition)
   const unknownTags = yield* transact(
@@ -130,17 +122,20 @@ const checkUnknownTags = Effect.fnUntraced(function*(
             (tag) =>
               Effect.map(
                 readClaimCountIfStalled(makeJobScope(tx, definition, tag)),
-                (claimCount) => ({ tag, taken: claimCount })
+                (claimCount) => ({ tag, claimCount })
               )
           ))
     )
   )
   const now = yield* monotonicTimeMillis
-  for (const { tag, taken: claimCount } of unknownTags) {
-    const stalled = stalledTags.get(tag)
-    if (claimCount === undefined) stalledTags.delete(tag)
-    else if (stalled?.claimCount !== claimCount) stalledTags.set(tag, { claimCount, sinceMillis: now })
-    else if (now - stalled.sinceMillis >= UNKNOWN_TAG_GRACE_MILLIS) {
+  for (const { tag, claimCount } of unknownTags) {
+    if (claimCount === undefined) {
+      stalledTags.delete(tag)
+      continue
+    }
+    const timer = stalledTags.get(tag) ?? new ChangeTimer()
+    stalledTags.set(tag, timer)
+    if (now - timer.unchangedSince(claimCount, now) >= UNKNOWN_TAG_GRACE_MILLIS) {
       yield* logError(
         `${definition.name}: no worker claims the durable action "${tag}", which this version does not declare. ` +
           "The due actions are marked dead. Requeue them after deploying a version that declares it"
@@ -218,13 +213,8 @@ const repairHeads = Effect.fnUntraced(
 /** Runs the janitor until it is interrupted. */
 export const runJanitor = (tenant: TenantRuntime, definition: Definition): Effect.Effect<never> =>
   Effect.suspend(() => {
-    const stalledTags = new Map<string, StalledTag>()
+    const stalledTags = new Map<string, ChangeTimer>()
     const pass = Effect.andThen(checkUnknownTags(tenant, definition, stalledTags), repairHeads(tenant, definition))
-    const passWithLogging = Effect.catchTag(
-      pass,
-      "BackendError",
-      (error) => logWarning(`${definition.name}: the outbox janitor failed and will retry`, error)
-    )
-    const sleep = Effect.flatMap(Random.nextBetween(0.8, 1.2), (jitter) => Effect.sleep(jitter * INTERVAL_MILLIS))
-    return Effect.forever(Effect.andThen(passWithLogging, sleep))
+    const pace = Schedule.jittered(Schedule.spaced(INTERVAL_MILLIS))
+    return backgroundLoop({ component: "jobs", name: `${definition.name}: the outbox janitor`, pace }, pass)
   })

@@ -17,7 +17,6 @@ import type { Tenant } from "../../../Tenant.ts"
 import { formatValue } from "../../diagnostics/formatValue.ts"
 import type { Job } from "../../jobs/storage/job.ts"
 import { layerWorker, type WorkerOptions } from "../../jobs/worker/layer.ts"
-import { keepRunning } from "../../runtime/backgroundLoop.ts"
 import { forkTenantScope } from "../../tenant/lifetime.ts"
 import { CurrentTenant, type TenantRuntime } from "../../tenant/service.ts"
 import type { Definition, DurableHandler, SideEffectHandlers } from "../definition/model.ts"
@@ -63,8 +62,7 @@ export const startOutboxWorker = (
       concurrency: "unbounded",
       discard: true
     })
-    const janitor = keepRunning("jobs", `${definition.name}: the outbox janitor`, runJanitor(tenant, definition))
-    yield* Effect.forkIn(Effect.interruptible(janitor), yield* forkTenantScope(tenant))
+    yield* Effect.forkIn(runJanitor(tenant, definition), yield* forkTenantScope(tenant))
   })
 
 /** A reference-counted worker. */

@@ -7,13 +7,13 @@
  *    tenant.
  */
 import * as Effect from "effect/Effect"
-import * as Schedule from "effect/Schedule"
 import { createHash } from "node:crypto"
 import type { Backend, DriverTransaction, KeyRange, KeyValue } from "../../../Backend.ts"
 import type { BackendError } from "../../../BackendError.ts"
 import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import * as Ranges from "../../encoding/tuple/ranges.ts"
+import { cappedBackoff } from "../../runtime/backgroundLoop.ts"
 import { copyKey, processesPrefix } from "../../tenant/layout.ts"
 
 /** Target size of a batch in bytes: a tenth of the transaction size limit. */
@@ -25,7 +25,7 @@ const MAX_BATCH_ROWS = 10_000
 /** Maximum number of retries. They take about two minutes, which covers a cluster failover. */
 const MAX_RETRIES = 250
 
-const BACKOFF = Schedule.min([Schedule.exponential("5 millis"), Schedule.spaced("500 millis")])
+const BACKOFF = cappedBackoff("5 millis", "500 millis")
 
 /**
  * Runs a driver transaction and retries it after retryable errors and unknown commit results. `use` must be idempotent.

@@ -16,7 +16,7 @@ import * as Latch from "effect/Latch"
 import type * as Scope from "effect/Scope"
 import * as Admin from "../../../Admin.ts"
 import { type Tenant, transact } from "../../../Tenant.ts"
-import { keepRunning } from "../../runtime/backgroundLoop.ts"
+import { backgroundLoop } from "../../runtime/backgroundLoop.ts"
 import { AdaptivePageSize } from "../admin/scan.ts"
 import type { DefinitionRow, Overview } from "./apiTypes.ts"
 import type { DashboardFailure } from "./errors.ts"
@@ -151,25 +151,23 @@ export const make: Effect.Effect<Sampler, never, Tenant | Scope.Scope> = Effect.
   const hasViewers = yield* Latch.make(false)
   const hasSample = yield* Latch.make(false)
 
-  const loop = Effect.gen(function*() {
-    for (;;) {
-      yield* hasViewers.await
-      const elapsed = yield* Effect.catch(runRound(state), (failure) =>
-        Effect.sync(() => {
-          state.failure = failure
-          return 0
-        }))
-      yield* hasSample.open
-      yield* Effect.sleep(Math.max(MIN_PAUSE_MILLIS, elapsed * PAUSE_FACTOR))
-      const now = yield* Clock.currentTimeMillis
-      // No query can run between this check and the reset, because the code is synchronous.
-      if (now - state.lastQueryAt <= IDLE_TIMEOUT_MILLIS) continue
-      hasViewers.closeUnsafe()
-      hasSample.closeUnsafe()
-      state.reset(now)
-    }
+  const step = Effect.gen(function*() {
+    yield* hasViewers.await
+    const elapsed = yield* Effect.catch(runRound(state), (failure) =>
+      Effect.sync(() => {
+        state.failure = failure
+        return 0
+      }))
+    yield* hasSample.open
+    yield* Effect.sleep(Math.max(MIN_PAUSE_MILLIS, elapsed * PAUSE_FACTOR))
+    const now = yield* Clock.currentTimeMillis
+    // No query can run between this check and the reset, because the code is synchronous.
+    if (now - state.lastQueryAt <= IDLE_TIMEOUT_MILLIS) return
+    hasViewers.closeUnsafe()
+    hasSample.closeUnsafe()
+    state.reset(now)
   })
-  yield* Effect.forkScoped(keepRunning("dashboard", "the dashboard's sampler", loop))
+  yield* Effect.forkScoped(backgroundLoop({ component: "dashboard", name: "the dashboard's sampler" }, step))
 
   const recordQuery = Effect.gen(function*() {
     state.lastQueryAt = yield* Clock.currentTimeMillis

@@ -1,0 +1,19 @@
+/**
+ * Values that Effect does not export. `test/runtime/assumptions.test.ts` checks each of them, and every other
+ * assumption that this folder makes about Effect. This module is safe to load in a browser.
+ */
+import * as Clock from "effect/Clock"
+import * as Context from "effect/Context"
+import * as Tracer from "effect/Tracer"
+
+/** Effect's default clock. An application may wrap it, so a comparison with it may only select an optimization. */
+export const systemClock = Context.get(Context.empty(), Clock.Clock)
+
+/** Effect's default tracer, which exports nothing. */
+export const defaultTracer = Context.get(Context.empty(), Tracer.Tracer)
+
+/** The type id of classes created with `HttpApiMiddleware.Service`. */
+export const HTTP_MIDDLEWARE_TYPE_ID = "~effect/http-api/HttpApiMiddleware"
+
+/** Returns the context key under which an RPC server looks up the handler of an RPC. */
+export const rpcHandlerKey = (tag: string): string => `effect/rpc/Rpc/${tag}`
