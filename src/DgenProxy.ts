@@ -36,6 +36,7 @@ import {
   resolveExposedMessages,
   type UntypedProxyOptions
 } from "./internal/proxy/definition/options.ts"
+import { HTTP_MIDDLEWARE_TYPE_ID } from "./internal/runtime/effectInternals.ts"
 import type * as D from "./internal/server/definition/protocol.ts"
 import type * as Tuple from "./Tuple.ts"
 
@@ -400,7 +401,7 @@ export const toHttpApiGroup = <
 ): HttpApiGroup.HttpApiGroup<Group, ConvertHttpApi<M, ExposedTags[number], Address, A, K>> => {
   const { server, exposedMessages } = resolveExposedMessages(
     "toHttpApiGroup",
-    HTTP_MIDDLEWARE,
+    HTTP_MIDDLEWARE_TYPE_ID,
     definition as never,
     options as UntypedProxyOptions
   )
@@ -415,9 +416,6 @@ export const toHttpApiGroup = <
   }
   return group
 }
-
-/** The type id of classes created with `HttpApiMiddleware.Service`. */
-const HTTP_MIDDLEWARE = "~effect/http-api/HttpApiMiddleware"
 
 /** Matches strings that need no escaping in a URL path. */
 const PATH_SEGMENT = /^[\w-]+$/

@@ -25,6 +25,7 @@ import { Exposed, type Exposure } from "./internal/proxy/definition/options.ts"
 import { forward, type ForwardTarget } from "./internal/proxy/server/forward.ts"
 import { httpMiddleware } from "./internal/proxy/server/httpMiddleware.ts"
 import { rpcMiddleware } from "./internal/proxy/server/rpcMiddleware.ts"
+import { rpcHandlerKey } from "./internal/runtime/effectInternals.ts"
 import type { Protocol } from "./internal/server/definition/protocol.ts"
 import { ProtocolTypeId } from "./internal/server/definition/protocol.ts"
 import { CurrentTenant } from "./internal/tenant/service.ts"
@@ -115,7 +116,7 @@ export const layerRpcHandlers = <const Name extends string, M>(
       }
       const handlers = Object.keys(messages as object).map((tag) => {
         const rpc = `${name}.${tag}`
-        return [`effect/rpc/Rpc/${rpc}`, { context: Context.empty(), tag: rpc, handler }] as const
+        return [rpcHandlerKey(rpc), { context: Context.empty(), tag: rpc, handler }] as const
       })
       return Context.makeUnsafe(new Map<string, unknown>([...handlers, [RpcGuard.key, rpcMiddleware]])) as any
     })

@@ -12,7 +12,8 @@ import type * as Context from "effect/Context"
 import * as Duration from "effect/Duration"
 import * as Effect from "effect/Effect"
 import { tryOr } from "../diagnostics/formatValue.ts"
-import { systemClock } from "./timeSlice.ts"
+import { monotonicMillis } from "./clock.ts"
+import { systemClock } from "./effectInternals.ts"
 
 interface SharedTimer {
   readonly callbacks: Set<() => void>
@@ -24,8 +25,6 @@ export const EXACT_RESOLUTION = 1
 
 /** Maximum delay that Node's `setTimeout` accepts. */
 const MAX_TIMEOUT_MILLIS = 2 ** 31 - 1
-
-const NANOS_PER_MILLI = 1_000_000n
 
 /** Timers by deadline, in milliseconds of monotonic time. */
 type TimersByDeadline = Map<number, SharedTimer>
@@ -77,7 +76,7 @@ export const setSharedTimeout = (
 ): () => void => {
   let timers = timersByClock.get(clock)
   if (timers === undefined) timersByClock.set(clock, timers = new Map())
-  const nowMillis = Number(clock.monotonicTimeNanosUnsafe() / NANOS_PER_MILLI)
+  const nowMillis = monotonicMillis(clock)
   const deadlineMillis = toDeadline(nowMillis, delayMillis, resolutionMillis)
   let timer = timers.get(deadlineMillis)
   if (timer === undefined) {

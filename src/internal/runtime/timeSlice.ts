@@ -2,18 +2,18 @@
  * Cooperative time slicing of the event loop. Transactions on an in-process store need not wait for I/O, so busy fibers
  * could starve timers and sockets indefinitely.
  *
- * Owner: one instance per process, like the event loop. A time slice starts with the first check in an event loop
- * iteration.
+ * Owner: one slicer per event loop, that is, one per real or simulated process. A time slice starts with the first
+ * check in an event loop iteration.
  *
  * 1. After `TIME_SLICE_MILLIS`, a fiber that is about to start a transaction, or the next message of a batch, waits for
  *    the next iteration. Timers and sockets are therefore delayed by at most one time slice plus one handler.
  * 2. Waiters resume in FIFO order: as many as fit in one time slice, and at least one. New arrivals queue behind them.
- * 3. Time slicing is disabled under a test or simulation clock, because those runs must not depend on the machine's
- *    speed.
+ * 3. Time slicing is disabled under a manual clock, such as `TestClock`, because a test must not depend on the
+ *    machine's speed. A clock is recognised as manual by its behaviour, so wrapping a clock changes nothing.
  */
 import * as Clock from "effect/Clock"
-import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
+import { systemClock } from "./effectInternals.ts"
 
 /**
  * Length of a time slice. The event loop should never stall for 50 ms, and a slice can overrun by one handler, its
@@ -21,19 +21,29 @@ import * as Effect from "effect/Effect"
  */
 const TIME_SLICE_MILLIS = 10
 
-/** Effect's default clock. Tests and simulations provide a different one. */
-export const systemClock = Context.get(Context.empty(), Clock.Clock)
+/** Time for which a clock is observed, once. It exceeds the resolution of a clock that counts whole milliseconds. */
+const PROBE_MILLIS = 1.5
 
-/** Returns the clock's monotonic time in fractional milliseconds. */
-export const monotonicMillis = (clock: Clock.Clock): number =>
-  clock === systemClock ? performance.now() : Number(clock.monotonicTimeNanosUnsafe()) / 1_000_000
+/** Limits the observation if `performance.now` stands still too, as it does under fake timers. */
+const MAX_PROBE_READS = 100_000
+
+export interface EventLoop {
+  /** Returns a time in milliseconds that advances while the process computes. */
+  readonly nowMillis: () => number
+  /** Runs a task in the next iteration. */
+  readonly schedule: (task: () => void) => void
+}
 
 class TimeSlicer {
+  readonly #eventLoop: EventLoop
   #startMillis: number | undefined
   readonly #waiters = new Set<() => void>()
   #isScheduled = false
 
-  /** Completes in a later event loop iteration, after all earlier waiters have resumed. */
+  constructor(eventLoop: EventLoop) {
+    this.#eventLoop = eventLoop
+  }
+
   readonly next: Effect.Effect<void> = Effect.callback((resume) => {
     const waiter = () => resume(Effect.void)
     this.#waiters.add(waiter)
@@ -43,7 +53,7 @@ class TimeSlicer {
 
   /** Returns whether the time slice is used up or other fibers are waiting (invariants 1 and 2). */
   isOver(): boolean {
-    const now = performance.now()
+    const now = this.#eventLoop.nowMillis()
     if (this.#startMillis === undefined) {
       this.#startMillis = now
       this.#schedule()
@@ -54,7 +64,7 @@ class TimeSlicer {
   #schedule(): void {
     if (this.#isScheduled) return
     this.#isScheduled = true
-    setImmediate(() => this.#onLoopIteration())
+    this.#eventLoop.schedule(() => this.#onLoopIteration())
   }
 
   #onLoopIteration(): void {
@@ -63,24 +73,52 @@ class TimeSlicer {
       this.#startMillis = undefined
       return
     }
-    this.#startMillis = performance.now()
+    this.#startMillis = this.#eventLoop.nowMillis()
     this.#schedule()
     for (const waiter of this.#waiters) {
       this.#waiters.delete(waiter)
       waiter()
-      if (performance.now() - this.#startMillis > TIME_SLICE_MILLIS) return
+      if (this.#eventLoop.nowMillis() - this.#startMillis > TIME_SLICE_MILLIS) return
     }
   }
 }
 
-const slicer = new TimeSlicer()
+const processSlicer = new TimeSlicer({ nowMillis: () => performance.now(), schedule: (task) => setImmediate(task) })
+
+/** The slicer of each clock that has been used, or `undefined` for a manual clock. */
+const slicers = new WeakMap<Clock.Clock, TimeSlicer | undefined>([[systemClock, processSlicer]])
+
+/** Returns whether a clock advances while no other code runs (invariant 3). */
+const advancesByItself = (clock: Clock.Clock): boolean => {
+  const [monotonic, wall] = [clock.monotonicTimeNanosUnsafe(), clock.currentTimeMillisUnsafe()]
+  const endMillis = performance.now() + PROBE_MILLIS
+  for (let reads = 0, isLast = false; !isLast; reads++) {
+    isLast = performance.now() > endMillis || reads === MAX_PROBE_READS
+    if (clock.monotonicTimeNanosUnsafe() !== monotonic || clock.currentTimeMillisUnsafe() !== wall) return true
+  }
+  return false
+}
+
+const getSlicer = (clock: Clock.Clock): TimeSlicer | undefined => {
+  const slicer = slicers.get(clock)
+  if (slicer !== undefined || slicers.has(clock)) return slicer
+  slicers.set(clock, advancesByItself(clock) ? processSlicer : undefined)
+  return slicers.get(clock)
+}
+
+/** Declares that `clock` belongs to a simulated process with its own event loop. */
+export const setEventLoop = (clock: Clock.Clock, eventLoop: EventLoop): void =>
+  void slicers.set(clock, new TimeSlicer(eventLoop))
+
+/** Returns whether only a test advances the clock, so that even a short sleep may never end. */
+export const isManualClock = (clock: Clock.Clock): boolean => getSlicer(clock) === undefined
 
 /** Returns whether the caller should wait for `nextTimeSlice` before it does more work. */
-export const isTimeSliceOver = (clock: Clock.Clock): boolean => clock === systemClock && slicer.isOver()
+export const isTimeSliceOver = (clock: Clock.Clock): boolean => getSlicer(clock)?.isOver() === true
 
 /** Completes in a later event loop iteration, after all earlier waiters have resumed. */
-export const nextTimeSlice: Effect.Effect<void> = slicer.next
+export const nextTimeSlice: Effect.Effect<void> = Clock.clockWith((clock) => getSlicer(clock)?.next ?? Effect.void)
 
 export const yieldIfTimeSliceOver: Effect.Effect<void> = Clock.clockWith((clock) =>
-  isTimeSliceOver(clock) ? slicer.next : Effect.void
+  isTimeSliceOver(clock) ? nextTimeSlice : Effect.void
 )

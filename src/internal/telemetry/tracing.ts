@@ -8,8 +8,7 @@ import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import * as Tracer from "effect/Tracer"
 import { tryOr } from "../diagnostics/formatValue.ts"
-
-const defaultTracer = Context.get(Context.empty(), Tracer.Tracer)
+import { defaultTracer } from "../runtime/effectInternals.ts"
 
 /** Returns whether the application has installed a tracer. */
 export const isTraced = (context: Context.Context<never>): boolean =>

@@ -19,6 +19,7 @@ import * as Effect from "effect/Effect"
 import type { WatchRequest } from "../../Backend.ts"
 import type { BackendError } from "../../BackendError.ts"
 import * as Bytes from "../encoding/bytes.ts"
+import { monotonicMillis } from "../runtime/clock.ts"
 import { EXACT_RESOLUTION, setSharedTimeout } from "../runtime/sharedTimers.ts"
 import { withFinalizer } from "../runtime/withFinalizer.ts"
 import { recordMetricSync } from "../telemetry/metrics.ts"
@@ -134,7 +135,7 @@ export class WatchLoop {
   // --- internal ---
 
   #now(): number {
-    return Number(this.#clock.monotonicTimeNanosUnsafe() / 1_000_000n)
+    return monotonicMillis(this.#clock)
   }
 
   #getWatched(key: Uint8Array): WatchedKey {

@@ -1,9 +1,10 @@
 /** Tests that CPU-bound handlers yield to the event loop, so that timers fire and calls time out. */
 import { assert, describe } from "@effect/vitest"
-import { Effect, Exit, Fiber, identity, Schema } from "effect"
+import { Clock, Effect, Exit, Fiber, identity, Schema } from "effect"
 import { Tenant, Transaction } from "effect-dgen"
 import { freezeTime } from "../../support/frozenTime.ts"
 import { idle } from "../../support/idle.ts"
+import { offsetClock } from "../../support/offsetClock.ts"
 import { until } from "../../support/until.ts"
 import { storeSuite } from "../store.ts"
 import * as DgenServer from "./hostable.ts"
@@ -49,7 +50,7 @@ const MAX_HANDLERS_PER_ITERATION = 6
 
 storeSuite((name, backend) => {
   describe(`${name}: time slices`, () => {
-    // Time slicing is active only on the live clock.
+    // Time slicing is disabled under virtual time.
     const test = makeTests(backend, "turns", identity)
     const makeBehaviour = (count: { readonly work: () => void }) =>
       BusyServer.behaviour({
@@ -77,6 +78,18 @@ storeSuite((name, backend) => {
           })
           assert.isAtMost(count.max(), MAX_HANDLERS_PER_ITERATION)
         })
+      )
+    }
+
+    for (const resolutionNanos of [1n, 1_000_000n]) {
+      test(
+        `CPU-bound handlers yield to the event loop under a wrapped clock (resolution ${resolutionNanos} ns)`,
+        Effect.gen(function*() {
+          const count = yield* countHandlers
+          const server = yield* BusyServer.start(makeBehaviour(count), { tuid: ["wrapped"] })
+          yield* Effect.replicateEffect(server.call("Compute", undefined, { timeout: "1 hour" }), 64)
+          assert.isAtMost(count.max(), MAX_HANDLERS_PER_ITERATION)
+        }).pipe(Effect.provideServiceEffect(Clock.Clock, offsetClock(resolutionNanos)))
       )
     }
 

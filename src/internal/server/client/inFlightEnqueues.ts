@@ -12,7 +12,7 @@ import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
 import type { Caller } from "../../queue/envelope.ts"
 import { EXACT_RESOLUTION, setSharedTimeout } from "../../runtime/sharedTimers.ts"
-import { systemClock } from "../../runtime/timeSlice.ts"
+import { isManualClock } from "../../runtime/timeSlice.ts"
 import { withFinalizer } from "../../runtime/withFinalizer.ts"
 
 /**
@@ -58,13 +58,19 @@ export class InFlightEnqueues {
   get awaitNext(): Effect.Effect<void> {
     if (this.#inFlightCount === 0 || this.#completed.length > 0) return Effect.void
     return Effect.withFiber((fiber) =>
-      fiber.getRef(Clock.Clock) !== systemClock ? Effect.void : Effect.callback((resume) => {
+      isManualClock(fiber.getRef(Clock.Clock)) ? Effect.void : Effect.callback((resume) => {
         const wake = this.#onCompleted = () => {
           cancel()
           this.#onCompleted = undefined
           resume(Effect.void)
         }
-        const cancel = setSharedTimeout(systemClock, fiber.context, MAX_WAIT_MILLIS, EXACT_RESOLUTION, wake)
+        const cancel = setSharedTimeout(
+          fiber.getRef(Clock.Clock),
+          fiber.context,
+          MAX_WAIT_MILLIS,
+          EXACT_RESOLUTION,
+          wake
+        )
       })
     )
   }

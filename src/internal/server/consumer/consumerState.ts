@@ -3,6 +3,7 @@
  * `batch.ts`.
  */
 import type * as Queue from "../../queue/queue.ts"
+import { WALL_CLOCK_POLL_MILLIS } from "../../runtime/clock.ts"
 import type { KeyWatch } from "../../transaction/watch.ts"
 import type { MessageActions } from "../dispatch/actions.ts"
 import type { LockPermit } from "../dispatch/instance.ts"
@@ -11,12 +12,6 @@ import type { AttemptLogs } from "../dispatch/purity.ts"
 import type { NewDeadLetter } from "../recovery/requeue.ts"
 import type { AcquiredLock } from "./lockedHandler.ts"
 import type { UndecodableWait } from "./undecodable.ts"
-
-/**
- * Maximum time to sleep before reading the wall clock again. The clock can be adjusted, and the machine can be
- * suspended.
- */
-const MAX_SLEEP_MILLIS = 60_000
 
 /** The result of a batch transaction. */
 export type BatchResult =
@@ -82,6 +77,6 @@ export interface ConsumerState extends AttemptLogs {
   observedLock: { readonly lock: string; readonly millis: number } | undefined
 }
 
-/** Returns the time until the next timer, capped at `MAX_SLEEP_MILLIS`, or `Infinity` if there is no timer. */
+/** Returns the time until the next timer, capped at `WALL_CLOCK_POLL_MILLIS`, or `Infinity` if there is no timer. */
 export const millisUntilNextTimer = ({ timers }: ConsumerState, nowMillis: number): number =>
-  timers.dueMillis === Infinity ? Infinity : Math.min(MAX_SLEEP_MILLIS, Math.max(1, timers.dueMillis - nowMillis))
+  timers.dueMillis === Infinity ? Infinity : Math.min(WALL_CLOCK_POLL_MILLIS, Math.max(1, timers.dueMillis - nowMillis))

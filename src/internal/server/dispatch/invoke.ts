@@ -24,8 +24,8 @@ import { formatValue, tryOr } from "../../diagnostics/formatValue.ts"
 import { getCodec, getValidator } from "../../encoding/codec.ts"
 import { describeSchema, descriptionChecksum } from "../../encoding/schemaDescription.ts"
 import type { Caller, Envelope } from "../../queue/envelope.ts"
+import { preciseMonotonicMillis } from "../../runtime/clock.ts"
 import { isResolved, suspendEager } from "../../runtime/eager.ts"
-import { monotonicMillis } from "../../runtime/timeSlice.ts"
 import type { TraceContext } from "../../telemetry/traceContext.ts"
 import { traced } from "../../telemetry/tracing.ts"
 import { INSTANCE_ID_BYTES } from "../../tenant/limits.ts"
@@ -292,9 +292,9 @@ const runInstrumented = <A, E>(
   onSpan: (span: Tracer.AnySpan) => void
 ): Effect.Effect<A, E> => {
   const timed = (): Effect.Effect<A, E> => {
-    const startMillis = monotonicMillis(runner.clock)
+    const startMillis = preciseMonotonicMillis(runner.clock)
     const recordDuration = () =>
-      void record(server, server.metrics.handlerMillis, monotonicMillis(runner.clock) - startMillis)
+      void record(server, server.metrics.handlerMillis, preciseMonotonicMillis(runner.clock) - startMillis)
     const run = runner.run(input.message.tag, handlerEffect)
     if (!isResolved(run)) return Effect.onExitPrimitive(run, recordDuration)
     recordDuration()

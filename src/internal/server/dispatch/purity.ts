@@ -26,6 +26,9 @@ import * as Scheduler from "effect/Scheduler"
 import * as Tracer from "effect/Tracer"
 import { TRANSACTION_LIMIT_MILLIS } from "../../../Backend.ts"
 import type { Transaction } from "../../../Transaction.ts"
+import * as Bytes from "../../encoding/bytes.ts"
+import { monotonicMillis } from "../../runtime/clock.ts"
+import { CountingScheduler } from "../../runtime/countingScheduler.ts"
 import { evaluateEager } from "../../runtime/eager.ts"
 import { logSafely } from "../../telemetry/logging.ts"
 import { guardedTracer, isTraced } from "../../telemetry/tracing.ts"
@@ -132,7 +135,7 @@ class SeededRandom {
   }
 
   nextDoubleUnsafe(): number {
-    const state = ((this.#state ?? this.#initialState()) + 0x6d2b79f5) | 0
+    const state = ((this.#state ?? Bytes.hash(Bytes.toLatin1(this.#seed))) + 0x6d2b79f5) | 0
     this.#state = state
     let t = Math.imul(state ^ (state >>> 15), 1 | state)
     t = (t + Math.imul(t ^ (t >>> 7), 61 | t)) ^ t
@@ -141,12 +144,6 @@ class SeededRandom {
 
   nextIntUnsafe(): number {
     return Math.floor(this.nextDoubleUnsafe() * SAFE_INTEGER_COUNT) + Number.MIN_SAFE_INTEGER
-  }
-
-  #initialState(): number {
-    let state = 0x9e3779b9
-    for (const byte of this.#seed) state = Math.imul(state ^ byte, 0x01000193)
-    return state
   }
 }
 
@@ -163,39 +160,6 @@ const HANDLER_TIMEOUT_MILLIS = TRANSACTION_LIMIT_MILLIS - 500
  * (invariant 4).
  */
 const MAX_FINALIZER_TASKS = 1_000
-
-/** A scheduler that counts its pending tasks (invariant 1) and can limit how many more tasks run (invariant 4). */
-class CountingScheduler implements Scheduler.Scheduler {
-  pending = 0
-  taskBudget = Infinity
-  onTask: (() => void) | undefined
-  readonly #inner: Scheduler.Scheduler
-  readonly executionMode = "async"
-
-  constructor(inner: Scheduler.Scheduler) {
-    this.#inner = inner
-  }
-
-  shouldYield(fiber: Fiber.Fiber<unknown, unknown>): boolean {
-    return this.#inner.shouldYield(fiber)
-  }
-
-  makeDispatcher(): Scheduler.SchedulerDispatcher {
-    const inner = this.#inner.makeDispatcher()
-    return {
-      flush: () => inner.flush(),
-      scheduleTask: (task, priority) => {
-        this.pending++
-        inner.scheduleTask(() => {
-          this.pending--
-          if (this.taskBudget-- <= 0) return
-          task()
-          this.onTask?.()
-        }, priority)
-      }
-    }
-  }
-}
 
 /** Runs the handlers of one transaction attempt. */
 export class PureRunner {
@@ -287,7 +251,7 @@ export class PureRunner {
   }
 
   #nowMillis(): number {
-    return Number(this.clock.monotonicTimeNanosUnsafe() / 1_000_000n)
+    return monotonicMillis(this.clock)
   }
 
   /**

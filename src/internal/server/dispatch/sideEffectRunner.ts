@@ -10,34 +10,23 @@
  *    its finalizers, or not at all if `abandonWhen` caused the interruption. A fiber that is still running after that
  *    is abandoned, and its result is ignored.
  */
-import * as Clock from "effect/Clock"
-import * as Context from "effect/Context"
 import * as Deferred from "effect/Deferred"
-import * as Duration from "effect/Duration"
 import * as Effect from "effect/Effect"
 import type * as Exit from "effect/Exit"
 import * as Fiber from "effect/Fiber"
+import { sleepAtMostRealTime } from "../../runtime/clock.ts"
 import { CurrentExecution, type ServerExecution, withExecution } from "../client/reentrancy.ts"
 import type { ServerInstance } from "./instance.ts"
 
 /** Maximum time to wait for the finalizers of an interrupted side effect, in milliseconds. */
 export const INTERRUPT_TIMEOUT_MILLIS = 1_000
 
-const liveClock = Context.get(Context.empty(), Clock.Clock)
-
 /**
  * Returns whether an effect completes within `millis`. The timeout uses both the current clock and the live clock, so
  * it also elapses under a test clock that does not advance.
  */
 export const completesWithin = (effect: Effect.Effect<unknown>, millis: number): Effect.Effect<boolean> =>
-  Effect.clockWith((clock) => {
-    const duration = Duration.millis(millis)
-    const clocks = clock === liveClock ? [clock] : [clock, liveClock]
-    return Effect.raceAllFirst([
-      Effect.as(effect, true),
-      ...clocks.map((candidate) => Effect.as(candidate.sleep(duration), false))
-    ])
-  })
+  Effect.raceFirst(Effect.as(effect, true), Effect.as(sleepAtMostRealTime(millis), false))
 
 /** The reason why a side effect was interrupted. */
 export type CancelReason = "graceExpired" | "timeout" | "abandoned"

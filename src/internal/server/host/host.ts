@@ -35,6 +35,7 @@ import type { BackendError } from "../../../BackendError.ts"
 import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import { keepRunning } from "../../runtime/backgroundLoop.ts"
+import { WALL_CLOCK_POLL_MILLIS } from "../../runtime/clock.ts"
 import { trackStackDepth } from "../../runtime/stackDepth.ts"
 import { withFinalizer } from "../../runtime/withFinalizer.ts"
 import { reportInternalError } from "../../telemetry/defects.ts"
@@ -82,12 +83,6 @@ import { RunQueue } from "./runQueue.ts"
  * Maximum size of the run queue. It is large enough to keep the host busy while the next page of ready markers is read.
  */
 const MAX_RUN_QUEUE_SIZE = 4_096
-
-/**
- * Maximum time to sleep before reading the wall clock again. The clock can be adjusted, and the machine can be
- * suspended.
- */
-const MAX_SLEEP_MILLIS = 60_000
 
 /** Initial delay before a server with an unreadable state is retried. The delay doubles after each failure. */
 const INITIAL_UNREADABLE_PAUSE_MILLIS = 1_000
@@ -342,7 +337,7 @@ export class Host implements LocalHost {
     activation.status = "suspended"
     if (millis === Infinity) return
     const { readyMarker } = activation
-    this.#sleep(Math.min(millis, MAX_SLEEP_MILLIS), () => {
+    this.#sleep(Math.min(millis, WALL_CLOCK_POLL_MILLIS), () => {
       if (activation.status === "suspended" && activation.readyMarker === readyMarker) {
         this.#enqueue(activation, readyMarker)
       }
@@ -366,7 +361,7 @@ export class Host implements LocalHost {
     const error = exit.cause.reasons.find((reason) => reason._tag === "Fail")?.error
     if (error instanceof UnreadableState) {
       const pause = resident.unreadablePauseMillis
-      resident.unreadablePauseMillis = Math.min(MAX_SLEEP_MILLIS, pause * 2)
+      resident.unreadablePauseMillis = Math.min(WALL_CLOCK_POLL_MILLIS, pause * 2)
       return Effect.andThen(
         logError(`${resident.server.name}: cannot read the stored state; retrying with backoff`, error.error),
         Effect.sync(() => this.#suspend(activation, pause))
