@@ -91,13 +91,17 @@ export const checkStartOptions = (
   })
 }
 
-/** Default limits of a host: running servers, running locked handlers and cached idle servers. */
-const HOST_DEFAULTS = { concurrency: 64, maxLocked: 1_000, maxResident: 10_000 }
+/** Default limits of a host: running batches, actions and locked handlers, and cached idle servers. */
+const HOST_DEFAULTS = { concurrency: 512, maxActions: 10_000, maxLocked: 1_000, maxResident: 10_000 }
 
 /** Maximum value of each host limit. The limits count fibers or cached states, so a larger value is a mistake. */
 const MAX_HOST_OPTION = 1_000_000
 
 const DEFAULT_IDLE_TIME_TO_LIVE = Duration.minutes(5)
+
+const DEFAULT_HEARTBEAT_TIMEOUT = Duration.seconds(2)
+
+const MIN_HEARTBEAT_TIMEOUT_MILLIS = 100
 
 /** Validates the options of `layerHost` and applies the defaults. */
 export const checkHostOptions = (
@@ -109,7 +113,7 @@ export const checkHostOptions = (
     return invalid(server, "options", `must be an object, not ${formatValue(input)}`)
   }
   const limits = { ...HOST_DEFAULTS }
-  for (const option of ["concurrency", "maxLocked", "maxResident"] as const) {
+  for (const option of ["concurrency", "maxActions", "maxLocked", "maxResident"] as const) {
     const value = options[option] ?? HOST_DEFAULTS[option]
     const min = option === "maxResident" ? 0 : 1
     if (!Number.isInteger(value) || value < min || value > MAX_HOST_OPTION) {
@@ -125,13 +129,19 @@ export const checkHostOptions = (
   if (!(idleTimeToLiveMillis > 0)) {
     return invalid(server, "idleTimeToLive", `must be a positive duration, not ${formatValue(idleTimeToLive)}`)
   }
+  const { heartbeatTimeout = DEFAULT_HEARTBEAT_TIMEOUT } = options
+  const heartbeatTimeoutMillis = durationToMillis(heartbeatTimeout)
+  if (!(heartbeatTimeoutMillis >= MIN_HEARTBEAT_TIMEOUT_MILLIS && heartbeatTimeoutMillis < Infinity)) {
+    const expected = `a finite duration of at least ${MIN_HEARTBEAT_TIMEOUT_MILLIS} ms`
+    return invalid(server, "heartbeatTimeout", `must be ${expected}, not ${formatValue(heartbeatTimeout)}`)
+  }
   return Effect.map(
     checkStartOptions(server, { ...options, tuid: [server] }),
-    (validated) => ({ ...validated, ...limits, idleTimeToLiveMillis })
+    (validated) => ({ ...validated, ...limits, idleTimeToLiveMillis, heartbeatTimeoutMillis })
   )
 }
 
-/** Default number of concurrent durable actions, the same as a host's default `concurrency`. */
+/** Default number of concurrent durable actions. */
 const DEFAULT_DURABLE_CONCURRENCY = 64
 
 /** Maximum number of concurrent durable actions. Each one holds a lease that must be renewed. */

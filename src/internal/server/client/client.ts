@@ -51,7 +51,7 @@ import {
   push
 } from "./enqueue.ts"
 import type { InFlightEnqueues } from "./inFlightEnqueues.ts"
-import { detectDeadlock } from "./reentrancy.ts"
+import { CurrentExecution, detectDeadlock } from "./reentrancy.ts"
 import * as Replies from "./replyCodec.ts"
 import { markWaiting } from "./replyDelivery.ts"
 
@@ -103,8 +103,10 @@ const withCall = <A, E>(
     const { reply, unregister, id } = tenant.pendingReplies.register()
     // A test clock can return fractions, but envelopes store whole milliseconds.
     const caller = { instance: tenant.instance, id, millis: Math.floor(clock.currentTimeMillisUnsafe()) }
+    const includeInLimit = fiber.getRef(CurrentExecution)?.excludeFromLimit?.()
     addFinalizer((exit) => {
       unregister()
+      includeInLimit?.()
       return Exit.isSuccess(exit) || wasNeverEnqueued(exit)
         ? undefined
         : Effect.ignore(clearWaitingMarker(tenant, keys, caller))

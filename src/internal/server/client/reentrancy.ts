@@ -26,6 +26,10 @@ export interface ServerExecution {
   readonly blocksQueue: boolean
   /** Set when the execution has finished. Fibers that outlive it no longer count as running inside the server. */
   isFinished: boolean
+  /** Set for a host's turn. Frees the turn's slot when one of its side effects starts to wait. */
+  readonly onWait?: (() => void) | undefined
+  /** Set for an action on a host. Excludes the action from `maxActions` until the returned function is called. */
+  readonly excludeFromLimit?: (() => () => void) | undefined
 }
 
 /** The server execution that the current fiber belongs to, if any. */

@@ -156,8 +156,9 @@ type CallRoute = (
   call: Clients.RegisteredCall
 ) => Effect.Effect<Uint8Array, unknown>
 
-/** Runs an inline call. On a host, a call that may lock needs a lock permit, and is enqueued if none is free. */
+/** Runs an inline call. A host enqueues the call at `maxActions`, or if it may lock and no lock permit is free. */
 const runInlineWithPermit: typeof runInline = (server, input, progress) => {
+  if (server.host?.actionLimit.isReached() === true) return Effect.sync(() => progress(ENQUEUE))
   if (server.host === undefined || !input.message.locks) return runInline(server, input, progress)
   const permit = server.host.tryAcquireLockPermit()
   return permit === undefined

@@ -82,7 +82,7 @@ export const acquireLock = (
 export const runLocked = (
   server: ServerInstance,
   acquired: AcquiredLock
-): Effect.Effect<LockedSectionResult, BackendError | UnreadableState> =>
+): Effect.Effect<LockedSectionResult & { readonly isDeadLettered: boolean }, BackendError | UnreadableState> =>
   traced(runSection(server, acquired), "DgenServer.locked", () => ({
     ...parentOption(acquired.span),
     attributes: { ...serverIdentity(server), tag: acquired.input.message.tag, messageId: acquired.input.id }
@@ -118,7 +118,7 @@ const runSection = Effect.fnUntraced(function*(server: ServerInstance, acquired:
     if (handled !== undefined) {
       yield* runActions(server, [{ id: acquired.input.id, span: undefined, requests: handled.actions }], handled.state)
     }
-    return result
+    return { ...result, isDeadLettered: deadLetter !== undefined }
   }
 })
 

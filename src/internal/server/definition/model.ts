@@ -199,9 +199,11 @@ export interface Options {
 /** The validated options of a host, with defaults applied. */
 export interface HostOptions extends Omit<Options, "tuid"> {
   readonly concurrency: number
+  readonly maxActions: number
   readonly maxLocked: number
   readonly maxResident: number
   readonly idleTimeToLiveMillis: number
+  readonly heartbeatTimeoutMillis: number
 }
 
 export type CastInput = readonly [tag: string, payload?: unknown, options?: unknown]

@@ -26,8 +26,9 @@ export interface Options {
   /** Maximum number of messages per transaction, from 1 to 1,000. Calls run inline only when it is 1. Default: 1. */
   readonly consumeK?: number | undefined
   /**
-   * How long a lock can be held before another consumer breaks it and requeues its message. Default: `Infinity`. With
-   * the default, a process that crashes while holding the lock blocks the queue until an operator unlocks the server.
+   * How long one run of a locked handler can hold the lock. The lock is then broken, the handler is interrupted, and
+   * its message is requeued with a failed delivery attempt. Default: `Infinity`. With the default, a process that
+   * crashes while holding the lock blocks the queue until an operator unlocks the server.
    */
   readonly lockTimeout?: Duration.Input | undefined
   /**
@@ -40,8 +41,8 @@ export interface Options {
   /** Whether to cache the state in memory until another process changes it. Default: `true`. */
   readonly cache?: boolean | undefined
   /**
-   * The backoff for restarting the consumer after a crash. A commit resets it. Default: exponential, from 50 ms up to
-   * 30 seconds.
+   * The backoff for restarting the consumer after a crash. A commit resets it, and so does dead-lettering or removing
+   * the message that crashed. Default: exponential, from 50 ms up to 30 seconds.
    */
   readonly restart?: Schedule.Schedule<unknown, unknown> | undefined
   /**
@@ -68,8 +69,23 @@ export interface HostOptions extends Omit<Options, "consume" | "reset"> {
    * waits one minute and starts the schedule again. Default: exponential, from 50 ms up to 30 seconds.
    */
   readonly restart?: Schedule.Schedule<unknown, unknown> | undefined
-  /** Maximum number of servers that this host runs concurrently. Default: 64. */
+  /**
+   * Maximum number of servers whose batch transactions this host runs concurrently. A server that waits in an action,
+   * a locked handler or a dead-letter handler does not count. Default: 512.
+   */
   readonly concurrency?: number | undefined
+  /**
+   * Number of running actions and dead-letter handlers at which the host stops taking messages until one finishes.
+   * Batches that have already started still run their actions. An action does not count while it waits for the reply
+   * to a call. Default: 10,000.
+   */
+  readonly maxActions?: number | undefined
+  /**
+   * How long this host's heartbeat can be missing before other hosts take over its servers. It must be finite and at
+   * least 100 ms, and should exceed the longest time for which the process blocks its event loop. If the hosts of one
+   * tenant layer have different values, the longest applies to all of them. Default: 2 seconds.
+   */
+  readonly heartbeatTimeout?: Duration.Input | undefined
   /** Maximum number of concurrent locked handlers. At the limit, messages that can lock wait. Default: 1,000. */
   readonly maxLocked?: number | undefined
   /** How long the state of an idle server stays cached in memory. Default: 5 minutes. */

@@ -47,8 +47,11 @@ export const runAfterCommit = <A>(
   description: string,
   run: Effect.Effect<A>
 ): Effect.Effect<Exit.Exit<A>> => {
-  const { actionTimeoutMillis } = server.options
-  const options = { timeoutMillis: actionTimeoutMillis, monitor: warnWhileRunning(server, description) }
+  const options = {
+    timeoutMillis: server.options.actionTimeoutMillis,
+    limit: server.host?.actionLimit,
+    monitor: warnWhileRunning(server, description)
+  }
   return Effect.map(runSideEffect(server, run, options), (result) => toExit(server, description, result))
 }
 

@@ -81,6 +81,16 @@ export interface LockPermit {
   readonly release: () => void
 }
 
+/** Counts a host's running actions and dead-letter handlers against `maxActions`. */
+export interface ActionLimit {
+  readonly isReached: () => boolean
+  /**
+   * Counts one action. The returned function excludes the action from the count, and returns a function that includes
+   * it again. Exclusions can overlap.
+   */
+  readonly add: () => () => () => void
+}
+
 /** Signals that a handle or a host has stopped, which ends the calls that wait on it. */
 interface ShutdownSignal {
   readonly ended: Deferred.Deferred<StopInfo>
@@ -102,6 +112,7 @@ export const signalShutdown = (signal: ShutdownSignal, info: StopInfo): boolean 
 export interface HostServices extends ShutdownSignal {
   /** Returns a lock permit for an inline call, if one is free. */
   readonly tryAcquireLockPermit: () => LockPermit | undefined
+  readonly actionLimit: ActionLimit
 }
 
 /** The reason why a handle has stopped. */

@@ -36,6 +36,11 @@ const consumersEnded = Metrics.counter(
   "Consumers that stopped because their restart schedule was exhausted"
 )
 
+const limitsReached = Metrics.counter(
+  "effect_dgen_host_limits_reached",
+  "Times that a host reached a limit, by limit: maxActions or maxLocked"
+)
+
 const batchSize = () =>
   Metric.histogram("effect_dgen_batch_size", {
     description: "Messages per committed batch",
@@ -55,6 +60,7 @@ export interface ServerMetrics {
   readonly conflicts: Metric.Counter<number>
   readonly deadLetters: Metric.Counter<number>
   readonly consumersEnded: Metric.Counter<number>
+  readonly limitReached: (limit: string) => Metric.Counter<number>
   readonly batchSize: Metric.Histogram<number>
   readonly handlerMillis: Metric.Histogram<number>
 }
@@ -80,6 +86,7 @@ export const getServerMetrics = (server: string): ServerMetrics => {
       conflicts: Metrics.series(conflicts, attributes),
       deadLetters: Metrics.series(deadLetters, attributes),
       consumersEnded: Metrics.series(consumersEnded, attributes),
+      limitReached: (limit) => Metrics.series(limitsReached, { server, limit }),
       batchSize: Metrics.series(batchSize, attributes),
       handlerMillis: Metrics.series(handlerMillis, attributes)
     }

@@ -9,6 +9,8 @@
  * 2. A side effect that has not completed by then is interrupted. The caller waits up to `INTERRUPT_TIMEOUT_MILLIS` for
  *    its finalizers, or not at all if `abandonWhen` caused the interruption. A fiber that is still running after that
  *    is abandoned, and its result is ignored.
+ * 3. On a host, a side effect that waits frees the slot of its turn. It counts against `maxLocked` if it is a locked
+ *    handler, and otherwise against `maxActions` (rule H11).
  */
 import * as Deferred from "effect/Deferred"
 import * as Effect from "effect/Effect"
@@ -16,7 +18,7 @@ import type * as Exit from "effect/Exit"
 import * as Fiber from "effect/Fiber"
 import { sleepAtMostRealTime } from "../../runtime/clock.ts"
 import { CurrentExecution, type ServerExecution, withExecution } from "../client/reentrancy.ts"
-import type { ServerInstance } from "./instance.ts"
+import type { ActionLimit, ServerInstance } from "./instance.ts"
 
 /** Maximum time to wait for the finalizers of an interrupted side effect, in milliseconds. */
 export const INTERRUPT_TIMEOUT_MILLIS = 1_000
@@ -44,6 +46,8 @@ export interface SideEffectOptions {
    */
   readonly blocksQueue?: boolean
   readonly timeoutMillis?: number
+  /** The limit that counts the side effect while it runs (invariant 3). */
+  readonly limit?: ActionLimit | undefined
   /** Completes when the result is no longer needed. */
   readonly abandonWhen?: Effect.Effect<void>
   /** Runs concurrently with the side effect, and is interrupted when the side effect ends. */
@@ -54,20 +58,26 @@ export interface SideEffectOptions {
 export const runSideEffect = Effect.fnUntraced(function*<A, E>(
   server: ServerInstance,
   run: Effect.Effect<A, E>,
-  { monitor, blocksQueue = false, timeoutMillis = Infinity, abandonWhen }: SideEffectOptions
+  { limit, monitor, blocksQueue = false, timeoutMillis = Infinity, abandonWhen }: SideEffectOptions
 ): Effect.fn.Return<SideEffectResult<A, E>> {
   const parent = yield* CurrentExecution
   const execution: ServerExecution = {
     server,
     blocksQueue: blocksQueue || parent?.blocksQueue === true,
-    isFinished: false
+    isFinished: false,
+    excludeFromLimit: limit?.add()
+  }
+  const finish = () => {
+    execution.isFinished = true
+    execution.excludeFromLimit?.()
   }
   const fiber = yield* Effect.forkDetach(withExecution(execution, run), { startImmediately: true })
   const exit = fiber.pollUnsafe()
   if (exit !== undefined) {
-    execution.isFinished = true
+    finish()
     return { exit, cancelReason: undefined }
   }
+  parent?.onWait?.()
   const contenders: Array<Effect.Effect<CancelReason | undefined>> = [
     Effect.as(Fiber.await(fiber), undefined),
     Effect.as(Deferred.await(server.graceExpired), "graceExpired")
@@ -80,6 +90,6 @@ export const runSideEffect = Effect.fnUntraced(function*<A, E>(
     fiber.interruptUnsafe()
     if (cancelReason !== "abandoned") yield* completesWithin(Fiber.await(fiber), INTERRUPT_TIMEOUT_MILLIS)
   }
-  execution.isFinished = true
+  finish()
   return { exit: fiber.pollUnsafe(), cancelReason }
 })

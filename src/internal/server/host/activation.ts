@@ -2,10 +2,24 @@
  * An activation is a host's in-memory record of one server: its scheduling status, its last ready marker and its cached
  * state. Invariant numbers refer to `host.ts`.
  */
-import type * as Effect from "effect/Effect"
+import * as Clock from "effect/Clock"
+import * as Context from "effect/Context"
 import type * as Tuple from "../../../Tuple.ts"
+import type { TenantRuntime } from "../../tenant/service.ts"
 import type { ConsumerState } from "../consumer/consumerState.ts"
-import type { ServerInstance } from "../dispatch/instance.ts"
+import { Supervisor } from "../consumer/supervisor.ts"
+import { makeConsumerState } from "../consumer/turn.ts"
+import type { Behaviour, HostOptions, SideEffectHandlers } from "../definition/model.ts"
+import { type HostServices, make, type ServerInstance } from "../dispatch/instance.ts"
+import { ServerKeys } from "../storage/layout.ts"
+
+export interface HostConfig {
+  readonly tenant: TenantRuntime
+  readonly behaviour: Behaviour
+  readonly effects: SideEffectHandlers
+  readonly options: HostOptions
+  readonly context: Context.Context<never>
+}
 
 type ActivationStatus = "queued" | "running" | "suspended" | "idle"
 
@@ -18,12 +32,10 @@ export interface Activation {
   readyMarker: string
   /** True if a new ready marker arrived during the current turn (invariant 3). */
   wasNotified: boolean
-  /** Number of locked sections and direct messages in progress. They prevent passivation (invariant 6). */
+  /** Number of direct messages in progress. They prevent passivation (invariant 6). */
   pinCount: number
-  /** True during a locked section or the backoff after a crash. A blocked activation is not scheduled (invariant 7). */
-  isBlocked: boolean
-  /** True if the last turn crashed. */
-  hasCrashed: boolean
+  /** Cancels the timer that ends a suspension. */
+  cancelTimer: (() => void) | undefined
   resident: ResidentServer | undefined
 }
 
@@ -31,12 +43,11 @@ export interface Activation {
 export interface ResidentServer {
   readonly server: ServerInstance
   readonly consumer: ConsumerState
-  /** Advances the restart schedule after a crash. A successful turn resets it to `undefined`. */
-  restartStep: ((input: unknown) => Effect.Effect<unknown, unknown>) | undefined
-  /** Like `restartStep`, but for crashes of locked handlers. It is reset when a locked section completes. */
-  lockRestartStep: ((input: unknown) => Effect.Effect<unknown, unknown>) | undefined
-  /** Delay before the next retry if the stored state is unreadable. It doubles with each failure. */
-  unreadablePauseMillis: number
+  readonly supervisor: Supervisor
+  /** Forks a turn. It is created for the first turn and reused. */
+  forkTurn: (() => void) | undefined
+  /** Number of consecutive turns that found the stored state unreadable. */
+  unreadableCount: number
   lastUsedMillis: number
 }
 
@@ -47,10 +58,18 @@ export const makeActivation = (id: string, tuid: Tuple.Tuple, status: Activation
   readyMarker: "",
   wasNotified: false,
   pinCount: 0,
-  isBlocked: false,
-  hasCrashed: false,
+  cancelTimer: undefined,
   resident: undefined
 })
+
+export const makeResident = (config: HostConfig, host: HostServices, tuid: Tuple.Tuple): ResidentServer => {
+  const { definition } = config.behaviour
+  const keys = new ServerKeys(config.tenant.prefix, tuid, definition)
+  const server = make({ ...config, definition, options: { ...config.options, tuid }, tuid, keys, host })
+  const consumer = makeConsumerState(server, Context.get(config.context, Clock.Clock).currentTimeMillisUnsafe())
+  const supervisor = new Supervisor(server, consumer)
+  return { server, consumer, supervisor, forkTurn: undefined, unreadableCount: 0, lastUsedMillis: 0 }
+}
 
 /** Returns whether the activation has work in progress that prevents its passivation (invariant 6). */
 export const isInUse = ({ pinCount, resident }: Activation): boolean =>

@@ -1,80 +1,64 @@
 /**
  * A host schedules and runs the ready servers of one definition in this process.
  *
- * Owner: the scope of the host's layer. Turns and locked sections run in their own fibers. Closing the scope waits for
- * them for up to `shutdownGrace`.
+ * Owner: the scope of the host's layer. Each turn runs in its own fiber, as in-flight work of its server. Closing the
+ * scope waits for that work for up to `shutdownGrace`.
  *
  * 1. A server has an activation while it has work on this host or its state is cached. An activation has exactly one
- *    status: queued, running, suspended (locked, crashed, or waiting for a lock permit) or idle.
- * 2. At most `concurrency` activations run at a time, for one batch each. An activation with more work goes to the back
- *    of the run queue. Activations that resume after a crash wait in a separate queue (rule H5, `runQueue.ts`).
- *    Suspended activations do not count towards `concurrency`.
+ *    status: queued, running, suspended (waiting for another process or for a lock permit) or idle. It is running
+ *    during a turn, which includes the actions, the locked section and the restart delay after a crash.
+ * 2. A turn needs a slot to start, and frees it when it ends, fails or waits for application code (rule H11). An
+ *    activation with more work goes to the back of the run queue (rule H5, `runQueue.ts`).
  * 3. A suspended activation remembers its ready marker, and resumes when the marker changes or its delay elapses (rule
  *    H2). If a new ready marker arrives while the activation is running, the host records that in `wasNotified` and
- *    acts on it when the batch ends.
+ *    acts on it when the turn ends.
  * 4. The run queue is bounded. A server that does not fit keeps its ready marker, and the watcher offers it again when
  *    there is capacity.
  * 5. At most `maxLocked` locked sections run at a time. If no lock permit is free, a batch ends before a message that
- *    may lock, and the server waits for a permit (`lockPermits.ts`).
+ *    may lock, and the server waits for a permit (`limits.ts`). No turn starts while `maxActions` actions run.
  * 6. An idle activation only caches the server's state. It is passivated after `idleTimeToLive`, or when more than
  *    `maxResident` are idle. An activation with an action, a call or a lock in progress is never passivated (rule H4).
- * 7. During its locked section, and during the backoff after a crash, an activation stays suspended regardless of
- *    notifications. An exhausted restart schedule starts again after `RESTART_COOLDOWN_MILLIS`.
  */
-import * as Cause from "effect/Cause"
+import type * as Cause from "effect/Cause"
 import * as Clock from "effect/Clock"
 import * as Context from "effect/Context"
 import * as Deferred from "effect/Deferred"
 import * as Effect from "effect/Effect"
-import * as Exit from "effect/Exit"
 import * as Latch from "effect/Latch"
-import * as Schedule from "effect/Schedule"
 import type * as Scope from "effect/Scope"
-import { TRANSACTION_LIMIT_MILLIS } from "../../../Backend.ts"
-import type { BackendError } from "../../../BackendError.ts"
 import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import { keepRunning } from "../../runtime/backgroundLoop.ts"
-import { WALL_CLOCK_POLL_MILLIS } from "../../runtime/clock.ts"
+import { monotonicMillis, WALL_CLOCK_POLL_MILLIS } from "../../runtime/clock.ts"
+import { EXACT_RESOLUTION, setSharedTimeout } from "../../runtime/sharedTimers.ts"
 import { trackStackDepth } from "../../runtime/stackDepth.ts"
 import { withFinalizer } from "../../runtime/withFinalizer.ts"
 import { reportInternalError } from "../../telemetry/defects.ts"
-import { logError, logWarning } from "../../telemetry/logging.ts"
+import { logError } from "../../telemetry/logging.ts"
 import { guardContext } from "../../telemetry/userContext.ts"
 import type { LocalHost, ShardNotification } from "../../tenant/localHosts.ts"
 import type { TenantRuntime } from "../../tenant/service.ts"
-import { CurrentExecution, isInsideServer, type ServerExecution } from "../client/reentrancy.ts"
-import {
-  cancelWatches,
-  defaultRestartSchedule,
-  handleTurnFailure,
-  makeConsumerState,
-  runTurn
-} from "../consumer/consumer.ts"
+import { CurrentExecution } from "../client/reentrancy.ts"
 import type { BatchResult } from "../consumer/consumerState.ts"
 import * as ServerHandle from "../consumer/handle.ts"
-import { type AcquiredLock, runLocked } from "../consumer/lockedHandler.ts"
 import { shutDown } from "../consumer/shutdown.ts"
-import type { Behaviour, HostOptions, SideEffectHandlers } from "../definition/model.ts"
+import type { TurnError } from "../consumer/supervisor.ts"
+import { cancelWatches } from "../consumer/turn.ts"
+import type { Behaviour } from "../definition/model.ts"
 import { resetGauges } from "../dispatch/gauges.ts"
-import {
-  type HostServices,
-  isEnded,
-  type LockPermit,
-  make,
-  type ServerInstance,
-  signalShutdown,
-  stop,
-  UnreadableState
-} from "../dispatch/instance.ts"
-import type { HandlerCrash } from "../dispatch/invoke.ts"
-import { completesWithin } from "../dispatch/sideEffectRunner.ts"
-import { formatTuid, ServerKeys } from "../storage/layout.ts"
+import { type HostServices, isEnded, type ServerInstance, signalShutdown, stop } from "../dispatch/instance.ts"
 import { getIndexKeys, type IndexKeys } from "../storage/readyIndex.ts"
-import { type Activation, isInUse, makeActivation, type ResidentServer } from "./activation.ts"
+import {
+  type Activation,
+  type HostConfig,
+  isInUse,
+  makeActivation,
+  makeResident,
+  type ResidentServer
+} from "./activation.ts"
 import { fireDueAlarms } from "./dueTimers.ts"
 import { IdleCache } from "./idleCache.ts"
-import { LockPermits } from "./lockPermits.ts"
+import { LockPermits, makeActionLimit, makeLimitReporter } from "./limits.ts"
 import { Membership } from "./membership.ts"
 import { ReadyWatcher } from "./readyWatcher.ts"
 import { RunQueue } from "./runQueue.ts"
@@ -84,38 +68,13 @@ import { RunQueue } from "./runQueue.ts"
  */
 const MAX_RUN_QUEUE_SIZE = 4_096
 
-/** Initial delay before a server with an unreadable state is retried. The delay doubles after each failure. */
-const INITIAL_UNREADABLE_PAUSE_MILLIS = 1_000
+/** Delay before a server is retried after an internal error. With an unreadable state, it doubles for each failure. */
+const RETRY_MILLIS = 1_000
 
-/** Delay before a server is retried after an internal error in its turn. */
-const INTERNAL_ERROR_PAUSE_MILLIS = 1_000
-
-/** Time for which a server stays suspended after its restart schedule is exhausted. */
+/** Delay after which an exhausted restart schedule starts again. */
 const RESTART_COOLDOWN_MILLIS = 60_000
 
 const CLOSED_REASON = "the host's scope closed"
-
-/**
- * Runs `run` as in-flight work of the server, so that shutdown waits for it. For re-entrancy detection, the work is
- * marked as blocking the server's queue.
- */
-const trackInFlight = <A, E>(server: ServerInstance, run: Effect.Effect<A, E>): Effect.Effect<A, E> =>
-  Effect.suspend(() => {
-    server.inFlight.enter()
-    const reentrancy: ServerExecution = { server, blocksQueue: true, isFinished: false }
-    return Effect.ensuring(
-      Effect.provideService(run, CurrentExecution, reentrancy),
-      Effect.sync(() => server.inFlight.leave())
-    )
-  })
-
-export interface HostConfig {
-  readonly tenant: TenantRuntime
-  readonly behaviour: Behaviour
-  readonly effects: SideEffectHandlers
-  readonly options: HostOptions
-  readonly context: Context.Context<never>
-}
 
 export class Host implements LocalHost {
   readonly #config: HostConfig
@@ -126,27 +85,32 @@ export class Host implements LocalHost {
   readonly #activations = new Map<string, Activation>()
   /** Idle activations with a cached state (invariant 6). */
   readonly #idleCache: IdleCache
-  readonly #runQueue = new RunQueue<Activation>()
+  /** Stopped instances that were replaced while they still had work in flight. */
+  #replaced: Array<ServerInstance> = []
+  readonly #runQueue: RunQueue<Activation>
   readonly #lockPermits: LockPermits<Activation>
-  readonly #hostServices: HostServices = {
-    ended: Deferred.makeUnsafe(),
-    tryAcquireLockPermit: () => this.#lockPermits.tryAcquireSpare()
-  }
-  readonly #noTasks = Latch.makeUnsafe(true)
+  readonly #reportMaxLocked: () => void
+  readonly #hostServices: HostServices
+  readonly #clock: Clock.Clock
   readonly #closing = Latch.makeUnsafe(false)
-  #taskCount = 0
-  #runningTurns = 0
   #isClosed = false
 
   constructor(config: HostConfig) {
-    const { behaviour, tenant } = config
-    this.#config = { ...config, context: guardContext(config.context) }
+    const { behaviour, options, tenant } = config
+    const context = guardContext(config.context)
+    this.#config = { ...config, context }
     this.#name = behaviour.definition.name
-    this.#idleCache = new IdleCache(config.options, (activation) => this.#passivate(activation))
-    this.#lockPermits = new LockPermits(
-      config.options.maxLocked,
-      (activation) => this.#enqueue(activation, activation.readyMarker)
-    )
+    this.#clock = Context.get(context, Clock.Clock)
+    this.#idleCache = new IdleCache(options, (activation) => this.#passivate(activation))
+    this.#runQueue = new RunQueue(options.concurrency, () => monotonicMillis(this.#clock))
+    this.#lockPermits = new LockPermits(options.maxLocked, (waiter) => this.#enqueue(waiter, waiter.readyMarker))
+    this.#reportMaxLocked = makeLimitReporter(this.#name, context, "maxLocked")
+    const reportMaxActions = makeLimitReporter(this.#name, context, "maxActions")
+    this.#hostServices = {
+      ended: Deferred.makeUnsafe(),
+      tryAcquireLockPermit: () => this.#lockPermits.tryAcquireSpare(),
+      actionLimit: makeActionLimit(options.maxActions, reportMaxActions, () => this.#startTurns())
+    }
     this.#membership = Membership.of(tenant)
     this.#indexes = getIndexKeys(tenant.prefix, this.#name)
     this.#watcher = new ReadyWatcher({
@@ -197,7 +161,7 @@ export class Host implements LocalHost {
     const isNew = activation.readyMarker !== readyMarker
     activation.readyMarker = readyMarker
     if (activation.status === "running") activation.wasNotified ||= isNew
-    else if (activation.status === "idle" || activation.status === "suspended" && isNew && !activation.isBlocked) {
+    else if (activation.status === "idle" || activation.status === "suspended" && isNew) {
       this.#enqueue(activation, readyMarker)
     }
     return true
@@ -211,7 +175,8 @@ export class Host implements LocalHost {
     this.#activations.set(activation.id, activation)
     this.#idleCache.delete(activation)
     this.#lockPermits.waiters.delete(activation)
-    this.#runQueue.push(activation, activation.hasCrashed)
+    activation.cancelTimer?.()
+    this.#runQueue.push(activation, activation.resident?.supervisor.isRestarting === true)
     this.#startTurns()
   }
 
@@ -230,242 +195,121 @@ export class Host implements LocalHost {
 
   // --- Scheduling ---
 
-  /** Starts turns from the run queue, up to the concurrency limit (invariant 2). */
+  /** Starts turns from the run queue while slots are free (invariants 2, 5). */
   #startTurns(): void {
-    while (!this.#isClosed && this.#runningTurns < this.#config.options.concurrency) {
-      const activation = this.#runQueue.dequeue()
+    while (!this.#isClosed && !this.#hostServices.actionLimit.isReached()) {
+      const activation = this.#runQueue.take()
       if (activation === undefined) return
       activation.status = "running"
       activation.wasNotified = false
-      this.#runningTurns++
-      this.#fork(
-        Effect.ensuring(
-          Effect.catchCause(this.#runTurn(activation), (cause) =>
-            Effect.andThen(
-              Effect.sync(() => this.#suspend(activation, INTERNAL_ERROR_PAUSE_MILLIS)),
-              reportInternalError(
-                "hosts",
-                `${this.#name} ${
-                  formatTuid(activation.tuid)
-                }: a turn failed with an internal error and will be retried`,
-                cause
-              )
-            )),
-          Effect.sync(() => {
-            this.#runningTurns--
-            this.#startTurns()
-            if (this.#runQueue.size < MAX_RUN_QUEUE_SIZE / 2) this.#watcher.wake()
-          })
-        )
-      )
+      const resident = this.#getResident(activation)
+      resident.consumer.mayClearMarker = true
+      resident.server.inFlight.enter()
+      trackStackDepth(resident.forkTurn ??= this.#makeForkTurn(activation, resident))
     }
   }
 
-  /** Forks a background task. Closing the host waits for it. */
-  #fork(effect: Effect.Effect<void>): void {
-    this.#taskCount++
-    this.#noTasks.closeUnsafe()
-    const run = Effect.ensuring(
-      Effect.catchCause(
-        effect,
-        (cause) =>
-          reportInternalError(
-            "hosts",
-            `${this.#name}: a background task of the host failed with an internal error`,
-            cause
-          )
-      ),
-      Effect.sync(() => {
-        if (--this.#taskCount === 0) this.#noTasks.openUnsafe()
-      })
-    )
-    trackStackDepth(() => Effect.runForkWith(this.#config.context)(run))
+  #releaseSlot(activation: Activation): void {
+    this.#runQueue.release(activation)
+    this.#onSlotFree()
   }
 
-  /** Runs one batch of a server. The activation then returns to the run queue, is suspended, or becomes idle. */
-  #runTurn(activation: Activation): Effect.Effect<void> {
-    return Effect.suspend(() => {
-      const resident = this.#getResident(activation)
-      const { consumer, server } = resident
-      consumer.mayClearMarker = true
-      const permit = consumer.lockPermit = this.#lockPermits.makePermit()
-      let hasAcquiredLock = false
-      const run = runTurn(server, consumer, (acquired) => {
-        // The locked section now owns the permit.
-        hasAcquiredLock = true
-        return this.#forkLockedSection(activation, resident, acquired, permit)
-      })
-      const turnAndReschedule = Effect.flatMap(
-        Effect.exit(trackInFlight(server, run)),
-        (exit) =>
-          Exit.isSuccess(exit)
-            ? this.#reschedule(activation, resident, exit.value)
-            : this.#onTurnFailure(activation, resident, exit)
-      )
-      return Effect.ensuring(turnAndReschedule, Effect.sync(() => hasAcquiredLock || permit.release()))
-    })
+  #onSlotFree(): void {
+    this.#startTurns()
+    if (this.#runQueue.size < MAX_RUN_QUEUE_SIZE / 2) this.#watcher.wake()
   }
 
-  #reschedule(activation: Activation, resident: ResidentServer, batch: BatchResult): Effect.Effect<void> {
-    return Effect.sync(() => {
-      activation.hasCrashed = false
-      resident.restartStep = undefined
-      resident.unreadablePauseMillis = INITIAL_UNREADABLE_PAUSE_MILLIS
-      if (isEnded(resident.server)) activation.resident = undefined
-      switch (batch._tag) {
-        case "Idle":
-          cancelWatches(batch)
-          return this.#suspend(activation, batch.dueMillis)
-        case "NoLockPermit":
-          activation.status = "suspended"
-          return void this.#lockPermits.waiters.add(activation)
-        case "Processed":
-        case "Empty":
-          if (batch._tag === "Processed" && batch.acquired !== undefined) return this.#suspend(activation, Infinity)
-          return batch.isMarkerCleared && !activation.wasNotified
-            ? this.#markIdle(activation)
-            : this.#enqueue(activation, activation.readyMarker)
-        default:
-          return this.#enqueue(activation, activation.readyMarker)
+  #makeForkTurn(activation: Activation, resident: ResidentServer): () => void {
+    const { consumer, server, supervisor } = resident
+    const permit = consumer.lockPermit = this.#lockPermits.makePermit()
+    const endTurn = (result: BatchResult | number) => {
+      server.inFlight.leave()
+      this.#runQueue.release(activation)
+      permit.release()
+      if (typeof result !== "number") this.#reschedule(activation, resident, result)
+      else this.#suspend(activation, result)
+      this.#onSlotFree()
+      return Effect.void
+    }
+    const onInternalError = (cause: Cause.Cause<unknown>) => {
+      const message = `${server.name}: a turn failed with an internal error and will be retried`
+      return Effect.as(reportInternalError("hosts", message, cause), RETRY_MILLIS)
+    }
+    const turn = Effect.matchCauseEffect(supervisor.turn, {
+      onSuccess: endTurn,
+      onFailure: (cause) => {
+        permit.release()
+        this.#releaseSlot(activation)
+        const recovery = Effect.suspend(() => this.#recover(resident, cause))
+        return Effect.flatMap(Effect.catchCause(recovery, onInternalError), endTurn)
       }
     })
+    const execution = { server, blocksQueue: true, isFinished: false, onWait: () => this.#releaseSlot(activation) }
+    const fork = Effect.runForkWith(Context.add(this.#config.context, CurrentExecution, execution))
+    return () => void fork(turn)
+  }
+
+  /** Returns an activation to the run queue after a successful turn, suspends it, or marks it idle. */
+  #reschedule(activation: Activation, resident: ResidentServer, batch: BatchResult): void {
+    resident.unreadableCount = 0
+    switch (batch._tag) {
+      case "Idle":
+        cancelWatches(batch)
+        return this.#suspend(activation, batch.dueMillis)
+      case "NoLockPermit":
+        activation.status = "suspended"
+        this.#reportMaxLocked()
+        return this.#lockPermits.addWaiter(activation)
+      case "Processed":
+      case "Empty":
+        if (batch.isMarkerCleared && !activation.wasNotified) return this.#markIdle(activation)
+    }
+    this.#enqueue(activation, activation.readyMarker)
+  }
+
+  /** Handles a failed turn. Returns the time for which the activation is then suspended. */
+  #recover(resident: ResidentServer, cause: Cause.Cause<TurnError>): Effect.Effect<number> {
+    const { server, supervisor } = resident
+    const error = cause.reasons.find((reason) => reason._tag === "Fail")?.error
+    if (error?._tag === "Unreadable") {
+      const logged = logError(`${server.name}: cannot read the stored state; retrying with backoff`, error.error)
+      return Effect.as(logged, Math.min(WALL_CLOCK_POLL_MILLIS, RETRY_MILLIS * 2 ** resident.unreadableCount++))
+    }
+    const cooldown = Effect.andThen(
+      logError(`${server.name}: the restart schedule is exhausted; it starts again in one minute`),
+      Effect.sleep(RESTART_COOLDOWN_MILLIS)
+    )
+    return Effect.as(supervisor.recover(cause, cooldown), 0)
   }
 
   /** Suspends an activation until `millis` have elapsed or its ready marker changes (invariant 3). */
   #suspend(activation: Activation, millis: number): void {
-    if (activation.wasNotified && !activation.isBlocked) return this.#enqueue(activation, activation.readyMarker)
+    const resume = () => this.#enqueue(activation, activation.readyMarker)
+    if (activation.wasNotified || millis === 0) return resume()
     activation.status = "suspended"
-    if (millis === Infinity) return
-    const { readyMarker } = activation
-    this.#sleep(Math.min(millis, WALL_CLOCK_POLL_MILLIS), () => {
-      if (activation.status === "suspended" && activation.readyMarker === readyMarker) {
-        this.#enqueue(activation, readyMarker)
-      }
-    })
-  }
-
-  #sleep(millis: number, callback: () => void): void {
-    Effect.runForkWith(this.#config.context)(
-      Effect.raceFirst(
-        Effect.andThen(Effect.sleep(Math.max(1, millis)), Effect.sync(callback)),
-        this.#closing.await
-      )
-    )
-  }
-
-  #onTurnFailure(
-    activation: Activation,
-    resident: ResidentServer,
-    exit: Exit.Failure<unknown, HandlerCrash | UnreadableState | BackendError>
-  ): Effect.Effect<void> {
-    const error = exit.cause.reasons.find((reason) => reason._tag === "Fail")?.error
-    if (error instanceof UnreadableState) {
-      const pause = resident.unreadablePauseMillis
-      resident.unreadablePauseMillis = Math.min(WALL_CLOCK_POLL_MILLIS, pause * 2)
-      return Effect.andThen(
-        logError(`${resident.server.name}: cannot read the stored state; retrying with backoff`, error.error),
-        Effect.sync(() => this.#suspend(activation, pause))
-      )
-    }
-    return Effect.gen({ self: this }, function*() {
-      activation.isBlocked = true
-      activation.hasCrashed = true
-      activation.status = "suspended"
-      yield* trackInFlight(resident.server, handleTurnFailure(resident.server, resident.consumer, exit.cause))
-      // Back off in a separate fiber, so that the wait does not count towards `concurrency`.
-      this.#fork(
-        Effect.andThen(this.#backOff(resident, "restartStep", exit.cause), Effect.sync(() => this.#unblock(activation)))
-      )
-    })
-  }
-
-  /** Resumes an activation after its locked section or backoff (invariant 7). */
-  #unblock(activation: Activation): void {
-    activation.isBlocked = false
-    if (activation.status === "suspended") this.#enqueue(activation, activation.readyMarker)
-  }
-
-  /**
-   * Forks a server's locked section. It holds a lock permit but does not count towards `concurrency` (invariants 2, 5).
-   */
-  #forkLockedSection(
-    activation: Activation,
-    resident: ResidentServer,
-    acquired: AcquiredLock,
-    permit: LockPermit
-  ): Effect.Effect<void> {
-    return Effect.sync(() => {
-      const { server } = resident
-      activation.pinCount++
-      activation.isBlocked = true
-      const section = Effect.catchCause(
-        trackInFlight(server, runLocked(server, acquired)),
-        (cause) => Effect.as(logWarning(`${server.name}: could not commit the release of the lock`, cause), undefined)
-      )
-      this.#fork(Effect.flatMap(section, (ended) => {
-        activation.pinCount--
-        permit.release()
-        const pause = ended?._tag === "Crashed" ? this.#backOff(resident, "lockRestartStep", ended.cause) : Effect.void
-        if (ended?._tag === "Completed") resident.lockRestartStep = undefined
-        return Effect.ensuring(pause, Effect.sync(() => this.#unblock(activation)))
-      }))
-    })
-  }
-
-  /** Waits for the next step of the restart schedule after a crash (invariant 7). */
-  #backOff(
-    resident: ResidentServer,
-    stepField: "restartStep" | "lockRestartStep",
-    cause: Cause.Cause<unknown>
-  ): Effect.Effect<void> {
-    return Effect.gen({ self: this }, function*() {
-      const step = resident[stepField] ??= yield* Schedule.toStepWithSleep(
-        this.#config.options.restart ?? defaultRestartSchedule
-      )
-      const closing = this.#closing.await
-      const exit = yield* Effect.exit(Effect.raceFirst(Effect.exit(step(Cause.squash(cause))), closing))
-      const hasEnded = Exit.isFailure(exit) || exit.value !== undefined && Exit.isFailure(exit.value)
-      if (!hasEnded || this.#isClosed) return
-      resident[stepField] = undefined
-      yield* logError(`${resident.server.name}: the restart schedule is exhausted; it starts again in one minute`)
-      yield* Effect.raceFirst(Effect.sleep(RESTART_COOLDOWN_MILLIS), closing)
-    })
+    if (millis === Infinity || this.#isClosed) return
+    const delayMillis = Math.max(1, Math.min(millis, WALL_CLOCK_POLL_MILLIS))
+    activation.cancelTimer = setSharedTimeout(this.#clock, this.#config.context, delayMillis, EXACT_RESOLUTION, resume)
   }
 
   // --- Activations ---
 
   #getResident(activation: Activation): ResidentServer {
-    const { behaviour, context, effects, options, tenant } = this.#config
-    if (activation.resident !== undefined && !isEnded(activation.resident.server)) return activation.resident
-    const { definition } = behaviour
-    const keys = new ServerKeys(tenant.prefix, activation.tuid, definition)
-    const server = make({
-      definition,
-      behaviour,
-      effects,
-      options: { ...options, tuid: activation.tuid },
-      tenant,
-      tuid: activation.tuid,
-      keys,
-      context,
-      host: this.#hostServices
-    })
-    return activation.resident = {
-      server,
-      consumer: makeConsumerState(server, Context.get(context, Clock.Clock).currentTimeMillisUnsafe()),
-      restartStep: undefined,
-      lockRestartStep: undefined,
-      unreadablePauseMillis: INITIAL_UNREADABLE_PAUSE_MILLIS,
-      lastUsedMillis: 0
+    const { resident } = activation
+    if (resident !== undefined) {
+      if (!isEnded(resident.server)) return resident
+      this.#replaced = [...this.#replaced, resident.server].filter((server) => !server.inFlight.isIdle)
     }
+    return activation.resident = makeResident(this.#config, this.#hostServices, activation.tuid)
   }
 
   /** Marks an activation idle and keeps its state cached (invariant 6). */
   #markIdle(activation: Activation): void {
+    const { server } = activation.resident!
     activation.status = "idle"
-    if (activation.resident === undefined) return this.#passivate(activation)
-    resetGauges(activation.resident.server)
-    this.#idleCache.add(activation, Context.get(this.#config.context, Clock.Clock))
+    if (isEnded(server) && !isInUse(activation)) return this.#passivate(activation)
+    resetGauges(server)
+    this.#idleCache.add(activation, this.#clock)
   }
 
   /** Drops an idle activation from memory. */
@@ -530,25 +374,14 @@ export class Host implements LocalHost {
       this.#isClosed = true
       this.#closing.openUnsafe()
       signalShutdown(this.#hostServices, { reason: CLOSED_REASON, killed: false })
-      const busy: Array<ServerInstance> = []
-      for (const { resident } of this.#activations.values()) {
-        if (resident === undefined) continue
-        if (resident.server.inFlight.isIdle) stop(resident.server, CLOSED_REASON)
-        else busy.push(resident.server)
+      const servers = [...this.#replaced]
+      for (const { cancelTimer, resident } of this.#activations.values()) {
+        cancelTimer?.()
+        if (resident !== undefined) servers.push(resident.server)
       }
-      // If code of one of this host's servers closes the host, that code may itself be one of the host's tasks. Waiting
-      // for all tasks would then deadlock.
-      const isReentrant = Effect.map(Effect.forEach(busy, isInsideServer), (reentrant) => reentrant.includes(true))
-      const ended = Effect.flatMap(isReentrant, (reentrant) =>
-        Effect.all([
-          // Each server's shutdown ends in bounded time. A task that remains after that waits for at most one
-          // transaction.
-          Effect.forEach(busy, (server) => shutDown(server, CLOSED_REASON), {
-            concurrency: "unbounded",
-            discard: true
-          }),
-          reentrant ? Effect.void : completesWithin(this.#noTasks.await, TRANSACTION_LIMIT_MILLIS)
-        ], { discard: true }))
+      for (const server of servers) stop(server, CLOSED_REASON)
+      const busy = servers.filter((server) => !server.inFlight.isIdle)
+      const ended = Effect.forEach(busy, (server) => shutDown(server, CLOSED_REASON), { concurrency: "unbounded" })
       // Leave the membership concurrently, so that other hosts take over this host's servers during the grace period.
       return Effect.all([ended, this.#membership.leave(this.#name)], { concurrency: "unbounded", discard: true })
     })

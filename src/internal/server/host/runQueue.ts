@@ -1,57 +1,59 @@
 /**
- * A host's FIFO run queue. Servers that resume after a crash wait in a second queue, which gets one in every
- * `CRASHED_TURN_INTERVAL` turns while healthy servers are waiting. Crashing servers therefore cannot starve healthy
- * ones.
+ * A host's FIFO run queue, and the slots that limit its concurrent batches.
+ *
+ * Owner: the host.
+ *
+ * 1. Servers that resume after a crash wait in a second queue, which gets one in every `CRASHED_TURN_INTERVAL` turns
+ *    while healthy servers are waiting. Crashing servers therefore cannot starve healthy ones.
+ * 2. At most `concurrency` servers hold a slot. Servers that start together share round trips to the store.
+ * 3. While a server has held its slot for more than `OVERLOAD_MILLIS`, at most `OVERLOAD_CONCURRENCY` slots are used.
+ *    Concurrent batches share one CPU, so too many slow batches would all exceed the transaction time limit.
  */
+import * as MutableList from "effect/MutableList"
 
-/** Crashed servers get at most one in this many turns while healthy servers are waiting. */
 const CRASHED_TURN_INTERVAL = 4
 
-/** Minimum number of dequeued slots before the array is compacted. */
-const COMPACT_THRESHOLD = 4_096
-
-class Fifo<A> {
-  #items: Array<A> = []
-  #offset = 0
-
-  get size(): number {
-    return this.#items.length - this.#offset
-  }
-
-  push(item: A): void {
-    this.#items.push(item)
-  }
-
-  dequeue(): A | undefined {
-    if (this.size === 0) return undefined
-    const item = this.#items[this.#offset++]
-    if (this.#offset > COMPACT_THRESHOLD && this.#offset * 2 > this.#items.length) {
-      this.#items = this.#items.slice(this.#offset)
-      this.#offset = 0
-    }
-    return item
-  }
-}
+const OVERLOAD_MILLIS = 250
+const OVERLOAD_CONCURRENCY = 64
 
 export class RunQueue<A> {
-  readonly #healthy = new Fifo<A>()
-  readonly #crashed = new Fifo<A>()
+  readonly #healthy = MutableList.make<A>()
+  readonly #crashed = MutableList.make<A>()
+  /** The time at which each server took its slot, oldest first. */
+  readonly #slots = new Map<A, number>()
+  readonly #concurrency: number
+  readonly #now: () => number
   #turn = 0
+
+  /** `now` returns monotonic time in milliseconds. */
+  constructor(concurrency: number, now: () => number) {
+    this.#concurrency = concurrency
+    this.#now = now
+  }
 
   /** Number of waiting servers, excluding crashed ones. */
   get size(): number {
-    return this.#healthy.size
+    return this.#healthy.length
   }
 
   push(item: A, hasCrashed: boolean): void {
-    const queue = hasCrashed ? this.#crashed : this.#healthy
-    queue.push(item)
+    MutableList.append(hasCrashed ? this.#crashed : this.#healthy, item)
   }
 
-  dequeue(): A | undefined {
-    const [first, second] = ++this.#turn % CRASHED_TURN_INTERVAL === 0
-      ? [this.#crashed, this.#healthy]
-      : [this.#healthy, this.#crashed]
-    return first.dequeue() ?? second.dequeue()
+  /** Dequeues the next server and gives it a slot. Returns `undefined` if no server waits or no slot is free. */
+  take(): A | undefined {
+    const slots = this.#slots
+    if (this.#healthy.length + this.#crashed.length === 0 || slots.size >= this.#concurrency) return undefined
+    const now = this.#now()
+    if (slots.size >= OVERLOAD_CONCURRENCY && now - slots.values().next().value! > OVERLOAD_MILLIS) return undefined
+    const prefersCrashed = ++this.#turn % CRASHED_TURN_INTERVAL === 0 && this.#crashed.length > 0
+    const item = MutableList.take(prefersCrashed || this.#healthy.length === 0 ? this.#crashed : this.#healthy) as A
+    slots.set(item, now)
+    return item
+  }
+
+  /** Frees the server's slot, if it holds one. */
+  release(item: A): void {
+    this.#slots.delete(item)
   }
 }
