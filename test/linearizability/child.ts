@@ -1,0 +1,52 @@
+/** Child process of the linearizability test: `node child.ts <store> <root> host|client`. It executes requests. */
+import { Cause, Effect, FiberSet, Layer, Logger } from "effect"
+import { Tenant } from "effect-dgen"
+import { backendOf } from "../suites/host/shared.ts"
+import { prefixOf } from "./checker.ts"
+import * as Lists from "./lists.ts"
+import { behaviour, HostedList, type Request, type Response, StartedList } from "./lists.ts"
+
+const [, , store, root, role] = process.argv
+const servers = [...Array(Lists.SERVERS).keys()]
+
+const startHost = Effect.gen(function*() {
+  const host = yield* Layer.build(HostedList.layerHost(HostedList.behaviour(behaviour)))
+  return [
+    ...yield* Effect.forEach(
+      servers.slice(0, Lists.STARTED_SERVERS),
+      (server) => StartedList.start(StartedList.behaviour(behaviour), { tuid: [server] })
+    ),
+    ...yield* Effect.forEach(
+      servers.slice(Lists.STARTED_SERVERS),
+      (server) => Effect.provide(HostedList.hosted({ tuid: [server] }), host)
+    )
+  ]
+})
+
+const serve = Effect.gen(function*() {
+  const handles = role === "host" ? yield* startHost : []
+  const clients = yield* Effect.forEach(servers, Lists.clientOf)
+  const execute = Effect.fnUntraced(function*({ idempotencyKey, route, server, timeoutMillis, value }: Request) {
+    if (route === "state") return { list: prefixOf((yield* clients[server]!.state) ?? []) }
+    const options = { timeout: timeoutMillis, ...idempotencyKey === undefined ? {} : { idempotencyKey } }
+    const { call } = (route === "client" ? clients : handles)[server]!
+    const send = route === "priority" ? handles[server]!.priorityCall : call
+    return yield* value === undefined ? send("Read", undefined, options) : send("Append", value, options)
+  })
+  const respond = (response: Response) => process.send!(response)
+  const run = yield* FiberSet.makeRuntime()
+  process.on("message", (request: Request) =>
+    run(Effect.matchCause(execute(request), {
+      onSuccess: (reply) => respond({ id: request.id, ...reply }),
+      onFailure: (cause) => respond({ id: request.id, error: String(Cause.squash(cause)) })
+    })))
+  process.send!("ready")
+  return yield* Effect.never
+})
+
+process.once("disconnect", () => process.exit())
+await Effect.runPromise(serve.pipe(
+  Effect.scoped,
+  Effect.provide(Layer.provide(Tenant.layer(Lists.TENANT), backendOf(store!, root!))),
+  Effect.provide(Logger.layer([]))
+))

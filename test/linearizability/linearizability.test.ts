@@ -1,0 +1,128 @@
+// @module-tag slow
+/**
+ * Records calls, priority calls and state reads from real processes while hosts are killed and suspended, and checks
+ * that the history of every server is linearizable. `SEED` repeats the random choices of a run, but not its timing.
+ */
+import { assert, describe, it } from "@effect/vitest"
+import { Effect, Fiber, Random } from "effect"
+import { Tenant } from "effect-dgen"
+import { randomInt } from "node:crypto"
+import * as path from "node:path"
+import { onFoundationDb } from "../foundationdb/support.ts"
+import { server as postgres } from "../postgres/support.ts"
+import { backendOf } from "../suites/host/shared.ts"
+import { temporaryFolder } from "../support/temporary.ts"
+import { untilTrue } from "../support/until.ts"
+import { findViolations } from "./checker.ts"
+import { clientOf, SERVERS, STARTED_SERVERS, TENANT } from "./lists.ts"
+import { type Child, type History, makeHistory, type Recorded, runCaller, startChild } from "./recorder.ts"
+
+const seed = Number(process.env.SEED ?? randomInt(2 ** 31))
+
+const HOSTS = 3
+const CALLERS = 16
+const REPLIES_BETWEEN_FAULTS = 250
+
+/** A number is a suspension in milliseconds. The long one exceeds a host's lease, so other hosts take over. */
+const FAULTS = ["kill", "kill", "kill", 3_000, 400, 400] as const
+
+/** The only errors that these faults can cause. Both leave the operation indeterminate. */
+const EXPECTED_ERROR = /CallTimeout|BackendError/
+
+const isHandledLocally = ({ response, sentBy }: Recorded) =>
+  response !== undefined && "list" in response && response.handledBy === sentBy
+
+/** Each of these kinds of operation must succeed often enough for the check to be meaningful. */
+const KINDS: Record<string, (operation: Recorded) => boolean> = {
+  "appends without an idempotency key": ({ idempotencyKey, value }) => value !== undefined && !idempotencyKey,
+  "appends with an idempotency key": ({ idempotencyKey }) => idempotencyKey !== undefined,
+  "resends": ({ isResend }) => isResend,
+  "read-only calls": ({ route, value }) => route !== "state" && value === undefined,
+  "state reads": ({ route }) => route === "state",
+  "priority calls": ({ route }) => route === "priority",
+  "calls handled by the caller's process": (operation) => operation.route === "handle" && isHandledLocally(operation),
+  "calls handled by another process": (operation) => operation.route === "client" && !isHandledLocally(operation),
+  "operations on started servers": ({ server }) => server < STARTED_SERVERS
+}
+const MIN_REPLIES_PER_KIND = 20
+
+const suspend = Effect.fnUntraced(function*(host: Child, millis: number) {
+  yield* host.signal("SIGSTOP")
+  yield* Effect.sleep(millis / 2)
+  const read = { server: 0, route: "state", value: undefined, idempotencyKey: undefined, timeoutMillis: 0 } as const
+  const [probe] = yield* Effect.all([host.send(read), Effect.sleep(millis / 2)], { concurrency: 2 })
+  assert.isUndefined(probe.response, "a suspended host responded")
+  yield* host.signal("SIGCONT")
+})
+
+const record = Effect.fnUntraced(function*(history: History, store: string, root: string) {
+  const start = (isHost: boolean) => startChild(history, store, root, isHost)
+  const client = yield* start(false)
+  const children = [...yield* Effect.replicateEffect(start(true), HOSTS, { concurrency: HOSTS }), client]
+  const callers = yield* Effect.forEach(
+    Array(CALLERS).keys(),
+    (caller) => Effect.forkChild(Random.withSeed(runCaller(history, children), `${seed} ${caller}`))
+  )
+  const awaitProgress = Effect.suspend(() => {
+    const target = history.replies + REPLIES_BETWEEN_FAULTS
+    return untilTrue(() => history.replies >= target)
+  })
+  for (const fault of yield* Random.shuffle(FAULTS)) {
+    yield* awaitProgress
+    const index = Math.floor(HOSTS * (yield* Random.next))
+    const host = children[index]!
+    yield* untilTrue(host.hasPendingAppend)
+    if (fault === "kill") {
+      children.splice(index, 1)
+      assert.deepStrictEqual(yield* host.kill, [null, "SIGKILL"])
+      children.splice(index, 0, yield* start(true))
+    } else {
+      yield* suspend(host, fault)
+    }
+  }
+  yield* awaitProgress
+  yield* Fiber.interruptAll(callers)
+  assert.isFalse(children.some((child) => child.hasExited()), "a process crashed")
+}, Effect.scoped)
+
+const testLinearizability = (store: string) => {
+  const root = `linearizability-${randomInt(2 ** 31)}`
+  return Effect.gen(function*() {
+    const history = makeHistory()
+    yield* Random.withSeed(record(history, store, root), seed)
+    const { operations } = history
+    for (let server = 0; server < SERVERS; server++) {
+      const final = (yield* (yield* clientOf(server)).state) ?? []
+      const violations = findViolations(operations.filter((operation) => operation.server === server), final)
+      assert.isEmpty(violations, `server ${server}:\n${violations.slice(0, 3).join("\n")}\n`)
+    }
+    const errors = operations.flatMap(({ response }) => response && "error" in response ? [response.error] : [])
+    assert.deepStrictEqual(errors.filter((error) => !EXPECTED_ERROR.test(error)).slice(0, 3), [])
+    assert.isNotEmpty(errors, "no call timed out")
+    assert.isTrue(
+      operations.some(({ response, value }) => !response && value !== undefined),
+      "every append got a response"
+    )
+    for (const [kind, matches] of Object.entries(KINDS)) {
+      const replies = operations.filter((operation) => operation.reply !== undefined && matches(operation))
+      assert.isAtLeast(replies.length, MIN_REPLIES_PER_KIND, kind)
+    }
+    console.log(`${history.replies} operations completed, and ${operations.length - history.replies} are indeterminate`)
+  }).pipe(
+    Effect.provide(Tenant.layer(TENANT)),
+    Effect.ensuring(Effect.orDie(Tenant.remove(TENANT))),
+    Effect.provide(backendOf(store, root))
+  )
+}
+
+const define = (name: string, store: string) =>
+  it.live(
+    `histories on ${name} are linearizable while hosts are killed and suspended (seed ${seed})`,
+    () => testLinearizability(store)
+  )
+
+describe("linearizability", () => {
+  define("SQLite", path.join(temporaryFolder(), "lists.db"))
+  define("PostgreSQL", postgres.url)
+  onFoundationDb("linearizability on FoundationDB", (_, file) => define("FoundationDB", `foundationdb:${file}`))
+})
