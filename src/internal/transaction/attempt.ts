@@ -121,8 +121,8 @@ export class Attempt {
   #prefetched: Map<string, Uint8Array | undefined> | undefined
   #locals: Map<symbol, unknown> | undefined
   readonly #participants: Array<SavepointParticipant> = []
-  /** Functions that restore the participants to the latest savepoint. */
-  #participantRollbacks: Array<() => void> = []
+  /** Functions that restore each participant to the state in which it was registered. */
+  readonly #participantResets: Array<() => void> = []
   #userVersion = 0
   #closed = false
   readonly driver: DriverTransaction
@@ -182,7 +182,7 @@ export class Attempt {
   /** Registers a module that buffers writes until the commit, so that a rollback also restores its buffer. */
   addSavepointParticipant(participant: SavepointParticipant): void {
     this.#participants.push(participant)
-    this.#participantRollbacks.push(participant())
+    this.#participantResets.push(participant())
   }
 
   /** Creates a savepoint. The returned function rolls back the writes, commit hooks and watches added since. */
@@ -194,9 +194,9 @@ export class Attempt {
       this.onCommit.length
     ]
     const watchCount = this.#watches.length
-    const rollbacks = this.#participantRollbacks = this.#participants.map((participant) => participant())
+    const rollbacks = this.#participants.map((participant) => participant())
     return () => {
-      for (const rollback of rollbacks) rollback()
+      this.#participantResets.forEach((reset, index) => (rollbacks[index] ?? reset)())
       this.#overlay.rollbackTo(overlaySavepoint)
       this.#versionstampedKeys.length = this.#unreadableRanges.length = versionstampedCount
       this.onPreCommitted.length = preCommittedHookCount
