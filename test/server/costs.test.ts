@@ -122,7 +122,7 @@ const CAST = splitList("add push, clear item, get header, range item, set header
 /**
  * Additional cost for a hosted server: the ready marker is set, then cleared with the counters when the queue is empty.
  */
-const HOSTED = splitList("add watch, clear ready, clear pop, clear push, get ready, get alarm, set ready")
+const HOSTED = splitList("add watch, clear ready, clear pop, clear push, get alarm, set ready")
 
 describe("the store cost of a definition without optional features", () => {
   itVirtual(

@@ -1,110 +1,184 @@
-/** Checks that a host misses no ready marker while its run queue is full, wherever its scan stopped. */
+/** Checks that a host finds every ready server, and that a notification costs the same however many are ready. */
 import { assert, describe } from "@effect/vitest"
-import { Deferred, Effect, Layer } from "effect"
+import { Effect, Layer, type Scope } from "effect"
 import { MemoryBackend, Tenant, Tuple } from "effect-dgen"
-import * as Counters from "../../src/internal/encoding/counters.ts"
-import { ReadyWatcher } from "../../src/internal/server/host/readyWatcher.ts"
-import { getIndexKeys, shardOf } from "../../src/internal/server/storage/readyIndex.ts"
+import * as Bytes from "../../src/internal/encoding/bytes.ts"
+import { place } from "../../src/internal/server/host/placement.ts"
+import { type OfferSource, ReadyWatcher } from "../../src/internal/server/host/readyWatcher.ts"
+import { trimLog } from "../../src/internal/server/storage/notificationLog.ts"
+import { getIndexKeys, markReady, ServerRef, SHARD_COUNT } from "../../src/internal/server/storage/readyIndex.ts"
 import { CurrentTenant } from "../../src/internal/tenant/service.ts"
+import type { Attempt } from "../../src/internal/transaction/attempt.ts"
 import { CurrentAttempt } from "../../src/internal/transaction/service.ts"
 import { itVirtual } from "../support/itVirtual.ts"
 
-const SHARD = 0
+const range = (from: number, to: number) => Array.from({ length: to - from }, (_, n) => from + n)
 
-/** Tuids of one notification shard, in the order of their ready markers. */
-const tuids = Array.from({ length: 20_000 }, (_, n): Tuple.Tuple => ["server", n])
-  .filter((tuid) => shardOf(Tuple.pack(tuid)) === SHARD)
+const write = (run: (tx: Attempt) => void) => Tenant.transact(Effect.map(CurrentAttempt, run))
 
-/** Number of offers that are accepted before the run queue is full. */
-const CAPACITY = 300
+const indexesOf = ({ prefix }: { readonly prefix: Uint8Array }) => getIndexKeys(prefix, "Counter")
 
-/** Writes ready markers as another process would. */
-const markReady = (readyTuids: ReadonlyArray<Tuple.Tuple>) =>
-  Tenant.transact(Effect.map(CurrentAttempt, (tx) => {
-    const shardPrefix = getIndexKeys(tx.prefix, "Counter").shardPrefix(SHARD)
-    for (const tuid of readyTuids) tx.set(Tuple.pack([tuid], shardPrefix), Uint8Array.of(1))
-  }))
+const refOf = (tx: Attempt, n: number) => new ServerRef(indexesOf(tx), "Counter", [n])
 
-describe("a host with a full run queue", () => {
-  for (const when of ["before", "during"] as const) {
-    itVirtual(
-      `a host finds a ready marker before its scan position that was missed ${when} the next page`,
-      () =>
-        Effect.gen(function*() {
-          const tenant = yield* CurrentTenant
-          const [first, ...others] = tuids
-          const offered = new Set<string>()
-          const [full, all] = yield* Effect.all([Deferred.make<void>(), Deferred.make<void>()])
-          let hasCapacity = false
-          const watcher: ReadyWatcher = new ReadyWatcher({
-            tenant,
-            indexes: getIndexKeys(tenant.prefix, "Counter"),
-            fireAlarms: () => Effect.void,
-            offer: (tuid) => {
-              if (!hasCapacity && offered.size === CAPACITY) {
-                Deferred.doneUnsafe(full, Effect.void)
-                return false
-              }
-              // Simulates a marker that finds the run queue full while the scan is reading later markers.
-              if (when === "during" && hasCapacity && offered.size === CAPACITY) watcher.requestScan(SHARD)
-              offered.add(JSON.stringify(tuid))
-              if (offered.size === tuids.length) Deferred.doneUnsafe(all, Effect.void)
-              return true
-            }
-          })
-          yield* markReady(others)
-          yield* Effect.forkScoped(watcher.listen)
-          yield* Deferred.await(full)
-          yield* markReady([first!])
-          if (when === "before") watcher.requestScan(SHARD)
-          hasCapacity = true
-          watcher.wake()
-          yield* Deferred.await(all)
-          assert.strictEqual(offered.size, tuids.length)
-        }).pipe(
-          Effect.scoped,
-          Effect.provide(Tenant.layer(["watcher"]).pipe(Layer.provideMerge(MemoryBackend.layer)))
-        )
-    )
-  }
+/** Marks servers ready as a process without a host would. */
+const notify = (servers: ReadonlyArray<number>) => write((tx) => servers.forEach((n) => markReady(tx, refOf(tx, n))))
+
+const logRows = Tenant.transact(Effect.flatMap(CurrentAttempt, (tx) => {
+  const { begin, end } = Tuple.range([], indexesOf(tx).log)
+  return tx.getRange(begin, end)
+}))
+
+/** Lets all fibers run until they wait. The virtual clock advances only then. */
+const settle = Effect.sleep(1)
+
+/** Starts a watcher whose host accepts `capacity` servers. */
+const startWatcher = Effect.fnUntraced(function*(capacity = Infinity, self = "a", hosts = ["a"]) {
+  const tenant = yield* CurrentTenant
+  const host = { capacity, accepted: new Set<number>(), offers: [] as Array<[number, OfferSource]> }
+  const watcher = new ReadyWatcher({
+    tenant,
+    indexes: indexesOf(tenant),
+    wakeAt: () => {},
+    offer: (packed, _, source, mayActivate) => {
+      const n = Tuple.unpack(packed)[0] as number
+      host.offers.push([n, source])
+      if (!host.accepted.has(n) && (!mayActivate || host.accepted.size >= host.capacity)) return false
+      host.accepted.add(n)
+      return true
+    }
+  })
+  watcher.setHosts(self, hosts)
+  yield* watcher.start
+  yield* settle
+  return { host, watcher }
 })
 
-describe("a host's own notifications", () => {
-  for (const [outcome, drops] of [["dropped", true], ["committed", false]] as const) {
-    itVirtual(
-      `a host receives another process's notification after its own notification was ${outcome}`,
-      () =>
-        Effect.gen(function*() {
-          const tenant = yield* CurrentTenant
-          const indexes = getIndexKeys(tenant.prefix, "Counter")
-          const [first, second] = tuids
-          const offered = new Map([first!, second!].map((tuid) => [JSON.stringify(tuid), Deferred.makeUnsafe<void>()]))
-          const watcher = new ReadyWatcher({
-            tenant,
-            indexes,
-            fireAlarms: () => Effect.void,
-            offer: (tuid) => {
-              Deferred.doneUnsafe(offered.get(JSON.stringify(tuid))!, Effect.void)
-              return true
-            }
-          })
-          const notify = Tenant.transact(
-            Effect.map(CurrentAttempt, (tx) => tx.add(indexes.watchKey(SHARD), Counters.PLUS_ONE))
-          )
-          yield* Effect.andThen(markReady([first!]), notify)
-          yield* Effect.forkScoped(watcher.listen)
-          yield* Deferred.await(offered.get(JSON.stringify(first))!)
-          const notification = watcher.beginNotification(SHARD)
-          if (!drops) yield* notify
-          notification.onPreCommitted()
-          if (!drops) notification.onCommit()
-          notification.onEnd()
-          yield* Effect.andThen(markReady([second!]), notify)
-          yield* Deferred.await(offered.get(JSON.stringify(second))!)
-        }).pipe(
-          Effect.scoped,
-          Effect.provide(Tenant.layer(["watcher"]).pipe(Layer.provideMerge(MemoryBackend.layer)))
-        )
-    )
+const test = <E>(title: string, body: () => Effect.Effect<void, E, Tenant.Tenant | Scope.Scope>) =>
+  itVirtual(
+    title,
+    () => body().pipe(Effect.scoped, Effect.provide(Tenant.layer(["watcher"]).pipe(Layer.provide(MemoryBackend.layer))))
+  )
+
+describe("the ready watcher", () => {
+  test("a notification offers only its own server, however many other servers are ready", () =>
+    Effect.gen(function*() {
+      yield* notify(range(0, 2_000))
+      const { host } = yield* startWatcher()
+      assert.strictEqual(host.accepted.size, 2_000)
+      host.offers.length = 0
+      yield* Effect.andThen(notify([7]), settle)
+      assert.deepStrictEqual(host.offers, [[7, "log"]])
+    }))
+
+  test("a host with a full run queue later finds the servers that it had to refuse", () =>
+    Effect.gen(function*() {
+      yield* notify(range(0, 1_000))
+      const { host, watcher } = yield* startWatcher(300)
+      // Some of these markers lie before the position of the waiting scan.
+      yield* Effect.andThen(notify(range(1_000, 1_100)), settle)
+      assert.strictEqual(host.accepted.size, 300)
+      host.capacity = Infinity
+      watcher.onCapacity()
+      yield* settle
+      assert.strictEqual(host.accepted.size, 1_100)
+    }))
+
+  test("new notifications cannot take the capacity that a waiting scan needs", () =>
+    Effect.gen(function*() {
+      yield* notify(range(0, 1_000))
+      const { host } = yield* startWatcher(300)
+      host.capacity++
+      yield* Effect.andThen(notify([5_000]), settle)
+      assert.isFalse(host.accepted.has(5_000))
+    }))
+
+  test("a host scans if a log entry was deleted before it could read the entry", () =>
+    Effect.gen(function*() {
+      const { host } = yield* startWatcher()
+      // These writes change no watch key, so the watcher does not read them.
+      const missedKey = (tx: Attempt) => Tuple.pack([new Tuple.Versionstamp(new Uint8Array(10))], indexesOf(tx).log)
+      yield* write((tx) => tx.set(refOf(tx, 1).readyKey, Uint8Array.of(1)))
+      yield* write((tx) => trimLog(tx, indexesOf(tx), missedKey(tx)))
+      yield* Effect.andThen(notify([2]), settle)
+      assert.sameMembers([...host.accepted], [1, 2])
+    }))
+
+  test("a host finds a ready server without any notification within a minute", () =>
+    Effect.gen(function*() {
+      const { host } = yield* startWatcher()
+      yield* write((tx) => tx.set(refOf(tx, 1).readyKey, Uint8Array.of(1)))
+      yield* Effect.sleep("61 seconds")
+      assert.deepStrictEqual([...host.accepted], [1])
+    }))
+
+  test("a host finds new notifications after the store has lost the log entries that it read", () =>
+    Effect.gen(function*() {
+      const future = new Tuple.Versionstamp(new Uint8Array(10).fill(1))
+      const futureKey = (tx: Attempt) => Tuple.pack([future], indexesOf(tx).log)
+      yield* write((tx) => tx.set(futureKey(tx), new Uint8Array(0)))
+      const { host } = yield* startWatcher()
+      yield* write((tx) => tx.clear(futureKey(tx)))
+      yield* Effect.andThen(notify([1]), settle)
+      assert.deepStrictEqual([...host.accepted], [1])
+    }))
+
+  test("the notification log shrinks to one empty entry once it has been read", () =>
+    Effect.gen(function*() {
+      yield* startWatcher()
+      yield* Effect.forEach(range(0, 600), (n) => notify([n]))
+      yield* Effect.sleep("11 seconds")
+      assert.deepStrictEqual((yield* logRows).map(({ value }) => Bytes.toHex(value)), [""])
+    }))
+
+  test("each server is offered to exactly one of several hosts, by a scan and by a notification", () =>
+    Effect.gen(function*() {
+      const ids = ["a", "b", "c"]
+      yield* notify(range(0, 3_000))
+      const started = yield* Effect.forEach(ids, (id) => startWatcher(Infinity, id, ids))
+      yield* Effect.forEach(range(3_000, 3_100), (n) => notify([n]))
+      yield* Effect.andThen(notify(range(3_100, 6_000)), settle)
+      const offered = started.flatMap(({ host }) => host.offers.map(([n]) => n))
+      assert.deepStrictEqual(offered.sort((a, b) => a - b), range(0, 6_000))
+    }))
+
+  test("a server that one host hands over is found by another host", () =>
+    Effect.gen(function*() {
+      const [first, second] = [yield* startWatcher(0), yield* startWatcher()]
+      yield* write((tx) => tx.set(refOf(tx, 1).readyKey, Uint8Array.of(1)))
+      first.watcher.handOver()
+      yield* settle
+      assert.deepStrictEqual([...second.host.accepted], [1])
+    }))
+})
+
+describe("placement", () => {
+  const HASHES = range(0, 4_096)
+  const owners = (ids: ReadonlyArray<string>) => {
+    const placements = ids.map((id) => [id, place(id, ids)] as const)
+    return HASHES.map((hash) => placements.filter(([, placement]) => placement.isPreferred(hash)))
   }
+  const hostIds = (count: number) => range(0, count).map((n) => `host-${n}`).sort()
+
+  itVirtual(
+    "every server has one host, which watches its shard and has at most a quarter more than its share",
+    () =>
+      Effect.sync(() => {
+        for (const count of [1, 2, 3, 4, 7, 8, 9, 31, 33, 100]) {
+          const found = owners(hostIds(count))
+          found.forEach((hosts, hash) => {
+            assert.lengthOf(hosts, 1)
+            assert.include(hosts[0]![1].shards, hash % SHARD_COUNT)
+          })
+          const loads = [...Map.groupBy(found, (hosts) => hosts[0]![0]).values()].map(({ length }) => length)
+          assert.isAtMost(Math.max(...loads), 1.25 * HASHES.length / count, `${count} hosts`)
+        }
+      })
+  )
+
+  itVirtual("most servers keep their host when another host joins", () =>
+    Effect.sync(() => {
+      const [before, after] = [owners(hostIds(6)), owners(hostIds(7))]
+      const movedCount = HASHES.filter((hash) => before[hash]![0]![0] !== after[hash]![0]![0]).length
+      assert.isBelow(movedCount, HASHES.length / 2)
+    }))
 })

@@ -10,6 +10,7 @@
 import * as Cause from "effect/Cause"
 import type * as Duration from "effect/Duration"
 import * as Effect from "effect/Effect"
+import type * as Latch from "effect/Latch"
 import * as Schedule from "effect/Schedule"
 import { type InternalErrorSource, reportInternalError } from "../telemetry/defects.ts"
 import { logWarning } from "../telemetry/logging.ts"
@@ -85,3 +86,10 @@ export const backgroundLoop = <E, R>(
 /** Runs `loop` and restarts it after every failure. */
 export const keepRunning = <A, E, R>(component: InternalErrorSource, name: string, loop: Effect.Effect<A, E, R>) =>
   retryUntilSuccess({ component, name }, loop)
+
+/**
+ * Returns a step that waits until `request` is open, closes it and runs `work`. Requests that arrive during the work
+ * are combined into one further run. If the work does not succeed, the request stays open.
+ */
+export const whenRequested = <A, E, R>(request: Latch.Latch, work: Effect.Effect<A, E, R>): Effect.Effect<A, E, R> =>
+  Effect.andThen(request.await, Effect.onError(Effect.andThen(request.close, work), () => request.open))

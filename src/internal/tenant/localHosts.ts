@@ -8,37 +8,17 @@ import * as Context from "effect/Context"
 import type * as Effect from "effect/Effect"
 import type * as Tuple from "../../Tuple.ts"
 
-/**
- * A transaction attempt notifies a shard by incrementing the shard's watch key. These callbacks tell the host how far
- * that increment has progressed.
- */
-export interface ShardNotification {
-  /**
-   * Called when the increment is visible in this process. The commit can still fail, for example if it conflicts with
-   * an external commit.
-   */
-  readonly onPreCommitted: () => void
-  /** Called when the increment is durable. */
-  readonly onCommit: () => void
-  /**
-   * Called when the transaction attempt ends. If the commit result is unknown, the increment may still have been
-   * applied.
-   */
-  readonly onEnd: () => void
-}
-
 /** The interface that a host offers to senders in the same process. */
 export interface LocalHost {
+  /** Returns whether this is the preferred host of the server whose tuid has the given hash. */
+  readonly isPreferred: (tuidHash: number) => boolean
   /**
-   * Tells the host that a transaction attempt in this process will notify a shard. The host uses this to distinguish
-   * local from external notifications.
+   * Reports that a local commit wrote a server's ready marker and notified no other host. The host must run the server
+   * or pass the notification on.
    */
-  readonly beginNotification: (shard: number) => ShardNotification
-  /**
-   * Reports that a local commit wrote a server's ready marker, the key that tells hosts to run the server. `tuid` is
-   * the server's encoded tuple id. Returns whether this is the server's preferred host.
-   */
-  readonly wake: (tuid: Uint8Array, readyMarker: Uint8Array, shard: number) => boolean
+  readonly wake: (packedTuid: Uint8Array, readyMarker: Uint8Array) => void
+  /** Reports that a local commit set an alarm and notified no other host. */
+  readonly wakeAt: (alarmMillis: number) => void
   /** Runs a call inline. Returns `undefined` if the server is placed on another host. */
   readonly call: (
     tuid: Tuple.Tuple,

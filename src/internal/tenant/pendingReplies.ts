@@ -1,18 +1,21 @@
 /**
- * Tracks the calls of one tenant layer that are waiting for a reply, and delivers their replies. A reply from another
- * process is stored in its own rows. If one commit sends the same reply to very many calls of a layer, it uses shared
- * rows that list the call ids.
+ * Tracks the calls of one tenant layer that are waiting for a reply, and delivers their replies. Other processes append
+ * replies to the layer's reply log. One entry holds the short replies of one commit.
+ *
+ * ```
+ * <library> "p" <layer> "reply" <versionstamp> ...  [[reply, call ids], ...], in chunks
+ *                       "watch"                     incremented with each commit that appends to the log
+ * ```
  *
  * Owner: the tenant layer. A call is registered before its message is enqueued and unregistered when it ends. The
- * caller's fiber awaits the call's `Deferred`. The polling fiber runs in the layer's scope.
+ * caller's fiber awaits the call's `Deferred`. The fibers that read and trim the log run in the layer's scope.
  *
- * 1. A call is resolved at most once: directly by a consumer in this process, by the polling fiber, or when the layer
- *    closes.
- * 2. Another process writes the reply under this layer's prefix and increments the layer's watch key in the same
- *    commit. The polling fiber reads all replies, delivers them and then deletes them, so no caller waits for the
- *    deletion. A reply that is read twice is delivered once.
- * 3. Reading the replies and arming the watch happen in one transaction, so no reply is missed (rule R9).
- * 4. The polling fiber is active only while calls are waiting. After a store failure it retries with a delay.
+ * 1. A call is resolved at most once: directly by a consumer in this process, from the log, or when the layer closes. An
+ *    entry that is read twice is therefore harmless.
+ * 2. The log is read from a cursor, in the transaction that renews the watch, so no reply is missed (rule R9) and a
+ *    notification costs one read.
+ * 3. Entries are deleted only after they were read, and many at a time. No caller waits for the deletion.
+ * 4. The log is read only while calls are waiting.
  */
 import * as Context from "effect/Context"
 import * as Deferred from "effect/Deferred"
@@ -22,75 +25,75 @@ import * as Latch from "effect/Latch"
 import * as Result from "effect/Result"
 import type * as Scope from "effect/Scope"
 import type { KeyValue } from "../../Backend.ts"
-import type { BackendError } from "../../BackendError.ts"
 import * as Tuple from "../../Tuple.ts"
 import * as Bytes from "../encoding/bytes.ts"
 import { packValue, unpackValue } from "../encoding/codec.ts"
 import * as Counters from "../encoding/counters.ts"
-import { keepRunning } from "../runtime/backgroundLoop.ts"
-import { logWarning } from "../telemetry/logging.ts"
+import { backgroundLoop, whenRequested } from "../runtime/backgroundLoop.ts"
 import type { Attempt } from "../transaction/attempt.ts"
-import { CHUNK_BYTES } from "../transaction/chunks.ts"
+import * as Chunks from "../transaction/chunks.ts"
+import { commitBuffer } from "../transaction/commitBuffer.ts"
+import { readAfter } from "../transaction/logCursor.ts"
 import { transact, type TransactionTarget } from "../transaction/retryLoop.ts"
-import { CurrentAttempt } from "../transaction/service.ts"
-import { awaitWatch, type KeyWatch, watchKey } from "../transaction/watch.ts"
+import { withAttempt } from "../transaction/service.ts"
+import { signalKey } from "../transaction/watch.ts"
+import { type WatchLoop, withWatchLoop } from "../transaction/watchLoop.ts"
 import { processPrefix } from "./layout.ts"
 
-/** Maximum number of reply rows that one poll reads. If there are more, the next poll follows immediately. */
-const MAX_ROWS_PER_POLL = 1_000
+/** Maximum number of rows that one transaction reads or deletes. An entry has fewer chunks than this. */
+const PAGE_ROWS = 1_000
 
-const RETRY_DELAY_MILLIS = 500
+/** Time for which delivered entries are collected before one commit deletes them. */
+const TRIM_DELAY_MILLIS = 250
+
+/**
+ * Maximum size of a reply that shares an entry with others. A longer one is written at once, so that it counts towards
+ * the transaction's size while further messages can still be left out of the batch.
+ */
+const MAX_SHARED_REPLY_BYTES = 1_000
 
 /** The encoded reply, or "stopped" if no reply will arrive. */
 export type ReplyExit = Exit.Exit<Uint8Array, "stopped">
 
-/** Maximum number of calls for which `writeSharedReply` writes individual rows. Further calls use shared rows. */
-const MAX_INDIVIDUAL_REPLIES = 1_000
+/** One reply, and the ids of the calls that receive it. */
+type AddressedReply = readonly [reply: Uint8Array, ids: ReadonlyArray<number>]
 
-/** Maximum number of call ids in a shared row. An id takes at most nine bytes, so the row fits in one value. */
-const MAX_CALLS_PER_SHARED_ROW = 9_000
-
-const SHARED = "shared"
-
-const replyWatchKey = (prefix: Uint8Array, instance: Uint8Array): Uint8Array =>
-  Tuple.pack(["watch"], processPrefix(prefix, instance))
-
-const replyPrefix = (prefix: Uint8Array, instance: Uint8Array): Uint8Array =>
-  Tuple.pack(["reply"], processPrefix(prefix, instance))
-
-/** Writes the reply to a call from another process, and notifies the caller's tenant layer. */
-export const writeReply = (tx: Attempt, instance: Uint8Array, id: number, reply: Uint8Array): void => {
-  const prefix = replyPrefix(tx.prefix, instance)
-  const chunkCount = Math.max(1, Math.ceil(reply.length / CHUNK_BYTES))
-  for (let i = 0; i < chunkCount; i++) {
-    tx.set(Tuple.pack([id, i, chunkCount], prefix), Bytes.readonlySlice(reply, i * CHUNK_BYTES, (i + 1) * CHUNK_BYTES))
-  }
-  tx.add(replyWatchKey(tx.prefix, instance), Counters.PLUS_ONE)
+interface BufferedReply {
+  readonly instance: Uint8Array
+  readonly addressed: AddressedReply
 }
 
-/** Writes one short reply to any number of calls from another process, and notifies the caller's tenant layer. */
-export const writeSharedReply = (
-  tx: Attempt,
-  instance: Uint8Array,
-  ids: ReadonlyArray<number>,
-  reply: Uint8Array
-): void => {
-  for (const id of ids.slice(0, MAX_INDIVIDUAL_REPLIES)) writeReply(tx, instance, id, reply)
-  const prefix = replyPrefix(tx.prefix, instance)
-  for (let from = MAX_INDIVIDUAL_REPLIES; from < ids.length; from += MAX_CALLS_PER_SHARED_ROW) {
-    const sharedIds = ids.slice(from, from + MAX_CALLS_PER_SHARED_ROW)
-    // The first call id is a unique key for the row, because each call gets only one reply.
-    tx.set(Tuple.pack([SHARED, sharedIds[0]!], prefix), packValue([reply, sharedIds]))
-  }
+const replyLogKeys = (tenantPrefix: Uint8Array, instance: Uint8Array) => {
+  const prefix = processPrefix(tenantPrefix, instance)
+  return { log: Tuple.pack(["reply"], prefix), watchKey: Tuple.pack(["watch"], prefix) }
 }
 
-/** Decodes a shared row into one reply per call id. A corrupt row yields no replies. */
-const decodeSharedRow = (value: Uint8Array): ReadonlyArray<readonly [id: number, bytes: Uint8Array]> => {
-  const data = Result.getOrUndefined(unpackValue(value))
-  if (!Array.isArray(data)) return []
-  const [reply, ids] = data as ReadonlyArray<unknown>
-  if (!(reply instanceof Uint8Array) || !Array.isArray(ids)) return []
-  return ids.filter((id) => typeof id === "number").map((id) => [id, reply] as const)
+const appendEntry = (tx: Attempt, instance: Uint8Array, replies: ReadonlyArray<AddressedReply>): void => {
+  const { log, watchKey } = replyLogKeys(tx.prefix, instance)
+  Chunks.append(tx, log, packValue(replies))
+  tx.add(watchKey, Counters.PLUS_ONE)
+  signalKey(tx.keyspace, tx, watchKey)
+}
+
+const bufferedReplies = commitBuffer<BufferedReply>((tx, replies) => {
+  for (const group of Map.groupBy(replies, ({ instance }) => Bytes.toLatin1(instance)).values()) {
+    appendEntry(tx, group[0]!.instance, group.map(({ addressed }) => addressed))
+  }
+})
+
+/** Writes a reply to any number of calls from another process, and notifies the callers' tenant layer. */
+export const writeReply = (tx: Attempt, instance: Uint8Array, ids: ReadonlyArray<number>, reply: Uint8Array): void => {
+  if (reply.length > MAX_SHARED_REPLY_BYTES) appendEntry(tx, instance, [[reply, ids]])
+  else bufferedReplies(tx).push({ instance, addressed: [reply, ids] })
+}
+
+const isAddressedReply = (value: unknown): value is AddressedReply =>
+  Array.isArray(value) && value[0] instanceof Uint8Array && Array.isArray(value[1])
+
+/** Decodes an entry. A damaged entry yields no replies, so its calls time out. */
+const decodeEntry = (entry: Chunks.ChunkedValue): ReadonlyArray<AddressedReply> => {
+  const data = Result.getOrUndefined(unpackValue(Chunks.bytesIfIntact(entry)))
+  return Array.isArray(data) ? data.filter(isAddressedReply) : []
 }
 
 /** The pending replies of the current transaction's tenant layer. */
@@ -101,17 +104,15 @@ export const CurrentPendingReplies = Context.Reference<PendingReplies | undefine
   }
 )
 
-interface PollResult {
-  readonly rowsToClear: ReadonlyArray<KeyValue>
-  readonly complete: ReadonlyArray<readonly [id: number, bytes: Uint8Array]>
-}
-
 /** The calls of one tenant layer that are waiting for a reply. */
 export class PendingReplies {
   readonly #waiting = new Map<number, Deferred.Deferred<Uint8Array, "stopped">>()
   readonly #target: TransactionTarget
   readonly #instance: Uint8Array
   readonly #hasWaiters = Latch.makeUnsafe(false)
+  readonly #needsTrim = Latch.makeUnsafe(false)
+  /** The keys of the rows that were read and are not deleted yet (invariant 3). */
+  readonly #readKeys: Array<Uint8Array> = []
   #nextId = 1
 
   private constructor(target: TransactionTarget, instance: Uint8Array) {
@@ -123,7 +124,10 @@ export class PendingReplies {
     return Effect.gen(function*() {
       const pending = new PendingReplies(target, instance)
       yield* Effect.addFinalizer(() => Effect.sync(() => pending.#stopAll()))
-      yield* Effect.forkScoped(keepRunning("replies", "the reply poller", pending.#pollLoop))
+      const loop = <E>(name: string, step: Effect.Effect<unknown, E>) =>
+        backgroundLoop({ component: "replies", name }, step)
+      yield* Effect.forkScoped(withWatchLoop(target, (watches) => loop("reading replies", pending.#read(watches))))
+      yield* Effect.forkScoped(loop("deleting replies", whenRequested(pending.#needsTrim, pending.#trim)))
       return pending
     })
   }
@@ -140,7 +144,7 @@ export class PendingReplies {
     return {
       id,
       reply: Effect.suspend(() => {
-        // Local replies are delivered directly. Polling is needed for replies from other processes.
+        // Local replies are delivered directly. The log is needed for replies from other processes.
         this.#hasWaiters.openUnsafe()
         return Deferred.await(deferred)
       }),
@@ -165,79 +169,45 @@ export class PendingReplies {
     for (const deferred of this.#waiting.values()) Deferred.doneUnsafe(deferred, Exit.fail("stopped"))
   }
 
-  get #pollLoop(): Effect.Effect<never> {
-    const step = Effect.flatMap(this.#hasWaiters.await, () => this.#poll)
-    return Effect.forever(
-      Effect.catchCause(step, (cause) =>
-        Effect.andThen(
-          logWarning("polling for replies failed and will be retried", cause),
-          Effect.sleep(RETRY_DELAY_MILLIS)
-        ))
-    )
-  }
-
-  /** Delivers the stored replies, or waits on the watch key if there are none. */
-  get #poll(): Effect.Effect<void, BackendError> {
-    const { begin, end } = Tuple.range([], replyPrefix(this.#target.prefix, this.#instance))
-    const key = replyWatchKey(this.#target.prefix, this.#instance)
-    let watch: KeyWatch | undefined
-    const read = Effect.flatMap(
-      CurrentAttempt,
-      (tx) =>
-        Effect.map(tx.getRange(begin, end, { limit: MAX_ROWS_PER_POLL }), (rows) => {
-          watch = undefined
-          return rows.length === 0 ? watch = watchKey(tx, key) : this.#collect(rows)
-        })
-    )
-    const poll = Effect.flatMap(
-      transact(this.#target, read),
-      (result) => "rowsToClear" in result ? this.#deliver(result) : awaitWatch(this.#target, result)
-    )
-    // The fiber can be interrupted between the commit that arms the watch and the wait.
-    return Effect.onInterrupt(poll, () => Effect.sync(() => watch?.cancel()))
-  }
-
-  /**
-   * Delivers replies and then deletes their rows. The replies are durable, because the transaction that read them has
-   * committed.
-   */
-  #deliver({ complete, rowsToClear }: PollResult): Effect.Effect<void, BackendError> {
-    for (const [id, bytes] of complete) this.resolve(id, Exit.succeed(bytes))
-    const clear = Effect.map(CurrentAttempt, (tx) => {
-      for (const row of rowsToClear) tx.clear(row.key)
+  /** Delivers the new entries of the log and waits for the next notification (invariants 2, 4). */
+  #read(loop: WatchLoop) {
+    const { log, watchKey } = replyLogKeys(this.#target.prefix, this.#instance)
+    let cursor = log
+    const read = withAttempt((tx) => {
+      loop.watch(tx, watchKey)
+      return readAfter(tx, log, cursor, PAGE_ROWS)
     })
-    return transact(this.#target, clear)
+    const deliver = Effect.map(transact(this.#target, read), (rows) => {
+      if (rows === undefined || rows.length === PAGE_ROWS) loop.wake()
+      cursor = rows === undefined ? log : this.#deliver(rows) ?? cursor
+    })
+    return Effect.andThen(this.#hasWaiters.await, loop.iterate(deliver))
   }
 
   /**
-   * Assembles rows into replies. A reply that the row limit truncated is left for the next poll. Any other incomplete
-   * reply can never be completed, so the caller receives the chunks that exist. Rows with invalid keys are deleted.
+   * Delivers the complete entries among `rows`, and returns the key of their last row. The replies are durable, because
+   * the transaction that read them has committed.
    */
-  #collect(rows: ReadonlyArray<KeyValue>): PollResult {
-    const offset = replyPrefix(this.#target.prefix, this.#instance).length
-    const replies = new Map<number, { readonly chunkCount: number; readonly chunkRows: Array<KeyValue> }>()
-    const rowsToClear: Array<KeyValue> = []
-    const complete: Array<readonly [id: number, bytes: Uint8Array]> = []
-    let lastId: number | undefined
-    for (const row of rows) {
-      const key = Result.getOrUndefined(Tuple.unpackResult(row.key, offset))
-      if (key === undefined || typeof key[0] !== "number") {
-        rowsToClear.push(row)
-        if (key?.[0] === SHARED) complete.push(...decodeSharedRow(row.value))
-        continue
-      }
-      lastId = key[0]
-      const reply = replies.get(lastId)
-      if (reply === undefined) replies.set(lastId, { chunkCount: Number(key[2]), chunkRows: [row] })
-      else reply.chunkRows.push(row)
+  #deliver(rows: ReadonlyArray<KeyValue>): Uint8Array | undefined {
+    const entries = Chunks.assemble(rows, rows.length < PAGE_ROWS)
+    for (const entry of entries) {
+      this.#readKeys.push(...entry.keys)
+      for (const [reply, ids] of decodeEntry(entry)) for (const id of ids) this.resolve(id, Exit.succeed(reply))
     }
-    for (const [id, { chunkCount, chunkRows }] of replies) {
-      const isTruncated = id === lastId && rows.length === MAX_ROWS_PER_POLL &&
-        chunkRows.length < Math.min(chunkCount, MAX_ROWS_PER_POLL)
-      if (isTruncated) continue
-      rowsToClear.push(...chunkRows)
-      complete.push([id, Bytes.concatAll(chunkRows.map((row) => row.value))])
-    }
-    return { rowsToClear, complete }
+    if (entries.length > 0) this.#needsTrim.openUnsafe()
+    return entries.at(-1)?.keys.at(-1)
+  }
+
+  get #trim() {
+    const deletePages = Effect.gen({ self: this }, function*() {
+      do {
+        const keys = this.#readKeys.slice(0, PAGE_ROWS)
+        if (keys.length === 0) return
+        yield* transact(this.#target, withAttempt((tx) => Effect.sync(() => keys.forEach((key) => tx.clear(key)))))
+        this.#readKeys.splice(0, keys.length)
+      } while (this.#readKeys.length >= PAGE_ROWS)
+      if (this.#readKeys.length > 0) this.#needsTrim.openUnsafe()
+    })
+    return Effect.delay(deletePages, TRIM_DELAY_MILLIS)
   }
 }

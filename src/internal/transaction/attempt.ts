@@ -243,6 +243,17 @@ export class Attempt {
     ))
   }
 
+  /** Like `prefetch`, for the first `limit` keys of a range. */
+  prefetchRange(range: () => KeyRange, limit: number): Effect.Effect<void> {
+    if (!this.keyspace.backend.commitCanBeUnknown) return Effect.void
+    if (this.isAborted()) return this.#die()
+    const prefetched = this.#prefetched ??= new Map()
+    const { begin, end } = range()
+    return Effect.mapEager(this.#trackRead(this.driver.getRange(begin, end, { limit, reverse: false })), (rows) => {
+      for (const { key, value } of rows) prefetched.set(Bytes.toLatin1(key), value)
+    })
+  }
+
   getRange(
     begin: Uint8Array,
     end: Uint8Array,
@@ -352,6 +363,11 @@ export class Attempt {
     if (this.#readKeys.has(keyString)) return
     this.#readKeys.set(keyString, key)
     this.#addSize(2 * keySize(this, key) + 1)
+  }
+
+  /** Returns whether this attempt's latest write to `key` sets a value. */
+  hasSet(key: Uint8Array): boolean {
+    return this.#overlay.entries.get(Bytes.toLatin1(key))?.op === "set"
   }
 
   get hasWrites(): boolean {

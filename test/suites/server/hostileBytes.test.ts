@@ -2,7 +2,7 @@
  * Tests corrupt bytes in the store. They affect only their own message or call, and never block others indefinitely.
  */
 import { assert, describe } from "@effect/vitest"
-import { Effect, Fiber, Schema } from "effect"
+import { Effect, Exit, Fiber, Schema } from "effect"
 import { Admin, DgenQueue, Tenant, Tuple } from "effect-dgen"
 import { packValue } from "../../../src/internal/encoding/codec.ts"
 import { processPrefix } from "../../../src/internal/tenant/layout.ts"
@@ -142,7 +142,7 @@ storeSuite((name, backend) => {
         Effect.gen(function*() {
           const { replyPrefix, watchKey, call, id } = yield* startCall
           yield* overwrite([
-            { op: "set", key: Tuple.pack([id, 0, 1], replyPrefix), value: bytes },
+            { op: "set", key: Tuple.pack([0, 1, 1], replyPrefix), value: packValue([[bytes, [id]]]) },
             { op: "set", key: watchKey, value: garbage }
           ])
           const exit = yield* Fiber.join(call)
@@ -152,15 +152,15 @@ storeSuite((name, backend) => {
       )
     }
     live(
-      "a reply with missing chunks fails its call with HandlerCrashed",
+      "a damaged entry of the reply log is not delivered, and does not hide the next entry",
       Effect.gen(function*() {
         const { replyPrefix, watchKey, call, id } = yield* startCall
         yield* overwrite([
-          { op: "set", key: Tuple.pack([id, 0, 3], replyPrefix), value: packValue([0, 5]).subarray(0, 2) },
+          { op: "set", key: Tuple.pack([0, 1, 3], replyPrefix), value: packValue([[garbage, [id]]]) },
+          { op: "set", key: Tuple.pack([1, 1, 1], replyPrefix), value: packValue([[packValue([0, 5]), [id]]]) },
           { op: "set", key: watchKey, value: garbage }
         ])
-        const error: any = yield* Effect.flip(yield* Fiber.join(call))
-        assert.strictEqual(error._tag, "HandlerCrashed")
+        assert.deepStrictEqual(yield* Fiber.join(call), Exit.succeed(5))
       })
     )
     live(

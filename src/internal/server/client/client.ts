@@ -50,7 +50,6 @@ import {
   makeBeforePush,
   push
 } from "./enqueue.ts"
-import type { InFlightEnqueues } from "./inFlightEnqueues.ts"
 import { CurrentExecution, detectDeadlock } from "./reentrancy.ts"
 import * as Replies from "./replyCodec.ts"
 import { markWaiting } from "./replyDelivery.ts"
@@ -83,8 +82,6 @@ export interface ClientTarget {
   readonly definition: Definition
   readonly tenant: TenantRuntime
   readonly keys: ServerKeys
-  /** Set for a handle whose consumer waits for the handle's in-flight enqueues. */
-  readonly inFlightEnqueues?: InFlightEnqueues | undefined
 }
 
 /** A call that is registered with its tenant layer (invariant 1). */
@@ -176,10 +173,7 @@ export const queuedCall = (
       write,
       wasAttempted ? undefined : makeBeforePush(target, 1)
     )
-    const reply = Effect.flatMap(
-      target.inFlightEnqueues?.track(call.caller, enqueued) ?? enqueued,
-      () => awaitReply(target, call)
-    )
+    const reply = Effect.flatMap(enqueued, () => awaitReply(target, call))
     const { key } = checked
     return key === undefined
       ? reply

@@ -13,11 +13,9 @@ import type { KeyValue } from "../../../Backend.ts"
 import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import type { Caller } from "../../queue/envelope.ts"
-import { processPrefix } from "../../tenant/layout.ts"
-import { CurrentPendingReplies, writeReply, writeSharedReply } from "../../tenant/pendingReplies.ts"
+import { CurrentPendingReplies, writeReply } from "../../tenant/pendingReplies.ts"
 import { CurrentProcessHeartbeat } from "../../tenant/processHeartbeat.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
-import { signalKey } from "../../transaction/watch.ts"
 import type { ServerKeys } from "../storage/layout.ts"
 
 /**
@@ -31,6 +29,9 @@ const DEFERRED = Uint8Array.of(2)
  * transaction.
  */
 const MAX_WAITING_MARKERS = 20_000
+
+/** Number of waiting markers that a batch reads together with the queue. A larger batch needs another round trip. */
+const PREFETCHED_MARKERS = 16
 
 interface InlineCallReply {
   readonly caller: Caller
@@ -48,6 +49,10 @@ export const markWaiting = (tx: Attempt, keys: ServerKeys, caller: Caller, isDef
   Context.get(tx.keyspace.services, CurrentProcessHeartbeat)?.renewIfDue(tx)
   tx.set(keys.waitingKey(caller.millis, caller.instance, caller.id), isDeferred ? DEFERRED : WAITING)
 }
+
+/** Reads the first waiting markers of a server, so that a small batch can reply without a further round trip. */
+export const prefetchWaitingMarkers = (tx: Attempt, keys: ServerKeys): Effect.Effect<void> =>
+  tx.prefetchRange(() => Tuple.range([], keys.waiting), PREFETCHED_MARKERS)
 
 /** Marks a handled call as awaiting a deferred reply, if its caller is still waiting. */
 export const markDeferred = (tx: Attempt, keys: ServerKeys, caller: Caller): Effect.Effect<void> => {
@@ -103,12 +108,8 @@ export const sendReply = (
     tx.onCommit.push(() => pendingReplies.resolve(caller.id, Exit.succeed(reply)))
     return
   }
-  writeReply(tx, caller.instance, caller.id, reply)
-  notifyProcess(tx, caller.instance)
+  writeReply(tx, caller.instance, [caller.id], reply)
 }
-
-const notifyProcess = (tx: Attempt, instance: Uint8Array): void =>
-  signalKey(tx.keyspace, tx, Tuple.pack(["watch"], processPrefix(tx.prefix, instance)))
 
 /** The ids of the calls from one tenant layer. */
 interface TenantLayerCalls {
@@ -137,9 +138,7 @@ export class CallerSet {
           for (const id of ids) pendingReplies.resolve(id, Exit.succeed(reply))
         })
       }
-      if (remoteIds.length === 0) continue
-      writeSharedReply(tx, instance, remoteIds, reply)
-      notifyProcess(tx, instance)
+      if (remoteIds.length > 0) writeReply(tx, instance, remoteIds, reply)
     }
   }
 }

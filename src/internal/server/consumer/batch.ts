@@ -29,7 +29,7 @@ import { withAttempt } from "../../transaction/service.ts"
 import { watchKey } from "../../transaction/watch.ts"
 import { setCurrentServer } from "../client/enqueue.ts"
 import * as Replies from "../client/replyCodec.ts"
-import { markDeferred, replyIfWaiting } from "../client/replyDelivery.ts"
+import { markDeferred, prefetchWaitingMarkers, replyIfWaiting } from "../client/replyDelivery.ts"
 import type { MessageActions } from "../dispatch/actions.ts"
 import { type QueueSample, recordGauges, resetGauges } from "../dispatch/gauges.ts"
 import {
@@ -68,7 +68,7 @@ import { acceptTimerMessage, fireDueTimers } from "../timers/fire.ts"
 import { type BatchResult, type ConsumerState, millisUntilNextTimer } from "./consumerState.ts"
 import { type AcquiredLock, acquireLock } from "./lockedHandler.ts"
 import { awaitOrBreakLock } from "./lockWait.ts"
-import { tryClearReadyMarker } from "./readyMarker.ts"
+import { prefetchForClearing, tryClearReadyMarker } from "./readyMarker.ts"
 import { decodeItem, nextPauseMillis, remainingGraceMillis } from "./undecodable.ts"
 
 /**
@@ -100,11 +100,8 @@ const runBatch = Effect.fnUntracedEager(function*(
     tx.get(server.keys.header),
     // Read one extra message to detect whether the batch reaches the end of the queue.
     Queue.peek(tx, server.keys, server.isHosted ? consumer.batchLimit + 1 : consumer.batchLimit),
-    tx.prefetch(() =>
-      server.inFlightEnqueues?.takeCompleted().slice(0, consumer.batchLimit).map(({ id, instance, millis }) =>
-        server.keys.waitingKey(millis, instance, id)
-      ) ?? []
-    )
+    prefetchWaitingMarkers(tx, server.keys),
+    prefetchForClearing(server, tx, consumer)
   ])
   if (headerBytes === undefined && !server.isHosted) return { _tag: "Killed" }
   // The server stopped during the reads. Leave the messages for the next consumer.
@@ -323,7 +320,7 @@ const processItems = Effect.fnUntracedEager(function*(
     actions,
     acquired: lock && { lock, input: last!.input, span: last!.handled.span, ...saved },
     count: takenCount,
-    isDrained: takenCount === peekedCount && peekedCount < consumer.batchLimit,
+    isDrained: takenCount === peekedCount,
     isMarkerCleared
   }
 })

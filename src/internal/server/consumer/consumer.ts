@@ -82,12 +82,7 @@ const consumerLoop = Effect.fnUntraced(function*(server: ServerInstance) {
     })
   while (!isEnded(server)) {
     const exit = yield* turnAndWait(server, supervisor, onIdle)
-    if (Exit.isSuccess(exit)) {
-      if (server.inFlightEnqueues !== undefined && exit.value._tag === "Processed" && exit.value.isDrained) {
-        yield* server.inFlightEnqueues.awaitNext
-      }
-      continue
-    }
+    if (Exit.isSuccess(exit)) continue
     const error = exit.cause.reasons.find((reason) => reason._tag === "Fail")?.error
     if (error instanceof UnreadableState) {
       yield* stopUnreadable(server, error)

@@ -41,7 +41,7 @@ export type BatchResult =
     readonly actions: ReadonlyArray<MessageActions>
     readonly acquired: AcquiredLock | undefined
     readonly count: number
-    /** True if the batch took every queued message and stayed below its limit. */
+    /** True if the batch took every queued message of a hosted server. */
     readonly isDrained: boolean
     /** True if the server has no more work and no longer has a ready marker. */
     readonly isMarkerCleared: boolean

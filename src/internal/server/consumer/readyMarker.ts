@@ -1,6 +1,5 @@
 /** Clears the ready marker of a hosted server in the batch that empties its queue. */
 import * as Effect from "effect/Effect"
-import * as Bytes from "../../encoding/bytes.ts"
 import type * as Queue from "../../queue/queue.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import type { ServerInstance } from "../dispatch/instance.ts"
@@ -8,9 +7,18 @@ import { decodeAlarm } from "../storage/alarmIndex.ts"
 import { clearReady } from "../storage/readyIndex.ts"
 import type { ConsumerState } from "./consumerState.ts"
 
+/** Reads what `tryClearReadyMarker` needs, so that it costs no round trip of its own. */
+export const prefetchForClearing = (
+  server: ServerInstance,
+  tx: Attempt,
+  consumer: ConsumerState
+): Effect.Effect<void> =>
+  server.isHosted && consumer.mayClearMarker ? tx.prefetch(() => [server.keys.alarm]) : Effect.void
+
 /**
- * Clears the ready marker and the queue counters of a hosted server that has no messages after `last`. A concurrent
- * enqueue makes the transaction conflict. Returns whether the server is left without a marker.
+ * Clears the ready marker and the queue counters of a hosted server whose queue is empty after `last`, the batch's last
+ * message. A concurrent enqueue makes the transaction conflict, because it writes the marker. Returns whether the server
+ * is left without a marker.
  */
 export const tryClearReadyMarker = (
   server: ServerInstance,
@@ -20,23 +28,19 @@ export const tryClearReadyMarker = (
 ): Effect.Effect<boolean> => {
   if (!server.isHosted || !consumer.mayClearMarker) return Effect.succeed(false)
   const { keys } = server
-  const queueRange = keys.allItems
-  tx.addReadConflict({
-    begin: last === undefined ? queueRange.begin : Bytes.keyAfter(last.keys.at(-1)!),
-    end: queueRange.end
+  const clear = (): boolean => {
+    if (!clearReady(tx, keys.ref)) return false
+    tx.clear(keys.push)
+    tx.clear(keys.pop)
+    return true
+  }
+  return Effect.flatMapEager(tx.get(keys.alarm), (alarm) => {
+    // While the alarm is due, the ready marker must stay, so that a later turn fires the timers. A concurrent change of
+    // the alarm conflicts with this read.
+    if ((decodeAlarm(alarm) ?? Infinity) <= tx.timeMillis) return Effect.succeed(false)
+    // A turn that finds neither messages nor a marker writes nothing.
+    return last === undefined
+      ? Effect.mapEager(tx.get(keys.ref.readyKey), (marker) => marker === undefined || clear())
+      : Effect.succeed(clear())
   })
-  // While the alarm is due, the ready marker must stay, so that a later turn fires the timers. A concurrent change of
-  // the alarm conflicts with this read.
-  const readIsAlarmDue = Effect.map(tx.get(keys.alarm), (bytes) => (decodeAlarm(bytes) ?? Infinity) <= tx.timeMillis)
-  return Effect.flatMap(
-    readIsAlarmDue,
-    (isAlarmDue) =>
-      isAlarmDue ? Effect.succeed(false) : Effect.map(clearReady(tx, keys.ref), (isCleared) => {
-        if (isCleared) {
-          tx.clear(keys.push)
-          tx.clear(keys.pop)
-        }
-        return isCleared
-      })
-  )
 }

@@ -30,7 +30,6 @@ import { CHANGED_IN_PLACE } from "../../state/listDiff.ts"
 import { logError } from "../../telemetry/logging.ts"
 import type { TenantRuntime } from "../../tenant/service.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
-import { InFlightEnqueues } from "../client/inFlightEnqueues.ts"
 import { ServerKilled, ServerStopped } from "../definition/errors.ts"
 import type { Behaviour, Definition, Options, SideEffectHandlers } from "../definition/model.ts"
 import * as Header from "../storage/header.ts"
@@ -55,8 +54,6 @@ export interface ServerInstance extends ShutdownSignal {
   readonly keys: ServerKeys
   readonly codec: StateCodec.StateCodec<unknown>
   readonly inFlight: InFlightWork
-  /** Set only for a started server on a networked store. */
-  readonly inFlightEnqueues: InFlightEnqueues | undefined
   /** The context in which the server was started, used for metrics. */
   readonly context: Context.Context<never>
   /** Whether a host runs this instance. */
@@ -156,7 +153,6 @@ export const make = (
     | "isHosted"
     | "codec"
     | "inFlight"
-    | "inFlightEnqueues"
     | "onEnd"
     | "metrics"
     | "ended"
@@ -180,9 +176,6 @@ export const make = (
   name: `${parts.definition.name} ${parts.keys.tuidText}`,
   codec: StateCodec.make(parts.definition.state),
   inFlight: new InFlightWork(),
-  inFlightEnqueues: parts.host === undefined && parts.tenant.backend.commitCanBeUnknown
-    ? new InFlightEnqueues()
-    : undefined,
   onEnd: undefined,
   metrics: getServerMetrics(parts.definition.name),
   ended: Deferred.makeUnsafe<StopInfo>(),

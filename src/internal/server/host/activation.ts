@@ -5,6 +5,7 @@
 import * as Clock from "effect/Clock"
 import * as Context from "effect/Context"
 import type * as Tuple from "../../../Tuple.ts"
+import * as Bytes from "../../encoding/bytes.ts"
 import type { TenantRuntime } from "../../tenant/service.ts"
 import type { ConsumerState } from "../consumer/consumerState.ts"
 import { Supervisor } from "../consumer/supervisor.ts"
@@ -12,6 +13,7 @@ import { makeConsumerState } from "../consumer/turn.ts"
 import type { Behaviour, HostOptions, SideEffectHandlers } from "../definition/model.ts"
 import { type HostServices, make, type ServerInstance } from "../dispatch/instance.ts"
 import { ServerKeys } from "../storage/layout.ts"
+import { hash } from "../storage/readyIndex.ts"
 
 export interface HostConfig {
   readonly tenant: TenantRuntime
@@ -21,17 +23,29 @@ export interface HostConfig {
   readonly context: Context.Context<never>
 }
 
+/**
+ * Time for which a server keeps its ready marker after other processes have sent it work twice within that time.
+ * Clearing the marker would conflict with the next enqueue, which would also have to write it again.
+ */
+const KEEP_MARKER_MILLIS = 1_000
+
 type ActivationStatus = "queued" | "running" | "suspended" | "idle"
 
 /** The host's record of a server that has work on this host or whose state is cached here. */
 export interface Activation {
   readonly id: string
   readonly tuid: Tuple.Tuple
+  /** The hash of the packed tuid, which determines the server's placement. */
+  readonly hash: number
   status: ActivationStatus
   /** The most recently seen value of the server's ready marker. */
   readyMarker: string
   /** True if a new ready marker arrived during the current turn (invariant 3). */
   wasNotified: boolean
+  /** Monotonic time of the last notification from another process. */
+  remoteWorkMillis: number
+  /** Monotonic time until which turns leave the ready marker in place (`KEEP_MARKER_MILLIS`). */
+  keepMarkerUntilMillis: number
   /** Number of direct messages in progress. They prevent passivation (invariant 6). */
   pinCount: number
   /** Cancels the timer that ends a suspension. */
@@ -51,12 +65,15 @@ export interface ResidentServer {
   lastUsedMillis: number
 }
 
-export const makeActivation = (id: string, tuid: Tuple.Tuple, status: ActivationStatus): Activation => ({
-  id,
+export const makeActivation = (packed: Uint8Array, tuid: Tuple.Tuple, status: ActivationStatus): Activation => ({
+  id: Bytes.toLatin1(packed),
   tuid,
+  hash: hash(packed),
   status,
   readyMarker: "",
   wasNotified: false,
+  remoteWorkMillis: -Infinity,
+  keepMarkerUntilMillis: -Infinity,
   pinCount: 0,
   cancelTimer: undefined,
   resident: undefined
@@ -69,6 +86,13 @@ export const makeResident = (config: HostConfig, host: HostServices, tuid: Tuple
   const consumer = makeConsumerState(server, Context.get(config.context, Clock.Clock).currentTimeMillisUnsafe())
   const supervisor = new Supervisor(server, consumer)
   return { server, consumer, supervisor, forkTurn: undefined, unreadableCount: 0, lastUsedMillis: 0 }
+}
+
+/** Records a notification from another process, at the given monotonic time. */
+export const recordRemoteWork = (activation: Activation, nowMillis: number): void => {
+  const isBusy = nowMillis - activation.remoteWorkMillis < KEEP_MARKER_MILLIS
+  if (isBusy) activation.keepMarkerUntilMillis = nowMillis + KEEP_MARKER_MILLIS
+  activation.remoteWorkMillis = nowMillis
 }
 
 /** Returns whether the activation has work in progress that prevents its passivation (invariant 6). */

@@ -25,6 +25,7 @@ import * as Context from "effect/Context"
 import * as Deferred from "effect/Deferred"
 import * as Effect from "effect/Effect"
 import * as Latch from "effect/Latch"
+import * as Result from "effect/Result"
 import type * as Scope from "effect/Scope"
 import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../encoding/bytes.ts"
@@ -36,7 +37,7 @@ import { withFinalizer } from "../../runtime/withFinalizer.ts"
 import { reportInternalError } from "../../telemetry/defects.ts"
 import { logError } from "../../telemetry/logging.ts"
 import { guardContext } from "../../telemetry/userContext.ts"
-import type { LocalHost, ShardNotification } from "../../tenant/localHosts.ts"
+import type { LocalHost } from "../../tenant/localHosts.ts"
 import type { TenantRuntime } from "../../tenant/service.ts"
 import { CurrentExecution } from "../client/reentrancy.ts"
 import type { BatchResult } from "../consumer/consumerState.ts"
@@ -47,20 +48,22 @@ import { cancelWatches } from "../consumer/turn.ts"
 import type { Behaviour } from "../definition/model.ts"
 import { resetGauges } from "../dispatch/gauges.ts"
 import { type HostServices, isEnded, type ServerInstance, signalShutdown, stop } from "../dispatch/instance.ts"
-import { getIndexKeys, type IndexKeys } from "../storage/readyIndex.ts"
+import { validateTuid } from "../storage/layout.ts"
+import { getIndexKeys, hash } from "../storage/readyIndex.ts"
 import {
   type Activation,
   type HostConfig,
   isInUse,
   makeActivation,
   makeResident,
+  recordRemoteWork,
   type ResidentServer
 } from "./activation.ts"
-import { fireDueAlarms } from "./dueTimers.ts"
+import { AlarmWatcher } from "./alarmWatcher.ts"
 import { IdleCache } from "./idleCache.ts"
 import { LockPermits, makeActionLimit, makeLimitReporter } from "./limits.ts"
 import { Membership } from "./membership.ts"
-import { ReadyWatcher } from "./readyWatcher.ts"
+import { type OfferSource, ReadyWatcher } from "./readyWatcher.ts"
 import { RunQueue } from "./runQueue.ts"
 
 /**
@@ -80,7 +83,7 @@ export class Host implements LocalHost {
   readonly #config: HostConfig
   readonly #name: string
   readonly #membership: Membership
-  readonly #indexes: IndexKeys
+  readonly #alarms: AlarmWatcher
   readonly #watcher: ReadyWatcher
   readonly #activations = new Map<string, Activation>()
   /** Idle activations with a cached state (invariant 6). */
@@ -102,7 +105,7 @@ export class Host implements LocalHost {
     this.#name = behaviour.definition.name
     this.#clock = Context.get(context, Clock.Clock)
     this.#idleCache = new IdleCache(options, (activation) => this.#passivate(activation))
-    this.#runQueue = new RunQueue(options.concurrency, () => monotonicMillis(this.#clock))
+    this.#runQueue = new RunQueue(options.concurrency, () => this.#now())
     this.#lockPermits = new LockPermits(options.maxLocked, (waiter) => this.#enqueue(waiter, waiter.readyMarker))
     this.#reportMaxLocked = makeLimitReporter(this.#name, context, "maxLocked")
     const reportMaxActions = makeLimitReporter(this.#name, context, "maxActions")
@@ -112,12 +115,12 @@ export class Host implements LocalHost {
       actionLimit: makeActionLimit(options.maxActions, reportMaxActions, () => this.#startTurns())
     }
     this.#membership = Membership.of(tenant)
-    this.#indexes = getIndexKeys(tenant.prefix, this.#name)
+    this.#alarms = new AlarmWatcher(tenant, behaviour.definition)
     this.#watcher = new ReadyWatcher({
       tenant,
-      indexes: this.#indexes,
-      offer: (tuid, readyMarker) => this.#offer(tuid, Bytes.toLatin1(readyMarker)),
-      fireAlarms: (keys) => fireDueAlarms(behaviour.definition, this.#indexes, keys)
+      indexes: getIndexKeys(tenant.prefix, this.#name),
+      offer: (packed, readyMarker, source, mayActivate) => this.#offer(packed, readyMarker, source, mayActivate),
+      wakeAt: (alarmMillis) => this.#alarms.wakeAt(alarmMillis)
     })
   }
 
@@ -130,7 +133,7 @@ export class Host implements LocalHost {
     timeoutMillis: number,
     idempotencyKey?: string
   ): Effect.Effect<unknown, unknown> | undefined {
-    if (this.#isClosed || !this.#membership.isPreferredHost(this.#name, Tuple.pack(tuid))) return undefined
+    if (!this.isPreferred(hash(Tuple.pack(tuid)))) return undefined
     return withFinalizer((addFinalizer) => {
       const { release, server } = this.pin(tuid)
       addFinalizer(() => void release())
@@ -138,44 +141,51 @@ export class Host implements LocalHost {
     })
   }
 
-  beginNotification(shard: number): ShardNotification {
-    return this.#watcher.beginNotification(shard)
+  isPreferred(tuidHash: number): boolean {
+    return !this.#isClosed && this.#watcher.isPreferred(tuidHash)
   }
 
-  wake(packed: Uint8Array, readyMarker: Uint8Array, shard: number): boolean {
-    if (this.#isClosed || !this.#membership.isPreferredHost(this.#name, packed)) return false
-    if (!this.#offer(Tuple.unpack(packed), Bytes.toLatin1(readyMarker), packed)) this.#watcher.requestScan(shard)
-    return true
+  wake(packed: Uint8Array, readyMarker: Uint8Array): void {
+    if (this.#isClosed) this.#watcher.handOver()
+    else this.#watcher.notify(packed, Bytes.toLatin1(readyMarker), "local")
   }
 
-  /** Schedules a ready server, unless it is placed on another host. Returns false only if the run queue is full. */
-  #offer(tuid: Tuple.Tuple, readyMarker: string, packed = Tuple.pack(tuid)): boolean {
-    const id = Bytes.toLatin1(packed)
-    const activation = this.#activations.get(id)
+  wakeAt(alarmMillis: number): void {
+    if (this.#isClosed) this.#watcher.handOver()
+    else this.#alarms.wakeAt(alarmMillis)
+  }
+
+  /** Schedules a ready server. Returns false if it needs a new activation, and cannot or may not get one. */
+  #offer(packed: Uint8Array, readyMarker: string, source: OfferSource, mayActivate: boolean): boolean {
+    let activation = this.#activations.get(Bytes.toLatin1(packed))
     if (activation === undefined) {
-      if (this.#isClosed || !this.#membership.isPreferredHost(this.#name, packed)) return true
-      if (this.#runQueue.size >= MAX_RUN_QUEUE_SIZE) return false
-      this.#enqueue(makeActivation(id, tuid, "suspended"), readyMarker)
-      return true
+      if (!mayActivate || this.#runQueue.size >= MAX_RUN_QUEUE_SIZE) return false
+      const tuid = Result.getOrUndefined(Tuple.unpackResult(packed))
+      if (tuid === undefined || validateTuid(tuid, true) !== undefined) return true
+      activation = makeActivation(packed, tuid, "idle")
     }
+    if (source === "log") recordRemoteWork(activation, this.#now())
     const isNew = activation.readyMarker !== readyMarker
     activation.readyMarker = readyMarker
     if (activation.status === "running") activation.wasNotified ||= isNew
-    else if (activation.status === "idle" || activation.status === "suspended" && isNew) {
-      this.#enqueue(activation, readyMarker)
-    }
+    else if (isNew && activation.status !== "queued") this.#enqueue(activation, readyMarker)
     return true
+  }
+
+  #now(): number {
+    return monotonicMillis(this.#clock)
   }
 
   /** Appends an activation to the run queue. */
   #enqueue(activation: Activation, readyMarker: string): void {
     if (this.#isClosed) return
+    activation.cancelTimer?.()
+    activation.cancelTimer = undefined
     activation.readyMarker = readyMarker
     activation.status = "queued"
     this.#activations.set(activation.id, activation)
     this.#idleCache.delete(activation)
     this.#lockPermits.waiters.delete(activation)
-    activation.cancelTimer?.()
     this.#runQueue.push(activation, activation.resident?.supervisor.isRestarting === true)
     this.#startTurns()
   }
@@ -185,12 +195,11 @@ export class Host implements LocalHost {
    * now placed on this host.
    */
   #onMembershipChange(): void {
+    const { hostIds, selfId } = this.#membership.liveHosts(this.#name)
+    this.#watcher.setHosts(selfId, hostIds)
     for (const activation of this.#idleCache.activations) {
-      if (!isInUse(activation) && !this.#membership.isPreferredHost(this.#name, Tuple.pack(activation.tuid))) {
-        this.#passivate(activation)
-      }
+      if (!isInUse(activation) && !this.isPreferred(activation.hash)) this.#passivate(activation)
     }
-    this.#watcher.rescanAll()
   }
 
   // --- Scheduling ---
@@ -199,24 +208,33 @@ export class Host implements LocalHost {
   #startTurns(): void {
     while (!this.#isClosed && !this.#hostServices.actionLimit.isReached()) {
       const activation = this.#runQueue.take()
-      if (activation === undefined) return
+      if (activation === undefined) break
+      if (!this.isPreferred(activation.hash)) {
+        this.#handOver(activation)
+        continue
+      }
       activation.status = "running"
       activation.wasNotified = false
       const resident = this.#getResident(activation)
-      resident.consumer.mayClearMarker = true
+      resident.consumer.mayClearMarker = this.#now() >= activation.keepMarkerUntilMillis
       resident.server.inFlight.enter()
       trackStackDepth(resident.forkTurn ??= this.#makeForkTurn(activation, resident))
     }
+    if (this.#runQueue.size < MAX_RUN_QUEUE_SIZE / 2) this.#watcher.onCapacity()
+  }
+
+  /** Leaves a server that is now placed elsewhere to its new host, which will find its ready marker. */
+  #handOver(activation: Activation): void {
+    this.#runQueue.release(activation)
+    this.#watcher.handOver()
+    // The marker must count as new if the server returns to this host.
+    activation.readyMarker = ""
+    this.#markIdle(activation)
   }
 
   #releaseSlot(activation: Activation): void {
     this.#runQueue.release(activation)
-    this.#onSlotFree()
-  }
-
-  #onSlotFree(): void {
     this.#startTurns()
-    if (this.#runQueue.size < MAX_RUN_QUEUE_SIZE / 2) this.#watcher.wake()
   }
 
   #makeForkTurn(activation: Activation, resident: ResidentServer): () => void {
@@ -228,7 +246,7 @@ export class Host implements LocalHost {
       permit.release()
       if (typeof result !== "number") this.#reschedule(activation, resident, result)
       else this.#suspend(activation, result)
-      this.#onSlotFree()
+      this.#startTurns()
       return Effect.void
     }
     const onInternalError = (cause: Cause.Cause<unknown>) => {
@@ -263,6 +281,9 @@ export class Host implements LocalHost {
       case "Processed":
       case "Empty":
         if (batch.isMarkerCleared && !activation.wasNotified) return this.#markIdle(activation)
+        if (batch._tag === "Empty" || batch.isDrained) {
+          return this.#suspend(activation, Math.max(0, activation.keepMarkerUntilMillis - this.#now()))
+        }
     }
     this.#enqueue(activation, activation.readyMarker)
   }
@@ -328,7 +349,7 @@ export class Host implements LocalHost {
     const id = Bytes.toLatin1(packed)
     let activation = this.#activations.get(id)
     if (activation === undefined) {
-      activation = makeActivation(id, tuid, "idle")
+      activation = makeActivation(packed, tuid, "idle")
       this.#activations.set(id, activation)
     }
     const pinned = activation
@@ -360,8 +381,9 @@ export class Host implements LocalHost {
   get open(): Effect.Effect<void, never, Scope.Scope> {
     return Effect.gen({ self: this }, function*() {
       yield* this.#membership.join(this.#name, () => this.#onMembershipChange())
-      const listen = keepRunning("hosts", `${this.#name}: the host's ready watcher`, this.#watcher.listen)
-      yield* Effect.forkScoped(Effect.raceFirst(listen, this.#closing.await))
+      this.#onMembershipChange()
+      yield* this.#watcher.start
+      yield* Effect.forkScoped(Effect.raceFirst(this.#alarms.run, this.#closing.await))
       yield* Effect.forkScoped(
         keepRunning("hosts", `${this.#name}: the host's idle cache eviction`, this.#idleCache.evictionLoop)
       )
@@ -375,8 +397,10 @@ export class Host implements LocalHost {
       this.#closing.openUnsafe()
       signalShutdown(this.#hostServices, { reason: CLOSED_REASON, killed: false })
       const servers = [...this.#replaced]
-      for (const { cancelTimer, resident } of this.#activations.values()) {
+      if (this.#alarms.hasAlarm) this.#watcher.handOver()
+      for (const { cancelTimer, resident, status } of this.#activations.values()) {
         cancelTimer?.()
+        if (status !== "idle") this.#watcher.handOver()
         if (resident !== undefined) servers.push(resident.server)
       }
       for (const server of servers) stop(server, CLOSED_REASON)

@@ -28,7 +28,6 @@ import { INSTANCE_ID_BYTES } from "../../tenant/limits.ts"
 import type { TenantRuntime } from "../../tenant/service.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
-import { hash } from "../storage/readyIndex.ts"
 
 /** Interval between heartbeats. */
 export const HEARTBEAT_MILLIS = 500
@@ -70,8 +69,6 @@ export class Membership {
   readonly #peers = new Map<string, Peer>()
   /** Callbacks for membership changes, keyed by the names of the definitions that this layer hosts. */
   readonly #listeners = new Map<string, () => void>()
-  /** For each definition, the cached rendezvous hash seeds of its live hosts, including this layer's host. */
-  readonly #seeds = new Map<string, ReadonlyArray<readonly [layer: string, seed: number]>>()
   readonly #selfId: string
   /**
    * Serializes writes to the heartbeat row, so that a late heartbeat cannot recreate the row after `leave` has deleted
@@ -101,7 +98,6 @@ export class Membership {
   join(name: string, onChange: () => void): Effect.Effect<void> {
     return Effect.suspend(() => {
       this.#listeners.set(name, onChange)
-      this.#seeds.delete(name)
       // If the first heartbeat fails, the loop retries it.
       const firstHeartbeat = Effect.ignore(this.#heartbeat)
       if (this.#isRunning) return firstHeartbeat
@@ -138,27 +134,11 @@ export class Membership {
     })
   }
 
-  /** Returns whether this layer is the preferred host of a server. The layer must host the definition (invariant 3). */
-  isPreferredHost(name: string, packedTuid: Uint8Array): boolean {
-    let seeds = this.#seeds.get(name)
-    if (seeds === undefined) this.#seeds.set(name, seeds = this.#computeSeeds(name))
-    if (seeds.length === 1) return true
-    let bestScore = -1
-    let bestId = ""
-    for (const [instanceId, seed] of seeds) {
-      const score = hash(packedTuid, seed)
-      if (score > bestScore || score === bestScore && instanceId > bestId) {
-        bestScore = score
-        bestId = instanceId
-      }
-    }
-    return bestId === this.#selfId
-  }
-
-  #computeSeeds(name: string): ReadonlyArray<readonly [string, number]> {
-    const instanceIds = [this.#selfId]
-    for (const [instanceId, peer] of this.#peers) if (peer.isLive && peer.names.has(name)) instanceIds.push(instanceId)
-    return instanceIds.map((instanceId) => [instanceId, hash(Bytes.fromLatin1(instanceId))] as const)
+  /** Returns this layer's id and the sorted ids of a definition's live hosts, which include this layer. */
+  liveHosts(name: string): { readonly selfId: string; readonly hostIds: ReadonlyArray<string> } {
+    const hostIds = [this.#selfId]
+    for (const [instanceId, peer] of this.#peers) if (peer.isLive && peer.names.has(name)) hostIds.push(instanceId)
+    return { selfId: this.#selfId, hostIds: hostIds.sort() }
   }
 
   /**
@@ -231,7 +211,7 @@ export class Membership {
   #snapshot(): Map<string, string> {
     const members = new Map<string, string>()
     for (const name of this.#listeners.keys()) {
-      members.set(name, this.#computeSeeds(name).map(([instanceId]) => instanceId).sort().join())
+      members.set(name, this.liveHosts(name).hostIds.join())
     }
     return members
   }
@@ -239,7 +219,6 @@ export class Membership {
   #notifyChanges(before: ReadonlyMap<string, string>): void {
     for (const [name, members] of this.#snapshot()) {
       if (before.get(name) === members) continue
-      this.#seeds.delete(name)
       this.#listeners.get(name)?.()
     }
   }

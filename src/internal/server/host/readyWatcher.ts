@@ -1,391 +1,209 @@
 /**
- * Watches a definition's ready index, and tells the host about servers that other processes marked ready. Also fires
- * due alarms.
+ * Finds the ready servers that are placed on one host. It follows the definition's notification log
+ * (`storage/notificationLog.ts`), and scans the ready index whenever it may have missed a notification.
  *
- * Each notification shard has a watch key, a counter that is incremented whenever a server in the shard is marked
- * ready.
+ * Owner: one watcher per host. Its loops run in the host's scope.
  *
- * Owner: one watcher per host. Its fiber runs in the host's scope, and retries after a pause when the store fails.
- *
- * 1. All counters are read and watched in one read-only transaction (rule R8). If a counter grew by more than this
- *    process incremented it, the shard is scanned page by page. If this process's in-flight commits could account for
- *    the difference, the scan is delayed by up to `MAX_AMBIGUOUS_MILLIS`. An increment counts as this process's own
- *    once it is pre-committed. If its commit then fails, the increment is subtracted and the counters are read again,
- *    because it may have hidden an increment by another process.
- * 2. A scan that stopped because the run queue was full resumes at its cursor, and shards take turns, so no ready
- *    server starves (rule H5). If a shard is notified while it is being scanned, the new ready marker may lie before
- *    the cursor. The shard is therefore scanned again from the start when the current scan ends.
- * 3. The watcher does not poll. The timeout on the watches only recovers from a lost watch, and is randomized so that
- *    hosts do not wake together.
+ * 1. The log is read from a cursor, in the transaction that renews the fired watches (rule R8). A notification
+ *    therefore costs one read, however many servers are ready or locked.
+ * 2. A scan starts after each event that can hide a notification: the first read of the log, a change of placement, an
+ *    empty log entry, a store failure, and a notification that did not fit in the run queue. Another scan every
+ *    `SCAN_INTERVAL_MILLIS` finds the work of a host that crashed before its peers could notice it.
+ * 3. A scan waits while the run queue is full. Until it has finished, notifications activate no further servers, so
+ *    that they cannot starve the servers that the scan has not reached (rule H5).
+ * 4. If this host will not run a server that only it was notified of, it asks all hosts to scan.
  */
-import * as Clock from "effect/Clock"
-import * as Deferred from "effect/Deferred"
 import * as Effect from "effect/Effect"
-import * as Exit from "effect/Exit"
-import * as Random from "effect/Random"
-import type { BackendError } from "../../../BackendError.ts"
-import type { Transaction } from "../../../Transaction.ts"
+import * as Latch from "effect/Latch"
+import type * as Scope from "effect/Scope"
+import type { KeyValue } from "../../../Backend.ts"
 import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../encoding/bytes.ts"
-import * as Counters from "../../encoding/counters.ts"
 import * as Ranges from "../../encoding/tuple/ranges.ts"
-import { allReads } from "../../runtime/eager.ts"
-import { logWarning } from "../../telemetry/logging.ts"
-import type { ShardNotification } from "../../tenant/localHosts.ts"
+import { backgroundLoop, whenRequested } from "../../runtime/backgroundLoop.ts"
 import type { TenantRuntime } from "../../tenant/service.ts"
+import type { Attempt } from "../../transaction/attempt.ts"
+import { readAfter } from "../../transaction/logCursor.ts"
 import { transact } from "../../transaction/retryLoop.ts"
-import { CurrentAttempt } from "../../transaction/service.ts"
-import { type KeyWatch, watchKey } from "../../transaction/watch.ts"
-import { decodeIndexTuid, type IndexKeys, SHARD_COUNT } from "../storage/readyIndex.ts"
+import { withAttempt } from "../../transaction/service.ts"
+import { type WatchLoop, withWatchLoop } from "../../transaction/watchLoop.ts"
+import { decodeLogEntry, requestScan, trimLog } from "../storage/notificationLog.ts"
+import { decodeIndexTuid, hash, type IndexKeys } from "../storage/readyIndex.ts"
+import { place, type Placement } from "./placement.ts"
 
-/** Maximum number of ready markers that one transaction reads. */
+/** Maximum number of log entries or ready markers that one transaction reads. */
 const PAGE_ROWS = 256
 
-/** Time after which the counters are read again in case a watch was lost. Up to 50% jitter is added. */
-const WATCH_TIMEOUT_MILLIS = 30_000
+const SCAN_INTERVAL_MILLIS = 60_000
 
-/** Pause after a notification, so that one read of the counters covers a burst of notifications. */
-const DEBOUNCE_MILLIS = 5
+/** Minimum age of a log entry when it is deleted. A host that has fallen further behind must scan. */
+const LOG_RETENTION_MILLIS = 5_000
 
-/** Maximum delay of a scan while this process's in-flight commits could account for a counter's growth. */
-const MAX_AMBIGUOUS_MILLIS = 50
+/** Time limit for the last request to scan, so that an unresponsive store cannot block shutdown. */
+const HAND_OVER_TIMEOUT_MILLIS = 2_000
 
-/** Delay before a retry after a store failure. */
-const STORE_RETRY_MILLIS = 500
-
-/** Maximum number of due alarms that one scan reads. */
-const MAX_ALARMS_PER_SCAN = 1_000
-
-/**
- * Number of alarms fired per transaction. Several transactions run concurrently, so that some can read while others
- * wait for the disk.
- */
-const ALARMS_PER_TRANSACTION = 25
-const ALARM_CONCURRENCY = 16
+/** Where the watcher found a ready server. */
+export type OfferSource = "local" | "log" | "scan"
 
 /** The parts of a host that the watcher uses. */
 export interface ReadyWatcherHost {
   readonly tenant: TenantRuntime
   readonly indexes: IndexKeys
-  /** Offers a ready server to the host. Returns false if the run queue is full. */
-  readonly offer: (tuid: Tuple.Tuple, readyMarker: Uint8Array) => boolean
-  /** Fires the due alarms with the given keys. */
-  readonly fireAlarms: (keys: ReadonlyArray<Uint8Array>) => Effect.Effect<void, never, Transaction>
-}
-
-/**
- * The counts that tell local increments of one shard's counter from external increments, which other processes make.
- */
-interface ShardCounts {
-  /**
-   * `local` is the number of increments that this process has pre-committed. `inFlight` is the number of increments in
-   * this process's unfinished transaction attempts.
-   */
-  local: number
-  inFlight: number
-  /** A lower bound on the number of external increments as of the last scan. `undefined` before the first scan. */
-  external: bigint | undefined
-  /** Monotonic time since which the counter has included an increment that could be local or external. */
-  ambiguousSinceMillis: number | undefined
-}
-
-/** An unfinished scan of one shard's ready markers. */
-interface ShardScan {
-  /** The first key of the next page, or `undefined` for the start of the shard. */
-  readonly cursor: Uint8Array | undefined
-  /** Whether the shard is scanned again from the start after this scan (invariant 2). */
-  readonly needsRescan: boolean
-}
-
-const FULL_SCAN: ShardScan = { cursor: undefined, needsRescan: false }
-
-/** The shard counters as one transaction read them. */
-interface CounterSnapshot {
-  readonly values: ReadonlyArray<bigint>
-  /** Number of local increments per shard that were pre-committed before the read began. */
-  readonly local: ReadonlyArray<number>
+  /** Schedules a ready server. Returns false if the server needs a new activation, and cannot or may not get one. */
+  readonly offer: (packedTuid: Uint8Array, readyMarker: string, source: OfferSource, mayActivate: boolean) => boolean
+  /** Reports an alarm that is due at the given time. Time 0 makes the host read the alarm index. */
+  readonly wakeAt: (alarmMillis: number) => void
 }
 
 export class ReadyWatcher {
   readonly #host: ReadyWatcherHost
-  readonly #counts: Array<ShardCounts> = Array.from(
-    { length: SHARD_COUNT },
-    () => ({ local: 0, inFlight: 0, external: undefined, ambiguousSinceMillis: undefined })
-  )
-  /** The shards that need a scan, in round-robin order. */
-  readonly #pendingScans = new Map<number, ShardScan>()
-  #wakeSignal: Deferred.Deferred<void> = Deferred.makeUnsafe()
-  /**
-   * The current watches. They are stored here so that they are cancelled even if the fiber is interrupted before it
-   * waits.
-   */
-  #watches: ReadonlyArray<KeyWatch> = []
+  #placement: Placement = place("", [""])
+  /** The key of the last log entry that was read, or the log's prefix. `undefined` if the position is unknown. */
+  #cursor: Uint8Array | undefined
+  #logLoop: WatchLoop | undefined
+  /** Whether the current scan has found the run queue full (invariant 3). */
+  #isBacklogged = false
+  readonly #hasCapacity = Latch.makeUnsafe(true)
+  readonly #needsScan = Latch.makeUnsafe(false)
+  readonly #needsTrim = Latch.makeUnsafe(false)
+  readonly #needsHandOver = Latch.makeUnsafe(false)
 
   constructor(host: ReadyWatcherHost) {
     this.#host = host
   }
 
-  /** Records that a local transaction attempt is about to increment a shard's counter. */
-  beginNotification(shard: number): ShardNotification {
-    const counts = this.#counts[shard]!
-    counts.inFlight++
-    let hasEnded = false
-    let isCounted = false
-    let isDurable = false
-    const onPreCommitted = () => {
-      if (isCounted) return
-      isCounted = true
-      counts.local++
-      // The transaction attempt ended with an unknown commit result, so its increment was counted as external. The
-      // commit is now known to have succeeded.
-      if (hasEnded && counts.external !== undefined) counts.external--
-    }
-    return {
-      onPreCommitted,
-      onCommit: () => {
-        isDurable = true
-        onPreCommitted()
-      },
-      onEnd: () => {
-        hasEnded = true
-        counts.inFlight--
-        if (!isCounted || isDurable) return
-        // The commit failed after it was pre-committed. Its increment was counted as local, which may have hidden an
-        // external increment, so read the counters again.
-        isCounted = false
-        counts.local--
-        this.wake()
-      }
-    }
+  isPreferred(tuidHash: number): boolean {
+    return this.#placement.isPreferred(tuidHash)
   }
 
-  /** Scans all shards from the start. Called when placement changes. */
-  rescanAll(): void {
-    for (let shard = 0; shard < SHARD_COUNT; shard++) this.#pendingScans.set(shard, FULL_SCAN)
-    this.wake()
+  /** Recomputes the placement for the given live hosts, and looks for the work of the servers that this host gains. */
+  setHosts(selfId: string, hostIds: ReadonlyArray<string>): void {
+    this.#placement = place(selfId, hostIds)
+    this.#logLoop?.wake()
+    if (this.#cursor !== undefined) this.#requestScan()
   }
 
-  /** Requests a complete scan of one shard. */
-  requestScan(shard: number): void {
-    const cursor = this.#pendingScans.get(shard)?.cursor
-    this.#pendingScans.set(shard, { cursor, needsRescan: cursor !== undefined })
+  /** Offers a server to the host, or leaves it to a scan (invariants 2, 3). */
+  notify(packedTuid: Uint8Array, readyMarker: string, source: OfferSource): void {
+    if (!this.#host.offer(packedTuid, readyMarker, source, !this.#isBacklogged)) this.#needsScan.openUnsafe()
   }
 
-  /** Ends the watcher's current wait, for example because the run queue has capacity again. */
-  wake(): void {
-    Deferred.doneUnsafe(this.#wakeSignal, Exit.void)
+  /** Resumes a scan that found the run queue full. */
+  onCapacity(): void {
+    this.#hasCapacity.openUnsafe()
   }
 
-  /** Alternates between scanning shards and waiting for notifications. Runs until interrupted. */
-  get listen(): Effect.Effect<never> {
-    return Effect.forever(
-      Effect.catchCause(
-        Effect.suspend(() => {
-          this.#wakeSignal = Deferred.makeUnsafe()
-          return Effect.andThen(this.#runScans(), this.#wait)
-        }),
-        (cause) =>
-          Effect.andThen(
-            logWarning("a host could not scan for ready servers; retrying", cause),
-            Effect.sleep(STORE_RETRY_MILLIS)
-          )
-      )
-    ).pipe(Effect.ensuring(Effect.sync(() => this.#watches.forEach((watch) => watch.cancel()))))
+  /** Asks all hosts to scan (invariant 4). */
+  handOver(): void {
+    this.#needsHandOver.openUnsafe()
   }
 
-  /** Runs pending scans until none remain or the run queue is full (invariant 2). */
-  #runScans(): Effect.Effect<void, BackendError> {
-    return Effect.suspend(() => {
-      const next = this.#pendingScans.entries().next()
-      if (next.done === true) return Effect.void
-      const [shard, scan] = next.value
-      // Remove the shard and append it again later, so that other shards are scanned before its next page.
-      this.#pendingScans.delete(shard)
-      /**
-       * Schedules the rest of the scan, from `cursor`. If another scan of the shard was requested while this page was
-       * read, the shard is rescanned afterwards (invariant 2).
-       */
-      const continueAt = (cursor: Uint8Array | undefined) =>
-        this.#pendingScans.set(shard, {
-          cursor,
-          needsRescan: cursor !== undefined && (scan.needsRescan || this.#pendingScans.has(shard))
-        })
-      return Effect.flatMap(
-        Effect.onError(this.#scanPage(shard, scan.cursor), () => Effect.sync(() => continueAt(scan.cursor))),
-        (nextPage) => {
-          if (nextPage !== undefined) continueAt(nextPage.from)
-          else if (scan.needsRescan) continueAt(undefined)
-          return nextPage?.isFull === true ? Effect.void : this.#runScans()
-        }
-      )
-    })
-  }
-
-  /**
-   * Offers one page of ready markers to the host. Returns the cursor of the next page, or `undefined` at the end of the
-   * shard.
-   */
-  #scanPage(shard: number, cursor: Uint8Array | undefined) {
-    const prefix = this.#host.indexes.shardPrefix(shard)
-    const { begin, end } = Tuple.range([], prefix)
-    const read = Effect.flatMap(
-      CurrentAttempt,
-      (tx) => tx.getRange(cursor ?? begin, end, { limit: PAGE_ROWS, snapshot: true })
-    )
-    return Effect.map(transact(this.#host.tenant, read), (rows) => {
-      for (const { key, value } of rows) {
-        const tuid = decodeIndexTuid(key, prefix, 0)
-        if (tuid !== undefined && !this.#host.offer(tuid, value)) return { from: key, isFull: true }
-      }
-      return rows.length < PAGE_ROWS ? undefined : { from: Bytes.keyAfter(rows.at(-1)!.key), isFull: false }
-    })
-  }
-
-  /**
-   * Reads and watches all counters, then waits for a notification, a due alarm or a call to `wake` (invariants 1, 3).
-   */
-  get #wait(): Effect.Effect<void, BackendError> {
-    return Effect.flatMap(
-      transact(this.#host.tenant, this.#readAndWatch),
-      ({ watches, dueMillis, firstAlarm, snapshot }) =>
-        Effect.flatMap(Clock.monotonicTimeNanos, (nanos) => {
-          const cancelWatches = Effect.sync(() => {
-            for (const watch of watches) watch.cancel()
-          })
-          const { needsScan, recheckMillis } = this.#compareCounters(snapshot, Number(nanos / 1_000_000n))
-          if (dueMillis === 0) return Effect.andThen(cancelWatches, this.#fireDueAlarms(firstAlarm[0]!.key))
-          if (needsScan) return cancelWatches
-          return Effect.flatMap(
-            Random.nextBetween(WATCH_TIMEOUT_MILLIS, 1.5 * WATCH_TIMEOUT_MILLIS),
-            (timeoutMillis) => {
-              const notified = Effect.raceAllFirst([
-                Deferred.await(this.#wakeSignal),
-                this.#localNotification,
-                Effect.sleep(Math.min(timeoutMillis, dueMillis, recheckMillis)),
-                ...watches.map((watch) => Deferred.await(watch.deferred))
-              ])
-              return Effect.andThen(Effect.ensuring(notified, cancelWatches), Effect.sleep(DEBOUNCE_MILLIS))
-            }
-          )
-        })
-    )
-  }
-
-  /**
-   * Requests a scan of each shard that has new external increments. A counter is ambiguous if its growth could also
-   * come from this process's in-flight commits. Returns whether any scan was requested, and the delay until an
-   * ambiguous counter must be checked again.
-   */
-  #compareCounters(
-    snapshot: CounterSnapshot,
-    nowMillis: number
-  ): { readonly needsScan: boolean; readonly recheckMillis: number } {
-    let needsScan = false
-    let recheckMillis = Infinity
-    for (const [shard, counts] of this.#counts.entries()) {
-      const value = snapshot.values[shard]!
-      const maxExternal = value - BigInt(snapshot.local[shard]!)
-      const minExternal = value - BigInt(counts.local + counts.inFlight)
-      const { external } = counts
-      if (external !== undefined && maxExternal <= external) {
-        counts.ambiguousSinceMillis = undefined
-        continue
-      }
-      const isExternal = external === undefined || minExternal > external
-      counts.ambiguousSinceMillis ??= nowMillis
-      const remainingMillis = counts.ambiguousSinceMillis + MAX_AMBIGUOUS_MILLIS - nowMillis
-      if (!isExternal && remainingMillis > 0) {
-        recheckMillis = Math.min(recheckMillis, remainingMillis)
-        continue
-      }
-      needsScan = true
-      counts.ambiguousSinceMillis = undefined
-      counts.external = external === undefined || minExternal > external ? minExternal : external
-      this.requestScan(shard)
-    }
-    return { needsScan, recheckMillis }
-  }
-
-  /** Completes when a commit of this process signals one of the watch keys. */
-  get #localNotification(): Effect.Effect<void> {
+  /** Starts the watcher's loops, which end with the scope. */
+  get start(): Effect.Effect<void, never, Scope.Scope> {
     const { indexes, tenant } = this.#host
-    return Effect.callback<void>((resume) => {
-      const unsubscribers = Array.from(
-        { length: SHARD_COUNT },
-        (_, shard) =>
-          tenant.backend.notifier.listen(Bytes.toLatin1(indexes.watchKey(shard)), () => {
-            for (const unsubscribe of unsubscribers) unsubscribe()
-            resume(Effect.void)
-          })
-      )
-      return Effect.sync(() => {
-        for (const unsubscribe of unsubscribers) unsubscribe()
-      })
+    const loop = <E>(name: string, step: Effect.Effect<unknown, E>) =>
+      backgroundLoop({ component: "hosts", name: `${indexes.name}: ${name}` }, step)
+    const write = (run: (tx: Attempt) => void) => transact(tenant, withAttempt((tx) => Effect.sync(() => run(tx))))
+    const handOver = write((tx) => requestScan(tx, indexes))
+    const trim = Effect.suspend(() => {
+      const last = this.#cursor
+      return last === undefined || last === indexes.log
+        ? Effect.void
+        : Effect.delay(write((tx) => trimLog(tx, indexes, last)), LOG_RETENTION_MILLIS)
     })
-  }
-
-  /** The transaction body that reads and watches all counters and reads the earliest alarm. */
-  get #readAndWatch() {
-    const { indexes } = this.#host
-    return Effect.gen({ self: this }, function*() {
-      const tx = yield* CurrentAttempt
-      const counterRange = Tuple.range([], indexes.watchKeys)
-      const alarmRange = Tuple.range([], indexes.alarms)
-      const local = this.#counts.map((counts) => counts.local)
-      const [rows, firstAlarm] = yield* allReads([
-        tx.getRange(counterRange.begin, counterRange.end, { limit: SHARD_COUNT, snapshot: true }),
-        tx.getRange(alarmRange.begin, alarmRange.end, { limit: 1, snapshot: true })
-      ])
-      const counters = new Map(rows.map((row) => [Bytes.toLatin1(row.key), Counters.decodeBigInt(row.value)]))
-      const keys = Array.from({ length: SHARD_COUNT }, (_, shard) => indexes.watchKey(shard))
-      const values = keys.map((key) => counters.get(Bytes.toLatin1(key)) ?? 0n)
-      const watches = this.#watches = keys.map((key) => watchKey(tx, key))
-      const due = firstAlarm.length === 0 ? Infinity : decodeAlarmMillis(firstAlarm[0]!.key, indexes)
-      return { watches, firstAlarm, snapshot: { values, local }, dueMillis: Math.max(0, due - tx.timeMillis) }
-    })
-  }
-
-  /**
-   * Fires due alarms, including alarms of servers that are placed on other hosts. Enqueuing a timer's message notifies
-   * the server's preferred host, like any other enqueue.
-   */
-  #fireDueAlarms(firstAlarm: Uint8Array): Effect.Effect<void, BackendError> {
-    const { fireAlarms, indexes, tenant } = this.#host
-    const readDueAlarms = Effect.flatMap(CurrentAttempt, (tx) => {
-      const dueEnd = Tuple.pack([Math.floor(tx.timeMillis) + 1], indexes.alarms)
-      // A malformed alarm key counts as due but can sort anywhere in the index.
-      const end = Tuple.compareBytes(firstAlarm, dueEnd) < 0 ? dueEnd : Ranges.endOf(indexes.alarms)
-      return Effect.map(
-        tx.getRange(firstAlarm, end, { limit: MAX_ALARMS_PER_SCAN, snapshot: true }),
-        (rows) => rows.map((row) => row.key).filter((key) => decodeAlarmMillis(key, indexes) <= tx.timeMillis)
-      )
-    })
-    return Effect.flatMap(
-      transact(tenant, readDueAlarms),
-      (keys) =>
-        Effect.forEach(toAlarmBatches(keys), (batch) => transact(tenant, fireAlarms(batch)), {
-          concurrency: ALARM_CONCURRENCY,
-          discard: true
-        })
+    const scheduleScan = Effect.delay(this.#needsScan.open, SCAN_INTERVAL_MILLIS)
+    const loops = [
+      withWatchLoop(tenant, (logLoop) => loop("reading the notification log", this.#followLog(logLoop))),
+      loop("scanning for ready servers", whenRequested(this.#needsScan, this.#scan())),
+      loop("scheduling a scan", scheduleScan),
+      loop("trimming the notification log", whenRequested(this.#needsTrim, trim)),
+      loop("notifying other hosts", whenRequested(this.#needsHandOver, handOver))
+    ]
+    const lastHandOver = Effect.suspend(() =>
+      this.#needsHandOver.isOpen()
+        ? Effect.ignore(Effect.timeoutOption(Effect.interruptible(handOver), HAND_OVER_TIMEOUT_MILLIS))
+        : Effect.void
     )
+    return Effect.andThen(
+      Effect.addFinalizer(() => lastHandOver),
+      Effect.forEach(loops, (run) => Effect.forkScoped(run), { discard: true })
+    )
+  }
+
+  #requestScan(): void {
+    this.#needsScan.openUnsafe()
+    this.#host.wakeAt(0)
+  }
+
+  /** Reads the new log entries, offers their servers and waits for the next notification (invariant 1). */
+  #followLog(loop: WatchLoop) {
+    const { indexes, tenant } = this.#host
+    const end = Ranges.endOf(indexes.log)
+    this.#logLoop = loop
+    const read = withAttempt((tx): Effect.Effect<ReadonlyArray<KeyValue> | undefined> => {
+      const cursor = this.#cursor
+      loop.watch(tx, indexes.allShardsKey)
+      for (const shard of this.#placement.shards) loop.watch(tx, indexes.watchKey(shard))
+      return cursor === undefined
+        ? tx.getRange(indexes.log, end, { limit: 1, reverse: true, snapshot: true })
+        : readAfter(tx, indexes.log, cursor, PAGE_ROWS)
+    })
+    const iteration = loop.iterate(Effect.map(transact(tenant, read), (rows) => {
+      if (rows === undefined) this.#cursor = undefined
+      else this.#onEntries(rows)
+      if (rows === undefined || rows.length === PAGE_ROWS) loop.wake()
+    }))
+    return Effect.onError(iteration, () => Effect.sync(() => this.#cursor = undefined))
+  }
+
+  #onEntries(rows: ReadonlyArray<KeyValue>): void {
+    const isFirstRead = this.#cursor === undefined
+    this.#cursor = rows.at(-1)?.key ?? this.#cursor ?? this.#host.indexes.log
+    if (rows.some(({ value }) => !isFirstRead || value.length > 0)) this.#needsTrim.openUnsafe()
+    if (isFirstRead) return this.#requestScan()
+    for (const { value } of rows) {
+      const entry = decodeLogEntry(value)
+      if (entry === undefined) {
+        this.#requestScan()
+        continue
+      }
+      this.#host.wakeAt(entry.alarmMillis)
+      const readyMarker = Bytes.toLatin1(entry.readyMarker)
+      for (const packed of entry.packedTuids) {
+        if (this.isPreferred(hash(packed))) this.notify(packed, readyMarker, "log")
+      }
+    }
+  }
+
+  /** Offers the ready servers of this host's shards, page by page (invariant 3). */
+  #scan() {
+    const { indexes, offer, tenant } = this.#host
+    const readPage = ({ begin, end }: Tuple.KeyRange) =>
+      transact(tenant, withAttempt((tx) => tx.getRange(begin, end, { limit: PAGE_ROWS, snapshot: true })))
+    const scan = Effect.gen({ self: this }, function*() {
+      const end = Ranges.endOf(indexes.ready)
+      const shards = this.#placement.shards.map((shard) => Tuple.range([], indexes.shardPrefix(shard)))
+      for (let begin = skipTo(shards, indexes.ready); begin !== undefined;) {
+        const rows = yield* readPage({ begin, end })
+        for (const { key, value } of rows) {
+          const tuid = decodeIndexTuid(key, indexes.ready, 1)
+          const packed = tuid && Tuple.pack(tuid)
+          if (packed === undefined || !this.isPreferred(hash(packed))) continue
+          while (!offer(packed, Bytes.toLatin1(value), "scan", true)) {
+            this.#isBacklogged = true
+            this.#hasCapacity.closeUnsafe()
+            yield* this.#hasCapacity.await
+          }
+        }
+        begin = rows.length < PAGE_ROWS ? undefined : skipTo(shards, Bytes.keyAfter(rows.at(-1)!.key))
+      }
+    })
+    return Effect.ensuring(scan, Effect.sync(() => this.#isBacklogged = false))
   }
 }
 
-const toAlarmBatches = (keys: ReadonlyArray<Uint8Array>): ReadonlyArray<ReadonlyArray<Uint8Array>> =>
-  Array.from(
-    { length: Math.ceil(keys.length / ALARMS_PER_TRANSACTION) },
-    (_, batch) => keys.slice(batch * ALARMS_PER_TRANSACTION, (batch + 1) * ALARMS_PER_TRANSACTION)
-  )
-
-/**
- * Returns the due time in an alarm key. Returns 0 for a malformed key, so that the alarm fires immediately and is
- * deleted.
- */
-const decodeAlarmMillis = (key: Uint8Array, indexes: IndexKeys): number => {
-  try {
-    const [millis] = Tuple.unpack(key, indexes.alarms.length)
-    return typeof millis === "number" ? millis : 0
-  } catch {
-    return 0
-  }
+/** Returns the first key at or after `key` that is in one of the sorted ranges. */
+const skipTo = (ranges: ReadonlyArray<Tuple.KeyRange>, key: Uint8Array): Uint8Array | undefined => {
+  const next = ranges.find(({ end }) => Tuple.compareBytes(key, end) < 0)
+  return next && (Tuple.compareBytes(key, next.begin) < 0 ? next.begin : key)
 }

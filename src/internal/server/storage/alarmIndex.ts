@@ -10,18 +10,10 @@
  * an alarm only after it has terminated, for the expiry of its idempotency records (see lifecycle/expiry.ts).
  */
 import * as Bytes from "../../encoding/bytes.ts"
-import * as Counters from "../../encoding/counters.ts"
 import { isTime } from "../../tenant/limits.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
-import { signalKey } from "../../transaction/watch.ts"
+import { notifyHosts } from "./notificationLog.ts"
 import { markReady, type ServerRef } from "./readyIndex.ts"
-
-/** Notifies the hosts that a server's alarm has moved, because they may be sleeping until a later time. */
-const notifyHosts = (tx: Attempt, ref: ServerRef): void => {
-  const watchKey = ref.indexes.watchKey(ref.shard)
-  tx.add(watchKey, Counters.PLUS_ONE)
-  signalKey(tx.keyspace, tx, watchKey)
-}
 
 /** Decodes the due time stored in a server's alarm key. Returns `undefined` if it is missing or damaged. */
 export const decodeAlarm = (bytes: Uint8Array | undefined): number | undefined => {
@@ -41,7 +33,7 @@ export const moveAlarm = (
   if (from !== undefined) tx.clear(ref.indexes.alarmKey(from, ref.tuid))
   if (to === undefined) return tx.clear(keys.alarm)
   tx.set(ref.indexes.alarmKey(to, ref.tuid), tx.attemptId)
-  if (keys.isHosted) notifyHosts(tx, ref)
+  if (keys.isHosted) notifyHosts(tx, ref, to)
   tx.set(keys.alarm, encodeAlarm(to))
 }
 

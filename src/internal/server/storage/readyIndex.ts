@@ -4,47 +4,57 @@
  * ```
  * <library> "d" <name> "list" (<tuid>)            servers that have a state
  *                      "ready" <shard> (<tuid>)   ready markers; the value is the id of the writing transaction attempt
- *                      "watch" <shard>            watch key of a shard: a counter, incremented with each ready marker
+ *                      "log" <versionstamp>       the notification log, see notificationLog.ts
+ *                      "watch" <shard>            the watch keys of the notification log
  *                      "alarm" <millis> (<tuid>)  the alarm index, see alarmIndex.ts
  *                      "manifest"                 the manifest, see manifest.ts
  * ```
  *
- * 1. A transaction that gives a hosted server work also writes its ready marker, with a unique value, and increments
- *    the shard's watch key (rule H2). Both are blind writes, so enqueues never conflict.
- * 2. A transaction may clear a ready marker only if it has read to the end of the server's queue with a read conflict,
- *    has read the marker with a read conflict, and has not itself marked the server ready.
+ * 1. A transaction that gives a hosted server work also writes its ready marker, with a unique value, and notifies the
+ *    server's host (rule H2). These are blind writes, so enqueues never conflict.
+ * 2. A transaction may clear a ready marker only if it has read to the end of the server's queue, has a read conflict on
+ *    the marker, and has not itself marked the server ready.
  */
-import * as Context from "effect/Context"
-import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../encoding/bytes.ts"
-import * as Counters from "../../encoding/counters.ts"
 import { libraryPrefix } from "../../tenant/layout.ts"
-import { CurrentLocalHosts } from "../../tenant/localHosts.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
+import { notifyHosts } from "./notificationLog.ts"
 
 /**
- * Number of notification shards per definition. With shards, a notification from another process makes a host scan only
- * part of the ready index. The number is small, so that a host can watch all shards and read their watch keys in one
- * range read.
+ * Number of shards per definition. Servers are placed on hosts by shard, and each host watches only its own shards, so
+ * a notification wakes one host. A single host watches all shards, which limits their number.
  */
-export const SHARD_COUNT = 16
+export const SHARD_COUNT = 32
+
+/** Number of keys under `IndexKeys.watchKeys`: one per shard, `allShardsKey` and `localCountKey`. */
+export const WATCH_KEY_COUNT = SHARD_COUNT + 2
 
 /** The index keys of one definition. */
 export class IndexKeys {
+  readonly name: string
   readonly list: Uint8Array
   readonly ready: Uint8Array
+  readonly log: Uint8Array
   readonly watchKeys: Uint8Array
+  /** The watch key that every host watches. */
+  readonly allShardsKey: Uint8Array
+  /** Counts the notifications that were delivered within a process. It is not watched. */
+  readonly localCountKey: Uint8Array
   readonly alarms: Uint8Array
   readonly #watchKeys: Array<Uint8Array> = []
   readonly #shardPrefixes: Array<Uint8Array> = []
 
   constructor(tenantPrefix: Uint8Array, name: string) {
     const prefix = Tuple.pack(["d", name], libraryPrefix(tenantPrefix))
+    this.name = name
     this.list = Tuple.pack(["list"], prefix)
     this.ready = Tuple.pack(["ready"], prefix)
+    this.log = Tuple.pack(["log"], prefix)
     this.watchKeys = Tuple.pack(["watch"], prefix)
+    this.allShardsKey = Bytes.intern(Tuple.pack(["all"], this.watchKeys))
+    this.localCountKey = Bytes.intern(Tuple.pack(["local"], this.watchKeys))
     this.alarms = Tuple.pack(["alarm"], prefix)
   }
 
@@ -73,9 +83,6 @@ export const getIndexKeys = (tenantPrefix: Uint8Array, name: string): IndexKeys 
   return indexes
 }
 
-/** Returns the notification shard of a packed tuid. */
-export const shardOf = (packed: Uint8Array): number => hash(packed) % SHARD_COUNT
-
 /** Returns the FNV-1a hash of `bytes`, passed through a final bit mixer, as an unsigned 32-bit integer. */
 export const hash = (bytes: Uint8Array, seed = 0x811c9dc5): number => {
   let value = seed
@@ -91,6 +98,7 @@ export class ServerRef {
   readonly name: string
   readonly tuid: Tuple.Tuple
   #packed: Uint8Array | undefined
+  #hash: number | undefined
   #readyKey: Uint8Array | undefined
 
   constructor(indexes: IndexKeys, name: string, tuid: Tuple.Tuple) {
@@ -103,12 +111,17 @@ export class ServerRef {
     return this.#packed ??= Tuple.pack(this.tuid)
   }
 
+  /** The hash of the packed tuid, which determines the server's shard and its host. */
+  get hash(): number {
+    return this.#hash ??= hash(this.packed)
+  }
+
   get shard(): number {
-    return shardOf(this.packed)
+    return this.hash % SHARD_COUNT
   }
 
   get readyKey(): Uint8Array {
-    return this.#readyKey ??= Tuple.pack([this.tuid], this.indexes.shardPrefix(this.shard))
+    return this.#readyKey ??= Bytes.intern(Tuple.pack([this.tuid], this.indexes.shardPrefix(this.shard)))
   }
 
   /** Not cached, because it is used only when the server is created or deleted. */
@@ -117,61 +130,22 @@ export class ServerRef {
   }
 }
 
-const MARKED_READY = Symbol("effect-dgen/server/given")
-
-/**
- * Returns the ready marker keys that this transaction has written, as strings. A rollback to a savepoint restores the
- * set.
- */
-const getMarkedReady = (tx: Attempt): Set<string> => {
-  const existing = tx.getLocal<Set<string>>(MARKED_READY)
-  if (existing !== undefined) return existing
-  const marked = new Set<string>()
-  tx.setLocal(MARKED_READY, marked)
-  tx.addSavepointParticipant(() => {
-    const saved = [...marked]
-    return () => {
-      marked.clear()
-      for (const keyString of saved) marked.add(keyString)
-    }
-  })
-  return marked
-}
-
-/** Marks a hosted server as ready and notifies its hosts (invariant 1). */
+/** Marks a hosted server as ready and notifies its host (invariant 1). */
 export const markReady = (tx: Attempt, ref: ServerRef): void => {
-  const marked = getMarkedReady(tx)
-  const keyString = Bytes.toLatin1(ref.readyKey)
+  if (tx.hasSet(ref.readyKey)) return
   tx.set(ref.readyKey, tx.attemptId)
-  if (marked.has(keyString)) return
-  marked.add(keyString)
-  const watchKey = ref.indexes.watchKey(ref.shard)
-  tx.add(watchKey, Counters.PLUS_ONE)
-  const { services } = tx.keyspace
-  const localHost = () => Context.get(services, CurrentLocalHosts)?.get(ref.name)
-  const notification = localHost()?.beginNotification(ref.shard)
-  if (notification !== undefined) {
-    tx.onCommit.push(notification.onCommit)
-    tx.onEnd.push(notification.onEnd)
-  }
-  tx.onPreCommitted.push(() => {
-    notification?.onPreCommitted()
-    if (localHost()?.wake(ref.packed, tx.attemptId, ref.shard) !== true) {
-      tx.keyspace.backend.notifier.notify(Bytes.toLatin1(watchKey))
-    }
-  })
+  notifyHosts(tx, ref)
 }
 
 /**
  * Clears a server's ready marker. The transaction must have read to the end of the queue (invariant 2). Returns
  * `false`, and leaves the marker, if this transaction marked the server ready.
  */
-export const clearReady = (tx: Attempt, ref: ServerRef): Effect.Effect<boolean> => {
-  if (getMarkedReady(tx).has(Bytes.toLatin1(ref.readyKey))) return Effect.succeed(false)
-  return Effect.map(tx.get(ref.readyKey), (value) => {
-    if (value !== undefined) tx.clear(ref.readyKey)
-    return true
-  })
+export const clearReady = (tx: Attempt, { readyKey }: ServerRef): boolean => {
+  if (tx.hasSet(readyKey)) return false
+  tx.addReadConflict(Bytes.singleKeyRange(readyKey))
+  tx.clear(readyKey)
+  return true
 }
 
 /** Decodes the tuid of an index key. `position` is the tuid's position among the tuple elements after `prefix`. */

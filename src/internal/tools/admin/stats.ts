@@ -12,7 +12,7 @@ import { unpackValue } from "../../encoding/codec.ts"
 import * as Counters from "../../encoding/counters.ts"
 import * as Ranges from "../../encoding/tuple/ranges.ts"
 import { toDateTime } from "../../jobs/definition/model.ts"
-import { getIndexKeys, SHARD_COUNT } from "../../server/storage/readyIndex.ts"
+import { getIndexKeys, WATCH_KEY_COUNT } from "../../server/storage/readyIndex.ts"
 import { libraryPrefix } from "../../tenant/layout.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
@@ -158,7 +158,7 @@ const readDefinitionRow = Effect.fnUntraced(function*(
     countKeys(tx, indexes.list),
     countKeys(tx, indexes.ready),
     countKeys(tx, indexes.alarms),
-    tx.getRange(watchKeyRange.begin, watchKeyRange.end, { limit: SHARD_COUNT, snapshot: true }),
+    tx.getRange(watchKeyRange.begin, watchKeyRange.end, { limit: WATCH_KEY_COUNT, snapshot: true }),
     tx.getRange(alarmRange.begin, alarmRange.end, { limit: 1, snapshot: true })
   ], { concurrency: "unbounded" })
   const nextAlarmMillis = firstAlarm &&

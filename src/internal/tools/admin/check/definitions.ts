@@ -15,7 +15,7 @@ import type { Attempt } from "../../../transaction/attempt.ts"
 import { formatElement } from "../tupleSyntax.ts"
 import { type Finding, Findings } from "./finding.ts"
 
-const KINDS: ReadonlySet<unknown> = new Set(["list", "ready", "watch", "alarm", "manifest"])
+const KINDS: ReadonlySet<unknown> = new Set(["list", "ready", "log", "watch", "alarm", "manifest"])
 
 /** The result of checking one page. `next` is the start of the next page. */
 export interface CheckPage {

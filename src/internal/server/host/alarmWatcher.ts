@@ -1,0 +1,114 @@
+/**
+ * Sleeps until a definition's earliest alarm is due, and fires the due alarms. It also fires the alarms of servers that
+ * are placed on other hosts, because enqueuing a timer's message notifies the server's host like any other enqueue.
+ *
+ * Owner: one watcher per host. Its loop runs in the host's scope.
+ *
+ * 1. The watcher knows a time that is not later than any alarm of this host's servers. It takes that time from the alarm
+ *    index, and lowers it for each alarm that it is notified of.
+ * 2. The index is read when that time has come, and every `READ_INTERVAL_MILLIS`, because the wall clock can be
+ *    adjusted. A notification alone causes no read.
+ */
+import * as Clock from "effect/Clock"
+import * as Effect from "effect/Effect"
+import * as Result from "effect/Result"
+import * as Tuple from "../../../Tuple.ts"
+import * as Ranges from "../../encoding/tuple/ranges.ts"
+import { backgroundLoop } from "../../runtime/backgroundLoop.ts"
+import type { TenantRuntime } from "../../tenant/service.ts"
+import { transact } from "../../transaction/retryLoop.ts"
+import { CurrentAttempt } from "../../transaction/service.ts"
+import { type WatchLoop, withWatchLoop } from "../../transaction/watchLoop.ts"
+import type { Definition } from "../definition/model.ts"
+import { getIndexKeys, type IndexKeys } from "../storage/readyIndex.ts"
+import { fireDueAlarms } from "./dueTimers.ts"
+
+const READ_INTERVAL_MILLIS = 30_000
+
+/** Maximum number of due alarms that one transaction reads. */
+const MAX_ALARMS_PER_READ = 1_000
+
+/**
+ * Number of alarms fired per transaction. Several transactions run concurrently, so that some can read while others
+ * wait for the disk.
+ */
+const ALARMS_PER_TRANSACTION = 25
+const ALARM_CONCURRENCY = 16
+
+export class AlarmWatcher {
+  readonly #tenant: TenantRuntime
+  readonly #definition: Definition
+  readonly #indexes: IndexKeys
+  #dueMillis = 0
+  #readMillis = 0
+  #loop: WatchLoop | undefined
+
+  constructor(tenant: TenantRuntime, definition: Definition) {
+    this.#tenant = tenant
+    this.#definition = definition
+    this.#indexes = getIndexKeys(tenant.prefix, definition.name)
+  }
+
+  /** Whether the definition may have an alarm. */
+  get hasAlarm(): boolean {
+    return this.#dueMillis < Infinity
+  }
+
+  wakeAt(alarmMillis: number): void {
+    if (alarmMillis >= this.#dueMillis) return
+    this.#dueMillis = alarmMillis
+    this.#loop?.wake()
+  }
+
+  /** Runs until interrupted. */
+  get run(): Effect.Effect<never> {
+    return withWatchLoop(this.#tenant, (loop) => {
+      this.#loop = loop
+      const step = Effect.flatMap(Clock.currentTimeMillis, (now) => {
+        const remainingMillis = Math.min(this.#dueMillis - now, READ_INTERVAL_MILLIS - Math.abs(now - this.#readMillis))
+        if (remainingMillis > 0) return Effect.sync(() => loop.wakeAfter(remainingMillis))
+        this.#dueMillis = Infinity
+        this.#readMillis = now
+        return Effect.onError(this.#fireDue(), () => Effect.sync(() => this.#dueMillis = 0))
+      })
+      return backgroundLoop({ component: "hosts", name: `${this.#definition.name}: firing alarms` }, loop.iterate(step))
+    })
+  }
+
+  #fireDue() {
+    return Effect.flatMap(transact(this.#tenant, readAlarms(this.#indexes)), ({ dueKeys, firstMillis }) => {
+      this.wakeAt(firstMillis)
+      const batches = Array.from(
+        { length: Math.ceil(dueKeys.length / ALARMS_PER_TRANSACTION) },
+        (_, index) => dueKeys.slice(index * ALARMS_PER_TRANSACTION, (index + 1) * ALARMS_PER_TRANSACTION)
+      )
+      const fire = (keys: ReadonlyArray<Uint8Array>) =>
+        transact(this.#tenant, fireDueAlarms(this.#definition, this.#indexes, keys))
+      return Effect.forEach(batches, fire, { concurrency: ALARM_CONCURRENCY, discard: true })
+    })
+  }
+}
+
+/** Reads the time of the earliest alarm and the keys of the due alarms. */
+const readAlarms = Effect.fnUntraced(function*(indexes: IndexKeys) {
+  const tx = yield* CurrentAttempt
+  const { begin, end } = Tuple.range([], indexes.alarms)
+  const [first] = yield* tx.getRange(begin, end, { limit: 1, snapshot: true })
+  const firstMillis = first === undefined ? Infinity : decodeAlarmMillis(first.key, indexes)
+  if (first === undefined || firstMillis > tx.timeMillis) return { firstMillis, dueKeys: [] }
+  const dueEnd = Tuple.pack([Math.floor(tx.timeMillis) + 1], indexes.alarms)
+  // A malformed alarm key counts as due but can sort anywhere in the index.
+  const until = Tuple.compareBytes(first.key, dueEnd) < 0 ? dueEnd : Ranges.endOf(indexes.alarms)
+  const rows = yield* tx.getRange(first.key, until, { limit: MAX_ALARMS_PER_READ, snapshot: true })
+  const dueKeys = rows.map(({ key }) => key).filter((key) => decodeAlarmMillis(key, indexes) <= tx.timeMillis)
+  return { firstMillis, dueKeys }
+})
+
+/**
+ * Returns the due time in an alarm key. Returns 0 for a malformed key, so that the alarm fires immediately and is
+ * deleted.
+ */
+const decodeAlarmMillis = (key: Uint8Array, indexes: IndexKeys): number => {
+  const millis = Result.getOrUndefined(Tuple.unpackResult(key, indexes.alarms.length))?.[0]
+  return typeof millis === "number" ? millis : 0
+}

@@ -1,0 +1,145 @@
+/**
+ * The notification log of a definition. It tells hosts which servers other processes have marked ready, so that a host
+ * reads only what is new instead of scanning the ready index. The log is only a hint: the ready index and the alarm
+ * index are the durable record of pending work.
+ *
+ * ```
+ * <library> "d" <name> "log" <versionstamp>  [attempt id, earliest new alarm or null, packed tuids], or empty
+ *                      "watch" <shard>       number of notifications for the shard
+ *                      "watch" "all"         number of notifications by transactions that span many shards
+ *                      "watch" "local"       number of notifications that were delivered within a process
+ * ```
+ *
+ * 1. A notification is either delivered to a host in the sender's process when the commit becomes visible, or is
+ *    appended to the log by that commit. The same commit changes a watch key that the server's host watches.
+ * 2. An empty entry tells its reader that notifications may have been missed, so that it must scan the indexes.
+ * 3. Trimming replaces the oldest entries with one empty entry, under the key of the last of them. Exactly the readers
+ *    that have not reached that key see the empty entry.
+ */
+import * as Context from "effect/Context"
+import * as Result from "effect/Result"
+import * as Tuple from "../../../Tuple.ts"
+import { packValue, unpackValue } from "../../encoding/codec.ts"
+import * as Counters from "../../encoding/counters.ts"
+import { CurrentLocalHosts } from "../../tenant/localHosts.ts"
+import type { Attempt } from "../../transaction/attempt.ts"
+import { commitBuffer } from "../../transaction/commitBuffer.ts"
+import { signalKey } from "../../transaction/watch.ts"
+
+/** Size of the tuids at which an entry is complete and the transaction starts another one. */
+const MAX_ENTRY_BYTES = 10_000
+
+/** Maximum number of shards that a transaction notifies separately. Beyond that, one write wakes all hosts. */
+const MAX_NOTIFIED_SHARDS = 4
+
+const MISSED_NOTIFICATIONS = new Uint8Array(0)
+
+/** The keys of a definition's log. */
+export interface LogKeys {
+  readonly name: string
+  readonly log: Uint8Array
+  readonly allShardsKey: Uint8Array
+  readonly localCountKey: Uint8Array
+  watchKey(shard: number): Uint8Array
+}
+
+interface NotifiedServer {
+  readonly indexes: LogKeys
+  readonly packed: Uint8Array
+  readonly hash: number
+  readonly shard: number
+}
+
+interface Notification {
+  readonly server: NotifiedServer
+  /** The server's new alarm, or `undefined` if the server was marked ready. */
+  readonly alarmMillis: number | undefined
+}
+
+/** The notifications of one transaction. */
+export interface LogEntry {
+  /** The value that the transaction wrote to the ready markers. */
+  readonly readyMarker: Uint8Array
+  /** The earliest alarm that the transaction set, or `Infinity`. */
+  readonly alarmMillis: number
+  readonly packedTuids: ReadonlyArray<Uint8Array>
+}
+
+const append = (tx: Attempt, keys: LogKeys, value: Uint8Array): void => {
+  const stamp = Tuple.Versionstamp.incomplete(tx.nextUserVersion() & 0xffff)
+  const { bytes, position } = Tuple.packVersionstamped([stamp], keys.log)
+  tx.setVersionstampedKey(bytes, position, value)
+}
+
+const changeWatchKey = (tx: Attempt, key: Uint8Array, count: number): void => {
+  tx.add(key, Counters.encode(count))
+  signalKey(tx.keyspace, tx, key)
+}
+
+const appendNotifications = (tx: Attempt, keys: LogKeys, notifications: ReadonlyArray<Notification>): void => {
+  const countsByShard = new Map<number, number>()
+  let earliestAlarm = Infinity
+  let tuids: Array<Uint8Array> = []
+  let bytes = 0
+  for (const [index, { alarmMillis, server }] of notifications.entries()) {
+    countsByShard.set(server.shard, (countsByShard.get(server.shard) ?? 0) + 1)
+    if (alarmMillis !== undefined) earliestAlarm = Math.min(earliestAlarm, alarmMillis)
+    else bytes += tuids[tuids.push(server.packed) - 1]!.length
+    if (bytes < MAX_ENTRY_BYTES && index < notifications.length - 1) continue
+    append(tx, keys, packValue([tx.attemptId, earliestAlarm === Infinity ? null : earliestAlarm, tuids]))
+    tuids = []
+    bytes = 0
+  }
+  if (countsByShard.size > MAX_NOTIFIED_SHARDS) return changeWatchKey(tx, keys.allShardsKey, notifications.length)
+  for (const [shard, count] of countsByShard) changeWatchKey(tx, keys.watchKey(shard), count)
+}
+
+/** Delivers or logs the notifications for one definition (invariant 1). */
+const send = (tx: Attempt, keys: LogKeys, notifications: ReadonlyArray<Notification>): void => {
+  const host = Context.get(tx.keyspace.services, CurrentLocalHosts)?.get(keys.name)
+  const local: Array<Notification> = []
+  const remote: Array<Notification> = []
+  for (const notification of notifications) {
+    const list = host?.isPreferred(notification.server.hash) === true ? local : remote
+    list.push(notification)
+  }
+  if (remote.length > 0) appendNotifications(tx, keys, remote)
+  if (host === undefined || local.length === 0) return
+  tx.add(keys.localCountKey, Counters.encode(local.length))
+  tx.onPreCommitted.push(() => {
+    for (const { alarmMillis, server } of local) {
+      if (alarmMillis === undefined) host.wake(server.packed, tx.attemptId)
+      else host.wakeAt(alarmMillis)
+    }
+  })
+}
+
+const pendingNotifications = commitBuffer<Notification>((tx, notifications) => {
+  for (const [keys, group] of Map.groupBy(notifications, ({ server }) => server.indexes)) send(tx, keys, group)
+})
+
+/** Notifies a server's host that the server is ready or, if `alarmMillis` is given, that it has a new alarm. */
+export const notifyHosts = (tx: Attempt, server: NotifiedServer, alarmMillis?: number): void =>
+  void pendingNotifications(tx).push({ server, alarmMillis })
+
+/** Makes all hosts scan the indexes (invariant 2). */
+export const requestScan = (tx: Attempt, keys: LogKeys): void => {
+  append(tx, keys, MISSED_NOTIFICATIONS)
+  changeWatchKey(tx, keys.allShardsKey, 1)
+}
+
+/** Deletes the entries up to and including the entry with the key `last` (invariant 3). */
+export const trimLog = (tx: Attempt, keys: LogKeys, last: Uint8Array): void => {
+  tx.clearRange(keys.log, last)
+  tx.set(last, MISSED_NOTIFICATIONS)
+}
+
+/** Decodes an entry. Returns `undefined` if the entry is empty or damaged (invariant 2). */
+export const decodeLogEntry = (value: Uint8Array): LogEntry | undefined => {
+  const data = Result.getOrUndefined(unpackValue(value))
+  if (!Array.isArray(data)) return undefined
+  const [readyMarker, alarmMillis, packedTuids] = data as ReadonlyArray<unknown>
+  const isValid = readyMarker instanceof Uint8Array && (alarmMillis === null || typeof alarmMillis === "number") &&
+    Array.isArray(packedTuids) && packedTuids.every((tuid) => tuid instanceof Uint8Array)
+  return isValid ? { readyMarker, alarmMillis: alarmMillis ?? Infinity, packedTuids } : undefined
+}
