@@ -187,7 +187,7 @@ class SimulationState {
 
   /** Runs an effect outside all processes, so that crashes do not affect it. */
   detach(effect: Effect.Effect<void>): void {
-    const runtime = new ProcessRuntime(this.time, 0)
+    const runtime = new ProcessRuntime(this.time, 0, this.random)
     Effect.runForkWith(this.makeContext(runtime, this.random))(effect)
   }
 }
@@ -203,7 +203,7 @@ const runProgramOnce = <A, E>(
   const stream = ++world.streams
   const random = new SeededRandom(world.seed, stream)
   const skew = world.faults.clockSkewMillis ?? 0
-  const runtime = new ProcessRuntime(world.time, skew === 0 ? 0 : random.between(-skew, skew))
+  const runtime = new ProcessRuntime(world.time, skew === 0 ? 0 : random.between(-skew, skew), random)
   world.runtimes.push(runtime)
   const step = (stepName: string): Effect.Effect<void> =>
     Effect.suspend(() => {
@@ -309,7 +309,7 @@ export const run = <A, E>(
     const loggers = Context.get(outer, Logger.CurrentLoggers)
     const context = Context.make(Logger.CurrentLoggers, loggers) as unknown as Context.Context<never>
     const state = new SimulationState(options.seed, options.faults ?? {}, context)
-    const runtime = new ProcessRuntime(state.time, 0)
+    const runtime = new ProcessRuntime(state.time, 0, state.random)
     const world: World = {
       seed: options.seed,
       spawn: (name, body, spawnOptions) => Effect.sync(() => spawn(state, name, body, spawnOptions?.restart ?? false)),

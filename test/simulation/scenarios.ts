@@ -1,8 +1,9 @@
 /** The simulation scenarios. Each runs from a seed and returns the violated invariants. */
-import { Clock, Effect, Stream } from "effect"
+import { Clock, Effect, Random, Stream } from "effect"
 import { Admin, type Backend, Tenant } from "effect-dgen"
 import type * as Scope from "effect/Scope"
 import { allFaults, type Faults, run, type SimulationStuck, type World } from "../../src/testing/Simulation.ts"
+import * as Bursts from "./bursts.ts"
 import * as Callers from "./callers.ts"
 import * as Contention from "./contention.ts"
 import * as Hosting from "./hosting.ts"
@@ -286,6 +287,37 @@ const idempotency = (name: string, faults: Faults, isHosted: boolean): Scenario 
     })
   })
 
+/** Three processes serve and send, and a fourth only sends. One of the servers is killed while the others are busy. */
+export const bursts = (name: string, faults: Faults, isHosted: boolean, makeObservations = Bursts.makeObservations) =>
+  scenario({
+    name,
+    tenant: "bursts",
+    faults: { ...faults, latencyMillis: 2 },
+    makeObservations,
+    check: Bursts.check,
+    program: Effect.fnUntraced(function*(world, observed) {
+      const doomed = yield* world.spawn("server one", Bursts.serve(observed, isHosted))
+      yield* world.spawn("server two", Bursts.serve(observed, isHosted))
+      yield* world.spawn("server three", Bursts.serve(observed, isHosted))
+      yield* Effect.forkScoped(Effect.delay(doomed.kill, 2_000 + (yield* Random.next) * 6_000))
+      yield* awaitAll(world, { client: Bursts.send(observed, isHosted) })
+      yield* Effect.sleep("30 seconds")
+      return yield* Bursts.settle(world, observed, isHosted)
+    })
+  })
+
+/** Faults that are rare enough for a process to build a hit streak and speculate. */
+export const rareFaults: Faults = {
+  ...allFaults,
+  conflict: 0.01,
+  commitUnknown: 0.02,
+  tooOld: 0.002,
+  unavailable: 0.0003,
+  slowCommit: 0.005,
+  death: 0.0001,
+  pause: 0.0001
+}
+
 export const scenarios: ReadonlyArray<Scenario> = [
   journal("journal", allFaults),
   journal("journal-no-crashes", noCrashes),
@@ -295,6 +327,8 @@ export const scenarios: ReadonlyArray<Scenario> = [
   callers("call-timeouts", knownCommitsOnly, true),
   kill("kill", noCrashesOrPauses),
   linearizability("linearizability", allFaults),
+  bursts("bursts", rareFaults, false),
+  bursts("bursts-hosted", rareFaults, true),
   contention("contention"),
   competingConsumers("competing-consumers"),
   hosting("hosting", allFaults),

@@ -27,14 +27,14 @@ const PROBE_MILLIS = 1.5
 /** Limits the observation if `performance.now` stands still too, as it does under fake timers. */
 const MAX_PROBE_READS = 100_000
 
-export interface EventLoop {
+interface EventLoop {
   /** Returns a time in milliseconds that advances while the process computes. */
   readonly nowMillis: () => number
   /** Runs a task in the next iteration. */
   readonly schedule: (task: () => void) => void
 }
 
-class TimeSlicer {
+export class TimeSlicer {
   readonly #eventLoop: EventLoop
   #startMillis: number | undefined
   readonly #waiters = new Set<() => void>()
@@ -107,8 +107,7 @@ const getSlicer = (clock: Clock.Clock): TimeSlicer | undefined => {
 }
 
 /** Declares that `clock` belongs to a simulated process with its own event loop. */
-export const setEventLoop = (clock: Clock.Clock, eventLoop: EventLoop): void =>
-  void slicers.set(clock, new TimeSlicer(eventLoop))
+export const setTimeSlicer = (clock: Clock.Clock, slicer: TimeSlicer): void => void slicers.set(clock, slicer)
 
 /** Returns whether only a test advances the clock, so that even a short sleep may never end. */
 export const isManualClock = (clock: Clock.Clock): boolean => getSlicer(clock) === undefined

@@ -6,8 +6,10 @@
  * 2. Only faults that a real store can produce are injected. A commit is atomic, even if its response is lost. A commit
  *    that reports success was applied. A commit whose response was lost may still be applied later, unless it
  *    conflicts.
- * 3. Delays use the calling fiber's `Clock`, except for read delays. A read can run inside a handler, whose clock is
- *    frozen, so read delays use the process's clock.
+ * 3. Delays use the calling fiber's `Clock`, except for read and network delays. A read can run inside a handler, whose
+ *    clock is frozen, so these use the process's clock.
+ * 4. The wrapped backend is remote and supports speculative reads, so the library takes the same paths as it does on
+ *    PostgreSQL and FoundationDB.
  */
 import type * as Clock from "effect/Clock"
 import * as Duration from "effect/Duration"
@@ -15,6 +17,7 @@ import * as Effect from "effect/Effect"
 import type { Backend, CommitRequest, DriverTransaction, WatchRequest } from "../../Backend.ts"
 import { BackendError, CommitUnknown, Conflict, TransactionTooOld, Unavailable } from "../../BackendError.ts"
 import type { SeededRandom } from "./random.ts"
+import { SimulatedSpeculation } from "./speculativeReads.ts"
 
 /**
  * The fault rates of a simulated store. Each rate is the probability, from 0 to 1, that the fault affects one
@@ -43,6 +46,8 @@ export interface Faults {
   readonly lostWatch?: number | undefined
   /** A watch fires within one second, although its key did not change. */
   readonly spuriousWatch?: number | undefined
+  /** Maximum network delay of every read and commit, in milliseconds. This is a duration, not a rate. Default: 0. */
+  readonly latencyMillis?: number | undefined
 }
 
 const SLOW_COMMIT_MILLIS = 1_000
@@ -89,44 +94,63 @@ export const withFaults = (
   processId: Uint8Array
 ): Backend["Service"] => {
   let outageUntilMillis = -Infinity
-  const { clock, faults, nowMillis, random, step } = environment
+  const { clock, nowMillis, random, step } = environment
   /** Precedes each store operation. It may start an outage, and it fails during one. */
   const contactStore = (operation: string): Effect.Effect<void, BackendError> =>
     Effect.andThen(
       step(operation),
       Effect.suspend(() => {
-        if (random.chance(faults.unavailable)) outageUntilMillis = nowMillis() + random.between(1, OUTAGE_MILLIS)
+        if (random.chance(environment.faults.unavailable)) {
+          outageUntilMillis = nowMillis() + random.between(1, OUTAGE_MILLIS)
+        }
         return nowMillis() < outageUntilMillis ? Effect.fail(failure.unavailable()) : Effect.void
       })
     )
-  const read = <A>(effect: Effect.Effect<A, BackendError>): Effect.Effect<A, BackendError> =>
-    Effect.andThen(
-      contactStore("read"),
-      Effect.suspend(() => {
-        if (random.chance(faults.tooOld)) return Effect.fail(failure.tooOld())
-        return random.chance(faults.slowRead)
-          ? Effect.andThen(clock.sleep(Duration.millis(random.between(1, SLOW_READ_MILLIS))), effect)
-          : effect
-      })
-    )
+  const latency = Effect.suspend(() => {
+    const { latencyMillis = 0 } = environment.faults
+    return latencyMillis > 0 ? clock.sleep(Duration.millis(random.next() * latencyMillis / 2)) : Effect.void
+  })
   const begin = Effect.andThen(
     contactStore("begin"),
     Effect.map(backend.begin, (opened): DriverTransaction => {
       const driver = new LateCommitDriver(opened)
+      const speculation = new SimulatedSpeculation(opened)
+      const request = <A>(operation: string, run: () => Effect.Effect<A, BackendError>) =>
+        latency.pipe(
+          Effect.andThen(contactStore(operation)),
+          Effect.andThen(() => speculation.validate()),
+          Effect.andThen(run),
+          Effect.tap(latency)
+        )
+      const read = <A>(run: () => Effect.Effect<A, BackendError>) =>
+        request("read", () => readWithFaults(environment, run))
       return {
-        readVersion: read(opened.readVersion),
-        get: (key) => read(opened.get(key)),
-        getRange: (from, to, options) => read(opened.getRange(from, to, options)),
-        commit: (request, onPreCommit) =>
-          Effect.andThen(
-            contactStore("commit"),
-            Effect.suspend(() => commit(environment, driver, request, onPreCommit))
-          ),
-        close: () => driver.close()
+        readVersion: read(() => opened.readVersion),
+        get: (key) => {
+          const assumed = speculation.find(key)
+          return assumed === undefined ? read(() => opened.get(key)) : Effect.succeed(assumed.value)
+        },
+        getRange: (from, to, options) =>
+          speculation.isAssumedEmpty({ begin: from, end: to })
+            ? Effect.succeed([])
+            : read(() => opened.getRange(from, to, options)),
+        commit: (writes, onPreCommit) => request("commit", () => commit(environment, driver, writes, onPreCommit)),
+        close: () => driver.close(),
+        speculativeReads: speculation
       }
     })
   )
   return { ...backend, processId, commitCanBeUnknown: true, begin }
+}
+
+const readWithFaults = <A>(
+  { clock, faults, random }: FaultEnvironment,
+  run: () => Effect.Effect<A, BackendError>
+): Effect.Effect<A, BackendError> => {
+  if (random.chance(faults.tooOld)) return Effect.fail(failure.tooOld())
+  return random.chance(faults.slowRead)
+    ? Effect.andThen(clock.sleep(Duration.millis(random.between(1, SLOW_READ_MILLIS))), run)
+    : run()
 }
 
 /** Wraps a driver transaction so that it stays open until a late commit has arrived. */

@@ -9,18 +9,25 @@
  * 2. A killed process runs nothing more: its tasks and timers are dropped. The tasks and timers of a paused process are
  *    deferred until it resumes.
  * 3. Each process's clock differs from the simulation's clock by a constant skew.
+ * 4. Each process has its own time slices (`../runtime/timeSlice.ts`). The seed decides how much computing time passes
+ *    between two checks of a slice. Computing does not advance the virtual clock.
  */
 import type * as Clock from "effect/Clock"
 import * as Duration from "effect/Duration"
 import * as Effect from "effect/Effect"
 import type * as Fiber from "effect/Fiber"
 import type * as Scheduler from "effect/Scheduler"
+import { setTimeSlicer, TimeSlicer } from "../runtime/timeSlice.ts"
+import type { SeededRandom } from "./random.ts"
 
 /** The start time of every simulation. The value is arbitrary. */
 const EPOCH_MILLIS = 1_700_000_000_000
 
 /** Number of fiber operations after which a running fiber yields. */
 const MAX_OPS_BEFORE_YIELD = 2048
+
+/** Maximum computing time between two checks of a time slice. A slice then ends after a few checks (invariant 4). */
+const MAX_COMPUTE_MILLIS = 6
 
 interface Timer {
   readonly atMillis: number
@@ -34,12 +41,20 @@ interface Timer {
 export class ProcessRuntime {
   state: "running" | "paused" | "dead" = "running"
   readonly skewMillis: number
+  readonly clock: Clock.Clock
   readonly #deferredTasks: Array<() => void> = []
   readonly #time: VirtualTime
 
-  constructor(time: VirtualTime, skewMillis: number) {
+  constructor(time: VirtualTime, skewMillis: number, random: SeededRandom) {
     this.#time = time
     this.skewMillis = skewMillis
+    this.clock = this.#makeClock()
+    let computeMillis = 0
+    const nowMillis = () => computeMillis += random.next() * MAX_COMPUTE_MILLIS
+    setTimeSlicer(
+      this.clock,
+      new TimeSlicer({ nowMillis, schedule: (task) => time.schedule(() => this.dispatch(task)) })
+    )
   }
 
   /** Runs a task now, defers it if the process is paused, or drops it if the process was killed (invariant 2). */
@@ -74,7 +89,7 @@ export class ProcessRuntime {
     }
   }
 
-  get clock(): Clock.Clock {
+  #makeClock(): Clock.Clock {
     // Sleeps can be fractional, but the clock reports whole milliseconds.
     const millis = () => Math.floor(this.#time.nowMillis + this.skewMillis)
     const nanos = () => BigInt(Math.round((this.#time.nowMillis + this.skewMillis) * 1_000)) * 1_000n
