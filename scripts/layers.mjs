@@ -107,6 +107,14 @@ const RAW_PREFIX_USERS = new Set([
   "internal/backend/postgres/partitions.ts",
   "internal/tools/cli/tenantScan.ts"
 ])
+/** Matches accesses that depend on Effect's internals. Only internal/runtime and the simulator may use them. */
+const EFFECT_INTERNALS = new RegExp(
+  [
+    /\b_root\b|\bEffectable\b|\.currentOpCount\b|\bimplements Scheduler\./,
+    /Context\.get\(Context\.empty\(\)|[!=]== systemClock\b/,
+    /(?<!readonly )["`](?:~effect|effect\/rpc\/Rpc)\//
+  ].map(({ source }) => source).join("|")
+)
 /** Comments are removed because their examples contain import statements. */
 const withoutComments = (text) => text.replace(/\/\*[\s\S]*?\*\//g, "").replace(/^\s*\/\/.*$/gm, "")
 const importsOf = (file, text) =>
@@ -125,6 +133,10 @@ for (const [name] of LAYERS) {
 for (const [file, text] of sources) {
   for (const [, name] of text.matchAll(SELF_IMPORT)) {
     problems.push(`${file} imports ${name}: use a relative path instead`)
+  }
+  const internal = /^internal\/(?:runtime|simulation)\//.test(pathInSrc(file)) ? null : EFFECT_INTERNALS.exec(text)
+  if (internal !== null) {
+    problems.push(`${file} depends on Effect's internals (${internal[0]}): move the access to internal/runtime`)
   }
   if (RAW_PREFIX.test(text) && !RAW_PREFIX_USERS.has(pathInSrc(file))) {
     problems.push(
