@@ -36,6 +36,8 @@ import type * as Tuple from "./Tuple.ts"
 
 export { InvalidOption } from "./internal/diagnostics/invalidOption.ts"
 export type { Page } from "./internal/encoding/page.ts"
+export type { CronExpressionOptions } from "./internal/recurrence/cronExpression.ts"
+export type { MissedPolicy } from "./internal/recurrence/missed.ts"
 export type {
   Behaviour,
   CallError,

@@ -81,6 +81,8 @@ export type { Change } from "./internal/jobs/subscriptions/wait.ts"
 export type { BatchResult } from "./internal/jobs/worker/batchWorker.ts"
 export type { HandlerContext } from "./internal/jobs/worker/context.ts"
 export type { BatchContext, BatchWorkerOptions, WorkerOptions } from "./internal/jobs/worker/layer.ts"
+export type { CronExpressionOptions } from "./internal/recurrence/cronExpression.ts"
+export type { MissedPolicy } from "./internal/recurrence/missed.ts"
 
 /**
  * The state of a job. A `dead` job is not retried, usually because it has used all its attempts. It stays dead until it

@@ -2,8 +2,8 @@
 import { assert, describe, it } from "@effect/vitest"
 import { Cron, Result } from "effect"
 import { type CronExpressionOptions, parseCronExpression } from "../../src/internal/recurrence/cronExpression.ts"
+import { exceedsClockSkew } from "../../src/internal/recurrence/missed.ts"
 import {
-  exceedsClockSkew,
   fixedInterval,
   latestOccurrence,
   occurrencesBetween,
@@ -224,7 +224,7 @@ describe("occurrences of cron expressions", () => {
       assert.strictEqual(parseError({ cron }).option, "cron", String(cron))
     }
     assert.include(parseError({ cron: "0 0 31 2 *" }).problem, "0 0 31 2 *")
-    assert.strictEqual(parseError({ cron: "@daily", timeZone: "Mars/Base" }).option, "cron")
+    assert.strictEqual(parseError({ cron: "@daily", timeZone: "Mars/Base" }).option, "timeZone")
     assert.strictEqual(parseError({ cron: "@daily", onDstGap: "shift" }).option, "onDstGap")
     assert.strictEqual(parseError({ cron: "@daily", onDstOverlap: "none" }).option, "onDstOverlap")
     const cron = Cron.parseUnsafe("0 9 * * *", "UTC")

@@ -30,11 +30,11 @@ export interface Envelope {
   /** The original id of a message that was requeued. */
   readonly id?: string | undefined
   /**
-   * The timer that sent the message, and its due time. `generation` changes each time the timer is set. The message's
-   * `generation` is cleared once its handling has begun (see `detachFromTimer`).
+   * The timer that sent the message, and its due time. `generation` changes each time the timer is set. `isDetached` is true
+   * once the message's handling has begun (see `detachFromTimer`).
    */
   readonly timer?:
-    | { readonly id: string; readonly due: number; readonly generation: Uint8Array | undefined }
+    | { readonly id: string; readonly due: number; readonly generation: Uint8Array; readonly isDetached: boolean }
     | undefined
   /** The idempotency key. */
   readonly key?: string | undefined
@@ -62,7 +62,7 @@ const toArray = (
   trace === undefined ? null : encodeTraceContext(trace),
   millis,
   id ?? null,
-  timer === undefined ? null : [timer.id, timer.due, timer.generation ?? null],
+  timer === undefined ? null : [timer.id, timer.due, timer.generation, timer.isDetached],
   key ?? null,
   checkedWith ?? null
 ]
@@ -134,20 +134,20 @@ export const decode = (bytes: Uint8Array): Result.Result<Envelope, string> =>
 
 const decodeTimer = (data: unknown): Envelope["timer"] => {
   if (!Array.isArray(data)) return undefined
-  const [id, due, generation] = data as Array<unknown>
-  if (typeof id !== "string" || !isTime(due)) return undefined
-  return { id, due, generation: generation instanceof Uint8Array ? generation : undefined }
+  const [id, due, generation, isDetached] = data as Array<unknown>
+  if (typeof id !== "string" || !isTime(due) || !(generation instanceof Uint8Array)) return undefined
+  return { id, due, generation, isDetached: isDetached === true }
 }
 
 /**
- * Clears the timer generation of a message whose handling has begun. Cancelling or resetting the timer then no longer
+ * Marks a timer's message as one whose handling has begun. Cancelling or resetting the timer then no longer
  * discards the message.
  */
 export const detachFromTimer = (bytes: Uint8Array): Uint8Array => {
   const envelope = Result.getOrUndefined(decode(bytes))
   return envelope?.timer === undefined
     ? bytes
-    : encode({ ...envelope, timer: { ...envelope.timer, generation: undefined } })
+    : encode({ ...envelope, timer: { ...envelope.timer, isDetached: true } })
 }
 
 const isSafeInteger = (value: unknown): value is number => Number.isSafeInteger(value)

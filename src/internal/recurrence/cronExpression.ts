@@ -6,31 +6,55 @@ import * as Cron from "effect/Cron"
 import * as DateTime from "effect/DateTime"
 import * as Option from "effect/Option"
 import * as Result from "effect/Result"
+import * as Schema from "effect/Schema"
+import * as Options from "../encoding/options.ts"
 import { toCronFields } from "./calendar.ts"
 import { cronRecurrence, type DstPolicy, type RecurrenceRule } from "./occurrences.ts"
 import { getZoneOffset, UTC } from "./timeZone.ts"
 
+/**
+ * The options that say when a repeating timer or a job schedule is due.
+ *
+ * @since 0.1.0
+ * @category models
+ */
 export interface CronExpressionOptions {
+  /**
+   * The cron expression. It has five fields (minute, hour, day of the month, month, day of the week) or six (seconds
+   * first), or is one of `@hourly`, `@daily`, `@midnight`, `@weekly`, `@monthly`, `@yearly` and `@annually`. A `Cron`
+   * value is also accepted.
+   */
   readonly cron: string | Cron.Cron
+  /**
+   * An IANA time zone, such as `"Europe/Berlin"`. The default is UTC. Cannot be combined with a `Cron` value, which has
+   * its own time zone.
+   */
   readonly timeZone?: string | undefined
+  /**
+   * The policy for a local time that occurs twice when daylight saving time ends: run at the `"earlier"` time (the
+   * default), at the `"later"` time, or at `"both"`. An expression whose hour field starts with `*` always runs at both
+   * times. Cannot be combined with a `Cron` value, which has its own policy.
+   */
   readonly onDstOverlap?: Cron.DstOverlapPolicy | undefined
+  /**
+   * The policy for local times that are skipped when daylight saving time starts: `"run"` once when the clock jumps
+   * (the default), or `"skip"` them. It applies only to expressions with specific hours.
+   */
   readonly onDstGap?: "run" | "skip" | undefined
+}
+
+/** Options that can be stored, and that parse to the same expression again. */
+export interface CronSource extends CronExpressionOptions {
+  readonly cron: string
+  readonly timeZone: string
 }
 
 /** A parsed and validated cron expression. */
 export interface CronExpression {
   readonly recurrence: RecurrenceRule
-  /** The source text of the expression. */
-  readonly text: string
-  readonly timeZone: string
+  readonly source: CronSource
   /** A normalized form. Two expressions with the same identity have the same occurrences. */
   readonly identity: string
-}
-
-/** An invalid option and the reason why it is invalid. */
-export interface CronProblem {
-  readonly option: string
-  readonly problem: string
 }
 
 const ALIASES: Readonly<Record<string, string>> = {
@@ -59,10 +83,14 @@ const isWildcardHours = (hours: ReadonlySet<number>): boolean => {
   return hours.size === Math.ceil(ALL_HOURS / second!) && Array.from(hours).every((hour, i) => hour === i * second!)
 }
 
-const validateTimeZone = (timeZone: unknown): CronProblem | undefined => {
-  const exists = timeZone === undefined ||
-    (typeof timeZone === "string" && Option.isSome(DateTime.zoneFromString(timeZone)))
-  return exists ? undefined : { option: "cron", problem: "must use a valid time zone, such as \"Europe/Rome\"" }
+const RULES = {
+  cron: Options.rule(Schema.Union([Schema.String, Schema.declare(Cron.isCron)]), "a string or a Cron"),
+  timeZone: Options.optional(Options.rule(
+    Schema.String.check(Schema.makeFilter((zone) => Option.isSome(DateTime.zoneFromString(zone)))),
+    "a time zone, such as \"Europe/Rome\""
+  )),
+  onDstOverlap: Options.optional(Options.oneOf("earlier", "later", "both")),
+  onDstGap: Options.optional(Options.oneOf("run", "skip"), "run")
 }
 
 interface ParsedCron {
@@ -71,16 +99,15 @@ interface ParsedCron {
   readonly hasWildcardHours: boolean
 }
 
-const parse = ({ cron, onDstOverlap, timeZone }: CronExpressionOptions): Result.Result<ParsedCron, CronProblem> => {
+const parse = (
+  { cron, onDstOverlap, timeZone }: CronExpressionOptions
+): Result.Result<ParsedCron, Options.OptionProblem> => {
   if (Cron.isCron(cron)) {
     for (const [option, value] of Object.entries({ timeZone, onDstOverlap })) {
       if (value !== undefined) return Result.fail({ option, problem: "cannot be used together with a Cron" })
     }
     return Result.succeed({ cron, text: Cron.format(cron), hasWildcardHours: isWildcardHours(cron.hours) })
   }
-  const problem = validateTimeZone(timeZone)
-  if (problem !== undefined) return Result.fail(problem)
-  if (typeof cron !== "string") return Result.fail({ option: "cron", problem: "must be a string or a Cron" })
   const text = cron.trim()
   const fields = text.startsWith("@") ? ALIASES[text.toLowerCase()] ?? text : text
   return Result.match(Cron.parse(fields, timeZone ?? "UTC", { onDstOverlap }), {
@@ -98,14 +125,6 @@ const parse = ({ cron, onDstOverlap, timeZone }: CronExpressionOptions): Result.
   })
 }
 
-const OVERLAP_POLICIES = ["earlier", "later", "both"]
-const GAP_POLICIES = ["run", "skip"]
-
-const validateChoice = (option: string, value: unknown, values: ReadonlyArray<string>): CronProblem | undefined =>
-  value === undefined || values.includes(value as string)
-    ? undefined
-    : { option, problem: `must be one of ${values.map((name) => JSON.stringify(name)).join(", ")}` }
-
 const computeIdentity = (cron: Cron.Cron, timeZone: string, dstPolicy: DstPolicy | undefined): string => {
   const { days, hours, minutes, months, seconds, weekdays } = cron
   const { and } = cron as { readonly and?: boolean }
@@ -114,20 +133,18 @@ const computeIdentity = (cron: Cron.Cron, timeZone: string, dstPolicy: DstPolicy
 }
 
 /** Parses and validates a cron expression and its options. */
-export const parseCronExpression = (options: CronExpressionOptions): Result.Result<CronExpression, CronProblem> => {
-  const problem = validateChoice("onDstOverlap", options.onDstOverlap, OVERLAP_POLICIES) ??
-    validateChoice("onDstGap", options.onDstGap, GAP_POLICIES)
-  if (problem !== undefined) return Result.fail(problem)
-  return Result.flatMap(parse(options), ({ cron, hasWildcardHours, text }) => {
+export const parseCronExpression = (input: unknown): Result.Result<CronExpression, Options.OptionProblem> =>
+  Result.gen(function*() {
+    const options = yield* Options.parse(RULES, input)
+    const { cron, hasWildcardHours, text } = yield* parse(options)
     const zone = Option.getOrUndefined(cron.tz)
     const timeZone = zone === undefined ? "UTC" : DateTime.zoneToString(zone)
-    const dstPolicy = hasWildcardHours ? undefined : { onOverlap: cron.onDstOverlap, onGap: options.onDstGap ?? "run" }
+    const source = { cron: text, timeZone, onDstOverlap: cron.onDstOverlap, onDstGap: options.onDstGap }
+    const dstPolicy = hasWildcardHours ? undefined : { onOverlap: source.onDstOverlap, onGap: source.onDstGap }
     const recurrence = cronRecurrence(toCronFields(cron), zone === undefined ? UTC : getZoneOffset(zone), dstPolicy)
-    return recurrence.next(0) === undefined
-      ? Result.fail({
-        option: "cron",
-        problem: `must have at least one occurrence, but no date matches ${JSON.stringify(text)}`
-      })
-      : Result.succeed({ recurrence, text, timeZone, identity: computeIdentity(cron, timeZone, dstPolicy) })
+    if (recurrence.next(0) === undefined) {
+      const problem = `must have at least one occurrence, but no date matches ${JSON.stringify(text)}`
+      return yield* Result.fail({ option: "cron", problem })
+    }
+    return { recurrence, source, identity: computeIdentity(cron, timeZone, dstPolicy) }
   })
-}

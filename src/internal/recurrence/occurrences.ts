@@ -178,15 +178,3 @@ export const catchUpStart = Effect.fnUntraced(function*(
   }
   return occurrence
 })
-
-/** Maximum clock skew between processes that is considered normal. */
-export const MAX_CLOCK_SKEW_MILLIS = 60_000
-
-/**
- * Returns whether a stored next occurrence is further in the future than the rule and normal clock skew can explain. If
- * so, either the writer's clock or the local clock is wrong.
- */
-export const exceedsClockSkew = ({ next }: RecurrenceRule, storedMillis: number, nowMillis: number): boolean => {
-  const furthest = next(nowMillis + MAX_CLOCK_SKEW_MILLIS)
-  return furthest === undefined || storedMillis > furthest
-}

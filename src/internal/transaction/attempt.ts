@@ -224,6 +224,11 @@ export class Attempt {
     return entry === undefined ? read : Effect.mapEager(read, (value) => addBytes(value, entry.operand))
   }
 
+  /** Reads a key from the snapshot, without a read conflict and regardless of this attempt's writes. */
+  getCommitted(key: Uint8Array): Effect.Effect<Uint8Array | undefined> {
+    return this.isAborted() || !this.#checkKey(key) ? this.#die() : this.#trackRead(this.driver.get(key))
+  }
+
   /**
    * Reads several keys concurrently and caches them for later `get` calls, which saves round trips to a remote store.
    * Does nothing on an in-process store, which is recognised by `commitCanBeUnknown` being false. The read conflict on

@@ -56,13 +56,24 @@ export const split = (key: Uint8Array, bytes: Uint8Array, set: (key: Uint8Array,
 export const write = (tx: Attempt, key: Uint8Array, bytes: Uint8Array): void =>
   split(key, bytes, (chunkKey, chunk) => tx.set(chunkKey, chunk))
 
+/** The key of an appended value's first chunk. The store fills in the versionstamp at `position` when it commits. */
+export interface AppendedKey {
+  readonly bytes: Uint8Array
+  readonly position: number
+}
+
 /**
  * Writes a value at `<prefix> <versionstamp>`, after the values of earlier commits and those that this transaction has
  * already appended.
  */
-export const append = (tx: Attempt, prefix: Uint8Array, bytes: Uint8Array): void => {
+export const append = (tx: Attempt, prefix: Uint8Array, bytes: Uint8Array): AppendedKey => {
   const packed = Tuple.packVersionstamped([Tuple.Versionstamp.incomplete(tx.nextUserVersion() & 0xffff)], prefix)
-  split(packed.bytes, bytes, (chunkKey, chunk) => tx.setVersionstampedKey(chunkKey, packed.position, chunk))
+  let first: Uint8Array | undefined
+  split(packed.bytes, bytes, (chunkKey, chunk) => {
+    first ??= chunkKey
+    tx.setVersionstampedKey(chunkKey, packed.position, chunk)
+  })
+  return { bytes: first!, position: packed.position }
 }
 
 /** Clears the value at `key` without reading it. */

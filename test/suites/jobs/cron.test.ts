@@ -124,6 +124,26 @@ jobsSuite("schedules", ({ timed }) => {
     })
   )
 
+  timed(
+    "a schedule with overlap: skip adds no job until the previous job has ended",
+    START,
+    Effect.gen(function*() {
+      yield* started({ ...everyHour, overlap: "skip" })
+      const reach = (hourOfDay: number) =>
+        Effect.andThen(
+          TestClock.setTime(hour(hourOfDay)),
+          untilSchedule((schedule) => schedule?.nextMillis === hour(hourOfDay + 1))
+        )
+      yield* Effect.forEach([13, 14, 15], reach)
+      assert.deepStrictEqual(yield* occurrencesWithJobs, [hour(13)])
+      yield* runNextOccurrence
+      yield* reach(16)
+      yield* transact(Work.remove(["c", hour(16)]))
+      yield* reach(17)
+      assert.deepStrictEqual(yield* occurrencesWithJobs, [hour(13), hour(17)])
+    })
+  )
+
   const policies = [
     ["latest", 45 * MINUTE, [hour(17)]],
     [undefined, 45 * MINUTE, [hour(17)]],

@@ -93,7 +93,7 @@ jobsSuite("validation", ({ live, timed }) => {
         [Work.layerCron("", { cron: "* * * * *", data: data(1) }), "name"],
         [Work.layerCron("c", { cron: "every day", data: data(1) }), "cron"],
         [Work.layerCron("c", { cron: "0 0 30 2 *", data: data(1) }), "cron"],
-        [Work.layerCron("c", { cron: "* * * * *", timeZone: "Mars/Base", data: data(1) }), "cron"],
+        [Work.layerCron("c", { cron: "* * * * *", timeZone: "Mars/Base", data: data(1) }), "timeZone"],
         [Work.layerCron("c", { cron: "0 0 31 2 *", data: data(1) }), "cron"],
         [Work.layerCron("c", { cron: "__proto__", data: data(1) }), "cron"],
         [Work.layerCron("c", { cron: "@never", data: data(1) }), "cron"],

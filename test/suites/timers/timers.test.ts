@@ -214,7 +214,7 @@ storeSuite((name, backend) => {
             ["missed", { every: 1_000, missed: "all" }],
             ["cron", { cron: "no cron" }],
             ["cron", { cron: "0 0 31 2 *" }],
-            ["cron", { cron: "0 0 * * *", timeZone: "Mars/Olympus" }],
+            ["timeZone", { cron: "0 0 * * *", timeZone: "Mars/Olympus" }],
             ["id", { delay: 1, id: "" }],
             ["id", { delay: 1, id: "x".repeat(257) }],
             ["id", { delay: 1, id: "\ud800" }],

@@ -13,8 +13,8 @@
  *    written for another expression or with a wrong clock. During a rolling deploy that changes the expression, the old
  *    and the new expression therefore both fire, and a process with a wrong clock does not suppress the occurrences of
  *    the others. An occurrence that the row records as handled gets no second job.
- * 4. An occurrence is missed if it was not handled before the next occurrence or within `MAX_LATENESS_MILLIS`. The
- *    `missed` option decides whether it gets a job.
+ * 4. An occurrence is missed if it was not handled before the next occurrence or within a minute. The `missed` option
+ *    decides whether it gets a job. With `overlap: "skip"`, it gets none until the job of `lastMillis` has ended.
  * 5. If the data for an occurrence cannot be produced, the failure is logged and that occurrence gets no job. Other
  *    occurrences are not affected.
  * 6. A running process does not recreate a row that was removed. The schedule stays inactive until a layer with its
@@ -27,13 +27,8 @@ import * as Layer from "effect/Layer"
 import * as Result from "effect/Result"
 import type { Tenant } from "../../../Tenant.ts"
 import { formatElement } from "../../diagnostics/formatElement.ts"
-import {
-  catchUpStart,
-  exceedsClockSkew,
-  latestOccurrence,
-  MAX_CLOCK_SKEW_MILLIS,
-  occurrencesBetween
-} from "../../recurrence/occurrences.ts"
+import { exceedsClockSkew, latestDue, MAX_CLOCK_SKEW_MILLIS } from "../../recurrence/missed.ts"
+import { catchUpStart, occurrencesBetween } from "../../recurrence/occurrences.ts"
 import { backgroundLoop } from "../../runtime/backgroundLoop.ts"
 import { sleepUntil } from "../../runtime/clock.ts"
 import { logError, logWarning } from "../../telemetry/logging.ts"
@@ -45,14 +40,10 @@ import { type InvalidOption } from "../definition/errors.ts"
 import { type JobScope, type JobTypeModel, requireOptions } from "../definition/model.ts"
 import { acquireTypeRuntime, type JobTypeRuntime } from "../maintenance/typeRuntime.ts"
 import { addInScope } from "../operations/operations.ts"
+import { tryLoad } from "../storage/indexes.ts"
+import { hasEnded } from "../storage/parents.ts"
 import { type CronOptions, type CronSchedule, parseCronOptions } from "./options.ts"
 import * as Row from "./row.ts"
-
-/**
- * Delay in milliseconds after which an occurrence counts as missed. It is longer than a process restart takes, and
- * shorter than the interval of most schedules.
- */
-const MAX_LATENESS_MILLIS = 60_000
 
 /** Maximum number of occurrences that one transaction handles. The next transaction continues with the rest. */
 const MAX_OCCURRENCES_PER_TRANSACTION = 100
@@ -160,11 +151,13 @@ interface DueOccurrences {
 
 /** Selects the occurrences that get a job (invariant 4) and computes the new watermark. */
 const selectOccurrences = Effect.fnUntraced(function*(
+  jobScope: JobScope,
   schedule: CronSchedule,
   from: number,
-  now: number,
+  lastMillis: number | undefined,
   isCatchingUp: boolean
 ): Effect.fn.Return<DueOccurrences> {
+  const now = jobScope.tx.timeMillis
   if (schedule.missed === "all") {
     const start = isCatchingUp ? from : yield* catchUpStart(schedule.recurrence, from, now, schedule.missedLimit)
     const occurrences = occurrencesBetween(schedule.recurrence, start, now, MAX_OCCURRENCES_PER_TRANSACTION)
@@ -176,10 +169,13 @@ const selectOccurrences = Effect.fnUntraced(function*(
       ...start === from ? {} : { warning: `${skipped} and catches up only the latest ${schedule.missedLimit}` }
     }
   }
-  const latest = latestOccurrence(schedule.recurrence, now)
-  if (latest === undefined || latest <= from) return { occurrences: [], watermarkMillis: from, hasMore: false }
-  const isLate = now - latest > MAX_LATENESS_MILLIS
-  return { occurrences: isLate && schedule.missed === "skip" ? [] : [latest], watermarkMillis: latest, hasMore: false }
+  const latest = latestDue(schedule.recurrence, schedule.missed, from, now)
+  if (latest === undefined) return { occurrences: [], watermarkMillis: from, hasMore: false }
+  const previous = schedule.overlap === "skip" && lastMillis !== undefined
+    ? yield* tryLoad(jobScope, [schedule.name, lastMillis])
+    : undefined
+  const shouldRun = latest.shouldRun && (typeof previous !== "object" || hasEnded(previous.state))
+  return { occurrences: shouldRun ? [latest.millis] : [], watermarkMillis: latest.millis, hasMore: false }
 })
 
 /** Adds the job for an occurrence. Returns a log entry if that fails (invariant 5). */
@@ -224,7 +220,7 @@ const runIteration = Effect.fnUntraced(
     const isPaused = row?.isPaused === true
     const due: DueOccurrences = isPaused
       ? { occurrences: [], watermarkMillis: from, hasMore: false }
-      : yield* selectOccurrences(schedule, from, now, state.isCatchingUp)
+      : yield* selectOccurrences(jobScope, schedule, from, row?.lastMillis, state.isCatchingUp)
     const logEntries: Array<LogEntry> = [warning, due.warning].flatMap((message) =>
       message === undefined ? [] : [{ message }]
     )
@@ -238,8 +234,8 @@ const runIteration = Effect.fnUntraced(
     if (row === undefined || needsWrite(schedule, row, isFirst, due, from, now)) {
       Row.write(jobScope, schedule.name, {
         identity: schedule.identity,
-        expression: schedule.text,
-        timeZone: schedule.timeZone,
+        expression: schedule.source.cron,
+        timeZone: schedule.source.timeZone,
         watermarkMillis: due.watermarkMillis,
         lastMillis: due.occurrences.at(-1) ?? row?.lastMillis,
         nextMillis,

@@ -1,22 +1,15 @@
 /** The options of a schedule and their validation. */
-import type * as Cron from "effect/Cron"
-import type * as Duration from "effect/Duration"
+import * as Duration from "effect/Duration"
 import * as Result from "effect/Result"
-import { type CronExpression, parseCronExpression } from "../../recurrence/cronExpression.ts"
-import { InvalidOption } from "../definition/errors.ts"
+import * as Options from "../../encoding/options.ts"
 import {
-  isPriority,
-  type JobTypeModel,
-  MAX_PRIORITY,
-  parseDurationMillis,
-  validateElement
-} from "../definition/model.ts"
-
-/** Default and maximum value of `missedLimit`. */
-const DEFAULT_MISSED_LIMIT = 1_000
-const MAX_MISSED_LIMIT = 10_000
-
-const DEFAULT_CATCH_UP_WINDOW = "30 days"
+  type CronExpression,
+  type CronExpressionOptions,
+  parseCronExpression
+} from "../../recurrence/cronExpression.ts"
+import type { MissedPolicy } from "../../recurrence/missed.ts"
+import { InvalidOption } from "../definition/errors.ts"
+import { type JobTypeModel, MAX_PRIORITY, validateElement } from "../definition/model.ts"
 
 /**
  * The options of `layerCron`.
@@ -24,29 +17,7 @@ const DEFAULT_CATCH_UP_WINDOW = "30 days"
  * @since 0.1.0
  * @category models
  */
-export interface CronOptions<A> {
-  /**
-   * The cron expression. It has five fields (minute, hour, day of the month, month, day of the week) or six (seconds
-   * first), or is one of `@hourly`, `@daily`, `@midnight`, `@weekly`, `@monthly`, `@yearly` and `@annually`. A `Cron`
-   * value is also accepted.
-   */
-  readonly cron: string | Cron.Cron
-  /**
-   * An IANA time zone, such as `"Europe/Berlin"`. The default is UTC. Cannot be combined with a `Cron` value, which has
-   * its own time zone.
-   */
-  readonly timeZone?: string | undefined
-  /**
-   * The policy for a local time that occurs twice when daylight saving time ends: run at the `"earlier"` time (the
-   * default), at the `"later"` time, or at `"both"`. An expression whose hour field starts with `*` always runs at both
-   * times. Cannot be combined with a `Cron` value, which has its own policy.
-   */
-  readonly onDstOverlap?: Cron.DstOverlapPolicy | undefined
-  /**
-   * The policy for local times that are skipped when daylight saving time starts: `"run"` once when the clock jumps
-   * (the default), or `"skip"` them. It applies only to expressions with specific hours.
-   */
-  readonly onDstGap?: "run" | "skip" | undefined
+export interface CronOptions<A> extends CronExpressionOptions {
   /**
    * The policy for occurrences that passed while no process ran the schedule.
    *
@@ -54,7 +25,13 @@ export interface CronOptions<A> {
    * - `"skip"` adds a job for the latest occurrence only if it is less than a minute late.
    * - `"all"` adds a job for each occurrence, up to `missedLimit`.
    */
-  readonly missed?: "skip" | "latest" | "all" | undefined
+  readonly missed?: MissedPolicy | "all" | undefined
+  /**
+   * What to do when an occurrence is due while the job of the previous one is still pending or running. `"allow"`, the
+   * default, adds another job. `"skip"` adds none, so jobs do not accumulate while workers are absent, slow or failing.
+   * `"skip"` cannot be combined with `missed: "all"`.
+   */
+  readonly overlap?: "allow" | "skip" | undefined
   /**
    * Maximum number of missed occurrences that get a job with `missed: "all"`. The latest ones are chosen. The default
    * is 1,000 and the maximum is 10,000.
@@ -75,40 +52,17 @@ export interface CronOptions<A> {
   readonly priority?: number | undefined
 }
 
-export interface CronSchedule extends CronExpression {
-  readonly name: string
-  readonly missed: "skip" | "latest" | "all"
-  readonly missedLimit: number
-  readonly catchUpWindowMillis: number
-  readonly priority: number
-  readonly makeData: (occurrenceMillis: number) => unknown
+const RULES = {
+  missed: Options.optional(Options.oneOf("latest", "skip", "all"), "latest"),
+  missedLimit: Options.optional(Options.integer(1, 10_000), 1_000),
+  overlap: Options.optional(Options.oneOf("allow", "skip"), "allow"),
+  catchUpWindowMillis: Options.optional(Options.duration, Duration.toMillis("30 days")),
+  priority: Options.optional(Options.integer(-MAX_PRIORITY, MAX_PRIORITY), 0)
 }
 
-/** An upper bound for occurrence times, used to check the size of the longest possible job id. */
-const MAX_OCCURRENCE_MILLIS = Number.MAX_SAFE_INTEGER
-
-const validateCronOptions = (
-  model: JobTypeModel,
-  name: string,
-  options: CronOptions<any>
-): readonly [string, string] | undefined => {
-  const { data, missed = "latest", missedLimit = 1, priority = 0, catchUpWindow = DEFAULT_CATCH_UP_WINDOW } = options
-  if (typeof name !== "string" || name.length === 0 || !name.isWellFormed()) {
-    return ["name", "must be a non-empty string"]
-  }
-  const idProblem = validateElement([name, MAX_OCCURRENCE_MILLIS])
-  if (idProblem !== undefined) return ["name", `cannot be part of a job id: ${idProblem}`]
-  if (!["skip", "latest", "all"].includes(missed)) return ["missed", "must be \"skip\", \"latest\" or \"all\""]
-  if (!Number.isInteger(missedLimit) || missedLimit < 1 || missedLimit > MAX_MISSED_LIMIT) {
-    return ["missedLimit", `must be an integer from 1 to ${MAX_MISSED_LIMIT}`]
-  }
-  if (parseDurationMillis(catchUpWindow) === undefined) return ["catchUpWindow", "must be a duration"]
-  if (!isPriority(priority)) {
-    return ["priority", `must be an integer from -${MAX_PRIORITY} to ${MAX_PRIORITY}`]
-  }
-  return typeof data !== "function" && Result.isFailure(model.codec.encode(data))
-    ? ["data", "must match the schema of the job type, or be a function"]
-    : undefined
+export interface CronSchedule extends CronExpression, Options.Parsed<typeof RULES> {
+  readonly name: string
+  readonly makeData: (occurrenceMillis: number) => unknown
 }
 
 /** Validates the options of a schedule and applies the defaults. */
@@ -116,28 +70,21 @@ export const parseCronOptions = (
   model: JobTypeModel,
   name: string,
   options: CronOptions<any>
-): Result.Result<CronSchedule, InvalidOption> => {
-  const problem = validateCronOptions(model, name, options)
-  if (problem !== undefined) {
-    return Result.fail(new InvalidOption({ type: model.type, option: problem[0], problem: problem[1] }))
-  }
-  const {
-    data,
-    missed = "latest",
-    missedLimit = DEFAULT_MISSED_LIMIT,
-    priority = 0,
-    catchUpWindow = DEFAULT_CATCH_UP_WINDOW
-  } = options
-  return Result.mapBoth(parseCronExpression(options), {
-    onFailure: (problem) => new InvalidOption({ type: model.type, ...problem }),
-    onSuccess: (expression) => ({
-      ...expression,
-      name,
-      missed,
-      missedLimit,
-      catchUpWindowMillis: parseDurationMillis(catchUpWindow)!,
-      priority,
-      makeData: typeof data === "function" ? data : () => data
-    })
-  })
-}
+): Result.Result<CronSchedule, InvalidOption> =>
+  Result.gen(function*() {
+    const invalid = (option: string, problem: string) => Result.fail({ option, problem })
+    if (typeof name !== "string" || name === "") return yield* invalid("name", "must be a non-empty string")
+    // Check the longest possible job id.
+    const idProblem = validateElement([name, Number.MAX_SAFE_INTEGER])
+    if (idProblem !== undefined) return yield* invalid("name", `cannot be part of a job id: ${idProblem}`)
+    const parsed = yield* Options.parse(RULES, options)
+    if (parsed.missed === "all" && parsed.overlap === "skip") {
+      return yield* invalid("overlap", "cannot be \"skip\" together with missed: \"all\". Remove one of them")
+    }
+    const { data } = options
+    if (typeof data !== "function" && Result.isFailure(model.codec.encode(data))) {
+      return yield* invalid("data", "must match the schema of the job type, or be a function")
+    }
+    const makeData = typeof data === "function" ? data : () => data
+    return { ...parsed, ...yield* parseCronExpression(options), name, makeData }
+  }).pipe(Result.mapError((problem) => new InvalidOption({ type: model.type, ...problem })))

@@ -1,11 +1,12 @@
 /**
  * The option types for starting servers, hosting them, addressing them and setting timers. `DgenServer` exports them.
  */
-import type * as Cron from "effect/Cron"
 import type * as DateTime from "effect/DateTime"
 import type * as Duration from "effect/Duration"
 import type * as Schedule from "effect/Schedule"
 import type * as Tuple from "../../../Tuple.ts"
+import type { CronExpressionOptions } from "../../recurrence/cronExpression.ts"
+import type { MissedPolicy } from "../../recurrence/missed.ts"
 
 /**
  * Options for running a server in this process.
@@ -125,10 +126,12 @@ export type AddressArgs<IsHosted extends boolean> = IsHosted extends true ? [add
  * - `at`: fires once at this time.
  * - `every`: repeats with this period, which must be at least one second. It starts at `first`, which defaults to one
  *   period from now.
- * - `cron`: repeats according to a cron expression, evaluated in `timeZone` (default: UTC).
+ * - `cron`: repeats according to a cron expression, evaluated in `timeZone` (default: UTC). The options
+ *   are the same as those of a job schedule.
  *
  * `missed` controls the occurrences that passed while no process ran the server. `"latest"` (the default) fires the
- * most recent one. `"skip"` drops every occurrence that is more than a minute late.
+ * most recent one. `"skip"` drops every occurrence that is more than a minute late. A repeating timer has at most
+ * one unhandled message: an occurrence that is due while that message is queued or holds the lock sends nothing.
  *
  * `id` is a string of 1 to 256 bytes, and defaults to a unique id. Only a timer that fires once can have an
  * `idempotencyKey`.
@@ -144,13 +147,8 @@ export type TimerOptions =
     | {
       readonly every: Duration.Input
       readonly first?: DateTime.DateTime.Input | undefined
-      readonly missed?: "latest" | "skip" | undefined
+      readonly missed?: MissedPolicy | undefined
       readonly idempotencyKey?: never
     }
-    | {
-      readonly cron: string | Cron.Cron
-      readonly timeZone?: string | undefined
-      readonly missed?: "latest" | "skip" | undefined
-      readonly idempotencyKey?: never
-    }
+    | CronExpressionOptions & { readonly missed?: MissedPolicy | undefined; readonly idempotencyKey?: never }
   )

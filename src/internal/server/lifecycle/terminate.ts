@@ -38,7 +38,9 @@ export const terminate = Effect.fnUntraced(function*(
   callers.send(tx, Replies.killed)
   yield* freeOpen(tx, keys, Replies.killed)
   tx.clear(keys.header)
-  for (const prefix of [keys.state, keys.timers, keys.timerIds]) tx.clearRange(prefix, Ranges.endOf(prefix))
+  for (const prefix of [keys.state, keys.timers, keys.timerIds, keys.timerMessages]) {
+    tx.clearRange(prefix, Ranges.endOf(prefix))
+  }
   tx.clear(keys.timerCount)
   tx.clear(keys.ref.listKey)
   const hasRecords = yield* setAlarmToNextExpiry(tx, keys)

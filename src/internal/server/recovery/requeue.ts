@@ -17,6 +17,7 @@ import * as Replies from "../client/replyCodec.ts"
 import { replyIfWaiting } from "../client/replyDelivery.ts"
 import * as IdempotencyRecords from "../storage/idempotencyRecords.ts"
 import type { ServerKeys } from "../storage/layout.ts"
+import * as TimerMessages from "../storage/timerMessages.ts"
 
 /** A message that is being dead-lettered. */
 export interface NewDeadLetter {
@@ -61,14 +62,17 @@ export const requeue = (
     if (stored === undefined) return Effect.undefined
     clearLockedMessage(tx, keys, token)
     const message = stored.bytes
+    const envelope = Result.getOrUndefined(Envelopes.decode(message))
     if (attempts < threshold) {
-      Queue.push(tx, keys, message, attempts)
+      const item = Queue.push(tx, keys, message, attempts)
       // `Queue.push` counts the message as enqueued a second time. The queue length stays correct, because the message
       // was counted as dequeued when the lock was acquired.
       keys.notify(tx)
-      return Effect.undefined
+      return envelope?.timer === undefined
+        ? Effect.undefined
+        : Effect.as(TimerMessages.trackRequeued(tx, keys, envelope.timer.generation, item), undefined)
     }
-    const id = Result.getOrUndefined(Envelopes.decode(message))?.id ?? Buffer.from(token).toString("hex")
+    const id = envelope?.id ?? Buffer.from(token).toString("hex")
     const deadLetter = { id, message, attempts, cause: sanitizeText(cause) }
     return Effect.as(writeDeadLetter(tx, keys, deadLetter), deadLetter)
   })

@@ -199,6 +199,10 @@ export class ServerKeys implements QueueKeys {
     return this.#timerIds ??= this.#subkey("timerId")
   }
 
+  get timerMessages(): Uint8Array {
+    return this.#subkey("timerMessage")
+  }
+
   get timerCount(): Uint8Array {
     return this.#timerCount ??= this.#subkey("timerCount")
   }

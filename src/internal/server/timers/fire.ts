@@ -9,6 +9,7 @@
  *    further ahead than its schedule allows was set by a skewed clock and is rescheduled. A consumer or host
  *    reschedules at most once a minute. The process whose clock is ahead sees a rescheduled timer as due, fires it and
  *    sets it too far ahead again. Without the limit, the two processes would repeat this in a busy loop.
+ * 4. A repeating timer whose previous message is unhandled moves to its next due time without a message (rule T6).
  */
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
@@ -16,13 +17,16 @@ import * as Tuple from "../../../Tuple.ts"
 import * as Counters from "../../encoding/counters.ts"
 import * as Envelopes from "../../queue/envelope.ts"
 import * as Queue from "../../queue/queue.ts"
-import { exceedsClockSkew, latestOccurrence, type RecurrenceRule } from "../../recurrence/occurrences.ts"
+import { exceedsClockSkew, latestDue } from "../../recurrence/missed.ts"
+import type { RecurrenceRule } from "../../recurrence/occurrences.ts"
+import { allReads } from "../../runtime/eager.ts"
 import { logWarning } from "../../telemetry/logging.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import type { ServerInstance } from "../dispatch/instance.ts"
 import { decodeAlarm, moveAlarm } from "../storage/alarmIndex.ts"
 import { sweep } from "../storage/idempotencyRecords.ts"
 import type { ServerKeys } from "../storage/layout.ts"
+import * as TimerMessages from "../storage/timerMessages.ts"
 import { toOccurrences } from "./options.ts"
 import * as TimerStorage from "./storage.ts"
 
@@ -38,9 +42,6 @@ const INITIAL_READ_ROWS = 4
 
 /** Maximum number of timer rows in the second read, which fetches the due timers. */
 const PAGE_ROWS = 600
-
-/** Delay in milliseconds after which an occurrence counts as missed, for timers with `missed: "skip"`. */
-const MISSED_AFTER_MILLIS = 60_000
 
 /** Number of rows at the end of the timer range that are checked for clock skew. */
 const SKEW_SCAN_ROWS = 20
@@ -157,7 +158,13 @@ const enqueueDueTimers = Effect.fnUntraced(function*(
   let processedCount = 0
   let dueMillis = earliest.rows.find(({ due }) => due > now)?.due ?? Infinity
   let sawAllTimers = earliest.isComplete
-  for (const { keys: chunkKeys, timer } of yield* readDueTimers(tx, keys, earliest)) {
+  const rows = yield* readDueTimers(tx, keys, earliest)
+  const timers = rows.flatMap(({ timer }) => timer ?? [])
+  const [unhandled] = yield* allReads([
+    TimerMessages.filterUnhandled(tx, keys, timers.filter(({ recurrence }) => recurrence !== undefined)),
+    tx.prefetch(() => timers.map(({ id }) => TimerStorage.idKey(keys, id)))
+  ])
+  for (const { keys: chunkKeys, timer } of rows) {
     if (processedCount >= MAX_TIMERS_PER_TRANSACTION || bytes > MAX_BYTES_PER_TRANSACTION) {
       sawAllTimers = false
       break
@@ -175,14 +182,14 @@ const enqueueDueTimers = Effect.fnUntraced(function*(
     if (timer.recurrence !== undefined && occurrences === undefined) {
       warnings.push(`timer "${timer.id}" has an invalid schedule and fires for the last time`)
     }
-    const occurrence = selectOccurrence(timer, occurrences, now)
+    const occurrence = unhandled.includes(timer) ? undefined : selectOccurrence(timer, occurrences, now)
     if (occurrence !== undefined) {
       enqueuedCount++
       enqueueTimerMessage(tx, keys, timer, occurrence)
     }
     const next = occurrences?.next(now)
     if (next === undefined) {
-      retireTimer(tx, keys, timer, occurrence !== undefined)
+      retireTimer(tx, keys, timer, occurrence !== undefined || unhandled.includes(timer))
       continue
     }
     yield* reschedule(tx, keys, timer, next, processedCount)
@@ -199,30 +206,33 @@ const selectOccurrence = (
   now: number
 ): number | undefined => {
   if (timer.recurrence === undefined || occurrences === undefined) return timer.due
-  const latest = Math.max(timer.due, latestOccurrence(occurrences, now, Math.max(1_000, now - timer.due)) ?? timer.due)
-  return timer.recurrence.missed === "skip" && now - latest > MISSED_AFTER_MILLIS ? undefined : latest
+  const latest = latestDue(occurrences, timer.recurrence.missed, timer.due - 1, now)
+  // The stored due time is no longer an occurrence if the rules of the time zone have changed.
+  return latest === undefined ? timer.due : latest.shouldRun ? latest.millis : undefined
 }
 
 const enqueueTimerMessage = (tx: Attempt, keys: ServerKeys, timer: TimerStorage.StoredTimer, due: number): void => {
-  const source = { id: timer.id, due, generation: timer.generation }
+  const source = { id: timer.id, due, generation: timer.generation, isDetached: false }
   const message = Result.match(Envelopes.decode(timer.message), {
     // Enqueue the undecodable message unchanged, so that the consumer treats it like any other undecodable message.
     onFailure: () => timer.message,
     onSuccess: (envelope) => Envelopes.encode({ ...envelope, timer: source, millis: tx.timeMillis })
   })
-  Queue.push(tx, keys, message)
+  const item = Queue.push(tx, keys, message)
+  if (timer.recurrence !== undefined) TimerMessages.track(tx, keys, timer.generation, item)
 }
 
-/** Ends a timer after its last firing. If a message was enqueued, the id record stays until that message is handled. */
+/** Ends a timer after its last firing. If it has a message, the id record stays until that message is handled. */
 const retireTimer = (
   tx: Attempt,
   keys: ServerKeys,
-  { id, generation }: TimerStorage.StoredTimer,
-  wasEnqueued: boolean
+  { id, generation, recurrence }: TimerStorage.StoredTimer,
+  hasMessage: boolean
 ): void => {
+  if (recurrence !== undefined) TimerMessages.clear(tx, keys, generation)
   tx.add(keys.timerCount, Counters.MINUS_ONE)
   const key = TimerStorage.idKey(keys, id)
-  if (wasEnqueued) tx.set(key, TimerStorage.encodeIdRecord({ generation, position: undefined }))
+  if (hasMessage) tx.set(key, TimerStorage.encodeIdRecord({ generation, position: undefined }))
   else tx.clear(key)
 }
 
@@ -309,11 +319,10 @@ const updateAlarm = (tx: Attempt, keys: ServerKeys, alarmMillis: number | undefi
 export const acceptTimerMessage = (
   tx: Attempt,
   keys: ServerKeys,
-  { id, generation }: NonNullable<Envelopes.Envelope["timer"]>
+  { id, generation, isDetached }: NonNullable<Envelopes.Envelope["timer"]>
 ): Effect.Effect<boolean> => {
-  // The message passed this check earlier, then acquired the lock and was requeued. Acquiring the lock removed its
-  // generation, so that the message stays valid.
-  if (generation === undefined) return Effect.succeed(true)
+  // The message passed this check earlier, then acquired the lock and was requeued. It stays valid.
+  if (isDetached) return Effect.succeed(true)
   const key = TimerStorage.idKey(keys, id)
   return Effect.map(tx.get(key), (bytes) => {
     const idRecord = TimerStorage.decodeIdRecord(bytes)

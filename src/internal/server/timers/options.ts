@@ -1,14 +1,13 @@
 /** Parses and validates the options that say when a timer is due. */
-import type * as Cron from "effect/Cron"
 import * as Predicate from "effect/Predicate"
 import * as Result from "effect/Result"
+import * as Schema from "effect/Schema"
 import { formatValue } from "../../diagnostics/formatValue.ts"
-import { durationToMillis, timeToMillis } from "../../encoding/timeInput.ts"
+import * as Options from "../../encoding/options.ts"
 import { parseCronExpression } from "../../recurrence/cronExpression.ts"
 import { fixedInterval, type RecurrenceRule } from "../../recurrence/occurrences.ts"
-import { isTime } from "../../tenant/limits.ts"
 import { InvalidOption } from "../definition/errors.ts"
-import type { MissedOccurrencePolicy, TimerRecurrence } from "./storage.ts"
+import type { TimerRecurrence } from "./storage.ts"
 
 /** Maximum length of a timer id in bytes. The id is part of a key. */
 const MAX_ID_BYTES = 256
@@ -26,125 +25,96 @@ export const isTimerId = (id: unknown): id is string =>
 export interface TimerSpec {
   readonly id: string | undefined
   /** Computes the first due time and the recurrence from the time of the transaction that sets the timer. */
-  readonly resolve: (nowMillis: number) => { readonly due: number; readonly recurrence: TimerRecurrence | undefined }
+  readonly resolve: (nowMillis: number) => { readonly due: number; readonly recurrence?: TimerRecurrence }
 }
 
-type ParseResult = Result.Result<TimerSpec, InvalidOption>
+const ID_RULES = {
+  id: Options.optional(Options.rule(Schema.declare(isTimerId), `a string of 1 to ${MAX_ID_BYTES} bytes`))
+}
 
-const KINDS = ["delay", "at", "every", "cron"] as const
+const missed = Options.optional(Options.oneOf("latest", "skip"), "latest")
 
-const OPTIONS_BY_KIND: Readonly<Record<(typeof KINDS)[number], ReadonlyArray<string>>> = {
-  delay: ["delay", "id", "idempotencyKey", "tuid"],
-  at: ["at", "id", "idempotencyKey", "tuid"],
-  every: ["every", "first", "missed", "id", "tuid"],
-  cron: ["cron", "timeZone", "missed", "id", "tuid"]
+const DELAY_RULES = {
+  delay: Options.rule(Options.MillisBetween(0, MAX_DELAY_MILLIS), "a duration from zero to 10,000 years")
+}
+
+const EVERY_RULES = {
+  every: Options.rule(
+    Options.MillisBetween(MIN_PERIOD_MILLIS, MAX_DELAY_MILLIS),
+    "a duration from 1 second to 10,000 years"
+  ),
+  first: Options.optional(Options.time),
+  missed
+}
+
+/**
+ * The kinds of timers, each with its other options and its parser. Due times must be integers. The tuple encoding sorts
+ * all floats after all integers, so a fraction would break the order of the timer keys.
+ */
+const KINDS: Readonly<
+  Record<string, {
+    readonly options: ReadonlyArray<string>
+    readonly parse: (options: unknown) => Result.Result<TimerSpec["resolve"], Options.OptionProblem>
+  }>
+> = {
+  delay: {
+    options: ["idempotencyKey"],
+    parse: (options) =>
+      Result.map(Options.parse(DELAY_RULES, options), ({ delay }) => (now) => ({ due: Math.ceil(now + delay) }))
+  },
+  at: {
+    options: ["idempotencyKey"],
+    parse: (options) =>
+      Result.map(Options.parse({ at: Options.time }, options), ({ at }) => () => ({ due: Math.ceil(at) }))
+  },
+  every: {
+    options: ["first", "missed"],
+    parse: (options) =>
+      Result.map(Options.parse(EVERY_RULES, options), ({ every, first, missed }) => (now) => {
+        const period = Math.round(every)
+        const start = Math.ceil(first ?? now + period)
+        // If `start` is in the past, the timer is first due at the next whole number of periods after `start`.
+        const due = fixedInterval(start, period).next(now - 1)!
+        // Without an explicit `first`, `start` comes from this process's clock, which may be far ahead. Store only its
+        // offset within the period, so that the timer can be rescheduled to an earlier time.
+        return { due, recurrence: { every: period, first: first === undefined ? start % period : start, missed } }
+      })
+  },
+  cron: {
+    options: ["timeZone", "onDstOverlap", "onDstGap", "missed"],
+    parse: (options) =>
+      Result.map(
+        Result.all([parseCronExpression(options), Options.parse({ missed }, options)]),
+        ([{ recurrence, source }, policy]) => (now) => ({
+          due: recurrence.next(now)!,
+          recurrence: { ...source, ...policy }
+        })
+      )
+  }
 }
 
 /** Returns the occurrences of a repeating timer, or `undefined` if the stored schedule is invalid. */
-export const toOccurrences = (recurrence: TimerRecurrence): RecurrenceRule | undefined => {
-  if ("every" in recurrence) return fixedInterval(recurrence.first, recurrence.every)
-  const { cron, timeZone } = recurrence
-  return Result.getOrUndefined(Result.map(parseCronExpression({ cron, timeZone }), ({ recurrence }) => recurrence))
-}
+export const toOccurrences = (recurrence: TimerRecurrence): RecurrenceRule | undefined =>
+  "every" in recurrence
+    ? fixedInterval(recurrence.first, recurrence.every)
+    : Result.getOrUndefined(parseCronExpression(recurrence))?.recurrence
 
 /** Validates timer options. `server` is used only in errors. */
-export const parseTimerOptions = (server: string, options: unknown): ParseResult => {
+export const parseTimerOptions = (server: string, options: unknown): Result.Result<TimerSpec, InvalidOption> => {
   const invalid = (option: string, problem: string) => Result.fail(new InvalidOption({ server, option, problem }))
   if (!Predicate.isObject(options)) {
     return invalid("options", `must specify a due time, such as { delay: "30 minutes" }, not ${formatValue(options)}`)
   }
-  const fields = options as Readonly<Record<string, unknown>>
-  const kinds = KINDS.filter((kind) => fields[kind] !== undefined)
-  const [kind] = kinds
+  const [kind, otherKind] = Object.keys(KINDS).filter((name) => options[name] !== undefined)
   if (kind === undefined) return invalid("delay", "or one of at, every and cron is required")
-  if (kinds.length > 1) return invalid(kinds[1]!, `cannot be used together with ${kind}: specify only one of them`)
-  const unknown = Object.keys(fields).find((name) =>
-    fields[name] !== undefined && !OPTIONS_BY_KIND[kind].includes(name)
-  )
+  if (otherKind !== undefined) {
+    return invalid(otherKind, `cannot be used together with ${kind}: specify only one of them`)
+  }
+  const allowed = [kind, "id", "tuid", ...KINDS[kind]!.options]
+  const unknown = Object.keys(options).find((name) => options[name] !== undefined && !allowed.includes(name))
   if (unknown !== undefined) return invalid(unknown, `is not an option of a timer that uses ${kind}`)
-  const { id } = fields
-  if (id !== undefined && !isTimerId(id)) {
-    return invalid("id", `must be a string of 1 to ${MAX_ID_BYTES} bytes, not ${formatValue(id)}`)
-  }
-  const missed = fields["missed"] ?? "latest"
-  if (missed !== "latest" && missed !== "skip") {
-    return invalid("missed", `must be "latest" or "skip", not ${formatValue(missed)}`)
-  }
-  switch (kind) {
-    case "delay":
-      return parseDelay(invalid, id, fields["delay"])
-    case "at":
-      return parseAt(invalid, id, fields["at"])
-    case "every":
-      return parseEvery(invalid, id, fields, missed)
-    case "cron":
-      return parseCron(invalid, id, fields, missed)
-  }
-}
-
-type FailWithInvalidOption = (option: string, problem: string) => Result.Result<never, InvalidOption>
-
-const parseDelay = (invalid: FailWithInvalidOption, id: string | undefined, delay: unknown): ParseResult => {
-  const millis = durationToMillis(delay)
-  return millis >= 0 && millis <= MAX_DELAY_MILLIS
-    ? Result.succeed({ id, resolve: (now) => ({ due: Math.ceil(now + millis), recurrence: undefined }) })
-    : invalid("delay", `must be a duration from zero to 10,000 years, not ${formatValue(delay)}`)
-}
-
-const parseAt = (invalid: FailWithInvalidOption, id: string | undefined, at: unknown): ParseResult => {
-  const millis = parseTime(at)
-  return millis === undefined
-    ? invalid("at", `must be a time, such as a Date, a DateTime or "2030-01-31T10:00:00Z", not ${formatValue(at)}`)
-    : Result.succeed({ id, resolve: () => ({ due: Math.ceil(millis), recurrence: undefined }) })
-}
-
-const parseEvery = (
-  invalid: FailWithInvalidOption,
-  id: string | undefined,
-  fields: Readonly<Record<string, unknown>>,
-  missed: MissedOccurrencePolicy
-): ParseResult => {
-  // Due times must be integers. The tuple encoding sorts all floats after all integers, so a fraction would break the
-  // order of the timer keys.
-  const period = Math.round(durationToMillis(fields["every"]))
-  if (!(period >= MIN_PERIOD_MILLIS) || period > MAX_DELAY_MILLIS) {
-    return invalid("every", `must be a duration from 1 second to 10,000 years, not ${formatValue(fields["every"])}`)
-  }
-  const first = fields["first"] === undefined ? undefined : parseTime(fields["first"])
-  if (fields["first"] !== undefined && first === undefined) {
-    return invalid("first", `must be a time, not ${formatValue(fields["first"])}`)
-  }
-  return Result.succeed({
-    id,
-    resolve: (now) => {
-      const start = Math.ceil(first ?? now + period)
-      // If `start` is in the past, the timer is first due at the next whole number of periods after `start`.
-      const due = fixedInterval(start, period).next(now - 1)!
-      // Without an explicit `first`, `start` comes from this process's clock, which may be far ahead. Store only its
-      // offset within the period, so that the timer can be rescheduled to an earlier time.
-      return { due, recurrence: { every: period, first: first === undefined ? start % period : start, missed } }
-    }
+  return Result.mapBoth(Result.all([Options.parse(ID_RULES, options), KINDS[kind]!.parse(options)]), {
+    onFailure: (problem) => new InvalidOption({ server, ...problem }),
+    onSuccess: ([{ id }, resolve]) => ({ id, resolve })
   })
-}
-
-const parseCron = (
-  invalid: FailWithInvalidOption,
-  id: string | undefined,
-  fields: Readonly<Record<string, unknown>>,
-  missed: MissedOccurrencePolicy
-): ParseResult => {
-  const { cron, timeZone } = fields as { readonly cron: string | Cron.Cron; readonly timeZone?: string }
-  return Result.match(parseCronExpression({ cron, timeZone }), {
-    onFailure: ({ option, problem }) => invalid(option, problem),
-    onSuccess: ({ text, recurrence, timeZone: zone }) =>
-      Result.succeed({
-        id,
-        resolve: (now) => ({ due: recurrence.next(now)!, recurrence: { cron: text, timeZone: zone, missed } })
-      })
-  })
-}
-
-const parseTime = (input: unknown): number | undefined => {
-  const millis = timeToMillis(input)
-  return isTime(millis) ? millis : undefined
 }

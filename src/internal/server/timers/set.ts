@@ -47,7 +47,7 @@ export const setTimer = Effect.fnUntraced(function*(
   const id = spec.id ?? Buffer.from(generation).toString("hex")
   const idKey = TimerStorage.idKey(keys, id)
   const idRecord = spec.id === undefined ? undefined : TimerStorage.decodeIdRecord(yield* tx.get(idKey))
-  if (idRecord?.position !== undefined) TimerStorage.clear(tx, keys, idRecord.position, idRecord.generation)
+  if (idRecord?.position !== undefined) TimerStorage.remove(tx, keys, idRecord.position, idRecord.generation)
   else {
     if ((yield* Queue.count(tx, keys.timerCount)) >= definition.maxTimers) {
       return yield* new TooManyTimers({ ...serverIdentity({ definition, keys }), limit: definition.maxTimers })
@@ -95,7 +95,7 @@ export const cancelTimer = Effect.fnUntraced(function*(
   if (idRecord === undefined) return false
   tx.clear(idKey)
   if (idRecord.position === undefined) return true
-  TimerStorage.clear(tx, keys, idRecord.position, idRecord.generation)
+  TimerStorage.remove(tx, keys, idRecord.position, idRecord.generation)
   tx.add(keys.timerCount, Counters.MINUS_ONE)
   // A server without a state may never run, so nothing else would clean up after its last timer. Delete the counters
   // and the alarm that `setTimer` wrote, unless they are still needed.

@@ -4,6 +4,7 @@
  * ```
  * <server> "timer" <due> <version> <index> <generation> <i> <n>   a timer, as a chunked value
  *          "timerId" <id>                                         the id record: generation and position of the timer
+ *          "timerMessage" <generation>                            see `storage/timerMessages.ts`
  *          "timerCount"                                           the number of timers
  *          "alarm"                                                due time of a hosted server's alarm
  * ```
@@ -15,24 +16,25 @@
  *    is valid only while the id record still has it (rule T3). After a timer's last firing, the id record stays until
  *    the message is handled.
  */
+import * as Predicate from "effect/Predicate"
 import * as Result from "effect/Result"
 import type { KeyValue } from "../../../Backend.ts"
 import * as Tuple from "../../../Tuple.ts"
 import { packValue, unpackValue } from "../../encoding/codec.ts"
+import type { CronSource } from "../../recurrence/cronExpression.ts"
+import type { MissedPolicy } from "../../recurrence/missed.ts"
 import { isTime } from "../../tenant/limits.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import * as Chunks from "../../transaction/chunks.ts"
 import type { ServerKeys } from "../storage/layout.ts"
+import * as TimerMessages from "../storage/timerMessages.ts"
 
 const FORMAT = 1
 
 /** The stored schedule of a repeating timer. */
 export type TimerRecurrence =
-  | { readonly every: number; readonly first: number; readonly missed: MissedOccurrencePolicy }
-  | { readonly cron: string; readonly timeZone: string; readonly missed: MissedOccurrencePolicy }
-
-/** The policy for occurrences that passed while the server was not running: catch up on the latest one, or skip all. */
-export type MissedOccurrencePolicy = "latest" | "skip"
+  & ({ readonly every: number; readonly first: number } | CronSource)
+  & { readonly missed: MissedPolicy }
 
 /** The sort position of a timer among its server's timers (invariant 1). */
 export interface TimerPosition {
@@ -60,32 +62,28 @@ export interface TimerRow {
 const timerKey = (keys: ServerKeys, { due, index, version }: TimerPosition, generation: Uint8Array): Uint8Array =>
   Tuple.pack([due, version, index, generation], keys.timers)
 
-const encodeRecurrence = (recurrence: TimerRecurrence | undefined) =>
-  recurrence === undefined
-    ? null
-    : "every" in recurrence
-    ? ["every", recurrence.every, recurrence.first, recurrence.missed]
-    : ["cron", recurrence.cron, recurrence.timeZone, recurrence.missed]
-
-const decodeRecurrence = (data: unknown): TimerRecurrence | undefined | "unknown" => {
-  if (data === null) return undefined
-  if (!Array.isArray(data)) return "unknown"
-  const [kind, a, b, missed] = data as Array<unknown>
-  if (missed !== "latest" && missed !== "skip") return "unknown"
-  if (kind === "every" && typeof a === "number" && a > 0 && isTime(b)) return { every: a, first: b, missed }
-  if (kind === "cron" && typeof a === "string" && typeof b === "string") return { cron: a, timeZone: b, missed }
-  return "unknown"
-}
+/** Checks a stored schedule. The rest of a cron schedule is checked when the expression is parsed. */
+const isRecurrence = (data: any): data is TimerRecurrence =>
+  Predicate.isObject(data) && (data.missed === "latest" || data.missed === "skip") &&
+  ("every" in data
+    ? typeof data.every === "number" && data.every > 0 && isTime(data.first)
+    : typeof data.cron === "string" && typeof data.timeZone === "string")
 
 export const write = (tx: Attempt, keys: ServerKeys, timer: StoredTimer): void => {
   const { id, generation, message, recurrence } = timer
-  const bytes = packValue([FORMAT, id, generation, encodeRecurrence(recurrence), message])
+  const bytes = packValue([FORMAT, id, generation, recurrence ?? null, message])
   Chunks.write(tx, timerKey(keys, timer, generation), bytes)
 }
 
 /** Deletes all chunks of a timer. */
 export const clear = (tx: Attempt, keys: ServerKeys, position: TimerPosition, generation: Uint8Array): void =>
   Chunks.clear(tx, timerKey(keys, position, generation))
+
+/** Deletes a timer that will not be written again. */
+export const remove = (tx: Attempt, keys: ServerKeys, position: TimerPosition, generation: Uint8Array): void => {
+  clear(tx, keys, position, generation)
+  TimerMessages.clear(tx, keys, generation)
+}
 
 /** Returns `undefined` for a malformed key. */
 const decodePosition = (keys: ServerKeys, key: Uint8Array): TimerPosition | undefined => {
@@ -110,12 +108,13 @@ export const assemble = (keys: ServerKeys, rows: ReadonlyArray<KeyValue>, isEnd:
 const decodeTimer = ({ due, index, version }: TimerPosition, bytes: Uint8Array): StoredTimer | undefined => {
   const data = Result.getOrUndefined(unpackValue(bytes))
   if (!Array.isArray(data) || data[0] !== FORMAT || !isTime(due)) return undefined
-  const [, id, generation, encodedRecurrence, message] = data as Array<unknown>
-  const recurrence = decodeRecurrence(encodedRecurrence)
+  const [, id, generation, recurrence, message] = data as Array<unknown>
   if (typeof id !== "string" || !(generation instanceof Uint8Array) || !(message instanceof Uint8Array)) {
     return undefined
   }
-  return recurrence === "unknown" ? undefined : { due, version, index, id, generation, recurrence, message }
+  return recurrence === null || isRecurrence(recurrence)
+    ? { due, version, index, id, generation, recurrence: recurrence ?? undefined, message }
+    : undefined
 }
 
 /** The record stored under a timer's id. `position` is `undefined` once the timer has fired for the last time. */

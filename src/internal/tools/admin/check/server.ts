@@ -44,6 +44,7 @@ const KINDS: ReadonlySet<unknown> = new Set([
   "idemCount",
   "timer",
   "timerId",
+  "timerMessage",
   "timerCount",
   "alarm"
 ])

@@ -1,5 +1,6 @@
 /** Checks that a server's timers, their id records and the timer counter are consistent. */
 import * as Tuple from "../../../../Tuple.ts"
+import * as Bytes from "../../../encoding/bytes.ts"
 import * as Counters from "../../../encoding/counters.ts"
 import * as TimerStorage from "../../../server/timers/storage.ts"
 import type { ServerSnapshot } from "./serverSnapshot.ts"
@@ -30,6 +31,12 @@ export const checkTimers = ({ findings, keys, rowsOfKind }: ServerSnapshot): voi
       findings.add("unreadable", `the id record of timer ${JSON.stringify(id)} cannot be decoded`)
     } else if (idRecord.position !== undefined && !seenIds.has(id)) {
       findings.add("missing", `timer ${JSON.stringify(id)} has an id record but does not exist`)
+    }
+  }
+  const generations = new Set(timers.map(({ timer }) => timer && Bytes.toLatin1(timer.generation)))
+  for (const { elements } of rowsOfKind("timerMessage")) {
+    if (!(elements?.[1] instanceof Uint8Array && generations.has(Bytes.toLatin1(elements[1])))) {
+      findings.add("orphan", "a message is tracked for a timer that does not exist")
     }
   }
   const storedCount = Counters.decode(rowsOfKind("timerCount")[0]?.value)

@@ -1,0 +1,106 @@
+/**
+ * Validates options with schemas, because untyped callers can pass anything. Every problem names the option, the
+ * requirement and the value that was given.
+ */
+import * as Predicate from "effect/Predicate"
+import * as Result from "effect/Result"
+import * as Schedule from "effect/Schedule"
+import * as Schema from "effect/Schema"
+import * as SchemaGetter from "effect/SchemaGetter"
+import { formatValue } from "../diagnostics/formatValue.ts"
+import { durationToMillis, timeToMillis } from "./timeInput.ts"
+
+/** An invalid option and the requirement that it violates. */
+export interface OptionProblem {
+  readonly option: string
+  readonly problem: string
+}
+
+/** The rule for one option. */
+export interface Rule<A> {
+  readonly decode: (input: unknown) => Result.Result<A, unknown>
+  /** Completes the sentence "The option must be". */
+  readonly expected: string
+}
+
+export const rule = <A>(schema: Schema.Codec<A, unknown>, expected: string): Rule<A> => ({
+  decode: Schema.decodeUnknownResult(schema),
+  expected
+})
+
+/** Makes an option optional. `value` is the result if the option is `undefined`. */
+export const optional = <A, const B = undefined>({ decode, expected }: Rule<A>, value?: B): Rule<A | B> => ({
+  decode: (input) => input === undefined ? Result.succeed(value as B) : decode(input),
+  expected
+})
+
+/** The validated options for a table of rules. */
+export type Parsed<Rules> = { readonly [Name in keyof Rules]: Rules[Name] extends Rule<infer A> ? A : never }
+
+/** Returns the option that a rule applies to. The rule `timeoutMillis` applies to the option `timeout`. */
+export const optionName = (ruleName: string): string => ruleName.replace(/Millis$/, "")
+
+/** Applies a table of rules to an options object, and fails with the first problem. Other options are ignored. */
+export const parse = <Rules extends Readonly<Record<string, Rule<unknown>>>>(
+  rules: Rules,
+  options: unknown = {}
+): Result.Result<Parsed<Rules>, OptionProblem> => {
+  const invalid = (option: string, expected: string, value: unknown) =>
+    Result.fail({ option, problem: `must be ${expected}, not ${formatValue(value)}` })
+  if (!Predicate.isObject(options)) return invalid("options", "an object", options)
+  const parsed: Record<string, unknown> = {}
+  for (const [name, { decode, expected }] of Object.entries(rules)) {
+    const option = optionName(name)
+    const result = decode(options[option])
+    if (Result.isFailure(result)) return invalid(option, expected, options[option])
+    parsed[name] = result.success
+  }
+  return Result.succeed(parsed as Parsed<Rules>)
+}
+
+// --- schemas ---
+
+/** Converts any input to a number in a range. `convert` returns `NaN` for invalid input. */
+const converted = (convert: (input: unknown) => number, isValid: (millis: number) => boolean) =>
+  Schema.Unknown.pipe(Schema.decodeTo(Schema.Number.check(Schema.makeFilter(isValid)), {
+    decode: SchemaGetter.transform(convert),
+    encode: SchemaGetter.transform((millis) => millis)
+  }))
+
+export const IntegerBetween = (minimum: number, maximum: number) =>
+  Schema.Int.check(Schema.isBetween({ minimum, maximum }))
+
+/** A `Duration.Input`, decoded to milliseconds. */
+export const MillisBetween = (minimum: number, maximum = Infinity) =>
+  converted(durationToMillis, (millis) => millis >= minimum && millis <= maximum)
+
+// --- rules ---
+
+export const boolean = rule(Schema.Boolean, "true or false")
+
+export const integer = (minimum: number, maximum: number) =>
+  rule(IntegerBetween(minimum, maximum), `an integer from ${minimum} to ${maximum}`)
+
+/** A limit that `Infinity` switches off. */
+export const limit = rule(
+  Schema.Number.check(Schema.makeFilter((n) => n === Infinity || Number.isSafeInteger(n) && n >= 1)),
+  "a positive integer or Infinity"
+)
+
+export const oneOf = <const Values extends ReadonlyArray<string>>(...values: Values): Rule<Values[number]> =>
+  rule(Schema.Literals(values), `one of ${values.map((value) => JSON.stringify(value)).join(", ")}`)
+
+export const duration = rule(MillisBetween(0), "a duration")
+
+export const positiveDuration = rule(MillisBetween(Number.MIN_VALUE), "a positive duration")
+
+/** A `DateTime.Input`, decoded to epoch milliseconds. */
+export const time = rule(
+  converted(timeToMillis, Number.isFinite),
+  "a time, such as a Date, a DateTime or \"2030-01-31T10:00:00Z\""
+)
+
+export const schedule = rule(
+  Schema.declare((value): value is Schedule.Schedule<unknown, unknown> => Schedule.isSchedule(value)),
+  "a Schedule"
+)
