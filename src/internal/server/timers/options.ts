@@ -110,8 +110,8 @@ export const parseTimerOptions = (server: string, options: unknown): Result.Resu
   if (otherKind !== undefined) {
     return invalid(otherKind, `cannot be used together with ${kind}: specify only one of them`)
   }
-  const allowed = [kind, "id", "tuid", ...KINDS[kind]!.options]
-  const unknown = Object.keys(options).find((name) => options[name] !== undefined && !allowed.includes(name))
+  const allowed = new Set([kind, "id", "tuid", ...KINDS[kind]!.options])
+  const unknown = Object.keys(options).find((name) => options[name] !== undefined && !allowed.has(name))
   if (unknown !== undefined) return invalid(unknown, `is not an option of a timer that uses ${kind}`)
   return Result.mapBoth(Result.all([Options.parse(ID_RULES, options), KINDS[kind]!.parse(options)]), {
     onFailure: (problem) => new InvalidOption({ server, ...problem }),
