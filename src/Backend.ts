@@ -148,6 +148,11 @@ export interface CommitRequest {
   readonly readConflicts: ReadonlyArray<KeyRange>
   readonly writeConflicts: ReadonlyArray<KeyRange>
   readonly watches: ReadonlyArray<WatchRequest>
+  /**
+   * A hint that another process is likely to be watching a written key. A driver that coalesces its notifications to
+   * other processes must not delay the notification of such a commit. Default: `false`.
+   */
+  readonly isAwaited?: boolean | undefined
 }
 
 /**

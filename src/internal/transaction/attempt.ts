@@ -100,6 +100,8 @@ export class Attempt {
   /** Whether the attempt may use speculative reads, and whether it has used one (`speculation.ts`). */
   maySpeculate = false
   hasSpeculated = false
+  /** Whether another process is likely to be watching a written key (`signalKey` in `watch.ts`). */
+  isAwaited = false
   /**
    * Hooks that run after the body succeeds. Used to defer versionstamped writes, which the body could not read back.
    */
@@ -388,7 +390,7 @@ export class Attempt {
     for (const mutation of this.#versionstampedKeys) mutations.push(mutation)
     const readConflicts = this.#readRanges === undefined ? [] : [...this.#readRanges.values()]
     this.#readKeys.forEach((key, keyString) => readConflicts.push(new Bytes.SingleKeyRange(key, keyString)))
-    return new AttemptCommitRequest(mutations, readConflicts, this.#watches)
+    return new AttemptCommitRequest(mutations, readConflicts, this.#watches, this.isAwaited)
   }
 
   /** The version of the snapshot, which is the version of the newest commit visible to this attempt. */

@@ -11,15 +11,18 @@ export class AttemptCommitRequest implements CommitRequest {
   readonly mutations: ReadonlyArray<Mutation>
   readonly readConflicts: ReadonlyArray<KeyRange>
   readonly watches: ReadonlyArray<WatchRequest>
+  readonly isAwaited: boolean
 
   constructor(
     mutations: ReadonlyArray<Mutation>,
     readConflicts: ReadonlyArray<KeyRange>,
-    watches: ReadonlyArray<WatchRequest>
+    watches: ReadonlyArray<WatchRequest>,
+    isAwaited: boolean
   ) {
     this.mutations = mutations
     this.readConflicts = readConflicts
     this.watches = watches
+    this.isAwaited = isAwaited
   }
 
   get writeConflicts(): ReadonlyArray<KeyRange> {

@@ -90,9 +90,13 @@ export const toPublicWatch = (watch: KeyWatch): Watch => ({
   changed: Effect.onInterrupt(Deferred.await(watch.deferred), () => Effect.sync(watch.cancel))
 })
 
-/** Notifies this process's waiters on `key` as soon as the attempt is pre-committed: visible, but not yet durable. */
+/**
+ * Notifies this process's waiters on `key` as soon as the attempt is pre-committed: visible, but not yet durable. Also
+ * asks the driver to notify other processes without delay.
+ */
 export const signalKey = (target: Pick<Keyspace, "backend">, tx: Attempt, key: Uint8Array): void => {
   const keyString = Bytes.toLatin1(key)
+  tx.isAwaited = true
   tx.onPreCommitted.push(() => target.backend.notifier.notify(keyString))
 }
 
