@@ -1,5 +1,5 @@
 // @module-tag slow
-/** The work of a commit besides its writes: pruning and reading the conflict log, sub-batches, and the WAL flush. */
+/** The work of a commit besides its writes: pruning and reading the conflict log, groups, and the WAL flush. */
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Layer } from "effect"
 import { type Backend, PostgresBackend, Tenant, Transaction } from "effect-dgen"
@@ -61,8 +61,8 @@ describe("the PostgreSQL conflict log", () => {
         // PostgreSQL caches the query plans while the log is still short.
         yield* Effect.replicateEffect(interleavedCommit, 5)
         yield* run(
-          `INSERT INTO ${schema}.conflict_log (partition, version, writer_id, committed_at, keys, begins, ends) ` +
-            `SELECT '', n, 0, now() + interval '1 hour', '{}', '{}', '{}' FROM generate_series(100, ${rows}) n`
+          `INSERT INTO ${schema}.conflict_log (partition, version, committed_at) ` +
+            `SELECT '', n, now() + interval '1 hour' FROM generate_series(100, ${rows}) n`
         )
         yield* Effect.replicateEffect(interleavedCommit, 5)
       }))

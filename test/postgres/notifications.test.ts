@@ -1,19 +1,141 @@
 // @module-tag slow
-/** How often a layer polls for external commits and sends notifications of its own, under fake timers. */
-import { afterEach, assert, beforeEach, describe, it, vi } from "vitest"
+/** How watches learn of commits, and how many queries that costs. */
+import { assert, describe, it } from "@effect/vitest"
+import { Deferred, Effect, Exit } from "effect"
+import type { Backend } from "effect-dgen"
+import * as net from "node:net"
+import { Client } from "pg"
+import { afterEach, beforeEach, vi } from "vitest"
+import { channelName } from "../../src/internal/backend/postgres/listener.ts"
 import { CommitNotifier } from "../../src/internal/backend/postgres/notifier.ts"
-import type { Pool } from "../../src/internal/backend/postgres/pool.ts"
+import { partitionLockId } from "../../src/internal/backend/postgres/partitions.ts"
 import { WatchRegistry } from "../../src/internal/backend/postgres/watches.ts"
-import { bytes } from "../support/driver.ts"
+import { between, bytes, commit, get, put, withDriver, write } from "../support/driver.ts"
+import { withoutFallbackTimers } from "../support/fallbackTimers.ts"
+import { untilTrue } from "../support/until.ts"
+import { backends, freshSchema, run, server, session, untilRows } from "./support.ts"
 
-beforeEach(() => void vi.useFakeTimers())
-afterEach(() => void vi.useRealTimers())
+type Service = Backend.Backend["Service"]
 
-describe("PostgreSQL polling and notifications", () => {
+/** Reads a key and watches it. Returns a `Deferred` that completes when the watch fires. */
+const watch = (backend: Service, key: string) => {
+  const fired = Deferred.makeUnsafe<void>()
+  const fire = () => void Deferred.doneUnsafe(fired, Exit.void)
+  const watches = [{ key: bytes(key), fire, fail: () => {}, onCancel: undefined }]
+  return Effect.as(
+    withDriver(backend, (driver) => Effect.andThen(get(driver, key), commit(driver, [], { watches }))),
+    fired
+  )
+}
+
+/** Returns the text of every query that is sent from now on. */
+const recordQueries = Effect.map(
+  Effect.acquireRelease(
+    Effect.sync(() => vi.spyOn(Client.prototype, "query")),
+    (spy) => Effect.sync(() => spy.mockRestore())
+  ),
+  (spy) => () => spy.mock.calls.map(([query]) => (query as unknown as { readonly text: string }).text)
+)
+
+/** Builds a writer and a reader, and waits until the reader receives notifications. */
+const writerAndReader = Effect.fnUntraced(function*(schema = freshSchema()) {
+  yield* withoutFallbackTimers
+  const [writer, reader] = yield* backends(2, schema)
+  const fired = yield* watch(reader!, "first")
+  yield* untilRows(`SELECT FROM pg_stat_activity WHERE query LIKE '%"${schema}".changes_since%' AND state = 'idle'`)
+  yield* Effect.andThen(write(writer!, put("first", "")), Deferred.await(fired))
+  const [{ store }] = yield* run(`SELECT store FROM ${schema}.meta`)
+  return { writer: writer!, reader: reader!, lockId: partitionLockId(store, ""), queries: yield* recordQueries }
+})
+
+const awaitedWrite = (backend: Service, ...mutations: ReadonlyArray<Backend.Mutation>) =>
+  withDriver(
+    backend,
+    (driver) =>
+      driver.commit({ mutations, readConflicts: [], writeConflicts: [], watches: [], isAwaited: true }, () => {})
+  )
+
+describe("PostgreSQL notifications", () => {
+  it.live("an awaited commit fires another layer's watch without any further query, and so does a range clear", () =>
+    Effect.gen(function*() {
+      const { queries, reader, writer } = yield* writerAndReader()
+      const untouched = yield* watch(reader, "untouched")
+      const clearRange = (begin: string, end: string) => ({ op: "clearRange" as const, ...between(begin, end) })
+      for (let round = 0; round < 20; round++) {
+        const fired = yield* watch(reader, "w")
+        yield* awaitedWrite(writer, clearRange("a", "b"), round % 2 === 0 ? put("w", "") : clearRange("v", "x"))
+        yield* Deferred.await(fired)
+      }
+      assert.isFalse(yield* Deferred.isDone(untouched))
+      // A snapshot is rolled back by a separate query only after a pause, which a busy machine can cause.
+      assert.isAtMost(queries().filter((text) => text === "ROLLBACK").length, 5)
+      assert.lengthOf(queries().filter((text) => text !== "ROLLBACK"), 1 + 2 * 20)
+    }))
+
+  it.live("a watch fires for a commit with too many keys for a notification, and for the last of a series", () =>
+    Effect.gen(function*() {
+      const { reader, writer } = yield* writerAndReader()
+      const many = Array.from({ length: 3_000 }, (_, n) => put(`key ${n}`, ""))
+      const [large, last] = [yield* watch(reader, "key 2999"), yield* watch(reader, "key 30")]
+      yield* Effect.andThen(write(writer, ...many.slice(31)), Deferred.await(large))
+      assert.isFalse(yield* Deferred.isDone(last))
+      for (const mutation of many.slice(0, 31)) yield* write(writer, mutation)
+      yield* Deferred.await(last)
+    }))
+
+  it.live("a notification reveals no key, and a forged notification does not stop later watches", () =>
+    Effect.gen(function*() {
+      const { lockId, reader, writer } = yield* writerAndReader()
+      const outsider = yield* session
+      const payloads: Array<string> = []
+      outsider.client.on("notification", ({ payload }) => payloads.push(payload!))
+      yield* outsider(`LISTEN ${channelName(lockId)}`)
+      const secret = awaitedWrite(writer, { op: "clearRange", ...between("secret", "secret2") }, put("secret", ""))
+      yield* Effect.andThen(Effect.replicateEffect(secret, 2), untilTrue(() => payloads.length === 2))
+      const [first, second] = payloads.map((payload) => Buffer.from(payload.split(" ")[3]!, "base64"))
+      assert.isFalse(first!.includes("secret") || first!.includes(second!.subarray(-8)))
+      const fired = yield* watch(reader, "w")
+      for (const forged of ["x", "1 2 x", `9 9 ${first!.toString("base64")}`]) {
+        yield* outsider(`NOTIFY ${channelName(lockId)}, '${lockId} ${forged}'`)
+      }
+      yield* Effect.andThen(write(writer, put("w", "")), Deferred.await(fired))
+    }))
+
+  it.live("a client that stalls before the end of its commit query does not hold the partition's lock", () =>
+    Effect.gen(function*() {
+      const schema = freshSchema()
+      const SYNC_BYTES = 5
+      let resume = () => {}
+      const proxy = net.createServer((client) => {
+        const upstream = net.connect(server.port, "127.0.0.1")
+        upstream.pipe(client).on("close", () => upstream.destroy())
+        client.on("data", (chunk: Buffer) => {
+          if (!chunk.includes("stalled")) return void upstream.write(chunk)
+          upstream.write(chunk.subarray(0, -SYNC_BYTES))
+          resume = () => upstream.write(chunk.subarray(-SYNC_BYTES))
+        })
+      })
+      yield* Effect.acquireRelease(
+        Effect.callback<void>((done) => void proxy.listen(0, "127.0.0.1", () => done(Effect.void))),
+        () => Effect.sync(() => proxy.close())
+      )
+      const url = server.url.replace(String(server.port), String((proxy.address() as net.AddressInfo).port))
+      const [[stalling], [other]] = [yield* backends(1, schema, url), yield* backends(1, schema)]
+      yield* Effect.forkChild(write(stalling!, put("stalled", "")))
+      yield* untilRows(`SELECT FROM ${schema}.data WHERE key = 'stalled'`)
+      yield* write(other!, put("a", ""))
+      resume()
+    }))
+})
+
+describe("PostgreSQL polling and notification intervals", () => {
+  beforeEach(() => void vi.useFakeTimers())
+  afterEach(() => void vi.useRealTimers())
+
   for (const [isListening, polls] of [[true, 3], [false, 240]] as const) {
     it(`a layer that has a watch and ${isListening ? "is listening" : "is not listening"} polls ${polls} times in its first minute`, async () => {
       const readChanges = vi.fn<ConstructorParameters<typeof WatchRegistry>[0]["readChanges"]>(() =>
-        Promise.resolve({ newestVersion: 0n, isComplete: true, events: [] })
+        Promise.resolve({ newestVersion: 0n, events: [] })
       )
       const registry = new WatchRegistry({ readChanges, subscribe: () => {}, isListening: () => isListening })
       registry.arm({ key: bytes("a"), fire: () => {}, fail: () => {}, onCancel: undefined }, 0n)
@@ -22,17 +144,24 @@ describe("PostgreSQL polling and notifications", () => {
     })
   }
 
-  it("a layer notifies of its first commit immediately, and coalesces the commits within the next 3 ms", async () => {
-    let notifications = 0
-    const connection = { queryColumn: () => Promise.resolve(notifications++) }
-    const pool = { acquire: () => Promise.resolve({ connection, preamble: "" }), release: () => {} }
-    const notifier = new CommitNotifier(pool as unknown as Pool)
-    const counts: Array<number> = []
-    for (const millis of [0, 1, 2, 10, 0]) {
-      notifier.notify(0n, 1n)
-      await vi.advanceTimersByTimeAsync(millis)
-      counts.push(notifications)
-    }
-    assert.deepStrictEqual(counts, [1, 1, 2, 3, 4])
+  it("a layer skips notifications only in a series of its own commits that nothing awaits, and then requests a poll", async () => {
+    const requestPoll = vi.fn<() => Promise<void>>(() => Promise.resolve())
+    const notifier = new CommitNotifier(requestPoll)
+    let version = 0n
+    const commits = (count: number, isAwaited = false) =>
+      Array.from({ length: count }, () => {
+        const notifies = notifier.shouldNotify(isAwaited)
+        notifier.recordCommit(version, ++version, notifies)
+        return Number(notifies)
+      }).join("")
+    assert.strictEqual(commits(6, true), "111111")
+    assert.strictEqual(commits(6), "111000")
+    await vi.advanceTimersByTimeAsync(10)
+    assert.strictEqual(commits(2), "10")
+    version++
+    assert.strictEqual(commits(7), "0111100")
+    assert.lengthOf(requestPoll.mock.calls, 0)
+    await vi.advanceTimersByTimeAsync(20)
+    assert.lengthOf(requestPoll.mock.calls, 1)
   })
 })

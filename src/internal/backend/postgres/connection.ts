@@ -3,13 +3,24 @@
  *
  * Owner: the caller that acquired it from a pool. It has one owner at a time.
  *
- * 1. Each SQL string is sent as one query and relies on no session state from earlier queries. It therefore
+ * 1. Each query is one round trip. It uses unnamed statements and relies on no session state from earlier queries, so it
  *    works through a pooler that assigns each transaction a different session.
  * 2. Any error other than a statement error marks the connection as lost and rejects all pending queries. A query
  *    timeout has the same effect.
+ * 3. A transaction that the previous owner left open is rolled back by the next call of `execute`, in the same query.
  */
 import { ConnectionLost, isConnectionLost } from "./errors.ts"
-import type { PgCallback, PgClient, PgConfig, PgModule, PgNotification, PgResult, PgSubmittable } from "./pgModule.ts"
+import type { Parameter } from "./parameters.ts"
+import type {
+  PgCallback,
+  PgClient,
+  PgConfig,
+  PgModule,
+  PgNotification,
+  PgProtocol,
+  PgResult,
+  PgSubmittable
+} from "./pgModule.ts"
 
 /**
  * Query timeout in milliseconds. It exceeds both the transaction time limit and the time that a commit waits for its
@@ -17,32 +28,48 @@ import type { PgCallback, PgClient, PgConfig, PgModule, PgNotification, PgResult
  */
 export const QUERY_TIMEOUT_MILLIS = 20_000
 
-/** The first column of each row, in PostgreSQL's text format. */
-export type TextColumn = ReadonlyArray<string | null>
+export interface Statement {
+  readonly text: string
+  readonly values: ReadonlyArray<Parameter>
+}
+
+/** The columns of a row, in PostgreSQL's text format. */
+export type Row = ReadonlyArray<string | null>
+
+const ROLLBACK: Statement = { text: "ROLLBACK", values: [] }
 
 /**
- * A query that bypasses the result objects and type parsers of `pg`. The parsers are global, and the application may
- * replace them.
+ * Statements that are sent together. The query bypasses the result objects and type parsers of `pg`, because the
+ * parsers are global and the application may replace them.
  */
-class TextColumnQuery implements PgSubmittable {
+class PipelinedQuery implements PgSubmittable {
+  /** Read by tracing libraries. */
   readonly text: string
   /** Mutable because the query timeout of `pg` and tracing libraries replace it with a wrapper. */
-  callback: PgCallback<TextColumn>
-  readonly #values: Array<string | null> = []
+  callback: PgCallback<ReadonlyArray<Row>>
+  readonly #statements: ReadonlyArray<Statement>
+  readonly #rows: Array<Row>
 
-  constructor(text: string, callback: PgCallback<TextColumn>) {
-    this.text = text
+  constructor(statements: ReadonlyArray<Statement>, rows: Array<Row>, callback: PgCallback<ReadonlyArray<Row>>) {
+    this.text = statements.at(-1)!.text
     this.callback = callback
+    this.#statements = statements
+    this.#rows = rows
   }
 
-  submit(connection: { readonly query: (text: string) => void }): void {
-    connection.query(this.text)
+  submit(protocol: PgProtocol): void {
+    protocol.stream.cork()
+    for (const statement of this.#statements) {
+      protocol.parse(statement)
+      protocol.bind(statement)
+      protocol.execute()
+    }
+    protocol.sync()
+    protocol.stream.uncork()
   }
 
-  handleRowDescription(): void {}
-
-  handleDataRow({ fields }: { readonly fields: TextColumn }): void {
-    this.#values.push(fields[0] ?? null)
+  handleDataRow({ fields }: { readonly fields: Row }): void {
+    this.#rows.push(fields)
   }
 
   handleCommandComplete(): void {}
@@ -52,11 +79,13 @@ class TextColumnQuery implements PgSubmittable {
   }
 
   handleReadyForQuery(): void {
-    this.callback(null, this.#values)
+    this.callback(null, this.#rows)
   }
 }
 
 export class Connection {
+  /** Whether the previous owner may have left a transaction open (invariant 3). */
+  needsRollback = false
   readonly #client: PgClient
   #lostError: Error | undefined
   #onLost: (() => void) | undefined
@@ -112,9 +141,11 @@ export class Connection {
     return results.filter(({ command }) => command === "SELECT").map(({ rows }) => rows)
   }
 
-  /** Runs one or more statements that return at most one column, and returns the values as text. */
-  queryColumn(text: string): Promise<TextColumn> {
-    return this.#send((callback) => this.#client.query(new TextColumnQuery(text, callback)))
+  /** Runs statements in one round trip and returns their rows. After an error, `rows` has those that preceded it. */
+  execute(statements: ReadonlyArray<Statement>, rows: Array<Row> = []): Promise<ReadonlyArray<Row>> {
+    const all = this.needsRollback ? [ROLLBACK, ...statements] : statements
+    this.needsRollback = false
+    return this.#send((callback) => this.#client.query(new PipelinedQuery(all, rows, callback)))
   }
 
   #send<A>(submit: (callback: PgCallback<A>) => void): Promise<A> {

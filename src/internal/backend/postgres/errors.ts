@@ -1,8 +1,8 @@
 /**
  * Maps PostgreSQL errors and connection errors to `BackendError` reasons.
  *
- * 1. A statement error means that the transaction was rolled back. `CommitUnknown` occurs only when the connection of a
- *    commit ends without a response. A FATAL error ends the connection and counts as no response.
+ * 1. A statement error means that the commit was rolled back, unless it can also occur just after the procedure `commit`
+ *    has ended its transaction. Such an error, a lost connection and a FATAL error all map to `CommitUnknown`.
  * 2. An unrecognised error maps to `Unavailable`. Retrying it is safe, and the retry time limit bounds the retries.
  */
 import { TRANSACTION_LIMIT_MILLIS } from "../../../Backend.ts"
@@ -36,6 +36,13 @@ export const isConnectionLost = (cause: unknown): boolean => {
   return serverError === undefined || serverError.severity === "FATAL" || serverError.severity === "PANIC" ||
     serverError.code.startsWith("57P") || serverError.code.startsWith("08")
 }
+
+/** A cancellation or statement timeout, lack of memory, and an internal error can occur at any point of a statement. */
+const ASYNCHRONOUS_ERROR_CODES = new Set(["57014", "53200", "XX000"])
+
+/** Returns whether a commit that failed with the error may have been applied (invariant 1). */
+export const mayHaveCommitted = (cause: unknown): boolean =>
+  isConnectionLost(cause) || ASYNCHRONOUS_ERROR_CODES.has(toServerError(cause)!.code)
 
 const HINTS: Readonly<Record<string, string>> = {
   "25006": "the server or the role is read-only. Connect to the primary (after a failover, to the new primary)",
@@ -74,7 +81,7 @@ const INVALID_ARGUMENT_CODES = new Set([
 const toReason = (cause: unknown, operation: PostgresOperation): BackendError.Reason => {
   const serverError = toServerError(cause)
   const text = formatThrownMessage(cause)
-  if (operation === "commit" && isConnectionLost(cause)) {
+  if (operation === "commit" && mayHaveCommitted(cause)) {
     return new BackendError.CommitUnknown({
       message: `${text}: the commit may have been applied. Check before you retry it`,
       cause

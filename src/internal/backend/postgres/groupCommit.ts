@@ -2,40 +2,41 @@
  * Group commit for one backend layer.
  *
  * Owner: the backend layer. Each partition has at most one group in flight. Requests that arrive in the meantime form
- * the next group.
+ * the next group (`commitGroup.ts`).
  *
- * 1. A group is sent as one query that contains BEGIN, the sub-batches and COMMIT. A client therefore cannot stall
- *    while it holds a partition's lock.
- * 2. Each request completes exactly once. After the group's COMMIT, it gets its version or a conflict. If the
- *    connection is lost, it fails with `CommitUnknown`. If a PostgreSQL error rolls back the group, each request is
- *    retried alone, so that only the request that caused the error fails with it.
+ * 1. A group is one call of the SQL procedure `commit`, which also ends the transaction and notifies other processes.
+ * 2. Each request completes exactly once. After the call, it gets its version or a conflict. If the call's result is
+ *    unknown, it fails with `CommitUnknown`. If a PostgreSQL error rolls back the group, each request is retried alone,
+ *    so that only the request that caused the error fails with it.
  * 3. A request with read conflicts gets its read version before it is sent, even if its transaction read nothing. The
  *    network can delay the request until after its transaction was retried. The early read version makes the delayed
  *    request conflict with the commits made in the meantime.
  * 4. After a group has committed, or may have committed, other processes are notified (`notifier.ts`).
  */
-import { randomBytes } from "node:crypto"
-import type { BackendError } from "../../../BackendError.ts"
-import { TransactionTooOld } from "../../../BackendError.ts"
-import * as Errors from "../../../BackendError.ts"
-import * as Bytes from "../../encoding/bytes.ts"
-import { type CommitInput, commitSql, splitIntoSubBatches } from "./commitBatches.ts"
-import type { TextColumn } from "./connection.ts"
-import { conflictError, isConnectionLost, toBackendError } from "./errors.ts"
+import { BackendError, TransactionTooOld } from "../../../BackendError.ts"
+import { Status } from "./commitFunctions.ts"
+import {
+  type CommitInput,
+  REQUEST_SIGNATURE,
+  requestArguments,
+  SPECULATION_SIGNATURE,
+  speculationArguments,
+  takeGroup
+} from "./commitGroup.ts"
+import type { Row, Statement } from "./connection.ts"
+import { conflictError, mayHaveCommitted, toBackendError } from "./errors.ts"
+import { notifyStatement } from "./listener.ts"
 import { CommitNotifier } from "./notifier.ts"
+import { array, bytea, placeholders, toParameters } from "./parameters.ts"
 import { type Partition, partitionLockId } from "./partitions.ts"
-import type { Checkout, Pool } from "./pool.ts"
+import type { Pool } from "./pool.ts"
 import type { VersionCache } from "./versionCache.ts"
-import type { ReadWriteSet } from "./writeSet.ts"
+import type { CommitEvent } from "./watches.ts"
+import { toVersionstamp } from "./writeSet.ts"
+import { summarize, type SummaryCodec, type WriteSummary } from "./writeSummary.ts"
 
-/** Maximum number of requests in a group. Their conflicts are checked in a single statement. */
-const MAX_GROUP_REQUESTS = 256
-
-/** Estimated SQL size in bytes at which a group accepts no more requests. */
-const MAX_GROUP_BYTES = 4_000_000
-
-/** A writer id that matches no backend layer, so that every backend layer acts on the notification. */
-const NO_WRITER_ID = 0n
+/** Maximum number of requests in a group. */
+const MAX_GROUP_REQUESTS = 1_024
 
 export interface CommitResult {
   readonly version: bigint
@@ -43,73 +44,53 @@ export interface CommitResult {
 }
 
 interface QueuedCommit extends CommitInput {
+  /** See `CommitRequest` in `Backend.ts`. */
+  readonly isAwaited: boolean
   readonly onSuccess: (result: CommitResult) => void
   readonly onFailure: (error: BackendError) => void
 }
 
-type SubBatches = ReadonlyArray<ReadonlyArray<QueuedCommit>>
+type Group = ReadonlyArray<QueuedCommit>
 
 interface CommitQueue {
   readonly waiting: Array<QueuedCommit>
   isBusy: boolean
   /** Number of requests at the head of `waiting` that must be committed one at a time (invariant 2). */
   unbatchedCount: number
+  readonly readPartition: Partition
+  /** The partitions in the order of their advisory lock ids, and these ids. */
   readonly partitions: ReadonlyArray<Partition>
-  /** Advisory lock ids of the partitions, sorted. */
   readonly lockIds: ReadonlyArray<bigint>
+  readonly notifier: CommitNotifier
 }
 
-/** Callbacks through which the backend layer observes its own commits. */
-export interface CommitListeners {
-  readonly onCommit: (partition: Partition, version: bigint, rwSets: ReadonlyArray<ReadWriteSet>) => void
-}
-
-const VERSIONSTAMP_BYTES = 10
-
-const toVersionstamp = (version: bigint, index: number): Uint8Array => {
-  const stamp = new Uint8Array(VERSIONSTAMP_BYTES)
-  Bytes.writeUint32(stamp, 0, Number(version >> 32n))
-  Bytes.writeUint32(stamp, 4, Number(BigInt.asUintN(32, version)))
-  Bytes.writeUint16(stamp, 8, index)
-  return stamp
+export interface GroupCommitterOptions {
+  readonly pool: Pool
+  /** Schema name, quoted as a SQL identifier. */
+  readonly schema: string
+  readonly storeId: string
+  readonly summaries: SummaryCodec
+  readonly versionCache: VersionCache
+  readonly onCommit: (partition: Partition, event: CommitEvent) => void
 }
 
 const snapshotTooOldError = (): BackendError =>
-  new Errors.BackendError({
+  new BackendError({
     reason: new TransactionTooOld({
       message: "the transaction's snapshot is older than the conflict log. Retry the transaction"
     })
   })
 
 export class GroupCommitter {
-  readonly #pool: Pool
-  readonly #schema: string
-  readonly #storeId: string
-  readonly #listeners: CommitListeners
+  readonly #options: GroupCommitterOptions
   readonly #queues = new Map<string, CommitQueue>()
-  readonly #versionCache: VersionCache
-  readonly #notifier: CommitNotifier
-  #inFlight = 0
+  #sql: string | undefined
+  #busyQueues = 0
   /** Set while the backend layer is closing. Called when no request is in flight. */
   #onIdle: (() => void) | undefined
-  #writerId = randomBytes(8).readBigInt64BE(0)
 
-  constructor(pool: Pool, schema: string, storeId: string, versionCache: VersionCache, listeners: CommitListeners) {
-    this.#versionCache = versionCache
-    this.#notifier = new CommitNotifier(pool)
-    this.#pool = pool
-    this.#schema = schema
-    this.#storeId = storeId
-    this.#listeners = listeners
-  }
-
-  /**
-   * Identifies this backend layer's rows in the conflict log, which the backend layer skips when it polls for external
-   * commits. A commit with an unknown result is not reported to local watches, so polling must find it. The id
-   * therefore changes after each such commit.
-   */
-  get writerId(): bigint {
-    return this.#writerId
+  constructor(options: GroupCommitterOptions) {
+    this.#options = options
   }
 
   /** Enqueues a commit. Exactly one of `onSuccess` and `onFailure` is called, once. */
@@ -118,117 +99,120 @@ export class GroupCommitter {
     const { partitions } = request.rwSet
     const queueKey = partitions.length === 1 ? partitions[0]! : partitions.join("\n")
     let queue = this.#queues.get(queueKey)
-    if (queue === undefined) {
-      const lockIds = partitions.map((partition) => partitionLockId(this.#storeId, partition)).sort((a, b) =>
-        a < b ? -1 : a > b ? 1 : 0
-      )
-      queue = { waiting: [], isBusy: false, unbatchedCount: 0, partitions, lockIds }
-      this.#queues.set(queueKey, queue)
-    }
-    this.#inFlight++
+    if (queue === undefined) this.#queues.set(queueKey, queue = this.#makeQueue(partitions))
     queue.waiting.push(request)
-    this.#schedule(queue)
+    if (!queue.isBusy) void this.#run(queue)
   }
 
   /** Resolves when no request is in flight and all notifications have been sent. */
   async drain(): Promise<void> {
-    if (this.#inFlight > 0) await new Promise<void>((resolve) => this.#onIdle = resolve)
-    await this.#notifier.flush()
+    if (this.#busyQueues > 0) await new Promise<void>((resolve) => this.#onIdle = resolve)
+    await Promise.all(Array.from(this.#queues.values(), ({ notifier }) => notifier.flush()))
   }
 
-  #schedule(queue: CommitQueue): void {
-    if (queue.isBusy || queue.waiting.length === 0) return
+  #makeQueue(partitions: ReadonlyArray<Partition>): CommitQueue {
+    const { pool, storeId } = this.#options
+    const locks = partitions.map((partition) => ({ partition, id: partitionLockId(storeId, partition) }))
+      .sort((a, b) => a.id < b.id ? -1 : 1)
+    const lockIds = locks.map(({ id }) => id)
+    return {
+      waiting: [],
+      isBusy: false,
+      unbatchedCount: 0,
+      readPartition: partitions[0]!,
+      partitions: locks.map(({ partition }) => partition),
+      lockIds,
+      notifier: new CommitNotifier(async () => void await pool.execute(lockIds.map((id) => notifyStatement(id))))
+    }
+  }
+
+  async #run(queue: CommitQueue): Promise<void> {
     queue.isBusy = true
-    // Wait so that the other requests submitted in this macrotask join the group.
-    setImmediate(() => void this.#commit(queue))
-  }
-
-  #takeGroup(queue: CommitQueue): ReadonlyArray<QueuedCommit> {
-    if (queue.unbatchedCount > 0) {
-      queue.unbatchedCount--
-      return queue.waiting.splice(0, 1)
-    }
-    let size = 0
-    let count = 0
-    while (count < queue.waiting.length && count < MAX_GROUP_REQUESTS && size < MAX_GROUP_BYTES) {
-      size += queue.waiting[count++]!.rwSet.estimatedSqlBytes
-    }
-    return queue.waiting.splice(0, count)
-  }
-
-  async #commit(queue: CommitQueue): Promise<void> {
-    const group = this.#takeGroup(queue)
-    const subBatches = splitIntoSubBatches(group)
-    const target = {
-      schema: this.#schema,
-      writerId: this.#writerId,
-      partitions: queue.partitions,
-      lockIds: queue.lockIds
-    }
-    const calls = subBatches.map((subBatch) => commitSql(target, subBatch))
-    const sql = `BEGIN ISOLATION LEVEL READ COMMITTED READ WRITE; ${calls.join("; ")}; COMMIT`
-    let checkout: Checkout | undefined
-    let results: TextColumn | undefined
-    try {
-      checkout = await this.#pool.acquire()
-      results = await checkout.connection.queryColumn(checkout.preamble + sql)
-      this.#pool.release(checkout.connection, false)
-    } catch (cause) {
-      if (checkout === undefined) this.#fail(group, toBackendError(cause, "connect"))
-      else {
-        this.#pool.release(checkout.connection, true)
-        if (isConnectionLost(cause)) this.#onConnectionLost(queue)
-        if (isConnectionLost(cause) || group.length === 1) this.#fail(group, toBackendError(cause, "commit"))
-        else this.#retryUnbatched(queue, group)
-      }
-    }
-    // Reset the flag first, because a completion callback may submit a new request synchronously.
+    this.#busyQueues++
+    do {
+      // Wait so that the other requests submitted in this macrotask join the group.
+      await new Promise((resolve) => setImmediate(resolve))
+      const minVersion = this.#options.versionCache.highest(queue.readPartition) + 1n
+      const limit = queue.unbatchedCount > 0 ? 1 : MAX_GROUP_REQUESTS
+      if (queue.unbatchedCount > 0) queue.unbatchedCount--
+      const { group, rejected } = takeGroup(queue.waiting, limit, minVersion)
+      await this.#commit(queue, group, minVersion)
+      // These requests fail only now, so that their retries see the group's writes.
+      for (const request of rejected) request.onFailure(conflictError())
+    } while (queue.waiting.length > 0)
     queue.isBusy = false
-    if (results !== undefined) this.#completeGroup(queue, subBatches, results)
-    this.#schedule(queue)
+    if (--this.#busyQueues === 0) this.#onIdle?.()
   }
 
-  #onConnectionLost({ lockIds }: CommitQueue): void {
-    this.#writerId = randomBytes(8).readBigInt64BE(0)
-    for (const lockId of lockIds) this.#notifier.notify(lockId, NO_WRITER_ID)
-  }
-
-  /** Requeues the requests of a rolled-back group, to be committed one at a time (invariant 2). */
-  #retryUnbatched(queue: CommitQueue, group: ReadonlyArray<QueuedCommit>): void {
-    queue.waiting.unshift(...group)
-    queue.unbatchedCount += group.length
-  }
-
-  #completeGroup({ partitions, lockIds }: CommitQueue, subBatches: SubBatches, results: TextColumn): void {
-    subBatches.forEach((subBatch, index) => {
-      const numbers = results[index]!.slice(1, -1).split(",")
-      const version = BigInt(numbers[0]!)
-      const statuses = numbers.slice(1)
-      const applied = subBatch.filter((_, i) => statuses[i] === "0")
-      const changed = applied.length > 0 ? partitions : []
-      for (const partition of changed) this.#versionCache.update(partition, version)
-      if (changed.length > 0) { for (const lockId of lockIds) this.#notifier.notify(lockId, this.#writerId) }
-      subBatch.forEach((request, i) => {
-        this.#decrementInFlight()
-        if (statuses[i] === "2") this.#versionCache.invalidate(partitions[0]!)
-        if (statuses[i] === "0") request.onSuccess({ version, versionstamp: toVersionstamp(version, i) })
-        else request.onFailure(statuses[i] === "1" ? conflictError() : snapshotTooOldError())
+  async #commit(queue: CommitQueue, group: Group, minVersion: bigint): Promise<void> {
+    const { pool } = this.#options
+    const summary = summarize(group.map(({ rwSet }) => rwSet))
+    const notifies = queue.notifier.shouldNotify(group.some(({ isAwaited }) => isAwaited))
+    const rows: Array<Row> = []
+    let isSent = false
+    let isNotificationLost = false
+    try {
+      const statement = this.#statement(queue, group, minVersion, summary, notifies)
+      await pool.use((connection) => {
+        isSent = true
+        return connection.execute([statement], rows)
       })
-      // Listeners run after the completion callbacks, so that they do not delay the next commit.
-      for (const partition of changed) {
-        this.#listeners.onCommit(partition, version, applied.map(({ rwSet }) => rwSet))
-      }
-    })
-  }
-
-  #fail(group: ReadonlyArray<QueuedCommit>, error: BackendError): void {
-    for (const request of group) {
-      this.#decrementInFlight()
-      request.onFailure(error)
+    } catch (cause) {
+      // The result row is sent after the commit. An error that follows it concerns only the notification.
+      isNotificationLost = rows.length > 0
+      if (!isNotificationLost) return this.#fail(queue, group, cause, isSent)
     }
+    this.#complete(queue, group, rows[0]![0]!, summary, notifies && !isNotificationLost)
   }
 
-  #decrementInFlight(): void {
-    if (--this.#inFlight === 0) this.#onIdle?.()
+  #statement(
+    queue: CommitQueue,
+    group: Group,
+    minVersion: bigint,
+    summary: WriteSummary,
+    notifies: boolean
+  ): Statement {
+    const values = [
+      String(notifies),
+      array("bigint", queue.lockIds),
+      array("bytea", queue.partitions),
+      bytea(queue.readPartition),
+      String(minVersion),
+      this.#options.summaries.encode(summary),
+      ...toParameters(REQUEST_SIGNATURE, requestArguments(group)),
+      ...toParameters(SPECULATION_SIGNATURE, speculationArguments(group))
+    ]
+    return { text: this.#sql ??= `CALL ${this.#options.schema}.commit(NULL,${placeholders(values.length)})`, values }
+  }
+
+  /** Invariant 2. */
+  #fail(queue: CommitQueue, group: Group, cause: unknown, isSent: boolean): void {
+    if (isSent && mayHaveCommitted(cause)) queue.notifier.requestPoll()
+    else if (isSent && group.length > 1) {
+      queue.waiting.unshift(...group)
+      queue.unbatchedCount += group.length
+      return
+    }
+    const error = toBackendError(cause, isSent ? "commit" : "connect")
+    for (const request of group) request.onFailure(error)
+  }
+
+  #complete(queue: CommitQueue, group: Group, result: string, summary: WriteSummary, hasNotified: boolean): void {
+    const { onCommit, versionCache } = this.#options
+    const { notifier, partitions, readPartition } = queue
+    const numbers = result.slice(1, -1).split(",")
+    const version = BigInt(numbers[0]!)
+    const changed = version === 0n ? [] : partitions
+    for (const partition of changed) versionCache.update(partition, version)
+    if (changed.length > 0) notifier.recordCommit(BigInt(numbers[1]!), version, hasNotified)
+    group.forEach((request, index) => {
+      const status = Number(numbers[1 + partitions.length + index])
+      if (status === Status.tooOld) versionCache.invalidate(readPartition)
+      if (status === Status.applied) request.onSuccess({ version, versionstamp: toVersionstamp(version, index) })
+      else request.onFailure(status === Status.conflict ? conflictError() : snapshotTooOldError())
+    })
+    changed.forEach((partition, index) => {
+      onCommit(partition, { previousVersion: BigInt(numbers[1 + index]!), version, summary })
+    })
   }
 }

@@ -10,10 +10,10 @@
  *    closes its connections.
  */
 import * as Effect from "effect/Effect"
-import type * as Scope from "effect/Scope"
+import * as RcMap from "effect/RcMap"
+import * as Scope from "effect/Scope"
 import { Backend } from "../../../Backend.ts"
 import type { BackendError } from "../../../BackendError.ts"
-import * as Bytes from "../../encoding/bytes.ts"
 import * as Directory from "../shared/directory.ts"
 import { LocalNotifier } from "../shared/localNotifier.ts"
 import { Connection } from "./connection.ts"
@@ -21,15 +21,15 @@ import { closedError, toBackendError } from "./errors.ts"
 import { GroupCommitter } from "./groupCommit.ts"
 import { NotificationListener } from "./listener.ts"
 import * as Literals from "./literals.ts"
-import { sendNotifications } from "./notifier.ts"
 import { openStore } from "./openChecks.ts"
-import type { Partition } from "./partitions.ts"
+import { bytea } from "./parameters.ts"
 import { load, type PgConfig, type PgModule } from "./pgModule.ts"
 import { Pool } from "./pool.ts"
 import { SnapshotManager } from "./snapshots.ts"
 import { begin, type PostgresContext } from "./transaction.ts"
 import { VersionCache } from "./versionCache.ts"
-import { type ExternalChanges, WatchRegistry } from "./watches.ts"
+import { WatchRegistry, type WatchRegistryOptions } from "./watches.ts"
+import { SummaryCodec } from "./writeSummary.ts"
 
 export interface PostgresSettings {
   readonly connection: PgConfig
@@ -43,22 +43,15 @@ export interface PostgresSettings {
 /** The size of the commit pool is `maxConnections` divided by this number. */
 const CONNECTIONS_PER_COMMITTER = 4
 
-/** The local notifiers of this process by store id, with their reference counts (invariant 2). */
-const localNotifiers = new Map<string, { readonly notifier: LocalNotifier; layers: number }>()
+/** The local notifiers of this process by store id (invariant 2). The map is created for the first backend layer. */
+let localNotifiers: RcMap.RcMap<string, LocalNotifier> | undefined
 
-const acquireLocalNotifier = (storeId: string): Effect.Effect<LocalNotifier, never, Scope.Scope> =>
-  Effect.map(
-    Effect.acquireRelease(
-      Effect.sync(() => {
-        const entry = localNotifiers.get(storeId) ?? { notifier: new LocalNotifier(), layers: 0 }
-        entry.layers++
-        localNotifiers.set(storeId, entry)
-        return entry
-      }),
-      (entry) => Effect.sync(() => --entry.layers === 0 && localNotifiers.delete(storeId))
-    ),
-    (entry) => entry.notifier
+const acquireLocalNotifier = (storeId: string): Effect.Effect<LocalNotifier, never, Scope.Scope> => {
+  localNotifiers ??= Effect.runSync(
+    Scope.provide(RcMap.make({ lookup: (_: string) => Effect.sync(() => new LocalNotifier()) }), Scope.makeUnsafe())
   )
+  return RcMap.get(localNotifiers, storeId)
+}
 
 /** The internals of a PostgreSQL backend that `transactWith` needs. */
 export interface PostgresInternals {
@@ -107,38 +100,19 @@ interface LayerResources {
 }
 
 const makeChangeReader =
-  (readPool: Pool, schema: string, writerId: () => bigint) =>
-  async (partition: Partition, since: bigint): Promise<ExternalChanges> => {
-    const { connection, preamble } = await readPool.acquire()
-    try {
-      const results = await connection.query(
-        `${preamble}SELECT version, is_complete, keys, begins, ends FROM ` +
-          `${schema}.changes_since(${
-            Literals.bytea(Bytes.fromLatin1(partition))
-          }, ${since}::bigint, ${writerId()}::bigint)`
-      )
-      const [summary, ...rows] = results[0] as unknown as [[string, boolean], ...Array<ChangeRow>]
-      return {
-        newestVersion: BigInt(summary[0]),
-        isComplete: summary[1],
-        events: rows.map(([version, , keys, begins, ends]) => ({
-          version: BigInt(version),
-          keys: keys.map((key) => Bytes.toLatin1(key)),
-          ranges: begins.map((begin, i) => ({ begin: Bytes.toLatin1(begin), end: Bytes.toLatin1(ends[i]!) }))
-        }))
-      }
-    } finally {
-      readPool.release(connection, false)
-    }
+  (readPool: Pool, schema: string, summaries: SummaryCodec): WatchRegistryOptions["readChanges"] =>
+  async (partition, since) => {
+    const text = `SELECT version, summary FROM ${schema}.changes_since($1, $2)`
+    const rows = await readPool.execute([{ text, values: [bytea(partition), String(since)] }])
+    // A partition without commits has no row, and its version is 0.
+    const versions = rows.length === 0 ? [0n] : rows.map(([version]) => BigInt(version!))
+    const events = rows.slice(1).map(([, summary], index) => ({
+      previousVersion: versions[index]!,
+      version: versions[index + 1]!,
+      summary: summaries.decode(summary!)
+    }))
+    return { newestVersion: versions.at(-1)!, events: versions[0] === since ? events : undefined }
   }
-
-type ChangeRow = readonly [
-  version: string,
-  isComplete: boolean,
-  keys: ReadonlyArray<Uint8Array>,
-  begins: ReadonlyArray<Uint8Array>,
-  ends: ReadonlyArray<Uint8Array>
-]
 
 const makeResources = (pg: PgModule, settings: PostgresSettings, storeId: string): LayerResources => {
   const schema = Literals.identifier(settings.schema)
@@ -149,23 +123,41 @@ const makeResources = (pg: PgModule, settings: PostgresSettings, storeId: string
     open
   )
   const versionCache = new VersionCache()
-  const committer = new GroupCommitter(commitPool, schema, storeId, versionCache, {
-    onCommit: (partition, version, rwSets) => watches.recordLocalCommit(partition, version, rwSets)
+  const summaries = new SummaryCodec(storeId)
+  const committer = new GroupCommitter({
+    pool: commitPool,
+    schema,
+    storeId,
+    summaries,
+    versionCache,
+    onCommit: (partition, event) => {
+      watches.of(partition)?.record(event)
+      readPool.recordCommit()
+    }
   })
   const listener = new NotificationListener(storeId, {
     open: () => Connection.open(pg, settings.listen),
-    notify: (channel, payload) => sendNotifications(commitPool, [[channel, payload]]),
-    writerId: () => committer.writerId,
-    onNotification: (partition) => watches.poll(partition),
-    onStatusChange: () => watches.onListenerStatusChange()
+    execute: (statement) => commitPool.execute([statement]),
+    summaries,
+    watchesOf: (partition) => watches.of(partition)!,
+    onNotification: () => readPool.recordCommit()
   })
-  const watches = new WatchRegistry({
-    readChanges: makeChangeReader(readPool, schema, () => committer.writerId),
+  const watches: WatchRegistry = new WatchRegistry({
+    readChanges: makeChangeReader(readPool, schema, summaries),
     subscribe: (partition) => listener.subscribe(partition),
     isListening: (partition) => listener.isListening(partition)
   })
   const snapshots = new SnapshotManager(schema, readPool, versionCache)
-  const context: PostgresContext = { schema, readPool, snapshots, versionCache, committer, watches, isClosed: false }
+  const context: PostgresContext = {
+    schema,
+    readPool,
+    snapshots,
+    versionCache,
+    summaries,
+    committer,
+    watches,
+    isClosed: false
+  }
   return {
     context,
     close: async () => {
@@ -201,23 +193,13 @@ export const make = (
       begin: beginTransaction,
       directory: Directory.make(beginTransaction),
       notifier: yield* acquireLocalNotifier(storeId),
-      advanceVersion: (version) =>
-        Effect.orDie(
-          Effect.tryPromise(async () => {
-            const { connection, preamble } = await context.readPool.acquire()
-            const sequence = `${context.schema}.version`
-            try {
-              await connection.query(
-                `${preamble}SELECT setval('${
-                  sequence.replaceAll("'", "''")
-                }', GREATEST(last_value, ${version}::bigint)) ` +
-                  `FROM ${sequence}`
-              )
-            } finally {
-              context.readPool.release(connection, false)
-            }
-          })
+      advanceVersion: (version) => {
+        const sequence = `${context.schema}.version`
+        const text = `SELECT setval($1, GREATEST(last_value, $2)) FROM ${sequence}`
+        return Effect.promise(async () =>
+          void await context.readPool.execute([{ text, values: [sequence, String(version)] }])
         )
+      }
     })
     internalsByBackend.set(backend, { context, storeId })
     return backend

@@ -6,11 +6,14 @@
  * 1. A partition's subscription becomes active when a probe notification, sent by this backend layer through another
  *    connection, arrives. The probe is needed because a pooler may accept LISTEN and never deliver notifications. An
  *    active subscription misses no notification until the connection is lost.
- * 2. `onNotification` is called once when a subscription becomes active, and for every notification from another
- *    backend layer.
+ * 2. A payload starts with the partition's lock id. The notification of a commit continues with the previous version,
+ *    the commit version and the write summary. Any other payload asks the listener to poll the conflict log.
  */
-import type { Connection } from "./connection.ts"
+import { randomUUID } from "node:crypto"
+import type { Connection, Statement } from "./connection.ts"
 import { type Partition, partitionLockId } from "./partitions.ts"
+import type { PartitionWatches } from "./watches.ts"
+import type { SummaryCodec } from "./writeSummary.ts"
 
 const MIN_RECONNECT_DELAY_MILLIS = 100
 const MAX_RECONNECT_DELAY_MILLIS = 5_000
@@ -23,32 +26,46 @@ const PROBE_RETRY_DELAY_MILLIS = 60_000
 
 /**
  * Number of notification channels. Partitions share channels, so a process also receives notifications for partitions
- * that it does not watch.
+ * that it does not watch. The number is a power of two.
  */
-export const CHANNEL_COUNT = 64n
+const CHANNEL_COUNT = 64n
 
-export const CHANNEL_PREFIX = "effect_dgen_"
+const CHANNEL_PREFIX = "effect_dgen_"
 
 /** Returns the notification channel of the partition with the given lock id. */
 export const channelName = (lockId: bigint): string => `${CHANNEL_PREFIX}${BigInt.asUintN(64, lockId) % CHANNEL_COUNT}`
 
-/** Formats a notification payload: the partition's lock id and the sender's writer id. */
-export const formatPayload = (lockId: bigint, writerId: bigint): string => `${lockId} ${writerId}`
+/** Maximum length of a summary in a payload. PostgreSQL limits a payload to 8,000 bytes. */
+const MAX_SUMMARY_LENGTH = 7_900
+
+const COMMIT_PAYLOAD = /^(\S+) (\d+) (\d+) (\S+)$/
+
+/** Builds a SQL expression that sends the notification of a commit (invariant 2). The arguments are SQL expressions. */
+export const notifySql = (lockId: string, previousVersion: string, version: string, summary: string): string =>
+  `pg_notify('${CHANNEL_PREFIX}' || (${lockId} & ${
+    CHANNEL_COUNT - 1n
+  }), concat_ws(' ', ${lockId}, ${previousVersion}, ` +
+  `${version}, CASE WHEN octet_length(${summary}) <= ${MAX_SUMMARY_LENGTH} THEN ${summary} END))`
+
+/** Returns a statement that sends a notification. By default it asks the partition's listeners to poll. */
+export const notifyStatement = (lockId: bigint, payload = String(lockId)): Statement => ({
+  text: "SELECT pg_notify($1, $2)",
+  values: [channelName(lockId), payload]
+})
 
 export interface ListenerOptions {
   readonly open: () => Promise<Connection>
-  /** Sends a notification through another connection. */
-  readonly notify: (channel: string, payload: string) => Promise<void>
-  readonly writerId: () => bigint
-  readonly onNotification: (partition: Partition) => void
-  /** Called when a subscription becomes active or the connection is lost. */
-  readonly onStatusChange: () => void
+  /** Runs a statement through another connection. */
+  readonly execute: (statement: Statement) => Promise<unknown>
+  readonly summaries: SummaryCodec
+  readonly watchesOf: (partition: Partition) => PartitionWatches
+  /** Called for each notification of a subscribed partition. */
+  readonly onNotification: () => void
 }
 
 interface Subscription {
   readonly partition: Partition
   readonly lockId: bigint
-  isActive: boolean
 }
 
 export class NotificationListener {
@@ -56,6 +73,7 @@ export class NotificationListener {
   readonly #options: ListenerOptions
   /** Keyed by lock id. */
   readonly #subscriptions = new Map<string, Subscription>()
+  readonly #active = new Set<Partition>()
   readonly #probes = new Map<string, () => void>()
   #connection: Connection | undefined
   #isOpening = false
@@ -70,15 +88,14 @@ export class NotificationListener {
 
   subscribe(partition: Partition): void {
     const lockId = partitionLockId(this.#storeId, partition)
-    if (this.#subscriptions.has(String(lockId))) return
-    const subscription = { partition, lockId, isActive: false }
+    const subscription = { partition, lockId }
     this.#subscriptions.set(String(lockId), subscription)
     if (this.#connection === undefined) this.#open()
     else this.#listen(this.#connection, subscription)
   }
 
   isListening(partition: Partition): boolean {
-    return this.#subscriptions.get(String(partitionLockId(this.#storeId, partition)))?.isActive === true
+    return this.#active.has(partition)
   }
 
   async close(): Promise<void> {
@@ -109,8 +126,9 @@ export class NotificationListener {
 
   #onConnectionLost(): void {
     this.#connection = undefined
-    for (const subscription of this.#subscriptions.values()) subscription.isActive = false
-    this.#options.onStatusChange()
+    const lost = [...this.#active]
+    this.#active.clear()
+    for (const partition of lost) this.#options.watchesOf(partition).restartTimer()
     this.#scheduleReconnect()
   }
 
@@ -131,24 +149,27 @@ export class NotificationListener {
 
   /** Runs LISTEN and sends a probe to verify that notifications arrive (invariant 1). */
   #listen(connection: Connection, subscription: Subscription): void {
-    const channel = channelName(subscription.lockId)
-    const probe = `probe ${subscription.lockId} ${this.#options.writerId()}`
+    const { lockId, partition } = subscription
+    const probe = `probe ${randomUUID()}`
     const probeTimer = this.#setTimer(PROBE_TIMEOUT_MILLIS, () => {
       this.#probes.delete(probe)
       this.#setTimer(PROBE_RETRY_DELAY_MILLIS, () => {
-        if (this.#connection === connection && !subscription.isActive) this.#listen(connection, subscription)
+        if (this.#connection === connection && !this.#active.has(partition)) this.#listen(connection, subscription)
       })
     })
     this.#probes.set(probe, () => {
       clearTimeout(probeTimer)
       if (probeTimer !== undefined) this.#timers.delete(probeTimer)
       if (this.#connection !== connection) return
-      subscription.isActive = true
-      this.#options.onStatusChange()
-      this.#options.onNotification(subscription.partition)
+      this.#active.add(partition)
+      const watches = this.#options.watchesOf(partition)
+      watches.restartTimer()
+      watches.poll()
     })
     // Errors can be ignored: a lost connection is reopened, and a probe that could not be sent is repeated.
-    connection.query(`LISTEN ${channel}`).then(() => this.#options.notify(channel, probe)).catch(() => {})
+    connection.query(`LISTEN ${channelName(lockId)}`)
+      .then(() => this.#options.execute(notifyStatement(lockId, probe)))
+      .catch(() => {})
   }
 
   #handleNotification(payload: string): void {
@@ -157,10 +178,13 @@ export class NotificationListener {
       this.#probes.delete(payload)
       return probe()
     }
-    const [lockId, writerId] = payload.split(" ")
-    const subscription = this.#subscriptions.get(lockId ?? "")
-    if (subscription !== undefined && writerId !== String(this.#options.writerId())) {
-      this.#options.onNotification(subscription.partition)
-    }
+    const subscription = this.#subscriptions.get(payload.split(" ", 1)[0]!)
+    if (subscription === undefined) return
+    this.#options.onNotification()
+    const watches = this.#options.watchesOf(subscription.partition)
+    const [, , previous, version, text] = COMMIT_PAYLOAD.exec(payload) ?? []
+    const summary = text === undefined ? undefined : this.#options.summaries.decode(text)
+    if (summary === undefined || BigInt(previous!) >= BigInt(version!)) return watches.poll()
+    watches.recordNotification({ previousVersion: BigInt(previous!), version: BigInt(version!), summary })
   }
 }

@@ -1,72 +1,64 @@
 /**
- * Notifies other processes that a partition has changed. NOTIFY is sent after the commit, in a separate query.
+ * Decides which commits notify other processes. A notification is normally sent by the commit's own query.
  *
- * Owner: the backend layer's `GroupCommitter`.
+ * Owner: the backend layer's `GroupCommitter`. There is one notifier for each commit queue.
  *
- * 1. The notification for the first commit is sent immediately. Notifications for the commits that follow are coalesced
- *    into one query per interval, for all partitions.
- * 2. All pending notifications are sent before the backend layer closes.
+ * 1. A commit notifies if another process is likely to wait for it. Only a backend layer that makes a series of commits
+ *    with no such hint, and with no external commit between them, skips notifications. It then sends one per interval.
+ * 2. A skipped notification is covered by the next one, because a listener that sees a gap in the versions polls the
+ *    conflict log. If no commit follows, a timer or `flush` sends a notification that asks listeners to poll.
  */
-import { channelName, formatPayload } from "./listener.ts"
-import type { Pool } from "./pool.ts"
 
-/**
- * Minimum interval between NOTIFY queries, in milliseconds. A shorter interval wakes watchers sooner, but each query
- * costs a transaction.
- */
-const NOTIFY_INTERVAL_MILLIS = 3
+/** Number of consecutive commits after which notifications are skipped (invariant 1). */
+const MIN_SERIES_LENGTH = 4
 
-type Notification = readonly [channel: string, payload: string]
-
-/**
- * Sends notifications in one query. Channels and payloads contain only numbers and fixed words, so they need no
- * escaping.
- */
-export const sendNotifications = async (pool: Pool, notifications: ReadonlyArray<Notification>): Promise<void> => {
-  const { connection, preamble } = await pool.acquire()
-  try {
-    await connection.queryColumn(
-      preamble + notifications.map(([channel, payload]) => `NOTIFY ${channel}, '${payload}'`).join("; ")
-    )
-  } finally {
-    pool.release(connection, false)
-  }
-}
+/** Interval between notifications during a series, in milliseconds. A skipped one is delayed by at most two intervals. */
+const NOTIFY_INTERVAL_MILLIS = 10
 
 export class CommitNotifier {
-  readonly #pool: Pool
-  /** The writer id to announce for each partition with a pending notification, keyed by lock id. */
-  readonly #pending = new Map<bigint, bigint>()
-  #sending: Promise<void> | undefined
+  readonly #requestPoll: () => Promise<void>
+  #seriesLength = 0
+  #lastVersion = 0n
+  #notifiedAtMillis = -Infinity
+  /** Set while a skipped notification is not yet covered. */
+  #timer: NodeJS.Timeout | undefined
+  #sending: Promise<unknown> = Promise.resolve()
 
-  constructor(pool: Pool) {
-    this.#pool = pool
+  constructor(requestPoll: () => Promise<void>) {
+    this.#requestPoll = requestPoll
   }
 
-  notify(lockId: bigint, writerId: bigint): void {
-    // A backend layer ignores notifications that carry its current writer id. The id changes after a commit with an
-    // unknown result, and this backend layer must then poll the conflict log too. Keeping the earlier id ensures that
-    // it does.
-    if (!this.#pending.has(lockId)) this.#pending.set(lockId, writerId)
-    this.#sending ??= this.#sendPending()
+  /** Returns whether the next commit must notify. */
+  shouldNotify(isAwaited: boolean): boolean {
+    if (isAwaited) this.#seriesLength = 0
+    return this.#seriesLength < MIN_SERIES_LENGTH ||
+      performance.now() - this.#notifiedAtMillis >= NOTIFY_INTERVAL_MILLIS
   }
 
-  /** Resolves when all pending notifications have been sent (invariant 2). */
+  /** Records an applied commit. `previousVersion` is the version that the partition had before it. */
+  recordCommit(previousVersion: bigint, version: bigint, hasNotified: boolean): void {
+    this.#seriesLength = previousVersion === this.#lastVersion ? this.#seriesLength + 1 : 0
+    this.#lastVersion = version
+    if (hasNotified) {
+      this.#notifiedAtMillis = performance.now()
+      this.#cancelTimer()
+    } else this.#timer ??= setTimeout(() => this.requestPoll(), 2 * NOTIFY_INTERVAL_MILLIS)
+  }
+
+  /** Asks all listeners, including this backend layer's, to poll. A failure only delays watches until their next poll. */
+  requestPoll(): void {
+    this.#cancelTimer()
+    this.#sending = this.#requestPoll().catch(() => {})
+  }
+
+  /** Resolves when no notification is outstanding. */
   async flush(): Promise<void> {
+    if (this.#timer !== undefined) this.requestPoll()
     await this.#sending
   }
 
-  async #sendPending(): Promise<void> {
-    while (this.#pending.size > 0) {
-      const notifications = Array.from(
-        this.#pending,
-        ([lockId, writerId]): Notification => [channelName(lockId), formatPayload(lockId, writerId)]
-      )
-      this.#pending.clear()
-      // A failed NOTIFY only delays watchers, because they also poll on a timer.
-      await sendNotifications(this.#pool, notifications).catch(() => {})
-      await new Promise((resolve) => setTimeout(resolve, NOTIFY_INTERVAL_MILLIS))
-    }
-    this.#sending = undefined
+  #cancelTimer(): void {
+    clearTimeout(this.#timer)
+    this.#timer = undefined
   }
 }

@@ -20,9 +20,18 @@ export interface PgNotification {
 /** Called when a query completes. `result` is set if `error` is null. */
 export type PgCallback<A> = (error: Error | null, result?: A) => void
 
+/** Writes the messages of PostgreSQL's extended query protocol. A `Buffer` is bound in binary format. */
+export interface PgProtocol {
+  readonly stream: { readonly cork: () => void; readonly uncork: () => void; readonly destroy: () => void }
+  readonly parse: (message: { readonly text: string }) => void
+  readonly bind: (message: { readonly values: ReadonlyArray<Buffer | string | null> }) => void
+  readonly execute: () => void
+  readonly sync: () => void
+}
+
 /** A custom query object, which sends itself and receives PostgreSQL's protocol messages. */
 export interface PgSubmittable {
-  readonly submit: (connection: { readonly query: (text: string) => void }) => void
+  readonly submit: (protocol: PgProtocol) => void
 }
 
 export interface PgClient {
@@ -37,7 +46,7 @@ export interface PgClient {
     (event: "end", listener: () => void): unknown
     (event: "notification", listener: (message: PgNotification) => void): unknown
   }
-  readonly connection: { readonly stream: { readonly destroy: () => void } }
+  readonly connection: PgProtocol
 }
 
 /** Connection options for `pg`. This library sets some of them itself. */

@@ -6,35 +6,29 @@
  * 1. Every acquired connection is released exactly once. A lost connection is never reused.
  * 2. Waiters are served in FIFO order. If opening a connection fails, the first waiter is rejected. If the pool then
  *    has no connections, no release can serve the remaining waiters, so it tries to open another connection.
- * 3. A transaction left open by the previous user is rolled back before the next user's first statement, or after a
- *    short delay if the connection stays idle. An open snapshot blocks vacuum on all tables.
+ * 3. A transaction left open by the previous user is rolled back by the next user's first query, which saves a round
+ *    trip. An open snapshot prevents the removal of dead rows and occupies a pooler's session, so an idle connection
+ *    is also rolled back after a delay. The delay is short, except for the connection that will be used next.
  */
-import type { Connection } from "./connection.ts"
+import type { Connection, Row, Statement } from "./connection.ts"
 import { closedError } from "./errors.ts"
 
-const ROLLBACK = "ROLLBACK"
-
-/**
- * Delay in milliseconds before an idle connection's open transaction is rolled back. Under load the connection is
- * reused sooner, which saves a round trip.
- */
+/** Delay in milliseconds before an idle connection's open transaction is rolled back. */
 const ROLLBACK_DELAY_MILLIS = 5
 
-/** An acquired connection. */
-export interface Checkout {
-  readonly connection: Connection
-  /** SQL that the caller must prepend to its first query. Empty if no transaction is open. */
-  readonly preamble: string
-}
+/** The connection that will be used next is rolled back after this many milliseconds, or this many commits. */
+const NEXT_ROLLBACK_DELAY_MILLIS = 250
+const NEXT_ROLLBACK_COMMITS = 32
 
 interface IdleConnection {
   readonly connection: Connection
-  /** Rolls back the transaction that the previous user left open. `undefined` if there is none. */
-  readonly rollbackTimer: NodeJS.Timeout | undefined
+  rollbackTimer: NodeJS.Timeout | undefined
+  /** Number of commits since the connection became idle. */
+  commits: number
 }
 
 interface Waiter {
-  readonly resolve: (checkout: Checkout) => void
+  readonly resolve: (connection: Connection) => void
   readonly reject: (error: unknown) => void
 }
 
@@ -54,16 +48,16 @@ export class Pool {
   }
 
   /** Returns an idle connection, if there is one. */
-  #tryAcquire(): Checkout | undefined {
+  #tryAcquire(): Connection | undefined {
     for (let idle = this.#idle.pop(); idle !== undefined; idle = this.#idle.pop()) {
       const { connection, rollbackTimer } = idle
       clearTimeout(rollbackTimer)
-      if (!connection.isLost) return { connection, preamble: rollbackTimer === undefined ? "" : `${ROLLBACK}; ` }
+      if (!connection.isLost) return connection
     }
     return undefined
   }
 
-  acquire(): Promise<Checkout> {
+  acquire(): Promise<Connection> {
     if (this.#closed) return Promise.reject(closedError())
     const free = this.#tryAcquire()
     if (free !== undefined) return Promise.resolve(free)
@@ -73,20 +67,49 @@ export class Pool {
     })
   }
 
+  /** Runs `run` with a connection. It must leave no transaction open. */
+  async use<A>(run: (connection: Connection) => Promise<A>): Promise<A> {
+    const connection = await this.acquire()
+    try {
+      return await run(connection)
+    } finally {
+      this.release(connection, false)
+    }
+  }
+
+  execute(statements: ReadonlyArray<Statement>): Promise<ReadonlyArray<Row>> {
+    return this.use((connection) => connection.execute(statements))
+  }
+
+  /** Records a commit in the store, whose dead rows an open snapshot retains (invariant 3). */
+  recordCommit(): void {
+    const next = this.#idle.at(-1)
+    if (next !== undefined && ++next.commits === NEXT_ROLLBACK_COMMITS) this.#scheduleRollback(next, 0)
+  }
+
   /** Returns a connection to the pool. `inTransaction` must be true if a transaction may still be open on it. */
   release(connection: Connection, inTransaction: boolean): void {
     if (connection.isLost) return
     if (this.#closed) return this.#discard(connection)
+    connection.needsRollback ||= inTransaction
     const waiter = this.#waiters.shift()
-    if (waiter !== undefined) return waiter.resolve({ connection, preamble: inTransaction ? `${ROLLBACK}; ` : "" })
-    const rollBack = () => {
+    if (waiter !== undefined) return waiter.resolve(connection)
+    const idle: IdleConnection = { connection, rollbackTimer: undefined, commits: 0 }
+    const previous = this.#idle.at(-1)
+    if (previous?.connection.needsRollback === true && !connection.needsRollback) return void this.#idle.unshift(idle)
+    if (previous !== undefined) this.#scheduleRollback(previous, ROLLBACK_DELAY_MILLIS)
+    this.#idle.push(idle)
+    this.#scheduleRollback(idle, NEXT_ROLLBACK_DELAY_MILLIS)
+  }
+
+  #scheduleRollback(idle: IdleConnection, millis: number): void {
+    const { connection } = idle
+    if (!connection.needsRollback) return
+    clearTimeout(idle.rollbackTimer)
+    idle.rollbackTimer = setTimeout(() => {
       this.#removeIdle(connection)
-      connection.query(ROLLBACK).then(() => this.release(connection, false), () => this.#discard(connection))
-    }
-    this.#idle.push({
-      connection,
-      rollbackTimer: inTransaction ? setTimeout(rollBack, ROLLBACK_DELAY_MILLIS) : undefined
-    })
+      connection.execute([]).then(() => this.release(connection, false), () => this.#discard(connection))
+    }, millis)
   }
 
   /** Closes all connections. Connections in use are closed when they are released or lost. */

@@ -15,7 +15,6 @@
  */
 import type { KeyRange } from "../../../Backend.ts"
 import * as Bytes from "../../encoding/bytes.ts"
-import * as Literals from "./literals.ts"
 import { isWithinPartition, type Partition, partitionOf } from "./partitions.ts"
 
 /** Maximum number of hints. The least recently used hint is evicted. */
@@ -29,9 +28,6 @@ const MAX_HINTS = 1_000
 const MAX_HINTED_READS = 500
 const BUDGET_GROWTH_FACTOR = 4
 
-/** Maximum number of conflict log rows to check for a hint. */
-const MAX_LOG_ROWS = 1_000
-
 /**
  * Identifies a commit by its version and commit time. The version alone is not unique: if a lagging standby is
  * promoted, it assigns the versions of the lost commits again.
@@ -41,7 +37,7 @@ export interface CommitId {
   readonly time: Uint8Array
 }
 
-interface ScanHint {
+export interface ScanHint {
   readonly key: Uint8Array
   readonly commitId: CommitId
   /** Number of reads that have used the hint since the last read without it. `readBudget` is the maximum. */
@@ -49,30 +45,9 @@ interface ScanHint {
   readonly readBudget: number
 }
 
-/** Defines the SQL function `scan_start`, which returns the key at which a hinted read starts (invariant 2). */
-export const scanStartFunction = (schema: string, plannerSettings: string): string => `
-CREATE FUNCTION ${schema}.scan_start(a_partition bytea, a_version bigint, a_time bytea, a_begin bytea, a_hint bytea)
-RETURNS bytea LANGUAGE plpgsql STABLE ${plannerSettings} AS $$
-BEGIN
-  IF a_time IS DISTINCT FROM (SELECT timestamptz_send(g.committed_at) FROM ${schema}.conflict_log g
-      WHERE g.partition = a_partition AND g.version = a_version)
-    OR EXISTS (SELECT FROM ${schema}.conflict_log g
-      WHERE g.partition = a_partition AND g.version > a_version OFFSET ${MAX_LOG_ROWS}) THEN
-    RETURN a_begin;
-  END IF;
-  RETURN COALESCE((SELECT w.k FROM (SELECT unnest(g.keys) k FROM ${schema}.conflict_log g
-      WHERE g.partition = a_partition AND g.version > a_version) w
-    WHERE w.k >= a_begin AND w.k < a_hint ORDER BY w.k LIMIT 1), a_hint);
-END $$`
-
 export class ScanHints {
-  readonly #schema: string
   /** Keyed by the range's begin key. */
   readonly #hints = new Map<string, ScanHint>()
-
-  constructor(schema: string) {
-    this.#schema = schema
-  }
 
   has({ begin }: KeyRange): boolean {
     return this.#hints.size > 0 && this.#hints.has(Bytes.toLatin1(begin))
@@ -83,17 +58,10 @@ export class ScanHints {
     return this.#hints.size > 0 && (this.#hints.get(Bytes.toLatin1(begin))?.readBudget ?? 0) > BUDGET_GROWTH_FACTOR
   }
 
-  /**
-   * Returns the SQL expression for the start key of a read, or `undefined` if the range has no hint or the hint's
-   * budget is used up.
-   */
-  scanStartSql({ begin }: KeyRange): string | undefined {
+  /** Returns the hint for a read, or `undefined` if the range has no hint or the hint's budget is used up. */
+  usable({ begin }: KeyRange): ScanHint | undefined {
     const hint = this.#hints.get(Bytes.toLatin1(begin))
-    if (hint === undefined || hint.reads >= hint.readBudget) return undefined
-    const { bytea } = Literals
-    const { time, version } = hint.commitId
-    const args = [bytea(Bytes.fromLatin1(partitionOf(begin))), version, bytea(time), bytea(begin), bytea(hint.key)]
-    return `${this.#schema}.scan_start(${args.join(",")})`
+    return hint !== undefined && hint.reads < hint.readBudget ? hint : undefined
   }
 
   /** Updates a range's hint after a forward read. `firstKey` is `undefined` if the range was empty. */

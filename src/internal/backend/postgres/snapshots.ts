@@ -16,19 +16,22 @@
  */
 import { type KeyRange, type KeyValue, TRANSACTION_LIMIT_MILLIS } from "../../../Backend.ts"
 import type { BackendError } from "../../../BackendError.ts"
-import * as Bytes from "../../encoding/bytes.ts"
-import type { Connection } from "./connection.ts"
+import type { Connection, Row, Statement } from "./connection.ts"
 import { closedError, isConnectionLost, toBackendError, transactionTimeoutError } from "./errors.ts"
-import * as Literals from "./literals.ts"
+import { bytea, emptyArguments, placeholders, toParameters } from "./parameters.ts"
 import type { Partition } from "./partitions.ts"
 import type { Pool } from "./pool.ts"
-import { type CommitId, ScanHints } from "./scanHints.ts"
+import { READ_SIGNATURE, SLOW_READ_MICROS } from "./readFunctions.ts"
+import { type CommitId, type ScanHint, ScanHints } from "./scanHints.ts"
 import type { VersionCache } from "./versionCache.ts"
 
-const BEGIN = "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY"
+const BEGIN: Statement = { text: "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY", values: [] }
+
+/** A range read is slow if it takes longer than `SLOW_READ_MICROS` plus this many microseconds per row. */
+const SLOW_READ_PER_ROW_MICROS = 5
 
 /** Maximum number of attempts that share a snapshot. Each attempt waits for the reads of all the others. */
-const MAX_ATTEMPTS_PER_SNAPSHOT = 32
+const MAX_ATTEMPTS_PER_SNAPSHOT = 512
 
 /**
  * Duration in milliseconds for which attempts do not share snapshots after a failure (invariant 4). It matches the
@@ -46,11 +49,7 @@ export interface SnapshotReadRequest {
   readonly onFailure: (error: BackendError) => void
 }
 
-type ReadRow = readonly [index: number, key: Uint8Array | null, value: Uint8Array]
-
-const copyBytes = (bytes: Uint8Array): Uint8Array => new Uint8Array(bytes)
-
-const toVersion = (bytes: Uint8Array): bigint => new DataView(bytes.buffer, bytes.byteOffset).getBigInt64(0)
+const fromHex = (hex: string): Uint8Array => new Uint8Array(Buffer.from(hex, "hex"))
 
 /**
  * Converts a row limit to a valid SQL value. It must accept any number, because a failed statement fails all attempts
@@ -59,51 +58,42 @@ const toVersion = (bytes: Uint8Array): bigint => new DataView(bytes.buffer, byte
 const toLimit = (limit: number): bigint | undefined =>
   limit <= Number.MAX_SAFE_INTEGER ? BigInt(Math.ceil(limit)) : undefined
 
-/** The SQL expression for the start key of each range read that has a scan hint. */
-type ScanStarts = ReadonlyMap<SnapshotReadRequest, string | undefined>
+/** The scan hint of each range read that has one. The value is `undefined` if the read must not use it. */
+type Hints = ReadonlyMap<SnapshotReadRequest, ScanHint | undefined>
 
-/**
- * Builds the statement that performs the requested reads. If `partition` is given, the statement also reads its
- * version.
- */
-const readSql = (
-  schema: string,
-  requests: ReadonlyArray<SnapshotReadRequest>,
-  scanStarts: ScanStarts,
-  partition: Partition | undefined
-): string => {
-  const keys = requests.flatMap(({ key }) => key === undefined ? [] : [key])
-  const ranges = requests.filter((request): request is SnapshotReadRequest & { readonly range: KeyRange } =>
-    request.range !== undefined
-  )
-  const args = [
-    Literals.byteas(keys),
-    scanStarts.size === 0
-      ? Literals.byteas(ranges.map(({ range }) => range.begin))
-      : `ARRAY[${ranges.map((request) => scanStarts.get(request) ?? Literals.bytea(request.range.begin)).join(",")}]`,
-    Literals.byteas(ranges.map(({ range }) => range.end)),
-    Literals.bigints(ranges.map(({ limit }) => toLimit(limit))),
-    Literals.booleans(ranges.map(({ reverse }) => reverse)),
-    partition === undefined ? "NULL::bytea" : Literals.bytea(Bytes.fromLatin1(partition))
-  ]
-  return `SELECT i, k, v FROM ${schema}.read(${args.join(",")})`
+const readArguments = (requests: ReadonlyArray<SnapshotReadRequest>, hints: Hints) => {
+  const args = emptyArguments(READ_SIGNATURE)
+  for (const request of requests) {
+    const { key, limit, range, reverse } = request
+    if (key !== undefined) args.keys.push(key)
+    if (range === undefined) continue
+    args.begins.push(range.begin)
+    args.ends.push(range.end)
+    args.limits.push(toLimit(limit))
+    args.directions.push(reverse ? -1 : 1)
+    if (hints.size === 0) continue
+    const hint = hints.get(request)
+    args.hint_keys.push(hint?.key)
+    args.hint_versions.push(hint?.commitId.version)
+    args.hint_times.push(hint?.commitId.time)
+  }
+  return toParameters(READ_SIGNATURE, args)
 }
 
 /** Creates and shares the snapshots of one backend layer. */
 export class SnapshotManager {
-  readonly schema: string
+  readonly readSql: string
   readonly readPool: Pool
   readonly versionCache: VersionCache
-  readonly scanHints: ScanHints
+  readonly scanHints = new ScanHints()
   /** The snapshot of each partition that attempts can still join (invariant 1). */
   readonly joinable = new Map<Partition, Snapshot>()
   sharingResumesAtMillis = 0
 
   constructor(schema: string, readPool: Pool, versionCache: VersionCache) {
-    this.schema = schema
+    this.readSql = `SELECT i, k, v FROM ${schema}.read(${placeholders(2 + Object.keys(READ_SIGNATURE).length)})`
     this.readPool = readPool
     this.versionCache = versionCache
-    this.scanHints = new ScanHints(schema)
   }
 
   /**
@@ -168,20 +158,15 @@ export class Snapshot {
   async #sendReads(): Promise<void> {
     let requests: ReadonlyArray<SnapshotReadRequest> = []
     try {
-      let preamble = this.#connection === undefined ? await this.#connect() : ""
+      if (this.#connection === undefined) await this.#connect()
       while (this.#pendingReads.length > 0) {
         if (this.#failure !== undefined || this.#leftCount === this.joinedCount) throw this.#failure ?? closedError()
         requests = this.#pendingReads.splice(0)
-        const scanStarts = this.#scanStarts(requests)
-        const sql = readSql(
-          this.#manager.schema,
-          requests,
-          scanStarts,
-          this.version === undefined ? this.#partition : undefined
-        )
-        const [rows] = await this.#connection!.query(preamble + sql)
-        preamble = ""
-        this.#deliverRows(requests, scanStarts, rows as unknown as ReadonlyArray<ReadRow>)
+        const hints = this.#hints(requests)
+        const isFirst = this.version === undefined
+        const values = [bytea(this.#partition), String(isFirst), ...readArguments(requests, hints)]
+        const read = { text: this.#manager.readSql, values }
+        this.#deliverRows(requests, hints, await this.#connection!.execute(isFirst ? [BEGIN, read] : [read]))
         requests = []
       }
     } catch (cause) {
@@ -193,34 +178,24 @@ export class Snapshot {
     this.#releaseIfDone()
   }
 
-  /** Acquires a connection and returns the SQL that must precede the first read. */
-  async #connect(): Promise<string> {
+  async #connect(): Promise<void> {
     const { joinable, readPool } = this.#manager
     try {
-      const { connection, preamble } = await readPool.acquire()
-      this.#connection = connection
+      this.#connection = await readPool.acquire()
       this.#startedMillis = performance.now()
       this.#timer = setTimeout(() => this.#expire(), TRANSACTION_LIMIT_MILLIS)
-      return `${preamble}${BEGIN}; `
     } finally {
       if (joinable.get(this.#partition) === this) joinable.delete(this.#partition)
     }
   }
 
-  #scanStarts(requests: ReadonlyArray<SnapshotReadRequest>): ScanStarts {
+  #hints(requests: ReadonlyArray<SnapshotReadRequest>): Hints {
     const { scanHints } = this.#manager
-    return new Map(
-      requests.filter(({ range }) => range && scanHints.has(range)).map((
-        request
-      ) => [request, scanHints.scanStartSql(request.range!)])
-    )
+    const hinted = requests.filter(({ range }) => range !== undefined && scanHints.has(range))
+    return new Map(hinted.map((request) => [request, scanHints.usable(request.range!)]))
   }
 
-  #deliverRows(
-    requests: ReadonlyArray<SnapshotReadRequest>,
-    scanStarts: ScanStarts,
-    rows: ReadonlyArray<ReadRow>
-  ): void {
+  #deliverRows(requests: ReadonlyArray<SnapshotReadRequest>, hints: Hints, rows: ReadonlyArray<Row>): void {
     const order = [
       ...requests.filter(({ key }) => key !== undefined),
       ...requests.filter(({ range }) => range !== undefined)
@@ -228,22 +203,24 @@ export class Snapshot {
     const rowsByRequest = new Map<SnapshotReadRequest, Array<KeyValue>>(order.map((request) => [request, []]))
     const slow = new Set<SnapshotReadRequest>()
     for (const [index, key, value] of rows) {
-      if (index === 0) this.#commitId = { version: toVersion(value), time: copyBytes(key!) }
-      else if (index < 0) slow.add(order[-index - 1]!)
+      const request = order[Number(index) - 1]
+      if (request === undefined) this.#commitId = { version: BigInt(`0x${value}`), time: fromHex(key!) }
       else {
-        const request = order[index - 1]!
-        rowsByRequest.get(request)!.push({ key: key === null ? request.key! : copyBytes(key), value: copyBytes(value) })
+        const found = rowsByRequest.get(request)!
+        if (key !== null || request.key !== undefined) {
+          found.push({ key: request.key ?? fromHex(key!), value: fromHex(value!) })
+        } else if (parseInt(value!, 16) > SLOW_READ_MICROS + SLOW_READ_PER_ROW_MICROS * found.length) slow.add(request)
       }
     }
     if (this.version === undefined) {
       this.version = this.#commitId?.version ?? 0n
       this.#manager.versionCache.update(this.#partition, this.version)
     }
-    for (const request of new Set([...slow, ...scanStarts.keys()])) {
+    for (const request of new Set([...slow, ...hints.keys()])) {
       if (request.reverse || request.limit === 0 || this.#commitId === undefined) continue
       const outcome = {
         firstKey: rowsByRequest.get(request)![0]?.key,
-        usedHint: scanStarts.get(request) !== undefined,
+        usedHint: hints.get(request) !== undefined,
         isSlow: slow.has(request)
       }
       this.#manager.scanHints.recordRead(this.#partition, this.#commitId, request.range!, outcome)

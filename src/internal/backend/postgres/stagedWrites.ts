@@ -14,43 +14,19 @@
  * 4. The trigger sends the notification inside the transaction, because no library code runs after the commit.
  * 5. A row is never visible to other transactions, because one transaction both inserts and deletes it.
  */
+import type { Mutation } from "../../../Backend.ts"
 import * as Bytes from "../../encoding/bytes.ts"
-import { type CommitInput, requestArguments } from "./commitBatches.ts"
-import { CHANNEL_COUNT, CHANNEL_PREFIX } from "./listener.ts"
+import { type CommitInput, REQUEST_SIGNATURE, requestArguments, SPECULATION_SIGNATURE } from "./commitGroup.ts"
+import { notifySql } from "./listener.ts"
 import * as Literals from "./literals.ts"
-import type { Partition } from "./partitions.ts"
-import { partitionLockId } from "./partitions.ts"
-
-/** The columns that describe the staged requests, in the order of the parameters of `commit`. */
-const COLUMNS = [
-  ["versions", "bigint[]"],
-  ["read_requests", "int[]"],
-  ["reads", "bytea[]"],
-  ["range_requests", "int[]"],
-  ["begins", "bytea[]"],
-  ["ends", "bytea[]"],
-  ["clear_requests", "int[]"],
-  ["clear_begins", "bytea[]"],
-  ["clear_ends", "bytea[]"],
-  ["write_requests", "int[]"],
-  ["write_keys", "bytea[]"],
-  ["write_values", "bytea[]"],
-  ["add_requests", "int[]"],
-  ["add_keys", "bytea[]"],
-  ["operands", "bytea[]"],
-  ["stamp_requests", "int[]"],
-  ["stamp_keys", "bytea[]"],
-  ["stamp_values", "bytea[]"],
-  ["key_offsets", "int[]"],
-  ["value_offsets", "int[]"]
-] as const
-
-const COLUMN_NAMES = COLUMNS.map(([name]) => name)
+import { byteaLiteral, declarations, names, toLiterals } from "./parameters.ts"
+import { type Partition, partitionLockId } from "./partitions.ts"
+import { summarize, type SummaryCodec } from "./writeSummary.ts"
 
 const tableStatement = (s: string): string =>
   `CREATE TABLE ${s}.staged_writes (xact xid8 NOT NULL, partition bytea NOT NULL, lock_id bigint NOT NULL, ` +
-  `user_versions int NOT NULL, ${
-    COLUMNS.map(([name, type]) => `${name} ${type} NOT NULL`).join(", ")
+  `user_versions int NOT NULL, summary text NOT NULL, ${
+    declarations(REQUEST_SIGNATURE, "")
   }, PRIMARY KEY (xact, partition))`
 
 /** Defines `transaction_info`, which returns the current transaction's settings, identity and staged writes as JSON. */
@@ -71,8 +47,8 @@ END $$`
 /** Defines `stage_writes`, which replaces the current transaction's row for a partition (invariant 1). */
 const stageWritesFunction = (s: string): string => `
 CREATE FUNCTION ${s}.stage_writes(a_backend_pid int, a_started_at text, a_previous_count int, a_lock_id bigint,
-  a_partition bytea, a_user_versions int,
-  ${COLUMNS.map(([name, type]) => `a_${name} ${type}`).join(", ")}) RETURNS text LANGUAGE plpgsql VOLATILE AS $$
+  a_partition bytea, a_user_versions int, a_summary text,
+  ${declarations(REQUEST_SIGNATURE)}) RETURNS text LANGUAGE plpgsql VOLATILE AS $$
 DECLARE
   previous_count int;
 BEGIN
@@ -86,9 +62,8 @@ BEGIN
     RAISE EXCEPTION 'effect-dgen: concurrent transactWith calls in one transaction' USING ERRCODE = '55000';
   END IF;
   SET CONSTRAINTS ${s}.commit_staged_writes DEFERRED;
-  INSERT INTO ${s}.staged_writes (xact, partition, lock_id, user_versions, ${COLUMN_NAMES.join(", ")})
-    VALUES (pg_current_xact_id(), a_partition, a_lock_id, a_user_versions,
-      ${COLUMN_NAMES.map((name) => `a_${name}`).join(", ")});
+  INSERT INTO ${s}.staged_writes (xact, partition, lock_id, user_versions, summary, ${names(REQUEST_SIGNATURE, "")})
+    VALUES (pg_current_xact_id(), a_partition, a_lock_id, a_user_versions, a_summary, ${names(REQUEST_SIGNATURE)});
   RETURN '';
 END $$`
 
@@ -103,16 +78,13 @@ BEGIN
     PERFORM pg_advisory_xact_lock(l);
   END LOOP;
   FOR h IN SELECT * FROM ${s}.staged_writes r WHERE r.xact = pg_current_xact_id() ORDER BY r.lock_id LOOP
-    result := ${s}.commit(ARRAY[h.lock_id], ARRAY[h.partition], 0, ${
-  COLUMN_NAMES.map((name) => `h.${name}`).join(", ")
-},
-      NULL, NULL, NULL, NULL, false, NULL, NULL);
-    IF 0 <> ANY (result[2:]) THEN
+    result := ${s}.apply_commit(ARRAY[h.lock_id], ARRAY[h.partition], h.partition, 0, h.summary,
+      ${names(REQUEST_SIGNATURE, "h.")}, ${Object.keys(SPECULATION_SIGNATURE).map(() => "NULL").join(", ")});
+    IF 0 <> ANY (result[3:]) THEN
       RAISE EXCEPTION 'effect-dgen: another transaction may have changed a key that this transaction read. Retry it'
         USING ERRCODE = '40001';
     END IF;
-    PERFORM pg_notify('${CHANNEL_PREFIX}' || ((h.lock_id % ${CHANNEL_COUNT} + ${CHANNEL_COUNT}) % ${CHANNEL_COUNT}),
-      h.lock_id || ' 0');
+    PERFORM ${notifySql("h.lock_id", "result[2]", "result[1]", "h.summary")};
   END LOOP;
   DELETE FROM ${s}.staged_writes r WHERE r.xact = pg_current_xact_id();
   PERFORM set_config('effect_dgen.finalized', pg_current_xact_id()::text, true);
@@ -133,14 +105,7 @@ export const stagedWritesStatements = (s: string): ReadonlyArray<string> => [
 export interface StagedWrites {
   /** The read conflicts of each call, with the version of its snapshot. These entries contain no writes. */
   readonly reads: ReadonlyArray<CommitInput>
-  readonly clears: ReadonlyArray<{ readonly begin: Uint8Array; readonly end: Uint8Array }>
-  /** An `undefined` value clears the key. */
-  readonly writes: ReadonlyArray<{ readonly key: Uint8Array; readonly value: Uint8Array | undefined }>
-  readonly adds: ReadonlyArray<{ readonly key: Uint8Array; readonly operand: Uint8Array }>
-  /** A negative `keyOffset` means that the versionstamp is in the value, at `valueOffset`. */
-  readonly versionstamped: ReadonlyArray<
-    { readonly key: Uint8Array; readonly value: Uint8Array; readonly keyOffset: number; readonly valueOffset: number }
-  >
+  readonly mutations: ReadonlyArray<Mutation>
   /** Number of versionstamp user versions allocated so far. */
   readonly userVersions: number
 }
@@ -159,17 +124,8 @@ export interface UserTransactionInfo {
 type StagedRow =
   & { readonly partition: string; readonly user_versions: number; readonly versions: ReadonlyArray<string | null> }
   & {
-    readonly [Name in Exclude<typeof COLUMN_NAMES[number], "versions">]: ReadonlyArray<any>
+    readonly [Name in Exclude<keyof typeof REQUEST_SIGNATURE, "versions">]: ReadonlyArray<any>
   }
-
-const NO_STAGED_WRITES: StagedWrites = {
-  reads: [],
-  clears: [],
-  writes: [],
-  adds: [],
-  versionstamped: [],
-  userVersions: 0
-}
 
 const decodeBytea = (hex: string): Uint8Array => new Uint8Array(Buffer.from(hex.slice(2), "hex"))
 
@@ -180,50 +136,59 @@ export const parseTransactionInfo = (json: string): UserTransactionInfo => JSON.
 /** Decodes the writes that a transaction has staged for a partition. */
 export const decodeStagedWrites = ({ staged }: UserTransactionInfo, partition: Partition): StagedWrites => {
   const row = staged.find((candidate) => Bytes.toLatin1(decodeBytea(candidate.partition)) === partition)
-  if (row === undefined) return NO_STAGED_WRITES
+  if (row === undefined) return { reads: [], mutations: [], userVersions: 0 }
   const reads = row.versions.map((version, index): CommitInput => {
     const forRequest = <A>(requestNumbers: ReadonlyArray<number>, values: ReadonlyArray<A>) =>
       values.filter((_, i) => requestNumbers[i] === index + 1)
-    const ends = forRequest(row.range_requests, row.ends)
+    const ends = forRequest(row.range_requests, row.range_ends)
     return {
       rwSet: {
         clears: [],
         points: new Map(),
-        versionstamped: [],
-        readKeys: forRequest(row.read_requests, row.reads).map((key) => Bytes.toLatin1(decodeBytea(key))),
-        readRanges: forRequest(row.range_requests, row.begins).map((begin, i) => ({
+        versionstampedKeys: [],
+        readKeys: forRequest(row.read_requests, row.read_keys).map((key) => Bytes.toLatin1(decodeBytea(key))),
+        readRanges: forRequest(row.range_requests, row.range_begins).map((begin, i) => ({
           begin: decodeBytea(begin),
           end: decodeBytea(ends[i])
         })),
         partitions: [partition],
-        estimatedSqlBytes: 0
+        bytes: 0
       },
       readVersion: version === null ? undefined : BigInt(version)
     }
   })
-  return {
-    reads,
-    clears: row.clear_begins.map((begin, i) => ({ begin: decodeBytea(begin), end: decodeBytea(row.clear_ends[i]) })),
-    writes: row.write_keys.map((key, i) => ({
-      key: decodeBytea(key),
-      value: row.write_values[i] === null ? undefined : decodeBytea(row.write_values[i])
-    })),
-    adds: row.add_keys.map((key, i) => ({ key: decodeBytea(key), operand: decodeBytea(row.operands[i]) })),
-    versionstamped: row.stamp_keys.map((key, i) => ({
-      key: decodeBytea(key),
-      value: decodeBytea(row.stamp_values[i]),
-      keyOffset: row.key_offsets[i],
-      valueOffset: row.value_offsets[i]
-    })),
-    userVersions: row.user_versions
-  }
+  return { reads, mutations: decodeMutations(row), userVersions: row.user_versions }
 }
+
+const decodeMutations = (row: StagedRow): ReadonlyArray<Mutation> => [
+  ...row.clear_begins.map((begin, i): Mutation => ({
+    op: "clearRange",
+    begin: decodeBytea(begin),
+    end: decodeBytea(row.clear_ends[i])
+  })),
+  ...row.add_keys.map((key, i): Mutation => ({
+    op: "add",
+    key: decodeBytea(key),
+    operand: decodeBytea(row.add_operands[i])
+  })),
+  ...row.write_stamps.map((stamp, i): Mutation => {
+    const key = decodeBytea(row.write_keys[i])
+    if (row.write_values[i] === null) return { op: "clear", key }
+    const value = decodeBytea(row.write_values[i])
+    if (stamp === 0) return { op: "set", key, value }
+    return { op: stamp > 0 ? "versionstampedKey" : "versionstampedValue", key, value, position: Math.abs(stamp) - 1 }
+  })
+]
 
 /**
  * Builds the statement that stages all of a transaction's requests so far. The last request contains all the writes.
  */
 export const stageWritesSql = (
-  { schema, storeId }: { readonly schema: string; readonly storeId: string },
+  { schema, storeId, summaries }: {
+    readonly schema: string
+    readonly storeId: string
+    readonly summaries: SummaryCodec
+  },
   { backendPid, startedAt }: UserTransactionInfo,
   partition: Partition,
   userVersions: number,
@@ -234,9 +199,10 @@ export const stageWritesSql = (
     Literals.text(startedAt),
     requests.length - 1,
     `${partitionLockId(storeId, partition)}::bigint`,
-    Literals.bytea(Bytes.fromLatin1(partition)),
+    byteaLiteral(partition),
     userVersions,
-    ...requestArguments(requests)
+    Literals.text(summaries.encode(summarize(requests.map(({ rwSet }) => rwSet)))),
+    ...toLiterals(REQUEST_SIGNATURE, requestArguments(requests))
   ]
   return `SELECT ${schema}.stage_writes(${args.join(",")})`
 }

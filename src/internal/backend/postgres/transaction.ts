@@ -31,7 +31,7 @@ import * as Bytes from "../../encoding/bytes.ts"
 import { suspendEager } from "../../runtime/eager.ts"
 import { sameValue } from "../embedded/pendingCommit.ts"
 import { findSpeculativeRead, isAssumedEmpty, type SpeculativeRead } from "../shared/speculation.ts"
-import type { CommitInput } from "./commitBatches.ts"
+import type { CommitInput } from "./commitGroup.ts"
 import { closedError, conflictError, toBackendError, transactionTimeoutError } from "./errors.ts"
 import type { CommitResult, GroupCommitter } from "./groupCommit.ts"
 import { MAX_INDEXED_KEY_BYTES, type Partition, partitionOf } from "./partitions.ts"
@@ -39,9 +39,8 @@ import type { Pool } from "./pool.ts"
 import type { Snapshot, SnapshotManager } from "./snapshots.ts"
 import type { VersionCache } from "./versionCache.ts"
 import type { WatchRegistry } from "./watches.ts"
-import { type ReadWriteSet, toReadWriteSet } from "./writeSet.ts"
-
-const VERSIONSTAMP_BYTES = 10
+import { type ReadWriteSet, toReadWriteSet, VERSIONSTAMP_BYTES } from "./writeSet.ts"
+import type { SummaryCodec } from "./writeSummary.ts"
 
 /** The state that all transactions of a backend layer share. */
 export interface PostgresContext {
@@ -50,6 +49,7 @@ export interface PostgresContext {
   readonly readPool: Pool
   readonly snapshots: SnapshotManager
   readonly versionCache: VersionCache
+  readonly summaries: SummaryCodec
   readonly committer: GroupCommitter
   readonly watches: WatchRegistry
   isClosed: boolean
@@ -108,10 +108,19 @@ export class PostgresTransaction implements DriverTransaction, SpeculativeReads 
       return false
     }
     if (this.#speculationStartMillis !== Infinity) return true
-    if (this.#context.versionCache.get(partition) === undefined) return false
+    if (this.#cachedVersion(partition) === undefined) return false
     this.#partition = partition
     this.#speculationStartMillis = performance.now()
     return true
+  }
+
+  /** Returns a recent version of the partition that is at least that of every acknowledged commit of this layer. */
+  #cachedVersion(partition: Partition): bigint | undefined {
+    const { versionCache, watches } = this.#context
+    const notified = watches.of(partition)?.currentVersion
+    return notified !== undefined && notified >= versionCache.highest(partition)
+      ? notified
+      : versionCache.get(partition)
   }
 
   get #version(): bigint | undefined {
@@ -221,13 +230,9 @@ export class PostgresTransaction implements DriverTransaction, SpeculativeReads 
    * anything.
    */
   async #readGlobalVersion(): Promise<bigint> {
-    const { connection, preamble } = await this.#context.readPool.acquire()
-    try {
-      const results = await connection.query(`${preamble}SELECT last_value FROM ${this.#context.schema}.version`)
-      return BigInt(results[0]![0]![0] as string)
-    } finally {
-      this.#context.readPool.release(connection, false)
-    }
+    const { readPool, schema } = this.#context
+    const [row] = await readPool.execute([{ text: `SELECT last_value FROM ${schema}.version`, values: [] }])
+    return BigInt(row![0]!)
   }
 
   /**
@@ -277,7 +282,7 @@ export class PostgresTransaction implements DriverTransaction, SpeculativeReads 
         ? Effect.succeed({ rwSet, readVersion: this.#version })
         : Effect.fail(multipleDirectoriesError())
     }
-    const cachedVersion = this.#context.versionCache.get(partition)
+    const cachedVersion = this.#cachedVersion(partition)
     if (cachedVersion !== undefined) return Effect.succeed({ rwSet, readVersion: cachedVersion })
     this.#partition = partition
     return Effect.map(this.#read(undefined, undefined), () => ({ rwSet, readVersion: this.#version }))
@@ -292,6 +297,7 @@ export class PostgresTransaction implements DriverTransaction, SpeculativeReads 
       this.#context.committer.submit({
         rwSet,
         readVersion,
+        isAwaited: request.isAwaited === true,
         speculativeReads: this.#speculativeReads && [...this.#speculativeReads.values()],
         onSuccess: (result) => {
           for (const watch of request.watches) this.#arm(watch, rwSet, result)
@@ -309,10 +315,7 @@ export class PostgresTransaction implements DriverTransaction, SpeculativeReads 
   #arm(watch: WatchRequest, rwSet: ReadWriteSet, { version }: CommitResult): void {
     const keyString = Bytes.toLatin1(watch.key)
     const isWritten = rwSet.points.has(keyString) ||
-      rwSet.clears.some(({ begin, end }) => Bytes.toLatin1(begin) <= keyString && keyString < Bytes.toLatin1(end)) ||
-      rwSet.versionstamped.some((mutation) =>
-        mutation.op === "versionstampedValue" && Bytes.toLatin1(mutation.key) === keyString
-      )
+      rwSet.clears.some(({ begin, end }) => Bytes.toLatin1(begin) <= keyString && keyString < Bytes.toLatin1(end))
     this.#context.watches.arm(watch, isWritten ? version : this.#version ?? version)
   }
 }

@@ -29,6 +29,11 @@ export class VersionCache {
     return performance.now() - updatedAtMillis > VERSION_TTL_MILLIS ? undefined : version
   }
 
+  /** Returns the highest version that was recorded for the partition, however long ago. */
+  highest(partition: Partition): bigint {
+    return this.#entry(partition).version
+  }
+
   /** Records that a partition has reached a version. */
   update(partition: Partition, version: bigint): void {
     const entry = this.#entry(partition)

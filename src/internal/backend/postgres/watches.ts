@@ -3,273 +3,236 @@
  *
  * Owner: the backend layer. Each watch has a base version: the version at which its transaction read or wrote the key.
  *
- * 1. A watch fires on the first commit after its base version that wrote its key. The backend layer reports its own
- *    commits directly when they complete. External commits are found by polling the partition's conflict log, which
- *    contains all commits in order.
- * 2. Recent local and external commits are retained for watches that are armed with an older base version. If the base
- *    version is older than the retained commits, the watch fires immediately. Spurious firing is allowed.
- * 3. The conflict log is polled when a notification arrives, when a subscription becomes active, and on a timer. In an
- *    idle store, the timer costs one small query per partition every `LISTENING_POLL_INTERVAL_MILLIS`. The interval is
- *    shorter while notifications are unavailable.
- * 4. A watch is removed before its callback runs, so each watch completes once.
+ * 1. A watch fires on the first commit after its base version whose summary includes its key (`writeSummary.ts`).
+ *    Spurious firing is allowed. A watch is removed before its callback runs, so each watch completes once.
+ * 2. Commits are reported by this backend layer's own commit results, by notifications and by polls of the conflict
+ *    log, in any order and possibly more than once. Each report names the previous version of its partition, so the
+ *    reports form a chain. All commits up to a partition's `position` have been reported.
+ * 3. Recent commits are retained for watches that are armed with an older base version. If the base version is older
+ *    than the retained commits, the watch fires immediately. Arming a watch therefore needs no query.
+ * 4. The conflict log is polled only while a partition has watches: when a notification leaves a gap in the chain or
+ *    has no summary, when a subscription becomes active, and on a timer.
  */
 import type { WatchRequest } from "../../../Backend.ts"
 import type { BackendError } from "../../../BackendError.ts"
 import * as Bytes from "../../encoding/bytes.ts"
+import { SortedMap } from "../embedded/sortedMap.ts"
 import { type Partition, partitionOf } from "./partitions.ts"
-import type { ReadWriteSet } from "./writeSet.ts"
+import { hashKey, type WriteSummary } from "./writeSummary.ts"
 
 /**
- * Poll interval in milliseconds while notifications work. It bounds the delay for a commit whose process crashed before
- * sending NOTIFY.
+ * Poll interval in milliseconds while notifications work. It bounds the delay for a commit whose notification was never
+ * sent, if no other commit follows.
  */
 const LISTENING_POLL_INTERVAL_MILLIS = 30_000
 
-/** Poll interval in milliseconds while notifications are unavailable. */
+/** Poll interval in milliseconds while notifications are unavailable, and after a failed poll. */
 const FALLBACK_POLL_INTERVAL_MILLIS = 250
 
-/** Maximum number of recent commits that a `RecentCommits` buffer retains. */
+/** Maximum number of retained commits per partition (invariant 3). */
 const MAX_RECENT_COMMITS = 256
 
-interface StringRange {
-  readonly begin: string
-  readonly end: string
-}
-
-/** The keys and ranges that one commit wrote. */
-interface CommitEvent {
+/** The report of one commit in one partition (invariant 2). */
+export interface CommitEvent {
+  readonly previousVersion: bigint
   readonly version: bigint
-  readonly keys: ReadonlyArray<string>
-  readonly ranges: ReadonlyArray<StringRange>
-}
-
-interface ArmedWatch {
-  readonly request: WatchRequest
-  readonly baseVersion: bigint
-}
-
-/**
- * A bounded buffer of a partition's local or external commits. It contains all such commits with a version above
- * `completeAbove`.
- */
-class RecentCommits {
-  readonly events: Array<CommitEvent> = []
-  completeAbove: bigint
-
-  constructor(completeAbove: bigint) {
-    this.completeAbove = completeAbove
-  }
-
-  add(event: CommitEvent): void {
-    this.events.push(event)
-    if (this.events.length > MAX_RECENT_COMMITS) this.completeAbove = this.events.shift()!.version
-  }
-
-  /** Returns whether the key was, or may have been, written after `baseVersion`. */
-  mayHaveWritten(key: string, baseVersion: bigint): boolean {
-    return baseVersion < this.completeAbove ||
-      this.events.some((event) => event.version > baseVersion && writesKey(event, key))
-  }
-}
-
-const writesKey = ({ keys, ranges }: CommitEvent, key: string): boolean =>
-  keys.includes(key) || ranges.some(({ begin, end }) => begin <= key && key < end)
-
-interface PartitionState {
-  readonly partition: Partition
-  readonly entries: Map<string, Set<ArmedWatch>>
-  readonly local: RecentCommits
-  /** External commits up to `polledVersion`. */
-  external: RecentCommits
-  polledVersion: bigint
-  isPolling: boolean
-  needsRepoll: boolean
-}
-
-/** The result of polling a partition's conflict log for external commits. */
-export interface ExternalChanges {
-  readonly newestVersion: bigint
-  /** False if the conflict log no longer covers the whole interval since the previous poll. */
-  readonly isComplete: boolean
-  readonly events: ReadonlyArray<CommitEvent>
+  /** `undefined` means that the commit may have written any key. */
+  readonly summary: WriteSummary | undefined
 }
 
 export interface WatchRegistryOptions {
-  readonly readChanges: (partition: Partition, since: bigint) => Promise<ExternalChanges>
-  /**
-   * Subscribes to a partition's notifications. The backend layer calls `poll` each time the subscription becomes
-   * active.
-   */
+  /** Returns the newest version, and the commits after `since` if the conflict log still has all of them. */
+  readonly readChanges: (
+    partition: Partition,
+    since: bigint
+  ) => Promise<{ readonly newestVersion: bigint; readonly events: ReadonlyArray<CommitEvent> | undefined }>
+  /** Subscribes to a partition's notifications. The backend layer calls `poll` each time that takes effect. */
   readonly subscribe: (partition: Partition) => void
   readonly isListening: (partition: Partition) => boolean
 }
 
-export class WatchRegistry {
-  readonly #states = new Map<Partition, PartitionState>()
+interface ArmedWatch {
+  readonly request: WatchRequest
+  readonly key: string
+  readonly hash: number
+  readonly baseVersion: bigint
+}
+
+const includes = (summary: WriteSummary | undefined, { hash, key }: ArmedWatch): boolean =>
+  summary === undefined || summary.keyHashes.includes(hash) ||
+  summary.ranges.some(([begin, end]) => begin <= key && key < end)
+
+/** The watches of one partition. */
+export class PartitionWatches {
+  readonly #partition: Partition
   readonly #options: WatchRegistryOptions
+  readonly #byHash = new Map<number, Set<ArmedWatch>>()
+  readonly #byKey = new SortedMap<Set<ArmedWatch>>()
+  /** The reported commits above `#retainedAbove`, keyed by their previous version. */
+  readonly #recent = new Map<bigint, CommitEvent>()
+  #retainedAbove = 0n
+  #position = 0n
+  /** Whether there may be commits above `#position` that only a poll will report. */
+  #needsPoll = true
+  #isPolling = false
   #timer: NodeJS.Timeout | undefined
-  #count = 0
+
+  constructor(partition: Partition, options: WatchRegistryOptions) {
+    this.#partition = partition
+    this.#options = options
+  }
+
+  /** The newest version of the partition, except for notifications in transit. `undefined` if it is not known. */
+  get currentVersion(): bigint | undefined {
+    return this.#needsPoll || this.#isPolling || !this.#options.isListening(this.#partition)
+      ? undefined
+      : this.#position
+  }
+
+  /** Registers a watch, or fires it immediately if its key may have changed since `baseVersion`. */
+  arm(request: WatchRequest, baseVersion: bigint): void {
+    const key = Bytes.toLatin1(request.key)
+    const watch: ArmedWatch = { request, key, hash: hashKey(key), baseVersion }
+    if (this.#byHash.size === 0 && this.currentVersion === undefined && baseVersion > this.#position) {
+      // No watch needs the commits that were missed.
+      this.#retainedAbove = baseVersion > this.#retainedAbove ? baseVersion : this.#retainedAbove
+      this.#advance(baseVersion)
+    }
+    if (baseVersion < this.#retainedAbove) return request.fire()
+    for (const { summary, version } of this.#recent.values()) {
+      if (version > baseVersion && includes(summary, watch)) return request.fire()
+    }
+    this.#byHash.set(watch.hash, (this.#byHash.get(watch.hash) ?? new Set<ArmedWatch>()).add(watch))
+    this.#byKey.set(key, (this.#byKey.get(key) ?? new Set<ArmedWatch>()).add(watch))
+    request.isReliable = true
+    request.onCancel = () => this.#remove(watch)
+    if (this.#timer === undefined) this.restartTimer()
+    if (this.#needsPoll && this.#options.isListening(this.#partition)) this.poll()
+  }
+
+  /** Records a commit and fires the watches on its keys. */
+  record(event: CommitEvent): void {
+    const { previousVersion, summary, version } = event
+    if (this.#recent.get(previousVersion)?.version === version) return
+    this.#recent.set(previousVersion, event)
+    this.#advance(this.#position)
+    if (this.#recent.size > MAX_RECENT_COMMITS) {
+      const oldest = this.#recent.values().next().value!
+      this.#recent.delete(oldest.previousVersion)
+      if (oldest.version > this.#retainedAbove) this.#retainedAbove = oldest.version
+    }
+    if (this.#byHash.size === 0) return
+    const matches = summary === undefined ? this.#all() : []
+    for (const hash of summary?.keyHashes ?? []) for (const watch of this.#byHash.get(hash) ?? []) matches.push(watch)
+    for (const [begin, end] of summary?.ranges ?? []) {
+      for (const [, watches] of this.#byKey.range(begin, end)) for (const watch of watches) matches.push(watch)
+    }
+    for (const watch of matches) if (watch.baseVersion < version && this.#remove(watch)) watch.request.fire()
+  }
+
+  /** Records the commit of a notification, and polls if earlier commits are missing (invariant 4). */
+  recordNotification(event: CommitEvent): void {
+    this.record(event)
+    if (this.#position < event.version) this.poll()
+  }
+
+  /** Polls the conflict log, or remembers to do so when a watch is armed. */
+  poll(): void {
+    this.#needsPoll = true
+    if (this.#isPolling || this.#byHash.size === 0) return
+    this.#isPolling = true
+    this.#needsPoll = false
+    const since = this.#position
+    this.#options.readChanges(this.#partition, since).then(
+      ({ events, newestVersion }) => {
+        if (events === undefined) this.#reset(newestVersion)
+        else for (const event of events) this.record(event)
+        this.#advance(newestVersion > this.#position ? newestVersion : this.#position)
+        this.#isPolling = false
+        if (this.#needsPoll) this.poll()
+      },
+      () => {
+        this.#isPolling = false
+        this.#needsPoll = true
+        this.restartTimer(FALLBACK_POLL_INTERVAL_MILLIS)
+      }
+    )
+  }
+
+  /** Restarts the poll timer, which runs until it finds no watches. */
+  restartTimer(
+    millis = this.#options.isListening(this.#partition) ? LISTENING_POLL_INTERVAL_MILLIS : FALLBACK_POLL_INTERVAL_MILLIS
+  ): void {
+    clearTimeout(this.#timer)
+    this.#timer = this.#byHash.size === 0 ? undefined : setTimeout(() => {
+      this.restartTimer()
+      this.poll()
+    }, millis)
+  }
+
+  close(failure: BackendError): void {
+    for (const watch of this.#all()) if (this.#remove(watch)) watch.request.fail(failure)
+    this.restartTimer()
+  }
+
+  /** Moves the position to `version`, and from there along the chain of reported commits. */
+  #advance(version: bigint): void {
+    this.#position = version
+    for (let next = this.#recent.get(version); next !== undefined; next = this.#recent.get(next.version)) {
+      this.#position = next.version
+    }
+  }
+
+  /** Starts again at `version`, because the conflict log was trimmed or a lagging standby was promoted. */
+  #reset(version: bigint): void {
+    for (const { version: reported } of this.#recent.values()) if (reported > version) this.#needsPoll = true
+    this.#recent.clear()
+    this.#position = this.#retainedAbove = version
+    for (const watch of this.#all()) if (this.#remove(watch)) watch.request.fire()
+  }
+
+  #all(): Array<ArmedWatch> {
+    return Array.from(this.#byHash.values()).flatMap((watches) => [...watches])
+  }
+
+  /** Returns whether the watch was still armed. */
+  #remove(watch: ArmedWatch): boolean {
+    const [withHash, withKey] = [this.#byHash.get(watch.hash), this.#byKey.get(watch.key)]
+    if (withHash?.delete(watch) !== true) return false
+    if (withHash.size === 0) this.#byHash.delete(watch.hash)
+    if (withKey!.delete(watch) && withKey!.size === 0) this.#byKey.delete(watch.key)
+    return true
+  }
+}
+
+export class WatchRegistry {
+  readonly #partitions = new Map<Partition, PartitionWatches>()
+  readonly #options: WatchRegistryOptions
+  /** Set when the backend layer closes. A commit that is still in flight can arm a watch afterwards. */
+  #failure: BackendError | undefined
 
   constructor(options: WatchRegistryOptions) {
     this.#options = options
   }
 
-  /** Registers a watch, or fires it immediately if its key may have changed since `baseVersion`. */
   arm(request: WatchRequest, baseVersion: bigint): void {
+    if (this.#failure !== undefined) return request.fail(this.#failure)
     const partition = partitionOf(request.key)
-    const key = Bytes.toLatin1(request.key)
-    const state = this.#stateFor(partition)
-    if (state.entries.size === 0) {
-      state.polledVersion = baseVersion
-      state.external = new RecentCommits(baseVersion)
+    let watches = this.#partitions.get(partition)
+    if (watches === undefined) {
+      this.#partitions.set(partition, watches = new PartitionWatches(partition, this.#options))
+      this.#options.subscribe(partition)
     }
-    if (state.local.mayHaveWritten(key, baseVersion) || state.external.mayHaveWritten(key, baseVersion)) {
-      return request.fire()
-    }
-    const entry: ArmedWatch = { request, baseVersion }
-    const entries = state.entries.get(key)
-    if (entries === undefined) state.entries.set(key, new Set([entry]))
-    else entries.add(entry)
-    this.#count++
-    request.isReliable = true
-    request.onCancel = () => this.#remove(state, key, entry)
-    this.#options.subscribe(partition)
-    if (this.#timer === undefined) this.#schedule()
-    if (state.entries.size === 1 && this.#options.isListening(partition)) this.poll(partition)
+    watches.arm(request, baseVersion)
   }
 
-  /** Records a commit of this backend layer and fires the watches on the keys that it wrote. */
-  recordLocalCommit(partition: Partition, version: bigint, rwSets: ReadonlyArray<ReadWriteSet>): void {
-    const state = this.#stateFor(partition)
-    const keys: Array<string> = []
-    const ranges: Array<StringRange> = []
-    for (const { clears, points, versionstamped } of rwSets) {
-      for (const key of points.keys()) keys.push(key)
-      for (const mutation of versionstamped) {
-        if (mutation.op === "versionstampedValue") keys.push(Bytes.toLatin1(mutation.key))
-      }
-      for (const { begin, end } of clears) ranges.push({ begin: Bytes.toLatin1(begin), end: Bytes.toLatin1(end) })
-    }
-    const event = { version, keys, ranges }
-    state.local.add(event)
-    this.#fireMatching(state, event)
-  }
-
-  /** Polls a partition's conflict log for external commits. Does nothing if the partition has no watches. */
-  poll(partition: Partition): void {
-    const state = this.#states.get(partition)
-    if (state === undefined || state.entries.size === 0) return
-    if (state.isPolling) {
-      state.needsRepoll = true
-      return
-    }
-    state.isPolling = true
-    state.needsRepoll = false
-    const { external, polledVersion } = state
-    this.#options.readChanges(partition, polledVersion).then(
-      (changes) => {
-        state.isPolling = false
-        if (state.external === external) this.#applyChanges(state, changes)
-        if (state.needsRepoll || state.external !== external) this.poll(partition)
-      },
-      () => {
-        // The timer retries the poll.
-        state.isPolling = false
-      }
-    )
-  }
-
-  /** The partitions that have at least one watch. */
-  get partitions(): ReadonlyArray<Partition> {
-    return Array.from(this.#states.values()).filter(({ entries }) => entries.size > 0).map(({ partition }) => partition)
+  /** Returns the watches of a partition, or `undefined` if it never had one. */
+  of(partition: Partition): PartitionWatches | undefined {
+    return this.#partitions.get(partition)
   }
 
   close(failure: BackendError): void {
-    clearTimeout(this.#timer)
-    this.#timer = undefined
-    for (const state of this.#states.values()) {
-      for (const entries of Array.from(state.entries.values())) {
-        for (const { request } of Array.from(entries)) {
-          request.onCancel?.()
-          request.fail(failure)
-        }
-      }
-    }
-  }
-
-  #applyChanges(state: PartitionState, { events, isComplete, newestVersion }: ExternalChanges): void {
-    if (newestVersion > state.polledVersion) state.polledVersion = newestVersion
-    if (!isComplete) {
-      state.external = new RecentCommits(state.polledVersion)
-      for (const [key, entries] of Array.from(state.entries)) {
-        for (const entry of Array.from(entries)) this.#fire(state, key, entry)
-      }
-      return
-    }
-    for (const event of events) {
-      state.external.add(event)
-      this.#fireMatching(state, event)
-    }
-  }
-
-  #fireMatching(state: PartitionState, event: CommitEvent): void {
-    if (state.entries.size === 0) return
-    const fireKey = (key: string) => {
-      const entries = state.entries.get(key)
-      if (entries === undefined) return
-      for (const entry of Array.from(entries)) {
-        if (entry.baseVersion < event.version) this.#fire(state, key, entry)
-      }
-    }
-    for (const key of event.keys) fireKey(key)
-    for (const { begin, end } of event.ranges) {
-      for (const key of Array.from(state.entries.keys())) if (begin <= key && key < end) fireKey(key)
-    }
-  }
-
-  #fire(state: PartitionState, key: string, entry: ArmedWatch): void {
-    this.#remove(state, key, entry)
-    entry.request.fire()
-  }
-
-  #remove(state: PartitionState, key: string, entry: ArmedWatch): void {
-    const entries = state.entries.get(key)
-    if (entries === undefined || !entries.delete(entry)) return
-    if (entries.size === 0) state.entries.delete(key)
-    if (--this.#count > 0) return
-    clearTimeout(this.#timer)
-    this.#timer = undefined
-  }
-
-  #stateFor(partition: Partition): PartitionState {
-    let state = this.#states.get(partition)
-    if (state === undefined) {
-      state = {
-        partition,
-        entries: new Map(),
-        local: new RecentCommits(-1n),
-        external: new RecentCommits(-1n),
-        polledVersion: 0n,
-        isPolling: false,
-        needsRepoll: false
-      }
-      this.#states.set(partition, state)
-    }
-    return state
-  }
-
-  /** Adjusts the poll interval after notifications became available or unavailable. */
-  onListenerStatusChange(): void {
-    if (this.#timer !== undefined) this.#schedule()
-  }
-
-  /** Restarts the poll timer (invariant 3). */
-  #schedule(): void {
-    clearTimeout(this.#timer)
-    const needsFallback = this.partitions.some((partition) => !this.#options.isListening(partition))
-    this.#timer = setTimeout(() => {
-      for (const partition of this.partitions) this.poll(partition)
-      this.#schedule()
-    }, needsFallback ? FALLBACK_POLL_INTERVAL_MILLIS : LISTENING_POLL_INTERVAL_MILLIS)
+    this.#failure = failure
+    for (const watches of this.#partitions.values()) watches.close(failure)
   }
 }

@@ -1,6 +1,6 @@
 /**
- * Reduces a commit request to its read conflicts and the four kinds of write that the SQL function `commit` applies, in
- * this order: range clears, sets and clears of single keys, atomic adds, and versionstamped writes.
+ * Reduces a commit request to its read conflicts and its writes, which apply in this order: range clears, at most one
+ * mutation per key, and versionstamped keys.
  */
 import type { CommitRequest, KeyRange, Mutation } from "../../../Backend.ts"
 import { BackendError, InvalidArgument } from "../../../BackendError.ts"
@@ -8,116 +8,97 @@ import * as Bytes from "../../encoding/bytes.ts"
 import { addBytes } from "../../encoding/counters.ts"
 import { type Partition, partitionOf, partitionOfRange } from "./partitions.ts"
 
-export type PointMutation = Extract<Mutation, { readonly op: "set" | "clear" | "add" }>
-export type VersionstampedMutation = Extract<Mutation, { readonly op: "versionstampedKey" | "versionstampedValue" }>
+type VersionstampedKey = Extract<Mutation, { readonly op: "versionstampedKey" }>
+type PointMutation = Exclude<Mutation, { readonly op: "clearRange" | "versionstampedKey" }>
 
 export interface ReadWriteSet {
+  /** Neither `clears` nor `readRanges` contains an empty or inverted range. */
   readonly clears: ReadonlyArray<KeyRange>
   /** Keyed by the key as a latin1 string. */
   readonly points: ReadonlyMap<string, PointMutation>
-  readonly versionstamped: ReadonlyArray<VersionstampedMutation>
+  readonly versionstampedKeys: ReadonlyArray<VersionstampedKey>
   readonly readKeys: ReadonlyArray<string>
   readonly readRanges: ReadonlyArray<KeyRange>
   /** The partitions that the request reads or writes. If it reads a partition, that partition is first. */
   readonly partitions: ReadonlyArray<Partition>
-  /** Approximate size of the request as SQL text. */
-  readonly estimatedSqlBytes: number
+  /** Total length of the keys and values. */
+  readonly bytes: number
 }
 
 const throwInvalidArgument = (message: string): never => {
   throw new BackendError({ reason: new InvalidArgument({ message }) })
 }
 
-const VERSIONSTAMP_BYTES = 10
+export const VERSIONSTAMP_BYTES = 10
 
-/** Returns the range of all keys that a versionstamped key can become. */
+const MAX_VERSIONSTAMP = "\xff".repeat(VERSIONSTAMP_BYTES)
+
+export const toVersionstamp = (version: bigint, index: number): Uint8Array => {
+  const stamp = new Uint8Array(VERSIONSTAMP_BYTES)
+  Bytes.writeUint32(stamp, 0, Number(version >> 32n))
+  Bytes.writeUint32(stamp, 4, Number(BigInt.asUintN(32, version)))
+  Bytes.writeUint16(stamp, 8, index)
+  return stamp
+}
+
+/** Returns the range of the keys that a versionstamped key can become with `minStamp` or a later versionstamp. */
 export const versionstampedKeyRange = (
-  mutation: Extract<VersionstampedMutation, { readonly op: "versionstampedKey" }>
-): KeyRange => {
-  const begin = mutation.key.slice().fill(0, mutation.position, mutation.position + VERSIONSTAMP_BYTES)
-  return {
-    begin,
-    end: Bytes.keyAfter(mutation.key.slice().fill(0xff, mutation.position, mutation.position + VERSIONSTAMP_BYTES))
-  }
+  { key, position }: VersionstampedKey,
+  minStamp = "\0".repeat(VERSIONSTAMP_BYTES)
+): readonly [begin: string, end: string] => {
+  const keyString = Bytes.toLatin1(key)
+  const [before, after] = [keyString.slice(0, position), keyString.slice(position + VERSIONSTAMP_BYTES)]
+  return [before + minStamp + after, `${before}${MAX_VERSIONSTAMP}${after}\0`]
 }
 
 class WriteSetBuilder {
   readonly clears: Array<KeyRange> = []
   readonly points = new Map<string, PointMutation>()
-  versionstamped: Array<VersionstampedMutation> = []
+  versionstampedKeys: Array<VersionstampedKey> = []
 
   apply(mutation: Mutation): void {
-    switch (mutation.op) {
-      case "clearRange":
-        return this.#clearRange(mutation)
-      case "versionstampedKey":
-        this.versionstamped.push(mutation)
-        return
-      case "versionstampedValue":
-        this.points.delete(Bytes.toLatin1(mutation.key))
-        this.#removeVersionstampedValue(Bytes.toLatin1(mutation.key))
-        this.versionstamped.push(mutation)
-        return
-      case "add":
-        return this.#add(mutation.key, mutation.operand)
-      default: {
-        const keyString = Bytes.toLatin1(mutation.key)
-        this.#removeVersionstampedValue(keyString)
-        this.points.set(keyString, mutation)
-      }
-    }
+    if (mutation.op === "clearRange") this.#clearRange(mutation)
+    else if (mutation.op === "versionstampedKey") this.versionstampedKeys.push(mutation)
+    else if (mutation.op === "add") this.#add(mutation)
+    else this.points.set(Bytes.toLatin1(mutation.key), mutation)
   }
 
-  #removeVersionstampedValue(keyString: string): void {
-    if (this.versionstamped.length === 0) return
-    this.versionstamped = this.versionstamped.filter((mutation) =>
-      mutation.op === "versionstampedKey" || Bytes.toLatin1(mutation.key) !== keyString
-    )
-  }
-
+  /** An attempt lists its range clears first, so there are usually no earlier writes to scan. */
   #clearRange(range: KeyRange): void {
     const begin = Bytes.toLatin1(range.begin)
     const end = Bytes.toLatin1(range.end)
+    if (begin >= end) return
     for (const keyString of this.points.keys()) if (begin <= keyString && keyString < end) this.points.delete(keyString)
-    this.versionstamped = this.versionstamped.filter((mutation) => {
-      const keys = mutation.op === "versionstampedKey"
-        ? versionstampedKeyRange(mutation)
-        : Bytes.singleKeyRange(mutation.key)
-      const [first, last] = [Bytes.toLatin1(keys.begin), Bytes.toLatin1(keys.end)]
+    this.versionstampedKeys = this.versionstampedKeys.filter((mutation) => {
+      const [first, last] = versionstampedKeyRange(mutation)
       if (last <= begin || end <= first) return true
       if (begin <= first && last <= end) return false
       return throwInvalidArgument(
         "cannot clear a range that may contain a versionstamped key written in the same transaction"
       )
     })
-    this.clears.push({ begin: range.begin, end: range.end })
+    this.clears.push(range)
   }
 
-  #add(key: Uint8Array, operand: Uint8Array): void {
+  #add(mutation: Extract<Mutation, { readonly op: "add" }>): void {
+    const { key, operand } = mutation
     const keyString = Bytes.toLatin1(key)
-    if (
-      this.versionstamped.some((mutation) =>
-        mutation.op === "versionstampedValue" && Bytes.toLatin1(mutation.key) === keyString
-      )
-    ) {
-      return throwInvalidArgument("cannot add to a versionstamped value in the transaction that wrote it")
-    }
     const previous = this.points.get(keyString)
-    if (previous?.op === "add") {
+    if (previous === undefined) this.points.set(keyString, mutation)
+    else if (previous.op === "versionstampedValue") {
+      throwInvalidArgument("cannot add to a versionstamped value in the transaction that wrote it")
+    } else if (previous.op === "add") {
       this.points.set(keyString, { op: "add", key, operand: addBytes(previous.operand, operand) })
-    } else if (previous !== undefined) {
-      this.points.set(keyString, {
-        op: "set",
-        key,
-        value: addBytes(previous.op === "set" ? previous.value : undefined, operand)
-      })
-    } else this.points.set(keyString, { op: "add", key, operand })
+    } else {
+      const value = addBytes(previous.op === "set" ? previous.value : undefined, operand)
+      this.points.set(keyString, { op: "set", key, value })
+    }
   }
 }
 
-const mutationSize = (mutation: PointMutation | VersionstampedMutation): number =>
+const mutationSize = (mutation: PointMutation | VersionstampedKey): number =>
   mutation.key.length +
-  ("value" in mutation ? mutation.value.length : "operand" in mutation ? mutation.operand.length : 0)
+  (mutation.op === "clear" ? 0 : mutation.op === "add" ? mutation.operand.length : mutation.value.length)
 
 /**
  * Computes the read-write set of a request. Throws a `BackendError` if its operations cannot be combined in one commit.
@@ -130,11 +111,14 @@ export const toReadWriteSet = (request: CommitRequest): ReadWriteSet => {
   let size = 0
   for (const range of request.readConflicts) {
     partitions.add(partitionOfRange(range))
-    const isKey = range instanceof Bytes.SingleKeyRange ||
-      Bytes.toLatin1(range.end) === `${Bytes.toLatin1(range.begin)}\0`
-    if (isKey) readKeys.push(Bytes.toLatin1(range.begin))
-    else readRanges.push(range)
-    size += range.begin.length + (isKey ? 0 : range.end.length)
+    size += range.begin.length
+    if (range instanceof Bytes.SingleKeyRange) readKeys.push(range.latin1)
+    else {
+      const [begin, end] = [Bytes.toLatin1(range.begin), Bytes.toLatin1(range.end)]
+      if (end === `${begin}\0`) readKeys.push(begin)
+      else if (begin < end) readRanges.push(range)
+      size += end.length
+    }
   }
   if (partitions.size > 1) {
     return throwInvalidArgument(
@@ -142,24 +126,17 @@ export const toReadWriteSet = (request: CommitRequest): ReadWriteSet => {
     )
   }
   for (const mutation of request.mutations) writes.apply(mutation)
-  const { clears, points, versionstamped } = writes
+  const { clears, points, versionstampedKeys } = writes
   for (const range of clears) {
     partitions.add(partitionOfRange(range))
     size += range.begin.length + range.end.length
   }
-  const recordWrite = (mutation: PointMutation | VersionstampedMutation) => {
+  const recordWrite = (mutation: PointMutation | VersionstampedKey) => {
     partitions.add(partitionOf(mutation.key))
     size += mutationSize(mutation)
   }
   points.forEach(recordWrite)
-  versionstamped.forEach(recordWrite)
-  return {
-    clears,
-    points,
-    versionstamped,
-    readKeys,
-    readRanges,
-    partitions: [...partitions],
-    estimatedSqlBytes: 2 * size
-  }
+  versionstampedKeys.forEach(recordWrite)
+  if (partitions.size === 0) partitions.add("")
+  return { clears, points, versionstampedKeys, readKeys, readRanges, partitions: [...partitions], bytes: size }
 }

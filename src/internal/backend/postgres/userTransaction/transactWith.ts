@@ -33,9 +33,8 @@ import {
   type UserTransactionInfo
 } from "../stagedWrites.ts"
 import { PostgresTransaction } from "../transaction.ts"
+import { VERSIONSTAMP_BYTES } from "../writeSet.ts"
 import { queryText, type UserClient } from "./clientAdapter.ts"
-
-const VERSIONSTAMP_BYTES = 10
 
 const invalidArgument = (message: string): BackendError =>
   new BackendError({ reason: new InvalidArgument({ message: `PostgresBackend.transactWith: ${message}` }) })
@@ -59,15 +58,14 @@ const validateTransaction = (
 
 /** Applies the staged writes of earlier calls to the attempt, so that its reads see them. */
 const replayStagedWrites = (tx: Attempt, staged: StagedWrites): void => {
-  for (const { begin, end } of staged.clears) tx.clearRange(begin, end)
-  for (const { key, value } of staged.writes) {
-    if (value === undefined) tx.clear(key)
-    else tx.set(key, value)
-  }
-  for (const { key, operand } of staged.adds) tx.add(key, operand)
-  for (const { key, keyOffset, value, valueOffset } of staged.versionstamped) {
-    if (keyOffset >= 0) tx.setVersionstampedKey(key, keyOffset, value)
-    else tx.setVersionstampedValue(key, value, valueOffset)
+  for (const mutation of staged.mutations) {
+    if (mutation.op === "clearRange") tx.clearRange(mutation.begin, mutation.end)
+    else if (mutation.op === "clear") tx.clear(mutation.key)
+    else if (mutation.op === "set") tx.set(mutation.key, mutation.value)
+    else if (mutation.op === "add") tx.add(mutation.key, mutation.operand)
+    else if (mutation.op === "versionstampedKey") {
+      tx.setVersionstampedKey(mutation.key, mutation.position, mutation.value)
+    } else tx.setVersionstampedValue(mutation.key, mutation.value, mutation.position)
   }
   for (let i = 0; i < staged.userVersions; i++) tx.nextUserVersion()
 }
@@ -128,7 +126,7 @@ export const runInUserTransaction = Effect.fnUntraced(function*<A, E>(
     if (request.mutations.length + request.readConflicts.length === 0) return
     const input = yield* transaction.toCommitInput(request)
     transaction.close()
-    const sql = stageWritesSql({ schema: context.schema, storeId }, info, partition, attempt!.nextUserVersion(), [
+    const sql = stageWritesSql({ ...context, storeId }, info, partition, attempt!.nextUserVersion(), [
       ...staged.reads,
       input
     ])

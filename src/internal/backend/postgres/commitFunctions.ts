@@ -1,0 +1,296 @@
+/**
+ * The SQL procedure `commit` and the functions that it calls. It commits one group of requests (`commitGroup.ts`) with
+ * a fixed number of statements.
+ *
+ * 1. A commit acquires the locks of its partitions before it reads the conflict log, and holds them until it ends.
+ *    PostgreSQL makes a transaction visible before it releases its locks, and under READ COMMITTED each statement of a
+ *    volatile function takes a new snapshot. The statements after the lock therefore see every earlier commit of the
+ *    partition, and versions increase in the order in which commits become visible. A snapshot that sees a version sees
+ *    all earlier versions of that partition.
+ * 2. A read version whose conflict log row was deleted is too old. The first commit of each second, from any process,
+ *    trims the log. Each row records the oldest retained version, so that trimming does not scan deleted rows that have
+ *    not been vacuumed yet.
+ * 3. Speculative reads are validated by a single statement, and therefore at a single point in time, before the lock is
+ *    acquired. The transaction attempt assumed these values without reading them, so only this statement reads them
+ *    from the database.
+ * 4. The procedure ends its own transaction, so the lock is never held while PostgreSQL waits for the client.
+ * 5. The notification is sent by a second transaction. A transaction that notifies holds a global lock while it commits,
+ *    and the second transaction has no WAL to flush.
+ */
+import { REQUEST_SIGNATURE, SPECULATION_SIGNATURE } from "./commitGroup.ts"
+import { notifySql } from "./listener.ts"
+import * as Literals from "./literals.ts"
+import { declarations, names } from "./parameters.ts"
+import { MAX_INDEXED_KEY_BYTES } from "./partitions.ts"
+import { longKeysBetween, PLANNER_SETTINGS } from "./readFunctions.ts"
+
+/** Minimum retention of a conflict log row, in seconds: twice the transaction time limit. */
+const LOG_RETENTION_SECONDS = 10
+
+/** The result of a request. A wrong speculative read counts as a conflict. */
+export const Status = { applied: 0, conflict: 1, tooOld: 2 } as const
+
+/** Defines `write_long_key`, which sets or deletes one key in `long_keys`. */
+const writeLongKeyFunction = (s: string): string => `
+CREATE FUNCTION ${s}.write_long_key(a_key bytea, a_value bytea, a_is_add boolean) RETURNS boolean LANGUAGE plpgsql AS $$
+DECLARE
+  key_prefix bytea := substring(a_key FOR ${MAX_INDEXED_KEY_BYTES});
+  old bytea;
+BEGIN
+  DELETE FROM ${s}.long_keys WHERE prefix = key_prefix AND key = a_key RETURNING value INTO old;
+  IF a_value IS NOT NULL THEN
+    INSERT INTO ${s}.long_keys (prefix, key, value)
+      VALUES (key_prefix, a_key, CASE WHEN a_is_add THEN ${s}.add_bytes(COALESCE(old, ''), a_value) ELSE a_value END);
+  END IF;
+  RETURN true;
+END $$`
+
+/** Defines `add_bytes`, a wrapping little-endian addition whose result has the operand's length. */
+const addBytesFunction = (s: string): string => `
+CREATE FUNCTION ${s}.add_bytes(a_old bytea, a_operand bytea) RETURNS bytea LANGUAGE plpgsql IMMUTABLE STRICT AS $$
+DECLARE
+  sum int := 0;
+BEGIN
+  FOR n IN 0..length(a_operand) - 1 LOOP
+    sum := (sum >> 8) + get_byte(a_operand, n) + CASE WHEN n < length(a_old) THEN get_byte(a_old, n) ELSE 0 END;
+    a_operand := set_byte(a_operand, n, sum & 255);
+  END LOOP;
+  RETURN a_operand;
+END $$`
+
+const POINT_READS = "(SELECT unnest(a_read_requests) i, unnest(a_read_keys) k)"
+const RANGE_READS = "(SELECT unnest(a_range_requests) i, unnest(a_range_begins) b, unnest(a_range_ends) e)"
+
+/**
+ * Defines `find_conflicts`, which returns the numbers of the requests that read a key written after their read version.
+ * Keys are compared with keys by a hash join, and with ranges by binary search in a multirange.
+ */
+const findConflictsFunction = (s: string): string => {
+  const log = `FROM ${s}.conflict_log g WHERE g.partition = a_partition AND g.version > a_since`
+  const keys = `(SELECT g.version, unnest(g.keys) k ${log})`
+  const clears = `(SELECT g.version, ${s}.key_range(unnest(g.begins), unnest(g.ends)) keys ${log})`
+  return `
+CREATE FUNCTION ${s}.find_conflicts(a_partition bytea, a_since bigint, a_versions bigint[], a_read_requests int[],
+  a_read_keys bytea[], a_range_requests int[], a_range_begins bytea[], a_range_ends bytea[])
+RETURNS int[] LANGUAGE plpgsql SET enable_nestloop = off SET enable_mergejoin = off AS $$
+DECLARE
+  rejected int[];
+  all_cleared ${s}.key_multirange;
+  all_read ${s}.key_multirange;
+BEGIN
+  SELECT ARRAY(SELECT r.i FROM ${POINT_READS} r JOIN ${keys} w ON w.k = r.k WHERE w.version > a_versions[r.i]),
+    (SELECT range_agg(c.keys) FROM ${clears} c) INTO rejected, all_cleared;
+  IF a_range_requests IS NOT NULL THEN
+    SELECT range_agg(${s}.key_range(r.b, r.e)) INTO all_read FROM ${RANGE_READS} r;
+    WITH written AS MATERIALIZED (SELECT w.version, range_agg(${s}.key_range(w.k, w.k, '[]')) keys FROM ${keys} w
+      WHERE all_read @> w.k GROUP BY w.version)
+    SELECT rejected || array_agg(r.i) INTO rejected FROM written w, ${RANGE_READS} r
+      WHERE w.version > a_versions[r.i] AND w.keys && ${s}.key_range(r.b, r.e);
+  END IF;
+  IF all_cleared IS NOT NULL THEN
+    WITH cleared AS MATERIALIZED (SELECT c.version, range_agg(c.keys) keys FROM ${clears} c GROUP BY c.version),
+      candidates AS MATERIALIZED (
+        SELECT r.i, ${s}.key_range(r.k, r.k, '[]') keys FROM ${POINT_READS} r WHERE all_cleared @> r.k UNION ALL
+        SELECT r.i, ${s}.key_range(r.b, r.e) FROM ${RANGE_READS} r WHERE all_cleared && ${s}.key_range(r.b, r.e))
+    SELECT rejected || array_agg(r.i) INTO rejected FROM candidates r
+      WHERE EXISTS (SELECT FROM cleared c WHERE c.version > a_versions[r.i] AND c.keys && r.keys OFFSET 0);
+  END IF;
+  RETURN rejected;
+END $$`
+}
+
+/**
+ * Defines `trim_log`, which deletes the expired rows of a partition's conflict log and returns the oldest retained
+ * version (invariant 2). The newest expired row is retained. The caller must hold the partition's lock.
+ */
+const trimLogFunction = (s: string): string => `
+CREATE FUNCTION ${s}.trim_log(a_partition bytea, a_oldest bigint, a_next bigint) RETURNS bigint LANGUAGE plpgsql VOLATILE
+AS $$
+DECLARE
+  first_recent bigint := (SELECT g.version FROM ${s}.conflict_log g WHERE g.partition = a_partition AND g.version >= a_oldest
+    AND g.committed_at >= clock_timestamp() - interval '${LOG_RETENTION_SECONDS} seconds' ORDER BY g.version LIMIT 1);
+  cutoff bigint := (SELECT g.version FROM ${s}.conflict_log g WHERE g.partition = a_partition AND g.version >= a_oldest
+    AND g.version < COALESCE(first_recent, a_next) ORDER BY g.version DESC LIMIT 1);
+BEGIN
+  DELETE FROM ${s}.conflict_log g WHERE g.partition = a_partition AND g.version >= a_oldest AND g.version < cutoff;
+  RETURN COALESCE(cutoff, a_oldest);
+END $$`
+
+/** Builds the part of `apply_commit` that rejects requests with a wrong speculative read (invariant 3). */
+const validateSpeculativeReads = (s: string): string => `
+  IF a_speculative_requests IS NOT NULL THEN
+    SELECT array_agg(q.i) INTO rejected
+      FROM (SELECT unnest(a_speculative_requests) i, unnest(a_speculative_begins) b,
+        unnest(a_speculative_ends) e, unnest(a_speculative_values) v) q
+      WHERE q.v IS DISTINCT FROM (SELECT d.value FROM ${s}.data d WHERE d.key >= q.b AND d.key < q.e LIMIT 1)
+        OR EXISTS (SELECT FROM ${s}.long_keys d WHERE d.prefix >= q.b AND d.prefix <= q.e);
+  END IF;`
+
+/**
+ * Builds the part of `apply_commit` that locks each partition and reads its newest conflict log row. An empty log gets
+ * an initial row.
+ */
+const lockPartitions = (s: string): string => `
+  FOR n IN 1..cardinality(a_partitions) LOOP
+    is_locked := pg_advisory_xact_lock(a_locks[n]) IS NOT NULL;
+    SELECT g.version, g.committed_at, g.oldest_version INTO newest, newest_time, oldest
+      FROM ${s}.conflict_log g WHERE g.partition = a_partitions[n] ORDER BY g.version DESC LIMIT 1;
+    IF NOT FOUND THEN
+      INSERT INTO ${s}.conflict_log (partition, version, committed_at) VALUES (a_partitions[n], 0, clock_timestamp())
+        RETURNING version, committed_at, oldest_version INTO newest, newest_time, oldest;
+    END IF;
+    IF a_partitions[n] = a_read_partition THEN ${checkConflicts(s)}
+    END IF;
+    IF newest_time < date_trunc('second', clock_timestamp()) THEN
+      oldest := ${s}.trim_log(a_partitions[n], oldest, newest + 1);
+    END IF;
+    previous_versions[n] := newest;
+    oldest_versions[n] := oldest;
+    a_min_version := GREATEST(a_min_version, newest + 1);
+  END LOOP;`
+
+/**
+ * Builds the part of `apply_commit` that rejects requests that conflict or whose snapshot is too old. The check is
+ * skipped if all requests read the newest version.
+ */
+const checkConflicts = (s: string): string => `
+      IF newest <> ANY (a_versions) THEN
+        SELECT min(r.v), array_agg(r.v) FILTER (WHERE
+            (SELECT g.version FROM ${s}.conflict_log g WHERE g.partition = a_read_partition AND g.version = r.v) IS NULL)
+          INTO since, expired_versions FROM (SELECT DISTINCT unnest(a_versions) v) r WHERE r.v IS NOT NULL;
+        rejected := rejected || ${s}.find_conflicts(a_read_partition, since, a_versions, a_read_requests, a_read_keys,
+          a_range_requests, a_range_begins, a_range_ends);
+      END IF;`
+
+/** Builds the part of `apply_commit` that applies the writes of the accepted requests and collects the written keys. */
+const applyWrites = (s: string): string => {
+  const isAccepted = `statuses[w.i] = ${Status.applied}`
+  const isShort = `length(w.k) <= ${MAX_INDEXED_KEY_BYTES}`
+  const stamped = (bytes: string, position: string) =>
+    `CASE WHEN ${position} > 0 THEN overlay(${bytes} PLACING int8send(commit_version) || int2send((w.i - 1)::int2) ` +
+    `FROM ${position}) ELSE ${bytes} END`
+  const writtenKeys = (isAdd: boolean) =>
+    `SELECT written_keys || array_agg(w.k) INTO written_keys FROM w
+      WHERE CASE WHEN ${isShort} THEN true ELSE ${s}.write_long_key(w.k, w.v, ${isAdd}) END`
+  return `
+  IF a_clear_requests IS NOT NULL THEN
+    WITH c AS (SELECT w.b, w.e FROM (SELECT unnest(a_clear_requests) i, unnest(a_clear_begins) b, unnest(a_clear_ends) e) w
+        WHERE ${isAccepted}),
+      short_rows AS (DELETE FROM ${s}.data d USING c WHERE d.key >= c.b AND d.key < c.e),
+      long_rows AS (DELETE FROM ${s}.long_keys d USING c WHERE ${longKeysBetween("c.b", "c.e")})
+    SELECT array_agg(c.b), array_agg(c.e) INTO cleared_begins, cleared_ends FROM c;
+  END IF;
+  IF a_write_requests IS NOT NULL THEN
+    WITH w AS (SELECT DISTINCT ON (1) ${stamped("w.k", "w.p")} k, ${stamped("w.v", "-w.p")} v
+        FROM (SELECT unnest(a_write_requests) i, unnest(a_write_keys) k, unnest(a_write_values) v, unnest(a_write_stamps) p,
+          generate_series(1, cardinality(a_write_requests)) seq) w WHERE ${isAccepted} ORDER BY 1, w.seq DESC),
+      clears AS (DELETE FROM ${s}.data d WHERE d.key = ANY (ARRAY(SELECT w.k FROM w WHERE w.v IS NULL))),
+      sets AS (INSERT INTO ${s}.data (key, value) SELECT w.k, w.v FROM w WHERE w.v IS NOT NULL AND ${isShort}
+        ON CONFLICT (key) DO UPDATE SET value = excluded.value)
+    ${writtenKeys(false)};
+  END IF;
+  IF a_add_requests IS NOT NULL THEN
+    WITH w AS (SELECT w.k, ${s}.sum_bytes(w.v) v
+        FROM (SELECT unnest(a_add_requests) i, unnest(a_add_keys) k, unnest(a_add_operands) v) w
+        WHERE ${isAccepted} GROUP BY w.k),
+      adds AS (INSERT INTO ${s}.data AS d (key, value) SELECT w.k, w.v FROM w WHERE ${isShort}
+        ON CONFLICT (key) DO UPDATE SET value = ${s}.add_bytes(d.value, excluded.value))
+    ${writtenKeys(true)};
+  END IF;`
+}
+
+/**
+ * The parameters of `apply_commit`. `a_locks` is sorted, so that all commits acquire locks in the same order, and
+ * `a_partitions` is parallel to it. `a_summary` describes the writes for watches (`writeSummary.ts`). A NULL array
+ * counts as empty.
+ */
+const COMMIT_PARAMETERS = `a_locks bigint[], a_partitions bytea[], a_read_partition bytea, a_min_version bigint,
+  a_summary text, ${declarations(REQUEST_SIGNATURE)},
+  ${declarations(SPECULATION_SIGNATURE)}`
+
+/**
+ * Defines `apply_commit`, which commits a group as part of the current transaction. The result is the commit version (0
+ * if no request was applied), then the previous version of each partition, then the `Status` of each request.
+ */
+const applyCommitFunction = (s: string): string => `
+CREATE FUNCTION ${s}.apply_commit(${COMMIT_PARAMETERS})
+RETURNS bigint[] LANGUAGE plpgsql ${PLANNER_SETTINGS} SET work_mem = '32MB' AS $$
+DECLARE
+  statuses bigint[] := array_fill(${Status.applied}::bigint, ARRAY[cardinality(a_versions)]);
+  request int;
+  is_locked boolean;
+  rejected int[];
+  newest bigint;
+  newest_time timestamptz;
+  oldest bigint;
+  previous_versions bigint[];
+  oldest_versions bigint[];
+  since bigint;
+  expired_versions bigint[];
+  commit_version bigint;
+  written_keys bytea[];
+  cleared_begins bytea[];
+  cleared_ends bytea[];
+BEGIN
+  IF current_setting('transaction_isolation') <> 'read committed' THEN
+    RAISE EXCEPTION 'effect-dgen: a commit must run under READ COMMITTED' USING ERRCODE = '25001';
+  END IF;
+  IF current_setting('synchronous_commit') = 'off' THEN PERFORM set_config('synchronous_commit', 'on', true); END IF;
+  ${validateSpeculativeReads(s)} ${lockPartitions(s)}
+  IF rejected IS NOT NULL THEN
+    FOREACH request IN ARRAY rejected LOOP statuses[request] := ${Status.conflict}; END LOOP;
+  END IF;
+  IF expired_versions IS NOT NULL THEN
+    FOR n IN 1..cardinality(statuses) LOOP
+      IF a_versions[n] = ANY (expired_versions) THEN statuses[n] := ${Status.tooOld}; END IF;
+    END LOOP;
+  END IF;
+  IF ${Status.applied} <> ALL (statuses) THEN RETURN 0::bigint || previous_versions || statuses; END IF;
+  commit_version := nextval(${Literals.text(`${s}.version`)});
+  IF commit_version < a_min_version THEN commit_version := setval(${
+  Literals.text(`${s}.version`)
+}, a_min_version); END IF;
+  ${applyWrites(s)}
+  FOR n IN 1..cardinality(a_partitions) LOOP
+    INSERT INTO ${s}.conflict_log (partition, version, committed_at, oldest_version, summary, keys, begins, ends)
+      VALUES (a_partitions[n], commit_version, clock_timestamp(), oldest_versions[n], a_summary, written_keys,
+        cleared_begins, cleared_ends);
+  END LOOP;
+  RETURN commit_version || previous_versions || statuses;
+END $$`
+
+/**
+ * Defines `commit`, which runs `apply_commit` in its own transaction (invariant 4) and then notifies other processes if
+ * `a_notify` is true (invariant 5). A failed notification must not look like a failed commit, so its error is ignored.
+ */
+const commitProcedure = (s: string): string => `
+CREATE PROCEDURE ${s}.commit(INOUT result bigint[], a_notify boolean, ${COMMIT_PARAMETERS}) LANGUAGE plpgsql AS $$
+BEGIN
+  IF current_setting('transaction_isolation') <> 'read committed' OR current_setting('transaction_read_only') = 'on' THEN
+    COMMIT;
+    SET TRANSACTION ISOLATION LEVEL READ COMMITTED READ WRITE;
+  END IF;
+  result := ${s}.apply_commit(a_locks, a_partitions, a_read_partition, a_min_version, a_summary,
+    ${names(REQUEST_SIGNATURE)}, ${names(SPECULATION_SIGNATURE)});
+  COMMIT;
+  IF a_notify AND result[1] > 0 THEN
+    BEGIN
+      FOR n IN 1..cardinality(a_locks) LOOP
+        PERFORM ${notifySql("a_locks[n]", "result[n + 1]", "result[1]", "a_summary")};
+      END LOOP;
+    EXCEPTION WHEN OTHERS THEN NULL;
+    END;
+  END IF;
+END $$`
+
+/** Returns the statements that create `commit` and what it needs. */
+export const commitStatements = (s: string): ReadonlyArray<string> => [
+  `CREATE TYPE ${s}.key_range AS RANGE (subtype = bytea, multirange_type_name = ${s}.key_multirange)`,
+  addBytesFunction(s),
+  `CREATE AGGREGATE ${s}.sum_bytes(bytea) (sfunc = ${s}.add_bytes, stype = bytea)`,
+  writeLongKeyFunction(s),
+  findConflictsFunction(s),
+  trimLogFunction(s),
+  applyCommitFunction(s),
+  commitProcedure(s)
+]

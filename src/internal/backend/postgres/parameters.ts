@@ -1,0 +1,92 @@
+/**
+ * Encodes the arguments of the store's SQL functions, most of which are arrays. The driver binds them in PostgreSQL's
+ * binary format. `transactWith` can only send SQL text through the application's client, so it uses literals.
+ */
+import * as Bytes from "../../encoding/bytes.ts"
+
+/** A bind parameter: binary, text or NULL. */
+export type Parameter = Buffer | string | null
+
+/** An element of a `bytea[]`: bytes, their latin1 string, or `undefined` for NULL. */
+export type Bytea = Uint8Array | string | undefined
+
+interface ElementTypes {
+  readonly int: number
+  readonly bigint: bigint | undefined
+  readonly bytea: Bytea
+}
+
+export type ElementType = keyof ElementTypes
+
+/** The array parameters of a SQL function: their names and element types, in order. */
+export type ArraySignature = Readonly<Record<string, ElementType>>
+
+export type ArrayArguments<S extends ArraySignature> = { readonly [Name in keyof S]: Array<ElementTypes[S[Name]]> }
+
+type Elements = ReadonlyArray<ElementTypes[ElementType]>
+
+const TYPE_OIDS = { bytea: 17, bigint: 20, int: 23 }
+
+/** The header of a binary array has five integers: dimensions, null flag, element type, length and lower bound. */
+const ARRAY_HEADER_BYTES = 20
+
+const byteLength = (element: Elements[number]): number =>
+  typeof element === "number" ? 4 : typeof element === "bigint" ? 8 : element?.length ?? 0
+
+/** Encodes an array in binary. An empty array becomes NULL, which the SQL functions treat as empty. */
+export const array = <T extends ElementType>(type: T, values: ReadonlyArray<ElementTypes[T]>): Parameter => {
+  const elements: Elements = values
+  if (elements.length === 0) return null
+  let size = ARRAY_HEADER_BYTES
+  for (const element of elements) size += 4 + byteLength(element)
+  const buffer = Buffer.allocUnsafe(size)
+  let offset = 0
+  for (const field of [1, 0, TYPE_OIDS[type], elements.length, 1]) offset = buffer.writeInt32BE(field, offset)
+  for (const element of elements) {
+    const length = byteLength(element)
+    Bytes.writeUint32(buffer, offset, element === undefined ? -1 : length)
+    offset += 4
+    if (typeof element === "number") Bytes.writeUint32(buffer, offset, element)
+    else if (typeof element === "bigint") buffer.writeBigInt64BE(element, offset)
+    else if (typeof element === "string") buffer.write(element, offset, "latin1")
+    else if (element !== undefined) buffer.set(element, offset)
+    offset += length
+  }
+  return buffer
+}
+
+export const bytea = (latin1: string): Parameter => Buffer.from(latin1, "latin1")
+
+/** Returns one empty array for each parameter. */
+export const emptyArguments = <S extends ArraySignature>(signature: S): ArrayArguments<S> => {
+  const args: Record<string, Elements> = {}
+  for (const name in signature) args[name] = []
+  return args as ArrayArguments<S>
+}
+
+export const toParameters = <S extends ArraySignature>(signature: S, args: ArrayArguments<S>): Array<Parameter> =>
+  Object.keys(signature).map((name) => array(signature[name]!, args[name]!))
+
+/** Formats bytes in hexadecimal. The `E` prefix gives backslashes the same meaning under every setting. */
+export const byteaLiteral = (bytes: Uint8Array | string): string =>
+  `E'\\\\x${Bytes.toHex(typeof bytes === "string" ? Bytes.fromLatin1(bytes) : bytes)}'`
+
+const toLiteral = (element: Elements[number]): string =>
+  element === undefined
+    ? "NULL"
+    : typeof element === "number" || typeof element === "bigint"
+    ? String(element)
+    : byteaLiteral(element)
+
+export const toLiterals = <S extends ArraySignature>(signature: S, args: ArrayArguments<S>): Array<string> =>
+  Object.keys(signature).map((name) => `ARRAY[${(args[name] as Elements).map(toLiteral).join()}]::${signature[name]}[]`)
+
+/** Returns the SQL declarations of the parameters. Each name starts with `prefix`. */
+export const declarations = (signature: ArraySignature, prefix = "a_"): string =>
+  Object.entries(signature).map(([name, type]) => `${prefix}${name} ${type}[]`).join(", ")
+
+export const names = (signature: ArraySignature, prefix = "a_"): string =>
+  Object.keys(signature).map((name) => prefix + name).join(", ")
+
+/** Returns `$1,$2,...` for `count` parameters. */
+export const placeholders = (count: number): string => Array.from({ length: count }, (_, i) => `$${i + 1}`).join()

@@ -1,0 +1,130 @@
+/** The SQL functions that read keys, ranges and recent commits. */
+import { declarations } from "./parameters.ts"
+import { MAX_INDEXED_KEY_BYTES } from "./partitions.ts"
+
+/**
+ * Query plans are cached per session and must suit tables of any size, so sequential scans and bitmap scans are
+ * disabled. Their cost estimates mean nothing, so they must not trigger JIT compilation.
+ */
+export const PLANNER_SETTINGS =
+  "SET enable_seqscan = off SET enable_bitmapscan = off SET plan_cache_mode = force_generic_plan SET jit = off"
+
+/** A range read that takes longer than this many microseconds reports its duration. */
+export const SLOW_READ_MICROS = 300
+
+/** Maximum number of conflict log rows to check for a scan hint. */
+const MAX_HINT_LOG_ROWS = 1_000
+
+/**
+ * The reads of one call of `read`. A NULL limit means no limit. `directions` is 1 for a forward read and -1 for a
+ * reverse read. The `hint_*` arrays are parallel to the ranges, or empty if no range has a scan hint.
+ */
+export const READ_SIGNATURE = {
+  keys: "bytea",
+  begins: "bytea",
+  ends: "bytea",
+  limits: "bigint",
+  directions: "int",
+  hint_keys: "bytea",
+  hint_versions: "bigint",
+  hint_times: "bytea"
+} as const
+
+/** Builds a condition that selects the rows `d` of `long_keys` from `begin` to `end`. */
+export const longKeysBetween = (begin: string, end: string): string =>
+  `d.prefix >= substring(${begin} FOR ${MAX_INDEXED_KEY_BYTES}) AND ` +
+  `d.prefix <= substring(${end} FOR ${MAX_INDEXED_KEY_BYTES}) AND d.key >= ${begin} AND d.key < ${end}`
+
+/** Defines `scan_start`, which returns the key at which a read with a scan hint starts (`scanHints.ts`). */
+const scanStartFunction = (s: string): string => `
+CREATE FUNCTION ${s}.scan_start(a_partition bytea, a_version bigint, a_time bytea, a_begin bytea, a_hint bytea)
+RETURNS bytea LANGUAGE plpgsql STABLE AS $$
+BEGIN
+  IF a_time IS DISTINCT FROM (SELECT timestamptz_send(g.committed_at) FROM ${s}.conflict_log g
+      WHERE g.partition = a_partition AND g.version = a_version)
+    OR EXISTS (SELECT FROM ${s}.conflict_log g
+      WHERE g.partition = a_partition AND g.version > a_version OFFSET ${MAX_HINT_LOG_ROWS}) THEN
+    RETURN a_begin;
+  END IF;
+  RETURN COALESCE((SELECT w.k FROM (SELECT unnest(g.keys) k FROM ${s}.conflict_log g
+      WHERE g.partition = a_partition AND g.version > a_version) w
+    WHERE w.k >= a_begin AND w.k < a_hint ORDER BY w.k LIMIT 1), a_hint);
+END $$`
+
+/** Builds the statement that performs all range reads of one direction. */
+const readRanges = (s: string, direction: 1 | -1, hasLongKeys: boolean): string => {
+  const first = `ORDER BY 1 ${direction === 1 ? "ASC" : "DESC"} LIMIT q.l`
+  const shortRows = `(SELECT d.key, d.value FROM ${s}.data d WHERE d.key >= q.b AND d.key < q.e ${first})`
+  const longRows = `(SELECT d.key, d.value FROM ${s}.long_keys d WHERE ${longKeysBetween("q.b", "q.e")} ${first})`
+  const elapsed = "clock_timestamp() - q.started_at"
+  return `RETURN QUERY SELECT q.n, encode(u.key, 'hex'), encode(u.value, 'hex') FROM (
+        SELECT r.n, r.e, r.l, CASE WHEN r.hint IS NULL THEN r.b
+            ELSE ${s}.scan_start(a_partition, r.hint_version, r.hint_time, r.b, r.hint) END b, clock_timestamp() started_at
+          FROM (SELECT generate_series(key_count + 1, key_count + cardinality(a_begins)) n, unnest(a_begins) b,
+            unnest(a_ends) e, unnest(a_limits) l, unnest(a_directions) direction, unnest(a_hint_keys) hint,
+            unnest(a_hint_versions) hint_version, unnest(a_hint_times) hint_time) r
+          WHERE r.direction = ${direction} OFFSET 0
+      ) q, LATERAL (${hasLongKeys ? `(${shortRows} UNION ALL ${longRows} ${first})` : shortRows} UNION ALL
+        SELECT NULL, int8send((extract(epoch FROM ${elapsed}) * 1000000)::bigint)
+          WHERE ${elapsed} > interval '${SLOW_READ_MICROS} microseconds') u;`
+}
+
+/**
+ * Defines `read`, which reads keys and ranges. Column `i` is the 1-based number of the read that a row belongs to, with
+ * keys numbered before ranges. `k` and `v` are hexadecimal, because `pg` cannot receive binary results. If
+ * `a_with_version` is true, the row with `i = 0` has the time and version of the partition's newest commit. A slow range
+ * read has an additional row without a key, whose value is the duration in microseconds.
+ */
+const readFunction = (s: string): string => {
+  const keys = "(SELECT unnest(a_keys) k, generate_series(1, key_count) n) q"
+  const ranges = (direction: 1 | -1) => `
+  IF ${direction} = ANY (a_directions) THEN
+    IF has_long_keys THEN ${readRanges(s, direction, true)}
+    ELSE ${readRanges(s, direction, false)}
+    END IF;
+  END IF;`
+  return `
+CREATE FUNCTION ${s}.read(a_partition bytea, a_with_version boolean, ${declarations(READ_SIGNATURE)})
+RETURNS TABLE (i int, k text, v text) LANGUAGE plpgsql STABLE ${PLANNER_SETTINGS} AS $$
+DECLARE
+  has_long_keys boolean := EXISTS (SELECT FROM ${s}.long_keys);
+  key_count int := COALESCE(cardinality(a_keys), 0);
+BEGIN
+  IF a_with_version THEN
+    RETURN QUERY SELECT 0, encode(timestamptz_send(g.committed_at), 'hex'), to_hex(g.version) FROM ${s}.conflict_log g
+      WHERE g.partition = a_partition ORDER BY g.version DESC LIMIT 1;
+  END IF;
+  IF key_count > 0 THEN
+    RETURN QUERY SELECT q.n, NULL, encode(d.value, 'hex') FROM ${keys},
+      LATERAL (SELECT d.value FROM ${s}.data d WHERE d.key = q.k LIMIT 1) d;
+    IF has_long_keys THEN
+      RETURN QUERY SELECT q.n, NULL, encode(d.value, 'hex') FROM ${keys}, LATERAL (SELECT d.value FROM ${s}.long_keys d
+        WHERE d.prefix = substring(q.k FOR ${MAX_INDEXED_KEY_BYTES}) AND d.key = q.k LIMIT 1) d;
+    END IF;
+  END IF; ${ranges(1)} ${ranges(-1)}
+END $$`
+}
+
+/**
+ * Defines `changes_since`, which returns a partition's commits from version `a_since` on, in order. If the conflict log
+ * has no row of that version, it returns only the newest commit.
+ */
+const changesSinceFunction = (s: string): string => `
+CREATE FUNCTION ${s}.changes_since(a_partition bytea, a_since bigint)
+RETURNS TABLE (version bigint, summary text) LANGUAGE plpgsql STABLE ${PLANNER_SETTINGS} AS $$
+BEGIN
+  IF EXISTS (SELECT FROM ${s}.conflict_log g WHERE g.partition = a_partition AND g.version = a_since) THEN
+    RETURN QUERY SELECT g.version, CASE WHEN g.version > a_since THEN g.summary END FROM ${s}.conflict_log g
+      WHERE g.partition = a_partition AND g.version >= a_since ORDER BY g.version;
+  ELSE
+    RETURN QUERY SELECT g.version, NULL FROM ${s}.conflict_log g WHERE g.partition = a_partition
+      ORDER BY g.version DESC LIMIT 1;
+  END IF;
+END $$`
+
+/** Returns the statements that create the functions. */
+export const readStatements = (s: string): ReadonlyArray<string> => [
+  scanStartFunction(s),
+  readFunction(s),
+  changesSinceFunction(s)
+]

@@ -1,0 +1,78 @@
+/**
+ * A write summary tells watches which keys a commit may have written: a 32-bit hash of each key, and the cleared ranges.
+ * It omits versionstamped keys, which no transaction can know in advance and therefore none can watch.
+ *
+ * The summary is stored in the conflict log and sent in the commit's notification. Every user of the database can
+ * receive notifications, so it is encrypted with a key derived from the store id, which only users of the store can read.
+ */
+import { createCipheriv, createHash, createSecretKey, type KeyObject, randomBytes } from "node:crypto"
+import * as Bytes from "../../encoding/bytes.ts"
+import type { ReadWriteSet } from "./writeSet.ts"
+
+export interface WriteSummary {
+  readonly keyHashes: ReadonlyArray<number>
+  /** The bounds are latin1 strings. */
+  readonly ranges: ReadonlyArray<readonly [begin: string, end: string]>
+}
+
+/** Returns the hash of a key as a signed integer, which V8 stores without allocating. */
+export const hashKey = (key: string): number => Bytes.hash(key) | 0
+
+export const summarize = (rwSets: ReadonlyArray<ReadWriteSet>): WriteSummary => {
+  const keyHashes = new Set<number>()
+  const ranges: Array<readonly [string, string]> = []
+  for (const { clears, points } of rwSets) {
+    for (const key of points.keys()) keyHashes.add(hashKey(key))
+    for (const { begin, end } of clears) ranges.push([Bytes.toLatin1(begin), Bytes.toLatin1(end)])
+  }
+  return { keyHashes: [...keyHashes], ranges }
+}
+
+const IV_BYTES = 16
+
+/**
+ * Converts summaries to and from base64 text: an initialization vector, then the encrypted number of hashes, the hashes
+ * and the length-prefixed range bounds.
+ */
+export class SummaryCodec {
+  readonly #key: KeyObject
+
+  constructor(storeId: string) {
+    this.#key = createSecretKey(createHash("sha256").update(`effect-dgen summary\0${storeId}`).digest())
+  }
+
+  encode({ keyHashes, ranges }: WriteSummary): string {
+    const bounds = ranges.flat()
+    const plain = Buffer.allocUnsafe(bounds.reduce((sum, bound) => sum + 2 + bound.length, 4 + 4 * keyHashes.length))
+    let offset = plain.writeInt32BE(keyHashes.length)
+    for (const hash of keyHashes) offset = plain.writeInt32BE(hash, offset)
+    for (const bound of bounds) {
+      offset = plain.writeUint16BE(bound.length, offset)
+      offset += plain.write(bound, offset, "latin1")
+    }
+    const iv = randomBytes(IV_BYTES)
+    return Buffer.concat([iv, this.#crypt(iv, plain)]).toString("base64")
+  }
+
+  /** Returns `undefined` if the text is not a summary. Any user of the database can send a notification. */
+  decode(text: string): WriteSummary | undefined {
+    try {
+      const bytes = Buffer.from(text, "base64")
+      const plain = this.#crypt(bytes.subarray(0, IV_BYTES), bytes.subarray(IV_BYTES))
+      const keyHashes: Array<number> = []
+      const ranges: Array<readonly [string, string]> = []
+      let offset = 4
+      for (let count = plain.readUint32BE(0); count > 0; count--, offset += 4) keyHashes.push(plain.readInt32BE(offset))
+      const readBound = () => plain.toString("latin1", offset + 2, offset += 2 + plain.readUint16BE(offset))
+      while (offset < plain.length) ranges.push([readBound(), readBound()])
+      return { keyHashes, ranges }
+    } catch {
+      return undefined
+    }
+  }
+
+  /** In counter mode, encryption and decryption are the same operation. */
+  #crypt(iv: Buffer, bytes: Buffer): Buffer {
+    return createCipheriv("aes-256-ctr", this.#key, iv).update(bytes)
+  }
+}
