@@ -14,7 +14,7 @@ import { fileURLToPath } from "node:url"
  * separator. List only words that have no legitimate use here: the check has no suppression comment.
  */
 const BANNED = [
-  ["bells?", "watch key, or notification shard"],
+  ["bells?", "watch key, or shard"],
   ["rang|rung|ringing", "notify"],
   ["mend(?:s|ed|ing)?", "repair, or admin operation"],
   ["anew", "again, restart or reset"],

@@ -33,9 +33,9 @@ describe("scripts/vocabulary.mjs", () => {
     assert.deepStrictEqual(
       lines,
       [
-        `a.ts:1: "b~ells": use watch key, or notification shard`,
-        `a.ts:2: "b~ell": use watch key, or notification shard`,
-        `a.ts:2: "b~ell": use watch key, or notification shard`,
+        `a.ts:1: "b~ells": use watch key, or shard`,
+        `a.ts:2: "b~ell": use watch key, or shard`,
+        `a.ts:2: "b~ell": use watch key, or shard`,
         `a.ts:3: "sign o~f life": use heartbeat`,
         `a.ts:5: "sign o~f life": use heartbeat`,
         `docs/m~ending.md (file name): "m~ending": use repair, or admin operation`,
