@@ -128,7 +128,7 @@ const sendBursts = Effect.fnUntraced(function*(observed: Observations, clients: 
     else {
       // The first calls build a hit streak. The pauses between the others give it time to become wrong.
       const call = send(["Next", "Peek", "Refuse"])
-      yield* Effect.replicateEffect(call, 12)
+      yield* Effect.replicateEffect(call, 30)
       yield* Effect.replicateEffect(Effect.delay(call, 300), 4)
     }
   }

@@ -26,7 +26,6 @@
  */
 import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
-import * as Exit from "effect/Exit"
 import * as Random from "effect/Random"
 import type { BackendError } from "../../../BackendError.ts"
 import * as Tuple from "../../../Tuple.ts"
@@ -34,15 +33,15 @@ import { formatElement } from "../../diagnostics/formatElement.ts"
 import { toLatin1 } from "../../encoding/bytes.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import * as Ranges from "../../encoding/tuple/ranges.ts"
+import { retryUntilSuccess } from "../../runtime/backgroundLoop.ts"
 import { ChangeTimer, monotonicTimeMillis, sleepUntil } from "../../runtime/clock.ts"
-import { logWarning } from "../../telemetry/logging.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
 import type { ObservedValue } from "../../transaction/sharedWatch.ts"
 import { type JobKeys, STAMP_BYTES } from "../definition/layout.ts"
 import { type JobScope, type JobTypeModel, retryDelay } from "../definition/model.ts"
-import { AdaptiveBatchSize, BatchBudget } from "../storage/batchLimits.ts"
+import { AdaptiveBatchSize, BATCH_RETRY, BatchBudget } from "../storage/batchLimits.ts"
 import { deferredWrites } from "../storage/deferredWrites.ts"
 import { hasUnresolvedOutcomes, startResolver } from "../storage/dependents.ts"
 import { prefetchRows, tryLoad } from "../storage/indexes.ts"
@@ -51,9 +50,6 @@ import type { StoredJobRow } from "../storage/row.ts"
 import * as Settings from "../storage/settings.ts"
 import { expire } from "../storage/stateMachine.ts"
 import type { JobTypeRuntime } from "./typeRuntime.ts"
-
-/** Delay after a failed batch, in milliseconds. */
-const RETRY_DELAY_MILLIS = 250
 
 const CHECKPOINTS_PER_TIMEOUT = 4
 
@@ -263,27 +259,19 @@ const cleanBatch = (runtime: JobTypeRuntime, state: EndedState): SweepBatch => (
 const sweep = Effect.fnUntraced(function*(runtime: JobTypeRuntime, model: JobTypeModel, runBatch: SweepBatch) {
   const batchSize = new AdaptiveBatchSize()
   let skip = 0
+  const body = Effect.flatMap(CurrentAttempt, (tx) => runBatch({ model, tx, keys: runtime.keys }, batchSize.jobs, skip))
+  const batch = retryUntilSuccess(
+    { component: "jobs", name: `jobs of type ${formatElement(runtime.type)}: a maintenance batch`, retry: BATCH_RETRY },
+    Effect.onError(transact(runtime.tenant, body), (cause) =>
+      Effect.sync(() => {
+        if (batchSize.shouldSkipAfter(cause)) skip++
+      }))
+  )
   for (;;) {
-    const body = Effect.flatMap(
-      CurrentAttempt,
-      (tx) => runBatch({ model, tx, keys: runtime.keys }, batchSize.jobs, skip)
-    )
-    const exit = yield* Effect.exit(transact(runtime.tenant, body))
-    if (Exit.isSuccess(exit)) {
-      const { processed, unreadable } = exit.value
-      skip += unreadable
-      if (processed + unreadable === 0) return
-      batchSize.recordSuccess()
-      continue
-    }
-    const error = exit.cause.reasons.find((reason) => reason._tag === "Fail")?.error
-    if (batchSize.jobs === 1 && error?.isRetryable !== true) skip++
-    batchSize.recordFailure(batchSize.jobs)
-    yield* logWarning(
-      `jobs of type ${formatElement(runtime.type)}: a maintenance batch failed, retrying with ${batchSize.jobs} jobs`,
-      exit.cause
-    )
-    yield* Effect.sleep(RETRY_DELAY_MILLIS)
+    const { processed, unreadable } = yield* batch
+    skip += unreadable
+    if (processed + unreadable === 0) return
+    batchSize.recordSuccess()
   }
 })
 

@@ -1,5 +1,8 @@
 /** Size limits for bulk work on jobs, which is split into one transaction per batch. */
 
+import * as Cause from "effect/Cause"
+import * as Schedule from "effect/Schedule"
+import type { BackendError } from "../../../BackendError.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 
 /** Maximum number of jobs that one transaction renews, checks, completes, releases or removes. */
@@ -54,6 +57,16 @@ export class AdaptiveBatchSize {
   }
 
   /**
+   * Records that a batch of the current size failed. Returns whether it was a single job that failed permanently, which
+   * the caller must skip so that it does not block the others.
+   */
+  shouldSkipAfter(cause: Cause.Cause<BackendError>): boolean {
+    const isPermanent = this.jobs === 1 && cause.reasons.find(Cause.isFailReason)?.error.isRetryable !== true
+    this.recordFailure(this.jobs)
+    return isPermanent
+  }
+
+  /**
    * Restores the maximum size. Call this method once the backlog is empty, because the jobs that made a batch fail are
    * then gone.
    */
@@ -61,3 +74,6 @@ export class AdaptiveBatchSize {
     this.jobs = MAX_BATCH_JOBS
   }
 }
+
+/** The delay after a failed batch. It is constant, because finding one bad job takes several failures in a row. */
+export const BATCH_RETRY = Schedule.spaced("250 millis")

@@ -27,7 +27,7 @@ import * as Tuple from "../../../Tuple.ts"
 import { formatElement } from "../../diagnostics/formatElement.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import { packValue, unpackZeroCopy } from "../../encoding/codec.ts"
-import { logWarning } from "../../telemetry/logging.ts"
+import { retryUntilSuccess } from "../../runtime/backgroundLoop.ts"
 import type { TenantRuntime } from "../../tenant/service.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { transact } from "../../transaction/retryLoop.ts"
@@ -35,7 +35,7 @@ import { CurrentAttempt } from "../../transaction/service.ts"
 import { ParentNotFound } from "../definition/errors.ts"
 import type { DependentsId, JobKeys } from "../definition/layout.ts"
 import { elementToMapKey, type JobScope } from "../definition/model.ts"
-import { AdaptiveBatchSize, MAX_BATCH_BYTES } from "./batchLimits.ts"
+import { AdaptiveBatchSize, BATCH_RETRY, MAX_BATCH_BYTES } from "./batchLimits.ts"
 import { deferredWrites } from "./deferredWrites.ts"
 import { reportFailure } from "./failureEvents.ts"
 import { currentOrder, load, tryLoad, writeJob } from "./indexes.ts"
@@ -65,9 +65,6 @@ const MAX_INLINE_DEPENDENTS = 100
 
 /** Transaction size, in bytes, above which all remaining dependents are left to the background resolver. */
 const MAX_INLINE_BYTES = 1_000_000
-
-/** Delay before the resolver retries a failed transaction, in milliseconds. */
-const RETRY_DELAY_MILLIS = 250
 
 const EMPTY = new Uint8Array(0)
 
@@ -483,33 +480,20 @@ interface ResolverCursor {
  */
 const resolveStoredOutcomes = Effect.fnUntraced(function*(tenant: TenantRuntime, type: Tuple.Element) {
   const batchSize = new AdaptiveBatchSize()
-  let cursor: ResolverCursor | undefined = { after: EMPTY, skip: 0 }
-  while (cursor !== undefined) {
-    const current: ResolverCursor = cursor
-    cursor = yield* Effect.matchCauseEffect(
-      transact(tenant, resolveNextBatch(type, current, batchSize.jobs)),
-      {
-        onSuccess: (next) => {
-          batchSize.recordSuccess()
-          return Effect.succeed(next)
-        },
-        onFailure: (cause) => {
-          const error = cause.reasons.find((reason) => reason._tag === "Fail")?.error
-          const shouldSkipDependent = batchSize.jobs === 1 && error?.isRetryable !== true
-          batchSize.recordFailure(batchSize.jobs)
-          return Effect.as(
-            Effect.andThen(
-              logWarning(
-                `jobs of type ${formatElement(type)}: resolving dependents failed, retrying`,
-                cause
-              ),
-              Effect.sleep(RETRY_DELAY_MILLIS)
-            ),
-            shouldSkipDependent ? { ...current, skip: current.skip + 1 } : current
-          )
-        }
-      }
+  let cursor: ResolverCursor = { after: EMPTY, skip: 0 }
+  const batch = retryUntilSuccess(
+    { component: "jobs", name: `jobs of type ${formatElement(type)}: resolving dependents`, retry: BATCH_RETRY },
+    Effect.onError(
+      Effect.suspend(() => transact(tenant, resolveNextBatch(type, cursor, batchSize.jobs))),
+      (cause) =>
+        Effect.sync(() => {
+          if (batchSize.shouldSkipAfter(cause)) cursor = { ...cursor, skip: cursor.skip + 1 }
+        })
     )
+  )
+  for (let next = yield* batch; next !== undefined; next = yield* batch) {
+    cursor = next
+    batchSize.recordSuccess()
   }
 })
 

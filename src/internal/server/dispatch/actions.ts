@@ -8,6 +8,8 @@ import * as Cause from "effect/Cause"
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
 import type * as Tracer from "effect/Tracer"
+import { cappedBackoff } from "../../runtime/backgroundLoop.ts"
+import { monotonicTimeMillis } from "../../runtime/clock.ts"
 import { logError, logWarning } from "../../telemetry/logging.ts"
 import { parentOption, traced } from "../../telemetry/tracing.ts"
 import { ActionTimeout } from "../definition/errors.ts"
@@ -23,23 +25,19 @@ const SLOW_WARNING_MILLIS = 30_000
 
 const MAX_WARNING_INTERVAL_MILLIS = 60 * 60_000
 
+const WARNING_SCHEDULE = cappedBackoff(SLOW_WARNING_MILLIS, MAX_WARNING_INTERVAL_MILLIS)
+
 /** Logs warnings at increasing intervals until interrupted. */
-const warnWhileRunning = (server: ServerInstance, description: string): Effect.Effect<never> => {
-  const warnAfter = (delayMillis: number, elapsedMillis: number): Effect.Effect<never> =>
-    Effect.flatMap(Effect.sleep(delayMillis), () =>
-      Effect.andThen(
-        logWarning(
-          `${server.name}: ${description} has been running for ${
-            Math.round(elapsedMillis / 1_000)
-          } s and is blocking subsequent work`
-        ),
-        Effect.suspend(() => {
-          const next = Math.min(MAX_WARNING_INTERVAL_MILLIS, delayMillis * 2)
-          return warnAfter(next, elapsedMillis + next)
-        })
-      ))
-  return warnAfter(SLOW_WARNING_MILLIS, SLOW_WARNING_MILLIS)
-}
+const warnWhileRunning = (server: ServerInstance, description: string): Effect.Effect<never> =>
+  Effect.flatMap(monotonicTimeMillis, (startMillis) => {
+    const warn = Effect.flatMap(monotonicTimeMillis, (now) => {
+      const seconds = Math.round((now - startMillis) / 1_000)
+      return logWarning(
+        `${server.name}: ${description} has been running for ${seconds} s and is blocking subsequent work`
+      )
+    })
+    return Effect.andThen(Effect.schedule(warn, WARNING_SCHEDULE), Effect.never)
+  })
 
 /** Runs application code after a commit, with `actionTimeout` and slowness warnings. Returns its exit. */
 export const runAfterCommit = <A>(

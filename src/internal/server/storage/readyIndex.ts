@@ -84,9 +84,8 @@ export const getIndexKeys = (tenantPrefix: Uint8Array, name: string): IndexKeys 
 }
 
 /** Returns the FNV-1a hash of `bytes`, passed through a final bit mixer, as an unsigned 32-bit integer. */
-export const hash = (bytes: Uint8Array, seed = 0x811c9dc5): number => {
-  let value = seed
-  for (const byte of bytes) value = Math.imul(value ^ byte, 0x01000193)
+export const hash = (bytes: Uint8Array, seed?: number): number => {
+  let value = Bytes.hash(Bytes.toLatin1(bytes), seed)
   value = Math.imul(value ^ (value >>> 16), 0x85ebca6b)
   value = Math.imul(value ^ (value >>> 13), 0xc2b2ae35)
   return (value ^ (value >>> 16)) >>> 0
