@@ -13,7 +13,7 @@ import { durationToMillis } from "../encoding/timeInput.ts"
 import { MAX_CALL_TIMEOUT_MILLIS } from "../tenant/limits.ts"
 import type { DurableWorkerOptions } from "./definition/durable.ts"
 import { InvalidOption, InvalidTuid } from "./definition/errors.ts"
-import type * as Model from "./definition/model.ts"
+import * as Model from "./definition/model.ts"
 import type { Address, HostOptions, Options } from "./definition/options.ts"
 import type { ListQuery } from "./lifecycle/list.ts"
 import { validateTuid } from "./storage/layout.ts"
@@ -101,8 +101,6 @@ const DEFAULT_IDLE_TIME_TO_LIVE = Duration.minutes(5)
 
 const DEFAULT_HEARTBEAT_TIMEOUT = Duration.seconds(2)
 
-const MIN_HEARTBEAT_TIMEOUT_MILLIS = 100
-
 /** Validates the options of `layerHost` and applies the defaults. */
 export const checkHostOptions = (
   server: string,
@@ -131,8 +129,8 @@ export const checkHostOptions = (
   }
   const { heartbeatTimeout = DEFAULT_HEARTBEAT_TIMEOUT } = options
   const heartbeatTimeoutMillis = durationToMillis(heartbeatTimeout)
-  if (!(heartbeatTimeoutMillis >= MIN_HEARTBEAT_TIMEOUT_MILLIS && heartbeatTimeoutMillis < Infinity)) {
-    const expected = `a finite duration of at least ${MIN_HEARTBEAT_TIMEOUT_MILLIS} ms`
+  if (!(heartbeatTimeoutMillis >= Model.MIN_HEARTBEAT_TIMEOUT_MILLIS && heartbeatTimeoutMillis < Infinity)) {
+    const expected = `a finite duration of at least ${Model.MIN_HEARTBEAT_TIMEOUT_MILLIS} ms`
     return invalid(server, "heartbeatTimeout", `must be ${expected}, not ${formatValue(heartbeatTimeout)}`)
   }
   return Effect.map(

@@ -11,6 +11,7 @@
  * LIBRARY "p" <layer> "watch"       watch key for replies               pendingReplies.ts
  * LIBRARY "copy"                    progress of an unfinished copy      tools/cli/copy.ts
  * LIBRARY "h" <layer>               heartbeat of a host                 server/host/membership.ts
+ * LIBRARY "m"                       membership version                  server/host/membership.ts
  * LIBRARY "d" <name> ...            indexes of a definition's servers   server/storage/readyIndex.ts
  * LIBRARY "s" <name> (<tuid>) ...   servers                             server/storage/layout.ts
  * LIBRARY "j" <type> ...            jobs                                jobs/definition/layout.ts

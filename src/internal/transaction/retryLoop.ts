@@ -72,6 +72,8 @@ export interface TransactionObserver<A> {
   readonly onRetry?: (error: BackendError, attempts: number) => void
   /** Maximum number of attempts. Inline calls use 1. */
   readonly maxAttempts?: number
+  /** Whether attempts start even if the time slice is over. A heartbeat must not wait behind the process's work. */
+  readonly isUrgent?: boolean
 }
 
 /** The next transaction number of each backend instance, keyed by its unique `processId`. */
@@ -162,7 +164,11 @@ interface RetryState<A, E> {
 
 const nextAttempt = <A, E>(state: RetryState<A, E>): Effect.Effect<A, E | BackendError> => {
   const run = runAttempt(state)
-  const pause = isTimeSliceOver(state.clock) ? nextTimeSlice : isStackDeep() ? Effect.yieldNow : undefined
+  const pause = state.observer.isUrgent !== true && isTimeSliceOver(state.clock)
+    ? nextTimeSlice
+    : isStackDeep()
+    ? Effect.yieldNow
+    : undefined
   return Effect.flatMap(
     pause === undefined ? run : Effect.andThen(pause, run),
     (outcome) => outcome._tag === "Done" ? outcome.exit : retryOrFail(state, outcome)

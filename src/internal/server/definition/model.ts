@@ -196,6 +196,9 @@ export interface Options {
   readonly actionTimeoutMillis: number
 }
 
+/** The shortest `heartbeatTimeout` that a host accepts. */
+export const MIN_HEARTBEAT_TIMEOUT_MILLIS = 100
+
 /** The validated options of a host, with defaults applied. */
 export interface HostOptions extends Omit<Options, "tuid"> {
   readonly concurrency: number

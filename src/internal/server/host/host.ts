@@ -326,9 +326,9 @@ export class Host implements LocalHost {
 
   /** Marks an activation idle and keeps its state cached (invariant 6). */
   #markIdle(activation: Activation): void {
-    const { server } = activation.resident!
+    const server = activation.resident?.server
     activation.status = "idle"
-    if (isEnded(server) && !isInUse(activation)) return this.#passivate(activation)
+    if (server === undefined || isEnded(server) && !isInUse(activation)) return this.#passivate(activation)
     resetGauges(server)
     this.#idleCache.add(activation, this.#clock)
   }
@@ -380,7 +380,8 @@ export class Host implements LocalHost {
   /** Joins the membership and starts the ready watcher and the idle cache eviction. Both end with the scope. */
   get open(): Effect.Effect<void, never, Scope.Scope> {
     return Effect.gen({ self: this }, function*() {
-      yield* this.#membership.join(this.#name, () => this.#onMembershipChange())
+      const { heartbeatTimeoutMillis } = this.#config.options
+      yield* this.#membership.join(this.#name, heartbeatTimeoutMillis, () => this.#onMembershipChange())
       this.#onMembershipChange()
       yield* this.#watcher.start
       yield* Effect.forkScoped(Effect.raceFirst(this.#alarms.run, this.#closing.await))

@@ -1,88 +1,116 @@
 /**
- * Tracks the live hosts of a tenant and chooses the preferred host for each server.
+ * Tracks the live hosts of a tenant with heartbeats. Correctness does not depend on the result: if hosts disagree,
+ * their transactions conflict, and all guarantees still hold (rules R2, H4).
  *
- * Owner: one instance per tenant layer, created with the layer's first host. Its fiber runs in the layer's scope while
- * the layer has hosts.
+ * Owner: one instance per tenant layer. Its fiber runs in the layer's scope while the layer has hosts.
  *
- * 1. A layer with hosts has one heartbeat row, `<library> "h" <layer>`. The row contains the names of the hosted
- *    definitions and a sequence number that is incremented every `HEARTBEAT_MILLIS`. The layer deletes the row when its
- *    last host stops.
- * 2. A peer is live if this layer has seen its sequence number change within `LEASE_MILLIS`, measured on the local
- *    monotonic clock. Clocks are never compared across processes, and a row that is not renewed has no effect.
- * 3. Rendezvous hashing over the live hosts chooses a server's preferred host. Correctness does not depend on it: if
- *    hosts disagree, their transactions conflict, and all guarantees still hold (rules R2, H4).
- * 4. Any layer that has seen a row unchanged for `STALE_ROW_MILLIS` deletes it.
+ * 1. A layer with hosts has one row, `<library> "h" <layer>`, with a sequence number that each heartbeat increments, the
+ *    names of its definitions and its timeout. A transaction that adds or deletes a row, or changes its names, also changes the
+ *    membership version, `<library> "m"`, which every layer watches.
+ * 2. A peer is live once this layer has seen its row appear or change. The rows of crashed processes therefore have no
+ *    effect on a layer that starts later.
+ * 3. A layer deletes the row of a peer that stays unchanged for the timeout in that row. Only the time between this
+ *    layer's own successful heartbeats counts, and each heartbeat counts for little more than one interval. A store
+ *    error restarts the count. A slow or unavailable store, or a pause of this process, therefore expires no peer.
+ *    Clocks are never compared across processes.
+ * 4. A layer that finds its own row missing writes it again, so a process that was paused rejoins.
+ * 5. The rows form a ring in key order, and a heartbeat normally reads only the next row. It reads all rows if the
+ *    version has changed, if the next row has not, or if a peer is not yet live. Reads therefore grow linearly with
+ *    the number of hosts, and hosts that fail together still expire together.
+ * 6. A layer without peers writes no heartbeats and only watches the version.
  */
-import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
 import * as Fiber from "effect/Fiber"
 import * as Result from "effect/Result"
 import * as Semaphore from "effect/Semaphore"
+import type { KeyValue } from "../../../Backend.ts"
+import type { BackendError } from "../../../BackendError.ts"
 import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import { packValue, unpackValue } from "../../encoding/codec.ts"
-import { keepRunning } from "../../runtime/backgroundLoop.ts"
-import { logDebug } from "../../telemetry/logging.ts"
+import { backgroundLoop } from "../../runtime/backgroundLoop.ts"
+import { monotonicTimeMillis } from "../../runtime/clock.ts"
+import { allReads } from "../../runtime/eager.ts"
 import { libraryPrefix } from "../../tenant/layout.ts"
 import { INSTANCE_ID_BYTES } from "../../tenant/limits.ts"
 import type { TenantRuntime } from "../../tenant/service.ts"
+import type { Attempt } from "../../transaction/attempt.ts"
 import { transact } from "../../transaction/retryLoop.ts"
-import { CurrentAttempt } from "../../transaction/service.ts"
+import { withAttempt } from "../../transaction/service.ts"
+import { type WatchLoop, withWatchLoop } from "../../transaction/watchLoop.ts"
+import { MIN_HEARTBEAT_TIMEOUT_MILLIS } from "../definition/model.ts"
+import { completesWithin } from "../dispatch/sideEffectRunner.ts"
 
-/** Interval between heartbeats. */
-export const HEARTBEAT_MILLIS = 500
+const HEARTBEATS_PER_TIMEOUT = 5
 
-/** Time without a heartbeat after which a host is no longer live. */
-export const LEASE_MILLIS = 10_000
+/** Maximum number of intervals for which one heartbeat counts. The excess allows for the transaction's duration. */
+const MAX_COUNTED_INTERVALS = 1.5
 
-const STALE_ROW_MILLIS = 10 * LEASE_MILLIS
+/** First interval while a peer is not yet live. It doubles up to the normal interval. */
+const INITIAL_INTERVAL_MILLIS = 25
 
-/** Maximum number of heartbeat rows to read. This also limits the number of processes that can host one tenant. */
+/** Maximum number of rows to read. This also limits the number of processes that can host one tenant. */
 const MAX_ROWS = 10_000
 
-/** Timeout for deleting the heartbeat row, so that an unresponsive store cannot block shutdown. */
-const DEREGISTER_TIMEOUT_MILLIS = 2_000
+/** Maximum wait for the last write of a host, so that an unresponsive store cannot block shutdown. */
+const LEAVE_TIMEOUT_MILLIS = 2_000
 
-interface Peer {
+interface Row {
   readonly sequence: number
-  /** Monotonic time at which the current sequence number was first seen. */
-  readonly changedMillis: number
-  /** True if the sequence number was seen to change within the lease (invariant 2). */
+  readonly timeoutMillis: number
+  readonly names: ReadonlyArray<string>
+}
+
+interface Peer extends Row {
   readonly isLive: boolean
-  readonly names: ReadonlySet<string>
+  /** Counted time for which the row has been unchanged (invariant 3). */
+  readonly unchangedMillis: number
 }
 
-const heartbeatPrefix = (tenant: Uint8Array): Uint8Array => Tuple.pack(["h"], libraryPrefix(tenant))
-
-const decodeHeartbeat = (
-  bytes: Uint8Array
-): { readonly sequence: number; readonly names: ReadonlySet<string> } | undefined => {
-  const data = Result.getOrUndefined(unpackValue(bytes))
-  if (!Array.isArray(data) || typeof data[0] !== "number" || !Array.isArray(data[1])) return undefined
-  return { sequence: data[0], names: new Set(data[1].filter((name) => typeof name === "string")) }
+/** What a layer knows after a successful heartbeat. */
+interface View {
+  /** The other layers by id, in key order. */
+  readonly peers: ReadonlyMap<string, Peer>
+  /** The membership version that `peers` reflects. `undefined` if the next heartbeat must read all rows. */
+  readonly version: string | undefined
+  /** Monotonic time of the heartbeat. */
+  readonly millis: number
+  /** Whether the heartbeat created this layer's row. */
+  readonly hasJoined: boolean
 }
+
+const INITIAL_VIEW: View = { peers: new Map(), version: undefined, millis: 0, hasJoined: false }
+
+const decodeRow = (bytes: Uint8Array | undefined): Row | undefined => {
+  const data = bytes && Result.getOrUndefined(unpackValue(bytes))
+  if (!Array.isArray(data)) return undefined
+  const [sequence, names, timeoutMillis] = data
+  const isTimeout = Number.isFinite(timeoutMillis) && timeoutMillis >= MIN_HEARTBEAT_TIMEOUT_MILLIS
+  return Number.isSafeInteger(sequence) && Array.isArray(names) && isTimeout
+    ? { sequence, timeoutMillis, names: names.filter((name) => typeof name === "string") }
+    : undefined
+}
+
+const hasPendingPeer = (peers: View["peers"]): boolean => [...peers.values()].some((peer) => !peer.isLive)
 
 /** One tenant layer's view of the tenant's live hosts. */
 export class Membership {
   readonly #tenant: TenantRuntime
-  readonly #key: Uint8Array
-  readonly #peers = new Map<string, Peer>()
-  /** Callbacks for membership changes, keyed by the names of the definitions that this layer hosts. */
-  readonly #listeners = new Map<string, () => void>()
   readonly #selfId: string
-  /**
-   * Serializes writes to the heartbeat row, so that a late heartbeat cannot recreate the row after `leave` has deleted
-   * it (invariant 1).
-   */
-  readonly #writeLock = Semaphore.makeUnsafe(1)
-  #sequence = 0
-  #isRunning = false
-  #fiber: Fiber.Fiber<void> | undefined
+  readonly #prefix: Uint8Array
+  readonly #versionKey: Uint8Array
+  /** This layer's hosts by definition name. */
+  readonly #hosts = new Map<string, { readonly timeoutMillis: number; readonly onChange: () => void }>()
+  /** Serializes heartbeats, each of which derives its view from the previous one. */
+  readonly #lock = Semaphore.makeUnsafe(1)
+  #view = INITIAL_VIEW
+  #fiber: Fiber.Fiber<unknown> | undefined
 
   private constructor(tenant: TenantRuntime) {
     this.#tenant = tenant
-    this.#key = Tuple.pack([tenant.instance], heartbeatPrefix(tenant.prefix))
     this.#selfId = Bytes.toLatin1(tenant.instance)
+    this.#prefix = Tuple.pack(["h"], libraryPrefix(tenant.prefix))
+    this.#versionKey = Tuple.pack(["m"], libraryPrefix(tenant.prefix))
   }
 
   static #byTenant = new WeakMap<object, Membership>()
@@ -94,146 +122,174 @@ export class Membership {
     return membership
   }
 
-  /** Registers this layer as a host of a definition. `onChange` is called when the definition's live hosts change. */
-  join(name: string, onChange: () => void): Effect.Effect<void> {
-    return Effect.suspend(() => {
-      this.#listeners.set(name, onChange)
-      // If the first heartbeat fails, the loop retries it.
-      const firstHeartbeat = Effect.ignore(this.#heartbeat)
-      if (this.#isRunning) return firstHeartbeat
-      this.#isRunning = true
-      return Effect.flatMap(
-        Effect.andThen(
-          firstHeartbeat,
-          Effect.forkIn(keepRunning("hosts", "the host heartbeat loop", this.#heartbeatLoop), this.#tenant.scope)
-        ),
-        (fiber) =>
-          Effect.sync(() => {
-            this.#fiber = fiber
-          })
+  /**
+   * Registers this layer as a host of a definition. `onChange` is called when the definition's live hosts change, when
+   * any row stops listing the definition, and when this layer joins or rejoins.
+   */
+  join(name: string, timeoutMillis: number, onChange: () => void): Effect.Effect<void> {
+    return Effect.gen({ self: this }, function*() {
+      this.#hosts.set(name, { timeoutMillis, onChange })
+      // If this heartbeat fails, the loop retries it.
+      yield* Effect.ignore(this.#heartbeat())
+      const loop = withWatchLoop(
+        this.#tenant,
+        (watchLoop) =>
+          backgroundLoop(
+            { component: "hosts", name: "the host heartbeat" },
+            watchLoop.iterate(this.#heartbeat(watchLoop))
+          )
       )
+      yield* this.#lock.withPermit(Effect.suspend(() =>
+        this.#fiber !== undefined
+          ? Effect.void
+          : Effect.map(Effect.forkIn(loop, this.#tenant.scope), (fiber) => void (this.#fiber = fiber))
+      ))
     })
   }
 
-  /**
-   * Deregisters this layer as a host of a definition. Deletes the heartbeat row if no definitions remain (invariant 1).
-   */
+  /** Deregisters this layer as a host of a definition. Deletes the row if no definitions remain. */
   leave(name: string): Effect.Effect<void> {
     return Effect.suspend(() => {
-      this.#listeners.delete(name)
-      if (this.#listeners.size > 0) return Effect.ignore(this.#heartbeat)
-      const fiber = this.#fiber
-      this.#fiber = undefined
-      this.#isRunning = false
-      const clear = transact(this.#tenant, Effect.map(CurrentAttempt, (tx) => tx.clear(this.#key)))
-      const deregister = Effect.andThen(
-        fiber === undefined ? Effect.void : Fiber.interrupt(fiber),
-        this.#writeLock.withPermit(clear)
-      )
-      return Effect.ignore(Effect.timeoutOption(Effect.interruptible(deregister), DEREGISTER_TIMEOUT_MILLIS))
+      this.#hosts.delete(name)
+      const fiber = this.#hosts.size === 0 ? this.#fiber : undefined
+      if (fiber !== undefined) this.#fiber = undefined
+      const write = Effect.andThen(fiber === undefined ? Effect.void : Fiber.interrupt(fiber), this.#heartbeat())
+      return Effect.asVoid(completesWithin(Effect.interruptible(Effect.ignore(write)), LEAVE_TIMEOUT_MILLIS))
     })
   }
 
-  /** Returns this layer's id and the sorted ids of a definition's live hosts, which include this layer. */
+  /** Returns the sorted ids of a definition's live hosts, which include this layer's id. */
   liveHosts(name: string): { readonly selfId: string; readonly hostIds: ReadonlyArray<string> } {
     const hostIds = [this.#selfId]
-    for (const [instanceId, peer] of this.#peers) if (peer.isLive && peer.names.has(name)) hostIds.push(instanceId)
+    for (const [id, peer] of this.#view.peers) if (peer.isLive && peer.names.includes(name)) hostIds.push(id)
     return { selfId: this.#selfId, hostIds: hostIds.sort() }
   }
 
-  /**
-   * Writes this layer's heartbeat and reads its peers' heartbeats periodically. A failure is retried at the next
-   * interval.
-   */
-  get #heartbeatLoop(): Effect.Effect<never> {
-    const heartbeat = Effect.catchCause(
-      this.#heartbeat,
-      (cause) => logDebug("could not write the host heartbeat; retrying at the next interval", cause)
-    )
-    return Effect.interruptible(Effect.forever(Effect.andThen(Effect.sleep(HEARTBEAT_MILLIS), heartbeat)))
+  // --- internal ---
+
+  #key(id: string): Uint8Array {
+    return Tuple.pack([Bytes.fromLatin1(id)], this.#prefix)
   }
 
-  get #heartbeat() {
-    const { begin, end } = Tuple.range([], heartbeatPrefix(this.#tenant.prefix))
-    const body = Effect.flatMap(CurrentAttempt, (tx) => {
-      tx.set(this.#key, packValue([++this.#sequence, [...this.#listeners.keys()]]))
-      return tx.getRange(begin, end, { limit: MAX_ROWS, snapshot: true })
+  /** The timeout that this layer publishes. Its hosts share one event loop, so the longest of theirs applies. */
+  get #timeoutMillis(): number {
+    return Math.max(...Array.from(this.#hosts.values(), (host) => host.timeoutMillis))
+  }
+
+  /** All layers use the interval of the shortest timeout, so each can detect the failure of any other in time. */
+  get #intervalMillis(): number {
+    const timeouts = Array.from(this.#view.peers.values(), (peer) => peer.timeoutMillis)
+    return Math.min(this.#timeoutMillis, ...timeouts) / HEARTBEATS_PER_TIMEOUT
+  }
+
+  /** Runs one heartbeat transaction. If `loop` is given, also sets what the loop waits for afterwards. */
+  #heartbeat(loop?: WatchLoop): Effect.Effect<void, BackendError> {
+    const body = withAttempt((tx) => {
+      loop?.watch(tx, this.#versionKey)
+      return this.#hosts.size === 0 ? Effect.sync(() => this.#deleteRow(tx)) : this.#renew(tx)
     })
-    const writeAndRead = Effect.suspend(() =>
-      this.#listeners.size === 0 ? Effect.succeed([]) : transact(this.#tenant, body)
-    )
-    return this.#writeLock.withPermit(
-      Effect.flatMap(writeAndRead, (rows) =>
-        Effect.flatMap(Clock.monotonicTimeNanos, (nanos) => {
-          const now = Number(nanos / 1_000_000n)
-          const before = this.#snapshot()
-          const seen = new Set<string>()
-          for (const { key, value } of rows) {
-            const instance =
-              Result.getOrElse(Tuple.unpackResult(key, heartbeatPrefix(this.#tenant.prefix).length), () => [])[0]
-            const row = decodeHeartbeat(value)
-            if (!(instance instanceof Uint8Array) || instance.length !== INSTANCE_ID_BYTES || row === undefined) {
-              continue
-            }
-            const instanceId = Bytes.toLatin1(instance)
-            if (instanceId === this.#selfId) continue
-            seen.add(instanceId)
-            this.#observe(instanceId, row, now)
-          }
-          const stale: Array<Uint8Array> = []
-          for (const [instanceId, peer] of this.#peers) {
-            if (!seen.has(instanceId)) this.#peers.delete(instanceId)
-            else if (now - peer.changedMillis > STALE_ROW_MILLIS) stale.push(Bytes.fromLatin1(instanceId))
-            else if (now - peer.changedMillis > LEASE_MILLIS && peer.isLive) {
-              this.#peers.set(instanceId, { ...peer, isLive: false })
-            }
-          }
-          this.#notifyChanges(before)
-          return this.#clearStaleRows(stale)
-        }))
+    const restartCounts = (error: BackendError) => {
+      if (error.reason._tag === "Conflict") return
+      const peers = new Map(Array.from(this.#view.peers, ([id, peer]) => [id, { ...peer, unchangedMillis: 0 }]))
+      this.#view = { ...this.#view, peers }
+    }
+    // A heartbeat is idempotent and needs no commit marker.
+    const run = transact({ ...this.#tenant, commitMarkers: undefined }, body, {
+      isUrgent: true,
+      onRetry: restartCounts
+    })
+    return this.#lock.withPermit(
+      Effect.map(Effect.tapError(run, (error) => Effect.sync(() => restartCounts(error))), (view) => {
+        this.#setView(view)
+        if (view.peers.size === 0 && view.version !== undefined) return
+        const pending = [...view.peers.values()].filter((peer) => !peer.isLive)
+        const delays = pending.map((peer) => Math.max(INITIAL_INTERVAL_MILLIS, peer.unchangedMillis))
+        loop?.wakeAfter(Math.min(this.#intervalMillis, ...delays))
+      })
     )
   }
 
-  #observe(
-    instanceId: string,
-    row: { readonly sequence: number; readonly names: ReadonlySet<string> },
-    now: number
-  ): void {
-    const peer = this.#peers.get(instanceId)
-    if (peer === undefined) {
-      this.#peers.set(instanceId, { ...row, changedMillis: now, isLive: false })
-    } else if (peer.sequence !== row.sequence) {
-      this.#peers.set(instanceId, { ...row, changedMillis: now, isLive: true })
-    }
+  /** Deletes this layer's row. The last layer also deletes the version. */
+  #deleteRow(tx: Attempt): View {
+    tx.clear(this.#key(this.#selfId))
+    if (this.#view.peers.size === 0) tx.clear(this.#versionKey)
+    else tx.set(this.#versionKey, tx.attemptId)
+    return INITIAL_VIEW
   }
 
-  /** Returns the live hosts of each hosted definition, as a string that can be compared. */
-  #snapshot(): Map<string, string> {
-    const members = new Map<string, string>()
-    for (const name of this.#listeners.keys()) {
-      members.set(name, this.liveHosts(name).hostIds.join())
-    }
-    return members
+  /** Reads the peers, deletes the rows of expired ones and renews this layer's row. */
+  #renew(tx: Attempt): Effect.Effect<View> {
+    return Effect.gen({ self: this }, function*() {
+      const before = this.#view
+      const millis = yield* monotonicTimeMillis
+      const countedMillis = Math.min(millis - before.millis, MAX_COUNTED_INTERVALS * this.#intervalMillis)
+      const { isComplete, own, rows, version } = yield* this.#read(tx)
+      const peers = new Map(isComplete ? [] : before.peers)
+      const names = [...this.#hosts.keys()]
+      let isChanged = own?.timeoutMillis !== this.#timeoutMillis || JSON.stringify(own.names) !== JSON.stringify(names)
+      for (const { key, value } of rows) {
+        const [instance] = Result.getOrElse(Tuple.unpackResult(key, this.#prefix.length), () => [])
+        const row = decodeRow(value)
+        if (!(instance instanceof Uint8Array) || instance.length !== INSTANCE_ID_BYTES || row === undefined) continue
+        const id = Bytes.toLatin1(instance)
+        if (id === this.#selfId) continue
+        const known = before.peers.get(id)
+        if (known?.sequence !== row.sequence) {
+          const isLive = known !== undefined || own !== undefined && before !== INITIAL_VIEW
+          peers.set(id, { ...row, isLive, unchangedMillis: 0 })
+        } else if (known.unchangedMillis + countedMillis < row.timeoutMillis) {
+          peers.set(id, { ...known, unchangedMillis: known.unchangedMillis + countedMillis })
+        } else {
+          tx.addReadConflict(Bytes.singleKeyRange(key))
+          tx.clear(key)
+          isChanged = true
+        }
+      }
+      if (isChanged) tx.set(this.#versionKey, tx.attemptId)
+      if (isChanged || peers.size > 0) {
+        tx.set(this.#key(this.#selfId), packValue([(own?.sequence ?? 0) + 1, names, this.#timeoutMillis]))
+      }
+      // This layer's write of the version can overwrite a concurrent one, so the next heartbeat reads all rows.
+      return { peers, version: isChanged ? undefined : version, millis, hasJoined: own === undefined }
+    })
   }
 
-  #notifyChanges(before: ReadonlyMap<string, string>): void {
-    for (const [name, members] of this.#snapshot()) {
-      if (before.get(name) === members) continue
-      this.#listeners.get(name)?.()
-    }
+  /** Reads this layer's row, the version, and either the next row in the ring or all rows (invariant 5). */
+  #read(tx: Attempt) {
+    return Effect.gen({ self: this }, function*() {
+      const { peers, version: knownVersion } = this.#view
+      const nextId = [...peers.keys()].find((id) => id > this.#selfId) ?? peers.keys().next().value
+      const [ownBytes, versionBytes, next] = yield* allReads([
+        // The read conflict makes this layer notice that a peer has deleted its row (invariant 4).
+        tx.get(this.#key(this.#selfId)),
+        tx.get(this.#versionKey, true),
+        nextId === undefined ? Effect.undefined : tx.get(this.#key(nextId), true)
+      ])
+      const version = versionBytes === undefined ? "" : Bytes.toLatin1(versionBytes)
+      const hasNextChanged = (decodeRow(next)?.sequence ?? 0) > (peers.get(nextId ?? "")?.sequence ?? Infinity)
+      const isComplete = !hasNextChanged || version !== knownVersion || hasPendingPeer(peers)
+      const { begin, end } = Tuple.range([], this.#prefix)
+      const rows: ReadonlyArray<KeyValue> = isComplete
+        ? yield* tx.getRange(begin, end, { limit: MAX_ROWS, snapshot: true })
+        : [{ key: this.#key(nextId!), value: next! }]
+      return { own: decodeRow(ownBytes), version, isComplete, rows }
+    })
   }
 
-  /** Deletes stale heartbeat rows, unless they have changed since they were last read (invariant 4). */
-  #clearStaleRows(instanceIds: ReadonlyArray<Uint8Array>) {
-    if (instanceIds.length === 0) return Effect.void
-    const body = Effect.flatMap(CurrentAttempt, (tx) =>
-      Effect.forEach(instanceIds, (instance) => {
-        const key = Tuple.pack([instance], heartbeatPrefix(tx.prefix))
-        return Effect.map(tx.get(key), (value) => {
-          const row = value === undefined ? undefined : decodeHeartbeat(value)
-          if (row?.sequence === this.#peers.get(Bytes.toLatin1(instance))?.sequence) tx.clear(key)
-        })
-      }, { discard: true }))
-    return transact(this.#tenant, body)
+  #setView(view: View): void {
+    const before = this.#view.peers
+    this.#view = view
+    const changedNames = new Set<string>()
+    for (const [id, peer] of before) {
+      const after = view.peers.get(id)
+      if (after === peer) continue
+      for (const name of peer.names) if (after?.names.includes(name) !== true) changedNames.add(name)
+    }
+    for (const [id, peer] of view.peers) {
+      const known = before.get(id)
+      if (!peer.isLive || known === peer) continue
+      for (const name of peer.names) if (known?.isLive !== true || !known.names.includes(name)) changedNames.add(name)
+    }
+    for (const [name, { onChange }] of this.#hosts) if (view.hasJoined || changedNames.has(name)) onChange()
   }
 }

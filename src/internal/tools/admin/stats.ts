@@ -88,8 +88,8 @@ export interface Stats {
 export interface HostRow {
   readonly id: string
   /**
-   * A counter that the process increments every few seconds. If the counter stops changing, the process has died or is
-   * stalled.
+   * A counter that the process increments with each heartbeat. The only host process of a tenant sends no heartbeats.
+   * If a counter stops changing, the other processes delete the row after its `heartbeatTimeout`.
    */
   readonly heartbeat: number
   /** The names of the definitions that the process hosts. */
