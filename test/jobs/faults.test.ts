@@ -4,7 +4,7 @@ import { Deferred, Effect, Layer, Logger, Option, Schema } from "effect"
 import { BackendError, Jobs, Tenant } from "effect-dgen"
 import { describe } from "vitest"
 import * as Model from "../../src/internal/jobs/definition/model.ts"
-import { getTypeRuntime } from "../../src/internal/jobs/maintenance/typeRuntime.ts"
+import { acquireTypeRuntime } from "../../src/internal/jobs/maintenance/typeRuntime.ts"
 import { claimJobs, transactClaim } from "../../src/internal/jobs/worker/claim.ts"
 import { memoryWithCommitHook } from "../support/driver.ts"
 import { itVirtual } from "../support/itVirtual.ts"
@@ -97,7 +97,7 @@ describe("jobs on a failing store", () => {
           )
         }
         const model = Model.make("short lease", options)
-        const runtime = yield* getTypeRuntime(model)
+        const runtime = yield* acquireTypeRuntime(model)
         const request = { limit: 500, maxScheduledTime: undefined }
         const claims = yield* Effect.replicateEffect(
           transactClaim(runtime, (tx, claimed) => claimJobs(runtime, model, tx, request, claimed), () => {}),

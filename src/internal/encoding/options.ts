@@ -34,28 +34,30 @@ export const optional = <A, const B = undefined>({ decode, expected }: Rule<A>, 
   expected
 })
 
+export type Rules = Readonly<Record<string, Rule<unknown>>>
+
 /** The validated options for a table of rules. */
-export type Parsed<Rules> = { readonly [Name in keyof Rules]: Rules[Name] extends Rule<infer A> ? A : never }
+export type Parsed<Table> = { readonly [Name in keyof Table]: Table[Name] extends Rule<infer A> ? A : never }
 
-/** Returns the option that a rule applies to. The rule `timeoutMillis` applies to the option `timeout`. */
-export const optionName = (ruleName: string): string => ruleName.replace(/Millis$/, "")
-
-/** Applies a table of rules to an options object, and fails with the first problem. Other options are ignored. */
-export const parse = <Rules extends Readonly<Record<string, Rule<unknown>>>>(
-  rules: Rules,
+/**
+ * Applies a table of rules to an options object, and fails with the first problem. Other options are ignored. A rule
+ * named `timeoutMillis` applies to the option `timeout`.
+ */
+export const parse = <Table extends Rules>(
+  rules: Table,
   options: unknown = {}
-): Result.Result<Parsed<Rules>, OptionProblem> => {
+): Result.Result<Parsed<Table>, OptionProblem> => {
   const invalid = (option: string, expected: string, value: unknown) =>
     Result.fail({ option, problem: `must be ${expected}, not ${formatValue(value)}` })
   if (!Predicate.isObject(options)) return invalid("options", "an object", options)
   const parsed: Record<string, unknown> = {}
   for (const [name, { decode, expected }] of Object.entries(rules)) {
-    const option = optionName(name)
+    const option = name.replace(/Millis$/, "")
     const result = decode(options[option])
     if (Result.isFailure(result)) return invalid(option, expected, options[option])
     parsed[name] = result.success
   }
-  return Result.succeed(parsed as Parsed<Rules>)
+  return Result.succeed(parsed as Parsed<Table>)
 }
 
 // --- schemas ---

@@ -2,7 +2,7 @@
  * Shares one store watch among all fibers of a process that wait for the same key (rule R8).
  *
  * Owner: the runtime of a job type, which has one `SharedWatch` per key and tenant layer. The polling fiber runs in the
- * tenant's scope and is active only while there are listeners.
+ * runtime's scope and is active only while there are listeners.
  *
  * 1. A listener passes the value that it observed, and is woken when the key has a different value. A commit of this
  *    process wakes it immediately, and an external commit wakes it through the store's watch. A change between the
@@ -86,12 +86,6 @@ export class SharedWatch {
   wakeAll(): void {
     this.#epoch++
     for (const listener of Array.from(this.#listeners)) this.#wake(listener)
-  }
-
-  /** Stops the polling fiber when no more listeners are expected. A later listener starts a new fiber. */
-  stop(): void {
-    this.#fiber?.interruptUnsafe()
-    this.#fiber = undefined
   }
 
   // --- internal ---

@@ -7,7 +7,7 @@ import * as Ranges from "../../../src/internal/encoding/tuple/ranges.ts"
 import { JobKeys } from "../../../src/internal/jobs/definition/layout.ts"
 import * as Model from "../../../src/internal/jobs/definition/model.ts"
 import { ID_LIMIT_BYTES } from "../../../src/internal/jobs/definition/model.ts"
-import { getTypeRuntime } from "../../../src/internal/jobs/maintenance/typeRuntime.ts"
+import { acquireTypeRuntime } from "../../../src/internal/jobs/maintenance/typeRuntime.ts"
 import { claimJobs, transactClaim } from "../../../src/internal/jobs/worker/claim.ts"
 import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
 import { CurrentAttempt } from "../../../src/internal/transaction/service.ts"
@@ -388,7 +388,7 @@ jobsSuite("workers", ({ live, timed }) => {
       // These jobs are claimed and never get a heartbeat.
       yield* add(1_000, 20_000)
       const model = Model.make("mass", options)
-      const runtime = yield* getTypeRuntime(model)
+      const runtime = yield* acquireTypeRuntime(model)
       const request = { limit: 500, maxScheduledTime: undefined }
       const dead = yield* Effect.replicateEffect(
         transactClaim(runtime, (tx, claimed) => claimJobs(runtime, model, tx, request, claimed), () => {}),

@@ -12,6 +12,7 @@ import * as Tuple from "../../../Tuple.ts"
 import { formatElement } from "../../diagnostics/formatElement.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import { type Codec, getCodec, tryPackValue, unpackValue } from "../../encoding/codec.ts"
+import * as Options from "../../encoding/options.ts"
 import { getMask } from "../../encoding/redaction.ts"
 import type { Mask } from "../../encoding/redactionMask.ts"
 import { durationToMillis } from "../../encoding/timeInput.ts"
@@ -115,48 +116,10 @@ interface RateInput {
   readonly window: Duration.Input
 }
 
-/** Returns the validated rate limit, or `undefined` if the input is absent or invalid. */
-const parseRate = (input: RateInput | undefined): Rate | undefined => {
-  if (typeof input !== "object" || input === null) return undefined
-  const windowMillis = Math.ceil(parseDurationMillis(input.window) ?? 0)
-  const isRate = Number.isInteger(input.limit) && input.limit >= 1 && input.limit <= MAX_RUNS_PER_WINDOW &&
-    windowMillis >= 1 && windowMillis <= MAX_RATE_WINDOW_MILLIS
-  return isRate ? { limit: input.limit, windowMillis } : undefined
-}
-
-const DEFAULT_LEASE_TIMEOUT = "30 seconds"
-
-/** Longer than a deploy takes to reach every process. Undecodable server messages have the same default. */
-const DEFAULT_UNDECODABLE_GRACE = "10 minutes"
-
 /** The retention of finished jobs, or separate retentions for finished and dead jobs. */
 export type Retention = Duration.Input | {
   readonly finished?: Duration.Input | undefined
   readonly dead?: Duration.Input | undefined
-}
-
-/** Long enough to inspect recent work, while still bounding the size of the store. */
-const DEFAULT_FINISHED_RETENTION = "7 days"
-
-/** Dead jobs need an operator's decision, which can take weeks. */
-const DEFAULT_DEAD_RETENTION = "90 days"
-
-interface RetentionByState {
-  readonly finished: Duration.Input
-  readonly dead: Duration.Input
-}
-
-/**
- * Applies the retention defaults. An object with a `finished` or `dead` property sets the retention per state. Any
- * other value, including a duration in object form, is the retention of finished jobs.
- */
-const resolveRetention = (retention: Retention | undefined): RetentionByState => {
-  const isByState = typeof retention === "object" && retention !== null &&
-    ("finished" in retention || "dead" in retention)
-  const { dead = DEFAULT_DEAD_RETENTION, finished = DEFAULT_FINISHED_RETENTION } = isByState
-    ? retention
-    : { finished: retention as Duration.Input | undefined }
-  return { dead, finished }
 }
 
 /** The default retry policy: exponential backoff from one second, capped at five minutes. */
@@ -170,10 +133,6 @@ export const parseDurationMillis = (input: unknown): number | undefined => {
   const millis = durationToMillis(input)
   return millis >= 0 ? millis : undefined
 }
-
-/** Returns whether a value is a positive integer or `Infinity`. */
-export const isCount = (value: unknown): value is number =>
-  value === Infinity || (Number.isSafeInteger(value) && (value as number) >= 1)
 
 /** Returns whether a value is an integer within the priority range. */
 export const isPriority = (value: unknown): value is number =>
@@ -193,11 +152,50 @@ export const compareClaimOrder = ({ agingMillis }: JobTypeModel) => (a: Prioriti
     ? b.priority - a.priority || a.scheduledAt - b.scheduledAt
     : (a.scheduledAt - a.priority * agingMillis) - (b.scheduledAt - b.priority * agingMillis) || b.priority - a.priority
 
-/** Returns the problem with a lease timeout, or `undefined` if it is valid. */
-export const validateLeaseTimeout = (millis: number | undefined): string | undefined =>
-  millis === undefined || !Number.isFinite(millis) || millis < MIN_LEASE_TIMEOUT_MILLIS
-    ? `must be a finite duration of at least ${MIN_LEASE_TIMEOUT_MILLIS} ms`
-    : undefined
+export const LEASE_TIMEOUT = Options.rule(
+  Options.MillisBetween(MIN_LEASE_TIMEOUT_MILLIS, Number.MAX_VALUE),
+  `a finite duration of at least ${MIN_LEASE_TIMEOUT_MILLIS} ms`
+)
+
+const RATE = Options.optional(Options.rule(
+  Schema.Struct({
+    limit: Options.IntegerBetween(1, MAX_RUNS_PER_WINDOW),
+    window: Options.MillisBetween(Number.MIN_VALUE, MAX_RATE_WINDOW_MILLIS)
+  }),
+  `{ limit, window }, with an integer limit from 1 to ${MAX_RUNS_PER_WINDOW} and a window from 1 ms to one year`
+))
+
+const toRate = (rate: { readonly limit: number; readonly window: number } | undefined): Rate | undefined =>
+  rate && { limit: rate.limit, windowMillis: Math.ceil(rate.window) }
+
+/** The options of a job type that a durable action has too. */
+export const ATTEMPT_RULES = {
+  leaseTimeoutMillis: Options.optional(LEASE_TIMEOUT, Duration.toMillis("30 seconds")),
+  retry: Options.optional(Options.schedule, defaultRetry),
+  maxAttempts: Options.optional(Options.limit, Infinity)
+}
+
+const Millis = Options.MillisBetween(0)
+
+const RULES = {
+  data: Options.rule(Schema.declare(Schema.isSchema), "a schema"),
+  ...ATTEMPT_RULES,
+  retention: Options.optional(Options.rule(
+    Schema.Union([
+      Millis,
+      Schema.Struct({ finished: Schema.optional(Millis), dead: Schema.optional(Millis) })
+        .check(Schema.makeFilter((states) => Object.keys(states).length > 0))
+    ]),
+    "a duration, or { finished, dead } with a duration for each"
+  )),
+  // Longer than a deploy takes to reach every process. Undecodable server messages have the same default.
+  undecodableGraceMillis: Options.optional(Options.duration, Duration.toMillis("10 minutes")),
+  agingMillis: Options.optional(Options.rule(Options.MillisBetween(1), "a duration of at least 1 ms"), Infinity),
+  rateLimit: RATE,
+  rateLimitPerConcurrencyKey: RATE,
+  maxRunning: Options.optional(Options.limit, Infinity),
+  maxRunningPerConcurrencyKey: Options.optional(Options.limit, Infinity)
+}
 
 const validateType = (type: Tuple.Element): string | undefined => {
   const packed = Tuple.packResult([type])
@@ -205,48 +203,6 @@ const validateType = (type: Tuple.Element): string | undefined => {
   return packed.success.length > MAX_TYPE_BYTES
     ? `is too long: it packs to ${packed.success.length} bytes, and the limit is ${MAX_TYPE_BYTES}`
     : undefined
-}
-
-/** Returns the first invalid option of a definition, or `undefined` if the definition is valid. */
-export const validateDefinition = (
-  type: Tuple.Element,
-  options: JobTypeOptions
-): { readonly option: string; readonly problem: string } | undefined => {
-  const problem = (option: string, requirement: string | undefined) =>
-    requirement === undefined ? undefined : { option, problem: requirement }
-  const checkCount = (option: "maxAttempts" | "maxRunning" | "maxRunningPerConcurrencyKey") =>
-    problem(option, isCount(options[option] ?? 1) ? undefined : "must be an integer of at least 1, or Infinity")
-  const checkRate = (option: "rateLimit" | "rateLimitPerConcurrencyKey") =>
-    problem(
-      option,
-      options[option] === undefined || parseRate(options[option]) !== undefined
-        ? undefined
-        : `must be { limit, window }, with an integer limit from 1 to ${MAX_RUNS_PER_WINDOW} and a window from 1 ms to one year`
-    )
-  return problem("type", validateType(type)) ??
-    problem("data", Schema.isSchema(options.data) ? undefined : "must be a schema") ??
-    problem("leaseTimeout", validateLeaseTimeout(parseDurationMillis(options.leaseTimeout ?? DEFAULT_LEASE_TIMEOUT))) ??
-    problem(
-      "retention",
-      Object.values(resolveRetention(options.retention)).some((duration) => parseDurationMillis(duration) === undefined)
-        ? "must be a duration, or { finished, dead } with a duration for each"
-        : undefined
-    ) ??
-    problem(
-      "undecodableGrace",
-      parseDurationMillis(options.undecodableGrace ?? 0) === undefined ? "must be a duration" : undefined
-    ) ??
-    problem(
-      "retry",
-      Schedule.isSchedule(options.retry ?? defaultRetry) ? undefined : "must be a Schedule"
-    ) ??
-    problem(
-      "aging",
-      (parseDurationMillis(options.aging ?? Infinity) ?? 0) >= 1 ? undefined : "must be a duration of at least 1 ms"
-    ) ??
-    checkRate("rateLimit") ?? checkRate("rateLimitPerConcurrencyKey") ?? checkCount("maxAttempts") ??
-    checkCount("maxRunning") ??
-    checkCount("maxRunningPerConcurrencyKey")
 }
 
 const models = new WeakMap<object, JobTypeModel>()
@@ -263,30 +219,27 @@ export const getModel = (definition: unknown): JobTypeModel | undefined =>
 
 /** Builds the model of a definition. Throws a `TypeError` if the definition is invalid. */
 export const make = (type: Tuple.Element, input: JobTypeOptions): JobTypeModel => {
-  const options: JobTypeOptions = typeof input === "object" && input !== null ? input : { data: undefined as any }
-  const invalid = validateDefinition(type, options)
-  if (invalid !== undefined) {
-    const name = invalid.option === "type" ? "Jobs.make" : `Jobs.make(${formatElement(type)})`
-    throw new TypeError(`${name}: ${invalid.option} ${invalid.problem}`)
-  }
-  const schema = options.data
+  const typeProblem = validateType(type)
+  if (typeProblem !== undefined) throw new TypeError(`Jobs.make: type ${typeProblem}`)
+  const { data, retention, ...options } = Result.getOrThrowWith(
+    Options.parse(RULES, input),
+    ({ option, problem }) => new TypeError(`Jobs.make(${formatElement(type)}): ${option} ${problem}`)
+  )
+  const schema = data as JobTypeOptions["data"]
+  const { dead, finished } = typeof retention === "object" ? retention : { finished: retention, dead: undefined }
   return {
+    ...options,
     type,
     schema,
     codec: getCodec(schema),
     mask: () => getMask(schema),
-    leaseTimeoutMillis: parseDurationMillis(options.leaseTimeout ?? DEFAULT_LEASE_TIMEOUT) ?? 0,
-    retry: options.retry ?? defaultRetry,
-    maxAttempts: options.maxAttempts ?? Infinity,
-    retentionMillis: parseDurationMillis(resolveRetention(options.retention).finished) ?? Infinity,
-    deadRetentionMillis: parseDurationMillis(resolveRetention(options.retention).dead) ?? Infinity,
-    hasExplicitRetention: options.retention !== undefined,
-    undecodableGraceMillis: parseDurationMillis(options.undecodableGrace ?? DEFAULT_UNDECODABLE_GRACE) ?? 0,
-    maxRunning: options.maxRunning ?? Infinity,
-    maxRunningPerConcurrencyKey: options.maxRunningPerConcurrencyKey ?? Infinity,
-    agingMillis: options.aging === undefined ? Infinity : parseDurationMillis(options.aging) ?? Infinity,
-    rateLimit: parseRate(options.rateLimit),
-    rateLimitPerConcurrencyKey: parseRate(options.rateLimitPerConcurrencyKey),
+    // Long enough to inspect recent work, while still bounding the size of the store.
+    retentionMillis: finished ?? Duration.toMillis("7 days"),
+    // Dead jobs need an operator's decision, which can take weeks.
+    deadRetentionMillis: dead ?? Duration.toMillis("90 days"),
+    hasExplicitRetention: retention !== undefined,
+    rateLimit: toRate(options.rateLimit),
+    rateLimitPerConcurrencyKey: toRate(options.rateLimitPerConcurrencyKey),
     onEnded: undefined
   }
 }
@@ -308,16 +261,18 @@ export const requireOptions = <O extends object>(
     ? Effect.succeed(options ?? {} as O)
     : Effect.fail(new InvalidOption({ type: model.type, option: "options", problem: "must be an object" }))
 
-/** Converts the `timeout` option of a waiting operation to milliseconds. The default is `Infinity`. */
-export const parseWaitTimeout = (
-  model: JobTypeModel,
-  timeout: Duration.Input | undefined
-): Effect.Effect<number, InvalidOption> => {
-  const millis = timeout === undefined ? Infinity : parseDurationMillis(timeout)
-  return millis === undefined
-    ? Effect.fail(new InvalidOption({ type: model.type, option: "timeout", problem: "must be a duration" }))
-    : Effect.succeed(millis)
-}
+/** Validates the options of an operation and applies their defaults. */
+export const parseOptions = <Rules extends Options.Rules>(
+  { type }: JobTypeModel,
+  rules: Rules,
+  options: unknown
+): Effect.Effect<Options.Parsed<Rules>, InvalidOption> =>
+  Effect.fromResult(
+    Result.mapError(Options.parse(rules, options), (problem) => new InvalidOption({ type, ...problem }))
+  )
+
+/** The `timeout` option of a waiting operation. */
+export const WAIT_RULES = { timeoutMillis: Options.optional(Options.duration, Infinity) }
 
 /**
  * Returns a `Map` key for a tuple element. Two elements get the same string if they pack to the same bytes.

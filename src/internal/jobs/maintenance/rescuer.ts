@@ -353,7 +353,5 @@ const awaitLastUserGone = (runtime: JobTypeRuntime): Effect.Effect<void> =>
 /** Starts a type's maintenance loop unless it is already running. */
 export const startMaintenance = (runtime: JobTypeRuntime): Effect.Effect<void> => {
   const state: RescuerState = { checkpoints: [], timeoutChange: new ChangeTimer() }
-  return runtime.forkMaintenance(
-    Effect.flatMap(runIteration(runtime, state), (result) => result === "stop" ? runtime.disposeIfUnused : Effect.void)
-  )
+  return runtime.forkMaintenance(runIteration(runtime, state))
 }

@@ -2,7 +2,7 @@
  * The in-process state of one job type in one tenant layer: the shared watches, the claim reservations, the claim
  * spread and the background fibers.
  *
- * Owner: the tenant layer, in whose scope the fibers run. The runtime is created on first use.
+ * Owner: the users of the runtime and its maintenance loop. No fiber outlives the tenant layer.
  *
  * 1. Each job type has one runtime, however many definitions and workers exist and however often their layers are
  *    built. Retained resources therefore do not grow with those numbers.
@@ -12,22 +12,23 @@
  * 3. The runtime is reference-counted. It is disposed when it has no users and its maintenance loop is not needed.
  */
 import * as Effect from "effect/Effect"
-import type * as Fiber from "effect/Fiber"
 import * as Latch from "effect/Latch"
 import type * as Scope from "effect/Scope"
 import type { Tenant } from "../../../Tenant.ts"
 import type * as Tuple from "../../../Tuple.ts"
 import { formatElement } from "../../diagnostics/formatElement.ts"
-import { backgroundLoop } from "../../runtime/backgroundLoop.ts"
+import { type RetryOptions, retryUntilSuccess } from "../../runtime/backgroundLoop.ts"
 import { logWarning } from "../../telemetry/logging.ts"
+import { forkTenantScope } from "../../tenant/lifetime.ts"
 import { CurrentTenant, type TenantRuntime } from "../../tenant/service.ts"
+import { acquireShared } from "../../tenant/sharedResources.ts"
 import { SharedWatch } from "../../transaction/sharedWatch.ts"
 import { damagedRowError } from "../definition/errors.ts"
 import type { JobKeys } from "../definition/layout.ts"
 import { elementToMapKey, getJobKeys, type JobTypeModel } from "../definition/model.ts"
 
-/** Maximum number of due jobs over which conflicting processes spread their claims. */
-const MAX_CLAIM_SPREAD = 64
+/** Maximum number of batches over which conflicting processes spread their claims. */
+const MAX_CLAIM_SPREAD = 32
 
 /**
  * Maximum number of unreadable jobs to log. Beyond this number, the jobs almost certainly share one cause, and further
@@ -35,55 +36,55 @@ const MAX_CLAIM_SPREAD = 64
  */
 const MAX_UNREADABLE_WARNINGS = 1_000
 
-const MAINTENANCE_FIBER = "maintenance loop"
-
 export class JobTypeRuntime {
   readonly tenant: TenantRuntime
+  /** The scope of the watches and the notifier. It closes with the runtime or with the tenant layer. */
+  readonly scope: Scope.Scope
   readonly type: Tuple.Element
   readonly keys: JobKeys
   readonly pendingWatch: SharedWatch
   readonly changedWatch: SharedWatch
   readonly revokedWatch: SharedWatch
-  /** All shared watches of the type. They are stopped when the runtime is disposed. */
-  readonly watches: Array<SharedWatch>
+  readonly schedulesWatch: SharedWatch
   /**
    * The keys of the queue entries that transactions in this process are about to claim. Other fibers skip these
    * entries.
    */
   readonly reservations = new Set<string>()
   /**
-   * Upper bound of the random number of due jobs that a claim bypasses, so that processes choose different jobs. The
-   * bound doubles after a claim conflicts, and halves after a claim commits without a conflict.
+   * Number of batches of due jobs from which a claim chooses one at random, so that processes choose different jobs. It
+   * doubles after a claim conflicts, and decreases by one after a claim commits without a conflict.
    */
   claimSpread = 0
   readonly #warnedIds = new Set<string>()
-  readonly #fibers = new Map<string, Fiber.Fiber<unknown, unknown>>()
+  #hasMaintenance = false
   /** The running workers, in start order. Several can share a model. */
   readonly #workers: Array<{ readonly model: JobTypeModel }> = []
   /** Number of users, not counting the maintenance loop (invariant 3). */
-  #refCount = 0
+  #userCount = 0
   #totalAcquires = 0
-  /** Opened and replaced when the last user releases the runtime. */
-  #unusedLatch = Latch.makeUnsafe(false)
+  /** Open while the runtime has no users. */
+  readonly #unusedLatch = Latch.makeUnsafe(false)
   /** Opened and replaced when the active model changes. */
   #modelChangedLatch = Latch.makeUnsafe(false)
   /** The active model while no worker is running. */
   #defaultModel: JobTypeModel
 
-  constructor(tenant: TenantRuntime, model: JobTypeModel) {
+  constructor(tenant: TenantRuntime, scope: Scope.Scope, model: JobTypeModel) {
     this.tenant = tenant
+    this.scope = scope
     this.type = model.type
     this.#defaultModel = model
     this.keys = getJobKeys(tenant.prefix, model.type)
-    this.pendingWatch = new SharedWatch(tenant, tenant.scope, this.keys.pendingWatchKey)
-    this.changedWatch = new SharedWatch(tenant, tenant.scope, this.keys.changedWatchKey)
-    this.revokedWatch = new SharedWatch(tenant, tenant.scope, this.keys.revokedWatchKey)
-    this.watches = [this.pendingWatch, this.changedWatch, this.revokedWatch]
+    this.pendingWatch = new SharedWatch(tenant, scope, this.keys.pendingWatchKey)
+    this.changedWatch = new SharedWatch(tenant, scope, this.keys.changedWatchKey)
+    this.revokedWatch = new SharedWatch(tenant, scope, this.keys.revokedWatchKey)
+    this.schedulesWatch = new SharedWatch(tenant, scope, this.keys.schedulesWatchKey)
   }
 
   /** Whether the runtime has a user other than the maintenance loop (invariant 3). */
   get isUsed(): boolean {
-    return this.#refCount > 0
+    return this.#userCount > 0
   }
 
   /**
@@ -97,21 +98,18 @@ export class JobTypeRuntime {
 
   /** Completes when the runtime has no users. */
   get awaitUnused(): Effect.Effect<void> {
-    return Effect.suspend(() => this.isUsed ? this.#unusedLatch.await : Effect.void)
+    return this.#unusedLatch.await
   }
 
   /** Adds a user. Each call must be paired with `release`. */
   acquire(): void {
-    this.#refCount++
+    this.#userCount++
     this.#totalAcquires++
+    this.#unusedLatch.closeUnsafe()
   }
 
   release(): void {
-    this.#refCount--
-    if (this.#refCount > 0) return
-    this.#unusedLatch.openUnsafe()
-    this.#unusedLatch = Latch.makeUnsafe(false)
-    if (!this.#fibers.has(MAINTENANCE_FIBER)) this.#dispose()
+    if (--this.#userCount === 0) this.#unusedLatch.openUnsafe()
   }
 
   /** The model whose options the maintenance loop uses (invariant 2). */
@@ -151,12 +149,12 @@ export class JobTypeRuntime {
 
   /** Widens the claim spread after a claim conflicted. */
   recordConflict(): void {
-    this.claimSpread = Math.min(MAX_CLAIM_SPREAD, Math.max(2, this.claimSpread * 2))
+    this.claimSpread = Math.min(MAX_CLAIM_SPREAD, Math.max(4, this.claimSpread * 2))
   }
 
   /** Narrows the claim spread after a claim committed without a conflict. */
   recordUncontendedClaim(): void {
-    this.claimSpread = Math.floor(this.claimSpread / 2)
+    this.claimSpread = Math.max(0, this.claimSpread - 1)
   }
 
   /** Logs a warning that a job's row or data cannot be decoded. Each job is reported only once. */
@@ -169,63 +167,35 @@ export class JobTypeRuntime {
     })
   }
 
-  /** Repeats `step` in the maintenance loop, unless that loop is already running. */
-  forkMaintenance(step: Effect.Effect<void, unknown>): Effect.Effect<void> {
-    return this.forkOnce(MAINTENANCE_FIBER, step)
+  /** Returns the options of one of the runtime's background loops. */
+  loopOptions(name: string): RetryOptions {
+    return { component: "jobs", name: `jobs of type ${formatElement(this.type)}: the ${name}` }
   }
 
-  /** Disposes of the runtime unless it has gained a user. The maintenance loop runs this when it has no work left. */
-  get disposeIfUnused(): Effect.Effect<void> {
-    return Effect.sync(() => {
-      if (!this.isUsed) this.#dispose()
-    })
-  }
-
-  /** Unregisters the runtime and stops its fibers and watches (invariant 3). */
-  #dispose(): void {
-    const byType = runtimes.get(this.tenant)
-    const mapKey = elementToMapKey(this.type)
-    if (byType?.get(mapKey) === this) byType.delete(mapKey)
-    for (const fiber of this.#fibers.values()) fiber.interruptUnsafe()
-    for (const watch of this.watches) watch.stop()
-  }
-
-  /** Repeats `step` in the tenant's scope unless the named loop is already running. Calls `onExit` when it ends. */
-  forkOnce(name: string, step: Effect.Effect<unknown, unknown>, onExit?: () => void): Effect.Effect<void> {
+  /**
+   * Starts the maintenance loop unless it is running. The loop retains the runtime, and repeats `step` until that
+   * returns `"stop"` and the runtime has no users (invariant 3).
+   */
+  forkMaintenance(step: Effect.Effect<"continue" | "stop", unknown>): Effect.Effect<void> {
     return Effect.suspend(() => {
-      if (this.#fibers.has(name)) return Effect.void
-      const loopName = `jobs of type ${formatElement(this.type)}: the ${name}`
-      const forked = Effect.forkIn(backgroundLoop({ component: "jobs", name: loopName }, step), this.tenant.scope)
-      return Effect.map(forked, (fiber) => {
-        this.#fibers.set(name, fiber)
-        // An observer also fires if the scope closes before the fiber has started.
-        fiber.addObserver(() => {
-          this.#fibers.delete(name)
-          onExit?.()
-        })
+      if (this.#hasMaintenance) return Effect.void
+      this.#hasMaintenance = true
+      const loop = Effect.repeat(retryUntilSuccess(this.loopOptions("maintenance loop"), step), {
+        while: (result) => this.#hasMaintenance = result === "continue" || this.isUsed
       })
+      const run = Effect.scoped(Effect.andThen(retain(this.tenant, this.#defaultModel), Effect.interruptible(loop)))
+      return Effect.asVoid(Effect.forkIn(run, this.tenant.scope, { startImmediately: true }))
     })
   }
 }
 
-const runtimes = new WeakMap<TenantRuntime, Map<string, JobTypeRuntime>>()
-
-/** Returns a type's runtime in the current tenant, creating it on first use. */
-export const getTypeRuntime = (model: JobTypeModel): Effect.Effect<JobTypeRuntime, never, Tenant> =>
-  Effect.flatMap(CurrentTenant, (tenant) => {
-    let byType = runtimes.get(tenant)
-    if (byType === undefined) {
-      byType = new Map()
-      runtimes.set(tenant, byType)
-    }
-    const mapKey = elementToMapKey(model.type)
-    let runtime = byType.get(mapKey)
-    if (runtime === undefined) {
-      runtime = new JobTypeRuntime(tenant, model)
-      byType.set(mapKey, runtime)
-    }
-    return Effect.succeed(runtime)
-  })
+/** Retains a type's runtime until the scope closes, creating it if necessary. */
+const retain = (tenant: TenantRuntime, model: JobTypeModel): Effect.Effect<JobTypeRuntime, never, Scope.Scope> =>
+  acquireShared(
+    tenant,
+    `job type ${elementToMapKey(model.type)}`,
+    Effect.map(forkTenantScope(tenant), (scope) => new JobTypeRuntime(tenant, scope, model))
+  )
 
 /**
  * Returns a type's runtime in the current tenant, and registers the caller as a user until the scope closes (invariant
@@ -233,6 +203,9 @@ export const getTypeRuntime = (model: JobTypeModel): Effect.Effect<JobTypeRuntim
  */
 export const acquireTypeRuntime = (model: JobTypeModel): Effect.Effect<JobTypeRuntime, never, Tenant | Scope.Scope> =>
   Effect.acquireRelease(
-    Effect.tap(getTypeRuntime(model), (runtime) => Effect.sync(() => runtime.acquire())),
+    Effect.tap(
+      Effect.flatMap(CurrentTenant, (tenant) => retain(tenant, model)),
+      (runtime) => Effect.sync(() => runtime.acquire())
+    ),
     (runtime) => Effect.sync(() => runtime.release())
   )

@@ -35,9 +35,9 @@ import { logError, logWarning } from "../../telemetry/logging.ts"
 import { forkTenantScope } from "../../tenant/lifetime.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
-import { type ObservedValue, SharedWatch } from "../../transaction/sharedWatch.ts"
+import type { ObservedValue } from "../../transaction/sharedWatch.ts"
 import { type InvalidOption } from "../definition/errors.ts"
-import { type JobScope, type JobTypeModel, requireOptions } from "../definition/model.ts"
+import { type JobScope, type JobTypeModel } from "../definition/model.ts"
 import { acquireTypeRuntime, type JobTypeRuntime } from "../maintenance/typeRuntime.ts"
 import { addInScope } from "../operations/operations.ts"
 import { tryLoad } from "../storage/indexes.ts"
@@ -267,22 +267,9 @@ const needsWrite = (
   return !row.isPaused && (due.watermarkMillis !== row.watermarkMillis || row.nextMillis === undefined)
 }
 
-const scheduleWatches = new WeakMap<JobTypeRuntime, SharedWatch>()
-
-/** Returns the shared watch on a type's schedules, creating it on first use. */
-const getScheduleWatch = (runtime: JobTypeRuntime): SharedWatch => {
-  let watch = scheduleWatches.get(runtime)
-  if (watch === undefined) {
-    watch = new SharedWatch(runtime.tenant, runtime.tenant.scope, runtime.keys.schedulesWatchKey)
-    scheduleWatches.set(runtime, watch)
-    runtime.watches.push(watch)
-  }
-  return watch
-}
-
 /** Runs a schedule until it is interrupted. */
 const runCron = (runtime: JobTypeRuntime, model: JobTypeModel, schedule: CronSchedule): Effect.Effect<never> => {
-  const watch = getScheduleWatch(runtime)
+  const watch = runtime.schedulesWatch
   const label = `jobs of type ${formatElement(model.type)}: the schedule ${formatElement(schedule.name)}`
   let state: SchedulerState = { watermarkMillis: undefined, isCatchingUp: false }
   const log = ({ cause, isError, message }: LogEntry) =>
@@ -312,7 +299,6 @@ export const layerCron = (
 ): Layer.Layer<never, InvalidOption, Tenant> =>
   Layer.effectDiscard(Effect.gen(function*() {
     const runtime = yield* acquireTypeRuntime(model)
-    const options = yield* requireOptions(model, input)
-    const schedule = yield* Effect.fromResult(parseCronOptions(model, name, options))
+    const schedule = yield* Effect.fromResult(parseCronOptions(model, name, input))
     yield* Effect.forkIn(runCron(runtime, model, schedule), yield* forkTenantScope(runtime.tenant))
   }))

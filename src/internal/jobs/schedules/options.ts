@@ -81,10 +81,11 @@ export const parseCronOptions = (
     if (parsed.missed === "all" && parsed.overlap === "skip") {
       return yield* invalid("overlap", "cannot be \"skip\" together with missed: \"all\". Remove one of them")
     }
+    const expression = yield* parseCronExpression(options)
     const { data } = options
     if (typeof data !== "function" && Result.isFailure(model.codec.encode(data))) {
       return yield* invalid("data", "must match the schema of the job type, or be a function")
     }
     const makeData = typeof data === "function" ? data : () => data
-    return { ...parsed, ...yield* parseCronExpression(options), name, makeData }
+    return { ...parsed, ...expression, name, makeData }
   }).pipe(Result.mapError((problem) => new InvalidOption({ type: model.type, ...problem })))

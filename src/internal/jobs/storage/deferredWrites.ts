@@ -34,15 +34,19 @@ export class DeferredWrites {
   readonly #tx: Attempt
   #leases = new Map<string, LeaseUpdate>()
   #watchKeys = new Set<Uint8Array>()
+  /** The entries that this transaction has added to a pending queue and not removed, each with the queue's watch key. */
+  #pendingEntries = new Map<string, Uint8Array>()
 
   constructor(tx: Attempt) {
     this.#tx = tx
     tx.beforeCommit.push(() => this.#flush())
     tx.addSavepointParticipant(() => {
-      // Both collections are usually empty at a savepoint, so avoid copying them.
+      // The collections are usually empty at a savepoint, so avoid copying them.
       const leases = this.#leases.size === 0 ? undefined : new Map(this.#leases)
       const watchKeys = this.#watchKeys.size === 0 ? undefined : new Set(this.#watchKeys)
+      const pendingEntries = this.#pendingEntries.size === 0 ? undefined : new Map(this.#pendingEntries)
       return () => {
+        this.#pendingEntries = new Map(pendingEntries)
         this.#leases = new Map(leases)
         this.#watchKeys = new Set(watchKeys)
       }
@@ -82,7 +86,17 @@ export class DeferredWrites {
     this.#watchKeys.add(watchKey)
   }
 
+  /** Notifies `watchKey` of a new queue entry, unless this transaction removes the entry again, for example by a claim. */
+  addPendingEntry(entry: Uint8Array, watchKey: Uint8Array): void {
+    this.#pendingEntries.set(Bytes.toLatin1(entry), watchKey)
+  }
+
+  removeEntry(entry: Uint8Array): void {
+    if (this.#pendingEntries.size > 0) this.#pendingEntries.delete(Bytes.toLatin1(entry))
+  }
+
   #flush(): void {
+    for (const watchKey of this.#pendingEntries.values()) this.notify(watchKey)
     const tx = this.#tx
     // Sort for a deterministic write order, because concurrent reads can fill the map in any order.
     for (const mapKey of this.#leases.size === 0 ? [] : [...this.#leases.keys()].sort()) {

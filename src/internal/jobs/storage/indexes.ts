@@ -79,7 +79,10 @@ export const loadLeased = (
 
 const removeFromIndex = (tx: Attempt, keys: JobKeys, id: Tuple.Element, row: StoredJobRow): void => {
   const entry = indexKey(keys, id, row)
-  if (entry !== undefined) return tx.clear(entry)
+  if (entry !== undefined) {
+    deferredWrites(tx).removeEntry(entry)
+    return tx.clear(entry)
+  }
   deferredWrites(tx).updateLease(keys, id, false)
   if (row.concurrencyKey !== undefined) tx.add(keys.runningCount(row.concurrencyKey), Counters.MINUS_ONE)
 }
@@ -87,7 +90,9 @@ const removeFromIndex = (tx: Attempt, keys: JobKeys, id: Tuple.Element, row: Sto
 const addToIndex = (tx: Attempt, keys: JobKeys, id: Tuple.Element, row: StoredJobRow): void => {
   const entry = indexKey(keys, id, row)
   if (entry !== undefined) {
-    if (row.state === "pending" && !row.isParked && !isWaiting(row)) deferredWrites(tx).notify(keys.pendingWatchKey)
+    if (row.state === "pending" && !row.isParked && !isWaiting(row)) {
+      deferredWrites(tx).addPendingEntry(entry, keys.pendingWatchKey)
+    }
     return tx.set(entry, EMPTY)
   }
   deferredWrites(tx).updateLease(keys, id, true)

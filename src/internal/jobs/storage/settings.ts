@@ -4,13 +4,14 @@ import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import type { Transaction } from "../../../Transaction.ts"
 import { packValue, unpackValue } from "../../encoding/codec.ts"
-import { InvalidOption } from "../definition/errors.ts"
+import type { InvalidOption } from "../definition/errors.ts"
 import { STAMP_BYTES } from "../definition/layout.ts"
 import {
   type JobScope,
   type JobTypeModel,
-  parseDurationMillis,
-  validateLeaseTimeout,
+  LEASE_TIMEOUT,
+  MIN_LEASE_TIMEOUT_MILLIS,
+  parseOptions,
   withJobScope
 } from "../definition/model.ts"
 import { deferredWrites } from "./deferredWrites.ts"
@@ -32,7 +33,7 @@ const readStored = ({ keys, tx }: JobScope): Effect.Effect<StoredSettings> =>
     if (!Array.isArray(fields)) return { leaseTimeoutMillis: null, isPaused: false }
     const [leaseTimeoutMillis, isPaused] = fields
     const isValidTimeout = typeof leaseTimeoutMillis === "number" &&
-      validateLeaseTimeout(leaseTimeoutMillis) === undefined
+      Number.isFinite(leaseTimeoutMillis) && leaseTimeoutMillis >= MIN_LEASE_TIMEOUT_MILLIS
     return { leaseTimeoutMillis: isValidTimeout ? leaseTimeoutMillis : null, isPaused: isPaused === true }
   })
 
@@ -53,17 +54,17 @@ export const setLeaseTimeout = (
   model: JobTypeModel,
   timeout: Duration.Input
 ): Effect.Effect<void, InvalidOption, Transaction> =>
-  withJobScope(model, (jobScope) => {
-    const millis = parseDurationMillis(timeout)
-    const problem = validateLeaseTimeout(millis)
-    if (problem !== undefined) {
-      return Effect.fail(new InvalidOption({ type: model.type, option: "leaseTimeout", problem }))
-    }
-    return Effect.andThen(
-      Effect.sync(() => notifyTimeoutChange(jobScope)),
-      write(jobScope, (stored) => ({ ...stored, leaseTimeoutMillis: millis! }))
-    )
-  })
+  withJobScope(
+    model,
+    (jobScope) =>
+      Effect.flatMap(
+        parseOptions(model, { leaseTimeoutMillis: LEASE_TIMEOUT }, { leaseTimeout: timeout }),
+        (parsed) => {
+          notifyTimeoutChange(jobScope)
+          return write(jobScope, (stored) => ({ ...stored, ...parsed }))
+        }
+      )
+  )
 
 const STAMP_PLACEHOLDER = new Uint8Array(STAMP_BYTES)
 

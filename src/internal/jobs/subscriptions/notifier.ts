@@ -20,6 +20,7 @@ import * as Latch from "effect/Latch"
 import type * as Scope from "effect/Scope"
 import { BackendError, Closed } from "../../../BackendError.ts"
 import type * as Tuple from "../../../Tuple.ts"
+import { backgroundLoop } from "../../runtime/backgroundLoop.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
@@ -241,13 +242,18 @@ const notifiers = new WeakMap<JobTypeRuntime, Notifier>()
 
 const getNotifier = (runtime: JobTypeRuntime): Effect.Effect<Notifier> =>
   Effect.suspend(() => {
-    let notifier = notifiers.get(runtime)
-    if (notifier === undefined) {
-      notifier = new Notifier(runtime)
-      notifiers.set(runtime, notifier)
-    }
-    const current = notifier
-    return Effect.as(runtime.forkOnce("notifier", current.step, () => current.failAll()), current)
+    if (notifiers.has(runtime)) return Effect.succeed(notifiers.get(runtime)!)
+    const notifier = new Notifier(runtime)
+    notifiers.set(runtime, notifier)
+    const loop = backgroundLoop(runtime.loopOptions("notifier"), notifier.step)
+    return Effect.map(Effect.forkIn(loop, runtime.scope), (fiber) => {
+      // An observer also fires if the scope closes before the fiber has started.
+      fiber.addObserver(() => {
+        notifiers.delete(runtime)
+        notifier.failAll()
+      })
+      return notifier
+    })
   })
 
 /** Ends a subscription. It is idempotent. */

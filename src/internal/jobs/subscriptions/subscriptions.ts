@@ -13,7 +13,7 @@ import type { Tenant } from "../../../Tenant.ts"
 import type * as Tuple from "../../../Tuple.ts"
 import { type InvalidId, InvalidOption, type JobNotFound, type UndecodableData } from "../definition/errors.ts"
 import { isState, type State, STATES } from "../definition/layout.ts"
-import { type JobTypeModel, parseWaitTimeout, requireOptions } from "../definition/model.ts"
+import { type JobTypeModel, parseOptions, requireOptions, WAIT_RULES } from "../definition/model.ts"
 import { startMaintenance } from "../maintenance/rescuer.ts"
 import { acquireTypeRuntime } from "../maintenance/typeRuntime.ts"
 import * as Notifier from "./notifier.ts"
@@ -129,12 +129,12 @@ const waitFor = Effect.fnUntraced(function*(
   subscribers: ReadonlyArray<Notifier.JobSubscriber>,
   input: WaitOptions
 ): Effect.fn.Return<Option.Option<Wait.Change<any>>, WaitError> {
-  const { state, timeout } = yield* requireOptions(model, input)
+  const { state } = yield* requireOptions(model, input)
   if (state !== undefined && state !== "removed" && !isState(state)) {
     const problem = `must be one of ${STATES.join(", ")}, removed`
     return yield* new InvalidOption({ type: model.type, option: "state", problem })
   }
-  return yield* Wait.wait(subscribers, state, yield* parseWaitTimeout(model, timeout))
+  return yield* Wait.wait(subscribers, state, (yield* parseOptions(model, WAIT_RULES, input)).timeoutMillis)
 })
 
 export const end = (subscription: Subscription<any>): Effect.Effect<void> =>

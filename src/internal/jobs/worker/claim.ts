@@ -6,8 +6,8 @@
  * 1. Candidates are found with snapshot reads, but the row of each claimed job is read with a read conflict. Two
  *    transactions that claim the same job conflict and one of them retries, so a job never has two lease owners.
  * 2. Due jobs are claimed by priority, highest first, and then by due time. Fibers of one process skip the candidates
- *    that other fibers have reserved. After a conflict with another process, a claim skips a random number of
- *    candidates, up to `claimSpread`, so that the processes choose different jobs.
+ *    that other fibers have reserved. After a conflict with another process, a claim starts at a random one of the first
+ *    `claimSpread` batches of the highest priority, so that the processes choose different jobs.
  * 3. A job whose concurrency key is at its limit is parked, so that later scans do not see it again
  *    (`storage/indexes.ts`, invariant 3).
  * 4. A job with undecodable data is postponed and eventually becomes dead, so it does not block the queue. A job with a
@@ -37,7 +37,14 @@ import { transact } from "../../transaction/retryLoop.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
 import type { ObservedValue } from "../../transaction/sharedWatch.ts"
 import type { InvalidOption } from "../definition/errors.ts"
-import { decodeData, type JobScope, type JobTypeModel, parseWaitTimeout, requireOptions } from "../definition/model.ts"
+import {
+  decodeData,
+  type JobScope,
+  type JobTypeModel,
+  parseOptions,
+  requireOptions,
+  WAIT_RULES
+} from "../definition/model.ts"
 import { startMaintenance } from "../maintenance/rescuer.ts"
 import { acquireTypeRuntime, type JobTypeRuntime } from "../maintenance/typeRuntime.ts"
 import { parseTimeOption, release } from "../operations/operations.ts"
@@ -53,6 +60,9 @@ import { isSuspect, type PoisonSuspect } from "./poisonIsolation.ts"
 
 /** Minimum number of queue entries that a scan reads at a time. */
 const MIN_PAGE_ROWS = 16
+
+/** Maximum number of queue entries over which conflicting processes spread their claims. */
+const MAX_SPREAD_ROWS = 640
 
 /** Maximum number of entries that one transaction parks, postpones or clears. The next scan continues the work. */
 const MAX_DEQUEUED_UNCLAIMED = 200
@@ -131,24 +141,12 @@ class ClaimScan {
    * (invariant 2).
    */
   readonly reservedKeys: Array<string>
-  /**
-   * Number of candidates that the scan must still bypass before it starts to claim. This random offset spreads the
-   * claims of conflicting processes (invariant 2).
-   */
-  startOffset: number
 
-  constructor(
-    jobScope: JobScope,
-    runtime: JobTypeRuntime,
-    isBusy: boolean,
-    reservedKeys: Array<string>,
-    startOffset: number
-  ) {
+  constructor(jobScope: JobScope, runtime: JobTypeRuntime, isBusy: boolean, reservedKeys: Array<string>) {
     this.jobScope = jobScope
     this.runtime = runtime
     this.isBusy = isBusy
     this.reservedKeys = reservedKeys
-    this.startOffset = startOffset
   }
 
   /** Returns whether the scan has reached one of its limits. */
@@ -249,39 +247,41 @@ const tryClaim = Effect.fnUntracedEager(function*(scan: ClaimScan, pendingKey: U
   scan.rows.push(started)
 })
 
-/** Scans the queue in claim order. Returns `true` if the scan stopped at a limit. */
+/** Returns the number of queue entries to read in order to find `count` candidates. */
+const pageRows = ({ reservations }: JobTypeRuntime, count: number): number =>
+  Math.max(MIN_PAGE_ROWS, count + reservations.size) + 1
+
+/** Returns the number of candidates among which a claim of `limit` jobs chooses its batch (invariant 2). */
+const spreadRows = ({ claimSpread }: JobTypeRuntime, limit: number): number =>
+  Math.max(limit, Math.min(MAX_SPREAD_ROWS, claimSpread * limit))
+
+/** Scans the queue in claim order, starting with the cursor's first page. Returns `true` if it stopped at a limit. */
 const scanQueue = Effect.fnUntraced(function*(scan: ClaimScan, limit: number, cursor: PendingCursor) {
   const { runtime } = scan
+  const isUnreserved = ({ key }: PendingEntry) => !runtime.reservations.has(Bytes.toLatin1(key))
   const bypassed: Array<PendingEntry> = []
-  for (;;) {
-    if (cursor.needsFill) {
+  if (runtime.claimSpread > 1) {
+    const candidates = cursor.upcoming(spreadRows(runtime, limit), isUnreserved)
+    const equals = candidates.filter(({ position }) => position.priority === candidates[0]!.position.priority)
+    const offset = limit * Math.floor((yield* Random.next) * Math.floor(equals.length / limit))
+    while (bypassed.length < offset && !cursor.needsFill) {
+      const entry = cursor.shift()!
+      if (isUnreserved(entry)) bypassed.push(entry)
+    }
+  }
+  for (let isFirst = true;; isFirst = false) {
+    if (isFirst || cursor.needsFill) {
       const remaining = limit - scan.jobs.length
-      yield* cursor.fill(Math.max(MIN_PAGE_ROWS, remaining + runtime.claimSpread + runtime.reservations.size) + 1)
-      // Prefetch the rows of the likely candidates.
-      const isUnreserved = ({ key }: PendingEntry) => !runtime.reservations.has(Bytes.toLatin1(key))
-      const candidates = () =>
-        cursor.upcoming(scan.startOffset + remaining, isUnreserved).slice(scan.startOffset).map(({ position }) =>
-          position.id
-        )
-      yield* prefetchRows(scan.jobScope, candidates, false)
+      yield* cursor.fill(pageRows(runtime, remaining))
+      const ids = () => cursor.upcoming(remaining, isUnreserved).map(({ position }) => position.id)
+      yield* prefetchRows(scan.jobScope, ids, false)
     }
-    const entry = cursor.shift()
-    if (entry === undefined) break
-    if (runtime.reservations.has(Bytes.toLatin1(entry.key))) continue
-    if (scan.startOffset > 0) {
-      scan.startOffset--
-      bypassed.push(entry)
-      continue
-    }
-    yield* reserveAndClaim(scan, entry.key, entry.position.id)
+    // When the queue is exhausted, go back to the bypassed candidates.
+    const entry = cursor.shift() ?? bypassed.shift()
+    if (entry === undefined) return false
+    if (isUnreserved(entry)) yield* reserveAndClaim(scan, entry.key, entry.position.id)
     if (scan.isFull(limit)) return true
   }
-  // The queue is exhausted, so go back to the candidates that the start offset bypassed.
-  for (const { key, position } of bypassed) {
-    if (scan.isFull(limit)) return true
-    if (!runtime.reservations.has(Bytes.toLatin1(key))) yield* reserveAndClaim(scan, key, position.id)
-  }
-  return scan.isFull(limit)
 })
 
 const reserveAndClaim = (scan: ClaimScan, key: Uint8Array, id: Tuple.Element): Effect.Effect<void> => {
@@ -301,12 +301,14 @@ export const claimJobs = Effect.fnUntraced(function*(
 ): Effect.fn.Return<ClaimResult> {
   const jobScope: JobScope = { model, tx, keys: runtime.keys }
   const observe = runtime.pendingWatch.beginRead()
-  const [settings, watchValue] = yield* allReads([
+  const hasFixedDueTime = request.maxScheduledTime !== undefined
+  const cursor = new PendingCursor(jobScope, request.maxScheduledTime ?? tx.timeMillis, hasFixedDueTime)
+  const [{ isPaused, leaseTimeoutMillis }, watchValue] = yield* allReads([
     Settings.read(jobScope),
-    tx.get(runtime.keys.pendingWatchKey, true)
+    tx.get(runtime.keys.pendingWatchKey, true),
+    // Reading the first page now saves a round trip.
+    request.limit === 0 ? Effect.void : cursor.fill(pageRows(runtime, spreadRows(runtime, request.limit)))
   ])
-  const { leaseTimeoutMillis } = settings
-  const { isPaused } = settings
   const empty: ClaimResult = {
     jobs: [],
     rows: [],
@@ -327,16 +329,13 @@ export const claimJobs = Effect.fnUntraced(function*(
   const { rateLimit } = model
   const allowance = rateLimit === undefined ? UNLIMITED : yield* Rates.readAllowance(jobScope, rateLimit)
   if (allowance.jobs === 0) return { ...empty, nextDueAt: allowance.nextAt }
-  const startOffset = runtime.claimSpread === 0 ? 0 : yield* Random.nextIntBetween(0, runtime.claimSpread)
-  const scan = new ClaimScan(jobScope, runtime, request.isBusy === true, reservedKeys, startOffset)
+  const scan = new ClaimScan(jobScope, runtime, request.isBusy === true, reservedKeys)
   if (request.suspect !== undefined) {
     const { id, pendingKey } = request.suspect
     if (!runtime.reservations.has(Bytes.toLatin1(pendingKey))) yield* reserveAndClaim(scan, pendingKey, id)
     yield* recordClaims(scan)
     return { ...empty, jobs: scan.jobs, rows: scan.rows, hasMore: true, isIsolated: scan.isIsolated }
   }
-  const hasFixedDueTime = request.maxScheduledTime !== undefined
-  const cursor = new PendingCursor(jobScope, request.maxScheduledTime ?? tx.timeMillis, hasFixedDueTime)
   const isFull = yield* scanQueue(scan, Math.min(capacity, allowance.jobs), cursor)
   const hasMore = isFull && scan.skipped < MAX_SKIPPED
   // A fixed `maxScheduledTime` does not advance with the clock, so later jobs never become due.
@@ -373,15 +372,16 @@ export const clearReservations = (runtime: JobTypeRuntime, reservedKeys: Array<s
  */
 export const transactClaim = <A>(
   runtime: JobTypeRuntime,
-  body: (tx: Attempt, reservedKeys: Array<string>) => Effect.Effect<A>,
+  body: (tx: Attempt, reservedKeys: Array<string>, isAfterConflict: boolean) => Effect.Effect<A>,
   onPreCommitted: (value: A) => void
 ): Effect.Effect<A, BackendError> =>
   Effect.suspend(() => {
     const reservedKeys: Array<string> = []
     let wasRetried = false
     const run = Effect.flatMap(CurrentAttempt, (tx) => {
-      clearReservations(runtime, reservedKeys, true)
-      return body(tx, reservedKeys)
+      // A retry may claim other jobs or none, so other fibers must look at the reserved jobs again.
+      clearReservations(runtime, reservedKeys, false)
+      return body(tx, reservedKeys, wasRetried)
     })
     return Effect.onExit(
       transact(runtime.tenant, run, {
@@ -389,13 +389,13 @@ export const transactClaim = <A>(
         onRetry: (error) => {
           if (error.reason._tag !== "Conflict") return
           wasRetried = true
-          runtime.recordConflict()
+          if (reservedKeys.length > 0) runtime.recordConflict()
         }
       }),
       (exit) =>
         Effect.sync(() => {
+          if (exit._tag === "Success" && !wasRetried && reservedKeys.length > 0) runtime.recordUncontendedClaim()
           clearReservations(runtime, reservedKeys, exit._tag === "Success")
-          if (exit._tag === "Success" && !wasRetried) runtime.recordUncontendedClaim()
         })
     )
   })
@@ -463,7 +463,7 @@ const acceptScoped = Effect.fnUntraced(function*(
   const runtime = yield* acquireTypeRuntime(model)
   const options = yield* requireOptions(model, input)
   const maxScheduledTime = yield* parseTimeOption(model, "maxScheduledTime", options.maxScheduledTime)
-  const timeoutMillis = yield* parseWaitTimeout(model, options.timeout)
+  const { timeoutMillis } = yield* parseOptions(model, WAIT_RULES, options)
   runtime.setDefaultModel(model)
   yield* startMaintenance(runtime)
   return yield* acceptOne(runtime, model, maxScheduledTime, timeoutMillis)

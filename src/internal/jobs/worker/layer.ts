@@ -1,13 +1,14 @@
 /** The worker layers. They validate the options, start the worker's loops and register its shutdown. */
 import * as Cause from "effect/Cause"
-import * as Duration from "effect/Duration"
+import type * as Duration from "effect/Duration"
 import * as Effect from "effect/Effect"
 import * as Layer from "effect/Layer"
-import * as Schedule from "effect/Schedule"
+import type * as Schedule from "effect/Schedule"
 import type * as Scope from "effect/Scope"
 import * as Tracer from "effect/Tracer"
 import type { Tenant } from "../../../Tenant.ts"
 import { formatElement } from "../../diagnostics/formatElement.ts"
+import * as Options from "../../encoding/options.ts"
 import { suspendUserEffect } from "../../telemetry/defects.ts"
 import { logWarning } from "../../telemetry/logging.ts"
 import { traced } from "../../telemetry/tracing.ts"
@@ -15,27 +16,31 @@ import { captureContext, guardContext } from "../../telemetry/userContext.ts"
 import { withTenantScope } from "../../tenant/lifetime.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { InvalidOption } from "../definition/errors.ts"
-import { isCount, type JobTypeModel, parseDurationMillis, requireOptions } from "../definition/model.ts"
+import { type JobTypeModel, parseOptions } from "../definition/model.ts"
 import { startMaintenance } from "../maintenance/rescuer.ts"
 import { acquireTypeRuntime, type JobTypeRuntime } from "../maintenance/typeRuntime.ts"
 import type { Job } from "../storage/job.ts"
 import { writeJobManifest } from "../storage/manifest.ts"
-import { type BatchLimits, type BatchResult, JobBatcher } from "./batchWorker.ts"
+import { type BatchResult, JobBatcher } from "./batchWorker.ts"
 import { type HandlerContext, makeHandlerContext } from "./context.ts"
 import { type HandlerSignals, type RunHandler, Worker, type WorkerCapacity } from "./worker.ts"
 
 /** Maximum number of concurrent jobs per worker. Each job has a lease that must be renewed. */
 const MAX_CONCURRENCY = 10_000
 
-/**
- * Default time that handlers have to end at shutdown. It is shorter than the usual kill timeout of process supervisors.
- */
-const DEFAULT_SHUTDOWN_GRACE = Duration.seconds(10)
+const RULES = {
+  concurrency: Options.optional(Options.integer(1, MAX_CONCURRENCY), 1),
+  // The default is shorter than the usual kill timeout of process supervisors.
+  shutdownGraceMillis: Options.optional(Options.duration, 10_000),
+  maxAttempts: Options.optional(Options.limit),
+  retry: Options.optional(Options.schedule)
+}
 
-const DEFAULT_MAX_JOBS = 100
-
-/** Long enough to collect jobs that arrive in quick succession, and short enough to keep the latency of one job low. */
-const DEFAULT_MAX_WAIT = Duration.millis(100)
+const BATCH_RULES = {
+  maxJobs: Options.optional(Options.integer(1, MAX_CONCURRENCY), 100),
+  // The default collects jobs that arrive in quick succession, and keeps the latency of one job low.
+  maxWaitMillis: Options.optional(Options.rule(Options.MillisBetween(0, Number.MAX_VALUE), "a finite duration"), 100)
+}
 
 /**
  * Options of `layerWorker`.
@@ -91,28 +96,14 @@ interface WorkerConfig {
   readonly graceMillis: number
 }
 
-const parseWorkerOptions = (
-  model: JobTypeModel,
-  options: WorkerOptions
-): Effect.Effect<WorkerConfig, InvalidOption> => {
-  const invalid = (option: string, problem: string) =>
-    Effect.fail(new InvalidOption({ type: model.type, option, problem }))
-  const {
-    concurrency = 1,
-    shutdownGrace = DEFAULT_SHUTDOWN_GRACE,
-    maxAttempts = model.maxAttempts,
-    retry = model.retry
-  } = options
-  if (!isCount(concurrency) || concurrency > MAX_CONCURRENCY) {
-    return invalid("concurrency", `must be an integer from 1 to ${MAX_CONCURRENCY}`)
-  }
-  const graceMillis = parseDurationMillis(shutdownGrace)
-  if (graceMillis === undefined) return invalid("shutdownGrace", "must be a duration")
-  if (!isCount(maxAttempts)) return invalid("maxAttempts", "must be an integer of at least 1, or Infinity")
-  const hasNoOverrides = options.retry === undefined && options.maxAttempts === undefined
-  if (!Schedule.isSchedule(retry)) return invalid("retry", "must be a Schedule")
-  return Effect.succeed({ model: hasNoOverrides ? model : { ...model, maxAttempts, retry }, concurrency, graceMillis })
-}
+const parseWorkerOptions = (model: JobTypeModel, options: unknown): Effect.Effect<WorkerConfig, InvalidOption> =>
+  Effect.map(parseOptions(model, RULES, options), ({ concurrency, maxAttempts, retry, shutdownGraceMillis }) => ({
+    model: retry === undefined && maxAttempts === undefined
+      ? model
+      : { ...model, maxAttempts: maxAttempts ?? model.maxAttempts, retry: retry ?? model.retry },
+    concurrency,
+    graceMillis: shutdownGraceMillis
+  }))
 
 const requireFunction = (model: JobTypeModel, handler: unknown): Effect.Effect<void, InvalidOption> =>
   typeof handler === "function"
@@ -177,7 +168,7 @@ export const layerWorker = <A, E, R>(
 ): Layer.Layer<never, InvalidOption, Tenant | Exclude<R, Scope.Scope>> =>
   Layer.effectDiscard(Effect.gen(function*() {
     yield* requireFunction(model, handler)
-    const config = yield* parseWorkerOptions(model, yield* requireOptions(model, input))
+    const config = yield* parseWorkerOptions(model, input)
     const runtime = yield* acquireTypeRuntime(config.model)
     const capacity: WorkerCapacity = { jobs: () => config.concurrency, isBatched: false }
     yield* startWorker(runtime, model, config, capacity, (stopping) => (job: Job<A>, signals) => {
@@ -198,9 +189,12 @@ export const layerBatchWorker = <A, E, R>(
 ): Layer.Layer<never, InvalidOption, Tenant | Exclude<R, Scope.Scope>> =>
   Layer.effectDiscard(Effect.gen(function*() {
     yield* requireFunction(model, handler)
-    const options = yield* requireOptions(model, input)
-    const config = yield* parseWorkerOptions(model, options)
-    const limits = yield* parseBatchLimits(model, options, config.concurrency)
+    const config = yield* parseWorkerOptions(model, input)
+    const limits = { ...yield* parseOptions(model, BATCH_RULES, input), maxBatches: config.concurrency }
+    if (limits.maxJobs * limits.maxBatches > MAX_CONCURRENCY) {
+      const problem = `must be lower, because maxJobs * concurrency must not exceed ${MAX_CONCURRENCY}`
+      return yield* new InvalidOption({ type: model.type, option: "maxJobs", problem })
+    }
     const runtime = yield* acquireTypeRuntime(config.model)
     let stopping: Effect.Effect<void> = Effect.never
     const run = (jobs: ReadonlyArray<Job<A>>) =>
@@ -219,22 +213,3 @@ export const layerBatchWorker = <A, E, R>(
       return (job: Job<A>) => batcher.run(job)
     })
   }))
-
-const parseBatchLimits = (
-  model: JobTypeModel,
-  { maxJobs = DEFAULT_MAX_JOBS, maxWait = DEFAULT_MAX_WAIT }: BatchWorkerOptions,
-  maxBatches: number
-): Effect.Effect<BatchLimits, InvalidOption> => {
-  const invalid = (option: string, problem: string) =>
-    Effect.fail(new InvalidOption({ type: model.type, option, problem }))
-  if (!isCount(maxJobs) || maxJobs * maxBatches > MAX_CONCURRENCY) {
-    return invalid(
-      "maxJobs",
-      `must be an integer of at least 1, and maxJobs * concurrency must not exceed ${MAX_CONCURRENCY}`
-    )
-  }
-  const maxWaitMillis = parseDurationMillis(maxWait)
-  return maxWaitMillis === undefined || maxWaitMillis === Infinity
-    ? invalid("maxWait", "must be a finite duration")
-    : Effect.succeed({ maxJobs, maxWaitMillis, maxBatches })
-}

@@ -21,12 +21,14 @@
  *    and are then interrupted. Jobs that are not completed by then are released without counting the attempt (rule J6).
  * 6. A suspect is a job that may have crashed earlier processes. While any worker of the tenant layer runs a suspect or
  *    waits to run one, no other job is claimed (`poisonIsolation.ts`).
+ * 7. An iteration whose claims conflict is retried without them, and the next claim is delayed (`claimBackoff.ts`).
  */
 import type * as Cause from "effect/Cause"
 import * as Clock from "effect/Clock"
 import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import * as Latch from "effect/Latch"
+import * as Random from "effect/Random"
 import type * as Scope from "effect/Scope"
 import type { BackendError } from "../../../BackendError.ts"
 import { backgroundLoop } from "../../runtime/backgroundLoop.ts"
@@ -41,6 +43,7 @@ import { getFencingToken, type Job, wasCompletedLocally } from "../storage/job.t
 import { getJobMetrics, type JobMetrics } from "../storage/metrics.ts"
 import type { StoredJobRow } from "../storage/row.ts"
 import { awaitClaimable, claimJobs, type ClaimRequest, type ClaimResult, transactClaim } from "./claim.ts"
+import { ClaimBackoff } from "./claimBackoff.ts"
 import {
   completeJobs,
   type Completion,
@@ -111,6 +114,7 @@ export class Worker<E> implements IsolationMember {
   #activeHandlers = 0
   #isStartingHandlers = false
   readonly #prefetch: PrefetchController
+  readonly #backoff = new ClaimBackoff()
   readonly #gauges: QueueGauges
   #isDraining = false
   readonly #stopping = Latch.makeUnsafe(false)
@@ -222,13 +226,20 @@ export class Worker<E> implements IsolationMember {
         return Effect.succeed(this.#awaitWork(Effect.never, untilMillis))
       }
       let txStartMillis = 0
-      const body = (tx: Attempt, reservedKeys: Array<string>) =>
-        Effect.flatMap(monotonicTimeMillis, (now) => {
-          txStartMillis = now
-          return Effect.andThen(
-            completeJobs({ model: this.#model, tx, keys: this.#runtime.keys }, completions),
-            request === undefined ? Effect.undefined : claimJobs(this.#runtime, this.#model, tx, request, reservedKeys)
-          )
+      let hasClaimed = false
+      let hasConflicted = false
+      const body = (tx: Attempt, reservedKeys: Array<string>, isAfterConflict: boolean) =>
+        Effect.gen({ self: this }, function*() {
+          if (isAfterConflict && hasClaimed && !hasConflicted) {
+            hasConflicted = true
+            this.#backoff.recordConflict(this.#now - txStartMillis, yield* Random.next)
+          }
+          txStartMillis = yield* monotonicTimeMillis
+          yield* completeJobs({ model: this.#model, tx, keys: this.#runtime.keys }, completions)
+          if (request === undefined || hasConflicted) return undefined
+          const result = yield* claimJobs(this.#runtime, this.#model, tx, request, reservedKeys)
+          hasClaimed = result.jobs.length > 0
+          return result
         })
       return Effect.matchCauseEffect(transactClaim(this.#runtime, body, () => {}), {
         onFailure: (cause) => {
@@ -242,7 +253,8 @@ export class Worker<E> implements IsolationMember {
             wasStarved,
             hasBacklog: this.#prefetched.length > 0
           })
-          if (request?.suspect !== undefined && !result!.isIsolated) this.#isolator.onSuspectGone()
+          if (result !== undefined) this.#backoff.recordScan(result.jobs.length)
+          if (request?.suspect !== undefined && result?.isIsolated === false) this.#isolator.onSuspectGone()
           return this.#onIterationCommitted(completions, result, txStartMillis)
         }
       })
@@ -250,8 +262,8 @@ export class Worker<E> implements IsolationMember {
   }
 
   /**
-   * Returns the claim request for an iteration that completes `completing` jobs. If an isolation blocks claiming,
-   * `untilMillis` is the time at which to check again.
+   * Returns the claim request for an iteration that completes `completing` jobs. If an isolation or a backoff
+   * blocks claiming, `untilMillis` is the time at which to check again.
    */
   #nextClaimRequest(completing: number): { readonly request: ClaimRequest | undefined; readonly untilMillis: number } {
     const none = { request: undefined, untilMillis: Infinity }
@@ -267,6 +279,9 @@ export class Worker<E> implements IsolationMember {
     )
     // A worker with prefetched jobs sends a request even without free capacity, to learn whether the type was paused.
     if (free === 0 && (completing === 0 || this.#prefetched.length === 0)) return none
+    const now = this.#now
+    const untilMillis = this.#backoff.nextClaimMillis(now)
+    if (untilMillis > now) return { request: undefined, untilMillis }
     const suspect = permit._tag === "SuspectOnly" ? permit.suspect : undefined
     return {
       request: { limit: free, maxScheduledTime: undefined, isBusy: this.#isolator.isBusy(completing), suspect },
@@ -279,7 +294,7 @@ export class Worker<E> implements IsolationMember {
     const now = this.#now
     const remaining = Math.min(this.#prefetch.millisUntilOverdue(this.#prefetched, now), Math.max(0, untilMillis - now))
     const wakeup = Effect.raceFirst(this.#wakeup.await, event)
-    return remaining === Infinity ? wakeup : Effect.raceFirst(wakeup, Effect.sleep(remaining))
+    return remaining === Infinity ? wakeup : Effect.raceFirst(wakeup, Effect.sleep(Math.ceil(remaining)))
   }
 
   /** Dequeues the completions for one transaction. */
@@ -336,7 +351,7 @@ export class Worker<E> implements IsolationMember {
       })
       this.#prefetched.sort((a, b) => compare(sortKey(a.job), sortKey(b.job)))
       this.#startHandlers()
-      if (result.jobs.length > 0 || result.hasMore) return Effect.void
+      if (result.hasMore || (result.jobs.length > 0 && result.suspect !== undefined)) return Effect.void
       if (result.suspect !== undefined) {
         this.#isolator.requestIsolation(this, result.suspect, this.#now, result.leaseTimeoutMillis)
         this.#runtime.pendingWatch.wakeAll()

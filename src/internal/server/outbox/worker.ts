@@ -8,7 +8,6 @@
  * 2. A shared worker runs until its last user releases it. It then stops claiming jobs, gives running handlers the
  *    shutdown grace period, and releases unfinished jobs without counting an attempt (rule J6).
  */
-import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
 import * as Layer from "effect/Layer"
@@ -18,13 +17,14 @@ import { formatValue } from "../../diagnostics/formatValue.ts"
 import type { Job } from "../../jobs/storage/job.ts"
 import { layerWorker, type WorkerOptions } from "../../jobs/worker/layer.ts"
 import { forkTenantScope } from "../../tenant/lifetime.ts"
-import { CurrentTenant, type TenantRuntime } from "../../tenant/service.ts"
+import { CurrentTenant } from "../../tenant/service.ts"
+import { acquireShared } from "../../tenant/sharedResources.ts"
 import type { Definition, DurableHandler, SideEffectHandlers } from "../definition/model.ts"
 import { serverIdentity } from "../storage/layout.ts"
 import { runJanitor } from "./janitor.ts"
 import { type DurableActionData, getActionJobModels } from "./jobs.ts"
 
-/** Maximum number of concurrent actions per tag. It equals the default concurrency of a host. */
+/** Maximum number of concurrent actions per tag. */
 const CONCURRENCY = 64
 
 type Handlers = SideEffectHandlers["actions"]
@@ -65,14 +65,6 @@ export const startOutboxWorker = (
     yield* Effect.forkIn(runJanitor(tenant, definition), yield* forkTenantScope(tenant))
   })
 
-/** A reference-counted worker. */
-interface SharedWorker {
-  refCount: number
-  readonly scope: Scope.Closeable
-}
-
-const workers = new WeakMap<TenantRuntime, Map<Handlers, SharedWorker>>()
-
 /**
  * Acquires the shared worker for these handlers (invariant 2). Returns an effect that releases it. The last release
  * waits for the worker to shut down.
@@ -85,26 +77,12 @@ export const acquireOutboxWorker = (
   if (!definition.hasDurableActions) return Effect.succeed(Effect.void)
   return Effect.uninterruptible(Effect.gen(function*() {
     const tenant = yield* CurrentTenant
-    const byHandlers = workers.get(tenant) ?? new Map<Handlers, SharedWorker>()
-    workers.set(tenant, byHandlers)
-    const existing = byHandlers.get(handlers)
-    const shared = existing ?? { refCount: 0, scope: yield* Scope.make() }
-    shared.refCount++
-    if (existing === undefined) {
-      byHandlers.set(handlers, shared)
-      const start = startOutboxWorker(definition, handlers, {
-        concurrency: CONCURRENCY,
-        shutdownGrace: shutdownGraceMillis
-      })
-      yield* Effect.provideContext(
-        start,
-        Context.make(CurrentTenant, tenant).pipe(Context.add(Scope.Scope, shared.scope))
-      )
-    }
-    return Effect.suspend(() => {
-      if (--shared.refCount > 0) return Effect.void
-      byHandlers.delete(handlers)
-      return Scope.close(shared.scope, Exit.void)
+    const start = startOutboxWorker(definition, handlers, {
+      concurrency: CONCURRENCY,
+      shutdownGrace: shutdownGraceMillis
     })
+    const scope = yield* Scope.make()
+    yield* Scope.provide(acquireShared(tenant, handlers, Effect.provideService(start, CurrentTenant, tenant)), scope)
+    return Scope.close(scope, Exit.void)
   }))
 }

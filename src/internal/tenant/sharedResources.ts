@@ -1,0 +1,37 @@
+/** Reference-counted resources that the components of one tenant layer share. */
+import * as Effect from "effect/Effect"
+import * as Equal from "effect/Equal"
+import * as Hash from "effect/Hash"
+import * as RcMap from "effect/RcMap"
+import * as Scope from "effect/Scope"
+import type { TenantRuntime } from "./service.ts"
+
+/** A key of the `RcMap` that also says how to create its resource. Objects are compared by identity. */
+interface Request extends Equal.Equal {
+  readonly key: string | object
+  readonly create: Effect.Effect<unknown, never, Scope.Scope>
+}
+
+const maps = new WeakMap<TenantRuntime, RcMap.RcMap<Request, unknown>>()
+
+/**
+ * Acquires the resource for `key` until the scope closes. The first user runs `create`, and the last user closes the
+ * scope in which it ran. The map itself is never closed, so a resource can be acquired after its tenant layer closed.
+ */
+export const acquireShared = <A>(
+  tenant: TenantRuntime,
+  key: string | object,
+  create: Effect.Effect<A, never, Scope.Scope>
+): Effect.Effect<A, never, Scope.Scope> => {
+  if (!maps.has(tenant)) {
+    const make = RcMap.make({ lookup: (request: Request) => request.create })
+    maps.set(tenant, Effect.runSync(Scope.provide(make, Scope.makeUnsafe())))
+  }
+  const request: Request = {
+    key,
+    create,
+    [Equal.symbol]: (other) => (other as Request).key === key,
+    [Hash.symbol]: () => typeof key === "string" ? Hash.string(key) : Hash.random(key)
+  }
+  return RcMap.get(maps.get(tenant)!, request) as Effect.Effect<A, never, Scope.Scope>
+}
