@@ -187,7 +187,7 @@ describe("corrupt outbox data", () => {
   const overwriteRow = (number: number, value: Uint8Array) =>
     Effect.flatMap(
       outboxKeys,
-      (keys) => overwrite([{ op: "set", key: Tuple.pack([number, 0, 1], keys.serverRows(["orders"])), value }])
+      (keys) => overwrite([{ op: "set", key: Tuple.pack([number, 1, 1], keys.serverRows(["orders"])), value }])
     )
 
   for (

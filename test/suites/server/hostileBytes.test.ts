@@ -91,7 +91,7 @@ storeSuite((name, backend) => {
         Effect.gen(function*() {
           const { items } = yield* serverKeys(tuid)
           const sender = yield* startLedger({ consume: false })
-          yield* put(Tuple.pack([first, 0, 1], items), bytes)
+          yield* put(Tuple.pack([first, 1, 1], items), bytes)
           yield* sender.cast("Add", { amount: 7 })
           const server = yield* startLedger({ undecodableGrace: 0 })
           assert.strictEqual(yield* server.call("Sum", undefined, { timeout: "20 seconds" }), 7)
@@ -121,7 +121,7 @@ storeSuite((name, backend) => {
         `a corrupt dead letter (${label}) is listed and can be removed`,
         Effect.gen(function*() {
           const { dead } = yield* serverKeys(tuid)
-          yield* put(Tuple.pack([first, 0, 1], dead), packValue(data))
+          yield* put(Tuple.pack([first, 1, 1], dead), packValue(data))
           const queue = Ledger.queue({ tuid })
           const [letter] = (yield* Tenant.transact(DgenQueue.peekDeadLetters(queue))).items
           assert.include(letter!.cause, "Remove it")
