@@ -83,7 +83,7 @@ const commit = (
   mutations: ReadonlyArray<Mutation>,
   conflict: Uint8Array
 ): Effect.Effect<void, BackendError> => {
-  const request = new AttemptCommitRequest(mutations, [Bytes.singleKeyRange(conflict)], [])
+  const request = new AttemptCommitRequest(mutations, [Bytes.singleKeyRange(conflict)], [], false)
   return Effect.asVoid(inTransaction(backend, (driver) => driver.commit(request, () => {})))
 }
 
