@@ -96,6 +96,9 @@ export const duration = rule(MillisBetween(0), "a duration")
 
 export const positiveDuration = rule(MillisBetween(Number.MIN_VALUE), "a positive duration")
 
+export const finiteDuration = (minimum: number) =>
+  rule(MillisBetween(minimum, Number.MAX_VALUE), `a finite duration of at least ${minimum} ms`)
+
 /** A `DateTime.Input`, decoded to epoch milliseconds. */
 export const time = rule(
   converted(timeToMillis, Number.isFinite),

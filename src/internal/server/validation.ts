@@ -5,10 +5,11 @@
 import * as Duration from "effect/Duration"
 import * as Effect from "effect/Effect"
 import * as Predicate from "effect/Predicate"
-import * as Schedule from "effect/Schedule"
+import * as Result from "effect/Result"
 import type * as Tuple from "../../Tuple.ts"
 import { formatValue } from "../diagnostics/formatValue.ts"
 import { validateFilterOptions } from "../encoding/filterOptions.ts"
+import * as Rules from "../encoding/options.ts"
 import { durationToMillis } from "../encoding/timeInput.ts"
 import { MAX_CALL_TIMEOUT_MILLIS } from "../tenant/limits.ts"
 import type { DurableWorkerOptions } from "./definition/durable.ts"
@@ -21,165 +22,91 @@ import { validateTuid } from "./storage/layout.ts"
 /** Default timeout of a call, the same as in Erlang. */
 const DEFAULT_CALL_TIMEOUT = Duration.seconds(5)
 
-/** Default `undecodableGrace`. It is longer than a typical rolling deployment. */
-const DEFAULT_UNDECODABLE_GRACE = Duration.minutes(10)
-
 /** Maximum `consumeK`. A larger batch would not fit in a transaction's five-second limit. */
 export const CONSUME_K_LIMIT = 1_000
 
-/** Default `shutdownGrace`. It is shorter than process supervisors usually wait before they kill a process. */
-const DEFAULT_SHUTDOWN_GRACE = Duration.seconds(10)
+/** Maximum value of each host limit. The limits count fibers or cached states, so a larger value is a mistake. */
+const MAX_HOST_LIMIT = 1_000_000
 
-type StartOptions = Options & { readonly tuid: Tuple.Tuple }
+const { boolean, duration, integer, optional, positiveDuration } = Rules
+
+/** The default is shorter than process supervisors usually wait before they kill a process. */
+const shutdownGrace = optional(duration, Duration.toMillis("10 seconds"))
+
+const START_RULES = {
+  consumeK: optional(integer(1, CONSUME_K_LIMIT), 1),
+  deadLetterThreshold: optional(Rules.limit, Infinity),
+  lockTimeoutMillis: optional(positiveDuration, Infinity),
+  shutdownGraceMillis: shutdownGrace,
+  actionTimeoutMillis: optional(positiveDuration, Infinity),
+  // The default is longer than a typical rolling deployment.
+  undecodableGraceMillis: optional(duration, Duration.toMillis("10 minutes")),
+  consume: optional(boolean, true),
+  reset: optional(boolean, false),
+  cache: optional(boolean, true),
+  restart: optional(Rules.schedule)
+}
+
+const HOST_RULES = {
+  ...START_RULES,
+  concurrency: optional(integer(1, MAX_HOST_LIMIT), 512),
+  maxActions: optional(integer(1, MAX_HOST_LIMIT), 10_000),
+  maxLocked: optional(integer(1, MAX_HOST_LIMIT), 1_000),
+  maxResident: optional(integer(0, MAX_HOST_LIMIT), 10_000),
+  idleTimeToLiveMillis: optional(positiveDuration, Duration.toMillis("5 minutes")),
+  heartbeatTimeoutMillis: optional(Rules.finiteDuration(Model.MIN_HEARTBEAT_TIMEOUT_MILLIS), 2_000)
+}
+
+/** Each concurrent durable action holds a lease that must be renewed, so their number is limited. */
+const DURABLE_RULES = { concurrency: optional(integer(1, 10_000), 64), shutdownGrace }
+
+const LIST_RULES = { limit: optional(integer(1, 1_000), 100) }
 
 const invalid = (server: string, option: string, problem: string) =>
   Effect.fail(new InvalidOption({ server, option, problem }))
 
+const parse = <Table extends Rules.Rules>(server: string, rules: Table, options: unknown) =>
+  Effect.fromResult(
+    Result.mapError(Rules.parse(rules, options), (problem) => new InvalidOption({ server, ...problem }))
+  )
+
 /** Validates the options of `start` and `layer`, and applies the defaults. */
 export const checkStartOptions = (
   server: string,
-  options: StartOptions
-): Effect.Effect<Model.Options, InvalidOption> => {
-  if (!Predicate.isObject(options)) return invalid(server, "options", `must be an object, not ${formatValue(options)}`)
-  const { consumeK = 1, deadLetterThreshold = Infinity, lockTimeout = Duration.infinity } = options
-  if (!Number.isInteger(consumeK) || consumeK < 1 || consumeK > CONSUME_K_LIMIT) {
-    return invalid(server, "consumeK", `must be an integer from 1 to ${CONSUME_K_LIMIT}, not ${formatValue(consumeK)}`)
-  }
-  if (deadLetterThreshold !== Infinity && (!Number.isInteger(deadLetterThreshold) || deadLetterThreshold < 1)) {
-    const actual = formatValue(deadLetterThreshold)
-    return invalid(server, "deadLetterThreshold", `must be a positive integer or Infinity, not ${actual}`)
-  }
-  const lockTimeoutMillis = durationToMillis(lockTimeout)
-  if (!(lockTimeoutMillis > 0)) {
-    return invalid(server, "lockTimeout", `must be a positive duration, not ${formatValue(lockTimeout)}`)
-  }
-  const { actionTimeout = Duration.infinity, shutdownGrace = DEFAULT_SHUTDOWN_GRACE } = options
-  const shutdownGraceMillis = durationToMillis(shutdownGrace)
-  if (!(shutdownGraceMillis >= 0)) {
-    return invalid(server, "shutdownGrace", `must be a duration, not ${formatValue(shutdownGrace)}`)
-  }
-  const actionTimeoutMillis = durationToMillis(actionTimeout)
-  if (!(actionTimeoutMillis > 0)) {
-    return invalid(server, "actionTimeout", `must be a positive duration, not ${formatValue(actionTimeout)}`)
-  }
-  const { undecodableGrace = DEFAULT_UNDECODABLE_GRACE } = options
-  const undecodableGraceMillis = durationToMillis(undecodableGrace)
-  if (!(undecodableGraceMillis >= 0)) {
-    return invalid(server, "undecodableGrace", `must be a non-negative duration, not ${formatValue(undecodableGrace)}`)
-  }
-  for (const option of ["consume", "reset", "cache"] as const) {
-    const value: unknown = options[option]
-    if (value !== undefined && typeof value !== "boolean") {
-      return invalid(server, option, `must be true or false, not ${formatValue(value)}`)
-    }
-  }
-  if (options.restart !== undefined && !Schedule.isSchedule(options.restart)) {
-    return invalid(server, "restart", `must be a Schedule, not ${formatValue(options.restart)}`)
-  }
-  return Effect.succeed({
-    tuid: options.tuid,
-    consume: options.consume ?? true,
-    reset: options.reset ?? false,
-    consumeK,
-    cache: options.cache ?? true,
-    deadLetterThreshold,
-    lockTimeoutMillis,
-    undecodableGraceMillis,
-    restart: options.restart,
-    shutdownGraceMillis,
-    actionTimeoutMillis
-  })
-}
-
-/** Default limits of a host: running batches, actions and locked handlers, and cached idle servers. */
-const HOST_DEFAULTS = { concurrency: 512, maxActions: 10_000, maxLocked: 1_000, maxResident: 10_000 }
-
-/** Maximum value of each host limit. The limits count fibers or cached states, so a larger value is a mistake. */
-const MAX_HOST_OPTION = 1_000_000
-
-const DEFAULT_IDLE_TIME_TO_LIVE = Duration.minutes(5)
-
-const DEFAULT_HEARTBEAT_TIMEOUT = Duration.seconds(2)
+  options: Options & { readonly tuid: Tuple.Tuple }
+): Effect.Effect<Model.Options, InvalidOption> =>
+  Effect.map(parse(server, START_RULES, options ?? null), (parsed) => ({ ...parsed, tuid: options.tuid }))
 
 /** Validates the options of `layerHost` and applies the defaults. */
 export const checkHostOptions = (
   server: string,
   input: HostOptions | undefined
 ): Effect.Effect<Model.HostOptions, InvalidOption> => {
-  const options: HostOptions = input ?? {}
-  if (!Predicate.isObject(input ?? {})) {
-    return invalid(server, "options", `must be an object, not ${formatValue(input)}`)
-  }
-  const limits = { ...HOST_DEFAULTS }
-  for (const option of ["concurrency", "maxActions", "maxLocked", "maxResident"] as const) {
-    const value = options[option] ?? HOST_DEFAULTS[option]
-    const min = option === "maxResident" ? 0 : 1
-    if (!Number.isInteger(value) || value < min || value > MAX_HOST_OPTION) {
-      return invalid(server, option, `must be an integer from ${min} to ${MAX_HOST_OPTION}, not ${formatValue(value)}`)
-    }
-    limits[option] = value
-  }
-  for (const option of ["consume", "reset", "tuid"]) {
-    if (option in options) return invalid(server, option, "is not supported by layerHost; remove it")
-  }
-  const { idleTimeToLive = DEFAULT_IDLE_TIME_TO_LIVE } = options
-  const idleTimeToLiveMillis = durationToMillis(idleTimeToLive)
-  if (!(idleTimeToLiveMillis > 0)) {
-    return invalid(server, "idleTimeToLive", `must be a positive duration, not ${formatValue(idleTimeToLive)}`)
-  }
-  const { heartbeatTimeout = DEFAULT_HEARTBEAT_TIMEOUT } = options
-  const heartbeatTimeoutMillis = durationToMillis(heartbeatTimeout)
-  if (!(heartbeatTimeoutMillis >= Model.MIN_HEARTBEAT_TIMEOUT_MILLIS && heartbeatTimeoutMillis < Infinity)) {
-    const expected = `a finite duration of at least ${Model.MIN_HEARTBEAT_TIMEOUT_MILLIS} ms`
-    return invalid(server, "heartbeatTimeout", `must be ${expected}, not ${formatValue(heartbeatTimeout)}`)
-  }
-  return Effect.map(
-    checkStartOptions(server, { ...options, tuid: [server] }),
-    (validated) => ({ ...validated, ...limits, idleTimeToLiveMillis, heartbeatTimeoutMillis })
-  )
+  const options = input ?? {}
+  return Effect.flatMap(parse(server, HOST_RULES, options), (parsed) => {
+    const unsupported = ["consume", "reset", "tuid"].find((option) => option in options)
+    return unsupported === undefined
+      ? Effect.succeed(parsed)
+      : invalid(server, unsupported, "is not supported by layerHost; remove it")
+  })
 }
-
-/** Default number of concurrent durable actions. */
-const DEFAULT_DURABLE_CONCURRENCY = 64
-
-/** Maximum number of concurrent durable actions. Each one holds a lease that must be renewed. */
-const MAX_DURABLE_CONCURRENCY = 10_000
 
 /** Validates the options of `layerDurable` and applies the defaults. */
 export const checkDurableWorkerOptions = (
   server: string,
-  options: DurableWorkerOptions | undefined = {}
-): Effect.Effect<Required<DurableWorkerOptions>, InvalidOption> => {
-  if (!Predicate.isObject(options)) return invalid(server, "options", `must be an object, not ${formatValue(options)}`)
-  const { concurrency = DEFAULT_DURABLE_CONCURRENCY, shutdownGrace = DEFAULT_SHUTDOWN_GRACE }: DurableWorkerOptions =
-    options
-  if (!Number.isInteger(concurrency) || concurrency < 1 || concurrency > MAX_DURABLE_CONCURRENCY) {
-    const range = `from 1 to ${MAX_DURABLE_CONCURRENCY}`
-    return invalid(server, "concurrency", `must be an integer ${range}, not ${formatValue(concurrency)}`)
-  }
-  if (!(durationToMillis(shutdownGrace) >= 0)) {
-    return invalid(server, "shutdownGrace", `must be a duration, not ${formatValue(shutdownGrace)}`)
-  }
-  return Effect.succeed({ concurrency, shutdownGrace })
-}
-
-/** Default and maximum number of tuids per page. */
-const DEFAULT_PAGE_SIZE = 100
-const MAX_PAGE_SIZE = 1_000
+  options: DurableWorkerOptions | undefined
+): Effect.Effect<Required<DurableWorkerOptions>, InvalidOption> => parse(server, DURABLE_RULES, options)
 
 /** Validates the options of `list` and applies the defaults. */
-export const checkListOptions = (server: string, options: unknown = {}): Effect.Effect<ListQuery, InvalidOption> => {
-  if (!Predicate.isObject(options)) return invalid(server, "options", `must be an object, not ${formatValue(options)}`)
-  const { cursor, limit = DEFAULT_PAGE_SIZE, prefix } = options as Record<string, unknown>
-  if (!Number.isInteger(limit) || (limit as number) < 1 || (limit as number) > MAX_PAGE_SIZE) {
-    return invalid(server, "limit", `must be an integer from 1 to ${MAX_PAGE_SIZE}, not ${formatValue(limit)}`)
-  }
-  for (const [option, value] of [["prefix", prefix], ["cursor", cursor]] as const) {
-    const problem = value === undefined ? undefined : validateTuid(value)
-    if (problem !== undefined) return invalid(server, option, `must be a tuple: ${problem}`)
-  }
-  return Effect.succeed({ prefix, cursor, limit } as ListQuery)
-}
+export const checkListOptions = (server: string, options: unknown = {}): Effect.Effect<ListQuery, InvalidOption> =>
+  Effect.flatMap(parse(server, LIST_RULES, options), ({ limit }) => {
+    const { cursor, prefix } = options as ListQuery
+    for (const [option, value] of Object.entries({ prefix, cursor })) {
+      const problem = value === undefined ? undefined : validateTuid(value)
+      if (problem !== undefined) return invalid(server, option, `must be a tuple: ${problem}`)
+    }
+    return Effect.succeed({ prefix, cursor, limit })
+  })
 
 /** Fails unless `behaviour` was created for `definition`. */
 export const checkBehaviour = (

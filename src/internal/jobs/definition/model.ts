@@ -152,10 +152,7 @@ export const compareClaimOrder = ({ agingMillis }: JobTypeModel) => (a: Prioriti
     ? b.priority - a.priority || a.scheduledAt - b.scheduledAt
     : (a.scheduledAt - a.priority * agingMillis) - (b.scheduledAt - b.priority * agingMillis) || b.priority - a.priority
 
-export const LEASE_TIMEOUT = Options.rule(
-  Options.MillisBetween(MIN_LEASE_TIMEOUT_MILLIS, Number.MAX_VALUE),
-  `a finite duration of at least ${MIN_LEASE_TIMEOUT_MILLIS} ms`
-)
+export const LEASE_TIMEOUT = Options.finiteDuration(MIN_LEASE_TIMEOUT_MILLIS)
 
 const RATE = Options.optional(Options.rule(
   Schema.Struct({

@@ -39,7 +39,7 @@ const RULES = {
 const BATCH_RULES = {
   maxJobs: Options.optional(Options.integer(1, MAX_CONCURRENCY), 100),
   // The default collects jobs that arrive in quick succession, and keeps the latency of one job low.
-  maxWaitMillis: Options.optional(Options.rule(Options.MillisBetween(0, Number.MAX_VALUE), "a finite duration"), 100)
+  maxWaitMillis: Options.optional(Options.finiteDuration(0), 100)
 }
 
 /**
