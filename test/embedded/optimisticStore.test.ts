@@ -2,6 +2,7 @@ import { assert, describe, it } from "@effect/vitest"
 import { Effect } from "effect"
 import { TestClock } from "effect/testing"
 import { make, makeStore } from "../../src/internal/backend/embedded/memory.ts"
+import { NO_WRITES } from "../../src/internal/backend/embedded/pendingCommit.ts"
 import { VersionStore } from "../../src/internal/backend/embedded/versionStore.ts"
 import {
   between,
@@ -34,7 +35,7 @@ const seededRandom = (from: number) => {
 it("a version store returns each of several pending commits that were added with no read in between", () => {
   const versions = new VersionStore({ get: () => undefined, range: () => [] }, 0)
   for (const version of [1, 2]) {
-    versions.addPending(version, { writes: new Map([["a", bytes(`${version}`)]]), clears: [] })
+    versions.addPending(version, { ...NO_WRITES, writes: new Map([["a", bytes(`${version}`)]]) })
   }
   assert.deepStrictEqual([0, 1, 2].map((version) => text(versions.get("a", version))), [undefined, "1", "2"])
 })

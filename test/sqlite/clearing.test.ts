@@ -5,8 +5,9 @@ import type { Backend } from "effect-dgen"
 import * as path from "node:path"
 import { DatabaseSync } from "node:sqlite"
 import { vi } from "vitest"
-import { summarizeChanges } from "../../src/internal/backend/embedded/changeSummary.ts"
-import * as ChangeLog from "../../src/internal/backend/sqlite/changeLog.ts"
+import { ALL_KEYS, intersects, toChangeSet } from "../../src/internal/backend/embedded/changeSet.ts"
+import { keyRange } from "../../src/internal/backend/embedded/pendingCommit.ts"
+import { MAX_LOG_BYTES } from "../../src/internal/backend/sqlite/changeLog.ts"
 import { SqliteFile } from "../../src/internal/backend/sqlite/database.ts"
 import { SeededRandom } from "../../src/internal/simulation/random.ts"
 import { bytes, commit, put, range, withDriver, write } from "../support/driver.ts"
@@ -138,8 +139,8 @@ describe("external commits", () => {
     file.execute("BEGIN IMMEDIATE")
     const version = file.version()
     for (const [key, value] of writes) file.write(key, value)
-    const log = file.readChangeLog()
-    if (isLogged) file.writeChangeLog(ChangeLog.append(log, version, version + 1, summarizeChanges(writes, [])), log)
+    const changes = { ...toChangeSet({ writes, clears: [] }), since: version, version: version + 1 }
+    if (isLogged) file.changeLog.append(file.changeLog.lastId(), changes)
     file.setVersion(version + 1)
     file.execute("COMMIT")
   }
@@ -149,7 +150,7 @@ describe("external commits", () => {
     [
       "of thousands of unwatched keys",
       new Map([
-        ...Array.from({ length: 2_000 }, (_, i) => [`other${keyAt(i)}`, bytes("x")] as const),
+        ...Array.from({ length: 30_000 }, (_, i) => [`other${keyAt(i)}`, bytes("x")] as const),
         [keyAt(7), bytes("x")] as const
       ]),
       true,
@@ -184,22 +185,39 @@ describe("external commits", () => {
   }
 
   it("the change log returns the changes up to its latest version only from versions that it covers", () => {
-    let log: ChangeLog.Segments = { older: Buffer.alloc(0), newer: Buffer.alloc(0) }
+    const filename = path.join(folder, "log.db")
+    const file = SqliteFile.open(filename)
+    const log = file.changeLog
     const entries = 400
-    for (let version = 1; version <= entries; version++) {
-      log = ChangeLog.append(log, version, version + 1, summarizeChanges(new Map([[keyAt(version), undefined]]), []))
-      // The log covers the last 20 versions, even directly after it starts a new segment.
-      assert.isDefined(ChangeLog.changesBetween(log, Math.max(1, version - 20), version + 1))
+    const keyOf = (version: number) => keyAt(version).repeat(600)
+    const ranges = [{ begin: "a\0", end: "b\xff" }]
+    const ids = [0, 0]
+    for (let since = 1; since <= entries; since++) {
+      ids.push(log.append(ids[since]!, { keys: [keyOf(since)], ranges, since, version: since + 1 }))
     }
-    const changes = ChangeLog.changesBetween(log, entries - 2, entries + 1)
-    assert.strictEqual(changes?.hashes.length, 3)
-    assert.isUndefined(ChangeLog.changesBetween(log, 1, entries + 1))
-    assert.isUndefined(ChangeLog.changesBetween(log, entries, entries + 2))
-    const gap = ChangeLog.append(log, entries + 2, entries + 3, summarizeChanges(new Map(), []))
-    assert.isUndefined(ChangeLog.changesBetween(gap, entries + 1, entries + 3))
-    assert.isDefined(ChangeLog.changesBetween(gap, entries + 2, entries + 3))
-    for (let offset = 0; offset < log.older.length; offset += 7) {
-      ChangeLog.changesBetween({ ...log, older: log.older.subarray(offset) }, 1, entries + 1)
-    }
+    const last = entries + 1
+    const changesAfter = (since: number, version = last) => log.read(ids[since]!, since, version).changes
+    const isUnknown = (since: number, version = last) => changesAfter(since, version)[0]!.ranges === ALL_KEYS.ranges
+    assert.deepStrictEqual(changesAfter(entries), [{ keys: [keyOf(entries)], ranges, since: entries, version: last }])
+    assert.deepStrictEqual([isUnknown(last - 100), isUnknown(1), isUnknown(entries, last + 1)], [false, true, true])
+    ids.push(0, log.append(ids[last]!, { keys: [], ranges, since: last + 1, version: last + 2 }))
+    assert.isTrue(isUnknown(last, last + 2))
+
+    const db = new DatabaseSync(filename)
+    assert.isBelow(Number(db.prepare("SELECT sum(length(changes)) AS n FROM change_log").get()!.n), 1.1 * MAX_LOG_BYTES)
+    db.exec(`DELETE FROM change_log WHERE since > ${entries}; UPDATE change_log SET changes = substr(changes, 1, 20)`)
+    assert.isTrue(isUnknown(entries))
+    db.close()
+    file.close()
+  })
+
+  it("a change log row that is too large is replaced by ranges that cover all its keys", () => {
+    const file = SqliteFile.open(path.join(folder, "large log.db"))
+    const keys = Array.from({ length: 5_000 }, (_, i) => `${"acegikmoqsuwy"[i % 13]}${keyAt(i).repeat(20)}`).sort()
+    file.changeLog.append(0, { keys, ranges: [{ begin: "b", end: "f" }], since: 1, version: 2 })
+    const { changes } = file.changeLog.read(0, 1, 2)
+    assert.isTrue([...keys, "b", "d", "ez"].every((key) => intersects(changes, keyRange(key))))
+    assert.isFalse(intersects(changes, keyRange("z")))
+    file.close()
   })
 })

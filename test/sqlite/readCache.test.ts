@@ -38,16 +38,12 @@ const commitExternally = (other: DatabaseSync, key: string, value: string | unde
 const value = (text: string): Uint8Array => bytes(text)
 
 describe("ReadCache", () => {
-  it("ReadCache serves a read only after the read is confirmed", () => {
+  it("ReadCache serves values, absent keys and empty ranges", () => {
     const cache = new ReadCache()
     cache.recordRead("a", value("1"))
     cache.recordRead("b", undefined)
     cache.recordRangeRead("m", "p", 0)
     cache.recordRangeRead("q", "s", 2)
-    assert.isTrue(cache.hasUnconfirmedReads)
-    assert.isFalse(cache.has("a") || cache.has("b") || cache.isEmpty("m", "p"))
-    cache.confirm()
-    assert.isFalse(cache.hasUnconfirmedReads)
     assert.deepStrictEqual([cache.has("a"), cache.get("a")], [true, value("1")])
     assert.deepStrictEqual([cache.has("b"), cache.get("b")], [true, undefined])
     assert.isFalse(cache.has("c"))
@@ -55,18 +51,16 @@ describe("ReadCache", () => {
     assert.isFalse(cache.isEmpty("l", "n") || cache.isEmpty("o", "p\0") || cache.isEmpty("q", "s"))
   })
 
-  it("ReadCache applies this process's commits and drops older unconfirmed reads", () => {
+  it("ReadCache applies this process's commits", () => {
     const cache = new ReadCache()
     cache.recordRead("a", value("1"))
     cache.recordRangeRead("m", "p", 0)
-    cache.confirm()
     cache.recordRead("b", value("old"))
     cache.recordRangeRead("r", "t", 0)
     cache.recordCommit({
       writes: new Map([["a", value("2")], ["b", value("new")], ["n", undefined], ["s", value("1")]]),
       clears: []
     })
-    cache.confirm()
     assert.deepStrictEqual(cache.get("a"), value("2"))
     assert.deepStrictEqual(cache.get("b"), value("new"))
     assert.isFalse(cache.has("n") || cache.isEmpty("r", "t"))
@@ -83,11 +77,9 @@ describe("ReadCache", () => {
   it("ReadCache stores a bounded number of small values and retains those in use", () => {
     const cache = new ReadCache()
     cache.recordRead("hot", value("1"))
-    cache.confirm()
     for (let i = 0; i < 10_000; i++) {
       cache.recordRead(`k${i}`, value("x"))
       cache.recordRangeRead(`r${i}`, `r${i}\0`, 0)
-      cache.confirm()
       assert.isTrue(cache.has("hot"))
       cache.get("hot")
     }
@@ -96,12 +88,9 @@ describe("ReadCache", () => {
     assert.isBelow(cached, 4_000)
     const whole = Uint8Array.from({ length: 100_000 }, (_, at) => at)
     cache.recordRead("slice", whole.subarray(10, 200))
-    cache.confirm()
     assert.deepStrictEqual(cache.get("slice"), whole.slice(10, 200))
     assert.notStrictEqual(cache.get("slice")!.buffer, whole.buffer)
     cache.recordRead("long", new Uint8Array(100_000))
-    assert.isTrue(cache.hasUnconfirmedReads)
-    cache.confirm()
     assert.isFalse(cache.has("long"))
   })
 })

@@ -1,7 +1,4 @@
-/**
- * A single writer on a fast disk does not yield to the event loop for each commit, and has the same guarantees as other
- * writers.
- */
+/** On a fast disk, syncs run on the calling thread. A single writer has the same guarantees as other writers. */
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Fiber, type Scope } from "effect"
 import type { Backend } from "effect-dgen"
@@ -11,12 +8,6 @@ import * as path from "node:path"
 import { DatabaseSync } from "node:sqlite"
 import { vi } from "vitest"
 import { SqliteFile } from "../../src/internal/backend/sqlite/database.ts"
-import {
-  EAGER_WINDOW_MILLIS,
-  GroupCommitWindow,
-  MAX_EAGER_FLUSHES,
-  SINGLE_WRITER_STREAK
-} from "../../src/internal/backend/sqlite/groupCommit.ts"
 import { between, bytes, commit, get, outcome, point, put, withDriver, write } from "../support/driver.ts"
 import { freezeTime } from "../support/frozenTime.ts"
 import { temporaryFolder } from "../support/temporary.ts"
@@ -30,18 +21,9 @@ const WARM_UP_COMMITS = 40
 
 const nextLoopIteration = Effect.callback<void>((resume) => void setImmediate(() => resume(Effect.void)))
 
-/** Runs an effect and returns whether the event loop advanced in the meantime. */
-const yieldsToEventLoop = <E>(effect: Effect.Effect<unknown, E>) =>
-  Effect.suspend(() => {
-    let hasYielded = false
-    setImmediate(() => hasYielded = true)
-    return Effect.map(effect, () => hasYielded)
-  })
-
 interface SingleWriterFixture {
   readonly backend: Backend.Backend["Service"]
   readonly filename: string
-  readonly advance: (millis: number) => void
   /** Reads the key "a", calls `afterRead`, and then writes the key. */
   readonly change: (value: string, afterRead?: () => void) => Effect.Effect<string>
 }
@@ -51,7 +33,7 @@ const singleWriterTest = (
   test: (fixture: SingleWriterFixture) => Effect.gen.Return<void, unknown, Scope.Scope>
 ) =>
   it.live(title, () =>
-    Effect.flatMap(freezeTime, (advance) => {
+    Effect.flatMap(freezeTime, () => {
       const filename = path.join(folder, `${files++}.db`)
       return withBackend(filename, (backend) =>
         Effect.scoped(Effect.gen(function*() {
@@ -62,8 +44,8 @@ const singleWriterTest = (
                 return commit(driver, [put("a", value)], { reads: [point("a")] })
               })))
           yield* writeKeys(backend, 0, WARM_UP_COMMITS)
-          assert.isFalse(yield* yieldsToEventLoop(change("1")))
-          yield* test({ backend, change, filename, advance })
+          yield* change("1")
+          yield* test({ backend, change, filename })
         })))
     }))
 
@@ -107,34 +89,12 @@ describe.skipIf(process.platform !== "linux")("SqliteBackend with a single write
     }
   )
 
-  singleWriterTest("a single writer yields to the event loop after one millisecond", function*({ change, advance }) {
-    advance(2 * EAGER_WINDOW_MILLIS)
-    assert.deepStrictEqual([yield* yieldsToEventLoop(change("2")), yield* yieldsToEventLoop(change("3"))], [
-      true,
-      false
-    ])
-  })
-
-  singleWriterTest("a single writer yields to the event loop even when the clock is frozen", function*({ backend }) {
-    assert.isTrue(yield* yieldsToEventLoop(writeKeys(backend, 0, MAX_EAGER_FLUSHES + 1)))
-  })
-
-  singleWriterTest("a single writer reads and writes in one SQLite transaction", function*({ change }) {
-    const execute = vi.spyOn(SqliteFile.prototype, "execute")
-    yield* Effect.addFinalizer(() => Effect.sync(() => execute.mockRestore()))
+  singleWriterTest("a single writer yields to the event loop even when the clock is frozen", function*({ change }) {
+    let hasYielded = false
+    setImmediate(() => hasYielded = true)
     yield* change("2")
-    assert.deepStrictEqual(execute.mock.calls, [["COMMIT"]])
+    assert.isTrue(hasYielded)
   })
-
-  singleWriterTest(
-    "a single writer waits for group commits again after a concurrent commit",
-    function*({ backend, change, advance }) {
-      advance(2 * EAGER_WINDOW_MILLIS)
-      yield* Effect.all([change("2"), write(backend, put("b", "1"))], { concurrency: 2 })
-      for (let i = 0; i < SINGLE_WRITER_STREAK; i++) assert.isTrue(yield* yieldsToEventLoop(change("3")))
-      assert.isFalse(yield* yieldsToEventLoop(change("4")))
-    }
-  )
 
   singleWriterTest(
     "a single writer conflicts with an external commit only if that commit changed a key that it read",
@@ -173,14 +133,6 @@ describe.skipIf(process.platform !== "linux")("SqliteBackend with a single write
     assert.strictEqual((yield* connection(filename)).prepare("PRAGMA wal_checkpoint(RESTART)").get()!.busy, 0)
   })
 
-  singleWriterTest("no snapshot stays open after a deferred flush", function*({ filename }) {
-    const file = yield* openFile(filename)
-    file.acquireSnapshot()
-    file.runInMicrotask(() => {})
-    yield* nextLoopIteration
-    assert.isFalse(file.inTransaction)
-  })
-
   singleWriterTest(
     "a single writer does not see the rows of a large range that it has cleared",
     function*({ backend, change }) {
@@ -210,17 +162,6 @@ describe.skipIf(process.platform !== "linux")("SqliteBackend with a single write
     while (db.prepare("SELECT 1 FROM range_tombstones").get() !== undefined) yield* nextLoopIteration
     assert.isAbove(Number(db.prepare("SELECT value FROM meta WHERE name = 'version'").get()!.value), 0)
   })
-
-  it.live("a single writer's commits are not flushed eagerly when syncs are slow", () =>
-    Effect.scoped(Effect.gen(function*() {
-      yield* freezeTime
-      const owner = { pending: () => 1, flush: () => {}, flushInMicrotask: () => assert.fail("flushed eagerly") }
-      const commitWindow = new GroupCommitWindow({ isFast: false, shouldDelay: () => false }, owner)
-      for (let i = 0; i <= SINGLE_WRITER_STREAK; i++) {
-        commitWindow.start()
-        yield* nextLoopIteration
-      }
-    })))
 
   singleWriterTest(
     "a single writer's commit fails when the database is deleted after its read",

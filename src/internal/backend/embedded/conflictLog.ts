@@ -5,7 +5,7 @@
  */
 import type { CommitRequest, KeyRange } from "../../../Backend.ts"
 import * as Bytes from "../../encoding/bytes.ts"
-import type { OptionalValue, StringRange } from "./pendingCommit.ts"
+import { keyRange, type OptionalValue, overlaps, type StringRange } from "./pendingCommit.ts"
 
 /** The write set of one pre-committed transaction. */
 export interface LoggedCommit {
@@ -19,7 +19,7 @@ export interface LoggedCommit {
 /** Converts the bounds of a range to latin1 strings. */
 export const toStringRange = (range: KeyRange): StringRange =>
   range instanceof Bytes.SingleKeyRange
-    ? { begin: range.latin1, end: `${range.latin1}\0` }
+    ? keyRange(range.latin1)
     : { begin: Bytes.toLatin1(range.begin), end: Bytes.toLatin1(range.end) }
 
 export class ConflictLog {
@@ -75,5 +75,3 @@ export class ConflictLog {
     return removed
   }
 }
-
-const overlaps = (a: StringRange, b: StringRange): boolean => a.begin < b.end && b.begin < a.end

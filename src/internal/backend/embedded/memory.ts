@@ -21,22 +21,19 @@ export const makeStore = (): OptimisticStore => {
         return stored === undefined ? undefined : Bytes.fromCompact(stored)
       },
       range: (begin, end, limit, reverse) =>
-        rows.range(begin, end, limit, reverse).map((row) => [row[0], Bytes.fromCompact(row[1])]),
-      hasUnconfirmedReads: () => false,
-      checkExternal: () => undefined,
-      awaitDurable: () => undefined
+        rows.range(begin, end, limit, reverse).map((row) => [row[0], Bytes.fromCompact(row[1])])
     },
     version: 0,
-    shared: false,
-    onPreCommit: (commit) => {
+    onPreCommit: () => {
       store.retainOldVersions()
-      for (const { begin, end } of commit.clears) rows.deleteRange(begin, end)
-      commit.writes.forEach((value, key) => {
-        if (value === undefined) rows.delete(key)
-        else rows.set(key, Bytes.toCompact(value))
-      })
-      store.markApplied()
-      commit.done(undefined)
+      for (const { writeSet } of store.pending) {
+        for (const { begin, end } of writeSet.clears) rows.deleteRange(begin, end)
+        writeSet.writes.forEach((value, key) => {
+          if (value === undefined) rows.delete(key)
+          else rows.set(key, Bytes.toCompact(value))
+        })
+      }
+      for (const commit of store.markApplied()) commit.done(undefined)
     }
   })
   return store

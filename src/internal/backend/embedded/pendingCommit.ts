@@ -1,6 +1,6 @@
 /**
- * Pure functions that compute a commit's writes and validate its reads, shared by `optimisticStore.ts` and the SQLite
- * backend. Keys are latin1 strings (see `encoding/bytes.ts`).
+ * Pure functions that compute a commit's writes and validate its reads, shared by `optimisticStore.ts`, `rebase.ts` and
+ * the SQLite backend. Keys are latin1 strings (see `encoding/bytes.ts`).
  */
 import type { CommitRequest } from "../../../Backend.ts"
 import type { BackendError } from "../../../BackendError.ts"
@@ -24,18 +24,26 @@ export interface ObservedRange extends StringRange {
   readonly rows: ReadonlyArray<KvRow>
 }
 
+/** What a transaction has read. */
+export interface ReadHistory {
+  /** Recorded only if other processes write to the base store. */
+  readonly observed: ReadonlyArray<ObservedRange>
+  /** Whether a result may have depended on a pending commit. */
+  readonly hasReadPending: boolean
+  /** Whether a result contained the versionstamp of a commit that is still pending. */
+  readonly hasReadProvisionalStamp: boolean
+}
+
 /** A commit that is pre-committed but not yet durable. */
 export interface PendingCommit {
-  /** Provisional until the commit is written, because revalidation after an external commit assigns a new version. */
+  /** Provisional until the commit is written, because a rebase assigns a new version (see `rebase.ts`). */
   version: number
-  readonly request: CommitRequest
   /** Provisional, like `version`. */
-  readonly writes: ReadonlyMap<string, OptionalValue>
-  /** Ranges that are too large to expand into individual keys. They are cleared before `writes` are applied. */
-  readonly clears: ReadonlyArray<StringRange>
+  writeSet: ResolvedMutations
+  readonly request: CommitRequest
   /** The ranges to revalidate after an external commit. */
   readonly reads: ReadonlyArray<StringRange>
-  readonly observed: ReadonlyArray<ObservedRange>
+  readonly history: ReadHistory
   readonly isReadOnly: boolean
   readonly done: (error: BackendError | undefined) => void
 }
@@ -71,6 +79,20 @@ export interface ResolvedWrites {
   readonly clears: ReadonlyArray<StringRange>
 }
 
+/** The writes of one commit, with what they were computed from. */
+export interface ResolvedMutations extends ResolvedWrites {
+  /** The keys of additions and the ranges of clears, whose earlier contents determine the writes. */
+  readonly inputs: ReadonlyArray<StringRange>
+  /** The written keys whose key or value contains the commit's versionstamp. */
+  readonly stampedKeys: ReadonlyArray<string>
+}
+
+export const NO_WRITES: ResolvedMutations = { writes: new Map(), clears: [], inputs: [], stampedKeys: [] }
+
+export const keyRange = (key: string): StringRange => ({ begin: key, end: `${key}\0` })
+
+export const overlaps = (a: StringRange, b: StringRange): boolean => a.begin < b.end && b.begin < a.end
+
 export const containsKey = (range: StringRange, key: string): boolean => range.begin <= key && key < range.end
 
 /** Resolves the mutations of a commit to final values. `get` and `rowsBetween` read the state before the commit. */
@@ -79,9 +101,11 @@ export const resolveMutations = (
   version: number,
   get: (key: string) => OptionalValue,
   rowsBetween: (begin: string, end: string, limit: number) => ReadonlyArray<KvRow>
-): ResolvedWrites => {
+): ResolvedMutations => {
   const writes = new Map<string, OptionalValue>()
   const clears: Array<StringRange> = []
+  const inputs: Array<StringRange> = []
+  const stampedKeys: Array<string> = []
   const current = (key: string) =>
     writes.has(key) ? writes.get(key) : clears.some((range) => containsKey(range, key)) ? undefined : get(key)
   const withVersionstamp = (bytes: Uint8Array, position: number) => {
@@ -89,10 +113,15 @@ export const resolveMutations = (
     out.set(toVersionstamp(version), position)
     return out
   }
+  const setStamped = (key: string, value: Uint8Array) => {
+    stampedKeys.push(key)
+    writes.set(key, value)
+  }
   // A range clear must also clear the keys that earlier mutations wrote, which needs a scan of `writes`. Range clears
   // usually come first and can be numerous, so the scan is skipped until another kind of mutation is seen.
   let hasValues = false
   const clearRange = (range: StringRange) => {
+    inputs.push(range)
     if (hasValues) { for (const key of writes.keys()) if (containsKey(range, key)) writes.set(key, undefined) }
     const rows = rowsBetween(range.begin, range.end, MAX_EXPANDED_CLEAR_KEYS + 1)
     if (rows.length > MAX_EXPANDED_CLEAR_KEYS) clears.push(range)
@@ -112,18 +141,19 @@ export const resolveMutations = (
         break
       case "add": {
         const key = mutationKey(mutation)
+        inputs.push(keyRange(key))
         writes.set(key, addBytes(current(key), mutation.operand))
         break
       }
       case "versionstampedKey":
-        writes.set(Bytes.toLatin1(withVersionstamp(mutation.key, mutation.position)), mutation.value)
+        setStamped(Bytes.toLatin1(withVersionstamp(mutation.key, mutation.position)), mutation.value)
         break
       case "versionstampedValue":
-        writes.set(mutationKey(mutation), withVersionstamp(mutation.value, mutation.position))
+        setStamped(mutationKey(mutation), withVersionstamp(mutation.value, mutation.position))
         break
     }
   }
-  return { writes, clears }
+  return { writes, clears, inputs, stampedKeys }
 }
 
 /** Merges the writes of consecutive commits. */
@@ -168,19 +198,20 @@ export const scannedRange = (
 }
 
 /**
- * Returns whether every read range of a commit still contains the rows that the transaction observed. A range that the
+ * Returns whether every range in `reads` still contains the rows that the transaction observed. A range that the
  * transaction did not read completely fails validation, because its earlier contents are unknown.
  */
 export const validateReads = (
-  commit: Pick<PendingCommit, "reads" | "observed">,
-  rowsBetween: (begin: string, end: string) => ReadonlyArray<KvRow>
+  reads: ReadonlyArray<StringRange>,
+  history: ReadHistory,
+  rowsBetween: (begin: string, end: string, limit: number) => ReadonlyArray<KvRow>
 ): boolean => {
-  if (commit.reads.length === 0) return true
-  const observed = [...commit.observed].sort((a, b) => a.begin < b.begin ? -1 : a.begin > b.begin ? 1 : 0)
-  return commit.reads.every((read) => {
+  if (reads.length === 0) return true
+  const observed = history.observed.toSorted((a, b) => a.begin < b.begin ? -1 : a.begin > b.begin ? 1 : 0)
+  return reads.every((read) => {
     const rows = observedRows(read, observed)
     if (rows === undefined) return false
-    const currentRows = rowsBetween(read.begin, read.end)
+    const currentRows = rowsBetween(read.begin, read.end, rows.size + 1)
     return currentRows.length === rows.size && currentRows.every(([key, value]) => sameValue(rows.get(key), value))
   })
 }

@@ -13,13 +13,12 @@
  * 3. Old values are retained only while an active transaction may need them.
  */
 import { BackendError, TransactionTooOld } from "../../../BackendError.ts"
-import { type ChangeSummary, summarizeChanges } from "./changeSummary.ts"
 import type { LoggedCommit } from "./conflictLog.ts"
 import {
   containsKey,
   type KvRow,
   type OptionalValue,
-  type ResolvedWrites,
+  type ResolvedMutations,
   type StringRange,
   subtractRanges
 } from "./pendingCommit.ts"
@@ -41,6 +40,8 @@ interface OldVersion {
 interface PendingWrite {
   readonly version: number
   readonly value: OptionalValue
+  /** Whether the key or the value contains the commit's versionstamp. */
+  isStamped: boolean
   readonly previous: PendingWrite | undefined
 }
 
@@ -62,7 +63,7 @@ export class VersionStore {
    * single commit is usually applied before any transaction reads it.
    */
   #changes = new Map<string, PendingWrite>()
-  #unindexedCommit: { readonly version: number; readonly writes: ResolvedWrites["writes"] } | undefined
+  #unindexedCommit: { readonly version: number; readonly writeSet: ResolvedMutations } | undefined
   /**
    * The keys of `#changes` in order, excluding `#unsortedKeys`. Sorting is lazy, because most keys are applied before
    * any range read.
@@ -78,6 +79,10 @@ export class VersionStore {
   #appliedClears: Array<RangeClear> = []
   /** The version up to which all commits are applied to the base store. */
   appliedVersion: number
+  /** Counts the results that depended on a pending commit. A reader compares the count before and after a read. */
+  pendingReads = 0
+  /** Like `pendingReads`, for the results that contained the versionstamp of a pending commit. */
+  provisionalStampReads = 0
 
   constructor(base: CurrentReader, version: number) {
     this.#base = base
@@ -87,11 +92,6 @@ export class VersionStore {
   /** Number of retained old values and range clears. */
   get retainedCount(): number {
     return this.#oldVersions.size + this.#appliedClears.length
-  }
-
-  /** Whether all pending writes have been applied to the base store. */
-  get isApplied(): boolean {
-    return this.#pending.size === 0 && this.#clears.length === 0
   }
 
   get(key: string, version: number): OptionalValue {
@@ -107,9 +107,15 @@ export class VersionStore {
     if (this.#clears.length > 0) {
       const clear = this.#clears.findLast((range) => range.version <= version && containsKey(range, key))
       // Within one commit, clears apply before writes.
-      if (clear !== undefined && (change === undefined || change.version < clear.version)) return undefined
+      if (clear !== undefined && (change === undefined || change.version < clear.version)) {
+        this.pendingReads++
+        return undefined
+      }
     }
-    return change === undefined ? this.#base.get(key) : change.value
+    if (change === undefined) return this.#base.get(key)
+    this.pendingReads++
+    if (change.isStamped) this.provisionalStampReads++
+    return change.value
   }
 
   range(begin: string, end: string, limit: number, reverse: boolean, version: number): ReadonlyArray<KvRow> {
@@ -124,6 +130,7 @@ export class VersionStore {
       : this.#pendingBetween(begin, end)
     const clears = isOld ? [] : this.#clears.filter((clear) => clear.version <= version)
     if (changed.length === 0 && clears.length === 0) return this.#base.range(begin, end, limit, reverse)
+    if (clears.length > 0) this.pendingReads++
     // Each changed key can hide at most one row of the base store, so fetch one extra row per changed key.
     const fetchLimit = limit + changed.length
     const found = this.#readBaseRanges(subtractRanges({ begin, end }, clears), fetchLimit, reverse)
@@ -160,10 +167,10 @@ export class VersionStore {
   }
 
   /** Adds the writes of a pre-committed transaction. Reads at `version` or later see them. */
-  addPending(version: number, { clears, writes }: ResolvedWrites): void {
-    for (const clear of clears) this.#clears.push({ ...clear, version })
+  addPending(version: number, writeSet: ResolvedMutations): void {
+    for (const clear of writeSet.clears) this.#clears.push({ ...clear, version })
     this.#indexLastCommit()
-    this.#unindexedCommit = { version, writes }
+    this.#unindexedCommit = { version, writeSet }
   }
 
   get #pending(): ReadonlyMap<string, PendingWrite> {
@@ -173,13 +180,14 @@ export class VersionStore {
 
   #indexLastCommit(): void {
     if (this.#unindexedCommit === undefined) return
-    const { version, writes } = this.#unindexedCommit
+    const { version, writeSet } = this.#unindexedCommit
     this.#unindexedCommit = undefined
-    writes.forEach((value, key) => {
+    writeSet.writes.forEach((value, key) => {
       const previous = this.#changes.get(key)
       if (previous === undefined) this.#unsortedKeys.push(key)
-      this.#changes.set(key, { version, value, previous })
+      this.#changes.set(key, { version, value, isStamped: false, previous })
     })
+    for (const key of writeSet.stampedKeys) this.#changes.get(key)!.isStamped = true
   }
 
   /**
@@ -209,21 +217,9 @@ export class VersionStore {
     }
   }
 
-  /** Records that all pending writes up to `version` have been applied to the base store. */
-  markApplied(version: number): void {
-    this.#clearPending()
+  /** Discards the pending writes, and records that the base store is at `version`. */
+  resetTo(version: number): void {
     this.appliedVersion = version
-  }
-
-  /** Discards the pending writes and returns a summary of the affected keys. */
-  dropPending(): ChangeSummary {
-    const dropped = new Map(Array.from(this.#pending.entries(), ([key]) => [key, undefined] as const))
-    const cleared = this.#clears
-    this.#clearPending()
-    return summarizeChanges(dropped, cleared)
-  }
-
-  #clearPending(): void {
     this.#unindexedCommit = undefined
     this.#clears = []
     if (this.#changes.size === 0) return

@@ -12,8 +12,8 @@
 import type { WatchRequest } from "../../../Backend.ts"
 import type { BackendError } from "../../../BackendError.ts"
 import * as Bytes from "../../encoding/bytes.ts"
-import type { ChangeSummary } from "./changeSummary.ts"
-import { type OptionalValue, sameValue, type StringRange } from "./pendingCommit.ts"
+import { type ChangeSet, intersects } from "./changeSet.ts"
+import { containsKey, keyRange, type OptionalValue, sameValue, type StringRange } from "./pendingCommit.ts"
 
 /** Maximum time for which a recheck blocks the event loop. One read takes a few microseconds. */
 const SLICE_MILLIS = 5
@@ -22,17 +22,13 @@ const SLICE_MILLIS = 5
 const FIRST_SLICE_KEYS = 64
 
 interface WatchEntry {
-  readonly key: string
   readonly request: WatchRequest
   readonly expected: OptionalValue
 }
 
-const NONE: ReadonlyArray<WatchEntry> = []
-
 export class WatchRegistry {
-  /** The watches, grouped by key hash. */
-  readonly #entries = new Map<number, Array<WatchEntry>>()
-  #count = 0
+  /** The watches, grouped by key. */
+  readonly #entries = new Map<string, Array<WatchEntry>>()
   /** The keys to re-read, in FIFO order. */
   readonly #recheckQueue = new Set<string>()
   #isSliceScheduled = false
@@ -48,87 +44,74 @@ export class WatchRegistry {
     this.#onWatchingChange = onWatchingChange
   }
 
+  get isEmpty(): boolean {
+    return this.#entries.size === 0
+  }
+
   /** Arms a watch that fires as soon as the key's value differs from `expected`. */
   arm(watch: WatchRequest, expected: OptionalValue): void {
     const key = Bytes.toLatin1(watch.key)
-    const hash = Bytes.hash(key)
-    if (this.#count++ === 0) this.#onWatchingChange(true)
-    const entry: WatchEntry = { key, request: watch, expected }
-    const entries = this.#entries.get(hash)
-    if (entries === undefined) this.#entries.set(hash, [entry])
+    if (this.isEmpty) this.#onWatchingChange(true)
+    const entry: WatchEntry = { request: watch, expected }
+    const entries = this.#entries.get(key)
+    if (entries === undefined) this.#entries.set(key, [entry])
     else entries.push(entry)
     watch.isReliable = true
-    watch.onCancel = () => this.#remove(hash, entry)
+    watch.onCancel = () => this.#remove(key, entry)
     this.#recheck(key)
-  }
-
-  /** Fires the watches on `key` that expect a value other than `value`. */
-  notifyKey(key: string, value: OptionalValue): void {
-    for (const entry of this.#entriesForKey(key)) if (!sameValue(entry.expected, value)) fireWatch(entry.request)
   }
 
   /**
    * Fires the watches affected by `writes`. Iterates over the written keys or the watched keys, whichever is cheaper.
    */
   notifyWrites(writes: ReadonlyMap<string, OptionalValue>): void {
-    if (this.#count === 0) return
-    if (this.#count > 2 * writes.size) return writes.forEach((value, key) => this.notifyKey(key, value))
-    const watched: Array<string> = []
-    for (const entries of this.#entries.values()) for (const { key } of entries) if (writes.has(key)) watched.push(key)
-    for (const key of watched) this.notifyKey(key, writes.get(key))
+    if (this.isEmpty) return
+    if (this.#entries.size > writes.size) return writes.forEach((value, key) => this.#notifyKey(key, value))
+    for (const key of Array.from(this.#entries.keys())) if (writes.has(key)) this.#notifyKey(key, writes.get(key))
   }
 
   /** Fires the watches affected by a range clear, except on keys that the same commit wrote again. */
   notifyClear(range: StringRange, writes: ReadonlyMap<string, OptionalValue>): void {
-    for (const key of this.#keysInRange(range)) if (!writes.has(key)) this.notifyKey(key, undefined)
-  }
-
-  /** Re-reads the watched keys that `changes` may include. */
-  recheck(changes: ChangeSummary): void {
-    for (const hash of changes.hashes) {
-      for (const entry of this.#entries.get(hash) ?? NONE) this.#recheckQueue.add(entry.key)
+    for (const key of Array.from(this.#entries.keys())) {
+      if (containsKey(range, key) && !writes.has(key)) this.#notifyKey(key, undefined)
     }
-    for (const range of changes.ranges) for (const key of this.#keysInRange(range)) this.#recheckQueue.add(key)
-    this.#recheckSlice(FIRST_SLICE_KEYS)
   }
 
-  /** Re-reads all watched keys. */
-  recheckAll(): void {
-    for (const entries of this.#entries.values()) for (const { key } of entries) this.#recheckQueue.add(key)
+  /** Re-reads the watched keys that `sets` may include. Iterates like `notifyWrites`. */
+  recheck(sets: ReadonlyArray<ChangeSet>): void {
+    for (const set of sets) {
+      if (set.ranges.length === 0 && set.keys.length < this.#entries.size) {
+        for (const key of set.keys) if (this.#entries.has(key)) this.#recheckQueue.add(key)
+      } else {
+        for (const key of this.#entries.keys()) if (intersects([set], keyRange(key))) this.#recheckQueue.add(key)
+      }
+    }
     this.#recheckSlice(FIRST_SLICE_KEYS)
   }
 
   /** Removes all watches and fails them with `failure`. */
   failAll(failure: BackendError): void {
     this.#recheckQueue.clear()
-    for (const entries of Array.from(this.#entries.values())) {
-      for (const { request } of Array.from(entries)) {
-        request.onCancel?.()
-        request.fail(failure)
-      }
+    for (const { request } of Array.from(this.#entries.values()).flat()) {
+      request.onCancel?.()
+      request.fail(failure)
     }
   }
 
-  #entriesForKey(key: string): ReadonlyArray<WatchEntry> {
-    if (this.#count === 0) return NONE
-    return this.#entries.get(Bytes.hash(key))?.filter((entry) => entry.key === key) ?? NONE
+  /** Fires the watches on `key` that expect a value other than `value`. */
+  #notifyKey(key: string, value: OptionalValue): void {
+    const entries = this.#entries.get(key)
+    if (entries === undefined) return
+    for (const entry of entries.slice()) if (!sameValue(entry.expected, value)) fireWatch(entry.request)
   }
 
-  #keysInRange({ begin, end }: StringRange): ReadonlyArray<string> {
-    const keys: Array<string> = []
-    for (const entries of this.#entries.values()) {
-      for (const { key } of entries) if (begin <= key && key < end) keys.push(key)
-    }
-    return keys
-  }
-
-  #remove(hash: number, entry: WatchEntry): void {
-    const entries = this.#entries.get(hash)
+  #remove(key: string, entry: WatchEntry): void {
+    const entries = this.#entries.get(key)
     const index = entries === undefined ? -1 : entries.indexOf(entry)
     if (entries === undefined || index < 0) return
-    if (entries.length === 1) this.#entries.delete(hash)
+    if (entries.length === 1) this.#entries.delete(key)
     else entries.splice(index, 1)
-    if (--this.#count === 0) this.#onWatchingChange(false)
+    if (this.isEmpty) this.#onWatchingChange(false)
   }
 
   /** Re-reads queued keys for one time slice, and schedules the rest for a later macrotask (invariant 3). */
@@ -150,13 +133,13 @@ export class WatchRegistry {
   }
 
   #recheck(key: string): void {
-    const entries = this.#entriesForKey(key)
-    if (entries.length === 0) return
+    const entries = this.#entries.get(key)
+    if (entries === undefined) return
     try {
-      this.notifyKey(key, this.#read(key))
+      this.#notifyKey(key, this.#read(key))
     } catch {
       // Fire the watches. The woken fibers read the key themselves and receive the error.
-      for (const entry of entries) fireWatch(entry.request)
+      for (const entry of entries.slice()) fireWatch(entry.request)
     }
   }
 }

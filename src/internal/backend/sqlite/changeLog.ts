@@ -1,131 +1,130 @@
 /**
- * A bounded log of the keys that recent commits changed, stored as two small values next to the database version. Other
- * processes use it to re-read only the affected watched keys instead of all of them.
+ * A bounded log of the keys that recent flushes changed, in the table `change_log`. Other processes read it to learn
+ * which of their transactions and watches an external commit affects.
  *
- * Entries are ordered oldest first, and new entries evict old ones. Each entry covers one flush, from the version
- * before it to the version after it. If an entry was too large or has been evicted, the log has a gap, and a reader
- * that needs that entry cannot tell what changed.
+ * Owner: `database.ts`, one instance per connection.
+ *
+ * 1. Each row covers one flush, from the version before it to the version after it. If the rows do not cover an
+ *    interval, because they were deleted or another program wrote to the database, any key may have changed.
+ * 2. A row's id is the total size of all rows up to it. The log is therefore trimmed to a size by comparing ids.
  *
  * ```
- * <bytes: 4> <since: 8> <version: 8> <hashes: 2> <ranges: 2> (<hash: 4>)* (<length: 2> <begin> <length: 2> <end>)*
+ * changes = <ranges: 2> (<length: 2> <begin> <length: 2> <end>)* (<length: 2> <key>)*
  * ```
  */
-import type { ChangeSummary } from "../embedded/changeSummary.ts"
+import type { DatabaseSync, StatementSync } from "node:sqlite"
+import { ALL_KEYS, type ChangeSet } from "../embedded/changeSet.ts"
 import type { StringRange } from "../embedded/pendingCommit.ts"
+import { prepareArrayQuery } from "./kvTable.ts"
 
-/** Maximum size of an entry. Larger entries are omitted. */
-const MAX_ENTRY_BYTES = 2_048
+/** Size of the retained rows. It covers about a tenth of a second at the highest commit rates. */
+export const MAX_LOG_BYTES = 524_288
 
-/**
- * Maximum size of the newer segment. Up to this size, the segment shares a database page with the version row, which
- * every commit writes anyway.
- */
-const MAX_NEWER_BYTES = 470
+/** Number of bytes that are appended between two deletions of old rows. */
+const TRIM_INTERVAL_BYTES = 32_768
 
-/** Maximum size of the older segment, enough for a few dozen small commits. */
-const MAX_OLDER_BYTES = 1_440
+/** Maximum size of a row. A larger set is stored as `MAX_RANGES` ranges that cover it. */
+const MAX_ROW_BYTES = MAX_LOG_BYTES / 2
+const MAX_RANGES = 12
 
-/** The two stored values that contain the entries. Most commits write only `newer`. */
-export interface Segments {
-  readonly older: Buffer
-  readonly newer: Buffer
+/** Size that a row counts in addition to its keys. */
+const ROW_OVERHEAD_BYTES = 24
+
+/** The changes of the commits after version `since`. */
+export interface LoggedChanges extends ChangeSet {
+  readonly since: number
+  readonly version: number
 }
 
-const HEADER_BYTES = 24
+export class ChangeLog {
+  readonly #insert: StatementSync
+  readonly #select: StatementSync
+  readonly #selectLastId: StatementSync
+  readonly #trim: StatementSync
 
-/** Encodes an entry into the last `bytes` bytes of `value`. */
-const writeEntry = (
-  value: Buffer,
-  bytes: number,
-  since: number,
-  version: number,
-  { hashes, ranges }: ChangeSummary
-) => {
-  let offset = value.writeUInt32LE(bytes, value.length - bytes)
-  offset = value.writeDoubleLE(since, offset)
-  offset = value.writeDoubleLE(version, offset)
-  offset = value.writeUInt16LE(hashes.length, offset)
-  offset = value.writeUInt16LE(ranges.length, offset)
-  for (const hash of hashes) offset = value.writeUInt32LE(hash, offset)
-  for (const { begin, end } of ranges) {
-    for (const bound of [begin, end]) {
-      offset = value.writeUInt16LE(bound.length, offset)
-      offset += value.write(bound, offset, "latin1")
+  constructor(db: DatabaseSync) {
+    this.#insert = db.prepare("INSERT INTO change_log VALUES (?, ?, ?, ?)")
+    this.#select = prepareArrayQuery(db, "SELECT id, since, version, changes FROM change_log WHERE id > ? ORDER BY id")
+    this.#selectLastId = prepareArrayQuery(db, "SELECT coalesce(max(id), 0) FROM change_log")
+    this.#trim = db.prepare("DELETE FROM change_log WHERE id < ?")
+  }
+
+  /** Returns the id of the newest row. */
+  lastId(): number {
+    return this.#selectLastId.get()![0] as number
+  }
+
+  /** Appends a row after the newest row, `lastId`, inside a write transaction. Returns the new row's id. */
+  append(lastId: number, changes: LoggedChanges): number {
+    const encoded = encode(changes)
+    const id = lastId + ROW_OVERHEAD_BYTES + encoded.length
+    this.#insert.get(id, changes.since, changes.version, encoded)
+    if (id % TRIM_INTERVAL_BYTES < id - lastId) this.#trim.get(id - MAX_LOG_BYTES)
+    return id
+  }
+
+  /** Returns the changes from version `since` to `version`, which follow the row `afterId` (invariant 1). */
+  read(afterId: number, since: number, version: number): { lastId: number; changes: Array<LoggedChanges> } {
+    const rows = this.#select.all(afterId) as unknown as Array<[number, number, number, unknown]>
+    const changes: Array<LoggedChanges> = []
+    let covered = since
+    for (const [, rowSince, rowVersion, encoded] of rows) {
+      const decoded = rowSince === covered ? decode(encoded) : undefined
+      if (decoded === undefined) break
+      changes.push({ keys: decoded.keys, ranges: decoded.ranges, since: rowSince, version: covered = rowVersion })
+    }
+    return {
+      lastId: rows.at(-1)?.[0] ?? afterId,
+      changes: covered === version ? changes : [{ ...ALL_KEYS, since, version }]
     }
   }
 }
 
-/** Returns the entries of `newer`, preceded by as many of the latest entries of `older` as fit. */
-const mergeSegments = (older: Buffer, newer: Buffer): Buffer => {
-  for (
-    let offset = 0;
-    offset + HEADER_BYTES <= older.length;
-    offset += Math.max(HEADER_BYTES, older.readUInt32LE(offset))
-  ) {
-    if (older.length - offset + newer.length <= MAX_OLDER_BYTES) return Buffer.concat([older.subarray(offset), newer])
-  }
-  return newer
+const encode = (changes: ChangeSet): Buffer => {
+  const strings = changes.ranges.length === 0
+    ? changes.keys
+    : [...changes.ranges.flatMap(({ begin, end }) => [begin, end]), ...changes.keys]
+  let bytes = 2
+  for (const text of strings) bytes += 2 + text.length
+  if (bytes > MAX_ROW_BYTES) return encode({ keys: [], ranges: coveringRanges(changes) })
+  let encoded = uint16(changes.ranges.length)
+  for (const text of strings) encoded += uint16(text.length) + text
+  return Buffer.from(encoded, "latin1")
 }
 
-/** Returns the log with one entry appended. */
-export const append = (
-  { newer, older }: Segments,
-  since: number,
-  version: number,
-  changes: ChangeSummary
-): Segments => {
-  let bytes = HEADER_BYTES + 4 * changes.hashes.length
-  for (const { begin, end } of changes.ranges) bytes += 2 + begin.length + 2 + end.length
-  if (bytes > MAX_ENTRY_BYTES) return { older, newer }
-  const fits = newer.length + bytes <= MAX_NEWER_BYTES
-  const value = Buffer.allocUnsafe(fits ? newer.length + bytes : bytes)
-  if (fits) value.set(newer)
-  writeEntry(value, bytes, since, version, changes)
-  return { older: fits ? older : mergeSegments(older, newer), newer: value }
-}
+const uint16 = (value: number): string => String.fromCharCode(value >> 8, value & 0xff)
 
-const decode = (entry: Buffer): ChangeSummary => {
-  const hashes: Array<number> = []
-  const bounds: Array<string> = []
-  let offset = HEADER_BYTES
-  for (let remaining = entry.readUInt16LE(20); remaining > 0; remaining--, offset += 4) {
-    hashes.push(entry.readUInt32LE(offset))
-  }
-  for (let remaining = 2 * entry.readUInt16LE(22); remaining > 0; remaining--) {
-    const length = entry.readUInt16LE(offset)
-    bounds.push(entry.toString("latin1", offset + 2, offset + 2 + length))
-    offset += 2 + length
-  }
+/** Decodes a row's changes. Returns `undefined` if they are corrupt. */
+const decode = (encoded: unknown): ChangeSet | undefined => {
+  if (!(encoded instanceof Uint8Array)) return undefined
+  const text = Buffer.from(encoded.buffer, encoded.byteOffset, encoded.length).toString("latin1")
+  const uint16At = (offset: number) => text.charCodeAt(offset) << 8 | text.charCodeAt(offset + 1)
+  const keys: Array<string> = []
+  let offset = 2
+  while (offset < text.length) keys.push(text.slice(offset + 2, offset += 2 + uint16At(offset)))
+  if (offset !== text.length || keys.length < 2 * uint16At(0)) return undefined
+  const bounds = keys.splice(0, 2 * uint16At(0))
   const ranges: Array<StringRange> = []
   for (let i = 0; i < bounds.length; i += 2) ranges.push({ begin: bounds[i]!, end: bounds[i + 1]! })
-  return { hashes, ranges }
+  return { keys, ranges }
 }
 
-/** Returns the changes after `since` up to `version`, or `undefined` if the log does not cover that interval. */
-export const changesBetween = (
-  { newer, older }: Segments,
-  since: number,
-  version: number
-): ChangeSummary | undefined => {
-  const log = Buffer.concat([older, newer])
-  const hashes: Array<number> = []
-  const ranges: Array<StringRange> = []
-  let coveredVersion = since
-  try {
-    for (let offset = 0; offset < log.length;) {
-      const entry = log.subarray(offset, offset + Math.max(HEADER_BYTES, log.readUInt32LE(offset)))
-      offset += entry.length
-      const entryVersion = entry.readDoubleLE(12)
-      if (entryVersion <= coveredVersion) continue
-      if (entry.readDoubleLE(4) > coveredVersion) return undefined
-      const changes = decode(entry)
-      for (const hash of changes.hashes) hashes.push(hash)
-      for (const range of changes.ranges) ranges.push(range)
-      coveredVersion = entryVersion
-    }
-  } catch {
-    // The stored log is corrupt.
-    return undefined
-  }
-  return coveredVersion === version ? { hashes, ranges } : undefined
+/** Returns at most `MAX_RANGES` ranges that cover a set, split where neighbours have the shortest common prefix. */
+const coveringRanges = ({ keys, ranges }: ChangeSet): ReadonlyArray<StringRange> => {
+  const parts = [...keys.map((key) => ({ begin: key, end: `${key}\0` })), ...ranges]
+    .sort((a, b) => a.begin < b.begin ? -1 : 1)
+  const splits = parts.slice(1)
+    .map((part, i) => ({ index: i + 1, common: commonPrefixLength(parts[i]!.begin, part.begin) }))
+    .sort((a, b) => a.common - b.common)
+  const starts = [0, ...splits.slice(0, MAX_RANGES - 1).map(({ index }) => index)].sort((a, b) => a - b)
+  return starts.map((start, i) => ({
+    begin: parts[start]!.begin,
+    end: parts.slice(start, starts[i + 1]).reduce((end, part) => part.end > end ? part.end : end, "")
+  }))
+}
+
+const commonPrefixLength = (a: string, b: string): number => {
+  let index = 0
+  while (index < a.length && a[index] === b[index]) index++
+  return index
 }

@@ -50,8 +50,6 @@ const FORCE_RETRY_MAX_MILLIS = 600_000
 export interface CheckpointHooks {
   /** Called when commits may resume. */
   readonly onUnblocked: () => void
-  /** Called after a WAL restart. The worker thread's commit that triggered the restart changed no keys. */
-  readonly onWalRestarted: () => void
   /** Called when a sync failed during a checkpoint. */
   readonly onSyncFailed: (cause: unknown) => void
 }
@@ -149,7 +147,6 @@ export class CheckpointPolicy {
     this.#retryMillis = RETRY_INITIAL_MILLIS
     this.#forceRetryMillis = FORCE_RETRY_INITIAL_MILLIS
     this.#refreshWalSize()
-    this.#hooks.onWalRestarted()
   }
 
   #refreshWalSize(): void {

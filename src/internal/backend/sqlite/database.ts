@@ -9,9 +9,7 @@
  *    releases none (see `openChecks.ts`). SQLite never deletes or replaces the WAL while this connection is open, and
  *    `fileIdentity.ts` detects it if anything else does.
  * 3. Consecutive reads share one SQLite read transaction (the snapshot), because its locks cost as much as a read. The
- *    snapshot is released before the event loop continues, so it cannot block a WAL restart. A flush that starts before
- *    the release upgrades the transaction to a write, which SQLite rejects if another connection has committed since
- *    the snapshot.
+ *    snapshot is released before the event loop continues, so it cannot block a WAL restart.
  *
  * Owner: `store.ts`. The file is validated before use (`openChecks.ts`, `versionFile.ts`) and monitored during use
  * (`fileIdentity.ts`).
@@ -21,7 +19,7 @@ import * as path from "node:path"
 import { DatabaseSync, type StatementSync } from "node:sqlite"
 import type { BackendError } from "../../../BackendError.ts"
 import type { StringRange } from "../embedded/pendingCommit.ts"
-import type { Segments } from "./changeLog.ts"
+import { ChangeLog } from "./changeLog.ts"
 import { corruptFileError, filesChangedError, invalidPathError, syncFailedError, toBackendError } from "./errors.ts"
 import { FileIdentity } from "./fileIdentity.ts"
 import { KvTable, prepareArrayQuery, type RawRow } from "./kvTable.ts"
@@ -76,14 +74,13 @@ const RESOLVED = Promise.resolve()
 
 export class SqliteFile {
   readonly filename: string
+  readonly versionFile: VersionFile
+  readonly changeLog: ChangeLog
   readonly #db: DatabaseSync
-  readonly #versionFile: VersionFile
   readonly #table: KvTable
   readonly #selectVersion: StatementSync
   readonly #updateVersion: StatementSync
   readonly #compareAndSetVersion: StatementSync
-  readonly #selectMeta: StatementSync
-  readonly #upsertMeta: StatementSync
   readonly #selectDataVersion: StatementSync
   readonly #statements = new Map<string, StatementSync>()
   #fileIdentity: FileIdentity | undefined
@@ -91,7 +88,6 @@ export class SqliteFile {
   #hasSyncedDirectory = false
   #hasSnapshot = false
   #isReleaseScheduled = false
-  #task: (() => void) | undefined
   /** The version that `beginWrite` wrote in the current transaction. */
   #advancedTo: number | undefined
   #fatalError: BackendError | undefined
@@ -99,15 +95,12 @@ export class SqliteFile {
   private constructor(filename: string, db: DatabaseSync, versionFile: VersionFile) {
     this.filename = filename
     this.#db = db
-    this.#versionFile = versionFile
+    this.versionFile = versionFile
     this.#table = new KvTable(db)
     this.#selectVersion = prepareVersionQuery(db)
     this.#updateVersion = db.prepare("UPDATE meta SET value = ? WHERE name = 'version'")
     this.#compareAndSetVersion = db.prepare("UPDATE meta SET value = ? WHERE name = 'version' AND value = ?")
-    this.#selectMeta = db.prepare("SELECT value FROM meta WHERE name = ?")
-    this.#upsertMeta = db.prepare(
-      "INSERT INTO meta VALUES (?, ?) ON CONFLICT (name) DO UPDATE SET value = excluded.value"
-    )
+    this.changeLog = new ChangeLog(db)
     this.#selectDataVersion = prepareArrayQuery(db, "PRAGMA data_version")
     for (const sql of ["BEGIN", "BEGIN IMMEDIATE", "COMMIT", "ROLLBACK"]) this.#statements.set(sql, db.prepare(sql))
   }
@@ -189,11 +182,6 @@ export class SqliteFile {
     return this.#fatalError ??= syncFailedError(this.filename, cause)
   }
 
-  /** Returns the version that the version file records as durable. */
-  durableVersion(): number {
-    return this.#versionFile.read()
-  }
-
   /** Whether the frames in the WAL exceed the checkpoint threshold. */
   get needsCheckpoint(): boolean {
     if (this.#walFd === undefined || this.walBytes < WAL_HEADER_BYTES) return false
@@ -231,21 +219,8 @@ export class SqliteFile {
    * and returns true. This compare-and-set saves a small commit several statements.
    */
   beginWrite(version: number, next: number): boolean {
-    if (this.#hasSnapshot) {
-      try {
-        return this.#advanceFrom(version, next)
-      } catch {
-        // Another connection is writing or has committed since the snapshot (invariant 3), so begin a new transaction.
-        // If the error had another cause, the code below throws it again.
-      }
-    }
     this.execute("BEGIN IMMEDIATE")
-    return this.mapErrors(() => this.#advanceFrom(version, next))
-  }
-
-  #advanceFrom(version: number, next: number): boolean {
-    const isAdvanced = this.#compareAndSetVersion.run(next, version).changes === 1
-    this.#hasSnapshot = false
+    const isAdvanced = this.mapErrors(() => this.#compareAndSetVersion.run(next, version).changes === 1)
     this.#advancedTo = isAdvanced ? next : undefined
     if (isAdvanced) this.#table.refreshTombstones(false)
     return isAdvanced
@@ -270,32 +245,18 @@ export class SqliteFile {
    */
   acquireSnapshot(): number {
     this.releaseSnapshot()
-    if (this.#db.isTransaction) return this.dataVersion()
     this.mapErrors(() => this.#statements.get("BEGIN")!.get())
     this.#hasSnapshot = true
     this.#scheduleRelease()
     return this.dataVersion()
   }
 
-  /**
-   * Runs `task` in a microtask, before the snapshot is released (invariant 3). Only one task can be scheduled at a
-   * time.
-   */
-  runInMicrotask(task: () => void): void {
-    this.#task = task
-    this.#scheduleRelease()
-  }
-
   #scheduleRelease(): void {
     if (this.#isReleaseScheduled) return
     this.#isReleaseScheduled = true
     void RESOLVED.then(() => {
-      const task = this.#task
-      this.#task = undefined
       this.#isReleaseScheduled = false
-      task?.()
-      // The task may have resumed a fiber that took a new snapshot. That snapshot has its own scheduled release.
-      if (!this.#isReleaseScheduled) this.releaseSnapshot()
+      this.releaseSnapshot()
     })
   }
 
@@ -331,24 +292,6 @@ export class SqliteFile {
   setVersion(version: number): void {
     const signed = this.#table.hasTombstones ? -version : version
     if (signed !== this.#advancedTo) this.mapErrors(() => this.#updateVersion.get(signed))
-  }
-
-  /** Reads the change log (see `changeLog.ts`). */
-  readChangeLog(): Segments {
-    const read = (name: string) => {
-      const value = this.mapErrors(() => this.#selectMeta.get(name)?.value)
-      return value instanceof Uint8Array ? Buffer.from(value) : Buffer.alloc(0)
-    }
-    // A commit between the two reads can leave a gap in the log. Readers treat a gap as unknown changes.
-    return { older: read("changes_old"), newer: read("changes_new") }
-  }
-
-  /** Writes the change log. The older segment is skipped if it is the same as in `previous`. */
-  writeChangeLog({ newer, older }: Segments, previous: Segments): void {
-    this.mapErrors(() => {
-      if (older !== previous.older) this.#upsertMeta.get("changes_old", older)
-      this.#upsertMeta.get("changes_new", newer)
-    })
   }
 
   get(key: string): Uint8Array | undefined {
@@ -407,29 +350,26 @@ export class SqliteFile {
    */
   recordDurableVersion(version: number): void {
     this.mapErrors(() => this.#fileIdentity?.checkCommitted(() => this.#salvageWal()))
-    this.#versionFile.write(version)
+    if (version > this.versionFile.read()) this.versionFile.write(version)
   }
 
   /**
    * The file to watch for external commits, or `undefined` if only the WAL can be watched (see `changeDetector.ts`).
    */
   get versionFilePath(): string | undefined {
-    return this.#versionFile.isOpen ? versionFilePath(this.filename) : undefined
+    return this.versionFile.isOpen ? versionFilePath(this.filename) : undefined
   }
 
-  get isVersionFileDeleted(): boolean {
-    return this.#versionFile.isDeleted
-  }
-
-  /** Recreates the version file if it was deleted and the database was not. */
-  restoreVersionFile(): void {
-    if (!this.#versionFile.isDeleted) return
+  /** Recreates the version file if it was deleted and the database was not. Returns whether it was deleted. */
+  restoreVersionFile(): boolean {
+    if (!this.versionFile.isDeleted) return false
     try {
       this.checkIdentity(0)
-      this.#versionFile.open()
+      this.versionFile.open()
     } catch {
       // The database is gone too, so no version file is needed.
     }
+    return true
   }
 
   /** The device and inode of the database, which identify it independently of its path. */
@@ -458,7 +398,7 @@ export class SqliteFile {
       this.#walFd = undefined
       this.#db.close()
     } finally {
-      this.#versionFile.close()
+      this.versionFile.close()
     }
   }
 }

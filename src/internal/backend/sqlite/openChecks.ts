@@ -179,6 +179,7 @@ export const ensureTables = (filename: string, db: DatabaseSync): void => {
     if (pragma(db, "application_id") !== APPLICATION_ID) {
       db.exec("CREATE TABLE kv (k BLOB PRIMARY KEY, v BLOB NOT NULL) WITHOUT ROWID")
       db.exec("CREATE TABLE meta (name TEXT PRIMARY KEY, value INTEGER NOT NULL) WITHOUT ROWID")
+      db.exec("CREATE TABLE change_log (id INTEGER PRIMARY KEY, since INTEGER, version INTEGER, changes BLOB)")
       db.exec("INSERT INTO meta VALUES ('version', 1)")
       db.exec(`PRAGMA application_id = ${APPLICATION_ID}`)
       db.exec(`PRAGMA user_version = ${FORMAT_VERSION}`)

@@ -2,12 +2,11 @@
  * A cache of single-key values and empty ranges. It saves queries for frequent reads, such as a state's version, a
  * counter, or the check for an empty queue.
  *
- * Owner: `store.ts`, which reports every read, every check for external commits and every local commit.
+ * Owner: `store.ts`, which reports its reads and local commits, and empties the cache after an external commit.
  *
- * 1. All entries reflect one state of the store: the state at the last check that found no external commit, plus later
- *    local commits.
- * 2. Reads since that check are unconfirmed. They enter the cache only when another check finds no external commit.
- * 3. Memory use is bounded by the number and size of entries, regardless of the size of the store.
+ * 1. All entries reflect one state of the store: the state at the last check for external commits, plus later local
+ *    commits.
+ * 2. Memory use is bounded by the number and size of entries, regardless of the size of the store.
  */
 import { type CompactValue, fromCompact, toCompact } from "../../encoding/bytes.ts"
 import { containsKey, type OptionalValue, type ResolvedWrites } from "../embedded/pendingCommit.ts"
@@ -35,10 +34,6 @@ export class ReadCache {
   #old = new Map<string, CompactValue | null>()
   /** Disjoint ranges that are known to be empty, as a map from begin key to end key. */
   readonly #emptyRanges = new SortedMap<string>()
-  #unconfirmedKeys: Array<readonly [key: string, value: OptionalValue]> = []
-  #unconfirmedRanges: Array<readonly [begin: string, end: string]> = []
-  /** Whether anything was read since the last check, including values too large to cache (invariant 2). */
-  hasUnconfirmedReads = false
 
   has(key: string): boolean {
     return this.#young.has(key) || this.#old.has(key)
@@ -56,30 +51,18 @@ export class ReadCache {
     return range !== undefined && end <= range[1]
   }
 
-  /** Records an unconfirmed read of one key. */
+  /** Records a read of one key. */
   recordRead(key: string, value: OptionalValue): void {
-    this.hasUnconfirmedReads = true
-    if (isCacheable(key, value)) this.#unconfirmedKeys.push([key, value])
+    if (isCacheable(key, value)) this.#put(key, value)
   }
 
-  /** Records an unconfirmed range read. Only empty ranges are cached. */
+  /** Records a range read. Only empty ranges are cached. */
   recordRangeRead(begin: string, end: string, rowCount: number): void {
-    this.hasUnconfirmedReads = true
-    if (rowCount === 0 && begin.length + end.length <= MAX_KEY_BYTES) this.#unconfirmedRanges.push([begin, end])
-  }
-
-  /** Caches the unconfirmed reads. Called after a check that found no external commit (invariant 1). */
-  confirm(): void {
-    if (!this.hasUnconfirmedReads) return
-    for (const [key, value] of this.#unconfirmedKeys) this.#put(key, value)
-    for (const [begin, end] of this.#unconfirmedRanges) this.#putEmpty(begin, end)
-    this.#discardUnconfirmed()
+    if (rowCount === 0 && begin.length + end.length <= MAX_KEY_BYTES) this.#putEmpty(begin, end)
   }
 
   /** Applies a local commit to the cache, because written values are often read again soon. */
   recordCommit({ clears, writes }: ResolvedWrites): void {
-    // An unconfirmed read may be older than this commit.
-    this.#discardUnconfirmed()
     for (const range of clears) {
       for (const values of [this.#young, this.#old]) {
         for (const key of values.keys()) if (containsKey(range, key)) values.delete(key)
@@ -100,16 +83,9 @@ export class ReadCache {
 
   /** Empties the cache. Called after an external commit, or when the state of the store is unknown. */
   clear(): void {
-    this.#discardUnconfirmed()
     this.#young.clear()
     this.#old.clear()
     this.#emptyRanges.clear()
-  }
-
-  #discardUnconfirmed(): void {
-    this.hasUnconfirmedReads = false
-    this.#unconfirmedKeys = []
-    this.#unconfirmedRanges = []
   }
 
   #put(key: string, value: OptionalValue): void {

@@ -6,64 +6,49 @@
  * them. Only this module uses the connection. No SQLite transaction stays open across event loop iterations.
  *
  * 1. Pending commits are flushed at the end of the current macrotask, or slightly later if more are arriving (see
- *    `groupCommit.ts`). A flush writes them in one SQLite transaction, and they are acknowledged after the next WAL
- *    sync. Concurrent commits share a sync, and later commits are written while it runs.
- * 2. After an external commit, the flush revalidates the pending commits in order by repeating their reads. A commit
- *    whose reads have changed fails with a conflict, and the others get new versions. The flush acquires the write lock
- *    first and then takes all pending commits at once. A commit that read the writes of a rejected commit is therefore
- *    revalidated in the same flush.
- * 3. If another process holds the write lock, the flush retries on a timer for up to `LOCK_TIMEOUT_MILLIS` and never
- *    blocks. It uses system timers, because other processes run in real time regardless of this process's `Clock`.
+ *    `walSync.ts`). A flush writes them in one SQLite transaction, and they are acknowledged after the next WAL sync.
+ *    Concurrent commits share a sync, and later commits are written while it runs.
+ * 2. A flush acquires the write lock, rebases the pending commits on any external commits that it finds (see
+ *    `backend/embedded/rebase.ts`), and then writes all that remain. No callback runs while it holds the lock.
+ * 3. If another process holds the write lock, the flush waits without blocking (see `lockQueue.ts`).
  * 4. A failed flush writes nothing, and every transaction that read its writes becomes stale. After a successful flush
  *    and sync, the version is written to the version file before the commits are acknowledged. This makes a later loss
  *    detectable and shows other processes that the version is durable (see `versionFile.ts`).
- * 5. `#baseVersion` is the database version on which the pending commits are based. A local flush advances it. An
- *    external commit advances it only if no commit is pending. A flush skips revalidation (invariant 2) only if the
- *    database is still at this version.
- * 6. `#cache` reflects the database as of the last check for external commits, and is emptied when a check or a flush
- *    finds one. It saves queries but not checks: every transaction checks before its first read (see
- *    `backend/embedded/optimisticStore.ts`).
- * 7. `#latestVersion` is the newest version read from or written to the database. Watches have been checked against all
- *    changes up to this version. Each flush appends its changes to the change log, and a check reads the changes since
- *    `#latestVersion` (see `changeLog.ts`).
+ * 5. `#version` is the newest version read from or written to the database. The transactions, pending commits and
+ *    watches have been checked against all changes up to this version.
+ * 6. `#cache` reflects the database at `#version`, and is emptied when a check or a flush finds an external commit. It
+ *    saves queries but not checks: every transaction checks before its first read.
+ * 7. Each flush appends its changes to the change log, and a check reads the rows since `#version` (see
+ *    `changeLog.ts`).
  * 8. When the paths no longer refer to the open files, commits fail immediately and reads fail shortly afterwards (see
  *    `fileIdentity.ts`).
- * 9. A commit by any process can be visible before it is durable. The database is durable up to `#durableVersion`. A
- *    transaction that read or wrote a later version completes only after a sync, even if it is read-only.
+ * 9. A commit by any process can be visible before it is durable. A transaction that wrote such a commit or read its
+ *    changes completes only after a sync, even if it is read-only (see `unsyncedChanges.ts`).
  * 10. After a failed sync, the commits that waited for it fail with `CommitUnknown`. All other operations fail until
  *     the database is reopened.
  */
 import * as Effect from "effect/Effect"
-import { BackendError, Conflict, TransactionTooOld } from "../../../BackendError.ts"
-import { summarizeChanges } from "../embedded/changeSummary.ts"
-import { BaseStoreBusy, type ExternalChanges, OptimisticStore } from "../embedded/optimisticStore.ts"
+import type { BackendError } from "../../../BackendError.ts"
+import { ALL_KEYS, toChangeSet } from "../embedded/changeSet.ts"
+import { OptimisticStore } from "../embedded/optimisticStore.ts"
 import {
   type KvRow,
   mergeWrites,
   type OptionalValue,
   type PendingCommit,
-  type ResolvedWrites,
-  resolveMutations,
-  validateReads
+  type StringRange
 } from "../embedded/pendingCommit.ts"
+import { BaseStoreBusy, type ExternalChanges } from "../embedded/sharedStore.ts"
 import { LocalNotifier } from "../shared/localNotifier.ts"
 import { ChangeDetector } from "./changeDetector.ts"
-import * as ChangeLog from "./changeLog.ts"
 import { CheckpointPolicy } from "./checkpointPolicy.ts"
 import type { SqliteFile } from "./database.ts"
-import { isBusy, toBackendError, toCommitUnknown } from "./errors.ts"
-import { GroupCommitWindow } from "./groupCommit.ts"
+import { isBusy, lockClaimedError, toBackendError, toCommitUnknown } from "./errors.ts"
+import { LockQueue } from "./lockQueue.ts"
 import { RangeDeleter } from "./rangeDeleter.ts"
 import { ReadCache } from "./readCache.ts"
+import { UnsyncedChanges } from "./unsyncedChanges.ts"
 import { WalSync } from "./walSync.ts"
-
-/**
- * Maximum wait for the write lock. It is longer than any flush by another process and shorter than a call's timeout.
- */
-const LOCK_TIMEOUT_MILLIS = 10_000
-
-const LOCK_RETRY_INITIAL_MILLIS = 1
-const LOCK_RETRY_MAX_MILLIS = 50
 
 /**
  * Delay before a busy read is retried. Readers are locked out only while a database is being opened, closed or
@@ -96,19 +81,15 @@ export class SqliteStore {
   readonly #checkpoints: CheckpointPolicy
   readonly #rangeDeleter: RangeDeleter
   readonly #walSync: WalSync
-  readonly #commitWindow: GroupCommitWindow
-  #pending: Array<PendingCommit> = []
-  #scheduled = false
-  #lockWaitStartMillis: number | undefined
-  #lockAttempts = 0
-  #baseVersion: number
-  #latestVersion: number
-  /** The version up to which the database is known to be durable (invariant 9). */
-  #durableVersion: number
-  /** The newest version that this process wrote. */
-  #writtenVersion = 0
-  /** The change log of the latest commits up to `#baseVersion`. */
-  #changeLog: ChangeLog.Segments
+  readonly #lockQueue: LockQueue
+  readonly #unsynced: UnsyncedChanges
+  #isFlushScheduled = false
+  #hasWatches = false
+  #version: number
+  /** The id of the change log's last row at `#version`. */
+  #changeLogId: number
+  /** The newest version that this process wrote and has not yet recorded in the version file, or 0. */
+  #unrecordedVersion = 0
   /** Time of the last recheck of all watched keys. */
   #lastFullRecheckMillis = performance.now()
   /** SQLite's `data_version` at the last check for external commits. */
@@ -117,47 +98,46 @@ export class SqliteStore {
 
   constructor(file: SqliteFile) {
     this.#file = file
-    this.#dataVersion = file.dataVersion()
-    this.#baseVersion = this.#latestVersion = file.version()
-    this.#changeLog = file.readChangeLog()
-    this.#durableVersion = file.defersSync ? file.durableVersion() : Infinity
+    this.#dataVersion = file.acquireSnapshot()
+    this.#version = file.version()
+    this.#changeLogId = file.mapErrors(() => file.changeLog.lastId())
+    file.releaseSnapshot()
+    this.#unsynced = new UnsyncedChanges(file.defersSync ? 0 : Infinity, () => file.versionFile.read())
+    this.#unsynced.add({ ...ALL_KEYS, since: 0, version: this.#version })
     this.store = new OptimisticStore({
       base: {
         get: (key) => this.#get(key),
-        range: (begin, end, limit, reverse) => this.#range(begin, end, limit, reverse),
-        hasUnconfirmedReads: () => this.#cache.hasUnconfirmedReads,
+        range: (begin, end, limit, reverse) => this.#range(begin, end, limit, reverse)
+      },
+      shared: {
         checkExternal: () => this.#read(() => this.#checkExternal()),
-        awaitDurable: (version) => this.#whenDurable(version)
+        hasSnapshot: () => file.hasSnapshot,
+        awaitDurable: (ranges, version) => this.#awaitDurable(ranges, version),
+        onWatchingChange: (hasWatches) => {
+          this.#hasWatches = hasWatches
+          this.#updateDetector()
+        }
       },
-      version: this.#baseVersion,
-      shared: true,
-      onPreCommit: (commit) => {
-        this.#pending.push(commit)
-        this.#schedule()
-      },
-      onWatchingChange: (hasWatches) => hasWatches ? this.#changeDetector.start() : this.#changeDetector.stop()
+      version: this.#version,
+      onPreCommit: () => this.#scheduleFlush()
     })
-    this.#changeDetector = new ChangeDetector(
-      file,
-      () => !this.store.closed && this.store.pollExternal(),
-      () => this.#baseVersion
-    )
+    this.#changeDetector = new ChangeDetector(file, {
+      onVersionFileWrite: () => {
+        if (this.#lockQueue.isWaiting) this.#flush()
+        if (this.#hasWatches && file.versionFile.read() > this.#version) this.store.pollExternal()
+      },
+      check: () => this.store.pollExternal()
+    })
     this.#walSync = new WalSync({
       sync: (done) => file.sync(done),
       syncBlocking: () => file.syncBlocking(),
-      latestVersion: () => this.#latestVersion,
+      latestVersion: () => this.#version,
       onSynced: (version) => this.#handleSynced(version),
       onFailed: (cause) => file.markSyncFailed(cause)
     })
-    const flush = () => this.#flush()
-    this.#commitWindow = new GroupCommitWindow(this.#walSync, {
-      pending: () => this.#pending.length,
-      flush,
-      flushInMicrotask: () => file.runInMicrotask(flush)
-    })
+    this.#lockQueue = new LockQueue(file.versionFile, () => this.#flush())
     this.#checkpoints = new CheckpointPolicy(file, {
-      onUnblocked: () => this.#resumeFlush(),
-      onWalRestarted: () => this.#handleWalRestart(),
+      onUnblocked: () => this.#flush(),
       onSyncFailed: (cause) => this.#walSync.fail(cause)
     })
     this.#checkpoints.checkpointIfNeeded()
@@ -167,10 +147,10 @@ export class SqliteStore {
 
   /** Calls `callback` when no flush or sync is outstanding and the checkpoint thread has stopped. */
   onDrained(callback: () => void): void {
-    if (this.#pending.length > 0) return void this.#drainCallbacks.push(() => this.onDrained(callback))
+    if (this.#isFlushScheduled) return void this.#drainCallbacks.push(callback)
     this.#walSync.onIdle(() => {
       this.#checkpoints.stopThread(() => {
-        const isDrained = this.#pending.length === 0 && this.#walSync.isIdle && this.#checkpoints.isThreadStopped
+        const isDrained = !this.#isFlushScheduled && this.#walSync.isIdle && this.#checkpoints.isThreadStopped
         if (!isDrained) this.onDrained(callback)
         else callback()
       })
@@ -183,6 +163,10 @@ export class SqliteStore {
     this.#checkpoints.stop()
     this.#rangeDeleter.stop()
     this.#file.close()
+  }
+
+  #updateDetector(): void {
+    if (!this.store.closed) this.#changeDetector.setNeeded(this.#hasWatches || this.#lockQueue.isWaiting)
   }
 
   // --- reads ---
@@ -215,16 +199,15 @@ export class SqliteStore {
   #get(key: string): OptionalValue {
     if (this.#cache.has(key)) return this.#cache.get(key)
     const value = this.#read(() => this.#file.get(key))
-    this.#cache.recordRead(key, value)
-    if (this.#file.hasSnapshot) this.#cache.confirm()
+    // Outside a SQLite transaction, a read may see an external commit after `#version` (invariant 6).
+    if (this.#file.hasSnapshot) this.#cache.recordRead(key, value)
     return value
   }
 
   #range(begin: string, end: string, limit: number, reverse: boolean): ReadonlyArray<KvRow> {
     if (this.#cache.isEmpty(begin, end)) return []
     const rows = this.#read(() => this.#file.range(begin, end, limit, reverse))
-    this.#cache.recordRangeRead(begin, end, rows.length)
-    if (this.#file.hasSnapshot) this.#cache.confirm()
+    if (this.#file.hasSnapshot) this.#cache.recordRangeRead(begin, end, rows.length)
     return rows
   }
 
@@ -234,116 +217,138 @@ export class SqliteStore {
    */
   #checkExternal(): ExternalChanges | undefined {
     const dataVersion = this.#file.acquireSnapshot()
-    if (dataVersion === this.#dataVersion) {
-      this.#cache.confirm()
-      return undefined
-    }
-    this.#cache.clear()
-    const version = this.#file.version()
+    if (dataVersion === this.#dataVersion) return undefined
+    const external = this.#readExternalChanges()
     this.#dataVersion = dataVersion
-    // With commits pending, `#baseVersion` stays unchanged so that the flush revalidates them (invariant 2).
-    if (this.#pending.length === 0) this.#baseVersion = version
-    this.#rangeDeleter.scheduleIfNeeded(false)
-    return this.#readExternalChanges(version)
+    return external
   }
 
-  /** Reads the external changes up to `version` from the change log (invariant 7). */
-  #readExternalChanges(version: number): ExternalChanges {
-    this.#changeLog = this.#file.readChangeLog()
-    const changes = ChangeLog.changesBetween(this.#changeLog, this.#latestVersion, version)
-    this.#latestVersion = version
-    const now = performance.now()
-    if (changes !== undefined && now - this.#lastFullRecheckMillis < FULL_RECHECK_MILLIS) return { version, changes }
-    this.#lastFullRecheckMillis = now
-    return { version, changes: undefined }
+  /**
+   * Reads the changes since `#version` inside a SQLite transaction (invariant 7). WAL restarts and deletions of dead
+   * rows are commits without a new version, and change no keys.
+   */
+  #readExternalChanges(): ExternalChanges | undefined {
+    this.#cache.clear()
+    const version = this.#file.version()
+    this.#rangeDeleter.scheduleIfNeeded(false)
+    if (version === this.#version) return undefined
+    const { changes, lastId } = this.#file.changeLog.read(this.#changeLogId, this.#version, version)
+    this.#version = version
+    this.#changeLogId = lastId
+    for (const logged of changes) this.#unsynced.add(logged)
+    if (performance.now() - this.#lastFullRecheckMillis >= FULL_RECHECK_MILLIS) {
+      this.#lastFullRecheckMillis = performance.now()
+      setImmediate(() => this.store.recheckWatches())
+    }
+    return { version, changes }
   }
 
   // --- flushing ---
 
-  #schedule(): void {
-    if (this.#scheduled) return
-    this.#scheduled = true
-    this.#commitWindow.start()
+  #scheduleFlush(): void {
+    if (this.#isFlushScheduled) return
+    this.#isFlushScheduled = true
+    this.#flushAfterIteration(performance.now())
+  }
+
+  /** Flushes after an event loop iteration, or after further ones while more commits are expected (invariant 1). */
+  #flushAfterIteration(sinceMillis: number): void {
+    const pendingBefore = this.store.pending.length
+    setImmediate(() => {
+      const hasNewCommits = this.store.pending.length > pendingBefore
+      if (this.#walSync.shouldDelay(sinceMillis, hasNewCommits)) this.#flushAfterIteration(sinceMillis)
+      else this.#flush()
+    })
   }
 
   #flush(): void {
-    // `#resumeFlush` continues when the checkpoint unblocks commits.
-    if (this.#checkpoints.isBlockingCommits) return
-    this.#scheduled = false
-    if (this.#pending.length === 0) return
+    // The checkpoint calls this method again when it unblocks commits.
+    if (!this.#isFlushScheduled || this.#checkpoints.isBlockingCommits) return
     let isUnchanged: boolean
     try {
+      if (this.store.pending.length === 0) return this.#endFlush(() => {})
+      if (!this.#lockQueue.mayAcquire()) throw lockClaimedError(this.#file.filename)
       this.#file.checkIdentity(0)
-      isUnchanged = this.#file.beginWrite(this.#baseVersion, this.store.version)
+      isUnchanged = this.#file.beginWrite(this.#version, this.store.version)
     } catch (cause) {
-      return this.#handleBeginFailure(this.#toRootCauseError(cause))
+      const error = this.#toRootCauseError(cause)
+      if (isBusy(error) && this.#lockQueue.wait()) return this.#updateDetector()
+      return this.#endFlush(() => this.#failPending(error))
     }
-    this.#lockWaitStartMillis = undefined
-    this.#lockAttempts = 0
-    const commits = this.#pending
-    this.#pending = []
+    let afterRebase: (() => void) | undefined
+    let notify: () => void
     try {
-      const version = isUnchanged ? this.#baseVersion : this.#file.version()
-      if (version === this.#baseVersion) this.#writeAll(commits)
-      else this.#revalidate(commits, version)
+      const external = isUnchanged ? undefined : this.#readExternalChanges()
+      if (external !== undefined) afterRebase = this.store.rebase(external)
+      notify = this.#writePending()
     } catch (cause) {
-      this.#failCommits(commits, this.#toRootCauseError(cause))
+      const error = this.#toRootCauseError(cause instanceof BaseStoreBusy ? cause.error : cause)
+      notify = () => this.#failPending(error)
     }
+    this.#endFlush(() => {
+      notify()
+      afterRebase?.()
+    })
+  }
+
+  /** Lets the next commit schedule a flush, and then runs the callbacks of this one. */
+  #endFlush(notify: () => void): void {
+    this.#isFlushScheduled = false
+    this.#lockQueue.leave()
+    this.#updateDetector()
+    notify()
     this.#checkpoints.checkpointIfNeeded()
-    this.#notifyDrained()
+    for (const callback of this.#drainCallbacks.splice(0)) this.onDrained(callback)
   }
 
-  #flushIn(millis: number): void {
-    this.#scheduled = true
-    setTimeout(() => this.#flush(), millis)
-  }
-
-  /** Writes the commits without revalidation, which is valid when there was no external commit (invariant 1). */
-  #writeAll(commits: ReadonlyArray<PendingCommit>): void {
-    const writeSet = mergeWrites(commits)
-    this.store.retainOldVersions()
-    this.#write(writeSet)
-    this.#commitFlush(this.#baseVersion, this.store.version, writeSet)
-    this.#baseVersion = this.#latestVersion = this.store.version
-    this.#cache.recordCommit(writeSet)
-    this.store.markApplied()
-    this.#acknowledge(commits)
-  }
-
-  #write({ clears, writes }: ResolvedWrites): void {
-    for (const range of clears) this.#file.clear(range)
-    writes.forEach((value, key) => this.#file.write(key, value))
-    if (clears.length > 0) this.#rangeDeleter.scheduleIfNeeded(true)
-  }
-
-  /** Updates the version and the change log (invariant 7), and commits the SQLite transaction. */
-  #commitFlush(since: number, version: number, writeSet: ResolvedWrites): void {
-    const changes = ChangeLog.append(
-      this.#changeLog,
-      since,
-      version,
-      summarizeChanges(writeSet.writes, writeSet.clears)
-    )
-    this.#file.setVersion(version)
-    this.#file.writeChangeLog(changes, this.#changeLog)
-    this.#file.execute("COMMIT")
-    this.#changeLog = changes
-    this.#writtenVersion = version
-    if (!this.#file.defersSync) this.#file.recordDurableVersion(version)
-  }
-
-  /** Acknowledges successful commits once they are durable (invariant 9). */
-  #acknowledge(commits: ReadonlyArray<PendingCommit>): void {
-    if (commits.length === 0) return
-    const isLatestLocal = this.#writtenVersion === this.#latestVersion
-    if (this.#latestVersion <= this.#durableVersion || (!isLatestLocal && this.#isDurable(this.#latestVersion))) {
-      for (const commit of commits) commit.done(undefined)
-    } else {
-      const done = commits.map((commit) => (failure?: BackendError) =>
-        commit.done(this.#toCommitError(commit, failure))
-      )
-      this.#walSync.wait(this.#latestVersion, done)
+  /** Writes the pending commits and commits the SQLite transaction. Returns a function that runs the callbacks. */
+  #writePending(): () => void {
+    const { pending, version } = this.store
+    if (pending.length === 0) {
+      this.#file.execute("ROLLBACK")
+      return () => {}
     }
+    const writeSet = mergeWrites(pending.map((commit) => commit.writeSet))
+    const { keys, ranges } = toChangeSet(writeSet)
+    const changes = { keys, ranges, since: this.#version, version }
+    this.store.retainOldVersions()
+    for (const range of ranges) this.#file.clear(range)
+    for (const key of keys) this.#file.write(key, writeSet.writes.get(key))
+    this.#file.setVersion(version)
+    const changeLogId = this.#file.changeLog.append(this.#changeLogId, changes)
+    this.#file.execute("COMMIT")
+    // Wake the processes that wait for the lock, unless the write that follows the sync is about to (invariant 3).
+    if (!this.#file.defersSync) this.#file.recordDurableVersion(version)
+    else if (this.store.isContended && !this.#walSync.isFast) this.#file.versionFile.touch()
+    this.#version = this.#unrecordedVersion = version
+    this.#changeLogId = changeLogId
+    this.#unsynced.add(changes)
+    this.#cache.recordCommit(writeSet)
+    if (ranges.length > 0) this.#rangeDeleter.scheduleIfNeeded(true)
+    const commits = this.store.markApplied()
+    return () => {
+      this.store.resumeReads()
+      this.#acknowledge(commits, version)
+    }
+  }
+
+  #failPending(error: BackendError): void {
+    this.#cache.clear()
+    try {
+      this.#file.releaseSnapshot()
+      if (this.#file.inTransaction) this.#file.execute("ROLLBACK")
+    } finally {
+      this.store.failPending(error)
+    }
+  }
+
+  // --- durability ---
+
+  /** Acknowledges written commits once they are durable (invariant 9). */
+  #acknowledge(commits: ReadonlyArray<PendingCommit>, version: number): void {
+    if (!this.#file.defersSync) return commits.forEach((commit) => commit.done(undefined))
+    const done = commits.map((commit) => (failure?: BackendError) => commit.done(this.#toCommitError(commit, failure)))
+    this.#walSync.wait(version, done)
   }
 
   /** Returns the error for a commit, if any. A write whose sync failed gets `CommitUnknown` (invariant 10). */
@@ -354,118 +359,23 @@ export class SqliteStore {
   /** Records that the database is durable up to `version`. Runs before any waiter is notified. */
   #handleSynced(version: number): BackendError | undefined {
     try {
-      if (this.#writtenVersion > this.#durableVersion) this.#file.recordDurableVersion(version)
-      this.#durableVersion = Math.max(this.#durableVersion, version)
+      if (this.#unrecordedVersion > 0) this.#file.recordDurableVersion(version)
+      if (this.#unrecordedVersion <= version) this.#unrecordedVersion = 0
+      this.#unsynced.markDurable(version)
       return undefined
     } catch (cause) {
       return toBackendError(this.#file.filename, cause)
     }
   }
 
-  /** Returns an effect that waits until `version` is durable, or `undefined` if it already is (invariant 9). */
-  #whenDurable(version: number): Effect.Effect<void, BackendError> | undefined {
-    if (this.#isDurable(version)) return undefined
+  #awaitDurable(
+    ranges: ReadonlyArray<StringRange>,
+    readVersion: number
+  ): Effect.Effect<void, BackendError> | undefined {
+    const version = this.#unsynced.requiredVersion(ranges, readVersion)
+    if (version === undefined) return undefined
     return Effect.callback((resume) => {
       this.#walSync.wait(version, [(failure) => resume(failure === undefined ? Effect.void : Effect.fail(failure))])
     })
   }
-
-  /** Returns whether `version` is known to be durable, possibly through another process's sync (invariant 4). */
-  #isDurable(version: number): boolean {
-    if (version <= this.#durableVersion) return true
-    this.#durableVersion = Math.max(this.#durableVersion, Math.min(this.#file.durableVersion(), this.#latestVersion))
-    return version <= this.#durableVersion
-  }
-
-  /**
-   * Records SQLite's new `data_version` after a WAL restart, so that the restart does not count as an external commit.
-   * The restart changes no keys.
-   */
-  #handleWalRestart(): void {
-    try {
-      const dataVersion = this.#file.dataVersion()
-      if (this.#file.version() === this.#baseVersion) this.#dataVersion = dataVersion
-    } catch {
-      // The next check then treats the restart as an external commit, which is harmless.
-    }
-  }
-
-  #resumeFlush(): void {
-    if (this.#scheduled) this.#flush()
-  }
-
-  /**
-   * Repeats the reads of each commit after an external commit, and writes the commits that are still valid (invariant
-   * 2).
-   */
-  #revalidate(commits: ReadonlyArray<PendingCommit>, fileVersion: number): void {
-    this.#cache.clear()
-    // New versions must be greater than every version already handed out.
-    let version = Math.max(fileVersion, this.store.version)
-    const get = (key: string) => this.#file.get(key)
-    const rowsBetween = (begin: string, end: string, limit = Infinity) => this.#file.range(begin, end, limit, false)
-    const rejected = new Set<PendingCommit>()
-    const written: Array<ResolvedWrites> = []
-    for (const commit of commits) {
-      if (!validateReads(commit, rowsBetween)) rejected.add(commit)
-      else if (!commit.isReadOnly) {
-        commit.version = ++version
-        const writeSet = resolveMutations(commit.request, version, get, rowsBetween)
-        written.push(writeSet)
-        this.#write(writeSet)
-      }
-    }
-    const { changes } = this.#readExternalChanges(fileVersion)
-    const dataVersion = this.#file.dataVersion()
-    if (written.length > 0) this.#commitFlush(fileVersion, version, mergeWrites(written))
-    else this.#file.execute("ROLLBACK")
-    this.#dataVersion = dataVersion
-    this.#baseVersion = this.#latestVersion = written.length > 0 ? version : fileVersion
-    this.store.reset({ version, changes })
-    for (const commit of rejected) commit.done(revalidationError(commit))
-    this.#acknowledge(commits.filter((commit) => !rejected.has(commit)))
-  }
-
-  #handleBeginFailure(error: BackendError): void {
-    const now = performance.now()
-    this.#lockWaitStartMillis ??= now
-    if (isBusy(error) && now - this.#lockWaitStartMillis <= LOCK_TIMEOUT_MILLIS) {
-      const maxDelayMillis = Math.min(LOCK_RETRY_MAX_MILLIS, LOCK_RETRY_INITIAL_MILLIS * 2 ** this.#lockAttempts++)
-      // Jitter keeps two processes from retrying in lockstep.
-      return this.#flushIn(Math.random() * maxDelayMillis)
-    }
-    this.#lockWaitStartMillis = undefined
-    this.#lockAttempts = 0
-    const commits = this.#pending
-    this.#pending = []
-    this.#failCommits(commits, error)
-    this.#notifyDrained()
-  }
-
-  #failCommits(commits: ReadonlyArray<PendingCommit>, error: BackendError): void {
-    this.#cache.clear()
-    try {
-      this.#file.releaseSnapshot()
-      if (this.#file.inTransaction) this.#file.execute("ROLLBACK")
-    } finally {
-      this.store.reset({ version: this.store.version, changes: undefined })
-      for (const commit of commits) commit.done(error)
-    }
-  }
-
-  #notifyDrained(): void {
-    for (const callback of this.#drainCallbacks.splice(0)) this.onDrained(callback)
-  }
 }
-
-/**
- * Returns the error for a failed revalidation. Read-only commits never conflict, so they fail with `TransactionTooOld`.
- */
-const revalidationError = (commit: PendingCommit): BackendError =>
-  new BackendError({
-    reason: commit.isReadOnly
-      ? new TransactionTooOld({
-        message: "another process invalidated this transaction's snapshot. Retry the transaction"
-      })
-      : new Conflict({ message: "another process changed a key that this transaction read. Retry the transaction" })
-  })

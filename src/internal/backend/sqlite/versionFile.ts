@@ -10,6 +10,7 @@
  *    until the next commit.
  * 3. The file is read before the database. A commit between the two reads can only make the database newer.
  * 4. The write, which follows the sync, also notifies other processes of the commit (see `changeDetector.ts`).
+ *    The file also contains the claim on the write lock (see `lockQueue.ts`).
  * 5. An invalid record is ignored and overwritten. A problem with this file never fails a commit or prevents an intact
  *    database from opening. If the file cannot be read or written, only the check is weakened.
  */
@@ -20,6 +21,11 @@ const MAGIC = Buffer.from("dgenver1", "latin1")
 const VERSION_OFFSET = 8
 const CHECKSUM_OFFSET = 16
 const RECORD_BYTES = 20
+const CLAIM_BYTES = 4
+const FILE_BYTES = RECORD_BYTES + CLAIM_BYTES
+
+/** The stored claim if no process claims the write lock. */
+export const NO_CLAIM = 0
 
 /** Flags that avoid following a symbolic link or blocking on a pipe. Windows has neither flag. */
 const OPEN_FLAGS = (fs.constants.O_NOFOLLOW ?? 0) | (fs.constants.O_NONBLOCK ?? 0)
@@ -48,7 +54,7 @@ const encodeRecord = (version: number): Buffer => {
 /** Reads the version from an open file. Returns `undefined` if the file is not a valid record. */
 const readRecord = (fd: number): number | undefined => {
   const stat = fs.fstatSync(fd)
-  if (!stat.isFile() || stat.size !== RECORD_BYTES) return undefined
+  if (!stat.isFile() || stat.size !== FILE_BYTES) return undefined
   const record = Buffer.alloc(RECORD_BYTES)
   fs.readSync(fd, record, 0, RECORD_BYTES, 0)
   return decodeRecord(record)
@@ -77,6 +83,7 @@ export class VersionFile {
   readonly minVersion: number
   readonly #database: string
   readonly #readBuffer = Buffer.alloc(RECORD_BYTES)
+  readonly #claimBuffer = Buffer.alloc(CLAIM_BYTES)
   #fd: number | undefined
 
   /** Reads the version file of `database` without creating or modifying it. */
@@ -122,7 +129,7 @@ export class VersionFile {
         const { size } = fs.fstatSync(fd)
         if (size === 0) copyPermissions(fd, this.#database)
         if (readRecord(fd) === undefined) {
-          fs.ftruncateSync(fd, RECORD_BYTES)
+          fs.ftruncateSync(fd, FILE_BYTES)
           fs.writeSync(fd, encodeRecord(NO_VERSION), 0, RECORD_BYTES, 0)
         }
         this.#fd = fd
@@ -137,23 +144,42 @@ export class VersionFile {
 
   /** Reads the version that is currently recorded as durable (invariant 1). */
   read(): number {
-    if (this.#fd === undefined) return NO_VERSION
-    try {
-      if (fs.readSync(this.#fd, this.#readBuffer, 0, RECORD_BYTES, 0) !== RECORD_BYTES) return NO_VERSION
-      return decodeRecord(this.#readBuffer) ?? NO_VERSION
-    } catch {
-      // The version is unknown (invariant 5).
-      return NO_VERSION
-    }
+    return this.#readAt(this.#readBuffer, 0) ? decodeRecord(this.#readBuffer) ?? NO_VERSION : NO_VERSION
   }
 
   /** Records a synced version. */
   write(version: number): void {
-    if (this.#fd === undefined) return
+    this.#writeAt(encodeRecord(version), 0)
+  }
+
+  readClaim(): number {
+    return this.#readAt(this.#claimBuffer, RECORD_BYTES) ? this.#claimBuffer.readUInt32LE() : NO_CLAIM
+  }
+
+  writeClaim(claim: number): void {
+    this.#claimBuffer.writeUInt32LE(claim)
+    this.#writeAt(this.#claimBuffer, RECORD_BYTES)
+  }
+
+  /** Causes a file system event in the processes that watch the file, without changing its contents. */
+  touch(): void {
+    this.#writeAt(MAGIC, 0)
+  }
+
+  /** Fills `buffer` from the file, and returns whether that succeeded (invariant 5). */
+  #readAt(buffer: Buffer, position: number): boolean {
     try {
-      fs.writeSync(this.#fd, encodeRecord(version), 0, RECORD_BYTES, 0)
+      return this.#fd !== undefined && fs.readSync(this.#fd, buffer, 0, buffer.length, position) === buffer.length
     } catch {
-      // The file stays out of date until the next commit (invariant 5).
+      return false
+    }
+  }
+
+  #writeAt(buffer: Buffer, position: number): void {
+    try {
+      if (this.#fd !== undefined) fs.writeSync(this.#fd, buffer, 0, buffer.length, position)
+    } catch {
+      // The file stays out of date until the next write (invariant 5).
     }
   }
 

@@ -1,0 +1,55 @@
+/**
+ * The store's record of an open transaction: its snapshot, what it has read, and the changes that it cannot read past.
+ *
+ * Owner: `optimisticStore.ts`.
+ */
+import type * as Clock from "effect/Clock"
+import { TRANSACTION_LIMIT_MILLIS } from "../../../Backend.ts"
+import type { ListNode } from "../../runtime/linkedList.ts"
+import { ALL_KEYS, type ChangeSet, intersects } from "./changeSet.ts"
+import type { ObservedRange, ReadHistory, StringRange } from "./pendingCommit.ts"
+
+/** Maximum number of change sets that a transaction retains. Beyond it, every key counts as changed. */
+const MAX_MISSED_SETS = 256
+
+export class ActiveTransaction implements ReadHistory {
+  readVersion: number | undefined
+  startedMillis = 0
+  stale = false
+  /** The transaction's node in the store's list of readers. */
+  readerNode: ListNode<ActiveTransaction> | undefined
+  readonly observed: Array<ObservedRange> = []
+  hasReadPending = false
+  hasReadProvisionalStamp = false
+  /** Whether the transaction has asked for its read version. Its snapshot can then no longer be advanced. */
+  hasReadVersion = false
+  /** The keys whose values at the snapshot are lost, because external commits have changed them since. */
+  missed: ReadonlyArray<ChangeSet> = []
+  readonly clock: Clock.Clock
+
+  constructor(clock: Clock.Clock) {
+    this.clock = clock
+  }
+
+  get isExpired(): boolean {
+    return this.readVersion !== undefined &&
+      this.clock.currentTimeMillisUnsafe() - this.startedMillis > TRANSACTION_LIMIT_MILLIS
+  }
+
+  /** The ranges on which the transaction's result depends. Without reads, it waits for all earlier commits. */
+  get dependencies(): ReadonlyArray<StringRange> {
+    return this.dependsOnAllKeys ? ALL_KEYS.ranges : this.observed
+  }
+
+  get dependsOnAllKeys(): boolean {
+    return this.hasReadVersion || this.observed.length === 0
+  }
+
+  addMissed(sets: ReadonlyArray<ChangeSet>): void {
+    this.missed = this.missed.length + sets.length > MAX_MISSED_SETS ? [ALL_KEYS] : [...this.missed, ...sets]
+  }
+
+  hasMissed(range: StringRange): boolean {
+    return intersects(this.missed, range)
+  }
+}

@@ -1,0 +1,110 @@
+/**
+ * Rebases the pending commits on external commits, which reached the base store first and therefore precede them.
+ *
+ * Owner: `optimisticStore.ts`. A rebase is synchronous and runs no callbacks.
+ *
+ * 1. The commits keep their order. Their versions increase by one offset, so that they follow the external commits.
+ * 2. A commit is rejected only if a result that it depends on has changed. Change sets select the reads to repeat, and
+ *    the values decide.
+ * 3. Versionstamps, additions and range clears are resolved again. A key whose pending value differs afterwards is
+ *    _revised_, and counts as changed for the commits that follow.
+ */
+import { AFTER_ALL_KEYS, type ChangeSet, intersects } from "./changeSet.ts"
+import {
+  overlaps,
+  type PendingCommit,
+  type ReadHistory,
+  type ResolvedWrites,
+  resolveMutations,
+  sameValue,
+  type StringRange,
+  validateReads
+} from "./pendingCommit.ts"
+import { SortedMap } from "./sortedMap.ts"
+import type { VersionStore } from "./versionStore.ts"
+
+/** A growing set of keys and ranges. */
+class KeySet {
+  readonly keys = new SortedMap<undefined>()
+  readonly ranges: Array<StringRange> = []
+
+  addAll({ clears, writes }: ResolvedWrites): void {
+    for (const key of writes.keys()) this.keys.set(key, undefined)
+    for (const range of clears) this.ranges.push(range)
+  }
+
+  intersects(range: StringRange): boolean {
+    return this.keys.range(range.begin, range.end, 1).length > 0 || this.ranges.some((other) => overlaps(other, range))
+  }
+}
+
+export class Rebase {
+  readonly accepted: Array<PendingCommit> = []
+  readonly rejected: Array<PendingCommit> = []
+  readonly #versions: VersionStore
+  readonly #external: ReadonlyArray<ChangeSet>
+  readonly #offset: number
+  readonly #revised = new KeySet()
+  /** The writes of the rejected commits. */
+  readonly #discarded = new KeySet()
+
+  /** `versions` must contain no pending writes. `replay` adds those of the accepted commits. */
+  constructor(versions: VersionStore, external: ReadonlyArray<ChangeSet>, offset: number) {
+    this.#versions = versions
+    this.#external = external
+    this.#offset = offset
+  }
+
+  /** The revised keys (invariant 3). */
+  get revised(): ChangeSet {
+    const { keys, ranges } = this.#revised
+    return { keys: keys.range("", AFTER_ALL_KEYS).map(([key]) => key), ranges }
+  }
+
+  /** Returns whether a transaction has read a pending write that will never be stored. */
+  hasDirtyRead({ hasReadPending, hasReadProvisionalStamp, observed }: ReadHistory): boolean {
+    if (hasReadProvisionalStamp && this.#offset > 0) return true
+    return hasReadPending && this.rejected.length > 0 && observed.some((range) => this.#discarded.intersects(range))
+  }
+
+  /** Accepts or rejects the next commit. */
+  replay(commit: PendingCommit): void {
+    const version = commit.version += this.#offset
+    const get = (key: string) => this.#versions.get(key, Infinity)
+    const rowsBetween = (begin: string, end: string, limit = Infinity) =>
+      this.#versions.range(begin, end, limit, false, Infinity)
+    if (this.hasDirtyRead(commit.history) || !validateReads(this.#readsToRepeat(commit), commit.history, rowsBetween)) {
+      this.#revised.addAll(commit.writeSet)
+      this.#discarded.addAll(commit.writeSet)
+      return void this.rejected.push(commit)
+    }
+    this.accepted.push(commit)
+    if (commit.isReadOnly) return
+    const before = commit.writeSet
+    if (before.inputs.some((range) => this.#isChanged(range)) || before.stampedKeys.length > 0) {
+      commit.writeSet = resolveMutations(commit.request, version, get, rowsBetween)
+      this.#recordRevisions(before, commit.writeSet)
+    }
+    this.#versions.addPending(version, commit.writeSet)
+  }
+
+  #isChanged(range: StringRange): boolean {
+    return intersects(this.#external, range) || this.#revised.intersects(range)
+  }
+
+  /**
+   * The unchanged reads of a read-only commit are valid only at its snapshot, which may precede other pending commits.
+   * If it repeats any read, it must therefore repeat all of them.
+   */
+  #readsToRepeat({ isReadOnly, reads }: PendingCommit): ReadonlyArray<StringRange> {
+    const changed = reads.filter((range) => this.#isChanged(range))
+    return isReadOnly && changed.length > 0 ? reads : changed
+  }
+
+  #recordRevisions(before: ResolvedWrites, after: ResolvedWrites): void {
+    after.writes.forEach((value, key) => {
+      if (!before.writes.has(key) || !sameValue(before.writes.get(key), value)) this.#revised.keys.set(key, undefined)
+    })
+    if (before.clears.length + after.clears.length > 0) this.#revised.ranges.push(...before.clears, ...after.clears)
+  }
+}

@@ -1,0 +1,59 @@
+/** What `optimisticStore.ts` needs from a base store that other processes write to. */
+import * as Effect from "effect/Effect"
+import { BackendError } from "../../../BackendError.ts"
+import { suspendEager } from "../../runtime/eager.ts"
+import type { ChangeSet } from "./changeSet.ts"
+import type { StringRange } from "./pendingCommit.ts"
+
+export interface SharedStore {
+  /**
+   * Returns the external changes since the last call, if any. Later reads see exactly that state of the base store for
+   * as long as `hasSnapshot` returns true. May throw `BackendError` or `BaseStoreBusy`.
+   */
+  readonly checkExternal: () => ExternalChanges | undefined
+  readonly hasSnapshot: () => boolean
+  /**
+   * Returns an effect that waits until the commits up to `version` that changed `ranges` are durable, or `undefined` if
+   * they already are.
+   */
+  readonly awaitDurable: (
+    ranges: ReadonlyArray<StringRange>,
+    version: number
+  ) => Effect.Effect<void, BackendError> | undefined
+  /** Called with true when the first watch is added, and with false when the last one is removed. */
+  readonly onWatchingChange: (hasWatches: boolean) => void
+}
+
+/** The changes with which other processes brought the base store to `version`. */
+export interface ExternalChanges {
+  readonly version: number
+  readonly changes: ReadonlyArray<ChangeSet>
+}
+
+/** Thrown when an operation cannot run yet. The caller runs `wait` and retries. */
+export class BaseStoreBusy {
+  readonly error: BackendError
+  readonly wait: Effect.Effect<void>
+  constructor(error: BackendError, wait: Effect.Effect<void>) {
+    this.error = error
+    this.wait = wait
+  }
+}
+
+/** Maximum number of retries before the error of a busy base store is returned. */
+const MAX_BUSY_RETRIES = 50
+
+/** Runs `step`, converts a thrown `BackendError` to a failure, and retries while the base store is busy. */
+export const retryBusy = <A>(
+  step: () => Effect.Effect<A, BackendError>,
+  retries = MAX_BUSY_RETRIES
+): Effect.Effect<A, BackendError> =>
+  suspendEager(() => {
+    try {
+      return step()
+    } catch (cause) {
+      if (cause instanceof BackendError) return Effect.fail(cause)
+      if (!(cause instanceof BaseStoreBusy)) throw cause
+      return retries === 0 ? Effect.fail(cause.error) : Effect.andThen(cause.wait, retryBusy(step, retries - 1))
+    }
+  })
