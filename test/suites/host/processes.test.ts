@@ -2,7 +2,7 @@
 /** Tests hosts in separate processes that shut down, are killed, or are suspended for longer than any lease. */
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Fiber, Logger, Schedule } from "effect"
-import { Tuple } from "effect-dgen"
+import { Tenant, Transaction, Tuple } from "effect-dgen"
 import { fork } from "node:child_process"
 import { once } from "node:events"
 import * as path from "node:path"
@@ -15,7 +15,7 @@ import { backendOf, Probe } from "./shared.ts"
 
 const KILLS = 6
 
-/** Duration of a suspension. It exceeds both the host lease (10 seconds) and the lock timeout. */
+/** Duration of a suspension. It exceeds both the heartbeat timeout and the lock timeout. */
 const SUSPENSION = "14 seconds"
 
 /** Number of servers, large enough that each of three hosts is assigned some. */
@@ -78,6 +78,31 @@ const testHandover = Effect.fnUntraced(function*(store: string, root: string) {
   yield* awaitPlacement([survivor])
 })
 
+/** Returns whether the store accepts a write within a short time. */
+const canWrite = Effect.flatMap(
+  Effect.forkChild(Tenant.transact(Transaction.set(["probe"], new Uint8Array(1)))),
+  (write) => Effect.isSuccess(Effect.timeout(Fiber.join(write), "300 millis"))
+)
+
+const testFailover = Effect.fnUntraced(function*(store: string, root: string) {
+  const awaitPlacement = yield* makePlacementWaiter
+  const [killed, suspended, survivor] = yield* startThreeHosts(store, root)
+  yield* awaitPlacement([killed, suspended, survivor])
+  const callAll = Effect.forEach(
+    Array.from({ length: SERVERS }, (_, id) => Probe.client({ tuid: ["failover", id] })),
+    (client) => Effect.flatMap(client, (server) => server.call("Identify")),
+    unbounded
+  )
+  yield* killed.end("SIGKILL")
+  yield* callAll
+  // On SQLite, a process that is suspended while it holds the write lock blocks all others, so it is suspended again.
+  const suspend = Effect.andThen(suspended.signal("SIGSTOP"), canWrite)
+  while (!(yield* suspend)) yield* Effect.andThen(suspended.signal("SIGCONT"), Effect.sleep("50 millis"))
+  assert.isTrue((yield* callAll).every(({ count, pid }) => count === 2 && pid === survivor.pid))
+  yield* suspended.signal("SIGCONT")
+  yield* awaitPlacement([suspended, survivor])
+})
+
 const testKillAndSuspend = Effect.fnUntraced(function*(store: string, root: string) {
   const told = makeObservations()
   told.now = Date.now
@@ -109,6 +134,7 @@ const testKillAndSuspend = Effect.fnUntraced(function*(store: string, root: stri
 storeSuite((name, _, { location: store, root }) => {
   const tests = {
     "host processes divide the servers, hand them over on shutdown, and take over from a killed process": testHandover,
+    "calls with the default timeout succeed after a host process is killed or suspended": testFailover,
     "killing and suspending host processes loses and duplicates no message, and each timer fires once":
       testKillAndSuspend
   }

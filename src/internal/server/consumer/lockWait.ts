@@ -1,11 +1,21 @@
-/** What a batch does when it finds the server locked: it waits for the lock, or breaks it once it has expired. */
+/**
+ * Lock expiry (rule R18). A batch that finds the server locked waits for the lock, or breaks it once it has expired.
+ * The owner of a lock also breaks it, because the owner may be the only process that runs the server.
+ */
 import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
+import * as Result from "effect/Result"
+import { equalsBytes } from "../../../Tuple.ts"
+import { withFinalizer } from "../../runtime/withFinalizer.ts"
+import { logWarning } from "../../telemetry/logging.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
+import { transact } from "../../transaction/retryLoop.ts"
+import { withAttempt } from "../../transaction/service.ts"
 import { signalKey, watchKey } from "../../transaction/watch.ts"
 import type { ServerInstance } from "../dispatch/instance.ts"
+import { reportDeadLetter } from "../recovery/attempts.ts"
 import { LOCK_BROKEN_CAUSE, type NewDeadLetter, requeue } from "../recovery/requeue.ts"
-import type { ServerHeader, ServerLock } from "../storage/header.ts"
+import { decode, type ServerHeader, type ServerLock } from "../storage/header.ts"
 import { writeHeader } from "../storage/state.ts"
 import { type BatchResult, type ConsumerState, millisUntilNextTimer } from "./consumerState.ts"
 
@@ -28,21 +38,48 @@ export const awaitOrBreakLock = (
       const dueMillis = Math.min(remainingMillis, millisUntilNextTimer(consumer, tx.timeMillis))
       return Effect.succeed({ _tag: "Idle", watch: watchKey(tx, server.keys.header), extraWatch, dueMillis })
     }
-    signalKey(server.tenant, tx, server.keys.header)
-    return Effect.map(
-      breakLock(server, tx, { ...header, lock: undefined }, lock),
-      (deadLetter) => ({ _tag: "Continue", deadLetter })
-    )
+    return Effect.map(breakLock(server, tx, header, lock), (deadLetter) => ({ _tag: "Continue", deadLetter }))
   })
 
-/** Writes the header, from which the lock has been removed, and requeues the locked message if one is stored. */
+/** The lock whose locked handler each server instance is running. */
+const ownLocks = new WeakMap<ServerInstance, ServerLock>()
+
+/**
+ * Completes when a lock that this instance holds expires. Until then, the instance's consumer does not break the lock,
+ * so that the locked handler is interrupted before its message is handled again.
+ */
+export const awaitOwnExpiry = (server: ServerInstance, lock: ServerLock): Effect.Effect<void> =>
+  withFinalizer((setFinalizer) => {
+    ownLocks.set(server, lock)
+    setFinalizer(() => void (ownLocks.get(server) === lock && ownLocks.delete(server)))
+    return Effect.sleep(server.options.lockTimeoutMillis)
+  })
+
+/** Breaks a lock that this process acquired, unless the lock has already ended. */
+export const breakOwnLock = (server: ServerInstance, lock: ServerLock): Effect.Effect<void> => {
+  const body = withAttempt((tx) =>
+    Effect.flatMap(tx.get(server.keys.header), (bytes) => {
+      const header = bytes && Result.getOrUndefined(decode(bytes))
+      if (header?.lock === undefined || !equalsBytes(header.lock.token, lock.token)) return Effect.undefined
+      server.keys.notify(tx)
+      return breakLock(server, tx, header, lock)
+    })
+  )
+  return Effect.matchEffect(transact(server.tenant, body), {
+    onSuccess: (deadLetter) => deadLetter === undefined ? Effect.void : reportDeadLetter(server, deadLetter),
+    onFailure: (error) => logWarning(`${server.name}: could not break the expired lock of "${lock.tag}"`, error)
+  })
+}
+
+/** Writes the header without the lock, and requeues the locked message if one is stored. */
 const breakLock = (
   server: ServerInstance,
   tx: Attempt,
   header: ServerHeader,
-  { attempts, token }: Pick<ServerLock, "token" | "attempts">
+  { attempts, token }: ServerLock
 ): Effect.Effect<NewDeadLetter | undefined> => {
-  writeHeader(tx, server.keys, header)
+  signalKey(server.tenant, tx, server.keys.header)
+  writeHeader(tx, server.keys, { ...header, lock: undefined })
   if (attempts === undefined) return Effect.undefined
   const threshold = server.options.deadLetterThreshold
   return requeue(tx, server.keys, token, { attempts: attempts + 1, threshold, cause: LOCK_BROKEN_CAUSE })
@@ -63,6 +100,8 @@ const remainingLockMillis = (
   const lockId = `${Buffer.from(lock.token).toString("hex")} ${lock.millis}`
   if (consumer.observedLock?.lock !== lockId) consumer.observedLock = { lock: lockId, millis: monotonicMillis }
   const { lockTimeoutMillis } = server.options
+  const ownLock = ownLocks.get(server)
+  if (ownLock !== undefined && equalsBytes(ownLock.token, lock.token)) return lockTimeoutMillis
   return Math.min(
     lock.millis + lockTimeoutMillis - nowMillis,
     consumer.observedLock.millis + lockTimeoutMillis - monotonicMillis

@@ -54,6 +54,7 @@ import {
   MAX_RERUNS,
   STORE_RETRY_MILLIS
 } from "./lockRelease.ts"
+import { awaitOwnExpiry, breakOwnLock } from "./lockWait.ts"
 
 export type { AcquiredLock } from "./lockRelease.ts"
 
@@ -129,8 +130,8 @@ const logFenced = (server: ServerInstance, acquired: AcquiredLock, requeued: boo
   )
 
 /**
- * Runs the handler until it completes, the shutdown grace period ends, or the lock is broken. A handler that is
- * cancelled without producing a result is reported as interrupted, even if its fiber is still running.
+ * Runs the handler until it completes, the shutdown grace period ends, or the lock expires or is broken. A handler
+ * that is cancelled without producing a result is reported as interrupted, even if its fiber is still running.
  */
 const runHandler = (
   server: ServerInstance,
@@ -144,11 +145,14 @@ const runHandler = (
     return (Effect.isEffect(result) ? result : Effect.succeed(result)) as Effect.Effect<LockedOutcome, unknown>
   })
   const run = detectStateMutation(server, `the locked handler of "${input.message.tag}"`, state, handling)
-  const sideEffectOptions = { blocksQueue: true, abandonWhen: awaitLockLoss(server, lock) }
-  return Effect.map(runSideEffect(server, run, sideEffectOptions), ({ cancelReason, exit }) => {
+  const abandonWhen = Effect.raceFirst(awaitOwnExpiry(server, lock), awaitLockLoss(server, lock))
+  return Effect.flatMap(runSideEffect(server, run, { blocksQueue: true, abandonWhen }), ({ cancelReason, exit }) => {
+    if (cancelReason === "abandoned") return Effect.as(breakOwnLock(server, lock), Exit.interrupt())
     const hasOwnExit = exit !== undefined && !(Exit.isFailure(exit) && Cause.hasInterruptsOnly(exit.cause))
-    if (hasOwnExit) return exit
-    return cancelReason === undefined ? Exit.die(new Error("the locked handler interrupted itself")) : Exit.interrupt()
+    if (hasOwnExit) return Effect.succeed(exit)
+    return Effect.succeed(
+      cancelReason === undefined ? Exit.die(new Error("the locked handler interrupted itself")) : Exit.interrupt()
+    )
   })
 }
 

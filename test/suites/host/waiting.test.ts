@@ -1,0 +1,155 @@
+/** Tests that a hosted server that waits for application code holds no slot, and the limits on such waits (rule H11). */
+import { assert, describe } from "@effect/vitest"
+import { Array, Context, Deferred, Effect, Fiber, Layer, Metric, Schema } from "effect"
+import { DgenServer, Tenant } from "effect-dgen"
+import { idle } from "../../support/idle.ts"
+import { untilTrue } from "../../support/until.ts"
+import { captureLogs, makeTests, until } from "../server/support.ts"
+import { storeSuite } from "../store.ts"
+
+class Worker extends DgenServer.Service<Worker>()("Worker", {
+  state: Schema.Int,
+  hosted: true,
+  messages: {
+    Act: DgenServer.cast({ payload: Schema.String }),
+    ActNow: DgenServer.call({ payload: Schema.String }),
+    Lock: DgenServer.cast({ locks: true }),
+    Crash: DgenServer.cast(),
+    Ping: DgenServer.call()
+  },
+  actions: { Run: Schema.String }
+}) {}
+
+const behaviour = Worker.behaviour({
+  init: Effect.succeed(0),
+  handlers: {
+    Act: (label, count) => DgenServer.noReply(count + 1, [Worker.action("Run", label)]),
+    ActNow: (label, count) => DgenServer.reply(undefined, count + 1, [Worker.action("Run", label)]),
+    Lock: (_, count) => DgenServer.lock(count),
+    Crash: () => Effect.die(new Error("poison")),
+    Ping: (_, count) => DgenServer.reply(undefined, count)
+  }
+})
+
+const worker = (id: number | string) => Worker.client({ tuid: [id] })
+
+/** Runs a host whose actions, locked handlers and dead-letter handlers all run `run`. */
+const host = Effect.fnUntraced(function*(
+  options: DgenServer.HostOptions,
+  run: (label: string) => Effect.Effect<unknown, unknown, Tenant.Tenant>
+) {
+  const context = Context.pick(Tenant.Tenant)(yield* Effect.context<Tenant.Tenant>())
+  const handle = (label: string) => Effect.asVoid(Effect.orDie(Effect.provideContext(run(label), context)))
+  const defaults = { lockTimeout: "1 hour", shutdownGrace: 0, deadLetterThreshold: 1 } as const
+  yield* Layer.build(Layer.fresh(
+    Worker.layerHost(behaviour, { ...defaults, ...options }).pipe(Layer.provide([
+      Worker.layerActions({ Run: handle }),
+      Worker.layerLocked({ Lock: (_, count) => Effect.as(handle("locked"), DgenServer.noReply(count + 1)) }),
+      Worker.layerDeadLetter(() => handle("dead letter"))
+    ]))
+  ))
+})
+
+/** Creates application code that waits until `release` runs. */
+const makeGate = Effect.map(Deferred.make<void>(), (released) => {
+  const gate = {
+    entered: 0,
+    run: () => Effect.andThen(Effect.sync(() => gate.entered++), Deferred.await(released)),
+    release: Deferred.succeed(released, undefined)
+  }
+  return gate
+})
+
+const limitsReached = (limit: string) =>
+  Effect.map(Metric.snapshot, (metrics) => {
+    const found = metrics.find(({ attributes, id }) =>
+      id === "effect_dgen_host_limits_reached" && attributes?.server === "Worker" && attributes.limit === limit
+    )
+    return found?.type === "Counter" ? Number(found.state.count) : 0
+  })
+
+type Client = Effect.Success<ReturnType<typeof worker>>
+
+const waits: Record<string, (client: Client) => Effect.Effect<unknown, unknown>> = {
+  "an action": (client) => client.cast("Act", ""),
+  "the action of an inline call": (client) => client.call("ActNow", ""),
+  "a locked handler": (client) => client.cast("Lock"),
+  "a dead-letter handler": (client) => client.cast("Crash")
+}
+
+storeSuite((name, backend) => {
+  const test = makeTests(backend, "waiting")
+
+  describe(`${name}: hosted servers that wait`, () => {
+    for (const [description, send] of Object.entries(waits)) {
+      test(
+        `a server that waits in ${description} does not count against concurrency`,
+        Effect.gen(function*() {
+          const gate = yield* makeGate
+          yield* host({ concurrency: 2 }, gate.run)
+          for (const id of Array.range(1, 6)) yield* Effect.flatMap(worker(id), send)
+          yield* untilTrue(() => gate.entered === 6)
+          const other = yield* worker("other")
+          yield* other.cast("Act", "")
+          yield* untilTrue(() => gate.entered === 7)
+        })
+      )
+    }
+    for (const options of [{}, { concurrency: 4, maxActions: 4 }]) {
+      test(
+        `actions that call servers with actions of their own all complete (${JSON.stringify(options)})`,
+        Effect.gen(function*() {
+          const callers = "maxActions" in options ? 60 : 600
+          let completed = 0
+          yield* host(options, (label) =>
+            label === "callee" ? Effect.sleep("1 millis") : Effect.gen(function*() {
+              const callee = yield* worker(`callee ${Number(label) % 20}`)
+              // The cast keeps the call from running inline.
+              yield* callee.cast("Act", "callee")
+              yield* callee.call("ActNow", "callee")
+              completed++
+            }))
+          yield* Tenant.transact(
+            Effect.forEach(Array.range(1, callers), (id) => Worker.castTx("Act", `${id}`, { tuid: [id] }))
+          )
+          yield* untilTrue(() => completed === callers)
+        })
+      )
+    }
+    test(
+      "at maxActions a host takes no further messages, logs and counts that, and resumes when an action finishes",
+      Effect.gen(function*() {
+        const gate = yield* makeGate
+        const logs = captureLogs()
+        const before = yield* limitsReached("maxActions")
+        yield* Effect.provide(host({ concurrency: 1, maxActions: 2 }, gate.run), logs.layer)
+        for (const id of [1, 2, 3]) yield* Effect.flatMap(worker(id), (client) => client.cast("Act", ""))
+        yield* untilTrue(() => gate.entered === 2)
+        const inline = yield* worker(4)
+        const call = yield* Effect.forkChild(inline.call("ActNow", ""))
+        yield* until(inline.queueLength, (length) => length === 1)
+        yield* idle
+        assert.strictEqual(gate.entered, 2)
+        assert.strictEqual(logs.count("the host has reached maxActions"), 1)
+        assert.strictEqual(yield* limitsReached("maxActions"), before + 1)
+        yield* gate.release
+        yield* Fiber.join(call)
+        yield* untilTrue(() => gate.entered === 4)
+      })
+    )
+    test(
+      "reaching maxLocked is logged and counted, and an expired lock frees its permit",
+      Effect.gen(function*() {
+        const gate = yield* makeGate
+        const logs = captureLogs()
+        const before = yield* limitsReached("maxLocked")
+        const run = (label: string) => label === "locked" ? gate.run() : Effect.void
+        yield* Effect.provide(host({ maxLocked: 1, lockTimeout: "1 second" }, run), logs.layer)
+        for (const id of [1, 2]) yield* Effect.flatMap(worker(id), (client) => client.cast("Lock"))
+        yield* untilTrue(() => gate.entered === 2)
+        assert.strictEqual(logs.count("the host has reached maxLocked"), 1)
+        assert.isAbove(yield* limitsReached("maxLocked"), before)
+      })
+    )
+  })
+})

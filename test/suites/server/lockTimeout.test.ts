@@ -1,0 +1,78 @@
+/** Tests that `lockTimeout` bounds how long a lock is held when only the lock's owner runs the server (rule R18). */
+import { assert, describe } from "@effect/vitest"
+import { Deferred, Effect, Fiber } from "effect"
+import { storeSuite } from "../store.ts"
+import { finishWork, type LockedHandler, LockServer, startLockServer } from "./lockServer.ts"
+import { makeTests, until } from "./support.ts"
+
+const lockTimeout = "500 millis"
+
+/** Creates a locked handler that hangs in its first `times` runs. */
+const makeHangingHandler = (times: number, hang: Effect.Effect<never> = Effect.never) => {
+  const events: Array<string> = []
+  let runs = 0
+  const locked: LockedHandler = (item, state, context) =>
+    Effect.suspend(() => {
+      events.push(`attempt ${context.attempt}`)
+      return ++runs > times
+        ? Effect.succeed(finishWork(item, state, context))
+        : Effect.onInterrupt(hang, () => Effect.sync(() => events.push("interrupted")))
+    })
+  return { events, locked }
+}
+
+storeSuite((name, backend) => {
+  const test = makeTests(backend, "lock timeout")
+
+  describe(`${name}: lockTimeout without another consumer`, () => {
+    for (const [path, consumeK] of [["an inline", 1], ["a queued", 2]] as const) {
+      test(
+        `the lock of ${path} call expires, its handler is interrupted and the call is handled again`,
+        Effect.gen(function*() {
+          const { events, locked } = makeHangingHandler(1)
+          const server = yield* startLockServer(locked, { lockTimeout, consumeK })
+          assert.strictEqual(yield* server.call("Work", { item: "a" }), "a 2")
+          assert.deepStrictEqual(events, ["attempt 1", "interrupted", "attempt 2"])
+        })
+      )
+    }
+    test(
+      "a lock expires even if its handler cannot be interrupted",
+      Effect.gen(function*() {
+        const { locked } = makeHangingHandler(1, Effect.uninterruptible(Effect.never))
+        const server = yield* startLockServer(locked, { lockTimeout })
+        yield* server.cast("WorkCast", { item: "a" })
+        yield* until(server.state, (state) => state?.log.includes("done a") === true)
+      })
+    )
+    for (const consume of [true, false]) {
+      test(
+        `the lock of a priority call expires, and its sender receives LockFenced (consume ${consume})`,
+        Effect.gen(function*() {
+          const { events, locked } = makeHangingHandler(1)
+          const server = yield* startLockServer(locked, { lockTimeout, consume })
+          const error = yield* Effect.flip(server.priorityCall("Work", { item: "a" }))
+          assert.strictEqual(error._tag, "LockFenced")
+          assert.deepStrictEqual(events, ["attempt 1", "interrupted"])
+          assert.isFalse(yield* server.locked)
+        })
+      )
+    }
+    test(
+      "a message whose locked handler always hangs is dead-lettered, and the dead-letter handler runs",
+      Effect.gen(function*() {
+        const { locked } = makeHangingHandler(Infinity)
+        const reported = yield* Deferred.make<number>()
+        const server = yield* startLockServer(locked, { lockTimeout, deadLetterThreshold: 2 }).pipe(
+          Effect.provide(
+            LockServer.layerDeadLetter(({ attempts }) => Effect.asVoid(Deferred.succeed(reported, attempts)))
+          )
+        )
+        const call = yield* Effect.forkChild(Effect.flip(server.call("Work", { item: "a" })))
+        assert.strictEqual(yield* Deferred.await(reported), 2)
+        assert.strictEqual((yield* Fiber.join(call))._tag, "DeadLettered")
+        assert.strictEqual(yield* server.call("Count", { by: 1 }), 1)
+      })
+    )
+  })
+})
