@@ -83,10 +83,13 @@ const makeFleet = Effect.fnUntraced(function*(world: World) {
 type Fleet = Effect.Success<ReturnType<typeof makeFleet>>
 
 const test = (title: string, body: (fleet: Fleet) => Effect.Effect<void, unknown, Tenant.Tenant | Scope.Scope>) =>
-  it.live(`${title} (seed ${SEED})`, () =>
-    run({ seed: SEED }, (world) => Effect.provide(Effect.flatMap(makeFleet(world), body), Layer.fresh(tenant))).pipe(
-      Effect.provide(Logger.layer([]))
-    ))
+  it.live(
+    title,
+    () =>
+      run({ seed: SEED }, (world) => Effect.provide(Effect.flatMap(makeFleet(world), body), Layer.fresh(tenant))).pipe(
+        Effect.provide(Logger.layer([]))
+      )
+  )
 
 const settle = Effect.sleep("300 millis")
 
