@@ -42,11 +42,13 @@ export interface Activation {
   readyMarker: string
   /** True if a new ready marker arrived during the current turn (invariant 3). */
   wasNotified: boolean
+  /** True if the last turn found the server locked (invariant 6). */
+  isAwaitingLock: boolean
   /** Monotonic time of the last notification from another process. */
   remoteWorkMillis: number
   /** Monotonic time until which turns leave the ready marker in place (`KEEP_MARKER_MILLIS`). */
   keepMarkerUntilMillis: number
-  /** Number of direct messages in progress. They prevent passivation (invariant 6). */
+  /** Number of direct messages in progress. They prevent passivation. */
   pinCount: number
   /** Cancels the timer that ends a suspension. */
   cancelTimer: (() => void) | undefined
@@ -72,6 +74,7 @@ export const makeActivation = (packed: Uint8Array, tuid: Tuple.Tuple, status: Ac
   status,
   readyMarker: "",
   wasNotified: false,
+  isAwaitingLock: false,
   remoteWorkMillis: -Infinity,
   keepMarkerUntilMillis: -Infinity,
   pinCount: 0,
@@ -95,6 +98,6 @@ export const recordRemoteWork = (activation: Activation, nowMillis: number): voi
   activation.remoteWorkMillis = nowMillis
 }
 
-/** Returns whether the activation has work in progress that prevents its passivation (invariant 6). */
+/** Returns whether the activation has work in progress that prevents its passivation. */
 export const isInUse = ({ pinCount, resident }: Activation): boolean =>
   pinCount > 0 || resident?.server.inFlight.isIdle === false

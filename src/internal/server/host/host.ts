@@ -16,8 +16,8 @@
  *    there is capacity.
  * 5. At most `maxLocked` locked sections run at a time. If no lock permit is free, a batch ends before a message that
  *    may lock, and the server waits for a permit (`limits.ts`). No turn starts while `maxActions` actions run.
- * 6. An idle activation only caches the server's state. It is passivated after `idleTimeToLive`, or when more than
- *    `maxResident` are idle. An activation with an action, a call or a lock in progress is never passivated (rule H4).
+ * 6. A server that is now placed on another host gets no further turn, unless this host is already waiting for its lock
+ *    to expire. The new host would have to start that wait again if it cannot trust the lock's timestamp.
  */
 import type * as Cause from "effect/Cause"
 import * as Clock from "effect/Clock"
@@ -46,21 +46,18 @@ import { shutDown } from "../consumer/shutdown.ts"
 import type { TurnError } from "../consumer/supervisor.ts"
 import { cancelWatches } from "../consumer/turn.ts"
 import type { Behaviour } from "../definition/model.ts"
-import { resetGauges } from "../dispatch/gauges.ts"
-import { type HostServices, isEnded, type ServerInstance, signalShutdown, stop } from "../dispatch/instance.ts"
+import { type HostServices, signalShutdown, stop } from "../dispatch/instance.ts"
 import { validateTuid } from "../storage/layout.ts"
 import { getIndexKeys, hash } from "../storage/readyIndex.ts"
 import {
   type Activation,
   type HostConfig,
-  isInUse,
   makeActivation,
-  makeResident,
   recordRemoteWork,
   type ResidentServer
 } from "./activation.ts"
+import { ActivationTable } from "./activationTable.ts"
 import { AlarmWatcher } from "./alarmWatcher.ts"
-import { IdleCache } from "./idleCache.ts"
 import { LockPermits, makeActionLimit, makeLimitReporter } from "./limits.ts"
 import { Membership } from "./membership.ts"
 import { type OfferSource, ReadyWatcher } from "./readyWatcher.ts"
@@ -85,11 +82,7 @@ export class Host implements LocalHost {
   readonly #membership: Membership
   readonly #alarms: AlarmWatcher
   readonly #watcher: ReadyWatcher
-  readonly #activations = new Map<string, Activation>()
-  /** Idle activations with a cached state (invariant 6). */
-  readonly #idleCache: IdleCache
-  /** Stopped instances that were replaced while they still had work in flight. */
-  #replaced: Array<ServerInstance> = []
+  readonly #activations: ActivationTable
   readonly #runQueue: RunQueue<Activation>
   readonly #lockPermits: LockPermits<Activation>
   readonly #reportMaxLocked: () => void
@@ -104,7 +97,6 @@ export class Host implements LocalHost {
     this.#config = { ...config, context }
     this.#name = behaviour.definition.name
     this.#clock = Context.get(context, Clock.Clock)
-    this.#idleCache = new IdleCache(options, (activation) => this.#passivate(activation))
     this.#runQueue = new RunQueue(options.concurrency, () => this.#now())
     this.#lockPermits = new LockPermits(options.maxLocked, (waiter) => this.#enqueue(waiter, waiter.readyMarker))
     this.#reportMaxLocked = makeLimitReporter(this.#name, context, "maxLocked")
@@ -114,6 +106,7 @@ export class Host implements LocalHost {
       tryAcquireLockPermit: () => this.#lockPermits.tryAcquireSpare(),
       actionLimit: makeActionLimit(options.maxActions, reportMaxActions, () => this.#startTurns())
     }
+    this.#activations = new ActivationTable(this.#config, this.#hostServices)
     this.#membership = Membership.of(tenant)
     this.#alarms = new AlarmWatcher(tenant, behaviour.definition)
     this.#watcher = new ReadyWatcher({
@@ -157,7 +150,7 @@ export class Host implements LocalHost {
 
   /** Schedules a ready server. Returns false if it needs a new activation, and cannot or may not get one. */
   #offer(packed: Uint8Array, readyMarker: string, source: OfferSource, mayActivate: boolean): boolean {
-    let activation = this.#activations.get(Bytes.toLatin1(packed))
+    let activation = this.#activations.get(packed)
     if (activation === undefined) {
       if (!mayActivate || this.#runQueue.size >= MAX_RUN_QUEUE_SIZE) return false
       const tuid = Result.getOrUndefined(Tuple.unpackResult(packed))
@@ -182,9 +175,7 @@ export class Host implements LocalHost {
     activation.cancelTimer?.()
     activation.cancelTimer = undefined
     activation.readyMarker = readyMarker
-    activation.status = "queued"
-    this.#activations.set(activation.id, activation)
-    this.#idleCache.delete(activation)
+    this.#activations.markQueued(activation)
     this.#lockPermits.waiters.delete(activation)
     this.#runQueue.push(activation, activation.resident?.supervisor.isRestarting === true)
     this.#startTurns()
@@ -197,9 +188,9 @@ export class Host implements LocalHost {
   #onMembershipChange(): void {
     const { hostIds, selfId } = this.#membership.liveHosts(this.#name)
     this.#watcher.setHosts(selfId, hostIds)
-    for (const activation of this.#idleCache.activations) {
-      if (!isInUse(activation) && !this.isPreferred(activation.hash)) this.#passivate(activation)
-    }
+    this.#activations.passivateIdle((activation) => !this.isPreferred(activation.hash))
+    // A waiter that is handed over does not pass its lock permit on, so all waiters try again.
+    for (const waiter of Array.from(this.#lockPermits.waiters)) this.#enqueue(waiter, waiter.readyMarker)
   }
 
   // --- Scheduling ---
@@ -209,13 +200,13 @@ export class Host implements LocalHost {
     while (!this.#isClosed && !this.#hostServices.actionLimit.isReached()) {
       const activation = this.#runQueue.take()
       if (activation === undefined) break
-      if (!this.isPreferred(activation.hash)) {
+      if (!this.isPreferred(activation.hash) && !activation.isAwaitingLock) {
         this.#handOver(activation)
         continue
       }
       activation.status = "running"
-      activation.wasNotified = false
-      const resident = this.#getResident(activation)
+      activation.wasNotified = activation.isAwaitingLock = false
+      const resident = this.#activations.getResident(activation)
       resident.consumer.mayClearMarker = this.#now() >= activation.keepMarkerUntilMillis
       resident.server.inFlight.enter()
       trackStackDepth(resident.forkTurn ??= this.#makeForkTurn(activation, resident))
@@ -223,13 +214,13 @@ export class Host implements LocalHost {
     if (this.#runQueue.size < MAX_RUN_QUEUE_SIZE / 2) this.#watcher.onCapacity()
   }
 
-  /** Leaves a server that is now placed elsewhere to its new host, which will find its ready marker. */
+  /** Leaves a server that is now placed elsewhere to its new host, which will find its ready marker (invariant 6). */
   #handOver(activation: Activation): void {
     this.#runQueue.release(activation)
     this.#watcher.handOver()
     // The marker must count as new if the server returns to this host.
     activation.readyMarker = ""
-    this.#markIdle(activation)
+    this.#activations.markIdle(activation)
   }
 
   #releaseSlot(activation: Activation): void {
@@ -273,6 +264,7 @@ export class Host implements LocalHost {
     switch (batch._tag) {
       case "Idle":
         cancelWatches(batch)
+        activation.isAwaitingLock = batch.undecodable === undefined
         return this.#suspend(activation, batch.dueMillis)
       case "NoLockPermit":
         activation.status = "suspended"
@@ -280,7 +272,7 @@ export class Host implements LocalHost {
         return this.#lockPermits.addWaiter(activation)
       case "Processed":
       case "Empty":
-        if (batch.isMarkerCleared && !activation.wasNotified) return this.#markIdle(activation)
+        if (batch.isMarkerCleared && !activation.wasNotified) return this.#activations.markIdle(activation)
         if (batch._tag === "Empty" || batch.isDrained) {
           return this.#suspend(activation, Math.max(0, activation.keepMarkerUntilMillis - this.#now()))
         }
@@ -313,54 +305,10 @@ export class Host implements LocalHost {
     activation.cancelTimer = setSharedTimeout(this.#clock, this.#config.context, delayMillis, EXACT_RESOLUTION, resume)
   }
 
-  // --- Activations ---
+  // --- Direct messages ---
 
-  #getResident(activation: Activation): ResidentServer {
-    const { resident } = activation
-    if (resident !== undefined) {
-      if (!isEnded(resident.server)) return resident
-      this.#replaced = [...this.#replaced, resident.server].filter((server) => !server.inFlight.isIdle)
-    }
-    return activation.resident = makeResident(this.#config, this.#hostServices, activation.tuid)
-  }
-
-  /** Marks an activation idle and keeps its state cached (invariant 6). */
-  #markIdle(activation: Activation): void {
-    const server = activation.resident?.server
-    activation.status = "idle"
-    if (server === undefined || isEnded(server) && !isInUse(activation)) return this.#passivate(activation)
-    resetGauges(server)
-    this.#idleCache.add(activation, this.#clock)
-  }
-
-  /** Drops an idle activation from memory. */
-  #passivate(activation: Activation): void {
-    this.#idleCache.delete(activation)
-    this.#activations.delete(activation.id)
-    if (activation.resident !== undefined) stop(activation.resident.server, "the idle server was passivated")
-  }
-
-  /**
-   * Returns the server's instance for a direct message, activating it if necessary. The activation is not passivated
-   * until `release` is called.
-   */
-  pin(tuid: Tuple.Tuple): { readonly server: ServerInstance; readonly release: () => void } {
-    const packed = Tuple.pack(tuid)
-    const id = Bytes.toLatin1(packed)
-    let activation = this.#activations.get(id)
-    if (activation === undefined) {
-      activation = makeActivation(packed, tuid, "idle")
-      this.#activations.set(id, activation)
-    }
-    const pinned = activation
-    pinned.pinCount++
-    return {
-      server: this.#getResident(pinned).server,
-      release: () => {
-        pinned.pinCount--
-        if (pinned.status === "idle") this.#markIdle(pinned)
-      }
-    }
+  pin(tuid: Tuple.Tuple): ReturnType<ActivationTable["pin"]> {
+    return this.#activations.pin(tuid)
   }
 
   get definition(): Behaviour["definition"] {
@@ -386,7 +334,7 @@ export class Host implements LocalHost {
       yield* this.#watcher.start
       yield* Effect.forkScoped(Effect.raceFirst(this.#alarms.run, this.#closing.await))
       yield* Effect.forkScoped(
-        keepRunning("hosts", `${this.#name}: the host's idle cache eviction`, this.#idleCache.evictionLoop)
+        keepRunning("hosts", `${this.#name}: the host's idle cache eviction`, this.#activations.evictionLoop)
       )
     })
   }
@@ -397,13 +345,12 @@ export class Host implements LocalHost {
       this.#isClosed = true
       this.#closing.openUnsafe()
       signalShutdown(this.#hostServices, { reason: CLOSED_REASON, killed: false })
-      const servers = [...this.#replaced]
       if (this.#alarms.hasAlarm) this.#watcher.handOver()
-      for (const { cancelTimer, resident, status } of this.#activations.values()) {
+      for (const { cancelTimer, status } of this.#activations.all) {
         cancelTimer?.()
         if (status !== "idle") this.#watcher.handOver()
-        if (resident !== undefined) servers.push(resident.server)
       }
+      const { servers } = this.#activations
       for (const server of servers) stop(server, CLOSED_REASON)
       const busy = servers.filter((server) => !server.inFlight.isIdle)
       const ended = Effect.forEach(busy, (server) => shutDown(server, CLOSED_REASON), { concurrency: "unbounded" })

@@ -46,8 +46,11 @@ const HEARTBEATS_PER_TIMEOUT = 5
 /** Maximum number of intervals for which one heartbeat counts. The excess allows for the transaction's duration. */
 const MAX_COUNTED_INTERVALS = 1.5
 
-/** First interval while a peer is not yet live. It doubles up to the normal interval. */
-const INITIAL_INTERVAL_MILLIS = 25
+/**
+ * Delay between a layer's first two heartbeats, in which its peers can notice it and renew their rows. While a peer is
+ * not yet live, the delay doubles up to the normal interval.
+ */
+const INITIAL_INTERVAL_MILLIS = 200
 
 /** Maximum number of rows to read. This also limits the number of processes that can host one tenant. */
 const MAX_ROWS = 10_000
@@ -131,19 +134,17 @@ export class Membership {
       this.#hosts.set(name, { timeoutMillis, onChange })
       // If this heartbeat fails, the loop retries it.
       yield* Effect.ignore(this.#heartbeat())
-      const loop = withWatchLoop(
-        this.#tenant,
-        (watchLoop) =>
-          backgroundLoop(
-            { component: "hosts", name: "the host heartbeat" },
-            watchLoop.iterate(this.#heartbeat(watchLoop))
-          )
+      const options = { component: "hosts", name: "the host heartbeat" } as const
+      const run = withWatchLoop(this.#tenant, (loop) => backgroundLoop(options, loop.iterate(this.#heartbeat(loop))))
+      const fork = Effect.forkIn(
+        Effect.delay(run, Math.min(INITIAL_INTERVAL_MILLIS, this.#intervalMillis)),
+        this.#tenant.scope
       )
-      yield* this.#lock.withPermit(Effect.suspend(() =>
-        this.#fiber !== undefined
-          ? Effect.void
-          : Effect.map(Effect.forkIn(loop, this.#tenant.scope), (fiber) => void (this.#fiber = fiber))
-      ))
+      yield* this.#lock.withPermit(
+        Effect.suspend(() =>
+          this.#fiber === undefined ? Effect.map(fork, (fiber) => void (this.#fiber = fiber)) : Effect.void
+        )
+      )
     })
   }
 

@@ -1,0 +1,121 @@
+/**
+ * The activations of a host, and their server instances.
+ *
+ * Owner: the host.
+ *
+ * 1. An idle activation only caches the server's state. It is passivated after `idleTimeToLive`, or when more than
+ *    `maxResident` are idle. An activation with an action, a call or a lock in progress is never passivated (rule H4).
+ * 2. An instance that has stopped is replaced when it is next needed. Shutdown still waits for its in-flight work.
+ */
+import * as Clock from "effect/Clock"
+import * as Context from "effect/Context"
+import type * as Effect from "effect/Effect"
+import * as Tuple from "../../../Tuple.ts"
+import * as Bytes from "../../encoding/bytes.ts"
+import { resetGauges } from "../dispatch/gauges.ts"
+import { type HostServices, isEnded, type ServerInstance, stop } from "../dispatch/instance.ts"
+import {
+  type Activation,
+  type HostConfig,
+  isInUse,
+  makeActivation,
+  makeResident,
+  type ResidentServer
+} from "./activation.ts"
+import { IdleCache } from "./idleCache.ts"
+
+export class ActivationTable {
+  readonly #config: HostConfig
+  readonly #hostServices: HostServices
+  readonly #clock: Clock.Clock
+  readonly #byId = new Map<string, Activation>()
+  readonly #idleCache: IdleCache
+  /** Stopped instances that were replaced while they still had work in flight (invariant 2). */
+  #replaced: Array<ServerInstance> = []
+
+  constructor(config: HostConfig, hostServices: HostServices) {
+    this.#config = config
+    this.#hostServices = hostServices
+    this.#clock = Context.get(config.context, Clock.Clock)
+    this.#idleCache = new IdleCache(config.options, (activation) => this.#passivate(activation))
+  }
+
+  get all(): Iterable<Activation> {
+    return this.#byId.values()
+  }
+
+  /** All instances that may have work in flight. */
+  get servers(): ReadonlyArray<ServerInstance> {
+    return [...this.#replaced, ...Array.from(this.all).flatMap(({ resident }) => resident?.server ?? [])]
+  }
+
+  get evictionLoop(): Effect.Effect<never> {
+    return this.#idleCache.evictionLoop
+  }
+
+  get(packedTuid: Uint8Array): Activation | undefined {
+    return this.#byId.get(Bytes.toLatin1(packedTuid))
+  }
+
+  /** Adds an activation that has work, or takes it out of the idle cache. */
+  markQueued(activation: Activation): void {
+    activation.status = "queued"
+    this.#byId.set(activation.id, activation)
+    this.#idleCache.delete(activation)
+  }
+
+  /** Passivates the idle activations that satisfy `predicate`. */
+  passivateIdle(predicate: (activation: Activation) => boolean): void {
+    for (const activation of this.#idleCache.activations) {
+      if (!isInUse(activation) && predicate(activation)) this.#passivate(activation)
+    }
+  }
+
+  getResident(activation: Activation): ResidentServer {
+    const { resident } = activation
+    if (resident !== undefined) {
+      if (!isEnded(resident.server)) return resident
+      this.#replaced = [...this.#replaced, resident.server].filter((server) => !server.inFlight.isIdle)
+    }
+    return activation.resident = makeResident(this.#config, this.#hostServices, activation.tuid)
+  }
+
+  /** Marks an activation idle and keeps its state cached (invariant 1). */
+  markIdle(activation: Activation): void {
+    const server = activation.resident?.server
+    activation.status = "idle"
+    if (server === undefined || isEnded(server) && !isInUse(activation)) return this.#passivate(activation)
+    resetGauges(server)
+    this.#idleCache.add(activation, this.#clock)
+  }
+
+  /** Drops an idle activation from memory. */
+  #passivate(activation: Activation): void {
+    this.#idleCache.delete(activation)
+    this.#byId.delete(activation.id)
+    if (activation.resident !== undefined) stop(activation.resident.server, "the idle server was passivated")
+  }
+
+  /**
+   * Returns the server's instance for a direct message, activating it if necessary. The activation is not passivated
+   * until `release` is called.
+   */
+  pin(tuid: Tuple.Tuple): { readonly server: ServerInstance; readonly release: () => void } {
+    const packed = Tuple.pack(tuid)
+    const id = Bytes.toLatin1(packed)
+    let activation = this.#byId.get(id)
+    if (activation === undefined) {
+      activation = makeActivation(packed, tuid, "idle")
+      this.#byId.set(id, activation)
+    }
+    const pinned = activation
+    pinned.pinCount++
+    return {
+      server: this.getResident(pinned).server,
+      release: () => {
+        pinned.pinCount--
+        if (pinned.status === "idle") this.markIdle(pinned)
+      }
+    }
+  }
+}
