@@ -114,6 +114,19 @@ describe("a watch loop", () => {
       assert.strictEqual(armed.size, 1)
     }))
 
+  it.effect("does not wait for a key that only a failed attempt named", () =>
+    Effect.gen(function*() {
+      const { key, start } = yield* setup
+      let runs = 0
+      const { results } = yield* start((tx, loop) => {
+        if (++runs !== 3) loop.watch(tx, key)
+        if (runs === 1) loop.wake()
+        if (runs === 2) tx.fail(new BackendError.Conflict({ message: "conflict" }))
+        return runs
+      })
+      assert.deepStrictEqual(results, [1, 3, 4])
+    }))
+
   it.effect("fails when the store can no longer watch a key, and cancels its other watches", () =>
     Effect.gen(function*() {
       const { armed, keys, start } = yield* setup

@@ -36,7 +36,7 @@ interface WatchedKey {
   attempt: Attempt | undefined
   /** Whether the key may have changed since `request` was created. */
   hasFired: boolean
-  /** Whether the current iteration has named the key. */
+  /** Whether a committed attempt of the current iteration has named the key. */
   isNamed: boolean
 }
 
@@ -93,7 +93,12 @@ export class WatchLoop {
    */
   watch(tx: Attempt, key: Uint8Array): boolean {
     const watched = this.#getWatched(key)
-    watched.isNamed = true
+    tx.onCommit.push(() => {
+      watched.isNamed = true
+      // An attempt that has already ended had an unknown commit result, so the driver may have discarded its watches.
+      if (tx.isAborted()) this.wake()
+      else watched.attempt = undefined
+    })
     if (watched.attempt === tx) return true
     if (watched.request !== undefined && watched.attempt === undefined && !watched.hasFired) return false
     cancelWatch(watched)
@@ -107,7 +112,6 @@ export class WatchLoop {
     watched.request = request
     watched.attempt = tx
     tx.watch(request)
-    this.#armOnCommit(tx, watched)
     return true
   }
 
@@ -116,7 +120,10 @@ export class WatchLoop {
     this.#getWatched(key)
   }
 
-  /** Makes the iteration wait, for at most `millis` from now. The earliest deadline of an iteration applies. */
+  /**
+   * Makes the iteration wait, for at most `millis` from now. The earliest deadline of an iteration applies. Call it
+   * after the transaction, because a retry does not undo it.
+   */
   wakeAfter(millis: number): void {
     this.#deadlineMillis = Math.min(this.#deadlineMillis ?? Infinity, this.#now() + millis)
   }
@@ -155,14 +162,6 @@ export class WatchLoop {
     }
     this.#keys.set(keyString, watched)
     return watched
-  }
-
-  #armOnCommit(tx: Attempt, watched: WatchedKey): void {
-    tx.onCommit.push(() => {
-      // An attempt that has already ended had an unknown commit result, so the driver may have discarded its watches.
-      if (tx.isAborted()) this.wake()
-      else watched.attempt = undefined
-    })
   }
 
   #remove(keyString: string, watched: WatchedKey): void {
