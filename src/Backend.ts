@@ -254,6 +254,8 @@ export class Backend extends Context.Service<Backend, {
    * markers to make its retries idempotent.
    */
   readonly commitCanBeUnknown: boolean
+  /** Whether every read is a round trip to another process. If so, the library reads ahead to save round trips. */
+  readonly isRemote: boolean
   readonly begin: Effect.Effect<DriverTransaction, BackendError>
   readonly directory: Directory
   /** The in-process notifier, shared by all layers on the same store. */

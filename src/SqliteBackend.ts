@@ -171,6 +171,7 @@ export const layer = (options: Options): Layer.Layer<Backend, BackendError> =>
         name: "sqlite",
         processId: globalThis.crypto.getRandomValues(new Uint8Array(16)),
         commitCanBeUnknown: false,
+        isRemote: false,
         begin: session.begin,
         directory: Directory.make(session.begin),
         notifier: store.signals,

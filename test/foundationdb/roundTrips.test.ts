@@ -17,6 +17,7 @@ interface RoundTripLog {
 const remoteBackend = (backend: Backend.Backend["Service"], log: RoundTripLog): Backend.Backend["Service"] => ({
   ...backend,
   commitCanBeUnknown: true,
+  isRemote: true,
   begin: Effect.map(backend.begin, (driver): Backend.DriverTransaction => {
     let roundTrips = 0
     let pendingReads = 0

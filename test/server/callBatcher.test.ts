@@ -24,6 +24,7 @@ const failing = (reason: BackendError.Reason) => Effect.fail(new BackendError.Ba
 const remoteBackend = (memory: Backend.Backend["Service"], remote: RemoteStore): Backend.Backend["Service"] => ({
   ...memory,
   commitCanBeUnknown: true,
+  isRemote: true,
   begin: Effect.map(memory.begin, (driver): Backend.DriverTransaction => ({
     readVersion: driver.readVersion,
     get: (key) => driver.get(key),

@@ -46,7 +46,10 @@ const senders = {
 
 /** A backend whose commit results can be unknown, so that transactions write commit markers. */
 const store = Layer.provide(
-  Layer.effect(Backend.Backend, Effect.map(Backend.Backend, (memory) => ({ ...memory, commitCanBeUnknown: true }))),
+  Layer.effect(
+    Backend.Backend,
+    Effect.map(Backend.Backend, (memory) => ({ ...memory, commitCanBeUnknown: true, isRemote: true }))
+  ),
   MemoryBackend.layer
 )
 

@@ -10,6 +10,7 @@
  *    R4).
  */
 import * as Effect from "effect/Effect"
+import type { KeyValue } from "../../Backend.ts"
 import type { Transaction } from "../../Transaction.ts"
 import * as Tuple from "../../Tuple.ts"
 import * as Bytes from "../encoding/bytes.ts"
@@ -109,6 +110,40 @@ export const peek = (
     Chunks.peek(tx, first === undefined ? keys.allItems : { begin: first, end: keys.allItems.end }, limit),
     (values) => values.map((value) => toItem(keys, value))
   )
+
+/** Maximum number of rows in one read of `peekBatch`. A row can have `CHUNK_BYTES`, so this bounds the read's size. */
+const PAGE_ROWS = 100
+
+/** Size after which `peekBatch` reads no further page. */
+const MAX_PEEK_BYTES = 2_000_000
+
+/** The first items of a queue. `isEnd` is true if no item follows them. */
+export interface QueueHead {
+  readonly items: ReadonlyArray<Item>
+  readonly isEnd: boolean
+}
+
+/**
+ * Like `peek`, but bounded in bytes for any `limit`, and reports whether it reached the end. A short queue takes one
+ * read.
+ */
+export const peekBatch = (tx: Attempt, keys: QueueKeys, limit: number): Effect.Effect<QueueHead> => {
+  const { begin, end } = keys.allItems
+  const readPage = (earlier: ReadonlyArray<KeyValue>, rowLimit: number): Effect.Effect<QueueHead> => {
+    const from = earlier.length === 0 ? begin : Bytes.keyAfter(earlier.at(-1)!.key)
+    return Effect.flatMapEager(tx.getRange(from, end, { limit: rowLimit, snapshot: true }), (page) => {
+      const rows = earlier.length === 0 ? page : [...earlier, ...page]
+      const isLastPage = page.length < rowLimit
+      const values = Chunks.assemble(rows, isLastPage)
+      const isEnough = isLastPage || values.length >= limit ||
+        values.length > 0 && rows.reduce((bytes, row) => bytes + row.value.length, 0) > MAX_PEEK_BYTES
+      if (!isEnough) return readPage(rows, PAGE_ROWS)
+      const items = values.slice(0, limit).map((value) => toItem(keys, value))
+      return Effect.succeed({ items, isEnd: isLastPage && values.length <= limit })
+    })
+  }
+  return readPage([], Math.min(PAGE_ROWS, limit + 1))
+}
 
 /**
  * Dequeues items that `peek` returned in the same transaction. Read conflicts prevent two consumers from taking the

@@ -53,12 +53,16 @@ export class TimeSlicer {
 
   /** Returns whether the time slice is used up or other fibers are waiting (invariants 1 and 2). */
   isOver(): boolean {
+    return this.isUsedUp() || this.#waiters.size > 0
+  }
+
+  isUsedUp(): boolean {
     const now = this.#eventLoop.nowMillis()
     if (this.#startMillis === undefined) {
       this.#startMillis = now
       this.#schedule()
     }
-    return this.#waiters.size > 0 || now - this.#startMillis > TIME_SLICE_MILLIS
+    return now - this.#startMillis > TIME_SLICE_MILLIS
   }
 
   #schedule(): void {
@@ -114,6 +118,9 @@ export const isManualClock = (clock: Clock.Clock): boolean => getSlicer(clock) =
 
 /** Returns whether the caller should wait for `nextTimeSlice` before it does more work. */
 export const isTimeSliceOver = (clock: Clock.Clock): boolean => getSlicer(clock)?.isOver() === true
+
+/** Like `isTimeSliceOver`, for work that has already started and may use the rest of the slice ahead of the waiters. */
+export const isTimeSliceUsedUp = (clock: Clock.Clock): boolean => getSlicer(clock)?.isUsedUp() === true
 
 /** Completes in a later event loop iteration, after all earlier waiters have resumed. */
 export const nextTimeSlice: Effect.Effect<void> = Clock.clockWith((clock) => getSlicer(clock)?.next ?? Effect.void)

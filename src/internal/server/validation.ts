@@ -75,7 +75,10 @@ export const checkStartOptions = (
   server: string,
   options: Options & { readonly tuid: Tuple.Tuple }
 ): Effect.Effect<Model.Options, InvalidOption> =>
-  Effect.map(parse(server, START_RULES, options ?? null), (parsed) => ({ ...parsed, tuid: options.tuid }))
+  Effect.map(
+    parse(server, START_RULES, options ?? null),
+    (parsed) => ({ ...parsed, tuid: options.tuid, isAdaptive: false })
+  )
 
 /** Validates the options of `layerHost` and applies the defaults. */
 export const checkHostOptions = (
@@ -86,7 +89,7 @@ export const checkHostOptions = (
   return Effect.flatMap(parse(server, HOST_RULES, options), (parsed) => {
     const unsupported = ["consume", "reset", "tuid"].find((option) => option in options)
     return unsupported === undefined
-      ? Effect.succeed(parsed)
+      ? Effect.succeed({ ...parsed, isAdaptive: options.consumeK === undefined })
       : invalid(server, unsupported, "is not supported by layerHost; remove it")
   })
 }

@@ -140,7 +140,7 @@ export const withFaults = (
       }
     })
   )
-  return { ...backend, processId, commitCanBeUnknown: true, begin }
+  return { ...backend, processId, commitCanBeUnknown: true, isRemote: true, begin }
 }
 
 const readWithFaults = <A>(

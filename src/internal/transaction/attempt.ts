@@ -121,6 +121,7 @@ export class Attempt {
   #readRanges: Map<string, KeyRange> | undefined
   readonly #watches: Array<WatchRequest> = []
   #prefetched: Map<string, Uint8Array | undefined> | undefined
+  #prefetchedRows: { readonly low: string; readonly high: string; readonly rows: ReadonlyArray<KeyValue> } | undefined
   #locals: Map<symbol, unknown> | undefined
   readonly #participants: Array<SavepointParticipant> = []
   /** Functions that restore each participant to the state in which it was registered. */
@@ -233,11 +234,10 @@ export class Attempt {
 
   /**
    * Reads several keys concurrently and caches them for later `get` calls, which saves round trips to a remote store.
-   * Does nothing on an in-process store, which is recognised by `commitCanBeUnknown` being false. The read conflict on
-   * a key is added by the later `get`, not here.
+   * Does nothing on an in-process store. The read conflict on a key is added by the later `get`, not here.
    */
   prefetch(keys: () => ReadonlyArray<Uint8Array>): Effect.Effect<void> {
-    if (!this.keyspace.backend.commitCanBeUnknown) return Effect.void
+    if (!this.keyspace.backend.isRemote) return Effect.void
     if (this.isAborted()) return this.#die()
     const prefetched = this.#prefetched ??= new Map()
     const missing = keys().filter((key) => !prefetched.has(Bytes.toLatin1(key)))
@@ -252,12 +252,26 @@ export class Attempt {
 
   /** Like `prefetch`, for the first `limit` keys of a range. */
   prefetchRange(range: () => KeyRange, limit: number): Effect.Effect<void> {
-    if (!this.keyspace.backend.commitCanBeUnknown) return Effect.void
+    if (!this.keyspace.backend.isRemote) return Effect.void
     if (this.isAborted()) return this.#die()
     const prefetched = this.#prefetched ??= new Map()
     const { begin, end } = range()
     return Effect.mapEager(this.#trackRead(this.driver.getRange(begin, end, { limit, reverse: false })), (rows) => {
       for (const { key, value } of rows) prefetched.set(Bytes.toLatin1(key), value)
+    })
+  }
+
+  /**
+   * Like `prefetch`, for a later `getRange` of exactly this range without a limit. It has no effect if the range has
+   * `maxRows` rows or more.
+   */
+  prefetchRows(range: KeyRange, maxRows: number): Effect.Effect<void> {
+    if (!this.keyspace.backend.isRemote) return Effect.void
+    if (this.isAborted()) return this.#die()
+    const read = this.#trackRead(this.driver.getRange(range.begin, range.end, { limit: maxRows, reverse: false }))
+    return Effect.mapEager(read, (rows) => {
+      const [low, high] = [Bytes.toLatin1(range.begin), Bytes.toLatin1(range.end)]
+      if (rows.length < maxRows) this.#prefetchedRows = { low, high, rows }
     })
   }
 
@@ -281,7 +295,11 @@ export class Attempt {
       !this.#overlay.touches(low, high) &&
       !this.#unreadableRanges.some((range) => range.begin < high && low < range.end)
     ) {
-      return Effect.mapEager(this.#trackRead(this.driver.getRange(begin, end, { limit, reverse })), (rows) => {
+      const prefetched = limit === Infinity && !reverse ? this.#prefetchedRows : undefined
+      const read = prefetched?.low === low && prefetched.high === high
+        ? Effect.succeed(prefetched.rows)
+        : this.#trackRead(this.driver.getRange(begin, end, { limit, reverse }))
+      return Effect.mapEager(read, (rows) => {
         if (!snapshot) this.#addRangeConflict(begin, end, rows, limit, reverse)
         return rows
       })

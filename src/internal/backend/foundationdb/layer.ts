@@ -48,6 +48,7 @@ export const make = (
       name: "foundationdb",
       processId: globalThis.crypto.getRandomValues(new Uint8Array(16)),
       commitCanBeUnknown: true,
+      isRemote: true,
       begin: begin(session),
       directory: Directory.make(session),
       notifier: yield* acquireLocalNotifier(cluster)

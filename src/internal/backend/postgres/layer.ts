@@ -190,6 +190,7 @@ export const make = (
       name: "postgres",
       processId: globalThis.crypto.getRandomValues(new Uint8Array(16)),
       commitCanBeUnknown: true,
+      isRemote: true,
       begin: beginTransaction,
       directory: Directory.make(beginTransaction),
       notifier: yield* acquireLocalNotifier(storeId),

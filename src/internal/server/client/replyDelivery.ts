@@ -69,9 +69,9 @@ export const readDeferredCalls = (tx: Attempt, keys: ServerKeys): Effect.Effect<
   )
 }
 
-/** Registers the inline call that this transaction handles (invariant 2). */
+/** Registers the caller of the direct message that this transaction handles next, if it has one (invariant 2). */
 export const registerInlineCall = (tx: Attempt, caller: Caller | undefined): void => {
-  if (caller !== undefined) tx.setLocal(INLINE_CALL, { caller, reply: undefined } satisfies InlineCallReply)
+  tx.setLocal(INLINE_CALL, caller && { caller, reply: undefined } satisfies InlineCallReply)
 }
 
 /** Returns the reply that this transaction sent to its own inline call, if any. */

@@ -5,12 +5,10 @@
 import type * as Queue from "../../queue/queue.ts"
 import { WALL_CLOCK_POLL_MILLIS } from "../../runtime/clock.ts"
 import type { KeyWatch } from "../../transaction/watch.ts"
-import type { MessageActions } from "../dispatch/actions.ts"
 import type { LockPermit } from "../dispatch/instance.ts"
 import type { DecodeFailure } from "../dispatch/invoke.ts"
-import type { AttemptLogs } from "../dispatch/purity.ts"
+import type { AcquiredLock, AppliedMessage, BatchProgress } from "../pipeline/model.ts"
 import type { NewDeadLetter } from "../recovery/requeue.ts"
-import type { AcquiredLock } from "./lockedHandler.ts"
 import type { UndecodableWait } from "./undecodable.ts"
 
 /** The result of a batch transaction. */
@@ -37,18 +35,18 @@ export type BatchResult =
   | { readonly _tag: "Killed" }
   | {
     readonly _tag: "Processed"
-    readonly state: unknown
-    readonly actions: ReadonlyArray<MessageActions>
+    readonly applied: ReadonlyArray<AppliedMessage>
     readonly acquired: AcquiredLock | undefined
-    readonly count: number
-    /** True if the batch took every queued message of a hosted server. */
+    /** The last message, if it was dead-lettered instead of being handled. */
+    readonly deadLetter: NewDeadLetter | undefined
+    /** True if the batch took every queued message. */
     readonly isDrained: boolean
     /** True if the server has no more work and no longer has a ready marker. */
     readonly isMarkerCleared: boolean
   }
 
 /** The mutable state that a consumer or host carries from one batch of a server to the next. */
-export interface ConsumerState extends AttemptLogs {
+export interface ConsumerState extends BatchProgress {
   /** Maximum number of messages in the next batch. */
   batchLimit: number
   /** Whether a batch that reaches the end of a hosted server's queue may clear the ready marker. */
@@ -64,8 +62,6 @@ export interface ConsumerState extends AttemptLogs {
    * that point is not attributed to a message.
    */
   items: ReadonlyArray<Queue.Item>
-  /** Index in `items` of the message that is being handled. */
-  currentIndex: number
   /** Time of the last measurement of the queue length. */
   queueMeasuredMillis: number
   /** The wait for the undecodable message at the head of the queue (invariant 5). */

@@ -5,25 +5,21 @@
  *    result, which is reported once per message.
  * 2. When the handle stops, every waiting call fails. A reply that commits together with the stop takes precedence.
  */
-import type * as Cause from "effect/Cause"
 import * as Deferred from "effect/Deferred"
 import * as Effect from "effect/Effect"
-import * as Exit from "effect/Exit"
 import * as Option from "effect/Option"
 import * as Result from "effect/Result"
-import { BackendError } from "../../../BackendError.ts"
 import { formatValue } from "../../diagnostics/formatValue.ts"
+import * as Bytes from "../../encoding/bytes.ts"
 import { getCodec } from "../../encoding/codec.ts"
 import * as Envelopes from "../../queue/envelope.ts"
 import { LinkedList } from "../../runtime/linkedList.ts"
-import { trackStackDepth } from "../../runtime/stackDepth.ts"
-import { reportInternalError } from "../../telemetry/defects.ts"
 import { traced } from "../../telemetry/tracing.ts"
+import type { TenantRuntime } from "../../tenant/service.ts"
 import { forbidInHandler } from "../../transaction/handlerGuard.ts"
 import { type CancelSignal, eitherSignal, withCancellation } from "../client/cancellation.ts"
 import * as Clients from "../client/client.ts"
 import { type CheckedMessage, checkMessage, encodeMessage, type SendMetadata } from "../client/enqueue.ts"
-import { executionContext, type ServerExecution } from "../client/reentrancy.ts"
 import * as Replies from "../client/replyCodec.ts"
 import {
   CallTimeout,
@@ -37,11 +33,22 @@ import { isEnded, type ServerInstance, stopKilled, toStopError } from "../dispat
 import { kill } from "../lifecycle/kill.ts"
 import { serverIdentity } from "../storage/layout.ts"
 import { makeTimerClient } from "../timers/client.ts"
-import { runInline, runPriority } from "./inlineCall.ts"
-import { type DirectMessage, ENQUEUE, type MessageProgress } from "./outOfBand.ts"
+import { sendDirect } from "./directBatch.ts"
+import type { DirectMessage, MessageProgress } from "./directResult.ts"
 import { shutDown } from "./shutdown.ts"
 
 const NO_SEND_METADATA: SendMetadata = { trace: undefined, millis: 0 }
+
+const messageIds = new WeakMap<TenantRuntime, { readonly prefix: string; next: number }>()
+
+/** Returns the id of a direct message: the id of the tenant layer, followed by a sequence number. */
+const nextMessageId = (tenant: TenantRuntime): string => {
+  let ids = messageIds.get(tenant)
+  if (ids === undefined) {
+    messageIds.set(tenant, ids = { prefix: Bytes.toHex(tenant.instance, tenant.instance.length), next: 0 })
+  }
+  return ids.prefix + (ids.next++).toString(16)
+}
 
 /**
  * Builds the handler's input for a direct message. The message is encoded and decoded like a queued message, so the
@@ -59,48 +66,21 @@ const toDirectMessage = (
     return Result.mapBoth(decoded, {
       onFailure: ({ field, problem }) =>
         new InvalidPayload({ ...serverIdentity(server), tag: message.tag, field, problem }),
-      onSuccess: (payload) => ({ message, payload, data, caller, attempt: 1, trace: undefined, timer: undefined, key })
+      onSuccess: (payload) => ({
+        input: {
+          id: nextMessageId(server.tenant),
+          message,
+          payload,
+          caller,
+          attempt: 1,
+          trace: undefined,
+          timer: undefined,
+          key
+        },
+        data
+      })
     })
   }))
-
-/**
- * Forks `run` as in-flight work of the server, and returns the message's progress as soon as `run` reports it
- * (invariant 1).
- */
-const forkInServer = <E>(
-  server: ServerInstance,
-  run: (progress: (progress: MessageProgress) => void) => Effect.Effect<void, E>
-): Effect.Effect<MessageProgress, E> =>
-  Effect.withFiber((fiber) => {
-    const firstProgress = Deferred.makeUnsafe<MessageProgress, E>()
-    const work = Effect.onExitPrimitive(
-      run((progress) => void Deferred.doneUnsafe(firstProgress, Exit.succeed(progress))),
-      (exit) => {
-        server.inFlight.leave()
-        const isReported = Exit.isSuccess(exit) || Deferred.doneUnsafe(firstProgress, exit as Exit.Exit<never, E>)
-        return isReported ? undefined : logLateFailure(server, exit.cause)
-      }
-    )
-    server.inFlight.enter()
-    const reentrancy: ServerExecution = { server, blocksQueue: false, isFinished: false }
-    trackStackDepth(() =>
-      Effect.runForkWith(executionContext(reentrancy, fiber.context))(work, { uninterruptible: true })
-    )
-    return firstProgress.effect ?? Deferred.await(firstProgress)
-  })
-
-/**
- * Reports a failure that occurred after the caller received its result. Typed errors other than `BackendError` come
- * from the locked section, which has already logged them.
- */
-const logLateFailure = (server: ServerInstance, cause: Cause.Cause<unknown>): Effect.Effect<void> =>
-  cause.reasons.every((reason) => reason._tag === "Fail" && !(reason.error instanceof BackendError))
-    ? Effect.void
-    : reportInternalError(
-      "message",
-      `${server.name}: a message was handled, but the work after its commit failed`,
-      cause
-    )
 
 /** Runs `effect`, or fails immediately if the handle has stopped. */
 const failIfEnded = <A, E>(
@@ -156,38 +136,28 @@ type CallRoute = (
   call: Clients.RegisteredCall
 ) => Effect.Effect<Uint8Array, unknown>
 
-/** Runs an inline call. A host enqueues the call at `maxActions`, or if it may lock and no lock permit is free. */
-const runInlineWithPermit: typeof runInline = (server, input, progress) => {
-  if (server.host?.actionLimit.isReached() === true) return Effect.sync(() => progress(ENQUEUE))
-  if (server.host === undefined || !input.message.locks) return runInline(server, input, progress)
-  const permit = server.host.tryAcquireLockPermit()
-  return permit === undefined
-    ? Effect.sync(() => progress(ENQUEUE))
-    : Effect.ensuring(runInline(server, input, progress), Effect.sync(permit.release))
+/** Sends a call as a direct message, and waits for its reply wherever that comes from. */
+const directRoute = (isInline: boolean): CallRoute => (server, checked, call) => {
+  const enqueue = (attempts = 0, wasAttempted = false) =>
+    cancelOnEnd(server, Clients.queuedCall(server, checked, call, attempts, wasAttempted))
+  // A host at `maxActions` starts no handler, so the call waits in the queue.
+  if (isInline && (server.hasBacklog || server.host?.actionLimit.isReached() === true)) return enqueue()
+  const toReply = (progress: MessageProgress): Effect.Effect<Uint8Array, unknown> => {
+    if (progress._tag === "Enqueue") return enqueue(progress.attempts, progress.wasAttempted)
+    if (progress._tag === "ReplyPending") return cancelOnEnd(server, Clients.awaitReply(server, call))
+    return checked.key !== undefined && Replies.isInProgress(progress.reply!)
+      ? cancelOnEnd(server, Clients.awaitOriginalReply(server, checked.key))
+      : Effect.succeed(progress.reply!)
+  }
+  return Effect.flatMapEager(
+    toDirectMessage(server, checked, call.caller),
+    (message) =>
+      raceWithEarlyReply(server, checked, call, Effect.flatMap(sendDirect(server, message, isInline), toReply))
+  )
 }
 
-const inlineRoute: CallRoute = (server, checked, call) =>
-  Effect.flatMapEager(toDirectMessage(server, checked, call.caller), (input) =>
-    raceWithEarlyReply(
-      server,
-      checked,
-      call,
-      Effect.flatMap(forkInServer(server, (progress) => runInlineWithPermit(server, input, progress)), (progress) => {
-        switch (progress._tag) {
-          case "Handled":
-            return Effect.succeed(progress.reply!)
-          case "Duplicate":
-            return cancelOnEnd(server, Clients.awaitOriginalReply(server, checked.key!))
-          case "ReplyPending":
-            return cancelOnEnd(server, Clients.awaitReply(server, call))
-          case "Enqueue":
-            return cancelOnEnd(
-              server,
-              Clients.queuedCall(server, checked, call, progress.attempts, progress.wasAttempted)
-            )
-        }
-      })
-    ))
+const inlineRoute = directRoute(true)
+const priorityRoute = directRoute(false)
 
 /**
  * Checks whether the server still exists when a call times out. A handle without a consumer has no other way to notice
@@ -206,23 +176,6 @@ const detectKillOnTimeout = <A, E>(
         stopKilled(server)
         return Effect.fail(new ServerKilled(serverIdentity(server)))
       })
-  )
-
-const priorityRoute: CallRoute = (server, checked, call) =>
-  raceWithEarlyReply(
-    server,
-    checked,
-    call,
-    Effect.flatMap(
-      Effect.flatMap(
-        toDirectMessage(server, checked, call.caller),
-        (input) => forkInServer(server, (progress) => runPriority(server, input, progress))
-      ),
-      (progress) =>
-        progress._tag === "Handled"
-          ? Effect.succeed(progress.reply!)
-          : cancelOnEnd(server, Clients.awaitReply(server, call))
-    )
   )
 
 const makeCallMethod =
@@ -252,14 +205,14 @@ const makeOneWayMethod =
           (checked) =>
             Effect.flatMap(
               toDirectMessage(server, checked, undefined),
-              (input) => Effect.asVoid(forkInServer(server, (progress) => runPriority(server, input, progress)))
+              (message) => Effect.asVoid(sendDirect(server, message, false))
             )
         )
       )
     )
 
 /**
- * Builds the `call` method. Calls run inline if the handle has a consumer and `consumeK` is 1, and are queued
+ * Builds the `call` method. Calls run inline if the handle has a consumer and `consumeK` is 1 or unset, and are queued
  * otherwise.
  */
 export const makeCall = (server: ServerInstance): Client["call"] =>

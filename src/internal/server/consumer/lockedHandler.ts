@@ -25,10 +25,8 @@ import * as Exit from "effect/Exit"
 import * as Result from "effect/Result"
 import type { BackendError } from "../../../BackendError.ts"
 import { equalsBytes } from "../../../Tuple.ts"
-import { detachFromTimer, withId } from "../../queue/envelope.ts"
 import { logWarning } from "../../telemetry/logging.ts"
 import { parentOption, traced } from "../../telemetry/tracing.ts"
-import { type Attempt, TRANSACTION_ID_BYTES } from "../../transaction/attempt.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
 import { awaitWatch, watchKey } from "../../transaction/watch.ts"
@@ -37,47 +35,16 @@ import { runActions } from "../dispatch/actions.ts"
 import { findQueueFull } from "../dispatch/backpressure.ts"
 import { detectStateMutation } from "../dispatch/freezeState.ts"
 import { type ServerInstance, stopKilled, stopUnreadable, type UnreadableState } from "../dispatch/instance.ts"
-import { type IncomingMessage, makeHandlerContext } from "../dispatch/invoke.ts"
+import { makeHandlerContext } from "../dispatch/invoke.ts"
 import { record } from "../dispatch/metrics.ts"
-import { LogBuffer } from "../dispatch/purity.ts"
 import { runSideEffect } from "../dispatch/sideEffectRunner.ts"
+import type { AcquiredLock } from "../pipeline/model.ts"
 import { reportDeadLetter } from "../recovery/attempts.ts"
-import { storeLockedMessage } from "../recovery/requeue.ts"
 import type { ServerLock } from "../storage/header.ts"
 import * as Header from "../storage/header.ts"
 import { serverIdentity } from "../storage/layout.ts"
-import { markReady } from "../storage/readyIndex.ts"
-import {
-  type AcquiredLock,
-  finishLockedRun,
-  type LockedSectionResult,
-  MAX_RERUNS,
-  STORE_RETRY_MILLIS
-} from "./lockRelease.ts"
+import { finishLockedRun, type LockedSectionResult, MAX_RERUNS, STORE_RETRY_MILLIS } from "./lockRelease.ts"
 import { awaitOwnExpiry, breakOwnLock } from "./lockWait.ts"
-
-export type { AcquiredLock } from "./lockRelease.ts"
-
-/**
- * Creates a lock in the current transaction. `queued` holds the message to store under the lock and that message's
- * number of failed delivery attempts. It is `undefined` for an out-of-band message (invariant 2).
- */
-export const acquireLock = (
-  server: ServerInstance,
-  tx: Attempt,
-  input: IncomingMessage,
-  queued: { readonly message: Uint8Array; readonly attempts: number } | undefined
-): ServerLock => {
-  const token = tx.attemptId.slice(0, TRANSACTION_ID_BYTES)
-  if (queued !== undefined) {
-    storeLockedMessage(tx, server.keys, token, detachFromTimer(withId(queued.message, input.id)))
-  }
-  const { kind, tag } = input.message
-  // A locked server keeps its ready marker. If this host crashes, the next host then runs the server, finds the lock
-  // and breaks it when it expires.
-  if (server.definition.hosted) markReady(tx, server.keys.ref)
-  return { token, millis: tx.timeMillis, tag, kind, attempts: queued?.attempts }
-}
 
 /** Runs the locked handler and releases the lock. */
 export const runLocked = (
@@ -97,15 +64,14 @@ const runSection = Effect.fnUntraced(function*(server: ServerInstance, acquired:
       exit,
       state,
       version,
-      isLast: reruns >= MAX_RERUNS,
-      attemptLogs: { logs: LogBuffer.none }
+      isLast: reruns >= MAX_RERUNS
     })
     if (release._tag === "Rerun") {
       state = release.state
       version = release.version
       continue
     }
-    const { deadLetter, result, handled, unreadable } = release
+    const { deadLetter, result, applied, unreadable } = release
     if (unreadable !== undefined) yield* stopUnreadable(server, unreadable)
     if (result._tag === "Killed") stopKilled(server)
     if (result._tag === "Fenced") yield* logFenced(server, acquired, result.requeued)
@@ -113,11 +79,9 @@ const runSection = Effect.fnUntraced(function*(server: ServerInstance, acquired:
       record(server, server.metrics.outcome("crash"), 1)
     }
     if (deadLetter !== undefined) yield* reportDeadLetter(server, deadLetter)
-    if (handled !== undefined) {
-      record(server, server.metrics.outcome(handled.crashCause === undefined ? handled.outcome : "crash"), 1)
-    }
-    if (handled !== undefined) {
-      yield* runActions(server, [{ id: acquired.input.id, span: undefined, requests: handled.actions }], handled.state)
+    if (applied !== undefined) {
+      const actions = { id: acquired.input.id, span: undefined, requests: applied.actions.ordinary }
+      yield* runActions(server, actions, applied.state)
     }
     return { ...result, isDeadLettered: deadLetter !== undefined }
   }

@@ -28,9 +28,10 @@ import { waitUntil } from "../../transaction/watchLoop.ts"
 import { findQueueFull } from "../dispatch/backpressure.ts"
 import type { ServerInstance, UnreadableState } from "../dispatch/instance.ts"
 import type { HandlerCrash } from "../dispatch/invoke.ts"
+import type { AcquiredLock } from "../pipeline/model.ts"
 import type { BatchResult, ConsumerState } from "./consumerState.ts"
-import { type AcquiredLock, runLocked } from "./lockedHandler.ts"
-import { handleTurnFailure, runTurn } from "./turn.ts"
+import { runLocked } from "./lockedHandler.ts"
+import { failedItem, handleTurnFailure, runTurn } from "./turn.ts"
 
 const DEFAULT_RESTART = cappedBackoff("50 millis", "30 seconds")
 
@@ -109,7 +110,7 @@ export class Supervisor {
         isBackpressure ? Effect.asVoid(delay) : this.#delayUntil(delay, server.keys.pop, makeRequeuedCheck(server))
       )
     }
-    const key = this.#consumer.items[this.#consumer.currentIndex]?.keys[0]
+    const key = failedItem(this.#consumer)?.keys[0]
     return Effect.andThen(
       handleTurnFailure(server, this.#consumer, cause as Cause.Cause<Exclude<TurnError, LockedHandlerCrash>>),
       untilStopped(key === undefined ? Effect.asVoid(delay) : this.#delayWhileQueued(delay, key))

@@ -4,29 +4,29 @@
  * 1. A batch that crashes writes nothing. The failed delivery attempt is recorded before the next batch reads the
  *    message (`recovery/attempts.ts`, `batch.ts`). A handler that casts to a full queue fails the batch too, but no
  *    failed delivery attempt is recorded.
- * 2. A batch that is too large or too slow to commit is halved. If a single message still fails, it gets a failed
- *    delivery attempt. A batch that repeatedly conflicts with out-of-band messages is also halved, because shorter
- *    batches conflict less, but no failed delivery attempt is recorded.
+ * 2. A batch that exceeds a limit runs again with fewer messages, and only a message that fails as the first of its
+ *    batch gets a failed delivery attempt. A host without `consumeK` treats every crash in that way. A batch that
+ *    repeatedly conflicts is halved, because shorter batches conflict less.
  */
-import type * as Cause from "effect/Cause"
+import * as Cause from "effect/Cause"
 import * as Effect from "effect/Effect"
-import * as Result from "effect/Result"
 import type { BackendError } from "../../../BackendError.ts"
 import { formatCause } from "../../diagnostics/formatError.ts"
-import * as Envelopes from "../../queue/envelope.ts"
+import { isInstanceOf } from "../../diagnostics/formatValue.ts"
 import { logError, logWarning } from "../../telemetry/logging.ts"
 import { traced } from "../../telemetry/tracing.ts"
 import { transact } from "../../transaction/retryLoop.ts"
+import { HandlerTimeout } from "../definition/errors.ts"
 import { runActions } from "../dispatch/actions.ts"
 import type { ServerInstance, UnreadableState } from "../dispatch/instance.ts"
 import { HandlerCrash } from "../dispatch/invoke.ts"
 import { record, recordRetry } from "../dispatch/metrics.ts"
-import { LogBuffer } from "../dispatch/purity.ts"
+import { makeProgress, MAX_BATCH_MESSAGES, shorterBatchSize } from "../pipeline/apply.ts"
+import type { AcquiredLock } from "../pipeline/model.ts"
 import { isCausedByMessage, recordDeliveryFailure, reportDeadLetter } from "../recovery/attempts.ts"
 import { serverIdentity } from "../storage/layout.ts"
 import { batchBody } from "./batch.ts"
 import type { BatchResult, ConsumerState } from "./consumerState.ts"
-import type { AcquiredLock } from "./lockedHandler.ts"
 
 /** Number of transaction attempts after which each further conflict halves the batch. */
 const MAX_CONFLICTS = 2
@@ -42,15 +42,14 @@ type RunLockedSection<E> = (acquired: AcquiredLock) => Effect.Effect<void, Backe
  * that is activated for one message therefore skips those reads.
  */
 export const makeConsumerState = (server: ServerInstance, nowMillis = 0): ConsumerState => ({
-  batchLimit: server.options.consumeK,
+  ...makeProgress(),
+  batchLimit: maxBatchSize(server),
   mayClearMarker: true,
   lockPermit: undefined,
   rescheduledMillis: -Infinity,
   timers: { dueMillis: server.isHosted ? Infinity : 0, checkedMillis: nowMillis },
   items: [],
-  currentIndex: 0,
   queueMeasuredMillis: nowMillis,
-  logs: LogBuffer.none,
   undecodableWait: undefined,
   observedLock: undefined
 })
@@ -61,19 +60,29 @@ export const runTurn = <E = never>(
   consumer: ConsumerState,
   runSection: RunLockedSection<E>
 ): Effect.Effect<BatchResult, HandlerCrash | UnreadableState | BackendError | E> => {
-  consumer.items = []
-  const run = transact(server.tenant, batchBody(server, consumer), {
+  const resetAttempt = () => {
+    consumer.items = []
+    consumer.startedCount = 0
+  }
+  resetAttempt()
+  const attempt = transact(server.tenant, batchBody(server, consumer), {
     onRetry: (error, attempts) => {
       const { _tag } = error.reason
       // Clearing the ready marker conflicts with concurrent enqueues. Skip it on the retry, so that a busy producer
       // cannot starve the batch.
       if (_tag === "Conflict") consumer.mayClearMarker = false
       if (_tag === "TransactionTooOld" || _tag === "Conflict" && attempts > MAX_CONFLICTS) {
-        consumer.batchLimit = halveBatchLimit(consumer)
+        consumer.batchLimit = Math.max(1, Math.floor(consumer.startedCount / 2))
       }
-      consumer.items = []
+      resetAttempt()
       recordRetry(server, error)
     }
+  })
+  const run = Effect.catch(server.permit.run(attempt), (error): typeof attempt => {
+    const size = countsAgainstMessage(server, consumer, error) ? undefined : shorterBatchSize(consumer, error)
+    if (size === undefined) return Effect.fail(error)
+    consumer.batchLimit = size
+    return Effect.succeed({ _tag: "Continue", deadLetter: undefined })
   })
   return Effect.flatMap(
     traced(run, "DgenServer.consume", () => ({ attributes: serverIdentity(server) })),
@@ -87,7 +96,7 @@ export const runTurn = <E = never>(
         case "Idle":
           return Effect.as(logUndecodableOnce(server, consumer, batch), batch)
         case "Processed":
-          consumer.batchLimit = Math.min(server.options.consumeK, Math.max(1, consumer.batchLimit * 2))
+          consumer.batchLimit = nextBatchLimit(server, consumer, batch.applied.length)
           return Effect.as(afterBatch(server, batch, runSection), batch)
         default:
           return Effect.succeed(batch)
@@ -111,50 +120,60 @@ const logUndecodableOnce = (
   )
 }
 
-const afterBatch = <E>(
-  server: ServerInstance,
-  batch: Extract<BatchResult, { _tag: "Processed" }>,
-  runSection: RunLockedSection<E>
-): Effect.Effect<void, BackendError | UnreadableState | E> => {
-  record(server, server.metrics.batchSize, batch.count)
-  return Effect.andThen(
-    runActions(server, batch.actions, batch.state),
-    batch.acquired === undefined ? Effect.void : runSection(batch.acquired)
-  )
-}
-
-const halveBatchLimit = (consumer: ConsumerState): number => Math.max(1, Math.floor(consumer.items.length / 2))
+const maxBatchSize = ({ options }: ServerInstance): number => options.isAdaptive ? MAX_BATCH_MESSAGES : options.consumeK
 
 /**
- * Handles a failed batch (invariants 1, 2). If one message caused the failure, records a failed delivery attempt for
- * that message. Halves the batch limit if the batch was too large or too slow, or if a crash cannot be attributed to
- * one message.
+ * Returns the number of messages to read for the next batch. If a host's batch ended early, the next batch probably
+ * does too, so it reads only twice as many messages as this batch handled.
  */
+const nextBatchLimit = (server: ServerInstance, { batchLimit, items }: ConsumerState, count: number): number =>
+  Math.min(maxBatchSize(server), 2 * (server.options.isAdaptive && count < items.length ? count : batchLimit))
+
+/**
+ * Returns whether a crash in the middle of a batch is recorded at once, which is the meaning of an explicit `consumeK`.
+ * A timeout can be due to the earlier messages, and a full queue must not delay them.
+ */
+const countsAgainstMessage = (
+  server: ServerInstance,
+  { isFinishing }: ConsumerState,
+  error: HandlerCrash | UnreadableState | BackendError
+): boolean =>
+  !server.options.isAdaptive && error._tag === "Crash" && !isFinishing && error.queueFull === undefined &&
+  !isInstanceOf(Cause.squash(error.cause), HandlerTimeout)
+
+/** Runs the actions of a committed batch, and then its locked section. Actions receive the state after the batch. */
+const afterBatch = Effect.fnUntracedEager(function*<E>(
+  server: ServerInstance,
+  { acquired, applied, deadLetter }: Extract<BatchResult, { _tag: "Processed" }>,
+  runSection: RunLockedSection<E>
+) {
+  record(server, server.metrics.batchSize, applied.length)
+  for (const { actions, delivery, handled } of applied) {
+    if (actions.ordinary.length === 0) continue
+    const message = { id: delivery.input.id, span: handled!.span, requests: actions.ordinary }
+    yield* runActions(server, message, applied.at(-1)!.state)
+  }
+  if (deadLetter !== undefined) yield* reportDeadLetter(server, deadLetter)
+  if (acquired !== undefined) yield* runSection(acquired)
+})
+
+/** Returns the message that the latest batch started last, or its first message if it failed earlier. */
+export const failedItem = ({ items, startedCount }: ConsumerState) => items.at(Math.max(0, startedCount - 1))
+
+/** Records a failed delivery attempt for the message that caused a batch to fail, if any (invariants 1, 2). */
 const recordFailure = (
   server: ServerInstance,
   consumer: ConsumerState,
   error: HandlerCrash | BackendError
 ): Effect.Effect<void, BackendError> => {
-  const [first] = consumer.items
-  const onlyItem = consumer.items.length === 1 ? first : undefined
-  if (error._tag === "BackendError") {
-    const { _tag } = error.reason
-    if (_tag !== "TransactionTooLarge" && _tag !== "TransactionTooOld") {
-      const failedItem = isCausedByMessage(error) ? consumer.items[consumer.currentIndex] : undefined
-      consumer.logs.flush()
-      return failedItem === undefined ? Effect.void : recordDeliveryFailure(server, failedItem, error.message)
-    }
-    consumer.batchLimit = halveBatchLimit(consumer)
-    if (onlyItem === undefined) return Effect.void
-    consumer.logs.flush()
-    return recordDeliveryFailure(server, onlyItem, error.message)
-  }
-  error.logs.flush()
-  if (error.queueFull !== undefined) return Effect.void
-  const failedItem = error.index === undefined ? onlyItem : consumer.items[error.index]
-  if (failedItem !== undefined) return recordDeliveryFailure(server, failedItem, formatCause(error.cause))
-  consumer.batchLimit = halveBatchLimit(consumer)
-  return Effect.void
+  consumer.logs.flush()
+  const item = failedItem(consumer)
+  const isAtFault = error._tag === "Crash"
+    ? error.queueFull === undefined
+    : isCausedByMessage(error) || error.reason._tag === "TransactionTooOld"
+  return item !== undefined && isAtFault
+    ? recordDeliveryFailure(server, item, error._tag === "Crash" ? formatCause(error.cause) : error.message)
+    : Effect.void
 }
 
 export const cancelWatches = ({ extraWatch, watch }: IdleResult): void => {
@@ -194,7 +213,5 @@ export const handleTurnFailure = (
  */
 const describeFailedOperation = (consumer: ConsumerState, error: HandlerCrash | BackendError): string => {
   if (error instanceof HandlerCrash) return error.description
-  const failedItem = isCausedByMessage(error) ? consumer.items[consumer.currentIndex] : undefined
-  const envelope = failedItem && Result.getOrUndefined(Envelopes.decode(failedItem.message))
-  return envelope === undefined ? "consuming" : `handling "${envelope.tag}"`
+  return isCausedByMessage(error) && consumer.startedCount > 0 ? `handling "${consumer.tag}"` : "consuming"
 }

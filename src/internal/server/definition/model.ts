@@ -183,6 +183,8 @@ export interface Options {
   readonly consume: boolean
   readonly reset: boolean
   readonly consumeK: number
+  /** True for a host without an explicit `consumeK`. It chooses the size of each batch itself. */
+  readonly isAdaptive: boolean
   readonly cache: boolean
   /** `Infinity` if failing messages are never dead-lettered. */
   readonly deadLetterThreshold: number

@@ -1,6 +1,6 @@
 /**
  * Runs actions. An action is a side effect that a handler requests, and it runs after the handler's transaction commits
- * (rule R22). Actions run in order, and each receives the state at the end of its batch. If an action crashes, exceeds
+ * (rule R22). Actions run in order. If an action crashes, exceeds
  * `actionTimeout` or returns `halt`, the remaining actions of its message are skipped. Other messages are not affected.
  * A crash is logged and not retried.
  */
@@ -80,25 +80,14 @@ export interface MessageActions {
   readonly requests: ReadonlyArray<ActionRequest>
 }
 
-/** Runs the actions of a batch in message order. */
-export const runActions = (
-  server: ServerInstance,
-  messages: ReadonlyArray<MessageActions>,
-  state: unknown
-): Effect.Effect<void> => {
-  const withActions = messages.filter(({ requests }) => requests.length > 0)
-  return withActions.length === 0
+/** Runs the actions of one message. */
+export const runActions = (server: ServerInstance, message: MessageActions, state: unknown): Effect.Effect<void> =>
+  message.requests.length === 0
     ? Effect.void
-    : Effect.forEach(
-      withActions,
-      (message) =>
-        traced(runMessageActions(server, message, state), "DgenServer.actions", () => ({
-          ...parentOption(message.span),
-          attributes: { ...serverIdentity(server), messageId: message.id }
-        })),
-      { discard: true }
-    )
-}
+    : traced(runMessageActions(server, message, state), "DgenServer.actions", () => ({
+      ...parentOption(message.span),
+      attributes: { ...serverIdentity(server), messageId: message.id }
+    }))
 
 const runMessageActions = Effect.fnUntraced(
   function*(server: ServerInstance, { id, requests }: MessageActions, state: unknown) {

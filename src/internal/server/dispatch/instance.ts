@@ -8,8 +8,7 @@
  * 1. `cache` holds the state as it would be decoded from the store, with its version. It is used only if the stored
  *    header still has that version. A version is unique to the transaction attempt that wrote it, so a cache entry
  *    whose commit failed never matches (rule R17).
- * 2. The inline calls of this process are serialized. Each excludes the others from its first read until its writes are
- *    visible to later reads (`consumer/callBatcher.ts`).
+ * 2. Transactions that run handlers hold `permit`, so they run one at a time in this process (`permit.ts`).
  * 3. `ended` completes once. After that, no message is dequeued and no call of this handle keeps waiting.
  *    `graceExpired` completes when the shutdown grace period is over, and application code that is still running is
  *    then interrupted (`consumer/shutdown.ts`).
@@ -21,7 +20,7 @@ import * as Exit from "effect/Exit"
 import * as Latch from "effect/Latch"
 import * as StateCodec from "../../../StateCodec.ts"
 import type { Transaction } from "../../../Transaction.ts"
-import type * as Tuple from "../../../Tuple.ts"
+import * as Tuple from "../../../Tuple.ts"
 import { formatThrownMessage } from "../../diagnostics/formatError.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import { suspendEager } from "../../runtime/eager.ts"
@@ -37,6 +36,7 @@ import { serverIdentity, type ServerKeys } from "../storage/layout.ts"
 import { addToList, decodeHeader, OutdatedState, readState, writeHeader } from "../storage/state.ts"
 import { resetGauges } from "./gauges.ts"
 import { getServerMetrics, type ServerMetrics } from "./metrics.ts"
+import { Permit } from "./permit.ts"
 import type { PureRunner } from "./purity.ts"
 
 type Stored = StateCodec.Stored<unknown>
@@ -54,6 +54,9 @@ export interface ServerInstance extends ShutdownSignal {
   readonly keys: ServerKeys
   readonly codec: StateCodec.StateCodec<unknown>
   readonly inFlight: InFlightWork
+  readonly permit: Permit
+  /** True if the queue had messages or the server was locked when this process last looked. Calls are then enqueued. */
+  hasBacklog: boolean
   /** The context in which the server was started, used for metrics. */
   readonly context: Context.Context<never>
   /** Whether a host runs this instance. */
@@ -65,6 +68,8 @@ export interface ServerInstance extends ShutdownSignal {
   /** Whether the shutdown grace period has begun. */
   isClosing: boolean
   cache: SavedState | undefined
+  /** True if another process had changed the state when it was last loaded. */
+  isCacheContended: boolean
   /** The earliest expiry of a started server's idempotency records, as far as its consumer knows. */
   nextExpiryMillis: number
   /** Wakes the consumer while it is idle. */
@@ -153,12 +158,15 @@ export const make = (
     | "isHosted"
     | "codec"
     | "inFlight"
+    | "permit"
+    | "hasBacklog"
     | "onEnd"
     | "metrics"
     | "ended"
     | "graceExpired"
     | "isClosing"
     | "cache"
+    | "isCacheContended"
     | "nextExpiryMillis"
     | "wakeIdle"
   >
@@ -176,12 +184,15 @@ export const make = (
   name: `${parts.definition.name} ${parts.keys.tuidText}`,
   codec: StateCodec.make(parts.definition.state),
   inFlight: new InFlightWork(),
+  permit: new Permit(),
+  hasBacklog: false,
   onEnd: undefined,
   metrics: getServerMetrics(parts.definition.name),
   ended: Deferred.makeUnsafe<StopInfo>(),
   graceExpired: Deferred.makeUnsafe<void>(),
   isClosing: false,
   cache: undefined,
+  isCacheContended: false,
   nextExpiryMillis: Infinity,
   wakeIdle: undefined
 })
@@ -236,19 +247,32 @@ export const decodeHeaderOrUnreadable = (bytes: Uint8Array): Effect.Effect<Heade
   Effect.mapErrorEager(decodeHeader(bytes), (error) => new UnreadableState(error))
 
 /** Returns the cached state if its version matches the header (invariant 1). */
-export const cachedState = ({ cache, options }: ServerInstance, header: Header.ServerHeader): LoadedState | undefined =>
+const cachedState = ({ cache, options }: ServerInstance, header: Header.ServerHeader): LoadedState | undefined =>
   options.cache && cache?.version === header.version ? { header, state: cache.state, stored: cache.stored } : undefined
 
 /** Loads the state for a header from the cache, or else from the store. */
 export const loadState = (
   server: ServerInstance,
   header: Header.ServerHeader
-): Effect.Effect<LoadedState, StateCodec.StateError, Transaction> => {
+): Effect.Effect<LoadedState, UnreadableState, Transaction> => {
   const cached = cachedState(server, header)
+  server.isCacheContended = cached === undefined && server.cache !== undefined
   return cached === undefined
-    ? Effect.map(readState(server.definition, server.keys, header), (read) => ({ header, ...read }))
+    ? Effect.mapBoth(readState(server.definition, server.keys, header), {
+      onSuccess: (read) => ({ header, ...read }),
+      onFailure: (error) => new UnreadableState(error)
+    })
     : Effect.succeed(cached)
 }
+
+/** Maximum number of rows that are read before the header shows whether the state is needed. */
+const MAX_PREFETCHED_ROWS = 100
+
+/** Starts reading a small state together with the header, unless the cached state is probably current. */
+export const prefetchState = (server: ServerInstance, tx: Attempt): Effect.Effect<void> =>
+  server.cache === undefined || server.isCacheContended
+    ? tx.prefetchRows(Tuple.range([], server.keys.state), MAX_PREFETCHED_ROWS)
+    : Effect.void
 
 /** Loads the state, or runs `init` if the server has no header. */
 export const loadOrInit = (
@@ -258,7 +282,7 @@ export const loadOrInit = (
 ): Effect.Effect<LoadedState, UnreadableState, Transaction> =>
   header === undefined
     ? runInit(server, runner)
-    : Effect.mapErrorEager(loadState(server, header), (error) => new UnreadableState(error))
+    : loadState(server, header)
 
 /** The header fields, other than the versions, that a transaction can change. */
 export type HeaderChange = Partial<Pick<Header.ServerHeader, "lock" | "hasIdempotencyRecords">>
@@ -310,20 +334,19 @@ export const save = (
 
 /**
  * Returns a function that normalizes the state between two messages of a batch. The function returns the value that
- * would be read back if the state were committed, so batching does not change what handlers see. A state that does not
- * match the schema is returned unchanged, and `save` rejects it.
+ * would be read back if the state were committed, so batching does not change what handlers see. It returns `undefined`
+ * for a state that does not match the schema.
  */
 export const makeStateNormalizer = (
   { codec, keys }: ServerInstance,
   loaded: LoadedState
-): (state: unknown) => unknown => {
+): (state: unknown) => { readonly value: unknown } | undefined => {
   let stored = loaded.stored instanceof OutdatedState ? undefined : loaded.stored
-  let latest = loaded.state
   return (state) => {
-    const next = Object.is(state, latest) ? undefined : codec.preview(keys.state, stored, state)
-    if (next === undefined) return state
-    stored = next
-    return latest = next.value
+    if (Object.is(state, loaded.state)) return { value: state }
+    const next = codec.preview(keys.state, stored, state)
+    stored = next ?? stored
+    return next
   }
 }
 

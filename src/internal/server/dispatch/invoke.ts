@@ -1,6 +1,5 @@
 /**
- * Invokes message handlers inside a transaction. Messages run sequentially, and each receives the state that the
- * previous message returned.
+ * Invokes one message handler inside a transaction.
  *
  * 1. If a call's handler fails with its declared error, that error is the reply. The state is unchanged, and everything
  *    that the handler wrote or sent is rolled back.
@@ -47,43 +46,26 @@ import { findQueueFull, isBackpressure } from "./backpressure.ts"
 import { detectStateMutation } from "./freezeState.ts"
 import type { ServerInstance } from "./instance.ts"
 import { record } from "./metrics.ts"
-import type { LogBuffer, PureRunner } from "./purity.ts"
+import type { PureRunner } from "./purity.ts"
 
 /** A handler failure that must abort the transaction (invariant 2). */
 export class HandlerCrash {
   readonly _tag = "Crash"
-  /**
-   * The tags of the messages involved. There are several if the handlers succeeded but their final state cannot be
-   * stored.
-   */
-  readonly tags: ReadonlyArray<string>
+  /** The tag of the crashed message, or `undefined` if it cannot be decoded. */
+  readonly tag: string | undefined
   readonly cause: Cause.Cause<unknown>
-  readonly logs: LogBuffer
-  /** The index of the crashed message in its batch, if known. */
-  readonly index: number | undefined
   /** The `QueueFull` that caused the crash, if any (invariant 4). */
   readonly queueFull: QueueFull | undefined
-  constructor(tags: ReadonlyArray<string>, cause: Cause.Cause<unknown>, logs: LogBuffer, index: number | undefined) {
-    this.tags = tags
+  constructor(tag: string | undefined, cause: Cause.Cause<unknown>) {
+    this.tag = tag
     this.cause = cause
-    this.logs = logs
-    this.index = index
     this.queueFull = findQueueFull(cause)
   }
 
   /** A description of the crashed operation, for logs. */
   get description(): string {
-    return `handling ${formatTags(this.tags)}`
+    return `handling ${this.tag === undefined ? "an undecodable message" : `"${this.tag}"`}`
   }
-}
-
-/** Maximum number of message tags in one log line. */
-const MAX_LOGGED_TAGS = 5
-
-const formatTags = (tags: ReadonlyArray<string>): string => {
-  if (tags.length === 0) return "an undecodable message"
-  const listed = tags.slice(0, MAX_LOGGED_TAGS).map((tag) => `"${tag}"`).join(", ")
-  return tags.length > MAX_LOGGED_TAGS ? `${listed} and ${tags.length - MAX_LOGGED_TAGS} more` : listed
 }
 
 /** The result of handling one message. */
@@ -175,26 +157,15 @@ export const decodeIncoming = (
       mayBeOtherVersion: true
     })
   }
-  if (message.payload === undefined) {
-    return Result.succeed({
-      message,
-      payload: undefined,
-      caller: envelope.caller,
-      attempt,
-      id,
-      trace: envelope.trace,
-      timer: envelope.timer,
-      key: envelope.key
-    })
-  }
-  const decoded = getCodec(message.payload).decode(envelope.payload)
+  const schema = message.payload
+  const decoded = schema === undefined ? Result.succeed(undefined) : getCodec(schema).decode(envelope.payload)
   if (Result.isFailure(decoded)) {
     const { field, problem, threw } = decoded.failure
     const location = field === "" ? "" : ` at "${field}"`
     // `checkedWith` is the checksum of the schema description against which an operator's cast was validated. If it
     // matches this version's schema, the cast was not meant for another version.
     const { checkedWith } = envelope
-    const isInvalid = checkedWith !== undefined && checkedWith === descriptionChecksum(describeSchema(message.payload))
+    const isInvalid = checkedWith !== undefined && checkedWith === descriptionChecksum(describeSchema(schema!))
     return Result.fail({
       tag,
       problem: `the payload of "${tag}" does not match its schema${location}: ${problem}`,
@@ -219,8 +190,7 @@ export const handle = (
   server: ServerInstance,
   runner: PureRunner,
   input: IncomingMessage,
-  state: unknown,
-  index: number | undefined
+  state: unknown
 ): Effect.Effect<HandlerResult, HandlerCrash> => {
   const { message } = input
   const handler = server.behaviour.handlers.get(message.tag)!
@@ -229,7 +199,7 @@ export const handle = (
     const result = handler(input.payload, state, context)
     return (Effect.isEffect(result) ? result : Effect.succeed(result)) as Effect.Effect<Outcome, unknown, Transaction>
   })
-  return runHandler(server, runner, input, state, index, handlerEffect)
+  return runHandler(server, runner, input, state, handlerEffect)
 }
 
 /** Runs `handlerEffect` under the purity rules and converts its outcome into a result or a crash. */
@@ -238,16 +208,12 @@ export const runHandler = (
   runner: PureRunner,
   input: IncomingMessage,
   state: unknown,
-  index: number | undefined,
   handlerEffect: Effect.Effect<Outcome, unknown, Transaction>
 ): Effect.Effect<HandlerResult, HandlerCrash> => {
   const { message } = input
-  const { logs } = runner
   const pure = runner.isStrict
     ? detectStateMutation(server, `the handler of "${message.tag}"`, state, handlerEffect)
     : handlerEffect
-  const rollback = runner.savepoint()
-  const discardLogs = logs.savepoint()
   let span: Tracer.AnySpan | undefined
   const run = runInstrumented(server, runner, input, pure, (handlerSpan) => {
     span = handlerSpan
@@ -256,16 +222,9 @@ export const runHandler = (
     onFailure: (cause) => {
       const failure = cause.reasons.find((reason) => reason._tag === "Fail")
       if (failure === undefined || message.kind !== "call" || isBackpressure(message, cause)) {
-        const crash = new HandlerCrash([message.tag], cause, logs, runner.isLastHandlerAtFault ? index : undefined)
-        if (crash.queueFull !== undefined && index !== undefined && index > 0) {
-          // The target queue is full. The earlier messages of the batch will still commit, so discard this message's
-          // writes and log lines.
-          rollback()
-          discardLogs()
-        }
-        return Effect.fail(crash)
+        return Effect.fail(new HandlerCrash(message.tag, cause))
       }
-      rollback()
+      runner.rollback()
       return Effect.succeed({ ...unchangedResult(state), reply: Exit.fail(failure.error) })
     },
     onSuccess: (outcome) => {
@@ -276,7 +235,7 @@ export const runHandler = (
       const defect = new TypeError(
         problem ?? `the handler of "${message.tag}" returned a value that throws when it is read`
       )
-      return Effect.fail(new HandlerCrash([message.tag], Cause.die(defect), logs, index))
+      return Effect.fail(new HandlerCrash(message.tag, Cause.die(defect)))
     }
   })
 }
@@ -437,6 +396,7 @@ const validateAction = ({ definition }: ServerInstance, action: Partial<ActionRe
  */
 export const encodeResultReply = (message: Message, result: HandlerResult): Uint8Array | undefined => {
   if (message.kind !== "call") return undefined
+  if (result.crashCause !== undefined) return Replies.crashed(result.crashCause)
   if (result.stopped) return Replies.stopped(formatValue(result.stopReason))
   return result.reply === undefined ? undefined : Replies.encode(message, result.reply)
 }

@@ -32,7 +32,7 @@ import { CountingScheduler } from "../../runtime/countingScheduler.ts"
 import { evaluateEager } from "../../runtime/eager.ts"
 import { logSafely } from "../../telemetry/logging.ts"
 import { guardedTracer, isTraced } from "../../telemetry/tracing.ts"
-import { type Attempt, TRANSACTION_ID_BYTES } from "../../transaction/attempt.ts"
+import type { Attempt } from "../../transaction/attempt.ts"
 import { HandlerGuard } from "../../transaction/handlerGuard.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
 import { StrictMode } from "../../transaction/strictMode.ts"
@@ -41,44 +41,23 @@ import { type AddressedServer, serverIdentity } from "../storage/layout.ts"
 
 /** Buffers the log lines of handlers until the result of the transaction attempt is known (invariant 3). */
 export class LogBuffer {
-  readonly #lines: Array<Logger.Options<unknown>> = []
-  /** The context whose loggers receive the lines. */
-  readonly #context: Context.Context<never>
+  /** Each line, and the context whose loggers receive it. */
+  readonly #lines: Array<readonly [Logger.Options<unknown>, Context.Context<never>]> = []
 
-  static readonly none = new LogBuffer(Context.empty())
+  static readonly none = new LogBuffer()
 
-  constructor(context: Context.Context<never>) {
-    this.#context = context
-  }
-
-  /** A logger that appends to this buffer. */
-  get logger(): Logger.Logger<unknown, void> {
-    return Logger.make((line) => void this.#lines.push(line))
-  }
-
-  /** Returns a function that discards all lines logged after this call. */
-  savepoint(): () => void {
-    const { length } = this.#lines
-    return () => {
-      this.#lines.length = length
-    }
+  /** Returns a logger that appends to this buffer, on behalf of the loggers of `context`. */
+  loggerFor(context: Context.Context<never>): Logger.Logger<unknown, void> {
+    return Logger.make((line) => void this.#lines.push([line, context]))
   }
 
   /** Writes the buffered lines and empties the buffer. */
   flush(): void {
     if (this.#lines.length === 0) return
-    for (const line of this.#lines.splice(0)) {
-      for (const logger of Context.get(this.#context, Logger.CurrentLoggers)) logSafely(logger, line)
+    for (const [line, context] of this.#lines.splice(0)) {
+      for (const logger of Context.get(context, Logger.CurrentLoggers)) logSafely(logger, line)
     }
   }
-}
-
-/**
- * Holds the log buffer of the current transaction attempt, so that the buffer can still be flushed after a backend
- * error.
- */
-export interface AttemptLogs {
-  logs: LogBuffer
 }
 
 /** A clock fixed at one instant. Sleeping on it is impure. */
@@ -126,16 +105,16 @@ class FrozenClock implements Clock.Clock {
 
 /** The mulberry32 generator. It is small and not cryptographically secure. */
 class SeededRandom {
-  readonly #seed: Uint8Array
+  readonly #seed: string
   /** `undefined` until the first number is requested. */
   #state: number | undefined
 
-  constructor(seed: Uint8Array) {
+  constructor(seed: string) {
     this.#seed = seed
   }
 
   nextDoubleUnsafe(): number {
-    const state = ((this.#state ?? Bytes.hash(Bytes.toLatin1(this.#seed))) + 0x6d2b79f5) | 0
+    const state = ((this.#state ?? Bytes.hash(this.#seed)) + 0x6d2b79f5) | 0
     this.#state = state
     let t = Math.imul(state ^ (state >>> 15), 1 | state)
     t = (t + Math.imul(t ^ (t >>> 7), 61 | t)) ^ t
@@ -161,38 +140,39 @@ const HANDLER_TIMEOUT_MILLIS = TRANSACTION_LIMIT_MILLIS - 500
  */
 const MAX_FINALIZER_TASKS = 1_000
 
+/** The parts of a message from which its random numbers are derived. */
+interface SeedParts {
+  readonly id: string
+  readonly attempt: number
+}
+
 /** Runs the handlers of one transaction attempt. */
 export class PureRunner {
   readonly #tx: Attempt
   #countingScheduler: CountingScheduler | undefined
   readonly #server: AddressedServer
-  readonly logs: LogBuffer
-  readonly #outer: Context.Context<never>
-  readonly #seed: Uint8Array | undefined
+  readonly logs = new LogBuffer()
+  #outer: Context.Context<never>
+  /** The current message, or `undefined` for `init`. */
+  #message: SeedParts | undefined
+  #seed = 0
+  #rollback: (() => void) | undefined
   readonly clock: Clock.Clock
-  readonly isStrict: boolean
-  readonly isTraced: boolean
+  isStrict: boolean
+  isTraced: boolean
   /**
    * `#firstWaitMillis` is the time of the first timeout check in this transaction attempt, and the time limit counts
    * from it. `#handlerStartMillis` is the time at which the current handler first suspended.
    */
   #firstWaitMillis: number | undefined
   #handlerStartMillis = 0
-  /** The error that ended the last handler, if it timed out. */
-  #timeoutError: HandlerTimeout | undefined
-  #context: Context.Context<Transaction> | undefined
   #tag = ""
 
-  /**
-   * `outer` is the context of the transaction's fiber. `seed` seeds the random generator and defaults to the
-   * transaction id. If a transaction has several runners, each runner needs its own seed.
-   */
-  constructor(server: AddressedServer, tx: Attempt, outer: Context.Context<never>, seed?: Uint8Array) {
+  /** `outer` is the context of the transaction's fiber. */
+  constructor(server: AddressedServer, tx: Attempt, outer: Context.Context<never>) {
     this.#server = server
     this.#tx = tx
     this.#outer = outer
-    this.#seed = seed
-    this.logs = new LogBuffer(outer)
     this.clock = Context.get(outer, Clock.Clock)
     this.isStrict = Context.get(outer, StrictMode)
     this.isTraced = isTraced(outer)
@@ -202,9 +182,20 @@ export class PureRunner {
     return this.#countingScheduler ??= new CountingScheduler(Context.get(this.#outer, Scheduler.Scheduler))
   }
 
-  /** Returns a function that rolls back all writes made after this call. */
-  savepoint(): () => void {
-    return this.#tx.savepoint()
+  /** Prepares for the handler of a message. `context` replaces the context of the transaction's fiber. */
+  beginMessage(message: SeedParts, seed: number, context = this.#outer): void {
+    this.#message = message
+    this.#seed = seed
+    this.#rollback = undefined
+    if (context === this.#outer) return
+    this.#outer = context
+    this.isStrict = Context.get(context, StrictMode)
+    this.isTraced = isTraced(context)
+  }
+
+  /** Rolls back the writes of the current message's handler. */
+  rollback(): void {
+    this.#rollback?.()
   }
 
   /**
@@ -221,45 +212,41 @@ export class PureRunner {
     if (Exit.isExit(remaining)) return remaining as Exit.Exit<A, E>
     return Effect.withFiber((outer) => {
       this.#tag = tag
-      this.#context ??= this.#makeContext()
-      const span = Context.getOption(outer.context as Context.Context<Tracer.ParentSpan>, Tracer.ParentSpan)
-      const context = span._tag === "Some"
-        ? Context.add(this.#context, Tracer.ParentSpan, span.value) as Context.Context<Transaction>
-        : this.#context
-      const fiber = Effect.runForkWith(context)(remaining)
+      // Only a handler that returns an effect can use the transaction, so only such a handler needs a savepoint.
+      this.#rollback = this.#tx.savepoint()
+      const fiber = Effect.runForkWith(this.#makeContext(this.isTraced ? outer.context : this.#outer))(remaining)
       const exit = fiber.pollUnsafe()
       return exit === undefined ? this.#await(fiber) : exit
     })
   }
 
   /** Builds the handler's context from a single map. Adding services one at a time would copy the map each time. */
-  #makeContext(): Context.Context<Transaction> {
+  #makeContext(spanContext: Context.Context<never>): Context.Context<Transaction> {
     const outer = this.#outer
+    const message = this.#message
+    const identity = serverIdentity(this.#server)
+    const seed = message === undefined
+      ? this.#tx.transactionId
+      : `${identity.server} ${identity.tuid} ${message.id} ${message.attempt} ${this.#seed}`
     const services = new Map<string, unknown>([
       [CurrentAttempt.key, this.#tx],
       [StrictMode.key, this.isStrict],
       [HandlerGuard.key, (operation: string) => this.#impureError(operation)],
       [Clock.Clock.key, new FrozenClock(this.#tx.timeMillis, () => this.#impureError())],
-      [Random.Random.key, new SeededRandom(this.#seed ?? this.#tx.attemptId.slice(0, TRANSACTION_ID_BYTES))],
+      [Random.Random.key, new SeededRandom(seed)],
       [Scheduler.Scheduler.key, this.#scheduler],
-      [Logger.CurrentLoggers.key, new Set([this.logs.logger])],
+      [Logger.CurrentLoggers.key, new Set([this.logs.loggerFor(outer)])],
       [References.MinimumLogLevel.key, Context.get(outer, References.MinimumLogLevel)],
-      [References.CurrentLogAnnotations.key, Context.get(outer, References.CurrentLogAnnotations)],
+      [References.CurrentLogAnnotations.key, { ...Context.get(outer, References.CurrentLogAnnotations), ...identity }],
       [Tracer.Tracer.key, guardedTracer(Context.get(outer, Tracer.Tracer))]
     ])
+    const span = Context.getOrUndefined(spanContext, Tracer.ParentSpan)
+    if (span !== undefined) services.set(Tracer.ParentSpan.key, span)
     return Context.makeUnsafe(services)
   }
 
   #nowMillis(): number {
     return monotonicMillis(this.clock)
-  }
-
-  /**
-   * Whether the last handler is responsible for its failure. It is `false` if the handler timed out after running for
-   * less than half the limit, because earlier handlers of the batch then used most of the time (invariant 4).
-   */
-  get isLastHandlerAtFault(): boolean {
-    return this.#timeoutError === undefined || this.#timeoutError.elapsedMillis >= this.#timeoutError.limitMillis / 2
   }
 
   /**
@@ -292,7 +279,6 @@ export class PureRunner {
         const timeoutError = this.#checkTimeout()
         if (timeoutError === undefined && this.#scheduler.pending > 0) return
         this.#scheduler.taskBudget = MAX_FINALIZER_TASKS
-        this.#timeoutError = timeoutError
         finish(Exit.die(timeoutError ?? this.#impureError()))
         fiber.interruptUnsafe()
       }

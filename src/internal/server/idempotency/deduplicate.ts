@@ -23,7 +23,7 @@ import * as IdempotencyRecords from "../storage/idempotencyRecords.ts"
 import { computeFingerprint } from "./fingerprint.ts"
 
 /** A message that has an idempotency key. */
-export type IdempotentMessage = Omit<IncomingMessage, "id"> & { readonly key: string }
+type IdempotentMessage = IncomingMessage & { readonly key: string }
 
 /** The result of looking up a message's idempotency key (invariant 1). */
 export type DeduplicationResult =
@@ -44,11 +44,10 @@ export const deduplicate = Effect.fnUntraced(function*(
   server: ServerInstance,
   tx: Attempt,
   input: IdempotentMessage,
-  id: string,
   encodedPayload: unknown
 ): Effect.fn.Return<DeduplicationResult> {
   const { definition, keys } = server
-  const { key, message } = input
+  const { id, key, message } = input
   const record = yield* IdempotencyRecords.read(tx, keys, key)
   const fingerprint = computeFingerprint(message, input.payload, encodedPayload)
   // The record belongs to this very message, which was requeued from a lock. Its locked handler never committed, so the

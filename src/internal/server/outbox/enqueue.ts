@@ -15,7 +15,6 @@ import { InvalidPayload, PayloadTooLarge } from "../definition/errors.ts"
 import type { ActionRequest } from "../definition/model.ts"
 import type { ServerInstance } from "../dispatch/instance.ts"
 import { HandlerCrash, type HandlerResult } from "../dispatch/invoke.ts"
-import type { LogBuffer } from "../dispatch/purity.ts"
 import { serverIdentity } from "../storage/layout.ts"
 import { type DurableActionData, getActionJobModels } from "./jobs.ts"
 import { appendToOutbox, type OutboxEntry } from "./storage.ts"
@@ -30,7 +29,7 @@ export interface PreparedActions {
   readonly ordinary: ReadonlyArray<ActionRequest>
 }
 
-const NO_ACTIONS: Effect.Effect<PreparedActions> = Effect.succeed({ durable: [], ordinary: [] })
+export const NO_ACTIONS: PreparedActions = { durable: [], ordinary: [] }
 
 const toInvalidPayload = (server: ServerInstance, tag: string) => ({ field, problem }: CodecProblem) =>
   new InvalidPayload({ ...serverIdentity(server), tag, field, problem })
@@ -61,12 +60,11 @@ const decodeOrdinary = (server: ServerInstance, request: ActionRequest): Result.
 /** Encodes the actions that a message requests. An invalid or oversized payload counts as a handler crash. */
 export const prepareActions = (
   server: ServerInstance,
-  { actions, span }: HandlerResult,
-  message: { readonly tag: string; readonly logs: LogBuffer; readonly index: number | undefined }
+  tag: string,
+  { actions, span }: HandlerResult
 ): Effect.Effect<PreparedActions, HandlerCrash> => {
-  if (actions.length === 0) return NO_ACTIONS
   const trace = span && spanTraceContext(span)
-  const isDurable = ({ tag }: ActionRequest) => server.definition.actions.get(tag)!.durable !== undefined
+  const isDurable = (request: ActionRequest) => server.definition.actions.get(request.tag)!.durable !== undefined
   const prepared = Result.all({
     durable: Result.all(
       actions.filter(isDurable).map((request) =>
@@ -78,7 +76,7 @@ export const prepareActions = (
     )
   })
   return Effect.fromResult(
-    Result.mapError(prepared, (error) => new HandlerCrash([message.tag], Cause.die(error), message.logs, message.index))
+    Result.mapError(prepared, (error) => new HandlerCrash(tag, Cause.die(error)))
   )
 }
 

@@ -1,0 +1,250 @@
+/**
+ * Reports the result of a direct message to its sender, and runs the work that follows its transaction.
+ *
+ * Owner: one fiber per message that has such work, which shutdown waits for.
+ *
+ * 1. A crash of an inline call counts as its first delivery attempt, unless the handler failed on a full queue. The call
+ *    is then enqueued or dead-lettered.
+ * 2. An out-of-band message that crashes is lost, and its sender receives an error.
+ * 3. A call whose handler defers its reply or acquires the lock waits like a queued call, and any process can reply to
+ *    it.
+ */
+import type * as Cause from "effect/Cause"
+import * as Clock from "effect/Clock"
+import type * as Context from "effect/Context"
+import * as Deferred from "effect/Deferred"
+import * as Effect from "effect/Effect"
+import * as Exit from "effect/Exit"
+import { BackendError } from "../../../BackendError.ts"
+import { formatCause, formatThrownMessage } from "../../diagnostics/formatError.ts"
+import * as Envelopes from "../../queue/envelope.ts"
+import { trackStackDepth } from "../../runtime/stackDepth.ts"
+import { reportInternalError } from "../../telemetry/defects.ts"
+import { logError } from "../../telemetry/logging.ts"
+import { currentTraceContext } from "../../telemetry/traceContext.ts"
+import { clearWaitingMarker, exists } from "../client/client.ts"
+import { executionContext } from "../client/reentrancy.ts"
+import * as Replies from "../client/replyCodec.ts"
+import { HandlerCrashed, Locked, LockFenced, ServerKilled, ServerStopped } from "../definition/errors.ts"
+import { runActions } from "../dispatch/actions.ts"
+import {
+  type LockPermit,
+  type ServerInstance,
+  stopKilled,
+  stopUnreadable,
+  toStopError,
+  type UnreadableState
+} from "../dispatch/instance.ts"
+import type { HandlerCrash } from "../dispatch/invoke.ts"
+import { record } from "../dispatch/metrics.ts"
+import type { LogBuffer } from "../dispatch/purity.ts"
+import { LockedCrash } from "../pipeline/apply.ts"
+import type { AcquiredLock, AppliedMessage, Delivery } from "../pipeline/model.ts"
+import { deadLetterUnqueued, reportDeadLetter } from "../recovery/attempts.ts"
+import { serverIdentity } from "../storage/layout.ts"
+import { runLocked } from "./lockedHandler.ts"
+
+/** A decoded direct message and its encoded payload. */
+export type DirectMessage = Pick<Delivery, "input" | "data">
+
+/** The status of a direct message, as reported to its sender. */
+export type MessageProgress =
+  /** The message was handled or dropped. For a call, `reply` is the encoded reply. */
+  | { readonly _tag: "Handled"; readonly reply: Uint8Array | undefined }
+  /** The call was accepted, and its reply arrives later. */
+  | { readonly _tag: "ReplyPending" }
+  /**
+   * The call must be enqueued with `attempts` failed delivery attempts. If `wasAttempted` is true, the call's handler
+   * may already have run inline, and the call is exempt from `maxQueueLength`.
+   */
+  | { readonly _tag: "Enqueue"; readonly attempts: number; readonly wasAttempted: boolean }
+
+export const ENQUEUE = { _tag: "Enqueue", attempts: 0, wasAttempted: false } as const
+
+const REPLY_PENDING = { _tag: "ReplyPending" } as const
+
+export type DirectFailure = BackendError | ServerKilled | ServerStopped | HandlerCrashed | Locked | LockFenced
+
+/** A direct message whose sender waits for its result. Only an inline call has `toEnvelope`. */
+export interface Sender extends Delivery {
+  readonly context: Context.Context<never>
+  readonly result: Deferred.Deferred<MessageProgress, DirectFailure>
+  wasAttempted: boolean
+}
+
+const report = ({ result }: Sender, progress: MessageProgress): void =>
+  void Deferred.doneUnsafe(result, Exit.succeed(progress))
+
+/** Runs `work` as in-flight work of the server, in the sender's context. A failure becomes the sender's result. */
+export const forkInServer = (
+  server: ServerInstance,
+  sender: Sender,
+  work: Effect.Effect<void, DirectFailure>
+): void => {
+  const run = Effect.onExitPrimitive(work, (exit) => {
+    server.inFlight.leave()
+    const isReported = Exit.isSuccess(exit) ||
+      Deferred.doneUnsafe(sender.result, exit as Exit.Exit<never, DirectFailure>)
+    return isReported ? undefined : logLateFailure(server, exit.cause)
+  })
+  server.inFlight.enter()
+  const context = executionContext({ server, blocksQueue: false, isFinished: false }, sender.context)
+  trackStackDepth(() => Effect.runForkWith(context)(run, { uninterruptible: true }))
+}
+
+/**
+ * Reports a failure that occurred after the sender received its result. Typed errors other than `BackendError` come
+ * from the locked section, which has already logged them.
+ */
+const logLateFailure = (server: ServerInstance, cause: Cause.Cause<unknown>): Effect.Effect<void> =>
+  cause.reasons.every((reason) => reason._tag === "Fail" && !(reason.error instanceof BackendError))
+    ? Effect.void
+    : reportInternalError(
+      "message",
+      `${server.name}: a message was handled, but the work after its commit failed`,
+      cause
+    )
+
+/** Encodes an inline call as a queued message. */
+export const encodeAsQueued = (
+  { context, data, input: { caller, key, message } }: Sender,
+  millis: number
+): Uint8Array =>
+  Envelopes.encode({
+    tag: message.tag,
+    payload: data,
+    caller,
+    trace: currentTraceContext(context),
+    millis: Math.floor(millis),
+    key
+  })
+
+/** Reports a committed message, and runs its actions or, if it acquired the lock, its locked section. */
+export const reportApplied = (
+  server: ServerInstance,
+  sender: Sender,
+  { actions, handled, reply, state }: AppliedMessage,
+  section: { readonly acquired: AcquiredLock; readonly lockPermit: LockPermit | undefined } | undefined
+): void => {
+  const { caller, id } = sender.input
+  const isPending = caller !== undefined && reply === undefined
+  // The sender may have stopped waiting before its waiting marker was committed.
+  if (isPending && !server.tenant.pendingReplies.has(caller.instance, caller.id)) {
+    forkInServer(server, sender, Effect.ignore(clearWaitingMarker(server.tenant, server.keys, caller)))
+  }
+  if (section !== undefined) {
+    const run = runLockedSection(server, sender, section.acquired)
+    forkInServer(server, sender, Effect.onExitPrimitive(run, () => void section.lockPermit?.release()))
+    if (reply === undefined) return
+  }
+  // The sender resumes synchronously and may send again at once. The actions start first, so that the next message's
+  // actions cannot overtake them.
+  if (actions.ordinary.length > 0) {
+    forkInServer(server, sender, runActions(server, { id, span: handled!.span, requests: actions.ordinary }, state))
+  }
+  report(sender, isPending ? REPLY_PENDING : { _tag: "Handled", reply })
+}
+
+/** Runs the locked section and reports its result as the result of the message. */
+const runLockedSection = Effect.fnUntraced(function*(
+  server: ServerInstance,
+  sender: Sender,
+  acquired: AcquiredLock
+): Effect.fn.Return<void, DirectFailure> {
+  const result = yield* Effect.catchTag(runLocked(server, acquired), "Unreadable", (error) => failServer(server, error))
+  const { kind, tag } = sender.input.message
+  const fields = { ...serverIdentity(server), tag }
+  switch (result._tag) {
+    case "Completed":
+      if (result.crashCause !== undefined && kind !== "call") {
+        return yield* new HandlerCrashed({ ...fields, cause: result.crashCause })
+      }
+      return report(
+        sender,
+        result.reply === undefined && kind === "call" ? REPLY_PENDING : { _tag: "Handled", reply: result.reply }
+      )
+    case "Fenced":
+      return result.requeued ? report(sender, REPLY_PENDING) : yield* new LockFenced({ ...fields, requeued: false })
+    case "Crashed":
+      return report(sender, REPLY_PENDING)
+    case "Killed":
+      return yield* new ServerKilled(fields)
+    case "Interrupted":
+      return yield* new ServerStopped({ ...fields, reason: "the server stopped while the locked handler ran" })
+  }
+})
+
+type ServerFailure = BackendError | UnreadableState | ServerKilled
+
+/** Fails with an error that the message did not cause. Stops the handle if the server was killed or is unreadable. */
+const failServer = (server: ServerInstance, error: ServerFailure): Effect.Effect<never, DirectFailure> => {
+  if (error._tag === "ServerKilled") stopKilled(server)
+  if (error._tag !== "Unreadable") return Effect.fail(error)
+  return Effect.andThen(
+    stopUnreadable(server, error),
+    new ServerStopped({ ...serverIdentity(server), reason: formatThrownMessage(error.error) })
+  )
+}
+
+export const reportFailure = (server: ServerInstance, sender: Sender, error: ServerFailure): void =>
+  forkInServer(server, sender, failServer(server, error))
+
+/**
+ * Fails an inline call that was still waiting when the handle stopped. If the server's host is still running, the call
+ * is enqueued instead, and the host activates the server again.
+ */
+export const rejectAfterStop = (server: ServerInstance, sender: Sender): void =>
+  server.host !== undefined && !Deferred.isDoneUnsafe(server.host.ended)
+    ? report(sender, ENQUEUE)
+    : forkInServer(
+      server,
+      sender,
+      Effect.flatMap(Deferred.await(server.ended), (end) => Effect.fail(toStopError(server, end)))
+    )
+
+/**
+ * Enqueues a call whose transaction failed with a retryable error. That error may have been a conflict with a kill, so
+ * the call fails with `ServerKilled` instead if the server no longer exists.
+ */
+export const enqueueUnlessKilled = (server: ServerInstance, sender: Sender): void => {
+  // A hosted server is created again by its next message.
+  const check = server.isHosted ? Effect.succeed(true) : Effect.orElseSucceed(exists(server), () => true)
+  const run = Effect.flatMap(check, (doesExist) =>
+    doesExist
+      ? Effect.sync(() => report(sender, { ...ENQUEUE, wasAttempted: true }))
+      : failServer(server, new ServerKilled(serverIdentity(server))))
+  forkInServer(server, sender, run)
+}
+
+/** Reports the crash of a message (invariants 1, 2). */
+export const reportCrash = (server: ServerInstance, sender: Sender, crash: HandlerCrash, logs: LogBuffer): void =>
+  forkInServer(server, sender, handleCrash(server, sender, crash, logs))
+
+const handleCrash = Effect.fnUntraced(function*(
+  server: ServerInstance,
+  sender: Sender,
+  crash: HandlerCrash,
+  logs: LogBuffer
+): Effect.fn.Return<void, DirectFailure> {
+  const fields = { ...serverIdentity(server), tag: sender.input.message.tag }
+  if (crash instanceof LockedCrash) return yield* new Locked(fields)
+  const { cause, description, queueFull } = crash as HandlerCrash
+  const isInline = sender.toEnvelope !== undefined
+  logs.flush()
+  // The call waits in its own server's queue until the target of its cast has capacity.
+  if (isInline && queueFull !== undefined) return report(sender, { ...ENQUEUE, wasAttempted: true })
+  record(server, server.metrics.outcome("crash"), 1)
+  if (!isInline) {
+    yield* logError(`${server.name}: ${description} crashed; the out-of-band message is lost`, cause)
+    return yield* new HandlerCrashed({ ...fields, cause: formatCause(cause) })
+  }
+  if (server.options.deadLetterThreshold > 1) {
+    yield* logError(`${server.name}: ${description} inline crashed; enqueuing the message for another attempt`, cause)
+    return report(sender, { _tag: "Enqueue", attempts: 1, wasAttempted: true })
+  }
+  yield* logError(`${server.name}: ${description} inline crashed; dead-lettering the message`, cause)
+  const message = encodeAsQueued(sender, yield* Clock.currentTimeMillis)
+  const deadLetter = yield* deadLetterUnqueued(server, { message, attempts: 1, cause: formatCause(cause) })
+  report(sender, { _tag: "Handled", reply: Replies.deadLettered(deadLetter.attempts, deadLetter.cause) })
+  yield* reportDeadLetter(server, deadLetter)
+})

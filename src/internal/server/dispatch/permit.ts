@@ -1,0 +1,36 @@
+/**
+ * The right to run a transaction that may change one server's state. The consumer, the direct messages and the release
+ * of a lock take turns, so the transactions of one process do not conflict with each other.
+ *
+ * Owner: a server instance. This is an optimization; the store validates every commit.
+ *
+ * 1. The permit passes to the fiber that has waited longest. Effect's `Semaphore` lets the releasing fiber take it again
+ *    first, so a busy consumer would starve the priority messages.
+ * 2. A holder waits only for the store, never for an action or a locked handler.
+ */
+import * as Deferred from "effect/Deferred"
+import * as Effect from "effect/Effect"
+
+export class Permit {
+  /** The fibers that wait for the permit, or `undefined` while it is free. */
+  #waiters: Array<Deferred.Deferred<void>> | undefined
+
+  /** Runs `effect` uninterruptibly while holding the permit. */
+  run<A, E>(effect: Effect.Effect<A, E>): Effect.Effect<A, E> {
+    return Effect.uninterruptible(Effect.suspend(() => {
+      const held = Effect.onExitPrimitive(effect, () => void this.#release())
+      const waiters = this.#waiters
+      this.#waiters ??= []
+      if (waiters === undefined) return held
+      const granted = Deferred.makeUnsafe<void>()
+      waiters.push(granted)
+      return Effect.andThen(Deferred.await(granted), held)
+    }))
+  }
+
+  #release(): void {
+    const next = this.#waiters!.shift()
+    if (next === undefined) this.#waiters = undefined
+    else Deferred.doneUnsafe(next, Effect.void)
+  }
+}

@@ -1,0 +1,222 @@
+/**
+ * The message pipeline. Every handler runs here, whether its message comes from the queue, is an inline call or an
+ * out-of-band message, or ends a locked section. A caller runs `applyMessages` and then `finishTransaction`.
+ *
+ * Owner: one transaction attempt.
+ *
+ * 1. Messages are applied in order. Each receives the state after the previous message, as it would be read from the
+ *    store. Its id and random numbers do not depend on the batch.
+ * 2. A message that stops, terminates or locks the server is the last of its batch.
+ * 3. A failure aborts the transaction, and nothing is rolled back selectively. If the batch has several messages, its
+ *    source runs a shorter batch at once (`shorterBatchSize`), until the failing message is the first.
+ * 4. Unless the application chose the batch size with `consumeK`, a batch behaves like a sequence of single messages:
+ *    no handler receives a state that violates the schema, and a queued message with ordinary actions ends the batch.
+ *    Such a batch starts no further handler after `MAX_BATCH_MILLIS` or `MAX_BATCH_BYTES`.
+ */
+import * as Cause from "effect/Cause"
+import type * as Context from "effect/Context"
+import * as Effect from "effect/Effect"
+import type { BackendError } from "../../../BackendError.ts"
+import type { Transaction } from "../../../Transaction.ts"
+import { preciseMonotonicMillis } from "../../runtime/clock.ts"
+import { isResolved } from "../../runtime/eager.ts"
+import { isTimeSliceUsedUp, nextTimeSlice } from "../../runtime/timeSlice.ts"
+import type { Attempt } from "../../transaction/attempt.ts"
+import { setCurrentServer } from "../client/enqueue.ts"
+import * as Replies from "../client/replyCodec.ts"
+import {
+  getInlineReply,
+  markDeferred,
+  markWaiting,
+  registerInlineCall,
+  replyIfWaiting
+} from "../client/replyDelivery.ts"
+import {
+  type LoadedState,
+  loadOrInit,
+  makeStateNormalizer,
+  type ServerInstance,
+  type UnreadableState
+} from "../dispatch/instance.ts"
+import { encodeResultReply, handle, HandlerCrash, type HandlerResult } from "../dispatch/invoke.ts"
+import { LogBuffer, PureRunner } from "../dispatch/purity.ts"
+import { deduplicate, updateIdempotencyRecord } from "../idempotency/deduplicate.ts"
+import { NO_ACTIONS, prepareActions } from "../outbox/enqueue.ts"
+import { isCausedByMessage } from "../recovery/attempts.ts"
+import type { ServerHeader } from "../storage/header.ts"
+import { acceptTimerMessage } from "../timers/fire.ts"
+import type { AppliedMessage, Batch, BatchProgress, Delivery, MessageSource } from "./model.ts"
+
+/** Maximum number of messages in a batch whose size the application did not choose. */
+export const MAX_BATCH_MESSAGES = 1_000
+
+/** Bounds the delay of the first message's reply, and of the servers that wait for their turn (invariant 4). */
+const MAX_BATCH_MILLIS = 20
+
+/** A tenth of the transaction limit, which leaves room for the next message and for the state (invariant 4). */
+const MAX_BATCH_BYTES = 1_000_000
+
+/** Aborts the transaction of an out-of-band message that would lock or terminate a locked server (rule R21). */
+export class LockedCrash extends HandlerCrash {
+  constructor(tag: string) {
+    super(tag, Cause.empty)
+  }
+}
+
+export const makeProgress = (): BatchProgress => ({
+  logs: LogBuffer.none,
+  tag: undefined,
+  startedCount: 0,
+  isFinishing: false
+})
+
+/**
+ * Applies the messages of `source`, which must have at least one. `stored` is the server's header, its state if that is
+ * already loaded, or `undefined` for a new server.
+ */
+export const applyMessages = (
+  server: ServerInstance,
+  tx: Attempt,
+  context: Context.Context<never>,
+  stored: ServerHeader | LoadedState | undefined,
+  source: MessageSource,
+  progress: BatchProgress
+): Effect.Effect<Batch, HandlerCrash | UnreadableState, Transaction> => {
+  const runner = new PureRunner(server, tx, context)
+  const first = source.next(0)!
+  progress.logs = runner.logs
+  progress.tag = first.input.message.tag
+  progress.startedCount = 0
+  progress.isFinishing = false
+  setCurrentServer(tx, server.definition, server.tuid)
+  const run = (loaded: LoadedState) => applyAll({ server, tx, runner, progress, source, loaded, applied: [] }, first)
+  return crashOnDefect(
+    progress,
+    stored !== undefined && "header" in stored
+      ? run(stored)
+      : Effect.flatMapEager(loadOrInit(server, runner, stored), run)
+  )
+}
+
+/** Reports a defect as a crash of the message that the attempt started last. */
+export const crashOnDefect = <A, E, R>(
+  progress: BatchProgress,
+  effect: Effect.Effect<A, E, R>
+): Effect.Effect<A, E | HandlerCrash, R> =>
+  isResolved(effect as Effect.Effect<A, E>)
+    ? effect
+    : Effect.catchDefect(effect, (defect) => Effect.fail(new HandlerCrash(progress.tag, Cause.die(defect))))
+
+const applyAll = Effect.fnUntracedEager(
+  function*(batch: Batch, first: Delivery): Effect.fn.Return<Batch, HandlerCrash> {
+    const { applied, loaded, progress, runner, server, source, tx } = batch
+    const isAdaptive = source.kind !== "queue" || server.options.isAdaptive
+    const { clock, isStrict } = runner
+    const normalize = makeStateNormalizer(server, loaded)
+    // Strict mode compares two runs of the body, so the clock must not decide where the batch ends.
+    let endMillis = isAdaptive && !isStrict ? preciseMonotonicMillis(clock) + MAX_BATCH_MILLIS : Infinity
+    for (let delivery: Delivery | undefined = first; delivery !== undefined; delivery = source.next(applied.length)) {
+      const previous = applied.at(-1)
+      if (previous !== undefined) {
+        const nowMillis = preciseMonotonicMillis(clock)
+        if (nowMillis > endMillis || isAdaptive && tx.size > MAX_BATCH_BYTES) break
+        const normalized = normalize(previous.state)
+        // `finishTransaction` rejects an invalid state, unless a later message of a `consumeK` batch repairs it.
+        if (normalized !== undefined) previous.state = normalized.value
+        else if (isAdaptive) break
+        if (isTimeSliceUsedUp(clock)) {
+          yield* nextTimeSlice
+          endMillis += preciseMonotonicMillis(clock) - nowMillis
+        }
+      }
+      progress.startedCount++
+      progress.tag = delivery.input.message.tag
+      const message = yield* applyInContext(batch, delivery, (previous ?? loaded).state)
+      if (tx.failure !== undefined) return yield* Effect.die(tx.failure)
+      applied.push(message)
+      if (endsBatch(message) || isAdaptive && source.kind === "queue" && message.actions.ordinary.length > 0) break
+    }
+    progress.isFinishing = true
+    return batch
+  }
+)
+
+/** Returns whether no message may follow this one (invariant 2). A cast over the key limit must be dead-lettered. */
+const endsBatch = ({ handled, outcome }: AppliedMessage): boolean =>
+  handled === undefined ? outcome === "tooManyKeys" : handled.stopped || handled.locks || handled.terminates === true
+
+/** Applies a message in its sender's context, if it has one, so that its logs and spans belong to the sender. */
+const applyInContext = (batch: Batch, delivery: Delivery, state: unknown) => {
+  const { context, input, seed } = delivery
+  batch.runner.beginMessage(input, seed, context)
+  return context === undefined || !batch.runner.isTraced
+    ? applyMessage(batch, delivery, state)
+    : Effect.setContext(Effect.suspend(() => applyMessage(batch, delivery, state)), context)
+}
+
+const applyMessage = Effect.fnUntracedEager(function*(
+  batch: Batch,
+  delivery: Delivery,
+  state: unknown
+): Effect.fn.Return<AppliedMessage, HandlerCrash> {
+  const { loaded, runner, server, source, tx } = batch
+  const { input, timer } = delivery
+  const { caller, key, message } = input
+  if (source.kind === "direct") registerInlineCall(tx, caller)
+  if (timer !== undefined && !(yield* acceptTimerMessage(tx, server.keys, timer))) {
+    return { delivery, handled: undefined, outcome: "staleTimer", reply: undefined, actions: NO_ACTIONS, state }
+  }
+  if (key !== undefined && source.kind !== "lock") {
+    const lookup = yield* deduplicate(server, tx, { ...input, key }, delivery.data)
+    if (lookup._tag !== "Fresh") {
+      const reply = lookup._tag === "Duplicate"
+        ? lookup.reply
+        : Replies.tooManyKeys(server.definition.maxIdempotencyKeys)
+      if (caller !== undefined) yield* replyIfWaiting(server.keys, tx, caller, reply)
+      const outcome = lookup._tag === "TooManyKeys" && message.kind !== "call" ? "tooManyKeys" : "duplicate"
+      return { delivery, handled: undefined, outcome, reply, actions: NO_ACTIONS, state }
+    }
+  }
+  const handled = yield* delivery.run?.(runner, state) ?? handle(server, runner, input, state)
+  if ((handled.locks || handled.terminates) && loaded.header.lock !== undefined && source.kind !== "lock") {
+    return yield* Effect.fail(new LockedCrash(message.tag))
+  }
+  const actions = handled.actions.length === 0 ? NO_ACTIONS : yield* prepareActions(server, message.tag, handled)
+  const encoded = encodeResultReply(message, handled) ?? (source.kind === "direct" ? getInlineReply(tx) : undefined)
+  if (key !== undefined) yield* updateIdempotencyRecord(server, tx, input, handled, encoded)
+  // A server that terminates cannot send a deferred reply.
+  const reply = encoded ?? (handled.terminates === true && caller !== undefined ? Replies.killed : undefined)
+  if (caller !== undefined) yield* sendOrDefer(batch, caller, handled, reply)
+  const outcome = handled.crashCause === undefined ? handled.outcome : "crash"
+  return { delivery, handled, outcome, reply, actions, state: handled.state }
+})
+
+/** Sends a call's reply, or records that its caller waits for a deferred reply or for the locked handler. */
+const sendOrDefer = (
+  { server: { keys }, source, tx }: Batch,
+  caller: NonNullable<Delivery["input"]["caller"]>,
+  { locks }: HandlerResult,
+  reply: Uint8Array | undefined
+): Effect.Effect<void> => {
+  if (source.kind === "direct") {
+    if (reply === undefined) markWaiting(tx, keys, caller, !locks)
+    return Effect.void
+  }
+  if (locks) return Effect.void
+  return reply === undefined ? markDeferred(tx, keys, caller) : replyIfWaiting(keys, tx, caller, reply)
+}
+
+/**
+ * Returns the size of the batch to run after a failure (invariant 3): the messages before the one that failed, or half
+ * of the messages if that is unknown. Returns `undefined` if the first message or the store is at fault.
+ */
+export const shorterBatchSize = (
+  { isFinishing, startedCount }: BatchProgress,
+  error: BackendError | { readonly _tag: "Crash" | "Unreadable" | "ServerKilled" }
+): number | undefined => {
+  const dependsOnBatch = error._tag === "BackendError"
+    ? isCausedByMessage(error) || error.reason._tag === "TransactionTooOld"
+    : error._tag === "Crash"
+  if (!dependsOnBatch || startedCount < 2) return undefined
+  return isFinishing ? Math.floor(startedCount / 2) : startedCount - 1
+}

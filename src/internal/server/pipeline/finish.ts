@@ -1,0 +1,81 @@
+/**
+ * The end of every transaction of the message pipeline (`apply.ts`): the state, the lock and the durable actions are
+ * written once for the whole batch.
+ *
+ * 1. After the commit, the log lines are written, then the metrics are recorded, then a requested stop takes effect,
+ *    and only then are replies delivered. A caller that resumes therefore sees all of them.
+ */
+import * as Cause from "effect/Cause"
+import * as Effect from "effect/Effect"
+import type { Transaction } from "../../../Transaction.ts"
+import { formatValue } from "../../diagnostics/formatValue.ts"
+import { detachFromTimer, withId } from "../../queue/envelope.ts"
+import { TRANSACTION_ID_BYTES } from "../../transaction/attempt.ts"
+import { type HeaderChange, save, stop, stopKilled, UnreadableState } from "../dispatch/instance.ts"
+import { HandlerCrash } from "../dispatch/invoke.ts"
+import { record } from "../dispatch/metrics.ts"
+import { idempotencyHeaderChange } from "../idempotency/deduplicate.ts"
+import { terminate } from "../lifecycle/terminate.ts"
+import { enqueueDurableActions } from "../outbox/enqueue.ts"
+import { storeLockedMessage } from "../recovery/requeue.ts"
+import type { ServerLock } from "../storage/header.ts"
+import { markReady } from "../storage/readyIndex.ts"
+import { crashOnDefect } from "./apply.ts"
+import type { Batch, Delivery, FinishedBatch } from "./model.ts"
+
+/** Writes the result of the applied messages. */
+export const finishTransaction = (
+  batch: Batch
+): Effect.Effect<FinishedBatch, HandlerCrash | UnreadableState, Transaction> =>
+  crashOnDefect(batch.progress, writeResult(batch))
+
+const writeResult = Effect.fnUntracedEager(function*(
+  batch: Batch
+): Effect.fn.Return<FinishedBatch, HandlerCrash | UnreadableState, Transaction> {
+  const { applied, loaded, server, source, tx } = batch
+  const last = applied.at(-1)!
+  const { delivery, handled } = last
+  const lock = handled?.locks === true ? acquireLock(batch, delivery) : undefined
+  const hasKeys = applied.some((message) => message.handled !== undefined && message.delivery.input.key !== undefined)
+  const keysChange = idempotencyHeaderChange(server, loaded.header, hasKeys)
+  const change: HeaderChange | undefined = lock !== undefined || source.kind === "lock"
+    ? { lock, ...keysChange }
+    : keysChange
+  // A lock or a deferred reply requires a stored server, even if that server still has its initial state.
+  const mustCreate = lock !== undefined ||
+    applied.some((message) => message.reply === undefined && message.delivery.input.caller !== undefined)
+  const saved = handled?.terminates === true
+    ? yield* terminate(server, tx, last.state)
+    : yield* Effect.mapErrorEager(
+      save(server, tx, loaded, last.state, change, mustCreate),
+      (error) => error instanceof UnreadableState ? error : new HandlerCrash(batch.progress.tag, Cause.die(error))
+    )
+  last.state = saved.state
+  yield* enqueueDurableActions(server, tx, applied.flatMap(({ actions }) => actions.durable))
+  tx.onCommit.unshift(() => afterCommit(batch))
+  const acquired = lock &&
+    { lock, input: delivery.input, span: handled!.span, state: saved.state, version: saved.version }
+  return { applied, acquired }
+})
+
+/** The first commit hook (invariant 1). */
+const afterCommit = ({ applied, runner, server }: Batch): void => {
+  runner.logs.flush()
+  for (const { outcome } of applied) if (outcome !== "tooManyKeys") record(server, server.metrics.outcome(outcome), 1)
+  const { handled } = applied.at(-1)!
+  if (handled?.stopped === true) stop(server, formatValue(handled.stopReason))
+  if (handled?.terminates === true && !server.isHosted) stopKilled(server)
+}
+
+/** Creates a lock, and stores its message under the lock unless it is an out-of-band message. */
+const acquireLock = ({ server, tx }: Batch, { input, toEnvelope }: Delivery): ServerLock => {
+  const token = tx.attemptId.slice(0, TRANSACTION_ID_BYTES)
+  if (toEnvelope !== undefined) {
+    storeLockedMessage(tx, server.keys, token, detachFromTimer(withId(toEnvelope(tx), input.id)))
+  }
+  const { kind, tag } = input.message
+  // A locked server keeps its ready marker. If this host crashes, the next host then runs the server, finds the lock
+  // and breaks it when it expires.
+  if (server.definition.hosted) markReady(tx, server.keys.ref)
+  return { token, millis: tx.timeMillis, tag, kind, attempts: toEnvelope && input.attempt - 1 }
+}

@@ -1,0 +1,92 @@
+/** The inputs and results of the message pipeline. */
+import type * as Context from "effect/Context"
+import type * as Effect from "effect/Effect"
+import type * as Tracer from "effect/Tracer"
+import type { Envelope } from "../../queue/envelope.ts"
+import type { Attempt } from "../../transaction/attempt.ts"
+import type { LoadedState, ServerInstance } from "../dispatch/instance.ts"
+import type { HandlerCrash, HandlerResult, IncomingMessage } from "../dispatch/invoke.ts"
+import type { LogBuffer, PureRunner } from "../dispatch/purity.ts"
+import type { PreparedActions } from "../outbox/enqueue.ts"
+import type { ServerLock } from "../storage/header.ts"
+
+/** One message as its source passes it to the pipeline. */
+export interface Delivery {
+  readonly input: IncomingMessage
+  /** The encoded payload. */
+  readonly data: unknown
+  /** Seeds the handler's random numbers, together with the message's id and delivery attempt. */
+  readonly seed: number
+  /** The timer that sent the message. */
+  readonly timer?: Envelope["timer"]
+  /** The sender's context, in which a direct message's handler runs. */
+  readonly context?: Context.Context<never>
+  /** Returns the envelope to store if the message acquires the lock. An out-of-band message is not stored. */
+  readonly toEnvelope?: ((tx: Attempt) => Uint8Array) | undefined
+  /** Replaces the message's handler. It produces the outcome of a locked handler. */
+  readonly run?: (runner: PureRunner, state: unknown) => Effect.Effect<HandlerResult, HandlerCrash>
+}
+
+/** The messages of one transaction. */
+export interface MessageSource {
+  /**
+   * A direct message's reply is returned to its source instead of being sent. The message of a `lock` source already
+   * holds the lock, and releases it.
+   */
+  readonly kind: "queue" | "direct" | "lock"
+  /** Returns the message at `index`, or `undefined` to end the batch. */
+  readonly next: (index: number) => Delivery | undefined
+}
+
+/** How far the latest transaction attempt got. It outlives the attempt, so that a failure can be attributed. */
+export interface BatchProgress {
+  logs: LogBuffer
+  /** The tag of the message that the attempt started last. */
+  tag: string | undefined
+  /** Number of messages that the attempt has started to apply. */
+  startedCount: number
+  /** True after the last message, when a failure can no longer be attributed to one message. */
+  isFinishing: boolean
+}
+
+/** A message that the transaction has applied. */
+export interface AppliedMessage {
+  readonly delivery: Delivery
+  /** `undefined` if the message was dropped without running its handler. */
+  readonly handled: HandlerResult | undefined
+  readonly outcome: HandlerResult["outcome"] | "crash" | "staleTimer" | "duplicate" | "tooManyKeys"
+  /** The encoded reply, unless the message is not a call or its reply comes later. */
+  readonly reply: Uint8Array | undefined
+  readonly actions: PreparedActions
+  /** The state after this message, as it would be read from the store. */
+  state: unknown
+}
+
+/** One transaction attempt of the pipeline. */
+export interface Batch {
+  readonly server: ServerInstance
+  readonly tx: Attempt
+  readonly runner: PureRunner
+  readonly progress: BatchProgress
+  readonly source: MessageSource
+  readonly loaded: LoadedState
+  readonly applied: Array<AppliedMessage>
+}
+
+/** A lock that this process has just acquired. */
+export interface AcquiredLock {
+  readonly lock: ServerLock
+  readonly input: IncomingMessage
+  /** The span of the message handler that acquired the lock. */
+  readonly span: Tracer.AnySpan | undefined
+  /** The state as of the commit that acquired the lock. */
+  readonly state: unknown
+  readonly version: string
+}
+
+/** The result of a transaction of the pipeline. */
+export interface FinishedBatch {
+  readonly applied: ReadonlyArray<AppliedMessage>
+  /** The lock that the last message acquired. */
+  readonly acquired: AcquiredLock | undefined
+}
