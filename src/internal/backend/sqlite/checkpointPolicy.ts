@@ -11,6 +11,8 @@
  *    therefore blocks commits briefly. Earlier readers finish in that time, and new readers do not need the WAL once it
  *    is fully checkpointed.
  * 4. If the worker thread exits or cannot be started, SQLite's automatic checkpoints take over and run inside commits.
+ * 5. All writing processes see the WAL reach the threshold. A process blocks commits only if no other process is
+ *    checkpointing or has restarted the WAL meanwhile.
  */
 import { Checkpointer, type CheckpointResult, isSyncFailure } from "./checkpointer.ts"
 import { type SqliteFile, WAL_SIZE_LIMIT_BYTES } from "./database.ts"
@@ -48,6 +50,8 @@ const FORCE_RETRY_MAX_MILLIS = 600_000
 
 /** Callbacks to the store. */
 export interface CheckpointHooks {
+  /** Called before a restart, which needs the write lock. */
+  readonly onRestarting: () => void
   /** Called when commits may resume. */
   readonly onUnblocked: () => void
   /** Called when a sync failed during a checkpoint. */
@@ -95,6 +99,13 @@ export class CheckpointPolicy {
     return this.#commits++ % COMMITS_PER_SIZE_CHECK === 0 && this.#file.needsCheckpoint
   }
 
+  /** Like `#needsCheckpoint`, but always reads the WAL. */
+  #isWalLarge(): boolean {
+    this.#commits = 0
+    this.#refreshWalSize()
+    return this.#needsCheckpoint
+  }
+
   /**
    * Stops the worker thread after its current checkpoint and calls `onStopped`. The next checkpoint starts a new
    * thread.
@@ -124,7 +135,9 @@ export class CheckpointPolicy {
         if (hasFailed || (!isForced && result.remainingFrames > MAX_REMAINING_FRAMES)) {
           return this.#finish(result, isForced)
         }
+        if (!this.#isWalLarge()) return this.#finish({ remainingFrames: 0, isRestarted: true }, isForced) // invariant 5
         this.#isBlockingCommits = true
+        this.#hooks.onRestarting()
         const waitMillis = isForced ? FORCE_TIMEOUT_MILLIS : RESTART_TIMEOUT_MILLIS
         this.#thread!.run({ _tag: "Restart", waitMillis }, (restartResult) => this.#finish(restartResult, isForced))
       })
@@ -165,8 +178,8 @@ export class CheckpointPolicy {
     if (this.#isStopped) return
     this.#retryTimer = setTimeout(() => {
       this.#retryTimer = undefined
+      if (!this.#isWalLarge()) return this.#handleRestart()
       this.#commits = 0
-      this.#refreshWalSize()
       this.checkpointIfNeeded()
     }, this.#retryMillis)
     this.#retryTimer.unref()

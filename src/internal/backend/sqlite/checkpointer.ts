@@ -24,7 +24,7 @@ export type CheckpointTask =
 
 /** The result of a `CheckpointTask`. */
 export interface CheckpointResult {
-  /** Number of WAL frames that are not yet checkpointed. It is 0 after a restart. */
+  /** Number of WAL frames that are not yet checkpointed. It is 0 after a restart, and infinite if unknown. */
   readonly remainingFrames: number
   /** Whether the WAL was restarted. */
   readonly isRestarted: boolean
@@ -59,8 +59,8 @@ const checkpoint = (mode) => db.prepare("PRAGMA wal_checkpoint(" + mode + ")").g
 const run = (task) => {
   if (db === undefined) open()
   if (task._tag === "Copy") {
-    const { log, checkpointed } = checkpoint("PASSIVE")
-    return { remainingFrames: log - checkpointed, isRestarted: false }
+    const { busy, log, checkpointed } = checkpoint("PASSIVE")
+    return { remainingFrames: busy === 0 ? log - checkpointed : Infinity, isRestarted: false }
   }
   db.exec("PRAGMA busy_timeout = " + task.waitMillis)
   const { busy, log, checkpointed } = checkpoint("RESTART")

@@ -59,10 +59,7 @@ export class LockQueue {
   wait(): boolean {
     const waitedMillis = performance.now() - (this.#waitingSinceMillis ??= performance.now())
     if (waitedMillis > LOCK_TIMEOUT_MILLIS) return false
-    if (waitedMillis >= CLAIM_AFTER_MILLIS && !this.#isClaimed) {
-      this.#recordClaim(1 + Math.floor(Math.random() * 0xfffffffe), true)
-      this.#file.writeClaim(this.#claim)
-    }
+    if (waitedMillis >= CLAIM_AFTER_MILLIS && !this.#isClaimed) this.claim()
     this.#timer ??= setTimeout(() => {
       this.#timer = undefined
       this.#retryMillis = Math.min(2 * this.#retryMillis, RETRY_MAX_MILLIS)
@@ -71,12 +68,22 @@ export class LockQueue {
     return true
   }
 
+  /** Asks the other processes to leave the lock to this process (invariant 2). */
+  claim(): void {
+    this.#recordClaim(1 + Math.floor(Math.random() * 0xfffffffe), true)
+    this.#file.writeClaim(this.#claim)
+  }
+
+  /** Removes this process's claim or an expired one, which also wakes the processes that wait. */
+  removeClaim(): void {
+    if (!this.#isOwnClaim && (this.#claim === NO_CLAIM || this.#isClaimed)) return
+    this.#file.writeClaim(NO_CLAIM)
+    this.#recordClaim(NO_CLAIM, false)
+  }
+
   /** Ends the wait, because this process has taken the lock or no longer needs it. */
   leave(): void {
-    if (this.#isOwnClaim || (this.#claim !== NO_CLAIM && !this.#isClaimed)) {
-      this.#file.writeClaim(NO_CLAIM)
-      this.#recordClaim(NO_CLAIM, false)
-    }
+    this.removeClaim()
     clearTimeout(this.#timer)
     this.#timer = this.#waitingSinceMillis = undefined
     this.#retryMillis = RETRY_INITIAL_MILLIS

@@ -137,7 +137,11 @@ export class SqliteStore {
     })
     this.#lockQueue = new LockQueue(file.versionFile, () => this.#flush())
     this.#checkpoints = new CheckpointPolicy(file, {
-      onUnblocked: () => this.#flush(),
+      onRestarting: () => this.#lockQueue.claim(),
+      onUnblocked: () => {
+        this.#lockQueue.removeClaim()
+        this.#flush()
+      },
       onSyncFailed: (cause) => this.#walSync.fail(cause)
     })
     this.#checkpoints.checkpointIfNeeded()
