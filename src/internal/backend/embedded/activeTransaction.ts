@@ -1,7 +1,7 @@
 /**
  * The store's record of an open transaction: its snapshot, what it has read, and the changes that it cannot read past.
  *
- * Owner: `optimisticStore.ts`.
+ * Owner: `snapshots.ts`.
  */
 import type * as Clock from "effect/Clock"
 import { TRANSACTION_LIMIT_MILLIS } from "../../../Backend.ts"

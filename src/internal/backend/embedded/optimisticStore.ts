@@ -9,32 +9,21 @@
  * 1. A commit is checked for conflicts immediately. It is rejected if a commit after its snapshot wrote to one of its
  *    read conflict ranges. Otherwise it is pre-committed: later transactions see its writes, although they are not
  *    durable yet.
- * 2. A transaction reads from its snapshot, regardless of later commits.
+ * 2. A transaction reads from its snapshot, regardless of later commits (see `snapshots.ts`).
  * 3. A pre-committed transaction is acknowledged when it is durable, or it fails. A read-only transaction is
  *    acknowledged when the data that it read is durable. If pending commits are dropped, every transaction that could
  *    have read them becomes stale, and its next operation fails with `TransactionTooOld`.
  * 4. Even when other processes write to the base store, a transaction sees only one state of it, and never a state from
- *    before its first read. An external commit overwrites old values, so an active transaction can no longer read the
- *    changed keys at its snapshot. If it needs one, its snapshot advances to the latest version, provided that its
- *    earlier reads have the same results there. Pending commits are rebased (see `rebase.ts`).
+ *    before its first read. The pending commits are rebased as soon as an external commit is found (see `rebase.ts`).
  * 5. A large range is cleared as a whole, without reading or retaining its rows. Older snapshots therefore cannot be
  *    served: a read in that range fails with `TransactionTooOld` if its transaction began before the clear was durable.
- * 6. A transaction expires `TRANSACTION_LIMIT_MILLIS` after its first read. Old values and commits are retained only
- *    while an active transaction may need them.
- * 7. A rebase changes the versionstamps of pending commits. While other processes are committing, a read that would
- *    return such a versionstamp therefore waits until its commit is applied, instead of failing later.
+ * 6. Old values and commits are retained only while an active transaction may need them.
  */
 import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
-import {
-  type CommitRequest,
-  type DriverTransaction,
-  type KeyValue,
-  TRANSACTION_LIMIT_MILLIS
-} from "../../../Backend.ts"
+import type { CommitRequest, DriverTransaction, KeyValue } from "../../../Backend.ts"
 import { BackendError, Closed, Conflict, type Reason } from "../../../BackendError.ts"
 import * as Bytes from "../../encoding/bytes.ts"
-import { LinkedList } from "../../runtime/linkedList.ts"
 import { trackStackDepth } from "../../runtime/stackDepth.ts"
 import { ActiveTransaction } from "./activeTransaction.ts"
 import { ALL_KEYS, type ChangeSet, toChangeSet } from "./changeSet.ts"
@@ -42,27 +31,21 @@ import { ConflictLog, toStringRange } from "./conflictLog.ts"
 import {
   containsKey,
   keyRange,
-  type KvRow,
   mergeWrites,
   NO_WRITES,
-  type ObservedRange,
   type OptionalValue,
   type PendingCommit,
   type ResolvedMutations,
   type ResolvedWrites,
   resolveMutations,
-  scannedRange,
   type StringRange,
-  toVersionstamp,
-  validateReads
+  toVersionstamp
 } from "./pendingCommit.ts"
 import { Rebase } from "./rebase.ts"
 import { BaseStoreBusy, type ExternalChanges, retryBusy, type SharedStore } from "./sharedStore.ts"
-import { type CurrentReader, tooOldError, VersionStore } from "./versionStore.ts"
+import { invalidatedError, Snapshots } from "./snapshots.ts"
+import { type CurrentReader, VersionStore } from "./versionStore.ts"
 import { fireWatch, WatchRegistry } from "./watches.ts"
-
-/** Time after an external commit for which more are expected (invariant 7). */
-const CONTENTION_MILLIS = 1_000
 
 /** One backend layer's access to a store. */
 export interface StoreSession {
@@ -79,23 +62,17 @@ export const closedError = (): BackendError =>
 const conflictError = (writer: "transaction" | "process"): BackendError =>
   error(new Conflict({ message: `another ${writer} changed a key that this transaction read. Retry the transaction` }))
 
-const invalidatedError = (): BackendError => tooOldError("read a snapshot that another process has invalidated")
-
 export class OptimisticStore {
   /** The version of the latest pre-committed transaction. */
   version: number
   /** The commits that are not yet applied to the base store, oldest first. */
   pending: Array<PendingCommit> = []
+  readonly snapshots: Snapshots
   readonly #versionStore: VersionStore
   readonly #conflictLog = new ConflictLog()
-  /** The transactions that have a snapshot, oldest first. */
-  readonly #readers = new LinkedList<ActiveTransaction>()
   readonly #watches: WatchRegistry
   readonly #shared: SharedStore | undefined
   readonly #onPreCommit: () => void
-  /** The reads that wait until the pending commits are applied or dropped (invariant 7). */
-  #waitingReads: Array<() => void> = []
-  #lastExternalMillis = -Infinity
   #sessions = 0
   closed = false
 
@@ -112,15 +89,11 @@ export class OptimisticStore {
     this.#versionStore = new VersionStore(options.base, options.version)
     this.#shared = options.shared
     this.#onPreCommit = options.onPreCommit
+    this.snapshots = new Snapshots(this, this.#versionStore, options.shared !== undefined)
     this.#watches = new WatchRegistry(
-      (key) => this.#versionStore.get(key, this.version),
+      this.#versionStore.latest,
       (hasWatches) => options.shared?.onWatchingChange(hasWatches)
     )
-  }
-
-  /** Whether another process has committed recently. */
-  get isContended(): boolean {
-    return performance.now() - this.#lastExternalMillis < CONTENTION_MILLIS
   }
 
   /** Number of old values and commits retained for active transactions. */
@@ -149,39 +122,26 @@ export class OptimisticStore {
     return Clock.clockWith((clock) => {
       if (this.closed || !isOpen()) return Effect.fail(closedError())
       const transaction = new ActiveTransaction(clock)
-      const runRead = (read: (version: number) => ObservedRange) => this.#read(transaction, read).rows
+      const runRead = <A>(read: () => A) =>
+        retryBusy(() => {
+          this.#prepare(transaction, transaction.readVersion === undefined)
+          return Effect.succeed(read())
+        })
       return Effect.succeed<DriverTransaction>({
-        readVersion: retryBusy(() => {
+        readVersion: runRead(() => {
           transaction.hasReadVersion = true
-          return Effect.succeed(BigInt(this.#snapshot(transaction)))
+          return BigInt(this.snapshots.versionOf(transaction))
         }),
-        get: (key) =>
-          retryBusy(() => {
-            const begin = Bytes.toLatin1(key)
-            if (this.#shared === undefined) {
-              return Effect.succeed(this.#versionStore.get(begin, this.#snapshot(transaction)))
-            }
-            const rows = runRead((version) => {
-              const value = this.#versionStore.get(begin, version)
-              return { begin, end: `${begin}\0`, rows: value === undefined ? [] : [[begin, value]] }
-            })
-            return Effect.succeed(rows[0]?.[1])
-          }),
+        get: (key) => runRead(() => this.snapshots.get(transaction, Bytes.toLatin1(key))),
         getRange: (begin, end, { limit, reverse }) =>
-          retryBusy(() => {
+          runRead(() => {
             const range = { begin: Bytes.toLatin1(begin), end: Bytes.toLatin1(end) }
-            const rows = runRead((version) => {
-              const found = this.#versionStore.range(range.begin, range.end, limit, reverse, version)
-              const scanned = scannedRange(range, found, limit, reverse)
-              return { begin: scanned.begin, end: scanned.end, rows: found }
-            })
-            return Effect.succeed(
-              rows.map(([key, value]): KeyValue => ({ key: Bytes.intern(Bytes.fromLatin1(key), key), value }))
-            )
+            const rows = this.snapshots.range(transaction, range, limit, reverse)
+            return rows.map(([key, value]): KeyValue => ({ key: Bytes.intern(Bytes.fromLatin1(key), key), value }))
           }),
         commit: (request, onPreCommitted) => retryBusy(() => this.#commit(transaction, request, onPreCommitted)),
         close: () => {
-          if (this.#readers.remove(transaction.readerNode)) this.#trim()
+          if (this.snapshots.release(transaction)) this.#trim()
         }
       })
     })
@@ -192,16 +152,14 @@ export class OptimisticStore {
    * applied.
    */
   retainOldVersions(): void {
-    const oldest = this.#oldestReadVersion()
+    const oldest = this.snapshots.oldestVersion()
     if (oldest < this.version) this.#versionStore.retainOldVersions(oldest)
   }
 
   /** Records that the pending commits have been applied to the base store, and returns them. */
   markApplied(): ReadonlyArray<PendingCommit> {
     const commits = this.#takePending()
-    if (this.#shared !== undefined) {
-      for (const transaction of this.#readers.values) transaction.hasReadProvisionalStamp = false
-    }
+    this.snapshots.onApplied()
     this.#trim()
     return commits
   }
@@ -209,11 +167,6 @@ export class OptimisticStore {
   /** Fails the pending commits, because the backend could not write them (invariant 3). */
   failPending(failure: BackendError): void {
     this.#dropPending(failure, [])()
-  }
-
-  /** Resumes the reads that waited for pending commits. Must be called after `markApplied` (invariant 7). */
-  resumeReads(): void {
-    if (this.#waitingReads.length > 0) { for (const resume of this.#waitingReads.splice(0)) resume() }
   }
 
   #takePending(): ReadonlyArray<PendingCommit> {
@@ -226,12 +179,12 @@ export class OptimisticStore {
   /** Drops the pending commits and expires all readers. Returns a function that runs the callbacks. */
   #dropPending(failure: BackendError, external: ReadonlyArray<ChangeSet>): () => void {
     const commits = this.#takePending()
-    for (const transaction of this.#readers.values) this.#expire(transaction)
+    this.snapshots.expireAll()
     this.#trim()
     return () => {
       this.#watches.recheck([...external, toChangeSet(mergeWrites(commits.map((commit) => commit.writeSet)))])
       for (const commit of commits) commit.done(failure)
-      this.resumeReads()
+      this.snapshots.resumeReads()
     }
   }
 
@@ -242,16 +195,7 @@ export class OptimisticStore {
     this.version = Math.max(this.version, version)
   }
 
-  // --- reads ---
-
-  /** Returns the version of the transaction's snapshot, which the first call takes (invariant 4). */
-  #snapshot(transaction: ActiveTransaction): number {
-    this.#prepare(transaction, transaction.readVersion === undefined)
-    if (transaction.readVersion !== undefined) return transaction.readVersion
-    transaction.startedMillis = transaction.clock.currentTimeMillisUnsafe()
-    transaction.readerNode = this.#readers.append(transaction)
-    return transaction.readVersion = this.version
-  }
+  // --- external commits ---
 
   /** Ensures that the transaction is active and that reads of the base store see no unhandled external commit. */
   #prepare(transaction: ActiveTransaction, needsLatest: boolean): void {
@@ -264,61 +208,10 @@ export class OptimisticStore {
     this.#assertActive(transaction)
   }
 
-  #read(transaction: ActiveTransaction, read: (version: number) => ObservedRange): ObservedRange {
-    const version = this.#snapshot(transaction)
-    if (this.#shared === undefined) return read(version)
-    const { pendingReads, provisionalStampReads } = this.#versionStore
-    const result = read(version)
-    if (transaction.hasMissed(result)) {
-      this.#advanceSnapshot(transaction)
-      return this.#read(transaction, read)
-    }
-    if (this.#versionStore.provisionalStampReads !== provisionalStampReads) {
-      if (this.isContended) throw new BaseStoreBusy(invalidatedError(), this.#awaitApplied()) // invariant 7
-      transaction.hasReadProvisionalStamp = true
-    }
-    transaction.hasReadPending ||= this.#versionStore.pendingReads !== pendingReads
-    transaction.observed.push(result)
-    return result
-  }
-
-  #awaitApplied(): Effect.Effect<void> {
-    return Effect.callback((resume) => {
-      if (this.pending.length === 0) resume(Effect.void)
-      else this.#waitingReads.push(() => resume(Effect.void))
-    })
-  }
-
-  /** Moves the snapshot to the latest version, or throws if an earlier read has another result there (invariant 4). */
-  #advanceSnapshot(transaction: ActiveTransaction): void {
-    if (transaction.hasReadVersion || !this.#isUnchanged(transaction.observed, transaction)) {
-      this.#expire(transaction)
-      throw invalidatedError()
-    }
-    this.#readers.remove(transaction.readerNode)
-    transaction.readerNode = this.#readers.append(transaction)
-    transaction.readVersion = this.version
-    transaction.missed = []
-  }
-
-  /** Returns whether `reads` have the same results at the latest version as they had in the transaction. */
-  #isUnchanged(reads: ReadonlyArray<StringRange>, transaction: ActiveTransaction): boolean {
-    const { pendingReads } = this.#versionStore
-    const isUnchanged = validateReads(reads, transaction, this.#latestRows)
-    transaction.hasReadPending ||= this.#versionStore.pendingReads !== pendingReads
-    return isUnchanged
-  }
-
-  readonly #latestRows = (begin: string, end: string, limit: number): ReadonlyArray<KvRow> =>
-    this.#versionStore.range(begin, end, limit, false, this.version)
-
   #assertActive(transaction: ActiveTransaction): void {
     if (this.closed) throw closedError()
-    if (transaction.isExpired) throw tooOldError(`took longer than ${TRANSACTION_LIMIT_MILLIS} ms`)
-    if (transaction.stale) throw tooOldError("read a snapshot that is no longer valid")
+    this.snapshots.assertActive(transaction)
   }
-
-  // --- external commits ---
 
   /** Checks for external commits on behalf of the watches. */
   pollExternal(): void {
@@ -347,7 +240,6 @@ export class OptimisticStore {
    * fails the rejected commits, which the caller runs when no write to the base store is in progress.
    */
   rebase({ changes, version }: ExternalChanges): () => void {
-    this.#lastExternalMillis = performance.now()
     const { appliedVersion } = this.#versionStore
     const offset = Math.max(0, version - appliedVersion)
     this.version += offset
@@ -360,27 +252,15 @@ export class OptimisticStore {
     }
     const missed = this.pending.length === 0 ? changes : [...changes, rebase.revised]
     this.pending = rebase.accepted
-    for (const transaction of this.#readers.values) {
-      transaction.addMissed(missed)
-      if (transaction.readVersion! <= appliedVersion) continue
-      if (rebase.hasDirtyRead(transaction)) this.#expire(transaction)
-      // The snapshot includes pending commits but not the external commits that now precede them.
-      transaction.readVersion! += offset
-      transaction.hasReadPending = true
-    }
+    this.snapshots.onRebased(rebase, appliedVersion, missed)
     for (const commit of this.pending) if (!commit.isReadOnly) this.#logConflicts(commit)
     return () => {
       this.#watches.recheck(missed)
       for (const commit of rebase.rejected) {
         commit.done(commit.isReadOnly ? invalidatedError() : conflictError("process"))
       }
-      if (this.pending.length === 0) this.resumeReads()
+      if (this.pending.length === 0) this.snapshots.resumeReads()
     }
-  }
-
-  #expire(transaction: ActiveTransaction): void {
-    transaction.stale = true
-    this.#readers.remove(transaction.readerNode)
   }
 
   // --- commits ---
@@ -398,7 +278,7 @@ export class OptimisticStore {
     if (this.#conflictLog.conflicts(reads, transaction.readVersion ?? this.version)) throw conflictError("transaction")
     if (
       transaction.missed.length > 0 &&
-      !this.#isUnchanged(reads.filter((range) => transaction.hasMissed(range)), transaction)
+      !this.snapshots.isUnchanged(reads.filter((range) => transaction.hasMissed(range)), transaction)
     ) throw conflictError("process")
     return this.#commitWrite(transaction, request, reads, onPreCommitted)
   }
@@ -406,11 +286,11 @@ export class OptimisticStore {
   /** Completes a read-only transaction once the data that it read is durable (invariant 3). */
   #commitReadOnly(transaction: ActiveTransaction, request: CommitRequest): Effect.Effect<Uint8Array, BackendError> {
     if (transaction.hasReadPending && transaction.observed.some((range) => transaction.hasMissed(range))) {
-      this.#advanceSnapshot(transaction)
+      this.snapshots.advance(transaction)
     }
     const version = transaction.readVersion ?? this.version
     const expected = this.#readWatchedValues(request, version)
-    this.#readers.remove(transaction.readerNode)
+    this.snapshots.release(transaction)
     const isPending = version > this.#versionStore.appliedVersion &&
       (transaction.hasReadPending || transaction.dependsOnAllKeys)
     if (isPending) {
@@ -429,19 +309,18 @@ export class OptimisticStore {
     onPreCommitted: () => void
   ): Effect.Effect<Uint8Array, BackendError> {
     const version = this.version + 1
-    const readLatest = (key: string) => this.#versionStore.get(key, this.version)
-    const writeSet = resolveMutations(request, version, readLatest, this.#latestRows)
+    const writeSet = resolveMutations(request, version, this.#versionStore.latest, this.#versionStore.latestRows)
     const expected = this.#readWatchedValues(request, transaction.readVersion ?? this.version)
     // Nothing below throws, so the pre-commit is atomic.
     this.version = version
     this.#versionStore.addPending(version, writeSet)
-    this.#readers.remove(transaction.readerNode)
+    this.snapshots.release(transaction)
     return this.#submit(transaction, request, version, writeSet, reads, expected, onPreCommitted)
   }
 
   /** Only current readers can conflict with a commit, because later transactions see its writes. */
   #logConflicts({ request, version, writeSet }: PendingCommit): void {
-    if (this.#readers.first !== undefined) this.#conflictLog.add(version, request, writeSet.writes)
+    if (!this.snapshots.isEmpty) this.#conflictLog.add(version, request, writeSet.writes)
   }
 
   /** Passes a pending commit to the backend, and waits until it is durable or has failed. */
@@ -515,17 +394,8 @@ export class OptimisticStore {
 
   // --- garbage collection ---
 
-  /** Returns the oldest snapshot version still in use, and expires overdue transactions (invariant 6). */
-  #oldestReadVersion(): number {
-    for (let transaction = this.#readers.first; transaction !== undefined; transaction = this.#readers.first) {
-      if (!transaction.isExpired) return transaction.readVersion!
-      this.#expire(transaction)
-    }
-    return this.version
-  }
-
   #trim(): void {
-    const oldest = Math.min(this.#oldestReadVersion(), this.#versionStore.appliedVersion)
+    const oldest = Math.min(this.snapshots.oldestVersion(), this.#versionStore.appliedVersion)
     if (oldest === this.version) {
       this.#conflictLog.clear()
       this.#versionStore.pruneAll()

@@ -41,9 +41,10 @@ class KeySet {
 export class Rebase {
   readonly accepted: Array<PendingCommit> = []
   readonly rejected: Array<PendingCommit> = []
+  /** The amount by which the versions of the pending commits increase. */
+  readonly offset: number
   readonly #versions: VersionStore
   readonly #external: ReadonlyArray<ChangeSet>
-  readonly #offset: number
   readonly #revised = new KeySet()
   /** The writes of the rejected commits. */
   readonly #discarded = new KeySet()
@@ -52,7 +53,7 @@ export class Rebase {
   constructor(versions: VersionStore, external: ReadonlyArray<ChangeSet>, offset: number) {
     this.#versions = versions
     this.#external = external
-    this.#offset = offset
+    this.offset = offset
   }
 
   /** The revised keys (invariant 3). */
@@ -63,17 +64,15 @@ export class Rebase {
 
   /** Returns whether a transaction has read a pending write that will never be stored. */
   hasDirtyRead({ hasReadPending, hasReadProvisionalStamp, observed }: ReadHistory): boolean {
-    if (hasReadProvisionalStamp && this.#offset > 0) return true
+    if (hasReadProvisionalStamp && this.offset > 0) return true
     return hasReadPending && this.rejected.length > 0 && observed.some((range) => this.#discarded.intersects(range))
   }
 
   /** Accepts or rejects the next commit. */
   replay(commit: PendingCommit): void {
-    const version = commit.version += this.#offset
-    const get = (key: string) => this.#versions.get(key, Infinity)
-    const rowsBetween = (begin: string, end: string, limit = Infinity) =>
-      this.#versions.range(begin, end, limit, false, Infinity)
-    if (this.hasDirtyRead(commit.history) || !validateReads(this.#readsToRepeat(commit), commit.history, rowsBetween)) {
+    const version = commit.version += this.offset
+    const { latest, latestRows } = this.#versions
+    if (this.hasDirtyRead(commit.history) || !validateReads(this.#readsToRepeat(commit), commit.history, latestRows)) {
       this.#revised.addAll(commit.writeSet)
       this.#discarded.addAll(commit.writeSet)
       return void this.rejected.push(commit)
@@ -82,7 +81,7 @@ export class Rebase {
     if (commit.isReadOnly) return
     const before = commit.writeSet
     if (before.inputs.some((range) => this.#isChanged(range)) || before.stampedKeys.length > 0) {
-      commit.writeSet = resolveMutations(commit.request, version, get, rowsBetween)
+      commit.writeSet = resolveMutations(commit.request, version, latest, latestRows)
       this.#recordRevisions(before, commit.writeSet)
     }
     this.#versions.addPending(version, commit.writeSet)

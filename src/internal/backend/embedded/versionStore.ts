@@ -147,6 +147,13 @@ export class VersionStore {
     return out.length > limit ? out.slice(0, limit) : out
   }
 
+  /** Reads a key after all pending commits. */
+  readonly latest = (key: string): OptionalValue => this.get(key, Infinity)
+
+  /** Reads a range after all pending commits. */
+  readonly latestRows = (begin: string, end: string, limit: number): ReadonlyArray<KvRow> =>
+    this.range(begin, end, limit, false, Infinity)
+
   #pendingBetween(begin: string, end: string): ReadonlyArray<readonly [string, unknown]> {
     this.#indexLastCommit()
     if (this.#unsortedKeys.length > 0) {

@@ -323,7 +323,7 @@ export class SqliteStore {
     this.#file.execute("COMMIT")
     // Wake the processes that wait for the lock, unless the write that follows the sync is about to (invariant 3).
     if (!this.#file.defersSync) this.#file.recordDurableVersion(version)
-    else if (this.store.isContended && !this.#walSync.isFast) this.#file.versionFile.touch()
+    else if (this.store.snapshots.isContended && !this.#walSync.isFast) this.#file.versionFile.touch()
     this.#version = this.#unrecordedVersion = version
     this.#changeLogId = changeLogId
     this.#unsynced.add(changes)
@@ -331,7 +331,7 @@ export class SqliteStore {
     if (ranges.length > 0) this.#rangeDeleter.scheduleIfNeeded(true)
     const commits = this.store.markApplied()
     return () => {
-      this.store.resumeReads()
+      this.store.snapshots.resumeReads()
       this.#acknowledge(commits, version)
     }
   }

@@ -1,0 +1,194 @@
+/**
+ * The snapshots of the open transactions of an embedded store, and the reads from them.
+ *
+ * Owner: `optimisticStore.ts`, which reports applied commits and rebases.
+ *
+ * 1. A transaction reads from its snapshot, regardless of later commits. The snapshot is taken at its first read.
+ * 2. An external commit overwrites old values, so an open transaction can no longer read the changed keys at its
+ *    snapshot. If it needs one, its snapshot advances to the latest version, provided that its earlier reads have the
+ *    same results there.
+ * 3. A rebase changes the versionstamps of pending commits. While other processes are committing, a read that would
+ *    return such a versionstamp therefore waits until its commit is applied, instead of failing later.
+ * 4. A transaction expires `TRANSACTION_LIMIT_MILLIS` after its first read.
+ */
+import * as Effect from "effect/Effect"
+import { TRANSACTION_LIMIT_MILLIS } from "../../../Backend.ts"
+import type { BackendError } from "../../../BackendError.ts"
+import { LinkedList } from "../../runtime/linkedList.ts"
+import type { ActiveTransaction } from "./activeTransaction.ts"
+import type { ChangeSet } from "./changeSet.ts"
+import {
+  type KvRow,
+  type ObservedRange,
+  type OptionalValue,
+  scannedRange,
+  type StringRange,
+  validateReads
+} from "./pendingCommit.ts"
+import type { Rebase } from "./rebase.ts"
+import { BaseStoreBusy } from "./sharedStore.ts"
+import { tooOldError, type VersionStore } from "./versionStore.ts"
+
+/** Time after an external commit for which more are expected (invariant 3). */
+const CONTENTION_MILLIS = 1_000
+
+export const invalidatedError = (): BackendError => tooOldError("read a snapshot that another process has invalidated")
+
+/** The parts of the store that the snapshots use. */
+export interface SnapshotSource {
+  /** The version of the latest pre-committed transaction. */
+  readonly version: number
+  readonly pending: ReadonlyArray<unknown>
+}
+
+export class Snapshots {
+  readonly #source: SnapshotSource
+  readonly #versions: VersionStore
+  /** Whether other processes write to the base store. If so, read results are recorded for revalidation. */
+  readonly #isShared: boolean
+  /** The transactions that have a snapshot, oldest first. */
+  readonly #readers = new LinkedList<ActiveTransaction>()
+  /** The reads that wait until the pending commits are applied or dropped (invariant 3). */
+  readonly #waitingReads: Array<() => void> = []
+  #lastExternalMillis = -Infinity
+
+  constructor(source: SnapshotSource, versions: VersionStore, isShared: boolean) {
+    this.#source = source
+    this.#versions = versions
+    this.#isShared = isShared
+  }
+
+  get isEmpty(): boolean {
+    return this.#readers.first === undefined
+  }
+
+  /** Whether another process has committed recently. */
+  get isContended(): boolean {
+    return performance.now() - this.#lastExternalMillis < CONTENTION_MILLIS
+  }
+
+  /** Returns the version of the transaction's snapshot, which the first call takes (invariant 1). */
+  versionOf(transaction: ActiveTransaction): number {
+    if (transaction.readVersion !== undefined) return transaction.readVersion
+    transaction.startedMillis = transaction.clock.currentTimeMillisUnsafe()
+    transaction.readerNode = this.#readers.append(transaction)
+    return transaction.readVersion = this.#source.version
+  }
+
+  /** Releases the transaction's snapshot. Returns whether it had one. */
+  release(transaction: ActiveTransaction): boolean {
+    return this.#readers.remove(transaction.readerNode)
+  }
+
+  assertActive(transaction: ActiveTransaction): void {
+    if (transaction.isExpired) throw tooOldError(`took longer than ${TRANSACTION_LIMIT_MILLIS} ms`)
+    if (transaction.stale) throw tooOldError("read a snapshot that is no longer valid")
+  }
+
+  /** Returns the oldest snapshot version still in use, and expires overdue transactions (invariant 4). */
+  oldestVersion(): number {
+    for (let transaction = this.#readers.first; transaction !== undefined; transaction = this.#readers.first) {
+      if (!transaction.isExpired) return transaction.readVersion!
+      this.#expire(transaction)
+    }
+    return this.#source.version
+  }
+
+  // --- reads ---
+
+  get(transaction: ActiveTransaction, key: string): OptionalValue {
+    if (!this.#isShared) return this.#versions.get(key, this.versionOf(transaction))
+    return this.#read(transaction, (version) => {
+      const value = this.#versions.get(key, version)
+      return { begin: key, end: `${key}\0`, rows: value === undefined ? [] : [[key, value]] }
+    })[0]?.[1]
+  }
+
+  range(transaction: ActiveTransaction, range: StringRange, limit: number, reverse: boolean): ReadonlyArray<KvRow> {
+    const read = (version: number) => this.#versions.range(range.begin, range.end, limit, reverse, version)
+    if (!this.#isShared) return read(this.versionOf(transaction))
+    return this.#read(transaction, (version) => {
+      const rows = read(version)
+      const { begin, end } = scannedRange(range, rows, limit, reverse)
+      return { begin, end, rows }
+    })
+  }
+
+  #read(transaction: ActiveTransaction, read: (version: number) => ObservedRange): ReadonlyArray<KvRow> {
+    const { pendingReads, provisionalStampReads } = this.#versions
+    const result = read(this.versionOf(transaction))
+    if (transaction.hasMissed(result)) {
+      this.advance(transaction)
+      return this.#read(transaction, read)
+    }
+    if (this.#versions.provisionalStampReads !== provisionalStampReads) {
+      if (this.isContended) throw new BaseStoreBusy(invalidatedError(), this.#awaitApplied()) // invariant 3
+      transaction.hasReadProvisionalStamp = true
+    }
+    transaction.hasReadPending ||= this.#versions.pendingReads !== pendingReads
+    transaction.observed.push(result)
+    return result.rows
+  }
+
+  #awaitApplied(): Effect.Effect<void> {
+    return Effect.callback((resume) => {
+      if (this.#source.pending.length === 0) resume(Effect.void)
+      else this.#waitingReads.push(() => resume(Effect.void))
+    })
+  }
+
+  /** Resumes the reads that waited for pending commits (invariant 3). */
+  resumeReads(): void {
+    for (const resume of this.#waitingReads.splice(0)) resume()
+  }
+
+  /** Moves the snapshot to the latest version, or throws if an earlier read has another result there (invariant 2). */
+  advance(transaction: ActiveTransaction): void {
+    if (transaction.hasReadVersion || !this.isUnchanged(transaction.observed, transaction)) {
+      this.#expire(transaction)
+      throw invalidatedError()
+    }
+    this.release(transaction)
+    transaction.readerNode = this.#readers.append(transaction)
+    transaction.readVersion = this.#source.version
+    transaction.missed = []
+  }
+
+  /** Returns whether `reads` have the same results at the latest version as they had in the transaction. */
+  isUnchanged(reads: ReadonlyArray<StringRange>, transaction: ActiveTransaction): boolean {
+    const { pendingReads } = this.#versions
+    const isUnchanged = validateReads(reads, transaction, this.#versions.latestRows)
+    transaction.hasReadPending ||= this.#versions.pendingReads !== pendingReads
+    return isUnchanged
+  }
+
+  // --- changes of the pending commits ---
+
+  /** Records that the pending commits were applied, which makes their versionstamps final. */
+  onApplied(): void {
+    if (!this.#isShared) return
+    for (const transaction of this.#readers.values) transaction.hasReadProvisionalStamp = false
+  }
+
+  /** Records that the commits after `appliedVersion` were rebased, and that the keys in `missed` have changed. */
+  onRebased(rebase: Rebase, appliedVersion: number, missed: ReadonlyArray<ChangeSet>): void {
+    this.#lastExternalMillis = performance.now()
+    for (const transaction of this.#readers.values) {
+      transaction.addMissed(missed)
+      if (transaction.readVersion! <= appliedVersion) continue
+      if (rebase.hasDirtyRead(transaction)) this.#expire(transaction)
+      // The snapshot includes pending commits but not the external commits that now precede them.
+      transaction.readVersion! += rebase.offset
+      transaction.hasReadPending = true
+    }
+  }
+
+  expireAll(): void {
+    for (const transaction of this.#readers.values) this.#expire(transaction)
+  }
+
+  #expire(transaction: ActiveTransaction): void {
+    transaction.stale = true
+    this.release(transaction)
+  }
+}
