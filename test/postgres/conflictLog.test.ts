@@ -80,7 +80,7 @@ describe("group commit on PostgreSQL", () => {
     ["atomic additions with a carry", [[add("n", 255, 0)], [add("n", 255, 0)], [add("n", 255, 255)]], "\xfd\x01"],
     ["atomic additions of different lengths", [[add("n", 255, 1)], [add("n", 2)], [add("n", 1, 1)]], "\x02\x01"],
     [
-      "a write after atomic additions in several sub-batches",
+      "a write after atomic additions and other writes",
       [[put("a", "1")], [put("a", "2"), add("n", 1)], [add("n", 1)], [put("n", "x")]],
       "x"
     ]

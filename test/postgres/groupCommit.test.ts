@@ -94,7 +94,11 @@ describe("group commit on PostgreSQL", () => {
             assert.isFalse(overlap(reads, log.slice(since)), `a conflict was missed, seed ${seed}`)
             log.push(apply(model, mutation, stamp))
           }
-          const attempted = rejected.map(({ mutation }) => apply(new Map(), mutation, "\x01".repeat(10)))
+          // Within a group, a rejected write and every key that a versionstamped key could become also count.
+          const attempted = results.map(({ mutation }): Range => [
+            apply(new Map(), mutation, STAMP)[0],
+            apply(new Map(), mutation, "\xff".repeat(10))[1]
+          ])
           for (const { reads, since } of rejected) {
             assert.isTrue(overlap(reads, [...log.slice(since), ...attempted]), `a conflict had no cause, seed ${seed}`)
           }
@@ -127,6 +131,19 @@ describe("group commit on PostgreSQL", () => {
       )
       yield* Effect.all([push, dequeue], { concurrency: "unbounded" })
       assert.strictEqual(yield* countCommits(schema), before + 1)
+    }))
+
+  it.live("a commit succeeds when its notification fails and the role's transactions default to SERIALIZABLE", () =>
+    Effect.gen(function*() {
+      yield* run(
+        "CREATE ROLE odd_role SUPERUSER LOGIN; ALTER ROLE odd_role SET default_transaction_isolation = serializable; " +
+          "CREATE SCHEMA odd; ALTER ROLE odd_role SET search_path = odd, pg_catalog; " +
+          "CREATE FUNCTION odd.pg_notify(text, text) RETURNS void LANGUAGE plpgsql AS $$ BEGIN RAISE 'refused'; END $$"
+      )
+      const [backend] = yield* backends(1, freshSchema(), server.url.replace("postgres@", "odd_role@"))
+      const add = write(backend!, { op: "add", key: bytes("n"), operand: bytes("\x01") })
+      yield* Effect.all([add, add], { concurrency: "unbounded" })
+      assert.strictEqual(yield* withDriver(backend!, (driver) => get(driver, "n")), "\x02")
     }))
 
   it.live("a cancelled commit fails with CommitUnknown, because a cancellation can arrive after the commit", () =>
