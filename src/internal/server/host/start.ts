@@ -106,7 +106,9 @@ export const makeHostedClient = Effect.fnUntraced(function*(host: Host, tuid: Tu
     ...makeTimerClient({ definition, tenant, keys }),
     tuid,
     kill: remove({ definition, tenant, keys }),
-    call: withPinnedServer((handle) => handle.call),
+    // Like any client, this one calls inline only if the server is placed on this host. Two hosts would conflict.
+    call: (...args: Parameters<Client["call"]>) =>
+      Effect.suspend(() => host.isClosed ? Effect.fail(stopped()) : client.call(...args)),
     priorityCall: withPinnedServer((handle) => handle.priorityCall),
     priorityCast: withPinnedServer((handle) => handle.priorityCast),
     info: withPinnedServer((handle) => handle.info)
