@@ -117,6 +117,8 @@ export class Attempt {
   readonly #overlay = new Overlay()
   readonly #versionstampedKeys: Array<Mutation> = []
   readonly #unreadableRanges: Array<UnreadableRange> = []
+  /** The bytes before the versionstamps of those ranges, by length. They spare most reads a scan of the ranges. */
+  #stampedPrefixes: Map<number, Set<string>> | undefined
   readonly #readKeys = new Map<string, Uint8Array>()
   #readRanges: Map<string, KeyRange> | undefined
   readonly #watches: Array<WatchRequest> = []
@@ -217,7 +219,7 @@ export class Attempt {
       if (entry.op === "clear") return Effect.undefined
       return this.#abortUnreadable(key)
     }
-    if (this.#unreadableRanges.some((range) => covers(range, keyString))) return this.#abortUnreadable(key)
+    if (this.#isUnreadable(keyString)) return this.#abortUnreadable(key)
     if (entry === undefined && this.#overlay.isCleared(keyString)) return Effect.undefined
     if (!this.#checkKey(key)) return this.#die()
     if (!snapshot) this.#addReadKey(keyString, key)
@@ -240,14 +242,18 @@ export class Attempt {
     if (!this.keyspace.backend.isRemote) return Effect.void
     if (this.isAborted()) return this.#die()
     const prefetched = this.#prefetched ??= new Map()
-    const missing = keys().filter((key) => !prefetched.has(Bytes.toLatin1(key)))
-    if (missing.length === 0) return Effect.void
-    if (!missing.every((key) => this.#checkKey(key))) return this.#die()
-    return Effect.asVoid(allReads(
-      missing.map((key) =>
-        Effect.mapEager(this.#trackRead(this.driver.get(key)), (value) => prefetched.set(Bytes.toLatin1(key), value))
-      )
-    ))
+    const missing = new Map<string, Uint8Array>()
+    for (const key of keys()) {
+      const keyString = Bytes.toLatin1(key)
+      if (!this.#checkKey(key)) return this.#die()
+      if (!prefetched.has(keyString)) missing.set(keyString, key)
+    }
+    if (missing.size === 0) return Effect.void
+    return Effect.asVoid(allReads(Array.from(
+      missing,
+      ([keyString, key]) =>
+        Effect.mapEager(this.#trackRead(this.driver.get(key)), (value) => prefetched.set(keyString, value))
+    )))
   }
 
   /** Like `prefetch`, for the first `limit` keys of a range. */
@@ -340,6 +346,8 @@ export class Attempt {
     const keyString = Bytes.toLatin1(key)
     const before = keyString.slice(0, position)
     const after = keyString.slice(position + STAMP_BYTES)
+    const prefixes = this.#stampedPrefixes ??= new Map()
+    prefixes.set(position, (prefixes.get(position) ?? new Set()).add(before))
     this.#unreadableRanges.push({
       begin: before + MIN_STAMP + after,
       end: `${before}${MAX_STAMP}${after}\0`,
@@ -454,6 +462,17 @@ export class Attempt {
         }
       })
     })
+  }
+
+  /** Returns whether a versionstamped key of this attempt can resolve to the key (invariant 3). */
+  #isUnreadable(keyString: string): boolean {
+    if (this.#stampedPrefixes === undefined) return false
+    for (const [length, prefixes] of this.#stampedPrefixes) {
+      if (prefixes.has(keyString.slice(0, length))) {
+        return this.#unreadableRanges.some((range) => covers(range, keyString))
+      }
+    }
+    return false
   }
 
   #abortUnreadable(_key: Uint8Array): Effect.Effect<never> {

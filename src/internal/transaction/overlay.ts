@@ -56,6 +56,7 @@ export class Overlay {
   /** Undoes all writes made since the savepoint. */
   rollbackTo({ previous, fullCopy }: OverlaySavepoint): void {
     this.#savepoint = undefined
+    if (fullCopy === undefined && previous.size === 0) return
     if (fullCopy !== undefined) {
       this.entries.clear()
       for (const [keyString, entry] of fullCopy.entries) this.entries.set(keyString, entry)
