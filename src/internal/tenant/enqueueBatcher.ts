@@ -37,10 +37,16 @@ interface Rejection {
   readonly _tag: string
 }
 
+/** A check that can reject an enqueue. The `keys` that it reads are read for the whole batch at once. */
+export interface Precheck<E> {
+  readonly keys: ReadonlyArray<Uint8Array>
+  readonly run: (tx: Attempt) => Effect.Effect<void, E>
+}
+
 /** One enqueue: its writes, and an optional precheck that can reject it (invariant 5). */
 interface EnqueueRequest {
   readonly write: (tx: Attempt) => void
-  readonly precheck: ((tx: Attempt) => Effect.Effect<void, Rejection>) | undefined
+  readonly precheck: Precheck<Rejection> | undefined
 }
 
 interface Waiter extends EnqueueRequest {
@@ -77,7 +83,7 @@ export class EnqueueBatcher {
   enqueue<E extends Rejection = never>(
     bytes: number,
     write: EnqueueRequest["write"],
-    precheck?: (tx: Attempt) => Effect.Effect<void, E>
+    precheck?: Precheck<E>
   ): Effect.Effect<void, BackendError | E> {
     return withFinalizer((setFinalizer): Effect.Effect<void, BackendError | E> => {
       if (this.#closed) return Effect.fail(closedError())
@@ -185,14 +191,20 @@ const writeAll = (tx: Attempt, requests: ReadonlyArray<EnqueueRequest>): Effect.
     return Effect.succeed(NO_REJECTIONS)
   }
   const rejections = new Map<EnqueueRequest, Rejection>()
+  const prefetch = tx.prefetch(() =>
+    requests.length === 1 ? [] : requests.flatMap(({ precheck }) => precheck?.keys ?? [])
+  )
   return Effect.as(
-    Effect.forEach(requests, (request) =>
-      request.precheck === undefined
-        ? Effect.sync(() => request.write(tx))
-        : Effect.match(request.precheck(tx), {
-          onFailure: (rejection) => void rejections.set(request, rejection),
-          onSuccess: () => request.write(tx)
-        }), { discard: true }),
+    Effect.andThen(
+      prefetch,
+      Effect.forEach(requests, (request) =>
+        request.precheck === undefined
+          ? Effect.sync(() => request.write(tx))
+          : Effect.match(request.precheck.run(tx), {
+            onFailure: (rejection) => void rejections.set(request, rejection),
+            onSuccess: () => request.write(tx)
+          }), { discard: true })
+    ),
     rejections
   )
 }

@@ -46,8 +46,9 @@ import {
   currentSendMetadata,
   encodeCasts,
   encodeMessage,
+  enqueueCasts,
   getSendMetadata,
-  makeBeforePush,
+  makeCallPrecheck,
   push
 } from "./enqueue.ts"
 import { CurrentExecution, detectDeadlock } from "./reentrancy.ts"
@@ -171,23 +172,29 @@ export const queuedCall = (
     const enqueued = tenant.enqueueBatcher.enqueue(
       item.success.length,
       write,
-      wasAttempted ? undefined : makeBeforePush(target, 1)
+      wasAttempted ? undefined : makeCallPrecheck(target, checked)
     )
-    const reply = Effect.flatMap(enqueued, () => awaitReply(target, call))
-    const { key } = checked
-    return key === undefined
+    const reply = Effect.matchEffect(enqueued, {
+      onSuccess: () => awaitReply(target, call),
+      onFailure: (error) => error._tag === "Resent" ? Effect.succeed(error.reply!) : Effect.fail(error)
+    })
+    return checked.key === undefined
       ? reply
-      : Effect.filterOrElse(reply, (bytes) => !Replies.isInProgress(bytes), () => awaitOriginalReply(target, key))
+      : Effect.flatMap(reply, (bytes) => awaitIfInProgress(target, checked, bytes))
   })
 
 type QueuedCallError = BackendError | InvalidPayload | PayloadTooLarge | QueueFull | ServerStopped | WouldDeadlock
 
-/** Waits for the reply to an earlier message with the same idempotency key. Fails if the tenant layer closes first. */
-export const awaitOriginalReply = (
+/**
+ * Returns `bytes`, unless they say that an earlier message with the same idempotency key is in progress. Then waits for
+ * the reply to that message, and fails if the tenant layer closes first.
+ */
+export const awaitIfInProgress = (
   target: ClientTarget,
-  key: string
+  { key }: CheckedMessage,
+  bytes: Uint8Array
 ): Effect.Effect<Uint8Array, BackendError | ServerStopped> =>
-  withFinalizer((addFinalizer) => {
+  key === undefined || !Replies.isInProgress(bytes) ? Effect.succeed(bytes) : withFinalizer((addFinalizer) => {
     const { reply, unregister } = target.tenant.pendingReplies.register()
     addFinalizer(() => void unregister())
     return Effect.raceFirst(awaitResult(target, key), awaitReply(target, { reply }))
@@ -230,13 +237,7 @@ export const make = (target: ClientTarget, call: Client["call"]): Client => {
       operation,
       Effect.flatMap(currentSendMetadata, (metadata): Effect.Effect<void, unknown> => {
         const items = encodeCasts(target, operation, messages, metadata)
-        return Result.isFailure(items)
-          ? Effect.fail(items.failure)
-          : tenant.enqueueBatcher.enqueue(
-            items.success.reduce((bytes, item) => bytes + item.length, 0),
-            (tx) => push(tx, keys, items.success),
-            makeBeforePush(target, items.success.length)
-          )
+        return Result.isFailure(items) ? Effect.fail(items.failure) : enqueueCasts(target, items.success)
       })
     )
   return {

@@ -8,20 +8,28 @@ import type * as Fiber from "effect/Fiber"
 import * as Predicate from "effect/Predicate"
 import * as Result from "effect/Result"
 import { VALUE_LIMIT_BYTES } from "../../../Backend.ts"
+import type { BackendError } from "../../../BackendError.ts"
 import type { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"
 import { formatValue } from "../../diagnostics/formatValue.ts"
+import * as Bytes from "../../encoding/bytes.ts"
 import { getCodec } from "../../encoding/codec.ts"
 import * as Envelopes from "../../queue/envelope.ts"
 import * as Queue from "../../queue/queue.ts"
 import { currentTraceContext } from "../../telemetry/traceContext.ts"
+import type { Precheck } from "../../tenant/enqueueBatcher.ts"
+import type { TenantRuntime } from "../../tenant/service.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { countChunks } from "../../transaction/chunks.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
+import { speculate } from "../../transaction/speculation.ts"
 import { InvalidOption, InvalidPayload, PayloadTooLarge, QueueFull, UnknownMessage } from "../definition/errors.ts"
 import type { CastInput, Definition, Message, MessageKind } from "../definition/model.ts"
+import { recordKey } from "../storage/idempotencyRecords.ts"
 import { serverIdentity, ServerKeys } from "../storage/layout.ts"
 import { declareSecrets, hasSecretPayloads } from "../storage/manifest.ts"
+import { inProgress } from "./replyCodec.ts"
+import { findOriginal, type Resent, withoutResent } from "./resent.ts"
 
 /** Maximum size of an encoded message, in bytes. The rest of a transaction is reserved for state changes. */
 export const MAX_MESSAGE_BYTES = 50 * VALUE_LIMIT_BYTES
@@ -152,11 +160,7 @@ export const push = (
  * reads, so enqueues never conflict, and an unlimited queue needs no read. A handler that casts to its own server is
  * exempt, because that queue cannot shrink until the handler succeeds.
  */
-const checkCapacity = (
-  tx: Attempt,
-  server: Recipient,
-  count: number
-): Effect.Effect<void, QueueFull> => {
+const checkCapacity = (tx: Attempt, server: Recipient, count: number): Effect.Effect<void, QueueFull> => {
   const limit = server.definition.maxQueueLength
   if (limit === Infinity || count === 0 || isCurrentServer(tx, server)) return Effect.void
   return Effect.flatMap(Queue.length(tx, server.keys), (length) =>
@@ -165,18 +169,62 @@ const checkCapacity = (
       : Effect.fail(new QueueFull({ ...serverIdentity(server), length, limit })))
 }
 
-/**
- * Checks the queue's capacity and records the payload secrets in the manifest. Runs before `count` messages are
- * enqueued.
- */
-const beforePush = (tx: Attempt, server: Recipient, count: number): Effect.Effect<void, QueueFull> =>
-  Effect.flatMapEager(checkCapacity(tx, server, count), () => declareSecrets(tx, server.definition))
+/** Returns the casts to enqueue. If they do not all fit, the resent casts are left out, because they have no effect. */
+const admitCasts = (
+  tx: Attempt,
+  server: Recipient,
+  items: ReadonlyArray<Uint8Array>
+): Effect.Effect<ReadonlyArray<Uint8Array>, QueueFull> => {
+  const admit = (casts: typeof items) => Effect.mapEager(checkCapacity(tx, server, casts.length), () => casts)
+  return Effect.flatMapEager(
+    Effect.catchEager(admit(items), () => Effect.flatMap(withoutResent(tx, server, items), admit)),
+    (casts) => Effect.mapEager(declareSecrets(tx, server.definition), () => casts)
+  )
+}
 
-/** Returns `beforePush` as a hook for the tenant's enqueue batcher, or `undefined` if the enqueue needs no reads. */
-export const makeBeforePush = (server: Recipient, count: number) =>
-  server.definition.maxQueueLength === Infinity && !hasSecretPayloads(server.definition)
-    ? undefined
-    : (tx: Attempt) => beforePush(tx, server, count)
+const needsPrecheck = ({ definition }: Recipient): boolean =>
+  definition.maxQueueLength < Infinity || hasSecretPayloads(definition)
+
+/** Returns the keys that `checkCapacity` reads. */
+const capacityKeys = ({ definition, keys }: Recipient): Array<Uint8Array> =>
+  definition.maxQueueLength === Infinity ? [] : [keys.push, keys.pop, keys.header]
+
+/** Enqueues encoded casts in a transaction that other enqueues may share. */
+export const enqueueCasts = (
+  server: Recipient & { readonly tenant: TenantRuntime },
+  items: ReadonlyArray<Uint8Array>
+): Effect.Effect<void, BackendError | QueueFull> => {
+  let admitted = items
+  const run = (tx: Attempt) => Effect.mapEager(admitCasts(tx, server, items), (casts) => void (admitted = casts))
+  return server.tenant.enqueueBatcher.enqueue(
+    items.reduce((bytes, item) => bytes + item.length, 0),
+    (tx) => push(tx, server.keys, admitted),
+    needsPrecheck(server) ? { keys: capacityKeys(server), run } : undefined
+  )
+}
+
+/** Returns the checks that precede the enqueue of a call, or `undefined` if the enqueue needs no reads. */
+export const makeCallPrecheck = (
+  server: Recipient,
+  { data, key, message }: CheckedMessage
+): Precheck<QueueFull | Resent> | undefined => {
+  if (key === undefined && !needsPrecheck(server)) return undefined
+  const recordKeys = key === undefined ? [] : [recordKey(server.keys, key)]
+  const run = (tx: Attempt) => {
+    // Most keys are new. The commit validates that assumption, so the first call with a key needs no extra round trip.
+    for (const storeKey of recordKeys) speculate(tx, Bytes.singleKeyRange(storeKey), undefined)
+    return Effect.flatMapEager(
+      findOriginal(tx, server, { key, payload: data, tag: message.tag }),
+      (original): Effect.Effect<void, QueueFull | Resent> => {
+        // A duplicate of a message in progress is enqueued like any call, unless the queue is full.
+        if (original !== undefined && original.reply !== inProgress) return Effect.fail(original)
+        const admitted = Effect.mapErrorEager(checkCapacity(tx, server, 1), (error) => original ?? error)
+        return Effect.flatMapEager(admitted, () => declareSecrets(tx, server.definition))
+      }
+    )
+  }
+  return { keys: [...recordKeys, ...capacityKeys(server)], run }
+}
 
 /** The trace context and the send time of a message. */
 export type SendMetadata = Pick<Envelopes.Envelope, "trace" | "millis">
@@ -264,8 +312,8 @@ export const castAllTx = (
       return Effect.flatMap(
         Effect.fromResult(encodeCasts(server, operation, messages, metadata)),
         (items) =>
-          Effect.flatMap(beforePush(tx, server, items.length), () => {
-            push(tx, server.keys, items)
+          Effect.flatMap(admitCasts(tx, server, items), (casts) => {
+            push(tx, server.keys, casts)
             return Queue.dieIfAborted(tx)
           })
       )

@@ -13,14 +13,18 @@ import { formatValue } from "../../diagnostics/formatValue.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import { getCodec } from "../../encoding/codec.ts"
 import * as Envelopes from "../../queue/envelope.ts"
+import { isResolved } from "../../runtime/eager.ts"
 import { LinkedList } from "../../runtime/linkedList.ts"
 import { traced } from "../../telemetry/tracing.ts"
 import type { TenantRuntime } from "../../tenant/service.ts"
 import { forbidInHandler } from "../../transaction/handlerGuard.ts"
+import { transact } from "../../transaction/retryLoop.ts"
+import { withAttempt } from "../../transaction/service.ts"
 import { type CancelSignal, eitherSignal, withCancellation } from "../client/cancellation.ts"
 import * as Clients from "../client/client.ts"
 import { type CheckedMessage, checkMessage, encodeMessage, type SendMetadata } from "../client/enqueue.ts"
 import * as Replies from "../client/replyCodec.ts"
+import { findOriginal } from "../client/resent.ts"
 import {
   CallTimeout,
   InvalidPayload,
@@ -136,6 +140,22 @@ type CallRoute = (
   call: Clients.RegisteredCall
 ) => Effect.Effect<Uint8Array, unknown>
 
+/** Sends a direct call. A resent call gets the result of its original even if the wait list is full. */
+const send: typeof sendDirect = (server, message, isInline) => {
+  const sent = sendDirect(server, message, isInline)
+  const { key, message: { tag } } = message.input
+  if (key === undefined) return sent
+  const lookUp = withAttempt((tx) => findOriginal(tx, server, { key, payload: message.data, tag }))
+  return Effect.catchTag(sent, "QueueFull", (error) =>
+    Effect.flatMap(
+      transact(server.tenant, lookUp),
+      (original) =>
+        original === undefined
+          ? Effect.fail(error)
+          : Effect.succeed({ _tag: "Handled", reply: original.reply } as const)
+    ))
+}
+
 /** Sends a call as a direct message, and waits for its reply wherever that comes from. */
 const directRoute = (isInline: boolean): CallRoute => (server, checked, call) => {
   const enqueue = (attempts = 0, wasAttempted = false) =>
@@ -145,14 +165,12 @@ const directRoute = (isInline: boolean): CallRoute => (server, checked, call) =>
   const toReply = (progress: MessageProgress): Effect.Effect<Uint8Array, unknown> => {
     if (progress._tag === "Enqueue") return enqueue(progress.attempts, progress.wasAttempted)
     if (progress._tag === "ReplyPending") return cancelOnEnd(server, Clients.awaitReply(server, call))
-    return checked.key !== undefined && Replies.isInProgress(progress.reply!)
-      ? cancelOnEnd(server, Clients.awaitOriginalReply(server, checked.key))
-      : Effect.succeed(progress.reply!)
+    const reply = Clients.awaitIfInProgress(server, checked, progress.reply!)
+    return isResolved(reply) ? reply : cancelOnEnd(server, reply)
   }
   return Effect.flatMapEager(
     toDirectMessage(server, checked, call.caller),
-    (message) =>
-      raceWithEarlyReply(server, checked, call, Effect.flatMap(sendDirect(server, message, isInline), toReply))
+    (message) => raceWithEarlyReply(server, checked, call, Effect.flatMap(send(server, message, isInline), toReply))
   )
 }
 

@@ -74,6 +74,7 @@ export type PriorityError =
   | Errors.HandlerCrashed
   | Errors.Locked
   | Errors.LockFenced
+  | Errors.QueueFull
   | Errors.ServerStopped
   | Errors.ServerKilled
 
@@ -89,7 +90,6 @@ export type CallError =
   | Errors.DeadLettered
   | Errors.InvalidOption
   | Errors.IdempotencyKeyReused
-  | Errors.QueueFull
   | Errors.TooManyIdempotencyKeys
   | Errors.WouldDeadlock
 

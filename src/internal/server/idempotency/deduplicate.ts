@@ -16,11 +16,11 @@ import type { Envelope } from "../../queue/envelope.ts"
 import * as Queue from "../../queue/queue.ts"
 import { logWarning } from "../../telemetry/logging.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
+import { computeFingerprint } from "../client/fingerprint.ts"
 import * as Replies from "../client/replyCodec.ts"
 import type { ServerInstance } from "../dispatch/instance.ts"
 import type { HandlerResult, IncomingMessage } from "../dispatch/invoke.ts"
 import * as IdempotencyRecords from "../storage/idempotencyRecords.ts"
-import { computeFingerprint } from "./fingerprint.ts"
 
 /** A message that has an idempotency key. */
 type IdempotentMessage = IncomingMessage & { readonly key: string }
@@ -53,8 +53,7 @@ export const deduplicate = Effect.fnUntraced(function*(
   // The record belongs to this very message, which was requeued from a lock. Its locked handler never committed, so the
   // message must be handled again, even if its caller already got a reply.
   if (record !== undefined && record._tag !== "Free" && record.messageId === id) return FRESH
-  const isLive = record?._tag === "Open" || record?._tag === "Done" && record.expiryMillis > tx.timeMillis
-  if (isLive) {
+  if (record !== undefined && IdempotencyRecords.isLive(record, tx.timeMillis)) {
     if (!Tuple.equalsBytes(record.fingerprint, fingerprint)) {
       if (message.kind !== "call") {
         yield* logWarning(

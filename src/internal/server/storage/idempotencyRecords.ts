@@ -105,6 +105,10 @@ export const decode = (bytes: Uint8Array | undefined): IdempotencyRecord | undef
   }
 }
 
+/** Returns whether a record makes another message with its key a duplicate (invariant 1). */
+export const isLive = (record: IdempotencyRecord, nowMillis: number): boolean =>
+  record._tag === "Open" || record._tag === "Done" && record.expiryMillis > nowMillis
+
 /** Reads the record of an idempotency key, with a read conflict (invariant 2). */
 export const read = (tx: Attempt, keys: ServerKeys, key: string): Effect.Effect<IdempotencyRecord | undefined> =>
   Effect.map(tx.get(recordKey(keys, key)), decode)

@@ -1,0 +1,96 @@
+/** Tests that a resent message needs neither queue capacity nor an unlocked server (rules K1, K2). */
+import { assert, describe } from "@effect/vitest"
+import { Effect, Fiber, Latch, Layer, Schema } from "effect"
+import { DgenServer, Tenant } from "effect-dgen"
+import { inTenant, interceptedTenant, makeTests, otherTenantLayer } from "../server/support.ts"
+import { storeSuite } from "../store.ts"
+
+class Till extends DgenServer.Service<Till>()("Till", {
+  maxQueueLength: 2,
+  hosted: true,
+  state: Schema.Int,
+  messages: {
+    Pay: DgenServer.call({ payload: Schema.Int, success: Schema.Int }),
+    Note: DgenServer.cast({ payload: Schema.Int }),
+    Hold: DgenServer.call({ success: Schema.Int, locks: true })
+  }
+}) {}
+
+const behaviour = Till.behaviour({
+  init: Effect.succeed(0),
+  handlers: {
+    Pay: (amount, total) => DgenServer.reply(total + amount, total + amount),
+    Note: (amount, total) => DgenServer.noReply(total + amount),
+    Hold: (_, total) => DgenServer.lock(total)
+  }
+})
+
+const address = { tuid: ["till"] }
+const paid = { idempotencyKey: "paid" }
+const noted = { idempotencyKey: "noted" }
+const held = { idempotencyKey: "held" }
+
+/** Handles a call and a cast with keys, and then locks the server with a third message until `release` opens. */
+const lockAfterPayment = Effect.gen(function*() {
+  const [entered, release] = [yield* Latch.make(), yield* Latch.make()]
+  const locked = Till.layerLocked({
+    Hold: (_, total) => Effect.as(Effect.andThen(entered.open, release.await), DgenServer.reply(total, total))
+  })
+  yield* Layer.build(Till.layerHost(behaviour, { lockTimeout: "1 hour" }).pipe(Layer.provide(locked)))
+  yield* Effect.addFinalizer(() => release.open)
+  const local = yield* Till.client(address)
+  const remote = yield* inTenant(yield* otherTenantLayer)(Till.client(address))
+  yield* local.cast("Note", 1, noted)
+  assert.strictEqual(yield* local.call("Pay", 10, paid), 11)
+  const holder = yield* Effect.forkChild(local.call("Hold", undefined, { ...held, timeout: "1 minute" }))
+  yield* entered.await
+  return { holder, local, release, remote }
+})
+
+storeSuite((name, backend) => {
+  const test = makeTests(backend, "resent")
+  describe(`${name}: resent messages`, () => {
+    test(
+      "a resent call gets its stored reply behind a lock and at a full queue, and is not enqueued",
+      Effect.gen(function*() {
+        const { local, remote } = yield* lockAfterPayment
+        for (const client of [local, remote]) assert.strictEqual(yield* client.call("Pay", 10, paid), 11)
+        assert.strictEqual(yield* local.queueLength, 1)
+        yield* local.cast("Note", 100)
+        for (const client of [local, remote]) {
+          assert.strictEqual(yield* client.call("Pay", 10, paid), 11)
+          assert.strictEqual((yield* Effect.flip(client.call("Pay", 10, { idempotencyKey: "new" })))._tag, "QueueFull")
+          assert.strictEqual((yield* Effect.flip(client.call("Pay", 99, paid)))._tag, "QueueFull")
+        }
+      })
+    )
+    test(
+      "a resent cast succeeds at a full queue, and does not count towards the limit",
+      Effect.gen(function*() {
+        const { local, remote } = yield* lockAfterPayment
+        yield* remote.castAll([["Note", 1, noted], ["Note", 100]])
+        yield* remote.cast("Note", 1, noted)
+        yield* Tenant.transact(Till.castTx("Note", 1, { ...address, ...noted }))
+        assert.strictEqual((yield* Effect.flip(remote.castAll([["Note", 1, noted], ["Note", 5]])))._tag, "QueueFull")
+        assert.strictEqual(yield* local.queueLength, 2)
+      })
+    )
+    test(
+      "a resent call waits at a full queue for its original, which is in progress",
+      Effect.gen(function*() {
+        const { holder, local, release } = yield* lockAfterPayment
+        yield* local.cast("Note", 100)
+        const waiting = yield* Latch.make()
+        const tenant = yield* interceptedTenant({
+          watched: (watches) =>
+            watches.some(({ key }) => Buffer.from(key).includes("held")) ? Effect.asVoid(waiting.open) : Effect.void
+        })
+        const remote = yield* inTenant(tenant)(Till.client(address))
+        const resent = yield* Effect.forkChild(remote.call("Hold", undefined, held))
+        yield* Effect.raceFirst(waiting.await, Fiber.join(resent))
+        yield* release.open
+        assert.deepStrictEqual([yield* Fiber.join(holder), yield* Fiber.join(resent)], [11, 11])
+      })
+    )
+  })
+})
