@@ -149,13 +149,10 @@ describe("the store cost of a definition without optional features", () => {
         assert.deepStrictEqual(yield* costsUntilIdle(plain.cast("Add")), [...CAST, "add pop", ...waiting].sort())
         yield* plain.stop()
         const opened = Effect.flatMap(start, (again) => Effect.andThen(firstIdle, again.call("Read")))
-        // The start, the consumer's first poll (which measures the queue), and a call that loads the state.
+        // The start, the consumer's first poll, and a call that loads the state.
         assert.deepStrictEqual(
           yield* costsUntilIdle(Effect.scoped(opened)),
-          splitList(
-            "get header, get header, get header, get header, get pop, get push, range item, range item, " +
-              "range state, range state, range timer"
-          )
+          splitList("get header, get header, get header, range item, range item, range state, range state, range timer")
         )
       }))
   )

@@ -42,12 +42,12 @@ import type { ServerHeader } from "../storage/header.ts"
 import { acceptTimerMessage, fireDueTimers } from "../timers/fire.ts"
 import { type BatchResult, type ConsumerState, millisUntilNextTimer } from "./consumerState.ts"
 import { awaitOrBreakLock } from "./lockWait.ts"
-import { prefetchForClearing, tryClearReadyMarker } from "./readyMarker.ts"
+import { isAlarmDue, tryClearReadyMarker } from "./readyMarker.ts"
 import { decodeItem, nextPauseMillis, remainingGraceMillis } from "./undecodable.ts"
 
 /**
- * Interval between measurements of the queue length. A measurement costs two reads, and one measurement per second is
- * enough for dashboards.
+ * Interval between measurements of the queue length. A measurement of a long queue costs a round trip, and one per second
+ * is enough for dashboards.
  */
 const QUEUE_LENGTH_INTERVAL_MILLIS = 1_000
 
@@ -70,25 +70,33 @@ const runBatch = Effect.fnUntracedEager(function*(
   context: Context.Context<never>,
   consumer: ConsumerState
 ): Effect.fn.Return<BatchResult, HandlerCrash | UnreadableState, Transaction> {
+  const isTimerCheckDue = shouldCheckTimers(consumer, tx.timeMillis)
   const [headerBytes, head] = yield* allReads([
     tx.get(server.keys.header),
     Queue.peekBatch(tx, server.keys, consumer.batchLimit),
     // A host runs a server only when it has work. The consumer of a started server also reads an empty queue.
     server.isHosted ? prefetchState(server, tx) : Effect.void,
     prefetchWaitingMarkers(tx, server.keys),
-    prefetchForClearing(server, tx, consumer)
+    server.isHosted && (isTimerCheckDue || consumer.mayClearMarker)
+      ? tx.prefetch(() => [server.keys.alarm])
+      : Effect.void
   ])
   if (headerBytes === undefined && !server.isHosted) return { _tag: "Killed" }
   // The server stopped during the reads. Leave the messages for the next consumer.
   if (isEnded(server)) return { _tag: "Continue", deadLetter: undefined }
-  if (tx.timeMillis - consumer.queueMeasuredMillis >= QUEUE_LENGTH_INTERVAL_MILLIS) {
-    yield* measureQueueLength(server, tx, consumer)
-  }
   const header = headerBytes && (yield* decodeHeaderOrUnreadable(headerBytes))
+  if (tx.timeMillis - consumer.queueMeasuredMillis >= QUEUE_LENGTH_INTERVAL_MILLIS) {
+    const isWholeQueue = head.isEnd && header?.lock === undefined
+    updateGauges(server, { queueLength: isWholeQueue ? head.items.length : yield* Queue.length(tx, server.keys) })
+    consumer.queueMeasuredMillis = tx.timeMillis
+  }
   const isEmpty = head.items.length === 0
   server.hasBacklog = header?.lock !== undefined || !isEmpty
   const isLockedOrEmpty = header?.lock !== undefined || isEmpty
-  if (isLockedOrEmpty || shouldCheckTimers(consumer, tx.timeMillis)) {
+  if (isTimerCheckDue && !isLockedOrEmpty && server.isHosted && !(yield* isAlarmDue(server, tx, true))) {
+    // A hosted server's alarm covers all its timers, and was read together with the queue.
+    consumer.timers = { dueMillis: Infinity, checkedMillis: tx.timeMillis }
+  } else if (isTimerCheckDue || isLockedOrEmpty) {
     const { processedCount, dueMillis, keysDueMillis } = yield* fireDueTimers(
       server,
       tx,
@@ -139,12 +147,6 @@ const millisUntilNextExpiry = (
 const updateGauges = (server: ServerInstance, values: Partial<QueueSample>): void => {
   if (!isEnded(server)) recordGauges(server, values)
 }
-
-const measureQueueLength = (server: ServerInstance, tx: Attempt, consumer: ConsumerState): Effect.Effect<void> =>
-  Effect.map(Queue.length(tx, server.keys), (length) => {
-    consumer.queueMeasuredMillis = tx.timeMillis
-    updateGauges(server, { queueLength: length })
-  })
 
 /**
  * Returns the items that precede the first item with a failed delivery attempt. If that item is at the head of the

@@ -7,13 +7,9 @@ import { decodeAlarm } from "../storage/alarmIndex.ts"
 import { clearReady } from "../storage/readyIndex.ts"
 import type { ConsumerState } from "./consumerState.ts"
 
-/** Reads what `tryClearReadyMarker` needs, so that it costs no round trip of its own. */
-export const prefetchForClearing = (
-  server: ServerInstance,
-  tx: Attempt,
-  consumer: ConsumerState
-): Effect.Effect<void> =>
-  server.isHosted && consumer.mayClearMarker ? tx.prefetch(() => [server.keys.alarm]) : Effect.void
+/** Returns whether a hosted server has a due timer or an expired idempotency record. */
+export const isAlarmDue = ({ keys }: ServerInstance, tx: Attempt, snapshot = false): Effect.Effect<boolean> =>
+  Effect.mapEager(tx.get(keys.alarm, snapshot), (alarm) => (decodeAlarm(alarm) ?? Infinity) <= tx.timeMillis)
 
 /**
  * Clears the ready marker and the queue counters of a hosted server whose queue is empty after `last`, the batch's last
@@ -34,10 +30,10 @@ export const tryClearReadyMarker = (
     tx.clear(keys.pop)
     return true
   }
-  return Effect.flatMapEager(tx.get(keys.alarm), (alarm) => {
+  return Effect.flatMapEager(isAlarmDue(server, tx), (isDue) => {
     // While the alarm is due, the ready marker must stay, so that a later turn fires the timers. A concurrent change of
     // the alarm conflicts with this read.
-    if ((decodeAlarm(alarm) ?? Infinity) <= tx.timeMillis) return Effect.succeed(false)
+    if (isDue) return Effect.succeed(false)
     // A turn that finds neither messages nor a marker writes nothing.
     return last === undefined
       ? Effect.mapEager(tx.get(keys.ref.readyKey), (marker) => marker === undefined || clear())
