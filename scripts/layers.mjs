@@ -111,7 +111,7 @@ const RAW_PREFIX_USERS = new Set([
 /** Matches accesses that depend on Effect's internals. Only internal/runtime and the simulator may use them. */
 const EFFECT_INTERNALS = new RegExp(
   [
-    /\b_root\b|\bEffectable\b|\.currentOpCount\b|\bimplements Scheduler\./,
+    /\b_root\b|\.effect \?\?|\bEffectable\b|\.currentOpCount\b|\bimplements Scheduler\./,
     /Context\.get\(Context\.empty\(\)|[!=]== systemClock\b/,
     /(?<!readonly )["`](?:~effect|effect\/rpc\/Rpc)\//
   ].map(({ source }) => source).join("|")

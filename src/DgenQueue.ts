@@ -35,7 +35,7 @@ import {
 import * as Queue from "./internal/queue/queue.ts"
 import type { Attempt } from "./internal/transaction/attempt.ts"
 import { CurrentAttempt } from "./internal/transaction/service.ts"
-import { toPublicWatch, watchKey } from "./internal/transaction/watch.ts"
+import { watchKey } from "./internal/transaction/watch.ts"
 import { type Tenant, transact } from "./Tenant.ts"
 import type { Transaction, Watch } from "./Transaction.ts"
 
@@ -208,7 +208,7 @@ export const length = (queue: DgenQueue): Effect.Effect<number, never, Transacti
  * @category reading
  */
 export const watchPush = (queue: DgenQueue): Effect.Effect<Watch, never, Transaction> =>
-  withQueue(queue, (tx, keys) => Effect.sync(() => toPublicWatch(watchKey(tx, keys.push))))
+  withQueue(queue, (tx, keys) => Effect.sync(() => watchKey(tx, keys.push)))
 
 const delete_ = (queue: DgenQueue): Effect.Effect<void, never, Transaction> => writeToQueue(queue, Queue.remove)
 

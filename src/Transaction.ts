@@ -27,7 +27,7 @@ import {
   packRange,
   packVersionstamped
 } from "./internal/transaction/validation.ts"
-import { toPublicWatch, type Watch, watchKey } from "./internal/transaction/watch.ts"
+import { type Watch, watchKey } from "./internal/transaction/watch.ts"
 import * as Tuple from "./Tuple.ts"
 
 export {
@@ -394,7 +394,7 @@ export const setVersionstampedValue = (
 export const watch = (key: Tuple.Tuple): Effect.Effect<Watch, never, Transaction> =>
   withKey("Transaction.watch", key, (tx, packed) => {
     const keyWatch = watchKey(tx, packed)
-    return tx.failure === undefined ? Effect.succeed(toPublicWatch(keyWatch)) : abortAttempt(tx)
+    return tx.failure === undefined ? Effect.succeed(keyWatch) : abortAttempt(tx)
   })
 
 /**

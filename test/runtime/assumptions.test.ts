@@ -8,7 +8,7 @@ import { HttpApiMiddleware } from "effect/http-api"
 import { Rpc } from "effect/rpc"
 import { TestClock } from "effect/testing"
 import { CountingScheduler } from "../../src/internal/runtime/countingScheduler.ts"
-import { evaluateEager, isResolved, suspendEager } from "../../src/internal/runtime/eager.ts"
+import { awaitEager, evaluateEager, isResolved, suspendEager } from "../../src/internal/runtime/eager.ts"
 import * as Internals from "../../src/internal/runtime/effectInternals.ts"
 import { unsharedEntries } from "../../src/internal/runtime/hashMapNodes.ts"
 import { isStackDeep, trackStackDepth } from "../../src/internal/runtime/stackDepth.ts"
@@ -54,6 +54,13 @@ describe("eager.ts", () => {
     }
   })
 
+  it("a Deferred exposes its result once it is complete, and not before", () => {
+    const deferred = Deferred.makeUnsafe<number>()
+    assert.isFalse(isResolved(awaitEager(deferred)))
+    Deferred.doneUnsafe(deferred, Exit.succeed(1))
+    assert.deepStrictEqual(awaitEager(deferred), Exit.succeed(1))
+  })
+
   it("an eager effect runs its thunk once per evaluation, with or without a fiber", () => {
     let runs = 0
     const eager = suspendEager(() => Effect.succeed(++runs))
@@ -79,12 +86,6 @@ describe("stackDepth.ts", () => {
     }
     complete(0)
     assert.deepStrictEqual([isDeep[0], isDeep.at(-1), isStackDeep()], [false, true, false])
-  })
-
-  it("awaiting a completed Deferred does not suspend the fiber", () => {
-    const deferred = Deferred.makeUnsafe<number>()
-    Deferred.doneUnsafe(deferred, Exit.succeed(1))
-    assert.deepStrictEqual(Effect.runFork(Deferred.await(deferred)).pollUnsafe(), Exit.succeed(1))
   })
 })
 

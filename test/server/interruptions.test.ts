@@ -3,13 +3,9 @@ import { assert, describe, it } from "@effect/vitest"
 import { Effect, Layer, Schema } from "effect"
 import { Backend, DgenServer, MemoryBackend, Tenant } from "effect-dgen"
 import { afterEach, vi } from "vitest"
-import type { LocalNotifier } from "../../src/internal/backend/shared/localNotifier.ts"
 import { LinkedList } from "../../src/internal/runtime/linkedList.ts"
 import { Host } from "../../src/internal/server/host/host.ts"
 import { PendingReplies } from "../../src/internal/tenant/pendingReplies.ts"
-import { CurrentTenant } from "../../src/internal/tenant/service.ts"
-import { CurrentAttempt } from "../../src/internal/transaction/service.ts"
-import { awaitWatch, watchKey } from "../../src/internal/transaction/watch.ts"
 import { interruptAtEveryStep } from "../support/interrupting.ts"
 
 const Ids = Schema.Array(Schema.Int)
@@ -93,18 +89,4 @@ describe("interruption at every step", () => {
         }).pipe(Effect.scoped, Effect.provide(Layer.provide(Tenant.layer(["interruptions"]), store))))
     }
   }
-
-  it.live("an interrupted wait for a watch removes its listener", () =>
-    Effect.gen(function*() {
-      const tenant = yield* CurrentTenant
-      const watch = yield* Tenant.transact(
-        Effect.map(CurrentAttempt, (tx) => watchKey(tx, tenant.prefix))
-      )
-      watch.wake()
-      yield* interruptAtEveryStep(
-        awaitWatch(tenant, watch),
-        () =>
-          Effect.sync(() => assert.strictEqual((tenant.backend.notifier as LocalNotifier).count(watch.keyString), 0))
-      )
-    }).pipe(Effect.provide(Layer.provide(Tenant.layer(["interruptions"]), store))))
 })

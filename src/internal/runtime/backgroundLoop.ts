@@ -83,10 +83,6 @@ export const backgroundLoop = <E, R>(
   )
 }
 
-/** Runs `loop` and restarts it after every failure. */
-export const keepRunning = <A, E, R>(component: InternalErrorSource, name: string, loop: Effect.Effect<A, E, R>) =>
-  retryUntilSuccess({ component, name }, loop)
-
 /**
  * Returns a step that waits until `request` is open, closes it and runs `work`. Requests that arrive during the work
  * are combined into one further run. If the work does not succeed, the request stays open.

@@ -3,6 +3,7 @@
  * behaves like any other effect. `evaluateEager` can also run it directly, without the fiber's run loop, unless a
  * combinator has wrapped it.
  */
+import * as Deferred from "effect/Deferred"
 import * as Effect from "effect/Effect"
 import * as Effectable from "effect/Effectable"
 import type * as Exit from "effect/Exit"
@@ -35,6 +36,10 @@ export const evaluateEager = <A, E, R>(effect: Effect.Effect<A, E, R>): Effect.E
 /** Returns whether an effect is already a successful `Exit`. */
 export const isResolved = <A, E>(read: Effect.Effect<A, E>): read is Exit.Success<A> =>
   (read as Partial<Exit.Exit<A, E>>)._tag === "Success"
+
+/** Like `Deferred.await`, but returns the result itself if the deferred is already complete. */
+export const awaitEager = <A, E>(deferred: Deferred.Deferred<A, E>): Effect.Effect<A, E> =>
+  deferred.effect ?? Deferred.await(deferred)
 
 type ReadResults<Reads> = { -readonly [K in keyof Reads]: Effect.Success<Reads[K]> }
 

@@ -407,10 +407,6 @@ export class Attempt {
     return !this.#overlay.isEmpty || this.#versionstampedKeys.length > 0
   }
 
-  cancelWatches(): void {
-    for (const watch of this.#watches) watch.onCancel?.()
-  }
-
   toCommitRequest(): CommitRequest {
     const mutations = this.#overlay.mutations()
     for (const mutation of this.#versionstampedKeys) mutations.push(mutation)

@@ -16,6 +16,7 @@
 import * as Clock from "effect/Clock"
 import type * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
+import * as Metric from "effect/Metric"
 import type { WatchRequest } from "../../Backend.ts"
 import type { BackendError } from "../../BackendError.ts"
 import * as Bytes from "../encoding/bytes.ts"
@@ -26,7 +27,33 @@ import { recordMetricSync } from "../telemetry/metrics.ts"
 import type { Attempt, Keyspace } from "./attempt.ts"
 import { transact, type TransactionTarget } from "./retryLoop.ts"
 import { CurrentAttempt, type Transaction } from "./service.ts"
-import { fallbacks, pollDelayMillis, TIMER_RESOLUTION_MILLIS } from "./watch.ts"
+
+/** Maximum time between polls, which bounds the delay that a lost watch can cause. */
+const POLL_INTERVAL_MILLIS = 30_000
+
+/**
+ * Maximum time between polls if the watch cannot be lost. Polling then only covers events without a notification: data
+ * left by crashed callers, and bugs.
+ */
+const RELIABLE_POLL_INTERVAL_MILLIS = 30 * 60_000
+
+/** Fallback deadlines are rounded down to a multiple of this interval, so that they share timers. */
+const TIMER_RESOLUTION_MILLIS = 1_000
+
+const fallbacks = Metric.counter("effect_dgen_watch_fallbacks", {
+  description: "Waits that ended on the fallback timer because no watch or local notification fired",
+  incremental: true
+})
+
+/**
+ * Returns the fallback delay: between half and all of the poll interval, chosen by key hash so that waiters do not poll
+ * together.
+ */
+const pollDelayMillis = (keyString: string, isReliable: boolean): number => {
+  const interval = isReliable ? RELIABLE_POLL_INTERVAL_MILLIS : POLL_INTERVAL_MILLIS
+  const half = interval / 2
+  return interval - (Bytes.hash(keyString) % half)
+}
 
 /** A key whose local notifications the loop receives, with its store watch. */
 interface WatchedKey {

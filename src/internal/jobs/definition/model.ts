@@ -16,6 +16,7 @@ import * as Options from "../../encoding/options.ts"
 import { getMask } from "../../encoding/redaction.ts"
 import type { Mask } from "../../encoding/redactionMask.ts"
 import { durationToMillis } from "../../encoding/timeInput.ts"
+import { cappedBackoff } from "../../runtime/backgroundLoop.ts"
 import { isResolved } from "../../runtime/eager.ts"
 import { logError } from "../../telemetry/logging.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
@@ -123,10 +124,7 @@ export type Retention = Duration.Input | {
 }
 
 /** The default retry policy: exponential backoff from one second, capped at five minutes. */
-export const defaultRetry: Schedule.Schedule<unknown, unknown> = Schedule.min([
-  Schedule.exponential("1 second"),
-  Schedule.spaced("5 minutes")
-])
+export const defaultRetry: Schedule.Schedule<unknown, unknown> = cappedBackoff("1 second", "5 minutes")
 
 /** Converts a duration to milliseconds. Returns `undefined` if it is invalid or negative. */
 export const parseDurationMillis = (input: unknown): number | undefined => {

@@ -9,6 +9,7 @@ import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
 import * as Latch from "effect/Latch"
 import * as Tuple from "../../../Tuple.ts"
+import { whenRequested } from "../../runtime/backgroundLoop.ts"
 import { recordMetricSync } from "../../telemetry/metrics.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
@@ -75,9 +76,6 @@ export class QueueGauges {
 
   /** Waits for a request, takes one sample and pauses. */
   get sampleOnRequest(): Effect.Effect<void> {
-    return Effect.andThen(
-      Effect.andThen(this.#sampleRequested.await, Effect.sync(() => this.#sampleRequested.closeUnsafe())),
-      Effect.andThen(this.#sample, Effect.sleep(MIN_SAMPLE_INTERVAL_MILLIS))
-    )
+    return whenRequested(this.#sampleRequested, Effect.andThen(this.#sample, Effect.sleep(MIN_SAMPLE_INTERVAL_MILLIS)))
   }
 }

@@ -22,7 +22,6 @@ import * as Queue from "../../queue/queue.ts"
 import { allReads } from "../../runtime/eager.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { withAttempt } from "../../transaction/service.ts"
-import { watchKey } from "../../transaction/watch.ts"
 import { prefetchWaitingMarkers } from "../client/replyDelivery.ts"
 import { type QueueSample, recordGauges, resetGauges } from "../dispatch/gauges.ts"
 import {
@@ -43,7 +42,7 @@ import { acceptTimerMessage, fireDueTimers } from "../timers/fire.ts"
 import { type BatchResult, type ConsumerState, millisUntilNextTimer } from "./consumerState.ts"
 import { awaitOrBreakLock } from "./lockWait.ts"
 import { isAlarmDue, tryClearReadyMarker } from "./readyMarker.ts"
-import { decodeItem, nextPauseMillis, remainingGraceMillis } from "./undecodable.ts"
+import { decodeItem, nextPauseMillis } from "./undecodable.ts"
 
 /**
  * Interval between measurements of the queue length. A measurement of a long queue costs a round trip, and one per second
@@ -117,7 +116,8 @@ const runBatch = Effect.fnUntracedEager(function*(
       millisUntilNextTimer(consumer, tx.timeMillis),
       millisUntilNextExpiry(server, header, tx.timeMillis)
     )
-    return { _tag: "Idle", watch: watchKey(tx, server.keys.push), dueMillis }
+    consumer.watchLoop?.watch(tx, server.keys.push)
+    return { _tag: "Idle", dueMillis }
   }
   return yield* processItems(server, tx, context, consumer, header, head)
 })
@@ -227,10 +227,10 @@ const handleUndecodable = Effect.fnUntraced(function*(
     Queue.take(tx, server.keys, [item])
     return { _tag: "Continue", deadLetter: yield* deadLetterItem(server, tx, item, envelope, undecodable.problem) }
   }
-  const remainingMillis = undecodable.mayBeOtherVersion ? yield* remainingGraceMillis(server, tx, consumer, item) : 0
-  if (remainingMillis > 0) {
-    const dueMillis = Math.min(remainingMillis, nextPauseMillis(consumer))
-    return { _tag: "Idle", watch: watchKey(tx, item.keys[0]!), dueMillis, undecodable }
+  const pauseMillis = undecodable.mayBeOtherVersion ? yield* nextPauseMillis(server, tx, consumer, item) : 0
+  if (pauseMillis > 0) {
+    consumer.watchLoop?.watch(tx, item.keys[0]!)
+    return { _tag: "Idle", dueMillis: pauseMillis, undecodable }
   }
   const timer = Result.getOrUndefined(envelope)?.timer
   if (timer === undefined || (yield* acceptTimerMessage(tx, server.keys, timer))) {

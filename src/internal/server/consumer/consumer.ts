@@ -14,11 +14,12 @@ import * as Clock from "effect/Clock"
 import * as Deferred from "effect/Deferred"
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
+import type { BackendError } from "../../../BackendError.ts"
 import { formatCause } from "../../diagnostics/formatError.ts"
 import { reportInternalError } from "../../telemetry/defects.ts"
 import { logError, logWarning } from "../../telemetry/logging.ts"
 import { isClosed } from "../../tenant/lifetime.ts"
-import { awaitWatch } from "../../transaction/watch.ts"
+import { type WatchLoop, withWatchLoop } from "../../transaction/watchLoop.ts"
 import {
   isEnded,
   type ServerInstance,
@@ -29,8 +30,9 @@ import {
 } from "../dispatch/instance.ts"
 import { record } from "../dispatch/metrics.ts"
 import { sweepStaleCalls } from "../recovery/staleCalls.ts"
-import { Supervisor } from "./supervisor.ts"
-import { cancelWatches, type IdleResult, makeConsumerState } from "./turn.ts"
+import type { BatchResult } from "./consumerState.ts"
+import { Supervisor, type TurnError } from "./supervisor.ts"
+import { makeConsumerState } from "./turn.ts"
 
 /** Delay before the consumer reads the queue again after a watch has failed. */
 const WATCH_RETRY_MILLIS = 500
@@ -38,27 +40,9 @@ const WATCH_RETRY_MILLIS = 500
 /** Interval between a consumer's sweeps for stale calls. A sweep is one small transaction and need not be punctual. */
 const STALE_CALL_SWEEP_MILLIS = 10 * 60_000
 
-/**
- * Runs a turn, and waits if there was no work. The turn's watches are always cancelled, even if the fiber is
- * interrupted before the wait starts.
- */
-const turnAndWait = (
-  server: ServerInstance,
-  supervisor: Supervisor,
-  wait: (batch: IdleResult) => Effect.Effect<void>
-) =>
-  Effect.uninterruptibleMask((restore) =>
-    Effect.tap(Effect.exit(supervisor.turn), (exit) => {
-      if (Exit.isFailure(exit)) return Effect.void
-      if (exit.value._tag === "Killed") stopKilled(server)
-      if (exit.value._tag !== "Idle") return Effect.void
-      return Effect.ensuring(restore(wait(exit.value)), Effect.sync(() => cancelWatches(exit.value as IdleResult)))
-    })
-  )
-
 /** Runs a server's consumer. An internal error is reported and stops the handle (invariant 3). */
 export const consume = (server: ServerInstance): Effect.Effect<void> =>
-  Effect.catchCause(consumerLoop(server), (cause) =>
+  Effect.catchCause(withWatchLoop(server.tenant, (loop) => consumerLoop(server, loop)), (cause) =>
     Effect.andThen(
       Effect.sync(() => stop(server, `the consumer failed with an internal error: ${formatCause(cause)}`)),
       reportInternalError(
@@ -69,19 +53,30 @@ export const consume = (server: ServerInstance): Effect.Effect<void> =>
     ))
 
 /** Runs turns until the handle stops, and restarts after crashes (invariant 1). */
-const consumerLoop = Effect.fnUntraced(function*(server: ServerInstance) {
-  const supervisor = new Supervisor(server, makeConsumerState(server))
+const consumerLoop = Effect.fnUntraced(function*(server: ServerInstance, loop: WatchLoop) {
+  const supervisor = new Supervisor(server, makeConsumerState(server, 0, loop))
   yield* supervisor.prepareSchedule
   const clock = yield* Clock.Clock
   let sweptMillis = clock.currentTimeMillisUnsafe()
-  const onIdle = (batch: IdleResult) =>
-    Effect.suspend(() => {
-      if (clock.currentTimeMillisUnsafe() - sweptMillis <= STALE_CALL_SWEEP_MILLIS) return waitForWork(server, batch)
-      sweptMillis = clock.currentTimeMillisUnsafe()
-      return Effect.andThen(sweepStaleCalls(server), waitForWork(server, batch))
-    })
+  server.wakeIdle = () => loop.wake()
+  const prepareWait = (batch: BatchResult): Effect.Effect<void> => {
+    if (batch._tag === "Killed") stopKilled(server)
+    if (isEnded(server)) loop.wake()
+    if (batch._tag !== "Idle" || isEnded(server)) return Effect.void
+    loop.wakeAfter(batch.dueMillis)
+    if (clock.currentTimeMillisUnsafe() - sweptMillis <= STALE_CALL_SWEEP_MILLIS) return Effect.void
+    sweptMillis = clock.currentTimeMillisUnsafe()
+    return sweepStaleCalls(server)
+  }
+  const turnAndWait = Effect.catch(
+    loop.iterate(Effect.tap(
+      Effect.uninterruptible(Effect.exit(supervisor.turn)),
+      (exit) => Exit.isSuccess(exit) ? prepareWait(exit.value) : Effect.void
+    )),
+    (error) => Effect.as(pauseAfterWatchFailure(server, error), Exit.void)
+  )
   while (!isEnded(server)) {
-    const exit = yield* turnAndWait(server, supervisor, onIdle)
+    const exit: Exit.Exit<unknown, TurnError> = yield* turnAndWait
     if (Exit.isSuccess(exit)) continue
     const error = exit.cause.reasons.find((reason) => reason._tag === "Fail")?.error
     if (error instanceof UnreadableState) {
@@ -106,18 +101,8 @@ const stopAfterLastRestart = (server: ServerInstance): Effect.Effect<void> =>
     }))
   )
 
-/** Waits until a watch fires, `dueMillis` have elapsed, or the handle stops. */
-const waitForWork = (server: ServerInstance, { extraWatch, dueMillis, watch }: IdleResult): Effect.Effect<void> => {
-  if (isEnded(server)) return Effect.void
-  server.wakeIdle = watch.wake
-  return Effect.catch(
-    extraWatch === undefined
-      ? awaitWatch(server.tenant, watch, dueMillis)
-      : Effect.raceFirst(awaitWatch(server.tenant, watch, dueMillis), awaitWatch(server.tenant, extraWatch)),
-    (error) =>
-      Effect.andThen(
-        logWarning(`${server.name}: a watch on the store failed; polling the queue again`, error),
-        Effect.raceFirst(Effect.sleep(WATCH_RETRY_MILLIS), Deferred.await(server.ended))
-      )
+const pauseAfterWatchFailure = (server: ServerInstance, error: BackendError): Effect.Effect<unknown> =>
+  Effect.andThen(
+    logWarning(`${server.name}: a watch on the store failed; polling the queue again`, error),
+    Effect.raceFirst(Effect.sleep(WATCH_RETRY_MILLIS), Deferred.await(server.ended))
   )
-}

@@ -3,8 +3,8 @@
  * `batch.ts`.
  */
 import type * as Queue from "../../queue/queue.ts"
-import { WALL_CLOCK_POLL_MILLIS } from "../../runtime/clock.ts"
-import type { KeyWatch } from "../../transaction/watch.ts"
+import { type ChangeTimer, WALL_CLOCK_POLL_MILLIS } from "../../runtime/clock.ts"
+import type { WatchLoop } from "../../transaction/watchLoop.ts"
 import type { LockPermit } from "../dispatch/instance.ts"
 import type { DecodeFailure } from "../dispatch/invoke.ts"
 import type { AcquiredLock, AppliedMessage, BatchProgress } from "../pipeline/model.ts"
@@ -16,9 +16,6 @@ export type BatchResult =
   /** There is no work until a watch fires or `dueMillis` have elapsed. */
   | {
     readonly _tag: "Idle"
-    readonly watch: KeyWatch
-    /** A second watch that also ends the wait. */
-    readonly extraWatch?: KeyWatch
     readonly dueMillis: number
     /** The decode failure, if an undecodable message blocks the queue (invariant 5). */
     readonly undecodable?: DecodeFailure
@@ -66,11 +63,10 @@ export interface ConsumerState extends BatchProgress {
   queueMeasuredMillis: number
   /** The wait for the undecodable message at the head of the queue (invariant 5). */
   undecodableWait: UndecodableWait | undefined
-  /**
-   * The id of the server's current lock, and the monotonic time at which this consumer first saw that lock (invariant
-   * 2).
-   */
-  observedLock: { readonly lock: string; readonly millis: number } | undefined
+  /** Tracks the server's current lock. It is created when this consumer first finds the server locked. */
+  lockTimer: ChangeTimer | undefined
+  /** The loop in which a started server waits. A host watches its notification log instead. */
+  readonly watchLoop: WatchLoop | undefined
 }
 
 /** Returns the time until the next timer, capped at `WALL_CLOCK_POLL_MILLIS`, or `Infinity` if there is no timer. */

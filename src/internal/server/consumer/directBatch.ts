@@ -22,7 +22,7 @@ import * as Exit from "effect/Exit"
 import type { BackendError } from "../../../BackendError.ts"
 import type { Transaction } from "../../../Transaction.ts"
 import { isInstanceOf } from "../../diagnostics/formatValue.ts"
-import { allReads } from "../../runtime/eager.ts"
+import { allReads, awaitEager } from "../../runtime/eager.ts"
 import { withFinalizer } from "../../runtime/withFinalizer.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { transact } from "../../transaction/retryLoop.ts"
@@ -109,7 +109,7 @@ export const sendDirect = (
     setFinalizer(() => void list.senders.delete(sender))
     list.senders.add(sender)
     startBatch(list)
-    return sender.result.effect ?? Deferred.await(sender.result)
+    return awaitEager(sender.result)
   })
 
 const startBatch = (list: WaitList): void => {

@@ -141,7 +141,7 @@ const logCrash = (
 }
 
 /** Delay between retries while the store is unavailable or full. */
-export const STORE_RETRY_MILLIS = 500
+const STORE_RETRY_MILLIS = 500
 
 /** Returns whether the handler's outcome exceeds a size or time limit of the store. */
 const exceedsStoreLimits = (error: BackendError): boolean =>

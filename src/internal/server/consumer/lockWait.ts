@@ -2,16 +2,16 @@
  * Lock expiry (rule R18). A batch that finds the server locked waits for the lock, or breaks it once it has expired.
  * The owner of a lock also breaks it, because the owner may be the only process that runs the server.
  */
-import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import { equalsBytes } from "../../../Tuple.ts"
+import { ChangeTimer, monotonicTimeMillis } from "../../runtime/clock.ts"
 import { withFinalizer } from "../../runtime/withFinalizer.ts"
 import { logWarning } from "../../telemetry/logging.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { withAttempt } from "../../transaction/service.ts"
-import { signalKey, watchKey } from "../../transaction/watch.ts"
+import { signalKey } from "../../transaction/watch.ts"
 import type { ServerInstance } from "../dispatch/instance.ts"
 import { reportDeadLetter } from "../recovery/attempts.ts"
 import { LOCK_BROKEN_CAUSE, type NewDeadLetter, requeue } from "../recovery/requeue.ts"
@@ -30,13 +30,14 @@ export const awaitOrBreakLock = (
   header: ServerHeader,
   lock: ServerLock
 ): Effect.Effect<BatchResult> =>
-  Effect.flatMap(Clock.monotonicTimeNanos, (nanos): Effect.Effect<BatchResult> => {
-    const remainingMillis = remainingLockMillis(server, consumer, lock, Number(nanos / 1_000_000n), tx.timeMillis)
+  Effect.flatMap(monotonicTimeMillis, (now): Effect.Effect<BatchResult> => {
+    const remainingMillis = remainingLockMillis(server, consumer, lock, now, tx.timeMillis)
     if (remainingMillis > 0) {
       // Timers fire even while the server is locked. Setting an earlier timer changes the queue's watch key.
-      const extraWatch = watchKey(tx, server.keys.push)
+      consumer.watchLoop?.watch(tx, server.keys.push)
+      consumer.watchLoop?.watch(tx, server.keys.header)
       const dueMillis = Math.min(remainingMillis, millisUntilNextTimer(consumer, tx.timeMillis))
-      return Effect.succeed({ _tag: "Idle", watch: watchKey(tx, server.keys.header), extraWatch, dueMillis })
+      return Effect.succeed({ _tag: "Idle", dueMillis })
     }
     return Effect.map(breakLock(server, tx, header, lock), (deadLetter) => ({ _tag: "Continue", deadLetter }))
   })
@@ -98,12 +99,12 @@ const remainingLockMillis = (
   nowMillis: number
 ): number => {
   const lockId = `${Buffer.from(lock.token).toString("hex")} ${lock.millis}`
-  if (consumer.observedLock?.lock !== lockId) consumer.observedLock = { lock: lockId, millis: monotonicMillis }
+  const seenMillis = (consumer.lockTimer ??= new ChangeTimer()).unchangedSince(lockId, monotonicMillis)
   const { lockTimeoutMillis } = server.options
   const ownLock = ownLocks.get(server)
   if (ownLock !== undefined && equalsBytes(ownLock.token, lock.token)) return lockTimeoutMillis
   return Math.min(
     lock.millis + lockTimeoutMillis - nowMillis,
-    consumer.observedLock.millis + lockTimeoutMillis - monotonicMillis
+    seenMillis + lockTimeoutMillis - monotonicMillis
   )
 }

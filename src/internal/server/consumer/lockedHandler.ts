@@ -25,11 +25,10 @@ import * as Exit from "effect/Exit"
 import * as Result from "effect/Result"
 import type { BackendError } from "../../../BackendError.ts"
 import { equalsBytes } from "../../../Tuple.ts"
+import { retryUntilSuccess } from "../../runtime/backgroundLoop.ts"
 import { logWarning } from "../../telemetry/logging.ts"
 import { parentOption, traced } from "../../telemetry/tracing.ts"
-import { transact } from "../../transaction/retryLoop.ts"
-import { CurrentAttempt } from "../../transaction/service.ts"
-import { awaitWatch, watchKey } from "../../transaction/watch.ts"
+import { waitUntil } from "../../transaction/watchLoop.ts"
 import type { LockedOutcome } from "../definition/model.ts"
 import { runActions } from "../dispatch/actions.ts"
 import { findQueueFull } from "../dispatch/backpressure.ts"
@@ -43,7 +42,7 @@ import { reportDeadLetter } from "../recovery/attempts.ts"
 import type { ServerLock } from "../storage/header.ts"
 import * as Header from "../storage/header.ts"
 import { serverIdentity } from "../storage/layout.ts"
-import { finishLockedRun, type LockedSectionResult, MAX_RERUNS, STORE_RETRY_MILLIS } from "./lockRelease.ts"
+import { finishLockedRun, type LockedSectionResult, MAX_RERUNS } from "./lockRelease.ts"
 import { awaitOwnExpiry, breakOwnLock } from "./lockWait.ts"
 
 /** Runs the locked handler and releases the lock. */
@@ -122,26 +121,16 @@ const runHandler = (
 
 /** Completes when the header no longer contains the lock's token. */
 const awaitLockLoss = (server: ServerInstance, { token }: ServerLock): Effect.Effect<void> => {
-  const checkLock = transact(
+  const lockLoss = waitUntil(
     server.tenant,
-    Effect.flatMap(CurrentAttempt, (tx) =>
+    server.keys.header,
+    (tx) =>
       Effect.map(tx.get(server.keys.header), (bytes) => {
         const header = bytes === undefined ? undefined : Result.getOrUndefined(Header.decode(bytes))
-        const isHeld = header?.lock !== undefined && equalsBytes(header.lock.token, token)
-        return isHeld ? watchKey(tx, server.keys.header) : undefined
-      }))
+        return header?.lock !== undefined && equalsBytes(header.lock.token, token) ? undefined : "lost"
+      })
   )
-  const wait = Effect.uninterruptibleMask((restore) =>
-    Effect.flatMap(
-      checkLock,
-      (watch) =>
-        watch === undefined
-          ? Effect.succeed(true)
-          : Effect.as(Effect.ensuring(restore(awaitWatch(server.tenant, watch)), Effect.sync(watch.cancel)), false)
-    )
+  return Effect.asVoid(
+    retryUntilSuccess({ component: "consumer", name: `${server.name}: watching the lock` }, lockLoss)
   )
-  return Effect.asVoid(Effect.repeat(
-    Effect.catch(wait, () => Effect.as(Effect.sleep(STORE_RETRY_MILLIS), false)),
-    { until: (isBroken) => isBroken }
-  ))
 }

@@ -16,6 +16,7 @@ import { isInstanceOf } from "../../diagnostics/formatValue.ts"
 import { logError, logWarning } from "../../telemetry/logging.ts"
 import { traced } from "../../telemetry/tracing.ts"
 import { transact } from "../../transaction/retryLoop.ts"
+import type { WatchLoop } from "../../transaction/watchLoop.ts"
 import { HandlerTimeout } from "../definition/errors.ts"
 import { runActions } from "../dispatch/actions.ts"
 import type { ServerInstance, UnreadableState } from "../dispatch/instance.ts"
@@ -31,7 +32,7 @@ import type { BatchResult, ConsumerState } from "./consumerState.ts"
 /** Number of transaction attempts after which each further conflict halves the batch. */
 const MAX_CONFLICTS = 2
 
-export type IdleResult = Extract<BatchResult, { _tag: "Idle" }>
+type IdleResult = Extract<BatchResult, { _tag: "Idle" }>
 
 /** Runs the locked section for a lock that a batch acquired. */
 type RunLockedSection<E> = (acquired: AcquiredLock) => Effect.Effect<void, BackendError | UnreadableState | E>
@@ -41,7 +42,7 @@ type RunLockedSection<E> = (acquired: AcquiredLock) => Effect.Effect<void, Backe
  * length measurement are postponed: alarms report its due timers, and only queues that stay busy are measured. A server
  * that is activated for one message therefore skips those reads.
  */
-export const makeConsumerState = (server: ServerInstance, nowMillis = 0): ConsumerState => ({
+export const makeConsumerState = (server: ServerInstance, nowMillis = 0, watchLoop?: WatchLoop): ConsumerState => ({
   ...makeProgress(),
   batchLimit: maxBatchSize(server),
   mayClearMarker: true,
@@ -51,7 +52,8 @@ export const makeConsumerState = (server: ServerInstance, nowMillis = 0): Consum
   items: [],
   queueMeasuredMillis: nowMillis,
   undecodableWait: undefined,
-  observedLock: undefined
+  lockTimer: undefined,
+  watchLoop
 })
 
 /** Runs one turn: a batch, then its actions, then its locked section. Returns the result of the batch. */
@@ -174,11 +176,6 @@ const recordFailure = (
   return item !== undefined && isAtFault
     ? recordDeliveryFailure(server, item, error._tag === "Crash" ? formatCause(error.cause) : error.message)
     : Effect.void
-}
-
-export const cancelWatches = ({ extraWatch, watch }: IdleResult): void => {
-  watch.cancel()
-  extraWatch?.cancel()
 }
 
 /** Logs a failed turn and records the failure (invariants 1, 2). */

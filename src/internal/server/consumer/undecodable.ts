@@ -5,12 +5,12 @@
  *    without a failed delivery attempt. The grace period starts when a consumer first sees the message, and that time
  *    is stored in the queue item. Each consumer also limits the period by its own monotonic clock.
  */
-import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import type * as Envelopes from "../../queue/envelope.ts"
 import { formatId, formatStamp } from "../../queue/ids.ts"
 import * as Queue from "../../queue/queue.ts"
+import { monotonicTimeMillis } from "../../runtime/clock.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import type { ServerInstance } from "../dispatch/instance.ts"
 import { type DecodeFailure, decodeIncoming, type IncomingMessage } from "../dispatch/invoke.ts"
@@ -20,12 +20,11 @@ export interface UndecodableWait {
   readonly itemId: string
   readonly firstSeenMillis: number
   isLogged: boolean
-  pauseMillis: number
 }
 
 /**
- * Initial delay before an undecodable message is read again. If the message is changed or removed, a watch ends the
- * delay early.
+ * Initial delay before an undecodable message is read again. The delay grows with the time already waited. If the
+ * message is changed or removed, a watch ends the delay early.
  */
 const INITIAL_PAUSE_MILLIS = 1_000
 const MAX_PAUSE_MILLIS = 30_000
@@ -41,35 +40,27 @@ export const decodeItem = (
     : Result.fail({ tag: undefined, problem: envelope.failure, mayBeOtherVersion: false })
 
 /**
- * Returns the remaining grace period of an undecodable message. If no consumer has seen the message before, stores the
- * start of the period in the queue item (invariant 1).
+ * Returns the delay before an undecodable message is read again, or 0 if its grace period has ended. If no consumer has
+ * seen the message before, stores the start of the period in the queue item (invariant 1).
  */
-export const remainingGraceMillis = (
+export const nextPauseMillis = (
   server: ServerInstance,
   tx: Attempt,
   consumer: { undecodableWait: UndecodableWait | undefined },
   item: Queue.Item
 ): Effect.Effect<number> =>
-  Effect.flatMap(Clock.monotonicTimeNanos, (nanos) => {
+  Effect.flatMap(monotonicTimeMillis, (now) => {
     const { undecodableGraceMillis } = server.options
-    const now = Number(nanos / 1_000_000n)
     const itemId = formatId(server.keys.items, item)
     if (consumer.undecodableWait?.itemId !== itemId) {
-      consumer.undecodableWait = { itemId, firstSeenMillis: now, isLogged: false, pauseMillis: INITIAL_PAUSE_MILLIS }
+      consumer.undecodableWait = { itemId, firstSeenMillis: now, isLogged: false }
     }
     const since = item.firstSeenMillis ?? tx.timeMillis
-    const remainingMillis = undecodableGraceMillis -
-      Math.max(0, tx.timeMillis - since, now - consumer.undecodableWait.firstSeenMillis)
-    return remainingMillis <= 0 || item.firstSeenMillis !== undefined
-      ? Effect.succeed(remainingMillis)
-      : Effect.as(Queue.recordFirstSeen(tx, item), remainingMillis)
+    const waitedMillis = now - consumer.undecodableWait.firstSeenMillis
+    const remainingMillis = undecodableGraceMillis - Math.max(0, tx.timeMillis - since, waitedMillis)
+    if (remainingMillis <= 0) return Effect.succeed(0)
+    const pauseMillis = Math.min(remainingMillis, INITIAL_PAUSE_MILLIS + waitedMillis, MAX_PAUSE_MILLIS)
+    return item.firstSeenMillis === undefined
+      ? Effect.as(Queue.recordFirstSeen(tx, item), pauseMillis)
+      : Effect.succeed(pauseMillis)
   })
-
-/** Returns the delay before the next read of the message, and doubles the delay up to `MAX_PAUSE_MILLIS`. */
-export const nextPauseMillis = (
-  { undecodableWait }: { readonly undecodableWait: UndecodableWait | undefined }
-): number => {
-  const { pauseMillis } = undecodableWait!
-  undecodableWait!.pauseMillis = Math.min(MAX_PAUSE_MILLIS, 2 * pauseMillis)
-  return pauseMillis
-}

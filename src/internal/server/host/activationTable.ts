@@ -49,8 +49,8 @@ export class ActivationTable {
     return [...this.#replaced, ...Array.from(this.all).flatMap(({ resident }) => resident?.server ?? [])]
   }
 
-  get evictionLoop(): Effect.Effect<never> {
-    return this.#idleCache.evictionLoop
+  get evictExpired(): Effect.Effect<void> {
+    return this.#idleCache.evictExpired
   }
 
   get(packedTuid: Uint8Array): Activation | undefined {

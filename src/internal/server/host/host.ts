@@ -29,7 +29,7 @@ import * as Result from "effect/Result"
 import type * as Scope from "effect/Scope"
 import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../encoding/bytes.ts"
-import { keepRunning } from "../../runtime/backgroundLoop.ts"
+import { backgroundLoop } from "../../runtime/backgroundLoop.ts"
 import { monotonicMillis, WALL_CLOCK_POLL_MILLIS } from "../../runtime/clock.ts"
 import { EXACT_RESOLUTION, setSharedTimeout } from "../../runtime/sharedTimers.ts"
 import { trackStackDepth } from "../../runtime/stackDepth.ts"
@@ -44,7 +44,6 @@ import type { BatchResult } from "../consumer/consumerState.ts"
 import * as ServerHandle from "../consumer/handle.ts"
 import { shutDown } from "../consumer/shutdown.ts"
 import type { TurnError } from "../consumer/supervisor.ts"
-import { cancelWatches } from "../consumer/turn.ts"
 import type { Behaviour } from "../definition/model.ts"
 import { type HostServices, signalShutdown, stop } from "../dispatch/instance.ts"
 import { validateTuid } from "../storage/layout.ts"
@@ -263,7 +262,6 @@ export class Host implements LocalHost {
     resident.unreadableCount = 0
     switch (batch._tag) {
       case "Idle":
-        cancelWatches(batch)
         activation.isAwaitingLock = batch.undecodable === undefined
         return this.#suspend(activation, batch.dueMillis)
       case "NoLockPermit":
@@ -334,7 +332,7 @@ export class Host implements LocalHost {
       yield* this.#watcher.start
       yield* Effect.forkScoped(Effect.raceFirst(this.#alarms.run, this.#closing.await))
       yield* Effect.forkScoped(
-        keepRunning("hosts", `${this.#name}: the host's idle cache eviction`, this.#activations.evictionLoop)
+        backgroundLoop({ component: "hosts", name: `${this.#name}: passivation` }, this.#activations.evictExpired)
       )
     })
   }

@@ -6,10 +6,9 @@
 import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
 import * as Latch from "effect/Latch"
+import { monotonicMillis } from "../../runtime/clock.ts"
 import type { HostOptions } from "../definition/model.ts"
 import { type Activation, isInUse } from "./activation.ts"
-
-const monotonicMillis = (clock: Clock.Clock): number => Number(clock.monotonicTimeNanosUnsafe() / 1_000_000n)
 
 export class IdleCache {
   /** Ordered from least to most recently used. */
@@ -47,10 +46,10 @@ export class IdleCache {
     this.#activations.delete(activation.id)
   }
 
-  /** Passivates activations that have been idle for `idleTimeToLive`. Runs until interrupted. */
-  get evictionLoop(): Effect.Effect<never> {
+  /** Passivates activations that have been idle for `idleTimeToLive`, and waits until the next one expires. */
+  get evictExpired(): Effect.Effect<void> {
     const { idleTimeToLiveMillis } = this.#options
-    return Effect.forever(Effect.gen({ self: this }, function*() {
+    return Effect.gen({ self: this }, function*() {
       yield* this.#nonEmpty.await
       const now = monotonicMillis(yield* Clock.Clock)
       let waitMillis = idleTimeToLiveMillis
@@ -68,6 +67,6 @@ export class IdleCache {
       }
       if (this.#activations.size === 0) this.#nonEmpty.closeUnsafe()
       yield* Effect.sleep(Math.max(1, waitMillis))
-    }))
+    })
   }
 }
