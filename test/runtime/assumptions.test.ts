@@ -11,6 +11,7 @@ import { CountingScheduler } from "../../src/internal/runtime/countingScheduler.
 import { awaitEager, evaluateEager, isResolved, suspendEager } from "../../src/internal/runtime/eager.ts"
 import * as Internals from "../../src/internal/runtime/effectInternals.ts"
 import { unsharedEntries } from "../../src/internal/runtime/hashMapNodes.ts"
+import { setSharedTimeout } from "../../src/internal/runtime/sharedTimers.ts"
 import { isStackDeep, trackStackDepth } from "../../src/internal/runtime/stackDepth.ts"
 import { isManualClock } from "../../src/internal/runtime/timeSlice.ts"
 import { withFinalizer } from "../../src/internal/runtime/withFinalizer.ts"
@@ -134,6 +135,16 @@ describe("withFinalizer.ts", () => {
     })
     return interruptAtEveryStep(use, () => Effect.sync(() => assert.strictEqual(held, 0)))
   })
+})
+
+describe("sharedTimers.ts", () => {
+  it.effect("a timeout that is rounded down to the current time fires, although a sleep of zero does not suspend", () =>
+    Effect.gen(function*() {
+      let hasFired = false
+      setSharedTimeout(yield* Clock.Clock, yield* Effect.context<never>(), 300, 1_000, () => hasFired = true)
+      yield* TestClock.adjust(300)
+      assert.isTrue(hasFired)
+    }))
 })
 
 describe("timeSlice.ts", () => {

@@ -31,11 +31,17 @@ type TimersByDeadline = Map<number, SharedTimer>
 
 const timersByClock = new WeakMap<Clock.Clock, TimersByDeadline>()
 
-/** Returns the deadline, rounded down to a multiple of `resolutionMillis` but not earlier than now. */
-const toDeadline = (nowMillis: number, delayMillis: number, resolutionMillis: number): number =>
-  resolutionMillis <= EXACT_RESOLUTION
-    ? nowMillis + delayMillis
-    : Math.max(nowMillis, Math.floor((nowMillis + delayMillis) / resolutionMillis) * resolutionMillis)
+/**
+ * Returns the deadline, rounded down to a multiple of `resolutionMillis`. It is always in the future, because a clock
+ * may complete a sleep of zero synchronously, before the callback is registered.
+ */
+const toDeadline = (nowMillis: number, delayMillis: number, resolutionMillis: number): number => {
+  const dueMillis = nowMillis + delayMillis
+  return Math.max(
+    nowMillis + 1,
+    resolutionMillis <= EXACT_RESOLUTION ? dueMillis : dueMillis - dueMillis % resolutionMillis
+  )
+}
 
 const startTimer = (
   timers: TimersByDeadline,

@@ -248,7 +248,7 @@ export class WatchLoop {
   #startTimer(): (() => void) | undefined {
     const deadlineMillis = this.#deadlineMillis ?? Infinity
     if (deadlineMillis < this.#pollAtMillis) {
-      const delayMillis = Math.max(1, deadlineMillis - this.#now())
+      const delayMillis = deadlineMillis - this.#now()
       return setSharedTimeout(this.#clock, this.#context, delayMillis, EXACT_RESOLUTION, () => this.wake())
     }
     if (this.#pollAtMillis === Infinity) return undefined
@@ -285,10 +285,6 @@ export const waitUntil = <A, E>(
         if (value === undefined) loop.watch(tx, key)
         return value
       }))
-    const iteration = loop.iterate(transact(target, body))
-    const run: Effect.Effect<A, E | BackendError> = Effect.flatMap(
-      iteration,
-      (value) => value === undefined ? run : Effect.succeed(value)
-    )
-    return run
+    const repeated = Effect.repeat(loop.iterate(transact(target, body)), { until: (value) => value !== undefined })
+    return repeated as Effect.Effect<A, E | BackendError>
   })
