@@ -2,12 +2,10 @@
  * Compares durable calls on a FoundationDB cluster with bare transactions of the `foundationdb` package. All ratios
  * come from one run.
  *
- * Run it with `npm run bench:foundationdb`.
+ * Run it with `npm run bench:foundationdb`. It uses one process; `npm run bench:fleet` measures several.
  */
-import { Context, Effect, Layer, Schema } from "effect"
-import { Backend, type BackendError, DgenServer, FoundationDbBackend, Tenant } from "effect-dgen"
-import { fork } from "node:child_process"
-import { once } from "node:events"
+import { Effect, Layer, Schema } from "effect"
+import { DgenServer, FoundationDbBackend, Tenant } from "effect-dgen"
 import { findFoundationDb, whySkipped } from "../scripts/foundationDb.mjs"
 import {
   type FdbModule,
@@ -28,8 +26,6 @@ const ROUND_CALLS = 100
 const CALLS = 500
 const CALLERS = 64
 const CASTS = 10_000
-const PROCESSES = 2
-const CALLS_PER_PROCESS = 640
 
 class Counter extends DgenServer.Service<Counter>()("Counter", {
   state: Schema.Struct({ count: Schema.Int }),
@@ -57,39 +53,6 @@ const time = <A, E, R>(effect: Effect.Effect<A, E, R>) =>
 
 const row = (name: string, ...columns: ReadonlyArray<string>) =>
   console.log(name.padEnd(58) + columns.map((column) => ` ${column}`.padStart(18)).join(""))
-
-/** Counts the conflicts of all transactions of a backend. */
-const countConflicts = (
-  backend: Backend.Backend["Service"],
-  counters: { conflicts: number }
-): Backend.Backend["Service"] => ({
-  ...backend,
-  begin: Effect.map(backend.begin, (driver): Backend.DriverTransaction => ({
-    readVersion: driver.readVersion,
-    get: (key) => driver.get(key),
-    getRange: (begin, end, options) => driver.getRange(begin, end, options),
-    commit: (request, accepted) =>
-      Effect.tapError(driver.commit(request, accepted), (error: BackendError.BackendError) =>
-        Effect.sync(() => {
-          if (error.reason._tag === "Conflict") counters.conflicts++
-        })),
-    close: () => driver.close(),
-    speculativeReads: driver.speculativeReads
-  }))
-})
-
-const counters = { conflicts: 0 }
-
-const tenantLayer = (clusterFile: string, path: ReadonlyArray<string>) =>
-  Tenant.layer(path).pipe(
-    Layer.provide(Layer.effect(
-      Backend.Backend,
-      Effect.map(
-        Layer.build(FoundationDbBackend.layer({ clusterFile })),
-        (context) => countConflicts(Context.get(context, Backend.Backend), counters)
-      )
-    ))
-  )
 
 /** Returns an effect that runs one round of transactions on the bare `foundationdb` package. Each increments one key. */
 const makeBareRound = Effect.fnUntraced(function*(clusterFile: string) {
@@ -128,7 +91,7 @@ const callConcurrently = (server: Counter["Service"]) =>
     return longest
   })
 
-const runSingleProcess = (clusterFile: string) =>
+const run = (clusterFile: string) =>
   Effect.gen(function*() {
     const inline = yield* Counter.start(behaviour, { tuid: ["inline"] })
     const queued = yield* Counter.start(behaviour, { tuid: ["queued"], consumeK: 100 })
@@ -177,63 +140,19 @@ const runSingleProcess = (clusterFile: string) =>
       `${(CASTS / drain * 1000).toFixed(0)}/s`,
       `${(base * CASTS / drain).toFixed(1)} x bare`
     )
-  }).pipe(Effect.scoped, Effect.provide(tenantLayer(clusterFile, ["bench", "single"])))
-
-/** Runs one of several processes that all start and call the same servers. Reports its duration and conflict count. */
-const worker = (clusterFile: string, servers: number) =>
-  Effect.gen(function*() {
-    const all = yield* Effect.forEach(
-      Array.from({ length: servers }, (_, i) => i),
-      (i) => Counter.start(behaviour, { tuid: ["shared", i] })
-    )
-    const started = new Promise((resolve) => process.once("message", resolve))
-    process.send?.("ready")
-    yield* Effect.promise(() => started)
-    counters.conflicts = 0
-    const millis = yield* time(Effect.all(
-      Array.from({ length: CALLERS / PROCESSES }, (_, i) =>
-        Effect.repeat(all[i % servers]!.call("Add", { by: 1 }, { timeout: "60 seconds" }), {
-          times: CALLS_PER_PROCESS / (CALLERS / PROCESSES) - 1
-        })),
-      { concurrency: "unbounded" }
-    ))
-    process.send?.({ millis, conflicts: counters.conflicts })
-    process.disconnect()
-  }).pipe(Effect.scoped, Effect.provide(tenantLayer(clusterFile, ["bench", `shared ${servers}`])))
-
-const runMultiProcess = async (clusterFile: string, servers: number) => {
-  const children = Array.from(
-    { length: PROCESSES },
-    () => fork(import.meta.filename, [clusterFile, String(servers)], { execArgv: ["--conditions=effect-dgen-source"] })
+  }).pipe(
+    Effect.scoped,
+    Effect.provide(Layer.provide(Tenant.layer(["bench"]), FoundationDbBackend.layer({ clusterFile })))
   )
-  const next = () => Promise.all(children.map((child) => new Promise<any>((resolve) => child.once("message", resolve))))
-  const exits = children.map((child) => once(child, "exit"))
-  await next()
-  const pendingReports = next()
-  for (const child of children) child.send("go")
-  const reports = await pendingReports
-  await Promise.all(exits)
-  const calls = PROCESSES * CALLS_PER_PROCESS
-  const millis = Math.max(...reports.map((report) => report.millis))
-  const conflicts = reports.reduce((sum, report) => sum + report.conflicts, 0)
-  row(
-    `${servers} servers, each in ${PROCESSES} processes, ${CALLERS} callers`,
-    `${(calls / millis * 1000).toFixed(0)}/s`,
-    `${(conflicts / calls).toFixed(2)} conflicts per call`
-  )
-}
 
-const [clusterFile, servers] = process.argv.slice(2)
 const skipReason = whySkipped()
-if (servers !== undefined) await Effect.runPromise(worker(clusterFile!, Number(servers)))
-else if (skipReason !== undefined) console.log(`FoundationDB is not available: ${skipReason}`)
+if (skipReason !== undefined) console.log(`FoundationDB is not available: ${skipReason}`)
 else {
   const found = findFoundationDb()
   const cluster = found.clusterFile === undefined
     ? await startCluster(found)
     : { clusterFile: found.clusterFile, stop: () => {} }
-  await Effect.runPromise(runSingleProcess(cluster.clusterFile))
-  for (const count of [1, 4, 16]) await runMultiProcess(cluster.clusterFile, count)
+  await Effect.runPromise(run(cluster.clusterFile))
   await Effect.runPromise(
     Effect.scoped(
       Effect.provide(Tenant.remove(["bench"]), FoundationDbBackend.layer({ clusterFile: cluster.clusterFile }))
