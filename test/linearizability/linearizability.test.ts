@@ -94,7 +94,7 @@ const testLinearizability = (store: string) => {
     for (let server = 0; server < SERVERS; server++) {
       const final = (yield* (yield* clientOf(server)).state) ?? []
       const violations = findViolations(operations.filter((operation) => operation.server === server), final)
-      assert.isEmpty(violations, `server ${server}:\n${violations.slice(0, 3).join("\n")}\n`)
+      assert.deepStrictEqual(violations.slice(0, 3), [], `${violations.length} violations on server ${server}`)
     }
     const errors = operations.flatMap(({ response }) => response && "error" in response ? [response.error] : [])
     assert.deepStrictEqual(errors.filter((error) => !EXPECTED_ERROR.test(error)).slice(0, 3), [])
