@@ -33,10 +33,11 @@ import { speculationConflictError } from "../backend/shared/speculation.ts"
 import * as Bytes from "../encoding/bytes.ts"
 import { evaluateEager, isResolved } from "../runtime/eager.ts"
 import { isStackDeep, trackStackDepth } from "../runtime/stackDepth.ts"
-import { isTimeSliceOver, nextTimeSlice } from "../runtime/timeSlice.ts"
+import { isManualClock, isTimeSliceOver, nextTimeSlice } from "../runtime/timeSlice.ts"
 import { reportInternalError } from "../telemetry/defects.ts"
 import { Attempt, type Keyspace } from "./attempt.ts"
 import type { CommitMarker, CommitMarkerPool } from "./commitMarkers.ts"
+import type { Contention } from "./contention.ts"
 import { dieIfInHandler } from "./handlerGuard.ts"
 import { CurrentAttempt, type Transaction } from "./service.ts"
 import { compareWrites, dryRun, formatWrites, StrictMode } from "./strictMode.ts"
@@ -70,8 +71,10 @@ export interface TransactionObserver<A> {
   readonly onPreCommitted?: (value: A) => void
   /** Called when an attempt has failed and will be retried. */
   readonly onRetry?: (error: BackendError, attempts: number) => void
-  /** Maximum number of attempts. Inline calls use 1. */
+  /** Maximum number of attempts. A lone inline call uses 1. */
   readonly maxAttempts?: number
+  /** Chooses the delays after conflicts, in place of the default backoff. */
+  readonly contention?: Contention | undefined
   /** Whether attempts start even if the time slice is over. A heartbeat must not wait behind the process's work. */
   readonly isUrgent?: boolean
 }
@@ -204,9 +207,23 @@ const retryOrFail = <A, E>(
     return Effect.fail(state.unknownCommitError ?? error)
   }
   observer.onRetry?.(error, attempts)
-  const waitMillis = backoffMillis(error, attempts)
+  const waitMillis = observer.contention !== undefined && error.reason._tag === "Conflict" && !isManualClock(clock)
+    ? contentionMillis(state, observer.contention)
+    : backoffMillis(error, attempts)
   state.spentMillis += waitMillis
   return Effect.flatMap(waitMillis === 0 ? Effect.yieldNow : Effect.sleep(waitMillis), () => nextAttempt(state))
+}
+
+const contentionMillis = <A, E>(state: RetryState<A, E>, contention: Contention): number => {
+  const { attempts, clock, startedMillis, target, transactionNumber } = state
+  const nowMillis = clock.currentTimeMillisUnsafe()
+  const random = Bytes.hash(Bytes.toLatin1(makeAttemptId(target.backend.processId, transactionNumber, attempts)))
+  return contention.delayMillis(
+    attempts,
+    Math.max(1, nowMillis - startedMillis),
+    nowMillis,
+    (random >>> 0) % 1_000 / 1_000
+  )
 }
 
 const backoffMillis = (error: BackendError, attempts: number): number => {

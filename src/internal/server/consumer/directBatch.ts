@@ -12,7 +12,8 @@
  * 3. Inline calls run only if the queue is empty and the server is not locked. Otherwise they are all enqueued, in
  *    order. The queue is checked with a snapshot read, so a concurrently enqueued message is ordered after them.
  * 4. After a conflict, a lone inline call is enqueued. Several calls run inline again, because the queue of a started
- *    server would handle them one by one. Out-of-band messages are retried like any transaction.
+ *    server would handle them one by one. They and out-of-band messages are retried with the delays of
+ *    `transaction/contention.ts`.
  */
 import * as Cause from "effect/Cause"
 import type * as Context from "effect/Context"
@@ -61,9 +62,6 @@ import {
 } from "./directResult.ts"
 import { readHeaderAndQueueHead } from "./inlinePrecheck.ts"
 
-/** Number of consecutive conflicts after which concurrent inline calls are enqueued too (invariant 4). */
-const MAX_INLINE_CONFLICTS = 64
-
 /** The direct messages of one kind that have no result yet (invariant 1). */
 interface WaitList {
   readonly server: ServerInstance
@@ -71,7 +69,6 @@ interface WaitList {
   readonly senders: Set<Sender>
   hasBatch: boolean
   batchLimit: number
-  conflicts: number
 }
 
 const inlineLists = new WeakMap<ServerInstance, WaitList>()
@@ -81,7 +78,7 @@ const getWaitList = (server: ServerInstance, isInline: boolean): WaitList => {
   const lists = isInline ? inlineLists : outOfBandLists
   let list = lists.get(server)
   if (list === undefined) {
-    list = { server, isInline, senders: new Set(), hasBatch: false, batchLimit: MAX_BATCH_MESSAGES, conflicts: 0 }
+    list = { server, isInline, senders: new Set(), hasBatch: false, batchLimit: MAX_BATCH_MESSAGES }
     lists.set(server, list)
   }
   return list
@@ -156,10 +153,11 @@ const runBatch = (list: WaitList): Effect.Effect<void> => {
   if (lockingIndex > 0 && lockPermit === undefined) senders.length = lockingIndex
   if (senders.length === 0) return Effect.void
   const progress = makeProgress()
+  const onRetry = (error: BackendError) => recordAttempt(server, senders, error)
   const run = transact(
     server.tenant,
     withAttempt((tx, context) => batchBody(list, tx, context, senders, progress)),
-    isInline ? { maxAttempts: 1 } : { onRetry: (error) => recordRetry(server, error) }
+    isInline && list.senders.size === 1 ? { maxAttempts: 1 } : { onRetry, contention: server.contention }
   )
   return Effect.matchCause(run, {
     onSuccess: (finished) => onCommitted(list, senders, finished, lockPermit),
@@ -168,6 +166,11 @@ const runBatch = (list: WaitList): Effect.Effect<void> => {
       onFailed(list, senders, progress, cause)
     }
   })
+}
+
+const recordAttempt = (server: ServerInstance, senders: ReadonlyArray<Sender>, error: BackendError): void => {
+  recordRetry(server, error)
+  for (const sender of senders) sender.wasAttempted = true
 }
 
 type BatchFailure = BackendError | HandlerCrash | UnreadableState | ServerKilled
@@ -200,7 +203,6 @@ const onCommitted = (
   lockPermit: LockPermit | undefined
 ): void => {
   const { server } = list
-  list.conflicts = 0
   if (finished?.acquired === undefined) lockPermit?.release()
   if (finished === undefined) {
     server.hasBacklog = true
@@ -238,9 +240,7 @@ const onFailed = (
   if (!isInline || error._tag !== "BackendError" || !error.isRetryable) {
     return settle(list, senders, (sender) => reportFailure(server, sender, error))
   }
-  recordRetry(server, error)
-  for (const sender of senders) sender.wasAttempted = true
-  if (error.reason._tag === "Conflict" && list.senders.size > 1 && ++list.conflicts < MAX_INLINE_CONFLICTS) return
-  list.conflicts = 0
+  recordAttempt(server, senders, error)
+  if (error.reason._tag === "Conflict" && list.senders.size > 1) return
   settle(list, senders, (sender) => enqueueUnlessKilled(server, sender))
 }

@@ -68,6 +68,8 @@ export const runTurn = <E = never>(
   }
   resetAttempt()
   const attempt = transact(server.tenant, batchBody(server, consumer), {
+    // A hosted server has one consumer. Its conflicts are with enqueues, which the retry avoids.
+    contention: server.isHosted ? undefined : server.contention,
     onRetry: (error, attempts) => {
       const { _tag } = error.reason
       // Clearing the ready marker conflicts with concurrent enqueues. Skip it on the retry, so that a busy producer

@@ -29,6 +29,7 @@ import { CHANGED_IN_PLACE } from "../../state/listDiff.ts"
 import { logError } from "../../telemetry/logging.ts"
 import type { TenantRuntime } from "../../tenant/service.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
+import { Contention } from "../../transaction/contention.ts"
 import { ServerKilled, ServerStopped } from "../definition/errors.ts"
 import type { Behaviour, Definition, Options, SideEffectHandlers } from "../definition/model.ts"
 import * as Header from "../storage/header.ts"
@@ -55,6 +56,7 @@ export interface ServerInstance extends ShutdownSignal {
   readonly codec: StateCodec.StateCodec<unknown>
   readonly inFlight: InFlightWork
   readonly permit: Permit
+  readonly contention: Contention
   /** True if the queue had messages or the server was locked when this process last looked. Calls are then enqueued. */
   hasBacklog: boolean
   /** The context in which the server was started, used for metrics. */
@@ -159,6 +161,7 @@ export const make = (
     | "codec"
     | "inFlight"
     | "permit"
+    | "contention"
     | "hasBacklog"
     | "onEnd"
     | "metrics"
@@ -185,6 +188,7 @@ export const make = (
   codec: StateCodec.make(parts.definition.state),
   inFlight: new InFlightWork(),
   permit: new Permit(),
+  contention: new Contention(),
   hasBacklog: false,
   onEnd: undefined,
   metrics: getServerMetrics(parts.definition.name),
