@@ -118,16 +118,17 @@ const applyAll = Effect.fnUntracedEager(
     for (let delivery: Delivery | undefined = first; delivery !== undefined; delivery = source.next(applied.length)) {
       const previous = applied.at(-1)
       if (previous !== undefined) {
-        const nowMillis = preciseMonotonicMillis(clock)
-        if (nowMillis > endMillis || isAdaptive && tx.size > MAX_BATCH_BYTES) break
+        if (preciseMonotonicMillis(clock) > endMillis || isAdaptive && tx.size > MAX_BATCH_BYTES) break
         const normalized = normalize(previous.state)
         // `finishTransaction` rejects an invalid state, unless a later message of a `consumeK` batch repairs it.
         if (normalized !== undefined) previous.state = normalized.value
         else if (isAdaptive) break
-        if (isTimeSliceUsedUp(clock)) {
-          yield* nextTimeSlice
-          endMillis += preciseMonotonicMillis(clock) - nowMillis
-        }
+      }
+      // This includes the first message, because the reads of hundreds of servers can complete in one response.
+      if (isTimeSliceUsedUp(clock)) {
+        const pausedMillis = preciseMonotonicMillis(clock)
+        yield* nextTimeSlice
+        endMillis += preciseMonotonicMillis(clock) - pausedMillis
       }
       progress.startedCount++
       progress.tag = delivery.input.message.tag
