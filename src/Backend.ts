@@ -201,6 +201,11 @@ export interface DriverTransaction {
   readonly commit: (request: CommitRequest, onPreCommit: () => void) => Effect.Effect<Uint8Array, BackendError>
   /** Ends the transaction. The library calls it exactly once, whether or not the transaction committed. */
   readonly close: () => void
+  /**
+   * Called before the first read of a short transaction, such as a heartbeat, that must not wait for resources held by
+   * other transactions. Absent if reads never wait for such resources.
+   */
+  readonly markUrgent?: (() => void) | undefined
   /** Absent if the driver does not support speculative reads. */
   readonly speculativeReads?: SpeculativeReads | undefined
 }

@@ -43,6 +43,23 @@ describe("a shared snapshot", () => {
       assert.deepStrictEqual([yield* Fiber.join(early), yield* Fiber.join(late)], [undefined, "1"])
     }))
 
+  it.live("an urgent transaction reads and commits while other transactions hold every read connection", () =>
+    Effect.gen(function*() {
+      const [backend] = yield* backends(1)
+      // Each reader takes a snapshot of its own, until one has to wait for a connection.
+      const holdConnections = yield* Effect.forkScoped(Effect.forever(beginReaders(backend!, 1)))
+      // Of the default ten connections, one listens and two commit.
+      const held = 7
+      yield* untilRows(`SELECT FROM pg_stat_activity WHERE state = 'idle in transaction' HAVING count(*) >= ${held}`)
+      const result = yield* withDriver(backend!, (driver) => {
+        driver.markUrgent!()
+        return Effect.andThen(get(driver, "a"), outcome(commit(driver, [put("a", "1")], { reads: [point("a")] })))
+      })
+      assert.strictEqual(result, "success")
+      assert.lengthOf(yield* run("SELECT FROM pg_stat_activity WHERE state = 'idle in transaction'"), held)
+      yield* Fiber.interrupt(holdConnections)
+    }))
+
   for (const limit of [1.5, Number.MAX_VALUE]) {
     it.live(`a range read with a limit of ${limit} does not fail other transactions on the same snapshot`, () =>
       Effect.gen(function*() {

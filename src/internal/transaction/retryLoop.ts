@@ -75,7 +75,7 @@ export interface TransactionObserver<A> {
   readonly maxAttempts?: number
   /** Chooses the delays after conflicts, in place of the default backoff. */
   readonly contention?: Contention | undefined
-  /** Whether attempts start even if the time slice is over. A heartbeat must not wait behind the process's work. */
+  /** Whether attempts bypass the waits for a time slice and for a connection, as a heartbeat must. */
   readonly isUrgent?: boolean
 }
 
@@ -277,6 +277,7 @@ const runWithDriver = <A, E>(
   const id = makeAttemptId(target.backend.processId, state.transactionNumber, attempts)
   const options = { keyspace: target, attemptId: id, attemptNumber: attempts, timeMillis }
   const tx = new Attempt(driver, options)
+  if (observer.isUrgent === true) driver.markUrgent?.()
   tx.maySpeculate = state.maySpeculate && !isStrict
   const attemptBody = provideAttempt(body, tx)
   const run = Effect.matchCauseEffect(

@@ -53,7 +53,8 @@ export const lockBehaviour = LockServer.behaviour({
     Work: acquireLock,
     WorkCast: acquireLock,
     WorkInfo: acquireLock,
-    Note: ({ item }, state) => DgenServer.noReply(appendLog(state, item)),
+    Note: ({ item }, state) =>
+      DgenServer.noReply(appendLog(state, item), item === "notify" ? [LockServer.action("Notify", { item })] : []),
     NoteInfo: ({ item }, state) => DgenServer.noReply(appendLog(state, item)),
     Count: ({ by }, state) => DgenServer.reply(state.count + by, { ...state, count: state.count + by }),
     Log: (_, state) => DgenServer.reply(state.log, state)

@@ -2,7 +2,14 @@
 import { assert, describe } from "@effect/vitest"
 import { Deferred, Effect, Fiber } from "effect"
 import { storeSuite } from "../store.ts"
-import { finishWork, type LockedHandler, LockServer, startLockServer } from "./lockServer.ts"
+import {
+  finishWork,
+  lockBehaviour,
+  type LockedHandler,
+  LockServer,
+  lockServerHandlers,
+  startLockServer
+} from "./lockServer.ts"
 import { makeTests, until } from "./support.ts"
 
 const lockTimeout = "500 millis"
@@ -43,6 +50,23 @@ storeSuite((name, backend) => {
         const server = yield* startLockServer(locked, { lockTimeout })
         yield* server.cast("WorkCast", { item: "a" })
         yield* until(server.state, (state) => state?.log.includes("done a") === true)
+      })
+    )
+    test(
+      "a lock expires while an action of an earlier message in its batch hangs",
+      Effect.gen(function*() {
+        const { events, locked } = makeHangingHandler(0)
+        const [begun, go] = [Deferred.makeUnsafe<void>(), Deferred.makeUnsafe<void>()]
+        const onAction = () => Effect.andThen(Deferred.succeed(begun, undefined), Deferred.await(go))
+        const server = yield* LockServer.start(lockBehaviour, { tuid: ["LockServer"], lockTimeout, consumeK: 2 }).pipe(
+          Effect.provide(lockServerHandlers(locked, onAction))
+        )
+        yield* server.castAll([["Note", { item: "notify" }], ["WorkCast", { item: "a" }]])
+        yield* Deferred.await(begun)
+        yield* until(server.locked, (isLocked) => !isLocked)
+        yield* Deferred.succeed(go, undefined)
+        yield* until(server.queueLength, (length) => length === 0)
+        assert.deepStrictEqual(events, ["attempt 2"])
       })
     )
     for (const consume of [true, false]) {

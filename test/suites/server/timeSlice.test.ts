@@ -81,6 +81,21 @@ storeSuite((name, backend) => {
       )
     }
 
+    test(
+      "CPU-bound handlers of many servers yield to the event loop, even if their reads complete together",
+      Effect.gen(function*() {
+        const count = yield* countHandlers
+        const servers = yield* Effect.forEach(
+          Array.from({ length: 32 }, (_, id) => [id]),
+          (tuid) => BusyServer.start(makeBehaviour(count), { tuid })
+        )
+        yield* Effect.forEach(servers, (server) => server.call("Compute", undefined, { timeout: "1 hour" }), {
+          concurrency: "unbounded"
+        })
+        assert.isAtMost(count.max(), MAX_HANDLERS_PER_ITERATION)
+      })
+    )
+
     for (const resolutionNanos of [1n, 1_000_000n]) {
       test(
         `CPU-bound handlers yield to the event loop under a wrapped clock (resolution ${resolutionNanos} ns)`,

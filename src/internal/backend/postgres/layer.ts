@@ -147,7 +147,7 @@ const makeResources = (pg: PgModule, settings: PostgresSettings, storeId: string
     subscribe: (partition) => listener.subscribe(partition),
     isListening: (partition) => listener.isListening(partition)
   })
-  const snapshots = new SnapshotManager(schema, readPool, versionCache)
+  const snapshots = new SnapshotManager(schema, readPool, commitPool, versionCache)
   const context: PostgresContext = {
     schema,
     readPool,

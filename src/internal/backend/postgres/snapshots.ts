@@ -13,6 +13,7 @@
  * 4. The time limit starts when the snapshot acquires a connection. Attempts that share a snapshot also share its time
  *    limit and its errors. After a shared snapshot times out or one of its statements fails, sharing is suspended for a
  *    while, so that one attempt cannot repeatedly cause others to fail.
+ * 5. An urgent attempt has its own snapshot on a connection of the commit pool, which no transaction body can exhaust.
  */
 import { type KeyRange, type KeyValue, TRANSACTION_LIMIT_MILLIS } from "../../../Backend.ts"
 import type { BackendError } from "../../../BackendError.ts"
@@ -83,16 +84,18 @@ const readArguments = (requests: ReadonlyArray<SnapshotReadRequest>, hints: Hint
 /** Creates and shares the snapshots of one backend layer. */
 export class SnapshotManager {
   readonly readSql: string
-  readonly readPool: Pool
+  readonly #readPool: Pool
+  readonly #commitPool: Pool
   readonly versionCache: VersionCache
   readonly scanHints = new ScanHints()
   /** The snapshot of each partition that attempts can still join (invariant 1). */
   readonly joinable = new Map<Partition, Snapshot>()
   sharingResumesAtMillis = 0
 
-  constructor(schema: string, readPool: Pool, versionCache: VersionCache) {
+  constructor(schema: string, readPool: Pool, commitPool: Pool, versionCache: VersionCache) {
     this.readSql = `SELECT i, k, v FROM ${schema}.read(${placeholders(2 + Object.keys(READ_SIGNATURE).length)})`
-    this.readPool = readPool
+    this.#readPool = readPool
+    this.#commitPool = commitPool
     this.versionCache = versionCache
   }
 
@@ -100,13 +103,14 @@ export class SnapshotManager {
    * Returns a snapshot whose PostgreSQL transaction has not begun yet. The caller must request a read immediately and
    * must call `leave` exactly once.
    */
-  join(partition: Partition): Snapshot {
+  join(partition: Partition, isUrgent: boolean): Snapshot {
     let snapshot = this.joinable.get(partition)
-    if (
+    if (isUrgent) snapshot = new Snapshot(this, partition, this.#commitPool)
+    else if (
       snapshot === undefined || snapshot.joinedCount >= MAX_ATTEMPTS_PER_SNAPSHOT ||
       performance.now() < this.sharingResumesAtMillis
     ) {
-      this.joinable.set(partition, snapshot = new Snapshot(this, partition))
+      this.joinable.set(partition, snapshot = new Snapshot(this, partition, this.#readPool))
     }
     snapshot.joinedCount++
     return snapshot
@@ -119,6 +123,7 @@ export class Snapshot {
   joinedCount = 0
   readonly #manager: SnapshotManager
   readonly #partition: Partition
+  readonly #pool: Pool
   #leftCount = 0
   /** The newest commit in the snapshot, or `undefined` if the partition has no commits. */
   #commitId: CommitId | undefined
@@ -129,7 +134,8 @@ export class Snapshot {
   #timer: NodeJS.Timeout | undefined
   #failure: BackendError | undefined
 
-  constructor(manager: SnapshotManager, partition: Partition) {
+  constructor(manager: SnapshotManager, partition: Partition, pool: Pool) {
+    this.#pool = pool
     this.#manager = manager
     this.#partition = partition
   }
@@ -179,9 +185,9 @@ export class Snapshot {
   }
 
   async #connect(): Promise<void> {
-    const { joinable, readPool } = this.#manager
+    const { joinable } = this.#manager
     try {
-      this.#connection = await readPool.acquire()
+      this.#connection = await this.#pool.acquire()
       this.#startedMillis = performance.now()
       this.#timer = setTimeout(() => this.#expire(), TRANSACTION_LIMIT_MILLIS)
     } finally {
@@ -246,6 +252,6 @@ export class Snapshot {
     clearTimeout(this.#timer)
     const connection = this.#connection
     this.#connection = undefined
-    if (connection !== undefined) this.#manager.readPool.release(connection, true)
+    if (connection !== undefined) this.#pool.release(connection, true)
   }
 }

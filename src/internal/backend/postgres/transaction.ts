@@ -74,6 +74,7 @@ export class PostgresTransaction implements DriverTransaction, SpeculativeReads 
   /** Number of speculative reads whose validation is in flight. */
   #pendingValidations = 0
   #speculationFailed = false
+  #isUrgent = false
   #ended = false
 
   constructor(context: PostgresContext) {
@@ -82,6 +83,10 @@ export class PostgresTransaction implements DriverTransaction, SpeculativeReads 
 
   get speculativeReads(): SpeculativeReads {
     return this
+  }
+
+  markUrgent(): void {
+    this.#isUrgent = true
   }
 
   assume(range: KeyRange, value: Uint8Array | undefined): boolean {
@@ -212,7 +217,7 @@ export class PostgresTransaction implements DriverTransaction, SpeculativeReads 
 
   /** Joins a snapshot and enqueues the validation of all speculative reads ahead of any other read (invariant 2). */
   #join(partition: Partition): Snapshot {
-    const snapshot = this.#context.snapshots.join(partition)
+    const snapshot = this.#context.snapshots.join(partition, this.#isUrgent)
     for (const { range, value } of this.#speculativeReads?.values() ?? []) {
       const onSuccess = (rows: ReadonlyArray<KeyValue>) => {
         this.#pendingValidations--

@@ -3,6 +3,7 @@
  * The owner of a lock also breaks it, because the owner may be the only process that runs the server.
  */
 import * as Effect from "effect/Effect"
+import * as Fiber from "effect/Fiber"
 import * as Result from "effect/Result"
 import { equalsBytes } from "../../../Tuple.ts"
 import { ChangeTimer, monotonicTimeMillis } from "../../runtime/clock.ts"
@@ -71,6 +72,23 @@ export const breakOwnLock = (server: ServerInstance, lock: ServerLock): Effect.E
     onFailure: (error) => logWarning(`${server.name}: could not break the expired lock of "${lock.tag}"`, error)
   })
 }
+
+/**
+ * Runs the work that precedes a locked section to its end, and breaks the lock if it expires meanwhile. Returns whether
+ * the work ended in time.
+ */
+export const runWhileLocked = (
+  server: ServerInstance,
+  lock: ServerLock,
+  work: Effect.Effect<void>
+): Effect.Effect<boolean> =>
+  Effect.flatMap(
+    Effect.forkChild(work, { startImmediately: true }),
+    (fiber) =>
+      Effect.raceFirst(Effect.as(Fiber.join(fiber), true), Effect.as(awaitOwnExpiry(server, lock), false)).pipe(
+        Effect.tap((isInTime) => isInTime ? Effect.void : Effect.andThen(breakOwnLock(server, lock), Fiber.join(fiber)))
+      )
+  )
 
 /** Writes the header without the lock, and requeues the locked message if one is stored. */
 const breakLock = (

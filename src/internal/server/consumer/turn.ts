@@ -28,6 +28,7 @@ import { isCausedByMessage, recordDeliveryFailure, reportDeadLetter } from "../r
 import { serverIdentity } from "../storage/layout.ts"
 import { batchBody } from "./batch.ts"
 import type { BatchResult, ConsumerState } from "./consumerState.ts"
+import { runWhileLocked } from "./lockWait.ts"
 
 /** Number of transaction attempts after which each further conflict halves the batch. */
 const MAX_CONFLICTS = 2
@@ -146,20 +147,27 @@ const countsAgainstMessage = (
   !isInstanceOf(Cause.squash(error.cause), HandlerTimeout)
 
 /** Runs the actions of a committed batch, and then its locked section. Actions receive the state after the batch. */
-const afterBatch = Effect.fnUntracedEager(function*<E>(
+const afterBatch = <E>(
   server: ServerInstance,
   { acquired, applied, deadLetter }: Extract<BatchResult, { _tag: "Processed" }>,
   runSection: RunLockedSection<E>
-) {
+): Effect.Effect<void, BackendError | UnreadableState | E> => {
   record(server, server.metrics.batchSize, applied.length)
+  const steps: Array<Effect.Effect<void>> = []
   for (const { actions, delivery, handled } of applied) {
     if (actions.ordinary.length === 0) continue
     const message = { id: delivery.input.id, span: handled!.span, requests: actions.ordinary }
-    yield* runActions(server, message, applied.at(-1)!.state)
+    steps.push(runActions(server, message, applied.at(-1)!.state))
   }
-  if (deadLetter !== undefined) yield* reportDeadLetter(server, deadLetter)
-  if (acquired !== undefined) yield* runSection(acquired)
-})
+  if (deadLetter !== undefined) steps.push(Effect.suspend(() => reportDeadLetter(server, deadLetter)))
+  if (steps.length === 0) return acquired === undefined ? Effect.void : runSection(acquired)
+  const run = Effect.all(steps, { discard: true })
+  if (acquired === undefined) return run
+  return Effect.flatMap(
+    runWhileLocked(server, acquired.lock, run),
+    (isHeld) => isHeld ? runSection(acquired) : Effect.void
+  )
+}
 
 /** Returns the message that the latest batch started last, or its first message if it failed earlier. */
 export const failedItem = ({ items, startedCount }: ConsumerState) => items.at(Math.max(0, startedCount - 1))
