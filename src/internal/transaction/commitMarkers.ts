@@ -20,7 +20,7 @@ import type * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
 import type { CommitRequest } from "../../Backend.ts"
 import { type BackendError, CommitUnknown } from "../../BackendError.ts"
-import { equalsBytes } from "../../Tuple.ts"
+import * as Tuple from "../../Tuple.ts"
 import * as Bytes from "../encoding/bytes.ts"
 import { withFinalizer } from "../runtime/withFinalizer.ts"
 import { type Attempt, type Keyspace, TRANSACTION_ID_BYTES } from "./attempt.ts"
@@ -77,7 +77,9 @@ export class CommitMarker {
         return 0
       }
       if (value.length !== attemptId.length) return 0
-      if (!equalsBytes(value.subarray(0, TRANSACTION_ID_BYTES), attemptId.subarray(0, TRANSACTION_ID_BYTES))) return 0
+      if (!Tuple.equalsBytes(value.subarray(0, TRANSACTION_ID_BYTES), attemptId.subarray(0, TRANSACTION_ID_BYTES))) {
+        return 0
+      }
       return new DataView(value.buffer, value.byteOffset).getUint16(TRANSACTION_ID_BYTES)
     })
   }
@@ -117,7 +119,7 @@ export class CommitMarkerPool {
   ): Effect.Effect<A, E | BackendError> {
     return withFinalizer((setFinalizer): Effect.Effect<A, E | BackendError> => {
       const now = clock.currentTimeMillisUnsafe()
-      const marker = this.#free.pop() ?? new CommitMarker(this.#nextKey())
+      const marker = this.#free.pop() ?? new CommitMarker(Tuple.pack([this.#nextIndex++], this.#prefix))
       const isFresh = () => now - marker.writtenMillis < MARKER_REFRESH_MILLIS
       setFinalizer(() => {
         if (isFresh() && !marker.retired && !marker.hasUnknownCommit) this.#free.push(marker)
@@ -127,12 +129,6 @@ export class CommitMarkerPool {
       const created = Effect.map(createMarker(keyspace, this.#heartbeat, marker, now), () => marker.writtenMillis = now)
       return Effect.flatMap(Effect.uninterruptible(created), () => use(marker))
     })
-  }
-
-  #nextKey(): Uint8Array {
-    const suffix = new Uint8Array(4)
-    new DataView(suffix.buffer).setUint32(0, this.#nextIndex++)
-    return Bytes.concat(this.#prefix, suffix)
   }
 }
 
