@@ -13,6 +13,8 @@
  * 5. An enqueue can have a precheck, which runs in the transaction before the enqueue's writes. A failed precheck
  *    rejects only its own enqueue. Prechecks run in order, and each sees the writes of earlier enqueues.
  * 6. When the layer's scope closes, waiting and later enqueues fail with `Closed`.
+ * 7. While enqueues are concurrent, the first one yields once before its batch starts. Callers that were resumed
+ *    together then share a transaction, instead of waiting for the commit of the first. A lone enqueue never yields.
  */
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
@@ -62,6 +64,8 @@ const NO_REJECTIONS: Rejections = new Map()
 export class EnqueueBatcher {
   #waiters: Array<Waiter> = []
   #busy = false
+  /** Whether the latest batch waited for another commit or had several members (invariant 7). */
+  #isConcurrent = false
   #closed = false
   readonly #target: TransactionTarget
   readonly #run: (effect: Effect.Effect<void>) => void
@@ -87,7 +91,10 @@ export class EnqueueBatcher {
   ): Effect.Effect<void, BackendError | E> {
     return withFinalizer((setFinalizer): Effect.Effect<void, BackendError | E> => {
       if (this.#closed) return Effect.fail(closedError())
-      if (!this.#busy) {
+      if (!this.#busy && this.#isConcurrent) {
+        this.#busy = true
+        this.#run(Effect.map(Effect.yieldNow, () => this.#startNextBatch(this.#waiters.length > 1)))
+      } else if (!this.#busy) {
         this.#busy = true
         setFinalizer(() => void this.#startNextBatch())
         const request: EnqueueRequest = { write, precheck }
@@ -137,11 +144,12 @@ export class EnqueueBatcher {
   }
 
   /** Commits the next batch of waiters in a background fiber, or goes idle if there are none. */
-  #startNextBatch(): void {
+  #startNextBatch(isConcurrent = true): void {
     if (this.#waiters.length === 0) {
       this.#busy = false
       return
     }
+    this.#isConcurrent = isConcurrent
     const batch = this.#takeBatch()
     this.#run(Effect.flatMap(Effect.exit(this.#runBatch(batch)), (exit) => {
       // Fail the remaining waiters. `done` has no effect on a waiter that has already completed.

@@ -12,6 +12,7 @@ import {
   otherTenantLayer,
   rowsUnder,
   scan,
+  serverKeys,
   touches,
   until
 } from "../server/support.ts"
@@ -97,6 +98,20 @@ storeSuite((name, backend) => {
         assert.sameMembers(yield* Fiber.join(calls), range(50).map((n) => n + 1))
         yield* until(Effect.succeed(written), ({ length }) => length > 0)
         assert.lengthOf(written, 1)
+      })
+    )
+
+    test(
+      "senders that resume together share one commit once sends are concurrent",
+      Effect.gen(function*() {
+        const batchSizes: Array<number> = []
+        const isItem = touches((yield* serverKeys(["Meter", 1])).items)
+        const before = ({ mutations }: Backend.CommitRequest) =>
+          Effect.andThen(Effect.sync(() => batchSizes.push(mutations.filter(isItem).length)), Effect.sleep(1))
+        const client = yield* inTenant(yield* interceptedTenant({ before }))(meter(1))
+        const burst = Effect.all(range(20).map(() => client.cast("Work")), { concurrency: "unbounded" })
+        yield* Effect.andThen(burst, Effect.andThen(Effect.sleep(1), burst))
+        assert.deepStrictEqual(batchSizes.filter((size) => size > 0), [1, 19, 20])
       })
     )
 
