@@ -14,8 +14,8 @@
  *    acquired. The transaction attempt assumed these values without reading them, so only this statement reads them
  *    from the database.
  * 4. The procedure ends its own transaction, so the lock is never held while PostgreSQL waits for the client.
- * 5. The notification is sent by a second transaction. A transaction that notifies holds a global lock while it commits,
- *    and the second transaction has no WAL to flush.
+ * 5. The notification is sent by a second transaction. A transaction that notifies holds a global lock while it
+ *    commits, and the second transaction has no WAL to flush.
  */
 import { REQUEST_SIGNATURE, SPECULATION_SIGNATURE } from "./commitGroup.ts"
 import { notifySql } from "./listener.ts"

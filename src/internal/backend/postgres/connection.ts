@@ -3,24 +3,15 @@
  *
  * Owner: the caller that acquired it from a pool. It has one owner at a time.
  *
- * 1. Each query is one round trip. It uses unnamed statements and relies on no session state from earlier queries, so it
- *    works through a pooler that assigns each transaction a different session.
+ * 1. Each query is one round trip. It uses unnamed statements and relies on no session state from earlier queries, so
+ *    it works through a pooler that assigns each transaction a different session.
  * 2. Any error other than a statement error marks the connection as lost and rejects all pending queries. A query
  *    timeout has the same effect.
  * 3. A transaction that the previous owner left open is rolled back by the next call of `execute`, in the same query.
  */
 import { ConnectionLost, isConnectionLost } from "./errors.ts"
 import type { Parameter } from "./parameters.ts"
-import type {
-  PgCallback,
-  PgClient,
-  PgConfig,
-  PgModule,
-  PgNotification,
-  PgProtocol,
-  PgResult,
-  PgSubmittable
-} from "./pgModule.ts"
+import type { PgCallback, PgClient, PgConfig, PgModule, PgNotification, PgProtocol, PgSubmittable } from "./pgModule.ts"
 
 /**
  * Query timeout in milliseconds. It exceeds both the transaction time limit and the time that a commit waits for its
@@ -46,11 +37,11 @@ class PipelinedQuery implements PgSubmittable {
   /** Read by tracing libraries. */
   readonly text: string
   /** Mutable because the query timeout of `pg` and tracing libraries replace it with a wrapper. */
-  callback: PgCallback<ReadonlyArray<Row>>
+  callback: PgCallback
   readonly #statements: ReadonlyArray<Statement>
   readonly #rows: Array<Row>
 
-  constructor(statements: ReadonlyArray<Statement>, rows: Array<Row>, callback: PgCallback<ReadonlyArray<Row>>) {
+  constructor(statements: ReadonlyArray<Statement>, rows: Array<Row>, callback: PgCallback) {
     this.text = statements.at(-1)!.text
     this.callback = callback
     this.#statements = statements
@@ -79,7 +70,7 @@ class PipelinedQuery implements PgSubmittable {
   }
 
   handleReadyForQuery(): void {
-    this.callback(null, this.#rows)
+    this.callback(null)
   }
 }
 
@@ -132,31 +123,25 @@ export class Connection {
     this.#client.on("notification", listener)
   }
 
-  /** Runs one or more statements and returns the rows of each SELECT. */
-  async query(text: string): Promise<ReadonlyArray<PgResult["rows"]>> {
-    const result = await this.#send<PgResult | ReadonlyArray<PgResult>>((callback) =>
-      this.#client.query({ text, rowMode: "array" }).then((results) => callback(null, results), callback)
-    )
-    const results = "length" in result ? result : [result]
-    return results.filter(({ command }) => command === "SELECT").map(({ rows }) => rows)
+  /** Runs statements without parameters in one round trip. */
+  query(...texts: ReadonlyArray<string>): Promise<ReadonlyArray<Row>> {
+    return this.execute(texts.map((text) => ({ text, values: [] })))
   }
 
   /** Runs statements in one round trip and returns their rows. After an error, `rows` has those that preceded it. */
   execute(statements: ReadonlyArray<Statement>, rows: Array<Row> = []): Promise<ReadonlyArray<Row>> {
     const all = this.needsRollback ? [ROLLBACK, ...statements] : statements
     this.needsRollback = false
-    return this.#send((callback) => this.#client.query(new PipelinedQuery(all, rows, callback)))
-  }
-
-  #send<A>(submit: (callback: PgCallback<A>) => void): Promise<A> {
     return new Promise((resolve, reject) => {
       if (this.#lostError !== undefined) return reject(this.#lostError)
-      submit((error, result) => {
-        this.#pendingRejects.delete(reject)
-        if (!error) return resolve(result!)
-        if (isConnectionLost(error)) this.destroy(error)
-        reject(error)
-      })
+      this.#client.query(
+        new PipelinedQuery(all, rows, (error) => {
+          this.#pendingRejects.delete(reject)
+          if (!error) return resolve(rows)
+          if (isConnectionLost(error)) this.destroy(error)
+          reject(error)
+        })
+      )
       if (this.#pendingRejects.add(reject).size === 1) this.#queryTimer.refresh()
     })
   }

@@ -1,8 +1,8 @@
 /**
  * Maps PostgreSQL errors and connection errors to `BackendError` reasons.
  *
- * 1. A statement error means that the commit was rolled back, unless it can also occur just after the procedure `commit`
- *    has ended its transaction. Such an error, a lost connection and a FATAL error all map to `CommitUnknown`.
+ * 1. A statement error means that the commit was rolled back, unless it can also occur just after the procedure
+ *    `commit` has ended its transaction. Such an error, a lost connection and a FATAL error all map to `CommitUnknown`.
  * 2. An unrecognised error maps to `Unavailable`. Retrying it is safe, and the retry time limit bounds the retries.
  */
 import { TRANSACTION_LIMIT_MILLIS } from "../../../Backend.ts"
@@ -123,3 +123,9 @@ export const conflictError = (): BackendError.BackendError =>
       message: "another transaction changed a key that this transaction read. Retry it"
     })
   })
+
+export const invalidArgumentError = (message: string): BackendError.BackendError =>
+  new BackendError.BackendError({ reason: new BackendError.InvalidArgument({ message }) })
+
+export const multipleDirectoriesError = (): BackendError.BackendError =>
+  invalidArgumentError("the transaction reads keys from several directories. Use one transaction per directory")

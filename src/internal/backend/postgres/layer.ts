@@ -48,7 +48,10 @@ let localNotifiers: RcMap.RcMap<string, LocalNotifier> | undefined
 
 const acquireLocalNotifier = (storeId: string): Effect.Effect<LocalNotifier, never, Scope.Scope> => {
   localNotifiers ??= Effect.runSync(
-    Scope.provide(RcMap.make({ lookup: (_: string) => Effect.sync(() => new LocalNotifier()) }), Scope.makeUnsafe())
+    Scope.provide(
+      RcMap.make<string, LocalNotifier, never, never>({ lookup: () => Effect.sync(() => new LocalNotifier()) }),
+      Scope.makeUnsafe()
+    )
   )
   return RcMap.get(localNotifiers, storeId)
 }

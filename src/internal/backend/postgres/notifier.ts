@@ -12,7 +12,7 @@
 /** Number of consecutive commits after which notifications are skipped (invariant 1). */
 const MIN_SERIES_LENGTH = 4
 
-/** Interval between notifications during a series, in milliseconds. A skipped one is delayed by at most two intervals. */
+/** Interval between notifications during a series, in milliseconds. A skipped one waits at most two intervals. */
 const NOTIFY_INTERVAL_MILLIS = 10
 
 export class CommitNotifier {
@@ -45,7 +45,7 @@ export class CommitNotifier {
     } else this.#timer ??= setTimeout(() => this.requestPoll(), 2 * NOTIFY_INTERVAL_MILLIS)
   }
 
-  /** Asks all listeners, including this backend layer's, to poll. A failure only delays watches until their next poll. */
+  /** Asks all listeners, including this backend layer's, to poll. A failure only delays watches. */
   requestPoll(): void {
     this.#cancelTimer()
     this.#sending = this.#requestPoll().catch(() => {})

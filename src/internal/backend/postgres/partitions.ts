@@ -7,10 +7,10 @@
  */
 import { createHash } from "node:crypto"
 import type { KeyRange } from "../../../Backend.ts"
-import { BackendError, InvalidArgument } from "../../../BackendError.ts"
 import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import * as Ranges from "../../encoding/tuple/ranges.ts"
+import { invalidArgumentError } from "./errors.ts"
 
 /** The key prefix of a partition, as a latin1 string. */
 export type Partition = string
@@ -54,11 +54,7 @@ export const isWithinPartition = (partition: Partition, { begin, end }: KeyRange
 export const partitionOfRange = (range: KeyRange): Partition => {
   const partition = partitionOf(range.begin)
   if (range instanceof Bytes.SingleKeyRange || isWithinPartition(partition, range)) return partition
-  throw new BackendError({
-    reason: new InvalidArgument({
-      message: "the key range spans several directories. Read or clear each directory separately"
-    })
-  })
+  throw invalidArgumentError("the key range spans several directories. Read or clear each directory separately")
 }
 
 /**

@@ -6,19 +6,13 @@ import * as Effect from "effect/Effect"
 import { BackendError, ClientMissing } from "../../../BackendError.ts"
 import { formatThrownMessage } from "../../diagnostics/formatError.ts"
 
-/** The result of one statement. A query with several statements returns one result for each. */
-export interface PgResult {
-  readonly command: string
-  readonly rows: ReadonlyArray<ReadonlyArray<unknown>>
-}
-
 export interface PgNotification {
   readonly channel: string
   readonly payload?: string | undefined
 }
 
-/** Called when a query completes. `result` is set if `error` is null. */
-export type PgCallback<A> = (error: Error | null, result?: A) => void
+/** Called when a query completes. */
+export type PgCallback = (error: Error | null) => void
 
 /** Writes the messages of PostgreSQL's extended query protocol. A `Buffer` is bound in binary format. */
 export interface PgProtocol {
@@ -37,7 +31,7 @@ export interface PgSubmittable {
 export interface PgClient {
   readonly connect: () => Promise<unknown>
   readonly query: {
-    (query: { readonly text: string; readonly rowMode: "array" }): Promise<PgResult | ReadonlyArray<PgResult>>
+    (query: string): Promise<unknown>
     (query: PgSubmittable): unknown
   }
   readonly end: () => Promise<void>

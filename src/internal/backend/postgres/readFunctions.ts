@@ -72,8 +72,8 @@ const readRanges = (s: string, direction: 1 | -1, hasLongKeys: boolean): string 
 /**
  * Defines `read`, which reads keys and ranges. Column `i` is the 1-based number of the read that a row belongs to, with
  * keys numbered before ranges. `k` and `v` are hexadecimal, because `pg` cannot receive binary results. If
- * `a_with_version` is true, the row with `i = 0` has the time and version of the partition's newest commit. A slow range
- * read has an additional row without a key, whose value is the duration in microseconds.
+ * `a_with_version` is true, the row with `i = 0` has the time and version of the partition's newest commit. A slow
+ * range read has an additional row without a key, whose value is the duration in microseconds.
  */
 const readFunction = (s: string): string => {
   const keys = "(SELECT unnest(a_keys) k, generate_series(1, key_count) n) q"

@@ -26,13 +26,19 @@ import type {
   WatchRequest
 } from "../../../Backend.ts"
 import { TRANSACTION_LIMIT_MILLIS } from "../../../Backend.ts"
-import { BackendError, InvalidArgument } from "../../../BackendError.ts"
+import type { BackendError } from "../../../BackendError.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import { suspendEager } from "../../runtime/eager.ts"
 import { sameValue } from "../embedded/pendingCommit.ts"
 import { findSpeculativeRead, isAssumedEmpty, type SpeculativeRead } from "../shared/speculation.ts"
 import type { CommitInput } from "./commitGroup.ts"
-import { closedError, conflictError, toBackendError, transactionTimeoutError } from "./errors.ts"
+import {
+  closedError,
+  conflictError,
+  multipleDirectoriesError,
+  toBackendError,
+  transactionTimeoutError
+} from "./errors.ts"
 import type { CommitResult, GroupCommitter } from "./groupCommit.ts"
 import { MAX_INDEXED_KEY_BYTES, type Partition, partitionOf } from "./partitions.ts"
 import type { Pool } from "./pool.ts"
@@ -54,13 +60,6 @@ export interface PostgresContext {
   readonly watches: WatchRegistry
   isClosed: boolean
 }
-
-const multipleDirectoriesError = (): BackendError =>
-  new BackendError({
-    reason: new InvalidArgument({
-      message: "the transaction reads keys from several directories. Use one transaction per directory"
-    })
-  })
 
 export class PostgresTransaction implements DriverTransaction, SpeculativeReads {
   readonly #context: PostgresContext

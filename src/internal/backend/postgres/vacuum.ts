@@ -27,7 +27,7 @@ export const vacuum = (config: PgConfig, schema: string): Effect.Effect<void, Ba
       (client) =>
         Effect.forEach(TABLES, (table) =>
           Effect.tryPromise({
-            try: () => client.query({ text: `VACUUM ${Literals.identifier(schema)}.${table}`, rowMode: "array" }),
+            try: () => client.query(`VACUUM ${Literals.identifier(schema)}.${table}`),
             catch: (cause) => toBackendError(cause, "read")
           }), { discard: true }),
       (client) => Effect.promise(() => client.end().catch(() => {}))

@@ -3,9 +3,9 @@
  * mutation per key, and versionstamped keys.
  */
 import type { CommitRequest, KeyRange, Mutation } from "../../../Backend.ts"
-import { BackendError, InvalidArgument } from "../../../BackendError.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import { addBytes } from "../../encoding/counters.ts"
+import { invalidArgumentError, multipleDirectoriesError } from "./errors.ts"
 import { type Partition, partitionOf, partitionOfRange } from "./partitions.ts"
 
 type VersionstampedKey = Extract<Mutation, { readonly op: "versionstampedKey" }>
@@ -23,10 +23,6 @@ export interface ReadWriteSet {
   readonly partitions: ReadonlyArray<Partition>
   /** Total length of the keys and values. */
   readonly bytes: number
-}
-
-const throwInvalidArgument = (message: string): never => {
-  throw new BackendError({ reason: new InvalidArgument({ message }) })
 }
 
 export const VERSIONSTAMP_BYTES = 10
@@ -73,7 +69,7 @@ class WriteSetBuilder {
       const [first, last] = versionstampedKeyRange(mutation)
       if (last <= begin || end <= first) return true
       if (begin <= first && last <= end) return false
-      return throwInvalidArgument(
+      throw invalidArgumentError(
         "cannot clear a range that may contain a versionstamped key written in the same transaction"
       )
     })
@@ -86,7 +82,7 @@ class WriteSetBuilder {
     const previous = this.points.get(keyString)
     if (previous === undefined) this.points.set(keyString, mutation)
     else if (previous.op === "versionstampedValue") {
-      throwInvalidArgument("cannot add to a versionstamped value in the transaction that wrote it")
+      throw invalidArgumentError("cannot add to a versionstamped value in the transaction that wrote it")
     } else if (previous.op === "add") {
       this.points.set(keyString, { op: "add", key, operand: addBytes(previous.operand, operand) })
     } else {
@@ -120,11 +116,7 @@ export const toReadWriteSet = (request: CommitRequest): ReadWriteSet => {
       size += end.length
     }
   }
-  if (partitions.size > 1) {
-    return throwInvalidArgument(
-      "the transaction reads keys from several directories. Use one transaction per directory"
-    )
-  }
+  if (partitions.size > 1) throw multipleDirectoriesError()
   for (const mutation of request.mutations) writes.apply(mutation)
   const { clears, points, versionstampedKeys } = writes
   for (const range of clears) {

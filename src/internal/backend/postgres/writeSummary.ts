@@ -1,9 +1,9 @@
 /**
- * A write summary tells watches which keys a commit may have written: a 32-bit hash of each key, and the cleared ranges.
+ * A write summary tells watches which keys a commit may have written: a hash of each key, and the cleared ranges.
  * It omits versionstamped keys, which no transaction can know in advance and therefore none can watch.
  *
  * The summary is stored in the conflict log and sent in the commit's notification. Every user of the database can
- * receive notifications, so it is encrypted with a key derived from the store id, which only users of the store can read.
+ * receive notifications, so it is encrypted with a key derived from the store id, which only users of the store know.
  */
 import { createCipheriv, createHash, createSecretKey, type KeyObject, randomBytes } from "node:crypto"
 import * as Bytes from "../../encoding/bytes.ts"

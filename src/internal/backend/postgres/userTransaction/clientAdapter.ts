@@ -3,9 +3,9 @@
  * recognised by their methods, so nothing is imported from their packages.
  */
 import * as Effect from "effect/Effect"
-import { BackendError, InvalidArgument } from "../../../../BackendError.ts"
+import type { BackendError } from "../../../../BackendError.ts"
 import { formatValue } from "../../../diagnostics/formatValue.ts"
-import { toBackendError } from "../errors.ts"
+import { invalidArgumentError, toBackendError } from "../errors.ts"
 
 /** A `pg` client. */
 interface UserPgClient {
@@ -44,8 +44,8 @@ const toQueryError = (error: unknown): BackendError => toBackendError(unwrapServ
 const hasMethod = (client: unknown, method: string): boolean =>
   typeof (Object(client) as { readonly [name: string]: unknown })[method] === "function"
 
-const invalidArgument = (message: string): BackendError =>
-  new BackendError({ reason: new InvalidArgument({ message: `PostgresBackend.transactWith: ${message}` }) })
+export const invalidArgument = (message: string): BackendError =>
+  invalidArgumentError(`PostgresBackend.transactWith: ${message}`)
 
 /** Runs a statement and returns the single text value that it selects. */
 export const queryText = (client: UserClient, text: string): Effect.Effect<string, BackendError> =>

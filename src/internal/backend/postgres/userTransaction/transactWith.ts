@@ -14,7 +14,7 @@
 import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import type { Backend, CommitRequest, DriverTransaction } from "../../../../Backend.ts"
-import { BackendError, InvalidArgument } from "../../../../BackendError.ts"
+import type { BackendError } from "../../../../BackendError.ts"
 import type { Transaction } from "../../../../Transaction.ts"
 import { CurrentLocalHosts } from "../../../tenant/localHosts.ts"
 import { CurrentPendingReplies } from "../../../tenant/pendingReplies.ts"
@@ -34,10 +34,7 @@ import {
 } from "../stagedWrites.ts"
 import { PostgresTransaction } from "../transaction.ts"
 import { VERSIONSTAMP_BYTES } from "../writeSet.ts"
-import { queryText, type UserClient } from "./clientAdapter.ts"
-
-const invalidArgument = (message: string): BackendError =>
-  new BackendError({ reason: new InvalidArgument({ message: `PostgresBackend.transactWith: ${message}` }) })
+import { invalidArgument, queryText, type UserClient } from "./clientAdapter.ts"
 
 const validateTransaction = (
   { isFinalized, isolation, readOnly, storeId }: UserTransactionInfo,
