@@ -433,7 +433,7 @@ export interface ServiceClass<Self, Name extends string, State, M, A, IsHosted e
     : `define ${Name} with hosted: true`
   /**
    * Returns a client that uses this process's host, and therefore also has `info`, `priorityCall` and `priorityCast`.
-   * Fails with `InvalidTuid` if the tuid is invalid.
+   * Its `call` is queued if the server is placed on another host. Fails with `InvalidTuid` if the tuid is invalid.
    *
    * **Example** (Bypassing the queue of a hosted server)
    *

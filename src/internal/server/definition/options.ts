@@ -24,7 +24,10 @@ export interface Options {
    * forever.
    */
   readonly deadLetterThreshold?: number | undefined
-  /** Maximum number of messages per transaction, from 1 to 1,000. Calls run inline only when it is 1. Default: 1. */
+  /**
+   * Maximum number of queued messages per transaction, from 1 to 1,000. Calls do not run inline if it is above 1.
+   * Default: 1 for a started server. A host handles all waiting messages together, with the same results as with 1.
+   */
   readonly consumeK?: number | undefined
   /**
    * How long one run of a locked handler can hold the lock. The lock is then broken, the handler is interrupted, and
