@@ -26,6 +26,11 @@ const behaviour = Tally.behaviour({
   }
 })
 
+class Open extends DgenServer.Service<Open>()("Open", {
+  state: Schema.Int,
+  messages: { Add: DgenServer.call({ success: Schema.Int }), Bump: DgenServer.cast() }
+}) {}
+
 const fork = <A, E>(effect: Effect.Effect<A, E>) => Effect.forkChild(effect, { startImmediately: true })
 
 /** Starts a server. After `block`, commits that change its state wait until `gate` opens. */
@@ -100,6 +105,30 @@ storeSuite((name, backend) => {
         yield* block(server.call("Add"))
         yield* Effect.forEach(Array(LIMIT - 1), () => fork(server.call("Add")))
         assert.strictEqual(yield* keyed, 1)
+      })
+    )
+    test(
+      "concurrent callers share commits again after a cast has sent them through the queue",
+      Effect.gen(function*() {
+        const { header } = yield* serverKeys(["Open"])
+        let commits = 0
+        const tenant = yield* interceptedTenant({
+          before: ({ mutations }) =>
+            Effect.map(Effect.yieldNow, () => void (commits += Number(mutations.some(touches(header)))))
+        })
+        const counting = Open.behaviour({
+          init: Effect.succeed(0),
+          handlers: { Add: (_, n) => DgenServer.reply(n + 1, n + 1), Bump: (_, n) => DgenServer.noReply(n + 1) }
+        })
+        yield* Effect.flatMap(
+          inTenant(tenant)(Open.client({ tuid: ["Open"] })),
+          (client) => client.castAll([["Bump"], ["Bump"], ["Bump"]])
+        )
+        const server = yield* inTenant(tenant)(Open.start(counting, { tuid: ["Open"] }))
+        const caller = Effect.forEach(Array(20), () => server.call("Add"))
+        yield* Effect.all(Array.from({ length: 16 }, () => caller), { concurrency: "unbounded" })
+        assert.strictEqual(yield* server.state, 323)
+        assert.isBelow(commits, 160)
       })
     )
     test(

@@ -30,8 +30,9 @@ const DEFERRED = Uint8Array.of(2)
  */
 const MAX_WAITING_MARKERS = 20_000
 
-/** Number of waiting markers that a batch reads together with the queue. A larger batch needs another round trip. */
-const PREFETCHED_MARKERS = 16
+/** Range of the number of waiting markers that are read with the queue. A larger batch needs another round trip. */
+const MIN_PREFETCHED_MARKERS = 16
+const MAX_PREFETCHED_MARKERS = 100
 
 interface InlineCallReply {
   readonly caller: Caller
@@ -51,8 +52,11 @@ export const markWaiting = (tx: Attempt, keys: ServerKeys, caller: Caller, isDef
 }
 
 /** Reads the first waiting markers of a server, so that a small batch can reply without a further round trip. */
-export const prefetchWaitingMarkers = (tx: Attempt, keys: ServerKeys): Effect.Effect<void> =>
-  tx.prefetchRange(() => Tuple.range([], keys.waiting), PREFETCHED_MARKERS)
+export const prefetchWaitingMarkers = (tx: Attempt, keys: ServerKeys, batchLimit: number): Effect.Effect<void> =>
+  tx.prefetchRange(
+    () => Tuple.range([], keys.waiting),
+    Math.min(MAX_PREFETCHED_MARKERS, MIN_PREFETCHED_MARKERS + batchLimit)
+  )
 
 /** Marks a handled call as awaiting a deferred reply, if its caller is still waiting. */
 export const markDeferred = (tx: Attempt, keys: ServerKeys, caller: Caller): Effect.Effect<void> => {

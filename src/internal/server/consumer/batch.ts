@@ -75,7 +75,7 @@ const runBatch = Effect.fnUntracedEager(function*(
     Queue.peekBatch(tx, server.keys, consumer.batchLimit),
     // A host runs a server only when it has work. The consumer of a started server also reads an empty queue.
     server.isHosted ? prefetchState(server, tx) : Effect.void,
-    prefetchWaitingMarkers(tx, server.keys),
+    prefetchWaitingMarkers(tx, server.keys, consumer.batchLimit),
     server.isHosted && (isTimerCheckDue || consumer.mayClearMarker)
       ? tx.prefetch(() => [server.keys.alarm])
       : Effect.void

@@ -14,6 +14,8 @@
  * 4. After a conflict, a lone inline call is enqueued. Several calls run inline again, because the queue of a started
  *    server would handle them one by one. They and out-of-band messages are retried with the delays of
  *    `transaction/contention.ts`.
+ * 5. For the same reason, many concurrent calls to a server without adaptive batches wait in their list while its queue
+ *    is being drained. Otherwise each answered caller would enqueue its next call, and the queue would never be empty.
  */
 import * as Cause from "effect/Cause"
 import type * as Context from "effect/Context"
@@ -23,6 +25,7 @@ import * as Exit from "effect/Exit"
 import type { BackendError } from "../../../BackendError.ts"
 import type { Transaction } from "../../../Transaction.ts"
 import { isInstanceOf } from "../../diagnostics/formatValue.ts"
+import * as Bytes from "../../encoding/bytes.ts"
 import { allReads, awaitEager } from "../../runtime/eager.ts"
 import { withFinalizer } from "../../runtime/withFinalizer.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
@@ -62,6 +65,13 @@ import {
 } from "./directResult.ts"
 import { readHeaderAndQueueHead } from "./inlinePrecheck.ts"
 
+/** Number of concurrent calls of one process from which invariant 5 applies. */
+const MANY_CALLS = 8
+
+/** Maximum number of times that waiting calls check the queue, in total and for one head of the queue (invariant 5). */
+const MAX_CHECKS = 512
+const MAX_CHECKS_PER_HEAD = 16
+
 /** The direct messages of one kind that have no result yet (invariant 1). */
 interface WaitList {
   readonly server: ServerInstance
@@ -69,6 +79,10 @@ interface WaitList {
   readonly senders: Set<Sender>
   hasBatch: boolean
   batchLimit: number
+  /** Number of this process's calls that were enqueued instead and have no reply yet. */
+  queuedCalls: number
+  /** The checks since the queue was last empty or the calls were last enqueued (invariant 5). */
+  drain: { readonly head: string; readonly checks: number; readonly headChecks: number } | undefined
 }
 
 const inlineLists = new WeakMap<ServerInstance, WaitList>()
@@ -78,11 +92,35 @@ const getWaitList = (server: ServerInstance, isInline: boolean): WaitList => {
   const lists = isInline ? inlineLists : outOfBandLists
   let list = lists.get(server)
   if (list === undefined) {
-    list = { server, isInline, senders: new Set(), hasBatch: false, batchLimit: MAX_BATCH_MESSAGES }
+    list = {
+      server,
+      isInline,
+      senders: new Set(),
+      hasBatch: false,
+      batchLimit: MAX_BATCH_MESSAGES,
+      queuedCalls: 0,
+      drain: undefined
+    }
     lists.set(server, list)
   }
   return list
 }
+
+const waitsForDrain = ({ queuedCalls, senders, server }: WaitList): boolean =>
+  !server.options.isAdaptive && senders.size + queuedCalls >= MANY_CALLS
+
+/** Returns whether a call is enqueued without an inline attempt. A host at `maxActions` starts no handler. */
+export const skipsInline = (server: ServerInstance): boolean =>
+  server.hasBacklog && !waitsForDrain(getWaitList(server, true)) || server.host?.actionLimit.isReached() === true
+
+/** Runs a call that was enqueued instead of running inline (invariant 5). */
+export const countAsQueued = <A, E>(server: ServerInstance, call: Effect.Effect<A, E>): Effect.Effect<A, E> =>
+  server.options.isAdaptive ? call : withFinalizer((setFinalizer) => {
+    const list = getWaitList(server, true)
+    list.queuedCalls++
+    setFinalizer(() => void list.queuedCalls--)
+    return call
+  })
 
 /** Sends a direct message, and returns its progress as soon as that is known. */
 export const sendDirect = (
@@ -113,7 +151,9 @@ const startBatch = (list: WaitList): void => {
   if (list.hasBatch || list.senders.size === 0) return
   list.hasBatch = true
   // Senders get their results while the permit is held. Those that send again at once therefore form one batch.
-  const run = Effect.onExitPrimitive(list.server.permit.run(Effect.suspend(() => runBatch(list))), () => {
+  const batch = list.server.permit.run(Effect.suspend(() => runBatch(list)))
+  // While the queue drains, the consumer must get the chance to ask for the permit first.
+  const run = Effect.onExitPrimitive(list.drain === undefined ? batch : Effect.andThen(Effect.yieldNow, batch), () => {
     list.hasBatch = false
     return void startBatch(list)
   })
@@ -175,39 +215,55 @@ const recordAttempt = (server: ServerInstance, senders: ReadonlyArray<Sender>, e
 
 type BatchFailure = BackendError | HandlerCrash | UnreadableState | ServerKilled
 
-/** The transaction body of a batch. Returns `undefined` if the calls must be enqueued (invariant 3). */
+/** `head` identifies the first queued message. It is `undefined` if the server is locked. */
+interface Backlog {
+  readonly head: string | undefined
+}
+
+/** The transaction body of a batch. Returns a `Backlog` if inline calls cannot run (invariant 3). */
 const batchBody = Effect.fnUntracedEager(function*(
   { isInline, server }: WaitList,
   tx: Attempt,
   context: Context.Context<never>,
   senders: ReadonlyArray<Delivery>,
   progress: BatchProgress
-): Effect.fn.Return<FinishedBatch | undefined, HandlerCrash | UnreadableState | ServerKilled, Transaction> {
+): Effect.fn.Return<FinishedBatch | Backlog, HandlerCrash | UnreadableState | ServerKilled, Transaction> {
   const [[headerBytes, queued]] = yield* allReads([
     isInline ? readHeaderAndQueueHead(server, tx) : allReads([tx.get(server.keys.header), Effect.succeed([])]),
     prefetchState(server, tx),
     tx.prefetch(() => idempotencyPrefetchKeys(server, senders.map(({ input }) => input)))
   ])
   if (headerBytes === undefined && !server.isHosted) return yield* new ServerKilled(serverIdentity(server))
-  if (queued.length > 0) return undefined
   const header = headerBytes && (yield* decodeHeaderOrUnreadable(headerBytes))
-  if (isInline && header?.lock !== undefined) return undefined
+  if (isInline && header?.lock !== undefined) return { head: undefined }
+  if (queued.length > 0) return { head: Bytes.toLatin1(queued[0]!.keys[0]!) }
   const source = { kind: "direct", next: (index: number) => senders[index] } as const
   return yield* finishTransaction(yield* applyMessages(server, tx, context, header, source, progress))
 })
 
+/** Enqueues the waiting calls, unless they wait for the queue to drain (invariants 3, 5). */
+const onBacklog = (list: WaitList, { head }: Backlog): void => {
+  const { drain, server } = list
+  server.hasBacklog = true
+  const checks = (drain?.checks ?? 0) + 1
+  const headChecks = drain !== undefined && drain.head === head ? drain.headChecks + 1 : 1
+  const waits = head !== undefined && waitsForDrain(list) && checks < MAX_CHECKS && headChecks < MAX_CHECKS_PER_HEAD
+  list.drain = waits ? { head, checks, headChecks } : undefined
+  if (waits) server.wakeIdle?.()
+  else enqueue(list, [...list.senders])
+}
+
 const onCommitted = (
   list: WaitList,
   senders: ReadonlyArray<Sender>,
-  finished: FinishedBatch | undefined,
+  finished: FinishedBatch | Backlog,
   lockPermit: LockPermit | undefined
 ): void => {
   const { server } = list
-  if (finished?.acquired === undefined) lockPermit?.release()
-  if (finished === undefined) {
-    server.hasBacklog = true
-    return enqueue(list, [...list.senders])
-  }
+  if ("head" in finished || finished.acquired === undefined) lockPermit?.release()
+  if ("head" in finished) return onBacklog(list, finished)
+  if (list.isInline) server.hasBacklog = finished.acquired !== undefined
+  list.drain = undefined
   const { acquired, applied } = finished
   list.batchLimit = Math.min(MAX_BATCH_MESSAGES, 2 * list.batchLimit)
   settle(list, senders.slice(0, applied.length), (sender, index) => {

@@ -37,7 +37,7 @@ import { isEnded, type ServerInstance, stopKilled, toStopError } from "../dispat
 import { kill } from "../lifecycle/kill.ts"
 import { serverIdentity } from "../storage/layout.ts"
 import { makeTimerClient } from "../timers/client.ts"
-import { sendDirect } from "./directBatch.ts"
+import { countAsQueued, sendDirect, skipsInline } from "./directBatch.ts"
 import type { DirectMessage, MessageProgress } from "./directResult.ts"
 import { shutDown } from "./shutdown.ts"
 
@@ -159,9 +159,8 @@ const send: typeof sendDirect = (server, message, isInline) => {
 /** Sends a call as a direct message, and waits for its reply wherever that comes from. */
 const directRoute = (isInline: boolean): CallRoute => (server, checked, call) => {
   const enqueue = (attempts = 0, wasAttempted = false) =>
-    cancelOnEnd(server, Clients.queuedCall(server, checked, call, attempts, wasAttempted))
-  // A host at `maxActions` starts no handler, so the call waits in the queue.
-  if (isInline && (server.hasBacklog || server.host?.actionLimit.isReached() === true)) return enqueue()
+    countAsQueued(server, cancelOnEnd(server, Clients.queuedCall(server, checked, call, attempts, wasAttempted)))
+  if (isInline && skipsInline(server)) return enqueue()
   const toReply = (progress: MessageProgress): Effect.Effect<Uint8Array, unknown> => {
     if (progress._tag === "Enqueue") return enqueue(progress.attempts, progress.wasAttempted)
     if (progress._tag === "ReplyPending") return cancelOnEnd(server, Clients.awaitReply(server, call))
