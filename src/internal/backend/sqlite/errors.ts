@@ -124,10 +124,6 @@ export const truncatedFileError = (filename: string) =>
     })
   )
 
-/** The error for a write lock that is left to another process, which is the same as for a lock that is held. */
-export const lockClaimedError = (filename: string) =>
-  toBackendError(filename, Object.assign(new Error("the lock is claimed"), { errcode: SQLITE_BUSY }))
-
 export const creationInProgressError = (filename: string) =>
   wrap(
     new BackendError.Unavailable({

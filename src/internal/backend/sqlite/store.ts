@@ -28,7 +28,7 @@
  *     the database is reopened.
  */
 import * as Effect from "effect/Effect"
-import type { BackendError } from "../../../BackendError.ts"
+import { type BackendError, isBackendError } from "../../../BackendError.ts"
 import { ALL_KEYS, toChangeSet } from "../embedded/changeSet.ts"
 import { OptimisticStore } from "../embedded/optimisticStore.ts"
 import {
@@ -43,7 +43,7 @@ import { LocalNotifier } from "../shared/localNotifier.ts"
 import { ChangeDetector } from "./changeDetector.ts"
 import { CheckpointPolicy } from "./checkpointPolicy.ts"
 import type { SqliteFile } from "./database.ts"
-import { isBusy, lockClaimedError, toBackendError, toCommitUnknown } from "./errors.ts"
+import { isBusy, toBackendError, toCommitUnknown } from "./errors.ts"
 import { LockQueue } from "./lockQueue.ts"
 import { RangeDeleter } from "./rangeDeleter.ts"
 import { ReadCache } from "./readCache.ts"
@@ -268,16 +268,15 @@ export class SqliteStore {
   #flush(): void {
     // The checkpoint calls this method again when it unblocks commits.
     if (!this.#isFlushScheduled || this.#checkpoints.isBlockingCommits) return
+    if (this.store.pending.length === 0) return this.#endFlush(() => {})
+    if (!this.#lockQueue.mayAcquire() && this.#lockQueue.wait()) return this.#updateDetector()
     let isUnchanged: boolean
     try {
-      if (this.store.pending.length === 0) return this.#endFlush(() => {})
-      if (!this.#lockQueue.mayAcquire()) throw lockClaimedError(this.#file.filename)
       this.#file.checkIdentity(0)
       isUnchanged = this.#file.beginWrite(this.#version, this.store.version)
     } catch (cause) {
-      const error = this.#toRootCauseError(cause)
-      if (isBusy(error) && this.#lockQueue.wait()) return this.#updateDetector()
-      return this.#endFlush(() => this.#failPending(error))
+      if (isBackendError(cause) && isBusy(cause) && this.#lockQueue.wait()) return this.#updateDetector()
+      return this.#endFlush(() => this.#failPending(this.#toRootCauseError(cause)))
     }
     let afterRebase: (() => void) | undefined
     let notify: () => void
