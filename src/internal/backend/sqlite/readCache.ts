@@ -2,13 +2,14 @@
  * A cache of single-key values and empty ranges. It saves queries for frequent reads, such as a state's version, a
  * counter, or the check for an empty queue.
  *
- * Owner: `store.ts`, which reports its reads and local commits, and empties the cache after an external commit.
+ * Owner: `store.ts`, which reports its reads, its commits and the changes of external commits.
  *
  * 1. All entries reflect one state of the store: the state at the last check for external commits, plus later local
  *    commits.
  * 2. Memory use is bounded by the number and size of entries, regardless of the size of the store.
  */
 import { type CompactValue, fromCompact, toCompact } from "../../encoding/bytes.ts"
+import type { ChangeSet } from "../embedded/changeSet.ts"
 import { containsKey, type OptionalValue, type ResolvedWrites } from "../embedded/pendingCommit.ts"
 import { SortedMap } from "../embedded/sortedMap.ts"
 
@@ -69,23 +70,38 @@ export class ReadCache {
       }
     }
     writes.forEach((value, key) => {
-      if (!isCacheable(key, value)) {
-        this.#young.delete(key)
-        this.#old.delete(key)
-        // Deleted keys are rarely read again, and index entries (empty values) are read as ranges. Such keys are
-        // updated only if they are already cached.
-      } else if ((value !== undefined && value.length > 0) || this.has(key)) this.#put(key, value)
-      if (value === undefined) return
-      const range = this.#emptyRanges.floor(key)
-      if (range !== undefined && key < range[1]) this.#emptyRanges.delete(range[0])
+      // Deleted keys are rarely read again, and index entries (empty values) are read as ranges. Such keys are updated
+      // only if they are already cached.
+      if (!isCacheable(key, value)) this.#remove(key)
+      else if ((value !== undefined && value.length > 0) || this.has(key)) this.#put(key, value)
+      if (value !== undefined) this.#removeEmptyRange(key)
     })
   }
 
-  /** Empties the cache. Called after an external commit, or when the state of the store is unknown. */
+  /** Removes the entries that an external commit may have changed. */
+  invalidate({ keys, ranges }: ChangeSet): void {
+    if (ranges.length > 0) return this.clear()
+    for (const key of keys) {
+      this.#remove(key)
+      this.#removeEmptyRange(key)
+    }
+  }
+
+  /** Empties the cache. Called when the state of the store is unknown. */
   clear(): void {
     this.#young.clear()
     this.#old.clear()
     this.#emptyRanges.clear()
+  }
+
+  #remove(key: string): void {
+    this.#young.delete(key)
+    this.#old.delete(key)
+  }
+
+  #removeEmptyRange(key: string): void {
+    const range = this.#emptyRanges.floor(key)
+    if (range !== undefined && key < range[1]) this.#emptyRanges.delete(range[0])
   }
 
   #put(key: string, value: OptionalValue): void {

@@ -16,8 +16,8 @@
  *    detectable and shows other processes that the version is durable (see `versionFile.ts`).
  * 5. `#version` is the newest version read from or written to the database. The transactions, pending commits and
  *    watches have been checked against all changes up to this version.
- * 6. `#cache` reflects the database at `#version`, and is emptied when a check or a flush finds an external commit. It
- *    saves queries but not checks: every transaction checks before its first read.
+ * 6. `#cache` reflects the database at `#version`. It saves queries but not checks for external commits: every
+ *    transaction checks before its first read.
  * 7. Each flush appends its changes to the change log, and a check reads the rows since `#version` (see
  *    `changeLog.ts`).
  * 8. When the paths no longer refer to the open files, commits fail immediately and reads fail shortly afterwards (see
@@ -232,14 +232,17 @@ export class SqliteStore {
    * rows are commits without a new version, and change no keys.
    */
   #readExternalChanges(): ExternalChanges | undefined {
-    this.#cache.clear()
     const version = this.#file.version()
     this.#rangeDeleter.scheduleIfNeeded(false)
-    if (version === this.#version) return undefined
+    // Another program may have edited rows without increasing the version.
+    if (version === this.#version) return void this.#cache.clear()
     const { changes, lastId } = this.#file.changeLog.read(this.#changeLogId, this.#version, version)
     this.#version = version
     this.#changeLogId = lastId
-    for (const logged of changes) this.#unsynced.add(logged)
+    for (const logged of changes) {
+      this.#cache.invalidate(logged)
+      this.#unsynced.add(logged)
+    }
     if (performance.now() - this.#lastFullRecheckMillis >= FULL_RECHECK_MILLIS) {
       this.#lastFullRecheckMillis = performance.now()
       setImmediate(() => this.store.recheckWatches())
