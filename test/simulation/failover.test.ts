@@ -24,6 +24,8 @@ interface Store {
   /** Runs before each commit that writes. */
   beforeWrite: (host: string) => Effect.Effect<void, BackendError.BackendError>
   readonly isHostRow: (mutation: Backend.Mutation) => boolean
+  /** Duration of each point read. */
+  readonly readMillis?: number
   writes: number
   rowsRead: number
   /** Number of attempts to delete the heartbeat row of a host. */
@@ -36,7 +38,11 @@ const instrument = (host: string, store: Store) =>
       ...backend,
       begin: Effect.map(backend.begin, (driver) => ({
         readVersion: driver.readVersion,
-        get: (key) => Effect.tap(driver.get(key), () => Effect.sync(() => store.rowsRead++)),
+        get: (key) =>
+          Effect.tap(driver.get(key), () => {
+            store.rowsRead++
+            return store.readMillis === undefined ? Effect.void : Effect.sleep(store.readMillis)
+          }),
         getRange: (begin, end, options) =>
           Effect.tap(driver.getRange(begin, end, options), (rows) => Effect.sync(() => store.rowsRead += rows.length)),
         commit: (request, onPreCommit) => {
@@ -82,7 +88,10 @@ const makeFleet = Effect.fnUntraced(function*(world: World) {
 
 type Fleet = Effect.Success<ReturnType<typeof makeFleet>>
 
-const test = (title: string, body: (fleet: Fleet) => Effect.Effect<void, unknown, Tenant.Tenant | Scope.Scope>) =>
+const test = (
+  title: string,
+  body: (fleet: Fleet) => Effect.Effect<void, unknown, Tenant.Tenant | Backend.Backend | Scope.Scope>
+) =>
   it.live(
     title,
     () =>
@@ -129,6 +138,23 @@ test("a host that stops gracefully hands over its servers at once", ({ hosts, st
     yield* Effect.sleep("30 seconds")
     yield* leaving.stop
     assert.deepStrictEqual(yield* hosts("300 millis"), ["a"])
+  }))
+
+test("two hosts of one process can stop while a heartbeat is in flight", ({ store }) =>
+  Effect.gen(function*() {
+    const layers = ["First", "Second"].map((name) => {
+      class Idle extends DgenServer.Service<Idle>()(name, { state: Schema.Int, hosted: true, messages: {} }) {}
+      return Idle.layerHost(Idle.behaviour({ init: Effect.succeed(0), handlers: {} }))
+    })
+    const backend = yield* instrument("a", { ...store, readMillis: 10 })
+    const stopping = yield* Deferred.make<void>()
+    yield* Effect.forkChild(Effect.delay(Deferred.succeed(stopping, undefined), "1 second"))
+    const stop = Effect.forEach(
+      layers,
+      (layer, index) => Effect.provide(Effect.andThen(Deferred.await(stopping), Effect.sleep(5 * index)), layer),
+      { concurrency: "unbounded" }
+    )
+    yield* Effect.provideService(Effect.provide(stop, Layer.fresh(tenant)), Backend.Backend, backend)
   }))
 
 test("a restarted host does not wait for the rows of dead hosts, and deletes them", ({ hosts, start, store }) =>

@@ -220,14 +220,15 @@ export class Membership {
 
   /** Reads the peers, deletes the rows of expired ones and renews this layer's row. */
   #renew(tx: Attempt): Effect.Effect<View> {
+    const before = this.#view
+    // Hosts can join and leave during the reads. Each then runs its own heartbeat.
+    const [names, timeoutMillis, intervalMillis] = [[...this.#hosts.keys()], this.#timeoutMillis, this.#intervalMillis]
     return Effect.gen({ self: this }, function*() {
-      const before = this.#view
       const millis = yield* monotonicTimeMillis
-      const countedMillis = Math.min(millis - before.millis, MAX_COUNTED_INTERVALS * this.#intervalMillis)
+      const countedMillis = Math.min(millis - before.millis, MAX_COUNTED_INTERVALS * intervalMillis)
       const { isComplete, own, rows, version } = yield* this.#read(tx)
       const peers = new Map(isComplete ? [] : before.peers)
-      const names = [...this.#hosts.keys()]
-      let isChanged = own?.timeoutMillis !== this.#timeoutMillis || JSON.stringify(own.names) !== JSON.stringify(names)
+      let isChanged = own?.timeoutMillis !== timeoutMillis || JSON.stringify(own.names) !== JSON.stringify(names)
       for (const { key, value } of rows) {
         const [instance] = Result.getOrElse(Tuple.unpackResult(key, this.#prefix.length), () => [])
         const row = decodeRow(value)
@@ -248,7 +249,7 @@ export class Membership {
       }
       if (isChanged) tx.set(this.#versionKey, tx.attemptId)
       if (isChanged || peers.size > 0) {
-        tx.set(this.#key(this.#selfId), packValue([(own?.sequence ?? 0) + 1, names, this.#timeoutMillis]))
+        tx.set(this.#key(this.#selfId), packValue([(own?.sequence ?? 0) + 1, names, timeoutMillis]))
       }
       // This layer's write of the version can overwrite a concurrent one, so the next heartbeat reads all rows.
       return { peers, version: isChanged ? undefined : version, millis, hasJoined: own === undefined }
