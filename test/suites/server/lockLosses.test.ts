@@ -103,8 +103,10 @@ storeSuite((name, backend) => {
         const client = yield* LockServer.client()
         const logs = captureLogs()
         const interrupted = yield* Deferred.make<void>()
-        const slow = yield* startInOtherLayer((item, state, context) =>
-          Effect.onInterrupt(locked(item, state, context), () => Deferred.succeed(interrupted, undefined))
+        const slow = yield* startInOtherLayer(
+          (item, state, context) =>
+            Effect.onInterrupt(locked(item, state, context), () => Deferred.succeed(interrupted, undefined)),
+          { shutdownGrace: 0 }
         ).pipe(Effect.provide(logs.layer))
         const call = yield* Effect.forkChild(client.call("Work", { item: "a" }, { timeout: "20 seconds" }))
         assert.strictEqual((yield* begun).attempt, 1)

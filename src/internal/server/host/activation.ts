@@ -42,7 +42,7 @@ export interface Activation {
   readyMarker: string
   /** True if a new ready marker arrived during the current turn (invariant 3). */
   wasNotified: boolean
-  /** True if the last turn found the server locked (invariant 6). */
+  /** True from a turn that finds the server locked until the first batch after that lock (invariant 6). */
   isAwaitingLock: boolean
   /** Monotonic time of the last notification from another process. */
   remoteWorkMillis: number

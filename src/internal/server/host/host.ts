@@ -204,7 +204,7 @@ export class Host implements LocalHost {
         continue
       }
       activation.status = "running"
-      activation.wasNotified = activation.isAwaitingLock = false
+      activation.wasNotified = false
       const resident = this.#activations.getResident(activation)
       resident.consumer.mayClearMarker = this.#now() >= activation.keepMarkerUntilMillis
       resident.server.inFlight.enter()
@@ -246,6 +246,7 @@ export class Host implements LocalHost {
     const turn = Effect.matchCauseEffect(supervisor.turn, {
       onSuccess: endTurn,
       onFailure: (cause) => {
+        activation.isAwaitingLock = false
         permit.release()
         this.#releaseSlot(activation)
         const recovery = Effect.suspend(() => this.#recover(resident, cause))
@@ -260,9 +261,9 @@ export class Host implements LocalHost {
   /** Returns an activation to the run queue after a successful turn, suspends it, or marks it idle. */
   #reschedule(activation: Activation, resident: ResidentServer, batch: BatchResult): void {
     resident.unreadableCount = 0
+    if (batch._tag !== "Continue") activation.isAwaitingLock = batch._tag === "Idle" && batch.undecodable === undefined
     switch (batch._tag) {
       case "Idle":
-        activation.isAwaitingLock = batch.undecodable === undefined
         return this.#suspend(activation, batch.dueMillis)
       case "NoLockPermit":
         activation.status = "suspended"
