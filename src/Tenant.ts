@@ -11,6 +11,7 @@
  */
 import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
+import { memoize } from "effect/Function"
 import * as Layer from "effect/Layer"
 import * as Scope from "effect/Scope"
 import { Backend } from "./Backend.ts"
@@ -33,15 +34,14 @@ import * as Tuple from "./Tuple.ts"
 export { Tenant } from "./internal/tenant/service.ts"
 
 /** The sequence number of the next tenant layer, for each backend's `processId`. */
-const instanceCounters = new WeakMap<object, { next: number }>()
+const instanceCounter = memoize((_processId: Uint8Array) => ({ next: 0 }))
 
 /**
  * Returns a unique id for a tenant layer. A process can build several layers on one store, and each layer has its own
  * pending replies and commit markers.
  */
 const makeInstanceId = (backend: Backend["Service"]): Uint8Array => {
-  let counter = instanceCounters.get(backend.processId)
-  if (counter === undefined) instanceCounters.set(backend.processId, counter = { next: 0 })
+  const counter = instanceCounter(backend.processId)
   const instance = new Uint8Array(INSTANCE_ID_BYTES)
   instance.set(backend.processId.subarray(0, 16))
   new DataView(instance.buffer).setUint32(16, counter.next++)

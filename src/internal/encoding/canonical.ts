@@ -15,6 +15,7 @@ import * as Chunk from "effect/Chunk"
 import * as DateTime from "effect/DateTime"
 import * as Duration from "effect/Duration"
 import * as Exit from "effect/Exit"
+import { memoize } from "effect/Function"
 import * as HashMap from "effect/HashMap"
 import * as HashSet from "effect/HashSet"
 import * as Option from "effect/Option"
@@ -133,21 +134,14 @@ const childNodes = (ast: SchemaAST.AST): ReadonlyArray<SchemaAST.AST> => {
   }
 }
 
-const declaredCodecs = new WeakMap<SchemaAST.AST, ReadonlyArray<Codec>>()
-
 /** Returns the codecs of all declared types in a schema, such as `Schema.URL` or `Schema.instanceOf`. */
-const getDeclaredCodecs = (root: SchemaAST.AST): ReadonlyArray<Codec> => {
-  let codecs = declaredCodecs.get(root)
-  if (codecs === undefined) {
-    const nodes = new Set([root])
-    for (const node of nodes) {
-      if (nodes.size < MAX_SCHEMA_NODES) childNodes(node).forEach((child) => nodes.add(child))
-    }
-    codecs = [...nodes].filter(({ _tag }) => _tag === "Declaration").map((node) => getStrictCodec(Schema.make(node)))
-    declaredCodecs.set(root, codecs)
+const getDeclaredCodecs = memoize((root: SchemaAST.AST): ReadonlyArray<Codec> => {
+  const nodes = new Set([root])
+  for (const node of nodes) {
+    if (nodes.size < MAX_SCHEMA_NODES) childNodes(node).forEach((child) => nodes.add(child))
   }
-  return codecs
-}
+  return [...nodes].filter(({ _tag }) => _tag === "Declaration").map((node) => getStrictCodec(Schema.make(node)))
+})
 
 /**
  * Returns the canonical string of all or part of a value decoded by `schema`, or `undefined` if it has none (invariant

@@ -5,6 +5,7 @@
  * Malformed input is returned as a failure and never thrown.
  */
 import * as Cause from "effect/Cause"
+import { memoize } from "effect/Function"
 import * as Result from "effect/Result"
 import * as Schema from "effect/Schema"
 import type * as SchemaAST from "effect/SchemaAST"
@@ -83,42 +84,29 @@ export const roundTrip = (
 
 type AnySchema = Schema.Codec<any, any, never, never>
 
-const strictCodecs = new WeakMap<object, Codec>()
-const lenientCodecs = new WeakMap<object, Codec>()
-
 /** Returns the cached codec for a state schema. Encoding rejects excess properties, because they would be lost. */
-export const getStrictCodec = (schema: AnySchema): Codec => {
-  let codec = strictCodecs.get(schema)
-  if (codec === undefined) {
-    const json = Schema.toCodecJson(schema)
-    codec = {
-      encode: catchProblems(schema, Schema.encodeUnknownResult(json, { onExcessProperty: "error" })),
-      decode: catchProblems(schema, Schema.decodeUnknownResult(json))
-    }
-    strictCodecs.set(schema, codec)
+export const getStrictCodec = memoize((schema: AnySchema): Codec => {
+  const json = Schema.toCodecJson(schema)
+  return {
+    encode: catchProblems(schema, Schema.encodeUnknownResult(json, { onExcessProperty: "error" })),
+    decode: catchProblems(schema, Schema.decodeUnknownResult(json))
   }
-  return codec
-}
+})
 
 /**
  * Returns the cached codec for a message schema. Encoding drops excess properties, which is Effect's default. For a
  * union, it first tries the strict codec, so that a member that declares all of the value's properties is preferred.
  */
-export const getCodec = (schema: AnySchema): Codec => {
-  let codec = lenientCodecs.get(schema)
-  if (codec === undefined) {
-    const { decode, encode } = getStrictCodec(schema)
-    const encodeIgnoringExcess = catchProblems(schema, Schema.encodeUnknownResult(Schema.toCodecJson(schema)))
-    codec = {
-      encode: hasNoObjectUnions(schema.ast)
-        ? encodeIgnoringExcess
-        : (value) => Result.orElse(encode(value), () => encodeIgnoringExcess(value)),
-      decode
-    }
-    lenientCodecs.set(schema, codec)
+export const getCodec = memoize((schema: AnySchema): Codec => {
+  const { decode, encode } = getStrictCodec(schema)
+  const encodeIgnoringExcess = catchProblems(schema, Schema.encodeUnknownResult(Schema.toCodecJson(schema)))
+  return {
+    encode: hasNoObjectUnions(schema.ast)
+      ? encodeIgnoringExcess
+      : (value) => Result.orElse(encode(value), () => encodeIgnoringExcess(value)),
+    decode
   }
-  return codec
-}
+})
 
 const PRIMITIVE_TAGS: ReadonlySet<string> = new Set([
   "String",
@@ -153,19 +141,10 @@ export const formatSchemaDefect = (thrown: unknown): string =>
       : thrown
   )
 
-const validators = new WeakMap<object, (value: unknown) => Result.Result<unknown, CodecProblem>>()
-
 /** Returns a cached function that validates a value against a schema without encoding it. */
-export const getValidator = (
-  schema: AnySchema
-): (value: unknown) => Result.Result<unknown, CodecProblem> => {
-  let validate = validators.get(schema)
-  if (validate === undefined) {
-    validate = catchProblems(schema, Schema.decodeUnknownResult(Schema.toType(schema)))
-    validators.set(schema, validate)
-  }
-  return validate
-}
+export const getValidator = memoize((schema: AnySchema): (value: unknown) => Result.Result<unknown, CodecProblem> =>
+  catchProblems(schema, Schema.decodeUnknownResult(Schema.toType(schema)))
+)
 
 /**
  * Wraps `run` so that schema failures and exceptions become `CodecProblem`s. A schema runs application code, which can

@@ -5,6 +5,7 @@
  * A transformation can move a secret anywhere in its output. Its whole output is therefore secret, unless the
  * transformation is known to preserve positions, to rename fields, or to unwrap an `Option`.
  */
+import { memoize } from "effect/Function"
 import * as Option from "effect/Option"
 import * as Predicate from "effect/Predicate"
 import * as Redacted from "effect/Redacted"
@@ -87,25 +88,13 @@ const reachesSecret = (roots: ReadonlyArray<SchemaAST.AST>): boolean => {
   return false
 }
 
-const hasSecretCache = new WeakMap<SchemaAST.AST, boolean>()
-
 /** Returns whether values of a schema may contain a secret. */
-export const hasSecret = ({ ast }: Schema.Top): boolean => {
-  let found = hasSecretCache.get(ast)
-  if (found === undefined) hasSecretCache.set(ast, found = tryOr(() => reachesSecret([ast]), true))
-  return found
-}
+export const hasSecret = memoize(({ ast }: Schema.Top): boolean => tryOr(() => reachesSecret([ast]), true))
 
 /** Returns the mask of a schema's JSON form. `schema` is undefined for a message or action without a payload. */
 export const getMask = (schema: Schema.Top | undefined): Mask => schema === undefined ? UNKNOWN : getAstMask(schema.ast)
 
-const masks = new WeakMap<SchemaAST.AST, Mask>()
-
-const getAstMask = (ast: SchemaAST.AST): Mask => {
-  let mask = masks.get(ast)
-  if (mask === undefined) masks.set(ast, mask = tryOr(() => derive(ast, 0), SECRET))
-  return mask
-}
+const getAstMask = memoize((ast: SchemaAST.AST): Mask => tryOr(() => derive(ast, 0), SECRET))
 
 /** Returns the mask of a schema's data after the transformations in `links` have encoded it. */
 const derive = (

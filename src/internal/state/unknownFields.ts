@@ -10,6 +10,7 @@
  *    if the length is unchanged.
  * 3. Preserved fields never change the value that the schema decodes.
  */
+import { memoize } from "effect/Function"
 import * as Schema from "effect/Schema"
 import * as SchemaAST from "effect/SchemaAST"
 import { setOwnProperty } from "../encoding/msgpack.ts"
@@ -52,29 +53,23 @@ type JsonObject = Record<string, unknown>
 
 const noShape: SchemaShape = () => undefined
 
-const shapes = new WeakMap<SchemaAST.AST, SchemaShape>()
-
 /** Returns the shape of a schema's JSON form, which is computed on first use. */
 export const getSchemaShape = (schema: Schema.Codec<any, any, never, never>): SchemaShape => {
   let shape: SchemaShape | undefined
   return () => (shape ??= getAstShape(SchemaAST.toEncoded(Schema.toCodecJson(schema).ast)))()
 }
 
-const getAstShape = (ast: SchemaAST.AST): SchemaShape => {
-  let shape = shapes.get(ast)
-  if (shape !== undefined) return shape
+const getAstShape = memoize((ast: SchemaAST.AST): SchemaShape => {
   let resolved: ReturnType<SchemaShape>
   let isResolved = false
-  shape = () => {
+  return () => {
     if (!isResolved) {
       isResolved = true
       resolved = buildShape(ast)
     }
     return resolved
   }
-  shapes.set(ast, shape)
-  return shape
-}
+})
 
 const buildShape = (ast: SchemaAST.AST): ReturnType<SchemaShape> => {
   if (SchemaAST.isSuspend(ast)) return getAstShape(ast.thunk())()

@@ -8,6 +8,7 @@
  */
 import * as Cause from "effect/Cause"
 import * as Effect from "effect/Effect"
+import { memoizeIdempotent } from "effect/Function"
 import * as Logger from "effect/Logger"
 import * as Predicate from "effect/Predicate"
 import { sanitizeCause } from "../diagnostics/formatError.ts"
@@ -41,19 +42,10 @@ const withGuardedLoggers = (effect: Effect.Effect<void>): Effect.Effect<void> =>
     Effect.provideService(effect, Logger.CurrentLoggers, guardedLoggers(fiber.getRef(Logger.CurrentLoggers)))
   )
 
-const guardedCache = new WeakMap<Loggers, Loggers>()
-
 /** Returns wrappers of the loggers that never throw. */
-export const guardedLoggers = (loggers: Loggers): Loggers => {
-  let guarded = guardedCache.get(loggers)
-  if (guarded === undefined) {
-    guarded = new Set(Array.from(loggers, (logger) => Logger.make<unknown, void>((entry) => logSafely(logger, entry))))
-    guardedCache.set(loggers, guarded)
-    // Guarding an already guarded set returns the same set.
-    guardedCache.set(guarded, guarded)
-  }
-  return guarded
-}
+export const guardedLoggers = memoizeIdempotent((loggers: Loggers): Loggers =>
+  new Set(Array.from(loggers, (logger) => Logger.make<unknown, void>((entry) => logSafely(logger, entry))))
+)
 
 /** Passes an entry to a logger, and retries with strings if the logger throws (invariant 2). */
 export const logSafely = (logger: Logger.Logger<unknown, unknown>, entry: LogEntry): void => {

@@ -1,6 +1,7 @@
 /** Reference-counted resources that the components of one tenant layer share. */
 import * as Effect from "effect/Effect"
 import * as Equal from "effect/Equal"
+import { memoize } from "effect/Function"
 import * as Hash from "effect/Hash"
 import * as RcMap from "effect/RcMap"
 import * as Scope from "effect/Scope"
@@ -12,7 +13,9 @@ interface Request extends Equal.Equal {
   readonly create: Effect.Effect<unknown, never, Scope.Scope>
 }
 
-const maps = new WeakMap<TenantRuntime, RcMap.RcMap<Request, unknown>>()
+const getMap = memoize((_: TenantRuntime): RcMap.RcMap<Request, unknown> =>
+  Effect.runSync(Scope.provide(RcMap.make({ lookup: (request: Request) => request.create }), Scope.makeUnsafe()))
+)
 
 /**
  * Acquires the resource for `key` until the scope closes. The first user runs `create`, and the last user closes the
@@ -23,15 +26,11 @@ export const acquireShared = <A>(
   key: string | object,
   create: Effect.Effect<A, never, Scope.Scope>
 ): Effect.Effect<A, never, Scope.Scope> => {
-  if (!maps.has(tenant)) {
-    const make = RcMap.make({ lookup: (request: Request) => request.create })
-    maps.set(tenant, Effect.runSync(Scope.provide(make, Scope.makeUnsafe())))
-  }
   const request: Request = {
     key,
     create,
     [Equal.symbol]: (other) => (other as Request).key === key,
     [Hash.symbol]: () => typeof key === "string" ? Hash.string(key) : Hash.random(key)
   }
-  return RcMap.get(maps.get(tenant)!, request) as Effect.Effect<A, never, Scope.Scope>
+  return RcMap.get(getMap(tenant), request) as Effect.Effect<A, never, Scope.Scope>
 }

@@ -27,6 +27,7 @@ import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
 import type * as Fiber from "effect/Fiber"
+import { memoize } from "effect/Function"
 import { type CommitRequest, type DriverTransaction, TRANSACTION_LIMIT_MILLIS } from "../../Backend.ts"
 import type { BackendError } from "../../BackendError.ts"
 import { speculationConflictError } from "../backend/shared/speculation.ts"
@@ -80,13 +81,7 @@ export interface TransactionObserver<A> {
 }
 
 /** The next transaction number of each backend instance, keyed by its unique `processId`. */
-const transactionCounters = new WeakMap<object, { next: number }>()
-
-const nextTransactionNumber = (processId: Uint8Array): number => {
-  let counter = transactionCounters.get(processId)
-  if (counter === undefined) transactionCounters.set(processId, counter = { next: 0 })
-  return counter.next++
-}
+const transactionCounter = memoize((_processId: Uint8Array) => ({ next: 0 }))
 
 /** Returns a unique attempt id: process id (16 bytes), transaction number (4 bytes) and attempt number (2 bytes). */
 const makeAttemptId = (processId: Uint8Array, transactionNumber: number, attempts: number): Uint8Array => {
@@ -126,7 +121,7 @@ export const transactIn = <A, E>(
       marker,
       clock,
       isStrict: fiber.getRef(StrictMode),
-      transactionNumber: nextTransactionNumber(target.backend.processId),
+      transactionNumber: transactionCounter(target.backend.processId).next++,
       results: [],
       attempts: 0,
       startedMillis: 0,
@@ -313,7 +308,7 @@ export const runOnce = <A, E>(
 ): Effect.Effect<A, E | BackendError> =>
   Effect.uninterruptibleMask((restore) =>
     Effect.flatMap(Effect.all([Clock.currentTimeMillis, StrictMode]), ([timeMillis, isStrict]) => {
-      const id = makeAttemptId(target.backend.processId, nextTransactionNumber(target.backend.processId), 1)
+      const id = makeAttemptId(target.backend.processId, transactionCounter(target.backend.processId).next++, 1)
       const options = { keyspace: target, attemptId: id, attemptNumber: 1, timeMillis }
       const tx = new Attempt(driver, options)
       const attemptBody = provideAttempt(body, tx)

@@ -4,6 +4,7 @@ import type * as Context from "effect/Context"
 import * as DateTime from "effect/DateTime"
 import * as Duration from "effect/Duration"
 import * as Effect from "effect/Effect"
+import { memoize } from "effect/Function"
 import * as Result from "effect/Result"
 import * as Schedule from "effect/Schedule"
 import * as Schema from "effect/Schema"
@@ -287,14 +288,10 @@ export const elementToMapKey = (element: Tuple.Element): string => {
 const MAX_CACHED_TYPES = 200
 
 /** The cached `JobKeys`, by tenant prefix and type. */
-const keysCache = new WeakMap<Uint8Array, Map<string, JobKeys>>()
+const keysCache = memoize((_tenantPrefix: Uint8Array) => new Map<string, JobKeys>())
 
 export const getJobKeys = (tenantPrefix: Uint8Array, type: Tuple.Element): JobKeys => {
-  let byType = keysCache.get(tenantPrefix)
-  if (byType === undefined) {
-    byType = new Map()
-    keysCache.set(tenantPrefix, byType)
-  }
+  const byType = keysCache(tenantPrefix)
   const mapKey = elementToMapKey(type)
   let keys = byType.get(mapKey)
   if (keys === undefined) {

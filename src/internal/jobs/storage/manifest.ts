@@ -7,6 +7,7 @@
  * redact it.
  */
 import * as Effect from "effect/Effect"
+import { memoize } from "effect/Function"
 import * as Result from "effect/Result"
 import type { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"
@@ -44,20 +45,14 @@ const manifestCache = new ManifestCache()
 export const writeJobManifest = (model: JobTypeModel): Effect.Effect<void, never, Transaction> =>
   Effect.flatMap(CurrentAttempt, (tx) => mergeMask(tx, model))
 
-const hasSecretsCache = new WeakMap<JobTypeModel["mask"], boolean>()
-
-const hasSecrets = ({ mask }: JobTypeModel): boolean => {
-  let result = hasSecretsCache.get(mask)
-  if (result === undefined) hasSecretsCache.set(mask, result = marksSecret(mask()))
-  return result
-}
+const hasSecrets = memoize((mask: JobTypeModel["mask"]): boolean => marksSecret(mask()))
 
 /**
  * Updates the manifest if the type has redacted data. Producers call this because they may be newer than every worker,
  * or run before any worker does.
  */
 export const declareSecrets = (tx: Attempt, model: JobTypeModel): Effect.Effect<void> =>
-  hasSecrets(model) ? mergeMask(tx, model) : Effect.void
+  hasSecrets(model.mask) ? mergeMask(tx, model) : Effect.void
 
 /** Merges the model's redaction mask into the manifest. */
 const mergeMask = (tx: Attempt, model: JobTypeModel): Effect.Effect<void> => {

@@ -19,6 +19,7 @@
  *    is limited to one attempt.
  */
 import * as Effect from "effect/Effect"
+import { memoize } from "effect/Function"
 import type * as Tuple from "../../../Tuple.ts"
 import { type JobTypeModel, retryDelay } from "../definition/model.ts"
 import type { JobTypeRuntime } from "../maintenance/typeRuntime.ts"
@@ -152,11 +153,5 @@ export class PoisonIsolator {
   }
 }
 
-const isolators = new WeakMap<JobTypeRuntime["tenant"], PoisonIsolator>()
-
 /** Returns the tenant layer's isolator, creating it on first use. */
-export const getPoisonIsolator = ({ tenant }: JobTypeRuntime): PoisonIsolator => {
-  let isolator = isolators.get(tenant)
-  if (isolator === undefined) isolators.set(tenant, isolator = new PoisonIsolator())
-  return isolator
-}
+export const getPoisonIsolator = memoize((_: JobTypeRuntime["tenant"]) => new PoisonIsolator())

@@ -141,7 +141,7 @@ export class Worker<E> implements IsolationMember {
     this.#services = services
     this.#metrics = getJobMetrics(model.type)
     this.#clock = Context.get(services, Clock.Clock)
-    this.#isolator = getPoisonIsolator(runtime)
+    this.#isolator = getPoisonIsolator(runtime.tenant)
     // Limit prefetching. A prefetched job counts towards limits that are shared with other processes, so a type with
     // such limits does not prefetch. A prefetched job also loses an attempt if this process crashes, so a type with
     // `maxAttempts` prefetches at most one job per handler.

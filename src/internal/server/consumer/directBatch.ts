@@ -22,6 +22,7 @@ import type * as Context from "effect/Context"
 import * as Deferred from "effect/Deferred"
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
+import { memoize } from "effect/Function"
 import type { BackendError } from "../../../BackendError.ts"
 import type { Transaction } from "../../../Transaction.ts"
 import { isInstanceOf } from "../../diagnostics/formatValue.ts"
@@ -85,38 +86,31 @@ interface WaitList {
   drain: { readonly head: string; readonly checks: number; readonly headChecks: number } | undefined
 }
 
-const inlineLists = new WeakMap<ServerInstance, WaitList>()
-const outOfBandLists = new WeakMap<ServerInstance, WaitList>()
+const waitListsOf = (isInline: boolean) =>
+  memoize((server: ServerInstance): WaitList => ({
+    server,
+    isInline,
+    senders: new Set(),
+    hasBatch: false,
+    batchLimit: MAX_BATCH_MESSAGES,
+    queuedCalls: 0,
+    drain: undefined
+  }))
 
-const getWaitList = (server: ServerInstance, isInline: boolean): WaitList => {
-  const lists = isInline ? inlineLists : outOfBandLists
-  let list = lists.get(server)
-  if (list === undefined) {
-    list = {
-      server,
-      isInline,
-      senders: new Set(),
-      hasBatch: false,
-      batchLimit: MAX_BATCH_MESSAGES,
-      queuedCalls: 0,
-      drain: undefined
-    }
-    lists.set(server, list)
-  }
-  return list
-}
+const inlineList = waitListsOf(true)
+const outOfBandList = waitListsOf(false)
 
 const waitsForDrain = ({ queuedCalls, senders, server }: WaitList): boolean =>
   !server.options.isAdaptive && senders.size + queuedCalls >= MANY_CALLS
 
 /** Returns whether a call is enqueued without an inline attempt. A host at `maxActions` starts no handler. */
 export const skipsInline = (server: ServerInstance): boolean =>
-  server.hasBacklog && !waitsForDrain(getWaitList(server, true)) || server.host?.actionLimit.isReached() === true
+  server.hasBacklog && !waitsForDrain(inlineList(server)) || server.host?.actionLimit.isReached() === true
 
 /** Runs a call that was enqueued instead of running inline (invariant 5). */
 export const countAsQueued = <A, E>(server: ServerInstance, call: Effect.Effect<A, E>): Effect.Effect<A, E> =>
   server.options.isAdaptive ? call : withFinalizer((setFinalizer) => {
-    const list = getWaitList(server, true)
+    const list = inlineList(server)
     list.queuedCalls++
     setFinalizer(() => void list.queuedCalls--)
     return call
@@ -129,7 +123,7 @@ export const sendDirect = (
   isInline: boolean
 ): Effect.Effect<MessageProgress, DirectFailure | QueueFull> =>
   withFinalizer((setFinalizer, { context }): Effect.Effect<MessageProgress, DirectFailure | QueueFull> => {
-    const list = getWaitList(server, isInline)
+    const list = isInline ? inlineList(server) : outOfBandList(server)
     const [length, limit] = [list.senders.size, server.definition.maxQueueLength]
     if (length >= limit) return Effect.fail(new QueueFull({ ...serverIdentity(server), length, limit }))
     const sender: Sender = {

@@ -7,6 +7,7 @@
  */
 import * as Deferred from "effect/Deferred"
 import * as Effect from "effect/Effect"
+import { memoize } from "effect/Function"
 import * as Option from "effect/Option"
 import * as Result from "effect/Result"
 import { formatValue } from "../../diagnostics/formatValue.ts"
@@ -43,14 +44,11 @@ import { shutDown } from "./shutdown.ts"
 
 const NO_SEND_METADATA: SendMetadata = { trace: undefined, millis: 0 }
 
-const messageIds = new WeakMap<TenantRuntime, { readonly prefix: string; next: number }>()
+const messageIds = memoize((tenant: TenantRuntime) => ({ prefix: Bytes.toHex(tenant.instance), next: 0 }))
 
 /** Returns the id of a direct message: the id of the tenant layer, followed by a sequence number. */
 const nextMessageId = (tenant: TenantRuntime): string => {
-  let ids = messageIds.get(tenant)
-  if (ids === undefined) {
-    messageIds.set(tenant, ids = { prefix: Bytes.toHex(tenant.instance, tenant.instance.length), next: 0 })
-  }
+  const ids = messageIds(tenant)
   return ids.prefix + (ids.next++).toString(16)
 }
 

@@ -21,6 +21,7 @@
  */
 import * as Effect from "effect/Effect"
 import * as Fiber from "effect/Fiber"
+import { memoize } from "effect/Function"
 import * as Result from "effect/Result"
 import * as Semaphore from "effect/Semaphore"
 import type { KeyValue } from "../../../Backend.ts"
@@ -116,14 +117,8 @@ export class Membership {
     this.#versionKey = Tuple.pack(["m"], libraryPrefix(tenant.prefix))
   }
 
-  static #byTenant = new WeakMap<object, Membership>()
-
   /** Returns the tenant layer's membership, creating it on first use. */
-  static of(tenant: TenantRuntime): Membership {
-    let membership = Membership.#byTenant.get(tenant)
-    if (membership === undefined) Membership.#byTenant.set(tenant, membership = new Membership(tenant))
-    return membership
-  }
+  static readonly of = memoize((tenant: TenantRuntime): Membership => new Membership(tenant))
 
   /**
    * Registers this layer as a host of a definition. `onChange` is called when the definition's live hosts change, when

@@ -2,6 +2,7 @@
  * Maps durable actions to job types: one type per tag, with the options that the action declares. A version of the
  * application that does not declare a tag leaves its jobs to a version that does.
  */
+import { memoize } from "effect/Function"
 import * as Result from "effect/Result"
 import * as Schema from "effect/Schema"
 import { type Codec, getCodec } from "../../encoding/codec.ts"
@@ -51,18 +52,11 @@ const makeActionJobModel = (name: string, action: Action): Jobs.JobTypeModel => 
   onEnded: advanceOutbox(name, action.tag)
 })
 
-const models = new WeakMap<Definition, ReadonlyMap<string, Jobs.JobTypeModel>>()
-
 /** Returns the job type of each durable action of a definition, by tag. */
-export const getActionJobModels = (definition: Definition): ReadonlyMap<string, Jobs.JobTypeModel> => {
-  let byTag = models.get(definition)
-  if (byTag === undefined) {
-    const durable = [...definition.actions.values()].filter((action) => action.durable !== undefined)
-    byTag = new Map(durable.map((action) => [action.tag, makeActionJobModel(definition.name, action)]))
-    models.set(definition, byTag)
-  }
-  return byTag
-}
+export const getActionJobModels = memoize((definition: Definition): ReadonlyMap<string, Jobs.JobTypeModel> => {
+  const durable = [...definition.actions.values()].filter((action) => action.durable !== undefined)
+  return new Map(durable.map((action) => [action.tag, makeActionJobModel(definition.name, action)]))
+})
 
 /** Returns the job type of a tag. If this version does not declare the tag, the type's codec always fails. */
 export const getActionJobModel = (definition: Definition, tag: string): Jobs.JobTypeModel => {

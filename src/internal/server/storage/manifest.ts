@@ -15,6 +15,7 @@
  *    exists.
  */
 import * as Effect from "effect/Effect"
+import { memoize } from "effect/Function"
 import * as Result from "effect/Result"
 import * as Tuple from "../../../Tuple.ts"
 import { packValue, unpackValue } from "../../encoding/codec.ts"
@@ -126,29 +127,19 @@ const decodeMessage = (data: unknown): MessageManifest | undefined => {
   }
 }
 
-const manifests = new WeakMap<Definition, ServerManifest>()
-
 /** Builds the manifest of a definition. The result is cached. */
-const buildManifest = (definition: Definition): ServerManifest => {
-  let manifest = manifests.get(definition)
-  if (manifest === undefined) {
-    const { previousVersions, hosted, messages, state } = definition
-    manifest = {
-      hosted,
-      messages: Array.from(messages.values(), ({ kind, locks, payload, tag }) => ({
-        tag,
-        kind,
-        locks,
-        hasPayload: payload !== undefined,
-        mask: getMask(payload),
-        description: kind === "cast" && payload !== undefined ? describeSchema(payload) : undefined
-      })),
-      states: [...previousVersions.map(({ schema }) => schema), state].map(getMask)
-    }
-    manifests.set(definition, manifest)
-  }
-  return manifest
-}
+const buildManifest = memoize(({ hosted, messages, previousVersions, state }: Definition): ServerManifest => ({
+  hosted,
+  messages: Array.from(messages.values(), ({ kind, locks, payload, tag }) => ({
+    tag,
+    kind,
+    locks,
+    hasPayload: payload !== undefined,
+    mask: getMask(payload),
+    description: kind === "cast" && payload !== undefined ? describeSchema(payload) : undefined
+  })),
+  states: [...previousVersions.map(({ schema }) => schema), state].map(getMask)
+}))
 
 /**
  * Merges the messages of two manifests. Each message of `current` gains the redactions that `other` has for the same
@@ -187,17 +178,10 @@ export const writeManifest = (tx: Attempt, definition: Definition): Effect.Effec
 
 const declaredSecrets = new ManifestCache()
 
-const secretPayloads = new WeakMap<Definition, boolean>()
-
 /** Returns whether any message payload of a definition can contain a secret. */
-export const hasSecretPayloads = (definition: Definition): boolean => {
-  let hasSecrets = secretPayloads.get(definition)
-  if (hasSecrets === undefined) {
-    hasSecrets = [...definition.messages.values()].some(({ payload }) => payload !== undefined && hasSecret(payload))
-    secretPayloads.set(definition, hasSecrets)
-  }
-  return hasSecrets
-}
+export const hasSecretPayloads = memoize(({ messages }: Definition): boolean =>
+  [...messages.values()].some(({ payload }) => payload !== undefined && hasSecret(payload))
+)
 
 /** Adds a sender's secrets to the manifest. Runs in the transaction that stores its message (invariant 3). */
 export const declareSecrets = (tx: Attempt, definition: Definition): Effect.Effect<void> =>
