@@ -17,7 +17,6 @@ import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import type { Transaction } from "../../../Transaction.ts"
 import * as Envelopes from "../../queue/envelope.ts"
-import { formatStamp } from "../../queue/ids.ts"
 import * as Queue from "../../queue/queue.ts"
 import { allReads } from "../../runtime/eager.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
@@ -36,7 +35,7 @@ import { idempotencyPrefetchKeys } from "../idempotency/deduplicate.ts"
 import { applyMessages } from "../pipeline/apply.ts"
 import { finishTransaction } from "../pipeline/finish.ts"
 import type { Delivery } from "../pipeline/model.ts"
-import { type NewDeadLetter, writeDeadLetter } from "../recovery/requeue.ts"
+import { deadLetterItem } from "../recovery/attempts.ts"
 import type { ServerHeader } from "../storage/header.ts"
 import { acceptTimerMessage, fireDueTimers } from "../timers/fire.ts"
 import { type BatchResult, type ConsumerState, millisUntilNextTimer } from "./consumerState.ts"
@@ -189,7 +188,7 @@ const processItems = Effect.fnUntracedEager(function*(
   const lastItem = items[count - 1]!
   Queue.take(tx, server.keys, items.slice(0, count))
   const deadLetter = batch.applied.at(-1)!.outcome === "tooManyKeys"
-    ? yield* deadLetterItem(server, tx, lastItem, envelopeAt(count - 1), formatTooManyKeys(server))
+    ? yield* deadLetterItem(server, tx, lastItem, formatTooManyKeys(server))
     : undefined
   const { acquired, applied } = yield* finishTransaction(batch)
   const isDrained = head.isEnd && count === head.items.length
@@ -200,19 +199,6 @@ const processItems = Effect.fnUntracedEager(function*(
 
 const formatTooManyKeys = ({ definition: { maxIdempotencyKeys } }: ServerInstance): string =>
   `the server already has ${maxIdempotencyKeys} idempotency keys. Send the message again later, or shorten idempotencyRetention`
-
-/** Dead-letters a dequeued message without a delivery attempt, regardless of `deadLetterThreshold`. */
-const deadLetterItem = (
-  server: ServerInstance,
-  tx: Attempt,
-  item: Queue.Item,
-  envelope: DecodedEnvelope,
-  cause: string
-): Effect.Effect<NewDeadLetter> => {
-  const id = Result.getOrUndefined(envelope)?.id ?? formatStamp(item.stamp)
-  const deadLetter = { id, message: Envelopes.withId(item.message, id), attempts: item.attempts, cause }
-  return Effect.as(writeDeadLetter(tx, server.keys, deadLetter), deadLetter)
-}
 
 /** Handles an undecodable message at the head of the queue (invariant 5). */
 const handleUndecodable = Effect.fnUntraced(function*(
@@ -225,7 +211,7 @@ const handleUndecodable = Effect.fnUntraced(function*(
   const item = consumer.items[0]!
   if (undecodable.isInvalid === true) {
     Queue.take(tx, server.keys, [item])
-    return { _tag: "Continue", deadLetter: yield* deadLetterItem(server, tx, item, envelope, undecodable.problem) }
+    return { _tag: "Continue", deadLetter: yield* deadLetterItem(server, tx, item, undecodable.problem) }
   }
   const pauseMillis = undecodable.mayBeOtherVersion ? yield* nextPauseMillis(server, tx, consumer, item) : 0
   if (pauseMillis > 0) {

@@ -8,7 +8,6 @@
  *    only after `MIN_HIT_STREAK` consecutive hits.
  */
 import * as Effect from "effect/Effect"
-import * as Result from "effect/Result"
 import * as Bytes from "../../encoding/bytes.ts"
 import * as Queue from "../../queue/queue.ts"
 import { allReads } from "../../runtime/eager.ts"
@@ -33,7 +32,7 @@ export const readHeaderAndQueueHead = (server: ServerInstance, tx: Attempt): Eff
     speculate(tx, keys.allItems, undefined)
   }
   return Effect.mapEager(read(), (result) => {
-    const header = result[0] && Result.getOrUndefined(Header.decode(result[0]))
+    const header = Header.tryDecode(result[0])
     const isHit = tx.maySpeculate && header?.version === cache.version && header.lock === undefined &&
       result[1].length === 0
     if (isHit) hitStreaks.set(server, { hits: (streak?.hits ?? 0) + 1, header })

@@ -10,7 +10,6 @@ import * as Option from "effect/Option"
 import * as Schedule from "effect/Schedule"
 import type { BackendError } from "../../../BackendError.ts"
 import type { Transaction } from "../../../Transaction.ts"
-import { equalsBytes } from "../../../Tuple.ts"
 import { formatCause } from "../../diagnostics/formatError.ts"
 import { logError, logWarning } from "../../telemetry/logging.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
@@ -39,8 +38,8 @@ import { applyMessages, makeProgress } from "../pipeline/apply.ts"
 import { finishTransaction } from "../pipeline/finish.ts"
 import type { AcquiredLock, AppliedMessage, BatchProgress, Delivery } from "../pipeline/model.ts"
 import { isCausedByMessage } from "../recovery/attempts.ts"
-import { clearLockedMessage, type NewDeadLetter, requeue } from "../recovery/requeue.ts"
-import type { ServerLock } from "../storage/header.ts"
+import { clearLockedMessage, endLock, type NewDeadLetter } from "../recovery/requeue.ts"
+import { holdsLock, type ServerLock } from "../storage/header.ts"
 import { writeHeader } from "../storage/state.ts"
 
 /** Maximum number of reruns of a locked handler whose changes overlap with concurrent changes to the state. */
@@ -191,21 +190,12 @@ const releaseBody = Effect.fnUntraced(function*(
   if (headerBytes === undefined) return { _tag: "Finished", result: { _tag: "Killed" } }
   const header = yield* decodeHeaderOrUnreadable(headerBytes)
   const fenced = { _tag: "Fenced", requeued: lock.attempts !== undefined } as const
-  if (header.lock === undefined || !equalsBytes(header.lock.token, lock.token)) {
-    return { _tag: "Finished", result: fenced }
-  }
+  if (!holdsLock(header, lock)) return { _tag: "Finished", result: fenced }
   /** Releases the lock and requeues its message. With a `cause`, this counts as a failed delivery attempt. */
   const releaseAndRequeue = (result: LockedSectionResult, cause?: string): Effect.Effect<ReleaseResult> => {
     notifyUnlocked(server, tx)
-    writeHeader(tx, keys, { ...header, lock: undefined })
-    if (lock.attempts === undefined) return Effect.succeed({ _tag: "Finished", result })
-    const requeueOptions = cause === undefined
-      ? { attempts: lock.attempts, threshold: Infinity, cause: "" }
-      : { attempts: lock.attempts + 1, threshold: options.deadLetterThreshold, cause }
-    return Effect.map(
-      requeue(tx, keys, lock.token, requeueOptions),
-      (deadLetter) => ({ _tag: "Finished", result, deadLetter })
-    )
+    const ended = endLock(tx, keys, header, options.deadLetterThreshold, cause)
+    return Effect.map(ended, (deadLetter) => ({ _tag: "Finished", result, deadLetter }))
   }
   if (Exit.isFailure(run.exit) && !Cause.hasFails(run.exit.cause)) {
     const { cause } = run.exit
@@ -221,7 +211,7 @@ const releaseBody = Effect.fnUntraced(function*(
   const outcome = yield* mergeOutcome(server, input, run, loaded)
   if (outcome === undefined) {
     if (run.isLast) return yield* releaseAndRequeue(fenced, RERUNS_EXHAUSTED_CAUSE)
-    writeHeader(tx, keys, { ...header, lock: { ...header.lock, millis: tx.timeMillis } })
+    writeHeader(tx, keys, { ...header, lock: { ...header.lock!, millis: tx.timeMillis } })
     return { _tag: "Rerun", state: loaded.state, version: header.version }
   }
   const delivery = { input, data: undefined, seed: lock.millis + 1, run: outcome }

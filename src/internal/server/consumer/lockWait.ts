@@ -4,7 +4,6 @@
  */
 import * as Effect from "effect/Effect"
 import * as Fiber from "effect/Fiber"
-import * as Result from "effect/Result"
 import { equalsBytes } from "../../../Tuple.ts"
 import { ChangeTimer, monotonicTimeMillis } from "../../runtime/clock.ts"
 import { withFinalizer } from "../../runtime/withFinalizer.ts"
@@ -12,12 +11,10 @@ import { logWarning } from "../../telemetry/logging.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { withAttempt } from "../../transaction/service.ts"
-import { signalKey } from "../../transaction/watch.ts"
 import type { ServerInstance } from "../dispatch/instance.ts"
 import { reportDeadLetter } from "../recovery/attempts.ts"
-import { LOCK_BROKEN_CAUSE, type NewDeadLetter, requeue } from "../recovery/requeue.ts"
-import { decode, type ServerHeader, type ServerLock } from "../storage/header.ts"
-import { writeHeader } from "../storage/state.ts"
+import { endLock, LOCK_BROKEN_CAUSE } from "../recovery/requeue.ts"
+import { holdsLock, type ServerHeader, type ServerLock, tryDecode } from "../storage/header.ts"
 import { type BatchResult, type ConsumerState, millisUntilNextTimer } from "./consumerState.ts"
 
 /**
@@ -40,7 +37,7 @@ export const awaitOrBreakLock = (
       const dueMillis = Math.min(remainingMillis, millisUntilNextTimer(consumer, tx.timeMillis))
       return Effect.succeed({ _tag: "Idle", dueMillis })
     }
-    return Effect.map(breakLock(server, tx, header, lock), (deadLetter) => ({ _tag: "Continue", deadLetter }))
+    return Effect.map(breakLock(server, tx, header), (deadLetter) => ({ _tag: "Continue", deadLetter }))
   })
 
 /** The lock whose locked handler each server instance is running. */
@@ -61,14 +58,14 @@ export const awaitOwnExpiry = (server: ServerInstance, lock: ServerLock): Effect
 export const breakOwnLock = (server: ServerInstance, lock: ServerLock): Effect.Effect<void> => {
   const body = withAttempt((tx) =>
     Effect.flatMap(tx.get(server.keys.header), (bytes) => {
-      const header = bytes && Result.getOrUndefined(decode(bytes))
-      if (header?.lock === undefined || !equalsBytes(header.lock.token, lock.token)) return Effect.undefined
+      const header = tryDecode(bytes)
+      if (!holdsLock(header, lock)) return Effect.undefined
       server.keys.notify(tx)
-      return breakLock(server, tx, header, lock)
+      return breakLock(server, tx, header)
     })
   )
   return Effect.matchEffect(transact(server.tenant, body), {
-    onSuccess: (deadLetter) => deadLetter === undefined ? Effect.void : reportDeadLetter(server, deadLetter),
+    onSuccess: (deadLetter) => reportDeadLetter(server, deadLetter),
     onFailure: (error) => logWarning(`${server.name}: could not break the expired lock of "${lock.tag}"`, error)
   })
 }
@@ -90,19 +87,8 @@ export const runWhileLocked = (
       )
   )
 
-/** Writes the header without the lock, and requeues the locked message if one is stored. */
-const breakLock = (
-  server: ServerInstance,
-  tx: Attempt,
-  header: ServerHeader,
-  { attempts, token }: ServerLock
-): Effect.Effect<NewDeadLetter | undefined> => {
-  signalKey(server.tenant, tx, server.keys.header)
-  writeHeader(tx, server.keys, { ...header, lock: undefined })
-  if (attempts === undefined) return Effect.undefined
-  const threshold = server.options.deadLetterThreshold
-  return requeue(tx, server.keys, token, { attempts: attempts + 1, threshold, cause: LOCK_BROKEN_CAUSE })
-}
+const breakLock = ({ keys, options }: ServerInstance, tx: Attempt, header: ServerHeader) =>
+  endLock(tx, keys, header, options.deadLetterThreshold, LOCK_BROKEN_CAUSE)
 
 /**
  * Returns the time until the lock expires. The `lockTimeout` counts from the lock's stored timestamp or from when this

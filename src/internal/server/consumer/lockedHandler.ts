@@ -22,9 +22,7 @@
 import * as Cause from "effect/Cause"
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
-import * as Result from "effect/Result"
 import type { BackendError } from "../../../BackendError.ts"
-import { equalsBytes } from "../../../Tuple.ts"
 import { retryUntilSuccess } from "../../runtime/backgroundLoop.ts"
 import { logWarning } from "../../telemetry/logging.ts"
 import { parentOption, traced } from "../../telemetry/tracing.ts"
@@ -77,7 +75,7 @@ const runSection = Effect.fnUntraced(function*(server: ServerInstance, acquired:
     if (result._tag === "Crashed" && findQueueFull(result.cause) === undefined) {
       record(server, server.metrics.outcome("crash"), 1)
     }
-    if (deadLetter !== undefined) yield* reportDeadLetter(server, deadLetter)
+    yield* reportDeadLetter(server, deadLetter)
     if (applied !== undefined) {
       const actions = { id: acquired.input.id, span: undefined, requests: applied.actions.ordinary }
       yield* runActions(server, actions, applied.state)
@@ -120,17 +118,8 @@ const runHandler = (
 }
 
 /** Completes when the header no longer contains the lock's token. */
-const awaitLockLoss = (server: ServerInstance, { token }: ServerLock): Effect.Effect<void> => {
-  const lockLoss = waitUntil(
-    server.tenant,
-    server.keys.header,
-    (tx) =>
-      Effect.map(tx.get(server.keys.header), (bytes) => {
-        const header = bytes === undefined ? undefined : Result.getOrUndefined(Header.decode(bytes))
-        return header?.lock !== undefined && equalsBytes(header.lock.token, token) ? undefined : "lost"
-      })
-  )
-  return Effect.asVoid(
-    retryUntilSuccess({ component: "consumer", name: `${server.name}: watching the lock` }, lockLoss)
-  )
+const awaitLockLoss = ({ keys, name, tenant }: ServerInstance, lock: ServerLock): Effect.Effect<void> => {
+  const isLost = (bytes: Uint8Array | undefined) => Header.holdsLock(Header.tryDecode(bytes), lock) ? undefined : true
+  const lockLoss = waitUntil(tenant, keys.header, (tx) => Effect.map(tx.get(keys.header), isLost))
+  return Effect.asVoid(retryUntilSuccess({ component: "consumer", name: `${name}: watching the lock` }, lockLoss))
 }

@@ -94,10 +94,7 @@ export const runTurn = <E = never>(
     (batch): Effect.Effect<BatchResult, BackendError | UnreadableState | E> => {
       switch (batch._tag) {
         case "Continue":
-          return Effect.as(
-            batch.deadLetter === undefined ? Effect.void : reportDeadLetter(server, batch.deadLetter),
-            batch
-          )
+          return Effect.as(reportDeadLetter(server, batch.deadLetter), batch)
         case "Idle":
           return Effect.as(logUndecodableOnce(server, consumer, batch), batch)
         case "Processed":

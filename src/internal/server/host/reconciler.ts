@@ -17,7 +17,6 @@
 import * as Clock from "effect/Clock"
 import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
-import * as Result from "effect/Result"
 import * as Schedule from "effect/Schedule"
 import type { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"
@@ -113,7 +112,7 @@ const reconcileServer = Effect.fnUntraced(function*(tx: Attempt, { name, tuid }:
     readFirstTimer(tx, keys)
   ], { concurrency: "unbounded" })
   if (readyMarker !== undefined) return
-  if (item !== undefined || hasLockedMessage(header)) return markReady(tx, keys.ref)
+  if (item !== undefined || Header.countLockedMessages(Header.tryDecode(header)) > 0) return markReady(tx, keys.ref)
   if (timer === undefined) return
   const alarmMillis = decodeAlarm(yield* tx.get(keys.alarm, true))
   const alarmKey = keys.ref.indexes.alarmKey(alarmMillis ?? 0, tuid)
@@ -121,15 +120,6 @@ const reconcileServer = Effect.fnUntraced(function*(tx: Attempt, { name, tuid }:
     (yield* tx.get(alarmKey, true)) !== undefined
   if (!hasAlarm) fireAlarm(tx, keys, alarmKey)
 })
-
-/**
- * Returns whether the server is locked and the lock's message is stored for requeuing. An out-of-band message is never
- * stored.
- */
-const hasLockedMessage = (bytes: Uint8Array | undefined): boolean => {
-  const header = bytes === undefined ? undefined : Result.getOrUndefined(Header.decode(bytes))
-  return header !== undefined && Header.countLockedMessages(header) > 0
-}
 
 /**
  * Finds skewed alarms and marks their servers ready. It runs two backward scans of the alarm index. The first starts at

@@ -12,14 +12,14 @@ import * as Result from "effect/Result"
 import * as Tracer from "effect/Tracer"
 import type { BackendError } from "../../../BackendError.ts"
 import { sanitizeText } from "../../diagnostics/sanitize.ts"
-import { getCodec } from "../../encoding/codec.ts"
 import * as Envelopes from "../../queue/envelope.ts"
 import { formatStamp } from "../../queue/ids.ts"
 import * as Queue from "../../queue/queue.ts"
 import { logError, logWarning } from "../../telemetry/logging.ts"
 import { parentOption, traced } from "../../telemetry/tracing.ts"
+import type { Attempt } from "../../transaction/attempt.ts"
 import { transact } from "../../transaction/retryLoop.ts"
-import { CurrentAttempt } from "../../transaction/service.ts"
+import { CurrentAttempt, withAttempt } from "../../transaction/service.ts"
 import { runAfterCommit } from "../dispatch/actions.ts"
 import type { ServerInstance } from "../dispatch/instance.ts"
 import { decodeIncoming, makeHandlerContext } from "../dispatch/invoke.ts"
@@ -48,26 +48,27 @@ export const recordDeliveryFailure = (
   item: Queue.Item,
   cause: string
 ): Effect.Effect<void, BackendError> => {
-  const run = Effect.flatMap(CurrentAttempt, (tx): Effect.Effect<NewDeadLetter | undefined> => {
-    return Effect.flatMap(Queue.recordFailedAttempt(tx, item), (counted) => {
-      if (!counted) return Effect.undefined
-      const attempts = item.attempts + 1
-      if (attempts < server.options.deadLetterThreshold) return Effect.undefined
-      const id = Result.getOrUndefined(Envelopes.decode(item.message))?.id ?? formatStamp(item.stamp)
-      const deadLetter = {
-        id,
-        message: Envelopes.withId(item.message, id),
-        attempts,
-        cause: sanitizeText(cause)
-      }
+  const attempts = item.attempts + 1
+  const run = withAttempt((tx) =>
+    Effect.flatMap(Queue.recordFailedAttempt(tx, item), (isCounted): Effect.Effect<NewDeadLetter | undefined> => {
+      if (!isCounted || attempts < server.options.deadLetterThreshold) return Effect.undefined
       Queue.take(tx, server.keys, [item])
-      return Effect.as(writeDeadLetter(tx, server.keys, deadLetter), deadLetter)
+      return deadLetterItem(server, tx, { ...item, attempts }, sanitizeText(cause))
     })
-  })
-  return Effect.flatMap(
-    transact(server.tenant, run),
-    (deadLetter) => deadLetter === undefined ? Effect.void : reportDeadLetter(server, deadLetter)
   )
+  return Effect.flatMap(transact(server.tenant, run), (deadLetter) => reportDeadLetter(server, deadLetter))
+}
+
+/** Dead-letters a message that this transaction has dequeued. */
+export const deadLetterItem = (
+  server: ServerInstance,
+  tx: Attempt,
+  { attempts, message, stamp }: Queue.Item,
+  cause: string
+): Effect.Effect<NewDeadLetter> => {
+  const id = Result.getOrUndefined(Envelopes.decode(message))?.id ?? formatStamp(stamp)
+  const deadLetter = { id, message: Envelopes.withId(message, id), attempts, cause }
+  return Effect.as(writeDeadLetter(tx, server.keys, deadLetter), deadLetter)
 }
 
 /** Writes a dead letter for a message that was never enqueued. */
@@ -84,8 +85,12 @@ export const deadLetterUnqueued = (
     })
   )
 
-/** Logs and counts a dead letter, and runs the server's dead-letter handler, if it has one. */
-export const reportDeadLetter = (server: ServerInstance, deadLetter: NewDeadLetter): Effect.Effect<void> => {
+/** Logs and counts a dead letter, if there is one, and runs the server's dead-letter handler, if it has one. */
+export const reportDeadLetter = (
+  server: ServerInstance,
+  deadLetter: NewDeadLetter | undefined
+): Effect.Effect<void> => {
+  if (deadLetter === undefined) return Effect.void
   const envelope = Result.getOrUndefined(Envelopes.decode(deadLetter.message))
   const tag = envelope?.tag ?? "an undecodable message"
   record(server, server.metrics.deadLetters, 1)
@@ -142,8 +147,6 @@ const makeDeadLetterContext = (
   return {
     ...makeHandlerContext(server, input),
     kind: input.message.kind,
-    payload: input.message.payload === undefined
-      ? undefined
-      : Result.getOrUndefined(getCodec(input.message.payload).decode(envelope!.payload))
+    payload: input.payload
   }
 }

@@ -4,28 +4,12 @@
  */
 import * as Effect from "effect/Effect"
 import * as Option from "effect/Option"
-import * as Result from "effect/Result"
 import type { Transaction } from "../../../Transaction.ts"
 import type * as Tuple from "../../../Tuple.ts"
-import type { Attempt } from "../../transaction/attempt.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
-import { signalKey } from "../../transaction/watch.ts"
 import * as Header from "../storage/header.ts"
-import { ServerKeys } from "../storage/layout.ts"
-import { writeHeader } from "../storage/state.ts"
-import { LOCK_BROKEN_CAUSE, requeue } from "./requeue.ts"
-
-/** The parts of a definition that are needed to locate and notify a server. */
-interface DefinitionInfo {
-  readonly name: string
-  readonly hosted: boolean
-}
-
-const readHeader = (tx: Attempt, keys: ServerKeys): Effect.Effect<Header.ServerHeader | undefined> =>
-  Effect.map(
-    tx.get(keys.header),
-    (bytes) => bytes === undefined ? undefined : Result.getOrUndefined(Header.decode(bytes))
-  )
+import { type DefinitionInfo, ServerKeys } from "../storage/layout.ts"
+import { endLock, LOCK_BROKEN_CAUSE } from "./requeue.ts"
 
 /** Returns the lock of a server, if it is held. */
 export const lock = (
@@ -34,25 +18,18 @@ export const lock = (
 ): Effect.Effect<Option.Option<Header.ServerLock>, never, Transaction> =>
   Effect.flatMap(CurrentAttempt, (tx) =>
     Effect.map(
-      readHeader(tx, new ServerKeys(tx.prefix, tuid, definition)),
-      (header) => Option.fromUndefinedOr(header?.lock)
+      tx.get(new ServerKeys(tx.prefix, tuid, definition).header),
+      (bytes) => Option.fromUndefinedOr(Header.tryDecode(bytes)?.lock)
     ))
 
 /** Breaks the lock of a server. Returns whether the lock was held. */
 export const unlock = (definition: DefinitionInfo, tuid: Tuple.Tuple): Effect.Effect<boolean, never, Transaction> =>
   Effect.flatMap(CurrentAttempt, (tx) => {
     const keys = new ServerKeys(tx.prefix, tuid, definition)
-    return Effect.flatMap(readHeader(tx, keys), (header) => {
+    return Effect.flatMap(tx.get(keys.header), (bytes) => {
+      const header = Header.tryDecode(bytes)
       if (header?.lock === undefined) return Effect.succeed(false)
-      const { attempts, token } = header.lock
-      writeHeader(tx, keys, { ...header, lock: undefined })
-      signalKey(tx.keyspace, tx, keys.header)
       keys.notify(tx)
-      return attempts === undefined
-        ? Effect.succeed(true)
-        : Effect.as(
-          requeue(tx, keys, token, { attempts: attempts + 1, threshold: Infinity, cause: LOCK_BROKEN_CAUSE }),
-          true
-        )
+      return Effect.as(endLock(tx, keys, header, Infinity, LOCK_BROKEN_CAUSE), true)
     })
   })

@@ -13,10 +13,13 @@ import * as Envelopes from "../../queue/envelope.ts"
 import * as Queue from "../../queue/queue.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import * as Chunks from "../../transaction/chunks.ts"
+import { signalKey } from "../../transaction/watch.ts"
 import * as Replies from "../client/replyCodec.ts"
 import { replyIfWaiting } from "../client/replyDelivery.ts"
+import type { ServerHeader } from "../storage/header.ts"
 import * as IdempotencyRecords from "../storage/idempotencyRecords.ts"
 import type { ServerKeys } from "../storage/layout.ts"
+import { writeHeader } from "../storage/state.ts"
 import * as TimerMessages from "../storage/timerMessages.ts"
 
 /** A message that is being dead-lettered. */
@@ -36,13 +39,24 @@ export const storeLockedMessage = (tx: Attempt, keys: ServerKeys, token: Uint8Ar
 export const clearLockedMessage = (tx: Attempt, keys: ServerKeys, token: Uint8Array): void =>
   Chunks.clear(tx, keys.lockMessage(token))
 
-export interface RequeueOptions {
-  /** The message's new count of failed delivery attempts. */
-  readonly attempts: number
-  /** The count at which the message is dead-lettered instead. `Infinity` always requeues it. */
-  readonly threshold: number
-  /** The cause to record if the message is dead-lettered. */
-  readonly cause: string
+/**
+ * Writes the header without its lock, and requeues the locked message, if one is stored. With a `cause`, this counts as
+ * a failed delivery attempt, and the message is dead-lettered at `threshold`.
+ */
+export const endLock = (
+  tx: Attempt,
+  keys: ServerKeys,
+  header: ServerHeader,
+  threshold: number,
+  cause: string | undefined
+): Effect.Effect<NewDeadLetter | undefined> => {
+  const { attempts, token } = header.lock!
+  signalKey(tx.keyspace, tx, keys.header)
+  writeHeader(tx, keys, { ...header, lock: undefined })
+  if (attempts === undefined) return Effect.undefined
+  return cause === undefined
+    ? requeue(tx, keys, token, attempts, Infinity, "")
+    : requeue(tx, keys, token, attempts + 1, threshold, cause)
 }
 
 /** The cause recorded for a message whose lock was broken. */
@@ -52,11 +66,13 @@ export const LOCK_BROKEN_CAUSE = "the lock was broken before the locked handler 
  * Moves the message stored under a lock to the tail of the queue. If the message has reached `threshold` failed
  * delivery attempts, dead-letters it instead and returns the dead letter.
  */
-export const requeue = (
+const requeue = (
   tx: Attempt,
   keys: ServerKeys,
   token: Uint8Array,
-  { attempts, cause, threshold }: RequeueOptions
+  attempts: number,
+  threshold: number,
+  cause: string
 ): Effect.Effect<NewDeadLetter | undefined> =>
   Effect.flatMap(Chunks.read(tx, keys.lockMessage(token)), (stored) => {
     if (stored === undefined) return Effect.undefined

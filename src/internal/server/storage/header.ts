@@ -9,6 +9,7 @@
  * for current.
  */
 import * as Result from "effect/Result"
+import { equalsBytes } from "../../../Tuple.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import { packValue, unpackValue } from "../../encoding/codec.ts"
 import { isCount, isTime } from "../../tenant/limits.ts"
@@ -55,7 +56,8 @@ interface VersionedDefinition {
 export const latestStateVersion = ({ previousVersions }: VersionedDefinition): number => previousVersions.length + 1
 
 /** Returns the number of messages stored under the lock: 1 if a queued message holds the lock, otherwise 0. */
-export const countLockedMessages = ({ lock }: ServerHeader): number => lock?.attempts === undefined ? 0 : 1
+export const countLockedMessages = (header: ServerHeader | undefined): number =>
+  header?.lock?.attempts === undefined ? 0 : 1
 
 /** Returns the header of a server that has not been stored yet. */
 export const initialHeader = (definition: VersionedDefinition): ServerHeader => ({
@@ -107,6 +109,14 @@ export const decode = (bytes: Uint8Array): Result.Result<ServerHeader, string> =
     }
   )
 }
+
+/** Decodes a header. Returns `undefined` if it is missing or damaged. */
+export const tryDecode = (bytes: Uint8Array | undefined): ServerHeader | undefined =>
+  bytes && Result.getOrUndefined(decode(bytes))
+
+/** Returns whether the header still contains a lock. */
+export const holdsLock = (header: ServerHeader | undefined, { token }: ServerLock): header is ServerHeader =>
+  header?.lock !== undefined && equalsBytes(header.lock.token, token)
 
 const isToken = (value: unknown): value is Uint8Array => value instanceof Uint8Array && value.length === TOKEN_BYTES
 

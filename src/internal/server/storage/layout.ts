@@ -36,7 +36,7 @@ import * as Header from "./header.ts"
 import { getIndexKeys, markReady, ServerRef } from "./readyIndex.ts"
 
 /** The parts of a definition that determine a server's keys. */
-interface DefinitionInfo {
+export interface DefinitionInfo {
   readonly name: string
   readonly hosted: boolean
 }
@@ -269,13 +269,7 @@ export class ServerKeys implements QueueKeys {
 
   /** Counts the messages that are stored under the lock instead of in the queue. */
   countDetached(tx: Attempt): Effect.Effect<number> {
-    return Effect.map(
-      tx.get(this.header, true),
-      (bytes) =>
-        bytes === undefined
-          ? 0
-          : Result.match(Header.decode(bytes), { onFailure: () => 0, onSuccess: Header.countLockedMessages })
-    )
+    return Effect.map(tx.get(this.header, true), (bytes) => Header.countLockedMessages(Header.tryDecode(bytes)))
   }
 
   /** Returns the key prefix of the message stored under a lock. */

@@ -472,7 +472,7 @@ export const getServer = Effect.fnUntraced(function*(
   const { address, keys, manifest, tx } = context
   const summary = yield* readServerSummary(tx, address)
   const bytes = yield* tx.get(keys.header, true)
-  const header = bytes && Result.getOrUndefined(Header.decode(bytes))
+  const header = Header.tryDecode(bytes)
   const waiting = Tuple.range([], keys.waiting)
   const calls = yield* tx.getRange(waiting.begin, waiting.end, { limit: MAX_COUNTED_CALLS, snapshot: true })
   return {
