@@ -144,6 +144,12 @@ export const viewAt = (bytes: Uint8Array, offset: number, length = 8): DataView 
   return scratchView
 }
 
+export const encodeFloat64 = (value: number): Uint8Array => {
+  const bytes = new Uint8Array(8)
+  new DataView(bytes.buffer).setFloat64(0, value)
+  return bytes
+}
+
 export const writeUint16 = (bytes: Uint8Array, offset: number, value: number): void => {
   bytes[offset] = value >>> 8
   bytes[offset + 1] = value

@@ -15,7 +15,7 @@ import { CurrentTenant } from "../tenant/service.ts"
 import { dieIfInHandler } from "../transaction/handlerGuard.ts"
 import * as Clients from "./client/client.ts"
 import { replyTo } from "./client/deferredReply.ts"
-import { checkIdempotencyKey, currentServerTuid } from "./client/enqueue.ts"
+import { castAllTx, castSelfTx, checkIdempotencyKey, currentServerTuid } from "./client/enqueue.ts"
 import { CurrentExecution } from "./client/reentrancy.ts"
 import * as Runtime from "./consumer/start.ts"
 import { compileDefinition, compileProtocol, isProtocol, resolveNameAndOptions } from "./definition/compile.ts"
@@ -205,7 +205,7 @@ const make = (definition: Model.Definition): object => {
       ),
     list: (options?: unknown) => Effect.flatMap(checkListOptions(name, options), (query) => list(definition, query)),
     castSelfTx: (tag: string, payload?: unknown, options?: unknown) =>
-      Runtime.castSelfTx(definition, "castSelfTx", [[tag, payload, options]]),
+      castSelfTx(definition, "castSelfTx", [[tag, payload, options]]),
     castLaterTx: (tag: string, ...args: ReadonlyArray<unknown>) =>
       withTuid(
         definition,
@@ -230,10 +230,10 @@ const make = (definition: Model.Definition): object => {
       withTuid(
         definition,
         address,
-        (tuid) => Runtime.castAllTx(definition, tuid, "castTx", [[tag, payload, extractIdempotencyOptions(address)]])
+        (tuid) => castAllTx(definition, tuid, "castTx", [[tag, payload, extractIdempotencyOptions(address)]])
       ),
     castAllTx: (messages: any, address?: Address) =>
-      withTuid(definition, address, (tuid) => Runtime.castAllTx(definition, tuid, "castAllTx", messages)),
+      withTuid(definition, address, (tuid) => castAllTx(definition, tuid, "castAllTx", messages)),
     replyTo: (from: Model.From, exit: any) => replyTo(definition, from, exit),
     queue: (address?: Address) => serverQueueRef(definition, resolveTuidUnchecked(definition, address))
   })

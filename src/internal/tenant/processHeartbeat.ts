@@ -42,12 +42,6 @@ const MAX_LAYERS_PER_SWEEP = 100
 /** Timeout for deregistration, so that an unresponsive store cannot block shutdown. */
 const DEREGISTRATION_TIMEOUT_MILLIS = 2_000
 
-const encodeMillis = (millis: number): Uint8Array => {
-  const bytes = new Uint8Array(8)
-  new DataView(bytes.buffer).setFloat64(0, millis)
-  return bytes
-}
-
 const decodeMillis = (bytes: Uint8Array): number =>
   bytes.length === 8 ? new DataView(bytes.buffer, bytes.byteOffset).getFloat64(0) : 0
 
@@ -105,17 +99,11 @@ export class ProcessHeartbeat {
   renewIfDue(tx: Attempt): void {
     const { timeMillis } = tx
     if (timeMillis - this.#writtenMillis < HEARTBEAT_INTERVAL_MILLIS) return
-    tx.set(this.key, encodeMillis(timeMillis))
+    tx.set(this.key, Bytes.encodeFloat64(timeMillis))
     tx.onCommit.push(() => this.onWritten(timeMillis))
   }
 
-  /**
-   * Encodes a heartbeat for a caller that commits directly through the driver. That caller must then call `onWritten`.
-   */
-  encode(timeMillis: number): Uint8Array {
-    return encodeMillis(timeMillis)
-  }
-
+  /** Records that a commit has written the heartbeat. */
   onWritten(timeMillis: number): void {
     this.#writtenMillis = timeMillis
     this.#startSweep()
@@ -162,7 +150,7 @@ export class ProcessHeartbeat {
   #removeIfExpired(tx: Attempt, instance: Uint8Array): Effect.Effect<void> {
     const key = heartbeatKey(tx.prefix, instance)
     return Effect.map(tx.get(key), (heartbeat) => {
-      if (heartbeat === undefined) return tx.set(key, encodeMillis(tx.timeMillis))
+      if (heartbeat === undefined) return tx.set(key, Bytes.encodeFloat64(tx.timeMillis))
       if (tx.timeMillis - decodeMillis(heartbeat) <= EXPIRY_MILLIS) return
       const prefix = processPrefix(tx.prefix, instance)
       tx.clearRange(prefix, Ranges.endOf(prefix))

@@ -4,8 +4,7 @@
  */
 import * as Context from "effect/Context"
 import type * as Scope from "effect/Scope"
-import type { Backend } from "../../Backend.ts"
-import type { CommitMarkerPool } from "../transaction/commitMarkers.ts"
+import type { TransactionTarget } from "../transaction/retryLoop.ts"
 import type { EnqueueBatcher } from "./enqueueBatcher.ts"
 import type { PendingReplies } from "./pendingReplies.ts"
 
@@ -22,13 +21,8 @@ export class Tenant extends Context.Service<Tenant, {
 }>()("effect-dgen/Tenant") {}
 
 /** The state of one tenant layer. */
-export interface TenantRuntime {
+export interface TenantRuntime extends TransactionTarget {
   readonly path: ReadonlyArray<string>
-  readonly backend: Backend["Service"]
-  readonly prefix: Uint8Array
-  readonly userPrefix: Uint8Array
-  readonly services: Context.Context<never>
-  readonly commitMarkers: CommitMarkerPool | undefined
   /** The id of this layer, unique among all layers on the same store in any process. */
   readonly instance: Uint8Array
   /** The definitions that run in this layer, by name. A second definition with the same name is rejected. */

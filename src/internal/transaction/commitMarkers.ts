@@ -92,7 +92,6 @@ export class CommitMarker {
 /** The heartbeat of the tenant layer, which is written together with each new marker. */
 interface HeartbeatSource {
   readonly key: Uint8Array
-  readonly encode: (timeMillis: number) => Uint8Array
   readonly onWritten: (timeMillis: number) => void
 }
 
@@ -141,7 +140,7 @@ const createMarker = (
 ): Effect.Effect<void, BackendError> => {
   const rows = [
     { key: marker.key, value: new Uint8Array(0) },
-    { key: heartbeat.key, value: heartbeat.encode(nowMillis) }
+    { key: heartbeat.key, value: Bytes.encodeFloat64(nowMillis) }
   ]
   const request = {
     mutations: rows.map(({ key, value }) => ({ op: "set" as const, key, value })),

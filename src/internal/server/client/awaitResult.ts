@@ -8,23 +8,16 @@
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
 import type { BackendError } from "../../../BackendError.ts"
-import type { TenantRuntime } from "../../tenant/service.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
 import { waitUntil } from "../../transaction/watchLoop.ts"
-import type { Definition, IdempotencyResult } from "../definition/model.ts"
+import type { IdempotencyResult } from "../definition/model.ts"
 import * as IdempotencyRecords from "../storage/idempotencyRecords.ts"
-import type { ServerKeys } from "../storage/layout.ts"
 import * as Replies from "./replyCodec.ts"
-
-interface ResultSource {
-  readonly definition: Definition
-  readonly tenant: TenantRuntime
-  readonly keys: ServerKeys
-}
+import type { ClientTarget } from "./target.ts"
 
 /** Waits until the record of an idempotency key is no longer open, and returns the encoded reply (invariant 1). */
-export const awaitResult = ({ keys, tenant }: ResultSource, key: string): Effect.Effect<Uint8Array, BackendError> =>
+export const awaitResult = ({ keys, tenant }: ClientTarget, key: string): Effect.Effect<Uint8Array, BackendError> =>
   waitUntil(
     tenant,
     IdempotencyRecords.recordKey(keys, key),
@@ -38,7 +31,7 @@ export const awaitResult = ({ keys, tenant }: ResultSource, key: string): Effect
   )
 
 /** Reads the current result of an idempotency key without waiting. */
-export const readResult = (server: ResultSource, key: string): Effect.Effect<IdempotencyResult, BackendError> =>
+export const readResult = (server: ClientTarget, key: string): Effect.Effect<IdempotencyResult, BackendError> =>
   transact(
     server.tenant,
     Effect.flatMap(
@@ -59,7 +52,7 @@ export const readResult = (server: ResultSource, key: string): Effect.Effect<Ide
     )
   )
 
-const decodeExit = (server: ResultSource, tag: string, reply: Uint8Array | undefined) => {
+const decodeExit = (server: ClientTarget, tag: string, reply: Uint8Array | undefined) => {
   const message = server.definition.messages.get(tag)
   if (reply === undefined || message === undefined) return Exit.void
   return Replies.decode(server, message, reply)

@@ -24,7 +24,7 @@ import type { TenantRuntime } from "../../tenant/service.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { forbidInHandler } from "../../transaction/handlerGuard.ts"
 import { transact } from "../../transaction/retryLoop.ts"
-import { CurrentAttempt } from "../../transaction/service.ts"
+import { CurrentAttempt, withAttempt } from "../../transaction/service.ts"
 import {
   CallTimeout,
   type InvalidPayload,
@@ -54,6 +54,7 @@ import {
 import { CurrentExecution, detectDeadlock } from "./reentrancy.ts"
 import * as Replies from "./replyCodec.ts"
 import { markWaiting } from "./replyDelivery.ts"
+import type { ClientTarget } from "./target.ts"
 
 /** Validates a tuid and returns the server's keys. */
 export const makeServerKeys = (
@@ -77,13 +78,6 @@ export const timeoutSignal =
       EXACT_RESOLUTION,
       () => cancel(Effect.succeed(new CallTimeout({ ...serverIdentity(server), tag, timeoutMillis })))
     )
-
-/** The server that a client sends to. */
-export interface ClientTarget {
-  readonly definition: Definition
-  readonly tenant: TenantRuntime
-  readonly keys: ServerKeys
-}
 
 /** A call that is registered with its tenant layer (invariant 1). */
 export interface RegisteredCall {
@@ -207,25 +201,16 @@ export const exists = ({ keys, tenant }: ClientTarget): Effect.Effect<boolean, B
     Effect.flatMap(CurrentAttempt, (tx) => Effect.map(tx.get(keys.header), (header) => header !== undefined))
   )
 
-const isLocked = (keys: ServerKeys) =>
-  Effect.flatMap(CurrentAttempt, (tx) =>
-    Effect.flatMap(
-      tx.get(keys.header),
-      (bytes) =>
-        bytes === undefined
-          ? Effect.succeed(false)
-          : Effect.map(decodeHeader(bytes), (header) => header.lock !== undefined)
-    ))
+const readHeader = (keys: ServerKeys) =>
+  withAttempt((tx) => Effect.flatMap(tx.get(keys.header), (bytes) => bytes ? decodeHeader(bytes) : Effect.undefined))
+
+const isLocked = (keys: ServerKeys) => Effect.map(readHeader(keys), (header) => header?.lock !== undefined)
 
 const readCurrentState = (definition: Definition, keys: ServerKeys) =>
-  Effect.flatMap(CurrentAttempt, (tx) =>
-    Effect.flatMap(tx.get(keys.header), (bytes) =>
-      bytes === undefined
-        ? Effect.undefined
-        : Effect.flatMap(
-          decodeHeader(bytes),
-          (header) => Effect.map(readState(definition, keys, header), (read) => read.state)
-        )))
+  Effect.flatMap(
+    readHeader(keys),
+    (header) => header ? Effect.map(readState(definition, keys, header), (read) => read.state) : Effect.undefined
+  )
 
 /** Creates a client that sends its calls with `call`. */
 export const make = (target: ClientTarget, call: Client["call"]): Client => {

@@ -18,7 +18,6 @@ import * as Envelopes from "../../queue/envelope.ts"
 import * as Queue from "../../queue/queue.ts"
 import { currentTraceContext } from "../../telemetry/traceContext.ts"
 import type { Precheck } from "../../tenant/enqueueBatcher.ts"
-import type { TenantRuntime } from "../../tenant/service.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { countChunks } from "../../transaction/chunks.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
@@ -30,6 +29,7 @@ import { serverIdentity, ServerKeys } from "../storage/layout.ts"
 import { declareSecrets, hasSecretPayloads } from "../storage/manifest.ts"
 import { inProgress } from "./replyCodec.ts"
 import { findOriginal, type Resent, withoutResent } from "./resent.ts"
+import type { ClientTarget, Recipient } from "./target.ts"
 
 /** Maximum size of an encoded message, in bytes. The rest of a transaction is reserved for state changes. */
 export const MAX_MESSAGE_BYTES = 50 * VALUE_LIMIT_BYTES
@@ -45,12 +45,6 @@ const MAX_CAST_BATCH_BYTES = 9_000_000
  * counter update.
  */
 const CHUNK_OVERHEAD_BYTES = 512
-
-/** The server that a message is sent to. */
-export interface Recipient {
-  readonly definition: Definition
-  readonly keys: ServerKeys
-}
 
 /** A validated message. `data` is its schema-encoded payload, and `key` is its idempotency key. */
 export interface CheckedMessage {
@@ -191,7 +185,7 @@ const capacityKeys = ({ definition, keys }: Recipient): Array<Uint8Array> =>
 
 /** Enqueues encoded casts in a transaction that other enqueues may share. */
 export const enqueueCasts = (
-  server: Recipient & { readonly tenant: TenantRuntime },
+  server: ClientTarget,
   items: ReadonlyArray<Uint8Array>
 ): Effect.Effect<void, BackendError | QueueFull> => {
   let admitted = items
@@ -273,20 +267,9 @@ export const encodeCasts = (
   for (const message of messages) {
     if (!Array.isArray(message)) return invalidMessage(message)
     const [tag, payload, options] = normalizeCast(server.definition, message as unknown as CastInput)
-    const bytes = Result.flatMap(
-      checkIdempotencyKey(server.definition.name, options) as Result.Result<
-        string | undefined,
-        MessageValidationError | PayloadTooLarge
-      >,
-      (key) =>
-        Result.flatMap(
-          checkMessage(server, ["cast"], operation, tag, payload, key) as Result.Result<
-            CheckedMessage,
-            MessageValidationError | PayloadTooLarge
-          >,
-          (checked) => encodeMessage(server, checked, undefined, metadata)
-        )
-    )
+    const key = checkIdempotencyKey(server.definition.name, options)
+    const checked = Result.flatMap(key, (key) => checkMessage(server, ["cast"], operation, tag, payload, key))
+    const bytes = Result.flatMap(checked, (cast) => encodeMessage(server, cast, undefined, metadata))
     if (Result.isFailure(bytes)) return Result.fail(bytes.failure)
     items.push(bytes.success)
   }

@@ -9,19 +9,13 @@ import type * as Fiber from "effect/Fiber"
 import * as References from "effect/References"
 import { equalsBytes } from "../../../Tuple.ts"
 import { guardContext } from "../../telemetry/userContext.ts"
-import type { TenantRuntime } from "../../tenant/service.ts"
 import { WouldDeadlock } from "../definition/errors.ts"
-import { serverIdentity, type ServerKeys } from "../storage/layout.ts"
-
-interface ServerLocation {
-  readonly definition: { readonly name: string }
-  readonly tenant: TenantRuntime
-  readonly keys: ServerKeys
-}
+import { serverIdentity } from "../storage/layout.ts"
+import type { ClientTarget } from "./target.ts"
 
 /** One execution of an action, a locked handler or a transaction on behalf of a server. */
 export interface ServerExecution {
-  readonly server: ServerLocation
+  readonly server: ClientTarget
   /** Whether the server's queue is blocked until this execution finishes. */
   readonly blocksQueue: boolean
   /** Set when the execution has finished. Fibers that outlive it no longer count as running inside the server. */
@@ -39,13 +33,13 @@ export const CurrentExecution = Context.Reference<ServerExecution | undefined>("
 
 const belongsTo = (
   execution: ServerExecution | undefined,
-  { keys, tenant }: ServerLocation
+  { keys, tenant }: ClientTarget
 ): execution is ServerExecution =>
   execution !== undefined && !execution.isFinished && execution.server.tenant.backend === tenant.backend &&
   equalsBytes(execution.server.keys.prefix, keys.prefix)
 
 /** Returns whether the current fiber runs on behalf of the given server. */
-export const isInsideServer = (location: ServerLocation): Effect.Effect<boolean> =>
+export const isInsideServer = (location: ClientTarget): Effect.Effect<boolean> =>
   Effect.withFiber((fiber) => Effect.succeed(belongsTo(fiber.getRef(CurrentExecution), location)))
 
 /**
@@ -54,7 +48,7 @@ export const isInsideServer = (location: ServerLocation): Effect.Effect<boolean>
  */
 export const detectDeadlock = (
   fiber: Fiber.Fiber<unknown, unknown>,
-  location: ServerLocation,
+  location: ClientTarget,
   tag: string
 ): WouldDeadlock | undefined => {
   const execution = fiber.getRef(CurrentExecution)

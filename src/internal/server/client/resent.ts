@@ -13,16 +13,10 @@ import { equalsBytes } from "../../../Tuple.ts"
 import { getCodec } from "../../encoding/codec.ts"
 import * as Envelopes from "../../queue/envelope.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
-import type { Definition } from "../definition/model.ts"
 import * as IdempotencyRecords from "../storage/idempotencyRecords.ts"
-import type { ServerKeys } from "../storage/layout.ts"
 import { computeFingerprint } from "./fingerprint.ts"
 import * as Replies from "./replyCodec.ts"
-
-interface Recipient {
-  readonly definition: Definition
-  readonly keys: ServerKeys
-}
+import type { Recipient } from "./target.ts"
 
 /** Rejects the enqueue of a resent message. For a call, `reply` is the stored reply or `Replies.inProgress`. */
 export interface Resent {

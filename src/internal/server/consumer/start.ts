@@ -34,8 +34,6 @@ import { consume } from "./consumer.ts"
 import * as ServerHandle from "./handle.ts"
 import { shutDown } from "./shutdown.ts"
 
-export { castAllTx, castSelfTx } from "../client/enqueue.ts"
-
 /**
  * Runs `init` and writes the initial state if needed. Returns the server's keys, using the tuid from `init` if it
  * provides one.
@@ -147,16 +145,7 @@ export const start = Effect.fnUntraced(function*(behaviour: Behaviour, effects: 
   const parent = yield* Scope.Scope
   const scope = yield* Scope.fork(parent)
   const context = yield* Effect.context<never>()
-  const server = make({
-    definition,
-    behaviour,
-    effects,
-    options,
-    tenant,
-    tuid: keys.tuid,
-    keys,
-    context
-  })
+  const server = make({ definition, behaviour, effects, options, tenant, keys, context })
   const shutdown = shutDown(server, "the server's scope closed")
   const worker = options.consume
     ? acquireOutboxWorker(definition, effects.actions, options.shutdownGraceMillis)

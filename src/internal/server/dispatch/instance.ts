@@ -27,13 +27,13 @@ import { suspendEager } from "../../runtime/eager.ts"
 import type { LinkedList } from "../../runtime/linkedList.ts"
 import { CHANGED_IN_PLACE } from "../../state/listDiff.ts"
 import { logError } from "../../telemetry/logging.ts"
-import type { TenantRuntime } from "../../tenant/service.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { Contention } from "../../transaction/contention.ts"
+import type { ClientTarget } from "../client/target.ts"
 import { ServerKilled, ServerStopped } from "../definition/errors.ts"
 import type { Behaviour, Definition, Options, SideEffectHandlers } from "../definition/model.ts"
 import * as Header from "../storage/header.ts"
-import { serverIdentity, type ServerKeys } from "../storage/layout.ts"
+import { serverIdentity } from "../storage/layout.ts"
 import { addToList, decodeHeader, OutdatedState, readState, writeHeader } from "../storage/state.ts"
 import { resetGauges } from "./gauges.ts"
 import { getServerMetrics, type ServerMetrics } from "./metrics.ts"
@@ -43,16 +43,13 @@ import type { PureRunner } from "./purity.ts"
 type Stored = StateCodec.Stored<unknown>
 
 /** The state shared by the parts of a running server. */
-export interface ServerInstance extends ShutdownSignal {
-  readonly definition: Definition
+export interface ServerInstance extends ClientTarget, ShutdownSignal {
   /** The definition name and the tuid, formatted for logs. */
   readonly name: string
   readonly behaviour: Behaviour
   readonly effects: SideEffectHandlers
   readonly options: Options
-  readonly tenant: TenantRuntime
   readonly tuid: Tuple.Tuple
-  readonly keys: ServerKeys
   readonly codec: StateCodec.StateCodec<unknown>
   readonly inFlight: InFlightWork
   readonly permit: Permit
@@ -154,32 +151,14 @@ class InFlightWork {
 
 /** Creates a server instance. */
 export const make = (
-  parts: Omit<
-    ServerInstance,
-    | "name"
-    | "isHosted"
-    | "codec"
-    | "inFlight"
-    | "permit"
-    | "contention"
-    | "hasBacklog"
-    | "onEnd"
-    | "metrics"
-    | "ended"
-    | "graceExpired"
-    | "isClosing"
-    | "cache"
-    | "isCacheContended"
-    | "nextExpiryMillis"
-    | "wakeIdle"
-  >
+  parts: Pick<ServerInstance, keyof ClientTarget | "behaviour" | "effects" | "options" | "context" | "host">
 ): ServerInstance => ({
   definition: parts.definition,
   behaviour: parts.behaviour,
   effects: parts.effects,
   options: parts.options,
   tenant: parts.tenant,
-  tuid: parts.tuid,
+  tuid: parts.keys.tuid,
   keys: parts.keys,
   context: parts.context,
   isHosted: parts.host !== undefined,

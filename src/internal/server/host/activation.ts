@@ -85,7 +85,7 @@ export const makeActivation = (packed: Uint8Array, tuid: Tuple.Tuple, status: Ac
 export const makeResident = (config: HostConfig, host: HostServices, tuid: Tuple.Tuple): ResidentServer => {
   const { definition } = config.behaviour
   const keys = new ServerKeys(config.tenant.prefix, tuid, definition)
-  const server = make({ ...config, definition, options: { ...config.options, tuid }, tuid, keys, host })
+  const server = make({ ...config, definition, options: { ...config.options, tuid }, keys, host })
   const consumer = makeConsumerState(server, Context.get(config.context, Clock.Clock).currentTimeMillisUnsafe())
   const supervisor = new Supervisor(server, consumer)
   return { server, consumer, supervisor, forkTurn: undefined, unreadableCount: 0, lastUsedMillis: 0 }

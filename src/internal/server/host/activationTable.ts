@@ -9,9 +9,11 @@
  */
 import * as Clock from "effect/Clock"
 import * as Context from "effect/Context"
-import type * as Effect from "effect/Effect"
+import * as Effect from "effect/Effect"
+import * as Latch from "effect/Latch"
 import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../encoding/bytes.ts"
+import { monotonicMillis } from "../../runtime/clock.ts"
 import { resetGauges } from "../dispatch/gauges.ts"
 import { type HostServices, isEnded, type ServerInstance, stop } from "../dispatch/instance.ts"
 import {
@@ -22,14 +24,15 @@ import {
   makeResident,
   type ResidentServer
 } from "./activation.ts"
-import { IdleCache } from "./idleCache.ts"
 
 export class ActivationTable {
   readonly #config: HostConfig
   readonly #hostServices: HostServices
   readonly #clock: Clock.Clock
   readonly #byId = new Map<string, Activation>()
-  readonly #idleCache: IdleCache
+  /** The idle activations, from least to most recently used. */
+  readonly #idle = new Map<string, Activation>()
+  readonly #hasIdle = Latch.makeUnsafe(false)
   /** Stopped instances that were replaced while they still had work in flight (invariant 2). */
   #replaced: Array<ServerInstance> = []
 
@@ -37,7 +40,6 @@ export class ActivationTable {
     this.#config = config
     this.#hostServices = hostServices
     this.#clock = Context.get(config.context, Clock.Clock)
-    this.#idleCache = new IdleCache(config.options, (activation) => this.#passivate(activation))
   }
 
   get all(): Iterable<Activation> {
@@ -49,8 +51,28 @@ export class ActivationTable {
     return [...this.#replaced, ...Array.from(this.all).flatMap(({ resident }) => resident?.server ?? [])]
   }
 
+  /** Passivates activations that have been idle for `idleTimeToLive`, and waits until the next one expires. */
   get evictExpired(): Effect.Effect<void> {
-    return this.#idleCache.evictExpired
+    const { idleTimeToLiveMillis } = this.#config.options
+    return Effect.gen({ self: this }, function*() {
+      yield* this.#hasIdle.await
+      const now = monotonicMillis(this.#clock)
+      let waitMillis = idleTimeToLiveMillis
+      for (const activation of this.#idle.values()) {
+        if (isInUse(activation)) {
+          activation.resident!.lastUsedMillis = now
+          continue
+        }
+        const remainingMillis = activation.resident!.lastUsedMillis + idleTimeToLiveMillis - now
+        if (remainingMillis > 0) {
+          waitMillis = remainingMillis
+          break
+        }
+        this.#passivate(activation)
+      }
+      if (this.#idle.size === 0) this.#hasIdle.closeUnsafe()
+      yield* Effect.sleep(Math.max(1, waitMillis))
+    })
   }
 
   get(packedTuid: Uint8Array): Activation | undefined {
@@ -61,12 +83,12 @@ export class ActivationTable {
   markQueued(activation: Activation): void {
     activation.status = "queued"
     this.#byId.set(activation.id, activation)
-    this.#idleCache.delete(activation)
+    this.#idle.delete(activation.id)
   }
 
   /** Passivates the idle activations that satisfy `predicate`. */
   passivateIdle(predicate: (activation: Activation) => boolean): void {
-    for (const activation of this.#idleCache.activations) {
+    for (const activation of this.#idle.values()) {
       if (!isInUse(activation) && predicate(activation)) this.#passivate(activation)
     }
   }
@@ -86,12 +108,19 @@ export class ActivationTable {
     activation.status = "idle"
     if (server === undefined || isEnded(server) && !isInUse(activation)) return this.#passivate(activation)
     resetGauges(server)
-    this.#idleCache.add(activation, this.#clock)
+    activation.resident!.lastUsedMillis = monotonicMillis(this.#clock)
+    this.#idle.delete(activation.id)
+    this.#idle.set(activation.id, activation)
+    this.#hasIdle.openUnsafe()
+    for (const oldest of this.#idle.values()) {
+      if (this.#idle.size <= this.#config.options.maxResident) break
+      if (!isInUse(oldest)) this.#passivate(oldest)
+    }
   }
 
   /** Drops an idle activation from memory. */
   #passivate(activation: Activation): void {
-    this.#idleCache.delete(activation)
+    this.#idle.delete(activation.id)
     this.#byId.delete(activation.id)
     if (activation.resident !== undefined) stop(activation.resident.server, "the idle server was passivated")
   }

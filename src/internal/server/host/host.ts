@@ -97,7 +97,7 @@ export class Host implements LocalHost {
     this.#name = behaviour.definition.name
     this.#clock = Context.get(context, Clock.Clock)
     this.#runQueue = new RunQueue(options.concurrency, () => this.#now())
-    this.#lockPermits = new LockPermits(options.maxLocked, (waiter) => this.#enqueue(waiter, waiter.readyMarker))
+    this.#lockPermits = new LockPermits(options.maxLocked, (waiter) => this.#enqueue(waiter))
     this.#reportMaxLocked = makeLimitReporter(this.#name, context, "maxLocked")
     const reportMaxActions = makeLimitReporter(this.#name, context, "maxActions")
     this.#hostServices = {
@@ -118,13 +118,7 @@ export class Host implements LocalHost {
 
   // --- Notifications ---
 
-  call(
-    tuid: Tuple.Tuple,
-    tag: string,
-    payload: unknown,
-    timeoutMillis: number,
-    idempotencyKey?: string
-  ): Effect.Effect<unknown, unknown> | undefined {
+  readonly call: LocalHost["call"] = (tuid, tag, payload, timeoutMillis, idempotencyKey) => {
     if (!this.isPreferred(hash(Tuple.pack(tuid)))) return undefined
     return withFinalizer((addFinalizer) => {
       const { release, server } = this.pin(tuid)
@@ -160,7 +154,7 @@ export class Host implements LocalHost {
     const isNew = activation.readyMarker !== readyMarker
     activation.readyMarker = readyMarker
     if (activation.status === "running") activation.wasNotified ||= isNew
-    else if (isNew && activation.status !== "queued") this.#enqueue(activation, readyMarker)
+    else if (isNew && activation.status !== "queued") this.#enqueue(activation)
     return true
   }
 
@@ -169,11 +163,10 @@ export class Host implements LocalHost {
   }
 
   /** Appends an activation to the run queue. */
-  #enqueue(activation: Activation, readyMarker: string): void {
+  #enqueue(activation: Activation): void {
     if (this.#isClosed) return
     activation.cancelTimer?.()
     activation.cancelTimer = undefined
-    activation.readyMarker = readyMarker
     this.#activations.markQueued(activation)
     this.#lockPermits.waiters.delete(activation)
     this.#runQueue.push(activation, activation.resident?.supervisor.isRestarting === true)
@@ -189,7 +182,7 @@ export class Host implements LocalHost {
     this.#watcher.setHosts(selfId, hostIds)
     this.#activations.passivateIdle((activation) => !this.isPreferred(activation.hash))
     // A waiter that is handed over does not pass its lock permit on, so all waiters try again.
-    for (const waiter of Array.from(this.#lockPermits.waiters)) this.#enqueue(waiter, waiter.readyMarker)
+    for (const waiter of Array.from(this.#lockPermits.waiters)) this.#enqueue(waiter)
   }
 
   // --- Scheduling ---
@@ -276,7 +269,7 @@ export class Host implements LocalHost {
           return this.#suspend(activation, Math.max(0, activation.keepMarkerUntilMillis - this.#now()))
         }
     }
-    this.#enqueue(activation, activation.readyMarker)
+    this.#enqueue(activation)
   }
 
   /** Handles a failed turn. Returns the time for which the activation is then suspended. */
@@ -296,7 +289,7 @@ export class Host implements LocalHost {
 
   /** Suspends an activation until `millis` have elapsed or its ready marker changes (invariant 3). */
   #suspend(activation: Activation, millis: number): void {
-    const resume = () => this.#enqueue(activation, activation.readyMarker)
+    const resume = () => this.#enqueue(activation)
     if (activation.wasNotified || millis === 0) return resume()
     activation.status = "suspended"
     if (millis === Infinity || this.#isClosed) return

@@ -128,7 +128,7 @@ export const readStoredTags = (tx: Attempt, name: string): Effect.Effect<Readonl
   )
 }
 
-const makeJobScope = (tx: Attempt, definition: Definition, tag: string): JobScope => {
+export const makeJobScope = (tx: Attempt, definition: Definition, tag: string): JobScope => {
   const model = getActionJobModel(definition, tag)
   return { model, tx, keys: getJobKeys(tx.prefix, model.type) }
 }

@@ -18,7 +18,7 @@ import type { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import * as Counters from "../../encoding/counters.ts"
-import { getJobKeys, type JobScope } from "../../jobs/definition/model.ts"
+import type { JobScope } from "../../jobs/definition/model.ts"
 import { list } from "../../jobs/operations/list.ts"
 import { tryLoad } from "../../jobs/storage/indexes.ts"
 import { hasEnded } from "../../jobs/storage/parents.ts"
@@ -33,9 +33,10 @@ import { transact } from "../../transaction/retryLoop.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
 import type { Definition } from "../definition/model.ts"
 import { formatTuid } from "../storage/layout.ts"
-import { readStoredTags } from "./admin.ts"
-import { getActionJobModel, getActionJobModels } from "./jobs.ts"
-import { actionJobType, DAMAGED_TAG, decodeOutboxHead, OutboxKeys, promoteNextAction } from "./storage.ts"
+import { decodeIndexTuid } from "../storage/readyIndex.ts"
+import { makeJobScope, readStoredTags } from "./admin.ts"
+import { getActionJobModels } from "./jobs.ts"
+import { DAMAGED_TAG, decodeOutboxHead, OutboxKeys, promoteNextAction } from "./storage.ts"
 
 /**
  * Time in milliseconds before an unclaimed action with an undeclared tag is marked dead. It equals the default
@@ -51,12 +52,6 @@ const HEADS_PER_PAGE = 100
 
 /** Maximum number of jobs marked dead per transaction. */
 const MAX_DEAD_PER_TRANSACTION = 50
-
-const makeJobScope = (tx: Attempt, definition: Definition, tag: string): JobScope => ({
-  model: getActionJobModel(definition, tag),
-  tx,
-  keys: getJobKeys(tx.prefix, actionJobType(definition.name, tag))
-})
 
 /** Reads the ids of up to `limit` pending jobs that are due. */
 const readDueJobIds = (
@@ -155,17 +150,11 @@ const repairHeadsPage = (definition: Definition, from: Uint8Array | undefined) =
     const rows = yield* tx.getRange(from ?? begin, end, { limit: HEADS_PER_PAGE, snapshot: true })
     const repaired: Array<Tuple.Tuple> = []
     for (const { key } of rows) {
-      const tuid = decodeHeadKey(keys, key)
+      const tuid = decodeIndexTuid(key, keys.heads, 0)
       if (tuid !== undefined && (yield* skipHeadIfDangling(tx, definition, tuid, key))) repaired.push(tuid)
     }
-    return { lost: repaired, next: rows.length < HEADS_PER_PAGE ? undefined : Bytes.keyAfter(rows.at(-1)!.key) }
+    return { repaired, next: rows.length < HEADS_PER_PAGE ? undefined : Bytes.keyAfter(rows.at(-1)!.key) }
   })
-
-const decodeHeadKey = (keys: OutboxKeys, key: Uint8Array): Tuple.Tuple | undefined => {
-  const elements = Tuple.unpackResult(key, keys.heads.length)
-  const [tuid] = elements._tag === "Success" ? elements.success : []
-  return Array.isArray(tuid) ? tuid : undefined
-}
 
 /**
  * Skips a head whose job is missing or has ended, and returns whether the head was skipped. Such heads are rare, so the
@@ -196,7 +185,7 @@ const repairHeads = Effect.fnUntraced(
   function*(tenant: TenantRuntime, definition: Definition): Effect.fn.Return<void, BackendError> {
     let from: Uint8Array | undefined
     do {
-      const { lost: repaired, next } = yield* transact(tenant, repairHeadsPage(definition, from))
+      const { repaired, next } = yield* transact(tenant, repairHeadsPage(definition, from))
       for (const tuid of repaired) {
         yield* logWarning(
           `${definition.name} ${

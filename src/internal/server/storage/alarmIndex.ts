@@ -34,13 +34,7 @@ export const moveAlarm = (
   if (to === undefined) return tx.clear(keys.alarm)
   tx.set(ref.indexes.alarmKey(to, ref.tuid), tx.attemptId)
   if (keys.isHosted) notifyHosts(tx, ref, to)
-  tx.set(keys.alarm, encodeAlarm(to))
-}
-
-const encodeAlarm = (millis: number): Uint8Array => {
-  const bytes = new Uint8Array(8)
-  new DataView(bytes.buffer).setFloat64(0, millis)
-  return bytes
+  tx.set(keys.alarm, Bytes.encodeFloat64(to))
 }
 
 /**
@@ -53,6 +47,6 @@ export const fireAlarm = (
   indexKey: Uint8Array
 ): void => {
   tx.clear(indexKey)
-  tx.set(keys.alarm, encodeAlarm(0))
+  tx.set(keys.alarm, Bytes.encodeFloat64(0))
   markReady(tx, keys.ref)
 }

@@ -7,10 +7,10 @@ import type { BackendError } from "../../../BackendError.ts"
 import type { Transaction } from "../../../Transaction.ts"
 import { formatValue } from "../../diagnostics/formatValue.ts"
 import * as Envelopes from "../../queue/envelope.ts"
-import type { TenantRuntime } from "../../tenant/service.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
 import { checkIdempotencyKey, checkMessage, currentSendMetadata, encodeMessage } from "../client/enqueue.ts"
+import type { ClientTarget } from "../client/target.ts"
 import { InvalidOption } from "../definition/errors.ts"
 import type { Definition } from "../definition/model.ts"
 import type { ServerKeys } from "../storage/layout.ts"
@@ -18,13 +18,6 @@ import { declareSecrets } from "../storage/manifest.ts"
 import { isTimerId, parseTimerOptions } from "./options.ts"
 import { cancelTimer, readTimerPage, setTimer } from "./set.ts"
 import type { TimerRow } from "./storage.ts"
-
-/** The server whose timers a client operates on. */
-interface TimerTarget {
-  readonly definition: Definition
-  readonly tenant: TenantRuntime
-  readonly keys: ServerKeys
-}
 
 /**
  * Sets a timer that casts a message, and returns the timer's id. The payload can be omitted if the message has none.
@@ -95,7 +88,7 @@ const toTimerInfo = ({ timer }: TimerRow) => {
 }
 
 /** Lists all timers of a server in order of due time, reading one page per transaction. */
-const listTimers = ({ keys, tenant }: TimerTarget): Effect.Effect<ReadonlyArray<unknown>, BackendError> =>
+const listTimers = ({ keys, tenant }: ClientTarget): Effect.Effect<ReadonlyArray<unknown>, BackendError> =>
   Effect.gen(function*() {
     const timers: Array<unknown> = []
     let from: Uint8Array | undefined
@@ -108,7 +101,7 @@ const listTimers = ({ keys, tenant }: TimerTarget): Effect.Effect<ReadonlyArray<
   })
 
 /** Returns the timer methods of a client. */
-export const makeTimerClient = (target: TimerTarget) => {
+export const makeTimerClient = (target: ClientTarget) => {
   const { definition, keys, tenant } = target
   return {
     castLater: (tag: string, ...args: ReadonlyArray<unknown>) =>
