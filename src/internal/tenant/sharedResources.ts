@@ -13,7 +13,7 @@ interface Request extends Equal.Equal {
   readonly create: Effect.Effect<unknown, never, Scope.Scope>
 }
 
-const getMap = memoize((_: TenantRuntime): RcMap.RcMap<Request, unknown> =>
+const getMap = memoize((_tenant: TenantRuntime): RcMap.RcMap<Request, unknown> =>
   Effect.runSync(Scope.provide(RcMap.make({ lookup: (request: Request) => request.create }), Scope.makeUnsafe()))
 )
 

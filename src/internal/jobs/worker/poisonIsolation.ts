@@ -154,4 +154,4 @@ export class PoisonIsolator {
 }
 
 /** Returns the tenant layer's isolator, creating it on first use. */
-export const getPoisonIsolator = memoize((_: JobTypeRuntime["tenant"]) => new PoisonIsolator())
+export const getPoisonIsolator = memoize((_tenant: JobTypeRuntime["tenant"]) => new PoisonIsolator())
