@@ -82,6 +82,22 @@ describe("FoundationDbBackend.layer", () => {
       yield* Effect.scoped(make(settings, () => Promise.resolve(chosen)))
     }))
 
+  it.live("the FoundationDB layer shortens the client's watch delay before it connects, if the client allows it", () =>
+    Effect.gen(function*() {
+      const { fdb } = makeFake()
+      const calls: Array<string> = []
+      const connected: FdbModule = {
+        ...fdb,
+        configNetwork: ({ knob }) => {
+          calls.push(knob)
+          throw new Error("configNetwork must be called before FDB connections are opened")
+        },
+        open: (...options) => (calls.push("open"), fdb.open(...options))
+      }
+      yield* Effect.scoped(make(settings, () => Promise.resolve(connected)))
+      assert.deepStrictEqual(calls, ["future_version_retry_delay=0.001", "open"])
+    }))
+
   it.live("the FoundationDB layer fails within connectTimeout and closes its connection when no cluster responds", () =>
     Effect.gen(function*() {
       const fake = makeFake()

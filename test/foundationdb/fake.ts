@@ -175,6 +175,7 @@ export const makeFake = (): Fake => {
     closed: 0,
     fdb: {
       setAPIVersion: () => {},
+      configNetwork: () => {},
       open: () => ({ rawCreateTransaction: transaction, close: () => void fake.closed++ }),
       directory: {
         createOrOpen: (_, path) =>

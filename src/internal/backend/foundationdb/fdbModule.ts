@@ -75,6 +75,7 @@ interface FdbDirectory {
 
 export interface FdbModule {
   readonly setAPIVersion: (version: number, headerVersion: number) => void
+  readonly configNetwork: (options: { readonly knob: string }) => void
   readonly open: (
     clusterFile: string | undefined,
     options: {
@@ -146,9 +147,24 @@ const selectApi = (fdb: FdbModule): void => {
   }
 }
 
+/**
+ * A storage server can report a change before its commit is durable. The client then polls the cluster at this interval
+ * before it fires the watch. The default, 10 ms, is several times the duration of a commit.
+ */
+const WATCH_DELAY_KNOB = "future_version_retry_delay=0.001"
+
+const shortenWatchDelay = (fdb: FdbModule): void => {
+  try {
+    fdb.configNetwork({ knob: WATCH_DELAY_KNOB })
+  } catch {
+    // The process has already connected, so the client can no longer be configured. Watches work with either interval.
+  }
+}
+
 /** Loads the package and selects the API version, or fails with `ClientMissing`. */
 export const load = (importModule: () => Promise<FdbModule>): Effect.Effect<FdbModule, BackendError> =>
   Effect.flatMap(
     Effect.tryPromise({ try: importModule, catch: loadError }),
-    (fdb) => Effect.try({ try: () => (selectApi(fdb), fdb), catch: (error) => error as BackendError })
+    (fdb) =>
+      Effect.try({ try: () => (selectApi(fdb), shortenWatchDelay(fdb), fdb), catch: (error) => error as BackendError })
   )
