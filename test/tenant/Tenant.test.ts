@@ -1,6 +1,6 @@
 /** Tests the tenant layer's enqueue batching and its per-process keys. */
 import { assert, describe, it } from "@effect/vitest"
-import { Context, Effect, Exit, Fiber, Layer, Schema, Scope } from "effect"
+import { Context, Effect, Exit, Fiber, Layer, References, Schema, Scope } from "effect"
 import { Backend, BackendError, DgenServer, MemoryBackend, Tenant, Transaction } from "effect-dgen"
 import { TestClock } from "effect/testing"
 import { EnqueueBatcher } from "../../src/internal/tenant/enqueueBatcher.ts"
@@ -58,6 +58,21 @@ describe("enqueue batching", () => {
       assert.deepStrictEqual(yield* server.state, items)
     }).pipe(Effect.scoped, inTenant(countingBackend(commits)))
   })
+
+  itVirtual("a cast is enqueued wherever the scheduler suspends its sender", () =>
+    Effect.gen(function*() {
+      const client = yield* Log.client()
+      const cast = client.cast("Add", "x")
+      const rounds = 60
+      for (let round = 0; round < rounds; round++) {
+        yield* Effect.all([cast, cast, cast], { concurrency: "unbounded" })
+        yield* Effect.flatMap(
+          Effect.forkChild(Effect.provideService(cast, References.MaxOpsBeforeYield, round + 3)),
+          (sender) => Effect.timeout(Fiber.join(sender), "1 second")
+        )
+      }
+      assert.strictEqual(yield* client.queueLength, 4 * rounds)
+    }).pipe(inTenant(countingBackend({ count: 0 }))))
 
   itVirtual("an enqueue that the store rejects does not fail the others in its batch", () =>
     Effect.gen(function*() {

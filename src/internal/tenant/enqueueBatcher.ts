@@ -91,22 +91,19 @@ export class EnqueueBatcher {
   ): Effect.Effect<void, BackendError | E> {
     return withFinalizer((setFinalizer): Effect.Effect<void, BackendError | E> => {
       if (this.#closed) return Effect.fail(closedError())
-      if (!this.#busy && this.#isConcurrent) {
-        this.#busy = true
-        this.#run(Effect.map(Effect.yieldNow, () => this.#startNextBatch(this.#waiters.length > 1)))
-      } else if (!this.#busy) {
-        this.#busy = true
-        setFinalizer(() => void this.#startNextBatch())
-        const request: EnqueueRequest = { write, precheck }
-        const result = Effect.flatMap(this.#commit([request]), (rejections) => resultFor(rejections, request))
-        return result as Effect.Effect<void, BackendError | E>
-      }
-      return this.#wait({ write, precheck }, bytes) as Effect.Effect<void, BackendError | E>
+      const request: EnqueueRequest = { write, precheck }
+      if (this.#busy || this.#isConcurrent) return this.#wait(request, bytes) as Effect.Effect<void, BackendError | E>
+      this.#busy = true
+      setFinalizer(() => void this.#startNextBatch())
+      const result = Effect.flatMap(this.#commit([request]), (rejections) => resultFor(rejections, request))
+      return result as Effect.Effect<void, BackendError | E>
     })
   }
 
+  /** The caller's fiber can yield before this effect starts, so the effect checks the batcher's state again. */
   #wait(request: EnqueueRequest, bytes: number): Effect.Effect<void, BackendError | Rejection> {
     return Effect.callback((resume) => {
+      if (this.#closed) return resume(Effect.fail(closedError()))
       let result: Exit.Exit<void, BackendError | Rejection> | undefined
       let onDone: (() => void) | undefined
       const waiter: Waiter = {
@@ -120,6 +117,10 @@ export class EnqueueBatcher {
         }
       }
       this.#waiters.push(waiter)
+      if (!this.#busy) {
+        this.#busy = true
+        this.#run(Effect.map(Effect.yieldNow, () => this.#startNextBatch(this.#waiters.length > 1)))
+      }
       return Effect.suspend(() => {
         const index = this.#waiters.indexOf(waiter)
         if (index >= 0) this.#waiters.splice(index, 1)
