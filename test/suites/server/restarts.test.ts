@@ -30,6 +30,18 @@ storeSuite((name, backend) => {
       })
     )
     test(
+      "messages whose locked handlers crash in turn advance the restart schedule once per delivery attempt",
+      Effect.gen(function*() {
+        let steps = 0
+        const restart = Schedule.tap(Schedule.recurs(2), () => Effect.sync(() => void steps++))
+        const server = yield* startLockServer(crash, { restart, deadLetterThreshold: 3 })
+        yield* server.castAll(["a", "b", "c", "d"].map((item) => ["WorkCast", { item }] as const))
+        yield* until(server.queueLength, (length) => length === 0)
+        assert.lengthOf(yield* server.call("Log"), 12)
+        assert.strictEqual(steps, 2)
+      })
+    )
+    test(
       "the message after a dead-lettered one is handled without a restart delay",
       Effect.gen(function*() {
         const server = yield* startFailureServer({ restart: Schedule.spaced("1 hour"), deadLetterThreshold: 1 })

@@ -10,9 +10,12 @@
  * 3. When the message that failed leaves the queue, the schedule is reset and the delay ends. This covers a message
  *    that any consumer dead-letters or handles, and one that an operator removes. New messages do not end the delay.
  * 4. The delay ends when the server stops.
+ * 5. A message whose locked handler crashed returns to the tail of the queue, so several such messages fail in turn.
+ *    Only the first failure of each delivery attempt advances the schedule. The others repeat its delay.
  */
 import * as Cause from "effect/Cause"
 import * as Deferred from "effect/Deferred"
+import type * as Duration from "effect/Duration"
 import * as Effect from "effect/Effect"
 import * as Schedule from "effect/Schedule"
 import * as Semaphore from "effect/Semaphore"
@@ -45,8 +48,10 @@ const watchPermits = Semaphore.makeUnsafe(1_000)
 class LockedHandlerCrash {
   readonly _tag = "LockedHandlerCrash"
   readonly cause: Cause.Cause<unknown>
-  constructor(cause: Cause.Cause<unknown>) {
+  readonly attempt: number
+  constructor(cause: Cause.Cause<unknown>, attempt: number) {
     this.cause = cause
+    this.attempt = attempt
   }
 }
 
@@ -58,9 +63,12 @@ export class Supervisor {
   readonly #server: ServerInstance
   readonly #consumer: ConsumerState
   /** Sleeps for the schedule's next delay. `undefined` after a reset. */
-  #step: ((input: unknown) => Effect.Effect<unknown, unknown>) | undefined
+  #step: ((input: unknown) => Effect.Effect<{ readonly duration: Duration.Duration }, unknown>) | undefined
   /** The queue key of the message that failed last. */
   #failedKey: Uint8Array | undefined
+  /** The highest delivery attempt whose locked handler has crashed since the reset (invariant 5). */
+  #lockedAttempt = 0
+  #lastDelay: Duration.Input = 0
 
   constructor(server: ServerInstance, consumer: ConsumerState) {
     this.#server = server
@@ -68,7 +76,7 @@ export class Supervisor {
     const runSection = (acquired: AcquiredLock) =>
       Effect.flatMap(runLocked(server, acquired), (result) =>
         result._tag === "Crashed" && !result.isDeadLettered
-          ? Effect.fail(new LockedHandlerCrash(result.cause))
+          ? Effect.fail(new LockedHandlerCrash(result.cause, acquired.input.attempt))
           : Effect.void)
     this.turn = Effect.map(Effect.suspend(() => runTurn(server, consumer, runSection)), (batch) => {
       this.#reset()
@@ -85,7 +93,7 @@ export class Supervisor {
   get prepareSchedule() {
     return Effect.suspend(() =>
       this.#step !== undefined ? Effect.succeed(this.#step) : Effect.map(
-        Schedule.toStepWithSleep(this.#server.options.restart ?? DEFAULT_RESTART),
+        Schedule.toStepWithMetadata(this.#server.options.restart ?? DEFAULT_RESTART),
         (step) => this.#step = step
       )
     )
@@ -100,30 +108,35 @@ export class Supervisor {
     const error = Cause.squash(cause)
     const delay = Effect.flatMap(
       this.prepareSchedule,
-      (step) => Effect.catchCause(step(error), () => Effect.map(onExhausted, () => this.#reset()))
+      (step) =>
+        Effect.matchCauseEffect(step(error), {
+          onSuccess: ({ duration }) => Effect.sync(() => void (this.#lastDelay = duration)),
+          onFailure: () => Effect.map(onExhausted, () => this.#reset())
+        })
     )
     const untilStopped = (wait: Effect.Effect<void>) =>
       Effect.raceFirst(Effect.asVoid(Deferred.await(server.ended)), wait)
     if (error instanceof LockedHandlerCrash) {
-      const isBackpressure = findQueueFull(error.cause) !== undefined
-      return untilStopped(
-        isBackpressure ? Effect.asVoid(delay) : this.#delayUntil(delay, server.keys.pop, makeRequeuedCheck(server))
-      )
+      if (findQueueFull(error.cause) !== undefined) return untilStopped(delay)
+      const wait = error.attempt > this.#lockedAttempt ? delay : Effect.sleep(this.#lastDelay)
+      this.#lockedAttempt = Math.max(this.#lockedAttempt, error.attempt)
+      return untilStopped(this.#delayUntil(wait, server.keys.pop, makeRequeuedCheck(server)))
     }
     const key = failedItem(this.#consumer)?.keys[0]
     return Effect.andThen(
       handleTurnFailure(server, this.#consumer, cause as Cause.Cause<Exclude<TurnError, LockedHandlerCrash>>),
-      untilStopped(key === undefined ? Effect.asVoid(delay) : this.#delayWhileQueued(delay, key))
+      untilStopped(key === undefined ? delay : this.#delayWhileQueued(delay, key))
     )
   }
 
   #reset(): void {
     this.#step = this.#failedKey = undefined
+    this.#lockedAttempt = 0
   }
 
   /** Skips or ends `delay` when the message under `key` leaves the queue (invariant 3). */
   #delayWhileQueued(delay: Effect.Effect<unknown>, key: Uint8Array): Effect.Effect<void> {
-    if (this.#failedKey !== undefined && !equalsBytes(this.#failedKey, key)) this.#reset()
+    if (this.#lockedAttempt > 0 || this.#failedKey !== undefined && !equalsBytes(this.#failedKey, key)) this.#reset()
     this.#failedKey = key
     const isRemoved = (tx: Attempt) => Effect.map(tx.get(key, true), (value) => value === undefined)
     // The first check precedes the schedule's step, which may find the schedule exhausted.
