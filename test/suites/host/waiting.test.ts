@@ -14,11 +14,17 @@ class Worker extends DgenServer.Service<Worker>()("Worker", {
     Act: DgenServer.cast({ payload: Schema.String }),
     ActNow: DgenServer.call({ payload: Schema.String }),
     Lock: DgenServer.cast({ locks: true }),
+    /** These two request an action, after a locked section if the payload is true. */
+    MayLock: DgenServer.cast({ payload: Schema.Boolean, locks: true }),
+    MayLockNow: DgenServer.call({ payload: Schema.Boolean, locks: true }),
     Crash: DgenServer.cast(),
     Ping: DgenServer.call()
   },
   actions: { Run: Schema.String }
 }) {}
+
+const act = (count: number) => DgenServer.noReply(count + 1, [Worker.action("Run", "")])
+const actAndReply = (count: number) => DgenServer.reply(undefined, count + 1, [Worker.action("Run", "")])
 
 const behaviour = Worker.behaviour({
   init: Effect.succeed(0),
@@ -26,6 +32,8 @@ const behaviour = Worker.behaviour({
     Act: (label, count) => DgenServer.noReply(count + 1, [Worker.action("Run", label)]),
     ActNow: (label, count) => DgenServer.reply(undefined, count + 1, [Worker.action("Run", label)]),
     Lock: (_, count) => DgenServer.lock(count),
+    MayLock: (locks, count) => locks ? DgenServer.lock(count) : act(count),
+    MayLockNow: (locks, count) => locks ? DgenServer.lock(count) : actAndReply(count),
     Crash: () => Effect.die(new Error("poison")),
     Ping: (_, count) => DgenServer.reply(undefined, count)
   }
@@ -44,7 +52,11 @@ const host = Effect.fnUntraced(function*(
   yield* Layer.build(Layer.fresh(
     Worker.layerHost(behaviour, { ...defaults, ...options }).pipe(Layer.provide([
       Worker.layerActions({ Run: handle }),
-      Worker.layerLocked({ Lock: (_, count) => Effect.as(handle("locked"), DgenServer.noReply(count + 1)) }),
+      Worker.layerLocked({
+        Lock: (_, count) => Effect.as(handle("locked"), DgenServer.noReply(count + 1)),
+        MayLock: (_, count) => Effect.succeed(act(count)),
+        MayLockNow: (_, count) => Effect.succeed(actAndReply(count))
+      }),
       Worker.layerDeadLetter(() => handle("dead letter"))
     ]))
   ))
@@ -77,6 +89,13 @@ const waits: Record<string, (client: Client) => Effect.Effect<unknown, unknown>>
   "a dead-letter handler": (client) => client.cast("Crash")
 }
 
+const actionsOfLockingMessages: typeof waits = {
+  "a cast that did not lock": (client) => client.cast("MayLock", false),
+  "a cast that locked": (client) => client.cast("MayLock", true),
+  "an inline call that did not lock": (client) => client.call("MayLockNow", false),
+  "an inline call that locked": (client) => client.call("MayLockNow", true)
+}
+
 storeSuite((name, backend) => {
   const test = makeTests(backend, "waiting")
 
@@ -92,6 +111,17 @@ storeSuite((name, backend) => {
           const other = yield* worker("other")
           yield* other.cast("Act", "")
           yield* untilTrue(() => gate.entered === 7)
+        })
+      )
+    }
+    for (const [description, send] of Object.entries(actionsOfLockingMessages)) {
+      test(
+        `the action of ${description} does not count against maxLocked`,
+        Effect.gen(function*() {
+          const gate = yield* makeGate
+          yield* host({ maxLocked: 1 }, gate.run)
+          for (const id of [1, 2]) yield* Effect.flatMap(worker(id), send)
+          yield* untilTrue(() => gate.entered === 2)
         })
       )
     }

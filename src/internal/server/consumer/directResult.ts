@@ -119,12 +119,17 @@ export const encodeAsQueued = (
     key
   })
 
+interface LockedSection {
+  readonly acquired: AcquiredLock
+  readonly lockPermit: LockPermit | undefined
+}
+
 /** Reports a committed message, and runs its actions or, if it acquired the lock, its locked section. */
 export const reportApplied = (
   server: ServerInstance,
   sender: Sender,
   { actions, handled, reply, state }: AppliedMessage,
-  section: { readonly acquired: AcquiredLock; readonly lockPermit: LockPermit | undefined } | undefined
+  section: LockedSection | undefined
 ): void => {
   const { caller, id } = sender.input
   const isPending = caller !== undefined && reply === undefined
@@ -133,7 +138,7 @@ export const reportApplied = (
     forkInServer(server, sender, Effect.ignore(clearWaitingMarker(server.tenant, server.keys, caller)))
   }
   if (section !== undefined) {
-    const run = runLockedSection(server, sender, section.acquired)
+    const run = runLockedSection(server, sender, section)
     forkInServer(server, sender, Effect.onExitPrimitive(run, () => void section.lockPermit?.release()))
     if (reply === undefined) return
   }
@@ -149,9 +154,10 @@ export const reportApplied = (
 const runLockedSection = Effect.fnUntraced(function*(
   server: ServerInstance,
   sender: Sender,
-  acquired: AcquiredLock
+  { acquired, lockPermit }: LockedSection
 ): Effect.fn.Return<void, DirectFailure> {
-  const result = yield* Effect.catchTag(runLocked(server, acquired), "Unreadable", (error) => failServer(server, error))
+  const run = runLocked(server, acquired, lockPermit)
+  const result = yield* Effect.catchTag(run, "Unreadable", (error) => failServer(server, error))
   const { kind, tag } = sender.input.message
   const fields = { ...serverIdentity(server), tag }
   switch (result._tag) {

@@ -31,7 +31,13 @@ import type { LockedOutcome } from "../definition/model.ts"
 import { runActions } from "../dispatch/actions.ts"
 import { findQueueFull } from "../dispatch/backpressure.ts"
 import { detectStateMutation } from "../dispatch/freezeState.ts"
-import { type ServerInstance, stopKilled, stopUnreadable, type UnreadableState } from "../dispatch/instance.ts"
+import {
+  type LockPermit,
+  type ServerInstance,
+  stopKilled,
+  stopUnreadable,
+  type UnreadableState
+} from "../dispatch/instance.ts"
 import { makeHandlerContext } from "../dispatch/invoke.ts"
 import { record } from "../dispatch/metrics.ts"
 import { runSideEffect } from "../dispatch/sideEffectRunner.ts"
@@ -43,17 +49,22 @@ import { serverIdentity } from "../storage/layout.ts"
 import { finishLockedRun, type LockedSectionResult, MAX_RERUNS } from "./lockRelease.ts"
 import { awaitOwnExpiry, breakOwnLock } from "./lockWait.ts"
 
-/** Runs the locked handler and releases the lock. */
+/** Runs the locked handler, releases the lock and its permit, and then runs the message's actions. */
 export const runLocked = (
   server: ServerInstance,
-  acquired: AcquiredLock
+  acquired: AcquiredLock,
+  lockPermit: LockPermit | undefined
 ): Effect.Effect<LockedSectionResult & { readonly isDeadLettered: boolean }, BackendError | UnreadableState> =>
-  traced(runSection(server, acquired), "DgenServer.locked", () => ({
+  traced(runSection(server, acquired, lockPermit), "DgenServer.locked", () => ({
     ...parentOption(acquired.span),
     attributes: { ...serverIdentity(server), tag: acquired.input.message.tag, messageId: acquired.input.id }
   }))
 
-const runSection = Effect.fnUntraced(function*(server: ServerInstance, acquired: AcquiredLock) {
+const runSection = Effect.fnUntraced(function*(
+  server: ServerInstance,
+  acquired: AcquiredLock,
+  lockPermit: LockPermit | undefined
+) {
   let { state, version } = acquired
   for (let reruns = 0;; reruns++) {
     const exit = yield* runHandler(server, acquired, state)
@@ -68,6 +79,7 @@ const runSection = Effect.fnUntraced(function*(server: ServerInstance, acquired:
       version = release.version
       continue
     }
+    lockPermit?.release()
     const { deadLetter, result, applied, unreadable } = release
     if (unreadable !== undefined) yield* stopUnreadable(server, unreadable)
     if (result._tag === "Killed") stopKilled(server)

@@ -74,10 +74,13 @@ export class Supervisor {
     this.#server = server
     this.#consumer = consumer
     const runSection = (acquired: AcquiredLock) =>
-      Effect.flatMap(runLocked(server, acquired), (result) =>
-        result._tag === "Crashed" && !result.isDeadLettered
-          ? Effect.fail(new LockedHandlerCrash(result.cause, acquired.input.attempt))
-          : Effect.void)
+      Effect.flatMap(
+        runLocked(server, acquired, consumer.lockPermit),
+        (result) =>
+          result._tag === "Crashed" && !result.isDeadLettered
+            ? Effect.fail(new LockedHandlerCrash(result.cause, acquired.input.attempt))
+            : Effect.void
+      )
     this.turn = Effect.map(Effect.suspend(() => runTurn(server, consumer, runSection)), (batch) => {
       this.#reset()
       return batch

@@ -92,6 +92,7 @@ export const runTurn = <E = never>(
   return Effect.flatMap(
     traced(run, "DgenServer.consume", () => ({ attributes: serverIdentity(server) })),
     (batch): Effect.Effect<BatchResult, BackendError | UnreadableState | E> => {
+      if (batch._tag !== "Processed" || batch.acquired === undefined) consumer.lockPermit?.release()
       switch (batch._tag) {
         case "Continue":
           return Effect.as(reportDeadLetter(server, batch.deadLetter), batch)

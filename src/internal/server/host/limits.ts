@@ -4,7 +4,8 @@
  * Owner: the host.
  *
  * 1. A permit is acquired before a message that may lock is handled, because many transactions run concurrently and
- *    each could acquire a lock. The permit is released if the message did not lock, or when its locked handler ends.
+ *    each could acquire a lock. The permit is released if the message did not lock, or when its lock ends. Actions hold
+ *    no permit.
  * 2. Every `release` wakes the next waiting server if a permit is free, even if the releasing server never acquired
  *    one. A woken server does not use the free permit if its message no longer exists, and the other servers would
  *    otherwise keep waiting.
