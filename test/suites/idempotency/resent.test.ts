@@ -2,11 +2,11 @@
 import { assert, describe } from "@effect/vitest"
 import { Effect, Fiber, Latch, Layer, Schema } from "effect"
 import { DgenServer, Tenant } from "effect-dgen"
-import { inTenant, interceptedTenant, makeTests, otherTenantLayer } from "../server/support.ts"
+import { inTenant, interceptedTenant, makeTests, otherTenantLayer, until } from "../server/support.ts"
 import { storeSuite } from "../store.ts"
 
 class Till extends DgenServer.Service<Till>()("Till", {
-  maxQueueLength: 2,
+  maxQueueLength: 3,
   hosted: true,
   state: Schema.Int,
   messages: {
@@ -56,7 +56,7 @@ storeSuite((name, backend) => {
         const { local, remote } = yield* lockAfterPayment
         for (const client of [local, remote]) assert.strictEqual(yield* client.call("Pay", 10, paid), 11)
         assert.strictEqual(yield* local.queueLength, 1)
-        yield* local.cast("Note", 100)
+        yield* local.castAll([["Note", 100], ["Note", 100]])
         for (const client of [local, remote]) {
           assert.strictEqual(yield* client.call("Pay", 10, paid), 11)
           assert.strictEqual((yield* Effect.flip(client.call("Pay", 10, { idempotencyKey: "new" })))._tag, "QueueFull")
@@ -68,18 +68,43 @@ storeSuite((name, backend) => {
       "a resent cast succeeds at a full queue, and does not count towards the limit",
       Effect.gen(function*() {
         const { local, remote } = yield* lockAfterPayment
-        yield* remote.castAll([["Note", 1, noted], ["Note", 100]])
+        yield* remote.castAll([["Note", 1, noted], ["Note", 100], ["Note", 100]])
         yield* remote.cast("Note", 1, noted)
         yield* Tenant.transact(Till.castTx("Note", 1, { ...address, ...noted }))
         assert.strictEqual((yield* Effect.flip(remote.castAll([["Note", 1, noted], ["Note", 5]])))._tag, "QueueFull")
-        assert.strictEqual(yield* local.queueLength, 2)
+        assert.strictEqual(yield* local.queueLength, 3)
+      })
+    )
+    test(
+      "a resent call gets the reply of its original while a later message holds the lock",
+      Effect.gen(function*() {
+        const [entered, release, resending] = [yield* Latch.make(), yield* Latch.make(), yield* Latch.make()]
+        const locked = Till.layerLocked({
+          Hold: (_, total) =>
+            total > 0 ? Effect.never : Effect.as(Effect.andThen(entered.open, release.await), DgenServer.reply(1, 1))
+        })
+        const options = { lockTimeout: "1 hour", shutdownGrace: 0 } as const
+        yield* Layer.build(Till.layerHost(behaviour, options).pipe(Layer.provide(locked)))
+        const local = yield* Till.client(address)
+        yield* Effect.forkChild(local.call("Hold", undefined, held))
+        yield* entered.await
+        const tenant = yield* interceptedTenant({
+          watched: (watches) => watches.length > 0 && !release.isOpen() ? Effect.asVoid(resending.open) : Effect.void
+        })
+        const remote = yield* inTenant(tenant)(Till.client(address))
+        yield* Effect.forkChild(local.call("Hold", undefined, { timeout: "1 minute" }))
+        yield* until(local.queueLength, (length) => length === 2)
+        const resent = yield* Effect.forkChild(remote.call("Hold", undefined, held))
+        yield* resending.await
+        yield* release.open
+        assert.strictEqual(yield* Fiber.join(resent), 1)
       })
     )
     test(
       "a resent call waits at a full queue for its original, which is in progress",
       Effect.gen(function*() {
         const { holder, local, release } = yield* lockAfterPayment
-        yield* local.cast("Note", 100)
+        yield* local.castAll([["Note", 100], ["Note", 100]])
         const waiting = yield* Latch.make()
         const tenant = yield* interceptedTenant({
           watched: (watches) =>

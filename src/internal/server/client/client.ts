@@ -54,6 +54,7 @@ import {
 import { CurrentExecution, detectDeadlock } from "./reentrancy.ts"
 import * as Replies from "./replyCodec.ts"
 import { markWaiting } from "./replyDelivery.ts"
+import { awaitStoredReply } from "./resent.ts"
 import type { ClientTarget } from "./target.ts"
 
 /** Validates a tuid and returns the server's keys. */
@@ -163,13 +164,13 @@ export const queuedCall = (
       markWaiting(tx, keys, call.caller)
       push(tx, keys, [item.success], attempts)
     }
-    const enqueued = tenant.enqueueBatcher.enqueue(
-      item.success.length,
-      write,
-      wasAttempted ? undefined : makeCallPrecheck(target, checked)
-    )
-    const reply = Effect.matchEffect(enqueued, {
-      onSuccess: () => awaitReply(target, call),
+    let isDuplicate = false
+    const precheck = makeCallPrecheck(target, checked, wasAttempted, () => isDuplicate = true)
+    const reply = Effect.matchEffect(tenant.enqueueBatcher.enqueue(item.success.length, write, precheck), {
+      onSuccess: () =>
+        isDuplicate
+          ? Effect.raceFirst(awaitReply(target, call), awaitStoredReply(target, checked))
+          : awaitReply(target, call),
       onFailure: (error) => error._tag === "Resent" ? Effect.succeed(error.reply!) : Effect.fail(error)
     })
     return checked.key === undefined

@@ -197,12 +197,17 @@ export const enqueueCasts = (
   )
 }
 
-/** Returns the checks that precede the enqueue of a call, or `undefined` if the enqueue needs no reads. */
+/**
+ * Returns the checks that precede the enqueue of a call, or `undefined` if the enqueue needs no reads. A call that
+ * `wasAttempted` inline is exempt from `maxQueueLength`. `onInProgress` is called if the call's original is in progress.
+ */
 export const makeCallPrecheck = (
   server: Recipient,
-  { data, key, message }: CheckedMessage
+  { data, key, message }: CheckedMessage,
+  wasAttempted: boolean,
+  onInProgress: () => void
 ): Precheck<QueueFull | Resent> | undefined => {
-  if (key === undefined && !needsPrecheck(server)) return undefined
+  if (key === undefined && (wasAttempted || !needsPrecheck(server))) return undefined
   const recordKeys = key === undefined ? [] : [recordKey(server.keys, key)]
   const run = (tx: Attempt) => {
     // Most keys are new. The commit validates that assumption, so the first call with a key needs no extra round trip.
@@ -212,7 +217,11 @@ export const makeCallPrecheck = (
       (original): Effect.Effect<void, QueueFull | Resent> => {
         // A duplicate of a message in progress is enqueued like any call, unless the queue is full.
         if (original !== undefined && original.reply !== inProgress) return Effect.fail(original)
-        const admitted = Effect.mapErrorEager(checkCapacity(tx, server, 1), (error) => original ?? error)
+        if (original !== undefined) onInProgress()
+        const admitted = Effect.mapErrorEager(
+          checkCapacity(tx, server, wasAttempted ? 0 : 1),
+          (error) => original ?? error
+        )
         return Effect.flatMapEager(admitted, () => declareSecrets(tx, server.definition))
       }
     )

@@ -6,17 +6,22 @@
  *    outlive the record and take effect a second time.
  * 2. Only the process that handles a message rejects a reused key, because the sender may have another version of the
  *    schema (rule K3). A message whose fingerprint differs here is sent as usual.
+ * 3. A call whose original is in progress is enqueued, and its caller also watches the record. A message ahead of it in
+ *    the queue, such as the next one that locks, therefore does not delay the stored reply.
  */
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
+import type { BackendError } from "../../../BackendError.ts"
 import { equalsBytes } from "../../../Tuple.ts"
 import { getCodec } from "../../encoding/codec.ts"
 import * as Envelopes from "../../queue/envelope.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
+import { waitUntil } from "../../transaction/watchLoop.ts"
+import type { Message } from "../definition/model.ts"
 import * as IdempotencyRecords from "../storage/idempotencyRecords.ts"
 import { computeFingerprint } from "./fingerprint.ts"
 import * as Replies from "./replyCodec.ts"
-import type { Recipient } from "./target.ts"
+import type { ClientTarget, Recipient } from "./target.ts"
 
 /** Rejects the enqueue of a resent message. For a call, `reply` is the stored reply or `Replies.inProgress`. */
 export interface Resent {
@@ -47,6 +52,17 @@ export const findOriginal = (
         : Effect.map(IdempotencyRecords.readReply(tx, keys, key, record), (reply) => ({ _tag: "Resent", reply }))
     }
   )
+
+/** Waits until the original of a call has a stored reply (invariant 3). `data` is the encoded payload. */
+export const awaitStoredReply = (
+  server: ClientTarget,
+  { data, key, message }: { readonly message: Message; readonly data: unknown; readonly key?: string | undefined }
+): Effect.Effect<Uint8Array, BackendError> =>
+  waitUntil(server.tenant, IdempotencyRecords.recordKey(server.keys, key!), (tx) =>
+    Effect.map(
+      findOriginal(tx, server, { key, payload: data, tag: message.tag }),
+      (original) => original?.reply === Replies.inProgress ? undefined : original?.reply
+    ))
 
 /** Returns the encoded casts that are not resent. */
 export const withoutResent = (
