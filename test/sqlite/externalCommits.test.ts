@@ -128,6 +128,25 @@ describe("SqliteBackend transactions during external commits", () => {
     assert.deepStrictEqual(outcomes, ["Conflict", "Conflict", "success"])
   })
 
+  twoProcesses("no log entry appears below one that was read, even after a failed flush", function*(local, other) {
+    const advance = yield* freezeTime
+    yield* read(local, "a")
+    const spy = vi.spyOn(SqliteFile.prototype, "beginWrite").mockImplementationOnce(() => {
+      throw new Error("the disk is full")
+    })
+    assert.notStrictEqual(yield* outcome(write(local, put("a", "2"))), "success")
+    spy.mockRestore()
+    advance(1_000)
+    yield* start(write(other, enqueue("theirs")))
+    yield* start(write(local, enqueue("mine")))
+    const follow = withDriver(
+      local,
+      (driver) => Effect.tap(range(driver, "q", "r"), (rows) => commit(driver, [put("cursor", rows.at(-1)![0])]))
+    )
+    const seen = yield* Effect.retry(follow, { times: 1 })
+    assert.deepStrictEqual(seen.map(([, value]) => value), ["theirs", "mine"])
+  })
+
   if (process.platform === "linux") {
     twoProcesses("a reader does not wait for the sync of commits whose keys it did not read", function*(local, other) {
       const syncs: Array<(failure: null) => void> = []

@@ -62,9 +62,12 @@ export class Rebase {
     return { keys: keys.range("", AFTER_ALL_KEYS).map(([key]) => key), ranges }
   }
 
-  /** Returns whether a transaction has read a pending write that will never be stored. */
+  /**
+   * Returns whether a transaction has read a pending write that will never be stored, or a versionstamp that an
+   * external commit now precedes. The latter is possible even if the offset is 0, after a failed flush skipped versions.
+   */
   hasDirtyRead({ hasReadPending, hasReadProvisionalStamp, observed }: ReadHistory): boolean {
-    if (hasReadProvisionalStamp && this.offset > 0) return true
+    if (hasReadProvisionalStamp) return true
     return hasReadPending && this.rejected.length > 0 && observed.some((range) => this.#discarded.intersects(range))
   }
 
