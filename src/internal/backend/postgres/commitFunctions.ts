@@ -16,6 +16,8 @@
  * 4. The procedure ends its own transaction, so the lock is never held while PostgreSQL waits for the client.
  * 5. The notification is sent by a second transaction. A transaction that notifies holds a global lock while it
  *    commits, and the second transaction has no WAL to flush.
+ * 6. If there are synchronous standbys, the procedure runs without a statement timeout. The timeout also covers a COMMIT
+ *    inside a procedure, where it would end the wait for the standby and report success.
  */
 import { REQUEST_SIGNATURE, SPECULATION_SIGNATURE } from "./commitGroup.ts"
 import { notifySql } from "./listener.ts"
@@ -260,11 +262,21 @@ BEGIN
 END $$`
 
 /**
+ * Defines `untimed_boolean`, a boolean whose check disables the statement timeout (invariant 6). PostgreSQL checks a
+ * parameter before it sets the timer for the execution. The procedure itself could not stop the timer, a preceding
+ * statement would prevent its COMMIT, and a session setting would not work through a pooler.
+ */
+const untimedBooleanDomain = (s: string): string => `
+CREATE DOMAIN ${s}.untimed_boolean AS boolean CHECK (CASE WHEN current_setting('synchronous_standby_names') = '' THEN true
+  ELSE set_config('statement_timeout', '0', true) IS NOT NULL END)`
+
+/**
  * Defines `commit`, which runs `apply_commit` in its own transaction (invariant 4) and then notifies other processes if
  * `a_notify` is true (invariant 5). A failed notification must not look like a failed commit, so its error is ignored.
  */
 const commitProcedure = (s: string): string => `
-CREATE PROCEDURE ${s}.commit(INOUT result bigint[], a_notify boolean, ${COMMIT_PARAMETERS}) LANGUAGE plpgsql AS $$
+CREATE PROCEDURE ${s}.commit(INOUT result bigint[], a_notify ${s}.untimed_boolean, ${COMMIT_PARAMETERS})
+LANGUAGE plpgsql AS $$
 BEGIN
   IF current_setting('transaction_isolation') <> 'read committed' OR current_setting('transaction_read_only') = 'on' THEN
     COMMIT;
@@ -276,7 +288,7 @@ BEGIN
   IF a_notify AND result[1] > 0 THEN
     BEGIN
       FOR n IN 1..cardinality(a_locks) LOOP
-        PERFORM ${notifySql("a_locks[n]", "result[n + 1]", "result[1]", "a_summary")};
+        PERFORM ${notifySql(s, "a_locks[n]", "result[n + 1]", "result[1]", "a_summary")};
       END LOOP;
     EXCEPTION WHEN OTHERS THEN NULL;
     END;
@@ -292,5 +304,6 @@ export const commitStatements = (s: string): ReadonlyArray<string> => [
   findConflictsFunction(s),
   trimLogFunction(s),
   applyCommitFunction(s),
+  untimedBooleanDomain(s),
   commitProcedure(s)
 ]

@@ -7,9 +7,11 @@
  *    connection, arrives. The probe is needed because a pooler may accept LISTEN and never deliver notifications. An
  *    active subscription misses no notification until the connection is lost.
  * 2. A payload starts with the partition's lock id. The notification of a commit continues with the previous version,
- *    the commit version and the write summary. Any other payload asks the listener to poll the conflict log.
+ *    the commit version, the write summary and a signature. Any other payload asks the listener to poll the conflict log.
+ * 3. Every user of the database can send notifications. The signature is a truncated hash of the store id and the rest
+ *    of the payload, so only users of the store can report a commit.
  */
-import { randomUUID } from "node:crypto"
+import { createHash, randomUUID } from "node:crypto"
 import type { Connection, Statement } from "./connection.ts"
 import { type Partition, partitionLockId } from "./partitions.ts"
 import type { PartitionWatches } from "./watches.ts"
@@ -38,14 +40,23 @@ export const channelName = (lockId: bigint): string => `${CHANNEL_PREFIX}${BigIn
 /** Maximum length of a summary in a payload. PostgreSQL limits a payload to 8,000 bytes. */
 const MAX_SUMMARY_LENGTH = 7_900
 
-const COMMIT_PAYLOAD = /^(\S+) (\d+) (\d+) (\S+)$/
+/** Number of hexadecimal digits in a signature (invariant 3). */
+const SIGNATURE_LENGTH = 32
 
-/** Builds a SQL expression that sends the notification of a commit (invariant 2). The arguments are SQL expressions. */
-export const notifySql = (lockId: string, previousVersion: string, version: string, summary: string): string =>
-  `pg_notify('${CHANNEL_PREFIX}' || (${lockId} & ${
-    CHANNEL_COUNT - 1n
-  }), concat_ws(' ', ${lockId}, ${previousVersion}, ` +
-  `${version}, CASE WHEN octet_length(${summary}) <= ${MAX_SUMMARY_LENGTH} THEN ${summary} END))`
+const COMMIT_PAYLOAD = /^(\S+ (\d+) (\d+) (\S+)) (\S+)$/
+
+/**
+ * Builds the part of a `PERFORM` statement that sends the notification of a commit (invariant 2). `s` is the schema, and
+ * the other arguments are SQL expressions.
+ */
+export const notifySql = (s: string, lockId: string, previousVersion: string, version: string, summary: string) =>
+  `pg_notify('${CHANNEL_PREFIX}' || (${lockId} & ${CHANNEL_COUNT - 1n}),
+    body || ' ' || left(encode(sha256(textsend(m.store::text || body)), 'hex'), ${SIGNATURE_LENGTH}))
+    FROM ${s}.meta m, concat_ws(' ', ${lockId}, ${previousVersion}, ${version},
+      CASE WHEN octet_length(${summary}) <= ${MAX_SUMMARY_LENGTH} THEN ${summary} END) body`
+
+const sign = (storeId: string, body: string): string =>
+  createHash("sha256").update(storeId + body).digest("hex").slice(0, SIGNATURE_LENGTH)
 
 /** Returns a statement that sends a notification. By default it asks the partition's listeners to poll. */
 export const notifyStatement = (lockId: bigint, payload = String(lockId)): Statement => ({
@@ -182,9 +193,9 @@ export class NotificationListener {
     if (subscription === undefined) return
     this.#options.onNotification()
     const watches = this.#options.watchesOf(subscription.partition)
-    const [, , previous, version, text] = COMMIT_PAYLOAD.exec(payload) ?? []
-    const summary = text === undefined ? undefined : this.#options.summaries.decode(text)
-    if (summary === undefined || BigInt(previous!) >= BigInt(version!)) return watches.poll()
+    const [, body, previous, version, text, signature] = COMMIT_PAYLOAD.exec(payload) ?? []
+    if (body === undefined || signature !== sign(this.#storeId, body)) return watches.poll()
+    const summary = this.#options.summaries.decode(text!)
     watches.recordNotification({ previousVersion: BigInt(previous!), version: BigInt(version!), summary })
   }
 }

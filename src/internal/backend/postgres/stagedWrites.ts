@@ -84,7 +84,7 @@ BEGIN
       RAISE EXCEPTION 'effect-dgen: another transaction may have changed a key that this transaction read. Retry it'
         USING ERRCODE = '40001';
     END IF;
-    PERFORM ${notifySql("h.lock_id", "result[2]", "result[1]", "h.summary")};
+    PERFORM ${notifySql(s, "h.lock_id", "result[2]", "result[1]", "h.summary")};
   END LOOP;
   DELETE FROM ${s}.staged_writes r WHERE r.xact = pg_current_xact_id();
   PERFORM set_config('effect_dgen.finalized', pg_current_xact_id()::text, true);

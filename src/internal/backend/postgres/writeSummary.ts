@@ -54,7 +54,7 @@ export class SummaryCodec {
     return Buffer.concat([iv, this.#crypt(iv, plain)]).toString("base64")
   }
 
-  /** Returns `undefined` if the text is not a summary. Any user of the database can send a notification. */
+  /** Returns `undefined` if the text is not a summary. */
   decode(text: string): WriteSummary | undefined {
     try {
       const bytes = Buffer.from(text, "base64")
