@@ -3,6 +3,7 @@
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Fiber, Layer, Random } from "effect"
 import { type Backend, PostgresBackend, Tenant, Transaction } from "effect-dgen"
+import { vi } from "vitest"
 import { addBytes } from "../../src/internal/encoding/counters.ts"
 import { between, bytes, clear, commit, get, outcome, put, range, text, withDriver, write } from "../support/driver.ts"
 import { backends, freshSchema, holdPartitionLock, run, server, untilRows } from "./support.ts"
@@ -133,6 +134,23 @@ describe("group commit on PostgreSQL", () => {
       assert.strictEqual(yield* countCommits(schema), before + 1)
     }))
 
+  it.live("a watch fires when a later request that was submitted with its own changes the key", () =>
+    Effect.gen(function*() {
+      const [backend] = yield* backends(1)
+      const changes: ReadonlyArray<Backend.Mutation> = [put("w", "2"), { op: "clearRange", ...between("v", "x") }]
+      for (const change of changes) {
+        for (const own of ["w", "other"]) {
+          yield* write(backend!, put("w", "0"))
+          const fire = vi.fn<() => void>()
+          const watches = [{ key: bytes("w"), fire, fail: () => {}, onCancel: undefined }]
+          const watching = withDriver(backend!, (driver) => commit(driver, [put(own, "1")], { watches }))
+          yield* Effect.all([watching, write(backend!, change)], { concurrency: "unbounded" })
+          yield* write(backend!, put("a", ""))
+          assert.lengthOf(fire.mock.calls, 1, `${change.op} after a write of ${own}`)
+        }
+      }
+    }))
+
   it.live("a commit succeeds when its notification fails and the role's transactions default to SERIALIZABLE", () =>
     Effect.gen(function*() {
       yield* run(
@@ -155,5 +173,24 @@ describe("group commit on PostgreSQL", () => {
       const cancelled = yield* Effect.forkChild(outcome(write(backend!, put("a", "2"))))
       yield* untilRows("SELECT pg_cancel_backend(pid) FROM pg_locks WHERE locktype = 'advisory' AND NOT granted")
       assert.strictEqual(yield* Fiber.join(cancelled), "CommitUnknown")
+    }))
+
+  it.live("a statement timeout does not end a commit's wait for a synchronous standby", () =>
+    Effect.gen(function*() {
+      const setStandbys = (names: string) =>
+        Effect.all([
+          run(`ALTER SYSTEM SET synchronous_standby_names = '${names}'`),
+          run("SELECT pg_reload_conf()"),
+          untilRows(`SELECT WHERE current_setting('synchronous_standby_names') = '${names}'`)
+        ])
+      yield* run("CREATE ROLE timed_role SUPERUSER LOGIN")
+      const [backend] = yield* backends(1, freshSchema(), server.url.replace("postgres@", "timed_role@"))
+      yield* run("ALTER ROLE timed_role SET statement_timeout = 500")
+      yield* Effect.acquireRelease(setStandbys("absent"), () => setStandbys(""))
+      const writer = yield* Effect.forkChild(outcome(write(backend!, put("a", "1"))))
+      const isWaiting = untilRows(
+        "SELECT FROM pg_stat_activity WHERE wait_event = 'SyncRep' AND now() - query_start > '1 second'"
+      )
+      assert.strictEqual(yield* Effect.race(Fiber.join(writer), Effect.as(isWaiting, "waiting")), "waiting")
     }))
 })

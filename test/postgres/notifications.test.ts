@@ -9,8 +9,8 @@ import { afterEach, beforeEach, vi } from "vitest"
 import { channelName } from "../../src/internal/backend/postgres/listener.ts"
 import { CommitNotifier } from "../../src/internal/backend/postgres/notifier.ts"
 import { partitionLockId } from "../../src/internal/backend/postgres/partitions.ts"
-import { WatchRegistry } from "../../src/internal/backend/postgres/watches.ts"
-import { between, bytes, commit, get, put, withDriver, write } from "../support/driver.ts"
+import { PartitionWatches, WatchRegistry } from "../../src/internal/backend/postgres/watches.ts"
+import { between, bytes, commit, get, outcome, point, put, withDriver, write } from "../support/driver.ts"
 import { withoutFallbackTimers } from "../support/fallbackTimers.ts"
 import { untilTrue } from "../support/until.ts"
 import { backends, freshSchema, run, server, session, untilRows } from "./support.ts"
@@ -101,6 +101,38 @@ describe("PostgreSQL notifications", () => {
       yield* Effect.andThen(write(writer, put("w", "")), Deferred.await(fired))
     }))
 
+  it.live("a notification that is replayed with other versions neither hides a commit nor stops later commits", () =>
+    Effect.gen(function*() {
+      const { lockId, reader, writer } = yield* writerAndReader()
+      const outsider = yield* session
+      const payloads: Array<string> = []
+      outsider.client.on("notification", ({ payload }) => payloads.push(payload!))
+      yield* outsider(`LISTEN ${channelName(lockId)}`)
+      yield* Effect.andThen(awaitedWrite(writer, put("a", "")), untilTrue(() => payloads.length === 1))
+      const [, , version, ...rest] = payloads[0]!.split(" ")
+      const next = BigInt(version!) + 1n
+      const fired = yield* watch(reader, "w")
+      for (const versions of [`${version} ${next}`, `${next} ${2n ** 64n}`]) {
+        yield* outsider(`NOTIFY ${channelName(lockId)}, '${lockId} ${versions} ${rest.join(" ")}'`)
+      }
+      yield* Effect.andThen(awaitedWrite(writer, put("w", "")), Deferred.await(fired))
+      yield* withDriver(reader, (driver) => commit(driver, [put("b", "")], { reads: [point("b")] }))
+    }))
+
+  it.live("a layer whose notifications stop arriving does not keep using the last notified version", () =>
+    Effect.gen(function*() {
+      const schema = freshSchema()
+      const { reader, writer } = yield* writerAndReader(schema)
+      yield* Effect.acquireRelease(
+        Effect.sync(() => vi.spyOn(PartitionWatches.prototype, "recordNotification").mockImplementation(() => {})),
+        (spy) => Effect.sync(() => spy.mockRestore())
+      )
+      yield* Effect.replicateEffect(awaitedWrite(writer, put("a", "")), 2)
+      yield* run(`DELETE FROM ${schema}.conflict_log WHERE version < (SELECT max(version) FROM ${schema}.conflict_log)`)
+      const attempt = outcome(withDriver(reader, (driver) => commit(driver, [put("b", "")], { reads: [point("b")] })))
+      assert.deepStrictEqual(yield* Effect.replicateEffect(attempt, 2), ["TransactionTooOld", "success"])
+    }))
+
   it.live("a client that stalls before the end of its commit query does not hold the partition's lock", () =>
     Effect.gen(function*() {
       const schema = freshSchema()
@@ -143,6 +175,34 @@ describe("PostgreSQL polling and notification intervals", () => {
       assert.lengthOf(readChanges.mock.calls, polls)
     })
   }
+
+  it("a layer without watches recovers from a failover that lost commits, and does not fire every new watch", async () => {
+    for (const lostCommits of [1n, 1_000n]) {
+      let newestVersion = 0n
+      const registry = new WatchRegistry({
+        readChanges: (_, since) => Promise.resolve({ newestVersion, events: since > newestVersion ? undefined : [] }),
+        subscribe: () => {},
+        isListening: () => true
+      })
+      const fire = vi.fn<() => void>()
+      const arm = () => registry.arm({ key: bytes("a"), fire, fail: () => {}, onCancel: undefined }, newestVersion)
+      arm()
+      await vi.advanceTimersByTimeAsync(0)
+      const watches = registry.of("")!
+      for (let version = 1n; version <= 1n + lostCommits; version++) {
+        watches.record({ previousVersion: version - 1n, version, summary: undefined })
+      }
+      newestVersion = 1n
+      watches.poll() // The listener has reconnected.
+      arm()
+      fire.mockClear()
+      arm()
+      await vi.advanceTimersByTimeAsync(0)
+      assert.lengthOf(fire.mock.calls, 0)
+      watches.recordNotification({ previousVersion: 1n, version: 2n, summary: undefined })
+      assert.lengthOf(fire.mock.calls, 1)
+    }
+  })
 
   it("a layer skips notifications only in a series of its own commits that nothing awaits, and then requests a poll", async () => {
     const requestPoll = vi.fn<() => Promise<void>>(() => Promise.resolve())

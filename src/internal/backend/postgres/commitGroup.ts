@@ -9,6 +9,8 @@
  *    A group ends before a request for which this differs from applying the requests in order.
  * 3. The version of a group is at least `minVersion`. A versionstamped key therefore does not overlap a range that ends
  *    at an earlier versionstamp, such as the head of a queue.
+ * 4. A watch that starts at the group's version ignores the group's writes. A group therefore ends before a request that
+ *    writes the key of such a watch.
  */
 import type { KeyRange } from "../../../Backend.ts"
 import * as Bytes from "../../encoding/bytes.ts"
@@ -27,6 +29,8 @@ export interface CommitInput {
   readonly readVersion: bigint | undefined
   /** Speculative reads that have not been validated yet. */
   readonly speculativeReads?: ReadonlyArray<SpeculativeRead> | undefined
+  /** The keys of the watches that start at the commit version (invariant 4). */
+  readonly watchedKeys?: ReadonlyArray<string> | undefined
 }
 
 /** A set of keys, stored as sorted, disjoint ranges of latin1 strings. */
@@ -65,6 +69,7 @@ class RangeSet {
 class GroupWrites {
   readonly #keys = new RangeSet()
   readonly #cleared = new RangeSet()
+  readonly #watched = new RangeSet()
   /** The operand length of each key with an atomic add. */
   readonly #adds = new Map<string, number>()
 
@@ -74,16 +79,18 @@ class GroupWrites {
       readRanges.some((range) => this.#keys.overlaps(range) || this.#cleared.overlaps(range))
   }
 
-  /** Invariant 2. */
+  /** Invariants 2 and 4. */
   canAppend({ clears, points }: ReadWriteSet): boolean {
     for (const [key, point] of points) {
       const length = this.#adds.get(key)
       if (length !== undefined && (point.op !== "add" || point.operand.length !== length)) return false
+      if (this.#watched.has(key)) return false
     }
-    return !clears.some((range) => this.#keys.overlaps(range))
+    return !clears.some((range) => this.#keys.overlaps(range) || this.#watched.overlaps(range))
   }
 
-  append({ clears, points, versionstampedKeys }: ReadWriteSet, minStamp: string): void {
+  append({ rwSet: { clears, points, versionstampedKeys }, watchedKeys = [] }: CommitInput, minStamp: string): void {
+    for (const key of watchedKeys) this.#watched.add(key, `${key}\0`)
     for (const [key, point] of points) {
       this.#keys.add(key, `${key}\0`)
       if (point.op === "add") this.#adds.set(key, point.operand.length)
@@ -111,7 +118,7 @@ export const takeGroup = <A extends CommitInput>(waiting: Array<A>, limit: numbe
       bytes += rwSet.bytes
     } else break
     if (--remaining === 0 || writeCount >= MAX_GROUP_WRITES || bytes >= MAX_GROUP_BYTES) break
-    if (group.at(-1) === request) writes.append(rwSet, minStamp)
+    if (group.at(-1) === request) writes.append(request, minStamp)
   }
   waiting.splice(0, group.length + rejected.length)
   return { group, rejected }

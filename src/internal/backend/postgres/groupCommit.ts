@@ -38,7 +38,7 @@ import { summarize, type SummaryCodec, type WriteSummary } from "./writeSummary.
 /** Maximum number of requests in a group. */
 const MAX_GROUP_REQUESTS = 1_024
 
-export interface CommitResult {
+interface CommitResult {
   readonly version: bigint
   readonly versionstamp: Uint8Array
 }
@@ -203,7 +203,8 @@ export class GroupCommitter {
     const numbers = result.slice(1, -1).split(",")
     const version = BigInt(numbers[0]!)
     const changed = version === 0n ? [] : partitions
-    for (const partition of changed) versionCache.update(partition, version)
+    // Rejected requests may have used a notified version that is out of date. Their retries must use a newer one.
+    partitions.forEach((partition, index) => versionCache.update(partition, version || BigInt(numbers[1 + index]!)))
     if (changed.length > 0) notifier.recordCommit(BigInt(numbers[1]!), version, hasNotified)
     group.forEach((request, index) => {
       const status = Number(numbers[1 + partitions.length + index])

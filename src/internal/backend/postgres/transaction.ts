@@ -17,14 +17,7 @@
  *    commits visible.
  */
 import * as Effect from "effect/Effect"
-import type {
-  CommitRequest,
-  DriverTransaction,
-  KeyRange,
-  KeyValue,
-  SpeculativeReads,
-  WatchRequest
-} from "../../../Backend.ts"
+import type { CommitRequest, DriverTransaction, KeyRange, KeyValue, SpeculativeReads } from "../../../Backend.ts"
 import { TRANSACTION_LIMIT_MILLIS } from "../../../Backend.ts"
 import type { BackendError } from "../../../BackendError.ts"
 import * as Bytes from "../../encoding/bytes.ts"
@@ -39,7 +32,7 @@ import {
   toBackendError,
   transactionTimeoutError
 } from "./errors.ts"
-import type { CommitResult, GroupCommitter } from "./groupCommit.ts"
+import type { GroupCommitter } from "./groupCommit.ts"
 import { MAX_INDEXED_KEY_BYTES, type Partition, partitionOf } from "./partitions.ts"
 import type { Pool } from "./pool.ts"
 import type { Snapshot, SnapshotManager } from "./snapshots.ts"
@@ -298,14 +291,17 @@ export class PostgresTransaction implements DriverTransaction, SpeculativeReads 
   ): Effect.Effect<Uint8Array, BackendError> {
     return Effect.callback((resume) => {
       this.close()
+      const keys = request.watches.map(({ key }) => Bytes.toLatin1(key))
+      const baseVersions = keys.map((key) => this.#startsAtCommit(key, rwSet) ? undefined : this.#version)
       this.#context.committer.submit({
         rwSet,
         readVersion,
         isAwaited: request.isAwaited === true,
         speculativeReads: this.#speculativeReads && [...this.#speculativeReads.values()],
-        onSuccess: (result) => {
-          for (const watch of request.watches) this.#arm(watch, rwSet, result)
-          resume(Effect.succeed(result.versionstamp))
+        watchedKeys: keys.filter((_, i) => baseVersions[i] === undefined),
+        onSuccess: ({ version, versionstamp }) => {
+          request.watches.forEach((watch, i) => this.#context.watches.arm(watch, baseVersions[i] ?? version))
+          resume(Effect.succeed(versionstamp))
         },
         onFailure: (error) => resume(Effect.fail(error))
       })
@@ -313,14 +309,12 @@ export class PostgresTransaction implements DriverTransaction, SpeculativeReads 
   }
 
   /**
-   * Arms a watch, which fires on commits after its base version. If this commit wrote the key or the transaction has no
-   * snapshot, the base version is the commit version. Otherwise it is the snapshot's version.
+   * Returns whether the base version of a watch on a key is the commit version, because this commit writes the key or
+   * the transaction has no snapshot. Otherwise it is the snapshot's version.
    */
-  #arm(watch: WatchRequest, rwSet: ReadWriteSet, { version }: CommitResult): void {
-    const keyString = Bytes.toLatin1(watch.key)
-    const isWritten = rwSet.points.has(keyString) ||
-      rwSet.clears.some(({ begin, end }) => Bytes.toLatin1(begin) <= keyString && keyString < Bytes.toLatin1(end))
-    this.#context.watches.arm(watch, isWritten ? version : this.#version ?? version)
+  #startsAtCommit(key: string, { clears, points }: ReadWriteSet): boolean {
+    return this.#version === undefined || points.has(key) ||
+      clears.some(({ begin, end }) => Bytes.toLatin1(begin) <= key && key < Bytes.toLatin1(end))
   }
 }
 

@@ -93,14 +93,19 @@ export class PartitionWatches {
   arm(request: WatchRequest, baseVersion: bigint): void {
     const key = Bytes.toLatin1(request.key)
     const watch: ArmedWatch = { request, key, hash: hashKey(key), baseVersion }
-    if (this.#byHash.size === 0 && this.currentVersion === undefined && baseVersion > this.#position) {
+    const isIdle = this.#byHash.size === 0 && this.currentVersion === undefined
+    if (isIdle && baseVersion > this.#position) {
       // No watch needs the commits that were missed.
       this.#retainedAbove = baseVersion > this.#retainedAbove ? baseVersion : this.#retainedAbove
       this.#advance(baseVersion)
     }
-    if (baseVersion < this.#retainedAbove) return request.fire()
-    for (const { summary, version } of this.#recent.values()) {
-      if (version > baseVersion && includes(summary, watch)) return request.fire()
+    if (this.#mayHaveChanged(watch)) {
+      // A failover may have lost the retained commits. No poll would discover that while every watch fires here.
+      if (isIdle && !this.#isPolling) {
+        this.#reset(baseVersion)
+        this.#needsPoll = true
+      }
+      return request.fire()
     }
     this.#byHash.set(watch.hash, (this.#byHash.get(watch.hash) ?? new Set<ArmedWatch>()).add(watch))
     this.#byKey.set(key, (this.#byKey.get(key) ?? new Set<ArmedWatch>()).add(watch))
@@ -173,6 +178,14 @@ export class PartitionWatches {
   close(failure: BackendError): void {
     for (const watch of this.#all()) if (this.#remove(watch)) watch.request.fail(failure)
     this.restartTimer()
+  }
+
+  /** Invariant 3. */
+  #mayHaveChanged(watch: ArmedWatch): boolean {
+    for (const { summary, version } of this.#recent.values()) {
+      if (version > watch.baseVersion && includes(summary, watch)) return true
+    }
+    return watch.baseVersion < this.#retainedAbove
   }
 
   /** Moves the position to `version`, and from there along the chain of reported commits. */
