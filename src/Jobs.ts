@@ -40,6 +40,7 @@ import * as Model from "./internal/jobs/definition/model.ts"
 import * as Bulk from "./internal/jobs/operations/bulk.ts"
 import * as Dependencies from "./internal/jobs/operations/dependencies.ts"
 import * as Listing from "./internal/jobs/operations/list.ts"
+import type { LeaseError } from "./internal/jobs/operations/operations.ts"
 import * as Operations from "./internal/jobs/operations/operations.ts"
 import * as Cron from "./internal/jobs/schedules/cron.ts"
 import type { CronOptions } from "./internal/jobs/schedules/options.ts"
@@ -93,14 +94,7 @@ export type { MissedPolicy } from "./internal/recurrence/missed.ts"
  */
 export type JobState = State
 
-/**
- * The errors of a lease owner's write, such as `update` or `finish`. The failed operation wrote nothing. Passing a job
- * of another type, or an object that did not come from `accept` or a worker, is a defect.
- *
- * @since 0.1.0
- * @category errors
- */
-export type LeaseError = Halt | InvalidData | JobTooLarge
+export type { LeaseError } from "./internal/jobs/operations/operations.ts"
 
 /**
  * Allows at most `limit` attempts (1 to 1,000) to start in any `window` (1 ms to one year).

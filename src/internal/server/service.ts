@@ -20,9 +20,10 @@ import { CurrentExecution } from "./client/reentrancy.ts"
 import * as Runtime from "./consumer/start.ts"
 import { compileDefinition, compileProtocol, isProtocol, resolveNameAndOptions } from "./definition/compile.ts"
 import type { DurableWorkerOptions } from "./definition/durable.ts"
-import { InvalidOption, type InvalidTuid } from "./definition/errors.ts"
+import type { InvalidTuid } from "./definition/errors.ts"
 import * as Model from "./definition/model.ts"
 import type { Address, HostOptions, Options } from "./definition/options.ts"
+import { invalidOption } from "./definition/parse.ts"
 import type { CallOptions, IdempotencyOptions, Messages, Protocol } from "./definition/protocol.ts"
 import type { Host } from "./host/host.ts"
 import { makeHostedClient, startHost } from "./host/start.ts"
@@ -293,13 +294,7 @@ const withCallOptions = (
 /** Fails if the options contain an idempotency key, which out-of-band messages do not support. */
 const rejectIdempotencyKey = ({ name }: Model.Definition, operation: string, options: unknown) =>
   Predicate.isObject(options) && (options as CallOptions).idempotencyKey !== undefined
-    ? Effect.fail(
-      new InvalidOption({
-        server: name,
-        option: "idempotencyKey",
-        problem: `is not supported by ${operation}; use call instead`
-      })
-    )
+    ? invalidOption(name, "idempotencyKey", `is not supported by ${operation}; use call instead`)
     : Effect.undefined
 
 /** Returns whether `value` contains only call options. A call without a payload can pass its options first. */

@@ -5,7 +5,6 @@
 import * as Duration from "effect/Duration"
 import * as Effect from "effect/Effect"
 import * as Predicate from "effect/Predicate"
-import * as Result from "effect/Result"
 import type * as Tuple from "../../Tuple.ts"
 import { formatValue } from "../diagnostics/formatValue.ts"
 import { validateFilterOptions } from "../encoding/filterOptions.ts"
@@ -13,9 +12,11 @@ import * as Rules from "../encoding/options.ts"
 import { durationToMillis } from "../encoding/timeInput.ts"
 import { MAX_CALL_TIMEOUT_MILLIS } from "../tenant/limits.ts"
 import type { DurableWorkerOptions } from "./definition/durable.ts"
-import { InvalidOption, InvalidTuid } from "./definition/errors.ts"
+import type { InvalidOption } from "./definition/errors.ts"
+import { InvalidTuid } from "./definition/errors.ts"
 import * as Model from "./definition/model.ts"
 import type { Address, HostOptions, Options } from "./definition/options.ts"
+import { invalidOption, parseOptions } from "./definition/parse.ts"
 import type { ListQuery } from "./lifecycle/list.ts"
 import { validateTuid } from "./storage/layout.ts"
 
@@ -62,21 +63,13 @@ const DURABLE_RULES = { concurrency: optional(integer(1, 10_000), 64), shutdownG
 
 const LIST_RULES = { limit: optional(integer(1, 1_000), 100) }
 
-const invalid = (server: string, option: string, problem: string) =>
-  Effect.fail(new InvalidOption({ server, option, problem }))
-
-const parse = <Table extends Rules.Rules>(server: string, rules: Table, options: unknown) =>
-  Effect.fromResult(
-    Result.mapError(Rules.parse(rules, options), (problem) => new InvalidOption({ server, ...problem }))
-  )
-
 /** Validates the options of `start` and `layer`, and applies the defaults. */
 export const checkStartOptions = (
   server: string,
   options: Options & { readonly tuid: Tuple.Tuple }
 ): Effect.Effect<Model.Options, InvalidOption> =>
   Effect.map(
-    parse(server, START_RULES, options ?? null),
+    parseOptions(server, START_RULES, options ?? null),
     (parsed) => ({ ...parsed, tuid: options.tuid, isAdaptive: false })
   )
 
@@ -86,11 +79,11 @@ export const checkHostOptions = (
   input: HostOptions | undefined
 ): Effect.Effect<Model.HostOptions, InvalidOption> => {
   const options = input ?? {}
-  return Effect.flatMap(parse(server, HOST_RULES, options), (parsed) => {
+  return Effect.flatMap(parseOptions(server, HOST_RULES, options), (parsed) => {
     const unsupported = ["consume", "reset", "tuid"].find((option) => option in options)
     return unsupported === undefined
       ? Effect.succeed({ ...parsed, isAdaptive: options.consumeK === undefined })
-      : invalid(server, unsupported, "is not supported by layerHost; remove it")
+      : invalidOption(server, unsupported, "is not supported by layerHost; remove it")
   })
 }
 
@@ -98,15 +91,15 @@ export const checkHostOptions = (
 export const checkDurableWorkerOptions = (
   server: string,
   options: DurableWorkerOptions | undefined
-): Effect.Effect<Required<DurableWorkerOptions>, InvalidOption> => parse(server, DURABLE_RULES, options)
+): Effect.Effect<Required<DurableWorkerOptions>, InvalidOption> => parseOptions(server, DURABLE_RULES, options)
 
 /** Validates the options of `list` and applies the defaults. */
 export const checkListOptions = (server: string, options: unknown = {}): Effect.Effect<ListQuery, InvalidOption> =>
-  Effect.flatMap(parse(server, LIST_RULES, options), ({ limit }) => {
+  Effect.flatMap(parseOptions(server, LIST_RULES, options), ({ limit }) => {
     const { cursor, prefix } = options as ListQuery
     for (const [option, value] of Object.entries({ prefix, cursor })) {
       const problem = value === undefined ? undefined : validateTuid(value)
-      if (problem !== undefined) return invalid(server, option, `must be a tuple: ${problem}`)
+      if (problem !== undefined) return invalidOption(server, option, `must be a tuple: ${problem}`)
     }
     return Effect.succeed({ prefix, cursor, limit })
   })
@@ -118,7 +111,7 @@ export const checkBehaviour = (
 ): Effect.Effect<void, InvalidOption> =>
   (behaviour as Model.Behaviour | null | undefined)?.definition === definition
     ? Effect.void
-    : invalid(definition.name, "behaviour", `must be created with ${definition.name}.behaviour`)
+    : invalidOption(definition.name, "behaviour", `must be created with ${definition.name}.behaviour`)
 
 /** Validates the `timeout` option of a call and returns it in milliseconds. */
 export const checkCallTimeout = (
@@ -126,13 +119,13 @@ export const checkCallTimeout = (
   options: { readonly timeout?: Duration.Input | undefined }
 ): Effect.Effect<number, InvalidOption> => {
   if (!Predicate.isObject(options)) {
-    return invalid(server, "timeout", `must be passed in an options object, not as ${formatValue(options)}`)
+    return invalidOption(server, "timeout", `must be passed in an options object, not as ${formatValue(options)}`)
   }
   const { timeout = DEFAULT_CALL_TIMEOUT } = options
   const millis = durationToMillis(timeout)
   return millis > 0 && millis <= MAX_CALL_TIMEOUT_MILLIS
     ? Effect.succeed(millis)
-    : invalid(server, "timeout", `must be a positive duration of at most 24 hours, not ${formatValue(timeout)}`)
+    : invalidOption(server, "timeout", `must be a positive duration of at most 24 hours, not ${formatValue(timeout)}`)
 }
 
 /** Returns the validated tuid of an address. The default is `[name]`. */

@@ -6,6 +6,7 @@
  */
 import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
+import { memoizeIdempotent } from "effect/Function"
 import * as Tracer from "effect/Tracer"
 import { tryOr } from "../diagnostics/formatValue.ts"
 import { defaultTracer } from "../runtime/effectInternals.ts"
@@ -43,22 +44,13 @@ export const traced = <A, E>(
 export const parentOption = (span: Tracer.AnySpan | undefined): Pick<Tracer.SpanOptions, "parent"> =>
   span === undefined ? {} : { parent: span }
 
-const guardedCache = new WeakMap<Tracer.Tracer, Tracer.Tracer>()
-
 /** Returns a wrapper of the tracer whose exceptions cannot fail the traced effect. */
-export const guardedTracer = (tracer: Tracer.Tracer): Tracer.Tracer => {
-  if (tracer === defaultTracer) return tracer
-  let guarded = guardedCache.get(tracer)
-  if (guarded === undefined) {
-    guarded = Tracer.make({
-      span: (options) => tryOr(() => guardedSpan(tracer.span(options)), undefined) ?? new Tracer.NativeSpan(options),
-      context: tracer.context
-    })
-    guardedCache.set(tracer, guarded)
-    guardedCache.set(guarded, guarded)
-  }
-  return guarded
-}
+export const guardedTracer = memoizeIdempotent((tracer: Tracer.Tracer): Tracer.Tracer =>
+  tracer === defaultTracer ? tracer : Tracer.make({
+    span: (options) => tryOr(() => guardedSpan(tracer.span(options)), undefined) ?? new Tracer.NativeSpan(options),
+    context: tracer.context
+  })
+)
 
 const GUARDED_METHODS: ReadonlySet<PropertyKey> = new Set(["end", "attribute", "event", "addLinks"])
 

@@ -54,8 +54,6 @@ export const STATES = ["pending", "running", "finished", "dead"] as const
 
 export type State = (typeof STATES)[number]
 
-export const isState = (value: unknown): value is State => STATES.includes(value as State)
-
 /**
  * A position in the pending queue, which is sorted in claim order. Keys store the negated priority, so that higher
  * priorities sort first. The negation is written `0 - priority`, because `-priority` would turn `0` into `-0`, which is

@@ -16,7 +16,6 @@ import { type Codec, getCodec, tryPackValue, unpackValue } from "../../encoding/
 import * as Options from "../../encoding/options.ts"
 import { getMask } from "../../encoding/redaction.ts"
 import type { Mask } from "../../encoding/redactionMask.ts"
-import { durationToMillis } from "../../encoding/timeInput.ts"
 import { cappedBackoff } from "../../runtime/backgroundLoop.ts"
 import { isResolved } from "../../runtime/eager.ts"
 import { logError } from "../../telemetry/logging.ts"
@@ -127,15 +126,7 @@ export type Retention = Duration.Input | {
 /** The default retry policy: exponential backoff from one second, capped at five minutes. */
 export const defaultRetry: Schedule.Schedule<unknown, unknown> = cappedBackoff("1 second", "5 minutes")
 
-/** Converts a duration to milliseconds. Returns `undefined` if it is invalid or negative. */
-export const parseDurationMillis = (input: unknown): number | undefined => {
-  const millis = durationToMillis(input)
-  return millis >= 0 ? millis : undefined
-}
-
-/** Returns whether a value is an integer within the priority range. */
-export const isPriority = (value: unknown): value is number =>
-  Number.isInteger(value) && Math.abs(value as number) <= MAX_PRIORITY
+export const PRIORITY = Options.optional(Options.integer(-MAX_PRIORITY, MAX_PRIORITY), 0)
 
 interface Prioritized {
   readonly priority: number
@@ -248,6 +239,9 @@ export const genericModel = (type: Tuple.Element): JobTypeModel => ({
   type
 })
 
+export const invalidOption = ({ type }: JobTypeModel, option: string, problem: string) =>
+  Effect.fail(new InvalidOption({ type, option, problem }))
+
 /** Validates that the options of an operation are an object. `undefined` becomes an empty object. */
 export const requireOptions = <O extends object>(
   model: JobTypeModel,
@@ -255,7 +249,7 @@ export const requireOptions = <O extends object>(
 ): Effect.Effect<O, InvalidOption> =>
   options === undefined || (typeof options === "object" && options !== null)
     ? Effect.succeed(options ?? {} as O)
-    : Effect.fail(new InvalidOption({ type: model.type, option: "options", problem: "must be an object" }))
+    : invalidOption(model, "options", "must be an object")
 
 /** Validates the options of an operation and applies their defaults. */
 export const parseOptions = <Rules extends Options.Rules>(

@@ -2,12 +2,14 @@
 import * as Effect from "effect/Effect"
 import type { Transaction } from "../../../Transaction.ts"
 import type * as Tuple from "../../../Tuple.ts"
-import { type InvalidId, InvalidOption, JobNotFound, type UndecodableData } from "../definition/errors.ts"
+import type { InvalidOption } from "../definition/errors.ts"
+import { type InvalidId, JobNotFound, type UndecodableData } from "../definition/errors.ts"
 import {
   checkId,
   decodeData,
   elementToMapKey,
   getModel,
+  invalidOption,
   type JobScope,
   type JobTypeModel,
   validateElement,
@@ -86,16 +88,13 @@ export interface TypedDefinition<out A> {
   getData(id: Tuple.Element): Effect.Effect<A, unknown, Transaction>
 }
 
-const invalid = (model: JobTypeModel, option: string, problem: string) =>
-  Effect.fail(new InvalidOption({ type: model.type, option, problem }))
-
 /** Validates the dependency options and returns the parents without duplicates. */
 export const checkDependencies = (
   model: JobTypeModel,
   { dependsOn, ifExists, onParentFailure = "fail" }: DependencyOptions & { readonly ifExists?: unknown }
 ): Effect.Effect<{ readonly parents: ReadonlyArray<ParentRef>; readonly failsWithParent: boolean }, InvalidOption> => {
   if (onParentFailure !== "fail" && onParentFailure !== "run") {
-    return invalid(model, "onParentFailure", "must be \"fail\" or \"run\"")
+    return invalidOption(model, "onParentFailure", "must be \"fail\" or \"run\"")
   }
   const inputs: ReadonlyArray<unknown> = dependsOn === undefined
     ? NO_PARENTS
@@ -103,14 +102,14 @@ export const checkDependencies = (
     ? dependsOn
     : [dependsOn]
   if (inputs.length > MAX_PARENTS) {
-    return invalid(
+    return invalidOption(
       model,
       "dependsOn",
       `lists ${inputs.length} jobs, and the limit is ${MAX_PARENTS}. Group them under intermediate jobs`
     )
   }
   if (inputs.length > 0 && ifExists === "resubmit") {
-    return invalid(
+    return invalidOption(
       model,
       "dependsOn",
       "cannot be combined with ifExists: \"resubmit\", because an existing job keeps its dependencies"
@@ -121,14 +120,14 @@ export const checkDependencies = (
     const { id, job } = (typeof input === "object" ? input : undefined) as ParentInput | null | undefined ?? {}
     const parent = getModel(job)
     if (parent === undefined) {
-      return invalid(
+      return invalidOption(
         model,
         "dependsOn",
         "must be { job, id } or an array of them, where job is a definition from Jobs.make"
       )
     }
     const problem = validateElement(id!)
-    if (problem !== undefined) return invalid(model, "dependsOn", `contains an invalid id: ${problem}`)
+    if (problem !== undefined) return invalidOption(model, "dependsOn", `contains an invalid id: ${problem}`)
     parents.set(JSON.stringify([elementToMapKey(parent.type), elementToMapKey(id!)]), { type: parent.type, id: id! })
   }
   return Effect.succeed({ parents: [...parents.values()], failsWithParent: onParentFailure === "fail" })
@@ -168,7 +167,7 @@ export const results = <B>(
     Effect.gen(function*() {
       const parent = getModel(parentType)
       if (parent === undefined) {
-        return yield* Effect.orDie(invalid(model, "parentType", "must be a definition from Jobs.make"))
+        return yield* Effect.orDie(invalidOption(model, "parentType", "must be a definition from Jobs.make"))
       }
       const rows = (yield* loadParents(jobScope, id)).filter(({ type }) => sameElement(type, parent.type))
       return yield* Effect.forEach(rows, (row) => readParentResult<B>(jobScope, id, parent, row))

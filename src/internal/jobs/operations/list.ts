@@ -4,20 +4,22 @@
 import type * as DateTime from "effect/DateTime"
 import * as Effect from "effect/Effect"
 import type * as Result from "effect/Result"
+import * as Schema from "effect/Schema"
 import type { KeyValue } from "../../../Backend.ts"
 import type { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import * as Counters from "../../encoding/counters.ts"
 import { validateFilterOptions } from "../../encoding/filterOptions.ts"
+import * as Options from "../../encoding/options.ts"
 import type { Page } from "../../encoding/page.ts"
 import { InvalidOption, type UndecodableData } from "../definition/errors.ts"
-import { isState, type State, STATES } from "../definition/layout.ts"
+import { type State, STATES } from "../definition/layout.ts"
 import {
   decodeData,
   type JobScope,
   type JobTypeModel,
-  requireOptions,
+  parseOptions,
   toDateTime,
   withJobScope
 } from "../definition/model.ts"
@@ -140,18 +142,17 @@ const indexRanges = (
   }
 }
 
-const checkOptions = (model: JobTypeModel, options: ListOptions): InvalidOption | undefined => {
-  const problem = (option: string, requirement: string) =>
-    new InvalidOption({ type: model.type, option, problem: requirement })
-  const { cursor, limit = DEFAULT_PAGE_SIZE, state } = options
-  if (state !== undefined && !isState(state)) return problem("state", `must be one of ${STATES.join(", ")}`)
-  if (!Number.isInteger(limit) || limit < 1 || limit > PAGE_LIMIT) {
-    return problem("limit", `must be an integer from 1 to ${PAGE_LIMIT}`)
-  }
-  if (cursor !== undefined && (typeof cursor !== "string" || !/^[0-9a-f]*$/.test(cursor) || cursor.length % 2 === 1)) {
-    return problem("cursor", "must be the cursor of a previous page")
-  }
-  return undefined
+export const isHex = (text: unknown): text is string => typeof text === "string" && /^([0-9a-f]{2})*$/.test(text)
+
+/** The options of every list of jobs or durable actions. */
+export const LIST_RULES = {
+  state: Options.optional(Options.oneOf(...STATES)),
+  limit: Options.optional(Options.integer(1, PAGE_LIMIT), DEFAULT_PAGE_SIZE)
+}
+
+const PAGE_RULES = {
+  ...LIST_RULES,
+  cursor: Options.optional(Options.rule(Schema.declare(isHex), "the cursor of a previous page"))
 }
 
 /** Encodes an index key as a cursor: the key without the type's prefix, in hexadecimal. */
@@ -209,22 +210,20 @@ export const list = (
   model: JobTypeModel,
   input?: BoundedListOptions
 ): Effect.Effect<Page<ListedJob<any>>, InvalidOption, Transaction> =>
-  withJobScope(model, (jobScope) => listInScope(jobScope, input))
-
-const listInScope = Effect.fnUntraced(
-  function*(
-    jobScope: JobScope,
-    input: BoundedListOptions | undefined
-  ): Effect.fn.Return<Page<ListedJob<any>>, InvalidOption> {
-    const { cursor, rows } = yield* readPageInScope(jobScope, input)
-    return { cursor, items: rows.map((job) => toListedJob(jobScope.model, job)) }
-  }
-)
+  Effect.map(
+    readPage(model, input),
+    ({ cursor, rows }) => ({ cursor, items: rows.map((job) => toListedJob(model, job)) })
+  )
 
 export const toListedJob = (model: JobTypeModel, { data, id, row }: StoredJob): ListedJob<any> => ({
   id,
-  state: row.state,
   data: decodeData(model, id, data),
+  ...toJobStatus(row)
+})
+
+/** Returns the fields of a listed job that come from its row. */
+export const toJobStatus = (row: StoredJobRow): Omit<ListedJob<never>, "id" | "data"> => ({
+  state: row.state,
   attempts: row.attempts,
   priority: row.priority,
   scheduledAt: toDateTime(row.scheduledAt),
@@ -254,34 +253,28 @@ export const readPage = (
   model: JobTypeModel,
   input?: BoundedListOptions
 ): Effect.Effect<StoredJobPage, InvalidOption, Transaction> =>
-  withJobScope(model, (jobScope) => readPageInScope(jobScope, input))
-
-const readPageInScope = Effect.fnUntraced(
-  function*(jobScope: JobScope, input: BoundedListOptions | undefined): Effect.fn.Return<StoredJobPage, InvalidOption> {
-    const { model } = jobScope
-    const options = yield* requireOptions(model, input)
-    const problem = checkOptions(model, options)
-    if (problem !== undefined) return yield* problem
-    const limit = options.limit ?? DEFAULT_PAGE_SIZE
-    const { keys, tx } = jobScope
-    const entries = yield* readIndexEntries(jobScope, options, limit)
-    const rows: Array<StoredJob> = []
-    let bytes = 0
-    let index = 0
-    for (; index < Math.min(limit, entries.length) && bytes < MAX_PAGE_BYTES; index++) {
-      const { id, key } = entries[index]!
-      const stored = id === undefined ? undefined : yield* tx.get(keys.job(id), true)
-      const row = stored === undefined ? undefined : decodeRow(stored)
-      if (id === undefined || row === undefined || !isCurrentEntry(jobScope, options.state, id, row, key)) continue
-      const { data } = yield* readData(tx, keys, id, row)
-      bytes += data.length
-      rows.push({ key, id, row, data })
-    }
-    const last = entries[index - 1]
-    const cursor = index < entries.length && last !== undefined ? encodeCursor(jobScope, last.key) : undefined
-    return { rows, scanned: index, cursor }
-  }
-)
+  withJobScope(model, (jobScope) =>
+    Effect.gen(function*() {
+      const options = { ...yield* parseOptions(model, PAGE_RULES, input), upTo: input?.upTo }
+      const { limit } = options
+      const { keys, tx } = jobScope
+      const entries = yield* readIndexEntries(jobScope, options, limit)
+      const rows: Array<StoredJob> = []
+      let bytes = 0
+      let index = 0
+      for (; index < Math.min(limit, entries.length) && bytes < MAX_PAGE_BYTES; index++) {
+        const { id, key } = entries[index]!
+        const stored = id === undefined ? undefined : yield* tx.get(keys.job(id), true)
+        const row = stored === undefined ? undefined : decodeRow(stored)
+        if (id === undefined || row === undefined || !isCurrentEntry(jobScope, options.state, id, row, key)) continue
+        const { data } = yield* readData(tx, keys, id, row)
+        bytes += data.length
+        rows.push({ key, id, row, data })
+      }
+      const last = entries[index - 1]
+      const cursor = index < entries.length && last !== undefined ? encodeCursor(jobScope, last.key) : undefined
+      return { rows, scanned: index, cursor }
+    }))
 
 interface RemoveDeadOptions {
   readonly limit?: number | undefined
@@ -292,29 +285,24 @@ export const removeOldestDead = (
   model: JobTypeModel,
   options: RemoveDeadOptions = {}
 ): Effect.Effect<number, InvalidOption, Transaction> =>
-  withJobScope(model, (jobScope) => removeOldestDeadInScope(jobScope, options))
-
-const removeOldestDeadInScope = Effect.fnUntraced(
-  function*(jobScope: JobScope, options: RemoveDeadOptions): Effect.fn.Return<number, InvalidOption> {
-    const { model } = jobScope
-    const invalid = validateFilterOptions(options, ["limit"])
-    if (invalid !== undefined) return yield* new InvalidOption({ type: model.type, ...invalid })
-    const problem = checkOptions(model, { limit: options.limit })
-    if (problem !== undefined) return yield* problem
-    const { keys, tx } = jobScope
-    const { begin, end } = keys.endedRange("dead")
-    const rows = yield* tx.getRange(begin, end, { limit: options.limit ?? PAGE_LIMIT })
-    let count = 0
-    const budget = new BatchBudget(tx)
-    for (const entry of rows) {
-      const id = keys.lastElement(entry.key, keys.ended)
-      const row = id === undefined ? "unreadable" : yield* tryLoad(jobScope, id)
-      if (id === undefined || row === "unreadable") continue
-      yield* removeEnded(jobScope, id, row, entry.key, "dead")
-      count++
-      budget.recordJob(row?.parents?.count ?? 0)
-      if (budget.isExhausted) break
-    }
-    return count
-  }
-)
+  withJobScope(model, (jobScope) =>
+    Effect.gen(function*() {
+      const invalid = validateFilterOptions(options, ["limit"])
+      if (invalid !== undefined) return yield* new InvalidOption({ type: model.type, ...invalid })
+      yield* parseOptions(model, LIST_RULES, options)
+      const { keys, tx } = jobScope
+      const { begin, end } = keys.endedRange("dead")
+      const rows = yield* tx.getRange(begin, end, { limit: options.limit ?? PAGE_LIMIT })
+      let count = 0
+      const budget = new BatchBudget(tx)
+      for (const entry of rows) {
+        const id = keys.lastElement(entry.key, keys.ended)
+        const row = id === undefined ? "unreadable" : yield* tryLoad(jobScope, id)
+        if (id === undefined || row === "unreadable") continue
+        yield* removeEnded(jobScope, id, row, entry.key, "dead")
+        count++
+        budget.recordJob(row?.parents?.count ?? 0)
+        if (budget.isExhausted) break
+      }
+      return count
+    }))

@@ -10,13 +10,14 @@ import * as Result from "effect/Result"
 import type { Transaction } from "../../../Transaction.ts"
 import type * as Tuple from "../../../Tuple.ts"
 import { formatThrown } from "../../diagnostics/formatError.ts"
-import { timeToMillis } from "../../encoding/timeInput.ts"
+import * as Options from "../../encoding/options.ts"
+import { durationToMillis, timeToMillis } from "../../encoding/timeInput.ts"
 import { currentTraceContext, type TraceContext } from "../../telemetry/traceContext.ts"
+import type { InvalidOption } from "../definition/errors.ts"
 import {
   type Halt,
   InvalidData,
   type InvalidId,
-  InvalidOption,
   JobExists,
   JobNotFound,
   type JobTooLarge,
@@ -28,12 +29,12 @@ import {
   checkId,
   decodeData,
   encodeData,
-  isPriority,
+  invalidOption,
   type JobScope,
   type JobTypeModel,
-  MAX_PRIORITY,
   MAX_TIME_MILLIS,
-  parseDurationMillis,
+  parseOptions,
+  PRIORITY,
   requireOptions,
   retryDelay,
   validateElement,
@@ -87,9 +88,6 @@ export type AddError = InvalidId | InvalidOption | InvalidData | JobTooLarge | J
 
 type InputError = InvalidId | InvalidOption
 
-const invalid = (model: JobTypeModel, option: string, problem: string) =>
-  Effect.fail(new InvalidOption({ type: model.type, option, problem }))
-
 /** Converts a time option to milliseconds since the epoch. Returns `undefined` if the option is absent. */
 export const parseTimeOption = (
   model: JobTypeModel,
@@ -100,30 +98,30 @@ export const parseTimeOption = (
   const millis = timeToMillis(input)
   return Math.abs(millis) <= MAX_TIME_MILLIS
     ? Effect.succeed(Math.round(millis) + 0)
-    : invalid(model, option, "must be a time: a DateTime, a Date, milliseconds since the epoch or an ISO string")
+    : invalidOption(model, option, "must be a time: a DateTime, a Date, milliseconds since the epoch or an ISO string")
 }
 
 const resolveDueTime = Effect.fnUntraced(function*(model: JobTypeModel, options: AddOptions, now: number) {
   const scheduledAt = yield* parseTimeOption(model, "scheduledAt", options.scheduledAt)
   if (options.delay === undefined) return scheduledAt
-  if (scheduledAt !== undefined) return yield* invalid(model, "delay", "cannot be combined with scheduledAt")
-  const millis = parseDurationMillis(options.delay)
+  if (scheduledAt !== undefined) return yield* invalidOption(model, "delay", "cannot be combined with scheduledAt")
+  const millis = durationToMillis(options.delay)
   if (millis === 0) return undefined
-  return millis === undefined || now + millis > MAX_TIME_MILLIS
-    ? yield* invalid(model, "delay", "must be a finite duration that ends within the range of a Date")
+  return !(millis > 0) || now + millis > MAX_TIME_MILLIS
+    ? yield* invalidOption(model, "delay", "must be a finite duration that ends within the range of a Date")
     : Math.round(now + millis)
 })
 
+const ADD_RULES = {
+  ifExists: Options.optional(Options.oneOf("error", "resubmit", "ignore"), "error"),
+  priority: PRIORITY
+}
+
 const checkBasicOptions = Effect.fnUntraced(function*(model: JobTypeModel, options: AddOptions) {
-  const { ifExists = "error", concurrencyKey, priority = 0 } = options
-  if (!["error", "resubmit", "ignore"].includes(ifExists)) {
-    return yield* invalid(model, "ifExists", "must be \"error\", \"resubmit\" or \"ignore\"")
-  }
-  if (!isPriority(priority)) {
-    return yield* invalid(model, "priority", `must be an integer from -${MAX_PRIORITY} to ${MAX_PRIORITY}`)
-  }
+  const { ifExists, priority } = yield* parseOptions(model, ADD_RULES, options)
+  const { concurrencyKey } = options
   const problem = concurrencyKey === undefined ? undefined : validateElement(concurrencyKey)
-  if (problem !== undefined) return yield* invalid(model, "concurrencyKey", `is invalid: ${problem}`)
+  if (problem !== undefined) return yield* invalidOption(model, "concurrencyKey", `is invalid: ${problem}`)
   return { ifExists, priority: priority + 0, concurrencyKey }
 })
 
@@ -241,19 +239,15 @@ export const remove = (
   model: JobTypeModel,
   id: Tuple.Element
 ): Effect.Effect<void, InvalidId | JobNotFound, Transaction> =>
-  withJobScope(model, (jobScope) => removeInScope(jobScope, id))
-
-const removeInScope = Effect.fnUntraced(function*(
-  jobScope: JobScope,
-  id: Tuple.Element
-): Effect.fn.Return<void, InvalidId | JobNotFound> {
-  yield* checkId(jobScope.model, id)
-  const row = yield* Indexes.tryLoad(jobScope, id)
-  if (row === undefined) return yield* new JobNotFound({ type: jobScope.model.type, id })
-  if (row !== "unreadable") return yield* Removal.removeJob(jobScope, id, row)
-  const bytes = yield* jobScope.tx.get(jobScope.keys.job(id))
-  yield* Removal.removeDamaged(jobScope, id, bytes!)
-})
+  withJobScope(model, (jobScope) =>
+    Effect.gen(function*() {
+      yield* checkId(model, id)
+      const row = yield* Indexes.tryLoad(jobScope, id)
+      if (row === undefined) return yield* new JobNotFound({ type: model.type, id })
+      if (row !== "unreadable") return yield* Removal.removeJob(jobScope, id, row)
+      const bytes = yield* jobScope.tx.get(jobScope.keys.job(id))
+      yield* Removal.removeDamaged(jobScope, id, bytes!)
+    }))
 
 interface ResubmitOptions {
   readonly scheduledAt?: DateTime.DateTime.Input | undefined
@@ -266,21 +260,15 @@ export const resubmit = (
   id: Tuple.Element,
   input?: ResubmitOptions
 ): Effect.Effect<State, InputError | JobNotFound | InvalidData | JobTooLarge, Transaction> =>
-  withJobScope(model, (jobScope) => resubmitInScope(jobScope, id, input))
-
-const resubmitInScope = Effect.fnUntraced(function*(
-  jobScope: JobScope,
-  id: Tuple.Element,
-  input: ResubmitOptions | undefined
-): Effect.fn.Return<State, InputError | JobNotFound | InvalidData | JobTooLarge> {
-  const { model } = jobScope
-  const options = yield* requireOptions(model, input)
-  yield* checkId(model, id)
-  const scheduledAt = yield* parseTimeOption(model, "scheduledAt", options.scheduledAt)
-  const data = yield* encodeOptional(jobScope, id, options.data)
-  const row = yield* requireRow(jobScope, id)
-  return (yield* StateMachine.resubmit(jobScope, id, row, { scheduledAt, data })).state
-})
+  withJobScope(model, (jobScope) =>
+    Effect.gen(function*() {
+      const options = yield* requireOptions(model, input)
+      yield* checkId(model, id)
+      const scheduledAt = yield* parseTimeOption(model, "scheduledAt", options.scheduledAt)
+      const data = yield* encodeOptional(jobScope, id, options.data)
+      const row = yield* requireRow(jobScope, id)
+      return (yield* StateMachine.resubmit(jobScope, id, row, { scheduledAt, data })).state
+    }))
 
 /** Changes the priority or concurrency key of a pending job. Returns whether the job was pending. */
 export const move = (
@@ -352,7 +340,7 @@ const withLease = <A, E>(
     // A type can be an array, so compare the packed values.
     if (token === undefined || !sameElement(job.type, model.type)) {
       return Effect.orDie(
-        invalid(model, "job", "must be a job of this type that was returned by accept or passed to a handler")
+        invalidOption(model, "job", "must be a job of this type that was returned by accept or passed to a handler")
       )
     }
     return Effect.flatMap(Indexes.loadLeased(jobScope, job.id, token), (row) => use({ jobScope, job, row, token }))
@@ -373,7 +361,14 @@ const withEndingLease = <A, E>(
       return Effect.void
     }))
 
-type LeaseError = Halt | InvalidData | JobTooLarge
+/**
+ * The errors of a lease owner's write, such as `update` or `finish`. The failed operation wrote nothing. Passing a job
+ * of another type, or an object that did not come from `accept` or a worker, is a defect.
+ *
+ * @since 0.1.0
+ * @category errors
+ */
+export type LeaseError = Halt | InvalidData | JobTooLarge
 
 export const update = (
   model: JobTypeModel,
@@ -391,17 +386,11 @@ export const updateProgress = (
   job: Job<unknown>,
   change: (data: any) => unknown
 ): Effect.Effect<Job<any>, LeaseError | UndecodableData, Transaction> =>
-  withLease(model, job, (leased) => changeData(leased, change))
-
-const changeData = Effect.fnUntraced(function*(
-  leased: VerifiedLease,
-  change: (data: any) => unknown
-): Effect.fn.Return<Job<any>, LeaseError | UndecodableData> {
-  const { job, jobScope, row } = leased
-  const { model } = jobScope
-  if (typeof change !== "function") return yield* Effect.orDie(invalid(model, "change", "must be a function"))
-  return yield* renewWithData(leased, change(yield* readDecoded(jobScope, job.id, row)))
-})
+  withLease(model, job, (leased) =>
+    Effect.gen(function*() {
+      if (typeof change !== "function") return yield* Effect.orDie(invalidOption(model, "change", "must be a function"))
+      return yield* renewWithData(leased, change(yield* readDecoded(leased.jobScope, job.id, leased.row)))
+    }))
 
 /** Renews a lease and stores new data. The returned job has the data as decoded from its stored form. */
 const renewWithData = Effect.fnUntraced(function*(
@@ -440,19 +429,14 @@ export const resubmitJob = (
   job: Job<unknown>,
   input?: { readonly scheduledAt?: DateTime.DateTime.Input | undefined }
 ): Effect.Effect<Job<any>, Halt | InvalidOption, Transaction> =>
-  withLease(model, job, (leased) => resubmitLeased(leased, input))
-
-const resubmitLeased = Effect.fnUntraced(function*(
-  { job, token, jobScope, row }: VerifiedLease,
-  input: Pick<ResubmitOptions, "scheduledAt"> | undefined
-): Effect.fn.Return<Job<any>, InvalidOption> {
-  const { model } = jobScope
-  const options = yield* requireOptions(model, input)
-  const scheduledAt = yield* parseTimeOption(model, "scheduledAt", options.scheduledAt)
-  const renewed = yield* StateMachine.renew(jobScope, job.id, row, undefined)
-  const updated = yield* StateMachine.resubmit(jobScope, job.id, renewed, { scheduledAt, data: undefined })
-  return makeJob(model.type, job.id, token, updated, job.data)
-})
+  withLease(model, job, ({ jobScope, row, token }) =>
+    Effect.gen(function*() {
+      const options = yield* requireOptions(model, input)
+      const scheduledAt = yield* parseTimeOption(model, "scheduledAt", options.scheduledAt)
+      const renewed = yield* StateMachine.renew(jobScope, job.id, row, undefined)
+      const updated = yield* StateMachine.resubmit(jobScope, job.id, renewed, { scheduledAt, data: undefined })
+      return makeJob(model.type, job.id, token, updated, job.data)
+    }))
 
 export const isResubmitted = (
   model: JobTypeModel,

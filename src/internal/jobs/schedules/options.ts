@@ -9,7 +9,7 @@ import {
 } from "../../recurrence/cronExpression.ts"
 import type { MissedPolicy } from "../../recurrence/missed.ts"
 import { InvalidOption } from "../definition/errors.ts"
-import { type JobTypeModel, MAX_PRIORITY, validateElement } from "../definition/model.ts"
+import { type JobTypeModel, PRIORITY, validateElement } from "../definition/model.ts"
 
 /**
  * The options of `layerCron`.
@@ -57,7 +57,7 @@ const RULES = {
   missedLimit: Options.optional(Options.integer(1, 10_000), 1_000),
   overlap: Options.optional(Options.oneOf("allow", "skip"), "allow"),
   catchUpWindowMillis: Options.optional(Options.duration, Duration.toMillis("30 days")),
-  priority: Options.optional(Options.integer(-MAX_PRIORITY, MAX_PRIORITY), 0)
+  priority: PRIORITY
 }
 
 export interface CronSchedule extends CronExpression, Options.Parsed<typeof RULES> {

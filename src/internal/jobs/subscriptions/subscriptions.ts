@@ -11,9 +11,10 @@ import * as Stream from "effect/Stream"
 import type { BackendError } from "../../../BackendError.ts"
 import type { Tenant } from "../../../Tenant.ts"
 import type * as Tuple from "../../../Tuple.ts"
+import * as Options from "../../encoding/options.ts"
 import { type InvalidId, InvalidOption, type JobNotFound, type UndecodableData } from "../definition/errors.ts"
-import { isState, type State, STATES } from "../definition/layout.ts"
-import { type JobTypeModel, parseOptions, requireOptions, WAIT_RULES } from "../definition/model.ts"
+import { type State, STATES } from "../definition/layout.ts"
+import { type JobTypeModel, parseOptions, WAIT_RULES } from "../definition/model.ts"
 import { startMaintenance } from "../maintenance/rescuer.ts"
 import { acquireTypeRuntime } from "../maintenance/typeRuntime.ts"
 import * as Notifier from "./notifier.ts"
@@ -106,6 +107,8 @@ interface WaitOptions {
   readonly timeout?: Duration.Input | undefined
 }
 
+const RULES = { state: Options.optional(Options.oneOf(...STATES, "removed")), ...WAIT_RULES }
+
 type WaitError = UndecodableData | InvalidOption | BackendError
 
 export const wait = (
@@ -121,21 +124,11 @@ export const wait = (
       subscribers.push(internals.subscriber)
     }
     const [first] = subscribers
-    return first === undefined ? Effect.succeedNone : waitFor(first.model, subscribers, options)
+    return first === undefined ? Effect.succeedNone : Effect.flatMap(
+      parseOptions(first.model, RULES, options),
+      ({ state, timeoutMillis }) => Wait.wait(subscribers, state, timeoutMillis)
+    )
   })
-
-const waitFor = Effect.fnUntraced(function*(
-  model: JobTypeModel,
-  subscribers: ReadonlyArray<Notifier.JobSubscriber>,
-  input: WaitOptions
-): Effect.fn.Return<Option.Option<Wait.Change<any>>, WaitError> {
-  const { state } = yield* requireOptions(model, input)
-  if (state !== undefined && state !== "removed" && !isState(state)) {
-    const problem = `must be one of ${STATES.join(", ")}, removed`
-    return yield* new InvalidOption({ type: model.type, option: "state", problem })
-  }
-  return yield* Wait.wait(subscribers, state, (yield* parseOptions(model, WAIT_RULES, input)).timeoutMillis)
-})
 
 export const end = (subscription: Subscription<any>): Effect.Effect<void> =>
   Effect.suspend(() => getInternals(subscription)?.end ?? Effect.die(invalidSubscription("subscription")))

@@ -24,7 +24,6 @@ import * as Effect from "effect/Effect"
 import * as Option from "effect/Option"
 import * as Random from "effect/Random"
 import * as Result from "effect/Result"
-import type * as Scope from "effect/Scope"
 import type { BackendError } from "../../../BackendError.ts"
 import type { Tenant } from "../../../Tenant.ts"
 import * as Tuple from "../../../Tuple.ts"
@@ -454,17 +453,12 @@ export const accept = (
   model: JobTypeModel,
   input: AcceptOptions | undefined
 ): Effect.Effect<Option.Option<Job<any>>, InvalidOption | BackendError, Tenant> =>
-  Effect.scoped(acceptScoped(model, input))
-
-const acceptScoped = Effect.fnUntraced(function*(
-  model: JobTypeModel,
-  input: AcceptOptions | undefined
-): Effect.fn.Return<Option.Option<Job<any>>, InvalidOption | BackendError, Tenant | Scope.Scope> {
-  const runtime = yield* acquireTypeRuntime(model)
-  const options = yield* requireOptions(model, input)
-  const maxScheduledTime = yield* parseTimeOption(model, "maxScheduledTime", options.maxScheduledTime)
-  const { timeoutMillis } = yield* parseOptions(model, WAIT_RULES, options)
-  runtime.setDefaultModel(model)
-  yield* startMaintenance(runtime)
-  return yield* acceptOne(runtime, model, maxScheduledTime, timeoutMillis)
-})
+  Effect.scoped(Effect.gen(function*() {
+    const runtime = yield* acquireTypeRuntime(model)
+    const options = yield* requireOptions(model, input)
+    const maxScheduledTime = yield* parseTimeOption(model, "maxScheduledTime", options.maxScheduledTime)
+    const { timeoutMillis } = yield* parseOptions(model, WAIT_RULES, options)
+    runtime.setDefaultModel(model)
+    yield* startMaintenance(runtime)
+    return yield* acceptOne(runtime, model, maxScheduledTime, timeoutMillis)
+  }))

@@ -19,8 +19,9 @@ import { transact } from "../../transaction/retryLoop.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
 import * as Clients from "../client/client.ts"
 import { type ServerExecution, withExecution } from "../client/reentrancy.ts"
-import { InvalidOption } from "../definition/errors.ts"
+import type { InvalidOption } from "../definition/errors.ts"
 import type { Behaviour, Options, SideEffectHandlers } from "../definition/model.ts"
+import { invalidOption } from "../definition/parse.ts"
 import { make, type ServerInstance } from "../dispatch/instance.ts"
 import { PureRunner } from "../dispatch/purity.ts"
 import { startExpiry } from "../lifecycle/expiry.ts"
@@ -103,13 +104,8 @@ export const registerDefinition = (
 ): Effect.Effect<void, InvalidOption> => {
   const registered = tenant.definitions.get(definition.name)
   if (registered !== undefined && registered !== definition) {
-    return Effect.fail(
-      new InvalidOption({
-        server: definition.name,
-        option: "name",
-        problem: "is used by another definition in this tenant layer: give each definition its own name"
-      })
-    )
+    const problem = "is used by another definition in this tenant layer: give each definition its own name"
+    return invalidOption(definition.name, "name", problem)
   }
   tenant.definitions.set(definition.name, definition)
   return Effect.void

@@ -4,9 +4,10 @@
  */
 import * as Duration from "effect/Duration"
 import * as Predicate from "effect/Predicate"
+import * as Result from "effect/Result"
 import * as Schema from "effect/Schema"
 import { formatValue } from "../../diagnostics/formatValue.ts"
-import { durationToMillis } from "../../encoding/timeInput.ts"
+import * as Options from "../../encoding/options.ts"
 import { type Durable, getDurableOptions } from "./durable.ts"
 import type * as Model from "./model.ts"
 import {
@@ -91,47 +92,22 @@ const DEFAULT_IDEMPOTENCY_RETENTION = Duration.hours(24)
 /** Maximum retention (100 years), which keeps expiry times within the range of `Date`. */
 const MAX_IDEMPOTENCY_RETENTION_MILLIS = 100 * 366 * 24 * 60 * 60_000
 
-const isPositiveInteger = (value: unknown, max: number): value is number =>
-  Number.isSafeInteger(value) && (value as number) >= 1 && (value as number) <= max
-
-interface LimitOptions {
-  readonly maxTimers?: unknown
-  readonly maxQueueLength?: unknown
-  readonly maxIdempotencyKeys?: unknown
-  readonly idempotencyRetention?: unknown
-}
-
-/** Throws a `TypeError` if a limit is invalid. */
-const checkLimits = (
-  name: string,
-  {
-    idempotencyRetention = DEFAULT_IDEMPOTENCY_RETENTION,
-    maxIdempotencyKeys = MAX_IDEMPOTENCY_KEYS,
-    maxQueueLength,
-    maxTimers = MAX_TIMERS
-  }: LimitOptions
-): void => {
-  if (!isPositiveInteger(maxIdempotencyKeys, MAX_IDEMPOTENCY_KEYS)) {
-    throw new TypeError(
-      `${name}: maxIdempotencyKeys must be an integer from 1 to ${MAX_IDEMPOTENCY_KEYS}, not ${
-        formatValue(maxIdempotencyKeys)
-      }`
-    )
-  }
-  const retentionMillis = durationToMillis(idempotencyRetention)
-  if (!(retentionMillis > 0 && retentionMillis <= MAX_IDEMPOTENCY_RETENTION_MILLIS)) {
-    throw new TypeError(
-      `${name}: idempotencyRetention must be a positive duration of at most 100 years, not ${
-        formatValue(idempotencyRetention)
-      }`
-    )
-  }
-  if (!isPositiveInteger(maxTimers, MAX_TIMERS)) {
-    throw new TypeError(`${name}: maxTimers must be an integer from 1 to ${MAX_TIMERS}, not ${formatValue(maxTimers)}`)
-  }
-  if (maxQueueLength !== undefined && !isPositiveInteger(maxQueueLength, Number.MAX_SAFE_INTEGER)) {
-    throw new TypeError(`${name}: maxQueueLength must be a positive integer, not ${formatValue(maxQueueLength)}`)
-  }
+const RULES = {
+  actions: Options.optional(Options.rule(Schema.declare(Predicate.isObject), "an object"), {}),
+  hosted: Options.optional(Options.boolean, false),
+  maxIdempotencyKeys: Options.optional(Options.integer(1, MAX_IDEMPOTENCY_KEYS), MAX_IDEMPOTENCY_KEYS),
+  idempotencyRetentionMillis: Options.optional(
+    Options.rule(
+      Options.MillisBetween(Number.MIN_VALUE, MAX_IDEMPOTENCY_RETENTION_MILLIS),
+      "a positive duration of at most 100 years"
+    ),
+    Duration.toMillis(DEFAULT_IDEMPOTENCY_RETENTION)
+  ),
+  maxTimers: Options.optional(Options.integer(1, MAX_TIMERS), MAX_TIMERS),
+  maxQueueLength: Options.optional(
+    Options.rule(Options.IntegerBetween(1, Number.MAX_SAFE_INTEGER), "a positive integer"),
+    Infinity
+  )
 }
 
 const utf8Length = (text: string): number => new TextEncoder().encode(text).length
@@ -193,36 +169,38 @@ export const resolveNameAndOptions = (
   return [name, { ...options, messages } as never]
 }
 
-/** Throws a `TypeError` if the definition is invalid. */
-const checkDefinition = (
-  name: string,
-  options: { readonly messages: unknown; readonly actions?: unknown; readonly hosted?: unknown } & LimitOptions
-): void => {
-  checkProtocol("DgenServer.Service", name, options)
-  const { actions = {} } = options
-  if (!Predicate.isObject(actions)) {
-    throw new TypeError(`${name}: actions must be an object, not ${formatValue(actions)}`)
-  }
-  if (options.hosted !== undefined && typeof options.hosted !== "boolean") {
-    throw new TypeError(`${name}: hosted must be true or false, not ${formatValue(options.hosted)}`)
-  }
-  checkLimits(name, options)
-  checkDurableTags(name, actions)
-}
-
 /** Returns the runtime model of a definition. Throws a `TypeError` if the definition is invalid. */
 export const compileDefinition = (name: string, options: {
   readonly state: PureSchema | StateVersions<any>
   readonly messages: Messages
   readonly actions?: Actions | undefined
-  readonly hosted?: boolean | undefined
-  readonly maxTimers?: number | undefined
-  readonly maxQueueLength?: number | undefined
-  readonly maxIdempotencyKeys?: number | undefined
-  readonly idempotencyRetention?: Duration.Input | undefined
 }): Model.Definition => {
-  checkDefinition(name, options)
-  return buildDefinition(name, options)
+  checkProtocol("DgenServer.Service", name, options)
+  const { actions, ...limits } = Result.getOrThrowWith(
+    Options.parse(RULES, options),
+    ({ option, problem }) => new TypeError(`${name}: ${option} ${problem}`)
+  )
+  checkDurableTags(name, actions)
+  return {
+    name,
+    ...limits,
+    ...compileStateSchemas(name, options.state),
+    messages: new Map(
+      Object.entries(options.messages).map(([tag, definition]) => {
+        const { error, locks, payload, success } = definition as Call<
+          PureSchema | undefined,
+          PureSchema,
+          PureSchema,
+          boolean
+        >
+        return [tag, { tag, kind: definition[MessageTypeId], locks, payload, success, error }]
+      })
+    ),
+    actions: new Map(
+      Object.entries(options.actions ?? {}).map(([tag, action]) => [tag, compileAction(name, tag, action)])
+    ),
+    hasDurableActions: Object.values(options.actions ?? {}).some((action) => getDurableOptions(action) !== undefined)
+  }
 }
 
 /** Returns the latest state schema and the previous versions, oldest first. */
@@ -233,31 +211,6 @@ const compileStateSchemas = (name: string, state: PureSchema | StateVersions<any
       previousVersions: state.migrations.map((step, index) => ({ schema: getVersionSchemas(state)[index]!, step }))
     }
     : { state: requireSchema(`${name}: the state`, state as PureSchema), previousVersions: [] }
-
-const buildDefinition = (name: string, options: Parameters<typeof compileDefinition>[1]): Model.Definition => ({
-  name,
-  hosted: options.hosted ?? false,
-  maxTimers: options.maxTimers ?? MAX_TIMERS,
-  maxQueueLength: options.maxQueueLength ?? Infinity,
-  maxIdempotencyKeys: options.maxIdempotencyKeys ?? MAX_IDEMPOTENCY_KEYS,
-  idempotencyRetentionMillis: durationToMillis(options.idempotencyRetention ?? DEFAULT_IDEMPOTENCY_RETENTION),
-  ...compileStateSchemas(name, options.state),
-  messages: new Map(
-    Object.entries(options.messages).map(([tag, definition]) => {
-      const { error, locks, payload, success } = definition as Call<
-        PureSchema | undefined,
-        PureSchema,
-        PureSchema,
-        boolean
-      >
-      return [tag, { tag, kind: definition[MessageTypeId], locks, payload, success, error }]
-    })
-  ),
-  actions: new Map(
-    Object.entries(options.actions ?? {}).map(([tag, action]) => [tag, compileAction(name, tag, action)])
-  ),
-  hasDurableActions: Object.values(options.actions ?? {}).some((action) => getDurableOptions(action) !== undefined)
-})
 
 const compileAction = (name: string, tag: string, action: Actions[string]): Model.Action => {
   const durable = getDurableOptions(action)

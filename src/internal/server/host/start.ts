@@ -20,8 +20,9 @@ import { CurrentAttempt } from "../../transaction/service.ts"
 import * as Clients from "../client/client.ts"
 import * as ServerHandle from "../consumer/handle.ts"
 import { registerDefinition } from "../consumer/start.ts"
-import { InvalidOption, ServerStopped } from "../definition/errors.ts"
+import { ServerStopped } from "../definition/errors.ts"
 import type { Behaviour, Client, Handle, HostOptions, SideEffectHandlers } from "../definition/model.ts"
+import { invalidOption } from "../definition/parse.ts"
 import { remove } from "../lifecycle/kill.ts"
 import { acquireOutboxWorker } from "../outbox/worker.ts"
 import { serverIdentity } from "../storage/layout.ts"
@@ -29,9 +30,6 @@ import { writeManifest } from "../storage/manifest.ts"
 import { makeTimerClient } from "../timers/client.ts"
 import { Host } from "./host.ts"
 import { startReconciler } from "./reconciler.ts"
-
-const invalidOption = (server: string, option: string, problem: string): Effect.Effect<never, InvalidOption> =>
-  Effect.fail(new InvalidOption({ server, option, problem }))
 
 /** Hosts the servers of a definition until the scope closes. */
 export const startHost = Effect.fnUntraced(

@@ -16,7 +16,7 @@ import { unpackValue } from "../../encoding/codec.ts"
 import * as Counters from "../../encoding/counters.ts"
 import { validateFilterOptions } from "../../encoding/filterOptions.ts"
 import type { Page } from "../../encoding/page.ts"
-import { isState } from "../../jobs/definition/layout.ts"
+import { type State, STATES } from "../../jobs/definition/layout.ts"
 import { getJobKeys, type JobScope } from "../../jobs/definition/model.ts"
 import * as Bulk from "../../jobs/operations/bulk.ts"
 import * as Listing from "../../jobs/operations/list.ts"
@@ -30,11 +30,10 @@ import { transact } from "../../transaction/retryLoop.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
 import { InvalidOption, InvalidPayload } from "../definition/errors.ts"
 import { type Definition, DefinitionKey } from "../definition/model.ts"
+import { invalidOption, parseOptions } from "../definition/parse.ts"
 import { formatTuid } from "../storage/layout.ts"
 import { type DurableActionData, getActionJobModel, getActionJobModels } from "./jobs.ts"
 import { appendToOutbox, decodeActionTuid, decodeOutboxRow, OutboxKeys } from "./storage.ts"
-
-const DEFAULT_PAGE_SIZE = 100
 
 /** Maximum number of stored tags that are read per definition. It is far above any realistic number. */
 const MAX_TAGS = 10_000
@@ -56,7 +55,7 @@ const MAX_CHUNKS_PER_PAGE = 100
  * @since 0.1.0
  * @category models
  */
-export type DurableState = "pending" | "running" | "finished" | "dead"
+export type DurableState = State
 
 /**
  * The number of durable actions in each state, over all servers of a definition.
@@ -64,7 +63,7 @@ export type DurableState = "pending" | "running" | "finished" | "dead"
  * @since 0.1.0
  * @category models
  */
-export type DurableCounts = { readonly [S in DurableState]: number }
+export type DurableCounts = Listing.Counts
 
 /**
  * A durable action, as returned by `Admin.durableActions.list`.
@@ -95,14 +94,7 @@ export interface DurableAction<out Tag extends string, out Payload> {
  * @since 0.1.0
  * @category models
  */
-export interface DurableListOptions {
-  /** Lists only actions in this state. Default: all states. */
-  readonly state?: DurableState | undefined
-  /** Maximum number of actions in the page, from 1 to 1,000. Default: 100. */
-  readonly limit?: number | undefined
-  /** The `cursor` of the previous page. Omit it for the first page. */
-  readonly cursor?: string | undefined
-}
+export type DurableListOptions = Listing.ListOptions
 
 type Action = DurableAction<string, unknown>
 
@@ -161,7 +153,7 @@ export const counts = (service: unknown): Effect.Effect<DurableCounts, InvalidOp
       concurrency: "unbounded"
     })
     for (const tagCounts of countsByTag) {
-      for (const state of ["pending", "running", "finished", "dead"] as const) sums[state] += tagCounts[state]
+      for (const state of STATES) sums[state] += tagCounts[state]
     }
     return sums
   })
@@ -176,8 +168,7 @@ const START: Cursor = ["jobs", "", null]
 
 const encodeCursor = (cursor: Cursor): string => Buffer.from(JSON.stringify(cursor)).toString("base64url")
 
-const isHex = (text: unknown): text is string | null =>
-  text === null || typeof text === "string" && /^([0-9a-f]{2})*$/.test(text)
+const isPosition = (text: unknown): boolean => text === null || Listing.isHex(text)
 
 /** Returns `undefined` for a malformed cursor. */
 const decodeCursor = (text: unknown): Cursor | undefined => {
@@ -187,41 +178,9 @@ const decodeCursor = (text: unknown): Cursor | undefined => {
   if (!Array.isArray(cursor)) return undefined
   const [part, ...rest] = cursor as Array<unknown>
   const isCursor = part === "jobs"
-    ? rest.length === 2 && typeof rest[0] === "string" && isHex(rest[1])
-    : part === "rows" && rest.length === 1 && isHex(rest[0])
+    ? rest.length === 2 && typeof rest[0] === "string" && isPosition(rest[1])
+    : part === "rows" && rest.length === 1 && isPosition(rest[0])
   return isCursor ? cursor as unknown as Cursor : undefined
-}
-
-interface ValidatedListOptions {
-  readonly state: DurableListOptions["state"]
-  readonly limit: number
-  readonly cursor: Cursor
-}
-
-const invalidOption = (server: string, option: string, problem: string) =>
-  new InvalidOption({ server, option, problem })
-
-const validateLimit = (server: string, limit: unknown): InvalidOption | undefined =>
-  Number.isInteger(limit) && (limit as number) >= 1 && (limit as number) <= Listing.PAGE_LIMIT
-    ? undefined
-    : invalidOption(server, "limit", `must be an integer from 1 to ${Listing.PAGE_LIMIT}, not ${formatValue(limit)}`)
-
-const validateListOptions = (server: string, options: unknown): Result.Result<ValidatedListOptions, InvalidOption> => {
-  if (!Predicate.isObject(options)) {
-    return Result.fail(invalidOption(server, "options", `must be an object, not ${formatValue(options)}`))
-  }
-  const { cursor: encodedCursor, limit = DEFAULT_PAGE_SIZE, state } = options as Record<string, unknown>
-  const problem = validateLimit(server, limit)
-  if (problem !== undefined) return Result.fail(problem)
-  if (state !== undefined && !isState(state)) {
-    return Result.fail(
-      invalidOption(server, "state", `must be pending, running, finished or dead, not ${formatValue(state)}`)
-    )
-  }
-  const cursor = encodedCursor === undefined ? START : decodeCursor(encodedCursor)
-  return cursor === undefined
-    ? Result.fail(invalidOption(server, "cursor", "must be the cursor of a previous page"))
-    : Result.succeed({ state, limit: limit as number, cursor })
 }
 
 /** Extracts the payload from an action's decoded data, and maps a decoding failure to `InvalidPayload`. */
@@ -253,7 +212,7 @@ const listActionJobs = Effect.fnUntraced(function*(
   definition: Definition,
   tag: string,
   jobScope: JobScope,
-  { limit, state }: Pick<ValidatedListOptions, "limit" | "state">,
+  { limit, state }: Listing.ListOptions,
   after: string | null
 ) {
   const options = { state, limit, cursor: after ?? undefined }
@@ -316,26 +275,30 @@ const listWaitingActions = Effect.fnUntraced(function*(
 
 export const list = Effect.fnUntraced(function*(
   service: unknown,
-  options: unknown = {}
+  options: DurableListOptions = {}
 ): Effect.fn.Return<Page<Action>, InvalidOption, Transaction> {
   const definition = yield* resolveDefinition(service)
-  const validated = yield* Effect.fromResult(validateListOptions(definition.name, options))
+  const { limit, state } = yield* parseOptions(definition.name, Listing.LIST_RULES, options)
+  const cursor = options.cursor === undefined ? START : decodeCursor(options.cursor)
+  if (cursor === undefined) {
+    return yield* invalidOption(definition.name, "cursor", "must be the cursor of a previous page")
+  }
   const tx = yield* CurrentAttempt
   const actions: Array<Action> = []
-  const { cursor, limit } = validated
+
   const page = (next: Cursor | undefined) => ({ items: actions, cursor: next && encodeCursor(next) })
   if (cursor[0] === "jobs") {
     const [, firstTag, jobCursor] = cursor
     for (const [tag, jobScope] of yield* readJobScopes(tx, definition)) {
       if (tag < firstTag) continue
       if (actions.length >= limit) return page(["jobs", tag, null])
-      const rest = { limit: limit - actions.length, state: validated.state }
+      const rest = { limit: limit - actions.length, state }
       const part = yield* listActionJobs(definition, tag, jobScope, rest, tag === firstTag ? jobCursor : null)
       actions.push(...part.actions)
       if (part.next !== undefined) return page(["jobs", tag, part.next])
     }
   }
-  if (validated.state !== undefined && validated.state !== "pending") return page(undefined)
+  if (state !== undefined && state !== "pending") return page(undefined)
   if (actions.length >= limit) return page(["rows", null])
   const after = cursor[0] === "rows" ? cursor[1] : null
   const part = yield* listWaitingActions(tx, definition, limit - actions.length, after)

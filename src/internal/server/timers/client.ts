@@ -11,8 +11,9 @@ import { transact } from "../../transaction/retryLoop.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
 import { checkIdempotencyKey, checkMessage, currentSendMetadata, encodeMessage } from "../client/enqueue.ts"
 import type { ClientTarget } from "../client/target.ts"
-import { InvalidOption } from "../definition/errors.ts"
+import type { InvalidOption } from "../definition/errors.ts"
 import type { Definition } from "../definition/model.ts"
+import { invalidOption } from "../definition/parse.ts"
 import type { ServerKeys } from "../storage/layout.ts"
 import { declareSecrets } from "../storage/manifest.ts"
 import { isTimerId, parseTimerOptions } from "./options.ts"
@@ -63,13 +64,7 @@ export const cancelTimerTx = (
   Effect.flatMap(CurrentAttempt, (tx) =>
     isTimerId(id)
       ? cancelTimer(getServerKeys(tx.prefix), id)
-      : Effect.fail(
-        new InvalidOption({
-          server: definition.name,
-          option: "id",
-          problem: `must be a timer's id, not ${formatValue(id)}`
-        })
-      ))
+      : invalidOption(definition.name, "id", `must be a timer's id, not ${formatValue(id)}`))
 
 /** Converts a row to its public form. Returns an empty array if the row is damaged. */
 const toTimerInfo = ({ timer }: TimerRow) => {

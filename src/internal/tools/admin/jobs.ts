@@ -27,7 +27,7 @@ import * as Bulk from "../../jobs/operations/bulk.ts"
 import * as Listing from "../../jobs/operations/list.ts"
 import * as Operations from "../../jobs/operations/operations.ts"
 import * as ScheduleAdmin from "../../jobs/schedules/admin.ts"
-import { isWaiting, tryLoad } from "../../jobs/storage/indexes.ts"
+import { tryLoad } from "../../jobs/storage/indexes.ts"
 import { readJobManifest } from "../../jobs/storage/manifest.ts"
 import { hasEnded } from "../../jobs/storage/parents.ts"
 import { decodeRow, readData, type StoredJobRow } from "../../jobs/storage/row.ts"
@@ -100,25 +100,10 @@ export interface JobTypeRow {
  * @since 0.1.0
  * @category models
  */
-export interface JobRow {
+export interface JobRow extends Omit<Listing.ListedJob<unknown>, "id" | "data"> {
   readonly type: ElementRow
   readonly id: ElementRow
-  readonly state: State
   readonly data: Value
-  /** The number of attempts started since the job was added, resubmitted or requeued. */
-  readonly attempts: number
-  readonly priority: number
-  /** When the job is or was due. */
-  readonly scheduledAt: DateTime.Utc
-  readonly addedAt: DateTime.Utc
-  /** When the job finished or became dead. */
-  readonly endedAt: DateTime.Utc | undefined
-  /** The error of the last attempt, or an empty string if it did not fail. */
-  readonly error: string
-  /** Whether the job will run again after its current attempt. */
-  readonly isResubmitted: boolean
-  /** The number of the job's dependencies that have not ended. */
-  readonly remainingParents: number
   readonly concurrencyKey: ElementRow | undefined
 }
 
@@ -128,14 +113,7 @@ export interface JobRow {
  * @since 0.1.0
  * @category models
  */
-export interface JobListOptions extends ReadOptions {
-  /** Lists only jobs in this state. Default: all states. */
-  readonly state?: State | undefined
-  /** Maximum number of jobs in the page, from 1 to 1,000. Default: 100. */
-  readonly limit?: number | undefined
-  /** The `cursor` of the previous page. Omit it for the first page. */
-  readonly cursor?: string | undefined
-}
+export interface JobListOptions extends Listing.ListOptions, ReadOptions {}
 
 /**
  * A schedule, as returned by `Admin.schedules.list`.
@@ -343,16 +321,9 @@ export const listJobTypes = Effect.fnUntraced(function*(
 const toJobRow = (type: Tuple.Element, id: Tuple.Element, row: StoredJobRow, data: Value): JobRow => ({
   type: toElementRow(type),
   id: toElementRow(id),
-  state: row.state,
   data,
-  attempts: row.attempts,
-  priority: row.priority,
-  scheduledAt: toDateTime(row.scheduledAt),
-  addedAt: toDateTime(row.addedAt),
-  endedAt: row.state === "finished" || row.state === "dead" ? toDateTime(row.endedAt) : undefined,
+  ...Listing.toJobStatus(row),
   error: sanitizeText(row.error),
-  isResubmitted: row.resubmit !== undefined,
-  remainingParents: isWaiting(row) ? row.parents!.remaining : 0,
   concurrencyKey: row.concurrencyKey === undefined ? undefined : toElementRow(row.concurrencyKey)
 })
 

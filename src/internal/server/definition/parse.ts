@@ -1,0 +1,13 @@
+/** Validation of options, with errors that name the definition. */
+import * as Effect from "effect/Effect"
+import * as Result from "effect/Result"
+import * as Options from "../../encoding/options.ts"
+import { InvalidOption } from "./errors.ts"
+
+export const invalidOption = (server: string, option: string, problem: string): Effect.Effect<never, InvalidOption> =>
+  Effect.fail(new InvalidOption({ server, option, problem }))
+
+export const parseOptions = <Rules extends Options.Rules>(server: string, rules: Rules, options: unknown) =>
+  Effect.fromResult(
+    Result.mapError(Options.parse(rules, options), (problem) => new InvalidOption({ server, ...problem }))
+  )
