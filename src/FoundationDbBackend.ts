@@ -62,8 +62,8 @@ export interface Options {
   /** How long the client waits for a transaction before it gives up. Default: 10 seconds. */
   readonly transactionTimeout?: Duration.Input | undefined
   /**
-   * Maximum number of watches on the connection, from 1 to 1,000,000. Default: 100,000. Each running server uses one watch,
-   * and so does each tenant layer with pending calls.
+   * Maximum number of watches on the connection, from 1 to 1,000,000. Default: 100,000. Each started server uses one watch,
+   * and so does each tenant layer with pending calls. Each host uses up to 33.
    */
   readonly maxWatches?: number | undefined
 }

@@ -69,8 +69,9 @@ export interface Options {
  */
 export interface HostOptions extends Omit<Options, "consume" | "reset"> {
   /**
-   * The backoff for running a server again after a crash. A commit resets the backoff. If the schedule ends, the host
-   * waits one minute and starts the schedule again. Default: exponential, from 50 ms up to 30 seconds.
+   * The backoff for running a server again after a crash. A commit resets it, and so does dead-lettering or removing
+   * the message that crashed. If the schedule ends, the host waits one minute and starts the schedule again. Default:
+   * exponential, from 50 ms up to 30 seconds.
    */
   readonly restart?: Schedule.Schedule<unknown, unknown> | undefined
   /**

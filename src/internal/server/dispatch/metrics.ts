@@ -43,7 +43,7 @@ const limitsReached = Metrics.counter(
 
 const batchSize = () =>
   Metric.histogram("effect_dgen_batch_size", {
-    description: "Messages per committed batch",
+    description: "Queued messages per committed batch",
     boundaries: Metric.boundariesFromIterable([1, 2, 5, 10, 20, 50, 100, 200, 500, 1000])
   })
 
