@@ -26,8 +26,8 @@ const WAL_RECHECK_MAX_MILLIS = 64
 
 /** Callbacks to the store. */
 export interface DetectorHooks {
-  /** Called after any process, including this one, has written the version file. */
-  readonly onVersionFileWrite: () => void
+  /** Called after any process, including this one, has written the version file, which records `version`. */
+  readonly onVersionFileWrite: (version: number) => void
   /** Checks the database for external commits. */
   readonly check: () => void
 }
@@ -39,6 +39,8 @@ export class ChangeDetector {
   #pollTimer: NodeJS.Timeout | undefined
   #recheckTimer: NodeJS.Timeout | undefined
   #isNeeded = false
+  /** The version in the version file at the last event. */
+  #recordedVersion = 0
 
   constructor(file: SqliteFile, hooks: DetectorHooks) {
     this.#file = file
@@ -76,14 +78,30 @@ export class ChangeDetector {
     try {
       this.#watcher = fs.watch(file ?? `${this.#file.filename}-wal`, { persistent: false }, (event) => {
         if (event === "rename") this.#closeWatcher()
-        if (this.#watch() || file === undefined) this.#recheck(WAL_RECHECK_INITIAL_MILLIS)
-        else this.#hooks.onVersionFileWrite()
+        if (file === undefined || this.#watcher === undefined) this.#onUnknownWrite()
+        else this.#onVersionFileEvent()
       })
       this.#watcher.on("error", () => this.#closeWatcher())
     } catch {
       // The file cannot be watched. The fallback poll still runs (invariant 3).
     }
     return true
+  }
+
+  /**
+   * An event without a new version may mean that the file was deleted. Other events skip that check, because a `stat`
+   * makes the file's next write more expensive (see `fileIdentity.ts`).
+   */
+  #onVersionFileEvent(): void {
+    const previous = this.#recordedVersion
+    const version = this.#recordedVersion = this.#file.versionFile.read()
+    if (version === previous && this.#watch()) this.#hooks.check()
+    this.#hooks.onVersionFileWrite(version)
+  }
+
+  #onUnknownWrite(): void {
+    this.#watch()
+    this.#recheck(WAL_RECHECK_INITIAL_MILLIS)
   }
 
   #closeWatcher(): void {

@@ -122,9 +122,9 @@ export class SqliteStore {
       onPreCommit: () => this.#scheduleFlush()
     })
     this.#changeDetector = new ChangeDetector(file, {
-      onVersionFileWrite: () => {
+      onVersionFileWrite: (version) => {
         if (this.#lockQueue.isWaiting) this.#flush()
-        if (this.#hasWatches && file.versionFile.read() > this.#version) this.store.pollExternal()
+        if (version > this.#version) this.store.pollExternal()
       },
       check: () => this.store.pollExternal()
     })
