@@ -158,16 +158,13 @@ storeSuite((name, backend) => {
       Effect.gen(function*() {
         const watching = yield* Deferred.make<void>()
         const go = yield* Deferred.make<void>()
-        const watches = { armed: 0, cancelled: 0 }
+        const open = new Set<unknown>()
         const tenant = yield* interceptedTenant({
           watched: (requests) => {
             for (const request of requests) {
-              const cancel = request.onCancel
-              watches.armed++
-              request.onCancel = () => {
-                watches.cancelled++
-                cancel?.()
-              }
+              const { fire, onCancel } = request
+              const ending = (run: (() => void) | undefined) => () => void (open.delete(request), run?.())
+              open.add(Object.assign(request, { fire: ending(fire), onCancel: ending(onCancel) }))
             }
             return Effect.andThen(Deferred.succeed(watching, undefined), Deferred.await(go))
           }
@@ -178,7 +175,7 @@ storeSuite((name, backend) => {
         const closing = yield* Effect.forkChild(Scope.close(scope, Exit.void), { startImmediately: true })
         yield* Deferred.succeed(go, undefined)
         yield* Fiber.join(closing)
-        assert.strictEqual(watches.cancelled, watches.armed)
+        assert.strictEqual(open.size, 0)
       })
     )
     live.startedOnly("the next message recreates a killed hosted server")(

@@ -59,6 +59,7 @@ const consumerLoop = Effect.fnUntraced(function*(server: ServerInstance, loop: W
   const clock = yield* Clock.Clock
   let sweptMillis = clock.currentTimeMillisUnsafe()
   server.wakeIdle = () => loop.wake()
+  loop.listen(server.keys.push)
   const prepareWait = (batch: BatchResult): Effect.Effect<void> => {
     if (batch._tag === "Killed") stopKilled(server)
     if (isEnded(server)) loop.wake()
