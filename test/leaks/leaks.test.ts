@@ -109,6 +109,7 @@ const assertCallsLeakNothing = (count: number, route: "queue" | "handle") => {
     yield* idle
     assert.deepStrictEqual(yield* waitingCalls(["Counter"]), [])
     assert.strictEqual(yield* inTenant(callerContext)(pendingReplyCount), 0)
+    yield* Effect.andThen(TestClock.adjust("1 second"), idle)
     assert.deepStrictEqual(yield* inTenant(callerContext)(storedReplies), [])
     assert.sameMembers(
       [...new Set((yield* scan(["Counter"])).map(([keyName]) => keyName))],
