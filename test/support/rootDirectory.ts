@@ -4,10 +4,17 @@ import type { Backend } from "effect-dgen"
 export const withRootDirectory = (
   root: ReadonlyArray<string>,
   backend: Backend.Backend["Service"]
-): Backend.Backend["Service"] => ({
-  ...backend,
-  directory: {
-    open: (names) => backend.directory.open([...root, ...names]),
-    remove: (names) => backend.directory.remove([...root, ...names])
+): Backend.Backend["Service"] => {
+  const { exists, list, open, remove } = backend.directory
+  const underRoot = <A>(operation: (path: ReadonlyArray<string>) => A) => (path: ReadonlyArray<string>) =>
+    operation([...root, ...path])
+  return {
+    ...backend,
+    directory: {
+      open: underRoot(open),
+      remove: underRoot(remove),
+      exists: exists && underRoot(exists),
+      list: list && underRoot(list)
+    }
   }
-})
+}

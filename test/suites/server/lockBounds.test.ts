@@ -53,7 +53,8 @@ storeSuite((name, backend) => {
         const first = yield* Effect.forkChild(server.call("Work", { item: "a" }))
         yield* begun
         const second = yield* Effect.forkChild(server.call("Work", { item: "b" }))
-        yield* until(server.queueLength, (length) => length === 1)
+        // The queue length includes the message that holds the lock.
+        yield* until(server.queueLength, (length) => length === 2)
         yield* go
         assert.strictEqual(yield* Fiber.join(first), "a 1")
         assert.strictEqual(yield* Fiber.join(second), "b 1")
