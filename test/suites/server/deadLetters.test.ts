@@ -65,7 +65,9 @@ storeSuite((name, backend) => {
               Array.from({ length: threshold }, (_, i) => i + 1)
             )
           }
-          assert.strictEqual(logs.lines.filter((line) => /^Warn.*Ask.*dead-lettered/.test(line)).length, 3)
+          // A remote caller can receive its reply before the consumer learns that its commit succeeded.
+          const warnings = Effect.sync(() => logs.lines.filter((line) => /^Warn.*Ask.*dead-lettered/.test(line)))
+          assert.lengthOf(yield* until(warnings, ({ length }) => length >= 3), 3)
           const letters = yield* peek()
           assert.deepStrictEqual(names(letters), ["inline", "queued", "elsewhere"])
           assert.isTrue(letters.every((letter) => letter.attempts === threshold && letter.tag === "Ask"))
