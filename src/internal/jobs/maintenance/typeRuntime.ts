@@ -176,7 +176,7 @@ export class JobTypeRuntime {
    * Starts the maintenance loop unless it is running. The loop retains the runtime, and repeats `step` until that
    * returns `"stop"` and the runtime has no users (invariant 3).
    */
-  forkMaintenance(step: Effect.Effect<"continue" | "stop", unknown>): Effect.Effect<void> {
+  forkMaintenance<E>(step: Effect.Effect<"continue" | "stop", E>): Effect.Effect<void> {
     return Effect.suspend(() => {
       if (this.#hasMaintenance) return Effect.void
       this.#hasMaintenance = true
