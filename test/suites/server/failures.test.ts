@@ -69,7 +69,7 @@ storeSuite((name, backend) => {
         assert.deepStrictEqual(runs.map(({ attempt }) => attempt), [1, 2, 3])
       })
     )
-    live(
+    live.startedOnly("only one of two hosts is notified of a message")(
       "two consumers that crash on the same delivery attempt count it once",
       Effect.gen(function*() {
         const runs: Array<Run> = []
