@@ -244,6 +244,28 @@ export interface Notifier {
 }
 
 /**
+ * Tells the library that the store may have lost commits, as after a restore or a failover to an asynchronous standby,
+ * or that it is a different store. The library then drops everything that it remembers about the store.
+ *
+ * A driver that detects such a change starts a new epoch before it delivers any data of the changed store. A
+ * transaction that began in an earlier epoch fails with a retryable error, or with `CommitUnknown` if its commit may
+ * have been applied. All watches fire. Later versions and versionstamps are greater than all earlier ones, including
+ * those of the lost commits.
+ *
+ * @since 0.1.0
+ * @category models
+ */
+export interface Timeline {
+  /** The number of changes that the driver has detected. */
+  readonly epoch: number
+  /**
+   * Registers a listener that is called synchronously at the start of each new epoch, and returns a function that
+   * removes it. The listener must not throw.
+   */
+  readonly listen: (listener: () => void) => () => void
+}
+
+/**
  * The service through which the library accesses a store.
  *
  * @since 0.1.0
@@ -265,6 +287,7 @@ export class Backend extends Context.Service<Backend, {
   readonly directory: Directory
   /** The in-process notifier, shared by all layers on the same store. */
   readonly notifier: Notifier
+  readonly timeline: Timeline
   /**
    * Ensures that all later commits have a versionstamp greater than `version`. It is used when data with versionstamps
    * is copied from another store. Absent if the store does not allow its versions to be set.

@@ -8,6 +8,7 @@ import { Backend } from "../../../Backend.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import * as Directory from "../shared/directory.ts"
 import { LocalNotifier } from "../shared/localNotifier.ts"
+import { StoreTimeline } from "../shared/timeline.ts"
 import { OptimisticStore } from "./optimisticStore.ts"
 import { SortedMap } from "./sortedMap.ts"
 
@@ -52,6 +53,7 @@ export const make = (store: OptimisticStore): Effect.Effect<Backend["Service"], 
         begin: session.begin,
         directory: Directory.make(session.begin),
         notifier: new LocalNotifier(),
+        timeline: new StoreTimeline(),
         advanceVersion: (version) => Effect.sync(() => store.advance(Number(version)))
       })
   )

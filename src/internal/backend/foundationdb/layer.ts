@@ -10,6 +10,7 @@ import type * as Scope from "effect/Scope"
 import { Backend } from "../../../Backend.ts"
 import type { BackendError } from "../../../BackendError.ts"
 import { LocalNotifier } from "../shared/localNotifier.ts"
+import { StoreTimeline } from "../shared/timeline.ts"
 import * as Directory from "./directory.ts"
 import { type FdbModule, load } from "./fdbModule.ts"
 import { connect, type FoundationDbSettings } from "./session.ts"
@@ -51,6 +52,7 @@ export const make = (
       isRemote: true,
       begin: begin(session),
       directory: Directory.make(session),
-      notifier: yield* acquireLocalNotifier(cluster)
+      notifier: yield* acquireLocalNotifier(cluster),
+      timeline: new StoreTimeline()
     })
   })

@@ -16,6 +16,7 @@ import { Backend } from "../../../Backend.ts"
 import type { BackendError } from "../../../BackendError.ts"
 import * as Directory from "../shared/directory.ts"
 import { LocalNotifier } from "../shared/localNotifier.ts"
+import { StoreTimeline } from "../shared/timeline.ts"
 import { Connection } from "./connection.ts"
 import { closedError, toBackendError } from "./errors.ts"
 import { GroupCommitter } from "./groupCommit.ts"
@@ -197,6 +198,7 @@ export const make = (
       begin: beginTransaction,
       directory: Directory.make(beginTransaction),
       notifier: yield* acquireLocalNotifier(storeId),
+      timeline: new StoreTimeline(),
       advanceVersion: (version) => {
         const sequence = `${context.schema}.version`
         const text = `SELECT setval($1, GREATEST(last_value, $2)) FROM ${sequence}`

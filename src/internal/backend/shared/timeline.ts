@@ -1,0 +1,29 @@
+/**
+ * The timeline of a backend (see `Timeline` in `Backend.ts`).
+ *
+ * Owner: the driver, which alone calls `advance`.
+ *
+ * 1. The epoch only grows. Listeners run synchronously in `advance`, after the epoch has changed.
+ */
+import type { Timeline } from "../../../Backend.ts"
+
+export class StoreTimeline implements Timeline {
+  #epoch = 0
+  readonly #listeners = new Set<() => void>()
+
+  get epoch(): number {
+    return this.#epoch
+  }
+
+  listen(listener: () => void): () => void {
+    const entry = () => listener()
+    this.#listeners.add(entry)
+    return () => void this.#listeners.delete(entry)
+  }
+
+  /** Starts a new epoch. The driver calls it before it delivers any data of the changed store. */
+  advance(): void {
+    this.#epoch++
+    for (const listener of Array.from(this.#listeners)) listener()
+  }
+}
