@@ -15,6 +15,7 @@ import * as Scope from "effect/Scope"
 import { Backend } from "../../../Backend.ts"
 import type { BackendError } from "../../../BackendError.ts"
 import * as Directory from "../shared/directory.ts"
+import { type DriverLog, makeDriverLog } from "../shared/driverLog.ts"
 import { LocalNotifier } from "../shared/localNotifier.ts"
 import { StoreTimeline } from "../shared/timeline.ts"
 import { Connection } from "./connection.ts"
@@ -118,7 +119,7 @@ const makeChangeReader =
     return { newestVersion: versions.at(-1)!, events: versions[0] === since ? events : undefined }
   }
 
-const makeResources = (pg: PgModule, settings: PostgresSettings, storeId: string): LayerResources => {
+const makeResources = (pg: PgModule, settings: PostgresSettings, storeId: string, log: DriverLog): LayerResources => {
   const schema = Literals.identifier(settings.schema)
   const open = () => Connection.open(pg, settings.connection)
   const commitPool = new Pool(Math.max(1, Math.floor(settings.maxConnections / CONNECTIONS_PER_COMMITTER)), open)
@@ -160,6 +161,7 @@ const makeResources = (pg: PgModule, settings: PostgresSettings, storeId: string
     summaries,
     committer,
     watches,
+    log,
     isClosed: false
   }
   return {
@@ -181,12 +183,13 @@ export const make = (
 ): Effect.Effect<Backend["Service"], BackendError, Scope.Scope> =>
   Effect.gen(function*() {
     const pg = yield* load(importModule)
+    const log = yield* makeDriverLog("PostgresBackend")
     const storeId = yield* Effect.tryPromise({
       try: () => prepare(pg, settings),
       catch: (cause) => toBackendError(cause, "connect")
     })
     const { context } = yield* Effect.acquireRelease(
-      Effect.sync(() => makeResources(pg, settings, storeId)),
+      Effect.sync(() => makeResources(pg, settings, storeId, log)),
       ({ close }) => Effect.promise(close)
     )
     const beginTransaction = begin(context)

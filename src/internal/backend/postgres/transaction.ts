@@ -23,6 +23,7 @@ import type { BackendError } from "../../../BackendError.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import { suspendEager } from "../../runtime/eager.ts"
 import { sameValue } from "../embedded/pendingCommit.ts"
+import type { DriverLog } from "../shared/driverLog.ts"
 import { findSpeculativeRead, isAssumedEmpty, type SpeculativeRead } from "../shared/speculation.ts"
 import type { CommitInput } from "./commitGroup.ts"
 import {
@@ -51,6 +52,7 @@ export interface PostgresContext {
   readonly summaries: SummaryCodec
   readonly committer: GroupCommitter
   readonly watches: WatchRegistry
+  readonly log: DriverLog
   isClosed: boolean
 }
 
