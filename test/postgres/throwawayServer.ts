@@ -1,22 +1,24 @@
 /**
- * A temporary PostgreSQL server for tests and benchmarks, with its own directory and a free port. The binaries come
- * from the npm package for the current platform. The server stops when this process exits, at the latest.
+ * A temporary PostgreSQL server for tests and benchmarks, with its own directory and a free port, and its standbys and
+ * backups. A server stops when this process exits, at the latest.
  */
-import { execFileSync, spawn, spawnSync } from "node:child_process"
+import { Effect, type Scope } from "effect"
+import { type ChildProcess, execFile, spawn, spawnSync } from "node:child_process"
+import { once } from "node:events"
 import * as fs from "node:fs"
 import * as net from "node:net"
 import * as os from "node:os"
 import * as path from "node:path"
+import { promisify } from "node:util"
 import { Client } from "pg"
-
-const packageName = `@embedded-postgres/${process.platform === "win32" ? "windows" : process.platform}-${process.arch}`
+import { program } from "./programs.ts"
 
 /** User and group id of the server when the tests run as root, because PostgreSQL does not run as root. */
 const UNPRIVILEGED_ID = 65_534
 
 export const asUser = process.getuid?.() === 0 ? { uid: UNPRIVILEGED_ID, gid: UNPRIVILEGED_ID } : {}
 
-const START_TIMEOUT_MILLIS = 60_000
+const WAIT_TIMEOUT_MILLIS = 60_000
 
 /** A tmpfs that holds the data if it has enough free space, which makes syncs cheap. */
 const MEMORY_FOLDER = "/dev/shm"
@@ -39,24 +41,10 @@ export const freePort = (): Promise<number> =>
     })
   })
 
-/** Returns the directory of the PostgreSQL binaries. `EFFECT_DGEN_POSTGRES` overrides it. */
-const findBinaries = async (folder: string): Promise<string> => {
-  const named = process.env.EFFECT_DGEN_POSTGRES
-  if (named !== undefined && named !== "") return named
-  const { initdb } = await import(packageName) as { readonly initdb: string }
-  const bin = path.dirname(initdb)
-  const works = (at: string) => spawnSync(path.join(at, "postgres"), ["--version"], asUser).status === 0
-  if (works(bin)) return bin
-  // The unprivileged user cannot access the package's directory, so the server runs from a copy.
-  const copy = path.join(folder, "native")
-  fs.cpSync(path.dirname(bin), copy, { recursive: true, verbatimSymlinks: true })
-  for (const name of fs.readdirSync(path.join(copy, "bin"))) fs.chmodSync(path.join(copy, "bin", name), 0o755)
-  return path.join(copy, "bin")
-}
-
 export interface Server {
   readonly url: string
   readonly port: number
+  /** Holds the data directory `data`, the log `server.log` and the backups. */
   readonly folder: string
   /** Runs SQL statements as the superuser and returns the rows of the last one. */
   readonly run: (text: string) => Promise<Array<any>>
@@ -68,7 +56,56 @@ export interface Server {
   readonly end: () => Promise<void>
   /** Kills the server and deletes its directory. */
   readonly stop: () => void
+  /** Takes a base backup of the running server, and returns its directory. */
+  readonly backUp: () => Promise<string>
+  /**
+   * Kills the server and restarts it, on the same port, from a copy of a backup. A "point-in-time" restore starts a new
+   * WAL timeline. A "snapshot" restore looks like crash recovery and keeps the timeline, as a disk snapshot does.
+   */
+  readonly restore: (backup: string, kind?: "point-in-time" | "snapshot") => Promise<void>
 }
+
+export interface Standby extends Server {
+  /** Waits until the standby has replayed everything that the primary has written so far. */
+  readonly catchUp: () => Promise<void>
+  /** Catches up and disconnects from the primary, so that a promotion loses exactly the later commits. */
+  readonly pause: () => Promise<void>
+  /** Connects to the primary again and catches up. */
+  readonly resume: () => Promise<void>
+  /** Makes the standby a primary, and waits until it accepts writes. */
+  readonly promote: () => Promise<void>
+}
+
+const environment = { ...process.env, LC_ALL: "C", TZ: "UTC" }
+
+/** Runs a program as the server's user. */
+const runAsUser = (file: string, ...args: Array<string>) =>
+  promisify(execFile)(file, args, { env: environment, cwd: os.tmpdir(), ...asUser })
+
+const pollUntil = async (what: string, isDone: () => Promise<boolean>) => {
+  const limit = Date.now() + WAIT_TIMEOUT_MILLIS
+  while (!await isDone()) {
+    if (Date.now() > limit) throw new Error(`Timed out waiting until ${what}`)
+    await new Promise((resolve) => setTimeout(resolve, 20))
+  }
+}
+
+const untilTrue = (server: Pick<Server, "run">, condition: string) =>
+  pollUntil(condition, async () => (await server.run(`SELECT ${condition} AS holds`))[0].holds)
+
+/** Changes a setting of a running server. The change survives a restart. */
+export const setSetting = async (server: Server, name: string, value: string): Promise<void> => {
+  await server.run(`ALTER SYSTEM SET ${name} = '${value}'`)
+  await server.run("SELECT pg_reload_conf()")
+  await untilTrue(server, `current_setting('${name}') = '${value}'`)
+}
+
+const baseBackup = (port: number, to: string) =>
+  runAsUser(
+    program("pg_basebackup"),
+    ...`-h 127.0.0.1 -p ${port} -U postgres --checkpoint=fast --no-sync --no-manifest -D`.split(" "),
+    to
+  )
 
 /**
  * Starts a server. `settings` are additional PostgreSQL settings, such as `max_connections=20`. `variables` are added
@@ -79,139 +116,175 @@ export const startServer = (
   parentFolder = rootFolder(),
   variables: NodeJS.ProcessEnv = {}
 ): Promise<Server> =>
-  startOn(settings, parentFolder, ({ bin, data, folder }) => {
-    fs.mkdirSync(data, { mode: 0o700 })
-    if ("uid" in asUser) fs.chownSync(data, UNPRIVILEGED_ID, UNPRIVILEGED_ID)
-    execFileSync(
-      path.join(bin, "initdb"),
-      ["-D", data, "-U", "postgres", "-A", "trust", "-E", "UTF8", "--locale=C", "--no-sync"],
-      { stdio: "pipe", env: environment, cwd: folder, ...asUser }
-    )
-  }, variables)
+  startOn(
+    settings,
+    parentFolder,
+    (data) => runAsUser(program("initdb"), ..."-U postgres -A trust -E UTF8 --locale=C --no-sync -D".split(" "), data),
+    variables
+  )
 
-/** Starts a synchronous standby of `primary`. The primary is restarted so that its data can be copied. */
-export const startStandby = async (primary: Server): Promise<Server> => {
-  await primary.end()
-  const copy = path.join(primary.folder, "standby")
-  execFileSync("cp", ["-a", path.join(primary.folder, "data"), copy])
-  fs.writeFileSync(path.join(copy, "standby.signal"), "")
-  await primary.start()
-  const connection = `primary_conninfo=host=127.0.0.1 port=${primary.port} user=postgres`
-  const standby = await startOn([connection], rootFolder(), ({ data }) => void execFileSync("mv", [copy, data]))
-  await primary.run("ALTER SYSTEM SET synchronous_standby_names = '*'")
-  await primary.run("SELECT pg_reload_conf()")
-  while ((await primary.run("SELECT FROM pg_stat_replication WHERE sync_state = 'sync'")).length === 0) {
-    await new Promise((resolve) => setTimeout(resolve, 20))
+/**
+ * Starts a standby of the running server `primary`. Once a standby is synchronous, the primary's commits wait while that
+ * standby is paused or stopped.
+ */
+export const startStandby = async (
+  primary: Server,
+  replication: "synchronous" | "asynchronous" = "synchronous"
+): Promise<Standby> => {
+  const standby = await startOn([], rootFolder(), async (data) => {
+    await baseBackup(primary.port, data)
+    await runAsUser("touch", path.join(data, "standby.signal"))
+  })
+  const name = `standby_${standby.port}`
+  const catchUp = async () => {
+    const [{ lsn }] = await primary.run("SELECT pg_current_wal_flush_lsn() AS lsn")
+    await untilTrue(standby, `pg_last_wal_replay_lsn() >= '${lsn}'`)
   }
-  return standby
+  const resume = async () => {
+    const connection = `host=127.0.0.1 port=${primary.port} user=postgres application_name=${name}`
+    await setSetting(standby, "primary_conninfo", connection)
+    await catchUp()
+  }
+  // The backup includes the primary's settings.
+  await setSetting(standby, "synchronous_standby_names", "")
+  await setSetting(standby, "wal_retrieve_retry_interval", "50ms")
+  await setSetting(primary, "wal_keep_size", "128MB")
+  await resume()
+  if (replication === "synchronous") {
+    await setSetting(primary, "synchronous_standby_names", name)
+    await untilTrue(primary, "EXISTS (SELECT FROM pg_stat_replication WHERE sync_state = 'sync')")
+  }
+  return {
+    ...standby,
+    catchUp,
+    resume,
+    pause: async () => {
+      await catchUp()
+      await setSetting(standby, "primary_conninfo", "")
+      await untilTrue(standby, "NOT EXISTS (SELECT FROM pg_stat_wal_receiver)")
+    },
+    promote: async () => {
+      await standby.run("SELECT pg_promote(wait => false)")
+      await untilTrue(standby, "NOT pg_is_in_recovery()")
+    }
+  }
 }
 
-const environment = { ...process.env, LC_ALL: "C", TZ: "UTC" }
+/** Starts a server or a standby that stops when the scope closes: `scopedServer(() => startStandby(primary))`. */
+export const scopedServer = <S extends Server>(start: () => Promise<S>): Effect.Effect<S, never, Scope.Scope> =>
+  Effect.acquireRelease(Effect.promise(start), ({ stop }) => Effect.sync(stop))
 
-interface Folders {
-  readonly bin: string
-  readonly folder: string
-  readonly data: string
+const runOn = (url: string) => async (text: string) => {
+  const client = new Client({ connectionString: url })
+  client.on("error", () => {})
+  await client.connect()
+  try {
+    const result = await client.query(text)
+    return (Array.isArray(result) ? result.at(-1) : result).rows
+  } finally {
+    await client.end().catch(() => {})
+  }
+}
+
+const hasExited = (child: ChildProcess) => child.exitCode !== null || child.signalCode !== null
+
+const killWithChildren = (postmaster: ChildProcess) => {
+  if (hasExited(postmaster)) return
+  // A stopped postmaster forks no process that the list would miss.
+  postmaster.kill("SIGSTOP")
+  const found = spawnSync("pgrep", ["-P", String(postmaster.pid)], { encoding: "utf8" }).stdout ?? ""
+  for (const pid of found.split(/\s+/).filter((pid) => pid !== "")) {
+    try {
+      process.kill(Number(pid), "SIGKILL")
+    } catch {
+      // The process has already exited.
+    }
+  }
+  postmaster.kill("SIGKILL")
+}
+
+/** Controls the processes of a server whose data directory is in `folder`. */
+const makeControls = (folder: string, settings: Array<string>, env: NodeJS.ProcessEnv, run: Server["run"]) => {
+  const [data, logFile] = [path.join(folder, "data"), path.join(folder, "server.log")]
+  const args = ["-D", data, ...settings.flatMap((setting) => ["-c", setting])]
+  let postmaster: ChildProcess | undefined
+  const launch = () => {
+    fs.rmSync(path.join(data, "postmaster.pid"), { force: true })
+    const log = fs.openSync(logFile, "a")
+    postmaster = spawn(program("postgres"), args, { stdio: ["ignore", log, log], env, cwd: folder, ...asUser })
+    fs.closeSync(log)
+  }
+  const exitAfter = (signal: (child: ChildProcess) => void) => async () => {
+    if (postmaster === undefined || hasExited(postmaster)) return
+    signal(postmaster)
+    await once(postmaster, "exit")
+  }
+  const start = async () => {
+    const isRestart = postmaster !== undefined
+    if (postmaster === undefined || hasExited(postmaster)) launch()
+    await pollUntil("the server accepts queries", () => {
+      if (hasExited(postmaster!)) {
+        // A restart fails until the last process of the killed server has released the shared memory.
+        if (!isRestart) throw new Error("The server exited")
+        launch()
+      }
+      return run("SELECT").then(() => true, () => false)
+    }).catch((cause) => {
+      throw new Error(`PostgreSQL failed to start: ${fs.readFileSync(logFile, "utf8").slice(-4000)}`, { cause })
+    })
+  }
+  const stop = () => {
+    process.off("exit", stop)
+    if (postmaster !== undefined) killWithChildren(postmaster)
+    fs.rmSync(folder, { recursive: true, force: true, maxRetries: 10, retryDelay: 50 })
+  }
+  process.once("exit", stop)
+  return { start, stop, kill: exitAfter(killWithChildren), end: exitAfter((child) => child.kill("SIGINT")) }
 }
 
 const startOn = async (
   settings: ReadonlyArray<string>,
   parentFolder: string,
-  prepare: (folders: Folders) => void,
+  createData: (data: string) => Promise<unknown>,
   variables: NodeJS.ProcessEnv = {}
 ): Promise<Server> => {
   const folder = fs.mkdtempSync(path.join(parentFolder, "effect-dgen-pg-"))
   fs.chmodSync(folder, 0o755)
-  const bin = await findBinaries(folder)
+  if ("uid" in asUser) fs.chownSync(folder, UNPRIVILEGED_ID, UNPRIVILEGED_ID)
   const data = path.join(folder, "data")
-  prepare({ bin, folder, data })
-  const env = { ...environment, ...variables }
+  await createData(data).catch((error) => {
+    fs.rmSync(folder, { recursive: true, force: true })
+    throw error
+  })
   const port = await freePort()
   const url = `postgres://postgres@127.0.0.1:${port}/postgres`
+  const run = runOn(url)
   const options = ["listen_addresses=127.0.0.1", `port=${port}`, "unix_socket_directories=", "shared_buffers=64MB"]
-  const args = ["-D", data, ...[...options, ...settings].flatMap((option) => ["-c", option])]
-  const log = fs.openSync(path.join(folder, "server.log"), "a")
-  const run = async (text: string) => {
-    const client = new Client({ connectionString: url })
-    client.on("error", () => {})
-    await client.connect()
-    try {
-      const result = await client.query(text)
-      return (Array.isArray(result) ? result.at(-1) : result).rows
-    } finally {
-      await client.end().catch(() => {})
-    }
-  }
-  let server = spawn(path.join(bin, "postgres"), args, { stdio: ["ignore", log, log], env, cwd: folder, ...asUser })
-  const waitUntilReady = async () => {
-    const limit = Date.now() + START_TIMEOUT_MILLIS
-    for (;;) {
-      try {
-        return void await run("SELECT 1")
-      } catch (error) {
-        if (Date.now() > limit || server.exitCode !== null) {
-          throw new Error(`PostgreSQL failed to start: ${fs.readFileSync(path.join(folder, "server.log"), "utf8")}`, {
-            cause: error
-          })
-        }
-        await new Promise((resolve) => setTimeout(resolve, 20))
-      }
-    }
-  }
-  const children = () => {
-    const found = spawnSync("ps", ["-o", "pid=", "--ppid", String(server.pid)], { encoding: "utf8" }).stdout ?? ""
-    return found.split(/\s+/).filter((pid) => pid !== "").map(Number)
-  }
-  const killAll = () => {
-    const pids = children()
-    server.kill("SIGKILL")
-    for (const pid of pids) {
-      try {
-        process.kill(pid, "SIGKILL")
-      } catch {
-        // The process has already exited.
-      }
-    }
-  }
-  const stop = () => {
-    killAll()
-    fs.rmSync(folder, { recursive: true, force: true, maxRetries: 10, retryDelay: 50 })
-  }
-  process.once("exit", stop)
-  await waitUntilReady()
+  const controls = makeControls(folder, [...options, ...settings], { ...environment, ...variables }, run)
+  await controls.start()
+  let backups = 0
   return {
+    ...controls,
     url,
     port,
     folder,
     run,
-    kill: () =>
-      new Promise((resolve) => {
-        server.once("exit", () => resolve())
-        killAll()
-      }),
-    end: () =>
-      new Promise((resolve) => {
-        server.once("exit", () => resolve())
-        server.kill("SIGINT")
-      }),
-    start: async () => {
-      // A process that was forked during the kill exits only when it detects the postmaster's death. Until then,
-      // starting fails.
-      const limit = Date.now() + START_TIMEOUT_MILLIS
-      for (;;) {
-        fs.rmSync(path.join(data, "postmaster.pid"), { force: true })
-        server = spawn(path.join(bin, "postgres"), args, { stdio: ["ignore", log, log], env, cwd: folder, ...asUser })
-        try {
-          return await waitUntilReady()
-        } catch (error) {
-          if (Date.now() > limit) throw error
-          await new Promise((resolve) => setTimeout(resolve, 50))
-        }
-      }
+    backUp: async () => {
+      const backup = path.join(folder, `backup-${++backups}`)
+      await baseBackup(port, backup)
+      return backup
     },
-    stop: () => {
-      process.off("exit", stop)
-      stop()
+    restore: async (backup, kind = "point-in-time") => {
+      await controls.kill()
+      await fs.promises.rm(data, { recursive: true, maxRetries: 10 })
+      await runAsUser("cp", "-a", backup, data)
+      if (kind === "point-in-time") {
+        // There is no WAL archive, so recovery ends where the backup ends.
+        fs.appendFileSync(path.join(data, "postgresql.auto.conf"), "restore_command = 'false'\n")
+        await runAsUser("touch", path.join(data, "recovery.signal"))
+      }
+      await controls.start()
+      await untilTrue({ run }, "NOT pg_is_in_recovery()")
     }
   }
 }
