@@ -9,6 +9,7 @@ import { defineConfig, type TestProjectInlineConfiguration } from "vitest/config
 import { parseCLI, type Reporter, type TestModule } from "vitest/node"
 import { whyNoBrowser } from "./scripts/chromium.mjs"
 import { whySkipped, withLibrary } from "./scripts/foundationDb.mjs"
+import { NOT_INSTALLED, programFolder } from "./test/postgres/programs.ts"
 
 const src = path.join(import.meta.dirname, "src")
 
@@ -21,11 +22,15 @@ process.env.NODE_OPTIONS = `${process.env.NODE_OPTIONS ?? ""} --conditions=effec
 // The compile cache halves the start-up time of those processes.
 process.env.NODE_COMPILE_CACHE ??= path.join(import.meta.dirname, "node_modules", ".cache", "node")
 
+/** Only the quick tier runs without PostgreSQL. Elsewhere, a test that needs it fails. */
+const hasPostgres = programFolder !== undefined
+
 /** Prints at the end of the run which suites were skipped, and why. */
 const skipReporter = (isQuickTier: boolean): Reporter => ({
   onTestRunEnd: (modules: ReadonlyArray<TestModule>) => {
     if (isQuickTier) {
       process.stdout.write("This was the quick tier. npm run test:all adds the slow tests and all stores.\n")
+      if (!hasPostgres) process.stdout.write(`PostgreSQL tests left out: ${NOT_INSTALLED}\n`)
     }
     const reasons = [["FoundationDB suites", whySkipped()], ["Browser tests", whyNoBrowser()]] as const
     for (const [what, why] of reasons) {
@@ -115,9 +120,12 @@ const QUICK_TIER = [
       "timers/timers"
     )
   ),
-  onStore("postgres", suites("backend/backend", "server/basics", "jobs/subscriptions")),
+  ...hasPostgres ? [onStore("postgres", suites("backend/backend", "server/basics", "jobs/subscriptions"))] : [],
   onStore("foundationdb-fake", suites("backend/backend"))
-].map((project) => ({ ...project, exclude: [...project.exclude ?? [], ...SLOW_FILES] }))
+].map((project) => ({
+  ...project,
+  exclude: [...project.exclude ?? [], ...SLOW_FILES, ...hasPostgres ? [] : ["test/postgres/**"]]
+}))
 
 /** The projects for `npm test -- <path>`: every test, on the stores that need no database server. */
 const BY_PATH = [unit, system, ...startedAndHosted("memory"), onStore("sqlite", suites("**/*"))]

@@ -33,11 +33,6 @@ const syncVariables = ({ folder, slowSyncMillis }: Conditions): NodeJS.ProcessEn
 const delayedPort = async ({ delayMillis, folder }: Conditions, port: number): Promise<number> =>
   delayMillis === 0 ? port : startDelayProxy(folder, port, 1_000 * delayMillis)
 
-/** Returns the directory of an installed PostgreSQL server: the one on the `PATH`, or Debian's latest. */
-const installedPostgres = (): string | undefined =>
-  [...(process.env.PATH ?? "").split(path.delimiter), ...fs.globSync("/usr/lib/postgresql/*/bin").sort().reverse()]
-    .find((folder) => ["initdb", "postgres"].every((name) => fs.existsSync(path.join(folder, name))))
-
 /** Uses a database per deployment, because a notification wakes every connection that listens in its database. */
 const connectPostgres = async (url: string, stopServer = () => {}): Promise<Store> => {
   const admin = new Client(url)
@@ -63,7 +58,6 @@ const connectPostgres = async (url: string, stopServer = () => {}): Promise<Stor
 }
 
 const startPostgres = async (conditions: Conditions): Promise<Store> => {
-  process.env.EFFECT_DGEN_POSTGRES ||= installedPostgres() ?? ""
   const settings = ["max_connections=300", "shared_buffers=128MB"]
   const server = await startServer(settings, conditions.folder, syncVariables(conditions))
   const port = await delayedPort(conditions, server.port)
