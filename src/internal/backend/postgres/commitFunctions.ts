@@ -41,8 +41,8 @@ DECLARE
 BEGIN
   DELETE FROM ${s}.long_keys WHERE prefix = key_prefix AND key = a_key RETURNING value INTO old;
   IF a_value IS NOT NULL THEN
-    INSERT INTO ${s}.long_keys (prefix, key, value)
-      VALUES (key_prefix, a_key, CASE WHEN a_is_add THEN ${s}.add_bytes(COALESCE(old, ''), a_value) ELSE a_value END);
+    INSERT INTO ${s}.long_keys (prefix, digest, key, value) VALUES (key_prefix, sha256(a_key), a_key,
+      CASE WHEN a_is_add THEN ${s}.add_bytes(COALESCE(old, ''), a_value) ELSE a_value END);
   END IF;
   RETURN true;
 END $$`
@@ -206,8 +206,8 @@ const applyWrites = (s: string): string => {
  * `a_partitions` is parallel to it. `a_summary` describes the writes for watches (`writeSummary.ts`). A NULL array
  * counts as empty.
  */
-const COMMIT_PARAMETERS = `a_locks bigint[], a_partitions bytea[], a_read_partition bytea, a_min_version bigint,
-  a_summary text, ${declarations(REQUEST_SIGNATURE)},
+const COMMIT_PARAMETERS = `a_incarnation uuid, a_locks bigint[], a_partitions bytea[], a_read_partition bytea,
+  a_min_version bigint, a_summary text, ${declarations(REQUEST_SIGNATURE)},
   ${declarations(SPECULATION_SIGNATURE)}`
 
 /**
@@ -238,6 +238,7 @@ BEGIN
     RAISE EXCEPTION 'effect-dgen: a commit must run under READ COMMITTED' USING ERRCODE = '25001';
   END IF;
   IF current_setting('synchronous_commit') = 'off' THEN PERFORM set_config('synchronous_commit', 'on', true); END IF;
+  a_min_version := GREATEST(a_min_version, ${s}.verify_incarnation(a_incarnation));
   ${validateSpeculativeReads(s)} ${lockPartitions(s)}
   IF rejected IS NOT NULL THEN
     FOREACH request IN ARRAY rejected LOOP statuses[request] := ${Status.conflict}; END LOOP;
@@ -282,7 +283,7 @@ BEGIN
     COMMIT;
     SET TRANSACTION ISOLATION LEVEL READ COMMITTED READ WRITE;
   END IF;
-  result := ${s}.apply_commit(a_locks, a_partitions, a_read_partition, a_min_version, a_summary,
+  result := ${s}.apply_commit(a_incarnation, a_locks, a_partitions, a_read_partition, a_min_version, a_summary,
     ${names(REQUEST_SIGNATURE)}, ${names(SPECULATION_SIGNATURE)});
   COMMIT;
   IF a_notify AND result[1] > 0 THEN

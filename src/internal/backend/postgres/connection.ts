@@ -6,10 +6,10 @@
  * 1. Each query is one round trip. It uses unnamed statements and relies on no session state from earlier queries, so
  *    it works through a pooler that assigns each transaction a different session.
  * 2. Any error other than a statement error marks the connection as lost and rejects all pending queries. A query
- *    timeout has the same effect.
+ *    timeout has the same effect, and so has an error which shows that the server or the store has changed.
  * 3. A transaction that the previous owner left open is rolled back by the next call of `execute`, in the same query.
  */
-import { ConnectionLost, isConnectionLost } from "./errors.ts"
+import { ConnectionLost, isConnectionLost, isWrongServer } from "./errors.ts"
 import type { Parameter } from "./parameters.ts"
 import type { PgCallback, PgClient, PgConfig, PgModule, PgNotification, PgProtocol, PgSubmittable } from "./pgModule.ts"
 
@@ -138,7 +138,7 @@ export class Connection {
         new PipelinedQuery(all, rows, (error) => {
           this.#pendingRejects.delete(reject)
           if (!error) return resolve(rows)
-          if (isConnectionLost(error)) this.destroy(error)
+          if (isConnectionLost(error) || isWrongServer(error)) this.destroy(error)
           reject(error)
         })
       )

@@ -37,6 +37,18 @@ export const isConnectionLost = (cause: unknown): boolean => {
     serverError.code.startsWith("57P") || serverError.code.startsWith("08")
 }
 
+/** An unknown schema, table, function, type or column. */
+const MISSING_OBJECT_CODES = new Set(["3F000", "42P01", "42883", "42704", "42703"])
+
+export const isMissingObject = (cause: unknown): boolean => MISSING_OBJECT_CODES.has(toServerError(cause)?.code ?? "")
+
+/**
+ * Returns whether an error of the driver's own query means that the connection may no longer lead to the incarnation
+ * that the query named. 40001 comes from `verify_incarnation`, and 0A000 from a standby.
+ */
+export const isWrongServer = (cause: unknown): boolean =>
+  isMissingObject(cause) || ["40001", "0A000"].includes(toServerError(cause)?.code ?? "")
+
 /** A cancellation or statement timeout, lack of memory, and an internal error can occur at any point of a statement. */
 const ASYNCHRONOUS_ERROR_CODES = new Set(["57014", "53200", "XX000"])
 
@@ -103,6 +115,21 @@ const toReason = (cause: unknown, operation: PostgresOperation): BackendError.Re
 /** Converts any thrown value to a `BackendError`. */
 export const toBackendError = (cause: unknown, operation: PostgresOperation): BackendError.BackendError =>
   BackendError.isBackendError(cause) ? cause : new BackendError.BackendError({ reason: toReason(cause, operation) })
+
+/**
+ * Converts the error of a query that named an incarnation. After a refusal, the retry runs on a new connection, whose
+ * check finds the cause.
+ */
+export const toAttemptError = (cause: unknown, operation: PostgresOperation): BackendError.BackendError =>
+  isWrongServer(cause) ? incarnationEndedError() : toBackendError(cause, operation)
+
+/** Creates the error for a transaction attempt that began in an earlier incarnation. */
+export const incarnationEndedError = (): BackendError.BackendError =>
+  new BackendError.BackendError({
+    reason: new BackendError.Unavailable({
+      message: "the PostgreSQL server or the store changed during the transaction, which was not applied. Retry it"
+    })
+  })
 
 /** Creates the error for an operation on a closed backend layer. */
 export const closedError = (): BackendError.BackendError =>

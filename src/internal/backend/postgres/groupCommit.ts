@@ -12,8 +12,10 @@
  *    network can delay the request until after its transaction was retried. The early read version makes the delayed
  *    request conflict with the commits made in the meantime.
  * 4. After a group has committed, or may have committed, other processes are notified (`notifier.ts`).
+ * 5. A group has the requests of one incarnation. If the result arrives after that has ended, the commit may be among
+ *    the lost ones, so its result is unknown.
  */
-import { BackendError, TransactionTooOld } from "../../../BackendError.ts"
+import { BackendError, CommitUnknown, TransactionTooOld } from "../../../BackendError.ts"
 import { Status } from "./commitFunctions.ts"
 import {
   type CommitInput,
@@ -24,7 +26,8 @@ import {
   takeGroup
 } from "./commitGroup.ts"
 import type { Row, Statement } from "./connection.ts"
-import { conflictError, mayHaveCommitted, toBackendError } from "./errors.ts"
+import { conflictError, incarnationEndedError, isWrongServer, mayHaveCommitted, toAttemptError } from "./errors.ts"
+import type { IncarnationTracker } from "./incarnation.ts"
 import { notifyStatement } from "./listener.ts"
 import { CommitNotifier } from "./notifier.ts"
 import { array, bytea, placeholders, toParameters } from "./parameters.ts"
@@ -44,6 +47,7 @@ interface CommitResult {
 }
 
 interface QueuedCommit extends CommitInput {
+  readonly incarnation: string
   /** See `CommitRequest` in `Backend.ts`. */
   readonly isAwaited: boolean
   readonly onSuccess: (result: CommitResult) => void
@@ -70,6 +74,7 @@ export interface GroupCommitterOptions {
   readonly schema: string
   readonly storeId: string
   readonly summaries: SummaryCodec
+  readonly incarnations: IncarnationTracker
   readonly versionCache: VersionCache
   readonly onCommit: (partition: Partition, event: CommitEvent) => void
 }
@@ -78,6 +83,14 @@ const snapshotTooOldError = (): BackendError =>
   new BackendError({
     reason: new TransactionTooOld({
       message: "the transaction's snapshot is older than the conflict log. Retry the transaction"
+    })
+  })
+
+const lateResultError = (): BackendError =>
+  new BackendError({
+    reason: new CommitUnknown({
+      message: "the PostgreSQL server or the store changed during the commit, which may have been lost. Check before " +
+        "you retry it"
     })
   })
 
@@ -132,6 +145,7 @@ export class GroupCommitter {
     do {
       // Wait so that the other requests submitted in this macrotask join the group.
       await new Promise((resolve) => setImmediate(resolve))
+      if (!this.#rejectEnded(queue)) continue
       const minVersion = this.#options.versionCache.highest(queue.readPartition) + 1n
       const limit = queue.unbatchedCount > 0 ? 1 : MAX_GROUP_REQUESTS
       if (queue.unbatchedCount > 0) queue.unbatchedCount--
@@ -142,6 +156,15 @@ export class GroupCommitter {
     } while (queue.waiting.length > 0)
     queue.isBusy = false
     if (--this.#busyQueues === 0) this.#onIdle?.()
+  }
+
+  /** Rejects the waiting requests of earlier incarnations (invariant 5). Returns whether any requests remain. */
+  #rejectEnded({ waiting }: CommitQueue): boolean {
+    // An attempt can only submit in its own incarnation, so these requests are at the head of the queue.
+    while (waiting.length > 0 && waiting[0]!.incarnation !== this.#options.incarnations.current) {
+      waiting.shift()!.onFailure(incarnationEndedError())
+    }
+    return waiting.length > 0
   }
 
   async #commit(queue: CommitQueue, group: Group, minVersion: bigint): Promise<void> {
@@ -162,6 +185,9 @@ export class GroupCommitter {
       isNotificationLost = rows.length > 0
       if (!isNotificationLost) return this.#fail(queue, group, cause, isSent)
     }
+    if (group[0]!.incarnation !== this.#options.incarnations.current) {
+      return group.forEach((request) => request.onFailure(lateResultError()))
+    }
     this.#complete(queue, group, rows[0]![0]!, summary, notifies && !isNotificationLost)
   }
 
@@ -174,6 +200,7 @@ export class GroupCommitter {
   ): Statement {
     const values = [
       String(notifies),
+      group[0]!.incarnation,
       array("bigint", queue.lockIds),
       array("bytea", queue.partitions),
       bytea(queue.readPartition),
@@ -188,12 +215,12 @@ export class GroupCommitter {
   /** Invariant 2. */
   #fail(queue: CommitQueue, group: Group, cause: unknown, isSent: boolean): void {
     if (isSent && mayHaveCommitted(cause)) queue.notifier.requestPoll()
-    else if (isSent && group.length > 1) {
+    else if (isSent && group.length > 1 && !isWrongServer(cause)) {
       queue.waiting.unshift(...group)
       queue.unbatchedCount += group.length
       return
     }
-    const error = toBackendError(cause, isSent ? "commit" : "connect")
+    const error = toAttemptError(cause, isSent ? "commit" : "connect")
     for (const request of group) request.onFailure(error)
   }
 

@@ -17,10 +17,10 @@ import type { BackendError } from "../../../BackendError.ts"
 import * as Directory from "../shared/directory.ts"
 import { type DriverLog, makeDriverLog } from "../shared/driverLog.ts"
 import { LocalNotifier } from "../shared/localNotifier.ts"
-import { StoreTimeline } from "../shared/timeline.ts"
 import { Connection } from "./connection.ts"
-import { closedError, toBackendError } from "./errors.ts"
+import { closedError, incarnationEndedError, toBackendError } from "./errors.ts"
 import { GroupCommitter } from "./groupCommit.ts"
+import { IncarnationTracker } from "./incarnation.ts"
 import { NotificationListener } from "./listener.ts"
 import * as Literals from "./literals.ts"
 import { openStore } from "./openChecks.ts"
@@ -29,7 +29,6 @@ import { load, type PgConfig, type PgModule } from "./pgModule.ts"
 import { Pool } from "./pool.ts"
 import { SnapshotManager } from "./snapshots.ts"
 import { begin, type PostgresContext } from "./transaction.ts"
-import { VersionCache } from "./versionCache.ts"
 import { WatchRegistry, type WatchRegistryOptions } from "./watches.ts"
 import { SummaryCodec } from "./writeSummary.ts"
 
@@ -73,20 +72,23 @@ export const getInternals = (backend: Backend["Service"]): PostgresInternals | u
 /** Delay in milliseconds between attempts to open the first connection. */
 const CONNECT_RETRY_DELAY_MILLIS = 100
 
-const prepareOnce = async (pg: PgModule, settings: PostgresSettings): Promise<string> => {
+const prepareOnce = async (pg: PgModule, settings: PostgresSettings): Promise<IncarnationTracker> => {
   const connection = await Connection.open(pg, settings.connection)
   try {
-    return await openStore(connection, settings.schema, settings.migrate)
+    const storeId = await openStore(connection, settings.schema, settings.migrate)
+    const incarnations = new IncarnationTracker(settings.schema, storeId)
+    await incarnations.verify(connection)
+    return incarnations
   } finally {
     await connection.end()
   }
 }
 
 /**
- * Opens the first connection, checks or creates the store, and returns the store id. Retries until the connect timeout,
+ * Opens the first connection, checks or creates the store, and reads its identity. Retries until the connect timeout,
  * because the PostgreSQL server may still be starting.
  */
-const prepare = async (pg: PgModule, settings: PostgresSettings): Promise<string> => {
+const prepare = async (pg: PgModule, settings: PostgresSettings): Promise<IncarnationTracker> => {
   const deadline = performance.now() + settings.connectTimeoutMillis
   for (;;) {
     try {
@@ -104,36 +106,48 @@ interface LayerResources {
   readonly close: () => Promise<void>
 }
 
-const makeChangeReader =
-  (readPool: Pool, schema: string, summaries: SummaryCodec): WatchRegistryOptions["readChanges"] =>
-  async (partition, since) => {
-    const text = `SELECT version, summary FROM ${schema}.changes_since($1, $2)`
-    const rows = await readPool.execute([{ text, values: [bytea(partition), String(since)] }])
-    // A partition without commits has no row, and its version is 0.
-    const versions = rows.length === 0 ? [0n] : rows.map(([version]) => BigInt(version!))
-    const events = rows.slice(1).map(([, summary], index) => ({
-      previousVersion: versions[index]!,
-      version: versions[index + 1]!,
-      summary: summaries.decode(summary!)
-    }))
-    return { newestVersion: versions.at(-1)!, events: versions[0] === since ? events : undefined }
-  }
+const makeChangeReader = (
+  readPool: Pool,
+  schema: string,
+  summaries: SummaryCodec,
+  incarnations: IncarnationTracker
+): WatchRegistryOptions["readChanges"] =>
+async (partition, since) => {
+  const text = `SELECT version, summary FROM ${schema}.changes_since($1, $2, $3)`
+  const incarnation = incarnations.current
+  const rows = await readPool.execute([{ text, values: [bytea(partition), String(since), incarnation] }])
+  if (incarnation !== incarnations.current) throw incarnationEndedError()
+  // A partition without commits has no row, and its version is 0.
+  const versions = rows.length === 0 ? [0n] : rows.map(([version]) => BigInt(version!))
+  const events = rows.slice(1).map(([, summary], index) => ({
+    previousVersion: versions[index]!,
+    version: versions[index + 1]!,
+    summary: summaries.decode(summary!)
+  }))
+  return { newestVersion: versions.at(-1)!, events: versions[0] === since ? events : undefined }
+}
 
-const makeResources = (pg: PgModule, settings: PostgresSettings, storeId: string, log: DriverLog): LayerResources => {
+const makeResources = (
+  pg: PgModule,
+  settings: PostgresSettings,
+  incarnations: IncarnationTracker,
+  log: DriverLog
+): LayerResources => {
+  const { storeId, versionCache } = incarnations
   const schema = Literals.identifier(settings.schema)
-  const open = () => Connection.open(pg, settings.connection)
+  const open = async () => incarnations.admit(await Connection.open(pg, settings.connection))
   const commitPool = new Pool(Math.max(1, Math.floor(settings.maxConnections / CONNECTIONS_PER_COMMITTER)), open)
   const readPool = new Pool(
     Math.max(1, settings.maxConnections - 1 - Math.floor(settings.maxConnections / CONNECTIONS_PER_COMMITTER)),
     open
   )
-  const versionCache = new VersionCache()
   const summaries = new SummaryCodec(storeId)
   const committer = new GroupCommitter({
     pool: commitPool,
     schema,
     storeId,
     summaries,
+    incarnations,
     versionCache,
     onCommit: (partition, event) => {
       watches.of(partition)?.record(event)
@@ -148,15 +162,21 @@ const makeResources = (pg: PgModule, settings: PostgresSettings, storeId: string
     onNotification: () => readPool.recordCommit()
   })
   const watches: WatchRegistry = new WatchRegistry({
-    readChanges: makeChangeReader(readPool, schema, summaries),
+    readChanges: makeChangeReader(readPool, schema, summaries, incarnations),
     subscribe: (partition) => listener.subscribe(partition),
     isListening: (partition) => listener.isListening(partition)
   })
-  const snapshots = new SnapshotManager(schema, readPool, commitPool, versionCache)
+  const snapshots = new SnapshotManager(schema, readPool, commitPool, incarnations)
+  incarnations.timeline.listen(() => {
+    log.warn("the server was restarted or replaced, or the store was restored. Cached data was discarded")
+    listener.reconnect()
+    watches.rewind()
+  })
   const context: PostgresContext = {
     schema,
     readPool,
     snapshots,
+    incarnations,
     versionCache,
     summaries,
     committer,
@@ -184,14 +204,15 @@ export const make = (
   Effect.gen(function*() {
     const pg = yield* load(importModule)
     const log = yield* makeDriverLog("PostgresBackend")
-    const storeId = yield* Effect.tryPromise({
+    const incarnations = yield* Effect.tryPromise({
       try: () => prepare(pg, settings),
       catch: (cause) => toBackendError(cause, "connect")
     })
     const { context } = yield* Effect.acquireRelease(
-      Effect.sync(() => makeResources(pg, settings, storeId, log)),
+      Effect.sync(() => makeResources(pg, settings, incarnations, log)),
       ({ close }) => Effect.promise(close)
     )
+    const { storeId, timeline } = incarnations
     const beginTransaction = begin(context)
     const backend = Backend.of({
       name: "postgres",
@@ -201,7 +222,7 @@ export const make = (
       begin: beginTransaction,
       directory: Directory.make(beginTransaction),
       notifier: yield* acquireLocalNotifier(storeId),
-      timeline: new StoreTimeline(),
+      timeline,
       advanceVersion: (version) => {
         const sequence = `${context.schema}.version`
         const text = `SELECT setval($1, GREATEST(last_value, $2)) FROM ${sequence}`

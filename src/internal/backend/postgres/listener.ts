@@ -13,6 +13,7 @@
  */
 import { createHash, randomUUID } from "node:crypto"
 import type { Connection, Statement } from "./connection.ts"
+import { ConnectionLost } from "./errors.ts"
 import { type Partition, partitionLockId } from "./partitions.ts"
 import type { PartitionWatches } from "./watches.ts"
 import type { SummaryCodec } from "./writeSummary.ts"
@@ -107,6 +108,11 @@ export class NotificationListener {
 
   isListening(partition: Partition): boolean {
     return this.#active.has(partition)
+  }
+
+  /** Replaces the connection, which may lead to a former primary. */
+  reconnect(): void {
+    this.#connection?.destroy(new ConnectionLost("the PostgreSQL server or the store has changed"))
   }
 
   async close(): Promise<void> {

@@ -7,6 +7,7 @@ import { closestNames, formatSuggestion, MAX_CANDIDATES } from "../../diagnostic
 import { FORMAT_VERSION, formatMismatch } from "../shared/format.ts"
 import type { Connection } from "./connection.ts"
 import { invalidArgumentError } from "./errors.ts"
+import { IS_FENCED_SQL } from "./incarnationFunctions.ts"
 import * as Literals from "./literals.ts"
 import { creationScript, storeExistsSql } from "./schema.ts"
 
@@ -17,20 +18,20 @@ const throwInvalidArgument = (message: string): never => {
   throw invalidArgumentError(`PostgresBackend.layer: ${message}`)
 }
 
-/** Rejects an outdated PostgreSQL server or a standby. Returns whether the schema contains a store. */
+/** Rejects an outdated PostgreSQL server, a standby or a read-only server. Returns whether the schema contains a store. */
 const checkServer = async (connection: Connection, schema: string): Promise<boolean> => {
   const [row] = await connection.query(
-    "SELECT current_setting('server_version_num')::int, current_setting('server_version'), pg_is_in_recovery(), " +
-      storeExistsSql(schema)
+    "SELECT current_setting('server_version_num')::int, current_setting('server_version'), " +
+      `pg_is_in_recovery() OR ${IS_FENCED_SQL}, ${storeExistsSql(schema)}`
   )
-  const [versionNumber, version, isStandby, exists] = row!
+  const [versionNumber, version, isReadOnly, exists] = row!
   if (Number(versionNumber) < MIN_SERVER_VERSION) {
     return throwInvalidArgument(`the server runs PostgreSQL ${version}, but version 14 or newer is required`)
   }
-  if (isStandby === "f") return exists === "t"
+  if (isReadOnly === "f") return exists === "t"
   throw new BackendError({
     reason: new ReadOnly({
-      message: "PostgresBackend.layer: the server is a read-only standby. Connect to its primary"
+      message: "PostgresBackend.layer: the server is a standby or read-only. Connect to the primary"
     })
   })
 }

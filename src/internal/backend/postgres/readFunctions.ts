@@ -72,8 +72,9 @@ const readRanges = (s: string, direction: 1 | -1, hasLongKeys: boolean): string 
 /**
  * Defines `read`, which reads keys and ranges. Column `i` is the 1-based number of the read that a row belongs to, with
  * keys numbered before ranges. `k` and `v` are hexadecimal, because `pg` cannot receive binary results. If
- * `a_with_version` is true, the row with `i = 0` has the time and version of the partition's newest commit. A slow
- * range read has an additional row without a key, whose value is the duration in microseconds.
+ * `a_incarnation` is not NULL, as in a snapshot's first read, it is verified, and the row with `i = 0` has the time and
+ * version of the partition's newest commit. A slow range read has an additional row without a key, whose value is the
+ * duration in microseconds.
  */
 const readFunction = (s: string): string => {
   const keys = "(SELECT unnest(a_keys) k, generate_series(1, key_count) n) q"
@@ -84,13 +85,13 @@ const readFunction = (s: string): string => {
     END IF;
   END IF;`
   return `
-CREATE FUNCTION ${s}.read(a_partition bytea, a_with_version boolean, ${declarations(READ_SIGNATURE)})
+CREATE FUNCTION ${s}.read(a_partition bytea, a_incarnation uuid, ${declarations(READ_SIGNATURE)})
 RETURNS TABLE (i int, k text, v text) LANGUAGE plpgsql STABLE ${PLANNER_SETTINGS} AS $$
 DECLARE
   has_long_keys boolean := EXISTS (SELECT FROM ${s}.long_keys);
   key_count int := COALESCE(cardinality(a_keys), 0);
 BEGIN
-  IF a_with_version THEN
+  IF ${s}.verify_incarnation(a_incarnation) IS NOT NULL THEN
     RETURN QUERY SELECT 0, encode(timestamptz_send(g.committed_at), 'hex'), to_hex(g.version) FROM ${s}.conflict_log g
       WHERE g.partition = a_partition ORDER BY g.version DESC LIMIT 1;
   END IF;
@@ -110,9 +111,10 @@ END $$`
  * has no row of that version, it returns only the newest commit.
  */
 const changesSinceFunction = (s: string): string => `
-CREATE FUNCTION ${s}.changes_since(a_partition bytea, a_since bigint)
+CREATE FUNCTION ${s}.changes_since(a_partition bytea, a_since bigint, a_incarnation uuid)
 RETURNS TABLE (version bigint, summary text) LANGUAGE plpgsql STABLE ${PLANNER_SETTINGS} AS $$
 BEGIN
+  PERFORM ${s}.verify_incarnation(a_incarnation);
   IF EXISTS (SELECT FROM ${s}.conflict_log g WHERE g.partition = a_partition AND g.version = a_since) THEN
     RETURN QUERY SELECT g.version, CASE WHEN g.version > a_since THEN g.summary END FROM ${s}.conflict_log g
       WHERE g.partition = a_partition AND g.version >= a_since ORDER BY g.version;

@@ -4,10 +4,12 @@
  * 1. The version of a snapshot is the version of the newest conflict log row that it sees for the partition. Rows are
  *    deleted oldest first, under the partition's lock, so if a row exists then all later rows exist.
  * 2. An index entry is limited to 2,704 bytes. Keys longer than `MAX_INDEXED_KEY_BYTES` are stored in `long_keys`,
- *    which is indexed by key prefix.
+ *    which is indexed by the key's prefix and hash.
+ * 3. Every table has a primary key. If a publication includes a table without one, PostgreSQL refuses to delete its rows.
  */
 import { FORMAT_VERSION } from "../shared/format.ts"
 import { commitStatements } from "./commitFunctions.ts"
+import { incarnationStatements } from "./incarnationFunctions.ts"
 import * as Literals from "./literals.ts"
 import { readStatements } from "./readFunctions.ts"
 import { stagedWritesStatements } from "./stagedWrites.ts"
@@ -19,11 +21,11 @@ const AUTOVACUUM_SETTINGS =
   "autovacuum_vacuum_scale_factor = 0.02, autovacuum_vacuum_threshold = 1000, autovacuum_vacuum_cost_delay = 0"
 
 const tableStatements = (s: string): ReadonlyArray<string> => [
-  `CREATE TABLE ${s}.meta (format int NOT NULL, store uuid NOT NULL)`,
+  `CREATE TABLE ${s}.meta (format int NOT NULL, store uuid PRIMARY KEY)`,
   `CREATE SEQUENCE ${s}.version`,
   `CREATE TABLE ${s}.data (key bytea PRIMARY KEY, value bytea NOT NULL) WITH (fillfactor = 80, ${AUTOVACUUM_SETTINGS})`,
-  `CREATE TABLE ${s}.long_keys (prefix bytea NOT NULL, key bytea NOT NULL, value bytea NOT NULL)`,
-  `CREATE INDEX long_keys_prefix ON ${s}.long_keys (prefix)`,
+  `CREATE TABLE ${s}.long_keys (prefix bytea NOT NULL, digest bytea NOT NULL, key bytea NOT NULL, ` +
+  "value bytea NOT NULL, PRIMARY KEY (prefix, digest))",
   `CREATE TABLE ${s}.conflict_log (partition bytea NOT NULL, version bigint NOT NULL, ` +
   `committed_at timestamptz NOT NULL, oldest_version bigint NOT NULL DEFAULT 0, summary text NOT NULL DEFAULT '', ` +
   `keys bytea[], begins bytea[], ends bytea[], PRIMARY KEY (partition, version)) ` +
@@ -56,6 +58,7 @@ export const creationScript = (schema: string): string => {
     `IF NOT EXISTS (SELECT FROM pg_namespace WHERE nspname = ${Literals.text(schema)}) THEN ` +
     `CREATE SCHEMA IF NOT EXISTS ${s}; END IF`,
     ...tableStatements(s),
+    ...incarnationStatements(s),
     ...readStatements(s),
     ...commitStatements(s),
     ...stagedWritesStatements(s),

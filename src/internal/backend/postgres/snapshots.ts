@@ -14,17 +14,24 @@
  *    limit and its errors. After a shared snapshot times out or one of its statements fails, sharing is suspended for a
  *    while, so that one attempt cannot repeatedly cause others to fail.
  * 5. An urgent attempt has its own snapshot on a connection of the commit pool, which no transaction body can exhaust.
+ * 6. A snapshot belongs to one incarnation, which its first query verifies. It delivers no rows after that has ended.
  */
 import { type KeyRange, type KeyValue, TRANSACTION_LIMIT_MILLIS } from "../../../Backend.ts"
 import type { BackendError } from "../../../BackendError.ts"
 import type { Connection, Row, Statement } from "./connection.ts"
-import { closedError, isConnectionLost, toBackendError, transactionTimeoutError } from "./errors.ts"
+import {
+  closedError,
+  incarnationEndedError,
+  isConnectionLost,
+  toAttemptError,
+  transactionTimeoutError
+} from "./errors.ts"
+import type { IncarnationTracker } from "./incarnation.ts"
 import { bytea, emptyArguments, placeholders, toParameters } from "./parameters.ts"
 import type { Partition } from "./partitions.ts"
 import type { Pool } from "./pool.ts"
 import { READ_SIGNATURE, SLOW_READ_MICROS } from "./readFunctions.ts"
 import { type CommitId, type ScanHint, ScanHints } from "./scanHints.ts"
-import type { VersionCache } from "./versionCache.ts"
 
 const BEGIN: Statement = { text: "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY", values: [] }
 
@@ -86,17 +93,17 @@ export class SnapshotManager {
   readonly readSql: string
   readonly #readPool: Pool
   readonly #commitPool: Pool
-  readonly versionCache: VersionCache
+  readonly incarnations: IncarnationTracker
   readonly scanHints = new ScanHints()
   /** The snapshot of each partition that attempts can still join (invariant 1). */
   readonly joinable = new Map<Partition, Snapshot>()
   sharingResumesAtMillis = 0
 
-  constructor(schema: string, readPool: Pool, commitPool: Pool, versionCache: VersionCache) {
+  constructor(schema: string, readPool: Pool, commitPool: Pool, incarnations: IncarnationTracker) {
     this.readSql = `SELECT i, k, v FROM ${schema}.read(${placeholders(2 + Object.keys(READ_SIGNATURE).length)})`
     this.#readPool = readPool
     this.#commitPool = commitPool
-    this.versionCache = versionCache
+    this.incarnations = incarnations
   }
 
   /**
@@ -108,7 +115,7 @@ export class SnapshotManager {
     if (isUrgent) snapshot = new Snapshot(this, partition, this.#commitPool)
     else if (
       snapshot === undefined || snapshot.joinedCount >= MAX_ATTEMPTS_PER_SNAPSHOT ||
-      performance.now() < this.sharingResumesAtMillis
+      snapshot.incarnation !== this.incarnations.current || performance.now() < this.sharingResumesAtMillis
     ) {
       this.joinable.set(partition, snapshot = new Snapshot(this, partition, this.#readPool))
     }
@@ -121,6 +128,7 @@ export class Snapshot {
   /** Set when the first response arrives (invariant 3). */
   version: bigint | undefined
   joinedCount = 0
+  readonly incarnation: string
   readonly #manager: SnapshotManager
   readonly #partition: Partition
   readonly #pool: Pool
@@ -135,6 +143,7 @@ export class Snapshot {
   #failure: BackendError | undefined
 
   constructor(manager: SnapshotManager, partition: Partition, pool: Pool) {
+    this.incarnation = manager.incarnations.current
     this.#pool = pool
     this.#manager = manager
     this.#partition = partition
@@ -167,21 +176,28 @@ export class Snapshot {
       if (this.#connection === undefined) await this.#connect()
       while (this.#pendingReads.length > 0) {
         if (this.#failure !== undefined || this.#leftCount === this.joinedCount) throw this.#failure ?? closedError()
+        this.#checkIncarnation()
         requests = this.#pendingReads.splice(0)
         const hints = this.#hints(requests)
         const isFirst = this.version === undefined
-        const values = [bytea(this.#partition), String(isFirst), ...readArguments(requests, hints)]
+        const values = [bytea(this.#partition), isFirst ? this.incarnation : null, ...readArguments(requests, hints)]
         const read = { text: this.#manager.readSql, values }
-        this.#deliverRows(requests, hints, await this.#connection!.execute(isFirst ? [BEGIN, read] : [read]))
+        const rows = await this.#connection!.execute(isFirst ? [BEGIN, read] : [read])
+        this.#checkIncarnation()
+        this.#deliverRows(requests, hints, rows)
         requests = []
       }
     } catch (cause) {
-      if (!isConnectionLost(cause)) this.#suspendSharing()
-      this.#failure ??= toBackendError(cause, "read")
+      if (!isConnectionLost(cause) && this.#connection?.isLost === false) this.#suspendSharing()
+      this.#failure ??= toAttemptError(cause, "read")
       for (const request of [...requests, ...this.#pendingReads.splice(0)]) request.onFailure(this.#failure)
     }
     this.#isReading = false
     this.#releaseIfDone()
+  }
+
+  #checkIncarnation(): void {
+    if (this.incarnation !== this.#manager.incarnations.current) throw incarnationEndedError()
   }
 
   async #connect(): Promise<void> {
@@ -220,7 +236,7 @@ export class Snapshot {
     }
     if (this.version === undefined) {
       this.version = this.#commitId?.version ?? 0n
-      this.#manager.versionCache.update(this.#partition, this.version)
+      this.#manager.incarnations.versionCache.update(this.#partition, this.version)
     }
     for (const request of new Set([...slow, ...hints.keys()])) {
       if (request.reverse || request.limit === 0 || this.#commitId === undefined) continue

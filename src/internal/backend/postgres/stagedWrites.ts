@@ -17,6 +17,7 @@
 import type { Mutation } from "../../../Backend.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import { type CommitInput, REQUEST_SIGNATURE, requestArguments, SPECULATION_SIGNATURE } from "./commitGroup.ts"
+import { fromValidIncarnation } from "./incarnationFunctions.ts"
 import { notifySql } from "./listener.ts"
 import * as Literals from "./literals.ts"
 import { byteaLiteral, declarations, names, toLiterals } from "./parameters.ts"
@@ -25,7 +26,7 @@ import { summarize, type SummaryCodec } from "./writeSummary.ts"
 
 const tableStatement = (s: string): string =>
   `CREATE TABLE ${s}.staged_writes (xact xid8 NOT NULL, partition bytea NOT NULL, lock_id bigint NOT NULL, ` +
-  `user_versions int NOT NULL, summary text NOT NULL, ${
+  `incarnation uuid NOT NULL, user_versions int NOT NULL, summary text NOT NULL, ${
     declarations(REQUEST_SIGNATURE, "")
   }, PRIMARY KEY (xact, partition))`
 
@@ -37,6 +38,7 @@ BEGIN
     'isolation', current_setting('transaction_isolation'),
     'readOnly', current_setting('transaction_read_only') = 'on',
     'storeId', (SELECT store FROM ${s}.meta),
+    'incarnation', (SELECT i.id ${fromValidIncarnation(s)}),
     'backendPid', pg_backend_pid(),
     'startedAt', extract(epoch FROM transaction_timestamp())::text,
     'isFinalized', COALESCE(current_setting('effect_dgen.finalized', true) = pg_current_xact_id_if_assigned()::text, false),
@@ -47,23 +49,27 @@ END $$`
 /** Defines `stage_writes`, which replaces the current transaction's row for a partition (invariant 1). */
 const stageWritesFunction = (s: string): string => `
 CREATE FUNCTION ${s}.stage_writes(a_backend_pid int, a_started_at text, a_previous_count int, a_lock_id bigint,
-  a_partition bytea, a_user_versions int, a_summary text,
+  a_partition bytea, a_incarnation uuid, a_user_versions int, a_summary text,
   ${declarations(REQUEST_SIGNATURE)}) RETURNS text LANGUAGE plpgsql VOLATILE AS $$
 DECLARE
   previous_count int;
+  previous_incarnation uuid;
 BEGIN
   IF pg_backend_pid() <> a_backend_pid OR extract(epoch FROM transaction_timestamp())::text <> a_started_at THEN
     RAISE EXCEPTION 'effect-dgen: no transaction is open on this client, or the transaction changed during the call'
       USING ERRCODE = '25P01';
   END IF;
   DELETE FROM ${s}.staged_writes h WHERE h.xact = pg_current_xact_id() AND h.partition = a_partition
-    RETURNING cardinality(h.versions) INTO previous_count;
+    RETURNING cardinality(h.versions), h.incarnation INTO previous_count, previous_incarnation;
   IF COALESCE(previous_count, 0) <> a_previous_count THEN
     RAISE EXCEPTION 'effect-dgen: concurrent transactWith calls in one transaction' USING ERRCODE = '55000';
   END IF;
   SET CONSTRAINTS ${s}.commit_staged_writes DEFERRED;
-  INSERT INTO ${s}.staged_writes (xact, partition, lock_id, user_versions, summary, ${names(REQUEST_SIGNATURE, "")})
-    VALUES (pg_current_xact_id(), a_partition, a_lock_id, a_user_versions, a_summary, ${names(REQUEST_SIGNATURE)});
+  INSERT INTO ${s}.staged_writes (xact, partition, lock_id, incarnation, user_versions, summary, ${
+  names(REQUEST_SIGNATURE, "")
+})
+    VALUES (pg_current_xact_id(), a_partition, a_lock_id, COALESCE(previous_incarnation, a_incarnation),
+      a_user_versions, a_summary, ${names(REQUEST_SIGNATURE)});
   RETURN '';
 END $$`
 
@@ -78,7 +84,7 @@ BEGIN
     PERFORM pg_advisory_xact_lock(l);
   END LOOP;
   FOR h IN SELECT * FROM ${s}.staged_writes r WHERE r.xact = pg_current_xact_id() ORDER BY r.lock_id LOOP
-    result := ${s}.apply_commit(ARRAY[h.lock_id], ARRAY[h.partition], h.partition, 0, h.summary,
+    result := ${s}.apply_commit(h.incarnation, ARRAY[h.lock_id], ARRAY[h.partition], h.partition, 0, h.summary,
       ${names(REQUEST_SIGNATURE, "h.")}, ${Object.keys(SPECULATION_SIGNATURE).map(() => "NULL").join(", ")});
     IF 0 <> ANY (result[3:]) THEN
       RAISE EXCEPTION 'effect-dgen: another transaction may have changed a key that this transaction read. Retry it'
@@ -115,6 +121,8 @@ export interface UserTransactionInfo {
   readonly isolation: string
   readonly readOnly: boolean
   readonly storeId: string
+  /** `null` if no incarnation is valid. */
+  readonly incarnation: string | null
   readonly backendPid: number
   readonly startedAt: string
   readonly isFinalized: boolean
@@ -184,7 +192,8 @@ const decodeMutations = (row: StagedRow): ReadonlyArray<Mutation> => [
  * Builds the statement that stages all of a transaction's requests so far. The last request contains all the writes.
  */
 export const stageWritesSql = (
-  { schema, storeId, summaries }: {
+  { incarnation, schema, storeId, summaries }: {
+    readonly incarnation: string
     readonly schema: string
     readonly storeId: string
     readonly summaries: SummaryCodec
@@ -200,6 +209,7 @@ export const stageWritesSql = (
     requests.length - 1,
     `${partitionLockId(storeId, partition)}::bigint`,
     byteaLiteral(partition),
+    Literals.text(incarnation),
     userVersions,
     Literals.text(summaries.encode(summarize(requests.map(({ rwSet }) => rwSet)))),
     ...toLiterals(REQUEST_SIGNATURE, requestArguments(requests))

@@ -29,11 +29,14 @@ import type { CommitInput } from "./commitGroup.ts"
 import {
   closedError,
   conflictError,
+  incarnationEndedError,
   multipleDirectoriesError,
+  toAttemptError,
   toBackendError,
   transactionTimeoutError
 } from "./errors.ts"
 import type { GroupCommitter } from "./groupCommit.ts"
+import type { IncarnationTracker } from "./incarnation.ts"
 import { MAX_INDEXED_KEY_BYTES, type Partition, partitionOf } from "./partitions.ts"
 import type { Pool } from "./pool.ts"
 import type { Snapshot, SnapshotManager } from "./snapshots.ts"
@@ -48,6 +51,7 @@ export interface PostgresContext {
   readonly schema: string
   readonly readPool: Pool
   readonly snapshots: SnapshotManager
+  readonly incarnations: IncarnationTracker
   readonly versionCache: VersionCache
   readonly summaries: SummaryCodec
   readonly committer: GroupCommitter
@@ -57,6 +61,8 @@ export interface PostgresContext {
 }
 
 export class PostgresTransaction implements DriverTransaction, SpeculativeReads {
+  /** The incarnation in which the attempt began. It cannot read or commit in any other. */
+  readonly incarnation: string
   readonly #context: PostgresContext
   #snapshot: Snapshot | undefined
   #partition: Partition | undefined
@@ -73,6 +79,7 @@ export class PostgresTransaction implements DriverTransaction, SpeculativeReads 
 
   constructor(context: PostgresContext) {
     this.#context = context
+    this.incarnation = context.incarnations.current
   }
 
   get speculativeReads(): SpeculativeReads {
@@ -135,7 +142,7 @@ export class PostgresTransaction implements DriverTransaction, SpeculativeReads 
       return Effect.callback<bigint, BackendError>((resume) => {
         this.#readGlobalVersion().then(
           (version) => resume(Effect.succeed(version)),
-          (cause) => resume(Effect.fail(toBackendError(cause, "read")))
+          (cause) => resume(Effect.fail(toAttemptError(cause, "read")))
         )
       })
     })
@@ -185,6 +192,7 @@ export class PostgresTransaction implements DriverTransaction, SpeculativeReads 
   /** Returns the error that prevents the transaction from continuing, if there is one. */
   #failure(): BackendError | undefined {
     if (this.#context.isClosed) return closedError()
+    if (this.incarnation !== this.#context.incarnations.current) return incarnationEndedError()
     if (this.#speculationFailed) return conflictError()
     return performance.now() - this.#speculationStartMillis > TRANSACTION_LIMIT_MILLIS
       ? transactionTimeoutError()
@@ -230,7 +238,8 @@ export class PostgresTransaction implements DriverTransaction, SpeculativeReads 
    */
   async #readGlobalVersion(): Promise<bigint> {
     const { readPool, schema } = this.#context
-    const [row] = await readPool.execute([{ text: `SELECT last_value FROM ${schema}.version`, values: [] }])
+    const text = `SELECT GREATEST(last_value, ${schema}.verify_incarnation($1)) FROM ${schema}.version`
+    const [row] = await readPool.execute([{ text, values: [this.incarnation] }])
     return BigInt(row![0]!)
   }
 
@@ -246,9 +255,10 @@ export class PostgresTransaction implements DriverTransaction, SpeculativeReads 
     const version = this.#version === undefined
       ? Effect.map(this.#read(undefined, undefined), () => this.#version!)
       : Effect.succeed(this.#version)
-    return Effect.map(version, (baseVersion) => {
+    return Effect.flatMap(version, (baseVersion) => {
+      if (this.incarnation !== this.#context.incarnations.current) return Effect.fail(incarnationEndedError())
       for (const watch of watches) this.#context.watches.arm(watch, baseVersion)
-      return emptyVersionstamp
+      return Effect.succeed(emptyVersionstamp)
     })
   }
 
@@ -296,6 +306,7 @@ export class PostgresTransaction implements DriverTransaction, SpeculativeReads 
       const keys = request.watches.map(({ key }) => Bytes.toLatin1(key))
       const baseVersions = keys.map((key) => this.#startsAtCommit(key, rwSet) ? undefined : this.#version)
       this.#context.committer.submit({
+        incarnation: this.incarnation,
         rwSet,
         readVersion,
         isAwaited: request.isAwaited === true,

@@ -2,7 +2,7 @@
  * Caches the newest version of each partition that one backend layer has seen in its own reads and commits.
  *
  * 1. The cached version is never newer than the partition's current version, and never older than a commit to that
- *    partition that this backend layer has acknowledged.
+ *    partition that this backend layer has acknowledged. All entries are dropped when the incarnation changes.
  */
 import type { Partition } from "./partitions.ts"
 
@@ -19,6 +19,8 @@ interface CachedVersion {
 
 export class VersionCache {
   readonly #partitions = new Map<Partition, CachedVersion>()
+  /** The highest version that was recorded for any partition, in any incarnation. */
+  highestEver = 0n
 
   /**
    * Returns a recent version of the partition (invariant 1), whose conflict log row most likely still exists. Returns
@@ -38,6 +40,7 @@ export class VersionCache {
   update(partition: Partition, version: bigint): void {
     const entry = this.#entry(partition)
     if (version < entry.version) return
+    if (version > this.highestEver) this.highestEver = version
     entry.version = version
     entry.updatedAtMillis = performance.now()
   }
@@ -45,6 +48,10 @@ export class VersionCache {
   /** Expires a partition's entry, so that the version is read from the store again. */
   invalidate(partition: Partition): void {
     this.#entry(partition).updatedAtMillis = -Infinity
+  }
+
+  clear(): void {
+    this.#partitions.clear()
   }
 
   #entry(partition: Partition): CachedVersion {

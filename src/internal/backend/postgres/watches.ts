@@ -175,6 +175,12 @@ export class PartitionWatches {
     }, millis)
   }
 
+  /** Forgets all commits and fires all watches, because the store may have lost commits. */
+  rewind(): void {
+    this.#needsPoll = true
+    this.#reset(0n)
+  }
+
   close(failure: BackendError): void {
     for (const watch of this.#all()) if (this.#remove(watch)) watch.request.fail(failure)
     this.restartTimer()
@@ -242,6 +248,10 @@ export class WatchRegistry {
   /** Returns the watches of a partition, or `undefined` if it never had one. */
   of(partition: Partition): PartitionWatches | undefined {
     return this.#partitions.get(partition)
+  }
+
+  rewind(): void {
+    for (const watches of this.#partitions.values()) watches.rewind()
   }
 
   close(failure: BackendError): void {

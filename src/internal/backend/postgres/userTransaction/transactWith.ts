@@ -22,6 +22,7 @@ import type { TenantRuntime } from "../../../tenant/service.ts"
 import type { Attempt } from "../../../transaction/attempt.ts"
 import { runOnce } from "../../../transaction/retryLoop.ts"
 import { CurrentAttempt } from "../../../transaction/service.ts"
+import { toBackendError } from "../errors.ts"
 import { getInternals, type PostgresInternals } from "../layer.ts"
 import { partitionOf } from "../partitions.ts"
 import {
@@ -105,6 +106,12 @@ export const runInUserTransaction = Effect.fnUntraced(function*<A, E>(
   const info = yield* Effect.map(queryText(client, transactionInfoSql(context.schema)), parseTransactionInfo)
   const problem = validateTransaction(info, internals)
   if (problem !== undefined) return yield* invalidArgument(problem)
+  if (info.incarnation !== context.incarnations.current) {
+    yield* Effect.tryPromise({
+      try: () => context.readPool.use((connection) => context.incarnations.verify(connection)),
+      catch: (cause) => toBackendError(cause, "connect")
+    })
+  }
   const partition = partitionOf(tenant.prefix)
   const staged = decodeStagedWrites(info, partition)
   const transaction = new PostgresTransaction(context)
@@ -123,10 +130,16 @@ export const runInUserTransaction = Effect.fnUntraced(function*<A, E>(
     if (request.mutations.length + request.readConflicts.length === 0) return
     const input = yield* transaction.toCommitInput(request)
     transaction.close()
-    const sql = stageWritesSql({ ...context, storeId }, info, partition, attempt!.nextUserVersion(), [
-      ...staged.reads,
-      input
-    ])
+    const sql = stageWritesSql(
+      { ...context, storeId, incarnation: transaction.incarnation },
+      info,
+      partition,
+      attempt!.nextUserVersion(),
+      [
+        ...staged.reads,
+        input
+      ]
+    )
     yield* queryText(client, sql)
   })
   return yield* runOnce(withoutLocalNotifications(tenant), makeStagingDriver(transaction, stage), body)

@@ -1,0 +1,102 @@
+/**
+ * Tracks the incarnation of the store (`incarnationFunctions.ts`) for one backend layer.
+ *
+ * Owner: the backend layer.
+ *
+ * 1. A connection is used only after `verify` has found a writable primary that has this store in this format.
+ * 2. An attempt belongs to the incarnation that was current when it began, and each of its queries names it. If
+ *    PostgreSQL refuses a query for that reason, the connection is closed (`isWrongServer` in `errors.ts`). Its
+ *    replacement resolves the host name again, and `verify` finds the new incarnation or the reason for the refusal.
+ * 3. The timeline advances in the same step that changes `current`. A response to a query of an earlier incarnation is
+ *    discarded.
+ * 4. A failed check changes nothing, so the backend layer continues when its store is back.
+ */
+import { BackendError, ForeignDatabase, Unavailable } from "../../../BackendError.ts"
+import { FORMAT_VERSION, formatMismatch } from "../shared/format.ts"
+import { StoreTimeline } from "../shared/timeline.ts"
+import type { Connection, Row } from "./connection.ts"
+import { isMissingObject } from "./errors.ts"
+import { IS_FENCED_SQL } from "./incarnationFunctions.ts"
+import * as Literals from "./literals.ts"
+import { VersionCache } from "./versionCache.ts"
+
+const unavailable = (message: string): BackendError => new BackendError({ reason: new Unavailable({ message }) })
+
+const foreignDatabase = (problem: string): BackendError =>
+  new BackendError({
+    reason: new ForeignDatabase({
+      message: `${problem}. Nothing was written. Restore the store or correct the server's address. To use another ` +
+        "store, restart the process"
+    })
+  })
+
+export class IncarnationTracker {
+  /** The id of the current incarnation. It is empty until the first `verify`. */
+  current = ""
+  /** The versions that this backend layer has seen. Its entries are dropped when the incarnation changes. */
+  readonly versionCache = new VersionCache()
+  readonly timeline = new StoreTimeline()
+  readonly storeId: string
+  readonly #schema: string
+
+  constructor(schema: string, storeId: string) {
+    this.#schema = schema
+    this.storeId = storeId
+  }
+
+  /** Checks the server and the store behind a connection, in one round trip, and adopts the store's incarnation. */
+  async verify(connection: Connection): Promise<void> {
+    const known = this.current
+    const id = await this.#open(connection, known)
+    // If another check has finished in the meantime, its result may be the newer one.
+    if (id === known || this.current !== known) return
+    this.current = id
+    this.versionCache.clear()
+    if (known !== "") this.timeline.advance()
+  }
+
+  /** Verifies a new connection (invariant 1), and closes it if the check fails. */
+  async admit(connection: Connection): Promise<Connection> {
+    try {
+      await this.verify(connection)
+      return connection
+    } catch (cause) {
+      await connection.end()
+      throw cause
+    }
+  }
+
+  async #open(connection: Connection, known: string): Promise<string> {
+    const s = Literals.identifier(this.#schema)
+    const rows: Array<Row> = []
+    const failure = await connection.execute([
+      { text: "BEGIN ISOLATION LEVEL READ COMMITTED", values: [] },
+      { text: `SELECT pg_is_in_recovery() OR ${IS_FENCED_SQL}`, values: [] },
+      { text: "SET TRANSACTION READ WRITE", values: [] },
+      { text: `SELECT format, store FROM ${s}.meta`, values: [] },
+      {
+        text: `SELECT ${s}.open_incarnation($1, $2, $3, $4)`,
+        values: [String(FORMAT_VERSION), this.storeId, known || null, String(this.versionCache.highestEver)]
+      },
+      { text: "COMMIT", values: [] }
+    ], rows).then(() => undefined, (cause: unknown) => ({ cause }))
+    connection.needsRollback = failure !== undefined
+    if (rows[0]?.[0] === "t") {
+      throw unavailable("the PostgreSQL server is a standby or read-only. Point its address at the primary")
+    }
+    const [format, storeId] = rows[1] ?? []
+    if (storeId !== undefined && Number(format) !== FORMAT_VERSION) {
+      throw formatMismatch(`The store in schema ${this.#schema}`, Number(format))
+    }
+    if (storeId !== undefined && storeId !== this.storeId) {
+      throw foreignDatabase(`schema ${this.#schema} now has a different store than when the backend layer was built`)
+    }
+    if (failure !== undefined) {
+      if (!isMissingObject(failure.cause)) throw failure.cause
+      throw foreignDatabase(`the store in schema ${this.#schema}, or a part of it, no longer exists`)
+    }
+    const id = rows[2]?.[0]
+    if (typeof id === "string") return id
+    throw unavailable(`the store in schema ${this.#schema} lacks rows or primary keys. Wait for its restore to finish`)
+  }
+}

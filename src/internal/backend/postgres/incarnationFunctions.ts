@@ -1,0 +1,94 @@
+/**
+ * The table and SQL functions of incarnations. An incarnation is a period in which the store only moves forward
+ * (`docs/decisions/0038-store-identity.md`). The table `incarnation` has at most one row, which describes the latest one.
+ *
+ * 1. Every event that can lose a commit invalidates the row. The table is unlogged, so it is empty after a crash, on a
+ *    promoted standby and in a restored base backup. A copy of the data directory runs under another postmaster. A
+ *    logical restore writes a new row version to `meta`, or gives `data` a new file.
+ * 2. Every read and commit calls `verify_incarnation`, in its own PostgreSQL transaction. It therefore checks the server
+ *    that runs it, even if a pooler has replaced the server behind the connection.
+ * 3. The first version of an incarnation is above the server's clock in microseconds, the sequence, and the highest
+ *    version that the caller has seen. Versions grow more slowly than the clock, so it is also above all lost versions.
+ * 4. No incarnation starts while a restore is incomplete. `pg_restore` adds a table's primary key after its rows.
+ */
+import * as Literals from "./literals.ts"
+
+/** Key of the advisory lock that is held while an incarnation starts. The value is arbitrary. */
+const INCARNATION_LOCK = 0x6566_6667_656e_0002n
+
+const TABLES = ["meta", "incarnation", "data", "long_keys", "conflict_log"]
+
+/**
+ * A condition that is true if the server, database or role is configured as read-only, which is how a former primary is
+ * fenced. A `SET` that another client left in a pooler's session does not count.
+ */
+export const IS_FENCED_SQL = "(SELECT reset_val = 'on' FROM pg_settings WHERE name = 'default_transaction_read_only')"
+
+const dataFile = (s: string): string => `pg_relation_filenode(${Literals.text(`${s}.data`)})`
+
+/** Builds the clauses that select the row `i` of `incarnation` if it is valid (invariant 1). */
+export const fromValidIncarnation = (s: string): string =>
+  `FROM ${s}.incarnation i, ${s}.meta m
+    WHERE i.started_at = pg_postmaster_start_time() AND i.meta_xmin = m.xmin AND i.data_file = ${dataFile(s)}`
+
+/**
+ * Defines `verify_incarnation`, which returns the first version of an incarnation. It raises a serialization failure if
+ * the incarnation has ended or the server is fenced. On a standby it fails because the table is unlogged.
+ */
+const verifyFunction = (s: string): string => `
+CREATE FUNCTION ${s}.verify_incarnation(a_id uuid) RETURNS bigint LANGUAGE plpgsql STABLE STRICT AS $$
+DECLARE
+  first bigint;
+BEGIN
+  SELECT i.first_version INTO first ${fromValidIncarnation(s)} AND i.id = a_id;
+  IF current_setting('default_transaction_read_only') = 'on' THEN
+    IF ${IS_FENCED_SQL} THEN first := NULL; END IF;
+  END IF;
+  IF first IS NULL THEN
+    RAISE EXCEPTION 'effect-dgen: the server was restarted, replaced or made read-only, or the store was restored'
+      USING ERRCODE = '40001';
+  END IF;
+  RETURN first;
+END $$`
+
+/**
+ * Defines `open_incarnation`, which returns the id of the current incarnation, or NULL during a restore (invariant 4).
+ * It starts a new one unless the row is valid and is either `a_known` or begins above `a_highest` (invariant 3). It
+ * writes nothing to a store other than `a_store`.
+ */
+const openFunction = (s: string): string => {
+  const sequence = `${s}.version`
+  const returnCurrent = `SELECT i.id INTO result ${fromValidIncarnation(s)}
+    AND (i.id = a_known OR i.first_version > a_highest);
+  IF FOUND THEN RETURN result; END IF;`
+  return `
+CREATE FUNCTION ${s}.open_incarnation(a_format int, a_store uuid, a_known uuid, a_highest bigint)
+RETURNS uuid LANGUAGE plpgsql VOLATILE AS $$
+DECLARE
+  result uuid;
+BEGIN
+  ${returnCurrent}
+  PERFORM pg_advisory_xact_lock(${INCARNATION_LOCK});
+  ${returnCurrent}
+  IF ${TABLES.length} > (SELECT count(*) FROM pg_index WHERE indisprimary AND indrelid IN (${
+    TABLES.map((table) => `to_regclass(${Literals.text(`${s}.${table}`)})`).join(", ")
+  })) OR NOT EXISTS (SELECT FROM ${s}.meta WHERE format = a_format AND store = a_store) THEN
+    RETURN NULL;
+  END IF;
+  DELETE FROM ${s}.incarnation;
+  INSERT INTO ${s}.incarnation (first_version, id, started_at, meta_xmin, data_file)
+    SELECT setval(${Literals.text(sequence)}, 1 + GREATEST((extract(epoch FROM clock_timestamp()) * 1000000)::bigint,
+        (SELECT last_value FROM ${sequence}), a_highest)),
+      gen_random_uuid(), pg_postmaster_start_time(), m.xmin, ${dataFile(s)} FROM ${s}.meta m
+    RETURNING id INTO result;
+  RETURN result;
+END $$`
+}
+
+/** Returns the statements that create the table and its functions. */
+export const incarnationStatements = (s: string): ReadonlyArray<string> => [
+  `CREATE UNLOGGED TABLE ${s}.incarnation (first_version bigint PRIMARY KEY, id uuid NOT NULL, ` +
+  "started_at timestamptz NOT NULL, meta_xmin xid NOT NULL, data_file oid NOT NULL)",
+  verifyFunction(s),
+  openFunction(s)
+]
