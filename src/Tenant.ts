@@ -17,6 +17,7 @@ import * as Scope from "effect/Scope"
 import { Backend } from "./Backend.ts"
 import { BackendError, InvalidArgument } from "./BackendError.ts"
 import { formatValue } from "./internal/diagnostics/formatValue.ts"
+import { CleanupQueue } from "./internal/tenant/cleanupQueue.ts"
 import { EnqueueBatcher } from "./internal/tenant/enqueueBatcher.ts"
 import { processPrefix, userPrefix } from "./internal/tenant/layout.ts"
 import { INSTANCE_ID_BYTES } from "./internal/tenant/limits.ts"
@@ -97,6 +98,7 @@ export const layer = (path: ReadonlyArray<string>): Layer.Layer<Tenant, BackendE
       const commitMarkers = backend.commitCanBeUnknown
         ? new CommitMarkerPool(Tuple.pack(["commit"], processPrefix(prefix, instance)), heartbeat)
         : undefined
+      const cleanupQueue = yield* CleanupQueue.make(keyspace, instance)
       const pendingReplies = yield* PendingReplies.make({ ...keyspace, commitMarkers }, instance)
       const services = Context.empty().pipe(
         Context.add(CurrentLocalHosts, new Map()),
@@ -112,6 +114,7 @@ export const layer = (path: ReadonlyArray<string>): Layer.Layer<Tenant, BackendE
         definitions: new Map(),
         pendingReplies,
         enqueueBatcher,
+        cleanupQueue,
         scope: yield* Scope.Scope
       })
     })
@@ -121,8 +124,8 @@ export const layer = (path: ReadonlyArray<string>): Layer.Layer<Tenant, BackendE
  * Runs a transaction effect and commits its writes atomically and durably. Requires a `Tenant`.
  *
  * If the effect fails, `transact` fails with its error and writes nothing. Failures of the store are reported as
- * `BackendError`. An interruption before the commit writes nothing; an interruption during the commit waits for the
- * commit to finish.
+ * `BackendError`. An interruption before the commit writes nothing. An interruption during the commit does not cancel
+ * it, and waits for it until it is 250 ms old. An interrupted transaction may therefore be applied later, at most once.
  *
  * The effect is retried after a conflict, so it can run many times. Only the last attempt takes effect. An attempt may
  * take up to 5 seconds. No attempt starts more than 30 seconds after the first; `transact` then fails with the error of

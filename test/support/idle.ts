@@ -2,7 +2,7 @@
  * An idle barrier. The process is idle when no task is queued on the event loop, no file operation is pending and no
  * operation of a tracked backend is in flight. From then on only a timer or another process can cause more work.
  */
-import { Context, Effect, type Fiber, Layer, Scope } from "effect"
+import { Context, Effect, Fiber, Layer, Scope } from "effect"
 import { Backend, type BackendError } from "effect-dgen"
 import { evaluateEager, isResolved, suspendEager } from "../../src/internal/runtime/eager.ts"
 
@@ -66,8 +66,13 @@ export const currentOperations = (): () => boolean => {
 /** Returns whether the fiber's latest backend operation failed with a retryable error. */
 export const isRetrying = (fiber: Fiber.Fiber<unknown, unknown>): boolean => retrying.has(fiber)
 
-const whileInFlight = <A, R>(operation: Effect.Effect<A, BackendError.BackendError, R>): typeof operation =>
-  Effect.withFiber((fiber) => {
+/** `owner` is the fiber that retries the operation, if that is not the fiber that runs it. */
+const whileInFlight = <A, R>(
+  operation: Effect.Effect<A, BackendError.BackendError, R>,
+  owner?: Fiber.Fiber<unknown, unknown>
+): typeof operation =>
+  Effect.withFiber((current) => {
+    const fiber = owner ?? current
     const id = ++started
     inFlight.add(id)
     retrying.delete(fiber)
@@ -83,19 +88,22 @@ const whileInFlight = <A, R>(operation: Effect.Effect<A, BackendError.BackendErr
 /**
  * Tracks an operation. A synchronous operation stays synchronous, so that the library's synchronous paths are tested.
  */
-const track = <A>(operation: Effect.Effect<A, BackendError.BackendError>): typeof operation =>
+const track = <A>(
+  operation: Effect.Effect<A, BackendError.BackendError>,
+  owner?: Fiber.Fiber<unknown, unknown>
+): typeof operation =>
   isResolved(operation) ? operation : suspendEager(() => {
     const rest = evaluateEager(operation)
-    return isResolved(rest) ? rest : whileInFlight(rest)
+    return isResolved(rest) ? rest : whileInFlight(rest, owner)
   })
 
-const trackDriver = (driver: Backend.DriverTransaction): Backend.DriverTransaction => ({
+const trackDriver = (driver: Backend.DriverTransaction, owner = Fiber.getCurrent()): Backend.DriverTransaction => ({
   get readVersion() {
     return track(driver.readVersion)
   },
   get: (key) => track(driver.get(key)),
   getRange: (begin, end, options) => track(driver.getRange(begin, end, options)),
-  commit: (request, accepted) => track(driver.commit(request, accepted)),
+  commit: (request, accepted) => track(driver.commit(request, accepted), owner),
   close: () => driver.close(),
   speculativeReads: driver.speculativeReads
 })
@@ -104,7 +112,7 @@ const trackBackend = (backend: Backend.Backend["Service"]): Backend.Backend["Ser
   const { advanceVersion, directory: { exists, list, open, remove } } = backend
   return {
     ...backend,
-    begin: suspendEager(() => Effect.mapEager(evaluateEager(track(backend.begin)), trackDriver)),
+    begin: suspendEager(() => Effect.mapEager(evaluateEager(track(backend.begin)), (driver) => trackDriver(driver))),
     directory: {
       open: (path) => track(open(path)),
       remove: (path) => track(remove(path)),

@@ -42,13 +42,21 @@ export class ChangeTimer {
   }
 }
 
-/** Sleeps for `millis` of the fiber's clock or of real time, so that it also ends while a test clock stands still. */
-export const sleepAtMostRealTime = (millis: number): Effect.Effect<void> =>
+/**
+ * Returns whether an effect completes within `millis` of the fiber's clock. The wait also ends after `realMillis` of
+ * real time, in case that clock is a test clock that stands still.
+ */
+export const completesWithin = (
+  effect: Effect.Effect<unknown>,
+  millis: number,
+  realMillis = millis
+): Effect.Effect<boolean> =>
   Clock.clockWith((clock) => {
-    const duration = Duration.millis(millis)
-    return clock === systemClock
-      ? clock.sleep(duration)
-      : Effect.raceFirst(clock.sleep(duration), systemClock.sleep(duration))
+    const sleep = clock.sleep(Duration.millis(millis))
+    const timeout = clock === systemClock
+      ? sleep
+      : Effect.raceFirst(sleep, systemClock.sleep(Duration.millis(realMillis)))
+    return Effect.raceFirst(Effect.as(effect, true), Effect.as(timeout, false))
   })
 
 /**

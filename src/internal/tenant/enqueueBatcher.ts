@@ -8,23 +8,27 @@
  * 2. Enqueues are written in arrival order.
  * 3. If one enqueue makes the transaction fail, only that enqueue fails: the members of the batch are retried
  *    individually.
- * 4. An interrupted enqueue that has not joined a batch is dropped. If it has joined one, the interruption waits for
- *    the commit.
+ * 4. An interrupted enqueue that has not joined a batch is dropped. If it has joined one, it is still written, and the
+ *    interruption waits for the commit for a limited time (rule R27).
  * 5. An enqueue can have a precheck, which runs in the transaction before the enqueue's writes. A failed precheck
  *    rejects only its own enqueue. Prechecks run in order, and each sees the writes of earlier enqueues.
  * 6. When the layer's scope closes, waiting and later enqueues fail with `Closed`.
  * 7. While enqueues are concurrent, the first one yields once before its batch starts. Callers that were resumed
  *    together then share a transaction, instead of waiting for the commit of the first. A lone enqueue never yields.
  */
+import * as Clock from "effect/Clock"
+import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
 import type * as Scope from "effect/Scope"
 import { BackendError, Closed } from "../../BackendError.ts"
+import { monotonicMillis } from "../runtime/clock.ts"
 import { withFinalizer } from "../runtime/withFinalizer.ts"
 import { reportInternalError } from "../telemetry/defects.ts"
 import type { Attempt } from "../transaction/attempt.ts"
 import { transact, type TransactionTarget } from "../transaction/retryLoop.ts"
 import { withAttempt } from "../transaction/service.ts"
+import { awaitInterruptedWrite } from "../transaction/storeWaits.ts"
 
 /**
  * Maximum number of enqueues per transaction. The limit keeps latency low. Each enqueue also needs its own user
@@ -67,18 +71,21 @@ export class EnqueueBatcher {
   /** Whether the latest batch waited for another commit or had several members (invariant 7). */
   #isConcurrent = false
   #closed = false
+  /** The monotonic time at which the latest batch of waiters started. */
+  #batchStartMillis = 0
+  readonly #clock: Clock.Clock
   readonly #target: TransactionTarget
   readonly #run: (effect: Effect.Effect<void>) => void
 
-  private constructor(target: TransactionTarget, run: (effect: Effect.Effect<void>) => void) {
+  private constructor(target: TransactionTarget, context: Context.Context<never>) {
     this.#target = target
-    this.#run = run
+    this.#clock = Context.get(context, Clock.Clock)
+    this.#run = Effect.runForkWith(context)
   }
 
   static make(target: TransactionTarget): Effect.Effect<EnqueueBatcher, never, Scope.Scope> {
     return Effect.contextWith((context) => {
-      const run = Effect.runForkWith(context)
-      const batcher = new EnqueueBatcher(target, (effect) => void run(effect))
+      const batcher = new EnqueueBatcher(target, context)
       return Effect.as(Effect.addFinalizer(() => Effect.sync(() => batcher.#close())), batcher)
     })
   }
@@ -125,9 +132,11 @@ export class EnqueueBatcher {
         const index = this.#waiters.indexOf(waiter)
         if (index >= 0) this.#waiters.splice(index, 1)
         if (index >= 0 || result !== undefined) return Effect.void
-        return Effect.callback<void>((resumeInterrupt) => {
+        const done = Effect.callback<void>((resumeInterrupt) => {
           onDone = () => resumeInterrupt(Effect.void)
+          if (result !== undefined) onDone()
         })
+        return awaitInterruptedWrite(this.#target.backend, done, this.#batchStartMillis)
       })
     })
   }
@@ -151,6 +160,7 @@ export class EnqueueBatcher {
       return
     }
     this.#isConcurrent = isConcurrent
+    this.#batchStartMillis = monotonicMillis(this.#clock)
     const batch = this.#takeBatch()
     this.#run(Effect.flatMap(Effect.exit(this.#runBatch(batch)), (exit) => {
       // Fail the remaining waiters. `done` has no effect on a waiter that has already completed.

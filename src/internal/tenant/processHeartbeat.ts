@@ -26,6 +26,7 @@ import { logDebug } from "../telemetry/logging.ts"
 import type { Attempt, Keyspace } from "../transaction/attempt.ts"
 import { transact } from "../transaction/retryLoop.ts"
 import { CurrentAttempt } from "../transaction/service.ts"
+import { awaitStoreDuringShutdown } from "../transaction/storeWaits.ts"
 import { libraryPrefix, processPrefix } from "./layout.ts"
 import { INSTANCE_ID_BYTES, MAX_CALL_TIMEOUT_MILLIS } from "./limits.ts"
 
@@ -38,9 +39,6 @@ const HEARTBEAT_INTERVAL_MILLIS = 10 * 60_000
 const EXPIRY_MILLIS = MAX_CALL_TIMEOUT_MILLIS + 60 * 60_000
 
 const MAX_LAYERS_PER_SWEEP = 100
-
-/** Timeout for deregistration, so that an unresponsive store cannot block shutdown. */
-const DEREGISTRATION_TIMEOUT_MILLIS = 2_000
 
 const decodeMillis = (bytes: Uint8Array): number =>
   bytes.length === 8 ? new DataView(bytes.buffer, bytes.byteOffset).getFloat64(0) : 0
@@ -165,8 +163,8 @@ export class ProcessHeartbeat {
         this.#target,
         Effect.map(CurrentAttempt, (tx) => tx.clearRange(this.#prefix, Ranges.endOf(this.#prefix)))
       )
-      return Effect.ignore(
-        Effect.timeoutOption(Effect.interruptible(Effect.andThen(stopSweep, clear)), DEREGISTRATION_TIMEOUT_MILLIS)
+      return Effect.asVoid(
+        awaitStoreDuringShutdown(this.#target.backend, Effect.ignore(Effect.andThen(stopSweep, clear)))
       )
     })
   }

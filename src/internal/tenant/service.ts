@@ -5,6 +5,7 @@
 import * as Context from "effect/Context"
 import type * as Scope from "effect/Scope"
 import type { TransactionTarget } from "../transaction/retryLoop.ts"
+import type { CleanupQueue } from "./cleanupQueue.ts"
 import type { EnqueueBatcher } from "./enqueueBatcher.ts"
 import type { PendingReplies } from "./pendingReplies.ts"
 
@@ -31,6 +32,8 @@ export interface TenantRuntime extends TransactionTarget {
   readonly pendingReplies: PendingReplies
   /** Batches the concurrent enqueues of this layer into shared transactions. */
   readonly enqueueBatcher: EnqueueBatcher
+  /** Deletes the keys that failed or interrupted operations of this layer left behind. */
+  readonly cleanupQueue: CleanupQueue
   /** The scope of the layer. The tenant's background fibers run in it. */
   readonly scope: Scope.Scope
 }

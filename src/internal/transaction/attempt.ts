@@ -121,7 +121,7 @@ export class Attempt {
   #stampedPrefixes: Map<number, Set<string>> | undefined
   readonly #readKeys = new Map<string, Uint8Array>()
   #readRanges: Map<string, KeyRange> | undefined
-  readonly #watches: Array<WatchRequest> = []
+  readonly watches: Array<WatchRequest> = []
   #prefetched: Map<string, Uint8Array | undefined> | undefined
   #prefetchedRows: { readonly low: string; readonly high: string; readonly rows: ReadonlyArray<KeyValue> } | undefined
   #locals: Map<symbol, unknown> | undefined
@@ -198,7 +198,7 @@ export class Attempt {
       this.onPreCommitted.length,
       this.onCommit.length
     ]
-    const watchCount = this.#watches.length
+    const watchCount = this.watches.length
     const rollbacks = this.#participants.map((participant) => participant())
     return () => {
       this.#participantResets.forEach((reset, index) => (rollbacks[index] ?? reset)())
@@ -206,7 +206,7 @@ export class Attempt {
       this.#versionstampedKeys.length = this.#unreadableRanges.length = versionstampedCount
       this.onPreCommitted.length = preCommittedHookCount
       this.onCommit.length = commitHookCount
-      for (const watch of this.#watches.splice(watchCount)) watch.onCancel?.()
+      for (const watch of this.watches.splice(watchCount)) watch.onCancel?.()
     }
   }
 
@@ -377,7 +377,7 @@ export class Attempt {
 
   watch(request: WatchRequest): void {
     if (this.isAborted() || !this.#checkKey(request.key)) return
-    this.#watches.push(request)
+    this.watches.push(request)
   }
 
   addReadConflict(range: KeyRange): void {
@@ -412,7 +412,7 @@ export class Attempt {
     for (const mutation of this.#versionstampedKeys) mutations.push(mutation)
     const readConflicts = this.#readRanges === undefined ? [] : [...this.#readRanges.values()]
     this.#readKeys.forEach((key, keyString) => readConflicts.push(new Bytes.SingleKeyRange(key, keyString)))
-    return new AttemptCommitRequest(mutations, readConflicts, this.#watches, this.isAwaited)
+    return new AttemptCommitRequest(mutations, readConflicts, this.watches, this.isAwaited)
   }
 
   /** The version of the snapshot, which is the version of the newest commit visible to this attempt. */

@@ -18,17 +18,23 @@
  */
 import type * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
+import type * as Fiber from "effect/Fiber"
+import * as Schedule from "effect/Schedule"
 import type { CommitRequest } from "../../Backend.ts"
 import { type BackendError, CommitUnknown } from "../../BackendError.ts"
 import * as Tuple from "../../Tuple.ts"
 import * as Bytes from "../encoding/bytes.ts"
 import { withFinalizer } from "../runtime/withFinalizer.ts"
 import { type Attempt, type Keyspace, TRANSACTION_ID_BYTES } from "./attempt.ts"
+import { completeWrite } from "./storeWaits.ts"
 
 /** Age at which a marker is created again. This is far below the time after which a process registration expires. */
 const MARKER_REFRESH_MILLIS = 10 * 60_000
 
 const MAX_CREATE_RETRIES = 100
+
+/** Time after which no further retry starts. It matters when each attempt ends with a timeout. */
+const CREATE_BUDGET_MILLIS = 30_000
 
 /** Delay between retries while the store is unavailable. All retries together take ten seconds. */
 const CREATE_RETRY_DELAY_MILLIS = 100
@@ -41,6 +47,8 @@ export class CommitMarker {
   retired = false
   /** Whether a commit had an unknown result and the marker has not been written since (invariant 3). */
   hasUnknownCommit = false
+  /** The commit of an interrupted transaction, which owns the marker until it ends (invariant 3). */
+  interruptedCommit: Fiber.Fiber<unknown> | undefined
 
   constructor(key: Uint8Array) {
     this.key = Bytes.intern(key)
@@ -120,13 +128,18 @@ export class CommitMarkerPool {
       const now = clock.currentTimeMillisUnsafe()
       const marker = this.#free.pop() ?? new CommitMarker(Tuple.pack([this.#nextIndex++], this.#prefix))
       const isFresh = () => now - marker.writtenMillis < MARKER_REFRESH_MILLIS
-      setFinalizer(() => {
+      const release = () => {
+        marker.interruptedCommit = undefined
         if (isFresh() && !marker.retired && !marker.hasUnknownCommit) this.#free.push(marker)
+      }
+      setFinalizer(() => {
+        if (marker.interruptedCommit === undefined) release()
+        else marker.interruptedCommit.addObserver(release)
         return undefined
       })
       if (isFresh()) return use(marker)
       const created = Effect.map(createMarker(keyspace, this.#heartbeat, marker, now), () => marker.writtenMillis = now)
-      return Effect.flatMap(Effect.uninterruptible(created), () => use(marker))
+      return Effect.flatMap(created, () => use(marker))
     })
   }
 }
@@ -160,9 +173,13 @@ const createMarker = (
   )
   return Effect.retry(
     Effect.tapError(
-      attempt,
+      Effect.uninterruptibleMask((restore) => completeWrite(backend, attempt, restore)),
       (error) => error.reason._tag === "Unavailable" ? Effect.sleep(CREATE_RETRY_DELAY_MILLIS) : Effect.void
     ),
-    { times: MAX_CREATE_RETRIES, while: (error) => error.isRetryable || error.isMaybeCommitted }
+    {
+      schedule: Schedule.during(CREATE_BUDGET_MILLIS),
+      times: MAX_CREATE_RETRIES,
+      while: (error) => error.isRetryable || error.isMaybeCommitted
+    }
   )
 }

@@ -6,14 +6,15 @@
  *
  * 1. An attempt with a store failure commits nothing, even if the body caught the failure (rule R3 in
  *    `docs/decisions/0000-rules.md`).
- * 2. A commit is uninterruptible once it has started. The calling fiber therefore waits for the result, and runs the
- *    hooks if the commit was applied.
+ * 2. A commit that has started runs to its end, and runs the hooks if it was applied. If the calling fiber is
+ *    interrupted, it waits for that only briefly (`storeWaits.ts`), and the commit then owns the attempt.
  * 3. `onPreCommitted` hooks run once, when the writes become visible to later transactions of this process. `onCommit`
  *    hooks run once, when the commit is durable. A read-only attempt also commits, so the data it read is durable when
  *    it succeeds. A hook that throws is reported as an internal error, and affects neither the other hooks nor the
  *    transaction.
  * 4. On stores where a commit result can be unknown, every attempt after the first reads the commit marker before it
- *    runs the body (rule R1, `commitMarkers.ts`).
+ *    runs the body (rule R1, `commitMarkers.ts`). If an earlier attempt was applied, its watches fire, because the
+ *    driver has discarded them.
  * 5. The loop ends on success, on a non-retryable error, or when it has spent `RETRY_BUDGET_MILLIS`.
  *    `TransactionObserver.maxAttempts` also ends it, unless a commit has had an unknown result. If that result is still
  *    unknown when the loop ends, the transaction fails with the unknown-commit error. One attempt spends at most
@@ -41,6 +42,7 @@ import type { CommitMarker, CommitMarkerPool } from "./commitMarkers.ts"
 import type { Contention } from "./contention.ts"
 import { dieIfInHandler } from "./handlerGuard.ts"
 import { CurrentAttempt, type Transaction } from "./service.ts"
+import { completeWrite, recordWrite, type Restore } from "./storeWaits.ts"
 import { compareWrites, dryRun, formatWrites, StrictMode } from "./strictMode.ts"
 
 /** Total time for retries. It is longer than any store's own timeout, but short enough for an interactive caller. */
@@ -128,6 +130,7 @@ export const transactIn = <A, E>(
       spentMillis: 0,
       unknownCommitError: undefined,
       hadUnknownCommit: false,
+      interruptedCommit: undefined,
       hasSpeculated: false,
       maySpeculate: true
     })
@@ -152,6 +155,8 @@ interface RetryState<A, E> {
   /** The error of an attempt that may have been applied. Cleared when a later attempt has checked the commit marker. */
   unknownCommitError: BackendError | undefined
   hadUnknownCommit: boolean
+  /** The commit that was in flight when the calling fiber was interrupted (invariant 2). */
+  interruptedCommit: Fiber.Fiber<AttemptOutcome<A, E>> | undefined
   /**
    * `hasSpeculated` is whether the latest attempt used a speculative read. `maySpeculate` is whether the next attempt
    * may use speculative reads (`speculation.ts`).
@@ -266,7 +271,7 @@ const runWithDriver = <A, E>(
   driver: DriverTransaction,
   state: RetryState<A, E>,
   timeMillis: number,
-  restore: <B, F>(effect: Effect.Effect<B, F>) => Effect.Effect<B, F>
+  restore: Restore
 ): Effect.Effect<AttemptOutcome<A, E>> => {
   const { body, results, isStrict, observer, marker, target, attempts } = state
   const id = makeAttemptId(target.backend.processId, state.transactionNumber, attempts)
@@ -278,8 +283,8 @@ const runWithDriver = <A, E>(
   const run = Effect.matchCauseEffect(
     restore(isStrict ? runTwiceAndCompare(driver, options, tx, body, attemptBody) : attemptBody),
     {
-      onSuccess: (value) => commitAttempt(tx, value, state),
-      onFailure: (cause) => finishFailedBody<A, E>(tx, cause, marker)
+      onSuccess: (value) => finishCommit(commitAttempt(tx, value, state), state, restore),
+      onFailure: (cause) => finishCommit(finishFailedBody<A, E>(tx, cause, marker), state, restore)
     }
   )
   return Effect.onExitPrimitive(
@@ -288,9 +293,35 @@ const runWithDriver = <A, E>(
       : recoverOrRun(tx, marker, restore(marker.readAppliedAttempt(tx, id)), run, observer, results),
     () => {
       state.hasSpeculated = tx.hasSpeculated
-      return void tx.close()
+      if (state.interruptedCommit === undefined) tx.close()
+      else closeAfterCommit(tx, marker, state.interruptedCommit)
+      return undefined
     }
   )
+}
+
+/** Waits for a commit, which continues if the calling fiber is interrupted (invariant 2). */
+const finishCommit = <A, E>(
+  commit: Effect.Effect<AttemptOutcome<A, E>>,
+  state: RetryState<A, E>,
+  restore: Restore
+): Effect.Effect<AttemptOutcome<A, E>> =>
+  isResolved(commit)
+    ? commit
+    : completeWrite(state.target.backend, commit, restore, (fiber) => state.interruptedCommit = fiber)
+
+/** Ends the attempt of an interrupted fiber when its commit has ended. No fiber will await its watches. */
+const closeAfterCommit = <A, E>(
+  tx: Attempt,
+  marker: CommitMarker | undefined,
+  commit: Fiber.Fiber<AttemptOutcome<A, E>>
+): void => {
+  if (marker !== undefined) marker.interruptedCommit = commit
+  commit.addObserver((exit) => {
+    if (Exit.isFailure(exit) || exit.value._tag === "Failed" && exit.value.error.isMaybeCommitted) marker?.retire()
+    for (const watch of tx.watches) watch.onCancel?.()
+    tx.close()
+  })
 }
 
 const provideAttempt = <A, E>(body: Effect.Effect<A, E, Transaction>, tx: Attempt): Effect.Effect<A, E> =>
@@ -363,6 +394,10 @@ const recoverOrRun = <A, E>(
     const hookErrors: Array<unknown> = []
     runPreCommittedHooks(result, observer, hookErrors)
     runCommitHooks(result.tx, hookErrors)
+    for (const watch of result.tx.watches) {
+      watch.onCancel?.()
+      runHook(watch.fire, hookErrors)
+    }
     return reportHookErrors(hookErrors, { _tag: "Done", exit: Exit.succeed(result.value) })
   })
 
@@ -449,6 +484,7 @@ const commitAttempt = <A, E>(
   }
   const onSuccess = () => {
     if (marker !== undefined) marker.hasUnknownCommit = false
+    if (tx.hasWrites) recordWrite(tx.keyspace.backend)
     onPreCommitted()
     runCommitHooks(tx, hookErrors)
     return reportHookErrors<A, E>(hookErrors, { _tag: "Done", exit: Exit.succeed(value) })

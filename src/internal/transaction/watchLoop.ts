@@ -9,7 +9,8 @@
  * 2. A call to `wake` or a local notification that arrives during an iteration skips that iteration's wait.
  * 3. A watch that has not fired stays armed for as long as each iteration names its key. All watches are replaced
  *    after a failed iteration, and at least once per poll interval.
- * 4. Only the owner cancels watches, and never during a commit, which could arm a watch after its cancellation.
+ * 4. The owner never cancels watches during a commit, which could arm a watch after its cancellation. If the owner is
+ *    interrupted during a commit, the retry loop cancels that commit's watches when it ends.
  * 5. A wait needs no additional fiber, and nearby fallback deadlines share a timer (`../runtime/sharedTimers.ts`),
  *    because a process can have many idle servers.
  */
@@ -124,7 +125,7 @@ export class WatchLoop {
       watched.isNamed = true
       // An attempt that has already ended had an unknown commit result, so the driver may have discarded its watches.
       if (tx.isAborted()) this.wake()
-      else watched.attempt = undefined
+      else if (watched.attempt === tx) watched.attempt = undefined
     })
     if (watched.attempt === tx) return true
     if (watched.request !== undefined && watched.attempt === undefined && !watched.hasFired) return false

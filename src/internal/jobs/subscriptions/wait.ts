@@ -5,6 +5,7 @@ import * as Result from "effect/Result"
 import type { BackendError } from "../../../BackendError.ts"
 import type * as Tuple from "../../../Tuple.ts"
 import { monotonicTimeMillis } from "../../runtime/clock.ts"
+import { withinWait } from "../../transaction/storeWaits.ts"
 import type { UndecodableData } from "../definition/errors.ts"
 import type { State } from "../definition/layout.ts"
 import { decodeData } from "../definition/model.ts"
@@ -54,16 +55,15 @@ const hasUndeliveredChange = (
     : (latest.state === state || (isTerminal(latest.state) && state !== "removed")) &&
       latest.version !== stateWaitVersion
 
+/**
+ * Returns whether the job seems to have ended in a state other than the requested one. It must then be read again,
+ * because it may have been resubmitted since the notifier's last pass.
+ */
+const needsRefresh = (subscriber: JobSubscriber, state: State | "removed" | undefined): boolean =>
+  state !== undefined && subscriber.latest.state !== state && hasUndeliveredChange(subscriber, state)
+
 /** Returns the subscriber's undelivered change, if there is one, and marks it as delivered. */
-const takeChange = Effect.fnUntraced(function*(
-  subscriber: JobSubscriber,
-  state: State | "removed" | undefined
-): Effect.fn.Return<JobSnapshot | undefined, BackendError> {
-  // If the job seems to have ended in a state other than the requested one, read it again first. The job may have been
-  // resubmitted since the notifier's last pass.
-  if (hasUndeliveredChange(subscriber, state) && state !== undefined && subscriber.latest.state !== state) {
-    yield* subscriber.refresh
-  }
+const takeChange = (subscriber: JobSubscriber, state: State | "removed" | undefined): JobSnapshot | undefined => {
   if (!hasUndeliveredChange(subscriber, state)) return undefined
   const { latest } = subscriber
   subscriber.deliveredVersion = latest.version
@@ -71,7 +71,7 @@ const takeChange = Effect.fnUntraced(function*(
   // for that state and get a result.
   if (state !== undefined) subscriber.stateWaitVersion = latest.version
   return latest
-})
+}
 
 /** Returns whether a subscriber can receive no more changes. */
 const isExhausted = (subscriber: JobSubscriber): boolean =>
@@ -86,7 +86,11 @@ export const wait = Effect.fnUntraced(function*(
   for (;;) {
     for (const subscriber of subscribers) {
       if (subscriber.failure !== undefined) return yield* subscriber.failure
-      const snapshot = subscriber.isOpen ? yield* takeChange(subscriber, state) : undefined
+      if (!subscriber.isOpen) continue
+      if (needsRefresh(subscriber, state)) {
+        if (Option.isNone(yield* withinWait(subscriber.refresh, deadline, timeoutMillis))) return Option.none()
+      }
+      const snapshot = takeChange(subscriber, state)
       if (snapshot !== undefined) return Option.some(yield* Effect.fromResult(toChange(subscriber, snapshot)))
     }
     const remaining = deadline - (yield* monotonicTimeMillis)

@@ -21,6 +21,8 @@
 import type * as DateTime from "effect/DateTime"
 import type * as Duration from "effect/Duration"
 import * as Effect from "effect/Effect"
+import * as Exit from "effect/Exit"
+import * as Fiber from "effect/Fiber"
 import * as Option from "effect/Option"
 import * as Random from "effect/Random"
 import * as Result from "effect/Result"
@@ -31,10 +33,12 @@ import * as Bytes from "../../encoding/bytes.ts"
 import * as Counters from "../../encoding/counters.ts"
 import { monotonicTimeMillis, sleepUntil } from "../../runtime/clock.ts"
 import { allReads } from "../../runtime/eager.ts"
+import { withFinalizer } from "../../runtime/withFinalizer.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
 import type { ObservedValue } from "../../transaction/sharedWatch.ts"
+import { awaitInterruptedWrite, withinWait } from "../../transaction/storeWaits.ts"
 import type { InvalidOption } from "../definition/errors.ts"
 import {
   decodeData,
@@ -405,27 +409,40 @@ export const awaitClaimable = (runtime: JobTypeRuntime, { nextDueAt, observed }:
     ? runtime.pendingWatch.awaitChange(observed)
     : Effect.raceFirst(runtime.pendingWatch.awaitChange(observed), sleepUntil(nextDueAt))
 
-/** Tries once to claim one job. If the caller is interrupted after the claim commits, the job is released. */
+/**
+ * Tries once to claim one job. If the caller is interrupted, a job that the commit claims is released in the
+ * background, even if that commit ends after the interruption.
+ */
 const claimOne = (
   runtime: JobTypeRuntime,
   model: JobTypeModel,
   maxScheduledTime: number | undefined
 ): Effect.Effect<ClaimResult, BackendError> =>
-  Effect.suspend(() => {
-    let jobs: ReadonlyArray<Job<any>> = []
-    return Effect.onInterrupt(
-      transactClaim(
-        runtime,
-        (tx, reservedKeys) => claimJobs(runtime, model, tx, { limit: 1, maxScheduledTime }, reservedKeys),
-        (value) => {
-          jobs = value.jobs
-        }
-      ),
-      () => Effect.forEach(jobs, (job) => Effect.ignore(transact(runtime.tenant, release(model, job))))
+  withFinalizer((setFinalizer, { context }) => {
+    const { tenant } = runtime
+    let job: Job<any> | undefined
+    let isInterrupted = false
+    const startRelease = () =>
+      isInterrupted && job !== undefined
+        ? Effect.runForkWith(context)(Effect.ignore(transact(tenant, release(model, job))))
+        : undefined
+    setFinalizer((exit) => {
+      isInterrupted = Exit.hasInterrupts(exit)
+      const fiber = startRelease()
+      return fiber &&
+        Effect.flatMap(monotonicTimeMillis, (now) => awaitInterruptedWrite(tenant.backend, Fiber.await(fiber), now))
+    })
+    return transactClaim(
+      runtime,
+      (tx, reservedKeys) => claimJobs(runtime, model, tx, { limit: 1, maxScheduledTime }, reservedKeys),
+      ({ jobs }) => {
+        job = jobs[0]
+        startRelease()
+      }
     )
   })
 
-/** Claims one job, waiting up to `timeoutMillis` for it. The timeout does not interrupt a transaction in progress. */
+/** Claims one job, waiting up to `timeoutMillis` for it. */
 const acceptOne = Effect.fnUntraced(function*(
   runtime: JobTypeRuntime,
   model: JobTypeModel,
@@ -434,12 +451,14 @@ const acceptOne = Effect.fnUntraced(function*(
 ): Effect.fn.Return<Option.Option<Job<any>>, BackendError> {
   const deadline = (yield* monotonicTimeMillis) + timeoutMillis
   for (;;) {
-    const result = yield* claimOne(runtime, model, maxScheduledTime)
-    if (result.jobs.length > 0) return Option.some(result.jobs[0]!)
+    const result = yield* withinWait(claimOne(runtime, model, maxScheduledTime), deadline, timeoutMillis)
+    if (Option.isNone(result)) return Option.none()
+    const { hasMore, jobs } = result.value
+    if (jobs.length > 0) return Option.some(jobs[0]!)
     const remaining = deadline - (yield* monotonicTimeMillis)
     if (remaining <= 0) return Option.none()
-    if (result.hasMore) continue
-    const claimable = awaitClaimable(runtime, result)
+    if (hasMore) continue
+    const claimable = awaitClaimable(runtime, result.value)
     yield* remaining === Infinity ? claimable : Effect.timeoutOption(claimable, remaining)
   }
 })

@@ -8,8 +8,8 @@
  *    If handlers are faster than a commit, the worker prefetches more jobs (`prefetch.ts`). Prefetched jobs wait in
  *    claim order, and are released if they wait too long or the job type is paused.
  * 2. A single loop completes and claims jobs. Each iteration is one transaction that writes the results since the
- *    previous iteration and claims jobs for the free capacity. Iterations are uninterruptible, so the worker never
- *    loses track of a claimed job.
+ *    previous iteration and claims jobs for the free capacity. Shutdown waits for the iteration in progress, so the
+ *    worker loses track of a claimed job only if the store is unresponsive. That job's lease then expires.
  * 3. An iteration's completions stay well below the transaction size limit. Their size includes the job data, which is
  *    rewritten with each row. A failed iteration is retried with a smaller batch and without claiming, and batches grow
  *    again while they succeed. If completing a single job fails with a non-retryable error, the job is dropped and its
@@ -33,9 +33,11 @@ import type * as Scope from "effect/Scope"
 import type { BackendError } from "../../../BackendError.ts"
 import { backgroundLoop } from "../../runtime/backgroundLoop.ts"
 import { monotonicTimeMillis, preciseMonotonicMillis } from "../../runtime/clock.ts"
+import { withFinalizer } from "../../runtime/withFinalizer.ts"
 import { recordMetricSync } from "../../telemetry/metrics.ts"
 import type { TraceContext } from "../../telemetry/traceContext.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
+import { awaitDuringShutdown, awaitStoreDuringShutdown } from "../../transaction/storeWaits.ts"
 import { compareClaimOrder, elementToMapKey, type JobTypeModel } from "../definition/model.ts"
 import type { JobTypeRuntime } from "../maintenance/typeRuntime.ts"
 import { AdaptiveBatchSize, MAX_BATCH_BYTES } from "../storage/batchLimits.ts"
@@ -61,9 +63,6 @@ const MAX_CLAIMS_PER_ITERATION = 200
 
 /** Time that an interrupted handler has to run its finalizers before its job is released anyway, in milliseconds. */
 export const INTERRUPT_TIMEOUT_MILLIS = 1_000
-
-/** Maximum time that shutdown waits for the release of the remaining jobs to commit, in milliseconds. */
-const RELEASE_TIMEOUT_MILLIS = 5_000
 
 /** Lazily created abort signals for a handler. */
 export interface HandlerSignals {
@@ -122,6 +121,8 @@ export class Worker<E> implements IsolationMember {
   readonly #completionBatchSize = new AdaptiveBatchSize()
   /** Whether the last iteration failed. If so, the next iteration that completes jobs does not claim any. */
   #lastIterationFailed = false
+  /** Closed during an iteration. */
+  readonly #betweenIterations = Latch.makeUnsafe(true)
   /** Opened when the loop has local work, such as a result to write or newly freed capacity. */
   readonly #wakeup = Latch.makeUnsafe(false)
 
@@ -198,11 +199,15 @@ export class Worker<E> implements IsolationMember {
       for (const { stopController } of this.#leases.jobs) stopController?.abort(SHUTDOWN_REASON)
       this.#releasePrefetched()
       this.#wakeup.openUnsafe()
-      yield* Effect.timeoutOption(this.#leases.awaitIdle, graceMillis)
+      const { backend, cleanupQueue } = this.#runtime.tenant
+      const idle = Effect.andThen(this.#betweenIterations.await, this.#leases.awaitIdle)
+      if (this.#leases.size === 0) return yield* Effect.asVoid(awaitStoreDuringShutdown(backend, idle))
+      if (yield* awaitDuringShutdown(backend, idle, graceMillis)) return
       for (const leased of this.#leases.jobs) this.#interrupt(leased, "shutdown")
-      yield* Effect.timeoutOption(this.#leases.awaitIdle, INTERRUPT_TIMEOUT_MILLIS)
+      yield* awaitDuringShutdown(backend, idle, INTERRUPT_TIMEOUT_MILLIS, graceMillis)
       for (const leased of this.#leases.jobs) this.#abandon(leased)
-      yield* Effect.timeoutOption(this.#leases.awaitIdle, RELEASE_TIMEOUT_MILLIS)
+      const written = Effect.andThen(idle, cleanupQueue.probe)
+      yield* awaitStoreDuringShutdown(backend, written, graceMillis + INTERRUPT_TIMEOUT_MILLIS)
     })
   }
 
@@ -210,7 +215,11 @@ export class Worker<E> implements IsolationMember {
 
   /** The main loop, which completes and claims jobs (invariant 2). */
   get #loop(): Effect.Effect<never> {
-    const step = Effect.flatten(Effect.uninterruptible(this.#iteration))
+    const step = Effect.flatten(withFinalizer((setFinalizer) => {
+      this.#betweenIterations.closeUnsafe()
+      setFinalizer(() => void this.#betweenIterations.openUnsafe())
+      return this.#iteration
+    }))
     return backgroundLoop(this.#leases.retryOptions("completing or claiming jobs"), step)
   }
 

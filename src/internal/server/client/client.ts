@@ -102,7 +102,7 @@ const withCall = <A, E>(
       includeInLimit?.()
       return Exit.isSuccess(exit) || wasNeverEnqueued(exit)
         ? undefined
-        : Effect.ignore(clearWaitingMarker(tenant, keys, caller))
+        : clearWaitingMarker(tenant, keys, caller)
     })
     return use({ caller, reply })
   })
@@ -122,16 +122,9 @@ export const runCall = <Target extends ClientTarget>(
 const wasNeverEnqueued = ({ cause }: Exit.Failure<unknown, unknown>): boolean =>
   cause.reasons.every((reason) => reason._tag === "Fail" && isInstanceOf(reason.error, QueueFull))
 
-/** Clears the waiting marker of a call, if there is one. */
-export const clearWaitingMarker = (
-  tenant: TenantRuntime,
-  keys: ServerKeys,
-  caller: Caller
-): Effect.Effect<void, BackendError> =>
-  transact(
-    tenant,
-    Effect.map(CurrentAttempt, (tx) => tx.clear(keys.waitingKey(caller.millis, caller.instance, caller.id)))
-  )
+/** Clears the waiting marker of a call, if there is one, in the background. */
+export const clearWaitingMarker = (tenant: TenantRuntime, keys: ServerKeys, caller: Caller): Effect.Effect<void> =>
+  tenant.cleanupQueue.clear(keys.waitingKey(caller.millis, caller.instance, caller.id))
 
 /** Waits for the encoded reply to a registered call. */
 export const awaitReply = (

@@ -135,7 +135,7 @@ export const reportApplied = (
   const isPending = caller !== undefined && reply === undefined
   // The sender may have stopped waiting before its waiting marker was committed.
   if (isPending && !server.tenant.pendingReplies.has(caller.instance, caller.id)) {
-    forkInServer(server, sender, Effect.ignore(clearWaitingMarker(server.tenant, server.keys, caller)))
+    forkInServer(server, sender, clearWaitingMarker(server.tenant, server.keys, caller))
   }
   if (section !== undefined) {
     const run = runLockedSection(server, sender, section)

@@ -21,6 +21,7 @@ import type { TenantRuntime } from "../../tenant/service.ts"
 import { forbidInHandler } from "../../transaction/handlerGuard.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { withAttempt } from "../../transaction/service.ts"
+import { INTERRUPTED_WAIT_MILLIS } from "../../transaction/storeWaits.ts"
 import { type CancelSignal, eitherSignal, withCancellation } from "../client/cancellation.ts"
 import * as Clients from "../client/client.ts"
 import { type CheckedMessage, checkMessage, encodeMessage, type SendMetadata } from "../client/enqueue.ts"
@@ -176,7 +177,7 @@ const priorityRoute = directRoute(false)
 
 /**
  * Checks whether the server still exists when a call times out. A handle without a consumer has no other way to notice
- * that the server was killed.
+ * that the server was killed. The call is already over, so it waits for the store only briefly.
  */
 const detectKillOnTimeout = <A, E>(
   server: ServerInstance,
@@ -186,11 +187,14 @@ const detectKillOnTimeout = <A, E>(
     effect,
     (error) => error instanceof CallTimeout,
     (error) =>
-      Effect.flatMap(Effect.option(Clients.exists(server)), (exists): Effect.Effect<never, E | ServerKilled> => {
-        if (Option.getOrElse(exists, () => true)) return Effect.fail(error)
-        stopKilled(server)
-        return Effect.fail(new ServerKilled(serverIdentity(server)))
-      })
+      Effect.flatMap(
+        Effect.option(Effect.timeout(Clients.exists(server), INTERRUPTED_WAIT_MILLIS)),
+        (exists): Effect.Effect<never, E | ServerKilled> => {
+          if (Option.getOrElse(exists, () => true)) return Effect.fail(error)
+          stopKilled(server)
+          return Effect.fail(new ServerKilled(serverIdentity(server)))
+        }
+      )
   )
 
 const makeCallMethod =

@@ -16,19 +16,12 @@ import * as Deferred from "effect/Deferred"
 import * as Effect from "effect/Effect"
 import type * as Exit from "effect/Exit"
 import * as Fiber from "effect/Fiber"
-import { sleepAtMostRealTime } from "../../runtime/clock.ts"
+import { completesWithin } from "../../runtime/clock.ts"
 import { CurrentExecution, type ServerExecution, withExecution } from "../client/reentrancy.ts"
 import type { ActionLimit, ServerInstance } from "./instance.ts"
 
 /** Maximum time to wait for the finalizers of an interrupted side effect, in milliseconds. */
 export const INTERRUPT_TIMEOUT_MILLIS = 1_000
-
-/**
- * Returns whether an effect completes within `millis`. The timeout uses both the current clock and the live clock, so
- * it also elapses under a test clock that does not advance.
- */
-export const completesWithin = (effect: Effect.Effect<unknown>, millis: number): Effect.Effect<boolean> =>
-  Effect.raceFirst(Effect.as(effect, true), Effect.as(sleepAtMostRealTime(millis), false))
 
 /** The reason why a side effect was interrupted. */
 export type CancelReason = "graceExpired" | "timeout" | "abandoned"

@@ -38,9 +38,9 @@ import type { TenantRuntime } from "../../tenant/service.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { withAttempt } from "../../transaction/service.ts"
+import { awaitStoreDuringShutdown } from "../../transaction/storeWaits.ts"
 import { type WatchLoop, withWatchLoop } from "../../transaction/watchLoop.ts"
 import { MIN_HEARTBEAT_TIMEOUT_MILLIS } from "../definition/model.ts"
-import { completesWithin } from "../dispatch/sideEffectRunner.ts"
 
 const HEARTBEATS_PER_TIMEOUT = 5
 
@@ -55,9 +55,6 @@ const INITIAL_INTERVAL_MILLIS = 200
 
 /** Maximum number of rows to read. This also limits the number of processes that can host one tenant. */
 const MAX_ROWS = 10_000
-
-/** Maximum wait for the last write of a host, so that an unresponsive store cannot block shutdown. */
-const LEAVE_TIMEOUT_MILLIS = 2_000
 
 interface Row {
   readonly sequence: number
@@ -150,7 +147,7 @@ export class Membership {
       const fiber = this.#hosts.size === 0 ? this.#fiber : undefined
       if (fiber !== undefined) this.#fiber = undefined
       const write = Effect.andThen(fiber === undefined ? Effect.void : Fiber.interrupt(fiber), this.#heartbeat())
-      return Effect.asVoid(completesWithin(Effect.interruptible(Effect.ignore(write)), LEAVE_TIMEOUT_MILLIS))
+      return Effect.asVoid(awaitStoreDuringShutdown(this.#tenant.backend, Effect.ignore(write)))
     })
   }
 

@@ -26,6 +26,7 @@ import type { Attempt } from "../../transaction/attempt.ts"
 import { readAfter } from "../../transaction/logCursor.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { withAttempt } from "../../transaction/service.ts"
+import { awaitStoreDuringShutdown } from "../../transaction/storeWaits.ts"
 import { type WatchLoop, withWatchLoop } from "../../transaction/watchLoop.ts"
 import { decodeLogEntry, requestScan, trimLog } from "../storage/notificationLog.ts"
 import { decodeIndexTuid, hash, type IndexKeys } from "../storage/readyIndex.ts"
@@ -38,9 +39,6 @@ const SCAN_INTERVAL_MILLIS = 60_000
 
 /** Minimum age of a log entry when it is deleted. A host that has fallen further behind must scan. */
 const LOG_RETENTION_MILLIS = 5_000
-
-/** Time limit for the last request to scan, so that an unresponsive store cannot block shutdown. */
-const HAND_OVER_TIMEOUT_MILLIS = 2_000
 
 /** Where the watcher found a ready server. */
 export type OfferSource = "local" | "log" | "scan"
@@ -121,7 +119,7 @@ export class ReadyWatcher {
     ]
     const lastHandOver = Effect.suspend(() =>
       this.#needsHandOver.isOpen()
-        ? Effect.ignore(Effect.timeoutOption(Effect.interruptible(handOver), HAND_OVER_TIMEOUT_MILLIS))
+        ? awaitStoreDuringShutdown(tenant.backend, Effect.ignore(handOver))
         : Effect.void
     )
     return Effect.andThen(

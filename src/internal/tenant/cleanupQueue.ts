@@ -1,0 +1,97 @@
+/**
+ * Deletes keys that an operation left behind when it failed or was interrupted, such as the waiting marker of a call.
+ * The operation does not have to wait for the store to do so (rule R27).
+ *
+ * Owner: the tenant layer. One fiber runs while keys are queued. Closing the layer's scope waits for it for a limited
+ * time, and a closed store ends it.
+ *
+ * 1. Deletion is best effort: keys are dropped if the queue is full or their transaction fails. Only keys that are
+ *    harmless, and that a sweep deletes later, may be queued.
+ * 2. Keys are deleted in batches, so an outage costs one transaction at a time, however many operations it fails.
+ */
+import * as Clock from "effect/Clock"
+import * as Context from "effect/Context"
+import * as Effect from "effect/Effect"
+import * as Latch from "effect/Latch"
+import type * as Scope from "effect/Scope"
+import * as Tuple from "../../Tuple.ts"
+import { monotonicMillis } from "../runtime/clock.ts"
+import { logDebug } from "../telemetry/logging.ts"
+import type { Keyspace } from "../transaction/attempt.ts"
+import { transact, type TransactionTarget } from "../transaction/retryLoop.ts"
+import { withAttempt } from "../transaction/service.ts"
+import { awaitInterruptedWrite, awaitStoreDuringShutdown } from "../transaction/storeWaits.ts"
+import { processPrefix } from "./layout.ts"
+
+const MAX_QUEUED_KEYS = 100_000
+
+/** A batch of the longest keys stays below the transaction size limit. */
+const MAX_BATCH_KEYS = 200
+
+export class CleanupQueue {
+  readonly #target: TransactionTarget
+  readonly #context: Context.Context<never>
+  /** A key that never has a value. */
+  readonly #probeKey: Uint8Array
+  readonly #keys: Array<Uint8Array> = []
+  readonly #idle = Latch.makeUnsafe(true)
+  /** The monotonic time at which the queue last became busy. */
+  #busySinceMillis = 0
+
+  private constructor(keyspace: Keyspace, instance: Uint8Array, context: Context.Context<never>) {
+    // A deletion is idempotent and needs no commit marker.
+    this.#target = { ...keyspace, commitMarkers: undefined }
+    this.#context = context
+    this.#probeKey = Tuple.pack(["probe"], processPrefix(keyspace.prefix, instance))
+  }
+
+  static make(keyspace: Keyspace, instance: Uint8Array): Effect.Effect<CleanupQueue, never, Scope.Scope> {
+    return Effect.contextWith((context) => {
+      const queue = new CleanupQueue(keyspace, instance, context)
+      return Effect.as(Effect.addFinalizer(() => awaitStoreDuringShutdown(keyspace.backend, queue.#idle.await)), queue)
+    })
+  }
+
+  /** Queues the deletion of a key. Waits for it only briefly, and not at all if the store is already slow. */
+  clear(key: Uint8Array): Effect.Effect<void> {
+    return Effect.suspend(() => {
+      this.#add(key)
+      return this.#idle.isOpen()
+        ? Effect.void
+        : awaitInterruptedWrite(this.#target.backend, this.#idle.await, this.#busySinceMillis)
+    })
+  }
+
+  /**
+   * Writes to the store and waits for the result. A shutdown whose grace period has elapsed learns from it whether the
+   * application's code was slow because the store is unresponsive.
+   */
+  get probe(): Effect.Effect<void> {
+    return Effect.suspend(() => {
+      if (this.#idle.isOpen()) this.#add(this.#probeKey)
+      return this.#idle.await
+    })
+  }
+
+  #add(key: Uint8Array): void {
+    if (this.#keys.length < MAX_QUEUED_KEYS) this.#keys.push(key)
+    if (!this.#idle.closeUnsafe()) return
+    this.#busySinceMillis = monotonicMillis(Context.get(this.#context, Clock.Clock))
+    Effect.runForkWith(this.#context)(this.#drain)
+  }
+
+  get #drain(): Effect.Effect<void> {
+    return Effect.suspend(() => {
+      const keys = this.#keys.splice(0, MAX_BATCH_KEYS)
+      if (keys.length === 0) {
+        this.#idle.openUnsafe()
+        return Effect.void
+      }
+      const clear = transact(this.#target, withAttempt((tx) => Effect.sync(() => keys.forEach((key) => tx.clear(key)))))
+      return Effect.andThen(
+        Effect.catchCause(clear, (cause) => logDebug("failed to delete the keys of ended operations", cause)),
+        this.#drain
+      )
+    })
+  }
+}
