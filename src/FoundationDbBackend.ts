@@ -26,6 +26,7 @@ import { BackendError, InvalidArgument } from "./BackendError.ts"
 import { importFoundationDb } from "./internal/backend/foundationdb/fdbModule.ts"
 import { make } from "./internal/backend/foundationdb/layer.ts"
 import type { FoundationDbSettings } from "./internal/backend/foundationdb/session.ts"
+import { findUnknownOption } from "./internal/backend/shared/options.ts"
 import { mayContainCredentials } from "./internal/diagnostics/credentials.ts"
 
 /**
@@ -81,6 +82,8 @@ const parseTimeout = (name: string, input: Duration.Input | undefined, fallback:
 
 const parseOptions = Effect.fnUntraced(
   function*(options: Options): Effect.fn.Return<FoundationDbSettings, BackendError> {
+    const problem = findUnknownOption(options, ["clusterFile", "connectTimeout", "transactionTimeout", "maxWatches"])
+    if (problem !== undefined) return yield* failInvalidOption(problem)
     const clusterFile: unknown = options.clusterFile
     if (clusterFile !== undefined && (typeof clusterFile !== "string" || clusterFile === "")) {
       return yield* failInvalidOption(`clusterFile must be the path of a file, not ${JSON.stringify(clusterFile)}`)

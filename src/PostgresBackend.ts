@@ -12,161 +12,88 @@
  * @since 0.1.0
  */
 import * as Config from "effect/Config"
-import * as Duration from "effect/Duration"
+import type * as Duration from "effect/Duration"
 import * as Effect from "effect/Effect"
 import * as Layer from "effect/Layer"
-import * as Option from "effect/Option"
-import * as Redacted from "effect/Redacted"
+import type * as Redacted from "effect/Redacted"
+import type * as Scope from "effect/Scope"
 import { Backend } from "./Backend.ts"
-import { BackendError, InvalidArgument } from "./BackendError.ts"
-import { make, type PostgresSettings } from "./internal/backend/postgres/layer.ts"
-import { importPg, type PgConfig } from "./internal/backend/postgres/pgModule.ts"
+import { BackendError, InvalidArgument, isBackendError } from "./BackendError.ts"
+import { make } from "./internal/backend/postgres/layer.ts"
+import { importPg } from "./internal/backend/postgres/pgModule.ts"
 import { creationScript } from "./internal/backend/postgres/schema.ts"
-import { isConnectionUrl, URL_ADVICE } from "./internal/backend/postgres/url.ts"
+import {
+  DEFAULT_SCHEMA,
+  type PostgresSettings,
+  toSettings,
+  validateSchemaName
+} from "./internal/backend/postgres/settings.ts"
 import type { UserClient } from "./internal/backend/postgres/userTransaction/clientAdapter.ts"
 import { runInUserTransaction } from "./internal/backend/postgres/userTransaction/transactWith.ts"
 import * as Vacuum from "./internal/backend/postgres/vacuum.ts"
-import { mayContainCredentials } from "./internal/diagnostics/credentials.ts"
 import { formatValue } from "./internal/diagnostics/formatValue.ts"
 import { CurrentTenant } from "./internal/tenant/service.ts"
 import { forbidInHandler } from "./internal/transaction/handlerGuard.ts"
 import type { Tenant } from "./Tenant.ts"
 import type { Transaction } from "./Transaction.ts"
 
-/** Default name of the schema that contains the store. */
-const DEFAULT_SCHEMA = "effect_dgen"
-
-/** Default maximum number of connections of a layer. */
-const DEFAULT_MAX_CONNECTIONS = 10
-
-/** Default time to wait for a PostgreSQL server that is not responding, in milliseconds. */
-const DEFAULT_CONNECT_TIMEOUT_MILLIS = 10_000
-
-const MIN_POOL_SIZE = 3
-const MAX_POOL_SIZE = 1_000
-
-/** Maximum length of a PostgreSQL identifier, in bytes. */
-const MAX_IDENTIFIER_BYTES = 63
-
 /**
- * The options of the PostgreSQL backend. Pass either `url` or the individual connection parameters. A missing parameter
- * is read from PostgreSQL's standard environment variables, such as `PGHOST` and `PGUSER`.
+ * The options of the PostgreSQL backend. A connection parameter is taken from its option, or else from `url`, or else
+ * from PostgreSQL's standard environment variable, such as `PGHOST` or `PGUSER`. An option or a parameter that the
+ * backend cannot honour is rejected by name. `R` is what a password effect requires.
  *
  * @since 0.1.0
  * @category models
  */
-export interface Options {
-  /** `postgres://user:password@host:port/database`, with special characters percent-encoded. */
+export interface Options<R = never> {
+  /**
+   * `postgres://user:password@host:port/database?sslmode=verify-full`, with special characters percent-encoded. With
+   * several hosts, as in `postgres://app@db1:5432,db2:5433/app`, each connection goes to the one that is the primary.
+   */
   readonly url?: string | Redacted.Redacted | undefined
+  /** A host name, an IP address or the directory of a Unix socket, or several of them separated by commas. */
   readonly host?: string | undefined
   readonly port?: number | undefined
   readonly database?: string | undefined
   readonly user?: string | undefined
-  readonly password?: string | Redacted.Redacted | undefined
-  /** The TLS settings, passed to `pg` unchanged. */
+  /**
+   * The password, or an effect that runs for each new connection and returns it, such as a short-lived token. If the
+   * effect fails or exceeds `connectTimeout`, the connection fails with `Unavailable`, which is retried.
+   */
+  readonly password?: string | Redacted.Redacted | Effect.Effect<string | Redacted.Redacted, unknown, R> | undefined
+  /** Whether to use TLS, or the options of Node's `tls.connect`, such as `ca`. It must agree with `sslmode` in `url`. */
   readonly ssl?: boolean | object | undefined
   /**
-   * The schema that contains the store. Use one schema per store to keep several stores in one database. Default:
-   * `"effect_dgen"`.
+   * The schema that contains the store. Use one schema per store to keep several stores in one database. Default: the
+   * parameter `schema` of `url`, or else `"effect_dgen"`.
    */
   readonly schema?: string | undefined
   /**
-   * Maximum number of connections, from 3 to 1,000. Default: 10. One connection listens for notifications, a quarter are
-   * used for commits, and the rest for reads. A running transaction uses one read connection, which it shares with
-   * transactions that started reading at the same time.
+   * Maximum number of sessions on the server, from 3 to 1,000. Default: 10. One listens for notifications. Reads and
+   * commits share the others, and each leaves a quarter to the other. A running transaction uses one connection, which
+   * it shares with transactions that started reading at the same time. If the server allows fewer sessions, the backend
+   * logs a warning and uses fewer.
    */
   readonly maxConnections?: number | undefined
   /** How long to wait for a PostgreSQL server that is not responding. Default: 10 seconds. */
   readonly connectTimeout?: Duration.Input | undefined
-  /** A direct connection for `LISTEN`. Set it if `url` points to a pooler in transaction mode. */
+  /**
+   * A direct connection for `LISTEN`. Set it if `url` points to a pooler in transaction mode. What its URL does not set,
+   * such as the password or TLS, is as for the other connections.
+   */
   readonly listen?: { readonly url: string | Redacted.Redacted } | undefined
   /** Whether the layer creates missing tables. If `false`, the layer fails when they are missing. Default: `true`. */
   readonly migrate?: boolean | undefined
 }
 
-const failInvalidOption = (message: string) =>
-  Effect.fail(new BackendError({ reason: new InvalidArgument({ message: `PostgresBackend.layer: ${message}` }) }))
-
-const revealSecret = (secret: string | Redacted.Redacted | undefined): unknown =>
-  Redacted.isRedacted(secret) ? Redacted.value(secret) : secret
-
-const toPgConfig = (options: Options, timeoutMillis: number, url: unknown): PgConfig => ({
-  ...(url === undefined
-    ? {
-      host: options.host,
-      port: options.port,
-      database: options.database,
-      user: options.user,
-      password: revealSecret(options.password)
+const parseOptions = <R>(options: Options<R>): Effect.Effect<PostgresSettings<R>, BackendError> =>
+  Effect.try({
+    try: () => toSettings<R>(options),
+    catch: (error) => {
+      if (isBackendError(error)) return error
+      throw error
     }
-    : { connectionString: url }),
-  ...(options.ssl === undefined ? {} : { ssl: options.ssl }),
-  connectionTimeoutMillis: timeoutMillis,
-  keepAlive: true,
-  application_name: "effect-dgen"
-})
-
-/**
- * The options whose values appear in error messages of `pg` and the PostgreSQL server. Each is paired with the
- * environment variable that provides its default.
- */
-const ECHOED_OPTIONS = [["host", "PGHOST"], ["database", "PGDATABASE"], ["user", "PGUSER"]] as const
-
-// Finds an option that was set to a connection string by mistake. The option must be rejected before connecting, or a
-// connection error would reveal the password. The defaults are read from `process.env`, because `pg` ignores Effect's
-// `ConfigProvider`.
-const findMisplacedUrl = (options: Options) =>
-  // @effect-diagnostics-next-line processEnv:off
-  ECHOED_OPTIONS.find(([option, variable]) => mayContainCredentials(options[option] ?? process.env[variable] ?? ""))
-
-const misplacedUrlMessage = (option: string): string =>
-  `${option} looks like a connection string: pass that as url. The value is not shown, because it may contain a password`
-
-const validateSchemaName = (schema: unknown): string | undefined =>
-  typeof schema === "string" && mayContainCredentials(schema)
-    ? misplacedUrlMessage("schema")
-    : typeof schema !== "string" || schema === "" || Buffer.byteLength(schema) > MAX_IDENTIFIER_BYTES ||
-        /[\0\\]|\$\w*\$|^pg_/.test(schema)
-    ? `schema must be a name of 1 to ${MAX_IDENTIFIER_BYTES} bytes, with no pg_ prefix, backslashes or dollar quotes ($$). ` +
-      `Received ${JSON.stringify(schema)}`
-    : undefined
-
-const parseOptions = Effect.fnUntraced(function*(options: Options): Effect.fn.Return<PostgresSettings, BackendError> {
-  const url = revealSecret(options.url)
-  const listen = options.listen === undefined ? url : revealSecret(options.listen.url)
-  if (url !== undefined && !isConnectionUrl(url)) return yield* failInvalidOption(`url ${URL_ADVICE}`)
-  if (options.listen !== undefined && !isConnectionUrl(listen)) {
-    return yield* failInvalidOption(`listen.url ${URL_ADVICE}`)
-  }
-  const [option, variable] = (url === undefined ? findMisplacedUrl(options) : undefined) ?? []
-  if (option !== undefined) return yield* failInvalidOption(misplacedUrlMessage(`${option} (or ${variable})`))
-  const schema = options.schema ?? DEFAULT_SCHEMA
-  const problem = validateSchemaName(schema)
-  if (problem !== undefined) return yield* failInvalidOption(problem)
-  const maxConnections = options.maxConnections ?? DEFAULT_MAX_CONNECTIONS
-  if (!Number.isInteger(maxConnections) || maxConnections < MIN_POOL_SIZE || maxConnections > MAX_POOL_SIZE) {
-    return yield* failInvalidOption(
-      `maxConnections must be an integer from ${MIN_POOL_SIZE} to ${MAX_POOL_SIZE}, not ${String(maxConnections)}`
-    )
-  }
-  const timeoutMillis = Option.map(
-    Duration.fromInput(options.connectTimeout ?? DEFAULT_CONNECT_TIMEOUT_MILLIS),
-    Duration.toMillis
-  )
-  if (Option.isNone(timeoutMillis) || !(timeoutMillis.value >= 1) || timeoutMillis.value > 2 ** 31 - 1) {
-    return yield* failInvalidOption(
-      `connectTimeout must be a duration of 1 ms or more, not ${String(options.connectTimeout)}`
-    )
-  }
-  return {
-    connection: toPgConfig(options, timeoutMillis.value, url),
-    listen: toPgConfig(options, timeoutMillis.value, listen),
-    schema,
-    maxConnections,
-    connectTimeoutMillis: timeoutMillis.value,
-    migrate: options.migrate ?? true
-  }
-})
+  })
 
 /**
  * Returns the SQL script that creates a store in `schema` (default `"effect_dgen"`). Use it if the application's role
@@ -190,8 +117,10 @@ export const sql = (schema: string = DEFAULT_SCHEMA): string => {
  * @since 0.1.0
  * @category migrations
  */
-export const vacuum = (options: Options = {}): Effect.Effect<void, BackendError> =>
-  Effect.flatMap(parseOptions(options), ({ connection, schema }) => Vacuum.vacuum(connection, schema))
+export const vacuum = <R = never>(
+  options: Options<R> = {}
+): Effect.Effect<void, BackendError, Exclude<R, Scope.Scope>> =>
+  Effect.scoped(Effect.flatMap(parseOptions(options), Vacuum.vacuum))
 
 /**
  * Provides the backend for a PostgreSQL database.
@@ -199,11 +128,11 @@ export const vacuum = (options: Options = {}): Effect.Effect<void, BackendError>
  * Fails with `BackendError`, with one of these reasons:
  *
  * - `ClientMissing`: the package `pg` is not installed.
- * - `InvalidArgument`: an option is invalid, the database does not exist, the role lacks privileges, or the server is
- *   older than PostgreSQL 14.
+ * - `InvalidArgument`: an option is invalid, the password or a certificate is rejected, the database does not exist,
+ *   the role lacks privileges, or the server is older than PostgreSQL 14.
  * - `ReadOnly`: the server is a standby.
  * - `FormatMismatch`: the store has a different format version.
- * - `Unavailable`: the server is not responding.
+ * - `Unavailable`: the server is not responding, or the password effect keeps failing.
  *
  * **Example** (A tenant on PostgreSQL)
  *
@@ -216,15 +145,31 @@ export const vacuum = (options: Options = {}): Effect.Effect<void, BackendError>
  * )
  * ```
  *
+ * **Example** (Two hosts, and a token that is read for each new connection)
+ *
+ * ```ts
+ * import { Effect, Redacted } from "effect"
+ * import { PostgresBackend } from "effect-dgen"
+ * import { readFile } from "node:fs/promises"
+ *
+ * const backend = PostgresBackend.layer({
+ *   url: "postgres://app@db1.internal,db2.internal/app?sslmode=verify-full",
+ *   password: Effect.map(Effect.tryPromise(() => readFile("/run/secrets/token", "utf8")), Redacted.make)
+ * })
+ * ```
+ *
  * @since 0.1.0
  * @category layers
  */
-export const layer = (options: Options = {}): Layer.Layer<Backend, BackendError> =>
+export const layer = <R = never>(
+  options: Options<R> = {}
+): Layer.Layer<Backend, BackendError, Exclude<R, Scope.Scope>> =>
   Layer.effect(Backend, Effect.flatMap(parseOptions(options), (settings) => make(settings, importPg)))
 
 /**
  * Creates the backend from options that are read with Effect's `Config`. `config` is one `Config` of all options, or an
  * object with a `Config` for each option. Read `url` and `password` with `Config.Redacted`, so that they are never logged.
+ * In an object, `password` can also be an effect, as in `layer`.
  *
  * Fails with `ConfigError` if a value is missing or malformed, and otherwise like `layer`.
  *
@@ -242,8 +187,18 @@ export const layer = (options: Options = {}): Layer.Layer<Backend, BackendError>
  * @since 0.1.0
  * @category layers
  */
-export const layerConfig = (config: Config.Wrap<Options>): Layer.Layer<Backend, Config.ConfigError | BackendError> =>
-  Layer.unwrap(Effect.map(Config.unwrap(config), layer))
+export const layerConfig = <R = never>(
+  config:
+    | Config.Config<Options<R>>
+    | { readonly [Name in keyof Options]: Name extends "password" ? unknown : Config.Wrap<Options[Name]> } & {
+      readonly password?: Config.Config<Options<R>["password"]> | Effect.Effect<string | Redacted.Redacted, unknown, R>
+    }
+): Layer.Layer<Backend, Config.ConfigError | BackendError, Exclude<R, Scope.Scope>> => {
+  const wrapped = Config.isConfig(config) || !Effect.isEffect(config.password) || Config.isConfig(config.password)
+    ? config
+    : { ...config, password: Config.succeed(config.password) }
+  return Layer.unwrap(Effect.map(Config.unwrap(wrapped as Config.Wrap<Options<R>>), (options) => layer(options)))
+}
 
 export type {
   /**

@@ -29,6 +29,7 @@ import * as path from "node:path"
 import { Backend } from "./Backend.ts"
 import { BackendError, InvalidArgument, isBackendError } from "./BackendError.ts"
 import * as Directory from "./internal/backend/shared/directory.ts"
+import { findUnknownOption } from "./internal/backend/shared/options.ts"
 import { StoreTimeline } from "./internal/backend/shared/timeline.ts"
 import { SqliteFile } from "./internal/backend/sqlite/database.ts"
 import { isBusy, toBackendError } from "./internal/backend/sqlite/errors.ts"
@@ -157,6 +158,10 @@ export const layer = (options: Options): Layer.Layer<Backend, BackendError> =>
               "For an in-memory store, use MemoryBackend.layer"
           })
         })
+      }
+      const problem = findUnknownOption(options, ["filename"])
+      if (problem !== undefined) {
+        return yield* new BackendError({ reason: new InvalidArgument({ message: `SqliteBackend.layer: ${problem}` }) })
       }
       if (mayContainCredentials(filename) && !fs.existsSync(path.dirname(filename))) {
         const message = "SqliteBackend.layer: the filename looks like a connection string: pass the path of a file. " +

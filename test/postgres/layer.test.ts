@@ -5,6 +5,7 @@ import { Config, ConfigProvider, Effect, Layer } from "effect"
 import { PostgresBackend, Tenant, Transaction } from "effect-dgen"
 import { types } from "pg"
 import { make } from "../../src/internal/backend/postgres/layer.ts"
+import { toSettings } from "../../src/internal/backend/postgres/settings.ts"
 import { FORMAT_VERSION } from "../../src/internal/backend/shared/format.ts"
 import { freshSchema, server } from "./support.ts"
 
@@ -146,14 +147,7 @@ describe("PostgresBackend.layer", () => {
       const missing = Object.assign(new Error("Cannot find package 'pg' imported from here"), {
         code: "ERR_MODULE_NOT_FOUND"
       })
-      const settings = {
-        connection: {},
-        listen: {},
-        schema: "x",
-        maxConnections: 3,
-        connectTimeoutMillis: 1,
-        migrate: true
-      }
+      const settings = toSettings<never>({ url })
       const { reason } = yield* Effect.flip(Effect.scoped(make(settings, () => Promise.reject(missing))))
       assert.strictEqual(reason._tag, "ClientMissing")
       assert.include(reason.message, "npm install pg")

@@ -8,16 +8,18 @@
  * 2. Any error other than a statement error marks the connection as lost and rejects all pending queries. A query
  *    timeout has the same effect, and so has an error which shows that the server or the store has changed.
  * 3. A transaction that the previous owner left open is rolled back by the next call of `execute`, in the same query.
+ * 4. A lost connection closes its socket, unless a commit is in flight through a pooler. The pooler would replace the
+ *    session while the commit still occupies it, so the pool closes that socket later (`sessions.ts`).
  */
 import { ConnectionLost, isConnectionLost, isWrongServer } from "./errors.ts"
 import type { Parameter } from "./parameters.ts"
-import type { PgCallback, PgClient, PgConfig, PgModule, PgNotification, PgProtocol, PgSubmittable } from "./pgModule.ts"
+import type { PgCallback, PgClient, PgNotification, PgProtocol, PgSubmittable } from "./pgModule.ts"
 
-/**
- * Query timeout in milliseconds. It exceeds both the transaction time limit and the time that a commit waits for its
- * lock on a busy PostgreSQL server.
- */
-export const QUERY_TIMEOUT_MILLIS = 20_000
+/** The default query timeout. It exceeds the time that a commit waits for its lock on a busy PostgreSQL server. */
+export const QUERY_TIMEOUT_SECONDS = 20
+
+/** Time in milliseconds for which the server may take to confirm that a connection is closed. */
+const CLOSE_TIMEOUT_MILLIS = 750
 
 export interface Statement {
   readonly text: string
@@ -77,46 +79,67 @@ class PipelinedQuery implements PgSubmittable {
 export class Connection {
   /** Whether the previous owner may have left a transaction open (invariant 3). */
   needsRollback = false
+  /** Whether the owner's queries may be commits (invariant 4). */
+  mayCommit = false
+  timeoutSeconds = QUERY_TIMEOUT_SECONDS
+  hasTimedOut = false
+  responseCount = 0
+  /** Identifies the session on the server. It is `undefined` behind a pooler. */
+  sessionId: string | undefined
   readonly #client: PgClient
+  #isConnected = false
   #lostError: Error | undefined
-  #onLost: (() => void) | undefined
+  #onLost: ((wasBusy: boolean) => void) | undefined
+  readonly #socketClosed: Promise<void>
+  #ended: Promise<boolean> | undefined
   /** The `reject` functions of the queries in flight. */
   readonly #pendingRejects = new Set<(error: Error) => void>()
+  #waitedSeconds = 0
   /**
-   * The query timeout. It restarts when a query is sent on an idle connection. The timer is unreferenced, because the
-   * socket already keeps the process alive.
+   * Counts the seconds since a query was sent on an idle connection, so a pause of this process counts as one at most.
+   * The timer is unreferenced, because the socket already keeps the process alive.
    */
-  readonly #queryTimer = setTimeout(() => {
-    if (this.#pendingRejects.size > 0) {
-      this.destroy(new ConnectionLost(`the server did not respond within ${QUERY_TIMEOUT_MILLIS} ms`))
-    }
-  }, QUERY_TIMEOUT_MILLIS).unref()
+  readonly #queryTimer: NodeJS.Timeout = setTimeout(() => {
+    if (this.#pendingRejects.size === 0) return
+    if (++this.#waitedSeconds < this.timeoutSeconds) return void this.#queryTimer.refresh()
+    this.hasTimedOut = true
+    this.destroy(new ConnectionLost(`the server did not respond within ${this.timeoutSeconds} seconds`))
+  }, 1_000).unref()
 
-  private constructor(client: PgClient) {
+  constructor(client: PgClient) {
     this.#client = client
     client.on("error", (error) => this.destroy(error))
-    client.on("end", () => this.destroy(new ConnectionLost("the connection ended unexpectedly")))
+    this.#socketClosed = new Promise((resolve) =>
+      client.on("end", () => {
+        resolve()
+        if (this.#isConnected) this.destroy(new ConnectionLost("the connection ended unexpectedly"))
+      })
+    )
   }
 
-  static async open(pg: PgModule, config: PgConfig): Promise<Connection> {
-    const client = new pg.Client(config)
-    const connection = new Connection(client)
+  /** Connects and authenticates. The caller limits the time, and calls `end` after a failure. */
+  async connect(): Promise<void> {
     try {
-      await client.connect()
-      return connection
+      await this.#client.connect()
+      this.#isConnected = true
     } catch (cause) {
-      connection.destroy(cause instanceof Error ? cause : new ConnectionLost(String(cause)))
-      throw cause
+      throw this.#lostError ?? cause
     }
+  }
+
+  /** The process id that the server or the pooler has reported. */
+  get processId(): number {
+    return this.#client.processID ?? 0
   }
 
   get isLost(): boolean {
     return this.#lostError !== undefined
   }
 
-  onLost(listener: () => void): void {
+  /** Sets the listener, which learns whether a query was in flight. */
+  onLost(listener: (wasBusy: boolean) => void): void {
     this.#onLost = listener
-    if (this.#lostError !== undefined) listener()
+    if (this.#lostError !== undefined) listener(false)
   }
 
   onNotification(listener: (message: PgNotification) => void): void {
@@ -137,31 +160,51 @@ export class Connection {
       this.#client.query(
         new PipelinedQuery(all, rows, (error) => {
           this.#pendingRejects.delete(reject)
+          this.responseCount++
           if (!error) return resolve(rows)
           if (isConnectionLost(error) || isWrongServer(error)) this.destroy(error)
           reject(error)
         })
       )
-      if (this.#pendingRejects.add(reject).size === 1) this.#queryTimer.refresh()
+      if (this.#pendingRejects.add(reject).size > 1) return
+      this.#waitedSeconds = 0
+      this.#queryTimer.refresh()
     })
   }
 
-  /** Marks the connection as lost, destroys its socket and rejects all pending queries (invariant 2). */
+  /** Marks the connection as lost, rejects all pending queries and closes the socket (invariants 2 and 4). */
   destroy(error: Error): void {
     if (this.#lostError !== undefined) return
-    this.#lostError = error
-    this.#client.connection.stream.destroy()
-    clearTimeout(this.#queryTimer)
-    for (const fail of this.#pendingRejects) fail(error)
-    this.#onLost?.()
+    const wasBusy = this.#pendingRejects.size > 0
+    this.#fail(error)
+    if (!(wasBusy && this.mayCommit && this.sessionId === undefined)) void this.end()
+    this.#onLost?.(wasBusy)
   }
 
-  /** Closes the connection gracefully. */
-  async end(): Promise<void> {
-    if (this.#lostError !== undefined) return
-    this.#onLost = undefined
+  /** Closes the connection within a time limit, and returns whether the server has closed its end. */
+  end(): Promise<boolean> {
+    if (this.#lostError === undefined) this.#fail(new ConnectionLost("the connection was closed"))
+    return this.#ended ??= this.#closeSocket()
+  }
+
+  #fail(error: Error): void {
+    this.#lostError = error
     clearTimeout(this.#queryTimer)
-    this.#lostError = new ConnectionLost("the connection was closed")
-    await this.#client.end().catch(() => {})
+    for (const reject of this.#pendingRejects) reject(error)
+  }
+
+  /** PostgreSQL closes its end when the session's process exits. */
+  async #closeSocket(): Promise<boolean> {
+    const protocol = this.#client.connection
+    const isConfirmed = !this.#isConnected || await new Promise<boolean>((resolve) => {
+      const timer = setTimeout(() => resolve(false), CLOSE_TIMEOUT_MILLIS)
+      void this.#socketClosed.then(() => {
+        clearTimeout(timer)
+        resolve(true)
+      })
+      protocol.end()
+    })
+    protocol.stream.destroy()
+    return isConfirmed
   }
 }

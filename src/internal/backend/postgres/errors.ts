@@ -32,9 +32,10 @@ const toServerError = (cause: unknown): ServerError | undefined => {
 /** Returns whether the error leaves the connection unusable. */
 export const isConnectionLost = (cause: unknown): boolean => {
   const serverError = toServerError(cause)
-  // 57P01 to 57P05 mean that an operator ended the session. Class 08 covers connection exceptions.
+  // The severity is translated under `lc_messages`, so the codes that end a session are listed too: an operator's action
+  // (57P01 to 57P05), a connection exception (class 08), and a timeout of the transaction.
   return serverError === undefined || serverError.severity === "FATAL" || serverError.severity === "PANIC" ||
-    serverError.code.startsWith("57P") || serverError.code.startsWith("08")
+    /^(?:57P|08|25P0[34])/.test(serverError.code)
 }
 
 /** An unknown schema, table, function, type or column. */
@@ -60,6 +61,7 @@ const HINTS: Readonly<Record<string, string>> = {
   "25006": "the server or the role is read-only. Connect to the primary (after a failover, to the new primary)",
   "53100": "the server's disk is full. Free some space and retry",
   "53300": "the server has no free connection slots. Raise its max_connections or lower maxConnections",
+  "55P03": "another session has locked a table of the store. Look for it in pg_locks",
   "28P01": "check the user name and password",
   "28000": "check the user name and the rules in pg_hba.conf",
   "3D000": "the database does not exist. Create it or correct its name",
@@ -90,6 +92,44 @@ const INVALID_ARGUMENT_CODES = new Set([
   "55000"
 ])
 
+const CHECK_CERTIFICATE =
+  "give the certificate of the server's CA as ssl.ca or sslrootcert, and connect to a host name " +
+  "that the server's certificate lists"
+
+/**
+ * The errors of a connection attempt that only another configuration resolves, with their hints. Each pattern is matched
+ * against the error's code and message, because `pg` gives its own errors no code, and PgBouncer gives all of its errors
+ * the same one.
+ */
+const CONFIGURATION_ERRORS: ReadonlyArray<readonly [pattern: RegExp, hint: string]> = [
+  [
+    /^ERR_SSL_\w*ALERT_(?!INTERNAL)/,
+    "the server rejected the TLS handshake. Check ssl.cert, ssl.key and the TLS version"
+  ],
+  [/^(?:\w*CERT\w*|UNABLE_TO_VERIFY_LEAF_SIGNATURE|INVALID_(?:CA|PURPOSE)|HOSTNAME_MISMATCH) /, CHECK_CERTIFICATE],
+  [/^ERR_O?SSL_/, "check the option ssl, and that the port is that of a PostgreSQL server"],
+  [/does not support SSL/, "enable TLS on the server, or remove ssl and sslmode"],
+  [/^08P01 .*(?:SSL|TLS) required/, "the pooler requires TLS. Set ssl or sslmode"],
+  [/password must be a/, "the server requires a password. Set password, or add it to url"],
+  [/^08P01 .*(?:authentication failed|no such user|login rejected)|SASL: /i, HINTS["28P01"]!],
+  [/^08P01 no such database/, "the pooler does not know the database. Add it there or correct its name"],
+  [/^(?:08P01 unsupported startup parameter|42704|55P02)/, "check the parameter options (or PGOPTIONS)"],
+  [/^55000 /, "the database does not accept connections. Allow them or choose another database"],
+  [/^42501 permission denied for database/, "the role needs CONNECT on the database, and CREATE to create the store"]
+]
+
+const codeAndMessage = (cause: unknown): string =>
+  `${String((Object(cause) as { readonly code?: unknown }).code)} ${formatThrownMessage(cause)}`
+
+const causeOf = (error: unknown): unknown => BackendError.isBackendError(error) ? error.reason.cause : error
+
+/** Returns whether the server or the pooler refused a connection because a limit on their number is reached. */
+export const isTooManyConnections = (error: unknown): boolean =>
+  /^53300 |^08P01 .*(?:no more connections allowed|connections exceeded)/.test(codeAndMessage(causeOf(error)))
+
+export const isWrongPassword = (error: unknown): boolean =>
+  /^28P01 |^(?:28000|08P01) .*authentication failed/.test(codeAndMessage(causeOf(error)))
+
 const toReason = (cause: unknown, operation: PostgresOperation): BackendError.Reason => {
   const serverError = toServerError(cause)
   const text = formatThrownMessage(cause)
@@ -100,16 +140,19 @@ const toReason = (cause: unknown, operation: PostgresOperation): BackendError.Re
     })
   }
   const code = serverError?.code ?? ""
-  const hint = HINTS[code]
+  const misconfiguration = operation === "connect"
+    ? CONFIGURATION_ERRORS.find(([pattern]) => pattern.test(codeAndMessage(cause)))
+    : undefined
+  const hint = misconfiguration?.[1] ?? HINTS[code]
   const message = `PostgreSQL: ${text}${code === "" ? "" : ` (${code})`}${hint === undefined ? "" : `: ${hint}`}`
   if (code === "25006") return new BackendError.ReadOnly({ message, cause })
   if (code === "53100") return new BackendError.DiskFull({ message, cause })
-  if (INVALID_ARGUMENT_CODES.has(code)) return new BackendError.InvalidArgument({ message, cause })
+  if (misconfiguration !== undefined || INVALID_ARGUMENT_CODES.has(code)) {
+    return new BackendError.InvalidArgument({ message, cause })
+  }
   if (code === "XX001" || code === "XX002") return new BackendError.Corrupt({ message, cause })
-  return new BackendError.Unavailable({
-    message: hint === undefined ? `${message}: check the PostgreSQL server log` : message,
-    cause
-  })
+  const advice = serverError === undefined ? "the address, the network and the server" : "the PostgreSQL server log"
+  return new BackendError.Unavailable({ message: hint === undefined ? `${message}: check ${advice}` : message, cause })
 }
 
 /** Converts any thrown value to a `BackendError`. */
@@ -153,6 +196,11 @@ export const conflictError = (): BackendError.BackendError =>
 
 export const invalidArgumentError = (message: string): BackendError.BackendError =>
   new BackendError.BackendError({ reason: new BackendError.InvalidArgument({ message }) })
+
+/** Throws the error for an invalid option. */
+export const rejectOption = (problem: string): never => {
+  throw invalidArgumentError(`PostgresBackend.layer: ${problem}`)
+}
 
 export const multipleDirectoriesError = (): BackendError.BackendError =>
   invalidArgumentError("the transaction reads keys from several directories. Use one transaction per directory")

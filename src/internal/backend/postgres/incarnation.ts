@@ -55,17 +55,6 @@ export class IncarnationTracker {
     if (known !== "") this.timeline.advance()
   }
 
-  /** Verifies a new connection (invariant 1), and closes it if the check fails. */
-  async admit(connection: Connection): Promise<Connection> {
-    try {
-      await this.verify(connection)
-      return connection
-    } catch (cause) {
-      await connection.end()
-      throw cause
-    }
-  }
-
   async #open(connection: Connection, known: string): Promise<string> {
     const s = Literals.identifier(this.#schema)
     const rows: Array<Row> = []

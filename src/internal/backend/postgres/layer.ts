@@ -1,9 +1,7 @@
 /**
  * Builds the PostgreSQL backend for one schema.
  *
- * 1. Each backend layer has its own connections: a read pool, a commit pool with at least one connection, and a LISTEN
- *    connection that is opened for the first watch. A transaction holds a read connection while its body runs. The
- *    pools are separate so that a commit never waits for a transaction body.
+ * 1. Each backend layer has its own connections (`pool.ts`). A transaction holds one while its body runs.
  * 2. All backend layers of a process that use the same store share one local notifier, whatever their connection
  *    settings.
  * 3. When the scope closes, the backend layer aborts reads, waits for in-flight commits, fails all watches and then
@@ -17,32 +15,22 @@ import type { BackendError } from "../../../BackendError.ts"
 import * as Directory from "../shared/directory.ts"
 import { type DriverLog, makeDriverLog } from "../shared/driverLog.ts"
 import { LocalNotifier } from "../shared/localNotifier.ts"
-import { Connection } from "./connection.ts"
+import type { Connection } from "./connection.ts"
+import { Connector } from "./connector.ts"
 import { closedError, incarnationEndedError, toBackendError } from "./errors.ts"
 import { GroupCommitter } from "./groupCommit.ts"
 import { IncarnationTracker } from "./incarnation.ts"
 import { NotificationListener } from "./listener.ts"
 import * as Literals from "./literals.ts"
-import { openStore } from "./openChecks.ts"
+import { openStore, requirePrimary } from "./openChecks.ts"
 import { bytea } from "./parameters.ts"
-import { load, type PgConfig, type PgModule } from "./pgModule.ts"
-import { Pool } from "./pool.ts"
+import { load, type PgModule } from "./pgModule.ts"
+import { ConnectionPool, type Pool } from "./pool.ts"
+import type { PostgresSettings } from "./settings.ts"
 import { SnapshotManager } from "./snapshots.ts"
 import { begin, type PostgresContext } from "./transaction.ts"
 import { WatchRegistry, type WatchRegistryOptions } from "./watches.ts"
 import { SummaryCodec } from "./writeSummary.ts"
-
-export interface PostgresSettings {
-  readonly connection: PgConfig
-  readonly listen: PgConfig
-  readonly schema: string
-  readonly maxConnections: number
-  readonly connectTimeoutMillis: number
-  readonly migrate: boolean
-}
-
-/** The size of the commit pool is `maxConnections` divided by this number. */
-const CONNECTIONS_PER_COMMITTER = 4
 
 /** The local notifiers of this process by store id (invariant 2). The map is created for the first backend layer. */
 let localNotifiers: RcMap.RcMap<string, LocalNotifier> | undefined
@@ -72,27 +60,36 @@ export const getInternals = (backend: Backend["Service"]): PostgresInternals | u
 /** Delay in milliseconds between attempts to open the first connection. */
 const CONNECT_RETRY_DELAY_MILLIS = 100
 
-const prepareOnce = async (pg: PgModule, settings: PostgresSettings): Promise<IncarnationTracker> => {
-  const connection = await Connection.open(pg, settings.connection)
-  try {
-    const storeId = await openStore(connection, settings.schema, settings.migrate)
-    const incarnations = new IncarnationTracker(settings.schema, storeId)
-    await incarnations.verify(connection)
-    return incarnations
-  } finally {
-    await connection.end()
-  }
+type Connect = Connector["connect"]
+
+const prepareOnce = async (connect: Connect, settings: PostgresSettings<unknown>, signal: AbortSignal) => {
+  // Several hosts can be checked at once.
+  const trackers = new Map<Connection, IncarnationTracker>()
+  const connection = await connect(async (candidate) => {
+    const tracker = new IncarnationTracker(
+      settings.schema,
+      await openStore(candidate, settings.schema, settings.migrate)
+    )
+    await tracker.verify(candidate)
+    trackers.set(candidate, tracker)
+  }, signal)
+  await connection.end()
+  return trackers.get(connection)!
 }
 
 /**
  * Opens the first connection, checks or creates the store, and reads its identity. Retries until the connect timeout,
  * because the PostgreSQL server may still be starting.
  */
-const prepare = async (pg: PgModule, settings: PostgresSettings): Promise<IncarnationTracker> => {
+const prepare = async (
+  connect: Connect,
+  settings: PostgresSettings<unknown>,
+  signal: AbortSignal
+): Promise<IncarnationTracker> => {
   const deadline = performance.now() + settings.connectTimeoutMillis
   for (;;) {
     try {
-      return await prepareOnce(pg, settings)
+      return await prepareOnce(connect, settings, signal)
     } catch (cause) {
       const error = toBackendError(cause, "connect")
       if (!error.isRetryable || performance.now() > deadline) throw error
@@ -128,19 +125,22 @@ async (partition, since) => {
 }
 
 const makeResources = (
-  pg: PgModule,
-  settings: PostgresSettings,
+  connect: Connect,
+  connectListener: Connect,
+  settings: PostgresSettings<unknown>,
   incarnations: IncarnationTracker,
   log: DriverLog
 ): LayerResources => {
   const { storeId, versionCache } = incarnations
   const schema = Literals.identifier(settings.schema)
-  const open = async () => incarnations.admit(await Connection.open(pg, settings.connection))
-  const commitPool = new Pool(Math.max(1, Math.floor(settings.maxConnections / CONNECTIONS_PER_COMMITTER)), open)
-  const readPool = new Pool(
-    Math.max(1, settings.maxConnections - 1 - Math.floor(settings.maxConnections / CONNECTIONS_PER_COMMITTER)),
-    open
-  )
+  const pool = new ConnectionPool({
+    maxConnections: settings.maxConnections,
+    schema,
+    open: (signal) => connect((connection) => incarnations.verify(connection), signal),
+    openListener: (signal) => connectListener(requirePrimary, signal),
+    log
+  })
+  const { commits: commitPool, reads: readPool } = pool
   const summaries = new SummaryCodec(storeId)
   const committer = new GroupCommitter({
     pool: commitPool,
@@ -151,15 +151,15 @@ const makeResources = (
     versionCache,
     onCommit: (partition, event) => {
       watches.of(partition)?.record(event)
-      readPool.recordCommit()
+      pool.recordCommit()
     }
   })
   const listener = new NotificationListener(storeId, {
-    open: () => Connection.open(pg, settings.listen),
+    open: () => pool.openListener(),
     execute: (statement) => commitPool.execute([statement]),
     summaries,
     watchesOf: (partition) => watches.of(partition)!,
-    onNotification: () => readPool.recordCommit()
+    onNotification: () => pool.recordCommit()
   })
   const watches: WatchRegistry = new WatchRegistry({
     readChanges: makeChangeReader(readPool, schema, summaries, incarnations),
@@ -190,26 +190,31 @@ const makeResources = (
       context.isClosed = true
       watches.close(closedError())
       readPool.abort(closedError())
-      await Promise.all([readPool.close(), listener.close(), committer.drain()])
-      await commitPool.close()
+      await Promise.all([listener.close(), committer.drain()])
+      await pool.close()
     }
   }
 }
 
 /** Loads `pg`, connects, checks or creates the store, and returns a backend that is valid until the scope closes. */
-export const make = (
-  settings: PostgresSettings,
+export const make = <R>(
+  settings: PostgresSettings<R>,
   importModule: () => Promise<PgModule>
-): Effect.Effect<Backend["Service"], BackendError, Scope.Scope> =>
+): Effect.Effect<Backend["Service"], BackendError, R | Scope.Scope> =>
   Effect.gen(function*() {
     const pg = yield* load(importModule)
     const log = yield* makeDriverLog("PostgresBackend")
+    const options = { pg, timeoutMillis: settings.connectTimeoutMillis, context: yield* Effect.context<R>(), log }
+    const { connect } = new Connector({ ...options, target: settings.connection })
+    const connectListener = settings.listen === undefined
+      ? connect
+      : new Connector({ ...options, target: settings.listen }).connect
     const incarnations = yield* Effect.tryPromise({
-      try: () => prepare(pg, settings),
+      try: (signal) => prepare(connect, settings, signal),
       catch: (cause) => toBackendError(cause, "connect")
     })
     const { context } = yield* Effect.acquireRelease(
-      Effect.sync(() => makeResources(pg, settings, incarnations, log)),
+      Effect.sync(() => makeResources(connect, connectListener, settings, incarnations, log)),
       ({ close }) => Effect.promise(close)
     )
     const { storeId, timeline } = incarnations

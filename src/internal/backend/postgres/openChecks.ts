@@ -6,7 +6,7 @@ import { BackendError, ReadOnly } from "../../../BackendError.ts"
 import { closestNames, formatSuggestion, MAX_CANDIDATES } from "../../diagnostics/closestNames.ts"
 import { FORMAT_VERSION, formatMismatch } from "../shared/format.ts"
 import type { Connection } from "./connection.ts"
-import { invalidArgumentError } from "./errors.ts"
+import { rejectOption } from "./errors.ts"
 import { IS_FENCED_SQL } from "./incarnationFunctions.ts"
 import * as Literals from "./literals.ts"
 import { creationScript, storeExistsSql } from "./schema.ts"
@@ -14,32 +14,33 @@ import { creationScript, storeExistsSql } from "./schema.ts"
 /** PostgreSQL 14, in the format of `server_version_num`. */
 const MIN_SERVER_VERSION = 140_000
 
-const throwInvalidArgument = (message: string): never => {
-  throw invalidArgumentError(`PostgresBackend.layer: ${message}`)
+/** Rejects a standby, and a server that is configured as read-only. */
+export const requirePrimary = async (connection: Connection): Promise<void> => {
+  const [row] = await connection.query(`SELECT pg_is_in_recovery(), ${IS_FENCED_SQL}`)
+  if (!row!.includes("t")) return
+  const problem = row![0] === "t" ? "the server is a read-only standby" : "default_transaction_read_only is on"
+  throw new BackendError({
+    reason: new ReadOnly({ message: `PostgresBackend.layer: ${problem}. Connect to a writable primary` })
+  })
 }
 
 /** Rejects an outdated PostgreSQL server, a standby or a read-only server. Returns whether the schema contains a store. */
 const checkServer = async (connection: Connection, schema: string): Promise<boolean> => {
   const [row] = await connection.query(
-    "SELECT current_setting('server_version_num')::int, current_setting('server_version'), " +
-      `pg_is_in_recovery() OR ${IS_FENCED_SQL}, ${storeExistsSql(schema)}`
+    `SELECT current_setting('server_version_num')::int, current_setting('server_version'), ${storeExistsSql(schema)}`
   )
-  const [versionNumber, version, isReadOnly, exists] = row!
+  const [versionNumber, version, exists] = row!
   if (Number(versionNumber) < MIN_SERVER_VERSION) {
-    return throwInvalidArgument(`the server runs PostgreSQL ${version}, but version 14 or newer is required`)
+    return rejectOption(`the server runs PostgreSQL ${version}, but version 14 or newer is required`)
   }
-  if (isReadOnly === "f") return exists === "t"
-  throw new BackendError({
-    reason: new ReadOnly({
-      message: "PostgresBackend.layer: the server is a standby or read-only. Connect to the primary"
-    })
-  })
+  await requirePrimary(connection)
+  return exists === "t"
 }
 
 const readStoreId = async (connection: Connection, schema: string): Promise<string> => {
   const [row] = await connection.query(`SELECT format, store::text FROM ${Literals.identifier(schema)}.meta`)
   if (row === undefined) {
-    return throwInvalidArgument(
+    return rejectOption(
       `schema ${schema} has a table "meta" that effect-dgen did not create. Choose another schema`
     )
   }
@@ -62,7 +63,7 @@ const closestStores = async (connection: Connection, schema: string): Promise<Re
 export const openStore = async (connection: Connection, schema: string, mayCreate: boolean): Promise<string> => {
   if (!await checkServer(connection, schema)) {
     if (!mayCreate) {
-      return throwInvalidArgument(
+      return rejectOption(
         `there is no store in schema ${schema}, and migrate is false. Correct the schema name, or run the output of ` +
           `npx effect-dgen sql as a role that can create tables${
             formatSuggestion(await closestStores(connection, schema))

@@ -5,6 +5,7 @@
 import * as Effect from "effect/Effect"
 import { BackendError, ClientMissing } from "../../../BackendError.ts"
 import { formatThrownMessage } from "../../diagnostics/formatError.ts"
+import type { Address, Target } from "./target.ts"
 
 export interface PgNotification {
   readonly channel: string
@@ -21,6 +22,8 @@ export interface PgProtocol {
   readonly bind: (message: { readonly values: ReadonlyArray<Buffer | string | null> }) => void
   readonly execute: () => void
   readonly sync: () => void
+  /** Sends the Terminate message and closes the sending side of the socket. */
+  readonly end: () => void
 }
 
 /** A custom query object, which sends itself and receives PostgreSQL's protocol messages. */
@@ -30,24 +33,55 @@ export interface PgSubmittable {
 
 export interface PgClient {
   readonly connect: () => Promise<unknown>
-  readonly query: {
-    (query: string): Promise<unknown>
-    (query: PgSubmittable): unknown
-  }
-  readonly end: () => Promise<void>
+  readonly query: (query: PgSubmittable) => unknown
   readonly on: {
     (event: "error", listener: (error: Error) => void): unknown
     (event: "end", listener: () => void): unknown
     (event: "notification", listener: (message: PgNotification) => void): unknown
   }
   readonly connection: PgProtocol
+  readonly connectionParameters: object
+  readonly processID: number | null
+  password: string | null
 }
 
-/** Connection options for `pg`. This library sets some of them itself. */
-export type PgConfig = Readonly<Record<string, unknown>>
-
 export interface PgModule {
-  readonly Client: new(config: PgConfig) => PgClient
+  readonly Client: new(config: object) => PgClient
+}
+
+/** Time in milliseconds without traffic after which TCP starts to check that the server is reachable. */
+const KEEPALIVE_DELAY_MILLIS = 10_000
+
+/** Creates a client that takes nothing from the environment or from `pg.defaults`, which the application may change. */
+export const makeClient = (
+  pg: PgModule,
+  target: Target<unknown>,
+  address: Address,
+  password: string | undefined
+): PgClient => {
+  const client = new pg.Client({
+    ...address,
+    user: target.user,
+    database: target.database,
+    // `pg` modifies this object.
+    ssl: target.ssl && { ...target.ssl },
+    sslnegotiation: target.sslNegotiation,
+    enableChannelBinding: target.usesChannelBinding,
+    application_name: target.applicationName,
+    keepAlive: true,
+    keepAliveInitialDelayMillis: KEEPALIVE_DELAY_MILLIS
+  })
+  // The constructor replaces every falsy value by a default, so these can only be set afterwards.
+  client.password = password ?? null
+  Object.assign(client.connectionParameters, {
+    options: target.options,
+    replication: undefined,
+    statement_timeout: false,
+    lock_timeout: false,
+    idle_in_transaction_session_timeout: false,
+    query_timeout: false
+  })
+  return client
 }
 
 // A variable instead of a literal specifier, so that this file compiles without the package.

@@ -1,171 +1,337 @@
 /**
- * A connection pool. Connections are opened on demand, and each has one user at a time.
+ * All connections of a backend layer. They are opened on demand, one at a time, and each has one user at a time.
  *
  * Owner: the backend layer.
  *
- * 1. Every acquired connection is released exactly once. A lost connection is never reused.
- * 2. Waiters are served in FIFO order. If opening a connection fails, the first waiter is rejected. If the pool then
- *    has no connections, no release can serve the remaining waiters, so it tries to open another connection.
- * 3. A transaction left open by the previous user is rolled back by the next user's first query, which saves a round
- *    trip. An open snapshot prevents the removal of dead rows and occupies a pooler's session, so an idle connection
- *    is also rolled back after a delay. The delay is short, except for the connection that will be used next.
+ * 1. The layer has at most `maxConnections` sessions, one of which is set aside for the listener. A connection counts
+ *    until the server has closed it or the close has timed out, and a lost commit until it has ended (`sessions.ts`).
+ * 2. Reads and commits share the connections, but each kind leaves some to the other. A commit therefore never waits
+ *    for a transaction body, and blocked commits never prevent a read.
+ * 3. Every acquired connection is released exactly once. A lost connection is never reused.
+ * 4. Waiters of each kind are served in FIFO order, commits first. Every wait has a time limit.
+ * 5. If a connection cannot be opened while others are open, the pool continues with those and tries again later. If
+ *    none is open, all waiters fail. The listener gives way if it has the only connection that the server allows.
+ * 6. If a query times out, every connection that has not responded lately is closed with it, so that connections which
+ *    fall silent together cost one time limit together.
  */
-import type { Connection, Row, Statement } from "./connection.ts"
-import { closedError } from "./errors.ts"
+import { TRANSACTION_LIMIT_MILLIS } from "../../../Backend.ts"
+import type { BackendError } from "../../../BackendError.ts"
+import type { DriverLog } from "../shared/driverLog.ts"
+import { type Connection, QUERY_TIMEOUT_SECONDS, type Row, type Statement } from "./connection.ts"
+import { closedError, ConnectionLost, isTooManyConnections } from "./errors.ts"
+import { IdleConnections } from "./idleConnections.ts"
+import { LostSessions } from "./sessions.ts"
 
-/** Delay in milliseconds before an idle connection's open transaction is rolled back. */
-const ROLLBACK_DELAY_MILLIS = 5
+/** A read is useless after the transaction time limit. The margin lets the server's own limit end it first. */
+const READ_TIMEOUT_SECONDS = TRANSACTION_LIMIT_MILLIS / 1_000 + 3
 
-/** The connection that will be used next is rolled back after this many milliseconds, or this many commits. */
-const NEXT_ROLLBACK_DELAY_MILLIS = 250
-const NEXT_ROLLBACK_COMMITS = 32
+/** A connection is closed along with one that timed out if its last response is this old (invariant 6). */
+const SUSPECT_SECONDS = READ_TIMEOUT_SECONDS / 2
 
-interface IdleConnection {
-  readonly connection: Connection
-  rollbackTimer: NodeJS.Timeout | undefined
-  /** Number of commits since the connection became idle. */
-  commits: number
+const ACQUIRE_TIMEOUT_SECONDS = 30
+
+/** Idle connections are closed after this time, except for a few, so that other processes can have their slots. */
+const IDLE_TIMEOUT_SECONDS = 5
+const MIN_IDLE_CONNECTIONS = 2
+
+/** Time after which the pool tries to grow again (invariant 5). */
+const REGROW_DELAY_SECONDS = 5
+
+/** Each kind of user leaves one in this many connections to the other (invariant 2). */
+const CONNECTIONS_PER_RESERVATION = 4
+
+/** The pool as one kind of user sees it. */
+export interface Pool {
+  readonly acquire: () => Promise<Connection>
+  /** Returns a connection to the pool. `inTransaction` must be true if a transaction may still be open on it. */
+  readonly release: (connection: Connection, inTransaction: boolean) => void
+  /** Runs `run` with a connection. It must leave no transaction open. */
+  readonly use: <A>(run: (connection: Connection) => Promise<A>) => Promise<A>
+  readonly execute: (statements: ReadonlyArray<Statement>) => Promise<ReadonlyArray<Row>>
+  /** Fails the queries in flight, the waiters and all later users with `error`. */
+  readonly abort: (error: Error) => void
+}
+
+export interface PoolOptions {
+  readonly maxConnections: number
+  /** Schema name, quoted as a SQL identifier. */
+  readonly schema: string
+  readonly open: (signal: AbortSignal) => Promise<Connection>
+  readonly openListener: (signal: AbortSignal) => Promise<Connection>
+  readonly log: DriverLog
 }
 
 interface Waiter {
   readonly resolve: (connection: Connection) => void
   readonly reject: (error: unknown) => void
+  readonly deadlineSeconds: number
 }
 
-export class Pool {
-  readonly #maxSize: number
-  readonly #open: () => Promise<Connection>
-  readonly #idle: Array<IdleConnection> = []
-  readonly #all = new Set<Connection>()
-  readonly #waiters: Array<Waiter> = []
-  #count = 0
-  #closed = false
-  #onEmpty: (() => void) | undefined
+/** One kind of user. */
+interface Users {
+  readonly timeoutSeconds: number
+  readonly waiters: Array<Waiter>
+  inUse: number
+  abortError: Error | undefined
+}
 
-  constructor(maxSize: number, open: () => Promise<Connection>) {
-    this.#maxSize = maxSize
-    this.#open = open
+interface Slot {
+  users: Users | undefined
+  /** The connection's number of responses when the pool last saw it change, and the time of that. */
+  responseCount: number
+  respondedSeconds: number
+}
+
+const makeUsers = (timeoutSeconds: number): Users => ({ timeoutSeconds, waiters: [], inUse: 0, abortError: undefined })
+
+export class ConnectionPool {
+  readonly #options: PoolOptions
+  readonly #readers = makeUsers(READ_TIMEOUT_SECONDS)
+  readonly #committers = makeUsers(QUERY_TIMEOUT_SECONDS)
+  readonly reads = this.#poolFor(this.#readers)
+  readonly commits = this.#poolFor(this.#committers)
+  readonly #slots = new Map<Connection, Slot>()
+  readonly #idle = new IdleConnections((connection) => this.#rollBack(connection))
+  readonly #closing = new Set<Promise<void>>()
+  readonly #lost: LostSessions
+  readonly #closed = new AbortController()
+  /** The number of connections that the server is known to allow (invariant 5). */
+  #limit: number
+  #regrowSeconds = 0
+  #opening: Promise<void> | undefined
+  #isCheckingLost = false
+  #listener: Connection | undefined
+  /** Set while the server refuses even the first connection of the pool as one too many. */
+  #refusal: BackendError | undefined
+  /** The pool's clock. It does not advance while the process is paused. */
+  #seconds = 0
+  readonly #timer = setInterval(() => this.#tick(), 1_000).unref()
+
+  constructor(options: PoolOptions) {
+    this.#options = options
+    this.#limit = options.maxConnections - 1
+    this.#lost = new LostSessions(options.schema)
   }
 
-  /** Returns an idle connection, if there is one. */
-  #tryAcquire(): Connection | undefined {
-    for (let idle = this.#idle.pop(); idle !== undefined; idle = this.#idle.pop()) {
-      const { connection, rollbackTimer } = idle
-      clearTimeout(rollbackTimer)
-      if (!connection.isLost) return connection
-    }
-    return undefined
-  }
-
-  acquire(): Promise<Connection> {
-    if (this.#closed) return Promise.reject(closedError())
-    const free = this.#tryAcquire()
-    if (free !== undefined) return Promise.resolve(free)
-    return new Promise((resolve, reject) => {
-      this.#waiters.push({ resolve, reject })
-      this.#grow()
-    })
-  }
-
-  /** Runs `run` with a connection. It must leave no transaction open. */
-  async use<A>(run: (connection: Connection) => Promise<A>): Promise<A> {
-    const connection = await this.acquire()
-    try {
-      return await run(connection)
-    } finally {
-      this.release(connection, false)
-    }
-  }
-
-  execute(statements: ReadonlyArray<Statement>): Promise<ReadonlyArray<Row>> {
-    return this.use((connection) => connection.execute(statements))
-  }
-
-  /** Records a commit in the store, whose dead rows an open snapshot retains (invariant 3). */
   recordCommit(): void {
-    const next = this.#idle.at(-1)
-    if (next !== undefined && ++next.commits === NEXT_ROLLBACK_COMMITS) this.#scheduleRollback(next, 0)
+    this.#idle.recordCommit()
   }
 
-  /** Returns a connection to the pool. `inTransaction` must be true if a transaction may still be open on it. */
-  release(connection: Connection, inTransaction: boolean): void {
-    if (connection.isLost) return
-    if (this.#closed) return this.#discard(connection)
-    connection.needsRollback ||= inTransaction
-    const waiter = this.#waiters.shift()
-    if (waiter !== undefined) return waiter.resolve(connection)
-    const idle: IdleConnection = { connection, rollbackTimer: undefined, commits: 0 }
-    const previous = this.#idle.at(-1)
-    if (previous?.connection.needsRollback === true && !connection.needsRollback) return void this.#idle.unshift(idle)
-    if (previous !== undefined) this.#scheduleRollback(previous, ROLLBACK_DELAY_MILLIS)
-    this.#idle.push(idle)
-    this.#scheduleRollback(idle, NEXT_ROLLBACK_DELAY_MILLIS)
-  }
-
-  #scheduleRollback(idle: IdleConnection, millis: number): void {
-    const { connection } = idle
-    if (!connection.needsRollback) return
-    clearTimeout(idle.rollbackTimer)
-    idle.rollbackTimer = setTimeout(() => {
-      this.#removeIdle(connection)
-      connection.execute([]).then(() => this.release(connection, false), () => this.#discard(connection))
-    }, millis)
-  }
-
-  /** Closes all connections. Connections in use are closed when they are released or lost. */
-  close(): Promise<void> {
-    this.#closed = true
-    for (const { reject } of this.#waiters.splice(0)) reject(closedError())
-    for (const { connection, rollbackTimer } of this.#idle.splice(0)) {
-      clearTimeout(rollbackTimer)
-      this.#discard(connection)
+  /** Opens the listener's connection, after closing its previous one. */
+  async openListener(): Promise<Connection> {
+    const previous = this.#listener
+    this.#listener = undefined
+    if (previous !== undefined) await this.#close(previous)
+    if (this.#refusal !== undefined) throw this.#refusal
+    try {
+      return this.#listener = await this.#options.openListener(this.#closed.signal)
+    } catch (error) {
+      if (isTooManyConnections(error) && this.#slots.size > MIN_IDLE_CONNECTIONS) {
+        this.#reduceLimit(this.#slots.size - 1, error)
+      }
+      throw error
     }
-    return new Promise((resolve) => {
-      this.#onEmpty = resolve
-      if (this.#count === 0) resolve()
+  }
+
+  /** Closes all connections, also those in use. It does not wait for a server that is silent. */
+  async close(): Promise<void> {
+    clearInterval(this.#timer)
+    this.#closed.abort()
+    this.commits.abort(closedError())
+    this.reads.abort(closedError())
+    for (const connection of this.#idle.list()) connection.destroy(closedError())
+    await Promise.all([this.#opening, this.#listener?.end(), this.#lost.close(), ...this.#closing])
+  }
+
+  #poolFor(users: Users): Pool {
+    const acquire = () => this.#acquire(users)
+    const use = async <A>(run: (connection: Connection) => Promise<A>): Promise<A> => {
+      const connection = await acquire()
+      try {
+        return await run(connection)
+      } finally {
+        this.#release(connection, false)
+      }
+    }
+    return {
+      acquire,
+      release: (connection, inTransaction) => this.#release(connection, inTransaction),
+      use,
+      execute: (statements) => use((connection) => connection.execute(statements)),
+      abort: (error) => {
+        users.abortError = error
+        for (const { reject } of users.waiters.splice(0)) reject(error)
+        for (const [connection, slot] of this.#slots) if (slot.users === users) connection.destroy(error)
+      }
+    }
+  }
+
+  #acquire(users: Users): Promise<Connection> {
+    if (users.abortError !== undefined) return Promise.reject(users.abortError)
+    return new Promise((resolve, reject) => {
+      users.waiters.push({ resolve, reject, deadlineSeconds: this.#seconds + ACQUIRE_TIMEOUT_SECONDS })
+      this.#dispatch()
     })
   }
 
-  /** Destroys the connections in use. Their queries fail with `error`. */
-  abort(error: Error): void {
-    for (const connection of Array.from(this.#all)) {
-      if (!this.#idle.some((idle) => idle.connection === connection)) connection.destroy(error)
+  #assign(connection: Connection, users: Users): Connection {
+    this.#slots.get(connection)!.users = users
+    users.inUse++
+    connection.timeoutSeconds = users.timeoutSeconds
+    connection.mayCommit = users === this.#committers
+    return connection
+  }
+
+  #release(connection: Connection, inTransaction: boolean): void {
+    const slot = this.#slots.get(connection)
+    if (slot === undefined) return
+    if (slot.users !== undefined) slot.users.inUse--
+    slot.users = undefined
+    if (this.#slots.size > this.#limit || this.#closed.signal.aborted) return connection.destroy(closedError())
+    connection.needsRollback ||= inTransaction
+    const next = this.#nextUsers()
+    if (next !== undefined) next.waiters.shift()!.resolve(this.#assign(connection, next))
+    else this.#idle.add(connection, this.#readers.inUse + this.#committers.inUse > 0)
+    this.#dispatch()
+  }
+
+  /** Returns the kind of user that gets the next connection (invariants 2 and 4). */
+  #nextUsers(): Users | undefined {
+    const reserved = Math.max(1, Math.floor((this.#limit + 1) / CONNECTIONS_PER_RESERVATION))
+    const maxInUse = Math.max(1, this.#limit - reserved)
+    const committing = this.#committers.inUse + this.#lost.committingCount
+    if (this.#committers.waiters.length > 0 && committing < maxInUse) return this.#committers
+    return this.#readers.waiters.length > 0 && this.#readers.inUse < maxInUse ? this.#readers : undefined
+  }
+
+  /** Gives idle connections to waiters, and opens a connection if that would serve another. */
+  #dispatch(): void {
+    let users = this.#nextUsers()
+    for (; users !== undefined; users = this.#nextUsers()) {
+      const connection = this.#idle.take()
+      if (connection === undefined) break
+      users.waiters.shift()!.resolve(this.#assign(connection, users))
+    }
+    if (this.#opening !== undefined || this.#readers.waiters.length + this.#committers.waiters.length === 0) return
+    const count = this.#slots.size + this.#closing.size + this.#lost.committingCount
+    const size = this.#options.maxConnections - 1
+    const mayRegrow = this.#limit < size && this.#seconds >= this.#regrowSeconds
+    if (count < size && (this.#slots.size === 0 || mayRegrow || (users !== undefined && count < this.#limit))) {
+      this.#opening = this.#options.open(this.#closed.signal).then(
+        (connection) => this.#add(connection),
+        (error) => this.#onOpenFailure(error)
+      )
     }
   }
 
-  #grow(): void {
-    if (this.#count >= this.#maxSize) return
-    this.#count++
-    this.#open().then(
-      (connection) => {
-        this.#all.add(connection)
-        connection.onLost(() => this.#remove(connection))
-        this.release(connection, false)
-      },
-      (error) => {
-        this.#count--
-        this.#waiters.shift()?.reject(error)
-        if (this.#closed && this.#count === 0) this.#onEmpty?.()
-        else if (this.#waiters.length > 0 && this.#count === 0) this.#grow()
-      }
+  #add(connection: Connection): void {
+    this.#opening = this.#refusal = undefined
+    this.#slots.set(connection, { users: undefined, responseCount: 0, respondedSeconds: this.#seconds })
+    this.#limit = Math.max(this.#limit, this.#slots.size + this.#lost.committingCount)
+    connection.onLost((wasBusy) => this.#remove(connection, wasBusy))
+    this.#release(connection, false)
+  }
+
+  /** Invariant 5. */
+  #onOpenFailure(error: BackendError): void {
+    this.#opening = undefined
+    if (this.#slots.size > 0) return this.#reduceLimit(this.#slots.size + this.#lost.committingCount, error)
+    if (isTooManyConnections(error)) {
+      this.#refusal = error
+      this.#warnAboutLimit(error)
+      this.#listener?.destroy(error)
+    }
+    for (const { waiters } of [this.#committers, this.#readers]) {
+      for (const { reject } of waiters.splice(0)) reject(error)
+    }
+  }
+
+  #reduceLimit(limit: number, error: unknown): void {
+    this.#limit = limit
+    this.#regrowSeconds = this.#seconds + REGROW_DELAY_SECONDS
+    if (isTooManyConnections(error)) this.#warnAboutLimit(error)
+    else if (!this.#closed.signal.aborted) {
+      this.#options.log.warn("could not open another connection. Continuing with those that are open", error)
+    }
+    if (this.#slots.size > limit) this.#idle.list()[0]?.destroy(closedError())
+  }
+
+  #warnAboutLimit(error: unknown): void {
+    const { log, maxConnections } = this.#options
+    log.warn(
+      `the server allows fewer connections than maxConnections (${maxConnections}). Continuing with fewer. ` +
+        "Lower maxConnections, or raise the connection limit of the role, database, server or pooler",
+      error
     )
   }
 
-  #discard(connection: Connection): void {
-    connection.end().then(() => this.#remove(connection))
+  #remove(connection: Connection, wasBusy: boolean): void {
+    const { users } = this.#slots.get(connection)!
+    this.#slots.delete(connection)
+    if (users === undefined) this.#idle.remove(connection)
+    else users.inUse--
+    if (wasBusy && connection.mayCommit) this.#lost.addCommitting(connection)
+    else {
+      const closing = this.#close(connection).then(() => {
+        this.#closing.delete(closing)
+        this.#dispatch()
+      })
+      this.#closing.add(closing)
+    }
+    if (connection.hasTimedOut) this.#closeSuspects()
+    this.#checkLost()
+    this.#dispatch()
   }
 
-  #removeIdle(connection: Connection): void {
-    const index = this.#idle.findIndex((idle) => idle.connection === connection)
-    if (index >= 0) clearTimeout(this.#idle.splice(index, 1)[0]!.rollbackTimer)
+  async #close(connection: Connection): Promise<void> {
+    if (!await connection.end()) this.#lost.addUnconfirmed(connection)
   }
 
-  #remove(connection: Connection): void {
-    if (!this.#all.delete(connection)) return
-    this.#count--
-    this.#removeIdle(connection)
-    if (this.#closed) {
-      if (this.#count === 0) this.#onEmpty?.()
-    } else if (this.#waiters.length > 0) this.#grow()
+  /** Invariant 6. */
+  #closeSuspects(): void {
+    const error = new ConnectionLost("the server did not respond on another connection, nor lately on this one")
+    this.#options.log.warn("the server did not respond to a query in time. Replacing the connections that are silent")
+    // No waiter may receive a suspect in the meantime.
+    const suspects = [...this.#slots.keys()].filter((connection) => this.#quietSeconds(connection) >= SUSPECT_SECONDS)
+    for (const connection of suspects) this.#idle.remove(connection)
+    for (const connection of suspects) connection.destroy(error)
+  }
+
+  #quietSeconds(connection: Connection): number {
+    const slot = this.#slots.get(connection)!
+    if (slot.responseCount !== connection.responseCount) {
+      slot.responseCount = connection.responseCount
+      slot.respondedSeconds = this.#seconds
+    }
+    return this.#seconds - slot.respondedSeconds
+  }
+
+  #rollBack(connection: Connection): void {
+    this.#assign(connection, this.#readers).execute([])
+      .then(() => this.#release(connection, false), (error) => connection.destroy(error))
+  }
+
+  #checkLost(): void {
+    if (this.#isCheckingLost || this.#lost.isEmpty) return
+    this.#isCheckingLost = true
+    // After a failure, the next tick tries again.
+    void this.reads.use((connection) => this.#lost.check(connection)).catch(() => {}).then(() => {
+      this.#isCheckingLost = false
+    })
+  }
+
+  #tick(): void {
+    this.#seconds++
+    for (const connection of this.#slots.keys()) this.#quietSeconds(connection)
+    for (const connection of this.#idle.list().slice(0, -MIN_IDLE_CONNECTIONS)) {
+      if (this.#quietSeconds(connection) >= IDLE_TIMEOUT_SECONDS) connection.destroy(closedError())
+    }
+    for (const { waiters } of [this.#committers, this.#readers]) {
+      while (waiters.length > 0 && waiters[0]!.deadlineSeconds < this.#seconds) {
+        waiters.shift()!.reject(new Error(`no connection became free within ${ACQUIRE_TIMEOUT_SECONDS} seconds`))
+      }
+    }
+    this.#checkLost()
+    this.#dispatch()
   }
 }

@@ -1,6 +1,8 @@
 /** The SQL functions that read keys, ranges and recent commits. */
+import { TRANSACTION_LIMIT_MILLIS } from "../../../Backend.ts"
 import { declarations } from "./parameters.ts"
 import { MAX_INDEXED_KEY_BYTES } from "./partitions.ts"
+import { IDLE_TRANSACTION_LIMIT_MILLIS } from "./sessions.ts"
 
 /**
  * Query plans are cached per session and must suit tables of any size, so sequential scans and bitmap scans are
@@ -8,6 +10,9 @@ import { MAX_INDEXED_KEY_BYTES } from "./partitions.ts"
  */
 export const PLANNER_SETTINGS =
   "SET enable_seqscan = off SET enable_bitmapscan = off SET plan_cache_mode = force_generic_plan SET jit = off"
+
+/** A read that waits for a lock ends before the client gives up on it, so that no session is left behind. */
+const READ_SETTINGS = `${PLANNER_SETTINGS} SET lock_timeout = ${TRANSACTION_LIMIT_MILLIS}`
 
 /** A range read that takes longer than this many microseconds reports its duration. */
 export const SLOW_READ_MICROS = 300
@@ -74,7 +79,8 @@ const readRanges = (s: string, direction: 1 | -1, hasLongKeys: boolean): string 
  * keys numbered before ranges. `k` and `v` are hexadecimal, because `pg` cannot receive binary results. If
  * `a_incarnation` is not NULL, as in a snapshot's first read, it is verified, and the row with `i = 0` has the time and
  * version of the partition's newest commit. A slow range read has an additional row without a key, whose value is the
- * duration in microseconds.
+ * duration in microseconds. The first read also limits how long its transaction may stay idle, in a way that works
+ * through a pooler and needs no statement of its own.
  */
 const readFunction = (s: string): string => {
   const keys = "(SELECT unnest(a_keys) k, generate_series(1, key_count) n) q"
@@ -86,12 +92,14 @@ const readFunction = (s: string): string => {
   END IF;`
   return `
 CREATE FUNCTION ${s}.read(a_partition bytea, a_incarnation uuid, ${declarations(READ_SIGNATURE)})
-RETURNS TABLE (i int, k text, v text) LANGUAGE plpgsql STABLE ${PLANNER_SETTINGS} AS $$
+RETURNS TABLE (i int, k text, v text) LANGUAGE plpgsql STABLE ${READ_SETTINGS} AS $$
 DECLARE
   has_long_keys boolean := EXISTS (SELECT FROM ${s}.long_keys);
   key_count int := COALESCE(cardinality(a_keys), 0);
+  idle_limit text;
 BEGIN
   IF ${s}.verify_incarnation(a_incarnation) IS NOT NULL THEN
+    idle_limit := set_config('idle_in_transaction_session_timeout', '${IDLE_TRANSACTION_LIMIT_MILLIS}', true);
     RETURN QUERY SELECT 0, encode(timestamptz_send(g.committed_at), 'hex'), to_hex(g.version) FROM ${s}.conflict_log g
       WHERE g.partition = a_partition ORDER BY g.version DESC LIMIT 1;
   END IF;
@@ -112,7 +120,7 @@ END $$`
  */
 const changesSinceFunction = (s: string): string => `
 CREATE FUNCTION ${s}.changes_since(a_partition bytea, a_since bigint, a_incarnation uuid)
-RETURNS TABLE (version bigint, summary text) LANGUAGE plpgsql STABLE ${PLANNER_SETTINGS} AS $$
+RETURNS TABLE (version bigint, summary text) LANGUAGE plpgsql STABLE ${READ_SETTINGS} AS $$
 BEGIN
   PERFORM ${s}.verify_incarnation(a_incarnation);
   IF EXISTS (SELECT FROM ${s}.conflict_log g WHERE g.partition = a_partition AND g.version = a_since) THEN

@@ -4,31 +4,34 @@
  */
 import * as Effect from "effect/Effect"
 import type { BackendError } from "../../../BackendError.ts"
+import { makeDriverLog } from "../shared/driverLog.ts"
+import { Connector } from "./connector.ts"
 import { toBackendError } from "./errors.ts"
 import * as Literals from "./literals.ts"
-import { importPg, load, type PgConfig } from "./pgModule.ts"
+import { openStore } from "./openChecks.ts"
+import { importPg, load } from "./pgModule.ts"
+import type { PostgresSettings } from "./settings.ts"
 
 const TABLES = ["data", "long_keys", "conflict_log"]
 
 /** Vacuums the store's tables in a schema. */
-export const vacuum = (config: PgConfig, schema: string): Effect.Effect<void, BackendError> =>
-  Effect.flatMap(load(importPg), (pg) =>
-    Effect.acquireUseRelease(
-      Effect.tryPromise({
-        try: async () => {
-          const client = new pg.Client(config)
-          // A connection error also rejects the running query, which reports it.
-          client.on("error", () => {})
-          await client.connect()
-          return client
-        },
-        catch: (cause) => toBackendError(cause, "connect")
-      }),
-      (client) =>
-        Effect.forEach(TABLES, (table) =>
-          Effect.tryPromise({
-            try: () => client.query(`VACUUM ${Literals.identifier(schema)}.${table}`),
-            catch: (cause) => toBackendError(cause, "read")
-          }), { discard: true }),
-      (client) => Effect.promise(() => client.end().catch(() => {}))
-    ))
+export const vacuum = Effect.fnUntraced(function*<R>(
+  { connectTimeoutMillis: timeoutMillis, connection: target, schema }: PostgresSettings<R>
+): Effect.fn.Return<void, BackendError, R> {
+  const pg = yield* load(importPg)
+  const log = yield* makeDriverLog("PostgresBackend")
+  const connector = new Connector({ pg, target, timeoutMillis, context: yield* Effect.context<R>(), log })
+  yield* Effect.tryPromise({
+    try: async (signal) => {
+      const connection = await connector.connect((candidate) => openStore(candidate, schema, false), signal)
+      signal.addEventListener("abort", () => void connection.end())
+      connection.timeoutSeconds = Infinity
+      try {
+        for (const table of TABLES) await connection.query(`VACUUM ${Literals.identifier(schema)}.${table}`)
+      } finally {
+        await connection.end()
+      }
+    },
+    catch: (cause) => toBackendError(cause, "read")
+  })
+})

@@ -15,7 +15,7 @@ import * as FoundationDbBackend from "../../../FoundationDbBackend.ts"
 import * as PostgresBackend from "../../../PostgresBackend.ts"
 import * as SqliteBackend from "../../../SqliteBackend.ts"
 import * as Tenant from "../../../Tenant.ts"
-import { isConnectionUrl, URL_ADVICE } from "../../backend/postgres/url.ts"
+import { parseConnectionUrl, URL_ADVICE } from "../../backend/postgres/url.ts"
 import { closestNames, formatSuggestion } from "../../diagnostics/closestNames.ts"
 import { tryOr } from "../../diagnostics/formatValue.ts"
 import { isPathName } from "../../tenant/layout.ts"
@@ -44,12 +44,12 @@ const parsePostgresStore = (source: string, text: string, mustExist: boolean): E
     return Effect.succeed({ name, kind: "postgres", layer, postgres })
   }
   if (/^\w+:$/.test(text)) return makeSpec(text, {})
-  if (!isConnectionUrl(text)) return failUsage(`${source}: the URL ${URL_ADVICE}`)
-  // `new URL` would reject a Unix socket URL, which has a user but no host.
-  const [address = "", ...query] = text.trimEnd().split("?")
-  const schema = new URLSearchParams(query.join("?")).get("schema") ?? undefined
+  const parameters = parseConnectionUrl(text)
+  if (parameters === undefined) return failUsage(`${source}: the URL ${URL_ADVICE}`)
+  const [address = ""] = text.trimEnd().split("?")
+  const { schema } = parameters
   const name = address.replace(/^(\w+:\/\/[^:/]*):[^/]*@/, "$1@")
-  return makeSpec(schema === undefined ? name : `${name}, schema ${schema}`, { url: text, schema })
+  return makeSpec(schema === undefined ? name : `${name}, schema ${schema}`, { url: text })
 }
 
 /**

@@ -1,0 +1,165 @@
+/**
+ * Opens connections to a target, which may have several hosts.
+ *
+ * Owner: the caller of `connect`, until it returns. Aborting its signal closes whatever it has opened.
+ *
+ * 1. The hosts are tried in order, starting with the one that succeeded last. The next host is tried as soon as the
+ *    previous one has failed, or has not responded for a second. The first connection that passes the caller's check is
+ *    the result, and all others are closed.
+ * 2. A password effect runs once for each connection, before any host is tried. If the server rejects its result, it
+ *    runs once more, because the password may have been replaced in between.
+ * 3. The password effect and each host have the connect timeout, in real time.
+ */
+import * as Cause from "effect/Cause"
+import type * as Context from "effect/Context"
+import * as Effect from "effect/Effect"
+import * as Exit from "effect/Exit"
+import { BackendError, Unavailable } from "../../../BackendError.ts"
+import { formatThrownMessage } from "../../diagnostics/formatError.ts"
+import type { DriverLog } from "../shared/driverLog.ts"
+import { Connection } from "./connection.ts"
+import { closedError, ConnectionLost, isWrongPassword, rejectOption, toBackendError } from "./errors.ts"
+import { makeClient, type PgModule } from "./pgModule.ts"
+import { setUpSession } from "./sessions.ts"
+import { revealSecret } from "./settings.ts"
+import type { Address, PasswordEffect, Target } from "./target.ts"
+
+/** Time in milliseconds after which the next host is tried as well (invariant 1). */
+const NEXT_HOST_DELAY_MILLIS = 1_000
+
+/** Checks the server behind a new connection, and throws if it must not be used. */
+export type ConnectionCheck = (connection: Connection) => Promise<unknown>
+
+export interface ConnectorOptions<R> {
+  readonly pg: PgModule
+  readonly target: Target<R>
+  readonly timeoutMillis: number
+  /** The services of the password effect. */
+  readonly context: Context.Context<R>
+  readonly log: DriverLog
+}
+
+interface HostFailure {
+  readonly address: Address
+  readonly error: BackendError
+}
+
+const unavailable = (message: string, cause?: unknown): BackendError =>
+  new BackendError({ reason: new Unavailable({ message, cause }) })
+
+/**
+ * An error of configuration is reported as such. Otherwise a mix of reasons, such as a standby and a host that is down,
+ * is what a failover looks like, and is retryable.
+ */
+const combineFailures = (failures: ReadonlyArray<HostFailure>): BackendError => {
+  const { error } = failures.find(({ error }) => error.reason._tag === "InvalidArgument") ?? failures[0]!
+  const isFinal = error.reason._tag === "InvalidArgument" ||
+    (!error.isRetryable && failures.every((failure) => failure.error.reason._tag === error.reason._tag))
+  if (failures.length === 1 || isFinal) return error
+  const details = failures.map(({ address, error }) => `${address.host} port ${address.port}: ${error.reason.message}`)
+  return unavailable(`no host is a usable primary. ${details.join(". ")}`, error.reason.cause)
+}
+
+export class Connector<R = never> {
+  readonly #options: ConnectorOptions<R>
+  #preferred: Address
+
+  constructor(options: ConnectorOptions<R>) {
+    this.#options = options
+    this.#preferred = options.target.addresses[0]!
+  }
+
+  /** Returns a connection that has passed `check`. Rejects with a `BackendError`. */
+  readonly connect = async (check: ConnectionCheck, signal: AbortSignal): Promise<Connection> => {
+    const { password } = this.#options.target
+    if (!Effect.isEffect(password)) return this.#tryHosts(password, check, signal)
+    const first = await this.#runPassword(password, signal)
+    try {
+      return await this.#tryHosts(first, check, signal)
+    } catch (error) {
+      if (!isWrongPassword(error)) throw error
+      return this.#tryHosts(await this.#runPassword(password, signal), check, signal)
+    }
+  }
+
+  async #runPassword(password: PasswordEffect<R>, signal: AbortSignal): Promise<string> {
+    const { context, timeoutMillis } = this.#options
+    if (signal.aborted) throw closedError()
+    const fiber = Effect.runForkWith(context)(Effect.scoped(password), { signal })
+    const exit = await new Promise<Exit.Exit<unknown, unknown>>((resolve) => {
+      // The effect may be uninterruptible, so the timer does not wait for it.
+      const timer = setTimeout(() => {
+        resolve(Exit.fail(new Error(`it did not finish within ${timeoutMillis} ms (connectTimeout)`)))
+        fiber.interruptUnsafe()
+      }, timeoutMillis)
+      fiber.addObserver((exit) => {
+        clearTimeout(timer)
+        resolve(exit)
+      })
+    })
+    if (Exit.isFailure(exit)) {
+      const cause = Cause.squash(exit.cause)
+      throw unavailable(`the effect of the option password failed: ${formatThrownMessage(cause)}`, cause)
+    }
+    const value = revealSecret(exit.value)
+    return typeof value === "string" ? value : rejectOption("the effect of password must return a string or a Redacted")
+  }
+
+  /** Invariant 1. */
+  async #tryHosts(password: string | undefined, check: ConnectionCheck, signal: AbortSignal): Promise<Connection> {
+    const { pg, target } = this.#options
+    const addresses = [...new Set([this.#preferred, ...target.addresses])]
+    const candidates = new Set<Connection>()
+    const failures: Array<HostFailure> = []
+    let nextHostTimer: NodeJS.Timeout | undefined
+    let onAbort = () => {}
+    let isSettled = false
+    try {
+      return await new Promise<Connection>((resolve, reject) => {
+        const tryNext = () => {
+          clearTimeout(nextHostTimer)
+          const address = isSettled ? undefined : addresses.shift()
+          if (address === undefined) return
+          const connection = new Connection(makeClient(pg, target, address, password))
+          const timer = nextHostTimer = setTimeout(tryNext, NEXT_HOST_DELAY_MILLIS)
+          candidates.add(connection)
+          this.#open(connection).then(() => clearTimeout(timer)).then(() => check(connection)).then(() => {
+            if (isSettled) return
+            isSettled = true
+            this.#preferred = address
+            candidates.delete(connection)
+            resolve(connection)
+          }, (cause) => {
+            void connection.end()
+            failures.push({ address, error: toBackendError(cause, "connect") })
+            if (failures.length === target.addresses.length) reject(combineFailures(failures))
+            else tryNext()
+          })
+        }
+        onAbort = () => reject(closedError())
+        signal.addEventListener("abort", onAbort)
+        if (signal.aborted) onAbort()
+        else tryNext()
+      })
+    } finally {
+      isSettled = true
+      clearTimeout(nextHostTimer)
+      signal.removeEventListener("abort", onAbort)
+      await Promise.all(Array.from(candidates, (connection) => connection.end()))
+    }
+  }
+
+  async #open(connection: Connection): Promise<void> {
+    const { log, timeoutMillis } = this.#options
+    const timer = setTimeout(
+      () => connection.destroy(new ConnectionLost(`the server did not respond within ${timeoutMillis} ms`)),
+      timeoutMillis
+    )
+    try {
+      await connection.connect()
+      await setUpSession(connection, log)
+    } finally {
+      clearTimeout(timer)
+    }
+  }
+}

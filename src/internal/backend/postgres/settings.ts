@@ -1,0 +1,150 @@
+/** Validates the options of `PostgresBackend`, and converts them to the settings of a backend layer. */
+import * as Duration from "effect/Duration"
+import * as Effect from "effect/Effect"
+import * as Option from "effect/Option"
+import * as Redacted from "effect/Redacted"
+import { mayContainCredentials } from "../../diagnostics/credentials.ts"
+import { findUnknownOption } from "../shared/options.ts"
+import { rejectOption } from "./errors.ts"
+import {
+  environmentParameter,
+  misplacedUrlMessage,
+  override,
+  type PasswordEffect,
+  resolveTarget,
+  type Target,
+  type TargetSource,
+  urlParameters
+} from "./target.ts"
+import type { ConnectionParameters } from "./url.ts"
+
+export interface PostgresSettings<R = never> {
+  readonly connection: Target<R>
+  /** The target of the LISTEN connection, if it is a different one. */
+  readonly listen: Target<R> | undefined
+  readonly schema: string
+  readonly maxConnections: number
+  readonly connectTimeoutMillis: number
+  readonly migrate: boolean
+}
+
+/** Default name of the schema that contains the store. */
+export const DEFAULT_SCHEMA = "effect_dgen"
+
+const DEFAULT_MAX_CONNECTIONS = 10
+const DEFAULT_CONNECT_TIMEOUT_MILLIS = 10_000
+
+/** One connection listens, one reads and one commits. */
+const MIN_CONNECTIONS = 3
+const MAX_CONNECTIONS = 1_000
+
+/** Maximum length of a PostgreSQL identifier, in bytes. */
+const MAX_IDENTIFIER_BYTES = 63
+
+const OPTION_NAMES = [
+  "url",
+  "host",
+  "port",
+  "database",
+  "user",
+  "password",
+  "ssl",
+  "schema",
+  "maxConnections",
+  "connectTimeout",
+  "listen",
+  "migrate"
+] as const
+
+type Options = { readonly [Name in typeof OPTION_NAMES[number]]?: unknown }
+
+/** Returns the problem with a schema name, if there is one. */
+export const validateSchemaName = (schema: unknown): string | undefined =>
+  typeof schema === "string" && mayContainCredentials(schema)
+    ? misplacedUrlMessage("schema")
+    : typeof schema !== "string" || schema === "" || Buffer.byteLength(schema) > MAX_IDENTIFIER_BYTES ||
+        /[\0\\]|\$\w*\$|^pg_/.test(schema)
+    ? `schema must be a name of 1 to ${MAX_IDENTIFIER_BYTES} bytes, with no pg_ prefix, backslashes or dollar quotes ($$). ` +
+      `Received ${JSON.stringify(schema)}`
+    : undefined
+
+const reject = (problem: string | undefined): void => problem === undefined ? undefined : rejectOption(problem)
+
+export const revealSecret = (secret: unknown): unknown => Redacted.isRedacted(secret) ? Redacted.value(secret) : secret
+
+/** An empty string counts as a missing value, as it does in the environment. */
+const textOption = (name: string, value: unknown, expected = "a string"): string | undefined =>
+  value === undefined || (typeof value === "string" && !value.includes("\0"))
+    ? value || undefined
+    : rejectOption(`${name} must be ${expected}`)
+
+/** Returns what the URL and the options beside it set. */
+const toSource = <R>(options: Options): TargetSource<R> => {
+  const { password, port, ssl, url } = options
+  if (ssl !== undefined && typeof ssl !== "boolean" && (typeof ssl !== "object" || ssl === null)) {
+    return rejectOption("ssl must be a boolean or an object with TLS options")
+  }
+  const isEffect = Effect.isEffect(password)
+  const own = Object.entries({
+    host: textOption("host", options.host),
+    port: port === undefined ? undefined : String(port),
+    dbname: textOption("database", options.database),
+    user: textOption("user", options.user),
+    password: isEffect ? undefined : textOption("password", revealSecret(password), "a string, a Redacted or an Effect")
+  }).filter(([, value]) => value !== undefined)
+  return {
+    parameters: { ...(url === undefined ? {} : urlParameters("url", revealSecret(url))), ...Object.fromEntries(own) },
+    password: isEffect ? password as PasswordEffect<R> : undefined,
+    ssl
+  }
+}
+
+/** The listen URL inherits everything that it does not set, except for the address. */
+const toListenTarget = <R>(source: TargetSource<R>, listen: unknown, schema: string): Target<R> => {
+  reject(findUnknownOption(listen, ["url"], "listen"))
+  const parameters = urlParameters("listen.url", revealSecret((listen as Options).url))
+  if ((parameters.schema ?? schema) !== schema) {
+    rejectOption("the parameter schema of listen.url differs from the schema")
+  }
+  if ("connect_timeout" in parameters && parameters.connect_timeout !== source.parameters.connect_timeout) {
+    rejectOption("the parameter connect_timeout of listen.url differs from that of url. Use the option connectTimeout")
+  }
+  const { host: _host, port: _port, ...inherited } = source.parameters
+  return resolveTarget(override({ ...source, parameters: inherited }, { parameters }))
+}
+
+const toConnectTimeoutMillis = (option: unknown, parameters: ConnectionParameters): number => {
+  // In libpq, 0 seconds means no limit. Here every wait has a limit, so 0 selects the default.
+  const seconds = parameters.connect_timeout ?? environmentParameter("connect_timeout") ?? "0"
+  const input = option ?? (seconds === "0" ? DEFAULT_CONNECT_TIMEOUT_MILLIS : 1_000 * Number(seconds) || 0)
+  const millis = Option.map(Duration.fromInput(input as Duration.Input), Duration.toMillis)
+  if (Option.isSome(millis) && millis.value >= 1 && millis.value < 2 ** 31) return millis.value
+  return rejectOption(
+    option === undefined
+      ? "connect_timeout (or PGCONNECT_TIMEOUT) must be a number of seconds"
+      : `connectTimeout must be a duration of 1 ms or more, not ${String(option)}`
+  )
+}
+
+/** Throws a `BackendError` if an option is invalid. */
+export const toSettings = <R>(options: Options): PostgresSettings<R> => {
+  reject(findUnknownOption(options, OPTION_NAMES))
+  const source = toSource<R>(options)
+  const schema = (options.schema ?? source.parameters.schema ?? DEFAULT_SCHEMA) as string
+  reject(validateSchemaName(schema))
+  const maxConnections = (options.maxConnections ?? DEFAULT_MAX_CONNECTIONS) as number
+  if (!Number.isInteger(maxConnections) || maxConnections < MIN_CONNECTIONS || maxConnections > MAX_CONNECTIONS) {
+    rejectOption(
+      `maxConnections must be an integer from ${MIN_CONNECTIONS} to ${MAX_CONNECTIONS}, not ${String(maxConnections)}`
+    )
+  }
+  const migrate = options.migrate ?? true
+  return {
+    connection: resolveTarget(source),
+    listen: options.listen === undefined ? undefined : toListenTarget(source, options.listen, schema),
+    schema,
+    maxConnections,
+    connectTimeoutMillis: toConnectTimeoutMillis(options.connectTimeout, source.parameters),
+    migrate: typeof migrate === "boolean" ? migrate : rejectOption("migrate must be a boolean")
+  }
+}

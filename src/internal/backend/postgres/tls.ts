@@ -1,0 +1,100 @@
+/**
+ * Combines the option `ssl` with the TLS parameters of a connection. `sslmode` means what it means to `pg`, so that the
+ * application's own client can use the same URL: every mode but `disable` and `no-verify` verifies the certificate and
+ * the host name, unless `uselibpqcompat` is true.
+ */
+import { readFileSync } from "node:fs"
+import { type ConnectionOptions, createSecureContext } from "node:tls"
+import { rejectOption } from "./errors.ts"
+import type { ConnectionParameters } from "./url.ts"
+
+export interface TlsSettings {
+  readonly ssl: false | ConnectionOptions
+  readonly sslNegotiation: string
+  readonly usesChannelBinding: boolean
+}
+
+/** The parameters that name a file, and the TLS option that receives its contents. */
+const FILES = { sslrootcert: "ca", sslcert: "cert", sslkey: "key" } as const
+
+export const TLS_PARAMETERS = ["sslmode", "ssl", "sslnegotiation", "sslpassword", ...Object.keys(FILES)]
+
+/** The `sslmode` for each value of the parameter `ssl`. */
+const MODES: ConnectionParameters = {
+  true: "verify-full",
+  1: "verify-full",
+  false: "disable",
+  0: "disable",
+  "no-verify": "no-verify"
+}
+
+const errorCode = (cause: unknown): string => String((Object(cause) as { readonly code?: unknown }).code)
+
+const readFiles = (parameters: ConnectionParameters): ConnectionOptions => {
+  const options: ConnectionOptions = parameters.sslpassword === undefined ? {} : { passphrase: parameters.sslpassword }
+  for (const [name, option] of Object.entries(FILES)) {
+    const path = parameters[name]
+    if (path === undefined || (name === "sslrootcert" && path === "system")) continue
+    try {
+      options[option] = readFileSync(path, "utf8")
+    } catch (cause) {
+      rejectOption(`the file of ${name} cannot be read (${errorCode(cause)}). Check its path and permissions`)
+    }
+  }
+  return options
+}
+
+/** Returns the checks that a mode omits. */
+const relaxations = (mode: string | undefined, isLibpq: boolean, hasCa: boolean): ConnectionOptions => {
+  if (mode === "no-verify") {
+    if (hasCa) rejectOption("ssl.ca and sslrootcert have no effect with sslmode=no-verify. Use sslmode=verify-full")
+    return { rejectUnauthorized: false }
+  }
+  if (!isLibpq || mode === undefined || mode === "verify-full") return {}
+  if (hasCa) return { checkServerIdentity: () => undefined }
+  return mode === "verify-ca"
+    ? rejectOption("sslmode=verify-ca needs sslrootcert or ssl.ca")
+    : { rejectUnauthorized: false }
+}
+
+const resolveOptions = (parameters: ConnectionParameters, ssl: boolean | object | undefined): TlsSettings["ssl"] => {
+  const mode = parameters.sslmode ?? MODES[parameters.ssl ?? ""]
+  if (parameters.ssl !== undefined && (MODES[parameters.ssl] === "disable") !== (mode === "disable")) {
+    rejectOption("the parameters ssl and sslmode contradict each other. Remove one of them")
+  }
+  if (ssl !== undefined && mode !== undefined && (ssl === false) !== (mode === "disable")) {
+    rejectOption(`the option ssl contradicts sslmode=${mode}. Remove one of them`)
+  }
+  const file = Object.keys(FILES).find((name) => name in parameters)
+  const request = parameters.sslnegotiation === "direct" ? "sslnegotiation" : file
+  if (ssl === false || mode === "disable") {
+    return request !== undefined &&
+      rejectOption(`${request} needs TLS, which ssl or sslmode disables. Remove one of them`)
+  }
+  if (ssl === undefined && mode === undefined && request === undefined) return false
+  const own: ConnectionOptions = typeof ssl === "object" ? ssl : {}
+  if (own.rejectUnauthorized === false && /^verify-/.test(parameters.sslmode ?? "")) {
+    rejectOption(`ssl.rejectUnauthorized contradicts sslmode=${mode}. Remove one of them`)
+  }
+  // `pg` makes `key` non-enumerable in an object that the application has also passed to its own client.
+  const given = Object.entries({ ...own, key: own.key }).filter(([, value]) => value !== undefined)
+  const options = { ...readFiles(parameters), ...Object.fromEntries(given) }
+  return { ...relaxations(mode, parameters.uselibpqcompat === "true", options.ca !== undefined), ...options }
+}
+
+/** Throws a `BackendError` if the settings contradict each other, or a certificate or key cannot be used. */
+export const resolveTls = (parameters: ConnectionParameters, option: boolean | object | undefined): TlsSettings => {
+  const ssl = resolveOptions(parameters, option)
+  try {
+    if (ssl !== false) createSecureContext(ssl)
+  } catch (cause) {
+    rejectOption(
+      `ssl is invalid (${errorCode(cause)}). Certificates and keys must be PEM text, with the right passphrase`
+    )
+  }
+  return {
+    ssl,
+    sslNegotiation: parameters.sslnegotiation ?? "postgres",
+    usesChannelBinding: ssl !== false && parameters.channel_binding === "prefer"
+  }
+}
