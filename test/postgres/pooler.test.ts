@@ -3,29 +3,21 @@
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Fiber, Layer } from "effect"
 import { PostgresBackend, Tenant, Transaction } from "effect-dgen"
-import { spawn, spawnSync } from "node:child_process"
-import * as fs from "node:fs"
-import * as path from "node:path"
-import { Client } from "pg"
 import { withoutFallbackTimers } from "../support/fallbackTimers.ts"
 import { temporaryFolder } from "../support/temporary.ts"
+import { isPgBouncerInstalled, startPgBouncer } from "./pgBouncer.ts"
 import { freshSchema, server } from "./support.ts"
 import { assertSurvivesFaults } from "./survives.ts"
-import { asUser, freePort } from "./throwawayServer.ts"
+import { freePort } from "./throwawayServer.ts"
 
-const isInstalled = spawnSync("pgbouncer", ["--version"]).status === 0
-const skipNote = isInstalled ? "" : " (pgbouncer is not installed)"
+const skipNote = isPgBouncerInstalled ? "" : " (pgbouncer is not installed)"
 
 /** Number of PgBouncer's server connections. It is lower than the number of connections that a layer opens. */
 const POOL_SIZE = 4
 
-const startPooler = async () => {
-  const folder = temporaryFolder()
-  fs.chmodSync(folder, 0o755)
-  const port = await freePort()
-  const file = path.join(folder, "pgbouncer.ini")
-  fs.writeFileSync(
-    file,
+const pooler = Effect.flatMap(Effect.promise(freePort), (port) =>
+  startPgBouncer(
+    temporaryFolder(),
     [
       "[databases]",
       `postgres = host=127.0.0.1 port=${server.port} user=postgres`,
@@ -37,40 +29,12 @@ const startPooler = async () => {
       "pool_mode = transaction",
       `default_pool_size = ${POOL_SIZE}`,
       ""
-    ].join("\n")
-  )
-  const url = server.url.replace(String(server.port), String(port))
-  const start = async () => {
-    const child = spawn("pgbouncer", [file], { stdio: "ignore", ...asUser })
-    for (;;) {
-      const client = new Client({ connectionString: url })
-      client.on("error", () => {})
-      const isReady = await client.connect().then(() => client.query("SELECT 1")).then(() => true, () => false)
-      await client.end().catch(() => {})
-      if (isReady) return child
-      await new Promise((resolve) => setTimeout(resolve, 20))
-    }
-  }
-  let child = await start()
-  const kill = () =>
-    new Promise<void>((resolve) => {
-      child.once("exit", () => resolve())
-      child.kill("SIGKILL")
-    })
-  return {
-    url,
-    kill,
-    restart: async () => {
-      await kill()
-      child = await start()
-    }
-  }
-}
-
-const pooler = Effect.acquireRelease(Effect.promise(startPooler), ({ kill }) => Effect.promise(kill))
+    ].join("\n"),
+    server.url.replace(String(server.port), String(port))
+  ))
 
 describe(`PostgresBackend through a pooler in transaction mode${skipNote}`, () => {
-  const live = isInstalled ? it.live : it.live.skip
+  const live = isPgBouncerInstalled ? it.live : it.live.skip
   live(
     "no message is lost or duplicated when the pooler is killed and restarted",
     () =>
@@ -78,7 +42,7 @@ describe(`PostgresBackend through a pooler in transaction mode${skipNote}`, () =
         assertSurvivesFaults(
           { url, schema: freshSchema() },
           400,
-          [Effect.promise(restart), Effect.promise(restart)]
+          [restart, restart]
         ))),
     120_000
   )
