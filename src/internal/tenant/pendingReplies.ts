@@ -40,7 +40,7 @@ import { signalKey } from "../transaction/watch.ts"
 import { type WatchLoop, withWatchLoop } from "../transaction/watchLoop.ts"
 import { processPrefix } from "./layout.ts"
 
-/** Maximum number of rows that one transaction reads or deletes. An entry has fewer chunks than this. */
+/** Maximum number of rows that one transaction reads. An entry has fewer chunks than this. */
 const PAGE_ROWS = 1_000
 
 /** Time for which delivered entries are collected before one commit deletes them. */
@@ -111,13 +111,16 @@ export class PendingReplies {
   readonly #instance: Uint8Array
   readonly #hasWaiters = Latch.makeUnsafe(false)
   readonly #needsTrim = Latch.makeUnsafe(false)
-  /** The keys of the rows that were read and are not deleted yet (invariant 3). */
-  readonly #readKeys: Array<Uint8Array> = []
+  /** The last key that was read, or the log's prefix. */
+  #cursor: Uint8Array
+  /** The key up to which the log is deleted. A deletion from the log's prefix would scan the dead rows again. */
+  #trimmedUntil: Uint8Array
   #nextId = 1
 
   private constructor(target: TransactionTarget, instance: Uint8Array) {
     this.#target = target
     this.#instance = instance
+    this.#cursor = this.#trimmedUntil = replyLogKeys(target.prefix, instance).log
   }
 
   static make(target: TransactionTarget, instance: Uint8Array): Effect.Effect<PendingReplies, never, Scope.Scope> {
@@ -172,14 +175,14 @@ export class PendingReplies {
   /** Delivers the new entries of the log and waits for the next notification (invariants 2, 4). */
   #read(loop: WatchLoop) {
     const { log, watchKey } = replyLogKeys(this.#target.prefix, this.#instance)
-    let cursor = log
     const read = withAttempt((tx) => {
       loop.watch(tx, watchKey)
-      return readAfter(tx, log, cursor, PAGE_ROWS)
+      return readAfter(tx, log, this.#cursor, PAGE_ROWS)
     })
     const deliver = Effect.map(transact(this.#target, read), (rows) => {
       if (rows === undefined || rows.length === PAGE_ROWS) loop.wake()
-      cursor = rows === undefined ? log : this.#deliver(rows) ?? cursor
+      if (rows === undefined) this.#cursor = this.#trimmedUntil = log
+      else this.#cursor = this.#deliver(rows) ?? this.#cursor
     })
     return Effect.andThen(this.#hasWaiters.await, loop.iterate(deliver))
   }
@@ -191,7 +194,6 @@ export class PendingReplies {
   #deliver(rows: ReadonlyArray<KeyValue>): Uint8Array | undefined {
     const entries = Chunks.assemble(rows, rows.length < PAGE_ROWS)
     for (const entry of entries) {
-      this.#readKeys.push(...entry.keys)
       for (const [reply, ids] of decodeEntry(entry)) for (const id of ids) this.resolve(id, Exit.succeed(reply))
     }
     if (entries.length > 0) this.#needsTrim.openUnsafe()
@@ -199,15 +201,15 @@ export class PendingReplies {
   }
 
   get #trim() {
-    const deletePages = Effect.gen({ self: this }, function*() {
-      do {
-        const keys = this.#readKeys.slice(0, PAGE_ROWS)
-        if (keys.length === 0) return
-        yield* transact(this.#target, withAttempt((tx) => Effect.sync(() => keys.forEach((key) => tx.clear(key)))))
-        this.#readKeys.splice(0, keys.length)
-      } while (this.#readKeys.length >= PAGE_ROWS)
-      if (this.#readKeys.length > 0) this.#needsTrim.openUnsafe()
-    })
-    return Effect.delay(deletePages, TRIM_DELAY_MILLIS)
+    const clear = withAttempt((tx) =>
+      Effect.sync(() => {
+        const [begin, end] = [this.#trimmedUntil, Bytes.keyAfter(this.#cursor)]
+        tx.clearRange(begin, end)
+        tx.onCommit.push(() => {
+          if (this.#trimmedUntil === begin) this.#trimmedUntil = end
+        })
+      })
+    )
+    return Effect.delay(transact(this.#target, clear), TRIM_DELAY_MILLIS)
   }
 }
