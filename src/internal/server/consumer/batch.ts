@@ -40,7 +40,7 @@ import type { ServerHeader } from "../storage/header.ts"
 import { acceptTimerMessage, fireDueTimers } from "../timers/fire.ts"
 import { type BatchResult, type ConsumerState, millisUntilNextTimer } from "./consumerState.ts"
 import { awaitOrBreakLock } from "./lockWait.ts"
-import { isAlarmDue, tryClearReadyMarker } from "./readyMarker.ts"
+import { readAlarmMillis, tryClearReadyMarker } from "./readyMarker.ts"
 import { decodeItem, nextPauseMillis } from "./undecodable.ts"
 
 /**
@@ -91,10 +91,12 @@ const runBatch = Effect.fnUntracedEager(function*(
   const isEmpty = head.items.length === 0
   server.hasBacklog = header?.lock !== undefined || !isEmpty
   const isLockedOrEmpty = header?.lock !== undefined || isEmpty
-  if (isTimerCheckDue && !isLockedOrEmpty && server.isHosted && !(yield* isAlarmDue(server, tx, true))) {
-    // A hosted server's alarm covers all its timers, and was read together with the queue.
+  const needsTimerCheck = isTimerCheckDue || isLockedOrEmpty
+  // A hosted server's alarm covers all its timers, and was read together with the queue.
+  const alarmMillis = needsTimerCheck && server.isHosted ? yield* readAlarmMillis(server, tx, true) : 0
+  if (alarmMillis === Infinity || alarmMillis > tx.timeMillis && !isLockedOrEmpty) {
     consumer.timers = { dueMillis: Infinity, checkedMillis: tx.timeMillis }
-  } else if (isTimerCheckDue || isLockedOrEmpty) {
+  } else if (needsTimerCheck) {
     const { processedCount, dueMillis, keysDueMillis } = yield* fireDueTimers(
       server,
       tx,

@@ -7,9 +7,9 @@ import { decodeAlarm } from "../storage/alarmIndex.ts"
 import { clearReady } from "../storage/readyIndex.ts"
 import type { ConsumerState } from "./consumerState.ts"
 
-/** Returns whether a hosted server has a due timer or an expired idempotency record. */
-export const isAlarmDue = ({ keys }: ServerInstance, tx: Attempt, snapshot = false): Effect.Effect<boolean> =>
-  Effect.mapEager(tx.get(keys.alarm, snapshot), (alarm) => (decodeAlarm(alarm) ?? Infinity) <= tx.timeMillis)
+/** Returns the time of a hosted server's next timer or idempotency record expiry, or `Infinity`. */
+export const readAlarmMillis = ({ keys }: ServerInstance, tx: Attempt, snapshot = false): Effect.Effect<number> =>
+  Effect.mapEager(tx.get(keys.alarm, snapshot), (alarm) => decodeAlarm(alarm) ?? Infinity)
 
 /**
  * Clears the ready marker and the queue counters of a hosted server whose queue is empty after `last`, the batch's last
@@ -30,10 +30,10 @@ export const tryClearReadyMarker = (
     tx.clear(keys.pop)
     return true
   }
-  return Effect.flatMapEager(isAlarmDue(server, tx), (isDue) => {
+  return Effect.flatMapEager(readAlarmMillis(server, tx), (alarmMillis) => {
     // While the alarm is due, the ready marker must stay, so that a later turn fires the timers. A concurrent change of
     // the alarm conflicts with this read.
-    if (isDue) return Effect.succeed(false)
+    if (alarmMillis <= tx.timeMillis) return Effect.succeed(false)
     // A turn that finds neither messages nor a marker writes nothing.
     return last === undefined
       ? Effect.mapEager(tx.get(keys.ref.readyKey), (marker) => marker === undefined || clear())

@@ -29,6 +29,9 @@ export interface HostConfig {
  */
 const KEEP_MARKER_MILLIS = 1_000
 
+/** That time is rounded down to a multiple of this, so that the turns that clear markers share round trips. */
+const KEEP_STEP_MILLIS = 250
+
 type ActivationStatus = "queued" | "running" | "suspended" | "idle"
 
 /** The host's record of a server that has work on this host or whose state is cached here. */
@@ -94,7 +97,7 @@ export const makeResident = (config: HostConfig, host: HostServices, tuid: Tuple
 /** Records a notification from another process, at the given monotonic time. */
 export const recordRemoteWork = (activation: Activation, nowMillis: number): void => {
   const isBusy = nowMillis - activation.remoteWorkMillis < KEEP_MARKER_MILLIS
-  if (isBusy) activation.keepMarkerUntilMillis = nowMillis + KEEP_MARKER_MILLIS
+  if (isBusy) activation.keepMarkerUntilMillis = nowMillis - nowMillis % KEEP_STEP_MILLIS + KEEP_MARKER_MILLIS
   activation.remoteWorkMillis = nowMillis
 }
 
