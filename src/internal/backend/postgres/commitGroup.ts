@@ -33,12 +33,17 @@ export interface CommitInput {
   readonly watchedKeys?: ReadonlyArray<string> | undefined
 }
 
-/** A set of keys, stored as sorted, disjoint ranges of latin1 strings. */
-class RangeSet {
+/** A set of keys, as latin1 strings. Single keys are sorted into the disjoint ranges only when a range is compared. */
+class KeySet {
+  readonly #unsorted = new Set<string>()
   readonly #begins: Array<string> = []
   readonly #ends: Array<string> = []
 
-  add(begin: string, end: string): void {
+  add(key: string): void {
+    this.#unsorted.add(key)
+  }
+
+  addRange(begin: string, end: string): void {
     const from = Bytes.lowerBound(this.#ends, begin)
     let to = from
     for (; to < this.#begins.length && this.#begins[to]! <= end; to++) {
@@ -50,11 +55,14 @@ class RangeSet {
   }
 
   has(key: string): boolean {
+    if (this.#unsorted.has(key)) return true
     const index = this.#firstEndingAfter(key)
     return index < this.#begins.length && this.#begins[index]! <= key
   }
 
   overlaps({ begin, end }: KeyRange): boolean {
+    for (const key of this.#unsorted) this.addRange(key, `${key}\0`)
+    this.#unsorted.clear()
     const index = this.#firstEndingAfter(Bytes.toLatin1(begin))
     return index < this.#begins.length && this.#begins[index]! < Bytes.toLatin1(end)
   }
@@ -67,9 +75,9 @@ class RangeSet {
 
 /** The writes of the requests that are already in a group. */
 class GroupWrites {
-  readonly #keys = new RangeSet()
-  readonly #cleared = new RangeSet()
-  readonly #watched = new RangeSet()
+  readonly #keys = new KeySet()
+  readonly #cleared = new KeySet()
+  readonly #watched = new KeySet()
   /** The operand length of each key with an atomic add. */
   readonly #adds = new Map<string, number>()
 
@@ -90,13 +98,13 @@ class GroupWrites {
   }
 
   append({ rwSet: { clears, points, versionstampedKeys }, watchedKeys = [] }: CommitInput, minStamp: string): void {
-    for (const key of watchedKeys) this.#watched.add(key, `${key}\0`)
+    for (const key of watchedKeys) this.#watched.add(key)
     for (const [key, point] of points) {
-      this.#keys.add(key, `${key}\0`)
+      this.#keys.add(key)
       if (point.op === "add") this.#adds.set(key, point.operand.length)
     }
-    for (const mutation of versionstampedKeys) this.#keys.add(...versionstampedKeyRange(mutation, minStamp))
-    for (const { begin, end } of clears) this.#cleared.add(Bytes.toLatin1(begin), Bytes.toLatin1(end))
+    for (const mutation of versionstampedKeys) this.#keys.addRange(...versionstampedKeyRange(mutation, minStamp))
+    for (const { begin, end } of clears) this.#cleared.addRange(Bytes.toLatin1(begin), Bytes.toLatin1(end))
   }
 }
 

@@ -200,7 +200,10 @@ export class NotificationListener {
     this.#options.onNotification()
     const watches = this.#options.watchesOf(subscription.partition)
     const [, body, previous, version, text, signature] = COMMIT_PAYLOAD.exec(payload) ?? []
-    if (body === undefined || signature !== sign(this.#storeId, body)) return watches.poll()
+    if (body === undefined) return watches.poll()
+    // The backend layer's own commits are usually recorded before their notifications arrive.
+    if (watches.hasRecorded(BigInt(previous!), BigInt(version!))) return
+    if (signature !== sign(this.#storeId, body)) return watches.poll()
     const summary = this.#options.summaries.decode(text!)
     watches.recordNotification({ previousVersion: BigInt(previous!), version: BigInt(version!), summary })
   }

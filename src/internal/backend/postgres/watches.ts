@@ -71,6 +71,7 @@ export class PartitionWatches {
   /** The reported commits above `#retainedAbove`, keyed by their previous version. */
   readonly #recent = new Map<bigint, CommitEvent>()
   #retainedAbove = 0n
+  #newestReported = 0n
   #position = 0n
   /** Whether there may be commits above `#position` that only a poll will report. */
   #needsPoll = true
@@ -115,10 +116,15 @@ export class PartitionWatches {
     if (this.#needsPoll && this.#options.isListening(this.#partition)) this.poll()
   }
 
+  hasRecorded(previousVersion: bigint, version: bigint): boolean {
+    return this.#recent.get(previousVersion)?.version === version
+  }
+
   /** Records a commit and fires the watches on its keys. */
   record(event: CommitEvent): void {
     const { previousVersion, summary, version } = event
-    if (this.#recent.get(previousVersion)?.version === version) return
+    if (this.hasRecorded(previousVersion, version)) return
+    if (version > this.#newestReported) this.#newestReported = version
     this.#recent.set(previousVersion, event)
     this.#advance(this.#position)
     if (this.#recent.size > MAX_RECENT_COMMITS) {
@@ -188,7 +194,7 @@ export class PartitionWatches {
 
   /** Invariant 3. */
   #mayHaveChanged(watch: ArmedWatch): boolean {
-    for (const { summary, version } of this.#recent.values()) {
+    for (const { summary, version } of watch.baseVersion < this.#newestReported ? this.#recent.values() : []) {
       if (version > watch.baseVersion && includes(summary, watch)) return true
     }
     return watch.baseVersion < this.#retainedAbove
