@@ -34,12 +34,19 @@ const isTimeInput = (input: unknown): boolean => {
   return isNumber(Reflect.get(input, "year")) && hasOnly({ ...input, weekDay: undefined }, PARTS)
 }
 
+/** The latest duration string and its value. Calls usually repeat one timeout, and parsing it is slow. */
+let lastParsed = { input: "", millis: Number.NaN }
+
 /** Converts a duration to milliseconds, which can be negative or infinite. Returns `NaN` for invalid input. */
-export const durationToMillis = (input: unknown): number =>
-  tryOr(
+export const durationToMillis = (input: unknown): number => {
+  if (input === lastParsed.input) return lastParsed.millis
+  const millis = tryOr(
     () => isDurationInput(input) ? Duration.toMillis(Duration.fromInputUnsafe(input as Duration.Input)) : Number.NaN,
     Number.NaN
   )
+  if (typeof input === "string") lastParsed = { input, millis }
+  return millis
+}
 
 /** Converts a time to epoch milliseconds. Returns `NaN` for invalid input. */
 export const timeToMillis = (input: unknown): number =>

@@ -21,7 +21,7 @@ export interface LocalHost {
   readonly wakeAt: (alarmMillis: number) => void
   /** Runs a call inline. Returns `undefined` if the server is placed on another host. */
   readonly call: (
-    tuid: Tuple.Tuple,
+    server: { readonly tuid: Tuple.Tuple; readonly packed: Uint8Array; readonly hash: number },
     tag: string,
     payload: unknown,
     timeoutMillis: number,

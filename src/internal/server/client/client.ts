@@ -240,13 +240,13 @@ export const make = (target: ClientTarget, call: Client["call"]): Client => {
  * host, calls are passed to that host instead, which may run them inline.
  */
 export const makeQueuedClient = (target: ClientTarget): Client => {
-  const { definition, keys: { tuid }, tenant } = target
+  const { definition, keys, tenant } = target
   const hosts = definition.hosted ? Context.get(tenant.services, CurrentLocalHosts) : undefined
   return make(
     target,
     (tag, payload, timeoutMillis, key) =>
       Effect.suspend(() =>
-        hosts?.get(definition.name)?.call(tuid, tag, payload, timeoutMillis, key) ??
+        hosts?.get(definition.name)?.call(keys.ref, tag, payload, timeoutMillis, key) ??
           withCancellation(
             runCall(target, queuedCall, checkMessage(target, ["call"], "call", tag, payload, key)),
             timeoutSignal(target, tag, timeoutMillis)

@@ -112,9 +112,11 @@ export class ActivationTable {
     this.#idle.delete(activation.id)
     this.#idle.set(activation.id, activation)
     this.#hasIdle.openUnsafe()
+    // Iteration steps over the map's deleted entries, so it starts only if there is something to passivate.
+    if (this.#idle.size <= this.#config.options.maxResident) return
     for (const oldest of this.#idle.values()) {
-      if (this.#idle.size <= this.#config.options.maxResident) break
       if (!isInUse(oldest)) this.#passivate(oldest)
+      if (this.#idle.size <= this.#config.options.maxResident) break
     }
   }
 
@@ -129,8 +131,7 @@ export class ActivationTable {
    * Returns the server's instance for a direct message, activating it if necessary. The activation is not passivated
    * until `release` is called.
    */
-  pin(tuid: Tuple.Tuple): { readonly server: ServerInstance; readonly release: () => void } {
-    const packed = Tuple.pack(tuid)
+  pin(tuid: Tuple.Tuple, packed = Tuple.pack(tuid)): { readonly server: ServerInstance; readonly release: () => void } {
     const id = Bytes.toLatin1(packed)
     let activation = this.#byId.get(id)
     if (activation === undefined) {

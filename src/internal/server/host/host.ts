@@ -47,7 +47,7 @@ import type { TurnError } from "../consumer/supervisor.ts"
 import type { Behaviour } from "../definition/model.ts"
 import { type HostServices, signalShutdown, stop } from "../dispatch/instance.ts"
 import { validateTuid } from "../storage/layout.ts"
-import { getIndexKeys, hash } from "../storage/readyIndex.ts"
+import { getIndexKeys } from "../storage/readyIndex.ts"
 import {
   type Activation,
   type HostConfig,
@@ -118,10 +118,10 @@ export class Host implements LocalHost {
 
   // --- Notifications ---
 
-  readonly call: LocalHost["call"] = (tuid, tag, payload, timeoutMillis, idempotencyKey) => {
-    if (!this.isPreferred(hash(Tuple.pack(tuid)))) return undefined
+  readonly call: LocalHost["call"] = (ref, tag, payload, timeoutMillis, idempotencyKey) => {
+    if (!this.isPreferred(ref.hash)) return undefined
     return withFinalizer((addFinalizer) => {
-      const { release, server } = this.pin(tuid)
+      const { release, server } = this.#activations.pin(ref.tuid, ref.packed)
       addFinalizer(() => void release())
       return ServerHandle.makeCall(server)(tag, payload, timeoutMillis, idempotencyKey)
     })

@@ -107,7 +107,7 @@ export class ServerRef {
   }
 
   get packed(): Uint8Array {
-    return this.#packed ??= Tuple.pack(this.tuid)
+    return this.#packed ??= Bytes.intern(Tuple.pack(this.tuid))
   }
 
   /** The hash of the packed tuid, which determines the server's shard and its host. */
