@@ -179,6 +179,7 @@ export const consume = (
     if (problem !== undefined) return failInvalidArgument(tx, problem, ".consume")
     return Effect.flatMap(Queue.peek(tx, keys, limit), (items) => {
       Queue.take(tx, keys, items)
+      for (const { message } of items) keys.onRemove(tx, message)
       const consumed = items.map(({ attempts, message, stamp }): Item => ({
         id: formatStamp(stamp),
         attempts,

@@ -590,8 +590,9 @@ export const versions = <S extends ProtocolTypes.PureSchema>(schema: S): StateVe
  * - `hosted`: if `true`, the servers are virtual actors. The first message creates a server, and any process that
  *   provides `layerHost` runs it when it has work (see the second example). Default: `false`.
  * - `maxTimers`: maximum number of timers per server. Default and maximum: 100,000.
- * - `maxQueueLength`: maximum number of queued messages per server. Sending more fails with `QueueFull`. It also
- *   limits the inline calls, and separately the out-of-band messages, that wait in one process. Default: no limit.
+ * - `maxQueueLength`: maximum number of queued messages per server. Sending more fails with `QueueFull`. Messages
+ *   that wait in the sender's process count too. Priority and info messages are rejected only if that many of them are
+ *   waiting. Default: no limit.
  * - `idempotencyRetention`: how long the result of a message with an idempotency key is retained after its reply.
  *   Default: 24 hours.
  * - `maxIdempotencyKeys`: maximum number of retained idempotency keys per server. Default and maximum: 100,000.

@@ -121,13 +121,20 @@ describe("round trips between processes on PostgreSQL", () => {
         const callEach = Effect.forEach(remote, (client) => count(client.call("Add")))
         const busy = yield* callEach
         yield* settle
-        for (const [servers, counts] of Object.entries({ busy, idle: yield* callEach })) {
+        const idle = yield* callEach
+        yield* settle
+        const keyed = yield* Effect.forEach(remote, (client) =>
+          count(client.call("Add", undefined, { idempotencyKey: "k" })))
+        for (const [servers, counts] of Object.entries({ busy, idle })) {
           const [commits, roundTrips] = [counts.map((call) => call.commits), counts.map((call) => call.roundTrips)]
           assert.deepStrictEqual(new Set(commits), new Set([2]), `commits to ${servers} servers`)
           // The mean, because on a busy machine a single call occasionally has one or two more.
           const mean = roundTrips.reduce((sum, count) => sum + count) / roundTrips.length
           assert.isAtMost(mean, MAX_ROUND_TRIPS_PER_CALL, `to ${servers} servers: ${roundTrips}`)
         }
+        // A call with an idempotency key is at the limit, so one slow call would raise the mean above it.
+        const median = keyed.map((call) => call.roundTrips).sort((a, b) => a - b)[Math.floor(keyed.length / 2)]!
+        assert.isAtMost(median, MAX_ROUND_TRIPS_PER_CALL, "to idle servers with an idempotency key")
       }))
   }
 

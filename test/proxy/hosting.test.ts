@@ -13,7 +13,9 @@ import { temporaryFolder } from "../support/temporary.ts"
 const messages = { Add: DgenServer.call({ payload: { by: Schema.Int }, success: Schema.Int }) }
 
 class StartedCounter extends DgenServer.Service<StartedCounter>()("StartedCounter", { state: Schema.Int, messages }) {}
-class Counter extends DgenServer.Service<Counter>()("Counter", { state: Schema.Int, messages, hosted: true }) {}
+class Counter
+  extends DgenServer.Service<Counter>()("Counter", { state: Schema.Int, messages, hosted: true, maxQueueLength: 2 })
+{}
 
 const handlers = {
   Add: ({ by }: { readonly by: number }, sum: number) => DgenServer.reply(sum + by, sum + by)
@@ -62,6 +64,20 @@ describe("proxied servers", () => {
         Layer.provide(Tenant.layer(["hosting"]).pipe(Layer.provide(MemoryBackend.layer)))
       )
     )))
+
+  it.live("a request that is resent with its idempotency key is not rejected by a full queue", () =>
+    Effect.gen(function*() {
+      const { counters } = yield* HttpApiClient.make(Api)
+      const add = (key: string) =>
+        counters.Add({ params: { tuid: "full" }, headers: { "idempotency-key": key }, payload: { by: 1 } })
+      const errors = yield* Effect.forEach(["a", "a", "b", "c", "a"], (key) => Effect.flip(add(key)))
+      const tags = errors.map(({ _tag }) => _tag)
+      assert.deepStrictEqual(tags, ["CallTimeout", "CallTimeout", "CallTimeout", "QueueFull", "CallTimeout"])
+      yield* Layer.build(CounterHost)
+      assert.strictEqual(yield* Effect.retry(add("a"), { while: ({ _tag }) => _tag === "CallTimeout" }), 1)
+    }).pipe(
+      Effect.provide(HttpFrontend.pipe(Layer.provideMerge(Tenant.layer(["full"])), Layer.provide(MemoryBackend.layer)))
+    ))
 
   it.live("a call that timed out without a host is applied once when retried with its idempotency key", () =>
     Effect.gen(function*() {

@@ -253,6 +253,11 @@ layer(layerTestServer(store), { excludeTestServices: true })("the HTTP proxy", (
         yield* post("/accounts/withdraw/keyedErrors", { json: { amount: 50 } })
         assert.deepStrictEqual((yield* withdraw).body, { _tag: "Overdrawn", balance: 100 })
       }))
+    it.effect("a cast that is resent with its Idempotency-Key gets 202 from a full queue", () =>
+      Effect.gen(function*() {
+        const responses = yield* Effect.forEach(["a", "b", "a"], (key) => post("/full/push/keys", { key }))
+        assert.deepStrictEqual(responses.map(({ status }) => status), [202, 429, 202])
+      }))
     it.effect("an Idempotency-Key is scoped to its user", () =>
       Effect.gen(function*() {
         const withdraw = (user: string) =>

@@ -155,6 +155,7 @@ export class Api extends HttpApi.make("accounts").add(
   DgenProxy.toHttpApiGroup("full", Full, {
     messages: ["Push", "Ask"],
     tuid: { schema: Schema.String, toTuid: (name) => name === "throws" ? throws() : ["full", name] },
+    idempotencyKey: ({ headers }) => headers["idempotency-key"],
     authorization: "public"
   }).prefix("/full"),
   // The same tuids as the `accounts` group, but another definition.

@@ -1,7 +1,7 @@
 /**
  * The encoding of a queued message: the MessagePack array `[format, tag, payload, caller, trace, millis, id, timer,
- * key, checkedWith]`. Stored bytes can be corrupt, so `decode` validates them and describes the problem instead of
- * throwing.
+ * key, checkedWith, isKeyIndexed?]`. Stored bytes can be corrupt, so `decode` validates them and describes the problem
+ * instead of throwing.
  */
 import * as Result from "effect/Result"
 import { type CodecProblem, packValue, tryPackValue, unpackValue } from "../encoding/codec.ts"
@@ -38,6 +38,8 @@ export interface Envelope {
     | undefined
   /** The idempotency key. */
   readonly key?: string | undefined
+  /** Whether the sender added the key to the index of queued keys, from which the dequeue must remove it. */
+  readonly isKeyIndexed?: boolean | undefined
   /**
    * The payload was validated against a stored description of its schema. This is the checksum of that description.
    * Only admin casts set it, because they run without the server's definition.
@@ -53,7 +55,7 @@ export const isIdempotencyKey = (value: unknown): value is string =>
   Buffer.byteLength(value) <= MAX_IDEMPOTENCY_KEY_BYTES
 
 const toArray = (
-  { caller, checkedWith, id, key, millis, payload, tag, timer, trace }: Envelope
+  { caller, checkedWith, id, isKeyIndexed, key, millis, payload, tag, timer, trace }: Envelope
 ): ReadonlyArray<unknown> => [
   FORMAT,
   tag,
@@ -64,7 +66,8 @@ const toArray = (
   id ?? null,
   timer === undefined ? null : [timer.id, timer.due, timer.generation, timer.isDetached],
   key ?? null,
-  checkedWith ?? null
+  checkedWith ?? null,
+  ...isKeyIndexed === true ? [true] : []
 ]
 
 /** Encodes a message. Fails with the path and the reason if part of the payload cannot be stored. */
@@ -98,6 +101,7 @@ export const decode = (bytes: Uint8Array): Result.Result<Envelope, string> =>
     const millis = isSafeInteger(rawMillis) ? rawMillis : 0
     const timer = decodeTimer(rawTimer)
     const key = isIdempotencyKey(rawKey) ? rawKey : undefined
+    const isKeyIndexed = data[10] === true || undefined
     if (typeof tag !== "string") return Result.fail("the message has no tag")
     if (caller === null || caller === undefined) {
       const checkedWith = isSafeInteger(checksum) ? checksum : undefined
@@ -110,6 +114,7 @@ export const decode = (bytes: Uint8Array): Result.Result<Envelope, string> =>
         id,
         timer,
         key,
+        isKeyIndexed,
         checkedWith
       })
     }
@@ -128,7 +133,8 @@ export const decode = (bytes: Uint8Array): Result.Result<Envelope, string> =>
       millis,
       id,
       timer,
-      key
+      key,
+      isKeyIndexed
     })
   })
 

@@ -20,6 +20,8 @@ export interface QueueKeys {
    * handler. Uses a snapshot read. Absent if the queue never has such messages.
    */
   readonly countDetached?: (tx: Attempt) => Effect.Effect<number>
+  /** Runs when a message is removed without being handled. Without `message`, all messages are removed. */
+  readonly onRemove: (tx: Attempt, message?: Uint8Array) => void
   /** Runs after messages were dequeued by code other than the queue's consumer. */
   readonly afterConsume: (tx: Attempt) => Effect.Effect<void>
   /** Notifies the queue's consumers when the transaction commits. */

@@ -221,6 +221,7 @@ export const remove = (tx: Attempt, keys: QueueKeys): void => {
     tx.clearRange(begin, end)
   }
   for (const key of [keys.push, keys.pop, keys.deadCount]) tx.clear(key)
+  keys.onRemove(tx)
 }
 
 /** Dies if the transaction attempt has failed and can no longer commit. */

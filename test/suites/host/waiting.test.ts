@@ -1,6 +1,6 @@
 /** Tests that a hosted server that waits for application code holds no slot, and the limits on such waits (rule H11). */
 import { assert, describe } from "@effect/vitest"
-import { Array, Context, Deferred, Effect, Fiber, Layer, Metric, Schema } from "effect"
+import { Array, Context, Deferred, Effect, Exit, Fiber, Layer, Metric, Schema, Scope } from "effect"
 import { DgenServer, Tenant } from "effect-dgen"
 import { idle } from "../../support/idle.ts"
 import { untilTrue } from "../../support/until.ts"
@@ -49,7 +49,7 @@ const host = Effect.fnUntraced(function*(
   const context = Context.pick(Tenant.Tenant)(yield* Effect.context<Tenant.Tenant>())
   const handle = (label: string) => Effect.asVoid(Effect.orDie(Effect.provideContext(run(label), context)))
   const defaults = { lockTimeout: "1 hour", shutdownGrace: 0, deadLetterThreshold: 1 } as const
-  yield* Layer.build(Layer.fresh(
+  const built = yield* Layer.build(Layer.fresh(
     Worker.layerHost(behaviour, { ...defaults, ...options }).pipe(Layer.provide([
       Worker.layerActions({ Run: handle }),
       Worker.layerLocked({
@@ -60,6 +60,7 @@ const host = Effect.fnUntraced(function*(
       Worker.layerDeadLetter(() => handle("dead letter"))
     ]))
   ))
+  return (id: number) => Effect.provideContext(Worker.hosted({ tuid: [id] }), built)
 })
 
 /** Creates application code that waits until `release` runs. */
@@ -94,6 +95,13 @@ const actionsOfLockingMessages: typeof waits = {
   "a cast that locked": (client) => client.cast("MayLock", true),
   "an inline call that did not lock": (client) => client.call("MayLockNow", false),
   "an inline call that locked": (client) => client.call("MayLockNow", true)
+}
+
+type HostedClient = Effect.Success<ReturnType<typeof Worker.hosted>>
+
+const outOfBandSends: Record<string, (client: HostedClient) => Effect.Effect<unknown, unknown>> = {
+  maxActions: (client) => client.priorityCast("Act", ""),
+  maxLocked: (client) => client.priorityCast("Lock")
 }
 
 storeSuite((name, backend) => {
@@ -165,6 +173,58 @@ storeSuite((name, backend) => {
         yield* gate.release
         yield* Fiber.join(call)
         yield* untilTrue(() => gate.entered === 4)
+      })
+    )
+    for (const [limit, send] of Object.entries(outOfBandSends)) {
+      test(
+        `an out-of-band message waits at ${limit}, unless its handler needs no permit`,
+        Effect.gen(function*() {
+          const gate = yield* makeGate
+          const hosted = yield* host({ [limit]: 2 }, gate.run)
+          const senders = yield* Effect.forEach(
+            [1, 2, 3, 4, 5],
+            (id) => Effect.forkChild(Effect.flatMap(hosted(id), send))
+          )
+          yield* untilTrue(() => gate.entered >= 2)
+          for (const id of [1, 2, 3, 4, 5]) yield* Effect.flatMap(hosted(id), (client) => client.priorityCall("Ping"))
+          yield* idle
+          assert.strictEqual(gate.entered, 2)
+          yield* gate.release
+          yield* Fiber.joinAll(senders)
+          yield* untilTrue(() => gate.entered === 5)
+        })
+      )
+      test(
+        `an out-of-band message that waits at ${limit} ends when its sender gives up or its host stops`,
+        Effect.gen(function*() {
+          const gate = yield* makeGate
+          const scope = yield* Scope.fork(yield* Scope.Scope)
+          const hosted = yield* Scope.provide(host({ [limit]: 1 }, gate.run), scope)
+          const fork = (id: number) => Effect.forkChild(Effect.flatMap(hosted(id), send))
+          yield* fork(1)
+          yield* untilTrue(() => gate.entered === 1)
+          const [impatient, patient] = [yield* fork(2), yield* fork(3)]
+          for (const id of [2, 3]) yield* Effect.flatMap(hosted(id), (client) => client.priorityCall("Ping"))
+          yield* Fiber.interrupt(impatient)
+          yield* Scope.close(scope, Exit.void)
+          assert.deepInclude(yield* Effect.flip(Fiber.join(patient)), { _tag: "ServerStopped" })
+          assert.strictEqual(gate.entered, 1)
+        })
+      )
+    }
+    test(
+      "an action that waits for its own priority cast does not count against maxActions",
+      Effect.gen(function*() {
+        let isDone = false
+        const hosted: Effect.Success<ReturnType<typeof host>> = yield* host(
+          { maxActions: 1 },
+          (label) =>
+            label === "inner"
+              ? Effect.sync(() => isDone = true)
+              : Effect.flatMap(hosted(2), (client) => client.priorityCast("Act", "inner"))
+        )
+        yield* Effect.flatMap(worker(1), (client) => client.cast("Act", "outer"))
+        yield* untilTrue(() => isDone)
       })
     )
     test(

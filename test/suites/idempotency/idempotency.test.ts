@@ -236,20 +236,19 @@ storeSuite((name, backend) => {
           "after an operator breaks a lock, its message is handled once more and all duplicate calls receive the reply",
           Effect.gen(function*() {
             const { started, release, locked, runs } = yield* gate
-            yield* start({ deadLetterThreshold: 5 }, locked)
             const checkout = yield* client
             const other = yield* inTenant(yield* otherTenantLayer)(client)
-            const call = yield* Effect.forkChild(checkout.call("Work", pay, { idempotencyKey: key }))
-            yield* started
-            const others = yield* Effect.forEach(
-              [checkout, other, checkout],
+            const calls = yield* Effect.forEach(
+              [checkout, checkout, other, checkout],
               (sender) => Effect.forkChild(sender.call("Work", pay, { idempotencyKey: key }))
             )
             yield* until(checkout.queueLength, (length) => length === 4)
+            yield* start({ deadLetterThreshold: 5 }, locked)
+            yield* started
             // Unlocking requeues the first message behind its duplicates, so the duplicates are dequeued first.
             yield* Tenant.transact(unlock)
             yield* release()
-            for (const each of [call, ...others]) assert.strictEqual(yield* Fiber.join(each), "worked pay")
+            for (const each of calls) assert.strictEqual(yield* Fiber.join(each), "worked pay")
             assert.strictEqual(yield* checkout.call("Work", pay, { idempotencyKey: key }), "worked pay")
             assert.strictEqual(runs.length, 2)
           })

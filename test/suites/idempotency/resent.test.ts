@@ -1,8 +1,8 @@
 /** Tests that a resent message needs neither queue capacity nor an unlocked server (rules K1, K2). */
 import { assert, describe } from "@effect/vitest"
 import { Effect, Fiber, Latch, Layer, Schema } from "effect"
-import { DgenServer, Tenant } from "effect-dgen"
-import { inTenant, interceptedTenant, makeTests, otherTenantLayer, until } from "../server/support.ts"
+import { DgenQueue, DgenServer, Tenant } from "effect-dgen"
+import { inTenant, interceptedTenant, makeTests, otherTenantLayer, scan, until } from "../server/support.ts"
 import { storeSuite } from "../store.ts"
 
 class Till extends DgenServer.Service<Till>()("Till", {
@@ -46,6 +46,11 @@ const lockAfterPayment = Effect.gen(function*() {
   yield* entered.await
   return { holder, local, release, remote }
 })
+
+const REMOVALS = {
+  "DgenQueue.consume": Effect.asVoid(DgenQueue.consume(Till.queue(address), 1)),
+  "DgenQueue.delete": DgenQueue.delete(Till.queue(address))
+}
 
 storeSuite((name, backend) => {
   const test = makeTests(backend, "resent")
@@ -100,6 +105,50 @@ storeSuite((name, backend) => {
         assert.strictEqual(yield* Fiber.join(resent), 1)
       })
     )
+    test(
+      "a resent message whose original is still queued is neither rejected nor enqueued",
+      Effect.gen(function*() {
+        const { local, release, remote } = yield* lockAfterPayment
+        const [call, cast] = [{ idempotencyKey: "call" }, { idempotencyKey: "cast" }]
+        const calls = [yield* Effect.forkChild(local.call("Pay", 100, call))]
+        yield* until(local.queueLength, (length) => length === 2)
+        yield* remote.castAll([["Note", 1_000, cast], ["Note", 1_000, cast]])
+        for (const client of [local, remote]) {
+          calls.push(yield* Effect.forkChild(client.call("Pay", 100, call), { startImmediately: true }))
+          yield* client.cast("Note", 1_000, cast)
+          assert.strictEqual((yield* Effect.flip(client.call("Pay", 99, call)))._tag, "QueueFull")
+        }
+        assert.strictEqual(yield* local.queueLength, 3)
+        yield* release.open
+        assert.deepStrictEqual(yield* Fiber.joinAll(calls), [111, 111, 111])
+        yield* until(local.state, (total) => total === 1_111)
+        assert.notInclude((yield* scan(address.tuid)).map(([kind]) => kind), "idemQueued")
+      })
+    )
+    test(
+      "a resent call whose original holds the lock is not enqueued",
+      Effect.gen(function*() {
+        const { local, release, remote } = yield* lockAfterPayment
+        const resent = yield* Effect.forkChild(remote.call("Hold", undefined, held), { startImmediately: true })
+        // The enqueues of one tenant layer commit in order.
+        yield* remote.cast("Note", 100)
+        assert.strictEqual(yield* local.queueLength, 2)
+        yield* release.open
+        assert.strictEqual(yield* Fiber.join(resent), 11)
+      })
+    )
+    for (const [name, remove] of Object.entries(REMOVALS)) {
+      test(
+        `a message can be sent again after ${name} has removed its original`,
+        Effect.gen(function*() {
+          const client = yield* Till.client(address)
+          yield* client.cast("Note", 1, noted)
+          yield* Tenant.transact(remove)
+          yield* client.cast("Note", 1, noted)
+          assert.strictEqual(yield* client.queueLength, 1)
+        })
+      )
+    }
     test(
       "a resent call waits at a full queue for its original, which is in progress",
       Effect.gen(function*() {

@@ -307,7 +307,7 @@ storeSuite((name, backend) => {
       })
     )
     live(
-      "each rerun of a locked handler gets the full lock timeout and keeps the same token",
+      "a rerun of a locked handler keeps the token and the acquisition time of its lock",
       Effect.gen(function*() {
         const { begun, go, locked } = yield* makeBlockingHandler
         const tenant = yield* CurrentTenant
@@ -319,14 +319,11 @@ storeSuite((name, backend) => {
         const call = yield* Effect.forkChild(server.call("Work", { item: "a" }))
         yield* begun
         yield* server.priorityCast("Note", { item: "b" })
-        // The lock keeps its acquisition time until the handler has to run again.
         yield* until(Clock.currentTimeMillis, (now) => now > seen[0]!.since.epochMilliseconds)
         assert.deepStrictEqual(yield* currentLock, seen[0])
         yield* go
         yield* Fiber.join(call)
-        assert.strictEqual(seen.length, 2)
-        assert.strictEqual(seen[1]!.token, seen[0]!.token)
-        assert.isAbove(seen[1]!.since.epochMilliseconds, seen[0]!.since.epochMilliseconds)
+        assert.deepStrictEqual(seen, [seen[0], seen[0]])
         assert.deepStrictEqual(yield* server.call("Log"), ["lock a", "b", "done a"])
       })
     )

@@ -14,6 +14,9 @@ import { makeTests, until } from "./support.ts"
 
 const lockTimeout = "500 millis"
 
+/** One wait of this length fits in `lockTimeout`, and two do not. */
+const SLOW_MILLIS = 300
+
 /** Creates a locked handler that hangs in its first `times` runs. */
 const makeHangingHandler = (times: number, hang: Effect.Effect<never> = Effect.never) => {
   const events: Array<string> = []
@@ -67,6 +70,36 @@ storeSuite((name, backend) => {
         yield* Deferred.succeed(go, undefined)
         yield* until(server.queueLength, (length) => length === 0)
         assert.deepStrictEqual(events, ["attempt 2"])
+      })
+    )
+    test(
+      "the actions of earlier messages in its batch count towards the timeout of a lock",
+      Effect.gen(function*() {
+        const { events, locked } = makeHangingHandler(0)
+        const slow: LockedHandler = (item, state, context) =>
+          Effect.delay(locked(item, state, context), context.attempt === 1 ? SLOW_MILLIS : 0)
+        const server = yield* LockServer.start(lockBehaviour, { tuid: ["LockServer"], lockTimeout, consumeK: 2 }).pipe(
+          Effect.provide(lockServerHandlers(slow, () => Effect.sleep(SLOW_MILLIS)))
+        )
+        yield* server.castAll([["Note", { item: "notify" }], ["WorkCast", { item: "a" }]])
+        yield* until(server.queueLength, (length) => length === 0)
+        assert.deepStrictEqual(events, ["attempt 2"])
+      })
+    )
+    test(
+      "a rerun of the locked handler does not restart the timeout of its lock",
+      Effect.gen(function*() {
+        const begun = Deferred.makeUnsafe<void>()
+        const locked: LockedHandler = (item, state, context) =>
+          Effect.as(
+            Effect.andThen(Deferred.succeed(begun, undefined), Effect.sleep(context.attempt === 1 ? SLOW_MILLIS : 0)),
+            finishWork(item, state, context)
+          )
+        const server = yield* startLockServer(locked, { lockTimeout })
+        const call = yield* Effect.forkChild(server.call("Work", { item: "a" }))
+        yield* Deferred.await(begun)
+        yield* server.info("NoteInfo", { item: "overlaps" })
+        assert.strictEqual(yield* Fiber.join(call), "a 2")
       })
     )
     for (const consume of [true, false]) {

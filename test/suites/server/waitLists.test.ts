@@ -1,9 +1,10 @@
 /** Tests the inline calls and out-of-band messages that wait in a process for an earlier transaction (rule R11). */
 import { assert, describe } from "@effect/vitest"
 import { Effect, Fiber, Latch, Schema } from "effect"
+import { Tenant } from "effect-dgen"
 import { storeSuite } from "../store.ts"
 import * as DgenServer from "./hostable.ts"
-import { inTenant, interceptedTenant, makeTests, serverKeys, touches } from "./support.ts"
+import { inTenant, interceptedTenant, makeTests, serverKeys, touches, until } from "./support.ts"
 
 const LIMIT = 5
 
@@ -54,7 +55,7 @@ const start = Effect.gen(function*() {
       yield* reached.await
       return first
     })
-  return { block, counts, gate, server }
+  return { block, counts, gate, server, tenant }
 })
 
 type Server = Effect.Success<typeof start>["server"]
@@ -93,6 +94,43 @@ storeSuite((name, backend) => {
           yield* gate.open
           yield* Fiber.joinAll([first, last])
           assert.strictEqual(yield* server.state, 2)
+        })
+      )
+    }
+    test(
+      "queued messages, inline calls and out-of-band messages share one maxQueueLength",
+      Effect.gen(function*() {
+        const { block, gate, server, tenant } = yield* start
+        const accepted = [yield* block(server.priorityCall("Add")), yield* fork(server.call("Add"))]
+        // This commit does not change the header, so it passes the gate.
+        yield* server.castAll([["Bump"], ["Bump"]])
+        accepted.push(yield* fork(server.priorityCall("Add")))
+        const client = yield* inTenant(tenant)(Tally.client({ tuid: ["Tally"] }))
+        const castTx = inTenant(tenant)(Tenant.transact(Tally.castTx("Bump", undefined, { tuid: ["Tally"] })))
+        for (const send of [server.call("Add"), server.cast("Bump"), client.call("Add"), castTx]) {
+          assert.deepInclude(yield* Effect.flip(send as Effect.Effect<unknown, object>), { length: LIMIT })
+        }
+        // Other messages never cause the rejection of an out-of-band message.
+        accepted.push(yield* fork(server.priorityCall("Add")))
+        yield* gate.open
+        yield* Fiber.joinAll(accepted)
+        yield* until(server.state, (count) => count === LIMIT + 1)
+      })
+    )
+    for (const givesUp of [false, true]) {
+      test(
+        `a resent call waits at a full wait list for its original, whose commit is in flight (givesUp ${givesUp})`,
+        Effect.gen(function*() {
+          const { block, gate, server } = yield* start
+          const keyed = server.call("Add", undefined, { idempotencyKey: "first" })
+          const original = yield* block(keyed)
+          if (givesUp) yield* Effect.forkChild(Fiber.interrupt(original), { startImmediately: true })
+          yield* Effect.forEach(Array(LIMIT), () => fork(server.call("Add")))
+          const resent = yield* fork(keyed)
+          const other = yield* Effect.flip(server.call("Add", undefined, { idempotencyKey: "other" }))
+          assert.strictEqual(other._tag, "QueueFull")
+          yield* gate.open
+          assert.strictEqual(yield* Fiber.join(resent), 1)
         })
       )
     }

@@ -51,10 +51,11 @@ import {
   makeCallPrecheck,
   push
 } from "./enqueue.ts"
+import { Occupancy } from "./occupancy.ts"
 import { CurrentExecution, detectDeadlock } from "./reentrancy.ts"
 import * as Replies from "./replyCodec.ts"
 import { markWaiting } from "./replyDelivery.ts"
-import { awaitStoredReply } from "./resent.ts"
+import { awaitDequeue } from "./resent.ts"
 import type { ClientTarget } from "./target.ts"
 
 /** Validates a tuid and returns the server's keys. */
@@ -136,17 +137,29 @@ export const awaitReply = (
     () => new ServerStopped({ ...serverIdentity(target), reason: "the scope of this process's tenant layer closed" })
   )
 
+/** Sends a call through the queue. It is not rejected while a direct call of this process may be its original. */
+export const queuedCall = (
+  target: ClientTarget,
+  checked: CheckedMessage,
+  call: RegisteredCall
+): Effect.Effect<Uint8Array, QueuedCallError> => {
+  const reply = enqueueCall(target, checked, call)
+  const original = checked.key === undefined
+    ? undefined
+    : Occupancy.find(target.tenant, target)?.awaitOriginal(checked.key)
+  return original === undefined ? reply : Effect.catchTag(reply, "QueueFull", () => Effect.andThen(original, reply))
+}
+
 /**
  * Enqueues a call and waits for its encoded reply. `attempts` is the call's number of failed delivery attempts. If
  * `wasAttempted` is true, the call already ran inline and is exempt from `maxQueueLength`.
  */
-export const queuedCall = (
+export const enqueueCall = (
   target: ClientTarget,
   checked: CheckedMessage,
   call: RegisteredCall,
-  attempts = 0,
-  wasAttempted = false
-) =>
+  { attempts = 0, wasAttempted = false } = {}
+): Effect.Effect<Uint8Array, QueuedCallError> =>
   Effect.withFiber((fiber): Effect.Effect<Uint8Array, QueuedCallError> => {
     const { keys, tenant } = target
     const deadlock = detectDeadlock(fiber, target, checked.message.tag)
@@ -157,14 +170,16 @@ export const queuedCall = (
       markWaiting(tx, keys, call.caller)
       push(tx, keys, [item.success], attempts)
     }
-    let isDuplicate = false
-    const precheck = makeCallPrecheck(target, checked, wasAttempted, () => isDuplicate = true)
+    const precheck = makeCallPrecheck(target, checked, wasAttempted)
     const reply = Effect.matchEffect(tenant.enqueueBatcher.enqueue(item.success.length, write, precheck), {
-      onSuccess: () =>
-        isDuplicate
-          ? Effect.raceFirst(awaitReply(target, call), awaitStoredReply(target, checked))
-          : awaitReply(target, call),
-      onFailure: (error) => error._tag === "Resent" ? Effect.succeed(error.reply!) : Effect.fail(error)
+      onSuccess: () => awaitReply(target, call),
+      onFailure: (error): Effect.Effect<Uint8Array, QueuedCallError> => {
+        if (error._tag !== "Resent") return Effect.fail(error)
+        if (error.reply !== undefined) return Effect.succeed(error.reply)
+        // The call has no reply yet, so `awaitReply` only notices that the tenant layer closes.
+        const dequeued = Effect.raceFirst(awaitDequeue(target, checked.key!), awaitReply(target, call))
+        return Effect.flatMap(dequeued, () => enqueueCall(target, checked, call, { attempts, wasAttempted }))
+      }
     })
     return checked.key === undefined
       ? reply

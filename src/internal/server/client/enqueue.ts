@@ -24,11 +24,10 @@ import { CurrentAttempt } from "../../transaction/service.ts"
 import { speculate } from "../../transaction/speculation.ts"
 import { InvalidOption, InvalidPayload, PayloadTooLarge, QueueFull, UnknownMessage } from "../definition/errors.ts"
 import type { CastInput, Definition, Message, MessageKind } from "../definition/model.ts"
-import { recordKey } from "../storage/idempotencyRecords.ts"
 import { serverIdentity, ServerKeys } from "../storage/layout.ts"
 import { declareSecrets, hasSecretPayloads } from "../storage/manifest.ts"
-import { inProgress } from "./replyCodec.ts"
-import { findOriginal, type Resent, withoutResent } from "./resent.ts"
+import { Occupancy } from "./occupancy.ts"
+import { findOriginal, lookupKeys, markQueued, type Outgoing, type Resent, withoutResent } from "./resent.ts"
 import type { ClientTarget, Recipient } from "./target.ts"
 
 /** Maximum size of an encoded message, in bytes. The rest of a transaction is reserved for state changes. */
@@ -124,6 +123,7 @@ export const encodeMessage = (
       payload: checked.data,
       caller,
       key: checked.key,
+      isKeyIndexed: checked.key !== undefined && server.definition.maxQueueLength < Infinity,
       trace: metadata.trace,
       millis: metadata.millis
     }),
@@ -150,83 +150,89 @@ export const push = (
 }
 
 /**
- * Fails with `QueueFull` if `count` more messages would exceed `maxQueueLength`. The length is read with snapshot
- * reads, so enqueues never conflict, and an unlimited queue needs no read. A handler that casts to its own server is
- * exempt, because that queue cannot shrink until the handler succeeds.
+ * Fails with `QueueFull` if `count` more messages would exceed `maxQueueLength` (`occupancy.ts`). The length is read
+ * with snapshot reads, so enqueues never conflict, and an unlimited queue needs no read. A handler that casts to its own
+ * server is exempt, because that queue cannot shrink until the handler succeeds.
  */
 const checkCapacity = (tx: Attempt, server: Recipient, count: number): Effect.Effect<void, QueueFull> => {
   const limit = server.definition.maxQueueLength
   if (limit === Infinity || count === 0 || isCurrentServer(tx, server)) return Effect.void
-  return Effect.flatMap(Queue.length(tx, server.keys), (length) =>
-    length + count <= limit
-      ? Effect.void
-      : Effect.fail(new QueueFull({ ...serverIdentity(server), length, limit })))
+  return Effect.flatMap(Queue.length(tx, server.keys), (stored) => {
+    const occupancy = Occupancy.find(tx.keyspace, server)
+    const length = stored + (occupancy?.waiting ?? 0)
+    const fits = length + count <= limit
+    occupancy?.recordStored(fits ? stored + count : stored)
+    return fits ? Effect.void : Effect.fail(new QueueFull({ ...serverIdentity(server), length, limit }))
+  })
 }
 
-/** Returns the casts to enqueue. If they do not all fit, the resent casts are left out, because they have no effect. */
-const admitCasts = (
-  tx: Attempt,
-  server: Recipient,
-  items: ReadonlyArray<Uint8Array>
-): Effect.Effect<ReadonlyArray<Uint8Array>, QueueFull> => {
-  const admit = (casts: typeof items) => Effect.mapEager(checkCapacity(tx, server, casts.length), () => casts)
-  return Effect.flatMapEager(
-    Effect.catchEager(admit(items), () => Effect.flatMap(withoutResent(tx, server, items), admit)),
-    (casts) => Effect.mapEager(declareSecrets(tx, server.definition), () => casts)
-  )
+/** An encoded cast. */
+interface Cast extends Outgoing {
+  readonly bytes: Uint8Array
 }
+
+const pushCasts = (tx: Attempt, { keys }: Recipient, casts: ReadonlyArray<Cast>): void =>
+  push(tx, keys, casts.map(({ bytes }) => bytes))
+
+/** Returns the casts to enqueue. A queue with a limit does not receive resent casts, because they have no effect. */
+const admitCasts = Effect.fnUntracedEager(function*(tx: Attempt, server: Recipient, casts: ReadonlyArray<Cast>) {
+  if (server.definition.maxQueueLength < Infinity) {
+    yield* tx.prefetch(() => precheckKeys(server, casts))
+    casts = yield* withoutResent(tx, server, casts)
+    yield* checkCapacity(tx, server, casts.length)
+    for (const cast of casts) yield* markQueued(tx, server, cast)
+  }
+  yield* declareSecrets(tx, server.definition)
+  return casts
+})
 
 const needsPrecheck = ({ definition }: Recipient): boolean =>
   definition.maxQueueLength < Infinity || hasSecretPayloads(definition)
 
-/** Returns the keys that `checkCapacity` reads. */
-const capacityKeys = ({ definition, keys }: Recipient): Array<Uint8Array> =>
-  definition.maxQueueLength === Infinity ? [] : [keys.push, keys.pop, keys.header]
+/** Returns the keys that a sender reads if the queue has a limit. */
+const precheckKeys = (server: Recipient, messages: ReadonlyArray<Outgoing>): Array<Uint8Array> =>
+  server.definition.maxQueueLength === Infinity
+    ? []
+    : [server.keys.push, server.keys.pop, server.keys.header, ...messages.flatMap(({ key }) => lookupKeys(server, key))]
 
 /** Enqueues encoded casts in a transaction that other enqueues may share. */
 export const enqueueCasts = (
   server: ClientTarget,
-  items: ReadonlyArray<Uint8Array>
+  items: ReadonlyArray<Cast>
 ): Effect.Effect<void, BackendError | QueueFull> => {
   let admitted = items
   const run = (tx: Attempt) => Effect.mapEager(admitCasts(tx, server, items), (casts) => void (admitted = casts))
   return server.tenant.enqueueBatcher.enqueue(
-    items.reduce((bytes, item) => bytes + item.length, 0),
-    (tx) => push(tx, server.keys, admitted),
-    needsPrecheck(server) ? { keys: capacityKeys(server), run } : undefined
+    items.reduce((bytes, item) => bytes + item.bytes.length, 0),
+    (tx) => pushCasts(tx, server, admitted),
+    needsPrecheck(server) ? { keys: precheckKeys(server, items), run } : undefined
   )
 }
 
 /**
  * Returns the checks that precede the enqueue of a call, or `undefined` if the enqueue needs no reads. A call that
- * `wasAttempted` inline is exempt from `maxQueueLength`. `onInProgress` is called if the call's original is in progress.
+ * `wasAttempted` inline is exempt from `maxQueueLength`.
  */
 export const makeCallPrecheck = (
   server: Recipient,
   { data, key, message }: CheckedMessage,
-  wasAttempted: boolean,
-  onInProgress: () => void
+  wasAttempted: boolean
 ): Precheck<QueueFull | Resent> | undefined => {
   if (key === undefined && (wasAttempted || !needsPrecheck(server))) return undefined
-  const recordKeys = key === undefined ? [] : [recordKey(server.keys, key)]
-  const run = (tx: Attempt) => {
+  const call = { key, payload: data, tag: message.tag }
+  const limitKeys = precheckKeys(server, [call])
+  const keys = limitKeys.length > 0 ? limitKeys : lookupKeys(server, key)
+  const run = Effect.fnUntracedEager(function*(tx: Attempt) {
+    if (keys === limitKeys) yield* tx.prefetch(() => keys)
     // Most keys are new. The commit validates that assumption, so the first call with a key needs no extra round trip.
-    for (const storeKey of recordKeys) speculate(tx, Bytes.singleKeyRange(storeKey), undefined)
-    return Effect.flatMapEager(
-      findOriginal(tx, server, { key, payload: data, tag: message.tag }),
-      (original): Effect.Effect<void, QueueFull | Resent> => {
-        // A duplicate of a message in progress is enqueued like any call, unless the queue is full.
-        if (original !== undefined && original.reply !== inProgress) return Effect.fail(original)
-        if (original !== undefined) onInProgress()
-        const admitted = Effect.mapErrorEager(
-          checkCapacity(tx, server, wasAttempted ? 0 : 1),
-          (error) => original ?? error
-        )
-        return Effect.flatMapEager(admitted, () => declareSecrets(tx, server.definition))
-      }
-    )
-  }
-  return { keys: [...recordKeys, ...capacityKeys(server)], run }
+    else for (const storeKey of keys) speculate(tx, Bytes.singleKeyRange(storeKey), undefined)
+    const original = yield* findOriginal(tx, server, call)
+    if (original !== undefined) return yield* Effect.fail(original)
+    yield* checkCapacity(tx, server, wasAttempted ? 0 : 1)
+    yield* markQueued(tx, server, call)
+    yield* declareSecrets(tx, server.definition)
+  })
+  return { keys, run }
 }
 
 /** The trace context and the send time of a message. */
@@ -262,8 +268,8 @@ export const encodeCasts = (
   operation: string,
   messages: ReadonlyArray<CastInput>,
   metadata: SendMetadata
-): Result.Result<Array<Uint8Array>, MessageValidationError | PayloadTooLarge> => {
-  const items: Array<Uint8Array> = []
+): Result.Result<Array<Cast>, MessageValidationError | PayloadTooLarge> => {
+  const items: Array<Cast> = []
   const invalidMessage = (value: unknown) =>
     Result.fail(
       new UnknownMessage({
@@ -278,12 +284,13 @@ export const encodeCasts = (
     const [tag, payload, options] = normalizeCast(server.definition, message as unknown as CastInput)
     const key = checkIdempotencyKey(server.definition.name, options)
     const checked = Result.flatMap(key, (key) => checkMessage(server, ["cast"], operation, tag, payload, key))
-    const bytes = Result.flatMap(checked, (cast) => encodeMessage(server, cast, undefined, metadata))
+    if (Result.isFailure(checked)) return Result.fail(checked.failure)
+    const bytes = encodeMessage(server, checked.success, undefined, metadata)
     if (Result.isFailure(bytes)) return Result.fail(bytes.failure)
-    items.push(bytes.success)
+    items.push({ bytes: bytes.success, key: checked.success.key, payload: checked.success.data, tag })
   }
   const bytes = items.reduce(
-    (sum, item) => sum + item.length + CHUNK_OVERHEAD_BYTES * countChunks(item.length),
+    (sum, { bytes: { length } }) => sum + length + CHUNK_OVERHEAD_BYTES * countChunks(length),
     0
   )
   return bytes <= MAX_CAST_BATCH_BYTES ? Result.succeed(items) : Result.fail(
@@ -305,7 +312,7 @@ export const castAllTx = (
         Effect.fromResult(encodeCasts(server, operation, messages, metadata)),
         (items) =>
           Effect.flatMap(admitCasts(tx, server, items), (casts) => {
-            push(tx, server.keys, casts)
+            pushCasts(tx, server, casts)
             return Queue.dieIfAborted(tx)
           })
       )

@@ -6,75 +6,106 @@
  *    outlive the record and take effect a second time.
  * 2. Only the process that handles a message rejects a reused key, because the sender may have another version of the
  *    schema (rule K3). A message whose fingerprint differs here is sent as usual.
- * 3. A call whose original is in progress is enqueued, and its caller also watches the record. A message ahead of it in
- *    the queue, such as the next one that locks, therefore does not delay the stored reply.
+ * 3. A message whose original is queued or in progress is not enqueued either. A caller waits for the original instead.
  */
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import type { BackendError } from "../../../BackendError.ts"
 import { equalsBytes } from "../../../Tuple.ts"
 import { getCodec } from "../../encoding/codec.ts"
-import * as Envelopes from "../../queue/envelope.ts"
+import type { Envelope } from "../../queue/envelope.ts"
+import { allReads } from "../../runtime/eager.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { waitUntil } from "../../transaction/watchLoop.ts"
-import type { Message } from "../definition/model.ts"
 import * as IdempotencyRecords from "../storage/idempotencyRecords.ts"
+import { queuedKey } from "../storage/queuedKeys.ts"
 import { computeFingerprint } from "./fingerprint.ts"
 import * as Replies from "./replyCodec.ts"
 import type { ClientTarget, Recipient } from "./target.ts"
 
-/** Rejects the enqueue of a resent message. For a call, `reply` is the stored reply or `Replies.inProgress`. */
+/** A message with its encoded payload. */
+export type Outgoing = Pick<Envelope, "key" | "payload" | "tag">
+
+/** Rejects the enqueue of a resent message. */
 export interface Resent {
   readonly _tag: "Resent"
+  /** The stored reply of a call or `Replies.inProgress`. It is `undefined` while the original is queued. */
   readonly reply: Uint8Array | undefined
 }
 
-/** Looks for an earlier message with the same key, tag and payload. `payload` is encoded. */
-export const findOriginal = (
-  tx: Attempt,
-  { definition, keys }: Recipient,
-  { key, payload, tag }: Pick<Envelopes.Envelope, "key" | "payload" | "tag">
-): Effect.Effect<Resent | undefined> =>
-  key === undefined ? Effect.undefined : Effect.flatMapEager(
-    tx.get(IdempotencyRecords.recordKey(keys, key), true),
-    (bytes): Effect.Effect<Resent | undefined> => {
-      const record = IdempotencyRecords.decode(bytes)
-      if (record === undefined || !IdempotencyRecords.isLive(record, tx.timeMillis)) return Effect.undefined
-      const message = definition.messages.get(tag)!
-      const decoded = message.payload === undefined
-        ? Result.succeed(undefined)
-        : getCodec(message.payload).decode(payload)
-      const isSame = Result.isSuccess(decoded) &&
-        equalsBytes(record.fingerprint, computeFingerprint(message, decoded.success, payload))
-      if (!isSame) return Effect.undefined
-      return record._tag === "Open"
-        ? Effect.succeed({ _tag: "Resent", reply: Replies.inProgress })
-        : Effect.map(IdempotencyRecords.readReply(tx, keys, key, record), (reply) => ({ _tag: "Resent", reply }))
+const hasLimit = ({ definition }: Recipient): boolean => definition.maxQueueLength < Infinity
+
+/** Returns the keys that `findOriginal` reads. The first is the idempotency record. */
+export const lookupKeys = (server: Recipient, key: string | undefined): Array<Uint8Array> =>
+  key === undefined
+    ? []
+    : [IdempotencyRecords.recordKey(server.keys, key), ...hasLimit(server) ? [queuedKey(server.keys, key)] : []]
+
+const fingerprintOf = ({ definition }: Recipient, { payload, tag }: Outgoing): Uint8Array => {
+  const message = definition.messages.get(tag)!
+  const decoded = message.payload && getCodec(message.payload).decode(payload)
+  // A payload that cannot be decoded matches no record.
+  return decoded !== undefined && Result.isFailure(decoded)
+    ? new Uint8Array(0)
+    : computeFingerprint(message, decoded?.success, payload)
+}
+
+const matches = (server: Recipient, message: Outgoing, fingerprint: Uint8Array): boolean =>
+  fingerprint.length > 0 && equalsBytes(fingerprint, fingerprintOf(server, message))
+
+/** Looks for an earlier message with the same key, tag and payload. */
+export const findOriginal = (tx: Attempt, server: Recipient, message: Outgoing): Effect.Effect<Resent | undefined> => {
+  const { key } = message
+  if (key === undefined) return Effect.undefined
+  const reads = allReads(lookupKeys(server, key).map((storeKey) => tx.get(storeKey, true)))
+  return Effect.flatMapEager(reads, ([bytes, queued]): Effect.Effect<Resent | undefined> => {
+    const record = IdempotencyRecords.decode(bytes)
+    if (record === undefined || !IdempotencyRecords.isLive(record, tx.timeMillis)) {
+      return Effect.succeed(
+        queued !== undefined && matches(server, message, queued) ? { _tag: "Resent", reply: undefined } : undefined
+      )
     }
-  )
+    if (!matches(server, message, record.fingerprint)) return Effect.undefined
+    return record._tag === "Open"
+      ? Effect.succeed({ _tag: "Resent", reply: Replies.inProgress })
+      : Effect.map(
+        IdempotencyRecords.readReply(tx, server.keys, key, record),
+        (reply) => ({ _tag: "Resent", reply: reply ?? Replies.keyReused(key) })
+      )
+  })
+}
 
-/** Waits until the original of a call has a stored reply (invariant 3). `data` is the encoded payload. */
-export const awaitStoredReply = (
-  server: ClientTarget,
-  { data, key, message }: { readonly message: Message; readonly data: unknown; readonly key?: string | undefined }
-): Effect.Effect<Uint8Array, BackendError> =>
-  waitUntil(server.tenant, IdempotencyRecords.recordKey(server.keys, key!), (tx) =>
-    Effect.map(
-      findOriginal(tx, server, { key, payload: data, tag: message.tag }),
-      (original) => original?.reply === Replies.inProgress ? undefined : original?.reply
-    ))
+/** Records the idempotency key of a message that this transaction enqueues, unless a queued message has that key. */
+export const markQueued = (tx: Attempt, server: Recipient, message: Outgoing): Effect.Effect<void> => {
+  if (message.key === undefined || !hasLimit(server)) return Effect.void
+  const storeKey = queuedKey(server.keys, message.key)
+  return Effect.mapEager(tx.get(storeKey, true), (queued) => {
+    if (queued === undefined) tx.set(storeKey, fingerprintOf(server, message))
+  })
+}
 
-/** Returns the encoded casts that are not resent. */
-export const withoutResent = (
+/** Returns the casts that are not resent. A repetition within `casts` counts as resent. */
+export const withoutResent = Effect.fnUntracedEager(function*<Cast extends Outgoing>(
   tx: Attempt,
   server: Recipient,
-  items: ReadonlyArray<Uint8Array>
-): Effect.Effect<ReadonlyArray<Uint8Array>> => {
-  const envelopes = items.map((item) => Result.getOrThrow(Envelopes.decode(item)))
-  const recordKeys = () =>
-    envelopes.flatMap(({ key }) => key === undefined ? [] : [IdempotencyRecords.recordKey(server.keys, key)])
-  return Effect.map(
-    Effect.flatMap(tx.prefetch(recordKeys), () => Effect.forEach(envelopes, (cast) => findOriginal(tx, server, cast))),
-    (originals) => items.filter((_, index) => originals[index] === undefined)
-  )
+  casts: ReadonlyArray<Cast>
+) {
+  const result: Array<Cast> = []
+  const firstByKey = new Map<string, Cast>()
+  for (const cast of casts) {
+    if (cast.key !== undefined) {
+      const first = firstByKey.get(cast.key)
+      if (first === undefined) firstByKey.set(cast.key, cast)
+      else if (matches(server, cast, fingerprintOf(server, first))) continue
+      if ((yield* findOriginal(tx, server, cast)) !== undefined) continue
+    }
+    result.push(cast)
+  }
+  return result
+})
+
+/** Waits until the queued message with an idempotency key has left the queue (invariant 3). */
+export const awaitDequeue = ({ keys, tenant }: ClientTarget, key: string): Effect.Effect<true, BackendError> => {
+  const storeKey = queuedKey(keys, key)
+  return waitUntil(tenant, storeKey, (tx) => Effect.map(tx.get(storeKey), (entry) => entry === undefined || undefined))
 }

@@ -37,6 +37,7 @@ import { finishTransaction } from "../pipeline/finish.ts"
 import type { Delivery } from "../pipeline/model.ts"
 import { deadLetterItem } from "../recovery/attempts.ts"
 import type { ServerHeader } from "../storage/header.ts"
+import { clearQueuedKey } from "../storage/queuedKeys.ts"
 import { acceptTimerMessage, fireDueTimers } from "../timers/fire.ts"
 import { type BatchResult, type ConsumerState, millisUntilNextTimer } from "./consumerState.ts"
 import { awaitOrBreakLock } from "./lockWait.ts"
@@ -69,9 +70,10 @@ const runBatch = Effect.fnUntracedEager(function*(
   consumer: ConsumerState
 ): Effect.fn.Return<BatchResult, HandlerCrash | UnreadableState, Transaction> {
   const isTimerCheckDue = shouldCheckTimers(consumer, tx.timeMillis)
-  const [headerBytes, head] = yield* allReads([
+  const [headerBytes, head, length] = yield* allReads([
     tx.get(server.keys.header),
     Queue.peekBatch(tx, server.keys, consumer.batchLimit),
+    server.occupancy === undefined ? Effect.succeed(0) : Queue.length(tx, server.keys),
     // A host runs a server only when it has work. The consumer of a started server also reads an empty queue.
     server.isHosted ? prefetchState(server, tx) : Effect.void,
     prefetchWaitingMarkers(tx, server.keys, consumer.batchLimit),
@@ -82,6 +84,7 @@ const runBatch = Effect.fnUntracedEager(function*(
   if (headerBytes === undefined && !server.isHosted) return { _tag: "Killed" }
   // The server stopped during the reads. Leave the messages for the next consumer.
   if (isEnded(server)) return { _tag: "Continue", deadLetter: undefined }
+  server.occupancy?.recordStored(length)
   const header = headerBytes && (yield* decodeHeaderOrUnreadable(headerBytes))
   if (tx.timeMillis - consumer.queueMeasuredMillis >= QUEUE_LENGTH_INTERVAL_MILLIS) {
     const isWholeQueue = head.isEnd && header?.lock === undefined
@@ -189,6 +192,9 @@ const processItems = Effect.fnUntracedEager(function*(
   const count = batch.applied.length
   const lastItem = items[count - 1]!
   Queue.take(tx, server.keys, items.slice(0, count))
+  for (let index = 0; index < count; index++) clearQueuedKey(tx, server.keys, Result.getOrThrow(envelopeAt(index)))
+  const { occupancy } = server
+  if (occupancy !== undefined) tx.onCommit.unshift(() => occupancy.recordStored(occupancy.stored - count))
   const deadLetter = batch.applied.at(-1)!.outcome === "tooManyKeys"
     ? yield* deadLetterItem(server, tx, lastItem, formatTooManyKeys(server))
     : undefined

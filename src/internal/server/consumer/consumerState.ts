@@ -5,8 +5,8 @@
 import type * as Queue from "../../queue/queue.ts"
 import { type ChangeTimer, WALL_CLOCK_POLL_MILLIS } from "../../runtime/clock.ts"
 import type { WatchLoop } from "../../transaction/watchLoop.ts"
-import type { LockPermit } from "../dispatch/instance.ts"
 import type { DecodeFailure } from "../dispatch/invoke.ts"
+import type { LimitPermit } from "../dispatch/limit.ts"
 import type { AcquiredLock, AppliedMessage, BatchProgress } from "../pipeline/model.ts"
 import type { NewDeadLetter } from "../recovery/requeue.ts"
 import type { UndecodableWait } from "./undecodable.ts"
@@ -49,7 +49,7 @@ export interface ConsumerState extends BatchProgress {
   /** Whether a batch that reaches the end of a hosted server's queue may clear the ready marker. */
   mayClearMarker: boolean
   /** The permit to acquire before handling a message that may lock. Only hosts limit the number of locks. */
-  lockPermit: LockPermit | undefined
+  lockPermit: LimitPermit | undefined
   /** Time at which this consumer last rescheduled timers that were set under a skewed clock. */
   rescheduledMillis: number
   /** The time at which the next timer is due, and the time of the last timer check. */

@@ -5,8 +5,8 @@
  * Owner: one fiber per batch, which shutdown waits for. A sender only awaits its result, so its timeout or interruption
  * cannot lose an action or leak a lock.
  *
- * 1. A server has two wait lists, one for inline calls and one for out-of-band messages. Each holds at most
- *    `maxQueueLength` messages, in arrival order, and has at most one batch that runs or waits for the server's permit.
+ * 1. A server has two wait lists, one for inline calls and one for out-of-band messages. Each is in arrival order, and
+ *    has at most one batch that runs or waits for the server's permit. `client/occupancy.ts` bounds their length.
  * 2. A message stays in its list until it has a result or its sender stops waiting. After that no new transaction
  *    includes it, so it is handled at most once, and a call is never both replied to and enqueued.
  * 3. Inline calls run only if the queue is empty and the server is not locked. Otherwise they are all enqueued, in
@@ -16,9 +16,11 @@
  *    `transaction/contention.ts`.
  * 5. For the same reason, many concurrent calls to a server without adaptive batches wait in their list while its queue
  *    is being drained. Otherwise each answered caller would enqueue its next call, and the queue would never be empty.
+ * 6. A message whose locked handler or actions would exceed a limit of its host writes nothing. An inline call is then
+ *    enqueued. An out-of-band message waits for a permit outside its list, so that it delays no other message.
  */
 import * as Cause from "effect/Cause"
-import type * as Context from "effect/Context"
+import * as Context from "effect/Context"
 import * as Deferred from "effect/Deferred"
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
@@ -33,21 +35,22 @@ import type { Attempt } from "../../transaction/attempt.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { withAttempt } from "../../transaction/service.ts"
 import { ImpureTransaction } from "../../transaction/strictMode.ts"
+import { CurrentExecution } from "../client/reentrancy.ts"
 import { QueueFull, ServerKilled } from "../definition/errors.ts"
 import {
   decodeHeaderOrUnreadable,
   isEnded,
-  type LockPermit,
   prefetchState,
   type ServerInstance,
   type UnreadableState
 } from "../dispatch/instance.ts"
 import { HandlerCrash } from "../dispatch/invoke.ts"
+import type { Limit } from "../dispatch/limit.ts"
 import { recordRetry } from "../dispatch/metrics.ts"
 import { idempotencyPrefetchKeys } from "../idempotency/deduplicate.ts"
-import { applyMessages, makeProgress, MAX_BATCH_MESSAGES, shorterBatchSize } from "../pipeline/apply.ts"
+import { applyMessages, LimitCrash, makeProgress, MAX_BATCH_MESSAGES, shorterBatchSize } from "../pipeline/apply.ts"
 import { finishTransaction } from "../pipeline/finish.ts"
-import type { BatchProgress, Delivery, FinishedBatch } from "../pipeline/model.ts"
+import type { BatchProgress, FinishedBatch, MessageSource } from "../pipeline/model.ts"
 import { isCausedByMessage } from "../recovery/attempts.ts"
 import { serverIdentity } from "../storage/layout.ts"
 import {
@@ -59,12 +62,14 @@ import {
   forkInServer,
   type MessageProgress,
   rejectAfterStop,
+  report,
   reportApplied,
   reportCrash,
   reportFailure,
   type Sender
 } from "./directResult.ts"
 import { readHeaderAndQueueHead } from "./inlinePrecheck.ts"
+import { cancelOnEnd } from "./shutdown.ts"
 
 /** Number of concurrent calls of one process from which invariant 5 applies. */
 const MANY_CALLS = 8
@@ -104,8 +109,9 @@ const waitsForDrain = ({ queuedCalls, senders, server }: WaitList): boolean =>
   !server.options.isAdaptive && senders.size + queuedCalls >= MANY_CALLS
 
 /** Returns whether a call is enqueued without an inline attempt. A host at `maxActions` starts no handler. */
-export const skipsInline = (server: ServerInstance): boolean =>
-  server.hasBacklog && !waitsForDrain(inlineList(server)) || server.host?.actionLimit.isReached() === true
+export const skipsInline = (server: ServerInstance, key: string | undefined): boolean =>
+  server.hasBacklog && !waitsForDrain(inlineList(server)) || server.host?.actionLimit.isReached === true ||
+  server.occupancy?.needsStoreCheck(key) === true
 
 /** Runs a call that was enqueued instead of running inline (invariant 5). */
 export const countAsQueued = <A, E>(server: ServerInstance, call: Effect.Effect<A, E>): Effect.Effect<A, E> =>
@@ -124,7 +130,8 @@ export const sendDirect = (
 ): Effect.Effect<MessageProgress, DirectFailure | QueueFull> =>
   withFinalizer((setFinalizer, { context }): Effect.Effect<MessageProgress, DirectFailure | QueueFull> => {
     const list = isInline ? inlineList(server) : outOfBandList(server)
-    const [length, limit] = [list.senders.size, server.definition.maxQueueLength]
+    const { definition: { maxQueueLength: limit }, occupancy } = server
+    const length = (isInline ? occupancy?.waiting : occupancy?.outOfBand) ?? 0
     if (length >= limit) return Effect.fail(new QueueFull({ ...serverIdentity(server), length, limit }))
     const sender: Sender = {
       input,
@@ -133,13 +140,59 @@ export const sendDirect = (
       context,
       toEnvelope: isInline ? (tx) => encodeAsQueued(sender, tx.timeMillis) : undefined,
       wasAttempted: false,
+      permit: undefined,
+      holders: 1,
+      leave: occupancy?.enter(isInline, input.key),
       result: Deferred.makeUnsafe()
     }
-    setFinalizer(() => void list.senders.delete(sender))
-    list.senders.add(sender)
-    startBatch(list)
-    return awaitEager(sender.result)
+    setFinalizer(() => {
+      list.senders.delete(sender)
+      return void removeHolder(sender)
+    })
+    return submit(list, sender)
   })
+
+const removeHolder = (sender: Sender): void => {
+  if (--sender.holders > 0) return
+  sender.leave?.()
+  sender.permit?.release()
+}
+
+const submit = (list: WaitList, sender: Sender): Effect.Effect<MessageProgress, DirectFailure> => {
+  list.senders.add(sender)
+  startBatch(list)
+  const result = awaitEager(sender.result)
+  return list.isInline ? result as Effect.Effect<MessageProgress, DirectFailure> : Effect.flatMapEager(
+    result,
+    (progress) =>
+      progress._tag === "AtLimit" ? submitWithPermit(list, sender, progress.limit) : Effect.succeed(progress)
+  )
+}
+
+/** Waits for a permit, and then returns an out-of-band message to its list (invariant 6). */
+const submitWithPermit = (list: WaitList, sender: Sender, limit: Limit) =>
+  withFinalizer((setFinalizer) => {
+    const permit = sender.permit = limit.makePermit()
+    const acquired = Deferred.makeUnsafe<void>()
+    const includeInLimit = Context.get(sender.context, CurrentExecution)?.excludeFromLimit?.()
+    setFinalizer(() => {
+      limit.waiters.delete(permit)
+      return void includeInLimit?.()
+    })
+    const wake = () => permit.tryAcquire() ? Deferred.doneUnsafe(acquired, Exit.void) : limit.addWaiter(permit, wake)
+    limit.addWaiter(permit, wake)
+    sender.result = Deferred.makeUnsafe()
+    return Effect.flatMap(cancelOnEnd(list.server, Deferred.await(acquired)), () => submit(list, sender))
+  })
+
+/** Takes a permit for a message, unless it has one. A new message does not overtake those that wait for a permit. */
+const tryAcquire = (sender: Sender, limit: Limit): boolean => {
+  if (sender.permit?.limit === limit) return true
+  sender.permit?.release()
+  const permit = limit.makePermit()
+  sender.permit = limit.waiters.size === 0 && permit.tryAcquire() ? permit : undefined
+  return sender.permit !== undefined
+}
 
 const startBatch = (list: WaitList): void => {
   if (list.hasBatch || list.senders.size === 0) return
@@ -160,7 +213,10 @@ const settle = (
   senders: ReadonlyArray<Sender>,
   report: (sender: Sender, index: number) => void
 ): void => {
-  for (const sender of senders) list.senders.delete(sender)
+  for (const sender of senders) {
+    list.senders.delete(sender)
+    sender.leave?.()
+  }
   senders.forEach(report)
 }
 
@@ -178,14 +234,8 @@ const runBatch = (list: WaitList): Effect.Effect<void> => {
     return Effect.sync(() => settle(list, senders, (sender) => rejectAfterStop(server, sender)))
   }
   if (senders.length > list.batchLimit) senders.length = list.batchLimit
-  // On a host, an inline call that may lock needs a lock permit. It is enqueued if none is free.
-  const lockingIndex = isInline && server.host !== undefined
-    ? senders.findIndex(({ input }) => input.message.locks)
-    : -1
-  const lockPermit = lockingIndex === -1 ? undefined : server.host!.tryAcquireLockPermit()
-  if (lockingIndex === 0 && lockPermit === undefined) return Effect.sync(() => enqueue(list, senders.slice(0, 1)))
-  if (lockingIndex > 0 && lockPermit === undefined) senders.length = lockingIndex
   if (senders.length === 0) return Effect.void
+  for (const sender of senders) sender.holders++
   const progress = makeProgress()
   const onRetry = (error: BackendError) => recordAttempt(server, senders, error)
   const run = transact(
@@ -193,12 +243,10 @@ const runBatch = (list: WaitList): Effect.Effect<void> => {
     withAttempt((tx, context) => batchBody(list, tx, context, senders, progress)),
     isInline && list.senders.size === 1 ? { maxAttempts: 1 } : { onRetry, contention: server.contention }
   )
-  return Effect.matchCause(run, {
-    onSuccess: (finished) => onCommitted(list, senders, finished, lockPermit),
-    onFailure: (cause) => {
-      lockPermit?.release()
-      onFailed(list, senders, progress, cause)
-    }
+  return Effect.map(Effect.exit(run), (exit) => {
+    if (Exit.isSuccess(exit)) onCommitted(list, senders, exit.value)
+    else onFailed(list, senders, progress, exit.cause)
+    for (const sender of senders) removeHolder(sender)
   })
 }
 
@@ -219,7 +267,7 @@ const batchBody = Effect.fnUntracedEager(function*(
   { isInline, server }: WaitList,
   tx: Attempt,
   context: Context.Context<never>,
-  senders: ReadonlyArray<Delivery>,
+  senders: ReadonlyArray<Sender>,
   progress: BatchProgress
 ): Effect.fn.Return<FinishedBatch | Backlog, HandlerCrash | UnreadableState | ServerKilled, Transaction> {
   const [[headerBytes, queued]] = yield* allReads([
@@ -231,7 +279,12 @@ const batchBody = Effect.fnUntracedEager(function*(
   const header = headerBytes && (yield* decodeHeaderOrUnreadable(headerBytes))
   if (isInline && header?.lock !== undefined) return { head: undefined }
   if (queued.length > 0) return { head: Bytes.toLatin1(queued[0]!.keys[0]!) }
-  const source = { kind: "direct", next: (index: number) => senders[index] } as const
+  if (isInline) server.occupancy?.recordStored(0)
+  const source: MessageSource = {
+    kind: "direct",
+    next: (index) => senders[index],
+    tryAcquire: (index, limit) => tryAcquire(senders[index]!, limit)
+  }
   return yield* finishTransaction(yield* applyMessages(server, tx, context, header, source, progress))
 })
 
@@ -250,19 +303,16 @@ const onBacklog = (list: WaitList, { head }: Backlog): void => {
 const onCommitted = (
   list: WaitList,
   senders: ReadonlyArray<Sender>,
-  finished: FinishedBatch | Backlog,
-  lockPermit: LockPermit | undefined
+  finished: FinishedBatch | Backlog
 ): void => {
   const { server } = list
-  if ("head" in finished || finished.acquired === undefined) lockPermit?.release()
   if ("head" in finished) return onBacklog(list, finished)
   if (list.isInline) server.hasBacklog = finished.acquired !== undefined
   list.drain = undefined
   const { acquired, applied } = finished
   list.batchLimit = Math.min(MAX_BATCH_MESSAGES, 2 * list.batchLimit)
   settle(list, senders.slice(0, applied.length), (sender, index) => {
-    const section = acquired !== undefined && index === applied.length - 1 ? { acquired, lockPermit } : undefined
-    reportApplied(server, sender, applied[index]!, section)
+    reportApplied(server, sender, applied[index]!, index === applied.length - 1 ? acquired : undefined)
   })
 }
 
@@ -279,6 +329,10 @@ const onFailed = (
     new HandlerCrash(senders[0]!.input.message.tag, Cause.die(defect))
   const size = shorterBatchSize(progress, error)
   if (size !== undefined) return void (list.batchLimit = size)
+  if (error instanceof LimitCrash) {
+    if (isInline) return enqueue(list, senders.slice(0, 1))
+    return void (list.senders.delete(senders[0]!) && report(senders[0]!, { _tag: "AtLimit", limit: error.limit }))
+  }
   // A strict mode violation remains a defect, so that it reaches the sender.
   if (isInstanceOf(defect, ImpureTransaction)) {
     return settle(list, senders.slice(0, 1), ({ result }) => Deferred.doneUnsafe(result, Exit.die(defect)))

@@ -28,7 +28,6 @@ import * as Replies from "../client/replyCodec.ts"
 import { HandlerCrashed, Locked, LockFenced, ServerKilled, ServerStopped } from "../definition/errors.ts"
 import { runActions } from "../dispatch/actions.ts"
 import {
-  type LockPermit,
   type ServerInstance,
   stopKilled,
   stopUnreadable,
@@ -36,6 +35,7 @@ import {
   type UnreadableState
 } from "../dispatch/instance.ts"
 import type { HandlerCrash } from "../dispatch/invoke.ts"
+import type { Limit, LimitPermit } from "../dispatch/limit.ts"
 import { record } from "../dispatch/metrics.ts"
 import type { LogBuffer } from "../dispatch/purity.ts"
 import { LockedCrash } from "../pipeline/apply.ts"
@@ -59,6 +59,12 @@ export type MessageProgress =
    */
   | { readonly _tag: "Enqueue"; readonly attempts: number; readonly wasAttempted: boolean }
 
+/** An out-of-band message must wait for a permit and run again. */
+export interface AtLimit {
+  readonly _tag: "AtLimit"
+  readonly limit: Limit
+}
+
 export const ENQUEUE = { _tag: "Enqueue", attempts: 0, wasAttempted: false } as const
 
 const REPLY_PENDING = { _tag: "ReplyPending" } as const
@@ -68,11 +74,17 @@ export type DirectFailure = BackendError | ServerKilled | ServerStopped | Handle
 /** A direct message whose sender waits for its result. Only an inline call has `toEnvelope`. */
 export interface Sender extends Delivery {
   readonly context: Context.Context<never>
-  readonly result: Deferred.Deferred<MessageProgress, DirectFailure>
+  result: Deferred.Deferred<MessageProgress | AtLimit, DirectFailure>
+  /** The host's permit for the message's locked handler or actions. */
+  permit: LimitPermit | undefined
+  /** Counts the waiting sender and a transaction that includes the message. The last to end releases `permit`. */
+  holders: number
+  /** Stops counting the message towards `maxQueueLength`. Further calls have no effect. */
+  readonly leave: (() => void) | undefined
   wasAttempted: boolean
 }
 
-const report = ({ result }: Sender, progress: MessageProgress): void =>
+export const report = ({ result }: Sender, progress: MessageProgress | AtLimit): void =>
   void Deferred.doneUnsafe(result, Exit.succeed(progress))
 
 /** Runs `work` as in-flight work of the server, in the sender's context. A failure becomes the sender's result. */
@@ -119,17 +131,12 @@ export const encodeAsQueued = (
     key
   })
 
-interface LockedSection {
-  readonly acquired: AcquiredLock
-  readonly lockPermit: LockPermit | undefined
-}
-
 /** Reports a committed message, and runs its actions or, if it acquired the lock, its locked section. */
 export const reportApplied = (
   server: ServerInstance,
   sender: Sender,
   { actions, handled, reply, state }: AppliedMessage,
-  section: LockedSection | undefined
+  acquired: AcquiredLock | undefined
 ): void => {
   const { caller, id } = sender.input
   const isPending = caller !== undefined && reply === undefined
@@ -137,9 +144,11 @@ export const reportApplied = (
   if (isPending && !server.tenant.pendingReplies.has(caller.instance, caller.id)) {
     forkInServer(server, sender, clearWaitingMarker(server.tenant, server.keys, caller))
   }
-  if (section !== undefined) {
-    const run = runLockedSection(server, sender, section)
-    forkInServer(server, sender, Effect.onExitPrimitive(run, () => void section.lockPermit?.release()))
+  if (acquired !== undefined) {
+    const { permit } = sender
+    sender.permit = undefined
+    const run = runLockedSection(server, sender, acquired, permit)
+    forkInServer(server, sender, Effect.onExitPrimitive(run, () => void permit?.release()))
     if (reply === undefined) return
   }
   // The sender resumes synchronously and may send again at once. The actions start first, so that the next message's
@@ -154,7 +163,8 @@ export const reportApplied = (
 const runLockedSection = Effect.fnUntraced(function*(
   server: ServerInstance,
   sender: Sender,
-  { acquired, lockPermit }: LockedSection
+  acquired: AcquiredLock,
+  lockPermit: LimitPermit | undefined
 ): Effect.fn.Return<void, DirectFailure> {
   const run = runLocked(server, acquired, lockPermit)
   const result = yield* Effect.catchTag(run, "Unreadable", (error) => failServer(server, error))

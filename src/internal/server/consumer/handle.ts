@@ -15,18 +15,14 @@ import * as Bytes from "../../encoding/bytes.ts"
 import { getCodec } from "../../encoding/codec.ts"
 import * as Envelopes from "../../queue/envelope.ts"
 import { isResolved } from "../../runtime/eager.ts"
-import { LinkedList } from "../../runtime/linkedList.ts"
 import { traced } from "../../telemetry/tracing.ts"
 import type { TenantRuntime } from "../../tenant/service.ts"
 import { forbidInHandler } from "../../transaction/handlerGuard.ts"
-import { transact } from "../../transaction/retryLoop.ts"
-import { withAttempt } from "../../transaction/service.ts"
 import { INTERRUPTED_WAIT_MILLIS } from "../../transaction/storeWaits.ts"
-import { type CancelSignal, eitherSignal, withCancellation } from "../client/cancellation.ts"
+import { eitherSignal, withCancellation } from "../client/cancellation.ts"
 import * as Clients from "../client/client.ts"
 import { type CheckedMessage, checkMessage, encodeMessage, type SendMetadata } from "../client/enqueue.ts"
 import * as Replies from "../client/replyCodec.ts"
-import { findOriginal } from "../client/resent.ts"
 import {
   CallTimeout,
   InvalidPayload,
@@ -41,7 +37,7 @@ import { serverIdentity } from "../storage/layout.ts"
 import { makeTimerClient } from "../timers/client.ts"
 import { countAsQueued, sendDirect, skipsInline } from "./directBatch.ts"
 import type { DirectMessage, MessageProgress } from "./directResult.ts"
-import { shutDown } from "./shutdown.ts"
+import { cancelOnEnd, onServerEnd, shutDown } from "./shutdown.ts"
 
 const NO_SEND_METADATA: SendMetadata = { trace: undefined, millis: 0 }
 
@@ -97,23 +93,6 @@ const failIfEnded = <A, E>(
   )
 
 /**
- * Returns a cancel signal that fires when the handle stops (invariant 2). For a hosted server it fires when the host
- * stops.
- */
-const onServerEnd = (server: ServerInstance): CancelSignal<ServerStopped | ServerKilled> => (cancel) => {
-  const owner = server.host ?? server
-  const listener = () =>
-    cancel(Effect.flatMap(Deferred.await(owner.ended), (end) => Effect.as(Effect.yieldNow, toStopError(server, end))))
-  const listeners = owner.onEnd ??= new LinkedList()
-  const node = listeners.append(listener)
-  if (Deferred.isDoneUnsafe(owner.ended)) listener()
-  return () => listeners.remove(node)
-}
-
-const cancelOnEnd = <A, E>(server: ServerInstance, effect: Effect.Effect<A, E>) =>
-  withCancellation(effect, onServerEnd(server))
-
-/**
  * Races `effect` against the call's reply if the call may lock, because that reply can arrive before the lock is
  * released. An interim "in progress" reply is ignored here, because `queuedCall` handles it by waiting for the original
  * message's reply.
@@ -139,37 +118,22 @@ type CallRoute = (
   call: Clients.RegisteredCall
 ) => Effect.Effect<Uint8Array, unknown>
 
-/** Sends a direct call. A resent call gets the result of its original even if the wait list is full. */
-const send: typeof sendDirect = (server, message, isInline) => {
-  const sent = sendDirect(server, message, isInline)
-  const { key, message: { tag } } = message.input
-  if (key === undefined) return sent
-  const lookUp = withAttempt((tx) => findOriginal(tx, server, { key, payload: message.data, tag }))
-  return Effect.catchTag(sent, "QueueFull", (error) =>
-    Effect.flatMap(
-      transact(server.tenant, lookUp),
-      (original) =>
-        original === undefined
-          ? Effect.fail(error)
-          : Effect.succeed({ _tag: "Handled", reply: original.reply } as const)
-    ))
-}
-
 /** Sends a call as a direct message, and waits for its reply wherever that comes from. */
 const directRoute = (isInline: boolean): CallRoute => (server, checked, call) => {
-  const enqueue = (attempts = 0, wasAttempted = false) =>
-    countAsQueued(server, cancelOnEnd(server, Clients.queuedCall(server, checked, call, attempts, wasAttempted)))
-  if (isInline && skipsInline(server)) return enqueue()
+  const viaQueue = (reply: Effect.Effect<Uint8Array, unknown>) => countAsQueued(server, cancelOnEnd(server, reply))
+  if (isInline && skipsInline(server, checked.key)) return viaQueue(Clients.queuedCall(server, checked, call))
   const toReply = (progress: MessageProgress): Effect.Effect<Uint8Array, unknown> => {
-    if (progress._tag === "Enqueue") return enqueue(progress.attempts, progress.wasAttempted)
+    if (progress._tag === "Enqueue") return viaQueue(Clients.enqueueCall(server, checked, call, progress))
     if (progress._tag === "ReplyPending") return cancelOnEnd(server, Clients.awaitReply(server, call))
     const reply = Clients.awaitIfInProgress(server, checked, progress.reply!)
     return isResolved(reply) ? reply : cancelOnEnd(server, reply)
   }
-  return Effect.flatMapEager(
+  const sent = Effect.flatMapEager(
     toDirectMessage(server, checked, call.caller),
-    (message) => raceWithEarlyReply(server, checked, call, Effect.flatMap(send(server, message, isInline), toReply))
+    (message) =>
+      raceWithEarlyReply(server, checked, call, Effect.flatMap(sendDirect(server, message, isInline), toReply))
   )
+  return server.occupancy?.whileInProgress(checked.key, sent) ?? sent
 }
 
 const inlineRoute = directRoute(true)

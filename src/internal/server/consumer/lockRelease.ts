@@ -1,5 +1,5 @@
 /**
- * The transaction that follows a run of a locked handler. It releases the lock, or renews it for a rerun. Invariant
+ * The transaction that follows a run of a locked handler. It releases the lock, or keeps it for a rerun. Invariant
  * numbers refer to `lockedHandler.ts`.
  */
 import * as Cause from "effect/Cause"
@@ -40,7 +40,6 @@ import type { AcquiredLock, AppliedMessage, BatchProgress, Delivery } from "../p
 import { isCausedByMessage } from "../recovery/attempts.ts"
 import { clearLockedMessage, endLock, type NewDeadLetter } from "../recovery/requeue.ts"
 import { holdsLock, type ServerLock } from "../storage/header.ts"
-import { writeHeader } from "../storage/state.ts"
 
 /** Maximum number of reruns of a locked handler whose changes overlap with concurrent changes to the state. */
 export const MAX_RERUNS = 5
@@ -211,7 +210,6 @@ const releaseBody = Effect.fnUntraced(function*(
   const outcome = yield* mergeOutcome(server, input, run, loaded)
   if (outcome === undefined) {
     if (run.isLast) return yield* releaseAndRequeue(fenced, RERUNS_EXHAUSTED_CAUSE)
-    writeHeader(tx, keys, { ...header, lock: { ...header.lock!, millis: tx.timeMillis } })
     return { _tag: "Rerun", state: loaded.state, version: header.version }
   }
   const delivery = { input, data: undefined, seed: lock.millis + 1, run: outcome }

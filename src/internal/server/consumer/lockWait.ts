@@ -5,6 +5,7 @@
 import * as Effect from "effect/Effect"
 import * as Fiber from "effect/Fiber"
 import { equalsBytes } from "../../../Tuple.ts"
+import * as Bytes from "../../encoding/bytes.ts"
 import { ChangeTimer, monotonicTimeMillis } from "../../runtime/clock.ts"
 import { withFinalizer } from "../../runtime/withFinalizer.ts"
 import { logWarning } from "../../telemetry/logging.ts"
@@ -12,6 +13,7 @@ import type { Attempt } from "../../transaction/attempt.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { withAttempt } from "../../transaction/service.ts"
 import type { ServerInstance } from "../dispatch/instance.ts"
+import type { AcquiredLock } from "../pipeline/model.ts"
 import { reportDeadLetter } from "../recovery/attempts.ts"
 import { endLock, LOCK_BROKEN_CAUSE } from "../recovery/requeue.ts"
 import { holdsLock, type ServerHeader, type ServerLock, tryDecode } from "../storage/header.ts"
@@ -47,11 +49,11 @@ const ownLocks = new WeakMap<ServerInstance, ServerLock>()
  * Completes when a lock that this instance holds expires. Until then, the instance's consumer does not break the lock,
  * so that the locked handler is interrupted before its message is handled again.
  */
-export const awaitOwnExpiry = (server: ServerInstance, lock: ServerLock): Effect.Effect<void> =>
+export const awaitOwnExpiry = (server: ServerInstance, { expiryMillis, lock }: AcquiredLock): Effect.Effect<void> =>
   withFinalizer((setFinalizer) => {
     ownLocks.set(server, lock)
     setFinalizer(() => void (ownLocks.get(server) === lock && ownLocks.delete(server)))
-    return Effect.sleep(server.options.lockTimeoutMillis)
+    return Effect.flatMap(monotonicTimeMillis, (now) => Effect.sleep(Math.max(0, expiryMillis - now)))
   })
 
 /** Breaks a lock that this process acquired, unless the lock has already ended. */
@@ -76,14 +78,16 @@ export const breakOwnLock = (server: ServerInstance, lock: ServerLock): Effect.E
  */
 export const runWhileLocked = (
   server: ServerInstance,
-  lock: ServerLock,
+  acquired: AcquiredLock,
   work: Effect.Effect<void>
 ): Effect.Effect<boolean> =>
   Effect.flatMap(
     Effect.forkChild(work, { startImmediately: true }),
     (fiber) =>
-      Effect.raceFirst(Effect.as(Fiber.join(fiber), true), Effect.as(awaitOwnExpiry(server, lock), false)).pipe(
-        Effect.tap((isInTime) => isInTime ? Effect.void : Effect.andThen(breakOwnLock(server, lock), Fiber.join(fiber)))
+      Effect.raceFirst(Effect.as(Fiber.join(fiber), true), Effect.as(awaitOwnExpiry(server, acquired), false)).pipe(
+        Effect.tap((isInTime) =>
+          isInTime ? Effect.void : Effect.andThen(breakOwnLock(server, acquired.lock), Fiber.join(fiber))
+        )
       )
   )
 
@@ -102,7 +106,7 @@ const remainingLockMillis = (
   monotonicMillis: number,
   nowMillis: number
 ): number => {
-  const lockId = `${Buffer.from(lock.token).toString("hex")} ${lock.millis}`
+  const lockId = Bytes.toLatin1(lock.token)
   const seenMillis = (consumer.lockTimer ??= new ChangeTimer()).unchangedSince(lockId, monotonicMillis)
   const { lockTimeoutMillis } = server.options
   const ownLock = ownLocks.get(server)

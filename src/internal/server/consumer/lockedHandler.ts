@@ -11,8 +11,8 @@
  *    message is requeued without a delivery attempt. An out-of-band message is not stored, and its sender receives an
  *    error instead.
  * 3. Changes that other transactions make while the lock is held are preserved. The handler's changes are merged with
- *    them entry by entry. If both changed the same entry, the lock is renewed and the handler runs again on the current
- *    state. After `MAX_RERUNS` reruns, the section gives up and does not commit the handler's changes (rule R20).
+ *    them entry by entry. If both changed the same entry, the handler runs again on the current state, within the same
+ *    `lockTimeout`. After `MAX_RERUNS` reruns, the section gives up and commits nothing (rule R20).
  * 4. A crash of the handler releases the lock. With a `deadLetterThreshold`, the same commit records a failed delivery
  *    attempt and requeues or dead-letters the message. Without one, the message is not retried, and its caller receives
  *    an error. If the handler cast to a full queue, the message is requeued without a delivery attempt.
@@ -24,6 +24,7 @@ import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
 import type { BackendError } from "../../../BackendError.ts"
 import { retryUntilSuccess } from "../../runtime/backgroundLoop.ts"
+import { monotonicTimeMillis } from "../../runtime/clock.ts"
 import { logWarning } from "../../telemetry/logging.ts"
 import { parentOption, traced } from "../../telemetry/tracing.ts"
 import { waitUntil } from "../../transaction/watchLoop.ts"
@@ -31,14 +32,9 @@ import type { LockedOutcome } from "../definition/model.ts"
 import { runActions } from "../dispatch/actions.ts"
 import { findQueueFull } from "../dispatch/backpressure.ts"
 import { detectStateMutation } from "../dispatch/freezeState.ts"
-import {
-  type LockPermit,
-  type ServerInstance,
-  stopKilled,
-  stopUnreadable,
-  type UnreadableState
-} from "../dispatch/instance.ts"
+import { type ServerInstance, stopKilled, stopUnreadable, type UnreadableState } from "../dispatch/instance.ts"
 import { makeHandlerContext } from "../dispatch/invoke.ts"
+import type { LimitPermit } from "../dispatch/limit.ts"
 import { record } from "../dispatch/metrics.ts"
 import { runSideEffect } from "../dispatch/sideEffectRunner.ts"
 import type { AcquiredLock } from "../pipeline/model.ts"
@@ -53,7 +49,7 @@ import { awaitOwnExpiry, breakOwnLock } from "./lockWait.ts"
 export const runLocked = (
   server: ServerInstance,
   acquired: AcquiredLock,
-  lockPermit: LockPermit | undefined
+  lockPermit: LimitPermit | undefined
 ): Effect.Effect<LockedSectionResult & { readonly isDeadLettered: boolean }, BackendError | UnreadableState> =>
   traced(runSection(server, acquired, lockPermit), "DgenServer.locked", () => ({
     ...parentOption(acquired.span),
@@ -63,11 +59,12 @@ export const runLocked = (
 const runSection = Effect.fnUntraced(function*(
   server: ServerInstance,
   acquired: AcquiredLock,
-  lockPermit: LockPermit | undefined
+  lockPermit: LimitPermit | undefined
 ) {
   let { state, version } = acquired
   for (let reruns = 0;; reruns++) {
-    const exit = yield* runHandler(server, acquired, state)
+    const isExpired = reruns > 0 && (yield* monotonicTimeMillis) >= acquired.expiryMillis
+    const exit = yield* isExpired ? abandon(server, acquired.lock) : runHandler(server, acquired, state)
     const release = yield* finishLockedRun(server, acquired, {
       exit,
       state,
@@ -118,9 +115,9 @@ const runHandler = (
     return (Effect.isEffect(result) ? result : Effect.succeed(result)) as Effect.Effect<LockedOutcome, unknown>
   })
   const run = detectStateMutation(server, `the locked handler of "${input.message.tag}"`, state, handling)
-  const abandonWhen = Effect.raceFirst(awaitOwnExpiry(server, lock), awaitLockLoss(server, lock))
+  const abandonWhen = Effect.raceFirst(awaitOwnExpiry(server, acquired), awaitLockLoss(server, lock))
   return Effect.flatMap(runSideEffect(server, run, { blocksQueue: true, abandonWhen }), ({ cancelReason, exit }) => {
-    if (cancelReason === "abandoned") return Effect.as(breakOwnLock(server, lock), Exit.interrupt())
+    if (cancelReason === "abandoned") return abandon(server, lock)
     const hasOwnExit = exit !== undefined && !(Exit.isFailure(exit) && Cause.hasInterruptsOnly(exit.cause))
     if (hasOwnExit) return Effect.succeed(exit)
     return Effect.succeed(
@@ -128,6 +125,8 @@ const runHandler = (
     )
   })
 }
+
+const abandon = (server: ServerInstance, lock: ServerLock) => Effect.as(breakOwnLock(server, lock), Exit.interrupt())
 
 /** Completes when the header no longer contains the lock's token. */
 const awaitLockLoss = ({ keys, name, tenant }: ServerInstance, lock: ServerLock): Effect.Effect<void> => {

@@ -16,10 +16,13 @@
  */
 import * as Deferred from "effect/Deferred"
 import * as Effect from "effect/Effect"
+import { LinkedList } from "../../runtime/linkedList.ts"
 import { logWarning } from "../../telemetry/logging.ts"
 import { awaitDuringShutdown, awaitStoreDuringShutdown } from "../../transaction/storeWaits.ts"
+import { type CancelSignal, withCancellation } from "../client/cancellation.ts"
 import { isInsideServer } from "../client/reentrancy.ts"
-import { type ServerInstance, stop } from "../dispatch/instance.ts"
+import type { ServerKilled, ServerStopped } from "../definition/errors.ts"
+import { type ServerInstance, stop, toStopError } from "../dispatch/instance.ts"
 import { INTERRUPT_TIMEOUT_MILLIS } from "../dispatch/sideEffectRunner.ts"
 
 /** Stops a handle and waits for its in-flight work (invariants 3, 4). */
@@ -31,6 +34,23 @@ export const shutDown = (server: ServerInstance, reason: string): Effect.Effect<
       Effect.flatMap(isInsideServer(server), (isReentrant) => isReentrant ? Effect.void : awaitInFlight(server))
     )
   })
+
+/**
+ * Returns a cancel signal that fires when the handle stops (invariant 1). For a hosted server it fires when the host
+ * stops.
+ */
+export const onServerEnd = (server: ServerInstance): CancelSignal<ServerStopped | ServerKilled> => (cancel) => {
+  const owner = server.host ?? server
+  const listener = () =>
+    cancel(Effect.flatMap(Deferred.await(owner.ended), (end) => Effect.as(Effect.yieldNow, toStopError(server, end))))
+  const listeners = owner.onEnd ??= new LinkedList()
+  const node = listeners.append(listener)
+  if (Deferred.isDoneUnsafe(owner.ended)) listener()
+  return () => listeners.remove(node)
+}
+
+export const cancelOnEnd = <A, E>(server: ServerInstance, effect: Effect.Effect<A, E>) =>
+  withCancellation(effect, onServerEnd(server))
 
 const startGracePeriod = (server: ServerInstance): Effect.Effect<void> =>
   Effect.suspend(() => {

@@ -162,7 +162,7 @@ const afterBatch = <E>(
   const run = Effect.all(steps, { discard: true })
   if (acquired === undefined) return run
   return Effect.flatMap(
-    runWhileLocked(server, acquired.lock, run),
+    runWhileLocked(server, acquired, run),
     (isHeld) => isHeld ? runSection(acquired) : Effect.void
   )
 }

@@ -322,8 +322,8 @@ export class TooManyTimers
 }
 
 /**
- * The new messages would make the server's queue longer than `maxQueueLength`, or that many inline calls or out-of-band
- * messages are already waiting in this process. Nothing was written, so it is safe to retry later.
+ * The new messages would exceed `maxQueueLength`, which covers the server's queue and the messages that wait in this
+ * process. Nothing was written, so it is safe to retry later.
  * A handler that does not catch this error is retried after a delay.
  *
  * @since 0.1.0

@@ -30,7 +30,7 @@ export interface Options {
    */
   readonly consumeK?: number | undefined
   /**
-   * How long one run of a locked handler can hold the lock. The lock is then broken, the handler is interrupted, and
+   * How long a lock can be held, including any reruns. The lock is then broken, the handler is interrupted, and
    * its message is requeued with a failed delivery attempt. Default: `Infinity`. With the default, a process that
    * crashes while holding the lock blocks the queue until an operator unlocks the server.
    */

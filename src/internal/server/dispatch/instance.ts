@@ -29,6 +29,7 @@ import { CHANGED_IN_PLACE } from "../../state/listDiff.ts"
 import { logError } from "../../telemetry/logging.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { Contention } from "../../transaction/contention.ts"
+import { Occupancy } from "../client/occupancy.ts"
 import type { ClientTarget } from "../client/target.ts"
 import { ServerKilled, ServerStopped } from "../definition/errors.ts"
 import type { Behaviour, Definition, Options, SideEffectHandlers } from "../definition/model.ts"
@@ -36,6 +37,7 @@ import * as Header from "../storage/header.ts"
 import { serverIdentity } from "../storage/layout.ts"
 import { addToList, decodeHeader, OutdatedState, readState, writeHeader } from "../storage/state.ts"
 import { resetGauges } from "./gauges.ts"
+import type { Limit } from "./limit.ts"
 import { getServerMetrics, type ServerMetrics } from "./metrics.ts"
 import { Permit } from "./permit.ts"
 import type { PureRunner } from "./purity.ts"
@@ -56,6 +58,8 @@ export interface ServerInstance extends ClientTarget, ShutdownSignal {
   readonly contention: Contention
   /** True if the queue had messages or the server was locked when this process last looked. Calls are then enqueued. */
   hasBacklog: boolean
+  /** `undefined` without a `maxQueueLength`. */
+  readonly occupancy: Occupancy | undefined
   /** The context in which the server was started, used for metrics. */
   readonly context: Context.Context<never>
   /** Whether a host runs this instance. */
@@ -73,23 +77,6 @@ export interface ServerInstance extends ClientTarget, ShutdownSignal {
   nextExpiryMillis: number
   /** Wakes the consumer while it is idle. */
   wakeIdle: (() => void) | undefined
-}
-
-/** A request for one of a host's lock permits, which limit the number of concurrent locked handlers. */
-export interface LockPermit {
-  /** Takes a free permit, unless this request already holds a permit. Returns whether it holds a permit afterwards. */
-  readonly tryAcquire: () => boolean
-  readonly release: () => void
-}
-
-/** Counts a host's running actions and dead-letter handlers against `maxActions`. */
-export interface ActionLimit {
-  readonly isReached: () => boolean
-  /**
-   * Counts one action. The returned function excludes the action from the count, and returns a function that includes
-   * it again. Exclusions can overlap.
-   */
-  readonly add: () => () => () => void
 }
 
 /** Signals that a handle or a host has stopped, which ends the calls that wait on it. */
@@ -111,9 +98,8 @@ export const signalShutdown = (signal: ShutdownSignal, info: StopInfo): boolean 
  * by the server's. When a hosted server stops, the host activates it again, so the call can still get its reply.
  */
 export interface HostServices extends ShutdownSignal {
-  /** Returns a lock permit for an inline call, if one is free. */
-  readonly tryAcquireLockPermit: () => LockPermit | undefined
-  readonly actionLimit: ActionLimit
+  readonly lockLimit: Limit
+  readonly actionLimit: Limit
 }
 
 /** The reason why a handle has stopped. */
@@ -169,6 +155,7 @@ export const make = (
   permit: new Permit(),
   contention: new Contention(),
   hasBacklog: false,
+  occupancy: Occupancy.acquire(parts),
   onEnd: undefined,
   metrics: getServerMetrics(parts.definition.name),
   ended: Deferred.makeUnsafe<StopInfo>(),
@@ -182,6 +169,7 @@ export const make = (
 
 const end = (server: ServerInstance, info: StopInfo): void => {
   if (!signalShutdown(server, info)) return
+  server.occupancy?.release(server)
   resetGauges(server)
   server.wakeIdle?.()
 }

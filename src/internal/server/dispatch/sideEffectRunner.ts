@@ -18,7 +18,8 @@ import type * as Exit from "effect/Exit"
 import * as Fiber from "effect/Fiber"
 import { completesWithin } from "../../runtime/clock.ts"
 import { CurrentExecution, type ServerExecution, withExecution } from "../client/reentrancy.ts"
-import type { ActionLimit, ServerInstance } from "./instance.ts"
+import type { ServerInstance } from "./instance.ts"
+import type { Limit } from "./limit.ts"
 
 /** Maximum time to wait for the finalizers of an interrupted side effect, in milliseconds. */
 export const INTERRUPT_TIMEOUT_MILLIS = 1_000
@@ -40,7 +41,7 @@ export interface SideEffectOptions {
   readonly blocksQueue?: boolean
   readonly timeoutMillis?: number
   /** The limit that counts the side effect while it runs (invariant 3). */
-  readonly limit?: ActionLimit | undefined
+  readonly limit?: Limit | undefined
   /** Completes when the result is no longer needed. */
   readonly abandonWhen?: Effect.Effect<void>
   /** Runs concurrently with the side effect, and is interrupted when the side effect ends. */
@@ -58,7 +59,7 @@ export const runSideEffect = Effect.fnUntraced(function*<A, E>(
     server,
     blocksQueue: blocksQueue || parent?.blocksQueue === true,
     isFinished: false,
-    excludeFromLimit: limit?.add()
+    excludeFromLimit: limit?.addAction()
   }
   const finish = () => {
     execution.isFinished = true

@@ -15,7 +15,7 @@
  * 4. The run queue is bounded. A server that does not fit keeps its ready marker, and the watcher offers it again when
  *    there is capacity.
  * 5. At most `maxLocked` locked sections run at a time. If no lock permit is free, a batch ends before a message that
- *    may lock, and the server waits for a permit (`limits.ts`). No turn starts while `maxActions` actions run.
+ *    may lock, and the server waits for a permit (`dispatch/limit.ts`). No turn starts at `maxActions`.
  * 6. A server that is now placed on another host gets no further turn, unless this host is already waiting for its lock
  *    to expire. The new host would have to start that wait again if it cannot trust the lock's timestamp.
  */
@@ -46,6 +46,7 @@ import { shutDown } from "../consumer/shutdown.ts"
 import type { TurnError } from "../consumer/supervisor.ts"
 import type { Behaviour } from "../definition/model.ts"
 import { type HostServices, signalShutdown, stop } from "../dispatch/instance.ts"
+import { Limit } from "../dispatch/limit.ts"
 import { validateTuid } from "../storage/layout.ts"
 import { getIndexKeys } from "../storage/readyIndex.ts"
 import {
@@ -57,7 +58,7 @@ import {
 } from "./activation.ts"
 import { ActivationTable } from "./activationTable.ts"
 import { AlarmWatcher } from "./alarmWatcher.ts"
-import { LockPermits, makeActionLimit, makeLimitReporter } from "./limits.ts"
+import { makeLimitReporter } from "./limitReporter.ts"
 import { Membership } from "./membership.ts"
 import { type OfferSource, ReadyWatcher } from "./readyWatcher.ts"
 import { RunQueue } from "./runQueue.ts"
@@ -83,8 +84,6 @@ export class Host implements LocalHost {
   readonly #watcher: ReadyWatcher
   readonly #activations: ActivationTable
   readonly #runQueue: RunQueue<Activation>
-  readonly #lockPermits: LockPermits<Activation>
-  readonly #reportMaxLocked: () => void
   readonly #hostServices: HostServices
   readonly #clock: Clock.Clock
   readonly #closing = Latch.makeUnsafe(false)
@@ -97,13 +96,14 @@ export class Host implements LocalHost {
     this.#name = behaviour.definition.name
     this.#clock = Context.get(context, Clock.Clock)
     this.#runQueue = new RunQueue(options.concurrency, () => this.#now())
-    this.#lockPermits = new LockPermits(options.maxLocked, (waiter) => this.#enqueue(waiter))
-    this.#reportMaxLocked = makeLimitReporter(this.#name, context, "maxLocked")
-    const reportMaxActions = makeLimitReporter(this.#name, context, "maxActions")
     this.#hostServices = {
       ended: Deferred.makeUnsafe(),
-      tryAcquireLockPermit: () => this.#lockPermits.tryAcquireSpare(),
-      actionLimit: makeActionLimit(options.maxActions, reportMaxActions, () => this.#startTurns())
+      lockLimit: new Limit(options.maxLocked, makeLimitReporter(this.#name, context, "maxLocked")),
+      actionLimit: new Limit(
+        options.maxActions,
+        makeLimitReporter(this.#name, context, "maxActions"),
+        () => this.#startTurns()
+      )
     }
     this.#activations = new ActivationTable(this.#config, this.#hostServices)
     this.#membership = Membership.of(tenant)
@@ -168,7 +168,7 @@ export class Host implements LocalHost {
     activation.cancelTimer?.()
     activation.cancelTimer = undefined
     this.#activations.markQueued(activation)
-    this.#lockPermits.waiters.delete(activation)
+    this.#hostServices.lockLimit.waiters.delete(activation)
     this.#runQueue.push(activation, activation.resident?.supervisor.isRestarting === true)
     this.#startTurns()
   }
@@ -182,14 +182,15 @@ export class Host implements LocalHost {
     this.#watcher.setHosts(selfId, hostIds)
     this.#activations.passivateIdle((activation) => !this.isPreferred(activation.hash))
     // A waiter that is handed over does not pass its lock permit on, so all waiters try again.
-    for (const waiter of Array.from(this.#lockPermits.waiters)) this.#enqueue(waiter)
+    const { lockLimit } = this.#hostServices
+    for (let count = lockLimit.waiters.size; count > 0 && lockLimit.waiters.size > 0; count--) lockLimit.wakeNext()
   }
 
   // --- Scheduling ---
 
   /** Starts turns from the run queue while slots are free (invariants 2, 5). */
   #startTurns(): void {
-    while (!this.#isClosed && !this.#hostServices.actionLimit.isReached()) {
+    while (!this.#isClosed && !this.#hostServices.actionLimit.isReached) {
       const activation = this.#runQueue.take()
       if (activation === undefined) break
       if (!this.isPreferred(activation.hash) && !activation.isAwaitingLock) {
@@ -222,7 +223,7 @@ export class Host implements LocalHost {
 
   #makeForkTurn(activation: Activation, resident: ResidentServer): () => void {
     const { consumer, server, supervisor } = resident
-    const permit = consumer.lockPermit = this.#lockPermits.makePermit()
+    const permit = consumer.lockPermit = this.#hostServices.lockLimit.makePermit()
     const endTurn = (result: BatchResult | number) => {
       server.inFlight.leave()
       this.#runQueue.release(activation)
@@ -260,8 +261,7 @@ export class Host implements LocalHost {
         return this.#suspend(activation, batch.dueMillis)
       case "NoLockPermit":
         activation.status = "suspended"
-        this.#reportMaxLocked()
-        return this.#lockPermits.addWaiter(activation)
+        return this.#hostServices.lockLimit.addWaiter(activation, () => this.#enqueue(activation))
       case "Processed":
       case "Empty":
         if (batch.isMarkerCleared && !activation.wasNotified) return this.#activations.markIdle(activation)

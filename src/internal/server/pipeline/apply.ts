@@ -39,6 +39,7 @@ import {
   type UnreadableState
 } from "../dispatch/instance.ts"
 import { encodeResultReply, handle, HandlerCrash, type HandlerResult } from "../dispatch/invoke.ts"
+import type { Limit } from "../dispatch/limit.ts"
 import { LogBuffer, PureRunner } from "../dispatch/purity.ts"
 import { deduplicate, updateIdempotencyRecord } from "../idempotency/deduplicate.ts"
 import { NO_ACTIONS, prepareActions } from "../outbox/enqueue.ts"
@@ -60,6 +61,15 @@ const MAX_BATCH_BYTES = 1_000_000
 export class LockedCrash extends HandlerCrash {
   constructor(tag: string) {
     super(tag, Cause.empty)
+  }
+}
+
+/** Aborts the transaction of a direct message whose locked handler or actions would exceed a limit (rule H11). */
+export class LimitCrash extends HandlerCrash {
+  readonly limit: Limit
+  constructor(tag: string, limit: Limit) {
+    super(tag, Cause.empty)
+    this.limit = limit
   }
 }
 
@@ -183,6 +193,10 @@ const applyMessage = Effect.fnUntracedEager(function*(
     return yield* Effect.fail(new LockedCrash(message.tag))
   }
   const actions = handled.actions.length === 0 ? NO_ACTIONS : yield* prepareActions(server, message.tag, handled)
+  const limit = handled.locks ? server.host?.lockLimit : actions.ordinary[0] && server.host?.actionLimit
+  if (limit !== undefined && source.tryAcquire?.(batch.applied.length, limit) === false) {
+    return yield* Effect.fail(new LimitCrash(message.tag, limit))
+  }
   const encoded = encodeResultReply(message, handled) ?? (source.kind === "direct" ? getInlineReply(tx) : undefined)
   if (key !== undefined) yield* updateIdempotencyRecord(server, tx, input, handled, encoded)
   // A server that terminates cannot send a deferred reply.

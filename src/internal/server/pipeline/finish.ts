@@ -10,6 +10,7 @@ import * as Effect from "effect/Effect"
 import type { Transaction } from "../../../Transaction.ts"
 import { formatValue } from "../../diagnostics/formatValue.ts"
 import { detachFromTimer, withId } from "../../queue/envelope.ts"
+import { monotonicMillis } from "../../runtime/clock.ts"
 import { TRANSACTION_ID_BYTES } from "../../transaction/attempt.ts"
 import { type HeaderChange, save, stop, stopKilled, UnreadableState } from "../dispatch/instance.ts"
 import { HandlerCrash } from "../dispatch/invoke.ts"
@@ -21,7 +22,7 @@ import { storeLockedMessage } from "../recovery/requeue.ts"
 import type { ServerLock } from "../storage/header.ts"
 import { markReady } from "../storage/readyIndex.ts"
 import { crashOnDefect } from "./apply.ts"
-import type { Batch, Delivery, FinishedBatch } from "./model.ts"
+import type { AcquiredLock, Batch, Delivery, FinishedBatch } from "./model.ts"
 
 /** Writes the result of the applied messages. */
 export const finishTransaction = (
@@ -52,14 +53,15 @@ const writeResult = Effect.fnUntracedEager(function*(
     )
   last.state = saved.state
   yield* enqueueDurableActions(server, tx, applied.flatMap(({ actions }) => actions.durable))
-  tx.onCommit.unshift(() => afterCommit(batch))
   const acquired = lock &&
-    { lock, input: delivery.input, span: handled!.span, state: saved.state, version: saved.version }
+    { lock, input: delivery.input, span: handled!.span, state: saved.state, version: saved.version, expiryMillis: 0 }
+  tx.onCommit.unshift(() => afterCommit(batch, acquired))
   return { applied, acquired }
 })
 
 /** The first commit hook (invariant 1). */
-const afterCommit = ({ applied, runner, server }: Batch): void => {
+const afterCommit = ({ applied, runner, server }: Batch, acquired: AcquiredLock | undefined): void => {
+  if (acquired !== undefined) acquired.expiryMillis = monotonicMillis(runner.clock) + server.options.lockTimeoutMillis
   runner.logs.flush()
   for (const { outcome } of applied) if (outcome !== "tooManyKeys") record(server, server.metrics.outcome(outcome), 1)
   const { handled } = applied.at(-1)!

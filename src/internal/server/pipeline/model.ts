@@ -6,6 +6,7 @@ import type { Envelope } from "../../queue/envelope.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import type { LoadedState, ServerInstance } from "../dispatch/instance.ts"
 import type { HandlerCrash, HandlerResult, IncomingMessage } from "../dispatch/invoke.ts"
+import type { Limit } from "../dispatch/limit.ts"
 import type { LogBuffer, PureRunner } from "../dispatch/purity.ts"
 import type { PreparedActions } from "../outbox/enqueue.ts"
 import type { ServerLock } from "../storage/header.ts"
@@ -36,6 +37,8 @@ export interface MessageSource {
   readonly kind: "queue" | "direct" | "lock"
   /** Returns the message at `index`, or `undefined` to end the batch. */
   readonly next: (index: number) => Delivery | undefined
+  /** Takes a permit for a message's locked handler or actions. If that fails, the batch fails with `LimitCrash`. */
+  readonly tryAcquire?: (index: number, limit: Limit) => boolean
 }
 
 /** How far the latest transaction attempt got. It outlives the attempt, so that a failure can be attributed. */
@@ -82,6 +85,8 @@ export interface AcquiredLock {
   /** The state as of the commit that acquired the lock. */
   readonly state: unknown
   readonly version: string
+  /** The monotonic time at which `lockTimeout` ends. It is set when the commit is durable. */
+  expiryMillis: number
 }
 
 /** The result of a transaction of the pipeline. */

@@ -66,6 +66,7 @@ export const deadLetterItem = (
   { attempts, message, stamp }: Queue.Item,
   cause: string
 ): Effect.Effect<NewDeadLetter> => {
+  server.keys.onRemove(tx, message)
   const id = Result.getOrUndefined(Envelopes.decode(message))?.id ?? formatStamp(stamp)
   const deadLetter = { id, message: Envelopes.withId(message, id), attempts, cause }
   return Effect.as(writeDeadLetter(tx, server.keys, deadLetter), deadLetter)

@@ -27,7 +27,7 @@ const TOKEN_BYTES = 20
 export interface ServerLock {
   /** The id of the transaction that acquired the lock. It is unique to this acquisition. */
   readonly token: Uint8Array
-  /** The time at which the lock was acquired or last renewed, in epoch milliseconds. */
+  /** The time at which the lock was acquired, in epoch milliseconds. */
   readonly millis: number
   readonly tag: string
   readonly kind: MessageKind

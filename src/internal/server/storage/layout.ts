@@ -11,7 +11,7 @@
  *                               "lock" <token> <i> <n>         the message that holds the lock, until handled or requeued
  *                               "dead" <versionstamp> <i> <n>  dead letters
  *                               "deadCount"                    number of dead letters
- *                               "idem" / "idemChunk" / ...     idempotency records, see idempotencyRecords.ts
+ *                               "idem" / "idemChunk" / ...     idempotency records, see idempotencyRecords.ts, queuedKeys.ts
  *                               "timer" / "timerId" / ...      timers, see timers/storage.ts
  *                               "alarm"                        due time of the server's alarm, see alarmIndex.ts
  * ```
@@ -33,6 +33,7 @@ import type { Attempt } from "../../transaction/attempt.ts"
 import { signalKey } from "../../transaction/watch.ts"
 import { decodeAlarm, moveAlarm } from "./alarmIndex.ts"
 import * as Header from "./header.ts"
+import { clearQueuedMessage } from "./queuedKeys.ts"
 import { getIndexKeys, markReady, ServerRef } from "./readyIndex.ts"
 
 /** The parts of a definition that determine a server's keys. */
@@ -106,6 +107,7 @@ interface IdempotencyKeyspace {
   readonly chunks: Uint8Array
   readonly expiries: Uint8Array
   readonly open: Uint8Array
+  readonly queued: Uint8Array
   readonly count: Uint8Array
 }
 
@@ -217,6 +219,7 @@ export class ServerKeys implements QueueKeys {
       chunks: this.#subkey("idemChunk"),
       expiries: this.#subkey("idemExpiry"),
       open: this.#subkey("idemOpen"),
+      queued: this.#subkey("idemQueued"),
       count: this.#subkey("idemCount")
     }
   }
@@ -235,6 +238,10 @@ export class ServerKeys implements QueueKeys {
   notify(tx: Attempt): void {
     signalKey(tx.keyspace, tx, this.push)
     if (this.#definition.hosted) markReady(tx, this.ref)
+  }
+
+  onRemove(tx: Attempt, message?: Uint8Array): void {
+    clearQueuedMessage(tx, this, message)
   }
 
   /**

@@ -39,6 +39,10 @@ export const checkIdempotencyRecords = (snapshot: ServerSnapshot): void => {
     } else checkRecord(snapshot, key, row, related)
   }
   checkOrphans(snapshot, rows)
+  for (const key of rowsOfKind("idemQueued").map((row) => keyAt(row, 1))) {
+    if (related.messages.has(key)) continue
+    findings.add("orphan", `idempotency key ${JSON.stringify(key)} is listed as queued, but its message is missing`)
+  }
   const actualCount = Array.from(rows.values()).filter((row) => row?._tag === "Open" || row?._tag === "Done").length
   const storedCount = Counters.decode(rowsOfKind("idemCount")[0]?.value)
   if (storedCount !== actualCount) {

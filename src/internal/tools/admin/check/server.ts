@@ -41,6 +41,7 @@ const KINDS: ReadonlySet<unknown> = new Set([
   "idemChunk",
   "idemExpiry",
   "idemOpen",
+  "idemQueued",
   "idemCount",
   "timer",
   "timerId",

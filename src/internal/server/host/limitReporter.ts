@@ -1,0 +1,34 @@
+/** Counts and logs that a host has reached `maxLocked` or `maxActions` (rule H11). */
+import * as Clock from "effect/Clock"
+import * as Context from "effect/Context"
+import * as Effect from "effect/Effect"
+import { logWarning } from "../../telemetry/logging.ts"
+import { getServerMetrics, record } from "../dispatch/metrics.ts"
+
+/** Minimum time between two warnings about the same limit. */
+const WARNING_INTERVAL_MILLIS = 60_000
+
+const CONSEQUENCES = {
+  maxActions: "no further messages are handled until an action or a dead-letter handler finishes",
+  maxLocked: "messages that can lock wait until a locked handler finishes"
+}
+
+/** Returns a function that counts and logs that a host has reached a limit. */
+export const makeLimitReporter = (
+  name: string,
+  context: Context.Context<never>,
+  limit: keyof typeof CONSEQUENCES
+): () => void => {
+  const metrics = getServerMetrics(name)
+  const counter = metrics.limitReached(limit)
+  let warnedMillis = -Infinity
+  return () => {
+    record({ context, metrics }, counter, 1)
+    const nowMillis = Context.get(context, Clock.Clock).currentTimeMillisUnsafe()
+    if (Math.abs(nowMillis - warnedMillis) < WARNING_INTERVAL_MILLIS) return
+    warnedMillis = nowMillis
+    Effect.runForkWith(context)(
+      logWarning(`${name}: the host has reached ${limit}; ${CONSEQUENCES[limit]}. Raise ${limit} or add hosts`)
+    )
+  }
+}
