@@ -28,7 +28,7 @@ import {
   toSettings,
   validateSchemaName
 } from "./internal/backend/postgres/settings.ts"
-import type { UserClient } from "./internal/backend/postgres/userTransaction/clientAdapter.ts"
+import type { ClientAdapter, UserClient } from "./internal/backend/postgres/userTransaction/clientAdapter.ts"
 import { runInUserTransaction } from "./internal/backend/postgres/userTransaction/transactWith.ts"
 import * as Vacuum from "./internal/backend/postgres/vacuum.ts"
 import { formatValue } from "./internal/diagnostics/formatValue.ts"
@@ -201,9 +201,10 @@ export const layerConfig = <R = never>(
 }
 
 export type {
+  ClientAdapter,
   /**
-   * A client with an open transaction. It is either a `pg` client (standalone or checked out from a pool, but not the
-   * pool itself), or an Effect `SqlClient` for PostgreSQL inside its `withTransaction`.
+   * A client with an open transaction: a `pg` client (standalone or checked out from a pool, but not the pool itself),
+   * an Effect `SqlClient` for PostgreSQL inside its `withTransaction`, or a `ClientAdapter` for any other library.
    *
    * @since 0.1.0
    * @category models
@@ -217,22 +218,24 @@ export type {
  * run and replies are delivered only after that `COMMIT`. Requires a `Tenant` on this backend whose store is in the
  * client's database.
  *
- * The effect runs once, on its own snapshot, and sees the writes of earlier `transactWith` calls in the same
- * transaction. The `COMMIT` fails with a serialization failure (`40001`) if another transaction has changed data that
- * the effect read, or if the reads are more than 10 seconds old. In that case, roll back and retry the whole
- * transaction. An effect that reads nothing, such as a cast, can stay uncommitted for minutes.
+ * The effect runs once and reads through `client`, so it needs no other connection. It sees the writes of earlier
+ * `transactWith` calls in the same transaction. The `COMMIT` may follow at any later time. It fails with a serialization
+ * failure (`40001`) if another transaction has changed data that the effect read. In that case, roll back and retry the
+ * whole transaction. A cast reads nothing.
  *
  * Restrictions:
  *
- * - The isolation level must be `READ COMMITTED`.
+ * - At `REPEATABLE READ` and `SERIALIZABLE`, the effect may depend on single keys but not on a range of keys, because
+ *   PostgreSQL hides rows that were inserted into the range after the transaction's snapshot.
  * - Calls in the same transaction must be sequential, and must not follow a `SET CONSTRAINTS` that makes deferred
- *   constraints immediate.
+ *   constraints immediate. Together they have the size limits of one transaction.
  * - Rolling back to a savepoint also discards the writes of the calls made after that savepoint.
  * - The transaction cannot be prepared for two-phase commit.
  *
  * If the effect fails, `transactWith` fails with its error and stages nothing. It can also fail with `BackendError`.
- * The reason is `InvalidArgument` if no transaction is open, the isolation level is different, the client is connected
- * to another database, or the effect creates a watch.
+ * The reason is `InvalidArgument` if no transaction is open, the client is connected to another database, the store's
+ * trigger is disabled, a restriction is violated, or the effect creates a watch. It is `ReadOnly` on a standby. After
+ * any other reason, or an interruption, roll back.
  *
  * **Example** (Inserting an order and sending a message atomically)
  *

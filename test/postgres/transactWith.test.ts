@@ -329,16 +329,25 @@ describe("PostgresBackend.transactWith", () => {
   )
 
   live(
-    "a caller-managed transaction that outlives the conflict log commits only if it has read nothing",
+    "a caller-managed transaction that outlives the conflict log commits unless what it read has changed",
     (schema) =>
       Effect.gen(function*() {
         const { code, pg, run } = yield* client
-        for (const [effect, expected] of [[record("late"), "none"], [Effect.asVoid(get("n")), "40001"]] as const) {
+        const Mails = Jobs.make("mails", { data: Schema.String })
+        for (
+          const [effect, expected] of [
+            [record("late"), "none"],
+            [Mails.add(1, "a"), "none"],
+            [Ledger.castLaterTx("Record", { item: "timer" }, { delay: "1 hour", tuid: ["Ledger"] }), "none"],
+            [Transaction.getRange(["none"]), "none"],
+            [get("other"), "40001"]
+          ] as const
+        ) {
           yield* run("BEGIN")
-          yield* transactWith<void, unknown>(pg, effect)
+          yield* transactWith<unknown, unknown>(pg, effect)
           // Simulates the pruning of the conflict log, which normally takes minutes.
-          yield* Tenant.transact(set("other", 1))
-          yield* Tenant.transact(set("other", 2))
+          yield* Tenant.transact(Transaction.add(["other"], 1))
+          yield* Tenant.transact(Transaction.add(["other"], 1))
           yield* Effect.promise(() =>
             server.run(
               `DELETE FROM ${schema}.conflict_log l WHERE version < (SELECT max(version) FROM ${schema}.conflict_log WHERE partition = l.partition)`
@@ -374,17 +383,19 @@ describe("PostgresBackend.transactWith", () => {
       "SELECT 1",
       write
     )
+    for (const level of ["REPEATABLE READ", "SERIALIZABLE"]) {
+      testRejection(
+        `transactWith explains why it cannot depend on a range at ${level}`,
+        `a range of keys, which cannot be checked at ${level}. The transaction does not see rows that others insert`,
+        `BEGIN ISOLATION LEVEL ${level}`,
+        (pg) => transactWith(pg, Effect.andThen(Transaction.getRange([]), set("n", 1)))
+      )
+    }
     testRejection(
-      "transactWith rejects a REPEATABLE READ transaction",
-      "READ COMMITTED",
+      "transactWith explains why it cannot depend on a long key at REPEATABLE READ",
+      "a key of more than 2000 bytes",
       "BEGIN ISOLATION LEVEL REPEATABLE READ",
-      write
-    )
-    testRejection(
-      "transactWith rejects a SERIALIZABLE transaction",
-      "READ COMMITTED",
-      "BEGIN ISOLATION LEVEL SERIALIZABLE",
-      write
+      (pg) => transactWith(pg, Effect.andThen(get("k".repeat(3_000)), set("n", 1)))
     )
     testRejection("transactWith rejects a READ ONLY transaction", "READ ONLY", "BEGIN READ ONLY", write)
     testRejection(

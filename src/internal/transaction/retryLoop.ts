@@ -351,7 +351,7 @@ export const runOnce = <A, E>(
         if (Exit.isFailure(exit)) return exit
         for (const hook of tx.beforeCommit) hook()
         if (tx.failure !== undefined) return Effect.fail(tx.failure)
-        return Effect.as(driver.commit(tx.toCommitRequest(), () => {}), exit.value)
+        return Effect.as(restore(driver.commit(tx.toCommitRequest(), () => {})), exit.value)
       })
       return Effect.ensuring(finished, Effect.sync(() => tx.close()))
     })

@@ -24,7 +24,7 @@ import { notifySql } from "./listener.ts"
 import * as Literals from "./literals.ts"
 import { declarations, names } from "./parameters.ts"
 import { MAX_INDEXED_KEY_BYTES } from "./partitions.ts"
-import { longKeysBetween, PLANNER_SETTINGS } from "./readFunctions.ts"
+import { hasPendingCommits, longKeysBetween, PLANNER_SETTINGS } from "./readFunctions.ts"
 
 /** Minimum retention of a conflict log row, in seconds: twice the transaction time limit. */
 const LOG_RETENTION_SECONDS = 10
@@ -125,18 +125,24 @@ const validateSpeculativeReads = (s: string): string => `
       FROM (SELECT unnest(a_speculative_requests) i, unnest(a_speculative_begins) b,
         unnest(a_speculative_ends) e, unnest(a_speculative_values) v) q
       WHERE q.v IS DISTINCT FROM (SELECT d.value FROM ${s}.data d WHERE d.key >= q.b AND d.key < q.e LIMIT 1)
-        OR EXISTS (SELECT FROM ${s}.long_keys d WHERE d.prefix >= q.b AND d.prefix <= q.e);
+        OR EXISTS (SELECT FROM ${s}.long_keys d WHERE d.prefix >= q.b AND d.prefix <= q.e)
+        OR ${hasPendingCommits(s, "a_read_partition")};
   END IF;`
 
 /**
- * Builds the part of `apply_commit` that locks each partition and reads its newest conflict log row. An empty log gets
- * an initial row.
+ * Builds the part of `apply_commit` that locks each partition, applies its pending commits (`pendingFunctions.ts`) and
+ * reads its newest conflict log row. An empty log gets an initial row.
  */
 const lockPartitions = (s: string): string => `
   FOR n IN 1..cardinality(a_partitions) LOOP
     is_locked := pg_advisory_xact_lock(a_locks[n]) IS NOT NULL;
-    SELECT g.version, g.committed_at, g.oldest_version INTO newest, newest_time, oldest
-      FROM ${s}.conflict_log g WHERE g.partition = a_partitions[n] ORDER BY g.version DESC LIMIT 1;
+    LOOP
+      SELECT g.version, g.committed_at, g.oldest_version, ${hasPendingCommits(s, "a_partitions[n]")}
+        INTO newest, newest_time, oldest, has_pending
+        FROM ${s}.conflict_log g WHERE g.partition = a_partitions[n] ORDER BY g.version DESC LIMIT 1;
+      EXIT WHEN NOT has_pending;
+      EXIT WHEN NOT ${s}.apply_pending(a_incarnation, a_locks[n], a_partitions[n]);
+    END LOOP;
     IF NOT FOUND THEN
       INSERT INTO ${s}.conflict_log (partition, version, committed_at) VALUES (a_partitions[n], 0, clock_timestamp())
         RETURNING version, committed_at, oldest_version INTO newest, newest_time, oldest;
@@ -221,6 +227,7 @@ DECLARE
   statuses bigint[] := array_fill(${Status.applied}::bigint, ARRAY[cardinality(a_versions)]);
   request int;
   is_locked boolean;
+  has_pending boolean;
   rejected int[];
   newest bigint;
   newest_time timestamptz;
@@ -234,7 +241,7 @@ DECLARE
   cleared_begins bytea[];
   cleared_ends bytea[];
 BEGIN
-  IF current_setting('transaction_isolation') <> 'read committed' THEN
+  IF current_setting('transaction_isolation') NOT IN ('read committed', 'read uncommitted') THEN
     RAISE EXCEPTION 'effect-dgen: a commit must run under READ COMMITTED' USING ERRCODE = '25001';
   END IF;
   IF current_setting('synchronous_commit') = 'off' THEN PERFORM set_config('synchronous_commit', 'on', true); END IF;

@@ -70,9 +70,7 @@ const HINTS: Readonly<Record<string, string>> = {
   "42P01": "a table of the store is missing. Build the layer with migrate, or run the schema creation script",
   "42883": "a function of the store is missing. Build the layer with migrate, or run the schema creation script",
   "42P07": "the schema already has a table with a name that the store needs. Choose another schema",
-  "25P01": "begin a transaction on the client first, and pass the client itself, not a pool",
   "25P02": "the transaction has already failed. Roll it back",
-  "55000": "wait for each transactWith call to finish before starting the next",
   "25001": "the connection did not use the requested isolation level"
 }
 
@@ -87,9 +85,7 @@ const INVALID_ARGUMENT_CODES = new Set([
   "3F000",
   "42601",
   "22023",
-  "25P01",
-  "25P02",
-  "55000"
+  "25P02"
 ])
 
 const CHECK_CERTIFICATE =

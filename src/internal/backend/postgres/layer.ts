@@ -24,6 +24,7 @@ import { NotificationListener } from "./listener.ts"
 import * as Literals from "./literals.ts"
 import { openStore, requirePrimary } from "./openChecks.ts"
 import { bytea } from "./parameters.ts"
+import { PendingCommits } from "./pendingCommits.ts"
 import { load, type PgModule } from "./pgModule.ts"
 import { ConnectionPool, type Pool } from "./pool.ts"
 import type { PostgresSettings } from "./settings.ts"
@@ -107,12 +108,19 @@ const makeChangeReader = (
   readPool: Pool,
   schema: string,
   summaries: SummaryCodec,
-  incarnations: IncarnationTracker
+  incarnations: IncarnationTracker,
+  pendingCommits: PendingCommits
 ): WatchRegistryOptions["readChanges"] =>
 async (partition, since) => {
   const text = `SELECT version, summary FROM ${schema}.changes_since($1, $2, $3)`
   const incarnation = incarnations.current
-  const rows = await readPool.execute([{ text, values: [bytea(partition), String(since), incarnation] }])
+  const readChanges = () => readPool.execute([{ text, values: [bytea(partition), String(since), incarnation] }])
+  let rows = await readChanges()
+  if (rows[0]?.[0] === null) {
+    await pendingCommits.apply(partition)
+    // A commit that has become pending since then has sent its own request to poll.
+    rows = (await readChanges()).filter(([version]) => version !== null)
+  }
   if (incarnation !== incarnations.current) throw incarnationEndedError()
   // A partition without commits has no row, and its version is 0.
   const versions = rows.length === 0 ? [0n] : rows.map(([version]) => BigInt(version!))
@@ -154,6 +162,15 @@ const makeResources = (
       pool.recordCommit()
     }
   })
+  const pendingCommits = new PendingCommits({
+    schema,
+    pool: readPool,
+    committer,
+    incarnations,
+    onBacklogError: (cause) => {
+      if (!context.isClosed) log.warn("could not apply pending commits. The next read or commit applies them", cause)
+    }
+  })
   const listener = new NotificationListener(storeId, {
     open: () => pool.openListener(),
     execute: (statement) => commitPool.execute([statement]),
@@ -162,11 +179,11 @@ const makeResources = (
     onNotification: () => pool.recordCommit()
   })
   const watches: WatchRegistry = new WatchRegistry({
-    readChanges: makeChangeReader(readPool, schema, summaries, incarnations),
+    readChanges: makeChangeReader(readPool, schema, summaries, incarnations, pendingCommits),
     subscribe: (partition) => listener.subscribe(partition),
     isListening: (partition) => listener.isListening(partition)
   })
-  const snapshots = new SnapshotManager(schema, readPool, commitPool, incarnations)
+  const snapshots = new SnapshotManager(schema, readPool, commitPool, incarnations, pendingCommits)
   incarnations.timeline.listen(() => {
     log.warn("the server was restarted or replaced, or the store was restored. Cached data was discarded")
     listener.reconnect()
@@ -180,6 +197,7 @@ const makeResources = (
     versionCache,
     summaries,
     committer,
+    pendingCommits,
     watches,
     log,
     isClosed: false

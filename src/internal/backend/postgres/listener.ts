@@ -56,6 +56,10 @@ export const notifySql = (s: string, lockId: string, previousVersion: string, ve
     FROM ${s}.meta m, concat_ws(' ', ${lockId}, ${previousVersion}, ${version},
       CASE WHEN octet_length(${summary}) <= ${MAX_SUMMARY_LENGTH} THEN ${summary} END) body`
 
+/** Builds an expression that asks the listeners of a partition to poll. */
+export const pollSql = (lockId: string): string =>
+  `pg_notify('${CHANNEL_PREFIX}' || (${lockId} & ${CHANNEL_COUNT - 1n}), ${lockId}::text)`
+
 const sign = (storeId: string, body: string): string =>
   createHash("sha256").update(storeId + body).digest("hex").slice(0, SIGNATURE_LENGTH)
 

@@ -1,4 +1,4 @@
-/** Quotes names and strings for SQL text. Keys and values are never quoted here (see `parameters.ts`). */
+/** Quotes names and strings for SQL text. The driver binds keys and values instead (`parameters.ts`). */
 
 /** Quotes an identifier, which may contain any characters. */
 export const identifier = (name: string): string => `"${name.replaceAll("\"", "\"\"")}"`

@@ -1,7 +1,4 @@
-/**
- * Encodes the arguments of the store's SQL functions, most of which are arrays. The driver binds them in PostgreSQL's
- * binary format. `transactWith` can only send SQL text through the application's client, so it uses literals.
- */
+/** Encodes the arguments of the store's SQL functions, most of which are arrays, in PostgreSQL's binary format. */
 import * as Bytes from "../../encoding/bytes.ts"
 
 /** A bind parameter: binary, text or NULL. */
@@ -66,20 +63,6 @@ export const emptyArguments = <S extends ArraySignature>(signature: S): ArrayArg
 
 export const toParameters = <S extends ArraySignature>(signature: S, args: ArrayArguments<S>): Array<Parameter> =>
   Object.keys(signature).map((name) => array(signature[name]!, args[name]!))
-
-/** Formats bytes in hexadecimal. The `E` prefix gives backslashes the same meaning under every setting. */
-export const byteaLiteral = (bytes: Uint8Array | string): string =>
-  `E'\\\\x${Bytes.toHex(typeof bytes === "string" ? Bytes.fromLatin1(bytes) : bytes)}'`
-
-const toLiteral = (element: Elements[number]): string =>
-  element === undefined
-    ? "NULL"
-    : typeof element === "number" || typeof element === "bigint"
-    ? String(element)
-    : byteaLiteral(element)
-
-export const toLiterals = <S extends ArraySignature>(signature: S, args: ArrayArguments<S>): Array<string> =>
-  Object.keys(signature).map((name) => `ARRAY[${(args[name] as Elements).map(toLiteral).join()}]::${signature[name]}[]`)
 
 /** Returns the SQL declarations of the parameters. Each name starts with `prefix`. */
 export const declarations = (signature: ArraySignature, prefix = "a_"): string =>

@@ -40,6 +40,13 @@ export const longKeysBetween = (begin: string, end: string): string =>
   `d.prefix >= substring(${begin} FOR ${MAX_INDEXED_KEY_BYTES}) AND ` +
   `d.prefix <= substring(${end} FOR ${MAX_INDEXED_KEY_BYTES}) AND d.key >= ${begin} AND d.key < ${end}`
 
+/** The value of column `i` in the row of `read` that reports pending commits. */
+export const PENDING_ROW = "-2"
+
+/** Builds a condition that is true if a partition has pending commits (`pendingFunctions.ts`). */
+export const hasPendingCommits = (s: string, partition: string): string =>
+  `EXISTS (SELECT FROM ${s}.pending_commits p WHERE p.partition = ${partition})`
+
 /** Defines `scan_start`, which returns the key at which a read with a scan hint starts (`scanHints.ts`). */
 const scanStartFunction = (s: string): string => `
 CREATE FUNCTION ${s}.scan_start(a_partition bytea, a_version bigint, a_time bytea, a_begin bytea, a_hint bytea)
@@ -80,7 +87,7 @@ const readRanges = (s: string, direction: 1 | -1, hasLongKeys: boolean): string 
  * `a_incarnation` is not NULL, as in a snapshot's first read, it is verified, and the row with `i = 0` has the time and
  * version of the partition's newest commit. A slow range read has an additional row without a key, whose value is the
  * duration in microseconds. The first read also limits how long its transaction may stay idle, in a way that works
- * through a pooler and needs no statement of its own.
+ * through a pooler and needs no statement of its own. Its first row is `PENDING_ROW` if there are pending commits.
  */
 const readFunction = (s: string): string => {
   const keys = "(SELECT unnest(a_keys) k, generate_series(1, key_count) n) q"
@@ -94,10 +101,14 @@ const readFunction = (s: string): string => {
 CREATE FUNCTION ${s}.read(a_partition bytea, a_incarnation uuid, ${declarations(READ_SIGNATURE)})
 RETURNS TABLE (i int, k text, v text) LANGUAGE plpgsql STABLE ${READ_SETTINGS} AS $$
 DECLARE
-  has_long_keys boolean := EXISTS (SELECT FROM ${s}.long_keys);
+  has_long_keys boolean;
+  has_pending boolean;
   key_count int := COALESCE(cardinality(a_keys), 0);
   idle_limit text;
 BEGIN
+  SELECT EXISTS (SELECT FROM ${s}.long_keys), a_incarnation IS NOT NULL AND ${hasPendingCommits(s, "a_partition")}
+    INTO has_long_keys, has_pending;
+  IF has_pending THEN RETURN QUERY SELECT ${PENDING_ROW}, NULL, NULL; END IF;
   IF ${s}.verify_incarnation(a_incarnation) IS NOT NULL THEN
     idle_limit := set_config('idle_in_transaction_session_timeout', '${IDLE_TRANSACTION_LIMIT_MILLIS}', true);
     RETURN QUERY SELECT 0, encode(timestamptz_send(g.committed_at), 'hex'), to_hex(g.version) FROM ${s}.conflict_log g
@@ -116,13 +127,14 @@ END $$`
 
 /**
  * Defines `changes_since`, which returns a partition's commits from version `a_since` on, in order. If the conflict log
- * has no row of that version, it returns only the newest commit.
+ * has no row of that version, it returns only the newest commit. If there are pending commits, a row of NULLs comes first.
  */
 const changesSinceFunction = (s: string): string => `
 CREATE FUNCTION ${s}.changes_since(a_partition bytea, a_since bigint, a_incarnation uuid)
 RETURNS TABLE (version bigint, summary text) LANGUAGE plpgsql STABLE ${READ_SETTINGS} AS $$
 BEGIN
   PERFORM ${s}.verify_incarnation(a_incarnation);
+  IF ${hasPendingCommits(s, "a_partition")} THEN RETURN NEXT; END IF;
   IF EXISTS (SELECT FROM ${s}.conflict_log g WHERE g.partition = a_partition AND g.version = a_since) THEN
     RETURN QUERY SELECT g.version, CASE WHEN g.version > a_since THEN g.summary END FROM ${s}.conflict_log g
       WHERE g.partition = a_partition AND g.version >= a_since ORDER BY g.version;

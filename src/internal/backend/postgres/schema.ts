@@ -11,7 +11,10 @@ import { FORMAT_VERSION } from "../shared/format.ts"
 import { commitStatements } from "./commitFunctions.ts"
 import { incarnationStatements } from "./incarnationFunctions.ts"
 import * as Literals from "./literals.ts"
+import { mutationStatements } from "./mutationFunctions.ts"
+import { pendingStatements } from "./pendingFunctions.ts"
 import { readStatements } from "./readFunctions.ts"
+import { stagedCommitStatements } from "./stagedCommit.ts"
 import { stagedWritesStatements } from "./stagedWrites.ts"
 
 /** Key of the advisory lock that is held while a store is created. The value is arbitrary. */
@@ -61,7 +64,10 @@ export const creationScript = (schema: string): string => {
     ...incarnationStatements(s),
     ...readStatements(s),
     ...commitStatements(s),
+    ...mutationStatements(s),
+    ...pendingStatements(s),
     ...stagedWritesStatements(s),
+    ...stagedCommitStatements(s),
     `INSERT INTO ${s}.meta (format, store) VALUES (${FORMAT_VERSION}, gen_random_uuid())`
   ]
   return `DO $create$ BEGIN\n\n${statements.map((statement) => `${statement.trim()};\n\n`).join("")}END $create$`

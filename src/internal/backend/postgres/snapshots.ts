@@ -15,6 +15,8 @@
  *    while, so that one attempt cannot repeatedly cause others to fail.
  * 5. An urgent attempt has its own snapshot on a connection of the commit pool, which no transaction body can exhaust.
  * 6. A snapshot belongs to one incarnation, which its first query verifies. It delivers no rows after that has ended.
+ * 7. If the first query finds pending commits, they are applied and the snapshot is taken again. Any that remain were
+ *    committed after its attempts began, so the attempts are ordered before them.
  */
 import { type KeyRange, type KeyValue, TRANSACTION_LIMIT_MILLIS } from "../../../Backend.ts"
 import type { BackendError } from "../../../BackendError.ts"
@@ -29,8 +31,9 @@ import {
 import type { IncarnationTracker } from "./incarnation.ts"
 import { bytea, emptyArguments, placeholders, toParameters } from "./parameters.ts"
 import type { Partition } from "./partitions.ts"
+import type { PendingCommits } from "./pendingCommits.ts"
 import type { Pool } from "./pool.ts"
-import { READ_SIGNATURE, SLOW_READ_MICROS } from "./readFunctions.ts"
+import { PENDING_ROW, READ_SIGNATURE, SLOW_READ_MICROS } from "./readFunctions.ts"
 import { type CommitId, type ScanHint, ScanHints } from "./scanHints.ts"
 
 const BEGIN: Statement = { text: "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY", values: [] }
@@ -94,16 +97,24 @@ export class SnapshotManager {
   readonly #readPool: Pool
   readonly #commitPool: Pool
   readonly incarnations: IncarnationTracker
+  readonly pendingCommits: PendingCommits
   readonly scanHints = new ScanHints()
   /** The snapshot of each partition that attempts can still join (invariant 1). */
   readonly joinable = new Map<Partition, Snapshot>()
   sharingResumesAtMillis = 0
 
-  constructor(schema: string, readPool: Pool, commitPool: Pool, incarnations: IncarnationTracker) {
+  constructor(
+    schema: string,
+    readPool: Pool,
+    commitPool: Pool,
+    incarnations: IncarnationTracker,
+    pendingCommits: PendingCommits
+  ) {
     this.readSql = `SELECT i, k, v FROM ${schema}.read(${placeholders(2 + Object.keys(READ_SIGNATURE).length)})`
     this.#readPool = readPool
     this.#commitPool = commitPool
     this.incarnations = incarnations
+    this.pendingCommits = pendingCommits
   }
 
   /**
@@ -138,6 +149,7 @@ export class Snapshot {
   #connection: Connection | undefined
   #pendingReads: Array<SnapshotReadRequest> = []
   #isReading = false
+  #hasAppliedPending = false
   #startedMillis = Infinity
   #timer: NodeJS.Timeout | undefined
   #failure: BackendError | undefined
@@ -184,7 +196,11 @@ export class Snapshot {
         const read = { text: this.#manager.readSql, values }
         const rows = await this.#connection!.execute(isFirst ? [BEGIN, read] : [read])
         this.#checkIncarnation()
-        this.#deliverRows(requests, hints, rows)
+        const hasPending = rows[0]?.[0] === PENDING_ROW
+        if (hasPending && !this.#hasAppliedPending) {
+          await this.#applyPendingCommits()
+          this.#pendingReads = [...requests, ...this.#pendingReads]
+        } else this.#deliverRows(requests, hints, hasPending ? rows.slice(1) : rows)
         requests = []
       }
     } catch (cause) {
@@ -194,6 +210,14 @@ export class Snapshot {
     }
     this.#isReading = false
     this.#releaseIfDone()
+  }
+
+  /** Invariant 7. The connection is released first, because the commit needs one. */
+  async #applyPendingCommits(): Promise<void> {
+    this.#hasAppliedPending = true
+    this.#release()
+    await this.#manager.pendingCommits.apply(this.#partition)
+    await this.#connect()
   }
 
   #checkIncarnation(): void {
@@ -265,6 +289,10 @@ export class Snapshot {
   /** Releases the connection if no read is in flight and no further read is possible. */
   #releaseIfDone(): void {
     if (this.#isReading || (this.#failure === undefined && this.#leftCount < this.joinedCount)) return
+    this.#release()
+  }
+
+  #release(): void {
     clearTimeout(this.#timer)
     const connection = this.#connection
     this.#connection = undefined

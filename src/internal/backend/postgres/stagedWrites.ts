@@ -1,218 +1,219 @@
 /**
- * Staged writes: the reads and writes of this library inside a caller-managed transaction. They are stored in the table
- * `staged_writes` until that transaction commits.
+ * The table of staged writes, and the SQL functions that a `transactWith` call runs on the application's connection:
+ * `begin_call`, any number of `read_for_call`, and `stage_call` (`docs/decisions/0041-caller-managed-transactions.md`).
+ * `stagedCommit.ts` commits the staged rows.
  *
- * 1. A transaction has one row per partition, and each `transactWith` call replaces that row. Rolling back to a
- *    savepoint therefore undoes the later calls. The read conflicts of each call are stored separately, with the
- *    version of that call's snapshot. The writes of all calls are merged.
- * 2. A deferred trigger commits the rows during the application's COMMIT. Only then are the partition locks acquired:
- *    all of them, in sorted order, before the first row is committed. Each `transactWith` call defers the trigger, even
- *    if the application has run `SET CONSTRAINTS ALL IMMEDIATE`. If the application later makes constraints immediate,
- *    the trigger runs and the staged writes become final. No further call is allowed after that.
- * 3. A conflict, or a snapshot that is too old, raises a serialization failure. The application must retry its
- *    transaction.
- * 4. The trigger sends the notification inside the transaction, because no library code runs after the commit.
- * 5. A row is never visible to other transactions, because one transaction both inserts and deletes it.
+ * 1. Each call appends one row, with its writes and a digest of each range that it depends on. One transaction both
+ *    inserts and deletes a row, so no other transaction sees it.
+ * 2. The state of a transaction is in these rows and in transaction-local settings. Rolling back to a savepoint
+ *    restores both.
+ * 3. A transaction finds its rows by their physical addresses. At SERIALIZABLE, an index scan would take a predicate lock
+ *    that conflicts with the rows of every other transaction.
+ * 4. All reads of a call use the snapshot of one cursor. A STABLE function that the cursor's query calls sees that
+ *    snapshot, even at READ COMMITTED.
+ * 5. A function does nothing unless the same call has begun in the same transaction, and no other call has begun since.
+ * 6. A row is staged only if its trigger has been queued. The trigger's WHEN condition records that, because PostgreSQL
+ *    evaluates it only for an enabled trigger.
+ * 7. A function returns a `Refusal` instead of raising it, because each database client wraps errors differently.
  */
-import type { Mutation } from "../../../Backend.ts"
-import * as Bytes from "../../encoding/bytes.ts"
-import { type CommitInput, REQUEST_SIGNATURE, requestArguments, SPECULATION_SIGNATURE } from "./commitGroup.ts"
+import { createHash } from "node:crypto"
 import { fromValidIncarnation } from "./incarnationFunctions.ts"
-import { notifySql } from "./listener.ts"
 import * as Literals from "./literals.ts"
-import { byteaLiteral, declarations, names, toLiterals } from "./parameters.ts"
-import { type Partition, partitionLockId } from "./partitions.ts"
-import { summarize, type SummaryCodec } from "./writeSummary.ts"
+import { coarseRange, collectWrites, writtenKeys, writtenRange } from "./mutationFunctions.ts"
+import { MAX_INDEXED_KEY_BYTES } from "./partitions.ts"
+import { longKeysBetween, PLANNER_SETTINGS } from "./readFunctions.ts"
 
+/** The reasons for which a function refuses a call. */
+export type Refusal = "standby" | "readOnly" | "finalized" | "noTransaction" | "concurrent" | "triggerDisabled"
+
+const refuse = (refusal: Refusal): string => `RETURN json_build_object('refusal', '${refusal}')`
+
+const CURSOR = "effect_dgen_snapshot"
+const CALL_SETTING = "'effect_dgen.call'"
+const READS_SETTING = "'effect_dgen.reads'"
+
+/** Is set when a row's trigger is queued (invariant 6). */
+export const QUEUED_SETTING = "'effect_dgen.queued'"
+
+/** Returns the name of a setting that each store has separately. */
+const storeSetting = (s: string, name: string): string =>
+  `'effect_dgen.${name}_${createHash("sha256").update(s).digest("hex").slice(0, 16)}'`
+
+/** Is set when the staged rows have been committed. */
+export const finalizedSetting = (s: string): string => storeSetting(s, "finalized")
+
+const settingOrNull = (name: string): string => `NULLIF(current_setting(${name}, true), '')`
+
+/** Builds the addresses of the transaction's rows, in call order (invariant 3). */
+export const stagedRowIds = (s: string): string => `${settingOrNull(storeSetting(s, "rows"))}::tid[]`
+
+/** Invariant 5. */
+const CHECK_CALL = `IF ${settingOrNull(CALL_SETTING)} IS NULL THEN ${refuse("noTransaction")}; END IF;
+  IF current_setting(${CALL_SETTING}) <> a_call THEN ${refuse("concurrent")}; END IF;`
+
+/** `user_versions` and `bytes` are the totals of the transaction so far. `keys` has the coarse ranges of the writes. */
 const tableStatement = (s: string): string =>
-  `CREATE TABLE ${s}.staged_writes (xact xid8 NOT NULL, partition bytea NOT NULL, lock_id bigint NOT NULL, ` +
-  `incarnation uuid NOT NULL, user_versions int NOT NULL, summary text NOT NULL, ${
-    declarations(REQUEST_SIGNATURE, "")
-  }, PRIMARY KEY (xact, partition))`
-
-/** Defines `transaction_info`, which returns the current transaction's settings, identity and staged writes as JSON. */
-const transactionInfoFunction = (s: string): string => `
-CREATE FUNCTION ${s}.transaction_info() RETURNS text LANGUAGE plpgsql VOLATILE SET bytea_output = 'hex' AS $$
-BEGIN
-  RETURN jsonb_build_object(
-    'isolation', current_setting('transaction_isolation'),
-    'readOnly', current_setting('transaction_read_only') = 'on',
-    'storeId', (SELECT store FROM ${s}.meta),
-    'incarnation', (SELECT i.id ${fromValidIncarnation(s)}),
-    'backendPid', pg_backend_pid(),
-    'startedAt', extract(epoch FROM transaction_timestamp())::text,
-    'isFinalized', COALESCE(current_setting('effect_dgen.finalized', true) = pg_current_xact_id_if_assigned()::text, false),
-    'staged', COALESCE((SELECT jsonb_agg(to_jsonb(h) || jsonb_build_object('versions', h.versions::text[]))
-      FROM ${s}.staged_writes h WHERE h.xact = pg_current_xact_id_if_assigned()), '[]'))::text;
-END $$`
-
-/** Defines `stage_writes`, which replaces the current transaction's row for a partition (invariant 1). */
-const stageWritesFunction = (s: string): string => `
-CREATE FUNCTION ${s}.stage_writes(a_backend_pid int, a_started_at text, a_previous_count int, a_lock_id bigint,
-  a_partition bytea, a_incarnation uuid, a_user_versions int, a_summary text,
-  ${declarations(REQUEST_SIGNATURE)}) RETURNS text LANGUAGE plpgsql VOLATILE AS $$
-DECLARE
-  previous_count int;
-  previous_incarnation uuid;
-BEGIN
-  IF pg_backend_pid() <> a_backend_pid OR extract(epoch FROM transaction_timestamp())::text <> a_started_at THEN
-    RAISE EXCEPTION 'effect-dgen: no transaction is open on this client, or the transaction changed during the call'
-      USING ERRCODE = '25P01';
-  END IF;
-  DELETE FROM ${s}.staged_writes h WHERE h.xact = pg_current_xact_id() AND h.partition = a_partition
-    RETURNING cardinality(h.versions), h.incarnation INTO previous_count, previous_incarnation;
-  IF COALESCE(previous_count, 0) <> a_previous_count THEN
-    RAISE EXCEPTION 'effect-dgen: concurrent transactWith calls in one transaction' USING ERRCODE = '55000';
-  END IF;
-  SET CONSTRAINTS ${s}.commit_staged_writes DEFERRED;
-  INSERT INTO ${s}.staged_writes (xact, partition, lock_id, incarnation, user_versions, summary, ${
-  names(REQUEST_SIGNATURE, "")
-})
-    VALUES (pg_current_xact_id(), a_partition, a_lock_id, COALESCE(previous_incarnation, a_incarnation),
-      a_user_versions, a_summary, ${names(REQUEST_SIGNATURE)});
-  RETURN '';
-END $$`
-
-const commitStagedWritesFunction = (s: string): string => `
-CREATE FUNCTION ${s}.commit_staged_writes() RETURNS trigger LANGUAGE plpgsql VOLATILE AS $$
-DECLARE
-  h ${s}.staged_writes;
-  l bigint;
-  result bigint[];
-BEGIN
-  FOR l IN SELECT r.lock_id FROM ${s}.staged_writes r WHERE r.xact = pg_current_xact_id() ORDER BY r.lock_id LOOP
-    PERFORM pg_advisory_xact_lock(l);
-  END LOOP;
-  FOR h IN SELECT * FROM ${s}.staged_writes r WHERE r.xact = pg_current_xact_id() ORDER BY r.lock_id LOOP
-    result := ${s}.apply_commit(h.incarnation, ARRAY[h.lock_id], ARRAY[h.partition], h.partition, 0, h.summary,
-      ${names(REQUEST_SIGNATURE, "h.")}, ${Object.keys(SPECULATION_SIGNATURE).map(() => "NULL").join(", ")});
-    IF 0 <> ANY (result[3:]) THEN
-      RAISE EXCEPTION 'effect-dgen: another transaction may have changed a key that this transaction read. Retry it'
-        USING ERRCODE = '40001';
-    END IF;
-    PERFORM ${notifySql(s, "h.lock_id", "result[2]", "result[1]", "h.summary")};
-  END LOOP;
-  DELETE FROM ${s}.staged_writes r WHERE r.xact = pg_current_xact_id();
-  PERFORM set_config('effect_dgen.finalized', pg_current_xact_id()::text, true);
-  RETURN NULL;
-END $$`
-
-/** Returns the statements that create the table, functions and trigger for staged writes. */
-export const stagedWritesStatements = (s: string): ReadonlyArray<string> => [
-  tableStatement(s),
-  transactionInfoFunction(s),
-  stageWritesFunction(s),
-  commitStagedWritesFunction(s),
-  `CREATE CONSTRAINT TRIGGER commit_staged_writes AFTER INSERT ON ${s}.staged_writes DEFERRABLE INITIALLY DEFERRED ` +
-  `FOR EACH ROW EXECUTE FUNCTION ${s}.commit_staged_writes()`
-]
-
-/** The reads and writes that earlier calls in a transaction have staged for one partition. */
-export interface StagedWrites {
-  /** The read conflicts of each call, with the version of its snapshot. These entries contain no writes. */
-  readonly reads: ReadonlyArray<CommitInput>
-  readonly mutations: ReadonlyArray<Mutation>
-  /** Number of versionstamp user versions allocated so far. */
-  readonly userVersions: number
-}
-
-/** Describes the transaction that is open on the application's client. */
-export interface UserTransactionInfo {
-  readonly isolation: string
-  readonly readOnly: boolean
-  readonly storeId: string
-  /** `null` if no incarnation is valid. */
-  readonly incarnation: string | null
-  readonly backendPid: number
-  readonly startedAt: string
-  readonly isFinalized: boolean
-  readonly staged: ReadonlyArray<StagedRow>
-}
-
-type StagedRow =
-  & { readonly partition: string; readonly user_versions: number; readonly versions: ReadonlyArray<string | null> }
-  & {
-    readonly [Name in Exclude<keyof typeof REQUEST_SIGNATURE, "versions">]: ReadonlyArray<any>
-  }
-
-const decodeBytea = (hex: string): Uint8Array => new Uint8Array(Buffer.from(hex.slice(2), "hex"))
-
-export const transactionInfoSql = (schema: string): string => `SELECT ${schema}.transaction_info()`
-
-export const parseTransactionInfo = (json: string): UserTransactionInfo => JSON.parse(json)
-
-/** Decodes the writes that a transaction has staged for a partition. */
-export const decodeStagedWrites = ({ staged }: UserTransactionInfo, partition: Partition): StagedWrites => {
-  const row = staged.find((candidate) => Bytes.toLatin1(decodeBytea(candidate.partition)) === partition)
-  if (row === undefined) return { reads: [], mutations: [], userVersions: 0 }
-  const reads = row.versions.map((version, index): CommitInput => {
-    const forRequest = <A>(requestNumbers: ReadonlyArray<number>, values: ReadonlyArray<A>) =>
-      values.filter((_, i) => requestNumbers[i] === index + 1)
-    const ends = forRequest(row.range_requests, row.range_ends)
-    return {
-      rwSet: {
-        clears: [],
-        points: new Map(),
-        versionstampedKeys: [],
-        readKeys: forRequest(row.read_requests, row.read_keys).map((key) => Bytes.toLatin1(decodeBytea(key))),
-        readRanges: forRequest(row.range_requests, row.range_begins).map((begin, i) => ({
-          begin: decodeBytea(begin),
-          end: decodeBytea(ends[i])
-        })),
-        partitions: [partition],
-        bytes: 0
-      },
-      readVersion: version === null ? undefined : BigInt(version)
-    }
-  })
-  return { reads, mutations: decodeMutations(row), userVersions: row.user_versions }
-}
-
-const decodeMutations = (row: StagedRow): ReadonlyArray<Mutation> => [
-  ...row.clear_begins.map((begin, i): Mutation => ({
-    op: "clearRange",
-    begin: decodeBytea(begin),
-    end: decodeBytea(row.clear_ends[i])
-  })),
-  ...row.add_keys.map((key, i): Mutation => ({
-    op: "add",
-    key: decodeBytea(key),
-    operand: decodeBytea(row.add_operands[i])
-  })),
-  ...row.write_stamps.map((stamp, i): Mutation => {
-    const key = decodeBytea(row.write_keys[i])
-    if (row.write_values[i] === null) return { op: "clear", key }
-    const value = decodeBytea(row.write_values[i])
-    if (stamp === 0) return { op: "set", key, value }
-    return { op: stamp > 0 ? "versionstampedKey" : "versionstampedValue", key, value, position: Math.abs(stamp) - 1 }
-  })
-]
+  `CREATE TABLE ${s}.staged_writes (xact xid8, call int, partition bytea NOT NULL, lock_id bigint NOT NULL, ` +
+  "incarnation uuid NOT NULL, user_versions int NOT NULL, bytes int NOT NULL, summary text NOT NULL, " +
+  `keys ${s}.key_multirange NOT NULL, reads ${s}.read_digest[] NOT NULL, writes ${s}.mutation[] NOT NULL, ` +
+  "PRIMARY KEY (xact, call))"
 
 /**
- * Builds the statement that stages all of a transaction's requests so far. The last request contains all the writes.
+ * Defines `range_digest`, a hash of the rows in a range and of the ids of the pending commits that write to it. It is
+ * empty if there are none of either.
  */
-export const stageWritesSql = (
-  { incarnation, schema, storeId, summaries }: {
-    readonly incarnation: string
-    readonly schema: string
-    readonly storeId: string
-    readonly summaries: SummaryCodec
-  },
-  { backendPid, startedAt }: UserTransactionInfo,
-  partition: Partition,
-  userVersions: number,
-  requests: ReadonlyArray<CommitInput>
-): string => {
-  const args = [
-    backendPid,
-    Literals.text(startedAt),
-    requests.length - 1,
-    `${partitionLockId(storeId, partition)}::bigint`,
-    byteaLiteral(partition),
-    Literals.text(incarnation),
-    userVersions,
-    Literals.text(summaries.encode(summarize(requests.map(({ rwSet }) => rwSet)))),
-    ...toLiterals(REQUEST_SIGNATURE, requestArguments(requests))
-  ]
-  return `SELECT ${schema}.stage_writes(${args.join(",")})`
+const rangeDigestFunction = (s: string): string => `
+CREATE FUNCTION ${s}.range_digest(a_partition bytea, a_begin bytea, a_end bytea)
+RETURNS bytea LANGUAGE plpgsql STABLE AS $$
+BEGIN
+  RETURN (SELECT COALESCE(sha256(string_agg(r.item, '' ORDER BY r.item)), '') FROM (
+    SELECT sha256(d.key) || sha256(d.value) item FROM ${s}.data d WHERE d.key >= a_begin AND d.key < a_end UNION ALL
+    SELECT sha256(d.key) || sha256(d.value) FROM ${s}.long_keys d WHERE ${longKeysBetween("a_begin", "a_end")} UNION ALL
+    SELECT sha256(int8send(lower(p.ids))) FROM ${s}.pending_commits p
+      WHERE p.partition = a_partition AND p.keys && ${coarseRange(s, "a_begin", "a_end")}) r);
+END $$`
+
+/** Defines `begin_call`, which takes the call's snapshot and describes the transaction. */
+const beginCallFunction = (s: string): string => `
+CREATE FUNCTION ${s}.begin_call(a_call text) RETURNS json LANGUAGE plpgsql VOLATILE ${PLANNER_SETTINGS} AS $$
+DECLARE
+  snapshot refcursor := '${CURSOR}';
+  row_ids tid[] := ${stagedRowIds(s)};
+  totals record;
+BEGIN
+  IF pg_is_in_recovery() THEN ${refuse("standby")}; END IF;
+  IF current_setting('transaction_read_only') = 'on' THEN ${refuse("readOnly")}; END IF;
+  IF ${settingOrNull(finalizedSetting(s))} IS NOT NULL THEN ${refuse("finalized")}; END IF;
+  PERFORM set_config(${CALL_SETTING}, a_call, true);
+  IF EXISTS (SELECT FROM pg_cursors WHERE name = '${CURSOR}') THEN CLOSE snapshot; END IF;
+  OPEN snapshot NO SCROLL FOR SELECT ${s}.read_in_snapshot() FROM (SELECT generate_series(1, 2147483647)) fetches;
+  SELECT r.user_versions, r.bytes INTO totals FROM ${s}.staged_writes r WHERE r.ctid = row_ids[cardinality(row_ids)];
+  RETURN json_build_object('storeId', (SELECT store FROM ${s}.meta), 'incarnation', (SELECT i.id ${
+  fromValidIncarnation(s)
+}),
+    'isolation', current_setting('transaction_isolation'), 'version', (SELECT last_value::text FROM ${s}.version),
+    'userVersions', COALESCE(totals.user_versions, 0), 'bytes', COALESCE(totals.bytes, 0));
+END $$`
+
+/** Builds the reads of a request, which is a JSON array of `[begin, end, limit, direction]`. */
+const readsOf = (request: string): string =>
+  `(SELECT b, e, e = b || decode('00', 'hex') is_point, (j->>2)::bigint l, (j->>3)::int direction, n
+    FROM json_array_elements(${request}) WITH ORDINALITY q (j, n), decode(j->>0, 'hex') b, decode(j->>1, 'hex') e)`
+
+/**
+ * Defines `read_in_snapshot`, which the cursor calls (invariant 4). Its arguments are in a setting. For each read it
+ * returns the stored rows, and the merged pending and staged writes to the range. A point read, and a read with limit 0,
+ * also have the range's digest, unless the transaction has overwritten the key and therefore does not depend on it.
+ */
+const readInSnapshotFunction = (s: string): string => {
+  const overlaps = `r.partition = a_partition AND r.keys && ${coarseRange(s, "q.b", "q.e")}
+      AND ${writtenRange(s)} && ${s}.key_range(q.b, q.e)`
+  return `
+CREATE FUNCTION ${s}.read_in_snapshot() RETURNS json LANGUAGE plpgsql STABLE AS $$
+DECLARE
+  request json := current_setting(${READS_SETTING});
+  a_partition bytea := decode(request->>'partition', 'hex');
+  row_ids tid[] := ${stagedRowIds(s)};
+  q record;
+  found_rows json;
+  digest bytea := '';
+  pending ${s}.mutation[] := '{}';
+  staged ${s}.mutation[];
+  results json[];
+BEGIN
+  FOR q IN SELECT * FROM ${readsOf("request->'reads'")} r ORDER BY r.n LOOP
+    IF request->>'isUnwritten' = 'false' THEN
+      SELECT json_agg(json_build_array(r.k, r.v)) INTO found_rows FROM ${s}.read(a_partition, NULL, NULL, ARRAY[q.b],
+        ARRAY[q.e], ARRAY[q.l], ARRAY[q.direction], NULL, NULL, NULL) r WHERE r.k IS NOT NULL;
+      pending := ${collectWrites(s, `${s}.pending_commits`, overlaps, "r.ids")};
+      digest := CASE WHEN q.is_point OR q.l = 0 THEN ${s}.range_digest(a_partition, q.b, q.e) END;
+    END IF;
+    staged := ${collectWrites(s, `${s}.staged_writes`, `r.ctid = ANY (row_ids) AND ${overlaps}`, "r.call")};
+    results[q.n] := json_build_object('rows', COALESCE(found_rows, '[]'), 'isPending', cardinality(pending) > 0,
+      'digest', (SELECT encode(digest, 'hex')
+        WHERE NOT (q.is_point AND EXISTS (SELECT FROM unnest(staged) w WHERE w.op <> 'add'))),
+      'writes', (SELECT COALESCE(json_agg(json_build_array(w.op, encode(w.key, 'hex'),
+          CASE WHEN w.op <> 'versionstampedKey' THEN encode(w.value, 'hex') END, w.stamp)), '[]')
+        FROM unnest(${s}.merge_writes(pending || staged)) w));
+  END LOOP;
+  RETURN array_to_json(results);
+END $$`
 }
+
+/**
+ * Defines `read_for_call`, which fetches one row from the cursor. At SERIALIZABLE, reading an absent key would lock an
+ * index page, and concurrent transactions that add different jobs would abort each other. `is_unwritten` avoids that.
+ */
+const readForCallFunction = (s: string): string => `
+CREATE FUNCTION ${s}.read_for_call(a_call text, a_lock bigint, a_partition text, a_reads json)
+RETURNS json LANGUAGE plpgsql VOLATILE ${PLANNER_SETTINGS} AS $$
+DECLARE
+  snapshot refcursor := '${CURSOR}';
+  is_unwritten boolean := false;
+  result json;
+BEGIN
+  ${CHECK_CALL}
+  IF current_setting('transaction_isolation') = 'serializable' THEN
+    SELECT CASE WHEN bool_and(q.is_point AND length(q.b) <= ${MAX_INDEXED_KEY_BYTES}) THEN ${s}.is_unwritten(a_lock,
+        decode(a_partition, 'hex'), array_agg(q.b), range_agg(${coarseRange(s, "q.b", "q.b")}), 0) ELSE false END
+      INTO is_unwritten FROM ${readsOf("a_reads")} q;
+  END IF;
+  PERFORM set_config(${READS_SETTING},
+    json_build_object('partition', a_partition, 'isUnwritten', is_unwritten, 'reads', a_reads)::text, true);
+  FETCH snapshot INTO result;
+  RETURN result;
+END $$`
+
+/**
+ * Defines `stage_call`, which appends the call's row (invariant 1). `a_reads` is a JSON array of `[begin, end, digest]`,
+ * and `a_writes` one of `[op, key, value, stamp]`. The trigger is deferred even if the application has made constraints
+ * immediate.
+ */
+const stageCallFunction = (s: string): string => `
+CREATE FUNCTION ${s}.stage_call(a_call text, a_lock bigint, a_partition text, a_incarnation uuid, a_user_versions int,
+  a_bytes int, a_summary text, a_reads json, a_writes json) RETURNS json LANGUAGE plpgsql VOLATILE ${PLANNER_SETTINGS} AS $$
+DECLARE
+  snapshot refcursor := '${CURSOR}';
+  row_ids tid[] := ${stagedRowIds(s)};
+  row_id tid;
+  mutations ${s}.mutation[] := ARRAY(SELECT (j->>0, decode(j->>1, 'hex'), decode(j->>2, 'hex'), (j->>3)::int)::${s}.mutation
+    FROM json_array_elements(a_writes) j);
+BEGIN
+  ${CHECK_CALL}
+  IF ${settingOrNull(finalizedSetting(s))} IS NOT NULL THEN ${refuse("finalized")}; END IF;
+  CLOSE snapshot;
+  SET CONSTRAINTS ${s}.commit_staged_writes DEFERRED;
+  PERFORM set_config(${QUEUED_SETTING}, '', true);
+  INSERT INTO ${s}.staged_writes (xact, call, partition, lock_id, incarnation, user_versions, bytes, summary, keys, reads,
+      writes)
+    VALUES (pg_current_xact_id(), COALESCE(cardinality(row_ids), 0), decode(a_partition, 'hex'), a_lock, a_incarnation,
+      a_user_versions, a_bytes, a_summary, ${writtenKeys(s, "mutations")},
+      ARRAY(SELECT (decode(j->>0, 'hex'), decode(j->>1, 'hex'), decode(j->>2, 'hex'))::${s}.read_digest
+        FROM json_array_elements(a_reads) j), mutations)
+    RETURNING ctid INTO row_id;
+  IF current_setting(${QUEUED_SETTING}) = '' THEN
+    DELETE FROM ${s}.staged_writes r WHERE r.ctid = row_id;
+    ${refuse("triggerDisabled")};
+  END IF;
+  PERFORM set_config(${storeSetting(s, "rows")}, (row_ids || row_id)::text, true);
+  RETURN '{}';
+END $$`
+
+/** Returns the statements that create the table and its functions. */
+export const stagedWritesStatements = (s: string): ReadonlyArray<string> => [
+  `CREATE TYPE ${s}.read_digest AS (b bytea, e bytea, digest bytea)`,
+  tableStatement(s),
+  rangeDigestFunction(s),
+  readInSnapshotFunction(s),
+  beginCallFunction(s),
+  readForCallFunction(s),
+  stageCallFunction(s)
+]
+
+/** Builds a call of one of the functions. No argument contains a backslash, or a character that a client would replace. */
+export const callSql = (
+  schema: string,
+  name: "begin_call" | "read_for_call" | "stage_call",
+  args: ReadonlyArray<string | number | bigint | ReadonlyArray<unknown>>
+): string =>
+  `${schema}.${name}(${args.map((arg) => Literals.text(typeof arg === "object" ? JSON.stringify(arg) : String(arg)))})`

@@ -38,6 +38,7 @@ import {
 import type { GroupCommitter } from "./groupCommit.ts"
 import type { IncarnationTracker } from "./incarnation.ts"
 import { MAX_INDEXED_KEY_BYTES, type Partition, partitionOf } from "./partitions.ts"
+import type { PendingCommits } from "./pendingCommits.ts"
 import type { Pool } from "./pool.ts"
 import type { Snapshot, SnapshotManager } from "./snapshots.ts"
 import type { VersionCache } from "./versionCache.ts"
@@ -55,6 +56,7 @@ export interface PostgresContext {
   readonly versionCache: VersionCache
   readonly summaries: SummaryCodec
   readonly committer: GroupCommitter
+  readonly pendingCommits: PendingCommits
   readonly watches: WatchRegistry
   readonly log: DriverLog
   isClosed: boolean
@@ -263,14 +265,14 @@ export class PostgresTransaction implements DriverTransaction, SpeculativeReads 
   }
 
   #commitWrite(request: CommitRequest): Effect.Effect<Uint8Array, BackendError> {
-    return Effect.flatMapEager(this.toCommitInput(request), (input) => this.#submit(request, input))
+    return Effect.flatMapEager(this.#toCommitInput(request), (input) => this.#submit(request, input))
   }
 
   /**
    * Converts a commit request to a `CommitInput`. If the request has read conflicts, this also determines its read
    * version (invariant 4).
    */
-  toCommitInput(request: CommitRequest): Effect.Effect<CommitInput, BackendError> {
+  #toCommitInput(request: CommitRequest): Effect.Effect<CommitInput, BackendError> {
     let rwSet: ReadWriteSet
     try {
       rwSet = toReadWriteSet(request)

@@ -12,7 +12,7 @@ import { openStore } from "./openChecks.ts"
 import { importPg, load } from "./pgModule.ts"
 import type { PostgresSettings } from "./settings.ts"
 
-const TABLES = ["data", "long_keys", "conflict_log"]
+const TABLES = ["data", "long_keys", "conflict_log", "staged_writes", "pending_commits"]
 
 /** Vacuums the store's tables in a schema. */
 export const vacuum = Effect.fnUntraced(function*<R>(

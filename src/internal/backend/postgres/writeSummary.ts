@@ -54,17 +54,22 @@ export class SummaryCodec {
     return Buffer.concat([iv, this.#crypt(iv, plain)]).toString("base64")
   }
 
-  /** Returns `undefined` if the text is not a summary. */
+  /**
+   * Returns `undefined` if the text is not a summary. The summary of a caller-managed transaction has one part for each
+   * call, separated by commas.
+   */
   decode(text: string): WriteSummary | undefined {
     try {
-      const bytes = Buffer.from(text, "base64")
-      const plain = this.#crypt(bytes.subarray(0, IV_BYTES), bytes.subarray(IV_BYTES))
       const keyHashes: Array<number> = []
       const ranges: Array<readonly [string, string]> = []
-      let offset = 4
-      for (let count = plain.readUint32BE(0); count > 0; count--, offset += 4) keyHashes.push(plain.readInt32BE(offset))
-      const readBound = () => plain.toString("latin1", offset + 2, offset += 2 + plain.readUint16BE(offset))
-      while (offset < plain.length) ranges.push([readBound(), readBound()])
+      for (const part of text.split(",")) {
+        const bytes = Buffer.from(part, "base64")
+        const plain = this.#crypt(bytes.subarray(0, IV_BYTES), bytes.subarray(IV_BYTES))
+        let offset = 4
+        for (let left = plain.readUint32BE(0); left > 0; left--, offset += 4) keyHashes.push(plain.readInt32BE(offset))
+        const readBound = () => plain.toString("latin1", offset + 2, offset += 2 + plain.readUint16BE(offset))
+        while (offset < plain.length) ranges.push([readBound(), readBound()])
+      }
       return { keyHashes, ranges }
     } catch {
       return undefined

@@ -1,11 +1,38 @@
 /**
- * Runs a single-value query on the application's own database client, inside its open transaction. Clients are
+ * Evaluates a SQL expression on the application's own database client, inside its open transaction. Clients are
  * recognised by their methods, so nothing is imported from their packages.
  */
 import * as Effect from "effect/Effect"
+import * as Predicate from "effect/Predicate"
 import type { BackendError } from "../../../../BackendError.ts"
 import { formatValue } from "../../../diagnostics/formatValue.ts"
-import { invalidArgumentError, toBackendError } from "../errors.ts"
+import { invalidArgumentError, isMissingObject, toBackendError } from "../errors.ts"
+
+/**
+ * Connects `transactWith` to the transaction of any database library. The guide has adapters for Drizzle, Kysely, Knex
+ * and Prisma.
+ *
+ * **Example** (An adapter for a `pg` client, which `transactWith` also accepts directly)
+ *
+ * ```ts
+ * import type { PostgresBackend } from "effect-dgen"
+ * import type { PoolClient } from "pg"
+ *
+ * const adapter = (client: PoolClient): PostgresBackend.ClientAdapter => ({
+ *   queryRows: async (text) => (await client.query(text)).rows
+ * })
+ * ```
+ *
+ * @since 0.1.0
+ * @category models
+ */
+export interface ClientAdapter {
+  /**
+   * Runs one SQL statement in the open transaction and returns its rows, as objects or as arrays. The statement has no
+   * parameters and must be sent unchanged. It returns one row with one text column.
+   */
+  readonly queryRows: (text: string) => PromiseLike<ReadonlyArray<unknown>>
+}
 
 /** A `pg` client. */
 interface UserPgClient {
@@ -21,7 +48,7 @@ interface SqlClient {
   ) => { readonly valuesUnprepared: Effect.Effect<ReadonlyArray<ReadonlyArray<unknown>>, object> }
 }
 
-export type UserClient = UserPgClient | SqlClient
+export type UserClient = UserPgClient | SqlClient | ClientAdapter
 
 /** Maximum depth to which nested causes are searched for a PostgreSQL error. */
 const MAX_CAUSE_DEPTH = 5
@@ -29,36 +56,33 @@ const MAX_CAUSE_DEPTH = 5
 /** Returns the PostgreSQL error that a client error wraps, or the error itself if there is none. */
 const unwrapServerError = (error: unknown): unknown => {
   let current = error
-  for (let depth = 0; depth < MAX_CAUSE_DEPTH; depth++) {
-    const { cause, code, reason } = Object(current) as { readonly [name: string]: unknown }
-    if (typeof code === "string") return current
-    const next = reason ?? cause
-    if (next === undefined) return error
-    current = next
+  for (let depth = 0; depth < MAX_CAUSE_DEPTH && current !== undefined; depth++) {
+    const { cause, code, meta, reason, severity } = Object(current) as { readonly [name: string]: unknown }
+    if (typeof code === "string" && typeof severity === "string") return current
+    // Prisma reports the error of its driver in `meta`.
+    current = reason ?? cause ?? (Predicate.isObject(meta) ? meta.driverAdapterError : undefined)
   }
   return error
 }
 
-const toQueryError = (error: unknown): BackendError => toBackendError(unwrapServerError(error), "read")
+export const invalidArgument = (message: string): BackendError =>
+  invalidArgumentError(`PostgresBackend.transactWith: ${message}`)
+
+export const differentStoreError = (): BackendError =>
+  invalidArgument("the client is connected to a different store than the tenant. Check its database and schema")
+
+const toQueryError = (error: unknown): BackendError => {
+  const cause = unwrapServerError(error)
+  return isMissingObject(cause) ? differentStoreError() : toBackendError(cause, "read")
+}
 
 const hasMethod = (client: unknown, method: string): boolean =>
   typeof (Object(client) as { readonly [name: string]: unknown })[method] === "function"
 
-export const invalidArgument = (message: string): BackendError =>
-  invalidArgumentError(`PostgresBackend.transactWith: ${message}`)
-
-/** Runs a statement and returns the single text value that it selects. */
-export const queryText = (client: UserClient, text: string): Effect.Effect<string, BackendError> =>
-  Effect.flatMap(queryRows(client, text), (rows) => {
-    const value: unknown = rows[0]?.[0]
-    return typeof value === "string"
-      ? Effect.succeed(value)
-      : Effect.fail(invalidArgument(`expected the pg client to return rows, but got ${formatValue(rows)}`))
-  })
-
-type Rows = ReadonlyArray<ReadonlyArray<unknown>>
-
-const queryRows = (client: UserClient, text: string): Effect.Effect<Rows, BackendError> => {
+const queryRows = (client: UserClient, text: string): Effect.Effect<unknown, BackendError> => {
+  if (hasMethod(client, "queryRows")) {
+    return Effect.tryPromise({ try: () => (client as ClientAdapter).queryRows(text), catch: toQueryError })
+  }
   if (hasMethod(client, "unsafe")) {
     return Effect.mapError((client as SqlClient).unsafe(text).valuesUnprepared, toQueryError)
   }
@@ -68,5 +92,19 @@ const queryRows = (client: UserClient, text: string): Effect.Effect<Rows, Backen
       catch: toQueryError
     })
   }
-  return Effect.fail(invalidArgument(`expected a pg client or an SqlClient, but got ${formatValue(client)}`))
+  return Effect.fail(
+    invalidArgument(`expected a pg client, an SqlClient or a ClientAdapter, but got ${formatValue(client)}`)
+  )
 }
+
+/** Precedes the JSON text of a result, so that no type parser or plugin of the client converts it. */
+const RESULT_PREFIX = "="
+
+/** Evaluates an expression of type `json`, and returns its parsed value. */
+export const queryJson = (client: UserClient, expression: string): Effect.Effect<unknown, BackendError> =>
+  Effect.flatMap(queryRows(client, `SELECT '${RESULT_PREFIX}' || ${expression}::text AS result`), (rows) => {
+    const value: unknown = Array.isArray(rows) ? Object.values(Object(rows[0]))[0] : undefined
+    return typeof value === "string" && value.startsWith(RESULT_PREFIX)
+      ? Effect.succeed(JSON.parse(value.slice(RESULT_PREFIX.length)))
+      : Effect.fail(invalidArgument("expected the client to return an array with one row of one text column"))
+  })

@@ -1,11 +1,10 @@
 /**
- * Runs a transaction effect inside a caller-managed transaction.
+ * Runs a transaction effect inside a caller-managed transaction (`docs/decisions/0041-caller-managed-transactions.md`).
  *
  * Owner: the calling fiber. The application owns the PostgreSQL transaction and commits it or rolls it back.
  *
- * 1. The effect reads from one snapshot, through the backend layer's own connections. It also sees the writes of
- *    earlier calls in the same transaction. Those writes are staged in a row that each call replaces
- *    (`backend/postgres/stagedWrites.ts`).
+ * 1. All statements run on the application's connection. The call waits for a connection of the backend layer only if
+ *    the store's incarnation has changed, and then for a limited time.
  * 2. No local notifications are sent and nothing is cached, because this code never learns whether the transaction
  *    commits. Replies and notifications arrive through the store, as they do for external commits.
  * 3. Read conflicts are staged even if the effect writes nothing, because the application's own writes may depend on
@@ -14,7 +13,7 @@
 import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import type { Backend, CommitRequest, DriverTransaction } from "../../../../Backend.ts"
-import type { BackendError } from "../../../../BackendError.ts"
+import { BackendError, Unavailable } from "../../../../BackendError.ts"
 import type { Transaction } from "../../../../Transaction.ts"
 import { CurrentLocalHosts } from "../../../tenant/localHosts.ts"
 import { CurrentPendingReplies } from "../../../tenant/pendingReplies.ts"
@@ -22,65 +21,59 @@ import type { TenantRuntime } from "../../../tenant/service.ts"
 import type { Attempt } from "../../../transaction/attempt.ts"
 import { runOnce } from "../../../transaction/retryLoop.ts"
 import { CurrentAttempt } from "../../../transaction/service.ts"
-import { toBackendError } from "../errors.ts"
+import { closedError, toBackendError } from "../errors.ts"
 import { getInternals, type PostgresInternals } from "../layer.ts"
-import { partitionOf } from "../partitions.ts"
-import {
-  decodeStagedWrites,
-  parseTransactionInfo,
-  type StagedWrites,
-  stageWritesSql,
-  transactionInfoSql,
-  type UserTransactionInfo
-} from "../stagedWrites.ts"
-import { PostgresTransaction } from "../transaction.ts"
-import { VERSIONSTAMP_BYTES } from "../writeSet.ts"
-import { invalidArgument, queryText, type UserClient } from "./clientAdapter.ts"
+import { MAX_INDEXED_KEY_BYTES, partitionOf } from "../partitions.ts"
+import { MAX_BACKLOG } from "../pendingCommits.ts"
+import { type ReadWriteSet, toReadWriteSet, VERSIONSTAMP_BYTES } from "../writeSet.ts"
+import { CallReader } from "./callReader.ts"
+import { differentStoreError, invalidArgument, type UserClient } from "./clientAdapter.ts"
+import { UserCall, type UserTransactionInfo } from "./userCall.ts"
 
-const validateTransaction = (
-  { isFinalized, isolation, readOnly, storeId }: UserTransactionInfo,
-  internals: PostgresInternals
-): string | undefined => {
-  if (storeId !== internals.storeId) {
-    return "the client is connected to a different store than the tenant. Check its database and schema"
-  }
-  if (isolation !== "read committed") {
-    return `the client's transaction is ${isolation.toUpperCase()}, but must be READ COMMITTED. Begin it with ` +
-      "BEGIN ISOLATION LEVEL READ COMMITTED. The effect's reads are still checked for conflicts"
-  }
-  if (readOnly) return "the client's transaction is READ ONLY"
-  return isFinalized
-    ? "SET CONSTRAINTS has already applied the earlier calls. No further call is allowed in this transaction"
-    : undefined
-}
+/** Maximum wait in milliseconds for the backend layer to learn of a new incarnation (invariant 1). */
+const INCARNATION_TIMEOUT_MILLIS = 3_000
 
-/** Applies the staged writes of earlier calls to the attempt, so that its reads see them. */
-const replayStagedWrites = (tx: Attempt, staged: StagedWrites): void => {
-  for (const mutation of staged.mutations) {
-    if (mutation.op === "clearRange") tx.clearRange(mutation.begin, mutation.end)
-    else if (mutation.op === "clear") tx.clear(mutation.key)
-    else if (mutation.op === "set") tx.set(mutation.key, mutation.value)
-    else if (mutation.op === "add") tx.add(mutation.key, mutation.operand)
-    else if (mutation.op === "versionstampedKey") {
-      tx.setVersionstampedKey(mutation.key, mutation.position, mutation.value)
-    } else tx.setVersionstampedValue(mutation.key, mutation.value, mutation.position)
-  }
-  for (let i = 0; i < staged.userVersions; i++) tx.nextUserVersion()
-}
+const incarnationError = (): BackendError =>
+  new BackendError({
+    reason: new Unavailable({
+      message: "PostgresBackend.transactWith: the server was restarted or replaced, or the store was restored. Roll " +
+        "back and retry. If the error persists, the client is connected to a copy of the tenant's database"
+    })
+  })
 
-/** Wraps a driver transaction so that `commit` stages the request instead of committing it. */
-const makeStagingDriver = (
-  transaction: PostgresTransaction,
-  commit: (request: CommitRequest) => Effect.Effect<void, BackendError>
-): DriverTransaction => ({
-  get readVersion() {
-    return transaction.readVersion
-  },
-  get: (key) => transaction.get(key),
-  getRange: (begin, end, options) => transaction.getRange(begin, end, options),
-  commit: (request) => Effect.as(commit(request), new Uint8Array(VERSIONSTAMP_BYTES)),
-  close: () => transaction.close()
+/** Begins the call, and checks that the client and the backend layer use the same incarnation of the same store. */
+const beginCall = Effect.fnUntraced(function*(call: UserCall, { context, storeId }: PostgresInternals) {
+  if (context.isClosed) return yield* closedError()
+  const { incarnations, readPool } = context
+  const first = yield* call.begin()
+  if (first.storeId !== storeId) return yield* differentStoreError()
+  if (first.incarnation === incarnations.current) return first
+  yield* Effect.timeoutOption(
+    Effect.tryPromise({
+      try: () => readPool.use((connection) => incarnations.verify(connection)),
+      catch: (cause) => toBackendError(cause, "connect")
+    }),
+    INCARNATION_TIMEOUT_MILLIS
+  )
+  const second = yield* call.begin()
+  return second.incarnation === incarnations.current ? second : yield* incarnationError()
 })
+
+/** Returns whether the transaction keeps one snapshot until it ends. */
+const hasFixedSnapshot = ({ isolation }: UserTransactionInfo): boolean =>
+  isolation === "repeatable read" || isolation === "serializable"
+
+/** Explains why the commit could not check the read conflicts of a call, or returns `undefined` if it can. */
+const findUncheckableRead = (info: UserTransactionInfo, { readKeys, readRanges }: ReadWriteSet): string | undefined => {
+  if (!hasFixedSnapshot(info)) return undefined
+  const hasLongKey = readKeys.some((key) => key.length > MAX_INDEXED_KEY_BYTES)
+  if (readRanges.length === 0 && !hasLongKey) return undefined
+  return `the effect depends on ${
+    hasLongKey ? `a key of more than ${MAX_INDEXED_KEY_BYTES} bytes` : "a range of keys"
+  }, which cannot be checked at ${info.isolation.toUpperCase()}. The transaction does not see rows that others ` +
+    "insert after its snapshot, and the index reveals such a row only for a single short key. Use READ COMMITTED, at " +
+    "which the effect's reads are checked at COMMIT, or make it a snapshot read"
+}
 
 /** Returns a copy of the tenant that delivers no notifications or replies within this process (invariant 2). */
 const withoutLocalNotifications = (tenant: TenantRuntime) => {
@@ -92,6 +85,28 @@ const withoutLocalNotifications = (tenant: TenantRuntime) => {
   }
 }
 
+/** Stages a commit request. `info` has the user versions of the whole transaction, and the size of earlier calls. */
+const stage = Effect.fnUntraced(function*(
+  call: UserCall,
+  reader: CallReader,
+  info: UserTransactionInfo,
+  request: CommitRequest
+): Effect.fn.Return<void, BackendError> {
+  if (request.watches.length > 0) {
+    return yield* invalidArgument(
+      "watches are not supported, because the library cannot know whether the client will commit"
+    )
+  }
+  if (request.mutations.length + request.readConflicts.length === 0) return
+  const rwSet = yield* Effect.try({
+    try: () => toReadWriteSet(request),
+    catch: (cause) => toBackendError(cause, "read")
+  })
+  const problem = findUncheckableRead(info, rwSet)
+  if (problem !== undefined) return yield* invalidArgument(problem)
+  yield* call.stage({ ...info, bytes: info.bytes + rwSet.bytes }, rwSet, yield* reader.digests(rwSet))
+})
+
 /** Runs a transaction effect inside the transaction that is open on `client`. */
 export const runInUserTransaction = Effect.fnUntraced(function*<A, E>(
   tenant: TenantRuntime,
@@ -102,45 +117,28 @@ export const runInUserTransaction = Effect.fnUntraced(function*<A, E>(
   if (internals === undefined) {
     return yield* invalidArgument(`the tenant's store is ${tenant.backend.name}, not PostgreSQL`)
   }
-  const { context, storeId } = internals
-  const info = yield* Effect.map(queryText(client, transactionInfoSql(context.schema)), parseTransactionInfo)
-  const problem = validateTransaction(info, internals)
-  if (problem !== undefined) return yield* invalidArgument(problem)
-  if (info.incarnation !== context.incarnations.current) {
-    yield* Effect.tryPromise({
-      try: () => context.readPool.use((connection) => context.incarnations.verify(connection)),
-      catch: (cause) => toBackendError(cause, "connect")
-    })
-  }
-  const partition = partitionOf(tenant.prefix)
-  const staged = decodeStagedWrites(info, partition)
-  const transaction = new PostgresTransaction(context)
+  const { pendingCommits } = internals.context
+  const call = new UserCall(client, internals)
+  const info = yield* beginCall(call, internals)
+  if (hasFixedSnapshot(info) && info.bytes === 0) pendingCommits.limitBacklog(partitionOf(tenant.prefix), MAX_BACKLOG)
+  const reader = new CallReader(call, tenant, pendingCommits, BigInt(info.version))
   let attempt: Attempt | undefined
   const body = Effect.flatMap(CurrentAttempt, (tx) => {
     attempt = tx
-    replayStagedWrites(tx, staged)
+    tx.size += info.bytes
+    for (let i = 0; i < info.userVersions; i++) tx.nextUserVersion()
     return effect
   })
-  const stage = Effect.fnUntraced(function*(request: CommitRequest): Effect.fn.Return<void, BackendError> {
-    if (request.watches.length > 0) {
-      return yield* invalidArgument(
-        "watches are not supported, because the library cannot know whether the client will commit"
-      )
-    }
-    if (request.mutations.length + request.readConflicts.length === 0) return
-    const input = yield* transaction.toCommitInput(request)
-    transaction.close()
-    const sql = stageWritesSql(
-      { ...context, storeId, incarnation: transaction.incarnation },
-      info,
-      partition,
-      attempt!.nextUserVersion(),
-      [
-        ...staged.reads,
-        input
-      ]
-    )
-    yield* queryText(client, sql)
-  })
-  return yield* runOnce(withoutLocalNotifications(tenant), makeStagingDriver(transaction, stage), body)
+  const driver: DriverTransaction = {
+    readVersion: reader.readVersion,
+    get: reader.get,
+    getRange: reader.getRange,
+    commit: (request) =>
+      Effect.as(
+        stage(call, reader, { ...info, userVersions: attempt!.nextUserVersion() }, request),
+        new Uint8Array(VERSIONSTAMP_BYTES)
+      ),
+    close: () => {}
+  }
+  return yield* runOnce(withoutLocalNotifications(tenant), driver, body)
 })

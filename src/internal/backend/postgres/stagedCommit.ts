@@ -1,0 +1,109 @@
+/**
+ * The deferred trigger that commits the staged writes (`stagedWrites.ts`) during the application's COMMIT.
+ *
+ * 1. Only then are the partition locks acquired: all of them, in sorted order, before the first partition is committed.
+ * 2. Under the lock, the trigger checks that every range that the transaction depends on has the contents that it read.
+ *    The transaction could therefore have run entirely at this point, however long ago it began. Otherwise the trigger
+ *    raises a serialization failure.
+ * 3. At READ COMMITTED the writes are applied. At the other isolation levels they become a pending commit
+ *    (`pendingFunctions.ts`).
+ * 4. The trigger notifies inside the transaction, because no library code runs after the commit. The notification also
+ *    makes PostgreSQL refuse PREPARE TRANSACTION, which would keep the locks.
+ * 5. The trigger fires for each row, under every `session_replication_role`. Its first run commits and deletes all rows.
+ *    A run for a deleted row does nothing, which includes every run on a logical replica.
+ */
+import { notifySql, pollSql } from "./listener.ts"
+import * as Literals from "./literals.ts"
+import { coarseRange, collectWrites, writtenKeys } from "./mutationFunctions.ts"
+import { PLANNER_SETTINGS } from "./readFunctions.ts"
+import { finalizedSetting, QUEUED_SETTING, stagedRowIds } from "./stagedWrites.ts"
+
+/**
+ * Defines `is_unchanged_since_snapshot`, the check of invariant 2 for a transaction whose snapshot is old. Every read is
+ * of one short key. Locking a row raises a serialization failure if the row was changed or deleted after the snapshot.
+ * `is_unwritten` finds the rows that were inserted after it.
+ */
+const isUnchangedFunction = (s: string): string => `
+CREATE FUNCTION ${s}.is_unchanged_since_snapshot(a_lock bigint, a_partition bytea, a_reads ${s}.read_digest[])
+RETURNS boolean LANGUAGE plpgsql VOLATILE AS $$
+DECLARE
+  written bytea[] := ARRAY(SELECT q.b FROM unnest(a_reads) q WHERE q.digest <> '');
+  stored bytea[];
+  last_seen bigint;
+BEGIN
+  IF cardinality(a_reads) = 0 THEN RETURN true; END IF;
+  IF cardinality(written) > 0 THEN
+    stored := ARRAY(SELECT d.key FROM ${s}.data d WHERE d.key = ANY (written) FOR SHARE);
+    SELECT max(lower(p.ids)) INTO last_seen FROM (SELECT r.ids FROM ${s}.pending_commits r WHERE r.partition = a_partition
+      AND r.keys && (SELECT range_agg(${coarseRange(s, "k", "k")}) FROM unnest(written) k) FOR SHARE) p;
+  END IF;
+  RETURN ${s}.is_unwritten(a_lock, a_partition,
+    ARRAY(SELECT q.b FROM unnest(a_reads) q WHERE q.digest = '' UNION (SELECT unnest(written) EXCEPT SELECT unnest(stored))),
+    (SELECT range_agg(${coarseRange(s, "q.b", "q.b")}) FROM unnest(a_reads) q), COALESCE(last_seen, 0));
+END $$`
+
+const triggerFunction = (s: string): string => {
+  const own = "r.ctid = ANY (row_ids)"
+  const ownInPartition = `${own} AND r.partition = h.partition`
+  return `
+CREATE FUNCTION ${s}.commit_staged_writes() RETURNS trigger LANGUAGE plpgsql VOLATILE ${PLANNER_SETTINGS} AS $$
+DECLARE
+  sees_latest boolean := current_setting('transaction_isolation') IN ('read committed', 'read uncommitted');
+  row_ids tid[];
+  h record;
+  digests ${s}.read_digest[];
+  mutations ${s}.mutation[];
+  is_unchanged boolean;
+  result bigint[];
+BEGIN
+  IF NOT EXISTS (SELECT FROM ${s}.staged_writes r WHERE r.ctid = NEW.ctid) THEN RETURN NULL; END IF;
+  row_ids := ${stagedRowIds(s)};
+  IF array_position(row_ids, NEW.ctid) IS NULL THEN
+    RAISE EXCEPTION 'effect-dgen: the settings of this transaction were reset after transactWith. Do not run RESET ALL in it'
+      USING ERRCODE = '55000';
+  END IF;
+  FOR h IN SELECT DISTINCT r.lock_id, r.incarnation FROM ${s}.staged_writes r WHERE ${own} ORDER BY r.lock_id LOOP
+    PERFORM pg_advisory_xact_lock(h.lock_id), ${s}.verify_incarnation(h.incarnation);
+  END LOOP;
+  FOR h IN SELECT r.partition, r.lock_id, string_agg(r.summary, ',') summary FROM ${s}.staged_writes r WHERE ${own}
+    GROUP BY r.partition, r.lock_id LOOP
+    digests := ARRAY(SELECT DISTINCT unnest(r.reads) FROM ${s}.staged_writes r WHERE ${ownInPartition});
+    IF sees_latest THEN
+      is_unchanged := NOT EXISTS (SELECT FROM unnest(digests) q WHERE q.digest <> ${s}.range_digest(h.partition, q.b, q.e));
+    ELSE
+      is_unchanged := ${s}.is_unchanged_since_snapshot(h.lock_id, h.partition, digests);
+    END IF;
+    IF NOT is_unchanged THEN
+      RAISE EXCEPTION 'effect-dgen: another transaction has changed a key that this transaction read. Retry it'
+        USING ERRCODE = '40001';
+    END IF;
+    mutations := ${s}.merge_writes(${collectWrites(s, `${s}.staged_writes`, ownInPartition, "r.call")});
+    IF sees_latest THEN
+      result := ${s}.apply_writes(NEW.incarnation, h.lock_id, h.partition, h.summary, mutations);
+      PERFORM ${notifySql(s, "h.lock_id", "result[2]", "result[1]", "h.summary")};
+    ELSE
+      INSERT INTO ${s}.pending_commits (partition, ids, keys, summary, writes)
+        SELECT h.partition, int8range(id, id, '[]'), ${writtenKeys(s, "mutations")}, h.summary, mutations
+          FROM nextval(${Literals.text(`${s}.version`)}) id;
+      PERFORM ${pollSql("h.lock_id")};
+    END IF;
+  END LOOP;
+  DELETE FROM ${s}.staged_writes r WHERE ${own};
+  PERFORM set_config(${finalizedSetting(s)}, 'true', true);
+  RETURN NULL;
+END $$`
+}
+
+/** Returns the statement that makes the trigger fire under every `session_replication_role`. */
+export const enableTriggerSql = (s: string): string =>
+  `ALTER TABLE ${s}.staged_writes ENABLE ALWAYS TRIGGER commit_staged_writes`
+
+/** Returns the statements that create the trigger and its functions. */
+export const stagedCommitStatements = (s: string): ReadonlyArray<string> => [
+  isUnchangedFunction(s),
+  triggerFunction(s),
+  `CREATE CONSTRAINT TRIGGER commit_staged_writes AFTER INSERT ON ${s}.staged_writes DEFERRABLE INITIALLY DEFERRED ` +
+  `FOR EACH ROW WHEN (set_config(${QUEUED_SETTING}, 'true', true) IS NOT NULL) ` +
+  `EXECUTE FUNCTION ${s}.commit_staged_writes()`,
+  enableTriggerSql(s)
+]
