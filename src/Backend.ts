@@ -217,8 +217,14 @@ export interface DriverTransaction {
  * @category models
  */
 export interface Directory {
-  /** Returns the key prefix of a path, and creates the directory if it does not exist. */
-  readonly open: (path: ReadonlyArray<string>) => Effect.Effect<Uint8Array, BackendError>
+  /**
+   * Returns the key prefix of a path, and creates the directory if it does not exist. A prefix is never given to another
+   * path, even after the store has lost commits, nor to a directory that is removed and created again.
+   *
+   * `expected` is the prefix that the path had before the store changed. If it is given, a missing directory is created
+   * only if it gets that prefix again. Otherwise nothing is written, and the result is some other prefix.
+   */
+  readonly open: (path: ReadonlyArray<string>, expected?: Uint8Array) => Effect.Effect<Uint8Array, BackendError>
   /** Removes a directory, its subdirectories and all their keys. Returns whether the directory existed. */
   readonly remove: (path: ReadonlyArray<string>) => Effect.Effect<boolean, BackendError>
   /**

@@ -185,6 +185,10 @@ export const makeFake = (): Fake => {
         listAll: (_, path) =>
           runOnStore(directories.list!(path)).then((names) => names.map((name) => Buffer.from(name)))
       },
+      DirectoryLayer: class {
+        create = (_: unknown, path: ReadonlyArray<string>) =>
+          runOnStore(directories.open(path)).then((prefix) => ({ getSubspace: () => ({ prefix }) }))
+      },
       keySelector: {
         firstGreaterOrEqual: (key) => ({ key, orEqual: false, offset: 1, _isKeySelector: true })
       },

@@ -6,13 +6,17 @@
  *    earlier attempt was applied. `remove` therefore returns true if any attempt found the directory.
  * 2. Directories are created without a layer name and are opened whatever their layer name is. A directory partition
  *    cannot contain keys of its own and is rejected.
+ * 3. A new directory gets a random prefix. The layer's own allocator chooses among a few small numbers, so after a
+ *    restore it would give the prefix of a lost directory to another path. A lost directory cannot be told from a removed
+ *    one, and is not created again for a running tenant layer.
  */
 import * as Effect from "effect/Effect"
 import * as Schedule from "effect/Schedule"
 import type { Directory } from "../../../Backend.ts"
 import { BackendError, InvalidArgument } from "../../../BackendError.ts"
+import { toPrefix } from "../shared/directory.ts"
 import { toBackendError } from "./errors.ts"
-import type { FdbTransaction } from "./fdbModule.ts"
+import type { FdbModule, FdbTransaction } from "./fdbModule.ts"
 import { checkOrWriteFormatMarker } from "./formatMarker.ts"
 import type { FoundationDbSession } from "./session.ts"
 import { begin } from "./transaction.ts"
@@ -27,12 +31,16 @@ const BACKOFF = Schedule.min([Schedule.exponential("5 millis"), Schedule.spaced(
 
 const elapsedMillis = () => 0
 
+/** Unlike the errors of the client library, those of the directory layer have no code. */
+const isDirectoryError = (cause: unknown): cause is Error =>
+  cause instanceof Error && typeof (cause as { readonly code?: unknown }).code !== "number"
+
 /**
- * Converts an error of the directory layer to `InvalidArgument`. Such errors have no code. Examples are a directory
- * partition and a directory written by a newer version of the directory layer.
+ * Converts an error of the directory layer to `InvalidArgument`. Examples are a directory partition and a directory
+ * written by a newer version of the directory layer.
  */
 const toDirectoryError = (path: ReadonlyArray<string>, cause: unknown): unknown =>
-  cause instanceof Error && typeof (cause as { readonly code?: unknown }).code !== "number"
+  isDirectoryError(cause)
     ? new BackendError({
       reason: new InvalidArgument({
         message: `the directory ${JSON.stringify(path)} cannot be used: ${cause.message}`,
@@ -73,17 +81,39 @@ const runTransaction = <A>(
   })
 }
 
+const randomPrefix = (): Uint8Array => toPrefix(globalThis.crypto.getRandomValues(new Uint8Array(6)))
+
+/**
+ * Creates the missing directories along a path (invariant 3). A directory that the layer refuses to create, because it
+ * exists or lies in a directory partition, is left to `createOrOpen`.
+ */
+const createDirectories = async (fdb: FdbModule, transaction: FdbTransaction, path: ReadonlyArray<string>) => {
+  const layer = new fdb.DirectoryLayer({ allowManualPrefixes: true })
+  for (let length = 1; length <= path.length; length++) {
+    await layer.create(transaction, path.slice(0, length), undefined, Buffer.from(randomPrefix()))
+      .catch((cause: unknown) => isDirectoryError(cause) ? undefined : Promise.reject(cause))
+  }
+}
+
 /** Creates the `Directory` service for a cluster. */
 export const make = (session: FoundationDbSession): Directory => ({
-  open: (path) =>
-    Effect.flatMap(
-      runTransaction(session, path, (transaction) => session.fdb.directory.createOrOpen(transaction, path)),
-      (directory) =>
-        Effect.try({
-          try: () => new Uint8Array(directory.getSubspace().prefix),
-          catch: (cause) => toBackendError(toDirectoryError(path, cause), "read")
-        })
-    ).pipe(Effect.tap((prefix) => checkOrWriteFormatMarker(begin(session), path, prefix))),
+  open: Effect.fnUntraced(function*(path, expected) {
+    const { fdb } = session
+    const directory = yield* runTransaction(session, path, async (transaction) => {
+      if (!await fdb.directory.exists(transaction, path)) {
+        if (expected !== undefined) return undefined
+        await createDirectories(fdb, transaction, path)
+      }
+      return fdb.directory.createOrOpen(transaction, path)
+    })
+    if (directory === undefined) return randomPrefix()
+    const prefix = yield* Effect.try({
+      try: () => new Uint8Array(directory.getSubspace().prefix),
+      catch: (cause) => toBackendError(toDirectoryError(path, cause), "read")
+    })
+    yield* checkOrWriteFormatMarker(begin(session), path, prefix)
+    return prefix
+  }),
   exists: (path) => runTransaction(session, path, (transaction) => session.fdb.directory.exists(transaction, path)),
   list: (path) =>
     runTransaction(session, path, (transaction) =>

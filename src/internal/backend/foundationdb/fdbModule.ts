@@ -90,6 +90,14 @@ export interface FdbModule {
     readonly exists: (transaction: FdbTransaction, path: ReadonlyArray<string>) => Promise<boolean>
     readonly listAll: (transaction: FdbTransaction, path: ReadonlyArray<string>) => Promise<ReadonlyArray<Uint8Array>>
   }
+  readonly DirectoryLayer: new(options: { readonly allowManualPrefixes: true }) => {
+    readonly create: (
+      transaction: FdbTransaction,
+      path: ReadonlyArray<string>,
+      layer: undefined,
+      prefix: Uint8Array
+    ) => Promise<FdbDirectory>
+  }
   readonly keySelector: { readonly firstGreaterOrEqual: (key: Uint8Array) => FdbKeySelector }
   readonly MutationType: {
     readonly Add: number

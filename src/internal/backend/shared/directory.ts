@@ -4,22 +4,28 @@
  *
  * ```
  * 0xFE "path" <name> ...   the prefix of a path
- * 0xFE "next"              the number of prefixes allocated
- * 0x15..0x1C <n>           the contents of directory n
+ * 0xFE "used" <prefix>     present while a directory has the prefix
+ * 0xFE "removals"          the number of removals so far
+ * <prefix> ...             the contents of a directory; the prefix is a packed 48-bit integer
  * ```
  *
  * 1. Opening is idempotent, so a commit with an unknown result is retried. The retry of a removal that was already
  *    applied finds nothing, so `remove` returns true if any attempt found the directory.
+ * 2. A prefix is a hash of the path and the number of removals. A counter would not do, because a store that has lost
+ *    commits would assign its values again, to other paths. With the hash, a directory whose creation was lost gets its
+ *    prefix back, from whichever process opens it first, and one that was removed does not.
  */
 import * as Effect from "effect/Effect"
+import { createHash } from "node:crypto"
 import type { Directory, DriverTransaction, KeyRange, Mutation } from "../../../Backend.ts"
 import type { BackendError } from "../../../BackendError.ts"
 import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../encoding/bytes.ts"
+import * as Counters from "../../encoding/counters.ts"
 import * as Ranges from "../../encoding/tuple/ranges.ts"
 
 const ROOT = Uint8Array.of(0xfe)
-const COUNTER_KEY = Tuple.pack(["next"], ROOT)
+const REMOVALS_KEY = Tuple.pack(["removals"], ROOT)
 
 /**
  * Maximum number of retries. Directories are opened rarely, so more failures than this indicate a problem other than
@@ -33,6 +39,12 @@ const MAX_RETRIES = 100
 const UNAVAILABLE_RETRY_DELAY_MILLIS = 100
 
 const pathKey = (path: ReadonlyArray<string>): Uint8Array => Tuple.pack(["path", ...path], ROOT)
+
+const usedKey = (prefix: Uint8Array): Uint8Array => Tuple.pack(["used", prefix], ROOT)
+
+/** Converts at least six unpredictable bytes to a prefix of seven bytes. */
+export const toPrefix = (bytes: Uint8Array): Uint8Array =>
+  Tuple.pack([Math.max(2 ** 40, Buffer.from(bytes).readUIntBE(0, 6))])
 
 interface PreparedCommit<A> {
   readonly value: A
@@ -85,26 +97,33 @@ const listChildren = Effect.fnUntraced(function*(
   }
 })
 
+/** Finds the prefix of a path, or chooses one (invariant 2). */
+const prepareOpen = Effect.fnUntraced(function*(
+  driver: DriverTransaction,
+  path: ReadonlyArray<string>,
+  expected: Uint8Array | undefined
+): Effect.fn.Return<PreparedCommit<Uint8Array>, BackendError> {
+  const key = pathKey(path)
+  const existing = yield* driver.get(key)
+  if (existing !== undefined) return { value: existing, mutations: [], reads: [] }
+  const removals = Counters.decode(yield* driver.get(REMOVALS_KEY))
+  for (let collisions = 0;; collisions++) {
+    const prefix = toPrefix(createHash("sha256").update(Tuple.pack([key, removals, collisions])).digest())
+    if ((yield* driver.get(usedKey(prefix))) !== undefined) continue
+    if (expected !== undefined && !Tuple.equalsBytes(prefix, expected)) {
+      return { value: prefix, mutations: [], reads: [] }
+    }
+    return {
+      value: prefix,
+      mutations: [{ op: "set", key, value: prefix }, { op: "set", key: usedKey(prefix), value: new Uint8Array(0) }],
+      reads: [key, usedKey(prefix), REMOVALS_KEY].map((read) => Bytes.singleKeyRange(read))
+    }
+  }
+})
+
 /** Creates the `Directory` service for a store. */
 export const make = (begin: Effect.Effect<DriverTransaction, BackendError>): Directory => ({
-  open: (path) =>
-    runDriverTransaction(begin, (driver) =>
-      Effect.gen(function*() {
-        const key = pathKey(path)
-        const existing = yield* driver.get(key)
-        if (existing !== undefined) return { value: existing, mutations: [], reads: [] }
-        const counter = yield* driver.get(COUNTER_KEY)
-        const number = counter === undefined ? 1 : (Tuple.unpack(counter)[0] as number) + 1
-        const prefix = Tuple.pack([number])
-        return {
-          value: prefix,
-          mutations: [
-            { op: "set", key, value: prefix },
-            { op: "set", key: COUNTER_KEY, value: prefix }
-          ],
-          reads: [Bytes.singleKeyRange(key), Bytes.singleKeyRange(COUNTER_KEY)]
-        }
-      })),
+  open: (path, expected) => runDriverTransaction(begin, (driver) => prepareOpen(driver, path, expected)),
   exists: (path) =>
     runDriverTransaction(
       begin,
@@ -129,13 +148,13 @@ export const make = (begin: Effect.Effect<DriverTransaction, BackendError>): Dir
           const pathPrefix = yield* driver.get(key)
           const rows = yield* driver.getRange(descendants.begin, descendants.end, { limit: Infinity, reverse: false })
           const prefixes = [...(pathPrefix === undefined ? [] : [pathPrefix]), ...rows.map((row) => row.value)]
-          const mutations: Array<Mutation> = prefixes.map((prefix) => ({
-            op: "clearRange",
-            begin: prefix,
-            end: Ranges.endOfRawPrefix(prefix)
-          }))
+          const mutations: Array<Mutation> = prefixes.flatMap((prefix) => [
+            { op: "clearRange", begin: prefix, end: Ranges.endOfRawPrefix(prefix) },
+            { op: "clear", key: usedKey(prefix) }
+          ])
           if (prefixes.length > 0) {
             mutations.push({ op: "clear", key }, { op: "clearRange", begin: descendants.begin, end: descendants.end })
+            mutations.push({ op: "add", key: REMOVALS_KEY, operand: Counters.PLUS_ONE })
           }
           found ||= prefixes.length > 0
           return { value: found, mutations, reads: [Bytes.singleKeyRange(key), descendants] }
