@@ -312,7 +312,8 @@ export class ClientMissing
 }
 
 /**
- * The backend was used after its scope was closed.
+ * The backend was used after its scope was closed, or a tenant layer has stopped because a restored store no longer
+ * contains its tenant.
  *
  * @since 0.1.0
  * @category errors

@@ -73,6 +73,7 @@ export const layerSimulation = (
         random,
         faults: options.faults,
         nowMillis: () => clock.currentTimeMillisUnsafe(),
+        rewindCount: () => 0,
         clock,
         step: () => Effect.void,
         detach: (effect) => void Effect.runForkWith(context)(effect),

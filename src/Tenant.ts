@@ -11,6 +11,7 @@
  */
 import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
+import * as Exit from "effect/Exit"
 import { memoize } from "effect/Function"
 import * as Layer from "effect/Layer"
 import * as Scope from "effect/Scope"
@@ -28,6 +29,7 @@ import { CurrentProcessHeartbeat, ProcessHeartbeat } from "./internal/tenant/pro
 import { CurrentTenant, type Tenant } from "./internal/tenant/service.ts"
 import { CommitMarkerPool } from "./internal/transaction/commitMarkers.ts"
 import { dieIfInHandler } from "./internal/transaction/handlerGuard.ts"
+import { Recovery } from "./internal/transaction/recovery.ts"
 import { transactIn } from "./internal/transaction/retryLoop.ts"
 import type { Transaction } from "./Transaction.ts"
 import * as Tuple from "./Tuple.ts"
@@ -52,12 +54,58 @@ const makeInstanceId = (backend: Backend["Service"]): Uint8Array => {
 const failInvalidArgument = (message: string): Effect.Effect<never, BackendError> =>
   Effect.fail(new BackendError({ reason: new InvalidArgument({ message }) }))
 
+const makeTenant = Effect.fnUntraced(function*(path: ReadonlyArray<string>) {
+  yield* checkPath("Tenant.layer", path)
+  const backend = yield* Backend
+  const { epoch } = backend.timeline
+  const prefix = yield* backend.directory.open(path)
+  const instance = makeInstanceId(backend)
+  const keyspace = { backend, prefix, userPrefix: userPrefix(prefix), services: Context.empty() }
+  const heartbeat = yield* ProcessHeartbeat.make(keyspace, instance)
+  const commitMarkers = backend.commitCanBeUnknown
+    ? new CommitMarkerPool(Tuple.pack(["commit"], processPrefix(prefix, instance)), heartbeat)
+    : undefined
+  const cleanupQueue = yield* CleanupQueue.make(keyspace, instance)
+  const recovery: Recovery = yield* Recovery.make({
+    path: [...path],
+    target: { ...keyspace, commitMarkers },
+    epoch,
+    stop: Effect.suspend(() => Scope.close(scope, Exit.void))
+  })
+  const scope = yield* Scope.fork(yield* Scope.Scope)
+  const pendingReplies = yield* Scope.provide(
+    PendingReplies.make({ ...keyspace, commitMarkers, recovery }, instance),
+    scope
+  )
+  yield* recovery.addStep(Effect.sync(() => pendingReplies.resetCursor()))
+  const services = Context.empty().pipe(
+    Context.add(CurrentLocalHosts, new Map()),
+    Context.add(CurrentProcessHeartbeat, heartbeat),
+    Context.add(CurrentPendingReplies, pendingReplies)
+  )
+  const target = { ...keyspace, services, commitMarkers, recovery }
+  const enqueueBatcher = yield* Scope.provide(EnqueueBatcher.make(target), scope)
+  return CurrentTenant.of({
+    ...target,
+    path: [...path],
+    instance,
+    definitions: new Map(),
+    pendingReplies,
+    enqueueBatcher,
+    cleanupQueue,
+    scope
+  })
+})
+
 /**
  * Provides the tenant at `path`, and creates it if it does not exist. The path consists of one or more non-empty
  * strings. Requires a `Backend`.
  *
  * Layers with the same path on the same store share their keys. Different paths share no keys, even if one path is a
  * prefix of the other. When the layer's scope closes, its pending calls fail with `ServerStopped`.
+ *
+ * The layer keeps working if the store loses commits in a restore or a failover. It stops only if it then finds that the
+ * tenant was removed or replaced. Its hosts, workers and servers end, and its transactions fail with the reason `Closed`.
  *
  * Fails with `BackendError`. The reason is `InvalidArgument` if the path is invalid, `FormatMismatch` if the tenant has
  * a different format version, or any other failure of the store.
@@ -86,39 +134,7 @@ const failInvalidArgument = (message: string): Effect.Effect<never, BackendError
  * @category layers
  */
 export const layer = (path: ReadonlyArray<string>): Layer.Layer<Tenant, BackendError, Backend> =>
-  Layer.effect(
-    CurrentTenant,
-    Effect.gen(function*() {
-      yield* checkPath("Tenant.layer", path)
-      const backend = yield* Backend
-      const prefix = yield* backend.directory.open(path)
-      const instance = makeInstanceId(backend)
-      const keyspace = { backend, prefix, userPrefix: userPrefix(prefix), services: Context.empty() }
-      const heartbeat = yield* ProcessHeartbeat.make(keyspace, instance)
-      const commitMarkers = backend.commitCanBeUnknown
-        ? new CommitMarkerPool(Tuple.pack(["commit"], processPrefix(prefix, instance)), heartbeat)
-        : undefined
-      const cleanupQueue = yield* CleanupQueue.make(keyspace, instance)
-      const pendingReplies = yield* PendingReplies.make({ ...keyspace, commitMarkers }, instance)
-      const services = Context.empty().pipe(
-        Context.add(CurrentLocalHosts, new Map()),
-        Context.add(CurrentProcessHeartbeat, heartbeat),
-        Context.add(CurrentPendingReplies, pendingReplies)
-      )
-      const target = { ...keyspace, services, commitMarkers }
-      const enqueueBatcher = yield* EnqueueBatcher.make(target)
-      return CurrentTenant.of({
-        ...target,
-        path: [...path],
-        instance,
-        definitions: new Map(),
-        pendingReplies,
-        enqueueBatcher,
-        cleanupQueue,
-        scope: yield* Scope.Scope
-      })
-    })
-  )
+  Layer.effect(CurrentTenant, makeTenant(path))
 
 /**
  * Runs a transaction effect and commits its writes atomically and durably. Requires a `Tenant`.

@@ -25,10 +25,11 @@ import * as Scheduler from "effect/Scheduler"
 import * as Schema from "effect/Schema"
 import type * as Scope from "effect/Scope"
 import { Backend } from "../Backend.ts"
-import { make as makeBackend, makeStore } from "../internal/backend/embedded/memory.ts"
+import { make as makeBackend } from "../internal/backend/embedded/memory.ts"
 import { formatThrownMessage } from "../internal/diagnostics/formatError.ts"
 import { type Faults as StoreFaults, withFaults } from "../internal/simulation/faults.ts"
 import { SeededRandom } from "../internal/simulation/random.ts"
+import { StoreHistory } from "../internal/simulation/storeHistory.ts"
 import { ProcessRuntime, VirtualTime } from "../internal/simulation/virtualTime.ts"
 
 /**
@@ -43,12 +44,17 @@ export interface Faults extends StoreFaults {
   readonly death?: number | undefined
   /** The process pauses for up to a minute and then resumes. */
   readonly pause?: number | undefined
+  /**
+   * The store goes back in time by up to a minute, as in a restore or a failover to an asynchronous standby. The later
+   * commits are lost although they were acknowledged, so `allFaults` does not include this fault.
+   */
+  readonly rewind?: number | undefined
   /** Maximum difference in milliseconds between a process's clock and the store's clock. */
   readonly clockSkewMillis?: number | undefined
 }
 
 /**
- * All kinds of faults, at rates that suit a test with a few hundred messages.
+ * All faults that lose no acknowledged commit, at rates that suit a test with a few hundred messages.
  *
  * @since 0.1.0
  * @category models
@@ -131,6 +137,11 @@ export interface World {
   ) => Effect.Effect<Process>
   /** Stops injecting faults and resumes all paused processes. */
   readonly stopFaults: Effect.Effect<void>
+  /**
+   * Takes a backup of the store, and returns an effect that restores it while the processes keep running. Only the
+   * `Backend` of a spawned process detects the restore.
+   */
+  readonly backup: Effect.Effect<Effect.Effect<void>>
   /** Adds a line to the history. */
   readonly record: (line: string) => Effect.Effect<void>
   /** The history so far: the recorded lines and the lifecycle events of processes. */
@@ -151,7 +162,8 @@ export interface Result<A> {
 
 class SimulationState {
   readonly time = new VirtualTime()
-  readonly store = makeStore()
+  readonly storeHistory = new StoreHistory()
+  readonly store = this.storeHistory.store
   readonly lines: Array<string> = []
   readonly random: SeededRandom
   readonly seed: number
@@ -171,6 +183,15 @@ class SimulationState {
 
   record(line: string): void {
     this.lines.push(`${(this.time.nowMillis - this.startMillis).toFixed(3).padStart(12)} ${line}`)
+  }
+
+  /** Records the store's contents at a step of a process, and may return it to an earlier step. */
+  injectRewind(random: SeededRandom): void {
+    if (this.faults.rewind === undefined) return
+    const { nowMillis } = this.time
+    this.storeHistory.record(nowMillis)
+    if (!random.chance(this.faults.rewind)) return
+    this.record(`the store goes back by ${(nowMillis - this.storeHistory.rewind(random)).toFixed(0)} ms`)
   }
 
   /** Builds the context of a process, with a simulated clock, scheduler and random number generator. */
@@ -211,6 +232,7 @@ const runProgramOnce = <A, E>(
       if (runtime.state === "paused") {
         return Effect.callback<void>((resume) => runtime.dispatch(() => resume(Effect.void)))
       }
+      world.injectRewind(random)
       if (random.chance(world.faults.death)) {
         world.record(`${name} crashes at ${stepName}`)
         runtime.kill()
@@ -234,6 +256,7 @@ const runProgramOnce = <A, E>(
         return world.faults
       },
       nowMillis: () => world.time.nowMillis,
+      rewindCount: () => world.storeHistory.rewindCount,
       clock: runtime.clock,
       step,
       detach: (effect) => world.detach(effect),
@@ -317,6 +340,13 @@ export const run = <A, E>(
         state.record("fault injection stops")
         state.faults = {}
         for (const processRuntime of state.runtimes) processRuntime.resume()
+      }),
+      backup: Effect.sync(() => {
+        const restore = state.storeHistory.backup()
+        return Effect.sync(() => {
+          state.record("the store is restored from a backup")
+          restore()
+        })
       }),
       record: (line) => Effect.sync(() => state.record(line)),
       history: Effect.sync(() => [...state.lines])

@@ -10,12 +10,15 @@
  *    clock is frozen, so these use the process's clock.
  * 4. The wrapped backend is remote and supports speculative reads, so the library takes the same paths as it does on
  *    PostgreSQL and FoundationDB.
+ * 5. A process detects that the store has gone back in time when it begins a transaction. Its earlier transactions can no
+ *    longer commit, even late.
  */
 import type * as Clock from "effect/Clock"
 import * as Duration from "effect/Duration"
 import * as Effect from "effect/Effect"
 import type { Backend, CommitRequest, DriverTransaction, WatchRequest } from "../../Backend.ts"
 import { BackendError, CommitUnknown, Conflict, TransactionTooOld, Unavailable } from "../../BackendError.ts"
+import { StoreTimeline } from "../backend/shared/timeline.ts"
 import type { SeededRandom } from "./random.ts"
 import { SimulatedSpeculation } from "./speculativeReads.ts"
 
@@ -62,6 +65,8 @@ export interface FaultEnvironment {
   readonly faults: Faults
   /** Returns the store's time, which has no clock skew. */
   readonly nowMillis: () => number
+  /** Returns how often the store has gone back in time. */
+  readonly rewindCount: () => number
   /** The clock of the simulated process (invariant 3). */
   readonly clock: Clock.Clock
   /** Runs at each store operation. The simulation may kill or pause the process here. */
@@ -94,7 +99,14 @@ export const withFaults = (
   processId: Uint8Array
 ): Backend["Service"] => {
   let outageUntilMillis = -Infinity
-  const { clock, nowMillis, random, step } = environment
+  const { clock, nowMillis, random, rewindCount, step } = environment
+  const timeline = new StoreTimeline()
+  let detectedRewinds = rewindCount()
+  const detectRewind = () => {
+    if (detectedRewinds === rewindCount()) return
+    detectedRewinds = rewindCount()
+    timeline.advance()
+  }
   /** Precedes each store operation. It may start an outage, and it fails during one. */
   const contactStore = (operation: string): Effect.Effect<void, BackendError> =>
     Effect.andThen(
@@ -112,7 +124,9 @@ export const withFaults = (
   })
   const begin = Effect.andThen(
     contactStore("begin"),
-    Effect.map(backend.begin, (opened): DriverTransaction => {
+    Effect.map(backend.begin, (unfenced): DriverTransaction => {
+      detectRewind()
+      const opened = fenceOnRewind(unfenced, rewindCount)
       const driver = new LateCommitDriver(opened)
       const speculation = new SimulatedSpeculation(opened)
       const request = <A>(operation: string, run: () => Effect.Effect<A, BackendError>) =>
@@ -140,7 +154,21 @@ export const withFaults = (
       }
     })
   )
-  return { ...backend, processId, commitCanBeUnknown: true, isRemote: true, begin }
+  return { ...backend, processId, commitCanBeUnknown: true, isRemote: true, begin, timeline }
+}
+
+/** Makes the operations of a transaction fail once the store has gone back in time (invariant 5). */
+const fenceOnRewind = (driver: DriverTransaction, rewindCount: () => number): DriverTransaction => {
+  const initialCount = rewindCount()
+  const fence = <A>(run: () => Effect.Effect<A, BackendError>) =>
+    Effect.suspend(() => rewindCount() === initialCount ? run() : Effect.fail(failure.tooOld()))
+  return {
+    readVersion: fence(() => driver.readVersion),
+    get: (key) => fence(() => driver.get(key)),
+    getRange: (begin, end, options) => fence(() => driver.getRange(begin, end, options)),
+    commit: (request, onPreCommit) => fence(() => driver.commit(request, onPreCommit)),
+    close: () => driver.close()
+  }
 }
 
 const readWithFaults = <A>(

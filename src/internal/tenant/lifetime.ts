@@ -5,7 +5,7 @@
  */
 import * as Effect from "effect/Effect"
 import * as Scope from "effect/Scope"
-import type { Backend } from "../../Backend.ts"
+import type { TenantRuntime } from "./service.ts"
 
 /** Creates a scope that closes when either the current scope or the tenant layer closes. */
 export const forkTenantScope = (
@@ -24,11 +24,11 @@ export const withTenantScope = <A, E, R>(
   Effect.flatMap(forkTenantScope(tenant), (scope) => Scope.provide(effect, scope))
 
 /**
- * Returns whether the store is permanently closed, by trying to begin a transaction. A `Closed` error from another
- * operation is not proof, because it can also mean that a single transaction has ended.
+ * Returns whether the tenant layer has stopped or its store is permanently closed. A `Closed` error of an operation is
+ * not proof, because it can also mean that a single transaction has ended.
  */
-export const isClosed = (backend: Backend["Service"]): Effect.Effect<boolean> =>
-  Effect.match(backend.begin, {
+export const isClosed = ({ backend, recovery }: TenantRuntime): Effect.Effect<boolean> =>
+  recovery.isStopped ? Effect.succeed(true) : Effect.match(backend.begin, {
     onFailure: ({ reason }) => reason._tag === "Closed",
     onSuccess: (driver) => {
       driver.close()

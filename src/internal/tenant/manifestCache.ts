@@ -1,14 +1,15 @@
 /**
  * Records which manifests (the stored descriptions of server definitions and job types) a tenant layer has already
- * checked or updated, so that the layer reads each manifest only once.
+ * checked or updated, so that the layer reads each manifest only once per epoch of the store.
  */
 import type { Attempt } from "../transaction/attempt.ts"
 
 export class ManifestCache {
-  readonly #upToDate = new WeakMap<object, WeakSet<object>>()
+  /** The epoch in which each manifest was up to date, by keyspace and subject. */
+  readonly #epochs = new WeakMap<object, WeakMap<object, number>>()
 
   isDone(tx: Attempt, subject: object): boolean {
-    return this.#upToDate.get(tx.keyspace)?.has(subject) === true
+    return this.#epochs.get(tx.keyspace)?.get(subject) === tx.epoch
   }
 
   /**
@@ -16,7 +17,9 @@ export class ManifestCache {
    * from: a server definition, or the redaction mask of a job type.
    */
   markDone(tx: Attempt, subject: object): void {
-    const { keyspace } = tx
-    tx.onCommit.push(() => this.#upToDate.set(keyspace, (this.#upToDate.get(keyspace) ?? new WeakSet()).add(subject)))
+    const { epoch, keyspace } = tx
+    tx.onCommit.push(() =>
+      this.#epochs.set(keyspace, (this.#epochs.get(keyspace) ?? new WeakMap()).set(subject, epoch))
+    )
   }
 }

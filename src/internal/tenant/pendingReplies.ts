@@ -168,6 +168,11 @@ export class PendingReplies {
     if (deferred !== undefined) Deferred.doneUnsafe(deferred, exit)
   }
 
+  /** Reads the log from its start again. A change of the store can bring deleted entries back. */
+  resetCursor(): void {
+    this.#cursor = this.#trimmedUntil = replyLogKeys(this.#target.prefix, this.#instance).log
+  }
+
   #stopAll(): void {
     for (const deferred of this.#waiting.values()) Deferred.doneUnsafe(deferred, Exit.fail("stopped"))
   }
@@ -181,7 +186,7 @@ export class PendingReplies {
     })
     const deliver = Effect.map(transact(this.#target, read), (rows) => {
       if (rows === undefined || rows.length === PAGE_ROWS) loop.wake()
-      if (rows === undefined) this.#cursor = this.#trimmedUntil = log
+      if (rows === undefined) this.resetCursor()
       else this.#cursor = this.#deliver(rows) ?? this.#cursor
     })
     return Effect.andThen(this.#hasWaiters.await, loop.iterate(deliver))

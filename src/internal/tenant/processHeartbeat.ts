@@ -70,6 +70,8 @@ export class ProcessHeartbeat {
   readonly #prefix: Uint8Array
   readonly #fork: (effect: Effect.Effect<void>) => Fiber.Fiber<void>
   #writtenMillis = -Infinity
+  /** The epoch of the last heartbeat. The store may have lost a heartbeat of an earlier epoch. */
+  #epoch = 0
   #cursor: Uint8Array | undefined
   #sweepFiber: Fiber.Fiber<void> | undefined
 
@@ -95,14 +97,15 @@ export class ProcessHeartbeat {
 
   /** Adds a heartbeat, if one is due, to a transaction that writes under the layer's prefix (invariant 1). */
   renewIfDue(tx: Attempt): void {
-    const { timeMillis } = tx
-    if (timeMillis - this.#writtenMillis < HEARTBEAT_INTERVAL_MILLIS) return
+    const { epoch, timeMillis } = tx
+    if (timeMillis - this.#writtenMillis < HEARTBEAT_INTERVAL_MILLIS && epoch === this.#epoch) return
     tx.set(this.key, Bytes.encodeFloat64(timeMillis))
-    tx.onCommit.push(() => this.onWritten(timeMillis))
+    tx.onCommit.push(() => this.onWritten(timeMillis, epoch))
   }
 
   /** Records that a commit has written the heartbeat. */
-  onWritten(timeMillis: number): void {
+  onWritten(timeMillis: number, epoch: number): void {
+    this.#epoch = epoch
     this.#writtenMillis = timeMillis
     this.#startSweep()
   }

@@ -4,6 +4,7 @@
  */
 import * as Context from "effect/Context"
 import type * as Scope from "effect/Scope"
+import type { Recovery } from "../transaction/recovery.ts"
 import type { TransactionTarget } from "../transaction/retryLoop.ts"
 import type { CleanupQueue } from "./cleanupQueue.ts"
 import type { EnqueueBatcher } from "./enqueueBatcher.ts"
@@ -34,7 +35,8 @@ export interface TenantRuntime extends TransactionTarget {
   readonly enqueueBatcher: EnqueueBatcher
   /** Deletes the keys that failed or interrupted operations of this layer left behind. */
   readonly cleanupQueue: CleanupQueue
-  /** The scope of the layer. The tenant's background fibers run in it. */
+  readonly recovery: Recovery
+  /** The scope in which the tenant's background fibers run. It closes with the layer, or when `recovery` stops it. */
   readonly scope: Scope.Scope
 }
 

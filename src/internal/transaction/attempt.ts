@@ -34,6 +34,7 @@ import * as Bytes from "../encoding/bytes.ts"
 import { addBytes } from "../encoding/counters.ts"
 import { allReads, evaluateEager, isResolved } from "../runtime/eager.ts"
 import { AttemptCommitRequest } from "./commitRequest.ts"
+import { rejection } from "./failures.ts"
 import { Overlay } from "./overlay.ts"
 
 /** Maximum number of user versions in one transaction. The user version of a versionstamp has two bytes. */
@@ -67,8 +68,6 @@ interface UnreadableRange {
   /** Byte offset of the versionstamp in the key. */
   readonly position: number
 }
-
-const error = (reason: BackendError.Reason) => new BackendError.BackendError({ reason })
 
 /** The keys that a transaction operates on: a tenant, or the root that contains the tenant directory. */
 export interface Keyspace {
@@ -136,6 +135,8 @@ export class Attempt {
   readonly attemptNumber: number
   readonly timeMillis: number
   readonly keyspace: Keyspace
+  /** The epoch of the store's timeline in which the attempt began (`recovery.ts`). */
+  readonly epoch: number
 
   constructor(
     driver: DriverTransaction,
@@ -149,6 +150,7 @@ export class Attempt {
     this.driver = driver
     this.keyspace = options.keyspace
     this.prefix = options.keyspace.prefix
+    this.epoch = options.keyspace.backend.timeline.epoch
     this.attemptId = options.attemptId
     this.attemptNumber = options.attemptNumber
     this.timeMillis = options.timeMillis
@@ -161,7 +163,7 @@ export class Attempt {
 
   /** Records a failure unless one is already recorded. The attempt can no longer commit (invariant 1). */
   fail(reason: BackendError.Reason): void {
-    this.failure ??= error(reason)
+    this.failure ??= rejection(reason)
   }
 
   /** Ends the attempt. Later calls from fibers that outlive it fail with `Closed`. */

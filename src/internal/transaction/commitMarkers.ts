@@ -14,7 +14,8 @@
  *    next attempt writes the marker even if it is read-only or its body fails. The delayed commit then conflicts
  *    (invariant 2), so a transaction that was reported as not applied is never applied later.
  * 4. A marker that is older than `MARKER_REFRESH_MILLIS` is recreated before its next use. This interval is much
- *    shorter than the time after which a marker expires.
+ *    shorter than the time after which a marker expires. So is a marker of an earlier epoch, whose creation the store
+ *    may have lost.
  */
 import type * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
@@ -43,6 +44,8 @@ const CREATE_RETRY_DELAY_MILLIS = 100
 export class CommitMarker {
   readonly key: Uint8Array
   writtenMillis = -Infinity
+  /** The epoch in which the marker was created (invariant 4). */
+  epoch = 0
   /** Whether the marker must never be reused, because its transaction gave up after a failed commit (invariant 3). */
   retired = false
   /** Whether a commit had an unknown result and the marker has not been written since (invariant 3). */
@@ -77,9 +80,11 @@ export class CommitMarker {
   readAppliedAttempt(tx: Attempt, attemptId: Uint8Array): Effect.Effect<number, never> {
     return Effect.map(tx.get(this.key), (value) => {
       if (value === undefined) {
+        if (tx.epoch !== this.epoch && !this.hasUnknownCommit) return 0
         tx.fail(
           new CommitUnknown({
-            message: "the commit result is unknown: this process's registration expired during the commit"
+            message:
+              "the commit result is unknown: during the commit, this process's registration expired or the store lost it"
           })
         )
         return 0
@@ -100,7 +105,7 @@ export class CommitMarker {
 /** The heartbeat of the tenant layer, which is written together with each new marker. */
 interface HeartbeatSource {
   readonly key: Uint8Array
-  readonly onWritten: (timeMillis: number) => void
+  readonly onWritten: (timeMillis: number, epoch: number) => void
 }
 
 /** The commit markers of one tenant layer. */
@@ -127,7 +132,8 @@ export class CommitMarkerPool {
     return withFinalizer((setFinalizer): Effect.Effect<A, E | BackendError> => {
       const now = clock.currentTimeMillisUnsafe()
       const marker = this.#free.pop() ?? new CommitMarker(Tuple.pack([this.#nextIndex++], this.#prefix))
-      const isFresh = () => now - marker.writtenMillis < MARKER_REFRESH_MILLIS
+      const { epoch } = keyspace.backend.timeline
+      const isFresh = () => now - marker.writtenMillis < MARKER_REFRESH_MILLIS && marker.epoch === epoch
       const release = () => {
         marker.interruptedCommit = undefined
         if (isFresh() && !marker.retired && !marker.hasUnknownCommit) this.#free.push(marker)
@@ -138,7 +144,10 @@ export class CommitMarkerPool {
         return undefined
       })
       if (isFresh()) return use(marker)
-      const created = Effect.map(createMarker(keyspace, this.#heartbeat, marker, now), () => marker.writtenMillis = now)
+      const created = Effect.map(createMarker(keyspace, this.#heartbeat, marker, now), () => {
+        marker.writtenMillis = now
+        marker.epoch = epoch
+      })
       return Effect.flatMap(created, () => use(marker))
     })
   }
@@ -151,6 +160,7 @@ const createMarker = (
   marker: CommitMarker,
   nowMillis: number
 ): Effect.Effect<void, BackendError> => {
+  const { epoch } = backend.timeline
   const rows = [
     { key: marker.key, value: new Uint8Array(0) },
     { key: heartbeat.key, value: Bytes.encodeFloat64(nowMillis) }
@@ -167,7 +177,7 @@ const createMarker = (
       Effect.ensuring(
         // Call `onWritten` when the commit succeeds. The pre-commit callback is not used, because a driver whose
         // commits are durable immediately may never call it.
-        Effect.map(driver.commit(request, () => {}), () => heartbeat.onWritten(nowMillis)),
+        Effect.map(driver.commit(request, () => {}), () => heartbeat.onWritten(nowMillis, epoch)),
         Effect.sync(() => driver.close())
       )
   )

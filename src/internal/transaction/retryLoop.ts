@@ -21,6 +21,7 @@
  *    `MAX_ATTEMPT_MILLIS` of the budget, so a long pause of the process does not by itself end the loop.
  * 6. Before an attempt starts, the fiber yields if the time slice is over, so that timers and sockets are served
  *    (`../runtime/timeSlice.ts`), or if the stack is deep (`../runtime/stackDepth.ts`).
+ * 7. After a change of the store, an attempt starts only when its tenant layer has recovered (`recovery.ts`).
  */
 import * as Cause from "effect/Cause"
 import * as Clock from "effect/Clock"
@@ -40,6 +41,7 @@ import { reportInternalError } from "../telemetry/defects.ts"
 import { Attempt, type Keyspace } from "./attempt.ts"
 import type { CommitMarker, CommitMarkerPool } from "./commitMarkers.ts"
 import type { Contention } from "./contention.ts"
+import { isStoreFailure } from "./failures.ts"
 import { dieIfInHandler } from "./handlerGuard.ts"
 import { CurrentAttempt, type Transaction } from "./service.ts"
 import { completeWrite, recordWrite, type Restore } from "./storeWaits.ts"
@@ -63,9 +65,18 @@ const IMMEDIATE_RETRIES = 16
 const BASE_BACKOFF_MILLIS = 1
 const MAX_BACKOFF_MILLIS = 200
 
+/** The part of a tenant layer's `Recovery` that transactions wait for (invariant 7). */
+export interface RecoveryGate {
+  /** Whether the store has changed since the last recovery. */
+  readonly isPending: boolean
+  readonly await: Effect.Effect<void, BackendError>
+}
+
 /** A keyspace with its commit markers. The markers are `undefined` if commit results are always known. */
 export interface TransactionTarget extends Keyspace {
   readonly commitMarkers: CommitMarkerPool | undefined
+  /** Absent for the transactions that need not wait for a recovery. */
+  readonly recovery?: RecoveryGate | undefined
 }
 
 /** Callbacks and options for a caller that runs a transaction on behalf of a server. */
@@ -135,6 +146,16 @@ export const transactIn = <A, E>(
       maySpeculate: true
     })
   return target.commitMarkers === undefined ? begin(undefined) : target.commitMarkers.withMarker(target, clock, begin)
+}
+
+/** Like `transact`, and calls `onStoreFailure` for each attempt that fails through the store's fault. */
+export const transactReportingFailures = <A>(
+  target: TransactionTarget,
+  body: Effect.Effect<A, never, Transaction>,
+  onStoreFailure: () => void
+): Effect.Effect<A, BackendError> => {
+  const report = (error: BackendError) => void (isStoreFailure(error) && onStoreFailure())
+  return Effect.tapError(transact(target, body, { onRetry: report }), (error) => Effect.sync(() => report(error)))
 }
 
 /** The state of one transaction across its attempts. */
@@ -274,6 +295,11 @@ const runWithDriver = <A, E>(
   restore: Restore
 ): Effect.Effect<AttemptOutcome<A, E>> => {
   const { body, results, isStrict, observer, marker, target, attempts } = state
+  // This check follows `begin`, which can itself detect a change.
+  if (target.recovery?.isPending === true) {
+    driver.close()
+    return restore(runAfterRecovery(state, target.recovery))
+  }
   const id = makeAttemptId(target.backend.processId, state.transactionNumber, attempts)
   const options = { keyspace: target, attemptId: id, attemptNumber: attempts, timeMillis }
   const tx = new Attempt(driver, options)
@@ -324,6 +350,16 @@ const closeAfterCommit = <A, E>(
   })
 }
 
+/** Waits for the recovery, and then starts the attempt again without counting it twice (invariant 7). */
+const runAfterRecovery = <A, E>(state: RetryState<A, E>, recovery: RecoveryGate): Effect.Effect<AttemptOutcome<A, E>> =>
+  Effect.matchEffect(recovery.await, {
+    onFailure: (error) => Effect.succeed(failed(error, false)),
+    onSuccess: () => {
+      state.attempts--
+      return runAttempt(state)
+    }
+  })
+
 const provideAttempt = <A, E>(body: Effect.Effect<A, E, Transaction>, tx: Attempt): Effect.Effect<A, E> =>
   Effect.updateContext(body, (context: Context.Context<never>) => Context.add(context, CurrentAttempt, tx))
 
@@ -333,7 +369,7 @@ const provideAttempt = <A, E>(body: Effect.Effect<A, E, Transaction>, tx: Attemp
  * committed.
  */
 export const runOnce = <A, E>(
-  target: Keyspace,
+  target: TransactionTarget,
   driver: DriverTransaction,
   body: Effect.Effect<A, E, Transaction>
 ): Effect.Effect<A, E | BackendError> =>
@@ -343,9 +379,8 @@ export const runOnce = <A, E>(
       const options = { keyspace: target, attemptId: id, attemptNumber: 1, timeMillis }
       const tx = new Attempt(driver, options)
       const attemptBody = provideAttempt(body, tx)
-      const run = Effect.exit(
-        restore(isStrict ? runTwiceAndCompare(driver, options, tx, body, attemptBody) : attemptBody)
-      )
+      const checkedBody = isStrict ? runTwiceAndCompare(driver, options, tx, body, attemptBody) : attemptBody
+      const run = Effect.exit(restore(Effect.andThen(target.recovery?.await ?? Effect.void, checkedBody)))
       const finished = Effect.flatMap(run, (exit): Effect.Effect<A, E | BackendError> => {
         if (tx.failure !== undefined) return Effect.fail(tx.failure)
         if (Exit.isFailure(exit)) return exit

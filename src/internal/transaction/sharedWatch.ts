@@ -33,10 +33,12 @@ interface Listener {
 export interface ObservedValue {
   readonly value: string
   /** Number of `wakeAll` calls before the read began. */
-  readonly epoch: number
+  readonly wakeCount: number
 }
 
-const valueToString = (value: Uint8Array | undefined): string => value === undefined ? "" : Bytes.toLatin1(value)
+/** Includes the epoch of the store's timeline, because a counter repeats its values after the store has lost commits. */
+const valueToString = (value: Uint8Array | undefined, epoch: number): string =>
+  `${epoch} ${value === undefined ? "" : Bytes.toLatin1(value)}`
 
 export class SharedWatch {
   readonly #target: TransactionTarget
@@ -48,7 +50,7 @@ export class SharedWatch {
   #armed: { readonly value: string; readonly poll: () => void } | undefined
   #stopListening: (() => void) | undefined
   #fiber: Fiber.Fiber<never> | undefined
-  #epoch = 0
+  #wakeCount = 0
 
   constructor(target: TransactionTarget, scope: Scope.Scope, key: Uint8Array) {
     this.#target = target
@@ -61,8 +63,9 @@ export class SharedWatch {
    * an `ObservedValue`.
    */
   beginRead(): (value: Uint8Array | undefined) => ObservedValue {
-    const epoch = this.#epoch
-    return (value) => ({ value: valueToString(value), epoch })
+    const wakeCount = this.#wakeCount
+    const { epoch } = this.#target.backend.timeline
+    return (value) => ({ value: valueToString(value, epoch), wakeCount })
   }
 
   /** Completes when the key may no longer have the observed value. */
@@ -71,7 +74,7 @@ export class SharedWatch {
       this.#start,
       Effect.callback<void>((resume) => {
         // A `wakeAll` happened after the caller's read began (invariant 1).
-        if (this.#epoch !== observed.epoch) return resume(Effect.void)
+        if (this.#wakeCount !== observed.wakeCount) return resume(Effect.void)
         const listener: Listener = { observed, wake: () => resume(Effect.void) }
         this.#listeners.add(listener)
         this.#stopListening ??= this.#target.backend.notifier.listen(Bytes.toLatin1(this.#key), () => this.wakeAll())
@@ -84,7 +87,7 @@ export class SharedWatch {
 
   /** Wakes all listeners, whether or not the key has changed. */
   wakeAll(): void {
-    this.#epoch++
+    this.#wakeCount++
     for (const listener of Array.from(this.#listeners)) this.#wake(listener)
   }
 
@@ -127,10 +130,9 @@ export class SharedWatch {
   #poll(loop: WatchLoop): Effect.Effect<void, BackendError> {
     const read = Effect.flatMap(CurrentAttempt, (tx) => {
       loop.watch(tx, this.#key)
-      return tx.get(this.#key, true)
+      return Effect.mapEager(tx.get(this.#key, true), (bytes) => valueToString(bytes, tx.epoch))
     })
-    return Effect.map(transact(this.#target, read), (bytes) => {
-      const value = valueToString(bytes)
+    return Effect.map(transact(this.#target, read), (value) => {
       this.#armed = { value, poll: () => loop.wake() }
       for (const listener of Array.from(this.#listeners)) {
         if (listener.observed.value !== value) this.#wake(listener)

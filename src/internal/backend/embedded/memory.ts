@@ -12,9 +12,8 @@ import { StoreTimeline } from "../shared/timeline.ts"
 import { OptimisticStore } from "./optimisticStore.ts"
 import { SortedMap } from "./sortedMap.ts"
 
-/** Creates an empty store. Commits are applied and acknowledged immediately. */
-export const makeStore = (): OptimisticStore => {
-  const rows = new SortedMap<Bytes.CompactValue>()
+/** Creates a store that keeps its data in `rows`. Commits are applied and acknowledged immediately. */
+export const makeStore = (rows = new SortedMap<Bytes.CompactValue>()): OptimisticStore => {
   const store: OptimisticStore = new OptimisticStore({
     base: {
       get: (key) => {

@@ -169,6 +169,13 @@ export class OptimisticStore {
     this.#dropPending(failure, [])()
   }
 
+  /** Expires all readers and fires all watches, because the contents of the base store were replaced. */
+  onReplaced(): void {
+    this.snapshots.expireAll()
+    this.#trim()
+    this.#watches.fireAll()
+  }
+
   #takePending(): ReadonlyArray<PendingCommit> {
     const commits = this.pending
     this.pending = []

@@ -89,6 +89,10 @@ export class WatchRegistry {
     this.#recheckSlice(FIRST_SLICE_KEYS)
   }
 
+  fireAll(): void {
+    for (const { request } of Array.from(this.#entries.values()).flat()) fireWatch(request)
+  }
+
   /** Removes all watches and fails them with `failure`. */
   failAll(failure: BackendError): void {
     this.#recheckQueue.clear()

@@ -23,6 +23,9 @@
  *    (`storage/dependents.ts`, invariant 3).
  * 7. The loops of several processes do the same work. Their intervals are jittered, so the later loop usually finds
  *    nothing to do.
+ * 8. The checkpoints are dropped after a failure of the store, during which owners could not renew their leases, and
+ *    after a change of the store, which can bring replaced heartbeat keys back. If the store refuses a batch, they are
+ *    dropped only when it accepts writes again.
  */
 import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
@@ -32,11 +35,12 @@ import * as Tuple from "../../../Tuple.ts"
 import { formatElement } from "../../diagnostics/formatElement.ts"
 import { toLatin1 } from "../../encoding/bytes.ts"
 import * as Bytes from "../../encoding/bytes.ts"
+import * as Counters from "../../encoding/counters.ts"
 import * as Ranges from "../../encoding/tuple/ranges.ts"
 import { retryUntilSuccess } from "../../runtime/backgroundLoop.ts"
 import { ChangeTimer, monotonicTimeMillis, sleepUntil } from "../../runtime/clock.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
-import { transact } from "../../transaction/retryLoop.ts"
+import { transactReportingFailures } from "../../transaction/retryLoop.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
 import type { ObservedValue } from "../../transaction/sharedWatch.ts"
 import { type JobKeys, STAMP_BYTES } from "../definition/layout.ts"
@@ -79,9 +83,12 @@ interface RescuerState {
   readonly checkpoints: Array<Checkpoint>
   /** Tracks the versionstamp of the last timeout change. */
   readonly timeoutChange: ChangeTimer
+  /** The epoch in which the checkpoints were recorded, or `undefined` after a failure of the store (invariant 8). */
+  epoch: number | undefined
 }
 
 interface MaintenanceStatus {
+  readonly epoch: number
   /** The model whose options the whole iteration uses, even if the active model changes meanwhile. */
   readonly model: JobTypeModel
   readonly leaseTimeoutMillis: number
@@ -101,10 +108,11 @@ interface MaintenanceStatus {
   readonly observedRevoked: ObservedValue
 }
 
-const fetchStatus = (runtime: JobTypeRuntime): Effect.Effect<MaintenanceStatus, BackendError> =>
+const fetchStatus = (runtime: JobTypeRuntime, state: RescuerState): Effect.Effect<MaintenanceStatus, BackendError> =>
   Effect.suspend(() => {
     const observers = [runtime.changedWatch.beginRead(), runtime.revokedWatch.beginRead()] as const
-    return transact(runtime.tenant, Effect.flatMap(CurrentAttempt, (tx) => readStatus(tx, runtime, observers)))
+    const body = Effect.flatMap(CurrentAttempt, (tx) => readStatus(tx, runtime, observers))
+    return transactReportingFailures(runtime.tenant, body, () => state.epoch = undefined)
   })
 
 /** Returns whether the oldest heartbeat precedes the timeout change. */
@@ -153,6 +161,7 @@ const readStatus = Effect.fnUntraced(function*(
     concurrency: 2
   })
   return {
+    epoch: tx.epoch,
     model,
     leaseTimeoutMillis,
     newestStamp: newest?.key.slice(keys.heartbeats.length),
@@ -215,24 +224,30 @@ const processEntries = Effect.fnUntraced(function*(
   return { processed, unreadable }
 })
 
-const rescueBatch = (runtime: JobTypeRuntime, upTo: Uint8Array): SweepBatch => (jobScope, limit, skip) => {
-  const { keys, model, tx } = jobScope
-  const end = Bytes.keyAfter(keys.heartbeat(upTo))
-  const expireOne = (id: Tuple.Element, row: StoredJobRow | undefined, entry: Uint8Array) => {
-    const stored = deferredWrites(tx).storedStamp(keys, id)
-    const isCurrent = stored !== undefined && Tuple.equalsBytes(stored, entry.subarray(entry.length - STAMP_BYTES))
-    if (row?.state !== "running" || !isCurrent) return Effect.sync(() => tx.clear(entry))
-    const error = new Error(`job ${formatElement(id)}: the lease expired`)
-    return Effect.flatMap(
-      retryDelay(model, row.attempts, tx.timeMillis, error),
-      (delay) => expire(jobScope, id, row, delay !== undefined)
-    )
+const rescueBatch =
+  (runtime: JobTypeRuntime, state: RescuerState, upTo: Uint8Array): SweepBatch => (jobScope, limit, skip) => {
+    const { keys, model, tx } = jobScope
+    if (tx.epoch !== state.epoch) {
+      // The write changes nothing. It makes the batch fail until the store accepts writes (invariant 8).
+      tx.add(keys.revokedWatchKey, Counters.encode(0))
+      return Effect.succeed(NO_PROGRESS)
+    }
+    const end = Bytes.keyAfter(keys.heartbeat(upTo))
+    const expireOne = (id: Tuple.Element, row: StoredJobRow | undefined, entry: Uint8Array) => {
+      const stored = deferredWrites(tx).storedStamp(keys, id)
+      const isCurrent = stored !== undefined && Tuple.equalsBytes(stored, entry.subarray(entry.length - STAMP_BYTES))
+      if (row?.state !== "running" || !isCurrent) return Effect.sync(() => tx.clear(entry))
+      const error = new Error(`job ${formatElement(id)}: the lease expired`)
+      return Effect.flatMap(
+        retryDelay(model, row.attempts, tx.timeMillis, error),
+        (delay) => expire(jobScope, id, row, delay !== undefined)
+      )
+    }
+    return Effect.flatMap(tx.getRange(keys.heartbeats, end, { limit: skip + limit, snapshot: true }), (rows) => {
+      const entries = rows.slice(skip).map(({ key, value }) => ({ key, id: keys.unpackId(value) }))
+      return processEntries(runtime, jobScope, entries, true, expireOne)
+    })
   }
-  return Effect.flatMap(tx.getRange(keys.heartbeats, end, { limit: skip + limit, snapshot: true }), (rows) => {
-    const entries = rows.slice(skip).map(({ key, value }) => ({ key, id: keys.unpackId(value) }))
-    return processEntries(runtime, jobScope, entries, true, expireOne)
-  })
-}
 
 const cleanBatch = (runtime: JobTypeRuntime, state: EndedState): SweepBatch => (jobScope, limit, skip) => {
   const { keys, model, tx } = jobScope
@@ -256,24 +271,36 @@ const cleanBatch = (runtime: JobTypeRuntime, state: EndedState): SweepBatch => (
  * Runs batches until a batch finds no entries (invariant 3). If processing an entry fails permanently, that entry is
  * skipped so that it does not block the others.
  */
-const sweep = Effect.fnUntraced(function*(runtime: JobTypeRuntime, model: JobTypeModel, runBatch: SweepBatch) {
-  const batchSize = new AdaptiveBatchSize()
-  let skip = 0
-  const body = Effect.flatMap(CurrentAttempt, (tx) => runBatch({ model, tx, keys: runtime.keys }, batchSize.jobs, skip))
-  const batch = retryUntilSuccess(
-    { component: "jobs", name: `jobs of type ${formatElement(runtime.type)}: a maintenance batch`, retry: BATCH_RETRY },
-    Effect.onError(transact(runtime.tenant, body), (cause) =>
-      Effect.sync(() => {
-        if (batchSize.shouldSkipAfter(cause)) skip++
-      }))
-  )
-  for (;;) {
-    const { processed, unreadable } = yield* batch
-    skip += unreadable
-    if (processed + unreadable === 0) return
-    batchSize.recordSuccess()
+const sweep = Effect.fnUntraced(
+  function*(runtime: JobTypeRuntime, state: RescuerState, model: JobTypeModel, runBatch: SweepBatch) {
+    const batchSize = new AdaptiveBatchSize()
+    let skip = 0
+    const body = Effect.flatMap(
+      CurrentAttempt,
+      (tx) => runBatch({ model, tx, keys: runtime.keys }, batchSize.jobs, skip)
+    )
+    const batch = retryUntilSuccess(
+      {
+        component: "jobs",
+        name: `jobs of type ${formatElement(runtime.type)}: a maintenance batch`,
+        retry: BATCH_RETRY
+      },
+      Effect.onError(
+        transactReportingFailures(runtime.tenant, body, () => state.epoch = undefined),
+        (cause) =>
+          Effect.sync(() => {
+            if (batchSize.shouldSkipAfter(cause)) skip++
+          })
+      )
+    )
+    for (;;) {
+      const { processed, unreadable } = yield* batch
+      skip += unreadable
+      if (processed + unreadable === 0) return
+      batchSize.recordSuccess()
+    }
   }
-})
+)
 
 /** Runs one iteration and then waits until the next is due. Returns `"stop"` if the loop is no longer needed. */
 const runIteration = Effect.fnUntraced(function*(
@@ -282,6 +309,7 @@ const runIteration = Effect.fnUntraced(function*(
 ): Effect.fn.Return<"continue" | "stop", BackendError> {
   const stayedUnused = runtime.trackUsage()
   const {
+    epoch,
     hasUnresolved,
     timeoutChangeStamp,
     model,
@@ -290,9 +318,11 @@ const runIteration = Effect.fnUntraced(function*(
     observedChanged,
     newestStamp,
     leaseTimeoutMillis
-  } = yield* fetchStatus(runtime)
+  } = yield* fetchStatus(runtime, state)
   if (hasUnresolved) startResolver(runtime.tenant, runtime.type, yield* Effect.context<never>())
   const { checkpoints } = state
+  if (epoch !== state.epoch) checkpoints.length = 0
+  state.epoch = epoch
   const monotonicNow = yield* monotonicTimeMillis
   const now = yield* Clock.currentTimeMillis
   const latest = checkpoints.at(-1)
@@ -304,11 +334,11 @@ const runIteration = Effect.fnUntraced(function*(
   let expiredCount = 0
   while (expiredCount < checkpoints.length && expiresAt(checkpoints[expiredCount]!) <= monotonicNow) expiredCount++
   if (expiredCount > 0) {
-    yield* sweep(runtime, model, rescueBatch(runtime, checkpoints[expiredCount - 1]!.stamp))
+    yield* sweep(runtime, state, model, rescueBatch(runtime, state, checkpoints[expiredCount - 1]!.stamp))
     checkpoints.splice(0, expiredCount)
   }
   if (nextRemovalAt <= now) {
-    yield* Effect.forEach(ENDED_STATES, (endedState) => sweep(runtime, model, cleanBatch(runtime, endedState)))
+    yield* Effect.forEach(ENDED_STATES, (endedState) => sweep(runtime, state, model, cleanBatch(runtime, endedState)))
   }
   // No job is running, so no lease can expire until a job changes.
   if (newestStamp === undefined && nextRemovalAt > now) {
@@ -352,6 +382,6 @@ const awaitLastUserGone = (runtime: JobTypeRuntime): Effect.Effect<void> =>
 
 /** Starts a type's maintenance loop unless it is already running. */
 export const startMaintenance = (runtime: JobTypeRuntime): Effect.Effect<void> => {
-  const state: RescuerState = { checkpoints: [], timeoutChange: new ChangeTimer() }
+  const state: RescuerState = { checkpoints: [], timeoutChange: new ChangeTimer(), epoch: undefined }
   return runtime.forkMaintenance(runIteration(runtime, state))
 }

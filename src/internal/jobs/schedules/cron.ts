@@ -18,7 +18,7 @@
  * 5. If the data for an occurrence cannot be produced, the failure is logged and that occurrence gets no job. Other
  *    occurrences are not affected.
  * 6. A running process does not recreate a row that was removed. The schedule stays inactive until a layer with its
- *    name starts.
+ *    name starts. The exception is a row that disappears together with a change of the store, which has lost it.
  */
 import * as Cause from "effect/Cause"
 import * as DateTime from "effect/DateTime"
@@ -72,6 +72,8 @@ interface SchedulerState {
    * so the next iteration does not apply it again.
    */
   readonly isCatchingUp: boolean
+  /** The epoch of the last iteration, or `undefined` if that iteration found the schedule removed (invariant 6). */
+  readonly epoch: number | undefined
 }
 
 /** A message that is logged after the iteration commits. */
@@ -212,8 +214,9 @@ const runIteration = Effect.fnUntraced(
     const stored = yield* Row.read(jobScope, schedule.name)
     const isFirst = state.watermarkMillis === undefined
     // A missing row means that the schedule was removed (invariant 6).
-    if (stored === undefined && !isFirst) {
-      return { ...state, wakeAtMillis: now + heartbeatInterval(schedule), logEntries: [], observed }
+    const { epoch } = jobScope.tx
+    if (stored === undefined && !isFirst && (state.epoch ?? epoch) === epoch) {
+      return { ...state, epoch: undefined, wakeAtMillis: now + heartbeatInterval(schedule), logEntries: [], observed }
     }
     const { from, warning } = resolveStart(schedule, stored, state, now)
     const row = stored === "damaged" ? undefined : stored
@@ -245,7 +248,14 @@ const runIteration = Effect.fnUntraced(
       })
     }
     const wakeAtMillis = Math.min(now + heartbeatInterval(schedule), isPaused ? Infinity : nextMillis ?? Infinity)
-    return { watermarkMillis: due.watermarkMillis, isCatchingUp: due.hasMore, wakeAtMillis, logEntries, observed }
+    return {
+      watermarkMillis: due.watermarkMillis,
+      isCatchingUp: due.hasMore,
+      epoch,
+      wakeAtMillis,
+      logEntries,
+      observed
+    }
   }
 )
 
@@ -271,7 +281,7 @@ const needsWrite = (
 const runCron = (runtime: JobTypeRuntime, model: JobTypeModel, schedule: CronSchedule): Effect.Effect<never> => {
   const watch = runtime.schedulesWatch
   const label = `jobs of type ${formatElement(model.type)}: the schedule ${formatElement(schedule.name)}`
-  let state: SchedulerState = { watermarkMillis: undefined, isCatchingUp: false }
+  let state: SchedulerState = { watermarkMillis: undefined, isCatchingUp: false, epoch: undefined }
   const log = ({ cause, isError, message }: LogEntry) =>
     (isError === true ? logError : logWarning)(`${label} ${message}`, cause)
   const step = Effect.suspend(() => {

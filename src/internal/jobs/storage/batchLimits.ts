@@ -4,6 +4,7 @@ import * as Cause from "effect/Cause"
 import * as Schedule from "effect/Schedule"
 import type { BackendError } from "../../../BackendError.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
+import { isCausedByTransaction } from "../../transaction/failures.ts"
 
 /** Maximum number of jobs that one transaction renews, checks, completes, releases or removes. */
 export const MAX_BATCH_JOBS = 500
@@ -39,6 +40,12 @@ export class BatchBudget {
  */
 const SUCCESSES_PER_DOUBLING = 4
 
+/** Returns whether a batch would fail again on a healthy store, or the store is closed. */
+export const isPermanentFailure = (cause: Cause.Cause<BackendError>): boolean => {
+  const error = cause.reasons.find(Cause.isFailReason)?.error
+  return error === undefined || isCausedByTransaction(error) || error.reason._tag === "Closed"
+}
+
 /** A batch size that halves after a failure and grows again while batches succeed. */
 export class AdaptiveBatchSize {
   jobs = MAX_BATCH_JOBS
@@ -61,7 +68,7 @@ export class AdaptiveBatchSize {
    * the caller must skip so that it does not block the others.
    */
   shouldSkipAfter(cause: Cause.Cause<BackendError>): boolean {
-    const isPermanent = this.jobs === 1 && cause.reasons.find(Cause.isFailReason)?.error.isRetryable !== true
+    const isPermanent = this.jobs === 1 && isPermanentFailure(cause)
     this.recordFailure(this.jobs)
     return isPermanent
   }

@@ -11,13 +11,15 @@
  *    ignored but may have seen a newer state, so the subscriber then requests another pass. A pass reads the watch key,
  *    which fixes its read version, before it collects the subscribed ids, so no change is lost between the initial read
  *    and the passes.
- * 3. A row's version consists of its revision and the time at which the job was added. Intermediate states can be
- *    missed, but the latest state and the removal cannot. No update follows a removal.
+ * 3. A job's version consists of its revision and the time at which it was added. It also covers the state and the data,
+ *    because revisions repeat after the store has lost commits. Intermediate states can be missed, but the latest state
+ *    and the removal cannot. No update follows a removal.
  * 4. When the tenant layer closes, pending waits fail, because nothing would wake them.
  */
 import * as Effect from "effect/Effect"
 import * as Latch from "effect/Latch"
 import type * as Scope from "effect/Scope"
+import { crc32 } from "node:zlib"
 import { BackendError, Closed } from "../../../BackendError.ts"
 import type * as Tuple from "../../../Tuple.ts"
 import { backgroundLoop } from "../../runtime/backgroundLoop.ts"
@@ -40,6 +42,8 @@ export interface JobSnapshot {
   /** The encoded data, or `undefined` if the job was removed. */
   readonly data: Uint8Array | undefined
   readonly version: string
+  /** Identifies the stored row, so that its data need not be read again. */
+  readonly rowId?: string
 }
 
 const REMOVED: JobSnapshot = { state: "removed", data: undefined, version: "removed" }
@@ -70,9 +74,10 @@ export class JobSubscriber {
 
   /** Applies a snapshot from a pass. No update follows a removal (invariant 3). */
   update(pass: number, snapshot: JobSnapshot): void {
-    if (pass <= this.initialPass || this.latest.version === snapshot.version || this.latest === REMOVED) return
+    if (pass <= this.initialPass || this.latest === REMOVED) return
+    const isChanged = this.latest.version !== snapshot.version
     this.latest = snapshot
-    this.#wakeAll()
+    if (isChanged) this.#wakeAll()
   }
 
   /**
@@ -115,7 +120,7 @@ export class JobSubscriber {
 }
 
 /**
- * Reads a snapshot of a job. If the version matches `cached`, returns `cached` without reading the data. Returns
+ * Reads a snapshot of a job. If the row is that of `cached`, returns `cached` without reading the data. Returns
  * `undefined` if the row is damaged.
  */
 const readSnapshot = (
@@ -128,9 +133,13 @@ const readSnapshot = (
     if (bytes === undefined) return Effect.succeed(REMOVED)
     const row = decodeRow(bytes)
     if (row === undefined) return Effect.undefined
-    const version = `${row.addedAt}/${row.revision}`
-    if (cached?.version === version) return Effect.succeed(cached)
-    return Effect.map(readData(tx, runtime.keys, id, row), ({ data }) => ({ state: row.state, data, version }))
+    const { addedAt, revision, state } = row
+    const rowId = `${tx.epoch}/${addedAt}/${revision}`
+    if (cached?.rowId === rowId) return Effect.succeed(cached)
+    return Effect.map(
+      readData(tx, runtime.keys, id, row),
+      ({ data }) => ({ state, data, rowId, version: `${addedAt}/${revision}/${state}/${crc32(data)}` })
+    )
   })
 
 /** The subscribers of one job type, by job id. */

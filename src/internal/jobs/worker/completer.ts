@@ -3,6 +3,7 @@ import * as Cause from "effect/Cause"
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
 import { formatCause, formatThrown } from "../../diagnostics/formatError.ts"
+import { isStoreFailure } from "../../transaction/failures.ts"
 import { encodeData, type JobScope, type JobTypeModel, retryDelay } from "../definition/model.ts"
 import { isLeasedWith, prefetchRows, tryLoad } from "../storage/indexes.ts"
 import { countOnCommit } from "../storage/metrics.ts"
@@ -43,6 +44,12 @@ export const toHandlerOutcome = (
   const failure = Cause.squash(encoded.cause)
   return { _tag: "Fail", failure, message: formatThrown(failure) }
 }
+
+/** Turns the completion of a handler that failed with a store error into a release, which counts no attempt. */
+export const releaseIfStoreFailed = (completion: Completion): Completion =>
+  completion.outcome._tag === "Fail" && isStoreFailure(completion.outcome.failure)
+    ? { ...completion, outcome: { _tag: "Release" } }
+    : completion
 
 const completeJob = (
   jobScope: JobScope,

@@ -134,6 +134,7 @@ const startWorker = Effect.fnUntraced(function*<E, R>(
   const jobType = formatElement(workerModel.type)
   // Fork the write, so that an unresponsive store does not delay the worker's start.
   yield* Effect.forkScoped(Effect.interruptible(tryWriteManifest(runtime, workerModel)))
+  yield* runtime.tenant.recovery.addStep(writeJobManifest(workerModel))
   const run: RunHandler<E> = (job, trace, signals) => {
     const id = formatElement(job.id)
     const logged = Effect.annotateLogs(runOne(job, signals) as Effect.Effect<unknown, E>, { job: id, jobType })

@@ -25,7 +25,7 @@ import { formatElement } from "../../diagnostics/formatElement.ts"
 import { backgroundLoop, type RetryOptions, retryUntilSuccess } from "../../runtime/backgroundLoop.ts"
 import { monotonicTimeMillis } from "../../runtime/clock.ts"
 import type { TraceContext } from "../../telemetry/traceContext.ts"
-import { transact } from "../../transaction/retryLoop.ts"
+import { transact, transactReportingFailures } from "../../transaction/retryLoop.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
 import type { JobScope, JobTypeModel } from "../definition/model.ts"
 import type { JobTypeRuntime } from "../maintenance/typeRuntime.ts"
@@ -44,6 +44,12 @@ const MAX_RETRY_DELAY_MILLIS = 250
 
 /** Estimated number of times that renewing or completing a job writes its id, in keys and conflict ranges. */
 const ID_WRITES_PER_JOB = 16
+
+/**
+ * Why a worker no longer holds a lease. It is `"unrenewed"` if the lease expired while the store was failing. The job is
+ * then not at fault, and may still be leased to this worker in the store.
+ */
+export type LeaseLoss = "lost" | "unrenewed"
 
 /** A job that a worker has claimed. */
 export interface LeasedJob {
@@ -68,7 +74,7 @@ export interface LeasedJob {
   /** The handler's fiber. It is `undefined` before the handler starts and after it ends. */
   fiber: Fiber.Fiber<unknown, unknown> | undefined
   /** The reason why the worker interrupted the handler, if it did. */
-  interruptReason: "lost" | "shutdown" | undefined
+  interruptReason: LeaseLoss | "shutdown" | undefined
   /** Whether the handler has ended or the worker has abandoned it. */
   isDone: boolean
 }
@@ -76,7 +82,7 @@ export interface LeasedJob {
 /** The worker's callbacks. */
 export interface LeaseCallbacks {
   /** Interrupts the handler of a job whose lease is lost. It is never called after the handler has ended. */
-  readonly onLost: (leased: LeasedJob) => void
+  readonly onLost: (leased: LeasedJob, reason: LeaseLoss) => void
   /** Called before each heartbeat. */
   readonly onHeartbeat: () => void
 }
@@ -127,6 +133,8 @@ export class LeaseManager {
   /** The time at which this worker learned that the timeout was shortened, and the timeout before that. */
   #shortenedAtMillis = -Infinity
   #previousTimeoutMillis = 0
+  /** Whether the store has failed since the last heartbeat that succeeded. */
+  #isStoreFailing = false
   readonly #heartbeatTimer: LeaseTimer = { latch: Latch.makeUnsafe(false), oldestMillis: Infinity }
   readonly #expiryTimer: LeaseTimer = { latch: Latch.makeUnsafe(false), oldestMillis: Infinity }
   /** Open while the worker has jobs. */
@@ -165,6 +173,7 @@ export class LeaseManager {
   delete(leased: LeasedJob): void {
     this.#jobs.delete(leased)
     if (this.#jobs.size > 0) return
+    this.#isStoreFailing = false
     // Replace the empty set. A long-lived `Set` leaves its old hash tables in V8's old generation, where they keep
     // removed jobs alive during minor garbage collections.
     this.#jobs = new Set()
@@ -204,7 +213,8 @@ export class LeaseManager {
   get expiryLoop(): Effect.Effect<never> {
     const step = Effect.flatMap(monotonicTimeMillis, (now) => {
       for (const leased of this.jobs) {
-        if (canBeLost(leased) && this.#expiresAt(leased.heartbeatAtMillis) <= now) this.#callbacks.onLost(leased)
+        if (!canBeLost(leased) || this.#expiresAt(leased.heartbeatAtMillis) > now) continue
+        this.#callbacks.onLost(leased, this.#isStoreFailing ? "unrenewed" : "lost")
       }
       const oldest = this.#armTimer(this.#expiryTimer, canBeLost)
       // Cap the wait. A job that its handler completed is excluded from `oldest`, but its lease can expire again if the
@@ -293,12 +303,15 @@ export class LeaseManager {
         const rows = prefetchRows(jobScope, () => batch.map((leased) => leased.job.id), true)
         return Effect.zip(Effect.andThen(rows, verifyJobs), Settings.read(jobScope), { concurrent: true })
       })
-      const [rows, settings] = yield* transact(this.#runtime.tenant, body)
+      const [rows, settings] = yield* transactReportingFailures(this.#runtime.tenant, body, () => {
+        this.#isStoreFailing = true
+      })
+      if (renewal !== undefined) this.#isStoreFailing = false
       this.setTimeout(settings.leaseTimeoutMillis, yield* monotonicTimeMillis)
       for (const [index, leased] of batch.entries()) {
         const row = rows[index]
         if (row !== undefined) leased.rewriteBytes = estimateRewriteBytes(row)
-        else if (canBeLost(leased)) this.#callbacks.onLost(leased)
+        else if (canBeLost(leased)) this.#callbacks.onLost(leased, "lost")
         // Advance the time even if the lease was lost. Otherwise the lease would stay the oldest and trigger another
         // heartbeat immediately.
         if (renewal !== undefined) leased.heartbeatAtMillis = txStartMillis

@@ -12,8 +12,8 @@
  *    worker loses track of a claimed job only if the store is unresponsive. That job's lease then expires.
  * 3. An iteration's completions stay well below the transaction size limit. Their size includes the job data, which is
  *    rewritten with each row. A failed iteration is retried with a smaller batch and without claiming, and batches grow
- *    again while they succeed. If completing a single job fails with a non-retryable error, the job is dropped and its
- *    lease expires.
+ *    again while they succeed. If completing a single job fails through its own fault, the job is dropped and its lease
+ *    expires.
  * 4. A handler whose lease is lost is interrupted immediately, and nothing is written for its job. A watch on the
  *    "revoked" key detects that a job was removed or that its lease expired. Any other loss is detected when a
  *    heartbeat or a completion finds a different fencing token.
@@ -22,8 +22,10 @@
  * 6. A suspect is a job that may have crashed earlier processes. While any worker of the tenant layer runs a suspect or
  *    waits to run one, no other job is claimed (`poisonIsolation.ts`).
  * 7. An iteration whose claims conflict is retried without them, and the next claim is delayed (`claimBackoff.ts`).
+ * 8. A failure of the store does not count as an attempt (rule R3). A job is released if its lease expires while the
+ *    store fails to renew it, or if its handler failed with a store error and the store then fails to complete it.
  */
-import type * as Cause from "effect/Cause"
+import * as Cause from "effect/Cause"
 import * as Clock from "effect/Clock"
 import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
@@ -37,10 +39,11 @@ import { withFinalizer } from "../../runtime/withFinalizer.ts"
 import { recordMetricSync } from "../../telemetry/metrics.ts"
 import type { TraceContext } from "../../telemetry/traceContext.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
+import { isStoreFailure } from "../../transaction/failures.ts"
 import { awaitDuringShutdown, awaitStoreDuringShutdown } from "../../transaction/storeWaits.ts"
 import { compareClaimOrder, elementToMapKey, type JobTypeModel } from "../definition/model.ts"
 import type { JobTypeRuntime } from "../maintenance/typeRuntime.ts"
-import { AdaptiveBatchSize, MAX_BATCH_BYTES } from "../storage/batchLimits.ts"
+import { AdaptiveBatchSize, isPermanentFailure, MAX_BATCH_BYTES } from "../storage/batchLimits.ts"
 import { getFencingToken, type Job, wasCompletedLocally } from "../storage/job.ts"
 import { getJobMetrics, type JobMetrics } from "../storage/metrics.ts"
 import type { StoredJobRow } from "../storage/row.ts"
@@ -51,9 +54,10 @@ import {
   type Completion,
   estimateCompletionBytes,
   type HandlerOutcome,
+  releaseIfStoreFailed,
   toHandlerOutcome
 } from "./completer.ts"
-import { estimateRewriteBytes, type LeasedJob, LeaseManager } from "./leases.ts"
+import { estimateRewriteBytes, type LeasedJob, type LeaseLoss, LeaseManager } from "./leases.ts"
 import { getPoisonIsolator, type IsolationMember, type PoisonIsolator } from "./poisonIsolation.ts"
 import { PrefetchController } from "./prefetch.ts"
 import { QueueGauges } from "./queueGauges.ts"
@@ -151,7 +155,7 @@ export class Worker<E> implements IsolationMember {
     this.#prefetch = new PrefetchController(isLimited ? 0 : maxAttempts === Infinity ? Infinity : capacity.jobs())
     this.#gauges = new QueueGauges(runtime, model)
     this.#leases = new LeaseManager(runtime, model, {
-      onLost: (leased) => this.#interrupt(leased, "lost"),
+      onLost: (leased, reason) => this.#interrupt(leased, reason),
       onHeartbeat: () => this.#gauges.requestSample()
     })
   }
@@ -326,9 +330,8 @@ export class Worker<E> implements IsolationMember {
     completions: ReadonlyArray<Completion>,
     cause: Cause.Cause<BackendError>
   ): Effect.Effect<never, BackendError> {
-    const error = cause.reasons.find((reason) => reason._tag === "Fail")?.error
-    const isTransient = error !== undefined && error.isRetryable
-    if (!isTransient && completions.length === 1 && this.#lastIterationFailed) {
+    if (isStoreFailure(Cause.squash(cause))) this.#completions = this.#completions.map(releaseIfStoreFailed)
+    if (isPermanentFailure(cause) && completions.length === 1 && this.#lastIterationFailed) {
       this.#completions.shift()
       this.#removeJob(completions[0]!.leased)
     }
@@ -474,12 +477,14 @@ export class Worker<E> implements IsolationMember {
     for (const leased of this.#prefetched.splice(0)) this.#abandon(leased)
   }
 
-  #interrupt(leased: LeasedJob, reason: "lost" | "shutdown"): void {
+  #interrupt(leased: LeasedJob, reason: LeaseLoss | "shutdown"): void {
     if (leased.isDone || leased.interruptReason === "lost") return
     leased.interruptReason = reason
-    getInterruptController(leased).abort(reason === "lost" ? new Error("the job's lease was lost") : SHUTDOWN_REASON)
+    getInterruptController(leased).abort(
+      reason === "shutdown" ? SHUTDOWN_REASON : new Error("the job's lease was lost")
+    )
     leased.fiber?.interruptUnsafe()
     // Free the capacity immediately, however long the handler takes to end.
-    if (reason === "lost" || leased.fiber === undefined) this.#abandon(leased)
+    if (reason !== "shutdown" || leased.fiber === undefined) this.#abandon(leased)
   }
 }

@@ -84,7 +84,7 @@ const consumerLoop = Effect.fnUntraced(function*(server: ServerInstance, loop: W
       yield* stopUnreadable(server, error)
       return
     }
-    if (error?._tag === "BackendError" && error.reason._tag === "Closed" && (yield* isClosed(server.tenant.backend))) {
+    if (error?._tag === "BackendError" && error.reason._tag === "Closed" && (yield* isClosed(server.tenant))) {
       stop(server, "the store was closed")
       return yield* logWarning(`${server.name}: stopping because the store was closed`)
     }

@@ -65,6 +65,8 @@ export interface ConsumerState extends BatchProgress {
   undecodableWait: UndecodableWait | undefined
   /** Tracks the server's current lock. It is created when this consumer first finds the server locked. */
   lockTimer: ChangeTimer | undefined
+  /** Whether the previous turn failed through the store's fault. The owner of a lock could then not release it either. */
+  hasStoreFailed: boolean
   /** The loop in which a started server waits. A host watches its notification log instead. */
   readonly watchLoop: WatchLoop | undefined
 }

@@ -32,6 +32,7 @@ import * as Bytes from "../../encoding/bytes.ts"
 import { allReads, awaitEager } from "../../runtime/eager.ts"
 import { withFinalizer } from "../../runtime/withFinalizer.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
+import { isCausedByTransaction } from "../../transaction/failures.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { withAttempt } from "../../transaction/service.ts"
 import { ImpureTransaction } from "../../transaction/strictMode.ts"
@@ -51,7 +52,6 @@ import { idempotencyPrefetchKeys } from "../idempotency/deduplicate.ts"
 import { applyMessages, LimitCrash, makeProgress, MAX_BATCH_MESSAGES, shorterBatchSize } from "../pipeline/apply.ts"
 import { finishTransaction } from "../pipeline/finish.ts"
 import type { BatchProgress, FinishedBatch, MessageSource } from "../pipeline/model.ts"
-import { isCausedByMessage } from "../recovery/attempts.ts"
 import { serverIdentity } from "../storage/layout.ts"
 import {
   type DirectFailure,
@@ -337,7 +337,7 @@ const onFailed = (
   if (isInstanceOf(defect, ImpureTransaction)) {
     return settle(list, senders.slice(0, 1), ({ result }) => Deferred.doneUnsafe(result, Exit.die(defect)))
   }
-  if (error._tag === "Crash" || error._tag === "BackendError" && isCausedByMessage(error)) {
+  if (error._tag === "Crash" || error._tag === "BackendError" && isCausedByTransaction(error)) {
     const crash = error._tag === "Crash" ? error : new HandlerCrash(senders[0]!.input.message.tag, Cause.die(error))
     return settle(list, senders.slice(0, 1), (sender) => reportCrash(server, sender, crash, progress.logs))
   }

@@ -13,6 +13,7 @@ import type { Transaction } from "../../../Transaction.ts"
 import { formatCause } from "../../diagnostics/formatError.ts"
 import { logError, logWarning } from "../../telemetry/logging.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
+import { isCausedByTransaction, isStoreFailure } from "../../transaction/failures.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
 import { signalKey } from "../../transaction/watch.ts"
@@ -37,7 +38,6 @@ import {
 import { applyMessages, makeProgress } from "../pipeline/apply.ts"
 import { finishTransaction } from "../pipeline/finish.ts"
 import type { AcquiredLock, AppliedMessage, BatchProgress, Delivery } from "../pipeline/model.ts"
-import { isCausedByMessage } from "../recovery/attempts.ts"
 import { clearLockedMessage, endLock, type NewDeadLetter } from "../recovery/requeue.ts"
 import { holdsLock, type ServerLock } from "../storage/header.ts"
 
@@ -77,6 +77,8 @@ export interface LockedRun {
   readonly state: unknown
   readonly version: string
   readonly isLast: boolean
+  /** Whether the store has failed to commit the release. */
+  readonly hasStoreFailed?: boolean
 }
 
 /**
@@ -89,11 +91,15 @@ export const finishLockedRun = (
   run: LockedRun
 ): Effect.Effect<ReleaseResult, BackendError | UnreadableState> => {
   const progress = makeProgress()
+  let hasStoreFailed = false
   // Retry while the store is unavailable. Without a `lockTimeout`, no other process would break the lock, so giving up
   // would block the queue.
   const commitRelease = (exit: LockedRun["exit"]) =>
     Effect.retry(
-      server.permit.run(transact(server.tenant, releaseBody(server, acquired, { ...run, exit }, progress))),
+      Effect.suspend(() => {
+        const body = releaseBody(server, acquired, { ...run, exit, hasStoreFailed }, progress)
+        return server.permit.run(transact(server.tenant, body))
+      }).pipe(Effect.tapError((error) => Effect.sync(() => hasStoreFailed ||= isStoreFailure(error)))),
       {
         while: (error) =>
           error._tag === "BackendError" && isTransientFailure(error) && !Deferred.isDoneUnsafe(server.graceExpired),
@@ -143,7 +149,7 @@ const STORE_RETRY_MILLIS = 500
 
 /** Returns whether the handler's outcome exceeds a size or time limit of the store. */
 const exceedsStoreLimits = (error: BackendError): boolean =>
-  isCausedByMessage(error) || error.reason._tag === "TransactionTooOld"
+  isCausedByTransaction(error) || error.reason._tag === "TransactionTooOld"
 
 /**
  * Returns whether the transaction certainly wrote nothing and may succeed once the store is available or has free
@@ -199,7 +205,8 @@ const releaseBody = Effect.fnUntraced(function*(
   if (Exit.isFailure(run.exit) && !Cause.hasFails(run.exit.cause)) {
     const { cause } = run.exit
     if (Cause.hasInterruptsOnly(cause)) return yield* releaseAndRequeue({ _tag: "Interrupted" })
-    if (lock.attempts !== undefined && findQueueFull(cause) !== undefined) {
+    const isCausedByStore = run.hasStoreFailed === true && isStoreFailure(Cause.squash(cause))
+    if (lock.attempts !== undefined && (isCausedByStore || findQueueFull(cause) !== undefined)) {
       return yield* releaseAndRequeue({ _tag: "Crashed", cause })
     }
     if (isRetriedAfterCrash(server, lock)) {

@@ -39,7 +39,10 @@ export const awaitOrBreakLock = (
       const dueMillis = Math.min(remainingMillis, millisUntilNextTimer(consumer, tx.timeMillis))
       return Effect.succeed({ _tag: "Idle", dueMillis })
     }
-    return Effect.map(breakLock(server, tx, header), (deadLetter) => ({ _tag: "Continue", deadLetter }))
+    // A lock that expired while the store was failing does not count against its message (rule R3).
+    const cause = consumer.hasStoreFailed ? undefined : LOCK_BROKEN_CAUSE
+    const ended = endLock(tx, server.keys, header, server.options.deadLetterThreshold, cause)
+    return Effect.map(ended, (deadLetter) => ({ _tag: "Continue", deadLetter }))
   })
 
 /** The lock whose locked handler each server instance is running. */
@@ -63,7 +66,7 @@ export const breakOwnLock = (server: ServerInstance, lock: ServerLock): Effect.E
       const header = tryDecode(bytes)
       if (!holdsLock(header, lock)) return Effect.undefined
       server.keys.notify(tx)
-      return breakLock(server, tx, header)
+      return endLock(tx, server.keys, header, server.options.deadLetterThreshold, LOCK_BROKEN_CAUSE)
     })
   )
   return Effect.matchEffect(transact(server.tenant, body), {
@@ -90,9 +93,6 @@ export const runWhileLocked = (
         )
       )
   )
-
-const breakLock = ({ keys, options }: ServerInstance, tx: Attempt, header: ServerHeader) =>
-  endLock(tx, keys, header, options.deadLetterThreshold, LOCK_BROKEN_CAUSE)
 
 /**
  * Returns the time until the lock expires. The `lockTimeout` counts from the lock's stored timestamp or from when this

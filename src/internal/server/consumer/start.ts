@@ -6,7 +6,10 @@
  *    R16).
  * 2. The handle stops when its scope closes. After that no message is taken, and all calls on the handle complete or
  *    fail (rules R9, R25).
+ * 3. If the store loses the commit that created a server, a handle with a consumer creates the server again. Any other
+ *    handle cannot tell that loss from an earlier kill that it has not noticed.
  */
+import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import * as Scope from "effect/Scope"
 import * as StateCodec from "../../../StateCodec.ts"
@@ -16,13 +19,13 @@ import { logWarning } from "../../telemetry/logging.ts"
 import { CurrentTenant, type TenantRuntime } from "../../tenant/service.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { transact } from "../../transaction/retryLoop.ts"
-import { CurrentAttempt } from "../../transaction/service.ts"
+import { CurrentAttempt, withAttempt } from "../../transaction/service.ts"
 import * as Clients from "../client/client.ts"
 import { type ServerExecution, withExecution } from "../client/reentrancy.ts"
 import type { InvalidOption } from "../definition/errors.ts"
 import type { Behaviour, Options, SideEffectHandlers } from "../definition/model.ts"
 import { invalidOption } from "../definition/parse.ts"
-import { make, type ServerInstance } from "../dispatch/instance.ts"
+import { isEnded, make, type ServerInstance } from "../dispatch/instance.ts"
 import { PureRunner } from "../dispatch/purity.ts"
 import { startExpiry } from "../lifecycle/expiry.ts"
 import { acquireOutboxWorker } from "../outbox/worker.ts"
@@ -115,6 +118,17 @@ export const registerDefinition = (
 const hasUnboundedLocks = ({ definition, options }: ServerInstance): boolean =>
   options.lockTimeoutMillis === Infinity && [...definition.messages.values()].some((message) => message.locks)
 
+/** Returns the recovery step of a running server (invariant 3). */
+const restoreServer = (server: ServerInstance) =>
+  withAttempt((tx) => {
+    const { behaviour, context, keys, options, tenant } = server
+    const create = Effect.suspend(() => initialise(behaviour, options, tenant, keys))
+    return Effect.flatMap(tx.get(keys.header), (header) =>
+      header === undefined && options.consume && !isEnded(server)
+        ? Effect.asVoid(Effect.setContext(create, Context.add(context, CurrentAttempt, tx)))
+        : writeManifest(tx, behaviour.definition))
+  })
+
 /** Forks the consumer as in-flight work, so that shutdown waits for it. */
 const runConsumer = (server: ServerInstance): Effect.Effect<unknown> =>
   Effect.suspend(() => {
@@ -154,6 +168,7 @@ export const start = Effect.fnUntraced(function*(behaviour: Behaviour, effects: 
         Scope.addFinalizer(scope, Effect.all([shutdown, releaseWorker], { concurrency: "unbounded", discard: true }))
     )
   )
+  yield* Scope.provide(tenant.recovery.addStep(restoreServer(server)), scope)
   if (hasUnboundedLocks(server)) {
     yield* logWarning(
       `${server.name}: some messages lock, but lockTimeout is not set. If a process crashes while it holds the lock, ` +

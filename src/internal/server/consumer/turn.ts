@@ -15,6 +15,7 @@ import { formatCause } from "../../diagnostics/formatError.ts"
 import { isInstanceOf } from "../../diagnostics/formatValue.ts"
 import { logError, logWarning } from "../../telemetry/logging.ts"
 import { traced } from "../../telemetry/tracing.ts"
+import { isCausedByTransaction, isStoreFailure } from "../../transaction/failures.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import type { WatchLoop } from "../../transaction/watchLoop.ts"
 import { HandlerTimeout } from "../definition/errors.ts"
@@ -24,7 +25,7 @@ import { HandlerCrash } from "../dispatch/invoke.ts"
 import { record, recordRetry } from "../dispatch/metrics.ts"
 import { makeProgress, MAX_BATCH_MESSAGES, shorterBatchSize } from "../pipeline/apply.ts"
 import type { AcquiredLock } from "../pipeline/model.ts"
-import { isCausedByMessage, recordDeliveryFailure, reportDeadLetter } from "../recovery/attempts.ts"
+import { recordDeliveryFailure, reportDeadLetter } from "../recovery/attempts.ts"
 import { serverIdentity } from "../storage/layout.ts"
 import { batchBody } from "./batch.ts"
 import type { BatchResult, ConsumerState } from "./consumerState.ts"
@@ -54,6 +55,7 @@ export const makeConsumerState = (server: ServerInstance, nowMillis = 0, watchLo
   queueMeasuredMillis: nowMillis,
   undecodableWait: undefined,
   lockTimer: undefined,
+  hasStoreFailed: false,
   watchLoop
 })
 
@@ -92,6 +94,7 @@ export const runTurn = <E = never>(
   return Effect.flatMap(
     traced(run, "DgenServer.consume", () => ({ attributes: serverIdentity(server) })),
     (batch): Effect.Effect<BatchResult, BackendError | UnreadableState | E> => {
+      consumer.hasStoreFailed = false
       if (batch._tag !== "Processed" || batch.acquired === undefined) consumer.lockPermit?.release()
       switch (batch._tag) {
         case "Continue":
@@ -180,7 +183,7 @@ const recordFailure = (
   const item = failedItem(consumer)
   const isAtFault = error._tag === "Crash"
     ? error.queueFull === undefined
-    : isCausedByMessage(error) || error.reason._tag === "TransactionTooOld"
+    : isCausedByTransaction(error) || error.reason._tag === "TransactionTooOld"
   return item !== undefined && isAtFault
     ? recordDeliveryFailure(server, item, error._tag === "Crash" ? formatCause(error.cause) : error.message)
     : Effect.void
@@ -193,6 +196,7 @@ export const handleTurnFailure = (
   cause: Cause.Cause<HandlerCrash | UnreadableState | BackendError>
 ): Effect.Effect<void> => {
   const error = cause.reasons.find((reason) => reason._tag === "Fail")?.error as HandlerCrash | BackendError | undefined
+  consumer.hasStoreFailed = isStoreFailure(error)
   const queueFull = error instanceof HandlerCrash ? error.queueFull : undefined
   if (queueFull === undefined) record(server, server.metrics.outcome("crash"), 1)
   const subject = error === undefined ? "consuming" : describeFailedOperation(consumer, error)
@@ -218,5 +222,5 @@ export const handleTurnFailure = (
  */
 const describeFailedOperation = (consumer: ConsumerState, error: HandlerCrash | BackendError): string => {
   if (error instanceof HandlerCrash) return error.description
-  return isCausedByMessage(error) && consumer.startedCount > 0 ? `handling "${consumer.tag}"` : "consuming"
+  return isCausedByTransaction(error) && consumer.startedCount > 0 ? `handling "${consumer.tag}"` : "consuming"
 }

@@ -186,6 +186,17 @@ export class Host implements LocalHost {
     for (let count = lockLimit.waiters.size; count > 0 && lockLimit.waiters.size > 0; count--) lockLimit.wakeNext()
   }
 
+  /**
+   * Makes the host find its work again after a change of the store, which can bring back ready markers and alarms that
+   * the host has already handled. Cached states need no reset, because their versions never repeat.
+   */
+  get forgetWork(): Effect.Effect<void> {
+    return Effect.sync(() => {
+      for (const activation of this.#activations.all) activation.readyMarker = ""
+      this.#watcher.restart()
+    })
+  }
+
   // --- Scheduling ---
 
   /** Starts turns from the run queue while slots are free (invariants 2, 5). */

@@ -7,7 +7,7 @@
  * 1. The log is read from a cursor, in the transaction that renews the fired watches (rule R8). A notification
  *    therefore costs one read, however many servers are ready or locked.
  * 2. A scan starts after each event that can hide a notification: the first read of the log, a change of placement, an
- *    empty log entry, a store failure, and a notification that did not fit in the run queue. Another scan every
+ *    empty log entry, a store failure, a change of the store, and a notification that did not fit in the run queue. Another scan every
  *    `SCAN_INTERVAL_MILLIS` finds the work of a host that crashed before its peers could notice it.
  * 3. A scan waits while the run queue is full. Until it has finished, notifications activate no further servers, so
  *    that they cannot starve the servers that the scan has not reached (rule H5).
@@ -79,6 +79,12 @@ export class ReadyWatcher {
     this.#placement = place(selfId, hostIds)
     this.#logLoop?.wake()
     if (this.#cursor !== undefined) this.#requestScan()
+  }
+
+  /** Drops the position in the log, which causes a scan (invariant 2). */
+  restart(): void {
+    this.#cursor = undefined
+    this.#logLoop?.wake()
   }
 
   /** Offers a server to the host, or leaves it to a scan (invariants 2, 3). */

@@ -50,7 +50,8 @@ export const startHost = Effect.fnUntraced(
     const tenant = yield* CurrentTenant
     const hosts = Context.get(tenant.services, CurrentLocalHosts)!
     yield* registerDefinition(behaviour, tenant)
-    yield* transact(tenant, Effect.flatMap(CurrentAttempt, (tx) => writeManifest(tx, definition)))
+    const storeManifest = Effect.flatMap(CurrentAttempt, (tx) => writeManifest(tx, definition))
+    yield* transact(tenant, storeManifest)
     const context = yield* Effect.context<never>()
     const parent = yield* forkTenantScope(tenant)
     if (hosts.has(name)) {
@@ -63,6 +64,7 @@ export const startHost = Effect.fnUntraced(
     const host = new Host({ tenant, behaviour, effects, options, context })
     hosts.set(name, host)
     yield* Scope.addFinalizer(parent, Effect.sync(() => hosts.delete(name)))
+    yield* Scope.provide(tenant.recovery.addStep(Effect.andThen(storeManifest, host.forgetWork)), parent)
     yield* startReconciler(tenant)
     // Stop the host and the outbox worker concurrently, so that they share one grace period.
     yield* Effect.uninterruptibleMask((restore) =>

@@ -22,6 +22,7 @@ import { preciseMonotonicMillis } from "../../runtime/clock.ts"
 import { isResolved } from "../../runtime/eager.ts"
 import { isTimeSliceUsedUp, nextTimeSlice } from "../../runtime/timeSlice.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
+import { isCausedByTransaction } from "../../transaction/failures.ts"
 import { setCurrentServer } from "../client/enqueue.ts"
 import * as Replies from "../client/replyCodec.ts"
 import {
@@ -43,7 +44,6 @@ import type { Limit } from "../dispatch/limit.ts"
 import { LogBuffer, PureRunner } from "../dispatch/purity.ts"
 import { deduplicate, updateIdempotencyRecord } from "../idempotency/deduplicate.ts"
 import { NO_ACTIONS, prepareActions } from "../outbox/enqueue.ts"
-import { isCausedByMessage } from "../recovery/attempts.ts"
 import type { ServerHeader } from "../storage/header.ts"
 import { acceptTimerMessage } from "../timers/fire.ts"
 import type { AppliedMessage, Batch, BatchProgress, Delivery, MessageSource } from "./model.ts"
@@ -230,7 +230,7 @@ export const shorterBatchSize = (
   error: BackendError | { readonly _tag: "Crash" | "Unreadable" | "ServerKilled" }
 ): number | undefined => {
   const dependsOnBatch = error._tag === "BackendError"
-    ? isCausedByMessage(error) || error.reason._tag === "TransactionTooOld"
+    ? isCausedByTransaction(error) || error.reason._tag === "TransactionTooOld"
     : error._tag === "Crash"
   if (!dependsOnBatch || startedCount < 2) return undefined
   return isFinishing ? Math.floor(startedCount / 2) : startedCount - 1

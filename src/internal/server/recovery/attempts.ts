@@ -27,21 +27,6 @@ import { record } from "../dispatch/metrics.ts"
 import { redactPayload, serverIdentity } from "../storage/layout.ts"
 import { type NewDeadLetter, writeDeadLetter } from "./requeue.ts"
 
-/** The backend errors that a single message can cause. */
-const MESSAGE_FAULT_REASONS: ReadonlySet<BackendError["reason"]["_tag"]> = new Set([
-  "KeyTooLarge",
-  "ValueTooLarge",
-  "TransactionTooLarge",
-  "AccessedUnreadable",
-  "InvalidArgument"
-])
-
-/**
- * Returns whether a backend error was caused by the message that the transaction handled. Such an error counts as a
- * crash of that message (rule R3).
- */
-export const isCausedByMessage = (error: BackendError): boolean => MESSAGE_FAULT_REASONS.has(error.reason._tag)
-
 /** Counts a failed delivery attempt of a queued message, and dead-letters the message at the threshold. */
 export const recordDeliveryFailure = (
   server: ServerInstance,

@@ -1,0 +1,37 @@
+/**
+ * Tells the failures that a transaction causes from those of the store. Only the former may count against the message
+ * or job that the transaction handles (rule R3).
+ */
+import { BackendError, isBackendError, type Reason } from "../../BackendError.ts"
+
+const LIMIT_REASONS: ReadonlySet<Reason["_tag"]> = new Set([
+  "KeyTooLarge",
+  "ValueTooLarge",
+  "TransactionTooLarge",
+  "AccessedUnreadable"
+])
+
+/**
+ * The errors of the library's own checks. Their reason does not identify them: a driver also reports `InvalidArgument`,
+ * for example for a missing privilege.
+ */
+const rejections = new WeakSet<BackendError>()
+
+/** Creates the error for an operation that the library rejects before it reaches the store. */
+export const rejection = (reason: Reason): BackendError => {
+  const error = new BackendError({ reason })
+  if (reason._tag === "InvalidArgument") rejections.add(error)
+  return error
+}
+
+/** Returns whether the operations of a transaction caused an error, so that it would fail on a healthy store too. */
+export const isCausedByTransaction = (error: BackendError): boolean =>
+  LIMIT_REASONS.has(error.reason._tag) || rejections.has(error)
+
+/**
+ * Returns whether a value is the error of a store that is unavailable or refuses an operation. Conflicts and expired
+ * snapshots depend on the transaction as well, and are not such errors.
+ */
+export const isStoreFailure = (error: unknown): boolean =>
+  isBackendError(error) && !isCausedByTransaction(error) && error.reason._tag !== "Conflict" &&
+  error.reason._tag !== "TransactionTooOld"
