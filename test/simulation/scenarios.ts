@@ -1,5 +1,5 @@
 /** The simulation scenarios. Each runs from a seed and returns the violated invariants. */
-import { Clock, Effect, Random, Stream } from "effect"
+import { Clock, Effect, Fiber, Random, Stream } from "effect"
 import { Admin, type Backend, Tenant } from "effect-dgen"
 import type * as Scope from "effect/Scope"
 import { allFaults, type Faults, run, type SimulationStuck, type World } from "../../src/testing/Simulation.ts"
@@ -13,6 +13,7 @@ import * as Journal from "./journal.ts"
 import * as Kill from "./kill.ts"
 import * as Linearizability from "./linearizability.ts"
 import * as Poison from "./poison.ts"
+import * as Rewind from "./rewind.ts"
 
 /** The result of running a scenario with one seed. */
 export interface Outcome {
@@ -306,6 +307,25 @@ export const bursts = (name: string, faults: Faults, isHosted: boolean, makeObse
     })
   })
 
+const rewind = (name: string, faults: Faults): Scenario =>
+  scenario({
+    name,
+    tenant: "rewind",
+    faults: { ...faults, rewind: 0.001 },
+    makeObservations: Rewind.makeObservations,
+    check: (_, problems: ReadonlyArray<string>) => problems,
+    program: Effect.fnUntraced(function*(world, observed) {
+      yield* world.spawn("server one", Rewind.serve, RESTART)
+      yield* world.spawn("server two", Rewind.serve, RESTART)
+      const senders = yield* Effect.forkChild(
+        awaitAll(world, { a: Rewind.send(world, observed, "a", 12), b: Rewind.send(world, observed, "b", 12) })
+      )
+      const restore = yield* Effect.delay(world.backup, (yield* Random.next) * 15_000)
+      yield* Fiber.join(senders)
+      return yield* Rewind.settle(world, observed, restore)
+    })
+  })
+
 /** Faults that are rare enough for a process to build a hit streak and speculate. */
 export const rareFaults: Faults = {
   ...allFaults,
@@ -338,6 +358,8 @@ export const scenarios: ReadonlyArray<Scenario> = [
   idempotency("idempotency-no-crashes", noCrashes, false),
   idempotency("idempotency-hosted", allFaults, true),
   idempotency("idempotency-hosted-no-crashes", noCrashes, true),
+  rewind("rewind", allFaults),
+  rewind("rewind-no-crashes", noCrashesOrPauses),
   jobs("jobs", allFaults, false),
   jobs("jobs-steady", { conflict: 0.05, commitUnknown: 0.03, lostWatch: 0.1, spuriousWatch: 0.1 }, true)
 ]
