@@ -3,7 +3,10 @@
 import { assert, describe, it } from "@effect/vitest"
 import { Deferred, Effect, Exit } from "effect"
 import type { Backend } from "effect-dgen"
+import { fork } from "node:child_process"
+import { once } from "node:events"
 import * as net from "node:net"
+import * as path from "node:path"
 import { Client } from "pg"
 import { afterEach, beforeEach, vi } from "vitest"
 import { channelName } from "../../src/internal/backend/postgres/listener.ts"
@@ -81,6 +84,16 @@ describe("PostgreSQL notifications", () => {
       assert.isFalse(yield* Deferred.isDone(last))
       for (const mutation of many.slice(0, 31)) yield* write(writer, mutation)
       yield* Deferred.await(last)
+    }))
+
+  it.live("a watch fires for the last commit of a series whose writer is killed before it notifies", () =>
+    Effect.gen(function*() {
+      const schema = freshSchema()
+      const { reader } = yield* writerAndReader(schema)
+      const fired = yield* watch(reader, "watched")
+      const child = fork(path.join(import.meta.dirname, "killedWriterChild.ts"), [server.url, schema])
+      assert.deepStrictEqual(yield* Effect.promise(() => once(child, "exit")), [null, "SIGKILL"])
+      yield* Deferred.await(fired)
     }))
 
   it.live("a notification reveals no key, and a forged notification does not stop later watches", () =>

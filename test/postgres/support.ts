@@ -34,11 +34,14 @@ export const run = (text: string) => Effect.promise(() => server.run(text))
 export const untilRows = (text: string) => until(run(text), (rows) => rows.length > 0)
 
 /** Opens a session that closes with the scope, and returns a function that runs statements in it. */
-export const session = Effect.gen(function*() {
-  const client = new Client({ connectionString: server.url })
+export const sessionOn = Effect.fnUntraced(function*(url: string) {
+  const client = new Client({ connectionString: url })
+  client.on("error", () => {})
   yield* Effect.acquireRelease(Effect.promise(() => client.connect()), () => Effect.promise(() => client.end()))
   return Object.assign((text: string) => Effect.promise(() => client.query(text)), { client })
 })
+
+export const session = sessionOn(server.url)
 
 /** Locks the partition with the latest commit, and returns an effect that releases the lock. */
 export const holdPartitionLock = Effect.fnUntraced(function*(schema: string) {

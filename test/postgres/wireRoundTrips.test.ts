@@ -126,7 +126,12 @@ describe("round trips between processes on PostgreSQL", () => {
         const keyed = yield* Effect.forEach(remote, (client) =>
           count(client.call("Add", undefined, { idempotencyKey: "k" })))
         for (const [servers, counts] of Object.entries({ busy, idle })) {
-          const [commits, roundTrips] = [counts.map((call) => call.commits), counts.map((call) => call.roundTrips)]
+          const [commits, roundTrips] = [
+            counts.map((call) =>
+              call.commits
+            ),
+            counts.map((call) => call.roundTrips)
+          ]
           assert.deepStrictEqual(new Set(commits), new Set([2]), `commits to ${servers} servers`)
           // The mean, because on a busy machine a single call occasionally has one or two more.
           const mean = roundTrips.reduce((sum, count) => sum + count) / roundTrips.length

@@ -30,8 +30,9 @@ import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
 import type * as Fiber from "effect/Fiber"
 import { memoize } from "effect/Function"
-import { type CommitRequest, type DriverTransaction, TRANSACTION_LIMIT_MILLIS } from "../../Backend.ts"
+import { type DriverTransaction, TRANSACTION_LIMIT_MILLIS } from "../../Backend.ts"
 import type { BackendError } from "../../BackendError.ts"
+import { confirmReads } from "../backend/shared/confirmReads.ts"
 import { speculationConflictError } from "../backend/shared/speculation.ts"
 import * as Bytes from "../encoding/bytes.ts"
 import { evaluateEager, isResolved } from "../runtime/eager.ts"
@@ -316,7 +317,7 @@ const runWithDriver = <A, E>(
   return Effect.onExitPrimitive(
     marker === undefined || attempts === 1
       ? run
-      : recoverOrRun(tx, marker, restore(marker.readAppliedAttempt(tx, id)), run, observer, results),
+      : recoverOrRun(tx, marker, restore, run, observer, results),
     () => {
       state.hasSpeculated = tx.hasSpeculated
       if (state.interruptedCommit === undefined) tx.close()
@@ -383,7 +384,7 @@ export const runOnce = <A, E>(
       const run = Effect.exit(restore(Effect.andThen(target.recovery?.await ?? Effect.void, checkedBody)))
       const finished = Effect.flatMap(run, (exit): Effect.Effect<A, E | BackendError> => {
         if (tx.failure !== undefined) return Effect.fail(tx.failure)
-        if (Exit.isFailure(exit)) return exit
+        if (Exit.isFailure(exit)) return Effect.andThen(restore(Effect.suspend(() => confirmReads(driver))), exit)
         for (const hook of tx.beforeCommit) hook()
         if (tx.failure !== undefined) return Effect.fail(tx.failure)
         return Effect.as(restore(driver.commit(tx.toCommitRequest(), () => {})), exit.value)
@@ -413,28 +414,37 @@ const runTwiceAndCompare = <A, E>(
 const recoverOrRun = <A, E>(
   tx: Attempt,
   marker: CommitMarker,
-  readApplied: Effect.Effect<number>,
+  restore: Restore,
   run: Effect.Effect<AttemptOutcome<A, E>>,
   observer: TransactionObserver<A>,
   results: ReadonlyArray<BodyResult<A>>
 ): Effect.Effect<AttemptOutcome<A, E>> =>
-  Effect.flatMap(Effect.exit(readApplied), (appliedAttempt): Effect.Effect<AttemptOutcome<A, E>> => {
-    if (tx.failure !== undefined) return Effect.succeed(failed(tx.failure, false))
-    if (Exit.isFailure(appliedAttempt)) return Effect.failCause(appliedAttempt.cause)
-    const result = results[appliedAttempt.value]
-    if (result === undefined) {
-      return Effect.map(run, (outcome) => outcome._tag === "Failed" ? { ...outcome, checkedMarker: true } : outcome)
+  Effect.flatMap(
+    Effect.exit(restore(marker.readAppliedAttempt(tx, tx.attemptId))),
+    (appliedAttempt): Effect.Effect<AttemptOutcome<A, E>> => {
+      if (tx.failure !== undefined) return Effect.succeed(failed(tx.failure, false))
+      if (Exit.isFailure(appliedAttempt)) return Effect.failCause(appliedAttempt.cause)
+      const result = results[appliedAttempt.value]
+      if (result === undefined) {
+        return Effect.map(run, (outcome) => outcome._tag === "Failed" ? { ...outcome, checkedMarker: true } : outcome)
+      }
+      // The earlier commit is visible, but it may not be durable yet.
+      return Effect.matchEffect(restore(confirmReads(tx.driver)), {
+        onFailure: (error) => Effect.succeed(failed(error, false)),
+        onSuccess: () => {
+          marker.hasUnknownCommit = false
+          const hookErrors: Array<unknown> = []
+          runPreCommittedHooks(result, observer, hookErrors)
+          runCommitHooks(result.tx, hookErrors)
+          for (const watch of result.tx.watches) {
+            watch.onCancel?.()
+            runHook(watch.fire, hookErrors)
+          }
+          return reportHookErrors(hookErrors, { _tag: "Done", exit: Exit.succeed(result.value) })
+        }
+      })
     }
-    marker.hasUnknownCommit = false
-    const hookErrors: Array<unknown> = []
-    runPreCommittedHooks(result, observer, hookErrors)
-    runCommitHooks(result.tx, hookErrors)
-    for (const watch of result.tx.watches) {
-      watch.onCancel?.()
-      runHook(watch.fire, hookErrors)
-    }
-    return reportHookErrors(hookErrors, { _tag: "Done", exit: Exit.succeed(result.value) })
-  })
+  )
 
 const runPreCommittedHooks = <A>(
   result: BodyResult<A>,
@@ -488,7 +498,7 @@ const finishFailedBody = <A, E>(
     return Effect.succeed(tx.hasSpeculated ? failed(speculationConflictError(), false) : { _tag: "Done", exit })
   }
   const fence = marker?.hasUnknownCommit === true ? marker.fence(tx.attemptId) : undefined
-  return Effect.match(tx.driver.commit(fence ?? EMPTY_COMMIT, () => {}), {
+  return Effect.match(fence === undefined ? confirmReads(tx.driver) : tx.driver.commit(fence, () => {}), {
     onSuccess: (): AttemptOutcome<A, E> => {
       if (marker !== undefined) marker.hasUnknownCommit = false
       return { _tag: "Done", exit }
@@ -496,8 +506,6 @@ const finishFailedBody = <A, E>(
     onFailure: (error): AttemptOutcome<A, E> => failed(error, fence !== undefined)
   })
 }
-
-const EMPTY_COMMIT: CommitRequest = { mutations: [], readConflicts: [], writeConflicts: [], watches: [] }
 
 const commitAttempt = <A, E>(
   tx: Attempt,

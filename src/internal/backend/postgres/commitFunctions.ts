@@ -2,7 +2,7 @@
  * The SQL procedure `commit` and the functions that it calls. It commits one group of requests (`commitGroup.ts`) with
  * a fixed number of statements.
  *
- * 1. A commit acquires the locks of its partitions before it reads the conflict log, and holds them until it ends.
+ * 1. A commit acquires the locks of its partitions before it reads the conflict log, and holds them until it is visible.
  *    PostgreSQL makes a transaction visible before it releases its locks, and under READ COMMITTED each statement of a
  *    volatile function takes a new snapshot. The statements after the lock therefore see every earlier commit of the
  *    partition, and versions increase in the order in which commits become visible. A snapshot that sees a version sees
@@ -14,13 +14,23 @@
  *    acquired. The transaction attempt assumed these values without reading them, so only this statement reads them
  *    from the database.
  * 4. The procedure ends its own transaction, so the lock is never held while PostgreSQL waits for the client.
- * 5. The notification is sent by a second transaction. A transaction that notifies holds a global lock while it
- *    commits, and the second transaction has no WAL to flush.
+ * 5. The notification is sent by a later transaction, when the commit is durable. A transaction that notifies holds a
+ *    global lock while it commits, and this one has no WAL to flush.
  * 6. If there are synchronous standbys, the procedure runs without a statement timeout. The timeout also covers a COMMIT
- *    inside a procedure, where it would end the wait for the standby and report success.
+ *    inside a procedure, where it would cancel the wait for the standby.
+ * 7. If the client allows it and another commit of the partition is in progress, the commit releases its locks early: it
+ *    commits asynchronously, and a second transaction waits for the flush (`durabilityFunctions.ts`). The result is
+ *    returned only after that wait.
  */
 import { REQUEST_SIGNATURE, SPECULATION_SIGNATURE } from "./commitGroup.ts"
-import { notifySql } from "./listener.ts"
+import {
+  BEGIN_READ_COMMITTED,
+  HAS_STANDBYS,
+  IS_DURABLE_WHEN_VISIBLE,
+  MAKE_SYNCHRONOUS,
+  notifyPartitions
+} from "./durabilityFunctions.ts"
+import { announceSql } from "./listener.ts"
 import * as Literals from "./literals.ts"
 import { declarations, names } from "./parameters.ts"
 import { MAX_INDEXED_KEY_BYTES } from "./partitions.ts"
@@ -28,6 +38,12 @@ import { hasPendingCommits, longKeysBetween, PLANNER_SETTINGS } from "./readFunc
 
 /** Minimum retention of a conflict log row, in seconds: twice the transaction time limit. */
 const LOG_RETENTION_SECONDS = 10
+
+/** A flush that takes longer than this many milliseconds is slow. Early release saves little on a faster one. */
+const SLOW_FLUSH_MILLIS = 2
+
+/** A commit that takes longer than this many milliseconds always notifies, because its announcement may have expired. */
+const MAX_SILENT_COMMIT_MILLIS = 100
 
 /** The result of a request. A wrong speculative read counts as a conflict. */
 export const Status = { applied: 0, conflict: 1, tooOld: 2 } as const
@@ -74,7 +90,7 @@ const findConflictsFunction = (s: string): string => {
   return `
 CREATE FUNCTION ${s}.find_conflicts(a_partition bytea, a_since bigint, a_versions bigint[], a_read_requests int[],
   a_read_keys bytea[], a_range_requests int[], a_range_begins bytea[], a_range_ends bytea[])
-RETURNS int[] LANGUAGE plpgsql SET enable_nestloop = off SET enable_mergejoin = off AS $$
+RETURNS int[] LANGUAGE plpgsql STABLE SET enable_nestloop = off SET enable_mergejoin = off AS $$
 DECLARE
   rejected int[];
   all_cleared ${s}.key_multirange;
@@ -132,15 +148,19 @@ const validateSpeculativeReads = (s: string): string => `
 /**
  * Builds the part of `apply_commit` that locks each partition, applies its pending commits (`pendingFunctions.ts`) and
  * reads its newest conflict log row. An empty log gets an initial row.
+ *
+ * Pending commits are logged as those of a synchronous transaction, so applying them rules out an early release.
  */
 const lockPartitions = (s: string): string => `
   FOR n IN 1..cardinality(a_partitions) LOOP
-    is_locked := pg_advisory_xact_lock(a_locks[n]) IS NOT NULL;
+    IF NOT pg_try_advisory_xact_lock(a_locks[n]) THEN is_contended := pg_advisory_xact_lock(a_locks[n]) IS NOT NULL; END IF;
     LOOP
-      SELECT g.version, g.committed_at, g.oldest_version, ${hasPendingCommits(s, "a_partitions[n]")}
-        INTO newest, newest_time, oldest, has_pending
+      SELECT g.version, g.committed_at, g.oldest_version, is_contended OR NOT g.is_durable,
+          ${hasPendingCommits(s, "a_partitions[n]")}
+        INTO newest, newest_time, oldest, is_contended, has_pending
         FROM ${s}.conflict_log g WHERE g.partition = a_partitions[n] ORDER BY g.version DESC LIMIT 1;
       EXIT WHEN NOT has_pending;
+      a_may_release_early := false;
       EXIT WHEN NOT ${s}.apply_pending(a_incarnation, a_locks[n], a_partitions[n]);
     END LOOP;
     IF NOT FOUND THEN
@@ -212,7 +232,8 @@ const applyWrites = (s: string): string => {
  * `a_partitions` is parallel to it. `a_summary` describes the writes for watches (`writeSummary.ts`). A NULL array
  * counts as empty.
  */
-const COMMIT_PARAMETERS = `a_incarnation uuid, a_locks bigint[], a_partitions bytea[], a_read_partition bytea,
+const COMMIT_PARAMETERS =
+  `a_may_release_early boolean, a_incarnation uuid, a_locks bigint[], a_partitions bytea[], a_read_partition bytea,
   a_min_version bigint, a_summary text, ${declarations(REQUEST_SIGNATURE)},
   ${declarations(SPECULATION_SIGNATURE)}`
 
@@ -226,7 +247,7 @@ RETURNS bigint[] LANGUAGE plpgsql ${PLANNER_SETTINGS} SET work_mem = '32MB' AS $
 DECLARE
   statuses bigint[] := array_fill(${Status.applied}::bigint, ARRAY[cardinality(a_versions)]);
   request int;
-  is_locked boolean;
+  is_contended boolean := false;
   has_pending boolean;
   rejected int[];
   newest bigint;
@@ -244,7 +265,6 @@ BEGIN
   IF current_setting('transaction_isolation') NOT IN ('read committed', 'read uncommitted') THEN
     RAISE EXCEPTION 'effect-dgen: a commit must run under READ COMMITTED' USING ERRCODE = '25001';
   END IF;
-  IF current_setting('synchronous_commit') = 'off' THEN PERFORM set_config('synchronous_commit', 'on', true); END IF;
   a_min_version := GREATEST(a_min_version, ${s}.verify_incarnation(a_incarnation));
   ${validateSpeculativeReads(s)} ${lockPartitions(s)}
   IF rejected IS NOT NULL THEN
@@ -261,10 +281,12 @@ BEGIN
   Literals.text(`${s}.version`)
 }, a_min_version); END IF;
   ${applyWrites(s)}
+  IF a_may_release_early AND is_contended THEN PERFORM set_config('synchronous_commit', 'off', true); END IF;
   FOR n IN 1..cardinality(a_partitions) LOOP
-    INSERT INTO ${s}.conflict_log (partition, version, committed_at, oldest_version, summary, keys, begins, ends)
-      VALUES (a_partitions[n], commit_version, clock_timestamp(), oldest_versions[n], a_summary, written_keys,
-        cleared_begins, cleared_ends);
+    INSERT INTO ${s}.conflict_log (partition, version, committed_at, oldest_version, summary, is_durable, keys, begins,
+        ends)
+      VALUES (a_partitions[n], commit_version, clock_timestamp(), oldest_versions[n], a_summary,
+        ${IS_DURABLE_WHEN_VISIBLE}, written_keys, cleared_begins, cleared_ends);
   END LOOP;
   RETURN commit_version || previous_versions || statuses;
 END $$`
@@ -279,25 +301,42 @@ CREATE DOMAIN ${s}.untimed_boolean AS boolean CHECK (CASE WHEN current_setting('
   ELSE set_config('statement_timeout', '0', true) IS NOT NULL END)`
 
 /**
- * Defines `commit`, which runs `apply_commit` in its own transaction (invariant 4) and then notifies other processes if
- * `a_notify` is true (invariant 5). A failed notification must not look like a failed commit, so its error is ignored.
+ * Defines `commit`, which runs `apply_commit` in its own transaction (invariant 4) and waits until that is durable. An
+ * error after the first COMMIT must not look like a rollback, so it is replaced by 40003 (statement_completion_unknown),
+ * or ignored if it concerns only the notification.
+ *
+ * `a_notify` and `a_announce_next` come from `notifier.ts`. With synchronous standbys, the procedure only announces its
+ * version, and sets `must_publish` to have the client call `publish`.
  */
 const commitProcedure = (s: string): string => `
-CREATE PROCEDURE ${s}.commit(INOUT result bigint[], a_notify ${s}.untimed_boolean, ${COMMIT_PARAMETERS})
+CREATE PROCEDURE ${s}.commit(INOUT result bigint[], INOUT is_flush_slow boolean, INOUT must_publish boolean,
+  a_notify ${s}.untimed_boolean, a_announce_next boolean, ${COMMIT_PARAMETERS})
 LANGUAGE plpgsql AS $$
-BEGIN
-  IF current_setting('transaction_isolation') <> 'read committed' OR current_setting('transaction_read_only') = 'on' THEN
-    COMMIT;
-    SET TRANSACTION ISOLATION LEVEL READ COMMITTED READ WRITE;
-  END IF;
-  result := ${s}.apply_commit(a_incarnation, a_locks, a_partitions, a_read_partition, a_min_version, a_summary,
-    ${names(REQUEST_SIGNATURE)}, ${names(SPECULATION_SIGNATURE)});
-  COMMIT;
-  IF a_notify AND result[1] > 0 THEN
+DECLARE
+  flush_started_at timestamptz;
+BEGIN ${BEGIN_READ_COMMITTED} ${MAKE_SYNCHRONOUS}
+  result := ${s}.apply_commit(a_may_release_early, a_incarnation, a_locks, a_partitions, a_read_partition, a_min_version,
+    a_summary, ${names(REQUEST_SIGNATURE)}, ${names(SPECULATION_SIGNATURE)});
+  IF current_setting('synchronous_commit') = 'off' THEN
+    COMMIT AND CHAIN;
     BEGIN
-      FOR n IN 1..cardinality(a_locks) LOOP
-        PERFORM ${notifySql(s, "a_locks[n]", "result[n + 1]", "result[1]", "a_summary")};
-      END LOOP;
+      PERFORM ${s}.force_flush(a_partitions, result[1]);
+    EXCEPTION WHEN OTHERS THEN
+      RAISE EXCEPTION 'effect-dgen: could not wait until the commit is durable: %', SQLERRM USING ERRCODE = '40003';
+    END;
+  END IF;
+  flush_started_at := clock_timestamp();
+  COMMIT;
+  IF result[1] = 0 THEN RETURN; END IF;
+  is_flush_slow := clock_timestamp() > flush_started_at + interval '${SLOW_FLUSH_MILLIS} ms';
+  must_publish := ${HAS_STANDBYS};
+  IF a_notify OR clock_timestamp() > statement_timestamp() + interval '${MAX_SILENT_COMMIT_MILLIS} ms' THEN
+    BEGIN
+      IF NOT must_publish THEN ${notifyPartitions(s, "result[n + 1]", "result[1]")}
+      END IF;
+      IF must_publish OR a_announce_next THEN
+        PERFORM ${announceSql("l", "result[1] + a_announce_next::int")} FROM unnest(a_locks) l;
+      END IF;
     EXCEPTION WHEN OTHERS THEN NULL;
     END;
   END IF;

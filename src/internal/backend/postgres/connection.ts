@@ -10,6 +10,8 @@
  * 3. A transaction that the previous owner left open is rolled back by the next call of `execute`, in the same query.
  * 4. A lost connection closes its socket, unless a commit is in flight through a pooler. The pooler would replace the
  *    session while the commit still occupies it, so the pool closes that socket later (`sessions.ts`).
+ * 5. If the wait for a synchronous standby is cancelled, PostgreSQL sends a warning and then reports success. The warning
+ *    marks the connection as lost, and a lost connection delivers no more rows.
  */
 import { ConnectionLost, isConnectionLost, isWrongServer } from "./errors.ts"
 import type { Parameter } from "./parameters.ts"
@@ -29,6 +31,9 @@ export interface Statement {
 /** The columns of a row, in PostgreSQL's text format. */
 export type Row = ReadonlyArray<string | null>
 
+/** The PostgreSQL function that warns of a cancelled wait. Unlike the warning's text and severity, it is not translated. */
+const STANDBY_WAIT_ROUTINE = "SyncRepWaitForLSN"
+
 const ROLLBACK: Statement = { text: "ROLLBACK", values: [] }
 
 /**
@@ -41,13 +46,13 @@ class PipelinedQuery implements PgSubmittable {
   /** Mutable because the query timeout of `pg` and tracing libraries replace it with a wrapper. */
   callback: PgCallback
   readonly #statements: ReadonlyArray<Statement>
-  readonly #rows: Array<Row>
+  readonly #onRow: (row: Row) => void
 
-  constructor(statements: ReadonlyArray<Statement>, rows: Array<Row>, callback: PgCallback) {
+  constructor(statements: ReadonlyArray<Statement>, onRow: (row: Row) => void, callback: PgCallback) {
     this.text = statements.at(-1)!.text
     this.callback = callback
     this.#statements = statements
-    this.#rows = rows
+    this.#onRow = onRow
   }
 
   submit(protocol: PgProtocol): void {
@@ -62,7 +67,7 @@ class PipelinedQuery implements PgSubmittable {
   }
 
   handleDataRow({ fields }: { readonly fields: Row }): void {
-    this.#rows.push(fields)
+    this.#onRow(fields)
   }
 
   handleCommandComplete(): void {}
@@ -115,6 +120,10 @@ export class Connection {
         if (this.#isConnected) this.destroy(new ConnectionLost("the connection ended unexpectedly"))
       })
     )
+    client.on("notice", ({ routine }) => {
+      if (routine !== STANDBY_WAIT_ROUTINE) return
+      this.destroy(new ConnectionLost("the wait for a synchronous standby was cancelled"))
+    })
   }
 
   /** Connects and authenticates. The caller limits the time, and calls `end` after a failure. */
@@ -158,7 +167,7 @@ export class Connection {
     return new Promise((resolve, reject) => {
       if (this.#lostError !== undefined) return reject(this.#lostError)
       this.#client.query(
-        new PipelinedQuery(all, rows, (error) => {
+        new PipelinedQuery(all, (row) => void (this.isLost || rows.push(row)), (error) => {
           this.#pendingRejects.delete(reject)
           this.responseCount++
           if (!error) return resolve(rows)

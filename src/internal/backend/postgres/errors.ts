@@ -50,8 +50,11 @@ export const isMissingObject = (cause: unknown): boolean => MISSING_OBJECT_CODES
 export const isWrongServer = (cause: unknown): boolean =>
   isMissingObject(cause) || ["40001", "0A000"].includes(toServerError(cause)?.code ?? "")
 
-/** A cancellation or statement timeout, lack of memory, and an internal error can occur at any point of a statement. */
-const ASYNCHRONOUS_ERROR_CODES = new Set(["57014", "53200", "XX000"])
+/**
+ * A cancellation or statement timeout, lack of memory, and an internal error can occur at any point of a statement.
+ * The procedure `commit` raises 40003 for any error that follows its first COMMIT.
+ */
+const ASYNCHRONOUS_ERROR_CODES = new Set(["57014", "53200", "XX000", "40003"])
 
 /** Returns whether a commit that failed with the error may have been applied (invariant 1). */
 export const mayHaveCommitted = (cause: unknown): boolean =>

@@ -4,7 +4,8 @@
  * Owner: the backend layer. Each partition has at most one group in flight. Requests that arrive in the meantime form
  * the next group (`commitGroup.ts`).
  *
- * 1. A group is one call of the SQL procedure `commit`, which also ends the transaction and notifies other processes.
+ * 1. A group is one call of the SQL procedure `commit`, which also ends the transaction, waits until it is durable
+ *    and notifies other processes. With synchronous standbys, a call of `publish` follows and sends the notification.
  * 2. Each request completes exactly once. After the call, it gets its version or a conflict. If the call's result is
  *    unknown, it fails with `CommitUnknown`. If a PostgreSQL error rolls back the group, each request is retried alone,
  *    so that only the request that caused the error fails with it.
@@ -14,6 +15,7 @@
  * 4. After a group has committed, or may have committed, other processes are notified (`notifier.ts`).
  * 5. A group has the requests of one incarnation. If the result arrives after that has ended, the commit may be among
  *    the lost ones, so its result is unknown.
+ * 6. A commit may release its lock early unless a recent flush was fast. Either choice is safe.
  */
 import { BackendError, CommitUnknown, TransactionTooOld } from "../../../BackendError.ts"
 import { Status } from "./commitFunctions.ts"
@@ -40,6 +42,9 @@ import { summarize, type SummaryCodec, type WriteSummary } from "./writeSummary.
 
 /** Maximum number of requests in a group. */
 const MAX_GROUP_REQUESTS = 1_024
+
+/** Number of consecutive slow flushes after which commits may release their locks early (invariant 6). */
+const MIN_SLOW_FLUSHES = 3
 
 interface CommitResult {
   readonly version: bigint
@@ -98,6 +103,7 @@ export class GroupCommitter {
   readonly #options: GroupCommitterOptions
   readonly #queues = new Map<string, CommitQueue>()
   #sql: string | undefined
+  #slowFlushes = MIN_SLOW_FLUSHES
   #busyQueues = 0
   /** Set while the backend layer is closing. Called when no request is in flight. */
   #onIdle: (() => void) | undefined
@@ -176,19 +182,25 @@ export class GroupCommitter {
     let isNotificationLost = false
     try {
       const statement = this.#statement(queue, group, minVersion, summary, notifies)
-      await pool.use((connection) => {
+      await pool.use(async (connection) => {
         isSent = true
-        return connection.execute([statement], rows)
+        await connection.execute([statement], rows)
+        const [result, , mustPublish] = rows[0]!
+        if (mustPublish === "t") {
+          await connection.execute([this.#publishStatement(queue, group, result!, summary, notifies)])
+        }
       })
     } catch (cause) {
-      // The result row is sent after the commit. An error that follows it concerns only the notification.
+      // The result row is sent when the commit is durable. An error that follows it concerns only the notification.
       isNotificationLost = rows.length > 0
       if (!isNotificationLost) return this.#fail(queue, group, cause, isSent)
     }
     if (group[0]!.incarnation !== this.#options.incarnations.current) {
       return group.forEach((request) => request.onFailure(lateResultError()))
     }
-    this.#complete(queue, group, rows[0]![0]!, summary, notifies && !isNotificationLost)
+    const [result, isFlushSlow] = rows[0]!
+    if (isFlushSlow !== null) this.#slowFlushes = isFlushSlow === "t" ? this.#slowFlushes + 1 : 0
+    this.#complete(queue, group, result!, summary, notifies && !isNotificationLost)
   }
 
   #statement(
@@ -200,6 +212,8 @@ export class GroupCommitter {
   ): Statement {
     const values = [
       String(notifies),
+      String(queue.notifier.shouldAnnounceNext),
+      String(this.#slowFlushes >= MIN_SLOW_FLUSHES),
       group[0]!.incarnation,
       array("bigint", queue.lockIds),
       array("bytea", queue.partitions),
@@ -209,7 +223,29 @@ export class GroupCommitter {
       ...toParameters(REQUEST_SIGNATURE, requestArguments(group)),
       ...toParameters(SPECULATION_SIGNATURE, speculationArguments(group))
     ]
-    return { text: this.#sql ??= `CALL ${this.#options.schema}.commit(NULL,${placeholders(values.length)})`, values }
+    return {
+      text: this.#sql ??= `CALL ${this.#options.schema}.commit(NULL,NULL,NULL,${placeholders(values.length)})`,
+      values
+    }
+  }
+
+  #publishStatement(
+    queue: CommitQueue,
+    group: Group,
+    result: string,
+    summary: WriteSummary,
+    notifies: boolean
+  ): Statement {
+    const [version, ...previousVersions] = result.slice(1, -1).split(",", 1 + queue.partitions.length)
+    const values = [
+      group[0]!.incarnation,
+      array("bytea", queue.partitions),
+      version!,
+      array("bigint", notifies ? queue.lockIds : []),
+      array("bigint", previousVersions.map(BigInt)),
+      this.#options.summaries.encode(summary)
+    ]
+    return { text: `CALL ${this.#options.schema}.publish(${placeholders(values.length)})`, values }
   }
 
   /** Invariant 2. */

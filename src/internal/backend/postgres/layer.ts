@@ -17,6 +17,7 @@ import { type DriverLog, makeDriverLog } from "../shared/driverLog.ts"
 import { LocalNotifier } from "../shared/localNotifier.ts"
 import type { Connection } from "./connection.ts"
 import { Connector } from "./connector.ts"
+import { DurabilityWaits } from "./durability.ts"
 import { closedError, incarnationEndedError, toBackendError } from "./errors.ts"
 import { GroupCommitter } from "./groupCommit.ts"
 import { IncarnationTracker } from "./incarnation.ts"
@@ -109,10 +110,11 @@ const makeChangeReader = (
   schema: string,
   summaries: SummaryCodec,
   incarnations: IncarnationTracker,
-  pendingCommits: PendingCommits
+  pendingCommits: PendingCommits,
+  durability: DurabilityWaits
 ): WatchRegistryOptions["readChanges"] =>
 async (partition, since) => {
-  const text = `SELECT version, summary FROM ${schema}.changes_since($1, $2, $3)`
+  const text = `SELECT version, summary, is_durable FROM ${schema}.changes_since($1, $2, $3)`
   const incarnation = incarnations.current
   const readChanges = () => readPool.execute([{ text, values: [bytea(partition), String(since), incarnation] }])
   let rows = await readChanges()
@@ -124,6 +126,7 @@ async (partition, since) => {
   if (incarnation !== incarnations.current) throw incarnationEndedError()
   // A partition without commits has no row, and its version is 0.
   const versions = rows.length === 0 ? [0n] : rows.map(([version]) => BigInt(version!))
+  if (rows.at(-1)?.[2] === "f") await durability.confirm(incarnation, partition, versions.at(-1)!)
   const events = rows.slice(1).map(([, summary], index) => ({
     previousVersion: versions[index]!,
     version: versions[index + 1]!,
@@ -150,6 +153,7 @@ const makeResources = (
   })
   const { commits: commitPool, reads: readPool } = pool
   const summaries = new SummaryCodec(storeId)
+  const durability = new DurabilityWaits(schema, commitPool, incarnations)
   const committer = new GroupCommitter({
     pool: commitPool,
     schema,
@@ -179,7 +183,7 @@ const makeResources = (
     onNotification: () => pool.recordCommit()
   })
   const watches: WatchRegistry = new WatchRegistry({
-    readChanges: makeChangeReader(readPool, schema, summaries, incarnations, pendingCommits),
+    readChanges: makeChangeReader(readPool, schema, summaries, incarnations, pendingCommits, durability),
     subscribe: (partition) => listener.subscribe(partition),
     isListening: (partition) => listener.isListening(partition)
   })
@@ -198,6 +202,7 @@ const makeResources = (
     summaries,
     committer,
     pendingCommits,
+    durability,
     watches,
     log,
     isClosed: false

@@ -91,7 +91,7 @@ DECLARE
 BEGIN
   SELECT ${Object.entries(requestColumns()).map(([name, value]) => `${value} ${name}`).join(",\n    ")}
     INTO r FROM unnest(a_writes) w;
-  RETURN ${s}.apply_commit(a_incarnation, ARRAY[a_lock], ARRAY[a_partition], a_partition, 0, a_summary,
+  RETURN ${s}.apply_commit(false, a_incarnation, ARRAY[a_lock], ARRAY[a_partition], a_partition, 0, a_summary,
     ${names(REQUEST_SIGNATURE, "r.")}, ${Object.keys(SPECULATION_SIGNATURE).map(() => "NULL").join(", ")});
 END $$`
 

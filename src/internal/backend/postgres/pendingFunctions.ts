@@ -12,6 +12,7 @@
  * 4. Unique and exclusion constraints compare with the latest rows, whatever the snapshot. `is_unwritten` uses them to
  *    find writes that its transaction cannot see.
  */
+import { IS_DURABLE_WHEN_VISIBLE } from "./durabilityFunctions.ts"
 import { PLANNER_SETTINGS } from "./readFunctions.ts"
 
 /** The SQLSTATE with which `is_unwritten` rolls back its own insertions. */
@@ -24,6 +25,7 @@ const PROBE_END = "DG000"
 const tableStatement = (s: string): string =>
   `CREATE TABLE ${s}.pending_commits (partition bytea NOT NULL, ids int8range NOT NULL, ` +
   `keys ${s}.key_multirange NOT NULL, summary text NOT NULL, writes ${s}.mutation[] NOT NULL, ` +
+  `is_durable boolean NOT NULL DEFAULT ${IS_DURABLE_WHEN_VISIBLE}, ` +
   "PRIMARY KEY (partition, ids), EXCLUDE USING gist (ids WITH &&, keys WITH &&))"
 
 /** Defines `apply_pending`, which returns whether it applied anything. The caller must hold the partition's lock. */

@@ -37,6 +37,7 @@ export interface PgClient {
   readonly on: {
     (event: "error", listener: (error: Error) => void): unknown
     (event: "end", listener: () => void): unknown
+    (event: "notice", listener: (message: { readonly routine?: string | undefined }) => void): unknown
     (event: "notification", listener: (message: PgNotification) => void): unknown
   }
   readonly connection: PgProtocol

@@ -20,6 +20,12 @@ export const SLOW_READ_MICROS = 300
 /** Maximum number of conflict log rows to check for a scan hint. */
 const MAX_HINT_LOG_ROWS = 1_000
 
+/** Maximum number of conflict log rows to search for a durable commit. */
+const MAX_UNCONFIRMED_ROWS = 64
+
+/** The value of column `i` in the row of `read` that lists the reads of data that may not be durable. */
+export const UNCONFIRMED_ROW = -1
+
 /**
  * The reads of one call of `read`. A NULL limit means no limit. `directions` is 1 for a forward read and -1 for a
  * reverse read. The `hint_*` arrays are parallel to the ranges, or empty if no range has a scan hint.
@@ -63,6 +69,36 @@ BEGIN
     WHERE w.k >= a_begin AND w.k < a_hint ORDER BY w.k LIMIT 1), a_hint);
 END $$`
 
+/**
+ * Defines `durable_version`, which returns the newest version of a partition that is known to be durable, or -1 if no
+ * recent one is (`durabilityFunctions.ts`).
+ */
+const durableVersionFunction = (s: string): string => `
+CREATE FUNCTION ${s}.durable_version(a_partition bytea) RETURNS bigint LANGUAGE plpgsql STABLE ${PLANNER_SETTINGS} AS $$
+BEGIN
+  RETURN COALESCE((SELECT r.version FROM (SELECT g.version, g.is_durable FROM ${s}.conflict_log g
+      WHERE g.partition = a_partition ORDER BY g.version DESC LIMIT ${MAX_UNCONFIRMED_ROWS}) r
+    WHERE r.is_durable ORDER BY r.version DESC LIMIT 1), -1);
+END $$`
+
+/**
+ * Defines `unconfirmed_reads`, which returns the numbers of the reads that overlap a commit that is not known to be
+ * durable. Every other read has the same result as at the durable version.
+ */
+const unconfirmedReadsFunction = (s: string): string => `
+CREATE FUNCTION ${s}.unconfirmed_reads(a_partition bytea, a_keys bytea[], a_begins bytea[], a_ends bytea[])
+RETURNS int[] LANGUAGE plpgsql STABLE AS $$
+DECLARE
+  since bigint := ${s}.durable_version(a_partition);
+  key_count int := COALESCE(cardinality(a_keys), 0);
+  read_count int := key_count + COALESCE(cardinality(a_begins), 0);
+  numbers int[] := ARRAY(SELECT generate_series(1, read_count));
+BEGIN
+  IF since < 0 OR read_count = 0 THEN RETURN numbers; END IF;
+  RETURN ${s}.find_conflicts(a_partition, since, array_fill(since, ARRAY[read_count]), numbers[:key_count], a_keys,
+    NULLIF(numbers[key_count + 1:], '{}'), a_begins, ARRAY(SELECT GREATEST(unnest(a_begins), unnest(a_ends))));
+END $$`
+
 /** Builds the statement that performs all range reads of one direction. */
 const readRanges = (s: string, direction: 1 | -1, hasLongKeys: boolean): string => {
   const first = `ORDER BY 1 ${direction === 1 ? "ASC" : "DESC"} LIMIT q.l`
@@ -85,9 +121,10 @@ const readRanges = (s: string, direction: 1 | -1, hasLongKeys: boolean): string 
  * Defines `read`, which reads keys and ranges. Column `i` is the 1-based number of the read that a row belongs to, with
  * keys numbered before ranges. `k` and `v` are hexadecimal, because `pg` cannot receive binary results. If
  * `a_incarnation` is not NULL, as in a snapshot's first read, it is verified, and the row with `i = 0` has the time and
- * version of the partition's newest commit. A slow range read has an additional row without a key, whose value is the
- * duration in microseconds. The first read also limits how long its transaction may stay idle, in a way that works
- * through a pooler and needs no statement of its own. Its first row is `PENDING_ROW` if there are pending commits.
+ * version of the partition's newest commit. If that is not known to be durable, the row `UNCONFIRMED_ROW` has the result
+ * of `unconfirmed_reads`. A slow range read has an additional row without a key, whose value is the duration in
+ * microseconds. The first read also limits how long its transaction may stay idle, in a way that works through a pooler
+ * and needs no statement of its own. Its first row is `PENDING_ROW` if there are pending commits.
  */
 const readFunction = (s: string): string => {
   const keys = "(SELECT unnest(a_keys) k, generate_series(1, key_count) n) q"
@@ -105,14 +142,20 @@ DECLARE
   has_pending boolean;
   key_count int := COALESCE(cardinality(a_keys), 0);
   idle_limit text;
+  is_durable boolean;
 BEGIN
   SELECT EXISTS (SELECT FROM ${s}.long_keys), a_incarnation IS NOT NULL AND ${hasPendingCommits(s, "a_partition")}
     INTO has_long_keys, has_pending;
   IF has_pending THEN RETURN QUERY SELECT ${PENDING_ROW}, NULL, NULL; END IF;
   IF ${s}.verify_incarnation(a_incarnation) IS NOT NULL THEN
     idle_limit := set_config('idle_in_transaction_session_timeout', '${IDLE_TRANSACTION_LIMIT_MILLIS}', true);
-    RETURN QUERY SELECT 0, encode(timestamptz_send(g.committed_at), 'hex'), to_hex(g.version) FROM ${s}.conflict_log g
-      WHERE g.partition = a_partition ORDER BY g.version DESC LIMIT 1;
+    SELECT 0, encode(timestamptz_send(g.committed_at), 'hex'), to_hex(g.version), g.is_durable INTO i, k, v, is_durable
+      FROM ${s}.conflict_log g WHERE g.partition = a_partition ORDER BY g.version DESC LIMIT 1;
+    IF FOUND THEN RETURN NEXT; END IF;
+    IF NOT is_durable THEN
+      RETURN QUERY SELECT ${UNCONFIRMED_ROW}, NULL,
+        array_to_string(${s}.unconfirmed_reads(a_partition, a_keys, a_begins, a_ends), ',');
+    END IF;
   END IF;
   IF key_count > 0 THEN
     RETURN QUERY SELECT q.n, NULL, encode(d.value, 'hex') FROM ${keys},
@@ -131,15 +174,15 @@ END $$`
  */
 const changesSinceFunction = (s: string): string => `
 CREATE FUNCTION ${s}.changes_since(a_partition bytea, a_since bigint, a_incarnation uuid)
-RETURNS TABLE (version bigint, summary text) LANGUAGE plpgsql STABLE ${READ_SETTINGS} AS $$
+RETURNS TABLE (version bigint, summary text, is_durable boolean) LANGUAGE plpgsql STABLE ${READ_SETTINGS} AS $$
 BEGIN
   PERFORM ${s}.verify_incarnation(a_incarnation);
   IF ${hasPendingCommits(s, "a_partition")} THEN RETURN NEXT; END IF;
   IF EXISTS (SELECT FROM ${s}.conflict_log g WHERE g.partition = a_partition AND g.version = a_since) THEN
-    RETURN QUERY SELECT g.version, CASE WHEN g.version > a_since THEN g.summary END FROM ${s}.conflict_log g
-      WHERE g.partition = a_partition AND g.version >= a_since ORDER BY g.version;
+    RETURN QUERY SELECT g.version, CASE WHEN g.version > a_since THEN g.summary END, g.is_durable
+      FROM ${s}.conflict_log g WHERE g.partition = a_partition AND g.version >= a_since ORDER BY g.version;
   ELSE
-    RETURN QUERY SELECT g.version, NULL FROM ${s}.conflict_log g WHERE g.partition = a_partition
+    RETURN QUERY SELECT g.version, NULL, g.is_durable FROM ${s}.conflict_log g WHERE g.partition = a_partition
       ORDER BY g.version DESC LIMIT 1;
   END IF;
 END $$`
@@ -147,6 +190,8 @@ END $$`
 /** Returns the statements that create the functions. */
 export const readStatements = (s: string): ReadonlyArray<string> => [
   scanStartFunction(s),
+  durableVersionFunction(s),
+  unconfirmedReadsFunction(s),
   readFunction(s),
   changesSinceFunction(s)
 ]

@@ -9,6 +9,7 @@
  */
 import { FORMAT_VERSION } from "../shared/format.ts"
 import { commitStatements } from "./commitFunctions.ts"
+import { durabilityStatements } from "./durabilityFunctions.ts"
 import { incarnationStatements } from "./incarnationFunctions.ts"
 import * as Literals from "./literals.ts"
 import { mutationStatements } from "./mutationFunctions.ts"
@@ -31,7 +32,7 @@ const tableStatements = (s: string): ReadonlyArray<string> => [
   "value bytea NOT NULL, PRIMARY KEY (prefix, digest))",
   `CREATE TABLE ${s}.conflict_log (partition bytea NOT NULL, version bigint NOT NULL, ` +
   `committed_at timestamptz NOT NULL, oldest_version bigint NOT NULL DEFAULT 0, summary text NOT NULL DEFAULT '', ` +
-  `keys bytea[], begins bytea[], ends bytea[], PRIMARY KEY (partition, version)) ` +
+  `is_durable boolean NOT NULL DEFAULT true, keys bytea[], begins bytea[], ends bytea[], PRIMARY KEY (partition, version)) ` +
   `WITH (toast_tuple_target = 8160, ${AUTOVACUUM_SETTINGS})`,
   // These values exist for only a few seconds, so compressing them would be wasted work under the partition's lock.
   `ALTER TABLE ${s}.conflict_log ${
@@ -63,6 +64,7 @@ export const creationScript = (schema: string): string => {
     ...tableStatements(s),
     ...incarnationStatements(s),
     ...readStatements(s),
+    ...durabilityStatements(s),
     ...commitStatements(s),
     ...mutationStatements(s),
     ...pendingStatements(s),

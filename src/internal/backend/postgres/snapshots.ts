@@ -17,6 +17,7 @@
  * 6. A snapshot belongs to one incarnation, which its first query verifies. It delivers no rows after that has ended.
  * 7. If the first query finds pending commits, they are applied and the snapshot is taken again. Any that remain were
  *    committed after its attempts began, so the attempts are ordered before them.
+ * 8. A snapshot can contain commits that are not known to be durable. Each read reports whether it overlaps one.
  */
 import { type KeyRange, type KeyValue, TRANSACTION_LIMIT_MILLIS } from "../../../Backend.ts"
 import type { BackendError } from "../../../BackendError.ts"
@@ -33,7 +34,7 @@ import { bytea, emptyArguments, placeholders, toParameters } from "./parameters.
 import type { Partition } from "./partitions.ts"
 import type { PendingCommits } from "./pendingCommits.ts"
 import type { Pool } from "./pool.ts"
-import { PENDING_ROW, READ_SIGNATURE, SLOW_READ_MICROS } from "./readFunctions.ts"
+import { PENDING_ROW, READ_SIGNATURE, SLOW_READ_MICROS, UNCONFIRMED_ROW } from "./readFunctions.ts"
 import { type CommitId, type ScanHint, ScanHints } from "./scanHints.ts"
 
 const BEGIN: Statement = { text: "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY", values: [] }
@@ -56,7 +57,8 @@ export interface SnapshotReadRequest {
   readonly range: KeyRange | undefined
   readonly limit: number
   readonly reverse: boolean
-  readonly onSuccess: (rows: ReadonlyArray<KeyValue>) => void
+  /** `isUnconfirmed` is true if the result may not be durable (invariant 8). */
+  readonly onSuccess: (rows: ReadonlyArray<KeyValue>, isUnconfirmed: boolean) => void
   readonly onFailure: (error: BackendError) => void
 }
 
@@ -146,6 +148,8 @@ export class Snapshot {
   #leftCount = 0
   /** The newest commit in the snapshot, or `undefined` if the partition has no commits. */
   #commitId: CommitId | undefined
+  /** Whether every commit in the snapshot is known to be durable. */
+  #isDurable = false
   #connection: Connection | undefined
   #pendingReads: Array<SnapshotReadRequest> = []
   #isReading = false
@@ -192,7 +196,8 @@ export class Snapshot {
         requests = this.#pendingReads.splice(0)
         const hints = this.#hints(requests)
         const isFirst = this.version === undefined
-        const values = [bytea(this.#partition), isFirst ? this.incarnation : null, ...readArguments(requests, hints)]
+        const incarnation = this.#isDurable ? null : this.incarnation
+        const values = [bytea(this.#partition), incarnation, ...readArguments(requests, hints)]
         const read = { text: this.#manager.readSql, values }
         const rows = await this.#connection!.execute(isFirst ? [BEGIN, read] : [read])
         this.#checkIncarnation()
@@ -248,9 +253,11 @@ export class Snapshot {
     ]
     const rowsByRequest = new Map<SnapshotReadRequest, Array<KeyValue>>(order.map((request) => [request, []]))
     const slow = new Set<SnapshotReadRequest>()
+    let unconfirmed: ReadonlySet<SnapshotReadRequest | undefined> | undefined
     for (const [index, key, value] of rows) {
       const request = order[Number(index) - 1]
-      if (request === undefined) this.#commitId = { version: BigInt(`0x${value}`), time: fromHex(key!) }
+      if (Number(index) === UNCONFIRMED_ROW) unconfirmed = new Set(value?.split(",").map((n) => order[Number(n) - 1]))
+      else if (request === undefined) this.#commitId = { version: BigInt(`0x${value}`), time: fromHex(key!) }
       else {
         const found = rowsByRequest.get(request)!
         if (key !== null || request.key !== undefined) {
@@ -258,6 +265,7 @@ export class Snapshot {
         } else if (parseInt(value!, 16) > SLOW_READ_MICROS + SLOW_READ_PER_ROW_MICROS * found.length) slow.add(request)
       }
     }
+    this.#isDurable = unconfirmed === undefined
     if (this.version === undefined) {
       this.version = this.#commitId?.version ?? 0n
       this.#manager.incarnations.versionCache.update(this.#partition, this.version)
@@ -271,7 +279,9 @@ export class Snapshot {
       }
       this.#manager.scanHints.recordRead(this.#partition, this.#commitId, request.range!, outcome)
     }
-    for (const request of requests) request.onSuccess(rowsByRequest.get(request) ?? [])
+    for (const request of requests) {
+      request.onSuccess(rowsByRequest.get(request) ?? [], unconfirmed?.has(request) === true)
+    }
   }
 
   #expire(): void {

@@ -8,10 +8,12 @@
  * 3. At READ COMMITTED the writes are applied. At the other isolation levels they become a pending commit
  *    (`pendingFunctions.ts`).
  * 4. The trigger notifies inside the transaction, because no library code runs after the commit. The notification also
- *    makes PostgreSQL refuse PREPARE TRANSACTION, which would keep the locks.
+ *    makes PostgreSQL refuse PREPARE TRANSACTION, which would keep the locks. If the commit may be visible before it is
+ *    durable, the notification has no summary. Listeners then poll, and the poll waits until it is durable.
  * 5. The trigger fires for each row, under every `session_replication_role`. Its first run commits and deletes all rows.
  *    A run for a deleted row does nothing, which includes every run on a logical replica.
  */
+import { IS_DURABLE_WHEN_VISIBLE } from "./durabilityFunctions.ts"
 import { notifySql, pollSql } from "./listener.ts"
 import * as Literals from "./literals.ts"
 import { coarseRange, collectWrites, writtenKeys } from "./mutationFunctions.ts"
@@ -45,6 +47,7 @@ END $$`
 const triggerFunction = (s: string): string => {
   const own = "r.ctid = ANY (row_ids)"
   const ownInPartition = `${own} AND r.partition = h.partition`
+  const durableSummary = `CASE WHEN ${IS_DURABLE_WHEN_VISIBLE} THEN h.summary END`
   return `
 CREATE FUNCTION ${s}.commit_staged_writes() RETURNS trigger LANGUAGE plpgsql VOLATILE ${PLANNER_SETTINGS} AS $$
 DECLARE
@@ -80,7 +83,7 @@ BEGIN
     mutations := ${s}.merge_writes(${collectWrites(s, `${s}.staged_writes`, ownInPartition, "r.call")});
     IF sees_latest THEN
       result := ${s}.apply_writes(NEW.incarnation, h.lock_id, h.partition, h.summary, mutations);
-      PERFORM ${notifySql(s, "h.lock_id", "result[2]", "result[1]", "h.summary")};
+      PERFORM ${notifySql(s, "h.lock_id", "result[2]", "result[1]", durableSummary)};
     ELSE
       INSERT INTO ${s}.pending_commits (partition, ids, keys, summary, writes)
         SELECT h.partition, int8range(id, id, '[]'), ${writtenKeys(s, "mutations")}, h.summary, mutations

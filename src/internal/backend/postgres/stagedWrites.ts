@@ -114,6 +114,9 @@ DECLARE
   request json := current_setting(${READS_SETTING});
   a_partition bytea := decode(request->>'partition', 'hex');
   row_ids tid[] := ${stagedRowIds(s)};
+  is_log_durable boolean := (SELECT g.is_durable FROM ${s}.conflict_log g WHERE g.partition = a_partition
+    ORDER BY g.version DESC LIMIT 1);
+  is_unconfirmed boolean;
   q record;
   found_rows json;
   digest bytea := '';
@@ -122,15 +125,22 @@ DECLARE
   results json[];
 BEGIN
   FOR q IN SELECT * FROM ${readsOf("request->'reads'")} r ORDER BY r.n LOOP
+    is_unconfirmed := false;
     IF request->>'isUnwritten' = 'false' THEN
       SELECT json_agg(json_build_array(r.k, r.v)) INTO found_rows FROM ${s}.read(a_partition, NULL, NULL, ARRAY[q.b],
         ARRAY[q.e], ARRAY[q.l], ARRAY[q.direction], NULL, NULL, NULL) r WHERE r.k IS NOT NULL;
       pending := ${collectWrites(s, `${s}.pending_commits`, overlaps, "r.ids")};
+      IF cardinality(pending) > 0 THEN
+        is_unconfirmed := EXISTS (SELECT FROM ${s}.pending_commits r WHERE r.partition = a_partition AND NOT r.is_durable);
+      END IF;
       digest := CASE WHEN q.is_point OR q.l = 0 THEN ${s}.range_digest(a_partition, q.b, q.e) END;
+    END IF;
+    IF NOT is_log_durable AND NOT is_unconfirmed THEN
+      is_unconfirmed := cardinality(${s}.unconfirmed_reads(a_partition, NULL, ARRAY[q.b], ARRAY[q.e])) > 0;
     END IF;
     staged := ${collectWrites(s, `${s}.staged_writes`, `r.ctid = ANY (row_ids) AND ${overlaps}`, "r.call")};
     results[q.n] := json_build_object('rows', COALESCE(found_rows, '[]'), 'isPending', cardinality(pending) > 0,
-      'digest', (SELECT encode(digest, 'hex')
+      'isUnconfirmed', is_unconfirmed, 'digest', (SELECT encode(digest, 'hex')
         WHERE NOT (q.is_point AND EXISTS (SELECT FROM unnest(staged) w WHERE w.op <> 'add'))),
       'writes', (SELECT COALESCE(json_agg(json_build_array(w.op, encode(w.key, 'hex'),
           CASE WHEN w.op <> 'versionstampedKey' THEN encode(w.value, 'hex') END, w.stamp)), '[]')

@@ -13,8 +13,8 @@
  *    instead validates the speculative reads with a separate read first.
  * 4. A commit that has read conflicts but no snapshot uses the cached version of the partition, or reads the version
  *    first.
- * 5. A commit without writes is not sent. The data that it read is durable, because PostgreSQL makes only durable
- *    commits visible.
+ * 5. A commit without writes is not sent. If the transaction read data that may not be durable, the commit waits until it
+ *    is (`durability.ts`). A commit with writes needs no such wait, because it follows that data in the WAL.
  */
 import * as Effect from "effect/Effect"
 import type { CommitRequest, DriverTransaction, KeyRange, KeyValue, SpeculativeReads } from "../../../Backend.ts"
@@ -26,6 +26,7 @@ import { sameValue } from "../embedded/pendingCommit.ts"
 import type { DriverLog } from "../shared/driverLog.ts"
 import { findSpeculativeRead, isAssumedEmpty, type SpeculativeRead } from "../shared/speculation.ts"
 import type { CommitInput } from "./commitGroup.ts"
+import type { DurabilityWaits } from "./durability.ts"
 import {
   closedError,
   conflictError,
@@ -57,6 +58,7 @@ export interface PostgresContext {
   readonly summaries: SummaryCodec
   readonly committer: GroupCommitter
   readonly pendingCommits: PendingCommits
+  readonly durability: DurabilityWaits
   readonly watches: WatchRegistry
   readonly log: DriverLog
   isClosed: boolean
@@ -76,6 +78,7 @@ export class PostgresTransaction implements DriverTransaction, SpeculativeReads 
   /** Number of speculative reads whose validation is in flight. */
   #pendingValidations = 0
   #speculationFailed = false
+  #hasUnconfirmedReads = false
   #isUrgent = false
   #ended = false
 
@@ -172,7 +175,20 @@ export class PostgresTransaction implements DriverTransaction, SpeculativeReads 
       if (this.#needsValidation(request)) {
         return Effect.flatMap(this.#read(undefined, undefined), () => this.commit(request))
       }
-      return request.mutations.length === 0 ? this.#commitReadOnly(request) : this.#commitWrite(request)
+      if (request.mutations.length > 0) return this.#commitWrite(request)
+      return Effect.flatMapEager(this.#confirmReads(), () => this.#commitReadOnly(request))
+    })
+  }
+
+  /** Waits until everything that the transaction has read is durable (invariant 5). No read may follow. */
+  #confirmReads(): Effect.Effect<void, BackendError> {
+    if (!this.#hasUnconfirmedReads) return Effect.void
+    return Effect.tryPromise({
+      try: () => {
+        this.close()
+        return this.#context.durability.confirm(this.incarnation, this.#partition!, this.#version!)
+      },
+      catch: (cause) => toAttemptError(cause, "read")
     })
   }
 
@@ -213,8 +229,10 @@ export class PostgresTransaction implements DriverTransaction, SpeculativeReads 
       if (failure !== undefined) return onFailure(failure)
       this.#partition ??= partitionOf(key ?? range!.begin)
       this.#snapshot ??= this.#join(this.#partition)
-      const onSuccess = (rows: ReadonlyArray<KeyValue>) =>
-        this.#speculationFailed ? onFailure(conflictError()) : resume(Effect.succeed(rows))
+      const onSuccess = (rows: ReadonlyArray<KeyValue>, isUnconfirmed: boolean) => {
+        this.#hasUnconfirmedReads ||= isUnconfirmed
+        resume(this.#speculationFailed ? Effect.fail(conflictError()) : Effect.succeed(rows))
+      }
       this.#snapshot.read({ key, range, limit, reverse, onSuccess, onFailure })
     })
   }
@@ -223,8 +241,9 @@ export class PostgresTransaction implements DriverTransaction, SpeculativeReads 
   #join(partition: Partition): Snapshot {
     const snapshot = this.#context.snapshots.join(partition, this.#isUrgent)
     for (const { range, value } of this.#speculativeReads?.values() ?? []) {
-      const onSuccess = (rows: ReadonlyArray<KeyValue>) => {
+      const onSuccess = (rows: ReadonlyArray<KeyValue>, isUnconfirmed: boolean) => {
         this.#pendingValidations--
+        this.#hasUnconfirmedReads ||= isUnconfirmed
         this.#speculationFailed ||= !sameValue(rows[0]?.value, value)
       }
       this.#pendingValidations++

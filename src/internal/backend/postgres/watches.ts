@@ -11,7 +11,7 @@
  * 3. Recent commits are retained for watches that are armed with an older base version. If the base version is older
  *    than the retained commits, the watch fires immediately. Arming a watch therefore needs no query.
  * 4. The conflict log is polled only while a partition has watches: when a notification leaves a gap in the chain or
- *    has no summary, when a subscription becomes active, and on a timer.
+ *    has no summary, when a subscription becomes active, when an announced commit is not reported, and on a timer.
  */
 import type { WatchRequest } from "../../../Backend.ts"
 import type { BackendError } from "../../../BackendError.ts"
@@ -28,6 +28,9 @@ const LISTENING_POLL_INTERVAL_MILLIS = 30_000
 
 /** Poll interval in milliseconds while notifications are unavailable, and after a failed poll. */
 const FALLBACK_POLL_INTERVAL_MILLIS = 250
+
+/** Time in milliseconds to wait for the report of an announced commit. */
+const ANNOUNCEMENT_TIMEOUT_MILLIS = 250
 
 /** Maximum number of retained commits per partition (invariant 3). */
 const MAX_RECENT_COMMITS = 256
@@ -77,6 +80,8 @@ export class PartitionWatches {
   #needsPoll = true
   #isPolling = false
   #timer: NodeJS.Timeout | undefined
+  #announcementTimer: NodeJS.Timeout | undefined
+  #announcedVersion = 0n
 
   constructor(partition: Partition, options: WatchRegistryOptions) {
     this.#partition = partition
@@ -147,6 +152,16 @@ export class PartitionWatches {
     if (this.#position < event.version) this.poll()
   }
 
+  /** Polls unless `version` is reported soon. Its writer may be killed before it sends the notification. */
+  expect(version: bigint): void {
+    if (version > this.#announcedVersion) this.#announcedVersion = version
+    clearTimeout(this.#announcementTimer)
+    this.#announcementTimer = setTimeout(() => {
+      if (this.#position < this.#announcedVersion) this.poll()
+      this.#announcedVersion = 0n
+    }, ANNOUNCEMENT_TIMEOUT_MILLIS)
+  }
+
   /** Polls the conflict log, or remembers to do so when a watch is armed. */
   poll(): void {
     this.#needsPoll = true
@@ -188,6 +203,7 @@ export class PartitionWatches {
   }
 
   close(failure: BackendError): void {
+    clearTimeout(this.#announcementTimer)
     for (const watch of this.#all()) if (this.#remove(watch)) watch.request.fail(failure)
     this.restartTimer()
   }

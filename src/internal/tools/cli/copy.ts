@@ -23,7 +23,15 @@ import * as Bytes from "../../encoding/bytes.ts"
 import { copyKey, processPrefix } from "../../tenant/layout.ts"
 import { INSTANCE_ID_BYTES } from "../../tenant/limits.ts"
 import { AttemptCommitRequest } from "../../transaction/commitRequest.ts"
-import { contentRanges, digestTenant, forEachBatch, inTransaction, isEmpty, type TenantDigest } from "./tenantScan.ts"
+import {
+  contentRanges,
+  digestTenant,
+  forEachBatch,
+  inTransaction,
+  isEmpty,
+  readDurably,
+  type TenantDigest
+} from "./tenantScan.ts"
 
 /** The source or target of a copy: a tenant in a store. `name` identifies it in messages. */
 export interface CopyEndpoint {
@@ -75,7 +83,7 @@ const openIfExists = (endpoint: CopyEndpoint): Effect.Effect<OpenEndpoint | unde
     (exists) => exists ? open(endpoint) : Effect.undefined
   )
 
-const get = ({ backend }: CopyEndpoint, key: Uint8Array) => inTransaction(backend, (driver) => driver.get(key))
+const get = ({ backend }: CopyEndpoint, key: Uint8Array) => readDurably(backend, (driver) => driver.get(key))
 
 /** Commits mutations with a read conflict on one key (invariant 2). */
 const commit = (

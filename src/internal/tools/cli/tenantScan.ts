@@ -11,6 +11,7 @@ import { createHash } from "node:crypto"
 import type { Backend, DriverTransaction, KeyRange, KeyValue } from "../../../Backend.ts"
 import type { BackendError } from "../../../BackendError.ts"
 import * as Tuple from "../../../Tuple.ts"
+import { confirmReads } from "../../backend/shared/confirmReads.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import * as Ranges from "../../encoding/tuple/ranges.ts"
 import { cappedBackoff } from "../../runtime/backgroundLoop.ts"
@@ -39,6 +40,13 @@ export const inTransaction = <A>(
     { schedule: BACKOFF, times: MAX_RETRIES, while: (error) => error.isRetryable || error.isMaybeCommitted }
   )
 
+/** Like `inTransaction`, for reads. Returns only when the data is durable. */
+export const readDurably = <A>(
+  backend: Backend["Service"],
+  read: (driver: DriverTransaction) => Effect.Effect<A, BackendError>
+): Effect.Effect<A, BackendError> =>
+  inTransaction(backend, (driver) => Effect.tap(read(driver), () => confirmReads(driver)))
+
 /** Returns the key ranges of a tenant's contents, in order (invariant 1). */
 export const contentRanges = (prefix: Uint8Array): ReadonlyArray<KeyRange> => {
   const checkpoint = copyKey(prefix)
@@ -52,7 +60,7 @@ export const contentRanges = (prefix: Uint8Array): ReadonlyArray<KeyRange> => {
 
 /** Returns whether a tenant has no keys other than the excluded ones (invariant 1). */
 export const isEmpty = (backend: Backend["Service"], prefix: Uint8Array): Effect.Effect<boolean, BackendError> =>
-  inTransaction(backend, (driver) =>
+  readDurably(backend, (driver) =>
     Effect.map(
       Effect.forEach(contentRanges(prefix), ({ begin, end }) =>
         driver.getRange(begin, end, { limit: 1, reverse: false })),
@@ -86,7 +94,7 @@ export const forEachBatch = <E>(
       while (Tuple.compareBytes(begin, end) < 0) {
         const from = begin
         const requested = limit
-        const fetched = yield* inTransaction(
+        const fetched = yield* readDurably(
           backend,
           (driver) => driver.getRange(from, end, { limit: requested, reverse: false })
         )

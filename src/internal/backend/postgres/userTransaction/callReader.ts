@@ -38,6 +38,8 @@ const replay = (tx: Attempt, { writes }: RangeResult): void => {
 
 export class CallReader implements Reads {
   readonly readVersion: Effect.Effect<bigint>
+  /** Whether the result of any read may not be durable. */
+  hasUnconfirmedReads = false
   readonly #call: UserCall
   readonly #keyspace: Keyspace
   readonly #partition: Partition
@@ -96,7 +98,10 @@ export class CallReader implements Reads {
           (results) => this.#queue.splice(0, results.length).forEach((queued, i) => queued.result = results[i]!)
         )
       )
-      return Effect.map(Effect.andThen(Effect.yieldNow, this.#sending.withPermit(send)), () => entry.result!)
+      return Effect.map(Effect.andThen(Effect.yieldNow, this.#sending.withPermit(send)), () => {
+        this.hasUnconfirmedReads ||= entry.result!.isUnconfirmed
+        return entry.result!
+      })
     })
   }
 

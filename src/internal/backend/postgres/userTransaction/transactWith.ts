@@ -4,11 +4,13 @@
  * Owner: the calling fiber. The application owns the PostgreSQL transaction and commits it or rolls it back.
  *
  * 1. All statements run on the application's connection. The call waits for a connection of the backend layer only if
- *    the store's incarnation has changed, and then for a limited time.
+ *    the store's incarnation has changed, or under invariant 4, and then for a limited time.
  * 2. No local notifications are sent and nothing is cached, because this code never learns whether the transaction
  *    commits. Replies and notifications arrive through the store, as they do for external commits.
  * 3. Read conflicts are staged even if the effect writes nothing, because the application's own writes may depend on
  *    those reads.
+ * 4. An effect that writes nothing, or fails, returns only when what it read is durable. The result of an effect that
+ *    writes is provisional until the application's COMMIT, which follows the data that it read in the WAL.
  */
 import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
@@ -21,7 +23,7 @@ import type { TenantRuntime } from "../../../tenant/service.ts"
 import type { Attempt } from "../../../transaction/attempt.ts"
 import { runOnce } from "../../../transaction/retryLoop.ts"
 import { CurrentAttempt } from "../../../transaction/service.ts"
-import { closedError, toBackendError } from "../errors.ts"
+import { closedError, toAttemptError, toBackendError } from "../errors.ts"
 import { getInternals, type PostgresInternals } from "../layer.ts"
 import { MAX_INDEXED_KEY_BYTES, partitionOf } from "../partitions.ts"
 import { MAX_BACKLOG } from "../pendingCommits.ts"
@@ -117,7 +119,7 @@ export const runInUserTransaction = Effect.fnUntraced(function*<A, E>(
   if (internals === undefined) {
     return yield* invalidArgument(`the tenant's store is ${tenant.backend.name}, not PostgreSQL`)
   }
-  const { pendingCommits } = internals.context
+  const { durability, pendingCommits } = internals.context
   const call = new UserCall(client, internals)
   const info = yield* beginCall(call, internals)
   if (hasFixedSnapshot(info) && info.bytes === 0) pendingCommits.limitBacklog(partitionOf(tenant.prefix), MAX_BACKLOG)
@@ -129,14 +131,18 @@ export const runInUserTransaction = Effect.fnUntraced(function*<A, E>(
     for (let i = 0; i < info.userVersions; i++) tx.nextUserVersion()
     return effect
   })
+  const confirmReads = Effect.tryPromise({
+    try: () => durability.confirm(info.incarnation!, partitionOf(tenant.prefix), BigInt(info.version)),
+    catch: (cause) => toAttemptError(cause, "read")
+  })
   const driver: DriverTransaction = {
     readVersion: reader.readVersion,
     get: reader.get,
     getRange: reader.getRange,
     commit: (request) =>
-      Effect.as(
-        stage(call, reader, { ...info, userVersions: attempt!.nextUserVersion() }, request),
-        new Uint8Array(VERSIONSTAMP_BYTES)
+      (reader.hasUnconfirmedReads && request.mutations.length === 0 ? confirmReads : Effect.void).pipe(
+        Effect.andThen(stage(call, reader, { ...info, userVersions: attempt!.nextUserVersion() }, request)),
+        Effect.as(new Uint8Array(VERSIONSTAMP_BYTES))
       ),
     close: () => {}
   }

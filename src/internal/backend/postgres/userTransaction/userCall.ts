@@ -42,6 +42,8 @@ export interface RangeResult {
   readonly writes: ReadonlyArray<EncodedMutation>
   /** Whether a pending commit writes to the range. */
   readonly isPending: boolean
+  /** Whether the result may not be durable. */
+  readonly isUnconfirmed: boolean
   /** `null` if the read has no digest. */
   readonly digest: string | null
 }

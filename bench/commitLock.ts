@@ -1,0 +1,91 @@
+/**
+ * Compares the latency of a transaction on PostgreSQL when one process commits and when several do. Each process reads
+ * and writes a key of its own, one transaction after another, in the same tenant. Every sync of the PostgreSQL server is
+ * made slower. Needs Linux and a C compiler.
+ *
+ * ```sh
+ * npm run bench:commitLock
+ * npm run bench:commitLock -- --processes 8 --sync-delay 10 --seconds 3 --standby
+ * ```
+ *
+ * `--sync-delay` is in milliseconds. `--standby` adds a synchronous standby, whose syncs are not delayed.
+ */
+import { Effect, Layer, ManagedRuntime } from "effect"
+import { PostgresBackend, Tenant, Transaction } from "effect-dgen"
+import { type ChildProcess, fork } from "node:child_process"
+import { once } from "node:events"
+import * as fs from "node:fs"
+import * as os from "node:os"
+import * as path from "node:path"
+import { parseArgs } from "node:util"
+import { startServer, startStandby } from "../test/postgres/throwawayServer.ts"
+import { median } from "./median.ts"
+import { slowSyncEnvironment } from "./slowdowns.ts"
+
+const options = parseArgs({
+  options: {
+    "processes": { type: "string", default: "8" },
+    "sync-delay": { type: "string", default: "10" },
+    "seconds": { type: "string", default: "3" },
+    "standby": { type: "boolean", default: false },
+    "child-of": { type: "string" }
+  }
+}).values
+
+const WARM_MILLIS = 1_000
+
+/** For each message, commits for that many milliseconds and answers with the latencies. */
+const runChild = async (url: string) => {
+  const runtime = ManagedRuntime.make(Layer.provide(Tenant.layer(["bench"]), PostgresBackend.layer({ url })))
+  const key = ["process", process.pid]
+  const transaction = Tenant.transact(Effect.andThen(Transaction.get(key), Transaction.set(key, Uint8Array.of(1))))
+  await runtime.runPromise(transaction)
+  process.on("disconnect", () => process.exit(0))
+  process.on("message", async (millis: number) => {
+    const latencies: Array<number> = []
+    for (const end = performance.now() + millis; performance.now() < end;) {
+      const start = performance.now()
+      await runtime.runPromise(transaction)
+      latencies.push(performance.now() - start)
+    }
+    process.send!(latencies)
+  })
+  process.send!([])
+}
+
+const commitFor = async (children: ReadonlyArray<ChildProcess>, millis: number): Promise<Array<number>> => {
+  for (const child of children) child.send(millis)
+  return (await Promise.all(children.map((child) => once(child, "message")))).flatMap(([latencies]) => latencies)
+}
+
+const measure = async (children: ReadonlyArray<ChildProcess>) => {
+  await commitFor(children, WARM_MILLIS)
+  const latencies = await commitFor(children, Number(options.seconds) * 1_000)
+  const mean = latencies.reduce((sum, latency) => sum + latency, 0) / latencies.length
+  return { processes: children.length, median: median(latencies), mean }
+}
+
+const runParent = async () => {
+  const folder = fs.mkdtempSync(path.join(os.tmpdir(), "effect-dgen-bench-"))
+  fs.chmodSync(folder, 0o755)
+  const server = await startServer([], undefined, slowSyncEnvironment(folder, Number(options["sync-delay"]) * 1_000))
+  const standby = options.standby ? await startStandby(server) : undefined
+  const children = Array.from(
+    { length: Number(options.processes) },
+    () => fork(import.meta.filename, ["--child-of", server.url])
+  )
+  await Promise.all(children.map((child) => once(child, "message")))
+  const results = [await measure(children.slice(0, 1)), await measure(children)]
+  console.log("| processes | median ms | mean ms | mean against one process |\n| --- | --- | --- | --- |")
+  for (const { mean, median, processes } of results) {
+    console.log(
+      `| ${processes} | ${median.toFixed(1)} | ${mean.toFixed(1)} | ${(mean / results[0]!.mean).toFixed(2)} |`
+    )
+  }
+  for (const child of children) child.disconnect()
+  standby?.stop()
+  server.stop()
+  fs.rmSync(folder, { recursive: true })
+}
+
+await (options["child-of"] === undefined ? runParent() : runChild(options["child-of"]))
