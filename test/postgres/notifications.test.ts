@@ -51,6 +51,15 @@ const writerAndReader = Effect.fnUntraced(function*(schema = freshSchema()) {
   return { writer: writer!, reader: reader!, lockId: partitionLockId(store, ""), queries: yield* recordQueries }
 })
 
+/** Opens a session that is not a backend layer's, and collects the payloads that it receives on a partition's channel. */
+const listenAsOutsider = Effect.fnUntraced(function*(lockId: bigint) {
+  const outsider = yield* session
+  const payloads: Array<string> = []
+  outsider.client.on("notification", ({ payload }) => payloads.push(payload!))
+  yield* outsider(`LISTEN ${channelName(lockId)}`)
+  return { outsider, payloads }
+})
+
 const awaitedWrite = (backend: Service, ...mutations: ReadonlyArray<Backend.Mutation>) =>
   withDriver(
     backend,
@@ -99,10 +108,7 @@ describe("PostgreSQL notifications", () => {
   it.live("a notification reveals no key, and a forged notification does not stop later watches", () =>
     Effect.gen(function*() {
       const { lockId, reader, writer } = yield* writerAndReader()
-      const outsider = yield* session
-      const payloads: Array<string> = []
-      outsider.client.on("notification", ({ payload }) => payloads.push(payload!))
-      yield* outsider(`LISTEN ${channelName(lockId)}`)
+      const { outsider, payloads } = yield* listenAsOutsider(lockId)
       const secret = awaitedWrite(writer, { op: "clearRange", ...between("secret", "secret2") }, put("secret", ""))
       yield* Effect.andThen(Effect.replicateEffect(secret, 2), untilTrue(() => payloads.length === 2))
       const [first, second] = payloads.map((payload) => Buffer.from(payload.split(" ")[3]!, "base64"))
@@ -117,10 +123,7 @@ describe("PostgreSQL notifications", () => {
   it.live("a notification that is replayed with other versions neither hides a commit nor stops later commits", () =>
     Effect.gen(function*() {
       const { lockId, reader, writer } = yield* writerAndReader()
-      const outsider = yield* session
-      const payloads: Array<string> = []
-      outsider.client.on("notification", ({ payload }) => payloads.push(payload!))
-      yield* outsider(`LISTEN ${channelName(lockId)}`)
+      const { outsider, payloads } = yield* listenAsOutsider(lockId)
       yield* Effect.andThen(awaitedWrite(writer, put("a", "")), untilTrue(() => payloads.length === 1))
       const [, , version, ...rest] = payloads[0]!.split(" ")
       const next = BigInt(version!) + 1n
@@ -177,25 +180,14 @@ describe("PostgreSQL polling and notification intervals", () => {
   beforeEach(() => void vi.useFakeTimers())
   afterEach(() => void vi.useRealTimers())
 
-  for (const [isListening, polls] of [[true, 3], [false, 240]] as const) {
-    it(`a layer that has a watch and ${isListening ? "is listening" : "is not listening"} polls ${polls} times in its first minute`, async () => {
-      const readChanges = vi.fn<ConstructorParameters<typeof WatchRegistry>[0]["readChanges"]>(() =>
-        Promise.resolve({ newestVersion: 0n, events: [] })
-      )
-      const registry = new WatchRegistry({ readChanges, subscribe: () => {}, isListening: () => isListening })
-      registry.arm({ key: bytes("a"), fire: () => {}, fail: () => {}, onCancel: undefined }, 0n)
-      await vi.advanceTimersByTimeAsync(60_000)
-      assert.lengthOf(readChanges.mock.calls, polls)
-    })
-  }
-
   it("a layer without watches recovers from a failover that lost commits, and does not fire every new watch", async () => {
     for (const lostCommits of [1n, 1_000n]) {
       let newestVersion = 0n
       const registry = new WatchRegistry({
         readChanges: (_, since) => Promise.resolve({ newestVersion, events: since > newestVersion ? undefined : [] }),
-        subscribe: () => {},
-        isListening: () => true
+        schema: "store",
+        execute: () => Promise.resolve([]),
+        listener: { subscribe: () => {}, unsubscribe: () => {}, isListening: () => true, check: () => {} }
       })
       const fire = vi.fn<() => void>()
       const arm = () => registry.arm({ key: bytes("a"), fire, fail: () => {}, onCancel: undefined }, newestVersion)

@@ -1,5 +1,6 @@
 import { Effect } from "effect"
 import { vi } from "vitest"
+import { CHECK_INTERVAL_MILLIS } from "../../src/internal/backend/postgres/watches.ts"
 
 /** Shortest delay, in milliseconds, after which the library polls in case a notification was lost. */
 const FALLBACK_MILLIS = 30_000
@@ -18,8 +19,19 @@ export const withoutTimersFrom = (minMillis: number) =>
     (spy) => Effect.sync(() => spy.mockRestore())
   )
 
+/** Disables the periodic checks of the PostgreSQL layers that arm their first watch during the scope. */
+export const withoutListenerChecks = Effect.acquireRelease(
+  Effect.sync(() => {
+    const schedule = globalThis.setInterval
+    return vi.spyOn(globalThis, "setInterval").mockImplementation((run, millis, ...args) =>
+      schedule(run, millis === CHECK_INTERVAL_MILLIS ? NEVER_MILLIS : millis, ...args)
+    )
+  }),
+  (spy) => Effect.sync(() => spy.mockRestore())
+)
+
 /**
  * Disables the fallback polls that are scheduled during the scope. If a waiter resumes, the notification must have
  * arrived, however long it took.
  */
-export const withoutFallbackTimers = withoutTimersFrom(FALLBACK_MILLIS)
+export const withoutFallbackTimers = Effect.andThen(withoutTimersFrom(FALLBACK_MILLIS), withoutListenerChecks)

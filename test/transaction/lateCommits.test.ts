@@ -44,7 +44,9 @@ const makeLateBackend = Effect.gen(function*() {
         const delivery = request.mutations.length === 0 ? "acknowledged" : late.delivery(request)
         if (delivery === "acknowledged") return driver.commit(request, accepted)
         if (delivery === "unacknowledged") {
+          // A driver discards the watches of a commit that it reports as failed.
           return driver.commit(request, () => {}).pipe(
+            Effect.andThen(Effect.sync(() => request.watches.forEach((watch) => watch.onCancel?.()))),
             Effect.andThen(late.arrive),
             Effect.andThen(Effect.fail(unknown()))
           )
@@ -77,6 +79,19 @@ const onTenant = (backend: Service, path: string) =>
   Effect.provide(Layer.fresh(Tenant.layer([path])).pipe(Layer.provide(Layer.succeed(Backend.Backend, backend))))
 
 describe("late commits", () => {
+  itVirtual("a watch whose commit lost its acknowledgement fires when its key changes", () =>
+    Effect.gen(function*() {
+      const late = yield* makeLateBackend
+      yield* Effect.gen(function*() {
+        yield* Tenant.transact(Transaction.add(["watched"], 1))
+        late.delivery = inOrder(["unacknowledged"])
+        const watch = yield* Tenant.transact(
+          Effect.andThen(Transaction.add(["other"], 1), Transaction.watch(["watched"]))
+        )
+        yield* Effect.andThen(Tenant.transact(Transaction.add(["watched"], 1)), watch.changed)
+      }).pipe(onTenant(late.backend, "watch"))
+    }))
+
   itVirtual(
     "a late commit does not erase the record that an earlier transaction attempt was applied",
     () =>

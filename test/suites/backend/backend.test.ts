@@ -409,6 +409,27 @@ storeSuite((name, backend) => {
           yield* (yield* Fiber.join(fiber)).changed
         })
       )
+      live(
+        "a watch of a transaction that adds to its key fires for an add that the transaction did not see",
+        Effect.gen(function*() {
+          const add = Transaction.add(["w"], 1)
+          yield* Effect.replicateEffect(Tenant.transact(add), 2, { concurrency: 2 })
+          for (const isSameGroup of [true, false]) {
+            const [reading, changed] = [yield* Deferred.make<void>(), yield* Deferred.make<void>()]
+            const fiber = yield* Effect.forkChild(Tenant.transact(Effect.gen(function*() {
+              yield* Transaction.get(["other"])
+              yield* Effect.andThen(Deferred.succeed(reading, undefined), Deferred.await(changed))
+              return yield* Effect.andThen(add, Transaction.watch(["w"]))
+            })))
+            yield* Deferred.await(reading)
+            const adding = yield* Effect.forkChild(Tenant.transact(add), { startImmediately: true })
+            if (!isSameGroup) yield* Fiber.join(adding)
+            yield* Deferred.succeed(changed, undefined)
+            const watch = yield* Fiber.join(fiber)
+            yield* Effect.andThen(Fiber.join(adding), watch.changed)
+          }
+        })
+      )
     })
 
     describe("limits and invalid input", () => {

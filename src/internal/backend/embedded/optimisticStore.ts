@@ -23,6 +23,7 @@ import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
 import type { CommitRequest, DriverTransaction, KeyValue } from "../../../Backend.ts"
 import { BackendError, Closed, Conflict, type Reason } from "../../../BackendError.ts"
+import { equalsBytes } from "../../../Tuple.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import { trackStackDepth } from "../../runtime/stackDepth.ts"
 import { ActiveTransaction } from "./activeTransaction.ts"
@@ -38,6 +39,7 @@ import {
   type ResolvedMutations,
   type ResolvedWrites,
   resolveMutations,
+  sameValue,
   type StringRange,
   toVersionstamp
 } from "./pendingCommit.ts"
@@ -318,11 +320,27 @@ export class OptimisticStore {
     const version = this.version + 1
     const writeSet = resolveMutations(request, version, this.#versionStore.latest, this.#versionStore.latestRows)
     const expected = this.#readWatchedValues(request, transaction.readVersion ?? this.version)
+    const addedTo = this.#findMissedAdds(request, expected)
     // Nothing below throws, so the pre-commit is atomic.
     this.version = version
     this.#versionStore.addPending(version, writeSet)
     this.snapshots.release(transaction)
-    return this.#submit(transaction, request, version, writeSet, reads, expected, onPreCommitted)
+    const commit = this.#submit(transaction, request, version, writeSet, reads, expected, onPreCommitted)
+    for (const watch of addedTo) fireWatch(watch)
+    return commit
+  }
+
+  /**
+   * Returns the watches on keys that the commit adds to, and that have changed since its snapshot. The value that the
+   * commit writes includes that change, which the transaction has not seen.
+   */
+  #findMissedAdds({ mutations, watches }: CommitRequest, expected: ReadonlyArray<OptionalValue>) {
+    return watches.length === 0 ?
+      watches :
+      watches.filter(({ key }, index) =>
+        mutations.some((mutation) => mutation.op === "add" && equalsBytes(mutation.key, key)) &&
+        !sameValue(expected[index], this.#versionStore.latest(Bytes.toLatin1(key)))
+      )
   }
 
   /** Only current readers can conflict with a commit, because later transactions see its writes. */

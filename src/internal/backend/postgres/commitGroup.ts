@@ -10,7 +10,7 @@
  * 3. The version of a group is at least `minVersion`. A versionstamped key therefore does not overlap a range that ends
  *    at an earlier versionstamp, such as the head of a queue.
  * 4. A watch that starts at the group's version ignores the group's writes. A group therefore ends before a request that
- *    writes the key of such a watch.
+ *    writes the key of such a watch. If an earlier request of the group writes the key, the watch fires at once.
  */
 import type { KeyRange } from "../../../Backend.ts"
 import * as Bytes from "../../encoding/bytes.ts"
@@ -31,6 +31,8 @@ export interface CommitInput {
   readonly speculativeReads?: ReadonlyArray<SpeculativeRead> | undefined
   /** The keys of the watches that start at the commit version (invariant 4). */
   readonly watchedKeys?: ReadonlyArray<string> | undefined
+  /** Receives the `watchedKeys` that an earlier request of the group writes. */
+  readonly changedKeys?: Array<string> | undefined
 }
 
 /** A set of keys, as latin1 strings. Single keys are sorted into the disjoint ranges only when a range is compared. */
@@ -97,6 +99,11 @@ class GroupWrites {
     return !clears.some((range) => this.#keys.overlaps(range) || this.#watched.overlaps(range))
   }
 
+  /** Invariant 4. */
+  reportChangedKeys({ changedKeys, watchedKeys = [] }: CommitInput): void {
+    for (const key of watchedKeys) if (this.#keys.has(key) || this.#cleared.has(key)) changedKeys?.push(key)
+  }
+
   append({ rwSet: { clears, points, versionstampedKeys }, watchedKeys = [] }: CommitInput, minStamp: string): void {
     for (const key of watchedKeys) this.#watched.add(key)
     for (const [key, point] of points) {
@@ -122,6 +129,7 @@ export const takeGroup = <A extends CommitInput>(waiting: Array<A>, limit: numbe
     if (writes.conflictsWith(rwSet)) rejected.push(request)
     else if (writes.canAppend(rwSet)) {
       group.push(request)
+      writes.reportChangedKeys(request)
       writeCount += rwSet.points.size + rwSet.versionstampedKeys.length + rwSet.clears.length
       bytes += rwSet.bytes
     } else break

@@ -4,21 +4,22 @@
  * 1. Each backend layer has its own connections (`pool.ts`). A transaction holds one while its body runs.
  * 2. All backend layers of a process that use the same store share one local notifier, whatever their connection
  *    settings.
- * 3. When the scope closes, the backend layer aborts reads, waits for in-flight commits, fails all watches and then
- *    closes its connections.
+ * 3. When the scope closes, the backend layer aborts reads, fails all watches, waits for in-flight commits for a
+ *    limited time, and then closes its connections.
  */
 import * as Effect from "effect/Effect"
 import * as RcMap from "effect/RcMap"
 import * as Scope from "effect/Scope"
 import { Backend } from "../../../Backend.ts"
 import type { BackendError } from "../../../BackendError.ts"
+import { CLOSE_TIMEOUT_MILLIS } from "../shared/closing.ts"
 import * as Directory from "../shared/directory.ts"
 import { type DriverLog, makeDriverLog } from "../shared/driverLog.ts"
 import { LocalNotifier } from "../shared/localNotifier.ts"
 import type { Connection } from "./connection.ts"
 import { Connector } from "./connector.ts"
 import { DurabilityWaits } from "./durability.ts"
-import { closedError, incarnationEndedError, toBackendError } from "./errors.ts"
+import { closedError, ConnectionLost, incarnationEndedError, toBackendError } from "./errors.ts"
 import { GroupCommitter } from "./groupCommit.ts"
 import { IncarnationTracker } from "./incarnation.ts"
 import { NotificationListener } from "./listener.ts"
@@ -175,17 +176,19 @@ const makeResources = (
       if (!context.isClosed) log.warn("could not apply pending commits. The next read or commit applies them", cause)
     }
   })
-  const listener = new NotificationListener(storeId, {
+  const listener: NotificationListener = new NotificationListener(storeId, {
     open: () => pool.openListener(),
     execute: (statement) => commitPool.execute([statement]),
     summaries,
-    watchesOf: (partition) => watches.of(partition)!,
-    onNotification: () => pool.recordCommit()
+    watches: () => watches,
+    onNotification: () => pool.recordCommit(),
+    log
   })
   const watches: WatchRegistry = new WatchRegistry({
     readChanges: makeChangeReader(readPool, schema, summaries, incarnations, pendingCommits, durability),
-    subscribe: (partition) => listener.subscribe(partition),
-    isListening: (partition) => listener.isListening(partition)
+    schema,
+    execute: (statements) => readPool.execute(statements),
+    listener
   })
   const snapshots = new SnapshotManager(schema, readPool, commitPool, incarnations, pendingCommits)
   incarnations.timeline.listen(() => {
@@ -213,7 +216,12 @@ const makeResources = (
       context.isClosed = true
       watches.close(closedError())
       readPool.abort(closedError())
+      const timer = setTimeout(
+        () => commitPool.abort(new ConnectionLost("the backend layer closed before the server responded")),
+        CLOSE_TIMEOUT_MILLIS
+      )
       await Promise.all([listener.close(), committer.drain()])
+      clearTimeout(timer)
       await pool.close()
     }
   }

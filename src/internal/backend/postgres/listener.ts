@@ -3,30 +3,35 @@
  *
  * Owner: the backend layer. The connection is opened for the first watch and reopened whenever it is lost.
  *
- * 1. A partition's subscription becomes active when a probe notification, sent by this backend layer through another
- *    connection, arrives. The probe is needed because a pooler may accept LISTEN and never deliver notifications. An
- *    active subscription misses no notification until the connection is lost.
+ * 1. A connection is used once a probe notification, sent by this backend layer through another connection, has
+ *    arrived. The probe is needed because a pooler may accept LISTEN and never deliver notifications.
  * 2. A payload starts with the partition's lock id. The notification of a commit continues with the previous version,
  *    the commit version, the write summary and a signature. An announcement continues with a version whose
  *    notification may never come. Any other payload asks the listener to poll the conflict log.
  * 3. Every user of the database can send notifications. The signature is a truncated hash of the store id and the rest
  *    of the payload, so only users of the store can report a commit.
+ * 4. The connection is checked periodically by one query, which reads the versions of all watched partitions. If that
+ *    reveals a commit although no notification has arrived since the previous check, the probe is repeated.
+ * 5. While a response or a probe is overdue, no partition counts as listening, so the watches poll. If it does not
+ *    arrive, the connection is replaced. Each period without notifications is logged once.
  */
 import { createHash, randomUUID } from "node:crypto"
+import type { DriverLog } from "../shared/driverLog.ts"
 import type { Connection, Statement } from "./connection.ts"
 import { ConnectionLost } from "./errors.ts"
 import { type Partition, partitionLockId } from "./partitions.ts"
-import type { PartitionWatches } from "./watches.ts"
+import type { Execute, WatchRegistry } from "./watches.ts"
 import type { SummaryCodec } from "./writeSummary.ts"
 
 const MIN_RECONNECT_DELAY_MILLIS = 100
 const MAX_RECONNECT_DELAY_MILLIS = 5_000
 
-/** Time in milliseconds to wait for a probe notification. */
-const PROBE_TIMEOUT_MILLIS = 2_000
+/** Time in milliseconds after which a response or a probe is overdue, and the further time after which it is lost. */
+const OVERDUE_MILLIS = 500
+const LOST_MILLIS = 1_500
 
-/** Delay in milliseconds before a probe that timed out is repeated. */
-const PROBE_RETRY_DELAY_MILLIS = 60_000
+/** A check must not wait for a lock: a waiting session delivers no notifications, and outlives its connection. */
+const LIMIT_LOCK_WAIT: Statement = { text: "SELECT WHERE set_config('lock_timeout', '100', true) IS NULL", values: [] }
 
 /**
  * Number of notification channels. Partitions share channels, so a process also receives notifications for partitions
@@ -35,6 +40,8 @@ const PROBE_RETRY_DELAY_MILLIS = 60_000
 const CHANNEL_COUNT = 64n
 
 const CHANNEL_PREFIX = "effect_dgen_"
+
+const PROBE_CHANNEL = `${CHANNEL_PREFIX}probe`
 
 /** Returns the notification channel of the partition with the given lock id. */
 export const channelName = (lockId: bigint): string => `${CHANNEL_PREFIX}${BigInt.asUintN(64, lockId) % CHANNEL_COUNT}`
@@ -69,10 +76,10 @@ export const announceSql = (lockId: string, version: string) =>
 const sign = (storeId: string, body: string): string =>
   createHash("sha256").update(storeId + body).digest("hex").slice(0, SIGNATURE_LENGTH)
 
-/** Returns a statement that sends a notification. By default it asks the partition's listeners to poll. */
-export const notifyStatement = (lockId: bigint, payload = String(lockId)): Statement => ({
+/** Returns a statement that asks the partition's listeners to poll. */
+export const notifyStatement = (lockId: bigint): Statement => ({
   text: "SELECT pg_notify($1, $2)",
-  values: [channelName(lockId), payload]
+  values: [channelName(lockId), String(lockId)]
 })
 
 export interface ListenerOptions {
@@ -80,27 +87,47 @@ export interface ListenerOptions {
   /** Runs a statement through another connection. */
   readonly execute: (statement: Statement) => Promise<unknown>
   readonly summaries: SummaryCodec
-  readonly watchesOf: (partition: Partition) => PartitionWatches
+  readonly watches: () => WatchRegistry
   /** Called for each notification of a subscribed partition. */
   readonly onNotification: () => void
+  readonly log: DriverLog
 }
 
-interface Subscription {
-  readonly partition: Partition
-  readonly lockId: bigint
+/** The state of one connection. */
+interface Session {
+  readonly connection: Connection
+  /** The channels on which the connection listens. */
+  readonly channels: Set<string>
+  /** The operations on the connection run one at a time, in this chain. */
+  operations: Promise<void>
+  pendingOperations: number
+  isOverdue: boolean
+  /** Whether a notification has arrived since the previous check. */
+  hasNotification: boolean
+  probe: { readonly payload: string; readonly resolve: () => void } | undefined
+  timer: NodeJS.Timeout | undefined
+  failure: unknown
+}
+
+const NOT_LISTENING =
+  "notifications are not arriving. Polling for the commits of other processes until they arrive again"
+
+const failSession = (session: Session, cause: unknown): void => {
+  session.failure ??= cause
+  session.connection.destroy(new ConnectionLost("the listening connection failed"))
 }
 
 export class NotificationListener {
   readonly #storeId: string
   readonly #options: ListenerOptions
-  /** Keyed by lock id. */
-  readonly #subscriptions = new Map<string, Subscription>()
-  readonly #active = new Set<Partition>()
-  readonly #probes = new Map<string, () => void>()
-  #connection: Connection | undefined
-  #isOpening = false
+  /** The subscribed partitions by lock id, and their channels. */
+  readonly #partitions = new Map<string, Partition>()
+  readonly #channels = new Map<Partition, string>()
+  #session: Session | undefined
+  #isStarted = false
   #closed = false
-  #timers = new Set<NodeJS.Timeout>()
+  #hasWarned = false
+  #reconnectTimer: NodeJS.Timeout | undefined
   #reconnectDelayMillis = MIN_RECONNECT_DELAY_MILLIS
 
   constructor(storeId: string, options: ListenerOptions) {
@@ -110,105 +137,160 @@ export class NotificationListener {
 
   subscribe(partition: Partition): void {
     const lockId = partitionLockId(this.#storeId, partition)
-    const subscription = { partition, lockId }
-    this.#subscriptions.set(String(lockId), subscription)
-    if (this.#connection === undefined) this.#open()
-    else this.#listen(this.#connection, subscription)
+    this.#partitions.set(String(lockId), partition)
+    this.#channels.set(partition, channelName(lockId))
+    if (!this.#isStarted) this.#open()
+    else if (!this.isListening(partition)) this.#run((session) => this.#listen(session))
+  }
+
+  /** Forgets a partition. The connection keeps listening on its channel, because there are only a few. */
+  unsubscribe(partition: Partition): void {
+    this.#partitions.delete(String(partitionLockId(this.#storeId, partition)))
+    this.#channels.delete(partition)
   }
 
   isListening(partition: Partition): boolean {
-    return this.#active.has(partition)
+    const session = this.#session
+    return session !== undefined && !session.isOverdue && session.channels.has(this.#channels.get(partition)!)
+  }
+
+  /** Checks the connection, unless it is busy or not in use (invariant 4). */
+  check(): void {
+    if (this.#session?.pendingOperations === 0) this.#run((session) => this.#check(session))
   }
 
   /** Replaces the connection, which may lead to a former primary. */
   reconnect(): void {
-    this.#connection?.destroy(new ConnectionLost("the PostgreSQL server or the store has changed"))
+    this.#session?.connection.destroy(new ConnectionLost("the PostgreSQL server or the store has changed"))
   }
 
   async close(): Promise<void> {
     this.#closed = true
-    for (const timer of this.#timers) clearTimeout(timer)
-    await this.#connection?.end()
+    clearTimeout(this.#reconnectTimer)
+    clearTimeout(this.#session?.timer)
+    await this.#session?.connection.end()
   }
 
   #open(): void {
-    if (this.#isOpening || this.#closed) return
-    this.#isOpening = true
-    this.#options.open().then(
-      (connection) => {
-        this.#isOpening = false
-        if (this.#closed) return void connection.end()
-        this.#connection = connection
-        this.#reconnectDelayMillis = MIN_RECONNECT_DELAY_MILLIS
-        connection.onNotification(({ payload }) => this.#handleNotification(payload ?? ""))
-        connection.onLost(() => this.#onConnectionLost())
-        for (const subscription of this.#subscriptions.values()) this.#listen(connection, subscription)
-      },
-      () => {
-        this.#isOpening = false
-        this.#scheduleReconnect()
+    this.#isStarted = true
+    this.#options.open().then((connection) => {
+      if (this.#closed) return void connection.end()
+      const session: Session = this.#session = {
+        connection,
+        channels: new Set(),
+        operations: Promise.resolve(),
+        pendingOperations: 0,
+        isOverdue: false,
+        hasNotification: false,
+        probe: undefined,
+        timer: undefined,
+        failure: undefined
       }
-    )
+      connection.onNotification(({ payload = "" }) => {
+        if (payload === session.probe?.payload) session.probe.resolve()
+        else if (this.#session === session) this.#handleNotification(session, payload)
+      })
+      connection.onLost(() => {
+        clearTimeout(session.timer)
+        this.#onFailure(session.failure)
+      })
+      this.#run(async () => {
+        await this.#expect(session, connection.query(`LISTEN ${PROBE_CHANNEL}`))
+        await this.#probe(session)
+        await this.#listen(session)
+        this.#hasWarned = false
+        this.#reconnectDelayMillis = MIN_RECONNECT_DELAY_MILLIS
+      })
+    }, (cause) => this.#onFailure(cause))
   }
 
-  #onConnectionLost(): void {
-    this.#connection = undefined
-    const lost = [...this.#active]
-    this.#active.clear()
-    for (const partition of lost) this.#options.watchesOf(partition).restartTimer()
-    this.#scheduleReconnect()
-  }
-
-  #scheduleReconnect(): void {
-    this.#setTimer(this.#reconnectDelayMillis, () => this.#open())
+  /** Falls back to polling, and opens another connection after a delay (invariant 5). */
+  #onFailure(cause: unknown): void {
+    this.#session = undefined
+    if (this.#closed) return
+    if (!this.#hasWarned) this.#options.log.warn(NOT_LISTENING, cause)
+    this.#hasWarned = true
+    this.#options.watches().startPolling()
+    this.#reconnectTimer = setTimeout(() => this.#open(), this.#reconnectDelayMillis)
     this.#reconnectDelayMillis = Math.min(MAX_RECONNECT_DELAY_MILLIS, 2 * this.#reconnectDelayMillis)
   }
 
-  #setTimer(millis: number, run: () => void): NodeJS.Timeout | undefined {
-    if (this.#closed) return undefined
-    const timer = setTimeout(() => {
-      this.#timers.delete(timer)
-      run()
-    }, millis)
-    this.#timers.add(timer)
-    return timer
+  /** Runs an operation on the current connection, if there is one. A failure ends the connection. */
+  #run(operation: (session: Session) => Promise<void>): void {
+    const session = this.#session
+    if (session === undefined) return
+    session.pendingOperations++
+    session.operations = session.operations
+      .then(() => session.connection.isLost ? undefined : operation(session))
+      .catch((cause) => failSession(session, cause))
+      .finally(() => session.pendingOperations--)
   }
 
-  /** Runs LISTEN and sends a probe to verify that notifications arrive (invariant 1). */
-  #listen(connection: Connection, subscription: Subscription): void {
-    const { lockId, partition } = subscription
-    const probe = `probe ${randomUUID()}`
-    const probeTimer = this.#setTimer(PROBE_TIMEOUT_MILLIS, () => {
-      this.#probes.delete(probe)
-      this.#setTimer(PROBE_RETRY_DELAY_MILLIS, () => {
-        if (this.#connection === connection && !this.#active.has(partition)) this.#listen(connection, subscription)
-      })
-    })
-    this.#probes.set(probe, () => {
-      clearTimeout(probeTimer)
-      if (probeTimer !== undefined) this.#timers.delete(probeTimer)
-      if (this.#connection !== connection) return
-      this.#active.add(partition)
-      const watches = this.#options.watchesOf(partition)
-      watches.restartTimer()
-      watches.poll()
-    })
-    // Errors can be ignored: a lost connection is reopened, and a probe that could not be sent is repeated.
-    connection.query(`LISTEN ${channelName(lockId)}`)
-      .then(() => this.#options.execute(notifyStatement(lockId, probe)))
-      .catch(() => {})
-  }
-
-  #handleNotification(payload: string): void {
-    const probe = this.#probes.get(payload)
-    if (probe !== undefined) {
-      this.#probes.delete(payload)
-      return probe()
+  /** Waits for a response or a probe (invariant 5). With two timers, a pause of this process cannot exhaust the wait. */
+  async #expect<A>(session: Session, arrival: Promise<A>): Promise<A> {
+    if (session.connection.isLost) return arrival
+    session.timer = setTimeout(() => {
+      session.isOverdue = true
+      this.#options.watches().startPolling()
+      const problem = session.probe === undefined
+        ? "the listening connection did not respond"
+        : "a test notification did not arrive. Behind a pooler, set the option listen to a direct connection"
+      session.timer = setTimeout(() => failSession(session, new ConnectionLost(problem)), LOST_MILLIS)
+    }, OVERDUE_MILLIS)
+    try {
+      return await arrival
+    } finally {
+      clearTimeout(session.timer)
+      session.isOverdue = false
     }
-    const subscription = this.#subscriptions.get(payload.split(" ", 1)[0]!)
-    if (subscription === undefined) return
+  }
+
+  /** Invariant 1. */
+  async #probe(session: Session): Promise<void> {
+    const payload = randomUUID()
+    const arrival = new Promise<void>((resolve) => session.probe = { payload, resolve })
+    await this.#options.execute({ text: "SELECT pg_notify($1, $2)", values: [PROBE_CHANNEL, payload] })
+    await this.#expect(session, arrival)
+    session.probe = undefined
+  }
+
+  /** Listens on the channels that are missing, and then polls their partitions for the commits before that. */
+  async #listen(session: Session): Promise<void> {
+    const missing = new Set([...this.#channels.values()].filter((channel) => !session.channels.has(channel)))
+    if (missing.size === 0) return
+    await this.#expect(session, session.connection.query(...Array.from(missing, (channel) => `LISTEN ${channel}`)))
+    for (const channel of missing) session.channels.add(channel)
+    for (const [partition, channel] of this.#channels) {
+      if (missing.has(channel)) this.#options.watches().of(partition)?.poll()
+    }
+  }
+
+  /** Invariant 4. */
+  async #check(session: Session): Promise<void> {
+    const { channels, connection } = session
+    // The repeated LISTEN has no effect, except that `pg_stat_activity` keeps showing what the session is for.
+    const listen = { text: `LISTEN ${[...channels].at(-1) ?? PROBE_CHANNEL}`, values: [] }
+    const execute: Execute = (statements) =>
+      this.#expect(session, connection.execute([LIMIT_LOCK_WAIT, ...statements, listen]))
+    const watches = this.#options.watches()
+    try {
+      if (!await watches.check(execute) || session.hasNotification) return
+    } catch (cause) {
+      if (connection.isLost) throw cause
+      // The server has responded. The table may be locked, or the role of the option `listen` may not read it.
+      return watches.checkThroughPool()
+    } finally {
+      session.hasNotification = false
+    }
+    await this.#probe(session)
+  }
+
+  #handleNotification(session: Session, payload: string): void {
+    const partition = this.#partitions.get(payload.split(" ", 1)[0]!)
+    if (partition === undefined) return
+    session.hasNotification = true
     this.#options.onNotification()
-    const watches = this.#options.watchesOf(subscription.partition)
+    const watches = this.#options.watches().of(partition)!
     const announced = ANNOUNCEMENT_PAYLOAD.exec(payload)?.[1]
     if (announced !== undefined) return watches.expect(BigInt(announced))
     const [, body, previous, version, text, signature] = COMMIT_PAYLOAD.exec(payload) ?? []

@@ -325,16 +325,26 @@ export class PostgresTransaction implements DriverTransaction, SpeculativeReads 
     return Effect.callback((resume) => {
       this.close()
       const keys = request.watches.map(({ key }) => Bytes.toLatin1(key))
-      const baseVersions = keys.map((key) => this.#startsAtCommit(key, rwSet) ? undefined : this.#version)
+      const startsAtCommit = keys.map((key) => this.#startsAtCommit(key, rwSet))
+      const changedKeys: Array<string> = []
+      const arm = (version: bigint) =>
+        request.watches.forEach((watch, i) => {
+          const { watches } = this.#context
+          if (changedKeys.includes(keys[i]!)) watch.fire()
+          else if (!startsAtCommit[i]) watches.arm(watch, this.#version!)
+          else if (rwSet.points.get(keys[i]!)?.op === "add") watches.arm(watch, this.#version ?? version, version)
+          else watches.arm(watch, version)
+        })
       this.#context.committer.submit({
         incarnation: this.incarnation,
         rwSet,
         readVersion,
         isAwaited: request.isAwaited === true,
         speculativeReads: this.#speculativeReads && [...this.#speculativeReads.values()],
-        watchedKeys: keys.filter((_, i) => baseVersions[i] === undefined),
+        watchedKeys: keys.filter((_, i) => startsAtCommit[i]),
+        changedKeys,
         onSuccess: ({ version, versionstamp }) => {
-          request.watches.forEach((watch, i) => this.#context.watches.arm(watch, baseVersions[i] ?? version))
+          arm(version)
           resume(Effect.succeed(versionstamp))
         },
         onFailure: (error) => resume(Effect.fail(error))
@@ -343,8 +353,8 @@ export class PostgresTransaction implements DriverTransaction, SpeculativeReads 
   }
 
   /**
-   * Returns whether the base version of a watch on a key is the commit version, because this commit writes the key or
-   * the transaction has no snapshot. Otherwise it is the snapshot's version.
+   * Returns whether a watch on a key ignores the writes of the commit version, because this commit writes the key or
+   * the transaction has no snapshot.
    */
   #startsAtCommit(key: string, { clears, points }: ReadWriteSet): boolean {
     return this.#version === undefined || points.has(key) ||

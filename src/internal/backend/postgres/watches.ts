@@ -2,6 +2,7 @@
  * The watches of one backend layer.
  *
  * Owner: the backend layer. Each watch has a base version: the version at which its transaction read or wrote the key.
+ * An atomic add does not count as such a write, because its result includes changes that the transaction has not seen.
  *
  * 1. A watch fires on the first commit after its base version whose summary includes its key (`writeSummary.ts`).
  *    Spurious firing is allowed. A watch is removed before its callback runs, so each watch completes once.
@@ -11,22 +12,32 @@
  * 3. Recent commits are retained for watches that are armed with an older base version. If the base version is older
  *    than the retained commits, the watch fires immediately. Arming a watch therefore needs no query.
  * 4. The conflict log is polled only while a partition has watches: when a notification leaves a gap in the chain or
- *    has no summary, when a subscription becomes active, when an announced commit is not reported, and on a timer.
+ *    has no summary, when a subscription becomes active, when an announced commit is not reported, and when a check
+ *    finds another version than its position.
+ * 5. A check is one query for all partitions that have watches. The listener runs it periodically, so a notification
+ *    that was lost or never sent delays a watch by one interval. Without notifications, it runs much more often.
+ * 6. A partition that has had no watch for several intervals is forgotten.
  */
 import type { WatchRequest } from "../../../Backend.ts"
 import type { BackendError } from "../../../BackendError.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import { SortedMap } from "../embedded/sortedMap.ts"
+import type { Row, Statement } from "./connection.ts"
+import { array } from "./parameters.ts"
 import { type Partition, partitionOf } from "./partitions.ts"
+import { hasPendingCommits } from "./readFunctions.ts"
 import { hashKey, type WriteSummary } from "./writeSummary.ts"
 
 /**
- * Poll interval in milliseconds while notifications work. It bounds the delay for a commit whose notification was never
- * sent, if no other commit follows.
+ * Interval in milliseconds between checks while notifications work (invariant 5). Together with the time after which a
+ * check is overdue, it leaves a call enough of its default timeout to complete by polling.
  */
-const LISTENING_POLL_INTERVAL_MILLIS = 30_000
+export const CHECK_INTERVAL_MILLIS = 2_000
 
-/** Poll interval in milliseconds while notifications are unavailable, and after a failed poll. */
+/** Number of intervals without a watch after which a partition is forgotten (invariant 6). */
+const MAX_UNUSED_INTERVALS = 5
+
+/** Interval in milliseconds between checks while notifications are unavailable, and after a failed poll. */
 const FALLBACK_POLL_INTERVAL_MILLIS = 250
 
 /** Time in milliseconds to wait for the report of an announced commit. */
@@ -43,15 +54,25 @@ export interface CommitEvent {
   readonly summary: WriteSummary | undefined
 }
 
+export type Execute = (statements: ReadonlyArray<Statement>) => Promise<ReadonlyArray<Row>>
+
 export interface WatchRegistryOptions {
+  /** Schema name, quoted as a SQL identifier. */
+  readonly schema: string
+  /** Runs statements on a pooled connection. */
+  readonly execute: Execute
   /** Returns the newest version, and the commits after `since` if the conflict log still has all of them. */
   readonly readChanges: (
     partition: Partition,
     since: bigint
   ) => Promise<{ readonly newestVersion: bigint; readonly events: ReadonlyArray<CommitEvent> | undefined }>
-  /** Subscribes to a partition's notifications. The backend layer calls `poll` each time that takes effect. */
-  readonly subscribe: (partition: Partition) => void
-  readonly isListening: (partition: Partition) => boolean
+  /** The listener calls `poll` each time that a subscription takes effect, and `startPolling` when it stops working. */
+  readonly listener: {
+    readonly subscribe: (partition: Partition) => void
+    readonly unsubscribe: (partition: Partition) => void
+    readonly isListening: (partition: Partition) => boolean
+    readonly check: () => void
+  }
 }
 
 interface ArmedWatch {
@@ -59,7 +80,12 @@ interface ArmedWatch {
   readonly key: string
   readonly hash: number
   readonly baseVersion: bigint
+  /** The version of the watch's own commit, if that is above its base version and must not fire it. */
+  readonly ownVersion: bigint | undefined
 }
+
+const isLater = (version: bigint, watch: ArmedWatch): boolean =>
+  version > watch.baseVersion && version !== watch.ownVersion
 
 const includes = (summary: WriteSummary | undefined, { hash, key }: ArmedWatch): boolean =>
   summary === undefined || summary.keyHashes.includes(hash) ||
@@ -79,26 +105,41 @@ export class PartitionWatches {
   /** Whether there may be commits above `#position` that only a poll will report. */
   #needsPoll = true
   #isPolling = false
-  #timer: NodeJS.Timeout | undefined
   #announcementTimer: NodeJS.Timeout | undefined
   #announcedVersion = 0n
+  readonly #startPolling: () => void
+  /** Number of check intervals since the partition last had a watch. */
+  unusedIntervals = 0
 
-  constructor(partition: Partition, options: WatchRegistryOptions) {
+  constructor(partition: Partition, options: WatchRegistryOptions, startPolling: () => void) {
+    this.#startPolling = startPolling
     this.#partition = partition
     this.#options = options
   }
 
   /** The newest version of the partition, except for notifications in transit. `undefined` if it is not known. */
   get currentVersion(): bigint | undefined {
-    return this.#needsPoll || this.#isPolling || !this.#options.isListening(this.#partition)
-      ? undefined
-      : this.#position
+    return this.#needsPoll || this.#isPolling || !this.#isListening ? undefined : this.#position
+  }
+
+  get hasWatches(): boolean {
+    return this.#byHash.size > 0
+  }
+
+  /** Whether the watches depend on frequent checks, because notifications are unavailable or a poll has failed. */
+  get needsPolling(): boolean {
+    return this.hasWatches && (!this.#isListening || this.#needsPoll && !this.#isPolling)
+  }
+
+  get #isListening(): boolean {
+    return this.#options.listener.isListening(this.#partition)
   }
 
   /** Registers a watch, or fires it immediately if its key may have changed since `baseVersion`. */
-  arm(request: WatchRequest, baseVersion: bigint): void {
+  arm(request: WatchRequest, baseVersion: bigint, ownVersion?: bigint): void {
+    this.unusedIntervals = 0
     const key = Bytes.toLatin1(request.key)
-    const watch: ArmedWatch = { request, key, hash: hashKey(key), baseVersion }
+    const watch: ArmedWatch = { request, key, hash: hashKey(key), baseVersion, ownVersion }
     const isIdle = this.#byHash.size === 0 && this.currentVersion === undefined
     if (isIdle && baseVersion > this.#position) {
       // No watch needs the commits that were missed.
@@ -117,8 +158,8 @@ export class PartitionWatches {
     this.#byKey.set(key, (this.#byKey.get(key) ?? new Set<ArmedWatch>()).add(watch))
     request.isReliable = true
     request.onCancel = () => this.#remove(watch)
-    if (this.#timer === undefined) this.restartTimer()
-    if (this.#needsPoll && this.#options.isListening(this.#partition)) this.poll()
+    if (!this.#isListening) this.#startPolling()
+    else if (this.#needsPoll) this.poll()
   }
 
   hasRecorded(previousVersion: bigint, version: bigint): boolean {
@@ -143,7 +184,7 @@ export class PartitionWatches {
     for (const [begin, end] of summary?.ranges ?? []) {
       for (const [, watches] of this.#byKey.range(begin, end)) for (const watch of watches) matches.push(watch)
     }
-    for (const watch of matches) if (watch.baseVersion < version && this.#remove(watch)) watch.request.fire()
+    for (const watch of matches) if (isLater(version, watch) && this.#remove(watch)) watch.request.fire()
   }
 
   /** Records the commit of a notification, and polls if earlier commits are missing (invariant 4). */
@@ -180,20 +221,22 @@ export class PartitionWatches {
       () => {
         this.#isPolling = false
         this.#needsPoll = true
-        this.restartTimer(FALLBACK_POLL_INTERVAL_MILLIS)
+        this.#startPolling()
       }
     )
   }
 
-  /** Restarts the poll timer, which runs until it finds no watches. */
-  restartTimer(
-    millis = this.#options.isListening(this.#partition) ? LISTENING_POLL_INTERVAL_MILLIS : FALLBACK_POLL_INTERVAL_MILLIS
-  ): void {
-    clearTimeout(this.#timer)
-    this.#timer = this.#byHash.size === 0 ? undefined : setTimeout(() => {
-      this.restartTimer()
-      this.poll()
-    }, millis)
+  /**
+   * Begins a check. The returned function takes the partition's newest version, polls if necessary, and returns whether
+   * that version had not been reported.
+   */
+  beginCheck(): (version: bigint) => boolean {
+    const before = this.#position
+    return (version) => {
+      const isUnreported = version > this.#position
+      if (isUnreported || version < before || this.#needsPoll) this.poll()
+      return isUnreported
+    }
   }
 
   /** Forgets all commits and fires all watches, because the store may have lost commits. */
@@ -205,13 +248,12 @@ export class PartitionWatches {
   close(failure: BackendError): void {
     clearTimeout(this.#announcementTimer)
     for (const watch of this.#all()) if (this.#remove(watch)) watch.request.fail(failure)
-    this.restartTimer()
   }
 
   /** Invariant 3. */
   #mayHaveChanged(watch: ArmedWatch): boolean {
     for (const { summary, version } of watch.baseVersion < this.#newestReported ? this.#recent.values() : []) {
-      if (version > watch.baseVersion && includes(summary, watch)) return true
+      if (isLater(version, watch) && includes(summary, watch)) return true
     }
     return watch.baseVersion < this.#retainedAbove
   }
@@ -251,25 +293,64 @@ export class WatchRegistry {
   readonly #options: WatchRegistryOptions
   /** Set when the backend layer closes. A commit that is still in flight can arm a watch afterwards. */
   #failure: BackendError | undefined
+  #checkTimer: NodeJS.Timeout | undefined
+  #pollTimer: NodeJS.Timeout | undefined
+  #isCheckingThroughPool = false
 
   constructor(options: WatchRegistryOptions) {
     this.#options = options
   }
 
-  arm(request: WatchRequest, baseVersion: bigint): void {
+  arm(request: WatchRequest, baseVersion: bigint, ownVersion?: bigint): void {
     if (this.#failure !== undefined) return request.fail(this.#failure)
     const partition = partitionOf(request.key)
     let watches = this.#partitions.get(partition)
     if (watches === undefined) {
-      this.#partitions.set(partition, watches = new PartitionWatches(partition, this.#options))
-      this.#options.subscribe(partition)
+      this.#partitions.set(
+        partition,
+        watches = new PartitionWatches(partition, this.#options, () => this.startPolling())
+      )
+      this.#checkTimer ??= setInterval(() => this.#onCheckInterval(), CHECK_INTERVAL_MILLIS)
+      this.#options.listener.subscribe(partition)
     }
-    watches.arm(request, baseVersion)
+    watches.arm(request, baseVersion, ownVersion)
   }
 
-  /** Returns the watches of a partition, or `undefined` if it never had one. */
+  /** Returns the watches of a partition, or `undefined` if it has had none lately. */
   of(partition: Partition): PartitionWatches | undefined {
     return this.#partitions.get(partition)
+  }
+
+  /** Checks the partitions that have watches, and returns whether any has an unreported commit (invariant 5). */
+  async check(execute: Execute): Promise<boolean> {
+    const watched = [...this.#partitions].filter(([, watches]) => watches.hasWatches)
+    if (watched.length === 0) return false
+    const checks = watched.map(([, watches]) => watches.beginCheck())
+    const { schema } = this.#options
+    // Pending commits have no version yet. The result -1 causes a poll, which has them applied.
+    const text = `SELECT CASE WHEN ${hasPendingCommits(schema, "w.partition")} THEN -1 ELSE (SELECT version
+      FROM ${schema}.conflict_log g WHERE g.partition = w.partition ORDER BY version DESC LIMIT 1) END
+      FROM unnest($1::bytea[]) WITH ORDINALITY w(partition, n) ORDER BY n`
+    const rows = await execute([{ text, values: [array("bytea", watched.map(([partition]) => partition))] }])
+    return checks.filter((check, index) => check(BigInt(rows[index]![0] ?? 0))).length > 0
+  }
+
+  /** Starts a check on a pooled connection, unless one is in flight. A failure is left to the next check. */
+  checkThroughPool(): void {
+    if (this.#isCheckingThroughPool) return
+    this.#isCheckingThroughPool = true
+    void this.check(this.#options.execute).catch(() => {}).finally(() => this.#isCheckingThroughPool = false)
+  }
+
+  /** Checks frequently for as long as any partition needs it. */
+  startPolling(): void {
+    if (this.#failure !== undefined) return
+    this.#pollTimer ??= setTimeout(() => {
+      this.#pollTimer = undefined
+      if (![...this.#partitions.values()].some((watches) => watches.needsPolling)) return
+      this.checkThroughPool()
+      this.startPolling()
+    }, FALLBACK_POLL_INTERVAL_MILLIS)
   }
 
   rewind(): void {
@@ -278,6 +359,19 @@ export class WatchRegistry {
 
   close(failure: BackendError): void {
     this.#failure = failure
+    clearInterval(this.#checkTimer)
+    clearTimeout(this.#pollTimer)
     for (const watches of this.#partitions.values()) watches.close(failure)
+  }
+
+  /** Invariants 5 and 6. */
+  #onCheckInterval(): void {
+    for (const [partition, watches] of this.#partitions) {
+      watches.unusedIntervals = watches.hasWatches ? 0 : watches.unusedIntervals + 1
+      if (watches.unusedIntervals <= MAX_UNUSED_INTERVALS) continue
+      this.#partitions.delete(partition)
+      this.#options.listener.unsubscribe(partition)
+    }
+    this.#options.listener.check()
   }
 }
