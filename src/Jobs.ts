@@ -370,6 +370,8 @@ export interface JobType<in out A> {
    * Claims a job, waiting until one is due. Returns `Option.none()` if `timeout` passes first; by default it waits
    * indefinitely. With `maxScheduledTime` it claims a job that is due by that time instead of by now.
    *
+   * A slow store gets at least one second, or five with a `timeout` of zero. A job that is claimed too late is released.
+   *
    * The caller becomes the lease owner. It must call `update` at least once per lease timeout, and end the attempt with
    * `finish`, `fail` or `release`.
    */

@@ -24,6 +24,7 @@ import * as Config from "effect/Config"
 import * as Effect from "effect/Effect"
 import * as Formatter from "effect/Formatter"
 import * as Layer from "effect/Layer"
+import type * as Scope from "effect/Scope"
 import * as fs from "node:fs"
 import * as path from "node:path"
 import { Backend } from "./Backend.ts"
@@ -77,19 +78,26 @@ const findOrOpen = (filename: string): OpenDatabase => {
   }
 }
 
-const acquire = (filename: string, retriesLeft = MAX_OPEN_RETRIES): Effect.Effect<OpenDatabase, BackendError> =>
-  Effect.suspend(() => {
+/** Opens a database until the scope closes. The wait for another process's lock is interruptible. */
+const acquire = (
+  filename: string,
+  retriesLeft = MAX_OPEN_RETRIES
+): Effect.Effect<OpenDatabase, BackendError, Scope.Scope> => {
+  const open = Effect.suspend(() => {
     try {
       const database = findOrOpen(filename)
       database.refCount++
       return Effect.succeed(database)
     } catch (cause) {
-      if (!isBackendError(cause)) return Effect.die(cause)
-      return retriesLeft > 0 && isBusy(cause)
-        ? Effect.andThen(sleepRealTime(OPEN_RETRY_MILLIS), acquire(filename, retriesLeft - 1))
-        : Effect.fail(cause)
+      return isBackendError(cause) ? Effect.fail(cause) : Effect.die(cause)
     }
   })
+  return Effect.catchIf(
+    Effect.acquireRelease(open, release),
+    (error) => retriesLeft > 0 && isBusy(error),
+    () => Effect.andThen(sleepRealTime(OPEN_RETRY_MILLIS), acquire(filename, retriesLeft - 1))
+  )
+}
 
 /**
  * Waits for commits that are visible but not yet durable, then closes the database unless another layer is using it.
@@ -168,7 +176,7 @@ export const layer = (options: Options): Layer.Layer<Backend, BackendError> =>
           "The value is not shown, because it may contain a password"
         return yield* new BackendError({ reason: new InvalidArgument({ message }) })
       }
-      const { store } = yield* Effect.acquireRelease(acquire(filename), release)
+      const { store } = yield* acquire(filename)
       const session = yield* Effect.acquireRelease(
         Effect.sync(() => store.store.open()),
         (session) => Effect.sync(() => session.close())

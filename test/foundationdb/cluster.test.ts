@@ -10,6 +10,7 @@ import { importFoundationDb } from "../../src/internal/backend/foundationdb/fdbM
 import { copy } from "../../src/internal/tools/cli/copy.ts"
 import { Ledger, ledger, ledgerActions } from "../suites/server/ledger.ts"
 import { bytes, commit, get, outcome, put, withDriver, write } from "../support/driver.ts"
+import { assertEndsDuringOutage } from "../support/outageProcess.ts"
 import { temporaryFolder } from "../support/temporary.ts"
 import { untilTrue } from "../support/until.ts"
 import { onFoundationDb } from "./support.ts"
@@ -49,6 +50,16 @@ onFoundationDb(
         Effect.gen(function*() {
           assert.deepStrictEqual(yield* runChild(clusterFile), { code: 0, out: "ready\nclosed\n" })
         }))
+
+      it.live.skipIf(findFoundationDb().fdbserver === undefined)(
+        "operations time out, scopes close and the process exits when the FoundationDB cluster is unreachable",
+        () =>
+          Effect.flatMap(
+            Effect.acquireRelease(Effect.promise(() => startCluster()), ({ stop }) => Effect.sync(stop)),
+            (cluster) =>
+              assertEndsDuringOutage(`foundationdb:${cluster.clusterFile}`, "outage", Effect.promise(cluster.kill))
+          )
+      )
 
       it.live("a process that crashes during a few FoundationDB transactions exits with code 1", () =>
         Effect.gen(function*() {

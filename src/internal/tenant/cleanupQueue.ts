@@ -63,14 +63,16 @@ export class CleanupQueue {
   }
 
   /**
-   * Writes to the store and waits for the result. A shutdown whose grace period has elapsed learns from it whether the
-   * application's code was slow because the store is unresponsive.
+   * Waits for the `work` that remains when a grace period of `graceMillis` has elapsed. A concurrent write shows whether
+   * the store responds, and so whether later scopes get grace periods of their own (`storeWaits.ts`).
    */
-  get probe(): Effect.Effect<void> {
-    return Effect.suspend(() => {
+  awaitAfterGrace(work: Effect.Effect<unknown>, graceMillis: number): Effect.Effect<void> {
+    const probe = Effect.suspend(() => {
       if (this.#idle.isOpen()) this.#add(this.#probeKey)
       return this.#idle.await
     })
+    const both = Effect.all([work, probe], { concurrency: "unbounded" })
+    return awaitStoreDuringShutdown(this.#target.backend, both, graceMillis)
   }
 
   #add(key: Uint8Array): void {

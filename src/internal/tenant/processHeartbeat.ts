@@ -166,9 +166,7 @@ export class ProcessHeartbeat {
         this.#target,
         Effect.map(CurrentAttempt, (tx) => tx.clearRange(this.#prefix, Ranges.endOf(this.#prefix)))
       )
-      return Effect.asVoid(
-        awaitStoreDuringShutdown(this.#target.backend, Effect.ignore(Effect.andThen(stopSweep, clear)))
-      )
+      return awaitStoreDuringShutdown(this.#target.backend, Effect.ignore(Effect.andThen(stopSweep, clear)))
     })
   }
 }

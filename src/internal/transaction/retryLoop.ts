@@ -367,7 +367,7 @@ const provideAttempt = <A, E>(body: Effect.Effect<A, E, Transaction>, tx: Attemp
 /**
  * Runs `body` once inside a caller-managed transaction, without retries and without running `onPreCommitted` or
  * `onCommit` hooks. The driver's `commit` only stages the writes, and the application decides whether they are
- * committed.
+ * committed. Staging is one statement and has no hooks, so it can be interrupted.
  */
 export const runOnce = <A, E>(
   target: TransactionTarget,

@@ -111,8 +111,8 @@ export const completeWrite = <A, E>(
   })
 
 /**
- * Returns whether `effect` completes within `millis` (invariant 3). `earlierMillis` is the sum of the limits of the
- * shutdown's earlier waits that have elapsed.
+ * Returns whether `effect` completes within `millis` (invariant 3). `earlierMillis` is the grace period that has
+ * already elapsed, if any.
  */
 export const awaitDuringShutdown = (
   backend: Backend["Service"],
@@ -131,12 +131,12 @@ export const awaitDuringShutdown = (
     })
   })
 
-/** Like `awaitDuringShutdown`, for an effect that waits only for the store (invariant 2). */
+/** Like `awaitDuringShutdown`, for an effect that writes to the store. Interrupts it at the limit (invariant 2). */
 export const awaitStoreDuringShutdown = (
   backend: Backend["Service"],
   effect: Effect.Effect<unknown>,
   earlierMillis = 0
-): Effect.Effect<boolean> =>
+): Effect.Effect<void> =>
   Effect.gen(function*() {
     const record = recordOf(backend)
     const clock = yield* Clock.Clock
@@ -144,7 +144,7 @@ export const awaitStoreDuringShutdown = (
     for (let waits = 0; waits < MAX_SHUTDOWN_WAITS; waits++) {
       const { writes } = record
       if (yield* awaitDuringShutdown(backend, Fiber.await(fiber), SHUTDOWN_WAIT_MILLIS, earlierMillis)) {
-        return yield* Effect.as(Fiber.join(fiber), true)
+        return yield* Effect.asVoid(Fiber.join(fiber))
       }
       if (record.writes !== writes) continue
       const lastWaitMillis = monotonicMillis(clock)
@@ -153,5 +153,4 @@ export const awaitStoreDuringShutdown = (
       break
     }
     fiber.interruptUnsafe()
-    return false
   })

@@ -27,6 +27,9 @@ import { begin } from "./transaction.ts"
  */
 const MAX_RETRIES = 100
 
+/** Time after which no further retry starts. It matters when each attempt ends with a timeout. */
+const RETRY_BUDGET_MILLIS = 30_000
+
 const BACKOFF = Schedule.min([Schedule.exponential("5 millis"), Schedule.spaced("500 millis")])
 
 const elapsedMillis = () => 0
@@ -75,7 +78,7 @@ const runTransaction = <A>(
     (transaction) => Effect.sync(() => session.end(transaction, committed))
   )
   return Effect.retry(attempt, {
-    schedule: BACKOFF,
+    schedule: Schedule.upTo(BACKOFF, { duration: RETRY_BUDGET_MILLIS }),
     times: MAX_RETRIES,
     while: (error) => error.isRetryable || error.isMaybeCommitted
   })

@@ -8,11 +8,12 @@
  *    exit only when none remains. The client invokes callbacks from its own thread, so the connection is closed only
  *    when no callback is outstanding.
  * 2. No operation starts after `close`. Transactions that are not yet committing are cancelled, and armed watches fail
- *    with `Closed`. `close` waits for in-flight commits, each of which has its own timeout.
+ *    with `Closed`. `close` waits for in-flight commits for a limited time, and then cancels them too.
  * 3. Resuming a fiber is the last step of every callback, because the fiber runs synchronously.
  */
 import * as Effect from "effect/Effect"
 import { BackendError, Closed } from "../../../BackendError.ts"
+import { CLOSE_TIMEOUT_MILLIS } from "../shared/closing.ts"
 import { type FdbOperationKind, toBackendError, toConnectError } from "./errors.ts"
 import type { FdbDatabase, FdbModule, FdbTransaction, FdbWatch } from "./fdbModule.ts"
 import { ReadVersionCache } from "./readVersionCache.ts"
@@ -56,17 +57,16 @@ export class FoundationDbSession {
   readonly fdb: FdbModule
   readonly readVersionCache = new ReadVersionCache()
   readonly #database: FdbDatabase
-  readonly #settings: FoundationDbSettings
   readonly #cancellable = new Set<FdbTransaction>()
+  readonly #committing = new Set<FdbTransaction>()
   readonly #watches = new Map<FdbWatch, () => void>()
   #inFlight = 0
   #onIdle: (() => void) | undefined
   #closed = false
 
-  constructor(fdb: FdbModule, database: FdbDatabase, settings: FoundationDbSettings) {
+  constructor(fdb: FdbModule, database: FdbDatabase) {
     this.fdb = fdb
     this.#database = database
-    this.#settings = settings
   }
 
   /** Creates a transaction. The caller must pass it to `end`. */
@@ -85,12 +85,14 @@ export class FoundationDbSession {
 
   /** Ends a transaction. If it has not committed, this cancels the transaction and its watches. */
   end(transaction: FdbTransaction, committed: boolean): void {
+    this.#committing.delete(transaction)
     if (this.#cancellable.delete(transaction) && !committed) transaction.rawCancel()
   }
 
-  /** Exempts a committing transaction from cancellation when the backend layer closes (invariant 2). */
+  /** Exempts a committing transaction from immediate cancellation when the backend layer closes (invariant 2). */
   markCommitting(transaction: FdbTransaction): void {
     this.#cancellable.delete(transaction)
+    this.#committing.add(transaction)
   }
 
   /** Runs a client operation and counts it until it settles (invariant 1). */
@@ -166,12 +168,14 @@ export class FoundationDbSession {
   }
 
   /**
-   * Closes the connection when no callback is outstanding (invariant 1), or when the client has exceeded its timeouts.
+   * Closes the connection when no callback is outstanding (invariant 1), or when the client ignores the cancellation.
    */
   get #closeWhenIdle(): Effect.Effect<void> {
     return Effect.callback<void>((resume) => {
-      const timeoutMillis = this.#settings.transactionTimeoutMillis + CLIENT_GRACE_MILLIS
-      const timer = setTimeout(() => done(), timeoutMillis)
+      let timer = setTimeout(() => {
+        timer = setTimeout(() => done(), CLIENT_GRACE_MILLIS)
+        for (const transaction of this.#committing) transaction.rawCancel()
+      }, CLOSE_TIMEOUT_MILLIS)
       const done = () => {
         clearTimeout(timer)
         this.#onIdle = undefined
@@ -252,7 +256,7 @@ export const connect = (
       database?.close()
       return Effect.fail(toConnectError(cause, clusterFile, timeoutMillis))
     }
-    const session = new FoundationDbSession(fdb, database, settings)
+    const session = new FoundationDbSession(fdb, database)
     const awaitCluster = Effect.callback<ClusterConnection, BackendError>((resume) => {
       const failed = (cause: unknown) => resume(Effect.fail(toConnectError(cause, clusterFile, timeoutMillis)))
       const timer = setTimeout(() => failed(CLIENT_TIMEOUT_ERROR), timeoutMillis + CLIENT_GRACE_MILLIS)

@@ -16,6 +16,7 @@
  *    prefix back, from whichever process opens it first, and one that was removed does not.
  */
 import * as Effect from "effect/Effect"
+import * as Schedule from "effect/Schedule"
 import { createHash } from "node:crypto"
 import type { Directory, DriverTransaction, KeyRange, Mutation } from "../../../Backend.ts"
 import type { BackendError } from "../../../BackendError.ts"
@@ -32,6 +33,9 @@ const REMOVALS_KEY = Tuple.pack(["removals"], ROOT)
  * conflicts.
  */
 const MAX_RETRIES = 100
+
+/** Time after which no further retry starts. It matters when each attempt ends with a timeout. */
+const RETRY_BUDGET_MILLIS = 30_000
 
 /**
  * Delay in milliseconds before a retry when the store is unavailable. `MAX_RETRIES` such delays total ten seconds.
@@ -77,7 +81,11 @@ export const runDriverTransaction = <A>(
       ),
       (error) => error.reason._tag === "Unavailable" ? Effect.sleep(UNAVAILABLE_RETRY_DELAY_MILLIS) : Effect.void
     ),
-    { times: MAX_RETRIES, while: (error) => error.isRetryable || error.isMaybeCommitted }
+    {
+      schedule: Schedule.during(RETRY_BUDGET_MILLIS),
+      times: MAX_RETRIES,
+      while: (error) => error.isRetryable || error.isMaybeCommitted
+    }
   )
 
 /** Lists the direct children of a path. Uses one read per child, regardless of the number of deeper descendants. */

@@ -11,8 +11,9 @@
  *    processes then leave the lock to it. The process that next takes the lock removes the claim.
  * 3. A process respects one claim for at most `CLAIM_MILLIS`, so a claimant that has died or is frozen delays the others
  *    once. Claims affect only fairness: SQLite's lock provides the mutual exclusion.
- * 4. A wait ends after `LOCK_TIMEOUT_MILLIS`.
+ * 4. A wait ends after `LOCK_TIMEOUT_MILLIS`, or sooner if the store is closing.
  */
+import { CLOSE_TIMEOUT_MILLIS } from "../shared/closing.ts"
 import { NO_CLAIM, type VersionFile } from "./versionFile.ts"
 
 /** Maximum wait for the write lock. It is longer than any flush or forced checkpoint by another process. */
@@ -31,6 +32,8 @@ export class LockQueue {
   readonly #file: Pick<VersionFile, "readClaim" | "writeClaim">
   readonly #retry: () => void
   #waitingSinceMillis: number | undefined
+  /** The time at which the current wait ends because the store is closing. */
+  #closeAtMillis = Infinity
   #retryMillis = RETRY_INITIAL_MILLIS
   #timer: NodeJS.Timeout | undefined
   /** The claim that this process last read or wrote, and when it first did. */
@@ -58,7 +61,7 @@ export class LockQueue {
   /** Schedules another try after a failed one. Returns false if the wait has timed out (invariant 4). */
   wait(): boolean {
     const waitedMillis = performance.now() - (this.#waitingSinceMillis ??= performance.now())
-    if (waitedMillis > LOCK_TIMEOUT_MILLIS) return false
+    if (waitedMillis > LOCK_TIMEOUT_MILLIS || performance.now() > this.#closeAtMillis) return false
     if (waitedMillis >= CLAIM_AFTER_MILLIS && !this.#isClaimed) this.claim()
     this.#timer ??= setTimeout(() => {
       this.#timer = undefined
@@ -66,6 +69,11 @@ export class LockQueue {
       this.#retry()
     }, this.#isOwnClaim ? RETRY_INITIAL_MILLIS : this.#retryMillis)
     return true
+  }
+
+  /** Shortens the wait of the flush that is scheduled (invariant 4). */
+  limitWaitForClose(): void {
+    this.#closeAtMillis = Math.min(this.#closeAtMillis, performance.now() + CLOSE_TIMEOUT_MILLIS)
   }
 
   /** Asks the other processes to leave the lock to this process (invariant 2). */
@@ -87,6 +95,7 @@ export class LockQueue {
     clearTimeout(this.#timer)
     this.#timer = this.#waitingSinceMillis = undefined
     this.#retryMillis = RETRY_INITIAL_MILLIS
+    this.#closeAtMillis = Infinity
   }
 
   get #isClaimed(): boolean {

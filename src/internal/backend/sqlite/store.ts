@@ -151,7 +151,10 @@ export class SqliteStore {
 
   /** Calls `callback` when no flush or sync is outstanding and the checkpoint thread has stopped. */
   onDrained(callback: () => void): void {
-    if (this.#isFlushScheduled) return void this.#drainCallbacks.push(callback)
+    if (this.#isFlushScheduled) {
+      this.#lockQueue.limitWaitForClose()
+      return void this.#drainCallbacks.push(callback)
+    }
     this.#walSync.onIdle(() => {
       this.#checkpoints.stopThread(() => {
         const isDrained = !this.#isFlushScheduled && this.#walSync.isIdle && this.#checkpoints.isThreadStopped

@@ -21,7 +21,7 @@ import { suspendUserEffect } from "../../telemetry/defects.ts"
 import { logError } from "../../telemetry/logging.ts"
 import { withGuardedContext } from "../../telemetry/userContext.ts"
 import { CurrentTenant } from "../../tenant/service.ts"
-import { awaitDuringShutdown, awaitStoreDuringShutdown } from "../../transaction/storeWaits.ts"
+import { awaitDuringShutdown } from "../../transaction/storeWaits.ts"
 import { InvalidOption } from "../definition/errors.ts"
 import { decodeData, type JobTypeModel } from "../definition/model.ts"
 import { type DeadJob, type DeadJobEvent, listenForDeadJobs } from "../storage/failureEvents.ts"
@@ -98,7 +98,7 @@ export const layerDeadJob = <A, R>(
     yield* Effect.forkScoped(withGuardedContext(backgroundLoop({ component: "jobs", name }, step)))
     yield* Effect.addFinalizer(Effect.fnUntraced(function*() {
       if (yield* awaitDuringShutdown(tenant.backend, empty.await, SHUTDOWN_GRACE_MILLIS)) return
-      yield* awaitStoreDuringShutdown(tenant.backend, tenant.cleanupQueue.probe, SHUTDOWN_GRACE_MILLIS)
+      yield* tenant.cleanupQueue.awaitAfterGrace(Effect.void, SHUTDOWN_GRACE_MILLIS)
     }))
     yield* listenForDeadJobs(tenant, model.type, (event) => {
       if (buffer.length > 0 && bufferedBytes + estimateBytes(event) > MAX_BUFFER_BYTES) {

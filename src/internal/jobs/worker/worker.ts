@@ -34,7 +34,7 @@ import * as Random from "effect/Random"
 import type * as Scope from "effect/Scope"
 import type { BackendError } from "../../../BackendError.ts"
 import { backgroundLoop } from "../../runtime/backgroundLoop.ts"
-import { monotonicTimeMillis, preciseMonotonicMillis } from "../../runtime/clock.ts"
+import { completesWithin, monotonicTimeMillis, preciseMonotonicMillis } from "../../runtime/clock.ts"
 import { withFinalizer } from "../../runtime/withFinalizer.ts"
 import { recordMetricSync } from "../../telemetry/metrics.ts"
 import type { TraceContext } from "../../telemetry/traceContext.ts"
@@ -205,13 +205,14 @@ export class Worker<E> implements IsolationMember {
       this.#wakeup.openUnsafe()
       const { backend, cleanupQueue } = this.#runtime.tenant
       const idle = Effect.andThen(this.#betweenIterations.await, this.#leases.awaitIdle)
-      if (this.#leases.size === 0) return yield* Effect.asVoid(awaitStoreDuringShutdown(backend, idle))
+      if (this.#leases.size === 0) return yield* awaitStoreDuringShutdown(backend, idle)
       if (yield* awaitDuringShutdown(backend, idle, graceMillis)) return
       for (const leased of this.#leases.jobs) this.#interrupt(leased, "shutdown")
-      yield* awaitDuringShutdown(backend, idle, INTERRUPT_TIMEOUT_MILLIS, graceMillis)
-      for (const leased of this.#leases.jobs) this.#abandon(leased)
-      const written = Effect.andThen(idle, cleanupQueue.probe)
-      yield* awaitStoreDuringShutdown(backend, written, graceMillis + INTERRUPT_TIMEOUT_MILLIS)
+      const abandon = Effect.sync(() => {
+        for (const leased of this.#leases.jobs) this.#abandon(leased)
+      })
+      const release = Effect.all([completesWithin(idle, INTERRUPT_TIMEOUT_MILLIS), abandon, idle])
+      yield* cleanupQueue.awaitAfterGrace(release, graceMillis)
     })
   }
 

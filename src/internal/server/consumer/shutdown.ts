@@ -9,7 +9,7 @@
  * 2. Running actions, locked handlers and dead-letter handlers share one grace period of `shutdownGrace`, however often
  *    shutdown is requested. When the grace period ends, `graceExpired` completes and they are interrupted. The message
  *    of an interrupted locked handler is requeued.
- * 3. After the grace period, shutdown waits for the interruption and then for the store, for a limited time (rule R27).
+ * 3. After the grace period, shutdown waits for the interruption and for the store, for a limited time (rule R27).
  *    Work that is still running by then is abandoned.
  * 4. If the server's own code, such as an action, requests the shutdown, the request returns without waiting. The
  *    shutdown waits for that code, so waiting would deadlock.
@@ -18,12 +18,11 @@ import * as Deferred from "effect/Deferred"
 import * as Effect from "effect/Effect"
 import { LinkedList } from "../../runtime/linkedList.ts"
 import { logWarning } from "../../telemetry/logging.ts"
-import { awaitDuringShutdown, awaitStoreDuringShutdown } from "../../transaction/storeWaits.ts"
+import { awaitDuringShutdown } from "../../transaction/storeWaits.ts"
 import { type CancelSignal, withCancellation } from "../client/cancellation.ts"
 import { isInsideServer } from "../client/reentrancy.ts"
 import type { ServerKilled, ServerStopped } from "../definition/errors.ts"
 import { type ServerInstance, stop, toStopError } from "../dispatch/instance.ts"
-import { INTERRUPT_TIMEOUT_MILLIS } from "../dispatch/sideEffectRunner.ts"
 
 /** Stops a handle and waits for its in-flight work (invariants 3, 4). */
 export const shutDown = (server: ServerInstance, reason: string): Effect.Effect<void> =>
@@ -66,10 +65,7 @@ const startGracePeriod = (server: ServerInstance): Effect.Effect<void> =>
 const awaitInFlight = Effect.fnUntraced(function*({ graceExpired, inFlight, name, options, tenant }: ServerInstance) {
   yield* Effect.raceFirst(inFlight.idle, Deferred.await(graceExpired))
   if (!Deferred.isDoneUnsafe(graceExpired)) return
-  const graceMillis = options.shutdownGraceMillis
-  yield* awaitDuringShutdown(tenant.backend, inFlight.idle, INTERRUPT_TIMEOUT_MILLIS, graceMillis)
-  const written = Effect.andThen(inFlight.idle, tenant.cleanupQueue.probe)
-  yield* awaitStoreDuringShutdown(tenant.backend, written, graceMillis + INTERRUPT_TIMEOUT_MILLIS)
+  yield* tenant.cleanupQueue.awaitAfterGrace(inFlight.idle, options.shutdownGraceMillis)
   if (inFlight.isIdle) return
   yield* logWarning(`${name}: a transaction was still running when the server stopped, and continues in the background`)
 })

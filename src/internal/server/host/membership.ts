@@ -147,7 +147,7 @@ export class Membership {
       const fiber = this.#hosts.size === 0 ? this.#fiber : undefined
       if (fiber !== undefined) this.#fiber = undefined
       const write = Effect.andThen(fiber === undefined ? Effect.void : Fiber.interrupt(fiber), this.#heartbeat())
-      return Effect.asVoid(awaitStoreDuringShutdown(this.#tenant.backend, Effect.ignore(write)))
+      return awaitStoreDuringShutdown(this.#tenant.backend, Effect.ignore(write))
     })
   }
 
