@@ -23,6 +23,7 @@ import { EnqueueBatcher } from "./internal/tenant/enqueueBatcher.ts"
 import { processPrefix, userPrefix } from "./internal/tenant/layout.ts"
 import { INSTANCE_ID_BYTES } from "./internal/tenant/limits.ts"
 import { CurrentLocalHosts } from "./internal/tenant/localHosts.ts"
+import { CurrentLogTrimmer, LogTrimmer } from "./internal/tenant/logTrimmer.ts"
 import { checkPath } from "./internal/tenant/path.ts"
 import { CurrentPendingReplies, PendingReplies } from "./internal/tenant/pendingReplies.ts"
 import { CurrentProcessHeartbeat, ProcessHeartbeat } from "./internal/tenant/processHeartbeat.ts"
@@ -72,6 +73,7 @@ const makeTenant = Effect.fnUntraced(function*(path: ReadonlyArray<string>) {
     epoch,
     stop: Effect.suspend(() => Scope.close(scope, Exit.void))
   })
+  const logTrimmer = yield* LogTrimmer.make({ ...keyspace, commitMarkers, recovery })
   const scope = yield* Scope.fork(yield* Scope.Scope)
   const pendingReplies = yield* Scope.provide(
     PendingReplies.make({ ...keyspace, commitMarkers, recovery }, instance),
@@ -80,6 +82,7 @@ const makeTenant = Effect.fnUntraced(function*(path: ReadonlyArray<string>) {
   yield* recovery.addStep(Effect.sync(() => pendingReplies.resetCursor()))
   const services = Context.empty().pipe(
     Context.add(CurrentLocalHosts, new Map()),
+    Context.add(CurrentLogTrimmer, logTrimmer),
     Context.add(CurrentProcessHeartbeat, heartbeat),
     Context.add(CurrentPendingReplies, pendingReplies)
   )

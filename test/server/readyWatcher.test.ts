@@ -1,7 +1,7 @@
 /** Checks that a host finds every ready server, and that a notification costs the same however many are ready. */
 import { assert, describe } from "@effect/vitest"
 import { Effect, Layer, type Scope } from "effect"
-import { MemoryBackend, Tenant, Tuple } from "effect-dgen"
+import { Backend, MemoryBackend, Tenant, Tuple } from "effect-dgen"
 import * as Bytes from "../../src/internal/encoding/bytes.ts"
 import { place } from "../../src/internal/server/host/placement.ts"
 import { type OfferSource, ReadyWatcher } from "../../src/internal/server/host/readyWatcher.ts"
@@ -128,6 +128,18 @@ describe("the ready watcher", () => {
       yield* Effect.forEach(range(0, 600), (n) => notify([n]))
       yield* Effect.sleep("11 seconds")
       assert.deepStrictEqual((yield* logRows).map(({ value }) => Bytes.toHex(value)), [""])
+    }))
+
+  test("the notification log stays bounded while no host runs, even if each sender is short-lived", () =>
+    Effect.gen(function*() {
+      const send = (from: number, to: number) => Effect.forEach(range(from, to), (n) => notify([n]))
+      yield* Effect.andThen(send(0, 2_500), settle)
+      assert.isBelow((yield* logRows).length, 1_510)
+      const { backend, path } = yield* CurrentTenant
+      const sender = Layer.provide(Tenant.layer(path), Layer.succeed(Backend.Backend, backend))
+      yield* Effect.provide(send(2_500, 2_510), sender)
+      assert.strictEqual((yield* logRows).length, 501)
+      assert.strictEqual((yield* startWatcher()).host.accepted.size, 2_510)
     }))
 
   test("each server is offered to exactly one of several hosts, by a scan and by a notification", () =>

@@ -17,6 +17,7 @@ import * as Tuple from "../../Tuple.ts"
 import * as Bytes from "../encoding/bytes.ts"
 import * as Ranges from "../encoding/tuple/ranges.ts"
 import type { Attempt } from "./attempt.ts"
+import { nextEntryKey } from "./logCursor.ts"
 
 /** Size in bytes of one chunk. It leaves room for a header within the store's value limit. */
 export const CHUNK_BYTES = 90_000
@@ -67,7 +68,7 @@ export interface AppendedKey {
  * already appended.
  */
 export const append = (tx: Attempt, prefix: Uint8Array, bytes: Uint8Array): AppendedKey => {
-  const packed = Tuple.packVersionstamped([Tuple.Versionstamp.incomplete(tx.nextUserVersion() & 0xffff)], prefix)
+  const packed = nextEntryKey(tx, prefix)
   let first: Uint8Array | undefined
   split(packed.bytes, bytes, (chunkKey, chunk) => {
     first ??= chunkKey

@@ -1,4 +1,4 @@
-/** Reads a log, a range whose keys begin with a versionstamp, from a cursor. */
+/** Appends to a log, a range whose keys begin with a versionstamp, and reads it from a cursor. */
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import type { KeyValue } from "../../Backend.ts"
@@ -6,6 +6,10 @@ import * as Tuple from "../../Tuple.ts"
 import * as Bytes from "../encoding/bytes.ts"
 import * as Ranges from "../encoding/tuple/ranges.ts"
 import type { Attempt } from "./attempt.ts"
+
+/** Returns the key of a new entry, which follows those of earlier commits and those that `tx` has already appended. */
+export const nextEntryKey = (tx: Attempt, prefix: Uint8Array): { readonly bytes: Uint8Array; readonly position: number } =>
+  Tuple.packVersionstamped([Tuple.Versionstamp.incomplete(tx.nextUserVersion() & 0xffff)], prefix)
 
 /**
  * Returns at most `limit` rows that follow `cursor`, with a snapshot read. The cursor is the last key that was read, or

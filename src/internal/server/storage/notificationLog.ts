@@ -15,15 +15,20 @@
  * 2. An empty entry tells its reader that notifications may have been missed, so that it must scan the indexes.
  * 3. Trimming replaces the oldest entries with one empty entry, under the key of the last of them. Exactly the readers
  *    that have not reached that key see the empty entry.
+ * 4. Hosts trim the entries that they have read. Senders also trim the log, to `MAX_RETAINED_ENTRIES`, because no host
+ *    may be running (`tenant/logTrimmer.ts`).
  */
 import * as Context from "effect/Context"
+import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
-import * as Tuple from "../../../Tuple.ts"
 import { packValue, unpackValue } from "../../encoding/codec.ts"
 import * as Counters from "../../encoding/counters.ts"
+import * as Ranges from "../../encoding/tuple/ranges.ts"
 import { CurrentLocalHosts } from "../../tenant/localHosts.ts"
+import { CurrentLogTrimmer } from "../../tenant/logTrimmer.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { commitBuffer } from "../../transaction/commitBuffer.ts"
+import { nextEntryKey } from "../../transaction/logCursor.ts"
 import { signalKey } from "../../transaction/watch.ts"
 
 /** Size of the tuids at which an entry is complete and the transaction starts another one. */
@@ -31,6 +36,9 @@ const MAX_ENTRY_BYTES = 10_000
 
 /** Maximum number of shards that a transaction notifies separately. Beyond that, one write wakes all hosts. */
 const MAX_NOTIFIED_SHARDS = 4
+
+/** Number of entries that a sender's trim leaves. A host that is further behind must scan. */
+const MAX_RETAINED_ENTRIES = 500
 
 const MISSED_NOTIFICATIONS = new Uint8Array(0)
 
@@ -66,10 +74,17 @@ export interface LogEntry {
 }
 
 const append = (tx: Attempt, keys: LogKeys, value: Uint8Array): void => {
-  const stamp = Tuple.Versionstamp.incomplete(tx.nextUserVersion() & 0xffff)
-  const { bytes, position } = Tuple.packVersionstamped([stamp], keys.log)
+  const { bytes, position } = nextEntryKey(tx, keys.log)
   tx.setVersionstampedKey(bytes, position, value)
+  Context.get(tx.keyspace.services, CurrentLogTrimmer)?.recordAppend(keys.log, limitLog)
 }
+
+/** Invariant 4. */
+const limitLog = (tx: Attempt, log: Uint8Array): Effect.Effect<void> =>
+  Effect.map(
+    tx.getRange(log, Ranges.endOf(log), { limit: MAX_RETAINED_ENTRIES + 1, reverse: true, snapshot: true }),
+    (rows) => rows.length > MAX_RETAINED_ENTRIES ? trimLog(tx, { log }, rows.at(-1)!.key) : undefined
+  )
 
 const changeWatchKey = (tx: Attempt, key: Uint8Array, count: number): void => {
   tx.add(key, Counters.encode(count))
@@ -129,7 +144,7 @@ export const requestScan = (tx: Attempt, keys: LogKeys): void => {
 }
 
 /** Deletes the entries up to and including the entry with the key `last` (invariant 3). */
-export const trimLog = (tx: Attempt, keys: LogKeys, last: Uint8Array): void => {
+export const trimLog = (tx: Attempt, keys: Pick<LogKeys, "log">, last: Uint8Array): void => {
   tx.clearRange(keys.log, last)
   tx.set(last, MISSED_NOTIFICATIONS)
 }
