@@ -162,9 +162,12 @@ export class ProcessHeartbeat {
     return Effect.suspend(() => {
       if (this.#writtenMillis === -Infinity) return Effect.void
       const stopSweep = this.#sweepFiber === undefined ? Effect.void : Fiber.interrupt(this.#sweepFiber)
+      const [begin, end] = [this.#prefix, Ranges.endOf(this.#prefix)]
+      // The read keeps the layer of a removed tenant from committing, which would leave rows in a conflict log.
       const clear = transact(
         this.#target,
-        Effect.map(CurrentAttempt, (tx) => tx.clearRange(this.#prefix, Ranges.endOf(this.#prefix)))
+        Effect.flatMap(CurrentAttempt, (tx) =>
+          Effect.map(tx.getRange(begin, end, { limit: 1, snapshot: true }), (rows) => rows.length > 0 && tx.clearRange(begin, end)))
       )
       return awaitStoreDuringShutdown(this.#target.backend, Effect.ignore(Effect.andThen(stopSweep, clear)))
     })

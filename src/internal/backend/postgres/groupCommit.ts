@@ -35,6 +35,7 @@ import { CommitNotifier } from "./notifier.ts"
 import { array, bytea, placeholders, toParameters } from "./parameters.ts"
 import { type Partition, partitionLockId } from "./partitions.ts"
 import type { Pool } from "./pool.ts"
+import { IdleMap } from "./removedPartitions.ts"
 import type { VersionCache } from "./versionCache.ts"
 import type { CommitEvent } from "./watches.ts"
 import { toVersionstamp } from "./writeSet.ts"
@@ -101,7 +102,7 @@ const lateResultError = (): BackendError =>
 
 export class GroupCommitter {
   readonly #options: GroupCommitterOptions
-  readonly #queues = new Map<string, CommitQueue>()
+  readonly #queues = new IdleMap<CommitQueue>(({ isBusy, notifier }) => !isBusy && notifier.isIdle)
   #sql: string | undefined
   #slowFlushes = MIN_SLOW_FLUSHES
   #busyQueues = 0

@@ -30,6 +30,7 @@ import { PendingCommits } from "./pendingCommits.ts"
 import { load, type PgModule } from "./pgModule.ts"
 import { ConnectionPool, type Pool } from "./pool.ts"
 import type { PostgresSettings } from "./settings.ts"
+import { deleteLogsStatement } from "./removedPartitions.ts"
 import { SnapshotManager } from "./snapshots.ts"
 import { begin, type PostgresContext } from "./transaction.ts"
 import { WatchRegistry, type WatchRegistryOptions } from "./watches.ts"
@@ -256,7 +257,13 @@ export const make = <R>(
       commitCanBeUnknown: true,
       isRemote: true,
       begin: beginTransaction,
-      directory: Directory.make(beginTransaction),
+      directory: Directory.make(beginTransaction, (prefixes) =>
+        Effect.promise(() =>
+          context.readPool.execute([deleteLogsStatement(context.schema, prefixes)]).then(
+            () => {},
+            (cause) => log.warn("could not delete the conflict log of a removed tenant. A later removal deletes it", cause)
+          )
+        )),
       notifier: yield* acquireLocalNotifier(storeId),
       timeline,
       advanceVersion: (version) => {

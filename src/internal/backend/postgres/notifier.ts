@@ -30,6 +30,11 @@ export class CommitNotifier {
     this.#requestPoll = requestPoll
   }
 
+  /** Whether every skipped notification is covered. */
+  get isIdle(): boolean {
+    return this.#timer === undefined
+  }
+
   /** Returns whether the next commit must notify. */
   shouldNotify(isAwaited: boolean): boolean {
     if (isAwaited) this.#seriesLength = 0

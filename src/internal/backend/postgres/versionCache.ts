@@ -5,6 +5,7 @@
  *    partition that this backend layer has acknowledged. All entries are dropped when the incarnation changes.
  */
 import type { Partition } from "./partitions.ts"
+import { IdleMap } from "./removedPartitions.ts"
 
 /**
  * Time to live of a cached version, in milliseconds. A commit that uses the version is checked against all later
@@ -17,8 +18,10 @@ interface CachedVersion {
   updatedAtMillis: number
 }
 
+const isExpired = ({ updatedAtMillis }: CachedVersion): boolean => performance.now() - updatedAtMillis > VERSION_TTL_MILLIS
+
 export class VersionCache {
-  readonly #partitions = new Map<Partition, CachedVersion>()
+  readonly #partitions = new IdleMap<CachedVersion>(isExpired)
   /** The highest version that was recorded for any partition, in any incarnation. */
   highestEver = 0n
 
@@ -27,11 +30,11 @@ export class VersionCache {
    * `undefined` if the entry has expired.
    */
   get(partition: Partition): bigint | undefined {
-    const { updatedAtMillis, version } = this.#entry(partition)
-    return performance.now() - updatedAtMillis > VERSION_TTL_MILLIS ? undefined : version
+    const entry = this.#entry(partition)
+    return isExpired(entry) ? undefined : entry.version
   }
 
-  /** Returns the highest version that was recorded for the partition, however long ago. */
+  /** Returns the highest version that was recorded for the partition, or 0 if its expired entry was dropped. */
   highest(partition: Partition): bigint {
     return this.#entry(partition).version
   }

@@ -44,9 +44,13 @@ const UNAVAILABLE_RETRY_DELAY_MILLIS = 100
 
 const pathKey = (path: ReadonlyArray<string>): Uint8Array => Tuple.pack(["path", ...path], ROOT)
 
-const usedKey = (prefix: Uint8Array): Uint8Array => Tuple.pack(["used", prefix], ROOT)
+export const USED_PREFIXES = Tuple.pack(["used"], ROOT)
 
-/** Converts at least six unpredictable bytes to a prefix of seven bytes. */
+const usedKey = (prefix: Uint8Array): Uint8Array => Bytes.concat(USED_PREFIXES, prefix)
+
+export const PREFIX_BYTES = 7
+
+/** Converts at least six unpredictable bytes to a prefix of `PREFIX_BYTES`. */
 export const toPrefix = (bytes: Uint8Array): Uint8Array =>
   Tuple.pack([Math.max(2 ** 40, Buffer.from(bytes).readUIntBE(0, 6))])
 
@@ -129,8 +133,32 @@ const prepareOpen = Effect.fnUntraced(function*(
   }
 })
 
-/** Creates the `Directory` service for a store. */
-export const make = (begin: Effect.Effect<DriverTransaction, BackendError>): Directory => ({
+/** Finds the prefixes of a path and its descendants, and deletes their directories. */
+const prepareRemove = Effect.fnUntraced(function*(
+  driver: DriverTransaction,
+  path: ReadonlyArray<string>
+): Effect.fn.Return<PreparedCommit<ReadonlyArray<Uint8Array>>, BackendError> {
+  const key = pathKey(path)
+  const descendants = Tuple.range([], key)
+  const pathPrefix = yield* driver.get(key)
+  const rows = yield* driver.getRange(descendants.begin, descendants.end, { limit: Infinity, reverse: false })
+  const prefixes = [...(pathPrefix === undefined ? [] : [pathPrefix]), ...rows.map((row) => row.value)]
+  const mutations: Array<Mutation> = prefixes.flatMap((prefix) => [
+    { op: "clearRange", begin: prefix, end: Ranges.endOfRawPrefix(prefix) },
+    { op: "clear", key: usedKey(prefix) }
+  ])
+  if (prefixes.length > 0) {
+    mutations.push({ op: "clear", key }, { op: "clearRange", begin: descendants.begin, end: descendants.end })
+    mutations.push({ op: "add", key: REMOVALS_KEY, operand: Counters.PLUS_ONE })
+  }
+  return { value: prefixes, mutations, reads: [Bytes.singleKeyRange(key), descendants] }
+})
+
+/** Creates the `Directory` service for a store. `onRemoved` receives the prefixes of each removal. */
+export const make = (
+  begin: Effect.Effect<DriverTransaction, BackendError>,
+  onRemoved: (prefixes: ReadonlyArray<Uint8Array>) => Effect.Effect<void> = () => Effect.void
+): Directory => ({
   open: (path, expected) => runDriverTransaction(begin, (driver) => prepareOpen(driver, path, expected)),
   exists: (path) =>
     runDriverTransaction(
@@ -146,26 +174,14 @@ export const make = (begin: Effect.Effect<DriverTransaction, BackendError>): Dir
       begin,
       (driver) => Effect.map(listChildren(driver, path), (value) => ({ value, mutations: [], reads: [] }))
     ),
-  remove: (path) =>
-    Effect.suspend(() => {
-      let found = false
-      return runDriverTransaction(begin, (driver) =>
-        Effect.gen(function*() {
-          const key = pathKey(path)
-          const descendants = Tuple.range([], key)
-          const pathPrefix = yield* driver.get(key)
-          const rows = yield* driver.getRange(descendants.begin, descendants.end, { limit: Infinity, reverse: false })
-          const prefixes = [...(pathPrefix === undefined ? [] : [pathPrefix]), ...rows.map((row) => row.value)]
-          const mutations: Array<Mutation> = prefixes.flatMap((prefix) => [
-            { op: "clearRange", begin: prefix, end: Ranges.endOfRawPrefix(prefix) },
-            { op: "clear", key: usedKey(prefix) }
-          ])
-          if (prefixes.length > 0) {
-            mutations.push({ op: "clear", key }, { op: "clearRange", begin: descendants.begin, end: descendants.end })
-            mutations.push({ op: "add", key: REMOVALS_KEY, operand: Counters.PLUS_ONE })
-          }
-          found ||= prefixes.length > 0
-          return { value: found, mutations, reads: [Bytes.singleKeyRange(key), descendants] }
-        }))
-    })
+  remove: Effect.fnUntraced(function*(path) {
+    let removed: ReadonlyArray<Uint8Array> = []
+    yield* runDriverTransaction(begin, (driver) =>
+      Effect.map(prepareRemove(driver, path), (commit) => {
+        if (commit.value.length > 0) removed = commit.value
+        return commit
+      }))
+    if (removed.length > 0) yield* onRemoved(removed)
+    return removed.length > 0
+  })
 })

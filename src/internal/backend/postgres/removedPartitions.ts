@@ -1,0 +1,53 @@
+/**
+ * Releases what a backend layer and the store keep for partitions that are no longer used.
+ *
+ * 1. Commits trim a conflict log, so the log of a removed directory would stay forever. Each removal deletes it, and also
+ *    checks some other partitions, whose removal was interrupted or was followed by a late commit.
+ * 2. A log is deleted only if its partition has neither a directory nor keys. It then looks as if it had never been used.
+ * 3. A backend layer cannot know of every removal, so it forgets any partition that is idle (`IdleMap`).
+ */
+import * as Bytes from "../../encoding/bytes.ts"
+import { PREFIX_BYTES, USED_PREFIXES } from "../shared/directory.ts"
+import type { Statement } from "./connection.ts"
+import { array, bytea } from "./parameters.ts"
+
+/** Number of other partitions that a removal checks. Prefixes are hashes, so those that follow one are a fair sample. */
+const CHECKED_NEIGHBOURS = 32
+
+/** Number of entries below which an `IdleMap` forgets nothing. */
+const MIN_SWEEP_SIZE = 64
+
+/** Builds the statement that deletes the conflict logs of removed directories (invariants 1, 2). */
+export const deleteLogsStatement = (s: string, prefixes: ReadonlyArray<Uint8Array>): Statement => {
+  const next = (after: string) =>
+    `(SELECT g.partition FROM ${s}.conflict_log g WHERE g.partition > ${after} ORDER BY g.partition LIMIT 1)`
+  const text = `WITH RECURSIVE neighbours (partition, n) AS (SELECT ($1::bytea[])[1], 0 UNION ALL
+      SELECT COALESCE(${next("p.partition")}, ${next("''")}), p.n + 1 FROM neighbours p WHERE p.n < ${CHECKED_NEIGHBOURS})
+    DELETE FROM ${s}.conflict_log WHERE partition = ANY (ARRAY(
+      SELECT c.partition FROM (SELECT partition FROM neighbours UNION SELECT unnest($1::bytea[])) c
+      WHERE length(c.partition) = ${PREFIX_BYTES}
+        AND (SELECT d.key FROM ${s}.data d WHERE d.key = $2::bytea || c.partition) IS NULL
+        AND (SELECT substring(d.key FOR ${PREFIX_BYTES}) FROM ${s}.data d WHERE d.key >= c.partition ORDER BY d.key LIMIT 1)
+          IS DISTINCT FROM c.partition))`
+  const partitions = prefixes.map((prefix) => Bytes.toLatin1(prefix))
+  return { text, values: [array("bytea", partitions), bytea(Bytes.toLatin1(USED_PREFIXES))] }
+}
+
+/** A map that deletes its idle entries whenever it has doubled in size, and therefore needs no timer (invariant 3). */
+export class IdleMap<V> extends Map<string, V> {
+  readonly #isIdle: (value: V) => boolean
+  #sweepSize = MIN_SWEEP_SIZE
+
+  constructor(isIdle: (value: V) => boolean) {
+    super()
+    this.#isIdle = isIdle
+  }
+
+  override set(key: string, value: V): this {
+    if (this.size >= this.#sweepSize) {
+      for (const [other, entry] of this) if (this.#isIdle(entry)) this.delete(other)
+      this.#sweepSize = Math.max(MIN_SWEEP_SIZE, 2 * this.size)
+    }
+    return super.set(key, value)
+  }
+}
