@@ -187,7 +187,8 @@ export const transact = <A, E>(
  * Deletes the tenant at `path` with all its keys, servers and nested tenants, and returns whether it existed. Requires
  * a `Backend`. Fails with `BackendError`.
  *
- * Stop the tenant's servers and workers first. Any that are still running lose their state.
+ * Stop the tenant's servers and workers first. Any that are still running lose their state. A layer that stays open is
+ * not connected to a tenant that is later created at the same path, and what it writes is never deleted.
  *
  * **Example** (Removing a tenant and its nested tenants)
  *

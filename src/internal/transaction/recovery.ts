@@ -1,9 +1,9 @@
 /**
  * Brings a tenant layer up to date after its store has changed, that is, after the backend's timeline has started a new
- * epoch (`Timeline` in `Backend.ts`, `docs/decisions/0038-timeline.md`).
+ * epoch (`Timeline` in `Backend.ts`, `docs/decisions/0038-store-identity.md`).
  *
  * A module that remembers something about the store does one of two things. It records `Attempt.epoch` with the value
- * and ignores a value of another epoch, or it registers a recovery step.
+ * and ignores a value of another epoch, or it registers a recovery step (rule R28).
  *
  * Owner: the tenant layer. One recovery runs at a time, in its own fiber, which ends with the layer's scope.
  *
