@@ -166,8 +166,14 @@ export class ProcessHeartbeat {
       // The read keeps the layer of a removed tenant from committing, which would leave rows in a conflict log.
       const clear = transact(
         this.#target,
-        Effect.flatMap(CurrentAttempt, (tx) =>
-          Effect.map(tx.getRange(begin, end, { limit: 1, snapshot: true }), (rows) => rows.length > 0 && tx.clearRange(begin, end)))
+        Effect.flatMap(
+          CurrentAttempt,
+          (tx) =>
+            Effect.map(
+              tx.getRange(begin, end, { limit: 1, snapshot: true }),
+              (rows) => rows.length > 0 && tx.clearRange(begin, end)
+            )
+        )
       )
       return awaitStoreDuringShutdown(this.#target.backend, Effect.ignore(Effect.andThen(stopSweep, clear)))
     })

@@ -8,7 +8,10 @@ import * as Ranges from "../encoding/tuple/ranges.ts"
 import type { Attempt } from "./attempt.ts"
 
 /** Returns the key of a new entry, which follows those of earlier commits and those that `tx` has already appended. */
-export const nextEntryKey = (tx: Attempt, prefix: Uint8Array): { readonly bytes: Uint8Array; readonly position: number } =>
+export const nextEntryKey = (
+  tx: Attempt,
+  prefix: Uint8Array
+): { readonly bytes: Uint8Array; readonly position: number } =>
   Tuple.packVersionstamped([Tuple.Versionstamp.incomplete(tx.nextUserVersion() & 0xffff)], prefix)
 
 /**

@@ -29,8 +29,8 @@ import { bytea } from "./parameters.ts"
 import { PendingCommits } from "./pendingCommits.ts"
 import { load, type PgModule } from "./pgModule.ts"
 import { ConnectionPool, type Pool } from "./pool.ts"
-import type { PostgresSettings } from "./settings.ts"
 import { deleteLogsStatement } from "./removedPartitions.ts"
+import type { PostgresSettings } from "./settings.ts"
 import { SnapshotManager } from "./snapshots.ts"
 import { begin, type PostgresContext } from "./transaction.ts"
 import { WatchRegistry, type WatchRegistryOptions } from "./watches.ts"
@@ -261,7 +261,8 @@ export const make = <R>(
         Effect.promise(() =>
           context.readPool.execute([deleteLogsStatement(context.schema, prefixes)]).then(
             () => {},
-            (cause) => log.warn("could not delete the conflict log of a removed tenant. A later removal deletes it", cause)
+            (cause) =>
+              log.warn("could not delete the conflict log of a removed tenant. A later removal deletes it", cause)
           )
         )),
       notifier: yield* acquireLocalNotifier(storeId),

@@ -22,7 +22,9 @@ export const deleteLogsStatement = (s: string, prefixes: ReadonlyArray<Uint8Arra
   const next = (after: string) =>
     `(SELECT g.partition FROM ${s}.conflict_log g WHERE g.partition > ${after} ORDER BY g.partition LIMIT 1)`
   const text = `WITH RECURSIVE neighbours (partition, n) AS (SELECT ($1::bytea[])[1], 0 UNION ALL
-      SELECT COALESCE(${next("p.partition")}, ${next("''")}), p.n + 1 FROM neighbours p WHERE p.n < ${CHECKED_NEIGHBOURS})
+      SELECT COALESCE(${next("p.partition")}, ${
+    next("''")
+  }), p.n + 1 FROM neighbours p WHERE p.n < ${CHECKED_NEIGHBOURS})
     DELETE FROM ${s}.conflict_log WHERE partition = ANY (ARRAY(
       SELECT c.partition FROM (SELECT partition FROM neighbours UNION SELECT unnest($1::bytea[])) c
       WHERE length(c.partition) = ${PREFIX_BYTES}

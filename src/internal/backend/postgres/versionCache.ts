@@ -18,7 +18,8 @@ interface CachedVersion {
   updatedAtMillis: number
 }
 
-const isExpired = ({ updatedAtMillis }: CachedVersion): boolean => performance.now() - updatedAtMillis > VERSION_TTL_MILLIS
+const isExpired = ({ updatedAtMillis }: CachedVersion): boolean =>
+  performance.now() - updatedAtMillis > VERSION_TTL_MILLIS
 
 export class VersionCache {
   readonly #partitions = new IdleMap<CachedVersion>(isExpired)
