@@ -17,7 +17,8 @@
  *    the lost ones, so its result is unknown.
  * 6. A commit may release its lock early unless a recent flush was fast. Either choice is safe.
  */
-import { BackendError, CommitUnknown, TransactionTooOld } from "../../../BackendError.ts"
+import { BackendError, TransactionTooOld } from "../../../BackendError.ts"
+import { lateCommitError } from "../shared/timeline.ts"
 import { Status } from "./commitFunctions.ts"
 import {
   type CommitInput,
@@ -89,14 +90,6 @@ const snapshotTooOldError = (): BackendError =>
   new BackendError({
     reason: new TransactionTooOld({
       message: "the transaction's snapshot is older than the conflict log. Retry the transaction"
-    })
-  })
-
-const lateResultError = (): BackendError =>
-  new BackendError({
-    reason: new CommitUnknown({
-      message: "the PostgreSQL server or the store changed during the commit, which may have been lost. Check before " +
-        "you retry it"
     })
   })
 
@@ -196,8 +189,13 @@ export class GroupCommitter {
       isNotificationLost = rows.length > 0
       if (!isNotificationLost) return this.#fail(queue, group, cause, isSent)
     }
-    if (group[0]!.incarnation !== this.#options.incarnations.current) {
-      return group.forEach((request) => request.onFailure(lateResultError()))
+    const { incarnations } = this.#options
+    if (group[0]!.incarnation === incarnations.current) {
+      const previousVersion = rows[0]![0]!.split(",")[1 + queue.partitions.indexOf(queue.readPartition)]!
+      incarnations.checkProgress(BigInt(previousVersion), minVersion - 1n)
+    }
+    if (group[0]!.incarnation !== incarnations.current) {
+      return group.forEach((request) => request.onFailure(lateCommitError()))
     }
     const [result, isFlushSlow] = rows[0]!
     if (isFlushSlow !== null) this.#slowFlushes = isFlushSlow === "t" ? this.#slowFlushes + 1 : 0

@@ -10,7 +10,10 @@
  * 3. The timeline advances in the same step that changes `current`. A response to a query of an earlier incarnation is
  *    discarded.
  * 4. A failed check changes nothing, so the backend layer continues when its store is back.
+ * 5. Some restores leave the incarnation's row valid, such as that of a virtual machine with its memory. If a partition's
+ *    version goes back, `current` becomes an id that PostgreSQL refuses, and the next `verify` starts a new incarnation.
  */
+import { randomUUID } from "node:crypto"
 import { BackendError, ForeignDatabase, Unavailable } from "../../../BackendError.ts"
 import { FORMAT_VERSION, formatMismatch } from "../shared/format.ts"
 import { StoreTimeline } from "../shared/timeline.ts"
@@ -49,10 +52,22 @@ export class IncarnationTracker {
     const known = this.current
     const id = await this.#open(connection, known)
     // If another check has finished in the meantime, its result may be the newer one.
-    if (id === known || this.current !== known) return
+    if (known === "") this.current = id
+    else if (id !== known && this.current === known) this.#change(id)
+  }
+
+  /**
+   * Ends the incarnation if a partition was `found` at a lower version than was `known` before the query was sent
+   * (invariant 5). Version 0 is that of a partition without a conflict log, such as a removed tenant's.
+   */
+  checkProgress(found: bigint, known: bigint): void {
+    if (found < known && found > 0n) this.#change(randomUUID())
+  }
+
+  #change(id: string): void {
     this.current = id
     this.versionCache.clear()
-    if (known !== "") this.timeline.advance()
+    this.timeline.advance()
   }
 
   async #open(connection: Connection, known: string): Promise<string> {

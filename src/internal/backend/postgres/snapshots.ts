@@ -199,13 +199,14 @@ export class Snapshot {
         const incarnation = this.#isDurable ? null : this.incarnation
         const values = [bytea(this.#partition), incarnation, ...readArguments(requests, hints)]
         const read = { text: this.#manager.readSql, values }
+        const knownVersion = this.#manager.incarnations.versionCache.highest(this.#partition)
         const rows = await this.#connection!.execute(isFirst ? [BEGIN, read] : [read])
         this.#checkIncarnation()
         const hasPending = rows[0]?.[0] === PENDING_ROW
         if (hasPending && !this.#hasAppliedPending) {
           await this.#applyPendingCommits()
           this.#pendingReads = [...requests, ...this.#pendingReads]
-        } else this.#deliverRows(requests, hints, hasPending ? rows.slice(1) : rows)
+        } else this.#deliverRows(requests, hints, hasPending ? rows.slice(1) : rows, knownVersion)
         requests = []
       }
     } catch (cause) {
@@ -246,7 +247,12 @@ export class Snapshot {
     return new Map(hinted.map((request) => [request, scanHints.usable(request.range!)]))
   }
 
-  #deliverRows(requests: ReadonlyArray<SnapshotReadRequest>, hints: Hints, rows: ReadonlyArray<Row>): void {
+  #deliverRows(
+    requests: ReadonlyArray<SnapshotReadRequest>,
+    hints: Hints,
+    rows: ReadonlyArray<Row>,
+    knownVersion: bigint
+  ): void {
     const order = [
       ...requests.filter(({ key }) => key !== undefined),
       ...requests.filter(({ range }) => range !== undefined)
@@ -268,6 +274,8 @@ export class Snapshot {
     this.#isDurable = unconfirmed === undefined
     if (this.version === undefined) {
       this.version = this.#commitId?.version ?? 0n
+      this.#manager.incarnations.checkProgress(this.version, knownVersion)
+      this.#checkIncarnation()
       this.#manager.incarnations.versionCache.update(this.#partition, this.version)
     }
     for (const request of new Set([...slow, ...hints.keys()])) {
