@@ -31,7 +31,6 @@ import { Backend } from "./Backend.ts"
 import { BackendError, InvalidArgument, isBackendError } from "./BackendError.ts"
 import * as Directory from "./internal/backend/shared/directory.ts"
 import { findUnknownOption } from "./internal/backend/shared/options.ts"
-import { StoreTimeline } from "./internal/backend/shared/timeline.ts"
 import { SqliteFile } from "./internal/backend/sqlite/database.ts"
 import { isBusy, toBackendError } from "./internal/backend/sqlite/errors.ts"
 import { fileId, type OpenDatabase, openDatabases, realPath } from "./internal/backend/sqlite/openDatabases.ts"
@@ -189,7 +188,7 @@ export const layer = (options: Options): Layer.Layer<Backend, BackendError> =>
         begin: session.begin,
         directory: Directory.make(session.begin),
         notifier: store.signals,
-        timeline: new StoreTimeline(),
+        timeline: store.store.timeline,
         advanceVersion: (version) => Effect.sync(() => store.store.advance(Number(version)))
       })
     })

@@ -26,8 +26,11 @@ export class ActiveTransaction implements ReadHistory {
   /** The keys whose values at the snapshot are lost, because external commits have changed them since. */
   missed: ReadonlyArray<ChangeSet> = []
   readonly clock: Clock.Clock
+  /** The epoch of the store's timeline in which the transaction began. */
+  readonly epoch: number
 
-  constructor(clock: Clock.Clock) {
+  constructor(clock: Clock.Clock, epoch: number) {
+    this.epoch = epoch
     this.clock = clock
   }
 

@@ -26,6 +26,7 @@ import { BackendError, Closed, Conflict, type Reason } from "../../../BackendErr
 import { equalsBytes } from "../../../Tuple.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import { trackStackDepth } from "../../runtime/stackDepth.ts"
+import { StoreTimeline } from "../shared/timeline.ts"
 import { ActiveTransaction } from "./activeTransaction.ts"
 import { ALL_KEYS, type ChangeSet, toChangeSet } from "./changeSet.ts"
 import { ConflictLog, toStringRange } from "./conflictLog.ts"
@@ -64,12 +65,16 @@ export const closedError = (): BackendError =>
 const conflictError = (writer: "transaction" | "process"): BackendError =>
   error(new Conflict({ message: `another ${writer} changed a key that this transaction read. Retry the transaction` }))
 
+const restoredError = (): BackendError =>
+  error(new Conflict({ message: "the database was restored during the transaction. Retry the transaction" }))
+
 export class OptimisticStore {
   /** The version of the latest pre-committed transaction. */
   version: number
   /** The commits that are not yet applied to the base store, oldest first. */
   pending: Array<PendingCommit> = []
   readonly snapshots: Snapshots
+  readonly timeline = new StoreTimeline()
   readonly #versionStore: VersionStore
   readonly #conflictLog = new ConflictLog()
   readonly #watches: WatchRegistry
@@ -123,7 +128,7 @@ export class OptimisticStore {
   #begin(isOpen: () => boolean): Effect.Effect<DriverTransaction, BackendError> {
     return Clock.clockWith((clock) => {
       if (this.closed || !isOpen()) return Effect.fail(closedError())
-      const transaction = new ActiveTransaction(clock)
+      const transaction = new ActiveTransaction(clock, this.timeline.epoch)
       const runRead = <A>(read: () => A) =>
         retryBusy(() => {
           this.#prepare(transaction, transaction.readVersion === undefined)
@@ -219,6 +224,7 @@ export class OptimisticStore {
 
   #assertActive(transaction: ActiveTransaction): void {
     if (this.closed) throw closedError()
+    if (transaction.epoch !== this.timeline.epoch) throw restoredError()
     this.snapshots.assertActive(transaction)
   }
 
@@ -248,11 +254,12 @@ export class OptimisticStore {
    * Orders external commits before the pending commits (invariant 4). Returns a function that fires the watches and
    * fails the rejected commits, which the caller runs when no write to the base store is in progress.
    */
-  rebase({ changes, version }: ExternalChanges): () => void {
+  rebase({ changes, isRewind, version }: ExternalChanges): () => void {
     const { appliedVersion } = this.#versionStore
     const offset = Math.max(0, version - appliedVersion)
     this.version += offset
     this.#versionStore.resetTo(appliedVersion + offset)
+    if (isRewind) return this.#rewind()
     const rebase = new Rebase(this.#versionStore, changes, offset)
     try {
       for (const commit of this.pending) rebase.replay(commit)
@@ -269,6 +276,22 @@ export class OptimisticStore {
         commit.done(commit.isReadOnly ? invalidatedError() : conflictError("process"))
       }
       if (this.pending.length === 0) this.snapshots.resumeReads()
+    }
+  }
+
+  /** Rebases the pending commits so that the last one has at least `version`. Returns the same as `rebase`. */
+  skipTo(version: number): () => void {
+    const applied = this.#versionStore.appliedVersion + version - this.version
+    return this.rebase({ changes: [], isRewind: false, version: applied })
+  }
+
+  /** Drops the pending commits, and returns a function that starts a new epoch before it runs any callback. */
+  #rewind(): () => void {
+    const failPending = this.#dropPending(restoredError(), [])
+    return () => {
+      this.timeline.advance()
+      this.#watches.fireAll()
+      failPending()
     }
   }
 

@@ -28,6 +28,8 @@ export interface SharedStore {
 export interface ExternalChanges {
   readonly version: number
   readonly changes: ReadonlyArray<ChangeSet>
+  /** Whether the base store may have lost commits. */
+  readonly isRewind: boolean
 }
 
 /** Thrown when an operation cannot run yet. The caller runs `wait` and retries. */

@@ -12,7 +12,7 @@
  *    snapshot is released before the event loop continues, so it cannot block a WAL restart.
  *
  * Owner: `store.ts`. The file is validated before use (`openChecks.ts`, `versionFile.ts`) and monitored during use
- * (`fileIdentity.ts`).
+ * (`fileIdentity.ts`, `storeIdentity.ts`).
  */
 import * as fs from "node:fs"
 import * as path from "node:path"
@@ -31,6 +31,7 @@ import {
   prepareVersionQuery,
   readSignedVersion
 } from "./openChecks.ts"
+import { StoreIdentity } from "./storeIdentity.ts"
 import { VersionFile, versionFilePath } from "./versionFile.ts"
 
 /**
@@ -76,6 +77,7 @@ export class SqliteFile {
   readonly filename: string
   readonly versionFile: VersionFile
   readonly changeLog: ChangeLog
+  readonly storeIdentity: StoreIdentity
   readonly #db: DatabaseSync
   readonly #table: KvTable
   readonly #selectVersion: StatementSync
@@ -96,10 +98,14 @@ export class SqliteFile {
     this.filename = filename
     this.#db = db
     this.versionFile = versionFile
+    this.storeIdentity = new StoreIdentity(filename, db)
     this.#table = new KvTable(db)
     this.#selectVersion = prepareVersionQuery(db)
     this.#updateVersion = db.prepare("UPDATE meta SET value = ? WHERE name = 'version'")
-    this.#compareAndSetVersion = db.prepare("UPDATE meta SET value = ? WHERE name = 'version' AND value = ?")
+    this.#compareAndSetVersion = db.prepare(
+      "UPDATE meta SET value = ? WHERE name = 'version' AND value = ? " +
+        `AND (SELECT value FROM meta WHERE name = 'store') = ${this.storeIdentity.id}`
+    )
     this.changeLog = new ChangeLog(db)
     this.#selectDataVersion = prepareArrayQuery(db, "PRAGMA data_version")
     for (const sql of ["BEGIN", "BEGIN IMMEDIATE", "COMMIT", "ROLLBACK"]) this.#statements.set(sql, db.prepare(sql))
@@ -275,9 +281,10 @@ export class SqliteFile {
     return this.#db.isTransaction
   }
 
-  /** Returns the version of the latest commit by any process. */
+  /** Returns the version of the latest commit by any process. Throws if the database now has another store. */
   version(): number {
     return this.mapErrors(() => {
+      this.storeIdentity.check()
       const signed = readSignedVersion(this.filename, this.#selectVersion)
       this.#table.refreshTombstones(signed < 0)
       return Math.abs(signed)

@@ -114,6 +114,14 @@ export const foreignDatabaseError = (filename: string, problem: string) =>
     })
   )
 
+export const differentStoreError = (filename: string) =>
+  wrap(
+    new BackendError.ForeignDatabase({
+      message: `${filename} now contains a different store than when this process opened it. Nothing was written. ` +
+        "Restore the original store, or restart the process to use this one"
+    })
+  )
+
 export const corruptFileError = (filename: string, problem: string) =>
   wrap(new BackendError.Corrupt({ message: `${filename} ${problem}. The file is corrupt. Restore it from a backup` }))
 
@@ -147,10 +155,15 @@ export const missingFileError = (filename: string, minVersion: number) =>
     })
   )
 
+/** A larger difference of versions is not a number of commits, because versions are skipped after a restore. */
+const MAX_COUNTED_COMMITS = 1_000_000_000
+
+const formatLost = (count: number): string => count > MAX_COUNTED_COMMITS ? "some" : `about ${count}`
+
 export const lostCommitsError = (filename: string, version: number, minVersion: number) =>
   wrap(
     new BackendError.Corrupt({
-      message: `${filename} has lost about ${minVersion - version} of its latest commits: it is at version ` +
+      message: `${filename} has lost ${formatLost(minVersion - version)} of its latest commits: it is at version ` +
         `${version} but had reached version ${minVersion}. Either ${filename}-wal was deleted or corrupted, or the database was ` +
         `replaced by an older copy. Put the original files back, or restore a backup and delete ${
           versionFilePath(filename)

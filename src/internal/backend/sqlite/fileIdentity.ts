@@ -12,7 +12,8 @@
  * 3. Only SQLite opens the files (see `openChecks.ts`). This module uses `stat`, and reads through a separate SQLite
  *    connection when `stat` shows that the database was modified or that the WAL has shrunk.
  * 4. Intact files never fail the check. A checkpoint by any process can grow or shrink the database file. Unlike a
- *    truncation or an overwrite, it updates the size in the header to match, and never lowers the stored version.
+ *    truncation or an overwrite, it updates the size in the header to match, and lowers the stored version only after a
+ *    restore through SQLite, which raises the schema version (`storeIdentity.ts`).
  * 5. A deleted WAL is still readable through this connection, and is checkpointed immediately to preserve acknowledged
  *    commits. This is safe only if no other process has written a new WAL, so it is skipped if the database or the
  *    `-shm` file was replaced. A process that shares the original `-shm` file cannot write a new WAL: the WAL index in
@@ -27,7 +28,14 @@ import { DatabaseSync } from "node:sqlite"
 import type { BackendError } from "../../../BackendError.ts"
 import { DirectoryStat } from "./directoryStat.ts"
 import { filesChangedError, isContentError } from "./errors.ts"
-import { prepareVersionQuery, readHeader, readVersion, statIfExists, withImmutableConnection } from "./openChecks.ts"
+import {
+  pragma,
+  prepareVersionQuery,
+  readHeader,
+  readVersion,
+  statIfExists,
+  withImmutableConnection
+} from "./openChecks.ts"
 
 const isSameFile = (a: BigIntStats | undefined, b: BigIntStats | undefined): boolean =>
   a?.ino === b?.ino && a?.dev === b?.dev
@@ -50,6 +58,7 @@ export class FileIdentity {
   #databaseStat: BigIntStats
   /** The last observed version of the main database file, ignoring the WAL. */
   #checkpointedVersion = 0
+  #checkpointedSchemaVersion = 0
   #failure: BackendError | undefined
   #lastCheckMillis = -Infinity
   walBytes = 0
@@ -173,12 +182,16 @@ export class FileIdentity {
   #inspectModifiedDatabase(stat: BigIntStats): string | undefined {
     const isShorter = stat.size < this.#databaseStat.size
     try {
-      const { bytes, version } = withImmutableConnection(this.#filename, (db) => ({
+      const { bytes, schemaVersion, version } = withImmutableConnection(this.#filename, (db) => ({
         bytes: isShorter ? readHeader(db).bytes : 0,
+        schemaVersion: pragma(db, "schema_version"),
         version: readVersion(this.#filename, prepareVersionQuery(db))
       }))
       if (stat.size < bytes) return `${this.#filename} was truncated`
-      if (version < this.#checkpointedVersion) return `${this.#filename} was overwritten with an older copy`
+      if (version < this.#checkpointedVersion && schemaVersion <= this.#checkpointedSchemaVersion) {
+        return `${this.#filename} was overwritten with an older copy`
+      }
+      this.#checkpointedSchemaVersion = schemaVersion
       this.#checkpointedVersion = version
       this.#databaseStat = stat
     } catch (cause) {

@@ -52,7 +52,7 @@ interface DatabaseHeader {
 
 export const statIfExists = (file: string) => fs.statSync(file, { bigint: true, throwIfNoEntry: false })
 
-const pragma = (db: DatabaseSync, name: string): number =>
+export const pragma = (db: DatabaseSync, name: string): number =>
   Number(Object.values(db.prepare(`PRAGMA ${name}`).get() ?? {})[0])
 
 /** Calls `read` with a connection that sees only the main database file and has no side effects (invariant 2). */
@@ -123,7 +123,7 @@ const isComplete = (filename: string): boolean => {
   }
 }
 
-const checkFormat = (filename: string, applicationId: number, format: number): void => {
+export const checkFormat = (filename: string, applicationId: number, format: number): void => {
   if (applicationId !== APPLICATION_ID) throw foreignDatabaseError(filename, "is a database of another application")
   if (format !== FORMAT_VERSION) throw formatMismatch(filename, format)
 }
@@ -180,7 +180,7 @@ export const ensureTables = (filename: string, db: DatabaseSync): void => {
       db.exec("CREATE TABLE kv (k BLOB PRIMARY KEY, v BLOB NOT NULL) WITHOUT ROWID")
       db.exec("CREATE TABLE meta (name TEXT PRIMARY KEY, value INTEGER NOT NULL) WITHOUT ROWID")
       db.exec("CREATE TABLE change_log (id INTEGER PRIMARY KEY, since INTEGER, version INTEGER, changes BLOB)")
-      db.exec("INSERT INTO meta VALUES ('version', 1)")
+      db.exec("INSERT INTO meta VALUES ('version', 1), ('store', random() >> 16)")
       db.exec(`PRAGMA application_id = ${APPLICATION_ID}`)
       db.exec(`PRAGMA user_version = ${FORMAT_VERSION}`)
     }

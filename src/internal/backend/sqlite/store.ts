@@ -26,6 +26,9 @@
  *    changes completes only after a sync, even if it is read-only (see `unsyncedChanges.ts`).
  * 10. After a failed sync, the commits that waited for it fail with `CommitUnknown`. All other operations fail until
  *     the database is reopened.
+ * 11. If the database was restored while it is open, the timeline advances and all transactions fail with a retryable
+ *     error (see `storeIdentity.ts`). The version of the next commit is at least the current time in microseconds, so
+ *     the versions of lost commits are not used again.
  */
 import * as Effect from "effect/Effect"
 import { type BackendError, isBackendError } from "../../../BackendError.ts"
@@ -86,6 +89,10 @@ export class SqliteStore {
   #isFlushScheduled = false
   #hasWatches = false
   #version: number
+  /** The schema version at `#version`. */
+  #schemaVersion: number
+  /** Whether the next commit is the first after a restore (invariant 11). */
+  #mustSkipVersions = false
   /** The id of the change log's last row at `#version`. */
   #changeLogId: number
   /** The newest version that this process wrote and has not yet recorded in the version file, or 0. */
@@ -100,6 +107,7 @@ export class SqliteStore {
     this.#file = file
     this.#dataVersion = file.acquireSnapshot()
     this.#version = file.version()
+    this.#schemaVersion = file.storeIdentity.schemaVersion
     this.#changeLogId = file.mapErrors(() => file.changeLog.lastId())
     file.releaseSnapshot()
     this.#unsynced = new UnsyncedChanges(file.defersSync ? 0 : Infinity, () => file.versionFile.read())
@@ -237,6 +245,8 @@ export class SqliteStore {
   #readExternalChanges(): ExternalChanges | undefined {
     const version = this.#file.version()
     this.#rangeDeleter.scheduleIfNeeded(false)
+    const { schemaVersion } = this.#file.storeIdentity
+    if (version < this.#version || schemaVersion !== this.#schemaVersion) return this.#rewind(version, schemaVersion)
     // Another program may have edited rows without increasing the version.
     if (version === this.#version) return void this.#cache.clear()
     const { changes, lastId } = this.#file.changeLog.read(this.#changeLogId, this.#version, version)
@@ -250,7 +260,18 @@ export class SqliteStore {
       this.#lastFullRecheckMillis = performance.now()
       setImmediate(() => this.store.recheckWatches())
     }
-    return { version, changes }
+    return { version, changes, isRewind: false }
+  }
+
+  /** Starts again at the restored `version` (invariant 11). */
+  #rewind(version: number, schemaVersion: number): ExternalChanges {
+    this.#changeLogId = this.#file.changeLog.lastId()
+    this.#version = version
+    this.#schemaVersion = schemaVersion
+    this.#mustSkipVersions = true
+    this.#cache.clear()
+    this.#unsynced.add({ ...ALL_KEYS, since: 0, version })
+    return { version, changes: [ALL_KEYS], isRewind: true }
   }
 
   // --- flushing ---
@@ -284,11 +305,15 @@ export class SqliteStore {
       if (isBackendError(cause) && isBusy(cause) && this.#lockQueue.wait()) return this.#updateDetector()
       return this.#endFlush(() => this.#failPending(this.#toRootCauseError(cause)))
     }
-    let afterRebase: (() => void) | undefined
+    const afterRebase: Array<() => void> = []
     let notify: () => void
     try {
       const external = isUnchanged ? undefined : this.#readExternalChanges()
-      if (external !== undefined) afterRebase = this.store.rebase(external)
+      if (external !== undefined) afterRebase.push(this.store.rebase(external))
+      if (this.#mustSkipVersions && this.store.pending.some(({ isReadOnly }) => !isReadOnly)) {
+        this.#mustSkipVersions = false
+        afterRebase.push(this.store.skipTo(Date.now() * 1_000))
+      }
       notify = this.#writePending()
     } catch (cause) {
       const error = this.#toRootCauseError(cause instanceof BaseStoreBusy ? cause.error : cause)
@@ -296,7 +321,7 @@ export class SqliteStore {
     }
     this.#endFlush(() => {
       notify()
-      afterRebase?.()
+      for (const callback of afterRebase) callback()
     })
   }
 

@@ -1,0 +1,45 @@
+/**
+ * Detects that another connection has replaced the contents of the open database, as SQLite's backup API and the
+ * `.restore` command do. The files stay the same, so `fileIdentity.ts` cannot detect it.
+ *
+ * Owner: `database.ts`, one instance per connection.
+ *
+ * 1. A restore increments the schema version in the database header. So do `VACUUM` and schema changes, which are treated
+ *    as restores. That costs only the caches and a retry of the open transactions.
+ * 2. Each store has a random id, which its backups share. A database with another id or format is not read or written.
+ *    The failure lasts only until the right contents are back.
+ */
+import type { DatabaseSync, StatementSync } from "node:sqlite"
+import { differentStoreError } from "./errors.ts"
+import { prepareArrayQuery } from "./kvTable.ts"
+import { checkFormat, pragma } from "./openChecks.ts"
+
+export class StoreIdentity {
+  readonly id: number
+  /** The schema version at the last successful check (invariant 1). */
+  schemaVersion: number
+  readonly #filename: string
+  readonly #db: DatabaseSync
+  readonly #selectSchemaVersion: StatementSync
+
+  constructor(filename: string, db: DatabaseSync) {
+    this.#filename = filename
+    this.#db = db
+    this.#selectSchemaVersion = prepareArrayQuery(db, "PRAGMA schema_version")
+    this.schemaVersion = this.#selectSchemaVersion.get()![0] as number
+    this.id = this.#readId()
+  }
+
+  /** Throws if the database no longer contains this store (invariant 2). */
+  check(): void {
+    const schemaVersion = this.#selectSchemaVersion.get()![0] as number
+    if (schemaVersion === this.schemaVersion) return
+    checkFormat(this.#filename, pragma(this.#db, "application_id"), pragma(this.#db, "user_version"))
+    if (this.#readId() !== this.id) throw differentStoreError(this.#filename)
+    this.schemaVersion = schemaVersion
+  }
+
+  #readId(): number {
+    return Number(this.#db.prepare("SELECT value FROM meta WHERE name = 'store'").get()?.value ?? 0)
+  }
+}
