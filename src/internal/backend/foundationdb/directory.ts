@@ -114,7 +114,7 @@ export const make = (session: FoundationDbSession): Directory => ({
       try: () => new Uint8Array(directory.getSubspace().prefix),
       catch: (cause) => toBackendError(toDirectoryError(path, cause), "read")
     })
-    yield* checkOrWriteFormatMarker(begin(session), path, prefix)
+    session.restoreDetector.track(prefix, yield* checkOrWriteFormatMarker(begin(session), path, prefix))
     return prefix
   }),
   exists: (path) => runTransaction(session, path, (transaction) => session.fdb.directory.exists(transaction, path)),

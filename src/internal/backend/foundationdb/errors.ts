@@ -17,7 +17,7 @@ const TOO_OLD = 1007
 const CONFLICT = 1020
 const TIMED_OUT = 1031
 const TOO_MANY_WATCHES = 1032
-const DATABASE_LOCKED = 1038
+export const DATABASE_LOCKED = 1038
 
 /**
  * Codes that leave a commit's result unknown: a lost response (1021, or 1022 with an idempotency id), a timeout, and a

@@ -1,7 +1,8 @@
 /**
  * Stores and checks the format version of a directory (`backend/shared/format.ts`). A cluster is shared with other
  * applications and has no store-wide header, so each directory records the version under the key that equals its
- * prefix. No tuple encodes to that key, and the key is removed with the directory.
+ * prefix. No tuple encodes to that key, and the key is removed with the directory. A random id
+ * follows the version, so that a marker that was cleared and written again differs (`restoreDetector.ts`).
  */
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
@@ -20,27 +21,24 @@ const decodeFormat = (first: KeyValue, prefix: Uint8Array): number | undefined =
 
 /**
  * Writes the format marker to an empty directory. Fails if the directory has a different format version, or has keys
- * but no marker.
+ * but no marker. Returns the marker.
  */
 export const checkOrWriteFormatMarker = (
   begin: Effect.Effect<DriverTransaction, BackendError>,
   path: ReadonlyArray<string>,
   prefix: Uint8Array
-): Effect.Effect<void, BackendError> =>
+): Effect.Effect<Uint8Array, BackendError> =>
   runDriverTransaction(
     begin,
     Effect.fnUntraced(function*(driver) {
       const range = { begin: prefix, end: Ranges.endOfRawPrefix(prefix) }
       const [first] = yield* driver.getRange(range.begin, range.end, { limit: 1, reverse: false })
       if (first === undefined) {
-        return {
-          value: undefined,
-          mutations: [{ op: "set" as const, key: prefix, value: Tuple.pack([FORMAT_VERSION]) }],
-          reads: [range]
-        }
+        const value = Tuple.pack([FORMAT_VERSION, globalThis.crypto.getRandomValues(new Uint8Array(8))])
+        return { value, mutations: [{ op: "set" as const, key: prefix, value }], reads: [range] }
       }
       const found = decodeFormat(first, prefix)
       if (found !== FORMAT_VERSION) return yield* formatMismatch(`The tenant ${JSON.stringify(path)}`, found)
-      return { value: undefined, mutations: [], reads: [] }
+      return { value: first.value, mutations: [], reads: [] }
     })
   )

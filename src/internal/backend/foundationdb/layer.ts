@@ -10,7 +10,6 @@ import type * as Scope from "effect/Scope"
 import { Backend } from "../../../Backend.ts"
 import type { BackendError } from "../../../BackendError.ts"
 import { LocalNotifier } from "../shared/localNotifier.ts"
-import { StoreTimeline } from "../shared/timeline.ts"
 import * as Directory from "./directory.ts"
 import { type FdbModule, load } from "./fdbModule.ts"
 import { connect, type FoundationDbSettings } from "./session.ts"
@@ -53,6 +52,6 @@ export const make = (
       begin: begin(session),
       directory: Directory.make(session),
       notifier: yield* acquireLocalNotifier(cluster),
-      timeline: new StoreTimeline()
+      timeline: session.restoreDetector.timeline
     })
   })

@@ -17,6 +17,7 @@ import { CLOSE_TIMEOUT_MILLIS } from "../shared/closing.ts"
 import { type FdbOperationKind, toBackendError, toConnectError } from "./errors.ts"
 import type { FdbDatabase, FdbModule, FdbTransaction, FdbWatch } from "./fdbModule.ts"
 import { ReadVersionCache } from "./readVersionCache.ts"
+import { type ClusterReader, RestoreDetector } from "./restoreDetector.ts"
 
 export interface FoundationDbSettings {
   readonly clusterFile: string | undefined
@@ -53,13 +54,24 @@ let processInFlight = 0
 export const closedError = (): BackendError =>
   new BackendError({ reason: new Closed({ message: "the store's scope is closed" }) })
 
+/** Decodes a read version, or the version at the start of a versionstamp. */
+export const toVersion = (bytes: Uint8Array): bigint => new DataView(bytes.buffer, bytes.byteOffset).getBigUint64(0)
+
+/**
+ * Like `Promise.all`, but waits for all promises to settle before it rejects, because the session counts them as one
+ * operation.
+ */
+export const allAfterSettled = <A>(promises: ReadonlyArray<Promise<A>>): Promise<Array<A>> =>
+  Promise.allSettled(promises).then(() => Promise.all(promises))
+
 export class FoundationDbSession {
   readonly fdb: FdbModule
   readonly readVersionCache = new ReadVersionCache()
+  readonly restoreDetector = new RestoreDetector((keys) => this.#readCluster(keys))
   readonly #database: FdbDatabase
   readonly #cancellable = new Set<FdbTransaction>()
   readonly #committing = new Set<FdbTransaction>()
-  readonly #watches = new Map<FdbWatch, () => void>()
+  readonly #watches = new Map<FdbWatch, { readonly fire: () => void; readonly fail: (error: BackendError) => void }>()
   #inFlight = 0
   #onIdle: (() => void) | undefined
   #closed = false
@@ -67,20 +79,40 @@ export class FoundationDbSession {
   constructor(fdb: FdbModule, database: FdbDatabase) {
     this.fdb = fdb
     this.#database = database
+    this.restoreDetector.timeline.listen(() => {
+      this.readVersionCache.invalidate()
+      for (const { fire } of this.#cancelWatches()) fire()
+    })
   }
 
   /** Creates a transaction. The caller must pass it to `end`. */
   get begin(): Effect.Effect<FdbTransaction, BackendError> {
-    return Effect.suspend(() => {
-      if (this.#closed) return Effect.fail(closedError())
-      try {
-        const transaction = this.#database.rawCreateTransaction()
-        this.#cancellable.add(transaction)
-        return Effect.succeed(transaction)
-      } catch (cause) {
-        return Effect.fail(toBackendError(cause, "read"))
-      }
-    })
+    return Effect.suspend(() => this.#createTransaction(this.restoreDetector.refusal))
+  }
+
+  #createTransaction(refusal?: BackendError): Effect.Effect<FdbTransaction, BackendError> {
+    if (this.#closed) return Effect.fail(closedError())
+    if (refusal !== undefined) return Effect.fail(refusal)
+    try {
+      const transaction = this.#database.rawCreateTransaction()
+      this.#cancellable.add(transaction)
+      return Effect.succeed(transaction)
+    } catch (cause) {
+      return Effect.fail(toBackendError(cause, "read"))
+    }
+  }
+
+  #readCluster(keys: ReadonlyArray<Uint8Array>): ReturnType<ClusterReader> {
+    const read = (transaction: FdbTransaction) =>
+      transaction.getReadVersion().then((version) =>
+        allAfterSettled(keys.map((key) => transaction.snapshot().get(key)))
+          .then((values) => ({ version: toVersion(version), values }))
+      )
+    return Effect.acquireUseRelease(
+      this.#createTransaction(),
+      (transaction) => this.run(() => read(transaction), "read", () => 0),
+      (transaction) => Effect.sync(() => this.end(transaction, false))
+    )
   }
 
   /** Ends a transaction. If it has not committed, this cancels the transaction and its watches. */
@@ -139,7 +171,7 @@ export class FoundationDbSession {
       this.#operationSettled()
       if (this.#watches.delete(watch)) callback()
     }
-    this.#watches.set(watch, () => fail(closedError()))
+    this.#watches.set(watch, { fire, fail })
     watch.promise.then(
       () => settle(fire),
       (cause) => settle(() => fail(toBackendError(cause, "watch")))
@@ -151,18 +183,22 @@ export class FoundationDbSession {
     }
   }
 
+  /** Cancels all watches and returns their callbacks. */
+  #cancelWatches() {
+    const watches = [...this.#watches]
+    this.#watches.clear()
+    for (const [watch] of watches) watch.cancel()
+    return watches.map(([, callbacks]) => callbacks)
+  }
+
   /** Closes the session (invariant 2). */
   get close(): Effect.Effect<void> {
     return Effect.suspend(() => {
       this.#closed = true
       for (const transaction of this.#cancellable) transaction.rawCancel()
       this.#cancellable.clear()
-      const watches = [...this.#watches]
-      this.#watches.clear()
-      for (const [watch, fail] of watches) {
-        watch.cancel()
-        fail()
-      }
+      this.restoreDetector.stop()
+      for (const { fail } of this.#cancelWatches()) fail(closedError())
       return this.#closeWhenIdle
     })
   }

@@ -16,6 +16,8 @@
  * 7. A transaction that writes, arms no watch and has not read uses the cached read version (`readVersionCache.ts`).
  *    Its speculative reads are then validated at a past version, and the keys may have changed since. The commit
  *    therefore adds a read conflict for every speculative read, even for a snapshot read.
+ * 8. A transaction belongs to the epoch in which it began (`restoreDetector.ts`). If its commit is acknowledged in a later
+ *    one, the result is unknown.
  */
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
@@ -37,9 +39,10 @@ import {
   speculationConflictError,
   type SpeculativeRead
 } from "../shared/speculation.ts"
+import { lateCommitError } from "../shared/timeline.ts"
 import { toBackendError } from "./errors.ts"
 import type { FdbModule, FdbRows, FdbTransaction } from "./fdbModule.ts"
-import type { FoundationDbSession } from "./session.ts"
+import { allAfterSettled, type FoundationDbSession, toVersion } from "./session.ts"
 
 /** Largest row limit that the client accepts. A transaction cannot read more rows than this within its time limit. */
 const MAX_ROW_LIMIT = 2 ** 31 - 1
@@ -48,8 +51,6 @@ const VERSIONSTAMP_BYTES = 10
 
 /** Converts a `Buffer` from the package to a plain `Uint8Array`, without copying. */
 const toUint8Array = (bytes: Uint8Array): Uint8Array => new Uint8Array(bytes.buffer, bytes.byteOffset, bytes.byteLength)
-
-const toVersion = (bytes: Uint8Array): bigint => new DataView(bytes.buffer, bytes.byteOffset).getBigUint64(0)
 
 /** Appends the versionstamp's offset as four little-endian bytes, as FoundationDB expects. */
 const withPosition = (bytes: Uint8Array, position: number): Uint8Array => {
@@ -80,13 +81,6 @@ const applyMutation = (fdb: FdbModule, transaction: FdbTransaction, mutation: Mu
     }
   }
 }
-
-/**
- * Like `Promise.all`, but waits for all promises to settle before it rejects, because the session counts them as one
- * operation.
- */
-const allAfterSettled = (promises: ReadonlyArray<Promise<unknown>>) =>
-  Promise.allSettled(promises).then(() => Promise.all(promises))
 
 /** A watch whose commit has not finished yet (invariant 4). */
 interface PendingWatch {
@@ -129,6 +123,7 @@ class FoundationDbTransaction implements DriverTransaction, SpeculativeReads {
   readonly #session: FoundationDbSession
   readonly #transaction: FdbTransaction
   readonly #snapshot: FdbTransaction
+  readonly #epoch: number
   #startedMillis: number | undefined
   #committed = false
   #speculativeReads: Map<string, SpeculativeRead> | undefined
@@ -138,6 +133,7 @@ class FoundationDbTransaction implements DriverTransaction, SpeculativeReads {
 
   constructor(session: FoundationDbSession, transaction: FdbTransaction) {
     this.#session = session
+    this.#epoch = session.restoreDetector.timeline.epoch
     this.#transaction = transaction
     this.#snapshot = transaction.snapshot()
   }
@@ -177,8 +173,7 @@ class FoundationDbTransaction implements DriverTransaction, SpeculativeReads {
   }
 
   commit(request: CommitRequest): Effect.Effect<Uint8Array, BackendError> {
-    return Effect.suspend(() => {
-      const hasWrites = request.mutations.length > 0
+    return Effect.flatMap(Effect.suspend(() => this.#confirm(request.mutations.length > 0)), (hasWrites) => {
       const usesCachedVersion = hasWrites && request.watches.length === 0 && this.#tryUseCachedVersion()
       const commit = () => hasWrites ? this.#commitWrite(request, usesCachedVersion) : this.#commitReadOnly(request)
       return this.#speculativeReads === undefined
@@ -191,7 +186,16 @@ class FoundationDbTransaction implements DriverTransaction, SpeculativeReads {
     this.#session.end(this.#transaction, this.#committed)
   }
 
+  /** Invariant 8. */
+  #confirm<A>(value: A): Effect.Effect<A, BackendError> {
+    return this.#session.restoreDetector.confirm(this.#epoch, value)
+  }
+
   #read<A>(operation: () => Promise<A>): Effect.Effect<A, BackendError> {
+    return Effect.flatMap(this.#validateAndRead(operation), (value) => this.#confirm(value))
+  }
+
+  #validateAndRead<A>(operation: () => Promise<A>): Effect.Effect<A, BackendError> {
     return Effect.suspend(() => {
       this.#startedMillis ??= performance.now()
       const speculativeReads = this.#speculativeReads
@@ -275,7 +279,7 @@ class FoundationDbTransaction implements DriverTransaction, SpeculativeReads {
 
   #commitWrite(request: CommitRequest, usesCachedVersion: boolean): Effect.Effect<Uint8Array, BackendError> {
     const transaction = this.#transaction
-    const { readVersionCache } = this.#session
+    const { readVersionCache, restoreDetector } = this.#session
     const speculatedRanges = usesCachedVersion
       ? Array.from(this.#speculativeReads?.values() ?? [], ({ range }) => range)
       : []
@@ -290,10 +294,14 @@ class FoundationDbTransaction implements DriverTransaction, SpeculativeReads {
     return this.#commitWithWatches(request, () => {
       this.#session.markCommitting(transaction)
       const commit = () => {
+        const highestBefore = restoreDetector.highestVersion
         const stamp = transaction.getVersionstamp()
         // Await the commit first. If it fails, the versionstamp promise may reject earlier, with an error that hides
         // the cause.
-        return transaction.rawCommit().then(() => stamp.promise)
+        return transaction.rawCommit().then(() => stamp.promise).then((versionstamp) => {
+          restoreDetector.recordVersion(toVersion(versionstamp), highestBefore)
+          return this.#epoch === restoreDetector.timeline.epoch ? versionstamp : Promise.reject(lateCommitError())
+        })
       }
       return Effect.onExitPrimitive(
         Effect.map(this.#session.run(commit, "commit", this.#elapsedMillis), toUint8Array),

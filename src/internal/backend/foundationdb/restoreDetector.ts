@@ -1,0 +1,137 @@
+/**
+ * Detects that the cluster was restored or replaced, or that the keys of an open directory were cleared. FoundationDB
+ * cannot make a commit conditional on a value without reading it, so the check is periodic and not part of each
+ * transaction (`docs/decisions/0038-store-identity.md`).
+ *
+ * Owner: the backend layer's session. At most one check runs at a time, and none before a directory is opened.
+ *
+ * 1. The timeline advances if a directory's format marker is missing or different, if the cluster was locked, as it is
+ *    during `fdbrestore`, or if its version is below one that this backend layer has seen.
+ * 2. While the cluster's version is below one that was seen, no transaction begins, because new versionstamps would sort
+ *    before existing ones.
+ * 3. An attempt delivers data or commits only in the epoch in which it began, and only if a recent check has succeeded.
+ *    After an outage or a pause of the process, it therefore waits for a check.
+ */
+import * as Effect from "effect/Effect"
+import { BackendError, ForeignDatabase, Unavailable } from "../../../BackendError.ts"
+import * as Bytes from "../../encoding/bytes.ts"
+import { sameValue } from "../embedded/pendingCommit.ts"
+import { StoreTimeline } from "../shared/timeline.ts"
+import { DATABASE_LOCKED } from "./errors.ts"
+
+const CHECK_INTERVAL_MILLIS = 1_000
+
+/** Time in milliseconds for which a successful check counts as recent (invariant 3). */
+const CHECK_TTL_MILLIS = 3 * CHECK_INTERVAL_MILLIS
+
+/** Maximum number of markers that one check reads. Further directories are checked in rotation. */
+const MARKERS_PER_CHECK = 16
+const MAX_MARKERS = 4_096
+
+/** Reads the cluster's version and the values of some keys. */
+export type ClusterReader = (keys: ReadonlyArray<Uint8Array>) => Effect.Effect<
+  { readonly version: bigint; readonly values: ReadonlyArray<Uint8Array | undefined> },
+  BackendError
+>
+
+const changedError = (): BackendError =>
+  new BackendError({
+    reason: new Unavailable({ message: "the cluster was restored or replaced during the transaction. Retry it" })
+  })
+
+const lowerVersionError = (highest: bigint): BackendError =>
+  new BackendError({
+    reason: new ForeignDatabase({
+      message: `the cluster's version is below ${highest}, which this process has seen, so the cluster was replaced. ` +
+        `Correct the cluster file. If the cluster holds the restored store, run fdbcli --exec "advanceversion ${highest}"`
+    })
+  })
+
+export class RestoreDetector {
+  readonly timeline = new StoreTimeline()
+  /** The highest version that a check or a commit has reported. */
+  highestVersion = 0n
+  /** Set while no transaction may begin (invariant 2). */
+  refusal: BackendError | undefined
+  readonly #read: ClusterReader
+  /** The format markers of the open directories by their latin1 keys, in the order in which they will be checked. */
+  readonly #markers = new Map<string, Uint8Array>()
+  #timer: NodeJS.Timeout | undefined
+  #check: Promise<BackendError | undefined> | undefined
+  #checkedAtMillis = Infinity
+  #wasLocked = false
+  #isStopped = false
+
+  constructor(read: ClusterReader) {
+    this.#read = read
+  }
+
+  /** Includes a directory's format marker, which was just read or written, in the checks. */
+  track(key: Uint8Array, marker: Uint8Array): void {
+    if (this.#isStopped) return
+    const previous = this.#markers.get(Bytes.toLatin1(key))
+    this.#markers.set(Bytes.toLatin1(key), marker)
+    if (this.#markers.size > MAX_MARKERS) this.#markers.delete(this.#markers.keys().next().value!)
+    if (previous !== undefined && !sameValue(previous, marker)) this.timeline.advance()
+    if (this.#timer !== undefined) return
+    this.#checkedAtMillis = performance.now()
+    this.#timer = setInterval(() => void this.#joinCheck(), CHECK_INTERVAL_MILLIS).unref()
+  }
+
+  /** Records a version. `highestBefore` is the value that `highestVersion` had before the version was requested. */
+  recordVersion(version: bigint, highestBefore: bigint): void {
+    if (version >= this.highestVersion) {
+      this.highestVersion = version
+      this.refusal = undefined
+    } else if (version < highestBefore && this.refusal === undefined) {
+      this.refusal = lowerVersionError(this.highestVersion)
+      this.timeline.advance()
+    }
+  }
+
+  /** Succeeds with `value` if an attempt that began in `epoch` may continue (invariant 3). */
+  confirm<A>(epoch: number, value: A): Effect.Effect<A, BackendError> {
+    const conclude = (failure?: BackendError) =>
+      failure === undefined && epoch === this.timeline.epoch
+        ? Effect.succeed(value)
+        : Effect.fail(failure ?? changedError())
+    return performance.now() - this.#checkedAtMillis <= CHECK_TTL_MILLIS
+      ? conclude()
+      : Effect.flatMap(Effect.promise(() => this.#joinCheck()), conclude)
+  }
+
+  stop(): void {
+    this.#isStopped = true
+    clearInterval(this.#timer)
+  }
+
+  /** Starts a check unless one is running. The result is its failure, if any. */
+  #joinCheck(): Promise<BackendError | undefined> {
+    return this.#check ??= Effect.runPromise(this.#runCheck()).finally(() => this.#check = undefined)
+  }
+
+  #runCheck(): Effect.Effect<BackendError | undefined> {
+    const markers = Array.from(this.#markers).slice(0, MARKERS_PER_CHECK)
+    const highestBefore = this.highestVersion
+    return Effect.match(this.#read(markers.map(([key]) => Bytes.fromLatin1(key))), {
+      onFailure: (error) => {
+        this.#wasLocked ||= error.reason.code === DATABASE_LOCKED
+        return error
+      },
+      onSuccess: ({ values, version }) => {
+        let hasChanged = this.#wasLocked
+        this.#wasLocked = false
+        markers.forEach(([key, marker], index) => {
+          if (this.#markers.get(key) !== marker) return
+          this.#markers.delete(key)
+          if (sameValue(values[index], marker)) this.#markers.set(key, marker)
+          else hasChanged = true
+        })
+        this.#checkedAtMillis = performance.now()
+        this.recordVersion(version, highestBefore)
+        if (hasChanged) this.timeline.advance()
+        return undefined
+      }
+    })
+  }
+}
