@@ -290,7 +290,7 @@ export class OptimisticStore {
     const failPending = this.#dropPending(restoredError(), [])
     return () => {
       this.timeline.advance()
-      this.#watches.fireAll()
+      this.onReplaced()
       failPending()
     }
   }
