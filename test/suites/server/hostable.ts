@@ -4,11 +4,19 @@
  * In a hosted project, `Service` makes every definition hosted, and its `start` runs a host and returns an inline
  * client. Tests of guarantees that only `start` gives are declared with `startedOnly`.
  */
-import { Effect, Exit, Layer, Scope } from "effect"
+import { Context, Effect, Exit, Layer, Scope } from "effect"
 import { DgenServer } from "effect-dgen"
 import { inject } from "vitest"
 
 export * from "effect-dgen/DgenServer"
+
+const Unhosted = Context.Reference("test/Unhosted", { defaultValue: () => false })
+
+/**
+ * Makes `start` run a consumer instead of a host. Use it if two processes must both run a server: placement gives the
+ * server to only one of two hosts, and which one is random.
+ */
+export const withoutHost = <A, E, R>(start: Effect.Effect<A, E, R>) => Effect.provideService(start, Unhosted, true)
 
 const hostedService = () => (name: string, definition: object) => {
   const Base = (DgenServer.Service as any)()(name, { ...definition, hosted: true })
@@ -17,7 +25,7 @@ const hostedService = () => (name: string, definition: object) => {
   Base.start = (behaviour: unknown, options: any = {}) =>
     Effect.gen(function*() {
       const { consume, reset, tuid = [name], ...rest } = options
-      if (consume !== undefined && consume !== true || reset !== undefined && reset !== false) {
+      if ((yield* Unhosted) || consume !== undefined && consume !== true || reset !== undefined && reset !== false) {
         return yield* start(behaviour, options)
       }
       // Write the initial state now. A host would write it only with the first message.

@@ -7,6 +7,7 @@ import { Clock, Deferred, Effect, Exit, Fiber, Option, Scope } from "effect"
 import { Admin, DgenQueue, type DgenServer, Tenant } from "effect-dgen"
 import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
 import { storeSuite } from "../store.ts"
+import { withoutHost } from "./hostable.ts"
 import { finishWork, type LockedHandler, LockServer, makeBlockingHandler, startLockServer } from "./lockServer.ts"
 import {
   captureLogs,
@@ -83,7 +84,7 @@ storeSuite((name, backend) => {
       "when a lock owner never finishes, waiting messages are handled in order and its message is handled once",
       Effect.gen(function*() {
         const { begun, locked } = yield* makeBlockingHandler
-        yield* startInOtherLayer(locked)
+        yield* withoutHost(startInOtherLayer(locked))
         const { locked: other } = immediateHandler()
         const server = yield* startLockServer(other, { lockTimeout, consumeK: 3 })
         yield* Effect.forkChild(
@@ -107,7 +108,7 @@ storeSuite((name, backend) => {
           (item, state, context) =>
             Effect.onInterrupt(locked(item, state, context), () => Deferred.succeed(interrupted, undefined)),
           { shutdownGrace: 0 }
-        ).pipe(Effect.provide(logs.layer))
+        ).pipe(withoutHost, Effect.provide(logs.layer))
         const call = yield* Effect.forkChild(client.call("Work", { item: "a" }, { timeout: "20 seconds" }))
         assert.strictEqual((yield* begun).attempt, 1)
         const { locked: other, runs } = immediateHandler()
@@ -148,7 +149,7 @@ storeSuite((name, backend) => {
             yield* Deferred.succeed(begun, undefined)
             return yield* Effect.never
           })
-        const server = yield* startLockServer(locked)
+        const server = yield* withoutHost(startLockServer(locked))
         const call = yield* Effect.forkChild(server.call("Work", { item: "a" }, { timeout: "20 seconds" }))
         yield* Deferred.await(begun)
         assert.strictEqual(yield* server.queueLength, 1)
@@ -164,7 +165,7 @@ storeSuite((name, backend) => {
       "a priority call whose lock is broken fails with LockFenced and is not requeued",
       Effect.gen(function*() {
         const { begun, locked } = yield* makeBlockingHandler
-        const server = yield* startLockServer(locked)
+        const server = yield* withoutHost(startLockServer(locked))
         const call = yield* Effect.forkChild(server.priorityCall("Work", { item: "a" }, { timeout: "20 seconds" }))
         yield* begun
         yield* startInOtherLayer(immediateHandler().locked, { lockTimeout })
