@@ -16,7 +16,7 @@ import { isStackDeep, trackStackDepth } from "../../src/internal/runtime/stackDe
 import { isManualClock } from "../../src/internal/runtime/timeSlice.ts"
 import { withFinalizer } from "../../src/internal/runtime/withFinalizer.ts"
 import { interruptAtEveryStep } from "../support/interrupting.ts"
-import { offsetClock } from "../support/offsetClock.ts"
+import { offsetClock } from "../support/setClock.ts"
 
 describe("effectInternals.ts", () => {
   it("every fiber without its own clock and tracer has the same default instances", () => {

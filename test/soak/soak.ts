@@ -21,6 +21,7 @@ import { SeededRandom } from "../../src/internal/simulation/random.ts"
 import { processPrefix } from "../../src/internal/tenant/layout.ts"
 import { CurrentTenant } from "../../src/internal/tenant/service.ts"
 import { CurrentAttempt } from "../../src/internal/transaction/service.ts"
+import { setClock } from "../support/setClock.ts"
 import { type BankObservations, checkBank, serveBank, settleBank, wakeConsumers } from "./bank.ts"
 import { checkExternalCounts } from "./externalProcesses.ts"
 import { check, Journal, makeObservations, type Observations, send, serve } from "./journal.ts"
@@ -243,25 +244,6 @@ const killRepeatedly = (processes: Processes, { millis, progress, seed }: Option
     }
   })
 
-/** A wall clock for this process that can be set forward. Sleeps are not affected. */
-class OffsetClock {
-  aheadMillis = 0
-
-  clock(now: Clock.Clock): Clock.Clock {
-    const millis = () => now.currentTimeMillisUnsafe() + this.aheadMillis
-    const nanos = () => now.currentTimeNanosUnsafe() + BigInt(this.aheadMillis) * 1_000_000n
-    return {
-      currentTimeMillisUnsafe: millis,
-      currentTimeMillis: Effect.sync(millis),
-      currentTimeNanosUnsafe: nanos,
-      currentTimeNanos: Effect.sync(nanos),
-      monotonicTimeNanosUnsafe: () => now.monotonicTimeNanosUnsafe(),
-      monotonicTimeNanos: now.monotonicTimeNanos,
-      sleep: (duration) => now.sleep(duration)
-    }
-  }
-}
-
 /** Returns all keys of the tenant as tuples without its prefix, except the keys of the current tenant layer. */
 const scan = Effect.gen(function*() {
   const { backend, instance, prefix } = yield* CurrentTenant
@@ -309,7 +291,7 @@ const isIdle = Effect.gen(function*() {
   }))
 })
 
-const settle = (observed: Observations, offsetClock: OffsetClock, sweeps: number) =>
+const settle = (observed: Observations, offset: { aheadMillis: number }, sweeps: number) =>
   Effect.gen(function*() {
     yield* Effect.forkScoped(serve(observed, { lockTimeout: LOCK_TIMEOUT, consumeK: 10 }))
     yield* Effect.forkScoped(serveBank({ lockTimeout: LOCK_TIMEOUT, consumeK: 10 }))
@@ -318,7 +300,7 @@ const settle = (observed: Observations, offsetClock: OffsetClock, sweeps: number
     yield* Effect.repeat(Effect.delay(isIdle, POLL_MILLIS), { until: (rest) => rest })
     let left = yield* findLeftovers
     for (let sweep = 0; sweep < sweeps && (left.length > 0 || sweep === 0); sweep++) {
-      offsetClock.aheadMillis += CLOCK_JUMP_MILLIS
+      offset.aheadMillis += CLOCK_JUMP_MILLIS
       yield* Effect.scoped(send(observed, `last${sweep}`, 1))
       yield* wakeConsumers
       yield* Effect.sleep(POLL_MILLIS)
@@ -350,9 +332,8 @@ const inspect = (processes: Processes): Effect.Effect<Report, unknown, Backend.B
     const { kills, processCount, observed } = processes
     // The store must also be consistent immediately after all processes were killed.
     const findingsAfterKill = yield* checkTenant
-    const offsetClock = new OffsetClock()
-    const clock = offsetClock.clock(yield* Clock.Clock)
-    const settled = yield* settle(observed, offsetClock, sweepsFor(processCount)).pipe(
+    const { offsetClock: clock, set } = setClock(yield* Clock.Clock)
+    const settled = yield* settle(observed, set, sweepsFor(processCount)).pipe(
       Effect.timeoutOption(SETTLE_LIMIT),
       Effect.provideService(Clock.Clock, clock)
     )

@@ -5,6 +5,7 @@
  */
 import { Clock, Context, Duration, Effect } from "effect"
 import { TestClock } from "effect/testing"
+import { makeClock } from "../../src/internal/runtime/clock.ts"
 import { currentOperations, idle, isRetrying, observeIterations } from "./idle.ts"
 
 /** Virtual time after which a test is considered hung. */
@@ -54,18 +55,8 @@ class Timeline {
   }
 
   toClock(): Clock.Clock {
-    const millis = () => this.nowMillis
-    const nanos = () => BigInt(Math.floor(this.nowMillis)) * 1_000_000n
     const monotonic = () => BigInt(Math.floor(this.#elapsedMillis)) * 1_000_000n
-    return {
-      currentTimeMillisUnsafe: millis,
-      currentTimeMillis: Effect.sync(millis),
-      currentTimeNanosUnsafe: nanos,
-      currentTimeNanos: Effect.sync(nanos),
-      monotonicTimeNanosUnsafe: monotonic,
-      monotonicTimeNanos: Effect.sync(monotonic),
-      sleep: (duration) => this.sleep(duration)
-    }
+    return makeClock(() => this.nowMillis, monotonic, (duration) => this.sleep(duration))
   }
 }
 

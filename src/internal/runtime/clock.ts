@@ -26,6 +26,24 @@ export const monotonicTimeMillis: Effect.Effect<number> = Clock.clockWith((clock
 export const preciseMonotonicMillis = (clock: Clock.Clock): number =>
   Number(clock.monotonicTimeNanosUnsafe()) / 1_000_000
 
+/** Builds a clock from functions that read it. */
+export const makeClock = (
+  millis: () => number,
+  monotonicNanos: () => bigint,
+  sleep: Clock.Clock["sleep"]
+): Clock.Clock => {
+  const nanos = () => BigInt(Math.floor(millis())) * 1_000_000n
+  return {
+    currentTimeMillisUnsafe: millis,
+    currentTimeMillis: Effect.sync(millis),
+    currentTimeNanosUnsafe: nanos,
+    currentTimeNanos: Effect.sync(nanos),
+    monotonicTimeNanosUnsafe: monotonicNanos,
+    monotonicTimeNanos: Effect.sync(monotonicNanos),
+    sleep
+  }
+}
+
 /**
  * Measures for how long this process has seen a stored value unchanged. A timeout that is based on it does not depend
  * on the clocks of other processes.

@@ -17,6 +17,7 @@ import * as Duration from "effect/Duration"
 import * as Effect from "effect/Effect"
 import type * as Fiber from "effect/Fiber"
 import type * as Scheduler from "effect/Scheduler"
+import { makeClock } from "../runtime/clock.ts"
 import { setTimeSlicer, TimeSlicer } from "../runtime/timeSlice.ts"
 import type { SeededRandom } from "./random.ts"
 
@@ -48,7 +49,12 @@ export class ProcessRuntime {
   constructor(time: VirtualTime, skewMillis: number, random: SeededRandom) {
     this.#time = time
     this.skewMillis = skewMillis
-    this.clock = this.#makeClock()
+    this.clock = makeClock(
+      // Sleeps can be fractional, but the clock reports whole milliseconds.
+      () => Math.floor(time.nowMillis + skewMillis),
+      () => BigInt(Math.round((time.nowMillis - EPOCH_MILLIS) * 1_000)) * 1_000n,
+      (duration) => time.sleep(Duration.toMillis(duration), this)
+    )
     let computeMillis = 0
     const nowMillis = () => computeMillis += random.next() * MAX_COMPUTE_MILLIS
     setTimeSlicer(
@@ -86,22 +92,6 @@ export class ProcessRuntime {
         scheduleTask: (task) => this.#time.schedule(() => this.dispatch(task)),
         flush: () => {}
       })
-    }
-  }
-
-  #makeClock(): Clock.Clock {
-    // Sleeps can be fractional, but the clock reports whole milliseconds.
-    const millis = () => Math.floor(this.#time.nowMillis + this.skewMillis)
-    const nanos = () => BigInt(Math.round((this.#time.nowMillis + this.skewMillis) * 1_000)) * 1_000n
-    const monotonic = () => BigInt(Math.round((this.#time.nowMillis - EPOCH_MILLIS) * 1_000)) * 1_000n
-    return {
-      currentTimeMillisUnsafe: millis,
-      currentTimeMillis: Effect.sync(millis),
-      currentTimeNanosUnsafe: nanos,
-      currentTimeNanos: Effect.sync(nanos),
-      monotonicTimeNanosUnsafe: monotonic,
-      monotonicTimeNanos: Effect.sync(monotonic),
-      sleep: (duration) => this.#time.sleep(Duration.toMillis(duration), this)
     }
   }
 }
