@@ -20,6 +20,7 @@ import type * as Scope from "effect/Scope"
 import type { BackendError } from "../../BackendError.ts"
 import * as Bytes from "../encoding/bytes.ts"
 import { backgroundLoop } from "../runtime/backgroundLoop.ts"
+import type { Attempt } from "./attempt.ts"
 import { transact, type TransactionTarget } from "./retryLoop.ts"
 import { CurrentAttempt } from "./service.ts"
 import { type WatchLoop, withWatchLoop } from "./watchLoop.ts"
@@ -58,14 +59,11 @@ export class SharedWatch {
     this.#key = key
   }
 
-  /**
-   * Starts a read of the key, and must be called before that read. The returned function converts the value read into
-   * an `ObservedValue`.
-   */
-  beginRead(): (value: Uint8Array | undefined) => ObservedValue {
+  /** Returns a function that reads the key. Call this method before the transaction begins (invariant 1). */
+  beginRead(): (tx: Attempt) => Effect.Effect<ObservedValue> {
     const wakeCount = this.#wakeCount
-    const { epoch } = this.#target.backend.timeline
-    return (value) => ({ value: valueToString(value, epoch), wakeCount })
+    return (tx) =>
+      Effect.mapEager(tx.get(this.#key, true), (value) => ({ value: valueToString(value, tx.epoch), wakeCount }))
   }
 
   /** Completes when the key may no longer have the observed value. */
@@ -130,9 +128,9 @@ export class SharedWatch {
   #poll(loop: WatchLoop): Effect.Effect<void, BackendError> {
     const read = Effect.flatMap(CurrentAttempt, (tx) => {
       loop.watch(tx, this.#key)
-      return Effect.mapEager(tx.get(this.#key, true), (bytes) => valueToString(bytes, tx.epoch))
+      return this.beginRead()(tx)
     })
-    return Effect.map(transact(this.#target, read), (value) => {
+    return Effect.map(transact(this.#target, read), ({ value }) => {
       this.#armed = { value, poll: () => loop.wake() }
       for (const listener of Array.from(this.#listeners)) {
         if (listener.observed.value !== value) this.#wake(listener)

@@ -420,3 +420,7 @@ export const retryDelay = (
       )
       : Effect.undefined)
 }
+
+/** Returns the options of a background loop that works on the jobs of a type. */
+export const loopOptions = (type: Tuple.Element, operation: string) =>
+  ({ component: "jobs", name: `jobs of type ${formatElement(type)}: ${operation}` }) as const

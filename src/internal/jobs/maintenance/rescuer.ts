@@ -33,19 +33,19 @@ import * as Random from "effect/Random"
 import type { BackendError } from "../../../BackendError.ts"
 import * as Tuple from "../../../Tuple.ts"
 import { formatElement } from "../../diagnostics/formatElement.ts"
-import { toLatin1 } from "../../encoding/bytes.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import * as Counters from "../../encoding/counters.ts"
 import * as Ranges from "../../encoding/tuple/ranges.ts"
 import { retryUntilSuccess } from "../../runtime/backgroundLoop.ts"
 import { ChangeTimer, monotonicTimeMillis, sleepUntil } from "../../runtime/clock.ts"
+import { allReads } from "../../runtime/eager.ts"
+import { requestTask } from "../../tenant/tasks.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { transactReportingFailures } from "../../transaction/retryLoop.ts"
-import { CurrentAttempt } from "../../transaction/service.ts"
-import type { ObservedValue } from "../../transaction/sharedWatch.ts"
+import { withAttempt } from "../../transaction/service.ts"
 import { type JobKeys, STAMP_BYTES } from "../definition/layout.ts"
-import { type JobScope, type JobTypeModel, retryDelay } from "../definition/model.ts"
-import { AdaptiveBatchSize, BATCH_RETRY, BatchBudget } from "../storage/batchLimits.ts"
+import { type JobScope, type JobTypeModel, loopOptions, retryDelay } from "../definition/model.ts"
+import { BatchBudget, runBatches } from "../storage/batchLimits.ts"
 import { deferredWrites } from "../storage/deferredWrites.ts"
 import { hasUnresolvedOutcomes, startResolver } from "../storage/dependents.ts"
 import { prefetchRows, tryLoad } from "../storage/indexes.ts"
@@ -53,7 +53,7 @@ import { removeEnded } from "../storage/removal.ts"
 import type { StoredJobRow } from "../storage/row.ts"
 import * as Settings from "../storage/settings.ts"
 import { expire } from "../storage/stateMachine.ts"
-import type { JobTypeRuntime } from "./typeRuntime.ts"
+import { type JobTypeRuntime, retainTypeRuntime } from "./typeRuntime.ts"
 
 const CHECKPOINTS_PER_TIMEOUT = 4
 
@@ -87,34 +87,6 @@ interface RescuerState {
   epoch: number | undefined
 }
 
-interface MaintenanceStatus {
-  readonly epoch: number
-  /** The model whose options the whole iteration uses, even if the active model changes meanwhile. */
-  readonly model: JobTypeModel
-  readonly leaseTimeoutMillis: number
-  /** The versionstamp of the newest heartbeat key, or `undefined` if no job is running. */
-  readonly newestStamp: Uint8Array | undefined
-  /**
-   * The versionstamp of the last change of the lease timeout. It is `undefined` if every running job has had a
-   * heartbeat since that change.
-   */
-  readonly timeoutChangeStamp: Uint8Array | undefined
-  /** The time at which the next ended job's retention expires, or `Infinity` if there is none. */
-  readonly nextRemovalAt: number
-  /** Whether some ended jobs still have unresolved dependents. */
-  readonly hasUnresolved: boolean
-  readonly observedChanged: ObservedValue
-  /** The value of the "revoked" watch key, which also changes when the lease timeout does. */
-  readonly observedRevoked: ObservedValue
-}
-
-const fetchStatus = (runtime: JobTypeRuntime, state: RescuerState): Effect.Effect<MaintenanceStatus, BackendError> =>
-  Effect.suspend(() => {
-    const observers = [runtime.changedWatch.beginRead(), runtime.revokedWatch.beginRead()] as const
-    const body = Effect.flatMap(CurrentAttempt, (tx) => readStatus(tx, runtime, observers))
-    return transactReportingFailures(runtime.tenant, body, () => state.epoch = undefined)
-  })
-
 /** Returns whether the oldest heartbeat precedes the timeout change. */
 const hasHeartbeatBefore = (
   { keys, tx }: Omit<JobScope, "model">,
@@ -143,53 +115,44 @@ const nextRemovalTime = (tx: Attempt, keys: JobKeys, model: JobTypeModel, state:
   )
 }
 
-const readStatus = Effect.fnUntraced(function*(
-  tx: Attempt,
-  { activeModel: model, keys }: JobTypeRuntime,
-  [observeChanged, observeRevoked]: readonly [
-    (watchValue: Uint8Array | undefined) => ObservedValue,
-    (watchValue: Uint8Array | undefined) => ObservedValue
-  ]
-): Effect.fn.Return<MaintenanceStatus> {
-  const watchValue = yield* tx.get(keys.changedWatchKey, true)
-  const revokedValue = yield* tx.get(keys.revokedWatchKey, true)
-  const { leaseTimeoutMillis } = yield* Settings.read({ model, tx, keys })
-  const timeoutChangeStamp = yield* tx.get(keys.timeoutChanged, true)
-  const end = Ranges.endOf(keys.heartbeats)
-  const [newest] = yield* tx.getRange(keys.heartbeats, end, { limit: 1, reverse: true, snapshot: true })
-  const removals = yield* Effect.forEach(ENDED_STATES, (end) => nextRemovalTime(tx, keys, model, end), {
-    concurrency: 2
-  })
-  return {
-    epoch: tx.epoch,
-    model,
-    leaseTimeoutMillis,
-    newestStamp: newest?.key.slice(keys.heartbeats.length),
-    timeoutChangeStamp:
-      timeoutChangeStamp !== undefined && (yield* hasHeartbeatBefore({ tx, keys }, timeoutChangeStamp))
-        ? timeoutChangeStamp
+const readStatus = (runtime: JobTypeRuntime, model: JobTypeModel) => {
+  const { keys } = runtime
+  const [observeChanged, observeRevoked] = [runtime.changedWatch.beginRead(), runtime.revokedWatch.beginRead()]
+  return withAttempt(Effect.fnUntraced(function*(tx: Attempt) {
+    const [observedChanged, observedRevoked, settings, changeStamp, [newest], hasUnresolved, ...removals] =
+      yield* allReads([
+        observeChanged(tx),
+        observeRevoked(tx),
+        Settings.read({ model, tx, keys }),
+        tx.get(keys.timeoutChanged, true),
+        tx.getRange(keys.heartbeats, Ranges.endOf(keys.heartbeats), { limit: 1, reverse: true, snapshot: true }),
+        hasUnresolvedOutcomes({ tx, keys }),
+        ...ENDED_STATES.map((state) => nextRemovalTime(tx, keys, model, state))
+      ])
+    return {
+      epoch: tx.epoch,
+      observedChanged,
+      observedRevoked,
+      leaseTimeoutMillis: settings.leaseTimeoutMillis,
+      hasUnresolved,
+      /** The versionstamp of the newest heartbeat key, or `undefined` if no job is running. */
+      newestStamp: newest?.key.slice(keys.heartbeats.length),
+      /** The versionstamp of the last timeout change, unless every running job has had a heartbeat since then. */
+      timeoutChangeStamp: changeStamp && (yield* hasHeartbeatBefore({ tx, keys }, changeStamp))
+        ? changeStamp
         : undefined,
-    nextRemovalAt: Math.min(...removals),
-    hasUnresolved: yield* hasUnresolvedOutcomes({ tx, keys }),
-    observedChanged: observeChanged(watchValue),
-    observedRevoked: observeRevoked(revokedValue)
-  }
-})
-
-interface SweepProgress {
-  /** Number of entries that were processed and have left the range. */
-  readonly processed: number
-  /** Number of entries that are unreadable and remain in the range. */
-  readonly unreadable: number
+      nextRemovalAt: Math.min(...removals)
+    }
+  }))
 }
 
-const NO_PROGRESS: SweepProgress = { processed: 0, unreadable: 0 }
+/** The position of a sweep, which is a scan of the heartbeat keys or the ended jobs. Unreadable entries are skipped. */
+interface SweepCursor {
+  readonly skip: number
+}
 
-/**
- * One transaction of a sweep, which is a scan of the heartbeat keys or the ended jobs. It processes up to `limit`
- * entries of the range, after skipping the first `skip`.
- */
-type SweepBatch = (jobScope: JobScope, limit: number, skip: number) => Effect.Effect<SweepProgress>
+/** One transaction of a sweep. It processes up to `limit` entries, and returns no cursor if it found none. */
+type SweepBatch = (jobScope: JobScope, limit: number, skip: number) => Effect.Effect<SweepCursor | undefined>
 
 /** An index entry and its job id. The id is `undefined` if the entry is malformed. */
 interface IndexEntry {
@@ -202,26 +165,25 @@ const processEntries = Effect.fnUntraced(function*(
   runtime: JobTypeRuntime,
   jobScope: JobScope,
   entries: ReadonlyArray<IndexEntry>,
+  skip: number,
   areRunning: boolean,
   use: (id: Tuple.Element, row: StoredJobRow | undefined, entry: Uint8Array) => Effect.Effect<unknown>
-): Effect.fn.Return<SweepProgress> {
+): Effect.fn.Return<SweepCursor | undefined> {
+  if (entries.length === 0) return undefined
   yield* prefetchRows(jobScope, () => entries.flatMap(({ id }) => id === undefined ? [] : [id]), areRunning)
-  let processed = 0
-  let unreadable = 0
   const budget = new BatchBudget(jobScope.tx)
   for (const { id, key } of entries) {
     const row = id === undefined ? "unreadable" : yield* tryLoad(jobScope, id)
     if (id === undefined || row === "unreadable") {
       if (id !== undefined) yield* runtime.warnUnreadable(id)
-      unreadable++
+      skip++
       continue
     }
     yield* use(id, row, key)
-    processed++
     budget.recordJob(row?.parents?.count ?? 0)
     if (budget.isExhausted) break
   }
-  return { processed, unreadable }
+  return { skip }
 })
 
 const rescueBatch =
@@ -230,7 +192,7 @@ const rescueBatch =
     if (tx.epoch !== state.epoch) {
       // The write changes nothing. It makes the batch fail until the store accepts writes (invariant 8).
       tx.add(keys.revokedWatchKey, Counters.encode(0))
-      return Effect.succeed(NO_PROGRESS)
+      return Effect.undefined
     }
     const end = Bytes.keyAfter(keys.heartbeat(upTo))
     const expireOne = (id: Tuple.Element, row: StoredJobRow | undefined, entry: Uint8Array) => {
@@ -245,14 +207,14 @@ const rescueBatch =
     }
     return Effect.flatMap(tx.getRange(keys.heartbeats, end, { limit: skip + limit, snapshot: true }), (rows) => {
       const entries = rows.slice(skip).map(({ key, value }) => ({ key, id: keys.unpackId(value) }))
-      return processEntries(runtime, jobScope, entries, true, expireOne)
+      return processEntries(runtime, jobScope, entries, skip, true, expireOne)
     })
   }
 
 const cleanBatch = (runtime: JobTypeRuntime, state: EndedState): SweepBatch => (jobScope, limit, skip) => {
   const { keys, model, tx } = jobScope
   const upTo = Math.floor(tx.timeMillis - getRetentionMillis(model, state))
-  if (!Number.isSafeInteger(upTo)) return Effect.succeed(NO_PROGRESS)
+  if (!Number.isSafeInteger(upTo)) return Effect.undefined
   const { begin } = keys.endedRange(state)
   const end = keys.endedBefore(state, upTo)
   return Effect.flatMap(tx.getRange(begin, end, { limit: skip + limit, snapshot: true }), (rows) => {
@@ -261,68 +223,37 @@ const cleanBatch = (runtime: JobTypeRuntime, state: EndedState): SweepBatch => (
       runtime,
       jobScope,
       entries,
+      skip,
       false,
       (id, row, entry) => removeEnded(jobScope, id, row, entry, state)
     )
   })
 }
 
-/**
- * Runs batches until a batch finds no entries (invariant 3). If processing an entry fails permanently, that entry is
- * skipped so that it does not block the others.
- */
-const sweep = Effect.fnUntraced(
-  function*(runtime: JobTypeRuntime, state: RescuerState, model: JobTypeModel, runBatch: SweepBatch) {
-    const batchSize = new AdaptiveBatchSize()
-    let skip = 0
-    const body = Effect.flatMap(
-      CurrentAttempt,
-      (tx) => runBatch({ model, tx, keys: runtime.keys }, batchSize.jobs, skip)
-    )
-    const batch = retryUntilSuccess(
-      {
-        component: "jobs",
-        name: `jobs of type ${formatElement(runtime.type)}: a maintenance batch`,
-        retry: BATCH_RETRY
-      },
-      Effect.onError(
-        transactReportingFailures(runtime.tenant, body, () => state.epoch = undefined),
-        (cause) =>
-          Effect.sync(() => {
-            if (batchSize.shouldSkipAfter(cause)) skip++
-          })
-      )
-    )
-    for (;;) {
-      const { processed, unreadable } = yield* batch
-      skip += unreadable
-      if (processed + unreadable === 0) return
-      batchSize.recordSuccess()
-    }
-  }
-)
-
-/** Runs one iteration and then waits until the next is due. Returns `"stop"` if the loop is no longer needed. */
+/** Runs one iteration and then waits until the next is due. Returns whether the loop is still needed. */
 const runIteration = Effect.fnUntraced(function*(
   runtime: JobTypeRuntime,
   state: RescuerState
-): Effect.fn.Return<"continue" | "stop", BackendError> {
+): Effect.fn.Return<boolean, BackendError> {
   const stayedUnused = runtime.trackUsage()
-  const {
-    epoch,
-    hasUnresolved,
-    timeoutChangeStamp,
-    model,
-    nextRemovalAt,
-    observedRevoked,
-    observedChanged,
-    newestStamp,
-    leaseTimeoutMillis
-  } = yield* fetchStatus(runtime, state)
-  if (hasUnresolved) startResolver(runtime.tenant, runtime.type, yield* Effect.context<never>())
+  // The whole iteration uses this model, even if the active model changes meanwhile.
+  const model = runtime.activeModel
+  const { keys, tenant } = runtime
+  const onStoreFailure = () => state.epoch = undefined
+  const sweep = (runBatch: SweepBatch) =>
+    runBatches(
+      tenant,
+      { ...loopOptions(model.type, "a maintenance batch"), onStoreFailure },
+      { skip: 0 },
+      (tx, { skip }, limit) => runBatch({ model, tx, keys }, limit, skip)
+    )
+  const status = yield* transactReportingFailures(tenant, readStatus(runtime, model), onStoreFailure)
+  const { leaseTimeoutMillis, newestStamp, nextRemovalAt, observedChanged, observedRevoked, timeoutChangeStamp } =
+    status
+  if (status.hasUnresolved) startResolver(runtime.tenant, runtime.type, yield* Effect.context<never>())
   const { checkpoints } = state
-  if (epoch !== state.epoch) checkpoints.length = 0
-  state.epoch = epoch
+  if (status.epoch !== state.epoch) checkpoints.length = 0
+  state.epoch = status.epoch
   const monotonicNow = yield* monotonicTimeMillis
   const now = yield* Clock.currentTimeMillis
   const latest = checkpoints.at(-1)
@@ -334,19 +265,17 @@ const runIteration = Effect.fnUntraced(function*(
   let expiredCount = 0
   while (expiredCount < checkpoints.length && expiresAt(checkpoints[expiredCount]!) <= monotonicNow) expiredCount++
   if (expiredCount > 0) {
-    yield* sweep(runtime, state, model, rescueBatch(runtime, state, checkpoints[expiredCount - 1]!.stamp))
+    yield* sweep(rescueBatch(runtime, state, checkpoints[expiredCount - 1]!.stamp))
     checkpoints.splice(0, expiredCount)
   }
   if (nextRemovalAt <= now) {
-    yield* Effect.forEach(ENDED_STATES, (endedState) => sweep(runtime, state, model, cleanBatch(runtime, endedState)))
+    yield* Effect.forEach(ENDED_STATES, (endedState) => sweep(cleanBatch(runtime, endedState)))
   }
   // No job is running, so no lease can expire until a job changes.
   if (newestStamp === undefined && nextRemovalAt > now) {
     checkpoints.length = 0
     if (!runtime.isUsed && (nextRemovalAt === Infinity || !model.hasExplicitRetention)) {
-      return stayedUnused()
-        ? "stop"
-        : "continue"
+      return !stayedUnused()
     }
     const change = Effect.raceAllFirst([
       runtime.changedWatch.awaitChange(observedChanged),
@@ -364,7 +293,7 @@ const runIteration = Effect.fnUntraced(function*(
     ? runtime.revokedWatch.awaitChange(observedRevoked)
     : Effect.delay(runtime.changedWatch.awaitChange(observedChanged), UNUSED_DEBOUNCE_MILLIS)
   yield* Effect.raceAllFirst([Effect.sleep(delay), runtime.awaitModelChange(model), notification])
-  return "continue"
+  return true
 })
 
 /**
@@ -374,14 +303,19 @@ const runIteration = Effect.fnUntraced(function*(
 const propagationDeadline = (state: RescuerState, stamp: Uint8Array | undefined, monotonicNow: number): number =>
   stamp === undefined
     ? -Infinity
-    : state.timeoutChange.unchangedSince(toLatin1(stamp), monotonicNow) + TIMEOUT_PROPAGATION_MILLIS
+    : state.timeoutChange.unchangedSince(Bytes.toLatin1(stamp), monotonicNow) + TIMEOUT_PROPAGATION_MILLIS
 
 /** Completes when the runtime's last user releases it. Never completes if the runtime is already unused. */
 const awaitLastUserGone = (runtime: JobTypeRuntime): Effect.Effect<void> =>
   Effect.suspend(() => runtime.isUsed ? runtime.awaitUnused : Effect.never)
 
-/** Starts a type's maintenance loop unless it is already running. */
+/** Starts a type's maintenance loop unless it is already running. The loop retains the runtime. */
 export const startMaintenance = (runtime: JobTypeRuntime): Effect.Effect<void> => {
+  const { tenant, type } = runtime
   const state: RescuerState = { checkpoints: [], timeoutChange: new ChangeTimer(), epoch: undefined }
-  return runtime.forkMaintenance(runIteration(runtime, state))
+  const step = retryUntilSuccess(loopOptions(type, "the maintenance loop"), runIteration(runtime, state))
+  const loop = Effect.repeat(step, { while: (isNeeded) => isNeeded || runtime.isUsed })
+  const run = Effect.scoped(Effect.andThen(retainTypeRuntime(tenant, runtime.activeModel), loop))
+  // A runtime without users may be disposed once the loop has ended, so an earlier request does not repeat the loop.
+  return requestTask(tenant, runtime, Effect.suspend(() => runtime.isUsed ? run : Effect.void))
 }

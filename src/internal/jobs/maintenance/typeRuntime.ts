@@ -16,8 +16,6 @@ import * as Latch from "effect/Latch"
 import type * as Scope from "effect/Scope"
 import type { Tenant } from "../../../Tenant.ts"
 import type * as Tuple from "../../../Tuple.ts"
-import { formatElement } from "../../diagnostics/formatElement.ts"
-import { type RetryOptions, retryUntilSuccess } from "../../runtime/backgroundLoop.ts"
 import { logWarning } from "../../telemetry/logging.ts"
 import { forkTenantScope } from "../../tenant/lifetime.ts"
 import { CurrentTenant, type TenantRuntime } from "../../tenant/service.ts"
@@ -57,7 +55,6 @@ export class JobTypeRuntime {
    */
   claimSpread = 0
   readonly #warnedIds = new Set<string>()
-  #hasMaintenance = false
   /** The running workers, in start order. Several can share a model. */
   readonly #workers: Array<{ readonly model: JobTypeModel }> = []
   /** Number of users, not counting the maintenance loop (invariant 3). */
@@ -166,31 +163,13 @@ export class JobTypeRuntime {
       return logWarning(message)
     })
   }
-
-  /** Returns the options of one of the runtime's background loops. */
-  loopOptions(name: string): RetryOptions {
-    return { component: "jobs", name: `jobs of type ${formatElement(this.type)}: the ${name}` }
-  }
-
-  /**
-   * Starts the maintenance loop unless it is running. The loop retains the runtime, and repeats `step` until that
-   * returns `"stop"` and the runtime has no users (invariant 3).
-   */
-  forkMaintenance<E>(step: Effect.Effect<"continue" | "stop", E>): Effect.Effect<void> {
-    return Effect.suspend(() => {
-      if (this.#hasMaintenance) return Effect.void
-      this.#hasMaintenance = true
-      const loop = Effect.repeat(retryUntilSuccess(this.loopOptions("maintenance loop"), step), {
-        while: (result) => this.#hasMaintenance = result === "continue" || this.isUsed
-      })
-      const run = Effect.scoped(Effect.andThen(retain(this.tenant, this.#defaultModel), Effect.interruptible(loop)))
-      return Effect.asVoid(Effect.forkIn(run, this.tenant.scope, { startImmediately: true }))
-    })
-  }
 }
 
 /** Retains a type's runtime until the scope closes, creating it if necessary. */
-const retain = (tenant: TenantRuntime, model: JobTypeModel): Effect.Effect<JobTypeRuntime, never, Scope.Scope> =>
+export const retainTypeRuntime = (
+  tenant: TenantRuntime,
+  model: JobTypeModel
+): Effect.Effect<JobTypeRuntime, never, Scope.Scope> =>
   acquireShared(
     tenant,
     `job type ${elementToMapKey(model.type)}`,
@@ -204,7 +183,7 @@ const retain = (tenant: TenantRuntime, model: JobTypeModel): Effect.Effect<JobTy
 export const acquireTypeRuntime = (model: JobTypeModel): Effect.Effect<JobTypeRuntime, never, Tenant | Scope.Scope> =>
   Effect.acquireRelease(
     Effect.tap(
-      Effect.flatMap(CurrentTenant, (tenant) => retain(tenant, model)),
+      Effect.flatMap(CurrentTenant, (tenant) => retainTypeRuntime(tenant, model)),
       (runtime) => Effect.sync(() => runtime.acquire())
     ),
     (runtime) => Effect.sync(() => runtime.release())

@@ -34,7 +34,7 @@ import { sleepUntil } from "../../runtime/clock.ts"
 import { logError, logWarning } from "../../telemetry/logging.ts"
 import { forkTenantScope } from "../../tenant/lifetime.ts"
 import { transact } from "../../transaction/retryLoop.ts"
-import { CurrentAttempt } from "../../transaction/service.ts"
+import { withAttempt } from "../../transaction/service.ts"
 import type { ObservedValue } from "../../transaction/sharedWatch.ts"
 import { type InvalidOption } from "../definition/errors.ts"
 import { type JobScope, type JobTypeModel } from "../definition/model.ts"
@@ -286,11 +286,12 @@ const runCron = (runtime: JobTypeRuntime, model: JobTypeModel, schedule: CronSch
     (isError === true ? logError : logWarning)(`${label} ${message}`, cause)
   const step = Effect.suspend(() => {
     const observe = watch.beginRead()
-    const body = Effect.flatMap(CurrentAttempt, (tx) =>
+    const body = withAttempt((tx) =>
       Effect.flatMap(
-        tx.get(runtime.keys.schedulesWatchKey, true),
-        (value) => runIteration({ model, tx, keys: runtime.keys }, schedule, state, observe(value))
-      ))
+        observe(tx),
+        (observed) => runIteration({ model, tx, keys: runtime.keys }, schedule, state, observed)
+      )
+    )
     return transact(runtime.tenant, body)
   })
   const waitForWork = ({ isCatchingUp, observed, wakeAtMillis }: IterationResult) =>

@@ -1,10 +1,14 @@
 /** Size limits for bulk work on jobs, which is split into one transaction per batch. */
 
 import * as Cause from "effect/Cause"
+import * as Effect from "effect/Effect"
 import * as Schedule from "effect/Schedule"
 import type { BackendError } from "../../../BackendError.ts"
+import { type RetryOptions, retryUntilSuccess } from "../../runtime/backgroundLoop.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { isCausedByTransaction } from "../../transaction/failures.ts"
+import { type TransactionTarget, transactReportingFailures } from "../../transaction/retryLoop.ts"
+import { withAttempt } from "../../transaction/service.ts"
 
 /** Maximum number of jobs that one transaction renews, checks, completes, releases or removes. */
 export const MAX_BATCH_JOBS = 500
@@ -13,7 +17,7 @@ export const MAX_BATCH_JOBS = 500
 export const MAX_BATCH_BYTES = 2_000_000
 
 /** Maximum number of jobs that one batch reads, including their parents. A transaction may last only five seconds. */
-export const MAX_BATCH_READS = 2_000
+const MAX_BATCH_READS = 2_000
 
 /** Tracks the reads and writes of a transaction that processes jobs one by one, and reports when it should stop. */
 export class BatchBudget {
@@ -64,16 +68,6 @@ export class AdaptiveBatchSize {
   }
 
   /**
-   * Records that a batch of the current size failed. Returns whether it was a single job that failed permanently, which
-   * the caller must skip so that it does not block the others.
-   */
-  shouldSkipAfter(cause: Cause.Cause<BackendError>): boolean {
-    const isPermanent = this.jobs === 1 && isPermanentFailure(cause)
-    this.recordFailure(this.jobs)
-    return isPermanent
-  }
-
-  /**
    * Restores the maximum size. Call this method once the backlog is empty, because the jobs that made a batch fail are
    * then gone.
    */
@@ -83,4 +77,34 @@ export class AdaptiveBatchSize {
 }
 
 /** The delay after a failed batch. It is constant, because finding one bad job takes several failures in a row. */
-export const BATCH_RETRY = Schedule.spaced("250 millis")
+const BATCH_RETRY = Schedule.spaced("250 millis")
+
+/** The position of a background scan. Its next batch ignores the first `skip` entries. */
+interface BatchCursor {
+  readonly skip: number
+}
+
+/**
+ * Runs one transaction per batch until `runBatch` returns no cursor. A failed batch is retried with a smaller size. A
+ * single entry that fails permanently is skipped, so that it does not block the others.
+ */
+export const runBatches = Effect.fnUntraced(function*<Cursor extends BatchCursor>(
+  target: TransactionTarget,
+  options: RetryOptions & { readonly onStoreFailure?: () => void },
+  cursor: Cursor,
+  runBatch: (tx: Attempt, cursor: Cursor, limit: number) => Effect.Effect<Cursor | undefined>
+) {
+  const size = new AdaptiveBatchSize()
+  const onError = (cause: Cause.Cause<BackendError>) =>
+    Effect.sync(() => {
+      if (size.jobs === 1 && isPermanentFailure(cause)) cursor = { ...cursor, skip: cursor.skip + 1 }
+      size.recordFailure(size.jobs)
+    })
+  const body = withAttempt((tx) => runBatch(tx, cursor, size.jobs))
+  const run = Effect.onError(transactReportingFailures(target, body, () => options.onStoreFailure?.()), onError)
+  const batch = retryUntilSuccess({ ...options, retry: BATCH_RETRY }, run)
+  for (let next = yield* batch; next !== undefined; next = yield* batch) {
+    cursor = next
+    size.recordSuccess()
+  }
+})

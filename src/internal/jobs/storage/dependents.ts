@@ -27,15 +27,13 @@ import * as Tuple from "../../../Tuple.ts"
 import { formatElement } from "../../diagnostics/formatElement.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import { packValue, unpackZeroCopy } from "../../encoding/codec.ts"
-import { retryUntilSuccess } from "../../runtime/backgroundLoop.ts"
 import type { TenantRuntime } from "../../tenant/service.ts"
+import { requestTaskUnsafe } from "../../tenant/tasks.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
-import { transact } from "../../transaction/retryLoop.ts"
-import { CurrentAttempt } from "../../transaction/service.ts"
 import { ParentNotFound } from "../definition/errors.ts"
 import type { DependentsId, JobKeys } from "../definition/layout.ts"
-import { elementToMapKey, type JobScope } from "../definition/model.ts"
-import { AdaptiveBatchSize, BATCH_RETRY, MAX_BATCH_BYTES } from "./batchLimits.ts"
+import { elementToMapKey, type JobScope, loopOptions } from "../definition/model.ts"
+import { MAX_BATCH_BYTES, runBatches } from "./batchLimits.ts"
 import { deferredWrites } from "./deferredWrites.ts"
 import { reportFailure } from "./failureEvents.ts"
 import { currentOrder, load, tryLoad, writeJob } from "./indexes.ts"
@@ -65,8 +63,6 @@ const MAX_INLINE_DEPENDENTS = 100
 
 /** Transaction size, in bytes, above which all remaining dependents are left to the background resolver. */
 const MAX_INLINE_BYTES = 1_000_000
-
-const EMPTY = new Uint8Array(0)
 
 /**
  * Number of tuple elements in a dependent key after the type's prefix: the tag, the two parts of the `DependentsId`,
@@ -430,89 +426,40 @@ export const hasUnresolvedOutcomes = ({ keys, tx }: Pick<JobScope, "keys" | "tx"
   return Effect.map(tx.getRange(begin, end, { limit: 1, snapshot: true }), (rows) => rows.length > 0)
 }
 
-/** The resolvers running in this process, by tenant layer and job type. `needsRerun` requests one more pass. */
-const activeResolvers = new WeakMap<object, Map<string, { needsRerun: boolean }>>()
-
-/**
- * Starts the background resolver for a type's outcome records. If the resolver is already running, requests one more
- * pass instead.
- */
-export const startResolver = (
-  tenant: TenantRuntime,
-  type: Tuple.Element,
-  context: Context.Context<never>
-): void => {
+/** Runs the background resolver, which processes all outcome records of a type. */
+export const startResolver = (tenant: TenantRuntime, type: Tuple.Element, context: Context.Context<never>): void => {
   // A commit made without a tenant layer has no scope for the resolver, so a maintenance loop starts it later.
   if (tenant.scope === undefined) return
-  const byType = activeResolvers.get(tenant) ?? new Map<string, { needsRerun: boolean }>()
-  activeResolvers.set(tenant, byType)
-  const mapKey = elementToMapKey(type)
-  const running = byType.get(mapKey)
-  if (running !== undefined) {
-    running.needsRerun = true
-    return
-  }
-  const resolver = { needsRerun: true }
-  byType.set(mapKey, resolver)
-  const pass = Effect.suspend(() => {
-    resolver.needsRerun = false
-    return resolveStoredOutcomes(tenant, type)
-  })
-  const loop = Effect.ensuring(
-    Effect.repeat(pass, { while: () => resolver.needsRerun }),
-    Effect.sync(() => byType.delete(mapKey))
-  )
-  Effect.runForkWith(context)(Effect.forkIn(Effect.interruptible(loop), tenant.scope))
+  const options = loopOptions(type, "resolving dependents")
+  const pass = runBatches(tenant, options, { after: undefined, skip: 0 }, resolveNextBatch(type))
+  // The caller can be a commit hook, in which no transaction may start.
+  requestTaskUnsafe(tenant, `resolver ${elementToMapKey(type)}`, Effect.andThen(Effect.yieldNow, pass), context)
 }
 
-/**
- * The resolver's position. It continues with the first outcome record after the key `after`, and skips the first `skip`
- * dependents of that record.
- */
+/** The resolver continues with the first outcome record after the key `after`, and skips `skip` of its dependents. */
 interface ResolverCursor {
-  readonly after: Uint8Array
+  readonly after: Uint8Array | undefined
   readonly skip: number
 }
 
-/**
- * Processes all outcome records of a type. If resolving a dependent fails permanently, that dependent is skipped so
- * that it does not block the others.
- */
-const resolveStoredOutcomes = Effect.fnUntraced(function*(tenant: TenantRuntime, type: Tuple.Element) {
-  const batchSize = new AdaptiveBatchSize()
-  let cursor: ResolverCursor = { after: EMPTY, skip: 0 }
-  const batch = retryUntilSuccess(
-    { component: "jobs", name: `jobs of type ${formatElement(type)}: resolving dependents`, retry: BATCH_RETRY },
-    Effect.onError(
-      Effect.suspend(() => transact(tenant, resolveNextBatch(type, cursor, batchSize.jobs))),
-      (cause) =>
-        Effect.sync(() => {
-          if (batchSize.shouldSkipAfter(cause)) cursor = { ...cursor, skip: cursor.skip + 1 }
-        })
-    )
-  )
-  for (let next = yield* batch; next !== undefined; next = yield* batch) {
-    cursor = next
-    batchSize.recordSuccess()
-  }
-})
-
-/** Resolves one batch of dependents in the current transaction. Returns the next cursor, or `undefined` at the end. */
-const resolveNextBatch = (type: Tuple.Element, { after, skip }: ResolverCursor, limit: number) =>
-  Effect.flatMap(CurrentAttempt, (tx) =>
-    Effect.gen(function*() {
-      const { keys } = genericJobScope(tx, type)
-      const range = Tuple.range([], keys.outcomes)
-      const begin = after.length === 0 ? range.begin : Bytes.keyAfter(after)
-      const [item] = yield* tx.getRange(begin, range.end, { limit: 1 })
-      if (item === undefined) return undefined
-      const ended = decodeOutcomeRecord(type, item.key.subarray(keys.outcomes.length), item.value)
-      if (ended === undefined) return { after: item.key, skip: 0 }
-      const { newlyDead, isDone, unreadable, resolved } = yield* resolveBatch(tx, ended, limit, skip)
-      for (const deadJob of newlyDead) yield* resolveCascade(tx, deadJob)
-      if (isDone) tx.clear(item.key)
-      return isDone || resolved + unreadable === 0 ? { after: item.key, skip: 0 } : { after, skip: skip + unreadable }
-    }))
+/** Resolves one batch of dependents. Returns the next cursor, or `undefined` at the end. */
+const resolveNextBatch = (type: Tuple.Element) =>
+  Effect.fnUntraced(function*(
+    tx: Attempt,
+    { after, skip }: ResolverCursor,
+    limit: number
+  ): Effect.fn.Return<ResolverCursor | undefined> {
+    const { keys } = genericJobScope(tx, type)
+    const { begin, end } = Tuple.range([], keys.outcomes)
+    const [item] = yield* tx.getRange(after === undefined ? begin : Bytes.keyAfter(after), end, { limit: 1 })
+    if (item === undefined) return undefined
+    const ended = decodeOutcomeRecord(type, item.key.subarray(keys.outcomes.length), item.value)
+    if (ended === undefined) return { after: item.key, skip: 0 }
+    const { newlyDead, isDone, unreadable, resolved } = yield* resolveBatch(tx, ended, limit, skip)
+    for (const deadJob of newlyDead) yield* resolveCascade(tx, deadJob)
+    if (isDone) tx.clear(item.key)
+    return isDone || resolved + unreadable === 0 ? { after: item.key, skip: 0 } : { after, skip: skip + unreadable }
+  })
 
 /** Decodes an outcome record. Returns `undefined` if it is malformed. */
 const decodeOutcomeRecord = (

@@ -29,7 +29,7 @@ import { CurrentAttempt } from "../../transaction/service.ts"
 import type { ObservedValue } from "../../transaction/sharedWatch.ts"
 import { damagedRowError, type InvalidId, JobNotFound } from "../definition/errors.ts"
 import type { State } from "../definition/layout.ts"
-import { checkId, elementToMapKey, type JobTypeModel } from "../definition/model.ts"
+import { checkId, elementToMapKey, type JobTypeModel, loopOptions } from "../definition/model.ts"
 import type { JobTypeRuntime } from "../maintenance/typeRuntime.ts"
 import { decodeRow, readData } from "../storage/row.ts"
 
@@ -65,7 +65,7 @@ export class JobSubscriber {
   failure: BackendError | undefined
   /** Reads the job immediately and updates `latest`. */
   refresh: Effect.Effect<void, BackendError> = Effect.void
-  readonly #listeners = new Set<() => void>()
+  #changed = Latch.makeUnsafe(false)
 
   constructor(model: JobTypeModel, id: Tuple.Element) {
     this.model = model
@@ -104,18 +104,13 @@ export class JobSubscriber {
 
   /** Completes when the latest version differs from `version` or the subscription ends. */
   awaitChange(version: string): Effect.Effect<void> {
-    return Effect.callback<void>((resume) => {
-      if (this.latest.version !== version || !this.isOpen) return resume(Effect.void)
-      const listener = () => resume(Effect.void)
-      this.#listeners.add(listener)
-      return Effect.sync(() => this.#listeners.delete(listener))
-    })
+    return Effect.suspend(() => this.latest.version !== version || !this.isOpen ? Effect.void : this.#changed.await)
   }
 
   #wakeAll(): void {
-    const listeners = Array.from(this.#listeners)
-    this.#listeners.clear()
-    for (const listener of listeners) listener()
+    const changed = this.#changed
+    this.#changed = Latch.makeUnsafe(false)
+    changed.openUnsafe()
   }
 }
 
@@ -155,11 +150,6 @@ class Notifier {
     this.#runtime = runtime
   }
 
-  /** Requests another pass even if the watch key has not changed. */
-  requestPass(): void {
-    this.#runtime.changedWatch.wakeAll()
-  }
-
   add(subscriber: JobSubscriber): void {
     const mapKey = elementToMapKey(subscriber.id)
     const subscribers = this.#subscribers.get(mapKey) ?? new Set()
@@ -177,29 +167,21 @@ class Notifier {
 
   /** Waits for a subscriber, runs one pass, and waits for the next change. */
   get step(): Effect.Effect<void, BackendError> {
+    const pass = Effect.ensuring(Effect.gen(() => this.#pass()), Effect.sync(() => this.isPassRunning = false))
     return Effect.andThen(
       this.#hasSubscribers.await,
-      Effect.flatMap(this.#runPass, (observed) => this.#runtime.changedWatch.awaitChange(observed))
+      Effect.flatMap(pass, (observed) => this.#runtime.changedWatch.awaitChange(observed))
     )
   }
 
   /** Runs one pass (invariants 1 and 2). */
-  get #runPass(): Effect.Effect<ObservedValue, BackendError> {
-    return Effect.ensuring(
-      Effect.gen(() => this.#pass()),
-      Effect.sync(() => {
-        this.isPassRunning = false
-      })
-    )
-  }
-
   *#pass(): Effect.fn.Return<ObservedValue, BackendError> {
     this.isPassRunning = true
     this.passCount++
     let ids: Array<Tuple.Element> = []
     let offset = 0
     const observe = this.#runtime.changedWatch.beginRead()
-    let observed = observe(undefined)
+    let observed: ObservedValue | undefined
     do {
       const readBatch = (tx: Attempt) =>
         Effect.forEach(
@@ -209,8 +191,8 @@ class Notifier {
           { concurrency: "unbounded" }
         )
       const readFirstBatch = (tx: Attempt) =>
-        Effect.flatMap(tx.get(this.#runtime.keys.changedWatchKey, true), (watchValue) => {
-          observed = observe(watchValue)
+        Effect.flatMap(observe(tx), (value) => {
+          observed = value
           ids = Array.from(this.#subscribers.values(), ([subscriber]) => subscriber!.id)
           return readBatch(tx)
         })
@@ -221,7 +203,7 @@ class Notifier {
       }
       offset += MAX_JOBS_PER_TRANSACTION
     } while (offset < ids.length)
-    return observed
+    return observed!
   }
 
   /** Returns the latest snapshot of a job if all its subscribers have the same version. */
@@ -254,7 +236,7 @@ const getNotifier = (runtime: JobTypeRuntime): Effect.Effect<Notifier> =>
     if (notifiers.has(runtime)) return Effect.succeed(notifiers.get(runtime)!)
     const notifier = new Notifier(runtime)
     notifiers.set(runtime, notifier)
-    const loop = backgroundLoop(runtime.loopOptions("notifier"), notifier.step)
+    const loop = backgroundLoop(loopOptions(runtime.type, "the notifier"), notifier.step)
     return Effect.map(Effect.forkIn(loop, runtime.scope), (fiber) => {
       // An observer also fires if the scope closes before the fiber has started.
       fiber.addObserver(() => {
@@ -266,7 +248,7 @@ const getNotifier = (runtime: JobTypeRuntime): Effect.Effect<Notifier> =>
   })
 
 /** Ends a subscription. It is idempotent. */
-export const unsubscribe = (runtime: JobTypeRuntime, subscriber: JobSubscriber): Effect.Effect<void> =>
+const unsubscribe = (runtime: JobTypeRuntime, subscriber: JobSubscriber): Effect.Effect<void> =>
   Effect.sync(() => {
     notifiers.get(runtime)?.remove(subscriber)
     if (subscriber.isOpen) subscriber.end()
@@ -300,6 +282,7 @@ export const subscribe = Effect.fnUntraced(function*(
       if (current !== undefined) subscriber.updateIfUnchanged(version, current)
     })
   })
-  if (notifier.passCount !== passesBefore) notifier.requestPass()
+  // Request another pass, even if the watch key has not changed (invariant 2).
+  if (notifier.passCount !== passesBefore) runtime.changedWatch.wakeAll()
   return subscriber
 })

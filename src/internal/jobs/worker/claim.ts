@@ -303,19 +303,18 @@ export const claimJobs = Effect.fnUntraced(function*(
   reservedKeys: Array<string>
 ): Effect.fn.Return<ClaimResult> {
   const jobScope: JobScope = { model, tx, keys: runtime.keys }
-  const observe = runtime.pendingWatch.beginRead()
   const hasFixedDueTime = request.maxScheduledTime !== undefined
   const cursor = new PendingCursor(jobScope, request.maxScheduledTime ?? tx.timeMillis, hasFixedDueTime)
-  const [{ isPaused, leaseTimeoutMillis }, watchValue] = yield* allReads([
+  const [{ isPaused, leaseTimeoutMillis }, observed] = yield* allReads([
     Settings.read(jobScope),
-    tx.get(runtime.keys.pendingWatchKey, true),
+    runtime.pendingWatch.beginRead()(tx),
     // Reading the first page now saves a round trip.
     request.limit === 0 ? Effect.void : cursor.fill(pageRows(runtime, spreadRows(runtime, request.limit)))
   ])
   const empty: ClaimResult = {
     jobs: [],
     rows: [],
-    observed: observe(watchValue),
+    observed,
     nextDueAt: NEVER,
     hasMore: false,
     leaseTimeoutMillis,
@@ -362,7 +361,7 @@ const recordClaims = Effect.fnUntraced(function*({ jobs, jobScope, rateLogWrites
  * Clears a transaction's reservations. If the reserved jobs were not claimed, also wakes the fibers that wait for a
  * job, because those fibers may have skipped the reserved jobs.
  */
-export const clearReservations = (runtime: JobTypeRuntime, reservedKeys: Array<string>, wereClaimed: boolean): void => {
+const clearReservations = (runtime: JobTypeRuntime, reservedKeys: Array<string>, wereClaimed: boolean): void => {
   if (reservedKeys.length === 0) return
   for (const mapKey of reservedKeys) runtime.reservations.delete(mapKey)
   reservedKeys.length = 0
@@ -376,7 +375,7 @@ export const clearReservations = (runtime: JobTypeRuntime, reservedKeys: Array<s
 export const transactClaim = <A>(
   runtime: JobTypeRuntime,
   body: (tx: Attempt, reservedKeys: Array<string>, isAfterConflict: boolean) => Effect.Effect<A>,
-  onPreCommitted: (value: A) => void
+  onPreCommitted: (value: A) => void = () => {}
 ): Effect.Effect<A, BackendError> =>
   Effect.suspend(() => {
     const reservedKeys: Array<string> = []

@@ -23,7 +23,7 @@ import { withGuardedContext } from "../../telemetry/userContext.ts"
 import { CurrentTenant } from "../../tenant/service.ts"
 import { awaitDuringShutdown } from "../../transaction/storeWaits.ts"
 import { InvalidOption } from "../definition/errors.ts"
-import { decodeData, type JobTypeModel } from "../definition/model.ts"
+import { decodeData, type JobTypeModel, loopOptions } from "../definition/model.ts"
 import { type DeadJob, type DeadJobEvent, listenForDeadJobs } from "../storage/failureEvents.ts"
 import { INTERRUPT_TIMEOUT_MILLIS } from "./worker.ts"
 
@@ -94,8 +94,7 @@ export const layerDeadJob = <A, R>(
       dropped = 0
       yield* logError(message)
     })
-    const name = `jobs of type ${formatElement(model.type)}: the dead job listener`
-    yield* Effect.forkScoped(withGuardedContext(backgroundLoop({ component: "jobs", name }, step)))
+    yield* Effect.forkScoped(withGuardedContext(backgroundLoop(loopOptions(model.type, "the dead job listener"), step)))
     yield* Effect.addFinalizer(Effect.fnUntraced(function*() {
       if (yield* awaitDuringShutdown(tenant.backend, empty.await, SHUTDOWN_GRACE_MILLIS)) return
       yield* tenant.cleanupQueue.awaitAfterGrace(Effect.void, SHUTDOWN_GRACE_MILLIS)

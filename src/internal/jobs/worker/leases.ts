@@ -21,13 +21,12 @@ import * as Latch from "effect/Latch"
 import * as Schedule from "effect/Schedule"
 import type { BackendError } from "../../../BackendError.ts"
 import * as Tuple from "../../../Tuple.ts"
-import { formatElement } from "../../diagnostics/formatElement.ts"
 import { backgroundLoop, type RetryOptions, retryUntilSuccess } from "../../runtime/backgroundLoop.ts"
 import { monotonicTimeMillis } from "../../runtime/clock.ts"
 import type { TraceContext } from "../../telemetry/traceContext.ts"
 import { transact, transactReportingFailures } from "../../transaction/retryLoop.ts"
-import { CurrentAttempt } from "../../transaction/service.ts"
-import type { JobScope, JobTypeModel } from "../definition/model.ts"
+import { CurrentAttempt, withAttempt } from "../../transaction/service.ts"
+import { type JobScope, type JobTypeModel, loopOptions } from "../definition/model.ts"
 import type { JobTypeRuntime } from "../maintenance/typeRuntime.ts"
 import { MAX_BATCH_BYTES, MAX_BATCH_JOBS } from "../storage/batchLimits.ts"
 import { loadLeased, prefetchRows } from "../storage/indexes.ts"
@@ -195,8 +194,7 @@ export class LeaseManager {
   /** The retry policy of a worker's loops. The delay is short enough for several retries within a lease. */
   retryOptions(operation: string): RetryOptions {
     const delay = Effect.sync(() => Math.min(MAX_RETRY_DELAY_MILLIS, this.#timeoutMillis / 6))
-    const name = `jobs of type ${formatElement(this.#model.type)}: ${operation}`
-    return { component: "jobs", name, retry: Schedule.addDelay(Schedule.forever, () => delay) }
+    return { ...loopOptions(this.#model.type, operation), retry: Schedule.addDelay(Schedule.forever, () => delay) }
   }
 
   /** The loop that renews the leases (invariant 2). */
@@ -229,14 +227,10 @@ export class LeaseManager {
 
   /** The loop that checks all leases whenever the "revoked" watch key changes. */
   get revocationLoop(): Effect.Effect<never> {
-    const check = Effect.suspend(() => {
-      const observe = this.#runtime.revokedWatch.beginRead()
-      const readWatchKey = transact(
-        this.#runtime.tenant,
-        Effect.flatMap(CurrentAttempt, (tx) => Effect.map(tx.get(this.#runtime.keys.revokedWatchKey, true), observe))
-      )
-      return Effect.tap(readWatchKey, () => this.#verifyLeases(this.jobs.filter(({ isDone }) => !isDone)))
-    })
+    const check = Effect.tap(
+      Effect.suspend(() => transact(this.#runtime.tenant, withAttempt(this.#runtime.revokedWatch.beginRead()))),
+      () => this.#verifyLeases(this.jobs.filter(({ isDone }) => !isDone))
+    )
     const step = Effect.andThen(
       this.#busy.await,
       Effect.flatMap(check, (observed) => this.#runtime.revokedWatch.awaitChange(observed))

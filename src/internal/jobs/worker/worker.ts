@@ -255,7 +255,7 @@ export class Worker<E> implements IsolationMember {
           hasClaimed = result.jobs.length > 0
           return result
         })
-      return Effect.matchCauseEffect(transactClaim(this.#runtime, body, () => {}), {
+      return Effect.matchCauseEffect(transactClaim(this.#runtime, body), {
         onFailure: (cause) => {
           this.#completions.unshift(...completions)
           return this.#onIterationFailed(completions, cause)

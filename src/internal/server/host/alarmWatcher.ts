@@ -9,9 +9,9 @@
  * 2. The index is read when that time has come, and every `READ_INTERVAL_MILLIS`, because the wall clock can be
  *    adjusted. A notification alone causes no read.
  */
+import * as Array from "effect/Array"
 import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
-import * as Result from "effect/Result"
 import * as Tuple from "../../../Tuple.ts"
 import * as Ranges from "../../encoding/tuple/ranges.ts"
 import { backgroundLoop } from "../../runtime/backgroundLoop.ts"
@@ -20,6 +20,7 @@ import { transact } from "../../transaction/retryLoop.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
 import { type WatchLoop, withWatchLoop } from "../../transaction/watchLoop.ts"
 import type { Definition } from "../definition/model.ts"
+import { decodeAlarmKey } from "../storage/alarmIndex.ts"
 import { getIndexKeys, type IndexKeys } from "../storage/readyIndex.ts"
 import { fireDueAlarms } from "./dueTimers.ts"
 
@@ -78,10 +79,7 @@ export class AlarmWatcher {
   #fireDue() {
     return Effect.flatMap(transact(this.#tenant, readAlarms(this.#indexes)), ({ dueKeys, firstMillis }) => {
       this.wakeAt(firstMillis)
-      const batches = Array.from(
-        { length: Math.ceil(dueKeys.length / ALARMS_PER_TRANSACTION) },
-        (_, index) => dueKeys.slice(index * ALARMS_PER_TRANSACTION, (index + 1) * ALARMS_PER_TRANSACTION)
-      )
+      const batches = Array.chunksOf(dueKeys, ALARMS_PER_TRANSACTION)
       const fire = (keys: ReadonlyArray<Uint8Array>) =>
         transact(this.#tenant, fireDueAlarms(this.#definition, this.#indexes, keys))
       return Effect.forEach(batches, fire, { concurrency: ALARM_CONCURRENCY, discard: true })
@@ -94,21 +92,12 @@ const readAlarms = Effect.fnUntraced(function*(indexes: IndexKeys) {
   const tx = yield* CurrentAttempt
   const { begin, end } = Tuple.range([], indexes.alarms)
   const [first] = yield* tx.getRange(begin, end, { limit: 1, snapshot: true })
-  const firstMillis = first === undefined ? Infinity : decodeAlarmMillis(first.key, indexes)
+  const firstMillis = first === undefined ? Infinity : decodeAlarmKey(first.key, indexes.alarms)
   if (first === undefined || firstMillis > tx.timeMillis) return { firstMillis, dueKeys: [] }
   const dueEnd = Tuple.pack([Math.floor(tx.timeMillis) + 1], indexes.alarms)
   // A malformed alarm key counts as due but can sort anywhere in the index.
   const until = Tuple.compareBytes(first.key, dueEnd) < 0 ? dueEnd : Ranges.endOf(indexes.alarms)
   const rows = yield* tx.getRange(first.key, until, { limit: MAX_ALARMS_PER_READ, snapshot: true })
-  const dueKeys = rows.map(({ key }) => key).filter((key) => decodeAlarmMillis(key, indexes) <= tx.timeMillis)
+  const dueKeys = rows.map(({ key }) => key).filter((key) => decodeAlarmKey(key, indexes.alarms) <= tx.timeMillis)
   return { firstMillis, dueKeys }
 })
-
-/**
- * Returns the due time in an alarm key. Returns 0 for a malformed key, so that the alarm fires immediately and is
- * deleted.
- */
-const decodeAlarmMillis = (key: Uint8Array, indexes: IndexKeys): number => {
-  const millis = Result.getOrUndefined(Tuple.unpackResult(key, indexes.alarms.length))?.[0]
-  return typeof millis === "number" ? millis : 0
-}

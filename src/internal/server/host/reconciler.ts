@@ -27,6 +27,7 @@ import { monotonicMillis } from "../../runtime/clock.ts"
 import { libraryPrefix } from "../../tenant/layout.ts"
 import { CurrentLocalHosts } from "../../tenant/localHosts.ts"
 import type { TenantRuntime } from "../../tenant/service.ts"
+import { requestTask } from "../../tenant/tasks.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
@@ -45,17 +46,11 @@ const SERVERS_PER_PASS = 10
 /** Number of alarms read in one transaction. */
 const ALARMS_PER_PAGE = 10
 
-const startedTenants = new WeakSet<object>()
-
 /**
  * Starts the tenant layer's reconciler unless it is already running. Passes are skipped while the layer has no hosts.
  */
 export const startReconciler = (tenant: TenantRuntime): Effect.Effect<void> =>
-  Effect.suspend(() => {
-    if (startedTenants.has(tenant)) return Effect.void
-    startedTenants.add(tenant)
-    return Effect.asVoid(Effect.forkIn(reconcileLoop(tenant), tenant.scope))
-  })
+  requestTask(tenant, "reconciler", reconcileLoop(tenant))
 
 /** The position of the alarm scan, by definition name. */
 type AlarmCursors = Map<string, Uint8Array>

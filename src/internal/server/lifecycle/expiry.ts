@@ -11,16 +11,17 @@
  *    timers.
  */
 import * as Effect from "effect/Effect"
+import { memoize } from "effect/Function"
 import * as Latch from "effect/Latch"
-import * as Result from "effect/Result"
 import type { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"
 import { backgroundLoop, cappedBackoff } from "../../runtime/backgroundLoop.ts"
 import type { TenantRuntime } from "../../tenant/service.ts"
+import { requestTask } from "../../tenant/tasks.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
-import { decodeAlarm, moveAlarm } from "../storage/alarmIndex.ts"
+import { decodeAlarm, decodeAlarmKey, moveAlarm } from "../storage/alarmIndex.ts"
 import { sweep } from "../storage/idempotencyRecords.ts"
 import { ServerKeys } from "../storage/layout.ts"
 import * as Manifest from "../storage/manifest.ts"
@@ -32,37 +33,24 @@ const POLL_INTERVAL_MILLIS = 60_000
 /** Maximum number of servers per transaction. Up to 100 records are deleted for each server. */
 const MAX_SERVERS_PER_BATCH = 20
 
-/** The latch that wakes each expiry fiber, by tenant layer and definition name. */
-const latches = new WeakMap<object, Map<string, Latch.Latch>>()
-
-/** Starts the expiry fiber of a definition, unless it is already running in this tenant layer. */
-export const startExpiry = (tenant: TenantRuntime, name: string): Effect.Effect<void> =>
-  Effect.suspend(() => {
-    let byName = latches.get(tenant)
-    if (byName === undefined) latches.set(tenant, byName = new Map())
-    if (byName.has(name)) return Effect.void
-    const latch = Latch.makeUnsafe(false)
-    byName.set(name, latch)
-    return Effect.asVoid(Effect.forkIn(expiryLoop(tenant, name, latch), tenant.scope))
-  })
+/** The latch that wakes each expiry fiber, by definition name. */
+const latches = memoize((_tenant: TenantRuntime) => new Map<string, Latch.Latch>())
 
 /** Wakes the expiry fiber of a definition after this process has written an alarm. */
-export const notifyExpiry = (tenant: TenantRuntime, name: string): void =>
-  void latches.get(tenant)?.get(name)?.openUnsafe()
+export const notifyExpiry = (tenant: TenantRuntime, name: string): void => void latches(tenant).get(name)?.openUnsafe()
 
-const expiryLoop = (tenant: TenantRuntime, name: string, latch: Latch.Latch): Effect.Effect<never> =>
-  backgroundLoop(
-    {
-      component: "expiry",
-      name: `${name}: the expiry of idempotency records`,
-      retry: cappedBackoff("1 second", POLL_INTERVAL_MILLIS)
-    },
-    Effect.gen(function*() {
-      latch.closeUnsafe()
-      const waitMillis = yield* transact(tenant, processDueAlarms(name))
-      if (waitMillis > 0) yield* Effect.timeoutOption(latch.await, Math.min(waitMillis, POLL_INTERVAL_MILLIS))
-    })
-  )
+/** Starts the expiry fiber of a definition, unless it is already running in this tenant layer. */
+export const startExpiry = (tenant: TenantRuntime, name: string): Effect.Effect<void> => {
+  const step = Effect.gen(function*() {
+    const latch = Latch.makeUnsafe(false)
+    latches(tenant).set(name, latch)
+    const waitMillis = yield* transact(tenant, processDueAlarms(name))
+    if (waitMillis > 0) yield* Effect.timeoutOption(latch.await, Math.min(waitMillis, POLL_INTERVAL_MILLIS))
+  })
+  const retry = cappedBackoff("1 second", POLL_INTERVAL_MILLIS)
+  const options = { component: "expiry", name: `${name}: the expiry of idempotency records`, retry } as const
+  return requestTask(tenant, `expiry ${name}`, backgroundLoop(options, step))
+}
 
 /**
  * Processes up to `MAX_SERVERS_PER_BATCH` due alarms. Returns the delay in milliseconds before the alarm index should
@@ -76,8 +64,8 @@ const processDueAlarms = Effect.fnUntraced(function*(name: string): Effect.fn.Re
   if (rows.length === 0) return Infinity
   if (Manifest.decode(yield* tx.get(Manifest.manifestKey(tx.prefix, name), true))?.hosted === true) return Infinity
   for (const [index, { key }] of rows.entries()) {
-    const millis = Result.getOrUndefined(Tuple.unpackResult(key, alarms.length))?.[0]
-    if (typeof millis === "number" && millis > tx.timeMillis) return index === 0 ? millis - tx.timeMillis : 0
+    const millis = decodeAlarmKey(key, alarms)
+    if (millis > tx.timeMillis) return index === 0 ? millis - tx.timeMillis : 0
     tx.clear(key)
     const tuid = decodeIndexTuid(key, alarms, 1)
     if (tuid !== undefined) yield* expireServerRecords(tx, new ServerKeys(tx.prefix, tuid, { name, hosted: false }))

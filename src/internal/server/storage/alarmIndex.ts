@@ -9,6 +9,8 @@
  * A hosted server's alarm is due when its next timer fires or its next idempotency record expires. A started server has
  * an alarm only after it has terminated, for the expiry of its idempotency records (see lifecycle/expiry.ts).
  */
+import * as Result from "effect/Result"
+import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import { isTime } from "../../tenant/limits.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
@@ -49,4 +51,10 @@ export const fireAlarm = (
   tx.clear(indexKey)
   tx.set(keys.alarm, Bytes.encodeFloat64(0))
   markReady(tx, keys.ref)
+}
+
+/** Returns the due time in a key of the alarm index. A malformed key is due at once, so that it is deleted. */
+export const decodeAlarmKey = (key: Uint8Array, prefix: Uint8Array): number => {
+  const millis = Result.getOrUndefined(Tuple.unpackResult(key, prefix.length))?.[0]
+  return typeof millis === "number" ? millis : 0
 }
