@@ -4,7 +4,7 @@ import { Effect, Layer, type Scope } from "effect"
 import { Backend, MemoryBackend, Tenant, Tuple } from "effect-dgen"
 import * as Bytes from "../../src/internal/encoding/bytes.ts"
 import { place } from "../../src/internal/server/host/placement.ts"
-import { type OfferSource, ReadyWatcher } from "../../src/internal/server/host/readyWatcher.ts"
+import { ReadyWatcher } from "../../src/internal/server/host/readyWatcher.ts"
 import { trimLog } from "../../src/internal/server/storage/notificationLog.ts"
 import { getIndexKeys, markReady, ServerRef, SHARD_COUNT } from "../../src/internal/server/storage/readyIndex.ts"
 import { CurrentTenant } from "../../src/internal/tenant/service.ts"
@@ -34,14 +34,14 @@ const settle = Effect.sleep(1)
 /** Starts a watcher whose host accepts `capacity` servers. */
 const startWatcher = Effect.fnUntraced(function*(capacity = Infinity, self = "a", hosts = ["a"]) {
   const tenant = yield* CurrentTenant
-  const host = { capacity, accepted: new Set<number>(), offers: [] as Array<[number, OfferSource]> }
+  const host = { capacity, accepted: new Set<number>(), offers: [] as Array<[server: number, isRemote: boolean]> }
   const watcher = new ReadyWatcher({
     tenant,
     indexes: indexesOf(tenant),
     wakeAt: () => {},
-    offer: (packed, _, source, mayActivate) => {
+    offer: (packed, _, isRemote, mayActivate) => {
       const n = Tuple.unpack(packed)[0] as number
-      host.offers.push([n, source])
+      host.offers.push([n, isRemote])
       if (!host.accepted.has(n) && (!mayActivate || host.accepted.size >= host.capacity)) return false
       host.accepted.add(n)
       return true
@@ -67,7 +67,7 @@ describe("the ready watcher", () => {
       assert.strictEqual(host.accepted.size, 2_000)
       host.offers.length = 0
       yield* Effect.andThen(notify([7]), settle)
-      assert.deepStrictEqual(host.offers, [[7, "log"]])
+      assert.deepStrictEqual(host.offers, [[7, true]])
     }))
 
   test("a host with a full run queue later finds the servers that it had to refuse", () =>

@@ -15,7 +15,7 @@ import { CurrentTenant } from "../tenant/service.ts"
 import { dieIfInHandler } from "../transaction/handlerGuard.ts"
 import * as Clients from "./client/client.ts"
 import { replyTo } from "./client/deferredReply.ts"
-import { castAllTx, castSelfTx, checkIdempotencyKey, currentServerTuid } from "./client/enqueue.ts"
+import { castAllTx, checkIdempotencyKey, currentServerTuid } from "./client/enqueue.ts"
 import { CurrentExecution } from "./client/reentrancy.ts"
 import * as Runtime from "./consumer/start.ts"
 import { compileDefinition, compileProtocol, isProtocol, resolveNameAndOptions } from "./definition/compile.ts"
@@ -30,7 +30,7 @@ import { makeHostedClient, startHost } from "./host/start.ts"
 import { remove } from "./lifecycle/kill.ts"
 import { list } from "./lifecycle/list.ts"
 import { startOutboxWorker } from "./outbox/worker.ts"
-import { ServerKeys, serverQueueRef } from "./storage/layout.ts"
+import { serverQueueRef } from "./storage/layout.ts"
 import { cancelTimerTx, castLaterTx, makeTimerClient, splitCastArguments } from "./timers/client.ts"
 import {
   checkBehaviour,
@@ -121,13 +121,6 @@ const makeClient = (definition: Model.Definition, tuid: Tuple.Tuple) =>
       })
   )
 
-/** Returns a function that builds the keys of the server whose handler is running. */
-const selfKeys = (definition: Model.Definition, operation: string) =>
-  Effect.map(
-    currentServerTuid(definition, operation),
-    (tuid) => (prefix: Uint8Array) => new ServerKeys(prefix, tuid, definition)
-  )
-
 /** Implements `DgenServer.Service`. Throws a `TypeError` if the definition is invalid. */
 export const define = (nameOrProtocol: string | Protocol<string, Messages>, options: unknown): object => {
   const [name, definitionOptions] = resolveNameAndOptions(nameOrProtocol, options)
@@ -201,32 +194,30 @@ const make = (definition: Model.Definition): object => {
         (localHost: Host) =>
           Effect.map(
             makeHostedClient(localHost, resolveTuidUnchecked(definition, address)),
-            (client) => ({ ...toPublicHandle(definition, client), kill: client.kill })
+            (client) => toPublicHandle(definition, client)
           )
       ),
     list: (options?: unknown) => Effect.flatMap(checkListOptions(name, options), (query) => list(definition, query)),
     castSelfTx: (tag: string, payload?: unknown, options?: unknown) =>
-      castSelfTx(definition, "castSelfTx", [[tag, payload, options]]),
+      Effect.flatMap(
+        currentServerTuid(definition, "castSelfTx"),
+        (tuid) => castAllTx(definition, tuid, "castSelfTx", [[tag, payload, options]])
+      ),
     castLaterTx: (tag: string, ...args: ReadonlyArray<unknown>) =>
       withTuid(
         definition,
         addressFromTimerOptions(splitCastArguments(definition, tag, args)[1]),
-        (tuid) =>
-          castLaterTx(definition, (prefix) => new ServerKeys(prefix, tuid, definition), "castLaterTx", tag, args)
+        (tuid) => castLaterTx(definition, tuid, "castLaterTx", tag, args)
       ),
     castLaterSelfTx: (tag: string, ...args: ReadonlyArray<unknown>) =>
       Effect.flatMap(
-        selfKeys(definition, "castLaterSelfTx"),
-        (makeKeys) => castLaterTx(definition, makeKeys, "castLaterSelfTx", tag, args)
+        currentServerTuid(definition, "castLaterSelfTx"),
+        (tuid) => castLaterTx(definition, tuid, "castLaterSelfTx", tag, args)
       ),
     cancelTimerTx: (id: unknown, address?: Address) =>
-      withTuid(
-        definition,
-        address,
-        (tuid) => cancelTimerTx(definition, (prefix) => new ServerKeys(prefix, tuid, definition), id)
-      ),
+      withTuid(definition, address, (tuid) => cancelTimerTx(definition, tuid, id)),
     cancelTimerSelfTx: (id: unknown) =>
-      Effect.flatMap(selfKeys(definition, "cancelTimerSelfTx"), (makeKeys) => cancelTimerTx(definition, makeKeys, id)),
+      Effect.flatMap(currentServerTuid(definition, "cancelTimerSelfTx"), (tuid) => cancelTimerTx(definition, tuid, id)),
     castTx: (tag: string, payload?: unknown, address?: Address) =>
       withTuid(
         definition,

@@ -43,7 +43,7 @@ export const MAX_TYPE_BYTES = 1_500
 export const MIN_LEASE_TIMEOUT_MILLIS = 100
 
 /** Maximum absolute value of a priority. A claim may have to scan every priority that is in use. */
-export const MAX_PRIORITY = 100
+const MAX_PRIORITY = 100
 
 /** Maximum number of retry `Schedule` steps to replay. Later job attempts reuse the delay of the last replayed step. */
 const MAX_REPLAY_STEPS = 1_000
@@ -58,7 +58,7 @@ export interface Rate {
  * Maximum `limit` of a rate limit. The limit is bounded because one value stores the start time of every job attempt in
  * the window.
  */
-export const MAX_RUNS_PER_WINDOW = 1_000
+const MAX_RUNS_PER_WINDOW = 1_000
 
 /** Maximum window of a rate limit, in milliseconds. Longer periods call for a schedule. */
 const MAX_RATE_WINDOW_MILLIS = 366 * 86_400_000

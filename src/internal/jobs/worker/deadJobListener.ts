@@ -12,6 +12,7 @@ import * as Effect from "effect/Effect"
 import * as Fiber from "effect/Fiber"
 import * as Latch from "effect/Latch"
 import * as Layer from "effect/Layer"
+import * as Queue from "effect/Queue"
 import * as Result from "effect/Result"
 import type * as Scope from "effect/Scope"
 import type { Tenant } from "../../../Tenant.ts"
@@ -64,11 +65,10 @@ export const layerDeadJob = <A, R>(
       )
     }
     const tenant = yield* CurrentTenant
-    const buffer: Array<DeadJobEvent> = []
+    const buffer = yield* Queue.unbounded<DeadJobEvent>()
     let bufferedBytes = 0
     let dropped = 0
     const logPrefix = `jobs of type ${formatElement(model.type)}: the dead job handler`
-    const nonEmpty = Latch.makeUnsafe(false)
     const empty = Latch.makeUnsafe(true)
     const deliver = ({ encodedData, ...dead }: DeadJobEvent) =>
       Effect.catchCause(
@@ -82,11 +82,10 @@ export const layerDeadJob = <A, R>(
         (cause) => logError(`${logPrefix} failed on job ${formatElement(dead.id)}`, cause)
       )
     const step = Effect.gen(function*() {
-      yield* nonEmpty.await
-      yield* deliver(buffer[0]!)
-      bufferedBytes -= estimateBytes(buffer.shift()!)
-      if (buffer.length > 0) return
-      nonEmpty.closeUnsafe()
+      const event = yield* Queue.take(buffer)
+      yield* deliver(event)
+      bufferedBytes -= estimateBytes(event)
+      if (bufferedBytes > 0) return
       empty.openUnsafe()
       if (dropped === 0) return
       const message =
@@ -100,13 +99,12 @@ export const layerDeadJob = <A, R>(
       yield* tenant.cleanupQueue.awaitAfterGrace(Effect.void, SHUTDOWN_GRACE_MILLIS)
     }))
     yield* listenForDeadJobs(tenant, model.type, (event) => {
-      if (buffer.length > 0 && bufferedBytes + estimateBytes(event) > MAX_BUFFER_BYTES) {
+      if (bufferedBytes > 0 && bufferedBytes + estimateBytes(event) > MAX_BUFFER_BYTES) {
         dropped++
         return
       }
-      buffer.push(event)
       bufferedBytes += estimateBytes(event)
       empty.closeUnsafe()
-      nonEmpty.openUnsafe()
+      Queue.offerUnsafe(buffer, event)
     })
   }))

@@ -86,9 +86,6 @@ export interface LeaseCallbacks {
   readonly onHeartbeat: () => void
 }
 
-/** A write to apply to each job whose lease is still valid. */
-type Renewal = (jobScope: JobScope, leased: LeasedJob, row: StoredJobRow) => Effect.Effect<unknown>
-
 /** The wake-up state of a loop. The latch opens when a lease older than `oldestMillis` is added (invariant 3). */
 interface LeaseTimer {
   readonly latch: Latch.Latch
@@ -229,7 +226,7 @@ export class LeaseManager {
   get revocationLoop(): Effect.Effect<never> {
     const check = Effect.tap(
       Effect.suspend(() => transact(this.#runtime.tenant, withAttempt(this.#runtime.revokedWatch.beginRead()))),
-      () => this.#verifyLeases(this.jobs.filter(({ isDone }) => !isDone))
+      Effect.gen(() => this.#verifyLeases(this.jobs.filter(({ isDone }) => !isDone), false))
     )
     const step = Effect.andThen(
       this.#busy.await,
@@ -271,15 +268,8 @@ export class LeaseManager {
     return millis === Infinity ? timer.latch.await : Effect.raceFirst(Effect.sleep(millis), timer.latch.await)
   }
 
-  /** Checks the jobs' fencing tokens in batches, runs `renewal` for each valid lease and reports the lost leases. */
-  #verifyLeases(jobs: ReadonlyArray<LeasedJob>, renewal?: Renewal): Effect.Effect<void, BackendError> {
-    return Effect.gen(() => this.#verifyBatches(jobs, renewal))
-  }
-
-  *#verifyBatches(
-    jobs: ReadonlyArray<LeasedJob>,
-    renewal: Renewal | undefined
-  ): Effect.fn.Return<void, BackendError> {
+  /** Checks the jobs' fencing tokens in batches, optionally renews the valid leases, and reports the lost leases. */
+  *#verifyLeases(jobs: ReadonlyArray<LeasedJob>, shouldRenew: boolean): Effect.fn.Return<void, BackendError> {
     for (const batch of splitIntoBatches(jobs)) {
       let txStartMillis = 0
       const body = Effect.flatMap(Effect.zip(CurrentAttempt, monotonicTimeMillis), ([tx, now]) => {
@@ -291,7 +281,7 @@ export class LeaseManager {
             Effect.matchEffect(loadLeased(jobScope, leased.job.id, leased.token), {
               onFailure: () => Effect.undefined,
               onSuccess: (row) =>
-                renewal === undefined ? Effect.succeed(row) : Effect.as(renewal(jobScope, leased, row), row)
+                Effect.as(shouldRenew ? renew(jobScope, leased.job.id, row, undefined) : Effect.void, row)
             })
         )
         const rows = prefetchRows(jobScope, () => batch.map((leased) => leased.job.id), true)
@@ -300,7 +290,7 @@ export class LeaseManager {
       const [rows, settings] = yield* transactReportingFailures(this.#runtime.tenant, body, () => {
         this.#isStoreFailing = true
       })
-      if (renewal !== undefined) this.#isStoreFailing = false
+      if (shouldRenew) this.#isStoreFailing = false
       this.setTimeout(settings.leaseTimeoutMillis, yield* monotonicTimeMillis)
       for (const [index, leased] of batch.entries()) {
         const row = rows[index]
@@ -308,16 +298,14 @@ export class LeaseManager {
         else if (canBeLost(leased)) this.#callbacks.onLost(leased, "lost")
         // Advance the time even if the lease was lost. Otherwise the lease would stay the oldest and trigger another
         // heartbeat immediately.
-        if (renewal !== undefined) leased.heartbeatAtMillis = txStartMillis
+        if (shouldRenew) leased.heartbeatAtMillis = txStartMillis
       }
     }
   }
 
   /** Renews all leases, retrying after failures (invariant 2). */
   get #heartbeat(): Effect.Effect<void> {
-    const renewAll = Effect.suspend(() =>
-      this.#verifyLeases(this.jobs, (jobScope, leased, row) => renew(jobScope, leased.job.id, row, undefined))
-    )
+    const renewAll = Effect.gen(() => this.#verifyLeases(this.jobs, true))
     this.#callbacks.onHeartbeat()
     const retryUntilRenewed = retryUntilSuccess(this.retryOptions("renewing leases"), renewAll)
     // Time out, so that a stuck heartbeat does not prevent the renewal of jobs that were claimed since.

@@ -7,12 +7,12 @@
  */
 import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
-import * as Latch from "effect/Latch"
+import type * as Latch from "effect/Latch"
 import * as Tuple from "../../../Tuple.ts"
 import { whenRequested } from "../../runtime/backgroundLoop.ts"
 import { recordMetricSync } from "../../telemetry/metrics.ts"
 import { transact } from "../../transaction/retryLoop.ts"
-import { CurrentAttempt } from "../../transaction/service.ts"
+import { withAttempt } from "../../transaction/service.ts"
 import type { JobScope, JobTypeModel } from "../definition/model.ts"
 import type { JobTypeRuntime } from "../maintenance/typeRuntime.ts"
 import { counts } from "../operations/list.ts"
@@ -46,36 +46,20 @@ const earliestDueTime = (jobScope: JobScope) =>
     Math.min
   )
 
-export class QueueGauges {
-  readonly #sampleRequested = Latch.makeUnsafe(false)
-  readonly #sample: Effect.Effect<void>
-
-  constructor(runtime: JobTypeRuntime, model: JobTypeModel) {
-    const metrics = getJobMetrics(model.type)
-    const read = Effect.flatMap(
-      CurrentAttempt,
-      (tx) => Effect.zip(counts(model), earliestDueTime({ model, tx, keys: runtime.keys }))
-    )
-    const sample = Effect.flatMap(
-      Effect.zip(transact(runtime.tenant, read), Clock.currentTimeMillis),
-      ([[{ pending }, oldest], now]) =>
-        Effect.withFiber(({ context }) => {
-          recordMetricSync(metrics.pending, pending, context)
-          recordMetricSync(metrics.oldestAgeMillis, Math.max(0, oldest === Infinity ? 0 : now - oldest), context)
-          return Effect.void
-        })
-    )
-    // The worker's own loops already log store failures.
-    this.#sample = Effect.ignore(sample)
-  }
-
-  /** Requests a sample because the queue may have changed. */
-  requestSample(): void {
-    this.#sampleRequested.openUnsafe()
-  }
-
-  /** Waits for a request, takes one sample and pauses. */
-  get sampleOnRequest(): Effect.Effect<void> {
-    return whenRequested(this.#sampleRequested, Effect.andThen(this.#sample, Effect.sleep(MIN_SAMPLE_INTERVAL_MILLIS)))
-  }
+/** Returns a step that waits until `request` is opened, takes one sample and pauses. */
+export const sampleQueue = (
+  runtime: JobTypeRuntime,
+  model: JobTypeModel,
+  request: Latch.Latch
+): Effect.Effect<void> => {
+  const metrics = getJobMetrics(model.type)
+  const read = withAttempt((tx) => Effect.zip(counts(model), earliestDueTime({ model, tx, keys: runtime.keys })))
+  const sample = Effect.gen(function*() {
+    const [{ pending }, oldest] = yield* transact(runtime.tenant, read)
+    const context = yield* Effect.context<never>()
+    recordMetricSync(metrics.pending, pending, context)
+    recordMetricSync(metrics.oldestAgeMillis, Math.max(0, (yield* Clock.currentTimeMillis) - oldest), context)
+  })
+  // The worker's own loops already log store failures.
+  return whenRequested(request, Effect.andThen(Effect.ignore(sample), Effect.sleep(MIN_SAMPLE_INTERVAL_MILLIS)))
 }

@@ -60,7 +60,7 @@ import {
 import { estimateRewriteBytes, type LeasedJob, type LeaseLoss, LeaseManager } from "./leases.ts"
 import { getPoisonIsolator, type IsolationMember, type PoisonIsolator } from "./poisonIsolation.ts"
 import { PrefetchController } from "./prefetch.ts"
-import { QueueGauges } from "./queueGauges.ts"
+import { sampleQueue } from "./queueGauges.ts"
 
 /** Maximum number of jobs that one iteration claims. */
 const MAX_CLAIMS_PER_ITERATION = 200
@@ -118,8 +118,8 @@ export class Worker<E> implements IsolationMember {
   #isStartingHandlers = false
   readonly #prefetch: PrefetchController
   readonly #backoff = new ClaimBackoff()
-  readonly #gauges: QueueGauges
-  #isDraining = false
+  /** Opened when the queue may have changed, so that the gauges are sampled. */
+  readonly #needsSample = Latch.makeUnsafe(false)
   readonly #stopping = Latch.makeUnsafe(false)
   /** Limits the number of jobs that one iteration completes (invariant 3). */
   readonly #completionBatchSize = new AdaptiveBatchSize()
@@ -153,10 +153,9 @@ export class Worker<E> implements IsolationMember {
     const isLimited = maxRunning !== Infinity || maxRunningPerConcurrencyKey !== Infinity || rateLimit !== undefined ||
       rateLimitPerConcurrencyKey !== undefined || capacity.isBatched
     this.#prefetch = new PrefetchController(isLimited ? 0 : maxAttempts === Infinity ? Infinity : capacity.jobs())
-    this.#gauges = new QueueGauges(runtime, model)
     this.#leases = new LeaseManager(runtime, model, {
       onLost: (leased, reason) => this.#interrupt(leased, reason),
-      onHeartbeat: () => this.#gauges.requestSample()
+      onHeartbeat: () => this.#needsSample.openUnsafe()
     })
   }
 
@@ -170,7 +169,10 @@ export class Worker<E> implements IsolationMember {
       this.#leases.heartbeatLoop,
       this.#leases.expiryLoop,
       this.#leases.revocationLoop,
-      backgroundLoop(this.#leases.retryOptions("sampling the queue"), this.#gauges.sampleOnRequest)
+      backgroundLoop(
+        this.#leases.retryOptions("sampling the queue"),
+        sampleQueue(this.#runtime, this.#model, this.#needsSample)
+      )
     ]
   }
 
@@ -198,7 +200,6 @@ export class Worker<E> implements IsolationMember {
   /** Shuts the worker down gracefully (invariant 5). */
   drain(graceMillis: number): Effect.Effect<void> {
     return Effect.gen({ self: this }, function*() {
-      this.#isDraining = true
       this.#stopping.openUnsafe()
       for (const { stopController } of this.#leases.jobs) stopController?.abort(SHUTDOWN_REASON)
       this.#releasePrefetched()
@@ -283,7 +284,7 @@ export class Worker<E> implements IsolationMember {
     const none = { request: undefined, untilMillis: Infinity }
     // After a failed iteration, complete jobs without claiming. Another failure can then be attributed to the
     // completions.
-    if (this.#isDraining || (this.#lastIterationFailed && completing > 0)) return none
+    if (this.#stopping.isOpen() || (this.#lastIterationFailed && completing > 0)) return none
     const permit = this.#isolator.permit(this, completing, this.#now)
     if (permit._tag === "Blocked") return { request: undefined, untilMillis: permit.untilMillis }
     const leaseCount = this.#leases.size - completing
@@ -350,13 +351,13 @@ export class Worker<E> implements IsolationMember {
     this.#lastIterationFailed = false
     this.#completionBatchSize.recordSuccess()
     for (const { leased } of completions) this.#removeJob(leased)
-    this.#gauges.requestSample()
+    this.#needsSample.openUnsafe()
     if (result === undefined) return Effect.succeed(Effect.void)
     this.#leases.setTimeout(result.leaseTimeoutMillis, this.#now)
     return Effect.sync(() => {
       for (const [index, job] of result.jobs.entries()) this.#addJob(job, result.rows[index]!, txStartMillis)
       if (result.isIsolated) this.#isolator.onSuspectClaimed(this, this.#now, result.leaseTimeoutMillis)
-      if (this.#isDraining || result.isPaused) this.#releasePrefetched()
+      if (this.#stopping.isOpen() || result.isPaused) this.#releasePrefetched()
       const compare = compareClaimOrder(this.#model)
       const sortKey = ({ priority, scheduledAt }: Job<any>) => ({
         priority,
@@ -442,7 +443,7 @@ export class Worker<E> implements IsolationMember {
       interrupted: () => getInterruptController(leased).signal,
       stopping: () => {
         leased.stopController ??= new AbortController()
-        if (this.#isDraining) leased.stopController.abort(SHUTDOWN_REASON)
+        if (this.#stopping.isOpen()) leased.stopController.abort(SHUTDOWN_REASON)
         return leased.stopController.signal
       }
     }

@@ -348,11 +348,3 @@ export const currentServerTuid = (
         new TypeError(`${definition.name}.${operation} can only be used inside a handler of ${definition.name}`)
       )
   })
-
-/** Enqueues casts to the server whose handler is running. */
-export const castSelfTx = (
-  definition: Definition,
-  operation: string,
-  messages: ReadonlyArray<CastInput>
-): Effect.Effect<void, MessageValidationError | PayloadTooLarge | QueueFull, Transaction> =>
-  Effect.flatMap(currentServerTuid(definition, operation), (tuid) => castAllTx(definition, tuid, operation, messages))

@@ -152,8 +152,7 @@ export const start = Effect.fnUntraced(function*(behaviour: Behaviour, effects: 
     { definition, keys: options },
     transact(tenant, initialise(behaviour, options, tenant, defaultKeys))
   )
-  const parent = yield* Scope.Scope
-  const scope = yield* Scope.fork(parent)
+  const scope = yield* Scope.fork(yield* Scope.Scope)
   const context = yield* Effect.context<never>()
   const server = make({ definition, behaviour, effects, options, tenant, keys, context })
   const shutdown = shutDown(server, "the server's scope closed")

@@ -7,6 +7,7 @@
  * removed when the handle stops.
  */
 import * as Context from "effect/Context"
+import { memoize } from "effect/Function"
 import * as Metric from "effect/Metric"
 import { tryOr } from "../../diagnostics/formatValue.ts"
 
@@ -68,20 +69,16 @@ class GaugeAggregate {
   }
 }
 
-const registries = new WeakMap<object, Map<string, GaugeAggregate>>()
+const aggregates = memoize((_registry: object) => new Map<string, GaugeAggregate>())
 
 /** Returns the aggregate that a server contributes to, and registers its gauges on first use. */
 const getAggregate = ({ context, definition: { name } }: GaugeSource): GaugeAggregate => {
-  const registry = Context.get(context, Metric.MetricRegistry)
-  let byName = registries.get(registry)
-  if (byName === undefined) registries.set(registry, byName = new Map())
-  let aggregate = byName.get(name)
-  if (aggregate === undefined) {
-    const created = aggregate = new GaugeAggregate()
-    byName.set(name, created)
-    register(queueLength, name, context, () => created.queueLength)
-    register(oldestMillis, name, context, () => created.oldestMillis)
-  }
+  const byName = aggregates(Context.get(context, Metric.MetricRegistry))
+  if (byName.has(name)) return byName.get(name)!
+  const aggregate = new GaugeAggregate()
+  byName.set(name, aggregate)
+  register(queueLength, name, context, () => aggregate.queueLength)
+  register(oldestMillis, name, context, () => aggregate.oldestMillis)
   return aggregate
 }
 

@@ -60,7 +60,7 @@ import { ActivationTable } from "./activationTable.ts"
 import { AlarmWatcher } from "./alarmWatcher.ts"
 import { makeLimitReporter } from "./limitReporter.ts"
 import { Membership } from "./membership.ts"
-import { type OfferSource, ReadyWatcher } from "./readyWatcher.ts"
+import { ReadyWatcher } from "./readyWatcher.ts"
 import { RunQueue } from "./runQueue.ts"
 
 /**
@@ -111,7 +111,7 @@ export class Host implements LocalHost {
     this.#watcher = new ReadyWatcher({
       tenant,
       indexes: getIndexKeys(tenant.prefix, this.#name),
-      offer: (packed, readyMarker, source, mayActivate) => this.#offer(packed, readyMarker, source, mayActivate),
+      offer: (...args) => this.#offer(...args),
       wakeAt: (alarmMillis) => this.#alarms.wakeAt(alarmMillis)
     })
   }
@@ -133,7 +133,7 @@ export class Host implements LocalHost {
 
   wake(packed: Uint8Array, readyMarker: Uint8Array): void {
     if (this.#isClosed) this.#watcher.handOver()
-    else this.#watcher.notify(packed, Bytes.toLatin1(readyMarker), "local")
+    else this.#watcher.notify(packed, Bytes.toLatin1(readyMarker), false)
   }
 
   wakeAt(alarmMillis: number): void {
@@ -142,7 +142,7 @@ export class Host implements LocalHost {
   }
 
   /** Schedules a ready server. Returns false if it needs a new activation, and cannot or may not get one. */
-  #offer(packed: Uint8Array, readyMarker: string, source: OfferSource, mayActivate: boolean): boolean {
+  #offer(packed: Uint8Array, readyMarker: string, isRemote: boolean, mayActivate: boolean): boolean {
     let activation = this.#activations.get(packed)
     if (activation === undefined) {
       if (!mayActivate || this.#runQueue.size >= MAX_RUN_QUEUE_SIZE) return false
@@ -150,7 +150,7 @@ export class Host implements LocalHost {
       if (tuid === undefined || validateTuid(tuid, true) !== undefined) return true
       activation = makeActivation(packed, tuid, "idle")
     }
-    if (source === "log") recordRemoteWork(activation, this.#now())
+    if (isRemote) recordRemoteWork(activation, this.#now())
     const isNew = activation.readyMarker !== readyMarker
     activation.readyMarker = readyMarker
     if (activation.status === "running") activation.wasNotified ||= isNew

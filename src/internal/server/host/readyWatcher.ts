@@ -40,15 +40,15 @@ const SCAN_INTERVAL_MILLIS = 60_000
 /** Minimum age of a log entry when it is deleted. A host that has fallen further behind must scan. */
 const LOG_RETENTION_MILLIS = 5_000
 
-/** Where the watcher found a ready server. */
-export type OfferSource = "local" | "log" | "scan"
-
 /** The parts of a host that the watcher uses. */
 export interface ReadyWatcherHost {
   readonly tenant: TenantRuntime
   readonly indexes: IndexKeys
-  /** Schedules a ready server. Returns false if the server needs a new activation, and cannot or may not get one. */
-  readonly offer: (packedTuid: Uint8Array, readyMarker: string, source: OfferSource, mayActivate: boolean) => boolean
+  /**
+   * Schedules a ready server. `isRemote` is true for a notification from another process. Returns false if the server
+   * needs a new activation, and cannot or may not get one.
+   */
+  readonly offer: (packedTuid: Uint8Array, readyMarker: string, isRemote: boolean, mayActivate: boolean) => boolean
   /** Reports an alarm that is due at the given time. Time 0 makes the host read the alarm index. */
   readonly wakeAt: (alarmMillis: number) => void
 }
@@ -88,8 +88,8 @@ export class ReadyWatcher {
   }
 
   /** Offers a server to the host, or leaves it to a scan (invariants 2, 3). */
-  notify(packedTuid: Uint8Array, readyMarker: string, source: OfferSource): void {
-    if (!this.#host.offer(packedTuid, readyMarker, source, !this.#isBacklogged)) this.#needsScan.openUnsafe()
+  notify(packedTuid: Uint8Array, readyMarker: string, isRemote: boolean): void {
+    if (!this.#host.offer(packedTuid, readyMarker, isRemote, !this.#isBacklogged)) this.#needsScan.openUnsafe()
   }
 
   /** Resumes a scan that found the run queue full. */
@@ -174,7 +174,7 @@ export class ReadyWatcher {
       this.#host.wakeAt(entry.alarmMillis)
       const readyMarker = Bytes.toLatin1(entry.readyMarker)
       for (const packed of entry.packedTuids) {
-        if (this.isPreferred(hash(packed))) this.notify(packed, readyMarker, "log")
+        if (this.isPreferred(hash(packed))) this.notify(packed, readyMarker, true)
       }
     }
   }
@@ -193,7 +193,7 @@ export class ReadyWatcher {
           const tuid = decodeIndexTuid(key, indexes.ready, 1)
           const packed = tuid && Tuple.pack(tuid)
           if (packed === undefined || !this.isPreferred(hash(packed))) continue
-          while (!offer(packed, Bytes.toLatin1(value), "scan", true)) {
+          while (!offer(packed, Bytes.toLatin1(value), false, true)) {
             this.#isBacklogged = true
             this.#hasCapacity.closeUnsafe()
             yield* this.#hasCapacity.await

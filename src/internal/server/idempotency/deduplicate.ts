@@ -112,14 +112,6 @@ const notifyConsumer = (server: ServerInstance, tx: Attempt, expiryMillis: numbe
   })
 }
 
-/** Returns the header change for a started server's first idempotency record (invariant 3). */
-export const idempotencyHeaderChange = (
-  { definition }: ServerInstance,
-  header: { readonly hasIdempotencyRecords: boolean },
-  hasKeys: boolean
-): { readonly hasIdempotencyRecords: true } | undefined =>
-  hasKeys && !definition.hosted && !header.hasIdempotencyRecords ? { hasIdempotencyRecords: true } : undefined
-
 /** Returns the store keys that deduplicating a batch will read, for prefetching. */
 export const idempotencyPrefetchKeys = (
   { keys }: ServerInstance,

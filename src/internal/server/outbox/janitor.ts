@@ -42,7 +42,7 @@ import { DAMAGED_TAG, decodeOutboxHead, OutboxKeys, promoteNextAction } from "./
  * Time in milliseconds before an unclaimed action with an undeclared tag is marked dead. It equals the default
  * `undecodableGrace` of messages.
  */
-export const UNKNOWN_TAG_GRACE_MILLIS = 10 * 60_000
+const UNKNOWN_TAG_GRACE_MILLIS = 10 * 60_000
 
 /** Average time between passes in milliseconds. The exact value is not important. */
 const INTERVAL_MILLIS = 60_000

@@ -15,7 +15,6 @@ import { TRANSACTION_ID_BYTES } from "../../transaction/attempt.ts"
 import { type HeaderChange, save, stop, stopKilled, UnreadableState } from "../dispatch/instance.ts"
 import { HandlerCrash } from "../dispatch/invoke.ts"
 import { record } from "../dispatch/metrics.ts"
-import { idempotencyHeaderChange } from "../idempotency/deduplicate.ts"
 import { terminate } from "../lifecycle/terminate.ts"
 import { enqueueDurableActions } from "../outbox/enqueue.ts"
 import { storeLockedMessage } from "../recovery/requeue.ts"
@@ -37,8 +36,10 @@ const writeResult = Effect.fnUntracedEager(function*(
   const last = applied.at(-1)!
   const { delivery, handled } = last
   const lock = handled?.locks === true ? acquireLock(batch, delivery) : undefined
-  const hasKeys = applied.some((message) => message.handled !== undefined && message.delivery.input.key !== undefined)
-  const keysChange = idempotencyHeaderChange(server, loaded.header, hasKeys)
+  // A started server's header records its first idempotency record (`idempotency/deduplicate.ts`, invariant 3).
+  const isFirstKey = !server.definition.hosted && !loaded.header.hasIdempotencyRecords &&
+    applied.some((message) => message.handled !== undefined && message.delivery.input.key !== undefined)
+  const keysChange = isFirstKey ? { hasIdempotencyRecords: true } : undefined
   const change: HeaderChange | undefined = lock !== undefined || source.kind === "lock"
     ? { lock, ...keysChange }
     : keysChange

@@ -248,7 +248,7 @@ const decodeExpiry = (bytes: Uint8Array, prefix: Uint8Array): number | undefined
  * Returns the earliest expiry time of the server's records: `Infinity` if there are none, and `-Infinity` if the first
  * index entry is damaged.
  */
-export const nextExpiry = (tx: Attempt, keys: ServerKeys): Effect.Effect<number> => {
+const nextExpiry = (tx: Attempt, keys: ServerKeys): Effect.Effect<number> => {
   const { begin, end } = Tuple.range([], keys.idempotency.expiries)
   return Effect.map(
     tx.getRange(begin, end, { limit: 1 }),

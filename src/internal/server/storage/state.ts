@@ -93,7 +93,7 @@ export const readState = (
  * Migrates a state from `version` to the latest version. Each step's result is encoded and decoded with its schema,
  * which validates it and drops extra fields.
  */
-export const migrateState = (
+const migrateState = (
   { previousVersions, state }: Pick<Definition, "state" | "previousVersions">,
   value: unknown,
   version: number

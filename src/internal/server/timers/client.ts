@@ -5,6 +5,7 @@ import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import type { BackendError } from "../../../BackendError.ts"
 import type { Transaction } from "../../../Transaction.ts"
+import type * as Tuple from "../../../Tuple.ts"
 import { formatValue } from "../../diagnostics/formatValue.ts"
 import * as Envelopes from "../../queue/envelope.ts"
 import { transact } from "../../transaction/retryLoop.ts"
@@ -14,7 +15,7 @@ import type { ClientTarget } from "../client/target.ts"
 import type { InvalidOption } from "../definition/errors.ts"
 import type { Definition } from "../definition/model.ts"
 import { invalidOption } from "../definition/parse.ts"
-import type { ServerKeys } from "../storage/layout.ts"
+import { ServerKeys } from "../storage/layout.ts"
 import { declareSecrets } from "../storage/manifest.ts"
 import { isTimerId, parseTimerOptions } from "./options.ts"
 import { cancelTimer, readTimerPage, setTimer } from "./set.ts"
@@ -25,14 +26,14 @@ import type { TimerRow } from "./storage.ts"
  */
 export const castLaterTx = (
   definition: Definition,
-  getServerKeys: (prefix: Uint8Array) => ServerKeys,
+  tuid: Tuple.Tuple,
   operation: string,
   tag: string,
   args: ReadonlyArray<unknown>
 ): Effect.Effect<string, unknown, Transaction> =>
   Effect.gen(function*() {
     const tx = yield* CurrentAttempt
-    const server = { definition, keys: getServerKeys(tx.prefix) }
+    const server = { definition, keys: new ServerKeys(tx.prefix, tuid, definition) }
     const [payload, options] = splitCastArguments(definition, tag, args)
     const validated = yield* Effect.fromResult(checkMessage(server, ["cast"], operation, tag, payload))
     const timing = yield* Effect.fromResult(parseTimerOptions(definition.name, options))
@@ -58,12 +59,12 @@ export const splitCastArguments = (
 
 export const cancelTimerTx = (
   definition: Definition,
-  getServerKeys: (prefix: Uint8Array) => ServerKeys,
+  tuid: Tuple.Tuple,
   id: unknown
 ): Effect.Effect<boolean, InvalidOption, Transaction> =>
   Effect.flatMap(CurrentAttempt, (tx) =>
     isTimerId(id)
-      ? cancelTimer(getServerKeys(tx.prefix), id)
+      ? cancelTimer(new ServerKeys(tx.prefix, tuid, definition), id)
       : invalidOption(definition.name, "id", `must be a timer's id, not ${formatValue(id)}`))
 
 /** Converts a row to its public form. Returns an empty array if the row is damaged. */
@@ -100,8 +101,8 @@ export const makeTimerClient = (target: ClientTarget) => {
   const { definition, keys, tenant } = target
   return {
     castLater: (tag: string, ...args: ReadonlyArray<unknown>) =>
-      Effect.suspend(() => transact(tenant, castLaterTx(definition, () => keys, "castLater", tag, args))),
-    cancelTimer: (id: unknown) => transact(tenant, cancelTimerTx(definition, () => keys, id)),
+      Effect.suspend(() => transact(tenant, castLaterTx(definition, keys.tuid, "castLater", tag, args))),
+    cancelTimer: (id: unknown) => transact(tenant, cancelTimerTx(definition, keys.tuid, id)),
     timers: listTimers(target)
   }
 }

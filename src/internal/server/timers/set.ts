@@ -63,7 +63,7 @@ export const setTimer = Effect.fnUntraced(function*(
 })
 
 /** Notifies the server's consumers or hosts that a timer is due at `due` (invariant 2). */
-export const notifyTimerDue = (
+const notifyTimerDue = (
   definition: Definition,
   tx: Attempt,
   keys: ServerKeys,
