@@ -7,11 +7,15 @@ import { makeClock } from "../../src/internal/runtime/clock.ts"
  */
 export const setClock = (clock: Clock.Clock, set = { aheadMillis: 0 }, resolutionNanos = 1n) => ({
   set,
-  offsetClock: makeClock(
-    () => clock.currentTimeMillisUnsafe() + set.aheadMillis,
-    () => clock.monotonicTimeNanosUnsafe() / resolutionNanos * resolutionNanos,
-    (duration) => clock.sleep(duration)
-  )
+  // The spread keeps the methods of a test clock.
+  offsetClock: {
+    ...clock,
+    ...makeClock(
+      () => clock.currentTimeMillisUnsafe() + set.aheadMillis,
+      () => clock.monotonicTimeNanosUnsafe() / resolutionNanos * resolutionNanos,
+      (duration) => clock.sleep(duration)
+    )
+  }
 })
 
 /** Wraps the current clock as an application might: one second ahead, and with the given monotonic resolution. */
