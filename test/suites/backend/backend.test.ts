@@ -416,7 +416,9 @@ storeSuite((name, backend) => {
           yield* Effect.replicateEffect(Tenant.transact(add), 2, { concurrency: 2 })
           for (const isSameGroup of [true, false]) {
             const [reading, changed] = [yield* Deferred.make<void>(), yield* Deferred.make<void>()]
+            let attempts = 0
             const fiber = yield* Effect.forkChild(Tenant.transact(Effect.gen(function*() {
+              attempts++
               yield* Transaction.get(["other"])
               yield* Effect.andThen(Deferred.succeed(reading, undefined), Deferred.await(changed))
               return yield* Effect.andThen(add, Transaction.watch(["w"]))
@@ -426,7 +428,9 @@ storeSuite((name, backend) => {
             if (!isSameGroup) yield* Fiber.join(adding)
             yield* Deferred.succeed(changed, undefined)
             const watch = yield* Fiber.join(fiber)
-            yield* Effect.andThen(Fiber.join(adding), watch.changed)
+            yield* Fiber.join(adding)
+            // On FoundationDB a watch adds a read conflict, so the transaction runs again and sees the add.
+            if (attempts === 1) yield* watch.changed
           }
         })
       )
