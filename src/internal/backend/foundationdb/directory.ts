@@ -114,7 +114,7 @@ export const make = (session: FoundationDbSession): Directory => ({
       try: () => new Uint8Array(directory.getSubspace().prefix),
       catch: (cause) => toBackendError(toDirectoryError(path, cause), "read")
     })
-    session.restoreDetector.track(prefix, yield* checkOrWriteFormatMarker(begin(session), path, prefix))
+    session.restoreDetector.track(path, prefix, yield* checkOrWriteFormatMarker(begin(session), path, prefix))
     return prefix
   }),
   exists: (path) => runTransaction(session, path, (transaction) => session.fdb.directory.exists(transaction, path)),
@@ -126,6 +126,7 @@ export const make = (session: FoundationDbSession): Directory => ({
       ).then((names) => names.map((name) => Buffer.from(name).toString()))),
   remove: (path) =>
     Effect.suspend(() => {
+      session.restoreDetector.forget(path)
       let found = false
       return runTransaction(session, path, (transaction) =>
         session.fdb.directory.removeIfExists(transaction, path).then((removed) => {

@@ -34,6 +34,11 @@ export type ClusterReader = (keys: ReadonlyArray<Uint8Array>) => Effect.Effect<
   BackendError
 >
 
+interface Marker {
+  readonly path: ReadonlyArray<string>
+  readonly value: Uint8Array
+}
+
 const changedError = (): BackendError =>
   new BackendError({
     reason: new Unavailable({ message: "the cluster was restored or replaced during the transaction. Retry it" })
@@ -55,7 +60,7 @@ export class RestoreDetector {
   refusal: BackendError | undefined
   readonly #read: ClusterReader
   /** The format markers of the open directories by their latin1 keys, in the order in which they will be checked. */
-  readonly #markers = new Map<string, Uint8Array>()
+  readonly #markers = new Map<string, Marker>()
   #timer: NodeJS.Timeout | undefined
   #check: Promise<BackendError | undefined> | undefined
   #checkedAtMillis = Infinity
@@ -67,15 +72,22 @@ export class RestoreDetector {
   }
 
   /** Includes a directory's format marker, which was just read or written, in the checks. */
-  track(key: Uint8Array, marker: Uint8Array): void {
+  track(path: ReadonlyArray<string>, key: Uint8Array, value: Uint8Array): void {
     if (this.#isStopped) return
     const previous = this.#markers.get(Bytes.toLatin1(key))
-    this.#markers.set(Bytes.toLatin1(key), marker)
+    this.#markers.set(Bytes.toLatin1(key), { path, value })
     if (this.#markers.size > MAX_MARKERS) this.#markers.delete(this.#markers.keys().next().value!)
-    if (previous !== undefined && !sameValue(previous, marker)) this.timeline.advance()
+    if (previous !== undefined && !sameValue(previous.value, value)) this.timeline.advance()
     if (this.#timer !== undefined) return
     this.#checkedAtMillis = performance.now()
     this.#timer = setInterval(() => void this.#joinCheck(), CHECK_INTERVAL_MILLIS).unref()
+  }
+
+  /** Stops checking a directory and its descendants, because this backend layer is about to remove them. */
+  forget(path: ReadonlyArray<string>): void {
+    for (const [key, marker] of this.#markers) {
+      if (path.every((name, index) => marker.path[index] === name)) this.#markers.delete(key)
+    }
   }
 
   /** Records a version. `highestBefore` is the value that `highestVersion` had before the version was requested. */
@@ -124,7 +136,7 @@ export class RestoreDetector {
         markers.forEach(([key, marker], index) => {
           if (this.#markers.get(key) !== marker) return
           this.#markers.delete(key)
-          if (sameValue(values[index], marker)) this.#markers.set(key, marker)
+          if (sameValue(values[index], marker.value)) this.#markers.set(key, marker)
           else hasChanged = true
         })
         this.#checkedAtMillis = performance.now()
