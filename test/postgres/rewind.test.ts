@@ -7,6 +7,7 @@ import { LocalNotifier } from "../../src/internal/backend/shared/localNotifier.t
 import { bytes, text } from "../support/driver.ts"
 import { until, untilTrue } from "../support/until.ts"
 import { countingProxy } from "./countingProxy.ts"
+import { dropSchema, dump, restoreDump } from "./dump.ts"
 import { scopedProxy } from "./proxy.ts"
 import { freshSchema, server } from "./support.ts"
 import { scopedServer, startStandby } from "./throwawayServer.ts"
@@ -53,7 +54,10 @@ const startHost = Effect.fnUntraced(function*(url: string, schema: string) {
 })
 
 const startCaller = (url: string, schema: string) =>
-  Effect.flatMap(Layer.build(tenant(url, schema)), (context) => Effect.provide(Notes.client({ tuid: ["one"] }), context))
+  Effect.flatMap(
+    Layer.build(tenant(url, schema)),
+    (context) => Effect.provide(Notes.client({ tuid: ["one"] }), context)
+  )
 
 describe("hosts on a PostgreSQL server that changes", () => {
   it.live("after a failover to a lagging standby, the lost casts are lost and a running host handles new ones", () =>
@@ -99,6 +103,28 @@ describe("hosts on a PostgreSQL server that changes", () => {
       yield* until(isQuiet, (quiet) =>
         quiet || queries() > MAX_QUERIES_UNTIL_IDLE)
       assert.isAtMost(queries(), MAX_QUERIES_UNTIL_IDLE)
+    }))
+
+  it.live("a host whose schema is dropped handles messages again after pg_restore", () =>
+    Effect.gen(function*() {
+      const schema = freshSchema()
+      const proxy = yield* scopedProxy(server.port)
+      const handled = yield* startHost(proxy.url, schema)
+      const notes = yield* startCaller(server.url, schema)
+      yield* Effect.andThen(notes.cast("Add", "kept"), notes.call("List"))
+      const saved = yield* dump(schema)
+      yield* Effect.andThen(notes.cast("Add", "lost"), notes.call("List"))
+
+      yield* dropSchema(schema)
+      let connections = 0
+      proxy.onConnection(() => connections++)
+      proxy.drop()
+      yield* untilTrue(() => connections >= 5)
+      assert.include((yield* Effect.flip(notes.cast("Add", "refused"))).message, "ForeignDatabase")
+      yield* restoreDump(saved)
+      yield* notes.cast("Add", "new")
+      yield* untilTrue(() => handled.includes("new"))
+      assert.deepStrictEqual(yield* notes.call("List"), ["kept", "new"])
     }))
 
   it.live("while the address points at a standby nothing stale is read, and afterwards writes resume", () =>

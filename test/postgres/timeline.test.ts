@@ -8,8 +8,8 @@ import { clear, outcome, put, write } from "../support/driver.ts"
 import { temporaryFolder } from "../support/temporary.ts"
 import { assertContinuesAfterRestore, finalFailure, read, retrying } from "../support/timeline.ts"
 import { until } from "../support/until.ts"
+import { dropSchema, dump, restoreDump } from "./dump.ts"
 import { isPgBouncerInstalled, startPgBouncer } from "./pgBouncer.ts"
-import { program } from "./programs.ts"
 import { scopedProxy } from "./proxy.ts"
 import { freshSchema, run, server } from "./support.ts"
 import { freePort, scopedServer, setSetting, startStandby } from "./throwawayServer.ts"
@@ -18,18 +18,6 @@ const open = (schema: string, url = server.url) =>
   Effect.map(Layer.build(Layer.fresh(PostgresBackend.layer({ url, schema }))), Context.get(Backend.Backend))
 
 const TABLES = ["data", "long_keys", "conflict_log", "meta", "incarnation"]
-
-const dump = (schema: string, ...options: Array<string>) =>
-  Effect.sync(() => execFileSync(program("pg_dump"), ["--format=custom", `--schema=${schema}`, ...options, server.url]))
-
-const restoreDump = (input: Buffer, ...options: Array<string>) =>
-  Effect.sync(() => execFileSync(program("pg_restore"), [`--dbname=${server.url}`, ...options], { input }))
-
-/** The statement can deadlock with a read, and is then repeated. */
-const dropSchema = (schema: string) =>
-  Effect.orDie(
-    Effect.retry(Effect.tryPromise(() => server.run(`DROP SCHEMA IF EXISTS ${schema} CASCADE`)), { times: 5 })
-  )
 
 const deleteRows = (schema: string, tables: ReadonlyArray<string>) =>
   Effect.forEach(tables, (table) => run(`DELETE FROM ${schema}.${table}`))
