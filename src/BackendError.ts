@@ -203,7 +203,8 @@ export class InvalidArgument
 }
 
 /**
- * The file or database was not created by this library. It was not modified.
+ * The file or database was not created by this library, or no longer contains the store that the backend layer opened.
+ * It was not modified.
  *
  * @since 0.1.0
  * @category errors
@@ -223,7 +224,8 @@ export class ForeignDatabase
 
 /**
  * The store has an older or newer format version than this library uses. It was not modified. SQLite and PostgreSQL
- * report this when the backend layer is built, and FoundationDB when a tenant is opened.
+ * report this when the backend layer is built, and FoundationDB when a tenant is opened. They also report it if
+ * such a store replaces the one that is open.
  *
  * @since 0.1.0
  * @category errors

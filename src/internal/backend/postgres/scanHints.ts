@@ -29,8 +29,8 @@ const MAX_HINTED_READS = 500
 const BUDGET_GROWTH_FACTOR = 4
 
 /**
- * Identifies a commit by its version and commit time. The version alone is not unique: if a lagging standby is
- * promoted, it assigns the versions of the lost commits again.
+ * Identifies a commit by its version and commit time. A hint therefore stays safe after any restore, even one
+ * that has not been detected yet.
  */
 export interface CommitId {
   readonly version: bigint
