@@ -6,7 +6,7 @@ import * as path from "node:path"
 import { backup, DatabaseSync } from "node:sqlite"
 import { outcome, put, write } from "../support/driver.ts"
 import { temporaryFolder } from "../support/temporary.ts"
-import { armWatch, assertContinuesAfterRestore, read } from "../support/timeline.ts"
+import { armWatch, assertContinuesAfterRestore, read, retrying } from "../support/timeline.ts"
 import { untilTrue } from "../support/until.ts"
 import { readFromFile, withBackend } from "./support.ts"
 
@@ -56,6 +56,18 @@ describe("SqliteBackend with a database that is restored while it is open", () =
       assert.strictEqual(readFromFile(filename, "key"), "later")
     }))
 
+  it.live("a SQLite backend notices a restore after which another process has passed its version", () =>
+    Effect.gen(function*() {
+      const [filename, saved] = [freshFile(), freshFile()]
+      const backend = yield* open(filename)
+      yield* copy(filename, saved)
+      yield* write(backend, put("key", "lost"))
+      yield* withBackend(saved, (other) => Effect.replicateEffect(write(other, put("other", "")), 3))
+      yield* copy(saved, filename)
+      assert.isUndefined(yield* retrying(read(backend, "key")))
+      assert.strictEqual(backend.timeline.epoch, 1)
+    }))
+
   it.live("an idle SQLite backend notices a restore in place", () =>
     Effect.gen(function*() {
       const filename = freshFile()
@@ -88,7 +100,6 @@ describe("SqliteBackend with a database that is restored while it is open", () =
         assert.strictEqual(yield* outcome(read(backend, "key")), tag)
         assert.strictEqual(readFromFile(filename, "key"), "theirs")
         yield* restore
-        assert.strictEqual(yield* outcome(read(backend, "key")), "Conflict")
         assert.strictEqual(yield* read(backend, "key"), "ours")
       }))
   }

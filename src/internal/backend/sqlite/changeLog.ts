@@ -64,7 +64,7 @@ export class ChangeLog {
   }
 
   /** Returns the changes from version `since` to `version`, which follow the row `afterId` (invariant 1). */
-  read(afterId: number, since: number, version: number): { lastId: number; changes: Array<LoggedChanges> } {
+  read(afterId: number, since: number, version: number) {
     const rows = this.#select.all(afterId) as unknown as Array<[number, number, number, unknown]>
     const changes: Array<LoggedChanges> = []
     let covered = since
@@ -73,9 +73,11 @@ export class ChangeLog {
       if (decoded === undefined) break
       changes.push({ keys: decoded.keys, ranges: decoded.ranges, since: rowSince, version: covered = rowVersion })
     }
+    const isComplete = covered === version
     return {
       lastId: rows.at(-1)?.[0] ?? afterId,
-      changes: covered === version ? changes : [{ ...ALL_KEYS, since, version }]
+      changes: isComplete ? changes : [{ ...ALL_KEYS, since, version }],
+      isComplete
     }
   }
 }

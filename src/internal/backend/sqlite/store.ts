@@ -246,7 +246,9 @@ export class SqliteStore {
     const version = this.#file.version()
     this.#rangeDeleter.scheduleIfNeeded(false)
     const { schemaVersion } = this.#file.storeIdentity
-    if (version < this.#version || schemaVersion !== this.#schemaVersion) return this.#rewind(version, schemaVersion)
+    const mayBeRestored = schemaVersion !== this.#schemaVersion
+    this.#schemaVersion = schemaVersion
+    if (version < this.#version || (mayBeRestored && !this.#continuesHistory(version))) return this.#rewind(version)
     // Another program may have edited rows without increasing the version.
     if (version === this.#version) return void this.#cache.clear()
     const { changes, lastId } = this.#file.changeLog.read(this.#changeLogId, this.#version, version)
@@ -263,11 +265,17 @@ export class SqliteStore {
     return { version, changes, isRewind: false }
   }
 
+  /** Returns whether the change log shows that the database at `version` contains every commit up to `#version`. */
+  #continuesHistory(version: number): boolean {
+    const { changeLog } = this.#file
+    const { isComplete, lastId } = changeLog.read(this.#changeLogId, this.#version, version)
+    return isComplete && lastId === changeLog.lastId()
+  }
+
   /** Starts again at the restored `version` (invariant 11). */
-  #rewind(version: number, schemaVersion: number): ExternalChanges {
+  #rewind(version: number): ExternalChanges {
     this.#changeLogId = this.#file.changeLog.lastId()
     this.#version = version
-    this.#schemaVersion = schemaVersion
     this.#mustSkipVersions = true
     this.#cache.clear()
     this.#unsynced.add({ ...ALL_KEYS, since: 0, version })

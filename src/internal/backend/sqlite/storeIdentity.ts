@@ -4,8 +4,8 @@
  *
  * Owner: `database.ts`, one instance per connection.
  *
- * 1. A restore increments the schema version in the database header. So do `VACUUM` and schema changes, which are treated
- *    as restores. That costs only the caches and a retry of the open transactions.
+ * 1. A restore increments the schema version in the database header. So do `VACUUM` and the first range tombstone,
+ *    so `store.ts` then consults the change log.
  * 2. Each store has a random id, which its backups share. A database with another id or format is not read or written.
  *    The failure lasts only until the right contents are back.
  */
