@@ -137,7 +137,7 @@ describe("a wait for a synchronous standby that ends without an answer", () => {
   it.live("neither the retry, a reader, a failing body nor transactWith reports the commit until it is replicated", () =>
     Effect.gen(function*() {
       const schema = freshSchema()
-      const [writer, ...readers] = yield* Effect.replicateEffect(tenantOn(schema), 5)
+      const [writer, ...readers] = yield* Effect.replicateEffect(tenantOn(schema), 6)
       for (const provide of [writer!, ...readers]) yield* provide(Tenant.transact(stored))
       const [succeeding, failing] = [yield* session, yield* session]
       yield* Effect.andThen(succeeding("BEGIN"), failing("BEGIN"))
@@ -154,12 +154,37 @@ describe("a wait for a synchronous standby that ends without an answer", () => {
         yield* forkWaiting(readers[0]!(Tenant.transact(stored))),
         yield* forkWaiting(readers[1]!(Effect.flip(Tenant.transact(fail)))),
         yield* forkWaiting(readers[2]!(PostgresBackend.transactWith(succeeding.client, stored))),
-        yield* forkWaiting(readers[3]!(Effect.flip(PostgresBackend.transactWith(failing.client, fail))))
+        yield* forkWaiting(readers[3]!(Effect.flip(PostgresBackend.transactWith(failing.client, fail)))),
+        yield* forkWaiting(readers[4]!(Effect.as(Effect.exit(Tenant.transact(Effect.andThen(stored, Effect.interrupt))), 1)))
       ]
       assert.isUndefined(written.pollUnsafe())
       yield* resume
       for (const fiber of results) assert.strictEqual(yield* Fiber.join<unknown, unknown>(fiber), 1)
     }))
+
+  for (const isolation of ["READ COMMITTED", "REPEATABLE READ"]) {
+    it.live(`a caller-managed commit at ${isolation} is not shown while its cancelled wait leaves it unreplicated`, () =>
+      Effect.gen(function*() {
+        const schema = freshSchema()
+        const [provide, reader] = yield* Effect.replicateEffect(tenantOn(schema), 2)
+        yield* reader!(Tenant.transact(stored))
+        const [writing, reading] = [yield* session, yield* session]
+        yield* Effect.andThen(writing(`BEGIN ISOLATION LEVEL ${isolation}`), reading("BEGIN"))
+        yield* provide!(PostgresBackend.transactWith(writing.client, increment))
+        const resume = yield* pauseStandby
+        const committed = yield* forkWaiting(writing("COMMIT"))
+        yield* Effect.andThen(endWaits("cancel"), Fiber.join(committed))
+        const results = [
+          yield* forkWaiting(provide!(PostgresBackend.transactWith(reading.client, stored))),
+          yield* forkWaiting(reader!(Tenant.transact(stored)))
+        ]
+        yield* resume
+        assert.deepStrictEqual(yield* Fiber.joinAll(results), [1, 1])
+      }))
+  }
+
+  it.live("a cancelled wait is also an unknown commit behind PgBouncer, for a role without special rights", () =>
+    PLACEHOLDER)
 
   it.live("replicated data can be read while the standby is away", () =>
     Effect.gen(function*() {

@@ -311,7 +311,12 @@ const runWithDriver = <A, E>(
     restore(isStrict ? runTwiceAndCompare(driver, options, tx, body, attemptBody) : attemptBody),
     {
       onSuccess: (value) => finishCommit(commitAttempt(tx, value, state), state, restore),
-      onFailure: (cause) => finishCommit(finishFailedBody<A, E>(tx, cause, marker), state, restore)
+      // A fiber that was interrupted from outside ends at `restore`, without waiting for the store.
+      onFailure: (cause) =>
+        Effect.flatMapEager(
+          Cause.hasInterrupts(cause) ? restore(Effect.void) : Effect.void,
+          () => finishCommit(finishFailedBody<A, E>(tx, cause, marker), state, restore)
+        )
     }
   )
   return Effect.onExitPrimitive(
@@ -492,11 +497,8 @@ const finishFailedBody = <A, E>(
 ): Effect.Effect<AttemptOutcome<A, E>> => {
   if (tx.failure !== undefined) return Effect.succeed(failed(tx.failure, false))
   const exit = Exit.failCause(cause)
-  if (Cause.hasInterrupts(cause)) {
-    // The body may have interrupted itself because of a wrong speculative read, so retry. A fiber that was interrupted
-    // from outside ends before the next attempt starts.
-    return Effect.succeed(tx.hasSpeculated ? failed(speculationConflictError(), false) : { _tag: "Done", exit })
-  }
+  // The body may have interrupted itself because of a wrong speculative read, so retry.
+  if (tx.hasSpeculated && Cause.hasInterrupts(cause)) return Effect.succeed(failed(speculationConflictError(), false))
   const fence = marker?.hasUnknownCommit === true ? marker.fence(tx.attemptId) : undefined
   return Effect.match(fence === undefined ? confirmReads(tx.driver) : tx.driver.commit(fence, () => {}), {
     onSuccess: (): AttemptOutcome<A, E> => {
