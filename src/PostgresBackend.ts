@@ -232,6 +232,9 @@ export type {
  * - Rolling back to a savepoint also discards the writes of the calls made after that savepoint.
  * - The transaction cannot be prepared for two-phase commit.
  *
+ * The library does not change the transaction's `synchronous_commit`. If the effect writes, its result is provisional
+ * until the `COMMIT` succeeds. Otherwise `transactWith` returns only when the data that it read is durable.
+ *
  * If the effect fails, `transactWith` fails with its error and stages nothing. It can also fail with `BackendError`.
  * The reason is `InvalidArgument` if no transaction is open, the client is connected to another database, the store's
  * trigger is disabled, a restriction is violated, or the effect creates a watch. It is `ReadOnly` on a standby. After

@@ -6,9 +6,11 @@ import { type Backend, PostgresBackend, Tenant, Transaction } from "effect-dgen"
 import { afterAll } from "vitest"
 import { bytes, commit, get, outcome, put, range, withDriver, write } from "../support/driver.ts"
 import { withoutFallbackTimers } from "../support/fallbackTimers.ts"
+import { temporaryFolder } from "../support/temporary.ts"
 import { until } from "../support/until.ts"
+import { isPgBouncerInstalled, startPgBouncer } from "./pgBouncer.ts"
 import { backends, freshSchema, holdPartitionLock, run, server, session, sessionOn, untilRows } from "./support.ts"
-import { scopedServer, startServer, startStandby } from "./throwawayServer.ts"
+import { freePort, scopedServer, startServer, startStandby } from "./throwawayServer.ts"
 
 const standby = await startStandby(server)
 afterAll(() => standby.stop())
@@ -155,7 +157,9 @@ describe("a wait for a synchronous standby that ends without an answer", () => {
         yield* forkWaiting(readers[1]!(Effect.flip(Tenant.transact(fail)))),
         yield* forkWaiting(readers[2]!(PostgresBackend.transactWith(succeeding.client, stored))),
         yield* forkWaiting(readers[3]!(Effect.flip(PostgresBackend.transactWith(failing.client, fail)))),
-        yield* forkWaiting(readers[4]!(Effect.as(Effect.exit(Tenant.transact(Effect.andThen(stored, Effect.interrupt))), 1)))
+        yield* forkWaiting(
+          readers[4]!(Effect.as(Effect.exit(Tenant.transact(Effect.andThen(stored, Effect.interrupt))), 1))
+        )
       ]
       assert.isUndefined(written.pollUnsafe())
       yield* resume
@@ -183,8 +187,32 @@ describe("a wait for a synchronous standby that ends without an answer", () => {
       }))
   }
 
-  it.live("a cancelled wait is also an unknown commit behind PgBouncer, for a role without special rights", () =>
-    PLACEHOLDER)
+  it.live.skipIf(!isPgBouncerInstalled)(
+    "a cancelled wait is also an unknown commit behind PgBouncer, for a role without special rights",
+    () =>
+      Effect.gen(function*() {
+        const schema = freshSchema()
+        yield* run(
+          `CREATE ROLE ${schema} LOGIN; CREATE SCHEMA AUTHORIZATION ${schema}; ` +
+            `ALTER ROLE ${schema} SET default_transaction_isolation = serializable; ` +
+            `ALTER ROLE ${schema} SET synchronous_commit = off; ALTER ROLE ${schema} SET client_min_messages = error`
+        )
+        const port = yield* Effect.promise(freePort)
+        const url = `postgres://${schema}@127.0.0.1:${port}/postgres`
+        const configuration =
+          `[databases]\npostgres = host=127.0.0.1 port=${server.port} user=${schema}\n[pgbouncer]\n` +
+          `listen_addr = 127.0.0.1\nlisten_port = ${port}\nunix_socket_dir =\nauth_type = any\npool_mode = transaction\n`
+        yield* startPgBouncer(temporaryFolder(), configuration, url)
+        const [writer, reader] = yield* backends(2, schema, url)
+        const resume = yield* pauseStandby
+        const result = yield* forkWaiting(outcome(write(writer!, put("a", "1"))))
+        yield* endWaits("cancel")
+        assert.strictEqual(yield* Fiber.join(result), "CommitUnknown")
+        const value = yield* forkWaiting(read(reader!, (driver) => get(driver, "a")))
+        yield* resume
+        assert.strictEqual(yield* Fiber.join(value), "1")
+      })
+  )
 
   it.live("replicated data can be read while the standby is away", () =>
     Effect.gen(function*() {
