@@ -86,7 +86,7 @@ describe("early release of the commit lock", () => {
         yield* untilRows(`SELECT FROM pg_locks WHERE NOT granted HAVING count(*) = ${commits.length}`)
       }
       yield* releaseLock
-      yield* untilRows(`SELECT ${WAITING} HAVING count(*) = 2`)
+      yield* untilRows(`SELECT ${WAITING} AND query LIKE '%.commit(%' HAVING count(*) = 2`)
       assert.isEmpty(yield* run("SELECT FROM pg_locks WHERE locktype = 'advisory'"))
 
       assert.strictEqual(yield* read(readers[0]!, (driver) => get(driver, "other")), "old")
@@ -229,7 +229,7 @@ describe("a wait for a synchronous standby that ends without an answer", () => {
       const resume = yield* pauseStandby
       const written = yield* forkWaiting(writer(Tenant.transact(increment)))
       yield* Effect.andThen(Effect.promise(server.kill), Effect.promise(server.start))
-      // The first wait starts the new incarnation. Ending it leaves only the retry's own wait to protect the caller.
+      // The first wait only starts the new incarnation, so the caller must still be waiting after it.
       for (let waits = 0; waits < 2; waits++) {
         yield* Effect.andThen(assertWaiting(written), endWaits("cancel"))
       }

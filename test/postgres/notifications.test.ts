@@ -14,7 +14,7 @@ import { CommitNotifier } from "../../src/internal/backend/postgres/notifier.ts"
 import { partitionLockId } from "../../src/internal/backend/postgres/partitions.ts"
 import { PartitionWatches, WatchRegistry } from "../../src/internal/backend/postgres/watches.ts"
 import { between, bytes, commit, get, outcome, point, put, withDriver, write } from "../support/driver.ts"
-import { withoutFallbackTimers } from "../support/fallbackTimers.ts"
+import { withoutFallbackTimers, withoutTimersFrom } from "../support/fallbackTimers.ts"
 import { untilTrue } from "../support/until.ts"
 import { backends, freshSchema, run, server, session, untilRows } from "./support.ts"
 
@@ -98,8 +98,9 @@ describe("PostgreSQL notifications", () => {
   it.live("a watch fires for the last commit of a series whose writer is killed before it notifies", () =>
     Effect.gen(function*() {
       const schema = freshSchema()
-      const { reader } = yield* writerAndReader(schema)
-      const fired = yield* watch(reader, "watched")
+      yield* withoutTimersFrom(10_000)
+      const [reader] = yield* backends(1, schema)
+      const fired = yield* watch(reader!, "watched")
       const child = fork(path.join(import.meta.dirname, "killedWriterChild.ts"), [server.url, schema])
       assert.deepStrictEqual(yield* Effect.promise(() => once(child, "exit")), [null, "SIGKILL"])
       yield* Deferred.await(fired)

@@ -30,7 +30,6 @@ import {
   MAKE_SYNCHRONOUS,
   notifyPartitions
 } from "./durabilityFunctions.ts"
-import { announceSql } from "./listener.ts"
 import * as Literals from "./literals.ts"
 import { declarations, names } from "./parameters.ts"
 import { MAX_INDEXED_KEY_BYTES } from "./partitions.ts"
@@ -41,9 +40,6 @@ const LOG_RETENTION_SECONDS = 10
 
 /** A flush that takes longer than this many milliseconds is slow. Early release saves little on a faster one. */
 const SLOW_FLUSH_MILLIS = 2
-
-/** A commit that takes longer than this many milliseconds always notifies, because its announcement may have expired. */
-const MAX_SILENT_COMMIT_MILLIS = 100
 
 /** The result of a request. A wrong speculative read counts as a conflict. */
 export const Status = { applied: 0, conflict: 1, tooOld: 2 } as const
@@ -305,12 +301,11 @@ CREATE DOMAIN ${s}.untimed_boolean AS boolean CHECK (CASE WHEN current_setting('
  * error after the first COMMIT must not look like a rollback, so it is replaced by 40003 (statement_completion_unknown),
  * or ignored if it concerns only the notification.
  *
- * `a_notify` and `a_announce_next` come from `notifier.ts`. With synchronous standbys, the procedure only announces its
- * version, and sets `must_publish` to have the client call `publish`.
+ * With synchronous standbys the procedure does not notify. It sets `must_publish` to have the client call `publish`.
  */
 const commitProcedure = (s: string): string => `
 CREATE PROCEDURE ${s}.commit(INOUT result bigint[], INOUT is_flush_slow boolean, INOUT must_publish boolean,
-  a_notify ${s}.untimed_boolean, a_announce_next boolean, ${COMMIT_PARAMETERS})
+  a_notify ${s}.untimed_boolean, ${COMMIT_PARAMETERS})
 LANGUAGE plpgsql AS $$
 DECLARE
   flush_started_at timestamptz;
@@ -330,13 +325,8 @@ BEGIN ${BEGIN_READ_COMMITTED} ${MAKE_SYNCHRONOUS}
   IF result[1] = 0 THEN RETURN; END IF;
   is_flush_slow := clock_timestamp() > flush_started_at + interval '${SLOW_FLUSH_MILLIS} ms';
   must_publish := ${HAS_STANDBYS};
-  IF a_notify OR clock_timestamp() > statement_timestamp() + interval '${MAX_SILENT_COMMIT_MILLIS} ms' THEN
-    BEGIN
-      IF NOT must_publish THEN ${notifyPartitions(s, "result[n + 1]", "result[1]")}
-      END IF;
-      IF must_publish OR a_announce_next THEN
-        PERFORM ${announceSql("l", "result[1] + a_announce_next::int")} FROM unnest(a_locks) l;
-      END IF;
+  IF a_notify AND NOT must_publish THEN
+    BEGIN ${notifyPartitions(s, "result[n + 1]", "result[1]")}
     EXCEPTION WHEN OTHERS THEN NULL;
     END;
   END IF;

@@ -211,7 +211,6 @@ export class GroupCommitter {
   ): Statement {
     const values = [
       String(notifies),
-      String(queue.notifier.shouldAnnounceNext),
       String(this.#slowFlushes >= MIN_SLOW_FLUSHES),
       group[0]!.incarnation,
       array("bigint", queue.lockIds),

@@ -6,8 +6,7 @@
  * 1. A connection is used once a probe notification, sent by this backend layer through another connection, has
  *    arrived. The probe is needed because a pooler may accept LISTEN and never deliver notifications.
  * 2. A payload starts with the partition's lock id. The notification of a commit continues with the previous version,
- *    the commit version, the write summary and a signature. An announcement continues with a version whose
- *    notification may never come. Any other payload asks the listener to poll the conflict log.
+ *    the commit version, the write summary and a signature. Any other payload asks the listener to poll the conflict log.
  * 3. Every user of the database can send notifications. The signature is a truncated hash of the store id and the rest
  *    of the payload, so only users of the store can report a commit.
  * 4. The connection is checked periodically by one query, which reads the versions of all watched partitions. If that
@@ -52,7 +51,6 @@ const MAX_SUMMARY_LENGTH = 7_900
 /** Number of hexadecimal digits in a signature (invariant 3). */
 const SIGNATURE_LENGTH = 32
 
-const ANNOUNCEMENT_PAYLOAD = /^\S+ (\d+)$/
 const COMMIT_PAYLOAD = /^(\S+ (\d+) (\d+) (\S+)) (\S+)$/
 
 /**
@@ -68,10 +66,6 @@ export const notifySql = (s: string, lockId: string, previousVersion: string, ve
 /** Builds an expression that asks the listeners of a partition to poll. */
 export const pollSql = (lockId: string): string =>
   `pg_notify('${CHANNEL_PREFIX}' || (${lockId} & ${CHANNEL_COUNT - 1n}), ${lockId}::text)`
-
-/** Builds a SQL expression that sends an announcement (invariant 2). The arguments are SQL expressions. */
-export const announceSql = (lockId: string, version: string) =>
-  `pg_notify('${CHANNEL_PREFIX}' || (${lockId} & ${CHANNEL_COUNT - 1n}), concat_ws(' ', ${lockId}, ${version}))`
 
 const sign = (storeId: string, body: string): string =>
   createHash("sha256").update(storeId + body).digest("hex").slice(0, SIGNATURE_LENGTH)
@@ -291,8 +285,6 @@ export class NotificationListener {
     session.hasNotification = true
     this.#options.onNotification()
     const watches = this.#options.watches().of(partition)!
-    const announced = ANNOUNCEMENT_PAYLOAD.exec(payload)?.[1]
-    if (announced !== undefined) return watches.expect(BigInt(announced))
     const [, body, previous, version, text, signature] = COMMIT_PAYLOAD.exec(payload) ?? []
     if (body === undefined) return watches.poll()
     // The backend layer's own commits are usually recorded before their notifications arrive.

@@ -7,8 +7,7 @@
  *    with no such hint, and with no external commit between them, skips notifications. It then sends one per interval.
  * 2. A skipped notification is covered by the next one, because a listener that sees a gap in the versions polls the
  *    conflict log. If no commit follows, a timer or `flush` sends a notification that asks listeners to poll.
- * 3. A notification after which others may be skipped also announces the next version. Listeners poll if they do not hear
- *    of it, so a writer that is killed during a series delays their watches only briefly.
+ * 3. If the process is killed before that, the periodic check of the watches finds the commit (`watches.ts`).
  */
 
 /** Number of consecutive commits after which notifications are skipped (invariant 1). */
@@ -40,11 +39,6 @@ export class CommitNotifier {
     if (isAwaited) this.#seriesLength = 0
     return this.#seriesLength < MIN_SERIES_LENGTH ||
       performance.now() - this.#notifiedAtMillis >= NOTIFY_INTERVAL_MILLIS
-  }
-
-  /** Whether the notification of the next commit must announce the version after it (invariant 3). */
-  get shouldAnnounceNext(): boolean {
-    return this.#seriesLength >= MIN_SERIES_LENGTH - 1
   }
 
   /** Records an applied commit. `previousVersion` is the version that the partition had before it. */

@@ -12,8 +12,7 @@
  * 3. Recent commits are retained for watches that are armed with an older base version. If the base version is older
  *    than the retained commits, the watch fires immediately. Arming a watch therefore needs no query.
  * 4. The conflict log is polled only while a partition has watches: when a notification leaves a gap in the chain or
- *    has no summary, when a subscription becomes active, when an announced commit is not reported, and when a check
- *    finds another version than its position.
+ *    has no summary, when a subscription becomes active, and when a check finds another version than its position.
  * 5. A check is one query for all partitions that have watches. The listener runs it periodically, so a notification
  *    that was lost or never sent delays a watch by one interval. Without notifications, it runs much more often.
  * 6. A partition that has had no watch for several intervals is forgotten.
@@ -39,9 +38,6 @@ const MAX_UNUSED_INTERVALS = 5
 
 /** Interval in milliseconds between checks while notifications are unavailable, and after a failed poll. */
 const FALLBACK_POLL_INTERVAL_MILLIS = 250
-
-/** Time in milliseconds to wait for the report of an announced commit. */
-const ANNOUNCEMENT_TIMEOUT_MILLIS = 250
 
 /** Maximum number of retained commits per partition (invariant 3). */
 const MAX_RECENT_COMMITS = 256
@@ -105,8 +101,6 @@ export class PartitionWatches {
   /** Whether there may be commits above `#position` that only a poll will report. */
   #needsPoll = true
   #isPolling = false
-  #announcementTimer: NodeJS.Timeout | undefined
-  #announcedVersion = 0n
   readonly #startPolling: () => void
   /** Number of check intervals since the partition last had a watch. */
   unusedIntervals = 0
@@ -193,16 +187,6 @@ export class PartitionWatches {
     if (this.#position < event.version) this.poll()
   }
 
-  /** Polls unless `version` is reported soon. Its writer may be killed before it sends the notification. */
-  expect(version: bigint): void {
-    if (version > this.#announcedVersion) this.#announcedVersion = version
-    clearTimeout(this.#announcementTimer)
-    this.#announcementTimer = setTimeout(() => {
-      if (this.#position < this.#announcedVersion) this.poll()
-      this.#announcedVersion = 0n
-    }, ANNOUNCEMENT_TIMEOUT_MILLIS)
-  }
-
   /** Polls the conflict log, or remembers to do so when a watch is armed. */
   poll(): void {
     this.#needsPoll = true
@@ -246,7 +230,6 @@ export class PartitionWatches {
   }
 
   close(failure: BackendError): void {
-    clearTimeout(this.#announcementTimer)
     for (const watch of this.#all()) if (this.#remove(watch)) watch.request.fail(failure)
   }
 
