@@ -12,7 +12,7 @@ const TENANTS = 50
 /** Starts a layer's listener and watches on a store in which all tenants have the same version. */
 const start = (deliversProbes = true) => {
   const store = { version: 1n, deliversProbes, queries: 0, warnings: 0, connections: 0, isSilent: false }
-  let deliver = (_: { readonly payload: string }) => {}
+  let deliver: (message: { readonly payload: string }) => void = () => {}
   const respond = async (statements: ReadonlyArray<Statement>) => {
     store.queries++
     const probe = statements.find(({ text }) => text.includes("pg_notify"))?.values[1]
@@ -57,12 +57,12 @@ const start = (deliversProbes = true) => {
   })
   /** Arms a watch in each tenant, commits without a notification, and returns the milliseconds until all have fired. */
   const timeToNotice = async () => {
-    let fired = 0
-    watchAll(() => fired++)
+    const fire = vi.fn<() => void>()
+    watchAll(fire)
     await vi.advanceTimersByTimeAsync(0)
     store.version++
     const startMillis = Date.now()
-    while (fired < TENANTS && Date.now() - startMillis < 60_000) await vi.advanceTimersByTimeAsync(50)
+    while (fire.mock.calls.length < TENANTS && Date.now() - startMillis < 60_000) await vi.advanceTimersByTimeAsync(50)
     return Date.now() - startMillis
   }
   const watchAll = (fire = () => {}) => {

@@ -7,6 +7,7 @@ import { Tenant } from "effect-dgen"
 import { once } from "node:events"
 import { backendOf } from "../suites/host/shared.ts"
 import { BUSY_HANDLERS, measure, startBusyApplication, startOperations } from "./outage.ts"
+import { untilTrue } from "./until.ts"
 
 const [store, root] = process.argv.slice(2)
 
@@ -17,7 +18,7 @@ const main = Effect.gen(function*() {
   const { operations } = yield* Effect.provideContext(startOperations, idle)
   let running = 0
   yield* Effect.provideContext(startBusyApplication(() => running++), busy)
-  while (running < BUSY_HANDLERS) yield* Effect.sleep(10)
+  yield* untilTrue(() => running >= BUSY_HANDLERS)
   process.stdout.write("ready\n")
   yield* Effect.promise(() => once(process.stdin.resume(), "end"))
   const times = yield* Effect.forEach(operations, ([, run]) => measure(Effect.provideContext(run, idle)), {

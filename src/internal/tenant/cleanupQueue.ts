@@ -79,10 +79,10 @@ export class CleanupQueue {
     if (this.#keys.length < MAX_QUEUED_KEYS) this.#keys.push(key)
     if (!this.#idle.closeUnsafe()) return
     this.#busySinceMillis = monotonicMillis(Context.get(this.#context, Clock.Clock))
-    Effect.runForkWith(this.#context)(this.#drain)
+    Effect.runForkWith(this.#context)(this.#drain())
   }
 
-  get #drain(): Effect.Effect<void> {
+  #drain(): Effect.Effect<void> {
     return Effect.suspend(() => {
       const keys = this.#keys.splice(0, MAX_BATCH_KEYS)
       if (keys.length === 0) {
@@ -92,7 +92,7 @@ export class CleanupQueue {
       const clear = transact(this.#target, withAttempt((tx) => Effect.sync(() => keys.forEach((key) => tx.clear(key)))))
       return Effect.andThen(
         Effect.catchCause(clear, (cause) => logDebug("failed to delete the keys of ended operations", cause)),
-        this.#drain
+        this.#drain()
       )
     })
   }
