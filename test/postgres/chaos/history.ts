@@ -1,0 +1,75 @@
+/** What the processes of a chaos run have reported, and the comparison with what the store contains in the end. */
+import { Check } from "effect-dgen/testing"
+import type { ChildEvent, Message } from "./protocol.ts"
+import { CONSEQUENCES } from "./workload.ts"
+
+export interface FinalState {
+  /** The log of each account. */
+  readonly logs: ReadonlyArray<ReadonlyArray<string>>
+  /** The ids in the application's table. */
+  readonly deposits: ReadonlyArray<string>
+}
+
+const isOrder = (id: string) => id.startsWith("order:") && !id.includes("/")
+
+export class History {
+  readonly problems: Array<string> = []
+  /** The faults and the log messages of the processes, in order. */
+  readonly events: Array<string> = []
+  readonly acknowledged: Array<Message & { readonly position: number | undefined }> = []
+  readonly rejected: Array<string> = []
+  processes = 0
+  readonly #runs = new Set<string>()
+  readonly #startedMillis = performance.now()
+
+  note(text: string): void {
+    this.events.push(`${((performance.now() - this.#startedMillis) / 1_000).toFixed(1)} s: ${text}`)
+  }
+
+  record(process: string, event: ChildEvent): void {
+    switch (event._tag) {
+      case "Acknowledged":
+        return void this.acknowledged.push({ ...event.message, position: event.position })
+      case "Rejected":
+        return void this.rejected.push(event.message.id)
+      case "Unknown":
+      case "StoppedSending":
+        return
+      case "Ran":
+        return void this.#runs.add(event.id)
+      case "Problem":
+        return void this.problems.push(event.text)
+      case "Logged":
+        return this.note(`${process} logged ${event.text}`)
+    }
+  }
+
+  /** Returns the violated guarantees. */
+  check({ deposits, logs }: FinalState): Array<string> {
+    const applied = new Set(logs.flat())
+    const problems = logs.flatMap((log, account) => this.#checkAccount(account, log))
+    const consequences = new Set([...applied].filter(isOrder).flatMap((id) => CONSEQUENCES.map((by) => `${id}/${by}`)))
+    for (const id of consequences) if (!applied.has(id)) problems.push(`${id} is missing, but its order was applied`)
+    for (const id of new Set([...applied, ...this.#runs])) {
+      if (id.includes("/") && !consequences.has(id)) problems.push(`${id} ran, but its order was not applied`)
+    }
+    const rows = new Set(deposits)
+    for (const id of new Set([...applied, ...rows])) {
+      if (id.startsWith("deposit:") && rows.has(id) !== applied.has(id)) {
+        problems.push(`${id} has ${rows.has(id) ? "a row but no message" : "a message but no row"}`)
+      }
+    }
+    return problems
+  }
+
+  #checkAccount(account: number, log: ReadonlyArray<string>): Array<string> {
+    const messages = this.acknowledged.filter((message) => message.account === account)
+    const acknowledged = new Map<string, Array<string>>()
+    for (const { id, sender } of messages) acknowledged.set(sender, [...acknowledged.get(sender) ?? [], id])
+    return [
+      ...Check.exactlyOnce({ acknowledged, rejected: this.rejected }, log),
+      ...messages.filter(({ id, position }) => position !== undefined && log[position] !== id)
+        .map(({ id, position }) => `${id} got the reply ${position}, but is at position ${log.indexOf(id)}`)
+    ]
+  }
+}
