@@ -1,7 +1,7 @@
 /** Tests running processes whose store is restored from a backup. `rewind.ts` has the randomized workload. */
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Fiber, Layer, Logger, Option, Schema, type Scope } from "effect"
-import { Admin, Backend, Jobs, Tenant, Transaction } from "effect-dgen"
+import { Admin, Backend, DgenServer, Jobs, Tenant, Transaction } from "effect-dgen"
 import { manifestKey } from "../../src/internal/server/storage/manifest.ts"
 import { CurrentAttempt } from "../../src/internal/transaction/service.ts"
 import { run, type World } from "../../src/testing/Simulation.ts"
@@ -120,6 +120,33 @@ describe("servers after a restore", () => {
             yield* Tenant.transact(Effect.flatMap(CurrentAttempt, (tx) => tx.get(manifestKey(tx.prefix, name))))
           )
         }
+      })
+  )
+
+  tenantTest(
+    "a lock whose release was lost is broken at once, and a lock that is still in use is not",
+    (world) =>
+      Effect.gen(function*() {
+        class Locker extends DgenServer.Service<Locker>()("Locker", {
+          state: Schema.Int,
+          messages: { Lock: DgenServer.cast({ locks: true }) }
+        }) {}
+        let runs = 0
+        const locked = Locker.layerLocked({
+          Lock: (_, count) => Effect.as(Effect.sleep(++runs * 10_000), DgenServer.noReply(count + 1))
+        })
+        const behaviour = Locker.behaviour({
+          init: Effect.succeed(0),
+          handlers: { Lock: (_, n) => DgenServer.lock(n) }
+        })
+        const start = Effect.provide(Locker.start(behaviour, { tuid: [1] }), locked)
+        const server = yield* Effect.andThen(start, start)
+        yield* server.cast("Lock")
+        const restoreLock = yield* Effect.delay(world.backup, "1 second")
+        yield* restoreLock
+        assert.deepStrictEqual([yield* Effect.delay(server.state, "10 seconds"), runs], [1, 1])
+        yield* restoreLock
+        assert.deepStrictEqual([yield* Effect.delay(server.state, "21 seconds"), runs], [1, 2])
       })
   )
 })

@@ -26,7 +26,7 @@ import { BackendError, Closed, isBackendError } from "../../BackendError.ts"
 import { equalsBytes } from "../../Tuple.ts"
 import { logError } from "../telemetry/logging.ts"
 import { isCausedByTransaction } from "./failures.ts"
-import { type RecoveryGate, transact, type TransactionTarget } from "./retryLoop.ts"
+import { type RecoveryGate, transact, transactionsSoFar, type TransactionTarget } from "./retryLoop.ts"
 import type { Transaction } from "./service.ts"
 
 /** Number of steps that run at once. A layer has one step for each started server. */
@@ -47,6 +47,8 @@ export interface RecoveryOptions {
 const closedError = (message: string) => new BackendError({ reason: new Closed({ message }) })
 
 export class Recovery implements RecoveryGate {
+  /** Returns whether a transaction id is one of this process from before the latest change of the store. */
+  precedesChange: (transactionId: Uint8Array) => boolean = () => false
   readonly #options: RecoveryOptions
   readonly #context: Context.Context<never>
   readonly #steps = new Set<Step>()
@@ -124,6 +126,7 @@ export class Recovery implements RecoveryGate {
     const { path, stop, target: { backend, prefix } } = this.#options
     while (this.isPending) {
       const { epoch } = backend.timeline
+      this.precedesChange = transactionsSoFar(backend)
       if (!equalsBytes(yield* backend.directory.open(path, prefix), prefix)) {
         const message = `the store has changed, and the tenant ${JSON.stringify(path)} was removed from it or ` +
           "replaced. Its tenant layer has stopped. Restart the process, or build the layer again"

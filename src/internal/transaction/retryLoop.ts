@@ -32,6 +32,7 @@ import type * as Fiber from "effect/Fiber"
 import { memoize } from "effect/Function"
 import { type DriverTransaction, TRANSACTION_LIMIT_MILLIS } from "../../Backend.ts"
 import type { BackendError } from "../../BackendError.ts"
+import { equalsBytes } from "../../Tuple.ts"
 import { confirmReads } from "../backend/shared/confirmReads.ts"
 import { speculationConflictError } from "../backend/shared/speculation.ts"
 import * as Bytes from "../encoding/bytes.ts"
@@ -105,6 +106,12 @@ const makeAttemptId = (processId: Uint8Array, transactionNumber: number, attempt
   id[20] = Math.min(attempts, 0xffff) >>> 8
   id[21] = Math.min(attempts, 0xffff)
   return id
+}
+
+/** Returns a test for the ids of the transactions that a backend has begun so far. */
+export const transactionsSoFar = ({ processId }: Keyspace["backend"]): (id: Uint8Array) => boolean => {
+  const { next } = transactionCounter(processId)
+  return (id) => equalsBytes(id.subarray(0, processId.length), processId) && Bytes.viewAt(id, 16).getUint32(0) < next
 }
 
 /** Runs `body` as one transaction. Dies if it is called from a handler or another pure callback (`handlerGuard.ts`). */

@@ -1,6 +1,9 @@
 /**
  * Lock expiry (rule R18). A batch that finds the server locked waits for the lock, or breaks it once it has expired.
  * The owner of a lock also breaks it, because the owner may be the only process that runs the server.
+ *
+ * A store that loses commits can bring back a lock that was released. Its former owner breaks it at once, because it
+ * alone knows that the section has ended.
  */
 import * as Effect from "effect/Effect"
 import * as Fiber from "effect/Fiber"
@@ -45,6 +48,18 @@ export const awaitOrBreakLock = (
     return Effect.map(ended, (deadLetter) => ({ _tag: "Continue", deadLetter }))
   })
 
+/** The tokens of the locks whose sections are running in this process. */
+const runningSections = new Set<string>()
+
+/** Runs a part of a locked section. */
+export const inSection = <A, E>({ lock }: AcquiredLock, effect: Effect.Effect<A, E>): Effect.Effect<A, E> =>
+  withFinalizer((setFinalizer) => {
+    const token = Bytes.toLatin1(lock.token)
+    runningSections.add(token)
+    setFinalizer(() => void runningSections.delete(token))
+    return effect
+  })
+
 /** The lock whose locked handler each server instance is running. */
 const ownLocks = new WeakMap<ServerInstance, ServerLock>()
 
@@ -85,7 +100,7 @@ export const runWhileLocked = (
   work: Effect.Effect<void>
 ): Effect.Effect<boolean> =>
   Effect.flatMap(
-    Effect.forkChild(work, { startImmediately: true }),
+    Effect.forkChild(inSection(acquired, work), { startImmediately: true }),
     (fiber) =>
       Effect.raceFirst(Effect.as(Fiber.join(fiber), true), Effect.as(awaitOwnExpiry(server, acquired), false)).pipe(
         Effect.tap((isInTime) =>
@@ -107,6 +122,7 @@ const remainingLockMillis = (
   nowMillis: number
 ): number => {
   const lockId = Bytes.toLatin1(lock.token)
+  if (server.tenant.recovery.precedesChange(lock.token) && !runningSections.has(lockId)) return 0
   const seenMillis = (consumer.lockTimer ??= new ChangeTimer()).unchangedSince(lockId, monotonicMillis)
   const { lockTimeoutMillis } = server.options
   const ownLock = ownLocks.get(server)

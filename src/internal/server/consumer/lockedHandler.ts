@@ -44,7 +44,7 @@ import type { ServerLock } from "../storage/header.ts"
 import * as Header from "../storage/header.ts"
 import { serverIdentity } from "../storage/layout.ts"
 import { finishLockedRun, type LockedSectionResult, MAX_RERUNS } from "./lockRelease.ts"
-import { awaitOwnExpiry, breakOwnLock } from "./lockWait.ts"
+import { awaitOwnExpiry, breakOwnLock, inSection } from "./lockWait.ts"
 
 /** Runs the locked handler, releases the lock and its permit, and then runs the message's actions. */
 export const runLocked = (
@@ -52,7 +52,7 @@ export const runLocked = (
   acquired: AcquiredLock,
   lockPermit: LimitPermit | undefined
 ): Effect.Effect<LockedSectionResult & { readonly isDeadLettered: boolean }, BackendError | UnreadableState> =>
-  traced(runSection(server, acquired, lockPermit), "DgenServer.locked", () => ({
+  traced(inSection(acquired, runSection(server, acquired, lockPermit)), "DgenServer.locked", () => ({
     ...parentOption(acquired.span),
     attributes: { ...serverIdentity(server), tag: acquired.input.message.tag, messageId: acquired.input.id }
   }))
