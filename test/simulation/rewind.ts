@@ -5,7 +5,7 @@
  * A request is recorded in the commit that makes it, so the store shows which requests have survived. Each of these must
  * take effect exactly once. A request may be missing only if the store went back after it began.
  */
-import { Clock, Effect, Layer, Random, Schema } from "effect"
+import { Clock, Context, Effect, Layer, Random, Schema } from "effect"
 import { DgenServer, Jobs, Tenant, Transaction } from "effect-dgen"
 import type { World } from "../../src/testing/Simulation.ts"
 import { retryOnBackendError } from "./retry.ts"
@@ -32,6 +32,9 @@ export const Tick = Jobs.make("tick", { data: Schema.String })
 
 export const tenant = Tenant.layer(["rewind"])
 
+/** The durable actions that have run. They are recorded outside the store, where a restore cannot undo them. */
+export const FinishedActions = Context.Reference("test/FinishedActions", { defaultValue: () => new Set<string>() })
+
 const markDone = (id: string) => Transaction.add(["done", id], 1)
 
 const handlers = {
@@ -45,7 +48,7 @@ export const hostLayer = Hosted.layerHost(
     handlers: {
       ...handlers,
       Lock: (_, count) => DgenServer.lock(count),
-      Act: (id, count) => DgenServer.noReply(count, [Hosted.action("Finish", id)])
+      Act: (id, count) => Effect.as(markDone(id), DgenServer.noReply(count, [Hosted.action("Finish", id)]))
     }
   }),
   { lockTimeout: "3 seconds" }
@@ -54,12 +57,7 @@ export const hostLayer = Hosted.layerHost(
     Lock: (id) =>
       Effect.as(Effect.sleep("500 millis"), DgenServer.update((count: number) => handlers.Record(id, count)))
   }),
-  // A durable action runs at least once, so its write is idempotent.
-  Layer.unwrap(Effect.map(Tenant.Tenant, (current) =>
-    Hosted.layerActions({
-      Finish: (id) =>
-        Effect.provideService(Tenant.transact(Transaction.set(["done", id], Uint8Array.of(1))), Tenant.Tenant, current)
-    })))
+  Hosted.layerActions({ Finish: (id) => Effect.map(FinishedActions, (ids) => void ids.add(id)) })
 ]))
 
 export const start = Started.start(Started.behaviour({ init: Effect.succeed(0), handlers }), { tuid: [0] })
@@ -78,10 +76,13 @@ export const serve = Effect.andThen(start, Layer.launch(Layer.mergeAll(hostLayer
   Effect.retry(retryOnBackendError)
 )
 
-/** The acknowledged requests, each with the number of times that the store had gone back before it began. */
-export type Observations = Map<string, number>
+export interface Observations {
+  /** The acknowledged requests, each with the number of times that the store had gone back before it began. */
+  readonly acknowledged: Map<string, number>
+  readonly finishedActions: Set<string>
+}
 
-export const makeObservations = (): Observations => new Map()
+export const makeObservations = (): Observations => ({ acknowledged: new Map(), finishedActions: new Set() })
 
 const countRewinds = (world: World) =>
   Effect.map(world.history, (lines) => lines.filter((line) => / the store (goes back|is restored)/.test(line)).length)
@@ -91,7 +92,7 @@ const REQUESTS: ReadonlyArray<
 > = [
   (id, tuid) => Hosted.castTx("Record", id, { tuid }),
   (id, tuid) => Hosted.castTx("Lock", id, { tuid }),
-  (id, tuid) => Hosted.castTx("Act", id, { tuid }),
+  (id, tuid) => Effect.andThen(Hosted.castTx("Act", id, { tuid }), Transaction.add(["action", id], 1)),
   (id, tuid) => Hosted.castLaterTx("Record", id, { tuid, delay: "2 seconds" }),
   (id) => Started.castTx("Record", id, { tuid: [0] }),
   (id) => Work.add(id, id)
@@ -105,7 +106,7 @@ export const send = (world: World, observed: Observations, sender: string, count
       const tuid: [number] = [yield* Random.nextIntBetween(0, 2)]
       const rewinds = yield* countRewinds(world)
       const request = Effect.andThen(REQUESTS[i % REQUESTS.length]!(id, tuid), Transaction.add(["sent", id], 1))
-      if (yield* Effect.isSuccess(Tenant.transact(request))) observed.set(id, rewinds)
+      if (yield* Effect.isSuccess(Tenant.transact(request))) observed.acknowledged.set(id, rewinds)
       const client = yield* Hosted.client({ tuid })
       if (i % 3 === 0) yield* Effect.ignore(client.call("Count", { timeout: "5 seconds" }))
       yield* Effect.sleep((yield* Random.next) * pauseMillis)
@@ -126,7 +127,12 @@ const findProblems = Effect.fnUntraced(function*(world: World, observed: Observa
       problems.push(`${id} was sent ${sent.get(id) ?? 0} times and took effect ${done.get(id) ?? 0} times`)
     }
   }
-  for (const [id, before] of observed) if (before === rewinds && !sent.has(id)) problems.push(`${id} was lost`)
+  for (const [id, before] of observed.acknowledged) {
+    if (before === rewinds && !sent.has(id)) problems.push(`${id} was lost`)
+  }
+  for (const id of (yield* readCounts("action")).keys()) {
+    if (!observed.finishedActions.has(id)) problems.push(`the action of ${id} did not run`)
+  }
   const { items } = yield* Tenant.transact(Tick.list({ limit: 1_000 }))
   const latestTick = Math.max(...items.map(({ id }) => (id as [string, number])[1]))
   if (latestTick < (yield* Clock.currentTimeMillis) - 15_000) problems.push("the schedule has stopped")

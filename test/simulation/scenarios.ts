@@ -315,8 +315,9 @@ const rewind = (name: string, faults: Faults): Scenario =>
     makeObservations: Rewind.makeObservations,
     check: (_, problems: ReadonlyArray<string>) => problems,
     program: Effect.fnUntraced(function*(world, observed) {
-      yield* world.spawn("server one", Rewind.serve, RESTART)
-      yield* world.spawn("server two", Rewind.serve, RESTART)
+      const serve = Effect.provideService(Rewind.serve, Rewind.FinishedActions, observed.finishedActions)
+      yield* world.spawn("server one", serve, RESTART)
+      yield* world.spawn("server two", serve, RESTART)
       const senders = yield* Effect.forkChild(
         awaitAll(world, { a: Rewind.send(world, observed, "a", 12), b: Rewind.send(world, observed, "b", 12) })
       )

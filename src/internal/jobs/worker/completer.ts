@@ -6,6 +6,7 @@ import { formatCause, formatThrown } from "../../diagnostics/formatError.ts"
 import { isStoreFailure } from "../../transaction/failures.ts"
 import { encodeData, type JobScope, type JobTypeModel, retryDelay } from "../definition/model.ts"
 import { isLeasedWith, prefetchRows, tryLoad } from "../storage/indexes.ts"
+import { wasCompletedLocally } from "../storage/job.ts"
 import { countOnCommit } from "../storage/metrics.ts"
 import type { StoredJobRow } from "../storage/row.ts"
 import { failAttempt, finish, release } from "../storage/stateMachine.ts"
@@ -81,8 +82,13 @@ export const completeJobs = Effect.fnUntraced(function*(jobScope: JobScope, comp
   for (const completion of completions) {
     const row = yield* tryLoad(jobScope, completion.leased.job.id)
     if (!isLeasedWith(row, completion.leased.token)) continue
-    yield* completeJob(jobScope, completion, row)
-    if (completion.outcome._tag === "Finish") finished++
+    // The handler completed the job itself, yet the job is still leased. The store has therefore lost that commit, with
+    // the handler's other writes in it, and the job must run again.
+    const outcome: HandlerOutcome = wasCompletedLocally(completion.leased.token)
+      ? { _tag: "Release" }
+      : completion.outcome
+    yield* completeJob(jobScope, { leased: completion.leased, outcome }, row)
+    if (outcome._tag === "Finish") finished++
   }
   yield* countOnCommit(jobScope.tx, jobScope.model.type, "finished", finished)
 })
