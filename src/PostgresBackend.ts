@@ -201,6 +201,24 @@ export const layerConfig = <R = never>(
 }
 
 export type {
+  /**
+   * Connects `transactWith` to the transaction of any database library. The guide has adapters for Drizzle, Kysely, Knex
+   * and Prisma.
+   *
+   * **Example** (An adapter for a `pg` client, which `transactWith` also accepts directly)
+   *
+   * ```ts
+   * import type { PostgresBackend } from "effect-dgen"
+   * import type { PoolClient } from "pg"
+   *
+   * const adapter = (client: PoolClient): PostgresBackend.ClientAdapter => ({
+   *   queryRows: async (text) => (await client.query(text)).rows
+   * })
+   * ```
+   *
+   * @since 0.1.0
+   * @category models
+   */
   ClientAdapter,
   /**
    * A client with an open transaction: a `pg` client (standalone or checked out from a pool, but not the pool itself),
@@ -221,7 +239,7 @@ export type {
  * The effect runs once and reads through `client`, so it needs no other connection. It sees the writes of earlier
  * `transactWith` calls in the same transaction. The `COMMIT` may follow at any later time. It fails with a serialization
  * failure (`40001`) if another transaction has changed data that the effect read. In that case, roll back and retry the
- * whole transaction. A cast reads nothing.
+ * whole transaction. A cast depends on no data.
  *
  * Restrictions:
  *

@@ -382,7 +382,7 @@ const provideAttempt = <A, E>(body: Effect.Effect<A, E, Transaction>, tx: Attemp
  * committed. Staging is one statement and has no hooks, so it can be interrupted.
  */
 export const runOnce = <A, E>(
-  target: TransactionTarget,
+  target: Keyspace,
   driver: DriverTransaction,
   body: Effect.Effect<A, E, Transaction>
 ): Effect.Effect<A, E | BackendError> =>
@@ -392,8 +392,9 @@ export const runOnce = <A, E>(
       const options = { keyspace: target, attemptId: id, attemptNumber: 1, timeMillis }
       const tx = new Attempt(driver, options)
       const attemptBody = provideAttempt(body, tx)
-      const checkedBody = isStrict ? runTwiceAndCompare(driver, options, tx, body, attemptBody) : attemptBody
-      const run = Effect.exit(restore(Effect.andThen(target.recovery?.await ?? Effect.void, checkedBody)))
+      const run = Effect.exit(
+        restore(isStrict ? runTwiceAndCompare(driver, options, tx, body, attemptBody) : attemptBody)
+      )
       const finished = Effect.flatMap(run, (exit): Effect.Effect<A, E | BackendError> => {
         if (tx.failure !== undefined) return Effect.fail(tx.failure)
         if (Exit.isFailure(exit)) return Effect.andThen(restore(Effect.suspend(() => confirmReads(driver))), exit)

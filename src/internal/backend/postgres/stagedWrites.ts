@@ -79,7 +79,7 @@ CREATE FUNCTION ${s}.begin_call(a_call text) RETURNS json LANGUAGE plpgsql VOLAT
 DECLARE
   snapshot refcursor := '${CURSOR}';
   row_ids tid[] := ${stagedRowIds(s)};
-  totals record;
+  previous record;
 BEGIN
   IF pg_is_in_recovery() THEN ${refuse("standby")}; END IF;
   IF current_setting('transaction_read_only') = 'on' THEN ${refuse("readOnly")}; END IF;
@@ -87,12 +87,13 @@ BEGIN
   PERFORM set_config(${CALL_SETTING}, a_call, true);
   IF EXISTS (SELECT FROM pg_cursors WHERE name = '${CURSOR}') THEN CLOSE snapshot; END IF;
   OPEN snapshot NO SCROLL FOR SELECT ${s}.read_in_snapshot() FROM (SELECT generate_series(1, 2147483647)) fetches;
-  SELECT r.user_versions, r.bytes INTO totals FROM ${s}.staged_writes r WHERE r.ctid = row_ids[cardinality(row_ids)];
-  RETURN json_build_object('storeId', (SELECT store FROM ${s}.meta), 'incarnation', (SELECT i.id ${
-  fromValidIncarnation(s)
-}),
+  SELECT r.partition, r.user_versions, r.bytes INTO previous FROM ${s}.staged_writes r
+    WHERE r.ctid = row_ids[cardinality(row_ids)];
+  RETURN json_build_object('storeId', (SELECT store FROM ${s}.meta),
+    'incarnation', (SELECT i.id ${fromValidIncarnation(s)}),
     'isolation', current_setting('transaction_isolation'), 'version', (SELECT last_value::text FROM ${s}.version),
-    'userVersions', COALESCE(totals.user_versions, 0), 'bytes', COALESCE(totals.bytes, 0));
+    'userVersions', COALESCE(previous.user_versions, 0), 'bytes', COALESCE(previous.bytes, 0),
+    'previousPartition', encode(previous.partition, 'hex'));
 END $$`
 
 /** Builds the reads of a request, which is a JSON array of `[begin, end, limit, direction]`. */

@@ -25,41 +25,61 @@ import { runOnce } from "../../../transaction/retryLoop.ts"
 import { CurrentAttempt } from "../../../transaction/service.ts"
 import { closedError, toAttemptError, toBackendError } from "../errors.ts"
 import { getInternals, type PostgresInternals } from "../layer.ts"
-import { MAX_INDEXED_KEY_BYTES, partitionOf } from "../partitions.ts"
+import { MAX_INDEXED_KEY_BYTES, type Partition, partitionOf } from "../partitions.ts"
 import { MAX_BACKLOG } from "../pendingCommits.ts"
 import { type ReadWriteSet, toReadWriteSet, VERSIONSTAMP_BYTES } from "../writeSet.ts"
 import { CallReader } from "./callReader.ts"
 import { differentStoreError, invalidArgument, type UserClient } from "./clientAdapter.ts"
-import { UserCall, type UserTransactionInfo } from "./userCall.ts"
+import { partitionToHex, UserCall, type UserTransactionInfo } from "./userCall.ts"
 
-/** Maximum wait in milliseconds for the backend layer to learn of a new incarnation (invariant 1). */
-const INCARNATION_TIMEOUT_MILLIS = 3_000
+/** Maximum wait in milliseconds for work that needs a connection of the backend layer (invariant 1). */
+const LAYER_TIMEOUT_MILLIS = 5_000
+
+const unavailable = (problem: string): BackendError =>
+  new BackendError({ reason: new Unavailable({ message: `PostgresBackend.transactWith: ${problem}` }) })
 
 const incarnationError = (): BackendError =>
-  new BackendError({
-    reason: new Unavailable({
-      message: "PostgresBackend.transactWith: the server was restarted or replaced, or the store was restored. Roll " +
-        "back and retry. If the error persists, the client is connected to a copy of the tenant's database"
-    })
-  })
+  unavailable(
+    "the server was restarted or replaced, or the store was restored. Roll back and retry. If the error persists, the " +
+      "client is connected to a copy of the tenant's database"
+  )
 
-/** Begins the call, and checks that the client and the backend layer use the same incarnation of the same store. */
-const beginCall = Effect.fnUntraced(function*(call: UserCall, { context, storeId }: PostgresInternals) {
-  if (context.isClosed) return yield* closedError()
-  const { incarnations, readPool } = context
-  const first = yield* call.begin()
-  if (first.storeId !== storeId) return yield* differentStoreError()
-  if (first.incarnation === incarnations.current) return first
-  yield* Effect.timeoutOption(
-    Effect.tryPromise({
+/** Waits until the commits that a call can see are durable (invariant 4). */
+const confirmReads = ({ context }: PostgresInternals, partition: Partition, info: UserTransactionInfo) =>
+  Effect.tryPromise({
+    try: () => context.durability.confirm(info.incarnation!, partition, BigInt(info.version)),
+    catch: (cause) => toAttemptError(cause, "read")
+  }).pipe(Effect.timeoutOrElse({
+    duration: LAYER_TIMEOUT_MILLIS,
+    orElse: () =>
+      Effect.fail(unavailable(
+        "the effect read a commit that is not yet known to be durable. A synchronous standby may be away, or a pooler " +
+          "may have no free connection. Roll back and retry"
+      ))
+  }))
+
+/**
+ * Begins the call, and checks that the client and the tenant layer use the same incarnation of the same store. If the
+ * layer has to catch up first, the call begins again.
+ */
+const beginCall = Effect.fnUntraced(
+  function*(call: UserCall, { recovery }: TenantRuntime, { context, storeId }: PostgresInternals) {
+    if (context.isClosed) return yield* closedError()
+    const { incarnations, readPool } = context
+    const isCurrent = ({ incarnation }: UserTransactionInfo) =>
+      incarnation === incarnations.current && !recovery.isPending
+    const first = yield* call.begin()
+    if (first.storeId !== storeId) return yield* differentStoreError()
+    if (isCurrent(first)) return first
+    const verify = Effect.tryPromise({
       try: () => readPool.use((connection) => incarnations.verify(connection)),
       catch: (cause) => toBackendError(cause, "connect")
-    }),
-    INCARNATION_TIMEOUT_MILLIS
-  )
-  const second = yield* call.begin()
-  return second.incarnation === incarnations.current ? second : yield* incarnationError()
-})
+    })
+    yield* Effect.timeoutOption(Effect.andThen(verify, recovery.await), LAYER_TIMEOUT_MILLIS)
+    const second = yield* call.begin()
+    return isCurrent(second) ? second : yield* incarnationError()
+  }
+)
 
 /** Returns whether the transaction keeps one snapshot until it ends. */
 const hasFixedSnapshot = ({ isolation }: UserTransactionInfo): boolean =>
@@ -119,10 +139,13 @@ export const runInUserTransaction = Effect.fnUntraced(function*<A, E>(
   if (internals === undefined) {
     return yield* invalidArgument(`the tenant's store is ${tenant.backend.name}, not PostgreSQL`)
   }
-  const { durability, pendingCommits } = internals.context
+  const { pendingCommits } = internals.context
+  const partition = partitionOf(tenant.prefix)
   const call = new UserCall(client, internals)
-  const info = yield* beginCall(call, internals)
-  if (hasFixedSnapshot(info) && info.bytes === 0) pendingCommits.limitBacklog(partitionOf(tenant.prefix), MAX_BACKLOG)
+  const info = yield* beginCall(call, tenant, internals)
+  if (hasFixedSnapshot(info) && info.previousPartition !== partitionToHex(partition)) {
+    pendingCommits.limitBacklog(partition, MAX_BACKLOG)
+  }
   const reader = new CallReader(call, tenant, pendingCommits, BigInt(info.version))
   let attempt: Attempt | undefined
   const body = Effect.flatMap(CurrentAttempt, (tx) => {
@@ -131,19 +154,17 @@ export const runInUserTransaction = Effect.fnUntraced(function*<A, E>(
     for (let i = 0; i < info.userVersions; i++) tx.nextUserVersion()
     return effect
   })
-  const confirmReads = Effect.tryPromise({
-    try: () => durability.confirm(info.incarnation!, partitionOf(tenant.prefix), BigInt(info.version)),
-    catch: (cause) => toAttemptError(cause, "read")
-  })
   const driver: DriverTransaction = {
     readVersion: reader.readVersion,
     get: reader.get,
     getRange: reader.getRange,
     commit: (request) =>
-      (reader.hasUnconfirmedReads && request.mutations.length === 0 ? confirmReads : Effect.void).pipe(
-        Effect.andThen(stage(call, reader, { ...info, userVersions: attempt!.nextUserVersion() }, request)),
-        Effect.as(new Uint8Array(VERSIONSTAMP_BYTES))
-      ),
+      (reader.hasUnconfirmedReads && request.mutations.length === 0
+        ? confirmReads(internals, partition, info)
+        : Effect.void).pipe(
+          Effect.andThen(stage(call, reader, { ...info, userVersions: attempt!.nextUserVersion() }, request)),
+          Effect.as(new Uint8Array(VERSIONSTAMP_BYTES))
+        ),
     close: () => {}
   }
   return yield* runOnce(withoutLocalNotifications(tenant), driver, body)

@@ -25,6 +25,8 @@ export interface UserTransactionInfo {
   readonly userVersions: number
   /** Size of the reads and writes of earlier calls. */
   readonly bytes: number
+  /** The partition of the latest call that staged anything, in hexadecimal. */
+  readonly previousPartition: string | null
 }
 
 /** A read with limit 0 only returns the digest of its range. */
@@ -53,6 +55,8 @@ export interface ReadDigest extends KeyRange {
 }
 
 export const fromHex = (hex: string): Uint8Array => new Uint8Array(Buffer.from(hex, "hex"))
+
+export const partitionToHex = (partition: Partition): string => Bytes.toHex(Bytes.fromLatin1(partition))
 
 const encodeMutation = (mutation: Mutation): EncodedMutation => {
   const { op } = mutation
@@ -125,7 +129,7 @@ export class UserCall {
   }
 
   #partitionArguments(partition: Partition) {
-    return [partitionLockId(this.#internals.storeId, partition), Bytes.toHex(Bytes.fromLatin1(partition))]
+    return [partitionLockId(this.#internals.storeId, partition), partitionToHex(partition)]
   }
 
   #run<A>(name: Parameters<typeof callSql>[1], args: Parameters<typeof callSql>[2]): Effect.Effect<A, BackendError> {
