@@ -1,14 +1,15 @@
 // @module-tag slow
 /** PostgresBackend behind PgBouncer in transaction mode. The tests are skipped if PgBouncer is not installed. */
 import { assert, describe, it } from "@effect/vitest"
-import { Effect, Fiber, Layer } from "effect"
-import { PostgresBackend, Tenant, Transaction } from "effect-dgen"
+import { Effect, Fiber, Layer, Schema } from "effect"
+import { Jobs, PostgresBackend, Tenant, Transaction } from "effect-dgen"
 import { withoutFallbackTimers } from "../support/fallbackTimers.ts"
 import { temporaryFolder } from "../support/temporary.ts"
 import { isPgBouncerInstalled, startPgBouncer } from "./pgBouncer.ts"
 import { freshSchema, server } from "./support.ts"
 import { assertSurvivesFaults } from "./survives.ts"
 import { freePort } from "./throwawayServer.ts"
+import { clientOf, ISOLATION_LEVELS, tenantLayer } from "./userClient.ts"
 
 const skipNote = isPgBouncerInstalled ? "" : " (pgbouncer is not installed)"
 
@@ -73,6 +74,26 @@ describe(`PostgresBackend through a pooler in transaction mode${skipNote}`, () =
         yield* withoutFallbackTimers
         yield* wake({ url, schema: freshSchema() })
         yield* wake({ url, schema: freshSchema(), listen: { url: server.url } })
+      }).pipe(Effect.scoped)
+  )
+
+  live(
+    "caller-managed transactions that hold all of a pooler's connections add jobs and commit",
+    () =>
+      Effect.gen(function*() {
+        const { url } = yield* pooler
+        const Mails = Jobs.make("mails", { data: Schema.String })
+        const clients = yield* Effect.replicateEffect(clientOf(url), POOL_SIZE)
+        yield* Effect.gen(function*() {
+          for (const level of ISOLATION_LEVELS) {
+            for (const { run } of clients) yield* run(`BEGIN ISOLATION LEVEL ${level}`)
+            for (const [i, { pg }] of clients.entries()) {
+              yield* PostgresBackend.transactWith(pg, Mails.add([level, i], "text"))
+            }
+            yield* Effect.forEach(clients, ({ run }) => run("COMMIT"), { concurrency: "unbounded" })
+          }
+          assert.strictEqual((yield* Tenant.transact(Mails.counts)).pending, ISOLATION_LEVELS.length * POOL_SIZE)
+        }).pipe(Effect.provide(tenantLayer(freshSchema(), "app", url)))
       }).pipe(Effect.scoped)
   )
 })

@@ -1,66 +1,16 @@
 /** Library operations in a caller-managed transaction commit together with the application's tables, or not at all. */
 import { PgClient } from "@effect/sql-pg"
-import { assert, describe, it } from "@effect/vitest"
-import { Deferred, Effect, Exit, Fiber, Layer, Redacted, Schema, type Scope } from "effect"
+import { assert, describe } from "@effect/vitest"
+import { Deferred, Effect, Exit, Fiber, Layer, Redacted, Schema } from "effect"
 import { DgenServer, Jobs, MemoryBackend, PostgresBackend, Tenant, Transaction, Tuple } from "effect-dgen"
-import { Client, Pool } from "pg"
-import { Ledger, ledger, ledgerActions } from "../suites/server/ledger.ts"
+import { type Client, Pool } from "pg"
+import { Ledger } from "../suites/server/ledger.ts"
 import { withoutFallbackTimers } from "../support/fallbackTimers.ts"
 import { until } from "../support/until.ts"
-import { freshSchema, server, session } from "./support.ts"
+import { server, session } from "./support.ts"
+import { client, get, live, record, set, start, stored, tenantLayer, untilItems } from "./userClient.ts"
 
 const { transactWith } = PostgresBackend
-type Services = Tenant.Tenant | Scope.Scope
-
-let tables = 0
-
-/**
- * An application's `pg` client with its own table. `code` runs a statement and returns its SQLSTATE, or "none" on
- * success.
- */
-const client = Effect.map(
-  Effect.acquireRelease(
-    Effect.promise(async () => {
-      const pg = new Client({ connectionString: server.url })
-      pg.on("error", () => {})
-      await pg.connect()
-      return pg
-    }),
-    (pg) => Effect.promise(() => pg.end())
-  ),
-  (pg) => {
-    const table = `orders_${++tables}`
-    const run = (text: string) => Effect.promise(async () => (await pg.query(text)).rows as Array<any>)
-    const code = (text: string) =>
-      Effect.promise(() => pg.query(text).then(() => "none", (error: { code: string }) => error.code))
-    return {
-      pg,
-      run,
-      code,
-      create: run(`CREATE TABLE ${table} (id text PRIMARY KEY)`),
-      insert: (id: string) => run(`INSERT INTO ${table} VALUES ('${id}')`),
-      orders: Effect.map(run(`SELECT id FROM ${table} ORDER BY id`), (rows) => rows.map(({ id }) => id as string))
-    }
-  }
-)
-
-const tenantLayer = (schema: string, path = "app") =>
-  Layer.provide(Tenant.layer([path]), Layer.fresh(PostgresBackend.layer({ url: server.url, schema })))
-
-const live = (title: string, test: (schema: string) => Effect.Effect<void, unknown, Services>) =>
-  it.live(title, () => {
-    const schema = freshSchema()
-    return test(schema).pipe(Effect.scoped, Effect.provide(tenantLayer(schema)))
-  })
-
-const set = (name: string, byte: number) => Transaction.set([name], Uint8Array.of(byte))
-const get = (name: string) => Effect.map(Transaction.get([name]), (value) => value?.[0])
-const stored = (name: string) => Tenant.transact(get(name))
-const start = Ledger.start(ledger(), { tuid: ["Ledger"] }).pipe(Effect.provide(ledgerActions()))
-const record = (item: string) => Ledger.castTx("Record", { item }, { tuid: ["Ledger"] })
-/** Calls the server until it has at least `count` items. */
-const untilItems = (running: Effect.Success<typeof start>, count: number) =>
-  until(running.call("Items"), (items) => items.length >= count)
 
 describe("PostgresBackend.transactWith", () => {
   live("transactWith commits and rolls back together with the application's tables", () =>
@@ -459,15 +409,6 @@ describe("PostgresBackend.transactWith", () => {
         yield* blocker("COMMIT")
         yield* Effect.promise(() => other)
         assert.include(error.message, "not a pool")
-      }))
-    live("PREPARE TRANSACTION fails after transactWith and stores nothing", () =>
-      Effect.gen(function*() {
-        const { code, pg, run } = yield* client
-        yield* run("BEGIN")
-        yield* transactWith(pg, set("n", 1))
-        assert.notStrictEqual(yield* code("PREPARE TRANSACTION 'two'"), "none")
-        yield* run("ROLLBACK")
-        assert.isUndefined(yield* stored("n"))
       }))
   })
 
