@@ -215,13 +215,18 @@ it.live(`random calls, savepoints and isolation levels read and write like a map
       assert.deepStrictEqual(yield* scan({ limit, reverse }), expected.slice(0, limit))
     })
     const call = (model: Model) => transactWith(pg, Effect.repeat(step(model), { times: 2 }))
-    const model: Model = new Map()
-    for (let round = 0; round < 25; round++) {
+    let committed: Model = new Map()
+    for (let round = 0; round < 25;) {
+      const model = new Map(committed)
       yield* run(`BEGIN ISOLATION LEVEL ${ISOLATION_LEVELS[yield* number(3)]}`)
       yield* call(model)
       yield* Effect.all([run("SAVEPOINT here"), call(new Map(model)), run("ROLLBACK TO here")])
       yield* Effect.repeat(call(model), { times: 2 })
-      assert.strictEqual(yield* code("COMMIT"), "none")
-      if (round % 4 === 0) assert.deepStrictEqual(yield* Tenant.transact(scan({})), entries(model))
+      // The layer's heartbeat can apply a pending commit that this transaction has read.
+      const result = yield* code("COMMIT")
+      if (result === "40001") continue
+      assert.strictEqual(result, "none")
+      committed = model
+      if (round++ % 4 === 0) assert.deepStrictEqual(yield* Tenant.transact(scan({})), entries(model))
     }
   }).pipe(Random.withSeed(seed), Effect.scoped, Effect.provide(tenantLayer(freshSchema()))))
