@@ -205,17 +205,6 @@ export type {
    * Connects `transactWith` to the transaction of any database library. The guide has adapters for Drizzle, Kysely, Knex
    * and Prisma.
    *
-   * **Example** (An adapter for a `pg` client, which `transactWith` also accepts directly)
-   *
-   * ```ts
-   * import type { PostgresBackend } from "effect-dgen"
-   * import type { PoolClient } from "pg"
-   *
-   * const adapter = (client: PoolClient): PostgresBackend.ClientAdapter => ({
-   *   queryRows: async (text) => (await client.query(text)).rows
-   * })
-   * ```
-   *
    * @since 0.1.0
    * @category models
    */

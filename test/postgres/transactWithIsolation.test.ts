@@ -222,7 +222,7 @@ it.live(`random calls, savepoints and isolation levels read and write like a map
       yield* call(model)
       yield* Effect.all([run("SAVEPOINT here"), call(new Map(model)), run("ROLLBACK TO here")])
       yield* Effect.repeat(call(model), { times: 2 })
-      // The layer's heartbeat can apply a pending commit that this transaction has read.
+      // A background transaction of the layer can apply a pending commit that this transaction has read.
       const result = yield* code("COMMIT")
       if (result === "40001") continue
       assert.strictEqual(result, "none")
