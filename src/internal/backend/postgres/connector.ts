@@ -5,7 +5,8 @@
  *
  * 1. The hosts are tried in order, starting with the one that succeeded last. The next host is tried as soon as the
  *    previous one has failed, or has not responded for a second. The first connection that passes the caller's check is
- *    the result, and all others are closed.
+ *    the result, and all others are closed. Until every host has failed, a failed one is tried again each second, so
+ *    that a silent former primary does not hide the promotion of its standby.
  * 2. A password effect runs once for each connection, before any host is tried. If the server rejects its result, it
  *    runs once more, because the password may have been replaced in between.
  * 3. The password effect and each host have the connect timeout, in real time.
@@ -85,18 +86,23 @@ export class Connector<R = never> {
   async #runPassword(password: PasswordEffect<R>, signal: AbortSignal): Promise<string> {
     const { context, timeoutMillis } = this.#options
     if (signal.aborted) throw closedError()
-    const fiber = Effect.runForkWith(context)(Effect.scoped(password), { signal })
+    const fiber = Effect.runForkWith(context)(Effect.scoped(password))
+    // The effect may be uninterruptible, so nothing waits for its interruption.
     const exit = await new Promise<Exit.Exit<unknown, unknown>>((resolve) => {
-      // The effect may be uninterruptible, so the timer does not wait for it.
-      const timer = setTimeout(() => {
-        resolve(Exit.fail(new Error(`it did not finish within ${timeoutMillis} ms (connectTimeout)`)))
-        fiber.interruptUnsafe()
-      }, timeoutMillis)
-      fiber.addObserver((exit) => {
+      const finish = (exit: Exit.Exit<unknown, unknown>) => {
         clearTimeout(timer)
+        signal.removeEventListener("abort", giveUp)
         resolve(exit)
-      })
+      }
+      const giveUp = () => {
+        finish(Exit.fail(new Error(`it did not finish within ${timeoutMillis} ms (connectTimeout)`)))
+        fiber.interruptUnsafe()
+      }
+      const timer = setTimeout(giveUp, timeoutMillis)
+      signal.addEventListener("abort", giveUp)
+      fiber.addObserver(finish)
     })
+    if (signal.aborted) throw closedError()
     if (Exit.isFailure(exit)) {
       const cause = Cause.squash(exit.cause)
       throw unavailable(`the effect of the option password failed: ${formatThrownMessage(cause)}`, cause)
@@ -108,33 +114,45 @@ export class Connector<R = never> {
   /** Invariant 1. */
   async #tryHosts(password: string | undefined, check: ConnectionCheck, signal: AbortSignal): Promise<Connection> {
     const { pg, target } = this.#options
-    const addresses = [...new Set([this.#preferred, ...target.addresses])]
+    const untried = [...new Set([this.#preferred, ...target.addresses])]
     const candidates = new Set<Connection>()
-    const failures: Array<HostFailure> = []
+    const failures = new Map<Address, HostFailure>()
+    const retryTimers = new Map<Address, NodeJS.Timeout>()
     let nextHostTimer: NodeJS.Timeout | undefined
     let onAbort = () => {}
     let isSettled = false
     try {
       return await new Promise<Connection>((resolve, reject) => {
-        const tryNext = () => {
-          clearTimeout(nextHostTimer)
-          const address = isSettled ? undefined : addresses.shift()
-          if (address === undefined) return
+        const tryHost = async (address: Address, onResponse?: () => void) => {
           const connection = new Connection(makeClient(pg, target, address, password))
-          const timer = nextHostTimer = setTimeout(tryNext, NEXT_HOST_DELAY_MILLIS)
           candidates.add(connection)
-          this.#open(connection).then(() => clearTimeout(timer)).then(() => check(connection)).then(() => {
+          try {
+            await this.#open(connection)
+            onResponse?.()
+            await check(connection)
             if (isSettled) return
             isSettled = true
             this.#preferred = address
             candidates.delete(connection)
             resolve(connection)
-          }, (cause) => {
-            void connection.end()
-            failures.push({ address, error: toBackendError(cause, "connect") })
-            if (failures.length === target.addresses.length) reject(combineFailures(failures))
-            else tryNext()
-          })
+          } catch (cause) {
+            void connection.end().then(() => candidates.delete(connection))
+            if (!isSettled) onFailure(address, toBackendError(cause, "connect"))
+          }
+        }
+        const onFailure = (address: Address, error: BackendError) => {
+          failures.set(address, { address, error })
+          if (failures.size === target.addresses.length) return reject(combineFailures([...failures.values()]))
+          if (error.reason._tag !== "InvalidArgument") {
+            retryTimers.set(address, setTimeout(() => void tryHost(address).catch(reject), NEXT_HOST_DELAY_MILLIS))
+          }
+          tryNext()
+        }
+        const tryNext = () => {
+          clearTimeout(nextHostTimer)
+          if (untried.length === 0) return
+          const timer = nextHostTimer = setTimeout(tryNext, NEXT_HOST_DELAY_MILLIS)
+          tryHost(untried.shift()!, () => clearTimeout(timer)).catch(reject)
         }
         onAbort = () => reject(closedError())
         signal.addEventListener("abort", onAbort)
@@ -143,7 +161,7 @@ export class Connector<R = never> {
       })
     } finally {
       isSettled = true
-      clearTimeout(nextHostTimer)
+      for (const timer of [nextHostTimer, ...retryTimers.values()]) clearTimeout(timer)
       signal.removeEventListener("abort", onAbort)
       await Promise.all(Array.from(candidates, (connection) => connection.end()))
     }

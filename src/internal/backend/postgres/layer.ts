@@ -30,6 +30,7 @@ import { PendingCommits } from "./pendingCommits.ts"
 import { load, type PgModule } from "./pgModule.ts"
 import { ConnectionPool, type Pool } from "./pool.ts"
 import { deleteLogsStatement } from "./removedPartitions.ts"
+import { allowIdleSession } from "./sessions.ts"
 import type { PostgresSettings } from "./settings.ts"
 import { SnapshotManager } from "./snapshots.ts"
 import { begin, type PostgresContext } from "./transaction.ts"
@@ -150,7 +151,8 @@ const makeResources = (
     maxConnections: settings.maxConnections,
     schema,
     open: (signal) => connect((connection) => incarnations.verify(connection), signal),
-    openListener: (signal) => connectListener(requirePrimary, signal),
+    openListener: (signal) =>
+      connectListener((connection) => requirePrimary(connection).then(() => allowIdleSession(connection)), signal),
     log
   })
   const { commits: commitPool, reads: readPool } = pool

@@ -10,7 +10,8 @@
  * 3. Every acquired connection is released exactly once. A lost connection is never reused.
  * 4. Waiters of each kind are served in FIFO order, commits first. Every wait has a time limit.
  * 5. If a connection cannot be opened while others are open, the pool continues with those and tries again later. If
- *    none is open, all waiters fail. The listener gives way if it has the only connection that the server allows.
+ *    none is open, all waiters fail. If the server has reached a connection limit, the pool also gives one back, for the
+ *    listener or another process. The listener gives way if it has the only connection that the server allows.
  * 6. If a query times out, every connection that has not responded lately is closed with it, so that connections which
  *    fall silent together cost one time limit together.
  */
@@ -30,9 +31,11 @@ const SUSPECT_SECONDS = READ_TIMEOUT_SECONDS / 2
 
 const ACQUIRE_TIMEOUT_SECONDS = 30
 
-/** Idle connections are closed after this time, except for a few, so that other processes can have their slots. */
+/** Idle connections are closed after this time, so that other processes can have their slots. */
 const IDLE_TIMEOUT_SECONDS = 5
-const MIN_IDLE_CONNECTIONS = 2
+
+/** The pool does not give up its last connections, one for reads and one for commits. */
+const MIN_CONNECTIONS = 2
 
 /** Time after which the pool tries to grow again (invariant 5). */
 const REGROW_DELAY_SECONDS = 5
@@ -126,9 +129,7 @@ export class ConnectionPool {
     try {
       return this.#listener = await this.#options.openListener(this.#closed.signal)
     } catch (error) {
-      if (isTooManyConnections(error) && this.#slots.size > MIN_IDLE_CONNECTIONS) {
-        this.#reduceLimit(this.#slots.size - 1, error)
-      }
+      if (isTooManyConnections(error) && this.#slots.size > 0) this.#reduceLimit(error)
       throw error
     }
   }
@@ -235,7 +236,7 @@ export class ConnectionPool {
   /** Invariant 5. */
   #onOpenFailure(error: BackendError): void {
     this.#opening = undefined
-    if (this.#slots.size > 0) return this.#reduceLimit(this.#slots.size + this.#lost.committingCount, error)
+    if (this.#slots.size > 0) return this.#reduceLimit(error)
     if (isTooManyConnections(error)) {
       this.#refusal = error
       this.#warnAboutLimit(error)
@@ -246,14 +247,16 @@ export class ConnectionPool {
     }
   }
 
-  #reduceLimit(limit: number, error: unknown): void {
-    this.#limit = limit
+  #reduceLimit(error: unknown): void {
+    const count = this.#slots.size + this.#lost.committingCount
+    const isAtLimit = isTooManyConnections(error)
+    this.#limit = isAtLimit && count > MIN_CONNECTIONS ? count - 1 : count
     this.#regrowSeconds = this.#seconds + REGROW_DELAY_SECONDS
-    if (isTooManyConnections(error)) this.#warnAboutLimit(error)
+    if (isAtLimit) this.#warnAboutLimit(error)
     else if (!this.#closed.signal.aborted) {
       this.#options.log.warn("could not open another connection. Continuing with those that are open", error)
     }
-    if (this.#slots.size > limit) this.#idle.list()[0]?.destroy(closedError())
+    if (this.#slots.size > this.#limit) this.#idle.list()[0]?.destroy(closedError())
   }
 
   #warnAboutLimit(error: unknown): void {
@@ -271,16 +274,19 @@ export class ConnectionPool {
     if (users === undefined) this.#idle.remove(connection)
     else users.inUse--
     if (wasBusy && connection.mayCommit) this.#lost.addCommitting(connection)
-    else {
-      const closing = this.#close(connection).then(() => {
-        this.#closing.delete(closing)
-        this.#dispatch()
-      })
-      this.#closing.add(closing)
-    }
+    else this.#countUntil(this.#close(connection))
     if (connection.hasTimedOut) this.#closeSuspects()
     this.#checkLost()
     this.#dispatch()
+  }
+
+  /** Counts a connection until it is closed (invariant 1). */
+  #countUntil(closed: Promise<unknown>): void {
+    const closing = closed.then(() => {
+      this.#closing.delete(closing)
+      this.#dispatch()
+    })
+    this.#closing.add(closing)
   }
 
   async #close(connection: Connection): Promise<void> {
@@ -315,7 +321,9 @@ export class ConnectionPool {
     if (this.#isCheckingLost || this.#lost.isEmpty) return
     this.#isCheckingLost = true
     // After a failure, the next tick tries again.
-    void this.reads.use((connection) => this.#lost.check(connection)).catch(() => {}).then(() => {
+    void this.reads.use((connection) => this.#lost.check(connection, (lost) => this.#countUntil(lost.end()))).catch(
+      () => {}
+    ).then(() => {
       this.#isCheckingLost = false
     })
   }
@@ -323,7 +331,7 @@ export class ConnectionPool {
   #tick(): void {
     this.#seconds++
     for (const connection of this.#slots.keys()) this.#quietSeconds(connection)
-    for (const connection of this.#idle.list().slice(0, -MIN_IDLE_CONNECTIONS)) {
+    for (const connection of this.#idle.list().slice(0, -MIN_CONNECTIONS)) {
       if (this.#quietSeconds(connection) >= IDLE_TIMEOUT_SECONDS) connection.destroy(closedError())
     }
     for (const { waiters } of [this.#committers, this.#readers]) {

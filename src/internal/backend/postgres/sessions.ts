@@ -7,8 +7,8 @@
  * 1. A session that belongs to one connection alone gets settings with which the server ends it if the client is gone.
  *    A pooler's session is shared with other clients, so it is never configured or terminated.
  * 2. A session that may be committing is never cancelled or terminated. Either would end its wait for a synchronous
- *    standby and make the commit visible, and the retry would then report success for a commit that is not replicated.
- *    Closing the socket is safe: it ends a wait for a lock, but not a wait for a standby.
+ *    standby, and leave a commit that is visible but not replicated. Closing the socket is safe: it ends a wait for a
+ *    lock, but not a wait for a standby.
  * 3. Such a session counts against `maxConnections` until the server shows that it is no longer running a query.
  * 4. Any other session that did not confirm the close of its connection is terminated.
  */
@@ -23,10 +23,12 @@ export const IDLE_TRANSACTION_LIMIT_MILLIS = 2 * TRANSACTION_LIMIT_MILLIS
 /** The limits that would end a slow commit. The driver has its own, which leave the commit running (invariant 2). */
 const TIMEOUT_SETTINGS = ["statement_timeout", "lock_timeout", "transaction_timeout"]
 
-/** Invariant 1. Times are in milliseconds, except for those of TCP keepalive, which are in seconds. */
+/** The SQL expressions of the settings (invariant 1). Times are in milliseconds, and those of keepalive in seconds. */
 const SESSION_SETTINGS = {
   ...Object.fromEntries(TIMEOUT_SETTINGS.map((name) => [name, 0])),
   idle_in_transaction_session_timeout: IDLE_TRANSACTION_LIMIT_MILLIS,
+  // Ends the session of a stopped client, or of a lost connection that a proxy keeps open.
+  idle_session_timeout: "COALESCE(NULLIF(current_setting('idle_session_timeout'), '0'), '2min')",
   // Ends a running query whose client has closed the socket.
   client_connection_check_interval: 250,
   // End a session whose client is unreachable, or has stopped reading results or notifications.
@@ -37,8 +39,9 @@ const SESSION_SETTINGS = {
 }
 
 /** Some settings are missing in older versions of PostgreSQL or on some operating systems, so each may fail. */
-const SET_ALL = Object.entries(SESSION_SETTINGS)
-  .map(([name, value]) => `BEGIN SET ${name} = ${value}; EXCEPTION WHEN OTHERS THEN NULL; END;`).join(" ")
+const SET_ALL = Object.entries(SESSION_SETTINGS).map(([name, value]) =>
+  `BEGIN PERFORM set_config('${name}', ${value}::text, false); EXCEPTION WHEN OTHERS THEN NULL; END;`
+).join(" ")
 
 const SHORT_TIMEOUTS =
   `SELECT string_agg(name, ' and ') FROM pg_settings WHERE CASE WHEN name = ANY ('{${TIMEOUT_SETTINGS}}') ` +
@@ -68,6 +71,11 @@ export const setUpSession = async (connection: Connection, log: DriverLog): Prom
   connection.sessionId = id ?? undefined
   if (shortTimeouts === null) return
   log.warn(`the role has a short ${shortTimeouts}, which cannot be changed through a pooler. Disable it for the role`)
+}
+
+/** Lifts the limit on how long a session may be idle, which a listener without watches would reach. */
+export const allowIdleSession = async (connection: Connection): Promise<void> => {
+  if (connection.sessionId !== undefined) await connection.query("RESET idle_session_timeout")
 }
 
 /** Maximum number of sessions that wait to be terminated. The server's own limits end the others. */
@@ -102,8 +110,11 @@ export class LostSessions {
     if (sessionId !== undefined && this.#unconfirmed.size < MAX_UNCONFIRMED) this.#unconfirmed.add(sessionId)
   }
 
-  /** Terminates and forgets sessions, in one query. If the role may not do that, it only forgets them. */
-  async check(connection: Connection): Promise<void> {
+  /**
+   * Terminates and forgets sessions, in one query. If the role may not do that, it only forgets them. `onEnded` must
+   * close the connection of a commit that is no longer running.
+   */
+  async check(connection: Connection, onEnded: (lost: Connection) => void): Promise<void> {
     const committing = [...this.#committing]
     const unconfirmed = [...this.#unconfirmed]
     const rows = await connection.execute([
@@ -118,7 +129,7 @@ export class LostSessions {
     committing.forEach(([lost], index) => {
       if (rows[index]?.[0] === "t") return
       this.#committing.delete(lost)
-      void lost.end()
+      onEnded(lost)
     })
   }
 

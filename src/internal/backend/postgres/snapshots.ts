@@ -13,7 +13,7 @@
  * 4. The time limit starts when the snapshot acquires a connection. Attempts that share a snapshot also share its time
  *    limit and its errors. After a shared snapshot times out or one of its statements fails, sharing is suspended for a
  *    while, so that one attempt cannot repeatedly cause others to fail.
- * 5. An urgent attempt has its own snapshot on a connection of the commit pool, which no transaction body can exhaust.
+ * 5. An urgent attempt has its own snapshot on one of the connections for commits, which no transaction body can exhaust.
  * 6. A snapshot belongs to one incarnation, which its first query verifies. It delivers no rows after that has ended.
  * 7. If the first query finds pending commits, they are applied and the snapshot is taken again. Any that remain were
  *    committed after its attempts began, so the attempts are ordered before them.
@@ -211,7 +211,7 @@ export class Snapshot {
       }
     } catch (cause) {
       if (!isConnectionLost(cause) && this.#connection?.isLost === false) this.#suspendSharing()
-      this.#failure ??= toAttemptError(cause, "read")
+      this.#failure = toAttemptError(cause, "read")
       for (const request of [...requests, ...this.#pendingReads.splice(0)]) request.onFailure(this.#failure)
     }
     this.#isReading = false

@@ -73,7 +73,7 @@ const resolveOptions = (parameters: ConnectionParameters, ssl: boolean | object 
   }
   if (ssl === undefined && mode === undefined && request === undefined) return false
   const own: ConnectionOptions = typeof ssl === "object" ? ssl : {}
-  if (own.rejectUnauthorized === false && /^verify-/.test(parameters.sslmode ?? "")) {
+  if (own.rejectUnauthorized === false && parameters.sslmode?.startsWith("verify-") === true) {
     rejectOption(`ssl.rejectUnauthorized contradicts sslmode=${mode}. Remove one of them`)
   }
   // `pg` makes `key` non-enumerable in an object that the application has also passed to its own client.
