@@ -196,6 +196,7 @@ export const layerConfig = <R = never>(
 ): Layer.Layer<Backend, Config.ConfigError | BackendError, Exclude<R, Scope.Scope>> => {
   const wrapped = Config.isConfig(config) || !Effect.isEffect(config.password) || Config.isConfig(config.password)
     ? config
+    // @effect-diagnostics-next-line anyUnknownInErrorContext:off
     : { ...config, password: Config.succeed(config.password) }
   return Layer.unwrap(Effect.map(Config.unwrap(wrapped as Config.Wrap<Options<R>>), (options) => layer(options)))
 }

@@ -6,6 +6,8 @@
 import { assert, describe, it } from "@effect/vitest"
 import { Context, Effect, Fiber, Layer, type Scope } from "effect"
 import { Backend, PostgresBackend, Tenant, Transaction } from "effect-dgen"
+import * as fs from "node:fs"
+import * as path from "node:path"
 import { captureLogs } from "../suites/server/support.ts"
 import { get, outcome, put, withDriver, write } from "../support/driver.ts"
 import { temporaryFolder } from "../support/temporary.ts"
@@ -77,7 +79,7 @@ describe.concurrent("the connections of a PostgreSQL layer", () => {
   test("a layer with maxConnections 3 never has more sessions, even under a table lock", function*() {
     // The role's limit equals maxConnections, so a single session too many is refused and logged.
     const role = yield* createRole(3)
-    const { backend, hasReachedLimit } = yield* open(role, server.port, 3)
+    const { backend } = yield* open(role, server.port, 3)
     yield* assertCommitsUnderLoad(backend)
     const blocker = yield* session
     yield* blocker(`BEGIN; LOCK ${role}.data`)
@@ -88,7 +90,8 @@ describe.concurrent("the connections of a PostgreSQL layer", () => {
     yield* blocker("COMMIT")
     yield* Fiber.join(waiting)
     yield* assertCommitsUnderLoad(backend)
-    assert.isFalse(hasReachedLimit())
+    const log = fs.readFileSync(path.join(server.folder, "server.log"), "utf8")
+    assert.isFalse(log.includes(`too many connections for role "${role}"`))
   })
 
   test("a commit that waits for a synchronous standby keeps its connection slot, and is never cut short", function*() {

@@ -88,14 +88,14 @@ export class Connector<R = never> {
     if (signal.aborted) throw closedError()
     const fiber = Effect.runForkWith(context)(Effect.scoped(password))
     // The effect may be uninterruptible, so nothing waits for its interruption.
-    const exit = await new Promise<Exit.Exit<unknown, unknown>>((resolve) => {
-      const finish = (exit: Exit.Exit<unknown, unknown>) => {
+    const exit = await new Promise<Exit.Exit<unknown>>((resolve) => {
+      const finish = (exit: Exit.Exit<unknown>) => {
         clearTimeout(timer)
         signal.removeEventListener("abort", giveUp)
         resolve(exit)
       }
       const giveUp = () => {
-        finish(Exit.fail(new Error(`it did not finish within ${timeoutMillis} ms (connectTimeout)`)))
+        finish(Exit.die(new Error(`it did not finish within ${timeoutMillis} ms (connectTimeout)`)))
         fiber.interruptUnsafe()
       }
       const timer = setTimeout(giveUp, timeoutMillis)

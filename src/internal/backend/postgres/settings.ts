@@ -84,7 +84,7 @@ const toSource = <R>(options: Options): TargetSource<R> => {
   if (ssl !== undefined && typeof ssl !== "boolean" && (typeof ssl !== "object" || ssl === null)) {
     return rejectOption("ssl must be a boolean or an object with TLS options")
   }
-  const isEffect = Effect.isEffect(password)
+  const isEffect: boolean = Effect.isEffect(password)
   const own = Object.entries({
     host: textOption("host", options.host),
     port: port === undefined ? undefined : String(port),
@@ -94,7 +94,7 @@ const toSource = <R>(options: Options): TargetSource<R> => {
   }).filter(([, value]) => value !== undefined)
   return {
     parameters: { ...(url === undefined ? {} : urlParameters("url", revealSecret(url))), ...Object.fromEntries(own) },
-    password: isEffect ? password as PasswordEffect<R> : undefined,
+    password: isEffect ? Effect.orDie(password as PasswordEffect<R>) : undefined,
     ssl
   }
 }

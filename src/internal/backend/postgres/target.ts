@@ -7,7 +7,6 @@
  *    in any of them.
  */
 import type * as Effect from "effect/Effect"
-import type * as Redacted from "effect/Redacted"
 import { userInfo } from "node:os"
 import { mayContainCredentials } from "../../diagnostics/credentials.ts"
 import { tryOr } from "../../diagnostics/formatValue.ts"
@@ -21,7 +20,8 @@ export interface Address {
   readonly port: number
 }
 
-export type PasswordEffect<R> = Effect.Effect<string | Redacted.Redacted, unknown, R>
+/** The application's effect, whose result is not checked yet. Its errors are defects, because both are reported alike. */
+export type PasswordEffect<R> = Effect.Effect<unknown, never, R>
 
 /** The servers to try, and the settings of a connection to any of them. */
 export interface Target<R = never> extends TlsSettings {
