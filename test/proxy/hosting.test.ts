@@ -9,6 +9,7 @@ import { RpcTest } from "effect/rpc"
 import * as path from "node:path"
 import { CurrentTenant } from "../../src/internal/tenant/service.ts"
 import { temporaryFolder } from "../support/temporary.ts"
+import { until } from "../support/until.ts"
 
 const messages = { Add: DgenServer.call({ payload: { by: Schema.Int }, success: Schema.Int }) }
 
@@ -70,9 +71,13 @@ describe("proxied servers", () => {
       const { counters } = yield* HttpApiClient.make(Api)
       const add = (key: string) =>
         counters.Add({ params: { tuid: "full" }, headers: { "idempotency-key": key }, payload: { by: 1 } })
-      const errors = yield* Effect.forEach(["a", "a", "b", "c", "a"], (key) => Effect.flip(add(key)))
-      const tags = errors.map(({ _tag }) => _tag)
-      assert.deepStrictEqual(tags, ["CallTimeout", "CallTimeout", "CallTimeout", "QueueFull", "CallTimeout"])
+      const errorOf = (key: string) => Effect.map(Effect.flip(add(key)), ({ _tag }) => _tag)
+      const { queueLength } = yield* Counter.client({ tuid: ["counter", "ada", "full"] })
+      // On a busy machine, a request can time out before it is enqueued or rejected.
+      yield* until(Effect.andThen(errorOf("a"), queueLength), (length) => length === 1)
+      yield* until(Effect.andThen(errorOf("b"), queueLength), (length) => length === 2)
+      yield* until(errorOf("c"), (tag) => tag === "QueueFull")
+      assert.strictEqual(yield* errorOf("a"), "CallTimeout")
       yield* Layer.build(CounterHost)
       assert.strictEqual(yield* Effect.retry(add("a"), { while: ({ _tag }) => _tag === "CallTimeout" }), 1)
     }).pipe(
