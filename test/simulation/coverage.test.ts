@@ -8,7 +8,8 @@ import { Attempt } from "../../src/internal/transaction/attempt.ts"
 import * as Bursts from "./bursts.ts"
 import { bursts, rareFaults } from "./scenarios.ts"
 
-const SEEDS = [1, 2, 3, 4, 5, 6]
+/** A test ends at the first seed that suffices. Any change of the library can change which seed that is. */
+const SEEDS = Array.from({ length: 40 }, (_, index) => index + 1)
 
 afterEach(() => void vi.restoreAllMocks())
 

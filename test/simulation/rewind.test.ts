@@ -152,17 +152,20 @@ describe("servers after a restore", () => {
 })
 
 describe("jobs after a restore", () => {
-  tenantTest("a job runs again if the commit in which its handler finished it is lost", (world) =>
-    Effect.gen(function*() {
-      let runs = 0
-      yield* Layer.build(Work.layerWorker(Effect.fnUntraced(function*(job) {
-        const restore = yield* world.backup
-        yield* Tenant.transact(Effect.andThen(Work.finish(job), Transaction.add(["k"], 1)))
-        if (++runs === 1) yield* restore
-      })))
-      yield* Tenant.transact(Work.add("a", "a"))
-      assert.deepStrictEqual([yield* Effect.delay(read, "1 second"), runs], [1, 2])
-    }))
+  tenantTest(
+    "a job runs again if the commit in which its handler finished it is lost",
+    (world) =>
+      Effect.gen(function*() {
+        let runs = 0
+        yield* Layer.build(Work.layerWorker(Effect.fnUntraced(function*(job) {
+          const restore = yield* world.backup
+          yield* Tenant.transact(Effect.andThen(Work.finish(job), Transaction.add(["k"], 1)))
+          if (++runs === 1) yield* restore
+        })))
+        yield* Tenant.transact(Work.add("a", "a"))
+        assert.deepStrictEqual([yield* Effect.delay(read, "1 second"), runs], [1, 2])
+      })
+  )
 
   tenantTest(
     "a worker runs a job that a restore brings back although its watch key has the same value",
