@@ -32,7 +32,7 @@ import type { Transaction } from "./service.ts"
 /** Number of steps that run at once. A layer has one step for each started server. */
 const STEP_CONCURRENCY = 64
 
-type Step = Effect.Effect<unknown, unknown, Transaction>
+type Step = Effect.Effect<void, never, Transaction>
 
 export interface RecoveryOptions {
   readonly path: ReadonlyArray<string>

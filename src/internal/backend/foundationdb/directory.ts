@@ -90,24 +90,28 @@ const randomPrefix = (): Uint8Array => toPrefix(globalThis.crypto.getRandomValue
  * Creates the missing directories along a path (invariant 3). A directory that the layer refuses to create, because it
  * exists or lies in a directory partition, is left to `createOrOpen`.
  */
-const createDirectories = async (fdb: FdbModule, transaction: FdbTransaction, path: ReadonlyArray<string>) => {
+const createDirectories = (
+  fdb: FdbModule,
+  transaction: FdbTransaction,
+  path: ReadonlyArray<string>
+): Promise<unknown> => {
   const layer = new fdb.DirectoryLayer({ allowManualPrefixes: true })
-  for (let length = 1; length <= path.length; length++) {
-    await layer.create(transaction, path.slice(0, length), undefined, Buffer.from(randomPrefix()))
+  const create = (length: number) =>
+    layer.create(transaction, path.slice(0, length), undefined, Buffer.from(randomPrefix()))
       .catch((cause: unknown) => isDirectoryError(cause) ? undefined : Promise.reject(cause))
-  }
+  return path.reduce<Promise<unknown>>((parent, _, index) => parent.then(() => create(index + 1)), Promise.resolve())
 }
 
 /** Creates the `Directory` service for a cluster. */
 export const make = (session: FoundationDbSession): Directory => ({
   open: Effect.fnUntraced(function*(path, expected) {
     const { fdb } = session
-    const directory = yield* runTransaction(session, path, async (transaction) => {
-      if (!await fdb.directory.exists(transaction, path)) {
-        if (expected !== undefined) return undefined
-        await createDirectories(fdb, transaction, path)
-      }
-      return fdb.directory.createOrOpen(transaction, path)
+    const directory = yield* runTransaction(session, path, (transaction) => {
+      const open = () => fdb.directory.createOrOpen(transaction, path)
+      return fdb.directory.exists(transaction, path).then((exists) => {
+        if (exists) return open()
+        return expected === undefined ? createDirectories(fdb, transaction, path).then(open) : undefined
+      })
     })
     if (directory === undefined) return randomPrefix()
     const prefix = yield* Effect.try({

@@ -122,10 +122,10 @@ const hasUnboundedLocks = ({ definition, options }: ServerInstance): boolean =>
 const restoreServer = (server: ServerInstance) =>
   withAttempt((tx) => {
     const { behaviour, context, keys, options, tenant } = server
-    const create = Effect.suspend(() => initialise(behaviour, options, tenant, keys))
+    const create = Effect.suspend(() => Effect.asVoid(Effect.orDie(initialise(behaviour, options, tenant, keys))))
     return Effect.flatMap(tx.get(keys.header), (header) =>
       header === undefined && options.consume && !isEnded(server)
-        ? Effect.asVoid(Effect.setContext(create, Context.add(context, CurrentAttempt, tx)))
+        ? Effect.setContext(create, Context.add(context, CurrentAttempt, tx))
         : writeManifest(tx, behaviour.definition))
   })
 
