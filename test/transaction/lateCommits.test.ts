@@ -17,8 +17,9 @@ type Service = Backend.Backend["Service"]
  * - `acknowledged`: it is applied and its reply arrives.
  * - `unacknowledged`: it is applied, the delayed commits arrive after it, and its reply is lost.
  * - `late`: it is delayed, and the caller gets no reply.
+ * - `refused`: it is not applied, and the caller is told so.
  */
-type Delivery = "acknowledged" | "unacknowledged" | "late"
+type Delivery = "acknowledged" | "unacknowledged" | "late" | "refused"
 
 interface LateBackend {
   readonly backend: Service
@@ -30,6 +31,9 @@ interface LateBackend {
 
 const unknown = () =>
   new BackendError.BackendError({ reason: new BackendError.CommitUnknown({ message: "the reply was lost" }) })
+
+const refusal = () =>
+  new BackendError.BackendError({ reason: new BackendError.Unavailable({ message: "the connection was refused" }) })
 
 const makeLateBackend = Effect.gen(function*() {
   const memory = Context.get(yield* Layer.build(Layer.fresh(MemoryBackend.layer)), Backend.Backend)
@@ -43,6 +47,7 @@ const makeLateBackend = Effect.gen(function*() {
       commit: (request, accepted) => {
         const delivery = request.mutations.length === 0 ? "acknowledged" : late.delivery(request)
         if (delivery === "acknowledged") return driver.commit(request, accepted)
+        if (delivery === "refused") return Effect.fail(refusal())
         if (delivery === "unacknowledged") {
           // A driver discards the watches of a commit that it reports as failed.
           return driver.commit(request, () => {}).pipe(
@@ -140,6 +145,21 @@ describe("late commits", () => {
         }).pipe(Effect.scoped)
     )
   }
+
+  itVirtual(
+    "a transaction that gives up while its commit can still arrive fails with CommitUnknown",
+    () =>
+      Effect.gen(function*() {
+        const late = yield* makeLateBackend
+        yield* Effect.gen(function*() {
+          yield* Tenant.transact(Transaction.add(["paid"], 1))
+          let commits = 0
+          late.delivery = () => commits++ === 0 ? "late" : "refused"
+          const error = yield* Effect.flip(Tenant.transact(Transaction.add(["paid"], 1)))
+          assert.strictEqual(error.reason._tag, "CommitUnknown")
+        }).pipe(onTenant(late.backend, "refused"))
+      })
+  )
 
   itVirtual(
     "a late commit of a tenant copy does not overwrite later writes to the target",

@@ -16,9 +16,10 @@
  *    runs the body (rule R1, `commitMarkers.ts`). If an earlier attempt was applied, its watches fire, because the
  *    driver has discarded them.
  * 5. The loop ends on success, on a non-retryable error, or when it has spent `RETRY_BUDGET_MILLIS`.
- *    `TransactionObserver.maxAttempts` also ends it, unless a commit has had an unknown result. If that result is still
- *    unknown when the loop ends, the transaction fails with the unknown-commit error. One attempt spends at most
- *    `MAX_ATTEMPT_MILLIS` of the budget, so a long pause of the process does not by itself end the loop.
+ *    `TransactionObserver.maxAttempts` also ends it, unless a commit has had an unknown result. If the loop gives up after
+ *    such a commit, it fails with the unknown-commit error, even if a later attempt found the commit not applied. The
+ *    commit can still arrive until the marker is written. One attempt spends at most `MAX_ATTEMPT_MILLIS` of the budget,
+ *    so a long pause of the process does not by itself end the loop.
  * 6. Before an attempt starts, the fiber yields if the time slice is over, so that timers and sockets are served
  *    (`../runtime/timeSlice.ts`), or if the stack is deep (`../runtime/stackDepth.ts`).
  * 7. After a change of the store, an attempt starts only when its tenant layer has recovered (`recovery.ts`).
@@ -148,7 +149,6 @@ export const transactIn = <A, E>(
       startedMillis: 0,
       spentMillis: 0,
       unknownCommitError: undefined,
-      hadUnknownCommit: false,
       interruptedCommit: undefined,
       hasSpeculated: false,
       maySpeculate: true
@@ -181,9 +181,8 @@ interface RetryState<A, E> {
   /** Start time of the latest attempt. */
   startedMillis: number
   spentMillis: number
-  /** The error of an attempt that may have been applied. Cleared when a later attempt has checked the commit marker. */
+  /** The error of the latest attempt whose commit had an unknown result. */
   unknownCommitError: BackendError | undefined
-  hadUnknownCommit: boolean
   /** The commit that was in flight when the calling fiber was interrupted (invariant 2). */
   interruptedCommit: Fiber.Fiber<AttemptOutcome<A, E>> | undefined
   /**
@@ -210,7 +209,7 @@ const nextAttempt = <A, E>(state: RetryState<A, E>): Effect.Effect<A, E | Backen
 /** Starts the next attempt after a failure, or fails the transaction (invariant 5). */
 const retryOrFail = <A, E>(
   state: RetryState<A, E>,
-  { error, checkedMarker, inCommit }: Extract<AttemptOutcome<A, E>, { readonly _tag: "Failed" }>
+  { error, inCommit }: Extract<AttemptOutcome<A, E>, { readonly _tag: "Failed" }>
 ): Effect.Effect<A, E | BackendError> => {
   const { clock, observer, marker, attempts } = state
   const isSpeculationFailure = state.hasSpeculated && !error.isMaybeCommitted
@@ -219,15 +218,13 @@ const retryOrFail = <A, E>(
     state.attempts--
     return nextAttempt(state)
   }
-  if (checkedMarker) state.unknownCommitError = undefined
   if (inCommit && error.isMaybeCommitted) {
     state.unknownCommitError = error
-    state.hadUnknownCommit = true
     if (marker !== undefined) marker.hasUnknownCommit = true
   }
   state.spentMillis += Math.min(MAX_ATTEMPT_MILLIS, clock.currentTimeMillisUnsafe() - state.startedMillis)
   const isExhausted = state.spentMillis > RETRY_BUDGET_MILLIS ||
-    (!state.hadUnknownCommit && attempts >= (observer.maxAttempts ?? Infinity))
+    (state.unknownCommitError === undefined && attempts >= (observer.maxAttempts ?? Infinity))
   const retryable = error.isRetryable || (error.isMaybeCommitted && marker !== undefined && inCommit)
   if (isExhausted || !retryable) {
     // The marker is not reused, because a failed commit may still reach the store. If an attempt may have been applied,
@@ -267,19 +264,12 @@ interface BodyResult<A> {
 
 type AttemptOutcome<A, E> =
   | { readonly _tag: "Done"; readonly exit: Exit.Exit<A, E> }
-  | {
-    readonly _tag: "Failed"
-    readonly error: BackendError
-    readonly inCommit: boolean
-    /** Whether the attempt read the commit marker and found that no earlier attempt was applied. */
-    readonly checkedMarker: boolean
-  }
+  | { readonly _tag: "Failed"; readonly error: BackendError; readonly inCommit: boolean }
 
 const failed = (error: BackendError, inCommit: boolean): AttemptOutcome<never, never> => ({
   _tag: "Failed",
   error,
-  inCommit,
-  checkedMarker: false
+  inCommit
 })
 
 const runAttempt = <A, E>(state: RetryState<A, E>): Effect.Effect<AttemptOutcome<A, E>> =>
@@ -438,9 +428,7 @@ const recoverOrRun = <A, E>(
       if (tx.failure !== undefined) return Effect.succeed(failed(tx.failure, false))
       if (Exit.isFailure(appliedAttempt)) return Effect.failCause(appliedAttempt.cause)
       const result = results[appliedAttempt.value]
-      if (result === undefined) {
-        return Effect.map(run, (outcome) => outcome._tag === "Failed" ? { ...outcome, checkedMarker: true } : outcome)
-      }
+      if (result === undefined) return run
       // The earlier commit is visible, but it may not be durable yet.
       return Effect.matchEffect(restore(confirmReads(tx.driver)), {
         onFailure: (error) => Effect.succeed(failed(error, false)),
