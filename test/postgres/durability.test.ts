@@ -214,6 +214,22 @@ describe("a wait for a synchronous standby that ends without an answer", () => {
       })
   )
 
+  it.live("commits and reads wait for the standby in sessions with synchronous_commit = local", () =>
+    Effect.gen(function*() {
+      const [writer, reader] = yield* backends(
+        2,
+        freshSchema(),
+        `${server.url}?options=-c%20synchronous_commit%3Dlocal`
+      )
+      const resume = yield* pauseStandby
+      const result = yield* forkWaiting(outcome(write(writer!, put("a", "1"))))
+      yield* endWaits("cancel")
+      assert.strictEqual(yield* Fiber.join(result), "CommitUnknown")
+      const value = yield* forkWaiting(read(reader!, (driver) => get(driver, "a")))
+      yield* resume
+      assert.strictEqual(yield* Fiber.join(value), "1")
+    }))
+
   it.live("replicated data can be read while the standby is away", () =>
     Effect.gen(function*() {
       const [writer, reader] = yield* backends(2)

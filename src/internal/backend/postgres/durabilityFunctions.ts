@@ -27,7 +27,9 @@ export const BEGIN_READ_COMMITTED = `
 
 /** Statements that make the current transaction wait until it is durable, and report a cancelled wait to the client. */
 export const MAKE_SYNCHRONOUS = `
-  IF current_setting('synchronous_commit') = 'off' THEN PERFORM set_config('synchronous_commit', 'on', true); END IF;
+  IF current_setting('synchronous_commit') IN ('off', 'local') THEN
+    PERFORM set_config('synchronous_commit', 'on', true);
+  END IF;
   IF ${HAS_STANDBYS} THEN PERFORM set_config('client_min_messages', 'warning', true); END IF;`
 
 /** Defines `mark_durable`. It never waits: a locked row is being marked or deleted by another transaction. */
