@@ -11,7 +11,7 @@ import { until } from "../support/until.ts"
 import { dropSchema, dump, restoreDump } from "./dump.ts"
 import { isPgBouncerInstalled, startPgBouncer } from "./pgBouncer.ts"
 import { scopedProxy } from "./proxy.ts"
-import { freshSchema, run, server } from "./support.ts"
+import { freshSchema, run, server, session } from "./support.ts"
 import { freePort, scopedServer, setSetting, startStandby } from "./throwawayServer.ts"
 
 const open = (schema: string, url = server.url) =>
@@ -59,6 +59,37 @@ describe("the PostgreSQL driver on a store that loses commits", () => {
         (saved) => Effect.andThen(deleteRows(schema, tables), restoreDump(saved))
       )
       yield* assertContinuesAfterRestore(backend, backUp)
+    }))
+
+  it.live("a PostgreSQL backend continues after its database is created again from a template", () =>
+    Effect.gen(function*() {
+      const copy = (from: string, to: string) =>
+        Effect.forEach([
+          `ALTER DATABASE ${from} ALLOW_CONNECTIONS false`,
+          `SELECT pg_terminate_backend(pid, 10000) FROM pg_stat_activity WHERE datname = '${from}'`,
+          `DROP DATABASE IF EXISTS ${to} WITH (FORCE)`,
+          `CREATE DATABASE ${to} TEMPLATE ${from}`,
+          `ALTER DATABASE ${from} ALLOW_CONNECTIONS true`
+        ], run)
+      yield* run("CREATE DATABASE original")
+      const opened = open(freshSchema(), server.url.replace(/postgres$/, "original"))
+      const backUp = Effect.as(copy("original", "backup"), copy("backup", "original"))
+      yield* assertContinuesAfterRestore(yield* opened, backUp, opened)
+    }))
+
+  it.live("a backend that commits while another starts an incarnation adopts it, and does not start a further one", () =>
+    Effect.gen(function*() {
+      const schema = freshSchema()
+      const [backend, other] = [yield* open(schema), yield* session]
+      yield* other("BEGIN")
+      const { rows: started } = yield* other(
+        `SELECT ${schema}.open_incarnation(format, store, NULL, last_value + 1) id FROM ${schema}.meta, ${schema}.version`
+      )
+      yield* write(backend, put("key", "during"))
+      yield* other("COMMIT")
+      yield* retrying(write(backend, put("key", "after")))
+      assert.strictEqual(backend.timeline.epoch, 1)
+      assert.deepStrictEqual(yield* run(`SELECT id FROM ${schema}.incarnation`), started)
     }))
 
   it.live("a crash recovery under the same postmaster starts a new epoch, and a lost connection does not", () =>

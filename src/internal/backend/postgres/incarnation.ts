@@ -41,6 +41,8 @@ export class IncarnationTracker {
   readonly timeline = new StoreTimeline()
   readonly storeId: string
   readonly #schema: string
+  /** The id of the latest incarnation in which a version went back (invariant 5). */
+  #ended: string | null = null
 
   constructor(schema: string, storeId: string) {
     this.#schema = schema
@@ -50,7 +52,7 @@ export class IncarnationTracker {
   /** Checks the server and the store behind a connection, in one round trip, and adopts the store's incarnation. */
   async verify(connection: Connection): Promise<void> {
     const known = this.current
-    const id = await this.#open(connection, known)
+    const id = await this.#open(connection)
     // If another check has finished in the meantime, its result may be the newer one.
     if (known === "") this.current = id
     else if (id !== known && this.current === known) this.#change(id)
@@ -61,7 +63,9 @@ export class IncarnationTracker {
    * (invariant 5). Version 0 is that of a partition without a conflict log, such as a removed tenant's.
    */
   checkProgress(found: bigint, known: bigint): void {
-    if (found < known && found > 0n) this.#change(randomUUID())
+    if (found >= known || found === 0n) return
+    this.#ended = this.current
+    this.#change(randomUUID())
   }
 
   #change(id: string): void {
@@ -70,7 +74,7 @@ export class IncarnationTracker {
     this.timeline.advance()
   }
 
-  async #open(connection: Connection, known: string): Promise<string> {
+  async #open(connection: Connection): Promise<string> {
     const s = Literals.identifier(this.#schema)
     const rows: Array<Row> = []
     const failure = await connection.execute([
@@ -80,7 +84,7 @@ export class IncarnationTracker {
       { text: `SELECT format, store FROM ${s}.meta`, values: [] },
       {
         text: `SELECT ${s}.open_incarnation($1, $2, $3, $4)`,
-        values: [String(FORMAT_VERSION), this.storeId, known || null, String(this.versionCache.highestEver)]
+        values: [String(FORMAT_VERSION), this.storeId, this.#ended, String(this.versionCache.highestEver)]
       },
       { text: "COMMIT", values: [] }
     ], rows).then(() => undefined, (cause: unknown) => ({ cause }))

@@ -4,7 +4,8 @@
  *
  * 1. Every event that can lose a commit invalidates the row. The table is unlogged, so it is empty after a crash, on a
  *    promoted standby and in a restored base backup. A copy of the data directory runs under another postmaster. A
- *    logical restore writes a new row version to `meta`, or gives `data` a new file.
+ *    logical restore writes a new row version to `meta`, or gives `data` a new file. In a database that was created from
+ *    a template, that file has another path.
  * 2. Every read and commit calls `verify_incarnation`, in its own PostgreSQL transaction. It therefore checks the server
  *    that runs it, even if a pooler has replaced the server behind the connection.
  * 3. The first version of an incarnation is above the server's clock in microseconds, the sequence, and the highest
@@ -24,7 +25,7 @@ const TABLES = ["meta", "incarnation", "data", "long_keys", "conflict_log", "pen
  */
 export const IS_FENCED_SQL = "(SELECT reset_val = 'on' FROM pg_settings WHERE name = 'default_transaction_read_only')"
 
-const dataFile = (s: string): string => `pg_relation_filenode(${Literals.text(`${s}.data`)})`
+const dataFile = (s: string): string => `pg_relation_filepath(${Literals.text(`${s}.data`)})`
 
 /** Builds the clauses that select the row `i` of `incarnation` if it is valid (invariant 1). */
 export const fromValidIncarnation = (s: string): string =>
@@ -53,16 +54,19 @@ END $$`
 
 /**
  * Defines `open_incarnation`, which returns the id of the current incarnation, or NULL during a restore (invariant 4).
- * It starts a new one unless the row is valid and is either `a_known` or begins above `a_highest` (invariant 3). It
+ * It starts a new one if the row is invalid or is `a_ended`, or if the sequence is below `a_highest` (invariant 3). It
  * writes nothing to a store other than `a_store`.
+ *
+ * `a_highest` is not compared with the first version. The previous incarnation can still commit while a new one starts,
+ * so busy processes would keep replacing each other's incarnations.
  */
 const openFunction = (s: string): string => {
   const sequence = `${s}.version`
   const returnCurrent = `SELECT i.id INTO result ${fromValidIncarnation(s)}
-    AND (i.id = a_known OR i.first_version > a_highest);
+    AND i.id IS DISTINCT FROM a_ended AND (SELECT last_value FROM ${sequence}) >= a_highest;
   IF FOUND THEN RETURN result; END IF;`
   return `
-CREATE FUNCTION ${s}.open_incarnation(a_format int, a_store uuid, a_known uuid, a_highest bigint)
+CREATE FUNCTION ${s}.open_incarnation(a_format int, a_store uuid, a_ended uuid, a_highest bigint)
 RETURNS uuid LANGUAGE plpgsql VOLATILE AS $$
 DECLARE
   result uuid;
@@ -88,7 +92,7 @@ END $$`
 /** Returns the statements that create the table and its functions. */
 export const incarnationStatements = (s: string): ReadonlyArray<string> => [
   `CREATE UNLOGGED TABLE ${s}.incarnation (first_version bigint PRIMARY KEY, id uuid NOT NULL, ` +
-  "started_at timestamptz NOT NULL, meta_xmin xid NOT NULL, data_file oid NOT NULL)",
+  "started_at timestamptz NOT NULL, meta_xmin xid NOT NULL, data_file text NOT NULL)",
   verifyFunction(s),
   openFunction(s)
 ]
