@@ -53,6 +53,15 @@ describe("the CLI on PostgreSQL", () => {
       assert.deepStrictEqual(yield* allRows, before)
     }).pipe(Effect.provide(PostgresBackend.layer({ url: server.url, schema: "names" }))))
 
+  it.live("the vacuum command fails for a role whose VACUUM PostgreSQL would skip", () =>
+    Effect.gen(function*() {
+      yield* Effect.scoped(backends(1, "foreign_owner"))
+      yield* Effect.promise(() => server.run("CREATE ROLE guest LOGIN IN ROLE pg_read_all_data"))
+      const url = `${server.url}?schema=foreign_owner&user=guest`
+      const error = yield* Effect.flip(run(["vacuum", "--store", url], { write: () => true }))
+      assert.include(error.message, "may not vacuum")
+    }))
+
   test(
     "the CLI inspects and repairs servers and jobs on PostgreSQL",
     Effect.gen(function*() {

@@ -6,13 +6,20 @@ import * as Effect from "effect/Effect"
 import type { BackendError } from "../../../BackendError.ts"
 import { makeDriverLog } from "../shared/driverLog.ts"
 import { Connector } from "./connector.ts"
-import { toBackendError } from "./errors.ts"
+import { invalidArgumentError, toBackendError } from "./errors.ts"
 import * as Literals from "./literals.ts"
 import { openStore } from "./openChecks.ts"
 import { importPg, load } from "./pgModule.ts"
 import type { PostgresSettings } from "./settings.ts"
 
 const TABLES = ["data", "long_keys", "conflict_log", "staged_writes", "pending_commits"]
+
+/** Finds the tables that VACUUM would skip with only a warning. `MAINTAIN` exists since PostgreSQL 17. */
+const SKIPPED_TABLES = `SELECT c.relname FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace, pg_database d
+  WHERE n.nspname = $1 AND c.relname = ANY ('{${TABLES}}') AND d.datname = current_database()
+    AND NOT pg_has_role(c.relowner, 'USAGE') AND NOT pg_has_role(d.datdba, 'USAGE')
+    AND CASE WHEN current_setting('server_version_num')::int < 170000 THEN true
+      ELSE NOT has_table_privilege(c.oid, 'MAINTAIN') END`
 
 /** Vacuums the store's tables in a schema. */
 export const vacuum = Effect.fnUntraced(function*<R>(
@@ -27,6 +34,9 @@ export const vacuum = Effect.fnUntraced(function*<R>(
       signal.addEventListener("abort", () => void connection.end())
       connection.timeoutSeconds = Infinity
       try {
+        if ((await connection.execute([{ text: SKIPPED_TABLES, values: [schema] }])).length > 0) {
+          throw invalidArgumentError(`the role may not vacuum the tables in schema ${schema}. Connect as their owner`)
+        }
         for (const table of TABLES) await connection.query(`VACUUM ${Literals.identifier(schema)}.${table}`)
       } finally {
         await connection.end()
