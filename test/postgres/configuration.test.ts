@@ -34,11 +34,16 @@ const hasOpenSsl = spawnSync("openssl", [
 beforeAll(async () => {
   await server.run(
     `CREATE ROLE app LOGIN PASSWORD '${SECRET}'; CREATE ROLE rotated LOGIN PASSWORD 'first' IN ROLE app; ` +
-      "CREATE ROLE secure LOGIN IN ROLE app; GRANT CREATE ON DATABASE postgres TO app"
+      "CREATE ROLE secure LOGIN IN ROLE app; CREATE ROLE cleartext LOGIN; GRANT CREATE ON DATABASE postgres TO app"
   )
   await server.run("CREATE DATABASE other OWNER app")
   await server.run("CREATE DATABASE closed ALLOW_CONNECTIONS false")
-  const rules = ["hostssl all secure all trust", "host all secure all reject", "host all app,rotated all scram-sha-256"]
+  const rules = [
+    "hostssl all secure all trust",
+    "host all secure all reject",
+    "host all app,rotated all scram-sha-256",
+    "host all cleartext all password"
+  ]
   const file = path.join(server.folder, "data", "pg_hba.conf")
   fs.writeFileSync(file, `${rules.join("\n")}\n${fs.readFileSync(file, "utf8")}`)
   await setSetting(server, "ssl_cert_file", certificate)
@@ -115,7 +120,9 @@ describe("the options of a PostgreSQL layer", () => {
         "sslmod=require": "parameter sslmod of url",
         "sslmode=always": "sslmode of url must be",
         "target_session_attrs=standby": "target_session_attrs",
-        "channel_binding=require": "channel_binding",
+        "channel_binding=require&sslmode=disable": "channel_binding needs TLS",
+        "application_name=a%00user%00postgres": "url must have the form",
+        "host=a:1,b:2": "must not include a port",
         "query_timeout=5": "query_timeout",
         "connect_timeout=soon": "connect_timeout",
         "sslrootcert=/missing": "sslrootcert",
@@ -167,6 +174,63 @@ describe("the options of a PostgreSQL layer", () => {
       yield* assertRejects({ url: secure, host: "localhost", ssl }, "host name")
       yield* assertWorks({ url: `${secure}?sslmode=verify-ca&uselibpqcompat=true`, host: "localhost", ssl })
     }))
+
+  withTls(
+    "channel_binding=require connects only with channel binding, and reveals no password otherwise",
+    () =>
+      Effect.gen(function*() {
+        yield* Effect.promise(() => setSetting(server, "ssl", "on"))
+        const options = { url: `${url}?sslmode=no-verify&channel_binding=require`, password: SECRET }
+        yield* assertWorks(options)
+        yield* assertRejects({ ...options, user: "secure" }, "channel_binding=require")
+        yield* assertRejects({ ...options, user: "cleartext" }, "channel_binding=require")
+        // The server logs this for any password that it receives, because the role has none.
+        yield* assertRejects({ url: `${url}?sslmode=no-verify`, user: "cleartext", password: SECRET }, "28P01")
+        const log = fs.readFileSync(path.join(server.folder, "server.log"), "utf8")
+        assert.lengthOf(log.match(/authentication failed for user "cleartext"/g)!, 1)
+      })
+  )
+
+  withTls("TLS is never weaker than the configuration asks for", () =>
+    Effect.gen(function*() {
+      yield* Effect.promise(() => setSetting(server, "ssl", "on"))
+      const secure = url.replace("app@", "secure@")
+      const libpq = `${secure}?uselibpqcompat=true`
+      yield* assertRejects({ url: `${libpq}&sslmode=require&sslrootcert=system` }, "sslrootcert=system")
+      yield* assertRejects({ url: `${secure}?sslmode=no-verify&sslrootcert=system` }, "sslrootcert=system")
+      for (const ca of ["", certificate, []]) {
+        yield* assertRejects({ url: `${libpq}&sslmode=verify-ca`, ssl: { ca } }, "must contain a certificate")
+      }
+      vi.stubEnv("NODE_TLS_REJECT_UNAUTHORIZED", "0")
+      yield* assertRejects({ url: `${secure}?sslmode=verify-full` }, "ssl.ca")
+      for (const variable of ["PGREQUIRESSL", "PGSSLMINPROTOCOLVERSION", "PGSSLCRLDIR", "PGREQUIREPEER"]) {
+        vi.stubEnv(variable, "1")
+        yield* assertRejects({ url: secure }, variable)
+        vi.unstubAllEnvs()
+      }
+    }))
+
+  withTls("ssl.servername is the name that the server's certificate must list", () =>
+    Effect.gen(function*() {
+      yield* Effect.promise(() => setSetting(server, "ssl", "on"))
+      const ca = fs.readFileSync(certificate, "utf8")
+      yield* assertWorks({ url, user: "secure", host: "localhost", ssl: { ca, servername: "test" } })
+      yield* assertRejects({ url, user: "secure", host: "localhost", ssl: { ca, servername: "other" } }, "host name")
+    }))
+
+  it("the URLs that managed services hand out are accepted", () => {
+    const hosts = {
+      "u:p@ep-1.neon.tech/db?sslmode=require&channel_binding=require&options=endpoint%3Dep-1": "ep-1.neon.tech",
+      "postgres.ref:p@pooler.supabase.com:6543/postgres?pgbouncer=true": "pooler.supabase.com",
+      "postgres.ref:p@pooler.supabase.com:6543/postgres?sslmode=require&supa=base-pooler.x": "pooler.supabase.com",
+      "u:p@/db?host=/cloudsql/project:region:name": "/cloudsql/project:region:name",
+      "account@project.iam:p@%2Fcloudsql%2Fproject%3Aregion%3A1/db": "/cloudsql/project:region:1",
+      "u%40name:p%2F@name.postgres.database.azure.com/db?ssl=true": "name.postgres.database.azure.com"
+    }
+    for (const [rest, host] of Object.entries(hosts)) {
+      assert.strictEqual(toSettings({ url: `postgresql://${rest}` }).connection.addresses[0]!.host, host)
+    }
+  })
 })
 
 describe("settings that are not the layer's", () => {

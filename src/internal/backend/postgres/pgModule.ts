@@ -3,8 +3,10 @@
  * nothing is imported from it statically, not even types.
  */
 import * as Effect from "effect/Effect"
+import type { EventEmitter } from "node:events"
 import { BackendError, ClientMissing } from "../../../BackendError.ts"
 import { formatThrownMessage } from "../../diagnostics/formatError.ts"
+import { invalidArgumentError } from "./errors.ts"
 import type { Address, Target } from "./target.ts"
 
 export interface PgNotification {
@@ -40,7 +42,10 @@ export interface PgClient {
     (event: "notice", listener: (message: { readonly routine?: string | undefined }) => void): unknown
     (event: "notification", listener: (message: PgNotification) => void): unknown
   }
-  readonly connection: PgProtocol
+  /** Emits the messages of the server. */
+  readonly connection: PgProtocol & EventEmitter
+  /** Missing before `pg` 8.14. */
+  readonly enableChannelBinding?: boolean
   readonly connectionParameters: object
   readonly processID: number | null
   password: string | null
@@ -52,6 +57,30 @@ export interface PgModule {
 
 /** Time in milliseconds without traffic after which TCP starts to check that the server is reachable. */
 const KEEPALIVE_DELAY_MILLIS = 10_000
+
+/**
+ * Makes a connection fail unless the server authenticates with channel binding. `pg` uses it if the server offers it,
+ * but cannot require it. These listeners run before those of `pg`, so a refused server receives no password.
+ */
+const requireChannelBinding = ({ connection, enableChannelBinding }: PgClient): void => {
+  if (enableChannelBinding !== true) throw invalidArgumentError("channel_binding=require needs pg 8.14 or newer")
+  const refuse = () => {
+    connection.stream.destroy()
+    connection.emit(
+      "error",
+      invalidArgumentError(
+        "the server did not offer SCRAM with channel binding, which channel_binding=require demands. Check the " +
+          "server's address and its authentication method"
+      )
+    )
+  }
+  connection.on("authenticationCleartextPassword", refuse).on("authenticationMD5Password", refuse)
+  connection.on("authenticationSASL", ({ mechanisms }: { readonly mechanisms: ReadonlyArray<string> }) => {
+    if (!mechanisms.includes("SCRAM-SHA-256-PLUS")) refuse()
+  })
+  // `pg` checks the server's proof in the final message. A server could otherwise skip the exchange.
+  connection.on("readyForQuery", refuse).on("authenticationSASLFinal", () => connection.off("readyForQuery", refuse))
+}
 
 /** Creates a client that takes nothing from the environment or from `pg.defaults`, which the application may change. */
 export const makeClient = (
@@ -67,7 +96,7 @@ export const makeClient = (
     // `pg` modifies this object.
     ssl: target.ssl && { ...target.ssl },
     sslnegotiation: target.sslNegotiation,
-    enableChannelBinding: target.usesChannelBinding,
+    enableChannelBinding: target.channelBinding !== "disable",
     application_name: target.applicationName,
     keepAlive: true,
     keepAliveInitialDelayMillis: KEEPALIVE_DELAY_MILLIS
@@ -82,6 +111,7 @@ export const makeClient = (
     idle_in_transaction_session_timeout: false,
     query_timeout: false
   })
+  if (target.channelBinding === "require") requireChannelBinding(client)
   return client
 }
 

@@ -74,8 +74,10 @@ const PARAMETERS = new Map(Object.entries<ParameterRule>({
   sslpassword: {},
   sslnegotiation: { variable: "PGSSLNEGOTIATION", values: ["postgres", "direct"] },
   uselibpqcompat: { values: ["true", "false"] },
-  // `pg` uses channel binding if the server offers it, but cannot require it.
-  channel_binding: { variable: "PGCHANNELBINDING", values: ["disable", "prefer"] },
+  channel_binding: { variable: "PGCHANNELBINDING", values: ["disable", "prefer", "require"] },
+  // Supabase adds these to say that the server is a pooler, which the backend detects by itself.
+  pgbouncer: { values: ["true", "false"] },
+  supa: {},
   client_encoding: { values: ["UTF8", "utf8", "UTF-8", "utf-8"] },
   gssencmode: { variable: "PGGSSENCMODE", values: ["disable", "prefer"] },
   load_balance_hosts: { variable: "PGLOADBALANCEHOSTS", values: ["disable"] },
@@ -83,7 +85,12 @@ const PARAMETERS = new Map(Object.entries<ParameterRule>({
   service: { variable: "PGSERVICE", values: [] },
   hostaddr: { variable: "PGHOSTADDR", values: [] },
   require_auth: { variable: "PGREQUIREAUTH", values: [] },
-  sslcrl: { variable: "PGSSLCRL", values: [] }
+  requirepeer: { variable: "PGREQUIREPEER", values: [] },
+  requiressl: { variable: "PGREQUIRESSL", values: ["0"] },
+  // Node's default minimum is this version.
+  ssl_min_protocol_version: { variable: "PGSSLMINPROTOCOLVERSION", values: ["TLSv1.2"] },
+  sslcrl: { variable: "PGSSLCRL", values: [] },
+  sslcrldir: { variable: "PGSSLCRLDIR", values: [] }
 }))
 
 const checkValue = (label: string, value: string, { values }: ParameterRule): void => {
@@ -129,6 +136,7 @@ const toAddresses = ({ host = "", port = "" }: ConnectionParameters): ReadonlyAr
     if (!Number.isInteger(port) || port < 1 || port > MAX_PORT) {
       rejectOption(`port (or PGPORT) must be an integer from 1 to ${MAX_PORT}`)
     }
+    if (/^(?:[^/:]*|\[.*\]):\d*$/.test(name.trim())) rejectOption("host (or PGHOST) must not include a port. Set port")
     return { host: name.trim().replace(/^\[(.*)\]$/, "$1") || "localhost", port }
   })
 }

@@ -4,14 +4,15 @@
  * the host name, unless `uselibpqcompat` is true.
  */
 import { readFileSync } from "node:fs"
-import { type ConnectionOptions, createSecureContext } from "node:tls"
+import { checkServerIdentity, type ConnectionOptions, createSecureContext } from "node:tls"
 import { rejectOption } from "./errors.ts"
 import type { ConnectionParameters } from "./url.ts"
 
 export interface TlsSettings {
   readonly ssl: false | ConnectionOptions
   readonly sslNegotiation: string
-  readonly usesChannelBinding: boolean
+  /** `disable`, `prefer` or `require`. */
+  readonly channelBinding: string
 }
 
 /** The parameters that name a file, and the TLS option that receives its contents. */
@@ -45,17 +46,28 @@ const readFiles = (parameters: ConnectionParameters): ConnectionOptions => {
 }
 
 /** Returns the checks that a mode omits. */
-const relaxations = (mode: string | undefined, isLibpq: boolean, hasCa: boolean): ConnectionOptions => {
+const relaxations = (mode: string | undefined, parameters: ConnectionParameters, hasCa: boolean): ConnectionOptions => {
+  if (mode === undefined || mode === "verify-full") return {}
+  if (mode !== "no-verify" && parameters.uselibpqcompat !== "true") return {}
+  if (parameters.sslrootcert === "system") rejectOption("sslrootcert=system needs sslmode=verify-full")
   if (mode === "no-verify") {
     if (hasCa) rejectOption("ssl.ca and sslrootcert have no effect with sslmode=no-verify. Use sslmode=verify-full")
     return { rejectUnauthorized: false }
   }
-  if (!isLibpq || mode === undefined || mode === "verify-full") return {}
   if (hasCa) return { checkServerIdentity: () => undefined }
   return mode === "verify-ca"
     ? rejectOption("sslmode=verify-ca needs sslrootcert or ssl.ca")
     : { rejectUnauthorized: false }
 }
+
+/**
+ * Returns the checks of a connection that has no relaxations. They are explicit, because `NODE_TLS_REJECT_UNAUTHORIZED`
+ * changes the default, and because `pg` replaces `servername` by the host.
+ */
+const fullChecks = ({ servername }: ConnectionOptions): ConnectionOptions => ({
+  rejectUnauthorized: true,
+  checkServerIdentity: (host, certificate) => checkServerIdentity(servername || host, certificate)
+})
 
 const resolveOptions = (parameters: ConnectionParameters, ssl: boolean | object | undefined): TlsSettings["ssl"] => {
   const mode = parameters.sslmode ?? MODES[parameters.ssl ?? ""]
@@ -66,7 +78,8 @@ const resolveOptions = (parameters: ConnectionParameters, ssl: boolean | object 
     rejectOption(`the option ssl contradicts sslmode=${mode}. Remove one of them`)
   }
   const file = Object.keys(FILES).find((name) => name in parameters)
-  const request = parameters.sslnegotiation === "direct" ? "sslnegotiation" : file
+  const binding = parameters.channel_binding === "require" ? "channel_binding" : undefined
+  const request = parameters.sslnegotiation === "direct" ? "sslnegotiation" : file ?? binding
   if (ssl === false || mode === "disable") {
     return request !== undefined &&
       rejectOption(`${request} needs TLS, which ssl or sslmode disables. Remove one of them`)
@@ -77,10 +90,13 @@ const resolveOptions = (parameters: ConnectionParameters, ssl: boolean | object 
     rejectOption(`ssl.rejectUnauthorized contradicts sslmode=${mode}. Remove one of them`)
   }
   // `pg` makes `key` non-enumerable in an object that the application has also passed to its own client.
-  const given = Object.entries({ ...own, key: own.key }).filter(([, value]) => value !== undefined)
+  const given = Object.entries({ ...own, key: own.key }).filter(([, value]) => value !== undefined && value !== null)
   const options = { ...readFiles(parameters), ...Object.fromEntries(given) }
-  return { ...relaxations(mode, parameters.uselibpqcompat === "true", options.ca !== undefined), ...options }
+  return { ...fullChecks(own), ...relaxations(mode, parameters, options.ca !== undefined), ...options }
 }
+
+const isCertificate = (pem: unknown): boolean =>
+  (pem instanceof Uint8Array ? Buffer.from(pem) : String(pem)).includes("CERTIFICATE-----")
 
 /** Throws a `BackendError` if the settings contradict each other, or a certificate or key cannot be used. */
 export const resolveTls = (parameters: ConnectionParameters, option: boolean | object | undefined): TlsSettings => {
@@ -92,9 +108,13 @@ export const resolveTls = (parameters: ConnectionParameters, option: boolean | o
       `ssl is invalid (${errorCode(cause)}). Certificates and keys must be PEM text, with the right passphrase`
     )
   }
+  // Node ignores a `ca` that is not a certificate, and trusts the public authorities instead of an empty one.
+  if (ssl !== false && ssl.ca !== undefined && ![ssl.ca].flat().some(isCertificate)) {
+    rejectOption("ssl.ca (or the file of sslrootcert) must contain a certificate as PEM text, not its path")
+  }
   return {
     ssl,
     sslNegotiation: parameters.sslnegotiation ?? "postgres",
-    usesChannelBinding: ssl !== false && parameters.channel_binding === "prefer"
+    channelBinding: ssl === false ? "disable" : parameters.channel_binding ?? "disable"
   }
 }

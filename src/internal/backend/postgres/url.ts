@@ -48,5 +48,6 @@ export const parseConnectionUrl = (url: unknown): ConnectionParameters | undefin
   for (const [name, value] of Object.entries({ user, password, host, port, dbname })) {
     if (value !== undefined && value !== "" && !parameters.has(name)) parameters.set(name, unescape(value))
   }
-  return Object.fromEntries(parameters)
+  // A NUL would end a value in the startup message, and the rest would be read as other parameters.
+  return [...parameters.values()].some((value) => value.includes("\0")) ? undefined : Object.fromEntries(parameters)
 }
