@@ -53,10 +53,10 @@ export class CleanupQueue {
   }
 
   /** Queues the deletion of a key. Waits for it only briefly, and not at all if the store is already slow. */
-  clear(key: Uint8Array): Effect.Effect<void> {
+  clear(key: Uint8Array, isStoreSlow: boolean): Effect.Effect<void> {
     return Effect.suspend(() => {
       this.#add(key)
-      return this.#idle.isOpen()
+      return isStoreSlow || this.#idle.isOpen()
         ? Effect.void
         : awaitInterruptedWrite(this.#target.backend, this.#idle.await, this.#busySinceMillis)
     })

@@ -71,8 +71,6 @@ export class EnqueueBatcher {
   /** Whether the latest batch waited for another commit or had several members (invariant 7). */
   #isConcurrent = false
   #closed = false
-  /** The monotonic time at which the latest batch of waiters started. */
-  #batchStartMillis = 0
   readonly #clock: Clock.Clock
   readonly #target: TransactionTarget
   readonly #run: (effect: Effect.Effect<void>) => void
@@ -112,6 +110,7 @@ export class EnqueueBatcher {
     return Effect.callback((resume) => {
       if (this.#closed) return resume(Effect.fail(closedError()))
       let result: Exit.Exit<void, BackendError | Rejection> | undefined
+      const startMillis = monotonicMillis(this.#clock)
       let onDone: (() => void) | undefined
       const waiter: Waiter = {
         write: request.write,
@@ -136,7 +135,7 @@ export class EnqueueBatcher {
           onDone = () => resumeInterrupt(Effect.void)
           if (result !== undefined) onDone()
         })
-        return awaitInterruptedWrite(this.#target.backend, done, this.#batchStartMillis)
+        return awaitInterruptedWrite(this.#target.backend, done, startMillis)
       })
     })
   }
@@ -160,7 +159,6 @@ export class EnqueueBatcher {
       return
     }
     this.#isConcurrent = isConcurrent
-    this.#batchStartMillis = monotonicMillis(this.#clock)
     const batch = this.#takeBatch()
     this.#run(Effect.flatMap(Effect.exit(this.#runBatch(batch)), (exit) => {
       // Fail the remaining waiters. `done` has no effect on a waiter that has already completed.

@@ -49,6 +49,16 @@ export const recordWrite = (backend: Backend["Service"]): void => {
   record.outage = undefined
 }
 
+/**
+ * Returns a test of whether the store has acknowledged a write since this call. If it has not, an operation that has
+ * timed out has no reason to wait for the store once more.
+ */
+export const observeWrites = (backend: Backend["Service"]): () => boolean => {
+  const record = recordOf(backend)
+  const { writes } = record
+  return () => record.writes !== writes
+}
+
 const currentOutage = (backend: Backend["Service"], clock: Clock.Clock): Outage | undefined => {
   const { outage } = recordOf(backend)
   return outage?.clock === clock && monotonicMillis(clock) - outage.lastWaitMillis < OUTAGE_RETENTION_MILLIS

@@ -93,6 +93,23 @@ storeSuite((name, backend) =>
     }
 
     test(
+      "operations that begin during an outage wait no longer than their timeout",
+      Effect.gen(function*() {
+        const { isUp, tenant } = yield* withFault("does not respond")
+        const inFaulty = inTenant(yield* tenant())
+        const { operations } = yield* inFaulty(startOperations)
+        yield* Effect.andThen(Effect.sleep(500), isUp.close)
+        const late = yield* Effect.filter(
+          operations,
+          ([, run]) => Effect.map(measure(inFaulty(run)), (millis) => millis > TIMEOUT_MILLIS + 100),
+          { concurrency: "unbounded" }
+        )
+        yield* isUp.open
+        assert.deepStrictEqual(late.map(([operation]) => operation), [])
+      })
+    )
+
+    test(
       "a commit whose fiber was interrupted is applied at most once, and its transaction is not retried",
       Effect.gen(function*() {
         const { isUp, tenant } = yield* withFault("does not respond to writes")

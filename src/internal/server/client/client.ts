@@ -25,6 +25,7 @@ import type { Attempt } from "../../transaction/attempt.ts"
 import { forbidInHandler } from "../../transaction/handlerGuard.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { CurrentAttempt, withAttempt } from "../../transaction/service.ts"
+import { observeWrites } from "../../transaction/storeWaits.ts"
 import {
   CallTimeout,
   type InvalidPayload,
@@ -98,12 +99,13 @@ const withCall = <A, E>(
     // A test clock can return fractions, but envelopes store whole milliseconds.
     const caller = { instance: tenant.instance, id, millis: Math.floor(clock.currentTimeMillisUnsafe()) }
     const includeInLimit = fiber.getRef(CurrentExecution)?.excludeFromLimit?.()
+    const hasWritten = observeWrites(tenant.backend)
     addFinalizer((exit) => {
       unregister()
       includeInLimit?.()
       return Exit.isSuccess(exit) || wasNeverEnqueued(exit)
         ? undefined
-        : clearWaitingMarker(tenant, keys, caller)
+        : clearWaitingMarker(tenant, keys, caller, !hasWritten())
     })
     return use({ caller, reply })
   })
@@ -124,8 +126,13 @@ const wasNeverEnqueued = ({ cause }: Exit.Failure<unknown, unknown>): boolean =>
   cause.reasons.every((reason) => reason._tag === "Fail" && isInstanceOf(reason.error, QueueFull))
 
 /** Clears the waiting marker of a call, if there is one, in the background. */
-export const clearWaitingMarker = (tenant: TenantRuntime, keys: ServerKeys, caller: Caller): Effect.Effect<void> =>
-  tenant.cleanupQueue.clear(keys.waitingKey(caller.millis, caller.instance, caller.id))
+export const clearWaitingMarker = (
+  tenant: TenantRuntime,
+  keys: ServerKeys,
+  caller: Caller,
+  isStoreSlow = false
+): Effect.Effect<void> =>
+  tenant.cleanupQueue.clear(keys.waitingKey(caller.millis, caller.instance, caller.id), isStoreSlow)
 
 /** Waits for the encoded reply to a registered call. */
 export const awaitReply = (

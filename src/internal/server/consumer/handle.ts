@@ -18,7 +18,7 @@ import { isResolved } from "../../runtime/eager.ts"
 import { traced } from "../../telemetry/tracing.ts"
 import type { TenantRuntime } from "../../tenant/service.ts"
 import { forbidInHandler } from "../../transaction/handlerGuard.ts"
-import { INTERRUPTED_WAIT_MILLIS } from "../../transaction/storeWaits.ts"
+import { INTERRUPTED_WAIT_MILLIS, observeWrites } from "../../transaction/storeWaits.ts"
 import { eitherSignal, withCancellation } from "../client/cancellation.ts"
 import * as Clients from "../client/client.ts"
 import { type CheckedMessage, checkMessage, encodeMessage, type SendMetadata } from "../client/enqueue.ts"
@@ -141,25 +141,28 @@ const priorityRoute = directRoute(false)
 
 /**
  * Checks whether the server still exists when a call times out. A handle without a consumer has no other way to notice
- * that the server was killed. The call is already over, so it waits for the store only briefly.
+ * that the server was killed. The call is already over, so it waits only briefly, for a store that responds.
  */
 const detectKillOnTimeout = <A, E>(
   server: ServerInstance,
   effect: Effect.Effect<A, E>
 ): Effect.Effect<A, E | ServerKilled> =>
-  server.options.consume ? effect : Effect.catchIf(
-    effect,
-    (error) => error instanceof CallTimeout,
-    (error) =>
-      Effect.flatMap(
-        Effect.option(Effect.timeout(Clients.exists(server), INTERRUPTED_WAIT_MILLIS)),
-        (exists): Effect.Effect<never, E | ServerKilled> => {
-          if (Option.getOrElse(exists, () => true)) return Effect.fail(error)
-          stopKilled(server)
-          return Effect.fail(new ServerKilled(serverIdentity(server)))
-        }
-      )
-  )
+  server.options.consume ? effect : Effect.suspend(() => {
+    const hasWritten = observeWrites(server.tenant.backend)
+    return Effect.catchIf(
+      effect,
+      (error) => error instanceof CallTimeout && hasWritten(),
+      (error) =>
+        Effect.flatMap(
+          Effect.option(Effect.timeout(Clients.exists(server), INTERRUPTED_WAIT_MILLIS)),
+          (exists): Effect.Effect<never, E | ServerKilled> => {
+            if (Option.getOrElse(exists, () => true)) return Effect.fail(error)
+            stopKilled(server)
+            return Effect.fail(new ServerKilled(serverIdentity(server)))
+          }
+        )
+    )
+  })
 
 const makeCallMethod =
   (server: ServerInstance, operation: string, route: CallRoute): Client["call"] =>
