@@ -25,15 +25,6 @@ import { readFirstTimer } from "./fire.ts"
 import type { TimerSpec } from "./options.ts"
 import * as TimerStorage from "./storage.ts"
 
-const NEXT_INDEX = Symbol("effect-dgen/server/timerSettings")
-
-/** Returns the next index for a timer that is set in this transaction attempt. */
-const nextIndex = (tx: Attempt): number => {
-  const index = tx.getLocal<number>(NEXT_INDEX) ?? 0
-  tx.setLocal(NEXT_INDEX, index + 1)
-  return index
-}
-
 /** Sets a timer and returns its id. */
 export const setTimer = Effect.fnUntraced(function*(
   definition: Definition,
@@ -42,7 +33,8 @@ export const setTimer = Effect.fnUntraced(function*(
   spec: TimerSpec
 ): Effect.fn.Return<string, TooManyTimers, Transaction> {
   const tx = yield* CurrentAttempt
-  const index = nextIndex(tx)
+  // User versions, unlike the state of an attempt, continue across the calls of a caller-managed transaction.
+  const index = tx.nextUserVersion()
   const generation = Bytes.concat(tx.attemptId, Uint8Array.of(index >>> 24, index >>> 16, index >>> 8, index))
   const id = spec.id ?? Buffer.from(generation).toString("hex")
   const idKey = TimerStorage.idKey(keys, id)

@@ -9,7 +9,7 @@
  *          "alarm"                                                due time of a hosted server's alarm
  * ```
  *
- * 1. `version` is the read version of the transaction that set the timer, and `index` is the timer's number within that
+ * 1. `version` is the read version of the transaction that set the timer, and `index` is a user version of that
  *    transaction. Timers with the same due time therefore sort in the order in which they were set, regardless of
  *    clocks. The generation distinguishes timers of transactions with the same read version.
  * 2. Each time a timer is set, its id record gets a unique generation. The timer's message carries that generation and
