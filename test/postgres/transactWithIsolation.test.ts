@@ -1,11 +1,11 @@
 /** Caller-managed transactions at each isolation level, while other transactions use the same queues and counters. */
 import { assert, describe, it } from "@effect/vitest"
-import { Deferred, Effect, Layer, Random, Schema } from "effect"
+import { Deferred, Effect, Fiber, Layer, Random, Schema } from "effect"
 import { DgenServer, Jobs, PostgresBackend, Tenant, Transaction, Tuple } from "effect-dgen"
 import { MAX_BACKLOG } from "../../src/internal/backend/postgres/pendingCommits.ts"
 import { withoutFallbackTimers } from "../support/fallbackTimers.ts"
 import { until } from "../support/until.ts"
-import { freshSchema, run as runAsAdmin } from "./support.ts"
+import { freshSchema, run as runAsAdmin, untilRows } from "./support.ts"
 import { client, get, ISOLATION_LEVELS, live, record, set, start, stored, tenantLayer } from "./userClient.ts"
 
 const { transactWith } = PostgresBackend
@@ -105,6 +105,45 @@ describe.each(ISOLATION_LEVELS)("transactWith at %s", (level) => {
         }
       }
     }))
+
+  live(
+    `timers with one due time fire in the order in which the calls at ${level} set them`,
+    () =>
+      Effect.gen(function*() {
+        const { pg, run } = yield* client
+        const at = new Date()
+        const timer = (item: string) => Inbox.castLaterTx("Put", { item }, { ...address, at })
+        yield* run(BEGIN)
+        yield* transactWith(pg, Effect.all([timer("a"), timer("b")]))
+        yield* transactWith(pg, timer("c"))
+        yield* run("COMMIT")
+        yield* Layer.build(inboxHost)
+        const inbox = yield* Inbox.client(address)
+        assert.deepStrictEqual(yield* until(inbox.call("Items"), (items) => items.length === 3), ["a", "b", "c"])
+      })
+  )
+
+  live(
+    `a COMMIT at ${level} that waits in a deferred constraint blocks no other commit`,
+    (schema) =>
+      Effect.gen(function*() {
+        const [first, second] = [yield* client, yield* client]
+        const [parents, children] = [`public.${schema}_parents`, `public.${schema}_children`]
+        yield* first.run(`CREATE TABLE ${parents} (id int PRIMARY KEY); INSERT INTO ${parents} VALUES (1);
+        CREATE TABLE ${children} (parent int REFERENCES ${parents} DEFERRABLE INITIALLY DEFERRED)`)
+        const [{ pid }] = yield* second.run("SELECT pg_backend_pid() pid")
+        yield* first.run(`BEGIN; SELECT FROM ${parents} FOR UPDATE`)
+        yield* second.run(BEGIN)
+        yield* transactWith(second.pg, Transaction.add(["n"], 1))
+        yield* second.run(`INSERT INTO ${children} VALUES (1)`)
+        const waiting = yield* Effect.forkChild(second.code("COMMIT"))
+        yield* untilRows(`SELECT FROM pg_locks WHERE pid = ${pid} AND NOT granted`)
+        yield* transactWith(first.pg, Transaction.add(["n"], 1))
+        assert.deepStrictEqual([yield* first.code("COMMIT"), yield* Fiber.join(waiting)], ["none", "none"])
+        assert.strictEqual(yield* stored("n"), 2)
+        assert.isEmpty(yield* runAsAdmin(`SELECT FROM ${schema}.staged_writes`))
+      })
+  )
 
   live(`a commit at ${level} wakes a worker of another layer`, (schema) =>
     Effect.gen(function*() {

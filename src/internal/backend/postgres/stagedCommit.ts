@@ -10,8 +10,10 @@
  * 4. The trigger notifies inside the transaction, because no library code runs after the commit. The notification also
  *    makes PostgreSQL refuse PREPARE TRANSACTION, which would keep the locks. If the commit may be visible before it is
  *    durable, the notification has no summary. Listeners then poll, and the poll waits until it is durable.
- * 5. The trigger fires for each row, under every `session_replication_role`. Its first run commits and deletes all rows.
- *    A run for a deleted row does nothing, which includes every run on a logical replica.
+ * 5. The trigger fires for each row, under every `session_replication_role`. A run for a deleted row does nothing, which
+ *    includes every run on a logical replica.
+ * 6. The run for the last call inserts a final row, and the run for that row commits and deletes all rows. It follows the
+ *    application's deferred constraints, which can wait for other transactions and so must not run under the locks.
  */
 import { IS_DURABLE_WHEN_VISIBLE } from "./durabilityFunctions.ts"
 import { notifySql, pollSql } from "./listener.ts"
@@ -44,6 +46,9 @@ BEGIN
     (SELECT range_agg(${coarseRange(s, "q.b", "q.b")}) FROM unnest(a_reads) q), COALESCE(last_seen, 0));
 END $$`
 
+/** The `call` of the final row (invariant 6). */
+const FINAL_CALL = -1
+
 const triggerFunction = (s: string): string => {
   const own = "r.ctid = ANY (row_ids)"
   const ownInPartition = `${own} AND r.partition = h.partition`
@@ -61,9 +66,16 @@ DECLARE
 BEGIN
   IF NOT EXISTS (SELECT FROM ${s}.staged_writes r WHERE r.ctid = NEW.ctid) THEN RETURN NULL; END IF;
   row_ids := ${stagedRowIds(s)};
-  IF array_position(row_ids, NEW.ctid) IS NULL THEN
+  IF row_ids IS NULL OR NEW.call <> ${FINAL_CALL} AND NEW.ctid IS DISTINCT FROM row_ids[NEW.call + 1] THEN
     RAISE EXCEPTION 'effect-dgen: the settings of this transaction were reset after transactWith. Do not run RESET ALL in it'
       USING ERRCODE = '55000';
+  END IF;
+  IF NEW.call <> ${FINAL_CALL} THEN
+    IF NEW.call + 1 = cardinality(row_ids) THEN
+      INSERT INTO ${s}.staged_writes (xact, call, partition, lock_id, incarnation, user_versions, bytes, summary, keys, reads,
+        writes) VALUES (NEW.xact, ${FINAL_CALL}, '', 0, NEW.incarnation, 0, 0, '', '{}', '{}', '{}');
+    END IF;
+    RETURN NULL;
   END IF;
   FOR h IN SELECT DISTINCT r.lock_id, r.incarnation FROM ${s}.staged_writes r WHERE ${own} ORDER BY r.lock_id LOOP
     PERFORM pg_advisory_xact_lock(h.lock_id), ${s}.verify_incarnation(h.incarnation);
@@ -91,7 +103,7 @@ BEGIN
       PERFORM ${pollSql("h.lock_id")};
     END IF;
   END LOOP;
-  DELETE FROM ${s}.staged_writes r WHERE ${own};
+  DELETE FROM ${s}.staged_writes r WHERE r.ctid = ANY (row_ids || NEW.ctid);
   PERFORM set_config(${finalizedSetting(s)}, 'true', true);
   RETURN NULL;
 END $$`
