@@ -229,7 +229,7 @@ export type {
  * The effect runs once and reads through `client`, so it needs no other connection. It sees the writes of earlier
  * `transactWith` calls in the same transaction. The `COMMIT` may follow at any later time. It fails with a serialization
  * failure (`40001`) if another transaction has changed data that the effect read. In that case, roll back and retry the
- * whole transaction. A cast depends on no data.
+ * whole transaction. A cast without `Redacted` fields depends on no data.
  *
  * Restrictions:
  *
