@@ -7,7 +7,7 @@
  * Owner: the tenant layer. The sweep fiber is interrupted when the layer's scope closes.
  *
  * 1. Every key under a layer's prefix is accompanied by the layer's heartbeat, written in the same commit or an earlier
- *    one.
+ *    one. The exception is a reply that is written after the layer has closed. The next sweep writes a heartbeat for it.
  * 2. A layer renews its heartbeat when it causes a write under its prefix and the heartbeat is older than
  *    `HEARTBEAT_INTERVAL_MILLIS`. Other layers delete its keys only when the heartbeat is older than `EXPIRY_MILLIS`.
  *    This exceeds the maximum call timeout, so no caller is still waiting for a deleted reply (rule R9).

@@ -223,6 +223,9 @@ storeSuite((store, backend) => {
             ]
           ]
           for (const [expected, make] of cases) yield* assertFinding(expected, make)
+          // A reply can be written after its caller's process has deleted its rows.
+          yield* overwrite([set(Tuple.pack(["p", Uint8Array.of(3, 4), "reply", 0], base), junk)])
+          yield* assertHealthy
           yield* assertDetected(
             "a missing lock message",
             "the lock's message is missing and has been lost",

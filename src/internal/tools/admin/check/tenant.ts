@@ -103,7 +103,10 @@ const matchKindByPrefix = (key: Uint8Array, prefix: Uint8Array): Tuple.Element |
   return undefined
 }
 
-/** Checks that every process with stored rows has a process registration. */
+/**
+ * Checks that every process with commit markers has a process registration. Markers are its first keys. Replies need no
+ * registration, because they can be written after the process has closed (`processHeartbeat.ts`).
+ */
 const checkProcesses = Effect.fnUntraced(function*(
   tx: Attempt,
   from: Uint8Array | undefined
@@ -115,9 +118,9 @@ const checkProcesses = Effect.fnUntraced(function*(
   for (let checkedCount = 0; checkedCount < PROCESSES_PER_PAGE; checkedCount++) {
     const [row] = yield* tx.getRange(cursor, end, { limit: 1, snapshot: true })
     if (row === undefined) return { findings: findings.all, checkedCount, next: undefined }
-    const [processId] = Result.getOrElse(Tuple.unpackResult(row.key, prefix.length), (): Tuple.Tuple => [])
+    const [processId, kind] = Result.getOrElse(Tuple.unpackResult(row.key, prefix.length), (): Tuple.Tuple => [])
     if (processId instanceof Uint8Array) {
-      if ((yield* tx.get(heartbeatKey(tx.prefix, processId), true)) === undefined) {
+      if (kind !== "reply" && (yield* tx.get(heartbeatKey(tx.prefix, processId), true)) === undefined) {
         findings.add("orphan", `process ${formatElement(processId)} has rows but no heartbeat`)
       }
       cursor = Ranges.endOf(Tuple.pack([processId], prefix))
