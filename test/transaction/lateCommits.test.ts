@@ -3,8 +3,8 @@
  * write may be applied twice or overwrite a later write.
  */
 import { assert, describe } from "@effect/vitest"
-import { Context, Effect, Exit, Layer } from "effect"
-import { Backend, BackendError, MemoryBackend, Tenant, Transaction } from "effect-dgen"
+import { Context, Effect, Exit, Fiber, Layer, Schema } from "effect"
+import { Backend, BackendError, DgenServer, MemoryBackend, Tenant, Transaction } from "effect-dgen"
 import { CurrentTenant } from "../../src/internal/tenant/service.ts"
 import { copy } from "../../src/internal/tools/cli/copy.ts"
 import { itVirtual } from "../support/itVirtual.ts"
@@ -25,6 +25,8 @@ interface LateBackend {
   readonly backend: Service
   /** Decides how each later commit with writes is delivered. */
   delivery: (request: Backend.CommitRequest) => Delivery
+  /** Whether new transaction attempts are refused. */
+  isDown: boolean
   /** Delivers the delayed commits. */
   readonly arrive: Effect.Effect<void>
 }
@@ -70,7 +72,12 @@ const makeLateBackend = Effect.gen(function*() {
     }
   })
   const late: LateBackend = {
-    backend: { ...memory, commitCanBeUnknown: true, begin },
+    backend: {
+      ...memory,
+      commitCanBeUnknown: true,
+      begin: Effect.suspend(() => late.isDown ? Effect.fail(refusal()) : begin)
+    },
+    isDown: false,
     delivery: () => "acknowledged",
     arrive: Effect.suspend(() => Effect.all(waiting.splice(0), { discard: true }))
   }
@@ -160,6 +167,54 @@ describe("late commits", () => {
         }).pipe(onTenant(late.backend, "refused"))
       })
   )
+
+  for (
+    const [commit, delivery, expected] of [
+      ["its acquisition", "unacknowledged", ["CommitUnknown", 10]],
+      ["its release", "late", [1, 11]],
+      ["its release", "unacknowledged", ["CommitUnknown", 11]]
+    ] as const
+  ) {
+    itVirtual(`a lock ends after a long outage that leaves ${commit} ${delivery}`, () =>
+      Effect.gen(function*() {
+        class Locker extends DgenServer.Service<Locker>()("Locker", {
+          state: Schema.Int,
+          messages: { Lock: DgenServer.call({ locks: true, success: Schema.Int }), Add: DgenServer.call() }
+        }) {}
+        const late = yield* makeLateBackend
+        const failNextCommit = () =>
+          late.delivery = () => {
+            late.isDown = true
+            return delivery
+          }
+        const locked = Locker.layerLocked({
+          Lock: (_, n) => {
+            if (commit === "its release") failNextCommit()
+            return DgenServer.reply(n + 1, n + 1)
+          }
+        })
+        const behaviour = Locker.behaviour({
+          init: Effect.succeed(0),
+          handlers: {
+            Lock: (_, n) => {
+              if (commit === "its acquisition") failNextCommit()
+              return DgenServer.lock(n)
+            },
+            Add: (_, n) => DgenServer.reply(undefined, n + 10)
+          }
+        })
+        yield* Effect.gen(function*() {
+          const server = yield* Effect.provide(Locker.start(behaviour, { tuid: [1] }), locked)
+          const call = yield* Effect.forkChild(server.priorityCall("Lock", undefined, { timeout: "5 minutes" }))
+          yield* Effect.sleep("45 seconds")
+          late.delivery = inOrder([])
+          late.isDown = false
+          const outcome = yield* Effect.catchTag(Fiber.join(call), "BackendError", (e) => Effect.succeed(e.reason._tag))
+          yield* server.call("Add", undefined, { timeout: "1 minute" })
+          assert.deepStrictEqual<unknown>([outcome, yield* server.state], expected)
+        }).pipe(Effect.scoped, onTenant(late.backend, "lock"))
+      }))
+  }
 
   itVirtual(
     "a late commit of a tenant copy does not overwrite later writes to the target",

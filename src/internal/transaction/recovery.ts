@@ -24,13 +24,18 @@ import * as Fiber from "effect/Fiber"
 import type * as Scope from "effect/Scope"
 import { BackendError, Closed, isBackendError } from "../../BackendError.ts"
 import { equalsBytes } from "../../Tuple.ts"
+import * as Bytes from "../encoding/bytes.ts"
 import { logError } from "../telemetry/logging.ts"
+import { TRANSACTION_ID_BYTES } from "./attempt.ts"
 import { isCausedByTransaction } from "./failures.ts"
 import { type RecoveryGate, transact, transactionsSoFar, type TransactionTarget } from "./retryLoop.ts"
 import type { Transaction } from "./service.ts"
 
 /** Number of steps that run at once. A layer has one step for each started server. */
 const STEP_CONCURRENCY = 64
+
+/** Number of transactions with an unknown result that a layer remembers. */
+const MAX_UNKNOWN = 10_000
 
 type Step = Effect.Effect<void, never, Transaction>
 
@@ -48,7 +53,9 @@ const closedError = (message: string) => new BackendError({ reason: new Closed({
 
 export class Recovery implements RecoveryGate {
   /** Returns whether a transaction id is one of this process from before the latest change of the store. */
-  precedesChange: (transactionId: Uint8Array) => boolean = () => false
+  #precedesChange: (transactionId: Uint8Array) => boolean = () => false
+  /** The ids of the latest transactions that have failed with an unknown result, oldest first. */
+  readonly #unknown = new Set<string>()
   readonly #options: RecoveryOptions
   readonly #context: Context.Context<never>
   readonly #steps = new Set<Step>()
@@ -91,6 +98,19 @@ export class Recovery implements RecoveryGate {
     return Effect.suspend(() => this.isPending ? Deferred.await(this.#start()) : Effect.void)
   }
 
+  recordUnknown(attemptId: Uint8Array): void {
+    this.#unknown.add(Bytes.toLatin1(attemptId.subarray(0, TRANSACTION_ID_BYTES)))
+    if (this.#unknown.size > MAX_UNKNOWN) this.#unknown.delete(this.#unknown.values().next().value!)
+  }
+
+  /**
+   * Returns whether a transaction is one of this process whose writes can be in the store when the process does not
+   * expect them. It precedes a change of the store, or it has failed with an unknown result.
+   */
+  isUncertain(transactionId: Uint8Array): boolean {
+    return this.#precedesChange(transactionId) || this.#unknown.has(Bytes.toLatin1(transactionId))
+  }
+
   /** Runs `step` in each recovery until the scope closes (invariant 3). */
   addStep(step: Step): Effect.Effect<void, never, Scope.Scope> {
     // The copy keeps two registrations of one effect apart.
@@ -126,7 +146,7 @@ export class Recovery implements RecoveryGate {
     const { path, stop, target: { backend, prefix } } = this.#options
     while (this.isPending) {
       const { epoch } = backend.timeline
-      this.precedesChange = transactionsSoFar(backend)
+      this.#precedesChange = transactionsSoFar(backend)
       if (!equalsBytes(yield* backend.directory.open(path, prefix), prefix)) {
         const message = `the store has changed, and the tenant ${JSON.stringify(path)} was removed from it or ` +
           "replaced. Its tenant layer has stopped. Restart the process, or build the layer again"

@@ -73,6 +73,8 @@ export interface RecoveryGate {
   /** Whether the store has changed since the last recovery. */
   readonly isPending: boolean
   readonly await: Effect.Effect<void, BackendError>
+  /** Records a transaction that has failed with an unknown result. */
+  recordUnknown(attemptId: Uint8Array): void
 }
 
 /** A keyspace with its commit markers. The markers are `undefined` if commit results are always known. */
@@ -211,7 +213,7 @@ const retryOrFail = <A, E>(
   state: RetryState<A, E>,
   { error, inCommit }: Extract<AttemptOutcome<A, E>, { readonly _tag: "Failed" }>
 ): Effect.Effect<A, E | BackendError> => {
-  const { clock, observer, marker, attempts } = state
+  const { clock, observer, marker, attempts, target } = state
   const isSpeculationFailure = state.hasSpeculated && !error.isMaybeCommitted
   state.maySpeculate = state.hasSpeculated = false
   if (isSpeculationFailure) {
@@ -230,7 +232,9 @@ const retryOrFail = <A, E>(
     // The marker is not reused, because a failed commit may still reach the store. If an attempt may have been applied,
     // the transaction fails with that attempt's unknown-commit error instead of the latest error.
     if (marker !== undefined && inCommit) marker.retire()
-    return Effect.fail(state.unknownCommitError ?? error)
+    if (state.unknownCommitError === undefined) return Effect.fail(error)
+    target.recovery?.recordUnknown(makeAttemptId(target.backend.processId, state.transactionNumber, attempts))
+    return Effect.fail(state.unknownCommitError)
   }
   observer.onRetry?.(error, attempts)
   const waitMillis = observer.contention !== undefined && error.reason._tag === "Conflict" && !isManualClock(clock)

@@ -92,14 +92,19 @@ export const finishLockedRun = (
 ): Effect.Effect<ReleaseResult, BackendError | UnreadableState> => {
   const progress = makeProgress()
   let hasStoreFailed = false
+  let unknownCommitError: BackendError | undefined
+  const recordFailure = (error: BackendError | HandlerCrash | UnreadableState) => {
+    hasStoreFailed ||= isStoreFailure(error)
+    if (error._tag === "BackendError" && error.isMaybeCommitted) unknownCommitError = error
+  }
   // Retry while the store is unavailable. Without a `lockTimeout`, no other process would break the lock, so giving up
-  // would block the queue.
+  // would block the queue. A release with an unknown result can be retried too, because it depends on the lock token.
   const commitRelease = (exit: LockedRun["exit"]) =>
     Effect.retry(
       Effect.suspend(() => {
         const body = releaseBody(server, acquired, { ...run, exit, hasStoreFailed }, progress)
         return server.permit.run(transact(server.tenant, body))
-      }).pipe(Effect.tapError((error) => Effect.sync(() => hasStoreFailed ||= isStoreFailure(error)))),
+      }).pipe(Effect.tapError((error) => Effect.sync(() => recordFailure(error)))),
       {
         while: (error) =>
           error._tag === "BackendError" && isTransientFailure(error) && !Deferred.isDoneUnsafe(server.graceExpired),
@@ -121,10 +126,18 @@ export const finishLockedRun = (
     (defect) => releaseAfterCrash(Cause.die(defect))
   )
   // The message is not at fault if the state is unreadable (invariant 5).
-  return Effect.catchTag(
+  const finished = Effect.catchTag(
     release,
     "Unreadable",
     (unreadable) => Effect.map(dieOnCrash(commitRelease(Exit.interrupt())), (released) => ({ ...released, unreadable }))
+  )
+  // After an unknown result, a missing token does not show that the outcome was discarded.
+  return Effect.tap(
+    finished,
+    (released) =>
+      unknownCommitError !== undefined && released._tag === "Finished" && released.result._tag === "Fenced"
+        ? Effect.fail(unknownCommitError)
+        : Effect.void
   )
 }
 
@@ -151,12 +164,9 @@ const STORE_RETRY_MILLIS = 500
 const exceedsStoreLimits = (error: BackendError): boolean =>
   isCausedByTransaction(error) || error.reason._tag === "TransactionTooOld"
 
-/**
- * Returns whether the transaction certainly wrote nothing and may succeed once the store is available or has free
- * space.
- */
+/** Returns whether the transaction may succeed once the store is available or has free space. */
 const isTransientFailure = (error: BackendError): boolean =>
-  !error.isMaybeCommitted && !exceedsStoreLimits(error) && error.reason._tag !== "Closed"
+  !exceedsStoreLimits(error) && error.reason._tag !== "Closed"
 
 /**
  * Returns the cause of a handler's crash, or `undefined` if the handler failed with its call's declared error or was

@@ -2,8 +2,8 @@
  * Lock expiry (rule R18). A batch that finds the server locked waits for the lock, or breaks it once it has expired.
  * The owner of a lock also breaks it, because the owner may be the only process that runs the server.
  *
- * A store that loses commits can bring back a lock that was released. Its former owner breaks it at once, because it
- * alone knows that the section has ended.
+ * A store that loses commits can bring back a lock that was released, and a transaction that failed with an unknown result
+ * can have acquired one. The owner breaks such a lock at once, because it alone knows that no section is running.
  */
 import * as Effect from "effect/Effect"
 import * as Fiber from "effect/Fiber"
@@ -122,7 +122,7 @@ const remainingLockMillis = (
   nowMillis: number
 ): number => {
   const lockId = Bytes.toLatin1(lock.token)
-  if (server.tenant.recovery.precedesChange(lock.token) && !runningSections.has(lockId)) return 0
+  if (server.tenant.recovery.isUncertain(lock.token) && !runningSections.has(lockId)) return 0
   const seenMillis = (consumer.lockTimer ??= new ChangeTimer()).unchangedSince(lockId, monotonicMillis)
   const { lockTimeoutMillis } = server.options
   const ownLock = ownLocks.get(server)
