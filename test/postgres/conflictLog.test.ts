@@ -33,6 +33,16 @@ describe("the PostgreSQL conflict log", () => {
       assert.strictEqual(yield* countLogRows(schema), 2)
     }))
 
+  it.live("a commit succeeds at every size at which its conflict log row nearly fills a page", () =>
+    Effect.gen(function*() {
+      const [backend] = yield* backends(1)
+      // A page has 8,192 bytes. The cleared range adds short arrays to the row, whose size PostgreSQL underestimates.
+      const clearRange: Backend.Mutation = { op: "clearRange", begin: bytes("aaaa"), end: bytes("bbbb") }
+      for (let length = 7_700; length <= 8_200; length += 4) {
+        yield* write(backend!, clearRange, put("k".repeat(length), "1"))
+      }
+    }))
+
   it.live("caller-managed transactions prune the conflict log", () => {
     const schema = freshSchema()
     return Effect.gen(function*() {

@@ -114,7 +114,7 @@ const trackBackend = (backend: Backend.Backend["Service"]): Backend.Backend["Ser
     ...backend,
     begin: suspendEager(() => Effect.mapEager(evaluateEager(track(backend.begin)), (driver) => trackDriver(driver))),
     directory: {
-      open: (path) => track(open(path)),
+      open: (...args) => track(open(...args)),
       remove: (path) => track(remove(path)),
       exists: exists && ((path) => track(exists(path))),
       list: list && ((path) => track(list(path)))

@@ -24,6 +24,12 @@ const CREATION_LOCK = 0x6566_6667_656e_0001n
 const AUTOVACUUM_SETTINGS =
   "autovacuum_vacuum_scale_factor = 0.02, autovacuum_vacuum_threshold = 1000, autovacuum_vacuum_cost_delay = 0"
 
+/**
+ * Size up to which a conflict log row stays in one page. PostgreSQL allows 8,160, but its estimate of a row's size can
+ * be a few bytes too low, and it then refuses the row.
+ */
+const MAX_LOG_ROW_BYTES = 8_000
+
 const tableStatements = (s: string): ReadonlyArray<string> => [
   `CREATE TABLE ${s}.meta (format int NOT NULL, store uuid PRIMARY KEY)`,
   `CREATE SEQUENCE ${s}.version`,
@@ -33,7 +39,7 @@ const tableStatements = (s: string): ReadonlyArray<string> => [
   `CREATE TABLE ${s}.conflict_log (partition bytea NOT NULL, version bigint NOT NULL, ` +
   `committed_at timestamptz NOT NULL, oldest_version bigint NOT NULL DEFAULT 0, summary text NOT NULL DEFAULT '', ` +
   `is_durable boolean NOT NULL DEFAULT true, keys bytea[], begins bytea[], ends bytea[], PRIMARY KEY (partition, version)) ` +
-  `WITH (toast_tuple_target = 8160, ${AUTOVACUUM_SETTINGS})`,
+  `WITH (toast_tuple_target = ${MAX_LOG_ROW_BYTES}, ${AUTOVACUUM_SETTINGS})`,
   // These values exist for only a few seconds, so compressing them would be wasted work under the partition's lock.
   `ALTER TABLE ${s}.conflict_log ${
     ["summary", "keys", "begins", "ends"].map((column) => `ALTER ${column} SET STORAGE EXTERNAL`).join(", ")
