@@ -144,7 +144,7 @@ storeSuite((name, backend) => {
               const callee = yield* worker(`callee ${Number(label) % 20}`)
               // The cast keeps the call from running inline.
               yield* callee.cast("Act", "callee")
-              yield* callee.call("ActNow", "callee")
+              yield* callee.call("ActNow", "callee", { timeout: "1 minute" })
               completed++
             }))
           yield* Tenant.transact(
