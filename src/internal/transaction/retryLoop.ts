@@ -35,19 +35,25 @@ import { type DriverTransaction, TRANSACTION_LIMIT_MILLIS } from "../../Backend.
 import type { BackendError } from "../../BackendError.ts"
 import { equalsBytes } from "../../Tuple.ts"
 import { confirmReads } from "../backend/shared/confirmReads.ts"
-import { speculationConflictError } from "../backend/shared/speculation.ts"
 import * as Bytes from "../encoding/bytes.ts"
 import { evaluateEager, isResolved } from "../runtime/eager.ts"
-import { isStackDeep, trackStackDepth } from "../runtime/stackDepth.ts"
+import { isStackDeep } from "../runtime/stackDepth.ts"
 import { isManualClock, isTimeSliceOver, nextTimeSlice } from "../runtime/timeSlice.ts"
-import { reportInternalError } from "../telemetry/defects.ts"
 import { Attempt, type Keyspace } from "./attempt.ts"
+import {
+  type AttemptOutcome,
+  type BodyResult,
+  commitAttempt,
+  failed,
+  finishFailedBody,
+  recoverOrRun
+} from "./attemptOutcome.ts"
 import type { CommitMarker, CommitMarkerPool } from "./commitMarkers.ts"
 import type { Contention } from "./contention.ts"
 import { isStoreFailure } from "./failures.ts"
 import { dieIfInHandler } from "./handlerGuard.ts"
 import { CurrentAttempt, type Transaction } from "./service.ts"
-import { completeWrite, recordWrite, type Restore } from "./storeWaits.ts"
+import { completeWrite, type Restore } from "./storeWaits.ts"
 import { compareWrites, dryRun, formatWrites, StrictMode } from "./strictMode.ts"
 
 /** Total time for retries. It is longer than any store's own timeout, but short enough for an interactive caller. */
@@ -261,21 +267,6 @@ const backoffMillis = (error: BackendError, attempts: number): number => {
   return exponent <= 0 ? 0 : Math.min(MAX_BACKOFF_MILLIS, BASE_BACKOFF_MILLIS * 2 ** Math.min(exponent, 16))
 }
 
-interface BodyResult<A> {
-  readonly value: A
-  readonly tx: Attempt
-}
-
-type AttemptOutcome<A, E> =
-  | { readonly _tag: "Done"; readonly exit: Exit.Exit<A, E> }
-  | { readonly _tag: "Failed"; readonly error: BackendError; readonly inCommit: boolean }
-
-const failed = (error: BackendError, inCommit: boolean): AttemptOutcome<never, never> => ({
-  _tag: "Failed",
-  error,
-  inCommit
-})
-
 const runAttempt = <A, E>(state: RetryState<A, E>): Effect.Effect<AttemptOutcome<A, E>> =>
   Effect.uninterruptibleMask((restore) => {
     state.attempts++
@@ -311,7 +302,7 @@ const runWithDriver = <A, E>(
   const run = Effect.matchCauseEffect(
     restore(isStrict ? runTwiceAndCompare(driver, options, tx, body, attemptBody) : attemptBody),
     {
-      onSuccess: (value) => finishCommit(commitAttempt(tx, value, state), state, restore),
+      onSuccess: (value) => finishCommit(commitAttempt<A, E>(tx, value, state), state, restore),
       // A fiber that was interrupted from outside ends at `restore`, without waiting for the store.
       onFailure: (cause) =>
         Effect.flatMapEager(
@@ -413,129 +404,3 @@ const runTwiceAndCompare = <A, E>(
       const impure = compareWrites(first, formatWrites(tx))
       return impure === undefined ? Effect.void : Effect.die(impure)
     }))
-
-/**
- * Returns the result of an earlier attempt if the commit marker shows that it was applied. Otherwise runs this attempt
- * (invariant 4).
- */
-const recoverOrRun = <A, E>(
-  tx: Attempt,
-  marker: CommitMarker,
-  restore: Restore,
-  run: Effect.Effect<AttemptOutcome<A, E>>,
-  observer: TransactionObserver<A>,
-  results: ReadonlyArray<BodyResult<A>>
-): Effect.Effect<AttemptOutcome<A, E>> =>
-  Effect.flatMap(
-    Effect.exit(restore(marker.readAppliedAttempt(tx, tx.attemptId))),
-    (appliedAttempt): Effect.Effect<AttemptOutcome<A, E>> => {
-      if (tx.failure !== undefined) return Effect.succeed(failed(tx.failure, false))
-      if (Exit.isFailure(appliedAttempt)) return Effect.failCause(appliedAttempt.cause)
-      const result = results[appliedAttempt.value]
-      if (result === undefined) return run
-      // The earlier commit is visible, but it may not be durable yet.
-      return Effect.matchEffect(restore(confirmReads(tx.driver)), {
-        onFailure: (error) => Effect.succeed(failed(error, false)),
-        onSuccess: () => {
-          marker.hasUnknownCommit = false
-          const hookErrors: Array<unknown> = []
-          runPreCommittedHooks(result, observer, hookErrors)
-          runCommitHooks(result.tx, hookErrors)
-          for (const watch of result.tx.watches) {
-            watch.onCancel?.()
-            runHook(watch.fire, hookErrors)
-          }
-          return reportHookErrors(hookErrors, { _tag: "Done", exit: Exit.succeed(result.value) })
-        }
-      })
-    }
-  )
-
-const runPreCommittedHooks = <A>(
-  result: BodyResult<A>,
-  observer: TransactionObserver<A>,
-  hookErrors: Array<unknown>
-): void => {
-  // Run the hooks first, so that fibers woken by the observer see the updated caches.
-  for (const hook of result.tx.onPreCommitted) runHook(hook, hookErrors)
-  if (observer.onPreCommitted !== undefined) runHook(() => observer.onPreCommitted!(result.value), hookErrors)
-}
-
-const runCommitHooks = (tx: Attempt, hookErrors: Array<unknown>): void => {
-  for (const hook of tx.onCommit) runHook(hook, hookErrors)
-}
-
-/** Runs a hook and collects any exception, to be reported later (invariant 3). */
-const runHook = (hook: () => void, hookErrors: Array<unknown>): void => {
-  try {
-    trackStackDepth(hook)
-  } catch (error) {
-    hookErrors.push(error)
-  }
-}
-
-/** Reports the exceptions of hooks as internal errors, then returns `outcome`. */
-const reportHookErrors = <A, E>(
-  hookErrors: ReadonlyArray<unknown>,
-  outcome: AttemptOutcome<A, E>
-): Effect.Effect<AttemptOutcome<A, E>> =>
-  hookErrors.length === 0 ? Effect.succeed(outcome) : Effect.as(
-    Effect.forEach(hookErrors, (error) =>
-      reportInternalError("commit_hook", "a commit hook threw an exception", Cause.die(error)), { discard: true }),
-    outcome
-  )
-
-/**
- * Ends an attempt whose body failed, and discards its writes. The failure depends on what the body read, so it is
- * returned only after that data is durable. If an earlier commit had an unknown result, this writes the commit marker,
- * so that the earlier commit can no longer be applied (invariant 4).
- */
-const finishFailedBody = <A, E>(
-  tx: Attempt,
-  cause: Cause.Cause<E>,
-  marker: CommitMarker | undefined
-): Effect.Effect<AttemptOutcome<A, E>> => {
-  if (tx.failure !== undefined) return Effect.succeed(failed(tx.failure, false))
-  const exit = Exit.failCause(cause)
-  // The body may have interrupted itself because of a wrong speculative read, so retry.
-  if (tx.hasSpeculated && Cause.hasInterrupts(cause)) return Effect.succeed(failed(speculationConflictError(), false))
-  const fence = marker?.hasUnknownCommit === true ? marker.fence(tx.attemptId) : undefined
-  return Effect.match(fence === undefined ? confirmReads(tx.driver) : tx.driver.commit(fence, () => {}), {
-    onSuccess: (): AttemptOutcome<A, E> => {
-      if (marker !== undefined) marker.hasUnknownCommit = false
-      return { _tag: "Done", exit }
-    },
-    onFailure: (error): AttemptOutcome<A, E> => failed(error, fence !== undefined)
-  })
-}
-
-const commitAttempt = <A, E>(
-  tx: Attempt,
-  value: A,
-  { results, observer, marker, attempts }: RetryState<A, E>
-): Effect.Effect<AttemptOutcome<A, E>> => {
-  if (tx.failure !== undefined) return Effect.succeed(failed(tx.failure, false))
-  for (const hook of tx.beforeCommit) hook()
-  if (tx.hasWrites || marker?.hasUnknownCommit === true) marker?.write(tx)
-  if (tx.failure !== undefined) return Effect.succeed(failed(tx.failure, false))
-  const result: BodyResult<A> = { value, tx }
-  if (marker !== undefined) results[attempts] = result
-  let isPreCommitted = false
-  const hookErrors: Array<unknown> = []
-  const onPreCommitted = () => {
-    if (isPreCommitted) return
-    isPreCommitted = true
-    runPreCommittedHooks(result, observer, hookErrors)
-  }
-  const onSuccess = () => {
-    if (marker !== undefined) marker.hasUnknownCommit = false
-    if (tx.hasWrites) recordWrite(tx.keyspace.backend)
-    onPreCommitted()
-    runCommitHooks(tx, hookErrors)
-    return reportHookErrors<A, E>(hookErrors, { _tag: "Done", exit: Exit.succeed(value) })
-  }
-  const commit = evaluateEager(tx.driver.commit(tx.toCommitRequest(), onPreCommitted))
-  return isResolved(commit)
-    ? onSuccess()
-    : Effect.matchEffect(commit, { onSuccess, onFailure: (error) => reportHookErrors(hookErrors, failed(error, true)) })
-}
