@@ -16,6 +16,7 @@ const quiet = Effect.provide(Logger.layer([]))
  */
 const regressionSeeds = [
   ["jobs-steady", 3],
+  ["call-timeouts", 9],
   ["call-timeouts", 16],
   ["call-timeouts", 19],
   ["journal-no-crashes", 2],

@@ -55,7 +55,7 @@ export class CleanupQueue {
   /** Queues the deletion of a key. Waits for it only briefly, and not at all if the store is already slow. */
   clear(key: Uint8Array, isStoreSlow: boolean): Effect.Effect<void> {
     return Effect.suspend(() => {
-      this.#add(key)
+      this.add(key)
       return isStoreSlow || this.#idle.isOpen()
         ? Effect.void
         : awaitInterruptedWrite(this.#target.backend, this.#idle.await, this.#busySinceMillis)
@@ -68,14 +68,15 @@ export class CleanupQueue {
    */
   awaitAfterGrace(work: Effect.Effect<unknown>, graceMillis: number): Effect.Effect<void> {
     const probe = Effect.suspend(() => {
-      if (this.#idle.isOpen()) this.#add(this.#probeKey)
+      if (this.#idle.isOpen()) this.add(this.#probeKey)
       return this.#idle.await
     })
     const both = Effect.all([work, probe], { concurrency: "unbounded" })
     return awaitStoreDuringShutdown(this.#target.backend, both, graceMillis)
   }
 
-  #add(key: Uint8Array): void {
+  /** Queues the deletion of a key, without waiting. */
+  add(key: Uint8Array): void {
     if (this.#keys.length < MAX_QUEUED_KEYS) this.#keys.push(key)
     if (!this.#idle.closeUnsafe()) return
     this.#busySinceMillis = monotonicMillis(Context.get(this.#context, Clock.Clock))

@@ -174,7 +174,12 @@ export const enqueueCall = (
     const item = encodeMessage(target, checked, call.caller, getSendMetadata(fiber))
     if (Result.isFailure(item)) return Effect.fail(item.failure)
     const write = (tx: Attempt) => {
+      const { id, instance, millis } = call.caller
       markWaiting(tx, keys, call.caller)
+      // A slow commit can outlast the call, and then writes the marker after the call has cleared it.
+      tx.onCommit.push(() => {
+        if (!tenant.pendingReplies.has(instance, id)) tenant.cleanupQueue.add(keys.waitingKey(millis, instance, id))
+      })
       push(tx, keys, [item.success], attempts)
     }
     const precheck = makeCallPrecheck(target, checked, wasAttempted)
