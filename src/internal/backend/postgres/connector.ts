@@ -15,11 +15,11 @@ import * as Cause from "effect/Cause"
 import type * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
-import { BackendError, Unavailable } from "../../../BackendError.ts"
+import type { BackendError } from "../../../BackendError.ts"
 import { formatThrownMessage } from "../../diagnostics/formatError.ts"
 import type { DriverLog } from "../shared/driverLog.ts"
 import { Connection } from "./connection.ts"
-import { closedError, ConnectionLost, isWrongPassword, rejectOption, toBackendError } from "./errors.ts"
+import { closedError, ConnectionLost, isWrongPassword, rejectOption, toBackendError, unavailable } from "./errors.ts"
 import { makeClient, type PgModule } from "./pgModule.ts"
 import { setUpSession } from "./sessions.ts"
 import { revealSecret } from "./settings.ts"
@@ -44,9 +44,6 @@ interface HostFailure {
   readonly address: Address
   readonly error: BackendError
 }
-
-const unavailable = (message: string, cause?: unknown): BackendError =>
-  new BackendError({ reason: new Unavailable({ message, cause }) })
 
 /**
  * An error of configuration is reported as such. Otherwise a mix of reasons, such as a standby and a host that is down,

@@ -165,13 +165,13 @@ export const toBackendError = (cause: unknown, operation: PostgresOperation): Ba
 export const toAttemptError = (cause: unknown, operation: PostgresOperation): BackendError.BackendError =>
   isWrongServer(cause) ? incarnationEndedError() : toBackendError(cause, operation)
 
+/** Creates a retryable error for an operation that had no effect. */
+export const unavailable = (message: string, cause?: unknown): BackendError.BackendError =>
+  new BackendError.BackendError({ reason: new BackendError.Unavailable({ message, cause }) })
+
 /** Creates the error for a transaction attempt that began in an earlier incarnation. */
 export const incarnationEndedError = (): BackendError.BackendError =>
-  new BackendError.BackendError({
-    reason: new BackendError.Unavailable({
-      message: "the PostgreSQL server or the store changed during the transaction, which was not applied. Retry it"
-    })
-  })
+  unavailable("the PostgreSQL server or the store changed during the transaction, which was not applied. Retry it")
 
 /** Creates the error for an operation on a closed backend layer. */
 export const closedError = (): BackendError.BackendError =>

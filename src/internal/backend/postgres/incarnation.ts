@@ -14,16 +14,14 @@
  *    version goes back, `current` becomes an id that PostgreSQL refuses, and the next `verify` starts a new incarnation.
  */
 import { randomUUID } from "node:crypto"
-import { BackendError, ForeignDatabase, Unavailable } from "../../../BackendError.ts"
+import { BackendError, ForeignDatabase } from "../../../BackendError.ts"
 import { FORMAT_VERSION, formatMismatch } from "../shared/format.ts"
 import { StoreTimeline } from "../shared/timeline.ts"
 import type { Connection, Row } from "./connection.ts"
-import { isMissingObject } from "./errors.ts"
+import { isMissingObject, unavailable } from "./errors.ts"
 import { IS_FENCED_SQL } from "./incarnationFunctions.ts"
 import * as Literals from "./literals.ts"
 import { VersionCache } from "./versionCache.ts"
-
-const unavailable = (message: string): BackendError => new BackendError({ reason: new Unavailable({ message }) })
 
 const foreignDatabase = (problem: string): BackendError =>
   new BackendError({
