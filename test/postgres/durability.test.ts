@@ -60,6 +60,17 @@ const watch = Effect.fnUntraced(function*(backend: Service, schema: string, key:
   return fired
 })
 
+/** Checks that a commit whose wait is cancelled is unknown, and that a reader of it waits for the standby. */
+const assertCancelledWaitIsUnknown = Effect.fnUntraced(function*(writer: Service, reader: Service) {
+  const resume = yield* pauseStandby
+  const result = yield* forkWaiting(outcome(write(writer, put("a", "1"))))
+  yield* endWaits("cancel")
+  assert.strictEqual(yield* Fiber.join(result), "CommitUnknown")
+  const value = yield* forkWaiting(read(reader, (driver) => get(driver, "a")))
+  yield* resume
+  assert.strictEqual(yield* Fiber.join(value), "1")
+})
+
 /** Builds a tenant layer with its own connections, and returns a function that provides it. */
 const tenantOn = (schema: string, url = server.url) =>
   Effect.map(
@@ -204,13 +215,7 @@ describe("a wait for a synchronous standby that ends without an answer", () => {
           `listen_addr = 127.0.0.1\nlisten_port = ${port}\nunix_socket_dir =\nauth_type = any\npool_mode = transaction\n`
         yield* startPgBouncer(temporaryFolder(), configuration, url)
         const [writer, reader] = yield* backends(2, schema, url)
-        const resume = yield* pauseStandby
-        const result = yield* forkWaiting(outcome(write(writer!, put("a", "1"))))
-        yield* endWaits("cancel")
-        assert.strictEqual(yield* Fiber.join(result), "CommitUnknown")
-        const value = yield* forkWaiting(read(reader!, (driver) => get(driver, "a")))
-        yield* resume
-        assert.strictEqual(yield* Fiber.join(value), "1")
+        yield* assertCancelledWaitIsUnknown(writer!, reader!)
       })
   )
 
@@ -221,13 +226,7 @@ describe("a wait for a synchronous standby that ends without an answer", () => {
         freshSchema(),
         `${server.url}?options=-c%20synchronous_commit%3Dlocal`
       )
-      const resume = yield* pauseStandby
-      const result = yield* forkWaiting(outcome(write(writer!, put("a", "1"))))
-      yield* endWaits("cancel")
-      assert.strictEqual(yield* Fiber.join(result), "CommitUnknown")
-      const value = yield* forkWaiting(read(reader!, (driver) => get(driver, "a")))
-      yield* resume
-      assert.strictEqual(yield* Fiber.join(value), "1")
+      yield* assertCancelledWaitIsUnknown(writer!, reader!)
     }))
 
   it.live("replicated data can be read while the standby is away", () =>
