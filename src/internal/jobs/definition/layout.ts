@@ -24,6 +24,7 @@
  *   "lease" <id>                                  the versionstamp of a running job's heartbeat key
  *   "heartbeat" <12-byte versionstamp>            running jobs, in order of their last heartbeat
  *   "ended" <state> <ms> <id>                     finished and dead jobs, in order of end time
+ *   "requester" (<tuid>) <id>                     durable actions, by the server that requested them
  *   "count" "run" <from> <to>                     counters of transitions into and out of running
  *   "count" "other" <from> <to>                   counters of all other transitions
  *   "watch" "pending"                             changes when a job becomes claimable
@@ -142,6 +143,14 @@ export class JobKeys {
 
   get outcomes(): Uint8Array {
     return Tuple.pack(["outcome"], this.prefix)
+  }
+
+  get requesters(): Uint8Array {
+    return Tuple.pack(["requester"], this.prefix)
+  }
+
+  requestedJob(requester: Tuple.Tuple, id: Tuple.Element): Uint8Array {
+    return Tuple.pack([requester, id], this.requesters)
   }
 
   get timeoutChanged(): Uint8Array {

@@ -219,12 +219,11 @@ export const addInScope = Effect.fnUntracedEager(function*(
 export const addEncoded = (
   jobScope: JobScope,
   id: Tuple.Element,
-  data: Uint8Array,
-  trace: TraceContext | undefined
+  job: { readonly data: Uint8Array; readonly trace: TraceContext | undefined; readonly requester: Tuple.Tuple }
 ): Effect.Effect<void> =>
   Effect.map(Indexes.currentOrder(jobScope), (order) => {
     const now = jobScope.tx.timeMillis
-    const row = { data, priority: 0, concurrencyKey: undefined, trace, scheduledAt: now, addedAt: now, order }
+    const row = { ...job, priority: 0, concurrencyKey: undefined, scheduledAt: now, addedAt: now, order }
     Indexes.writeJob(jobScope, id, undefined, StateMachine.newRow(row))
   })
 

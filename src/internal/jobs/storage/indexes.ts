@@ -169,6 +169,8 @@ export const writeJob = (
   const to = after?.state ?? "none"
   if (from !== to) tx.add(keys.transition(from, to), Counters.PLUS_ONE)
   writeRow(tx, keys, id, before, after)
+  if (before === undefined && after?.requester !== undefined) tx.set(keys.requestedJob(after.requester, id), EMPTY)
+  if (after === undefined && before?.requester !== undefined) tx.clear(keys.requestedJob(before.requester, id))
   // A new job cannot have subscribers yet.
   if (before !== undefined && before.revision !== after?.revision) deferredWrites(tx).notify(keys.changedWatchKey)
   if (from === "running" && to !== "running" && model.maxRunning !== Infinity) {

@@ -97,6 +97,8 @@ export interface StoredJobRow {
   readonly parents: ParentSummary | undefined
   /** Identifies the job's dependents. It is `undefined` if the job has none. */
   readonly dependentsId: DependentsId | undefined
+  /** The tuid of the server that requested the job, if the job is a durable action. */
+  readonly requester: Tuple.Tuple | undefined
   readonly body: JobBody
 }
 
@@ -148,6 +150,10 @@ const OPTIONAL_FIELDS: {
   dependentsId: {
     encode: ({ dependentsId }) => dependentsId,
     isValid: (value) => isDependentsId(value)
+  },
+  requester: {
+    encode: ({ requester }) => requester && Tuple.pack(requester),
+    isValid: (value) => isBytes(value) && Result.isSuccess(Tuple.unpackResult(value))
   }
 }
 
@@ -273,6 +279,7 @@ export const decodeRow = (bytes: Uint8Array): StoredJobRow | undefined => {
     hasSlot: optional.hasSlot ?? false,
     parents: decodeParentSummary(optional.parents),
     dependentsId: optional.dependentsId,
+    requester: optional.requester && Tuple.unpack(optional.requester),
     body: { dataBytes: fields[13], nextBytes: fields[14], bytes: fields[15] ?? undefined }
   }
 }

@@ -34,6 +34,7 @@ export const newRow = (options: {
   readonly addedAt: number
   readonly order: number | undefined
   readonly trace: TraceContext | undefined
+  readonly requester?: Tuple.Tuple | undefined
 }): StoredJobRow => ({
   state: "pending",
   token: undefined,
@@ -54,6 +55,7 @@ export const newRow = (options: {
   hasSlot: false,
   parents: undefined,
   dependentsId: undefined,
+  requester: options.requester,
   body: makeBody(options.data)
 })
 

@@ -151,7 +151,7 @@ const makeHead = (
   const jobScope: JobScope = { model: genericModel(type), tx, keys: getJobKeys(tx.prefix, type) }
   tx.set(keys.head(tuid), packValue([tag, id]))
   tx.set(Tuple.pack([tag], keys.tags), EMPTY)
-  return addEncoded(jobScope, id, data, trace)
+  return addEncoded(jobScope, id, { data, trace, requester: tuid })
 }
 
 /** Decodes the next sequence number. If the value is damaged, derives the number from the last row. */

@@ -110,6 +110,7 @@ const checkKind = (context: JobCheckContext, row: KeyValue, [kind, ...rest]: Tup
   if (kind === "lease" && rest.length === 1) return checkLease(context, rest[0]!, row.value)
   if (INDEX_KINDS.has(kind) && rest.length > 0) return checkIndexEntry(context, rest.at(-1)!, row.key)
   if (AUXILIARY_KINDS.has(kind) && rest.length > 0) return checkAuxiliaryRow(context, String(kind), rest[0]!)
+  if (kind === "requester" && rest.length === 2) return checkAuxiliaryRow(context, kind, rest[1]!)
   if (kind === "dependents" && rest.length === 4) return checkDependent(context, rest[2]!, rest[3]!)
   return Effect.sync(() => {
     if (kind === "cron") {
@@ -142,6 +143,9 @@ const checkJob = Effect.fnUntraced(
       if (!isComplete) findings.add("chunks", `${name} has missing data chunks`)
     }
     yield* checkJobIsOutboxHead(tx, context.type, id, row, findings)
+    if (row.requester !== undefined && (yield* tx.get(keys.requestedJob(row.requester, id), true)) === undefined) {
+      findings.add("missing", `${name} is not indexed by its server, so a purge does not find it`)
+    }
     const entry = indexKey(keys, id, row)
     if (entry !== undefined) {
       if ((yield* tx.get(entry, true)) === undefined) {
