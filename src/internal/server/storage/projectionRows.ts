@@ -1,0 +1,111 @@
+/**
+ * The stored state of a definition's projections.
+ *
+ * ```
+ * LIBRARY "e" <name> "projection" "row" <projection>      the position, the lease and the last error
+ * LIBRARY "e" <name> "projection" "signal" <projection>   the watch key of the processes that run the projection
+ * LIBRARY "e" <name> "projection" "version"               changes when a projection is registered or reset
+ * ```
+ *
+ * 1. A projection is registered while it has a row.
+ * 2. A position decreases only in a transaction that changes the version. Retention depends on the version and not on
+ *    the rows, so it conflicts with a registration or a reset, but not with the progress of a projection.
+ * 3. A removed projection keeps its signal. A running process can therefore tell a removal, which it must respect, from
+ *    a registration that the store has lost (rule R28).
+ */
+import * as Effect from "effect/Effect"
+import * as Result from "effect/Result"
+import * as Schema from "effect/Schema"
+import * as Tuple from "../../../Tuple.ts"
+import * as Bytes from "../../encoding/bytes.ts"
+import { packValue, unpackValue } from "../../encoding/codec.ts"
+import { notifySubscribers } from "../../tenant/keyWatcher.ts"
+import { libraryPrefix } from "../../tenant/layout.ts"
+import type { Attempt } from "../../transaction/attempt.ts"
+
+const ProjectionRow = Schema.Struct({
+  /** The position of the last consumed event in the definition's log. It is empty before the first event. */
+  position: Schema.Uint8Array,
+  /** The runner that may advance the position, and the time that it has to answer a probe. */
+  lease: Schema.NullOr(Schema.Struct({ owner: Schema.String, timeoutMillis: Schema.Finite })),
+  /** The latest of the `attempts` failures at this position. */
+  failure: Schema.NullOr(Schema.Struct({ message: Schema.String, timeMillis: Schema.Int, attempts: Schema.Int }))
+})
+
+export type ProjectionRow = typeof ProjectionRow.Type
+
+const INITIAL_ROW: ProjectionRow = { position: new Uint8Array(), lease: null, failure: null }
+
+const isRow = Schema.is(ProjectionRow)
+
+/** The reasons for a signal. `probe` asks the owner of the lease to show that it is alive, with another signal. */
+const SIGNALS = ["change", "probe", "removal"] as const
+
+export type Signal = (typeof SIGNALS)[number]
+
+const projectionsPrefix = (tenant: Uint8Array, definition: string): Uint8Array =>
+  Tuple.pack(["e", definition, "projection"], libraryPrefix(tenant))
+
+/** Returns the prefix of the rows of a definition's projections. */
+export const projectionRowsPrefix = (tenant: Uint8Array, definition: string): Uint8Array =>
+  Tuple.pack(["row"], projectionsPrefix(tenant, definition))
+
+const versionKey = (tenant: Uint8Array, definition: string): Uint8Array =>
+  Tuple.pack(["version"], projectionsPrefix(tenant, definition))
+
+/** Returns `undefined` if the row is damaged. */
+export const decodeProjectionRow = (bytes: Uint8Array): ProjectionRow | undefined => {
+  const row = Result.getOrUndefined(unpackValue(bytes))
+  return isRow(row) ? row : undefined
+}
+
+export const decodeSignal = (bytes: Uint8Array | undefined): Signal => SIGNALS[bytes?.[0] ?? 0] ?? "change"
+
+/** The keys of one projection, and the writes to them. */
+export class ProjectionKeys {
+  readonly row: Uint8Array
+  readonly signal: Uint8Array
+  readonly #version: Uint8Array
+
+  constructor(tenant: Uint8Array, definition: string, name: string) {
+    this.row = Tuple.pack([name], projectionRowsPrefix(tenant, definition))
+    this.signal = Tuple.pack(["signal", name], projectionsPrefix(tenant, definition))
+    this.#version = versionKey(tenant, definition)
+  }
+
+  write(tx: Attempt, row: ProjectionRow): void {
+    tx.set(this.row, packValue(row))
+  }
+
+  /** Wakes the processes that run the projection. */
+  notify(tx: Attempt, signal: Signal): void {
+    tx.set(this.signal, Bytes.concat(Uint8Array.of(SIGNALS.indexOf(signal)), tx.attemptId))
+    notifySubscribers(tx, this.signal)
+  }
+
+  /** Registers or resets the projection: it starts at the oldest retained event, and no runner has its lease. */
+  initialize(tx: Attempt): void {
+    this.write(tx, INITIAL_ROW)
+    tx.set(this.#version, tx.attemptId)
+    this.notify(tx, "change")
+  }
+
+  remove(tx: Attempt): void {
+    tx.clear(this.row)
+    this.notify(tx, "removal")
+  }
+}
+
+/**
+ * Returns the position up to which every registered projection has consumed the log, or `undefined` if there is no
+ * projection. The position is empty, and so precedes every event, if a projection has consumed nothing or its row is
+ * damaged. The transaction conflicts with any commit that lowers the result (invariant 2).
+ */
+export const lowestProjectionPosition = (tx: Attempt, definition: string): Effect.Effect<Uint8Array | undefined> => {
+  const { begin, end } = Tuple.range([], projectionRowsPrefix(tx.prefix, definition))
+  tx.addReadConflict(Bytes.singleKeyRange(versionKey(tx.prefix, definition)))
+  return Effect.map(
+    tx.getRange(begin, end, { snapshot: true }),
+    (rows) => rows.map(({ value }) => (decodeProjectionRow(value) ?? INITIAL_ROW).position).sort(Tuple.compareBytes)[0]
+  )
+}
