@@ -44,6 +44,7 @@ export type {
   CastError,
   CastInput,
   CastLaterError,
+  CastLaterTxError,
   CastTxError,
   Client,
   Handle,
@@ -116,6 +117,7 @@ export type {
   LockedOf,
   Requirements
 } from "./internal/server/definition/requirements.ts"
+export type { TransactionError } from "./internal/server/definition/transactionError.ts"
 
 export type { StateVersions } from "./internal/server/definition/versions.ts"
 export { call, cast, info } from "./Protocol.ts"

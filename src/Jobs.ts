@@ -23,10 +23,10 @@ import type * as Schema from "effect/Schema"
 import type * as Scope from "effect/Scope"
 import type * as Stream from "effect/Stream"
 import type { BackendError } from "./BackendError.ts"
+import { dieOnMistake } from "./internal/diagnostics/mistakes.ts"
 import type { Page } from "./internal/encoding/page.ts"
 import type {
   Halt,
-  InvalidData,
   InvalidId,
   InvalidOption,
   JobExists,
@@ -172,7 +172,8 @@ export interface Options<S extends Schema.Codec<any, any, never, never>> {
 
 /**
  * The definition of a job type, as returned by `make`. An operation that requires `Transaction` commits together with
- * the other writes of its transaction, and writes nothing if it fails.
+ * the other writes of its transaction, and writes nothing if it fails. In such an operation, an invalid id, option or
+ * data is a defect: `InvalidId`, `InvalidOption` or `InvalidData`.
  *
  * @since 0.1.0
  * @category models
@@ -223,7 +224,7 @@ export interface JobType<in out A> {
     options?: Operations.AddOptions
   ): Effect.Effect<
     Operations.AddResult,
-    JobExists | ParentNotFound | InvalidData | InvalidId | InvalidOption | JobTooLarge,
+    JobExists | ParentNotFound | JobTooLarge,
     Transaction
   >
 
@@ -234,7 +235,7 @@ export interface JobType<in out A> {
    * A job with a damaged row can be removed too. Its index entries cannot be derived from the row, so the job remains
    * in `counts` until a later scan finds and clears them.
    */
-  remove(id: Tuple.Element): Effect.Effect<void, JobNotFound | InvalidId, Transaction>
+  remove(id: Tuple.Element): Effect.Effect<void, JobNotFound, Transaction>
 
   /**
    * Requests another run of a job and returns the job's new state.
@@ -246,7 +247,7 @@ export interface JobType<in out A> {
   resubmit(
     id: Tuple.Element,
     options?: { readonly scheduledAt?: DateTime.DateTime.Input | undefined; readonly data?: A | undefined }
-  ): Effect.Effect<JobState, JobNotFound | InvalidData | InvalidId | InvalidOption | JobTooLarge, Transaction>
+  ): Effect.Effect<JobState, JobNotFound | JobTooLarge, Transaction>
 
   /**
    * Changes the priority or the concurrency key of a pending job. An omitted field is unchanged, and `concurrencyKey:
@@ -255,16 +256,16 @@ export interface JobType<in out A> {
   move(
     id: Tuple.Element,
     changes: { readonly priority?: number | undefined; readonly concurrencyKey?: Tuple.Element | undefined }
-  ): Effect.Effect<boolean, JobNotFound | InvalidId | InvalidOption, Transaction>
+  ): Effect.Effect<boolean, JobNotFound, Transaction>
 
   /** Returns the stored data of a job, including the lease owner's latest update. */
-  getData(id: Tuple.Element): Effect.Effect<A, JobNotFound | UndecodableData | InvalidId, Transaction>
+  getData(id: Tuple.Element): Effect.Effect<A, JobNotFound | UndecodableData, Transaction>
 
   /** Returns the state of a job. */
-  getState(id: Tuple.Element): Effect.Effect<JobState, JobNotFound | InvalidId, Transaction>
+  getState(id: Tuple.Element): Effect.Effect<JobState, JobNotFound, Transaction>
 
   /** Stores a lease timeout that overrides `leaseTimeout` in all processes. The minimum is 100 ms. */
-  setLeaseTimeout(timeout: Duration.Input): Effect.Effect<void, InvalidOption, Transaction>
+  setLeaseTimeout(timeout: Duration.Input): Effect.Effect<void, never, Transaction>
 
   /** Returns the stored lease timeout, or the definition's `leaseTimeout` if none is stored. */
   readonly getLeaseTimeout: Effect.Effect<Duration.Duration, never, Transaction>
@@ -299,7 +300,7 @@ export interface JobType<in out A> {
   resubmitJob(
     job: Job<A>,
     options?: { readonly scheduledAt?: DateTime.DateTime.Input | undefined }
-  ): Effect.Effect<Job<A>, Halt | InvalidOption, Transaction>
+  ): Effect.Effect<Job<A>, Halt, Transaction>
 
   /** Returns whether another run has been requested. Returns `false` if the lease is lost. */
   isResubmitted(job: Job<A>): Effect.Effect<boolean, never, Transaction>
@@ -326,7 +327,7 @@ export interface JobType<in out A> {
    * - `"finished"` and `"dead"`: by end time.
    * - `"running"` or no state: by id.
    */
-  list(options?: Listing.ListOptions): Effect.Effect<Page<Listing.ListedJob<A>>, InvalidOption, Transaction>
+  list(options?: Listing.ListOptions): Effect.Effect<Page<Listing.ListedJob<A>>, never, Transaction>
 
   /**
    * Returns a job's parents, which are the jobs in its `dependsOn`, with their states. The order is the same as in
@@ -334,7 +335,7 @@ export interface JobType<in out A> {
    */
   parents(
     id: Tuple.Element
-  ): Effect.Effect<ReadonlyArray<Dependencies.Parent>, JobNotFound | InvalidId, Transaction>
+  ): Effect.Effect<ReadonlyArray<Dependencies.Parent>, JobNotFound, Transaction>
 
   /** Returns a job's parents of the type `parentType`, with the final data of each finished parent. */
   results<B>(
@@ -342,7 +343,7 @@ export interface JobType<in out A> {
     parentType: JobType<B>
   ): Effect.Effect<
     ReadonlyArray<Dependencies.ParentResult<B>>,
-    JobNotFound | UndecodableData | InvalidId,
+    JobNotFound | UndecodableData,
     Transaction
   >
 
@@ -350,7 +351,7 @@ export interface JobType<in out A> {
    * Returns a dead job to pending, due immediately, and resets its attempts to 0. Returns `false` and changes nothing
    * if the job is not dead.
    */
-  requeue(id: Tuple.Element): Effect.Effect<boolean, JobNotFound | InvalidId, Transaction>
+  requeue(id: Tuple.Element): Effect.Effect<boolean, JobNotFound, Transaction>
 
   // --- operations that run their own transactions ---
 
@@ -524,29 +525,29 @@ export const make = <S extends Schema.Codec<any, any, never, never>>(
   const model = Model.make(type, options)
   return Model.registerModel<JobType<S["Type"]>>({
     type,
-    add: (id, data, options) => Operations.add(model, id, data, options),
-    remove: (id) => Operations.remove(model, id),
-    resubmit: (id, options) => Operations.resubmit(model, id, options),
-    move: (id, changes) => Operations.move(model, id, changes),
-    getData: (id) => Operations.getData(model, id),
-    getState: (id) => Operations.getState(model, id),
-    setLeaseTimeout: (timeout) => Settings.setLeaseTimeout(model, timeout),
+    add: (id, data, options) => dieOnMistake(Operations.add(model, id, data, options)),
+    remove: (id) => dieOnMistake(Operations.remove(model, id)),
+    resubmit: (id, options) => dieOnMistake(Operations.resubmit(model, id, options)),
+    move: (id, changes) => dieOnMistake(Operations.move(model, id, changes)),
+    getData: (id) => dieOnMistake(Operations.getData(model, id)),
+    getState: (id) => dieOnMistake(Operations.getState(model, id)),
+    setLeaseTimeout: (timeout) => dieOnMistake(Settings.setLeaseTimeout(model, timeout)),
     getLeaseTimeout: Settings.getLeaseTimeout(model),
     pause: Settings.pause(model),
     resume: Settings.resume(model),
     isPaused: Settings.isPaused(model),
-    update: (job, data) => Operations.update(model, job, data),
-    updateProgress: (job, change) => Operations.updateProgress(model, job, change),
-    finish: (job, data) => Operations.finish(model, job, data),
-    resubmitJob: (job, options) => Operations.resubmitJob(model, job, options),
+    update: (job, data) => dieOnMistake(Operations.update(model, job, data)),
+    updateProgress: (job, change) => dieOnMistake(Operations.updateProgress(model, job, change)),
+    finish: (job, data) => dieOnMistake(Operations.finish(model, job, data)),
+    resubmitJob: (job, options) => dieOnMistake(Operations.resubmitJob(model, job, options)),
     isResubmitted: (job) => Operations.isResubmitted(model, job),
     fail: (job, error) => Operations.fail(model, job, error),
     release: (job) => Operations.release(model, job),
     counts: Listing.counts(model),
-    list: (options) => Listing.list(model, options),
-    parents: (id) => Dependencies.parents(model, id),
-    results: (id, parentType) => Dependencies.results(model, id, parentType),
-    requeue: (id) => Operations.requeue(model, id),
+    list: (options) => dieOnMistake(Listing.list(model, options)),
+    parents: (id) => dieOnMistake(Dependencies.parents(model, id)),
+    results: (id, parentType) => dieOnMistake(Dependencies.results(model, id, parentType)),
+    requeue: (id) => dieOnMistake(Operations.requeue(model, id)),
     removeAll: (options) => Bulk.removeAll(model, options),
     requeueAll: (options) => Bulk.requeueAll(model, options),
     accept: (options) => Claim.accept(model, options),

@@ -157,8 +157,6 @@ describe("invalid handler results", () => {
     handle({ Increment: () => Effect.fail("overflow") })
     // @ts-expect-error Type 'Overflow' is not assignable to type 'never'
     handle({ Add: () => Effect.fail(new Overflow({ max: 1 })) })
-    // @ts-expect-error is not assignable to type 'never'
-    handle({ Value: (_, state) => Effect.as(Counter.castTx("Clear"), DgenServer.reply(1, state)) })
   })
 
   it("a handler cannot request an action of another definition", () => {

@@ -10,6 +10,7 @@ import * as Predicate from "effect/Predicate"
 import type { Transaction } from "../../Transaction.ts"
 import type * as Tuple from "../../Tuple.ts"
 import { formatValue } from "../diagnostics/formatValue.ts"
+import { dieOnMistake } from "../diagnostics/mistakes.ts"
 import { captureContext, withCapturedContext } from "../telemetry/userContext.ts"
 import { CurrentTenant } from "../tenant/service.ts"
 import { dieIfInHandler } from "../transaction/handlerGuard.ts"
@@ -20,7 +21,6 @@ import { CurrentExecution } from "./client/reentrancy.ts"
 import * as Runtime from "./consumer/start.ts"
 import { compileDefinition, compileProtocol, isProtocol, resolveNameAndOptions } from "./definition/compile.ts"
 import type { DurableWorkerOptions } from "./definition/durable.ts"
-import type { InvalidTuid } from "./definition/errors.ts"
 import * as Model from "./definition/model.ts"
 import type { Address, HostOptions, Options } from "./definition/options.ts"
 import { invalidOption } from "./definition/parse.ts"
@@ -96,12 +96,19 @@ const handlersLayer = (
   )
 }
 
+/** Runs a public transaction effect on the server at `address`. */
 const withTuid = <A, E>(
   definition: Model.Definition,
   address: Address | undefined,
   use: (tuid: Tuple.Tuple) => Effect.Effect<A, E, Transaction>
-): Effect.Effect<A, E | InvalidTuid, Transaction> =>
-  Effect.suspend(() => Effect.flatMap(resolveTuid(definition, address), use))
+) => dieOnMistake(Effect.suspend(() => Effect.flatMap(resolveTuid(definition, address), use)))
+
+/** Runs a public transaction effect on the server whose handler is running. */
+const withOwnTuid = <A, E>(
+  definition: Model.Definition,
+  operation: string,
+  use: (tuid: Tuple.Tuple) => Effect.Effect<A, E, Transaction>
+) => dieOnMistake(Effect.flatMap(currentServerTuid(definition, operation), use))
 
 const addressFromTimerOptions = (options: unknown): Address | undefined =>
   Predicate.hasProperty(options, "tuid") ? { tuid: (options as Address).tuid } : undefined
@@ -197,10 +204,12 @@ const make = (definition: Model.Definition): object => {
             (client) => toPublicHandle(definition, client)
           )
       ),
-    list: (options?: unknown) => Effect.flatMap(checkListOptions(name, options), (query) => list(definition, query)),
+    list: (options?: unknown) =>
+      Effect.flatMap(dieOnMistake(checkListOptions(name, options)), (query) => list(definition, query)),
     castSelfTx: (tag: string, payload?: unknown, options?: unknown) =>
-      Effect.flatMap(
-        currentServerTuid(definition, "castSelfTx"),
+      withOwnTuid(
+        definition,
+        "castSelfTx",
         (tuid) => castAllTx(definition, tuid, "castSelfTx", [[tag, payload, options]])
       ),
     castLaterTx: (tag: string, ...args: ReadonlyArray<unknown>) =>
@@ -210,14 +219,11 @@ const make = (definition: Model.Definition): object => {
         (tuid) => castLaterTx(definition, tuid, "castLaterTx", tag, args)
       ),
     castLaterSelfTx: (tag: string, ...args: ReadonlyArray<unknown>) =>
-      Effect.flatMap(
-        currentServerTuid(definition, "castLaterSelfTx"),
-        (tuid) => castLaterTx(definition, tuid, "castLaterSelfTx", tag, args)
-      ),
+      withOwnTuid(definition, "castLaterSelfTx", (tuid) => castLaterTx(definition, tuid, "castLaterSelfTx", tag, args)),
     cancelTimerTx: (id: unknown, address?: Address) =>
       withTuid(definition, address, (tuid) => cancelTimerTx(definition, tuid, id)),
     cancelTimerSelfTx: (id: unknown) =>
-      Effect.flatMap(currentServerTuid(definition, "cancelTimerSelfTx"), (tuid) => cancelTimerTx(definition, tuid, id)),
+      withOwnTuid(definition, "cancelTimerSelfTx", (tuid) => cancelTimerTx(definition, tuid, id)),
     castTx: (tag: string, payload?: unknown, address?: Address) =>
       withTuid(
         definition,

@@ -361,19 +361,19 @@ const withEndingLease = <A, E>(
     }))
 
 /**
- * The errors of a lease owner's write, such as `update` or `finish`. The failed operation wrote nothing. Passing a job
- * of another type, or an object that did not come from `accept` or a worker, is a defect.
+ * The errors of a lease owner's write, such as `update` or `finish`. The failed operation wrote nothing. Passing invalid
+ * data, a job of another type, or an object that did not come from `accept` or a worker, is a defect.
  *
  * @since 0.1.0
  * @category errors
  */
-export type LeaseError = Halt | InvalidData | JobTooLarge
+export type LeaseError = Halt | JobTooLarge
 
 export const update = (
   model: JobTypeModel,
   job: Job<unknown>,
   data?: unknown
-): Effect.Effect<Job<any>, LeaseError, Transaction> =>
+): Effect.Effect<Job<any>, LeaseError | InvalidData, Transaction> =>
   withLease(model, job, (leased) =>
     data !== undefined ? renewWithData(leased, data) : Effect.map(
       StateMachine.renew(leased.jobScope, job.id, leased.row, undefined),
@@ -384,7 +384,7 @@ export const updateProgress = (
   model: JobTypeModel,
   job: Job<unknown>,
   change: (data: any) => unknown
-): Effect.Effect<Job<any>, LeaseError | UndecodableData, Transaction> =>
+): Effect.Effect<Job<any>, LeaseError | InvalidData | UndecodableData, Transaction> =>
   withLease(model, job, (leased) =>
     Effect.gen(function*() {
       if (typeof change !== "function") return yield* Effect.orDie(invalidOption(model, "change", "must be a function"))
@@ -395,7 +395,7 @@ export const updateProgress = (
 const renewWithData = Effect.fnUntraced(function*(
   { job, token, jobScope, row }: VerifiedLease,
   data: unknown
-): Effect.fn.Return<Job<any>, LeaseError> {
+): Effect.fn.Return<Job<any>, LeaseError | InvalidData> {
   const { model } = jobScope
   const bytes = yield* encodeToStore(jobScope, job.id, data)
   const stored = yield* Effect.fromResult(
@@ -411,7 +411,7 @@ export const finish = (
   model: JobTypeModel,
   job: Job<unknown>,
   data?: unknown
-): Effect.Effect<void, LeaseError, Transaction> =>
+): Effect.Effect<void, LeaseError | InvalidData, Transaction> =>
   withEndingLease(model, job, ({ jobScope, row }) =>
     Effect.flatMap(
       encodeOptional(jobScope, job.id, data),

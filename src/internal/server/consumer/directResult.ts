@@ -3,7 +3,7 @@
  *
  * Owner: one fiber per message that has such work, which shutdown waits for.
  *
- * 1. A crash of an inline call counts as its first delivery attempt, unless the handler failed on a full queue. The call
+ * 1. A crash of an inline call counts as its first delivery attempt, unless it pauses the message. The call
  *    is then enqueued or dead-lettered.
  * 2. An out-of-band message that crashes is lost, and its sender receives an error.
  * 3. A call whose handler defers its reply or acquires the lock waits like a queued call, and any process can reply to
@@ -244,11 +244,11 @@ const handleCrash = Effect.fnUntraced(function*(
 ): Effect.fn.Return<void, DirectFailure> {
   const fields = { ...serverIdentity(server), tag: sender.input.message.tag }
   if (crash instanceof LockedCrash) return yield* new Locked(fields)
-  const { cause, description, queueFull } = crash as HandlerCrash
+  const { cause, description, pause } = crash as HandlerCrash
   const isInline = sender.toEnvelope !== undefined
   logs.flush()
-  // The call waits in its own server's queue until the target of its cast has capacity.
-  if (isInline && queueFull !== undefined) return report(sender, { ...ENQUEUE, wasAttempted: true })
+  // The call waits in its own server's queue until the pause ends.
+  if (isInline && pause !== undefined) return report(sender, { ...ENQUEUE, wasAttempted: true })
   record(server, server.metrics.outcome("crash"), 1)
   if (!isInline) {
     yield* logError(`${server.name}: ${description} crashed; the out-of-band message is lost`, cause)

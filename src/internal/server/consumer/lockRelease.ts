@@ -18,7 +18,7 @@ import { transact } from "../../transaction/retryLoop.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
 import { signalKey } from "../../transaction/watch.ts"
 import type { FinalOutcome, LockedOutcome, Message } from "../definition/model.ts"
-import { findQueueFull, isBackpressure } from "../dispatch/backpressure.ts"
+import { findErrorReply, findPause } from "../dispatch/backpressure.ts"
 import {
   decodeHeaderOrUnreadable,
   type LoadedState,
@@ -118,7 +118,7 @@ export const finishLockedRun = (
   const crash = Exit.isFailure(run.exit) ? toCrashCause(acquired.input.message, run.exit.cause) : undefined
   const release = crash !== undefined ? releaseAfterCrash(crash) : Effect.catchDefect(
     Effect.catch(commitRelease(run.exit), (error) => {
-      if (error._tag === "Crash") return releaseAfterCrash(error.cause)
+      if (error._tag === "Crash") return releaseAfterCrash(withoutFailures(error.cause))
       return error._tag === "BackendError" && exceedsStoreLimits(error)
         ? releaseAfterCrash(Cause.die(error))
         : Effect.fail(error)
@@ -151,10 +151,10 @@ const logCrash = (
   cause: Cause.Cause<unknown>
 ): Effect.Effect<void> => {
   const subject = `${server.name}: the locked handler of "${input.message.tag}"`
-  const queueFull = lock.attempts === undefined ? undefined : findQueueFull(cause)
-  return queueFull === undefined
+  const pause = lock.attempts === undefined ? undefined : findPause(cause)
+  return pause === undefined
     ? logError(`${subject} crashed; ${describeCrashConsequence(server, lock)}`, cause)
-    : logWarning(`${subject} is blocked by a full queue; requeuing the message: ${queueFull.message}`)
+    : logWarning(`${subject} is blocked by ${pause.blockedBy}; requeuing the message: ${pause.error.message}`)
 }
 
 /** Delay between retries while the store is unavailable or full. */
@@ -172,11 +172,12 @@ const isTransientFailure = (error: BackendError): boolean =>
  * Returns the cause of a handler's crash, or `undefined` if the handler failed with its call's declared error or was
  * interrupted.
  */
-const toCrashCause = (message: Message, cause: Cause.Cause<unknown>): Cause.Cause<unknown> | undefined => {
-  if (isBackpressure(message, cause)) return Cause.die(Cause.squash(cause))
-  if (Cause.hasFails(cause)) return message.kind === "call" ? undefined : Cause.die(Cause.squash(cause))
-  return Cause.hasInterruptsOnly(cause) ? undefined : cause
-}
+const toCrashCause = (message: Message, cause: Cause.Cause<unknown>): Cause.Cause<unknown> | undefined =>
+  findErrorReply(message, cause) !== undefined || Cause.hasInterruptsOnly(cause) ? undefined : withoutFailures(cause)
+
+/** Turns an undeclared error into a defect, because the release replies with any error in the cause. */
+const withoutFailures = (cause: Cause.Cause<unknown>): Cause.Cause<unknown> =>
+  Cause.hasFails(cause) ? Cause.die(Cause.squash(cause)) : cause
 
 /**
  * Returns whether a message is retried after its locked handler crashed. That requires a stored message and a finite
@@ -216,7 +217,7 @@ const releaseBody = Effect.fnUntraced(function*(
     const { cause } = run.exit
     if (Cause.hasInterruptsOnly(cause)) return yield* releaseAndRequeue({ _tag: "Interrupted" })
     const isCausedByStore = run.hasStoreFailed === true && isStoreFailure(Cause.squash(cause))
-    if (lock.attempts !== undefined && (isCausedByStore || findQueueFull(cause) !== undefined)) {
+    if (lock.attempts !== undefined && (isCausedByStore || findPause(cause) !== undefined)) {
       return yield* releaseAndRequeue({ _tag: "Crashed", cause })
     }
     if (isRetriedAfterCrash(server, lock)) {

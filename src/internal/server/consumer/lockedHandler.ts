@@ -31,7 +31,7 @@ import { parentOption, traced } from "../../telemetry/tracing.ts"
 import { waitUntil } from "../../transaction/watchLoop.ts"
 import type { LockedOutcome } from "../definition/model.ts"
 import { runActions } from "../dispatch/actions.ts"
-import { findQueueFull } from "../dispatch/backpressure.ts"
+import { findPause } from "../dispatch/backpressure.ts"
 import { detectStateMutation } from "../dispatch/freezeState.ts"
 import { type ServerInstance, stopKilled, stopUnreadable, type UnreadableState } from "../dispatch/instance.ts"
 import { makeHandlerContext } from "../dispatch/invoke.ts"
@@ -82,7 +82,7 @@ const runSection = Effect.fnUntraced(function*(
     if (unreadable !== undefined) yield* stopUnreadable(server, unreadable)
     if (result._tag === "Killed") stopKilled(server)
     if (result._tag === "Fenced") yield* logFenced(server, acquired, result.requeued)
-    if (result._tag === "Crashed" && findQueueFull(result.cause) === undefined) {
+    if (result._tag === "Crashed" && findPause(result.cause) === undefined) {
       record(server, server.metrics.outcome("crash"), 1)
     }
     yield* reportDeadLetter(server, deadLetter)

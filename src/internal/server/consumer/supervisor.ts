@@ -28,7 +28,7 @@ import type { Attempt } from "../../transaction/attempt.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { withAttempt } from "../../transaction/service.ts"
 import { waitUntil } from "../../transaction/watchLoop.ts"
-import { findQueueFull } from "../dispatch/backpressure.ts"
+import { findPause } from "../dispatch/backpressure.ts"
 import type { ServerInstance, UnreadableState } from "../dispatch/instance.ts"
 import type { HandlerCrash } from "../dispatch/invoke.ts"
 import type { AcquiredLock } from "../pipeline/model.ts"
@@ -120,7 +120,7 @@ export class Supervisor {
     const untilStopped = (wait: Effect.Effect<void>) =>
       Effect.raceFirst(Effect.asVoid(Deferred.await(server.ended)), wait)
     if (error instanceof LockedHandlerCrash) {
-      if (findQueueFull(error.cause) !== undefined) return untilStopped(delay)
+      if (findPause(error.cause) !== undefined) return untilStopped(delay)
       const wait = error.attempt > this.#lockedAttempt ? delay : Effect.sleep(this.#lastDelay)
       this.#lockedAttempt = Math.max(this.#lockedAttempt, error.attempt)
       return untilStopped(this.#delayUntil(wait, server.keys.pop, makeRequeuedCheck(server)))

@@ -2,7 +2,7 @@
  * A turn: one batch of a server, followed by the batch's actions and its locked section.
  *
  * 1. A batch that crashes writes nothing. The failed delivery attempt is recorded before the next batch reads the
- *    message (`recovery/attempts.ts`, `batch.ts`). A handler that casts to a full queue fails the batch too, but no
+ *    message (`recovery/attempts.ts`, `batch.ts`). A message that is paused fails the batch too, but no
  *    failed delivery attempt is recorded.
  * 2. A batch that exceeds a limit runs again with fewer messages, and only a message that fails as the first of its
  *    batch gets a failed delivery attempt. A host without `consumeK` treats every crash in that way. A batch that
@@ -137,14 +137,14 @@ const nextBatchLimit = (server: ServerInstance, { batchLimit, items }: ConsumerS
 
 /**
  * Returns whether a crash in the middle of a batch is recorded at once, which is the meaning of an explicit `consumeK`.
- * A timeout can be due to the earlier messages, and a full queue must not delay them.
+ * A timeout can be due to the earlier messages, and a paused message must not delay them.
  */
 const countsAgainstMessage = (
   server: ServerInstance,
   { isFinishing }: ConsumerState,
   error: HandlerCrash | UnreadableState | BackendError
 ): boolean =>
-  !server.options.isAdaptive && error._tag === "Crash" && !isFinishing && error.queueFull === undefined &&
+  !server.options.isAdaptive && error._tag === "Crash" && !isFinishing && error.pause === undefined &&
   !isInstanceOf(Cause.squash(error.cause), HandlerTimeout)
 
 /** Runs the actions of a committed batch, and then its locked section. Actions receive the state after the batch. */
@@ -182,7 +182,7 @@ const recordFailure = (
   consumer.logs.flush()
   const item = failedItem(consumer)
   const isAtFault = error._tag === "Crash"
-    ? error.queueFull === undefined
+    ? error.pause === undefined
     : isCausedByTransaction(error) || error.reason._tag === "TransactionTooOld"
   return item !== undefined && isAtFault
     ? recordDeliveryFailure(server, item, error._tag === "Crash" ? formatCause(error.cause) : error.message)
@@ -197,15 +197,17 @@ export const handleTurnFailure = (
 ): Effect.Effect<void> => {
   const error = cause.reasons.find((reason) => reason._tag === "Fail")?.error as HandlerCrash | BackendError | undefined
   consumer.hasStoreFailed = isStoreFailure(error)
-  const queueFull = error instanceof HandlerCrash ? error.queueFull : undefined
-  if (queueFull === undefined) record(server, server.metrics.outcome("crash"), 1)
+  const pause = error instanceof HandlerCrash ? error.pause : undefined
+  if (pause === undefined) record(server, server.metrics.outcome("crash"), 1)
   const subject = error === undefined ? "consuming" : describeFailedOperation(consumer, error)
-  const log = queueFull === undefined
+  const log = pause === undefined
     ? logError(
       `${server.name}: ${subject} crashed; restarting the consumer`,
       error instanceof HandlerCrash ? error.cause : cause
     )
-    : logWarning(`${server.name}: ${subject} is blocked by a full queue and will be retried: ${queueFull.message}`)
+    : logWarning(
+      `${server.name}: ${subject} is blocked by ${pause.blockedBy} and will be retried: ${pause.error.message}`
+    )
   if (error === undefined) return log
   return Effect.andThen(
     log,

@@ -20,6 +20,7 @@ import type { Address, AddressArgs, HostedAddress, HostOptions, Options, TimerOp
 import type { ActionRequest } from "./outcome.ts"
 import type * as ProtocolTypes from "./protocol.ts"
 import type { ActionsOf, DeadLettersOf, Hosted, LockedOf, Requirements } from "./requirements.ts"
+import type { TransactionError } from "./transactionError.ts"
 
 /**
  * The errors of `cast` and `castAll`. A rejected cast writes nothing.
@@ -33,12 +34,13 @@ export type CastError = InvalidMessageError | Errors.QueueFull | Errors.InvalidO
 type InvalidMessageError = Errors.InvalidPayload | Errors.UnknownMessage | Errors.PayloadTooLarge
 
 /**
- * The errors of a cast inside a transaction. A failed cast writes nothing.
+ * The errors of a cast inside a transaction. A failed cast writes nothing. An invalid tag, payload, option or tuid is a
+ * defect there.
  *
  * @since 0.1.0
  * @category errors
  */
-export type CastTxError = InvalidMessageError | Errors.QueueFull | Errors.InvalidOption | Errors.InvalidTuid
+export type CastTxError = Errors.QueueFull | Errors.PayloadTooLarge
 
 /**
  * The errors of setting a timer. A failed operation writes nothing.
@@ -46,7 +48,16 @@ export type CastTxError = InvalidMessageError | Errors.QueueFull | Errors.Invali
  * @since 0.1.0
  * @category errors
  */
-export type CastLaterError = CastTxError | Errors.TooManyTimers
+export type CastLaterError = CastLaterTxError | InvalidMessageError | Errors.InvalidOption
+
+/**
+ * The errors of setting a timer inside a transaction. A failed operation writes nothing. An invalid tag, payload, option
+ * or tuid is a defect there.
+ *
+ * @since 0.1.0
+ * @category errors
+ */
+export type CastLaterTxError = Errors.PayloadTooLarge | Errors.TooManyTimers
 
 /**
  * A pending timer. `tag` is the cast that it sends, `due` is the next time it fires, and `period` is `undefined` unless
@@ -151,7 +162,7 @@ export interface Client<M, State> {
   readonly castAll: (messages: ReadonlyArray<CastInput<M>>) => Effect.Effect<void, CastError>
   /**
    * Sets a durable timer that sends a cast when it is due, and returns the timer's id. Reusing an `id` replaces the
-   * existing timer and discards its messages that have not been handled yet.
+   * existing timer and discards its messages that have not been handled yet, unless `ifExists` is `"ignore"`.
    *
    * **Example** (Replacing and cancelling timers)
    *
@@ -386,7 +397,7 @@ export interface ServiceClass<Self, Name extends string, State, M, A, IsHosted e
    * Runs a host for this definition. A server with pending work is run by one of the processes that host its
    * definition.
    *
-   * Requires `hosted: true`, an `init` that cannot fail, and a finite `lockTimeout` if any message locks. Fails with
+   * Requires `hosted: true`, an `init` that has no errors of its own, and a finite `lockTimeout` if any message locks. Fails with
    * `InvalidOption` if an option is invalid or the tenant layer already has a host for this definition.
    *
    * **Example** (Sensors that are created on demand)
@@ -427,7 +438,7 @@ export interface ServiceClass<Self, Name extends string, State, M, A, IsHosted e
    * ```
    */
   readonly layerHost: IsHosted extends true ? (
-      behaviour: Behaviour<Self, never>,
+      behaviour: Behaviour<Self, TransactionError>,
       options?: HostOptions
     ) => Layer.Layer<Hosted<Name>, StartError, Tenant | Requirements<M, A, Name>>
     : `define ${Name} with hosted: true`
@@ -516,7 +527,7 @@ export interface ServiceClass<Self, Name extends string, State, M, A, IsHosted e
       readonly cursor?: Tuple.Tuple | undefined
       readonly limit?: number | undefined
     }
-  ) => Effect.Effect<Page<Tuple.Tuple, Tuple.Tuple>, Errors.InvalidOption, Transaction>
+  ) => Effect.Effect<Page<Tuple.Tuple, Tuple.Tuple>, never, Transaction>
   /** Sets a timer in the current transaction and returns its id. The `tuid` option selects the server. */
   readonly castLaterTx: <T extends ProtocolTypes.CastTag<M>>(
     tag: T,
@@ -524,7 +535,7 @@ export interface ServiceClass<Self, Name extends string, State, M, A, IsHosted e
       ProtocolTypes.PayloadOf<M[T]>,
       TimerOptions & (IsHosted extends true ? HostedAddress : Address)
     >
-  ) => Effect.Effect<string, CastLaterError, Transaction>
+  ) => Effect.Effect<string, CastLaterTxError, Transaction>
   /**
    * Sets a timer for the server whose handler is running, and returns its id. Calling it outside a handler is a defect.
    *
@@ -545,7 +556,7 @@ export interface ServiceClass<Self, Name extends string, State, M, A, IsHosted e
    *   handlers: {
    *     Seen: Effect.fnUntraced(function*(_, { seen }) {
    *       // Reusing the id postpones the expiry on every call.
-   *       yield* Effect.orDie(Session.castLaterSelfTx("End", { delay: "20 millis", id: "end" }))
+   *       yield* Session.castLaterSelfTx("End", { delay: "20 millis", id: "end" })
    *       return DgenServer.reply(seen + 1, { seen: seen + 1 })
    *     }),
    *     End: () => DgenServer.noReply(DgenServer.terminate)
@@ -567,14 +578,14 @@ export interface ServiceClass<Self, Name extends string, State, M, A, IsHosted e
   readonly castLaterSelfTx: <T extends ProtocolTypes.CastTag<M>>(
     tag: T,
     ...args: ProtocolTypes.TimerArgs<ProtocolTypes.PayloadOf<M[T]>, TimerOptions>
-  ) => Effect.Effect<string, CastLaterError, Transaction>
+  ) => Effect.Effect<string, CastLaterTxError, Transaction>
   /** Cancels a timer in the current transaction. Returns `true` if this prevented a message from being handled. */
   readonly cancelTimerTx: (
     id: string,
     ...address: AddressArgs<IsHosted>
-  ) => Effect.Effect<boolean, Errors.InvalidOption | Errors.InvalidTuid, Transaction>
+  ) => Effect.Effect<boolean, never, Transaction>
   /** Cancels a timer of the server whose handler is running. Calling it outside a handler is a defect. */
-  readonly cancelTimerSelfTx: (id: string) => Effect.Effect<boolean, Errors.InvalidOption, Transaction>
+  readonly cancelTimerSelfTx: (id: string) => Effect.Effect<boolean, never, Transaction>
   /**
    * Sends a cast to the server whose handler is running, in the handler's transaction. It is exempt from
    * `maxQueueLength`. Calling it outside a handler is a defect.
@@ -582,7 +593,7 @@ export interface ServiceClass<Self, Name extends string, State, M, A, IsHosted e
   readonly castSelfTx: <T extends ProtocolTypes.CastTag<M>>(
     tag: T,
     ...args: ProtocolTypes.PayloadArgs<ProtocolTypes.PayloadOf<M[T]>, [options?: ProtocolTypes.IdempotencyOptions]>
-  ) => Effect.Effect<void, Exclude<CastTxError, Errors.QueueFull>, Transaction>
+  ) => Effect.Effect<void, Errors.PayloadTooLarge, Transaction>
   /** Sends a cast in the current transaction. The message is enqueued only if the transaction commits. */
   readonly castTx: <T extends ProtocolTypes.CastTag<M>>(
     tag: T,

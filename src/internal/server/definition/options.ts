@@ -140,11 +140,15 @@ export type AddressArgs<IsHosted extends boolean> = IsHosted extends true ? [add
  * `id` is a string of 1 to 256 bytes, and defaults to a unique id. Only a timer that fires once can have an
  * `idempotencyKey`.
  *
+ * `ifExists` applies if a timer with this `id` is pending, or has fired and its message has not been handled yet.
+ * `"replace"` (the default) replaces that timer and discards its message. `"ignore"` changes nothing, even if the
+ * message or the schedule differs. Use it for a timer that is set at every start.
+ *
  * @since 0.1.0
  * @category models
  */
 export type TimerOptions =
-  & { readonly id?: string | undefined }
+  & { readonly id?: string | undefined; readonly ifExists?: "replace" | "ignore" | undefined }
   & (
     | { readonly delay: Duration.Input; readonly idempotencyKey?: string | undefined }
     | { readonly at: DateTime.DateTime.Input; readonly idempotencyKey?: string | undefined }

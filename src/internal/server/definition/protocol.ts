@@ -26,6 +26,7 @@ import type {
   Update,
   UpdateNotAllowed
 } from "./outcome.ts"
+import type { TransactionError } from "./transactionError.ts"
 import type { StateVersions } from "./versions.ts"
 
 /** A schema that requires no services. */
@@ -217,7 +218,7 @@ export type OutcomeOf<Message, State, Name extends string> =
 /** The results that a locked handler may return. */
 export type LockedOutcomeOf<Message, State, Name extends string> =
   | FinalOutcomeOf<Message, State, Name>
-  | Update<State, FinalOutcomeOf<Message, State, Name>, ErrorOf<Message>>
+  | Update<State, FinalOutcomeOf<Message, State, Name>, ErrorOf<Message> | TransactionError>
   | SecondLockNotAllowed
   | BareStateNotAllowed<State>
 
@@ -255,7 +256,9 @@ export type Handler<Message, State, Name extends string> = (
   payload: PayloadOf<Message>,
   state: State,
   context: HandlerContext<CallerOf<Message>>
-) => OutcomeOf<Message, State, Name> | Effect.Effect<OutcomeOf<Message, State, Name>, ErrorOf<Message>, Transaction>
+) =>
+  | OutcomeOf<Message, State, Name>
+  | Effect.Effect<OutcomeOf<Message, State, Name>, ErrorOf<Message> | TransactionError, Transaction>
 
 /** One handler per message. */
 export type Handlers<M, State, Name extends string> = { readonly [T in keyof M]: Handler<M[T], State, Name> }

@@ -1,6 +1,7 @@
 /**
- * Detects backpressure: a handler that failed because it did not catch a `QueueFull`. The error can be nested anywhere
- * in the cause.
+ * Decides what an uncaught error of a handler means. Some errors report a condition elsewhere that ends without any
+ * change to the message, such as a full queue. They pause the message: it is retried after a delay, and no delivery
+ * attempt is counted. Such an error can be nested anywhere in the cause.
  */
 import * as Cause from "effect/Cause"
 import * as Predicate from "effect/Predicate"
@@ -9,6 +10,18 @@ import { isInstanceOf, tryOr } from "../../diagnostics/formatValue.ts"
 import { getValidator } from "../../encoding/codec.ts"
 import { QueueFull } from "../definition/errors.ts"
 import type { Message } from "../definition/model.ts"
+import { isTransactionError } from "../definition/transactionError.ts"
+
+/** The errors that pause a message. `blockedBy` completes the log line "the handler is blocked by". */
+const PAUSING_ERRORS: ReadonlyArray<{ readonly matches: (error: unknown) => boolean; readonly blockedBy: string }> = [
+  { matches: (error) => isInstanceOf(error, QueueFull), blockedBy: "a full queue" }
+]
+
+/** The reason why a message is paused. */
+export interface Pause {
+  readonly error: Error
+  readonly blockedBy: string
+}
 
 /** Maximum nesting depth to search. The limit also ends the search if the causes form a cycle. */
 const MAX_CAUSE_DEPTH = 10
@@ -16,19 +29,18 @@ const MAX_CAUSE_DEPTH = 10
 /** Maximum number of entries to search in the `errors` array of an aggregate error. */
 const MAX_NESTED_ERRORS = 10
 
-const findInError = (value: unknown, depth: number): QueueFull | undefined => {
-  if (isInstanceOf(value, QueueFull)) return value
+const findInError = (value: unknown, depth: number): Pause | undefined => {
+  const pausing = PAUSING_ERRORS.find(({ matches }) => matches(value))
+  if (pausing !== undefined) return { error: value as Error, blockedBy: pausing.blockedBy }
   if (depth >= MAX_CAUSE_DEPTH || !Predicate.isObject(value)) return undefined
   if (Cause.isCause(value)) return findInCause(value, depth + 1)
   const { cause, errors } = value as { readonly cause?: unknown; readonly errors?: unknown }
   const found = findInError(cause, depth + 1)
   if (found !== undefined || !Array.isArray(errors)) return found
-  return errors.slice(0, MAX_NESTED_ERRORS).map((error) => findInError(error, depth + 1)).find((queueFull) =>
-    queueFull !== undefined
-  )
+  return errors.slice(0, MAX_NESTED_ERRORS).map((error) => findInError(error, depth + 1)).find(Predicate.isNotUndefined)
 }
 
-const findInCause = (cause: Cause.Cause<unknown>, depth: number): QueueFull | undefined => {
+const findInCause = (cause: Cause.Cause<unknown>, depth: number): Pause | undefined => {
   for (const reason of cause.reasons) {
     const found = reason._tag === "Fail"
       ? findInError(reason.error, depth)
@@ -40,17 +52,16 @@ const findInCause = (cause: Cause.Cause<unknown>, depth: number): QueueFull | un
   return undefined
 }
 
-/** Finds a `QueueFull` in a cause. Returns `undefined` if inspecting a thrown value itself throws. */
-export const findQueueFull = (cause: Cause.Cause<unknown>): QueueFull | undefined =>
+/** Finds an error that pauses the message. Returns `undefined` if inspecting a thrown value itself throws. */
+export const findPause = (cause: Cause.Cause<unknown>): Pause | undefined =>
   tryOr(() => findInCause(cause, 0), undefined)
 
 /**
- * Returns whether a failed handler should be retried once the full queue has capacity. A call whose failure matches its
- * declared error replies with that error instead.
+ * Returns the failure that is the reply to a call, or `undefined` if the handler crashed or the message is paused. An
+ * error of the library is a reply only if it matches the call's declared error.
  */
-export const isBackpressure = (message: Message, cause: Cause.Cause<unknown>): boolean => {
-  if (findQueueFull(cause) === undefined) return false
-  const failure = cause.reasons.find((reason) => reason._tag === "Fail")
-  return failure === undefined || message.kind !== "call" ||
-    Result.isFailure(getValidator(message.error)(failure.error))
+export const findErrorReply = (message: Message, cause: Cause.Cause<unknown>): Cause.Fail<unknown> | undefined => {
+  const failure = message.kind === "call" ? cause.reasons.find(Cause.isFailReason) : undefined
+  if (failure === undefined || !isTransactionError(failure.error) && findPause(cause) === undefined) return failure
+  return Result.isSuccess(getValidator(message.error)(failure.error)) ? failure : undefined
 }

@@ -6,8 +6,8 @@
  * 2. A defect, an undeclared failure, or a message that cannot be run at all is a crash of that message. The
  *    transaction then writes nothing.
  * 3. Replies are sent and actions are run only after the commit.
- * 4. A handler that does not catch the `QueueFull` of a cast is retried when that queue has capacity. This is a crash,
- *    but it does not count as a failed delivery attempt.
+ * 4. Some uncaught errors, such as `QueueFull`, pause the message (`backpressure.ts`). This is a crash, but it does not
+ *    count as a failed delivery attempt.
  */
 import * as Cause from "effect/Cause"
 import * as DateTime from "effect/DateTime"
@@ -29,7 +29,6 @@ import type { TraceContext } from "../../telemetry/traceContext.ts"
 import { traced } from "../../telemetry/tracing.ts"
 import { INSTANCE_ID_BYTES } from "../../tenant/limits.ts"
 import * as Replies from "../client/replyCodec.ts"
-import type { QueueFull } from "../definition/errors.ts"
 import type {
   ActionRequest,
   FinalOutcome,
@@ -42,7 +41,7 @@ import type {
 } from "../definition/model.ts"
 import { isTerminate } from "../definition/outcome.ts"
 import { serverIdentity } from "../storage/layout.ts"
-import { findQueueFull, isBackpressure } from "./backpressure.ts"
+import { findErrorReply, findPause, type Pause } from "./backpressure.ts"
 import { detectStateMutation } from "./freezeState.ts"
 import type { ServerInstance } from "./instance.ts"
 import { record } from "./metrics.ts"
@@ -54,12 +53,12 @@ export class HandlerCrash {
   /** The tag of the crashed message, or `undefined` if it cannot be decoded. */
   readonly tag: string | undefined
   readonly cause: Cause.Cause<unknown>
-  /** The `QueueFull` that caused the crash, if any (invariant 4). */
-  readonly queueFull: QueueFull | undefined
+  /** Set if the crash pauses the message (invariant 4). */
+  readonly pause: Pause | undefined
   constructor(tag: string | undefined, cause: Cause.Cause<unknown>) {
     this.tag = tag
     this.cause = cause
-    this.queueFull = findQueueFull(cause)
+    this.pause = findPause(cause)
   }
 
   /** A description of the crashed operation, for logs. */
@@ -220,10 +219,8 @@ export const runHandler = (
   })
   return Effect.matchCauseEffectEager(run, {
     onFailure: (cause) => {
-      const failure = cause.reasons.find((reason) => reason._tag === "Fail")
-      if (failure === undefined || message.kind !== "call" || isBackpressure(message, cause)) {
-        return Effect.fail(new HandlerCrash(message.tag, cause))
-      }
+      const failure = findErrorReply(message, cause)
+      if (failure === undefined) return Effect.fail(new HandlerCrash(message.tag, cause))
       runner.rollback()
       return Effect.succeed({ ...unchangedResult(state), reply: Exit.fail(failure.error) })
     },

@@ -24,12 +24,14 @@ export const isTimerId = (id: unknown): id is string =>
 /** The validated options of a timer. */
 export interface TimerSpec {
   readonly id: string | undefined
+  readonly ifExists: "replace" | "ignore"
   /** Computes the first due time and the recurrence from the time of the transaction that sets the timer. */
   readonly resolve: (nowMillis: number) => { readonly due: number; readonly recurrence?: TimerRecurrence }
 }
 
 const ID_RULES = {
-  id: Options.optional(Options.rule(Schema.declare(isTimerId), `a string of 1 to ${MAX_ID_BYTES} bytes`))
+  id: Options.optional(Options.rule(Schema.declare(isTimerId), `a string of 1 to ${MAX_ID_BYTES} bytes`)),
+  ifExists: Options.optional(Options.oneOf("replace", "ignore"), "replace")
 }
 
 const missed = Options.optional(Options.oneOf("latest", "skip"), "latest")
@@ -110,11 +112,11 @@ export const parseTimerOptions = (server: string, options: unknown): Result.Resu
   if (otherKind !== undefined) {
     return invalid(otherKind, `cannot be used together with ${kind}: specify only one of them`)
   }
-  const allowed = new Set([kind, "id", "tuid", ...KINDS[kind]!.options])
+  const allowed = new Set([kind, "id", "ifExists", "tuid", ...KINDS[kind]!.options])
   const unknown = Object.keys(options).find((name) => options[name] !== undefined && !allowed.has(name))
   if (unknown !== undefined) return invalid(unknown, `is not an option of a timer that uses ${kind}`)
   return Result.mapBoth(Result.all([Options.parse(ID_RULES, options), KINDS[kind]!.parse(options)]), {
     onFailure: (problem) => new InvalidOption({ server, ...problem }),
-    onSuccess: ([{ id }, resolve]) => ({ id, resolve })
+    onSuccess: ([identity, resolve]) => ({ ...identity, resolve })
   })
 }

@@ -2,7 +2,7 @@
  * Sets, cancels and lists timers inside a transaction.
  *
  * 1. There is at most one timer per id. Setting an id again deletes the earlier timer and invalidates any of its
- *    messages that are still in the queue (rule T3).
+ *    messages that are still in the queue (rule T3). With `ifExists: "ignore"`, both are kept instead.
  * 2. The transaction that sets a timer notifies the server if the new timer is due before the server would otherwise
  *    wake up. For a hosted server, the transaction moves the alarm. For a started server, it changes the watch key.
  */
@@ -39,6 +39,7 @@ export const setTimer = Effect.fnUntraced(function*(
   const id = spec.id ?? Buffer.from(generation).toString("hex")
   const idKey = TimerStorage.idKey(keys, id)
   const idRecord = spec.id === undefined ? undefined : TimerStorage.decodeIdRecord(yield* tx.get(idKey))
+  if (idRecord !== undefined && spec.ifExists === "ignore") return id
   if (idRecord?.position !== undefined) TimerStorage.remove(tx, keys, idRecord.position, idRecord.generation)
   else {
     if ((yield* Queue.count(tx, keys.timerCount)) >= definition.maxTimers) {

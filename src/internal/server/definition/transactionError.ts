@@ -1,0 +1,40 @@
+/** The errors of the library that a handler may leave uncaught without declaring them (decision 0042). */
+import { DeadLetterNotFound } from "../../../DgenQueue.ts"
+import { isInstanceOf } from "../../diagnostics/formatValue.ts"
+import {
+  Halt,
+  JobExists,
+  JobNotFound,
+  JobTooLarge,
+  ParentNotFound,
+  UndecodableData
+} from "../../jobs/definition/errors.ts"
+import * as Errors from "./errors.ts"
+
+const TRANSACTION_ERRORS = [
+  Errors.QueueFull,
+  Errors.PayloadTooLarge,
+  Errors.TooManyTimers,
+  DeadLetterNotFound,
+  JobExists,
+  JobNotFound,
+  JobTooLarge,
+  ParentNotFound,
+  UndecodableData,
+  Halt
+] as const
+
+/**
+ * The typed errors of the library's transaction effects. A handler, the `init` of a hosted server and the function of
+ * an `update` can catch them, but need not catch or declare them.
+ *
+ * If a call declares such an error, it is the reply. Otherwise an error that ends without a change to the message, such
+ * as `QueueFull`, pauses the message without counting a delivery attempt, and any other error is a crash of the handler.
+ *
+ * @since 0.1.0
+ * @category errors
+ */
+export type TransactionError = InstanceType<typeof TRANSACTION_ERRORS[number]>
+
+export const isTransactionError = (error: unknown): boolean =>
+  TRANSACTION_ERRORS.some((errorClass) => isInstanceOf<unknown>(error, errorClass))
