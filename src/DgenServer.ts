@@ -83,6 +83,14 @@ export {
   UnknownMessage,
   WouldDeadlock
 } from "./internal/server/definition/errors.ts"
+export { CursorExpired, UndecodableEvent } from "./internal/server/definition/events.ts"
+export type {
+  EmitError,
+  EventEntry,
+  EventStreamOptions,
+  ReadEventsError,
+  ReadEventsOptions
+} from "./internal/server/definition/events.ts"
 export type {
   Address,
   HostedAddress,
@@ -591,6 +599,8 @@ export const versions = <S extends ProtocolTypes.PureSchema>(schema: S): StateVe
  * - `actions`: the actions by tag. Each is a payload schema, an object of schemas, or a `durable` action.
  * - `hosted`: if `true`, the servers are virtual actors. The first message creates a server, and any process that
  *   provides `layerHost` runs it when it has work (see the second example). Default: `false`.
+ * - `events`: the schema of the events in each server's log, or its `versions`. Default: no event log.
+ * - `eventRetention`: how long events are kept. Default: forever.
  * - `maxTimers`: maximum number of timers per server. Default and maximum: 100,000.
  * - `maxQueueLength`: maximum number of queued messages per server. Sending more fails with `QueueFull`. Messages
  *   that wait in the sender's process count too. Priority and info messages are rejected only if that many of them are
@@ -683,30 +693,34 @@ export const Service = <Self>(): {
     S extends ProtocolTypes.PureSchema | StateVersions<any>,
     const M extends ProtocolTypes.Messages,
     const A extends ProtocolTypes.Actions = {},
-    const H extends boolean = false
+    const H extends boolean = false,
+    E extends ProtocolTypes.PureSchema | StateVersions<any> = never
   >(
     protocol: ProtocolTypes.Protocol<Name, M>,
-    options: DefinitionOptions<S, A, H>
-  ): ServiceClass<Self, Name, ProtocolTypes.StateType<S>, M, A, H>
+    options: DefinitionOptions<S, A, H, E>
+  ): ServiceClass<Self, Name, ProtocolTypes.StateType<S>, M, A, H, ProtocolTypes.StateType<E>>
   <
     const Name extends string,
     S extends ProtocolTypes.PureSchema | StateVersions<any>,
     const M extends ProtocolTypes.Messages,
     const A extends ProtocolTypes.Actions = {},
-    const H extends boolean = false
+    const H extends boolean = false,
+    E extends ProtocolTypes.PureSchema | StateVersions<any> = never
   >(
     name: Name,
-    options: DefinitionOptions<S, A, H> & { readonly messages: M }
-  ): ServiceClass<Self, Name, ProtocolTypes.StateType<S>, M, A, H>
+    options: DefinitionOptions<S, A, H, E> & { readonly messages: M }
+  ): ServiceClass<Self, Name, ProtocolTypes.StateType<S>, M, A, H, ProtocolTypes.StateType<E>>
 } =>
 (nameOrProtocol: string | ProtocolTypes.Protocol<string, ProtocolTypes.Messages>, options: unknown): any =>
   Services.define(nameOrProtocol, options)
 
 /** The part of a definition that is not in its protocol: everything except the name and the messages. */
-interface DefinitionOptions<S, A, H> {
+interface DefinitionOptions<S, A, H, E> {
   readonly state: S
   readonly actions?: A
   readonly hosted?: H
+  readonly events?: E
+  readonly eventRetention?: Duration.Input
   readonly maxTimers?: number
   readonly maxQueueLength?: number
   readonly maxIdempotencyKeys?: number

@@ -176,6 +176,7 @@ describe("decoder fuzzing", () => {
     maxTimers: 1,
     hasDurableActions: false,
     previousVersions: [],
+    events: undefined,
     state: Schema.Int,
     messages: new Map(),
     actions: new Map()

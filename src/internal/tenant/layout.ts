@@ -14,6 +14,7 @@
  * LIBRARY "m"                       membership version                  server/host/membership.ts
  * LIBRARY "d" <name> ...            indexes of a definition's servers   server/storage/readyIndex.ts
  * LIBRARY "s" <name> (<tuid>) ...   servers                             server/storage/layout.ts
+ * LIBRARY "e" <name> ...            event logs                          server/storage/eventLayout.ts
  * LIBRARY "j" <type> ...            jobs                                jobs/definition/layout.ts
  * LIBRARY "a" <name> ...            outboxes of durable actions         server/outbox/storage.ts
  * ```

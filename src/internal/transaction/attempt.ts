@@ -587,6 +587,7 @@ export class Attempt {
         new DataView(begin.buffer, begin.byteOffset).setBigUint64(range.position, version + 1n)
         const from = Bytes.toLatin1(begin)
         const to = range.end
+        if (from >= high) continue
         if (reverse) {
           if (to > bound) bound = to < high ? to : high
         } else if (from < bound) bound = from > low ? from : low

@@ -15,6 +15,7 @@ import type * as Tuple from "../../../Tuple.ts"
 import type { Page } from "../../encoding/page.ts"
 import type { DurableTag, DurableWorkerOptions } from "./durable.ts"
 import type * as Errors from "./errors.ts"
+import type { EventClient, EventOperations } from "./events.ts"
 import type * as Model from "./model.ts"
 import type { Address, AddressArgs, HostedAddress, HostOptions, Options, TimerOptions } from "./options.ts"
 import type { ActionRequest } from "./outcome.ts"
@@ -137,7 +138,7 @@ export type StartError =
  * @since 0.1.0
  * @category models
  */
-export interface Client<M, State> {
+export interface Client<M, State, Event = never> extends EventClient<Event> {
   /**
    * Sends a call and waits for its reply. Fails with `CallTimeout` after `timeout` (default: 5 seconds, maximum: 24
    * hours).
@@ -232,7 +233,7 @@ export interface Client<M, State> {
  * @since 0.1.0
  * @category models
  */
-export interface KillableClient<M, State> extends Client<M, State> {
+export interface KillableClient<M, State, Event = never> extends Client<M, State, Event> {
   /**
    * Deletes the server's state, queue, dead letters, lock, timers and index entries. Waiting calls fail with
    * `ServerKilled`. The next message creates the server again.
@@ -247,8 +248,8 @@ export interface KillableClient<M, State> extends Client<M, State> {
  * @since 0.1.0
  * @category models
  */
-export interface HostedClient<M, State>
-  extends KillableClient<M, State>, Pick<Handle<M, State>, "tuid" | "priorityCall" | "priorityCast" | "info">
+export interface HostedClient<M, State, Event = never>
+  extends KillableClient<M, State, Event>, Pick<Handle<M, State>, "tuid" | "priorityCall" | "priorityCast" | "info">
 {}
 
 /**
@@ -269,7 +270,7 @@ export type CastInput<M> = {
  * @since 0.1.0
  * @category models
  */
-export interface Handle<M, State> extends Client<M, State> {
+export interface Handle<M, State, Event = never> extends Client<M, State, Event> {
   readonly tuid: Tuple.Tuple
   /**
    * Like `call`, but bypasses the queue and takes no idempotency key. Fails with `HandlerCrashed` if the handler
@@ -326,10 +327,11 @@ export interface Behaviour<Self, E> {
  * @since 0.1.0
  * @category models
  */
-export interface ServiceClass<Self, Name extends string, State, M, A, IsHosted extends boolean = false>
+export interface ServiceClass<Self, Name extends string, State, M, A, IsHosted extends boolean = false, Event = never>
   extends
-    Context.ServiceClass<Self, Name, Handle<M, State>>,
+    Context.ServiceClass<Self, Name, Handle<M, State, Event>>,
     ProtocolTypes.HasServerTypes<State, M, A>,
+    EventOperations<Event, IsHosted>,
     ProtocolTypes.Protocol<Name, M>
 {
   /**
@@ -385,14 +387,14 @@ export interface ServiceClass<Self, Name extends string, State, M, A, IsHosted e
   readonly start: <E>(
     behaviour: Behaviour<Self, E>,
     options: Options & { readonly tuid: Tuple.Tuple }
-  ) => Effect.Effect<Handle<M, State>, E | StartError, Scope.Scope | Tenant | Requirements<M, A, Name>>
+  ) => Effect.Effect<Handle<M, State, Event>, E | StartError, Scope.Scope | Tenant | Requirements<M, A, Name>>
   /**
    * Returns a client that sends messages without running the server. The tuid is required for a hosted definition, and
    * otherwise defaults to `[name]`.
    */
   readonly client: IsHosted extends true
-    ? (address: HostedAddress) => Effect.Effect<KillableClient<M, State>, Errors.InvalidTuid, Tenant>
-    : (address?: Address) => Effect.Effect<Client<M, State>, Errors.InvalidTuid, Tenant>
+    ? (address: HostedAddress) => Effect.Effect<KillableClient<M, State, Event>, Errors.InvalidTuid, Tenant>
+    : (address?: Address) => Effect.Effect<Client<M, State, Event>, Errors.InvalidTuid, Tenant>
   /**
    * Runs a host for this definition. A server with pending work is run by one of the processes that host its
    * definition.
@@ -481,7 +483,7 @@ export interface ServiceClass<Self, Name extends string, State, M, A, IsHosted e
    * ```
    */
   readonly hosted: IsHosted extends true
-    ? (address: HostedAddress) => Effect.Effect<HostedClient<M, State>, Errors.InvalidTuid, Hosted<Name>>
+    ? (address: HostedAddress) => Effect.Effect<HostedClient<M, State, Event>, Errors.InvalidTuid, Hosted<Name>>
     : `define ${Name} with hosted: true`
   /**
    * Returns one page of the tuids of this definition's servers that have a state, in tuple order.

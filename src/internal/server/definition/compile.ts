@@ -9,6 +9,7 @@ import * as Schema from "effect/Schema"
 import { formatValue } from "../../diagnostics/formatValue.ts"
 import * as Options from "../../encoding/options.ts"
 import { type Durable, getDurableOptions } from "./durable.ts"
+import { compileEvents } from "./events.ts"
 import type * as Model from "./model.ts"
 import {
   type Actions,
@@ -21,7 +22,7 @@ import {
   ProtocolTypeId,
   type PureSchema
 } from "./protocol.ts"
-import { getVersionSchemas, isStateVersions, type StateVersions } from "./versions.ts"
+import { splitVersions, type StateVersions } from "./versions.ts"
 
 const isSchema = (value: unknown): value is PureSchema => Schema.isSchema(value)
 
@@ -185,6 +186,7 @@ export const compileDefinition = (name: string, options: {
     name,
     ...limits,
     ...compileStateSchemas(name, options.state),
+    events: compileEvents(name, options),
     messages: new Map(
       Object.entries(options.messages).map(([tag, definition]) => {
         const { error, locks, payload, success } = definition as Call<
@@ -204,13 +206,10 @@ export const compileDefinition = (name: string, options: {
 }
 
 /** Returns the latest state schema and the previous versions, oldest first. */
-const compileStateSchemas = (name: string, state: PureSchema | StateVersions<any>) =>
-  isStateVersions(state)
-    ? {
-      state: state.schema as PureSchema,
-      previousVersions: state.migrations.map((step, index) => ({ schema: getVersionSchemas(state)[index]!, step }))
-    }
-    : { state: requireSchema(`${name}: the state`, state as PureSchema), previousVersions: [] }
+const compileStateSchemas = (name: string, state: PureSchema | StateVersions<any>) => {
+  const { previousVersions, schema } = splitVersions(state)
+  return { state: requireSchema(`${name}: the state`, schema), previousVersions }
+}
 
 const compileAction = (name: string, tag: string, action: Actions[string]): Model.Action => {
   const durable = getDurableOptions(action)

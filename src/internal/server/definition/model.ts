@@ -36,6 +36,20 @@ export interface Action {
   readonly durable: DurableOptions | undefined
 }
 
+/** The schema versions of a state or an event. */
+export interface Versioned {
+  /** The latest schema. */
+  readonly schema: AnyCodec
+  /** The previous schemas, oldest first. Each `step` migrates a value to the next version. */
+  readonly previousVersions: ReadonlyArray<{ readonly schema: AnyCodec; readonly step: (value: any) => unknown }>
+}
+
+/** The event options of a definition. */
+export interface EventLogDefinition extends Versioned {
+  /** `Infinity` if events are kept forever. */
+  readonly retentionMillis: number
+}
+
 /** A compiled server definition. */
 export interface Definition {
   readonly name: string
@@ -50,8 +64,9 @@ export interface Definition {
   readonly idempotencyRetentionMillis: number
   /** The latest schema of the state. */
   readonly state: AnyCodec
-  /** The previous schemas, oldest first. Each `step` migrates a state to the next version. */
-  readonly previousVersions: ReadonlyArray<{ readonly schema: AnyCodec; readonly step: (state: any) => unknown }>
+  readonly previousVersions: Versioned["previousVersions"]
+  /** `undefined` if the definition has no event log. */
+  readonly events: EventLogDefinition | undefined
   readonly messages: ReadonlyMap<string, Message>
   readonly actions: ReadonlyMap<string, Action>
   readonly hasDurableActions: boolean

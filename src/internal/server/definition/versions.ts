@@ -1,7 +1,11 @@
-/** State schema versioning: the list of a state's schemas, oldest first, and the pure migrations between them. */
+/** Schema versioning: the schemas of a state or an event, oldest first, and the pure migrations between them. */
 import * as Predicate from "effect/Predicate"
+import * as Result from "effect/Result"
 import * as Schema from "effect/Schema"
+import { formatThrownMessage } from "../../diagnostics/formatError.ts"
 import { formatValue } from "../../diagnostics/formatValue.ts"
+import { getCodec } from "../../encoding/codec.ts"
+import type { Versioned } from "./model.ts"
 
 /** A schema that requires no services. */
 type PureSchema = Schema.Codec<any, any, never, never>
@@ -9,7 +13,7 @@ type PureSchema = Schema.Codec<any, any, never, never>
 const TypeId = "~effect-dgen/DgenServer/StateVersions"
 
 /**
- * The schema versions of a state. Create them with `DgenServer.versions` and add versions with `to`.
+ * The schema versions of a state or an event. Create them with `DgenServer.versions` and add versions with `to`.
  *
  * @since 0.1.0
  * @category models
@@ -60,5 +64,38 @@ export const versions = <S extends PureSchema>(schema: S): StateVersions<S> => m
 export const isStateVersions = (value: unknown): value is StateVersions<PureSchema> =>
   Predicate.hasProperty(value, TypeId)
 
-/** Returns the schemas of all versions, oldest first. */
-export const getVersionSchemas = (value: StateVersions<PureSchema>): ReadonlyArray<PureSchema> => value[TypeId]
+/** Returns the latest schema and the previous versions. A plain schema is version 1. */
+export const splitVersions = (value: PureSchema | StateVersions<PureSchema>): Versioned =>
+  isStateVersions(value)
+    ? {
+      schema: value.schema,
+      previousVersions: value.migrations.map((step, index) => ({ schema: value[TypeId][index]!, step }))
+    }
+    : { schema: value, previousVersions: [] }
+
+/**
+ * Migrates a value from `version` to the latest version, or describes the problem. Each step's result is encoded and
+ * decoded with its schema, which validates it and drops extra fields.
+ */
+export const migrate = (
+  { previousVersions, schema }: Versioned,
+  value: unknown,
+  version: number
+): Result.Result<unknown, string> => {
+  let current = value
+  for (let from = version; from <= previousVersions.length; from++) {
+    const codec = getCodec(previousVersions[from]?.schema ?? schema)
+    const migrated = Result.try({ try: () => previousVersions[from - 1]!.step(current), catch: formatThrownMessage })
+    const validated = Result.flatMap(migrated, (next) =>
+      Result.mapError(
+        Result.flatMap(codec.encode(next), (data) => codec.decode(data)),
+        ({ field, problem }) =>
+          `its result does not match the schema${field === "" ? "" : ` at "${field}"`}: ${problem}`
+      ))
+    if (Result.isFailure(validated)) {
+      return Result.fail(`the migration from version ${from} to ${from + 1} failed: ${validated.failure}`)
+    }
+    current = validated.success
+  }
+  return Result.succeed(current)
+}

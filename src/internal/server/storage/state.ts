@@ -3,11 +3,10 @@ import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import * as StateCodec from "../../../StateCodec.ts"
 import type { Transaction } from "../../../Transaction.ts"
-import { formatThrownMessage } from "../../diagnostics/formatError.ts"
 import { isInstanceOf } from "../../diagnostics/formatValue.ts"
-import { getCodec } from "../../encoding/codec.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import type { Definition } from "../definition/model.ts"
+import { migrate } from "../definition/versions.ts"
 import * as Header from "./header.ts"
 import { type AddressedServer, serverIdentity, type ServerKeys } from "./layout.ts"
 
@@ -89,35 +88,12 @@ export const readState = (
   })
 }
 
-/**
- * Migrates a state from `version` to the latest version. Each step's result is encoded and decoded with its schema,
- * which validates it and drops extra fields.
- */
 const migrateState = (
   { previousVersions, state }: Pick<Definition, "state" | "previousVersions">,
   value: unknown,
   version: number
-): Result.Result<unknown, StateCodec.StateError> => {
-  let current = value
-  for (let from = version; from <= previousVersions.length; from++) {
-    const codec = getCodec(previousVersions[from]?.schema ?? state)
-    const migrationError = (problem: string) =>
-      decodeError(`the migration from version ${from} to ${from + 1} failed: ${problem}`)
-    const migrated = Result.try({
-      try: () => previousVersions[from - 1]!.step(current),
-      catch: (thrown) => migrationError(formatThrownMessage(thrown))
-    })
-    const validated = Result.flatMap(migrated, (next) =>
-      Result.mapError(
-        Result.flatMap(codec.encode(next), (data) => codec.decode(data)),
-        ({ field, problem }) =>
-          migrationError(`its result does not match the schema${field === "" ? "" : ` at "${field}"`}: ${problem}`)
-      ))
-    if (Result.isFailure(validated)) return validated
-    current = validated.success
-  }
-  return Result.succeed(current)
-}
+): Result.Result<unknown, StateCodec.StateError> =>
+  Result.mapError(migrate({ schema: state, previousVersions }, value, version), (problem) => decodeError(problem))
 
 export const writeHeader = (tx: Attempt, keys: ServerKeys, header: Header.ServerHeader): void => {
   tx.set(keys.header, Header.encode(header))

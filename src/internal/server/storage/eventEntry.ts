@@ -1,0 +1,178 @@
+/**
+ * The stored forms of an event, and its cursor.
+ *
+ * ```
+ * event row    <nonce: 8> <time: float64> <schema version: 4> <size: 4> <contents, unless they are in a body>
+ * order row    <nonce: 8> <time: float64> <packed tuid>
+ * cursor       <position: 12> <nonce: 8> <checksum: 4>, as base64url
+ * ```
+ *
+ * 1. The contents of a large event are in a separate body. Event rows are therefore small, and a reader knows the size
+ *    of a page before it reads the bodies.
+ * 2. The nonce differs for each transaction attempt. A restored store assigns positions again, but not nonces.
+ * 3. The checksum covers the server's address. It does not cover the tenant, because cursors survive `copy`.
+ */
+import * as DateTime from "effect/DateTime"
+import * as Result from "effect/Result"
+import * as Tuple from "../../../Tuple.ts"
+import * as Bytes from "../../encoding/bytes.ts"
+import { type CodecProblem, getCodec, tryPackValue, unpackValue } from "../../encoding/codec.ts"
+import { isTime } from "../../tenant/limits.ts"
+import { type EventEntry, UndecodableEvent } from "../definition/events.ts"
+import type { EventLogDefinition } from "../definition/model.ts"
+import { migrate } from "../definition/versions.ts"
+import { type DefinitionEventKeys, EventLogKeys, type Position, POSITION_BYTES } from "./eventLayout.ts"
+import { formatTuid } from "./layout.ts"
+import { decodeIndexTuid, hash } from "./readyIndex.ts"
+
+/** Maximum size of the contents that an event row holds itself, in bytes (invariant 1). */
+export const MAX_INLINE_BYTES = 4_000
+
+const NONCE_BYTES = 8
+const STAMP_BYTES = NONCE_BYTES + 8
+const HEADER_BYTES = STAMP_BYTES + 8
+const ID_BYTES = POSITION_BYTES + NONCE_BYTES
+
+/** An event's position followed by its nonce. It identifies the event across restores (invariant 2). */
+export type EventId = Uint8Array
+
+/** Returns the id of the event whose event row or order row is `value`. */
+export const eventId = (position: Position, value: Uint8Array): EventId => {
+  const id = new Uint8Array(ID_BYTES)
+  id.set(position)
+  id.set(value.subarray(0, NONCE_BYTES), POSITION_BYTES)
+  return id
+}
+
+export const positionOfId = (id: EventId): Position => id.subarray(0, POSITION_BYTES)
+
+/** An event that is ready to be appended. */
+export interface EncodedEvent {
+  readonly version: number
+  readonly contents: Uint8Array
+}
+
+/** An event that was read from a log. */
+export interface StoredEvent {
+  readonly log: EventLogKeys
+  readonly id: EventId
+  readonly timeMillis: number
+  /** The version of the event's schema, from 1. */
+  readonly version: number
+  /** The size of the contents in bytes, which is known before a body is read. */
+  readonly size: number
+  /** `undefined` if the event is damaged, or if its body has not been read. */
+  readonly contents: Uint8Array | undefined
+}
+
+// --- rows ---
+
+/** Returns the event row and the order row of an event that a transaction attempt appends. */
+export const encodeRows = (
+  { attemptId, timeMillis }: { readonly attemptId: Uint8Array; readonly timeMillis: number },
+  log: EventLogKeys,
+  { contents, version }: EncodedEvent
+): { readonly event: Uint8Array; readonly order: Uint8Array } => {
+  const isInline = contents.length <= MAX_INLINE_BYTES
+  const event = new Uint8Array(HEADER_BYTES + (isInline ? contents.length : 0))
+  Bytes.writeUint32(event, 0, hash(attemptId))
+  Bytes.writeUint32(event, 4, hash(attemptId, 1))
+  event.set(Bytes.encodeFloat64(timeMillis), NONCE_BYTES)
+  Bytes.writeUint32(event, STAMP_BYTES, version)
+  Bytes.writeUint32(event, STAMP_BYTES + 4, contents.length)
+  if (isInline) event.set(contents, HEADER_BYTES)
+  return { event, order: Bytes.concat(event.subarray(0, STAMP_BYTES), log.packedTuid) }
+}
+
+/** Returns the time of an event row or an order row, or `undefined` if the row is damaged. */
+const decodeTime = (value: Uint8Array): number | undefined => {
+  const millis = value.length < STAMP_BYTES ? undefined : Bytes.viewAt(value, NONCE_BYTES).getFloat64(0)
+  return isTime(millis) ? millis : undefined
+}
+
+export const decodeEventRow = (log: EventLogKeys, position: Position, value: Uint8Array): StoredEvent => {
+  const id = eventId(position, value)
+  const timeMillis = decodeTime(value)
+  if (timeMillis === undefined || value.length < HEADER_BYTES) {
+    return { log, id, timeMillis: timeMillis ?? 0, version: 1, size: 0, contents: undefined }
+  }
+  const size = Bytes.readUint32(value, STAMP_BYTES + 4)
+  const contents = value.length === HEADER_BYTES + size ? value.subarray(HEADER_BYTES) : undefined
+  return { log, id, timeMillis, version: Bytes.readUint32(value, STAMP_BYTES), size, contents }
+}
+
+/** Returns a decoder of order rows, for which `undefined` means damage. Rows of one server share their `EventLogKeys`. */
+export const makeOrderRowDecoder = (shared: DefinitionEventKeys) => {
+  const logs = new Map<string, EventLogKeys>()
+  return (value: Uint8Array): { readonly log: EventLogKeys; readonly timeMillis: number } | undefined => {
+    const timeMillis = decodeTime(value)
+    const name = Bytes.toLatin1(value.subarray(STAMP_BYTES))
+    if (!logs.has(name)) {
+      const tuid = decodeIndexTuid(value, value.subarray(0, STAMP_BYTES), 0)
+      if (tuid !== undefined) logs.set(name, new EventLogKeys(shared, tuid))
+    }
+    const log = logs.get(name)
+    return log === undefined || timeMillis === undefined ? undefined : { log, timeMillis }
+  }
+}
+
+// --- cursors ---
+
+const withChecksum = (log: EventLogKeys, id: EventId): string => {
+  const bytes = Buffer.alloc(ID_BYTES + 4)
+  bytes.set(id.subarray(0, ID_BYTES))
+  const address = Bytes.hash(log.shared.name, hash(log.packedTuid))
+  Bytes.writeUint32(bytes, ID_BYTES, hash(bytes.subarray(0, ID_BYTES), address))
+  return bytes.toString("base64url")
+}
+
+export const encodeCursor = ({ id, log }: Pick<StoredEvent, "id" | "log">): string => withChecksum(log, id)
+
+/** Returns the id in a cursor, or `undefined` if the cursor is garbled or belongs to another log (invariant 3). */
+export const decodeCursor = (log: EventLogKeys, cursor: string): EventId | undefined => {
+  const id = new Uint8Array(Buffer.from(cursor.slice(0, 2 * ID_BYTES), "base64url").subarray(0, ID_BYTES))
+  return withChecksum(log, id) === cursor ? id : undefined
+}
+
+export const isSameEvent = (a: EventId | undefined, b: EventId | undefined): boolean =>
+  a === undefined || b === undefined ? a === b : Tuple.equalsBytes(a, b)
+
+// --- contents ---
+
+/** Encodes an event with the latest version of its schema. */
+export const encodeEvent = (events: EventLogDefinition, event: unknown): Result.Result<EncodedEvent, CodecProblem> =>
+  Result.map(
+    Result.flatMap(getCodec(events.schema).encode(event), tryPackValue),
+    (contents) => ({ version: events.previousVersions.length + 1, contents })
+  )
+
+/** Returns the JSON form of an event, or a description of its damage. */
+export const unpackEvent = ({ contents }: StoredEvent): Result.Result<unknown, string> =>
+  contents === undefined ? Result.fail("its stored rows are damaged or missing") : unpackValue(contents)
+
+/** Decodes an event, and migrates it to the latest version of its schema. */
+export const decodeEvent = (
+  events: EventLogDefinition,
+  stored: StoredEvent
+): Result.Result<EventEntry<unknown>, UndecodableEvent> => {
+  const { log, timeMillis, version } = stored
+  const cursor = encodeCursor(stored)
+  const undecodable = (reason: UndecodableEvent["reason"], problem: string) =>
+    new UndecodableEvent({ server: log.shared.name, tuid: formatTuid(log.tuid), cursor, reason, problem })
+  const latest = events.previousVersions.length + 1
+  if (version > latest) {
+    const problem = `it has the newer version ${version}, and this process knows only versions up to ${latest}`
+    return Result.fail(undecodable("NewerVersion", problem))
+  }
+  const { decode } = getCodec(events.previousVersions[version - 1]?.schema ?? events.schema)
+  return (version === 0 ? Result.fail("its version is damaged") : unpackEvent(stored)).pipe(
+    Result.flatMap((data) =>
+      Result.mapError(decode(data), ({ field, problem }) => field === "" ? problem : `at "${field}": ${problem}`)
+    ),
+    Result.flatMap((event) => migrate(events, event, version)),
+    Result.mapBoth({
+      onFailure: (problem) => undecodable("Invalid", problem),
+      onSuccess: (event) => ({ cursor, time: DateTime.makeUnsafe(timeMillis), event })
+    })
+  )
+}
