@@ -134,6 +134,11 @@ export interface WatchRequest {
    * watched key in case its watch is lost, and polls less often if the watch is reliable.
    */
   isReliable?: boolean
+  /**
+   * A hint that the watch serves a subscription, whose key is written without `CommitRequest.isAwaited`. While such
+   * watches fire, a driver that coalesces its notifications should stop doing so. Default: `false`.
+   */
+  readonly isSubscription?: boolean | undefined
 }
 
 /**
@@ -289,6 +294,12 @@ export class Backend extends Context.Service<Backend, {
   readonly commitCanBeUnknown: boolean
   /** Whether every read is a round trip to another process. If so, the library reads ahead to save round trips. */
   readonly isRemote: boolean
+  /**
+   * The maximum number of watches that can be armed at once, or absent if there is no limit. With a limit, subscriptions
+   * share watches, and each commit that changes a state increments a counter for them. Either all backends of a store
+   * have a limit, or none has.
+   */
+  readonly maxWatches?: number | undefined
   readonly begin: Effect.Effect<DriverTransaction, BackendError>
   readonly directory: Directory
   /** The in-process notifier, shared by all layers on the same store. */

@@ -20,6 +20,7 @@ import { BackendError, InvalidArgument } from "./BackendError.ts"
 import { formatValue } from "./internal/diagnostics/formatValue.ts"
 import { CleanupQueue } from "./internal/tenant/cleanupQueue.ts"
 import { EnqueueBatcher } from "./internal/tenant/enqueueBatcher.ts"
+import { KeyWatcher } from "./internal/tenant/keyWatcher.ts"
 import { processPrefix, userPrefix } from "./internal/tenant/layout.ts"
 import { INSTANCE_ID_BYTES } from "./internal/tenant/limits.ts"
 import { CurrentLocalHosts } from "./internal/tenant/localHosts.ts"
@@ -88,6 +89,7 @@ const makeTenant = Effect.fnUntraced(function*(path: ReadonlyArray<string>) {
   )
   const target = { ...keyspace, services, commitMarkers, recovery }
   const enqueueBatcher = yield* Scope.provide(EnqueueBatcher.make(target), scope)
+  const keyWatcher = yield* Scope.provide(KeyWatcher.make(target), scope)
   return CurrentTenant.of({
     ...target,
     path: [...path],
@@ -96,6 +98,7 @@ const makeTenant = Effect.fnUntraced(function*(path: ReadonlyArray<string>) {
     pendingReplies,
     enqueueBatcher,
     cleanupQueue,
+    keyWatcher,
     scope
   })
 })

@@ -25,6 +25,7 @@ export type InternalErrorSource =
   | "jobs"
   | "message"
   | "replies"
+  | "subscriptions"
 
 /** Updates a metric. Exceptions from the metric registry or its attributes are ignored. */
 export const recordMetric = <A>(metric: Metric.Metric<A, unknown>, value: A): Effect.Effect<void> =>

@@ -12,6 +12,7 @@
  * LIBRARY "copy"                    progress of an unfinished copy      tools/cli/copy.ts
  * LIBRARY "h" <layer>               heartbeat of a host                 server/host/membership.ts
  * LIBRARY "m"                       membership version                  server/host/membership.ts
+ * LIBRARY "w" <bucket>              shared watch keys (FoundationDB)    keyWatcher.ts
  * LIBRARY "d" <name> ...            indexes of a definition's servers   server/storage/readyIndex.ts
  * LIBRARY "s" <name> (<tuid>) ...   servers                             server/storage/layout.ts
  * LIBRARY "e" <name> ...            event logs                          server/storage/eventLayout.ts
@@ -40,6 +41,10 @@ export const processPrefix = (tenant: Uint8Array, processId: Uint8Array): Uint8A
 
 /** Returns the key that stores the progress of an unfinished copy into the tenant. */
 export const copyKey = (tenant: Uint8Array): Uint8Array => Tuple.pack(["copy"], libraryPrefix(tenant))
+
+/** Returns the counter that subscriptions share if the backend limits its watches. */
+export const bucketKey = (tenant: Uint8Array, bucket: number): Uint8Array =>
+  Tuple.pack(["w", bucket], libraryPrefix(tenant))
 
 /**
  * Returns whether a value is a valid element of a tenant path. Lone surrogates are invalid because UTF-8 encodes them

@@ -8,6 +8,7 @@ import type { Recovery } from "../transaction/recovery.ts"
 import type { TransactionTarget } from "../transaction/retryLoop.ts"
 import type { CleanupQueue } from "./cleanupQueue.ts"
 import type { EnqueueBatcher } from "./enqueueBatcher.ts"
+import type { KeyWatcher } from "./keyWatcher.ts"
 import type { PendingReplies } from "./pendingReplies.ts"
 
 /**
@@ -35,6 +36,8 @@ export interface TenantRuntime extends TransactionTarget {
   readonly enqueueBatcher: EnqueueBatcher
   /** Deletes the keys that failed or interrupted operations of this layer left behind. */
   readonly cleanupQueue: CleanupQueue
+  /** Watches the keys to which this layer has subscriptions. */
+  readonly keyWatcher: KeyWatcher
   readonly recovery: Recovery
   /** The scope in which the tenant's background fibers run. It closes with the layer, or when `recovery` stops it. */
   readonly scope: Scope.Scope

@@ -30,7 +30,7 @@ import { transact, type TransactionTarget } from "./retryLoop.ts"
 import { CurrentAttempt, type Transaction } from "./service.ts"
 
 /** Maximum time between polls, which bounds the delay that a lost watch can cause. */
-const POLL_INTERVAL_MILLIS = 30_000
+export const POLL_INTERVAL_MILLIS = 30_000
 
 /**
  * Maximum time between polls if the watch cannot be lost. Polling then only covers events without a notification: data
@@ -41,7 +41,7 @@ const RELIABLE_POLL_INTERVAL_MILLIS = 30 * 60_000
 /** Fallback deadlines are rounded down to a multiple of this interval, so that they share timers. */
 const TIMER_RESOLUTION_MILLIS = 1_000
 
-const fallbacks = Metric.counter("effect_dgen_watch_fallbacks", {
+export const fallbacks = Metric.counter("effect_dgen_watch_fallbacks", {
   description: "Waits that ended on the fallback timer because no watch or local notification fired",
   incremental: true
 })

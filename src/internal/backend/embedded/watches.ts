@@ -6,14 +6,16 @@
  * synchronously.
  *
  * 1. An entry is removed before its watch fires, fails or is cancelled, so each watch is notified at most once.
- * 2. An external commit costs one read per watched key that it may have changed, and nothing for other watches.
+ * 2. A commit costs nothing for the watches that it cannot affect. An external commit costs one read for each other
+ *    watched key.
  * 3. Large rechecks run in slices of `SLICE_MILLIS`, with an event loop iteration between slices.
  */
 import type { WatchRequest } from "../../../Backend.ts"
 import type { BackendError } from "../../../BackendError.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import { type ChangeSet, intersects } from "./changeSet.ts"
-import { containsKey, keyRange, type OptionalValue, sameValue, type StringRange } from "./pendingCommit.ts"
+import { keyRange, type OptionalValue, sameValue, type StringRange } from "./pendingCommit.ts"
+import { SortedMap } from "./sortedMap.ts"
 
 /** Maximum time for which a recheck blocks the event loop. One read takes a few microseconds. */
 const SLICE_MILLIS = 5
@@ -29,6 +31,8 @@ interface WatchEntry {
 export class WatchRegistry {
   /** The watches, grouped by key. */
   readonly #entries = new Map<string, Array<WatchEntry>>()
+  /** The keys of `#entries` in order, to find those in a range. */
+  readonly #sortedKeys = new SortedMap<true>()
   /** The keys to re-read, in FIFO order. */
   readonly #recheckQueue = new Set<string>()
   #isSliceScheduled = false
@@ -54,8 +58,10 @@ export class WatchRegistry {
     if (this.isEmpty) this.#onWatchingChange(true)
     const entry: WatchEntry = { request: watch, expected }
     const entries = this.#entries.get(key)
-    if (entries === undefined) this.#entries.set(key, [entry])
-    else entries.push(entry)
+    if (entries === undefined) {
+      this.#entries.set(key, [entry])
+      this.#sortedKeys.set(key, true)
+    } else entries.push(entry)
     watch.isReliable = true
     watch.onCancel = () => this.#remove(key, entry)
     this.#recheck(key)
@@ -72,16 +78,19 @@ export class WatchRegistry {
 
   /** Fires the watches affected by a range clear, except on keys that the same commit wrote again. */
   notifyClear(range: StringRange, writes: ReadonlyMap<string, OptionalValue>): void {
-    for (const key of Array.from(this.#entries.keys())) {
-      if (containsKey(range, key) && !writes.has(key)) this.#notifyKey(key, undefined)
+    for (const [key] of this.#sortedKeys.range(range.begin, range.end)) {
+      if (!writes.has(key)) this.#notifyKey(key, undefined)
     }
   }
 
   /** Re-reads the watched keys that `sets` may include. Iterates like `notifyWrites`. */
   recheck(sets: ReadonlyArray<ChangeSet>): void {
     for (const set of sets) {
-      if (set.ranges.length === 0 && set.keys.length < this.#entries.size) {
+      if (set.keys.length + set.ranges.length < this.#entries.size) {
         for (const key of set.keys) if (this.#entries.has(key)) this.#recheckQueue.add(key)
+        for (const { begin, end } of set.ranges) {
+          for (const [key] of this.#sortedKeys.range(begin, end)) this.#recheckQueue.add(key)
+        }
       } else {
         for (const key of this.#entries.keys()) if (intersects([set], keyRange(key))) this.#recheckQueue.add(key)
       }
@@ -113,8 +122,10 @@ export class WatchRegistry {
     const entries = this.#entries.get(key)
     const index = entries === undefined ? -1 : entries.indexOf(entry)
     if (entries === undefined || index < 0) return
-    if (entries.length === 1) this.#entries.delete(key)
-    else entries.splice(index, 1)
+    if (entries.length === 1) {
+      this.#entries.delete(key)
+      this.#sortedKeys.delete(key)
+    } else entries.splice(index, 1)
     if (this.isEmpty) this.#onWatchingChange(false)
   }
 

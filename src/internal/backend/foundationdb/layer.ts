@@ -49,6 +49,7 @@ export const make = (
       processId: globalThis.crypto.getRandomValues(new Uint8Array(16)),
       commitCanBeUnknown: true,
       isRemote: true,
+      maxWatches: settings.maxWatches,
       begin: begin(session),
       directory: Directory.make(session),
       notifier: yield* acquireLocalNotifier(cluster),

@@ -83,6 +83,8 @@ export interface GroupCommitterOptions {
   readonly summaries: SummaryCodec
   readonly incarnations: IncarnationTracker
   readonly versionCache: VersionCache
+  /** Returns whether another process has subscriptions to the partition's keys. */
+  readonly hasSubscribers: (partition: Partition) => boolean
   readonly onCommit: (partition: Partition, event: CommitEvent) => void
 }
 
@@ -170,7 +172,9 @@ export class GroupCommitter {
   async #commit(queue: CommitQueue, group: Group, minVersion: bigint): Promise<void> {
     const { pool } = this.#options
     const summary = summarize(group.map(({ rwSet }) => rwSet))
-    const notifies = queue.notifier.shouldNotify(group.some(({ isAwaited }) => isAwaited))
+    const notifies = queue.notifier.shouldNotify(
+      group.some(({ isAwaited }) => isAwaited) || this.#options.hasSubscribers(queue.readPartition)
+    )
     const rows: Array<Row> = []
     let isSent = false
     let isNotificationLost = false

@@ -165,6 +165,7 @@ const makeResources = (
     summaries,
     incarnations,
     versionCache,
+    hasSubscribers: (partition) => listener.hasSubscribers(partition),
     onCommit: (partition, event) => {
       watches.of(partition)?.record(event)
       pool.recordCommit()

@@ -6,13 +6,16 @@
  * 1. A connection is used once a probe notification, sent by this backend layer through another connection, has
  *    arrived. The probe is needed because a pooler may accept LISTEN and never deliver notifications.
  * 2. A payload starts with the partition's lock id. The notification of a commit continues with the previous version,
- *    the commit version, the write summary and a signature. Any other payload asks the listener to poll the conflict log.
+ *    the commit version, the write summary and a signature. Except for an announcement (invariant 6), any other payload
+ *    asks the listener to poll the conflict log.
  * 3. Every user of the database can send notifications. The signature is a truncated hash of the store id and the rest
  *    of the payload, so only users of the store can report a commit.
  * 4. The connection is checked periodically by one query, which reads the versions of all watched partitions. If that
  *    reveals a commit although no notification has arrived since the previous check, the probe is repeated.
  * 5. While a response or a probe is overdue, no partition counts as listening, so the watches poll. If it does not
  *    arrive, the connection is replaced. Each period without notifications is logged once.
+ * 6. While the watches of subscriptions fire, the listener announces that on the partition's channel. Other backend
+ *    layers that listen then notify of every commit (`notifier.ts`). A lost or forged announcement affects only speed.
  */
 import { createHash, randomUUID } from "node:crypto"
 import type { DriverLog } from "../shared/driverLog.ts"
@@ -53,6 +56,11 @@ const SIGNATURE_LENGTH = 32
 
 const COMMIT_PAYLOAD = /^(\S+ (\d+) (\d+) (\S+)) (\S+)$/
 
+const ANNOUNCEMENT_PAYLOAD = /^\S+ subscribers (\S+)$/
+
+/** Minimum time between two announcements for a partition. Each is valid for twice as long. */
+const ANNOUNCE_INTERVAL_MILLIS = 5_000
+
 /**
  * Builds the part of a `PERFORM` statement that sends the notification of a commit (invariant 2). `s` is the schema, and
  * the other arguments are SQL expressions.
@@ -70,10 +78,10 @@ export const pollSql = (lockId: string): string =>
 const sign = (storeId: string, body: string): string =>
   createHash("sha256").update(storeId + body).digest("hex").slice(0, SIGNATURE_LENGTH)
 
-/** Returns a statement that asks the partition's listeners to poll. */
-export const notifyStatement = (lockId: bigint): Statement => ({
+/** Returns a statement that notifies the partition's listeners. Without a suffix, it asks them to poll. */
+export const notifyStatement = (lockId: bigint, suffix = ""): Statement => ({
   text: "SELECT pg_notify($1, $2)",
-  values: [channelName(lockId), String(lockId)]
+  values: [channelName(lockId), `${lockId}${suffix}`]
 })
 
 export interface ListenerOptions {
@@ -117,6 +125,10 @@ export class NotificationListener {
   /** The subscribed partitions by lock id, and their channels. */
   readonly #partitions = new Map<string, Partition>()
   readonly #channels = new Map<Partition, string>()
+  /** The times of the latest announcements that this listener has sent and received (invariant 6). */
+  readonly #sentAtMillis = new Map<Partition, number>()
+  readonly #receivedAtMillis = new Map<Partition, number>()
+  readonly #id = randomUUID()
   #session: Session | undefined
   #isStarted = false
   #closed = false
@@ -141,6 +153,23 @@ export class NotificationListener {
   unsubscribe(partition: Partition): void {
     this.#partitions.delete(String(partitionLockId(this.#storeId, partition)))
     this.#channels.delete(partition)
+    this.#sentAtMillis.delete(partition)
+    this.#receivedAtMillis.delete(partition)
+  }
+
+  /** Tells other processes that the partition's commits have subscribers in this one (invariant 6). */
+  announceSubscribers(partition: Partition): void {
+    const now = performance.now()
+    if (now - (this.#sentAtMillis.get(partition) ?? -Infinity) < ANNOUNCE_INTERVAL_MILLIS) return
+    this.#sentAtMillis.set(partition, now)
+    const statement = notifyStatement(partitionLockId(this.#storeId, partition), ` subscribers ${this.#id}`)
+    this.#options.execute(statement).catch(() => this.#sentAtMillis.delete(partition))
+  }
+
+  /** Returns whether another process has recently announced subscribers. */
+  hasSubscribers(partition: Partition): boolean {
+    const receivedAtMillis = this.#receivedAtMillis.get(partition)
+    return receivedAtMillis !== undefined && performance.now() - receivedAtMillis < 2 * ANNOUNCE_INTERVAL_MILLIS
   }
 
   isListening(partition: Partition): boolean {
@@ -283,6 +312,9 @@ export class NotificationListener {
     const partition = this.#partitions.get(payload.split(" ", 1)[0]!)
     if (partition === undefined) return
     session.hasNotification = true
+    const [, announcer] = ANNOUNCEMENT_PAYLOAD.exec(payload) ?? []
+    if (announcer === this.#id) return
+    if (announcer !== undefined) return void this.#receivedAtMillis.set(partition, performance.now())
     this.#options.onNotification()
     const watches = this.#options.watches().of(partition)!
     const [, body, previous, version, text, signature] = COMMIT_PAYLOAD.exec(payload) ?? []

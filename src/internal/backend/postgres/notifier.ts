@@ -3,8 +3,9 @@
  *
  * Owner: the backend layer's `GroupCommitter`. There is one notifier for each commit queue.
  *
- * 1. A commit notifies if another process is likely to wait for it. Only a backend layer that makes a series of commits
- *    with no such hint, and with no external commit between them, skips notifications. It then sends one per interval.
+ * 1. A commit notifies if another process is likely to wait for it, or has announced subscribers (`listener.ts`). Only a
+ *    backend layer that makes a series of commits with no such hint, and with no external commit between them, skips
+ *    notifications. It then sends one per interval.
  * 2. A skipped notification is covered by the next one, because a listener that sees a gap in the versions polls the
  *    conflict log. If no commit follows, a timer or `flush` sends a notification that asks listeners to poll.
  * 3. If the process is killed before that, the periodic check of the watches finds the commit (`watches.ts`).

@@ -68,6 +68,8 @@ export interface WatchRegistryOptions {
     readonly unsubscribe: (partition: Partition) => void
     readonly isListening: (partition: Partition) => boolean
     readonly check: () => void
+    /** Asks other processes not to skip the partition's notifications. */
+    readonly announceSubscribers: (partition: Partition) => void
   }
 }
 
@@ -178,7 +180,11 @@ export class PartitionWatches {
     for (const [begin, end] of summary?.ranges ?? []) {
       for (const [, watches] of this.#byKey.range(begin, end)) for (const watch of watches) matches.push(watch)
     }
-    for (const watch of matches) if (isLater(version, watch) && this.#remove(watch)) watch.request.fire()
+    for (const watch of matches) {
+      if (!isLater(version, watch) || !this.#remove(watch)) continue
+      if (watch.request.isSubscription === true) this.#options.listener.announceSubscribers(this.#partition)
+      watch.request.fire()
+    }
   }
 
   /** Records the commit of a notification, and polls if earlier commits are missing (invariant 4). */

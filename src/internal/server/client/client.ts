@@ -40,6 +40,7 @@ import { type AddressedServer, serverIdentity, ServerKeys, validateTuid } from "
 import { decodeHeader, readState, withServerIdentity } from "../storage/state.ts"
 import { awaitResult, readResult } from "./awaitResult.ts"
 import { type CancelSignal, withCancellation } from "./cancellation.ts"
+import { changes } from "./changes.ts"
 import {
   type CheckedMessage,
   checkIdempotencyKey,
@@ -258,7 +259,8 @@ export const make = (target: ClientTarget, call: Client["call"]): Client => {
     // These effects are built lazily, because most handles never use them.
     queueLength: Effect.suspend(() => run(Effect.flatMap(CurrentAttempt, (tx) => Queue.length(tx, keys)))),
     locked: Effect.suspend(() => withServerIdentity(target, run(isLocked(keys)))),
-    state: Effect.suspend(() => withServerIdentity(target, run(readCurrentState(definition, keys))))
+    state: Effect.suspend(() => withServerIdentity(target, run(readCurrentState(definition, keys)))),
+    changes: changes(target)
   }
 }
 

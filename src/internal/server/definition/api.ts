@@ -6,6 +6,7 @@ import type * as Effect from "effect/Effect"
 import type * as Exit from "effect/Exit"
 import type * as Layer from "effect/Layer"
 import type * as Scope from "effect/Scope"
+import type * as Stream from "effect/Stream"
 import type { BackendError } from "../../../BackendError.ts"
 import type { DgenQueue } from "../../../DgenQueue.ts"
 import type { StateError } from "../../../StateCodec.ts"
@@ -225,6 +226,42 @@ export interface Client<M, State, Event = never> extends EventClient<Event> {
   readonly locked: Effect.Effect<boolean, StateError | BackendError>
   /** The stored state, or `undefined` if the server has none, for example because it was never started. */
   readonly state: Effect.Effect<State | undefined, StateError | BackendError>
+  /**
+   * The current state, and then the latest state after each change by any process. `undefined` means that the server
+   * does not exist. The stream may skip intermediate states, emits only durable ones, and never ends by itself.
+   *
+   * It waits during an outage of the store. It fails with `StateError` if a state cannot be decoded, and with
+   * `BackendError` if the store fails permanently or the tenant layer closes. Subscribers of one server share the
+   * emitted objects, so they must not modify them.
+   *
+   * **Example** (Waiting for a state)
+   *
+   * ```ts import.meta.vitest
+   * import { Effect, Layer, Schema, Stream } from "effect"
+   * import { DgenServer, MemoryBackend, Tenant } from "effect-dgen"
+   *
+   * class Upload extends DgenServer.Service<Upload>()("Upload", {
+   *   state: Schema.Int,
+   *   messages: { Progress: DgenServer.cast({ payload: { percent: Schema.Int } }) }
+   * }) {}
+   *
+   * const UploadLive = Upload.layer(Upload.behaviour({
+   *   init: Effect.succeed(0),
+   *   handlers: { Progress: ({ percent }) => DgenServer.noReply(percent) }
+   * }))
+   *
+   * const program = Effect.gen(function*() {
+   *   const upload = yield* Upload.client()
+   *   yield* upload.castAll([["Progress", { percent: 50 }], ["Progress", { percent: 100 }]])
+   *   return yield* upload.changes.pipe(Stream.filter((percent) => percent === 100), Stream.take(1), Stream.runCollect)
+   * })
+   *
+   * const TestStore = Tenant.layer(["docs"]).pipe(Layer.provide(MemoryBackend.layer))
+   * await Effect.runPromise(program.pipe(Effect.provide(UploadLive.pipe(Layer.provideMerge(TestStore)))))
+   * // => [100]
+   * ```
+   */
+  readonly changes: Stream.Stream<State | undefined, StateError | BackendError>
 }
 
 /**

@@ -7,6 +7,7 @@ import type * as Effect from "effect/Effect"
 import type * as Exit from "effect/Exit"
 import type * as Schedule from "effect/Schedule"
 import type * as Schema from "effect/Schema"
+import type * as Stream from "effect/Stream"
 import type { Transaction } from "../../../Transaction.ts"
 import type * as Tuple from "../../../Tuple.ts"
 import type { DurableContext, DurableOptions } from "./durable.ts"
@@ -250,6 +251,7 @@ export interface Client {
   readonly queueLength: Effect.Effect<number, any>
   readonly locked: Effect.Effect<boolean, any>
   readonly state: Effect.Effect<unknown, any>
+  readonly changes: Stream.Stream<unknown, any>
 }
 
 /** The untyped handle of a server that runs in this process. */

@@ -21,6 +21,7 @@ import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import * as Ranges from "../../encoding/tuple/ranges.ts"
 import { yieldIfTimeSliceOver } from "../../runtime/timeSlice.ts"
+import { recordChange } from "../../tenant/keyWatcher.ts"
 import type { TenantRuntime } from "../../tenant/service.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { transact } from "../../transaction/retryLoop.ts"
@@ -75,9 +76,10 @@ const blindDelete = (server: KillTarget): Effect.Effect<void, never, Transaction
     notifyDeleted(server, tx)
   })
 
-/** Notifies the server's consumers and callers that it was deleted. */
+/** Notifies the server's consumers, callers and subscribers that it was deleted. */
 export const notifyDeleted = ({ keys, tenant }: KillTarget, tx: Attempt): void => {
   for (const key of [keys.header, keys.push]) signalKey(tenant, tx, key)
+  recordChange(tx, keys.header)
 }
 
 /** Deletes a server and replies `ServerKilled` to its waiting calls (invariant 1). */

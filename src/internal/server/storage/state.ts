@@ -4,6 +4,7 @@ import * as Result from "effect/Result"
 import * as StateCodec from "../../../StateCodec.ts"
 import type { Transaction } from "../../../Transaction.ts"
 import { isInstanceOf } from "../../diagnostics/formatValue.ts"
+import { recordChange } from "../../tenant/keyWatcher.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import type { Definition } from "../definition/model.ts"
 import { migrate } from "../definition/versions.ts"
@@ -97,6 +98,7 @@ const migrateState = (
 
 export const writeHeader = (tx: Attempt, keys: ServerKeys, header: Header.ServerHeader): void => {
   tx.set(keys.header, Header.encode(header))
+  recordChange(tx, keys.header)
 }
 
 /** Adds a server to its definition's list. Runs in the transaction that writes the server's first state. */

@@ -32,7 +32,7 @@ import { atNextOutbox, checkOutboxCounter, checkOutboxes } from "./outbox.ts"
 import { checkServer } from "./server.ts"
 
 /** The valid first elements of the library's keys. */
-const TOP_LEVEL_KINDS: ReadonlySet<unknown> = new Set(["p", "copy", "h", "m", "d", "reconciler", "s", "j", "a"])
+const TOP_LEVEL_KINDS: ReadonlySet<unknown> = new Set(["p", "copy", "h", "m", "w", "d", "reconciler", "s", "j", "a"])
 
 /** Maximum number of processes checked per transaction. */
 const PROCESSES_PER_PAGE = 100
