@@ -59,6 +59,7 @@ const LAYERS = [
   ["internal/server/idempotency", "deduplicating messages by idempotency key"],
   ["internal/server/outbox", "durable actions: a transactional outbox built on jobs"],
   ["internal/server/pipeline", "the message pipeline: applying messages and writing their result"],
+  ["internal/server/transactional", "calls inside the caller's transaction"],
   ["internal/server/consumer", "consumer, batches, direct messages, locked handlers and the handle"],
   ["internal/server/host", "hosted servers: membership, placement, activations and the run queue"],
   ["internal/server", "option validation and assembly of a definition's service"],

@@ -116,7 +116,8 @@ export type {
   Cast,
   HandlerContext,
   Info,
-  LockedContext
+  LockedContext,
+  TransactionalCall
 } from "./internal/server/definition/protocol.ts"
 export type {
   ActionsOf,
@@ -125,6 +126,7 @@ export type {
   LockedOf,
   Requirements
 } from "./internal/server/definition/requirements.ts"
+export type { CallTxError } from "./internal/server/definition/transactional.ts"
 export type { TransactionError } from "./internal/server/definition/transactionError.ts"
 
 export type { StateVersions } from "./internal/server/definition/versions.ts"

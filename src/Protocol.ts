@@ -12,7 +12,7 @@ import type * as Schema from "effect/Schema"
 import * as Compile from "./internal/server/definition/compile.ts"
 import type * as ProtocolTypes from "./internal/server/definition/protocol.ts"
 
-export type { Call, Cast, Info, Protocol } from "./internal/server/definition/protocol.ts"
+export type { Call, Cast, Info, Protocol, TransactionalCall } from "./internal/server/definition/protocol.ts"
 
 /**
  * Defines a call: a message whose caller waits for a reply.
@@ -21,6 +21,8 @@ export type { Call, Cast, Info, Protocol } from "./internal/server/definition/pr
  * - `success`: the schema of the reply. Default: `Schema.Void`.
  * - `error`: the schema of the errors that the handler can fail with. Default: `Schema.Never`.
  * - `locks`: whether the handler may return `DgenServer.lock`. Default: `false`.
+ * - `transactional`: whether a behaviour's `callTx` can run the call inside another transaction. Its handler can then only
+ *   reply, with durable actions at most, and `locks` must be `false`. Default: `false`.
  *
  * Throws a `TypeError` if an option is invalid.
  *
@@ -71,13 +73,16 @@ export const call = <
   const P extends ProtocolTypes.PayloadInput = undefined,
   S extends ProtocolTypes.PureSchema = Schema.Void,
   E extends ProtocolTypes.PureSchema = Schema.Never,
-  const L extends boolean = false
+  const L extends boolean = false,
+  const T extends boolean = false
 >(options: {
   readonly payload?: P
   readonly success?: S
   readonly error?: E
   readonly locks?: L
-} = {}): ProtocolTypes.Call<ProtocolTypes.PayloadSchema<P>, S, E, L> => Compile.compileMessage("call", options) as any
+  readonly transactional?: [L, T] extends [true, true] ? "a transactional call cannot lock: remove locks: true" : T
+} = {}): [T] extends [true] ? ProtocolTypes.TransactionalCall<ProtocolTypes.PayloadSchema<P>, S, E>
+  : ProtocolTypes.Call<ProtocolTypes.PayloadSchema<P>, S, E, L> => Compile.compileMessage("call", options) as any
 
 /**
  * Defines a cast: a queued message without a reply. `payload` is a schema or an object of schemas. With `locks: true`

@@ -114,6 +114,12 @@ export interface StateCodec<A> {
     value: A
   ) => Effect.Effect<Stored<A>, StateError, Transaction>
   /**
+   * Like `read`, without a read conflict. The caller has a read conflict on a key that changes with the value.
+   *
+   * @internal
+   */
+  readonly readSnapshot: (prefix: Uint8Array) => Effect.Effect<Stored<A> | undefined, StateError, Transaction>
+  /**
    * The synchronous form of `write`, for callers that already have the transaction attempt.
    *
    * @internal
@@ -179,18 +185,20 @@ const compile = <A, I>(schema: Schema.Codec<A, I, never, never>): StateCodec<A> 
       return Result.fail(toStateError("encode", cause))
     }
   }
-  return {
-    read: (prefix) =>
-      Effect.flatMap(CurrentAttempt, (tx) => {
-        const { begin, end } = Tuple.range([], prefix)
-        return Effect.flatMap(tx.getRange(begin, end), (rows) => {
-          if (rows.length === 0) return Effect.undefined
-          return tryCodec("decode", () => {
-            const stored = parseRows(rows, prefix)
-            return toStored<A>(toStoredShape(plan, stored, decode(schemaCodec, toJson(stored, []), []), []))
-          })
+  const read = (snapshot: boolean) => (prefix: Uint8Array) =>
+    Effect.flatMap(CurrentAttempt, (tx) => {
+      const { begin, end } = Tuple.range([], prefix)
+      return Effect.flatMap(tx.getRange(begin, end, { snapshot }), (rows) => {
+        if (rows.length === 0) return Effect.undefined
+        return tryCodec("decode", () => {
+          const stored = parseRows(rows, prefix)
+          return toStored<A>(toStoredShape(plan, stored, decode(schemaCodec, toJson(stored, []), []), []))
         })
-      }),
+      })
+    })
+  return {
+    read: read(false),
+    readSnapshot: read(true),
     write: (prefix, previous, value) =>
       Effect.flatMap(CurrentAttempt, (tx) => Effect.fromResult(writeIn(tx, prefix, previous, value))),
     writeIn,

@@ -175,6 +175,7 @@ describe("decoder fuzzing", () => {
     idempotencyRetentionMillis: 1,
     maxTimers: 1,
     hasDurableActions: false,
+    hasTransactionalCalls: false,
     previousVersions: [],
     events: undefined,
     state: Schema.Int,
@@ -185,6 +186,7 @@ describe("decoder fuzzing", () => {
     tag: "Read",
     kind: "call",
     locks: false,
+    transactional: false,
     payload: undefined,
     success: Schema.Struct({ at: Schema.Date, items: Schema.Array(Schema.Union([Schema.Int, Schema.String])) }),
     error: Schema.Union([Schema.Literal("no"), Schema.Uint8Array])

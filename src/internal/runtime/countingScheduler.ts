@@ -1,39 +1,81 @@
 /**
- * A scheduler that counts its pending tasks and can limit how many more tasks run. A fiber that yields is always
- * resumed by a task of its scheduler. A suspended fiber without a pending task is therefore waiting for an external
- * event.
+ * A scheduler that counts its pending tasks, can limit how many more tasks run, and can pause all of its fibers. A fiber
+ * that yields is always resumed by a task of its scheduler. A suspended fiber without a pending task is therefore waiting
+ * for an external event.
+ *
+ * 1. While the scheduler is paused, each of its fibers yields before its next operation, and its task is held back.
+ * 2. An interruption of `root` ends the pause, so that a pause never delays an interruption from outside.
  */
 import type * as Fiber from "effect/Fiber"
 import type * as Scheduler from "effect/Scheduler"
 
+type AnyFiber = Fiber.Fiber<unknown, unknown>
+
+const isBeingInterrupted = (fiber: AnyFiber): boolean => {
+  const { _interruptedCause, interruptible } = fiber as { _interruptedCause?: unknown; interruptible?: boolean }
+  return _interruptedCause !== undefined && interruptible === true
+}
+
 export class CountingScheduler implements Scheduler.Scheduler {
+  /** Number of tasks that have not run yet. A pause counts as one. */
   pending = 0
   taskBudget = Infinity
   onTask: (() => void) | undefined
-  readonly #inner: Scheduler.Scheduler
-  readonly executionMode = "async"
+  /** The fiber from which all other fibers of this scheduler descend. */
+  root: AnyFiber | undefined
+  readonly inner: Scheduler.Scheduler
+  #isPaused = false
+  #held: Array<() => void> | undefined
 
   constructor(inner: Scheduler.Scheduler) {
-    this.#inner = inner
+    this.inner = inner
   }
 
-  shouldYield(fiber: Fiber.Fiber<unknown, unknown>): boolean {
-    return this.#inner.shouldYield(fiber)
+  get executionMode(): Scheduler.Scheduler["executionMode"] {
+    return this.inner.executionMode
+  }
+
+  get isPaused(): boolean {
+    return this.#isPaused
+  }
+
+  shouldYield(fiber: AnyFiber): boolean {
+    if (this.#isPaused && fiber === this.root && isBeingInterrupted(fiber)) this.resume()
+    return this.#isPaused || this.inner.shouldYield(fiber)
   }
 
   makeDispatcher(): Scheduler.SchedulerDispatcher {
-    const inner = this.#inner.makeDispatcher()
+    const inner = this.inner.makeDispatcher()
     return {
       flush: () => inner.flush(),
       scheduleTask: (task, priority) => {
         this.pending++
-        inner.scheduleTask(() => {
-          this.pending--
-          if (this.taskBudget-- <= 0) return
-          task()
-          this.onTask?.()
-        }, priority)
+        inner.scheduleTask(() => this.#isPaused ? void (this.#held ??= []).push(task) : this.#run(task), priority)
       }
     }
+  }
+
+  pause(): void {
+    this.#isPaused = true
+    this.pending++
+  }
+
+  /** Ends the pause. The tasks that were held back run in order, in a later task, which also calls `onTask`. */
+  resume(): void {
+    if (!this.#isPaused) return
+    this.#isPaused = false
+    this.pending--
+    if (this.#held === undefined && this.onTask === undefined) return
+    this.makeDispatcher().scheduleTask(() => {
+      while (!this.#isPaused && this.#held?.[0] !== undefined) this.#run(this.#held.shift()!)
+      if (this.#held?.length === 0) this.#held = undefined
+    }, 0)
+  }
+
+  #run(task: () => void): void {
+    this.pending--
+    if (this.taskBudget-- <= 0) return
+    task()
+    this.onTask?.()
   }
 }

@@ -32,6 +32,7 @@ import { list } from "./lifecycle/list.ts"
 import { startOutboxWorker } from "./outbox/worker.ts"
 import { serverQueueRef } from "./storage/layout.ts"
 import { cancelTimerTx, castLaterTx, makeTimerClient, splitCastArguments } from "./timers/client.ts"
+import { callTx } from "./transactional/callTx.ts"
 import {
   checkBehaviour,
   checkCallTimeout,
@@ -258,7 +259,21 @@ const makeBehaviour = (
       (initial: any) => Predicate.isTagged(initial, "At") ? initial as any : { tuid: undefined, state: initial }
     )
   }
-  return { definition, init, handlers: new Map(Object.entries(input.handlers)) }
+  const behaviour = {
+    definition,
+    init,
+    handlers: new Map(Object.entries(input.handlers)),
+    callTx: (tag: string, ...args: ReadonlyArray<unknown>): Effect.Effect<unknown, unknown, Transaction> => {
+      const [payload, address] = splitCastArguments(definition, tag, args)
+      // A missing address must not select the default tuid.
+      return withTuid(
+        definition,
+        { tuid: (address as Address | undefined)?.tuid ?? [] },
+        (tuid) => callTx(behaviour, tuid, tag, payload)
+      )
+    }
+  }
+  return behaviour
 }
 
 /** Extracts the idempotency key from the last argument of `castTx`, which also contains the tuid. */

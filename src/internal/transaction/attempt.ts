@@ -32,6 +32,7 @@ import {
 import * as BackendError from "../../BackendError.ts"
 import * as Bytes from "../encoding/bytes.ts"
 import { addBytes } from "../encoding/counters.ts"
+import type { CountingScheduler } from "../runtime/countingScheduler.ts"
 import { allReads, evaluateEager, isResolved } from "../runtime/eager.ts"
 import { AttemptCommitRequest } from "./commitRequest.ts"
 import { rejection } from "./failures.ts"
@@ -79,6 +80,13 @@ export interface Keyspace {
   readonly services: Context.Context<never>
 }
 
+/** Something that many transactions may change at the same time, such as a server (`reservation.ts`). */
+export interface ContendedObject {
+  /** A key that never has a value. Clearing it makes the object's writers conflict. */
+  readonly backoffKey: Uint8Array
+  readonly isWritten: boolean
+}
+
 /** The defect that unwinds a body whose attempt can no longer commit. It never escapes the retry loop. */
 export class Aborted extends Error {
   override readonly name = "TransactionAborted"
@@ -95,7 +103,10 @@ export class Attempt {
   /** Number of store reads in flight. A body may suspend while this is above zero. */
   pendingReads = 0
   /** Called whenever an in-flight read completes. */
-  onReadSettled: (() => void) | undefined
+  readListeners: Set<() => void> | undefined
+  /** The scheduler of the body's fibers. */
+  scheduler: CountingScheduler | undefined
+  contendedObjects: Map<string, ContendedObject> | undefined
   /** Whether the attempt may use speculative reads, and whether it has used one (`speculation.ts`). */
   maySpeculate = false
   hasSpeculated = false
@@ -113,6 +124,11 @@ export class Attempt {
    * Hooks that run when the attempt ends, regardless of the outcome. A rollback to a savepoint does not remove them.
    */
   readonly onEnd: Array<() => void> = []
+  /**
+   * Hooks that run if this attempt is the transaction's last, whether its body succeeded or failed. A rollback to a
+   * savepoint does not remove them.
+   */
+  readonly onResult: Array<() => void> = []
   readonly #overlay = new Overlay()
   readonly #versionstampedKeys: Array<Mutation> = []
   readonly #unreadableRanges: Array<UnreadableRange> = []
@@ -122,7 +138,8 @@ export class Attempt {
   #readRanges: Map<string, KeyRange> | undefined
   readonly watches: Array<WatchRequest> = []
   #prefetched: Map<string, Uint8Array | undefined> | undefined
-  #prefetchedRows: { readonly low: string; readonly high: string; readonly rows: ReadonlyArray<KeyValue> } | undefined
+  /** The prefetched ranges, by their first key. */
+  #prefetchedRows: Map<string, { readonly high: string; readonly rows: ReadonlyArray<KeyValue> }> | undefined
   #locals: Map<symbol, unknown> | undefined
   readonly #participants: Array<SavepointParticipant> = []
   /** Functions that restore each participant to the state in which it was registered. */
@@ -192,7 +209,16 @@ export class Attempt {
     this.#participantResets.push(participant())
   }
 
-  /** Creates a savepoint. The returned function rolls back the writes, commit hooks and watches added since. */
+  /** Records that the attempt uses a contended object, so that its transaction takes turns with the object's others. */
+  contendFor(id: string, backoffKey: Uint8Array, isWritten: boolean): void {
+    const objects = this.contendedObjects ??= new Map()
+    if (isWritten || !objects.has(id)) objects.set(id, { backoffKey, isWritten })
+  }
+
+  /**
+   * Creates a savepoint, which can be nested in another. The returned function rolls back the writes, commit hooks and
+   * watches added since.
+   */
   savepoint(): () => void {
     const overlaySavepoint = this.#overlay.savepoint()
     const [versionstampedCount, preCommittedHookCount, commitHookCount] = [
@@ -279,7 +305,7 @@ export class Attempt {
     const read = this.#trackRead(this.driver.getRange(range.begin, range.end, { limit: maxRows, reverse: false }))
     return Effect.mapEager(read, (rows) => {
       const [low, high] = [Bytes.toLatin1(range.begin), Bytes.toLatin1(range.end)]
-      if (rows.length < maxRows) this.#prefetchedRows = { low, high, rows }
+      if (rows.length < maxRows) (this.#prefetchedRows ??= new Map()).set(low, { high, rows })
     })
   }
 
@@ -303,8 +329,8 @@ export class Attempt {
       !this.#overlay.touches(low, high) &&
       !this.#unreadableRanges.some((range) => range.begin < high && low < range.end)
     ) {
-      const prefetched = limit === Infinity && !reverse ? this.#prefetchedRows : undefined
-      const read = prefetched?.low === low && prefetched.high === high
+      const prefetched = limit === Infinity && !reverse ? this.#prefetchedRows?.get(low) : undefined
+      const read = prefetched?.high === high
         ? Effect.succeed(prefetched.rows)
         : this.#trackRead(this.driver.getRange(begin, end, { limit, reverse }))
       return Effect.mapEager(read, (rows) => {
@@ -444,12 +470,12 @@ export class Attempt {
       return Effect.matchCauseEffect(read, {
         onSuccess: (value) => {
           this.pendingReads--
-          this.onReadSettled?.()
+          this.readListeners?.forEach((listener) => listener())
           return Effect.succeed(value)
         },
         onFailure: (cause) => {
           this.pendingReads--
-          this.onReadSettled?.()
+          this.readListeners?.forEach((listener) => listener())
           for (const reason of cause.reasons) {
             if (reason._tag === "Fail") {
               this.failure ??= reason.error

@@ -86,6 +86,7 @@ const runPreCommittedHooks = <A>(
 }
 
 const runCommitHooks = (tx: Attempt, hookErrors: Array<unknown>): void => {
+  for (const hook of tx.onResult) runHook(hook, hookErrors)
   for (const hook of tx.onCommit) runHook(hook, hookErrors)
 }
 
@@ -124,12 +125,14 @@ export const finishFailedBody = <A, E>(
   // The body may have interrupted itself because of a wrong speculative read, so retry.
   if (tx.hasSpeculated && Cause.hasInterrupts(cause)) return Effect.succeed(failed(speculationConflictError(), false))
   const fence = marker?.hasUnknownCommit === true ? marker.fence(tx.attemptId) : undefined
-  return Effect.match(fence === undefined ? confirmReads(tx.driver) : tx.driver.commit(fence, () => {}), {
-    onSuccess: (): AttemptOutcome<A, E> => {
+  return Effect.matchEffect(fence === undefined ? confirmReads(tx.driver) : tx.driver.commit(fence, () => {}), {
+    onSuccess: () => {
       if (marker !== undefined) marker.hasUnknownCommit = false
-      return { _tag: "Done", exit }
+      const hookErrors: Array<unknown> = []
+      for (const hook of tx.onResult) runHook(hook, hookErrors)
+      return reportHookErrors<A, E>(hookErrors, { _tag: "Done", exit })
     },
-    onFailure: (error): AttemptOutcome<A, E> => failed(error, fence !== undefined)
+    onFailure: (error) => Effect.succeed(failed(error, fence !== undefined))
   })
 }
 

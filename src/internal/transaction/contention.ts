@@ -10,7 +10,7 @@
  * 3. The delay is proportional to the duration of an attempt and to the number of recent conflicts, so an occasional
  *    conflict is retried at once.
  */
-const ATTEMPTS_PER_DELAY = 3
+export const ATTEMPTS_PER_DELAY = 3
 
 /** Maximum delay, as a multiple of the duration of an attempt and in milliseconds. */
 const MAX_DELAY_FACTOR = 64

@@ -7,6 +7,8 @@
  * 2. Every key of `entries` is in either `sorted` or `unsorted`. `unsorted` is merged into `sorted` before a range is
  *    read.
  * 3. `cleared` is sorted and disjoint. `mutations()` returns the range clears before all entries.
+ * 4. From the first savepoint on, every write is recorded in an undo log. A savepoint is a position in that log, so
+ *    savepoints can be nested.
  */
 import type { Mutation } from "../../Backend.ts"
 import { fromLatin1, lowerBound } from "../encoding/bytes.ts"
@@ -26,45 +28,35 @@ interface StringRange {
   readonly end: string
 }
 
-/**
- * The undo log of a savepoint. `previous` has the old entry of each written key. Range clears are rare, so the first
- * range clear after the savepoint copies the whole overlay to `fullCopy`.
- */
-export interface OverlaySavepoint {
-  readonly previous: Map<string, OverlayEntry | undefined>
-  fullCopy:
-    | { readonly entries: ReadonlyMap<string, OverlayEntry>; readonly cleared: ReadonlyArray<StringRange> }
-    | undefined
-}
+/** The previous entry of a key, or the cleared ranges that were merged into the range at `index`. */
+type UndoRecord =
+  | { readonly text: string; readonly previous: OverlayEntry | undefined }
+  | { readonly index: number; readonly merged: ReadonlyArray<StringRange> }
 
 export class Overlay {
   readonly entries = new Map<string, OverlayEntry>()
   #sorted: Array<string> = []
   #unsorted: Array<string> = []
-  #cleared: Array<StringRange> = []
-  #savepoint: OverlaySavepoint | undefined
+  readonly #cleared: Array<StringRange> = []
+  #undoLog: Array<UndoRecord> | undefined
 
   get isEmpty(): boolean {
     return this.entries.size === 0 && this.#cleared.length === 0
   }
 
-  /** Starts recording an undo log, so that `rollbackTo` can undo later writes. */
-  savepoint(): OverlaySavepoint {
-    return this.#savepoint = { previous: new Map(), fullCopy: undefined }
+  /** Returns a savepoint for `rollbackTo` (invariant 4). */
+  savepoint(): number {
+    return (this.#undoLog ??= []).length
   }
 
   /** Undoes all writes made since the savepoint. */
-  rollbackTo({ previous, fullCopy }: OverlaySavepoint): void {
-    this.#savepoint = undefined
-    if (fullCopy === undefined && previous.size === 0) return
-    if (fullCopy !== undefined) {
-      this.entries.clear()
-      for (const [keyString, entry] of fullCopy.entries) this.entries.set(keyString, entry)
-      this.#cleared = [...fullCopy.cleared]
-    }
-    for (const [keyString, entry] of previous) {
-      if (entry === undefined) this.entries.delete(keyString)
-      else this.entries.set(keyString, entry)
+  rollbackTo(savepoint: number): void {
+    const records = this.#undoLog!.splice(savepoint)
+    if (records.length === 0) return
+    for (const record of records.reverse()) {
+      if ("merged" in record) this.#cleared.splice(record.index, 1, ...record.merged)
+      else if (record.previous === undefined) this.entries.delete(record.text)
+      else this.entries.set(record.text, record.previous)
     }
     this.#sorted = []
     this.#unsorted = [...this.entries.keys()]
@@ -72,11 +64,7 @@ export class Overlay {
 
   set(entry: OverlayEntry): void {
     const { text } = entry
-    const savepoint = this.#savepoint
-    // After a range clear, `entries` may no longer have the old entry, so rollback takes it from `fullCopy`.
-    if (savepoint !== undefined && savepoint.fullCopy === undefined && !savepoint.previous.has(text)) {
-      savepoint.previous.set(text, this.entries.get(text))
-    }
+    this.#undoLog?.push({ text, previous: this.entries.get(text) })
     const { size } = this.entries
     if (this.entries.set(text, entry).size > size) this.#unsorted.push(text)
   }
@@ -95,10 +83,10 @@ export class Overlay {
 
   clearRange(begin: string, end: string): void {
     if (begin >= end) return
-    if (this.#savepoint !== undefined) {
-      this.#savepoint.fullCopy ??= { entries: new Map(this.entries), cleared: [...this.#cleared] }
+    for (const text of this.keysBetween(begin, end)) {
+      this.#undoLog?.push({ text, previous: this.entries.get(text) })
+      this.entries.delete(text)
     }
-    for (const key of this.keysBetween(begin, end)) this.entries.delete(key)
     const from = lowerBound(this.#sorted, begin)
     this.#sorted.splice(from, lowerBound(this.#sorted, end) - from)
     this.#addCleared(begin, end)
@@ -163,7 +151,8 @@ export class Overlay {
       if (range.begin < begin) merged.begin = range.begin
       if (range.end > end) merged.end = range.end
     }
-    cleared.splice(from, to - from, merged)
+    const replaced = cleared.splice(from, to - from, merged)
+    this.#undoLog?.push({ index: from, merged: replaced })
   }
 
   /**

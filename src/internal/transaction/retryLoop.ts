@@ -23,16 +23,17 @@
  * 6. Before an attempt starts, the fiber yields if the time slice is over, so that timers and sockets are served
  *    (`../runtime/timeSlice.ts`), or if the stack is deep (`../runtime/stackDepth.ts`).
  * 7. After a change of the store, an attempt starts only when its tenant layer has recovered (`recovery.ts`).
+ * 8. A transaction that writes and uses contended objects commits only in its turn (`reservation.ts`). Waiting for that
+ *    turn does not spend the retry budget, unless the transaction itself backs off.
  */
 import * as Cause from "effect/Cause"
 import * as Clock from "effect/Clock"
-import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
 import type * as Fiber from "effect/Fiber"
 import { memoize } from "effect/Function"
 import { type DriverTransaction, TRANSACTION_LIMIT_MILLIS } from "../../Backend.ts"
-import type { BackendError } from "../../BackendError.ts"
+import { BackendError, Conflict } from "../../BackendError.ts"
 import { equalsBytes } from "../../Tuple.ts"
 import { confirmReads } from "../backend/shared/confirmReads.ts"
 import * as Bytes from "../encoding/bytes.ts"
@@ -52,7 +53,8 @@ import type { CommitMarker, CommitMarkerPool } from "./commitMarkers.ts"
 import type { Contention } from "./contention.ts"
 import { isStoreFailure } from "./failures.ts"
 import { dieIfInHandler } from "./handlerGuard.ts"
-import { CurrentAttempt, type Transaction } from "./service.ts"
+import { Reservation } from "./reservation.ts"
+import { provideAttempt, type Transaction, withAttempt } from "./service.ts"
 import { completeWrite, type Restore } from "./storeWaits.ts"
 import { compareWrites, dryRun, formatWrites, StrictMode } from "./strictMode.ts"
 
@@ -143,8 +145,8 @@ export const transactIn = <A, E>(
   observer: TransactionObserver<A> = {}
 ): Effect.Effect<A, E | BackendError> => {
   const clock = fiber.getRef(Clock.Clock)
-  const begin = (marker: CommitMarker | undefined) =>
-    nextAttempt({
+  const begin = (marker: CommitMarker | undefined) => {
+    const state: RetryState<A, E> = {
       target,
       body,
       observer,
@@ -159,8 +161,11 @@ export const transactIn = <A, E>(
       unknownCommitError: undefined,
       interruptedCommit: undefined,
       hasSpeculated: false,
-      maySpeculate: true
-    })
+      maySpeculate: true,
+      reservation: undefined
+    }
+    return Effect.onExitPrimitive(nextAttempt(state), () => void state.reservation?.close())
+  }
   return target.commitMarkers === undefined ? begin(undefined) : target.commitMarkers.withMarker(target, clock, begin)
 }
 
@@ -199,6 +204,7 @@ interface RetryState<A, E> {
    */
   hasSpeculated: boolean
   maySpeculate: boolean
+  reservation: Reservation | undefined
 }
 
 const nextAttempt = <A, E>(state: RetryState<A, E>): Effect.Effect<A, E | BackendError> => {
@@ -243,6 +249,10 @@ const retryOrFail = <A, E>(
     return Effect.fail(state.unknownCommitError)
   }
   observer.onRetry?.(error, attempts)
+  if (state.reservation !== undefined && error.reason._tag === "Conflict") {
+    return Effect.flatMap(awaitTurn(state, state.reservation), () => nextAttempt(state))
+  }
+  state.reservation?.leave()
   const waitMillis = observer.contention !== undefined && error.reason._tag === "Conflict" && !isManualClock(clock)
     ? contentionMillis(state, observer.contention)
     : backoffMillis(error, attempts)
@@ -250,16 +260,50 @@ const retryOrFail = <A, E>(
   return Effect.flatMap(waitMillis === 0 ? Effect.yieldNow : Effect.sleep(waitMillis), () => nextAttempt(state))
 }
 
-const contentionMillis = <A, E>(state: RetryState<A, E>, contention: Contention): number => {
-  const { attempts, clock, startedMillis, target, transactionNumber } = state
-  const nowMillis = clock.currentTimeMillisUnsafe()
-  const random = Bytes.hash(Bytes.toLatin1(makeAttemptId(target.backend.processId, transactionNumber, attempts)))
-  return contention.delayMillis(
-    attempts,
-    Math.max(1, nowMillis - startedMillis),
-    nowMillis,
-    (random >>> 0) % 1_000 / 1_000
+/** Returns a number from 0 to 1 that is different for each attempt. */
+const attemptRandom = <A, E>({ attempts, target, transactionNumber }: RetryState<A, E>): number =>
+  (Bytes.hash(Bytes.toLatin1(makeAttemptId(target.backend.processId, transactionNumber, attempts))) >>> 0) % 1_000 /
+  1_000
+
+const attemptMillis = <A, E>({ clock, startedMillis }: RetryState<A, E>): number =>
+  Math.max(1, clock.currentTimeMillisUnsafe() - startedMillis)
+
+const contentionMillis = <A, E>(state: RetryState<A, E>, contention: Contention): number =>
+  contention.delayMillis(
+    state.attempts,
+    attemptMillis(state),
+    state.clock.currentTimeMillisUnsafe(),
+    attemptRandom(state)
   )
+
+/** Waits for the transaction's next turn (invariant 8). */
+const awaitTurn = <A, E>(state: RetryState<A, E>, reservation: Reservation): Effect.Effect<void> => {
+  const delayMillis = reservation.recordConflict(attemptMillis(state), attemptRandom(state))
+  state.spentMillis += delayMillis
+  // Repeating this commit is harmless, so it needs no commit marker.
+  const clearKeys = (keys: ReadonlyArray<Uint8Array>) =>
+    Effect.ignore(transact(
+      { ...state.target, commitMarkers: undefined },
+      withAttempt((tx) => Effect.sync(() => keys.forEach((key) => tx.clear(key)))),
+      { maxAttempts: 1 }
+    ))
+  return Effect.andThen(
+    delayMillis === 0 ? Effect.yieldNow : Effect.sleep(delayMillis),
+    () => reservation.awaitTurn(clearKeys)
+  )
+}
+
+/** Commits an attempt, or makes it conflict if it is not its turn (invariant 8). */
+const commitInTurn = <A, E>(tx: Attempt, value: A, state: RetryState<A, E>): Effect.Effect<AttemptOutcome<A, E>> => {
+  const objects = tx.contendedObjects
+  if (objects === undefined || !tx.hasWrites || tx.failure !== undefined || isManualClock(state.clock)) {
+    return commitAttempt(tx, value, state)
+  }
+  if ((state.reservation ??= new Reservation(state.target, state.clock)).admit(tx, objects)) {
+    return commitAttempt(tx, value, state)
+  }
+  const reason = new Conflict({ message: "another transaction of this process is changing the same server" })
+  return Effect.succeed(failed(new BackendError({ reason }), false))
 }
 
 const backoffMillis = (error: BackendError, attempts: number): number => {
@@ -302,7 +346,7 @@ const runWithDriver = <A, E>(
   const run = Effect.matchCauseEffect(
     restore(isStrict ? runTwiceAndCompare(driver, options, tx, body, attemptBody) : attemptBody),
     {
-      onSuccess: (value) => finishCommit(commitAttempt<A, E>(tx, value, state), state, restore),
+      onSuccess: (value) => finishCommit(commitInTurn(tx, value, state), state, restore),
       // A fiber that was interrupted from outside ends at `restore`, without waiting for the store.
       onFailure: (cause) =>
         Effect.flatMapEager(
@@ -358,9 +402,6 @@ const runAfterRecovery = <A, E>(state: RetryState<A, E>, recovery: RecoveryGate)
     }
   })
 
-const provideAttempt = <A, E>(body: Effect.Effect<A, E, Transaction>, tx: Attempt): Effect.Effect<A, E> =>
-  Effect.updateContext(body, (context: Context.Context<never>) => Context.add(context, CurrentAttempt, tx))
-
 /**
  * Runs `body` once inside a caller-managed transaction, without retries and without running `onPreCommitted` or
  * `onCommit` hooks. The driver's `commit` only stages the writes, and the application decides whether they are
@@ -382,6 +423,7 @@ export const runOnce = <A, E>(
       )
       const finished = Effect.flatMap(run, (exit): Effect.Effect<A, E | BackendError> => {
         if (tx.failure !== undefined) return Effect.fail(tx.failure)
+        for (const hook of tx.onResult) hook()
         if (Exit.isFailure(exit)) return Effect.andThen(restore(Effect.suspend(() => confirmReads(driver))), exit)
         for (const hook of tx.beforeCommit) hook()
         if (tx.failure !== undefined) return Effect.fail(tx.failure)

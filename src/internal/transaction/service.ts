@@ -4,6 +4,8 @@
  */
 import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
+import * as Scheduler from "effect/Scheduler"
+import { CountingScheduler } from "../runtime/countingScheduler.ts"
 import type { Attempt } from "./attempt.ts"
 
 /**
@@ -31,3 +33,14 @@ export const withAttempt = <A, E, R>(
   use: (tx: Attempt, context: Context.Context<never>) => Effect.Effect<A, E, R>
 ): Effect.Effect<A, E, R | Transaction> =>
   Effect.withFiber(({ context }) => use(Context.getUnsafe(context, CurrentAttempt), context))
+
+/** Runs a body in an attempt. Its fibers get their own scheduler, which an exclusive section can pause. */
+export const provideAttempt = <A, E>(body: Effect.Effect<A, E, Transaction>, tx: Attempt): Effect.Effect<A, E> =>
+  Effect.withFiber((fiber) => {
+    const scheduler = tx.scheduler = new CountingScheduler(fiber.getRef(Scheduler.Scheduler))
+    scheduler.root = fiber
+    return Effect.setContext(
+      body,
+      Context.add(Context.add(fiber.context, CurrentAttempt, tx), Scheduler.Scheduler, scheduler)
+    )
+  })

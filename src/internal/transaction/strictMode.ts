@@ -11,7 +11,7 @@ import * as Schema from "effect/Schema"
 import type { DriverTransaction, Mutation } from "../../Backend.ts"
 import * as Tuple from "../../Tuple.ts"
 import { Attempt } from "./attempt.ts"
-import { CurrentAttempt, type Transaction } from "./service.ts"
+import { provideAttempt, type Transaction } from "./service.ts"
 
 /** Whether strict mode is enabled. It is intended for tests only. */
 export const StrictMode = Context.Reference<boolean>("effect-dgen/StrictMode", { defaultValue: () => false })
@@ -60,7 +60,7 @@ export const dryRun = <A, E>(
 ): Effect.Effect<ReadonlyArray<string> | undefined> => {
   const tx = new Attempt(driver, options)
   return Effect.map(
-    Effect.exit(Effect.provideService(body, CurrentAttempt, tx)),
+    Effect.exit(provideAttempt(body, tx)),
     (exit) => Exit.isSuccess(exit) ? formatWrites(tx) : undefined
   )
 }

@@ -138,6 +138,24 @@ export const encodeMessage = (
   )
 }
 
+/**
+ * Encodes and decodes a message that bypasses the queue, so that the same size limits and schema conversions apply as to a
+ * queued message. Returns the encoded and the decoded payload.
+ */
+export const roundTripPayload = (
+  server: Recipient,
+  checked: CheckedMessage,
+  caller: Envelopes.Caller | undefined
+): Result.Result<{ readonly data: unknown; readonly payload: unknown }, PayloadTooLarge | InvalidPayload> =>
+  Result.flatMap(encodeMessage(server, checked, caller, { trace: undefined, millis: 0 }), (bytes) => {
+    const { payload: schema, tag } = checked.message
+    const data = Result.getOrThrow(Envelopes.decode(bytes)).payload
+    return Result.mapBoth(schema === undefined ? Result.succeed(undefined) : getCodec(schema).decode(data), {
+      onFailure: ({ field, problem }) => new InvalidPayload({ ...serverIdentity(server), tag, field, problem }),
+      onSuccess: (payload) => ({ data, payload })
+    })
+  })
+
 /** Enqueues encoded messages and notifies the server's consumers or hosts. */
 export const push = (
   tx: Attempt,
@@ -320,19 +338,29 @@ export const castAllTx = (
 
 const CURRENT_SERVER = Symbol("effect-dgen/server/self")
 
-/** Records which server's handlers run in this transaction. */
+/** Records which server's handlers run in this transaction from now on. */
 export const setCurrentServer = (tx: Attempt, definition: Definition, tuid: Tuple.Tuple): void =>
-  tx.setLocal(CURRENT_SERVER, { definition, tuid } satisfies CurrentServer)
+  tx.setLocal(CURRENT_SERVER, { definition, tuid, caller: tx.getLocal(CURRENT_SERVER) } satisfies CurrentServer)
+
+/** Returns a function that makes the current server current again, after a `callTx`. */
+export const restoreCurrentServer = (tx: Attempt): () => void => {
+  const current = tx.getLocal(CURRENT_SERVER)
+  return () => tx.setLocal(CURRENT_SERVER, current)
+}
 
 interface CurrentServer {
   readonly definition: Definition
   readonly tuid: Tuple.Tuple
+  /** The server whose handler called this one with `callTx`. */
+  readonly caller: CurrentServer | undefined
 }
 
-/** Returns whether this transaction runs the handlers of the recipient. */
+/** Returns whether a handler of the recipient is running in this transaction. */
 const isCurrentServer = (tx: Attempt, { definition, keys }: Recipient): boolean => {
-  const current = tx.getLocal<CurrentServer>(CURRENT_SERVER)
-  return current?.definition === definition && Tuple.equalsBytes(Tuple.pack(current.tuid), Tuple.pack(keys.tuid))
+  for (let server = tx.getLocal<CurrentServer>(CURRENT_SERVER); server !== undefined; server = server.caller) {
+    if (server.definition === definition && Tuple.equalsBytes(Tuple.pack(server.tuid), keys.ref.packed)) return true
+  }
+  return false
 }
 
 /** Returns the tuid of the server whose handler is running. Dies outside a handler of `definition`. */

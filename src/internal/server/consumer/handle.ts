@@ -12,8 +12,7 @@ import * as Option from "effect/Option"
 import * as Result from "effect/Result"
 import { formatValue } from "../../diagnostics/formatValue.ts"
 import * as Bytes from "../../encoding/bytes.ts"
-import { getCodec } from "../../encoding/codec.ts"
-import * as Envelopes from "../../queue/envelope.ts"
+import type * as Envelopes from "../../queue/envelope.ts"
 import { isResolved } from "../../runtime/eager.ts"
 import { traced } from "../../telemetry/tracing.ts"
 import type { TenantRuntime } from "../../tenant/service.ts"
@@ -21,11 +20,11 @@ import { forbidInHandler } from "../../transaction/handlerGuard.ts"
 import { INTERRUPTED_WAIT_MILLIS, observeWrites } from "../../transaction/storeWaits.ts"
 import { eitherSignal, withCancellation } from "../client/cancellation.ts"
 import * as Clients from "../client/client.ts"
-import { type CheckedMessage, checkMessage, encodeMessage, type SendMetadata } from "../client/enqueue.ts"
+import { type CheckedMessage, checkMessage, roundTripPayload } from "../client/enqueue.ts"
 import * as Replies from "../client/replyCodec.ts"
 import {
   CallTimeout,
-  InvalidPayload,
+  type InvalidPayload,
   type PayloadTooLarge,
   ServerKilled,
   type ServerStopped
@@ -39,8 +38,6 @@ import { countAsQueued, sendDirect, skipsInline } from "./directBatch.ts"
 import type { DirectMessage, MessageProgress } from "./directResult.ts"
 import { cancelOnEnd, onServerEnd, shutDown } from "./shutdown.ts"
 
-const NO_SEND_METADATA: SendMetadata = { trace: undefined, millis: 0 }
-
 const messageIds = memoize((tenant: TenantRuntime) => ({ prefix: Bytes.toHex(tenant.instance), next: 0 }))
 
 /** Returns the id of a direct message: the id of the tenant layer, followed by a sequence number. */
@@ -49,36 +46,16 @@ const nextMessageId = (tenant: TenantRuntime): string => {
   return ids.prefix + (ids.next++).toString(16)
 }
 
-/**
- * Builds the handler's input for a direct message. The message is encoded and decoded like a queued message, so the
- * same size limits and schema conversions apply.
- */
+/** Builds the handler's input for a direct message. */
 const toDirectMessage = (
   server: ServerInstance,
   checked: CheckedMessage,
   caller: Envelopes.Caller | undefined
 ): Effect.Effect<DirectMessage, InvalidPayload | PayloadTooLarge> =>
-  Effect.fromResult(Result.flatMap(encodeMessage(server, checked, caller, NO_SEND_METADATA), (bytes) => {
+  Effect.fromResult(Result.map(roundTripPayload(server, checked, caller), ({ data, payload }) => {
     const { key, message } = checked
-    const data = Result.getOrThrow(Envelopes.decode(bytes)).payload
-    const decoded = message.payload === undefined ? Result.succeed(undefined) : getCodec(message.payload).decode(data)
-    return Result.mapBoth(decoded, {
-      onFailure: ({ field, problem }) =>
-        new InvalidPayload({ ...serverIdentity(server), tag: message.tag, field, problem }),
-      onSuccess: (payload) => ({
-        input: {
-          id: nextMessageId(server.tenant),
-          message,
-          payload,
-          caller,
-          attempt: 1,
-          trace: undefined,
-          timer: undefined,
-          key
-        },
-        data
-      })
-    })
+    const id = nextMessageId(server.tenant)
+    return { input: { id, message, payload, caller, attempt: 1, trace: undefined, timer: undefined, key }, data }
   }))
 
 /** Runs `effect`, or fails immediately if the handle has stopped. */

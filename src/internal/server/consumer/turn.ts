@@ -71,8 +71,9 @@ export const runTurn = <E = never>(
   }
   resetAttempt()
   const attempt = transact(server.tenant, batchBody(server, consumer), {
-    // A hosted server has one consumer. Its conflicts are with enqueues, which the retry avoids.
-    contention: server.isHosted ? undefined : server.contention,
+    // A hosted server has one consumer. Unless transactions call it, its conflicts are with enqueues, which the retry
+    // avoids.
+    contention: server.isHosted && !server.definition.hasTransactionalCalls ? undefined : server.contention,
     onRetry: (error, attempts) => {
       const { _tag } = error.reason
       // Clearing the ready marker conflicts with concurrent enqueues. Skip it on the retry, so that a busy producer

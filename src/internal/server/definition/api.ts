@@ -22,6 +22,7 @@ import type { Address, AddressArgs, HostedAddress, HostOptions, Options, TimerOp
 import type { ActionRequest } from "./outcome.ts"
 import type * as ProtocolTypes from "./protocol.ts"
 import type { ActionsOf, DeadLettersOf, Hosted, LockedOf, Requirements } from "./requirements.ts"
+import type { ActionServer, CallTx, HostedMessages } from "./transactional.ts"
 import type { TransactionError } from "./transactionError.ts"
 
 /**
@@ -352,9 +353,47 @@ export interface Handle<M, State, Event = never> extends Client<M, State, Event>
  * @since 0.1.0
  * @category models
  */
-export interface Behaviour<Self, E> {
+export interface Behaviour<Self, E = never> {
   readonly self: Self
   readonly error: E
+  /**
+   * Runs the handler of a transactional call on the stored state of a hosted server, inside the current transaction, and
+   * returns its reply. It needs no host in this process, bypasses the queue, and runs `init` if the server has no state.
+   *
+   * The call commits with the transaction, and later calls of the transaction see it. If it fails, with its declared
+   * error or a `CallTxError`, only its own writes are undone. A crash of the handler, an invalid argument and a call to a
+   * server whose handler is running in the same transaction are defects.
+   *
+   * A behaviour that its own handlers refer to needs a type annotation, such as `DgenServer.Behaviour<Account>`.
+   *
+   * **Example** (Transferring money in one commit)
+   *
+   * ```ts import.meta.vitest
+   * import { Effect, Layer, Schema } from "effect"
+   * import { DgenServer, MemoryBackend, Tenant } from "effect-dgen"
+   *
+   * class Account extends DgenServer.Service<Account>()("Account", {
+   *   hosted: true,
+   *   state: Schema.Int,
+   *   messages: { Add: DgenServer.call({ payload: Schema.Int, success: Schema.Int, transactional: true }) }
+   * }) {}
+   *
+   * const account = Account.behaviour({
+   *   init: Effect.succeed(100),
+   *   handlers: { Add: (amount, balance) => DgenServer.reply(balance + amount, balance + amount) }
+   * })
+   *
+   * const transfer = Tenant.transact(Effect.all([
+   *   account.callTx("Add", -30, { tuid: ["ada"] }),
+   *   account.callTx("Add", 30, { tuid: ["bob"] })
+   * ]))
+   *
+   * const TestStore = Tenant.layer(["docs"]).pipe(Layer.provide(MemoryBackend.layer))
+   * await Effect.runPromise(Effect.provide(transfer, TestStore))
+   * // => [70, 130]
+   * ```
+   */
+  readonly callTx: CallTx<Self>
 }
 
 /**
@@ -366,7 +405,7 @@ export interface Behaviour<Self, E> {
  */
 export interface ServiceClass<Self, Name extends string, State, M, A, IsHosted extends boolean = false, Event = never>
   extends
-    Context.ServiceClass<Self, Name, Handle<M, State, Event>>,
+    Context.ServiceClass<Self, Name, Handle<M, State, Event> & (IsHosted extends true ? HostedMessages<M> : unknown)>,
     ProtocolTypes.HasServerTypes<State, M, A>,
     EventOperations<Event, IsHosted>,
     ProtocolTypes.Protocol<Name, M>
@@ -383,7 +422,7 @@ export interface ServiceClass<Self, Name extends string, State, M, A, IsHosted e
   readonly action: <T extends keyof A & string>(
     tag: T,
     ...args: ProtocolTypes.PayloadArgs<ProtocolTypes.ActionPayload<A[T]>>
-  ) => ActionRequest<Name>
+  ) => ActionRequest<ActionServer<Name, M, A, T>>
   /**
    * Provides the action handlers, which can require any services. The handler of an ordinary action receives `(payload,
    * state, context)`, where the context has `id` and `tuid`. The handler of a durable action receives `(payload,

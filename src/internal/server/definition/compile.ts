@@ -47,19 +47,27 @@ export const compileMessage = (kind: Model.MessageKind, options: {
   readonly success?: PureSchema | undefined
   readonly error?: PureSchema | undefined
   readonly locks?: boolean | undefined
+  readonly transactional?: unknown
 }): AnyMessage => {
   const name = `DgenServer.${kind}`
   if (!Predicate.isObject(options)) {
     throw new TypeError(`${name}: the options must be an object, not ${formatValue(options)}`)
   }
-  const { error = Schema.Never, locks = false, payload, success = Schema.Void } = options
+  const { error = Schema.Never, locks = false, payload, success = Schema.Void, transactional = false } = options
   if (typeof locks !== "boolean") throw new TypeError(`${name}: locks must be true or false, not ${formatValue(locks)}`)
+  if (typeof transactional !== "boolean") {
+    throw new TypeError(`${name}: transactional must be true or false, not ${formatValue(transactional)}`)
+  }
+  if (transactional && (kind !== "call" || locks)) {
+    throw new TypeError(`${name}: only a call without locks: true can be transactional; remove one of these options`)
+  }
   return {
     [MessageTypeId]: kind,
     payload: toPayloadSchema(`${name}: the payload`, payload),
     success: requireSchema(`${name}: success`, success),
     error: requireSchema(`${name}: error`, error),
-    locks
+    locks,
+    transactional
   } as any
 }
 
@@ -195,15 +203,19 @@ export const compileDefinition = (name: string, options: {
           PureSchema,
           boolean
         >
-        return [tag, { tag, kind: definition[MessageTypeId], locks, payload, success, error }]
+        const transactional = isTransactional(definition)
+        return [tag, { tag, kind: definition[MessageTypeId], locks, transactional, payload, success, error }]
       })
     ),
+    hasTransactionalCalls: Object.values(options.messages).some(isTransactional),
     actions: new Map(
       Object.entries(options.actions ?? {}).map(([tag, action]) => [tag, compileAction(name, tag, action)])
     ),
     hasDurableActions: Object.values(options.actions ?? {}).some((action) => getDurableOptions(action) !== undefined)
   }
 }
+
+const isTransactional = (message: AnyMessage): boolean => "transactional" in message && message.transactional === true
 
 /** Returns the latest state schema and the previous versions, oldest first. */
 const compileStateSchemas = (name: string, state: PureSchema | StateVersions<any>) => {

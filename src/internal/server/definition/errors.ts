@@ -86,7 +86,9 @@ export class LockFenced extends Schema.TaggedError<LockFenced>("effect-dgen/Dgen
 }
 
 /**
- * An out-of-band message requested the lock, or returned `terminate`, while the server was locked. Nothing was written.
+ * The server is locked, and an out-of-band message requested the lock or returned `terminate`, or a transaction called the
+ * server (`operation` is then `"callTx"`). Nothing was written. A handler that does not catch the error of a `callTx` is
+ * retried after a delay.
  *
  * @since 0.1.0
  * @category errors
@@ -94,9 +96,13 @@ export class LockFenced extends Schema.TaggedError<LockFenced>("effect-dgen/Dgen
 export class Locked extends Schema.TaggedError<Locked>("effect-dgen/DgenServer/Locked")("Locked", {
   server: Schema.String,
   tuid: Schema.String,
-  tag: Schema.String
+  tag: Schema.String,
+  operation: Schema.optionalKey(Schema.Literal("callTx"))
 }) {
   override get message(): string {
+    if (this.operation !== undefined) {
+      return `${this.server} ${this.tuid}: callTx cannot run "${this.tag}" while the server is locked. Retry later`
+    }
     return `${this.server} ${this.tuid}: "${this.tag}" tried to lock or terminate the server while it is locked. Send it through the queue, or retry later`
   }
 }

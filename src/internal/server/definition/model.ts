@@ -23,6 +23,8 @@ export interface Message {
   readonly kind: MessageKind
   /** Whether the handler may return `lock`. */
   readonly locks: boolean
+  /** Whether the message is a call that `callTx` can send. */
+  readonly transactional: boolean
   /** `undefined` when the message has no payload. */
   readonly payload: AnyCodec | undefined
   readonly success: AnyCodec
@@ -70,6 +72,7 @@ export interface Definition {
   readonly events: EventLogDefinition | undefined
   readonly messages: ReadonlyMap<string, Message>
   readonly actions: ReadonlyMap<string, Action>
+  readonly hasTransactionalCalls: boolean
   readonly hasDurableActions: boolean
 }
 

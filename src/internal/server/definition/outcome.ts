@@ -112,6 +112,18 @@ export interface UpdateNotAllowed {
   readonly _tag: "Update"
   readonly "only a locked handler may return update": never
 }
+export interface ReplyRequired {
+  readonly _tag: "NoReply" | "Stop" | "Lock"
+  readonly "the handler of a transactional call must return reply": never
+}
+export interface TerminateNotAllowed extends Terminate {
+  readonly "the handler of a transactional call cannot terminate the server": never
+}
+export interface OnlyDurableActions<
+  out Hint extends string = "the handler of a transactional call can request only durable actions"
+> {
+  readonly onlyDurableActions: Hint
+}
 export type BareStateNotAllowed<State> = unknown extends State ? never : State & {
   readonly "a handler must return an outcome such as DgenServer.noReply(state), not the state": never
 }

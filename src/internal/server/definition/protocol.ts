@@ -18,11 +18,14 @@ import type {
   Lock,
   LockNotAllowed,
   NoReply,
+  OnlyDurableActions,
   Reply,
   ReplyNotAllowed,
+  ReplyRequired,
   SecondLockNotAllowed,
   Stop,
   Terminate,
+  TerminateNotAllowed,
   Update,
   UpdateNotAllowed
 } from "./outcome.ts"
@@ -65,6 +68,16 @@ export interface Call<Payload, Success, Error, Locks extends boolean = false> {
   readonly success: Success
   readonly error: Error
   readonly locks: Locks
+}
+
+/**
+ * The definition of a call that can also run inside the caller's transaction, with `callTx`.
+ *
+ * @since 0.1.0
+ * @category models
+ */
+export interface TransactionalCall<Payload, Success, Error> extends Call<Payload, Success, Error> {
+  readonly transactional: true
 }
 
 /**
@@ -133,6 +146,9 @@ export type InfoTag<M> = {
 }["tags"]
 export type LockingTag<M> = {
   readonly tags: { [T in keyof M]: M[T] extends { readonly locks: true } ? T : never }[keyof M] & string
+}["tags"]
+export type TransactionalTag<M> = {
+  readonly tags: { [T in keyof M]: M[T] extends { readonly transactional: true } ? T : never }[keyof M] & string
 }["tags"]
 
 export type PayloadOf<Message> = Message extends { readonly payload: infer P } ? PayloadType<P> : never
@@ -210,8 +226,9 @@ export type FinalOutcomeOf<Message, State, Name extends string> = Message extend
 
 /** The results that a message handler may return. */
 export type OutcomeOf<Message, State, Name extends string> =
-  | FinalOutcomeOf<Message, State, Name>
-  | (Message extends { readonly locks: true } ? Lock<State> : LockNotAllowed)
+  | (Message extends { readonly transactional: true }
+    ? Reply<SuccessOf<Message>, State | TerminateNotAllowed, Name & OnlyDurableActions> | ReplyRequired
+    : FinalOutcomeOf<Message, State, Name> | (Message extends { readonly locks: true } ? Lock<State> : LockNotAllowed))
   | UpdateNotAllowed
   | BareStateNotAllowed<State>
 

@@ -1,5 +1,6 @@
 /** The errors of the library that a handler may leave uncaught without declaring them (decision 0042). */
 import { DeadLetterNotFound } from "../../../DgenQueue.ts"
+import { StateError } from "../../../StateCodec.ts"
 import { isInstanceOf } from "../../diagnostics/formatValue.ts"
 import {
   Halt,
@@ -13,6 +14,8 @@ import * as Errors from "./errors.ts"
 
 const TRANSACTION_ERRORS = [
   Errors.QueueFull,
+  Errors.Locked,
+  StateError,
   Errors.PayloadTooLarge,
   Errors.TooManyTimers,
   DeadLetterNotFound,

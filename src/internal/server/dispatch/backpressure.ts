@@ -8,12 +8,17 @@ import * as Predicate from "effect/Predicate"
 import * as Result from "effect/Result"
 import { isInstanceOf, tryOr } from "../../diagnostics/formatValue.ts"
 import { getValidator } from "../../encoding/codec.ts"
-import { QueueFull } from "../definition/errors.ts"
+import { Locked, QueueFull } from "../definition/errors.ts"
 import type { Message } from "../definition/model.ts"
 import { isTransactionError } from "../definition/transactionError.ts"
 
+/** The errors for the unreadable states of servers that were called with `callTx`. */
+export const calleeStateErrors = new WeakSet<object>()
+
 /** The errors that pause a message. `blockedBy` completes the log line "the handler is blocked by". */
 const PAUSING_ERRORS: ReadonlyArray<{ readonly matches: (error: unknown) => boolean; readonly blockedBy: string }> = [
+  { matches: (error) => isInstanceOf(error, Locked) && error.operation === "callTx", blockedBy: "a locked server" },
+  { matches: (error) => calleeStateErrors.has(error as object), blockedBy: "the unreadable state of another server" },
   { matches: (error) => isInstanceOf(error, QueueFull), blockedBy: "a full queue" }
 ]
 

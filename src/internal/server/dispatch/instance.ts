@@ -135,9 +135,11 @@ class InFlightWork {
   }
 }
 
-/** Creates a server instance. */
+/** Creates a server instance. The instance of a `callTx` exists only for that call, and takes no other messages. */
 export const make = (
-  parts: Pick<ServerInstance, keyof ClientTarget | "behaviour" | "effects" | "options" | "context" | "host">
+  parts: Pick<ServerInstance, keyof ClientTarget | "behaviour" | "effects" | "options" | "context" | "host"> & {
+    readonly isCallee?: boolean
+  }
 ): ServerInstance => ({
   definition: parts.definition,
   behaviour: parts.behaviour,
@@ -155,7 +157,7 @@ export const make = (
   permit: new Permit(),
   contention: new Contention(),
   hasBacklog: false,
-  occupancy: Occupancy.acquire(parts),
+  occupancy: parts.isCallee === true ? undefined : Occupancy.acquire(parts),
   onEnd: undefined,
   metrics: getServerMetrics(parts.definition.name),
   ended: Deferred.makeUnsafe<StopInfo>(),

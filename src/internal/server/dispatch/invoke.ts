@@ -313,10 +313,22 @@ const convertOutcome = (outcome: Outcome): HandlerResult => {
 const validateOutcome = (server: ServerInstance, message: Message, outcome: Outcome): string | undefined => {
   const name = `the handler of "${message.tag}" in ${server.definition.name}`
   return guardValidation(name, () => {
-    if ((outcome as Outcome | undefined)?._tag !== "Lock") return validateFinalOutcome(server, message, name, outcome)
+    if ((outcome as Outcome | undefined)?._tag !== "Lock") {
+      return validateFinalOutcome(server, message, name, outcome) ??
+        (message.transactional ? validateTransactionalOutcome(server, name, outcome) : undefined)
+    }
     if (isTerminate(outcome.state)) return `${name} must pass a state to lock, not DgenServer.terminate`
     return message.locks ? undefined : `${name} must not lock: "${message.tag}" is not declared with locks: true`
   })
+}
+
+/** Rule X2. */
+const validateTransactionalOutcome = ({ definition }: ServerInstance, name: string, outcome: Outcome) => {
+  const reason = "because its call is declared with transactional: true"
+  if (outcome._tag !== "Reply") return `${name} must return DgenServer.reply, ${reason}`
+  if (isTerminate(outcome.state)) return `${name} must not terminate the server, ${reason}`
+  const ordinary = outcome.actions.find(({ tag }) => definition.actions.get(tag)!.durable === undefined)
+  return ordinary && `${name} requested the action "${ordinary.tag}", but may request only durable actions, ${reason}`
 }
 
 /** Validates a locked handler's outcome. Returns a description of the problem, if any. */

@@ -146,11 +146,16 @@ interface SeedParts {
   readonly attempt: number
 }
 
-/** Runs the handlers of one transaction attempt. */
+/** The runner of the handler that the current fiber belongs to. */
+export const CurrentRunner = Context.Reference<PureRunner | undefined>("effect-dgen/server/CurrentRunner", {
+  defaultValue: () => undefined
+})
+
+/** Runs the handlers of one server in one transaction attempt. */
 export class PureRunner {
   readonly #tx: Attempt
   #countingScheduler: CountingScheduler | undefined
-  readonly #server: AddressedServer
+  readonly server: AddressedServer
   readonly logs = new LogBuffer()
   #outer: Context.Context<never>
   /** The current message, or `undefined` for `init`. */
@@ -166,11 +171,11 @@ export class PureRunner {
    */
   #firstWaitMillis: number | undefined
   #handlerStartMillis = 0
-  #tag = ""
+  tag = ""
 
   /** `outer` is the context of the transaction's fiber. */
   constructor(server: AddressedServer, tx: Attempt, outer: Context.Context<never>) {
-    this.#server = server
+    this.server = server
     this.#tx = tx
     this.#outer = outer
     this.clock = Context.get(outer, Clock.Clock)
@@ -178,7 +183,17 @@ export class PureRunner {
     this.isTraced = isTraced(outer)
   }
 
-  get #scheduler(): CountingScheduler {
+  /** The context outside the sandbox. */
+  get context(): Context.Context<never> {
+    return this.#outer
+  }
+
+  /** The runner of the handler that called this server with `callTx`. */
+  get caller(): PureRunner | undefined {
+    return Context.get(this.#outer, CurrentRunner)
+  }
+
+  get scheduler(): CountingScheduler {
     return this.#countingScheduler ??= new CountingScheduler(Context.get(this.#outer, Scheduler.Scheduler))
   }
 
@@ -211,10 +226,11 @@ export class PureRunner {
     }
     if (Exit.isExit(remaining)) return remaining as Exit.Exit<A, E>
     return Effect.withFiber((outer) => {
-      this.#tag = tag
+      this.tag = tag
       // Only a handler that returns an effect can use the transaction, so only such a handler needs a savepoint.
       this.#rollback = this.#tx.savepoint()
       const fiber = Effect.runForkWith(this.#makeContext(this.isTraced ? outer.context : this.#outer))(remaining)
+      this.scheduler.root = fiber
       const exit = fiber.pollUnsafe()
       return exit === undefined ? this.#await(fiber) : exit
     })
@@ -224,17 +240,18 @@ export class PureRunner {
   #makeContext(spanContext: Context.Context<never>): Context.Context<Transaction> {
     const outer = this.#outer
     const message = this.#message
-    const identity = serverIdentity(this.#server)
+    const identity = serverIdentity(this.server)
     const seed = message === undefined
-      ? this.#tx.transactionId
+      ? `${identity.server} ${identity.tuid} ${this.#tx.transactionId}`
       : `${identity.server} ${identity.tuid} ${message.id} ${message.attempt} ${this.#seed}`
     const services = new Map<string, unknown>([
       [CurrentAttempt.key, this.#tx],
+      [CurrentRunner.key, this],
       [StrictMode.key, this.isStrict],
       [HandlerGuard.key, (operation: string) => this.#impureError(operation)],
       [Clock.Clock.key, new FrozenClock(this.#tx.timeMillis, () => this.#impureError())],
       [Random.Random.key, new SeededRandom(seed)],
-      [Scheduler.Scheduler.key, this.#scheduler],
+      [Scheduler.Scheduler.key, this.scheduler],
       [Logger.CurrentLoggers.key, new Set([this.logs.loggerFor(outer)])],
       [References.MinimumLogLevel.key, Context.get(outer, References.MinimumLogLevel)],
       [References.CurrentLogAnnotations.key, { ...Context.get(outer, References.CurrentLogAnnotations), ...identity }],
@@ -256,8 +273,8 @@ export class PureRunner {
   #checkTimeout(): HandlerTimeout | undefined {
     const now = this.#nowMillis()
     return now - (this.#firstWaitMillis ??= now) < HANDLER_TIMEOUT_MILLIS ? undefined : new HandlerTimeout({
-      ...serverIdentity(this.#server),
-      tag: this.#tag,
+      ...serverIdentity(this.server),
+      tag: this.tag,
       elapsedMillis: now - this.#handlerStartMillis,
       limitMillis: TRANSACTION_LIMIT_MILLIS
     })
@@ -265,8 +282,8 @@ export class PureRunner {
 
   #impureError(operation?: string): ImpureHandler {
     return new ImpureHandler({
-      ...serverIdentity(this.#server),
-      tag: this.#tag,
+      ...serverIdentity(this.server),
+      tag: this.tag,
       ...(operation === undefined ? {} : { operation })
     })
   }
@@ -277,19 +294,20 @@ export class PureRunner {
       const check = () => {
         if (fiber.pollUnsafe() !== undefined || this.#tx.pendingReads > 0) return
         const timeoutError = this.#checkTimeout()
-        if (timeoutError === undefined && this.#scheduler.pending > 0) return
-        this.#scheduler.taskBudget = MAX_FINALIZER_TASKS
+        if (timeoutError === undefined && this.scheduler.pending > 0) return
+        this.scheduler.taskBudget = MAX_FINALIZER_TASKS
         finish(Exit.die(timeoutError ?? this.#impureError()))
         fiber.interruptUnsafe()
       }
       const finish = (exit: Exit.Exit<A, E>) => {
-        this.#tx.onReadSettled = undefined
-        this.#scheduler.onTask = undefined
+        readListeners.delete(onReadSettled)
+        this.scheduler.onTask = undefined
         resume(exit)
       }
       // Defer the check, so that the settled read resumes the handler first.
-      this.#tx.onReadSettled = () => queueMicrotask(check)
-      this.#scheduler.onTask = check
+      const onReadSettled = () => queueMicrotask(check)
+      const readListeners = (this.#tx.readListeners ??= new Set()).add(onReadSettled)
+      this.scheduler.onTask = check
       fiber.addObserver(finish)
       check()
       return Effect.sync(() => fiber.interruptUnsafe())

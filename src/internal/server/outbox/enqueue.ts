@@ -80,7 +80,9 @@ export const prepareActions = (
   )
 }
 
-/** Appends durable actions to the outbox. Each id consists of the transaction id and the action's index. */
+const ACTION_COUNT = Symbol("effect-dgen/server/durableActionCount")
+
+/** Appends durable actions to the outbox. Each id consists of the transaction id and the action's index in it. */
 export const enqueueDurableActions = (
   server: ServerInstance,
   tx: Attempt,
@@ -88,7 +90,9 @@ export const enqueueDurableActions = (
 ): Effect.Effect<void> => {
   if (prepared.length === 0) return Effect.void
   const transactionId = tx.transactionId
-  const entries = prepared.map((action, index) => ({ ...action, id: `${transactionId}-${index}` }))
+  const first = tx.getLocal<number>(ACTION_COUNT) ?? 0
+  tx.setLocal(ACTION_COUNT, first + prepared.length)
+  const entries = prepared.map((action, index) => ({ ...action, id: `${transactionId}-${first + index}` }))
   const models = Array.from(
     new Set(prepared.map(({ tag }) => tag)),
     (tag) => getActionJobModels(server.definition).get(tag)!

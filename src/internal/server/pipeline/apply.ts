@@ -1,6 +1,7 @@
 /**
  * The message pipeline. Every handler runs here, whether its message comes from the queue, is an inline call or an
- * out-of-band message, or ends a locked section. A caller runs `applyMessages` and then `finishTransaction`.
+ * out-of-band message, ends a locked section, or is a `callTx`. A caller runs `applyMessages` and then
+ * `finishTransaction`.
  *
  * Owner: one transaction attempt.
  *
@@ -135,7 +136,7 @@ const applyAll = Effect.fnUntracedEager(
         else if (isAdaptive) break
       }
       // This includes the first message, because the reads of hundreds of servers can complete in one response.
-      if (isTimeSliceUsedUp(clock)) {
+      if (source.kind !== "transaction" && isTimeSliceUsedUp(clock)) {
         const pausedMillis = preciseMonotonicMillis(clock)
         yield* nextTimeSlice
         endMillis += preciseMonotonicMillis(clock) - pausedMillis

@@ -9,6 +9,7 @@ import * as Cause from "effect/Cause"
 import * as Effect from "effect/Effect"
 import type { Transaction } from "../../../Transaction.ts"
 import { formatValue } from "../../diagnostics/formatValue.ts"
+import { singleKeyRange } from "../../encoding/bytes.ts"
 import { detachFromTimer, withId } from "../../queue/envelope.ts"
 import { monotonicMillis } from "../../runtime/clock.ts"
 import { TRANSACTION_ID_BYTES } from "../../transaction/attempt.ts"
@@ -56,9 +57,18 @@ const writeResult = Effect.fnUntracedEager(function*(
   yield* enqueueDurableActions(server, tx, applied.flatMap(({ actions }) => actions.durable))
   const acquired = lock &&
     { lock, input: delivery.input, span: handled!.span, state: saved.state, version: saved.version, expiryMillis: 0 }
-  tx.onCommit.unshift(() => afterCommit(batch, acquired))
-  return { applied, acquired }
+  // A rollback removes only the hooks at the end.
+  tx.onCommit.splice(source.kind === "transaction" ? tx.onCommit.length : 0, 0, () => afterCommit(batch, acquired))
+  if (source.kind !== "transaction") takeTurns(batch)
+  return { applied, acquired, saved }
 })
+
+/** Makes a batch take turns with the transactions that call its server, or the servers that its handlers called. */
+const takeTurns = ({ server: { definition, keys }, tx }: Batch): void => {
+  if (!definition.hasTransactionalCalls) return
+  if (tx.contendedObjects === undefined) tx.addReadConflict(singleKeyRange(keys.backoff))
+  else tx.contendFor(keys.prefixString, keys.backoff, true)
+}
 
 /** The first commit hook (invariant 1). */
 const afterCommit = ({ applied, runner, server }: Batch, acquired: AcquiredLock | undefined): void => {

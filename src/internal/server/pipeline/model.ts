@@ -4,7 +4,7 @@ import type * as Effect from "effect/Effect"
 import type * as Tracer from "effect/Tracer"
 import type { Envelope } from "../../queue/envelope.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
-import type { LoadedState, ServerInstance } from "../dispatch/instance.ts"
+import type { LoadedState, SavedState, ServerInstance } from "../dispatch/instance.ts"
 import type { HandlerCrash, HandlerResult, IncomingMessage } from "../dispatch/invoke.ts"
 import type { Limit } from "../dispatch/limit.ts"
 import type { LogBuffer, PureRunner } from "../dispatch/purity.ts"
@@ -32,9 +32,10 @@ export interface Delivery {
 export interface MessageSource {
   /**
    * A direct message's reply is returned to its source instead of being sent. The message of a `lock` source already
-   * holds the lock, and releases it.
+   * holds the lock, and releases it. The message of a `transaction` source is a `callTx`, which shares its transaction
+   * with other batches and can be rolled back.
    */
-  readonly kind: "queue" | "direct" | "lock"
+  readonly kind: "queue" | "direct" | "lock" | "transaction"
   /** Returns the message at `index`, or `undefined` to end the batch. */
   readonly next: (index: number) => Delivery | undefined
   /** Takes a permit for a message's locked handler or actions. If that fails, the batch fails with `LimitCrash`. */
@@ -94,4 +95,5 @@ export interface FinishedBatch {
   readonly applied: ReadonlyArray<AppliedMessage>
   /** The lock that the last message acquired. */
   readonly acquired: AcquiredLock | undefined
+  readonly saved: SavedState
 }

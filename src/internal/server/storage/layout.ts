@@ -14,6 +14,7 @@
  *                               "idem" / "idemChunk" / ...     idempotency records, see idempotencyRecords.ts, queuedKeys.ts
  *                               "timer" / "timerId" / ...      timers, see timers/storage.ts
  *                               "alarm"                        due time of the server's alarm, see alarmIndex.ts
+ *                               "backoff"                      never has a value, see transaction/reservation.ts
  * ```
  */
 import * as Effect from "effect/Effect"
@@ -134,6 +135,7 @@ export class ServerKeys implements QueueKeys {
   #timerIds: Uint8Array | undefined
   #timerCount: Uint8Array | undefined
   #alarm: Uint8Array | undefined
+  #backoff: Uint8Array | undefined
   #idempotency: IdempotencyKeyspace | undefined
   readonly #tenantPrefix: Uint8Array
   readonly #definition: DefinitionInfo
@@ -211,6 +213,10 @@ export class ServerKeys implements QueueKeys {
 
   get alarm(): Uint8Array {
     return this.#alarm ??= this.#subkey("alarm")
+  }
+
+  get backoff(): Uint8Array {
+    return this.#backoff ??= Bytes.intern(this.#subkey("backoff"))
   }
 
   get idempotency(): IdempotencyKeyspace {

@@ -12,7 +12,7 @@
  *    secret therefore stays redacted in tools, even if another version does not mark it.
  * 3. A sender can run a newer application version than every host, or start before any host. If its payload schemas
  *    have redacted fields, the sender therefore adds those redactions to the manifest, and creates the manifest if none
- *    exists.
+ *    exists. A transaction that writes a state with `callTx` does the same for the redactions of the state.
  */
 import * as Effect from "effect/Effect"
 import { memoize } from "effect/Function"
@@ -188,6 +188,21 @@ export const declareSecrets = (tx: Attempt, definition: Definition): Effect.Effe
   hasSecretPayloads(definition)
     ? update(tx, definition, declaredSecrets, (stored, local) => ({ ...stored, messages: mergeSecrets(stored, local) }))
     : Effect.void
+
+const declaredStates = new ManifestCache()
+
+/** Adds the secrets of a state to the manifest. Runs in the transaction that writes it with `callTx` (invariant 3). */
+export const declareState = (tx: Attempt, definition: Definition): Effect.Effect<void> =>
+  update(
+    tx,
+    definition,
+    declaredStates,
+    (stored, local) => ({ ...stored, states: mergeManifests(stored, local).states })
+  )
+
+/** Returns the keys that `declareState` would read. */
+export const undeclaredManifestKeys = (tx: Attempt, definition: Definition): ReadonlyArray<Uint8Array> =>
+  declaredStates.isDone(tx, definition) ? [] : [manifestKey(tx.prefix, definition.name)]
 
 const update = (
   tx: Attempt,

@@ -58,7 +58,7 @@ const decodeError = (problem: string) => new StateCodec.StateError({ operation: 
 
 /**
  * Reads the state of an existing server, and migrates it in memory if it has an earlier schema version. Fails without
- * reading the state if its version is newer than the definition's latest.
+ * reading the state if its version is newer than the definition's latest. The read conflict on the header covers the state.
  */
 export const readState = (
   definition: Pick<Definition, "state" | "previousVersions">,
@@ -77,7 +77,7 @@ export const readState = (
     )
   }
   const schema = previousVersions[stateVersion - 1]?.schema ?? state
-  return Effect.flatMap(StateCodec.make(schema).read(keys.state), (stored) => {
+  return Effect.flatMap(StateCodec.make(schema).readSnapshot(keys.state), (stored) => {
     if (stored === undefined) return Effect.fail(decodeError("the state is missing"))
     if (stateVersion > previousVersions.length) return Effect.succeed({ state: stored.value, stored })
     return Effect.fromResult(

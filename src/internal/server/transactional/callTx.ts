@@ -1,0 +1,236 @@
+/**
+ * `callTx`: handles one call inside the caller's transaction, as a batch of one in the message pipeline (rules X1 to X4).
+ *
+ * Owner: the caller's transaction attempt. The callee's instance exists only for the call.
+ *
+ * 1. The call runs in an exclusive section, so it takes effect completely or not at all, and concurrent calls of one
+ *    transaction run one at a time. Only the reads of the header and the state precede the section, and can overlap.
+ * 2. The section has the context of the transaction, not the sandbox of a calling handler. The callee gets its own sandbox.
+ * 3. The handlers that are running in a transaction form a chain. Their states are not written yet, so a call to one of
+ *    their servers is a defect.
+ * 4. The callee's log lines join those of a calling handler. Otherwise they are written when the transaction has its result.
+ */
+import * as Cause from "effect/Cause"
+import * as Context from "effect/Context"
+import * as Effect from "effect/Effect"
+import * as Exit from "effect/Exit"
+import * as Logger from "effect/Logger"
+import * as References from "effect/References"
+import * as Result from "effect/Result"
+import * as Tracer from "effect/Tracer"
+import type { Transaction } from "../../../Transaction.ts"
+import * as Tuple from "../../../Tuple.ts"
+import { isInstanceOf } from "../../diagnostics/formatValue.ts"
+import { allReads } from "../../runtime/eager.ts"
+import { traced } from "../../telemetry/tracing.ts"
+import type { TenantRuntime } from "../../tenant/service.ts"
+import type { Attempt } from "../../transaction/attempt.ts"
+import { exclusiveSection } from "../../transaction/exclusiveSection.ts"
+import { CurrentAttempt, withAttempt } from "../../transaction/service.ts"
+import { type CheckedMessage, checkMessage, restoreCurrentServer, roundTripPayload } from "../client/enqueue.ts"
+import * as Replies from "../client/replyCodec.ts"
+import type { Recipient } from "../client/target.ts"
+import { HandlerCrashed, Locked, UnknownMessage } from "../definition/errors.ts"
+import type { Behaviour, Options, SideEffectHandlers } from "../definition/model.ts"
+import { calleeStateErrors } from "../dispatch/backpressure.ts"
+import {
+  decodeHeaderOrUnreadable,
+  make,
+  prefetchState,
+  type ServerInstance,
+  type UnreadableState
+} from "../dispatch/instance.ts"
+import type { HandlerCrash } from "../dispatch/invoke.ts"
+import { record } from "../dispatch/metrics.ts"
+import { CurrentRunner, type PureRunner } from "../dispatch/purity.ts"
+import { applyMessages, makeProgress } from "../pipeline/apply.ts"
+import { finishTransaction } from "../pipeline/finish.ts"
+import type { BatchProgress, Delivery } from "../pipeline/model.ts"
+import { serverIdentity, ServerKeys } from "../storage/layout.ts"
+import { declareState, undeclaredManifestKeys } from "../storage/manifest.ts"
+import { withServerIdentity } from "../storage/state.ts"
+import { AttemptStates } from "./stateCache.ts"
+
+/** The pipeline reads only these options of a callee, which never locks, stops or runs an action. */
+const CALLEE_OPTIONS = { cache: true, isAdaptive: true } as Options
+
+const NO_SIDE_EFFECTS: SideEffectHandlers = { actions: new Map(), locked: new Map(), deadLetter: undefined }
+
+/** Implements `behaviour.callTx` for a valid tuid. */
+export const callTx = (
+  behaviour: Behaviour,
+  tuid: Tuple.Tuple,
+  tag: string,
+  payload: unknown
+): Effect.Effect<unknown, unknown, Transaction> =>
+  withAttempt((tx) => {
+    const { definition } = behaviour
+    const recipient = { definition, keys: new ServerKeys(tx.prefix, tuid, definition) }
+    const call = Effect.flatMapEager(
+      Effect.fromResult(checkCall(recipient, tag, payload)),
+      (checked) => Effect.withFiber(({ context }) => runCall(tx, context, behaviour, recipient.keys, checked))
+    )
+    return traced(call, "DgenServer.callTx", () => ({ attributes: { ...serverIdentity(recipient), tag } }))
+  })
+
+type CheckedCall = CheckedMessage & { readonly payload: unknown }
+
+const checkCall = (recipient: Recipient, tag: string, payload: unknown): Result.Result<CheckedCall, unknown> =>
+  Result.flatMap(checkMessage(recipient, ["call"], "callTx", tag, payload), (checked): Result.Result<any, unknown> => {
+    const problem = !recipient.definition.hosted
+      ? "callTx needs a hosted definition. Define it with hosted: true"
+      : !checked.message.transactional
+      ? "callTx cannot send this call. Define it with transactional: true"
+      : undefined
+    return problem === undefined
+      ? Result.map(roundTripPayload(recipient, checked, undefined), (decoded) => ({ ...checked, ...decoded }))
+      : Result.fail(new UnknownMessage({ ...serverIdentity(recipient), tag, problem }))
+  })
+
+const runCall = (
+  tx: Attempt,
+  callerContext: Context.Context<never>,
+  behaviour: Behaviour,
+  keys: ServerKeys,
+  call: CheckedCall
+): Effect.Effect<unknown, unknown> => {
+  const { definition } = behaviour
+  const caller = Context.get(callerContext, CurrentRunner)
+  const cycle = caller && findCycle(caller, { definition, keys }, call.message.tag)
+  if (cycle !== undefined) return Effect.die(cycle)
+  const context = caller === undefined ? callerContext : leaveSandbox(tx, caller, callerContext)
+  const states = AttemptStates.of(tx)
+  const server = make({
+    definition,
+    behaviour,
+    keys: states.get(definition, keys)?.keys ?? keys,
+    context,
+    tenant: tx.keyspace as TenantRuntime,
+    effects: NO_SIDE_EFFECTS,
+    options: CALLEE_OPTIONS,
+    isCallee: true
+  })
+  useCachedState(server, states)
+  const progress = makeProgress()
+  const section = withAttempt(() => {
+    const restore = restoreCurrentServer(tx)
+    return Effect.onExitPrimitive(
+      Effect.catch(handleCall(server, tx, call, progress), toCallerFailure(server, tx)),
+      () => {
+        restore()
+        if (caller === undefined) tx.onResult.push(() => progress.logs.flush())
+        else progress.logs.flush()
+        return undefined
+      }
+    )
+  })
+  return Effect.flatMapEager(
+    allReads([
+      tx.prefetch(() => [server.keys.header, ...undeclaredManifestKeys(tx, definition)]),
+      prefetchState(server, tx)
+    ]),
+    () => exclusiveSection(tx, caller?.scheduler ?? tx.scheduler!, context as Context.Context<Transaction>, section)
+  )
+}
+
+/** Returns the defect for a call to a server whose handler is running (invariant 3). */
+const findCycle = (caller: PureRunner, callee: Recipient, tag: string): TypeError | undefined => {
+  const chain: Array<PureRunner> = []
+  for (let runner: PureRunner | undefined = caller; runner !== undefined; runner = runner.caller) {
+    chain.unshift(runner)
+    const { definition, keys } = runner.server
+    if (definition.name !== callee.definition.name) continue
+    if (!Tuple.equalsBytes(Tuple.pack(keys.tuid), callee.keys.ref.packed)) continue
+    const steps = [...chain, { server: callee, tag }].map(({ server, tag }) => `${formatServer(server)} "${tag}"`)
+    return new TypeError(
+      `${formatServer(callee)}: callTx forms a cycle, because a handler of this server is already running in the ` +
+        `transaction: ${steps.join(" -> ")}. Return the new state from that handler, or send a cast`
+    )
+  }
+  return undefined
+}
+
+const formatServer = (server: PureRunner["server"]): string => Object.values(serverIdentity(server)).join(" ")
+
+/** Returns the transaction's context, with the span and the loggers of the calling handler (invariants 2, 4). */
+const leaveSandbox = (tx: Attempt, caller: PureRunner, sandbox: Context.Context<never>): Context.Context<never> =>
+  Context.merge(
+    Context.add(caller.context, CurrentAttempt, tx),
+    Context.pick(CurrentRunner, Logger.CurrentLoggers, References.CurrentLogAnnotations, Tracer.ParentSpan)(
+      sandbox as Context.Context<Tracer.ParentSpan>
+    )
+  )
+
+const useCachedState = (server: ServerInstance, states: AttemptStates): void => {
+  const cached = states.get(server.definition, server.keys)
+  server.cache = cached?.saved
+  server.isCacheContended = cached?.isContended === true
+}
+
+/** A reply that undoes its call. */
+class ErrorReply {
+  readonly _tag = "ErrorReply"
+  readonly error: unknown
+  constructor(error: unknown) {
+    this.error = error
+  }
+}
+
+const handleCall = Effect.fnUntraced(function*(
+  server: ServerInstance,
+  tx: Attempt,
+  { data, message, payload }: CheckedCall,
+  progress: BatchProgress
+): Effect.fn.Return<unknown, ErrorReply | Locked | HandlerCrash | UnreadableState, Transaction> {
+  const { definition, keys } = server
+  const states = AttemptStates.of(tx)
+  // A concurrent call may have changed the state since the prefetch.
+  useCachedState(server, states)
+  tx.contendFor(keys.prefixString, keys.backoff, false)
+  const headerBytes = yield* tx.get(keys.header)
+  const header = headerBytes && (yield* decodeHeaderOrUnreadable(headerBytes))
+  if (header?.lock !== undefined) {
+    return yield* new Locked({ ...serverIdentity(server), tag: message.tag, operation: "callTx" })
+  }
+  const id = `${tx.transactionId}-${states.nextCallNumber(keys)}`
+  const delivery: Delivery = {
+    input: { id, message, payload, attempt: 1, caller: undefined, trace: undefined, timer: undefined, key: undefined },
+    data,
+    seed: 0
+  }
+  const source = { kind: "transaction", next: (index: number) => index === 0 ? delivery : undefined } as const
+  const batch = yield* applyMessages(server, tx, yield* Effect.context<never>(), header, source, progress)
+  const reply = Replies.decode(server, message, batch.applied[0]!.reply!)
+  if (Exit.isFailure(reply)) return yield* Effect.fail(new ErrorReply(Cause.squash(reply.cause)))
+  const { saved } = yield* finishTransaction(batch)
+  if (saved.stored !== undefined) states.set({ definition, keys, saved, isContended: server.isCacheContended })
+  if (saved.version !== batch.loaded.header.version) {
+    tx.contendFor(keys.prefixString, keys.backoff, true)
+    yield* declareState(tx, definition)
+  }
+  return reply.value
+})
+
+/** Converts the failure of a call into the caller's error, or into the caller's defect if the callee crashed. */
+const toCallerFailure =
+  (server: ServerInstance, tx: Attempt) =>
+  (failure: ErrorReply | Locked | HandlerCrash | UnreadableState): Effect.Effect<never, unknown> => {
+    switch (failure._tag) {
+      case "Locked":
+        return Effect.fail(failure)
+      case "ErrorReply":
+        // The reply does not match its schema.
+        if (isInstanceOf(failure.error, HandlerCrashed)) return Effect.die(failure.error)
+        tx.onResult.push(() => record(server, server.metrics.outcome("error"), 1))
+        return Effect.fail(failure.error)
+      case "Unreadable":
+        return Effect.mapError(withServerIdentity(server, Effect.fail(failure.error)), (error) => {
+          calleeStateErrors.add(error)
+          return error
+        })
+      case "Crash":
+        if (failure.pause !== undefined) return Effect.fail(failure.pause.error)
+        AttemptStates.of(tx).evict(server.keys)
+        return withServerIdentity(server, Effect.fail(Cause.squash(failure.cause))).pipe(Effect.orDie)
+    }
+  }
