@@ -162,9 +162,7 @@ const visit = Visit.behaviour({
   handlers: {
     Arrive: (n) =>
       Effect.as(
-        Effect.orDie(
-          Effect.andThen(Mails.add(n, n), Visit.castLaterSelfTx("Leave", undefined, { delay: "10 minutes" }))
-        ),
+        Effect.andThen(Mails.add(n, n), Visit.castLaterSelfTx("Leave", undefined, { delay: "10 minutes" })),
         DgenServer.reply(undefined, n)
       ),
     Leave: () => DgenServer.noReply(DgenServer.terminate)

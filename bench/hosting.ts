@@ -46,7 +46,7 @@ const behaviour = Target.behaviour({
     Crash: () => Effect.die(new Error("crash")),
     Spin: (_, state) =>
       progress.spinning
-        ? Effect.as(Effect.orDie(Target.castSelfTx("Spin")), DgenServer.noReply({ count: state.count + 1 }))
+        ? Effect.as(Target.castSelfTx("Spin"), DgenServer.noReply({ count: state.count + 1 }))
         : DgenServer.noReply(state)
   }
 })

@@ -23,7 +23,7 @@ const behaviour = Account.behaviour({
     Deposit: ({ amount }, state) => DgenServer.noReply({ balance: state.balance + amount }),
     Send: Effect.fnUntraced(function*({ amount, to }, state) {
       if (amount > state.balance) return yield* new InsufficientFunds({ missing: amount - state.balance })
-      yield* Effect.orDie(Account.castTx("Deposit", { amount }, { tuid: ["account", to] }))
+      yield* Account.castTx("Deposit", { amount }, { tuid: ["account", to] })
       return DgenServer.reply(undefined, { balance: state.balance - amount })
     }),
     Balance: (_, state) => DgenServer.reply(state.balance, state)

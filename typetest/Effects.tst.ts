@@ -178,7 +178,7 @@ describe("layerLocked", () => {
     Counter.layerLocked({ Sync, Import: () => DgenServer.update(() => DgenServer.reply(1, { count: "1" })) })
     // @ts-expect-error Type 'string' is not assignable to type 'Overflow'
     Counter.layerLocked({ Sync, Import: () => Effect.fail("overflow") })
-    // @ts-expect-error Type 'string' is not assignable to type 'Overflow'
+    // @ts-expect-error Type 'string' is not assignable to type
     Counter.layerLocked({ Sync, Import: () => DgenServer.update(() => Effect.fail("overflow")) })
     const shout = Other.action("Shout", { text: "hello" })
     // @ts-expect-error Type '"Other"' is not assignable to type '"Counter"'

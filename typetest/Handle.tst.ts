@@ -240,12 +240,7 @@ describe("castTx and castAllTx", () => {
       Effect.Effect<void, DgenServer.CastTxError, Transaction.Transaction>
     >()
     expect<DgenServer.CastTxError>().type.toBe<
-      | DgenServer.InvalidPayload
-      | DgenServer.UnknownMessage
-      | DgenServer.PayloadTooLarge
-      | DgenServer.InvalidTuid
-      | DgenServer.InvalidOption
-      | DgenServer.QueueFull
+DgenServer.PayloadTooLarge | DgenServer.QueueFull
     >()
   })
 

@@ -1,6 +1,6 @@
 /** Type tests for the inferred parameters and the allowed results of message handlers. */
-import { Effect } from "effect"
-import { DgenServer, type Tuple } from "effect-dgen"
+import { Effect, Schema } from "effect"
+import { DgenServer, Jobs, type Tuple } from "effect-dgen"
 import { describe, expect, it } from "tstyche"
 import { Counter, handle, handlers, init, Other, Overflow, type State } from "./counter.ts"
 
@@ -151,12 +151,35 @@ describe("invalid handler results", () => {
   })
 
   it("a handler cannot fail with an undeclared error", () => {
-    // @ts-expect-error Type 'Overflow' is not assignable to type 'never'
-    handle({ Value: () => Effect.fail(new Overflow({ max: 1 })) })
-    // @ts-expect-error Type 'string' is not assignable to type 'Overflow'
-    handle({ Increment: () => Effect.fail("overflow") })
-    // @ts-expect-error Type 'Overflow' is not assignable to type 'never'
-    handle({ Add: () => Effect.fail(new Overflow({ max: 1 })) })
+    // @ts-expect-error the handler of Value can fail with Overflow: catch it, or declare it as the call's error
+    Counter.behaviour({ init, handlers: { ...handlers, Value: () => Effect.fail(new Overflow({ max: 1 })) } })
+    // @ts-expect-error the handler of Increment can fail with an error without a _tag
+    Counter.behaviour({ init, handlers: { ...handlers, Increment: () => Effect.fail("overflow") } })
+    const Add = () => Effect.fail(new Overflow({ max: 1 }))
+    // @ts-expect-error the handler of Add can fail with Overflow: catch it, or use Effect.orDie
+    Counter.behaviour({ init, handlers: { ...handlers, Add } })
+    const all = { ...handlers, Add }
+    // @ts-expect-error the handler of Add can fail with Overflow: catch it, or use Effect.orDie
+    Counter.behaviour({ init, handlers: all })
+    // @ts-expect-error Type 'Overflow' is not assignable to type
+    handle({ Add })
+  })
+
+  it("a handler need not declare the errors of the library's transaction effects", () => {
+    const Work = Jobs.make("work", { data: Schema.Int })
+    Counter.behaviour({
+      init,
+      handlers: {
+        ...handlers,
+        Add: Effect.fn(function*({ by }, state) {
+          yield* Work.add("id", by)
+          yield* Work.remove("other")
+          yield* Counter.castTx("Clear")
+          yield* Counter.castLaterSelfTx("Clear", { every: "1 hour", id: "clear", ifExists: "ignore" })
+          return DgenServer.noReply(state)
+        })
+      }
+    })
   })
 
   it("a handler cannot request an action of another definition", () => {

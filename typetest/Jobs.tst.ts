@@ -32,7 +32,7 @@ describe("adding jobs", () => {
   it("add is a transaction effect with typed errors", () => {
     expect<Effect.Services<typeof add>>().type.toBe<Transaction.Transaction>()
     expect<Effect.Error<typeof add>>().type.toBe<
-      Jobs.JobExists | Jobs.ParentNotFound | Jobs.InvalidData | Jobs.InvalidId | Jobs.InvalidOption | Jobs.JobTooLarge
+      Jobs.JobExists | Jobs.ParentNotFound | Jobs.JobTooLarge
     >()
     expect<Effect.Success<typeof add>>().type.toBe<Jobs.AddResult>()
   })
@@ -156,11 +156,11 @@ describe("subscriptions", () => {
 describe("results and errors", () => {
   it("operations without options cannot fail with InvalidOption", () => {
     const remove = Work.remove("id")
-    expect<Effect.Error<typeof finish>>().type.toBe<Jobs.Halt | Jobs.InvalidData | Jobs.JobTooLarge>()
+    expect<Effect.Error<typeof finish>>().type.toBe<Jobs.Halt | Jobs.JobTooLarge>()
     expect<Effect.Error<ReturnType<typeof Work.release>>>().type.toBe<Jobs.Halt>()
     expect<Effect.Error<typeof Work.counts>>().type.toBe<never>()
     expect<Effect.Error<typeof Work.pause>>().type.toBe<never>()
-    expect<Effect.Error<typeof remove>>().type.toBe<Jobs.JobNotFound | Jobs.InvalidId>()
+    expect<Effect.Error<typeof remove>>().type.toBe<Jobs.JobNotFound>()
     expect<Jobs.InvalidOption>().type.not.toBeAssignableTo<Effect.Error<typeof subscribe>>()
   })
 

@@ -67,7 +67,7 @@ describe("call handlers", () => {
     handle({
       Value: Effect.fnUntraced(function*(_, state) {
         yield* Transaction.set(["key"], new Uint8Array(1))
-        yield* Effect.orDie(Counter.castTx("Add", { by: 1 }))
+        yield* Counter.castTx("Add", { by: 1 })
         return DgenServer.reply(1, state)
       })
     })

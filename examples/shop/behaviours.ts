@@ -15,7 +15,7 @@ export const stock = Stock.behaviour({
     Deliver: ({ quantity }, state) => DgenServer.noReply({ ...state, available: state.available + quantity }),
     Reserve: Effect.fnUntraced(function*({ order, quantity }, state) {
       const inStock = quantity <= state.available
-      yield* Effect.orDie(Order.castTx("ReservationResult", { inStock }, orderAddress(order)))
+      yield* Order.castTx("ReservationResult", { inStock }, orderAddress(order))
       return DgenServer.noReply(
         inStock ? { available: state.available - quantity, reserved: { ...state.reserved, [order]: quantity } } : state
       )
@@ -29,12 +29,12 @@ export const stock = Stock.behaviour({
 
 /** Adds an email job in the current transaction. */
 const addEmail = ({ email, number }: OrderState, kind: string, text: string) =>
-  Effect.orDie(Mails.add([number, kind], { to: email, text: `Order ${number}: ${text}` }, { ifExists: "ignore" }))
+  Mails.add([number, kind], { to: email, text: `Order ${number}: ${text}` }, { ifExists: "ignore" })
 
 /** Sets or replaces the timer that cancels the order, and returns `noReply(state)`. */
 const cancelLater = (state: OrderState) =>
   Effect.as(
-    Effect.orDie(Order.castLaterSelfTx("Cancel", { delay: CANCEL_AFTER, id: "cancel" })),
+    Order.castLaterSelfTx("Cancel", { delay: CANCEL_AFTER, id: "cancel" }),
     DgenServer.noReply(state)
   )
 
@@ -47,7 +47,7 @@ export const order = Order.behaviour({
       if (state.status !== "new" && state.status !== "reserving") return DgenServer.reply(state.status, state)
       if (state.status === "new") {
         const { article, quantity } = request
-        yield* Effect.orDie(Stock.castTx("Reserve", { order: state.number, quantity }, stockAddress(article)))
+        yield* Stock.castTx("Reserve", { order: state.number, quantity }, stockAddress(article))
       }
       const placed = state.status === "new" ? { ...state, ...request, status: "reserving" as const } : state
       return DgenServer.noReply({ ...placed, waiting: [...state.waiting, from] })
@@ -58,7 +58,7 @@ export const order = Order.behaviour({
       for (const from of state.waiting) yield* Order.replyTo(from, Exit.succeed(status))
       const nextState = { ...state, status, waiting: [] } as const
       if (!inStock) return DgenServer.noReply(nextState)
-      yield* Effect.orDie(Order.castLaterSelfTx("Remind", { delay: REMIND_AFTER, id: "remind" }))
+      yield* Order.castLaterSelfTx("Remind", { delay: REMIND_AFTER, id: "remind" })
       return yield* cancelLater(nextState)
     }),
     // The first of two commits locks the order and sets the status to "paying". If the worker crashes, the payment is
@@ -75,7 +75,7 @@ export const order = Order.behaviour({
     Cancel: Effect.fnUntraced(function*(_, state) {
       // The bank may already have charged the card, so postpone the cancellation.
       if (state.status === "paying") return yield* cancelLater(state)
-      yield* Effect.orDie(Stock.castTx("Release", { order: state.number }, stockAddress(state.article)))
+      yield* Stock.castTx("Release", { order: state.number }, stockAddress(state.article))
       yield* addEmail(state, "end", "cancelled because it was not paid")
       return DgenServer.noReply({ ...state, status: "cancelled" as const })
     })
@@ -101,8 +101,8 @@ export const orderLocked = Order.layerLocked({
 })
 
 const markPaid = Effect.fnUntraced(function*(order: OrderState, receipt: string) {
-  yield* Effect.orDie(Order.cancelTimerSelfTx("remind"))
-  yield* Effect.orDie(Order.cancelTimerSelfTx("cancel"))
+  yield* Order.cancelTimerSelfTx("remind")
+  yield* Order.cancelTimerSelfTx("cancel")
   yield* addEmail(order, "end", `paid, ${receipt}`)
   return DgenServer.reply(receipt, { ...order, status: "paid" as const, receipt })
 })

@@ -108,7 +108,7 @@ describe("a server handler that fails after changing a running job", () => {
       const behaviour = JobRemover.behaviour({
         init: Effect.succeed({}),
         handlers: {
-          Drop: () => Effect.andThen(Effect.orDie(Work.remove("one")), Effect.fail("rejected"))
+          Drop: () => Effect.andThen(Work.remove("one"), Effect.fail("rejected"))
         }
       })
       const server = yield* JobRemover.start(behaviour, { tuid: ["JobRemover"] })

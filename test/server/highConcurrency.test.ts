@@ -115,7 +115,7 @@ describe("stack safety", () => {
       Pass: (_, n, { tuid: [at] }) =>
         at === LINKS
           ? DgenServer.noReply(n, [Link.action("Notify", n)])
-          : Effect.as(Effect.orDie(Link.castTx("Pass", undefined, { tuid: [Number(at) + 1] })), DgenServer.noReply(n)),
+          : Effect.as(Link.castTx("Pass", undefined, { tuid: [Number(at) + 1] }), DgenServer.noReply(n)),
       Count: (_, n) => DgenServer.reply(n + 1, n + 1, [Link.action("Notify", n + 1)])
     }
   })

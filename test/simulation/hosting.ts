@@ -82,9 +82,9 @@ const makeBehaviour = (observed: Observations) =>
       Append: (id, state) =>
         Effect.as(recordHandled(observed, id), DgenServer.reply(state.entries.length + 1, added(state, id))),
       Record: (id, state) => Effect.as(recordHandled(observed, id), DgenServer.noReply(added(state, id))),
-      Later: (id, state) => Effect.as(Effect.orDie(Ledger.castSelfTx("Record", id)), DgenServer.noReply(state)),
+      Later: (id, state) => Effect.as(Ledger.castSelfTx("Record", id), DgenServer.noReply(state)),
       Pass: ({ id, to }, state) =>
-        Effect.as(Effect.orDie(Ledger.castTx("Record", id, { tuid: makeTuid(to) })), DgenServer.noReply(state)),
+        Effect.as(Ledger.castTx("Record", id, { tuid: makeTuid(to) }), DgenServer.noReply(state)),
       Work: (_, state) => DgenServer.lock(state),
       Terminate: (id) => Effect.as(recordHandled(observed, id), DgenServer.noReply(DgenServer.terminate)),
       Tick: (_, state, { timer }) =>

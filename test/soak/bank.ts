@@ -45,7 +45,7 @@ const behaviour = Account.behaviour({
   handlers: {
     Move: ({ amount, to }, state) =>
       Effect.as(
-        Effect.orDie(Account.castTx("Receive", { amount }, { tuid: makeTuid(to) })),
+        Account.castTx("Receive", { amount }, { tuid: makeTuid(to) }),
         DgenServer.noReply({ ...state, balance: state.balance - amount })
       ),
     Receive: ({ amount }, state) => DgenServer.noReply({ ...state, balance: state.balance + amount }),

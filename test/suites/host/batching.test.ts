@@ -33,7 +33,7 @@ const run = (items: ReadonlyArray<string | readonly [string, number]>, options: 
           if (item === "crash") return yield* Effect.die(new Error("crashed on purpose"))
           // Each of these messages fits in a transaction alone, but "large" does not fit after "medium".
           const rows = item === "medium" ? 9 : item === "large" ? 95 : 0
-          for (let i = 0; i < rows; i++) yield* Effect.orDie(Transaction.set([item, i], new Uint8Array(99_000)))
+          for (let i = 0; i < rows; i++) yield* Transaction.set([item, i], new Uint8Array(99_000))
           const next = { items: [...state.items, item], level: item === "invalid" ? 0.5 : 0 }
           return DgenServer.noReply(next, item === "report" ? [Log.action("Report", {})] : [])
         })

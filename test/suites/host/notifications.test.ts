@@ -39,7 +39,7 @@ const behaviour = Meter.behaviour({
     Add: (_, count) => DgenServer.reply(count + 1, count + 1),
     Pad: (length, count) => DgenServer.reply("x".repeat(length), count),
     Work: (_, count) => DgenServer.noReply(count + 1, report),
-    Repeat: (_, count) => Effect.as(Effect.orDie(Meter.castSelfTx("Repeat")), DgenServer.noReply(count + 1, report))
+    Repeat: (_, count) => Effect.as(Meter.castSelfTx("Repeat"), DgenServer.noReply(count + 1, report))
   }
 })
 

@@ -17,6 +17,7 @@ import {
   serverKeys,
   until
 } from "../server/support.ts"
+import { failWithDefect } from "../../support/defects.ts"
 import { storeSuite } from "../store.ts"
 
 class Rejected extends Schema.TaggedError<Rejected>()("Rejected", {}) {}
@@ -41,14 +42,14 @@ const behaviour = Cart.behaviour({
   init: ({ tuid }) => Effect.succeed({ items: [`of ${tuid[1]}`] }),
   handlers: {
     Add: ({ sku }, state) => DgenServer.noReply({ items: [...state.items, sku] }),
-    Later: ({ sku }, state) => Effect.as(Effect.orDie(Cart.castSelfTx("Add", { sku })), DgenServer.noReply(state)),
+    Later: ({ sku }, state) => Effect.as(Cart.castSelfTx("Add", { sku }), DgenServer.noReply(state)),
     Put: ({ sku }, state) => DgenServer.reply(state.items.length + 1, { items: [...state.items, sku] }),
     Items: (_, state) => DgenServer.reply(state.items, state),
     Pay: (_, state) => DgenServer.lock(state),
     Transfer: ({ sku, to }, state) =>
-      Effect.as(Effect.orDie(Cart.castTx("Add", { sku }, { tuid: ["cart", to] })), DgenServer.noReply(state)),
+      Effect.as(Cart.castTx("Add", { sku }, { tuid: ["cart", to] }), DgenServer.noReply(state)),
     TransferAndFail: ({ sku, to }) =>
-      Effect.andThen(Effect.orDie(Cart.castTx("Add", { sku }, { tuid: ["cart", to] })), Effect.fail(new Rejected())),
+      Effect.andThen(Cart.castTx("Add", { sku }, { tuid: ["cart", to] }), Effect.fail(new Rejected())),
     Ping: (_, state) => DgenServer.noReply(state)
   }
 })
@@ -168,7 +169,7 @@ storeSuite((name, backend) => {
         assert.deepStrictEqual(yield* list({ cursor: ["b"], limit: 2 }), [["b", 1], ["b", 2]])
         assert.deepStrictEqual(yield* list({ prefix: ["b"], cursor: ["b", 2] }), [])
         for (const options of [{ limit: 0 }, { limit: 1.5 }, { prefix: "b" as never }, { cursor: [{}] as never }]) {
-          const error = yield* Effect.flip(list(options))
+          const error = yield* Effect.flip(failWithDefect(list(options)))
           assert.strictEqual(error._tag, "InvalidOption")
         }
       })

@@ -46,7 +46,7 @@ const behaviour = Order.behaviour({
     Add: ({ item }, order) => DgenServer.noReply({ items: [...order.items, item] }),
     Send: (_, order) =>
       Effect.as(
-        Effect.orDie(Order.castLaterSelfTx("Drop", { delay: "1 hour" })),
+        Order.castLaterSelfTx("Drop", { delay: "1 hour" }),
         DgenServer.reply(order.items, DgenServer.terminate, [Order.action("Print", { items: order.items })])
       ),
     Drop: () => DgenServer.noReply(DgenServer.terminate),

@@ -5,6 +5,7 @@
 import { assert, describe } from "@effect/vitest"
 import { Cause, Effect, Exit, Fiber, Scope } from "effect"
 import { DgenQueue, type DgenServer, Tenant } from "effect-dgen"
+import { failWithDefect } from "../../support/defects.ts"
 import { failureOf, inTenant, makeTests, otherTenantLayer, until } from "../server/support.ts"
 import { storeSuite } from "../store.ts"
 import { gate, keyRows, kinds, observeWaiter, poison } from "./support.ts"
@@ -308,7 +309,7 @@ storeSuite((name, backend) => {
                 checkout.cast("Note", { item: "a", times: 1 }, { idempotencyKey: wrong }),
                 checkout.castAll([["Note", { item: "a", times: 1 }, { idempotencyKey: wrong }]]),
                 checkout.castLater("Note", { item: "a", times: 1 }, { delay: 0, idempotencyKey: wrong }),
-                castTx("a", wrong),
+                failWithDefect(castTx("a", wrong)),
                 checkout.result(wrong)
               ]
             ) {

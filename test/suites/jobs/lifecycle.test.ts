@@ -3,6 +3,7 @@ import { assert } from "@effect/vitest"
 import { Clock, Effect, Option, Result, Schedule, Schema } from "effect"
 import { DgenServer, Jobs, Tenant, Transaction } from "effect-dgen"
 import { TestClock } from "effect/testing"
+import { failWithDefect } from "../../support/defects.ts"
 import { idle } from "../../support/idle.ts"
 import { jobsSuite } from "./suite.ts"
 import { acceptNow, allKeys, Data, data, inOtherProcess, pass, removeOldestDead, SHORT_LEASE } from "./support.ts"
@@ -132,7 +133,7 @@ jobsSuite("lifecycle", ({ live, timed }) => {
           handlers: {
             Order: (_, state) =>
               Effect.gen(function*() {
-                yield* Effect.orDie(Work.add(state, data(state)))
+                yield* Work.add(state, data(state))
                 if (crashes-- > 0) return yield* Effect.die("injected crash")
                 return DgenServer.reply(state, state + 1)
               })
@@ -377,7 +378,7 @@ jobsSuite("lifecycle", ({ live, timed }) => {
       assert.isTrue(yield* transact(Keyed.move("a", { concurrencyKey: undefined })))
       assert.strictEqual((yield* acceptNow(Keyed))?.id, "a")
       yield* transact(Keyed.finish(first))
-      const error = yield* Effect.flip(transact(Keyed.move("c", { priority: 1_000 })))
+      const error = yield* Effect.flip(failWithDefect(transact(Keyed.move("c", { priority: 1_000 }))))
       assert.strictEqual(error._tag, "InvalidOption")
       assert.strictEqual((yield* Effect.flip(transact(Keyed.move("none", {}))))._tag, "JobNotFound")
     })

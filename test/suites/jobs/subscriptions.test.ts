@@ -92,7 +92,7 @@ jobsSuite("subscriptions", ({ live }) => {
         const subscription = yield* Work.subscribe("one")
         const changes = [
           Effect.asVoid(accepted),
-          transact(Work.resubmit("one")).pipe(Effect.andThen(transact(Work.remove("one"))))
+          transact(Work.resubmit("one")).pipe(Effect.andThen(transact(Work.remove("one"))), Effect.orDie)
         ]
         for (const [i, state] of (["running", "removed"] as const).entries()) {
           const fiber = yield* Effect.forkChild(next(subscription))

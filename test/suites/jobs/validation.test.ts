@@ -4,6 +4,7 @@ import { Cause, Effect, Exit, Layer, Option, Result, Schema } from "effect"
 import { Jobs, Tenant } from "effect-dgen"
 import { TestClock } from "effect/testing"
 import { DATA_LIMIT_BYTES, ID_LIMIT_BYTES } from "../../../src/internal/jobs/definition/model.ts"
+import { failWithDefect } from "../../support/defects.ts"
 import { jobsSuite } from "./suite.ts"
 import { acceptNow, allKeys, Data, data, removeOldestDead, untyped } from "./support.ts"
 
@@ -66,7 +67,7 @@ jobsSuite("validation", ({ live, timed }) => {
       `a job operation with ${title} is rejected and writes nothing`,
       Effect.gen(function*() {
         const before = (yield* allKeys).length
-        const error = yield* Effect.flip(transact(call()))
+        const error = yield* Effect.flip(failWithDefect(transact(call())))
         assert.strictEqual(error._tag, tag)
         assert.strictEqual(error.type, "work")
         assert.include(error.message, "work")

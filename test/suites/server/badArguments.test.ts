@@ -4,6 +4,7 @@
 import { assert, describe, inject, it } from "@effect/vitest"
 import { Effect, Exit, Layer, Schema, SchemaGetter } from "effect"
 import { Admin, DgenQueue, Tenant } from "effect-dgen"
+import { failWithDefect } from "../../support/defects.ts"
 import { storeSuite } from "../store.ts"
 import * as DgenServer from "./hostable.ts"
 import { defectOf, fastRestart, makeTests, scan, type Tests } from "./support.ts"
@@ -109,7 +110,7 @@ storeSuite((name, backend) => {
                 server.castAll([["Note", { text: "fits" }], ["Note", payload]]),
                 server.priorityCast("Note", payload),
                 client.cast("Note", payload),
-                Tenant.transact(untyped.castTx("Note", payload, { tuid }))
+                failWithDefect(Tenant.transact(untyped.castTx("Note", payload, { tuid })))
               ]
             ) assert.deepStrictEqual(summarize(yield* Effect.flip(cast), "tag"), ["InvalidPayload", "Account", "Note"])
             assert.strictEqual((yield* Effect.flip<any, any, any>(server.info("Tick", 5)))._tag, "InvalidPayload")
@@ -156,7 +157,7 @@ storeSuite((name, backend) => {
     testWritesNothing("castAll rejects an argument that is not a list of messages", (server) =>
       Effect.gen(function*() {
         for (const messages of [undefined, null, "Note", 5, { length: 1 }, [null], [5], ["Note"], [[]]]) {
-          for (const cast of [server.castAll(messages), Tenant.transact(untyped.castAllTx(messages, { tuid }))]) {
+          for (const cast of [server.castAll(messages), failWithDefect(Tenant.transact(untyped.castAllTx(messages, { tuid })))]) {
             assert.deepStrictEqual(summarize(yield* Effect.flip(cast)), ["UnknownMessage", "Account"])
           }
         }
@@ -189,7 +190,7 @@ storeSuite((name, backend) => {
               untyped.castTx("Note", { text: "" }, address),
               untyped.castAllTx([["Note", { text: "" }]], address)
             ]
-          ) assert.deepStrictEqual(summarize(yield* Effect.flip(Tenant.transact(transaction))), expected)
+          ) assert.deepStrictEqual(summarize(yield* Effect.flip(failWithDefect(Tenant.transact(transaction)))), expected)
           const error: any = yield* Effect.flip(Tenant.transact(DgenQueue.length(untyped.queue(address))))
           assert.strictEqual(error.reason._tag, "InvalidArgument")
         }

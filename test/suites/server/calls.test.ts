@@ -2,6 +2,7 @@
 import { assert, describe } from "@effect/vitest"
 import { Deferred, Effect, Exit, Fiber, Schema } from "effect"
 import { Tenant, Transaction } from "effect-dgen"
+import { failWithDefect } from "../../support/defects.ts"
 import { storeSuite } from "../store.ts"
 import * as DgenServer from "./hostable.ts"
 import {
@@ -78,8 +79,8 @@ const board = Board.behaviour({
   handlers: {
     Wait: (_, state, { from }) => DgenServer.noReply({ ...state, waiting: [...state.waiting, from!] }),
     Forward: Effect.fnUntraced(function*({ item, end }, state, { attempt }) {
-      yield* Effect.orDie(Gate.castTx("Note", { item }))
-      yield* Effect.orDie(Board.castAllTx([["Note", { item: `1 ${item}` }], ["Note", { item: `2 ${item}` }]]))
+      yield* Gate.castTx("Note", { item })
+      yield* Board.castAllTx([["Note", { item: `1 ${item}` }], ["Note", { item: `2 ${item}` }]])
       if (end === "crash" && attempt === 1) throw new Error("crash")
       return DgenServer.reply(undefined, { ...state, log: [...state.log, `forwarded ${item}`] })
     }),
@@ -413,9 +414,9 @@ storeSuite((name, backend) => {
           assert.isUndefined(yield* Tenant.transact(Transaction.get(["order"])))
           yield* both(Effect.void)
           assert.deepStrictEqual(yield* until(server.call("Log"), (log) => log.length > 0), ["a", "b", "c"])
-          const wrong: any = yield* Effect.flip(Tenant.transact(Gate.castTx("Note", { item: 7 } as any)))
+          const wrong: any = yield* Effect.flip(failWithDefect(Tenant.transact(Gate.castTx("Note", { item: 7 } as any))))
           assert.deepStrictEqual([wrong._tag, wrong.field], ["InvalidPayload", "item"])
-          const tuid = yield* Effect.flip(Tenant.transact(Gate.castTx("Note", { item: "" }, { tuid: [] })))
+          const tuid = yield* Effect.flip(failWithDefect(Tenant.transact(Gate.castTx("Note", { item: "" }, { tuid: [] }))))
           assert.strictEqual(tuid._tag, "InvalidTuid")
         })
       )

@@ -38,7 +38,7 @@ const handlers = (self: SelfSender) => ({
     DgenServer.reply(items.length + 1, [...items, item]),
   Twice: ({ item }: { readonly item: string }, items: ReadonlyArray<string>) =>
     Effect.as(
-      Effect.orDie(Effect.forEach([1, 2, 3, 4], (i) => self.castSelfTx("Keep", { item: `${item} ${i}` }))),
+      Effect.forEach([1, 2, 3, 4], (i) => self.castSelfTx("Keep", { item: `${item} ${i}` })),
       DgenServer.noReply(items)
     ),
   Work: (_: unknown, items: ReadonlyArray<string>) => DgenServer.lock(items)
@@ -75,16 +75,13 @@ const sender = (runs: Array<number>) =>
             : how === "throw"
             ? Effect.die(new Error("could not send", { cause: new Error("no", { cause: error }) }))
             : how === "fail"
-            ? Effect.fail(error) as Effect.Effect<never>
+            ? Effect.fail(error)
             : Effect.die(new AggregateError([new Error("other"), error], "several")))
       },
       SendCall: ({ item }, items) =>
-        Effect.as(Effect.orDie(send(item)), DgenServer.reply(items.length + 1, [...items, item])),
+        Effect.as(send(item), DgenServer.reply(items.length + 1, [...items, item])),
       Declared: (_, items) =>
-        Effect.catch(
-          Effect.as(send("declared"), DgenServer.reply(undefined, items)),
-          (error) => error._tag === "QueueFull" ? Effect.fail(error) : Effect.die(error)
-        ),
+Effect.as(send("declared"), DgenServer.reply(undefined, items)),
       Locked: (_, items) => DgenServer.lock(items)
     }
   })

@@ -60,7 +60,7 @@ export const ledger = (onRun: (item: string) => void = () => {}) =>
       Silent: (_, state) => DgenServer.noReply(state),
       Stop: (_, state) => DgenServer.stop("requested", { items: [...state.items, "left"] }),
       Forward: Effect.fnUntraced(function*({ item }, state) {
-        yield* Effect.orDie(Ledger.castTx("Record", { item }))
+        yield* Ledger.castTx("Record", { item })
         yield* Transaction.set(["forwarded"], new Uint8Array(1))
         return DgenServer.reply(undefined, state)
       }),

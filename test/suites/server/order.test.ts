@@ -52,7 +52,7 @@ const start = (options: DgenServer.Options = {}, runs: Array<string> = []) =>
           yield* Transaction.set(["refused", line], Uint8Array.of(1))
           yield* Transaction.set(["kept"], Uint8Array.of(2))
           yield* Transaction.clearRange(["cleared"])
-          yield* Effect.orDie(Book.castTx("Write", { line }))
+          yield* Book.castTx("Write", { line })
           return yield* new Refused()
         })
       }

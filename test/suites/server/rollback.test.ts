@@ -23,7 +23,7 @@ const behaviour = Account.behaviour({
     Take: Effect.fnUntraced(function*({ fails, item }, state) {
       yield* Transaction.set(["item", item], new Uint8Array(1))
       yield* Transaction.add(["count"], 1)
-      yield* Effect.orDie(Account.castTx("Noted", { item }))
+      yield* Account.castTx("Noted", { item })
       if (fails) return yield* Effect.fail("refused")
       return DgenServer.reply(undefined, { taken: [...state.taken, item] })
     }),

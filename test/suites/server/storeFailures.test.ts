@@ -38,7 +38,7 @@ const producer = Producer.behaviour({
   init: Effect.succeed(0),
   handlers: {
     AddJob: Effect.fnUntraced(function*(refuse, state) {
-      yield* Effect.orDie(Work.add(`given ${refuse}`, "data"))
+      yield* Work.add(`given ${refuse}`, "data")
       if (refuse) return yield* new Refused()
       return DgenServer.reply(undefined, state + 1)
     }),

@@ -33,7 +33,7 @@ const behaviours = {
       Tick: (_, state) => append(state, "tick"),
       Postpone: (_, state) =>
         Effect.as(
-          Effect.orDie(Started.castLaterSelfTx("Tick", { delay: "1 hour", id: "tick" })),
+          Started.castLaterSelfTx("Tick", { delay: "1 hour", id: "tick" }),
           append(state, "postponed")
         ),
       GetLog: (_, state) => DgenServer.reply(state.log, state)
@@ -46,7 +46,7 @@ const behaviours = {
       Tick: (_, state) => append(state, "tick"),
       Postpone: (_, state) =>
         Effect.as(
-          Effect.orDie(Hosted.castLaterSelfTx("Tick", { delay: "1 hour", id: "tick" })),
+          Hosted.castLaterSelfTx("Tick", { delay: "1 hour", id: "tick" }),
           append(state, "postponed")
         ),
       GetLog: (_, state) => DgenServer.reply(state.log, state)
@@ -114,6 +114,40 @@ storeSuite((name, backend) => {
           yield* run
           yield* until(reminder.state, (state) => state?.log.length === 1)
           assert.deepStrictEqual(yield* reminder.call("GetLog"), ["new by one"])
+        })
+      )
+
+      test(
+        "a repeating timer that is set with ifExists ignore fires although restarts come more often than its period",
+        Effect.gen(function*() {
+          const reminder = yield* client
+          const restart = Effect.gen(function*() {
+            yield* run
+            yield* reminder.castLater("Tick", { every: "1 second", id: "replaced" })
+            yield* reminder.castLater("Append", { word: "kept" }, { every: "1 second", id: "k", ifExists: "ignore" })
+            yield* Effect.sleep("300 millis")
+          })
+          for (let i = 0; i < 9; i++) yield* Effect.scoped(restart)
+          assert.includeMembers([...(yield* reminder.state)!.log], ["kept by k"])
+          assert.strictEqual((yield* reminder.timers).length, 2)
+        })
+      )
+
+      test(
+        "ifExists ignore keeps the earlier timer, also at maxTimers, and sets the timer again after it was handled",
+        Effect.gen(function*() {
+          const reminder = yield* client
+          const set = (word: string) => reminder.castLater("Append", { word }, { delay: 0, id: "a", ifExists: "ignore" })
+          yield* set("first")
+          for (const id of ["b", "c"]) yield* reminder.castLater("Tick", { delay: "1 day", id })
+          assert.strictEqual(yield* set("ignored"), "a")
+          yield* run
+          yield* until(reminder.state, (state) => state?.log.length === 1)
+          yield* set("second")
+          yield* until(reminder.state, (state) => state?.log.length === 2)
+          assert.deepStrictEqual(yield* reminder.call("GetLog"), ["first by a", "second by a"])
+          const invalid = reminder.castLater("Tick", { delay: 0, ifExists: "error" as "ignore" })
+          assert.deepInclude(yield* Effect.flip(invalid), { _tag: "InvalidOption", option: "ifExists" })
         })
       )
 

@@ -24,6 +24,7 @@ import type * as ProtocolTypes from "./protocol.ts"
 import type { ActionsOf, DeadLettersOf, Hosted, LockedOf, Requirements } from "./requirements.ts"
 import type { ActionServer, CallTx, HostedMessages } from "./transactional.ts"
 import type { TransactionError } from "./transactionError.ts"
+import type { ExplainErrors } from "./undeclaredErrors.ts"
 
 /**
  * The errors of `cast` and `castAll`. A rejected cast writes nothing.
@@ -414,9 +415,9 @@ export interface ServiceClass<Self, Name extends string, State, M, A, IsHosted e
    * Creates a behaviour from `init`, which produces the initial state, and one handler per message. Throws a
    * `TypeError` if `init` or a handler is missing.
    */
-  readonly behaviour: <E = never>(options: {
+  readonly behaviour: <E = never, H extends object = object>(options: {
     readonly init: IsHosted extends true ? ProtocolTypes.HostedInit<State, E> : ProtocolTypes.Init<State, E>
-    readonly handlers: ProtocolTypes.Handlers<M, State, Name>
+    readonly handlers: ExplainErrors<H, M, TransactionError, ProtocolTypes.Handlers<M, State, Name>>
   }) => Behaviour<Self, E>
   /** Creates an action request to include in an outcome. */
   readonly action: <T extends keyof A & string>(
