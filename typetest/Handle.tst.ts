@@ -240,7 +240,7 @@ describe("castTx and castAllTx", () => {
       Effect.Effect<void, DgenServer.CastTxError, Transaction.Transaction>
     >()
     expect<DgenServer.CastTxError>().type.toBe<
-DgenServer.PayloadTooLarge | DgenServer.QueueFull
+      DgenServer.PayloadTooLarge | DgenServer.QueueFull
     >()
   })
 

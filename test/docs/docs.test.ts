@@ -92,6 +92,29 @@ describe("assertions in docstring examples", () => {
   })
 })
 
+const UNDECLARED_FILE = "undeclaredErrors.ts"
+
+const UNDECLARED_BODY = "{ if (state.a) return yield* new OutOfStock(); return DgenServer.reply(undefined, state) }"
+
+const UNDECLARED_HANDLERS = [
+  "(_, state) => state.a ? Effect.fail(new OutOfStock()) : DgenServer.reply(undefined, state)",
+  `(_, state) => Effect.gen(function*() ${UNDECLARED_BODY})`,
+  `Effect.fn("Take")(function*(_, state) ${UNDECLARED_BODY})`,
+  `Effect.fnUntraced(function*(_, state) ${UNDECLARED_BODY})`
+]
+
+const UNDECLARED_ERRORS = `
+import { Data, Effect, Schema } from "effect"
+import { DgenServer } from "effect-dgen"
+class OutOfStock extends Data.TaggedError("OutOfStock") {}
+class Stock extends DgenServer.Service<Stock>()("Stock", {
+  state: Schema.Struct({ a: Schema.Int, b: Schema.Array(Schema.Struct({ c: Schema.String, d: Schema.Boolean })) }),
+  messages: { Take: DgenServer.call() }
+}) {}
+const init = Effect.succeed({ a: 0, b: [] })
+${UNDECLARED_HANDLERS.map((handler) => `Stock.behaviour({ init, handlers: { Take: ${handler} } })`).join("\n")}
+`
+
 describe("type checking of code blocks", () => {
   let output: string
 
@@ -119,6 +142,7 @@ describe("type checking of code blocks", () => {
       const before = used === undefined ? "" : programSource(used)
       write(blockFile(block, "types"), `${before}\n${block.code}\nexport {}\n`)
     }
+    write(path.join(folder, "types", UNDECLARED_FILE), UNDECLARED_ERRORS)
     const manifest = createRequire(import.meta.url).resolve("typescript/package.json")
     const { bin } = JSON.parse(fs.readFileSync(manifest, "utf8"))
     const tsc = path.join(path.dirname(manifest), bin.tsc)
@@ -132,8 +156,18 @@ describe("type checking of code blocks", () => {
   const blockFileName = (block: Block) => path.basename(blockFile(block, "types"))
 
   it("all TypeScript blocks in the documentation compile, except those marked as invalid", () => {
-    const unexpected = errors().filter((text) => !rejected.some((block) => text.includes(blockFileName(block))))
+    const invalidFiles = [UNDECLARED_FILE, ...rejected.map(blockFileName)]
+    const unexpected = errors().filter((text) => !invalidFiles.some((file) => text.includes(file)))
     assert.deepStrictEqual(unexpected, [])
+  })
+
+  it("the compiler explains a handler's undeclared error in one short line, however the handler is written", () => {
+    const explanations = errors().filter((text) => text.includes(UNDECLARED_FILE))
+    assert.strictEqual(explanations.length, UNDECLARED_HANDLERS.length)
+    for (const text of explanations) {
+      assert.match(text.trim(), /^.*the handler of Take can fail with OutOfStock: catch it, or declare it.*$/)
+      assert.isBelow(text.length - text.indexOf("error TS"), 250)
+    }
   })
 
   it("each block marked as invalid fails to compile with the documented message", () => {

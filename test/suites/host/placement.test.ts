@@ -5,6 +5,7 @@ import { Admin, DgenServer, Tenant, type Tuple } from "effect-dgen"
 import * as Ranges from "../../../src/internal/encoding/tuple/ranges.ts"
 import { IndexKeys } from "../../../src/internal/server/storage/readyIndex.ts"
 import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
+import { failWithDefect } from "../../support/defects.ts"
 import {
   failureOf,
   inTenant,
@@ -17,7 +18,6 @@ import {
   serverKeys,
   until
 } from "../server/support.ts"
-import { failWithDefect } from "../../support/defects.ts"
 import { storeSuite } from "../store.ts"
 
 class Rejected extends Schema.TaggedError<Rejected>()("Rejected", {}) {}

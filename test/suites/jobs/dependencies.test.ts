@@ -338,7 +338,10 @@ const limitTests = ({ live }: Harness) => {
       yield* transact(Parents.add(1, data(0)))
       yield* transact(Parents.add(2, data(0), { dependsOn: parentRefs(Parents, [1]) }))
       const again = { dependsOn: parentRefs(Parents, [2]), ifExists: "resubmit" } as const
-      assert.strictEqual((yield* Effect.flip(failWithDefect(transact(Parents.add(1, data(0), again)))))._tag, "InvalidOption")
+      assert.strictEqual(
+        (yield* Effect.flip(failWithDefect(transact(Parents.add(1, data(0), again)))))._tag,
+        "InvalidOption"
+      )
       assert.strictEqual(yield* transact(Parents.add(1, data(0), { ...again, ifExists: "ignore" })), "ignored")
       yield* transact(Parents.remove(1))
       yield* transact(Parents.add(1, data(0), { dependsOn: parentRefs(Parents, [2]), onParentFailure: "run" }))
@@ -364,11 +367,14 @@ const limitTests = ({ live }: Harness) => {
         range(1_001).map((id) => ({ job: Parents, id }))
       ]
       for (const dependsOn of wrong) {
-        const error = yield* Effect.flip(failWithDefect(transact(untyped(Children).add!("s", { of: "" }, { dependsOn }))))
+        const error = yield* Effect.flip(
+          failWithDefect(transact(untyped(Children).add!("s", { of: "" }, { dependsOn })))
+        )
         assert.strictEqual((error as Jobs.InvalidOption)._tag, "InvalidOption", String(dependsOn))
       }
-      const policyError = yield* Effect.flip(failWithDefect(transact(untyped(Children).add!("s", { of: "" }, { onParentFailure: "unknown" }))
-      ))
+      const policyError = yield* Effect.flip(
+        failWithDefect(transact(untyped(Children).add!("s", { of: "" }, { onParentFailure: "unknown" })))
+      )
       assert.strictEqual((policyError as Jobs.InvalidOption).option, "onParentFailure")
       assert.strictEqual((yield* Effect.flip(transact(Children.parents("s"))))._tag, "JobNotFound")
       yield* transact(Children.add("s", { of: "" }, { dependsOn: [] }))

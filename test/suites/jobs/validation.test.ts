@@ -3,6 +3,7 @@ import { assert } from "@effect/vitest"
 import { Cause, Effect, Exit, Layer, Option, Result, Schema } from "effect"
 import { Jobs, Tenant } from "effect-dgen"
 import { TestClock } from "effect/testing"
+import { dieOnMistake } from "../../../src/internal/diagnostics/mistakes.ts"
 import { DATA_LIMIT_BYTES, ID_LIMIT_BYTES } from "../../../src/internal/jobs/definition/model.ts"
 import { failWithDefect } from "../../support/defects.ts"
 import { jobsSuite } from "./suite.ts"
@@ -54,7 +55,7 @@ const badCalls: ReadonlyArray<readonly [string, () => Effect.Effect<any, any, an
   ["list options that are not an object", () => raw.list!(null), "InvalidOption", "options"],
   [
     "removeOldestDead options that are not an object",
-    () => removeOldestDead(Work, null as any),
+    () => dieOnMistake(removeOldestDead(Work, null as any)),
     "InvalidOption",
     "options"
   ],

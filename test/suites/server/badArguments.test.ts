@@ -157,7 +157,12 @@ storeSuite((name, backend) => {
     testWritesNothing("castAll rejects an argument that is not a list of messages", (server) =>
       Effect.gen(function*() {
         for (const messages of [undefined, null, "Note", 5, { length: 1 }, [null], [5], ["Note"], [[]]]) {
-          for (const cast of [server.castAll(messages), failWithDefect(Tenant.transact(untyped.castAllTx(messages, { tuid })))]) {
+          for (
+            const cast of [
+              server.castAll(messages),
+              failWithDefect(Tenant.transact(untyped.castAllTx(messages, { tuid })))
+            ]
+          ) {
             assert.deepStrictEqual(summarize(yield* Effect.flip(cast)), ["UnknownMessage", "Account"])
           }
         }
@@ -190,7 +195,12 @@ storeSuite((name, backend) => {
               untyped.castTx("Note", { text: "" }, address),
               untyped.castAllTx([["Note", { text: "" }]], address)
             ]
-          ) assert.deepStrictEqual(summarize(yield* Effect.flip(failWithDefect(Tenant.transact(transaction)))), expected)
+          ) {
+            assert.deepStrictEqual(
+              summarize(yield* Effect.flip(failWithDefect(Tenant.transact(transaction)))),
+              expected
+            )
+          }
           const error: any = yield* Effect.flip(Tenant.transact(DgenQueue.length(untyped.queue(address))))
           assert.strictEqual(error.reason._tag, "InvalidArgument")
         }

@@ -414,9 +414,13 @@ storeSuite((name, backend) => {
           assert.isUndefined(yield* Tenant.transact(Transaction.get(["order"])))
           yield* both(Effect.void)
           assert.deepStrictEqual(yield* until(server.call("Log"), (log) => log.length > 0), ["a", "b", "c"])
-          const wrong: any = yield* Effect.flip(failWithDefect(Tenant.transact(Gate.castTx("Note", { item: 7 } as any))))
+          const wrong: any = yield* Effect.flip(
+            failWithDefect(Tenant.transact(Gate.castTx("Note", { item: 7 } as any)))
+          )
           assert.deepStrictEqual([wrong._tag, wrong.field], ["InvalidPayload", "item"])
-          const tuid = yield* Effect.flip(failWithDefect(Tenant.transact(Gate.castTx("Note", { item: "" }, { tuid: [] }))))
+          const tuid = yield* Effect.flip(
+            failWithDefect(Tenant.transact(Gate.castTx("Note", { item: "" }, { tuid: [] })))
+          )
           assert.strictEqual(tuid._tag, "InvalidTuid")
         })
       )

@@ -78,10 +78,8 @@ const sender = (runs: Array<number>) =>
             ? Effect.fail(error)
             : Effect.die(new AggregateError([new Error("other"), error], "several")))
       },
-      SendCall: ({ item }, items) =>
-        Effect.as(send(item), DgenServer.reply(items.length + 1, [...items, item])),
-      Declared: (_, items) =>
-Effect.as(send("declared"), DgenServer.reply(undefined, items)),
+      SendCall: ({ item }, items) => Effect.as(send(item), DgenServer.reply(items.length + 1, [...items, item])),
+      Declared: (_, items) => Effect.as(send("declared"), DgenServer.reply(undefined, items)),
       Locked: (_, items) => DgenServer.lock(items)
     }
   })

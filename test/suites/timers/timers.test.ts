@@ -137,7 +137,8 @@ storeSuite((name, backend) => {
         "ifExists ignore keeps the earlier timer, also at maxTimers, and sets the timer again after it was handled",
         Effect.gen(function*() {
           const reminder = yield* client
-          const set = (word: string) => reminder.castLater("Append", { word }, { delay: 0, id: "a", ifExists: "ignore" })
+          const set = (word: string) =>
+            reminder.castLater("Append", { word }, { delay: 0, id: "a", ifExists: "ignore" })
           yield* set("first")
           for (const id of ["b", "c"]) yield* reminder.castLater("Tick", { delay: "1 day", id })
           assert.strictEqual(yield* set("ignored"), "a")

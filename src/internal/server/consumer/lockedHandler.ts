@@ -15,7 +15,7 @@
  *    `lockTimeout`. After `MAX_RERUNS` reruns, the section gives up and commits nothing (rule R20).
  * 4. A crash of the handler releases the lock. With a `deadLetterThreshold`, the same commit records a failed delivery
  *    attempt and requeues or dead-letters the message. Without one, the message is not retried, and its caller receives
- *    an error. If the handler cast to a full queue, or crashed with a store error while the store also fails the
+ *    an error. If the crash pauses the message, or crashed with a store error while the store also fails the
  *    release, the message is requeued without a delivery attempt.
  * 5. An unreadable state does not count as a failed delivery attempt of the message. The lock is released as if the
  *    scope had closed, and the handle stops (rule R16).
