@@ -182,7 +182,7 @@ export const transact = <A, E>(
   Effect.withFiber((fiber) => {
     const tenant = Context.getUnsafe(fiber.context, CurrentTenant)
     return Effect.isEffect(effect)
-      ? dieIfInHandler(fiber, "Tenant.transact") ?? transactIn(fiber, tenant, effect)
+      ? dieIfInHandler(fiber, "Tenant.transact") ?? transactIn(fiber, tenant, effect, { runsUserCode: true })
       : failInvalidArgument(`Tenant.transact: a transaction must be an Effect, not ${formatValue(effect)}`)
   })
 

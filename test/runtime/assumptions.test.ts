@@ -13,6 +13,7 @@ import * as Internals from "../../src/internal/runtime/effectInternals.ts"
 import { unsharedEntries } from "../../src/internal/runtime/hashMapNodes.ts"
 import { setSharedTimeout } from "../../src/internal/runtime/sharedTimers.ts"
 import { isStackDeep, trackStackDepth } from "../../src/internal/runtime/stackDepth.ts"
+import { getTestTime } from "../../src/internal/runtime/testTime.ts"
 import { isManualClock } from "../../src/internal/runtime/timeSlice.ts"
 import { withFinalizer } from "../../src/internal/runtime/withFinalizer.ts"
 import { interruptAtEveryStep } from "../support/interrupting.ts"
@@ -144,6 +145,27 @@ describe("sharedTimers.ts", () => {
       setSharedTimeout(yield* Clock.Clock, yield* Effect.context<never>(), 300, 1_000, () => hasFired = true)
       yield* TestClock.adjust(300)
       assert.isTrue(hasFired)
+    }))
+})
+
+describe("testTime.ts", () => {
+  it.effect("only a TestClock and its unchanged copies have a TestTime", () =>
+    Effect.gen(function*() {
+      const clock = yield* Clock.Clock
+      assert.isDefined(getTestTime(clock))
+      assert.strictEqual(getTestTime({ ...clock }), getTestTime(clock))
+      assert.isUndefined(getTestTime(yield* offsetClock(1_000_000n)))
+      assert.isUndefined(getTestTime(yield* TestClock.withLive(Clock.Clock)))
+    }))
+
+  it.effect("TestClock.adjust waits for the tasks of a sleeper that is due now, and leaves no such sleeper", () =>
+    Effect.gen(function*() {
+      const clock = yield* TestClock.testClockWith(Effect.succeed)
+      const attempt = Effect.andThen(TestClock.withLive(Effect.sleep(5)), Clock.currentTimeMillis)
+      const fiber = yield* Effect.forkChild(getTestTime(clock)!.holdFor(attempt, true))
+      yield* TestClock.adjust(1_000)
+      assert.strictEqual(yield* Fiber.join(fiber), 0)
+      assert.deepStrictEqual(clock.stateUnsafe(), { timestamp: 1_000, sleeps: [] })
     }))
 })
 

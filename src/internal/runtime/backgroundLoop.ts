@@ -14,6 +14,7 @@ import type * as Latch from "effect/Latch"
 import * as Schedule from "effect/Schedule"
 import { type InternalErrorSource, reportInternalError } from "../telemetry/defects.ts"
 import { logWarning } from "../telemetry/logging.ts"
+import { awaitPollsResumed } from "./polling.ts"
 
 /** Exponential backoff from `base`, capped at `max`. The schedule never ends. */
 export const cappedBackoff = (base: Duration.Input, max: Duration.Input): Schedule.Schedule<unknown, unknown> =>
@@ -38,6 +39,8 @@ export interface BackgroundLoopOptions extends RetryOptions {
   readonly pace?: Schedule.Schedule<unknown, unknown> | undefined
   /** Whether the first delay of `pace` precedes the first step. */
   readonly startsWithDelay?: boolean | undefined
+  /** Returns whether further steps can find nothing until the store changes. The loop is then a poll (`polling.ts`). */
+  readonly isCaughtUp?: (() => boolean) | undefined
 }
 
 /** Returns an effect that sleeps for the schedule's next delay each time it runs, even if the schedule has ended. */
@@ -73,11 +76,14 @@ export const backgroundLoop = <E, R>(
   options: BackgroundLoopOptions,
   step: Effect.Effect<unknown, E, R>
 ): Effect.Effect<never, never, R> => {
-  const { pace, retry = pace, startsWithDelay = false } = options
+  const { isCaughtUp, pace, retry = pace, startsWithDelay = false } = options
   const run = retryUntilSuccess({ ...options, retry }, step)
   return Effect.interruptible(
     pace === undefined ? Effect.forever(run) : Effect.flatMap(
-      makePause(pace),
+      Effect.map(
+        makePause(pace),
+        (pause) => Effect.suspend(() => isCaughtUp?.() === true ? Effect.andThen(awaitPollsResumed, pause) : pause)
+      ),
       (pause) => Effect.forever(startsWithDelay ? Effect.andThen(pause, run) : Effect.andThen(run, pause))
     )
   )

@@ -7,9 +7,17 @@ import * as Clock from "effect/Clock"
 import * as Duration from "effect/Duration"
 import * as Effect from "effect/Effect"
 import { systemClock } from "./effectInternals.ts"
+import { getTestTime } from "./testTime.ts"
 
 /** Maximum time between two checks of the wall clock. It bounds how late a sleeper wakes after the clock jumps. */
 export const WALL_CLOCK_POLL_MILLIS = 60_000
+
+/**
+ * Limits a sleep towards a due time, so that the sleeper checks the time again after `maxMillis`. The sleepers of a
+ * `TestClock` wake at their due time however the clock is set, so they need no limit.
+ */
+export const capSleep = (clock: Clock.Clock, millis: number, maxMillis = WALL_CLOCK_POLL_MILLIS): number =>
+  millis <= maxMillis || getTestTime(clock) !== undefined ? millis : maxMillis
 
 /**
  * Monotonic time in whole milliseconds since an arbitrary origin. Timers have the same resolution, so a caller that
@@ -84,10 +92,9 @@ export const completesWithin = (
 export const sleepUntil = (atMillis: number): Effect.Effect<void> => sleepUntilLoop(atMillis, -Infinity)
 
 const sleepUntilLoop = (atMillis: number, previousMillis: number): Effect.Effect<void> =>
-  Effect.flatMap(Clock.currentTimeMillis, (now) =>
-    now >= atMillis || now < previousMillis
+  Clock.clockWith((clock) => {
+    const now = clock.currentTimeMillisUnsafe()
+    return now >= atMillis || now < previousMillis
       ? Effect.void
-      : Effect.flatMap(
-        Effect.sleep(Math.min(WALL_CLOCK_POLL_MILLIS, atMillis - now)),
-        () => sleepUntilLoop(atMillis, now)
-      ))
+      : Effect.flatMap(Effect.sleep(capSleep(clock, atMillis - now)), () => sleepUntilLoop(atMillis, now))
+  })

@@ -25,6 +25,7 @@
  * 7. After a change of the store, an attempt starts only when its tenant layer has recovered (`recovery.ts`).
  * 8. A transaction that writes and uses contended objects commits only in its turn (`reservation.ts`). Waiting for that
  *    turn does not spend the retry budget, unless the transaction itself backs off.
+ * 9. A `TestClock` does not move while attempts are in progress (`../runtime/testTime.ts`).
  */
 import * as Cause from "effect/Cause"
 import * as Clock from "effect/Clock"
@@ -39,6 +40,7 @@ import { confirmReads } from "../backend/shared/confirmReads.ts"
 import * as Bytes from "../encoding/bytes.ts"
 import { evaluateEager, isResolved } from "../runtime/eager.ts"
 import { isStackDeep } from "../runtime/stackDepth.ts"
+import { getTestTime } from "../runtime/testTime.ts"
 import { isManualClock, isTimeSliceOver, nextTimeSlice } from "../runtime/timeSlice.ts"
 import { Attempt, type Keyspace } from "./attempt.ts"
 import {
@@ -56,7 +58,7 @@ import { dieIfInHandler } from "./handlerGuard.ts"
 import { Reservation } from "./reservation.ts"
 import { provideAttempt, type Transaction, withAttempt } from "./service.ts"
 import { completeWrite, type Restore } from "./storeWaits.ts"
-import { compareWrites, dryRun, formatWrites, StrictMode } from "./strictMode.ts"
+import { runTwiceAndCompare, StrictMode } from "./strictMode.ts"
 
 /** Total time for retries. It is longer than any store's own timeout, but short enough for an interactive caller. */
 const RETRY_BUDGET_MILLIS = 30_000
@@ -104,6 +106,10 @@ export interface TransactionObserver<A> {
   readonly contention?: Contention | undefined
   /** Whether attempts bypass the waits for a time slice and for a connection, as a heartbeat must. */
   readonly isUrgent?: boolean
+  /** Whether the body can run the application's code, which strict mode then checks (`strictMode.ts`). */
+  readonly runsUserCode?: boolean
+  /** Whether a poll runs the transaction. Its writes then do not keep polls running (`../runtime/polling.ts`). */
+  readonly isPoll?: boolean
 }
 
 /** The next transaction number of each backend instance, keyed by its unique `processId`. */
@@ -152,7 +158,7 @@ export const transactIn = <A, E>(
       observer,
       marker,
       clock,
-      isStrict: fiber.getRef(StrictMode),
+      isStrict: observer.runsUserCode === true && fiber.getRef(StrictMode),
       transactionNumber: transactionCounter(target.backend.processId).next++,
       results: [],
       attempts: 0,
@@ -208,7 +214,8 @@ interface RetryState<A, E> {
 }
 
 const nextAttempt = <A, E>(state: RetryState<A, E>): Effect.Effect<A, E | BackendError> => {
-  const run = runAttempt(state)
+  const attempt = runAttempt(state)
+  const run = getTestTime(state.clock)?.holdFor(attempt, state.target.backend.name !== "memory") ?? attempt
   const pause = state.observer.isUrgent !== true && isTimeSliceOver(state.clock)
     ? nextTimeSlice
     : isStackDeep()
@@ -338,13 +345,13 @@ const runWithDriver = <A, E>(
     return restore(runAfterRecovery(state, target.recovery))
   }
   const id = makeAttemptId(target.backend.processId, state.transactionNumber, attempts)
-  const options = { keyspace: target, attemptId: id, attemptNumber: attempts, timeMillis }
-  const tx = new Attempt(driver, options)
+  const tx = new Attempt(driver, { keyspace: target, attemptId: id, attemptNumber: attempts, timeMillis })
+  const testTime = observer.isPoll === true ? undefined : getTestTime(state.clock)
+  if (testTime !== undefined) tx.onCommit.push(() => tx.hasWrites && testTime.recordWrite())
   if (observer.isUrgent === true) driver.markUrgent?.()
   tx.maySpeculate = state.maySpeculate && !isStrict
-  const attemptBody = provideAttempt(body, tx)
   const run = Effect.matchCauseEffect(
-    restore(isStrict ? runTwiceAndCompare(driver, options, tx, body, attemptBody) : attemptBody),
+    restore(isStrict ? runTwiceAndCompare(tx, body) : provideAttempt(body, tx)),
     {
       onSuccess: (value) => finishCommit(commitInTurn(tx, value, state), state, restore),
       // A fiber that was interrupted from outside ends at `restore`, without waiting for the store.
@@ -415,12 +422,8 @@ export const runOnce = <A, E>(
   Effect.uninterruptibleMask((restore) =>
     Effect.flatMap(Effect.all([Clock.currentTimeMillis, StrictMode]), ([timeMillis, isStrict]) => {
       const id = makeAttemptId(target.backend.processId, transactionCounter(target.backend.processId).next++, 1)
-      const options = { keyspace: target, attemptId: id, attemptNumber: 1, timeMillis }
-      const tx = new Attempt(driver, options)
-      const attemptBody = provideAttempt(body, tx)
-      const run = Effect.exit(
-        restore(isStrict ? runTwiceAndCompare(driver, options, tx, body, attemptBody) : attemptBody)
-      )
+      const tx = new Attempt(driver, { keyspace: target, attemptId: id, attemptNumber: 1, timeMillis })
+      const run = Effect.exit(restore(isStrict ? runTwiceAndCompare(tx, body) : provideAttempt(body, tx)))
       const finished = Effect.flatMap(run, (exit): Effect.Effect<A, E | BackendError> => {
         if (tx.failure !== undefined) return Effect.fail(tx.failure)
         for (const hook of tx.onResult) hook()
@@ -432,17 +435,3 @@ export const runOnce = <A, E>(
       return Effect.ensuring(finished, Effect.sync(() => tx.close()))
     })
   )
-
-/** Runs the body twice for strict mode, first as a dry run, and dies if the two runs wrote different mutations. */
-const runTwiceAndCompare = <A, E>(
-  driver: DriverTransaction,
-  options: ConstructorParameters<typeof Attempt>[1],
-  tx: Attempt,
-  body: Effect.Effect<A, E, Transaction>,
-  run: Effect.Effect<A, E>
-): Effect.Effect<A, E> =>
-  Effect.flatMap(dryRun(driver, options, body), (first) =>
-    Effect.tap(run, () => {
-      const impure = compareWrites(first, formatWrites(tx))
-      return impure === undefined ? Effect.void : Effect.die(impure)
-    }))

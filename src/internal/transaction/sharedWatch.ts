@@ -66,6 +66,11 @@ export class SharedWatch {
       Effect.mapEager(tx.get(this.#key, true), (value) => ({ value: valueToString(value, tx.epoch), wakeCount }))
   }
 
+  /** Returns whether the key still has the observed value. */
+  isUnchanged(tx: Attempt, observed: ObservedValue): Effect.Effect<boolean> {
+    return Effect.map(this.beginRead()(tx), ({ value }) => value === observed.value)
+  }
+
   /** Completes when the key may no longer have the observed value. */
   awaitChange(observed: ObservedValue): Effect.Effect<void> {
     return Effect.andThen(

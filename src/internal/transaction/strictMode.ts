@@ -1,14 +1,17 @@
 /**
- * Strict mode runs every transaction body twice on the same snapshot and compares the writes. A pure body writes the
+ * Strict mode runs a transaction body twice on the same snapshot and compares the writes. A pure body writes the
  * same mutations both times. A body that reads external state, or keeps state between runs, usually does not.
  *
  * The first run is a dry run: its writes, replies and log lines are discarded.
+ *
+ * Only transactions that can run the application's code are checked (`runsUserCode` in `retryLoop.ts`). The library's
+ * other transactions may depend on the state of the process, as a claim of jobs does on the claims in progress.
  */
 import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
 import * as Schema from "effect/Schema"
-import type { DriverTransaction, Mutation } from "../../Backend.ts"
+import type { Mutation } from "../../Backend.ts"
 import * as Tuple from "../../Tuple.ts"
 import { Attempt } from "./attempt.ts"
 import { provideAttempt, type Transaction } from "./service.ts"
@@ -52,29 +55,55 @@ export class StateChanged extends Schema.TaggedError<StateChanged>("effect-dgen/
   }
 }
 
-/** Runs `body` without committing and returns its formatted writes, or `undefined` if it failed. */
-export const dryRun = <A, E>(
-  driver: DriverTransaction,
-  options: ConstructorParameters<typeof Attempt>[1],
-  body: Effect.Effect<A, E, Transaction>
-): Effect.Effect<ReadonlyArray<string> | undefined> => {
-  const tx = new Attempt(driver, options)
-  return Effect.map(
-    Effect.exit(provideAttempt(body, tx)),
-    (exit) => Exit.isSuccess(exit) ? formatWrites(tx) : undefined
+const RECORDING = Symbol("effect-dgen/transaction/strictMode")
+
+/** The values that the dry run has passed to `sameInBothRuns`, as one of the two runs sees them. */
+interface Recording {
+  readonly values: Array<unknown>
+  readonly isDryRun: boolean
+}
+
+/**
+ * Returns `value`, except in the second run of strict mode, which gets the value of the dry run. The library uses it for
+ * values that differ between runs through no fault of the application, such as the id of a span.
+ */
+export const sameInBothRuns = <A>(tx: Attempt, value: A): A => {
+  const recording = tx.getLocal<Recording>(RECORDING)
+  if (recording === undefined) return value
+  if (!recording.isDryRun) return recording.values.length > 0 ? recording.values.shift() as A : value
+  recording.values.push(value)
+  return value
+}
+
+/** Runs `body` as a dry run and then in `tx`. Dies if both runs succeed and their writes differ. */
+export const runTwiceAndCompare = <A, E>(tx: Attempt, body: Effect.Effect<A, E, Transaction>): Effect.Effect<A, E> => {
+  const dryRun = new Attempt(tx.driver, tx)
+  const values: Array<unknown> = []
+  dryRun.setLocal(RECORDING, { values, isDryRun: true })
+  tx.setLocal(RECORDING, { values, isDryRun: false })
+  const endDryRun = Effect.sync(() => dryRun.onEnd.splice(0).forEach((hook) => hook()))
+  return Effect.flatMap(
+    Effect.exit(Effect.ensuring(provideAttempt(body, dryRun), endDryRun)),
+    (first) =>
+      Effect.tap(provideAttempt(body, tx), () => {
+        const impure = Exit.isSuccess(first) ? compareWrites(formatWrites(dryRun), formatWrites(tx)) : undefined
+        return impure === undefined ? Effect.void : Effect.die(impure)
+      })
   )
 }
 
-/** Returns the formatted writes of an attempt, or `undefined` if the attempt has failed. */
-export const formatWrites = (tx: Attempt): ReadonlyArray<string> | undefined =>
-  tx.failure === undefined
+/** Returns the formatted writes of an attempt, including the buffered ones, or `undefined` if the attempt has failed. */
+const formatWrites = (tx: Attempt): ReadonlyArray<string> | undefined => {
+  while (tx.failure === undefined && tx.beforeCommit.length > 0) tx.beforeCommit.shift()!()
+  return tx.failure === undefined
     ? tx.toCommitRequest().mutations.map((mutation) => formatMutation(tx.prefix, mutation))
     : undefined
+}
 
 /**
  * Returns an error if the two runs wrote different mutations. Returns `undefined` if they match or either run failed.
  */
-export const compareWrites = (
+const compareWrites = (
   first: ReadonlyArray<string> | undefined,
   second: ReadonlyArray<string> | undefined
 ): ImpureTransaction | undefined => {

@@ -22,6 +22,7 @@ import type { WatchRequest } from "../../Backend.ts"
 import type { BackendError } from "../../BackendError.ts"
 import * as Bytes from "../encoding/bytes.ts"
 import { monotonicMillis } from "../runtime/clock.ts"
+import { arePollsPaused, setTimeoutAfterWrite } from "../runtime/polling.ts"
 import { EXACT_RESOLUTION, setSharedTimeout } from "../runtime/sharedTimers.ts"
 import { withFinalizer } from "../runtime/withFinalizer.ts"
 import { recordMetricSync } from "../telemetry/metrics.ts"
@@ -84,6 +85,8 @@ export class WatchLoop {
   #failure: BackendError | undefined
   /** The monotonic time that the current iteration has set with `wakeAfter`. */
   #deadlineMillis: number | undefined
+  /** The delay of a poll that the current iteration has requested while polls are paused. */
+  #pausedPollMillis = Infinity
   /** The monotonic time at which all watches are replaced (invariant 3). */
   #pollAtMillis = Infinity
   /** Ends the wait in progress. */
@@ -156,6 +159,13 @@ export class WatchLoop {
     this.#deadlineMillis = Math.min(this.#deadlineMillis ?? Infinity, this.#now() + millis)
   }
 
+  /** Like `wakeAfter`, for a poll, which pauses when nothing was written for `lingerMillis` (`../runtime/polling.ts`). */
+  pollAfter(millis: number, lingerMillis: number): void {
+    const isPaused = arePollsPaused(this.#clock, lingerMillis)
+    if (isPaused) this.#pausedPollMillis = Math.min(this.#pausedPollMillis, millis)
+    this.wakeAfter(isPaused ? Infinity : millis)
+  }
+
   /** Ends the current iteration's wait, or skips it if it has not begun. Any fiber may call it. */
   wake(): void {
     this.#isWoken = true
@@ -206,6 +216,7 @@ export class WatchLoop {
   #beginIteration(): void {
     this.#isWoken = false
     this.#failure = this.#deadlineMillis = undefined
+    this.#pausedPollMillis = Infinity
     let keepsWatch = false
     for (const watched of this.#keys.values()) {
       watched.isNamed = false
@@ -247,18 +258,33 @@ export class WatchLoop {
   }
 
   #startTimer(): (() => void) | undefined {
+    const [clock, context, wake] = [this.#clock, this.#context, () => this.wake()]
     const deadlineMillis = this.#deadlineMillis ?? Infinity
-    if (deadlineMillis < this.#pollAtMillis) {
-      const delayMillis = deadlineMillis - this.#now()
-      return setSharedTimeout(this.#clock, this.#context, delayMillis, EXACT_RESOLUTION, () => this.wake())
-    }
-    if (this.#pollAtMillis === Infinity) return undefined
-    const delayMillis = this.#pollAtMillis - this.#now()
-    return setSharedTimeout(this.#clock, this.#context, delayMillis, TIMER_RESOLUTION_MILLIS, () => {
-      recordMetricSync(fallbacks, 1, this.#context)
+    const startDeadline = () => setSharedTimeout(clock, context, deadlineMillis - this.#now(), EXACT_RESOLUTION, wake)
+    const fallbackMillis = this.#pollAtMillis - this.#now()
+    const fallBack = () => {
+      recordMetricSync(fallbacks, 1, context)
       this.#pollAtMillis = -Infinity
       this.wake()
-    })
+    }
+    const isFallbackPaused = fallbackMillis < Infinity && arePollsPaused(clock, RELIABLE_POLL_INTERVAL_MILLIS)
+    const cancel = deadlineMillis < (isFallbackPaused ? Infinity : this.#pollAtMillis)
+      ? startDeadline()
+      : fallbackMillis === Infinity || isFallbackPaused
+      ? undefined
+      : setSharedTimeout(clock, context, fallbackMillis, TIMER_RESOLUTION_MILLIS, fallBack)
+    const pausedMillis = Math.min(this.#pausedPollMillis, isFallbackPaused ? fallbackMillis : Infinity)
+    if (pausedMillis === Infinity) return cancel
+    const cancelPoll = setTimeoutAfterWrite(
+      clock,
+      context,
+      pausedMillis,
+      pausedMillis === fallbackMillis ? fallBack : wake
+    )
+    return () => {
+      cancel?.()
+      cancelPoll()
+    }
   }
 }
 

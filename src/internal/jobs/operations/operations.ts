@@ -13,6 +13,7 @@ import { formatThrown } from "../../diagnostics/formatError.ts"
 import * as Options from "../../encoding/options.ts"
 import { durationToMillis, timeToMillis } from "../../encoding/timeInput.ts"
 import { currentTraceContext, type TraceContext } from "../../telemetry/traceContext.ts"
+import { sameInBothRuns } from "../../transaction/strictMode.ts"
 import type { InvalidOption } from "../definition/errors.ts"
 import {
   type Halt,
@@ -191,7 +192,7 @@ export const addInScope = Effect.fnUntracedEager(function*(
   const row = yield* Indexes.load(jobScope, id)
   if (row === undefined) {
     const rows = parents.length === 0 ? [] : yield* loadParentRows(jobScope, id, parents)
-    const trace = currentTraceContext(context)
+    const trace = sameInBothRuns(jobScope.tx, currentTraceContext(context))
     const order = scheduledAt === undefined ? yield* Indexes.currentOrder(jobScope) : undefined
     const newRow = StateMachine.newRow({
       data: bytes,

@@ -32,7 +32,8 @@ import { catchUpStart, occurrencesBetween } from "../../recurrence/occurrences.t
 import { backgroundLoop } from "../../runtime/backgroundLoop.ts"
 import { sleepUntil } from "../../runtime/clock.ts"
 import { logError, logWarning } from "../../telemetry/logging.ts"
-import { forkTenantScope } from "../../tenant/lifetime.ts"
+import { addIdleCheck } from "../../tenant/idleChecks.ts"
+import { withTenantScope } from "../../tenant/lifetime.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { withAttempt } from "../../transaction/service.ts"
 import type { ObservedValue } from "../../transaction/sharedWatch.ts"
@@ -277,11 +278,12 @@ const needsWrite = (
   return !row.isPaused && (due.watermarkMillis !== row.watermarkMillis || row.nextMillis === undefined)
 }
 
-/** Runs a schedule until it is interrupted. */
-const runCron = (runtime: JobTypeRuntime, model: JobTypeModel, schedule: CronSchedule): Effect.Effect<never> => {
+/** Runs a schedule until the scope closes. */
+const startCron = (runtime: JobTypeRuntime, model: JobTypeModel, schedule: CronSchedule) => {
   const watch = runtime.schedulesWatch
   const label = `jobs of type ${formatElement(model.type)}: the schedule ${formatElement(schedule.name)}`
   let state: SchedulerState = { watermarkMillis: undefined, isCatchingUp: false, epoch: undefined }
+  let last: IterationResult | undefined
   const log = ({ cause, isError, message }: LogEntry) =>
     (isError === true ? logError : logWarning)(`${label} ${message}`, cause)
   const step = Effect.suspend(() => {
@@ -297,10 +299,17 @@ const runCron = (runtime: JobTypeRuntime, model: JobTypeModel, schedule: CronSch
   const waitForWork = ({ isCatchingUp, observed, wakeAtMillis }: IterationResult) =>
     isCatchingUp ? Effect.void : Effect.raceFirst(sleepUntil(wakeAtMillis), watch.awaitChange(observed))
   const iteration = Effect.flatMap(step, (result: IterationResult) => {
-    state = result
+    state = last = result
     return Effect.andThen(Effect.forEach(result.logEntries, log, { discard: true }), waitForWork(result))
   })
-  return backgroundLoop({ component: "jobs", name: label }, iteration)
+  const isIdle = withAttempt((tx) =>
+    last === undefined || last.isCatchingUp || last.wakeAtMillis <= tx.timeMillis
+      ? Effect.succeed(false)
+      : watch.isUnchanged(tx, last.observed)
+  )
+  const check = Effect.map(transact(runtime.tenant, isIdle), (is) => is ? [] : [`${label} is due`])
+  const loop = backgroundLoop({ component: "jobs", name: label }, iteration)
+  return Effect.andThen(addIdleCheck(runtime.tenant, check), Effect.forkScoped(loop))
 }
 
 export const layerCron = (
@@ -311,5 +320,5 @@ export const layerCron = (
   Layer.effectDiscard(Effect.gen(function*() {
     const runtime = yield* acquireTypeRuntime(model)
     const schedule = yield* Effect.fromResult(parseCronOptions(model, name, input))
-    yield* Effect.forkIn(runCron(runtime, model, schedule), yield* forkTenantScope(runtime.tenant))
+    yield* withTenantScope(runtime.tenant, startCron(runtime, model, schedule))
   }))

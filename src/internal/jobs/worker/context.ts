@@ -87,7 +87,8 @@ export const makeHandlerContext = <A>(
   const context: Omit<HandlerContext<A>, "signal" | "stopSignal"> & HasSignals = {
     stopping,
     update: (data) => transact(tenant, update(model, job, data)).pipe(Effect.asVoid),
-    updateProgress: (change) => transact(tenant, updateProgress(model, job, change)).pipe(Effect.asVoid),
+    updateProgress: (change) =>
+      transact(tenant, updateProgress(model, job, change), { runsUserCode: true }).pipe(Effect.asVoid),
     parents: Effect.suspend(() => transact(tenant, Dependencies.parents(model, job.id))),
     results: (definition) => transact(tenant, Dependencies.results(model, job.id, definition)),
     [SignalsKey]: signals

@@ -21,6 +21,7 @@ import { backgroundLoop } from "../../runtime/backgroundLoop.ts"
 import { suspendUserEffect } from "../../telemetry/defects.ts"
 import { logError } from "../../telemetry/logging.ts"
 import { withGuardedContext } from "../../telemetry/userContext.ts"
+import { addIdleCheck } from "../../tenant/idleChecks.ts"
 import { CurrentTenant } from "../../tenant/service.ts"
 import { awaitDuringShutdown } from "../../transaction/storeWaits.ts"
 import { InvalidOption } from "../definition/errors.ts"
@@ -98,6 +99,7 @@ export const layerDeadJob = <A, R>(
       if (yield* awaitDuringShutdown(tenant.backend, empty.await, SHUTDOWN_GRACE_MILLIS)) return
       yield* tenant.cleanupQueue.awaitAfterGrace(Effect.void, SHUTDOWN_GRACE_MILLIS)
     }))
+    yield* addIdleCheck(tenant, Effect.sync(() => empty.isOpen() ? [] : [`${logPrefix} is running`]))
     yield* listenForDeadJobs(tenant, model.type, (event) => {
       if (bufferedBytes > 0 && bufferedBytes + estimateBytes(event) > MAX_BUFFER_BYTES) {
         dropped++

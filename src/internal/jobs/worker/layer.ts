@@ -13,6 +13,7 @@ import { suspendUserEffect } from "../../telemetry/defects.ts"
 import { logWarning } from "../../telemetry/logging.ts"
 import { traced } from "../../telemetry/tracing.ts"
 import { captureContext, guardContext } from "../../telemetry/userContext.ts"
+import { addIdleCheck } from "../../tenant/idleChecks.ts"
 import { withTenantScope } from "../../tenant/lifetime.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { InvalidOption } from "../definition/errors.ts"
@@ -156,6 +157,7 @@ const startWorker = Effect.fnUntraced(function*<E, R>(
   yield* runtime.registerWorker(workerModel)
   yield* startMaintenance(runtime)
   yield* worker.register
+  yield* addIdleCheck(runtime.tenant, worker.idleCheck)
   for (const loop of worker.loops) yield* Effect.forkScoped(loop)
   // Finalizers run in reverse order, so the loops keep running until the drain has finished.
   yield* Effect.addFinalizer(() => worker.drain(config.graceMillis))

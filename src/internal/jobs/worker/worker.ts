@@ -38,6 +38,7 @@ import { completesWithin, monotonicTimeMillis, preciseMonotonicMillis } from "..
 import { withFinalizer } from "../../runtime/withFinalizer.ts"
 import { recordMetricSync } from "../../telemetry/metrics.ts"
 import type { TraceContext } from "../../telemetry/traceContext.ts"
+import type { IdleCheck } from "../../tenant/idleChecks.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { isStoreFailure } from "../../transaction/failures.ts"
 import { awaitDuringShutdown, awaitStoreDuringShutdown } from "../../transaction/storeWaits.ts"
@@ -57,6 +58,7 @@ import {
   releaseIfStoreFailed,
   toHandlerOutcome
 } from "./completer.ts"
+import { checkWorker } from "./idleCheck.ts"
 import { estimateRewriteBytes, type LeasedJob, type LeaseLoss, LeaseManager } from "./leases.ts"
 import { getPoisonIsolator, type IsolationMember, type PoisonIsolator } from "./poisonIsolation.ts"
 import { PrefetchController } from "./prefetch.ts"
@@ -125,6 +127,8 @@ export class Worker<E> implements IsolationMember {
   readonly #completionBatchSize = new AdaptiveBatchSize()
   /** Whether the last iteration failed. If so, the next iteration that completes jobs does not claim any. */
   #lastIterationFailed = false
+  /** The result of the latest claim that found no further jobs, without its jobs. */
+  #lastScan: Pick<ClaimResult, "nextDueAt" | "observed"> | undefined
   /** Closed during an iteration. */
   readonly #betweenIterations = Latch.makeUnsafe(true)
   /** Opened when the loop has local work, such as a result to write or newly freed capacity. */
@@ -185,6 +189,10 @@ export class Worker<E> implements IsolationMember {
     return this.#leases.size
   }
 
+  get idleCheck(): IdleCheck {
+    return checkWorker(this.#runtime, () => ({ leased: this.#leases.jobs, lastScan: this.#lastScan }))
+  }
+
   wake(): void {
     this.#wakeup.openUnsafe()
   }
@@ -240,6 +248,7 @@ export class Worker<E> implements IsolationMember {
       if (completions.length === 0 && request === undefined) {
         return Effect.succeed(this.#awaitWork(Effect.never, untilMillis))
       }
+      this.#lastScan = undefined
       let txStartMillis = 0
       let hasClaimed = false
       let hasConflicted = false
@@ -371,6 +380,7 @@ export class Worker<E> implements IsolationMember {
         this.#runtime.pendingWatch.wakeAll()
         return Effect.void
       }
+      this.#lastScan = { nextDueAt: result.nextDueAt, observed: result.observed }
       return this.#awaitWork(awaitClaimable(this.#runtime, result))
     })
   }

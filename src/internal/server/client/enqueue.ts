@@ -20,8 +20,9 @@ import { currentTraceContext } from "../../telemetry/traceContext.ts"
 import type { Precheck } from "../../tenant/enqueueBatcher.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { countChunks } from "../../transaction/chunks.ts"
-import { CurrentAttempt } from "../../transaction/service.ts"
+import { CurrentAttempt, withAttempt } from "../../transaction/service.ts"
 import { speculate } from "../../transaction/speculation.ts"
+import { sameInBothRuns } from "../../transaction/strictMode.ts"
 import { InvalidOption, InvalidPayload, PayloadTooLarge, QueueFull, UnknownMessage } from "../definition/errors.ts"
 import type { CastInput, Definition, Message, MessageKind } from "../definition/model.ts"
 import { serverIdentity, ServerKeys } from "../storage/layout.ts"
@@ -262,6 +263,11 @@ export const getSendMetadata = (fiber: Fiber.Fiber<unknown, unknown>): SendMetad
   millis: fiber.getRef(Clock.Clock).currentTimeMillisUnsafe()
 })
 
+/** The trace context of the running fiber, and the time of its transaction. */
+export const transactionSendMetadata: Effect.Effect<SendMetadata, never, Transaction> = withAttempt((tx, context) =>
+  Effect.succeed({ trace: sameInBothRuns(tx, currentTraceContext(context)), millis: tx.timeMillis })
+)
+
 /** The trace context and the current time of the running fiber. */
 export const currentSendMetadata: Effect.Effect<SendMetadata> = Effect.withFiber((fiber) =>
   Effect.succeed(getSendMetadata(fiber))
@@ -324,7 +330,7 @@ export const castAllTx = (
   messages: ReadonlyArray<CastInput>
 ): Effect.Effect<void, MessageValidationError | PayloadTooLarge | QueueFull, Transaction> =>
   Effect.flatMap(CurrentAttempt, (tx) =>
-    Effect.flatMap(currentSendMetadata, (metadata) => {
+    Effect.flatMap(transactionSendMetadata, (metadata) => {
       const server = { definition, keys: new ServerKeys(tx.prefix, tuid, definition) }
       return Effect.flatMap(
         Effect.fromResult(encodeCasts(server, operation, messages, metadata)),

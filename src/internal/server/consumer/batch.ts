@@ -12,15 +12,18 @@
  *    version of the application, it blocks the queue.
  */
 import * as Cause from "effect/Cause"
-import type * as Context from "effect/Context"
+import * as Clock from "effect/Clock"
+import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import type { Transaction } from "../../../Transaction.ts"
 import * as Envelopes from "../../queue/envelope.ts"
 import * as Queue from "../../queue/queue.ts"
+import { capSleep } from "../../runtime/clock.ts"
 import { allReads } from "../../runtime/eager.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { withAttempt } from "../../transaction/service.ts"
+import { sameInBothRuns } from "../../transaction/strictMode.ts"
 import { prefetchWaitingMarkers } from "../client/replyDelivery.ts"
 import { type QueueSample, recordGauges, resetGauges } from "../dispatch/gauges.ts"
 import {
@@ -69,7 +72,7 @@ const runBatch = Effect.fnUntracedEager(function*(
   context: Context.Context<never>,
   consumer: ConsumerState
 ): Effect.fn.Return<BatchResult, HandlerCrash | UnreadableState, Transaction> {
-  const isTimerCheckDue = shouldCheckTimers(consumer, tx.timeMillis)
+  const isTimerCheckDue = sameInBothRuns(tx, shouldCheckTimers(consumer, tx.timeMillis))
   const [headerBytes, head, length] = yield* allReads([
     tx.get(server.keys.header),
     Queue.peekBatch(tx, server.keys, consumer.batchLimit),
@@ -117,7 +120,7 @@ const runBatch = Effect.fnUntracedEager(function*(
   }
   if (isEmpty) {
     const dueMillis = Math.min(
-      millisUntilNextTimer(consumer, tx.timeMillis),
+      millisUntilNextTimer(server, consumer, tx.timeMillis),
       millisUntilNextExpiry(server, header, tx.timeMillis)
     )
     consumer.watchLoop?.watch(tx, server.keys.push)
@@ -135,16 +138,13 @@ const shouldCheckTimers = ({ timers }: ConsumerState, nowMillis: number): boolea
  * can complete records whose expiry this consumer does not know. A late check only delays their deletion.
  */
 const millisUntilNextExpiry = (
-  { nextExpiryMillis }: ServerInstance,
+  { context, nextExpiryMillis }: ServerInstance,
   header: ServerHeader | undefined,
   nowMillis: number
 ): number => {
-  if (nextExpiryMillis === Infinity) {
-    return header?.hasIdempotencyRecords === true
-      ? EXPIRY_CHECK_INTERVAL_MILLIS
-      : Infinity
-  }
-  return Math.min(EXPIRY_CHECK_INTERVAL_MILLIS, Math.max(1, nextExpiryMillis - nowMillis))
+  if (nextExpiryMillis === Infinity && header?.hasIdempotencyRecords !== true) return Infinity
+  const millis = Math.max(1, nextExpiryMillis - nowMillis)
+  return capSleep(Context.get(context, Clock.Clock), millis, EXPIRY_CHECK_INTERVAL_MILLIS)
 }
 
 /** Updates the server's gauges, unless the server has stopped in this process. */

@@ -65,6 +65,7 @@ const consumerLoop = Effect.fnUntraced(function*(server: ServerInstance, loop: W
     if (isEnded(server)) loop.wake()
     if (batch._tag !== "Idle" || isEnded(server)) return Effect.void
     loop.wakeAfter(batch.dueMillis)
+    server.isConsumerIdle = true
     if (clock.currentTimeMillisUnsafe() - sweptMillis <= STALE_CALL_SWEEP_MILLIS) return Effect.void
     sweptMillis = clock.currentTimeMillisUnsafe()
     return sweepStaleCalls(server)
@@ -78,6 +79,7 @@ const consumerLoop = Effect.fnUntraced(function*(server: ServerInstance, loop: W
   )
   while (!isEnded(server)) {
     const exit: Exit.Exit<unknown, TurnError> = yield* turnAndWait
+    server.isConsumerIdle = false
     if (Exit.isSuccess(exit)) continue
     const error = exit.cause.reasons.find((reason) => reason._tag === "Fail")?.error
     if (error instanceof UnreadableState) {

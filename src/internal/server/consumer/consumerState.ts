@@ -2,9 +2,12 @@
  * The state that a consumer or host keeps for a server, and the result of a batch. Invariant numbers refer to
  * `batch.ts`.
  */
+import * as Clock from "effect/Clock"
+import * as Context from "effect/Context"
 import type * as Queue from "../../queue/queue.ts"
-import { type ChangeTimer, WALL_CLOCK_POLL_MILLIS } from "../../runtime/clock.ts"
+import { capSleep, type ChangeTimer } from "../../runtime/clock.ts"
 import type { WatchLoop } from "../../transaction/watchLoop.ts"
+import type { ServerInstance } from "../dispatch/instance.ts"
 import type { DecodeFailure } from "../dispatch/invoke.ts"
 import type { LimitPermit } from "../dispatch/limit.ts"
 import type { AcquiredLock, AppliedMessage, BatchProgress } from "../pipeline/model.ts"
@@ -71,6 +74,12 @@ export interface ConsumerState extends BatchProgress {
   readonly watchLoop: WatchLoop | undefined
 }
 
-/** Returns the time until the next timer, capped at `WALL_CLOCK_POLL_MILLIS`, or `Infinity` if there is no timer. */
-export const millisUntilNextTimer = ({ timers }: ConsumerState, nowMillis: number): number =>
-  timers.dueMillis === Infinity ? Infinity : Math.min(WALL_CLOCK_POLL_MILLIS, Math.max(1, timers.dueMillis - nowMillis))
+/** Returns the time until the next timer, limited by `capSleep`, or `Infinity` if there is no timer. */
+export const millisUntilNextTimer = (
+  { context }: ServerInstance,
+  { timers }: ConsumerState,
+  nowMillis: number
+): number =>
+  timers.dueMillis === Infinity
+    ? Infinity
+    : capSleep(Context.get(context, Clock.Clock), Math.max(1, timers.dueMillis - nowMillis))

@@ -241,7 +241,9 @@ const runBatch = (list: WaitList): Effect.Effect<void> => {
   const run = transact(
     server.tenant,
     withAttempt((tx, context) => batchBody(list, tx, context, senders, progress)),
-    isInline && list.senders.size === 1 ? { maxAttempts: 1 } : { onRetry, contention: server.contention }
+    isInline && list.senders.size === 1
+      ? { runsUserCode: true, maxAttempts: 1 }
+      : { runsUserCode: true, onRetry, contention: server.contention }
   )
   return Effect.map(Effect.exit(run), (exit) => {
     if (Exit.isSuccess(exit)) onCommitted(list, senders, exit.value)

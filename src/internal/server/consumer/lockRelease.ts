@@ -103,7 +103,7 @@ export const finishLockedRun = (
     Effect.retry(
       Effect.suspend(() => {
         const body = releaseBody(server, acquired, { ...run, exit, hasStoreFailed }, progress)
-        return server.permit.run(transact(server.tenant, body))
+        return server.permit.run(transact(server.tenant, body, { runsUserCode: true }))
       }).pipe(Effect.tapError((error) => Effect.sync(() => recordFailure(error)))),
       {
         while: (error) =>

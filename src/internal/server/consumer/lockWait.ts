@@ -15,6 +15,7 @@ import { logWarning } from "../../telemetry/logging.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { withAttempt } from "../../transaction/service.ts"
+import { sameInBothRuns } from "../../transaction/strictMode.ts"
 import type { ServerInstance } from "../dispatch/instance.ts"
 import type { AcquiredLock } from "../pipeline/model.ts"
 import { reportDeadLetter } from "../recovery/attempts.ts"
@@ -34,12 +35,12 @@ export const awaitOrBreakLock = (
   lock: ServerLock
 ): Effect.Effect<BatchResult> =>
   Effect.flatMap(monotonicTimeMillis, (now): Effect.Effect<BatchResult> => {
-    const remainingMillis = remainingLockMillis(server, consumer, lock, now, tx.timeMillis)
+    const remainingMillis = sameInBothRuns(tx, remainingLockMillis(server, consumer, lock, now, tx.timeMillis))
     if (remainingMillis > 0) {
       // Timers fire even while the server is locked. Setting an earlier timer changes the queue's watch key.
       consumer.watchLoop?.watch(tx, server.keys.push)
       consumer.watchLoop?.watch(tx, server.keys.header)
-      const dueMillis = Math.min(remainingMillis, millisUntilNextTimer(consumer, tx.timeMillis))
+      const dueMillis = Math.min(remainingMillis, millisUntilNextTimer(server, consumer, tx.timeMillis))
       return Effect.succeed({ _tag: "Idle", dueMillis })
     }
     // A lock that expired while the store was failing does not count against its message (rule R3).

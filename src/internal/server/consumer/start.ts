@@ -16,6 +16,7 @@ import * as StateCodec from "../../../StateCodec.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import * as Counters from "../../encoding/counters.ts"
 import { logWarning } from "../../telemetry/logging.ts"
+import { addIdleCheck } from "../../tenant/idleChecks.ts"
 import { CurrentTenant, type TenantRuntime } from "../../tenant/service.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { transact } from "../../transaction/retryLoop.ts"
@@ -36,6 +37,7 @@ import { writeManifest } from "../storage/manifest.ts"
 import { addToList, decodeHeader, readState, withServerIdentity, writeHeader } from "../storage/state.ts"
 import { consume } from "./consumer.ts"
 import * as ServerHandle from "./handle.ts"
+import { checkStartedServer } from "./pendingWork.ts"
 import { shutDown } from "./shutdown.ts"
 
 /**
@@ -150,7 +152,7 @@ export const start = Effect.fnUntraced(function*(behaviour: Behaviour, effects: 
   yield* registerDefinition(behaviour, tenant)
   const keys: ServerKeys = yield* withServerIdentity(
     { definition, keys: options },
-    transact(tenant, initialise(behaviour, options, tenant, defaultKeys))
+    transact(tenant, initialise(behaviour, options, tenant, defaultKeys), { runsUserCode: true })
   )
   const scope = yield* Scope.fork(yield* Scope.Scope)
   const context = yield* Effect.context<never>()
@@ -168,6 +170,7 @@ export const start = Effect.fnUntraced(function*(behaviour: Behaviour, effects: 
     )
   )
   yield* Scope.provide(tenant.recovery.addStep(restoreServer(server)), scope)
+  yield* Scope.provide(addIdleCheck(tenant, checkStartedServer(server)), scope)
   if (hasUnboundedLocks(server)) {
     yield* logWarning(
       `${server.name}: some messages lock, but lockTimeout is not set. If a process crashes while it holds the lock, ` +

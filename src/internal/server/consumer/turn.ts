@@ -9,6 +9,7 @@
  *    repeatedly conflicts is halved, because shorter batches conflict less.
  */
 import * as Cause from "effect/Cause"
+import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import type { BackendError } from "../../../BackendError.ts"
 import { formatCause } from "../../diagnostics/formatError.ts"
@@ -17,6 +18,7 @@ import { logError, logWarning } from "../../telemetry/logging.ts"
 import { traced } from "../../telemetry/tracing.ts"
 import { isCausedByTransaction, isStoreFailure } from "../../transaction/failures.ts"
 import { transact } from "../../transaction/retryLoop.ts"
+import { ImpureTransaction, StrictMode } from "../../transaction/strictMode.ts"
 import type { WatchLoop } from "../../transaction/watchLoop.ts"
 import { HandlerTimeout } from "../definition/errors.ts"
 import { runActions } from "../dispatch/actions.ts"
@@ -71,6 +73,7 @@ export const runTurn = <E = never>(
   }
   resetAttempt()
   const attempt = transact(server.tenant, batchBody(server, consumer), {
+    runsUserCode: true,
     // A hosted server has one consumer. Unless transactions call it, its conflicts are with enqueues, which the retry
     // avoids.
     contention: server.isHosted && !server.definition.hasTransactionalCalls ? undefined : server.contention,
@@ -86,7 +89,8 @@ export const runTurn = <E = never>(
       recordRetry(server, error)
     }
   })
-  const run = Effect.catch(server.permit.run(attempt), (error): typeof attempt => {
+  const checked = Context.get(server.context, StrictMode) ? crashIfImpure(consumer, attempt) : attempt
+  const run = Effect.catch(server.permit.run(checked), (error): typeof attempt => {
     const size = countsAgainstMessage(server, consumer, error) ? undefined : shorterBatchSize(consumer, error)
     if (size === undefined) return Effect.fail(error)
     consumer.batchLimit = size
@@ -111,6 +115,13 @@ export const runTurn = <E = never>(
     }
   )
 }
+
+/** Makes a violation of strict mode a crash, so that shorter batches find the message that is at fault (invariant 2). */
+const crashIfImpure = <A, E>(consumer: ConsumerState, attempt: Effect.Effect<A, E>) =>
+  Effect.catchDefect(attempt, (defect) =>
+    isInstanceOf(defect, ImpureTransaction)
+      ? Effect.fail(new HandlerCrash(consumer.tag, Cause.die(defect)))
+      : Effect.die(defect))
 
 /** Logs a warning, once per message, when an undecodable message blocks the queue. */
 const logUndecodableOnce = (

@@ -77,6 +77,8 @@ export interface ServerInstance extends ClientTarget, ShutdownSignal {
   nextExpiryMillis: number
   /** Wakes the consumer while it is idle. */
   wakeIdle: (() => void) | undefined
+  /** Whether the consumer, which counts as in-flight work, is waiting for messages. */
+  isConsumerIdle: boolean
 }
 
 /** Signals that a handle or a host has stopped, which ends the calls that wait on it. */
@@ -125,6 +127,10 @@ class InFlightWork {
     if (--this.#count === 0) this.#idle.openUnsafe()
   }
 
+  get count(): number {
+    return this.#count
+  }
+
   get isIdle(): boolean {
     return this.#count === 0
   }
@@ -166,6 +172,7 @@ export const make = (
   cache: undefined,
   isCacheContended: false,
   nextExpiryMillis: Infinity,
+  isConsumerIdle: false,
   wakeIdle: undefined
 })
 

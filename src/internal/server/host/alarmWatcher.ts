@@ -66,8 +66,12 @@ export class AlarmWatcher {
     return withWatchLoop(this.#tenant, (loop) => {
       this.#loop = loop
       const step = Effect.flatMap(Clock.currentTimeMillis, (now) => {
-        const remainingMillis = Math.min(this.#dueMillis - now, READ_INTERVAL_MILLIS - Math.abs(now - this.#readMillis))
-        if (remainingMillis > 0) return Effect.sync(() => loop.wakeAfter(remainingMillis))
+        const pollMillis = READ_INTERVAL_MILLIS - Math.abs(now - this.#readMillis)
+        if (this.#dueMillis > now && pollMillis > 0) {
+          loop.wakeAfter(this.#dueMillis - now)
+          loop.pollAfter(pollMillis, READ_INTERVAL_MILLIS)
+          return Effect.void
+        }
         this.#dueMillis = Infinity
         this.#readMillis = now
         return Effect.onError(this.#fireDue(), () => Effect.sync(() => this.#dueMillis = 0))

@@ -30,7 +30,7 @@ import type * as Scope from "effect/Scope"
 import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import { backgroundLoop } from "../../runtime/backgroundLoop.ts"
-import { monotonicMillis, WALL_CLOCK_POLL_MILLIS } from "../../runtime/clock.ts"
+import { capSleep, monotonicMillis, WALL_CLOCK_POLL_MILLIS } from "../../runtime/clock.ts"
 import { EXACT_RESOLUTION, setSharedTimeout } from "../../runtime/sharedTimers.ts"
 import { trackStackDepth } from "../../runtime/stackDepth.ts"
 import { withFinalizer } from "../../runtime/withFinalizer.ts"
@@ -304,7 +304,7 @@ export class Host implements LocalHost {
     if (activation.wasNotified || millis === 0) return resume()
     activation.status = "suspended"
     if (millis === Infinity || this.#isClosed) return
-    const delayMillis = Math.max(1, Math.min(millis, WALL_CLOCK_POLL_MILLIS))
+    const delayMillis = Math.max(1, capSleep(this.#clock, millis))
     activation.cancelTimer = setSharedTimeout(this.#clock, this.#config.context, delayMillis, EXACT_RESOLUTION, resume)
   }
 
@@ -320,6 +320,11 @@ export class Host implements LocalHost {
 
   get tenant(): TenantRuntime {
     return this.#config.tenant
+  }
+
+  /** The servers that may have work in flight. */
+  get servers(): ActivationTable["servers"] {
+    return this.#activations.servers
   }
 
   get isClosed(): boolean {

@@ -18,6 +18,8 @@
  *    version has changed, if the next row has not, or if a peer is not yet live. Reads therefore grow linearly with
  *    the number of hosts, and hosts that fail together still expire together.
  * 6. A layer without peers writes no heartbeats and only watches the version.
+ * 7. Heartbeats are polls (`runtime/polling.ts`). Under a `TestClock`, all layers pause them together, once a layer that
+ *    had failed at the time of the last write would have expired.
  */
 import * as Effect from "effect/Effect"
 import * as Fiber from "effect/Fiber"
@@ -175,6 +177,12 @@ export class Membership {
     return Math.min(this.#timeoutMillis, ...timeouts) / HEARTBEATS_PER_TIMEOUT
   }
 
+  /** The time within which the heartbeats detect the failure of any layer. It is the same for all layers. */
+  get #detectionMillis(): number {
+    const timeouts = Array.from(this.#view.peers.values(), (peer) => peer.timeoutMillis)
+    return Math.max(this.#timeoutMillis, ...timeouts) + 2 * this.#intervalMillis
+  }
+
   /** Runs one heartbeat transaction. If `loop` is given, also sets what the loop waits for afterwards. */
   #heartbeat(loop?: WatchLoop): Effect.Effect<void, BackendError> {
     const body = withAttempt((tx) => {
@@ -189,6 +197,7 @@ export class Membership {
     // A heartbeat is idempotent and needs no commit marker.
     const run = transact({ ...this.#tenant, commitMarkers: undefined }, body, {
       isUrgent: true,
+      isPoll: true,
       onRetry: restartCounts
     })
     return this.#lock.withPermit(
@@ -197,7 +206,7 @@ export class Membership {
         if (view.peers.size === 0 && view.version !== undefined) return
         const pending = [...view.peers.values()].filter((peer) => !peer.isLive)
         const delays = pending.map((peer) => Math.max(INITIAL_INTERVAL_MILLIS, peer.unchangedMillis))
-        loop?.wakeAfter(Math.min(this.#intervalMillis, ...delays))
+        loop?.pollAfter(Math.min(this.#intervalMillis, ...delays), this.#detectionMillis)
       })
     )
   }

@@ -21,6 +21,7 @@ import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import * as Ranges from "../../encoding/tuple/ranges.ts"
 import { backgroundLoop, whenRequested } from "../../runtime/backgroundLoop.ts"
+import { sleepBeforePoll } from "../../runtime/polling.ts"
 import type { TenantRuntime } from "../../tenant/service.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { readAfter } from "../../transaction/logCursor.ts"
@@ -115,7 +116,7 @@ export class ReadyWatcher {
         ? Effect.void
         : Effect.delay(write((tx) => trimLog(tx, indexes, last)), LOG_RETENTION_MILLIS)
     })
-    const scheduleScan = Effect.delay(this.#needsScan.open, SCAN_INTERVAL_MILLIS)
+    const scheduleScan = Effect.andThen(sleepBeforePoll(SCAN_INTERVAL_MILLIS), this.#needsScan.open)
     const loops = [
       withWatchLoop(tenant, (logLoop) => loop("reading the notification log", this.#followLog(logLoop))),
       loop("scanning for ready servers", whenRequested(this.#needsScan, this.#scan())),

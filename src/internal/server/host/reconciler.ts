@@ -59,18 +59,21 @@ const reconcileLoop = Effect.fnUntraced(function*(tenant: TenantRuntime): Effect
   const cursors: AlarmCursors = new Map()
   const hosts = Context.get(tenant.services, CurrentLocalHosts)
   let previousOffset = yield* clockOffset
+  let isCaughtUp = true
   const pass = Effect.gen(function*() {
     const hosted = [...hosts?.keys() ?? []]
-    if (hosted.length === 0) return
+    isCaughtUp = hosted.length === 0
+    if (isCaughtUp) return
     const offset = yield* clockOffset
-    yield* transact(tenant, reconcileServers(new Set(hosted)))
+    isCaughtUp = yield* transact(tenant, reconcileServers(new Set(hosted)), { isPoll: true })
     for (const name of hosted) {
       yield* reconcileAlarms(tenant, name, cursors, previousOffset - offset > MAX_CLOCK_SKEW_MILLIS)
     }
     previousOffset = offset
   })
   const pace = Schedule.jittered(Schedule.spaced(PASS_INTERVAL_MILLIS))
-  return yield* backgroundLoop({ component: "hosts", name: "the reconciler", pace, startsWithDelay: true }, pass)
+  const options = { component: "hosts", name: "the reconciler", pace, startsWithDelay: true } as const
+  return yield* backgroundLoop({ ...options, isCaughtUp: () => isCaughtUp }, pass)
 })
 
 /** Wall-clock time minus monotonic time. The value changes when the wall clock is adjusted. */
@@ -81,9 +84,12 @@ const clockOffset = Effect.map(
 
 const cursorKey = (tenant: Uint8Array): Uint8Array => Tuple.pack(["reconciler"], libraryPrefix(tenant))
 
-/** Checks the next `SERVERS_PER_PASS` servers and advances the stored cursor (invariant 2). */
+/**
+ * Checks the next `SERVERS_PER_PASS` servers and advances the stored cursor (invariant 2). Returns whether the scan has
+ * reached the last server.
+ */
 const reconcileServers = Effect.fnUntraced(
-  function*(hosted: ReadonlySet<string>): Effect.fn.Return<void, never, Transaction> {
+  function*(hosted: ReadonlySet<string>): Effect.fn.Return<boolean, never, Transaction> {
     const tx = yield* CurrentAttempt
     const { begin, end } = Tuple.range([], serversPrefix(tx.prefix))
     let cursor = (yield* tx.get(cursorKey(tx.prefix))) ?? begin
@@ -94,6 +100,7 @@ const reconcileServers = Effect.fnUntraced(
       if (found.address !== undefined && hosted.has(found.address.name)) yield* reconcileServer(tx, found.address)
     }
     tx.set(cursorKey(tx.prefix), cursor)
+    return cursor === begin
   }
 )
 

@@ -12,6 +12,7 @@ import * as Scope from "effect/Scope"
 import type { BackendError } from "../../../BackendError.ts"
 import type * as Tuple from "../../../Tuple.ts"
 import { withFinalizer } from "../../runtime/withFinalizer.ts"
+import { addIdleCheck } from "../../tenant/idleChecks.ts"
 import { forkTenantScope } from "../../tenant/lifetime.ts"
 import { CurrentLocalHosts } from "../../tenant/localHosts.ts"
 import { CurrentTenant } from "../../tenant/service.ts"
@@ -29,6 +30,7 @@ import { serverIdentity } from "../storage/layout.ts"
 import { writeManifest } from "../storage/manifest.ts"
 import { makeTimerClient } from "../timers/client.ts"
 import { Host } from "./host.ts"
+import { checkHost } from "./idleCheck.ts"
 import { startReconciler } from "./reconciler.ts"
 
 /** Hosts the servers of a definition until the scope closes. */
@@ -65,6 +67,7 @@ export const startHost = Effect.fnUntraced(
     hosts.set(name, host)
     yield* Scope.addFinalizer(parent, Effect.sync(() => hosts.delete(name)))
     yield* Scope.provide(tenant.recovery.addStep(Effect.andThen(storeManifest, host.forgetWork)), parent)
+    yield* Scope.provide(addIdleCheck(tenant, checkHost(host)), parent)
     yield* startReconciler(tenant)
     // Stop the host and the outbox worker concurrently, so that they share one grace period.
     yield* Effect.uninterruptibleMask((restore) =>

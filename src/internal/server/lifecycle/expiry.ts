@@ -16,6 +16,7 @@ import * as Latch from "effect/Latch"
 import type { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"
 import { backgroundLoop, cappedBackoff } from "../../runtime/backgroundLoop.ts"
+import { sleepBeforePoll } from "../../runtime/polling.ts"
 import type { TenantRuntime } from "../../tenant/service.ts"
 import { requestTask } from "../../tenant/tasks.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
@@ -45,7 +46,8 @@ export const startExpiry = (tenant: TenantRuntime, name: string): Effect.Effect<
     const latch = Latch.makeUnsafe(false)
     latches(tenant).set(name, latch)
     const waitMillis = yield* transact(tenant, processDueAlarms(name))
-    if (waitMillis > 0) yield* Effect.timeoutOption(latch.await, Math.min(waitMillis, POLL_INTERVAL_MILLIS))
+    if (waitMillis <= 0) return
+    yield* Effect.raceAllFirst([latch.await, sleepBeforePoll(POLL_INTERVAL_MILLIS), Effect.sleep(waitMillis)])
   })
   const retry = cappedBackoff("1 second", POLL_INTERVAL_MILLIS)
   const options = { component: "expiry", name: `${name}: the expiry of idempotency records`, retry } as const

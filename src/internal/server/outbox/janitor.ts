@@ -205,5 +205,6 @@ export const runJanitor = (tenant: TenantRuntime, definition: Definition): Effec
     const stalledTags = new Map<string, ChangeTimer>()
     const pass = Effect.andThen(checkUnknownTags(tenant, definition, stalledTags), repairHeads(tenant, definition))
     const pace = Schedule.jittered(Schedule.spaced(INTERVAL_MILLIS))
-    return backgroundLoop({ component: "jobs", name: `${definition.name}: the outbox janitor`, pace }, pass)
+    const isCaughtUp = () => stalledTags.size === 0
+    return backgroundLoop({ component: "jobs", name: `${definition.name}: the outbox janitor`, pace, isCaughtUp }, pass)
   })

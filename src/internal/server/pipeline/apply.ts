@@ -193,7 +193,7 @@ const applyMessage = Effect.fnUntracedEager(function*(
   if ((handled.locks || handled.terminates) && loaded.header.lock !== undefined && source.kind !== "lock") {
     return yield* Effect.fail(new LockedCrash(message.tag))
   }
-  const actions = handled.actions.length === 0 ? NO_ACTIONS : yield* prepareActions(server, message.tag, handled)
+  const actions = handled.actions.length === 0 ? NO_ACTIONS : yield* prepareActions(server, tx, message.tag, handled)
   const limit = handled.locks ? server.host?.lockLimit : actions.ordinary[0] && server.host?.actionLimit
   if (limit !== undefined && source.tryAcquire?.(batch.applied.length, limit) === false) {
     return yield* Effect.fail(new LimitCrash(message.tag, limit))

@@ -10,7 +10,7 @@ import { formatValue } from "../../diagnostics/formatValue.ts"
 import * as Envelopes from "../../queue/envelope.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
-import { checkIdempotencyKey, checkMessage, currentSendMetadata, encodeMessage } from "../client/enqueue.ts"
+import { checkIdempotencyKey, checkMessage, encodeMessage, transactionSendMetadata } from "../client/enqueue.ts"
 import type { ClientTarget } from "../client/target.ts"
 import type { InvalidOption } from "../definition/errors.ts"
 import type { Definition } from "../definition/model.ts"
@@ -39,7 +39,7 @@ export const castLaterTx = (
     const timing = yield* Effect.fromResult(parseTimerOptions(definition.name, options))
     const key = yield* Effect.fromResult(checkIdempotencyKey(definition.name, options))
     const message = yield* Effect.fromResult(
-      encodeMessage(server, { ...validated, key }, undefined, yield* currentSendMetadata)
+      encodeMessage(server, { ...validated, key }, undefined, yield* transactionSendMetadata)
     )
     yield* declareSecrets(tx, definition)
     return yield* setTimer(definition, server.keys, message, timing)

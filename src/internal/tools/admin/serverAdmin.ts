@@ -19,7 +19,7 @@ import { descriptionChecksum } from "../../encoding/schemaDescription.ts"
 import * as DeadLetters from "../../queue/deadLetters.ts"
 import * as Envelopes from "../../queue/envelope.ts"
 import * as Queue from "../../queue/queue.ts"
-import { currentSendMetadata, MAX_MESSAGE_BYTES, push } from "../../server/client/enqueue.ts"
+import { MAX_MESSAGE_BYTES, push, transactionSendMetadata } from "../../server/client/enqueue.ts"
 import { remove } from "../../server/lifecycle/kill.ts"
 import * as LockAdmin from "../../server/recovery/lockAdmin.ts"
 import { type Address, ServerKeys } from "../../server/storage/layout.ts"
@@ -203,7 +203,7 @@ export const cast = Effect.fnUntraced(function*(
     caller: undefined,
     key,
     checkedWith,
-    ...(yield* currentSendMetadata)
+    ...(yield* transactionSendMetadata)
   })
   if (Result.isFailure(bytes)) {
     const { field, problem } = bytes.failure

@@ -1,0 +1,132 @@
+/**
+ * Cooperation with Effect's `TestClock` (`docs/decisions/0044-test-clock.md`). `TestClock.adjust` waits only for the
+ * fibers that it has woken, and only until they first wait for I/O. It would otherwise move the time past work that is
+ * in progress.
+ *
+ * Owner: each `TestClock` has one `TestTime` for its lifetime. No other clock has one.
+ *
+ * 1. A transaction attempt puts a barrier into the clock's list of sleepers, due at the current time. The next step of
+ *    `adjust` wakes the barrier, and then waits for its tasks like those of any sleeper.
+ * 2. The barrier ends after `QUIET_TASKS` scheduler tasks without a write and without an attempt that waits for I/O.
+ * 3. Work that has not ended after `MAX_HOLD_MILLIS` of real time may never end, or may itself wait for the clock. No
+ *    barrier is then set until the transactions pause.
+ */
+import type * as Clock from "effect/Clock"
+import * as Effect from "effect/Effect"
+import type * as Scheduler from "effect/Scheduler"
+import { systemClock } from "./effectInternals.ts"
+
+/** More than the number of yields between two commits of one chain of work. */
+const QUIET_TASKS = 32
+
+/** Real time after which a barrier is replaced, because `TestClock` waits for one sleeper for only a second. */
+const ROUND_MILLIS = 200
+
+const MAX_HOLD_MILLIS = 2_000
+
+/** Real time without transactions that counts as a pause (invariant 3). */
+const PAUSE_MILLIS = 100
+
+/** The private fields of a `TestClock` that this module uses. `test/runtime/assumptions.test.ts` checks them. */
+interface TestClockInternals extends Clock.Clock {
+  /** Sorted by due time, latest first. */
+  readonly sleeps: Array<{ readonly timestamp: number; readonly latch: { readonly openUnsafe: () => void } }>
+  readonly scheduler: Scheduler.Scheduler & { readonly clock?: TestClockInternals }
+}
+
+export class TestTime {
+  readonly #clock: TestClockInternals
+  readonly #dispatcher: Scheduler.SchedulerDispatcher
+  readonly #writeListeners = new Set<() => void>()
+  #lastWriteNanos: bigint
+  #hasBarrier = false
+  #quietTasks = 0
+  #attemptsWithIo = 0
+  /** The real time of the latest attempt while barriers are suspended (invariant 3). */
+  #suspendedMillis: number | undefined
+
+  constructor(clock: TestClockInternals) {
+    this.#clock = clock
+    this.#dispatcher = clock.scheduler.makeDispatcher()
+    this.#lastWriteNanos = clock.monotonicTimeNanosUnsafe()
+  }
+
+  /** Keeps the time from moving until `attempt` and the work that it causes have ended (invariant 1). */
+  holdFor<A>(attempt: Effect.Effect<A>, hasIo: boolean): Effect.Effect<A> {
+    return Effect.suspend(() => {
+      if (this.#suspendedMillis !== undefined) {
+        const now = performance.now()
+        const hasPaused = this.#attemptsWithIo === 0 && now - this.#suspendedMillis > PAUSE_MILLIS
+        this.#suspendedMillis = hasPaused ? undefined : now
+      }
+      if (!this.#hasBarrier && this.#suspendedMillis === undefined) this.#addBarrier(undefined)
+      return hasIo
+        ? Effect.acquireUseRelease(
+          Effect.sync(() => this.#attemptsWithIo++),
+          () => attempt,
+          () => Effect.sync(() => this.#attemptsWithIo--)
+        )
+        : attempt
+    })
+  }
+
+  recordWrite(): void {
+    this.#quietTasks = 0
+    this.#lastWriteNanos = this.#clock.monotonicTimeNanosUnsafe()
+    const listeners = [...this.#writeListeners]
+    this.#writeListeners.clear()
+    for (const listener of listeners) listener()
+  }
+
+  /** Returns whether a transaction has written in the last `millis` of the clock's time, or at the current time. */
+  hasWrittenWithin(millis: number): boolean {
+    return Number(this.#clock.monotonicTimeNanosUnsafe() - this.#lastWriteNanos) <= millis * 1_000_000
+  }
+
+  /** Calls `listener` once, after the next write. Returns a function that removes it. */
+  onNextWrite(listener: () => void): () => void {
+    this.#writeListeners.add(listener)
+    return () => void this.#writeListeners.delete(listener)
+  }
+
+  /** `heldSinceMillis` is the real time at which the barrier that this one replaces began to hold the clock. */
+  #addBarrier(heldSinceMillis: number | undefined): void {
+    const clock = this.#clock
+    this.#hasBarrier = true
+    clock.sleeps.push({
+      get timestamp() {
+        return clock.currentTimeMillisUnsafe()
+      },
+      latch: { openUnsafe: () => this.#runBarrier(heldSinceMillis ?? performance.now()) }
+    })
+  }
+
+  /** Keeps a task scheduled until the transactions have ended (invariants 2, 3). */
+  #runBarrier(heldSinceMillis: number): void {
+    const roundEndMillis = performance.now() + ROUND_MILLIS
+    this.#quietTasks = 0
+    const task = () => {
+      const now = performance.now()
+      this.#quietTasks = this.#attemptsWithIo > 0 ? 0 : this.#quietTasks + 1
+      const isQuiet = this.#quietTasks >= QUIET_TASKS
+      if (isQuiet || now - heldSinceMillis > MAX_HOLD_MILLIS) {
+        this.#hasBarrier = false
+        if (!isQuiet) this.#suspendedMillis = now
+      } else if (now > roundEndMillis) this.#addBarrier(heldSinceMillis)
+      else this.#dispatcher.scheduleTask(task, 0)
+    }
+    task()
+  }
+}
+
+const testTimes = new WeakMap<Clock.Clock, TestTime>()
+
+/** Returns the `TestTime` of a `TestClock`, or of a copy that tells the same time. Returns `undefined` for other clocks. */
+export const getTestTime = (clock: Clock.Clock): TestTime | undefined => {
+  if (clock === systemClock) return undefined
+  const original = (clock as Partial<TestClockInternals>).scheduler?.clock
+  if (original?.currentTimeMillisUnsafe !== clock.currentTimeMillisUnsafe || !Array.isArray(original.sleeps)) return
+  let testTime = testTimes.get(original)
+  if (testTime === undefined) testTimes.set(original, testTime = new TestTime(original))
+  return testTime
+}
