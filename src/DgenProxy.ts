@@ -4,6 +4,9 @@
  * `DgenProxyServer` serves these groups. Like `Protocol`, this module does not depend on Node.js, so a browser can
  * build its client from the same group.
  *
+ * A group can also have views: named values that the serving process computes from a server's state. A client can read
+ * a view and subscribe to it, while the state itself stays private.
+ *
  * Access is denied by default: a message is exposed only if its tag is in `messages`, and only to requests that pass
  * `authorization`. Internal errors of the server or the store are logged, and the client receives only an error id.
  *
@@ -31,16 +34,39 @@ import { bodyErrors, callErrors, castErrors, declaredErrors } from "./internal/p
 import {
   Exposed,
   type ExposedMessage,
+  PATH_SEGMENT,
   PUBLIC,
   type Request,
-  resolveExposedMessages,
+  type ResolvedGroup,
+  resolveGroup,
   type UntypedProxyOptions
 } from "./internal/proxy/definition/options.ts"
+import {
+  makeViewEndpoints,
+  makeViewRpcs,
+  type ViewEndpoints,
+  type ViewRpcs,
+  type ViewSchemas
+} from "./internal/proxy/definition/views.ts"
 import { HTTP_MIDDLEWARE_TYPE_ID } from "./internal/runtime/effectInternals.ts"
 import type * as D from "./internal/server/definition/protocol.ts"
 import type * as Tuple from "./Tuple.ts"
 
-export { BodyTimeout, BodyTooLarge, InternalError, StoreUnavailable } from "./internal/proxy/definition/errors.ts"
+export {
+  BodyTimeout,
+  BodyTooLarge,
+  InternalError,
+  ServerNotFound,
+  StoreUnavailable,
+  TooManySubscriptions
+} from "./internal/proxy/definition/errors.ts"
+export type {
+  ReadError,
+  SubscriptionError,
+  ViewEndpoints,
+  ViewRpcs,
+  ViewSchemas
+} from "./internal/proxy/definition/views.ts"
 
 /**
  * The errors of a proxied cast.
@@ -84,9 +110,14 @@ type Key<R> = string | undefined | Effect.Effect<string | undefined, never, R>
  * @since 0.1.0
  * @category models
  */
-export interface Options<ExposedTags, Address extends Schema.Top, Authorization, R, K> {
-  /** The tags of the messages to expose. */
-  readonly messages: ExposedTags
+export interface Options<ExposedTags, Address extends Schema.Top, Authorization, R, K, Views = {}> {
+  /** The tags of the messages to expose. A group that has `views` can omit it. */
+  readonly messages?: ExposedTags | undefined
+  /**
+   * The schemas of the views to expose, by name. A name consists of letters, digits, `_` and `-`. The functions that
+   * compute the views are passed to `DgenProxyServer`.
+   */
+  readonly views?: Views | undefined
   /**
    * The schema of the address that a request contains, and the function that converts the address to a tuid. `toTuid`
    * can return an effect that uses the services of the authorization middleware, for example to restrict each user to
@@ -96,12 +127,19 @@ export interface Options<ExposedTags, Address extends Schema.Top, Authorization,
     readonly schema: Address
     readonly toTuid: (address: Address["Type"]) => Tuple.Tuple | Effect.Effect<Tuple.Tuple, never, R>
   }
-  /** The middleware that authorizes requests, or `"public"` to allow any client to send every exposed message. */
+  /** The middleware that authorizes requests, or `"public"` to allow any client to use everything that is exposed. */
   readonly authorization: Authorization
   /** Computes a request's idempotency key. Requests with the same key take effect once and get the same reply. */
   readonly idempotencyKey?: K
-  /** Timeout for the reply to a call. Default: 5 seconds. */
+  /** Timeout for the reply to a call, and for reading a view. Default: 5 seconds. */
   readonly timeout?: Duration.Input | undefined
+  /** Maximum number of open subscriptions of this group in one process. Default: 10,000. */
+  readonly maxSubscriptions?: number | undefined
+  /**
+   * Time after which a subscription ends, so that its client must subscribe and be authorized again. Default: 15
+   * minutes.
+   */
+  readonly subscriptionLifetime?: Duration.Input | undefined
 }
 
 /**
@@ -110,13 +148,15 @@ export interface Options<ExposedTags, Address extends Schema.Top, Authorization,
  * @since 0.1.0
  * @category models
  */
-export interface HttpOptions<ExposedTags, Address extends Schema.Top, Authorization, R, K>
-  extends Options<ExposedTags, Address, Authorization, R, K>
+export interface HttpOptions<ExposedTags, Address extends Schema.Top, Authorization, R, K, Views = {}>
+  extends Options<ExposedTags, Address, Authorization, R, K, Views>
 {
   /** Maximum size of a request body in bytes. Default: 10,000,000. */
   readonly maxBodyBytes?: number | undefined
   /** Timeout for receiving a request body. Default: 10 seconds. */
   readonly bodyTimeout?: Duration.Input | undefined
+  /** Interval of the comments that keep a subscription's connection open. Default: 15 seconds. */
+  readonly keepAlive?: Duration.Input | undefined
 }
 
 /** A class created with `HttpApiMiddleware.Service`. */
@@ -126,6 +166,10 @@ interface HttpMiddleware extends Context.Key<any, any>, Pick<HttpApiMiddleware.A
 
 /** The identifier of a middleware, or `never` for `"public"`. */
 type IdOf<A> = A extends { readonly Identifier: infer I } ? I : never
+
+/** The middleware of a procedure whose authorization is `A`, and the services that it requires. */
+type RpcMiddlewareOf<A> = typeof RpcGuard | (A extends RpcMiddleware.AnyService ? A : never)
+type RpcRequires<A> = A extends RpcMiddleware.AnyService ? RpcMiddleware.Requires<IdOf<A>> : never
 
 /** The fields of a procedure's payload. */
 type Fields<Message, Address extends Schema.Top> = Message extends { readonly payload: infer P extends Schema.Top }
@@ -147,8 +191,8 @@ export type ConvertRpcs<Name extends string, M, Tag extends keyof M & string, Ad
       Schema.Struct<Fields<M[Tag], Address>>,
       M[Tag] extends { readonly success: infer S extends Schema.Top } ? S : Schema.Void,
       M[Tag] extends { readonly error: infer E } ? WithErrors<E, CallError> : WithErrors<never, CastError>,
-      typeof RpcGuard | (A extends RpcMiddleware.AnyService ? A : never),
-      A extends RpcMiddleware.AnyService ? RpcMiddleware.Requires<IdOf<A>> : never
+      RpcMiddlewareOf<A>,
+      RpcRequires<A>
     >
     : never
 
@@ -165,6 +209,10 @@ export class RpcGuard extends RpcMiddleware.Service<RpcGuard>()("effect-dgen/Dge
  * Creates an RPC group from a server definition or protocol, with one procedure per exposed message. A procedure is
  * named after the server and the message (`"Cart.Add"`). Its payload has the fields `tuid` (the address) and, if the
  * message has one, `payload`. A cast succeeds with `void` once it is durable.
+ *
+ * A view has two procedures, whose payload is `{ tuid }`. `"Cart.summary"` returns its value, or fails with
+ * `ServerNotFound`. `"Cart.summaryChanges"` streams its value and each change, with `null` while the server does not
+ * exist.
  *
  * Throws a `TypeError` for invalid options, such as a tag that is not a call or cast, or a missing `authorization`.
  *
@@ -219,9 +267,10 @@ export class RpcGuard extends RpcMiddleware.Service<RpcGuard>()("effect-dgen/Dge
 export const toRpcGroup = <
   const Name extends string,
   M,
-  const ExposedTags extends ReadonlyArray<Tags<M>>,
   Address extends D.PureSchema,
-  A extends RpcMiddleware.AnyService | "public"
+  A extends RpcMiddleware.AnyService | "public",
+  const ExposedTags extends ReadonlyArray<Tags<M>> = readonly [],
+  Views extends ViewSchemas = {}
 >(
   definition: D.Protocol<Name, M>,
   options: Options<
@@ -229,25 +278,38 @@ export const toRpcGroup = <
     Address,
     A,
     RpcMiddleware.Provides<IdOf<A>>,
-    IdempotencyKeyFn<Address["Type"], RpcMiddleware.Provides<IdOf<A>>>
+    IdempotencyKeyFn<Address["Type"], RpcMiddleware.Provides<IdOf<A>>>,
+    Views
   >
-): RpcGroup.RpcGroup<ConvertRpcs<Name, M, ExposedTags[number], Address, A>> => {
-  const { server, exposedMessages } = resolveExposedMessages(
+): RpcGroup.RpcGroup<
+  | ConvertRpcs<Name, M, ExposedTags[number], Address, A>
+  | ViewRpcs<Name, Views, Address, RpcMiddlewareOf<A>, RpcRequires<A>>
+> => {
+  const group = resolveGroup(
     "toRpcGroup",
     RpcMiddleware.TypeId,
     definition as never,
     options as UntypedProxyOptions
   )
-  const rpcs = exposedMessages.map(({ error, exposure, payload, success }) => {
-    const rpc = Rpc.make(`${server}.${exposure.tag}`, {
+  const messageRpcs = group.exposedMessages.map(({ error, exposure, payload, success }) =>
+    Rpc.make(`${group.server}.${exposure.tag}`, {
       payload: { tuid: options.tuid.schema, ...(payload === undefined ? {} : { payload }) },
       success: exposure.kind === "call" ? success : Schema.Void,
       error: Schema.Union(exposure.kind === "call" ? [...callErrors, error] : castErrors)
     }).annotate(Exposed, exposure)
-    // The middleware that is added last runs outermost.
-    return (options.authorization === PUBLIC ? rpc : rpc.middleware(options.authorization)).middleware(RpcGuard)
-  })
-  return RpcGroup.make(...rpcs) as any
+  )
+  const rpcs = [...messageRpcs, ...makeViewRpcs(group, options as UntypedProxyOptions)]
+  requireDistinct(group, "procedures have the name", rpcs.map(({ _tag }) => _tag))
+  const plain = RpcGroup.make(...rpcs)
+  // The middleware that is added last runs outermost.
+  return (options.authorization === PUBLIC ? plain : plain.middleware(options.authorization)).middleware(
+    RpcGuard
+  ) as any
+}
+
+const requireDistinct = ({ invalid }: ResolvedGroup, problem: string, values: ReadonlyArray<string>): void => {
+  const duplicate = values.find((value, index) => values.indexOf(value) !== index)
+  if (duplicate !== undefined) throw invalid(`two ${problem} ${duplicate}`)
 }
 
 /**
@@ -324,6 +386,10 @@ export type ConvertHttpApi<M, Tag extends keyof M & string, Address extends Sche
  * Creates an HTTP API group from a server definition or protocol. Each exposed message becomes `POST /<tag>/:tuid`,
  * with the tag in lower case and the message's payload as the JSON body. A cast responds with 202 once it is durable.
  *
+ * A view has two endpoints. `summary` is `GET /summary/:tuid`, which responds with the view's value, or with 404 if the
+ * server does not exist. `summaryChanges` is `GET /summary/:tuid/changes`, which sends the value and each change as
+ * server-sent events, with `null` while the server does not exist.
+ *
  * Throws a `TypeError` for invalid options, as `toRpcGroup` does, and for a tag that is not a valid path segment.
  *
  * **Example** (Exposing a server over HTTP)
@@ -384,10 +450,11 @@ export type ConvertHttpApi<M, Tag extends keyof M & string, Address extends Sche
 export const toHttpApiGroup = <
   const Group extends string,
   M,
-  const ExposedTags extends ReadonlyArray<Tags<M>>,
   Address extends D.PureSchema,
   A extends HttpMiddleware | "public",
-  K extends Key<HttpApiMiddleware.Provides<IdOf<A>>> = never
+  const ExposedTags extends ReadonlyArray<Tags<M>> = readonly [],
+  K extends Key<HttpApiMiddleware.Provides<IdOf<A>>> = never,
+  Views extends ViewSchemas = {}
 >(
   name: Group,
   definition: D.Protocol<string, M>,
@@ -396,29 +463,32 @@ export const toHttpApiGroup = <
     Address,
     A,
     HttpApiMiddleware.Provides<IdOf<A>>,
-    (request: Request<Address["Type"]>) => K
+    (request: Request<Address["Type"]>) => K,
+    Views
   >
-): HttpApiGroup.HttpApiGroup<Group, ConvertHttpApi<M, ExposedTags[number], Address, A, K>> => {
-  const { server, exposedMessages } = resolveExposedMessages(
+): HttpApiGroup.HttpApiGroup<
+  Group,
+  | ConvertHttpApi<M, ExposedTags[number], Address, A, K>
+  | ViewEndpoints<Views, Address, HttpGuard | IdOf<A>, HttpApiMiddleware.Requires<IdOf<A>>>
+> => {
+  const group = resolveGroup(
     "toHttpApiGroup",
     HTTP_MIDDLEWARE_TYPE_ID,
     definition as never,
     options as UntypedProxyOptions
   )
-  const paths = new Set<string>()
-  let group: any = HttpApiGroup.make(name)
-  for (const message of exposedMessages) {
-    const path = makePath(server, message.exposure.tag)
-    if (paths.has(path)) throw new TypeError(`DgenProxy.toHttpApiGroup: ${server}: two messages have the path ${path}`)
-    paths.add(path)
-    const endpoint: HttpApiEndpoint.Top = makeEndpoint(path, message, options as UntypedProxyOptions)
-    group = group.add(options.authorization === PUBLIC ? endpoint : endpoint.middleware(options.authorization as any))
-  }
-  return group
+  const posts: ReadonlyArray<HttpApiEndpoint.Top> = group.exposedMessages.map((message) =>
+    makeEndpoint(makePath(group.server, message.exposure.tag), message, options as UntypedProxyOptions)
+  )
+  const gets = makeViewEndpoints(group, options as UntypedProxyOptions)
+  requireDistinct(group, "messages have the path", posts.map(({ path }) => path))
+  requireDistinct(group, "views have the path", gets.map(({ path }) => path))
+  requireDistinct(group, "endpoints have the name", [...posts, ...gets].map(({ identifier }) => identifier))
+  return [...posts, ...gets].reduce((result, plain) => {
+    const endpoint = plain.annotate(OpenApi.Transform, withRetryAfter).middleware(HttpGuard)
+    return result.add(options.authorization === PUBLIC ? endpoint : endpoint.middleware(options.authorization as any))
+  }, HttpApiGroup.make(name) as any)
 }
-
-/** Matches strings that need no escaping in a URL path. */
-const PATH_SEGMENT = /^[\w-]+$/
 
 const makePath = (server: string, tag: string): `/${string}` => {
   if (!PATH_SEGMENT.test(tag)) {
@@ -445,8 +515,6 @@ const makeEndpoint = (
     error: isCall ? [...callErrors, ...declaredErrors(error)] : castErrors
   } as any)
     .annotate(Exposed, exposure)
-    .annotate(OpenApi.Transform, withRetryAfter)
-    .middleware(HttpGuard)
 }
 
 /** The statuses whose responses can have a `Retry-After` header. */

@@ -1,7 +1,7 @@
 /**
  * Serves the groups that `DgenProxy` creates. Each request becomes a call or a cast to the addressed server. It is sent
  * through the layer's tenant, so the server can run in any process. The usual guarantees for idempotency keys,
- * durability and message order apply.
+ * durability and message order apply. A view is computed in the serving process, from the stored state.
  *
  * If a client disconnects, the proxy stops waiting for the reply, but the message may still be processed. In addition
  * to the responsibilities listed in `DgenProxy`, the application must limit the number of concurrent requests per
@@ -22,9 +22,12 @@ import * as Option from "effect/Option"
 import type * as Rpc from "effect/rpc/Rpc"
 import { HttpGuard, RpcGuard, type Tags } from "./DgenProxy.ts"
 import { Exposed, type Exposure } from "./internal/proxy/definition/options.ts"
-import { forward, type ForwardTarget } from "./internal/proxy/server/forward.ts"
+import { subscriptionName } from "./internal/proxy/definition/views.ts"
+import { forward, type IncomingRequest, type Serving } from "./internal/proxy/server/forward.ts"
 import { httpMiddleware } from "./internal/proxy/server/httpMiddleware.ts"
 import { rpcMiddleware } from "./internal/proxy/server/rpcMiddleware.ts"
+import { toRpcStream, toServerSentEvents } from "./internal/proxy/server/subscriptions.ts"
+import { compileViews, readView, requireSameViews, subscribeToView, type View } from "./internal/proxy/server/views.ts"
 import { rpcHandlerKey } from "./internal/runtime/effectInternals.ts"
 import type { Protocol } from "./internal/server/definition/protocol.ts"
 import { ProtocolTypeId } from "./internal/server/definition/protocol.ts"
@@ -37,9 +40,38 @@ import type { Tenant } from "./Tenant.ts"
  * @since 0.1.0
  * @category services
  */
-export type RpcHandlers<Name extends string, M> = Tags<M> extends infer Tag extends string
-  ? Tag extends unknown ? Rpc.Handler<`${Name}.${Tag}`> : never
+export type RpcHandlers<Name extends string, M, View extends string = never> = Tags<M> | View | `${View}Changes` extends
+  infer Tag extends string ? Tag extends unknown ? Rpc.Handler<`${Name}.${Tag}`> : never
   : never
+
+/**
+ * The options of a handler layer.
+ *
+ * @since 0.1.0
+ * @category models
+ */
+export interface Options<Views> {
+  /**
+   * The function of each view that the group declares. It must be pure, and must not modify the state. It is not called
+   * for a server that does not exist. If it throws, or if its result does not match the view's schema, the client
+   * receives an `InternalError`.
+   */
+  readonly views?: Views | undefined
+}
+
+/**
+ * The functions of the views among a group's endpoints.
+ *
+ * @since 0.1.0
+ * @category types
+ */
+export type HttpViews<Endpoints, State> = {
+  readonly [
+    Endpoint in Endpoints as Endpoint extends { readonly identifier: infer View extends string; readonly method: "GET" }
+      ? Extract<Endpoints, { readonly identifier: `${View}Changes` }> extends never ? never : View
+      : never
+  ]: (state: State) => Endpoint extends { readonly "~Success": { readonly Type: infer Value } } ? Value : never
+}
 
 /** A procedure or an endpoint. */
 interface Annotated {
@@ -54,12 +86,41 @@ const findExposure = (annotated: Annotated, server: string): Exposure | undefine
 }
 
 /** A service class, which has a protocol and can create clients. */
-type ServedDefinition<Name extends string, M> = Protocol<Name, M> & { readonly client: (address: any) => any }
+type ServedDefinition<Name extends string, M, State> = Protocol<Name, M> & {
+  readonly client: (
+    address: any
+  ) => Effect.Effect<{ readonly state: Effect.Effect<State | undefined, unknown> }, unknown, Tenant>
+}
+
+const makeServing = (service: ServedDefinition<string, any, unknown>): Effect.Effect<Serving, never, Tenant> =>
+  Effect.map(Effect.context<Tenant>(), (context) => ({
+    service: service as unknown as Serving["service"],
+    tenant: Context.pick(CurrentTenant)(context),
+    openSubscriptions: new Map()
+  }))
+
+/** Handles a request. `toTransport` adapts a subscription to RPC or HTTP. */
+const handle = (
+  serving: Serving,
+  exposure: Exposure,
+  incoming: IncomingRequest,
+  views: ReadonlyMap<string, View>,
+  toTransport: typeof toRpcStream | typeof toServerSentEvents
+): unknown => {
+  switch (exposure.kind) {
+    case "read":
+      return readView(serving, exposure, incoming, views.get(exposure.tag)!)
+    case "subscription":
+      return toTransport(exposure, subscribeToView(serving, exposure, incoming, views.get(exposure.tag)!))
+    default:
+      return forward(serving, exposure, incoming)
+  }
+}
 
 /**
  * Provides the handlers for any group that `DgenProxy.toRpcGroup` created from this definition or its protocol. The
  * group determines which procedures exist and how requests become messages. `RpcServer.layer` also requires the group's
- * authorization middleware.
+ * authorization middleware, and a function in `views` for each view of the group.
  *
  * **Example** (Serving RPC over HTTP)
  *
@@ -91,13 +152,15 @@ type ServedDefinition<Name extends string, M> = Protocol<Name, M> & { readonly c
  * @since 0.1.0
  * @category layers
  */
-export const layerRpcHandlers = <const Name extends string, M>(
-  definition: ServedDefinition<Name, M>
-): Layer.Layer<RpcHandlers<Name, M> | RpcGuard, never, Tenant> =>
+export const layerRpcHandlers = <const Name extends string, M, State, View extends string = never>(
+  definition: ServedDefinition<Name, M, State>,
+  options?: Options<Readonly<Record<View, (state: State) => unknown>>>
+): Layer.Layer<RpcHandlers<Name, M, View> | RpcGuard, never, Tenant> =>
   Layer.effectContext(
     Effect.gen(function*() {
-      const tenant = Context.pick(CurrentTenant)(yield* Effect.context<Tenant>())
+      const serving = yield* makeServing(definition)
       const { messages, name } = definition[ProtocolTypeId]
+      const views = compileViews(`DgenProxyServer.layerRpcHandlers: ${name}`, options?.views)
       const handler = (
         request: { readonly tuid: unknown; readonly payload?: unknown },
         { headers, rpc }: { readonly headers: Headers.Headers; readonly rpc: Rpc.Any }
@@ -108,13 +171,11 @@ export const layerRpcHandlers = <const Name extends string, M>(
             new TypeError(`DgenProxyServer.layerRpcHandlers: ${rpc._tag} was not created by DgenProxy.toRpcGroup`)
           )
         }
-        return forward(definition as ForwardTarget, tenant, exposure, {
-          address: request.tuid,
-          payload: request.payload,
-          headers
-        })
+        const incoming = { address: request.tuid, payload: request.payload, headers }
+        return handle(serving, exposure, incoming, views, toRpcStream)
       }
-      const handlers = Object.keys(messages as object).map((tag) => {
+      const viewTags = [...views.keys()].flatMap((view) => [view, subscriptionName(view)])
+      const handlers = [...Object.keys(messages as object), ...viewTags].map((tag) => {
         const rpc = `${name}.${tag}`
         return [rpcHandlerKey(rpc), { context: Context.empty(), tag: rpc, handler }] as const
       })
@@ -124,7 +185,8 @@ export const layerRpcHandlers = <const Name extends string, M>(
 
 /**
  * Provides the handlers for an API group that `DgenProxy.toHttpApiGroup` created from this definition or its protocol.
- * The layer requires the group's authorization middleware, unless the group is public.
+ * The layer requires the group's authorization middleware, unless the group is public. Building it is a defect if the
+ * names in `views` differ from those that the group declares.
  *
  * @since 0.1.0
  * @category layers
@@ -132,11 +194,13 @@ export const layerRpcHandlers = <const Name extends string, M>(
 export const layerHttpApi = <
   ApiId extends string,
   Groups extends HttpApiGroup.Constraint,
-  const Identifier extends HttpApiGroup.Identifier<Groups>
+  const Identifier extends HttpApiGroup.Identifier<Groups>,
+  State
 >(
   api: HttpApi.HttpApi<ApiId, Groups>,
   identifier: Identifier,
-  definition: ServedDefinition<string, any>
+  definition: ServedDefinition<string, any, State>,
+  options?: Options<NoInfer<HttpViews<HttpApiGroup.EndpointsWithIdentifier<Groups, Identifier>, State>>>
 ): Layer.Layer<
   HttpApiGroup.Service<ApiId, Identifier>,
   never,
@@ -151,8 +215,11 @@ export const layerHttpApi = <
     api,
     identifier,
     Effect.fnUntraced(function*(handlers: any) {
-      const tenant = Context.pick(CurrentTenant)(yield* Effect.context<Tenant>())
+      const serving = yield* makeServing(definition)
       const { name } = definition[ProtocolTypeId]
+      const subject = `DgenProxyServer.layerHttpApi: ${name}`
+      const views = compileViews(subject, options?.views)
+      const declared = new Set<string>()
       for (const endpoint of Object.values(handlers.group.endpoints) as Array<HttpApiEndpoint.Top>) {
         const exposure = findExposure(endpoint, name)
         if (exposure === undefined) {
@@ -163,16 +230,20 @@ export const layerHttpApi = <
             )
           )
         }
+        if (exposure.view !== undefined) declared.add(exposure.tag)
         handlers = handlers.handle(
           endpoint.identifier,
           ({ params, payload, request }: any) =>
-            forward(definition as ForwardTarget, tenant, exposure, {
-              address: params.tuid,
-              payload,
-              headers: request.headers
-            })
+            handle(
+              serving,
+              exposure,
+              { address: params.tuid, payload, headers: request.headers },
+              views,
+              toServerSentEvents
+            )
         )
       }
+      requireSameViews(subject, declared, views)
       return handlers as HttpApiBuilder.Handlers<never>
     })
   ).pipe(Layer.provide(Layer.succeed(HttpGuard, httpMiddleware as any))) as any

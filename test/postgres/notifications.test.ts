@@ -188,7 +188,13 @@ describe("PostgreSQL polling and notification intervals", () => {
         readChanges: (_, since) => Promise.resolve({ newestVersion, events: since > newestVersion ? undefined : [] }),
         schema: "store",
         execute: () => Promise.resolve([]),
-        listener: { subscribe: () => {}, unsubscribe: () => {}, isListening: () => true, check: () => {} }
+        listener: {
+          subscribe: () => {},
+          unsubscribe: () => {},
+          isListening: () => true,
+          check: () => {},
+          announceSubscribers: () => {}
+        }
       })
       const fire = vi.fn<() => void>()
       const arm = () => registry.arm({ key: bytes("a"), fire, fail: () => {}, onCancel: undefined }, newestVersion)

@@ -368,6 +368,6 @@ layer(layerTestServer(), { excludeTestServices: true })("hostile HTTP clients", 
 
   it.effect("hostile HTTP requests cause no internal errors", () =>
     Effect.gen(function*() {
-      assert.deepStrictEqual((yield* LogLines).filter((line) => line.includes("proxied message")), [])
+      assert.deepStrictEqual((yield* LogLines).filter((line) => line.includes("proxied request")), [])
     }))
 })

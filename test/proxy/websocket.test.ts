@@ -165,6 +165,6 @@ layer(layerTestServer(), { excludeTestServices: true })("hostile WebSocket clien
 
   it.effect("hostile WebSocket input causes no internal errors", () =>
     Effect.gen(function*() {
-      assert.deepStrictEqual((yield* LogLines).filter((line) => line.includes("proxied message")), [])
+      assert.deepStrictEqual((yield* LogLines).filter((line) => line.includes("proxied request")), [])
     }))
 })

@@ -88,6 +88,9 @@ interface PollGroup {
 
 const toText = (value: Uint8Array | undefined): string | undefined => value && Bytes.toLatin1(value)
 
+/** Iterates over a copy, because a listener can subscribe again before it returns. */
+const callListeners = ({ listeners }: Entry): void => Array.from(listeners).forEach((listener) => listener())
+
 export class KeyWatcher {
   /** The context of the tenant layer, for work that subscribers share. */
   readonly context: Context.Context<never>
@@ -120,9 +123,13 @@ export class KeyWatcher {
     })
   }
 
-  /** Runs `step` whenever `hasWork` is open, until the tenant layer closes. */
+  /**
+   * Runs `step` whenever `hasWork` is open, until the tenant layer closes. The step starts in a later task. Requests
+   * therefore form batches, and a driver that fires a watch is not called back in the middle of its work.
+   */
   startLoop(name: string, hasWork: Latch.Latch, step: Effect.Effect<void, BackendError>): void {
-    const loop = backgroundLoop({ component: "subscriptions", name }, whenRequested(hasWork, step))
+    const next = hasWork.whenOpen(Effect.andThen(Effect.yieldNow, whenRequested(hasWork, step)))
+    const loop = backgroundLoop({ component: "subscriptions", name }, next)
     Effect.runForkWith(this.context)(Effect.forkIn(loop, this.#scope))
   }
 
@@ -274,7 +281,7 @@ export class KeyWatcher {
           else if (entry.request.isReliable !== true) this.#pollLater(this.#unreliable, entry)
           const previous = entry.value
           entry.value = toText(values[index])
-          if (hasFired || entry.value !== previous) entry.listeners.forEach((listener) => listener())
+          if (hasFired || entry.value !== previous) callListeners(entry)
         })
       ),
       Effect.onError(() =>
@@ -285,7 +292,7 @@ export class KeyWatcher {
       // The listeners see a permanent failure in their own reads.
       Effect.tapError((error) =>
         Effect.sync(() => {
-          if (!error.isRetryable) { for (const { entry } of batch) entry.listeners.forEach((listener) => listener()) }
+          if (!error.isRetryable) batch.forEach(({ entry }) => callListeners(entry))
         })
       )
     )

@@ -20,7 +20,7 @@ export class InternalError
   extends Schema.TaggedError<InternalError>("effect-dgen/DgenProxy/InternalError")("InternalError", loggedErrorFields)
 {
   override get message(): string {
-    return `${this.server}: message "${this.tag}" failed with an internal error. Search the serving process's log for ${this.id}`
+    return `${this.server}: the request for "${this.tag}" failed with an internal error. Search the serving process's log for ${this.id}`
   }
 }
 
@@ -36,7 +36,7 @@ export class StoreUnavailable extends Schema.TaggedError<StoreUnavailable>("effe
   loggedErrorFields
 ) {
   override get message(): string {
-    return `${this.server}: message "${this.tag}" failed because the store is unavailable. Retry later. ` +
+    return `${this.server}: the request for "${this.tag}" failed because the store is unavailable. Retry later. ` +
       `Search the serving process's log for ${this.id}`
   }
 }
@@ -75,6 +75,39 @@ export class BodyTimeout extends Schema.TaggedError<BodyTimeout>("effect-dgen/Dg
   }
 }
 
+/**
+ * A view was read, but its server does not exist. `tuid` is the address in the request, and `tag` is the view.
+ *
+ * @since 0.1.0
+ * @category errors
+ */
+export class ServerNotFound extends Schema.TaggedError<ServerNotFound>("effect-dgen/DgenProxy/ServerNotFound")(
+  "ServerNotFound",
+  { server: Schema.String, tuid: Schema.String, tag: Schema.String }
+) {
+  override get message(): string {
+    return `${this.server} ${this.tuid}: the view "${this.tag}" has no value, because the server does not exist`
+  }
+}
+
+/**
+ * The serving process already has `maxSubscriptions` open subscriptions for this group. Retry later.
+ *
+ * @since 0.1.0
+ * @category errors
+ */
+export class TooManySubscriptions
+  extends Schema.TaggedError<TooManySubscriptions>("effect-dgen/DgenProxy/TooManySubscriptions")(
+    "TooManySubscriptions",
+    { server: Schema.String, tag: Schema.String, limit: Schema.Number }
+  )
+{
+  override get message(): string {
+    return `${this.server}: cannot subscribe to "${this.tag}", because ${this.limit} subscriptions are open. ` +
+      "Retry later, or raise maxSubscriptions"
+  }
+}
+
 /** Annotates an error schema with an HTTP status and an OpenAPI description. */
 const withStatus = <S extends Schema.Top>(status: number, schema: S, description?: string): S["Rebuild"] =>
   schema.annotate({ httpApiStatus: status, ...(description === undefined ? {} : { description }) } as never)
@@ -106,6 +139,28 @@ export const callErrors = [
   withStatus(503, Errors.ServerStopped, "The server has stopped in this process."),
   withStatus(503, Errors.TooManyIdempotencyKeys, "The server has reached its limit of idempotency keys."),
   withStatus(504, Errors.CallTimeout, "The call timed out. The message may still be processed.")
+] as const
+
+/** The errors that can end a subscription after it has begun. */
+export const streamErrors = [
+  withStatus(500, InternalError, "An internal error occurred. The cause is logged with this id."),
+  withStatus(503, StoreUnavailable, "The store is unavailable.")
+] as const
+
+const invalidAddress = withStatus(400, Errors.InvalidTuid, "The server address is invalid.")
+
+/** The errors of reading a view. */
+export const readErrors = [
+  invalidAddress,
+  withStatus(404, ServerNotFound, "The server does not exist."),
+  ...streamErrors
+] as const
+
+/** The errors of a subscription. */
+export const subscriptionErrors = [
+  invalidAddress,
+  withStatus(429, TooManySubscriptions, "The process has reached its limit of subscriptions."),
+  ...streamErrors
 ] as const
 
 /** The errors of reading an HTTP request body. */

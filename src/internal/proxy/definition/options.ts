@@ -29,11 +29,21 @@ export interface Request<out Address = unknown> {
   readonly headers: Headers.Headers
 }
 
-/** Describes how requests for one exposed message are forwarded to its server. */
+/** The limits of a group's subscriptions. All exposures of a group have the same object. */
+export interface SubscriptionLimits {
+  readonly max: number
+  readonly lifetimeMillis: number
+  readonly keepAliveMillis: number
+}
+
+/** Describes how the requests of one procedure or endpoint are served. */
 export interface Exposure {
   readonly server: string
+  /** The tag of a message, or the name of a view. */
   readonly tag: string
-  readonly kind: "call" | "cast"
+  readonly kind: "call" | "cast" | "read" | "subscription"
+  /** The schema of a view. */
+  readonly view?: Schema.Top
   readonly toTuid: (address: any) => Tuple.Tuple | Effect.Effect<Tuple.Tuple, never, any>
   readonly idempotencyKey:
     | ((request: Request<any>) => string | undefined | Effect.Effect<string | undefined, never, any>)
@@ -41,6 +51,7 @@ export interface Exposure {
   readonly timeout: Duration.Input | undefined
   readonly maxBodyBytes: number
   readonly bodyTimeoutMillis: number
+  readonly subscriptions: SubscriptionLimits
 }
 
 /** The annotation that attaches an `Exposure` to a procedure or endpoint. */
@@ -56,13 +67,27 @@ export interface ExposedMessage {
 
 /** The options of RPC and HTTP groups, with their type parameters erased. */
 export interface UntypedProxyOptions {
-  readonly messages: ReadonlyArray<string>
+  readonly messages?: ReadonlyArray<string> | undefined
+  readonly views?: unknown
   readonly tuid: { readonly schema: Schema.Top; readonly toTuid: Exposure["toTuid"] }
   readonly authorization: unknown
   readonly idempotencyKey?: Exposure["idempotencyKey"]
   readonly timeout?: Duration.Input | undefined
   readonly maxBodyBytes?: number | undefined
   readonly bodyTimeout?: Duration.Input | undefined
+  readonly maxSubscriptions?: number | undefined
+  readonly subscriptionLifetime?: Duration.Input | undefined
+  readonly keepAlive?: Duration.Input | undefined
+}
+
+/** A group whose options are valid. */
+export interface ResolvedGroup {
+  readonly server: string
+  readonly exposedMessages: ReadonlyArray<ExposedMessage>
+  /** Creates an exposure with the group's options. */
+  readonly expose: (tag: string, kind: Exposure["kind"]) => Exposure
+  /** Creates the error for a problem with the group's options. */
+  readonly invalid: (problem: string) => TypeError
 }
 
 /** Default body limit in bytes. It exceeds the message size limit, because JSON is larger than the stored encoding. */
@@ -71,6 +96,17 @@ const MAX_BODY_BYTES = 10_000_000
 /** Default body timeout. It is long enough for a slow connection, and limits slow-body denial-of-service attacks. */
 const BODY_TIMEOUT = Duration.seconds(10)
 
+const MAX_SUBSCRIPTIONS = 10_000
+
+/** Default lifetime of a subscription. It limits how long a client keeps its access after losing its authorization. */
+const SUBSCRIPTION_LIFETIME = Duration.minutes(15)
+
+/** Default interval of keep-alive comments. Load balancers commonly close connections that are silent for 30 seconds. */
+const KEEP_ALIVE = Duration.seconds(15)
+
+/** Matches strings that need no escaping in a URL path. */
+export const PATH_SEGMENT = /^[\w-]+$/
+
 /** The value of `authorization` that allows all requests. */
 export const PUBLIC = "public"
 
@@ -78,12 +114,12 @@ export const PUBLIC = "public"
  * Returns the definition's name and its exposed messages. Throws a `TypeError` for invalid options. `middlewareTypeId`
  * identifies the kind of middleware that `authorization` must be.
  */
-export const resolveExposedMessages = (
+export const resolveGroup = (
   operation: string,
   middlewareTypeId: string,
   definition: Protocol<string, Messages>,
   options: UntypedProxyOptions
-): { readonly server: string; readonly exposedMessages: ReadonlyArray<ExposedMessage> } => {
+): ResolvedGroup => {
   if (!isProtocol(definition)) {
     throw new TypeError(`DgenProxy.${operation}: ${formatValue(definition)} is not a server definition or protocol`)
   }
@@ -92,26 +128,23 @@ export const resolveExposedMessages = (
   if (!Predicate.isObject(options)) throw invalid(`the options must be an object, not ${formatValue(options)}`)
   validateAccessOptions(options, middlewareTypeId, invalid)
   const limits = parseLimits(options, invalid)
-  if (!Array.isArray(options.messages)) {
-    throw invalid(`messages must be an array of tags, not ${formatValue(options.messages)}`)
-  }
-  const tags = new Set<string>(options.messages)
+  const tags = options.messages ?? (options.views === undefined ? undefined : [])
+  if (!Array.isArray(tags)) throw invalid(`messages must be an array of tags, not ${formatValue(tags)}`)
+  const { idempotencyKey, timeout, tuid: { toTuid } } = options
+  const shared = { server: name, toTuid, idempotencyKey, timeout, ...limits }
+  const expose: ResolvedGroup["expose"] = (tag, kind) => ({ ...shared, tag, kind })
   return {
     server: name,
-    exposedMessages: [...tags].map((tag) => {
+    expose,
+    invalid,
+    exposedMessages: [...new Set<string>(tags)].map((tag) => {
       const message = Object.hasOwn(messages, tag) ? messages[tag] as unknown as Call<any, any, any> : undefined
       const kind: unknown = message?.[MessageTypeId]
       if (message === undefined || (kind !== "call" && kind !== "cast")) {
         throw invalid(`${formatValue(tag)} is not a call or cast of this server; only calls and casts can be exposed`)
       }
-      const { idempotencyKey, timeout, tuid: { toTuid } } = options
       const { error, payload, success } = message
-      return {
-        exposure: { server: name, tag, kind, toTuid, idempotencyKey, timeout, ...limits },
-        payload,
-        success,
-        error
-      }
+      return { exposure: expose(tag, kind), payload, success, error }
     })
   }
 }
@@ -136,24 +169,29 @@ const validateAccessOptions = (
   }
 }
 
-const parseLimits = (
-  { bodyTimeout = BODY_TIMEOUT, maxBodyBytes = MAX_BODY_BYTES, timeout }: UntypedProxyOptions,
-  invalid: (problem: string) => TypeError
-) => {
-  const isDuration = (value: Duration.Input) => {
+const parseLimits = (options: UntypedProxyOptions, invalid: (problem: string) => TypeError) => {
+  const millis = (name: "timeout" | "bodyTimeout" | "subscriptionLifetime" | "keepAlive", fallback: Duration.Input) => {
+    const { [name]: value = fallback } = options
     const duration = Duration.fromInput(value)
-    return duration._tag === "Some" && Duration.toMillis(duration.value) > 0
+    if (duration._tag === "Some" && Duration.toMillis(duration.value) > 0) return Duration.toMillis(duration.value)
+    throw invalid(`${name} must be a positive duration, not ${formatValue(value)}`)
   }
-  if (timeout !== undefined && !isDuration(timeout)) {
-    throw invalid(`timeout must be a positive duration, not ${formatValue(timeout)}`)
+  const count = (name: "maxBodyBytes" | "maxSubscriptions", fallback: number) => {
+    const { [name]: value = fallback } = options
+    if (Number.isSafeInteger(value) && value >= 1) return value
+    throw invalid(`${name} must be a positive integer, not ${formatValue(value)}`)
   }
-  if (!isDuration(bodyTimeout)) {
-    throw invalid(`bodyTimeout must be a positive duration, not ${formatValue(bodyTimeout)}`)
+  // The client applies the default of `timeout`.
+  millis("timeout", Duration.infinity)
+  return {
+    bodyTimeoutMillis: millis("bodyTimeout", BODY_TIMEOUT),
+    maxBodyBytes: count("maxBodyBytes", MAX_BODY_BYTES),
+    subscriptions: {
+      max: count("maxSubscriptions", MAX_SUBSCRIPTIONS),
+      lifetimeMillis: millis("subscriptionLifetime", SUBSCRIPTION_LIFETIME),
+      keepAliveMillis: millis("keepAlive", KEEP_ALIVE)
+    }
   }
-  if (!Number.isSafeInteger(maxBodyBytes) || maxBodyBytes < 1) {
-    throw invalid(`maxBodyBytes must be a positive integer, not ${formatValue(maxBodyBytes)}`)
-  }
-  return { maxBodyBytes, bodyTimeoutMillis: Duration.toMillis(Duration.fromInputUnsafe(bodyTimeout)) }
 }
 
 /** Wraps the result of a user's callback in an effect, unless it already is one. */

@@ -2,24 +2,34 @@
  * Forwards a request to its server: converts the address to a tuid, computes the idempotency key and sends the message.
  * A call waits for its reply with the usual timeout, and stops waiting if the client disconnects.
  */
+import type * as Cause from "effect/Cause"
 import type * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import type * as Headers from "effect/http/Headers"
+import type * as Stream from "effect/Stream"
+import type { BackendError } from "../../../BackendError.ts"
+import type { StateError } from "../../../StateCodec.ts"
 import type { Tenant } from "../../../Tenant.ts"
 import type * as Tuple from "../../../Tuple.ts"
-import { asEffect, type Exposure } from "../definition/options.ts"
+import { asEffect, type Exposure, type SubscriptionLimits } from "../definition/options.ts"
 import { sanitizeCause } from "./sanitizeErrors.ts"
 
-/** The part of a service class that forwarding uses. */
-export interface ForwardTarget {
-  readonly client: (address: { readonly tuid: Tuple.Tuple }) => Effect.Effect<
-    {
-      readonly call: (tag: string, payload: unknown, options: object) => Effect.Effect<unknown, unknown>
-      readonly cast: (tag: string, payload: unknown, options: object) => Effect.Effect<void, unknown>
-    },
-    unknown,
-    Tenant
-  >
+/** The part of a server's client that the proxy uses. */
+export interface ProxiedClient {
+  readonly call: (tag: string, payload: unknown, options: object) => Effect.Effect<unknown, unknown>
+  readonly cast: (tag: string, payload: unknown, options: object) => Effect.Effect<void, unknown>
+  readonly state: Effect.Effect<unknown, StateError | BackendError>
+  readonly changes: Stream.Stream<unknown, StateError | BackendError>
+}
+
+/** What the handlers of one layer share. */
+export interface Serving {
+  readonly service: {
+    readonly client: (address: { readonly tuid: Tuple.Tuple }) => Effect.Effect<ProxiedClient, unknown, Tenant>
+  }
+  readonly tenant: Context.Context<Tenant>
+  /** The number of open subscriptions of each group. */
+  readonly openSubscriptions: Map<SubscriptionLimits, number>
 }
 
 export interface IncomingRequest {
@@ -30,25 +40,37 @@ export interface IncomingRequest {
 
 const KEY_HEADER = "idempotency-key"
 
-/** Forwards a request, using the tenant of the serving layer. Fails only with sanitized errors. */
+/** Returns the client of the server that a request addresses, in the tenant of the serving layer. */
+export const openClient = (
+  { service, tenant }: Serving,
+  { toTuid }: Exposure,
+  { address }: IncomingRequest
+): Effect.Effect<ProxiedClient, unknown> =>
+  Effect.flatMap(
+    Effect.suspend(() => asEffect(toTuid(address))),
+    (tuid) => Effect.provideContext(service.client({ tuid }), tenant)
+  ) as Effect.Effect<ProxiedClient, unknown>
+
+/** Returns a function that replaces the failure of a request with the error that its client may see. */
+export const sanitizeFailure =
+  ({ server, tag }: Exposure, { address, headers }: IncomingRequest) =>
+  (cause: Cause.Cause<unknown>): Effect.Effect<never, unknown> =>
+    Effect.flatMap(sanitizeCause({ server, tag, address, key: headers[KEY_HEADER] }, cause), Effect.fail)
+
+/** Forwards a message. Fails only with sanitized errors. */
 export const forward = (
-  service: ForwardTarget,
-  tenant: Context.Context<Tenant>,
+  serving: Serving,
   exposure: Exposure,
   incoming: IncomingRequest
 ): Effect.Effect<unknown, unknown> => {
-  const { kind, server, tag, timeout } = exposure
+  const { kind, tag, timeout } = exposure
   const { address, headers, payload } = incoming
   const send = Effect.gen(function*() {
-    const tuid = yield* asEffect(exposure.toTuid(address))
+    const client = yield* openClient(serving, exposure, incoming)
     const key = yield* asEffect(exposure.idempotencyKey?.({ tag, address, payload, headers }))
-    const client = yield* Effect.provideContext(service.client({ tuid }), tenant)
     return kind === "call"
       ? yield* client.call(tag, payload, { idempotencyKey: key, timeout })
       : yield* client.cast(tag, payload, { idempotencyKey: key })
   })
-  return Effect.catchCause(
-    send,
-    (cause) => Effect.flatMap(sanitizeCause({ server, tag, address, key: headers[KEY_HEADER] }, cause), Effect.fail)
-  ) as Effect.Effect<unknown, unknown>
+  return Effect.catchCause(send, sanitizeFailure(exposure, incoming)) as Effect.Effect<unknown, unknown>
 }

@@ -22,7 +22,7 @@ import { isInstanceOf } from "../../diagnostics/formatValue.ts"
 import { sanitizeText } from "../../diagnostics/sanitize.ts"
 import { schemaErrorToProblem } from "../../encoding/codec.ts"
 import * as Errors from "../../server/definition/errors.ts"
-import { BodyTimeout, BodyTooLarge, StoreUnavailable } from "../definition/errors.ts"
+import { BodyTimeout, BodyTooLarge, StoreUnavailable, TooManySubscriptions } from "../definition/errors.ts"
 import { Exposed, type Exposure } from "../definition/options.ts"
 import { sanitizeCause } from "./sanitizeErrors.ts"
 
@@ -38,7 +38,8 @@ const RETRYABLE_ERRORS: ReadonlyArray<new(fields: any) => object> = [
   Errors.LockFenced,
   Errors.QueueFull,
   Errors.ServerStopped,
-  StoreUnavailable
+  StoreUnavailable,
+  TooManySubscriptions
 ]
 
 const retryAfter = (error: unknown): number | undefined => {

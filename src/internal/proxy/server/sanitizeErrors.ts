@@ -38,7 +38,7 @@ const logWithId = (
     const id = newId()
     const text = `${server} ${
       formatValue(address)
-    }: proxied message "${tag}" failed. The client received the error id ${id}`
+    }: the proxied request for "${tag}" failed. The client received the error id ${id}`
     return Effect.as(Effect.annotateLogs(logError(text, cause), { server, tag, id }), makeError(id))
   })
 

@@ -1,0 +1,161 @@
+/** The procedures and endpoints of views. Each view has a read and a subscription. */
+import type * as HttpApiEndpoint from "effect/http-api/HttpApiEndpoint"
+import type * as HttpApiSchema from "effect/http-api/HttpApiSchema"
+import * as Predicate from "effect/Predicate"
+import type * as Rpc from "effect/rpc/Rpc"
+import type * as RpcMiddleware from "effect/rpc/RpcMiddleware"
+import type * as RpcSchema from "effect/rpc/RpcSchema"
+import * as Schema from "effect/Schema"
+import { formatValue } from "../../diagnostics/formatValue.ts"
+import type { PureSchema } from "../../server/definition/protocol.ts"
+import { readErrors, type streamErrors, subscriptionErrors } from "./errors.ts"
+import { PATH_SEGMENT, type ResolvedGroup, type UntypedProxyOptions } from "./options.ts"
+import { makeReadEndpoint, makeReadRpc, serverSentEvents } from "./subscriptions.ts"
+
+/**
+ * The schemas of a group's views, by name.
+ *
+ * @since 0.1.0
+ * @category models
+ */
+export type ViewSchemas = Readonly<Record<string, PureSchema>>
+
+/**
+ * The errors of reading a view.
+ *
+ * @since 0.1.0
+ * @category errors
+ */
+export type ReadError = typeof readErrors[number]["Type"]
+
+/**
+ * The errors of a subscription.
+ *
+ * @since 0.1.0
+ * @category errors
+ */
+export type SubscriptionError = typeof subscriptionErrors[number]["Type"]
+
+type ErrorSchema<E> = Schema.Codec<E, any, never, never>
+
+/**
+ * The procedures derived from a group's views.
+ *
+ * @since 0.1.0
+ * @category types
+ */
+export type ViewRpcs<
+  Name extends string,
+  Views extends ViewSchemas,
+  Address extends Schema.Top,
+  Middleware extends RpcMiddleware.AnyService,
+  Requires
+> = {
+  [View in keyof Views & string]:
+    | Rpc.Rpc<
+      `${Name}.${View}`,
+      Schema.Struct<{ readonly tuid: Address }>,
+      Views[View],
+      ErrorSchema<ReadError>,
+      Middleware,
+      Requires
+    >
+    | Rpc.Rpc<
+      `${Name}.${View}Changes`,
+      Schema.Struct<{ readonly tuid: Address }>,
+      RpcSchema.Stream<Schema.NullOr<Views[View]>, ErrorSchema<SubscriptionError>>,
+      Schema.Never,
+      Middleware,
+      Requires
+    >
+}[keyof Views & string]
+
+/**
+ * The HTTP endpoints derived from a group's views.
+ *
+ * @since 0.1.0
+ * @category types
+ */
+export type ViewEndpoints<Views extends ViewSchemas, Address extends Schema.Top, Middleware, Requires> = {
+  [View in keyof Views & string]:
+    | HttpApiEndpoint.HttpApiEndpoint<
+      View,
+      "GET",
+      `/${Lowercase<View>}/:tuid`,
+      Schema.Struct<{ readonly tuid: Address }>,
+      never,
+      never,
+      never,
+      Views[View],
+      ErrorSchema<ReadError>,
+      Middleware,
+      Requires
+    >
+    | HttpApiEndpoint.HttpApiEndpoint<
+      `${View}Changes`,
+      "GET",
+      `/${Lowercase<View>}/:tuid/changes`,
+      Schema.Struct<{ readonly tuid: Address }>,
+      never,
+      never,
+      never,
+      HttpApiSchema.StreamSse<
+        HttpApiSchema.SseEventFromData<Schema.NullOr<Views[View]>>,
+        ErrorSchema<typeof streamErrors[number]["Type"]>,
+        Views[View]["Type"] | null
+      >,
+      ErrorSchema<SubscriptionError>,
+      Middleware,
+      Requires
+    >
+}[keyof Views & string]
+
+/** Returns the name of the procedure or endpoint that subscribes to a view. */
+export const subscriptionName = (view: string): string => `${view}Changes`
+
+/** Validates the views of a group, and returns the exposures and schemas of their reads and subscriptions. */
+const resolveViews = ({ expose, invalid }: ResolvedGroup, { views = {} }: UntypedProxyOptions) => {
+  if (!Predicate.isObject(views)) throw invalid(`views must be an object of schemas, not ${formatValue(views)}`)
+  return Object.entries(views).map(([name, view]) => {
+    if (!Schema.isSchema(view)) throw invalid(`the view "${name}" must be a schema, not ${formatValue(view)}`)
+    if (!PATH_SEGMENT.test(name)) {
+      throw invalid(`the view ${JSON.stringify(name)} has an invalid name: use letters, digits, _ and -`)
+    }
+    return {
+      name,
+      view,
+      read: { ...expose(name, "read"), view },
+      subscription: { ...expose(name, "subscription"), view }
+    }
+  })
+}
+
+/** Creates the procedures of a group's views, without middleware. */
+export const makeViewRpcs = (group: ResolvedGroup, options: UntypedProxyOptions): ReadonlyArray<Rpc.Any> =>
+  resolveViews(group, options).flatMap(({ name, read, subscription, view }) => {
+    const payload = { tuid: options.tuid.schema }
+    return [
+      makeReadRpc(name, read, payload, { success: view, errors: readErrors }),
+      makeReadRpc(subscriptionName(name), subscription, payload, {
+        success: Schema.NullOr(view),
+        errors: subscriptionErrors
+      })
+    ]
+  })
+
+/** Creates the endpoints of a group's views, without middleware. */
+export const makeViewEndpoints = (
+  group: ResolvedGroup,
+  options: UntypedProxyOptions
+): ReadonlyArray<HttpApiEndpoint.Top> =>
+  resolveViews(group, options).flatMap(({ name, read, subscription, view }) => {
+    const path = `/${name.toLowerCase()}/:tuid` as const
+    const request = { params: { tuid: options.tuid.schema } }
+    return [
+      makeReadEndpoint(name, path, read, request, { success: view, errors: readErrors }),
+      makeReadEndpoint(subscriptionName(name), `${path}/changes`, subscription, request, {
+        success: serverSentEvents(subscription, { data: Schema.NullOr(view) }),
+        errors: subscriptionErrors
+      })
+    ]
+  })
