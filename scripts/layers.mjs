@@ -52,6 +52,7 @@ const LAYERS = [
   ["DgenProxy.ts", "public API: RPC and HTTP definitions (browser-safe)"],
   ["internal/server/storage", "server key layout, header, manifest, idempotency records, ready and alarm indexes"],
   ["internal/server/client", "clients: enqueuing messages, delivering and awaiting replies"],
+  ["internal/server/events", "event logs: emitting, reading, following and retention"],
   ["internal/server/dispatch", "invoking one handler: purity, actions and metrics"],
   ["internal/server/recovery", "delivery attempts, requeuing, breaking locks and clearing stale calls"],
   ["internal/server/lifecycle", "listing, terminating and killing servers"],

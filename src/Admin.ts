@@ -38,6 +38,7 @@ import type { Page } from "./internal/encoding/page.ts"
 import type { InvalidId, JobNotFound, ScheduleNotFound } from "./internal/jobs/definition/errors.ts"
 import type { State } from "./internal/jobs/definition/layout.ts"
 import type { DurableTag } from "./internal/server/definition/durable.ts"
+import type { CursorExpired } from "./internal/server/definition/eventErrors.ts"
 import type { ActionPayload, HasServerTypes } from "./internal/server/definition/protocol.ts"
 import * as OutboxAdmin from "./internal/server/outbox/admin.ts"
 import type { CheckProgress, Finding } from "./internal/tools/admin/check/finding.ts"
@@ -50,6 +51,7 @@ import type {
   ServerLookupError
 } from "./internal/tools/admin/errors.ts"
 import { InvalidOption } from "./internal/tools/admin/errors.ts"
+import * as EventAdmin from "./internal/tools/admin/events.ts"
 import * as JobAdmin from "./internal/tools/admin/jobs.ts"
 import type { ListOptions } from "./internal/tools/admin/pagination.ts"
 import type { ScanPage } from "./internal/tools/admin/scan.ts"
@@ -69,6 +71,7 @@ export { ScheduleNotFound } from "./internal/jobs/definition/errors.ts"
 export type { DurableAction, DurableCounts, DurableListOptions, DurableState } from "./internal/server/outbox/admin.ts"
 export type { CheckProgress, Finding } from "./internal/tools/admin/check/finding.ts"
 export { DefinitionUnknown, InvalidMessage, NameNotFound, ServerNotFound } from "./internal/tools/admin/errors.ts"
+export type { EventPageOptions, EventRow } from "./internal/tools/admin/events.ts"
 export type {
   BulkJobOptions,
   ElementRow,
@@ -203,6 +206,16 @@ export const servers: {
     options?: ServerDetail.PageOptions
   ) => Effect.Effect<Page<ServerDetail.IdempotencyKeyRow>, ServerLookupError, Transaction>
 
+  /**
+   * Returns a page of a server's events, oldest first unless `reverse` is set. A server that has only events is found
+   * here and by `get` and `kill`, but `list` does not include it.
+   */
+  readonly events: (
+    definition: string,
+    tuid: Tuple.Tuple,
+    options?: EventAdmin.EventPageOptions
+  ) => Effect.Effect<Page<EventAdmin.EventRow>, ServerLookupError | CursorExpired, Transaction>
+
   /** Returns the lock of a server, or `None` if it is not locked. */
   readonly lock: (
     definition: string,
@@ -221,7 +234,7 @@ export const servers: {
   ) => Effect.Effect<boolean, ServerLookupError | DefinitionUnknown, Transaction>
 
   /**
-   * Permanently deletes a server with its state, queue, dead letters, timers and idempotency records. Waiting calls
+   * Permanently deletes a server with its state, queue, dead letters, timers, idempotency records and events. Waiting calls
    * fail with `ServerKilled`. Runs its own transactions.
    */
   readonly kill: (
@@ -266,6 +279,7 @@ export const servers: {
   queue: ServerDetail.listQueue,
   timers: ServerDetail.listTimers,
   idempotencyKeys: ServerDetail.listIdempotencyKeys,
+  events: EventAdmin.listEvents,
   lock: ServerAdmin.lock,
   unlock: ServerAdmin.unlock,
   kill: ServerAdmin.kill,

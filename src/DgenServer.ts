@@ -83,7 +83,7 @@ export {
   UnknownMessage,
   WouldDeadlock
 } from "./internal/server/definition/errors.ts"
-export { CursorExpired, UndecodableEvent } from "./internal/server/definition/events.ts"
+export { CursorExpired, UndecodableEvent } from "./internal/server/definition/eventErrors.ts"
 export type {
   EmitError,
   EventEntry,

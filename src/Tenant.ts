@@ -18,6 +18,7 @@ import * as Scope from "effect/Scope"
 import { Backend } from "./Backend.ts"
 import { BackendError, InvalidArgument } from "./BackendError.ts"
 import { formatValue } from "./internal/diagnostics/formatValue.ts"
+import { captureContext } from "./internal/telemetry/userContext.ts"
 import { CleanupQueue } from "./internal/tenant/cleanupQueue.ts"
 import { EnqueueBatcher } from "./internal/tenant/enqueueBatcher.ts"
 import { KeyWatcher } from "./internal/tenant/keyWatcher.ts"
@@ -28,7 +29,8 @@ import { CurrentLogTrimmer, LogTrimmer } from "./internal/tenant/logTrimmer.ts"
 import { checkPath } from "./internal/tenant/path.ts"
 import { CurrentPendingReplies, PendingReplies } from "./internal/tenant/pendingReplies.ts"
 import { CurrentProcessHeartbeat, ProcessHeartbeat } from "./internal/tenant/processHeartbeat.ts"
-import { CurrentTenant, type Tenant } from "./internal/tenant/service.ts"
+import { CurrentTenant, type Tenant, type TenantRuntime } from "./internal/tenant/service.ts"
+import { CurrentTenantStarter, makeTenantStarter } from "./internal/tenant/tasks.ts"
 import { CommitMarkerPool } from "./internal/transaction/commitMarkers.ts"
 import { dieIfInHandler } from "./internal/transaction/handlerGuard.ts"
 import { Recovery } from "./internal/transaction/recovery.ts"
@@ -84,13 +86,14 @@ const makeTenant = Effect.fnUntraced(function*(path: ReadonlyArray<string>) {
   const services = Context.empty().pipe(
     Context.add(CurrentLocalHosts, new Map()),
     Context.add(CurrentLogTrimmer, logTrimmer),
+    Context.add(CurrentTenantStarter, makeTenantStarter(() => tenant, captureContext(yield* Effect.context<never>()))),
     Context.add(CurrentProcessHeartbeat, heartbeat),
     Context.add(CurrentPendingReplies, pendingReplies)
   )
   const target = { ...keyspace, services, commitMarkers, recovery }
   const enqueueBatcher = yield* Scope.provide(EnqueueBatcher.make(target), scope)
   const keyWatcher = yield* Scope.provide(KeyWatcher.make(target), scope)
-  return CurrentTenant.of({
+  const tenant: TenantRuntime = CurrentTenant.of({
     ...target,
     path: [...path],
     instance,
@@ -101,6 +104,7 @@ const makeTenant = Effect.fnUntraced(function*(path: ReadonlyArray<string>) {
     keyWatcher,
     scope
   })
+  return tenant
 })
 
 /**

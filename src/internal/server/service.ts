@@ -25,6 +25,9 @@ import * as Model from "./definition/model.ts"
 import type { Address, HostOptions, Options } from "./definition/options.ts"
 import { invalidOption } from "./definition/parse.ts"
 import type { CallOptions, IdempotencyOptions, Messages, Protocol } from "./definition/protocol.ts"
+import { makeEventClient } from "./events/client.ts"
+import { emitTx } from "./events/emit.ts"
+import { addressOfRead, readEvents } from "./events/read.ts"
 import type { Host } from "./host/host.ts"
 import { makeHostedClient, startHost } from "./host/start.ts"
 import { remove } from "./lifecycle/kill.ts"
@@ -123,7 +126,8 @@ const makeClient = (definition: Model.Definition, tuid: Tuple.Tuple) =>
         const target = { definition, tenant, keys }
         const client = Object.assign(
           toPublicClient(definition, Clients.makeQueuedClient(target)),
-          makeTimerClient(target)
+          makeTimerClient(target),
+          makeEventClient(target)
         )
         return definition.hosted ? Object.assign(client, { kill: Effect.suspend(() => remove(target)) }) : client
       })
@@ -233,6 +237,14 @@ const make = (definition: Model.Definition): object => {
       ),
     castAllTx: (messages: any, address?: Address) =>
       withTuid(definition, address, (tuid) => castAllTx(definition, tuid, "castAllTx", messages)),
+    emitTx: (event: unknown, address?: Address) =>
+      withTuid(definition, address, (tuid) => emitTx(definition, tuid, event)),
+    emitSelfTx: (event: unknown) => withOwnTuid(definition, "emitSelfTx", (tuid) => emitTx(definition, tuid, event)),
+    readEvents: (options?: unknown) =>
+      Effect.flatMap(
+        dieOnMistake(Effect.suspend(() => resolveTuid(definition, addressOfRead(options)))),
+        (tuid) => readEvents(definition, tuid, options)
+      ),
     replyTo: (from: Model.From, exit: any) => replyTo(definition, from, exit),
     queue: (address?: Address) => serverQueueRef(definition, resolveTuidUnchecked(definition, address))
   })

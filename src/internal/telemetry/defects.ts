@@ -20,6 +20,7 @@ export type InternalErrorSource =
   | "consumer"
   | "dashboard"
   | "enqueue"
+  | "events"
   | "expiry"
   | "hosts"
   | "jobs"

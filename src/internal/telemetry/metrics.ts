@@ -1,7 +1,12 @@
 /** Helpers for defining and updating metrics. */
-import type * as Context from "effect/Context"
+import * as Context from "effect/Context"
 import * as Metric from "effect/Metric"
 import { tryOr } from "../diagnostics/formatValue.ts"
+
+/** Set while a handler runs, whose own context has no metric registry. It is the context that receives the library's metrics. */
+export const MetricContext = Context.Reference<Context.Context<never> | undefined>("effect-dgen/MetricContext", {
+  defaultValue: () => undefined
+})
 
 /** Updates a metric synchronously. Exceptions from the metric registry are ignored. */
 export const recordMetricSync = <A>(

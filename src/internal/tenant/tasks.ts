@@ -7,9 +7,10 @@
  * 2. A task that has ended leaves nothing in memory.
  * 3. A task handles its own failures (`runtime/backgroundLoop.ts`).
  */
-import type * as Context from "effect/Context"
+import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import { memoize } from "effect/Function"
+import * as Scope from "effect/Scope"
 import type { TenantRuntime } from "./service.ts"
 
 /** The running tasks by key, and whether each must run again. */
@@ -37,3 +38,25 @@ export const requestTaskUnsafe = (
 /** Like `requestTaskUnsafe`, in the current context. */
 export const requestTask = (tenant: TenantRuntime, key: string | object, task: Effect.Effect<unknown>) =>
   Effect.map(Effect.context<never>(), (context) => requestTaskUnsafe(tenant, key, task, context))
+
+/** Starts a background component once per `key`, in the scope and with the services of the tenant layer. */
+export type TenantStarter = (
+  key: object,
+  start: (tenant: TenantRuntime) => Effect.Effect<void, never, Scope.Scope>
+) => void
+
+/** The starter of the current transaction's tenant layer, for a transaction effect that needs background work. */
+export const CurrentTenantStarter = Context.Reference<TenantStarter | undefined>("effect-dgen/tenant/Starter", {
+  defaultValue: () => undefined
+})
+
+export const makeTenantStarter = (getTenant: () => TenantRuntime, context: Context.Context<never>): TenantStarter => {
+  const started = new WeakSet<object>()
+  return (key, start) => {
+    if (started.has(key)) return
+    started.add(key)
+    const tenant = getTenant()
+    // The caller is in the middle of a transaction, so the component must not begin synchronously.
+    requestTaskUnsafe(tenant, key, Effect.andThen(Effect.yieldNow, Scope.provide(start(tenant), tenant.scope)), context)
+  }
+}

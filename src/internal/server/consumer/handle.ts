@@ -31,6 +31,7 @@ import {
 } from "../definition/errors.ts"
 import type { Client, Handle, MessageKind } from "../definition/model.ts"
 import { isEnded, type ServerInstance, stopKilled, toStopError } from "../dispatch/instance.ts"
+import { makeEventClient } from "../events/client.ts"
 import { kill } from "../lifecycle/kill.ts"
 import { serverIdentity } from "../storage/layout.ts"
 import { makeTimerClient } from "../timers/client.ts"
@@ -186,9 +187,12 @@ export const makeCall = (server: ServerInstance): Client["call"] =>
   )
 
 /** Creates the handle of a server. */
-export const make = (server: ServerInstance): Handle & ReturnType<typeof makeTimerClient> => ({
+export const make = (
+  server: ServerInstance
+): Handle & ReturnType<typeof makeTimerClient> & ReturnType<typeof makeEventClient> => ({
   ...Clients.make(server, makeCall(server)),
   ...makeTimerClient(server),
+  ...makeEventClient(server),
   tuid: server.tuid,
   priorityCall: makeCallMethod(server, "priorityCall", priorityRoute),
   priorityCast: makeOneWayMethod(server, ["cast"], "priorityCast"),

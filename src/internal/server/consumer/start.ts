@@ -28,6 +28,7 @@ import type { Behaviour, Options, SideEffectHandlers } from "../definition/model
 import { invalidOption } from "../definition/parse.ts"
 import { isEnded, make, type ServerInstance } from "../dispatch/instance.ts"
 import { PureRunner } from "../dispatch/purity.ts"
+import { startEventMaintenance } from "../events/maintenance.ts"
 import { startExpiry } from "../lifecycle/expiry.ts"
 import { acquireOutboxWorker } from "../outbox/worker.ts"
 import { decodeAlarm, moveAlarm } from "../storage/alarmIndex.ts"
@@ -178,6 +179,7 @@ export const start = Effect.fnUntraced(function*(behaviour: Behaviour, effects: 
     )
   }
   if (!definition.hosted) yield* startExpiry(tenant, definition.name)
+  yield* Scope.provide(startEventMaintenance(tenant, definition), scope)
   if (options.consume) yield* runConsumer(server)
   return ServerHandle.make(server)
 })

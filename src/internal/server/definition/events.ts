@@ -1,4 +1,4 @@
-/** The public types and errors of event logs, and the event options of a definition. */
+/** The public types of event logs, and the event options of a definition. */
 import type * as DateTime from "effect/DateTime"
 import type * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
@@ -10,54 +10,11 @@ import { formatValue } from "../../diagnostics/formatValue.ts"
 import * as Options from "../../encoding/options.ts"
 import type { Page } from "../../encoding/page.ts"
 import type * as Errors from "./errors.ts"
+import type { CursorExpired, UndecodableEvent } from "./eventErrors.ts"
 import type { EventLogDefinition } from "./model.ts"
 import type { Address, AddressArgs, HostedAddress } from "./options.ts"
 import type { PureSchema } from "./protocol.ts"
 import { isStateVersions, splitVersions } from "./versions.ts"
-
-/**
- * The event of a cursor is no longer in the log, so the events after it may be incomplete. Retention has deleted later
- * events, the server was killed or purged, or the store has lost the event in a restore. Discard what was derived from
- * the log, and read it again without a cursor.
- *
- * @since 0.1.0
- * @category errors
- */
-export class CursorExpired
-  extends Schema.TaggedError<CursorExpired>("effect-dgen/DgenServer/CursorExpired")("CursorExpired", {
-    server: Schema.String,
-    tuid: Schema.String,
-    /** Absent if the reader had no cursor yet, and events were deleted before it could read them. */
-    cursor: Schema.optionalKey(Schema.String)
-  })
-{
-  override get message(): string {
-    return `${this.server} ${this.tuid}: the event cursor has expired, because events were trimmed, deleted or lost in a restore. Read the log again without a cursor`
-  }
-}
-
-/**
- * A stored event cannot be decoded. The `reason` is `NewerVersion` if a newer version of the application emitted it,
- * and `Invalid` if it is damaged, does not match its schema or cannot be migrated. A reader can skip the event by
- * continuing from `cursor`.
- *
- * @since 0.1.0
- * @category errors
- */
-export class UndecodableEvent
-  extends Schema.TaggedError<UndecodableEvent>("effect-dgen/DgenServer/UndecodableEvent")("UndecodableEvent", {
-    server: Schema.String,
-    tuid: Schema.String,
-    cursor: Schema.String,
-    reason: Schema.Literals(["NewerVersion", "Invalid"]),
-    problem: Schema.String
-  })
-{
-  override get message(): string {
-    return `${this.server} ${this.tuid}: the event ${this.cursor} cannot be decoded: ${this.problem}. ` +
-      (this.reason === "NewerVersion" ? "Upgrade this process" : "Correct the schema, or continue from its cursor")
-  }
-}
 
 /**
  * An event in a server's log. `cursor` identifies it, and `time` is the emitting process's clock reading in the
@@ -135,8 +92,8 @@ export interface EventClient<Event> {
 /** The event log methods of a definition. */
 export interface EventOperations<Event, IsHosted extends boolean> {
   /**
-   * Appends an event to the log of the server whose handler is running, in the handler's transaction. An event that is
-   * invalid or too large is a defect, as is a call outside a handler.
+   * Appends an event to the log of the server whose handler is running, in the handler's transaction. Fails with
+   * `PayloadTooLarge` if the encoded event exceeds 5 MB. An invalid event is a defect, as is a call outside a handler.
    *
    * **Example** (A conversation whose history is in its log)
    *
@@ -169,12 +126,15 @@ export interface EventOperations<Event, IsHosted extends boolean> {
    * // => [["hello", "goodbye"], ["goodbye"]]
    * ```
    */
-  readonly emitSelfTx: (event: Event) => Effect.Effect<void, never, Transaction>
+  readonly emitSelfTx: (event: Event) => Effect.Effect<void, Errors.PayloadTooLarge, Transaction>
   /**
-   * Appends an event to a server's log in the current transaction. It conflicts with no other transaction. An invalid
-   * tuid, and an event that is invalid or too large, are defects.
+   * Appends an event to a server's log in the current transaction. It conflicts with no other transaction. Fails with
+   * `PayloadTooLarge` if the encoded event exceeds 5 MB. An invalid event or tuid is a defect.
    */
-  readonly emitTx: (event: Event, ...address: AddressArgs<IsHosted>) => Effect.Effect<void, never, Transaction>
+  readonly emitTx: (
+    event: Event,
+    ...address: AddressArgs<IsHosted>
+  ) => Effect.Effect<void, Errors.PayloadTooLarge, Transaction>
   /**
    * Returns one page of a server's events. The page's `cursor` is `undefined` if no more events follow; to wait for new
    * events, pass the last item's cursor to a client's `events`. A transaction does not read its own events.

@@ -11,6 +11,7 @@ import {
   UndecodableData
 } from "../../jobs/definition/errors.ts"
 import * as Errors from "./errors.ts"
+import { CursorExpired, UndecodableEvent } from "./eventErrors.ts"
 
 const TRANSACTION_ERRORS = [
   Errors.QueueFull,
@@ -18,6 +19,10 @@ const TRANSACTION_ERRORS = [
   StateError,
   Errors.PayloadTooLarge,
   Errors.TooManyTimers,
+  // `readEvents` reports a garbled cursor as `InvalidOption`.
+  Errors.InvalidOption,
+  CursorExpired,
+  UndecodableEvent,
   DeadLetterNotFound,
   JobExists,
   JobNotFound,

@@ -33,6 +33,7 @@ import { Occupancy } from "../client/occupancy.ts"
 import type { ClientTarget } from "../client/target.ts"
 import { ServerKilled, ServerStopped } from "../definition/errors.ts"
 import type { Behaviour, Definition, Options, SideEffectHandlers } from "../definition/model.ts"
+import { countAppends } from "../storage/eventLog.ts"
 import * as Header from "../storage/header.ts"
 import { serverIdentity } from "../storage/layout.ts"
 import { addToList, decodeHeader, OutdatedState, readState, writeHeader } from "../storage/state.ts"
@@ -221,6 +222,8 @@ export interface LoadedState {
   readonly state: unknown
   /** `undefined` if the state comes from `init` and has not been stored yet. */
   readonly stored: Stored | OutdatedState | undefined
+  /** Whether `init` has emitted events. The state must then be stored, or the next message would emit them again. */
+  readonly hasEmitted?: boolean
 }
 
 export const decodeHeaderOrUnreadable = (bytes: Uint8Array): Effect.Effect<Header.ServerHeader, UnreadableState> =>
@@ -257,11 +260,12 @@ export const prefetchState = (server: ServerInstance, tx: Attempt): Effect.Effec
 /** Loads the state, or runs `init` if the server has no header. */
 export const loadOrInit = (
   server: ServerInstance,
+  tx: Attempt,
   runner: PureRunner,
   header: Header.ServerHeader | undefined
 ): Effect.Effect<LoadedState, UnreadableState, Transaction> =>
   header === undefined
-    ? runInit(server, runner)
+    ? runInit(server, tx, runner)
     : loadState(server, header)
 
 /** The header fields, other than the versions, that a transaction can change. */
@@ -289,7 +293,7 @@ export const save = (
   change?: HeaderChange,
   mustCreate = change !== undefined
 ): Effect.Effect<SavedState, StateCodec.StateError | UnreadableState, Transaction> => {
-  if (loaded.state === state && (loaded.stored !== undefined || !mustCreate)) {
+  if (loaded.state === state && (loaded.stored !== undefined || !mustCreate && loaded.hasEmitted !== true)) {
     if (change !== undefined) writeHeader(tx, server.keys, { ...loaded.header, ...change })
     return Effect.succeed(
       cacheOnPreCommit(server, tx, { version: loaded.header.version, state, stored: loaded.stored })
@@ -359,16 +363,20 @@ const migrationTooLarge = ({ stateVersion }: Header.ServerHeader, definition: De
 /** Runs `init` for a server that has no state, such as a hosted server on its first message. */
 const runInit = (
   server: ServerInstance,
+  tx: Attempt,
   runner: PureRunner
-): Effect.Effect<LoadedState, never> =>
-  Effect.map(
+): Effect.Effect<LoadedState, never> => {
+  const appends = countAppends(tx)
+  return Effect.map(
     Effect.orDie(runner.run("init", suspendEager(() => server.behaviour.init({ tuid: server.tuid })))),
     ({ state }) => ({
       header: Header.initialHeader(server.definition),
       state: (server.codec.preview(server.keys.state, undefined, state) ?? { value: state }).value,
-      stored: undefined
+      stored: undefined,
+      hasEmitted: countAppends(tx) > appends
     })
   )
+}
 
 const cacheOnPreCommit = (server: ServerInstance, tx: Attempt, saved: SavedState): SavedState => {
   if (server.options.cache && saved.stored !== undefined) {

@@ -31,6 +31,7 @@ import { monotonicMillis } from "../../runtime/clock.ts"
 import { CountingScheduler } from "../../runtime/countingScheduler.ts"
 import { evaluateEager } from "../../runtime/eager.ts"
 import { logSafely } from "../../telemetry/logging.ts"
+import { MetricContext } from "../../telemetry/metrics.ts"
 import { guardedTracer, isTraced } from "../../telemetry/tracing.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { HandlerGuard } from "../../transaction/handlerGuard.ts"
@@ -247,6 +248,7 @@ export class PureRunner {
     const services = new Map<string, unknown>([
       [CurrentAttempt.key, this.#tx],
       [CurrentRunner.key, this],
+      [MetricContext.key, Context.get(outer, MetricContext) ?? outer],
       [StrictMode.key, this.isStrict],
       [HandlerGuard.key, (operation: string) => this.#impureError(operation)],
       [Clock.Clock.key, new FrozenClock(this.#tx.timeMillis, () => this.#impureError())],

@@ -24,6 +24,8 @@ import { registerDefinition } from "../consumer/start.ts"
 import { ServerStopped } from "../definition/errors.ts"
 import type { Behaviour, Client, Handle, HostOptions, SideEffectHandlers } from "../definition/model.ts"
 import { invalidOption } from "../definition/parse.ts"
+import { makeEventClient } from "../events/client.ts"
+import { startEventMaintenance } from "../events/maintenance.ts"
 import { remove } from "../lifecycle/kill.ts"
 import { acquireOutboxWorker } from "../outbox/worker.ts"
 import { serverIdentity } from "../storage/layout.ts"
@@ -69,6 +71,7 @@ export const startHost = Effect.fnUntraced(
     yield* Scope.provide(tenant.recovery.addStep(Effect.andThen(storeManifest, host.forgetWork)), parent)
     yield* Scope.provide(addIdleCheck(tenant, checkHost(host)), parent)
     yield* startReconciler(tenant)
+    yield* Scope.provide(startEventMaintenance(tenant, definition), parent)
     // Stop the host and the outbox worker concurrently, so that they share one grace period.
     yield* Effect.uninterruptibleMask((restore) =>
       Effect.flatMap(acquireOutboxWorker(definition, effects.actions, options.shutdownGraceMillis), (releaseWorker) => {
@@ -107,6 +110,7 @@ export const makeHostedClient = Effect.fnUntraced(function*(host: Host, tuid: Tu
   return {
     ...client,
     ...makeTimerClient({ definition, tenant, keys }),
+    ...makeEventClient({ definition, tenant, keys }),
     tuid,
     kill: remove({ definition, tenant, keys }),
     // Like any client, this one calls inline only if the server is placed on this host. Two hosts would conflict.

@@ -1,6 +1,6 @@
 /**
  * Kills a server (rule R26). One commit deletes its state, queue, dead letters, lock and waiting markers. The cost does
- * not depend on the number of messages.
+ * not depend on the number of messages. The commit also hides the server's events, which are deleted in the background.
  *
  * 1. That commit clears the server's whole prefix and replies to all waiting calls. The kill is therefore atomic, and a
  *    process crash cannot leave it half done.
@@ -20,6 +20,7 @@ import type { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import * as Ranges from "../../encoding/tuple/ranges.ts"
+import { allReads } from "../../runtime/eager.ts"
 import { yieldIfTimeSliceOver } from "../../runtime/timeSlice.ts"
 import { recordChange } from "../../tenant/keyWatcher.ts"
 import type { TenantRuntime } from "../../tenant/service.ts"
@@ -30,6 +31,9 @@ import { signalKey } from "../../transaction/watch.ts"
 import * as Replies from "../client/replyCodec.ts"
 import { CallerSet } from "../client/replyDelivery.ts"
 import { type ServerInstance, stopKilled } from "../dispatch/instance.ts"
+import { requestEventCleanup } from "../events/maintenance.ts"
+import { getEventLogKeys } from "../storage/eventLayout.ts"
+import { killLog } from "../storage/eventRemoval.ts"
 import type { ServerKeys } from "../storage/layout.ts"
 
 interface KillTarget {
@@ -60,6 +64,8 @@ export const remove = (server: KillTarget): Effect.Effect<void, BackendError> =>
       error.isRetryable
         ? Effect.andThen(transact(server.tenant, blindDelete(server)), transact(server.tenant, deleteServer(server)))
         : Effect.fail(error)
+  ).pipe(
+    Effect.map((hasEvents) => hasEvents ? requestEventCleanup(server.tenant, server.definition.name) : undefined)
   )
 
 /**
@@ -82,17 +88,19 @@ export const notifyDeleted = ({ keys, tenant }: KillTarget, tx: Attempt): void =
   recordChange(tx, keys.header)
 }
 
-/** Deletes a server and replies `ServerKilled` to its waiting calls (invariant 1). */
-const deleteServer = Effect.fnUntraced(function*(server: KillTarget): Effect.fn.Return<void, never, Transaction> {
+/** Deletes a server and replies `ServerKilled` to its waiting calls (invariant 1). Returns whether it had an event log. */
+const deleteServer = Effect.fnUntraced(function*(server: KillTarget): Effect.fn.Return<boolean, never, Transaction> {
   const { definition, keys } = server
   const tx = yield* CurrentAttempt
-  yield* keys.clearAlarm(tx)
+  const log = getEventLogKeys(tx.prefix, definition.name, keys.tuid)
+  const [hasEvents] = yield* allReads([killLog(tx, log), keys.clearAlarm(tx)])
   const callers = yield* readWaitingCallers(tx, keys.waiting)
   tx.clearRange(keys.prefix, Ranges.endOf(keys.prefix))
   callers.send(tx, Replies.killed)
   tx.clear(keys.ref.listKey)
   if (definition.hosted) tx.clear(keys.ref.readyKey)
   notifyDeleted(server, tx)
+  return hasEvents
 })
 
 /** Reads the callers of all waiting markers, in pages. */

@@ -3,7 +3,7 @@
  *
  * 1. A call that awaits a deferred reply can no longer get one. It fails with `ServerKilled`, and its idempotency
  *    record is freed.
- * 2. Queued messages, dead letters, durable actions and idempotency records remain for the next incarnation. Their
+ * 2. Queued messages, dead letters, durable actions, events and idempotency records remain for the next incarnation. Their
  *    counters and index entries remain too, but only as long as the items themselves. Once the last item is gone, the
  *    server has no keys left (rule H8).
  */
@@ -15,6 +15,8 @@ import type { Attempt } from "../../transaction/attempt.ts"
 import * as Replies from "../client/replyCodec.ts"
 import { CallerSet, readDeferredCalls } from "../client/replyDelivery.ts"
 import type { SavedState, ServerInstance } from "../dispatch/instance.ts"
+import { getEventLogKeys } from "../storage/eventLayout.ts"
+import { terminateLog } from "../storage/eventRemoval.ts"
 import { freeOpen, setAlarmToNextExpiry } from "../storage/idempotencyRecords.ts"
 import { notifyExpiry } from "./expiry.ts"
 import { decodeWaitingKey, notifyDeleted } from "./kill.ts"
@@ -43,6 +45,8 @@ export const terminate = Effect.fnUntraced(function*(
   }
   tx.clear(keys.timerCount)
   tx.clear(keys.ref.listKey)
+  const { events, name } = server.definition
+  if (events !== undefined) yield* terminateLog(tx, getEventLogKeys(tx.prefix, name, keys.tuid))
   const hasRecords = yield* setAlarmToNextExpiry(tx, keys)
   // For a hosted server, the host clears the counters and expires the records.
   if (!keys.isHosted) {

@@ -105,7 +105,7 @@ export const applyMessages = (
     progress,
     stored !== undefined && "header" in stored
       ? run(stored)
-      : Effect.flatMapEager(loadOrInit(server, runner, stored), run)
+      : Effect.flatMapEager(loadOrInit(server, tx, runner, stored), run)
   )
 }
 

@@ -2,8 +2,9 @@
  * The stored forms of an event, and its cursor.
  *
  * ```
- * event row    <nonce: 8> <time: float64> <schema version: 4> <size: 4> <contents, unless they are in a body>
- * order row    <nonce: 8> <time: float64> <packed tuid>
+ * header       <nonce: 8> <time: float64> <schema version: 4> <size: 4>
+ * event row    <header> <contents, unless they are in a body>
+ * order row    <header> <packed tuid>
  * cursor       <position: 12> <nonce: 8> <checksum: 4>, as base64url
  * ```
  *
@@ -18,7 +19,8 @@ import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import { type CodecProblem, getCodec, tryPackValue, unpackValue } from "../../encoding/codec.ts"
 import { isTime } from "../../tenant/limits.ts"
-import { type EventEntry, UndecodableEvent } from "../definition/events.ts"
+import { UndecodableEvent } from "../definition/eventErrors.ts"
+import type { EventEntry } from "../definition/events.ts"
 import type { EventLogDefinition } from "../definition/model.ts"
 import { migrate } from "../definition/versions.ts"
 import { type DefinitionEventKeys, EventLogKeys, type Position, POSITION_BYTES } from "./eventLayout.ts"
@@ -29,9 +31,10 @@ import { decodeIndexTuid, hash } from "./readyIndex.ts"
 export const MAX_INLINE_BYTES = 4_000
 
 const NONCE_BYTES = 8
-const STAMP_BYTES = NONCE_BYTES + 8
-const HEADER_BYTES = STAMP_BYTES + 8
-const ID_BYTES = POSITION_BYTES + NONCE_BYTES
+const VERSION_OFFSET = NONCE_BYTES + 8
+const SIZE_OFFSET = VERSION_OFFSET + 4
+const HEADER_BYTES = SIZE_OFFSET + 4
+export const ID_BYTES = POSITION_BYTES + NONCE_BYTES
 
 /** An event's position followed by its nonce. It identifies the event across restores (invariant 2). */
 export type EventId = Uint8Array
@@ -78,41 +81,43 @@ export const encodeRows = (
   Bytes.writeUint32(event, 0, hash(attemptId))
   Bytes.writeUint32(event, 4, hash(attemptId, 1))
   event.set(Bytes.encodeFloat64(timeMillis), NONCE_BYTES)
-  Bytes.writeUint32(event, STAMP_BYTES, version)
-  Bytes.writeUint32(event, STAMP_BYTES + 4, contents.length)
+  Bytes.writeUint32(event, VERSION_OFFSET, version)
+  Bytes.writeUint32(event, SIZE_OFFSET, contents.length)
   if (isInline) event.set(contents, HEADER_BYTES)
-  return { event, order: Bytes.concat(event.subarray(0, STAMP_BYTES), log.packedTuid) }
+  return { event, order: Bytes.concat(event.subarray(0, HEADER_BYTES), log.packedTuid) }
 }
 
 /** Returns the time of an event row or an order row, or `undefined` if the row is damaged. */
-const decodeTime = (value: Uint8Array): number | undefined => {
-  const millis = value.length < STAMP_BYTES ? undefined : Bytes.viewAt(value, NONCE_BYTES).getFloat64(0)
+export const decodeTime = (value: Uint8Array): number | undefined => {
+  const millis = value.length < HEADER_BYTES ? undefined : Bytes.viewAt(value, NONCE_BYTES).getFloat64(0)
   return isTime(millis) ? millis : undefined
 }
 
 export const decodeEventRow = (log: EventLogKeys, position: Position, value: Uint8Array): StoredEvent => {
   const id = eventId(position, value)
   const timeMillis = decodeTime(value)
-  if (timeMillis === undefined || value.length < HEADER_BYTES) {
-    return { log, id, timeMillis: timeMillis ?? 0, version: 1, size: 0, contents: undefined }
+  if (timeMillis === undefined) {
+    return { log, id, timeMillis: 0, version: 1, size: 0, contents: undefined }
   }
-  const size = Bytes.readUint32(value, STAMP_BYTES + 4)
+  const size = Bytes.readUint32(value, SIZE_OFFSET)
   const contents = value.length === HEADER_BYTES + size ? value.subarray(HEADER_BYTES) : undefined
-  return { log, id, timeMillis, version: Bytes.readUint32(value, STAMP_BYTES), size, contents }
+  return { log, id, timeMillis, version: Bytes.readUint32(value, VERSION_OFFSET), size, contents }
 }
 
 /** Returns a decoder of order rows, for which `undefined` means damage. Rows of one server share their `EventLogKeys`. */
 export const makeOrderRowDecoder = (shared: DefinitionEventKeys) => {
   const logs = new Map<string, EventLogKeys>()
-  return (value: Uint8Array): { readonly log: EventLogKeys; readonly timeMillis: number } | undefined => {
+  return (value: Uint8Array): Pick<StoredEvent, "log" | "timeMillis" | "size"> | undefined => {
     const timeMillis = decodeTime(value)
-    const name = Bytes.toLatin1(value.subarray(STAMP_BYTES))
+    const name = Bytes.toLatin1(value.subarray(HEADER_BYTES))
     if (!logs.has(name)) {
-      const tuid = decodeIndexTuid(value, value.subarray(0, STAMP_BYTES), 0)
+      const tuid = decodeIndexTuid(value, value.subarray(0, HEADER_BYTES), 0)
       if (tuid !== undefined) logs.set(name, new EventLogKeys(shared, tuid))
     }
     const log = logs.get(name)
-    return log === undefined || timeMillis === undefined ? undefined : { log, timeMillis }
+    return log === undefined || timeMillis === undefined
+      ? undefined
+      : { log, timeMillis, size: Bytes.readUint32(value, SIZE_OFFSET) }
   }
 }
 

@@ -3,7 +3,7 @@
  * code.
  *
  * ```
- * <library> "d" <name> "manifest"   [format, hosted, messages, states] as MessagePack
+ * <library> "d" <name> "manifest"   [format, hosted, messages, states, events] as MessagePack
  * ```
  *
  * 1. The first time a tenant layer starts or hosts servers of a definition, it reads the manifest and rewrites it if it
@@ -12,7 +12,8 @@
  *    secret therefore stays redacted in tools, even if another version does not mark it.
  * 3. A sender can run a newer application version than every host, or start before any host. If its payload schemas
  *    have redacted fields, the sender therefore adds those redactions to the manifest, and creates the manifest if none
- *    exists. A transaction that writes a state with `callTx` does the same for the redactions of the state.
+ *    exists. A transaction that writes a state with `callTx` does the same for the redactions of the state, and one that
+ *    emits an event for those of the events.
  */
 import * as Effect from "effect/Effect"
 import { memoize } from "effect/Function"
@@ -27,7 +28,7 @@ import { libraryPrefix } from "../../tenant/layout.ts"
 import { ManifestCache } from "../../tenant/manifestCache.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { CHUNK_BYTES } from "../../transaction/chunks.ts"
-import type { Definition, MessageKind } from "../definition/model.ts"
+import type { Definition, MessageKind, Versioned } from "../definition/model.ts"
 
 const FORMAT = 1
 
@@ -50,6 +51,8 @@ export interface ServerManifest {
   readonly messages: ReadonlyArray<MessageManifest>
   /** The redaction mask of the state for each schema version, oldest first. */
   readonly states: ReadonlyArray<Mask>
+  /** The redaction mask of the events for each schema version, oldest first. */
+  readonly events: ReadonlyArray<Mask>
 }
 
 export const manifestKey = (tenantPrefix: Uint8Array, name: string): Uint8Array =>
@@ -57,13 +60,14 @@ export const manifestKey = (tenantPrefix: Uint8Array, name: string): Uint8Array 
 
 const KINDS: ReadonlyArray<unknown> = ["call", "cast", "info"] satisfies ReadonlyArray<MessageKind>
 
-const toStoredForm = ({ hosted, messages, states }: ServerManifest): ReadonlyArray<unknown> => [
+const toStoredForm = ({ events, hosted, messages, states }: ServerManifest): ReadonlyArray<unknown> => [
   FORMAT,
   hosted,
   messages.map((
     { description, hasPayload, kind, locks, mask, tag }
   ) => [tag, kind, locks, hasPayload, encodeMask(mask), description ?? null]),
-  states.map(encodeMask)
+  states.map(encodeMask),
+  events.map(encodeMask)
 ]
 
 /** Maximum MessagePack overhead of a description, in bytes. */
@@ -76,9 +80,9 @@ const withoutDescription = (message: MessageManifest): MessageManifest => ({ ...
  * still too large, every mask is replaced by a mask that hides the whole value. As a last resort, the messages and
  * states are omitted.
  */
-const encode = ({ hosted, messages, states }: ServerManifest): Uint8Array => {
+const encode = ({ events, hosted, messages, states }: ServerManifest): Uint8Array => {
   let freeBytes = CHUNK_BYTES -
-    packValue(toStoredForm({ hosted, messages: messages.map(withoutDescription), states })).length
+    packValue(toStoredForm({ hosted, messages: messages.map(withoutDescription), states, events })).length
   if (freeBytes >= 0) {
     const trimmed = messages.map((message) => {
       const bytes = message.description === undefined ? 0 : message.description.length + DESCRIPTION_HEADER_BYTES
@@ -86,30 +90,32 @@ const encode = ({ hosted, messages, states }: ServerManifest): Uint8Array => {
       freeBytes -= bytes
       return message
     })
-    return packValue(toStoredForm({ hosted, messages: trimmed, states }))
+    return packValue(toStoredForm({ hosted, messages: trimmed, states, events }))
   }
   const fullyRedacted = packValue(toStoredForm({
     hosted,
     messages: messages.map((message) => ({ ...withoutDescription(message), mask: SECRET })),
-    states: states.map(() => SECRET)
+    states: states.map(() => SECRET),
+    events: events.map(() => SECRET)
   }))
   return fullyRedacted.length <= CHUNK_BYTES
     ? fullyRedacted
-    : packValue(toStoredForm({ hosted, messages: [], states: [] }))
+    : packValue(toStoredForm({ hosted, messages: [], states: [], events: [] }))
 }
 
 /** Decodes a manifest. A damaged manifest is treated as absent. */
 export const decode = (bytes: Uint8Array | undefined): ServerManifest | undefined => {
   const data = bytes === undefined ? undefined : Result.getOrUndefined(unpackValue(bytes))
   if (!Array.isArray(data) || data[0] !== FORMAT || typeof data[1] !== "boolean") return undefined
-  const [, hosted, messages, states] = data as [unknown, boolean, unknown, unknown]
+  const [, hosted, messages, states, events] = data as [unknown, boolean, unknown, unknown, unknown]
   if (!Array.isArray(messages) || !Array.isArray(states)) return undefined
   const decoded = messages.map(decodeMessage)
   if (decoded.includes(undefined)) return undefined
   return {
     hosted,
     messages: decoded as Array<MessageManifest>,
-    states: states.map(decodeMask)
+    states: states.map(decodeMask),
+    events: Array.isArray(events) ? events.map(decodeMask) : []
   }
 }
 
@@ -127,8 +133,14 @@ const decodeMessage = (data: unknown): MessageManifest | undefined => {
   }
 }
 
+const versionMasks = ({ previousVersions, schema }: Versioned): ReadonlyArray<Mask> =>
+  [...previousVersions.map((version) => version.schema), schema].map(getMask)
+
+const mergeVersionMasks = (a: ReadonlyArray<Mask>, b: ReadonlyArray<Mask>): ReadonlyArray<Mask> =>
+  Array.from({ length: Math.max(a.length, b.length) }, (_, index) => union(a[index] ?? UNKNOWN, b[index] ?? UNKNOWN))
+
 /** Builds the manifest of a definition. The result is cached. */
-const buildManifest = memoize(({ hosted, messages, previousVersions, state }: Definition): ServerManifest => ({
+const buildManifest = memoize(({ events, hosted, messages, previousVersions, state }: Definition): ServerManifest => ({
   hosted,
   messages: Array.from(messages.values(), ({ kind, locks, payload, tag }) => ({
     tag,
@@ -138,7 +150,8 @@ const buildManifest = memoize(({ hosted, messages, previousVersions, state }: De
     mask: getMask(payload),
     description: kind === "cast" && payload !== undefined ? describeSchema(payload) : undefined
   })),
-  states: [...previousVersions.map(({ schema }) => schema), state].map(getMask)
+  states: versionMasks({ previousVersions, schema: state }),
+  events: events === undefined ? [] : versionMasks(events)
 }))
 
 /**
@@ -161,10 +174,8 @@ const mergeSecrets = (current: ServerManifest, other: ServerManifest): ServerMan
 const mergeManifests = (stored: ServerManifest, manifest: ServerManifest): ServerManifest => ({
   ...manifest,
   messages: mergeSecrets(manifest, stored),
-  states: Array.from(
-    { length: Math.max(manifest.states.length, stored.states.length) },
-    (_, index) => union(manifest.states[index] ?? UNKNOWN, stored.states[index] ?? UNKNOWN)
-  )
+  states: mergeVersionMasks(manifest.states, stored.states),
+  events: mergeVersionMasks(manifest.events, stored.events)
 })
 
 const writtenManifests = new ManifestCache()
@@ -203,6 +214,22 @@ export const declareState = (tx: Attempt, definition: Definition): Effect.Effect
 /** Returns the keys that `declareState` would read. */
 export const undeclaredManifestKeys = (tx: Attempt, definition: Definition): ReadonlyArray<Uint8Array> =>
   declaredStates.isDone(tx, definition) ? [] : [manifestKey(tx.prefix, definition.name)]
+
+const declaredEventSecrets = new ManifestCache()
+
+/** Returns whether the events that a definition emits can contain a secret. */
+export const hasSecretEvents = ({ events }: Definition): boolean => events !== undefined && hasSecret(events.schema)
+
+/** Adds an emitter's secrets to the manifest. Runs in the transaction that appends its event (invariant 3). */
+export const declareEventSecrets = (tx: Attempt, definition: Definition): Effect.Effect<void> =>
+  hasSecretEvents(definition)
+    ? update(
+      tx,
+      definition,
+      declaredEventSecrets,
+      (stored, local) => ({ ...stored, events: mergeVersionMasks(stored.events, local.events) })
+    )
+    : Effect.void
 
 const update = (
   tx: Attempt,

@@ -10,6 +10,8 @@ import { sanitizeText } from "../../diagnostics/sanitize.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import * as Ranges from "../../encoding/tuple/ranges.ts"
 import { STAMP_BYTES } from "../../jobs/definition/layout.ts"
+import { eventsPrefix, getEventLogKeys } from "../../server/storage/eventLayout.ts"
+import { readLog } from "../../server/storage/eventLog.ts"
 import { type Address, serversPrefix } from "../../server/storage/layout.ts"
 import { libraryPrefix } from "../../tenant/layout.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
@@ -107,11 +109,11 @@ export const requireName = Effect.fnUntraced(function*(
 export const requireJobType = (tx: Attempt, type: Tuple.Element): Effect.Effect<void, NameNotFound> =>
   requireName(tx, "job type", type, jobTypesPrefix(tx.prefix))
 
-/** Fails unless the definition exists: one of its servers was started, hosted or sent a message. */
+/** Fails unless the definition exists: one of its servers was started, hosted or sent a message, or has events. */
 export const requireDefinition = (tx: Attempt, name: string): Effect.Effect<void, NameNotFound> =>
-  requireName(tx, "definition", name, definitionsPrefix(tx.prefix), serversPrefix(tx.prefix))
+  requireName(tx, "definition", name, definitionsPrefix(tx.prefix), serversPrefix(tx.prefix), eventsPrefix(tx.prefix))
 
-/** Fails unless at least one row of the server is stored. */
+/** Fails unless at least one row of the server, or of its event log, is stored. */
 export const requireServer = Effect.fnUntraced(function*(
   tx: Attempt,
   { name, tuid }: Address,
@@ -119,6 +121,8 @@ export const requireServer = Effect.fnUntraced(function*(
 ): Effect.fn.Return<void, NameNotFound | ServerNotFound> {
   const servers = Tuple.pack([name], serversPrefix(tx.prefix))
   if (yield* isStored(tx, tuid, servers)) return
+  const log = yield* Effect.orDie(readLog(tx, getEventLogKeys(tx.prefix, name, tuid), { after: undefined, limit: 0 }))
+  if (log.hasMore || log.trimmed !== undefined) return
   yield* requireDefinition(tx, name)
   const suggestions = yield* suggestNames(tx, tuid, servers)
   return yield* new ServerNotFound({ server: sanitizeText(name), tuid: formatElement(tuid), suggestions, canCreate })

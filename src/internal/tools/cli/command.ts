@@ -12,6 +12,7 @@ import { copyCommands } from "./copyCommands.ts"
 import { dashboardCommands } from "./dashboard.ts"
 import { environment } from "./environment.ts"
 import type { NotFound, UsageError } from "./errors.ts"
+import { eventsCommand } from "./events.ts"
 import { jobCommands } from "./jobs.ts"
 import { CurrentOutput, type Output } from "./output.ts"
 import { serverCommands } from "./servers.ts"
@@ -24,7 +25,8 @@ effect-dgen COMMAND --help
 effect-dgen copy --from STORE --to STORE --tenant PATH [--to-tenant PATH] [--restart [--yes]] [--quiet]
 effect-dgen sql [--schema NAME]
 
-inspect       tenants, stats, servers, server, queue, dead, timers, idempotency-keys, jobs, job, schedules, check, dashboard
+inspect       tenants, stats, servers, server, queue, dead, timers, idempotency-keys, events, jobs, job, schedules,
+              check, dashboard
 repair        requeue, remove, unlock, kill, cast, cancel-timer, requeue-job, remove-job, pause, resume, vacuum
 migrate       copy, sql
 
@@ -44,6 +46,7 @@ const root = Command.make("effect-dgen").pipe(
   Command.withSubcommands([
     ...tenantCommands,
     ...serverCommands,
+    eventsCommand,
     ...jobCommands,
     ...copyCommands,
     ...dashboardCommands

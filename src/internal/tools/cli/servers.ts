@@ -8,6 +8,7 @@ import * as Admin from "../../../Admin.ts"
 import type { BackendError } from "../../../BackendError.ts"
 import * as Tenant from "../../../Tenant.ts"
 import type { Transaction } from "../../../Transaction.ts"
+import { cleanKilledEvents } from "../../server/events/maintenance.ts"
 import { CurrentTenant } from "../../tenant/service.ts"
 import type { ServerLookupError } from "../admin/errors.ts"
 import { AdaptivePageSize, collectPages, type PageReader, type ScanPage } from "../admin/scan.ts"
@@ -398,6 +399,8 @@ const kill = Command.make(
           options.yes
         )
         yield* Admin.servers.kill(options.definition, tuid)
+        // The process is about to exit, which would end the deletion in the background.
+        yield* cleanKilledEvents(yield* CurrentTenant, options.definition)
       })
     )
     yield* printResult(options.json, "killed", { killed: true })

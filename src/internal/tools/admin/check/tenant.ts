@@ -26,13 +26,26 @@ import { scanJobTypes } from "../jobs.ts"
 import { AdaptivePageSize, isTooOld, readAdaptively } from "../scan.ts"
 import { formatAddress, formatElement } from "../tupleSyntax.ts"
 import { checkDefinitions, type CheckPage } from "./definitions.ts"
+import { checkEvents } from "./events.ts"
 import { type CheckProgress, type Finding, Findings } from "./finding.ts"
 import { checkJobCounters, checkJobs } from "./jobs.ts"
 import { atNextOutbox, checkOutboxCounter, checkOutboxes } from "./outbox.ts"
 import { checkServer } from "./server.ts"
 
 /** The valid first elements of the library's keys. */
-const TOP_LEVEL_KINDS: ReadonlySet<unknown> = new Set(["p", "copy", "h", "m", "w", "d", "reconciler", "s", "j", "a"])
+const TOP_LEVEL_KINDS: ReadonlySet<unknown> = new Set([
+  "p",
+  "copy",
+  "h",
+  "m",
+  "w",
+  "d",
+  "reconciler",
+  "s",
+  "e",
+  "j",
+  "a"
+])
 
 /** Maximum number of processes checked per transaction. */
 const PROCESSES_PER_PAGE = 100
@@ -176,6 +189,7 @@ const PHASES: ReadonlyArray<Phase> = [
     progressField: "servers"
   },
   { step: checkDefinitions, progressField: "definitions" },
+  { step: checkEvents, progressField: "definitions" },
   { step: checkJobs, progressField: "jobs" },
   {
     step: atNextJobType(checkJobCounters),

@@ -1,0 +1,46 @@
+/** The errors of reading an event log. */
+import * as Schema from "effect/Schema"
+
+/**
+ * The event of a cursor is no longer in the log, so the events after it may be incomplete. Retention has deleted later
+ * events, the server was killed or purged, or the store has lost the event in a restore. Discard what was derived from
+ * the log, and read it again without a cursor.
+ *
+ * @since 0.1.0
+ * @category errors
+ */
+export class CursorExpired
+  extends Schema.TaggedError<CursorExpired>("effect-dgen/DgenServer/CursorExpired")("CursorExpired", {
+    server: Schema.String,
+    tuid: Schema.String,
+    /** Absent if the reader had no cursor yet, and events were deleted before it could read them. */
+    cursor: Schema.optionalKey(Schema.String)
+  })
+{
+  override get message(): string {
+    return `${this.server} ${this.tuid}: the event cursor has expired, because events were trimmed, deleted or lost in a restore. Read the log again without a cursor`
+  }
+}
+
+/**
+ * A stored event cannot be decoded. The `reason` is `NewerVersion` if a newer version of the application emitted it,
+ * and `Invalid` if it is damaged, does not match its schema or cannot be migrated. A reader can skip the event by
+ * continuing from `cursor`.
+ *
+ * @since 0.1.0
+ * @category errors
+ */
+export class UndecodableEvent
+  extends Schema.TaggedError<UndecodableEvent>("effect-dgen/DgenServer/UndecodableEvent")("UndecodableEvent", {
+    server: Schema.String,
+    tuid: Schema.String,
+    cursor: Schema.String,
+    reason: Schema.Literals(["NewerVersion", "Invalid"]),
+    problem: Schema.String
+  })
+{
+  override get message(): string {
+    return `${this.server} ${this.tuid}: the event ${this.cursor} cannot be decoded: ${this.problem}. ` +
+      (this.reason === "NewerVersion" ? "Upgrade this process" : "Correct the schema, or continue from its cursor")
+  }
+}

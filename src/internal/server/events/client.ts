@@ -1,0 +1,9 @@
+/** The event log methods of clients and handles. */
+import type { ClientTarget } from "../client/target.ts"
+import { emit } from "./emit.ts"
+import { streamEvents } from "./read.ts"
+
+export const makeEventClient = (target: ClientTarget) => ({
+  emit: (event: unknown) => emit(target, event),
+  events: (options?: unknown) => streamEvents(target, options)
+})

@@ -1,0 +1,93 @@
+/** Validates, encodes and appends events. An invalid event is rejected before anything is written. */
+import * as Context from "effect/Context"
+import * as Effect from "effect/Effect"
+import * as Result from "effect/Result"
+import type * as Tuple from "../../../Tuple.ts"
+import { dieIfAborted } from "../../queue/queue.ts"
+import { MetricContext, recordMetricSync } from "../../telemetry/metrics.ts"
+import { traced } from "../../telemetry/tracing.ts"
+import { CurrentTenantStarter } from "../../tenant/tasks.ts"
+import type { Attempt } from "../../transaction/attempt.ts"
+import { forbidInHandler } from "../../transaction/handlerGuard.ts"
+import { withAttempt } from "../../transaction/service.ts"
+import { MAX_MESSAGE_BYTES } from "../client/enqueue.ts"
+import type { ClientTarget } from "../client/target.ts"
+import { type InvalidOption, InvalidPayload, PayloadTooLarge } from "../definition/errors.ts"
+import type { Definition, EventLogDefinition } from "../definition/model.ts"
+import { invalidOption } from "../definition/parse.ts"
+import { type EncodedEvent, encodeEvent } from "../storage/eventEntry.ts"
+import { getEventLogKeys } from "../storage/eventLayout.ts"
+import { appendEvent } from "../storage/eventLog.ts"
+import { serverIdentity } from "../storage/layout.ts"
+import { declareEventSecrets, hasSecretEvents } from "../storage/manifest.ts"
+import { startEventMaintenance } from "./maintenance.ts"
+import { getEventMetrics } from "./metrics.ts"
+
+/** Estimated transaction size of an append, apart from the event and the tuid, in bytes. */
+const APPEND_OVERHEAD_BYTES = 500
+
+/** Fails if a definition has no event log. Only untyped code gets this far with one. */
+export const requireEvents = ({ events, name }: Definition): Effect.Effect<EventLogDefinition, InvalidOption> =>
+  events === undefined
+    ? invalidOption(name, "events", "must be set in the definition to use its event log")
+    : Effect.succeed(events)
+
+const encode = (definition: Definition, tuid: Tuple.Tuple, event: unknown) =>
+  Effect.flatMapEager(requireEvents(definition), (events) => {
+    const subject = () => ({ ...serverIdentity({ definition, keys: { tuid } }), tag: "event" })
+    const encoded = encodeEvent(events, event)
+    const result: Effect.Effect<EncodedEvent, InvalidPayload | PayloadTooLarge> = Result.isFailure(encoded)
+      ? Effect.fail(
+        new InvalidPayload({ ...subject(), field: encoded.failure.field, problem: encoded.failure.problem })
+      )
+      : encoded.success.contents.length > MAX_MESSAGE_BYTES
+      ? Effect.fail(
+        new PayloadTooLarge({ ...subject(), bytes: encoded.success.contents.length, limitBytes: MAX_MESSAGE_BYTES })
+      )
+      : Effect.succeed(encoded.success)
+    return result
+  })
+
+const append = (
+  tx: Attempt,
+  definition: Definition,
+  tuid: Tuple.Tuple,
+  encoded: EncodedEvent,
+  context: Context.Context<never>
+): void => {
+  appendEvent(tx, getEventLogKeys(tx.prefix, definition.name, tuid), encoded)
+  tx.onCommit.push(() => recordMetricSync(getEventMetrics(definition.name).emitted, 1, context))
+  if (definition.events!.retentionMillis === Infinity) return
+  Context.get(tx.keyspace.services, CurrentTenantStarter)?.(
+    definition.events!,
+    (tenant) => startEventMaintenance(tenant, definition)
+  )
+}
+
+/** Appends an event in the current transaction. */
+export const emitTx = (definition: Definition, tuid: Tuple.Tuple, event: unknown) =>
+  withAttempt((tx, context) =>
+    Effect.flatMapEager(
+      encode(definition, tuid, event),
+      (encoded) =>
+        Effect.flatMapEager(declareEventSecrets(tx, definition), () => {
+          append(tx, definition, tuid, encoded, Context.get(context, MetricContext) ?? context)
+          return dieIfAborted(tx)
+        })
+    )
+  )
+
+/** Appends an event in a transaction that other emits and enqueues may share (rule R10). */
+export const emit = (target: ClientTarget, event: unknown) => {
+  const { definition, keys, tenant } = target
+  const commit = (encoded: EncodedEvent, context: Context.Context<never>) =>
+    tenant.enqueueBatcher.enqueue(
+      encoded.contents.length + APPEND_OVERHEAD_BYTES + 8 * keys.prefix.length,
+      (tx) => append(tx, definition, keys.tuid, encoded, context),
+      hasSecretEvents(definition) ? { keys: [], run: (tx) => declareEventSecrets(tx, definition) } : undefined
+    )
+  const run = Effect.contextWith((context: Context.Context<never>) =>
+    Effect.flatMap(encode(definition, keys.tuid, event), (encoded) => commit(encoded, context))
+  )
+  return forbidInHandler("emit", traced(run, "DgenServer.emit", () => ({ attributes: serverIdentity(target) })))
+}

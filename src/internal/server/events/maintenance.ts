@@ -1,0 +1,129 @@
+/**
+ * The background work of a definition's event logs: retention, and the cleaner, which deletes the events of killed
+ * servers (`storage/eventRemoval.ts`).
+ *
+ * Owner: the hosts, started servers and projections of the definition share one instance per tenant layer. A layer that
+ * emits events with a retention keeps it until the layer closes.
+ *
+ * 1. The loops wait for a watch key or for the time at which the oldest event expires. They do not poll.
+ * 2. Every process may run them. A process that keeps conflicting with another one pauses, and leaves the work to it.
+ * 3. A process that kills a server runs the cleaner itself, because it may have no definition and no host may be running.
+ */
+import * as Effect from "effect/Effect"
+import type * as Scope from "effect/Scope"
+import type { BackendError } from "../../../BackendError.ts"
+import type { Transaction } from "../../../Transaction.ts"
+import * as Ranges from "../../encoding/tuple/ranges.ts"
+import { backgroundLoop, type RetryOptions, retryUntilSuccess } from "../../runtime/backgroundLoop.ts"
+import { recordMetric } from "../../telemetry/defects.ts"
+import { addIdleCheck } from "../../tenant/idleChecks.ts"
+import { withTenantScope } from "../../tenant/lifetime.ts"
+import type { TenantRuntime } from "../../tenant/service.ts"
+import { acquireShared } from "../../tenant/sharedResources.ts"
+import { requestTaskUnsafe } from "../../tenant/tasks.ts"
+import type { Attempt } from "../../transaction/attempt.ts"
+import { transact } from "../../transaction/retryLoop.ts"
+import { withAttempt } from "../../transaction/service.ts"
+import { type WatchLoop, withWatchLoop } from "../../transaction/watchLoop.ts"
+import type { Definition } from "../definition/model.ts"
+import { type DefinitionEventKeys, getEventKeys } from "../storage/eventLayout.ts"
+import { cleanKilledLogs, findTrimmable, trimExpired } from "../storage/eventRemoval.ts"
+import { getEventMetrics } from "./metrics.ts"
+
+/** The number of attempts after which a process pauses, and the length of the pause (invariant 2). */
+const MAX_ATTEMPTS = 3
+const CONTENTION_PAUSE_MILLIS = 1_000
+
+/** The minimum time between two trims, so that a steady stream of events is trimmed in batches. */
+const trimIntervalMillis = (retentionMillis: number): number => Math.min(retentionMillis / 10, 1_000)
+
+const transactOrPause = <A>(
+  tenant: TenantRuntime,
+  body: Effect.Effect<A, never, Transaction>
+): Effect.Effect<A, BackendError> =>
+  Effect.catchReason(
+    transact(tenant, body, { maxAttempts: MAX_ATTEMPTS }),
+    "BackendError",
+    "Conflict",
+    () => Effect.andThen(Effect.sleep(CONTENTION_PAUSE_MILLIS), transactOrPause(tenant, body))
+  )
+
+/** Runs one transaction of the cleaner, and returns whether it has finished. `loop` then waits for the next kill. */
+const clean = (tenant: TenantRuntime, keys: DefinitionEventKeys, loop?: WatchLoop) => {
+  const body = withAttempt((tx) =>
+    Effect.mapEager(cleanKilledLogs(tx, keys), (result) => {
+      if (result.isDone) loop?.watch(tx, keys.killWatch)
+      return result
+    })
+  )
+  return Effect.flatMap(
+    transactOrPause(tenant, body),
+    ({ isDone, removed }) => Effect.as(recordMetric(getEventMetrics(keys.name).removedByKill, removed), isDone)
+  )
+}
+
+const trim = Effect.fnUntraced(function*(
+  tenant: TenantRuntime,
+  keys: DefinitionEventKeys,
+  retentionMillis: number,
+  loop: WatchLoop
+) {
+  const body = withAttempt((tx) =>
+    Effect.mapEager(trimExpired(tx, keys, retentionMillis), ({ next, removed }) => {
+      if (typeof next === "number") return { removed, waitMillis: next - tx.timeMillis }
+      loop.watch(tx, next === "append" ? keys.appendWatch : keys.progressWatch)
+      return { removed, waitMillis: 0 }
+    })
+  )
+  const { removed, waitMillis } = yield* transactOrPause(tenant, body)
+  yield* recordMetric(getEventMetrics(keys.name).removedByRetention, removed)
+  if (waitMillis > 0) loop.wakeAfter(Math.max(waitMillis, trimIntervalMillis(retentionMillis)))
+})
+
+/** Describes the events that are due to be deleted, for a test that waits until everything is idle. */
+const describeDueWork = Effect.fnUntraced(function*(tx: Attempt, keys: DefinitionEventKeys, retentionMillis: number) {
+  const killed = yield* tx.getRange(keys.killed, Ranges.endOf(keys.killed), { limit: 1, snapshot: true })
+  const expired = (yield* findTrimmable(tx, keys, retentionMillis + trimIntervalMillis(retentionMillis))).rows
+  return [
+    ...killed.length > 0 ? [`${keys.name}: the events of killed servers are being deleted`] : [],
+    ...expired.length > 0 ? [`${keys.name}: expired events are being deleted`] : []
+  ]
+})
+
+const cleanerOptions = (name: string) =>
+  ({ component: "events", name: `${name}: the deletion of killed servers' events` }) as const
+
+/** Runs retention and the cleaner for a definition until the scope closes. Does nothing if it has no events. */
+export const startEventMaintenance = (
+  tenant: TenantRuntime,
+  { events, name }: Definition
+): Effect.Effect<void, never, Scope.Scope> => {
+  if (events === undefined) return Effect.void
+  const keys = getEventKeys(tenant.prefix, name)
+  const fork = (options: RetryOptions, step: (loop: WatchLoop) => Effect.Effect<unknown, BackendError>) =>
+    Effect.forkScoped(withWatchLoop(tenant, (loop) => backgroundLoop(options, loop.iterate(step(loop)))))
+  const start = Effect.gen(function*() {
+    yield* addIdleCheck(
+      tenant,
+      transact(tenant, withAttempt((tx) => describeDueWork(tx, keys, events.retentionMillis)))
+    )
+    yield* fork(cleanerOptions(name), (loop) => clean(tenant, keys, loop))
+    if (events.retentionMillis === Infinity) return
+    const options = { component: "events", name: `${name}: the retention of events` } as const
+    yield* fork(options, (loop) => trim(tenant, keys, events.retentionMillis, loop))
+  })
+  return acquireShared(tenant, events, withTenantScope(tenant, start))
+}
+
+/** Deletes the events of a definition's killed servers. */
+export const cleanKilledEvents = (tenant: TenantRuntime, name: string): Effect.Effect<unknown, BackendError> =>
+  Effect.repeat(clean(tenant, getEventKeys(tenant.prefix, name)), { until: (isDone) => isDone })
+
+/** Runs `cleanKilledEvents` in the background (invariant 3). */
+export const requestEventCleanup = (tenant: TenantRuntime, name: string): void =>
+  requestTaskUnsafe(
+    tenant,
+    `event cleanup ${name}`,
+    retryUntilSuccess(cleanerOptions(name), cleanKilledEvents(tenant, name)),
+    tenant.keyWatcher.context
+  )

@@ -1,0 +1,224 @@
+/**
+ * Deletes events, in bounded transactions: those of killed servers, and those that are older than the retention.
+ *
+ * 1. A kill writes a floor, which hides the log's events at once, whatever their number. The cleaner deletes them, and
+ *    then the floor.
+ * 2. Retention follows the order index, so it deletes the events of each log oldest first. It records the last one.
+ * 3. That record outlives the log's events, so that a reader at the end of the log can continue. The exception is a
+ *    server that has terminated: its log leaves no row once it has no events (rule H8).
+ * 4. The cleaner and retention have read conflicts on the rows that they delete, so any number of processes can run
+ *    them. Appends write only after those rows. A transaction that deletes a whole log conflicts with an append to it.
+ */
+import * as Effect from "effect/Effect"
+import type { KeyValue } from "../../../Backend.ts"
+import * as Tuple from "../../../Tuple.ts"
+import * as Bytes from "../../encoding/bytes.ts"
+import * as Ranges from "../../encoding/tuple/ranges.ts"
+import { allReads } from "../../runtime/eager.ts"
+import { notifySubscribers } from "../../tenant/keyWatcher.ts"
+import type { Attempt } from "../../transaction/attempt.ts"
+import { decodeEventRow, decodeTime, type EventId, eventId, makeOrderRowDecoder, positionOfId } from "./eventEntry.ts"
+import {
+  type DefinitionEventKeys,
+  EventLogKeys,
+  isBelowFloor,
+  type Position,
+  positionKey,
+  positionOf
+} from "./eventLayout.ts"
+import { changeWatchKey, orderRangeAfter } from "./eventLog.ts"
+import { ServerKeys } from "./layout.ts"
+import { lowestProjectionPosition } from "./projectionRows.ts"
+import { decodeIndexTuid } from "./readyIndex.ts"
+
+/** Maximum number of events that one transaction deletes. */
+const MAX_EVENTS = 1_000
+
+/** Maximum total size of the events that one transaction deletes, in bytes. It deletes at least one. */
+const MAX_BYTES = 20_000_000
+
+/** Maximum total size of the key prefixes of the logs that retention trims in one transaction, in bytes. */
+const MAX_PREFIX_BYTES = 100_000
+
+/** Maximum number of killed servers that the cleaner handles in one transaction. */
+const MAX_KILLED_LOGS = 16
+
+/** The floor follows all events of the transaction that writes it. */
+const FLOOR = Tuple.packVersionstamped([Tuple.Versionstamp.incomplete(0xffff)])
+
+const clearLog = (tx: Attempt, log: EventLogKeys): void => {
+  tx.clearRange(log.prefix, Ranges.endOf(log.prefix))
+  notifySubscribers(tx, log.head)
+}
+
+/** Deletes the event rows and bodies of a log up to and including `last`. */
+const clearThrough = (tx: Attempt, log: EventLogKeys, last: Position): void => {
+  for (const prefix of [log.events, log.bodies]) tx.clearRange(prefix, Ranges.endOf(positionKey(prefix, last)))
+}
+
+const hasEvents = (tx: Attempt, log: EventLogKeys): Effect.Effect<boolean> =>
+  Effect.mapEager(tx.getRange(log.events, Ranges.endOf(log.events), { limit: 1 }), (rows) => rows.length > 0)
+
+/** Returns whether a log has any row. The transaction conflicts with an append only if it has none. */
+const exists = (tx: Attempt, log: EventLogKeys): Effect.Effect<boolean> =>
+  Effect.mapEager(tx.get(log.head, true), (head) => {
+    if (head === undefined) tx.addReadConflict(Bytes.singleKeyRange(log.head))
+    return head !== undefined
+  })
+
+// --- kill and terminate ---
+
+/** Hides all events of a log (invariant 1). Returns `false`, and writes nothing, if the server has no log. */
+export const killLog = (tx: Attempt, log: EventLogKeys): Effect.Effect<boolean> =>
+  Effect.mapEager(exists(tx, log), (hasRows) => {
+    if (!hasRows) return false
+    tx.setVersionstampedValue(log.floor, FLOOR.bytes, FLOOR.position)
+    tx.clear(log.trimmed)
+    tx.clear(log.terminated)
+    changeWatchKey(tx, log.head)
+    changeWatchKey(tx, log.shared.killWatch)
+    return true
+  })
+
+/** Records that a server has terminated, or deletes its log if that has no events (invariant 3). */
+export const terminateLog = Effect.fnUntracedEager(function*(tx: Attempt, log: EventLogKeys) {
+  const hasEmitted = tx.hasSet(log.head)
+  if (!(yield* exists(tx, log))) return
+  if (hasEmitted || (yield* hasEvents(tx, log))) tx.set(log.terminated, new Uint8Array(0))
+  else clearLog(tx, log)
+})
+
+// --- the cleaner ---
+
+export interface CleanResult {
+  /** The number of events that the transaction deletes. */
+  readonly removed: number
+  /** Whether nothing is left to delete after this transaction. */
+  readonly isDone: boolean
+}
+
+/** Deletes the next events below a log's floor. With the last of them, it deletes the floor (invariant 1). */
+export const cleanKilledLog = Effect.fnUntracedEager(function*(tx: Attempt, log: EventLogKeys, limit = MAX_EVENTS) {
+  const floor = yield* tx.get(log.floor)
+  if (floor === undefined) return { removed: 0, isDone: true } satisfies CleanResult
+  const prefix = log.events
+  const rows = yield* tx.getRange(prefix, Bytes.keyAfter(positionKey(prefix, positionOf(floor))), { limit })
+  let bytes = 0
+  const positions = rows
+    .filter(({ key, value }, index) =>
+      (bytes += decodeEventRow(log, positionOf(key), value).size) <= MAX_BYTES || !index
+    )
+    .map(({ key }) => positionOf(key))
+  for (const position of positions) tx.clear(positionKey(log.shared.order, position))
+  const isDone = rows.length < limit && positions.length === rows.length
+  clearThrough(tx, log, isDone ? positionOf(floor) : positions.at(-1)!)
+  if (isDone) {
+    // Retention can have trimmed events on either side of the floor in the meantime.
+    const [trimmed, hasNewEvents] = yield* allReads([tx.get(log.trimmed), hasEvents(tx, log)])
+    tx.clear(log.floor)
+    if (trimmed === undefined || isBelowFloor(positionOfId(trimmed), floor)) {
+      if (hasNewEvents) tx.clear(log.trimmed)
+      else clearLog(tx, log)
+    }
+  }
+  return { removed: positions.length, isDone } satisfies CleanResult
+})
+
+/** Deletes the next events of a definition's killed servers. */
+export const cleanKilledLogs = Effect.fnUntracedEager(function*(tx: Attempt, keys: DefinitionEventKeys) {
+  const rows = yield* tx.getRange(keys.killed, Ranges.endOf(keys.killed), { limit: MAX_KILLED_LOGS, snapshot: true })
+  let removed = 0
+  for (const { key } of rows) {
+    const tuid = decodeIndexTuid(key, keys.killed, 0)
+    const log = tuid === undefined ? undefined : new EventLogKeys(keys, tuid)
+    if (log === undefined || !Tuple.equalsBytes(log.floor, key)) tx.clear(key)
+    else {
+      const result: CleanResult = yield* cleanKilledLog(tx, log, MAX_EVENTS - removed)
+      removed += result.removed
+      if (!result.isDone) return { removed, isDone: false } satisfies CleanResult
+    }
+  }
+  return { removed, isDone: rows.length < MAX_KILLED_LOGS } satisfies CleanResult
+})
+
+/** Returns the first server that has any row of a log in a range under `keys.logs`, with a snapshot read. */
+export const firstLog = (
+  tx: Attempt,
+  keys: DefinitionEventKeys,
+  { begin, end }: Tuple.KeyRange
+): Effect.Effect<EventLogKeys | undefined> =>
+  Effect.flatMapEager(tx.getRange(begin, end, { limit: 1, snapshot: true }), ([row]) => {
+    if (row === undefined) return Effect.undefined
+    const tuid = decodeIndexTuid(row.key, keys.logs, 0)
+    return tuid === undefined
+      ? firstLog(tx, keys, { begin: Bytes.keyAfter(row.key), end })
+      : Effect.succeed(new EventLogKeys(keys, tuid))
+  })
+
+// --- retention ---
+
+export interface TrimResult {
+  readonly removed: number
+  /**
+   * What the next trim waits for: an append to the empty logs, the progress of a projection, or the time at which the
+   * oldest event expires.
+   */
+  readonly next: "append" | "projection" | number
+}
+
+/** Returns the oldest order rows whose events have expired and were consumed by every projection. */
+export const findTrimmable = Effect.fnUntracedEager(function*(
+  tx: Attempt,
+  keys: DefinitionEventKeys,
+  retentionMillis: number
+): Effect.fn.Return<{ readonly rows: ReadonlyArray<KeyValue>; readonly next: TrimResult["next"] }> {
+  const { begin, end } = orderRangeAfter(keys, undefined)
+  const dueMillis = ({ value }: KeyValue) => (decodeTime(value) ?? -Infinity) + retentionMillis
+  const [oldest] = yield* tx.getRange(begin, end, { limit: 1, snapshot: true })
+  if (oldest === undefined) return { rows: [], next: "append" }
+  if (dueMillis(oldest) > tx.timeMillis) return { rows: [], next: dueMillis(oldest) }
+  const consumed = yield* lowestProjectionPosition(tx, keys.name)
+  const consumedEnd = consumed === undefined ? end : Bytes.keyAfter(positionKey(keys.order, consumed))
+  const rows = yield* tx.getRange(begin, consumedEnd, { limit: MAX_EVENTS, snapshot: true })
+  const count = rows.findIndex((row) => dueMillis(row) > tx.timeMillis)
+  return count < 0
+    ? { rows, next: rows.length === 0 ? "projection" : -Infinity }
+    : { rows: rows.slice(0, count), next: dueMillis(rows[count]!) }
+})
+
+/** Deletes the first events that `findTrimmable` returns (invariant 2). */
+export const trimExpired = Effect.fnUntracedEager(function*(
+  tx: Attempt,
+  keys: DefinitionEventKeys,
+  retentionMillis: number
+): Effect.fn.Return<TrimResult> {
+  const { next, rows } = yield* findTrimmable(tx, keys, retentionMillis)
+  if (rows.length === 0) return { removed: 0, next }
+  const decode = makeOrderRowDecoder(keys)
+  const lastByLog = new Map<EventLogKeys, EventId>()
+  let [removed, bytes, prefixBytes] = [0, 0, 0]
+  for (const { key, value } of rows) {
+    if (bytes > MAX_BYTES || prefixBytes > MAX_PREFIX_BYTES) break
+    removed++
+    const row = decode(value)
+    if (row === undefined) continue
+    bytes += row.size
+    if (!lastByLog.has(row.log)) prefixBytes += row.log.prefix.length
+    lastByLog.set(row.log, eventId(positionOf(key), value))
+  }
+  const trimmed = { begin: keys.order, end: Bytes.keyAfter(rows[removed - 1]!.key) }
+  tx.addReadConflict(trimmed)
+  tx.clearRange(trimmed.begin, trimmed.end)
+  yield* allReads(Array.from(lastByLog, ([log, last]) => trimLog(tx, log, last)))
+  return { removed, next: removed < rows.length ? -Infinity : next }
+})
+
+/** Deletes the events of one log up to and including `last` (invariants 2, 3). */
+const trimLog = Effect.fnUntracedEager(function*(tx: Attempt, log: EventLogKeys, last: EventId) {
+  clearThrough(tx, log, positionOfId(last))
+  tx.set(log.trimmed, last)
+  if ((yield* tx.get(log.terminated)) === undefined) return
+  const { header } = new ServerKeys(tx.prefix, log.tuid, { name: log.shared.name, hosted: false })
+  if ((yield* tx.get(header)) !== undefined) tx.clear(log.terminated)
+  else if (!(yield* hasEvents(tx, log))) clearLog(tx, log)
+})

@@ -1,0 +1,70 @@
+/** Reads a server's event log without its definition. The manifest says which parts of an event are redacted. */
+import type * as DateTime from "effect/DateTime"
+import * as Effect from "effect/Effect"
+import type { Transaction } from "../../../Transaction.ts"
+import type * as Tuple from "../../../Tuple.ts"
+import type { Page } from "../../encoding/page.ts"
+import { UNKNOWN } from "../../encoding/redactionMask.ts"
+import { toDateTime } from "../../jobs/definition/model.ts"
+import type { CursorExpired } from "../../server/definition/eventErrors.ts"
+import { parseOptions } from "../../server/definition/parse.ts"
+import { checkCursor, PAGE_RULES } from "../../server/events/read.ts"
+import { encodeCursor } from "../../server/storage/eventEntry.ts"
+import { getEventLogKeys } from "../../server/storage/eventLayout.ts"
+import { readLog } from "../../server/storage/eventLog.ts"
+import { CurrentAttempt } from "../../transaction/service.ts"
+import type { ServerLookupError } from "./errors.ts"
+import type { PageOptions } from "./serverDetail.ts"
+import { findServer, readManifest } from "./serverList.ts"
+import { decodeDisplayValue, type Value } from "./values.ts"
+
+/**
+ * An event in a server's log, as returned by `Admin.servers.events`.
+ *
+ * @since 0.1.0
+ * @category models
+ */
+export interface EventRow {
+  /** The same cursor that the application's readers get. */
+  readonly cursor: string
+  readonly time: DateTime.Utc
+  /** The version of the schema with which the event was stored, from 1. The event is shown without migration. */
+  readonly version: number
+  readonly event: Value
+}
+
+/**
+ * Options of `Admin.servers.events`. `limit` is from 1 to 1,000, and defaults to 100.
+ *
+ * @since 0.1.0
+ * @category models
+ */
+export interface EventPageOptions extends PageOptions {
+  /** Lists the newest events first. Default: `false`. */
+  readonly reverse?: boolean | undefined
+}
+
+export const listEvents = Effect.fnUntraced(function*(
+  name: string,
+  tuid: Tuple.Tuple,
+  options?: EventPageOptions
+): Effect.fn.Return<Page<EventRow>, ServerLookupError | CursorExpired, Transaction> {
+  const tx = yield* CurrentAttempt
+  yield* findServer(tx, name, tuid)
+  const log = getEventLogKeys(tx.prefix, name, tuid)
+  const query = yield* parseOptions(name, PAGE_RULES, options)
+  const { events, hasMore } = yield* readLog(tx, log, { ...query, after: yield* checkCursor(log, options) })
+  const manifest = yield* readManifest(tx, name)
+  const items = events.map((stored): EventRow => ({
+    cursor: encodeCursor(stored),
+    time: toDateTime(stored.timeMillis),
+    version: stored.version,
+    event: stored.contents === undefined
+      ? { _tag: "Unreadable", problem: "its stored rows are damaged or missing", bytes: stored.size }
+      : decodeDisplayValue(stored.contents, {
+        mask: manifest && (manifest.events[stored.version - 1] ?? UNKNOWN),
+        values: options?.values === true
+      })
+  }))
+  return { items, cursor: hasMore ? items.at(-1)!.cursor : undefined }
+})
