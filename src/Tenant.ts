@@ -35,6 +35,7 @@ import { CommitMarkerPool } from "./internal/transaction/commitMarkers.ts"
 import { dieIfInHandler } from "./internal/transaction/handlerGuard.ts"
 import { Recovery } from "./internal/transaction/recovery.ts"
 import { transactIn } from "./internal/transaction/retryLoop.ts"
+import { awaitStoreDuringShutdown } from "./internal/transaction/storeWaits.ts"
 import type { Transaction } from "./Transaction.ts"
 import * as Tuple from "./Tuple.ts"
 
@@ -77,6 +78,9 @@ const makeTenant = Effect.fnUntraced(function*(path: ReadonlyArray<string>) {
     stop: Effect.suspend(() => Scope.close(scope, Exit.void))
   })
   const logTrimmer = yield* LogTrimmer.make({ ...keyspace, commitMarkers, recovery })
+  let enqueues: Effect.Effect<void> = Effect.void
+  // An enqueue that outlasts its call queues the deletion of the waiting marker, so it must end before the cleanup does.
+  yield* Effect.addFinalizer(() => awaitStoreDuringShutdown(backend, enqueues))
   const scope = yield* Scope.fork(yield* Scope.Scope)
   const pendingReplies = yield* Scope.provide(
     PendingReplies.make({ ...keyspace, commitMarkers, recovery }, instance),
@@ -92,6 +96,7 @@ const makeTenant = Effect.fnUntraced(function*(path: ReadonlyArray<string>) {
   )
   const target = { ...keyspace, services, commitMarkers, recovery }
   const enqueueBatcher = yield* Scope.provide(EnqueueBatcher.make(target), scope)
+  enqueues = enqueueBatcher.awaitTransactions
   const keyWatcher = yield* Scope.provide(KeyWatcher.make(target), scope)
   const tenant: TenantRuntime = CurrentTenant.of({
     ...target,

@@ -12,7 +12,8 @@
  *    interruption waits for the commit for a limited time (rule R27).
  * 5. An enqueue can have a precheck, which runs in the transaction before the enqueue's writes. A failed precheck
  *    rejects only its own enqueue. Prechecks run in order, and each sees the writes of earlier enqueues.
- * 6. When the layer's scope closes, waiting and later enqueues fail with `Closed`.
+ * 6. When the layer's scope closes, waiting and later enqueues fail with `Closed`. Transactions in flight continue
+ *    (`awaitTransactions`).
  * 7. While enqueues are concurrent, the first one yields once before its batch starts. Callers that were resumed
  *    together then share a transaction, instead of waiting for the commit of the first. A lone enqueue never yields.
  */
@@ -20,6 +21,7 @@ import * as Clock from "effect/Clock"
 import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
+import * as Latch from "effect/Latch"
 import type * as Scope from "effect/Scope"
 import { BackendError, Closed } from "../../BackendError.ts"
 import { monotonicMillis } from "../runtime/clock.ts"
@@ -71,6 +73,9 @@ export class EnqueueBatcher {
   /** Whether the latest batch waited for another commit or had several members (invariant 7). */
   #isConcurrent = false
   #closed = false
+  /** Number of transactions and attempts that have not ended. */
+  #inFlight = 0
+  readonly #hasNoneInFlight = Latch.makeUnsafe(true)
   readonly #clock: Clock.Clock
   readonly #target: TransactionTarget
   readonly #run: (effect: Effect.Effect<void>) => void
@@ -104,6 +109,17 @@ export class EnqueueBatcher {
       return result as Effect.Effect<void, BackendError | E>
     })
   }
+
+  /** Completes when no transaction is in flight, including those that have outlasted their callers. */
+  get awaitTransactions(): Effect.Effect<void> {
+    return this.#hasNoneInFlight.await
+  }
+
+  #enter(): void {
+    if (this.#inFlight++ === 0) this.#hasNoneInFlight.closeUnsafe()
+  }
+
+  readonly #leave = (): undefined => void (--this.#inFlight === 0 && this.#hasNoneInFlight.openUnsafe())
 
   /** The caller's fiber can yield before this effect starts, so the effect checks the batcher's state again. */
   #wait(request: EnqueueRequest, bytes: number): Effect.Effect<void, BackendError | Rejection> {
@@ -141,15 +157,20 @@ export class EnqueueBatcher {
   }
 
   #commit(requests: ReadonlyArray<EnqueueRequest>): Effect.Effect<Rejections, BackendError> {
-    return transact(
-      this.#target,
-      withAttempt((tx) =>
-        Effect.flatMapEager(
-          writeAll(tx, requests),
-          (rejections) => tx.failure === undefined ? Effect.succeed(rejections) : Effect.die(tx.failure)
-        )
+    const body = withAttempt((tx) => {
+      // The commit of an attempt continues if the caller is interrupted.
+      this.#enter()
+      tx.onEnd.push(this.#leave)
+      return Effect.flatMapEager(
+        writeAll(tx, requests),
+        (rejections) => tx.failure === undefined ? Effect.succeed(rejections) : Effect.die(tx.failure)
       )
-    )
+    })
+    return withFinalizer((setFinalizer) => {
+      this.#enter()
+      setFinalizer(this.#leave)
+      return transact(this.#target, body)
+    })
   }
 
   /** Commits the next batch of waiters in a background fiber, or goes idle if there are none. */
