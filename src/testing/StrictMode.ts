@@ -1,7 +1,8 @@
 /**
- * Detects impure transaction bodies. With `layer`, every body runs twice on the same snapshot. If the two runs write
- * different data, the transaction dies with `ImpureTransaction`, which describes the difference. This covers
- * `Tenant.transact` and server handlers, whose results are written by their transactions.
+ * Detects impure transaction bodies. With `layer`, every body with application code runs twice on the same snapshot. If
+ * the two runs write different data, the transaction dies with `ImpureTransaction`, which describes the difference. This
+ * covers `Tenant.transact` and server handlers, whose results are written by their transactions. For a queued message, it
+ * counts as a crash of the handler.
  *
  * Strict mode also freezes the states passed to handlers, actions and locked handlers. Code that mutates a state in
  * place dies with `StateChanged`, because the mutation would be lost. Maps, byte arrays and class instances cannot be

@@ -129,36 +129,42 @@ describe("enqueue batching", () => {
       }).pipe(Effect.scoped, inTenant(countingBackend({ count: 0 })))
   )
 
-  itVirtual("a layer that closes during the slow enqueue of a call that timed out leaves no waiting marker", () =>
-    Effect.gen(function*() {
-      const store = yield* Backend.Backend
-      let isOpen = true
-      const delays: Array<number> = []
-      const delayed = (driver: Backend.DriverTransaction): Backend.DriverTransaction => ({
-        ...driver,
-        commit: (...args) => Effect.delay(Effect.suspend(() => driver.commit(...args)), delays.pop() ?? 0)
-      })
-      const closed = new BackendError.BackendError({ reason: new BackendError.Closed({ message: "closed" }) })
-      const begin = Effect.suspend(() => isOpen ? Effect.map(store.begin, delayed) : Effect.fail(closed))
-      yield* Effect.gen(function*() {
-        const client = yield* Log.client({ tuid: ["log"] })
-        delays.push(500)
-        assert.strictEqual((yield* Effect.flip(client.call("Count", undefined, { timeout: 10 })))._tag, "CallTimeout")
-      }).pipe(
-        Effect.provide(Layer.fresh(Tenant.layer(["late"]))),
-        Effect.provideService(Backend.Backend, { ...store, begin })
-      )
-      isOpen = false
-      yield* Effect.sleep("1 second")
-      const keys = new ServerKeys(yield* store.directory.open(["late"]), ["log"], { name: "Log", hosted: false })
-      const driver = yield* store.begin
-      const count = (prefix: Uint8Array) => {
-        const range = Tuple.range([], prefix)
-        return Effect.map(driver.getRange(range.begin, range.end, { limit: 9, reverse: false }), (rows) => rows.length)
-      }
-      assert.deepStrictEqual([yield* count(keys.items), yield* count(keys.waiting)], [1, 0])
-      driver.close()
-    }).pipe(Effect.provide(MemoryBackend.layer)))
+  itVirtual(
+    "a layer that closes during the slow enqueue of a call that timed out leaves no waiting marker",
+    () =>
+      Effect.gen(function*() {
+        const store = yield* Backend.Backend
+        let isOpen = true
+        const delays: Array<number> = []
+        const delayed = (driver: Backend.DriverTransaction): Backend.DriverTransaction => ({
+          ...driver,
+          commit: (...args) => Effect.delay(Effect.suspend(() => driver.commit(...args)), delays.pop() ?? 0)
+        })
+        const closed = new BackendError.BackendError({ reason: new BackendError.Closed({ message: "closed" }) })
+        const begin = Effect.suspend(() => isOpen ? Effect.map(store.begin, delayed) : Effect.fail(closed))
+        yield* Effect.gen(function*() {
+          const client = yield* Log.client({ tuid: ["log"] })
+          delays.push(500)
+          assert.strictEqual((yield* Effect.flip(client.call("Count", undefined, { timeout: 10 })))._tag, "CallTimeout")
+        }).pipe(
+          Effect.provide(Layer.fresh(Tenant.layer(["late"]))),
+          Effect.provideService(Backend.Backend, { ...store, begin })
+        )
+        isOpen = false
+        yield* Effect.sleep("1 second")
+        const keys = new ServerKeys(yield* store.directory.open(["late"]), ["log"], { name: "Log", hosted: false })
+        const driver = yield* store.begin
+        const count = (prefix: Uint8Array) => {
+          const range = Tuple.range([], prefix)
+          return Effect.map(
+            driver.getRange(range.begin, range.end, { limit: 9, reverse: false }),
+            (rows) => rows.length
+          )
+        }
+        assert.deepStrictEqual([yield* count(keys.items), yield* count(keys.waiting)], [1, 0])
+        driver.close()
+      }).pipe(Effect.provide(MemoryBackend.layer))
+  )
 })
 
 const DAY_MILLIS = 24 * 60 * 60_000
