@@ -5,7 +5,8 @@
  * build its client from the same group.
  *
  * A group can also have views: named values that the serving process computes from a server's state. A client can read
- * a view and subscribe to it, while the state itself stays private.
+ * a view and subscribe to it, while the state itself stays private. In the same way, a group can expose a server's event
+ * log, as the events that a function of the serving process returns.
  *
  * Access is denied by default: a message is exposed only if its tag is in `messages`, and only to requests that pass
  * `authorization`. Internal errors of the server or the store are logged, and the client receives only an error id.
@@ -31,6 +32,12 @@ import * as RpcMiddleware from "effect/rpc/RpcMiddleware"
 import * as Schema from "effect/Schema"
 import * as SchemaAST from "effect/SchemaAST"
 import { bodyErrors, callErrors, castErrors, declaredErrors } from "./internal/proxy/definition/errors.ts"
+import {
+  type EventsEndpoint,
+  type EventsRpc,
+  makeEventEndpoints,
+  makeEventRpcs
+} from "./internal/proxy/definition/events.ts"
 import {
   Exposed,
   type ExposedMessage,
@@ -60,6 +67,7 @@ export {
   StoreUnavailable,
   TooManySubscriptions
 } from "./internal/proxy/definition/errors.ts"
+export type { EventsEndpoint, EventsError, EventsRpc } from "./internal/proxy/definition/events.ts"
 export type {
   ReadError,
   SubscriptionError,
@@ -110,14 +118,19 @@ type Key<R> = string | undefined | Effect.Effect<string | undefined, never, R>
  * @since 0.1.0
  * @category models
  */
-export interface Options<ExposedTags, Address extends Schema.Top, Authorization, R, K, Views = {}> {
-  /** The tags of the messages to expose. A group that has `views` can omit it. */
+export interface Options<ExposedTags, Address extends Schema.Top, Authorization, R, K, Views = {}, Event = never> {
+  /** The tags of the messages to expose. A group that has `views` or `events` can omit it. */
   readonly messages?: ExposedTags | undefined
   /**
    * The schemas of the views to expose, by name. A name consists of letters, digits, `_` and `-`. The functions that
    * compute the views are passed to `DgenProxyServer`.
    */
   readonly views?: Views | undefined
+  /**
+   * The schema of the events that clients receive from a server's log. The function that filters the stored events and
+   * converts them is passed to `DgenProxyServer`.
+   */
+  readonly events?: Event | undefined
   /**
    * The schema of the address that a request contains, and the function that converts the address to a tuid. `toTuid`
    * can return an effect that uses the services of the authorization middleware, for example to restrict each user to
@@ -148,8 +161,8 @@ export interface Options<ExposedTags, Address extends Schema.Top, Authorization,
  * @since 0.1.0
  * @category models
  */
-export interface HttpOptions<ExposedTags, Address extends Schema.Top, Authorization, R, K, Views = {}>
-  extends Options<ExposedTags, Address, Authorization, R, K, Views>
+export interface HttpOptions<ExposedTags, Address extends Schema.Top, Authorization, R, K, Views = {}, Event = never>
+  extends Options<ExposedTags, Address, Authorization, R, K, Views, Event>
 {
   /** Maximum size of a request body in bytes. Default: 10,000,000. */
   readonly maxBodyBytes?: number | undefined
@@ -214,6 +227,8 @@ export class RpcGuard extends RpcMiddleware.Service<RpcGuard>()("effect-dgen/Dge
  * `ServerNotFound`. `"Cart.summaryChanges"` streams its value and each change, with `null` while the server does not
  * exist.
  *
+ * With `events`, the procedure `"Cart.events"` takes `{ tuid, cursor? }` and streams `{ cursor, event }`.
+ *
  * Throws a `TypeError` for invalid options, such as a tag that is not a call or cast, or a missing `authorization`.
  *
  * **Example** (Exposing a server over RPC)
@@ -270,7 +285,8 @@ export const toRpcGroup = <
   Address extends D.PureSchema,
   A extends RpcMiddleware.AnyService | "public",
   const ExposedTags extends ReadonlyArray<Tags<M>> = readonly [],
-  Views extends ViewSchemas = {}
+  Views extends ViewSchemas = {},
+  Event extends D.PureSchema = never
 >(
   definition: D.Protocol<Name, M>,
   options: Options<
@@ -279,11 +295,13 @@ export const toRpcGroup = <
     A,
     RpcMiddleware.Provides<IdOf<A>>,
     IdempotencyKeyFn<Address["Type"], RpcMiddleware.Provides<IdOf<A>>>,
-    Views
+    Views,
+    Event
   >
 ): RpcGroup.RpcGroup<
   | ConvertRpcs<Name, M, ExposedTags[number], Address, A>
   | ViewRpcs<Name, Views, Address, RpcMiddlewareOf<A>, RpcRequires<A>>
+  | EventsRpc<Name, Event, Address, RpcMiddlewareOf<A>, RpcRequires<A>>
 > => {
   const group = resolveGroup(
     "toRpcGroup",
@@ -298,7 +316,10 @@ export const toRpcGroup = <
       error: Schema.Union(exposure.kind === "call" ? [...callErrors, error] : castErrors)
     }).annotate(Exposed, exposure)
   )
-  const rpcs = [...messageRpcs, ...makeViewRpcs(group, options as UntypedProxyOptions)]
+  const rpcs = [
+    ...messageRpcs,
+    ...[makeViewRpcs, makeEventRpcs].flatMap((make) => make(group, options as UntypedProxyOptions))
+  ]
   requireDistinct(group, "procedures have the name", rpcs.map(({ _tag }) => _tag))
   const plain = RpcGroup.make(...rpcs)
   // The middleware that is added last runs outermost.
@@ -390,6 +411,10 @@ export type ConvertHttpApi<M, Tag extends keyof M & string, Address extends Sche
  * server does not exist. `summaryChanges` is `GET /summary/:tuid/changes`, which sends the value and each change as
  * server-sent events, with `null` while the server does not exist.
  *
+ * With `events`, the endpoint `events` is `GET /events/:tuid`. It sends server-sent events whose ids are cursors, and
+ * starts after the cursor in the `Last-Event-ID` header or the `cursor` query parameter. It responds with 410 if that
+ * cursor has expired.
+ *
  * Throws a `TypeError` for invalid options, as `toRpcGroup` does, and for a tag that is not a valid path segment.
  *
  * **Example** (Exposing a server over HTTP)
@@ -454,7 +479,8 @@ export const toHttpApiGroup = <
   A extends HttpMiddleware | "public",
   const ExposedTags extends ReadonlyArray<Tags<M>> = readonly [],
   K extends Key<HttpApiMiddleware.Provides<IdOf<A>>> = never,
-  Views extends ViewSchemas = {}
+  Views extends ViewSchemas = {},
+  Event extends D.PureSchema = never
 >(
   name: Group,
   definition: D.Protocol<string, M>,
@@ -464,12 +490,14 @@ export const toHttpApiGroup = <
     A,
     HttpApiMiddleware.Provides<IdOf<A>>,
     (request: Request<Address["Type"]>) => K,
-    Views
+    Views,
+    Event
   >
 ): HttpApiGroup.HttpApiGroup<
   Group,
   | ConvertHttpApi<M, ExposedTags[number], Address, A, K>
   | ViewEndpoints<Views, Address, HttpGuard | IdOf<A>, HttpApiMiddleware.Requires<IdOf<A>>>
+  | EventsEndpoint<Event, Address, HttpGuard | IdOf<A>, HttpApiMiddleware.Requires<IdOf<A>>>
 > => {
   const group = resolveGroup(
     "toHttpApiGroup",
@@ -480,7 +508,7 @@ export const toHttpApiGroup = <
   const posts: ReadonlyArray<HttpApiEndpoint.Top> = group.exposedMessages.map((message) =>
     makeEndpoint(makePath(group.server, message.exposure.tag), message, options as UntypedProxyOptions)
   )
-  const gets = makeViewEndpoints(group, options as UntypedProxyOptions)
+  const gets = [makeViewEndpoints, makeEventEndpoints].flatMap((make) => make(group, options as UntypedProxyOptions))
   requireDistinct(group, "messages have the path", posts.map(({ path }) => path))
   requireDistinct(group, "views have the path", gets.map(({ path }) => path))
   requireDistinct(group, "endpoints have the name", [...posts, ...gets].map(({ identifier }) => identifier))

@@ -20,19 +20,30 @@ import type * as Headers from "effect/http/Headers"
 import * as Layer from "effect/Layer"
 import * as Option from "effect/Option"
 import type * as Rpc from "effect/rpc/Rpc"
+import type * as Stream from "effect/Stream"
 import { HttpGuard, RpcGuard, type Tags } from "./DgenProxy.ts"
+import { EVENTS } from "./internal/proxy/definition/events.ts"
 import { Exposed, type Exposure } from "./internal/proxy/definition/options.ts"
 import { subscriptionName } from "./internal/proxy/definition/views.ts"
+import {
+  checkEventMapper,
+  cursorOfHttpRequest,
+  type EventMapper,
+  subscribeToEvents
+} from "./internal/proxy/server/events.ts"
 import { forward, type IncomingRequest, type Serving } from "./internal/proxy/server/forward.ts"
 import { httpMiddleware } from "./internal/proxy/server/httpMiddleware.ts"
 import { rpcMiddleware } from "./internal/proxy/server/rpcMiddleware.ts"
 import { toRpcStream, toServerSentEvents } from "./internal/proxy/server/subscriptions.ts"
-import { compileViews, readView, requireSameViews, subscribeToView, type View } from "./internal/proxy/server/views.ts"
+import { compileViews, readView, requireSameViews, subscribeToView } from "./internal/proxy/server/views.ts"
 import { rpcHandlerKey } from "./internal/runtime/effectInternals.ts"
+import type { EventEntry } from "./internal/server/definition/events.ts"
 import type { Protocol } from "./internal/server/definition/protocol.ts"
 import { ProtocolTypeId } from "./internal/server/definition/protocol.ts"
 import { CurrentTenant } from "./internal/tenant/service.ts"
 import type { Tenant } from "./Tenant.ts"
+
+export type { EventMapper } from "./internal/proxy/server/events.ts"
 
 /**
  * The handlers of a server's procedures, as services.
@@ -50,13 +61,18 @@ export type RpcHandlers<Name extends string, M, View extends string = never> = T
  * @since 0.1.0
  * @category models
  */
-export interface Options<Views> {
+export interface Options<Views, Events = never> {
   /**
    * The function of each view that the group declares. It must be pure, and must not modify the state. It is not called
    * for a server that does not exist. If it throws, or if its result does not match the view's schema, the client
    * receives an `InternalError`.
    */
   readonly views?: Views | undefined
+  /**
+   * For a group that declares `events`, the function that converts a stored event to the event that clients receive. It
+   * returns `undefined` to hide an event. The rules for a view's function apply to it too.
+   */
+  readonly events?: Events | undefined
 }
 
 /**
@@ -73,6 +89,18 @@ export type HttpViews<Endpoints, State> = {
   ]: (state: State) => Endpoint extends { readonly "~Success": { readonly Type: infer Value } } ? Value : never
 }
 
+/**
+ * The function for the event log among a group's endpoints, or `never` if the group does not expose the log.
+ *
+ * @since 0.1.0
+ * @category types
+ */
+export type HttpEvents<Endpoints, Event> = Endpoints extends {
+  readonly identifier: "events"
+  readonly "~Success": { readonly Type: Stream.Stream<{ readonly data: infer Data }, unknown> }
+} ? EventMapper<Event, Data>
+  : never
+
 /** A procedure or an endpoint. */
 interface Annotated {
   readonly annotations: Context.Context<never>
@@ -86,32 +114,59 @@ const findExposure = (annotated: Annotated, server: string): Exposure | undefine
 }
 
 /** A service class, which has a protocol and can create clients. */
-type ServedDefinition<Name extends string, M, State> = Protocol<Name, M> & {
+type ServedDefinition<Name extends string, M, State, Event> = Protocol<Name, M> & {
   readonly client: (
     address: any
-  ) => Effect.Effect<{ readonly state: Effect.Effect<State | undefined, unknown> }, unknown, Tenant>
+  ) => Effect.Effect<
+    {
+      readonly state: Effect.Effect<State | undefined, unknown>
+      readonly events: () => Stream.Stream<EventEntry<Event>, unknown>
+    },
+    unknown,
+    Tenant
+  >
 }
 
-const makeServing = (service: ServedDefinition<string, any, unknown>): Effect.Effect<Serving, never, Tenant> =>
+const makeServing = (service: ServedDefinition<string, any, unknown, unknown>): Effect.Effect<Serving, never, Tenant> =>
   Effect.map(Effect.context<Tenant>(), (context) => ({
     service: service as unknown as Serving["service"],
     tenant: Context.pick(CurrentTenant)(context),
     openSubscriptions: new Map()
   }))
 
-/** Handles a request. `toTransport` adapts a subscription to RPC or HTTP. */
+/** Adapts subscriptions, and the elements of an event log, to RPC or HTTP. */
+interface Transport {
+  readonly toStream: typeof toRpcStream | typeof toServerSentEvents
+  readonly toElement: (cursor: string, event: unknown) => unknown
+}
+
+const RPC: Transport = { toStream: toRpcStream, toElement: (cursor, event) => ({ cursor, event }) }
+
+const HTTP: Transport = { toStream: toServerSentEvents, toElement: (id, data) => ({ id, event: "message", data }) }
+
+/** Validates the functions in the options of a handler layer. */
+const compileFunctions = (subject: string, options: Options<unknown, unknown> | undefined) => ({
+  views: compileViews(subject, options?.views),
+  mapEvent: checkEventMapper(subject, options?.events)
+})
+
 const handle = (
   serving: Serving,
   exposure: Exposure,
   incoming: IncomingRequest,
-  views: ReadonlyMap<string, View>,
-  toTransport: typeof toRpcStream | typeof toServerSentEvents
+  { mapEvent, views }: ReturnType<typeof compileFunctions>,
+  { toElement, toStream }: Transport
 ): unknown => {
   switch (exposure.kind) {
     case "read":
       return readView(serving, exposure, incoming, views.get(exposure.tag)!)
     case "subscription":
-      return toTransport(exposure, subscribeToView(serving, exposure, incoming, views.get(exposure.tag)!))
+      return toStream(
+        exposure,
+        exposure.event === undefined
+          ? subscribeToView(serving, exposure, incoming, views.get(exposure.tag)!)
+          : subscribeToEvents(serving, exposure, incoming, mapEvent!, toElement)
+      )
     default:
       return forward(serving, exposure, incoming)
   }
@@ -120,7 +175,7 @@ const handle = (
 /**
  * Provides the handlers for any group that `DgenProxy.toRpcGroup` created from this definition or its protocol. The
  * group determines which procedures exist and how requests become messages. `RpcServer.layer` also requires the group's
- * authorization middleware, and a function in `views` for each view of the group.
+ * authorization middleware, and a function in `views` for each view of the group, and `events` if the group has events.
  *
  * **Example** (Serving RPC over HTTP)
  *
@@ -152,17 +207,31 @@ const handle = (
  * @since 0.1.0
  * @category layers
  */
-export const layerRpcHandlers = <const Name extends string, M, State, View extends string = never>(
-  definition: ServedDefinition<Name, M, State>,
-  options?: Options<Readonly<Record<View, (state: State) => unknown>>>
-): Layer.Layer<RpcHandlers<Name, M, View> | RpcGuard, never, Tenant> =>
+export const layerRpcHandlers = <
+  const Name extends string,
+  M,
+  State,
+  View extends string = never,
+  Event = never,
+  Result = never
+>(
+  definition: ServedDefinition<Name, M, State, Event>,
+  options?: Options<
+    Readonly<Record<View, (state: State) => unknown>>,
+    (event: NoInfer<Event>, entry: EventEntry<NoInfer<Event>>) => Result
+  >
+): Layer.Layer<
+  RpcHandlers<Name, M, View> | ([Result] extends [never] ? never : Rpc.Handler<`${Name}.events`>) | RpcGuard,
+  never,
+  Tenant
+> =>
   Layer.effectContext(
     Effect.gen(function*() {
       const serving = yield* makeServing(definition)
       const { messages, name } = definition[ProtocolTypeId]
-      const views = compileViews(`DgenProxyServer.layerRpcHandlers: ${name}`, options?.views)
+      const functions = compileFunctions(`DgenProxyServer.layerRpcHandlers: ${name}`, options)
       const handler = (
-        request: { readonly tuid: unknown; readonly payload?: unknown },
+        request: { readonly tuid: unknown; readonly payload?: unknown; readonly cursor?: string },
         { headers, rpc }: { readonly headers: Headers.Headers; readonly rpc: Rpc.Any }
       ) => {
         const exposure = findExposure(rpc, name)
@@ -171,11 +240,12 @@ export const layerRpcHandlers = <const Name extends string, M, State, View exten
             new TypeError(`DgenProxyServer.layerRpcHandlers: ${rpc._tag} was not created by DgenProxy.toRpcGroup`)
           )
         }
-        const incoming = { address: request.tuid, payload: request.payload, headers }
-        return handle(serving, exposure, incoming, views, toRpcStream)
+        const incoming = { address: request.tuid, payload: request.payload, cursor: request.cursor, headers }
+        return handle(serving, exposure, incoming, functions, RPC)
       }
-      const viewTags = [...views.keys()].flatMap((view) => [view, subscriptionName(view)])
-      const handlers = [...Object.keys(messages as object), ...viewTags].map((tag) => {
+      const viewTags = [...functions.views.keys()].flatMap((view) => [view, subscriptionName(view)])
+      const eventTags = functions.mapEvent === undefined ? [] : [EVENTS]
+      const handlers = [...Object.keys(messages as object), ...viewTags, ...eventTags].map((tag) => {
         const rpc = `${name}.${tag}`
         return [rpcHandlerKey(rpc), { context: Context.empty(), tag: rpc, handler }] as const
       })
@@ -186,7 +256,7 @@ export const layerRpcHandlers = <const Name extends string, M, State, View exten
 /**
  * Provides the handlers for an API group that `DgenProxy.toHttpApiGroup` created from this definition or its protocol.
  * The layer requires the group's authorization middleware, unless the group is public. Building it is a defect if the
- * names in `views` differ from those that the group declares.
+ * names in `views` differ from those that the group declares, or if only one of the group and the options has `events`.
  *
  * @since 0.1.0
  * @category layers
@@ -195,12 +265,16 @@ export const layerHttpApi = <
   ApiId extends string,
   Groups extends HttpApiGroup.Constraint,
   const Identifier extends HttpApiGroup.Identifier<Groups>,
-  State
+  State,
+  Event = never
 >(
   api: HttpApi.HttpApi<ApiId, Groups>,
   identifier: Identifier,
-  definition: ServedDefinition<string, any, State>,
-  options?: Options<NoInfer<HttpViews<HttpApiGroup.EndpointsWithIdentifier<Groups, Identifier>, State>>>
+  definition: ServedDefinition<string, any, State, Event>,
+  options?: Options<
+    NoInfer<HttpViews<HttpApiGroup.EndpointsWithIdentifier<Groups, Identifier>, State>>,
+    NoInfer<HttpEvents<HttpApiGroup.EndpointsWithIdentifier<Groups, Identifier>, Event>>
+  >
 ): Layer.Layer<
   HttpApiGroup.Service<ApiId, Identifier>,
   never,
@@ -218,7 +292,8 @@ export const layerHttpApi = <
       const serving = yield* makeServing(definition)
       const { name } = definition[ProtocolTypeId]
       const subject = `DgenProxyServer.layerHttpApi: ${name}`
-      const views = compileViews(subject, options?.views)
+      const functions = compileFunctions(subject, options)
+      let hasEvents = false
       const declared = new Set<string>()
       for (const endpoint of Object.values(handlers.group.endpoints) as Array<HttpApiEndpoint.Top>) {
         const exposure = findExposure(endpoint, name)
@@ -231,19 +306,26 @@ export const layerHttpApi = <
           )
         }
         if (exposure.view !== undefined) declared.add(exposure.tag)
+        hasEvents ||= exposure.event !== undefined
         handlers = handlers.handle(
           endpoint.identifier,
-          ({ params, payload, request }: any) =>
+          ({ params, payload, query, request: { headers } }: any) =>
             handle(
               serving,
               exposure,
-              { address: params.tuid, payload, headers: request.headers },
-              views,
-              toServerSentEvents
+              { address: params.tuid, payload, cursor: cursorOfHttpRequest(headers, query), headers },
+              functions,
+              HTTP
             )
         )
       }
-      requireSameViews(subject, declared, views)
+      requireSameViews(subject, declared, functions.views)
+      if (hasEvents !== (functions.mapEvent !== undefined)) {
+        const problem = hasEvents
+          ? "the group's events have no function. Pass it in events"
+          : "the group has no events. Declare their schema in the group's events"
+        return yield* Effect.die(new TypeError(`${subject}: ${problem}`))
+      }
       return handlers as HttpApiBuilder.Handlers<never>
     })
   ).pipe(Layer.provide(Layer.succeed(HttpGuard, httpMiddleware as any))) as any

@@ -5,6 +5,7 @@
 import * as Schema from "effect/Schema"
 import * as SchemaAST from "effect/SchemaAST"
 import * as Errors from "../../server/definition/errors.ts"
+import { CursorExpired } from "../../server/definition/eventErrors.ts"
 
 const loggedErrorFields = { server: Schema.String, tag: Schema.String, id: Schema.String }
 
@@ -161,6 +162,15 @@ export const subscriptionErrors = [
   invalidAddress,
   withStatus(429, TooManySubscriptions, "The process has reached its limit of subscriptions."),
   ...streamErrors
+] as const
+
+export const cursorExpired = withStatus(410, CursorExpired, "The cursor has expired. Subscribe again without one.")
+
+/** The errors of a subscription to an event log. */
+export const eventErrors = [
+  ...subscriptionErrors,
+  withStatus(400, Errors.InvalidOption, "The cursor is garbled, or belongs to another server."),
+  cursorExpired
 ] as const
 
 /** The errors of reading an HTTP request body. */

@@ -16,7 +16,8 @@ import {
   type Messages,
   MessageTypeId,
   type Protocol,
-  ProtocolTypeId
+  ProtocolTypeId,
+  type PureSchema
 } from "../../server/definition/protocol.ts"
 
 /** The request that is passed to the `idempotencyKey` option. */
@@ -44,6 +45,8 @@ export interface Exposure {
   readonly kind: "call" | "cast" | "read" | "subscription"
   /** The schema of a view. */
   readonly view?: Schema.Top
+  /** The schema of the exposed events of a log. */
+  readonly event?: PureSchema
   readonly toTuid: (address: any) => Tuple.Tuple | Effect.Effect<Tuple.Tuple, never, any>
   readonly idempotencyKey:
     | ((request: Request<any>) => string | undefined | Effect.Effect<string | undefined, never, any>)
@@ -69,6 +72,7 @@ export interface ExposedMessage {
 export interface UntypedProxyOptions {
   readonly messages?: ReadonlyArray<string> | undefined
   readonly views?: unknown
+  readonly events?: unknown
   readonly tuid: { readonly schema: Schema.Top; readonly toTuid: Exposure["toTuid"] }
   readonly authorization: unknown
   readonly idempotencyKey?: Exposure["idempotencyKey"]
@@ -128,7 +132,7 @@ export const resolveGroup = (
   if (!Predicate.isObject(options)) throw invalid(`the options must be an object, not ${formatValue(options)}`)
   validateAccessOptions(options, middlewareTypeId, invalid)
   const limits = parseLimits(options, invalid)
-  const tags = options.messages ?? (options.views === undefined ? undefined : [])
+  const tags = options.messages ?? (options.views === undefined && options.events === undefined ? undefined : [])
   if (!Array.isArray(tags)) throw invalid(`messages must be an array of tags, not ${formatValue(tags)}`)
   const { idempotencyKey, timeout, tuid: { toTuid } } = options
   const shared = { server: name, toTuid, idempotencyKey, timeout, ...limits }

@@ -11,11 +11,12 @@ import type { BackendError } from "../../../BackendError.ts"
 import type { StateError } from "../../../StateCodec.ts"
 import type { Tenant } from "../../../Tenant.ts"
 import type * as Tuple from "../../../Tuple.ts"
+import type { EventClient } from "../../server/definition/events.ts"
 import { asEffect, type Exposure, type SubscriptionLimits } from "../definition/options.ts"
 import { sanitizeCause } from "./sanitizeErrors.ts"
 
 /** The part of a server's client that the proxy uses. */
-export interface ProxiedClient {
+export interface ProxiedClient extends Pick<EventClient<unknown>, "events"> {
   readonly call: (tag: string, payload: unknown, options: object) => Effect.Effect<unknown, unknown>
   readonly cast: (tag: string, payload: unknown, options: object) => Effect.Effect<void, unknown>
   readonly state: Effect.Effect<unknown, StateError | BackendError>
@@ -35,6 +36,8 @@ export interface Serving {
 export interface IncomingRequest {
   readonly address: unknown
   readonly payload: unknown
+  /** The cursor after which a subscription to an event log starts. */
+  readonly cursor: string | undefined
   readonly headers: Headers.Headers
 }
 

@@ -8,6 +8,7 @@ import * as Effect from "effect/Effect"
 import { BackendError } from "../../../BackendError.ts"
 import { formatValue, isInstanceOf } from "../../diagnostics/formatValue.ts"
 import * as Errors from "../../server/definition/errors.ts"
+import { CursorExpired } from "../../server/definition/eventErrors.ts"
 import { logError } from "../../telemetry/logging.ts"
 import { InternalError, StoreUnavailable } from "../definition/errors.ts"
 
@@ -105,12 +106,12 @@ const sanitizeError = (request: FailedRequest, error: unknown, cause: Cause.Caus
     return Effect.succeed(new Errors.InvalidTuid({ server: request.server, problem: BAD_ADDRESS }))
   }
   if (isInstanceOf(error, Errors.InvalidOption)) {
-    // The idempotency key is the only option that comes from the client. Any other invalid option is a bug in the
-    // serving application.
-    return error.option === "idempotencyKey"
-      ? Effect.succeed(new Errors.InvalidOption({ server: request.server, option: "idempotencyKey", problem: BAD_KEY }))
-      : toInternalError(request, cause)
+    const problem = CLIENT_OPTIONS.get(error.option)
+    return problem === undefined
+      ? toInternalError(request, cause)
+      : Effect.succeed(new Errors.InvalidOption({ server: request.server, option: error.option, problem }))
   }
+  if (isInstanceOf(error, CursorExpired)) return Effect.succeed(new CursorExpired({ server: error.server, tuid }))
   const type = ERRORS_WITH_TUID.find((type) => isInstanceOf(error, type))
   // Any other error is a declared error of the call, and is sent unchanged.
   if (type === undefined) return Effect.succeed(error)
@@ -123,5 +124,10 @@ const sanitizeError = (request: FailedRequest, error: unknown, cause: Cause.Caus
   )
 }
 
-const BAD_KEY = "must be 1 to 256 bytes long, including the caller's id"
+/** The options that come from the client. Any other invalid option is a bug in the serving application. */
+const CLIENT_OPTIONS = new Map([
+  ["idempotencyKey", "must be 1 to 256 bytes long, including the caller's id"],
+  ["cursor", "must be the cursor of an event of this server"]
+])
+
 const BAD_ADDRESS = "the address does not map to a valid tuid"

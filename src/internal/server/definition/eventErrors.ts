@@ -13,7 +13,7 @@ export class CursorExpired
   extends Schema.TaggedError<CursorExpired>("effect-dgen/DgenServer/CursorExpired")("CursorExpired", {
     server: Schema.String,
     tuid: Schema.String,
-    /** Absent if the reader had no cursor yet, and events were deleted before it could read them. */
+    /** Absent if the reader had no cursor yet, and in the errors of a proxy. */
     cursor: Schema.optionalKey(Schema.String)
   })
 {

@@ -1,0 +1,113 @@
+/** The procedure and the endpoint that stream a server's event log. */
+import type * as HttpApiEndpoint from "effect/http-api/HttpApiEndpoint"
+import type * as HttpApiSchema from "effect/http-api/HttpApiSchema"
+import type * as Rpc from "effect/rpc/Rpc"
+import type * as RpcMiddleware from "effect/rpc/RpcMiddleware"
+import type * as RpcSchema from "effect/rpc/RpcSchema"
+import * as Schema from "effect/Schema"
+import { formatValue } from "../../diagnostics/formatValue.ts"
+import type { PureSchema } from "../../server/definition/protocol.ts"
+import { cursorExpired, eventErrors, type streamErrors } from "./errors.ts"
+import type { ResolvedGroup, UntypedProxyOptions } from "./options.ts"
+import { makeReadEndpoint, makeReadRpc, serverSentEvents } from "./subscriptions.ts"
+
+/** The name of the procedure and of the endpoint. */
+export const EVENTS = "events"
+
+/** The header in which an `EventSource` sends the id of its last event when it reconnects. */
+export const LAST_EVENT_ID = "last-event-id"
+
+/**
+ * The errors of a subscription to an event log.
+ *
+ * @since 0.1.0
+ * @category errors
+ */
+export type EventsError = typeof eventErrors[number]["Type"]
+
+type Codec<A> = Schema.Codec<A, any, never, never>
+
+type OptionalString = Schema.optional<Schema.String>
+
+/**
+ * The procedure derived from a group's `events`, or `never` if the group has none.
+ *
+ * @since 0.1.0
+ * @category types
+ */
+export type EventsRpc<
+  Name extends string,
+  Event extends PureSchema,
+  Address extends Schema.Top,
+  Middleware extends RpcMiddleware.AnyService,
+  Requires
+> = [Event] extends [never] ? never : Rpc.Rpc<
+  `${Name}.events`,
+  Schema.Struct<{ readonly tuid: Address; readonly cursor: OptionalString }>,
+  RpcSchema.Stream<Schema.Struct<{ readonly cursor: Schema.String; readonly event: Event }>, Codec<EventsError>>,
+  Schema.Never,
+  Middleware,
+  Requires
+>
+
+/**
+ * The HTTP endpoint derived from a group's `events`, or `never` if the group has none. The `id` of a server-sent event
+ * is its cursor.
+ *
+ * @since 0.1.0
+ * @category types
+ */
+export type EventsEndpoint<Event extends PureSchema, Address extends Schema.Top, Middleware, Requires> = [Event] extends
+  [never] ? never
+  : HttpApiEndpoint.HttpApiEndpoint<
+    "events",
+    "GET",
+    "/events/:tuid",
+    Schema.Struct<{ readonly tuid: Address }>,
+    Schema.Struct<{ readonly cursor: OptionalString }>,
+    never,
+    never,
+    HttpApiSchema.StreamSse<
+      Codec<{ readonly id: string; readonly event: "message"; readonly data: Event["Type"] }>,
+      Codec<typeof streamErrors[number]["Type"] | typeof cursorExpired["Type"]>
+    >,
+    Codec<EventsError>,
+    Middleware,
+    Requires
+  >
+
+const cursor = Schema.optional(Schema.String)
+
+/** Returns the exposure of a group's event log, or nothing if the group has no `events`. */
+const resolveEvents = ({ expose, invalid }: ResolvedGroup, { events }: UntypedProxyOptions) => {
+  if (events === undefined) return []
+  if (!Schema.isSchema(events)) throw invalid(`events must be a schema, not ${formatValue(events)}`)
+  return [{ ...expose(EVENTS, "subscription"), event: events as PureSchema }]
+}
+
+/** Creates the procedure of a group's event log, without middleware. */
+export const makeEventRpcs = (group: ResolvedGroup, options: UntypedProxyOptions): ReadonlyArray<Rpc.Any> =>
+  resolveEvents(group, options).map((exposure) =>
+    makeReadRpc(EVENTS, exposure, { tuid: options.tuid.schema, cursor }, {
+      success: Schema.Struct({ cursor: Schema.String, event: exposure.event }),
+      errors: eventErrors
+    })
+  )
+
+/** Creates the endpoint of a group's event log, without middleware. */
+export const makeEventEndpoints = (
+  group: ResolvedGroup,
+  options: UntypedProxyOptions
+): ReadonlyArray<HttpApiEndpoint.Top> =>
+  resolveEvents(group, options).map((exposure) => {
+    const events = Schema.Struct({
+      id: Schema.String,
+      event: Schema.Literal("message"),
+      data: Schema.fromJsonString(Schema.toCodecJson(exposure.event))
+    })
+    const request = { params: { tuid: options.tuid.schema }, query: { cursor } }
+    return makeReadEndpoint(EVENTS, `/${EVENTS}/:tuid`, exposure, request, {
+      success: serverSentEvents(exposure, { events }, [cursorExpired]),
+      errors: eventErrors
+    })
+  })
