@@ -51,6 +51,7 @@ const LAYERS = [
   ["internal/proxy/definition", "proxy options, and errors with their HTTP statuses"],
   ["DgenProxy.ts", "public API: RPC and HTTP definitions (browser-safe)"],
   ["internal/server/storage", "server key layout, header, manifest, idempotency records, ready and alarm indexes"],
+  ["internal/server/indexes", "secondary indexes: entries, queries and the backfill"],
   ["internal/server/client", "clients: enqueuing messages, delivering and awaiting replies"],
   ["internal/server/events", "event logs: emitting, reading, following and retention"],
   ["internal/server/dispatch", "invoking one handler: purity, actions and metrics"],

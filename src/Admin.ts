@@ -52,6 +52,7 @@ import type {
 } from "./internal/tools/admin/errors.ts"
 import { InvalidOption } from "./internal/tools/admin/errors.ts"
 import * as EventAdmin from "./internal/tools/admin/events.ts"
+import { type IndexAdmin, indexAdmin } from "./internal/tools/admin/indexes.ts"
 import * as JobAdmin from "./internal/tools/admin/jobs.ts"
 import type { ListOptions } from "./internal/tools/admin/pagination.ts"
 import type { ScanPage } from "./internal/tools/admin/scan.ts"
@@ -72,6 +73,7 @@ export type { DurableAction, DurableCounts, DurableListOptions, DurableState } f
 export type { CheckProgress, Finding } from "./internal/tools/admin/check/finding.ts"
 export { DefinitionUnknown, InvalidMessage, NameNotFound, ServerNotFound } from "./internal/tools/admin/errors.ts"
 export type { EventPageOptions, EventRow } from "./internal/tools/admin/events.ts"
+export type { IndexProblemRow, IndexRow } from "./internal/tools/admin/indexes.ts"
 export type {
   BulkJobOptions,
   ElementRow,
@@ -489,6 +491,15 @@ export const schedules: {
   remove: JobAdmin.removeSchedule,
   run: JobAdmin.runSchedule
 }
+
+/**
+ * Operations on the secondary indexes of a definition. An index is addressed by its name and its version. They fail
+ * with `NameNotFound` if the definition or that version does not exist, and they never return an index key.
+ *
+ * @since 0.1.0
+ * @category operations
+ */
+export const indexes: IndexAdmin = indexAdmin
 
 /** A server definition that declares at least one durable action. */
 type DefinitionWithDurableActions<Actions> =

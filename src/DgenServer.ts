@@ -24,6 +24,7 @@ import type * as Schema from "effect/Schema"
 import type { ServiceClass } from "./internal/server/definition/api.ts"
 import type * as DurableTypes from "./internal/server/definition/durable.ts"
 import { From as FromSchema } from "./internal/server/definition/from.ts"
+import * as Indexes from "./internal/server/definition/indexes.ts"
 import type * as Model from "./internal/server/definition/model.ts"
 import type { ActionRequest, At, Lock, NoReply, Reply, Stop, Update } from "./internal/server/definition/outcome.ts"
 import type * as ProtocolTypes from "./internal/server/definition/protocol.ts"
@@ -91,6 +92,8 @@ export type {
   ReadEventsError,
   ReadEventsOptions
 } from "./internal/server/definition/events.ts"
+export { IndexNotReady, UniqueViolation } from "./internal/server/definition/indexes.ts"
+export type { FindOptions, Index, IndexEntry, IndexOptions } from "./internal/server/definition/indexes.ts"
 export type {
   Address,
   HostedAddress,
@@ -594,6 +597,59 @@ export const at = <const State>(tuid: Tuple.Tuple, state: State): At<State> => (
 export const versions = <S extends ProtocolTypes.PureSchema>(schema: S): StateVersions<S> => Versions.versions(schema)
 
 /**
+ * Defines a secondary index, for the `indexes` option of a hosted definition. `keysOf` is a pure function that returns
+ * the keys of a state: none, one or several tuples. The entries change in the commit that changes the state, and the
+ * definition's `find` reads them.
+ *
+ * - `unique`: if `true`, a message that would give its server another server's key changes nothing. A call fails with
+ *   `UniqueViolation`, and a cast is dead-lettered at once. Default: `false`.
+ * - `version`: raise it whenever the keys of a stored state change, or `unique` does. The hosts then build the index
+ *   again, and `find` fails with `IndexNotReady` until they have finished. Default: 1.
+ *
+ * A packed key can have 4,096 bytes, and the entries of one server 500,000 bytes. If `keysOf` throws or exceeds a limit,
+ * the message is dead-lettered at once. Throws a `TypeError` if an option is invalid.
+ *
+ * **Example** (Unique email addresses)
+ *
+ * ```ts import.meta.vitest
+ * import { Effect, Layer, Schema } from "effect"
+ * import { DgenServer, MemoryBackend, Tenant } from "effect-dgen"
+ *
+ * class User extends DgenServer.Service<User>()("User", {
+ *   hosted: true,
+ *   state: Schema.Struct({ email: Schema.NullOr(Schema.String) }),
+ *   messages: { SetEmail: DgenServer.call({ payload: { email: Schema.String } }) },
+ *   indexes: { email: DgenServer.index((state) => state.email === null ? [] : [[state.email]], { unique: true }) }
+ * }) {}
+ *
+ * const UserHost = User.layerHost(User.behaviour({
+ *   init: Effect.succeed({ email: null }),
+ *   handlers: { SetEmail: ({ email }) => DgenServer.reply(undefined, { email }) }
+ * }))
+ *
+ * const program = Effect.gen(function*() {
+ *   const ada = yield* User.client({ tuid: ["ada"] })
+ *   const bob = yield* User.client({ tuid: ["bob"] })
+ *   yield* ada.call("SetEmail", { email: "ada@example.com" })
+ *   const error = yield* Effect.flip(bob.call("SetEmail", { email: "ada@example.com" }))
+ *   const { items } = yield* Tenant.transact(User.find("email", { prefix: ["ada@example.com"] }))
+ *   return [error._tag, items]
+ * })
+ *
+ * const TestStore = Tenant.layer(["docs"]).pipe(Layer.provide(MemoryBackend.layer))
+ * await Effect.runPromise(program.pipe(Effect.provide(UserHost.pipe(Layer.provideMerge(TestStore)))))
+ * // => ["UniqueViolation", [{ tuid: ["ada"], key: ["ada@example.com"] }]]
+ * ```
+ *
+ * @since 0.1.0
+ * @category definitions
+ */
+export const index = <State>(
+  keysOf: (state: State) => ReadonlyArray<Tuple.Tuple>,
+  options?: Indexes.IndexOptions
+): Indexes.Index<State> => Indexes.makeIndex(keysOf, options)
+
+/**
  * Defines a server. Pass a name or a `Protocol`, and extend the returned class.
  *
  * - `state`: the schema of the state, or its `versions`.
@@ -603,6 +659,7 @@ export const versions = <S extends ProtocolTypes.PureSchema>(schema: S): StateVe
  *   provides `layerHost` runs it when it has work (see the second example). Default: `false`.
  * - `events`: the schema of the events in each server's log, or its `versions`. Default: no event log.
  * - `eventRetention`: how long events are kept. Default: forever.
+ * - `indexes`: the secondary indexes by name, each created with `index`. Requires `hosted: true`.
  * - `maxTimers`: maximum number of timers per server. Default and maximum: 100,000.
  * - `maxQueueLength`: maximum number of queued messages per server. Sending more fails with `QueueFull`. Messages
  *   that wait in the sender's process count too. Priority and info messages are rejected only if that many of them are
@@ -696,33 +753,36 @@ export const Service = <Self>(): {
     const M extends ProtocolTypes.Messages,
     const A extends ProtocolTypes.Actions = {},
     const H extends boolean = false,
-    E extends ProtocolTypes.PureSchema | StateVersions<any> = never
+    E extends ProtocolTypes.PureSchema | StateVersions<any> = never,
+    I extends string = never
   >(
     protocol: ProtocolTypes.Protocol<Name, M>,
-    options: DefinitionOptions<S, A, H, E>
-  ): ServiceClass<Self, Name, ProtocolTypes.StateType<S>, M, A, H, ProtocolTypes.StateType<E>>
+    options: DefinitionOptions<S, A, H, E, I>
+  ): ServiceClass<Self, Name, ProtocolTypes.StateType<S>, M, A, H, ProtocolTypes.StateType<E>, I>
   <
     const Name extends string,
     S extends ProtocolTypes.PureSchema | StateVersions<any>,
     const M extends ProtocolTypes.Messages,
     const A extends ProtocolTypes.Actions = {},
     const H extends boolean = false,
-    E extends ProtocolTypes.PureSchema | StateVersions<any> = never
+    E extends ProtocolTypes.PureSchema | StateVersions<any> = never,
+    I extends string = never
   >(
     name: Name,
-    options: DefinitionOptions<S, A, H, E> & { readonly messages: M }
-  ): ServiceClass<Self, Name, ProtocolTypes.StateType<S>, M, A, H, ProtocolTypes.StateType<E>>
+    options: DefinitionOptions<S, A, H, E, I> & { readonly messages: M }
+  ): ServiceClass<Self, Name, ProtocolTypes.StateType<S>, M, A, H, ProtocolTypes.StateType<E>, I>
 } =>
 (nameOrProtocol: string | ProtocolTypes.Protocol<string, ProtocolTypes.Messages>, options: unknown): any =>
   Services.define(nameOrProtocol, options)
 
 /** The part of a definition that is not in its protocol: everything except the name and the messages. */
-interface DefinitionOptions<S, A, H, E> {
+interface DefinitionOptions<S, A, H, E, I extends string> {
   readonly state: S
   readonly actions?: A
   readonly hosted?: H
   readonly events?: E
   readonly eventRetention?: Duration.Input
+  readonly indexes?: { readonly [Name in I]: Indexes.Index<ProtocolTypes.StateType<S>> }
   readonly maxTimers?: number
   readonly maxQueueLength?: number
   readonly maxIdempotencyKeys?: number

@@ -175,6 +175,7 @@ describe("decoder fuzzing", () => {
     idempotencyRetentionMillis: 1,
     maxTimers: 1,
     hasDurableActions: false,
+    indexes: [],
     hasTransactionalCalls: false,
     previousVersions: [],
     events: undefined,

@@ -7,6 +7,7 @@ import * as Effect from "effect/Effect"
 import * as Layer from "effect/Layer"
 import * as Option from "effect/Option"
 import * as Predicate from "effect/Predicate"
+import * as Stream from "effect/Stream"
 import type { Transaction } from "../../Transaction.ts"
 import type * as Tuple from "../../Tuple.ts"
 import { formatValue } from "../diagnostics/formatValue.ts"
@@ -21,6 +22,7 @@ import { CurrentExecution } from "./client/reentrancy.ts"
 import * as Runtime from "./consumer/start.ts"
 import { compileDefinition, compileProtocol, isProtocol, resolveNameAndOptions } from "./definition/compile.ts"
 import type { DurableWorkerOptions } from "./definition/durable.ts"
+import type { FindOptions } from "./definition/indexes.ts"
 import * as Model from "./definition/model.ts"
 import type { Address, HostOptions, Options } from "./definition/options.ts"
 import { invalidOption } from "./definition/parse.ts"
@@ -30,6 +32,7 @@ import { emitTx } from "./events/emit.ts"
 import { addressOfRead, readEvents } from "./events/read.ts"
 import type { Host } from "./host/host.ts"
 import { makeHostedClient, startHost } from "./host/start.ts"
+import { find, findAll, streamPages } from "./indexes/find.ts"
 import { remove } from "./lifecycle/kill.ts"
 import { list } from "./lifecycle/list.ts"
 import { startOutboxWorker } from "./outbox/worker.ts"
@@ -211,6 +214,13 @@ const make = (definition: Model.Definition): object => {
       ),
     list: (options?: unknown) =>
       Effect.flatMap(dieOnMistake(checkListOptions(name, options)), (query) => list(definition, query)),
+    listAll: (options?: unknown) =>
+      Stream.unwrap(Effect.map(
+        checkListOptions(name, options),
+        (query) => streamPages(query.cursor, (cursor) => list(definition, { ...query, cursor }))
+      )),
+    find: (index: unknown, options?: FindOptions) => find(definition, index, options),
+    findAll: (index: unknown, options?: FindOptions) => findAll(definition, index, options),
     castSelfTx: (tag: string, payload?: unknown, options?: unknown) =>
       withOwnTuid(
         definition,

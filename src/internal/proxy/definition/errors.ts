@@ -6,6 +6,7 @@ import * as Schema from "effect/Schema"
 import * as SchemaAST from "effect/SchemaAST"
 import * as Errors from "../../server/definition/errors.ts"
 import { CursorExpired } from "../../server/definition/eventErrors.ts"
+import { UniqueViolation } from "../../server/definition/indexes.ts"
 
 const loggedErrorFields = { server: Schema.String, tag: Schema.String, id: Schema.String }
 
@@ -127,6 +128,7 @@ export const castErrors = [
 /** The errors of a call, in addition to its declared error. */
 export const callErrors = [
   ...castErrors,
+  withStatus(409, UniqueViolation, "Another server has the same key in a unique index."),
   withStatus(410, Errors.ServerKilled, "The server was killed while the call was waiting."),
   withStatus(
     422,

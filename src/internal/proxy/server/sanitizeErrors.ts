@@ -9,6 +9,7 @@ import { BackendError } from "../../../BackendError.ts"
 import { formatValue, isInstanceOf } from "../../diagnostics/formatValue.ts"
 import * as Errors from "../../server/definition/errors.ts"
 import { CursorExpired } from "../../server/definition/eventErrors.ts"
+import { UniqueViolation } from "../../server/definition/indexes.ts"
 import { logError } from "../../telemetry/logging.ts"
 import { InternalError, StoreUnavailable } from "../definition/errors.ts"
 
@@ -85,7 +86,8 @@ const ERRORS_WITH_TUID: ReadonlyArray<ErrorClass> = [
   Errors.PayloadTooLarge,
   Errors.QueueFull,
   Errors.ServerKilled,
-  Errors.TooManyIdempotencyKeys
+  Errors.TooManyIdempotencyKeys,
+  UniqueViolation
 ]
 
 const sanitizeError = (request: FailedRequest, error: unknown, cause: Cause.Cause<unknown>): Effect.Effect<unknown> => {

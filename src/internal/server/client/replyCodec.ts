@@ -6,6 +6,7 @@
 import * as Exit from "effect/Exit"
 import * as Result from "effect/Result"
 import { equalsBytes } from "../../../Tuple.ts"
+import { isInstanceOf } from "../../diagnostics/formatValue.ts"
 import { sanitizeText } from "../../diagnostics/sanitize.ts"
 import { getCodec, packValue, tryPackValue, unpackValue } from "../../encoding/codec.ts"
 import {
@@ -16,6 +17,7 @@ import {
   ServerStopped,
   TooManyIdempotencyKeys
 } from "../definition/errors.ts"
+import { UniqueViolation } from "../definition/indexes.ts"
 import type { Message, ReplyExit } from "../definition/model.ts"
 import { type AddressedServer, serverIdentity } from "../storage/layout.ts"
 
@@ -28,6 +30,7 @@ const KILLED = 5
 const KEY_REUSED = 6
 const TOO_MANY_KEYS = 7
 const IN_PROGRESS = 8
+const UNIQUE_VIOLATION = 9
 
 /** Maximum size of an encoded reply, in bytes. The reply must fit in one transaction with the rest of its batch. */
 const MAX_REPLY_BYTES = 5_000_000
@@ -72,7 +75,10 @@ export const encode = (message: Message, reply: ReplyExit): Uint8Array => encode
 export const encodeChecked = (message: Message, reply: ReplyExit): EncodedReply => {
   if (Exit.isSuccess(reply)) return encodeWith(SUCCESS, "reply", message, reply.value)
   for (const reason of reply.cause.reasons) {
-    if (reason._tag === "Fail") return encodeWith(FAILURE, "error", message, reason.error)
+    if (reason._tag !== "Fail") continue
+    if (!isInstanceOf(reason.error, UniqueViolation)) return encodeWith(FAILURE, "error", message, reason.error)
+    const { index, server, tuid } = reason.error
+    return { bytes: packValue([UNIQUE_VIOLATION, [server, tuid, index]]), problem: undefined }
   }
   return encodingFailure("the reply contains neither a value nor an error")
 }
@@ -131,6 +137,11 @@ export const decode = (server: AddressedServer, message: Message, bytes: Uint8Ar
     case TOO_MANY_KEYS:
       if (typeof value === "number") {
         return Exit.fail(new TooManyIdempotencyKeys({ ...serverIdentity(server), tag, limit: value }))
+      }
+      break
+    case UNIQUE_VIOLATION:
+      if (Array.isArray(value) && value.length === 3 && value.every((field) => typeof field === "string")) {
+        return Exit.fail(new UniqueViolation({ server: value[0]!, tuid: value[1]!, index: value[2]! }))
       }
       break
     case KILLED:

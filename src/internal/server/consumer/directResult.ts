@@ -9,7 +9,7 @@
  * 3. A call whose handler defers its reply or acquires the lock waits like a queued call, and any process can reply to
  *    it.
  */
-import type * as Cause from "effect/Cause"
+import * as Cause from "effect/Cause"
 import * as Clock from "effect/Clock"
 import type * as Context from "effect/Context"
 import * as Deferred from "effect/Deferred"
@@ -17,6 +17,7 @@ import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
 import { BackendError } from "../../../BackendError.ts"
 import { formatCause, formatThrownMessage } from "../../diagnostics/formatError.ts"
+import { isInstanceOf } from "../../diagnostics/formatValue.ts"
 import * as Envelopes from "../../queue/envelope.ts"
 import { trackStackDepth } from "../../runtime/stackDepth.ts"
 import { reportInternalError } from "../../telemetry/defects.ts"
@@ -26,7 +27,9 @@ import { clearWaitingMarker, exists } from "../client/client.ts"
 import { executionContext } from "../client/reentrancy.ts"
 import * as Replies from "../client/replyCodec.ts"
 import { HandlerCrashed, Locked, LockFenced, ServerKilled, ServerStopped } from "../definition/errors.ts"
+import { UniqueViolation } from "../definition/indexes.ts"
 import { runActions } from "../dispatch/actions.ts"
+import { isRejection } from "../dispatch/backpressure.ts"
 import {
   type ServerInstance,
   stopKilled,
@@ -40,7 +43,7 @@ import { record } from "../dispatch/metrics.ts"
 import type { LogBuffer } from "../dispatch/purity.ts"
 import { LockedCrash } from "../pipeline/apply.ts"
 import type { AcquiredLock, AppliedMessage, Delivery } from "../pipeline/model.ts"
-import { deadLetterUnqueued, reportDeadLetter } from "../recovery/attempts.ts"
+import { deadLetterUnqueued, reportDeadLetter, thresholdFor } from "../recovery/attempts.ts"
 import { serverIdentity } from "../storage/layout.ts"
 import { runLocked } from "./lockedHandler.ts"
 
@@ -69,7 +72,14 @@ export const ENQUEUE = { _tag: "Enqueue", attempts: 0, wasAttempted: false } as 
 
 const REPLY_PENDING = { _tag: "ReplyPending" } as const
 
-export type DirectFailure = BackendError | ServerKilled | ServerStopped | HandlerCrashed | Locked | LockFenced
+export type DirectFailure =
+  | BackendError
+  | ServerKilled
+  | ServerStopped
+  | HandlerCrashed
+  | Locked
+  | LockFenced
+  | UniqueViolation
 
 /** A direct message whose sender waits for its result. Only an inline call has `toEnvelope`. */
 export interface Sender extends Delivery {
@@ -173,6 +183,7 @@ const runLockedSection = Effect.fnUntraced(function*(
   switch (result._tag) {
     case "Completed":
       if (result.crashCause !== undefined && kind !== "call") {
+        if (result.violation !== undefined) return yield* result.violation
         return yield* new HandlerCrashed({ ...fields, cause: result.crashCause })
       }
       return report(
@@ -249,12 +260,14 @@ const handleCrash = Effect.fnUntraced(function*(
   logs.flush()
   // The call waits in its own server's queue until the pause ends.
   if (isInline && pause !== undefined) return report(sender, { ...ENQUEUE, wasAttempted: true })
-  record(server, server.metrics.outcome("crash"), 1)
+  record(server, server.metrics.outcome(isRejection(cause) ? "rejected" : "crash"), 1)
+  const error = Cause.squash(cause)
+  if (!isInline && isInstanceOf(error, UniqueViolation)) return yield* error
   if (!isInline) {
     yield* logError(`${server.name}: ${description} crashed; the out-of-band message is lost`, cause)
     return yield* new HandlerCrashed({ ...fields, cause: formatCause(cause) })
   }
-  if (server.options.deadLetterThreshold > 1) {
+  if (thresholdFor(server, cause) > 1) {
     yield* logError(`${server.name}: ${description} inline crashed; enqueuing the message for another attempt`, cause)
     return report(sender, { _tag: "Enqueue", attempts: 1, wasAttempted: true })
   }

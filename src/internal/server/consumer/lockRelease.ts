@@ -11,12 +11,14 @@ import * as Schedule from "effect/Schedule"
 import type { BackendError } from "../../../BackendError.ts"
 import type { Transaction } from "../../../Transaction.ts"
 import { formatCause } from "../../diagnostics/formatError.ts"
+import { isInstanceOf } from "../../diagnostics/formatValue.ts"
 import { logError, logWarning } from "../../telemetry/logging.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { isCausedByTransaction, isStoreFailure } from "../../transaction/failures.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
 import { signalKey } from "../../transaction/watch.ts"
+import { UniqueViolation } from "../definition/indexes.ts"
 import type { FinalOutcome, LockedOutcome, Message } from "../definition/model.ts"
 import { findErrorReply, findPause } from "../dispatch/backpressure.ts"
 import {
@@ -38,6 +40,7 @@ import {
 import { applyMessages, makeProgress } from "../pipeline/apply.ts"
 import { finishTransaction } from "../pipeline/finish.ts"
 import type { AcquiredLock, AppliedMessage, BatchProgress, Delivery } from "../pipeline/model.ts"
+import { thresholdFor } from "../recovery/attempts.ts"
 import { clearLockedMessage, endLock, type NewDeadLetter } from "../recovery/requeue.ts"
 import { holdsLock, type ServerLock } from "../storage/header.ts"
 
@@ -47,7 +50,13 @@ export const MAX_RERUNS = 5
 /** The result of a locked section. */
 export type LockedSectionResult =
   /** The message is finished. `crashCause` is set if the locked handler crashed and is not retried. */
-  | { readonly _tag: "Completed"; readonly reply: Uint8Array | undefined; readonly crashCause: string | undefined }
+  | {
+    readonly _tag: "Completed"
+    readonly reply: Uint8Array | undefined
+    readonly crashCause: string | undefined
+    /** Set if the crash is a violation of a unique index. */
+    readonly violation: UniqueViolation | undefined
+  }
   /**
    * The lock was lost, and the message was requeued or dead-lettered. `requeued` is false for an out-of-band message.
    */
@@ -153,7 +162,7 @@ const logCrash = (
   const subject = `${server.name}: the locked handler of "${input.message.tag}"`
   const pause = lock.attempts === undefined ? undefined : findPause(cause)
   return pause === undefined
-    ? logError(`${subject} crashed; ${describeCrashConsequence(server, lock)}`, cause)
+    ? logError(`${subject} crashed; ${describeCrashConsequence(lock, thresholdFor(server, cause))}`, cause)
     : logWarning(`${subject} is blocked by ${pause.blockedBy}; requeuing the message: ${pause.error.message}`)
 }
 
@@ -183,14 +192,16 @@ const withoutFailures = (cause: Cause.Cause<unknown>): Cause.Cause<unknown> =>
  * Returns whether a message is retried after its locked handler crashed. That requires a stored message and a finite
  * `deadLetterThreshold` (invariant 4).
  */
-const isRetriedAfterCrash = ({ options }: ServerInstance, { attempts }: ServerLock): boolean =>
-  attempts !== undefined && options.deadLetterThreshold < Infinity
+const isRetriedAfterCrash = ({ attempts }: ServerLock, threshold: number): boolean =>
+  attempts !== undefined && threshold < Infinity
 
 /** Describes, for a log line, what happens to the message of a crashed handler. */
-const describeCrashConsequence = (server: ServerInstance, lock: ServerLock): string => {
+const describeCrashConsequence = (lock: ServerLock, threshold: number): string => {
   if (lock.attempts === undefined) return "the out-of-band message is lost"
-  if (!isRetriedAfterCrash(server, lock)) return "the message is lost. Set deadLetterThreshold to retry such messages"
-  return lock.attempts + 1 < server.options.deadLetterThreshold ? "requeuing the message" : "dead-lettering the message"
+  if (!isRetriedAfterCrash(lock, threshold)) {
+    return "the message is lost. Set deadLetterThreshold to retry such messages"
+  }
+  return lock.attempts + 1 < threshold ? "requeuing the message" : "dead-lettering the message"
 }
 
 const releaseBody = Effect.fnUntraced(function*(
@@ -207,10 +218,11 @@ const releaseBody = Effect.fnUntraced(function*(
   const header = yield* decodeHeaderOrUnreadable(headerBytes)
   const fenced = { _tag: "Fenced", requeued: lock.attempts !== undefined } as const
   if (!holdsLock(header, lock)) return { _tag: "Finished", result: fenced }
+  const threshold = Exit.isFailure(run.exit) ? thresholdFor(server, run.exit.cause) : options.deadLetterThreshold
   /** Releases the lock and requeues its message. With a `cause`, this counts as a failed delivery attempt. */
   const releaseAndRequeue = (result: LockedSectionResult, cause?: string): Effect.Effect<ReleaseResult> => {
     notifyUnlocked(server, tx)
-    const ended = endLock(tx, keys, header, options.deadLetterThreshold, cause)
+    const ended = endLock(tx, keys, header, threshold, cause)
     return Effect.map(ended, (deadLetter) => ({ _tag: "Finished", result, deadLetter }))
   }
   if (Exit.isFailure(run.exit) && !Cause.hasFails(run.exit.cause)) {
@@ -220,7 +232,7 @@ const releaseBody = Effect.fnUntraced(function*(
     if (lock.attempts !== undefined && (isCausedByStore || findPause(cause) !== undefined)) {
       return yield* releaseAndRequeue({ _tag: "Crashed", cause })
     }
-    if (isRetriedAfterCrash(server, lock)) {
+    if (isRetriedAfterCrash(lock, threshold)) {
       return yield* releaseAndRequeue({ _tag: "Crashed", cause }, formatCause(cause))
     }
   }
@@ -236,7 +248,14 @@ const releaseBody = Effect.fnUntraced(function*(
   const applied = (yield* finishTransaction(batch)).applied[0]!
   notifyUnlocked(server, tx)
   clearLockedMessage(tx, keys, lock.token)
-  const result = { _tag: "Completed", reply: applied.reply, crashCause: applied.handled!.crashCause } as const
+  const error = Exit.isFailure(run.exit) ? Cause.squash(run.exit.cause) : undefined
+  const violation = isInstanceOf(error, UniqueViolation) ? error : undefined
+  const result = {
+    _tag: "Completed",
+    reply: applied.reply,
+    crashCause: applied.handled!.crashCause,
+    violation
+  } as const
   return { _tag: "Finished", result, applied }
 })
 

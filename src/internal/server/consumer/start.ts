@@ -29,6 +29,7 @@ import { invalidOption } from "../definition/parse.ts"
 import { isEnded, make, type ServerInstance } from "../dispatch/instance.ts"
 import { PureRunner } from "../dispatch/purity.ts"
 import { startEventMaintenance } from "../events/maintenance.ts"
+import { IndexWriter } from "../indexes/writer.ts"
 import { startExpiry } from "../lifecycle/expiry.ts"
 import { acquireOutboxWorker } from "../outbox/worker.ts"
 import { decodeAlarm, moveAlarm } from "../storage/alarmIndex.ts"
@@ -79,13 +80,23 @@ const writeInitialState = (
 ) =>
   Effect.gen(function*() {
     const { definition } = behaviour
-    addToList(tx, keys)
-    yield* StateCodec.make(definition.state).write(keys.state, undefined, initial)
+    const stored = yield* StateCodec.make(definition.state).write(keys.state, undefined, initial)
     const version = Bytes.toLatin1(tx.attemptId)
     // A reset also moves the server to the latest state version.
     const baseHeader = header ??
       { ...initialHeader(definition), hasIdempotencyRecords: yield* adoptIdempotencyRecords(tx, keys) }
-    writeHeader(tx, keys, { ...baseHeader, version, stateVersion: latestStateVersion(definition) })
+    const writer = new IndexWriter({ definition, keys }, tx, baseHeader, undefined)
+    const rejection = yield* writer.update(stored.value)
+    if (rejection !== undefined) {
+      return yield* new StateCodec.StateError({ operation: "encode", field: "", problem: rejection.message })
+    }
+    addToList(tx, keys)
+    writeHeader(tx, keys, {
+      ...baseHeader,
+      indexes: writer.indexes,
+      version,
+      stateVersion: latestStateVersion(definition)
+    })
     // Create the queue's watch key, so that deleting it on a kill fires the consumers' watches.
     tx.add(keys.push, Counters.encode(0))
   })

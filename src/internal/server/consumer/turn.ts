@@ -22,12 +22,13 @@ import { ImpureTransaction, StrictMode } from "../../transaction/strictMode.ts"
 import type { WatchLoop } from "../../transaction/watchLoop.ts"
 import { HandlerTimeout } from "../definition/errors.ts"
 import { runActions } from "../dispatch/actions.ts"
+import { isRejection } from "../dispatch/backpressure.ts"
 import type { ServerInstance, UnreadableState } from "../dispatch/instance.ts"
 import { HandlerCrash } from "../dispatch/invoke.ts"
 import { record, recordRetry } from "../dispatch/metrics.ts"
 import { makeProgress, MAX_BATCH_MESSAGES, shorterBatchSize } from "../pipeline/apply.ts"
 import type { AcquiredLock } from "../pipeline/model.ts"
-import { recordDeliveryFailure, reportDeadLetter } from "../recovery/attempts.ts"
+import { recordDeliveryFailure, reportDeadLetter, thresholdFor } from "../recovery/attempts.ts"
 import { serverIdentity } from "../storage/layout.ts"
 import { batchBody } from "./batch.ts"
 import type { BatchResult, ConsumerState } from "./consumerState.ts"
@@ -149,7 +150,7 @@ const nextBatchLimit = (server: ServerInstance, { batchLimit, items }: ConsumerS
 
 /**
  * Returns whether a crash in the middle of a batch is recorded at once, which is the meaning of an explicit `consumeK`.
- * A timeout can be due to the earlier messages, and a paused message must not delay them.
+ * A timeout or a rejection by an index can be due to the earlier messages, and a paused message must not delay them.
  */
 const countsAgainstMessage = (
   server: ServerInstance,
@@ -157,7 +158,7 @@ const countsAgainstMessage = (
   error: HandlerCrash | UnreadableState | BackendError
 ): boolean =>
   !server.options.isAdaptive && error._tag === "Crash" && !isFinishing && error.pause === undefined &&
-  !isInstanceOf(Cause.squash(error.cause), HandlerTimeout)
+  !isInstanceOf(Cause.squash(error.cause), HandlerTimeout) && !isRejection(error.cause)
 
 /** Runs the actions of a committed batch, and then its locked section. Actions receive the state after the batch. */
 const afterBatch = <E>(
@@ -196,9 +197,10 @@ const recordFailure = (
   const isAtFault = error._tag === "Crash"
     ? error.pause === undefined
     : isCausedByTransaction(error) || error.reason._tag === "TransactionTooOld"
-  return item !== undefined && isAtFault
-    ? recordDeliveryFailure(server, item, error._tag === "Crash" ? formatCause(error.cause) : error.message)
-    : Effect.void
+  if (item === undefined || !isAtFault) return Effect.void
+  return error._tag === "Crash"
+    ? recordDeliveryFailure(server, item, formatCause(error.cause), thresholdFor(server, error.cause))
+    : recordDeliveryFailure(server, item, error.message, server.options.deadLetterThreshold)
 }
 
 /** Logs a failed turn and records the failure (invariants 1, 2). */
@@ -210,9 +212,11 @@ export const handleTurnFailure = (
   const error = cause.reasons.find((reason) => reason._tag === "Fail")?.error as HandlerCrash | BackendError | undefined
   consumer.hasStoreFailed = isStoreFailure(error)
   const pause = error instanceof HandlerCrash ? error.pause : undefined
-  if (pause === undefined) record(server, server.metrics.outcome("crash"), 1)
+  const isRejected = error instanceof HandlerCrash && isRejection(error.cause)
+  if (pause === undefined) record(server, server.metrics.outcome(isRejected ? "rejected" : "crash"), 1)
   const subject = error === undefined ? "consuming" : describeFailedOperation(consumer, error)
-  const log = pause === undefined
+  // The dead letter of a rejected message is logged with its cause.
+  const log = isRejected ? Effect.void : pause === undefined
     ? logError(
       `${server.name}: ${subject} crashed; restarting the consumer`,
       error instanceof HandlerCrash ? error.cause : cause

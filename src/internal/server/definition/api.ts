@@ -17,6 +17,7 @@ import type { Page } from "../../encoding/page.ts"
 import type { DurableTag, DurableWorkerOptions } from "./durable.ts"
 import type * as Errors from "./errors.ts"
 import type { EventClient, EventOperations } from "./events.ts"
+import type { IndexOperations, UniqueViolation } from "./indexes.ts"
 import type * as Model from "./model.ts"
 import type { Address, AddressArgs, HostedAddress, HostOptions, Options, TimerOptions } from "./options.ts"
 import type { ActionRequest } from "./outcome.ts"
@@ -92,6 +93,7 @@ export type PriorityError =
   | Errors.QueueFull
   | Errors.ServerStopped
   | Errors.ServerKilled
+  | UniqueViolation
 
 /**
  * The errors of a call, in addition to its declared error.
@@ -404,12 +406,21 @@ export interface Behaviour<Self, E = never> {
  * @since 0.1.0
  * @category models
  */
-export interface ServiceClass<Self, Name extends string, State, M, A, IsHosted extends boolean = false, Event = never>
-  extends
-    Context.ServiceClass<Self, Name, Handle<M, State, Event> & (IsHosted extends true ? HostedMessages<M> : unknown)>,
-    ProtocolTypes.HasServerTypes<State, M, A>,
-    EventOperations<Event, IsHosted>,
-    ProtocolTypes.Protocol<Name, M>
+export interface ServiceClass<
+  Self,
+  Name extends string,
+  State,
+  M,
+  A,
+  IsHosted extends boolean = false,
+  Event = never,
+  IndexName extends string = never
+> extends
+  Context.ServiceClass<Self, Name, Handle<M, State, Event> & (IsHosted extends true ? HostedMessages<M> : unknown)>,
+  ProtocolTypes.HasServerTypes<State, M, A>,
+  EventOperations<Event, IsHosted>,
+  IndexOperations<IndexName>,
+  ProtocolTypes.Protocol<Name, M>
 {
   /**
    * Creates a behaviour from `init`, which produces the initial state, and one handler per message. Throws a

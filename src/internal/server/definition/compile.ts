@@ -10,6 +10,7 @@ import { formatValue } from "../../diagnostics/formatValue.ts"
 import * as Options from "../../encoding/options.ts"
 import { type Durable, getDurableOptions } from "./durable.ts"
 import { compileEvents } from "./events.ts"
+import { compileIndexes } from "./indexes.ts"
 import type * as Model from "./model.ts"
 import {
   type Actions,
@@ -183,6 +184,7 @@ export const compileDefinition = (name: string, options: {
   readonly state: PureSchema | StateVersions<any>
   readonly messages: Messages
   readonly actions?: Actions | undefined
+  readonly indexes?: unknown
 }): Model.Definition => {
   checkProtocol("DgenServer.Service", name, options)
   const { actions, ...limits } = Result.getOrThrowWith(
@@ -211,6 +213,7 @@ export const compileDefinition = (name: string, options: {
     actions: new Map(
       Object.entries(options.actions ?? {}).map(([tag, action]) => [tag, compileAction(name, tag, action)])
     ),
+    indexes: compileIndexes(name, limits.hosted, options.indexes),
     hasDurableActions: Object.values(options.actions ?? {}).some((action) => getDurableOptions(action) !== undefined)
   }
 }

@@ -11,6 +11,7 @@ import type * as Stream from "effect/Stream"
 import type { Transaction } from "../../../Transaction.ts"
 import type * as Tuple from "../../../Tuple.ts"
 import type { DurableContext, DurableOptions } from "./durable.ts"
+import type { CompiledIndex } from "./indexes.ts"
 
 /** A codec that requires no services. */
 export type AnyCodec = Schema.Codec<any, any, never, never>
@@ -74,6 +75,7 @@ export interface Definition {
   readonly actions: ReadonlyMap<string, Action>
   readonly hasTransactionalCalls: boolean
   readonly hasDurableActions: boolean
+  readonly indexes: ReadonlyArray<CompiledIndex>
 }
 
 /** An action requested by an outcome. */

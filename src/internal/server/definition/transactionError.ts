@@ -12,6 +12,7 @@ import {
 } from "../../jobs/definition/errors.ts"
 import * as Errors from "./errors.ts"
 import { CursorExpired, UndecodableEvent } from "./eventErrors.ts"
+import { IndexNotReady, UniqueViolation } from "./indexes.ts"
 
 const TRANSACTION_ERRORS = [
   Errors.QueueFull,
@@ -19,10 +20,12 @@ const TRANSACTION_ERRORS = [
   StateError,
   Errors.PayloadTooLarge,
   Errors.TooManyTimers,
-  // `readEvents` reports a garbled cursor as `InvalidOption`.
+  // `readEvents` and `find` report a garbled cursor as `InvalidOption`.
   Errors.InvalidOption,
   CursorExpired,
   UndecodableEvent,
+  IndexNotReady,
+  UniqueViolation,
   DeadLetterNotFound,
   JobExists,
   JobNotFound,
@@ -38,6 +41,7 @@ const TRANSACTION_ERRORS = [
  *
  * If a call declares such an error, it is the reply. Otherwise an error that ends without a change to the message, such
  * as `QueueFull`, pauses the message without counting a delivery attempt, and any other error is a crash of the handler.
+ * An uncaught `UniqueViolation` rejects the message as if its own state had violated the index.
  *
  * @since 0.1.0
  * @category errors

@@ -4,6 +4,7 @@ import type { StateError } from "../../../StateCodec.ts"
 import type { Transaction } from "../../../Transaction.ts"
 import type { DurableTag } from "./durable.ts"
 import type * as Errors from "./errors.ts"
+import type { IndexNotReady, UniqueViolation } from "./indexes.ts"
 import type { HostedAddress } from "./options.ts"
 import type { OnlyDurableActions } from "./outcome.ts"
 import type { ErrorOf, PayloadOf, SuccessOf, TimerArgs, TransactionalTag } from "./protocol.ts"
@@ -14,12 +15,19 @@ import type { ErrorOf, PayloadOf, SuccessOf, TimerArgs, TransactionalTag } from 
  * - `Locked`: a locked handler of the server is running.
  * - `StateError`: the server's state cannot be read, or has a newer version than this process knows.
  * - `PayloadTooLarge`: the payload exceeds the size limit of a message.
- * - `QueueFull`: the server's handler did not catch that error.
+ * - `UniqueViolation`: the call would violate a unique index.
+ * - `QueueFull`, `IndexNotReady`: the server's handler did not catch that error.
  *
  * @since 0.1.0
  * @category errors
  */
-export type CallTxError = Errors.Locked | StateError | Errors.PayloadTooLarge | Errors.QueueFull
+export type CallTxError =
+  | Errors.Locked
+  | StateError
+  | Errors.PayloadTooLarge
+  | Errors.QueueFull
+  | IndexNotReady
+  | UniqueViolation
 
 /**
  * Carries the messages of a hosted definition on its class. A behaviour finds them through the class, so that

@@ -9,6 +9,7 @@ import * as Result from "effect/Result"
 import { isInstanceOf, tryOr } from "../../diagnostics/formatValue.ts"
 import { getValidator } from "../../encoding/codec.ts"
 import { Locked, QueueFull } from "../definition/errors.ts"
+import { IndexNotReady, InvalidIndexKeys, UniqueViolation } from "../definition/indexes.ts"
 import type { Message } from "../definition/model.ts"
 import { isTransactionError } from "../definition/transactionError.ts"
 
@@ -19,6 +20,7 @@ export const calleeStateErrors = new WeakSet<object>()
 const PAUSING_ERRORS: ReadonlyArray<{ readonly matches: (error: unknown) => boolean; readonly blockedBy: string }> = [
   { matches: (error) => isInstanceOf(error, Locked) && error.operation === "callTx", blockedBy: "a locked server" },
   { matches: (error) => calleeStateErrors.has(error as object), blockedBy: "the unreadable state of another server" },
+  { matches: (error) => isInstanceOf(error, IndexNotReady), blockedBy: "an index that is not ready" },
   { matches: (error) => isInstanceOf(error, QueueFull), blockedBy: "a full queue" }
 ]
 
@@ -61,12 +63,19 @@ const findInCause = (cause: Cause.Cause<unknown>, depth: number): Pause | undefi
 export const findPause = (cause: Cause.Cause<unknown>): Pause | undefined =>
   tryOr(() => findInCause(cause, 0), undefined)
 
+/** Returns whether an index rejected the message. It would fail again, so it is dead-lettered at once (rule I2). */
+export const isRejection = (cause: Cause.Cause<unknown>): boolean => {
+  const error = Cause.squash(cause)
+  return isInstanceOf(error, UniqueViolation) || isInstanceOf(error, InvalidIndexKeys)
+}
+
 /**
  * Returns the failure that is the reply to a call, or `undefined` if the handler crashed or the message is paused. An
- * error of the library is a reply only if it matches the call's declared error.
+ * error of the library is a reply only if it matches the call's declared error, or is a `UniqueViolation`.
  */
 export const findErrorReply = (message: Message, cause: Cause.Cause<unknown>): Cause.Fail<unknown> | undefined => {
   const failure = message.kind === "call" ? cause.reasons.find(Cause.isFailReason) : undefined
+  if (isInstanceOf(failure?.error, UniqueViolation)) return failure
   if (failure === undefined || !isTransactionError(failure.error) && findPause(cause) === undefined) return failure
   return Result.isSuccess(getValidator(message.error)(failure.error)) ? failure : undefined
 }

@@ -23,7 +23,7 @@ import type { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"
 import { formatThrownMessage } from "../../diagnostics/formatError.ts"
 import * as Bytes from "../../encoding/bytes.ts"
-import { suspendEager } from "../../runtime/eager.ts"
+import { allReads, suspendEager } from "../../runtime/eager.ts"
 import type { LinkedList } from "../../runtime/linkedList.ts"
 import { CHANGED_IN_PLACE } from "../../state/listDiff.ts"
 import { logError } from "../../telemetry/logging.ts"
@@ -251,10 +251,16 @@ export const loadState = (
 /** Maximum number of rows that are read before the header shows whether the state is needed. */
 const MAX_PREFETCHED_ROWS = 100
 
-/** Starts reading a small state together with the header, unless the cached state is probably current. */
-export const prefetchState = (server: ServerInstance, tx: Attempt): Effect.Effect<void> =>
-  server.cache === undefined || server.isCacheContended
-    ? tx.prefetchRows(Tuple.range([], server.keys.state), MAX_PREFETCHED_ROWS)
+/**
+ * Starts reading a small state together with the header, unless the cached state is probably current. A server that
+ * is not cached may be new, and then needs the catalog of indexes.
+ */
+export const prefetchState = ({ cache, isCacheContended, keys }: ServerInstance, tx: Attempt): Effect.Effect<unknown> =>
+  cache === undefined || isCacheContended
+    ? allReads([
+      tx.prefetchRows(Tuple.range([], keys.state), MAX_PREFETCHED_ROWS),
+      cache === undefined ? tx.prefetch(() => [keys.ref.indexes.catalog]) : Effect.void
+    ])
     : Effect.void
 
 /** Loads the state, or runs `init` if the server has no header. */
@@ -269,7 +275,7 @@ export const loadOrInit = (
     : loadState(server, header)
 
 /** The header fields, other than the versions, that a transaction can change. */
-export type HeaderChange = Partial<Pick<Header.ServerHeader, "lock" | "hasIdempotencyRecords">>
+export type HeaderChange = Partial<Pick<Header.ServerHeader, "lock" | "hasIdempotencyRecords" | "indexes">>
 
 /** A state and its version, as stored after a commit. */
 export interface SavedState {

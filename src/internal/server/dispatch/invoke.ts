@@ -79,7 +79,7 @@ export interface HandlerResult {
   /** Whether the handler terminated the server. If so, `state` is the state before this message. */
   readonly terminates?: boolean
   /** The value of the `outcome` metric label. */
-  readonly outcome: "reply" | "noReply" | "error" | "stop" | "lock"
+  readonly outcome: "reply" | "noReply" | "error" | "stop" | "lock" | "rejected"
   /** The handler's span, if tracing is enabled. It is the parent span of the requested actions and locked handler. */
   readonly span?: Tracer.AnySpan | undefined
   /** The formatted cause of a crashed locked handler, which is reported to the caller. */

@@ -17,7 +17,7 @@ import { forkTenantScope } from "../../tenant/lifetime.ts"
 import { CurrentLocalHosts } from "../../tenant/localHosts.ts"
 import { CurrentTenant } from "../../tenant/service.ts"
 import { transact } from "../../transaction/retryLoop.ts"
-import { CurrentAttempt } from "../../transaction/service.ts"
+import { CurrentAttempt, withAttempt } from "../../transaction/service.ts"
 import * as Clients from "../client/client.ts"
 import * as ServerHandle from "../consumer/handle.ts"
 import { registerDefinition } from "../consumer/start.ts"
@@ -26,6 +26,7 @@ import type { Behaviour, Client, Handle, HostOptions, SideEffectHandlers } from 
 import { invalidOption } from "../definition/parse.ts"
 import { makeEventClient } from "../events/client.ts"
 import { startEventMaintenance } from "../events/maintenance.ts"
+import { registerHostIndexes, startBackfills } from "../indexes/backfill.ts"
 import { remove } from "../lifecycle/kill.ts"
 import { acquireOutboxWorker } from "../outbox/worker.ts"
 import { serverIdentity } from "../storage/layout.ts"
@@ -55,7 +56,7 @@ export const startHost = Effect.fnUntraced(
     const hosts = Context.get(tenant.services, CurrentLocalHosts)!
     yield* registerDefinition(behaviour, tenant)
     const storeManifest = Effect.flatMap(CurrentAttempt, (tx) => writeManifest(tx, definition))
-    yield* transact(tenant, storeManifest)
+    yield* transact(tenant, Effect.andThen(storeManifest, withAttempt((tx) => registerHostIndexes(tx, definition))))
     const context = yield* Effect.context<never>()
     const parent = yield* forkTenantScope(tenant)
     if (hosts.has(name)) {
@@ -72,6 +73,7 @@ export const startHost = Effect.fnUntraced(
     yield* Scope.provide(addIdleCheck(tenant, checkHost(host)), parent)
     yield* startReconciler(tenant)
     yield* Scope.provide(startEventMaintenance(tenant, definition), parent)
+    yield* Scope.provide(startBackfills(tenant, definition), parent)
     // Stop the host and the outbox worker concurrently, so that they share one grace period.
     yield* Effect.uninterruptibleMask((restore) =>
       Effect.flatMap(acquireOutboxWorker(definition, effects.actions, options.shutdownGraceMillis), (releaseWorker) => {

@@ -10,7 +10,7 @@
  * 3. The waiting markers are read with a read conflict. A concurrent call either gets `ServerKilled` too, or waits for
  *    the next incarnation.
  * 4. Each new call writes a waiting marker, so a steady stream of calls could make the kill conflict forever. After
- *    `MAX_ATTEMPTS` failures, the kill therefore takes two transactions. The first has no reads and cannot conflict. It
+ *    `MAX_ATTEMPTS` failures, the kill therefore takes two transactions. The first reads only index keys. It
  *    deletes all of the server's keys except the alarm and the waiting markers, so new callers find no server. The
  *    second is the commit of invariant 1, which deletes the remaining keys.
  */
@@ -32,6 +32,7 @@ import * as Replies from "../client/replyCodec.ts"
 import { CallerSet } from "../client/replyDelivery.ts"
 import { type ServerInstance, stopKilled } from "../dispatch/instance.ts"
 import { requestEventCleanup } from "../events/maintenance.ts"
+import { deleteIndexRows } from "../indexes/storage.ts"
 import { getEventLogKeys } from "../storage/eventLayout.ts"
 import { killLog } from "../storage/eventRemoval.ts"
 import type { ServerKeys } from "../storage/layout.ts"
@@ -69,13 +70,15 @@ export const remove = (server: KillTarget): Effect.Effect<void, BackendError> =>
   )
 
 /**
- * Deletes all keys of a server except its alarm and its waiting markers, which `deleteServer` must read. Performs no
- * reads, so it cannot conflict (invariant 4). The cleared ranges assume that the alarm key sorts before the waiting
+ * Deletes all keys of a server except its alarm and its waiting markers, which `deleteServer` must read. Only a change of
+ * the server's index keys conflicts with it (invariant 4). The cleared ranges assume that the alarm key sorts before the waiting
  * markers.
  */
 const blindDelete = (server: KillTarget): Effect.Effect<void, never, Transaction> =>
-  Effect.map(CurrentAttempt, (tx) => {
+  Effect.gen(function*() {
     const { keys } = server
+    const tx = yield* CurrentAttempt
+    yield* deleteIndexRows(tx, keys)
     tx.clearRange(keys.prefix, keys.alarm)
     tx.clearRange(Bytes.keyAfter(keys.alarm), keys.waiting)
     tx.clearRange(Ranges.endOf(keys.waiting), Ranges.endOf(keys.prefix))
@@ -93,7 +96,7 @@ const deleteServer = Effect.fnUntraced(function*(server: KillTarget): Effect.fn.
   const { definition, keys } = server
   const tx = yield* CurrentAttempt
   const log = getEventLogKeys(tx.prefix, definition.name, keys.tuid)
-  const [hasEvents] = yield* allReads([killLog(tx, log), keys.clearAlarm(tx)])
+  const [hasEvents] = yield* allReads([killLog(tx, log), keys.clearAlarm(tx), deleteIndexRows(tx, keys)])
   const callers = yield* readWaitingCallers(tx, keys.waiting)
   tx.clearRange(keys.prefix, Ranges.endOf(keys.prefix))
   callers.send(tx, Replies.killed)

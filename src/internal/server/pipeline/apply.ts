@@ -47,6 +47,7 @@ import { deduplicate, updateIdempotencyRecord } from "../idempotency/deduplicate
 import { NO_ACTIONS, prepareActions } from "../outbox/enqueue.ts"
 import type { ServerHeader } from "../storage/header.ts"
 import { acceptTimerMessage } from "../timers/fire.ts"
+import { updateIndexes } from "./indexes.ts"
 import type { AppliedMessage, Batch, BatchProgress, Delivery, MessageSource } from "./model.ts"
 
 /** Maximum number of messages in a batch whose size the application did not choose. */
@@ -100,7 +101,11 @@ export const applyMessages = (
   progress.startedCount = 0
   progress.isFinishing = false
   setCurrentServer(tx, server.definition, server.tuid)
-  const run = (loaded: LoadedState) => applyAll({ server, tx, runner, progress, source, loaded, applied: [] }, first)
+  const run = (loaded: LoadedState) => {
+    const normalize = makeStateNormalizer(server, loaded)
+    const batch = { server, tx, runner, progress, source, loaded, applied: [], normalize, indexWriter: undefined }
+    return applyAll(batch, first)
+  }
   return crashOnDefect(
     progress,
     stored !== undefined && "header" in stored
@@ -120,10 +125,9 @@ export const crashOnDefect = <A, E, R>(
 
 const applyAll = Effect.fnUntracedEager(
   function*(batch: Batch, first: Delivery): Effect.fn.Return<Batch, HandlerCrash> {
-    const { applied, loaded, progress, runner, server, source, tx } = batch
+    const { applied, loaded, normalize, progress, runner, server, source, tx } = batch
     const isAdaptive = source.kind !== "queue" || server.options.isAdaptive
     const { clock, isStrict } = runner
-    const normalize = makeStateNormalizer(server, loaded)
     // Strict mode compares two runs of the body, so the clock must not decide where the batch ends.
     let endMillis = isAdaptive && !isStrict ? preciseMonotonicMillis(clock) + MAX_BATCH_MILLIS : Infinity
     for (let delivery: Delivery | undefined = first; delivery !== undefined; delivery = source.next(applied.length)) {
@@ -189,10 +193,11 @@ const applyMessage = Effect.fnUntracedEager(function*(
       return { delivery, handled: undefined, outcome, reply, actions: NO_ACTIONS, state }
     }
   }
-  const handled = yield* delivery.run?.(runner, state) ?? handle(server, runner, input, state)
-  if ((handled.locks || handled.terminates) && loaded.header.lock !== undefined && source.kind !== "lock") {
+  const result = yield* delivery.run?.(runner, state) ?? handle(server, runner, input, state)
+  if ((result.locks || result.terminates) && loaded.header.lock !== undefined && source.kind !== "lock") {
     return yield* Effect.fail(new LockedCrash(message.tag))
   }
+  const handled = yield* updateIndexes(batch, input, state, result)
   const actions = handled.actions.length === 0 ? NO_ACTIONS : yield* prepareActions(server, tx, message.tag, handled)
   const limit = handled.locks ? server.host?.lockLimit : actions.ordinary[0] && server.host?.actionLimit
   if (limit !== undefined && source.tryAcquire?.(batch.applied.length, limit) === false) {

@@ -16,6 +16,7 @@ import { TRANSACTION_ID_BYTES } from "../../transaction/attempt.ts"
 import { type HeaderChange, save, stop, stopKilled, UnreadableState } from "../dispatch/instance.ts"
 import { HandlerCrash } from "../dispatch/invoke.ts"
 import { record } from "../dispatch/metrics.ts"
+import { deleteIndexRows } from "../indexes/storage.ts"
 import { terminate } from "../lifecycle/terminate.ts"
 import { enqueueDurableActions } from "../outbox/enqueue.ts"
 import { storeLockedMessage } from "../recovery/requeue.ts"
@@ -40,13 +41,16 @@ const writeResult = Effect.fnUntracedEager(function*(
   // A started server's header records its first idempotency record (`idempotency/deduplicate.ts`, invariant 3).
   const isFirstKey = !server.definition.hosted && !loaded.header.hasIdempotencyRecords &&
     applied.some((message) => message.handled !== undefined && message.delivery.input.key !== undefined)
-  const keysChange = isFirstKey ? { hasIdempotencyRecords: true } : undefined
+  const { indexes } = batch.indexWriter ?? loaded.header
+  const indexChange = indexes === loaded.header.indexes ? undefined : { indexes }
+  const keysChange = isFirstKey ? { hasIdempotencyRecords: true, ...indexChange } : indexChange
   const change: HeaderChange | undefined = lock !== undefined || source.kind === "lock"
     ? { lock, ...keysChange }
     : keysChange
-  // A lock or a deferred reply requires a stored server, even if that server still has its initial state.
-  const mustCreate = lock !== undefined ||
+  // A lock, an index row or a deferred reply requires a stored server, even if it still has its initial state.
+  const mustCreate = lock !== undefined || indexChange !== undefined ||
     applied.some((message) => message.reply === undefined && message.delivery.input.caller !== undefined)
+  if (handled?.terminates === true && indexes !== undefined) yield* deleteIndexRows(tx, server.keys)
   const saved = handled?.terminates === true
     ? yield* terminate(server, tx, last.state)
     : yield* Effect.mapErrorEager(

@@ -8,6 +8,7 @@ import type { LoadedState, SavedState, ServerInstance } from "../dispatch/instan
 import type { HandlerCrash, HandlerResult, IncomingMessage } from "../dispatch/invoke.ts"
 import type { Limit } from "../dispatch/limit.ts"
 import type { LogBuffer, PureRunner } from "../dispatch/purity.ts"
+import type { IndexWriter } from "../indexes/writer.ts"
 import type { PreparedActions } from "../outbox/enqueue.ts"
 import type { ServerLock } from "../storage/header.ts"
 
@@ -75,6 +76,10 @@ export interface Batch {
   readonly source: MessageSource
   readonly loaded: LoadedState
   readonly applied: Array<AppliedMessage>
+  /** Returns a state as it would be read from the store, or `undefined` if it does not match the schema. */
+  readonly normalize: (state: unknown) => { readonly value: unknown } | undefined
+  /** Created for the first state that can affect an index. */
+  indexWriter: IndexWriter | undefined
 }
 
 /** A lock that this process has just acquired. */

@@ -6,6 +6,7 @@
  *    them. Two consumers that fail on the same message therefore count one attempt.
  * 2. One commit dequeues the message, updates the counters, replies to the caller and writes the dead letter.
  */
+import type * as Cause from "effect/Cause"
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
 import * as Result from "effect/Result"
@@ -21,22 +22,28 @@ import type { Attempt } from "../../transaction/attempt.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { CurrentAttempt, withAttempt } from "../../transaction/service.ts"
 import { runAfterCommit } from "../dispatch/actions.ts"
+import { isRejection } from "../dispatch/backpressure.ts"
 import type { ServerInstance } from "../dispatch/instance.ts"
 import { decodeIncoming, makeHandlerContext } from "../dispatch/invoke.ts"
 import { record } from "../dispatch/metrics.ts"
 import { redactPayload, serverIdentity } from "../storage/layout.ts"
 import { type NewDeadLetter, writeDeadLetter } from "./requeue.ts"
 
-/** Counts a failed delivery attempt of a queued message, and dead-letters the message at the threshold. */
+/** Returns the number of failed delivery attempts at which a message that crashed with `cause` is dead-lettered. */
+export const thresholdFor = ({ options }: ServerInstance, cause: Cause.Cause<unknown>): number =>
+  isRejection(cause) ? 1 : options.deadLetterThreshold
+
+/** Counts a failed delivery attempt of a queued message, and dead-letters the message at `threshold`. */
 export const recordDeliveryFailure = (
   server: ServerInstance,
   item: Queue.Item,
-  cause: string
+  cause: string,
+  threshold: number
 ): Effect.Effect<void, BackendError> => {
   const attempts = item.attempts + 1
   const run = withAttempt((tx) =>
     Effect.flatMap(Queue.recordFailedAttempt(tx, item), (isCounted): Effect.Effect<NewDeadLetter | undefined> => {
-      if (!isCounted || attempts < server.options.deadLetterThreshold) return Effect.undefined
+      if (!isCounted || attempts < threshold) return Effect.undefined
       Queue.take(tx, server.keys, [item])
       return deadLetterItem(server, tx, { ...item, attempts }, sanitizeText(cause))
     })

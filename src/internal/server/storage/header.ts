@@ -2,7 +2,7 @@
  * The header of a server: the version of its state and its lock. Both are in one small key, so a batch needs only one
  * read for them (rule R17).
  *
- * Format: `<version: 22 bytes>`, followed by `[stateVersion, hasIdempotencyRecords, lock]` as MessagePack.
+ * Format: `<version: 22 bytes>`, followed by `[stateVersion, hasIdempotencyRecords, lock, indexes?]` as MessagePack.
  *
  * Versions and lock tokens are derived from transaction ids, not from counters. A server that is deleted and created
  * again therefore never repeats one, so a cached state or a lock owner from an earlier incarnation cannot be mistaken
@@ -46,6 +46,11 @@ export interface ServerHeader {
   readonly hasIdempotencyRecords: boolean
   /** The schema version of the stored state. */
   readonly stateVersion: number
+  /**
+   * The ids of the secondary indexes that cover the state. It is absent if the server has never had an entry, a mark or
+   * a problem in any index (`indexes/storage.ts`).
+   */
+  readonly indexes?: ReadonlyArray<string> | undefined
 }
 
 interface VersionedDefinition {
@@ -67,13 +72,14 @@ export const initialHeader = (definition: VersionedDefinition): ServerHeader => 
   hasIdempotencyRecords: false
 })
 
-export const encode = ({ hasIdempotencyRecords, lock, stateVersion, version }: ServerHeader): Uint8Array =>
+export const encode = ({ hasIdempotencyRecords, indexes, lock, stateVersion, version }: ServerHeader): Uint8Array =>
   Bytes.concat(
     Bytes.fromLatin1(version),
     packValue([
       stateVersion,
       hasIdempotencyRecords,
-      lock === undefined ? null : [lock.token, lock.millis, lock.tag, lock.kind, lock.attempts ?? null]
+      lock === undefined ? null : [lock.token, lock.millis, lock.tag, lock.kind, lock.attempts ?? null],
+      ...(indexes === undefined ? [] : [indexes])
     ])
   )
 
@@ -88,7 +94,7 @@ export const decode = (bytes: Uint8Array): Result.Result<ServerHeader, string> =
           "the server's header cannot be decoded"
         )
       }
-      const [stateVersion, hasIdempotencyRecords, storedLock] = data as [unknown, boolean, unknown]
+      const [stateVersion, hasIdempotencyRecords, storedLock, indexes] = data as [unknown, boolean, unknown, unknown]
       if (!isCount(stateVersion) || stateVersion < 1) {
         return Result.fail(
           "the state version in the server's header is invalid"
@@ -100,11 +106,15 @@ export const decode = (bytes: Uint8Array): Result.Result<ServerHeader, string> =
           "the lock in the server's header cannot be decoded"
         )
       }
+      if (indexes !== undefined && !isIndexIds(indexes)) {
+        return Result.fail("the indexes in the server's header cannot be decoded")
+      }
       return Result.succeed({
         version: Bytes.prefixToLatin1(bytes, VERSION_BYTES),
         lock,
         stateVersion,
-        hasIdempotencyRecords
+        hasIdempotencyRecords,
+        ...(indexes === undefined ? {} : { indexes })
       })
     }
   )
@@ -117,6 +127,9 @@ export const tryDecode = (bytes: Uint8Array | undefined): ServerHeader | undefin
 /** Returns whether the header still contains a lock. */
 export const holdsLock = (header: ServerHeader | undefined, { token }: ServerLock): header is ServerHeader =>
   header?.lock !== undefined && equalsBytes(header.lock.token, token)
+
+const isIndexIds = (value: unknown): value is ReadonlyArray<string> =>
+  Array.isArray(value) && value.every((id) => typeof id === "string" && id.isWellFormed())
 
 const isToken = (value: unknown): value is Uint8Array => value instanceof Uint8Array && value.length === TOKEN_BYTES
 

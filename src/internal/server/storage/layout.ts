@@ -13,6 +13,7 @@
  *                               "deadCount"                    number of dead letters
  *                               "idem" / "idemChunk" / ...     idempotency records, see idempotencyRecords.ts, queuedKeys.ts
  *                               "timer" / "timerId" / ...      timers, see timers/storage.ts
+ *                               "indexKey" ...                 keys in secondary indexes, see indexes/storage.ts
  *                               "alarm"                        due time of the server's alarm, see alarmIndex.ts
  *                               "backoff"                      never has a value, see transaction/reservation.ts
  * ```

@@ -8,6 +8,7 @@
  *                      "watch" <shard>            the watch keys of the notification log
  *                      "alarm" <millis> (<tuid>)  the alarm index, see alarmIndex.ts
  *                      "manifest"                 the manifest, see manifest.ts
+ *                      "catalog" / "index" ...    secondary indexes, see indexes/storage.ts
  * ```
  *
  * 1. A transaction that gives a hosted server work also writes its ready marker, with a unique value, and notifies the
@@ -43,6 +44,7 @@ export class IndexKeys {
   /** Counts the notifications that were delivered within a process. It is not watched. */
   readonly localCountKey: Uint8Array
   readonly alarms: Uint8Array
+  readonly catalog: Uint8Array
   readonly #watchKeys: Array<Uint8Array> = []
   readonly #shardPrefixes: Array<Uint8Array> = []
 
@@ -56,6 +58,7 @@ export class IndexKeys {
     this.allShardsKey = Bytes.intern(Tuple.pack(["all"], this.watchKeys))
     this.localCountKey = Bytes.intern(Tuple.pack(["local"], this.watchKeys))
     this.alarms = Tuple.pack(["alarm"], prefix)
+    this.catalog = Bytes.intern(Tuple.pack(["catalog"], prefix))
   }
 
   watchKey(shard: number): Uint8Array {

@@ -9,6 +9,7 @@ const NOT_FOUND_HINTS = {
   "tenant": "run `effect-dgen tenants` to list the tenants of the store",
   "definition": "no server of this definition has been started, hosted or sent a message in this tenant",
   "job type": "no job of this type has been added and no worker has been started for it in this tenant",
+  "index": "list the indexes of the definition to see their names and versions",
   "timer": "it has fired, was cancelled, or belongs to another server"
 } as const
 
@@ -20,7 +21,7 @@ const NOT_FOUND_HINTS = {
  * @category errors
  */
 export class NameNotFound extends Schema.TaggedError<NameNotFound>("effect-dgen/Admin/NameNotFound")("NameNotFound", {
-  kind: Schema.Literals(["tenant", "definition", "job type", "timer"]),
+  kind: Schema.Literals(["tenant", "definition", "job type", "index", "timer"]),
   missing: Schema.String,
   suggestions: Suggestions
 }) {

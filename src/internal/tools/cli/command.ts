@@ -13,6 +13,7 @@ import { dashboardCommands } from "./dashboard.ts"
 import { environment } from "./environment.ts"
 import type { NotFound, UsageError } from "./errors.ts"
 import { eventsCommand } from "./events.ts"
+import { indexesCommand } from "./indexes.ts"
 import { jobCommands } from "./jobs.ts"
 import { CurrentOutput, type Output } from "./output.ts"
 import { serverCommands } from "./servers.ts"
@@ -26,7 +27,7 @@ effect-dgen copy --from STORE --to STORE --tenant PATH [--to-tenant PATH] [--res
 effect-dgen sql [--schema NAME]
 
 inspect       tenants, stats, servers, server, queue, dead, timers, idempotency-keys, events, jobs, job, schedules,
-              check, dashboard
+              indexes, check, dashboard
 repair        requeue, remove, unlock, kill, cast, cancel-timer, requeue-job, remove-job, pause, resume, vacuum
 migrate       copy, sql
 
@@ -47,6 +48,7 @@ const root = Command.make("effect-dgen").pipe(
     ...tenantCommands,
     ...serverCommands,
     eventsCommand,
+    indexesCommand,
     ...jobCommands,
     ...copyCommands,
     ...dashboardCommands

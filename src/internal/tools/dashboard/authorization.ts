@@ -59,7 +59,17 @@ export class RequestError
      * Existing names that are similar to a missing name. They are not sent without authorization: see `suggestions.ts`.
      */
     suggestions: Schema.optionalKey(Schema.Struct({
-      kind: Schema.Literals(["tenant", "definition", "server", "dead letter", "timer", "job type", "job", "schedule"]),
+      kind: Schema.Literals([
+        "tenant",
+        "definition",
+        "server",
+        "dead letter",
+        "timer",
+        "index",
+        "job type",
+        "job",
+        "schedule"
+      ]),
       names: Schema.Array(Schema.String)
     }))
   })

@@ -20,6 +20,8 @@ const toReadAccess = (access: Access, kind: Kind, name: Tuple.Element): Access =
       return { ...read, operation: "server", deadLetter: name as string }
     case "timer":
       return { ...read, operation: "server" }
+    case "index":
+      return { ...read, operation: "servers" }
     case "job type":
       return { ...read, operation: "jobs", job: { type: name, id: undefined } }
     case "job":

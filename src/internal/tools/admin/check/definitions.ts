@@ -4,6 +4,7 @@
  */
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
+import type { KeyValue } from "../../../../Backend.ts"
 import * as Tuple from "../../../../Tuple.ts"
 import * as Bytes from "../../../encoding/bytes.ts"
 import { decodeAlarm } from "../../../server/storage/alarmIndex.ts"
@@ -14,8 +15,9 @@ import { libraryPrefix } from "../../../tenant/layout.ts"
 import type { Attempt } from "../../../transaction/attempt.ts"
 import { formatElement } from "../tupleSyntax.ts"
 import { type Finding, Findings } from "./finding.ts"
+import { checkIndexRow } from "./indexes.ts"
 
-const KINDS: ReadonlySet<unknown> = new Set(["list", "ready", "log", "watch", "alarm", "manifest"])
+const KINDS: ReadonlySet<unknown> = new Set(["list", "ready", "log", "watch", "alarm", "manifest", "catalog", "index"])
 
 /** The result of checking one page. `next` is the start of the next page. */
 export interface CheckPage {
@@ -33,7 +35,7 @@ export const checkDefinitions = Effect.fnUntraced(function*(
   const prefix = Tuple.pack(["d"], libraryPrefix(tx.prefix))
   const { begin, end } = Tuple.range([], prefix)
   const rows = yield* tx.getRange(from ?? begin, end, { limit, snapshot: true })
-  const found = yield* Effect.forEach(rows, ({ key }) => checkEntry(tx, key, prefix), { concurrency: 16 })
+  const found = yield* Effect.forEach(rows, (row) => checkEntry(tx, row, prefix), { concurrency: 16 })
   return {
     findings: found.flat(),
     checkedCount: rows.length,
@@ -43,10 +45,12 @@ export const checkDefinitions = Effect.fnUntraced(function*(
 
 const checkEntry = Effect.fnUntraced(function*(
   tx: Attempt,
-  key: Uint8Array,
+  row: KeyValue,
   prefix: Uint8Array
 ): Effect.fn.Return<ReadonlyArray<Finding>> {
-  const [name, kind] = Result.getOrElse(Tuple.unpackResult(key, prefix.length), (): Tuple.Tuple => [])
+  const { key } = row
+  const [name, ...elements] = Result.getOrElse(Tuple.unpackResult(key, prefix.length), (): Tuple.Tuple => [])
+  const [kind] = elements
   const findings = new Findings("definition", typeof name === "string" ? name : formatElement(new Uint8Array(key)))
   if (typeof name !== "string" || !KINDS.has(kind)) {
     findings.add("unknown", "unknown key in the definition's indexes")
@@ -77,6 +81,8 @@ const checkEntry = Effect.fnUntraced(function*(
         } does not match the server's alarm`
       )
     }
+  } else if (kind === "catalog" || kind === "index") {
+    yield* checkIndexRow(tx, name, elements, row, findings)
   } else if (kind === "manifest") {
     const bytes = yield* tx.get(manifestKey(tx.prefix, name), true)
     if (decode(bytes) === undefined) {

@@ -22,6 +22,7 @@ import { readManifest, serverKeysFor } from "../serverList.ts"
 import { formatAddress } from "../tupleSyntax.ts"
 import { type Finding, Findings } from "./finding.ts"
 import { checkIdempotencyRecords } from "./idempotency.ts"
+import { checkServerIndexes } from "./indexes.ts"
 import { groupByKind, type ParsedRow, readAllRows } from "./rows.ts"
 import type { ServerSnapshot, SnapshotMessage } from "./serverSnapshot.ts"
 import { checkTimers } from "./timers.ts"
@@ -47,6 +48,7 @@ const KINDS: ReadonlySet<unknown> = new Set([
   "timerId",
   "timerMessage",
   "timerCount",
+  "indexKey",
   "alarm"
 ])
 
@@ -91,6 +93,7 @@ export const checkServer = Effect.fnUntraced(function*(
   checkIdempotencyRecords(snapshot)
   checkTimers(snapshot)
   yield* checkIndexes(tx, snapshot)
+  yield* checkServerIndexes(tx, snapshot)
   return findings.all
 })
 

@@ -1,0 +1,231 @@
+/** The public types and the errors of secondary indexes, and the validation of their definitions. */
+import type * as Effect from "effect/Effect"
+import * as Predicate from "effect/Predicate"
+import * as Result from "effect/Result"
+import * as Schema from "effect/Schema"
+import type * as Stream from "effect/Stream"
+import type { BackendError } from "../../../BackendError.ts"
+import type { Tenant } from "../../../Tenant.ts"
+import type { Transaction } from "../../../Transaction.ts"
+import type * as Tuple from "../../../Tuple.ts"
+import { formatValue } from "../../diagnostics/formatValue.ts"
+import * as Options from "../../encoding/options.ts"
+import type { Page } from "../../encoding/page.ts"
+import type { InvalidOption } from "./errors.ts"
+
+const TypeId = "~effect-dgen/DgenServer/Index"
+
+/**
+ * A secondary index over states of type `State`. Create it with `DgenServer.index`. Calling it returns the keys of a
+ * state.
+ *
+ * @since 0.1.0
+ * @category models
+ */
+export interface Index<in State> {
+  // The call signature makes TypeScript infer the definition's state before it checks the index function.
+  (state: State): ReadonlyArray<Tuple.Tuple>
+  readonly [TypeId]: { readonly unique: boolean; readonly version: number }
+}
+
+/**
+ * The options of `DgenServer.index`.
+ *
+ * @since 0.1.0
+ * @category models
+ */
+export interface IndexOptions {
+  /** Whether a key can belong to only one server. Default: `false`. */
+  readonly unique?: boolean | undefined
+  /** Raise it whenever the keys of a stored state change, or `unique` does. A positive integer. Default: 1. */
+  readonly version?: number | undefined
+}
+
+/**
+ * One entry of an index: a key, and the tuid of a server whose state has that key.
+ *
+ * @since 0.1.0
+ * @category models
+ */
+export interface IndexEntry {
+  readonly tuid: Tuple.Tuple
+  readonly key: Tuple.Tuple
+}
+
+/**
+ * The options of `find` and `findAll`. `prefix`, `from` and `to` are compared with whole keys, and all of them apply.
+ *
+ * @since 0.1.0
+ * @category models
+ */
+export interface FindOptions {
+  /** Selects the keys that equal this tuple or start with its elements. */
+  readonly prefix?: Tuple.Tuple | undefined
+  /** Selects the keys from this tuple on (inclusive). */
+  readonly from?: Tuple.Tuple | undefined
+  /** Selects the keys before this tuple (exclusive). */
+  readonly to?: Tuple.Tuple | undefined
+  /** Whether the entries are in descending order. Default: `false`. */
+  readonly reverse?: boolean | undefined
+  /** The page size, from 1 to 1,000. Default: 100. */
+  readonly limit?: number | undefined
+  /** The `cursor` of the previous page. */
+  readonly cursor?: string | undefined
+}
+
+/** The methods of a service class that read its indexes and its list of servers. */
+export interface IndexOperations<IndexName extends string> {
+  /**
+   * Returns one page of an index's entries, ordered by key and then by tuid. The page includes the earlier changes of
+   * the current transaction, and the transaction conflicts with any change to that page.
+   *
+   * Fails with `IndexNotReady` while the index does not cover every server, and with `InvalidOption` for a cursor that
+   * this query did not return. An unknown index or any other invalid option is a defect. `DgenServer.index` has an
+   * example.
+   */
+  readonly find: (
+    index: IndexName,
+    options?: FindOptions
+  ) => Effect.Effect<Page<IndexEntry>, IndexNotReady | InvalidOption, Transaction>
+  /**
+   * Streams all entries that `find` selects. Each page of `limit` entries is read in its own transaction, so a server
+   * whose key changes in the meantime can be missed or appear twice.
+   */
+  readonly findAll: (
+    index: IndexName,
+    options?: FindOptions
+  ) => Stream.Stream<IndexEntry, IndexNotReady | InvalidOption | BackendError, Tenant>
+  /** Streams all tuids that `list` selects. Each page of `limit` tuids is read in its own transaction. */
+  readonly listAll: (
+    options?: {
+      readonly prefix?: Tuple.Tuple | undefined
+      readonly cursor?: Tuple.Tuple | undefined
+      readonly limit?: number | undefined
+    }
+  ) => Stream.Stream<Tuple.Tuple, InvalidOption | BackendError, Tenant>
+}
+
+/**
+ * A message would have given its server a key that another server has in the unique index `index`. The message changed
+ * nothing. The error names neither the key nor the other server, because they can be secret.
+ *
+ * @since 0.1.0
+ * @category errors
+ */
+export class UniqueViolation extends Schema.TaggedError<UniqueViolation>("effect-dgen/DgenServer/UniqueViolation")(
+  "UniqueViolation",
+  { server: Schema.String, tuid: Schema.String, index: Schema.String }
+) {
+  override get message(): string {
+    return `${this.server} ${this.tuid}: another server has the same key in the unique index "${this.index}". ` +
+      "The message changed nothing. Use another value"
+  }
+}
+
+const NOT_READY_REASONS = {
+  unregistered: "no host has registered it. Run a host of this application version",
+  backfill: "the hosts are still backfilling it. Retry later",
+  unindexed: "an application version without this index has changed servers that no host has indexed yet. Retry later",
+  problems: "some servers have duplicate keys or keys that cannot be computed. List them with the command " +
+    "\"indexes problems\", and change their states"
+}
+
+/**
+ * An index does not cover every server yet, so `find` could give a wrong answer. A handler that does not catch this
+ * error is retried after a delay. `reason` is one of:
+ *
+ * - `unregistered`: no host has registered this version of the index, or the index is being dropped.
+ * - `backfill`: the hosts have not yet visited all servers.
+ * - `unindexed`: an application version without the index has changed servers since.
+ * - `problems`: some servers have duplicate keys, or keys that cannot be computed. `Admin.indexes.problems` lists them.
+ *
+ * @since 0.1.0
+ * @category errors
+ */
+export class IndexNotReady extends Schema.TaggedError<IndexNotReady>("effect-dgen/DgenServer/IndexNotReady")(
+  "IndexNotReady",
+  {
+    server: Schema.String,
+    index: Schema.String,
+    version: Schema.Number,
+    reason: Schema.Literals(["unregistered", "backfill", "unindexed", "problems"])
+  }
+) {
+  override get message(): string {
+    return `${this.server}: version ${this.version} of the index "${this.index}" is not ready, because ${
+      NOT_READY_REASONS[this.reason]
+    }`
+  }
+}
+
+/** The defect for a new state whose keys cannot be computed or stored. */
+export class InvalidIndexKeys extends Error {
+  override readonly name = "InvalidIndexKeys"
+}
+
+/** One version of an index, as the catalog records it. */
+export interface IndexVersion {
+  readonly name: string
+  readonly version: number
+  readonly unique: boolean
+  /** Identifies the three other fields in keys and headers. */
+  readonly id: string
+}
+
+export interface CompiledIndex extends IndexVersion {
+  readonly keysOf: (state: unknown) => unknown
+}
+
+export const makeIndexVersion = (name: string, version: number, unique: boolean): IndexVersion => ({
+  name,
+  version,
+  unique,
+  id: `${name}@${version}${unique ? "u" : ""}`
+})
+
+const INDEX_RULES = {
+  unique: Options.optional(Options.boolean, false),
+  version: Options.optional(Options.integer(1, 2 ** 31 - 1), 1)
+}
+
+/** Implements `DgenServer.index`. */
+export const makeIndex = <State>(
+  keysOf: (state: State) => ReadonlyArray<Tuple.Tuple>,
+  options: IndexOptions | undefined
+): Index<State> => {
+  if (!Predicate.isFunction(keysOf)) {
+    throw new TypeError(`DgenServer.index: the first argument must be a function, not ${formatValue(keysOf)}`)
+  }
+  const parsed = Result.getOrThrowWith(
+    Options.parse(INDEX_RULES, options),
+    ({ option, problem }) => new TypeError(`DgenServer.index: ${option} ${problem}`)
+  )
+  return Object.assign((state: State) => keysOf(state), { [TypeId]: parsed })
+}
+
+/** Every state change runs every index function, and rewrites a header that names every index. */
+const MAX_INDEXES = 32
+
+const MAX_NAME_BYTES = 256
+
+/** Compiles the `indexes` option of a definition. Throws a `TypeError` if it is invalid. */
+export const compileIndexes = (server: string, hosted: boolean, indexes: unknown = {}): Array<CompiledIndex> => {
+  if (!Predicate.isObject(indexes)) {
+    throw new TypeError(`${server}: indexes must be an object, not ${formatValue(indexes)}`)
+  }
+  const entries = Object.entries(indexes)
+  if (entries.length > 0 && !hosted) throw new TypeError(`${server}: indexes require hosted: true`)
+  if (entries.length > MAX_INDEXES) {
+    throw new TypeError(`${server}: a definition can have ${MAX_INDEXES} indexes at most`)
+  }
+  return entries.map(([name, index]) => {
+    if (name === "" || !name.isWellFormed() || new TextEncoder().encode(name).length > MAX_NAME_BYTES) {
+      throw new TypeError(`${server}: an index name must have 1 to ${MAX_NAME_BYTES} bytes, not ${formatValue(name)}`)
+    }
+    if (!Predicate.hasProperty(index, TypeId)) {
+      throw new TypeError(`${server}: the index "${name}" must be defined with DgenServer.index`)
+    }
+    const keysOf = index as Index<unknown>
+    return Object.assign(makeIndexVersion(name, keysOf[TypeId].version, keysOf[TypeId].unique), { keysOf })
+  })
+}

@@ -1,0 +1,277 @@
+/**
+ * Indexes the servers that were stored without an index: those that are older than the index, those that an application
+ * version without it has marked, and those that had a problem (rules I3, I4).
+ *
+ * Owner: the scope of a host whose definition has indexes. Every such host runs the loop. Hosts that work at the same
+ * time repeat some reads, but index each server once.
+ *
+ * 1. Each server is indexed in its own transaction, so a large or busy server delays no other. The transaction leaves
+ *    the state and its version unchanged, so caches stay valid.
+ * 2. A server whose transaction keeps failing gets or keeps a mark, and is tried again later.
+ * 3. The loop waits for a change of the catalog, for a new mark or problem, and for a change of the first servers that
+ *    have or cause a problem. An index cannot become ready before one of those has changed.
+ * 4. Retrying problems takes at most a tenth of the time.
+ */
+import * as Effect from "effect/Effect"
+import * as Result from "effect/Result"
+import type * as Scope from "effect/Scope"
+import type { BackendError } from "../../../BackendError.ts"
+import * as Tuple from "../../../Tuple.ts"
+import { sanitizeText } from "../../diagnostics/sanitize.ts"
+import * as Bytes from "../../encoding/bytes.ts"
+import * as Ranges from "../../encoding/tuple/ranges.ts"
+import { backgroundLoop } from "../../runtime/backgroundLoop.ts"
+import { monotonicTimeMillis } from "../../runtime/clock.ts"
+import { allReads } from "../../runtime/eager.ts"
+import { recordMetric } from "../../telemetry/defects.ts"
+import { logWarning } from "../../telemetry/logging.ts"
+import * as Metrics from "../../telemetry/metrics.ts"
+import { traced } from "../../telemetry/tracing.ts"
+import { addIdleCheck, type IdleCheck } from "../../tenant/idleChecks.ts"
+import type { TenantRuntime } from "../../tenant/service.ts"
+import type { Attempt } from "../../transaction/attempt.ts"
+import { isStoreFailure } from "../../transaction/failures.ts"
+import { transact } from "../../transaction/retryLoop.ts"
+import { CurrentAttempt, withAttempt } from "../../transaction/service.ts"
+import { type WatchLoop, withWatchLoop } from "../../transaction/watchLoop.ts"
+import type { InvalidOption } from "../definition/errors.ts"
+import type { IndexVersion } from "../definition/indexes.ts"
+import type { Definition } from "../definition/model.ts"
+import { invalidOption } from "../definition/parse.ts"
+import * as Header from "../storage/header.ts"
+import { ServerKeys, validateTuid } from "../storage/layout.ts"
+import { decodeIndexTuid, getIndexKeys } from "../storage/readyIndex.ts"
+import { decodeHeader, readState, writeHeader } from "../storage/state.ts"
+import { readNotReady } from "./find.ts"
+import { CONCURRENCY, readTuids, scanServers } from "./scan.ts"
+import * as Storage from "./storage.ts"
+import { IndexWriter } from "./writer.ts"
+
+/** Number of transaction attempts for one server, after which it is tried again later (invariant 2). */
+const MAX_ATTEMPTS = 4
+
+const RETRY_MILLIS = 250
+
+/** Number of problems per index whose servers are watched (invariant 3). */
+const WATCHED_PROBLEMS = 8
+
+/** The pause after retrying problems, as a multiple of the time that it took (invariant 4). */
+const PAUSE_FACTOR = 9
+
+const MAX_PROBLEM_CHARS = 1_000
+
+const backfilled = Metrics.counter("effect_dgen_index_backfills", "Servers that a host indexed in the background")
+
+const problems = Metrics.counter(
+  "effect_dgen_index_problems",
+  "Servers that a host could not index, by kind: duplicate, invalidKeys or unreadableState"
+)
+
+/** The result of one server's transaction. A problem is returned only if it is new. */
+type Visit = "indexed" | "unchanged" | "failed" | Storage.IndexProblem
+
+type Catalog = ReadonlyArray<Storage.Registration>
+
+/** Indexes a stored server for all indexes of the definition. Returns the problem for the index `id`, if it has one. */
+const indexStoredServer = Effect.fnUntraced(
+  function*(definition: Definition, keys: ServerKeys, id: string, headerBytes: Uint8Array, catalog: Catalog) {
+    const tx = yield* CurrentAttempt
+    const header = yield* decodeHeader(headerBytes)
+    const read = yield* Effect.result(readState(definition, keys, header))
+    if (Result.isFailure(read)) {
+      if (header.indexes === undefined) writeHeader(tx, keys, { ...header, indexes: [] })
+      return yield* read.failure
+    }
+    const writer = new IndexWriter({ definition, keys }, tx, header, read.success)
+    const problem = yield* writer.backfill(catalog, id)
+    if (writer.indexes !== header.indexes) writeHeader(tx, keys, { ...header, indexes: writer.indexes })
+    return problem
+  },
+  Effect.catch((error) => Effect.succeed<Storage.IndexProblem>({ kind: "unreadableState", text: error.message }))
+)
+
+/** The transaction that indexes one server, or records its problem (invariant 1). */
+const visitServer = Effect.fnUntraced(function*(definition: Definition, keys: ServerKeys, id: string) {
+  const tx = yield* CurrentAttempt
+  const entries = new Storage.ServerEntries(tx, keys, id)
+  const [catalog, bytes, mark, stored] = yield* allReads([
+    Storage.readCatalog(tx, definition.name),
+    // A busy server has been indexed by its own messages. Only a write of its mark then conflicts.
+    tx.get(keys.header, true),
+    tx.get(entries.markKey),
+    tx.get(entries.problemKey)
+  ])
+  if (!Storage.isActive(catalog, id)) return "unchanged"
+  if (bytes === undefined || Header.tryDecode(bytes)?.indexes?.includes(id)) {
+    if (mark !== undefined || stored !== undefined) entries.clearPending()
+    return "unchanged"
+  }
+  tx.addReadConflict(Bytes.singleKeyRange(keys.header))
+  const found = yield* indexStoredServer(definition, keys, id, bytes, catalog)
+  if (found === undefined) return "indexed"
+  if (mark !== undefined) tx.clear(entries.markKey)
+  const problem = { ...found, text: sanitizeText(found.text, MAX_PROBLEM_CHARS) }
+  const known = stored && Storage.decodeProblem(stored)
+  // A host that cannot read the state must not replace the finding of a host that can.
+  const isKnown = known !== undefined && (problem.kind === "unreadableState" ||
+    known.kind === problem.kind && Tuple.compare(known.holder ?? [], problem.holder ?? []) === 0)
+  if (isKnown) return "unchanged"
+  entries.setProblem(problem)
+  return problem
+})
+
+/** The background work for one index. */
+class Backfill {
+  readonly #tenant: TenantRuntime
+  readonly #definition: Definition
+  readonly #index: IndexVersion
+  readonly #layout: Storage.IndexLayout
+  /** The monotonic time before which problems are not retried (invariant 4). */
+  #retryAtMillis = -Infinity
+  #isBusy = false
+
+  constructor(tenant: TenantRuntime, definition: Definition, index: IndexVersion) {
+    this.#tenant = tenant
+    this.#definition = definition
+    this.#index = index
+    this.#layout = new Storage.IndexLayout(tenant.prefix, definition.name, index.id)
+  }
+
+  get run(): Effect.Effect<never> {
+    const options = { component: "hosts", name: `${this.#definition.name}: indexing "${this.#index.name}"` } as const
+    const setBusy = (isBusy: boolean) => Effect.sync(() => void (this.#isBusy = isBusy))
+    return withWatchLoop(this.#tenant, (loop) => {
+      const step = Effect.ensuring(Effect.andThen(setBusy(true), this.#step(loop)), setBusy(false))
+      return backgroundLoop(options, loop.iterate(step))
+    })
+  }
+
+  /** A problem waits for a change of a state, so it is not unfinished work. */
+  get idleCheck(): IdleCheck {
+    const { name } = this.#definition
+    return Effect.map(
+      transact(this.#tenant, withAttempt((tx) => readNotReady(tx, name, this.#index.id, true))),
+      (reason) =>
+        reason === "backfill" || reason === "unindexed" || this.#isBusy
+          ? [`${name}: the index "${this.#index.name}" has servers to index`]
+          : []
+    )
+  }
+
+  #step(loop: WatchLoop): Effect.Effect<void, BackendError> {
+    return Effect.gen({ self: this }, function*() {
+      const work = yield* transact(this.#tenant, withAttempt((tx) => this.#findWork(tx, loop)))
+      if (work === undefined) return
+      if (work.hasBackfill) {
+        yield* scanServers(this.#tenant, this.#definition.name, this.#index.id, {
+          isWanted: (catalog) => Storage.isActive(catalog, this.#index.id),
+          visit: (tuids) => this.#visit(tuids)
+        })
+      }
+      if ((work.hasBackfill || work.hasMarks) && !(yield* this.#visitAll(this.#layout.marks))) {
+        loop.wakeAfter(RETRY_MILLIS)
+      }
+      if (!work.hasProblems) return
+      const startMillis = yield* monotonicTimeMillis
+      if (startMillis < this.#retryAtMillis) return loop.wakeAfter(this.#retryAtMillis - startMillis)
+      if (!(yield* this.#visitAll(this.#layout.problems))) loop.wakeAfter(RETRY_MILLIS)
+      const endMillis = yield* monotonicTimeMillis
+      this.#retryAtMillis = endMillis + PAUSE_FACTOR * (endMillis - startMillis)
+    })
+  }
+
+  /** Registers the index if a drop or a restore has removed it, and watches for work (invariant 3). */
+  #findWork(tx: Attempt, loop: WatchLoop) {
+    const { backfill, marks, problems, watch } = this.#layout
+    const { name } = this.#definition
+    const peek = (prefix: Uint8Array, limit: number) =>
+      tx.getRange(prefix, Ranges.endOf(prefix), { limit, snapshot: true })
+    loop.watch(tx, getIndexKeys(tx.prefix, name).catalog)
+    loop.watch(tx, watch)
+    return Effect.gen({ self: this }, function*() {
+      if (!Storage.isActive(yield* Storage.registerIndexes(tx, this.#definition), this.#index.id)) return undefined
+      const reads = allReads([peek(backfill, 1), peek(marks, 1), peek(problems, WATCHED_PROBLEMS)])
+      const [position, marked, failed] = yield* reads
+      for (const { key, value } of failed) {
+        loop.watch(tx, key)
+        for (const tuid of [decodeIndexTuid(key, problems, 0), Storage.decodeProblem(value)?.holder]) {
+          if (validateTuid(tuid, true) === undefined) loop.watch(tx, this.#keysOf(tuid!).header)
+        }
+      }
+      return { hasBackfill: position.length > 0, hasMarks: marked.length > 0, hasProblems: failed.length > 0 }
+    })
+  }
+
+  #keysOf(tuid: Tuple.Tuple): ServerKeys {
+    return new ServerKeys(this.#tenant.prefix, tuid, this.#definition)
+  }
+
+  /** Visits all servers that have a mark, or all that have a problem. Returns `false` if a transaction failed. */
+  #visitAll(prefix: Uint8Array): Effect.Effect<boolean, BackendError> {
+    return Effect.gen({ self: this }, function*() {
+      let isComplete = true
+      let after: Tuple.Tuple | undefined
+      do {
+        const page = yield* transact(this.#tenant, withAttempt((tx) => readTuids(tx, prefix, after)))
+        if ((yield* this.#visit(page.tuids)).length > 0) isComplete = false
+        after = page.next
+      } while (after !== undefined)
+      return isComplete
+    })
+  }
+
+  /** Runs the transactions of some servers, and reports their results. Returns the servers whose transaction failed. */
+  #visit(tuids: ReadonlyArray<Tuple.Tuple>): Effect.Effect<ReadonlyArray<ServerKeys>, BackendError> {
+    if (tuids.length === 0) return Effect.succeed([])
+    const attributes = { server: this.#definition.name, index: this.#index.name }
+    const servers = tuids.map((tuid) => this.#keysOf(tuid))
+    const run = Effect.gen({ self: this }, function*() {
+      const visits = yield* Effect.forEach(servers, (keys) => this.#visitOne(keys), { concurrency: CONCURRENCY })
+      yield* recordMetric(Metrics.series(backfilled, attributes), visits.filter((visit) => visit === "indexed").length)
+      const found = visits.filter((visit) => typeof visit === "object")
+      for (const { kind } of found) yield* recordMetric(Metrics.series(problems, { ...attributes, kind }), 1)
+      if (found.length > 0) {
+        const others = found.length > 1 ? ` (and ${found.length - 1} more servers)` : ""
+        yield* logWarning(
+          `${attributes.server} ${servers[visits.indexOf(found[0]!)]!.tuidText}${others}: cannot be indexed, so the ` +
+            `index "${attributes.index}" is not ready: ${found[0]!.text}. The command "indexes problems" lists them all`
+        )
+      }
+      return servers.filter((_, i) => visits[i] === "failed")
+    })
+    return traced(run, "DgenServer.backfill", () => ({ attributes: { ...attributes, servers: tuids.length } }))
+  }
+
+  #visitOne(keys: ServerKeys): Effect.Effect<Visit, BackendError> {
+    const { id } = this.#index
+    const run = transact(this.#tenant, visitServer(this.#definition, keys, id), { maxAttempts: MAX_ATTEMPTS })
+    return Effect.catch(run, (error): Effect.Effect<Visit, BackendError> => {
+      if (isStoreFailure(error)) return Effect.fail(error)
+      const text = `${this.#definition.name} ${keys.tuidText}: indexing failed and will be retried`
+      return Effect.as(error.reason._tag === "Conflict" ? Effect.void : logWarning(text, error), "failed")
+    })
+  }
+}
+
+/** Registers a host's indexes. Fails if the catalog cannot accept one of them. */
+export const registerHostIndexes = (tx: Attempt, definition: Definition): Effect.Effect<void, InvalidOption> =>
+  definition.indexes.length === 0 ? Effect.void : Effect.flatMap(Storage.registerIndexes(tx, definition), (catalog) => {
+    const refused = definition.indexes.find(({ id }) => !catalog.some((registered) => registered.id === id))
+    return refused === undefined
+      ? Effect.void
+      : invalidOption(
+        definition.name,
+        "indexes",
+        `cannot be registered: ${Storage.registrationProblem(catalog, refused)}`
+      )
+  })
+
+/** Runs the background work of a definition's indexes until the scope closes. */
+export const startBackfills = (
+  tenant: TenantRuntime,
+  definition: Definition
+): Effect.Effect<void, never, Scope.Scope> =>
+  Effect.forEach(definition.indexes, (index) => {
+    const backfill = new Backfill(tenant, definition, index)
+    return Effect.andThen(addIdleCheck(tenant, backfill.idleCheck), Effect.forkScoped(backfill.run))
+  }, { discard: true })

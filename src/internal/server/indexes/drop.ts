@@ -1,0 +1,75 @@
+/**
+ * Drops one version of an index (rule I3). Any number of operators can run it at the same time.
+ *
+ * 1. The first transaction flags the index in the catalog. After it, no header gains the index.
+ * 2. Each server then loses the index from its header, and its `indexKey` rows. A later registration of the same
+ *    version can therefore trust every header. The position is stored where a backfill stores its own.
+ * 3. The last transaction deletes the entries, the pending rows and the registration. Until then, a server that has not
+ *    been visited can still write entries and marks.
+ */
+import * as Effect from "effect/Effect"
+import type { BackendError } from "../../../BackendError.ts"
+import type * as Tuple from "../../../Tuple.ts"
+import * as Bytes from "../../encoding/bytes.ts"
+import * as Ranges from "../../encoding/tuple/ranges.ts"
+import { allReads } from "../../runtime/eager.ts"
+import type { TenantRuntime } from "../../tenant/service.ts"
+import type { Attempt } from "../../transaction/attempt.ts"
+import { transact } from "../../transaction/retryLoop.ts"
+import { withAttempt } from "../../transaction/service.ts"
+import * as Header from "../storage/header.ts"
+import { ServerKeys } from "../storage/layout.ts"
+import { writeHeader } from "../storage/state.ts"
+import { CONCURRENCY, scanServers } from "./scan.ts"
+import * as Storage from "./storage.ts"
+
+const isDropping = (catalog: ReadonlyArray<Storage.Registration>, id: string): boolean =>
+  catalog.some((index) => index.id === id && index.isDropping)
+
+const begin = (tx: Attempt, name: string, id: string): Effect.Effect<void> =>
+  Effect.map(Storage.readCatalog(tx, name), (catalog) => {
+    if (!Storage.isActive(catalog, id)) return
+    Storage.writeCatalog(tx, name, catalog.map((index) => index.id === id ? { ...index, isDropping: true } : index))
+    Storage.writeBackfill(tx, new Storage.IndexLayout(tx.prefix, name, id), undefined)
+  })
+
+const dropFromServer = (tx: Attempt, name: string, id: string, tuid: Tuple.Tuple): Effect.Effect<void> => {
+  const keys = new ServerKeys(tx.prefix, tuid, { name, hosted: true })
+  const { begin, end } = Ranges.subtree(new Storage.ServerEntries(tx, keys, id).storedKeys)
+  const reads = allReads([
+    Storage.readCatalog(tx, name),
+    tx.get(keys.header, true),
+    tx.getRange(begin, end, { limit: 1, snapshot: true })
+  ])
+  return Effect.map(reads, ([catalog, bytes, rows]) => {
+    if (!isDropping(catalog, id)) return
+    const header = Header.tryDecode(bytes)
+    if (header?.indexes?.includes(id)) {
+      tx.addReadConflict(Bytes.singleKeyRange(keys.header))
+      writeHeader(tx, keys, { ...header, indexes: header.indexes.filter((other) => other !== id) })
+    }
+    if (rows.length > 0) tx.clearRange(begin, end)
+  })
+}
+
+const finish = (tx: Attempt, name: string, id: string, catalog: ReadonlyArray<Storage.Registration>): void => {
+  const { prefix } = new Storage.IndexLayout(tx.prefix, name, id)
+  tx.clearRange(prefix, Ranges.endOf(prefix))
+  Storage.writeCatalog(tx, name, catalog.filter((index) => index.id !== id))
+}
+
+export const dropIndex = (tenant: TenantRuntime, name: string, id: string): Effect.Effect<void, BackendError> =>
+  Effect.andThen(
+    transact(tenant, withAttempt((tx) => begin(tx, name, id))),
+    scanServers(tenant, name, id, {
+      isWanted: (catalog) => isDropping(catalog, id),
+      visit: (tuids) =>
+        Effect.as(
+          Effect.forEach(tuids, (tuid) => transact(tenant, withAttempt((tx) => dropFromServer(tx, name, id, tuid))), {
+            concurrency: CONCURRENCY
+          }),
+          []
+        ),
+      onEnd: (tx, catalog) => finish(tx, name, id, catalog)
+    })
+  )

@@ -1,0 +1,56 @@
+/** Runs an index function, and validates and packs its result. */
+import * as Result from "effect/Result"
+import * as Tuple from "../../../Tuple.ts"
+import { formatThrownMessage } from "../../diagnostics/formatError.ts"
+import * as Bytes from "../../encoding/bytes.ts"
+import type { CompiledIndex } from "../definition/indexes.ts"
+import type { PackedKey } from "./storage.ts"
+
+/** Maximum size of a packed key. The rest of an entry is reserved for the tuid and the two names. */
+export const MAX_KEY_BYTES = 4_096
+
+/** Maximum size of a server's entries in one index. Replacing all of them must fit in one transaction. */
+const MAX_ENTRIES_BYTES = 500_000
+
+/** Approximate size of an entry's prefix, without the two names. */
+const ENTRY_OVERHEAD_BYTES = 32
+
+export type KeySet = ReadonlySet<PackedKey>
+
+/**
+ * Returns the distinct keys of a state, or a description of the problem. The description does not quote a key, because
+ * keys can be secret.
+ */
+export const computeKeys = (
+  index: CompiledIndex,
+  server: { readonly name: string; readonly packed: Uint8Array },
+  state: unknown
+): Result.Result<KeySet, string> => {
+  const invalid = (problem: string) => Result.fail(`the function of the index "${index.name}" ${problem}`)
+  const overheadBytes = ENTRY_OVERHEAD_BYTES + server.name.length + index.id.length + server.packed.length
+  try {
+    const tuples = index.keysOf(state)
+    if (!Array.isArray(tuples)) return invalid("must return an array of keys, such as [[state.email]]")
+    const keys = new Set<PackedKey>()
+    let bytes = 0
+    for (const tuple of tuples) {
+      if (!Array.isArray(tuple)) return invalid("must return each key as an array, such as [[state.email]]")
+      const packed = Tuple.packResult([tuple])
+      if (Result.isFailure(packed)) {
+        const { path, reason } = packed.failure
+        return invalid(`returned a key whose element ${path[1] ?? 0} is not a valid tuple element (${reason})`)
+      }
+      const { length } = packed.success
+      if (length > MAX_KEY_BYTES) {
+        return invalid(`returned a key of ${length} bytes, and the limit is ${MAX_KEY_BYTES}. Shorten or hash the key`)
+      }
+      if (keys.size < keys.add(Bytes.toLatin1(packed.success)).size) bytes += overheadBytes + length
+      if (bytes > MAX_ENTRIES_BYTES) {
+        return invalid(`returned too many keys: the entries of one server can have ${MAX_ENTRIES_BYTES} bytes at most`)
+      }
+    }
+    return Result.succeed(keys)
+  } catch (thrown) {
+    return invalid(`threw: ${formatThrownMessage(thrown)}`)
+  }
+}

@@ -1,0 +1,83 @@
+/**
+ * The resumable visit of all servers of a definition, for the backfill or the drop of an index.
+ *
+ * 1. The stored position passes a server only after its visit has committed, or it has been marked.
+ * 2. The position moves only if it is unchanged since its page was read, in the same epoch of the store (rule R28).
+ *    Several processes can therefore scan at the same time.
+ */
+import * as Effect from "effect/Effect"
+import type { BackendError } from "../../../BackendError.ts"
+import * as Tuple from "../../../Tuple.ts"
+import * as Bytes from "../../encoding/bytes.ts"
+import * as Ranges from "../../encoding/tuple/ranges.ts"
+import { allReads } from "../../runtime/eager.ts"
+import type { TenantRuntime } from "../../tenant/service.ts"
+import type { Attempt } from "../../transaction/attempt.ts"
+import { transact } from "../../transaction/retryLoop.ts"
+import { withAttempt } from "../../transaction/service.ts"
+import { type ServerKeys, validateTuid } from "../storage/layout.ts"
+import { decodeIndexTuid, getIndexKeys } from "../storage/readyIndex.ts"
+import * as Storage from "./storage.ts"
+
+/** Number of servers per read, and between two writes of the position. */
+const PAGE_SIZE = 256
+
+/** Number of concurrent transactions of a visit. They share commits, and leave most of the store to messages. */
+export const CONCURRENCY = 32
+
+/** Reads a page of the rows `<prefix> (<tuid>)`. `next` is the tuid after which the next page begins, if there is one. */
+export const readTuids = (tx: Attempt, prefix: Uint8Array, after: Tuple.Tuple | undefined) => {
+  const begin = after === undefined ? prefix : Bytes.keyAfter(Tuple.pack([after], prefix))
+  return Effect.map(tx.getRange(begin, Ranges.endOf(prefix), { limit: PAGE_SIZE, snapshot: true }), (rows) => {
+    const tuids = rows.map(({ key }) => decodeIndexTuid(key, prefix, 0))
+      .filter((tuid): tuid is Tuple.Tuple => validateTuid(tuid, true) === undefined)
+    return { tuids, next: rows.length < PAGE_SIZE ? undefined : tuids.at(-1) }
+  })
+}
+
+type Catalog = ReadonlyArray<Storage.Registration>
+
+export interface Scan {
+  /** Returns whether the stored position belongs to this scan. */
+  readonly isWanted: (catalog: Catalog) => boolean
+  /** Visits servers, and returns those that must be marked because their transaction failed. */
+  readonly visit: (tuids: ReadonlyArray<Tuple.Tuple>) => Effect.Effect<ReadonlyArray<ServerKeys>, BackendError>
+  /** Runs in the transaction that deletes the position. */
+  readonly onEnd?: (tx: Attempt, catalog: Catalog) => void
+}
+
+/** Continues a scan from its stored position until that position is gone. */
+export const scanServers = Effect.fnUntraced(function*(
+  tenant: TenantRuntime,
+  name: string,
+  id: string,
+  { isWanted, onEnd, visit }: Scan
+): Effect.fn.Return<void, BackendError> {
+  const layout = new Storage.IndexLayout(tenant.prefix, name, id)
+  const readPage = Effect.fnUntraced(function*(tx: Attempt) {
+    const [catalog, position] = yield* allReads([Storage.readCatalog(tx, name, true), tx.get(layout.backfill, true)])
+    if (position === undefined || !isWanted(catalog)) return undefined
+    const page = yield* readTuids(tx, getIndexKeys(tx.prefix, name).list, Storage.decodeBackfill(position))
+    return { ...page, position, epoch: tx.epoch }
+  })
+  while (true) {
+    const page = yield* transact(tenant, withAttempt(readPage))
+    if (page === undefined) return
+    const failed = yield* visit(page.tuids)
+    const advance = Effect.fnUntraced(function*(tx: Attempt) {
+      const [catalog, position, listed] = yield* allReads([
+        Storage.readCatalog(tx, name),
+        tx.get(layout.backfill),
+        allReads(failed.map((keys) => tx.get(keys.ref.listKey)))
+      ])
+      if (position === undefined || !Tuple.equalsBytes(position, page.position) || tx.epoch !== page.epoch) return
+      for (const keys of failed.filter((_, i) => listed[i] !== undefined)) {
+        new Storage.ServerEntries(tx, keys, id).mark()
+      }
+      if (page.next !== undefined) return Storage.writeBackfill(tx, layout, page.next)
+      tx.clear(layout.backfill)
+      onEnd?.(tx, catalog)
+    })
+    yield* transact(tenant, withAttempt(advance))
+  }
+})

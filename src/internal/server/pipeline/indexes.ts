@@ -1,0 +1,47 @@
+/**
+ * The pipeline's step between a handler and its reply: it updates the indexes for the new state, so the next message
+ * and its `find` see that state's entries (rules I1, H13).
+ *
+ * A call that violates a unique index is undone like a call that fails with its declared error. Any other rejected
+ * message aborts the transaction, and its source dead-letters it at once or fails its sender (rule I2).
+ */
+import * as Cause from "effect/Cause"
+import * as Effect from "effect/Effect"
+import * as Exit from "effect/Exit"
+import { UniqueViolation } from "../definition/indexes.ts"
+import { HandlerCrash, type HandlerResult, type IncomingMessage, unchangedResult } from "../dispatch/invoke.ts"
+import { IndexWriter } from "../indexes/writer.ts"
+import type { Batch } from "./model.ts"
+
+/** Returns the handler's result, or the result that replaces it. `state` is the state that the handler received. */
+export const updateIndexes = (
+  batch: Batch,
+  { caller, message }: IncomingMessage,
+  state: unknown,
+  handled: HandlerResult
+): Effect.Effect<HandlerResult, HandlerCrash> => {
+  const { loaded, runner, server, tx } = batch
+  const isNew = batch.indexWriter?.isNew ?? loaded.stored === undefined
+  // A lock or a deferred reply stores a new server although its state is unchanged (`finish.ts`).
+  const mayCreate = isNew && (handled.locks || caller !== undefined && handled.outcome === "noReply")
+  const hasIndexes = server.definition.indexes.length > 0
+  const isAffected = hasIndexes || isNew || (batch.indexWriter ?? loaded.header).indexes?.[0] !== undefined
+  if (!isAffected || handled.terminates === true || handled.state === state && !mayCreate) {
+    return Effect.succeed(handled)
+  }
+  // A backfill computes the keys from the stored state, so they must not depend on what storing it would drop.
+  const next = hasIndexes
+    ? batch.normalize(handled.state) ?? server.codec.preview(server.keys.state, undefined, handled.state)
+    : { value: handled.state }
+  // The state does not match its schema. It is never stored.
+  if (next === undefined) return Effect.succeed(handled)
+  batch.indexWriter ??= new IndexWriter(server, tx, loaded.header, loaded)
+  return Effect.flatMapEager(batch.indexWriter.update(next.value), (rejection) => {
+    if (rejection === undefined) return Effect.succeed(handled)
+    if (message.kind !== "call" || !(rejection instanceof UniqueViolation)) {
+      return Effect.fail(new HandlerCrash(message.tag, Cause.die(rejection)))
+    }
+    runner.rollback()
+    return Effect.succeed({ ...unchangedResult(state), reply: Exit.fail(rejection), outcome: "rejected" })
+  })
+}

@@ -1,0 +1,129 @@
+/** A definition with indexes, in several application versions, and helpers for the index suites. */
+import { Effect, Exit, Layer, Schema, Scope, Stream } from "effect"
+import { Admin, DgenQueue, DgenServer, Tenant, Transaction, type Tuple } from "effect-dgen"
+import { inTenant, otherTenantLayer, until } from "../server/support.ts"
+
+const State = Schema.Struct({
+  email: Schema.NullOr(Schema.String),
+  tags: Schema.Array(Schema.Tuple([Schema.String, Schema.Int])),
+  count: Schema.Int
+})
+
+export type State = typeof State.Type
+
+const Email = Schema.NullOr(Schema.String)
+
+const messages = {
+  SetEmail: DgenServer.call({ payload: Email, transactional: true }),
+  CastEmail: DgenServer.cast({ payload: Email }),
+  InfoEmail: DgenServer.info({ payload: Email }),
+  LockedCall: DgenServer.call({ payload: Email, locks: true }),
+  LockedCast: DgenServer.cast({ payload: Email, locks: true }),
+  /** Also writes a key and sets a timer. */
+  NoisyEmail: DgenServer.call({ payload: Email }),
+  /** Sets the email of another user with `callTx`. */
+  Delegate: DgenServer.call({ payload: { to: Schema.String, email: Email } }),
+  SetTags: DgenServer.call({ payload: State.fields.tags }),
+  Bump: DgenServer.call({ success: Schema.Int }),
+  /** Adds the number of entries in the email index to `count`. */
+  CountEmails: DgenServer.cast(),
+  Defer: DgenServer.call(),
+  Terminate: DgenServer.call()
+}
+
+/** The user "twin" and the user "twin2" start with the same email. */
+const initialEmail = (tuid: Tuple.Tuple) => String(tuid[0]).startsWith("twin") ? "twin@" : null
+
+export const emailIndex = (options?: DgenServer.IndexOptions, normalize = (email: string) => email) =>
+  DgenServer.index((state: State) => {
+    if (state.email === "throw") throw new Error("no such luck")
+    if (state.email === "garbage") return [[undefined]] as never
+    return state.email === null ? [] : [[normalize(state.email)]]
+  }, { unique: true, ...options })
+
+const tagIndex = DgenServer.index((state: State) => state.tags)
+
+const options = { hosted: true, state: State, messages } as const
+
+/** The service type of all application versions. */
+export class AnyUser extends DgenServer.Service<AnyUser>()("User", options) {}
+
+/** Defines one application version of the definition "User". */
+export const makeUsers = (indexes: Partial<Record<"email" | "tags", DgenServer.Index<State>>>) => {
+  const User = DgenServer.Service<AnyUser>()("User", { ...options, indexes: indexes as Required<typeof indexes> })
+  const set = (email: string | null, state: State) => DgenServer.noReply({ ...state, email })
+  const behaviour: DgenServer.Behaviour<AnyUser> = User.behaviour({
+    init: ({ tuid }) => Effect.succeed({ email: initialEmail(tuid), tags: [], count: 0 }),
+    handlers: {
+      SetEmail: (email, state) => DgenServer.reply(undefined, { ...state, email }),
+      CastEmail: set,
+      InfoEmail: set,
+      LockedCall: (_, state) => DgenServer.lock(state),
+      LockedCast: (_, state) => DgenServer.lock(state),
+      NoisyEmail: Effect.fnUntraced(function*(email, state) {
+        yield* Transaction.set(["noise"], new Uint8Array(1))
+        yield* User.castLaterSelfTx("CastEmail", "timer@", { delay: "1 hour" })
+        return DgenServer.reply(undefined, { ...state, email })
+      }),
+      Delegate: ({ email, to }, state) =>
+        Effect.as(
+          behaviour.callTx("SetEmail", email, { tuid: [to] }),
+          DgenServer.reply(undefined, { ...state, count: state.count + 1 })
+        ),
+      SetTags: (tags, state) => DgenServer.reply(undefined, { ...state, tags }),
+      Bump: (_, state) => DgenServer.reply(state.count + 1, { ...state, count: state.count + 1 }),
+      CountEmails: (_, state) =>
+        Effect.map(
+          User.find("email"),
+          ({ items }) => DgenServer.noReply({ ...state, count: state.count + items.length })
+        ),
+      Defer: (_, state) => DgenServer.noReply(state),
+      Terminate: () => DgenServer.reply(undefined, DgenServer.terminate)
+    }
+  })
+  const locked = User.layerLocked({
+    LockedCall: (email, state) => DgenServer.reply(undefined, { ...state, email }),
+    LockedCast: set
+  })
+  const layer = (hostOptions?: DgenServer.HostOptions) =>
+    Layer.fresh(Layer.provide(User.layerHost(behaviour, { lockTimeout: "1 minute", ...hostOptions }), locked))
+  const all = (index: "email" | "tags", query?: DgenServer.FindOptions) => Stream.runCollect(User.findAll(index, query))
+  const readEmails = Effect.map(all("email"), (entries) => entries.map(({ key, tuid }) => `${key[0]} ${tuid[0]}`))
+  /** The reason why the email index is not ready, or "ready". */
+  const status = Effect.catchTag(
+    Effect.as(Tenant.transact(User.find("email")), "ready"),
+    "IndexNotReady",
+    ({ reason }) => Effect.succeed(reason)
+  )
+  return {
+    User,
+    behaviour,
+    locked,
+    layer,
+    all,
+    status,
+    /** Runs a host in another tenant layer, and returns an effect that stops it. */
+    startHost: Effect.gen(function*() {
+      const scope = yield* Scope.fork(yield* Scope.Scope)
+      const tenant = yield* Scope.provide(otherTenantLayer, scope)
+      yield* inTenant(tenant)(Layer.buildWithScope(layer(), scope))
+      return { stop: Scope.close(scope, Exit.void) }
+    }),
+    client: (name: string) => User.client({ tuid: [name] }),
+    /** Sets an email without a host. */
+    write: (name: string, email: string | null) =>
+      Tenant.transact(behaviour.callTx("SetEmail", email, { tuid: [name] })),
+    /** The entries of the email index, as "email user". */
+    emails: readEmails,
+    emailsWhenReady: Effect.andThen(until(status, (found) => found === "ready"), readEmails),
+    deadLetters: (name: string) =>
+      Effect.map(Tenant.transact(DgenQueue.peekDeadLetters(User.queue({ tuid: [name] }))), ({ items }) => items)
+  }
+}
+
+export const Current = makeUsers({ email: emailIndex(), tags: tagIndex })
+
+export const Unindexed = makeUsers({})
+
+/** The findings of the consistency check. */
+export const findings = Effect.suspend(() => Stream.runCollect(Admin.tenants.check()))
