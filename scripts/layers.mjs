@@ -64,6 +64,7 @@ const LAYERS = [
   ["internal/server/transactional", "calls inside the caller's transaction"],
   ["internal/server/consumer", "consumer, batches, direct messages, locked handlers and the handle"],
   ["internal/server/host", "hosted servers: membership, placement, activations and the run queue"],
+  ["internal/server/projections", "projections: their leases, cursors and the delivery of batches"],
   ["internal/server", "option validation and assembly of a definition's service"],
   ["DgenServer.ts", "public API: servers"],
   ["internal/proxy/server", "forwarding RPC and HTTP requests to servers"],

@@ -55,6 +55,7 @@ import * as EventAdmin from "./internal/tools/admin/events.ts"
 import { type IndexAdmin, indexAdmin } from "./internal/tools/admin/indexes.ts"
 import * as JobAdmin from "./internal/tools/admin/jobs.ts"
 import type { ListOptions } from "./internal/tools/admin/pagination.ts"
+import { type ProjectionAdmin, projectionAdmin } from "./internal/tools/admin/projections.ts"
 import type { ScanPage } from "./internal/tools/admin/scan.ts"
 import * as ServerAdmin from "./internal/tools/admin/serverAdmin.ts"
 import * as ServerDetail from "./internal/tools/admin/serverDetail.ts"
@@ -83,6 +84,7 @@ export type {
   ScheduleRow
 } from "./internal/tools/admin/jobs.ts"
 export type { ListOptions } from "./internal/tools/admin/pagination.ts"
+export type { ProjectionListOptions, ProjectionRow } from "./internal/tools/admin/projections.ts"
 export type { ScanPage } from "./internal/tools/admin/scan.ts"
 export type { CastOptions } from "./internal/tools/admin/serverAdmin.ts"
 export type {
@@ -500,6 +502,16 @@ export const schedules: {
  * @category operations
  */
 export const indexes: IndexAdmin = indexAdmin
+
+/**
+ * Operations on projections: `list`, `get`, `reset` and `remove`. A projection is addressed by the name of its
+ * definition and its own name, as in `Admin.projections.get("Chat", "search")`. The operations fail with `NameNotFound`
+ * if either does not exist.
+ *
+ * @since 0.1.0
+ * @category operations
+ */
+export const projections: ProjectionAdmin = projectionAdmin
 
 /** A server definition that declares at least one durable action. */
 type DefinitionWithDurableActions<Actions> =

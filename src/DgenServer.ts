@@ -114,6 +114,11 @@ export type {
   Update
 } from "./internal/server/definition/outcome.ts"
 export type {
+  ProjectedEvent,
+  ProjectionOptions,
+  SqlProjectionOptions
+} from "./internal/server/definition/projections.ts"
+export type {
   ActionContext,
   Call,
   Cast,

@@ -13,6 +13,7 @@ import * as Journal from "./journal.ts"
 import * as Kill from "./kill.ts"
 import * as Linearizability from "./linearizability.ts"
 import * as Poison from "./poison.ts"
+import * as Projections from "./projections.ts"
 import * as Rewind from "./rewind.ts"
 
 /** The result of running a scenario with one seed. */
@@ -327,6 +328,20 @@ const rewind = (name: string, faults: Faults): Scenario =>
     })
   })
 
+const projections = (name: string, faults: Faults): Scenario =>
+  scenario({
+    name,
+    tenant: "projections",
+    faults,
+    makeObservations: Projections.makeObservations,
+    check: (_, problems: ReadonlyArray<string>) => problems,
+    program: Effect.fnUntraced(function*(world, observed) {
+      for (const size of [1, 3, 100]) yield* world.spawn(`runner ${size}`, Projections.project(observed, size), RESTART)
+      yield* awaitAll(world, { a: Projections.emit("a", 15), b: Projections.emit("b", 15), reset: Projections.reset })
+      return yield* Projections.settle(world, observed)
+    })
+  })
+
 /** Faults that are rare enough for a process to build a hit streak and speculate. */
 export const rareFaults: Faults = {
   ...allFaults,
@@ -361,6 +376,8 @@ export const scenarios: ReadonlyArray<Scenario> = [
   idempotency("idempotency-hosted-no-crashes", noCrashes, true),
   rewind("rewind", allFaults),
   rewind("rewind-no-crashes", noCrashesOrPauses),
+  projections("projections", { ...allFaults, death: 0.003, pause: 0.003 }),
+  projections("projections-rewind", { ...allFaults, rewind: 0.002 }),
   jobs("jobs", allFaults, false),
   jobs("jobs-steady", { conflict: 0.05, commitUnknown: 0.03, lostWatch: 0.1, spuriousWatch: 0.1 }, true)
 ]

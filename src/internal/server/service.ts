@@ -36,6 +36,7 @@ import { find, findAll, streamPages } from "./indexes/find.ts"
 import { remove } from "./lifecycle/kill.ts"
 import { list } from "./lifecycle/list.ts"
 import { startOutboxWorker } from "./outbox/worker.ts"
+import { makeProjectionMethods } from "./projections/layer.ts"
 import { serverQueueRef } from "./storage/layout.ts"
 import { cancelTimerTx, castLaterTx, makeTimerClient, splitCastArguments } from "./timers/client.ts"
 import { callTx } from "./transactional/callTx.ts"
@@ -255,6 +256,7 @@ const make = (definition: Model.Definition): object => {
         dieOnMistake(Effect.suspend(() => resolveTuid(definition, addressOfRead(options)))),
         (tuid) => readEvents(definition, tuid, options)
       ),
+    ...makeProjectionMethods(definition),
     replyTo: (from: Model.From, exit: any) => replyTo(definition, from, exit),
     queue: (address?: Address) => serverQueueRef(definition, resolveTuidUnchecked(definition, address))
   })

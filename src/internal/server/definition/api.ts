@@ -21,6 +21,7 @@ import type { IndexOperations, UniqueViolation } from "./indexes.ts"
 import type * as Model from "./model.ts"
 import type { Address, AddressArgs, HostedAddress, HostOptions, Options, TimerOptions } from "./options.ts"
 import type { ActionRequest } from "./outcome.ts"
+import type { ProjectionOperations } from "./projections.ts"
 import type * as ProtocolTypes from "./protocol.ts"
 import type { ActionsOf, DeadLettersOf, Hosted, LockedOf, Requirements } from "./requirements.ts"
 import type { ActionServer, CallTx, HostedMessages } from "./transactional.ts"
@@ -419,6 +420,7 @@ export interface ServiceClass<
   Context.ServiceClass<Self, Name, Handle<M, State, Event> & (IsHosted extends true ? HostedMessages<M> : unknown)>,
   ProtocolTypes.HasServerTypes<State, M, A>,
   EventOperations<Event, IsHosted>,
+  ProjectionOperations<Event>,
   IndexOperations<IndexName>,
   ProtocolTypes.Protocol<Name, M>
 {

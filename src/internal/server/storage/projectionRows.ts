@@ -20,16 +20,23 @@ import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import { packValue, unpackValue } from "../../encoding/codec.ts"
 import { notifySubscribers } from "../../tenant/keyWatcher.ts"
-import { libraryPrefix } from "../../tenant/layout.ts"
+import { isPathName } from "../../tenant/layout.ts"
+import { isTime } from "../../tenant/limits.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
+import { type DefinitionEventKeys, getEventKeys, POSITION_BYTES } from "./eventLayout.ts"
+import { changeWatchKey } from "./eventLog.ts"
 
 const ProjectionRow = Schema.Struct({
   /** The position of the last consumed event in the definition's log. It is empty before the first event. */
   position: Schema.Uint8Array,
   /** The runner that may advance the position, and the time that it has to answer a probe. */
-  lease: Schema.NullOr(Schema.Struct({ owner: Schema.String, timeoutMillis: Schema.Finite })),
+  lease: Schema.NullOr(
+    Schema.Struct({ owner: Schema.String, timeoutMillis: Schema.Finite.check(Schema.isGreaterThan(0)) })
+  ),
   /** The latest of the `attempts` failures at this position. */
-  failure: Schema.NullOr(Schema.Struct({ message: Schema.String, timeMillis: Schema.Int, attempts: Schema.Int }))
+  failure: Schema.NullOr(
+    Schema.Struct({ message: Schema.String, timeMillis: Schema.declare(isTime), attempts: Schema.Int })
+  )
 })
 
 export type ProjectionRow = typeof ProjectionRow.Type
@@ -43,8 +50,14 @@ const SIGNALS = ["change", "probe", "removal"] as const
 
 export type Signal = (typeof SIGNALS)[number]
 
+const MAX_NAME_LENGTH = 200
+
+export const PROJECTION_NAME_RULE = `a well-formed string of 1 to ${MAX_NAME_LENGTH} characters`
+
+export const isProjectionName = (name: unknown): boolean => isPathName(name) && name.length <= MAX_NAME_LENGTH
+
 const projectionsPrefix = (tenant: Uint8Array, definition: string): Uint8Array =>
-  Tuple.pack(["e", definition, "projection"], libraryPrefix(tenant))
+  Tuple.pack(["projection"], getEventKeys(tenant, definition).prefix)
 
 /** Returns the prefix of the rows of a definition's projections. */
 export const projectionRowsPrefix = (tenant: Uint8Array, definition: string): Uint8Array =>
@@ -56,18 +69,22 @@ const versionKey = (tenant: Uint8Array, definition: string): Uint8Array =>
 /** Returns `undefined` if the row is damaged. */
 export const decodeProjectionRow = (bytes: Uint8Array): ProjectionRow | undefined => {
   const row = Result.getOrUndefined(unpackValue(bytes))
-  return isRow(row) ? row : undefined
+  return isRow(row) && [0, POSITION_BYTES].includes(row.position.length) ? row : undefined
 }
 
 export const decodeSignal = (bytes: Uint8Array | undefined): Signal => SIGNALS[bytes?.[0] ?? 0] ?? "change"
 
 /** The keys of one projection, and the writes to them. */
 export class ProjectionKeys {
+  readonly name: string
+  readonly events: DefinitionEventKeys
   readonly row: Uint8Array
   readonly signal: Uint8Array
   readonly #version: Uint8Array
 
   constructor(tenant: Uint8Array, definition: string, name: string) {
+    this.name = name
+    this.events = getEventKeys(tenant, definition)
     this.row = Tuple.pack([name], projectionRowsPrefix(tenant, definition))
     this.signal = Tuple.pack(["signal", name], projectionsPrefix(tenant, definition))
     this.#version = versionKey(tenant, definition)
@@ -75,6 +92,12 @@ export class ProjectionKeys {
 
   write(tx: Attempt, row: ProjectionRow): void {
     tx.set(this.row, packValue(row))
+  }
+
+  /** Stores a later position, and wakes retention, which may be waiting for it. */
+  advance(tx: Attempt, position: Uint8Array, lease: ProjectionRow["lease"]): void {
+    this.write(tx, { position, lease, failure: null })
+    changeWatchKey(tx, this.events.progressWatch)
   }
 
   /** Wakes the processes that run the projection. */
@@ -93,6 +116,7 @@ export class ProjectionKeys {
   remove(tx: Attempt): void {
     tx.clear(this.row)
     this.notify(tx, "removal")
+    changeWatchKey(tx, this.events.progressWatch)
   }
 }
 

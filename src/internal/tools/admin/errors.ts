@@ -10,18 +10,19 @@ const NOT_FOUND_HINTS = {
   "definition": "no server of this definition has been started, hosted or sent a message in this tenant",
   "job type": "no job of this type has been added and no worker has been started for it in this tenant",
   "index": "list the indexes of the definition to see their names and versions",
+  "projection": "no process has built its layer in this tenant, or it was removed",
   "timer": "it has fired, was cancelled, or belongs to another server"
 } as const
 
 /**
- * No tenant, definition, job type or timer has the name `missing`. Nothing was created or changed. `suggestions` has up
+ * No tenant, definition, job type, projection or timer has the name `missing`. Nothing was created or changed. `suggestions` has up
  * to five existing names, closest first. All names are in the syntax of `parseElement`.
  *
  * @since 0.1.0
  * @category errors
  */
 export class NameNotFound extends Schema.TaggedError<NameNotFound>("effect-dgen/Admin/NameNotFound")("NameNotFound", {
-  kind: Schema.Literals(["tenant", "definition", "job type", "index", "timer"]),
+  kind: Schema.Literals(["tenant", "definition", "job type", "index", "projection", "timer"]),
   missing: Schema.String,
   suggestions: Suggestions
 }) {

@@ -16,6 +16,7 @@ import { eventsCommand } from "./events.ts"
 import { indexesCommand } from "./indexes.ts"
 import { jobCommands } from "./jobs.ts"
 import { CurrentOutput, type Output } from "./output.ts"
+import { projectionCommands } from "./projections.ts"
 import { serverCommands } from "./servers.ts"
 import { tenantCommands } from "./tenants.ts"
 
@@ -29,6 +30,7 @@ effect-dgen sql [--schema NAME]
 inspect       tenants, stats, servers, server, queue, dead, timers, idempotency-keys, events, jobs, job, schedules,
               indexes, check, dashboard
 repair        requeue, remove, unlock, kill, cast, cancel-timer, requeue-job, remove-job, pause, resume, vacuum
+projections   projections, reset-projection, remove-projection
 migrate       copy, sql
 
   STORE          sqlite:FILE, foundationdb:CLUSTERFILE, foundationdb: for the default cluster file,
@@ -50,6 +52,7 @@ const root = Command.make("effect-dgen").pipe(
     eventsCommand,
     indexesCommand,
     ...jobCommands,
+    ...projectionCommands,
     ...copyCommands,
     ...dashboardCommands
   ])

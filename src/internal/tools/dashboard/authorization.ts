@@ -66,6 +66,7 @@ export class RequestError
         "dead letter",
         "timer",
         "index",
+        "projection",
         "job type",
         "job",
         "schedule"

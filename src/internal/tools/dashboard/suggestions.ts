@@ -18,6 +18,7 @@ const toReadAccess = (access: Access, kind: Kind, name: Tuple.Element): Access =
       return { ...read, operation: "server", tuid: name as Tuple.Tuple }
     case "dead letter":
       return { ...read, operation: "server", deadLetter: name as string }
+    case "projection":
     case "timer":
       return { ...read, operation: "server" }
     case "index":

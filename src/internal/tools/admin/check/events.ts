@@ -27,6 +27,7 @@ import {
   positionKey,
   positionOf
 } from "../../../server/storage/eventLayout.ts"
+import { decodeProjectionRow, isProjectionName } from "../../../server/storage/projectionRows.ts"
 import type { Attempt } from "../../../transaction/attempt.ts"
 import * as Chunks from "../../../transaction/chunks.ts"
 import { formatAddress, formatElement } from "../tupleSyntax.ts"
@@ -68,11 +69,22 @@ const checkRow = Effect.fnUntraced(function*(tx: Attempt, row: KeyValue, offset:
   }
   const problem: Problem = kind === "order" && subject instanceof Tuple.Versionstamp && rest.length === 0
     ? yield* checkOrderRow(tx, keys, row)
-    : kind === "watch" || kind === "projection"
+    : kind === "projection"
+    ? checkProjectionKey(subject, rest, row)
+    : kind === "watch"
     ? undefined
     : ["unknown", "unknown key among the definition's event keys"]
   return toFindings("definition", name, problem)
 })
+
+const checkProjectionKey = (kind: Tuple.Element | undefined, rest: Tuple.Tuple, { value }: KeyValue): Problem => {
+  const isNamed = rest.length === 1 && isProjectionName(rest[0])
+  if (kind === "version" && rest.length === 0 || kind === "signal" && isNamed) return undefined
+  if (kind !== "row" || !isNamed) return ["unknown", "unknown key among the definition's projections"]
+  return decodeProjectionRow(value) === undefined
+    ? ["unreadable", `the cursor of the projection ${formatElement(rest[0]!)} is damaged: reset or remove it`]
+    : undefined
+}
 
 const checkFloor = ({ value }: KeyValue): Problem =>
   value.length === 1 + POSITION_BYTES ? undefined : ["unreadable", "the record of the killed events is damaged"]

@@ -1,0 +1,116 @@
+/**
+ * The transactions with which the active runner of a projection reads batches and stores their results.
+ *
+ * 1. A result is stored only if the runner still has the lease, the stored position is the one at which the batch
+ *    begins, and the store is in the epoch in which the batch was read. The position alone ensures that no batch
+ *    commits twice and that no event is skipped. The lease only keeps other runners from doing the same work.
+ * 2. The log is read with snapshot reads, so no append conflicts with a projection.
+ * 3. Each delivery attempt reads its batch again, so it has no event of a server that was killed in the meantime.
+ */
+import * as Effect from "effect/Effect"
+import * as Tuple from "../../../Tuple.ts"
+import type { TenantRuntime } from "../../tenant/service.ts"
+import type { Attempt } from "../../transaction/attempt.ts"
+import type { EventLogDefinition } from "../definition/model.ts"
+import { decodeProjectionRow, type ProjectionKeys, type ProjectionRow } from "../storage/projectionRows.ts"
+import { type LogPage, readLogPage } from "./log.ts"
+
+/** A page of the log that begins after the stored position `start`. */
+export interface Batch extends LogPage {
+  readonly start: Uint8Array
+  readonly epoch: number
+  /** Whether any runner has stored an error at this position. */
+  readonly hasFailed: boolean
+}
+
+/** Why there is no batch: every event is consumed, or the runner no longer has the lease. */
+export type NoBatch = "idle" | "lost"
+
+/** Identifies a projection in log lines and errors. */
+export const formatProjection = (definition: string, name: string): string =>
+  `${definition}: the projection ${JSON.stringify(name)}`
+
+export class ProjectionCursor {
+  readonly tenant: TenantRuntime
+  readonly keys: ProjectionKeys
+  readonly label: string
+  /** The lease that this runner writes. Its owner is unique to the runner. */
+  readonly lease: { readonly owner: string; timeoutMillis: number }
+  readonly #schemas: EventLogDefinition
+
+  constructor(
+    tenant: TenantRuntime,
+    schemas: EventLogDefinition,
+    keys: ProjectionKeys,
+    lease: ProjectionCursor["lease"]
+  ) {
+    this.tenant = tenant
+    this.keys = keys
+    this.label = formatProjection(keys.events.name, keys.name)
+    this.lease = lease
+    this.#schemas = schemas
+  }
+
+  /** Returns the row if this runner has the lease. */
+  readOwnRow(tx: Attempt, snapshot = false): Effect.Effect<ProjectionRow | undefined> {
+    return Effect.map(tx.get(this.keys.row, snapshot), (bytes) => {
+      const row = bytes && decodeProjectionRow(bytes)
+      return row?.lease?.owner === this.lease.owner ? row : undefined
+    })
+  }
+
+  /** Reads the next batch. It has no events if they are all erased, or if only the last error remains to be cleared. */
+  read(tx: Attempt, limit: number): Effect.Effect<Batch | NoBatch> {
+    return Effect.flatMap(
+      this.readOwnRow(tx, true),
+      (row): Effect.Effect<Batch | NoBatch> =>
+        row === undefined ? Effect.succeed("lost") : Effect.map(
+          readLogPage(tx, this.keys.events, this.#schemas, row.position, limit),
+          (page) =>
+            page.error === undefined && row.failure === null && Tuple.equalsBytes(page.end, row.position)
+              ? "idle"
+              : { ...page, start: row.position, epoch: tx.epoch, hasFailed: row.failure !== null }
+        )
+    )
+  }
+
+  /** Moves the position to the end of a batch. Returns `false`, and writes nothing, if invariant 1 forbids that. */
+  advance(tx: Attempt, batch: Batch): Effect.Effect<boolean> {
+    return Effect.map(this.#readRowOf(tx, batch), (row) => {
+      if (row !== undefined) this.keys.advance(tx, batch.end, this.lease)
+      return row !== undefined
+    })
+  }
+
+  /**
+   * Stores the error of a batch and releases the lease, so that a process with other code or a working connection can
+   * try. Returns `false`, and writes nothing, if invariant 1 forbids that.
+   */
+  fail(tx: Attempt, batch: Batch, message: string): Effect.Effect<boolean> {
+    return Effect.map(this.#readRowOf(tx, batch), (row) => {
+      if (row === undefined) return false
+      const attempts = (row.failure?.attempts ?? 0) + 1
+      this.#release(tx, { ...row, failure: { message, timeMillis: tx.timeMillis, attempts } })
+      return true
+    })
+  }
+
+  /** Releases the lease if this runner has it. */
+  release(tx: Attempt): Effect.Effect<void> {
+    return Effect.map(this.readOwnRow(tx), (row) => row && this.#release(tx, row))
+  }
+
+  // --- internal ---
+
+  #release(tx: Attempt, row: ProjectionRow): void {
+    this.keys.write(tx, { ...row, lease: null })
+    this.keys.notify(tx, "change")
+  }
+
+  #readRowOf(tx: Attempt, { epoch, start }: Batch): Effect.Effect<ProjectionRow | undefined> {
+    return Effect.map(
+      this.readOwnRow(tx),
+      (row) => row !== undefined && tx.epoch === epoch && Tuple.equalsBytes(row.position, start) ? row : undefined
+    )
+  }
+}

@@ -1,0 +1,182 @@
+/**
+ * Chooses the one runner of a projection that is active (`docs/decisions/0047-projections.md`).
+ *
+ * Owner: one runner, whose fiber alternates between `acquire` and `hold`.
+ *
+ * 1. The owner of the lease does not renew it. A standby that sees unconsumed events and no progress writes a probe,
+ *    and the owner answers it. An idle projection therefore has no timer, and a lone runner writes no heartbeats.
+ * 2. A standby takes the lease when one probe has stayed unanswered, without any progress, for the timeout in the
+ *    lease. Only the time between its own successful checks counts, and each check counts for little more than one
+ *    interval. An unavailable store, or a pause of the standby, therefore causes no takeover.
+ * 3. Every transaction that changes the owner also changes the signal, which all runners watch.
+ * 4. A runner does not register a projection that was removed. It registers one that the store has lost.
+ */
+import * as Effect from "effect/Effect"
+import type { BackendError } from "../../../BackendError.ts"
+import * as Tuple from "../../../Tuple.ts"
+import * as Bytes from "../../encoding/bytes.ts"
+import { retryUntilSuccess } from "../../runtime/backgroundLoop.ts"
+import { monotonicTimeMillis } from "../../runtime/clock.ts"
+import { allReads } from "../../runtime/eager.ts"
+import { logWarning } from "../../telemetry/logging.ts"
+import type { Attempt } from "../../transaction/attempt.ts"
+import { transact } from "../../transaction/retryLoop.ts"
+import { withAttempt } from "../../transaction/service.ts"
+import { decodeProjectionRow, decodeSignal, type ProjectionRow } from "../storage/projectionRows.ts"
+import type { ProjectionCursor } from "./cursor.ts"
+import { readBacklog } from "./log.ts"
+
+const CHECKS_PER_TIMEOUT = 6
+
+/** Maximum number of intervals for which one check counts. The excess allows for the transaction's duration. */
+const MAX_COUNTED_INTERVALS = 1.5
+
+/** Effects that complete when the projection's signal, or the definition's log, may have changed. */
+export interface Changes {
+  readonly signal: Effect.Effect<void>
+  readonly log: Effect.Effect<void>
+}
+
+/** The time until which a runner whose batch has failed at `position` does not take the lease. */
+export interface Backoff {
+  readonly position: Uint8Array
+  readonly untilMillis: number
+}
+
+/** The row and signal that a standby last saw, when it saw them, and the counted time without a change. */
+interface Silence {
+  readonly fingerprint: string
+  readonly checkedMillis: number
+  readonly countedMillis: number
+}
+
+/** What a standby does after a check. */
+type Step =
+  | { readonly _tag: "Acquired" }
+  | { readonly _tag: "Stopped"; readonly reason: string }
+  | { readonly _tag: "Idle"; readonly intervalMillis: number }
+  | { readonly _tag: "Waiting"; readonly millis: number; readonly lagMillis: number; readonly silence?: Silence }
+
+const REMOVED: Step = { _tag: "Stopped", reason: "was removed. It starts again when a process builds its layer" }
+
+const DAMAGED: Step = { _tag: "Stopped", reason: "has a damaged cursor. Reset or remove it with Admin.projections" }
+
+/** Returns the time for which a runner must still wait after its own failure. */
+const remainingMillis = ({ failure, position }: ProjectionRow, backoff: Backoff | undefined, nowMillis: number) =>
+  failure !== null && backoff !== undefined && Tuple.equalsBytes(backoff.position, position)
+    ? backoff.untilMillis - nowMillis
+    : 0
+
+export class Lease {
+  readonly #cursor: ProjectionCursor
+  readonly #changes: Changes
+  readonly #onLag: (millis: number) => void
+
+  constructor(cursor: ProjectionCursor, changes: Changes, onLag: (millis: number) => void) {
+    this.#cursor = cursor
+    this.#changes = changes
+    this.#onLag = onLag
+  }
+
+  /** Waits until this runner has the lease. */
+  acquire(backoff: Backoff | undefined): Effect.Effect<void, BackendError> {
+    return Effect.gen({ self: this }, function*() {
+      const { label, tenant } = this.#cursor
+      const { log, signal } = this.#changes
+      for (let previous: Step | undefined;;) {
+        const silence = previous?._tag === "Waiting" ? previous.silence : undefined
+        const nowMillis = yield* monotonicTimeMillis
+        const step: Step = yield* transact(tenant, withAttempt((tx) => this.#check(tx, nowMillis, backoff, silence)))
+        if (step._tag === "Acquired") return
+        this.#onLag(step._tag === "Waiting" ? step.lagMillis : 0)
+        if (step._tag === "Stopped" && step !== previous) yield* logWarning(`${label} ${step.reason}`)
+        previous = step
+        // The delay after an append gives the owner time to consume it, and limits the reads of a standby.
+        const timeout = step._tag === "Idle"
+          ? Effect.andThen(log, Effect.sleep(step.intervalMillis))
+          : step._tag === "Waiting" && step.millis < Infinity
+          ? Effect.sleep(step.millis)
+          : Effect.never
+        yield* Effect.raceFirst(signal, timeout)
+      }
+    })
+  }
+
+  /** Answers probes, and completes when this runner no longer has the lease. */
+  get hold(): Effect.Effect<void> {
+    const cursor = this.#cursor
+    const answer = withAttempt((tx) =>
+      Effect.map(allReads([cursor.readOwnRow(tx, true), tx.get(cursor.keys.signal)]), ([row, signal]) => {
+        if (row !== undefined && decodeSignal(signal) === "probe") cursor.keys.notify(tx, "change")
+        return row === undefined
+      })
+    )
+    const isLost = retryUntilSuccess(
+      { component: "projections", name: `${cursor.label}: checking the lease` },
+      transact(cursor.tenant, answer, { isUrgent: true })
+    )
+    return Effect.asVoid(Effect.repeat(Effect.andThen(this.#changes.signal, isLost), { until: (lost) => lost }))
+  }
+
+  /** Returns whether events are waiting that this runner may deliver now. */
+  hasDueEvents(backoff: Backoff | undefined): Effect.Effect<boolean, BackendError> {
+    const { keys, lease, tenant } = this.#cursor
+    const read = Effect.fnUntraced(function*(tx: Attempt) {
+      const bytes = yield* tx.get(keys.row, true)
+      const row = bytes && decodeProjectionRow(bytes)
+      if (row === undefined || row.lease !== null && row.lease.owner !== lease.owner) return false
+      if (remainingMillis(row, backoff, yield* monotonicTimeMillis) > 0) return false
+      return (yield* readBacklog(tx, keys.events, row.position, 1)).count > 0
+    })
+    return transact(tenant, withAttempt(read))
+  }
+
+  // --- internal ---
+
+  #check(
+    tx: Attempt,
+    nowMillis: number,
+    backoff: Backoff | undefined,
+    before: Silence | undefined
+  ): Effect.Effect<Step> {
+    return Effect.gen({ self: this }, function*(): Effect.fn.Return<Step> {
+      const { keys, lease: own } = this.#cursor
+      const [bytes, signal] = yield* allReads([tx.get(keys.row, true), tx.get(keys.signal)])
+      if (bytes === undefined) {
+        if (decodeSignal(signal) === "removal") return REMOVED
+        keys.initialize(tx)
+        return { _tag: "Waiting", millis: 0, lagMillis: 0 }
+      }
+      const row = decodeProjectionRow(bytes)
+      if (row === undefined) return DAMAGED
+      const { lease, position } = row
+      const isFree = lease === null || lease.owner === own.owner
+      const delayMillis = remainingMillis(row, backoff, nowMillis)
+      if (isFree && delayMillis <= 0) return this.#take(tx, row)
+
+      const { count, oldestMillis } = yield* readBacklog(tx, keys.events, position, 1)
+      const lagMillis = Math.max(0, tx.timeMillis - (oldestMillis ?? Infinity))
+      if (isFree) return { _tag: "Waiting", millis: delayMillis, lagMillis }
+      const intervalMillis = lease.timeoutMillis / CHECKS_PER_TIMEOUT
+      if (count === 0) return { _tag: "Idle", intervalMillis }
+
+      const fingerprint = Bytes.toLatin1(signal === undefined ? bytes : Bytes.concat(bytes, signal))
+      const countedMillis = before?.fingerprint !== fingerprint
+        ? 0
+        : before.countedMillis + Math.min(nowMillis - before.checkedMillis, MAX_COUNTED_INTERVALS * intervalMillis)
+      if (decodeSignal(signal) !== "probe") {
+        if (countedMillis >= intervalMillis / 2) keys.notify(tx, "probe")
+      } else if (countedMillis >= lease.timeoutMillis && delayMillis <= 0) return this.#take(tx, row)
+      const silence = { fingerprint, checkedMillis: nowMillis, countedMillis }
+      return { _tag: "Waiting", millis: intervalMillis, lagMillis, silence }
+    })
+  }
+
+  #take(tx: Attempt, row: ProjectionRow): Step {
+    const { keys, lease } = this.#cursor
+    tx.addReadConflict(Bytes.singleKeyRange(keys.row))
+    keys.write(tx, { ...row, lease })
+    keys.notify(tx, "change")
+    return { _tag: "Acquired" }
+  }
+}

@@ -1,0 +1,232 @@
+/**
+ * Runs one projection in this process: waits for its lease, and delivers batches for as long as it has the lease.
+ *
+ * Owner: the projection's layer. The runner also stops when its tenant layer closes.
+ *
+ * 1. A runner delivers one batch at a time. It interrupts that batch when it learns that it has lost the lease.
+ * 2. A failure releases the lease, and the runner waits for the next delay of its `retry` schedule before it competes
+ *    again. A failure of the store uses no step of that schedule.
+ * 3. A runner that loses its lease during a batch doubles its lease timeout, until a batch is quick again. Two runners
+ *    whose handler blocks the event loop therefore do not take the lease from each other forever.
+ * 4. A closing runner begins no batch, gives the current one `shutdownGrace`, and releases the lease.
+ */
+import * as Cause from "effect/Cause"
+import * as Clock from "effect/Clock"
+import type * as Context from "effect/Context"
+import * as Duration from "effect/Duration"
+import * as Effect from "effect/Effect"
+import * as Fiber from "effect/Fiber"
+import * as Latch from "effect/Latch"
+import * as Metric from "effect/Metric"
+import * as Schedule from "effect/Schedule"
+import type * as Scope from "effect/Scope"
+import type { BackendError } from "../../../BackendError.ts"
+import * as Tuple from "../../../Tuple.ts"
+import { formatThrownMessage, sanitizeCause } from "../../diagnostics/formatError.ts"
+import { sanitizeText } from "../../diagnostics/sanitize.ts"
+import { backgroundLoop } from "../../runtime/backgroundLoop.ts"
+import { monotonicTimeMillis } from "../../runtime/clock.ts"
+import { logError, logWarning } from "../../telemetry/logging.ts"
+import { counter, recordMetricSync, series } from "../../telemetry/metrics.ts"
+import { addIdleCheck } from "../../tenant/idleChecks.ts"
+import { isStoreFailure } from "../../transaction/failures.ts"
+import { transact } from "../../transaction/retryLoop.ts"
+import { withAttempt } from "../../transaction/service.ts"
+import { awaitDuringShutdown, awaitStoreDuringShutdown } from "../../transaction/storeWaits.ts"
+import { BatchSize } from "./batchSize.ts"
+import type { Batch, ProjectionCursor } from "./cursor.ts"
+import type { Delivery, Outcome } from "./delivery.ts"
+import { type Backoff, type Changes, Lease } from "./lease.ts"
+
+export interface RunnerOptions {
+  readonly batchSize: number
+  readonly retry: Schedule.Schedule<unknown, unknown>
+  readonly leaseTimeoutMillis: number
+  readonly shutdownGraceMillis: number
+}
+
+/** Maximum factor by which a lease timeout grows (invariant 3). */
+const MAX_TIMEOUT_FACTOR = 16
+
+const STORE_FAILURE_DELAY_MILLIS = 500
+
+/** Maximum wait for the finalizers of an interrupted handler during a shutdown. */
+const INTERRUPTION_WAIT_MILLIS = 2_000
+
+const MAX_ERROR_CHARS = 2_000
+
+const METRICS = {
+  events: counter("effect_dgen_projection_events", "Events in the batches that a projection has committed"),
+  failures: counter("effect_dgen_projection_failures", "Batches of a projection that have failed"),
+  lag: () =>
+    Metric.gauge("effect_dgen_projection_lag_millis", {
+      description: "Age of the oldest event that a projection has not consumed"
+    })
+}
+
+/** Returns the messages of an error and of its causes. A database client reports the actual problem only in a cause. */
+const formatError = (cause: Cause.Cause<unknown>): string => {
+  const messages = new Set<string>()
+  let error = Cause.squash(sanitizeCause(cause))
+  do {
+    messages.add(formatThrownMessage(error))
+    error = error instanceof Error ? error.cause : undefined
+  } while (error !== undefined)
+  return sanitizeText([...messages].join(": "), MAX_ERROR_CHARS)
+}
+
+/** The consecutive failures of this runner at one position. */
+interface Retry {
+  readonly step: (nowMillis: number, error: unknown) => Effect.Effect<readonly [unknown, Duration.Duration], unknown>
+  failures: number
+}
+
+export class Runner {
+  readonly #cursor: ProjectionCursor
+  readonly #deliver: Delivery
+  readonly #changes: Changes
+  readonly #options: RunnerOptions
+  readonly #lease: Lease
+  readonly #size: BatchSize
+  readonly #record: (metric: keyof typeof METRICS, value: number) => void
+  /** Open while no batch is in progress. */
+  readonly #betweenBatches = Latch.makeUnsafe(true)
+  #isClosing = false
+  #backoff: Backoff | undefined
+  #retry: Retry | undefined
+
+  constructor(
+    cursor: ProjectionCursor,
+    deliver: Delivery,
+    changes: Changes,
+    options: RunnerOptions,
+    context: Context.Context<never>
+  ) {
+    this.#cursor = cursor
+    this.#deliver = deliver
+    this.#changes = changes
+    this.#options = options
+    this.#size = new BatchSize(options.batchSize)
+    const attributes = { server: cursor.keys.events.name, projection: cursor.keys.name }
+    const metrics = {
+      events: series(METRICS.events, attributes),
+      failures: series(METRICS.failures, attributes),
+      lag: series(METRICS.lag, attributes)
+    }
+    this.#record = (metric, value) => recordMetricSync<number>(metrics[metric], value, context)
+    this.#lease = new Lease(cursor, changes, (millis) => this.#record("lag", millis))
+  }
+
+  /** Runs the projection until the scope closes. */
+  start(): Effect.Effect<void, never, Scope.Scope> {
+    const turn = Effect.suspend(() =>
+      this.#isClosing ? Effect.never : Effect.andThen(
+        this.#lease.acquire(this.#backoff),
+        Effect.raceFirst(this.#deliverBatches(), this.#lease.hold)
+      )
+    )
+    const loop = backgroundLoop({ component: "projections", name: this.#cursor.label }, turn)
+    const idleCheck = Effect.map(
+      Effect.suspend(() => this.#lease.hasDueEvents(this.#backoff)),
+      (isDue) => isDue ? [`${this.#cursor.label} has unconsumed events`] : []
+    )
+    return Effect.andThen(
+      Effect.acquireRelease(Effect.forkDetach(loop), (fiber) => this.#close(fiber)),
+      addIdleCheck(this.#cursor.tenant, idleCheck)
+    )
+  }
+
+  // --- internal ---
+
+  /** Delivers batches until one fails or the lease is lost. */
+  #deliverBatches(): Effect.Effect<void, BackendError> {
+    return Effect.gen({ self: this }, function*() {
+      while (!this.#isClosing) {
+        this.#betweenBatches.closeUnsafe()
+        const outcome = yield* Effect.ensuring(this.#deliverBatch(), this.#betweenBatches.open)
+        if (outcome === "lost" || outcome !== "idle" && outcome._tag === "Failed") return
+        if (outcome === "idle" || outcome._tag === "Committed" && !outcome.batch.hasMore) {
+          this.#record("lag", 0)
+          yield* this.#changes.log
+        }
+      }
+    })
+  }
+
+  #deliverBatch(): Effect.Effect<Outcome, BackendError> {
+    return Effect.gen({ self: this }, function*() {
+      const { lease } = this.#cursor
+      const { leaseTimeoutMillis } = this.#options
+      const clock = yield* Clock.Clock
+      const startMillis = yield* monotonicTimeMillis
+      const onRead = ({ hasFailed, oldestMillis, start }: Batch) => {
+        const isRetry = hasFailed && this.#backoff !== undefined && Tuple.equalsBytes(this.#backoff.position, start)
+        if (!isRetry) this.#retry = this.#backoff = undefined
+        this.#record("lag", Math.max(0, clock.currentTimeMillisUnsafe() - (oldestMillis ?? Infinity)))
+      }
+      const outcome = yield* Effect.onExit(
+        this.#deliver(this.#cursor, this.#size, onRead),
+        (exit) =>
+          Effect.map(monotonicTimeMillis, (nowMillis) => {
+            const result = exit._tag === "Success" ? exit.value : "lost"
+            if (result === "idle") return
+            if (nowMillis - startMillis < leaseTimeoutMillis) lease.timeoutMillis = leaseTimeoutMillis
+            else if (result === "lost" || result._tag === "Stale") {
+              lease.timeoutMillis = Math.min(2 * lease.timeoutMillis, MAX_TIMEOUT_FACTOR * leaseTimeoutMillis)
+            }
+          })
+      )
+      if (typeof outcome === "string") return outcome
+      if (outcome._tag === "Failed") yield* this.#onFailure(outcome.batch, outcome.cause)
+      else if (outcome._tag === "Committed") {
+        this.#size.grow()
+        this.#record("events", outcome.batch.events.length)
+      }
+      return outcome
+    })
+  }
+
+  /** Invariant 2. */
+  #onFailure(batch: Batch, cause: Cause.Cause<unknown>): Effect.Effect<void, BackendError> {
+    return Effect.gen({ self: this }, function*() {
+      const cursor = this.#cursor
+      const error = Cause.squash(cause)
+      const message = formatError(cause)
+      this.#record("failures", 1)
+      yield* logWarning(`${cursor.label} failed to handle a batch`, cause)
+      const delayMillis = isStoreFailure(error) ? STORE_FAILURE_DELAY_MILLIS : yield* this.#nextDelay(batch, error)
+      // The backoff is set first, because releasing the lease interrupts this fiber.
+      this.#backoff = { position: batch.start, untilMillis: (yield* monotonicTimeMillis) + delayMillis }
+      if (delayMillis === Infinity) {
+        const advice = "It has stopped in this process. Fix the cause, and restart the process"
+        yield* logError(`${cursor.label} has exhausted its retry schedule. ${advice}`, cause)
+      }
+      yield* transact(cursor.tenant, withAttempt((tx) => cursor.fail(tx, batch, message)))
+    })
+  }
+
+  /** Counts a failure, and returns the next delay of the schedule, or `Infinity` if the schedule has ended or thrown. */
+  #nextDelay(batch: Batch, error: unknown): Effect.Effect<number> {
+    return Effect.gen({ self: this }, function*() {
+      const retry = this.#retry ??= { step: yield* Schedule.toStep(this.#options.retry), failures: 0 }
+      this.#size.isolate(batch.events.length, ++retry.failures)
+      const [, delay] = yield* retry.step(yield* Clock.currentTimeMillis, error)
+      return Duration.toMillis(delay)
+    }).pipe(Effect.catchCause(() => Effect.succeed(Infinity)))
+  }
+
+  /** Invariant 4. */
+  #close(fiber: Fiber.Fiber<unknown>): Effect.Effect<void> {
+    return Effect.gen({ self: this }, function*() {
+      const { tenant } = this.#cursor
+      const graceMillis = this.#options.shutdownGraceMillis
+      this.#isClosing = true
+      yield* awaitDuringShutdown(tenant.backend, this.#betweenBatches.await, graceMillis)
+      fiber.interruptUnsafe()
+      yield* awaitDuringShutdown(tenant.backend, Fiber.await(fiber), INTERRUPTION_WAIT_MILLIS)
+      const release = transact(tenant, withAttempt((tx) => this.#cursor.release(tx)))
+      yield* awaitStoreDuringShutdown(tenant.backend, Effect.ignore(release))
+      this.#record("lag", 0)
+    })
+  }
+}

@@ -1,0 +1,44 @@
+/** The CLI lists, resets, removes and copies projections. */
+import { assert, it } from "@effect/vitest"
+import { Effect, Layer, Logger } from "effect"
+import { SqliteBackend, Tenant } from "effect-dgen"
+import * as path from "node:path"
+import { run as runCli } from "../../src/internal/tools/cli/command.ts"
+import { appendToList, caughtUp, emit, Feed, run, storedList, untilAttempts } from "../suites/projections/feed.ts"
+import { temporaryFolder } from "../support/temporary.ts"
+
+const filename = path.join(temporaryFolder(), "projections.db")
+
+const cli = (...args: ReadonlyArray<string>) =>
+  runCli([...args, "--store", `sqlite:${filename}`, "--tenant", "app"], { write: () => true })
+
+it.live("the CLI shows the lag and error of a projection, and resets or removes it only after confirmation", () =>
+  Effect.gen(function*() {
+    yield* emit([0, 1])
+    const stop = yield* run(Feed.layerProjection("p", () => Effect.fail(new Error("the index is down"))))
+    yield* Effect.andThen(untilAttempts(1), stop)
+    assert.match(yield* cli("projections"), /Feed +p +no +2 .* the index is down/)
+    assert.deepInclude(yield* Effect.flip(cli("reset-projection", "Feed", "p")), { _tag: "NotConfirmed" })
+    assert.deepInclude(yield* Effect.flip(cli("remove-projection", "Feed", "q")), { _tag: "NameNotFound" })
+    yield* cli("reset-projection", "Feed", "p", "--yes")
+    assert.notInclude(yield* cli("projections", "Feed", "--json"), "the index is down")
+    yield* cli("remove-projection", "Feed", "p", "--yes")
+    assert.notInclude(yield* cli("projections"), "Feed")
+  }).pipe(
+    Effect.scoped,
+    Effect.provide([Layer.provide(Tenant.layer(["app"]), SqliteBackend.layer({ filename })), Logger.layer([])])
+  ))
+
+it.live("a projection continues at its cursor in a copy of its tenant", () =>
+  Effect.gen(function*() {
+    const [from, to] = [path.join(temporaryFolder(), "from.db"), path.join(temporaryFolder(), "to.db")]
+    const inStore = (filename: string) =>
+      Effect.provide(Layer.provide(Tenant.layer(["app"]), SqliteBackend.layer({ filename })))
+    const project = Effect.scoped(Effect.andThen(run(Feed.layerProjectionTx("p", appendToList)), caughtUp()))
+    yield* inStore(from)(Effect.all([emit([0, 1]), project, emit([2])]))
+    yield* runCli(["copy", "--from", `sqlite:${from}`, "--to", `sqlite:${to}`, "--tenant", "app"], {
+      write: () => true
+    })
+    const [, , list] = yield* inStore(to)(Effect.all([emit([3]), project, storedList]))
+    assert.deepStrictEqual(list, [0, 1, 2, 3])
+  }))

@@ -1,0 +1,152 @@
+// @module-tag slow
+/** `layerProjectionSql` applies each event to the application's tables exactly once. */
+import { assert, describe } from "@effect/vitest"
+import { Effect, Layer, Logger, Schedule } from "effect"
+import { Admin, MemoryBackend, PostgresBackend, Tenant } from "effect-dgen"
+import { SqlClient } from "effect/sql"
+import { spawn } from "node:child_process"
+import * as path from "node:path"
+import { type Batch, caughtUp, emit, Feed, range, run, untilAttempts } from "../suites/projections/feed.ts"
+import { until, untilTrue } from "../support/until.ts"
+import { createTables, insertEvents, sqlLayer } from "./projectedTable.ts"
+import { type ProxiedConnection, scopedProxy } from "./proxy.ts"
+import { run as query, server, untilRows } from "./support.ts"
+import { live, tenantLayer } from "./userClient.ts"
+
+type Handler = (batch: Batch) => Effect.Effect<unknown, unknown, SqlClient.SqlClient>
+
+const start = (handler: Handler, options: Parameters<typeof Feed.layerProjectionSql>[2] = {}, url = server.url) =>
+  run(Layer.provide(Feed.layerProjectionSql("p", handler, options), [sqlLayer(url), Logger.layer([])]))
+
+const projected = (schema: string) =>
+  Effect.map(query(`SELECT event FROM ${schema}_events ORDER BY id`), (rows) => rows.map(({ event }) => event))
+
+const assertProjected = Effect.fnUntraced(function*(schema: string, events: ReadonlyArray<number>) {
+  yield* caughtUp()
+  assert.deepStrictEqual(yield* projected(schema), [...events])
+})
+
+const test: typeof live = (title, body) =>
+  live(title, (schema) => Effect.andThen(query(createTables(schema)), body(schema)))
+
+const startChild = (schema: string, signal: NodeJS.Signals) =>
+  Effect.acquireRelease(
+    Effect.sync(() =>
+      spawn(process.execPath, [path.join(import.meta.dirname, "projectionChild.ts"), server.url, schema, signal], {
+        stdio: ["ignore", "ignore", "inherit"]
+      })
+    ),
+    (child) => Effect.sync(() => child.kill("SIGKILL"))
+  )
+
+describe("layerProjectionSql", () => {
+  test("a SQL projection rolls back the statements of a batch that fails, even if it catches the error", (schema) =>
+    Effect.gen(function*() {
+      let runs = 0
+      const invalid = Effect.flatMap(SqlClient.SqlClient, (sql) => sql`SELECT 1 / 0`)
+      const endings = [Effect.void, invalid, Effect.void, Effect.ignore(invalid), Effect.void, Effect.die("a defect")]
+      yield* emit(range(0, 20))
+      const handler: Handler = (batch) => Effect.andThen(insertEvents(schema)(batch), endings[runs++] ?? Effect.void)
+      yield* start(handler, { batchSize: 4 })
+      yield* assertProjected(schema, range(0, 20))
+    }))
+
+  test("a SQL projection reports a deferred constraint that fails its COMMIT", (schema) =>
+    Effect.gen(function*() {
+      yield* query(`ALTER TABLE ${schema}_events ADD CONSTRAINT ${schema}_once UNIQUE (event) INITIALLY DEFERRED`)
+      yield* emit([1, 2, 2])
+      yield* start(insertEvents(schema))
+      yield* until(projected(schema), (events) => events.length === 2)
+      assert.include((yield* untilAttempts(1)).message, `${schema}_once`)
+      yield* query(`ALTER TABLE ${schema}_events DROP CONSTRAINT ${schema}_once`)
+      yield* assertProjected(schema, [1, 2, 2])
+    }))
+
+  test("a SQL projection applies each event once when its process is killed inside a transaction", (schema) =>
+    Effect.gen(function*() {
+      yield* emit(range(0, 10))
+      const child = yield* startChild(schema, "SIGKILL")
+      yield* untilTrue(() => child.signalCode !== null)
+      assert.deepStrictEqual(yield* projected(schema), range(0, 4))
+      yield* start(insertEvents(schema))
+      yield* assertProjected(schema, range(0, 10))
+    }))
+
+  test("a SQL projection takes over from a stopped process that holds row locks, which then commits nothing", (schema) =>
+    Effect.gen(function*() {
+      yield* emit(range(0, 10))
+      const child = yield* startChild(schema, "SIGSTOP")
+      yield* untilRows(`SELECT FROM ${schema}_events_id_seq WHERE last_value = 6`)
+      const stop = yield* start(insertEvents(schema))
+      yield* assertProjected(schema, range(0, 10))
+      child.kill("SIGCONT")
+      yield* stop
+      yield* emit([10])
+      yield* assertProjected(schema, range(0, 11))
+    }))
+
+  const faults: Record<string, (connection: ProxiedConnection) => void> = {
+    "its COMMIT is lost": (connection) => connection.drop(),
+    "the answer to its COMMIT is lost": (connection) => {
+      connection.silence("responses")
+      connection.onData("responses", () => connection.drop())
+    },
+    "its connection stops responding at the COMMIT": (connection) => connection.silence()
+  }
+  for (const [fault, inject] of Object.entries(faults)) {
+    test(`a SQL projection applies each event once when ${fault}`, (schema) =>
+      Effect.gen(function*() {
+        const proxy = yield* scopedProxy(Number(new URL(server.url).port))
+        let [runs, injected] = [0, 0]
+        let isArmed = false
+        // The transaction's last statement before its COMMIT stages the cursor.
+        proxy.onConnection((connection) =>
+          connection.onData("requests", (chunk) => {
+            if (isArmed && ++injected === 1) inject(connection)
+            isArmed = runs === 2 && injected === 0 && chunk.includes("stage_call")
+          })
+        )
+        yield* emit(range(0, 8))
+        const handler: Handler = (batch) => Effect.map(insertEvents(schema)(batch), () => runs++)
+        yield* start(handler, { batchSize: 2, timeout: "2 seconds" }, proxy.url)
+        yield* assertProjected(schema, range(0, 8))
+        assert.strictEqual(injected, 1)
+        proxy.drop()
+      }))
+  }
+
+  test("a SQL projection does not commit the events of a server that is killed during its batch", (schema) =>
+    Effect.gen(function*() {
+      const killOnce = yield* Effect.cached((yield* Feed.client({ tuid: ["erased"] })).kill)
+      yield* emit([0], "erased")
+      yield* emit([1], "kept")
+      yield* start((batch) => Effect.andThen(insertEvents(schema)(batch), killOnce), { retry: Schedule.recurs(0) })
+      yield* assertProjected(schema, [1])
+    }))
+
+  test("a reset in the SQL transaction that empties the tables rebuilds them while two processes run", (schema) =>
+    Effect.gen(function*() {
+      const sql = yield* SqlClient.SqlClient
+      yield* start(insertEvents(schema), { batchSize: 3 })
+      yield* Effect.provide(start(insertEvents(schema), { batchSize: 3 }), yield* Layer.build(tenantLayer(schema)))
+      for (let round = 0; round < 4; round++) {
+        yield* emit(range(10 * round, 10 * round + 10))
+        yield* sql.withTransaction(Effect.andThen(
+          sql`TRUNCATE ${sql(`${schema}_events`)}`,
+          PostgresBackend.transactWith(sql, Admin.projections.reset("Feed", "p"))
+        ))
+      }
+      yield* assertProjected(schema, range(0, 40))
+    }).pipe(Effect.provide(sqlLayer(server.url))))
+
+  test("a SQL projection is rejected on another store, and with a client for another database", (schema) =>
+    Effect.gen(function*() {
+      yield* query(`CREATE DATABASE ${schema}`)
+      const otherDatabase = yield* Effect.flip(start(() => Effect.void, {}, server.url.replace(/\w+$/, schema)))
+      assert.match(otherDatabase.message, /projection "p".*one PostgreSQL database.*different store/)
+      assert.isEmpty((yield* Tenant.transact(Admin.projections.list())).items)
+      const memory = Layer.provide(Tenant.layer(["app"]), MemoryBackend.layer)
+      const otherStore = yield* Effect.flip(Effect.provide(start(() => Effect.void), memory))
+      assert.match(otherStore.message, /projection "p".*but the store is memory/i)
+    }))
+})
