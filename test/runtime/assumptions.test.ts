@@ -7,6 +7,7 @@ import { Clock, Context, Deferred, Effect, Exit, Fiber, HashMap, Latch, Schedule
 import { HttpApiMiddleware } from "effect/http-api"
 import { Rpc } from "effect/rpc"
 import { TestClock } from "effect/testing"
+import { sleepUntil } from "../../src/internal/runtime/clock.ts"
 import { CountingScheduler } from "../../src/internal/runtime/countingScheduler.ts"
 import { awaitEager, evaluateEager, isResolved, suspendEager } from "../../src/internal/runtime/eager.ts"
 import * as Internals from "../../src/internal/runtime/effectInternals.ts"
@@ -156,6 +157,20 @@ describe("testTime.ts", () => {
       assert.strictEqual(getTestTime({ ...clock }), getTestTime(clock))
       assert.isUndefined(getTestTime(yield* offsetClock(1_000_000n)))
       assert.isUndefined(getTestTime(yield* TestClock.withLive(Clock.Clock)))
+    }))
+
+  it.effect("a sleep that begins at a fraction of a millisecond ends exactly at its due time under TestClock", () =>
+    Effect.gen(function*() {
+      const [clock, context] = [yield* Clock.Clock, yield* Effect.context<never>()]
+      for (let due = 1_000; due <= 6_000; due += 1_000) {
+        yield* TestClock.setTime(due - 1_000 + due / 7_001)
+        const times: Array<number> = []
+        const record = () => void times.push(clock.currentTimeMillisUnsafe())
+        setSharedTimeout(clock, context, due - clock.currentTimeMillisUnsafe(), 1, record)
+        yield* Effect.forkChild(Effect.map(sleepUntil(due), record), { startImmediately: true })
+        yield* TestClock.setTime(due)
+        assert.deepStrictEqual(times, [due, due])
+      }
     }))
 
   it.effect("TestClock.adjust waits for the tasks of a sleeper that is due now, and leaves no such sleeper", () =>

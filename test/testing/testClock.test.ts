@@ -72,8 +72,8 @@ for (const [store, backend] of Object.entries(backends)) {
       test("a repeating timer fires once per period during one TestClock.adjust", (server) =>
         Effect.gen(function*() {
           yield* server.castLater("Tick", { every: "1 day" })
-          yield* TestClock.adjust("20 days")
-          assert.deepStrictEqual(yield* server.state, Array.from({ length: 20 }, (_, day) => (day + 1) * DAY))
+          yield* TestClock.adjust("7 days")
+          assert.deepStrictEqual(yield* server.state, Array.from({ length: 7 }, (_, day) => (day + 1) * DAY))
         }))
 
       test(

@@ -37,6 +37,7 @@ const makeNamedZoneOffset = (id: string): ZoneOffset => {
 /** Returns the offset function of a time zone. Functions for named zones are cached. */
 export const getZoneOffset = (zone: DateTime.TimeZone): ZoneOffset => {
   if (zone._tag === "Offset") return () => zone.offset
+  if (zone.id === "UTC") return UTC
   let found = namedZones.get(zone.id)
   if (found === undefined) namedZones.set(zone.id, found = makeNamedZoneOffset(zone.id))
   return found

@@ -19,6 +19,14 @@ export const WALL_CLOCK_POLL_MILLIS = 60_000
 export const capSleep = (clock: Clock.Clock, millis: number, maxMillis = WALL_CLOCK_POLL_MILLIS): number =>
   millis <= maxMillis || getTestTime(clock) !== undefined ? millis : maxMillis
 
+/** Sleeps towards a due time. Under a `TestClock`, the sleep ends exactly at that time. */
+export const sleepTowards = (clock: Clock.Clock, millis: number): Effect.Effect<void> => {
+  const testTime = getTestTime(clock)
+  return testTime === undefined || Number.isInteger(clock.currentTimeMillisUnsafe())
+    ? clock.sleep(Duration.millis(millis))
+    : testTime.sleepFromFraction(millis)
+}
+
 /**
  * Monotonic time in whole milliseconds since an arbitrary origin. Timers have the same resolution, so a caller that
  * sleeps for a remaining duration always observes progress.
@@ -96,5 +104,5 @@ const sleepUntilLoop = (atMillis: number, previousMillis: number): Effect.Effect
     const now = clock.currentTimeMillisUnsafe()
     return now >= atMillis || now < previousMillis
       ? Effect.void
-      : Effect.flatMap(Effect.sleep(capSleep(clock, atMillis - now)), () => sleepUntilLoop(atMillis, now))
+      : Effect.flatMap(sleepTowards(clock, capSleep(clock, atMillis - now)), () => sleepUntilLoop(atMillis, now))
   })

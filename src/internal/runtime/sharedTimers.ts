@@ -9,10 +9,9 @@
  */
 import type * as Clock from "effect/Clock"
 import type * as Context from "effect/Context"
-import * as Duration from "effect/Duration"
 import * as Effect from "effect/Effect"
 import { tryOr } from "../diagnostics/formatValue.ts"
-import { monotonicMillis } from "./clock.ts"
+import { monotonicMillis, sleepTowards } from "./clock.ts"
 import { systemClock } from "./effectInternals.ts"
 
 interface SharedTimer {
@@ -65,7 +64,7 @@ const startTimer = (
     // is cleared, unless that timer is unreferenced. The next timeout can then reuse the list.
     return { callbacks, cancel: () => clearTimeout(timer.unref()) }
   }
-  const fiber = Effect.runForkWith(context)(Effect.map(clock.sleep(Duration.millis(millis)), fire))
+  const fiber = Effect.runForkWith(context)(Effect.map(sleepTowards(clock, millis), fire))
   return { callbacks, cancel: () => fiber.interruptUnsafe() }
 }
 

@@ -27,6 +27,9 @@ const MAX_HOLD_MILLIS = 2_000
 /** Real time without transactions that counts as a pause (invariant 3). */
 const PAUSE_MILLIS = 100
 
+/** More than the resolution of a floating-point time. */
+const ROUNDING_ERROR_MILLIS = 0.001
+
 /** The private fields of a `TestClock` that this module uses. `test/runtime/assumptions.test.ts` checks them. */
 interface TestClockInternals extends Clock.Clock {
   /** Sorted by due time, latest first. */
@@ -67,6 +70,21 @@ export class TestTime {
           () => Effect.sync(() => this.#attemptsWithIo--)
         )
         : attempt
+    })
+  }
+
+  /**
+   * Sleeps from a time with a fraction, such as the end of a jittered delay, and ends exactly on a whole millisecond if
+   * it is meant to. A `Duration` is rounded to nanoseconds, so a plain sleep would end just before or after a due time.
+   */
+  sleepFromFraction(millis: number): Effect.Effect<void> {
+    return Effect.callback((resume) => {
+      const { sleeps } = this.#clock
+      const end = this.#clock.currentTimeMillisUnsafe() + millis
+      const timestamp = Math.abs(end - Math.round(end)) < ROUNDING_ERROR_MILLIS ? Math.round(end) : end
+      const sleeper = { timestamp, latch: { openUnsafe: () => resume(Effect.void) } }
+      sleeps.splice(sleeps.findLastIndex((other) => other.timestamp > timestamp) + 1, 0, sleeper)
+      return Effect.sync(() => sleeps.includes(sleeper) && sleeps.splice(sleeps.indexOf(sleeper), 1))
     })
   }
 

@@ -89,6 +89,8 @@ export class WatchLoop {
   #pausedPollMillis = Infinity
   /** The monotonic time at which all watches are replaced (invariant 3). */
   #pollAtMillis = Infinity
+  /** The monotonic time at which they were last replaced. */
+  #polledMillis = 0
   /** Ends the wait in progress. */
   #resume: (() => void) | undefined
 
@@ -233,7 +235,8 @@ export class WatchLoop {
       if (!watched.isNamed || watched.attempt !== undefined) cancelWatch(watched)
       if (watched.request === undefined) continue
       if (this.#pollAtMillis === Infinity) {
-        this.#pollAtMillis = this.#now() + pollDelayMillis(keyString, watched.request.isReliable === true)
+        this.#polledMillis = this.#now()
+        this.#pollAtMillis = this.#polledMillis + pollDelayMillis(keyString, watched.request.isReliable === true)
       }
       isArmed = true
     }
@@ -267,7 +270,7 @@ export class WatchLoop {
       this.#pollAtMillis = -Infinity
       this.wake()
     }
-    const isFallbackPaused = fallbackMillis < Infinity && arePollsPaused(clock, RELIABLE_POLL_INTERVAL_MILLIS)
+    const isFallbackPaused = fallbackMillis < Infinity && arePollsPaused(clock, this.#now() - this.#polledMillis)
     const cancel = deadlineMillis < (isFallbackPaused ? Infinity : this.#pollAtMillis)
       ? startDeadline()
       : fallbackMillis === Infinity || isFallbackPaused

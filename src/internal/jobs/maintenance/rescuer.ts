@@ -292,7 +292,7 @@ const runIteration = Effect.fnUntraced(function*(
   const notification = runtime.isUsed
     ? runtime.revokedWatch.awaitChange(observedRevoked)
     : Effect.delay(runtime.changedWatch.awaitChange(observedChanged), UNUSED_DEBOUNCE_MILLIS)
-  yield* Effect.raceAllFirst([Effect.sleep(delay), runtime.awaitModelChange(model), notification])
+  yield* Effect.raceAllFirst([Effect.sleep(Math.ceil(delay)), runtime.awaitModelChange(model), notification])
   return true
 })
 

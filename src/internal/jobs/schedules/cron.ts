@@ -294,7 +294,8 @@ const startCron = (runtime: JobTypeRuntime, model: JobTypeModel, schedule: CronS
         (observed) => runIteration({ model, tx, keys: runtime.keys }, schedule, state, observed)
       )
     )
-    return transact(runtime.tenant, body)
+    // Most iterations write only the heartbeat. The worker that claims a new job resumes the polls.
+    return transact(runtime.tenant, body, { isPoll: true })
   })
   const waitForWork = ({ isCatchingUp, observed, wakeAtMillis }: IterationResult) =>
     isCatchingUp ? Effect.void : Effect.raceFirst(sleepUntil(wakeAtMillis), watch.awaitChange(observed))

@@ -69,7 +69,7 @@ export class AlarmWatcher {
         const pollMillis = READ_INTERVAL_MILLIS - Math.abs(now - this.#readMillis)
         if (this.#dueMillis > now && pollMillis > 0) {
           loop.wakeAfter(this.#dueMillis - now)
-          loop.pollAfter(pollMillis, READ_INTERVAL_MILLIS)
+          loop.pollAfter(pollMillis, Math.abs(now - this.#readMillis))
           return Effect.void
         }
         this.#dueMillis = Infinity

@@ -47,7 +47,8 @@ export const startExpiry = (tenant: TenantRuntime, name: string): Effect.Effect<
     latches(tenant).set(name, latch)
     const waitMillis = yield* transact(tenant, processDueAlarms(name))
     if (waitMillis <= 0) return
-    yield* Effect.raceAllFirst([latch.await, sleepBeforePoll(POLL_INTERVAL_MILLIS), Effect.sleep(waitMillis)])
+    const due = Effect.sleep(Math.ceil(waitMillis))
+    yield* Effect.raceAllFirst([latch.await, sleepBeforePoll(POLL_INTERVAL_MILLIS), due])
   })
   const retry = cappedBackoff("1 second", POLL_INTERVAL_MILLIS)
   const options = { component: "expiry", name: `${name}: the expiry of idempotency records`, retry } as const
