@@ -20,8 +20,10 @@
  */
 import type * as Duration from "effect/Duration"
 import type * as Effect from "effect/Effect"
-import type * as Schema from "effect/Schema"
+import * as Schema from "effect/Schema"
+import { type ActionEnd, actionEndSchema } from "./internal/jobs/definition/continuation.ts"
 import type { ServiceClass } from "./internal/server/definition/api.ts"
+import type { CheckActionEnds } from "./internal/server/definition/continuations.ts"
 import type * as DurableTypes from "./internal/server/definition/durable.ts"
 import { From as FromSchema } from "./internal/server/definition/from.ts"
 import * as Indexes from "./internal/server/definition/indexes.ts"
@@ -37,6 +39,7 @@ import type * as Tuple from "./Tuple.ts"
 
 export { InvalidOption } from "./internal/diagnostics/invalidOption.ts"
 export type { Page } from "./internal/encoding/page.ts"
+export type { ActionEnd } from "./internal/jobs/definition/continuation.ts"
 export type { CronExpressionOptions } from "./internal/recurrence/cronExpression.ts"
 export type { MissedPolicy } from "./internal/recurrence/missed.ts"
 export type {
@@ -386,9 +389,71 @@ export interface DeadLetter extends Model.DeadLetterMessage {}
  * @since 0.1.0
  * @category definitions
  */
-export const durable = <const P extends ProtocolTypes.PayloadInput = undefined>(
-  options: DurableTypes.DurableOptions & { readonly payload?: P } = {}
-): DurableTypes.Durable<ProtocolTypes.PayloadSchema<P>> => OutboxDefinition.durable(options) as any
+export const durable = <
+  const P extends ProtocolTypes.PayloadInput = undefined,
+  Success extends ProtocolTypes.PureSchema | undefined = undefined,
+  const OnEnd extends string | undefined = undefined
+>(
+  options: DurableTypes.DurableOptions & {
+    readonly payload?: P
+    /** The schema of the value that the handler returns. A value that does not match it fails the attempt. */
+    readonly success?: Success
+    /**
+     * The tag of the cast that the requesting server receives, exactly once, when the action has succeeded, is dead or
+     * is removed. The cast's payload must be `ActionEnded(success)`.
+     */
+    readonly onEnd?: OnEnd
+  } = {}
+): DurableTypes.Durable<ProtocolTypes.PayloadSchema<P>, NoInfer<Success>, NoInfer<OnEnd>> =>
+  OutboxDefinition.durable(options) as any
+
+/**
+ * Returns the payload schema of the cast that the `onEnd` of a durable action names. `success` is the action's `success`
+ * schema, and defaults to `Schema.Void`. The payload is `{ id, outcome }`, and the `_tag` of the outcome is one of:
+ *
+ * - `"Succeeded"`, with the `value` that the handler returned.
+ * - `"Dead"`, with an `error`, if the action failed permanently or was removed before it ended.
+ *
+ * **Example** (A server that receives the value of its action)
+ *
+ * ```ts import.meta.vitest
+ * import { Effect, Layer, Schema } from "effect"
+ * import { DgenServer, MemoryBackend, Tenant } from "effect-dgen"
+ *
+ * class Agent extends DgenServer.Service<Agent>()("Agent", {
+ *   state: Schema.String,
+ *   messages: {
+ *     Ask: DgenServer.cast(),
+ *     ToolEnded: DgenServer.cast({ payload: DgenServer.ActionEnded(Schema.String) })
+ *   },
+ *   actions: { RunTool: DgenServer.durable({ success: Schema.String, maxAttempts: 3, onEnd: "ToolEnded" }) }
+ * }) {}
+ *
+ * const AgentLive = Agent.layer(Agent.behaviour({
+ *   init: Effect.succeed(""),
+ *   handlers: {
+ *     Ask: (_, answer) => DgenServer.noReply(answer, [Agent.action("RunTool")]),
+ *     ToolEnded: ({ outcome }) => DgenServer.noReply(outcome._tag === "Succeeded" ? outcome.value : outcome.error)
+ *   }
+ * })).pipe(Layer.provide(Agent.layerActions({ RunTool: () => Effect.succeed("sunny") })))
+ *
+ * const program = Effect.gen(function*() {
+ *   const agent = yield* Agent
+ *   yield* agent.cast("Ask")
+ *   return yield* Effect.repeat(agent.state, { until: (answer) => answer !== "" })
+ * })
+ *
+ * const TestStore = Tenant.layer(["docs"]).pipe(Layer.provide(MemoryBackend.layer))
+ * await Effect.runPromise(Effect.provide(program, AgentLive.pipe(Layer.provide(TestStore))))
+ * // => "sunny"
+ * ```
+ *
+ * @since 0.1.0
+ * @category definitions
+ */
+export const ActionEnded = <S extends ProtocolTypes.PureSchema = Schema.Void>(
+  success?: S
+): Schema.Codec<ActionEnd<NoInfer<S>["Type"]>, unknown> => actionEndSchema(success ?? Schema.Void)
 
 /**
  * Creates an outcome that replies to a call with `value`, stores `state` and runs `actions` after the commit.
@@ -762,7 +827,7 @@ export const Service = <Self>(): {
     I extends string = never
   >(
     protocol: ProtocolTypes.Protocol<Name, M>,
-    options: DefinitionOptions<S, A, H, E, I>
+    options: DefinitionOptions<S, A, H, E, I> & ActionEndOptions<A, M>
   ): ServiceClass<Self, Name, ProtocolTypes.StateType<S>, M, A, H, ProtocolTypes.StateType<E>, I>
   <
     const Name extends string,
@@ -774,11 +839,14 @@ export const Service = <Self>(): {
     I extends string = never
   >(
     name: Name,
-    options: DefinitionOptions<S, A, H, E, I> & { readonly messages: M }
+    options: DefinitionOptions<S, A, H, E, I> & ActionEndOptions<A, M> & { readonly messages: M }
   ): ServiceClass<Self, Name, ProtocolTypes.StateType<S>, M, A, H, ProtocolTypes.StateType<E>, I>
 } =>
 (nameOrProtocol: string | ProtocolTypes.Protocol<string, ProtocolTypes.Messages>, options: unknown): any =>
   Services.define(nameOrProtocol, options)
+
+/** Checks the `onEnd` of each durable action against the messages. */
+type ActionEndOptions<A, M> = { readonly actions?: NoInfer<CheckActionEnds<A, M>> }
 
 /** The part of a definition that is not in its protocol: everything except the name and the messages. */
 interface DefinitionOptions<S, A, H, E, I extends string> {

@@ -25,6 +25,7 @@ import type * as Stream from "effect/Stream"
 import type { BackendError } from "./BackendError.ts"
 import { dieOnMistake } from "./internal/diagnostics/mistakes.ts"
 import type { Page } from "./internal/encoding/page.ts"
+import { type Continuation, type JobEnd, jobEndSchema } from "./internal/jobs/definition/continuation.ts"
 import type {
   Halt,
   InvalidId,
@@ -60,6 +61,7 @@ import type * as Tuple from "./Tuple.ts"
 
 export { InvalidOption } from "./internal/diagnostics/invalidOption.ts"
 export type { Page } from "./internal/encoding/page.ts"
+export type { Continuation, JobEnd } from "./internal/jobs/definition/continuation.ts"
 export {
   Halt,
   InvalidData,
@@ -221,7 +223,7 @@ export interface JobType<in out A> {
   add(
     id: Tuple.Element,
     data: A,
-    options?: Operations.AddOptions
+    options?: Operations.AddOptions<A>
   ): Effect.Effect<
     Operations.AddResult,
     JobExists | ParentNotFound | JobTooLarge,
@@ -243,10 +245,16 @@ export interface JobType<in out A> {
    * - A pending job gets the new `scheduledAt` and `data`, if they are given.
    * - A finished or dead job returns to pending, due immediately or at `scheduledAt`.
    * - A running job returns to pending, with the new data, after it finishes.
+   *
+   * The job keeps its continuation, unless `onEnd` replaces it.
    */
   resubmit(
     id: Tuple.Element,
-    options?: { readonly scheduledAt?: DateTime.DateTime.Input | undefined; readonly data?: A | undefined }
+    options?: {
+      readonly scheduledAt?: DateTime.DateTime.Input | undefined
+      readonly data?: A | undefined
+      readonly onEnd?: Continuation<JobEnd<A>> | undefined
+    }
   ): Effect.Effect<JobState, JobNotFound | JobTooLarge, Transaction>
 
   /**
@@ -473,7 +481,8 @@ export interface JobType<in out A> {
    * checks for expired leases.
    *
    * Delivery is at most once. Notifications are buffered in memory, up to 32 MB, and are lost if the process crashes or
-   * the buffer is full. A full buffer is logged. `list({ state: "dead" })` returns all dead jobs.
+   * the buffer is full. A full buffer is logged. `list({ state: "dead" })` returns all dead jobs. To act on
+   * every dead job exactly once, use the `onEnd` option of `add`.
    */
   layerDeadJob<R>(
     handler: (dead: FailureEvents.DeadJob<A>) => Effect.Effect<unknown, never, R>
@@ -559,6 +568,50 @@ export const make = <S extends Schema.Codec<any, any, never, never>>(
     layerCron: (name, options) => Cron.layerCron(model, name, options)
   }, model)
 }
+
+/**
+ * Returns the payload schema of a continuation: the cast that a server receives when a job ends. `data` is the schema of
+ * the job's data. The payload is `{ id, outcome }`, and the `_tag` of the outcome is one of:
+ *
+ * - `"Finished"`, with the job's final `data`.
+ * - `"Dead"`, with the `error` of its last attempt or of its parent.
+ * - `"Removed"`, if the job was removed before it ended.
+ *
+ * **Example** (A server that learns the result of its job)
+ *
+ * ```ts import.meta.vitest
+ * import { Effect, Layer, Schema } from "effect"
+ * import { DgenServer, Jobs, MemoryBackend, Tenant } from "effect-dgen"
+ *
+ * const Shout = Jobs.make("shout", { data: Schema.String })
+ *
+ * class Chat extends DgenServer.Service<Chat>()("Chat", {
+ *   state: Schema.String,
+ *   messages: { Shouted: DgenServer.cast({ payload: Jobs.Ended(Schema.String) }) }
+ * }) {}
+ *
+ * const ChatLive = Chat.layer(Chat.behaviour({
+ *   init: Effect.succeed(""),
+ *   handlers: { Shouted: ({ outcome }) => DgenServer.noReply(outcome._tag === "Finished" ? outcome.data : "failed") }
+ * }))
+ * const Worker = Shout.layerWorker(({ data }) => Effect.succeed(data.toUpperCase()))
+ *
+ * const program = Effect.gen(function*() {
+ *   yield* Tenant.transact(Shout.add("first", "hello", { onEnd: Chat.continuation("Shouted") }))
+ *   return yield* Effect.repeat((yield* Chat).state, { until: (text) => text !== "" })
+ * })
+ *
+ * const TestStore = Tenant.layer(["docs"]).pipe(Layer.provide(MemoryBackend.layer))
+ * await Effect.runPromise(Effect.provide(program, Layer.merge(ChatLive, Worker).pipe(Layer.provideMerge(TestStore))))
+ * // => "HELLO"
+ * ```
+ *
+ * @since 0.1.0
+ * @category continuations
+ */
+export const Ended = <S extends Schema.Codec<any, any, never, never>>(
+  data: S
+): Schema.Codec<JobEnd<S["Type"]>, unknown> => jobEndSchema(data)
 
 /**
  * Waits for the next change of a subscribed job, or for the first change among several subscriptions. A change since

@@ -1,6 +1,16 @@
 import { assert, describe, it } from "@effect/vitest"
 import { Context, Effect, Exit, Layer, Schema, type Scope } from "effect"
-import { Backend, type BackendError, DgenServer, MemoryBackend, SqliteBackend, Tenant, Transaction } from "effect-dgen"
+import {
+  Backend,
+  type BackendError,
+  DgenQueue,
+  DgenServer,
+  Jobs,
+  MemoryBackend,
+  SqliteBackend,
+  Tenant,
+  Transaction
+} from "effect-dgen"
 import { spawn } from "node:child_process"
 import * as path from "node:path"
 import { copyKey } from "../../src/internal/tenant/layout.ts"
@@ -183,6 +193,22 @@ describe("copy", () => {
       const from = endpoint(yield* build(MemoryBackend.layer), "from", "nowhere")
       const to = endpoint(yield* build(MemoryBackend.layer), "to", "a")
       assert.match(yield* failureMessage(copy(from, to, defaultOptions)), /from is empty or does not exist/)
+    }).pipe(Effect.scoped))
+
+  it.live("a copied job sends its continuation to the server in the target tenant", () =>
+    Effect.gen(function*() {
+      const backend = yield* build(MemoryBackend.layer)
+      const [from, to] = [endpoint(backend, "store", "a"), endpoint(backend, "store", "b")] as const
+      const Work = Jobs.make("work", { data: Schema.Int })
+      class Chat extends DgenServer.Service<Chat>()("Chat", {
+        state: Schema.Int,
+        messages: { Ended: DgenServer.cast({ payload: Jobs.Ended(Schema.Int) }) }
+      }) {}
+      yield* inTenant(from, Tenant.transact(Work.add(1, 1, { onEnd: Chat.continuation("Ended") })))
+      yield* copy(from, to, defaultOptions)
+      yield* inTenant(to, Tenant.transact(Work.remove(1)))
+      const length = Tenant.transact(DgenQueue.length(Chat.queue()))
+      assert.deepStrictEqual([yield* inTenant(from, length), yield* inTenant(to, length)], [0, 1])
     }).pipe(Effect.scoped))
 
   it.live("copied messages keep their order and precede messages later sent to the target", () =>

@@ -6,6 +6,7 @@ import { allFaults, type Faults, run, type SimulationStuck, type World } from ".
 import * as Bursts from "./bursts.ts"
 import * as Callers from "./callers.ts"
 import * as Contention from "./contention.ts"
+import * as Continuations from "./continuations.ts"
 import * as Hosting from "./hosting.ts"
 import * as Idempotency from "./idempotency.ts"
 import * as Jobs from "./jobs.ts"
@@ -243,6 +244,23 @@ const jobs = (name: string, faults: Faults, isSteady: boolean): Scenario =>
       Jobs.check(observed, found, isSteady)
   })
 
+const continuations = (name: string, faults: Faults): Scenario =>
+  scenario({
+    name,
+    tenant: "budget",
+    faults,
+    makeObservations: () => undefined,
+    check: (_, problems: ReadonlyArray<string>) => problems,
+    program: Effect.fnUntraced(function*(world) {
+      for (const index of [1, 2]) {
+        yield* world.spawn(`host ${index}`, Continuations.host, RESTART)
+        yield* world.spawn(`worker ${index}`, Continuations.work, RESTART)
+      }
+      yield* awaitAll(world, { a: Continuations.send("a", 12), b: Continuations.send("b", 12) }, true)
+      return yield* Continuations.settle(world, 24)
+    })
+  })
+
 const hosting = (name: string, faults: Faults, host = Hosting.host): Scenario =>
   scenario({
     name,
@@ -378,6 +396,7 @@ export const scenarios: ReadonlyArray<Scenario> = [
   rewind("rewind-no-crashes", noCrashesOrPauses),
   projections("projections", { ...allFaults, death: 0.003, pause: 0.003 }),
   projections("projections-rewind", { ...allFaults, rewind: 0.002 }),
+  continuations("continuations", { ...allFaults, death: 0.003 }),
   jobs("jobs", allFaults, false),
   jobs("jobs-steady", { conflict: 0.05, commitUnknown: 0.03, lostWatch: 0.1, spuriousWatch: 0.1 }, true)
 ]

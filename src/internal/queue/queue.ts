@@ -94,7 +94,12 @@ const toItem = (keys: QueueKeys, value: Chunks.ChunkedValue): Item => {
 export const stripHeader = (bytes: Uint8Array): Uint8Array => Bytes.readonlySlice(bytes, decodeHeader(bytes).bytes)
 
 /** Appends a message to the queue. `attempts` is the number of delivery attempts that have already failed. */
-export const push = (tx: Attempt, keys: QueueKeys, message: Uint8Array, attempts = 0): Chunks.AppendedKey => {
+export const push = (
+  tx: Attempt,
+  keys: Pick<QueueKeys, "items" | "push">,
+  message: Uint8Array,
+  attempts = 0
+): Chunks.AppendedKey => {
   tx.add(keys.push, Counters.PLUS_ONE)
   return Chunks.append(tx, keys.items, withHeader(message, attempts, undefined))
 }

@@ -16,11 +16,13 @@ import { captureContext, withCapturedContext } from "../telemetry/userContext.ts
 import { CurrentTenant } from "../tenant/service.ts"
 import { dieIfInHandler } from "../transaction/handlerGuard.ts"
 import * as Clients from "./client/client.ts"
+import { makeContinuation } from "./client/continuation.ts"
 import { replyTo } from "./client/deferredReply.ts"
 import { castAllTx, checkIdempotencyKey, currentServerTuid } from "./client/enqueue.ts"
 import { CurrentExecution } from "./client/reentrancy.ts"
 import * as Runtime from "./consumer/start.ts"
 import { compileDefinition, compileProtocol, isProtocol, resolveNameAndOptions } from "./definition/compile.ts"
+import { checkActionEnds } from "./definition/continuations.ts"
 import type { DurableWorkerOptions } from "./definition/durable.ts"
 import type { FindOptions } from "./definition/indexes.ts"
 import * as Model from "./definition/model.ts"
@@ -141,6 +143,7 @@ const makeClient = (definition: Model.Definition, tuid: Tuple.Tuple) =>
 export const define = (nameOrProtocol: string | Protocol<string, Messages>, options: unknown): object => {
   const [name, definitionOptions] = resolveNameAndOptions(nameOrProtocol, options)
   const definition = compileDefinition(name, definitionOptions)
+  checkActionEnds(name, definition.messages, definition.actions.values())
   return Object.assign(
     make(definition),
     isProtocol(nameOrProtocol) ? nameOrProtocol : compileProtocol(name, definitionOptions)
@@ -257,6 +260,8 @@ const make = (definition: Model.Definition): object => {
         (tuid) => readEvents(definition, tuid, options)
       ),
     ...makeProjectionMethods(definition),
+    continuation: (tag: string, address?: Address) =>
+      makeContinuation(definition, tag, resolveTuidUnchecked(definition, address)),
     replyTo: (from: Model.From, exit: any) => replyTo(definition, from, exit),
     queue: (address?: Address) => serverQueueRef(definition, resolveTuidUnchecked(definition, address))
   })

@@ -67,6 +67,11 @@ export interface JobTypeModel {
   readonly type: Tuple.Element
   readonly schema: Schema.Constraint
   readonly codec: Codec
+  /**
+   * Set for a durable action that returns a value. A handler's value is then encoded with this codec and sent with the
+   * continuation, and does not replace the job's data.
+   */
+  readonly resultCodec?: Codec | undefined
   /** Returns the redaction mask of the data. */
   readonly mask: () => Mask
   readonly leaseTimeoutMillis: number

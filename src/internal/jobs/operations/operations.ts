@@ -12,8 +12,9 @@ import type * as Tuple from "../../../Tuple.ts"
 import { formatThrown } from "../../diagnostics/formatError.ts"
 import * as Options from "../../encoding/options.ts"
 import { durationToMillis, timeToMillis } from "../../encoding/timeInput.ts"
-import { currentTraceContext, type TraceContext } from "../../telemetry/traceContext.ts"
+import { currentTraceContext } from "../../telemetry/traceContext.ts"
 import { sameInBothRuns } from "../../transaction/strictMode.ts"
+import type { Continuation, JobEnd } from "../definition/continuation.ts"
 import type { InvalidOption } from "../definition/errors.ts"
 import {
   type Halt,
@@ -41,6 +42,7 @@ import {
   validateElement,
   withJobScope
 } from "../definition/model.ts"
+import { resolveContinuation, sendRemoval } from "../storage/continuations.ts"
 import { addDependentJob, loadParentRows } from "../storage/dependents.ts"
 import * as Indexes from "../storage/indexes.ts"
 import { getFencingToken, type Job, makeJob, trackLocalCompletion } from "../storage/job.ts"
@@ -48,7 +50,7 @@ import { declareSecrets } from "../storage/manifest.ts"
 import { countOnCommit } from "../storage/metrics.ts"
 import { sameConcurrencyKey, sameElement } from "../storage/parents.ts"
 import * as Removal from "../storage/removal.ts"
-import { readData, type StoredJobRow } from "../storage/row.ts"
+import { readData, salvageContinuation, type StoredJobRow } from "../storage/row.ts"
 import * as StateMachine from "../storage/stateMachine.ts"
 import { checkDependencies, type DependencyOptions } from "./dependencies.ts"
 
@@ -58,7 +60,7 @@ import { checkDependencies, type DependencyOptions } from "./dependencies.ts"
  * @since 0.1.0
  * @category models
  */
-export interface AddOptions extends DependencyOptions {
+export interface AddOptions<in A = any> extends DependencyOptions {
   /** The time at which the job is due. By default it is due immediately. Cannot be combined with `delay`. */
   readonly scheduledAt?: DateTime.DateTime.Input | undefined
   /** The time from now until the job is due. Cannot be combined with `scheduledAt`. */
@@ -75,6 +77,11 @@ export interface AddOptions extends DependencyOptions {
    * tuple.
    */
   readonly concurrencyKey?: Tuple.Element | undefined
+  /**
+   * The cast that a server receives each time the job ends: when it is finished, dead or removed. It is sent exactly
+   * once, by the transaction that ends the job. With `ifExists: "resubmit"`, it replaces the existing job's continuation.
+   */
+  readonly onEnd?: Continuation<JobEnd<A>> | undefined
 }
 
 /**
@@ -189,6 +196,7 @@ export const addInScope = Effect.fnUntracedEager(function*(
       ? DEFAULT_ADD_OPTIONS
       : yield* checkAddOptions(model, id, input, now)
   const bytes = yield* encodeToStore(jobScope, id, data)
+  const onEnd = input?.onEnd === undefined ? undefined : yield* resolveContinuation(jobScope, id, input.onEnd, bytes)
   const row = yield* Indexes.load(jobScope, id)
   if (row === undefined) {
     const rows = parents.length === 0 ? [] : yield* loadParentRows(jobScope, id, parents)
@@ -201,7 +209,8 @@ export const addInScope = Effect.fnUntracedEager(function*(
       trace,
       scheduledAt: scheduledAt ?? now,
       addedAt: now,
-      order
+      order,
+      onEnd
     })
     if (parents.length === 0) Indexes.writeJob(jobScope, id, undefined, newRow)
     else yield* addDependentJob(jobScope, id, newRow, { parents, rows, failsWithParent })
@@ -209,7 +218,7 @@ export const addInScope = Effect.fnUntracedEager(function*(
   }
   if (ifExists === "ignore") return "ignored"
   if (ifExists === "error") return yield* new JobExists({ type: model.type, id })
-  yield* StateMachine.resubmit(jobScope, id, row, { scheduledAt, data: bytes })
+  yield* StateMachine.resubmit(jobScope, id, row, { scheduledAt, data: bytes, onEnd })
   return "resubmitted"
 })
 
@@ -220,7 +229,7 @@ export const addInScope = Effect.fnUntracedEager(function*(
 export const addEncoded = (
   jobScope: JobScope,
   id: Tuple.Element,
-  job: { readonly data: Uint8Array; readonly trace: TraceContext | undefined; readonly requester: Tuple.Tuple }
+  job: Pick<StoredJobRow, "onEnd" | "requester" | "trace"> & { readonly data: Uint8Array }
 ): Effect.Effect<void> =>
   Effect.map(Indexes.currentOrder(jobScope), (order) => {
     const now = jobScope.tx.timeMillis
@@ -247,11 +256,13 @@ export const remove = (
       if (row !== "unreadable") return yield* Removal.removeJob(jobScope, id, row)
       const bytes = yield* jobScope.tx.get(jobScope.keys.job(id))
       yield* Removal.removeDamaged(jobScope, id, bytes!)
+      yield* sendRemoval(jobScope, id, salvageContinuation(bytes!))
     }))
 
 interface ResubmitOptions {
   readonly scheduledAt?: DateTime.DateTime.Input | undefined
   readonly data?: unknown
+  readonly onEnd?: unknown
 }
 
 /** Requests another run of the job with the given id. The caller needs no lease. */
@@ -266,8 +277,11 @@ export const resubmit = (
       yield* checkId(model, id)
       const scheduledAt = yield* parseTimeOption(model, "scheduledAt", options.scheduledAt)
       const data = yield* encodeOptional(jobScope, id, options.data)
+      const onEnd = options.onEnd === undefined
+        ? undefined
+        : yield* resolveContinuation(jobScope, id, options.onEnd, data)
       const row = yield* requireRow(jobScope, id)
-      return (yield* StateMachine.resubmit(jobScope, id, row, { scheduledAt, data })).state
+      return (yield* StateMachine.resubmit(jobScope, id, row, { scheduledAt, data, onEnd })).state
     }))
 
 /** Changes the priority or concurrency key of a pending job. Returns whether the job was pending. */

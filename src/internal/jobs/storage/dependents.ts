@@ -34,6 +34,7 @@ import { ParentNotFound } from "../definition/errors.ts"
 import type { DependentsId, JobKeys } from "../definition/layout.ts"
 import { elementToMapKey, type JobScope, loopOptions } from "../definition/model.ts"
 import { MAX_BATCH_BYTES, runBatches } from "./batchLimits.ts"
+import { type JobEnding, sendContinuation } from "./continuations.ts"
 import { deferredWrites } from "./deferredWrites.ts"
 import { reportFailure } from "./failureEvents.ts"
 import { currentOrder, load, tryLoad, writeJob } from "./indexes.ts"
@@ -51,7 +52,6 @@ import {
 import {
   isDependentsId,
   isIntegerAtLeast,
-  type JobBody,
   type ParentSummary,
   readData,
   type StoredJobRow,
@@ -214,17 +214,20 @@ export const clearParentLinks = Effect.fnUntraced(function*(child: JobScope, id:
 })
 
 /**
- * Runs the type's `onEnded` hook for a job that has ended, and then resolves the job's dependents. `row` is the row
- * from before the job ended or was removed.
+ * Runs the type's `onEnded` hook for a job that has ended, sends its continuation, and resolves its dependents. `row` is
+ * the row from before the job ended or was removed.
  */
 export const propagateOutcome = (
   jobScope: JobScope,
   id: Tuple.Element,
   row: StoredJobRow,
-  outcome: { readonly state: JobOutcome["state"]; readonly error: string; readonly body: JobBody }
+  outcome: JobEnding
 ): Effect.Effect<void> => {
   const { onEnded } = jobScope.model
-  const resolve = resolveDependents(jobScope, id, row, outcome)
+  const resolve = Effect.flatMapEager(
+    sendContinuation(jobScope, id, row, outcome),
+    () => resolveDependents(jobScope, id, row, outcome)
+  )
   if (onEnded === undefined) return resolve
   const runHook = Effect.flatMap(
     readData(jobScope.tx, jobScope.keys, id, row),
@@ -238,7 +241,7 @@ const resolveDependents = (
   jobScope: JobScope,
   id: Tuple.Element,
   row: StoredJobRow,
-  outcome: { readonly state: JobOutcome["state"]; readonly error: string; readonly body: JobBody }
+  outcome: JobEnding
 ): Effect.Effect<void> => {
   const { dependentsId } = row
   if (dependentsId === undefined) return Effect.void
@@ -403,6 +406,7 @@ const markDead = Effect.fnUntraced(function*(
   }
   writeJob(jobScope, id, row, after)
   yield* reportFailure(jobScope, id, row, after, error)
+  yield* sendContinuation(jobScope, id, row, { state: "dead", error, body: row.body })
   const outcome: JobOutcome = { state: "dead", error, data: undefined }
   return dependentsId === undefined ? undefined : { type: jobScope.model.type, id, dependentsId, outcome }
 })

@@ -19,6 +19,7 @@ const claimed = counter("effect_dgen_jobs_claimed", "Job attempts that were clai
 const finished = counter("effect_dgen_jobs_finished", "Job attempts that succeeded")
 const failed = counter("effect_dgen_jobs_failed", "Job attempts that failed or whose lease expired")
 const dead = counter("effect_dgen_jobs_dead", "Jobs that were marked dead")
+const continuations = counter("effect_dgen_jobs_continuations", "Continuations that were sent")
 const waitingMillis = () =>
   Metric.histogram("effect_dgen_jobs_waiting_millis", {
     description: "Time from when a job became due until its handler started, in milliseconds",
@@ -44,6 +45,7 @@ export interface JobMetrics {
   readonly finished: Metric.Counter<number>
   readonly failed: Metric.Counter<number>
   readonly dead: Metric.Counter<number>
+  readonly continuations: Metric.Counter<number>
   readonly waitingMillis: Metric.Histogram<number>
   readonly runMillis: Metric.Histogram<number>
   readonly pending: Metric.Gauge<number>
@@ -57,6 +59,7 @@ const make = (type: string): JobMetrics => {
     finished: forType(finished),
     failed: forType(failed),
     dead: forType(dead),
+    continuations: forType(continuations),
     waitingMillis: forType(waitingMillis),
     runMillis: forType(runMillis),
     pending: forType(pending),
@@ -81,7 +84,7 @@ export const getJobMetrics = (type: Tuple.Element): JobMetrics => {
 export const countOnCommit = (
   tx: Attempt,
   type: Tuple.Element,
-  metric: "claimed" | "finished",
+  metric: "claimed" | "finished" | "continuations",
   count: number
 ): Effect.Effect<void> =>
   count === 0 ?

@@ -10,7 +10,7 @@ import type { State } from "../definition/layout.ts"
 import type { JobScope } from "../definition/model.ts"
 import { deferredWrites } from "./deferredWrites.ts"
 import { clearParentLinks, propagateOutcome, resolveDependentsOfDamaged } from "./dependents.ts"
-import { clearOrphan, clearZeroRunningCount, isCurrentIndexKey, unpark, writeJobAndUnpark } from "./indexes.ts"
+import { clearOrphan, clearZeroRunningCount, isCurrentIndexKey, tryLoad, unpark, writeJobAndUnpark } from "./indexes.ts"
 import { hasEnded } from "./parents.ts"
 import { salvageConcurrencyKey, type StoredJobRow } from "./row.ts"
 
@@ -23,8 +23,20 @@ export const removeJob = (jobScope: JobScope, id: Tuple.Element, row: StoredJobR
     ? Effect.void
     : propagateOutcome(jobScope, id, row, { state: "removed", error: "", body })
   const clearLinks = parents === undefined ? Effect.void : clearParentLinks(jobScope, id)
-  return Effect.andThen(Effect.andThen(propagate, clearLinks), writeJobAndUnpark(jobScope, id, row, undefined))
+  // The row is written last, because that clears the data that the `onEnded` hook reads.
+  return Effect.flatMap(Effect.andThen(propagate, clearLinks), () => writeJobAndUnpark(jobScope, id, row, undefined))
 }
+
+/**
+ * Removes a job for a purge, if it exists. Its row may be damaged. No continuation is sent, and the `onEnded` hook does
+ * not run, so the outbox of a durable action does not advance.
+ */
+export const eraseJob = Effect.fnUntraced(function*({ keys, model, tx }: JobScope, id: Tuple.Element) {
+  const jobScope = { keys, model: { ...model, onEnded: undefined }, tx }
+  const row = yield* tryLoad(jobScope, id)
+  if (row === "unreadable") yield* removeDamaged(jobScope, id, (yield* tx.get(keys.job(id)))!)
+  else if (row !== undefined) yield* removeJob(jobScope, id, { ...row, onEnd: undefined })
+})
 
 /**
  * Removes the job of an entry in the `ended` index. If the entry is an orphan, clears only the entry (`indexes.ts`,

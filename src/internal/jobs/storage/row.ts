@@ -11,6 +11,7 @@ import { packValue, unpackZeroCopy } from "../../encoding/codec.ts"
 import { decodeTraceContext, encodeTraceContext, type TraceContext } from "../../telemetry/traceContext.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import * as Chunks from "../../transaction/chunks.ts"
+import { type ContinuationTarget, decodeTarget, encodeTarget } from "../definition/continuation.ts"
 import { type DependentsId, type JobKeys, type State, STATES } from "../definition/layout.ts"
 import { ID_LIMIT_BYTES } from "../definition/model.ts"
 
@@ -99,6 +100,8 @@ export interface StoredJobRow {
   readonly dependentsId: DependentsId | undefined
   /** The tuid of the server that requested the job, if the job is a durable action. */
   readonly requester: Tuple.Tuple | undefined
+  /** The recipient of the message that reports each end of the job. */
+  readonly onEnd: ContinuationTarget | undefined
   readonly body: JobBody
 }
 
@@ -154,6 +157,10 @@ const OPTIONAL_FIELDS: {
   requester: {
     encode: ({ requester }) => requester && Tuple.pack(requester),
     isValid: (value) => isBytes(value) && Result.isSuccess(Tuple.unpackResult(value))
+  },
+  onEnd: {
+    encode: ({ onEnd }) => onEnd && encodeTarget(onEnd),
+    isValid: (value) => decodeTarget(value) !== undefined
   }
 }
 
@@ -280,6 +287,7 @@ export const decodeRow = (bytes: Uint8Array): StoredJobRow | undefined => {
     parents: decodeParentSummary(optional.parents),
     dependentsId: optional.dependentsId,
     requester: optional.requester && Tuple.unpack(optional.requester),
+    onEnd: decodeTarget(optional.onEnd),
     body: { dataBytes: fields[13], nextBytes: fields[14], bytes: fields[15] ?? undefined }
   }
 }
@@ -290,6 +298,17 @@ export const salvageConcurrencyKey = (bytes: Uint8Array): Tuple.Element | undefi
   return Array.isArray(fields) && fields[0] === FORMAT && isBytes(fields[CONCURRENCY_KEY_INDEX])
     ? decodeConcurrencyKey(fields[CONCURRENCY_KEY_INDEX])
     : undefined
+}
+
+/** Returns the continuation of a damaged row, if the row still shows its recipient and that the job has not ended. */
+export const salvageContinuation = (bytes: Uint8Array): Pick<StoredJobRow, "onEnd" | "requester" | "trace"> => {
+  const fields = Result.getOrUndefined(unpackZeroCopy(bytes))
+  const isActive = Array.isArray(fields) && (fields[1] === RUNNING || fields[1] === STATES.indexOf("pending"))
+  const pairs: unknown = isActive ? fields[FIELD_VALIDATORS.length] : undefined
+  const field = (name: string): unknown =>
+    Array.isArray(pairs) && pairs.includes(name) ? pairs[pairs.indexOf(name) + 1] : undefined
+  const onEnd = decodeTarget(field("onEnd"))
+  return { onEnd, requester: field("requester") === undefined ? undefined : onEnd?.tuid, trace: undefined }
 }
 
 /** Writes a row, and its chunks if the data changed. If `after` is `undefined`, clears the row and its chunks. */

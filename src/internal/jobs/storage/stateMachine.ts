@@ -7,6 +7,7 @@ import * as Result from "effect/Result"
 import * as Tuple from "../../../Tuple.ts"
 import { isSameDecoded } from "../../encoding/canonical.ts"
 import type { TraceContext } from "../../telemetry/traceContext.ts"
+import type { ContinuationTarget } from "../definition/continuation.ts"
 import type { State } from "../definition/layout.ts"
 import { decodeData, type JobScope } from "../definition/model.ts"
 import { deferredWrites } from "./deferredWrites.ts"
@@ -35,6 +36,7 @@ export const newRow = (options: {
   readonly order: number | undefined
   readonly trace: TraceContext | undefined
   readonly requester?: Tuple.Tuple | undefined
+  readonly onEnd?: ContinuationTarget | undefined
 }): StoredJobRow => ({
   state: "pending",
   token: undefined,
@@ -56,6 +58,7 @@ export const newRow = (options: {
   parents: undefined,
   dependentsId: undefined,
   requester: options.requester,
+  onEnd: options.onEnd,
   body: makeBody(options.data)
 })
 
@@ -123,9 +126,10 @@ export const finish = (
   jobScope: JobScope,
   id: Tuple.Element,
   row: StoredJobRow,
-  data: Uint8Array | undefined
+  returned: Uint8Array | undefined
 ): Effect.Effect<void> => {
   const { model, tx } = jobScope
+  const [data, result] = model.resultCodec === undefined ? [returned, undefined] : [undefined, returned]
   if (row.resubmit !== undefined) {
     return Effect.flatMap(
       resubmittedRow(jobScope, id, row, data),
@@ -142,10 +146,11 @@ export const finish = (
     dependentsId: undefined,
     body
   }
-  const propagate = propagateOutcome(jobScope, id, row, { state: "finished", error: "", body })
+  const propagate = propagateOutcome(jobScope, id, row, { state: "finished", error: "", body, result })
   const clearLinks = after === undefined && row.parents !== undefined ? clearParentLinks(jobScope, id) : Effect.void
-  const write = writeJobAndUnpark(jobScope, id, row, after)
-  return Effect.flatMapEager(propagate, () => Effect.flatMapEager(clearLinks, () => write))
+  // The row is written last, because that can clear the data that the outcome includes.
+  const write = () => writeJobAndUnpark(jobScope, id, row, after)
+  return Effect.flatMapEager(propagate, () => Effect.flatMapEager(clearLinks, write))
 }
 
 /** Describes a failed job attempt. */
@@ -276,6 +281,8 @@ export const reposition = (
 interface ResubmitOptions {
   readonly scheduledAt: number | undefined
   readonly data: Uint8Array | undefined
+  /** Replaces the job's continuation. */
+  readonly onEnd?: ContinuationTarget | undefined
 }
 
 /** Returns whether the job already has an upcoming run with the requested time and data. */
@@ -312,13 +319,16 @@ const isSameData = ({ model }: JobScope, id: Tuple.Element, a: Uint8Array, b: Ui
 export const resubmit = (
   jobScope: JobScope,
   id: Tuple.Element,
-  row: StoredJobRow,
+  stored: StoredJobRow,
   options: ResubmitOptions
-): Effect.Effect<StoredJobRow> =>
-  Effect.flatMap(
-    isAlreadyRequested(jobScope, id, row, options),
-    (isDuplicate) => isDuplicate ? Effect.succeed(row) : applyResubmit(jobScope, id, row, options)
-  )
+): Effect.Effect<StoredJobRow> => {
+  const row = options.onEnd === undefined ? stored : { ...stored, onEnd: options.onEnd }
+  return Effect.flatMap(isAlreadyRequested(jobScope, id, row, options), (isDuplicate) => {
+    if (!isDuplicate) return applyResubmit(jobScope, id, row, options)
+    if (row !== stored) writeJob(jobScope, id, stored, row)
+    return Effect.succeed(row)
+  })
+}
 
 const applyResubmit = (
   jobScope: JobScope,

@@ -40,7 +40,8 @@ export const toHandlerOutcome = (
     return { _tag: "Fail", failure: Cause.squash(exit.cause), message: formatCause(exit.cause) }
   }
   if (exit.value === undefined) return { _tag: "Finish", data: undefined }
-  const encoded = Effect.runSyncExit(encodeData(model, leased.job.id, exit.value))
+  const encoder = model.resultCodec === undefined ? model : { ...model, codec: model.resultCodec }
+  const encoded = Effect.runSyncExit(encodeData(encoder, leased.job.id, exit.value))
   if (Exit.isSuccess(encoded)) return { _tag: "Finish", data: encoded.value }
   const failure = Cause.squash(encoded.cause)
   return { _tag: "Fail", failure, message: formatThrown(failure) }

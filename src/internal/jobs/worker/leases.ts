@@ -96,8 +96,10 @@ interface LeaseTimer {
  * Estimates the stored data bytes that a completion rewrites. Inline data is part of the row, so all of it is
  * rewritten. Of chunked data, only the data of a resubmitted run is rewritten.
  */
-export const estimateRewriteBytes = ({ body }: StoredJobRow): number =>
-  body.bytes?.length ?? Math.max(0, body.nextBytes)
+export const estimateRewriteBytes = ({ body, onEnd }: StoredJobRow): number =>
+  (body.bytes?.length ?? Math.max(0, body.nextBytes)) +
+  // A continuation contains the data, and its keys contain the tuid.
+  (onEnd === undefined ? 0 : body.dataBytes + ID_WRITES_PER_JOB * Tuple.pack(onEnd.tuid).length)
 
 export const estimateIdBytes = ({ job }: LeasedJob): number => ID_WRITES_PER_JOB * Tuple.pack([job.id]).length
 

@@ -36,6 +36,7 @@ import {
   type WouldDeadlock
 } from "../definition/errors.ts"
 import type { Client, Definition } from "../definition/model.ts"
+import { push } from "../storage/inbox.ts"
 import { type AddressedServer, serverIdentity, ServerKeys, validateTuid } from "../storage/layout.ts"
 import { decodeHeader, readState, withServerIdentity } from "../storage/state.ts"
 import { awaitResult, readResult } from "./awaitResult.ts"
@@ -50,8 +51,7 @@ import {
   encodeMessage,
   enqueueCasts,
   getSendMetadata,
-  makeCallPrecheck,
-  push
+  makeCallPrecheck
 } from "./enqueue.ts"
 import { Occupancy } from "./occupancy.ts"
 import { CurrentExecution, detectDeadlock } from "./reentrancy.ts"

@@ -25,6 +25,7 @@ import { speculate } from "../../transaction/speculation.ts"
 import { sameInBothRuns } from "../../transaction/strictMode.ts"
 import { InvalidOption, InvalidPayload, PayloadTooLarge, QueueFull, UnknownMessage } from "../definition/errors.ts"
 import type { CastInput, Definition, Message, MessageKind } from "../definition/model.ts"
+import { push } from "../storage/inbox.ts"
 import { serverIdentity, ServerKeys } from "../storage/layout.ts"
 import { declareSecrets, hasSecretPayloads } from "../storage/manifest.ts"
 import { Occupancy } from "./occupancy.ts"
@@ -156,17 +157,6 @@ export const roundTripPayload = (
       onSuccess: (payload) => ({ data, payload })
     })
   })
-
-/** Enqueues encoded messages and notifies the server's consumers or hosts. */
-export const push = (
-  tx: Attempt,
-  keys: ServerKeys,
-  items: ReadonlyArray<Uint8Array>,
-  attempts = 0
-): void => {
-  for (const item of items) Queue.push(tx, keys, item, attempts)
-  if (items.length > 0) keys.notify(tx)
-}
 
 /**
  * Fails with `QueueFull` if `count` more messages would exceed `maxQueueLength` (`occupancy.ts`). The length is read

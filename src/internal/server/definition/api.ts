@@ -14,6 +14,7 @@ import type { Tenant } from "../../../Tenant.ts"
 import type { Transaction } from "../../../Transaction.ts"
 import type * as Tuple from "../../../Tuple.ts"
 import type { Page } from "../../encoding/page.ts"
+import type { ContinuationOperations } from "./continuations.ts"
 import type { DurableTag, DurableWorkerOptions } from "./durable.ts"
 import type * as Errors from "./errors.ts"
 import type { EventClient, EventOperations } from "./events.ts"
@@ -421,6 +422,7 @@ export interface ServiceClass<
   ProtocolTypes.HasServerTypes<State, M, A>,
   EventOperations<Event, IsHosted>,
   ProjectionOperations<Event>,
+  ContinuationOperations<M, IsHosted>,
   IndexOperations<IndexName>,
   ProtocolTypes.Protocol<Name, M>
 {

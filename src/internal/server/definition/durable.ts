@@ -5,13 +5,20 @@
 import type * as Duration from "effect/Duration"
 import * as Predicate from "effect/Predicate"
 import type * as Schedule from "effect/Schedule"
+import type * as Schema from "effect/Schema"
 import type * as Tuple from "../../../Tuple.ts"
 
 export const DurableTypeId = "~effect-dgen/DgenServer/Durable"
 
 /** A durable action with any payload. */
 export interface AnyDurable {
-  readonly [DurableTypeId]: DurableOptions
+  readonly [DurableTypeId]: DurableDefinition
+}
+
+/** The validated options of a durable action. */
+export interface DurableDefinition extends DurableOptions {
+  readonly success: Schema.Codec<any, any, never, never> | undefined
+  readonly onEnd: string | undefined
 }
 
 /**
@@ -20,8 +27,10 @@ export interface AnyDurable {
  * @since 0.1.0
  * @category models
  */
-export interface Durable<out Payload> extends AnyDurable {
+export interface Durable<out Payload, out Success = undefined, out OnEnd = undefined> extends AnyDurable {
   readonly payload: Payload
+  readonly success: Success
+  readonly onEnd: OnEnd
 }
 
 /**
@@ -49,8 +58,8 @@ export interface DurableOptions {
 }
 
 /** Returns the options of a durable action, or `undefined` if `action` is not durable. */
-export const getDurableOptions = (action: unknown): DurableOptions | undefined =>
-  Predicate.hasProperty(action, DurableTypeId) ? action[DurableTypeId] as DurableOptions : undefined
+export const getDurableOptions = (action: unknown): DurableDefinition | undefined =>
+  Predicate.hasProperty(action, DurableTypeId) ? action[DurableTypeId] as DurableDefinition : undefined
 
 /** The tags of the durable actions in `A`. */
 export type DurableTag<A> = {

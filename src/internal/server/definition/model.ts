@@ -10,7 +10,7 @@ import type * as Schema from "effect/Schema"
 import type * as Stream from "effect/Stream"
 import type { Transaction } from "../../../Transaction.ts"
 import type * as Tuple from "../../../Tuple.ts"
-import type { DurableContext, DurableOptions } from "./durable.ts"
+import type { DurableContext, DurableDefinition } from "./durable.ts"
 import type { CompiledIndex } from "./indexes.ts"
 
 /** A codec that requires no services. */
@@ -37,7 +37,7 @@ export interface Action {
   readonly tag: string
   readonly payload: AnyCodec | undefined
   /** The options of a durable action, or `undefined` for an ordinary action. */
-  readonly durable: DurableOptions | undefined
+  readonly durable: DurableDefinition | undefined
 }
 
 /** The schema versions of a state or an event. */

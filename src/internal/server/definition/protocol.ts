@@ -129,7 +129,7 @@ export interface Protocol<out Name extends string, out M> {
 export type Actions = { readonly [tag: string]: PureSchema | PureFields | AnyDurable }
 
 /** The payload type of an action, or `void` if there is no payload. */
-export type ActionPayload<Action> = PayloadType<Action extends Durable<infer P> ? P : PayloadSchema<Action>>
+export type ActionPayload<Action> = PayloadType<Action extends Durable<infer P, any, any> ? P : PayloadSchema<Action>>
 
 /**
  * The tags of a protocol's calls, casts, info messages and locking messages. The indirection through `["tags"]` makes
@@ -318,10 +318,10 @@ export type ActionContext = Model.ActionContext
  * changed by the time it runs.
  */
 export type ActionHandlers<A, State, R> = {
-  readonly [T in keyof A]: A[T] extends AnyDurable ? (
+  readonly [T in keyof A]: A[T] extends Durable<any, infer Success, any> ? (
       payload: ActionPayload<A[T]>,
       context: DurableContext
-    ) => Effect.Effect<void, unknown, R>
+    ) => Effect.Effect<PayloadType<Success>, unknown, R>
     : (payload: ActionPayload<A[T]>, state: State, context: ActionContext) => Effect.Effect<void | Halt, never, R>
 }
 

@@ -342,7 +342,7 @@ export const requeueAction = Effect.fnUntraced(
     const tuid = decodeActionTuid(Result.getOrUndefined(unpackValue(data)))
     if (tuid === undefined) return false
     yield* removeJob(jobScope, id, row)
-    yield* appendToOutbox(tx, name, tuid, [{ id, tag, data, trace: row.trace }])
+    yield* appendToOutbox(tx, name, tuid, [{ id, tag, data, trace: row.trace, onEnd: row.onEnd }])
     return true
   }
 )

@@ -1,22 +1,36 @@
 /** The declaration of durable actions in a server definition. */
 import * as Result from "effect/Result"
+import * as Schema from "effect/Schema"
 import * as Options from "../../encoding/options.ts"
 import * as Jobs from "../../jobs/definition/model.ts"
 import { toPayloadSchema } from "../definition/compile.ts"
 import { type AnyDurable, type DurableOptions, DurableTypeId } from "../definition/durable.ts"
-import type { PayloadInput } from "../definition/protocol.ts"
+import type { PayloadInput, PureSchema } from "../definition/protocol.ts"
+
+const RULES = {
+  ...Jobs.ATTEMPT_RULES,
+  success: Options.optional(Options.rule(Schema.declare(Schema.isSchema), "a schema")),
+  onEnd: Options.optional(Options.rule(Schema.String, "the tag of a cast"))
+}
 
 /** Implements `DgenServer.durable`. Throws a `TypeError` for invalid options. */
-export const durable = (options: DurableOptions & { readonly payload?: PayloadInput | undefined }): AnyDurable => {
+export const durable = (
+  options: DurableOptions & {
+    readonly payload?: PayloadInput
+    readonly success?: PureSchema | undefined
+    readonly onEnd?: string | undefined
+  }
+): AnyDurable => {
   const operation = "DgenServer.durable"
-  // These are job options, so the job validation applies.
   Result.getOrThrowWith(
-    Options.parse(Jobs.ATTEMPT_RULES, options ?? null),
+    Options.parse(RULES, options ?? null),
     ({ option, problem }) => new TypeError(`${operation}: ${option === "options" ? "the options" : option} ${problem}`)
   )
-  const { maxAttempts, payload, retry, leaseTimeout } = options
+  const { maxAttempts, onEnd, payload, retry, leaseTimeout, success } = options
   return {
-    [DurableTypeId]: { maxAttempts, retry, leaseTimeout },
+    [DurableTypeId]: { maxAttempts, retry, leaseTimeout, success, onEnd },
+    success,
+    onEnd,
     payload: toPayloadSchema(`${operation}: the payload`, payload)
   } as AnyDurable
 }

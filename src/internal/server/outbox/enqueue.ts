@@ -50,6 +50,11 @@ const encodeDurable = (server: ServerInstance, { payload, tag }: ActionRequest):
       )
   )
 
+const continuationOf = ({ definition: { actions, hosted, name }, tuid }: ServerInstance, action: string) => {
+  const tag = actions.get(action)!.durable!.onEnd
+  return tag === undefined ? undefined : { name, hosted, tuid, tag }
+}
+
 const decodeOrdinary = (server: ServerInstance, request: ActionRequest): Result.Result<ActionRequest, unknown> => {
   const schema = server.definition.actions.get(request.tag)!.payload
   return schema === undefined ? Result.succeed(request) : Result.mapBoth(roundTrip(getCodec(schema), request.payload), {
@@ -70,7 +75,15 @@ export const prepareActions = (
   const prepared = Result.all({
     durable: Result.all(
       actions.filter(isDurable).map((request) =>
-        Result.map(encodeDurable(server, request), (data): PreparedDurableAction => ({ tag: request.tag, data, trace }))
+        Result.map(
+          encodeDurable(server, request),
+          (data): PreparedDurableAction => ({
+            tag: request.tag,
+            data,
+            trace,
+            onEnd: continuationOf(server, request.tag)
+          })
+        )
       )
     ),
     ordinary: Result.all(

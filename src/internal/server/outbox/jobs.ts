@@ -26,17 +26,25 @@ export interface DurableActionData {
 
 const NO_TUID = { field: "", problem: "the stored action does not identify its server" }
 
-const dataCodec = ({ payload }: Action): Codec => {
+const NO_SUCCESS = { field: "", problem: "its continuation needs a value, but this version declares no success" }
+
+/**
+ * The data is `[tuid, payload]`, followed by `true` if the continuation needs the handler's value. A version of the
+ * application that cannot supply the value then leaves the action to one that can.
+ */
+const dataCodec = ({ durable, payload }: Action): Codec => {
   const codec = payload && getCodec(payload)
+  const suffix = durable!.success !== undefined && durable!.onEnd !== undefined ? [true] : []
   return {
     encode: (value) => {
       const { payload, tuid } = value as DurableActionData
       const encoded = codec === undefined ? Result.succeed(null) : codec.encode(payload)
-      return Result.map(encoded, (encodedPayload) => encodeActionData(tuid, encodedPayload))
+      return Result.map(encoded, (encodedPayload) => [...encodeActionData(tuid, encodedPayload), ...suffix])
     },
     decode: (data) => {
       const tuid = decodeActionTuid(data)
       if (tuid === undefined) return Result.fail(NO_TUID)
+      if ((data as ReadonlyArray<unknown>)[2] === true && durable!.success === undefined) return Result.fail(NO_SUCCESS)
       const decoded = codec === undefined
         ? Result.succeed(undefined)
         : codec.decode((data as ReadonlyArray<unknown>)[1])
@@ -45,10 +53,17 @@ const dataCodec = ({ payload }: Action): Codec => {
   }
 }
 
+/** The worker wraps a handler's value in an array, because a job handler that returns `undefined` returns no value. */
+const resultCodec = ({ decode, encode }: Codec): Codec => ({
+  decode,
+  encode: (wrapped) => encode((wrapped as readonly [unknown])[0])
+})
+
 const makeActionJobModel = (name: string, action: Action): Jobs.JobTypeModel => ({
   ...Jobs.make(actionJobType(name, action.tag), { ...action.durable, data: Schema.Unknown, retention: RETENTION }),
   codec: dataCodec(action),
-  mask: () => tuple(ANY, getMask(action.payload)),
+  resultCodec: action.durable!.success && resultCodec(getCodec(action.durable!.success)),
+  mask: () => tuple(ANY, getMask(action.payload), ANY),
   onEnded: advanceOutbox(name, action.tag)
 })
 

@@ -5,7 +5,7 @@
  * ```
  * <library> "a" <name> "head" (<tuid>)                the tag and job id of the server's first action
  *                      "next" (<tuid>)                the next sequence number; present while there is a head
- *                      "row" (<tuid>) <n> <i> <of>    a waiting action, in chunks: id, tag, job data, trace context
+ *                      "row" (<tuid>) <n> <i> <of>    a waiting action, in chunks: id, tag, job data, trace, continuation
  *                      "rows"                         the number of waiting actions
  *                      "tag" <tag>                    each tag that has ever had a job
  * ```
@@ -27,6 +27,7 @@ import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import { packValue, unpackZeroCopy } from "../../encoding/codec.ts"
 import * as Counters from "../../encoding/counters.ts"
+import { type ContinuationTarget, decodeTarget, encodeTarget } from "../../jobs/definition/continuation.ts"
 import { genericModel, getJobKeys, type JobScope } from "../../jobs/definition/model.ts"
 import { addEncoded } from "../../jobs/operations/operations.ts"
 import { decodeTraceContext, encodeTraceContext, type TraceContext } from "../../telemetry/traceContext.ts"
@@ -58,6 +59,7 @@ export interface OutboxEntry {
   readonly tag: string
   readonly data: Uint8Array
   readonly trace: TraceContext | undefined
+  readonly onEnd?: ContinuationTarget | undefined
 }
 
 /** The keys of a definition's outboxes. */
@@ -93,16 +95,25 @@ const FORMAT = 1
 
 const EMPTY = new Uint8Array(0)
 
-const encode = ({ data, id, tag, trace }: OutboxEntry): Uint8Array =>
-  packValue([FORMAT, id, tag, data, trace === undefined ? null : encodeTraceContext(trace)])
+const encode = ({ data, id, onEnd, tag, trace }: OutboxEntry): Uint8Array =>
+  packValue([
+    FORMAT,
+    id,
+    tag,
+    data,
+    trace === undefined ? null : encodeTraceContext(trace),
+    ...onEnd ? [encodeTarget(onEnd)] : []
+  ])
 
 /** Returns `undefined` for a damaged row. */
 const decode = (row: Chunks.ChunkedValue): OutboxEntry | undefined => {
   const fields = Result.getOrUndefined(unpackZeroCopy(Chunks.bytesIfIntact(row)))
-  if (!Array.isArray(fields) || fields.length !== 5 || fields[0] !== FORMAT) return undefined
-  const [, id, tag, data, trace] = fields as Array<unknown>
+  if (!Array.isArray(fields) || fields.length < 5 || fields[0] !== FORMAT) return undefined
+  const [, id, tag, data, trace, target] = fields as Array<unknown>
+  const onEnd = decodeTarget(target)
+  if (fields.length !== (onEnd === undefined ? 5 : 6)) return undefined
   const isEntry = typeof id === "string" && id !== "" && typeof tag === "string" && data instanceof Uint8Array
-  return isEntry ? { id, tag, data, trace: decodeTraceContext(trace) } : undefined
+  return isEntry ? { id, tag, data, trace: decodeTraceContext(trace), onEnd } : undefined
 }
 
 /** Decodes the tag and job id of an outbox head. Returns `undefined` if the value is missing or damaged. */
@@ -126,7 +137,7 @@ export const encodeActionData = (
 
 /** Extracts the server's tuid from an action's job data. Returns `undefined` if the data is malformed. */
 export const decodeActionTuid = (data: unknown): Tuple.Tuple | undefined =>
-  Array.isArray(data) && data.length === 2 && data[0] instanceof Uint8Array
+  Array.isArray(data) && data.length >= 2 && data[0] instanceof Uint8Array
     ? Result.getOrUndefined(Tuple.unpackResult(data[0]))
     : undefined
 
@@ -145,13 +156,13 @@ const makeHead = (
   name: string,
   keys: OutboxKeys,
   tuid: Tuple.Tuple,
-  { data, id, tag, trace }: OutboxEntry
+  { data, id, onEnd, tag, trace }: OutboxEntry
 ): Effect.Effect<void> => {
   const type = actionJobType(name, tag)
   const jobScope: JobScope = { model: genericModel(type), tx, keys: getJobKeys(tx.prefix, type) }
   tx.set(keys.head(tuid), packValue([tag, id]))
   tx.set(Tuple.pack([tag], keys.tags), EMPTY)
-  return addEncoded(jobScope, id, { data, trace, requester: tuid })
+  return addEncoded(jobScope, id, { data, trace, onEnd, requester: tuid })
 }
 
 /** Decodes the next sequence number. If the value is damaged, derives the number from the last row. */

@@ -31,6 +31,7 @@ type Handlers = SideEffectHandlers["actions"]
 
 const makeJobHandler = (definition: Definition, tag: string, handlers: Handlers) => {
   const handler = handlers.get(tag) as unknown as DurableHandler
+  const hasResult = definition.actions.get(tag)!.durable!.success !== undefined
   return ({ attempt, data: { payload, tuid }, id }: Job<DurableActionData>) =>
     Effect.annotateLogs(
       Effect.suspend((): Effect.Effect<unknown, unknown> => {
@@ -40,7 +41,7 @@ const makeJobHandler = (definition: Definition, tag: string, handlers: Handlers)
           : Effect.die(new TypeError(`the durable action "${tag}" must return an Effect, not ${formatValue(effect)}`))
       }),
       serverIdentity({ definition, keys: { tuid } })
-    ).pipe(Effect.asVoid)
+    ).pipe(Effect.map((value) => hasResult ? [value] : undefined))
 }
 
 /** Starts a worker that runs until the scope closes. */
@@ -51,7 +52,7 @@ export const startOutboxWorker = (
 ): Effect.Effect<void, never, Tenant | Scope.Scope> =>
   Effect.gen(function*() {
     const layers = [...getActionJobModels(definition)].map(([tag, model]) =>
-      layerWorker<DurableActionData, unknown, never>(model, makeJobHandler(definition, tag, handlers), options)
+      layerWorker<any, unknown, never>(model, makeJobHandler(definition, tag, handlers), options)
     )
     const tenant = yield* CurrentTenant
     // The workers shut down in parallel, so that all tags share one grace period.

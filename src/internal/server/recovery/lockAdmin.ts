@@ -8,7 +8,8 @@ import type { Transaction } from "../../../Transaction.ts"
 import type * as Tuple from "../../../Tuple.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
 import * as Header from "../storage/header.ts"
-import { type DefinitionInfo, ServerKeys } from "../storage/layout.ts"
+import type { DefinitionInfo } from "../storage/inbox.ts"
+import { ServerKeys } from "../storage/layout.ts"
 import { endLock, LOCK_BROKEN_CAUSE } from "./requeue.ts"
 
 /** Returns the lock of a server, if it is held. */

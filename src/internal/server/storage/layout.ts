@@ -32,17 +32,10 @@ import { makeQueueRef, type QueueKeys, type QueueRef } from "../../queue/layout.
 import { clearCountersIfEmpty } from "../../queue/queue.ts"
 import { libraryPrefix } from "../../tenant/layout.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
-import { signalKey } from "../../transaction/watch.ts"
 import { decodeAlarm, moveAlarm } from "./alarmIndex.ts"
 import * as Header from "./header.ts"
+import { type DefinitionInfo, InboxKeys } from "./inbox.ts"
 import { clearQueuedMessage } from "./queuedKeys.ts"
-import { getIndexKeys, markReady, ServerRef } from "./readyIndex.ts"
-
-/** The parts of a definition that determine a server's keys. */
-export interface DefinitionInfo {
-  readonly name: string
-  readonly hosted: boolean
-}
 
 /** Identifies a server within its tenant. */
 export interface Address {
@@ -119,14 +112,10 @@ const internedRange = (prefix: Uint8Array): Tuple.KeyRange => {
 }
 
 /** The keys of one server. They are computed lazily, because a process can hold many servers that each use few keys. */
-export class ServerKeys implements QueueKeys {
-  readonly tuid: Tuple.Tuple
-  readonly prefix: Uint8Array
+export class ServerKeys extends InboxKeys implements QueueKeys {
   #header: Uint8Array | undefined
   #state: Uint8Array | undefined
-  #items: Uint8Array | undefined
   #allItems: Tuple.KeyRange | undefined
-  #push: Uint8Array | undefined
   #pop: Uint8Array | undefined
   #waiting: Uint8Array | undefined
   #lock: Uint8Array | undefined
@@ -138,23 +127,8 @@ export class ServerKeys implements QueueKeys {
   #alarm: Uint8Array | undefined
   #backoff: Uint8Array | undefined
   #idempotency: IdempotencyKeyspace | undefined
-  readonly #tenantPrefix: Uint8Array
-  readonly #definition: DefinitionInfo
-  #ref: ServerRef | undefined
   #prefixString: string | undefined
   #tuidText: string | undefined
-
-  /** Throws a `TupleError` if an element of the tuid cannot be packed into a key. */
-  constructor(tenantPrefix: Uint8Array, tuid: Tuple.Tuple, definition: DefinitionInfo) {
-    this.#tenantPrefix = tenantPrefix
-    this.tuid = tuid
-    this.#definition = definition
-    this.prefix = Tuple.pack(["s", definition.name, tuid], libraryPrefix(tenantPrefix))
-  }
-
-  get isHosted(): boolean {
-    return this.#definition.hosted
-  }
 
   get header(): Uint8Array {
     return this.#header ??= Bytes.intern(this.#subkey("header"))
@@ -164,16 +138,8 @@ export class ServerKeys implements QueueKeys {
     return this.#state ??= this.#subkey("state")
   }
 
-  get items(): Uint8Array {
-    return this.#items ??= this.#subkey("item")
-  }
-
   get allItems(): Tuple.KeyRange {
     return this.#allItems ??= internedRange(this.items)
-  }
-
-  get push(): Uint8Array {
-    return this.#push ??= Bytes.intern(this.#subkey("push"))
   }
 
   get pop(): Uint8Array {
@@ -233,18 +199,6 @@ export class ServerKeys implements QueueKeys {
 
   #subkey(name: string): Uint8Array {
     return Tuple.pack([name], this.prefix)
-  }
-
-  /** The server's keys in the indexes of its definition. */
-  get ref(): ServerRef {
-    const { name } = this.#definition
-    return this.#ref ??= new ServerRef(getIndexKeys(this.#tenantPrefix, name), name, this.tuid)
-  }
-
-  /** Notifies the server's consumers or hosts that it has pending work. */
-  notify(tx: Attempt): void {
-    signalKey(tx.keyspace, tx, this.push)
-    if (this.#definition.hosted) markReady(tx, this.ref)
   }
 
   onRemove(tx: Attempt, message?: Uint8Array): void {

@@ -105,6 +105,8 @@ export interface JobRow extends Omit<Listing.ListedJob<unknown>, "id" | "data"> 
   readonly id: ElementRow
   readonly data: Value
   readonly concurrencyKey: ElementRow | undefined
+  /** The recipient of the job's continuation, if it has one. */
+  readonly onEnd?: { readonly server: string; readonly tuid: ElementRow; readonly tag: string }
 }
 
 /**
@@ -324,7 +326,14 @@ const toJobRow = (type: Tuple.Element, id: Tuple.Element, row: StoredJobRow, dat
   data,
   ...Listing.toJobStatus(row),
   error: sanitizeText(row.error),
-  concurrencyKey: row.concurrencyKey === undefined ? undefined : toElementRow(row.concurrencyKey)
+  concurrencyKey: row.concurrencyKey === undefined ? undefined : toElementRow(row.concurrencyKey),
+  ...row.onEnd && {
+    onEnd: {
+      server: sanitizeText(row.onEnd.name),
+      tuid: toElementRow(row.onEnd.tuid),
+      tag: sanitizeText(row.onEnd.tag)
+    }
+  }
 })
 
 const toDisplayOptions = (mask: Mask | undefined, { values }: ReadOptions) => ({ mask, values: values === true })

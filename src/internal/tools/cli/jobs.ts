@@ -128,6 +128,7 @@ const job = Command.make(
       ["attempts", String(detail.attempts)],
       ["priority", String(detail.priority)],
       ["concurrency key", detail.concurrencyKey?.text ?? ""],
+      ["on end", detail.onEnd ? `${detail.onEnd.tag} to ${detail.onEnd.server} ${detail.onEnd.tuid.text}` : ""],
       ["added", formatTime(detail.addedAt)],
       ["due", formatTime(detail.scheduledAt)],
       ["ended", formatTime(detail.endedAt)],

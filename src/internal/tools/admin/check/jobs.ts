@@ -15,7 +15,9 @@ import { elementToMapKey, genericModel, getJobKeys } from "../../../jobs/definit
 import { counts } from "../../../jobs/operations/list.ts"
 import { decode as decodeSchedule } from "../../../jobs/schedules/row.ts"
 import { indexKey, isCurrentIndexKey } from "../../../jobs/storage/indexes.ts"
+import { hasEnded } from "../../../jobs/storage/parents.ts"
 import { decodeRow, readData, type StoredJobRow } from "../../../jobs/storage/row.ts"
+import { decode as decodeManifest, manifestKey } from "../../../server/storage/manifest.ts"
 import { libraryPrefix } from "../../../tenant/layout.ts"
 import type { Attempt } from "../../../transaction/attempt.ts"
 import { CurrentAttempt } from "../../../transaction/service.ts"
@@ -147,6 +149,7 @@ const checkJob = Effect.fnUntraced(
       findings.add("missing", `${name} is not indexed by its server, so a purge does not find it`)
     }
     const entry = indexKey(keys, id, row)
+    yield* checkContinuation(context, name, row)
     if (entry !== undefined) {
       if ((yield* tx.get(entry, true)) === undefined) {
         findings.add("missing", `${name} is ${row.state}, but has no index entry`)
@@ -160,6 +163,16 @@ const checkJob = Effect.fnUntraced(
     }
   }
 )
+
+/** Checks that the continuation of a job that has not ended would activate its server. */
+const checkContinuation = ({ findings, tx }: JobCheckContext, name: string, { onEnd, state }: StoredJobRow) =>
+  onEnd === undefined || onEnd.hosted || hasEnded(state)
+    ? Effect.void
+    : Effect.map(tx.get(manifestKey(tx.prefix, onEnd.name), true), (bytes) => {
+      if (decodeManifest(bytes)?.hosted !== true) return
+      const server = formatElement(onEnd.name)
+      findings.add("missing", `${name} was added before ${server} was hosted, so its continuation notifies no host`)
+    })
 
 const checkChunk = (context: JobCheckContext, id: Tuple.Element) =>
   Effect.map(loadJob(context, id), (row) => {

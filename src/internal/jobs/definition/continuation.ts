@@ -1,0 +1,141 @@
+/**
+ * The types and schemas of continuations: the message that reports the end of a job or a durable action to a server
+ * (decision 0043). `storage/continuations.ts` sends them.
+ */
+import * as Effect from "effect/Effect"
+import * as Predicate from "effect/Predicate"
+import * as Result from "effect/Result"
+import * as Schema from "effect/Schema"
+import * as SchemaGetter from "effect/SchemaGetter"
+import * as SchemaIssue from "effect/SchemaIssue"
+import * as Tuple from "../../../Tuple.ts"
+import type { Attempt } from "../../transaction/attempt.ts"
+
+/** The recipient of a continuation. It contains no tenant prefix, so it stays valid when the tenant is copied. */
+export interface ContinuationTarget {
+  /** The name of the server's definition. */
+  readonly name: string
+  readonly hosted: boolean
+  readonly tuid: Tuple.Tuple
+  readonly tag: string
+}
+
+/** Maximum size of a continuation's tag, in bytes. The tag is stored in the job's row. */
+export const MAX_TAG_BYTES = 256
+
+export const encodeTarget = ({ hosted, name, tag, tuid }: ContinuationTarget): ReadonlyArray<unknown> => [
+  name,
+  hosted,
+  Tuple.pack(tuid),
+  tag
+]
+
+/** Returns `undefined` if the value is missing or damaged. */
+export const decodeTarget = (value: unknown): ContinuationTarget | undefined => {
+  if (!Array.isArray(value)) return undefined
+  const [name, hosted, packed, tag] = value as ReadonlyArray<unknown>
+  if (typeof name !== "string" || typeof hosted !== "boolean" || typeof tag !== "string") return undefined
+  const tuid = packed instanceof Uint8Array ? Result.getOrUndefined(Tuple.unpackResult(packed)) : undefined
+  const isValid = tuid !== undefined && tuid.length > 0 && Result.isSuccess(Tuple.packResult([name, tuid]))
+  return isValid ? { name, hosted, tuid, tag } : undefined
+}
+
+export const ContinuationTypeId = "~effect-dgen/Jobs/Continuation"
+
+/** The part of a continuation that depends on the server's definition. */
+export interface ContinuationSource {
+  /** Validates the tag and the address, and prepares the definition for the message. An invalid argument is a defect. */
+  readonly resolve: (tx: Attempt) => Effect.Effect<ContinuationTarget>
+  /** Returns the reason why the message's schema rejects an encoded payload, if it does. */
+  readonly validate: (payload: unknown) => string | undefined
+}
+
+/**
+ * A cast to one server that accepts `Payload`, for the `onEnd` option of a job. Create it with the `continuation` method
+ * of the server's definition.
+ *
+ * @since 0.1.0
+ * @category models
+ */
+export interface Continuation<in Payload> {
+  readonly [ContinuationTypeId]: ContinuationSource & { readonly accepts?: (payload: Payload) => void }
+}
+
+/** Returns `undefined` if the value is not a continuation. */
+export const getContinuationSource = (value: unknown): ContinuationSource | undefined =>
+  Predicate.hasProperty(value, ContinuationTypeId) ? value[ContinuationTypeId] as ContinuationSource : undefined
+
+/**
+ * The end of a job with data of type `A`. `data` is the job's final data, and `error` describes its last failure.
+ *
+ * @since 0.1.0
+ * @category models
+ */
+export interface JobEnd<out A> {
+  readonly id: Tuple.Element
+  readonly outcome:
+    | { readonly _tag: "Finished"; readonly data: A }
+    | { readonly _tag: "Dead"; readonly error: string }
+    | { readonly _tag: "Removed" }
+}
+
+/**
+ * The end of a durable action whose handler returns `A`. `id` is the id in the handler's context.
+ *
+ * @since 0.1.0
+ * @category models
+ */
+export interface ActionEnd<out A> {
+  readonly id: string
+  readonly outcome:
+    | { readonly _tag: "Succeeded"; readonly value: A }
+    | { readonly _tag: "Dead"; readonly error: string }
+}
+
+const isElement = (value: unknown): value is Tuple.Element =>
+  Result.isSuccess(Tuple.packResult([value as Tuple.Element]))
+
+const unpackId = ({ packed }: { readonly packed: Uint8Array }) => {
+  const elements = Result.getOrUndefined(Tuple.unpackResult(packed))
+  return elements?.length === 1
+    ? Effect.succeed(elements[0] as Tuple.Element)
+    : Effect.fail(new SchemaIssue.InvalidValue({ message: "must be a packed tuple element" }))
+}
+
+/** A job id. Strings and integers are stored as they are, so that tools show them. */
+export const JobId: Schema.Codec<Tuple.Element, unknown> = Schema.Union([
+  Schema.String,
+  Schema.Int,
+  Schema.Struct({ packed: Schema.Uint8Array }).pipe(Schema.decodeTo(Schema.declare(isElement), {
+    decode: SchemaGetter.transformEffect(unpackId),
+    encode: SchemaGetter.transform((id: Tuple.Element) => ({ packed: Tuple.pack([id]) }))
+  }))
+])
+
+type PureSchema = Schema.Codec<any, any, never, never>
+
+const Dead = Schema.TaggedStruct("Dead", { error: Schema.String })
+
+const requireSchema = (operation: string, schema: PureSchema): PureSchema => {
+  if (Schema.isSchema(schema)) return schema
+  throw new TypeError(`${operation}: the argument must be a schema`)
+}
+
+export const jobEndSchema = (data: PureSchema): Schema.Codec<JobEnd<any>, unknown> =>
+  Schema.Struct({
+    id: JobId,
+    outcome: Schema.Union([
+      Schema.TaggedStruct("Finished", { data: requireSchema("Jobs.Ended", data) }),
+      Dead,
+      Schema.TaggedStruct("Removed", {})
+    ])
+  })
+
+export const actionEndSchema = (success: PureSchema): Schema.Codec<ActionEnd<any>, unknown> =>
+  Schema.Struct({
+    id: Schema.String,
+    outcome: Schema.Union([
+      Schema.TaggedStruct("Succeeded", { value: requireSchema("DgenServer.ActionEnded", success) }),
+      Dead
+    ])
+  })

@@ -1,0 +1,117 @@
+/**
+ * Sends continuations. The recipient is stored in the job's row, so the process that ends a job needs neither the job
+ * type's definition nor the server's.
+ *
+ * 1. The transaction that moves a job from pending or running to finished, dead or removed also enqueues its
+ *    continuation (rule C1). That transaction has read the job's row, so only one transaction commits each end.
+ * 2. The enqueue reads no key of the server and ignores `maxQueueLength`. It therefore cannot fail or conflict.
+ * 3. The payload is built in the JSON form of `definition/continuation.ts`. It contains the job's stored data as it is.
+ */
+import * as Effect from "effect/Effect"
+import * as Result from "effect/Result"
+import type * as Tuple from "../../../Tuple.ts"
+import { getCodec, unpackValue } from "../../encoding/codec.ts"
+import * as Envelopes from "../../queue/envelope.ts"
+import { InboxKeys, push } from "../../server/storage/inbox.ts"
+import { type ContinuationTarget, getContinuationSource, JobId } from "../definition/continuation.ts"
+import type { InvalidOption } from "../definition/errors.ts"
+import { invalidOption, type JobScope } from "../definition/model.ts"
+import { countOnCommit } from "./metrics.ts"
+import { type JobBody, readData, type StoredJobRow, truncateError } from "./row.ts"
+
+/** How a job ended. `result` is the encoded value that the handler of a durable action returned. */
+export interface JobEnding {
+  readonly state: "finished" | "dead" | "removed"
+  readonly error: string
+  readonly body: JobBody
+  readonly result?: Uint8Array | undefined
+}
+
+/** The fields of a row that determine its continuation. */
+export type ContinuationFields = Pick<StoredJobRow, "onEnd" | "requester" | "trace">
+
+const encodeId = (id: Tuple.Element): unknown => Result.getOrThrow(getCodec(JobId).encode(id))
+
+const dead = (error: string) => ({ _tag: "Dead", error: truncateError(error) })
+
+const REMOVED = { _tag: "Removed" }
+
+/** Enqueues a continuation. An outcome that cannot be stored is reported as `Dead`, because the end must be reported. */
+const enqueue = (
+  { model, tx }: JobScope,
+  id: Tuple.Element,
+  { onEnd, trace }: ContinuationFields,
+  outcome: Result.Result<unknown, string>
+): Effect.Effect<void> => {
+  const encode = (outcome: unknown) =>
+    Result.mapError(
+      Envelopes.tryEncode({
+        tag: onEnd!.tag,
+        payload: { id: encodeId(id), outcome },
+        caller: undefined,
+        trace,
+        millis: Math.floor(tx.timeMillis)
+      }),
+      ({ problem }) => problem
+    )
+  const message = Result.getOrElse(
+    Result.flatMap(outcome, encode),
+    (problem) => Result.getOrThrow(encode(dead(`the job finished, but its data cannot be sent: ${problem}`)))
+  )
+  push(tx, new InboxKeys(tx.prefix, onEnd!.tuid, onEnd!), [message])
+  return countOnCommit(tx, model.type, "continuations", 1)
+}
+
+/** Sends the continuation of a job that is removed before it ended, if it has one. */
+export const sendRemoval = (jobScope: JobScope, id: Tuple.Element, row: ContinuationFields): Effect.Effect<void> =>
+  row.onEnd === undefined ? Effect.void : enqueue(
+    jobScope,
+    id,
+    row,
+    Result.succeed(row.requester === undefined ? REMOVED : dead("the durable action was removed"))
+  )
+
+/** Sends the continuation of a job that ends, if it has one. The job's data must not have been cleared yet. */
+export const sendContinuation = (
+  jobScope: JobScope,
+  id: Tuple.Element,
+  row: StoredJobRow,
+  { body, error, result, state }: JobEnding
+): Effect.Effect<void> => {
+  if (row.onEnd === undefined) return Effect.void
+  if (state === "removed") return sendRemoval(jobScope, id, row)
+  if (state === "dead") return enqueue(jobScope, id, row, Result.succeed(dead(error)))
+  if (row.requester !== undefined) {
+    const value = result === undefined ? Result.succeed(null) : unpackValue(result)
+    return enqueue(jobScope, id, row, Result.map(value, (value) => ({ _tag: "Succeeded", value })))
+  }
+  return Effect.flatMap(
+    readData(jobScope.tx, jobScope.keys, id, { ...row, body }),
+    ({ data }) => enqueue(jobScope, id, row, Result.map(unpackValue(data), (data) => ({ _tag: "Finished", data })))
+  )
+}
+
+/**
+ * Validates an `onEnd` option and returns its recipient. The message's schema must accept each outcome. This includes
+ * `data`, if it is given, because two schemas of the same type can have different encodings.
+ */
+export const resolveContinuation = Effect.fnUntraced(function*(
+  { model, tx }: JobScope,
+  id: Tuple.Element,
+  onEnd: unknown,
+  data: Uint8Array | undefined
+): Effect.fn.Return<ContinuationTarget, InvalidOption> {
+  const source = getContinuationSource(onEnd)
+  if (source === undefined) {
+    return yield* invalidOption(model, "onEnd", "must be created with the continuation method of a server definition")
+  }
+  const target = yield* source.resolve(tx)
+  const finished = data === undefined ? [] : [{ _tag: "Finished", data: Result.getOrUndefined(unpackValue(data)) }]
+  for (const outcome of [REMOVED, dead(""), ...finished]) {
+    const problem = source.validate({ id: encodeId(id), outcome })
+    if (problem === undefined) continue
+    const subject = `the message "${target.tag}" of ${target.name}`
+    return yield* invalidOption(model, "onEnd", `requires that ${subject} is Jobs.Ended of this job's data: ${problem}`)
+  }
+  return target
+})

@@ -1,0 +1,27 @@
+/** Creates the continuations that jobs send to servers. */
+import * as Effect from "effect/Effect"
+import type * as Tuple from "../../../Tuple.ts"
+import { formatValue } from "../../diagnostics/formatValue.ts"
+import { type Continuation, ContinuationTypeId } from "../../jobs/definition/continuation.ts"
+import { validateContinuationTag, validateEncodedPayload } from "../definition/continuations.ts"
+import { InvalidTuid, UnknownMessage } from "../definition/errors.ts"
+import type { Definition } from "../definition/model.ts"
+import { formatTuid, validateTuid } from "../storage/layout.ts"
+import { declareSecrets } from "../storage/manifest.ts"
+
+/** The arguments are validated by the transaction that stores the continuation. */
+export const makeContinuation = (definition: Definition, tag: string, tuid: Tuple.Tuple): Continuation<unknown> => ({
+  [ContinuationTypeId]: {
+    resolve: (tx) => {
+      const { hosted, messages, name } = definition
+      const tuidProblem = validateTuid(tuid, hosted)
+      if (tuidProblem !== undefined) return Effect.die(new InvalidTuid({ server: name, problem: tuidProblem }))
+      const problem = validateContinuationTag(messages, tag)
+      return problem === undefined
+        // The process that sends the message may not know which of its parts are secret.
+        ? Effect.as(declareSecrets(tx, definition), { name, hosted, tuid, tag })
+        : Effect.die(new UnknownMessage({ server: name, tuid: formatTuid(tuid), tag: formatValue(tag), problem }))
+    },
+    validate: (payload) => validateEncodedPayload(definition.messages, tag, payload)
+  }
+})

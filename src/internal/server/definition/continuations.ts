@@ -1,0 +1,73 @@
+/** The types that check continuations against a definition's messages, and the same checks for untyped callers. */
+import * as Result from "effect/Result"
+import { formatValue } from "../../diagnostics/formatValue.ts"
+import { getCodec } from "../../encoding/codec.ts"
+import { type ActionEnd, type Continuation, type JobEnd, MAX_TAG_BYTES } from "../../jobs/definition/continuation.ts"
+import type { Durable } from "./durable.ts"
+import type { Action, Message } from "./model.ts"
+import type { AddressArgs } from "./options.ts"
+import type { CastTag, PayloadOf, PayloadType } from "./protocol.ts"
+
+/** The tags of the casts whose payload accepts `Payload`. */
+export type ReceivingTag<M, Payload> = {
+  readonly tags: { [T in CastTag<M>]: [Payload] extends [PayloadOf<M[T]>] ? T : never }[CastTag<M>]
+}["tags"]
+
+/** Rejects a durable action whose `onEnd` does not accept its end. The string appears in the compiler's error message. */
+export type CheckActionEnds<A, M> = {
+  readonly [T in keyof A]: A[T] extends Durable<any, infer Success, infer Tag extends string>
+    ? [Tag] extends [ReceivingTag<M, ActionEnd<PayloadType<Success>>>] ? unknown
+    : `onEnd must name a cast whose payload is DgenServer.ActionEnded of this action's success`
+    : unknown
+}
+
+/**
+ * The methods of a definition that create continuations.
+ *
+ * @since 0.1.0
+ * @category models
+ */
+export interface ContinuationOperations<M, IsHosted extends boolean> {
+  /**
+   * Creates the value for the `onEnd` option of a job. When the job ends, the server at the given address receives the
+   * cast `tag`, whose payload must be `Jobs.Ended` of the job's data. The tuid is required for a hosted definition, and
+   * otherwise defaults to `[name]`. An invalid tag or tuid is a defect of the operation that uses the value.
+   */
+  readonly continuation: <T extends ReceivingTag<M, JobEnd<never>>>(
+    tag: T,
+    ...address: AddressArgs<IsHosted>
+  ) => Continuation<PayloadOf<M[T]>>
+}
+
+type Messages = ReadonlyMap<string, Message>
+
+/** Returns the reason why a message cannot be a continuation, if there is one. */
+export const validateContinuationTag = (messages: Messages, tag: string): string | undefined => {
+  const message = messages.get(tag)
+  if (message?.kind !== "cast" || message.payload === undefined) return "a continuation must be a cast with a payload"
+  return new TextEncoder().encode(tag).length > MAX_TAG_BYTES
+    ? `the tag of a continuation must not exceed ${MAX_TAG_BYTES} bytes`
+    : undefined
+}
+
+/** Returns the reason why a cast with a payload rejects an encoded payload, if it does. */
+export const validateEncodedPayload = (messages: Messages, tag: string, payload: unknown): string | undefined =>
+  Result.match(getCodec(messages.get(tag)!.payload!).decode(payload), {
+    onSuccess: () => undefined,
+    onFailure: ({ field, problem }) => field === "" ? problem : `at "${field}": ${problem}`
+  })
+
+/** Throws a `TypeError` if the `onEnd` of a durable action does not name a cast that accepts its end. */
+export const checkActionEnds = (name: string, messages: Messages, actions: Iterable<Action>): void => {
+  for (const { durable, tag } of actions) {
+    const onEnd = durable?.onEnd
+    if (onEnd === undefined) continue
+    const problem = validateContinuationTag(messages, onEnd) ??
+      validateEncodedPayload(messages, onEnd, { id: "id", outcome: { _tag: "Dead", error: "error" } })
+    if (problem === undefined) continue
+    throw new TypeError(
+      `${name}: the onEnd of the action "${tag}" is "${formatValue(onEnd)}", which must be a cast whose payload is ` +
+        `DgenServer.ActionEnded: ${problem}`
+    )
+  }
+}

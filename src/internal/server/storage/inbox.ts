@@ -1,0 +1,65 @@
+/**
+ * The keys that a sender needs to enqueue a message for a server. They depend only on the server's address, so jobs,
+ * which are in a lower layer than servers, use them to send continuations. `layout.ts` has the server's other keys.
+ */
+import * as Tuple from "../../../Tuple.ts"
+import * as Bytes from "../../encoding/bytes.ts"
+import * as Queue from "../../queue/queue.ts"
+import { libraryPrefix } from "../../tenant/layout.ts"
+import type { Attempt } from "../../transaction/attempt.ts"
+import { signalKey } from "../../transaction/watch.ts"
+import { getIndexKeys, markReady, ServerRef } from "./readyIndex.ts"
+
+/** The parts of a definition that determine a server's keys. */
+export interface DefinitionInfo {
+  readonly name: string
+  readonly hosted: boolean
+}
+
+export class InboxKeys {
+  readonly tuid: Tuple.Tuple
+  readonly prefix: Uint8Array
+  readonly #tenantPrefix: Uint8Array
+  readonly #definition: DefinitionInfo
+  #items: Uint8Array | undefined
+  #push: Uint8Array | undefined
+  #ref: ServerRef | undefined
+
+  /** Throws a `TupleError` if an element of the tuid cannot be packed into a key. */
+  constructor(tenantPrefix: Uint8Array, tuid: Tuple.Tuple, definition: DefinitionInfo) {
+    this.#tenantPrefix = tenantPrefix
+    this.tuid = tuid
+    this.#definition = definition
+    this.prefix = Tuple.pack(["s", definition.name, tuid], libraryPrefix(tenantPrefix))
+  }
+
+  get isHosted(): boolean {
+    return this.#definition.hosted
+  }
+
+  get items(): Uint8Array {
+    return this.#items ??= Tuple.pack(["item"], this.prefix)
+  }
+
+  get push(): Uint8Array {
+    return this.#push ??= Bytes.intern(Tuple.pack(["push"], this.prefix))
+  }
+
+  /** The server's keys in the indexes of its definition. */
+  get ref(): ServerRef {
+    const { name } = this.#definition
+    return this.#ref ??= new ServerRef(getIndexKeys(this.#tenantPrefix, name), name, this.tuid)
+  }
+
+  /** Notifies the server's consumers or hosts that it has pending work. */
+  notify(tx: Attempt): void {
+    signalKey(tx.keyspace, tx, this.push)
+    if (this.#definition.hosted) markReady(tx, this.ref)
+  }
+}
+
+/** Enqueues encoded messages and notifies the server's consumers or hosts. Reads nothing, and ignores the queue's limit. */
+export const push = (tx: Attempt, keys: InboxKeys, items: ReadonlyArray<Uint8Array>, attempts = 0): void => {
+  for (const item of items) Queue.push(tx, keys, item, attempts)
+  if (items.length > 0) keys.notify(tx)
+}
