@@ -1,6 +1,7 @@
 /** A small application with every kind of background work, for the tests of the test helpers. */
 import { Clock, Effect, Layer, Schedule, Schema } from "effect"
-import { DgenServer, Jobs } from "effect-dgen"
+import { DgenServer, Jobs, Tenant } from "effect-dgen"
+import { TestClock } from "effect/testing"
 
 const definition = {
   state: Schema.Array(Schema.Number),
@@ -73,3 +74,15 @@ export const makeApplication = ({ failingAttempts = 0 } = {}) => {
     )
   }
 }
+
+/** Runs a layer like another process. */
+export const inOwnTenantLayer = <A, E, R>(layer: Layer.Layer<A, E, R>) =>
+  Layer.fresh(Layer.provide(layer, Tenant.layer(["test"])))
+
+/** Counts the sleeps on the clock. The CPU time of `TestClock.adjust` is proportional to their number. */
+export const countSleeps = TestClock.testClockWith((clock) => {
+  const { sleep } = clock
+  let count = 0
+  Object.assign(clock, { sleep: (...args: Parameters<typeof sleep>) => (count++, sleep(...args)) })
+  return Effect.succeed(() => count)
+})

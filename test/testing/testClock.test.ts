@@ -5,7 +5,7 @@ import { Backend, BackendError, MemoryBackend, SqliteBackend, Tenant } from "eff
 import { TestClock } from "effect/testing"
 import * as path from "node:path"
 import { temporaryFolder } from "../support/temporary.ts"
-import { Hosted, makeApplication, Reports, Started } from "./application.ts"
+import { countSleeps, Hosted, inOwnTenantLayer, makeApplication, Reports, Started } from "./application.ts"
 
 const MINUTE = 60_000
 const DAY = 24 * 60 * MINUTE
@@ -18,9 +18,6 @@ const backends = {
   SQLite: Layer.suspend(() => SqliteBackend.layer({ filename: path.join(folder, `${files++}.db`) }))
 }
 
-const inOwnTenantLayer = <A, E, R>(layer: Layer.Layer<A, E, R>) =>
-  Layer.fresh(Layer.provide(layer, Tenant.layer(["test"])))
-
 type Application = ReturnType<typeof makeApplication>
 
 const deployments = {
@@ -28,14 +25,6 @@ const deployments = {
   "two hosts": { client: Hosted.client, layer: ({ host }: Application) => Layer.merge(host, inOwnTenantLayer(host)) },
   "a started server": { client: Started.client, layer: ({ started }: Application) => started }
 }
-
-/** Counts the sleeps on the clock. The CPU time of `TestClock.adjust` is proportional to their number. */
-const countSleeps = TestClock.testClockWith((clock) => {
-  const { sleep } = clock
-  let count = 0
-  Object.assign(clock, { sleep: (...args: Parameters<typeof sleep>) => (count++, sleep(...args)) })
-  return Effect.succeed(() => count)
-})
 
 for (const [store, backend] of Object.entries(backends)) {
   const tenant = Tenant.layer(["test"]).pipe(Layer.provideMerge(backend))
