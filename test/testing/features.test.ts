@@ -23,7 +23,9 @@ class Account extends DgenServer.Service<Account>()("Account", {
 
 const account = Account.behaviour({
   init: Effect.succeed(0),
-  handlers: { Add: (amount, balance) => Effect.as(Account.emitSelfTx(amount), DgenServer.reply(undefined, balance + amount)) }
+  handlers: {
+    Add: (amount, balance) => Effect.as(Account.emitSelfTx(amount), DgenServer.reply(undefined, balance + amount))
+  }
 })
 
 const unindexed = Unindexed.behaviour({
@@ -82,7 +84,9 @@ it.effect("strict mode detects an impure event and an impure projection", () =>
     assert.propertyVal(Cause.squash(yield* Effect.flip(Effect.sandbox(emit))), "_tag", "ImpureTransaction")
     const lines: Array<string> = []
     const impure = Account.layerProjectionTx("impure", () => Transaction.set(["runs"], Uint8Array.of(runs++)))
-    yield* Layer.build(Layer.provide(impure, Logger.layer([Logger.make(({ cause }) => lines.push(Cause.pretty(cause)))])))
+    yield* Layer.build(
+      Layer.provide(impure, Logger.layer([Logger.make(({ cause }) => lines.push(Cause.pretty(cause)))]))
+    )
     yield* transfer("a", "b")
     yield* awaitIdle
     assert.include(lines.join(), "ImpureTransaction")

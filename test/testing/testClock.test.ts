@@ -1,7 +1,7 @@
 /** Tests servers and jobs under Effect's own `TestClock`, with nothing but a backend and a tenant layer. */
 import { assert, describe, it } from "@effect/vitest"
 import { Context, Effect, Layer } from "effect"
-import { Backend, BackendError, MemoryBackend, SqliteBackend, Tenant } from "effect-dgen"
+import { Backend, BackendError, MemoryBackend, SqliteBackend, Tenant, Transaction } from "effect-dgen"
 import { TestClock } from "effect/testing"
 import * as path from "node:path"
 import { temporaryFolder } from "../support/temporary.ts"
@@ -110,6 +110,17 @@ for (const [store, backend] of Object.entries(backends)) {
     )
   })
 }
+
+it.effect("transactions that keep conflicting with each other complete while the TestClock stands still", () =>
+  Effect.gen(function*() {
+    const increment = Effect.gen(function*() {
+      const count = (yield* Transaction.get(["count"]))?.[0] ?? 0
+      yield* Effect.yieldNow
+      yield* Transaction.set(["count"], Uint8Array.of(count + 1))
+    })
+    yield* Effect.replicateEffect(Tenant.transact(increment), 40, { concurrency: "unbounded" })
+    assert.deepStrictEqual(yield* Tenant.transact(Transaction.get(["count"])), Uint8Array.of(40))
+  }).pipe(Effect.provide(Layer.provide(Tenant.layer(["test"]), MemoryBackend.layer))))
 
 it.effect("under TestClock a host takes over from a host that lost the store during an idle period", () =>
   Effect.gen(function*() {

@@ -38,6 +38,7 @@ import { BackendError, Conflict } from "../../BackendError.ts"
 import { equalsBytes } from "../../Tuple.ts"
 import { confirmReads } from "../backend/shared/confirmReads.ts"
 import * as Bytes from "../encoding/bytes.ts"
+import { completesWithin } from "../runtime/clock.ts"
 import { evaluateEager, isResolved } from "../runtime/eager.ts"
 import { isStackDeep } from "../runtime/stackDepth.ts"
 import { getTestTime } from "../runtime/testTime.ts"
@@ -264,7 +265,13 @@ const retryOrFail = <A, E>(
     ? contentionMillis(state, observer.contention)
     : backoffMillis(error, attempts)
   state.spentMillis += waitMillis
-  return Effect.flatMap(waitMillis === 0 ? Effect.yieldNow : Effect.sleep(waitMillis), () => nextAttempt(state))
+  if (waitMillis === 0) return Effect.flatMap(Effect.yieldNow, () => nextAttempt(state))
+  // A test does not expect to advance its clock for a conflict, so that backoff also ends in real time.
+  const endsInRealTime = error.reason._tag === "Conflict" && getTestTime(clock) !== undefined
+  const wait: Effect.Effect<unknown> = endsInRealTime
+    ? completesWithin(Effect.never, waitMillis)
+    : Effect.sleep(waitMillis)
+  return Effect.flatMap(wait, () => nextAttempt(state))
 }
 
 /** Returns a number from 0 to 1 that is different for each attempt. */
