@@ -111,6 +111,7 @@ const QUICK_TIER = [
     "sqlite",
     suites(
       "backend/*",
+      "events/{following,log}",
       "outbox/outbox",
       "host/{placement,terminate}",
       "admin/{admin,dashboard}",

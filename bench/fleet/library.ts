@@ -96,7 +96,7 @@ const OPEN: Record<Workload, Open> = {
   jobs: openJobs
 }
 
-const backendOf = (store: string) =>
+export const backendOf = (store: string) =>
   store.startsWith("sqlite:")
     ? SqliteBackend.layer({ filename: store.slice("sqlite:".length) })
     : store.startsWith("fdb:")

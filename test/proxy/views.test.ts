@@ -7,12 +7,12 @@ import { FetchHttpClient, HttpRouter, HttpServer } from "effect/http"
 import { HttpApi, HttpApiBuilder, HttpApiClient, OpenApi } from "effect/http-api"
 import { RpcClient, RpcSerialization, RpcServer, RpcTest } from "effect/rpc"
 import { TestClock } from "effect/testing"
-import { createServer } from "node:http"
 import { connect } from "node:net"
 import { captureLogs } from "../suites/server/support.ts"
 import { idle } from "../support/idle.ts"
 import { until } from "../support/until.ts"
 import { Bearer, BearerLive, CurrentUser, RpcBearer, RpcBearerLive, Url } from "./support.ts"
+import { createImpatientServer, get, read } from "./serverSentEvents.ts"
 
 const State = Schema.Struct({ title: Schema.String, secret: Schema.String })
 
@@ -74,14 +74,6 @@ const Routes = Layer.mergeAll(
 
 const Store = Tenant.layer(["views"]).pipe(Layer.provide(MemoryBackend.layer))
 
-/** After an aborted request, `fetch` opens a spare connection, for which a closing server would wait. */
-const createImpatientServer = () => {
-  const server = createServer()
-  const close = server.close.bind(server)
-  server.close = (callback) => (close(callback).closeAllConnections(), server)
-  return server
-}
-
 const Server = Layer.effect(Url, HttpServer.addressFormattedWith(Effect.succeed)).pipe(
   Layer.merge(HttpRouter.serve(Routes, { disableLogger: true, disableListenLog: true })),
   Layer.provide(
@@ -102,32 +94,6 @@ const test = (
 
 const adas = Note.client({ tuid: ["ada", 1] })
 const set = (title: string, secret = "a secret") => Effect.flatMap(adas, (note) => note.call("Set", { title, secret }))
-
-/** Sends a request that is aborted by `abort` or with the test. `next` reads one event or comment. */
-const get = Effect.fnUntraced(function*(path: string, user?: string) {
-  const controller = new AbortController()
-  const abort = Effect.sync(() => controller.abort())
-  yield* Effect.addFinalizer(() => abort)
-  const headers = { connection: "close", ...user && { authorization: `Bearer token-of-${user}` } }
-  const url = `${yield* Url}${path}`
-  const response = yield* Effect.promise(() => fetch(url, { headers, signal: controller.signal }))
-  const reader = response.body?.pipeThrough(new TextDecoderStream()).getReader()
-  let buffer = ""
-  const next = Effect.promise(async () => {
-    while (!buffer.includes("\n\n")) {
-      const { value } = await reader?.read() ?? {}
-      buffer += value ?? "\n\n"
-    }
-    const block = buffer.slice(0, buffer.indexOf("\n\n"))
-    buffer = buffer.slice(block.length + 2)
-    return block
-  })
-  if (response.headers.get("content-type") === "text/event-stream") assert.strictEqual(yield* next, ": open")
-  return { status: response.status, headers: response.headers, next, abort }
-})
-
-const read = (path: string, user?: string) =>
-  Effect.flatMap(get(path, user), ({ next, status }) => Effect.map(next, (body) => `${status} ${body}`.trim()))
 
 const untilAccepted = until(get("/limited/summary/1/changes"), ({ status }) => status === 200)
 

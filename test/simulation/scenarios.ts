@@ -16,6 +16,7 @@ import * as Linearizability from "./linearizability.ts"
 import * as Poison from "./poison.ts"
 import * as Projections from "./projections.ts"
 import * as Rewind from "./rewind.ts"
+import * as Events from "./events.ts"
 
 /** The result of running a scenario with one seed. */
 export interface Outcome {
@@ -360,6 +361,23 @@ const projections = (name: string, faults: Faults): Scenario =>
     })
   })
 
+const events = (name: string, faults: Faults): Scenario =>
+  scenario({
+    name,
+    tenant: "events",
+    faults,
+    makeObservations: Events.makeObservations,
+    check: Events.check,
+    program: Effect.fnUntraced(function*(world, observed) {
+      yield* world.spawn("host one", Events.host, RESTART)
+      yield* world.spawn("host two", Events.host, RESTART)
+      yield* world.spawn("follower one", Events.follow(observed), RESTART)
+      yield* world.spawn("follower two", Events.follow(observed), RESTART)
+      yield* awaitAll(world, { a: Events.send(observed, "a", 12), b: Events.send(observed, "b", 12) })
+      return yield* Events.settle(world)
+    })
+  })
+
 /** Faults that are rare enough for a process to build a hit streak and speculate. */
 export const rareFaults: Faults = {
   ...allFaults,
@@ -397,6 +415,7 @@ export const scenarios: ReadonlyArray<Scenario> = [
   projections("projections", { ...allFaults, death: 0.003, pause: 0.003 }),
   projections("projections-rewind", { ...allFaults, rewind: 0.002 }),
   continuations("continuations", { ...allFaults, death: 0.003 }),
+  events("events", allFaults),
   jobs("jobs", allFaults, false),
   jobs("jobs-steady", { conflict: 0.05, commitUnknown: 0.03, lostWatch: 0.1, spuriousWatch: 0.1 }, true)
 ]

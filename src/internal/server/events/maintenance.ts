@@ -41,10 +41,10 @@ const transactOrPause = <A>(
   tenant: TenantRuntime,
   body: Effect.Effect<A, never, Transaction>
 ): Effect.Effect<A, BackendError> =>
-  Effect.catchReason(
+  Effect.catchIf(
     transact(tenant, body, { maxAttempts: MAX_ATTEMPTS }),
-    "BackendError",
-    "Conflict",
+    // Another process's range clear can also make this transaction's snapshot too old.
+    ({ reason }) => reason._tag === "Conflict" || reason._tag === "TransactionTooOld",
     () => Effect.andThen(Effect.sleep(CONTENTION_PAUSE_MILLIS), transactOrPause(tenant, body))
   )
 
