@@ -14,16 +14,24 @@ import { Bearer, BearerLive, CurrentUser, Url } from "./support.ts"
 const { append, client, read } = chats()
 
 /** The definition of the process that serves the requests. */
-class Chat extends DgenServer.Service<Chat>()("Chat", { hosted: true, state: Schema.Int, messages: {}, events: Schema.String }) {}
+class Chat
+  extends DgenServer.Service<Chat>()("Chat", { hosted: true, state: Schema.Int, messages: {}, events: Schema.String })
+{}
 
 const events = Schema.Struct({ text: Schema.String })
 
 const expose = (text: string) => {
   if (text === "throws") throw new Error("a secret")
-  return text === "private" ? undefined : { text: text === "invalid" ? ["a secret"] as never : text, hidden: "a secret" }
+  return text === "private"
+    ? undefined
+    : { text: text === "invalid" ? ["a secret"] as never : text, hidden: "a secret" }
 }
 
-const open = { events, tuid: { schema: Schema.Literal("own"), toTuid: () => ["ada"] }, authorization: "public" } as const
+const open = {
+  events,
+  tuid: { schema: Schema.Literal("own"), toTuid: () => ["ada"] },
+  authorization: "public"
+} as const
 const ownChat = { schema: Schema.Literal("own"), toTuid: () => Effect.map(CurrentUser, (user) => [user]) }
 
 class Api extends HttpApi.make("chats").add(
@@ -112,7 +120,9 @@ describe("event logs over HTTP", () => {
 
   for (const text of ["throws", "invalid"]) {
     test(
-      `an event function that ${text === "throws" ? text : "returns an invalid value"} ends the stream with an InternalError after the earlier events`,
+      `an event function that ${
+        text === "throws" ? text : "returns an invalid value"
+      } ends the stream with an InternalError after the earlier events`,
       Effect.gen(function*() {
         yield* append(["a", text, "b"])
         const { next } = yield* get("/events/own")

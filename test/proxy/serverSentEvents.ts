@@ -37,4 +37,3 @@ export const get = Effect.fnUntraced(function*(path: string, user?: string, extr
 
 export const read = (path: string, user?: string) =>
   Effect.flatMap(get(path, user), ({ next, status }) => Effect.map(next, (body) => `${status} ${body}`.trim()))
-

@@ -11,8 +11,8 @@ import { connect } from "node:net"
 import { captureLogs } from "../suites/server/support.ts"
 import { idle } from "../support/idle.ts"
 import { until } from "../support/until.ts"
-import { Bearer, BearerLive, CurrentUser, RpcBearer, RpcBearerLive, Url } from "./support.ts"
 import { createImpatientServer, get, read } from "./serverSentEvents.ts"
+import { Bearer, BearerLive, CurrentUser, RpcBearer, RpcBearerLive, Url } from "./support.ts"
 
 const State = Schema.Struct({ title: Schema.String, secret: Schema.String })
 

@@ -64,15 +64,18 @@ export const follow = (observed: Observations) => {
   const startRun = (log: Log) => observed.runs[observed.runs.push({ log, entries: [] }) - 1]!
   const followers = (["kept", "killed", "trimmed"] as const).flatMap((log) => [log, log]).map((log) => {
     let run = startRun(log)
-    return Effect.flatMap(LOGS[log], ({ events }) =>
-      Stream.suspend(() => events({ cursor: run.entries.at(-1)?.cursor })).pipe(
-        Stream.runForEach((entry) => {
-          run.entries.push(entry)
-          return Effect.flatMap(Random.next, (random) => Effect.sleep(random < 0.1 ? 8_000 : 0))
-        }),
-        Effect.catchTag("CursorExpired", () => Effect.sync(() => void (run = startRun(log)))),
-        Effect.forever
-      ))
+    return Effect.flatMap(
+      LOGS[log],
+      ({ events }) =>
+        Stream.suspend(() => events({ cursor: run.entries.at(-1)?.cursor })).pipe(
+          Stream.runForEach((entry) => {
+            run.entries.push(entry)
+            return Effect.flatMap(Random.next, (random) => Effect.sleep(random < 0.1 ? 8_000 : 0))
+          }),
+          Effect.catchTag("CursorExpired", () => Effect.sync(() => void (run = startRun(log)))),
+          Effect.forever
+        )
+    )
   })
   return inTenant(Effect.all(followers, { concurrency: "unbounded" }))
 }
@@ -100,7 +103,8 @@ export const check = (
   const problems: Array<string> = []
   if (new Set(events).size < events.length) problems.push("an event was appended twice")
   for (const event of acknowledged) if (!events.includes(event)) problems.push(`the event "${event}" was lost`)
-  const counts = (texts: ReadonlyArray<string>) => texts.flatMap((text) => text.startsWith("count") ? [Number(text.slice(6))] : [])
+  const counts = (texts: ReadonlyArray<string>) =>
+    texts.flatMap((text) => text.startsWith("count") ? [Number(text.slice(6))] : [])
   if (counts(events).length !== count) problems.push(`${count} messages emitted ${counts(events).length} events`)
   if (leftovers > 0) problems.push(`${leftovers} rows of killed or expired events remain`)
   for (const { entries, log } of runs) {

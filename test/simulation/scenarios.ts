@@ -7,6 +7,7 @@ import * as Bursts from "./bursts.ts"
 import * as Callers from "./callers.ts"
 import * as Contention from "./contention.ts"
 import * as Continuations from "./continuations.ts"
+import * as Events from "./events.ts"
 import * as Hosting from "./hosting.ts"
 import * as Idempotency from "./idempotency.ts"
 import * as Jobs from "./jobs.ts"
@@ -16,7 +17,6 @@ import * as Linearizability from "./linearizability.ts"
 import * as Poison from "./poison.ts"
 import * as Projections from "./projections.ts"
 import * as Rewind from "./rewind.ts"
-import * as Events from "./events.ts"
 
 /** The result of running a scenario with one seed. */
 export interface Outcome {

@@ -3,7 +3,7 @@ import { assert, describe } from "@effect/vitest"
 import { Effect, Exit, Fiber, Layer, Scope, Stream } from "effect"
 import { Backend, BackendError, Tenant } from "effect-dgen"
 import { idle } from "../../support/idle.ts"
-import { interceptedTenant, inTenant, makeTests, otherTenantLayer, until } from "../server/support.ts"
+import { inTenant, interceptedTenant, makeTests, otherTenantLayer, until } from "../server/support.ts"
 import { storeSuite } from "../store.ts"
 import { chats, countEventReads, errorTag, eventsOf, follow, numbered } from "./support.ts"
 

@@ -2,7 +2,7 @@
 import { assert, describe } from "@effect/vitest"
 import { Clock, Effect, Layer, Metric, Schema, Stream } from "effect"
 import { Admin, DgenServer, Tenant } from "effect-dgen"
-import { defectOf, interceptedTenant, inTenant, makeTests, otherTenantLayer, scan, until } from "../server/support.ts"
+import { defectOf, inTenant, interceptedTenant, makeTests, otherTenantLayer, scan, until } from "../server/support.ts"
 import { storeSuite } from "../store.ts"
 import { chats, countEventReads, errorTag, eventRows, eventsOf, findings, numbered, tuid } from "./support.ts"
 
@@ -47,7 +47,10 @@ storeSuite((store, backend) => {
       "an append reads nothing, and concurrent emits of a process share commits",
       Effect.gen(function*() {
         let [reads, commits] = [0, 0]
-        const layer = yield* interceptedTenant({ ...yield* countEventReads(() => reads++), after: () => Effect.delay(Effect.sync(() => commits++), 1) })
+        const layer = yield* interceptedTenant({
+          ...yield* countEventReads(() => reads++),
+          after: () => Effect.delay(Effect.sync(() => commits++), 1)
+        })
         const chat = yield* inTenant(layer)(client)
         yield* chat.emit("first")
         reads = commits = 0
@@ -80,8 +83,12 @@ storeSuite((store, backend) => {
     test(
       "a started server has an event log, and killing its handle deletes the log",
       Effect.gen(function*() {
-        class Audit extends DgenServer.Service<Audit>()("Audit", { state: Schema.Int, messages: {}, events: Schema.Int }) {}
-        const audit = yield* Audit.start(Audit.behaviour({ init: Effect.succeed(0), handlers: {} }), { tuid: ["Audit"] })
+        class Audit
+          extends DgenServer.Service<Audit>()("Audit", { state: Schema.Int, messages: {}, events: Schema.Int })
+        {}
+        const audit = yield* Audit.start(Audit.behaviour({ init: Effect.succeed(0), handlers: {} }), {
+          tuid: ["Audit"]
+        })
         yield* audit.emit(1)
         yield* Tenant.transact(Audit.emitTx(2))
         assert.deepStrictEqual(eventsOf((yield* Tenant.transact(Audit.readEvents())).items), [1, 2])
@@ -174,10 +181,13 @@ storeSuite((store, backend) => {
       Effect.gen(function*() {
         const appendNext = Tenant.transact(Effect.flatMap(
           Chat.readEvents({ tuid, reverse: true, limit: 1 }),
-          ({ items }) => Effect.andThen(Effect.yieldNow, Chat.emitTx(String(Number(items[0]?.event ?? -1) + 1), { tuid }))
+          ({ items }) =>
+            Effect.andThen(Effect.yieldNow, Chat.emitTx(String(Number(items[0]?.event ?? -1) + 1), { tuid }))
         ))
         const other = inTenant(yield* otherTenantLayer)
-        yield* Effect.replicateEffect(Effect.all([appendNext, other(appendNext)], { concurrency: 2 }), 5, { concurrency: 2 })
+        yield* Effect.replicateEffect(Effect.all([appendNext, other(appendNext)], { concurrency: 2 }), 5, {
+          concurrency: 2
+        })
         assert.deepStrictEqual(yield* texts(), numbered(10))
       })
     )

@@ -7,7 +7,15 @@ import { readOrderedEvents } from "../../../src/internal/server/storage/eventLog
 import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
 import { withAttempt } from "../../../src/internal/transaction/service.ts"
 import { idle } from "../../support/idle.ts"
-import { conflict, interceptedTenant, inTenant, makeTests, otherTenantLayer, touches, until } from "../server/support.ts"
+import {
+  conflict,
+  inTenant,
+  interceptedTenant,
+  makeTests,
+  otherTenantLayer,
+  touches,
+  until
+} from "../server/support.ts"
 import { storeSuite } from "../store.ts"
 import { chats, errorTag, eventRows, findings, follow, numbered, tuid } from "./support.ts"
 
@@ -127,7 +135,8 @@ storeSuite((store, backend) => {
       const { order } = getEventKeys((yield* CurrentTenant).prefix, "Chat")
       const mayClean = yield* Latch.make(false)
       const layer = yield* interceptedTenant({
-        before: ({ mutations }) => mutations.some(touches(order)) && !mayClean.isOpen() ? Effect.fail(conflict) : Effect.void
+        before: ({ mutations }) =>
+          mutations.some(touches(order)) && !mayClean.isOpen() ? Effect.fail(conflict) : Effect.void
       })
       return { layer, mayClean }
     })

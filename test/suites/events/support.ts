@@ -1,10 +1,10 @@
 /** Fixture: a definition with an event log, and helpers that read the log. */
 import { type Duration, Effect, Layer, Queue, Schema, Stream } from "effect"
 import { Admin, DgenServer, Tenant, Tuple } from "effect-dgen"
+import * as Ranges from "../../../src/internal/encoding/tuple/ranges.ts"
 import { eventsPrefix } from "../../../src/internal/server/storage/eventLayout.ts"
 import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
 import { withAttempt } from "../../../src/internal/transaction/service.ts"
-import * as Ranges from "../../../src/internal/encoding/tuple/ranges.ts"
 
 export class Refused extends Schema.TaggedError<Refused>()("Refused", {}) {}
 
@@ -63,7 +63,9 @@ export const follow = <A, E>(stream: Stream.Stream<{ readonly event: A }, E>) =>
 /** The keys of all event rows of the tenant, except the definitions' watch keys. */
 export const eventRows = Effect.gen(function*() {
   const prefix = eventsPrefix((yield* CurrentTenant).prefix)
-  const rows = yield* Tenant.transact(withAttempt((tx) => tx.getRange(prefix, Ranges.endOf(prefix), { snapshot: true })))
+  const rows = yield* Tenant.transact(
+    withAttempt((tx) => tx.getRange(prefix, Ranges.endOf(prefix), { snapshot: true }))
+  )
   return rows.map(({ key }) => Tuple.unpack(key, prefix.length)).filter((key) => key[1] !== "watch")
 })
 
