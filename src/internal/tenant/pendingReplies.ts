@@ -36,6 +36,7 @@ import { commitBuffer } from "../transaction/commitBuffer.ts"
 import { readAfter } from "../transaction/logCursor.ts"
 import { transact, type TransactionTarget } from "../transaction/retryLoop.ts"
 import { withAttempt } from "../transaction/service.ts"
+import { exemptFromComparison } from "../transaction/strictMode.ts"
 import { signalKey } from "../transaction/watch.ts"
 import { type WatchLoop, withWatchLoop } from "../transaction/watchLoop.ts"
 import { processPrefix } from "./layout.ts"
@@ -83,6 +84,8 @@ const bufferedReplies = commitBuffer<BufferedReply>((tx, replies) => {
 
 /** Writes a reply to any number of calls from another process, and notifies the callers' tenant layer. */
 export const writeReply = (tx: Attempt, instance: Uint8Array, ids: ReadonlyArray<number>, reply: Uint8Array): void => {
+  // A call of this layer gets its reply in memory, unless it has ended.
+  if (Context.get(tx.keyspace.services, CurrentPendingReplies)?.isOwn(instance) === true) exemptFromComparison(tx)
   if (reply.length > MAX_SHARED_REPLY_BYTES) appendEntry(tx, instance, [[reply, ids]])
   else bufferedReplies(tx).push({ instance, addressed: [reply, ids] })
 }
@@ -160,7 +163,11 @@ export class PendingReplies {
 
   /** Returns whether `instance` is the id of this tenant layer and the call `id` is still waiting. */
   has(instance: Uint8Array, id: number): boolean {
-    return this.#waiting.has(id) && Tuple.equalsBytes(instance, this.#instance)
+    return this.#waiting.has(id) && this.isOwn(instance)
+  }
+
+  isOwn(instance: Uint8Array): boolean {
+    return Tuple.equalsBytes(instance, this.#instance)
   }
 
   resolve(id: number, exit: ReplyExit): void {

@@ -13,6 +13,7 @@ import * as Exit from "effect/Exit"
 import * as Schema from "effect/Schema"
 import type { Mutation } from "../../Backend.ts"
 import * as Tuple from "../../Tuple.ts"
+import type { TraceContext } from "../telemetry/traceContext.ts"
 import { Attempt } from "./attempt.ts"
 import { provideAttempt, type Transaction } from "./service.ts"
 
@@ -57,36 +58,43 @@ export class StateChanged extends Schema.TaggedError<StateChanged>("effect-dgen/
 
 const RECORDING = Symbol("effect-dgen/transaction/strictMode")
 
-/** The values that the dry run has passed to `sameInBothRuns`, as one of the two runs sees them. */
+/** What the two runs of a body share. */
 interface Recording {
-  readonly values: Array<unknown>
-  readonly isDryRun: boolean
+  readonly dryRun: Attempt
+  readonly traces: Array<TraceContext | undefined>
+  isExempt: boolean
 }
 
 /**
- * Returns `value`, except in the second run of strict mode, which gets the value of the dry run. The library uses it for
- * values that differ between runs through no fault of the application, such as the id of a span.
+ * Tells strict mode not to compare the two runs. The library calls it where its writes depend on the state of the
+ * process, which can change between the runs.
  */
-export const sameInBothRuns = <A>(tx: Attempt, value: A): A => {
+export const exemptFromComparison = (tx: Attempt): void => {
   const recording = tx.getLocal<Recording>(RECORDING)
-  if (recording === undefined) return value
-  if (!recording.isDryRun) return recording.values.length > 0 ? recording.values.shift() as A : value
-  recording.values.push(value)
-  return value
+  if (recording !== undefined) recording.isExempt = true
+}
+
+/** Returns the trace context to store. Each run creates its own spans, so the second run gets those of the dry run. */
+export const traceToStore = (tx: Attempt, trace: TraceContext | undefined): TraceContext | undefined => {
+  const recording = tx.getLocal<Recording>(RECORDING)
+  if (recording === undefined) return trace
+  if (recording.dryRun !== tx) return recording.traces.shift()
+  recording.traces.push(trace)
+  return trace
 }
 
 /** Runs `body` as a dry run and then in `tx`. Dies if both runs succeed and their writes differ. */
 export const runTwiceAndCompare = <A, E>(tx: Attempt, body: Effect.Effect<A, E, Transaction>): Effect.Effect<A, E> => {
   const dryRun = new Attempt(tx.driver, tx)
-  const values: Array<unknown> = []
-  dryRun.setLocal(RECORDING, { values, isDryRun: true })
-  tx.setLocal(RECORDING, { values, isDryRun: false })
+  const recording: Recording = { dryRun, traces: [], isExempt: false }
+  for (const attempt of [dryRun, tx]) attempt.setLocal(RECORDING, recording)
   const endDryRun = Effect.sync(() => dryRun.onEnd.splice(0).forEach((hook) => hook()))
   return Effect.flatMap(
     Effect.exit(Effect.ensuring(provideAttempt(body, dryRun), endDryRun)),
     (first) =>
       Effect.tap(provideAttempt(body, tx), () => {
-        const impure = Exit.isSuccess(first) ? compareWrites(formatWrites(dryRun), formatWrites(tx)) : undefined
+        if (Exit.isFailure(first) || recording.isExempt) return Effect.void
+        const impure = compareWrites(formatWrites(dryRun), formatWrites(tx))
         return impure === undefined ? Effect.void : Effect.die(impure)
       })
   )

@@ -13,7 +13,7 @@ import { formatThrown } from "../../diagnostics/formatError.ts"
 import * as Options from "../../encoding/options.ts"
 import { durationToMillis, timeToMillis } from "../../encoding/timeInput.ts"
 import { currentTraceContext } from "../../telemetry/traceContext.ts"
-import { sameInBothRuns } from "../../transaction/strictMode.ts"
+import { traceToStore } from "../../transaction/strictMode.ts"
 import type { Continuation, JobEnd } from "../definition/continuation.ts"
 import type { InvalidOption } from "../definition/errors.ts"
 import {
@@ -200,7 +200,7 @@ export const addInScope = Effect.fnUntracedEager(function*(
   const row = yield* Indexes.load(jobScope, id)
   if (row === undefined) {
     const rows = parents.length === 0 ? [] : yield* loadParentRows(jobScope, id, parents)
-    const trace = sameInBothRuns(jobScope.tx, currentTraceContext(context))
+    const trace = traceToStore(jobScope.tx, currentTraceContext(context))
     const order = scheduledAt === undefined ? yield* Indexes.currentOrder(jobScope) : undefined
     const newRow = StateMachine.newRow({
       data: bytes,

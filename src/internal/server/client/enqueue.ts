@@ -22,7 +22,7 @@ import type { Attempt } from "../../transaction/attempt.ts"
 import { countChunks } from "../../transaction/chunks.ts"
 import { CurrentAttempt, withAttempt } from "../../transaction/service.ts"
 import { speculate } from "../../transaction/speculation.ts"
-import { sameInBothRuns } from "../../transaction/strictMode.ts"
+import { traceToStore } from "../../transaction/strictMode.ts"
 import { InvalidOption, InvalidPayload, PayloadTooLarge, QueueFull, UnknownMessage } from "../definition/errors.ts"
 import type { CastInput, Definition, Message, MessageKind } from "../definition/model.ts"
 import { push } from "../storage/inbox.ts"
@@ -255,7 +255,7 @@ export const getSendMetadata = (fiber: Fiber.Fiber<unknown, unknown>): SendMetad
 
 /** The trace context of the running fiber, and the time of its transaction. */
 export const transactionSendMetadata: Effect.Effect<SendMetadata, never, Transaction> = withAttempt((tx, context) =>
-  Effect.succeed({ trace: sameInBothRuns(tx, currentTraceContext(context)), millis: tx.timeMillis })
+  Effect.succeed({ trace: traceToStore(tx, currentTraceContext(context)), millis: tx.timeMillis })
 )
 
 /** The trace context and the current time of the running fiber. */

@@ -23,7 +23,7 @@ import { capSleep } from "../../runtime/clock.ts"
 import { allReads } from "../../runtime/eager.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { withAttempt } from "../../transaction/service.ts"
-import { sameInBothRuns } from "../../transaction/strictMode.ts"
+import { exemptFromComparison } from "../../transaction/strictMode.ts"
 import { prefetchWaitingMarkers } from "../client/replyDelivery.ts"
 import { type QueueSample, recordGauges, resetGauges } from "../dispatch/gauges.ts"
 import {
@@ -72,7 +72,7 @@ const runBatch = Effect.fnUntracedEager(function*(
   context: Context.Context<never>,
   consumer: ConsumerState
 ): Effect.fn.Return<BatchResult, HandlerCrash | UnreadableState, Transaction> {
-  const isTimerCheckDue = sameInBothRuns(tx, shouldCheckTimers(consumer, tx.timeMillis))
+  const isTimerCheckDue = shouldCheckTimers(consumer, tx.timeMillis)
   const [headerBytes, head, length] = yield* allReads([
     tx.get(server.keys.header),
     Queue.peekBatch(tx, server.keys, consumer.batchLimit),
@@ -86,7 +86,10 @@ const runBatch = Effect.fnUntracedEager(function*(
   ])
   if (headerBytes === undefined && !server.isHosted) return { _tag: "Killed" }
   // The server stopped during the reads. Leave the messages for the next consumer.
-  if (isEnded(server)) return { _tag: "Continue", deadLetter: undefined }
+  if (isEnded(server)) {
+    exemptFromComparison(tx)
+    return { _tag: "Continue", deadLetter: undefined }
+  }
   server.occupancy?.recordStored(length)
   const header = headerBytes && (yield* decodeHeaderOrUnreadable(headerBytes))
   if (tx.timeMillis - consumer.queueMeasuredMillis >= QUEUE_LENGTH_INTERVAL_MILLIS) {
@@ -111,6 +114,7 @@ const runBatch = Effect.fnUntracedEager(function*(
     )
     consumer.timers = { dueMillis: processedCount > 0 ? 0 : dueMillis, checkedMillis: tx.timeMillis }
     server.nextExpiryMillis = keysDueMillis
+    if (tx.hasWrites) exemptFromComparison(tx)
     if (processedCount > 0) return { _tag: "Continue", deadLetter: undefined }
   }
   if (header?.lock !== undefined) return yield* awaitOrBreakLock(server, tx, consumer, header, header.lock)
@@ -177,7 +181,11 @@ const processItems = Effect.fnUntracedEager(function*(
   const envelopeAt = (index: number) => envelopes[index] ??= Envelopes.decode(items[index]!.message)
   const first = decodeItem(server, items[0]!, envelopeAt(0))
   if (Result.isFailure(first)) return yield* handleUndecodable(server, tx, consumer, envelopeAt(0), first.failure)
-  const mayRun = ({ message }: IncomingMessage) => !message.locks || consumer.lockPermit?.tryAcquire() !== false
+  const mayRun = ({ message }: IncomingMessage) => {
+    const isRefused = message.locks && consumer.lockPermit?.tryAcquire() === false
+    if (isRefused) exemptFromComparison(tx)
+    return !isRefused
+  }
   if (!mayRun(first.success)) return { _tag: "NoLockPermit" }
   updateGauges(server, { oldestMillis: Math.max(0, tx.timeMillis - Result.getOrThrow(envelopeAt(0)).millis) })
   const next = (index: number): Delivery | undefined => {
@@ -217,6 +225,7 @@ const handleUndecodable = Effect.fnUntraced(function*(
   undecodable: DecodeFailure
 ): Effect.fn.Return<BatchResult, HandlerCrash> {
   const item = consumer.items[0]!
+  exemptFromComparison(tx)
   if (undecodable.isInvalid === true) {
     Queue.take(tx, server.keys, [item])
     return { _tag: "Continue", deadLetter: yield* deadLetterItem(server, tx, item, undecodable.problem) }

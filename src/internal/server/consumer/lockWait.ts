@@ -15,7 +15,7 @@ import { logWarning } from "../../telemetry/logging.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { withAttempt } from "../../transaction/service.ts"
-import { sameInBothRuns } from "../../transaction/strictMode.ts"
+import { exemptFromComparison } from "../../transaction/strictMode.ts"
 import type { ServerInstance } from "../dispatch/instance.ts"
 import type { AcquiredLock } from "../pipeline/model.ts"
 import { reportDeadLetter } from "../recovery/attempts.ts"
@@ -35,7 +35,8 @@ export const awaitOrBreakLock = (
   lock: ServerLock
 ): Effect.Effect<BatchResult> =>
   Effect.flatMap(monotonicTimeMillis, (now): Effect.Effect<BatchResult> => {
-    const remainingMillis = sameInBothRuns(tx, remainingLockMillis(server, consumer, lock, now, tx.timeMillis))
+    exemptFromComparison(tx)
+    const remainingMillis = remainingLockMillis(server, consumer, lock, now, tx.timeMillis)
     if (remainingMillis > 0) {
       // Timers fire even while the server is locked. Setting an earlier timer changes the queue's watch key.
       consumer.watchLoop?.watch(tx, server.keys.push)

@@ -12,7 +12,6 @@ import { formatId, formatStamp } from "../../queue/ids.ts"
 import * as Queue from "../../queue/queue.ts"
 import { monotonicTimeMillis } from "../../runtime/clock.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
-import { sameInBothRuns } from "../../transaction/strictMode.ts"
 import type { ServerInstance } from "../dispatch/instance.ts"
 import { type DecodeFailure, decodeIncoming, type IncomingMessage } from "../dispatch/invoke.ts"
 
@@ -57,7 +56,7 @@ export const nextPauseMillis = (
       consumer.undecodableWait = { itemId, firstSeenMillis: now, isLogged: false }
     }
     const since = item.firstSeenMillis ?? tx.timeMillis
-    const waitedMillis = sameInBothRuns(tx, now - consumer.undecodableWait.firstSeenMillis)
+    const waitedMillis = now - consumer.undecodableWait.firstSeenMillis
     const remainingMillis = undecodableGraceMillis - Math.max(0, tx.timeMillis - since, waitedMillis)
     if (remainingMillis <= 0) return Effect.succeed(0)
     const pauseMillis = Math.min(remainingMillis, INITIAL_PAUSE_MILLIS + waitedMillis, MAX_PAUSE_MILLIS)

@@ -11,7 +11,7 @@ import { DATA_LIMIT_BYTES } from "../../jobs/definition/model.ts"
 import { declareSecrets } from "../../jobs/storage/manifest.ts"
 import { spanTraceContext } from "../../telemetry/traceContext.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
-import { sameInBothRuns } from "../../transaction/strictMode.ts"
+import { traceToStore } from "../../transaction/strictMode.ts"
 import { InvalidPayload, PayloadTooLarge } from "../definition/errors.ts"
 import type { ActionRequest } from "../definition/model.ts"
 import type { ServerInstance } from "../dispatch/instance.ts"
@@ -70,7 +70,7 @@ export const prepareActions = (
   tag: string,
   { actions, span }: HandlerResult
 ): Effect.Effect<PreparedActions, HandlerCrash> => {
-  const trace = span && sameInBothRuns(tx, spanTraceContext(span))
+  const trace = span && traceToStore(tx, spanTraceContext(span))
   const isDurable = (request: ActionRequest) => server.definition.actions.get(request.tag)!.durable !== undefined
   const prepared = Result.all({
     durable: Result.all(
