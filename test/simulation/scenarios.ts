@@ -10,6 +10,7 @@ import * as Continuations from "./continuations.ts"
 import * as Events from "./events.ts"
 import * as Hosting from "./hosting.ts"
 import * as Idempotency from "./idempotency.ts"
+import * as Indexes from "./indexes.ts"
 import * as Jobs from "./jobs.ts"
 import * as Journal from "./journal.ts"
 import * as Kill from "./kill.ts"
@@ -378,6 +379,23 @@ const events = (name: string, faults: Faults): Scenario =>
     })
   })
 
+const indexes = (name: string, faults: Faults): Scenario =>
+  scenario({
+    name,
+    tenant: "indexes",
+    faults,
+    makeObservations: Indexes.makeObservations,
+    check: (_, problems: ReadonlyArray<string>) => problems,
+    program: Effect.fnUntraced(function*(world, observed) {
+      const oldest = yield* world.spawn("host without the index", Indexes.host(0))
+      yield* awaitAll(world, { first: Indexes.send(observed, 0, 5) })
+      for (const version of [1, 2]) yield* world.spawn(`host ${version}`, Indexes.host(version), RESTART)
+      yield* Effect.forkScoped(Effect.delay(oldest.kill, "10 seconds"))
+      yield* awaitAll(world, { a: Indexes.send(observed, 1, 20), b: Indexes.send(observed, 2, 20), drop: Indexes.drop })
+      return yield* Indexes.settle(world, observed)
+    })
+  })
+
 /** Faults that are rare enough for a process to build a hit streak and speculate. */
 export const rareFaults: Faults = {
   ...allFaults,
@@ -416,6 +434,8 @@ export const scenarios: ReadonlyArray<Scenario> = [
   projections("projections-rewind", { ...allFaults, rewind: 0.002 }),
   continuations("continuations", { ...allFaults, death: 0.003 }),
   events("events", allFaults),
+  indexes("indexes", allFaults),
+  indexes("indexes-rewind", { ...allFaults, rewind: 0.002 }),
   jobs("jobs", allFaults, false),
   jobs("jobs-steady", { conflict: 0.05, commitUnknown: 0.03, lostWatch: 0.1, spuriousWatch: 0.1 }, true)
 ]

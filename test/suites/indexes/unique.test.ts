@@ -102,10 +102,13 @@ storeSuite((name, backend) => {
         yield* Layer.build(Current.layer())
         yield* (yield* client("twin")).call("Bump")
         const twin = yield* client("twin2")
-        for (const call of [twin.call("Bump"), twin.call("Defer"), twin.call("LockedCall", "t@")]) {
+        const keyed = twin.call("Bump", { idempotencyKey: "once" })
+        const remote = (yield* inTenant(yield* otherTenantLayer)(client("twin2"))).call("Bump")
+        for (const call of [keyed, keyed, remote, twin.call("Defer"), twin.call("LockedCall", "t@")]) {
           assert.deepStrictEqual(yield* Effect.flip(call), violation("twin2"))
         }
         assert.isUndefined(yield* twin.state)
+        assert.isUndefined(yield* Tenant.transact(Transaction.get(["init", "twin2"])))
         yield* twin.call("SetEmail", "t@")
       })
     )

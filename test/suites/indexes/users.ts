@@ -31,7 +31,7 @@ const messages = {
   Terminate: DgenServer.call()
 }
 
-/** The user "twin" and the user "twin2" start with the same email. */
+/** The user "twin" and the user "twin2" start with the same email, and their `init` writes a key. */
 const initialEmail = (tuid: Tuple.Tuple) => String(tuid[0]).startsWith("twin") ? "twin@" : null
 
 export const emailIndex = (options?: DgenServer.IndexOptions, normalize = (email: string) => email) =>
@@ -53,7 +53,11 @@ export const makeUsers = (indexes: Partial<Record<"email" | "tags", DgenServer.I
   const User = DgenServer.Service<AnyUser>()("User", { ...options, indexes: indexes as Required<typeof indexes> })
   const set = (email: string | null, state: State) => DgenServer.noReply({ ...state, email })
   const behaviour: DgenServer.Behaviour<AnyUser> = User.behaviour({
-    init: ({ tuid }) => Effect.succeed({ email: initialEmail(tuid), tags: [], count: 0 }),
+    init: ({ tuid }) =>
+      Effect.as(
+        initialEmail(tuid) === null ? Effect.void : Transaction.set(["init", ...tuid], new Uint8Array(1)),
+        { email: initialEmail(tuid), tags: [], count: 0 }
+      ),
     handlers: {
       SetEmail: (email, state) => DgenServer.reply(undefined, { ...state, email }),
       CastEmail: set,

@@ -50,7 +50,9 @@ import { IndexWriter } from "./writer.ts"
 /** Number of transaction attempts for one server, after which it is tried again later (invariant 2). */
 const MAX_ATTEMPTS = 4
 
-const RETRY_MILLIS = 250
+/** The delay before failed transactions are tried again. It doubles while they keep failing. */
+const MIN_RETRY_MILLIS = 100
+const MAX_RETRY_MILLIS = 5_000
 
 /** Number of problems per index whose servers are watched (invariant 3). */
 const WATCHED_PROBLEMS = 8
@@ -128,6 +130,8 @@ class Backfill {
   readonly #layout: Storage.IndexLayout
   /** The monotonic time before which problems are not retried (invariant 4). */
   #retryAtMillis = -Infinity
+  /** Number of consecutive passes in which a transaction failed. */
+  #failures = 0
   #isBusy = false
 
   constructor(tenant: TenantRuntime, definition: Definition, index: IndexVersion) {
@@ -168,13 +172,11 @@ class Backfill {
           visit: (tuids) => this.#visit(tuids)
         })
       }
-      if ((work.hasBackfill || work.hasMarks) && !(yield* this.#visitAll(this.#layout.marks))) {
-        loop.wakeAfter(RETRY_MILLIS)
-      }
+      if (work.hasBackfill || work.hasMarks) yield* this.#visitAll(this.#layout.marks, loop)
       if (!work.hasProblems) return
       const startMillis = yield* monotonicTimeMillis
       if (startMillis < this.#retryAtMillis) return loop.wakeAfter(this.#retryAtMillis - startMillis)
-      if (!(yield* this.#visitAll(this.#layout.problems))) loop.wakeAfter(RETRY_MILLIS)
+      yield* this.#visitAll(this.#layout.problems, loop)
       const endMillis = yield* monotonicTimeMillis
       this.#retryAtMillis = endMillis + PAUSE_FACTOR * (endMillis - startMillis)
     })
@@ -206,8 +208,8 @@ class Backfill {
     return new ServerKeys(this.#tenant.prefix, tuid, this.#definition)
   }
 
-  /** Visits all servers that have a mark, or all that have a problem. Returns `false` if a transaction failed. */
-  #visitAll(prefix: Uint8Array): Effect.Effect<boolean, BackendError> {
+  /** Visits all servers that have a mark, or all that have a problem. Schedules a retry if a transaction fails. */
+  #visitAll(prefix: Uint8Array, loop: WatchLoop): Effect.Effect<void, BackendError> {
     return Effect.gen({ self: this }, function*() {
       let isComplete = true
       let after: Tuple.Tuple | undefined
@@ -216,7 +218,8 @@ class Backfill {
         if ((yield* this.#visit(page.tuids)).length > 0) isComplete = false
         after = page.next
       } while (after !== undefined)
-      return isComplete
+      this.#failures = isComplete ? 0 : this.#failures + 1
+      if (!isComplete) loop.wakeAfter(Math.min(MAX_RETRY_MILLIS, MIN_RETRY_MILLIS * 2 ** (this.#failures - 1)))
     })
   }
 

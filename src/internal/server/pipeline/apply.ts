@@ -101,10 +101,11 @@ export const applyMessages = (
   progress.startedCount = 0
   progress.isFinishing = false
   setCurrentServer(tx, server.definition, server.tuid)
+  const undoInit = stored === undefined && server.definition.indexes.length > 0 ? tx.savepoint() : undefined
   const run = (loaded: LoadedState) => {
     const normalize = makeStateNormalizer(server, loaded)
     const batch = { server, tx, runner, progress, source, loaded, applied: [], normalize, indexWriter: undefined }
-    return applyAll(batch, first)
+    return applyAll(batch, first, undoInit)
   }
   return crashOnDefect(
     progress,
@@ -124,7 +125,7 @@ export const crashOnDefect = <A, E, R>(
     : Effect.catchDefect(effect, (defect) => Effect.fail(new HandlerCrash(progress.tag, Cause.die(defect))))
 
 const applyAll = Effect.fnUntracedEager(
-  function*(batch: Batch, first: Delivery): Effect.fn.Return<Batch, HandlerCrash> {
+  function*(batch: Batch, first: Delivery, undoInit: (() => void) | undefined): Effect.fn.Return<Batch, HandlerCrash> {
     const { applied, loaded, normalize, progress, runner, server, source, tx } = batch
     const isAdaptive = source.kind !== "queue" || server.options.isAdaptive
     const { clock, isStrict } = runner
@@ -149,6 +150,13 @@ const applyAll = Effect.fnUntracedEager(
       progress.tag = delivery.input.message.tag
       const message = yield* applyInContext(batch, delivery, (previous ?? loaded).state)
       if (tx.failure !== undefined) return yield* Effect.die(tx.failure)
+      if (message.outcome === "rejected" && previous === undefined && undoInit !== undefined) {
+        // The rejected call must not leave the writes of `init` either. Only its reply is written again.
+        undoInit()
+        const rejected = { ...delivery, run: () => Effect.succeed(message.handled!) }
+        applied.push(yield* applyInContext(batch, rejected, loaded.state))
+        break
+      }
       applied.push(message)
       if (endsBatch(message) || isAdaptive && source.kind === "queue" && message.actions.ordinary.length > 0) break
     }
